@@ -23,20 +23,20 @@ import {
   type BootstrapOptions,
   parsePeers,
   wasInCluster,
-} from "./bootstrap/bootstrap.ts";
-import type { BootstrapRole } from "./bootstrap/decide.ts";
-import { deriveBootstrapKey } from "./bootstrap/message.ts";
-import { createLogger, type Logger } from "./host/logger.ts";
+} from "./node/bootstrap/bootstrap.ts";
+import type { BootstrapRole } from "./node/bootstrap/decide.ts";
+import { deriveBootstrapKey } from "./node/bootstrap/message.ts";
+import { createLogger, type Logger } from "./platform/host/logger.ts";
 import { createNode } from "./node/node.ts";
 import { spawnWorker, spawnWorkerAhead } from "./spawn-workers.ts";
-import { systemRandom } from "./host/random.ts";
-import { outliveAgent } from "./socket/held-socket.ts";
-import { guardHostSocket } from "./socket/take-host-socket.ts";
-import { keepReleasingBinaryPages } from "./host/binary-pages.ts";
-import { extendSystemdTimeout, notifySystemd } from "./host/systemd.ts";
-import { VERSION } from "./host/version.ts";
-import { createHostUpgrade } from "./upgrade/host-upgrade.ts";
-import { restartBlocker } from "./upgrade/quorum-check.ts";
+import { systemRandom } from "./platform/host/random.ts";
+import { outliveAgent } from "./api/socket/held-socket.ts";
+import { guardHostSocket } from "./api/socket/take-host-socket.ts";
+import { keepReleasingBinaryPages } from "./platform/host/binary-pages.ts";
+import { extendSystemdTimeout, notifySystemd } from "./platform/host/systemd.ts";
+import { VERSION } from "./platform/host/version.ts";
+import { createHostUpgrade } from "./node/upgrade/host-upgrade.ts";
+import { restartBlocker } from "./node/upgrade/quorum-check.ts";
 import { reasonToStop } from "./node/session/shutdown-notice.ts";
 
 export type AgentOptions = {

@@ -3,7 +3,7 @@
  * see spawn-workers.ts.
  */
 import { serveWorker } from "../core/threads/worker-server.ts";
-import { convertStack } from "./stacks/compose/inputs.ts";
-import type { ComposeInput, ConvertedStack } from "./stacks/compose/model.ts";
+import { convertStack } from "./specs/stacks/compose/inputs.ts";
+import type { ComposeInput, ConvertedStack } from "./specs/stacks/compose/model.ts";
 
 serveWorker<ComposeInput, ConvertedStack, never>((input) => convertStack(input));

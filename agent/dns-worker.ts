@@ -1,6 +1,6 @@
 /** Entry point of the DNS worker thread (net/dns). It must be in the same folder as main.ts; see spawn-workers.ts. */
-import "./host/startup-jit.ts";
+import "./platform/host/startup-jit.ts";
 import { startDnsWorker } from "../net/dns/worker.ts";
-import { findNetworkNamespace } from "./engine/probes.ts";
+import { findNetworkNamespace } from "./platform/engine/probes.ts";
 
 startDnsWorker(findNetworkNamespace);

@@ -1,20 +1,20 @@
 /** Entry point of the binary. `shoal agent` runs the node; the other commands are API clients. */
-import "./host/startup-jit.ts";
+import "./platform/host/startup-jit.ts";
 import { Command, Option } from "commander";
 import { BACKEND_NAMES } from "../net/mesh/backends/backend.ts";
 import type { AgentOptions } from "./agent.ts";
 import {
   acceptVersionEverywhere,
   addGlobalEndpointOptions,
-} from "./client/cli/endpoint-options.ts";
+} from "./client/cli/common/endpoint-options.ts";
 import { refuseHostCommandsOutsideLinux } from "./client/cli/host-commands.ts";
-import { exitOnOutputError } from "./client/cli/print.ts";
+import { exitOnOutputError } from "./client/cli/common/print.ts";
 import { withSlashes } from "./client/client-os.ts";
-import { DEFAULT_DATA_DIR, DEFAULT_ENGINE, DEFAULT_SOCKET } from "./host/default-paths.ts";
-import { forbidCoreDumps } from "./host/core-dumps.ts";
+import { DEFAULT_DATA_DIR, DEFAULT_ENGINE, DEFAULT_SOCKET } from "./platform/host/default-paths.ts";
+import { forbidCoreDumps } from "./platform/host/core-dumps.ts";
 import { startDnsEarly } from "./node/local/dns-thread.ts";
 import { spawnWorker } from "./spawn-workers.ts";
-import { VERSION } from "./host/version.ts";
+import { VERSION } from "./platform/host/version.ts";
 
 const version = `${VERSION.version} (${VERSION.commit})`;
 export const program = new Command("shoal")
@@ -35,7 +35,7 @@ program
       process.stdout.write(`${version}\n`);
       return;
     }
-    const { ownVersion } = await import("./upgrade/binary.ts");
+    const { ownVersion } = await import("./node/upgrade/binary.ts");
     process.stdout.write(`${JSON.stringify(ownVersion())}\n`);
   });
 

@@ -1,8 +1,8 @@
 /**
- * Entry point of the reconciler worker thread (agent/reconciler). It must be in the same folder as main.ts; see
+ * Entry point of the reconciler worker thread (agent/runtime/reconciler). It must be in the same folder as main.ts; see
  * spawn-workers.ts.
  */
-import "./host/startup-jit.ts";
-import { startReconcilerWorker } from "./reconciler/worker.ts";
+import "./platform/host/startup-jit.ts";
+import { startReconcilerWorker } from "./runtime/reconciler/worker.ts";
 
 startReconcilerWorker();

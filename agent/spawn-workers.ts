@@ -4,7 +4,7 @@
  * in scripts/build.ts.
  */
 import { Worker } from "node:worker_threads";
-import type { WorkerName } from "./host/worker-client.ts";
+import type { WorkerName } from "./platform/host/worker-client.ts";
 
 const startedAhead = new Map<WorkerName, Worker>();
 

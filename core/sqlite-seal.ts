@@ -1,7 +1,7 @@
 /**
  * Encryption at rest for a manager's log entries, snapshots and rows, with the manager's own storage key
- * (agent/sealing/storage-key.ts). Without the key, the disk reveals only sizes, counts, IDs and the order of writes.
- * Each value is authenticated together with a `context` that identifies it, so values cannot be swapped.
+ * (agent/platform/sealing/storage-key.ts). Without the key, the disk reveals only sizes, counts, IDs and the order of
+ * writes. Each value is authenticated together with a `context` that identifies it, so values cannot be swapped.
  *
  * The cipher is AES-256-GCM. A nonce must never repeat under one key, and a log has too many rows for random nonces. So
  * each time a file is opened, a fresh key is derived from the storage key and a random salt, and nonces are counted.

@@ -1,7 +1,7 @@
 /**
  * Runs real applications on three lab hosts through deploy, update, drain and host failure: the long form of
- * test/lab/apps.test.ts. Needs root, apt and dist/shoal. Checks with Traefik and Docker Compose also need micromamba,
- * and are skipped by name without it. The last line is `N passed, N failed, N skipped`.
+ * test/lab/deploy/apps.test.ts. Needs root, apt and dist/shoal. Checks with Traefik and Docker Compose also need
+ * micromamba, and are skipped by name without it. The last line is `N passed, N failed, N skipped`.
  */
 import { existsSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -49,7 +49,7 @@ if (engine !== "" && !existsSync(join(engine, "usr/sbin/dockerd"))) {
 const dir = mkdtempSync(join(tmpdir(), "shoal-apps-"));
 const report = join(dir, "junit.xml");
 const reporter = ["--reporter=junit", `--reporter-outfile=${report}`];
-const child = Bun.spawn([process.execPath, "test", ...reporter, "./test/lab/apps.test.ts"], {
+const child = Bun.spawn([process.execPath, "test", ...reporter, "./test/lab/deploy/apps.test.ts"], {
   cwd: join(import.meta.dir, ".."),
   env: {
     ...process.env,

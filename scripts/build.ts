@@ -13,7 +13,7 @@ import { existsSync, mkdirSync, renameSync, rmSync, statSync } from "node:fs";
 import { basename, dirname, join, resolve } from "node:path";
 import { parseArgs } from "node:util";
 import { bundlePage } from "../agent/client/console/bundle.ts";
-import { VERSION } from "../agent/host/version.ts";
+import { VERSION } from "../agent/platform/host/version.ts";
 import { OWN_PLATFORM, type Platform, PLATFORMS } from "./release/platforms.ts";
 import { unpackRuntime } from "./release/runtimes.ts";
 

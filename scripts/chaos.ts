@@ -1,6 +1,6 @@
 /**
  * Chaos test of the network. Under traffic, it breaks hosts, engines, agents, containers and kernel state at random and
- * changes services. test/lab/chaos/run.ts lists the invariants.
+ * changes services. test/lab/support/chaos/run.ts lists the invariants.
  *
  * Usage: bun scripts/chaos.ts [--seconds 600] [--seed N] [--rest 120] [--faults container,agent,…] [--mesh-backend
  * iptables] [--binary dist/shoal] [--keep]
@@ -9,7 +9,7 @@
  * --keep is given.
  */
 import { parseArgs } from "node:util";
-import { describeReport, FAULT_NAMES, runChaos } from "../test/lab/chaos/run.ts";
+import { describeReport, FAULT_NAMES, runChaos } from "../test/lab/support/chaos/run.ts";
 import { createLab, DEFAULT_BINARY } from "./lab/lab.ts";
 
 const HOSTS = 4;

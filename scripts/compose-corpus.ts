@@ -11,7 +11,7 @@
 import { readdirSync } from "node:fs";
 import { join, relative, resolve } from "node:path";
 import { loadProject } from "../agent/client/project/load.ts";
-import type { StackModel } from "../agent/stacks/compose/model.ts";
+import type { StackModel } from "../agent/specs/stacks/compose/model.ts";
 import { ClusterError } from "../core/errors.ts";
 import { createFakePorts, type FakePorts } from "../test/agent/api/fake-ports.ts";
 import { convertProject, planModel } from "../test/agent/client/project/plan-project.ts";

@@ -1,6 +1,7 @@
 /**
- * Runs Docker's unmodified Go client (test/lab/clients/go) against shoal in a lab: `bun scripts/go-client.ts [--binary
- * PATH]`. It is separate from test/lab/clients.test.ts because the Go toolchain is too large for every test run.
+ * Runs Docker's unmodified Go client (test/lab/support/clients/go) against shoal in a lab: `bun scripts/go-client.ts
+ * [--binary PATH]`. It is separate from test/lab/api/clients.test.ts because the Go toolchain is too large for every
+ * test run.
  *
  * Needs root and dist/shoal. Debian's Go and the client's sources (94 MB download, 720 MB on disk) are unpacked, not
  * installed, under SHOAL_GO_DIR (default /var/tmp/shoal-go) and cached there. With the cache a run takes 40 s.
@@ -69,14 +70,18 @@ if (!existsSync(tree)) {
 
 const program = join(dir, "client");
 const goRoot = join(tree, "usr/lib/go-1.19");
-mustRun([join(goRoot, "bin/go"), "build", "-o", program, "."], join(root, "test/lab/clients/go"), {
-  GOROOT: goRoot,
-  GOPATH: join(tree, "usr/share/gocode"),
-  GOCACHE: join(dir, "cache"),
-  GO111MODULE: "off",
-  CGO_ENABLED: "0",
-  GOFLAGS: "",
-});
+mustRun(
+  [join(goRoot, "bin/go"), "build", "-o", program, "."],
+  join(root, "test/lab/support/clients/go"),
+  {
+    GOROOT: goRoot,
+    GOPATH: join(tree, "usr/share/gocode"),
+    GOCACHE: join(dir, "cache"),
+    GO111MODULE: "off",
+    CGO_ENABLED: "0",
+    GOFLAGS: "",
+  },
+);
 
 const lab = await createLab({
   hosts: 1,

@@ -154,7 +154,7 @@ set \"firewall-backend\": \"iptables\" in /etc/docker/daemon.json and restart Do
   fi
 }
 
-# The ports and the pool are those of agent/host/beside-swarm.ts. An upgrade needs no --beside-swarm.
+# The ports and the pool are those of agent/platform/host/beside-swarm.ts. An upgrade needs no --beside-swarm.
 check_swarm() {
   if [ $beside_swarm = 0 ] && [ ! -e $state/node.json ]; then
     bad "Docker Engine with swarm mode off" "add --beside-swarm to run shoal next to Swarm, then move the stacks with \

@@ -338,14 +338,14 @@ export const MUTATIONS: readonly Mutation[] = [
   {
     name: "a returning node keeps tasks that were replaced",
     simulator: "cluster",
-    file: "agent/reconciler/task-step.ts",
+    file: "agent/runtime/reconciler/task-step.ts",
     find: '  if (task.desiredState === "shutdown" || task.desiredState === "remove") {',
     replace: '  if (task.desiredState === "remove") {',
   },
   {
     name: "containers of forgotten tasks stay",
     simulator: "cluster",
-    file: "agent/reconciler/task-step.ts",
+    file: "agent/runtime/reconciler/task-step.ts",
     find: '    if (!container) return { step: { type: "forget", taskId } };',
     replace:
       '    if (!container || container.state === "exited") return { step: { type: "forget", taskId } };',

@@ -1,6 +1,6 @@
 /**
  * Soak test: injects one fault after another into a lab of three managers under write load through every host. After
- * each round it checks the operation history and the managers' states (test/lab/faults).
+ * each round it checks the operation history and the managers' states (test/lab/support/faults).
  *
  * Usage: bun scripts/soak.ts [--kills 100] [--seconds 600] [--faults LIST] [--hold 30] [--seed N] [--binary dist/shoal]
  * Faults: kill, kill-two, partition, deaf, mute, flapping, freeze, full-disk, slow-disk, rot
@@ -16,7 +16,7 @@ import {
   formCluster,
   startAgents,
   waitManagers,
-} from "../test/lab/faults/cluster.ts";
+} from "../test/lab/support/faults/cluster.ts";
 import {
   type FaultOptions,
   type FaultReport,
@@ -30,11 +30,11 @@ import {
   partitionFlapping,
   partitionOutbound,
   slowDisk,
-} from "../test/lab/faults/inject.ts";
-import { startLoad } from "../test/lab/faults/load.ts";
-import { seededRandom } from "../test/lab/faults/random.ts";
-import { slowDiskSkipReason } from "../test/lab/faults/slow-disk.ts";
-import { verify } from "../test/lab/faults/verify.ts";
+} from "../test/lab/support/faults/inject.ts";
+import { startLoad } from "../test/lab/support/faults/load.ts";
+import { seededRandom } from "../test/lab/support/faults/random.ts";
+import { slowDiskSkipReason } from "../test/lab/support/faults/slow-disk.ts";
+import { verify } from "../test/lab/support/faults/verify.ts";
 import { createLab, DEFAULT_BINARY } from "./lab/lab.ts";
 
 type Kind = (options: FaultOptions) => Promise<FaultReport>;

@@ -15,10 +15,10 @@
  */
 import { parseArgs } from "node:util";
 import { OWN_LEVEL } from "../core/store/levels.ts";
-import { type Case, CASES, ORDERS } from "../test/lab/upgrade/cases.ts";
-import type { Version } from "../test/lab/upgrade/cluster.ts";
-import type { Versions } from "../test/lab/upgrade/moves.ts";
-import { describeStep, type StepReport } from "../test/lab/upgrade/steps.ts";
+import { type Case, CASES, ORDERS } from "../test/lab/support/upgrade/cases.ts";
+import type { Version } from "../test/lab/support/upgrade/cluster.ts";
+import type { Versions } from "../test/lab/support/upgrade/moves.ts";
+import { describeStep, type StepReport } from "../test/lab/support/upgrade/steps.ts";
 import { buildCommit, commitObstacle, RELEASED_COMMIT } from "./build-commit.ts";
 import { build } from "./build.ts";
 import { createLab, DEFAULT_BINARY } from "./lab/lab.ts";

@@ -103,13 +103,45 @@ describe("tidy", () => {
     expect(wrong).toEqual([]);
   });
 
-  test("the daemon does not import client code", () => {
-    const daemon = sources.filter((path) => /^agent\/(?!client\/|main\.ts$)/.test(path));
-    const wrong = daemon.flatMap((path) =>
-      imports(path)
-        .filter((target) => join(dirname(path), target).startsWith("agent/client/"))
-        .map((target) => `${path}: imports ${target}`),
-    );
+  // Each may import only those before it. A new folder needs its place here and in agent/DESIGN.md.
+  const agentLayers = [
+    "platform",
+    "specs",
+    "runtime",
+    "manager",
+    "features/images",
+    "features/deploy",
+    "features/import",
+    "features/volumes",
+    "features/maintenance",
+    "features/ingress",
+    "features/monitoring",
+    "node",
+    "api",
+    "manual",
+    "client",
+  ];
+  const layerOf = (path: string) =>
+    agentLayers.findIndex((layer) => path.startsWith(`agent/${layer}/`));
+
+  test("every folder of agent is in a layer, and test/agent mirrors them", () => {
+    const nested = files.filter((path) => /^(?:test\/)?agent\/(?!compatibility\/).+\//.test(path));
+    expect(nested.filter((path) => layerOf(path.replace(/^test\//, "")) < 0)).toEqual([]);
+  });
+
+  test("a layer of agent imports only the layers below it, and only main.ts imports the client", () => {
+    const top = agentLayers.length - 1;
+    const entryLayer = (path: string) => (path === "agent/main.ts" ? top : top - 1);
+    const rankOf = (path: string) => (layerOf(path) < 0 ? entryLayer(path) : layerOf(path));
+    const wrong = sources
+      .filter((path) => path.startsWith("agent/"))
+      .flatMap((path) =>
+        imports(path)
+          .filter((target) => target.startsWith("."))
+          .map((target) => join(dirname(path), target))
+          .filter((target) => target.startsWith("agent/") && rankOf(target) > rankOf(path))
+          .map((target) => `${path}: imports ${target}`),
+      );
     expect(wrong).toEqual([]);
   });
 

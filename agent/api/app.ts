@@ -4,11 +4,11 @@
  */
 import type { Hono } from "hono";
 import type { ApiDeps } from "../node/lifecycle/node-api.ts";
-import type { HostUpgrade } from "../upgrade/host-upgrade.ts";
+import type { HostUpgrade } from "../node/upgrade/host-upgrade.ts";
 import { createContext, createRouter } from "./router.ts";
 import { ALL_ROUTES } from "./routes/all.ts";
-import type { ApiContext } from "./routes/context.ts";
-import { responseFilter } from "./routes/response-filter.ts";
+import type { ApiContext } from "./routes/common/context.ts";
+import { responseFilter } from "./routes/common/response-filter.ts";
 
 /** Creates the app with all routes. Tests call it through `app.request()`. */
 export function createApp(

@@ -3,7 +3,7 @@
  * first request for any other route. The full app uses several megabytes of memory, and most workers never need it.
  */
 import type { ApiDeps } from "../node/lifecycle/node-api.ts";
-import type { HostUpgrade } from "../upgrade/host-upgrade.ts";
+import type { HostUpgrade } from "../node/upgrade/host-upgrade.ts";
 import { rootOf, splitVersion } from "./request/paths.ts";
 import { createContext, createRouter } from "./router.ts";
 import { STARTUP_ROUTES } from "./routes/startup.ts";

@@ -9,18 +9,18 @@ import { AssertionError } from "../../core/assert.ts";
 import { ClusterError } from "../../core/errors.ts";
 import { PEER_ERROR_TEXTS } from "../../core/frozen.ts";
 import { crash } from "../../core/threads/crash.ts";
-import { createEngine, type EngineVersion } from "../engine/client.ts";
-import { createSerialQueue } from "../host/serial-queue.ts";
+import { createEngine, type EngineVersion } from "../platform/engine/client.ts";
+import { createSerialQueue } from "../platform/host/serial-queue.ts";
 import { type ReadMark, runMayBeStale, STALE_HEADER, staleHeader } from "../manager/stale.ts";
 import type { ApiDeps } from "../node/lifecycle/node-api.ts";
 import { renderProblem } from "../specs/request/problem.ts";
 import { CALLER_HEADER, requireStackInScope, runForCaller } from "./request/caller.ts";
-import type { ApiContext } from "./routes/context.ts";
+import type { ApiContext } from "./routes/common/context.ts";
 import { isContainerRead, rootOf, splitVersion, withoutListSlash } from "./request/paths.ts";
 import { checkVersion } from "./request/version.ts";
-import type { HostUpgrade } from "../upgrade/host-upgrade.ts";
+import type { HostUpgrade } from "../node/upgrade/host-upgrade.ts";
 import { createRouteMatcher } from "./request/declaration.ts";
-import type { ServedRoute } from "./routes/route.ts";
+import type { ServedRoute } from "./routes/common/route.ts";
 
 /** Default request body limit. It leaves headroom above the 4 MiB that a stored spec may have. */
 const BODY_BYTES_MAX = 5 * 1024 * 1024;

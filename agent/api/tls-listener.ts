@@ -16,14 +16,14 @@ import type { CertificateIdentity } from "../../core/objects/revocation.ts";
 import { decodeCertificates } from "../../net/pki/pem.ts";
 import { isChainOf } from "../../net/pki/read.ts";
 import { certificateOf, presentedPeerChain } from "../../net/rpc/tls.ts";
-import type { Logger } from "../host/logger.ts";
+import type { Logger } from "../platform/host/logger.ts";
 import type { ApiCertificateExpiry } from "../node/lifecycle/node-api.ts";
-import type { LocalRevocations } from "../revocation/local-list.ts";
-import { callerOfCertificate, certificateIdentity } from "./request/user-certificate.ts";
+import type { LocalRevocations } from "../platform/revocation/local-list.ts";
+import { callerOfCertificate, certificateIdentity } from "./request/user-credential.ts";
 import { type ClientLimits, createConnectionLimiter } from "./proxy/connection-limit.ts";
 import { createRoleEnforcer, type EnforcerDeps } from "./authz/enforce.ts";
 import { type ProxyUpstreams, serveClient } from "./proxy/connection.ts";
-import { certificateExpiryWarning } from "./authz/certificate-expiry.ts";
+import { certificateExpiryWarning } from "./authz/credential-expiry.ts";
 import { requiredRole } from "./routes/required-role.ts";
 
 /** Maximum concurrent handshakes. At the limit the oldest is dropped, so stalled handshakes cannot lock clients out. */

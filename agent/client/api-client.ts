@@ -7,7 +7,7 @@ import tls from "node:tls";
 import { ClusterError, reasonOf } from "../../core/errors.ts";
 import { PEER_ERROR_TEXTS } from "../../core/frozen.ts";
 import { createHeadReader, parseResponseHead } from "../../net/http/framing.ts";
-import { DEFAULT_SOCKET } from "../host/default-paths.ts";
+import { DEFAULT_SOCKET } from "../platform/host/default-paths.ts";
 import { IS_LINUX, SELECT_CLUSTER_HINT } from "./client-os.ts";
 import { type Target, targetName } from "./endpoint.ts";
 import { openSshSocket, type SshTarget } from "./ssh.ts";

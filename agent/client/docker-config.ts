@@ -4,7 +4,7 @@ import { homedir } from "node:os";
 import { join } from "node:path";
 import { z } from "zod";
 import { ClusterError, reasonOf } from "../../core/errors.ts";
-import { decodeText } from "../host/text-file.ts";
+import { decodeText } from "../platform/host/text-file.ts";
 import { IS_WINDOWS } from "./client-os.ts";
 
 export type Env = Record<string, string | undefined>;

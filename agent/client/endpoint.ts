@@ -8,7 +8,7 @@ import { existsSync, realpathSync } from "node:fs";
 import { join, resolve } from "node:path";
 import { z } from "zod";
 import { ClusterError } from "../../core/errors.ts";
-import { DEFAULT_ENGINE, DEFAULT_SOCKET } from "../host/default-paths.ts";
+import { DEFAULT_ENGINE, DEFAULT_SOCKET } from "../platform/host/default-paths.ts";
 import { IS_LINUX, SELECT_CLUSTER_HINT } from "./client-os.ts";
 import {
   dockerConfigDir,

@@ -1,13 +1,13 @@
 /** Reads a cluster's alerts. For a manager that has no alerts route, it runs the health model on this machine. */
 import { ClusterError } from "../../core/errors.ts";
 import type { NodeUsage } from "../../net/rpc/methods.ts";
-import type { HealthReport } from "../health/alert.ts";
-import type { HealthHistory } from "../health/check.ts";
-import { assessHealth } from "../health/model.ts";
-import type { Observations } from "../health/observations.ts";
-import { createProbe } from "../health/probe.ts";
-import { groupAlerts } from "../health/report.ts";
-import { createUsageProbe } from "../health/usage-probe.ts";
+import type { HealthReport } from "../features/monitoring/health/alert.ts";
+import type { HealthHistory } from "../features/monitoring/health/check.ts";
+import { assessHealth } from "../features/monitoring/health/model.ts";
+import type { Observations } from "../features/monitoring/health/observations.ts";
+import { createProbe } from "../features/monitoring/health/probe.ts";
+import { groupAlerts } from "../features/monitoring/health/report.ts";
+import { createUsageProbe } from "../features/monitoring/health/usage-probe.ts";
 import type { Overview } from "../specs/overview.ts";
 import type { ClusterApi } from "./api-client.ts";
 

@@ -1,6 +1,9 @@
 /** The API requests about routes and certificates that the CLI and the web console share. */
 import { ClusterError } from "../../core/errors.ts";
-import type { CertificateRemoval, CertificateRenewal } from "../certificates/admin.ts";
+import type {
+  CertificateRemoval,
+  CertificateRenewal,
+} from "../features/ingress/certificates/admin.ts";
 import type { CertificateInfo, IngressStatus } from "../specs/ingress.ts";
 import { type ClusterApi, textOf } from "./api-client.ts";
 

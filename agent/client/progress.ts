@@ -1,5 +1,5 @@
 /** Shows the progress of several steps: live on a terminal, and line by line elsewhere. */
-import { plainLine, plainText } from "../host/plain-text.ts";
+import { plainLine, plainText } from "../platform/host/plain-text.ts";
 
 const REDRAW_PERIOD_MS = 100;
 /** The minimum time between two printed lines of a step that differ only in their detail. */

@@ -14,7 +14,7 @@ import {
   parseDockerJson,
   readOptionalFile,
 } from "./docker-config.ts";
-import { DOCKER_HUB, registryOfImage } from "../images/image-name.ts";
+import { DOCKER_HUB, registryOfImage } from "../specs/images/image-name.ts";
 import { canonicalRegistryAuth } from "../specs/request/registry-auth.ts";
 
 /** The timeout is long because a credential helper may prompt the user for a passphrase. */

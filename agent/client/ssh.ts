@@ -10,7 +10,7 @@ import { join } from "node:path";
 import { Readable } from "node:stream";
 import { ClusterError } from "../../core/errors.ts";
 import { createResponseReader } from "../api/proxy/response-reader.ts";
-import { destroyWhenGone } from "../host/socket-peer.ts";
+import { destroyWhenGone } from "../platform/host/socket-peer.ts";
 
 /**
  * An ssh:// endpoint. `path` is the path of shoal's socket on the remote host. It is needed because the default Docker

@@ -1,6 +1,6 @@
 /**
  * Manages the data keys, which encrypt secrets in the cluster state. Fetches the keys from other managers, encrypts
- * values that are still stored in plaintext, and drives key rotation (see sealing/data-keys.ts).
+ * values that are still stored in plaintext, and drives key rotation (see platform/sealing/data-keys.ts).
  */
 import { ClusterError } from "../../core/errors.ts";
 import type { NodeId } from "../../core/ids.ts";
@@ -8,10 +8,14 @@ import type { StoreAction } from "../../core/store/action.ts";
 import type { ClusterView } from "../../core/store/view.ts";
 import type { ManagerAddress } from "../../net/rpc/methods.ts";
 import type { RpcPool } from "../../net/rpc/pool.ts";
-import type { Logger } from "../host/logger.ts";
-import { sealSecretFields } from "../sealing/cluster-secrets.ts";
-import { planActivation, planKeyAcknowledgement, planReseal } from "../sealing/data-keys.ts";
-import { sealSecret, type Vault } from "../sealing/vault.ts";
+import type { Logger } from "../platform/host/logger.ts";
+import { sealSecretFields } from "../platform/sealing/cluster-secrets.ts";
+import {
+  planActivation,
+  planKeyAcknowledgement,
+  planReseal,
+} from "../platform/sealing/data-keys.ts";
+import { sealSecret, type Vault } from "../platform/sealing/vault.ts";
 import type { ManagerRpc } from "./manager-handlers.ts";
 import type { Manager } from "./manager.ts";
 
@@ -111,7 +115,8 @@ export function createDataKeyController(deps: DataKeyDeps): DataKeyController {
    */
   let resealed: { keyId: string; untilMs: number } | undefined;
   /**
-   * Runs the next step of a data key rotation (see sealing/data-keys.ts). Returns the delay in ms until the next call.
+   * Runs the next step of a data key rotation (see platform/sealing/data-keys.ts). Returns the delay in ms until the
+   * next call.
    */
   const advanceRotation = async (manager: Manager): Promise<number> => {
     const dataKeys = manager.readLocal((view) => view.cluster()?.dataKeys);

@@ -8,7 +8,7 @@ import type { NodeObject, NodeRole } from "../../core/objects/node.ts";
 import type { StateOutput } from "../../core/threads/protocol.ts";
 import type { RpcConnection } from "../../net/rpc/peer.ts";
 import { removedNodeError } from "./peer-admission.ts";
-import { createRecent } from "../host/recent.ts";
+import { createRecent } from "../platform/host/recent.ts";
 
 /**
  * The minimum number of removed node IDs to remember. Forgetting older IDs is safe, because the RPC handlers still

@@ -12,13 +12,13 @@ export function imageHandlers(options: {
     "unneeded-blobs": async ({ digests }, connection) => {
       callers.requireLeader();
       const { id } = await callers.node(connection);
-      const { unneededBlobs } = await import("../cluster-images/retention.ts");
+      const { unneededBlobs } = await import("../specs/images/retention.ts");
       return { digests: await manager.read((view) => unneededBlobs(view, id, digests)) };
     },
     "unneeded-images": async ({ images }, connection) => {
       callers.requireLeader();
       await callers.node(connection);
-      const { imageMatcher, neededReferences } = await import("../image-cleanup/needed-images.ts");
+      const { imageMatcher, neededReferences } = await import("../specs/images/needed-images.ts");
       const isNeeded = imageMatcher(await manager.read(neededReferences));
       return { ids: images.filter((image) => !isNeeded(image)).map(({ id }) => id) };
     },

@@ -5,7 +5,7 @@
  */
 import { ClusterError } from "../../core/errors.ts";
 import { clusterLevel, commonLevel, OWN_LEVEL } from "../../core/store/levels.ts";
-import type { Logger } from "../host/logger.ts";
+import type { Logger } from "../platform/host/logger.ts";
 import type { Manager } from "./manager.ts";
 
 const PERIOD_MS = 2_000;

@@ -2,7 +2,7 @@
 import { mkdirSync } from "node:fs";
 import { join } from "node:path";
 import { type DiskWatch, watchDiskSpace } from "./disk-space.ts";
-import type { Logger } from "../host/logger.ts";
+import type { Logger } from "../platform/host/logger.ts";
 import type { Manager } from "./manager.ts";
 
 /** A leader that is low on disk space tries to hand over leadership at this interval. */

@@ -5,11 +5,14 @@ import type { Random } from "../../core/random.ts";
 import type { NetReport } from "../../net/rpc/methods.ts";
 import type { RpcConnection } from "../../net/rpc/peer.ts";
 import type { RpcHandlers } from "../../net/rpc/server.ts";
-import type { Logger } from "../host/logger.ts";
-import { createCertificateSigner, type SignCertificate } from "../sealing/certificate-signer.ts";
-import type { Vault } from "../sealing/vault.ts";
+import type { Logger } from "../platform/host/logger.ts";
+import {
+  createCertificateSigner,
+  type SignCertificate,
+} from "../platform/sealing/identity-signer.ts";
+import type { Vault } from "../platform/sealing/vault.ts";
 import { createCallers } from "./callers.ts";
-import { type BootstrapResponder, certificateHandlers } from "./certificate-handlers.ts";
+import { type BootstrapResponder, certificateHandlers } from "./identity-handlers.ts";
 import { imageHandlers } from "./image-handlers.ts";
 import type { Manager } from "./manager.ts";
 import { membershipHandlers } from "./membership-handlers.ts";

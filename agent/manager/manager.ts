@@ -31,8 +31,12 @@ import {
 } from "../../core/threads/protocol.ts";
 import { lowestEpochOf } from "../../core/raft/peer-filter.ts";
 import { type ClockError, clusterTimeMs, type TlsIdentity } from "../../net/pki/identity.ts";
-import type { Logger } from "../host/logger.ts";
-import { type SpawnWorker, type WorkerClient, workerClient } from "../host/worker-client.ts";
+import type { Logger } from "../platform/host/logger.ts";
+import {
+  type SpawnWorker,
+  type WorkerClient,
+  workerClient,
+} from "../platform/host/worker-client.ts";
 import { createApplyTracker } from "./applied.ts";
 import type { DiskSpace } from "./disk-space.ts";
 import { STALE_AFTER_MS } from "./leader-watch.ts";

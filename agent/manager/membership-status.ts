@@ -6,7 +6,7 @@
 import { ClusterError } from "../../core/errors.ts";
 import type { NodeId } from "../../core/ids.ts";
 import type { RaftStatus } from "../../core/threads/protocol.ts";
-import type { Logger } from "../host/logger.ts";
+import type { Logger } from "../platform/host/logger.ts";
 import type { DiskSpace } from "./disk-space.ts";
 import { createLeaderWatch, type LeaderWatch, STALE_AFTER_MS } from "./leader-watch.ts";
 

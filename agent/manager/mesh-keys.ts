@@ -9,9 +9,9 @@ import { newId } from "../../core/ids.ts";
 import type { MeshKey } from "../../core/objects/cluster.ts";
 import type { Random } from "../../core/random.ts";
 import type { StateOutput } from "../../core/threads/protocol.ts";
-import type { Logger } from "../host/logger.ts";
+import type { Logger } from "../platform/host/logger.ts";
 import type { Manager } from "./manager.ts";
-import { sealMeshKey, type Vault } from "../sealing/vault.ts";
+import { sealMeshKey, type Vault } from "../platform/sealing/vault.ts";
 
 const PERIOD_MS = 5_000;
 const KEY_BYTES = 32;

@@ -8,7 +8,7 @@ import type { Random } from "../../core/random.ts";
 import { ATTACHMENT_NAMES_LEVEL, requireLevel } from "../../core/store/levels.ts";
 import type { NetReport } from "../../net/rpc/methods.ts";
 import type { RpcHandlers } from "../../net/rpc/server.ts";
-import { createSerialQueue } from "../host/serial-queue.ts";
+import { createSerialQueue } from "../platform/host/serial-queue.ts";
 import type { Callers } from "./callers.ts";
 import { allocateWithRetry } from "./choose-free.ts";
 import type { Manager } from "./manager.ts";

@@ -1,7 +1,7 @@
 /** Logs node state changes on the leader. */
 import type { ClusterView } from "../../core/store/view.ts";
 import type { ClusterEvents } from "./cluster-events.ts";
-import type { Logger } from "../host/logger.ts";
+import type { Logger } from "../platform/host/logger.ts";
 
 export function logNodeStates(options: {
   events: ClusterEvents;

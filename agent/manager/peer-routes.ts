@@ -16,8 +16,8 @@ import type {
   ConsensusOutput,
 } from "../../core/threads/protocol.ts";
 import type { TlsIdentity } from "../../net/pki/identity.ts";
-import { DEFAULT_RPC_PORT } from "../host/address.ts";
-import type { WorkerClient } from "../host/worker-client.ts";
+import { DEFAULT_RPC_PORT } from "../platform/host/address.ts";
+import type { WorkerClient } from "../platform/host/worker-client.ts";
 import type { MembershipStatus } from "./membership-status.ts";
 
 export type PeerRoutes = {

@@ -29,8 +29,8 @@ import type {
   ConsensusOutput,
 } from "../../core/threads/protocol.ts";
 import { withTimeout } from "../../net/rpc/timeout.ts";
-import { createRecent } from "../host/recent.ts";
-import type { WorkerClient } from "../host/worker-client.ts";
+import { createRecent } from "../platform/host/recent.ts";
+import type { WorkerClient } from "../platform/host/worker-client.ts";
 import type { ApplyTracker, ExpectedOutcome } from "./applied.ts";
 import { type LeaderWatch, REFUSE_AFTER_MS } from "./leader-watch.ts";
 import type { ReadBarrier } from "./read-barrier.ts";

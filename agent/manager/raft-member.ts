@@ -1,7 +1,7 @@
 /** Keeps a manager in the Raft group: joins it, rejoins after a removal, and announces a changed address. */
 import { ClusterError, isSystemError } from "../../core/errors.ts";
 import type { ManagerAddress } from "../../net/rpc/methods.ts";
-import type { Logger } from "../host/logger.ts";
+import type { Logger } from "../platform/host/logger.ts";
 import type { AskManagers } from "./ask-managers.ts";
 import type { DataKeyController } from "./data-key-controller.ts";
 import type { ManagerRpc } from "./manager-handlers.ts";

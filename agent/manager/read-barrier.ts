@@ -10,7 +10,7 @@ import type {
   ConsensusInput,
   ConsensusOutput,
 } from "../../core/threads/protocol.ts";
-import type { WorkerClient } from "../host/worker-client.ts";
+import type { WorkerClient } from "../platform/host/worker-client.ts";
 import type { ApplyTracker } from "./applied.ts";
 import { REFUSE_AFTER_MS, STALE_AFTER_MS } from "./leader-watch.ts";
 import type { MembershipStatus } from "./membership-status.ts";

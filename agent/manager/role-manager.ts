@@ -10,7 +10,7 @@ import { ClusterError } from "../../core/errors.ts";
 import { majority } from "../../core/raft/quorum.ts";
 import type { NodeId } from "../../core/ids.ts";
 import type { Change } from "../../core/store/action.ts";
-import type { Logger } from "../host/logger.ts";
+import type { Logger } from "../platform/host/logger.ts";
 import type { Manager } from "./manager.ts";
 
 const PERIOD_MS = 1_000;

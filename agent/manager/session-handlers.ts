@@ -17,8 +17,8 @@ import { createHeartbeatBatch } from "../../net/rpc/heartbeat-batch.ts";
 import { sessionKeepaliveMs } from "../../net/rpc/keepalive.ts";
 import type { RpcConnection } from "../../net/rpc/peer.ts";
 import type { RpcHandlers } from "../../net/rpc/server.ts";
-import type { Logger } from "../host/logger.ts";
-import { openAssignments, type Vault } from "../sealing/vault.ts";
+import type { Logger } from "../platform/host/logger.ts";
+import { openAssignments, type Vault } from "../platform/sealing/vault.ts";
 import type { Callers } from "./callers.ts";
 import type { Manager } from "./manager.ts";
 

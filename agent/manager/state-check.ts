@@ -13,7 +13,7 @@ import type { Random } from "../../core/random.ts";
 import type { RpcMethods } from "../../net/rpc/methods.ts";
 import type { RpcConnection } from "../../net/rpc/peer.ts";
 import type { RpcHandlers } from "../../net/rpc/server.ts";
-import type { Logger } from "../host/logger.ts";
+import type { Logger } from "../platform/host/logger.ts";
 import type { Manager } from "./manager.ts";
 
 /**

@@ -3,9 +3,9 @@
  * against the Docker Engine, and the engine's built-in swarm now holds the port.
  */
 import { ClusterError } from "../../core/errors.ts";
-import { createEngine } from "../engine/client.ts";
-import { isInSwarm } from "../engine/swarm.ts";
-import { BESIDE_SWARM, LEAVING_SWARM_WARNING } from "../host/beside-swarm.ts";
+import { createEngine } from "../platform/engine/client.ts";
+import { isInSwarm } from "../platform/engine/swarm.ts";
+import { BESIDE_SWARM, LEAVING_SWARM_WARNING } from "../platform/host/beside-swarm.ts";
 
 /**
  * Explains an "address in use" error if the engine's own swarm mode holds the port, and says how to fix it. Returns

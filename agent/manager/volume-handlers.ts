@@ -1,11 +1,11 @@
-/** The leader's RPC handler for the nodes' reports of their volumes. See agent/inventory/DESIGN.md. */
+/** The leader's RPC handler for the nodes' reports of their volumes. See agent/features/volumes/inventory/DESIGN.md. */
 import { ClusterError, type ErrorCode } from "../../core/errors.ts";
 import type { NodeId } from "../../core/ids.ts";
 import { planFirstReport } from "../../core/inventory/first-report.ts";
 import { requireLevel, VOLUMES_LEVEL } from "../../core/store/levels.ts";
 import { planVolumeReport } from "../../core/volumes/reports.ts";
 import type { RpcHandlers } from "../../net/rpc/server.ts";
-import type { Logger } from "../host/logger.ts";
+import type { Logger } from "../platform/host/logger.ts";
 import type { Callers } from "./callers.ts";
 import type { Manager } from "./manager.ts";
 import { removedNodeError } from "./peer-admission.ts";

@@ -2,11 +2,11 @@
 import { ClusterError } from "../../core/errors.ts";
 import { signExternally } from "../../net/pki/external-ca.ts";
 import { createKeyAndCsr } from "../../net/pki/issue.ts";
-import type { LogDeps } from "../logs/collect.ts";
-import { openLogLink } from "../logs/link.ts";
+import type { LogDeps } from "../features/monitoring/logs/collect.ts";
+import { openLogLink } from "../features/monitoring/logs/link.ts";
 import { currentReadMark } from "../manager/stale.ts";
-import { planRotation } from "../sealing/data-keys.ts";
-import { LOCKED } from "../sealing/lock.ts";
+import { planRotation } from "../platform/sealing/data-keys.ts";
+import { LOCKED } from "../platform/sealing/lock.ts";
 import { CONNECT_TIMEOUT_MS, reportBug } from "./host-deps.ts";
 import { callOnLeader, clusterStatus } from "./leader-calls.ts";
 import type { Lifecycle } from "./lifecycle/context.ts";
@@ -110,7 +110,7 @@ export function createApiDeps(life: Lifecycle, host: NodeHost, steps: LifecycleS
       const parts = managerOf(state);
       const manager = state.type === "member" && parts ? { ...parts, pool: state.pool } : { why };
       const { nodeId } = state.identity;
-      const { createDoctorRouter } = await import("../doctor/ask.ts");
+      const { createDoctorRouter } = await import("../features/monitoring/doctor/ask.ts");
       return createDoctorRouter({ doctor: host.doctor, nodeId, manager }).examine(ref);
     },
     callLeader,
@@ -184,7 +184,7 @@ async function backup(
 ): Promise<Uint8Array> {
   const { clusterId, nodeId } = member.identity;
   const mark = currentReadMark();
-  const { encodeBackup } = await import("./backup/backup.ts");
+  const { encodeBackup } = await import("./state-archive/archive.ts");
   let isStale = false;
   const { index, data } = await manager.snapshot((staleness) => {
     isStale = true;
@@ -273,6 +273,6 @@ async function metrics(
 
 async function certificateMetrics(manager: ManagerComponents["manager"], nowMs: number) {
   if (!manager.readLocal((view) => view.cluster()?.ingress)) return {};
-  const { certificateSamples } = await import("../certificates/metrics.ts");
+  const { certificateSamples } = await import("../features/ingress/certificates/metrics.ts");
   return { ingressCertificates: manager.readLocal((view) => certificateSamples(view, nowMs)) };
 }

@@ -1,8 +1,8 @@
-/** Connects backups (agent/backups) to this node. Their code is imported when it is first needed. */
-import type { DriverDeps } from "../backups/steps.ts";
-import type { JobTable } from "../backups/job-table.ts";
+/** Connects backups (agent/features/volumes/backups) to this node. Their code is imported when it is first needed. */
+import type { DriverDeps } from "../features/volumes/backups/steps.ts";
+import type { JobTable } from "../features/volumes/backups/job-table.ts";
 import { askNode } from "../manager/ask-nodes.ts";
-import type { Drivers } from "../operations/runner.ts";
+import type { Drivers } from "../manager/operation-runner.ts";
 import { recordBackupTime } from "./lifecycle/manager-status.ts";
 import type { NodeHost } from "./lifecycle/node-host.ts";
 import type { ManagerComponents, Member } from "./lifecycle/state.ts";
@@ -12,7 +12,7 @@ const jobTables = new WeakMap<Member, Promise<JobTable>>();
 
 export function backupJobHandler(host: NodeHost, member: Member): JobTable {
   const load = async () => {
-    const { createJobTable } = await import("../backups/job-table.ts");
+    const { createJobTable } = await import("../features/volumes/backups/job-table.ts");
     return createJobTable({
       socketPath: host.options.engineSocket,
       nodeId: member.identity.nodeId,
@@ -45,7 +45,7 @@ export function backupDrivers(
       ),
   };
   const encodeState = async () => {
-    const { encodeBackup } = await import("./backup/backup.ts");
+    const { encodeBackup } = await import("./state-archive/archive.ts");
     let isStale = false;
     const { index, data } = await manager.snapshot(() => {
       isStale = true;
@@ -55,10 +55,12 @@ export function backupDrivers(
     return encodeBackup({ header, snapshot: data, dataKeys: vault.keys() });
   };
   return {
-    backup: async (run) => (await import("../backups/backup-driver.ts")).driveBackup(deps, run),
-    restore: async (run) => (await import("../backups/restore-driver.ts")).driveRestore(deps, run),
+    backup: async (run) =>
+      (await import("../features/volumes/backups/backup-driver.ts")).driveBackup(deps, run),
+    restore: async (run) =>
+      (await import("../features/volumes/backups/restore-driver.ts")).driveRestore(deps, run),
     "cluster-backup": async (run) => {
-      const { driveClusterBackup } = await import("../backups/cluster-state.ts");
+      const { driveClusterBackup } = await import("../features/volumes/backups/cluster-state.ts");
       const onSaved = () => recordBackupTime(dataDir, clock.nowMs());
       return driveClusterBackup(
         { vault, socketPath: options.engineSocket, nodeId, encodeState, onSaved },

@@ -1,6 +1,6 @@
 /** Connects the health monitor (../health) to a running manager. */
 import { ClusterError } from "../../core/errors.ts";
-import type { HealthMonitor } from "../health/monitor.ts";
+import type { HealthMonitor } from "../features/monitoring/health/monitor.ts";
 import type { Manager } from "../manager/manager.ts";
 import { currentReadMark } from "../manager/stale.ts";
 import { reportBug } from "./host-deps.ts";
@@ -20,7 +20,7 @@ export function lazyHealthMonitor(
 ): () => Promise<HealthMonitor> {
   const localNode = () => statusOf(life, host);
   const load = async () => {
-    const { createHealthMonitor } = await import("../health/monitor.ts");
+    const { createHealthMonitor } = await import("../features/monitoring/health/monitor.ts");
     return createHealthMonitor({
       read: (read) => {
         // The monitor must work without a leader, even if no HTTP request has allowed a stale read.

@@ -4,14 +4,14 @@
  */
 import { join } from "node:path";
 import { startRpcServer } from "../../net/rpc/server.ts";
-import { DEFAULT_RPC_PORT, parseHostPort } from "../host/address.ts";
+import { DEFAULT_RPC_PORT, parseHostPort } from "../platform/host/address.ts";
 import { ballastPathOf } from "../manager/disk-space.ts";
 import { watchManagerDisk } from "../manager/manager-disk.ts";
 import { type ManagerRpc, managerRpc } from "../manager/manager-handlers.ts";
 import { type Manager, startManager } from "../manager/manager.ts";
 import { explainTakenPort } from "../manager/taken-port.ts";
-import type { SignCertificate } from "../sealing/certificate-signer.ts";
-import { loadStorageKey } from "../sealing/storage-key.ts";
+import type { SignCertificate } from "../platform/sealing/identity-signer.ts";
+import { loadStorageKey } from "../platform/sealing/storage-key.ts";
 import { startManagerServices } from "./manager-services.ts";
 import { textOf } from "./host-deps.ts";
 import type { LifecycleDeps, ThreadsOptions } from "./lifecycle/context.ts";
@@ -40,7 +40,7 @@ export function createManagerDeps(host: NodeHost, sign: SignCertificate): Manage
         sign,
         ...(bootstrap ? { form: bootstrap.answer } : {}),
         netDoctor: async (ref) => {
-          const { createDoctorRouter } = await import("../doctor/ask.ts");
+          const { createDoctorRouter } = await import("../features/monitoring/doctor/ask.ts");
           const parts = { manager, rpc, pool: member.pool };
           return createDoctorRouter({ doctor, nodeId, manager: parts }).examineAll(parts, ref);
         },

@@ -7,7 +7,7 @@ import type { NodeState } from "../../core/objects/node.ts";
 import type { RaftStatus } from "../../core/threads/protocol.ts";
 import type { ClusterView } from "../../core/store/view.ts";
 import { type ProxyMetrics, type RouteMetrics, STATUS_CLASSES } from "../../net/proxy/status.ts";
-import type { CertificateSample } from "../certificates/metrics.ts";
+import type { CertificateSample } from "../features/ingress/certificates/metrics.ts";
 import type { LocalNode } from "./lifecycle/node-api.ts";
 
 export type NodeMetrics = {

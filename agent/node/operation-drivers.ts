@@ -1,7 +1,7 @@
 /** Connects each kind of operation to its driver. A driver's code is imported when it is first needed. */
-import { maintenanceDrivers } from "../maintenance/drivers.ts";
+import { maintenanceDrivers } from "../features/maintenance/drivers.ts";
 import { askNode } from "../manager/ask-nodes.ts";
-import type { Drivers } from "../operations/runner.ts";
+import type { Drivers } from "../manager/operation-runner.ts";
 import { backupDrivers } from "./backup-wiring.ts";
 import type { Lifecycle } from "./lifecycle/context.ts";
 import type { NodeHost } from "./lifecycle/node-host.ts";
@@ -19,7 +19,7 @@ export function operationDrivers(
     move: async (run) => (await import("./volume-moves.ts")).runMove(host, member, run),
     ...backupDrivers(host, member, parts),
     removal: async (run) => {
-      const { driveRemoval } = await import("../inventory/removal-driver.ts");
+      const { driveRemoval } = await import("../features/volumes/inventory/removal-driver.ts");
       const { id: operationId, details } = run.operation;
       const local = queryHandlers(host, member);
       const nodes = { selfId: member.identity.nodeId, local, sessionOf: parts.rpc.sessionOf };

@@ -1,5 +1,5 @@
 /** This node's handlers for the queries in net/rpc/node-queries.ts. */
-import { createEngine } from "../engine/client.ts";
+import { createEngine } from "../platform/engine/client.ts";
 import type { QueryHandlers } from "../manager/ask-nodes.ts";
 import type { NodeHost } from "./lifecycle/node-host.ts";
 import type { Member } from "./lifecycle/state.ts";
@@ -23,9 +23,9 @@ export function queryHandlers(host: NodeHost, member: Member): QueryHandlers {
     "volumes-here": async (params) => (await host.volumeQueries()).inspect(params),
     "volume-remove": async (params) => (await host.volumeQueries()).remove(params),
     "engine-call": async (params) =>
-      (await import("../swarm-import/engine-calls.ts")).callEngine(engine, log, params),
+      (await import("../features/import/engine-calls.ts")).callEngine(engine, log, params),
     "secret-reader": async (params) =>
-      (await import("../swarm-import/secret-reader.ts")).serveSecretReader(engine, params),
+      (await import("../features/import/secret-reader.ts")).serveSecretReader(engine, params),
     "net-count": async () => ({ ports: await host.countConnections() }),
     "backup-job": backupJobHandler(host, member),
     "revocations-here": async () => host.revocations.report(),

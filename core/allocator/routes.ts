@@ -1,4 +1,4 @@
-/** Stores the HTTP routes that each service holds (agent/ingress/DESIGN.md). */
+/** Stores the HTTP routes that each service holds (agent/features/ingress/routes/DESIGN.md). */
 import { grantRoutes } from "../ingress/ownership.ts";
 import { type PlanDraft, updateService } from "../placement/plan-draft.ts";
 

@@ -1,6 +1,6 @@
 /**
  * Lets a host take over the volume records and stateful slots of the node that it was before it rejoined the cluster or
- * restored a backup. See agent/inventory/DESIGN.md.
+ * restored a backup. See agent/features/volumes/inventory/DESIGN.md.
  */
 import type { NodeId } from "../ids.ts";
 import { hasLeft, type NodeObject } from "../objects/node.ts";

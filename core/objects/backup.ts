@@ -1,4 +1,7 @@
-/** Backup settings, and the state of operations that back up or restore data. See agent/backups/DESIGN.md. */
+/**
+ * Backup settings, and the state of operations that back up or restore data. See
+ * agent/features/volumes/backups/DESIGN.md.
+ */
 import type { NodeId, UnixMs } from "../ids.ts";
 
 export const KEEP_PERIODS = ["last", "hourly", "daily", "weekly", "monthly", "yearly"] as const;

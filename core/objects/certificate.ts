@@ -1,4 +1,4 @@
-/** The TLS certificates of the HTTP ingress (agent/certificates/DESIGN.md). */
+/** The TLS certificates of the HTTP ingress (agent/features/ingress/certificates/DESIGN.md). */
 import type { UnixMs } from "../ids.ts";
 import type { ObjectMeta } from "./object-meta.ts";
 

@@ -1,4 +1,4 @@
-/** The node labels that enable the removal of unused images. See agent/image-cleanup/DESIGN.md. */
+/** The node labels that enable the removal of unused images. See agent/features/images/cleanup/DESIGN.md. */
 import { parseGoDurationMs } from "./go-duration.ts";
 import type { Labels } from "./object-meta.ts";
 

@@ -1,4 +1,4 @@
-/** An image that the cluster stores itself. Only this record is replicated (agent/cluster-images/DESIGN.md). */
+/** An image that the cluster stores itself. Only this record is replicated (agent/features/images/store/DESIGN.md). */
 import type { NodeId, UnixMs } from "../ids.ts";
 import type { ObjectMeta } from "./object-meta.ts";
 

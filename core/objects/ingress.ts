@@ -1,4 +1,4 @@
-/** The settings and routes of the HTTP ingress (agent/ingress/DESIGN.md). */
+/** The settings and routes of the HTTP ingress (agent/features/ingress/routes/DESIGN.md). */
 
 /** The name of the global service that runs the proxy. */
 export const PROXY_SERVICE_NAME = "shoal-ingress";

@@ -22,7 +22,8 @@ export type NodeState = "unknown" | "down" | "ready" | "disconnected";
 
 /**
  * The node label that names the node's site, which is a location whose nodes share a WAN link. Nodes in the same site
- * fetch images from each other instead of each pulling them over that link (agent/images/DESIGN.md).
+ * fetch images from each other instead of each pulling them over that link
+ * (agent/features/images/site-cache/DESIGN.md).
  */
 export const SITE_LABEL = "shoal.site";
 

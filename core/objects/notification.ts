@@ -1,4 +1,4 @@
-/** Notification destinations and silences (agent/notifications/DESIGN.md). */
+/** Notification destinations and silences (agent/features/monitoring/notifications/DESIGN.md). */
 import type { UnixMs } from "../ids.ts";
 import type { ObjectMeta } from "./object-meta.ts";
 

@@ -1,4 +1,4 @@
-/** Revoked client certificates of the TLS API (agent/revocation/DESIGN.md). */
+/** Revoked client certificates of the TLS API (agent/platform/revocation/DESIGN.md). */
 import type { UnixMs } from "../ids.ts";
 
 /** The limit is low because every node receives the whole list with its settings. */

@@ -40,7 +40,9 @@ export type StackRevision = {
   author?: string;
   /** The original Compose files. */
   files: { name: string; text: string }[];
-  /** The variables and referenced files, for edits (agent/stacks/stored-inputs.ts). Absent below feature level 3. */
+  /**
+   * The variables and referenced files, for edits (agent/specs/stacks/stored-inputs.ts). Absent below feature level 3.
+   */
   sealedInputs?: string;
   model: StackModel;
   /** Each service's image, pinned to its digest at deployment, so that a rollback is unaffected by moved tags. */
@@ -70,7 +72,7 @@ export type DeploymentFailure = {
   rollbackError?: string;
 };
 
-/** The settings with which the leader supervises a deployment (agent/rollout/DESIGN.md). */
+/** The settings with which the leader supervises a deployment (agent/features/deploy/DESIGN.md). */
 export type Supervision = {
   onFailure: "keep" | "rollback";
   stableMs?: number;

@@ -1,7 +1,7 @@
 /**
  * Standby tasks let a cron job run while no manager is reachable. A standby task is prepared on its node, with its
  * image, addresses and secrets, and keeps the desired state `ready`. The node starts it at the scheduled times while it
- * is disconnected, in agreement with the other nodes that hold one (agent/reconciler/standby-runs.ts).
+ * is disconnected, in agreement with the other nodes that hold one (agent/runtime/reconciler/standby-runs.ts).
  *
  * A standby task is not part of any run, reserves no resources, and is not listed among its service's tasks.
  * core/orchestrator/standby-tasks.ts creates and removes them.

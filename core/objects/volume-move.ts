@@ -1,4 +1,4 @@
-/** The state of an operation that moves volumes to another node. See agent/volume-move/DESIGN.md. */
+/** The state of an operation that moves volumes to another node. See agent/features/volumes/move/DESIGN.md. */
 import type { NodeId, UnixMs } from "../ids.ts";
 
 export type MoveDetails = {

@@ -1,4 +1,4 @@
-/** The state of an operation that deletes one copy of a volume. See agent/inventory/DESIGN.md. */
+/** The state of an operation that deletes one copy of a volume. See agent/features/volumes/inventory/DESIGN.md. */
 import type { VolumeCopy } from "./volume.ts";
 
 export type RemovalDetails = VolumeCopy & { kind: "removal" };

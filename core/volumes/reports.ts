@@ -1,4 +1,6 @@
-/** Compares a node's report of its volumes with the cluster's records. See agent/inventory/DESIGN.md. */
+/**
+ * Compares a node's report of its volumes with the cluster's records. See agent/features/volumes/inventory/DESIGN.md.
+ */
 import type { RaftIndex } from "../ids.ts";
 import type { NodeObject } from "../objects/node.ts";
 import { type Operation, volumeLock } from "../objects/operation.ts";

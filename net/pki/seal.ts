@@ -2,8 +2,9 @@
  * Encrypts secrets at rest with AES-256-GCM and a random nonce. `context` is authenticated as associated data, so one
  * ciphertext cannot be substituted for another. The output is the base64 of nonce, ciphertext and tag.
  *
- * Callers supply the key: the cluster's data key (agent/sealing/vault.ts), a manager's key for its private files
- * (agent/sealing/lock.ts), or a node's key for its local task store (agent/reconciler/sealed-items.ts).
+ * Callers supply the key: the cluster's data key (agent/platform/sealing/vault.ts), a manager's key for its private
+ * files (agent/platform/sealing/lock.ts), or a node's key for its local task store
+ * (agent/runtime/reconciler/sealed-items.ts).
  */
 import { createCipheriv, createDecipheriv, randomBytes } from "node:crypto";
 import { ClusterError } from "../../core/errors.ts";

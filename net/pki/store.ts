@@ -1,6 +1,6 @@
 /**
  * Stores a node's key and certificates under the data directory: `pki/ca.pem`, `pki/node.pem` and `pki/node.key` (mode
- * 0600). The key may be encrypted, as a manager's is (agent/sealing/lock.ts).
+ * 0600). The key may be encrypted, as a manager's is (agent/platform/sealing/lock.ts).
  *
  * Each file is replaced atomically. To keep the key and certificate consistent across a crash, a new key is first
  * written to `node.key.next`, and renaming the certificate commits the pair. loadPki() completes an interrupted update.

@@ -1,4 +1,4 @@
-/** The restic jobs that a node runs for the leader, and their results. See agent/backups/DESIGN.md. */
+/** The restic jobs that a node runs for the leader, and their results. See agent/features/volumes/backups/DESIGN.md. */
 import { z } from "zod";
 import { KEEP_PERIODS } from "../../core/objects/backup.ts";
 

@@ -1,4 +1,7 @@
-/** The messages with which a node fetches the certificates of its ingress proxy (agent/certificates/DESIGN.md). */
+/**
+ * The messages with which a node fetches the certificates of its ingress proxy
+ * (agent/features/ingress/certificates/DESIGN.md).
+ */
 import { z } from "zod";
 import type { ProxyCertificate } from "../../core/objects/ingress.ts";
 

@@ -1,4 +1,7 @@
-/** The schemas of the RPCs for image cleanup (agent/image-cleanup) and cluster images (agent/cluster-images). */
+/**
+ * The schemas of the RPCs for image cleanup (agent/features/images/cleanup) and cluster images
+ * (agent/features/images/store).
+ */
 import { z } from "zod";
 import { LAYER_DIGEST } from "./limits.ts";
 

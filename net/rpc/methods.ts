@@ -316,7 +316,7 @@ const PROTOCOL_METHODS = {
    * 0.2.0 do not have this method.
    */
   "unneeded-images": { role: "worker", params: localImages, result: returns<{ ids: string[] }>() },
-  /** Returns those of the caller's blobs of cluster images that it can delete (agent/cluster-images/DESIGN.md). */
+  /** Returns those of the caller's blobs of cluster images that it can delete (agent/features/images/store/DESIGN.md). */
   "unneeded-blobs": {
     role: "worker",
     params: blobDigests,
@@ -407,9 +407,9 @@ const PROTOCOL_METHODS = {
   /** The older form of `stream-open`, for nodes on version 0.2.0. The stream's protocol is always "http". */
   "line-open": { role: "manager", params: streamRequest, result: returns() },
   /**
-   * Returns the next chunk of an image layer to another node with the same `shoal.site` label (agent/images/DESIGN.md).
-   * The called node downloads the layer from the registry if necessary, and returns an empty chunk if no data arrives
-   * within a few seconds.
+   * Returns the next chunk of an image layer to another node with the same `shoal.site` label
+   * (agent/features/images/site-cache/DESIGN.md). The called node downloads the layer from the registry if necessary,
+   * and returns an empty chunk if no data arrives within a few seconds.
    */
   "layer-part": {
     role: "worker",
@@ -423,7 +423,7 @@ const PROTOCOL_METHODS = {
   },
   /**
    * Reports a registry's rate limit to another node of the site, if `pause` is set, and returns the pause that this
-   * node knows for the quota (agent/images/site-rate-limits.ts).
+   * node knows for the quota (agent/features/images/site-cache/site-rate-limits.ts).
    */
   "registry-pause": {
     role: "worker",
@@ -531,7 +531,7 @@ const NOTE_TABLE = {
   /** Flow control for a log stream: allows the node to send `bytes` more bytes. */
   "logs-grant": { role: "manager", body: z.object({ stream: count, bytes: count }) },
   "logs-close": { role: "manager", body: z.object({ stream: count }) },
-  /** Carries whole log records (agent/logs/record.ts). */
+  /** Carries whole log records (agent/features/monitoring/logs/record.ts). */
   "logs-data": { role: "worker", body: z.object({ stream: count, data: bytes }), isBulk: true },
   /**
    * Ends a log stream. It uses the same low-priority send queue as `logs-data` (`isBulk`), so that it cannot overtake

@@ -219,7 +219,7 @@ export const logTask = z.object({
   since: shortText.exactOptional(),
 });
 
-/** Requests the logs of tasks on one node (agent/logs/DESIGN.md). */
+/** Requests the logs of tasks on one node (agent/features/monitoring/logs/DESIGN.md). */
 export const logOpen = z.object({
   nodeId: shortText,
   tasks: z.array(logTask).max(LOG_TASKS_MAX),
@@ -257,7 +257,7 @@ export const registryPause = z.object({ restMs: count, message: text });
 
 // ---- results of node queries ------------------------------------------------------------------------
 
-/** The result of one check by `shoal net doctor` (agent/doctor/DESIGN.md). */
+/** The result of one check by `shoal net doctor` (agent/features/monitoring/doctor/DESIGN.md). */
 export const netFinding = z.object({
   /** The name of the check, such as mesh, tunnel or managers. */
   check: z.string(),
@@ -313,7 +313,7 @@ export const usagePoint = z
   .object({ atMs: z.number(), ...usage.shape })
   .omit({ memoryLimitBytes: true });
 
-/** The resource usage that one node reports (agent/usage). */
+/** The resource usage that one node reports (agent/runtime/usage). */
 export const nodeUsage = z.object({
   host: usage
     .extend({

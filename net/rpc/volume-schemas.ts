@@ -1,4 +1,4 @@
-/** The schemas of the RPCs that report and inspect a node's volumes (agent/inventory/DESIGN.md). */
+/** The schemas of the RPCs that report and inspect a node's volumes (agent/features/volumes/inventory/DESIGN.md). */
 import { z } from "zod";
 import { VOLUMES_PER_NODE_MAX } from "../../core/objects/volume.ts";
 import { RECORDS_PER_NODE_MAX } from "../../core/volumes/reports.ts";

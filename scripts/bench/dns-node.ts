@@ -5,7 +5,7 @@
  * as JSON and exits.
  */
 import { MessageChannel, Worker } from "node:worker_threads";
-import { workerClient } from "../../agent/host/worker-client.ts";
+import { workerClient } from "../../agent/platform/host/worker-client.ts";
 import type { AssignmentItem } from "../../core/dispatcher/assignment.ts";
 import { createDnsLink } from "../../net/dns/link.ts";
 import { changeTable } from "../../net/endpoints/name-change.ts";

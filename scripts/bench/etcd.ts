@@ -4,7 +4,7 @@
 import { mkdirSync, readlinkSync, writeFileSync } from "node:fs";
 import { dirname, join } from "node:path";
 import type { TlsIdentity } from "../../net/pki/identity.ts";
-import { buildArtifact } from "../../test/lab/apps/images.ts";
+import { buildArtifact } from "../../test/lab/support/apps/images.ts";
 import { CommandError, run, waitFor } from "../lab/command.ts";
 import { freePorts, residentMiB } from "./raft-cluster.ts";
 import { note } from "./rows.ts";

@@ -3,7 +3,7 @@ import { writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { PROXY_SERVICE_NAME } from "../../core/objects/ingress.ts";
 import { REMOVE_FORWARDING_HEADERS } from "../../net/proxy/render.ts";
-import { buildArtifact, importImage } from "../../test/lab/apps/images.ts";
+import { buildArtifact, importImage } from "../../test/lab/support/apps/images.ts";
 import { waitFor } from "../lab/command.ts";
 import type { Lab } from "../lab/lab.ts";
 import { PROXY_IMAGE } from "../lab/proxy-image.ts";

@@ -5,7 +5,7 @@
  * affects all paths equally.
  */
 import { join } from "node:path";
-import { bunMounts } from "../../test/lab/traffic/bun-container.ts";
+import { bunMounts } from "../../test/lab/support/traffic/bun-container.ts";
 import { waitFor } from "../lab/command.ts";
 import type { Lab } from "../lab/lab.ts";
 import { createBenchLab } from "./checkout.ts";

@@ -4,7 +4,7 @@
  */
 import { writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { buildArtifact } from "../../test/lab/apps/images.ts";
+import { buildArtifact } from "../../test/lab/support/apps/images.ts";
 import { run, waitFor } from "../lab/command.ts";
 import type { Host } from "../lab/host.ts";
 import { IMAGE } from "../lab/image.ts";

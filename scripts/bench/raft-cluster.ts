@@ -4,7 +4,7 @@
 import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { buildInitialCluster } from "../../agent/node/lifecycle/initial-objects.ts";
-import { systemRandom } from "../../agent/host/random.ts";
+import { systemRandom } from "../../agent/platform/host/random.ts";
 import { assert } from "../../core/assert.ts";
 import { OWN_LEVEL } from "../../core/store/levels.ts";
 import type { RaftStatus } from "../../core/threads/protocol.ts";

@@ -5,7 +5,7 @@
  * benchmark can tell when hosts know of all tasks.
  */
 import { startSession } from "../../agent/node/session/session.ts";
-import { systemRandom } from "../../agent/host/random.ts";
+import { systemRandom } from "../../agent/platform/host/random.ts";
 import type { AssignmentItem, AssignmentsMessage } from "../../core/dispatcher/assignment.ts";
 import type { PeerIds } from "../../core/dispatcher/unnamed-endpoints.ts";
 import { ClusterError } from "../../core/errors.ts";

@@ -8,7 +8,7 @@
  * and `--timeout SECONDS`, after which the benchmark gives up on a step.
  */
 import { join } from "node:path";
-import { systemRandom } from "../../agent/host/random.ts";
+import { systemRandom } from "../../agent/platform/host/random.ts";
 import { newId } from "../../core/ids.ts";
 import { type ServiceSpec, TASKS_PER_SERVICE_MAX } from "../../core/objects/service.ts";
 import type { StoreAction } from "../../core/store/action.ts";

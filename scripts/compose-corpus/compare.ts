@@ -6,9 +6,9 @@ import { readFileSync, statSync } from "node:fs";
 import { posix, resolve } from "node:path";
 import { isDeepStrictEqual } from "node:util";
 import type { Project } from "../../agent/client/project/load.ts";
-import type { ComposeResult } from "../../agent/stacks/compose/model.ts";
-import { serviceName } from "../../agent/stacks/compose/names.ts";
-import { parseDurationNs, parseSizeBytes } from "../../agent/stacks/compose/units.ts";
+import type { ComposeResult } from "../../agent/specs/stacks/compose/model.ts";
+import { serviceName } from "../../agent/specs/stacks/compose/names.ts";
+import { parseDurationNs, parseSizeBytes } from "../../agent/specs/stacks/compose/units.ts";
 import { isJob, type ServiceSpec } from "../../core/objects/service.ts";
 import { expandVariable, sampleTemplateContext } from "../../core/objects/template.ts";
 

@@ -11,13 +11,13 @@ export type Job = Cost & {
 
 /** These count lost requests: a client that gets no CPU for as long as a task drains loses some. */
 const EXCLUSIVE_FILES = [
-  "lossless",
-  "large-services",
-  "chaos",
-  "upgrade",
-  "engines",
-  "deploy-remote",
-  "ingress-proxy",
+  "network/lossless",
+  "services/large-services",
+  "cluster/chaos",
+  "upgrade/upgrade",
+  "services/engines",
+  "deploy/deploy-remote",
+  "ingress/ingress-proxy",
 ].map((name) => `test/lab/${name}.test.ts`);
 /** Starting a process for each of several hundred short files would take longer than the tests. */
 const BATCH_COUNT = 8;

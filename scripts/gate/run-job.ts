@@ -89,7 +89,7 @@ function excerptsOf(output: string): string[] {
   return ends.map((end) => lines.slice(Math.max(0, end - EXCERPT_LINES), end).join("\n"));
 }
 
-/** Prints the end of each agent log that test/lab/lab.ts saved. */
+/** Prints the end of each agent log that test/lab/support/lab.ts saved. */
 function printAgentLogs(logsDir: string): void {
   if (!existsSync(logsDir)) return;
   for (const path of readdirSync(logsDir, { recursive: true, encoding: "utf8" }).toSorted()) {

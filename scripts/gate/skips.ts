@@ -17,52 +17,52 @@ type AllowedSkip = {
 
 const ALLOWED_SKIPS: readonly AllowedSkip[] = [
   {
-    file: /^test\/lab\/apps\.test\.ts$/,
+    file: /^test\/lab\/deploy\/apps\.test\.ts$/,
     title: /micromamba/,
     why: "Traefik and Docker Compose come from conda-forge, which is optional",
   },
   {
-    file: /^test\/lab\/volume-recovery\.test\.ts$/,
+    file: /^test\/lab\/volumes\/volume-recovery\.test\.ts$/,
     title: /micromamba/,
     why: "the S3 server comes from conda-forge, which is optional",
   },
   {
-    file: /^test\/lab\/mesh-ipvs\.test\.ts$/,
+    file: /^test\/lab\/network\/mesh-ipvs\.test\.ts$/,
     title: /zone/,
     why: "IPVS does not support conntrack zones",
   },
   {
-    file: /^test\/(?:lab\/(?:mesh-ipvs|mesh-encryption|beside-swarm-ipvs)|scripts\/uml)\.test\.ts$/,
+    file: /^test\/(?:lab\/\w+\/(?:mesh-ipvs|mesh-encryption|beside-swarm-ipvs)|scripts\/uml)\.test\.ts$/,
     appliesHere: () => process.arch !== "x64",
     why: "Debian builds User-Mode Linux for x86-64 only",
   },
   {
-    file: /^test\/lab\/cpu\.test\.ts$/,
+    file: /^test\/lab\/install\/cpu\.test\.ts$/,
     appliesHere: () => process.arch !== "x64",
     why: "the tests emulate other CPUs on an x86-64 machine",
   },
   {
-    file: /^test\/lab\/compose\.test\.ts$/,
+    file: /^test\/lab\/deploy\/compose\.test\.ts$/,
     title: /needs docker CLI \d+/,
     why: "the distribution's docker CLI is older than the Compose keys under test",
   },
   {
-    file: /^test\/lab\/why\.test\.ts$/,
+    file: /^test\/lab\/monitoring\/why\.test\.ts$/,
     title: /ESP/,
     why: "the test needs a kernel without ESP",
   },
   {
-    file: /^test\/lab\/faults\.test\.ts$/,
+    file: /^test\/lab\/cluster\/faults\.test\.ts$/,
     title: /blkio/,
     why: "disk throttling needs cgroup v1",
   },
   {
-    file: /^test\/agent\/usage\/cgroups\.test\.ts$/,
+    file: /^test\/agent\/runtime\/usage\/cgroups\.test\.ts$/,
     appliesHere: () => !readFileSync("/proc/self/cgroup", "utf8").includes("memory"),
     why: "the test needs cgroup v1",
   },
   {
-    file: /^test\/agent\/upgrade\/trial\.test\.ts$/,
+    file: /^test\/agent\/node\/upgrade\/trial\.test\.ts$/,
     appliesHere: () => existsSync("/run/systemd/system"),
     why: "the test needs a host without systemd",
   },

@@ -1,12 +1,12 @@
 /**
- * Turns a lab into a cluster that runs a real application (test/lab/apps/demo): a guestbook with PostgreSQL, Redis, a
- * migration, a cron job, restic backups and an HTTPS route. The console's lab tests and screenshots use it.
+ * Turns a lab into a cluster that runs a real application (test/lab/support/apps/demo): a guestbook with PostgreSQL,
+ * Redis, a migration, a cron job, restic backups and an HTTPS route. The console's lab tests and screenshots use it.
  */
 import { cpSync, mkdirSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { buildArtifact, importImage } from "../../test/lab/apps/images.ts";
-import { importResticImage } from "../../test/lab/backup/restic.ts";
-import { formSwarm } from "../../test/lab/swarm.ts";
+import { buildArtifact, importImage } from "../../test/lab/support/apps/images.ts";
+import { importResticImage } from "../../test/lab/support/backup/restic.ts";
+import { formSwarm } from "../../test/lab/support/swarm.ts";
 import { LONG_HANG_MS, waitFor } from "./command.ts";
 import type { Lab } from "./lab.ts";
 import { startPebble } from "./pebble.ts";
@@ -15,7 +15,7 @@ import { loadProxyImage, PROXY_IMAGE } from "./proxy-image.ts";
 /** The commands that the demo needs in addition to those of every lab. */
 export const DEMO_TOOLS = ["restic", "pebble", "pebble-challtestsrv"];
 
-const PROJECT_DIR = join(import.meta.dir, "../../test/lab/apps/demo");
+const PROJECT_DIR = join(import.meta.dir, "../../test/lab/support/apps/demo");
 
 export type Guestbook = {
   /** The project's directory, with compose.yaml, .env and the secrets' files. */

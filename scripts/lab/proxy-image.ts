@@ -1,5 +1,5 @@
 /** Builds the ingress proxy's image for a lab from Debian's HAProxy package, without installing the package. */
-import { buildArtifact, importImage } from "../../test/lab/apps/images.ts";
+import { buildArtifact, importImage } from "../../test/lab/support/apps/images.ts";
 import type { Host } from "./host.ts";
 
 /** The value for `shoal ingress enable --image`. With the registry `localhost`, no pull leaves the host. */

@@ -19,7 +19,7 @@ export type SampleProject = {
 export function writeSampleProject(dir: string, web: object): SampleProject {
   mkdirSync(join(dir, "src"), { recursive: true });
   copyFileSync(
-    join(import.meta.dir, "../../test/lab/traffic/server.ts"),
+    join(import.meta.dir, "../../test/lab/support/traffic/server.ts"),
     join(dir, "src/server.ts"),
   );
   writeFileSync(
@@ -58,7 +58,7 @@ export async function importSampleBase(host: Host, workDir: string): Promise<voi
   rmSync(root, { recursive: true });
 }
 
-/** Returns the containers that responded with this version. `answers` comes from test/lab/traffic/load.ts. */
+/** Returns the containers that responded with this version. `answers` comes from test/lab/support/traffic/load.ts. */
 export function containersServing(answers: Record<string, number>, version: string): Set<string> {
   return new Set(
     Object.keys(answers).flatMap((text) =>

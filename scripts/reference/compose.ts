@@ -1,5 +1,5 @@
 /** Generates the tables of Compose keys from the rules that the Compose parser applies. */
-import { KEY_SECTIONS } from "../../agent/stacks/compose/keys.ts";
+import { KEY_SECTIONS } from "../../agent/specs/stacks/compose/keys.ts";
 import { capitalize, code, codeList, table } from "./markdown.ts";
 
 export function composeKeyTables(): string {

@@ -1,5 +1,5 @@
 /** Generates the table of metrics by parsing the output of the agent's own Prometheus exporter. */
-import { renderAlertMetrics } from "../../agent/health/metrics.ts";
+import { renderAlertMetrics } from "../../agent/features/monitoring/health/metrics.ts";
 import { type NodeMetrics, renderMetrics } from "../../agent/node/metrics.ts";
 import { code, codeList, table } from "./markdown.ts";
 

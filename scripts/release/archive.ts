@@ -2,7 +2,7 @@
 import { $ } from "bun";
 import { join } from "node:path";
 import { COMPLETION_SCRIPTS } from "../../agent/client/cli/completion-scripts.ts";
-import { VERSION } from "../../agent/host/version.ts";
+import { VERSION } from "../../agent/platform/host/version.ts";
 import { ROOT } from "./lock-file.ts";
 import { manPage } from "./man-page.ts";
 import { thirdPartyNotices } from "./notices.ts";

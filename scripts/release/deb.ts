@@ -3,7 +3,7 @@ import { $ } from "bun";
 import { readFileSync, statSync } from "node:fs";
 import { join } from "node:path";
 import { COMPLETION_SCRIPTS } from "../../agent/client/cli/completion-scripts.ts";
-import { VERSION } from "../../agent/host/version.ts";
+import { VERSION } from "../../agent/platform/host/version.ts";
 import { ROOT } from "./lock-file.ts";
 import { manPage } from "./man-page.ts";
 import { thirdPartyNotices } from "./notices.ts";

@@ -1,7 +1,7 @@
 /** Generates shoal(1) from the binary's command tree. */
 import type { Command, Option } from "commander";
 import { TOPICS } from "../../agent/client/cli/topics.ts";
-import { VERSION } from "../../agent/host/version.ts";
+import { VERSION } from "../../agent/platform/host/version.ts";
 import { program } from "../../agent/main.ts";
 import {
   commandPath,

@@ -1,5 +1,6 @@
 /** Checks which modules the agent loads at startup, because each one costs memory on every host. */
 import { expect, test } from "bun:test";
+import { existsSync } from "node:fs";
 import { dirname, join, relative } from "node:path";
 
 const ROOT = join(import.meta.dir, "../..");
@@ -20,25 +21,31 @@ async function loadedWith(entry: string): Promise<Set<string>> {
   return found;
 }
 
+/** Returns those of `paths` that are loaded. A path that names no file would never be, so it counts too. */
+function loadedOf(paths: string[], loaded: Set<string>): string[] {
+  const isStale = (path: string) => path.endsWith(".ts") && !existsSync(join(ROOT, path));
+  return paths.filter((path) => loaded.has(path) || isStale(path));
+}
+
 test("an agent starts without loading manager-only and on-demand modules", async () => {
   const loaded = await loadedWith("agent/agent.ts");
   expect(loaded).toContain("agent/node/lifecycle/join.ts");
   const rare = [
     "agent/api/app.ts",
-    "agent/api/authz/write-policy.ts",
+    "agent/specs/policy/write-policy.ts",
     "agent/api/routes/all.ts",
-    "agent/api/routes/services.ts",
-    "agent/doctor/doctor.ts",
-    "agent/certificates/duties.ts",
-    "agent/certificates/node-sync.ts",
-    "agent/notifications/notifier.ts",
-    "agent/images/site-images.ts",
+    "agent/api/routes/docker/services.ts",
+    "agent/features/monitoring/doctor/doctor.ts",
+    "agent/features/ingress/certificates/duties.ts",
+    "agent/features/ingress/certificates/node-sync.ts",
+    "agent/features/monitoring/notifications/notifier.ts",
+    "agent/features/images/site-cache/site-images.ts",
     "agent/manager/manager.ts",
-    "agent/node/backup/backup.ts",
+    "agent/node/state-archive/archive.ts",
     "agent/node/lifecycle/init.ts",
-    "agent/reconciler/docker.ts",
+    "agent/runtime/reconciler/docker.ts",
     "agent/specs/request/spec-schema.ts",
-    "agent/upgrade/patch.ts",
+    "agent/node/upgrade/patch.ts",
     "core/placement/filters.ts",
     "core/store/sqlite-store.ts",
     "@peculiar/asn1-x509",
@@ -47,13 +54,13 @@ test("an agent starts without loading manager-only and on-demand modules", async
     "re2js",
     "yaml",
   ];
-  expect(rare.filter((path) => loaded.has(path))).toEqual([]);
+  expect(loadedOf(rare, loaded)).toEqual([]);
 });
 
 test("the entry point loads neither the client commands nor the agent", async () => {
   const loaded = await loadedWith("agent/main.ts");
   const later = ["agent/client/cli/commands.ts", "agent/agent.ts", "zod"];
-  expect(later.filter((path) => loaded.has(path))).toEqual([]);
+  expect(loadedOf(later, loaded)).toEqual([]);
 });
 
 test.each(["consensus", "reconciler", "state", "mesh"])(
@@ -66,20 +73,20 @@ test.each(["consensus", "reconciler", "state", "mesh"])(
 test("a manager starts without the doctor and the code of unused features", async () => {
   const loaded = await loadedWith("agent/node/manager-deps.ts");
   const rare = [
-    "agent/backups/jobs.ts",
-    "agent/certificates/duties.ts",
-    "agent/doctor/doctor.ts",
-    "agent/health/monitor.ts",
-    "agent/notifications/notifier.ts",
-    "agent/rollout/watch.ts",
+    "agent/features/volumes/backups/jobs.ts",
+    "agent/features/ingress/certificates/duties.ts",
+    "agent/features/monitoring/doctor/doctor.ts",
+    "agent/features/monitoring/health/monitor.ts",
+    "agent/features/monitoring/notifications/notifier.ts",
+    "agent/features/deploy/watch.ts",
     "core/leader/planners.ts",
   ];
-  expect(rare.filter((path) => loaded.has(path))).toEqual([]);
+  expect(loadedOf(rare, loaded)).toEqual([]);
 });
 
 test("the API's routes load no ingress or certificate code until it is used", async () => {
   const loaded = [...(await loadedWith("agent/api/routes/all.ts"))];
-  expect(loaded.filter((path) => /^agent\/(?:ingress|certificates)\//.test(path))).toEqual([]);
+  expect(loaded.filter((path) => path.startsWith("agent/features/ingress/"))).toEqual([]);
 });
 
 test("the mesh thread starts without the proxy's controller", async () => {

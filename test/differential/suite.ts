@@ -1,6 +1,6 @@
 /**
  * Runs the whole differential suite: starts both clusters, runs the phases in order and summarises the result. Used by
- * scripts/differential.ts and test/lab/differential.test.ts.
+ * scripts/differential.ts and test/lab/api/differential.test.ts.
  */
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";

@@ -41,7 +41,7 @@ test("build() produces one binary whose worker threads start from any directory,
 
 test("a binary continues its suspended functions after discarding its code and releasing its pages", async () => {
   const main = join(workDir, "release.ts");
-  const pages = join(import.meta.dir, "../../agent/host/binary-pages.ts");
+  const pages = join(import.meta.dir, "../../agent/platform/host/binary-pages.ts");
   writeFileSync(
     main,
     `import { releaseBinaryPages } from "${pages}";

@@ -31,7 +31,7 @@ describe("command line", () => {
 
 describe("planning", () => {
   const units = Array.from({ length: 30 }, (_, index) => `test/core/${index}.test.ts`);
-  const files = [...units, "test/lab/slow.test.ts", "test/lab/upgrade.test.ts"];
+  const files = [...units, "test/lab/slow.test.ts", "test/lab/upgrade/upgrade.test.ts"];
   const jobs = planJobs(
     files,
     new Map([["test/lab/slow.test.ts", { seconds: 500, cpuSeconds: 9 }]]),
@@ -39,7 +39,7 @@ describe("planning", () => {
 
   test("exclusive jobs come first, then the longest", () => {
     expect(jobs.slice(0, 2).map((job) => job.name)).toEqual([
-      "test/lab/upgrade.test.ts",
+      "test/lab/upgrade/upgrade.test.ts",
       "test/lab/slow.test.ts",
     ]);
   });
@@ -99,7 +99,7 @@ describe("queue", () => {
 });
 
 describe("results", () => {
-  const file = "test/lab/apps.test.ts";
+  const file = "test/lab/deploy/apps.test.ts";
   const skipped = (reason: string): TestResult => ({
     file,
     title: `a test (skipped: ${reason})`,
@@ -139,6 +139,6 @@ describe("results", () => {
 
 test("shellcheck also gets the scripts without an extension", () => {
   expect(findShellScripts()).toEqual(
-    expect.arrayContaining([".ci/run", "scripts/install.sh", "test/lab/fake-xfrm/ip"]),
+    expect.arrayContaining([".ci/run", "scripts/install.sh", "test/lab/support/fake-xfrm/ip"]),
   );
 });

@@ -2,15 +2,15 @@ import { Glob } from "bun";
 import { describe, expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
-import { STACK_ANNOTATION } from "../../agent/cluster-images/manifest.ts";
-import { AGENT_UNIT } from "../../agent/host/units.ts";
+import { STACK_ANNOTATION } from "../../agent/features/images/store/manifest.ts";
+import { AGENT_UNIT } from "../../agent/platform/host/units.ts";
 import { PAGES } from "../../agent/client/cli/help.ts";
 import { TOPICS } from "../../agent/client/cli/topics.ts";
-import { DEFAULT_RPC_PORT } from "../../agent/host/address.ts";
+import { DEFAULT_RPC_PORT } from "../../agent/platform/host/address.ts";
 import { CONTAINER_OPTIONS } from "../../agent/specs/options/container-options.ts";
 import { DYNAMIC_PORT_MAX, DYNAMIC_PORT_MIN } from "../../core/allocator/ports.ts";
 import { CLUSTER_REGISTRY } from "../../core/objects/image.ts";
-import { VERSION } from "../../agent/host/version.ts";
+import { VERSION } from "../../agent/platform/host/version.ts";
 import { OWN_LEVEL } from "../../core/store/levels.ts";
 import { DNS_SERVER_PORT, LAYER_PORT, NEIGHBOUR_PORT } from "../../net/mesh/plan/names.ts";
 import { regenerate, SECTIONS } from "../../scripts/reference.ts";
@@ -68,7 +68,7 @@ describe("the reference", () => {
   });
 
   test("lists every metric that the exporter defines", () => {
-    const exporter = ["node", "health"]
+    const exporter = ["node", "features/monitoring/health"]
       .map((folder) => readFileSync(join(ROOT, "agent", folder, "metrics.ts"), "utf8"))
       .join("");
     const listed = exportedMetrics().map(({ name }) => name);

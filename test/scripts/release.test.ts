@@ -1,10 +1,13 @@
-/** The release artifacts. The short form packs a stand-in for the binary; test/lab/deb.test.ts installs the package. */
+/**
+ * The release artifacts. The short form packs a stand-in for the binary; test/lab/install/deb.test.ts installs the
+ * package.
+ */
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { existsSync, mkdirSync, mkdtempSync, readdirSync, readFileSync } from "node:fs";
 import { rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { VERSION } from "../../agent/host/version.ts";
+import { VERSION } from "../../agent/platform/host/version.ts";
 import { LONG_HANG_MS, run, tryRun } from "../../scripts/lab/command.ts";
 import { commandPath, sortedCommands } from "../../scripts/reference/cli.ts";
 import { manPage, roff } from "../../scripts/release/man-page.ts";

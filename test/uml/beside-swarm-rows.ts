@@ -1,15 +1,15 @@
 /**
- * shoal and Docker Swarm on the same two hosts, on a kernel with IPVS. test/lab/beside-swarm-ipvs.test.ts runs this
- * file in User-Mode Linux. The Docker CLI takes seconds to start there, so the tests call the API. Each server has one
- * task on host 2, so requests through host 1 cross a tunnel.
+ * shoal and Docker Swarm on the same two hosts, on a kernel with IPVS. test/lab/import/beside-swarm-ipvs.test.ts runs
+ * this file in User-Mode Linux. The Docker CLI takes seconds to start there, so the tests call the API. Each server has
+ * one task on host 2, so requests through host 1 cross a tunnel.
  */
 import { beforeAll, expect, test } from "bun:test";
-import { BESIDE_SWARM } from "../../agent/host/beside-swarm.ts";
+import { BESIDE_SWARM } from "../../agent/platform/host/beside-swarm.ts";
 import type { NetReport } from "../../net/rpc/methods.ts";
 import { run } from "../../scripts/lab/command.ts";
 import { allowSwarm } from "../../scripts/lab/stock-swarm.ts";
-import { untilServedBy } from "../lab/coexistence/swarm.ts";
-import { describeLab, waitFor } from "../lab/lab.ts";
+import { untilServedBy } from "../lab/support/coexistence/swarm.ts";
+import { describeLab, waitFor } from "../lab/support/lab.ts";
 
 type Owner = "swarm" | "shoal";
 type Endpoint = { Ports: { PublishedPort: number }[]; VirtualIPs: unknown[] };

@@ -1,6 +1,6 @@
 /**
- * Tests encrypted networks on a kernel with ESP. test/lab/mesh-encryption.test.ts runs this file in User-Mode Linux.
- * Three mesh instances in one process program three host namespaces, and a fake manager distributes each node's
+ * Tests encrypted networks on a kernel with ESP. test/lab/network/mesh-encryption.test.ts runs this file in User-Mode
+ * Linux. Three mesh instances in one process program three host namespaces, and a fake manager distributes each node's
  * encryption state to the others. All networks are dual-stack.
  */
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";

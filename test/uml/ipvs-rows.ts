@@ -1,4 +1,7 @@
-/** The mesh connectivity matrix on a kernel with IPVS. test/lab/mesh-ipvs.test.ts runs this file in User-Mode Linux. */
+/**
+ * The mesh connectivity matrix on a kernel with IPVS. test/lab/network/mesh-ipvs.test.ts runs this file in User-Mode
+ * Linux.
+ */
 import { describeIsolation } from "../net/mesh/isolation.ts";
 import { describeMatrix } from "../net/mesh/matrix.ts";
 

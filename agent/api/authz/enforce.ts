@@ -10,7 +10,7 @@
  */
 import type { RequestHead } from "../../../net/http/framing.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
-import { createRecent } from "../../host/recent.ts";
+import { createRecent } from "../../platform/host/recent.ts";
 import type { ApiDeps } from "../../node/lifecycle/node-api.ts";
 import { findHostPrivilege } from "../../specs/validate/host-privileges.ts";
 import {

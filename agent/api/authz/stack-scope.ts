@@ -11,12 +11,12 @@ import type { Service } from "../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import type { Task } from "../../../core/objects/task.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
-import type { EventLogEntry } from "../../event-log/entry.ts";
+import type { EventLogEntry } from "../../features/monitoring/event-log/entry.ts";
 import { type Caller, isInStackScope } from "../../specs/access.ts";
 import { findService, findTask } from "../../specs/request/lookup.ts";
 import { currentCaller, isStackInScope } from "../request/caller.ts";
 import type { ClusterImage } from "../../../core/objects/image.ts";
-import { isVisibleImage } from "./image-ownership.ts";
+import { isVisibleImage } from "../../specs/policy/image-ownership.ts";
 
 export function isServiceInScope({ spec }: Pick<Service, "spec">): boolean {
   return isStackInScope(spec.Labels?.[STACK_LABEL]);

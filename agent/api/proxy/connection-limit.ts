@@ -1,6 +1,6 @@
 /** Limits the number of concurrent clients of an API listener. */
 import type net from "node:net";
-import { createFairLimit } from "../../host/fair-limit.ts";
+import { createFairLimit } from "../../platform/host/fair-limit.ts";
 
 export const CONNECTIONS_MAX = 4096;
 /** Timeout from the first to the last byte of a request's headers. Clients normally send them in one write. */

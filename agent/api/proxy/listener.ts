@@ -4,8 +4,8 @@ import { lstat, readFile, rmdir, unlink } from "node:fs/promises";
 import net from "node:net";
 import { ClusterError } from "../../../core/errors.ts";
 import { fdOf } from "../../../net/sockets/fd.ts";
-import { connectTo, destroyWhenGone, isAlive, peerPidOf } from "../../host/socket-peer.ts";
-import { isOnStandby, switchToStandby } from "../../host/standby-socket.ts";
+import { connectTo, destroyWhenGone, isAlive, peerPidOf } from "../../platform/host/socket-peer.ts";
+import { isOnStandby, switchToStandby } from "../../platform/host/standby-socket.ts";
 import { type ClientLimits, createConnectionLimiter } from "./connection-limit.ts";
 import { type ProxyUpstreams, type ServedClient, serveClient } from "./connection.ts";
 
@@ -108,7 +108,7 @@ async function removeStaleSocket(path: string): Promise<void> {
 
 /**
  * Returns true if a live process serves the socket. A successful connection is not enough, because a helper process may
- * keep the socket of an exited agent open (../../socket/holder.ts).
+ * keep the socket of an exited agent open (../socket/holder.ts).
  */
 async function isServed(path: string): Promise<boolean> {
   const connection = await connectTo(path);

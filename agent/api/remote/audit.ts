@@ -6,10 +6,13 @@ import { existsSync, readFileSync } from "node:fs";
 import type net from "node:net";
 import { TLSSocket } from "node:tls";
 import { certificateOf } from "../../../net/rpc/tls.ts";
-import { createRecent } from "../../host/recent.ts";
-import { peerUidOf } from "../../host/socket-peer.ts";
-import { type EventLogEntry, READ_ACCESS_TEXTS } from "../../event-log/entry.ts";
-import { callerOfCertificate } from "../request/user-certificate.ts";
+import { createRecent } from "../../platform/host/recent.ts";
+import { peerUidOf } from "../../platform/host/socket-peer.ts";
+import {
+  type EventLogEntry,
+  READ_ACCESS_TEXTS,
+} from "../../features/monitoring/event-log/entry.ts";
+import { callerOfCertificate } from "../request/user-credential.ts";
 import type { ContainerCall } from "./container-calls.ts";
 import type { FoundContainer } from "./find-container.ts";
 

@@ -32,8 +32,8 @@ export function containerCall(method: string, target: string): ContainerCall | u
 
 /**
  * Returns the local server for a container request. A container inspection goes to shoal's own API server (`inner`),
- * which replaces the engine's network IDs with the cluster's (routes/container-list.ts). Everything else goes to the
- * engine.
+ * which replaces the engine's network IDs with the cluster's (routes/docker/container-list.ts). Everything else goes to
+ * the engine.
  */
 export function localUpstreamOf({ kind, rest }: ContainerCall): "engine" | "inner" {
   return kind === "containers" && rest === "/json" ? "inner" : "engine";

@@ -2,8 +2,8 @@
 import net from "node:net";
 import { z } from "zod";
 import { ClusterError, reasonOf } from "../../../core/errors.ts";
-import type { Engine } from "../../engine/client.ts";
-import { checkShape } from "../../host/shape.ts";
+import type { Engine } from "../../platform/engine/client.ts";
+import { checkShape } from "../../platform/host/shape.ts";
 import type { Forwarding } from "../proxy/connection.ts";
 
 /** Connect timeout per container address. It is short because the container is on this host. */

@@ -1,6 +1,6 @@
 /**
  * Forwards container requests (`docker exec web.2`, `logs`, `cp` and so on) from a manager to the node that runs the
- * container. The bytes travel unchanged over a node-to-node stream (../../streams/streams.ts).
+ * container. The bytes travel unchanged over a node-to-node stream (../../platform/streams/streams.ts).
  *
  * If a container on the manager itself has the requested name or ID, it takes precedence over a task. This check costs
  * a request to the local engine, so its result is cached for container IDs.
@@ -9,9 +9,9 @@ import type net from "node:net";
 import { z } from "zod";
 import { ClusterError } from "../../../core/errors.ts";
 import { parseJson } from "../../../core/parse-json.ts";
-import { createEngine } from "../../engine/client.ts";
-import { TASK_ID_LABEL } from "../../host/engine-labels.ts";
-import { createRecent } from "../../host/recent.ts";
+import { createEngine } from "../../platform/engine/client.ts";
+import { TASK_ID_LABEL } from "../../platform/host/engine-labels.ts";
+import { createRecent } from "../../platform/host/recent.ts";
 import type { ApiDeps } from "../../node/lifecycle/node-api.ts";
 import {
   type ContainerCall,

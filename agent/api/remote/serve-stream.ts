@@ -6,9 +6,9 @@ import type net from "node:net";
 import { ClusterError } from "../../../core/errors.ts";
 import { PEER_ERROR_TEXTS } from "../../../core/frozen.ts";
 import type { RequestHead } from "../../../net/http/framing.ts";
-import { createEngine, type EngineVersion } from "../../engine/client.ts";
-import { isOlder } from "../../engine/api-version.ts";
-import type { Logger } from "../../host/logger.ts";
+import { createEngine, type EngineVersion } from "../../platform/engine/client.ts";
+import { isOlder } from "../../platform/engine/api-version.ts";
+import type { Logger } from "../../platform/host/logger.ts";
 import { containerCall, localUpstreamOf, targetOf, withTarget } from "./container-calls.ts";
 import { portRoute } from "./container-port.ts";
 import { isUpgradeRequest } from "./upgrade.ts";
@@ -18,7 +18,7 @@ import { splitVersion } from "../request/paths.ts";
 
 /**
  * Maximum number of streams from all managers together. At the limit, an idle stream is closed to admit a new one. It
- * exceeds the share that one user can get on seven managers (../../streams/streams.ts).
+ * exceeds the share that one user can get on seven managers (../../platform/streams/streams.ts).
  */
 const STREAMS_MAX = 8_000;
 const FULL_ID = /^[0-9a-f]{64}$/;

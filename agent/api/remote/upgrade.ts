@@ -1,4 +1,4 @@
-/** Recognizes the upgrade requests (../routes/upgrade.ts) that a manager forwards to other nodes. */
+/** Recognizes the upgrade requests (../routes/cluster/upgrade.ts) that a manager forwards to other nodes. */
 import { routedPath } from "../request/paths.ts";
 
 const UPGRADE_PATH = /^\/shoal\/v1\/program(?:\/exchange|\/patches\/[0-9a-f]{64})?$/;

@@ -53,7 +53,7 @@ export function currentCaller(): Caller | undefined {
 
 /**
  * Checks that the caller has the admin role. Use this for actions that do not change the cluster state, because
- * authz/write-policy.ts checks only state changes.
+ * agent/specs/policy/write-policy.ts checks only state changes.
  * @throws {ClusterError} with code `forbidden` if the caller is not an admin.
  */
 export function requireAdmin(action: string): void {

@@ -7,11 +7,11 @@ import type { Access } from "../../specs/access.ts";
  *
  * - `filtered`: allowed. The response omits other stacks' objects.
  * - `object`: the handler looks the object up with authz/stack-scope.ts, so other stacks' objects are not found.
- * - `label`: the new object's stack label must name one of the user's stacks (authz/write-policy.ts).
+ * - `label`: the new object's stack label must name one of the user's stacks (agent/specs/policy/write-policy.ts).
  * - `stack`: the path parameter `name` must be one of the user's stacks. The router enforces this.
  * - `container`: the path names a container, which must belong to a task in the user's stacks (authz/enforce.ts).
  * - `exec`: the path names an exec instance, which the user must have created (authz/enforce.ts).
- * - `cluster`: denied, by the required role or by authz/write-policy.ts.
+ * - `cluster`: denied, by the required role or by agent/specs/policy/write-policy.ts.
  */
 export type RouteScope =
   | "filtered"
@@ -28,8 +28,8 @@ export type RouteDeclaration<Path extends string = string> = {
   /** The path pattern, without an API version prefix. `:name` matches one segment, and `:name{.+}` matches several. */
   path: Path;
   /**
-   * The lowest role that may call the route. Depending on the request body, authz/write-policy.ts can require a higher
-   * role.
+   * The lowest role that may call the route. Depending on the request body, agent/specs/policy/write-policy.ts can
+   * require a higher role.
    */
   role: Access;
   scope: RouteScope;

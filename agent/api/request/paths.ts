@@ -104,7 +104,7 @@ export function isShoalPath(method: string, target: string): boolean {
 
 /**
  * Returns true if the request lists or inspects containers. Such requests can go straight to the engine while the agent
- * is down, because shoal changes only the overlay network IDs in their responses (routes/container-list.ts).
+ * is down, because shoal changes only the overlay network IDs in their responses (routes/docker/container-list.ts).
  */
 export function isContainerRead(method: string, target: string): boolean {
   return findProxyRoute(method, target)?.canEngineRespond !== undefined;

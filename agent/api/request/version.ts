@@ -1,6 +1,6 @@
 /** Checks the API version that a client requests, such as `/v1.41/`. */
 import { ClusterError } from "../../../core/errors.ts";
-import { isOlder } from "../../engine/api-version.ts";
+import { isOlder } from "../../platform/engine/api-version.ts";
 
 /** The oldest supported API version. Every Docker daemon since 2017 has served it. Source: moby. */
 export const API_VERSION_MIN = "1.24";

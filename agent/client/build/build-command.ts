@@ -1,6 +1,6 @@
 /** Translates a Compose `build` section to the arguments of `docker build`. No I/O. */
 import { resolve } from "node:path";
-import type { BuildSpec } from "../../stacks/compose/build-spec.ts";
+import type { BuildSpec } from "../../specs/stacks/compose/build-spec.ts";
 
 export type BuildCommand = { args: string[]; env: Record<string, string>; stdin: string };
 

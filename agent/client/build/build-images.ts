@@ -1,6 +1,6 @@
 /** Builds the images of a Compose project and stores them in the cluster (DESIGN.md). */
 import { ClusterError } from "../../../core/errors.ts";
-import type { BuildSpec } from "../../stacks/compose/build-spec.ts";
+import type { BuildSpec } from "../../specs/stacks/compose/build-spec.ts";
 import type { ApiClient } from "../api-client.ts";
 import type { Progress } from "../progress.ts";
 import { pushLocalImage } from "../push/push-image.ts";

@@ -1,6 +1,6 @@
 /** Groups the services that have the same build, and orders the groups by their `service:` contexts. */
 import { ClusterError } from "../../../core/errors.ts";
-import type { BuildSpec } from "../../stacks/compose/build-spec.ts";
+import type { BuildSpec } from "../../specs/stacks/compose/build-spec.ts";
 import { SERVICE_CONTEXT } from "./build-command.ts";
 
 /** `spec` is built, and its image serves all `services`, including its own. */

@@ -3,7 +3,7 @@ import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { ClusterError } from "../../../core/errors.ts";
-import type { BuildSpec } from "../../stacks/compose/build-spec.ts";
+import type { BuildSpec } from "../../specs/stacks/compose/build-spec.ts";
 import type { Env } from "../docker-config.ts";
 import { buildCommand, buildKitOnlyKeys, type CommandOptions } from "./build-command.ts";
 import { servicesNeededBy } from "./build-order.ts";

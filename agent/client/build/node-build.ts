@@ -1,13 +1,21 @@
-/** Builds an image on the manager that the client is connected to (agent/builds). */
+/** Builds an image on the manager that the client is connected to (agent/features/images/builds). */
 import { existsSync } from "node:fs";
 import { join, resolve } from "node:path";
 import { ClusterError, reasonOf } from "../../../core/errors.ts";
 import { sizeText } from "../../../core/size-text.ts";
-import { imagesOf, NEEDS_BUILDKIT, parseDockerfile } from "../../builds/dockerfile.ts";
-import type { BuildEvent, BuildResult, NodeBuildRequest } from "../../builds/protocol.ts";
-import { packTar } from "../../builds/tar.ts";
-import { jsonLines } from "../../engine/json-lines.ts";
-import type { BuildSpec } from "../../stacks/compose/build-spec.ts";
+import {
+  imagesOf,
+  NEEDS_BUILDKIT,
+  parseDockerfile,
+} from "../../features/images/builds/dockerfile.ts";
+import type {
+  BuildEvent,
+  BuildResult,
+  NodeBuildRequest,
+} from "../../features/images/builds/protocol.ts";
+import { packTar } from "../../features/images/builds/tar.ts";
+import { jsonLines } from "../../platform/engine/json-lines.ts";
+import type { BuildSpec } from "../../specs/stacks/compose/build-spec.ts";
 import type { ApiClient } from "../api-client.ts";
 import { readOptionalFile } from "../docker-config.ts";
 import { registryAuths } from "../registry-auth.ts";

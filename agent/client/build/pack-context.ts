@@ -8,8 +8,8 @@ import {
   type NodeBuildRequest,
   OPTIONS_ENTRY,
   REQUEST_BYTES_MAX,
-} from "../../builds/protocol.ts";
-import { type TarEntry, textEntry } from "../../builds/tar.ts";
+} from "../../features/images/builds/protocol.ts";
+import { type TarEntry, textEntry } from "../../features/images/builds/tar.ts";
 import { permissionsOf, withSlashes } from "../client-os.ts";
 import type { IgnoreRules } from "./dockerignore.ts";
 

@@ -2,7 +2,7 @@
 import { z } from "zod";
 import { ClusterError } from "../../../core/errors.ts";
 import { architectureOf } from "../../../core/placement/constraint.ts";
-import { checkShape } from "../../host/shape.ts";
+import { checkShape } from "../../platform/host/shape.ts";
 import type { ClusterApi } from "../api-client.ts";
 
 const nodesSchema = z.array(

@@ -4,41 +4,45 @@
  */
 import { type Command, Option } from "commander";
 import { ACCESSES, roleName } from "../../specs/access.ts";
-import { takeTrailingArgument } from "./trailing-argument.ts";
-import type { KeeperFlags } from "../../socket/keeper.ts";
-import type { SpawnWorker } from "../../host/worker-client.ts";
-import { DEFAULT_DATA_DIR, DEFAULT_ENGINE, DEFAULT_SOCKET } from "../../host/default-paths.ts";
-import { runLocally, runWithClient, withEndpoint } from "./endpoint-options.ts";
+import { takeTrailingArgument } from "./common/trailing-argument.ts";
+import type { KeeperFlags } from "../../api/socket/keeper.ts";
+import type { SpawnWorker } from "../../platform/host/worker-client.ts";
+import {
+  DEFAULT_DATA_DIR,
+  DEFAULT_ENGINE,
+  DEFAULT_SOCKET,
+} from "../../platform/host/default-paths.ts";
+import { runLocally, runWithClient, withEndpoint } from "./common/endpoint-options.ts";
 import {
   addClusterBackupCommands,
   addVolumeBackupCommands,
   withRepositoryKeys,
-} from "./backup-commands.ts";
-import { addAlertCommands } from "./alert-commands.ts";
+} from "./volumes/backup-commands.ts";
+import { addAlertCommands } from "./monitoring/alert-commands.ts";
 import { addCompletionCommands } from "./completion-commands.ts";
-import { requireDryRunForJson } from "./dry-run-json.ts";
-import { addDeployCommand } from "./deploy-command.ts";
-import { orExit } from "./or-exit.ts";
-import { addMaintenanceCommands } from "./maintenance-commands.ts";
-import { addImageCommands } from "./image-commands.ts";
-import { addImportCommands } from "./import-commands.ts";
-import { addOperationCommands } from "./operation-commands.ts";
-import { addClusterCreateCommand } from "./provision-commands.ts";
-import { addRevocationCommands } from "./revocation-commands.ts";
-import { addVolumeMoveCommand } from "./volume-move-commands.ts";
-import { addSlotCommands } from "./slot-commands.ts";
-import { addVolumeInventoryCommands } from "./volume-inventory-commands.ts";
-import { addSystemdCommands } from "./systemd.ts";
+import { requireDryRunForJson } from "./common/dry-run-json.ts";
+import { addDeployCommand } from "./deploy/deploy-command.ts";
+import { orExit } from "./common/or-exit.ts";
+import { addMaintenanceCommands } from "./maintenance/maintenance-commands.ts";
+import { addImageCommands } from "./images/image-commands.ts";
+import { addImportCommands } from "./import/import-commands.ts";
+import { addOperationCommands } from "./cluster/operation-commands.ts";
+import { addClusterCreateCommand } from "./cluster/provision-commands.ts";
+import { addRevocationCommands } from "./cluster/revocation-commands.ts";
+import { addVolumeMoveCommand } from "./volumes/volume-move-commands.ts";
+import { addSlotCommands } from "./volumes/slot-commands.ts";
+import { addVolumeInventoryCommands } from "./volumes/volume-inventory-commands.ts";
+import { addSystemdCommands } from "./cluster/systemd.ts";
 import { TOPICS } from "./topics.ts";
-import type { ApiCertificateFlags } from "./api-certs.ts";
-import type { EventFlags } from "./events.ts";
-import type { RestoreFlags } from "./restore.ts";
-import type { UiFlags } from "./ui.ts";
-import type { UpgradeFlags } from "./upgrade.ts";
-import type { WhyFlags } from "./why.ts";
-import type { WipeFlags } from "./wipe.ts";
-import { addStackCommands } from "./stack-commands.ts";
-import { addIngressCommands } from "./ingress-commands.ts";
+import type { ApiCertificateFlags } from "./cluster/credentials.ts";
+import type { EventFlags } from "./monitoring/events.ts";
+import type { RestoreFlags } from "./cluster/restore-state.ts";
+import type { UiFlags } from "./monitoring/ui.ts";
+import type { UpgradeFlags } from "./cluster/upgrade.ts";
+import type { WhyFlags } from "./monitoring/why.ts";
+import type { WipeFlags } from "./cluster/wipe.ts";
+import { addStackCommands } from "./deploy/stack-commands.ts";
+import { addIngressCommands } from "./ingress/ingress-commands.ts";
 
 export function addClientCommands(program: Command, spawn: SpawnWorker): void {
   program
@@ -85,7 +89,7 @@ function addInspectionCommands(program: Command): void {
     .addOption(new Option("--pretty", "Print a readable summary instead").conflicts("json"))
     .action((flags: { pretty?: boolean }, command: Command) =>
       runWithClient(command, "reads", async (api) => {
-        const { printStatus } = await import("./status.ts");
+        const { printStatus } = await import("./monitoring/status.ts");
         await printStatus(api, flags);
       }),
     );
@@ -97,7 +101,7 @@ function addInspectionCommands(program: Command): void {
     .option("--json", "Print JSON")
     .action((ref: string, flags: WhyFlags, command: Command) =>
       runWithClient(command, "reads", async (api) => {
-        const { printWhy } = await import("./why.ts");
+        const { printWhy } = await import("./monitoring/why.ts");
         await printWhy(api, ref, flags);
       }),
     );
@@ -110,7 +114,7 @@ function addInspectionCommands(program: Command): void {
     .option("--port <number>", "Port on 127.0.0.1; 0 selects a free port", "0")
     .action((_flags: UiFlags, command: Command) =>
       runWithClient(command, "changes", async (api) => {
-        const { runConsole } = await import("./ui.ts");
+        const { runConsole } = await import("./monitoring/ui.ts");
         await runConsole(api, command.optsWithGlobals<UiFlags>());
       }),
     );
@@ -134,7 +138,7 @@ function addInspectionCommands(program: Command): void {
     .option("--json", "Print JSON; with --follow, one event per line")
     .action((name: string | undefined, flags: EventFlags, command: Command) =>
       runWithClient(command, "reads", async (api) => {
-        const { printEvents } = await import("./events.ts");
+        const { printEvents } = await import("./monitoring/events.ts");
         await printEvents(api, name, flags);
       }),
     );
@@ -143,7 +147,7 @@ function addInspectionCommands(program: Command): void {
     .description("Show a live view of the cluster in the terminal, with alerts, logs and shells")
     .action((_flags: unknown, command: Command) =>
       runWithClient(command, "changes", async (api) => {
-        const { runTop } = await import("./top.ts");
+        const { runTop } = await import("./monitoring/top.ts");
         await runTop(api);
       }),
     );
@@ -154,7 +158,7 @@ function addInspectionCommands(program: Command): void {
     .argument("<port:port>", "Local port and task port, such as 8080:80")
     .action((task: string, ports: string, _flags: unknown, command: Command) =>
       runWithClient(command, "reads", async (api) => {
-        const { forwardPort } = await import("./forward.ts");
+        const { forwardPort } = await import("./monitoring/forward.ts");
         await forwardPort(api, task, ports);
       }),
     );
@@ -175,7 +179,7 @@ function addSocketAndNetworkCommands(program: Command): void {
     .action((flags: { release?: boolean; engine: string; socket: string }) =>
       orExit(async () => {
         const { giveHostSocketBack, takeHostSocket } = await import(
-          "../../socket/take-host-socket.ts"
+          "../../api/socket/take-host-socket.ts"
         );
         await (flags.release ? giveHostSocketBack : takeHostSocket)(flags.engine, flags.socket);
       }),
@@ -188,7 +192,7 @@ function addSocketAndNetworkCommands(program: Command): void {
     .option("--host <path>")
     .option("--before <device:inode>")
     .action(async (flags: KeeperFlags) => {
-      const { keepSocket } = await import("../../socket/keeper.ts");
+      const { keepSocket } = await import("../../api/socket/keeper.ts");
       await keepSocket(flags);
     });
   addSystemdCommands(program);
@@ -200,7 +204,7 @@ function addSocketAndNetworkCommands(program: Command): void {
     .argument("<name>")
     .argument("<timeout in ms>")
     .action(async (server: string, name: string, timeoutMs: string) => {
-      const { printDnsQuery } = await import("./net.ts");
+      const { printDnsQuery } = await import("./monitoring/net.ts");
       await printDnsQuery(server, name, Number(timeoutMs));
     });
   withEndpoint(net.command("doctor"))
@@ -209,7 +213,7 @@ function addSocketAndNetworkCommands(program: Command): void {
     .option("--json", "Print the report as JSON")
     .action((flags: { node?: string; json?: boolean }, command: Command) =>
       runWithClient(command, "reads", async (api) => {
-        const { runDoctor } = await import("./net.ts");
+        const { runDoctor } = await import("./monitoring/net.ts");
         await runDoctor(api, flags);
       }),
     );
@@ -230,7 +234,7 @@ function addAdministrationCommands(program: Command): void {
     .hook("preAction", requireDryRunForJson)
     .action((flags: UpgradeFlags, command: Command) =>
       runWithClient(command, flags.dryRun === true ? "reads" : "changes", async (api) => {
-        const { upgradeCluster } = await import("./upgrade.ts");
+        const { upgradeCluster } = await import("./cluster/upgrade.ts");
         await upgradeCluster(api, flags);
       }),
     );
@@ -243,7 +247,7 @@ function addAdministrationCommands(program: Command): void {
     .option("--detach", "Return at once instead of waiting for the key rotation to finish")
     .action((flags: { detach?: boolean }, command: Command) =>
       runWithClient(command, "changes", async (api) => {
-        const { rotateVault } = await import("./vault.ts");
+        const { rotateVault } = await import("./cluster/vault.ts");
         await rotateVault(api, flags);
       }),
     );
@@ -275,7 +279,7 @@ function addAdministrationCommands(program: Command): void {
       orExit(async () => {
         const lists = [flags.stack ?? [], flags.host ?? []];
         const dir = takeTrailingArgument(given, lists.find((list) => list.length > 1) ?? [], "dir");
-        const { makeApiCertificates } = await import("./api-certs.ts");
+        const { makeApiCertificates } = await import("./cluster/credentials.ts");
         await makeApiCertificates(dir, flags);
       }),
     );
@@ -292,7 +296,7 @@ function addAdministrationCommands(program: Command): void {
     )
     .action((flags: { output?: string; passphraseFile?: string }, command: Command) =>
       runWithClient(command, "reads", async (api) => {
-        const { runBackup } = await import("./backup.ts");
+        const { runBackup } = await import("./cluster/save-state.ts");
         await runBackup(api, flags);
       }),
     );
@@ -322,7 +326,7 @@ function addAdministrationCommands(program: Command): void {
   withRepositoryKeys(restore).action(
     (file: string | undefined, flags: RestoreFlags, command: Command) =>
       runLocally(command, async (socket) => {
-        const { runRestore } = await import("./restore.ts");
+        const { runRestore } = await import("./cluster/restore-state.ts");
         const { createClusterApi } = await import("../api-client.ts");
         await runRestore(createClusterApi({ type: "unix", path: socket }), { file, socket }, flags);
       }),
@@ -342,7 +346,7 @@ function addWipeCommand(program: Command, spawn: SpawnWorker): void {
     .option("--force", "Wipe the host even if it is in a cluster; deletes its containers and state")
     .action((flags: Omit<WipeFlags, "socket">, command: Command) =>
       runLocally(command, async (socket) => {
-        const { wipeHost } = await import("./wipe.ts");
+        const { wipeHost } = await import("./cluster/wipe.ts");
         await wipeHost({ ...flags, socket }, spawn);
       }),
     );

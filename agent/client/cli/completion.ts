@@ -186,7 +186,7 @@ type Listed = {
 /** Reads only Docker's lists, which every role and every version may use. Any failure gives no names. */
 const lookUpNames: NameLookup = (kind, endpoint, stack) => {
   const read = async () => {
-    const { connect } = await import("./connect.ts");
+    const { connect } = await import("./common/connect.ts");
     const api = await connect(endpoint, "reads");
     const objects = (await api.json(kind === "node" ? "/nodes" : "/services")) as Listed[];
     return objects.flatMap(({ Spec, Description }) => {

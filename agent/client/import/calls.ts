@@ -1,7 +1,7 @@
 /** Sends requests to the hosts' engines and to Swarm through shoal's API, and waits for conditions. */
 import { ClusterError } from "../../../core/errors.ts";
 import { PEER_ERROR_TEXTS } from "../../../core/frozen.ts";
-import type { EngineResponse } from "../../swarm-import/request.ts";
+import type { EngineResponse } from "../../features/import/request.ts";
 import { type ApiClient, messageOf, textOf } from "../api-client.ts";
 
 const CONCURRENCY_MAX = 8;

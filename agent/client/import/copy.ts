@@ -4,7 +4,7 @@ import {
   SECRETS_PER_REQUEST_MAX,
   type SecretsRequest,
   type SecretsResponse,
-} from "../../swarm-import/request.ts";
+} from "../../features/import/request.ts";
 import { postImport } from "./calls.ts";
 import type { DockerData } from "./docker-objects.ts";
 import { findData, isUnreadable } from "./group-checks.ts";

@@ -2,7 +2,7 @@
 import type { Labels } from "../../../core/objects/object-meta.ts";
 import type { PortConfig, ServiceSpec } from "../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
-import { TASK_ID_LABEL } from "../../host/engine-labels.ts";
+import { TASK_ID_LABEL } from "../../platform/host/engine-labels.ts";
 import type { DockerContainer, DockerNetwork, DockerService } from "./docker-objects.ts";
 import { runningCount, slotPlaces } from "./slots.ts";
 import { attachmentsOf, type ClusterObjects, type Survey } from "./survey.ts";

@@ -2,8 +2,8 @@
 import { ClusterError } from "../../../core/errors.ts";
 import { hasLocalData } from "../../../core/objects/local-data.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
-import { registryOfImage } from "../../images/image-name.ts";
-import type { GroupResponse } from "../../swarm-import/request.ts";
+import { registryOfImage } from "../../specs/images/image-name.ts";
+import type { GroupResponse } from "../../features/import/request.ts";
 import { mapLimited, postImport } from "./calls.ts";
 import type { DockerData } from "./docker-objects.ts";
 import {

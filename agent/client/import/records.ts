@@ -3,7 +3,7 @@ import { z } from "zod";
 import { ClusterError } from "../../../core/errors.ts";
 import type { Labels } from "../../../core/objects/object-meta.ts";
 import { parseJson } from "../../../core/parse-json.ts";
-import { PHASE_LABEL } from "../../swarm-import/labels.ts";
+import { PHASE_LABEL } from "../../specs/policy/import-labels.ts";
 import { type Caller, filterQuery, remove } from "./calls.ts";
 import type { DockerData } from "./docker-objects.ts";
 import type { Group } from "./groups.ts";

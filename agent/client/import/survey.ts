@@ -1,6 +1,6 @@
 /** Reads Swarm, shoal and every host's engine. It changes nothing. */
 import { ClusterError } from "../../../core/errors.ts";
-import { READER_LABEL } from "../../swarm-import/labels.ts";
+import { READER_LABEL } from "../../specs/policy/import-labels.ts";
 import type { ApiClient } from "../api-client.ts";
 import {
   type Caller,

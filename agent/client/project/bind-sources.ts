@@ -10,9 +10,9 @@ import { lstatSync, readdirSync, realpathSync, type Stats, statSync } from "node
 import { basename, isAbsolute, join, posix, relative, resolve } from "node:path";
 import { ClusterError } from "../../../core/errors.ts";
 import { DATA_KINDS } from "../../specs/validate/data-spec.ts";
-import type { ProjectPath } from "../../stacks/compose/model.ts";
-import { displayPath, PROJECT_FILES_MAX } from "../../stacks/compose/project-binds.ts";
-import type { ProjectSources } from "../../stacks/compose/project-files.ts";
+import type { ProjectPath } from "../../specs/stacks/compose/model.ts";
+import { displayPath, PROJECT_FILES_MAX } from "../../specs/stacks/compose/project-binds.ts";
+import type { ProjectSources } from "../../specs/stacks/compose/project-files.ts";
 import { permissionsOf, withSlashes } from "../client-os.ts";
 
 /** A deployment is one proposal of at most 4 MiB, in which files are encoded as base64. */

@@ -6,10 +6,10 @@
 import { existsSync } from "node:fs";
 import { basename, delimiter, dirname, join, resolve } from "node:path";
 import { ClusterError } from "../../../core/errors.ts";
-import { parseEnvFile } from "../../stacks/compose/env-file.ts";
-import { type ComposeFile, type Lookup, lookupIn } from "../../stacks/compose/model.ts";
-import { nameIn } from "../../stacks/compose/project-files.ts";
-import { newReport, throwProblems } from "../../stacks/compose/report.ts";
+import { parseEnvFile } from "../../specs/stacks/compose/env-file.ts";
+import { type ComposeFile, type Lookup, lookupIn } from "../../specs/stacks/compose/model.ts";
+import { nameIn } from "../../specs/stacks/compose/project-files.ts";
+import { newReport, throwProblems } from "../../specs/stacks/compose/report.ts";
 import { isFile, readText } from "./read-file.ts";
 
 const FILE_NAMES = ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];

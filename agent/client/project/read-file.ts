@@ -3,7 +3,7 @@ import { closeSync, openSync, readSync, statSync } from "node:fs";
 import { homedir } from "node:os";
 import { resolve } from "node:path";
 import { ClusterError } from "../../../core/errors.ts";
-import { decodeText, INVALID_ENCODING } from "../../host/text-file.ts";
+import { decodeText, INVALID_ENCODING } from "../../platform/host/text-file.ts";
 import { IS_WINDOWS } from "../client-os.ts";
 
 /** No request can hold a larger file. The limit also ends the reading of a device or pipe that has no end. */

@@ -1,7 +1,7 @@
 /** Installs shoal and forms the cluster. Join tokens travel only in API requests, inside the SSH connections. */
 import { ClusterError } from "../../../core/errors.ts";
 import type { NetReport } from "../../../net/rpc/methods.ts";
-import { checkShape } from "../../host/shape.ts";
+import { checkShape } from "../../platform/host/shape.ts";
 import { type ApiClient, createClusterApi } from "../api-client.ts";
 import type { Progress } from "../progress.ts";
 import { installBinary } from "./binaries.ts";

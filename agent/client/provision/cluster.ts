@@ -1,7 +1,7 @@
 /** Reads the state of an existing cluster. */
 import { z } from "zod";
 import { ClusterError } from "../../../core/errors.ts";
-import { checkShape } from "../../host/shape.ts";
+import { checkShape } from "../../platform/host/shape.ts";
 import type { ApiClient } from "../api-client.ts";
 import { statusSchema } from "./facts.ts";
 

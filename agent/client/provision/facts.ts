@@ -3,7 +3,7 @@ import { z } from "zod";
 import { isIpv4 } from "../../../core/ipv4.ts";
 import { parseJson } from "../../../core/parse-json.ts";
 import installer from "../../../scripts/install.sh" with { type: "text" };
-import { isHostInterface } from "../../host/address.ts";
+import { isHostInterface } from "../../platform/host/address.ts";
 import inspectScript from "./inspect.sh" with { type: "text" };
 import { factLines, type Login, runScript } from "./remote.ts";
 

@@ -1,6 +1,6 @@
 import { createInterface } from "node:readline/promises";
 import { Writable } from "node:stream";
-import { plainLine } from "../../host/plain-text.ts";
+import { plainLine } from "../../platform/host/plain-text.ts";
 
 /** Reads a line from the terminal without showing it. Ctrl-C and Ctrl-D interrupt the command. */
 export async function readPassword(prompt: string): Promise<string> {

@@ -1,7 +1,7 @@
 /** Checks the hosts and plans the changes. Nothing here changes a host. */
 import { ClusterError } from "../../../core/errors.ts";
-import { DEFAULT_RPC_PORT } from "../../host/address.ts";
-import { VERSION } from "../../host/version.ts";
+import { DEFAULT_RPC_PORT } from "../../platform/host/address.ts";
+import { VERSION } from "../../platform/host/version.ts";
 import { type ApiClient, createClusterApi } from "../api-client.ts";
 import type { Env } from "../docker-config.ts";
 import { chooseNodeAddresses, probe, probeTargets, selectedAddress } from "./addresses.ts";

@@ -5,8 +5,8 @@ import {
   validatePools,
 } from "../../../core/allocator/ipam.ts";
 import { ClusterError } from "../../../core/errors.ts";
-import { BESIDE_SWARM } from "../../host/beside-swarm.ts";
-import { DEFAULT_SOCKET } from "../../host/default-paths.ts";
+import { BESIDE_SWARM } from "../../platform/host/beside-swarm.ts";
+import { DEFAULT_SOCKET } from "../../platform/host/default-paths.ts";
 import { parseSshTarget } from "../ssh.ts";
 import { type AddressSelectors, parseSelectors } from "./addresses.ts";
 import type { HostArgument } from "./remote.ts";

@@ -1,18 +1,18 @@
-/** Pushes an image from the client to the cluster's image store (agent/cluster-images/DESIGN.md). */
+/** Pushes an image from the client to the cluster's image store (agent/features/images/store/DESIGN.md). */
 import { text } from "node:stream/consumers";
 import { z } from "zod";
 import { ClusterError } from "../../../core/errors.ts";
 import { parseJson } from "../../../core/parse-json.ts";
 import { sizeText } from "../../../core/size-text.ts";
-import { encodeChunk } from "../../cluster-images/chunks.ts";
-import { requireTag } from "../../cluster-images/names.ts";
-import { blobDigest, type PushResponse } from "../../cluster-images/protocol.ts";
+import { encodeChunk } from "../../features/images/store/chunks.ts";
+import { requireTag } from "../../features/images/store/names.ts";
+import { blobDigest, type PushResponse } from "../../features/images/store/protocol.ts";
 import {
   type PushTarget,
   type SendOptions,
   type SendResult,
   sendImage,
-} from "../../cluster-images/send.ts";
+} from "../../features/images/store/send.ts";
 import { type ApiClient, type CallOptions, textOf } from "../api-client.ts";
 import { exitCodeOf, type LocalDocker, localDocker } from "../local-docker.ts";
 import type { Progress } from "../progress.ts";

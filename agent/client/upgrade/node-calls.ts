@@ -6,7 +6,7 @@ import type http from "node:http";
 import { ClusterError } from "../../../core/errors.ts";
 import { PEER_ERROR_TEXTS } from "../../../core/frozen.ts";
 import { parseJson } from "../../../core/parse-json.ts";
-import type { BinaryReport } from "../../upgrade/host-upgrade.ts";
+import type { BinaryReport } from "../../node/upgrade/host-upgrade.ts";
 
 const RESPONSE_BYTES_MAX = 65_536;
 

@@ -3,11 +3,11 @@
  * Chunks are small and sent one at a time, so that they do not delay heartbeats on a slow link.
  */
 import { ClusterError } from "../../../core/errors.ts";
-import { sha256 } from "../../blobs/store.ts";
-import { pushBlob } from "../../blobs/transfer.ts";
-import type { ActivateRequest, BinaryReport } from "../../upgrade/host-upgrade.ts";
+import { sha256 } from "../../platform/blobs/store.ts";
+import { pushBlob } from "../../platform/blobs/transfer.ts";
+import type { ActivateRequest, BinaryReport } from "../../node/upgrade/host-upgrade.ts";
 import { type NodeCalls, NodeRejectedError } from "./node-calls.ts";
-import { makePatch } from "../../upgrade/patch.ts";
+import { makePatch } from "../../node/upgrade/patch.ts";
 
 const CHUNK_TIMEOUT_MS = 60_000;
 /** The upload fails after this long without progress. The node keeps the bytes that it has received. */

@@ -4,7 +4,8 @@
  * (node/host-deps.ts), and the test simulator supplies its own (test/sim/cluster/host.ts).
  *
  * 1. Every step that starts or stops components runs inside `exclusive`.
- * 2. A step takes effect when it writes node.json (host/identity.ts). A step that fails before that is rolled back.
+ * 2. A step takes effect when it writes node.json (platform/host/identity.ts). A step that fails before that is rolled
+ *    back.
  */
 import { isDeepStrictEqual } from "node:util";
 import type { AssignmentsMessage } from "../../../core/dispatcher/assignment.ts";
@@ -19,14 +20,14 @@ import type { ManagerAddress } from "../../../net/rpc/methods.ts";
 import type { RpcConnection } from "../../../net/rpc/peer.ts";
 import type { PoolOptions, RpcPool } from "../../../net/rpc/pool.ts";
 import type { RpcServerOptions } from "../../../net/rpc/server.ts";
-import type { Logger } from "../../host/logger.ts";
+import type { Logger } from "../../platform/host/logger.ts";
 import { type AskManagers, createAskManagers } from "../../manager/ask-managers.ts";
 import type { DataKeyController, DataKeyDeps } from "../../manager/data-key-controller.ts";
 import type { DiskWatch } from "../../manager/disk-space.ts";
 import type { ManagerRpc } from "../../manager/manager-handlers.ts";
 import type { Manager, ManagerOptions } from "../../manager/manager.ts";
-import type { SignCertificate } from "../../sealing/certificate-signer.ts";
-import type { CertificateRenewer, CertificateDeps } from "../certificates/certificate.ts";
+import type { SignCertificate } from "../../platform/sealing/identity-signer.ts";
+import type { CertificateRenewer, CertificateDeps } from "../identity/renewal.ts";
 import type { ManagerServices, Identity, ManagerServer, Member, NodeState } from "./state.ts";
 
 /** The node's mutable lifecycle state. */

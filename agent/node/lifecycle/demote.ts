@@ -5,9 +5,9 @@
  */
 import { rmSync } from "node:fs";
 import { join } from "node:path";
-import type { NodeLock } from "../../sealing/lock.ts";
-import { forgetStorageKey } from "../../sealing/storage-key.ts";
-import type { Vault } from "../../sealing/vault.ts";
+import type { NodeLock } from "../../platform/sealing/lock.ts";
+import { forgetStorageKey } from "../../platform/sealing/storage-key.ts";
+import type { Vault } from "../../platform/sealing/vault.ts";
 
 /** Deletes the Raft log and state, including corrupt logs kept by manager/rebuild.ts. */
 export function removeManagerState(dataDir: string): void {

@@ -9,7 +9,7 @@
 import { ClusterError, reasonOf } from "../../../core/errors.ts";
 import type { NodeId } from "../../../core/ids.ts";
 import { restoreLog } from "../../manager/rebuild.ts";
-import { loadStorageKey } from "../../sealing/storage-key.ts";
+import { loadStorageKey } from "../../platform/sealing/storage-key.ts";
 import { finishForce } from "./first-steps.ts";
 import { type Lifecycle, updateIdentity } from "./context.ts";
 import { startManaging, stayInRaft, stopManaging } from "./managing.ts";
@@ -17,7 +17,7 @@ import type { NodeHost } from "./node-host.ts";
 import { withAddress, withDataPath } from "./own-address.ts";
 import type { InitRequest } from "./node-api.ts";
 import { rebuild } from "./rebuilding.ts";
-import { writeLogFromState } from "../backup/restore.ts";
+import { writeLogFromState } from "../state-archive/restore.ts";
 import { type Identity, type ManagerComponents, type Member, otherManagers } from "./state.ts";
 
 /** Maximum number of evicted managers to remember; more than any cluster has. */

@@ -7,20 +7,20 @@ import {
   localAddresses,
   orNothing,
   withLocalDataPath,
-} from "../../host/address.ts";
-import { createEngine } from "../../engine/client.ts";
-import { checkEngineFirewall } from "../../engine/firewall.ts";
-import { readSwarmSettings } from "../../engine/swarm.ts";
+} from "../../platform/host/address.ts";
+import { createEngine } from "../../platform/engine/client.ts";
+import { checkEngineFirewall } from "../../platform/engine/firewall.ts";
+import { readSwarmSettings } from "../../platform/engine/swarm.ts";
 import {
   checkClusterBesideSwarm,
   checkInitBesideSwarm,
   listenAddrBesideSwarm,
-} from "../../host/swarm-collisions.ts";
-import { firstReport } from "../../inventory/reporter.ts";
+} from "../../platform/host/swarm-collisions.ts";
+import { firstReport } from "../../features/volumes/inventory/reporter.ts";
 import type { Manager } from "../../manager/manager.ts";
-import { sealInitialProposal, unlockKeyOf } from "../../sealing/cluster-secrets.ts";
-import { loadStorageKey } from "../../sealing/storage-key.ts";
-import { decodeBackup } from "../backup/backup.ts";
+import { sealInitialProposal, unlockKeyOf } from "../../platform/sealing/cluster-secrets.ts";
+import { loadStorageKey } from "../../platform/sealing/storage-key.ts";
+import { decodeBackup } from "../state-archive/archive.ts";
 import { enterCluster } from "./enter.ts";
 import { finishInit, waitForLeadership } from "./first-steps.ts";
 import { buildInitialCluster } from "./initial-objects.ts";
@@ -29,7 +29,7 @@ import { stayInRaft } from "./managing.ts";
 import { startMemberSession } from "./member.ts";
 import type { NodeHost } from "./node-host.ts";
 import type { InitRequest, RestoreRequest, RestoreResult } from "./node-api.ts";
-import { restoreCluster, writeRestoredLog } from "../backup/restore.ts";
+import { restoreCluster, writeRestoredLog } from "../state-archive/restore.ts";
 import { type Member, managerOf } from "./state.ts";
 
 /**

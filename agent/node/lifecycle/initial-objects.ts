@@ -16,9 +16,9 @@ import type { CreateAction, Proposal } from "../../../core/store/action.ts";
 import { createKeyAndCsr, createRootCa, issueCertificate } from "../../../net/pki/issue.ts";
 import { makeJoinToken } from "../../../net/pki/join-token.ts";
 import type { TlsIdentity } from "../../../net/pki/identity.ts";
-import type { NodeAddresses } from "../../host/address.ts";
+import type { NodeAddresses } from "../../platform/host/address.ts";
 import type { InitRequest } from "./node-api.ts";
-import { makeUnlockKey } from "../../sealing/unlock-key.ts";
+import { makeUnlockKey } from "../../platform/sealing/unlock-key.ts";
 
 const DATA_PATH_PORT_DEFAULT = 4789;
 const CERTIFICATE_LIFETIME_MIN_MS = 3_600_000;

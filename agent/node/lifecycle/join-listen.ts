@@ -6,7 +6,7 @@ import { ClusterError } from "../../../core/errors.ts";
 import type { Random } from "../../../core/random.ts";
 import { describe } from "../../../net/rpc/connection.ts";
 import type { RpcHandlers } from "../../../net/rpc/server.ts";
-import { formatHostPort, type NodeAddresses } from "../../host/address.ts";
+import { formatHostPort, type NodeAddresses } from "../../platform/host/address.ts";
 
 /**
  * Creates a listener that opens only when the leader requests it, and closes on disposal. A worker's join never opens

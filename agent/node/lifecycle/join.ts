@@ -18,13 +18,13 @@ import {
   localInterfaces,
   type NodeAddresses,
   parseHostPort,
-} from "../../host/address.ts";
-import { createEngine } from "../../engine/client.ts";
-import { checkEngineFirewall } from "../../engine/firewall.ts";
-import { readSwarmSettings } from "../../engine/swarm.ts";
-import { listenAddrBesideSwarm } from "../../host/swarm-collisions.ts";
+} from "../../platform/host/address.ts";
+import { createEngine } from "../../platform/engine/client.ts";
+import { checkEngineFirewall } from "../../platform/engine/firewall.ts";
+import { readSwarmSettings } from "../../platform/engine/swarm.ts";
+import { listenAddrBesideSwarm } from "../../platform/host/swarm-collisions.ts";
 import { SWARM_SUBNETS_MAX } from "../../../net/rpc/limits.ts";
-import { firstReport } from "../../inventory/reporter.ts";
+import { firstReport } from "../../features/volumes/inventory/reporter.ts";
 import { type Certified, enterCluster } from "./enter.ts";
 import { joinListener } from "./join-listen.ts";
 import type { Lifecycle } from "./context.ts";

@@ -4,7 +4,7 @@ import { join } from "node:path";
 import { ClusterError } from "../../../core/errors.ts";
 import { majority } from "../../../core/raft/quorum.ts";
 import type { RaftStatus } from "../../../core/threads/protocol.ts";
-import { LOCKED_LEAVE } from "../../sealing/lock.ts";
+import { LOCKED_LEAVE } from "../../platform/sealing/lock.ts";
 import { forgetCluster, wipe } from "./enter.ts";
 import type { Lifecycle } from "./context.ts";
 import { endMembership } from "./member.ts";

@@ -20,7 +20,7 @@ import {
   type Streams,
   sendStreamRequest,
   streamHandlers,
-} from "../../streams/streams.ts";
+} from "../../platform/streams/streams.ts";
 import {
   storeManagers,
   type Lifecycle,

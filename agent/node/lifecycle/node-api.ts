@@ -16,19 +16,19 @@ import type {
   NodeUsage,
   RpcMethods,
 } from "../../../net/rpc/methods.ts";
-import type { CertificateStatus } from "../certificates/certificate.ts";
+import type { CertificateStatus } from "../identity/renewal.ts";
 import type { ManagerReport } from "./manager-status.ts";
 import type { ResolvConfs } from "../local/resolv-confs.ts";
-import type { EventLogEntry } from "../../event-log/entry.ts";
-import type { EventLog } from "../../event-log/event-log.ts";
-import type { HealthMonitor } from "../../health/monitor.ts";
-import type { LogDeps } from "../../logs/collect.ts";
-import type { ComposeInput, ConvertedStack } from "../../stacks/compose/model.ts";
-import type { Vault } from "../../sealing/vault.ts";
+import type { EventLogEntry } from "../../features/monitoring/event-log/entry.ts";
+import type { EventLog } from "../../features/monitoring/event-log/event-log.ts";
+import type { HealthMonitor } from "../../features/monitoring/health/monitor.ts";
+import type { LogDeps } from "../../features/monitoring/logs/collect.ts";
+import type { ComposeInput, ConvertedStack } from "../../specs/stacks/compose/model.ts";
+import type { Vault } from "../../platform/sealing/vault.ts";
 import type { ClusterEvents } from "../../manager/cluster-events.ts";
 import type { SpecVersions } from "../../manager/spec-versions.ts";
-import type { createReceiver } from "../../cluster-images/receive.ts";
-import type { ImageStore } from "../../cluster-images/store.ts";
+import type { createReceiver } from "../../features/images/store/receive.ts";
+import type { ImageStore } from "../../features/images/store/store.ts";
 
 /** The earliest expiry among the API's TLS certificates, and the file that contains that certificate. */
 export type ApiCertificateExpiry = { notAfterMs: number; path: string };
@@ -127,7 +127,7 @@ export type ApiDeps = {
    */
   managers(): Promise<ManagerReport[]>;
   /**
-   * Returns this manager's health monitor (agent/health), which is loaded on first use.
+   * Returns this manager's health monitor (agent/features/monitoring/health), which is loaded on first use.
    * @throws {ClusterError} with code `unavailable` if this node is not a manager.
    */
   health(): Promise<HealthMonitor>;
@@ -204,12 +204,12 @@ export type ApiDeps = {
   /**
    * Restores a backup, with this node as the cluster's only manager. Nothing is changed on failure.
    * @throws {ClusterError} with code `unavailable` if the node is already in a cluster. For other errors, see
-   * backup/backup.ts and `init`.
+   * state-archive/archive.ts and `init`.
    */
   restore(request: RestoreRequest): Promise<RestoreResult>;
   /**
    * Opens a byte stream to another node. That node serves Docker API calls for its task containers over the stream
-   * (agent/streams).
+   * (agent/platform/streams).
    * @throws {ClusterError} with code `failed-precondition` if that node's version is too old. Other failures have code
    * `unavailable`, `deadline` or `busy`.
    */
@@ -222,7 +222,7 @@ export type ApiDeps = {
     handler: (changes?: readonly Change[], tasks?: readonly ChangedTasks[]) => void,
   ): () => void;
   /**
-   * Returns the receiving side of image pushes (agent/cluster-images).
+   * Returns the receiving side of image pushes (agent/features/images/store).
    * @throws {ClusterError} with code `unavailable` if this node is not a manager.
    */
   images(): Promise<{ push: ReturnType<typeof createReceiver>; upload: ImageStore["upload"] }>;
@@ -235,10 +235,10 @@ export type ApiDeps = {
   readEventLog: EventLog["read"];
   /** Returns the event log's current position, or undefined on a worker. */
   eventLogCursor(): string | undefined;
-  /** Dependencies for collecting service logs (agent/logs). */
+  /** Dependencies for collecting service logs (agent/features/monitoring/logs). */
   logs: LogDeps;
   /**
-   * Starts a rotation of the key that encrypts secrets (agent/sealing/data-keys.ts).
+   * Starts a rotation of the key that encrypts secrets (agent/platform/sealing/data-keys.ts).
    * @throws {ClusterError} in the same cases as `propose`.
    */
   rotateDataKey(): Promise<void>;
@@ -252,7 +252,9 @@ export type ApiDeps = {
    * @throws {ClusterError} in the cases described in local/compose-thread.ts.
    */
   readCompose(input: ComposeInput): Promise<ConvertedStack>;
-  /** Encrypts secrets before they are stored (agent/sealing/vault.ts). On a worker node, the vault has no keys. */
+  /**
+   * Encrypts secrets before they are stored (agent/platform/sealing/vault.ts). On a worker node, the vault has no keys.
+   */
   vault: Vault;
   /** The source of cluster events for `docker events`. It has no events on a worker. */
   clusterEvents: ClusterEvents;

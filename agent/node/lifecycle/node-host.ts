@@ -14,27 +14,36 @@ import type { TlsIdentity } from "../../../net/pki/identity.ts";
 import { savePki } from "../../../net/pki/store.ts";
 import { loadTable } from "../../../net/endpoints/table.ts";
 import type { PortConnections } from "../../../net/rpc/methods.ts";
-import { createConnectionCount } from "../../doctor/connections.ts";
-import type { NodeDoctor } from "../../doctor/doctor.ts";
-import type { Bootstrap } from "../../bootstrap/bootstrap.ts";
-import { createEngine } from "../../engine/client.ts";
-import type { Logger } from "../../host/logger.ts";
-import { ownCommand } from "../../host/own-command.ts";
-import type { SpawnWorker, WorkerName } from "../../host/worker-client.ts";
-import { type ImageCleanupSchedule, scheduleImageCleanup } from "../../image-cleanup/schedule.ts";
-import { startVolumeReporter, type VolumeReporter } from "../../inventory/reporter.ts";
-import type { VolumeQueries } from "../../inventory/volume-queries.ts";
-import { createLogSource, type LogSource } from "../../logs/source.ts";
+import { createConnectionCount } from "../../features/monitoring/doctor/connections.ts";
+import type { NodeDoctor } from "../../features/monitoring/doctor/doctor.ts";
+import type { Bootstrap } from "../bootstrap/bootstrap.ts";
+import { createEngine } from "../../platform/engine/client.ts";
+import type { Logger } from "../../platform/host/logger.ts";
+import { ownCommand } from "../../platform/host/own-command.ts";
+import type { SpawnWorker, WorkerName } from "../../platform/host/worker-client.ts";
+import {
+  type ImageCleanupSchedule,
+  scheduleImageCleanup,
+} from "../../features/images/cleanup/schedule.ts";
+import {
+  startVolumeReporter,
+  type VolumeReporter,
+} from "../../features/volumes/inventory/reporter.ts";
+import type { VolumeQueries } from "../../features/volumes/inventory/volume-queries.ts";
+import { createLogSource, type LogSource } from "../../features/monitoring/logs/source.ts";
 import { type ClusterEventsSink, createClusterEvents } from "../../manager/cluster-events.ts";
 import { createSpecVersions, type SpecVersionsSink } from "../../manager/spec-versions.ts";
-import { type LocalRevocations, openLocalRevocations } from "../../revocation/local-list.ts";
-import { type NodeLock, openLock } from "../../sealing/lock.ts";
-import { resealStorageKey } from "../../sealing/storage-key.ts";
-import { openVault, removeDataKeys, type Vault } from "../../sealing/vault.ts";
+import {
+  type LocalRevocations,
+  openLocalRevocations,
+} from "../../platform/revocation/local-list.ts";
+import { type NodeLock, openLock } from "../../platform/sealing/lock.ts";
+import { resealStorageKey } from "../../platform/sealing/storage-key.ts";
+import { openVault, removeDataKeys, type Vault } from "../../platform/sealing/vault.ts";
 import { type AttachmentNamesReport, startAttachmentNames } from "../local/attachment-names.ts";
 import { type Attachments, startAttachments } from "../local/attachments.ts";
 import { createResolvConfs, type ResolvConfs } from "../local/resolv-confs.ts";
-import { createNodeClock, type NodeClock } from "../certificates/clock.ts";
+import { createNodeClock, type NodeClock } from "../identity/clock.ts";
 import { type ComposeThread, createComposeThread } from "../local/compose-thread.ts";
 import { type EncryptionReport, startEncryptionReport } from "../local/encryption-report.ts";
 import type { LifecycleCore, LifecycleState } from "./context.ts";
@@ -87,7 +96,10 @@ export type NodeHost = {
   readonly lock: NodeLock;
   readonly vault: Vault;
   readonly revocations: LocalRevocations;
-  /** Rewrites the node's private key files, encrypting them with the current key from lock.json (sealing/lock.ts). */
+  /**
+   * Rewrites the node's private key files, encrypting them with the current key from lock.json
+   * (platform/sealing/lock.ts).
+   */
   reseal(tls: TlsIdentity): void;
   readonly attachments: Attachments;
   readonly attachmentNames: AttachmentNamesReport;
@@ -113,8 +125,8 @@ export type NodeHost = {
   /** Callbacks of service log streams that are waiting for new tasks. */
   readonly taskListeners: Set<() => void>;
   /**
-   * Subscribers to changes of the cluster state (health/cluster-cache.ts). They are called without an argument when the
-   * whole state has been replaced.
+   * Subscribers to changes of the cluster state (features/monitoring/health/cluster-cache.ts). They are called without
+   * an argument when the whole state has been replaced.
    */
   readonly changeListeners: Set<
     (changes?: readonly Change[], tasks?: readonly ChangedTasks[]) => void
@@ -207,8 +219,8 @@ export function createNodeHost(options: NodeOptions, { now, ask }: LifecycleCore
     encryption,
     volumes,
     volumeQueries: () =>
-      (volumeQueries ??= import("../../inventory/volume-queries.ts").then((module) =>
-        module.createVolumeQueries(createEngine(engineSocket), log),
+      (volumeQueries ??= import("../../features/volumes/inventory/volume-queries.ts").then(
+        (module) => module.createVolumeQueries(createEngine(engineSocket), log),
       )),
     imageCleanup: createImageCleanup(options, now),
     logSource: createLogSource({ nodeId, socketPath: engineSocket }),
@@ -294,8 +306,8 @@ async function loadDoctor(
   { dataDir, engineSocket }: NodeOptions,
   now: LifecycleState,
 ): Promise<NodeDoctor> {
-  const { createNodeDoctor } = await import("../../doctor/doctor.ts");
-  const { hostProbes } = await import("../../doctor/probes.ts");
+  const { createNodeDoctor } = await import("../../features/monitoring/doctor/doctor.ts");
+  const { hostProbes } = await import("../../features/monitoring/doctor/probes.ts");
   return createNodeDoctor({
     probes: hostProbes({ engineSocket, askCommand: ownCommand("net", "ask") }),
     loadTable: () => loadTable(join(dataDir, "mesh")),

@@ -13,7 +13,7 @@ import {
   localInterfaces,
   orNothing,
   parseHostPort,
-} from "../../host/address.ts";
+} from "../../platform/host/address.ts";
 import { type Lifecycle, updateIdentityBestEffort } from "./context.ts";
 import type { Identity, Member } from "./state.ts";
 

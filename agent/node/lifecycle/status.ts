@@ -1,8 +1,8 @@
 /** Derives the node's status for `docker info`, `/shoal/v1/status` and the metrics. Has no side effects. */
 import type { UnixMs } from "../../../core/ids.ts";
-import { LOCKED } from "../../sealing/lock.ts";
-import type { CertificateStatus } from "../certificates/certificate.ts";
-import { describeClock } from "../certificates/clock.ts";
+import { LOCKED } from "../../platform/sealing/lock.ts";
+import type { CertificateStatus } from "../identity/renewal.ts";
+import { describeClock } from "../identity/clock.ts";
 import type { ClockError } from "../../../net/pki/identity.ts";
 import type { LifecycleState } from "./context.ts";
 import type { ApiCertificateExpiry, LocalNode } from "./node-api.ts";

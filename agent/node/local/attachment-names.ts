@@ -12,10 +12,10 @@ import type { AssignmentsMessage, EndpointEntry } from "../../../core/dispatcher
 import type { AttachmentNames } from "../../../core/objects/attachment.ts";
 import { SHORT_ID_LENGTH } from "../../../core/objects/task-hostnames.ts";
 import { ATTACHMENT_NAMES_MAX } from "../../../net/rpc/limits.ts";
-import { TASK_ID_LABEL } from "../../host/engine-labels.ts";
-import { type Engine, inspectIfPresent } from "../../engine/client.ts";
-import type { Logger } from "../../host/logger.ts";
-import { checkShape } from "../../host/shape.ts";
+import { TASK_ID_LABEL } from "../../platform/host/engine-labels.ts";
+import { type Engine, inspectIfPresent } from "../../platform/engine/client.ts";
+import type { Logger } from "../../platform/host/logger.ts";
+import { checkShape } from "../../platform/host/shape.ts";
 
 /** Interval at which the engine's event stream is reopened. Each reopening also rechecks all container names. */
 const RESYNC_MS = 30_000;

@@ -13,9 +13,9 @@ import { ClusterError } from "../../../core/errors.ts";
 import { NETWORK_ID_LABEL } from "../../../net/mesh/plan/docker-network.ts";
 import type { RpcMethods } from "../../../net/rpc/methods.ts";
 import { DETACH_MAX } from "../../../net/rpc/limits.ts";
-import { createEngine } from "../../engine/client.ts";
-import type { Logger } from "../../host/logger.ts";
-import { TASK_ID_LABEL } from "../../host/engine-labels.ts";
+import { createEngine } from "../../platform/engine/client.ts";
+import type { Logger } from "../../platform/host/logger.ts";
+import { TASK_ID_LABEL } from "../../platform/host/engine-labels.ts";
 import type { ResolvConfs } from "./resolv-confs.ts";
 
 const CHECK_PERIOD_MS = 20_000;

@@ -32,17 +32,17 @@ import { filterForMesh, filterForReconciler } from "../session/assignment-filter
 import { createNatTunnelThread } from "./nat-tunnel-thread.ts";
 import { createOfflineMode, type LocalWorkers, type OfflineOptions } from "./offline-mode.ts";
 import { createSite } from "./site.ts";
-import { type NodeDeps, startNodeCertificates } from "../../certificates/node.ts";
-import { readEngineDns } from "../../host/engine-dns.ts";
-import { createEngine } from "../../engine/client.ts";
-import type { ImageSpec } from "../../reconciler/image.ts";
-import type { Logger } from "../../host/logger.ts";
+import { type NodeDeps, startNodeCertificates } from "../../features/ingress/certificates/node.ts";
+import { readEngineDns } from "../../platform/host/engine-dns.ts";
+import { createEngine } from "../../platform/engine/client.ts";
+import type { ImageSpec } from "../../runtime/reconciler/image.ts";
+import type { Logger } from "../../platform/host/logger.ts";
 import type {
   ReconcilerResponse,
   ReconcilerInput,
   ReconcilerOutput,
-} from "../../reconciler/protocol.ts";
-import { type SpawnWorker, workerClient } from "../../host/worker-client.ts";
+} from "../../runtime/reconciler/protocol.ts";
+import { type SpawnWorker, workerClient } from "../../platform/host/worker-client.ts";
 import { reasonOf } from "../../../core/errors.ts";
 
 /**
@@ -422,7 +422,7 @@ async function loadClusterImage(
   }
 }
 
-/** Returns the directory of the layers that this node stores for the cluster (agent/cluster-images). */
+/** Returns the directory of the layers that this node stores for the cluster (agent/features/images/store). */
 export function clusterImagesDir(dataDir: string): string {
   return join(dataDir, "images");
 }

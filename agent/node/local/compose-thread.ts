@@ -5,8 +5,8 @@
  */
 import type { Worker } from "node:worker_threads";
 import { ClusterError } from "../../../core/errors.ts";
-import type { ComposeInput, ConvertedStack } from "../../stacks/compose/model.ts";
-import { type WorkerClient, workerClient } from "../../host/worker-client.ts";
+import type { ComposeInput, ConvertedStack } from "../../specs/stacks/compose/model.ts";
+import { type WorkerClient, workerClient } from "../../platform/host/worker-client.ts";
 
 /** Parse timeout: twenty times what the largest allowed file needs. */
 const DEADLINE_MS = 60_000;

@@ -12,10 +12,14 @@ import { ClusterError } from "../../../core/errors.ts";
 import { parseIpv4 } from "../../../core/ipv4.ts";
 import type { StandaloneContainer } from "../../../net/dns/plain-containers.ts";
 import { NETWORK_ID_LABEL } from "../../../net/mesh/plan/docker-network.ts";
-import { type Engine, inspectIfPresent } from "../../engine/client.ts";
-import { DNS_GATEWAY_LABEL, LOCAL_CONFIG_LABEL, TASK_ID_LABEL } from "../../host/engine-labels.ts";
-import type { Logger } from "../../host/logger.ts";
-import { checkShape } from "../../host/shape.ts";
+import { type Engine, inspectIfPresent } from "../../platform/engine/client.ts";
+import {
+  DNS_GATEWAY_LABEL,
+  LOCAL_CONFIG_LABEL,
+  TASK_ID_LABEL,
+} from "../../platform/host/engine-labels.ts";
+import type { Logger } from "../../platform/host/logger.ts";
+import { checkShape } from "../../platform/host/shape.ts";
 
 /**
  * Interval of the periodic refresh. It picks up changes that were made directly on the engine's socket, or that were

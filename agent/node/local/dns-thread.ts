@@ -5,7 +5,11 @@
 import { existsSync } from "node:fs";
 import { join } from "node:path";
 import type { DnsAnswer, DnsInput, DnsOutput } from "../../../net/dns/protocol.ts";
-import { type SpawnWorker, type WorkerClient, workerClient } from "../../host/worker-client.ts";
+import {
+  type SpawnWorker,
+  type WorkerClient,
+  workerClient,
+} from "../../platform/host/worker-client.ts";
 
 export type DnsThread = {
   client: WorkerClient<DnsInput, DnsAnswer, DnsOutput>;

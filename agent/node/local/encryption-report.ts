@@ -7,7 +7,7 @@ import { isDeepStrictEqual } from "node:util";
 import type { AssignmentsMessage } from "../../../core/dispatcher/assignment.ts";
 import { ClusterError } from "../../../core/errors.ts";
 import type { NodeEncryption } from "../../../core/objects/node.ts";
-import type { Logger } from "../../host/logger.ts";
+import type { Logger } from "../../platform/host/logger.ts";
 
 const RETRY_MS = 1_000;
 /**

@@ -4,9 +4,9 @@
  */
 import { ClusterError } from "../../../core/errors.ts";
 import { NETWORK_ID_LABEL } from "../../../net/mesh/plan/docker-network.ts";
-import { TASK_ID_LABEL, TASK_NAME_LABEL } from "../../host/engine-labels.ts";
-import { STOP_GRACE_SECONDS_DEFAULT } from "../../reconciler/container-spec.ts";
-import { createDocker } from "../../reconciler/docker.ts";
+import { TASK_ID_LABEL, TASK_NAME_LABEL } from "../../platform/host/engine-labels.ts";
+import { STOP_GRACE_SECONDS_DEFAULT } from "../../runtime/reconciler/container-spec.ts";
+import { createDocker } from "../../runtime/reconciler/docker.ts";
 
 export type Leftovers = {
   /** Task containers. */

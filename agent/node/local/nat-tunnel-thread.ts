@@ -10,8 +10,12 @@ import type {
   NatTunnelInput,
   NatTunnelOutput,
 } from "../../../net/nat-tunnel/worker.ts";
-import type { Logger } from "../../host/logger.ts";
-import { type SpawnWorker, type WorkerClient, workerClient } from "../../host/worker-client.ts";
+import type { Logger } from "../../platform/host/logger.ts";
+import {
+  type SpawnWorker,
+  type WorkerClient,
+  workerClient,
+} from "../../platform/host/worker-client.ts";
 
 /** How often to check for a renewed certificate, and to restart the NAT tunnel thread if it has failed. */
 const CHECK_PERIOD_MS = 60_000;

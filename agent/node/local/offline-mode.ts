@@ -10,13 +10,13 @@ import { HANDOVER_MS } from "../../../net/endpoints/serving.ts";
 import { loadTable } from "../../../net/endpoints/table.ts";
 import type { MeshResponse, MeshInput, MeshOutput } from "../../../net/mesh/protocol.ts";
 import { pkiPaths } from "../../../net/pki/store.ts";
-import type { Logger } from "../../host/logger.ts";
-import type { WorkerClient } from "../../host/worker-client.ts";
+import type { Logger } from "../../platform/host/logger.ts";
+import type { WorkerClient } from "../../platform/host/worker-client.ts";
 import type {
   ReconcilerResponse,
   ReconcilerInput,
   ReconcilerOutput,
-} from "../../reconciler/protocol.ts";
+} from "../../runtime/reconciler/protocol.ts";
 import { createLastContact } from "../offline/last-contact.ts";
 import { createPeerHealth, type PeerHealthDeps } from "../offline/peer-health.ts";
 import { createRemoteTasks } from "../offline/remote-tasks.ts";

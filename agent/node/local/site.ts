@@ -1,14 +1,15 @@
 /**
  * Tracks the other hosts of this node's site (hosts with the same SITE_LABEL, which share a WAN link), and shares image
- * downloads with them (agent/images/DESIGN.md). The image sharing code is loaded only if there is such a host.
+ * downloads with them (agent/features/images/site-cache/DESIGN.md). The image sharing code is loaded only if there is
+ * such a host.
  */
 import { rm } from "node:fs/promises";
 import type { AssignmentsMessage, Peer } from "../../../core/dispatcher/assignment.ts";
 import type { NodeId } from "../../../core/ids.ts";
 import { reasonOf } from "../../../core/errors.ts";
 import { crash } from "../../../core/threads/crash.ts";
-import type { SiteImages, SiteImagesDeps } from "../../images/site-images.ts";
-import type { ReconcilerInput, ReconcilerOutput } from "../../reconciler/protocol.ts";
+import type { SiteImages, SiteImagesDeps } from "../../features/images/site-cache/site-images.ts";
+import type { ReconcilerInput, ReconcilerOutput } from "../../runtime/reconciler/protocol.ts";
 
 export type Site = {
   /** Initializes the node ID and the list of cluster nodes from the data that the previous agent process stored. */
@@ -28,7 +29,7 @@ export function createSite(deps: SiteImagesDeps & { tell(input: ReconcilerInput)
   const releases = new Map<number, () => Promise<void>>();
 
   const load = async () => {
-    const { createSiteImages } = await import("../../images/site-images.ts");
+    const { createSiteImages } = await import("../../features/images/site-cache/site-images.ts");
     return createSiteImages(deps);
   };
   const end = async () => {

@@ -4,10 +4,10 @@
  */
 import { rmSync } from "node:fs";
 import { join } from "node:path";
-import { removeIdentity } from "../../host/identity.ts";
+import { removeIdentity } from "../../platform/host/identity.ts";
 import { startLocalComponents } from "./components.ts";
-import type { Logger } from "../../host/logger.ts";
-import type { SpawnWorker } from "../../host/worker-client.ts";
+import type { Logger } from "../../platform/host/logger.ts";
+import type { SpawnWorker } from "../../platform/host/worker-client.ts";
 
 export type SweepOptions = {
   spawn: SpawnWorker;

@@ -14,7 +14,7 @@ import { rmSync } from "node:fs";
 import type { NodeId, UnixMs } from "../../../core/ids.ts";
 import { readText, writeAtomically } from "../../../net/pki/atomic-file.ts";
 import type { TlsIdentity } from "../../../net/pki/identity.ts";
-import type { Logger } from "../../host/logger.ts";
+import type { Logger } from "../../platform/host/logger.ts";
 
 export type LastContact = {
   /**

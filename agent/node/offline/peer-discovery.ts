@@ -26,7 +26,7 @@ import {
   signMessage,
 } from "../../../net/pki/signed-message.ts";
 import type { AddressChange } from "../../../net/endpoints/moves.ts";
-import type { Logger } from "../../host/logger.ts";
+import type { Logger } from "../../platform/host/logger.ts";
 import type { IsNewest } from "./last-contact.ts";
 
 const BROADCAST = "255.255.255.255";

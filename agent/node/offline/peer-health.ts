@@ -11,7 +11,7 @@
  * 7. Certificates that expired after the last manager contact are accepted (last-contact.ts).
  * 8. Each node reports to NEIGHBOURS_MAX peers. It picks those with the closest host addresses, because they
  *    are probably at the same location. It also reports to the peers that report to it, and to those with which it
- *    shares a cron job (../../reconciler/standby-runs.ts).
+ *    shares a cron job (../../runtime/reconciler/standby-runs.ts).
  */
 import { backOffMs, withJitterMs } from "../../../core/back-off.ts";
 import type { Peer } from "../../../core/dispatcher/assignment.ts";
@@ -28,7 +28,7 @@ import type { RpcConnection } from "../../../net/rpc/peer.ts";
 import { type RpcServer, startRpcServer } from "../../../net/rpc/server.ts";
 import type { AddressChange } from "../../../net/endpoints/moves.ts";
 import type { ReadinessReport } from "../../../net/endpoints/serving.ts";
-import type { Logger } from "../../host/logger.ts";
+import type { Logger } from "../../platform/host/logger.ts";
 import { createNewestCertificateCheck, type IsNewest } from "./last-contact.ts";
 import {
   startPeerDiscovery,

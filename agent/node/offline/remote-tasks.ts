@@ -6,7 +6,7 @@
 import type { NodeId } from "../../../core/ids.ts";
 import { type ReadinessReport, readReport } from "../../../net/endpoints/serving.ts";
 import type { MeshTable } from "../../../net/endpoints/table.ts";
-import type { RemoteTask } from "../../reconciler/start-order.ts";
+import type { RemoteTask } from "../../runtime/reconciler/start-order.ts";
 
 export type RemoteTasks = {
   /**

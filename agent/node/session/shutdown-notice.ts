@@ -8,7 +8,7 @@ import { ClusterError } from "../../../core/errors.ts";
 import type { ManagerAddress } from "../../../net/rpc/methods.ts";
 import type { RpcPool } from "../../../net/rpc/pool.ts";
 import { createAskManagers } from "../../manager/ask-managers.ts";
-import type { Logger } from "../../host/logger.ts";
+import type { Logger } from "../../platform/host/logger.ts";
 
 /** Timeout of the notice, long enough for an election if the stopping node was the leader. */
 const NOTICE_TIMEOUT_MS = 2_000;

@@ -1,7 +1,7 @@
 /**
  * The `docker run` options that Docker Swarm services lack. Apart from its field in `ContainerOptions`, an option is
  * fully defined by its row here: parsing, validation, its place in the container create request, and its entry in the
- * manual (scripts/reference.ts). test/lab/options.test.ts checks each option on a real container.
+ * manual (scripts/reference.ts). test/lab/services/options.test.ts checks each option on a real container.
  *
  * 1. An option is set either as a field of `ContainerSpec.Shoal`, in the Engine API's format, or as a service or
  *    container label `shoal.<docker run flag>`, in the flag's syntax. Setting both is an error.

@@ -2,7 +2,7 @@
 import type { Context } from "hono";
 import type { z } from "zod";
 import { ClusterError } from "../../../core/errors.ts";
-import { checkShape } from "../../host/shape.ts";
+import { checkShape } from "../../platform/host/shape.ts";
 import { alignKeys } from "./align-keys.ts";
 import { withoutNulls } from "./go-values.ts";
 

@@ -7,7 +7,7 @@
  */
 import { isIP } from "node:net";
 import { z } from "zod";
-import { WHOLE_TEXT } from "../../host/shape.ts";
+import { WHOLE_TEXT } from "../../platform/host/shape.ts";
 import {
   anyCase,
   count,

@@ -1,4 +1,4 @@
-/** Checks a service's reference to an image that the cluster stores (agent/cluster-images/DESIGN.md). */
+/** Checks a service's reference to an image that the cluster stores (agent/features/images/store/DESIGN.md). */
 import { ClusterError } from "../../../core/errors.ts";
 import { isClusterReference, parseClusterReference } from "../../../core/objects/image.ts";
 import { hasLeft } from "../../../core/objects/node.ts";

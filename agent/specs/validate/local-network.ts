@@ -9,7 +9,7 @@
  */
 import { ClusterError } from "../../../core/errors.ts";
 import type { Network, NetworkSpec } from "../../../core/objects/network.ts";
-import { CLUSTER_ID_LABEL, LOCAL_CONFIG_LABEL } from "../../host/engine-labels.ts";
+import { CLUSTER_ID_LABEL, LOCAL_CONFIG_LABEL } from "../../platform/host/engine-labels.ts";
 import { NETWORK_ID_LABEL } from "../../../net/mesh/plan/docker-network.ts";
 import { controlError } from "../request/problem.ts";
 import { type Json, renderNetwork } from "../render/render.ts";

@@ -12,7 +12,7 @@ import { specChange, tracksConvergence } from "../../../core/orchestrator/spec-c
 import { archiveLatestRun } from "../../../core/placement/job-runs.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
-import { openRegistryAuth, sealRegistryAuth, type Vault } from "../../sealing/vault.ts";
+import { openRegistryAuth, sealRegistryAuth, type Vault } from "../../platform/sealing/vault.ts";
 import { controlError } from "../request/problem.ts";
 import { canonicalRegistryAuth } from "../request/registry-auth.ts";
 import { validateRollback } from "./validate.ts";

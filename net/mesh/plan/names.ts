@@ -295,7 +295,7 @@ export function ipvsPortMark(port: {
 export const NEIGHBOUR_PORT = 2_378;
 /**
  * The TCP port on which nodes with the same `shoal.site` label share image layers. It is served only on the nodes'
- * overlay addresses (agent/images/DESIGN.md).
+ * overlay addresses (agent/features/images/site-cache/DESIGN.md).
  */
 export const LAYER_PORT = 2_374;
 /**

@@ -11,22 +11,25 @@ import { createRemoteRouter } from "../../../agent/api/remote/remote-containers.
 import { createContainerAudit } from "../../../agent/api/remote/audit.ts";
 import { serveApp } from "../../../agent/api/inner-server.ts";
 import { createApp } from "../../../agent/api/app.ts";
-import { checkPools, checkServices } from "../../../agent/doctor/check-cluster.ts";
-import { error, makeReport } from "../../../agent/doctor/report.ts";
+import {
+  checkPools,
+  checkServices,
+} from "../../../agent/features/monitoring/doctor/check-cluster.ts";
+import { error, makeReport } from "../../../agent/features/monitoring/doctor/report.ts";
 import { createClusterEvents } from "../../../agent/manager/cluster-events.ts";
 import { renderMetrics } from "../../../agent/node/metrics.ts";
 import type { Access } from "../../../agent/specs/access.ts";
-import { createScratch } from "../../../agent/stacks/scratch.ts";
+import { createScratch } from "../../../agent/specs/stacks/scratch.ts";
 import { type Task, taskName } from "../../../core/objects/task.ts";
 import { volumeId } from "../../../core/objects/volume.ts";
 import { type FakeCluster, startFakeCluster } from "../client/console/fake-cluster.ts";
 import { BRIDGE, makeNode, makeTask, NET1_ID, NODE_ID } from "./fake-ports.ts";
 import { startTlsApi } from "./tls-fixture.ts";
-import { tagValue } from "../../../agent/backups/snapshot-tags.ts";
+import { tagValue } from "../../../agent/features/volumes/backups/snapshot-tags.ts";
 import { resolveEndpoint, type Target } from "../../../agent/client/endpoint.ts";
 import type { JobRequest } from "../../../net/rpc/backup-schemas.ts";
 import { declaredRoutes } from "../../../core/ingress/labels.ts";
-import { BUILD_LABEL } from "../../../agent/builds/cache.ts";
+import { BUILD_LABEL } from "../../../agent/features/images/builds/cache.ts";
 
 export const STACK = "com.docker.stack.namespace";
 /** Prefixes of the objects' names. `loner` is not a stack. */

@@ -1,6 +1,6 @@
 /** Tests of authorization decisions that depend on more than the route. */
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import { checkVolumeOwner } from "../../../agent/reconciler/volume-owner.ts";
+import { checkVolumeOwner } from "../../../agent/runtime/reconciler/volume-owner.ts";
 import {
   type AuthzCluster,
   FOREIGN,

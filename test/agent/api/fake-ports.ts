@@ -7,13 +7,16 @@ import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { findForWorker, planAttachment } from "../../../core/allocator/attachments.ts";
 import { publishedChanges } from "../../../core/leader/published-changes.ts";
-import { openVault } from "../../../agent/sealing/vault.ts";
+import { openVault } from "../../../agent/platform/sealing/vault.ts";
 import { createClusterEvents } from "../../../agent/manager/cluster-events.ts";
 import { HEAD_BYTES_MAX } from "../../../net/http/framing.ts";
-import { createHealthMonitor, type HealthMonitor } from "../../../agent/health/monitor.ts";
+import {
+  createHealthMonitor,
+  type HealthMonitor,
+} from "../../../agent/features/monitoring/health/monitor.ts";
 import { createSpecVersions } from "../../../agent/manager/spec-versions.ts";
-import { convertStack } from "../../../agent/stacks/compose/inputs.ts";
-import type { EventLogEntry } from "../../../agent/event-log/entry.ts";
+import { convertStack } from "../../../agent/specs/stacks/compose/inputs.ts";
+import type { EventLogEntry } from "../../../agent/features/monitoring/event-log/entry.ts";
 import { createResolvConfs } from "../../../agent/node/local/resolv-confs.ts";
 import type {
   ApiDeps,
@@ -35,8 +38,8 @@ import type { StoreAction } from "../../../core/store/action.ts";
 import { apply } from "../../../core/store/apply.ts";
 import { OWN_LEVEL } from "../../../core/store/levels.ts";
 import { createMemoryRows, type MemoryRows } from "../../../core/store/memory-rows.ts";
-import { createReceiver } from "../../../agent/cluster-images/receive.ts";
-import { createImageStore } from "../../../agent/cluster-images/store.ts";
+import { createReceiver } from "../../../agent/features/images/store/receive.ts";
+import { createImageStore } from "../../../agent/features/images/store/store.ts";
 
 export const NODE_ID = "node1aaaaaaaaaaaaaaaaaaaa";
 export const CLUSTER_ID = "cluster1aaaaaaaaaaaaaaaaa";

@@ -5,7 +5,7 @@
 import { afterAll, afterEach, beforeAll, expect, test } from "bun:test";
 import { parse } from "yaml";
 import { ALL_ROUTES } from "../../../agent/api/routes/all.ts";
-import { buildOpenApi } from "../../../agent/api/routes/openapi.ts";
+import { buildOpenApi } from "../../../agent/api/routes/common/openapi.ts";
 import { type Call, createFuzzInput, expectRefusal, send, storedBy } from "./fuzz-input.ts";
 import { type ApiLab, at, createLab } from "./lab.ts";
 

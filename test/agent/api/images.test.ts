@@ -1,10 +1,10 @@
 /** Cluster images through the TLS API: names, services, stacks and scopes. */
 import { afterEach, beforeEach, expect, test } from "bun:test";
-import type { ImageInfo } from "../../../agent/api/routes/images.ts";
-import { digestOf } from "../../../agent/cluster-images/manifest.ts";
-import { expiredImages } from "../../../agent/cluster-images/retention.ts";
+import type { ImageInfo } from "../../../agent/api/routes/images/images.ts";
+import { digestOf } from "../../../agent/features/images/store/manifest.ts";
+import { expiredImages } from "../../../agent/specs/images/retention.ts";
 import { pushImage } from "../../../agent/client/push/push-image.ts";
-import { imageMatcher, neededReferences } from "../../../agent/image-cleanup/needed-images.ts";
+import { imageMatcher, neededReferences } from "../../../agent/specs/images/needed-images.ts";
 import { ClusterError } from "../../../core/errors.ts";
 import { engineNameOf } from "../../../core/objects/image.ts";
 import { nodeFit } from "../../../core/placement/node-fit.ts";
@@ -15,7 +15,7 @@ import {
   randomLayer,
   saved,
   type TestImage,
-} from "../cluster-images/archives.ts";
+} from "../features/images/store/archives.ts";
 import { type AuthzCluster, labelsOf, stackBody, startAuthzCluster } from "./authz-cluster.ts";
 import { makeNode } from "./fake-ports.ts";
 import { serviceSpec } from "./lab.ts";

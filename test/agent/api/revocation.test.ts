@@ -7,13 +7,13 @@ import net from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { connect } from "node:tls";
-import type { RevocationStatus } from "../../../agent/api/routes/revocations.ts";
+import type { RevocationStatus } from "../../../agent/api/routes/cluster/revocations.ts";
 import { startTlsListener, type TlsListener } from "../../../agent/api/tls-listener.ts";
 import {
   digestOf,
   type LocalRevocations,
   openLocalRevocations,
-} from "../../../agent/revocation/local-list.ts";
+} from "../../../agent/platform/revocation/local-list.ts";
 import { settingsItem } from "../../../core/dispatcher/assignments.ts";
 import { REVOCATIONS_MAX } from "../../../core/objects/revocation.ts";
 import { issueApiCertificate } from "../../../net/pki/issue.ts";

@@ -5,7 +5,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { Hono } from "hono";
 import { serveStreams } from "../../../agent/api/stream-server.ts";
-import { until } from "../logs/fake-engine.ts";
+import { until } from "../features/monitoring/logs/fake-engine.ts";
 
 let dir: string;
 let server: { stop(): Promise<void> } | undefined;

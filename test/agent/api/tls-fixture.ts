@@ -6,7 +6,7 @@ import {
   type TlsListener,
   type TlsListenerOptions,
 } from "../../../agent/api/tls-listener.ts";
-import { makeApiCertificates } from "../../../agent/client/cli/api-certs.ts";
+import { makeApiCertificates } from "../../../agent/client/cli/cluster/credentials.ts";
 
 type CertificateOptions = Omit<Parameters<typeof makeApiCertificates>[1], "days">;
 

@@ -12,7 +12,7 @@ import {
   type TlsListener,
 } from "../../../agent/api/tls-listener.ts";
 import { createKeyAndCsr, createRootCa, issueCertificate } from "../../../net/pki/issue.ts";
-import { certificateExpiryWarning } from "../../../agent/api/authz/certificate-expiry.ts";
+import { certificateExpiryWarning } from "../../../agent/api/authz/credential-expiry.ts";
 import { makeCertificates, tlsFilesIn } from "./tls-fixture.ts";
 
 const BODY_BYTES = 4 * 1024 * 1024;

@@ -5,7 +5,7 @@
  */
 import { expect } from "bun:test";
 import { createApp } from "../../../agent/api/app.ts";
-import type { HostUpgrade } from "../../../agent/upgrade/host-upgrade.ts";
+import type { HostUpgrade } from "../../../agent/node/upgrade/host-upgrade.ts";
 import { ClusterError } from "../../../core/errors.ts";
 import { type FakePorts, makeTask, NODE_ID, START_MS } from "../api/fake-ports.ts";
 import { createLab, field, keyPaths, serviceSpec } from "../api/lab.ts";

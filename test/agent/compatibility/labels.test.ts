@@ -4,7 +4,7 @@ import {
   CLUSTER_ID_LABEL,
   LOCAL_CONFIG_LABEL,
   TASK_ID_LABEL,
-} from "../../../agent/host/engine-labels.ts";
+} from "../../../agent/platform/host/engine-labels.ts";
 import { STACK_ID_LABEL } from "../../../core/objects/stack.ts";
 import { NETWORK_ID_LABEL } from "../../../net/mesh/plan/docker-network.ts";
 import { exportedMetrics } from "../../../scripts/reference/metrics.ts";

@@ -4,7 +4,7 @@ import { clusterLevel, OWN_LEVEL } from "../../../core/store/levels.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import { createMemoryRows } from "../../../core/store/memory-rows.ts";
 import { applyOrThrow, clusterDraft, create, nodeDraft } from "../../core/store/objects.ts";
-import { createLogger } from "../../../agent/host/logger.ts";
+import { createLogger } from "../../../agent/platform/host/logger.ts";
 
 test("the leader raises the level once all managers have had it for a while", async () => {
   const rows = createMemoryRows();

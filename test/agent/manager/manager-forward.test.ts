@@ -1,10 +1,10 @@
 /** Tests how a manager forwards writes, using fake worker threads. */
 import { expect, test } from "bun:test";
 import { MessageChannel } from "node:worker_threads";
-import { createLogger } from "../../../agent/host/logger.ts";
+import { createLogger } from "../../../agent/platform/host/logger.ts";
 import { type Manager, startManagerWithWorkers } from "../../../agent/manager/manager.ts";
 import { createMemoryRows } from "../../../core/store/memory-rows.ts";
-import type { WorkerClient } from "../../../agent/host/worker-client.ts";
+import type { WorkerClient } from "../../../agent/platform/host/worker-client.ts";
 import { ClusterError } from "../../../core/errors.ts";
 import type {
   ConsensusResponse,

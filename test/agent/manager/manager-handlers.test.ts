@@ -1,9 +1,9 @@
 /** Tests authorization on a manager whose local state lags. */
 import { expect, test } from "bun:test";
-import { createLogger } from "../../../agent/host/logger.ts";
+import { createLogger } from "../../../agent/platform/host/logger.ts";
 import type { Manager } from "../../../agent/manager/manager.ts";
 import { managerRpc } from "../../../agent/manager/manager-handlers.ts";
-import type { Vault } from "../../../agent/sealing/vault.ts";
+import type { Vault } from "../../../agent/platform/sealing/vault.ts";
 import { chooseMeshIdentities } from "../../../core/allocator/node-index.ts";
 import { ClusterError } from "../../../core/errors.ts";
 import { newId } from "../../../core/ids.ts";

@@ -2,21 +2,21 @@ import { afterEach, describe, expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { planReseal } from "../../../agent/sealing/data-keys.ts";
+import { planReseal } from "../../../agent/platform/sealing/data-keys.ts";
 import { startMeshKeys } from "../../../agent/manager/mesh-keys.ts";
 import {
   openAssignments,
   openVault,
   sealMeshKey,
   type Vault,
-} from "../../../agent/sealing/vault.ts";
+} from "../../../agent/platform/sealing/vault.ts";
 import type { AssignmentItem } from "../../../core/dispatcher/assignment.ts";
 import { ownAssignments } from "../../../core/dispatcher/assignments.ts";
 import { MESH_KEY_LIFETIME_MS } from "../../../core/encryption/mesh-keys.ts";
 import { epochOf } from "../../../core/encryption/key-epochs.ts";
 import { seededRandom } from "../../../core/random.ts";
 import { createMemoryRows } from "../../../core/store/memory-rows.ts";
-import { createLogger } from "../../../agent/host/logger.ts";
+import { createLogger } from "../../../agent/platform/host/logger.ts";
 import {
   applyOrThrow,
   clusterDraft,

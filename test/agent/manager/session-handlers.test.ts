@@ -1,6 +1,6 @@
 /** Tests the leader's session responses over recording connections. */
 import { expect, test } from "bun:test";
-import { createLogger } from "../../../agent/host/logger.ts";
+import { createLogger } from "../../../agent/platform/host/logger.ts";
 import type { Callers } from "../../../agent/manager/callers.ts";
 import type { Manager } from "../../../agent/manager/manager.ts";
 import { createNodeSessions } from "../../../agent/manager/session-handlers.ts";

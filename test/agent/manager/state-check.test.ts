@@ -1,5 +1,5 @@
 import { afterEach, expect, test } from "bun:test";
-import { createLogger } from "../../../agent/host/logger.ts";
+import { createLogger } from "../../../agent/platform/host/logger.ts";
 import { type StateCheck, startStateCheck } from "../../../agent/manager/state-check.ts";
 import { ClusterError } from "../../../core/errors.ts";
 import { createMemoryRows } from "../../../core/store/memory-rows.ts";

@@ -1,5 +1,5 @@
 /** A node lifecycle with fake dependencies that record their calls in order. */
-import { createLogger } from "../../../agent/host/logger.ts";
+import { createLogger } from "../../../agent/platform/host/logger.ts";
 import { type ManagerRpc, managerRpc } from "../../../agent/manager/manager-handlers.ts";
 import type { Manager } from "../../../agent/manager/manager.ts";
 import { createLifecycleCore, type Lifecycle } from "../../../agent/node/lifecycle/context.ts";

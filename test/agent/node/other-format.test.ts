@@ -1,12 +1,13 @@
 /**
- * Tests a node.json written by another version. test/lab/offline-reboot.test.ts covers databases of another version.
+ * Tests a node.json written by another version. test/lab/edge/offline-reboot.test.ts covers databases of another
+ * version.
  */
 import { afterAll, expect, test } from "bun:test";
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { createApp } from "../../../agent/api/app.ts";
-import { createLogger } from "../../../agent/host/logger.ts";
+import { createLogger } from "../../../agent/platform/host/logger.ts";
 import { createNode } from "../../../agent/node/node.ts";
 import { seededRandom } from "../../../core/random.ts";
 

@@ -5,7 +5,7 @@ import { afterEach, beforeEach, describe, expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import type { z } from "zod";
-import { containerPlan } from "../../../agent/reconciler/container-spec.ts";
+import { containerPlan } from "../../../agent/runtime/reconciler/container-spec.ts";
 import { clusterSpecSchema } from "../../../agent/specs/request/swarm-schema.ts";
 import {
   networkCreateSchema,
@@ -14,7 +14,7 @@ import {
 import { defaultClusterSpec } from "../../../core/objects/cluster.ts";
 import { makeTask } from "../api/fake-ports.ts";
 import { type Answer, type ApiLab, asObject, createLab, field } from "../api/lab.ts";
-import { aSettings } from "../reconciler/wanted.ts";
+import { aSettings } from "../runtime/reconciler/wanted.ts";
 import {
   LISTS,
   NETWORK_OUTCOMES,

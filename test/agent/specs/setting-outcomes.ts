@@ -52,11 +52,11 @@ const TMPFS = { [`${C}.Mounts.Type`]: "tmpfs", [`${C}.Mounts.Source`]: "" };
 const IMAGE = { [`${C}.Mounts.Type`]: "image", [`${C}.Mounts.Source`]: "busybox" };
 const MEMORY = { "TaskTemplate.Resources.Limits.MemoryBytes": 2 ** 26 };
 const SECCOMP = { [`${C}.Privileges.Seccomp.Mode`]: "custom" };
-const CONTAINER_SPEC = "agent/reconciler/container-spec.ts";
+const CONTAINER_SPEC = "agent/runtime/reconciler/container-spec.ts";
 const VALIDATE = "agent/specs/validate/validate.ts";
 const UPDATE = read("core/orchestrator/update.ts");
 const GENERIC = read("core/objects/generic-resource.ts");
-const PLUGIN = read("agent/reconciler/plugins.ts");
+const PLUGIN = read("agent/runtime/reconciler/plugins.ts");
 
 const FILE = {
   Name: container("other"),
@@ -80,7 +80,7 @@ const PLUGIN_PRIVILEGE = {
 
 export const SERVICE_OUTCOMES: Record<string, Outcome> = {
   Name: container("other"),
-  Labels: read("agent/api/routes/services.ts"),
+  Labels: read("agent/api/routes/docker/services.ts"),
   ...below(C, {
     Image: container("nginx"),
     Labels: container({ a: "b" }),
@@ -176,7 +176,7 @@ export const SERVICE_OUTCOMES: Record<string, Outcome> = {
     ...below("PluginSpec", {
       name: read("core/objects/task.ts"),
       remote: PLUGIN,
-      disabled: read("agent/reconciler/execute.ts"),
+      disabled: read("agent/runtime/reconciler/execute.ts"),
       env: PLUGIN,
       ...below("privileges", PLUGIN_PRIVILEGE),
       ...below("PluginPrivilege", PLUGIN_PRIVILEGE),
@@ -276,7 +276,7 @@ export const NETWORK_OUTCOMES: Record<string, Outcome> = {
   Labels: BRIDGE,
 };
 
-const CA_CONFIG = read("agent/api/routes/ca-config.ts");
+const CA_CONFIG = read("agent/api/routes/docker/ca-config.ts");
 
 /** The outcomes for the swarm spec. Its warnings appear in GET /info after an update. */
 export const SWARM_OUTCOMES: Record<string, Outcome> = {
@@ -292,7 +292,7 @@ export const SWARM_OUTCOMES: Record<string, Outcome> = {
   }),
   "Dispatcher.HeartbeatPeriod": read("core/dispatcher/heartbeat-period.ts"),
   ...below("CAConfig", {
-    NodeCertExpiry: read("agent/sealing/certificate-signer.ts"),
+    NodeCertExpiry: read("agent/platform/sealing/identity-signer.ts"),
     ...below("ExternalCAs", {
       Protocol: CA_CONFIG,
       URL: CA_CONFIG,
@@ -303,7 +303,7 @@ export const SWARM_OUTCOMES: Record<string, Outcome> = {
     SigningCAKey: CA_CONFIG,
     ForceRotate: CA_CONFIG,
   }),
-  "EncryptionConfig.AutoLockManagers": read("agent/api/routes/swarm.ts"),
+  "EncryptionConfig.AutoLockManagers": read("agent/api/routes/docker/swarm.ts"),
   "TaskDefaults.LogDriver.Name": read(CONTAINER_SPEC),
   "TaskDefaults.LogDriver.Options": read(CONTAINER_SPEC),
 };

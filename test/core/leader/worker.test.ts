@@ -3,7 +3,7 @@ import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { MessageChannel, Worker } from "node:worker_threads";
-import { type WorkerClient, workerClient } from "../../../agent/host/worker-client.ts";
+import { type WorkerClient, workerClient } from "../../../agent/platform/host/worker-client.ts";
 import { applyAssignments, type AssignmentSet } from "../../../core/dispatcher/assignments.ts";
 import { ClusterError } from "../../../core/errors.ts";
 import { unpackMessage } from "../../../core/leader/worker-update.ts";

@@ -4,7 +4,7 @@ import {
   expandVariable,
   taskTemplateContext,
 } from "../../../core/objects/template.ts";
-import { aSettings, aTask } from "../../agent/reconciler/wanted.ts";
+import { aSettings, aTask } from "../../agent/runtime/reconciler/wanted.ts";
 
 const node = { ...aSettings(), architecture: "x86_64", os: "linux" };
 const task = aTask("t1", { serviceLabels: { tier: "db", "a.b": "dotted" } });

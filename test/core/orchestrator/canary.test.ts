@@ -1,5 +1,5 @@
 import { describe, expect, test } from "bun:test";
-import { promoteAction } from "../../../agent/stacks/plan-canary.ts";
+import { promoteAction } from "../../../agent/specs/stacks/plan-canary.ts";
 import { PLANNERS } from "../../../core/leader/planners.ts";
 import type { ServiceSpec } from "../../../core/objects/service.ts";
 import type { Task } from "../../../core/objects/task.ts";

@@ -1,5 +1,5 @@
 import { describe, expect, test } from "bun:test";
-import { whyReport } from "../../../agent/api/routes/why.ts";
+import { whyReport } from "../../../agent/api/routes/monitoring/why.ts";
 import { ownAssignments } from "../../../core/dispatcher/assignments.ts";
 import { PLANNERS } from "../../../core/leader/planners.ts";
 import type { NodeState } from "../../../core/objects/node.ts";

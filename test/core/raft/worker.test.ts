@@ -8,7 +8,7 @@ import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { MessageChannel, type MessagePort, Worker } from "node:worker_threads";
-import { type WorkerClient, workerClient } from "../../../agent/host/worker-client.ts";
+import { type WorkerClient, workerClient } from "../../../agent/platform/host/worker-client.ts";
 import { unpackEntries } from "../../../core/threads/packed-entries.ts";
 import type {
   ConsensusResponse,

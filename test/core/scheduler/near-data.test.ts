@@ -1,7 +1,7 @@
 /** Placement of tasks with local volumes, with all planners running together as on the leader. */
 import { describe, expect, test } from "bun:test";
-import { whyReport } from "../../../agent/api/routes/why.ts";
-import { createEntryBuilder } from "../../../agent/event-log/entries.ts";
+import { whyReport } from "../../../agent/api/routes/monitoring/why.ts";
+import { createEntryBuilder } from "../../../agent/features/monitoring/event-log/entries.ts";
 import { volumeWarnings } from "../../../agent/specs/validate/volume-warnings.ts";
 import { PLANNERS } from "../../../core/leader/planners.ts";
 import type { ServiceSpec } from "../../../core/objects/service.ts";

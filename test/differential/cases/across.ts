@@ -148,7 +148,9 @@ const SETTINGS = [
   ),
 ];
 
-/** Swarm 20.10 cannot rename such a container or resolve a generated name: test/lab/names.test.ts covers both. */
+/**
+ * Swarm 20.10 cannot rename such a container or resolve a generated name: test/lab/services/names.test.ts covers both.
+ */
 const PLAIN_CONTAINERS = [
   setup(
     "docker run -d --network across_front --name plain --hostname plain-host --network-alias plain-alias -e TASK=plain lab:latest | cut -c1-12",

@@ -4,7 +4,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { MessageChannel, Worker } from "node:worker_threads";
 import dnsPacket from "dns-packet";
-import { workerClient } from "../../../agent/host/worker-client.ts";
+import { workerClient } from "../../../agent/platform/host/worker-client.ts";
 import { createDnsLink, type DnsLink } from "../../../net/dns/link.ts";
 import type { NameItem } from "../../../net/endpoints/name-table.ts";
 import type { DnsAnswer, DnsInput, DnsLinkInput } from "../../../net/dns/protocol.ts";

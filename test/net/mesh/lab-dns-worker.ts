@@ -1,4 +1,4 @@
-import { findNetworkNamespace } from "../../../agent/engine/probes.ts";
+import { findNetworkNamespace } from "../../../agent/platform/engine/probes.ts";
 import { startDnsWorker } from "../../../net/dns/worker.ts";
 
 startDnsWorker(findNetworkNamespace);

@@ -10,7 +10,7 @@ import { closeSync, openSync, readFileSync } from "node:fs";
 import { connect } from "node:net";
 import { dlopen, FFIType } from "bun:ffi";
 import { MessageChannel, Worker } from "node:worker_threads";
-import { workerClient } from "../../../agent/host/worker-client.ts";
+import { workerClient } from "../../../agent/platform/host/worker-client.ts";
 import type { BackendName } from "../../../net/mesh/backends/backend.ts";
 import type { DnsAnswer, DnsInput } from "../../../net/dns/protocol.ts";
 import type { MeshResponse, MeshInput, MeshOutput } from "../../../net/mesh/protocol.ts";

@@ -5,7 +5,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { beforeAll, describe, expect, test } from "bun:test";
 import * as x509 from "@peculiar/x509";
-import { verifyRootCa } from "../../../agent/node/certificates/prove-root.ts";
+import { verifyRootCa } from "../../../agent/node/identity/prove-root.ts";
 import {
   type CertificateAuthority,
   createKeyAndCsr,

@@ -3,18 +3,18 @@
  * the real code. Threads, files, certificates and connections are fakes.
  */
 import { pino } from "pino";
-import { workerClient } from "../../../agent/host/worker-client.ts";
-import { startVolumeReporter, type VolumeReporter } from "../../../agent/inventory/reporter.ts";
-import { startOperationRunner } from "../../../agent/operations/runner.ts";
-import { driveMove } from "../../../agent/volume-move/driver.ts";
-import { createLogRelay } from "../../../agent/logs/legacy-relay.ts";
+import { workerClient } from "../../../agent/platform/host/worker-client.ts";
+import {
+  startVolumeReporter,
+  type VolumeReporter,
+} from "../../../agent/features/volumes/inventory/reporter.ts";
+import { startOperationRunner } from "../../../agent/manager/operation-runner.ts";
+import { driveMove } from "../../../agent/features/volumes/move/driver.ts";
+import { createLogRelay } from "../../../agent/features/monitoring/logs/legacy-relay.ts";
 import { startLevelController } from "../../../agent/manager/level-controller.ts";
 import { managerRpc } from "../../../agent/manager/manager-handlers.ts";
 import { type Manager, startManagerWithWorkers } from "../../../agent/manager/manager.ts";
-import type {
-  CertificateRenewer,
-  CertificateDeps,
-} from "../../../agent/node/certificates/certificate.ts";
+import type { CertificateRenewer, CertificateDeps } from "../../../agent/node/identity/renewal.ts";
 import { resumeMember, stopNode } from "../../../agent/node/lifecycle/resume.ts";
 import {
   createLifecycleCore,
@@ -32,9 +32,9 @@ import {
 import { rebuildState } from "../../../agent/node/lifecycle/rebuilding.ts";
 import type { Session } from "../../../agent/node/session/session.ts";
 import { type Identity, managerOf } from "../../../agent/node/lifecycle/state.ts";
-import { createImages } from "../../../agent/reconciler/image.ts";
-import { createDockerNetworks } from "../../../agent/reconciler/networks.ts";
-import { startReconciler } from "../../../agent/reconciler/reconciler.ts";
+import { createImages } from "../../../agent/runtime/reconciler/image.ts";
+import { createDockerNetworks } from "../../../agent/runtime/reconciler/networks.ts";
+import { startReconciler } from "../../../agent/runtime/reconciler/reconciler.ts";
 import { assert } from "../../../core/assert.ts";
 import { ClusterError } from "../../../core/errors.ts";
 import type { NodeRole } from "../../../core/objects/node.ts";

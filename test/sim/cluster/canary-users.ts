@@ -1,5 +1,5 @@
 /** The user of the `canaries` profile, who deploys good and bad versions with and without canaries. */
-import { promoteAction } from "../../../agent/stacks/plan-canary.ts";
+import { promoteAction } from "../../../agent/specs/stacks/plan-canary.ts";
 import { newId } from "../../../core/ids.ts";
 import { convergedVersionOf, type ServiceSpec } from "../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";

@@ -5,15 +5,18 @@
  */
 import { ClusterError } from "../../../core/errors.ts";
 import type { Random } from "../../../core/random.ts";
-import type { ContainerBody, EndpointConfig } from "../../../agent/reconciler/container-spec.ts";
+import type {
+  ContainerBody,
+  EndpointConfig,
+} from "../../../agent/runtime/reconciler/container-spec.ts";
 import type {
   ContainerDetails,
   ContainerExit,
   Docker,
   EngineEvent,
   NetworkSummary,
-} from "../../../agent/reconciler/docker.ts";
-import type { LivenessProbes } from "../../../agent/reconciler/liveness-probes.ts";
+} from "../../../agent/runtime/reconciler/docker.ts";
+import type { LivenessProbes } from "../../../agent/runtime/reconciler/liveness-probes.ts";
 import type { ClusterFaults } from "./faults.ts";
 import { EPOCH_MS, type Process, type VirtualTime } from "./virtual-time.ts";
 

@@ -2,7 +2,7 @@
  * Simulated volumes and their transfer. A volume is a list of rows, to which every running container that mounts it
  * keeps appending. The reporter, the operation runner and the move driver are the real code.
  */
-import type { MoveNodes } from "../../../agent/volume-move/nodes.ts";
+import type { MoveNodes } from "../../../agent/features/volumes/move/nodes.ts";
 import { ClusterError } from "../../../core/errors.ts";
 import type { VolumeCopy } from "../../../core/objects/volume.ts";
 import type { SimContainer } from "./engine.ts";

@@ -6,7 +6,7 @@ import type {
   OverviewTask,
 } from "../../../specs/overview.ts";
 import type { Caller } from "../../../specs/access.ts";
-import type { HealthReport } from "../../../health/alert.ts";
+import type { HealthReport } from "../../../features/monitoring/health/alert.ts";
 
 /** Identifies the cluster and the user. The server puts it into the HTML document. */
 export type Session = Caller & { cluster: string; endpoint: string; isReadOnly: boolean };

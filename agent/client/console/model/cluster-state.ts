@@ -1,7 +1,11 @@
 /** The copy of the cluster state that the browser or `shoal top` displays, and the pure functions that update it. */
 import type { OverviewNode, OverviewService, OverviewTask } from "../../../specs/overview.ts";
 import type { ClusterState, Parts, Update } from "../messages/cluster.ts";
-import { ALERT_KINDS, type HealthReport, type UnknownCheck } from "../../../health/alert.ts";
+import {
+  ALERT_KINDS,
+  type HealthReport,
+  type UnknownCheck,
+} from "../../../features/monitoring/health/alert.ts";
 
 export type ClusterCopyState = {
   nodes: Map<string, OverviewNode>;

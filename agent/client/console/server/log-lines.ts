@@ -1,6 +1,6 @@
 /** Converts Docker log streams to plain text lines for display, removing terminal escape sequences. */
-import { plainLine } from "../../../host/plain-text.ts";
-import { incompleteText } from "../../../logs/render.ts";
+import { plainLine } from "../../../platform/host/plain-text.ts";
+import { incompleteText } from "../../../features/monitoring/logs/render.ts";
 import type { LogLine } from "../messages/logs.ts";
 
 const FRAME_HEAD_BYTES = 8;

@@ -3,7 +3,7 @@ import { z } from "zod";
 import { ClusterError, reasonOf } from "../../../../core/errors.ts";
 import { MAX_UNAVAILABLE_LABEL } from "../../../../core/objects/max-unavailable.ts";
 import { describeVolumes } from "../../../../core/operations/move-request.ts";
-import type { RetireResponse } from "../../../api/routes/maintenance.ts";
+import type { RetireResponse } from "../../../api/routes/maintenance/maintenance.ts";
 import type { NodeUsage } from "../../../../net/rpc/methods.ts";
 import type { ClusterApi } from "../../api-client.ts";
 import type { ClusterUsage, NodeAction, NodeDetails, NodeImpact } from "../messages/nodes.ts";

@@ -5,7 +5,7 @@ import type { SecretSpec } from "../../../../core/objects/secret.ts";
 import type { ServiceSpec } from "../../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../../core/objects/stack.ts";
 import { configIdsOf, networkIdsOf, secretIdsOf } from "../../../../core/store/claims.ts";
-import { decodeText } from "../../../host/text-file.ts";
+import { decodeText } from "../../../platform/host/text-file.ts";
 import type { ClusterApi } from "../../api-client.ts";
 import type {
   ClusterNetwork,

@@ -2,7 +2,7 @@
 import { z } from "zod";
 import { ClusterError, reasonOf } from "../../../../core/errors.ts";
 import { STACK_LABEL } from "../../../../core/objects/stack.ts";
-import { NO_REPOSITORY_MESSAGE } from "../../../backups/repository.ts";
+import { NO_REPOSITORY_MESSAGE } from "../../../features/volumes/backups/repository.ts";
 import type { ClusterBackupInfo } from "../../../specs/volumes.ts";
 import type { ClusterApi } from "../../api-client.ts";
 import {

@@ -1,6 +1,6 @@
 /** Describes the differences between two specs of a service, for its history and for the rollback dialog. */
 import type { ServiceSpec } from "../../../../core/objects/service.ts";
-import { diffFields } from "../../../stacks/diff.ts";
+import { diffFields } from "../../../specs/stacks/diff.ts";
 import { maskSpec, maskValue, splitVariable } from "../../../specs/mask-credentials.ts";
 import type { SpecChange } from "../messages/services.ts";
 

@@ -1,7 +1,7 @@
 /** Compares the sources of stacks, and converts plans for display. No I/O. */
 import { structuredPatch } from "diff";
-import type { PlanResponse } from "../../../api/routes/stack-responses.ts";
-import { decodeText } from "../../../host/text-file.ts";
+import type { PlanResponse } from "../../../api/routes/deploy/stack-responses.ts";
+import { decodeText } from "../../../platform/host/text-file.ts";
 import type {
   DiffLine,
   FieldDiff,

@@ -1,14 +1,14 @@
 /** The requests behind the stack editor: reading a revision, decoding uploads, and reviewing and deploying an edit. */
 import { z } from "zod";
 import { ClusterError } from "../../../../core/errors.ts";
-import type { InputsResponse } from "../../../api/routes/stack-edit.ts";
-import type { StackRequestBody } from "../../../api/routes/stack-request.ts";
-import type { PlanResponse, StackDetails } from "../../../api/routes/stack-responses.ts";
-import { decodeText, INVALID_ENCODING } from "../../../host/text-file.ts";
-import { parseEnvFile } from "../../../stacks/compose/env-file.ts";
-import { interpolateTree } from "../../../stacks/compose/interpolate.ts";
-import type { StackModel } from "../../../stacks/compose/model.ts";
-import { newReport } from "../../../stacks/compose/report.ts";
+import type { InputsResponse } from "../../../api/routes/deploy/stack-edit.ts";
+import type { StackRequestBody } from "../../../api/routes/deploy/stack-request.ts";
+import type { PlanResponse, StackDetails } from "../../../api/routes/deploy/stack-responses.ts";
+import { decodeText, INVALID_ENCODING } from "../../../platform/host/text-file.ts";
+import { parseEnvFile } from "../../../specs/stacks/compose/env-file.ts";
+import { interpolateTree } from "../../../specs/stacks/compose/interpolate.ts";
+import type { StackModel } from "../../../specs/stacks/compose/model.ts";
+import { newReport } from "../../../specs/stacks/compose/report.ts";
 import { type ClusterApi, messageOf, textOf } from "../../api-client.ts";
 import type {
   EnvUpload,
@@ -151,7 +151,7 @@ function unsetVariables(warnings: readonly string[]): Problem[] {
 async function interpolationWarnings(source: StackSource, edit: StackEdit): Promise<string[]> {
   // The included files of a project have their own variables.
   if (source.isProject) return [];
-  const { parseFile } = await import("../../../stacks/compose/parse.ts");
+  const { parseFile } = await import("../../../specs/stacks/compose/parse.ts");
   const stored = new Set(source.variables.map(({ name }) => name)).difference(new Set(edit.unset));
   const env = (name: string) =>
     stored.has(name) || Object.hasOwn(edit.variables, name) ? "set" : undefined;
@@ -163,7 +163,7 @@ async function interpolationWarnings(source: StackSource, edit: StackEdit): Prom
   return [...report.warnings];
 }
 
-/** Reads a line of the converter's report (stacks/compose/report.ts). */
+/** Reads a line of the converter's report (specs/stacks/compose/report.ts). */
 function problemOf(line: string): Problem {
   const [, file, row, column, text = line] = /^(.+?):(\d+):(\d+): (.*)$/.exec(line) ?? [];
   const at = file === undefined ? {} : { at: { file, line: Number(row), column: Number(column) } };

@@ -1,7 +1,7 @@
 /** The routes and actions of the stack pages. */
 import type { Context } from "hono";
 import { z } from "zod";
-import type { PlanResponse, StackSummary } from "../../../api/routes/stack-responses.ts";
+import type { PlanResponse, StackSummary } from "../../../api/routes/deploy/stack-responses.ts";
 import type { ClusterApi } from "../../api-client.ts";
 import type { StackAction, StackPlan, StackRevisions, StackRow } from "../messages/stacks.ts";
 import { action, type Area, nameField, parseBody } from "./area.ts";

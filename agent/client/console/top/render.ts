@@ -1,8 +1,8 @@
 /** Renders the screen of `shoal top`. */
 import { styleText } from "node:util";
-import type { HealthReport, StatusLevel } from "../../../health/alert.ts";
-import { taskStatus } from "../../../health/status.ts";
-import { plainLine } from "../../../host/plain-text.ts";
+import type { HealthReport, StatusLevel } from "../../../features/monitoring/health/alert.ts";
+import { taskStatus } from "../../../features/monitoring/health/status.ts";
+import { plainLine } from "../../../platform/host/plain-text.ts";
 import { type ClusterCopyState, count, isHealthUnknown, partsOf } from "../model/cluster-state.ts";
 import type { Parts } from "../messages/cluster.ts";
 import { uncheckedText } from "./rows.ts";

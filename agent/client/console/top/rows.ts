@@ -6,8 +6,13 @@ import {
   type Status,
   type StatusLevel,
   type UnknownCheck,
-} from "../../../health/alert.ts";
-import { alertsBySubject, nodeStatus, serviceStatus, taskStatus } from "../../../health/status.ts";
+} from "../../../features/monitoring/health/alert.ts";
+import {
+  alertsBySubject,
+  nodeStatus,
+  serviceStatus,
+  taskStatus,
+} from "../../../features/monitoring/health/status.ts";
 import type { OverviewNode } from "../../../specs/overview.ts";
 import {
   type ClusterCopyState,

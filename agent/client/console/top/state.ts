@@ -1,5 +1,7 @@
-/** The state of the `shoal top` screen. rows.ts, render.ts and keys.ts do no I/O; ../../cli/top.ts runs them. */
-import type { Status } from "../../../health/alert.ts";
+/**
+ * The state of the `shoal top` screen. rows.ts, render.ts and keys.ts do no I/O; ../../cli/monitoring/top.ts runs them.
+ */
+import type { Status } from "../../../features/monitoring/health/alert.ts";
 import type { Action } from "../messages/action.ts";
 
 export const LISTS = ["alerts", "nodes", "services", "tasks"] as const;

@@ -1,6 +1,6 @@
 /** The views of `shoal top` that take over the terminal: a log and a shell. */
 import { styleText } from "node:util";
-import { plainLine } from "../../../host/plain-text.ts";
+import { plainLine } from "../../../platform/host/plain-text.ts";
 import type { ClusterApi } from "../../api-client.ts";
 import { createLogFollower, type LogStatus } from "../logs/follower.ts";
 import { byTime } from "../logs/buffer.ts";

@@ -3,11 +3,11 @@ import { X509Certificate } from "node:crypto";
 import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { callerOfCertificate } from "../../../../agent/api/request/user-certificate.ts";
+import { callerOfCertificate } from "../../../../agent/api/request/user-credential.ts";
 import type { TlsListener } from "../../../../agent/api/tls-listener.ts";
 import { ALL_ROUTES } from "../../../../agent/api/routes/all.ts";
 import { PROXY_ROUTES } from "../../../../agent/api/request/proxy-routes.ts";
-import { makeApiCertificates } from "../../../../agent/client/cli/api-certs.ts";
+import { makeApiCertificates } from "../../../../agent/client/cli/cluster/credentials.ts";
 import {
   type CallOptions,
   type ClusterApi,

@@ -9,7 +9,7 @@ import { startApiProxy } from "../../../../agent/api/proxy/listener.ts";
 import { createRemoteRouter } from "../../../../agent/api/remote/remote-containers.ts";
 import { createContainerAudit } from "../../../../agent/api/remote/audit.ts";
 import { createForwardedRequestServer } from "../../../../agent/api/remote/serve-stream.ts";
-import { createLogger } from "../../../../agent/host/logger.ts";
+import { createLogger } from "../../../../agent/platform/host/logger.ts";
 import { createClusterApi } from "../../../../agent/client/api-client.ts";
 import { resolveEndpoint } from "../../../../agent/client/endpoint.ts";
 import { ClusterError } from "../../../../core/errors.ts";

@@ -2,10 +2,10 @@ import { afterAll, expect, test } from "bun:test";
 import { mkdirSync, mkdtempSync, rmSync, symlinkSync, truncateSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
-import { REQUEST_BYTES_MAX } from "../../../../agent/builds/protocol.ts";
+import { REQUEST_BYTES_MAX } from "../../../../agent/features/images/builds/protocol.ts";
 import { parseDockerignore } from "../../../../agent/client/build/dockerignore.ts";
 import { prepareNodeBuild } from "../../../../agent/client/build/node-build.ts";
-import type { BuildSpec } from "../../../../agent/stacks/compose/build-spec.ts";
+import type { BuildSpec } from "../../../../agent/specs/stacks/compose/build-spec.ts";
 import { buildSpec } from "./spec.ts";
 
 const top = mkdtempSync(join(tmpdir(), "shoal-context-"));

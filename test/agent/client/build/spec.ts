@@ -1,4 +1,4 @@
-import type { BuildSpec } from "../../../../agent/stacks/compose/build-spec.ts";
+import type { BuildSpec } from "../../../../agent/specs/stacks/compose/build-spec.ts";
 
 export function buildSpec(fields: Partial<BuildSpec> = {}): BuildSpec {
   return {

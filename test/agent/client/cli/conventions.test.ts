@@ -1,7 +1,7 @@
 /** The conventions that all commands share: `--json`, and the exit codes in the manual. */
 import { afterAll, describe, expect, test } from "bun:test";
 import { PAGES } from "../../../../agent/client/cli/help.ts";
-import { jsonText } from "../../../../agent/client/cli/print.ts";
+import { jsonText } from "../../../../agent/client/cli/common/print.ts";
 import { program } from "../../../../agent/main.ts";
 import { commandPath, documentedCommands } from "../../../../scripts/reference/cli.ts";
 import { serveCluster } from "./served-cluster.ts";

@@ -9,7 +9,7 @@ const CLI = resolve(import.meta.dir, "../../../../agent/client/cli");
 function run(code: string, size = { columns: 40, rows: 10 }, term = "screen") {
   const program = `
     const { createProgress } = await import("${CLI}/../progress.ts");
-    const { printError } = await import("${CLI}/print.ts");
+    const { printError } = await import("${CLI}/common/print.ts");
     const p = createProgress();
     const pause = () => Bun.sleep(150);
     const forever = () => Bun.sleep(600000);

@@ -4,7 +4,7 @@ import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { startTlsListener } from "../../../../agent/api/tls-listener.ts";
-import { makeApiCertificates } from "../../../../agent/client/cli/api-certs.ts";
+import { makeApiCertificates } from "../../../../agent/client/cli/cluster/credentials.ts";
 import { createClusterApi } from "../../../../agent/client/api-client.ts";
 import { resolveEndpoint } from "../../../../agent/client/endpoint.ts";
 import { loadAssets } from "../../../../agent/client/console/bundle.ts";

@@ -1,5 +1,5 @@
 /** Gives each task of a fake cluster its own log, which can be followed, and honours `tail` and `since`. */
-import { encodeRecords, recordBytes } from "../../../../agent/logs/record.ts";
+import { encodeRecords, recordBytes } from "../../../../agent/features/monitoring/logs/record.ts";
 import type { LogTask } from "../../../../net/rpc/methods.ts";
 import type { FakeCluster } from "./fake-cluster.ts";
 

@@ -10,7 +10,7 @@ import {
 import type { LogLine, LogQuery } from "../../../../agent/client/console/messages/logs.ts";
 import { logLines } from "../../../../agent/client/console/server/log-lines.ts";
 import { streamLog } from "../../../../agent/client/console/server/log-stream.ts";
-import { renderItems } from "../../../../agent/logs/render.ts";
+import { renderItems } from "../../../../agent/features/monitoring/logs/render.ts";
 import { waitFor } from "../../../../scripts/lab/command.ts";
 import { type FakeCluster, startFakeCluster } from "./fake-cluster.ts";
 import { type LiveLog, useLiveLog } from "./live-log.ts";

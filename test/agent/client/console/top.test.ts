@@ -13,7 +13,7 @@ import { renderPlain, renderTop } from "../../../../agent/client/console/top/ren
 import { rowsOf } from "../../../../agent/client/console/top/rows.ts";
 import { type List, stateOfList } from "../../../../agent/client/console/top/state.ts";
 import { indexUsage } from "../../../../agent/client/console/model/usage.ts";
-import type { Alert, HealthReport } from "../../../../agent/health/alert.ts";
+import type { Alert, HealthReport } from "../../../../agent/features/monitoring/health/alert.ts";
 import type {
   OverviewNode,
   OverviewService,

@@ -1,6 +1,6 @@
-/** The decisions of `shoal import` that need no I/O. test/lab/import.test.ts runs it against Docker Swarm. */
+/** The decisions of `shoal import` that need no I/O. test/lab/import/import.test.ts runs it against Docker Swarm. */
 import { describe, expect, test } from "bun:test";
-import { renderPlan } from "../../../../agent/client/cli/import-text.ts";
+import { renderPlan } from "../../../../agent/client/cli/import/import-text.ts";
 import { checkBack } from "../../../../agent/client/import/back.ts";
 import { checkGroup } from "../../../../agent/client/import/group-checks.ts";
 import { findGroups, type Group } from "../../../../agent/client/import/groups.ts";
@@ -15,7 +15,7 @@ import { parseRecord } from "../../../../agent/client/import/records.ts";
 import { slotPlaces } from "../../../../agent/client/import/slots.ts";
 import type { Survey } from "../../../../agent/client/import/survey.ts";
 import { groupRequest } from "../../../../agent/client/import/translate.ts";
-import { PHASE_LABEL } from "../../../../agent/swarm-import/labels.ts";
+import { PHASE_LABEL } from "../../../../agent/specs/policy/import-labels.ts";
 import { STACK_LABEL } from "../../../../core/objects/stack.ts";
 import { data, network, recordOf, service, surveyOf, task } from "./survey-fixture.ts";
 

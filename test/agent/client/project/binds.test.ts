@@ -1,7 +1,7 @@
 import { describe, expect, test } from "bun:test";
 import { chmodSync, mkdirSync, symlinkSync, truncateSync } from "node:fs";
 import { join } from "node:path";
-import { renderPlan } from "../../../../agent/client/cli/plan-text.ts";
+import { renderPlan } from "../../../../agent/client/cli/deploy/plan-text.ts";
 import { createFakePorts } from "../../api/fake-ports.ts";
 import { planModel } from "./plan-project.ts";
 import { composeFile, type Files, load, useProjects, writeFiles } from "./project-dir.ts";

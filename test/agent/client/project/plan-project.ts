@@ -1,8 +1,8 @@
 /** Takes a loaded project through the manager's converter and planner, against a cluster in memory. */
 import type { Project } from "../../../../agent/client/project/load.ts";
-import { composeToModel } from "../../../../agent/stacks/compose/compose.ts";
-import type { ComposeResult, DataModel } from "../../../../agent/stacks/compose/model.ts";
-import { planStack, type StackPlan } from "../../../../agent/stacks/plan.ts";
+import { composeToModel } from "../../../../agent/specs/stacks/compose/compose.ts";
+import type { ComposeResult, DataModel } from "../../../../agent/specs/stacks/compose/model.ts";
+import { planStack, type StackPlan } from "../../../../agent/specs/stacks/plan.ts";
 import type { FakePorts } from "../../api/fake-ports.ts";
 
 /** Converts the project from its request alone, as a manager does. */

@@ -9,15 +9,15 @@ import { startApiProxy } from "../../../../agent/api/proxy/listener.ts";
 import { serveApp } from "../../../../agent/api/inner-server.ts";
 import { createRemoteRouter } from "../../../../agent/api/remote/remote-containers.ts";
 import { createForwardedRequestServer } from "../../../../agent/api/remote/serve-stream.ts";
-import { createLogger } from "../../../../agent/host/logger.ts";
-import { createHostUpgrade } from "../../../../agent/upgrade/host-upgrade.ts";
+import { createLogger } from "../../../../agent/platform/host/logger.ts";
+import { createHostUpgrade } from "../../../../agent/node/upgrade/host-upgrade.ts";
 import { createClusterApi } from "../../../../agent/client/api-client.ts";
 import {
   createNodeCalls,
   type NodeCalls,
   NodeRejectedError,
 } from "../../../../agent/client/upgrade/node-calls.ts";
-import { sha256 } from "../../../../agent/blobs/store.ts";
+import { sha256 } from "../../../../agent/platform/blobs/store.ts";
 import { ClusterError } from "../../../../core/errors.ts";
 import { createLab } from "../../api/lab.ts";
 import { NODE_ID } from "../../api/fake-ports.ts";

@@ -1,5 +1,5 @@
 import { describe, expect, test } from "bun:test";
-import { LOCKED } from "../../../../agent/sealing/lock.ts";
+import { LOCKED } from "../../../../agent/platform/sealing/lock.ts";
 import { localNode, type StatusFacts } from "../../../../agent/node/lifecycle/status.ts";
 import { startManaging, stopManaging } from "../../../../agent/node/lifecycle/managing.ts";
 import { fakeLife } from "../fake-lifecycle.ts";

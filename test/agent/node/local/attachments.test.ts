@@ -4,7 +4,7 @@ import { join } from "node:path";
 import { expect, test } from "bun:test";
 import { startAttachments } from "../../../../agent/node/local/attachments.ts";
 import { createResolvConfs } from "../../../../agent/node/local/resolv-confs.ts";
-import { createLogger } from "../../../../agent/host/logger.ts";
+import { createLogger } from "../../../../agent/platform/host/logger.ts";
 import { until } from "../../../net/rpc/identities.ts";
 import type { AssignmentItem, AssignmentsMessage } from "../../../../core/dispatcher/assignment.ts";
 

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { startEncryptionReport } from "../../../../agent/node/local/encryption-report.ts";
-import { createLogger } from "../../../../agent/host/logger.ts";
+import { createLogger } from "../../../../agent/platform/host/logger.ts";
 import type { AssignmentsMessage } from "../../../../core/dispatcher/assignment.ts";
 import { ClusterError } from "../../../../core/errors.ts";
 import type { NodeEncryption } from "../../../../core/objects/node.ts";

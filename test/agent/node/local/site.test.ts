@@ -3,7 +3,7 @@ import { existsSync, mkdirSync, mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { createSite, type Site } from "../../../../agent/node/local/site.ts";
-import type { ReconcilerInput } from "../../../../agent/reconciler/protocol.ts";
+import type { ReconcilerInput } from "../../../../agent/runtime/reconciler/protocol.ts";
 import type { AssignmentItem, Peer } from "../../../../core/dispatcher/assignment.ts";
 import { seededRandom } from "../../../../core/random.ts";
 import { until } from "../../../net/rpc/identities.ts";

@@ -1,8 +1,8 @@
 import { expect, test } from "bun:test";
 import { createRemoteTasks } from "../../../../agent/node/offline/remote-tasks.ts";
-import type { RemoteTask } from "../../../../agent/reconciler/start-order.ts";
+import type { RemoteTask } from "../../../../agent/runtime/reconciler/start-order.ts";
 import type { EndpointEntry, ServiceEntry } from "../../../../core/dispatcher/assignment.ts";
-import { aSettings } from "../../reconciler/wanted.ts";
+import { aSettings } from "../../runtime/reconciler/wanted.ts";
 
 test("reports the watched services from the reports of the hosts that run them", async () => {
   const endpoint = (taskId: string, serviceId: string, nodeId: string) => {

@@ -8,7 +8,7 @@ import {
   withoutNulls,
 } from "../../../../agent/specs/request/go-values.ts";
 import { checkVersion } from "../../../../agent/api/request/version.ts";
-import { isOlder } from "../../../../agent/engine/api-version.ts";
+import { isOlder } from "../../../../agent/platform/engine/api-version.ts";
 
 describe("goTime()", () => {
   test.each([

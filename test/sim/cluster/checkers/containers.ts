@@ -2,7 +2,7 @@
  * Checks the containers that actually run on member hosts, as reported by the engines. No address, task or stateful
  * slot may be used by two containers at once.
  */
-import { TASK_ID_LABEL } from "../../../../agent/host/engine-labels.ts";
+import { TASK_ID_LABEL } from "../../../../agent/platform/host/engine-labels.ts";
 import type { Report } from "../../checkers/report.ts";
 import type { SimContainer } from "../engine.ts";
 

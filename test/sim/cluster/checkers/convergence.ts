@@ -3,7 +3,7 @@
  * per slot and on eligible nodes. No container lacks a task, every node is ready and has the right assignments, and
  * every manager is up to date.
  */
-import { TASK_ID_LABEL } from "../../../../agent/host/engine-labels.ts";
+import { TASK_ID_LABEL } from "../../../../agent/platform/host/engine-labels.ts";
 import type { NodeObject } from "../../../../core/objects/node.ts";
 import type { Service } from "../../../../core/objects/service.ts";
 import { isStateful } from "../../../../core/objects/stateful.ts";

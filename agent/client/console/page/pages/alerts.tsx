@@ -1,6 +1,6 @@
 /** @jsxImportSource hono/jsx/dom */
 /** The page that lists all alerts, and the checks that could not run. */
-import type { UnknownCheck } from "../../../../health/alert.ts";
+import type { UnknownCheck } from "../../../../features/monitoring/health/alert.ts";
 import { Card, Empty, href, LinkButton, Page, store, Table } from "../ui/index.ts";
 import { AlertList, subjectHref } from "../widgets/alerts.tsx";
 

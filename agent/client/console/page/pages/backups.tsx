@@ -1,7 +1,7 @@
 /** @jsxImportSource hono/jsx/dom */
 /** The backups of all services and of the cluster state, and the page of one service's backups. */
 import type { Child } from "hono/jsx/dom";
-import type { Status } from "../../../../health/alert.ts";
+import type { Status } from "../../../../features/monitoring/health/alert.ts";
 import type {
   ClusterBackupInfo,
   OperationInfo,

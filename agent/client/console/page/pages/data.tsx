@@ -3,7 +3,7 @@
 import { useState } from "hono/jsx/dom";
 import { reasonOf } from "../../../../../core/errors.ts";
 import { sizeText } from "../../../../../core/size-text.ts";
-import type { Status } from "../../../../health/alert.ts";
+import type { Status } from "../../../../features/monitoring/health/alert.ts";
 import { isAtLeast, roleDeniedMessage } from "../../../../specs/access.ts";
 import type { ConfigContent, DataKind, DataObject } from "../../messages/resources.ts";
 import {

@@ -1,7 +1,10 @@
 /** @jsxImportSource hono/jsx/dom */
 /** The cluster's event log, with the timeline and with rollback buttons for the stacks that have changed. */
 import { useState } from "hono/jsx/dom";
-import { type EventLogEntry, READ_ACCESS_TEXTS } from "../../../../event-log/entry.ts";
+import {
+  type EventLogEntry,
+  READ_ACCESS_TEXTS,
+} from "../../../../features/monitoring/event-log/entry.ts";
 import { parseTime, resolveLocalTime } from "../../../../specs/parse-time.ts";
 import {
   Card,

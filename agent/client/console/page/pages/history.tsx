@@ -1,9 +1,12 @@
 /** @jsxImportSource hono/jsx/dom */
 /** Shows nodes and services as they were at the selected time, and the changes since. */
 import type { Child } from "hono/jsx/dom";
-import type { HistoricalCluster, HistoricalObject } from "../../../../event-log/history.ts";
-import type { Status } from "../../../../health/alert.ts";
-import { nodeStatus } from "../../../../health/status.ts";
+import type {
+  HistoricalCluster,
+  HistoricalObject,
+} from "../../../../features/monitoring/event-log/history.ts";
+import type { Status } from "../../../../features/monitoring/health/alert.ts";
+import { nodeStatus } from "../../../../features/monitoring/health/status.ts";
 import type { OverviewNode } from "../../../../specs/overview.ts";
 import { count } from "../../model/cluster-state.ts";
 import type { StackRevisions } from "../../messages/stacks.ts";

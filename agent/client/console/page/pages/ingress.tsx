@@ -1,7 +1,7 @@
 /** @jsxImportSource hono/jsx/dom */
 /** The routes page: HTTP routes, their certificates, the ingress proxies and the published ports. */
 import { useLayoutEffect, useState } from "hono/jsx/dom";
-import type { Status } from "../../../../health/alert.ts";
+import type { Status } from "../../../../features/monitoring/health/alert.ts";
 import type {
   CertificateInfo,
   IngressStatus,

@@ -8,7 +8,7 @@ import {
   TIME_ZONE_LABEL,
 } from "../../../../../core/objects/job-schedule.ts";
 import type { ServiceSpec } from "../../../../../core/objects/service.ts";
-import type { Status } from "../../../../health/alert.ts";
+import type { Status } from "../../../../features/monitoring/health/alert.ts";
 import type { OverviewJob, OverviewService } from "../../../../specs/overview.ts";
 import type { JobRuns } from "../../messages/services.ts";
 import {

@@ -1,7 +1,7 @@
 /** @jsxImportSource hono/jsx/dom */
 /** The managers page: the leader, the fault tolerance, each manager's status and the age of the last backup. */
 import { sizeText } from "../../../../../core/size-text.ts";
-import type { Status } from "../../../../health/alert.ts";
+import type { Status } from "../../../../features/monitoring/health/alert.ts";
 import { count } from "../../model/cluster-state.ts";
 import type { ManagerState } from "../../messages/cluster.ts";
 import type { ManagersResponse } from "../../messages/nodes.ts";

@@ -3,7 +3,7 @@
 import { useState } from "hono/jsx/dom";
 import { reasonOf } from "../../../../../core/errors.ts";
 import type { NetFinding, NetReport } from "../../../../../net/rpc/methods.ts";
-import type { Status } from "../../../../health/alert.ts";
+import type { Status } from "../../../../features/monitoring/health/alert.ts";
 import { count } from "../../model/cluster-state.ts";
 import type { ClusterNetwork, NetworkUsage } from "../../messages/resources.ts";
 import {

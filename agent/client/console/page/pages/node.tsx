@@ -2,7 +2,7 @@
 /** The page of one node: its state, capacity, tasks, metrics and events. */
 import { sizeText } from "../../../../../core/size-text.ts";
 import type { HostUsage } from "../../../../../net/rpc/methods.ts";
-import { isOutOfService, nodeStatus } from "../../../../health/status.ts";
+import { isOutOfService, nodeStatus } from "../../../../features/monitoring/health/status.ts";
 import type { OverviewNode, OverviewTask } from "../../../../specs/overview.ts";
 import { count } from "../../model/cluster-state.ts";
 import type { NodeDetails } from "../../messages/nodes.ts";

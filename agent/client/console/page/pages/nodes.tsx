@@ -2,8 +2,8 @@
 /** The table of all nodes, with totals for each value of a label. */
 import { type Child, useMemo, useState } from "hono/jsx/dom";
 import type { HostUsage } from "../../../../../net/rpc/methods.ts";
-import type { Status } from "../../../../health/alert.ts";
-import { nodeStatus } from "../../../../health/status.ts";
+import type { Status } from "../../../../features/monitoring/health/alert.ts";
+import { nodeStatus } from "../../../../features/monitoring/health/status.ts";
 import type { OverviewNode } from "../../../../specs/overview.ts";
 import { count } from "../../model/cluster-state.ts";
 import type { ClusterUsage } from "../../messages/nodes.ts";

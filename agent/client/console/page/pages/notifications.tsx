@@ -1,7 +1,7 @@
 /** @jsxImportSource hono/jsx/dom */
 /** The page of notification destinations and silences. */
 import { useState } from "hono/jsx/dom";
-import type { Status } from "../../../../health/alert.ts";
+import type { Status } from "../../../../features/monitoring/health/alert.ts";
 import {
   DESTINATION_TYPES,
   type DestinationInfo,

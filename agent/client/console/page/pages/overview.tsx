@@ -1,6 +1,10 @@
 /** @jsxImportSource hono/jsx/dom */
 /** The start page: totals, the most urgent alerts, capacity, and where tasks run. */
-import { nodeStatus, serviceStatus, taskStatus } from "../../../../health/status.ts";
+import {
+  nodeStatus,
+  serviceStatus,
+  taskStatus,
+} from "../../../../features/monitoring/health/status.ts";
 import { count } from "../../model/cluster-state.ts";
 import { alertOf, Card, href, LinkButton, may, Page, store } from "../ui/index.ts";
 import { AlertList } from "../widgets/alerts.tsx";

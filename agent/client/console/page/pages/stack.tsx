@@ -1,7 +1,7 @@
 /** @jsxImportSource hono/jsx/dom */
 /** The page of one stack: its services and deployment, revisions, files and events. */
 import { useState } from "hono/jsx/dom";
-import type { Status } from "../../../../health/alert.ts";
+import type { Status } from "../../../../features/monitoring/health/alert.ts";
 import { isAtLeast } from "../../../../specs/access.ts";
 import type { OverviewService } from "../../../../specs/overview.ts";
 import type {

@@ -1,7 +1,7 @@
 /** @jsxImportSource hono/jsx/dom */
 /** The list of stacks. */
-import type { Status } from "../../../../health/alert.ts";
-import { serviceStatus } from "../../../../health/status.ts";
+import type { Status } from "../../../../features/monitoring/health/alert.ts";
+import { serviceStatus } from "../../../../features/monitoring/health/status.ts";
 import type { OverviewService } from "../../../../specs/overview.ts";
 import type { StackRow } from "../../messages/stacks.ts";
 import {

@@ -1,7 +1,10 @@
 /** @jsxImportSource hono/jsx/dom */
 /** The event timeline. Selecting a time on it makes the other pages show that time. */
 import { useLayoutEffect, useRef, useState } from "hono/jsx/dom";
-import { EVENTS_PER_RESPONSE_MAX, type EventLogEntry } from "../../../../event-log/entry.ts";
+import {
+  EVENTS_PER_RESPONSE_MAX,
+  type EventLogEntry,
+} from "../../../../features/monitoring/event-log/entry.ts";
 import { count } from "../../model/cluster-state.ts";
 import {
   Button,

@@ -1,7 +1,7 @@
 /** @jsxImportSource hono/jsx/dom */
 /** The parts that structure a page. */
 import type { Child } from "hono/jsx/dom";
-import type { Status } from "../../../../health/alert.ts";
+import type { Status } from "../../../../features/monitoring/health/alert.ts";
 import { href } from "./location.ts";
 import { Badge, Empty } from "./status.tsx";
 

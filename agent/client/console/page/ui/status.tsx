@@ -1,7 +1,7 @@
 /** @jsxImportSource hono/jsx/dom */
 /** Components that show a state: badges, tags, meters, notices, and the empty and loading states. */
 import type { Child } from "hono/jsx/dom";
-import type { Status, StatusLevel } from "../../../../health/alert.ts";
+import type { Status, StatusLevel } from "../../../../features/monitoring/health/alert.ts";
 import type { Result } from "./hooks.ts";
 import { store } from "./store.ts";
 

@@ -6,8 +6,8 @@ import {
   taskNameOf,
   unknownHealth,
 } from "../../model/cluster-state.ts";
-import type { Alert, HealthReport } from "../../../../health/alert.ts";
-import { alertsBySubject } from "../../../../health/status.ts";
+import type { Alert, HealthReport } from "../../../../features/monitoring/health/alert.ts";
+import { alertsBySubject } from "../../../../features/monitoring/health/status.ts";
 import type { Update } from "../../messages/cluster.ts";
 import { openSocket } from "./socket.ts";
 

@@ -1,7 +1,11 @@
 /** @jsxImportSource hono/jsx/dom */
 /** Shows alerts: each root cause with its consequences, the log of the failed task, and the remedy. */
 import { useState } from "hono/jsx/dom";
-import type { Alert, AlertSubject, RootAlert } from "../../../../health/alert.ts";
+import type {
+  Alert,
+  AlertSubject,
+  RootAlert,
+} from "../../../../features/monitoring/health/alert.ts";
 import { count } from "../../model/cluster-state.ts";
 import { ActionButton, Badge, Button, href, LinkButton, store, Time } from "../ui/index.ts";
 import { Log } from "./log.tsx";

@@ -1,7 +1,10 @@
 /** @jsxImportSource hono/jsx/dom */
 /** Tables of the events of the cluster, of one object or of one task. */
 import type { Child } from "hono/jsx/dom";
-import { EVENTS_PER_RESPONSE_MAX, type EventLogEntry } from "../../../../event-log/entry.ts";
+import {
+  EVENTS_PER_RESPONSE_MAX,
+  type EventLogEntry,
+} from "../../../../features/monitoring/event-log/entry.ts";
 import {
   type Column,
   Empty,

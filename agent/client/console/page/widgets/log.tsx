@@ -1,7 +1,7 @@
 /** @jsxImportSource hono/jsx/dom */
 /** Shows, follows and searches the log of a task or a service. */
 import { useMemo, useState } from "hono/jsx/dom";
-import type { Status } from "../../../../health/alert.ts";
+import type { Status } from "../../../../features/monitoring/health/alert.ts";
 import { count } from "../../model/cluster-state.ts";
 import { LOG_LINES_MAX } from "../../logs/buffer.ts";
 import type { LogStatus } from "../../logs/follower.ts";

@@ -1,7 +1,7 @@
 /** @jsxImportSource hono/jsx/dom */
 /** Backups, restores, moves and deletions. The cluster holds their state, so their progress survives a page reload. */
 import { useLayoutEffect, useState } from "hono/jsx/dom";
-import type { Status } from "../../../../health/alert.ts";
+import type { Status } from "../../../../features/monitoring/health/alert.ts";
 import type { OperationInfo } from "../../../../specs/volumes.ts";
 import { operationStatusText, progressText } from "../../../volume-text.ts";
 import {

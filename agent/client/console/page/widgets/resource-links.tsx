@@ -1,6 +1,6 @@
 /** @jsxImportSource hono/jsx/dom */
 /** Links from volumes, secrets, configs, routes and networks to the objects that they belong to. */
-import { serviceStatus } from "../../../../health/status.ts";
+import { serviceStatus } from "../../../../features/monitoring/health/status.ts";
 import type { OverviewService } from "../../../../specs/overview.ts";
 import { alertOf, Badge, href, store, Time } from "../ui/index.ts";
 

@@ -1,7 +1,7 @@
 /** @jsxImportSource hono/jsx/dom */
 /** Lists services. */
-import type { Status } from "../../../../health/alert.ts";
-import { serviceStatus } from "../../../../health/status.ts";
+import type { Status } from "../../../../features/monitoring/health/alert.ts";
+import { serviceStatus } from "../../../../features/monitoring/health/status.ts";
 import type { OverviewService } from "../../../../specs/overview.ts";
 import { alertOf, Badge, type Column, href, statusRank, Table } from "../ui/index.ts";
 import { StackLink } from "./resource-links.tsx";

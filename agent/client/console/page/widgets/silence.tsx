@@ -1,7 +1,7 @@
 /** @jsxImportSource hono/jsx/dom */
 /** The dialog that silences an alert. */
 import { useState } from "hono/jsx/dom";
-import type { Alert } from "../../../../health/alert.ts";
+import type { Alert } from "../../../../features/monitoring/health/alert.ts";
 import type { SilenceMatch } from "../../../../specs/notifications.ts";
 import { ActionDialog, DialogButton, SelectField, session, TextField } from "../ui/index.ts";
 

@@ -1,7 +1,7 @@
 /** @jsxImportSource hono/jsx/dom */
 /** The snapshots of a service or volume, and the dialogs that back it up and restore it. */
 import { useRef, useState } from "hono/jsx/dom";
-import { shortId } from "../../../../backups/snapshot-tags.ts";
+import { shortId } from "../../../../features/volumes/backups/snapshot-tags.ts";
 import type { RestorePreview, ServiceBackupInfo, SnapshotInfo } from "../../../../specs/volumes.ts";
 import { count } from "../../model/cluster-state.ts";
 import {

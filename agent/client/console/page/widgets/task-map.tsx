@@ -1,8 +1,8 @@
 /** @jsxImportSource hono/jsx/dom */
 /** Shows where tasks run. The larger the cluster, the less detail each node gets. */
 import type { OverviewNode, OverviewTask } from "../../../../specs/overview.ts";
-import type { Status } from "../../../../health/alert.ts";
-import { nodeStatus, taskStatus } from "../../../../health/status.ts";
+import type { Status } from "../../../../features/monitoring/health/alert.ts";
+import { nodeStatus, taskStatus } from "../../../../features/monitoring/health/status.ts";
 import { count } from "../../model/cluster-state.ts";
 import { alertOf, Badge, href, statusRank, store } from "../ui/index.ts";
 import { compareNames } from "../../model/name-order.ts";

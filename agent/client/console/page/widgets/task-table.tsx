@@ -2,8 +2,8 @@
 /** Lists tasks. */
 import { sizeText } from "../../../../../core/size-text.ts";
 import type { TaskUsage } from "../../../../../net/rpc/methods.ts";
-import type { Status } from "../../../../health/alert.ts";
-import { taskStatus } from "../../../../health/status.ts";
+import type { Status } from "../../../../features/monitoring/health/alert.ts";
+import { taskStatus } from "../../../../features/monitoring/health/status.ts";
 import type { OverviewTask } from "../../../../specs/overview.ts";
 import type { TaskRecord } from "../../messages/services.ts";
 import { percentText } from "../../model/usage.ts";

@@ -1,7 +1,7 @@
 /** @jsxImportSource hono/jsx/dom */
 /** Shows the progress of a rolling update, batch by batch, with the errors of tasks that are not running. */
-import type { Status } from "../../../../health/alert.ts";
-import { taskStatus } from "../../../../health/status.ts";
+import type { Status } from "../../../../features/monitoring/health/alert.ts";
+import { taskStatus } from "../../../../features/monitoring/health/status.ts";
 import type { OverviewBatchTask, OverviewService } from "../../../../specs/overview.ts";
 import { count } from "../../model/cluster-state.ts";
 import {

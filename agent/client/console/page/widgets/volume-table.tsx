@@ -1,7 +1,7 @@
 /** @jsxImportSource hono/jsx/dom */
 /** A table of volume copies. Volumes of the same name on different nodes are independent copies. */
 import type { Child } from "hono/jsx/dom";
-import type { Status } from "../../../../health/alert.ts";
+import type { Status } from "../../../../features/monitoring/health/alert.ts";
 import type { VolumeInfo, VolumeList } from "../../../../specs/volumes.ts";
 import { volumeSizeText, volumeStatusText, volumeUserText } from "../../../volume-text.ts";
 import { ActionButton, Badge, type Column, href, Notice, statusRank, Table } from "../ui/index.ts";

@@ -1,0 +1,132 @@
+import { ClusterError } from "../../../../core/errors.ts";
+import type { Supervision } from "../../../../core/objects/stack.ts";
+import type { StoreAction } from "../../../../core/store/action.ts";
+import { planStack, type StackPlan } from "../../../specs/stacks/plan.ts";
+import type { StackDeployment } from "../../../specs/stacks/plan-draft.ts";
+import { isLimited } from "../../../specs/access.ts";
+import { currentCaller } from "../../request/caller.ts";
+import { type ApiContext, propose } from "../common/context.ts";
+import type { DesiredStack, Options } from "./stack-request.ts";
+import { type Images, imagesOf, authsOf, requireBuilt, withImageNotes } from "./stack-images.ts";
+import { type PlanResponse, renderPlan } from "./stack-responses.ts";
+
+/**
+ * The maximum number of attempts at a deployment. An attempt can fail because the IP allocator concurrently updated one
+ * of the services, or because another new network took the same subnet.
+ */
+const DEPLOY_ATTEMPTS_MAX = 10;
+/**
+ * A deployment is retried after these error codes, because a concurrent change can cause them. A permanent error does
+ * not loop: the next attempt fails while it plans the deployment, and planning errors are not retried.
+ */
+const RETRYABLE_CODES: ReadonlySet<string> = new Set([
+  "version-conflict",
+  "failed-precondition",
+  "not-found",
+  "name-conflict",
+  "invalid-argument",
+  "in-use",
+]);
+/**
+ * Computes the changes that a deployment would make. In the result, warnings about the Compose files come before
+ * warnings from registries.
+ */
+export async function makePlan(
+  context: ApiContext,
+  name: string,
+  desired: DesiredStack,
+  options: Options,
+  images?: Images,
+): Promise<StackPlan> {
+  const { deps } = context;
+  const resolved = images ?? (await imagesOf(context, name, desired, options));
+  // An edit cannot build, so it must learn of a new `build` while planning.
+  if (desired.base) requireBuilt(resolved);
+  const authOf = authsOf(options);
+  const deployment: StackDeployment = {
+    ...desired,
+    name,
+    author: currentCaller()?.name,
+    prune: options.Prune,
+    canaryTasks: options.Canary,
+    images: resolved.images,
+    authOf,
+    supervision: supervisionOf(options),
+  };
+  const plan = await deps.read((view) =>
+    planStack(view, deployment, { random: deps.random, nowMs: deps.nowMs(), vault: deps.vault }),
+  );
+  return {
+    ...plan,
+    changes: withImageNotes(plan.changes, resolved),
+    warnings: [...desired.warnings, ...resolved.warnings, ...plan.warnings],
+    paths: desired.paths ?? [],
+  };
+}
+
+function supervisionOf({ OnFailure, StableSeconds, TimeoutSeconds }: Options): Supervision {
+  const caller = currentCaller();
+  return {
+    onFailure: OnFailure,
+    ...(StableSeconds === undefined ? {} : { stableMs: StableSeconds * 1_000 }),
+    ...(TimeoutSeconds === undefined ? {} : { timeoutMs: TimeoutSeconds * 1_000 }),
+    ...(OnFailure === "rollback" && caller && isLimited(caller)
+      ? {
+          caller: {
+            name: caller.name,
+            access: caller.access,
+            ...(caller.stacks && { stacks: caller.stacks }),
+          },
+        }
+      : {}),
+  };
+}
+
+export async function deploy(
+  context: ApiContext,
+  name: string,
+  desired: DesiredStack,
+  options: Options,
+): Promise<PlanResponse> {
+  return planAndPropose(context, async () => {
+    const images = await imagesOf(context, name, desired, options);
+    requireBuilt(images);
+    return async () => {
+      const plan = await makePlan(context, name, desired, options, images);
+      if (options.Token !== "" && options.Token !== plan.token) {
+        throw new ClusterError(
+          "name-conflict",
+          `Cannot deploy stack ${name}: plan ${options.Token} is out of date because the cluster or the files have changed. Create a new plan with "shoal stack plan" and deploy with its token`,
+        );
+      }
+      return { actions: plan.actions, response: renderPlan(plan) };
+    };
+  });
+}
+
+/**
+ * Computes changes and proposes them to Raft. Starts over after a conflict with a concurrent change.
+ *
+ * `prepare` does the slow work, and may run for several requests at once. It returns a function that computes the
+ * changes. Only one such function runs at a time, so that concurrent deployments choose different subnets.
+ */
+export async function planAndPropose<T>(
+  context: ApiContext,
+  prepare: () => Promise<() => Promise<{ actions: StoreAction[]; response: T }>>,
+): Promise<T> {
+  for (let attempt = 1; ; attempt += 1) {
+    const buildChanges = await prepare();
+    const outcome = await context.serialize(async () => {
+      const { actions, response } = await buildChanges();
+      try {
+        if (actions.length > 0) await propose(context, actions);
+        return { response };
+      } catch (error) {
+        if (!(error instanceof ClusterError) || !RETRYABLE_CODES.has(error.code)) throw error;
+        return { conflict: error };
+      }
+    });
+    if ("response" in outcome) return outcome.response;
+    if (attempt >= DEPLOY_ATTEMPTS_MAX) throw outcome.conflict;
+  }
+}

@@ -1,0 +1,152 @@
+/** Chooses the image of each service of a stack. */
+import { ClusterError } from "../../../../core/errors.ts";
+import { type ClusterImage, parseClusterReference } from "../../../../core/objects/image.ts";
+import type { ServiceSpec } from "../../../../core/objects/service.ts";
+import type { ClusterView } from "../../../../core/store/view.ts";
+import { availableCopies } from "../../../specs/images/retention.ts";
+import { noSuchImage } from "../../../specs/validate/cluster-image.ts";
+import { scopedView } from "../../authz/stack-scope.ts";
+import { resolveServiceImage } from "../common/image-names.ts";
+import type { ApiContext } from "../common/context.ts";
+import { pinImage } from "../common/pin-image.ts";
+import { registryOfImage } from "../../../specs/images/image-name.ts";
+import type { DesiredStack, Options } from "./stack-request.ts";
+import type { StackPlan } from "../../../specs/stacks/plan.ts";
+
+/** Maximum concurrent registry lookups. */
+const CONCURRENT_LOOKUPS_MAX = 8;
+
+export type Images = {
+  images: Map<string, string>;
+  warnings: string[];
+  /** By service name, a remark for the plan if the image's name denotes an image that the cluster stores. */
+  notes: Map<string, string>;
+  /** The services whose image has yet to be built. Such a stack can be planned, but not deployed. */
+  unbuilt: string[];
+};
+
+/** Returns the image for each service, pinned to a digest if the cluster or a registry provides one. */
+export async function imagesOf(
+  context: ApiContext,
+  stack: string,
+  desired: DesiredStack,
+  options: Options,
+): Promise<Images> {
+  const result: Images = {
+    images: new Map(desired.images),
+    warnings: [],
+    notes: new Map(),
+    unbuilt: [],
+  };
+  if (desired.images) return result;
+  const toResolve = await context.deps.read((view) => {
+    const built = builtReferences(view, stack, desired, options);
+    const stored = scopedView(view).images();
+    return desired.model.services.filter((spec) => {
+      const before = view.serviceByName(spec.Name)?.spec;
+      const current = before?.TaskTemplate.ContainerSpec.Image;
+      if (desired.keptImages?.has(spec.Name) && built.get(spec.Name) === undefined) {
+        const image = desired.keptImages.get(spec.Name);
+        if (image !== undefined) result.images.set(spec.Name, image);
+        return false;
+      }
+      if (built.has(spec.Name)) {
+        if (built.get(spec.Name) === undefined) result.unbuilt.push(spec.Name);
+        const image = built.get(spec.Name) ?? current;
+        if (image !== undefined) result.images.set(spec.Name, image);
+        return false;
+      }
+      const isSame = before !== undefined && imageLabel(before) === imageLabel(spec);
+      if (isSame && current !== undefined && options.ResolveImage !== "always") {
+        // Keep the current digest: the tag may point to a different image by now.
+        result.images.set(spec.Name, current);
+        return false;
+      }
+      return !useStoredImage(view, stored, spec, result) && options.ResolveImage !== "never";
+    });
+  });
+  const pin = async (spec: ServiceSpec) => {
+    const pinned = await pinImage(context.engine, spec, authsOf(options)(spec));
+    result.images.set(spec.Name, pinned.spec.TaskTemplate.ContainerSpec.Image);
+    result.warnings.push(...pinned.warnings.map((text) => text.replaceAll("\n", " ").trim()));
+  };
+  for (let i = 0; i < toResolve.length; i += CONCURRENT_LOOKUPS_MAX) {
+    await Promise.all(toResolve.slice(i, i + CONCURRENT_LOOKUPS_MAX).map(pin));
+  }
+  return { ...result, warnings: [...new Set(result.warnings)] };
+}
+
+/** Adds the remarks about cluster images to the effects of the services that change. */
+export function withImageNotes(
+  changes: StackPlan["changes"],
+  { notes }: Images,
+): StackPlan["changes"] {
+  return changes.map((change) => {
+    const note = change.kind === "service" && change.action !== "keep" && notes.get(change.name);
+    return note ? { ...change, effect: [change.effect, note].filter(Boolean).join("; ") } : change;
+  });
+}
+
+/** @throws {ClusterError} with code `invalid-argument` if a service's image has not been built. */
+export function requireBuilt({ unbuilt }: Images): void {
+  if (unbuilt.length === 0) return;
+  throw new ClusterError(
+    "invalid-argument",
+    `Cannot deploy ${unbuilt.join(", ")}: the Compose file has "build", but the request names no built image in BuiltImages. Deploy with "shoal deploy", which builds it`,
+  );
+}
+
+export function authsOf({ RegistryAuth }: Options) {
+  return (spec: ServiceSpec) =>
+    RegistryAuth[registryOfImage(spec.TaskTemplate.ContainerSpec.Image)];
+}
+
+/** Returns the reference of each built service by its name, or undefined if the request has none for it. */
+function builtReferences(
+  view: ClusterView,
+  stack: string,
+  { model, builtBy = {} }: DesiredStack,
+  { BuiltImages }: Options,
+): Map<string, string | undefined> {
+  const given = new Map(Object.entries(BuiltImages ?? {}));
+  const built = new Map(Object.entries(builtBy).map(([name, key]) => [name, given.get(key)]));
+  const names = new Set(model.services.map(({ Name }) => Name));
+  const builders = new Set(Object.values(builtBy));
+  for (const [key, reference] of given) {
+    if (names.has(`${stack}_${key}`)) built.set(`${stack}_${key}`, reference);
+    else if (!builders.has(key)) {
+      const message = `BuiltImages names the service ${JSON.stringify(key)}, which is not in the Compose file`;
+      throw new ClusterError("invalid-argument", message);
+    }
+    const id = parseClusterReference(reference)?.id;
+    if (id === undefined || !scopedView(view).image(id)) throw noSuchImage(reference);
+  }
+  return built;
+}
+
+/** Pins the service's image if the cluster stores it, and returns whether it does. */
+function useStoredImage(
+  view: ClusterView,
+  stored: readonly ClusterImage[],
+  spec: ServiceSpec,
+  result: Images,
+): boolean {
+  const reference = resolveServiceImage(stored, spec).spec.TaskTemplate.ContainerSpec.Image;
+  const id = parseClusterReference(reference)?.id;
+  const image = stored.find((candidate) => candidate.id === id);
+  if (!image) return false;
+  result.images.set(spec.Name, reference);
+  const owner = image.stack === undefined ? "all stacks" : `stack ${image.stack}`;
+  result.notes.set(spec.Name, `uses the image ${imageLabel(spec)} that was pushed for ${owner}`);
+  if (availableCopies(view, image).length === 0) {
+    result.warnings.push(
+      `service ${spec.Name}: the image ${imageLabel(spec)} is stored on no available node, so it starts only where it ran before. Push it again`,
+    );
+  }
+  return true;
+}
+
+/** Returns the image as written in the Compose file. Source: docker CLI, cli/compose/convert. */
+function imageLabel(spec: ServiceSpec): string {
+  return spec.Labels?.["com.docker.stack.image"] ?? spec.TaskTemplate.ContainerSpec.Image;
+}

@@ -1,0 +1,175 @@
+import type { Outcome, Stack, StackRevision } from "../../../../core/objects/stack.ts";
+import type { ClusterView } from "../../../../core/store/view.ts";
+import type { StackPlan } from "../../../specs/stacks/plan.ts";
+import { isSettled, type StackState, stackStatus } from "../../../specs/stacks/status.ts";
+import { goTime } from "../../../specs/request/go-values.ts";
+
+export type StackSummary = {
+  ID: string;
+  Name: string;
+  Revision: number;
+  CreatedAt: string;
+  UpdatedAt: string;
+  /** The worst state of the stack's services now. */
+  State: StackState;
+  /** The outcome of the current revision. Absent if it was deployed below feature level 3. */
+  Outcome?: Outcome;
+  /** Set if the current revision is the automatic rollback of this failed revision. */
+  RollbackOf?: number;
+  ServiceCount: number;
+  /** Number of services that are running, completed or waiting for their schedule. */
+  SettledCount: number;
+};
+
+export function summary(
+  view: ClusterView,
+  stack: Stack,
+  { state, services } = stackStatus(view, stack),
+): StackSummary {
+  const { outcome, rollbackOf } = stack.revisions.at(-1) ?? {};
+  return {
+    ID: stack.id,
+    Name: stack.spec.Name,
+    Revision: stack.revisions.at(-1)?.number ?? 0,
+    CreatedAt: goTime(stack.createdAtMs),
+    UpdatedAt: goTime(stack.updatedAtMs),
+    State: state,
+    ...(outcome === undefined ? {} : { Outcome: outcome }),
+    ...(rollbackOf === undefined ? {} : { RollbackOf: rollbackOf }),
+    ServiceCount: services.length,
+    SettledCount: services.filter(
+      (service) => isSettled(service.state) || service.hasRecovered === true,
+    ).length,
+  };
+}
+
+export type StackDetails = StackSummary & {
+  Services: {
+    Name: string;
+    ID?: string;
+    Image: string;
+    State: StackState;
+    Reason?: string;
+    Running: number;
+    Desired: number;
+    Completed: number;
+  }[];
+  Networks: string[];
+  Secrets: string[];
+  Configs: string[];
+  Files: { Name: string; Text: string }[];
+  Revisions: RevisionSummary[];
+};
+
+export function details(view: ClusterView, stack: Stack): StackDetails {
+  const newest = stack.revisions.at(-1);
+  const names = (list: readonly { Name: string }[] = []) => list.map(({ Name }) => Name);
+  const status = stackStatus(view, stack);
+  return {
+    ...summary(view, stack, status),
+    Services: status.services.map((service) => ({
+      Name: service.name,
+      ...(service.id === undefined ? {} : { ID: service.id }),
+      Image: service.image,
+      State: service.state,
+      ...(service.reason === undefined ? {} : { Reason: service.reason }),
+      Running: service.running,
+      Desired: service.desired,
+      Completed: service.completed,
+    })),
+    Networks: names(newest?.model.networks),
+    Secrets: names(newest?.model.secrets),
+    Configs: names(newest?.model.configs),
+    Files: filesOf(newest?.files ?? []),
+    Revisions: stack.revisions.map(summarizeRevision),
+  };
+}
+
+export type RevisionSummary = {
+  Number: number;
+  At: string;
+  /** Absent for an automatic rollback, and for revisions of older versions. */
+  Author?: string;
+  Services: number;
+  Repeats?: number;
+  RollbackOf?: number;
+  Outcome?: Outcome;
+  Failure?: { Message: string; Service: string; TaskID?: string; RollbackError?: string };
+  /** Present while the leader watches the revision, or is about to roll it back. */
+  Supervision?: { OnFailure: "keep" | "rollback"; StableSeconds?: number; TimeoutSeconds?: number };
+};
+
+export function summarizeRevision(revision: StackRevision): RevisionSummary {
+  const { number, atMs, model, repeats, rollbackOf, outcome, failure, supervision } = revision;
+  const { stableMs, timeoutMs } = supervision ?? {};
+  return {
+    Number: number,
+    At: goTime(atMs),
+    ...(revision.author === undefined ? {} : { Author: revision.author }),
+    Services: model.services.length,
+    ...(repeats === undefined ? {} : { Repeats: repeats }),
+    ...(rollbackOf === undefined ? {} : { RollbackOf: rollbackOf }),
+    ...(outcome === undefined ? {} : { Outcome: outcome }),
+    ...(failure && {
+      Failure: {
+        Message: failure.message,
+        Service: failure.service,
+        ...(failure.taskId === undefined ? {} : { TaskID: failure.taskId }),
+        ...(failure.rollbackError === undefined ? {} : { RollbackError: failure.rollbackError }),
+      },
+    }),
+    ...(supervision && {
+      Supervision: {
+        OnFailure: supervision.onFailure,
+        ...(stableMs === undefined ? {} : { StableSeconds: stableMs / 1_000 }),
+        ...(timeoutMs === undefined ? {} : { TimeoutSeconds: timeoutMs / 1_000 }),
+      },
+    }),
+  };
+}
+
+export function filesOf(files: StackRevision["files"]): StackDetails["Files"] {
+  return files.map(({ name, text }) => ({ Name: name, Text: text }));
+}
+
+/** The response to a deployment or to its preview. It lists the changes. */
+export type PlanResponse = {
+  Revision: number;
+  IsChange: boolean;
+  Token: string;
+  Warnings: string[];
+  /** What the sources of a project's relative bind mounts became. */
+  Paths?: StackPlan["paths"];
+  Changes: {
+    Kind: string;
+    Name: string;
+    Action: "create" | "update" | "remove" | "keep";
+    Effect?: string;
+    Fields?: { Path: string; From?: unknown; To?: unknown }[];
+  }[];
+};
+
+export function renderPlan(plan: StackPlan): PlanResponse {
+  return {
+    Revision: plan.revision,
+    IsChange: plan.isChange,
+    Token: plan.token,
+    Warnings: plan.warnings,
+    ...(plan.paths?.length ? { Paths: plan.paths } : {}),
+    Changes: plan.changes.map(({ kind, name, action, fields, effect }) => ({
+      Kind: kind,
+      Name: name,
+      Action: action,
+      ...(effect === "" ? {} : { Effect: effect }),
+      ...(fields.length === 0
+        ? {}
+        : {
+            Fields: fields.map(({ path, from, to }) => ({
+              Path: path,
+              ...(from === undefined ? {} : { From: from }),
+              ...(to === undefined ? {} : { To: to }),
+            })),
+          }),
+    })),
+  };
+}

@@ -1,0 +1,277 @@
+import { ClusterError } from "../../../../core/errors.ts";
+import {
+  defaultRollbackTarget,
+  STACK_LABEL,
+  type Stack,
+  type StackRevision,
+} from "../../../../core/objects/stack.ts";
+import type { StoreAction } from "../../../../core/store/action.ts";
+import type { ClusterView } from "../../../../core/store/view.ts";
+import { parseBody } from "../../../specs/request/body.ts";
+import { restoring } from "../../../specs/stacks/plan-recovery.ts";
+import { isStackInScope } from "../../request/caller.ts";
+import { parseFlag } from "../../../specs/request/go-values.ts";
+import { authorize } from "../common/context.ts";
+import { json, schemaRef } from "../common/openapi.ts";
+import { route } from "../common/route.ts";
+import {
+  DEPLOY_REQUEST,
+  rollbackSchema,
+  type DesiredStack,
+  STACK_BYTES_MAX,
+  readRequest,
+  fromFiles,
+} from "./stack-request.ts";
+import { describeInputs } from "./stack-edit.ts";
+import { makePlan, deploy, planAndPropose } from "./stack-deploy.ts";
+import { summarizeRevision, summary, details, filesOf, renderPlan } from "./stack-responses.ts";
+
+const PLAN_RESPONSE = json("The changes that were made, or would be made", schemaRef("StackPlan"));
+
+export const STACK_ROUTES = [
+  route({
+    method: "GET",
+    path: "/shoal/v1/stacks",
+    role: "look",
+    scope: "filtered",
+    openapi: {
+      operationId: "listStacks",
+      summary: "List stacks (managers only)",
+      responses: {
+        200: json("The stacks and their states", { type: "array", items: schemaRef("Stack") }),
+      },
+    },
+    handler: async (c, { deps }) =>
+      c.json(
+        await deps.read((view) =>
+          view
+            .stacks()
+            .filter(({ spec }) => isStackInScope(spec.Name))
+            .map((stack) => summary(view, stack)),
+        ),
+      ),
+  }),
+
+  route({
+    method: "GET",
+    path: "/shoal/v1/stacks/:name",
+    role: "steer",
+    scope: "stack",
+    openapi: {
+      operationId: "getStack",
+      summary: "Get a stack with its services, Compose files and revisions",
+      responses: { 200: json("The stack", schemaRef("Stack")), 404: "No such stack" },
+    },
+    handler: async (c, { deps }) =>
+      c.json(await deps.read((view) => details(view, findStack(view, c.req.param("name"))))),
+  }),
+
+  route({
+    method: "GET",
+    path: "/shoal/v1/stacks/:name/revisions/:number",
+    role: "steer",
+    scope: "stack",
+    openapi: {
+      operationId: "getStackRevision",
+      summary: "Get the Compose files of a revision and the specs derived from them",
+      params: { number: { schema: { type: "integer" } } },
+      query: {
+        inputs:
+          "1: add Inputs, the stored variables and referenced files without the data of secrets. Absent if the revision stores none",
+      },
+      responses: { 200: "The revision's number, time, author, files and specs" },
+    },
+    handler: async (c, { deps }) =>
+      c.json(
+        await deps.read((view) => {
+          const stack = findStack(view, c.req.param("name"));
+          const revision = findRevision(stack, c.req.param("number"));
+          const Inputs =
+            parseFlag("inputs", c.req.query("inputs")) &&
+            describeInputs(view, deps.vault, stack, revision);
+          return {
+            ...summarizeRevision(revision),
+            ...(Inputs && { Inputs }),
+            Files: filesOf(revision.files),
+            Model: revision.model,
+          };
+        }),
+      ),
+  }),
+
+  route({
+    method: "POST",
+    path: "/shoal/v1/stacks/:name/plan",
+    role: "steer",
+    scope: "stack",
+    bodyBytesMax: STACK_BYTES_MAX,
+    openapi: {
+      operationId: "planStack",
+      summary: "Show what a deployment would change, without applying it",
+      ...DEPLOY_REQUEST,
+      responses: { 200: PLAN_RESPONSE },
+    },
+    handler: async (c, context) => {
+      const name = c.req.param("name");
+      const request = await readRequest(c);
+      const desired = await fromFiles(context, name, request);
+      const plan = await makePlan(context, name, desired, request);
+      // `shoal deploy` must learn of a refusal before it builds, and an editor before its review. Other plans stay
+      // readable for an admin to apply.
+      if (request.Project || request.Base) await authorize(context, plan.actions);
+      return c.json(renderPlan(plan));
+    },
+  }),
+
+  route({
+    method: "PUT",
+    path: "/shoal/v1/stacks/:name",
+    role: "steer",
+    scope: "stack",
+    bodyBytesMax: STACK_BYTES_MAX,
+    openapi: {
+      operationId: "deployStack",
+      summary: "Deploy Compose files as a stack. The change is atomic and idempotent",
+      ...DEPLOY_REQUEST,
+      responses: {
+        200: PLAN_RESPONSE,
+        400: "The files are invalid. Each line of the message gives a location and a problem",
+        404: "An external network, secret or config does not exist",
+        409: "A name is taken by an object outside the stack, or the plan token is out of date",
+      },
+    },
+    handler: async (c, context) => {
+      const name = c.req.param("name");
+      const request = await readRequest(c);
+      const desired = await fromFiles(context, name, request);
+      return c.json(await deploy(context, name, desired, request));
+    },
+  }),
+
+  route({
+    method: "POST",
+    path: "/shoal/v1/stacks/:name/rollback",
+    role: "steer",
+    scope: "stack",
+    bodyBytesMax: STACK_BYTES_MAX,
+    openapi: {
+      operationId: "rollBackStack",
+      summary: "Redeploy an earlier revision of a stack as a new revision",
+      query: {
+        revision: "Revision number (default: the latest earlier revision that converged)",
+        plan: "1: show the changes without applying them",
+        token: "The token of a plan: fail unless the changes still match that plan",
+      },
+      requestBody: {
+        required: false,
+        ...json(
+          "RegistryAuth: credentials by registry. Revisions store none, so recreated services need them; existing services keep theirs. StableSeconds and TimeoutSeconds: as for a deployment. Other fields are rejected",
+          {
+            type: "object",
+            properties: {
+              RegistryAuth: { type: "object", additionalProperties: { type: "string" } },
+              StableSeconds: { type: "number" },
+              TimeoutSeconds: { type: "number" },
+            },
+            additionalProperties: false,
+          },
+        ),
+      },
+      responses: { 200: PLAN_RESPONSE },
+    },
+    handler: async (c, context) => {
+      const { deps } = context;
+      const name = c.req.param("name");
+      const body = parseBody((await c.req.text()) || "{}", rollbackSchema);
+      const desired = await deps.read((view): DesiredStack => {
+        const stack = findStack(view, name);
+        const number = c.req.query("revision");
+        const revision = number ? findRevision(stack, number) : previousOf(stack);
+        return { ...restoring(revision), warnings: [] };
+      });
+      const options = {
+        ...body,
+        Prune: true,
+        ResolveImage: "changed",
+        Token: c.req.query("token") ?? "",
+        OnFailure: "keep",
+      } as const;
+      const isPlan = parseFlag("plan", c.req.query("plan"));
+      if (isPlan) return c.json(renderPlan(await makePlan(context, name, desired, options)));
+      return c.json(await deploy(context, name, desired, options));
+    },
+  }),
+
+  route({
+    method: "DELETE",
+    path: "/shoal/v1/stacks/:name",
+    role: "steer",
+    scope: "stack",
+    openapi: {
+      operationId: "removeStack",
+      summary:
+        "Remove a stack and its services. Its networks, secrets and configs are removed once unused",
+      responses: { 204: "The stack was removed" },
+    },
+    handler: async (c, context) => {
+      const { deps } = context;
+      const name = c.req.param("name");
+      await planAndPropose(context, async () => async () => ({
+        actions: await deps.read((view) => removalActions(view, findStack(view, name))),
+        response: undefined,
+      }));
+      return c.body(null, 204);
+    },
+  }),
+];
+
+export function findStack(view: ClusterView, name: string): Stack {
+  const stack = view.stackByName(name);
+  if (stack) return stack;
+  const isFromOtherClient = view.services().some(({ spec }) => spec.Labels?.[STACK_LABEL] === name);
+  throw new ClusterError(
+    "not-found",
+    isFromOtherClient
+      ? `stack ${name} not found: its services were deployed by another client, such as docker stack deploy. Run "shoal stack deploy" with the same files to adopt them`
+      : `stack ${name} not found`,
+  );
+}
+
+function findRevision(stack: Stack, text: string): StackRevision {
+  const revision = stack.revisions.find(({ number }) => String(number) === text);
+  if (revision) return revision;
+  const available = stack.revisions.map(({ number }) => number).join(", ");
+  throw new ClusterError(
+    "not-found",
+    `stack ${stack.spec.Name} has no revision ${JSON.stringify(text)}: the available revisions are ${available}`,
+  );
+}
+
+function previousOf(stack: Stack): StackRevision {
+  const target = defaultRollbackTarget(stack);
+  if (target) return target;
+  const { Name } = stack.spec;
+  const hasOthers = stack.revisions
+    .slice(0, -1)
+    .some(({ outcome }) => outcome !== undefined && outcome !== "converged");
+  const hint = hasOthers
+    ? `: no other revision has converged. Choose one from "shoal stack show ${Name}" with --revision`
+    : "";
+  throw new ClusterError(
+    "failed-precondition",
+    `stack ${Name} has no earlier revision to roll back to${hint}`,
+  );
+}
+
+/**
+ * Returns the changes that remove a stack and every service that has its stack label, even services that were created
+ * separately. The stack's networks, secrets and configs are removed later, once they are unused
+ * (core/orchestrator/stack-reaper.ts).
+ */
+function removalActions(view: ClusterView, stack: Stack): StoreAction[] {
+  const services = view
+    .services()
+    .filter(({ spec }) => spec.Labels?.[STACK_LABEL] === stack.spec.Name)
+    .map(({ id }): StoreAction => ({ type: "remove", table: "service", id }));
+  return [...services, { type: "remove", table: "stack", id: stack.id, ifVersion: stack.version }];
+}

@@ -1,0 +1,304 @@
+/** Routes for /services. Source: Docker Engine API, tag Service; moby daemon/cluster/services.go. */
+import type { Context } from "hono";
+import { z } from "zod";
+import { ClusterError } from "../../../../core/errors.ts";
+import { newId } from "../../../../core/ids.ts";
+import { nextRunAfter, SCHEDULE_LABEL } from "../../../../core/objects/job-schedule.ts";
+import { modeOf, type Service, type ServiceSpec } from "../../../../core/objects/service.ts";
+import { serviceStatus } from "../../../../core/placement/service-status.ts";
+import type { ClusterView } from "../../../../core/store/view.ts";
+import {
+  keepShoalFields,
+  resolveContainerOptions,
+} from "../../../specs/options/container-options.ts";
+import { readBody } from "../../../specs/request/body.ts";
+import { type ApiContext, propose, proposeWithRetry, registryAuth } from "../common/context.ts";
+import {
+  type Filters,
+  matchesExactly,
+  matchesLabels,
+  matchesPrefix,
+  parseFilters,
+} from "../../../specs/request/filters.ts";
+import { goTime, parseFlag, parseVersion } from "../../../specs/request/go-values.ts";
+import { isSwarmNetwork } from "../../../platform/engine/swarm.ts";
+import { swarmNetworkText } from "../../../platform/host/beside-swarm.ts";
+import { findScopedService, isServiceInScope, scopedView } from "../../authz/stack-scope.ts";
+import { splitVersion } from "../../request/paths.ts";
+import { NETWORK_ID_LABEL } from "../../../../net/mesh/plan/docker-network.ts";
+import { CLIENT_PINS_SINCE, pinImage } from "../common/pin-image.ts";
+import { controlError } from "../../../specs/request/problem.ts";
+import { renderService } from "../../../specs/render/render.ts";
+import {
+  createServiceAction,
+  keptAuth,
+  rollbackAction,
+  rejectImmutableChanges,
+  sameAuth,
+  sealedAuth,
+  canaryWarnings,
+  updateAction,
+  withAuth,
+} from "../../../specs/validate/service-change.ts";
+import { type ParsedServiceSpec, serviceSpecSchema } from "../../../specs/request/spec-schema.ts";
+import {
+  normaliseServiceSpec,
+  resolveNetworks,
+  validateServiceSpec,
+} from "../../../specs/validate/validate.ts";
+import { droppedFieldWarnings, specWarnings } from "../../../specs/validate/spec-warnings.ts";
+import { isOlder } from "../../../platform/engine/api-version.ts";
+import { randomName } from "./name-generator.ts";
+import { route } from "../common/route.ts";
+import { resolveServiceImage } from "../common/image-names.ts";
+import { rejectProxyChange, validateRoutesInStack } from "../../../specs/validate/routes.ts";
+
+const FILTERS = ["id", "label", "mode", "name", "runtime"] as const;
+
+export const SERVICE_ROUTES = [
+  route({
+    method: "GET",
+    path: "/services",
+    role: "look",
+    scope: "filtered",
+    handler: async (c, { deps }) => {
+      const filters = parseFilters(c.req.query("filters"), FILTERS);
+      const withStatus = clientSupports(c, "1.41") && parseFlag("status", c.req.query("status"));
+      const services = await deps.read((view) =>
+        view
+          .services()
+          .filter((service) => isServiceInScope(service) && matches(service, filters))
+          .map((service) => ({
+            ...renderService(service, view, { insertDefaults: false }),
+            ...(withStatus ? { ServiceStatus: serviceStatus(service, view) } : {}),
+          })),
+      );
+      return c.json(services);
+    },
+  }),
+
+  route({
+    method: "POST",
+    path: "/services/create",
+    role: "steer",
+    scope: "label",
+    handler: async (c, context) => {
+      const { deps } = context;
+      const { spec: requestedSpec, warnings } = await readPinnedSpec(context, c);
+      const auth = sealedAuth(deps.vault, registryAuth(c));
+      const id = newId(deps.random);
+      const nowMs = deps.nowMs();
+      const { resolved, action } = await readSpec(context, requestedSpec, (view, spec) => {
+        const name = spec.Name || freshName(view, context);
+        const namedSpec = resolveContainerOptions(withAuth({ ...spec, Name: name }, auth));
+        validateServiceSpec(view, namedSpec);
+        validateRoutesInStack(view, namedSpec);
+        if (view.serviceByName(name)) {
+          throw controlError(
+            "name-conflict",
+            `name conflicts with an existing object: service ${name} already exists`,
+          );
+        }
+        warnings.push(...specWarnings(view, namedSpec));
+        return { resolved: namedSpec, action: createServiceAction(view, id, namedSpec, nowMs) };
+      });
+      await propose(context, [action]);
+      const firstMs = nextRunAfter(resolved, nowMs);
+      if (firstMs !== undefined) {
+        warnings.push(
+          `${resolved.Name} first runs at ${goTime(firstMs)} (label ${SCHEDULE_LABEL}); without --detach the client waits until then`,
+        );
+      }
+      return c.json({ ID: id, ...(warnings.length > 0 ? { Warnings: warnings } : {}) }, 201);
+    },
+  }),
+
+  route({
+    method: "GET",
+    path: "/services/:id",
+    role: "look",
+    scope: "object",
+    handler: async (c, { deps }) => {
+      const insertDefaults = parseFlag("insertDefaults", c.req.query("insertDefaults"));
+      const service = await deps.read((view) =>
+        renderService(findScopedService(view, c.req.param("id")), view, { insertDefaults }),
+      );
+      return c.json(service);
+    },
+  }),
+
+  route({
+    method: "POST",
+    path: "/services/:id/update",
+    role: "run",
+    scope: "object",
+    handler: async (c, context) => {
+      const { deps } = context;
+      const version = parseVersion("service", c.req.query("version"));
+      const rollback = c.req.query("rollback") ?? "";
+      if (!["", "none", "previous"].includes(rollback)) {
+        throw new ClusterError("invalid-argument", `unrecognized rollback option ${rollback}`);
+      }
+      const ref = c.req.param("id");
+      if (rollback === "previous") {
+        await proposeWithRetry(context, () =>
+          deps.read((view) =>
+            rollbackAction(view, findScopedService(view, ref), { version, nowMs: deps.nowMs() }),
+          ),
+        );
+        return c.json({ Warnings: null });
+      }
+      const { spec: requestedSpec, warnings } = await readPinnedSpec(context, c, ref);
+      const requestAuth = registryAuth(c);
+      const auth = sealedAuth(deps.vault, requestAuth);
+      const authFrom = c.req.query("registryAuthFrom") || "spec";
+      let updateWarnings: string[] = [];
+      await proposeWithRetry(context, () =>
+        readSpec(context, requestedSpec, (view, spec) => {
+          const service = findScopedService(view, ref);
+          rejectImmutableChanges(service.spec, spec);
+          const withOptions = keepShoalFields(spec, service.spec);
+          const newSpec = resolveContainerOptions(
+            withAuth(
+              withOptions,
+              sameAuth(deps.vault, service, requestAuth) ?? auth ?? keptAuth(service, authFrom),
+            ),
+          );
+          validateServiceSpec(view, newSpec, service);
+          validateRoutesInStack(view, newSpec, service);
+          const action = updateAction(view, service, newSpec, { version, nowMs: deps.nowMs() });
+          updateWarnings = [...specWarnings(view, newSpec), ...canaryWarnings(service, action)];
+          return action;
+        }),
+      );
+      const all = [...warnings, ...updateWarnings];
+      return c.json({ Warnings: all.length > 0 ? all : null });
+    },
+  }),
+
+  route({
+    method: "DELETE",
+    path: "/services/:id",
+    role: "steer",
+    scope: "object",
+    handler: async (c, context) => {
+      const { deps } = context;
+      const service = await deps.read((view) => findScopedService(view, c.req.param("id")));
+      rejectProxyChange(service.spec);
+      await propose(context, [{ type: "remove", table: "service", id: service.id }]);
+      return c.body(null, 200);
+    },
+  }),
+];
+
+/** Returns whether the client uses at least this API version. A path without a version means the newest. */
+function clientSupports(c: Context, version: string): boolean {
+  const clientVersion = splitVersion(c.req.url).version;
+  return clientVersion === undefined || !isOlder(clientVersion, version);
+}
+
+/**
+ * Reads the service spec from the request, dropping fields that the client's API version does not have. Fields added
+ * after API 1.41 are always accepted, because an old local engine forces even new clients to negotiate a low version.
+ * Source: moby daemon/server/router/swarm/helpers.go.
+ */
+async function readServiceSpec(c: Context): Promise<ParsedServiceSpec> {
+  const spec = await readBody(c, serviceSpecSchema);
+  const { ContainerSpec: container, Placement, Resources } = spec.TaskTemplate;
+  if (!clientSupports(c, "1.40")) {
+    delete container?.Sysctls;
+    delete Placement?.MaxReplicas;
+  }
+  if (!clientSupports(c, "1.41")) {
+    delete container?.CapabilityAdd;
+    delete container?.CapabilityDrop;
+    delete container?.Ulimits;
+    delete Resources?.Limits?.Pids;
+    delete spec.Mode.ReplicatedJob;
+    delete spec.Mode.GlobalJob;
+  }
+  return spec;
+}
+
+function matches(service: Service, filters: Filters): boolean {
+  return (
+    matchesPrefix(filters, "id", service.id) &&
+    matchesPrefix(filters, "name", service.spec.Name) &&
+    matchesLabels(filters, "label", service.spec.Labels) &&
+    matchesExactly(filters, "mode", modeOf(service.spec)) &&
+    matchesExactly(filters, "runtime", service.spec.TaskTemplate.Runtime || "container")
+  );
+}
+
+const NAME_ATTEMPTS_MAX = 20;
+
+function freshName(view: ClusterView, context: ApiContext): string {
+  for (let attempt = 0; attempt < NAME_ATTEMPTS_MAX; attempt += 1) {
+    const name = randomName(context.deps.random);
+    if (!view.serviceByName(name)) return name;
+  }
+  return `service_${newId(context.deps.random)}`;
+}
+
+/**
+ * Resolves the network references in a service spec. Then calls `use` with the resolved spec and the view of the
+ * cluster state that was used to resolve it.
+ * @throws {ClusterError} with code `not-found` if a network is unknown, or `forbidden` if it is a local network.
+ */
+async function readSpec<T>(
+  context: ApiContext,
+  requestedSpec: ServiceSpec,
+  use: (view: ClusterView, spec: ServiceSpec) => T,
+): Promise<T> {
+  const result = await context.deps.read((view) => {
+    const { spec, unknown } = resolveNetworks(view, requestedSpec);
+    return unknown === undefined ? { value: use(view, spec) } : { unknown };
+  });
+  if ("value" in result) return result.value;
+  throw await unknownNetworkError(context, result.unknown);
+}
+
+const localNetworkSchema = z.looseObject({
+  Name: z.string(),
+  Labels: z.record(z.string(), z.string()).nullish(),
+});
+
+async function unknownNetworkError(context: ApiContext, ref: string): Promise<ClusterError> {
+  const notFound = new ClusterError("not-found", `network ${ref} not found`);
+  const response = await context.engine.request(`/networks/${encodeURIComponent(ref)}`);
+  if (response.status !== 200) return notFound;
+  const network = localNetworkSchema.safeParse(await response.json());
+  if (!network.success || network.data.Labels?.[NETWORK_ID_LABEL] !== undefined) return notFound;
+  if (isSwarmNetwork(network.data))
+    return new ClusterError("forbidden", swarmNetworkText(network.data.Name));
+  return new ClusterError(
+    "forbidden",
+    `The network ${network.data.Name} cannot be used with services. Only networks scoped to the swarm can be used, such as those created with the overlay driver.`,
+  );
+}
+
+/**
+ * Reads the spec of a request that creates a service or updates the service `ref`. Pins the names of cluster images,
+ * and for old clients also other images.
+ */
+async function readPinnedSpec(context: ApiContext, c: Context, ref?: string) {
+  const parsed = await readServiceSpec(c);
+  const written = normaliseServiceSpec(parsed);
+  const { spec, needsRegistry } = await context.deps.read((view) => {
+    const images = scopedView(view).images();
+    const current =
+      ref === undefined || images.length === 0 ? undefined : findScopedService(view, ref).spec;
+    // An update that leaves the image alone, such as scaling, must not switch to an image that was pushed since.
+    const isSame =
+      current?.TaskTemplate.ContainerSpec.Image === written.TaskTemplate.ContainerSpec.Image;
+    return isSame || images.length === 0
+      ? { spec: written, needsRegistry: false }
+      : resolveServiceImage(images, written);
+  });
+  const warnings = droppedFieldWarnings(parsed);
+  // Skip pinning if the client pins images itself, or if the service runs a plugin rather than an image.
+  if ((clientSupports(c, CLIENT_PINS_SINCE) && !needsRegistry) || spec.TaskTemplate.PluginSpec)
+    return { spec, warnings };
+  const pinned = await pinImage(context.engine, spec, registryAuth(c));
+  return { spec: pinned.spec, warnings: [...warnings, ...pinned.warnings] };
+}

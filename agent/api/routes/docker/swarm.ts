@@ -1,0 +1,308 @@
+/** Routes for /swarm. Source: Docker Engine API, tag Swarm; moby daemon/cluster/swarm.go. */
+import { ClusterError } from "../../../../core/errors.ts";
+import {
+  type Cluster,
+  type ClusterSpec,
+  type ExternalCa,
+  HEARTBEAT_PERIOD_MS_MIN,
+} from "../../../../core/objects/cluster.ts";
+import type { NodeAvailability } from "../../../../core/objects/node.ts";
+import { makeJoinToken } from "../../../../net/pki/join-token.ts";
+import { tlsInfo } from "../../../../net/pki/read.ts";
+import { readEngineConfig } from "../../../platform/host/engine-config.ts";
+import {
+  openTokens,
+  openUnlockKey,
+  sealTokens,
+  sealUnlockKey,
+} from "../../../platform/sealing/cluster-secrets.ts";
+import { makeUnlockKey, parseUnlockKey } from "../../../platform/sealing/unlock-key.ts";
+import { readBody } from "../../../specs/request/body.ts";
+import { type CaConfigRequest, externalCas, keptExternalCas, planCaChange } from "./ca-config.ts";
+import { proposeWithRetry } from "../common/context.ts";
+import { isTruthy, parseGoBool, parseVersion } from "../../../specs/request/go-values.ts";
+import type { ApiDeps, InitRequest, JoinRequest } from "../../../node/lifecycle/node-api.ts";
+import { controlError } from "../../../specs/request/problem.ts";
+import { type Json, renderCluster } from "../../../specs/render/render.ts";
+import {
+  clusterSpecSchema,
+  initSchema,
+  joinSchema,
+  type ParsedClusterSpec,
+  unlockSchema,
+} from "../../../specs/request/swarm-schema.ts";
+import { route } from "../common/route.ts";
+
+const CERT_EXPIRY_NS_MIN = 3_600_000_000_000;
+const ALREADY_IN_SWARM =
+  'This node is already part of a swarm. Use "docker swarm leave" to leave this swarm and join another one.';
+const NOT_IN_SWARM = "This node is not part of a swarm";
+const NOT_LOCKED = "swarm is not locked";
+
+/** Renders ClusterInfo. Parsing the root certificate is cheap enough to do for every response. */
+export function clusterInfo(cluster: Cluster): Json {
+  // During a CA rotation, show the new root.
+  const { certificatePem } = cluster.caRotation ?? cluster.rootCa;
+  return renderCluster(cluster, tlsInfo(certificatePem));
+}
+
+export const SWARM_ROUTES = [
+  route({
+    method: "POST",
+    path: "/swarm/init",
+    role: "all",
+    scope: "cluster",
+    handler: async (c, { deps }) => {
+      const { Availability, ...body } = await readBody(c, initSchema);
+      const request: InitRequest = { ...body, ...availabilityField(Availability) } as InitRequest;
+      if (deps.localNode().state !== "inactive" && !request.ForceNewCluster) {
+        throw new ClusterError("unavailable", ALREADY_IN_SWARM);
+      }
+      if (!request.AdvertiseAddr && !request.ForceNewCluster) {
+        const { defaultAdvertiseAddr } = readEngineConfig(deps.engineSocket);
+        if (defaultAdvertiseAddr !== undefined) request.AdvertiseAddr = defaultAdvertiseAddr;
+      }
+      const spec = request.Spec;
+      if (spec?.Name && spec.Name !== "default") {
+        throw new ClusterError("invalid-argument", 'swarm spec must be named "default"');
+      }
+      const dataPathPort = request.DataPathPort ?? 0;
+      if (dataPathPort !== 0 && (dataPathPort < 1024 || dataPathPort > 49_151)) {
+        throw new ClusterError(
+          "invalid-argument",
+          `Datapath port number is not in valid range (1024-49151) : ${dataPathPort}`,
+        );
+      }
+      refuseSigningCa(body.Spec?.CAConfig);
+      const ExternalCAs = externalCas(body.Spec?.CAConfig?.ExternalCAs);
+      if (spec?.CAConfig && ExternalCAs.length > 0) {
+        refuseUnknownRoot(ExternalCAs);
+        request.Spec = { ...spec, CAConfig: { ...spec.CAConfig, ExternalCAs } };
+      }
+      return c.json(await deps.init(request));
+    },
+  }),
+
+  route({
+    method: "POST",
+    path: "/swarm/join",
+    role: "all",
+    scope: "cluster",
+    handler: async (c, { deps }) => {
+      const { Availability, ...body } = await readBody(c, joinSchema);
+      if (deps.localNode().state !== "inactive") {
+        throw new ClusterError("unavailable", ALREADY_IN_SWARM);
+      }
+      if (body.RemoteAddrs.length === 0) {
+        throw new ClusterError("invalid-argument", "at least 1 RemoteAddr is required to join");
+      }
+      const request: JoinRequest = { ...body, ...availabilityField(Availability) };
+      await deps.join(request);
+      return c.body(null, 200);
+    },
+  }),
+
+  route({
+    method: "POST",
+    path: "/swarm/leave",
+    role: "all",
+    scope: "cluster",
+    handler: async (c, { deps }) => {
+      await deps.leave({ force: isTruthy(c.req.query("force")) });
+      return c.body(null, 200);
+    },
+  }),
+
+  route({
+    method: "GET",
+    path: "/swarm",
+    role: "all",
+    scope: "cluster",
+    handler: async (c, { deps }) => {
+      const cluster = await deps.read((view) => view.cluster());
+      if (!cluster) throw new ClusterError("unavailable", NOT_IN_SWARM);
+      const tokens = openTokens(deps.vault, cluster);
+      return c.json({
+        ...clusterInfo(cluster),
+        JoinTokens: { Worker: tokens.worker, Manager: tokens.manager },
+      });
+    },
+  }),
+
+  route({
+    method: "POST",
+    path: "/swarm/update",
+    role: "all",
+    scope: "cluster",
+    handler: async (c, context) => {
+      const { deps } = context;
+      const version = parseVersion("swarm", c.req.query("version"));
+      const flag = (name: string) => parseGoBool(name, c.req.query(name));
+      const rotateWorker = flag("rotateWorkerToken");
+      const rotateManager = flag("rotateManagerToken");
+      const rotateUnlockKey = flag("rotateManagerUnlockKey");
+      const parsed = await readBody(c, clusterSpecSchema);
+      await proposeWithRetry(context, async () => {
+        const cluster = await deps.read((view) => view.cluster());
+        if (!cluster) throw new ClusterError("unavailable", NOT_IN_SWARM);
+        const entries = keptExternalCas(
+          parsed.CAConfig,
+          externalCas(parsed.CAConfig?.ExternalCAs),
+          cluster,
+        );
+        const spec = checkClusterSpec(parsed, cluster.spec, entries);
+        const ca = await planCaChange(parsed.CAConfig, entries, cluster, deps);
+        const token = () => makeJoinToken(cluster.rootCa.certificatePem, deps.random);
+        const joinTokens = () =>
+          sealTokens(deps.vault, {
+            worker: rotateWorker ? token() : cluster.joinTokens.worker,
+            manager: rotateManager ? token() : cluster.joinTokens.manager,
+          });
+        const isLocked = spec.EncryptionConfig.AutoLockManagers;
+        const needsUnlockKey = isLocked && (cluster.unlockKey === undefined || rotateUnlockKey);
+        return {
+          type: "update",
+          table: "cluster",
+          id: cluster.id,
+          ifVersion: deps.specVersions.checkVersion(cluster, version),
+          set: {
+            spec,
+            ...(rotateWorker || rotateManager ? { joinTokens: joinTokens() } : {}),
+            ...ca.set,
+            ...(needsUnlockKey ? newUnlockKey(deps, cluster) : {}),
+          },
+          unset: [...ca.unset, ...(isLocked ? [] : ["unlockKey"])],
+        };
+      });
+      return c.body(null, 200);
+    },
+  }),
+
+  route({
+    method: "GET",
+    path: "/swarm/unlockkey",
+    role: "all",
+    scope: "cluster",
+    handler: async (c, { deps }) => {
+      const cluster = await deps.read((view) => view.cluster());
+      c.header("Cache-Control", "no-store");
+      return c.json({ UnlockKey: (cluster && openUnlockKey(deps.vault, cluster)) ?? "" });
+    },
+  }),
+
+  route({
+    method: "POST",
+    path: "/swarm/unlock",
+    role: "all",
+    scope: "cluster",
+    handler: async (c, { deps }) => {
+      const { UnlockKey } = await readBody(c, unlockSchema);
+      const local = deps.localNode();
+      if (local.state === "inactive") throw new ClusterError("unavailable", NOT_IN_SWARM);
+      if (local.state !== "locked") {
+        // On a worker, `read` throws the "not a manager" error.
+        if (!local.isManager) await deps.read((view) => view.index);
+        throw new ClusterError("name-conflict", NOT_LOCKED);
+      }
+      await deps.unlock(parseUnlockKey(UnlockKey ?? ""));
+      return c.body(null, 200);
+    },
+  }),
+];
+
+function availabilityField(availability: NodeAvailability | "" | undefined): {
+  Availability?: NodeAvailability;
+} {
+  return availability ? { Availability: availability } : {};
+}
+
+/**
+ * Creates a new unlock key. Also starts rotating the data key, which encrypts secrets, because anyone with the old
+ * unlock key could have read the data key.
+ */
+function newUnlockKey(
+  { vault, nowMs }: Pick<ApiDeps, "vault" | "nowMs">,
+  { dataKeys }: Cluster,
+): Pick<Cluster, "unlockKey" | "dataKeys"> {
+  const nextId = dataKeys?.nextId ?? vault.createNextKey(nowMs());
+  return {
+    unlockKey: sealUnlockKey(vault, makeUnlockKey()),
+    dataKeys: { ...dataKeys, nextId },
+  };
+}
+
+/**
+ * Rejects an external CA entry that has no root certificate (CACert) at `swarm init`. Such an entry would have to sign
+ * with the cluster's own root key. No external CA can have that key, because init has not generated it yet.
+ */
+function refuseUnknownRoot(entries: readonly ExternalCa[]): void {
+  if (entries.every(({ CACert }) => CACert !== "")) return;
+  throw new ClusterError(
+    "invalid-argument",
+    "an external CA cannot sign for the root CA that init generates: run init without it, then run docker swarm ca --rotate --ca-cert FILE --external-ca protocol=cfssl,url=URL",
+  );
+}
+
+function refuseSigningCa(requested: CaConfigRequest | undefined): void {
+  if (!requested?.SigningCACert && !requested?.SigningCAKey) return;
+  throw new ClusterError(
+    "not-implemented",
+    "a custom signing CA cannot be set at init: initialize the swarm first, then switch to it with docker swarm ca --rotate",
+  );
+}
+
+/**
+ * Validates a cluster spec and returns it in stored form. As in Swarm, the new spec replaces the old one instead of
+ * being merged with it.
+ */
+function checkClusterSpec(
+  parsed: ParsedClusterSpec,
+  current: ClusterSpec,
+  ExternalCAs: ExternalCa[],
+): ClusterSpec {
+  // An empty name means "default", as in Swarm.
+  if (parsed.Name !== "" && parsed.Name !== "default") {
+    throw new ClusterError("invalid-argument", 'swarm spec must be named "default"');
+  }
+  const ca = parsed.CAConfig;
+  // Zero means that the field is not set.
+  if (ca && ca.NodeCertExpiry !== 0 && ca.NodeCertExpiry < CERT_EXPIRY_NS_MIN) {
+    throw controlError("invalid-argument", "minimum certificate expiry time is: 1h0m0s");
+  }
+  if ((parsed.Dispatcher?.HeartbeatPeriod ?? 0) < 0) {
+    throw controlError("invalid-argument", "heartbeat time period cannot be a negative duration");
+  }
+  const periodMs = (parsed.Dispatcher?.HeartbeatPeriod ?? 0) / 1e6;
+  const hasPeriodChanged =
+    parsed.Dispatcher?.HeartbeatPeriod !== current.Dispatcher.HeartbeatPeriod;
+  if (hasPeriodChanged && periodMs > 0 && periodMs < HEARTBEAT_PERIOD_MS_MIN) {
+    throw controlError(
+      "invalid-argument",
+      `heartbeat time period is too short: the minimum is ${HEARTBEAT_PERIOD_MS_MIN} ms`,
+    );
+  }
+  const raft = parsed.Raft;
+  if (
+    raft &&
+    (raft.ElectionTick !== current.Raft.ElectionTick ||
+      raft.HeartbeatTick !== current.Raft.HeartbeatTick)
+  ) {
+    throw controlError(
+      "invalid-argument",
+      "the raft ticks cannot be changed: keep the current ElectionTick and HeartbeatTick",
+    );
+  }
+  return {
+    ...parsed,
+    Name: "default",
+    Raft: raft ?? current.Raft,
+    Dispatcher: parsed.Dispatcher?.HeartbeatPeriod
+      ? parsed.Dispatcher
+      : { HeartbeatPeriod: current.Dispatcher.HeartbeatPeriod },
+    CAConfig: {
+      NodeCertExpiry: ca?.NodeCertExpiry || current.CAConfig.NodeCertExpiry,
+      ...(ca?.ForceRotate === undefined ? {} : { ForceRotate: ca.ForceRotate }),
+      ...(ExternalCAs.length > 0 ? { ExternalCAs } : {}),
+    },
+  };
+}

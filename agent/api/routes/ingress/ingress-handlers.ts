@@ -1,0 +1,76 @@
+/** The handlers of the routes in ingress.ts. */
+import type { Context } from "hono";
+import { newId } from "../../../../core/ids.ts";
+import type { Service } from "../../../../core/objects/service.ts";
+import type { ClusterView } from "../../../../core/store/view.ts";
+import { disableActions, enableActions } from "../../../features/ingress/routes/changes.ts";
+import { problemsOf } from "../../../features/ingress/routes/problems.ts";
+import { ingressStatus } from "../../../features/ingress/routes/status.ts";
+import { ingressRequestSchema, settingsInfo } from "../../../features/ingress/routes/settings.ts";
+import type { ApiDeps } from "../../../node/lifecycle/node-api.ts";
+import { readBody } from "../../../specs/request/body.ts";
+import { sealedAuth } from "../../../specs/validate/service-change.ts";
+import { scopedView } from "../../authz/stack-scope.ts";
+import { currentCaller } from "../../request/caller.ts";
+import { type ApiContext, propose, proposeWithRetry, registryAuth } from "../common/context.ts";
+import { resolveServiceImage } from "../common/image-names.ts";
+import type { IngressStatus } from "../../../specs/ingress.ts";
+
+export async function getIngress(c: Context, { deps }: ApiContext): Promise<Response> {
+  const stack = c.req.query("stack");
+  const select = (view: ClusterView) =>
+    scopedView(view)
+      .services()
+      .filter(({ routing }) => routing && (!stack || routing.owner === stack));
+  // Every deployment asks for its stack's routes, and most stacks have none.
+  const asksNodes = !stack || (await deps.read(select)).length > 0;
+  return c.json(await readStatus(deps, select, asksNodes));
+}
+
+export async function enableIngress(c: Context, context: ApiContext): Promise<Response> {
+  const { deps } = context;
+  const request = await readBody(c, ingressRequestSchema);
+  const auth = sealedAuth(deps.vault, registryAuth(c));
+  await proposeWithRetry(context, () =>
+    deps.read((view) =>
+      enableActions(view, request, {
+        auth,
+        nowMs: deps.nowMs(),
+        newServiceId: newId(deps.random),
+        resolveImage: (spec) => resolveServiceImage(view.images(), spec).spec,
+      }),
+    ),
+  );
+  const settings = await deps.read((view) => view.cluster()?.ingress);
+  return c.json(settings ? settingsInfo(settings) : {});
+}
+
+export async function disableIngress(c: Context, context: ApiContext): Promise<Response> {
+  const actions = await context.deps.read(disableActions);
+  if (actions.length > 0) await propose(context, actions);
+  return c.body(null, 204);
+}
+
+/** Returns the problems of the service's routes and of the proxies, for `shoal why`. */
+export async function ingressNotes(deps: ApiDeps, serviceId: string): Promise<string[]> {
+  const select = (view: ClusterView) => [view.service(serviceId) ?? []].flat();
+  return problemsOf(await readStatus(deps, select, true));
+}
+
+async function readStatus(
+  deps: ApiDeps,
+  select: (view: ClusterView) => Service[],
+  asksNodes: boolean,
+): Promise<IngressStatus> {
+  const isEnabled = await deps.read((view) => view.cluster()?.ingress !== undefined);
+  const response =
+    isEnabled && asksNodes ? await deps.callLeader("proxies", {}).catch(() => null) : undefined;
+  const reports = response?.nodes;
+  const isScoped = currentCaller()?.stacks !== undefined;
+  const status = await deps.read((view) =>
+    ingressStatus(view, { services: select(view), reports, isScoped, nowMs: deps.nowMs() }),
+  );
+  if (response === null)
+    status.Problems.push("The state of the proxies is unknown, because the leader did not respond");
+  return status;
+}

@@ -1,0 +1,81 @@
+/** Serves the alerts of the health model (../../health). */
+import { ClusterError } from "../../../../core/errors.ts";
+import type { Alert, HealthReport } from "../../../features/monitoring/health/alert.ts";
+import { renderAlertMetrics } from "../../../features/monitoring/health/metrics.ts";
+import type { HealthMonitor } from "../../../features/monitoring/health/monitor.ts";
+import { currentCaller, isStackInScope } from "../../request/caller.ts";
+import type { ApiContext } from "../common/context.ts";
+import { json } from "../common/openapi.ts";
+import { redact } from "../common/response-filter.ts";
+import { route } from "../common/route.ts";
+
+export const ALERT_ROUTES = [
+  route({
+    method: "GET",
+    path: "/shoal/v1/alerts",
+    role: "look",
+    scope: "filtered",
+    openapi: {
+      operationId: "listAlerts",
+      summary:
+        "List the firing alerts, grouped by root cause, and the checks that could not run (managers only)",
+      query: {
+        wait: "true: wait up to 6 s for the nodes' reports, instead of listing their checks as unknown",
+      },
+      responses: {
+        200: json(
+          "alerts, most urgent first: id, kind, severity (critical or warning), subject (type, id, name, stack), title, reason, remedy, sinceMs, failedTaskId, silencedUntilMs, and consequences (alerts). unknown: kinds, subject and reason.",
+        ),
+        400: "wait is neither true nor false",
+      },
+    },
+    handler: async (c, { deps }) => {
+      const wait = c.req.query("wait") ?? "false";
+      if (wait !== "true" && wait !== "false")
+        throw new ClusterError("invalid-argument", `invalid wait "${wait}": use true or false`);
+      const monitor = await deps.health();
+      const stacks = currentCaller()?.stacks;
+      const report = await withSilences(
+        deps,
+        await monitor.report({ stacks, shouldWait: wait === "true" }),
+      );
+      return c.json(stacks ? await redactReport(monitor, report) : report);
+    },
+  }),
+];
+
+/** Uses the local state, which the report has just brought up to date, so that this also works without a leader. */
+async function withSilences(deps: ApiContext["deps"], report: HealthReport): Promise<HealthReport> {
+  if (report.alerts.length === 0) return report;
+  const silences = deps.logs.readLocal((view) => view.silences());
+  const { applySilences } = await import("../../../features/monitoring/notifications/silences.ts");
+  return applySilences(report, silences, deps.nowMs());
+}
+
+/** Hides the names of other stacks' services, which a scheduler message or a dependency may mention. */
+async function redactReport(monitor: HealthMonitor, report: HealthReport): Promise<HealthReport> {
+  if (report.alerts.length === 0) return report;
+  const { services } = await monitor.overview();
+  const hidden = new Set(
+    services.flatMap(({ id, name, stack }) => (isStackInScope(stack) ? [] : [id, name])),
+  );
+  const hide = <T extends Alert>(alert: T): T =>
+    alert.subject.type === "node" ? alert : { ...alert, reason: redact(alert.reason, hidden) };
+  const alerts = report.alerts.map((root) => ({
+    ...hide(root),
+    consequences: root.consequences.map(hide),
+  }));
+  return { ...report, alerts };
+}
+
+/** Returns the metrics of the alerts that the caller may see, or nothing if this node is not a running manager. */
+export async function alertMetrics(deps: ApiContext["deps"]): Promise<string> {
+  if (!deps.localNode().isManager) return "";
+  try {
+    const monitor = await deps.health();
+    return renderAlertMetrics(await monitor.report({ stacks: currentCaller()?.stacks }));
+  } catch (error) {
+    if (!(error instanceof ClusterError)) throw error;
+    return "";
+  }
+}

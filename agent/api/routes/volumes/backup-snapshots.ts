@@ -1,0 +1,60 @@
+/** Lists a repository's snapshots for the API, by running restic on nodes. */
+import { ClusterError } from "../../../../core/errors.ts";
+import { newId } from "../../../../core/ids.ts";
+import type { NodeObject } from "../../../../core/objects/node.ts";
+import type { RepositoryAccess, Snapshot } from "../../../../net/rpc/backup-schemas.ts";
+import { runJobOn, type SendJob } from "../../../features/volumes/backups/job-client.ts";
+import { NO_REPOSITORY_MESSAGE } from "../../../features/volumes/backups/repository.ts";
+import { tagValue, tagValues } from "../../../features/volumes/backups/snapshot-tags.ts";
+import type { ApiDeps } from "../../../node/lifecycle/node-api.ts";
+import { nodeName } from "../../../specs/request/lookup.ts";
+import type { SnapshotInfo } from "../../../specs/volumes.ts";
+
+/** The deadline includes pulling the restic image. */
+const LIST_TIMEOUT_MS = 300_000;
+const UNREACHABLE_MS_MAX = 5_000;
+
+/** Returns the snapshots with all the tags that any of the nodes sees, oldest first. */
+export async function readSnapshots(
+  deps: ApiDeps,
+  nodes: readonly NodeObject[],
+  access: RepositoryAccess,
+  tags: string[],
+): Promise<Snapshot[]> {
+  const send: SendJob = async (nodeId, request) => {
+    const [response] = (await deps.callLeader("backup-job-on", { ...request, nodeId })).nodes;
+    if (!response) return { problem: "the leader sent no response" };
+    return response.problem === undefined ? { result: response } : { problem: response.problem };
+  };
+  const byId = new Map<string, Snapshot>();
+  const errors: ClusterError[] = [];
+  for (const node of nodes) {
+    const job = { type: "list", tags, shouldPrepare: false } as const;
+    const request = { id: newId(deps.random), access, job, timeoutMs: LIST_TIMEOUT_MS };
+    try {
+      const { snapshots = [] } = await runJobOn(send, node.id, request, {
+        unreachableMsMax: UNREACHABLE_MS_MAX,
+      });
+      for (const snapshot of snapshots) byId.set(snapshot.id, snapshot);
+    } catch (error) {
+      if (!(error instanceof ClusterError)) throw error;
+      const message = `cannot read repository ${access.repository} on ${nodeName(node)}: ${error.message}`;
+      errors.push(new ClusterError(error.code, message));
+      // Each node may have its own directory, and that is empty until the node's first backup.
+      if (errors.length === nodes.length || !error.message.startsWith(NO_REPOSITORY_MESSAGE))
+        throw errors.at(-1);
+    }
+  }
+  return [...byId.values()].sort((a, b) => a.atMs - b.atMs);
+}
+
+export function describeSnapshot(snapshot: Snapshot): SnapshotInfo {
+  return {
+    ID: snapshot.id,
+    Time: new Date(snapshot.atMs).toISOString(),
+    Kind: tagValue(snapshot, "kind"),
+    Slot: tagValue(snapshot, "slot"),
+    Node: tagValue(snapshot, "node"),
+    Volumes: tagValues(snapshot, "volume"),
+  };
+}

@@ -1,0 +1,358 @@
+/** Routes that back up and restore the volumes of a service with `shoal.backup.*` labels. */
+import { z } from "zod";
+import { ClusterError } from "../../../../core/errors.ts";
+import { newId } from "../../../../core/ids.ts";
+import {
+  isDirectoryRepository,
+  readBackupPolicy,
+  REPOSITORY_LABEL,
+} from "../../../../core/objects/backup-labels.ts";
+import type { BackupPolicy } from "../../../../core/objects/backup.ts";
+import type { NodeObject } from "../../../../core/objects/node.ts";
+import type { Service } from "../../../../core/objects/service.ts";
+import { STACK_LABEL } from "../../../../core/objects/stack.ts";
+import { volumeBackupOperation } from "../../../../core/orchestrator/scheduled-backups.ts";
+import type { Draft } from "../../../../core/store/action.ts";
+import type { ClusterView } from "../../../../core/store/view.ts";
+import { backedUpVolumes, replicasWithData } from "../../../../core/backups/slots.ts";
+import type { Snapshot } from "../../../../net/rpc/backup-schemas.ts";
+import { serviceAccess } from "../../../features/volumes/backups/access.ts";
+import { planRestore, restoreOperation } from "../../../features/volumes/backups/restore-plan.ts";
+import {
+  serviceTags,
+  tagValue,
+  tagValues,
+} from "../../../features/volumes/backups/snapshot-tags.ts";
+import {
+  nodeProblem,
+  refusal,
+  requireBackupNode,
+} from "../../../features/volumes/backups/steps.ts";
+import { isAtLeast, roleDeniedMessage, scopeDeniedMessage } from "../../../specs/access.ts";
+import { readBody } from "../../../specs/request/body.ts";
+import { findNode } from "../../../specs/request/lookup.ts";
+import { findHostPrivilege } from "../../../specs/validate/host-privileges.ts";
+import { foreignUseProblem } from "../../../specs/policy/stack-ownership.ts";
+import { findScopedService, scopedView } from "../../authz/stack-scope.ts";
+import { currentCaller, requireAdmin } from "../../request/caller.ts";
+import { listBackups, previewRestore } from "./backup-reports.ts";
+import { describeSnapshot, readSnapshots } from "./backup-snapshots.ts";
+import { type ApiContext, propose } from "../common/context.ts";
+import { json } from "../common/openapi.ts";
+import { route } from "../common/route.ts";
+import type { RestoreResponse } from "../../../specs/volumes.ts";
+
+/** The engine's rule for volume names. */
+const VOLUME_NAME = /^[a-zA-Z0-9][\w.-]{1,254}$/;
+
+const text = z.string().min(1).max(255).optional();
+const backupSchema = z.strictObject({ Slot: text, Force: z.boolean().default(false) });
+const restoreSchema = z.strictObject({
+  Snapshot: text,
+  Slot: text,
+  Node: text,
+  As: text,
+  LostOnly: z.boolean().default(false),
+  DryRun: z.boolean().default(false),
+});
+
+/** A service with backup labels. `volume` and `slotKey` are set if it was named by one of its volumes. */
+type Subject = { service: Service; policy: BackupPolicy; volume?: string; slotKey?: string };
+
+export const BACKUP_ROUTES = [
+  route({
+    method: "GET",
+    path: "/shoal/v1/backups",
+    role: "look",
+    scope: "filtered",
+    openapi: {
+      operationId: "listBackups",
+      summary: "List the services that have backup labels (managers only)",
+      responses: {
+        200: json(
+          "Each service's Repository, Schedule, Keep, Mode, Volumes, NextRun, LastSuccess and LastFailure",
+          { type: "array" },
+        ),
+      },
+    },
+    handler: async (c, { deps }) => c.json(await deps.read(listBackups)),
+  }),
+
+  route({
+    method: "POST",
+    path: "/shoal/v1/backups/:id",
+    role: "steer",
+    scope: "object",
+    openapi: {
+      operationId: "backUpVolumes",
+      summary:
+        "Start a backup of a service's volumes. The path names the service or one of its volumes",
+      requestBody: {
+        required: true,
+        ...json(
+          "Slot: back up only this slot. Force: accept a new volume although the repository has snapshots of an earlier one",
+          {
+            type: "object",
+            properties: { Slot: { type: "string" }, Force: { type: "boolean", default: false } },
+          },
+        ),
+      },
+      responses: {
+        200: "ID: the operation's ID",
+        400: "The service has no backup labels, or a backup is already running",
+        404: "No such service, volume or slot",
+      },
+    },
+    handler: async (c, context) => {
+      const { deps } = context;
+      const { Slot, Force } = await readBody(c, backupSchema);
+      const operation = await deps.read((view) => {
+        const { service, policy, slotKey } = findSubject(view, c.req.param("id"));
+        const only = Slot ?? slotKey;
+        const keys = replicasWithData(view, service).map(({ key }) => key);
+        if (only !== undefined && !keys.includes(only)) {
+          throw new ClusterError(
+            "not-found",
+            `service ${service.spec.Name} has no slot ${only}: its slots are ${keys.join(", ")}`,
+          );
+        }
+        return volumeBackupOperation(newId(deps.random), service, policy, {
+          ...(only === undefined ? {} : { only }),
+          ...(Force ? { isForced: true } : {}),
+        });
+      });
+      return c.json({ ID: await startOperation(context, operation) });
+    },
+  }),
+
+  route({
+    method: "GET",
+    path: "/shoal/v1/backups/:id/snapshots",
+    role: "look",
+    scope: "object",
+    openapi: {
+      operationId: "listVolumeSnapshots",
+      summary: "List the snapshots of a service or volume, oldest first (managers only)",
+      query: { node: "The node that reads the repository" },
+      responses: {
+        200: "Each snapshot's ID, time, kind, slot, node and volumes",
+        400: "The service has no backup labels, or the repository cannot be read",
+        404: "No such service or volume",
+      },
+    },
+    handler: async (c, context) => {
+      const caller = currentCaller();
+      // The node receives the repository's password, so only a user who could deploy a task there may choose it.
+      if (c.req.query("node") && caller && !isAtLeast(caller.access, "steer")) {
+        throw new ClusterError(
+          "forbidden",
+          roleDeniedMessage(caller, "choosing the node that reads a repository", "steer"),
+        );
+      }
+      const { volume, snapshots } = await readSubject(
+        context,
+        c.req.param("id"),
+        c.req.query("node"),
+      );
+      const matches = (snapshot: Snapshot) =>
+        volume === undefined || tagValues(snapshot, "volume").includes(volume);
+      return c.json(snapshots.filter(matches).map(describeSnapshot));
+    },
+  }),
+
+  route({
+    method: "POST",
+    path: "/shoal/v1/backups/:id/restore",
+    role: "steer",
+    scope: "object",
+    openapi: {
+      operationId: "restoreVolumes",
+      summary: "Start a restore of a service's volumes, or of one volume",
+      requestBody: {
+        required: true,
+        ...json(
+          "Snapshot: ID or prefix (default: each slot's latest). Slot: restore only this slot. Node: restore on this node. As: restore into a new volume with this name. LostOnly: restore only the slots whose data is lost. DryRun: change nothing, and return the plan",
+          {
+            type: "object",
+            properties: {
+              Snapshot: { type: "string" },
+              Slot: { type: "string" },
+              Node: { type: "string" },
+              As: { type: "string" },
+              LostOnly: { type: "boolean", default: false },
+              DryRun: { type: "boolean", default: false },
+            },
+          },
+        ),
+      },
+      responses: {
+        200: "ID: the operation's ID, unless there is nothing to restore. Problems: the lost slots that cannot be restored. Plan, for a dry run: the volumes that would be written, and the tasks that would stop",
+        400: "The restore is impossible; the message says why",
+        404: "No such service, volume, node or snapshot",
+      },
+    },
+    handler: async (c, context) => {
+      const { deps } = context;
+      const body = await readBody(c, restoreSchema);
+      const { As: newVolume, LostOnly: isLostOnly } = body;
+      if (
+        isLostOnly &&
+        [body.Snapshot, body.Node, newVolume].some((value) => value !== undefined)
+      ) {
+        throw new ClusterError(
+          "invalid-argument",
+          "LostOnly cannot be combined with Snapshot, Node or As",
+        );
+      }
+      await deps.read((view) =>
+        authorizeRestore(view, findSubject(view, c.req.param("id")).service, newVolume),
+      );
+      const subject = await readSubject(context, c.req.param("id"), body.Node);
+      const slotKey = body.Slot ?? subject.slotKey;
+      const request = { ...subject, snapshotRef: body.Snapshot, slotKey, newVolume, isLostOnly };
+      const { slots, problems: Problems } = await deps.read((view) => planRestore(view, request));
+      if (body.DryRun) {
+        const Plan = await deps.read((view) => previewRestore(view, slots));
+        return c.json({ Plan, Problems } satisfies RestoreResponse);
+      }
+      if (slots.length === 0) return c.json({ Problems } satisfies RestoreResponse);
+      const ID = await startOperation(
+        context,
+        restoreOperation(newId(deps.random), request, slots),
+      );
+      return c.json({ ID, Problems } satisfies RestoreResponse);
+    },
+  }),
+];
+
+/** Creates the operation, unless one of the same kind is running for the same service. Returns its ID. */
+export async function startOperation(
+  context: ApiContext,
+  operation: Draft<"operation">,
+): Promise<string> {
+  const running = await context.deps.read((view) =>
+    view
+      .operations()
+      .find(
+        ({ state, locks }) =>
+          state === "running" && locks.some((lock) => operation.locks.includes(lock)),
+      ),
+  );
+  if (running) {
+    throw refusal(
+      `an operation to ${running.title} is already running: follow it with "shoal operation wait ${running.id}"`,
+    );
+  }
+  const by = currentCaller()?.name;
+  const object = { ...operation, ...(by === undefined ? {} : { by }) };
+  await propose(context, [{ type: "create", table: "operation", object }]);
+  return object.id;
+}
+
+/** Finds a service of the caller's stacks by its name or ID, or by the name of one of its volumes. */
+function findSubject(view: ClusterView, ref: string): Subject {
+  const visible = scopedView(view);
+  const named = visible.serviceByName(ref);
+  const candidates = named?.spec.Labels?.[REPOSITORY_LABEL] === undefined ? visible.services() : [];
+  const users = candidates.flatMap((service) => {
+    if (service.spec.Labels?.[REPOSITORY_LABEL] === undefined) return [];
+    const keys = replicasWithData(view, service)
+      .filter(({ slot, nodeId = "" }) =>
+        backedUpVolumes(service, slot, view.node(nodeId)).includes(ref),
+      )
+      .map(({ key }) => key);
+    const [slotKey, other] = keys;
+    if (slotKey === undefined) return [];
+    return [{ service, volume: ref, ...(other === undefined ? { slotKey } : {}) }];
+  });
+  if (users.length > 1) {
+    const names = users.map(({ service }) => service.spec.Name).join(", ");
+    throw new ClusterError(
+      "invalid-argument",
+      `several services back up volume ${ref}: name one of ${names}`,
+    );
+  }
+  const found = users[0] ?? { service: findNamedService(view, ref) };
+  const policy = readBackupPolicy(found.service.spec.Labels);
+  if (typeof policy === "object") return { ...found, policy };
+  throw refusal(
+    policy ??
+      `service ${found.service.spec.Name} has no label ${REPOSITORY_LABEL}: see "shoal help backups"`,
+  );
+}
+
+function findNamedService(view: ClusterView, ref: string): Service {
+  try {
+    return findScopedService(view, ref);
+  } catch (error) {
+    if (!(error instanceof ClusterError) || error.code !== "not-found") throw error;
+    throw new ClusterError(
+      "not-found",
+      `service or volume ${ref} not found: name a service with the label ${REPOSITORY_LABEL}, or one of its volumes`,
+    );
+  }
+}
+
+/** Finds the service, and lists its snapshots. */
+async function readSubject(
+  { deps }: ApiContext,
+  ref: string,
+  nodeRef: string | undefined,
+): Promise<Subject & { node: NodeObject | undefined; snapshots: Snapshot[] }> {
+  const { subject, node, nodes, access } = await deps.read((view) => {
+    const subject = findSubject(view, ref);
+    const node = nodeRef ? requireBackupNode(view, findNode(view, nodeRef).id) : undefined;
+    const access = serviceAccess(view, deps.vault, subject.service, subject.policy);
+    return { subject, node, nodes: node ? [node] : readersOf(view, subject), access };
+  });
+  const { Name: serviceName, Labels } = subject.service.spec;
+  const tags = serviceTags({ serviceName, stack: Labels?.[STACK_LABEL] });
+  const snapshots = await readSnapshots(deps, nodes, access, tags);
+  return { ...subject, node, snapshots: snapshots.filter((each) => tagValue(each, "slot") !== "") };
+}
+
+/** Chooses the nodes that list the snapshots. A directory may differ between nodes, so each slot's node reads it. */
+function readersOf(view: ClusterView, { service, policy }: Subject): NodeObject[] {
+  const usable = view.nodes().filter((node) => nodeProblem(node) === undefined);
+  const holderIds = replicasWithData(view, service).map(({ nodeId }) => nodeId);
+  const holders = usable.filter(({ id }) => holderIds.includes(id));
+  if (isDirectoryRepository(policy.repository) && holders.length > 0) return holders;
+  const node = holders[0] ?? usable.find(({ role }) => role === "manager") ?? usable[0];
+  if (!node) throw refusal("no node is ready to read the repository");
+  return [node];
+}
+
+/** A restore writes data that a container will use, so it needs the rights to deploy such a container. */
+function authorizeRestore(
+  view: ClusterView,
+  { spec }: Service,
+  newVolume: string | undefined,
+): void {
+  const privilege = findHostPrivilege(view, spec.TaskTemplate);
+  if (privilege !== undefined)
+    requireAdmin(`restoring service ${spec.Name} with host access (${privilege})`);
+  if (newVolume === undefined) return;
+  if (!VOLUME_NAME.test(newVolume)) {
+    throw new ClusterError(
+      "invalid-argument",
+      `"${newVolume}" is not a valid volume name: use 2 to 255 letters, digits, "_", "." and "-", starting with a letter or digit`,
+    );
+  }
+  const caller = currentCaller();
+  if (caller?.stacks) {
+    const mount = { Type: "volume", Source: newVolume, VolumeOptions: { Labels: spec.Labels } };
+    const user = {
+      Name: spec.Name,
+      Mode: {},
+      TaskTemplate: { ContainerSpec: { Image: "", Mounts: [mount] } },
+    };
+    const problem = foreignUseProblem({ view, stacks: caller.stacks, actions: [] }, user);
+    if (problem !== undefined)
+      throw new ClusterError("forbidden", scopeDeniedMessage(caller, problem));
+  }
+  if (view.volumesByName(newVolume).length === 0) return;
+  throw new ClusterError(
+    "name-conflict",
+    `volume ${newVolume} already exists: choose another name, or delete it with "shoal volume rm"`,
+  );
+}

@@ -1,0 +1,136 @@
+/** Checks a request to delete a copy of a volume, and creates the operation that deletes it. */
+import { ClusterError } from "../../../../core/errors.ts";
+import { newId } from "../../../../core/ids.ts";
+import { volumeLock } from "../../../../core/objects/operation.ts";
+import { taskName } from "../../../../core/objects/task.ts";
+import type { Volume } from "../../../../core/objects/volume.ts";
+import type { StoreAction } from "../../../../core/store/action.ts";
+import { nodeLevel, requireLevel, VOLUMES_LEVEL } from "../../../../core/store/levels.ts";
+import type { ClusterView } from "../../../../core/store/view.ts";
+import { locksOf } from "../../../../core/volumes/reports.ts";
+import { currentUsers, removalObstacle } from "../../../../core/inventory/usage.ts";
+import { isServiceInScope, isTaskInScope, scopedView } from "../../authz/stack-scope.ts";
+import { currentCaller, isStackInScope, requireAdmin } from "../../request/caller.ts";
+import { type ApiContext, proposeWithRetry } from "../common/context.ts";
+import { checkVolumeName, matchingNodeIds, NO_NODE } from "./volume-list.ts";
+
+type Request = { name: string; node: string | undefined; isForced: boolean };
+
+/** Returns the ID of the new operation. */
+export async function startRemoval(context: ApiContext, request: Request): Promise<string> {
+  const { deps } = context;
+  checkVolumeName(request.name);
+  const id = newId(deps.random);
+  await proposeWithRetry(context, () =>
+    deps.read((view): StoreAction[] => {
+      requireLevel(view, VOLUMES_LEVEL, "shoal volume rm");
+      const volume = findCopy(view, request);
+      const { name, nodeId, hostname, stack, users } = volume;
+      // Only administrators manage the hosts, including the volumes that no service has used.
+      if (stack === undefined && users.length === 0) {
+        requireAdmin(`deleting volume ${name}, which belongs to no stack or service,`);
+      }
+      const problem =
+        useProblem(view, volume, deps.nowMs()) ??
+        nodeProblem(view, volume) ??
+        (request.isForced ? undefined : forceProblem(view, volume));
+      if (problem !== undefined) {
+        const message = `cannot delete volume ${name} on ${hostname}: ${problem}`;
+        throw new ClusterError("failed-precondition", message);
+      }
+      const by = currentCaller()?.name;
+      const object = {
+        id,
+        details: { kind: "removal", nodeId, name } as const,
+        title: `delete volume ${name} on ${hostname}`,
+        state: "running" as const,
+        message: `Deleting volume ${name} on ${hostname}`,
+        ...(stack === undefined ? {} : { stack }),
+        ...(by === undefined ? {} : { by }),
+        locks: [volumeLock(volume)],
+        fenced: [{ nodeId, name }],
+      };
+      return [
+        // This write fails if a move has made the stale copy the current one since the checks above.
+        { type: "update", table: "volume", id: volume.id, ifVersion: volume.version, set: {} },
+        { type: "create", table: "operation", object },
+      ];
+    }),
+  );
+  return id;
+}
+
+function findCopy(view: ClusterView, { name, node }: Request): Volume {
+  const copies = view.volumesByName(name).filter(({ stack }) => isStackInScope(stack));
+  if (copies.length === 0) throw new ClusterError("not-found", `volume ${name} not found`);
+  const hostnames = [...new Set(copies.map(({ hostname }) => hostname))].sort().slice(0, 10);
+  const hint = `it exists on ${hostnames.join(", ")}`;
+  if (!node) throw new ClusterError("invalid-argument", `${NO_NODE}; ${hint}`);
+  const nodeIds = matchingNodeIds(view, node);
+  const [copy, ...others] = copies.filter(({ nodeId }) => nodeIds.has(nodeId));
+  if (!copy) throw new ClusterError("not-found", `volume ${name} not found on ${node}: ${hint}`);
+  if (others.length === 0) return copy;
+  const choices = [copy, ...others]
+    .slice(0, 10)
+    .map(({ nodeId }) => `${nodeId} (${view.node(nodeId)?.status.state ?? "removed"})`);
+  throw new ClusterError(
+    "invalid-argument",
+    `node ${node} is ambiguous: use one of the IDs ${choices.join(", ")}`,
+  );
+}
+
+function useProblem(view: ClusterView, volume: Volume, nowMs: number): string | undefined {
+  const foreign = "a service outside your stacks uses it";
+  const lock = volumeLock(volume);
+  const operation = view.operations().find((other) => locksOf(other).includes(lock));
+  if (operation) {
+    return isStackInScope(operation.stack)
+      ? `an operation uses it (${operation.title}); wait for it, or cancel it with "shoal operation cancel ${operation.id}"`
+      : "an operation uses it; try again later";
+  }
+  const obstacle = removalObstacle(view, volume, nowMs);
+  if (obstacle && "task" in obstacle) {
+    const { task } = obstacle;
+    if (!isTaskInScope(task)) return foreign;
+    if (view.node(volume.nodeId)?.status.state === "down") return undefined;
+    return `task ${taskName(task)} uses it; remove or move service ${task.serviceName}, and wait until the task has stopped`;
+  }
+  if (obstacle) {
+    if (!isServiceInScope(obstacle.service)) return foreign;
+    const slot = `${obstacle.service.spec.Name} ${obstacle.slot}`;
+    return `slot ${obstacle.slot} of ${obstacle.service.spec.Name} is pinned to it; move the slot (shoal slots move ${slot} --node NODE), or scale the service down and release the slot (shoal slots forget ${slot})`;
+  }
+  const visible = scopedView(view);
+  const users = volume.stale ? [] : currentUsers(view, volume);
+  return users.every(({ serviceName }) => visible.serviceByName(serviceName)) ? undefined : foreign;
+}
+
+function nodeProblem(view: ClusterView, { nodeId }: Volume): string | undefined {
+  const node = view.node(nodeId);
+  if (!node) return undefined;
+  if (node.status.state === "down") {
+    return `the node is down; bring it back, or remove it (docker node rm ${nodeId}) and repeat this command to delete only the record`;
+  }
+  return nodeLevel(node) < VOLUMES_LEVEL
+    ? "the node runs an older shoal version; upgrade it"
+    : undefined;
+}
+
+function forceProblem(view: ClusterView, volume: Volume): string | undefined {
+  if (volume.stale) {
+    const isCurrent = ({ stale, nodeId }: Volume) => !stale && view.node(nodeId) !== undefined;
+    const isSpare =
+      volume.stale.reason === "incomplete" || view.volumesByName(volume.name).some(isCurrent);
+    return isSpare
+      ? undefined
+      : "it is stale, but no node has a current copy; add --force to delete it permanently";
+  }
+  if (!view.node(volume.nodeId)) {
+    return "its node was removed, and this record is the only trace of the data; add --force to delete the record";
+  }
+  const user = currentUsers(view, volume).find(({ hasLeft }) => !hasLeft);
+  const risk = user
+    ? `it holds the data of service ${user.serviceName}`
+    : "it is not a stale copy, so its data may exist nowhere else";
+  return `${risk}; add --force to delete it permanently`;
+}

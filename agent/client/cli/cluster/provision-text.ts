@@ -1,0 +1,93 @@
+/** Formats the plan of `shoal cluster create` and `shoal node add`. */
+import type { NodePlan, Plan } from "../../provision/plan.ts";
+import type { Problem } from "../../provision/remote.ts";
+import { table } from "../common/table.ts";
+
+const ACTIONS = { init: "create the cluster", join: "join", promote: "promote", none: undefined };
+
+function changesOf({ binary, facts, action }: NodePlan): string {
+  const replaced = facts.installed ? ` over ${facts.installed.version}` : "";
+  const changes = [binary && `install ${binary.version}${replaced}`, ACTIONS[action]];
+  return changes.filter((change) => change !== undefined).join(", ") || "none";
+}
+
+export function planText({ request, nodes, context, notes, cluster }: Plan): string {
+  const rows = nodes.map((node) => [
+    node.name,
+    node.facts.hostname,
+    node.address ?? "",
+    node.facts.architecture ?? "",
+    node.role,
+    changesOf(node),
+  ]);
+  const sources = new Set(nodes.flatMap(({ binary }) => binary?.source ?? []));
+  const lines = [table(["HOST", "HOSTNAME", "ADDRESS", "ARCH", "ROLE", "CHANGES"], rows), ""];
+  for (const source of sources) lines.push(`Binary: ${source}`);
+  if (context) {
+    const { name, address, host } = context;
+    lines.push(`Docker context: ${name} (${address})`);
+    if (!host.hasSocketAccess)
+      lines.push(
+        `  The context needs user ${host.user} in the group docker on ${host.facts.hostname}, which equals root access`,
+      );
+  }
+  if (request.type === "create" && request.enablesIngress)
+    lines.push(`Ingress: ${cluster?.ingress ? "keep enabled" : "enable"}`);
+  for (const [message, hosts] of byMessage(notes))
+    lines.push(`Note${hosts && ` (${hosts})`}: ${message}`);
+  return lines.join("\n").trimEnd();
+}
+
+/** Lists each message once, with the hosts that it applies to. */
+export function problemsText({ problems, request }: Plan): string {
+  const order = request.hosts.map(({ name }) => name);
+  const sorted = problems.toSorted(
+    (a, b) => order.indexOf(a.host ?? "") - order.indexOf(b.host ?? ""),
+  );
+  return byMessage(sorted)
+    .map(([message, hosts]) => `- ${hosts && `${hosts}: `}${message.replaceAll("\n", "\n    ")}`)
+    .join("\n");
+}
+
+function byMessage(problems: readonly Problem[]): [message: string, hosts: string][] {
+  return [...Map.groupBy(problems, ({ message }) => message)].map(([message, group]) => [
+    message,
+    group.flatMap(({ host }) => host ?? []).join(", "),
+  ]);
+}
+
+export function planJson({
+  request,
+  cluster,
+  version,
+  nodes,
+  context,
+  problems,
+  notes,
+}: Plan): object {
+  const render = ({ host, message }: Problem) => ({ Host: host ?? null, Message: message });
+  return {
+    ClusterID: cluster?.swarm.ID ?? null,
+    Version: version,
+    Nodes: nodes.map(({ name, facts, address, role, binary, action }) => ({
+      Host: name,
+      Hostname: facts.hostname,
+      Address: address ?? null,
+      Architecture: facts.architecture ?? null,
+      Role: role,
+      InstalledVersion: facts.installed?.version ?? null,
+      InstallFrom: binary?.source ?? null,
+      Action: action,
+    })),
+    Context: context
+      ? {
+          Name: context.name,
+          Host: context.address,
+          AddsUserToDockerGroup: !context.host.hasSocketAccess,
+        }
+      : null,
+    EnablesIngress: request.type === "create" && request.enablesIngress,
+    Problems: problems.map(render),
+    Notes: notes.map(render),
+  };
+}

@@ -1,0 +1,161 @@
+/** Implements `shoal cluster create` and `shoal node add` (../../provision/DESIGN.md). */
+import { ClusterError } from "../../../../core/errors.ts";
+import { renderReport } from "../../../features/monitoring/doctor/render.ts";
+import { checkShape } from "../../../platform/host/shape.ts";
+import { ingressRequestSchema, mergeSettings } from "../../../features/ingress/routes/settings.ts";
+import type { ApiClient } from "../../api-client.ts";
+import { createProgress } from "../../progress.ts";
+import { applyPlan, checkNetwork, grantSocketAccess } from "../../provision/apply.ts";
+import { useContext } from "../../provision/context.ts";
+import { makePlan, type Plan } from "../../provision/plan.ts";
+import {
+  type AddFlags,
+  type CreateFlags,
+  parseAdd,
+  parseCreate,
+  type Request,
+} from "../../provision/request.ts";
+import { EXIT_CODES } from "../common/exit-codes.ts";
+import { type EnableFlags, enableIngress, ingressRequestOf } from "../ingress/ingress.ts";
+import { print, printError, printJson } from "../common/print.ts";
+import { planJson, planText, problemsText } from "./provision-text.ts";
+
+type OutputFlags = { dryRun?: boolean; json?: boolean };
+type IngressFlags = Pick<EnableFlags, "acmeEmail" | "acmeDirectory" | "acmeCa"> & {
+  ingressImage?: string;
+};
+export type ClusterCreateFlags = CreateFlags & IngressFlags & OutputFlags;
+export type NodeAddFlags = AddFlags & OutputFlags;
+
+const REPEAT = "Fix the cause and run the same command again; it continues where it stopped.";
+const INGRESS_TIMEOUT_S = "300";
+
+/** @throws {ClusterError} if a check or a step fails. */
+export async function createCluster(hosts: string[], flags: ClusterCreateFlags): Promise<void> {
+  const ingress = parseIngressFlags(flags);
+  const plan = await showPlan(parseCreate(hosts, flags, ingress !== undefined), flags);
+  if (flags.dryRun) return;
+  const manager = await formCluster(plan);
+  await resumable(async () => {
+    // The context comes first, because the user needs it to investigate a failure of the later steps.
+    const isSelected = await selectContext(plan);
+    await requireHealthyNetwork(manager);
+    if (ingress) await enableIngress(manager, ingress);
+    const next = isSelected ? ' Next, run "shoal deploy" in a directory with a Compose file.' : "";
+    print(`\nThe cluster is ready.${next}`);
+  });
+}
+
+/** @throws {ClusterError} if a check or a step fails. */
+export async function addNodes(
+  api: ApiClient,
+  hosts: string[],
+  flags: NodeAddFlags,
+): Promise<void> {
+  const plan = await showPlan(parseAdd(hosts, flags), flags, api);
+  if (flags.dryRun) return;
+  const manager = await formCluster(plan);
+  await resumable(() => requireHealthyNetwork(manager));
+}
+
+/** Validates the options now, because the cluster would reject them only after every host has been changed. */
+function parseIngressFlags(flags: IngressFlags): EnableFlags | undefined {
+  const { acmeEmail, acmeDirectory, acmeCa, ingressImage: image } = flags;
+  if (acmeEmail === undefined) {
+    if ((acmeDirectory ?? acmeCa ?? image) === undefined) return undefined;
+    throw new ClusterError(
+      "invalid-argument",
+      "--acme-directory, --acme-ca and --ingress-image require --acme-email",
+    );
+  }
+  const ingress = {
+    acmeEmail,
+    ...(acmeDirectory !== undefined && { acmeDirectory }),
+    ...(acmeCa !== undefined && { acmeCa }),
+    ...(image !== undefined && { image }),
+    timeout: INGRESS_TIMEOUT_S,
+  };
+  mergeSettings(checkShape(ingressRequestOf(ingress), ingressRequestSchema));
+  return ingress;
+}
+
+async function showPlan(request: Request, flags: OutputFlags, api?: ApiClient): Promise<Plan> {
+  const count = request.hosts.length;
+  if (!flags.json) print(`Checking ${count === 1 ? "1 host" : `${count} hosts`}`);
+  const hasTerminal = process.stdin.isTTY && process.stderr.isTTY;
+  const plan = await makePlan(request, { ...(api && { api }), env: process.env, hasTerminal });
+  if (flags.json) {
+    printJson(planJson(plan));
+    if (plan.problems.length > 0) process.exitCode = EXIT_CODES.failed;
+    return plan;
+  }
+  if (plan.problems.length > 0) {
+    throw new ClusterError(
+      "failed-precondition",
+      `\nNo host was changed. Fix these problems first:\n${problemsText(plan)}`,
+    );
+  }
+  print(`\n${planText(plan)}\n`);
+  return plan;
+}
+
+async function formCluster(plan: Plan): Promise<ApiClient> {
+  const progress = createProgress();
+  const manager = await applyPlan(plan, progress);
+  progress.end();
+  if (manager) return manager;
+  throw new ClusterError("failed-precondition", `\n${problemsText(plan)}\n${REPEAT}`);
+}
+
+async function resumable(run: () => Promise<void>): Promise<void> {
+  try {
+    await run();
+  } catch (cause) {
+    if (!(cause instanceof ClusterError)) throw cause;
+    throw new ClusterError(
+      cause.code,
+      `${cause.message}\nThe hosts have joined the cluster. ${REPEAT}`,
+      { cause },
+    );
+  }
+}
+
+/** Returns true if later commands will use the cluster. */
+async function selectContext({ context }: Plan): Promise<boolean> {
+  if (!context) return false;
+  const { name, host } = context;
+  if (!host.hasSocketAccess) {
+    const hasAccess = await grantSocketAccess(host);
+    print(`Added user ${host.user} to the group docker on ${host.facts.hostname}.`);
+    if (!hasAccess) {
+      printError(
+        `warning: a new login to ${host.name} cannot use shoal's socket yet. If you share SSH connections (ControlMaster), close the old one with "ssh -O exit"`,
+      );
+    }
+  }
+  const previous = useContext(context, process.env);
+  print(
+    previous === name
+      ? `The current Docker context is ${name}.`
+      : `The current Docker context is now ${name}, so shoal and docker use this cluster. To switch back: docker context use ${previous}`,
+  );
+  const overriding = ["DOCKER_HOST", "DOCKER_CONTEXT"].find(
+    (variable) => ![undefined, "", name, context.address].includes(process.env[variable]),
+  );
+  if (overriding)
+    printError(`warning: ${overriding} overrides the context. Unset it, or pass --context ${name}`);
+  return overriding === undefined;
+}
+
+async function requireHealthyNetwork(manager: ApiClient): Promise<void> {
+  const report = await checkNetwork(manager);
+  const notOk = (findings: typeof report.cluster) =>
+    findings.filter(({ severity }) => severity !== "ok");
+  const nodes = report.nodes
+    .map((node) => ({ ...node, findings: notOk(node.findings) }))
+    .filter(({ findings }) => findings.length > 0);
+  const text = renderReport({ ...report, cluster: notOk(report.cluster), nodes });
+  print(`shoal net doctor:${text.includes("\n") ? "\n" : " "}${text}`);
+  if (report.errors > 0)
+    throw new ClusterError("failed-precondition", "The network check found errors.");
+}

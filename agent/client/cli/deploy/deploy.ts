@@ -1,0 +1,167 @@
+/** Implements `shoal deploy`. See ../../DESIGN.md. */
+import { ClusterError } from "../../../../core/errors.ts";
+import type { StackRequestBody } from "../../../api/routes/deploy/stack-request.ts";
+import type { PlanResponse } from "../../../api/routes/deploy/stack-responses.ts";
+import type { ApiClient } from "../../api-client.ts";
+import { buildImages } from "../../build/build-images.ts";
+import { loadProject, type Project } from "../../project/load.ts";
+import { confirm, requireTerminal } from "../common/confirm.ts";
+import { renderChanges, renderPlan } from "./plan-text.ts";
+import { printError } from "../common/print.ts";
+import type { Progress } from "../../progress.ts";
+import { registryAuths } from "../../registry-auth.ts";
+import { pathOf, send } from "./stack-api.ts";
+import type { StackChange } from "./stack-change.ts";
+import { rollbackSettings } from "./stack-submit.ts";
+import { followDeployment, stableSecondsOf, type WaitFlags, waitSecondsOf } from "./stack-wait.ts";
+import { reportRoutes } from "./deploy-routes.ts";
+
+export type DeployFlags = WaitFlags & {
+  file?: string[];
+  projectName?: string;
+  projectDirectory?: string;
+  envFile?: string[];
+  profile?: string[];
+  yes?: boolean;
+  dryRun?: boolean;
+  canary?: string;
+  prune: boolean;
+  builder?: string;
+  cache: boolean;
+  withRegistryAuth?: boolean;
+  json?: boolean;
+};
+
+type Deployment = { api: ApiClient; name: string; request: StackRequestBody; progress: Progress };
+
+export async function deployProject(
+  { api, progress, result }: StackChange,
+  flags: DeployFlags,
+): Promise<void> {
+  const settings = { ...rollbackSettings(flags), ...canaryOf(flags), Prune: flags.prune };
+  const project = readProject(flags);
+  const { name, builds } = project;
+  result["Name"] = name;
+  const auth = flags.withRegistryAuth === true && { RegistryAuth: registryAuths(project.images) };
+  const deployment: Deployment = {
+    api,
+    name,
+    progress,
+    request: { ...project.request, ...settings, ...auth },
+  };
+  if (flags.dryRun === true) {
+    const plan = await submit(deployment, "plan");
+    result["Plan"] = plan;
+    progress.log(renderDryRun(plan, project));
+    return;
+  }
+  // Both checks come before the build, which can take minutes.
+  if (flags.yes !== true) requireTerminal();
+  if (builds.length > 0) {
+    await submit(deployment, "plan");
+    const options = { builder: flags.builder, noCache: !flags.cache, progress };
+    const BuiltImages = await buildImages(api, { stack: name, builds, ...options });
+    deployment.request = { ...deployment.request, BuiltImages };
+    result["Images"] = BuiltImages;
+    progress.end();
+  }
+  const plan = flags.yes === true ? await apply(deployment) : await confirmAndApply(deployment);
+  result["Plan"] = plan;
+  if (flags.detach === true) {
+    progress.log(
+      `The deployment continues in the cluster. Run "shoal stack show ${name}" for its outcome.`,
+    );
+    return;
+  }
+  const revision = plan.Revision;
+  const stack = await followDeployment(api, name, {
+    revision,
+    timeoutSeconds: waitSecondsOf(flags),
+    stableSeconds: stableSecondsOf(flags),
+    progress,
+  });
+  result["Stack"] = stack;
+  progress.log(
+    stack.State === "canary"
+      ? `The canary of revision ${revision} is healthy. Finish with "shoal stack promote ${name}" or "shoal stack rollback ${name}".`
+      : `Deployed ${name}: revision ${revision} is healthy.`,
+  );
+  const routes = await reportRoutes(api, name, progress);
+  if (routes.length > 0) result["Routes"] = routes;
+}
+
+function readProject(flags: DeployFlags): Project {
+  const project = loadProject({
+    files: flags.file ?? [],
+    name: flags.projectName,
+    envFiles: flags.envFile ?? [],
+    profiles: flags.profile ?? [],
+    directory: flags.projectDirectory,
+  });
+  for (const warning of project.warnings) printError(`warning: ${warning}`);
+  return project;
+}
+
+function canaryOf({ canary }: DeployFlags): { Canary?: number } {
+  if (canary === undefined) return {};
+  if (/^[1-9]\d{0,8}$/.test(canary)) return { Canary: Number(canary) };
+  throw new ClusterError(
+    "invalid-argument",
+    `Invalid --canary ${JSON.stringify(canary)}: expected a positive number of tasks`,
+  );
+}
+
+function renderDryRun(plan: PlanResponse, { builds }: Project): string {
+  const built = builds.map(({ service }) => service).join(", ");
+  return [
+    ...renderChanges(plan),
+    ...(built === ""
+      ? []
+      : [`Not built in a dry run: ${built}. A changed image also replaces its service's tasks.`]),
+    "Dry run: nothing was changed.",
+  ].join("\n");
+}
+
+async function apply(deployment: Deployment): Promise<PlanResponse> {
+  const plan = await submit(deployment, "apply");
+  deployment.progress.log(renderPlan(plan, true));
+  return plan;
+}
+
+async function confirmAndApply(deployment: Deployment): Promise<PlanResponse> {
+  const { api, name, request, progress } = deployment;
+  const shown = await submit(deployment, "plan");
+  progress.log(shown.IsChange ? renderChanges(shown).join("\n") : renderPlan(shown));
+  if (!shown.IsChange) return shown;
+  await confirm(`Deploy revision ${shown.Revision} of ${name} to ${api.name}?`);
+  try {
+    return await submit({ ...deployment, request: { ...request, Token: shown.Token } }, "apply");
+  } catch (error) {
+    // The manager's message refers to "shoal stack plan".
+    if (!(error instanceof ClusterError) || !error.message.includes(shown.Token)) throw error;
+    throw new ClusterError(
+      "failed-precondition",
+      `Nothing was changed, because stack ${name} or one of its images changed after the plan was shown. Run "shoal deploy" again for a new plan`,
+      { cause: error },
+    );
+  }
+}
+
+async function submit(
+  { api, name, request }: Deployment,
+  step: "plan" | "apply",
+): Promise<PlanResponse> {
+  try {
+    return await (step === "plan"
+      ? send<PlanResponse>(api, `${pathOf(name)}/plan`, "POST", request)
+      : send<PlanResponse>(api, pathOf(name), "PUT", request));
+  } catch (error) {
+    // Older agents reject the request's new fields by name.
+    if (!(error instanceof ClusterError) || !error.message.includes('"OnFailure"')) throw error;
+    throw new ClusterError(
+      "failed-precondition",
+      `Cannot deploy: the agent at ${api.name} is too old for "shoal deploy". Upgrade the cluster (shoal help upgrade), or use "shoal stack deploy"`,
+      { cause: error },
+    );
+  }
+}

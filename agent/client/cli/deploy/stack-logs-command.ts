@@ -1,0 +1,25 @@
+/** Defines `shoal stack logs`. */
+import type { Command } from "commander";
+import { runWithClient, withEndpoint } from "../common/endpoint-options.ts";
+import type { LogFlags } from "./stack-logs.ts";
+
+export function addStackLogsCommand(stack: Command): void {
+  withEndpoint(stack.command("logs"))
+    .description("Show the logs of a stack's services, merged by time")
+    .argument("<name>")
+    .argument("[service...]", "Show only these services, such as web or shop_web")
+    .option("-f, --follow", "Keep printing new lines, including those of new tasks and services")
+    .option("-n, --tail <lines>", "Number of existing lines to show for each task (default: all)")
+    .option(
+      "--since <time>",
+      "Show lines since this time: a time of day (14:00), a date, or a duration before now (90m)",
+    )
+    .option("-t, --timestamps", "Show the time of each line")
+    .option("--json", "Print one JSON object per line")
+    .action((name: string, services: string[], flags: LogFlags, command: Command) =>
+      runWithClient(command, "reads", async (api) => {
+        const { printStackLogs } = await import("./stack-logs.ts");
+        await printStackLogs(api, name, services, flags);
+      }),
+    );
+}

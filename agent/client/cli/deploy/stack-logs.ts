@@ -1,0 +1,75 @@
+/** `shoal stack logs`. The manager merges the services' logs, so the command needs only one connection. */
+import { once } from "node:events";
+import { ClusterError, reasonOf } from "../../../../core/errors.ts";
+import { plainLine } from "../../../platform/host/plain-text.ts";
+import type { StackLogLine, StackLogRecord } from "../../../features/monitoring/logs/stack-logs.ts";
+import { resolveTimeOfDay } from "../../../specs/parse-time.ts";
+import type { ApiClient } from "../../api-client.ts";
+import { jsonText, printError } from "../common/print.ts";
+import { pathOf } from "./stack-api.ts";
+
+export type LogFlags = {
+  follow?: boolean;
+  tail?: string;
+  since?: string;
+  timestamps?: boolean;
+  json?: boolean;
+};
+
+/** @throws {ClusterError} if the request fails, or after the last line if the log is incomplete. */
+export async function printStackLogs(
+  api: ApiClient,
+  stack: string,
+  services: readonly string[],
+  flags: LogFlags,
+): Promise<void> {
+  if (stack === "")
+    throw new ClusterError("invalid-argument", "The stack's name is empty: see shoal stack ls");
+  const query = new URLSearchParams(services.map((name): [string, string] => ["service", name]));
+  if (flags.follow) query.set("follow", "1");
+  if (flags.tail !== undefined) query.set("tail", flags.tail);
+  if (flags.since !== undefined) query.set("since", resolveTimeOfDay(flags.since, new Date()));
+  const response = await api.request(`${pathOf(stack)}/logs?${query.toString()}`);
+  const format = flags.json ? (line: StackLogLine) => jsonText(line) : createLineFormat(flags);
+  for await (const records of readRecords(response)) {
+    const lines = records.filter((record) => "Text" in record);
+    const isFlushed = process.stdout.write(lines.map((line) => `${format(line)}\n`).join(""));
+    if (!isFlushed) await once(process.stdout, "drain");
+    for (const record of records) {
+      if ("Error" in record) throw new ClusterError("unavailable", record.Error);
+      if ("Warning" in record) printError(record.Warning);
+    }
+  }
+  if (flags.follow) printError("The log ended: the services were removed, or the manager stopped");
+}
+
+/** Returns a formatter that pads each prefix to the longest one so far. */
+function createLineFormat({ timestamps }: LogFlags): (line: StackLogLine) => string {
+  let width = 0;
+  return ({ Time, Task, Node, Text }) => {
+    const prefix = plainLine(Task.endsWith(`.${Node}`) ? Task : `${Task}@${Node}`);
+    width = Math.max(width, prefix.length);
+    // Remove colour codes whole, and keep the tabs that indent stack traces.
+    const text = Bun.stripANSI(Text).split("\t").map(plainLine).join("\t");
+    return `${prefix.padEnd(width)} | ${timestamps ? `${plainLine(Time)} ` : ""}${text}`;
+  };
+}
+
+async function* readRecords(response: Response): AsyncGenerator<StackLogRecord[]> {
+  const decoder = new TextDecoder();
+  let rest = "";
+  try {
+    for await (const chunk of response.body ?? []) {
+      const lines = decoder.decode(chunk, { stream: true }).split("\n");
+      lines[0] = rest + lines[0];
+      rest = lines.pop() ?? "";
+      yield lines.map((line) => JSON.parse(line) as StackLogRecord);
+    }
+  } catch (cause) {
+    throw new ClusterError(
+      "unavailable",
+      `The connection to the cluster was interrupted: ${reasonOf(cause)}`,
+      { cause },
+    );
+  }
+}

@@ -1,0 +1,81 @@
+/** The common part of the commands that change a stack: the wait flags and the wait itself. */
+import { ClusterError } from "../../../../core/errors.ts";
+import type { RollbackRequestBody } from "../../../api/routes/deploy/stack-request.ts";
+import type { PlanResponse } from "../../../api/routes/deploy/stack-responses.ts";
+import { PROGRESS_TIMEOUT_MS } from "../../../features/deploy/verdict.ts";
+import { renderPlan } from "./plan-text.ts";
+import { printError } from "../common/print.ts";
+import type { StackChange } from "./stack-change.ts";
+import { followDeployment, stableSecondsOf, type WaitFlags, waitSecondsOf } from "./stack-wait.ts";
+
+const TIMEOUT_SECONDS_MAX = 86_400;
+
+export type SubmitFlags = WaitFlags & {
+  json?: boolean;
+  plan?: boolean;
+  rollbackOnFailure?: boolean;
+};
+type Settings = Pick<RollbackRequestBody, "StableSeconds" | "TimeoutSeconds"> & {
+  OnFailure?: "rollback";
+};
+
+/** Sends a deployment with `submit`, prints its changes, and waits for its outcome. */
+export async function submitAndFollow(
+  { api, progress, result }: StackChange,
+  name: string,
+  flags: SubmitFlags,
+  submit: (settings: Settings) => Promise<PlanResponse>,
+): Promise<void> {
+  const [timeoutSeconds, stableSeconds] = [waitSecondsOf(flags), stableSecondsOf(flags)];
+  const plan = await submitCompatibly(submit, flags);
+  result["Plan"] = plan;
+  progress.log(renderPlan(plan, flags.plan !== true));
+  if (flags.detach === true || flags.plan === true) return;
+  const options = { revision: plan.Revision, timeoutSeconds, stableSeconds, progress };
+  result["Stack"] = await followDeployment(api, name, options);
+}
+
+/** Returns the settings with which the leader rolls back a deployment that fails or exceeds --timeout. */
+export function rollbackSettings(flags: WaitFlags): Settings & { TimeoutSeconds: number } {
+  const stableSeconds = stableSecondsOf(flags);
+  return {
+    ...(stableSeconds === undefined ? {} : { StableSeconds: stableSeconds }),
+    TimeoutSeconds: Math.min(waitSecondsOf(flags), TIMEOUT_SECONDS_MAX),
+    OnFailure: "rollback",
+  };
+}
+
+/** Sends only the settings that differ from the leader's defaults, because older agents reject them. */
+async function submitCompatibly(
+  submit: (settings: Settings) => Promise<PlanResponse>,
+  flags: SubmitFlags,
+): Promise<PlanResponse> {
+  const rollsBack = flags.rollbackOnFailure === true;
+  const { TimeoutSeconds, OnFailure, ...stable } = rollbackSettings(flags);
+  // Without a rollback, a shorter --timeout limits only this command's wait, and the deployment continues.
+  const settings: Settings = {
+    ...stable,
+    ...((rollsBack || TimeoutSeconds * 1_000 > PROGRESS_TIMEOUT_MS) && { TimeoutSeconds }),
+    ...(rollsBack && OnFailure && { OnFailure }),
+  };
+  try {
+    return await submit(settings);
+  } catch (error) {
+    const isRejected =
+      error instanceof ClusterError &&
+      Object.keys(settings).some((key) => error.message.includes(key));
+    if (!isRejected) throw error;
+    if (rollsBack) {
+      throw new ClusterError(
+        "failed-precondition",
+        "Cannot use --rollback-on-failure, because the manager runs an older version of shoal: upgrade the cluster, or deploy without this flag",
+      );
+    }
+    if (flags.detach === true) {
+      printError(
+        "warning: this cluster does not supervise deployments yet, so --stable and --timeout have no effect with --detach",
+      );
+    }
+    return submit({});
+  }
+}

@@ -1,0 +1,224 @@
+/** Follows a deployment until its outcome is known. See agent/features/deploy/DESIGN.md. */
+import { ClusterError } from "../../../../core/errors.ts";
+import type { RevisionSummary, StackDetails } from "../../../api/routes/deploy/stack-responses.ts";
+import { PROGRESS_TIMEOUT_MS, STABLE_DEFAULT_MS } from "../../../features/deploy/verdict.ts";
+import { isSettled } from "../../../specs/stacks/status.ts";
+import type { ApiClient } from "../../api-client.ts";
+import type { Progress } from "../../progress.ts";
+import { readWithRetry, UNREACHABLE_MS_MAX } from "../common/reconnect.ts";
+import { pathOf } from "./stack-api.ts";
+import { createStackCheck } from "./stack-check.ts";
+import {
+  type Failure,
+  failureError,
+  progressLine,
+  taskLog,
+  timeoutError,
+} from "./stack-failure.ts";
+
+const POLL_MS = 500;
+/** How much longer than the leader the client waits, so that it can report the leader's verdict. */
+const VERDICT_MARGIN_MS = 60_000;
+const WAIT_S_DEFAULT = 600;
+const STABLE_S_MAX = 3_600;
+
+export type WaitFlags = { detach?: boolean; timeout?: string; stable?: string };
+
+/**
+ * Returns --timeout in seconds.
+ * @throws {ClusterError} with code `invalid-argument` if the value is not a positive number.
+ */
+export function waitSecondsOf({ timeout }: WaitFlags): number {
+  const seconds = Number(timeout ?? WAIT_S_DEFAULT);
+  if (seconds > 0) return seconds;
+  throw new ClusterError(
+    "invalid-argument",
+    `Invalid --timeout ${JSON.stringify(timeout)}: expected a positive number of seconds`,
+  );
+}
+
+/**
+ * Returns --stable in seconds, or undefined if it was not given.
+ * @throws {ClusterError} with code `invalid-argument` if the value is out of range.
+ */
+export function stableSecondsOf({ stable }: WaitFlags): number | undefined {
+  if (stable === undefined) return undefined;
+  const seconds = stable.trim() === "" ? Number.NaN : Number(stable);
+  if (seconds >= 0 && seconds <= STABLE_S_MAX) return seconds;
+  throw new ClusterError(
+    "invalid-argument",
+    `Invalid --stable ${JSON.stringify(stable)}: expected a number of seconds from 0 to ${STABLE_S_MAX}`,
+  );
+}
+
+export type FollowOptions = {
+  /** The revision from the response to the deployment. */
+  revision: number;
+  timeoutSeconds: number;
+  /** The stability period, if the client has to check the stack itself. */
+  stableSeconds?: number | undefined;
+  progress: Progress;
+};
+type Follower = FollowOptions & {
+  read<T>(path: string): Promise<T>;
+  /** Reads the stack and shows its services. */
+  poll(): Promise<StackDetails>;
+};
+
+/**
+ * Shows a deployment's progress until it has converged, or until its canary is healthy and waits for promotion. If the
+ * leader rolls it back, waits for the rollback as well.
+ * @throws {ClusterError} with code `failed-precondition` if the deployment failed or was replaced, or `deadline` if it
+ * is still running after the timeout. After a failure, `details` is a FailureDetails.
+ */
+export async function followDeployment(
+  api: ApiClient,
+  name: string,
+  options: FollowOptions,
+): Promise<StackDetails> {
+  const { progress } = options;
+  const read = <T>(path: string) => readStack<T>(api, path, name, progress);
+  const poll = async () => {
+    const stack = await read<StackDetails>(pathOf(name));
+    for (const service of stack.Services) progress.update(service.Name, progressLine(service));
+    return stack;
+  };
+  const follower = { ...options, read, poll };
+  try {
+    const { stack, failure } = await waitForOutcome(follower);
+    if (!failure) return stack;
+    // Read the log first, because the rollback may delete the task.
+    const log = await taskLog(api, failure.TaskID);
+    throw failureError({
+      stack,
+      failure,
+      log,
+      ...(await waitForRollback(follower, stack, failure)),
+    });
+  } finally {
+    progress.end();
+  }
+}
+
+async function waitForOutcome(
+  follower: Follower,
+): Promise<{ stack: StackDetails; failure?: Failure }> {
+  const { revision, timeoutSeconds, stableSeconds } = follower;
+  const startMs = performance.now();
+  const check = createStackCheck(follower.read, { timeoutSeconds, stableSeconds });
+  let wasDeploying = false;
+  for (; ; await Bun.sleep(POLL_MS)) {
+    const stack = await follower.poll();
+    const entry = revisionOf(stack, revision);
+    if (entry?.Failure) return { stack, failure: entry.Failure };
+    if (!entry || stack.Revision !== revision) {
+      throw new ClusterError(
+        "failed-precondition",
+        `Revision ${revision} of stack ${stack.Name} was replaced by revision ${stack.Revision} before this command could confirm it. Run "shoal stack show ${stack.Name}" for its state`,
+      );
+    }
+    const isUp = isSettled(stack.State);
+    if (entry.Supervision) {
+      if (entry.Outcome === "canary" && stack.State === "canary") return { stack };
+      wasDeploying = true;
+      if (performance.now() - startMs > waitLimitMs(entry.Supervision, timeoutSeconds, isUp)) {
+        throw timeoutError(stack, timeoutSeconds);
+      }
+      continue;
+    }
+    if (wasDeploying && isUp) return { stack };
+    // The leader does not supervise this revision: it is too old to do so, or the revision converged some time ago.
+    const verdict = await check(stack);
+    if (verdict.outcome === "deploying") continue;
+    if (verdict.outcome !== "failed") return { stack };
+    if (verdict.isTimeout) throw timeoutError(stack, timeoutSeconds);
+    const { message, service, taskId } = verdict.failure;
+    return {
+      stack,
+      failure: { Message: message, Service: service, ...(taskId && { TaskID: taskId }) },
+    };
+  }
+}
+
+function waitLimitMs(
+  { StableSeconds, TimeoutSeconds }: NonNullable<RevisionSummary["Supervision"]>,
+  timeoutSeconds: number,
+  isUp: boolean,
+): number {
+  if (TimeoutSeconds === undefined && !isUp) return timeoutSeconds * 1_000;
+  const stableMs = StableSeconds === undefined ? STABLE_DEFAULT_MS : StableSeconds * 1_000;
+  return timeoutSeconds * 1_000 + stableMs + VERDICT_MARGIN_MS;
+}
+
+/** Waits for the automatic rollback of the failed revision, if there is one, and describes its result. */
+async function waitForRollback(
+  follower: Follower,
+  failed: StackDetails,
+  failure: Failure,
+): Promise<{ final: StackDetails; rollback?: string; restored?: number }> {
+  const { revision, progress } = follower;
+  let stack = failed;
+  try {
+    const endMs = performance.now() + UNREACHABLE_MS_MAX;
+    while (revisionOf(stack, revision)?.Supervision && revisionOf(stack, revision)?.Failure) {
+      if (performance.now() > endMs)
+        return { final: stack, rollback: "The rollback has not started yet." };
+      await Bun.sleep(POLL_MS);
+      stack = await follower.poll();
+    }
+    const error = revisionOf(stack, revision)?.Failure?.RollbackError;
+    if (error !== undefined) {
+      return {
+        final: stack,
+        rollback: `Not rolled back: ${error}. Revision ${revision} stays in place.`,
+      };
+    }
+    const { Number: number, Repeats: restored } =
+      stack.Revisions.find(({ RollbackOf }) => RollbackOf === revision) ?? {};
+    if (number === undefined || restored === undefined) return { final: stack };
+    progress.log(
+      `Revision ${revision} failed: ${failure.Message}\nRolling back to revision ${restored}.`,
+    );
+    const timeoutSeconds = Math.max(follower.timeoutSeconds, PROGRESS_TIMEOUT_MS / 1_000);
+    const result = await waitForOutcome({ ...follower, revision: number, timeoutSeconds });
+    if (result.failure) {
+      return {
+        final: result.stack,
+        rollback: `The rollback to revision ${restored} also failed: ${result.failure.Message}`,
+      };
+    }
+    return {
+      final: result.stack,
+      restored,
+      rollback: `Rolled back to revision ${restored}, which is serving again as revision ${number}.`,
+    };
+  } catch (error) {
+    if (!(error instanceof ClusterError)) throw error;
+    return { final: stack, rollback: `Cannot confirm the rollback: ${error.message}` };
+  }
+}
+
+function revisionOf(stack: StackDetails, number: number): RevisionSummary | undefined {
+  return stack.Revisions.find((revision) => revision.Number === number);
+}
+
+/** Reads a path of the stack, also while the manager is unreachable or the cluster has no leader. */
+async function readStack<T>(
+  api: ApiClient,
+  path: string,
+  name: string,
+  progress: Progress,
+): Promise<T> {
+  try {
+    const { body } = await readWithRetry(api, () => path, {
+      failure: (reason) =>
+        `${reason}\nThe deployment continues in the cluster. Run "shoal stack show ${name}" for its outcome`,
+      onLost: (reason) =>
+        progress.log(`Retrying for up to ${UNREACHABLE_MS_MAX / 1_000} s: ${reason}`),
+    });
+    return body as T;
+  } catch (error) {
+    if (!(error instanceof ClusterError) || error.details["status"] !== 404) throw error;
+    throw new ClusterError("not-found", `Stack ${name} was removed during its deployment`);
+  }
+}

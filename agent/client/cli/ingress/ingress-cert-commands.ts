@@ -1,0 +1,51 @@
+/** Defines `shoal ingress cert`. */
+import type { Command } from "commander";
+import { runWithClient, withEndpoint } from "../common/endpoint-options.ts";
+
+export type CertFlags = { json?: boolean; name?: string; force?: boolean; detach?: boolean };
+
+export function addIngressCertCommands(ingress: Command): void {
+  const cert = ingress
+    .command("cert")
+    .description("Manage the TLS certificates of the HTTP ingress");
+  const load = () => import("./ingress-certs.ts");
+
+  withEndpoint(cert.command("add"))
+    .description("Add your own certificate, such as a wildcard, or replace one with the same name")
+    .argument("<chain-file>", "PEM file with the certificate, followed by its intermediates")
+    .argument("[key-file]", "PEM file with the private key, unless the chain file contains it")
+    .option("--name <name>", "Name of the certificate (default: its first hostname)")
+    .option("--force", "Replace a certificate even if a routed hostname is then left without one")
+    .option("--json", "Print JSON")
+    .action((chain: string, key: string | undefined, flags: CertFlags, command: Command) =>
+      runWithClient(command, "changes", async (api) =>
+        (await load()).addCertificate(api, { chain, key }, flags),
+      ),
+    );
+  withEndpoint(cert.command("ls"))
+    .description("List the certificates, and explain missing ones")
+    .option("--json", "Print JSON")
+    .action((flags: CertFlags, command: Command) =>
+      runWithClient(command, "reads", async (api) => (await load()).listCertificates(api, flags)),
+    );
+  withEndpoint(cert.command("rm"))
+    .description("Remove a certificate")
+    .argument("<name>", "Name of the certificate")
+    .option("--force", "Remove it even if a routed hostname is then left without one")
+    .option("--json", "Print JSON")
+    .action((name: string, flags: CertFlags, command: Command) =>
+      runWithClient(command, "changes", async (api) =>
+        (await load()).removeCertificate(api, name, flags),
+      ),
+    );
+  withEndpoint(cert.command("renew"))
+    .description("Order a certificate now, for example after correcting a DNS record")
+    .argument("[hostname]", "Hostname of a route (default: retry all failed orders)")
+    .option("-d, --detach", "Do not wait for the orders")
+    .option("--json", "Print JSON")
+    .action((hostname: string | undefined, flags: CertFlags, command: Command) =>
+      runWithClient(command, "changes", async (api) =>
+        (await load()).renewCertificates(api, hostname, flags),
+      ),
+    );
+}

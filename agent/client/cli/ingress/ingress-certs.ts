@@ -1,0 +1,137 @@
+/** `shoal ingress cert`. */
+import { ClusterError } from "../../../../core/errors.ts";
+import type { CertificateRequest } from "../../../api/routes/ingress/ingress-certificates.ts";
+import type { CertificateAddition } from "../../../features/ingress/certificates/admin.ts";
+import { INPUT_LENGTH_MAX } from "../../../features/ingress/certificates/key-pair.ts";
+import { decodeText } from "../../../platform/host/text-file.ts";
+import type { ApiClient } from "../../api-client.ts";
+import {
+  CERTIFICATES_PATH,
+  fetchCertificates,
+  requestCertificateRemoval,
+  requestRenewal,
+} from "../../ingress-api.ts";
+import { readBytes } from "../../project/read-file.ts";
+import type { CertFlags } from "./ingress-cert-commands.ts";
+import { print, printError, printJson } from "../common/print.ts";
+import { table } from "../common/table.ts";
+
+const RENEW_TIMEOUT_MS = 180_000;
+const POLL_MS = 500;
+const HOSTNAMES_SHOWN_MAX = 3;
+/** The first byte of an ASN.1 sequence. */
+const DER_SEQUENCE = 0x30;
+
+export async function addCertificate(
+  api: ApiClient,
+  files: { chain: string; key: string | undefined },
+  { name, force, json }: CertFlags,
+): Promise<void> {
+  const body: CertificateRequest = {
+    Certificate: readPem(files.chain, "x509"),
+    ...(files.key === undefined ? {} : { Key: readPem(files.key, "pkey") }),
+    ...(name === undefined ? {} : { Name: name }),
+    Force: force === true,
+  };
+  const added = (await api.json(CERTIFICATES_PATH, {
+    method: "POST",
+    body,
+  })) as CertificateAddition;
+  if (json) return printJson(added);
+  for (const warning of added.Warnings) printError(`Warning: ${warning}`);
+  print(
+    `${added.IsReplaced ? "Replaced" : "Added"} certificate ${added.Name} for ${added.Hostnames.join(", ")}, valid until ${timeText(added.ExpiresAt)}`,
+  );
+}
+
+/** Reads a PEM file. `tool` is the openssl command that converts it from DER. */
+function readPem(path: string, tool: "x509" | "pkey"): string {
+  const bytes = readBytes(path);
+  const invalid = (reason: string) =>
+    new ClusterError("invalid-argument", `Cannot use ${path}: ${reason}`);
+  if (bytes.length > 2 * INPUT_LENGTH_MAX)
+    throw invalid(
+      `it has ${bytes.length} bytes, which is too large for a certificate chain or a key`,
+    );
+  // Only the PEM blocks matter, so the text around them may be in any encoding.
+  const text = decodeText(bytes) ?? bytes.toString("latin1");
+  if (text.includes("-----BEGIN ")) return text;
+  if (bytes[0] !== DER_SEQUENCE)
+    throw invalid(
+      bytes.length === 0 ? "it is empty" : 'it is not a PEM file, which has a "-----BEGIN" line',
+    );
+  throw invalid(
+    `it is binary, not PEM. Convert DER with "openssl ${tool} -inform der -in FILE -out FILE.pem", or PKCS #12 with "openssl pkcs12 -nodes -in FILE -out FILE.pem"`,
+  );
+}
+
+export async function listCertificates(api: ApiClient, { json }: CertFlags): Promise<void> {
+  const certificates = await fetchCertificates(api);
+  if (json) return printJson(certificates);
+  const rows = certificates.map(
+    ({ Name, Source = "-", Hostnames, State, UsedBy, Issuer = "-", ExpiresAt }) => {
+      const more = Hostnames.length - HOSTNAMES_SHOWN_MAX;
+      const hostnames = `${Hostnames.slice(0, HOSTNAMES_SHOWN_MAX).join(", ")}${more > 0 ? ` and ${more} more` : ""}`;
+      return [
+        Name,
+        Source,
+        State,
+        timeText(ExpiresAt),
+        UsedBy.length > 0 ? "yes" : "no",
+        Issuer,
+        hostnames,
+      ];
+    },
+  );
+  print(table(["NAME", "SOURCE", "STATE", "EXPIRES", "IN USE", "ISSUER", "HOSTNAMES"], rows));
+  for (const { Problem } of certificates) if (Problem !== undefined) print(`\n${Problem}`);
+}
+
+export async function removeCertificate(
+  api: ApiClient,
+  name: string,
+  { force, json }: CertFlags,
+): Promise<void> {
+  const removed = await requestCertificateRemoval(api, name, force === true);
+  if (json) return printJson(removed);
+  print(`Removed ${removed.Source === "acme" ? "ACME " : ""}certificate ${removed.Name}`);
+}
+
+export async function renewCertificates(
+  api: ApiClient,
+  hostname: string | undefined,
+  { detach, json }: CertFlags,
+): Promise<void> {
+  const renewal = await requestRenewal(api, hostname);
+  const hostnames = new Set(renewal.Hostnames);
+  const deadlineMs = performance.now() + (detach ? 0 : RENEW_TIMEOUT_MS);
+  if (!json) {
+    for (const warning of renewal.Warnings) printError(`Warning: ${warning}`);
+    print(
+      hostnames.size === 0 ? "No order needs a retry" : `Ordering ${renewal.Hostnames.join(", ")}`,
+    );
+  }
+  const fetchOrdered = async () =>
+    (await fetchCertificates(api)).filter(
+      ({ Name, Source }) => Source !== "user" && hostnames.has(Name),
+    );
+  let certificates = await fetchOrdered();
+  while (certificates.some(({ IsOrdering }) => IsOrdering) && performance.now() < deadlineMs) {
+    await Bun.sleep(POLL_MS);
+    certificates = await fetchOrdered();
+  }
+  if (json) printJson({ Certificates: certificates, Warnings: renewal.Warnings });
+  if (detach) return;
+  const problems = certificates.flatMap(({ Name, IsOrdering, Problem, ExpiresAt }) => {
+    if (Problem !== undefined) return [Problem];
+    if (IsOrdering)
+      return [`The order for ${Name} has not finished yet: follow it with "shoal ingress cert ls"`];
+    if (!json) print(`Obtained a certificate for ${Name}, valid until ${timeText(ExpiresAt)}`);
+    return [];
+  });
+  if (problems.length > 0) throw new ClusterError("failed-precondition", problems.join("\n"));
+}
+
+function timeText(time: string | undefined): string {
+  return time === undefined ? "-" : `${time.slice(0, 16).replace("T", " ")} UTC`;
+}

@@ -1,0 +1,190 @@
+/** Implements `shoal ingress enable` and `shoal ingress disable`. */
+import { readFileSync, statSync } from "node:fs";
+import { ClusterError, reasonOf } from "../../../../core/errors.ts";
+import { parseGoDurationMs } from "../../../../core/objects/go-duration.ts";
+import { decodeText } from "../../../platform/host/text-file.ts";
+import type { IngressRequest } from "../../../features/ingress/routes/settings.ts";
+import type { ApiClient } from "../../api-client.ts";
+import { createProgress, type Progress } from "../../progress.ts";
+import { registryAuths } from "../../registry-auth.ts";
+import { confirm } from "../common/confirm.ts";
+import { INGRESS_PATH, readIngress } from "../../ingress-api.ts";
+import { print, printJson } from "../common/print.ts";
+import { waitSecondsOf } from "../deploy/stack-wait.ts";
+import { OLD_WORKERS_MAX, RELOAD_GRACE_SECONDS_MAX } from "../../../../core/objects/ingress.ts";
+import type { IngressSettingsInfo, IngressStatus } from "../../../specs/ingress.ts";
+
+export type EnableFlags = {
+  acmeEmail?: string;
+  acmeDirectory?: string;
+  acmeCa?: string;
+  acme?: boolean;
+  image?: string;
+  withRegistryAuth?: boolean;
+  httpPort?: string;
+  httpsPort?: string;
+  constraint?: string[] | false;
+  reloadGrace?: string;
+  maxOldWorkers?: string;
+  accessLog?: boolean;
+  restart?: boolean;
+  timeout?: string;
+  detach?: boolean;
+  json?: boolean;
+};
+
+const PORT_MAX = 65_535;
+const POLL_MS = 300;
+/** A proxy that has just started can report a problem that ends by itself, so a failure must last this long. */
+const FAILED_AFTER_MS = 10_000;
+const CA_FILE_BYTES_MAX = 32 * 1024;
+
+export async function runEnable(api: ApiClient, flags: EnableFlags): Promise<void> {
+  const progress = createProgress(flags.json === true ? process.stderr : process.stdout);
+  const status = await enableIngress(api, flags, progress);
+  if (flags.json === true) printJson(status);
+}
+
+/**
+ * Enables ingress or changes its settings, and waits until the proxies serve.
+ * @throws {ClusterError} with code `failed-precondition` if a proxy fails, or `deadline` after the timeout.
+ */
+export async function enableIngress(
+  api: ApiClient,
+  flags: EnableFlags,
+  progress: Progress = createProgress(),
+): Promise<IngressStatus> {
+  const timeoutSeconds = waitSecondsOf(flags);
+  const request = {
+    method: "PUT",
+    body: ingressRequestOf(flags),
+    headers: authHeader(flags),
+  } as const;
+  await readIngress(api);
+  const settings = (await api.json(INGRESS_PATH, request)) as IngressSettingsInfo;
+  const status =
+    flags.detach === true
+      ? await readIngress(api)
+      : await waitForProxies(api, timeoutSeconds, progress).finally(() => progress.end());
+  const { HTTPPort, HTTPSPort, ACME } = settings;
+  const source = ACME
+    ? `Certificates come from ${ACME.Directory}.`
+    : 'For HTTPS, add --acme-email or run "shoal ingress cert add".';
+  progress.log(`Ingress is enabled on ports ${HTTPPort} and ${HTTPSPort}. ${source}`);
+  return status;
+}
+
+/** @throws {ClusterError} with code `invalid-argument` if a flag has the wrong syntax, or its file is unreadable. */
+export function ingressRequestOf(flags: EnableFlags): IngressRequest {
+  const { acmeEmail: Email, acmeDirectory: Directory, acmeCa, constraint } = flags;
+  const CA = acmeCa === undefined ? undefined : readCaFile(acmeCa);
+  const hasAcme = [Email, Directory, CA].some((value) => value !== undefined);
+  return {
+    Image: flags.image,
+    HTTPPort: integerOf("--http-port", flags.httpPort, PORT_MAX),
+    HTTPSPort: integerOf("--https-port", flags.httpsPort, PORT_MAX),
+    ReloadGraceSeconds: graceSecondsOf(flags.reloadGrace),
+    MaxOldWorkers: integerOf("--max-old-workers", flags.maxOldWorkers, OLD_WORKERS_MAX),
+    AccessLog: flags.accessLog,
+    Constraints: constraint === false ? [] : constraint,
+    ACME: flags.acme === false ? false : hasAcme ? { Email, Directory, CA } : undefined,
+    Restart: flags.restart,
+  };
+}
+
+function invalid(flag: string, value: string, problem: string): ClusterError {
+  return new ClusterError(
+    "invalid-argument",
+    `Invalid ${flag} ${JSON.stringify(value)}: ${problem}`,
+  );
+}
+
+function integerOf(flag: string, text: string | undefined, max: number): number | undefined {
+  if (text === undefined) return undefined;
+  if (/^[1-9]\d*$/.test(text) && Number(text) <= max) return Number(text);
+  throw invalid(flag, text, `expected a whole number from 1 to ${max}`);
+}
+
+function graceSecondsOf(text: string | undefined): number | undefined {
+  if (text === undefined) return undefined;
+  const seconds = (parseGoDurationMs(text) ?? 0) / 1_000;
+  if (seconds >= 1 && seconds <= RELOAD_GRACE_SECONDS_MAX && Number.isInteger(seconds))
+    return seconds;
+  throw invalid(
+    "--reload-grace",
+    text,
+    `expected a duration in whole seconds from 1s to ${RELOAD_GRACE_SECONDS_MAX / 3_600}h, such as 10m`,
+  );
+}
+
+function readCaFile(path: string): string {
+  let text: string | undefined;
+  try {
+    const stats = statSync(path);
+    if (stats.isFile() && stats.size <= CA_FILE_BYTES_MAX) text = decodeText(readFileSync(path));
+  } catch (error) {
+    throw invalid("--acme-ca", path, reasonOf(error));
+  }
+  if (text !== undefined) return text;
+  throw invalid(
+    "--acme-ca",
+    path,
+    `expected a PEM file of at most ${CA_FILE_BYTES_MAX / 1024} KiB`,
+  );
+}
+
+function authHeader({ withRegistryAuth, image }: EnableFlags): Record<string, string> {
+  if (withRegistryAuth !== true) return {};
+  if (image === undefined) {
+    throw new ClusterError("invalid-argument", "--with-registry-auth requires --image");
+  }
+  const [auth] = Object.values(registryAuths([image]));
+  return auth === undefined ? {} : { "X-Registry-Auth": auth };
+}
+
+async function waitForProxies(
+  api: ApiClient,
+  timeoutSeconds: number,
+  progress: Progress,
+): Promise<IngressStatus> {
+  const deadlineMs = performance.now() + timeoutSeconds * 1_000;
+  let failedSinceMs: number | undefined;
+  for (;;) {
+    const status = await readIngress(api);
+    const { Enabled, Proxies, Problems } = status;
+    const count = (state: string) => Proxies.filter(({ State }) => State === state).length;
+    const expected = Proxies.length - count("unavailable");
+    progress.update("ingress", `Ingress proxies: ${count("serving")} of ${expected} serving`);
+    if (expected > 0 && count("serving") === expected) {
+      for (const problem of Problems) progress.log(`warning: ${problem}`);
+      return status;
+    }
+    const nowMs = performance.now();
+    failedSinceMs = expected === 0 || count("failed") > 0 ? (failedSinceMs ?? nowMs) : undefined;
+    if (!Enabled || nowMs - (failedSinceMs ?? nowMs) > FAILED_AFTER_MS) {
+      const lines = ["The ingress settings were saved, but a proxy is missing:", ...Problems];
+      throw new ClusterError("failed-precondition", lines.join("\n  "));
+    }
+    if (nowMs > deadlineMs) {
+      throw new ClusterError(
+        "deadline",
+        `The ingress settings were saved, but only ${count("serving")} of ${expected} proxies are serving after ${timeoutSeconds} s. They keep starting; see "shoal why shoal-ingress"`,
+      );
+    }
+    await Bun.sleep(POLL_MS);
+  }
+}
+
+export async function disableIngress(
+  api: ApiClient,
+  flags: { yes?: boolean; json?: boolean },
+): Promise<void> {
+  const { Enabled, Routes } = await readIngress(api);
+  if (Enabled && Routes.length > 0 && flags.yes !== true) {
+    const routes = Routes.length === 1 ? "1 route" : `${Routes.length} routes`;
+    await confirm(`Stop serving ${routes} on ${api.name}?`);
+  }
+  await api.request(INGRESS_PATH, { method: "DELETE" });
+  if (flags.json === true) printJson({ Enabled: false });
+  else print(Enabled ? "Ingress is disabled." : "Ingress was already disabled.");
+}

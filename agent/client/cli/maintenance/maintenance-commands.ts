@@ -1,0 +1,53 @@
+/** Defines `shoal node` and `shoal rebalance`. */
+import { type Command, Option } from "commander";
+import { requireDryRunForJson } from "../common/dry-run-json.ts";
+import { runWithClient, withEndpoint } from "../common/endpoint-options.ts";
+import { addNodeAddCommand } from "../cluster/provision-commands.ts";
+
+export type PlanFlags = { dryRun?: boolean; yes?: boolean; detach?: boolean; json?: boolean };
+
+export function addMaintenanceCommands(program: Command): void {
+  const withPlan = (command: Command) =>
+    withEndpoint(command)
+      .addOption(
+        new Option("--dry-run", "Show the plan without changing anything").conflicts("detach"),
+      )
+      .option("--json", "With --dry-run, print the plan as JSON")
+      .hook("preAction", requireDryRunForJson)
+      .option("-y, --yes", "Do not ask for confirmation")
+      .option("-d, --detach", "Print the operation's ID instead of waiting for it to finish");
+  const effectOf = (flags: PlanFlags) => (flags.dryRun ? "reads" : "changes");
+
+  const node = program
+    .command("node")
+    .description("Add, retire or resume nodes; see docker node for other tasks");
+  addNodeAddCommand(node);
+  withPlan(node.command("retire"))
+    .description("Move a node's volumes to other nodes, and then drain, demote and remove the node")
+    .argument("<node>", "Name, ID or ID prefix")
+    .action((ref: string, flags: PlanFlags, command: Command) =>
+      runWithClient(command, effectOf(flags), async (api) => {
+        const { retireNode } = await import("./maintenance.ts");
+        await retireNode(api, ref, flags);
+      }),
+    );
+  withEndpoint(node.command("resume"))
+    .description(
+      "Make all paused nodes active in one step, so that tasks start next to their volumes",
+    )
+    .action((_flags: unknown, command: Command) =>
+      runWithClient(command, "changes", async (api) => {
+        const { resumeNodes } = await import("./resume-nodes.ts");
+        await resumeNodes(api);
+      }),
+    );
+  withPlan(program.command("rebalance"))
+    .description("Spread stateless tasks evenly over the nodes, with as few moves as possible")
+    .argument("[service...]", "Move only the tasks of these services")
+    .action((services: string[], flags: PlanFlags, command: Command) =>
+      runWithClient(command, effectOf(flags), async (api) => {
+        const { rebalance } = await import("./maintenance.ts");
+        await rebalance(api, services, flags);
+      }),
+    );
+}

@@ -1,0 +1,118 @@
+/** Defines the commands that use restic repositories: `shoal cluster-backup`, and three `shoal volume` subcommands. */
+import { type Command, Option } from "commander";
+import { DEFAULT_RESTIC_IMAGE } from "../../../../core/objects/backup-labels.ts";
+import type { EnableFlags } from "./state-backups.ts";
+import { runWithClient, withEndpoint } from "../common/endpoint-options.ts";
+import type { VolumeBackupFlags, VolumeRestoreFlags } from "./volume-backups.ts";
+
+const SUBJECT = "A service with shoal.backup labels, or one of its volumes";
+const DETACH = ["-d, --detach", "Print the operation's ID instead of waiting for it"] as const;
+
+/** Adds the options that open a repository, except for `--repository`. */
+export function withRepositoryKeys(command: Command): Command {
+  return command
+    .option("--password-file <file>", "File with the repository's password")
+    .option(
+      "--credentials-file <file>",
+      "For S3: file with the lines AWS_ACCESS_KEY_ID=... and AWS_SECRET_ACCESS_KEY=...",
+    )
+    .option("--image <image>", `Image with restic and a shell (default: ${DEFAULT_RESTIC_IMAGE})`);
+}
+
+export function addVolumeBackupCommands(volume: Command): void {
+  withEndpoint(volume.command("backup"))
+    .description("Back up a service's volumes now")
+    .argument("<service or volume>", SUBJECT)
+    .option("--slot <slot>", "Back up only this slot (for a global service: this hostname)")
+    .option(
+      "--force",
+      "Back up a new volume although the repository has snapshots of an earlier one",
+    )
+    .option(...DETACH)
+    .action((ref: string, flags: VolumeBackupFlags, command: Command) =>
+      runWithClient(command, "changes", async (api) => {
+        const { backUpVolumes } = await import("./volume-backups.ts");
+        await backUpVolumes(api, ref, flags);
+      }),
+    );
+  withEndpoint(volume.command("snapshots"))
+    .description("List the snapshots of a service's volumes")
+    .argument("<service or volume>", SUBJECT)
+    .option("--node <node>", "Read the repository on this node")
+    .option("--json", "Print JSON")
+    .action((ref: string, flags: { node?: string; json?: boolean }, command: Command) =>
+      runWithClient(command, "reads", async (api) => {
+        const { listVolumeSnapshots } = await import("./volume-backups.ts");
+        await listVolumeSnapshots(api, ref, flags);
+      }),
+    );
+  withEndpoint(volume.command("restore"))
+    .description("Restore a service's volumes from a snapshot, after saving their current content")
+    .argument("[service or volume]", SUBJECT)
+    .option("--snapshot <id>", "Snapshot to restore (default: the latest of each slot)")
+    .option("--slot <slot>", "Restore only this slot (for a global service: this hostname)")
+    .option("--node <node>", "Restore on this node, and move the slot there")
+    .option("--as <volume>", "Restore into a new volume, and leave the service unchanged")
+    .addOption(
+      new Option(
+        "--all",
+        "Restore every backed-up volume that is lost: its node is down or removed, or a new volume has replaced it",
+      ).conflicts(["snapshot", "slot", "node", "as", "detach"]),
+    )
+    .option(...DETACH)
+    .action((ref: string | undefined, flags: VolumeRestoreFlags, command: Command) =>
+      runWithClient(command, "changes", async (api) => {
+        const { restoreVolumes } = await import("./volume-backups.ts");
+        await restoreVolumes(api, ref, flags);
+      }),
+    );
+}
+
+export function addClusterBackupCommands(program: Command): void {
+  const group = program
+    .command("cluster-backup")
+    .description("Back up the cluster state to a restic repository on a schedule");
+  const enable = withEndpoint(group.command("enable"))
+    .description("Set the repository and the schedule, and take a first backup")
+    .requiredOption(
+      "--repository <repository>",
+      "s3:https://HOST/BUCKET[/PREFIX], or a directory that exists on every manager",
+    );
+  withRepositoryKeys(enable)
+    .option("--schedule <cron>", "When to back up", "@hourly")
+    .option("--timezone <name>", "Time zone of the schedule (default: UTC)")
+    .option("--keep <policy>", "Snapshots to keep, such as hourly=24,daily=30 (default: all)")
+    .option("--timeout <duration>", "Deadline of each backup (default: 6h)")
+    .action((flags: EnableFlags, command: Command) =>
+      runWithClient(command, "changes", async (api) => {
+        const { enableClusterBackup } = await import("./state-backups.ts");
+        await enableClusterBackup(api, flags);
+      }),
+    );
+  withEndpoint(group.command("run"))
+    .description("Back up the cluster state now")
+    .option(...DETACH)
+    .action((flags: { detach?: boolean }, command: Command) =>
+      runWithClient(command, "changes", async (api) => {
+        const { runClusterBackup } = await import("./state-backups.ts");
+        await runClusterBackup(api, flags);
+      }),
+    );
+  withEndpoint(group.command("show"))
+    .description("Show the settings and the snapshots")
+    .option("--json", "Print JSON")
+    .action((flags: { json?: boolean }, command: Command) =>
+      runWithClient(command, "reads", async (api) => {
+        const { showClusterBackup } = await import("./state-backups.ts");
+        await showClusterBackup(api, flags);
+      }),
+    );
+  withEndpoint(group.command("disable"))
+    .description("Stop backing up the cluster state; the repository is kept")
+    .action((_flags: unknown, command: Command) =>
+      runWithClient(command, "changes", async (api) => {
+        const { disableClusterBackup } = await import("./state-backups.ts");
+        await disableClusterBackup(api);
+      }),
+    );
+}

@@ -1,0 +1,86 @@
+/** Defines `shoal slots`. */
+import type { Command } from "commander";
+import { runWithClient, withEndpoint } from "../common/endpoint-options.ts";
+
+export function addSlotCommands(program: Command): void {
+  const slots = program
+    .command("slots")
+    .description(
+      "Manage the slots of a stateful service: its numbered replicas, each pinned to a node",
+    );
+  withEndpoint(slots.command("ls"))
+    .description(
+      "List the slots (numbered replicas) of a stateful service, with the node and IP addresses that each is pinned to",
+    )
+    .argument("<service>")
+    .option("--json", "Print JSON")
+    .action((service: string, flags: { json?: boolean }, command: Command) =>
+      runWithClient(command, "reads", async (api) => {
+        const { listSlots } = await import("./slots.ts");
+        await listSlots(api, service, flags);
+      }),
+    );
+  withEndpoint(slots.command("move"))
+    .description(
+      "Move a slot (a numbered replica of a stateful service) to another node; its volumes move only with --with-data",
+    )
+    .argument("<service>")
+    .argument("<slot>", "Slot number")
+    .option("--node <node>", "Name or ID of the node (default: chosen by the scheduler)")
+    .option(
+      "--force",
+      "Move the replica even if the target node cannot run it now; its task stays pending until the node can",
+    )
+    .option("--with-data", "Copy the slot's volumes to the node too; requires --node")
+    .option("--detach", "With --with-data, print the operation's ID instead of waiting for it")
+    .action(
+      (
+        service: string,
+        slot: string,
+        flags: { node?: string; force?: boolean; withData?: boolean; detach?: boolean },
+        command: Command,
+      ) =>
+        runWithClient(command, "changes", async (api) => {
+          if (flags.withData || flags.detach) {
+            const { moveSlotWithData } = await import("./volume-moves.ts");
+            return moveSlotWithData(api, service, slot, flags);
+          }
+          const { moveSlot } = await import("./slots.ts");
+          await moveSlot(api, service, slot, flags);
+        }),
+    );
+  withEndpoint(slots.command("stop"))
+    .description(
+      "Stop one slot until it is started again; it keeps its node, volumes and addresses",
+    )
+    .argument("<service>")
+    .argument("<slot>", "Slot number")
+    .action((service: string, slot: string, _flags: unknown, command: Command) =>
+      runWithClient(command, "changes", async (api) => {
+        const { stopSlot } = await import("./slots.ts");
+        await stopSlot(api, service, slot);
+      }),
+    );
+  withEndpoint(slots.command("start"))
+    .description("Start a slot that was stopped")
+    .argument("<service>")
+    .argument("<slot>", "Slot number")
+    .action((service: string, slot: string, _flags: unknown, command: Command) =>
+      runWithClient(command, "changes", async (api) => {
+        const { startSlot } = await import("./slots.ts");
+        await startSlot(api, service, slot);
+      }),
+    );
+  withEndpoint(slots.command("forget"))
+    .description(
+      "After scaling a stateful service down, release the node pinning and IP addresses of a removed replica (slot)",
+    )
+    .argument("<service>")
+    .argument("<slot>", "Slot number")
+    .action((service: string, slot: string, _flags: unknown, command: Command) =>
+      runWithClient(command, "changes", async (api) => {
+        const { forgetSlot } = await import("./slots.ts");
+        await forgetSlot(api, service, slot);
+      }),
+    );
+}

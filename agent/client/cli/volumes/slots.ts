@@ -1,0 +1,88 @@
+/** `shoal slots`: lists, moves, stops and releases slots, which are the numbered replicas of a stateful service. */
+import { ClusterError } from "../../../../core/errors.ts";
+import type { SlotInfo } from "../../../api/routes/volumes/slots.ts";
+import type { ApiClient } from "../../api-client.ts";
+import { print, printJson } from "../common/print.ts";
+import { table } from "../common/table.ts";
+
+const POLL_MS = 250;
+const STOP_TIMEOUT_MS = 600_000;
+
+const pathOf = (service: string) => `/shoal/v1/services/${encodeURIComponent(service)}/slots`;
+const slotPath = (service: string, slot: string) =>
+  `${pathOf(service)}/${encodeURIComponent(slot)}`;
+
+export async function listSlots(
+  api: ApiClient,
+  service: string,
+  flags: { json?: boolean },
+): Promise<void> {
+  const response = await api.request(pathOf(service));
+  const slots = (await response.json()) as SlotInfo[];
+  if (flags.json) return printJson(slots);
+  const rows = slots.map((slot) => [
+    slot.Name,
+    slot.Node?.Hostname ?? "",
+    slot.Node?.State ?? "",
+    taskText(slot),
+    Object.entries(slot.Addresses)
+      .map(([network, address]) => `${network} ${address}`)
+      .join(", "),
+  ]);
+  print(table(["SLOT", "NODE", "NODE-STATE", "TASK", "ADDRESSES"], rows));
+}
+
+function taskText({ IsStopped, IsStopping, TaskState, IsUsed }: SlotInfo): string {
+  if (IsStopped) return IsStopping ? "stopping" : "stopped";
+  return TaskState ?? (IsUsed ? "" : "(scaled down)");
+}
+
+/** Stops a slot, and waits until its container has exited, so that its volume can be used next. */
+export async function stopSlot(api: ApiClient, service: string, slot: string): Promise<void> {
+  await api.request(`${slotPath(service, slot)}/stop`, { method: "POST" });
+  const deadlineMs = performance.now() + STOP_TIMEOUT_MS;
+  for (;;) {
+    const slots = (await api.json(pathOf(service))) as SlotInfo[];
+    const info = slots.find(({ Slot }) => Slot === Number(slot));
+    if (!info?.IsStopping) break;
+    if (info.Node?.State === "down" || performance.now() > deadlineMs) {
+      throw new ClusterError(
+        "deadline",
+        `Slot ${slot} of ${service} is marked as stopped, but its node ${info.Node?.Hostname} (${info.Node?.State}) has not confirmed that the container exited: check with shoal slots ls ${service}`,
+      );
+    }
+    await Bun.sleep(POLL_MS);
+  }
+  print(
+    `Slot ${slot} of ${service} is stopped. Start it with: shoal slots start ${service} ${slot}`,
+  );
+}
+
+export async function startSlot(api: ApiClient, service: string, slot: string): Promise<void> {
+  await api.request(`${slotPath(service, slot)}/start`, { method: "POST" });
+  print(`Slot ${slot} of ${service} is starting.`);
+}
+
+/** Moves one replica (`slot`) of a stateful service to `flags.node`, or to a node that the scheduler chooses. */
+export async function moveSlot(
+  api: ApiClient,
+  service: string,
+  slot: string,
+  flags: { node?: string; force?: boolean },
+): Promise<void> {
+  await api.request(slotPath(service, slot), {
+    method: "POST",
+    body: { Node: flags.node ?? "", Force: flags.force === true },
+  });
+  const target = flags.node === undefined ? "the next suitable node" : flags.node;
+  process.stdout.write(
+    `Slot ${slot} of ${service} is now pinned to ${target}. Its volumes were not moved.\n`,
+  );
+}
+
+export async function forgetSlot(api: ApiClient, service: string, slot: string): Promise<void> {
+  await api.request(slotPath(service, slot), { method: "DELETE" });
+  process.stdout.write(
+    `Released the pinned node and addresses of slot ${slot} of ${service}. Its volumes were not removed.\n`,
+  );
+}

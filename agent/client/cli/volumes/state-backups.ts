@@ -1,0 +1,134 @@
+/** `shoal cluster-backup`, and reading the cluster state from a repository for `shoal restore`. */
+import { readFileSync } from "node:fs";
+import { ClusterError, reasonOf } from "../../../../core/errors.ts";
+import { parseBackupSettings } from "../../../../core/objects/backup-labels.ts";
+import { decodeKeys, repositoryEnv } from "../../../features/volumes/backups/access.ts";
+import { fetchClusterState } from "../../../features/volumes/backups/cluster-state.ts";
+import { shortId } from "../../../features/volumes/backups/snapshot-tags.ts";
+import type { ApiClient } from "../../api-client.ts";
+import { retentionText } from "../../volume-text.ts";
+import { followOperation } from "../common/operations.ts";
+import { print, printJson } from "../common/print.ts";
+import { table, timeText } from "../common/table.ts";
+import type { ClusterBackupInfo, SnapshotInfo } from "../../../specs/volumes.ts";
+
+const PATH = "/shoal/v1/cluster-backup";
+
+export type RepositoryFlags = {
+  repository: string;
+  passwordFile?: string;
+  credentialsFile?: string;
+  image?: string;
+};
+export type EnableFlags = RepositoryFlags & {
+  schedule: string;
+  timezone?: string;
+  keep?: string;
+  timeout?: string;
+};
+
+export async function enableClusterBackup(api: ApiClient, flags: EnableFlags): Promise<void> {
+  const body = {
+    Repository: flags.repository,
+    ...readKeys(flags),
+    Schedule: flags.schedule,
+    Timezone: flags.timezone,
+    Keep: flags.keep,
+    Image: flags.image,
+    Timeout: flags.timeout,
+  };
+  await api.request(PATH, { method: "PUT", body });
+  try {
+    await runClusterBackup(api, {});
+  } catch (error) {
+    if (!(error instanceof ClusterError)) throw error;
+    const hint =
+      'The settings are stored: correct them with "shoal cluster-backup enable", or remove them with "shoal cluster-backup disable"';
+    throw new ClusterError(error.code, `${error.message}. ${hint}`);
+  }
+  print(
+    "Keep the repository's address, password and credentials outside the cluster. A restore needs them.",
+  );
+}
+
+export async function runClusterBackup(api: ApiClient, flags: { detach?: boolean }): Promise<void> {
+  const { ID } = (await api.json(`${PATH}/run`, { method: "POST" })) as { ID: string };
+  await followOperation(api, ID, flags);
+}
+
+export async function disableClusterBackup(api: ApiClient): Promise<void> {
+  await api.request(PATH, { method: "DELETE" });
+  print("Backups of the cluster state are disabled. The repository was kept.");
+}
+
+export async function showClusterBackup(api: ApiClient, flags: { json?: boolean }): Promise<void> {
+  const info = (await api.json(PATH)) as ClusterBackupInfo;
+  if (!flags.json) {
+    print(`Repository: ${info.Repository}`);
+    print(
+      `Schedule:   ${info.Schedule === undefined ? "none" : `${info.Schedule} (${info.Timezone})`}`,
+    );
+    if (info.NextRun !== undefined) print(`Next run:   ${timeText(info.NextRun)}`);
+    print(`Keep:       ${retentionText(info.Keep)}\nImage:      ${info.Image}\n`);
+  }
+  const Snapshots = (await (await api.request(`${PATH}/snapshots`)).json()) as SnapshotInfo[];
+  if (flags.json) printJson({ ...info, Snapshots });
+  else
+    print(
+      table(
+        ["ID", "TIME"],
+        Snapshots.map(({ ID, Time }) => [shortId(ID), timeText(Time)]),
+      ),
+    );
+}
+
+/** Reads a backup file from a repository. restic runs in a container on this host, through the agent's socket. */
+export async function readClusterBackup(
+  socketPath: string,
+  flags: RepositoryFlags & { snapshot?: string },
+): Promise<Uint8Array<ArrayBuffer>> {
+  const settings = parseBackupSettings(
+    (name) => (name === "repository" || name === "image" ? flags[name] : undefined),
+    (name) => `--${name}`,
+  );
+  if (typeof settings === "string") throw new ClusterError("invalid-argument", settings);
+  const { repository, image } = settings;
+  const { Password, Credentials } = readKeys(flags);
+  const access = { repository, image, env: repositoryEnv(repository, Password, Credentials) };
+  try {
+    const { snapshotId, bytes } = await fetchClusterState(socketPath, access, flags.snapshot);
+    print(`Read snapshot ${snapshotId} from ${repository}`);
+    return bytes;
+  } catch (cause) {
+    if (!(cause instanceof ClusterError)) throw cause;
+    throw new ClusterError(cause.code, `Cannot read repository ${repository}: ${cause.message}`, {
+      cause,
+    });
+  }
+}
+
+function readKeys({ passwordFile, credentialsFile }: RepositoryFlags): {
+  Password: string;
+  Credentials?: string;
+} {
+  if (passwordFile === undefined) {
+    throw new ClusterError(
+      "invalid-argument",
+      "The repository needs a password: specify --password-file",
+    );
+  }
+  return {
+    Password: readText(passwordFile),
+    ...(credentialsFile === undefined ? {} : { Credentials: readText(credentialsFile) }),
+  };
+}
+
+function readText(path: string): string {
+  try {
+    return decodeKeys("the file", readFileSync(path));
+  } catch (cause) {
+    throw new ClusterError("invalid-argument", `Cannot read ${path}: ${reasonOf(cause)}`, {
+      cause,
+    });
+  }
+}

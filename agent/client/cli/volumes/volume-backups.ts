@@ -1,0 +1,88 @@
+/** `shoal volume backup`, `snapshots` and `restore`. */
+import { ClusterError } from "../../../../core/errors.ts";
+import { REPOSITORY_LABEL } from "../../../../core/objects/backup-labels.ts";
+import { shortId } from "../../../features/volumes/backups/snapshot-tags.ts";
+import type { ApiClient } from "../../api-client.ts";
+import { fetchSnapshots, requestBackup, requestRestore } from "../../volume-api.ts";
+import { followOperation } from "../common/operations.ts";
+import { print, printJson } from "../common/print.ts";
+import { table, timeText } from "../common/table.ts";
+
+export type VolumeBackupFlags = { slot?: string; force?: boolean; detach?: boolean };
+export type VolumeRestoreFlags = {
+  snapshot?: string;
+  slot?: string;
+  node?: string;
+  as?: string;
+  all?: boolean;
+  detach?: boolean;
+};
+
+export async function backUpVolumes(
+  api: ApiClient,
+  ref: string,
+  flags: VolumeBackupFlags,
+): Promise<void> {
+  const id = await requestBackup(api, ref, { Slot: flags.slot, Force: flags.force });
+  await followOperation(api, id, flags);
+}
+
+export async function listVolumeSnapshots(
+  api: ApiClient,
+  ref: string,
+  flags: { node?: string; json?: boolean },
+): Promise<void> {
+  const snapshots = await fetchSnapshots(api, ref, flags.node);
+  if (flags.json) return printJson(snapshots);
+  const rows = snapshots.map(({ ID, Time, Slot, Kind, Node, Volumes }) => [
+    shortId(ID),
+    timeText(Time),
+    Slot,
+    Kind,
+    Node,
+    Volumes.join(", "),
+  ]);
+  print(table(["ID", "TIME", "SLOT", "KIND", "NODE", "VOLUMES"], rows));
+}
+
+export async function restoreVolumes(
+  api: ApiClient,
+  ref: string | undefined,
+  flags: VolumeRestoreFlags,
+): Promise<void> {
+  if ((ref === undefined) !== (flags.all === true)) {
+    throw new ClusterError("invalid-argument", "Specify either a service or volume, or --all");
+  }
+  if (ref === undefined) return restoreLostVolumes(api);
+  const body = { Snapshot: flags.snapshot, Slot: flags.slot, Node: flags.node, As: flags.as };
+  const { ID = "" } = await requestRestore(api, ref, body);
+  await followOperation(api, ID, flags);
+}
+
+/** Restores one service after the other, and continues after a failure. */
+async function restoreLostVolumes(api: ApiClient): Promise<void> {
+  const filters = encodeURIComponent(JSON.stringify({ label: [REPOSITORY_LABEL] }));
+  const services = (await api.json(`/services?filters=${filters}`)) as { Spec: { Name: string } }[];
+  if (services.length === 0) return print(`No service has the label ${REPOSITORY_LABEL}`);
+  const failed = new Set<string>();
+  for (const name of services.map(({ Spec }) => Spec.Name).sort()) {
+    const report = (problem: string) => {
+      failed.add(name);
+      print(`${name}: not restored: ${problem}`);
+    };
+    try {
+      const { ID, Problems } = await requestRestore(api, name, { LostOnly: true });
+      for (const problem of Problems) report(problem);
+      if (ID !== undefined) await followOperation(api, ID);
+      else if (Problems.length === 0) print(`${name}: no volume is lost`);
+    } catch (error) {
+      if (!(error instanceof ClusterError)) throw error;
+      report(error.message);
+    }
+  }
+  if (failed.size === 0) return;
+  throw new ClusterError(
+    "docker",
+    `Failed to restore the volumes of ${[...failed].join(", ")}: see the messages above`,
+  );
+}

@@ -1,0 +1,61 @@
+/** `shoal volume ls` and `shoal volume rm`. */
+import { plainLine } from "../../../platform/host/plain-text.ts";
+import type { ApiClient } from "../../api-client.ts";
+import { requestVolumeRemoval } from "../../volume-api.ts";
+import { volumeSizeText, volumeStatusText, volumeUserText } from "../../volume-text.ts";
+import { followOperation } from "../common/operations.ts";
+import { print, printJson } from "../common/print.ts";
+import { ago, table } from "../common/table.ts";
+import type { VolumeInfo, VolumeList } from "../../../specs/volumes.ts";
+
+export type ListFlags = { node?: string; orphans?: boolean; json?: boolean };
+export type RemoveFlags = { node: string; force?: boolean };
+
+const USERS_SHOWN_MAX = 3;
+const SHORT_ID_LENGTH = 12;
+
+export async function listVolumes(
+  api: ApiClient,
+  name: string | undefined,
+  flags: ListFlags,
+): Promise<void> {
+  const query = new URLSearchParams();
+  if (name !== undefined) query.set("name", name);
+  if (flags.node !== undefined) query.set("node", flags.node);
+  if (flags.orphans) query.set("orphans", "true");
+  const list = (await api.json(`/shoal/v1/volumes?${query.toString()}`)) as VolumeList;
+  if (flags.json) return printJson(list);
+  const nodes = Map.groupBy(
+    new Map(list.Volumes.map(({ Node }) => [Node.ID, Node])).values(),
+    ({ Hostname }) => Hostname,
+  );
+  const rows = list.Volumes.map((volume) => {
+    const { ID, Hostname } = volume.Node;
+    const isAmbiguous = nodes.get(Hostname)?.length !== 1;
+    return [
+      volume.Name,
+      isAmbiguous ? `${Hostname} (${ID.slice(0, SHORT_ID_LENGTH)})` : Hostname,
+      volumeSizeText(volume),
+      usersOf(volume),
+      volume.LastBackup ? ago(volume.LastBackup.Time, Date.now()) : "never",
+      volumeStatusText(volume),
+    ];
+  });
+  print(table(["VOLUME", "NODE", "SIZE", "USERS", "LAST-BACKUP", "STATUS"], rows));
+  for (const warning of list.Warnings) process.stderr.write(`Warning: ${plainLine(warning)}\n`);
+}
+
+export async function removeVolume(
+  api: ApiClient,
+  name: string,
+  flags: RemoveFlags,
+): Promise<void> {
+  await followOperation(api, await requestVolumeRemoval(api, name, flags));
+}
+
+function usersOf({ Users, Containers = [] }: VolumeInfo): string {
+  const slots = Users.toSorted((a, b) => Number(a.HasLeft) - Number(b.HasLeft)).map(volumeUserText);
+  const names = [...slots, ...Containers.map((name) => `container ${name}`)];
+  const more = names.length > USERS_SHOWN_MAX ? ["..."] : [];
+  return [...names.slice(0, USERS_SHOWN_MAX), ...more].join(", ") || "-";
+}

@@ -1,0 +1,80 @@
+/** `shoal volume move` and `shoal slots move --with-data`. */
+import { ClusterError } from "../../../../core/errors.ts";
+import type { StartedMove } from "../../../api/routes/volumes/volume-moves.ts";
+import type { ApiClient } from "../../api-client.ts";
+import { followOperation } from "../common/operations.ts";
+import { print } from "../common/print.ts";
+
+const POLL_MS = 100;
+/** How long the command waits for the tasks to run on the target. */
+const START_MS_MAX = 120_000;
+
+type TaskInfo = { Slot?: number; NodeID?: string; Status: { State: string } };
+
+export async function moveVolume(
+  api: ApiClient,
+  name: string,
+  flags: { node: string; from?: string; detach?: boolean },
+): Promise<void> {
+  const body = { Node: flags.node, From: flags.from };
+  await move(api, `/shoal/v1/volumes/${encodeURIComponent(name)}/move`, body, flags);
+}
+
+export async function moveSlotWithData(
+  api: ApiClient,
+  service: string,
+  slot: string,
+  flags: { node?: string; force?: boolean; detach?: boolean; withData?: boolean },
+): Promise<void> {
+  const problem = flagProblem(flags);
+  if (problem !== undefined) throw new ClusterError("invalid-argument", problem);
+  const path = `/shoal/v1/services/${encodeURIComponent(service)}/slots/${encodeURIComponent(slot)}/move`;
+  await move(api, path, { Node: flags.node }, flags);
+}
+
+function flagProblem(flags: Parameters<typeof moveSlotWithData>[3]): string | undefined {
+  if (!flags.withData) return "--detach applies only to a move with --with-data";
+  if (flags.node === undefined) return "--with-data needs a target node: add --node NODE";
+  if (!flags.force) return undefined;
+  return "--force cannot be combined with --with-data: the target must be able to run the task";
+}
+
+async function move(
+  api: ApiClient,
+  path: string,
+  body: object,
+  flags: { detach?: boolean },
+): Promise<void> {
+  const started = (await api.json(path, { method: "POST", body })) as StartedMove;
+  if (flags.detach) return print(started.ID);
+  print(`Started operation ${started.ID}. It continues if you interrupt this command.`);
+  await followOperation(api, started.ID);
+  const deadlineMs = performance.now() + START_MS_MAX;
+  for (const slot of started.Slots) {
+    const name = `${slot.Name}.${slot.Slot}`;
+    while (!(await runsOn(api, slot, started.TargetID))) {
+      if (performance.now() > deadlineMs) {
+        throw new ClusterError(
+          "deadline",
+          `The data has moved, but ${name} is not running after ${START_MS_MAX / 1_000} s. Run "shoal why ${name}" for the reason`,
+        );
+      }
+      await Bun.sleep(POLL_MS);
+    }
+    print(`${name} is running again.`);
+  }
+}
+
+async function runsOn(
+  api: ApiClient,
+  { ServiceID, Slot }: StartedMove["Slots"][number],
+  nodeId: string,
+): Promise<boolean> {
+  const filters = encodeURIComponent(JSON.stringify({ service: [ServiceID] }));
+  // The managers may be electing a leader, so a failed request counts as "not yet".
+  const response = await api.call(`/tasks?filters=${filters}`).catch(() => undefined);
+  const tasks = response?.ok ? ((await response.json()) as TaskInfo[]) : [];
+  return tasks.some(
+    (task) => task.Slot === Slot && task.NodeID === nodeId && task.Status.State === "running",
+  );
+}

@@ -1,0 +1,102 @@
+/** Reads the facts that verdict.ts needs from the cluster state. No I/O. */
+import { engineOutageOf } from "../../../core/objects/engine-outage.ts";
+import { isScheduled } from "../../../core/objects/job-schedule.ts";
+import { NS_PER_MS } from "../../../core/objects/object-meta.ts";
+import { isJob, type Service } from "../../../core/objects/service.ts";
+import type { Stack } from "../../../core/objects/stack.ts";
+import {
+  isTaskAlive,
+  isTaskDead,
+  type Task,
+  taskStateAtLeast,
+} from "../../../core/objects/task.ts";
+import { isDisconnected } from "../../../core/placement/disconnected-tasks.ts";
+import { countsAsAttempt } from "../../../core/placement/may-restart.ts";
+import { shouldRun, slotKeyOf } from "../../../core/placement/slot.ts";
+import { isTaskDirty } from "../../../core/placement/task-dirty.ts";
+import type { ClusterView } from "../../../core/store/view.ts";
+import { exitText, isSettled, stackStatus } from "../../specs/stacks/status.ts";
+import type { ServiceSample } from "./verdict.ts";
+
+/**
+ * Samples the services of the stack's current revision. A task belongs to the deployment if it has changed since the
+ * stack object last did, which needs no clock. `exited` has the tasks that have exited since the previous sample,
+ * because the reaper may have deleted them already.
+ */
+export function sampleStack(
+  view: ClusterView,
+  stack: Stack,
+  exited: readonly Task[],
+): ServiceSample[] {
+  const exitedOf = Map.groupBy(exited, ({ serviceId }) => serviceId);
+  return stackStatus(view, stack).services.map(
+    ({ id = "", name, state, reason, running, desired }) => {
+      const status = { name, state, reason, running, desired };
+      const service = view.service(id);
+      if (!service || isScheduled(service.spec)) return { ...status, ...NO_TASKS };
+      const all = [...(exitedOf.get(id) ?? []), ...view.tasksByService(id)];
+      const tasks = [...new Map(all.map((task) => [task.id, task])).values()];
+      const { unreported, ...facts } = taskFacts(view, service, tasks, stack.version);
+      if (!unreported || !isSettled(state)) return { ...status, ...facts };
+      const node = view.node(unreported.nodeId ?? "")?.description?.Hostname;
+      return {
+        ...status,
+        ...facts,
+        state: "starting",
+        reason: `node ${node} has not reported to the leader`,
+      };
+    },
+  );
+}
+
+const NO_TASKS = { upTasks: [], monitorMs: 0, exits: [], isLaunching: false, isCanary: false };
+
+function taskFacts(
+  view: ClusterView,
+  service: Service,
+  tasks: readonly Task[],
+  sinceIndex: number,
+) {
+  const { spec, jobStatus } = service;
+  const isCurrent = (task: Task) =>
+    isJob(spec) ? task.jobIteration === jobStatus?.iteration : !isTaskDirty(view, service, task);
+  const mayFinish = isJob(spec) || (spec.TaskTemplate.RestartPolicy?.Condition ?? "any") !== "any";
+  const isFinished = ({ status }: Task) => mayFinish && status.state === "complete";
+  const current = tasks.filter(isCurrent);
+  const active = current.filter(
+    (task) => shouldRun(task) && !isTaskDead(task.status.state) && !isDisconnected(view, task),
+  );
+  const running = isJob(spec) ? [] : active.filter(isTaskAlive);
+  const launching = active.filter(
+    (task) =>
+      taskStateAtLeast(task.status.state, "assigned") && (isJob(spec) || !isTaskAlive(task)),
+  );
+  // Includes outdated tasks, because a service that has rolled back by itself no longer has the spec that failed.
+  const failures = tasks
+    .filter((task) => task.version > sinceIndex && countsAsAttempt(task) && !isFinished(task))
+    .sort((a, b) => a.status.atMs - b.status.atMs);
+  const exits = failures.filter(isCurrent);
+  const hasNewTasks = running.some(({ version }) => version > sinceIndex);
+  const { Image, Command = [], Args = [], Env = [] } = spec.TaskTemplate.ContainerSpec;
+  return {
+    // The Docker CLI adds the default tag and reorders lists when it only scales or labels a service.
+    version: JSON.stringify([Image.replace(/:latest(?=@|$)/, ""), Command, Args, Env.toSorted()]),
+    upTasks: [...running, ...current.filter(isFinished)].map(
+      ({ id, status }) => `${id}/${status.startedAgain?.count ?? 0}`,
+    ),
+    monitorMs: hasNewTasks ? (spec.UpdateConfig?.Monitor ?? 0) / NS_PER_MS : 0,
+    exits: exits.map((task) => ({
+      taskId: task.id,
+      slot: slotKeyOf(task),
+      reason: exitText(task),
+    })),
+    isLaunching: launching.length > 0,
+    isCanary: service.canary !== undefined,
+    suspectId: (exits.at(-1) ?? failures.at(-1) ?? launching[0])?.id,
+    // After a leader change, a task counts as running until its node has reconnected, although it may have exited.
+    unreported: running.find(({ nodeId = "" }) => {
+      const node = view.node(nodeId);
+      return node?.status.state === "unknown" && !engineOutageOf(node);
+    }),
+  };
+}

@@ -1,0 +1,215 @@
+/**
+ * Decides from successive samples of a stack's services whether a deployment has converged or failed. No I/O and no
+ * clock. The leader uses it, and so does the CLI where the leader does not supervise the deployment.
+ */
+import type { DeploymentFailure } from "../../../core/objects/stack.ts";
+import { isBroken, isSettled, type StackState } from "../../specs/stacks/status.ts";
+
+export const STABLE_DEFAULT_MS = 5_000;
+/** Without an explicit timeout, a deployment fails after this time without progress. */
+export const PROGRESS_TIMEOUT_MS = 600_000;
+/**
+ * A replica is in a crash loop once it has exited this often, over at least this time. Applications commonly exit a few
+ * times until their database is up, and a short restart delay must not use up their chances at once.
+ */
+const CRASH_LOOP = { exits: 3, spanMs: 20_000 };
+/** Task errors come from containers and registries, and the message is stored in Raft. */
+const MESSAGE_LENGTH_MAX = 1_000;
+
+export type TaskExit = { taskId: string; slot: string; reason: string };
+
+export type ServiceSample = {
+  name: string;
+  state: StackState;
+  reason?: string | undefined;
+  running: number;
+  desired: number;
+  /** Identifies the image, command and environment, so that a change by another client is noticed. */
+  version?: string;
+  /** Identifies the up-to-date tasks that run or have finished. A restart changes it, even between two samples. */
+  upTasks: string[];
+  /** The service's own monitor period if this deployment has started tasks of it, otherwise 0. */
+  monitorMs: number;
+  /** The unexpected exits of up-to-date tasks since the deployment began, oldest first. */
+  exits: TaskExit[];
+  /** True if a task is on a node but not up yet: it pulls its image, waits for its health check, or is a running job. */
+  isLaunching: boolean;
+  isCanary: boolean;
+  /** The task whose log most likely explains a failure. */
+  suspectId?: string | undefined;
+};
+
+export type Settings = {
+  stableMs?: number | undefined;
+  timeoutMs?: number | undefined;
+  /** True once the canary has been found stable. It then has no timeout, and no tolerance for exits. */
+  isWaiting?: boolean;
+};
+
+type ServiceHistory = {
+  version: string | undefined;
+  upKey: string;
+  upSinceMs: number;
+  upCountMax: number;
+  /** The tasks in the previous sample's `exits`. */
+  exitIds: ReadonlySet<string>;
+  /** The exits of each slot since the service was last stable. */
+  slots: ReadonlyMap<string, { count: number; firstAtMs: number }>;
+  lastExit?: TaskExit | undefined;
+};
+export type History = {
+  services: ReadonlyMap<string, ServiceHistory>;
+  progressAtMs: number;
+};
+export const NO_HISTORY: History = { services: new Map(), progressAtMs: 0 };
+
+export type Verdict =
+  | { outcome: "deploying" | "canary" | "converged" }
+  | { outcome: "failed"; failure: DeploymentFailure; isTimeout?: true; isOverridden?: true };
+
+/** Judges the samples taken `elapsedMs` after the start. Pass the returned history to the next call. */
+export function judge(
+  before: History,
+  samples: readonly ServiceSample[],
+  elapsedMs: number,
+  settings: Settings,
+): { history: History; verdict: Verdict } {
+  const services = new Map<string, ServiceHistory>();
+  let { progressAtMs } = before;
+  let failure: Verdict | undefined;
+  let isStable = true;
+  // While a healthy service is still starting, the others may be exiting only because they need it.
+  const launching = samples.filter(
+    ({ name, isLaunching, exits }) =>
+      isLaunching && exits.length === 0 && !before.services.get(name)?.lastExit,
+  );
+  for (const sample of samples) {
+    const previous = before.services.get(sample.name);
+    const isExcused = launching.length > 0 && settings.isWaiting !== true;
+    const { history, loop } = track(previous, sample, elapsedMs, isExcused);
+    if (history.upCountMax > (previous?.upCountMax ?? 0)) progressAtMs = elapsedMs;
+    if (loop)
+      failure ??= failed(
+        sample,
+        `keeps exiting (${loop.count} times): ${loop.reason}`,
+        loop.taskId,
+      );
+    if (history.version !== sample.version) {
+      // The revision is no longer what runs, so it must not be recorded as converged.
+      failure ??= {
+        ...failed(
+          { ...sample, suspectId: undefined },
+          "was updated by another command during the deployment",
+        ),
+        isOverridden: true,
+      };
+    }
+    const [exit] = sample.exits;
+    if (exit && sample.isCanary && settings.isWaiting === true) {
+      failure ??= failed(sample, `lost a canary task: ${exit.reason}`, exit.taskId);
+    }
+    const isUp =
+      isSettled(sample.state) && elapsedMs - history.upSinceMs >= stablePeriodMs(sample, settings);
+    services.set(sample.name, isUp ? { ...history, slots: new Map() } : history);
+    isStable &&= isUp;
+  }
+  const history = { services, progressAtMs };
+  const verdict = brokenVerdict(samples) ?? failure;
+  if (verdict) return { history, verdict };
+  if (isStable) {
+    const isCanary = samples.some(({ state }) => state === "canary");
+    return { history, verdict: { outcome: isCanary ? "canary" : "converged" } };
+  }
+  return {
+    history,
+    verdict: timeoutVerdict(history, samples, elapsedMs, settings) ?? { outcome: "deploying" },
+  };
+}
+
+function stablePeriodMs(
+  { state, monitorMs }: ServiceSample,
+  { stableMs = STABLE_DEFAULT_MS }: Settings,
+): number {
+  return state === "completed" || state === "scheduled" ? 0 : Math.max(stableMs, monitorMs);
+}
+
+/** Adds a sample to a service's history. Returns `loop` if a new exit shows that the service is in a crash loop. */
+function track(
+  previous: ServiceHistory | undefined,
+  sample: ServiceSample,
+  elapsedMs: number,
+  isExcused: boolean,
+) {
+  const upKey = sample.upTasks.toSorted().join();
+  const fresh = sample.exits.filter(({ taskId }) => previous?.exitIds.has(taskId) !== true);
+  const slots = new Map(previous?.slots);
+  let loop: (TaskExit & { count: number }) | undefined;
+  for (const exit of isExcused ? [] : fresh) {
+    const { count = 0, firstAtMs = elapsedMs } = slots.get(exit.slot) ?? {};
+    slots.set(exit.slot, { count: count + 1, firstAtMs });
+    if (count + 1 >= CRASH_LOOP.exits && elapsedMs - firstAtMs >= CRASH_LOOP.spanMs)
+      loop = { ...exit, count: count + 1 };
+  }
+  const history: ServiceHistory = {
+    version: previous ? previous.version : sample.version,
+    upKey,
+    upSinceMs: previous?.upKey === upKey && fresh.length === 0 ? previous.upSinceMs : elapsedMs,
+    upCountMax: Math.max(previous?.upCountMax ?? 0, sample.upTasks.length),
+    exitIds: new Set(sample.exits.map(({ taskId }) => taskId)),
+    slots,
+    lastExit: fresh.at(-1) ?? previous?.lastExit,
+  };
+  return { history, loop };
+}
+
+function brokenVerdict(samples: readonly ServiceSample[]): Verdict | undefined {
+  // A failed job also pauses the updates that wait for it, so it is the more likely cause.
+  const broken =
+    samples.find(({ state }) => state === "failed") ?? samples.find(({ state }) => isBroken(state));
+  if (!broken) return undefined;
+  if (broken.state === "missing") return failed(broken, "was removed outside of the stack");
+  const verb = broken.state === "failed" ? "failed" : "could not be updated";
+  return failed(broken, `${verb}: ${broken.reason ?? broken.state}`);
+}
+
+function timeoutVerdict(
+  { services, progressAtMs }: History,
+  samples: readonly ServiceSample[],
+  elapsedMs: number,
+  settings: Settings,
+): Verdict | undefined {
+  const { timeoutMs, isWaiting } = settings;
+  const endMs = timeoutMs ?? progressAtMs + PROGRESS_TIMEOUT_MS;
+  if (isWaiting === true || elapsedMs < endMs) return undefined;
+  // Tasks that were up in time may finish their stability period.
+  const late = samples.filter(
+    ({ name, state }) => !isSettled(state) || (services.get(name)?.upSinceMs ?? 0) > endMs,
+  );
+  const isWaitingForOther = ({ reason = "" }: ServiceSample) => reason.includes("waits for ");
+  const culprit = late.find((sample) => !isWaitingForOther(sample)) ?? late[0];
+  if (!culprit) return undefined;
+  const { name, state, running, desired } = culprit;
+  const reason =
+    culprit.reason ??
+    services.get(name)?.lastExit?.reason ??
+    `it is ${state}, with ${running} of ${desired} tasks running`;
+  const limit =
+    timeoutMs === undefined
+      ? `made no progress for ${PROGRESS_TIMEOUT_MS / 1_000} s`
+      : `did not converge within ${timeoutMs / 1_000} s`;
+  return { ...failed(culprit, `${limit}: ${reason}`), isTimeout: true };
+}
+
+function failed(
+  { name, suspectId }: ServiceSample,
+  text: string,
+  taskId = suspectId,
+): Extract<Verdict, { outcome: "failed" }> {
+  // Docker's text for this case does not mention the health check.
+  const hint = text.includes("unhealthy container") ? " (its health check failed)" : "";
+  const message = `service ${name} ${text}${hint}`.slice(0, MESSAGE_LENGTH_MAX);
+  return {
+    outcome: "failed",
+    failure: { message, service: name, ...(taskId === undefined ? {} : { taskId }) },
+  };
+}

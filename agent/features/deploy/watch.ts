@@ -1,0 +1,133 @@
+/** Follows one version of a stack object, and decides on its next change. No I/O and no clock. */
+import { ClusterError } from "../../../core/errors.ts";
+import {
+  type DeploymentFailure,
+  isSameVersion,
+  lastGoodRevision,
+  type Stack,
+  type StackRevision,
+  type Supervision,
+} from "../../../core/objects/stack.ts";
+import { isJob } from "../../../core/objects/service.ts";
+import type { Task } from "../../../core/objects/task.ts";
+import { countsAsAttempt } from "../../../core/placement/may-restart.ts";
+import type { StoreAction } from "../../../core/store/action.ts";
+import type { ClusterView } from "../../../core/store/view.ts";
+import { authorizeActions } from "../../specs/policy/write-policy.ts";
+import type { PlanTools } from "../../specs/stacks/plan-draft.ts";
+import { restoring } from "../../specs/stacks/plan-recovery.ts";
+import { planStack } from "../../specs/stacks/plan.ts";
+import { sampleStack } from "./sample.ts";
+import { judge, NO_HISTORY, type ServiceSample, type Verdict } from "./verdict.ts";
+
+/** How long a rollback that deletes the failed task waits, so that a client can still read the task's log. */
+export const LOG_GRACE_MS = 3_000;
+/** The limit on exits remembered between two samples. A sample also finds those that have not been reaped. */
+const EXITED_MAX = 1_000;
+
+export type Watch = {
+  /** Call when a service or node has changed, or with the task that has changed. */
+  notice(task?: Task): void;
+  /** Returns the actions to propose, if any, `elapsedMs` after the watch was created. */
+  step(view: ClusterView, elapsedMs: number, tools: PlanTools): StoreAction[];
+};
+
+/** Every action that a watch returns requires `stack.version`, so it has no effect once the stack has changed. */
+export function createWatch(stack: Stack): Watch {
+  let history = NO_HISTORY;
+  let samples: ServiceSample[] | undefined;
+  let exited: Task[] = [];
+  /** A failure stays decided while its proposal is retried, although the exit that proved it is no longer new. */
+  let failed: Extract<Verdict, { outcome: "failed" }> | undefined;
+  return {
+    notice: (task) => {
+      samples = undefined;
+      if (task && countsAsAttempt(task) && exited.length < EXITED_MAX) exited.push(task);
+    },
+    step: (view, elapsedMs, tools) => {
+      const revision = stack.revisions.at(-1);
+      if (!revision?.supervision) return [];
+      const { supervision, ...ended } = revision;
+      if (revision.failure)
+        return rollBack(
+          view,
+          stack,
+          { ...revision, supervision, failure: revision.failure },
+          { elapsedMs, tools },
+        );
+      samples ??= sampleStack(view, stack, exited);
+      exited = [];
+      const isWaiting = revision.outcome === "canary";
+      const result = judge(history, samples, elapsedMs, { ...supervision, isWaiting });
+      const { verdict } = result;
+      history = result.history;
+      if (verdict.outcome === "failed") failed ??= verdict;
+      if (failed) {
+        const { failure, isOverridden } = failed;
+        const rest = supervision.onFailure === "rollback" && !isOverridden ? revision : ended;
+        return [record(stack, { ...rest, outcome: "failed", failure })];
+      }
+      const isPromoted = isWaiting && !samples.some(({ isCanary }) => isCanary);
+      if (isPromoted) return [record(stack, { ...revision, outcome: "deploying" })];
+      if (verdict.outcome === "canary" && !isWaiting)
+        return [record(stack, { ...revision, outcome: "canary" })];
+      if (verdict.outcome !== "converged") return [];
+      return [record(stack, { ...ended, outcome: "converged", hasConverged: true })];
+    },
+  };
+}
+
+function record({ id, version, revisions }: Stack, current: StackRevision): StoreAction {
+  return {
+    type: "update",
+    table: "stack",
+    id,
+    ifVersion: version,
+    set: { revisions: [...revisions.slice(0, -1), current] },
+  };
+}
+
+/** Returns the actions that restore the last good revision, or that record why this is impossible. */
+function rollBack(
+  view: ClusterView,
+  stack: Stack,
+  revision: StackRevision & { supervision: Supervision; failure: DeploymentFailure },
+  { elapsedMs, tools }: { elapsedMs: number; tools: PlanTools },
+): StoreAction[] {
+  const { supervision, ...ended } = revision;
+  const { failure } = revision;
+  const giveUp = (rollbackError: string) => [
+    record(stack, { ...ended, failure: { ...failure, rollbackError } }),
+  ];
+  const target = lastGoodRevision(stack);
+  if (!target) return giveUp("no earlier revision has converged");
+  if (isSameVersion(target, revision)) {
+    return giveUp(`the services are the same as when revision ${target.number} converged`);
+  }
+  const restored = target.model.services.find(({ Name }) => Name === failure.service);
+  const deletesTask = failure.taskId !== undefined && (!restored || isJob(restored));
+  if (deletesTask && elapsedMs < LOG_GRACE_MS) return [];
+  // The plan reads the stack from the view, and must not roll back a newer deployment.
+  if (view.stack(stack.id)?.version !== stack.version) return [];
+  const { caller, stableMs } = supervision;
+  try {
+    const { actions } = planStack(
+      view,
+      {
+        ...restoring(target),
+        name: stack.spec.Name,
+        rollbackOf: revision.number,
+        prune: false,
+        authOf: () => undefined,
+        // Without the deployment's timeout, which may be too short for the old version.
+        supervision: { onFailure: "keep", ...(stableMs === undefined ? {} : { stableMs }) },
+      },
+      tools,
+    );
+    if (caller) authorizeActions(view, actions, caller);
+    return actions;
+  } catch (error) {
+    if (!(error instanceof ClusterError)) throw error;
+    return giveUp(`cannot restore revision ${target.number}: ${error.message}`);
+  }
+}

@@ -1,0 +1,109 @@
+/** Resolves the images that a Dockerfile names to image IDs, and decides whether the user may build on them. */
+import { z } from "zod";
+import { ClusterError, reasonOf } from "../../../../core/errors.ts";
+import type { Engine } from "../../../platform/engine/client.ts";
+import { progressLines } from "../../../platform/engine/json-lines.ts";
+import { checkShape } from "../../../platform/host/shape.ts";
+import {
+  type ImageName,
+  parseImageName,
+  registryOfImage,
+} from "../../../specs/images/image-name.ts";
+import { canonicalRegistryAuth } from "../../../specs/request/registry-auth.ts";
+import { adminOnly } from "./dockerfile.ts";
+import type { NodeBuildOptions } from "./protocol.ts";
+
+export type BaseImagePolicy = {
+  isAdmin: boolean;
+  /** The images of the services that the user cannot see. The user must be able to pull them. */
+  foreignImages: readonly string[];
+};
+
+/** Hosts under which shoal keeps cluster images and the build cache in the engine. */
+const INTERNAL_REGISTRY = /^(?:127\.[\d.]+|localhost|\[::1\]|(?:.*\.)?shoal\.internal)(?::\d+)?$/i;
+
+const names = z.array(z.string()).nullish();
+const imageSchema = z.object({
+  Id: z.string().regex(/^sha256:[\da-f]{64}$/),
+  RepoTags: names,
+  RepoDigests: names,
+  Config: z.object({ OnBuild: names }).nullish(),
+});
+
+/**
+ * Returns the ID of the image, and pulls it if necessary.
+ * @throws {ClusterError} with code `forbidden` if only an admin may use the image, or `docker` if the pull fails.
+ */
+export async function resolveBaseImage(
+  engine: Engine,
+  reference: string,
+  build: BaseImagePolicy & {
+    options: NodeBuildOptions;
+    signal: AbortSignal;
+    log(text: string): Promise<void>;
+  },
+): Promise<string> {
+  const { isAdmin, options, signal } = build;
+  const name = parseImageName(reference);
+  if (!name) {
+    throw new ClusterError(
+      "invalid-argument",
+      `${JSON.stringify(reference)} is not an image name. A build on a node cannot use image IDs`,
+    );
+  }
+  if (!isAdmin && INTERNAL_REGISTRY.test(name.registry)) {
+    throw adminOnly(
+      `The image ${reference}, which is local to the node,`,
+      "Use an image from a registry",
+    );
+  }
+  const isInRepository = (other: string) => isSameRepository(parseImageName(other), name);
+  const inspect = async () => {
+    const response = await engine.request(`/images/${reference}/json`);
+    const body: unknown = await response.json();
+    const image = response.ok ? checkShape(body, imageSchema) : undefined;
+    // The engine also takes a name such as "3f" for the start of an ID.
+    return [...(image?.RepoTags ?? []), ...(image?.RepoDigests ?? [])].some(isInRepository)
+      ? image
+      : undefined;
+  };
+  const isForeign = build.foreignImages.some(isInRepository);
+  let image = options.Pull || isForeign ? undefined : await inspect();
+  if (!image) {
+    await build.log(`Pulling ${reference}\n`);
+    const query = new URLSearchParams({
+      fromImage: `${name.registry}/${name.repository}`,
+      tag: name.version,
+    });
+    const auth = options.RegistryAuth[registryOfImage(reference)];
+    const headers =
+      typeof auth === "string" ? { "X-Registry-Auth": canonicalRegistryAuth(auth) } : {};
+    try {
+      const response = await engine.request(`/images/create?${query.toString()}`, {
+        method: "POST",
+        headers,
+        signal,
+      });
+      for await (const _line of progressLines(response));
+    } catch (cause) {
+      throw new ClusterError("docker", `Cannot pull ${reference}: ${reasonOf(cause)}`, { cause });
+    }
+    image = await inspect();
+  }
+  if (!image)
+    throw new ClusterError(
+      "unavailable",
+      `The image ${reference} was removed from the node during the build; try again`,
+    );
+  if (!isAdmin && (image.Config?.OnBuild ?? []).length > 0) {
+    throw adminOnly(
+      `The image ${reference}, which has ONBUILD instructions,`,
+      "Use another base image",
+    );
+  }
+  return image.Id;
+}
+
+function isSameRepository(a: ImageName | undefined, b: ImageName): boolean {
+  return a?.registry === b.registry && a.repository === b.repository;
+}

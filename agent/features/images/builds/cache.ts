@@ -1,0 +1,85 @@
+/**
+ * Keeps the stages of each image's latest build in the engine, where they are the cache of its next build, and removes
+ * what is older. The engine's tags are the only state.
+ */
+import { z } from "zod";
+import { ClusterError } from "../../../../core/errors.ts";
+import type { Engine } from "../../../platform/engine/client.ts";
+import { checkShape } from "../../../platform/host/shape.ts";
+
+/** The first step of every stage sets this label. It separates the stacks' caches, and marks the images as shoal's. */
+export const BUILD_LABEL = "shoal.build.stack";
+const CACHE_REPOSITORY = "build-cache.shoal.internal/stage";
+const HOUR_MS = 3_600_000;
+const UNUSED_MS_MAX = 7 * 24 * HOUR_MS;
+/** The steps of a failed build are kept this long, so that the next attempt can use them. */
+const UNTAGGED_MS_MAX = HOUR_MS;
+const STAGES_MAX = 100;
+const REMOVAL_TIMEOUT_MS = 120_000;
+
+const names = z.array(z.string()).nullish();
+const listSchema = z.array(
+  z.object({ Id: z.string(), Created: z.number(), RepoTags: names, RepoDigests: names }),
+);
+const tagTimeSchema = z.object({
+  Metadata: z.object({ LastTagTime: z.string().optional() }).optional(),
+});
+
+/** Makes the stages the cache of `key`, in place of its earlier stages. */
+export async function keepStages(
+  engine: Engine,
+  key: string,
+  stageIds: readonly string[],
+): Promise<void> {
+  const prefix = `${Bun.SHA256.hash(key, "hex").slice(0, 16)}-`;
+  // A tag contains the image's ID, so that another stack cannot guess it and run the image.
+  const tags = stageIds.map((id) => ({ id, tag: prefix + id.replace("sha256:", "") }));
+  for (const { id, tag } of tags) {
+    const response = await engine.request(`/images/${id}/tag?repo=${CACHE_REPOSITORY}&tag=${tag}`, {
+      method: "POST",
+    });
+    const text = await response.text();
+    if (!response.ok)
+      throw new ClusterError("docker", `Cannot tag the built image: ${text.trim()}`);
+  }
+  for (const name of (await listBuilt(engine)).flatMap(({ RepoTags }) => RepoTags ?? [])) {
+    const isCurrent = tags.some(({ tag }) => name.endsWith(tag));
+    if (name.startsWith(`${CACHE_REPOSITORY}:${prefix}`) && !isCurrent) await remove(engine, name);
+  }
+}
+
+/** Removes unused stages and the remains of failed builds. Returns whether anything is left for a later sweep. */
+export async function sweepCache(engine: Engine, nowMs: number): Promise<boolean> {
+  const stages: { name: string; usedMs: number }[] = [];
+  const images = await listBuilt(engine);
+  for (const { Id, Created, RepoTags, RepoDigests } of images) {
+    const tags = (RepoTags ?? []).filter((name) => !name.startsWith("<none>"));
+    // A task's image also has the label, but it was pulled and so has a digest.
+    const isPulled = (RepoDigests ?? []).some((name) => !name.startsWith("<none>"));
+    if (tags.length === 0 && !isPulled && nowMs - Created * 1_000 > UNTAGGED_MS_MAX)
+      await remove(engine, Id);
+    for (const name of tags.filter((tag) => tag.startsWith(`${CACHE_REPOSITORY}:`))) {
+      const { Metadata } = checkShape(await engine.getJson(`/images/${Id}/json`), tagTimeSchema);
+      stages.push({
+        name,
+        usedMs: Math.max(Created * 1_000, Date.parse(Metadata?.LastTagTime ?? "") || 0),
+      });
+    }
+  }
+  for (const [rank, { name, usedMs }] of stages.toSorted((a, b) => b.usedMs - a.usedMs).entries()) {
+    if (rank >= STAGES_MAX || nowMs - usedMs > UNUSED_MS_MAX) await remove(engine, name);
+  }
+  return images.length > 0;
+}
+
+async function listBuilt(engine: Engine) {
+  const filters = encodeURIComponent(JSON.stringify({ label: [BUILD_LABEL] }));
+  return checkShape(await engine.getJson(`/images/json?filters=${filters}`), listSchema);
+}
+
+/** The engine refuses to remove an image that a container uses. A later sweep tries again. */
+async function remove(engine: Engine, image: string): Promise<void> {
+  await (
+    await engine.request(`/images/${image}`, { method: "DELETE", timeoutMs: REMOVAL_TIMEOUT_MS })
+  ).text();
+}

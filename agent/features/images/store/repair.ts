@@ -1,0 +1,117 @@
+/** The leader's periodic pass: removes expired images, checks the recorded copies and replaces lost ones. */
+import { ClusterError } from "../../../../core/errors.ts";
+import type { NodeId, UnixMs } from "../../../../core/ids.ts";
+import { blobsOf, type ClusterImage } from "../../../../core/objects/image.ts";
+import type { StoreAction } from "../../../../core/store/action.ts";
+import type { ClusterView } from "../../../../core/store/view.ts";
+import type { Logger } from "../../../platform/host/logger.ts";
+import { type CopyDeps, makeCopies, planCopies } from "./copy.ts";
+import { referenceOf } from "./names.ts";
+import {
+  availableCopies,
+  COPIES,
+  expiredImages,
+  isAvailable,
+  trimCopies,
+} from "../../../specs/images/retention.ts";
+
+const REMOVALS_PER_PASS = 100;
+
+export type RepairDeps = CopyDeps & {
+  /** Reads the local state. Every write names the version that it is based on. */
+  read<T>(read: (view: ClusterView) => T): T;
+  /** Skips the actions that conflict. */
+  propose(actions: StoreAction[]): Promise<unknown>;
+  isLeader(): boolean;
+  nowMs(): UnixMs;
+  log: Pick<Logger, "info" | "warn">;
+};
+
+/** Returns the function that runs one pass. Its calls must not overlap. */
+export function createRepair(deps: RepairDeps): () => Promise<void> {
+  const { read, log } = deps;
+  /** The images whose failed repair has been logged. */
+  let failing = new Set<string>();
+
+  /** Records the copies unless the image has changed, in which case the next pass decides again. */
+  const setCopies = async ({ id, version, copies: before }: ClusterImage, all: NodeId[]) => {
+    const copies = read((view) => trimCopies(view, all));
+    if (copies.join() === before.join()) return;
+    await deps.propose([
+      { type: "update", table: "image", id, ifVersion: version, set: { copies } },
+    ]);
+  };
+
+  const audit = async () => {
+    const images = read((view) => view.images());
+    const nodeIds = read(
+      (view) => new Set(images.flatMap((image) => availableCopies(view, image))),
+    );
+    const lacking = new Map<NodeId, Set<string>>();
+    for (const nodeId of nodeIds) {
+      const held = images.filter(({ copies }) => copies.includes(nodeId)).flatMap(blobsOf);
+      const blobs = [...new Map(held.map((blob) => [blob.digest, blob])).values()];
+      try {
+        lacking.set(nodeId, new Set(await deps.holderOf(nodeId).lacking(blobs)));
+      } catch (error) {
+        // The copy stays recorded. If the node is dead, it is marked down soon.
+        if (!(error instanceof ClusterError)) throw error;
+      }
+    }
+    return { images, lacking };
+  };
+
+  /** Returns the reason if the image is still short of copies. */
+  const repair = async (image: ClusterImage, intact: NodeId[]): Promise<string | undefined> => {
+    const plan = read((view) => {
+      const count = availableCopies(view, { ...image, copies: intact }).length;
+      if (count >= COPIES || count >= view.nodes().filter(isAvailable).length) return undefined;
+      // This manager may have blobs that no record mentions, for example after a restore on the same host.
+      const blobs = blobsOf(image);
+      return planCopies(view, deps.selfId, blobs, new Set(blobs.map(({ digest }) => digest)));
+    });
+    if (!plan) {
+      await setCopies(image, intact);
+      return undefined;
+    }
+    const { copies, failures } = await makeCopies(deps, plan);
+    const current = read((view) => view.image(image.id));
+    const lost = image.copies.filter((id) => !intact.includes(id));
+    const others = current?.copies.filter((id) => !lost.includes(id)) ?? [];
+    // The new copies come first, so that a node that returns is dropped rather than a verified copy.
+    if (current) await setCopies(current, [...copies, ...others]);
+    if (copies.length < Math.min(COPIES, plan.targets.length)) return failures[0]?.message;
+    log.info({ image: referenceOf(image), nodes: copies }, "Restored the copies of an image");
+    return undefined;
+  };
+
+  return async () => {
+    const expired = read((view) => expiredImages(view, deps.nowMs())).slice(0, REMOVALS_PER_PASS);
+    if (expired.length > 0) {
+      await deps.propose(
+        expired.map(({ id, version }) => ({
+          type: "remove",
+          table: "image",
+          id,
+          ifVersion: version,
+        })),
+      );
+    }
+    const { images, lacking } = await audit();
+    const failed = new Set<string>();
+    for (const image of images) {
+      if (!deps.isLeader()) return;
+      const isIntact = (id: NodeId) =>
+        !blobsOf(image).some(({ digest }) => lacking.get(id)?.has(digest));
+      const err = await repair(image, image.copies.filter(isIntact));
+      if (err === undefined) continue;
+      failed.add(image.id);
+      if (failing.has(image.id)) continue;
+      log.warn(
+        { image: referenceOf(image), err },
+        "Failed to restore the copies of an image; if no node stores it any more, push it again",
+      );
+    }
+    failing = failed;
+  };
+}

@@ -1,0 +1,137 @@
+/** The leader's loop that registers the ACME account and starts the orders that are due. */
+import { isLiveProxyTask } from "../../../../core/certificates/proxy-tasks.ts";
+import { ClusterError } from "../../../../core/errors.ts";
+import type { UnixMs } from "../../../../core/ids.ts";
+import { PROXY_SERVICE_NAME } from "../../../../core/objects/ingress.ts";
+import { mayServe } from "../../../../core/objects/node.ts";
+import { crash } from "../../../../core/threads/crash.ts";
+import {
+  type AcmeContext,
+  createAccountKey,
+  pauseEndOf,
+  registerAccount,
+  resumeAccount,
+} from "./account.ts";
+import type { Catalog } from "./catalog.ts";
+import { runOrder } from "./order.ts";
+import { pause } from "./pause.ts";
+import { planCertificates, settingsDigestOf } from "./plan.ts";
+
+const CONCURRENT_ORDERS_MAX = 4;
+/** The pause between two rounds, which collects changes. */
+const ROUND_DELAY_MS = 100;
+const RETRY_DELAY_MS = 2_000;
+const PROXY_POLL_MS = 500;
+/** How long orders wait for the remaining proxies, once one of them can answer challenges. */
+const PROXY_WAIT_MS = 60_000;
+const PROXIES_ASKED_MAX = 64;
+const STALE_FAILURE_MS = 900_000;
+const SLEEP_MS_MAX = 60_000;
+
+export type ControllerContext = AcmeContext & { catalog: Catalog };
+
+/** Runs until the context's signal aborts. */
+export async function runController(context: ControllerContext): Promise<void> {
+  const { catalog, signal, nowMs } = context;
+  let changed = new AbortController();
+  const wake = () => changed.abort();
+  catalog.onChange(wake, signal);
+  signal.addEventListener("abort", wake);
+  const round = createRound(context, wake);
+  while (!signal.aborted) {
+    changed = new AbortController();
+    const wakeAtMs = await round().catch(async (error: unknown) => {
+      await recover(context, error);
+      return 0;
+    });
+    await pause(Math.min(Math.max(wakeAtMs - nowMs(), 0), SLEEP_MS_MAX), changed.signal);
+    await pause(ROUND_DELAY_MS, signal);
+  }
+}
+
+/** Waits after a failure to read or change the cluster's state. */
+async function recover({ log, signal }: AcmeContext, error: unknown): Promise<void> {
+  if (!(error instanceof ClusterError)) throw error;
+  const isCorrupt = error.code === "internal";
+  log[isCorrupt ? "error" : "debug"](
+    { err: error.message },
+    "Failed to advance the ACME orders; retrying",
+  );
+  await pause(isCorrupt ? SLEEP_MS_MAX : RETRY_DELAY_MS, signal);
+}
+
+/** Returns a function that takes the next steps, and returns when it must run again. */
+function createRound(context: ControllerContext, wake: () => void): () => Promise<UnixMs> {
+  const { catalog, manager, settings, signal, nowMs } = context;
+  const busy = new Set<string>();
+  const areProxiesReady = createProxyCheck(context);
+  const plan = () => {
+    const account = catalog.cluster()?.acmeAccount;
+    const pauseEndMs = account ? pauseEndOf(account, context) : 0;
+    // After an outage, a single order finds out whether the CA is back.
+    const concurrency = account?.failure ? 1 : CONCURRENT_ORDERS_MAX;
+    const ordersMax = pauseEndMs > nowMs() ? 0 : concurrency - busy.size;
+    const state = { certificates: catalog.certificates(), hosts: catalog.hosts() };
+    return {
+      account,
+      pauseEndMs,
+      ...planCertificates({ ...state, settings, busy, ordersMax, nowMs: nowMs() }),
+    };
+  };
+
+  return async () => {
+    const { account, pauseEndMs, cleanup, orders, wakeAtMs } = plan();
+    if (!account) return createAccountKey(context).then(() => 0);
+    if (cleanup.length > 0) await manager.propose(cleanup, "each");
+    if (pauseEndMs > nowMs()) return Math.min(wakeAtMs, pauseEndMs);
+    if (account.failure && pauseEndMs === 0) return resumeAccount(context).then(() => 0);
+    if (account.registration?.settingsDigest !== settingsDigestOf(settings))
+      return registerAccount(context, account).then(() => 0);
+    if (orders.length === 0) {
+      // Only a successful order clears the account's failure, and none may be needed any more.
+      if (account.failure && nowMs() - pauseEndMs > STALE_FAILURE_MS) await resumeAccount(context);
+      return wakeAtMs;
+    }
+    if (!(await areProxiesReady(account.thumbprint))) return nowMs() + PROXY_POLL_MS;
+    // A running order may have met a rate limit while the proxies were queried.
+    for (const due of signal.aborted ? [] : plan().orders) {
+      busy.add(due.host);
+      runOrder(context, account, due)
+        .catch((error: unknown) => recover(context, error))
+        .catch(crash)
+        .finally(() => {
+          busy.delete(due.host);
+          wake();
+        });
+    }
+    return wakeAtMs;
+  };
+}
+
+/**
+ * Returns a function that reports whether challenges will be answered. The CA may connect to any proxy, and a failed
+ * validation counts against a rate limit. A broken proxy delays orders only once.
+ */
+function createProxyCheck({
+  manager,
+  askProxy,
+}: AcmeContext): (thumbprint: string) => Promise<boolean> {
+  let partlyReadySinceMs: number | undefined;
+  return async (thumbprint) => {
+    const nodeIds = manager.readLocal((view) => {
+      const tasks = view.tasksByService(view.serviceByName(PROXY_SERVICE_NAME)?.id ?? "");
+      const ids = tasks.filter(isLiveProxyTask).flatMap(({ nodeId }) => nodeId ?? []);
+      return [...new Set(ids)].filter((id) => mayServe(view.node(id))).slice(0, PROXIES_ASKED_MAX);
+    });
+    const reports = await Promise.all(nodeIds.map(askProxy));
+    const readyCount = reports.filter(
+      (report) => report?.isServing && report.acmeThumbprint === thumbprint,
+    ).length;
+    if (readyCount === 0 || readyCount === reports.length) {
+      partlyReadySinceMs = undefined;
+      return readyCount > 0;
+    }
+    partlyReadySinceMs ??= performance.now();
+    return performance.now() - partlyReadySinceMs >= PROXY_WAIT_MS;
+  };
+}

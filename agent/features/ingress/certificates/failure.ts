@@ -1,0 +1,128 @@
+/** Decides what a failed ACME request means for its order and for the account, and when to try again. */
+import { backOffMs } from "../../../../core/back-off.ts";
+import { reasonOf } from "../../../../core/errors.ts";
+import type { UnixMs } from "../../../../core/ids.ts";
+import type { AcmeFailure } from "../../../../core/objects/certificate.ts";
+import type { AcmeSettings } from "../../../../core/objects/ingress.ts";
+import { AcmeError, shorten } from "./acme.ts";
+import { settingsDigestOf } from "./plan.ts";
+
+const HOUR_MS = 3_600_000;
+const OUTAGE_DELAY_MS = { first: 5_000, max: 600_000 };
+/** These delays quadruple: 1, 4, 16 and 64 minutes, and so on. */
+const REJECTION_DELAY_MS = { first: 60_000, max: 6 * HOUR_MS };
+/** Let's Encrypt allows five failed validations per hostname and hour. The fifth is left for an admin's retry. */
+const ORDERS_PER_HOUR_MAX = 4;
+
+/** The CA has not finished an order in time. */
+export class SlowOrderError extends Error {
+  override name = "SlowOrderError";
+  readonly retryAfterMs: number | undefined;
+
+  constructor(retryAfterMs: number | undefined) {
+    super("the CA has not completed the order yet");
+    this.retryAfterMs = retryAfterMs;
+  }
+}
+
+/**
+ * - `outage`: the CA is unreachable or unavailable for the whole account. The order is resumed later.
+ * - `account-lost`: the CA does not know the account, which must be registered again.
+ * - `delayed`: only this order must wait, and is resumed later.
+ * - `rejected`: the order has failed, and the next attempt needs a new one.
+ */
+export type FailureKind = "outage" | "account-lost" | "delayed" | "rejected";
+export type Diagnosis = { kind: FailureKind; message: string; retryAfterMs: number | undefined };
+
+export function diagnose(error: unknown, host: string): Diagnosis {
+  if (error instanceof SlowOrderError)
+    return { kind: "delayed", message: error.message, retryAfterMs: error.retryAfterMs };
+  if (!(error instanceof AcmeError)) {
+    const remedy =
+      "check that the managers can reach --acme-directory, and for a private CA, --acme-ca";
+    return {
+      kind: "outage",
+      message: `the request to the CA failed (${shorten(reasonOf(error))}); ${remedy}`,
+      retryAfterMs: undefined,
+    };
+  }
+  const { type, status, retryAfterMs, message: detail } = error;
+  const result = (kind: FailureKind, message: string) => ({ kind, message, retryAfterMs });
+  if (status === undefined)
+    return result(
+      "rejected",
+      `the CA could not validate the hostname (${detail})${remedyOf(type, host)}`,
+    );
+  if (status === 429 || type === "rateLimited") {
+    // A limit on a domain must not delay other domains. Only the text tells it from a limit on the account.
+    const isForHost =
+      type === "rateLimited" &&
+      !/new orders|new registrations|new accounts|service busy/i.test(detail);
+    return result(isForHost ? "delayed" : "outage", `the CA's rate limit was reached (${detail})`);
+  }
+  if (status >= 500) return result("outage", `the CA is unavailable (${detail})`);
+  if (type === "accountDoesNotExist")
+    return result("account-lost", `the CA does not know the account (${detail})`);
+  return result(
+    "rejected",
+    `the CA rejected the request (${detail})${type === "caa" ? remedyOf(type, host) : ""}`,
+  );
+}
+
+function remedyOf(type: string, host: string): string {
+  if (type === "caa") return `; allow this CA in the CAA records of ${host}`;
+  return `; check that every A and AAAA record of ${host} leads to a node with a proxy, and that its port 80 is reachable`;
+}
+
+type Circumstances = { settings: AcmeSettings; nowMs: UnixMs; previous: AcmeFailure | undefined };
+
+/** Returns the failure that pauses all orders. */
+export function accountFailure(diagnosis: Diagnosis, circumstances: Circumstances): AcmeFailure {
+  const { previous, nowMs } = circumstances;
+  // Concurrent orders report the same outage.
+  if (previous && previous.retryAtMs > nowMs + (diagnosis.retryAfterMs ?? 0)) return previous;
+  const delayMs = backOffMs(previous?.count ?? 0, OUTAGE_DELAY_MS.first, OUTAGE_DELAY_MS.max);
+  return failureOf(diagnosis, circumstances, nowMs + delayMs);
+}
+
+/** Returns the failure of one hostname. `expiresAtMs` is the expiry of its current certificate. */
+export function hostFailure(
+  diagnosis: Diagnosis,
+  circumstances: Circumstances & {
+    orderedAtMs: readonly UnixMs[];
+    expiresAtMs: UnixMs | undefined;
+  },
+): AcmeFailure {
+  const { previous, nowMs, orderedAtMs, expiresAtMs = 0 } = circumstances;
+  const count = previous?.count ?? 0;
+  const isAccountWide = diagnosis.kind === "outage" || diagnosis.kind === "account-lost";
+  const backOff = isAccountWide
+    ? backOffMs(count, OUTAGE_DELAY_MS.first, OUTAGE_DELAY_MS.max)
+    : backOffMs(2 * count, REJECTION_DELAY_MS.first, REJECTION_DELAY_MS.max);
+  // A short-lived certificate gets several attempts before it expires.
+  const untilExpiryMs =
+    expiresAtMs > nowMs ? Math.max((expiresAtMs - nowMs) / 4, REJECTION_DELAY_MS.first) : backOff;
+  const limitEndMs = isAccountWide
+    ? 0
+    : (orderedAtMs.at(-ORDERS_PER_HOUR_MAX) ?? -HOUR_MS) + HOUR_MS;
+  return failureOf(
+    diagnosis,
+    circumstances,
+    Math.max(nowMs + Math.min(backOff, untilExpiryMs), limitEndMs),
+  );
+}
+
+function failureOf(
+  { message, retryAfterMs }: Diagnosis,
+  { settings, nowMs, previous }: Circumstances,
+  retryAtMs: UnixMs,
+): AcmeFailure {
+  return {
+    message,
+    count: (previous?.count ?? 0) + 1,
+    retryAtMs: Math.ceil(Math.max(retryAtMs, nowMs + (retryAfterMs ?? 0))),
+    ...(retryAfterMs === undefined ? {} : { mustWaitUntilMs: nowMs + retryAfterMs }),
+    directoryUrl: settings.directoryUrl,
+    settingsDigest: settingsDigestOf(settings),
+  };
+}

@@ -1,0 +1,185 @@
+/** Runs one ACME order. Each step follows from the order's status at the CA, so any leader can resume it. */
+import { type Authorization, crypto as acmeCrypto, type Order } from "acme-client";
+import { recentOrders } from "../../../../core/certificates/limits.ts";
+import { type CertificateChange, updateCertificate } from "../../../../core/certificates/update.ts";
+import { ClusterError, reasonOf } from "../../../../core/errors.ts";
+import { SEAL_CONTEXTS } from "../../../../core/frozen.ts";
+import { newId, type UnixMs } from "../../../../core/ids.ts";
+import type {
+  AcmeAccount,
+  AcmeOrder,
+  IssuedCertificate,
+} from "../../../../core/objects/certificate.ts";
+import { type AcmeContext, clientOf, pauseAccount, resumeAccount } from "./account.ts";
+import { type AcmeClient, AcmeError, shorten } from "./acme.ts";
+import { diagnose, hostFailure, SlowOrderError } from "./failure.ts";
+import { readKeyPair } from "./key-pair.ts";
+import { pause } from "./pause.ts";
+import type { DueOrder } from "./plan.ts";
+
+const ORDER_TIMEOUT_MS = 180_000;
+const POLL_DELAY_MS = { first: 250, max: 5_000 };
+
+/**
+ * Obtains the certificate, or records why that failed.
+ * @throws {ClusterError} if the state cannot be changed, for example because it no longer matches `due`.
+ */
+export async function runOrder(
+  context: AcmeContext,
+  account: AcmeAccount,
+  due: DueOrder,
+): Promise<void> {
+  const { manager, settings, signal, nowMs, log } = context;
+  const { host, record } = due;
+  const acme = clientOf(context, account);
+  const { id, orderedAtMs } = await begin(context, due);
+  const save = async (change: CertificateChange) => {
+    if (!signal.aborted) await manager.propose([updateCertificate({ id }, change)]);
+  };
+  let order = record?.order;
+  try {
+    if (!order) {
+      order = await createOrder(context, acme, { id, host });
+      await save({ order });
+    }
+    const issued = await complete(context, acme, { id, host, order });
+    const event = `${record?.issued ? "renewed" : "issued"} by ${issued.issuer}, valid until ${new Date(issued.notAfterMs).toISOString()}`;
+    await save({
+      issued,
+      order: undefined,
+      failure: undefined,
+      isRenewalRequested: undefined,
+      event,
+    });
+    log.info({ host }, `Certificate ${event}`);
+  } catch (error) {
+    if (signal.aborted) return;
+    if (error instanceof ClusterError) throw error;
+    const diagnosis = diagnose(error, host);
+    const { kind, message } = diagnosis;
+    const isAccountWide = kind === "outage" || kind === "account-lost";
+    log.warn({ host, err: message }, "Failed to obtain a certificate");
+    // The pause is stored first, so that a leader change in between cannot lose it.
+    if (isAccountWide) await pauseAccount(context, diagnosis);
+    const circumstances = { settings, nowMs: nowMs(), previous: record?.failure, orderedAtMs };
+    await save({
+      failure: hostFailure(diagnosis, {
+        ...circumstances,
+        expiresAtMs: record?.issued?.notAfterMs,
+      }),
+      order: kind === "rejected" || kind === "account-lost" ? undefined : order,
+      // An outage must not use up the limit with orders that the CA never received.
+      orderedAtMs: isAccountWide && !order ? orderedAtMs.slice(0, -1) : orderedAtMs,
+      event: `order failed: ${message}`,
+    });
+    if (isAccountWide) return;
+  }
+  if (account.failure) await resumeAccount(context);
+}
+
+/** Records the attempt. The proposal is rejected if the record has changed, so two leaders cannot both order. */
+async function begin({ manager, random, nowMs }: AcmeContext, { host, stack, record }: DueOrder) {
+  const earlier = recentOrders(record ?? {}, nowMs());
+  const orderedAtMs: UnixMs[] = record?.order ? earlier : [...earlier, nowMs()];
+  const id = record?.id ?? newId(random);
+  const object = { id, source: "acme" as const, name: host, names: [host], stack, orderedAtMs };
+  await manager.propose([
+    record
+      ? updateCertificate(record, { stack, orderedAtMs })
+      : { type: "create", table: "certificate", object },
+  ]);
+  return { id, orderedAtMs };
+}
+
+type Subject = { id: string; host: string };
+
+async function createOrder(
+  { vault, settings }: AcmeContext,
+  { client }: AcmeClient,
+  { id, host }: Subject,
+): Promise<AcmeOrder> {
+  const sealedKey = vault.seal(
+    SEAL_CONTEXTS.certificateKey(id),
+    await acmeCrypto.createPrivateEcdsaKey(),
+  );
+  const { url } = await client.createOrder({ identifiers: [{ type: "dns", value: host }] });
+  return { url, directoryUrl: settings.directoryUrl, sealedKey };
+}
+
+async function complete(
+  context: AcmeContext,
+  acme: AcmeClient,
+  { id, host, order: { url, sealedKey, directoryUrl } }: Subject & { order: AcmeOrder },
+): Promise<IssuedCertificate> {
+  const { client } = acme;
+  const key = Buffer.from(context.vault.open(SEAL_CONTEXTS.certificateKey(id), sealedKey));
+  const wait = createPoller(context.signal);
+  const requested = new Set<string>();
+  for (;;) {
+    const order = await client.getOrder({ url } as Order);
+    if (order.status === "valid") {
+      const chain = await client.getCertificate(order);
+      return {
+        ...checkChain(chain, key, { host, nowMs: context.nowMs() }),
+        sealedKey,
+        directoryUrl,
+      };
+    }
+    if (order.status === "ready") {
+      const [, csr] = await acmeCrypto.createCsr({ altNames: [host] }, key);
+      await client.finalizeOrder(order, csr);
+    } else if (order.status !== "processing") {
+      const authorizations = await client.getAuthorizations(order);
+      const error = validationError(order, authorizations);
+      if (error) throw error;
+      for (const challenge of authorizations.flatMap(challengeOf)) {
+        // Some CAs list a challenge as pending while they validate it.
+        if (challenge.status !== "pending" || requested.has(challenge.url)) continue;
+        requested.add(challenge.url);
+        await client.completeChallenge(challenge);
+      }
+    }
+    await wait(acme.retryAfterMs());
+  }
+}
+
+function challengeOf({ status, challenges }: Authorization) {
+  if (status !== "pending") return [];
+  const challenge = challenges.find(({ type }) => type === "http-01");
+  if (!challenge) throw new AcmeError(undefined, "it offers no HTTP-01 challenge", { status: 400 });
+  return [challenge];
+}
+
+function validationError(order: Order, authorizations: Authorization[]): AcmeError | undefined {
+  const failed = authorizations.find(({ status }) => status !== "pending" && status !== "valid");
+  const problem = failed?.challenges.find(({ error }) => error)?.error;
+  if (problem) return new AcmeError(problem, "no reason given");
+  if (!failed && order.status === "pending") return undefined;
+  return new AcmeError(order.error, "the order has expired or is invalid", { status: 400 });
+}
+
+/** Returns a function that waits before the next poll, and throws once the order has taken too long. */
+function createPoller(signal: AbortSignal) {
+  const deadlineMs = performance.now() + ORDER_TIMEOUT_MS;
+  let delayMs = POLL_DELAY_MS.first;
+  return async (retryAfterMs: number | undefined) => {
+    const waitMs = Math.max(delayMs, retryAfterMs ?? 0);
+    if (performance.now() + waitMs > deadlineMs) throw new SlowOrderError(retryAfterMs);
+    await pause(waitMs, signal);
+    delayMs = Math.min(delayMs * 1.5, POLL_DELAY_MS.max);
+  };
+}
+
+function checkChain(chain: unknown, key: Buffer, { host, nowMs }: { host: string; nowMs: UnixMs }) {
+  try {
+    const { keyPem: _, names, ...issued } = readKeyPair(String(chain), key.toString(), nowMs);
+    if (!names.includes(host)) throw new Error(`it is for ${names.join(", ")}`);
+    return issued;
+  } catch (error) {
+    throw new AcmeError(
+      undefined,
+      `it returned an unusable certificate: ${shorten(reasonOf(error))}`,
+      { status: 400 },
+    );
+  }
+}

@@ -1,0 +1,115 @@
+/** Builds the store actions that enable, change and disable ingress. The settings and the service change together. */
+import { ClusterError } from "../../../../core/errors.ts";
+import type { ServiceId, UnixMs } from "../../../../core/ids.ts";
+import { proxyServiceOf } from "../../../../core/ingress/proxy-service.ts";
+import { type IngressSettings, PROXY_SERVICE_NAME } from "../../../../core/objects/ingress.ts";
+import {
+  isUpdateActive,
+  isUpdateUnfinished,
+  type ServiceSpec,
+} from "../../../../core/objects/service.ts";
+import { isSameSpec } from "../../../../core/placement/task-dirty.ts";
+import type { StoreAction } from "../../../../core/store/action.ts";
+import { INGRESS_LEVEL, requireLevel } from "../../../../core/store/levels.ts";
+import type { ClusterView } from "../../../../core/store/view.ts";
+import {
+  createServiceAction,
+  updateAction,
+  withAuth,
+} from "../../../specs/validate/service-change.ts";
+import { validateServiceSpec } from "../../../specs/validate/validate.ts";
+import { proxyServiceSpec } from "./proxy-service.ts";
+import { type IngressRequest, mergeSettings } from "./settings.ts";
+
+export type EnableTools = {
+  nowMs: UnixMs;
+  newServiceId: ServiceId;
+  /** Encrypted registry credentials for the image. */
+  auth: string | undefined;
+  /** Replaces the name of an image that the cluster stores with its reference. */
+  resolveImage(spec: ServiceSpec): ServiceSpec;
+};
+
+export function enableActions(
+  view: ClusterView,
+  request: IngressRequest,
+  tools: EnableTools,
+): StoreAction[] {
+  requireLevel(view, INGRESS_LEVEL, "HTTP ingress");
+  const { id = "", version = 0, ingress: current } = view.cluster() ?? {};
+  const ingress = mergeSettings(request, current);
+  const service = proxyServiceOf(view);
+  if (!service && view.serviceByName(PROXY_SERVICE_NAME)) {
+    throw new ClusterError(
+      "name-conflict",
+      `Cannot enable ingress: the proxy needs the service name ${PROXY_SERVICE_NAME}, which is in use: remove that service`,
+    );
+  }
+  requireFreePorts(view, ingress);
+  const spec = specOf(ingress, request, service?.spec, tools);
+  validateServiceSpec(view, spec, service);
+  const actions: StoreAction[] = [
+    { type: "update", table: "cluster", id, ifVersion: version, set: { ingress } },
+  ];
+  if (!service)
+    return [...actions, createServiceAction(view, tools.newServiceId, spec, tools.nowMs)];
+  const isPaused = isUpdateUnfinished(service) && !isUpdateActive(service);
+  if (!isPaused && isSameSpec(service.spec, spec)) return actions;
+  const options = { version: service.version, nowMs: tools.nowMs };
+  return [...actions, updateAction(view, service, spec, options)];
+}
+
+export function disableActions(view: ClusterView): StoreAction[] {
+  const { id = "", ingress } = view.cluster() ?? {};
+  const service = proxyServiceOf(view);
+  const actions: StoreAction[] = [];
+  if (ingress) actions.push({ type: "update", table: "cluster", id, set: {}, unset: ["ingress"] });
+  if (service) actions.push({ type: "remove", table: "service", id: service.id });
+  return actions;
+}
+
+function specOf(
+  settings: IngressSettings,
+  request: IngressRequest,
+  current: ServiceSpec | undefined,
+  { auth, resolveImage }: EnableTools,
+): ServiceSpec {
+  const { Image, PullOptions } = current?.TaskTemplate.ContainerSpec ?? {};
+  // Only an explicit name selects a stored image. A deployer can push any name, and the proxy has the private keys.
+  const spec =
+    request.Image === undefined
+      ? proxyServiceSpec({ ...settings, image: Image ?? settings.image })
+      : resolveImage(proxyServiceSpec(settings));
+  const ForceUpdate = (current?.TaskTemplate.ForceUpdate ?? 0) + (request.Restart ? 1 : 0);
+  // The host's network needs no mapping. The entries reserve the ports in the store and in the scheduler.
+  const Ports = [settings.httpPort, settings.httpsPort].map(
+    (port) =>
+      ({ Protocol: "tcp", TargetPort: port, PublishedPort: port, PublishMode: "host" }) as const,
+  );
+  return withAuth(
+    {
+      ...spec,
+      TaskTemplate: { ...spec.TaskTemplate, Runtime: "container", ForceUpdate },
+      EndpointSpec: { Ports },
+    },
+    auth ?? PullOptions?.RegistryAuth,
+  );
+}
+
+/** The routing mesh would take the connections before they reach the proxy. */
+function requireFreePorts(view: ClusterView, { httpPort, httpsPort }: IngressSettings): void {
+  for (const { spec, endpoint } of view.services()) {
+    const taken = endpoint?.ports.find(
+      ({ Protocol, PublishMode, PublishedPort }) =>
+        Protocol === "tcp" &&
+        PublishMode === "ingress" &&
+        [httpPort, httpsPort].includes(PublishedPort),
+    );
+    if (!taken) continue;
+    const flag = taken.PublishedPort === httpPort ? "--http-port" : "--https-port";
+    throw new ClusterError(
+      "name-conflict",
+      `Cannot enable ingress: service ${spec.Name} publishes port ${taken.PublishedPort}: unpublish it, or choose another port with ${flag}`,
+    );
+  }
+}

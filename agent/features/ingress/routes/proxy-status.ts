@@ -1,0 +1,101 @@
+/** Describes each node's proxy, from its task and from the node's own report. No I/O. */
+import { proxyServiceOf } from "../../../../core/ingress/proxy-service.ts";
+import { PROXY_SERVICE_NAME } from "../../../../core/objects/ingress.ts";
+import type { NodeObject } from "../../../../core/objects/node.ts";
+import type { Service } from "../../../../core/objects/service.ts";
+import { isTaskDead, type Task } from "../../../../core/objects/task.ts";
+import { matchesConstraints } from "../../../../core/placement/constraint.ts";
+import { shouldRun } from "../../../../core/placement/slot.ts";
+import { isTaskDirty } from "../../../../core/placement/task-dirty.ts";
+import { INGRESS_LEVEL, nodeLevel } from "../../../../core/store/levels.ts";
+import type { ClusterView } from "../../../../core/store/view.ts";
+import type { RpcMethods } from "../../../../net/rpc/methods.ts";
+import { nodeName } from "../../../specs/request/lookup.ts";
+import type { ProxyInfo } from "../../../specs/ingress.ts";
+
+export type ProxyReport = RpcMethods["proxies"]["result"]["nodes"][number];
+
+type Verdict = Pick<ProxyInfo, "State" | "Problem">;
+
+/** Lists the nodes that match the proxy's constraints. */
+export function proxyInfos(view: ClusterView, reports: readonly ProxyReport[]): ProxyInfo[] {
+  const service = proxyServiceOf(view);
+  if (!service) return [];
+  const reportOf = new Map(reports.map((report) => [report.nodeId, report]));
+  const tasksOf = Map.groupBy(view.tasksByService(service.id), ({ nodeId }) => nodeId);
+  const constraints = service.spec.TaskTemplate.Placement?.Constraints ?? [];
+  return view
+    .nodes()
+    .filter((node) => matchesConstraints(constraints, node))
+    .map((node) => {
+      const report = reportOf.get(node.id);
+      const tasks = tasksOf.get(node.id) ?? [];
+      const reason = whyUnavailable(node, tasks);
+      return {
+        NodeID: node.id,
+        Hostname: nodeName(node),
+        ...(reason === undefined
+          ? verdictOf(view, service, tasks, report)
+          : ({ State: "unavailable", Problem: reason } as const)),
+        ...(report?.haproxyVersion && {
+          HAProxyVersion: report.haproxyVersion,
+          OldWorkers: report.oldWorkers,
+        }),
+      };
+    })
+    .sort((a, b) => (a.Hostname < b.Hostname ? -1 : 1));
+}
+
+function whyUnavailable(node: NodeObject, tasks: readonly Task[]): string | undefined {
+  const { Availability } = node.spec;
+  if (node.status.state !== "ready") return `the node's state is ${node.status.state}`;
+  if (nodeLevel(node) < INGRESS_LEVEL) return "the node's shoal is too old for ingress: upgrade it";
+  const isKept = Availability === "active" || (Availability === "pause" && tasks.some(isActive));
+  return isKept ? undefined : `the node's availability is ${Availability}`;
+}
+
+function isActive(task: Task): boolean {
+  return shouldRun(task) && !isTaskDead(task.status.state);
+}
+
+function verdictOf(
+  view: ClusterView,
+  service: Service,
+  tasks: readonly Task[],
+  report: ProxyReport | undefined,
+): Verdict {
+  const isCurrent = (task: Task) => !isTaskDirty(view, service, task);
+  const running = tasks.find((task) => isActive(task) && task.status.state === "running");
+  const problem = report?.problem === undefined ? {} : { Problem: report.problem };
+  if (running && report?.isServing) {
+    if (isCurrent(running)) return { State: "serving", ...problem };
+    return service.updateStatus?.state === "paused"
+      ? { State: "serving", Problem: "it has the previous settings, because the update has paused" }
+      : { State: "starting" };
+  }
+  if (running) return { State: report?.problem === undefined ? "starting" : "failed", ...problem };
+  const error = tasks
+    .filter((task) => isCurrent(task) && task.status.err !== undefined)
+    .filter(({ status }) => ["pending", "failed", "rejected"].includes(status.state))
+    .sort((a, b) => b.status.atMs - a.status.atMs)[0]?.status.err;
+  if (error === undefined) return { State: "starting" };
+  const detail = report?.problem === undefined ? "" : `; ${report.problem}`;
+  return { State: "failed", Problem: `${error}${detail} (see shoal why ${PROXY_SERVICE_NAME})` };
+}
+
+/** Returns one sentence for each problem, with the nodes that have it. */
+export function proxyProblems(proxies: readonly ProxyInfo[]): string[] {
+  if (proxies.length === 0) {
+    return [
+      'No node matches the constraints of the proxy: change them with "shoal ingress enable"',
+    ];
+  }
+  const affected = proxies.filter(({ Problem }) => Problem !== undefined);
+  return [...Map.groupBy(affected, ({ State, Problem }) => `${State} ${Problem}`).values()].map(
+    (group) => {
+      const nodes = group.map(({ Hostname }) => Hostname).join(", ");
+      const subject = group[0]?.State === "serving" ? "The proxy" : "No proxy is serving";
+      return `${subject} on ${nodes}: ${group[0]?.Problem}`;
+    },
+  );
+}

@@ -1,0 +1,90 @@
+/** Describes the HTTP routes of services, with the reasons why a route does not work. No I/O. */
+import type { UnixMs } from "../../../../core/ids.ts";
+import { readCertificateStatuses } from "../../../../core/ingress/certificate-status.ts";
+import { declaredRoutes, ROUTE_LABELS, routeName } from "../../../../core/ingress/labels.ts";
+import type { IngressSettings, Route } from "../../../../core/objects/ingress.ts";
+import { mayServe } from "../../../../core/objects/node.ts";
+import type { Service } from "../../../../core/objects/service.ts";
+import type { Task } from "../../../../core/objects/task.ts";
+import { shouldRun } from "../../../../core/placement/slot.ts";
+import type { ClusterView } from "../../../../core/store/view.ts";
+import type { RouteInfo } from "../../../specs/ingress.ts";
+
+export function routeInfos(
+  view: ClusterView,
+  services: readonly Service[],
+  nowMs: UnixMs,
+): RouteInfo[] {
+  const routed = services.filter(({ routing }) => routing !== undefined);
+  if (routed.length === 0) return [];
+  const certificateOf = readCertificateStatuses(view, nowMs);
+  const settings = view.cluster()?.ingress;
+  return routed
+    .flatMap(({ id, spec, routing }) => {
+      const { owner = "", routes = [], problems = [] } = routing ?? {};
+      const held = new Set(routes.map(routeName));
+      const ready = view.tasksByService(id).filter((task) => isReady(view, task));
+      return declaredRoutes(spec).routes.map((route): RouteInfo => {
+        const IsActive = held.has(routeName(route));
+        const status = IsActive && route.tls !== "off" && certificateOf(route.host, owner);
+        const isFine = !status || (status.state === "valid" && !status.needsAttention);
+        return {
+          URL: urlOf(route, settings),
+          Host: route.host,
+          Path: route.path,
+          Service: spec.Name,
+          ...(owner === "" ? {} : { Stack: owner }),
+          Port: route.port,
+          Protocol: route.protocol,
+          TLS: route.tls,
+          IsActive,
+          ReadyTasks: ready.length,
+          ...(status && {
+            Certificate: {
+              State: status.state,
+              ...(status.source && { Source: status.source }),
+              ...(status.expiresAtMs && { ExpiresAt: new Date(status.expiresAtMs).toISOString() }),
+              Message: status.message,
+            },
+          }),
+          Problems: IsActive
+            ? [...taskProblems(spec.Name, route, ready), ...(isFine ? [] : [status.message])]
+            : problems
+                .filter((text) => isAbout(text, route))
+                .map((text) => `Service ${spec.Name} is waiting for a route: ${text}`),
+        };
+      });
+    })
+    .sort((a, b) => (`${a.Host} ${a.Path}` < `${b.Host} ${b.Path}` ? -1 : 1));
+}
+
+function isAbout(problem: string, route: Route): boolean {
+  const [, subject] = problem.split(" ", 2);
+  return subject === route.host || subject === routeName(route);
+}
+
+function isReady(view: ClusterView, task: Task): boolean {
+  const { state, hasExited } = task.status;
+  return (
+    shouldRun(task) && state === "running" && !hasExited && mayServe(view.node(task.nodeId ?? ""))
+  );
+}
+
+function taskProblems(service: string, { port }: Route, ready: readonly Task[]): string[] {
+  if (ready.length === 0) {
+    return [`Service ${service} has no ready task, so its routes return status 503`];
+  }
+  const isClosed = ({ status }: Task) =>
+    status.portsSeen?.some((seen) => seen.port === `${port}/tcp` && !seen.isOpen);
+  return ready.some(isClosed)
+    ? [
+        `Tasks of ${service} do not listen on port ${port}: check the label ${ROUTE_LABELS.port}, and that the application does not listen only on 127.0.0.1`,
+      ]
+    : [];
+}
+
+function urlOf({ host, path, tls }: Route, settings: IngressSettings | undefined): string {
+  const [scheme, port, usual] =
+    tls === "off" ? ["http", settings?.httpPort, 80] : ["https", settings?.httpsPort, 443];
+  return `${scheme}://${host}${port === undefined || port === usual ? "" : `:${port}`}${path}`;
+}

@@ -1,0 +1,278 @@
+/** Checks the services and the deployments that they belong to. */
+import { roughDuration } from "../../../../core/ingress/certificate-status.ts";
+import type { OverviewFailure, OverviewService } from "../../../specs/overview.ts";
+import { checkJob } from "./check-jobs.ts";
+import {
+  addFinding,
+  addMissing,
+  type CheckContext,
+  MINUTE_MS,
+  serviceAlertId,
+  serviceSubject,
+  wasRoot,
+} from "./check.ts";
+import {
+  crashLoopOf,
+  failureFields,
+  isOverdue,
+  isPending,
+  outageFields,
+  PENDING_MS,
+  type ServiceProblem,
+  type ServiceTasks,
+  sortTasks,
+  STARTING_MS,
+  waitReason,
+  whyRemedy,
+} from "./service-tasks.ts";
+
+const OOM_SHOWN_MS = 10 * MINUTE_MS;
+/** Gives the orchestrator time to pause or roll back an update at its progress deadline. */
+const STUCK_MARGIN_MS = 5 * MINUTE_MS;
+const PROGRESS_TIMEOUT_DEFAULT_MS = 10 * MINUTE_MS;
+
+/** Returns the sorted tasks of each service by its ID, for later checks. */
+export function checkServices(context: CheckContext): Map<string, ServiceTasks> {
+  const { services = [], tasks = [] } = context.observations.overview ?? {};
+  const byService = Map.groupBy(tasks, ({ serviceId }) => serviceId);
+  const sorted = new Map<string, ServiceTasks>();
+  for (const service of services) {
+    const own = sortTasks(context, service, byService.get(service.id) ?? []);
+    sorted.set(service.id, own);
+    const problem = service.mode.endsWith("job")
+      ? checkJob(context, own)
+      : checkService(context, own);
+    if (problem)
+      addFinding(context, {
+        id: serviceAlertId(service.id),
+        subject: serviceSubject(service),
+        ...problem,
+      });
+  }
+  linkDependencies(context, sorted);
+  return sorted;
+}
+
+function checkService(context: CheckContext, tasks: ServiceTasks): ServiceProblem | undefined {
+  const { service, failures } = tasks;
+  const { nowMs } = context;
+  if (service.wanted === 0) return undefined;
+  const oom = failures.find(
+    (failure) => failure.isOomKilled && nowMs - failure.atMs < OOM_SHOWN_MS,
+  );
+  const stuck = checkUpdate(tasks, nowMs);
+  const loop = checkCrashLoop(tasks, nowMs);
+  if (stuck) return { ...stuck, severity: loop?.severity ?? stuck.severity };
+  if (loop) return loop;
+  const missing = checkReplicas(context, tasks);
+  if (!oom || (missing && (missing.causeIds || !missing.isExpected))) return missing;
+  return { ...oomFields(service, oom), severity: "warning", sinceMs: oom.atMs };
+}
+
+function oomFields({ name }: OverviewService, failure: OverviewFailure) {
+  return {
+    kind: "oom-kill" as const,
+    title: `${name} ran out of memory`,
+    ...failureFields(failure),
+    remedy: failure.error.includes("no memory limit")
+      ? `Its host ran out of memory. Reserve enough with "docker service update --reserve-memory SIZE ${name}"`
+      : `Reduce its memory usage, or raise the limit with "docker service update --limit-memory SIZE ${name}"`,
+  };
+}
+
+function checkCrashLoop(tasks: ServiceTasks, nowMs: number): ServiceProblem | undefined {
+  const loop = crashLoopOf(tasks, nowMs);
+  if (!loop) return undefined;
+  const { service, failures } = tasks;
+  const [last] = failures;
+  // The number of running tasks would make the severity flap.
+  const severity = loop.replicas >= service.wanted ? "critical" : "warning";
+  const base = { severity, sinceMs: loop.firstAtMs } as const;
+  if (last?.isOomKilled)
+    return {
+      ...base,
+      ...oomFields(service, last),
+      title: `${service.name} keeps running out of memory`,
+    };
+  return {
+    ...base,
+    kind: "crash-loop",
+    title: `${service.name} is in a crash loop`,
+    ...(last ? failureFields(last) : { reason: "Its tasks keep exiting" }),
+    remedy: whyRemedy(service),
+  };
+}
+
+function checkUpdate(tasks: ServiceTasks, nowMs: number): ServiceProblem | undefined {
+  const { service, all, failures, starting, failedNode } = tasks;
+  const { name, update, running, stack } = service;
+  if (!update || update.state.endsWith("completed") || update.isAwaitingPromotion) return undefined;
+  const noun = update.state.startsWith("rollback") ? "rollback" : "update";
+  const rollback =
+    stack === undefined ? `docker service rollback ${name}` : `shoal stack rollback ${stack}`;
+  const base = {
+    kind: "update-stuck",
+    severity: running === 0 ? "critical" : "warning",
+    remedy:
+      noun === "update"
+        ? `Fix the cause and update again, or run "${rollback}"`
+        : whyRemedy(service),
+  } as const;
+  if (update.state.endsWith("paused")) {
+    const [last] = failures;
+    return {
+      ...base,
+      title: `The ${noun} of ${name} is paused`,
+      ...(last ? failureFields(last) : { reason: update.message }),
+      sinceMs: service.changedAtMs ?? update.startedAtMs,
+    };
+  }
+  const progressAtMs = all.reduce(
+    (ms, { state, sinceMs }) => (state === "running" ? Math.max(ms, sinceMs) : ms),
+    Math.max(update.startedAtMs, update.batches?.[0]?.atMs ?? 0),
+  );
+  const timeoutMs = (update.progressTimeoutMs ?? PROGRESS_TIMEOUT_DEFAULT_MS) + STUCK_MARGIN_MS;
+  if (nowMs - progressAtMs < timeoutMs) return undefined;
+  const [waiting] = starting;
+  return {
+    ...base,
+    title: `The ${noun} of ${name} is stuck`,
+    reason: `No progress for ${roughDuration(nowMs - progressAtMs)}: ${waiting ? waitReason(waiting) : update.message}`,
+    sinceMs: progressAtMs,
+    ...(failedNode ? outageFields(tasks, failedNode) : {}),
+  };
+}
+
+function checkReplicas(context: CheckContext, tasks: ServiceTasks): ServiceProblem | undefined {
+  const { service, all, lost, starting, failedNode, failures } = tasks;
+  const { name, running, wanted, idle = 0, changedAtMs = 0 } = service;
+  const isFiring = wasRoot(context, serviceAlertId(service.id));
+  const isHeld = !isFiring && all.some(({ isIdle }) => isIdle);
+  if (running + idle >= wanted && !isHeld) return undefined;
+  const { nowMs } = context;
+  const base = {
+    kind: "service-unavailable",
+    severity: running === 0 ? "critical" : "warning",
+    title:
+      running === 0
+        ? `${name} is not running`
+        : `${name} has ${running} of ${wanted} tasks running`,
+    remedy: whyRemedy(service),
+  } as const;
+  // A task that has been held back looks overdue at the moment of its release.
+  if (running + idle >= wanted)
+    return { ...base, reason: "Its tasks are held back", isExpected: true };
+  // An alert ends when the tasks run, not when another attempt to start them begins.
+  const overdue = starting.filter((task) => isFiring || isOverdue(task, nowMs));
+  if (failedNode && (lost.length > 0 || overdue.length > 0 || starting.some(isPending)))
+    return { ...base, ...outageFields(tasks, failedNode) };
+  const [last] = failures;
+  const [oldest] = overdue;
+  if (oldest) {
+    const stopping = new Set(
+      all.filter(({ desired }) => desired === "shutdown").map((task) => task.name),
+    );
+    const blocked = overdue.find(
+      (task) => !stopping.has(task.name) || nowMs - task.sinceMs >= STARTING_MS,
+    );
+    if (!blocked && !isFiring)
+      return { ...base, reason: "The previous tasks are still stopping", isExpected: true };
+    const task = blocked ?? oldest;
+    const isRetry = last?.name === task.name && !isPending(task) && isFiring;
+    return {
+      ...base,
+      ...(isRetry ? failureFields(last) : { reason: waitReason(task) }),
+      sinceMs: task.sinceMs,
+    };
+  }
+  // A task can be in the state `running` without counting, for example while its node restarts the container.
+  const listed = all.filter(({ desired, isIdle }) => desired === "running" && !isIdle);
+  if (starting.length > 0 || listed.length + idle >= wanted) return undefined;
+  // No task is being started, so the restart policy has given up, or the orchestrator has not reacted yet.
+  const exit = last ?? service.failures[0];
+  const sinceMs = all.reduce(
+    (ms, task) => Math.max(ms, task.sinceMs),
+    Math.max(changedAtMs, exit?.atMs ?? 0),
+  );
+  if (!isFiring && nowMs - sinceMs < PENDING_MS) return undefined;
+  if (!exit) return { ...base, reason: "Its missing tasks have not been created" };
+  // Version 0.2.0 does not count the replicas that have finished as idle.
+  if (service.changedAtMs === undefined && exit.exitCode === 0 && exit.error === "finished")
+    return undefined;
+  const fields = failureFields(exit);
+  return {
+    ...base,
+    ...fields,
+    reason: `${fields.reason}. The restart policy allows no further attempt`,
+    remedy: `Fix the cause, and run "docker service update --force ${name}"`,
+    sinceMs: exit.atMs,
+  };
+}
+
+/**
+ * Groups a service under the service that it needs. That is either a declared dependency for which it waits, or a
+ * service of its stack that a node's outage took down before the crashes began.
+ */
+function linkDependencies(context: CheckContext, sorted: ReadonlyMap<string, ServiceTasks>): void {
+  const { findings } = context;
+  const byName = new Map(sorted.values().map(({ service }) => [service.name, service]));
+  const lostByStack = new Map<string, string>();
+  for (const { service, failedNode } of sorted.values()) {
+    const id = serviceAlertId(service.id);
+    const isLost =
+      failedNode && service.running === 0 && findings.get(id)?.kind === "service-unavailable";
+    if (isLost && service.stack !== undefined) lostByStack.set(service.stack, id);
+  }
+  for (const { service, starting } of sorted.values()) {
+    const finding = findings.get(serviceAlertId(service.id));
+    if (!finding || finding.causeIds) continue;
+    const dependencies = (service.dependsOn ?? []).flatMap((name) => byName.get(name) ?? []);
+    // The scheduler's message comes from core/placement/start-order.ts.
+    const awaitedName = /^waits for (?:the update of )?([\w.-]+)/.exec(
+      starting.find(isPending)?.message ?? "",
+    )?.[1];
+    const awaited = dependencies.find(({ name }) => name === awaitedName);
+    if (awaited) {
+      finding.causeIds = [serviceAlertId(awaited.id)];
+      // A stopped dependency has no alert of its own, and will not start by itself.
+      if (awaited.wanted > 0 && !awaited.job?.schedule) finding.isExpected = true;
+      continue;
+    }
+    const lostId = lostByStack.get(service.stack ?? "");
+    const isCrash = finding.kind === "crash-loop" || finding.kind === "job-failed";
+    if (lostId === undefined || !isCrash || wasRoot(context, finding.id)) continue;
+    const outage = findings.get(findings.get(lostId)?.causeIds?.[0] ?? "");
+    // A node is marked down a few seconds after its tasks have stopped responding.
+    if ((finding.sinceMs ?? 0) > (outage?.sinceMs ?? Infinity) - MINUTE_MS)
+      finding.causeIds = [lostId];
+  }
+}
+
+/** Reports a failed deployment only while one of its services has an alert, and groups those alerts under it. */
+export function checkDeployments(context: CheckContext): void {
+  const { deployments } = context.observations;
+  if (!deployments) {
+    addMissing(context, "deployments", ["deployment-failed"]);
+    return;
+  }
+  for (const { stack, revision, atMs, message, failedTaskId, serviceIds } of deployments) {
+    const broken = serviceIds
+      .flatMap((serviceId) => context.findings.get(serviceAlertId(serviceId)) ?? [])
+      .filter(({ isExpected }) => !isExpected);
+    const [first] = broken;
+    if (!first) continue;
+    const id = `deployment/${stack}`;
+    for (const finding of broken) finding.causeIds = [...(finding.causeIds ?? []), id];
+    addFinding(context, {
+      id,
+      kind: "deployment-failed",
+      severity: "warning",
+      subject: first.subject,
+      title: `The deployment of stack ${stack} failed`,
+      reason: `Revision ${revision}: ${message}`,
+      remedy: `Fix the cause and deploy again${revision > 1 ? `, or run "shoal stack rollback ${stack}"` : ""}`,
+      sinceMs: atMs,
+      ...(failedTaskId === undefined ? {} : { failedTaskId }),
+    });
+  }
+}

@@ -1,0 +1,187 @@
+/** Gathers a manager's observations and runs the health model on them. It is idle between requests. */
+import { ClusterError } from "../../../../core/errors.ts";
+import { heartbeatPeriodOf } from "../../../../core/objects/node-absence.ts";
+import type { RaftStatus } from "../../../../core/threads/protocol.ts";
+import type { ManagerStatus, NodeUsage } from "../../../../net/rpc/methods.ts";
+import type { Overview } from "../../../specs/overview.ts";
+import type { Alert, HealthReport } from "./alert.ts";
+import type { AlertMemory } from "./check.ts";
+import { type CacheDeps, type CachedView, createClusterCache } from "./cluster-cache.ts";
+import { type Assessment, assessHealth } from "./model.ts";
+import type { ManagerObservation, Observations } from "./observations.ts";
+import { observeBackups, observeCertificates, observeDeployments } from "./observe-state.ts";
+import { buildOverview, filterOverview } from "./overview.ts";
+import { createProbe, within } from "./probe.ts";
+import { groupAlerts } from "./report.ts";
+import { createUsageProbe } from "./usage-probe.ts";
+
+/** Longer than a manager without a leader waits before it serves its local state. */
+const READ_TIMEOUT_MS = 5_000;
+/** Longer than the leader waits for a node's usage. */
+const COMPLETE_WAIT_MS = 6_000;
+/** The leader responds within this time unless it has just failed. */
+const RAFT_WAIT_MS = 250;
+const RAFT_PERIOD_MS = 1_000;
+const MANAGERS_PERIOD_MS = 15_000;
+const MANAGERS_MAX_AGE_MS = 90_000;
+/** Thresholds in time are checked this often, if nothing else changes. */
+const EVALUATION_PERIOD_MS = 1_000;
+/** After a longer pause between reports, the previous alerts say nothing about the present. */
+const HISTORY_MAX_AGE_MS = 5 * 60_000;
+
+export type MonitorDeps = CacheDeps & {
+  localNode(): { leaderLostMs?: number };
+  clusterStatus(): Promise<RaftStatus>;
+  managers(): Promise<{ nodeId: string; status?: ManagerStatus }[]>;
+  use(request: { nodeId?: string }): Promise<NodeUsage[]>;
+  reportBug(where: string, error: unknown): void;
+  nowMs(): number;
+};
+
+export type ReportOptions = {
+  /** Limits the report to these stacks and the nodes that cause their alerts. */
+  stacks?: readonly string[] | undefined;
+  /** Waits a few seconds for observations that are being collected, instead of reporting their checks as unknown. */
+  shouldWait?: boolean;
+};
+
+export type HealthMonitor = {
+  /** Never fails or hangs: checks that cannot run are reported as unknown. The result must not be modified. */
+  report(options?: ReportOptions): Promise<HealthReport>;
+  /** @throws {ClusterError} if the cluster state cannot be read. */
+  overview(isVisible?: (stack: string | undefined) => boolean): Promise<Overview>;
+  /** Continues root alerts that another manager has reported, so that a leader change does not end them early. */
+  resume(alerts: Iterable<Pick<Alert, "id" | "kind" | "severity" | "subject">>): void;
+};
+
+/** The observations that depend only on the cluster state. */
+type StateObservations = Pick<Observations, "backups" | "deployments"> & {
+  overview: Overview;
+  usageHints: { readyCount: number; isMetered: boolean };
+};
+
+export function createHealthMonitor(
+  deps: MonitorDeps,
+  monotonicMs: () => number = () => performance.now(),
+): HealthMonitor {
+  const readCache = createClusterCache(deps);
+  const probeDeps = {
+    monotonicMs,
+    onBug: (error: unknown) => deps.reportBug("health monitor", error),
+  };
+  const raft = createProbe(() => deps.clusterStatus(), probeDeps);
+  const managers = createProbe(() => deps.managers(), probeDeps);
+  const usage = createUsageProbe(() => deps.use({}), probeDeps);
+  // The memo is weak, so that it is freed with the cache.
+  const memo = new WeakMap<object, StateObservations>();
+  let last:
+    | { key: string; atMs: number; assessment: Assessment; report?: HealthReport }
+    | undefined;
+  const resumed = new Map<string, AlertMemory>();
+
+  const observeState = (view: CachedView): StateObservations => {
+    const known = memo.get(view.identity);
+    if (known?.overview.index === view.index) return known;
+    const nodes = view.nodes();
+    const state = {
+      overview: buildOverview(view, deps.nowMs()),
+      backups: observeBackups(view),
+      deployments: observeDeployments(view),
+      usageHints: {
+        readyCount: nodes.filter(({ status }) => status.state === "ready").length,
+        isMetered: nodes.some((node) => heartbeatPeriodOf(node, 0) > 0),
+      },
+    };
+    memo.set(view.identity, state);
+    return state;
+  };
+
+  /** Returns the cluster state, or the reason why it cannot be read. */
+  const readState = async (): Promise<CachedView | string> => {
+    try {
+      return (
+        (await within(readCache(), READ_TIMEOUT_MS)) ??
+        `no response within ${READ_TIMEOUT_MS / 1_000} s`
+      );
+    } catch (error) {
+      if (!(error instanceof ClusterError)) throw error;
+      return error.message;
+    }
+  };
+
+  const observeManagers = (): ManagerObservation[] | undefined => {
+    const { members, leaderId } = raft.value(READ_TIMEOUT_MS + COMPLETE_WAIT_MS) ?? {};
+    const statuses = new Map(
+      managers.value(MANAGERS_MAX_AGE_MS)?.map((each) => [each.nodeId, each.status]),
+    );
+    return members
+      ?.filter(({ isLearner }) => !isLearner)
+      .map(({ nodeId, isReachable }) => ({
+        nodeId,
+        isReachable: nodeId === leaderId || isReachable,
+        status: statuses.get(nodeId),
+      }));
+  };
+
+  const assess = (view: CachedView | string): NonNullable<typeof last> => {
+    const { leaderLostMs } = deps.localNode();
+    const atMs = monotonicMs();
+    const stateKey = typeof view === "string" ? view : view.index;
+    const key = [stateKey, leaderLostMs === undefined, managers.version(), usage.version()].join();
+    if (last?.key === key && atMs - last.atMs < EVALUATION_PERIOD_MS && resumed.size === 0)
+      return last;
+    const nowMs = deps.nowMs();
+    const problems = Object.entries({
+      overview: typeof view === "string" ? view : undefined,
+      managers: raft.problem(),
+      usage: usage.problem(),
+    }).filter(([, problem]) => problem !== undefined);
+    const observations: Observations = {
+      ...(typeof view === "string"
+        ? {}
+        : { ...observeState(view), certificates: observeCertificates(view, nowMs) }),
+      leaderLostMs,
+      managers: observeManagers(),
+      usage: usage.value(),
+      problems: Object.fromEntries(problems),
+    };
+    const remembered = last && atMs - last.atMs < HISTORY_MAX_AGE_MS ? last.assessment.history : [];
+    const history = new Map([...remembered, ...resumed]);
+    resumed.clear();
+    last = { key, atMs, assessment: assessHealth(observations, nowMs, history) };
+    return last;
+  };
+
+  return {
+    report: async ({ stacks, shouldWait = false } = {}) => {
+      const raftAsked = raft.refresh(RAFT_PERIOD_MS);
+      const asked = [raftAsked, managers.refresh(MANAGERS_PERIOD_MS)];
+      await within(raftAsked, RAFT_WAIT_MS);
+      let view = await readState();
+      if (typeof view !== "string" && deps.localNode().leaderLostMs === undefined)
+        asked.push(usage.refresh(observeState(view).usageHints));
+      if (shouldWait && typeof view !== "string") {
+        await within(Promise.all(asked), COMPLETE_WAIT_MS);
+        view = await readState();
+      }
+      const current = assess(view);
+      if (stacks) return groupAlerts(current.assessment, stacks);
+      current.report ??= groupAlerts(current.assessment);
+      return current.report;
+    },
+    overview: async (isVisible) => {
+      const { overview } = observeState(await readCache());
+      return isVisible ? filterOverview(overview, isVisible) : overview;
+    },
+    resume: (alerts) => {
+      for (const { id, kind, severity, subject } of alerts)
+        resumed.set(id, {
+          kind,
+          subjectId: subject.id,
+          sinceMs: deps.nowMs(),
+          severity,
+          wasRoot: true,
+        });
+    },
+  };
+}

@@ -1,0 +1,71 @@
+/** The inputs of the health model. */
+import type { NodeUsage } from "../../../../net/rpc/methods.ts";
+import type { Overview } from "../../../specs/overview.ts";
+import type { AlertSubject } from "./alert.ts";
+
+/** The checks that need a missing observation are reported as unknown. */
+export type Observations = {
+  overview?: Omit<Overview, "index"> | undefined;
+  /** How long the observing manager has had no leader. The overview is then its last known state. */
+  leaderLostMs?: number | undefined;
+  /** The Raft voters. */
+  managers?: readonly ManagerObservation[] | undefined;
+  usage?: readonly UsageObservation[] | undefined;
+  backups?: readonly BackupObservation[] | undefined;
+  deployments?: readonly DeploymentObservation[] | undefined;
+  certificates?: CertificateObservations | undefined;
+  /** Why observations are missing. */
+  problems?: Partial<Record<ObservationName, string>>;
+};
+
+export type ObservationName =
+  | "overview"
+  | "managers"
+  | "usage"
+  | "backups"
+  | "deployments"
+  | "certificates";
+
+export type ManagerObservation = {
+  nodeId: string;
+  /** The leader's view, or without a leader the observing manager's. Undefined if neither knows. */
+  isReachable?: boolean | undefined;
+  /** The manager's own report. */
+  status?:
+    | {
+        disk?: { state: string; freeBytes: number };
+        apiCertificateEndMs?: number;
+        error?: string;
+      }
+    | undefined;
+};
+
+export type UsageObservation = Pick<NodeUsage, "nodeId" | "host" | "certificate" | "problem">;
+
+/** The backups of one service's volumes, or of the cluster state. */
+export type BackupObservation = {
+  subject: AlertSubject;
+  /** When the next scheduled run is due. This stays in the past until that run has started. */
+  dueAtMs?: number;
+  isRunning: boolean;
+  /** Present if the latest finished run has failed. */
+  failure?: { atMs: number; message: string };
+};
+
+/** A failed deployment that has been neither rolled back nor replaced. */
+export type DeploymentObservation = {
+  stack: string;
+  revision: number;
+  atMs: number;
+  message: string;
+  failedTaskId?: string;
+  /** The services that have neither converged nor been changed since, starting with the service that failed. */
+  serviceIds: string[];
+};
+
+export type CertificateObservations = {
+  /** The expiry of the cluster's root CA, if it can be read. */
+  rootEndMs?: number;
+  /** The routed hostnames whose certificate has a problem. */
+  ingress: { host: string; stack?: string; isUsable: boolean; message: string }[];
+};

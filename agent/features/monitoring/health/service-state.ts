@@ -1,0 +1,181 @@
+/** Derives the parts of a service's overview that need its task history, its spec or other objects. */
+import {
+  isScheduled,
+  SCHEDULE_LABEL,
+  TIME_ZONE_LABEL,
+} from "../../../../core/objects/job-schedule.ts";
+import { hasLeft } from "../../../../core/objects/node.ts";
+import { activeSpecsOf, isJob, type Service } from "../../../../core/objects/service.ts";
+import { isSlotStopped } from "../../../../core/objects/stateful.ts";
+import { isTaskDead, isUnschedulable, type Task } from "../../../../core/objects/task.ts";
+import { nextRunAtMs } from "../../../../core/orchestrator/scheduled-runs.ts";
+import { isDisconnected } from "../../../../core/placement/disconnected-tasks.ts";
+import { countsAsAttempt, mayRestart } from "../../../../core/placement/may-restart.ts";
+import { nodeFit } from "../../../../core/placement/node-fit.ts";
+import { hasCompleted, lastAttempts, lastRun } from "../../../../core/placement/service-status.ts";
+import { restartDelayMs, shouldRun, type Slot, slotsOf } from "../../../../core/placement/slot.ts";
+import { isSameTemplate } from "../../../../core/placement/task-dirty.ts";
+import { volumesOf } from "../../../../core/volumes/task-volumes.ts";
+import type { OverviewJob, OverviewService } from "../../../specs/overview.ts";
+import type { OverviewView } from "./cluster-cache.ts";
+import { findRepeatedExits } from "./repeated-exits.ts";
+
+/** A service that exits with 0 and restarts after at least this delay is a periodic task, as is common on Swarm. */
+const PERIODIC_DELAY_MS = 60_000;
+
+export type ServiceState = {
+  fields: Pick<OverviewService, "idle" | "job" | "awaitedNodeId" | "repeatedExits">;
+  idleTasks: ReadonlySet<Task>;
+  hasCurrentSpec: (task: Task) => boolean;
+};
+
+export function createServiceReader(
+  view: OverviewView,
+  nowMs: number,
+): (service: Service) => ServiceState {
+  const fences = view.operations().flatMap((each) => (each.state === "running" ? each.fenced : []));
+  const fencedVolumes = new Set(fences.map(({ name }) => name));
+  const isFenced = (task: Task) =>
+    fencedVolumes.size > 0 && volumesOf(task).some(({ name }) => fencedVolumes.has(name));
+  const findAwaitedNode = createAwaitedNodeFinder(view);
+
+  return (service) => {
+    const tasks = view.tasksByService(service.id);
+    const hasCurrentSpec = createSpecMatcher(service);
+    // Most services have only running tasks, so skip sorting them into slots.
+    const isSettled = tasks.every(
+      (task) => task.status.state === "running" && !task.recentFailures,
+    );
+    const slots = isSettled ? [] : slotsOf(tasks);
+    const idleSlots = slots.filter((slot) => isIdle(service, slot, isFenced));
+    const idle = isJob(service.spec) ? 0 : idleSlots.length;
+    const repeatedExits = findRepeatedExits(
+      slots.map((slot) => exitTimesOf(service, slot, hasCurrentSpec)),
+    );
+    const awaitedNodeId = findAwaitedNode(service, tasks);
+    return {
+      fields: {
+        ...(idle === 0 ? {} : { idle }),
+        ...(isJob(service.spec) ? { job: summarizeJob(view, service, nowMs) } : {}),
+        ...(awaitedNodeId === undefined ? {} : { awaitedNodeId }),
+        ...(repeatedExits ? { repeatedExits } : {}),
+      },
+      idleTasks: new Set(idleSlots.flatMap((slot) => slot.tasks)),
+      hasCurrentSpec,
+    };
+  };
+}
+
+/** Compares templates instead of spec versions, because scaling changes the version and a rollback gets a new one. */
+function createSpecMatcher(service: Service): (task: Task) => boolean {
+  const byVersion = new Map([[service.specVersion, true]]);
+  return ({ spec, specVersion, jobIteration }) => {
+    if (jobIteration !== undefined) return jobIteration === service.jobStatus?.iteration;
+    const isCurrent =
+      byVersion.get(specVersion) ??
+      activeSpecsOf(service).some(({ TaskTemplate }) => isSameTemplate(spec, TaskTemplate));
+    byVersion.set(specVersion, isCurrent);
+    return isCurrent;
+  };
+}
+
+function isPeriodic({ spec }: Service): boolean {
+  return restartDelayMs(spec.TaskTemplate.RestartPolicy) >= PERIODIC_DELAY_MS;
+}
+
+function isIdle(service: Service, slot: Slot, isFenced: (task: Task) => boolean): boolean {
+  const active = slot.tasks.filter((task) => shouldRun(task) && !isTaskDead(task.status.state));
+  if (active.some(({ status }) => status.state === "running")) return false;
+  if (isSlotStopped(service, slot.number) || active.some(isFenced)) return true;
+  const last = slot.tasks.findLast(({ status }) => isTaskDead(status.state));
+  if (last?.status.state !== "complete") return false;
+  if (active.length > 0)
+    return isPeriodic(service) && active.every(({ desiredState }) => desiredState === "ready");
+  // A global service does not count a finished slot as desired in the first place.
+  return (
+    slot.nodeId === undefined && !mayRestart(service.spec.TaskTemplate.RestartPolicy, last, [])
+  );
+}
+
+function exitTimesOf(
+  service: Service,
+  slot: Slot,
+  hasCurrentSpec: (task: Task) => boolean,
+): number[] {
+  const tasks = slot.tasks.filter(hasCurrentSpec);
+  const isSuccess = ({ status }: Task) => status.state === "complete";
+  if (isJob(service.spec) && tasks.some(isSuccess)) return [];
+  const exits = tasks.filter(
+    (task) => countsAsAttempt(task) && !(isSuccess(task) && isPeriodic(service)),
+  );
+  // The newest task remembers the failures that a short task history has already dropped.
+  const inherited = tasks.at(-1)?.recentFailures ?? [];
+  const byTask = new Map(inherited.map(({ taskId, atMs }) => [taskId, atMs]));
+  for (const { id, status } of exits) byTask.set(id, status.atMs);
+  // After a rollback, an earlier task with the same template may have failed only because of the other changes.
+  const { state = "", startedAtMs = 0 } = service.updateStatus ?? {};
+  return [...byTask.values()].filter((atMs) => !state.startsWith("rollback") || atMs > startedAtMs);
+}
+
+function summarizeJob(view: OverviewView, service: Service, nowMs: number): OverviewJob {
+  const { [SCHEDULE_LABEL]: schedule, [TIME_ZONE_LABEL]: timeZone = "UTC" } =
+    service.spec.Labels ?? {};
+  const nextAtMs = nextRunAtMs(view, service, nowMs);
+  const run = summarizeRun(view, service);
+  return {
+    ...(schedule === undefined ? {} : { schedule, timeZone }),
+    ...(nextAtMs === undefined ? {} : { nextRunAtMs: nextAtMs }),
+    ...(run ? { lastRun: run } : {}),
+  };
+}
+
+function summarizeRun(view: OverviewView, service: Service): OverviewJob["lastRun"] {
+  const run = lastRun(service, view.tasksByService(service.id));
+  const { iteration = 0, lastExecutionAtMs: startedAtMs = service.createdAtMs } =
+    service.jobStatus ?? {};
+  if (run.length === 0 && iteration === 0 && isScheduled(service.spec)) return undefined;
+  const endedAtMs = run.reduce((ms, { status }) => Math.max(ms, status.atMs), startedAtMs);
+  if (hasCompleted(service, view)) return { startedAtMs, endedAtMs, result: "succeeded" };
+  // A task on a down node may still complete.
+  const hasFailed = lastAttempts(service, view).some((task) => !isDisconnected(view, task));
+  return hasFailed
+    ? { startedAtMs, endedAtMs, result: "failed" }
+    : { startedAtMs, result: "running" };
+}
+
+function createAwaitedNodeFinder(view: OverviewView) {
+  const absent = view.nodes().filter((node) => node.status.state !== "ready" && !hasLeft(node));
+  const absentIds = new Set(absent.map(({ id }) => id));
+  const byConstraints = new Map<string, string | undefined>();
+
+  /** Returns an absent node that matches the service's constraints, if no available node does. */
+  const onlyMatchOf = (service: Service) => {
+    const constraints = service.spec.TaskTemplate.Placement?.Constraints ?? [];
+    const key = JSON.stringify(constraints);
+    if (!byConstraints.has(key)) {
+      const hasOpenNode = view.nodes().some((node) => nodeFit(service, node) === "open");
+      const isMatch = (node: (typeof absent)[number]) => nodeFit(service, node) === "closed";
+      byConstraints.set(key, hasOpenNode ? undefined : absent.find(isMatch)?.id);
+    }
+    return byConstraints.get(key);
+  };
+
+  return (service: Service, tasks: readonly Task[]): string | undefined => {
+    if (absent.length === 0) return undefined;
+    const waiting = tasks.filter(
+      (task) =>
+        shouldRun(task) && task.status.state !== "running" && !isTaskDead(task.status.state),
+    );
+    const wanted = waiting
+      .flatMap(({ slot, nodeId, movedFrom }) => [
+        nodeId,
+        service.slots?.[slot]?.nodeId,
+        movedFrom?.nodeId,
+      ])
+      .find((nodeId) => nodeId !== undefined && absentIds.has(nodeId));
+    if (wanted !== undefined) return wanted;
+    return isScheduled(service.spec) || waiting.some(isUnschedulable)
+      ? onlyMatchOf(service)
+      : undefined;
+  };
+}

@@ -1,0 +1,143 @@
+/** Builds the settings and credentials with which restic opens a repository. */
+import { z } from "zod";
+import { ClusterError } from "../../../../core/errors.ts";
+import { SEAL_CONTEXTS } from "../../../../core/frozen.ts";
+import type { BackupPolicy, ClusterBackup } from "../../../../core/objects/backup.ts";
+import type { Service } from "../../../../core/objects/service.ts";
+import { STACK_LABEL } from "../../../../core/objects/stack.ts";
+import type { ClusterView } from "../../../../core/store/view.ts";
+import { findBackupSecret } from "../../../../core/backups/secrets.ts";
+import type { RepositoryAccess } from "../../../../net/rpc/backup-schemas.ts";
+import { openRegistryAuth, openSecret, type Vault } from "../../../platform/sealing/vault.ts";
+import { isDirectoryRepository } from "../../../../core/objects/backup-labels.ts";
+import { decodeText } from "../../../platform/host/text-file.ts";
+
+const REQUIRED_VARIABLES = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"];
+const VARIABLES = [...REQUIRED_VARIABLES, "AWS_SESSION_TOKEN", "AWS_DEFAULT_REGION"];
+const VALUE_LENGTH_MAX = 4_096;
+
+/** Text from a secret or a file, and its name for error messages. */
+export type NamedText = { name: string; text: string };
+
+/**
+ * Returns restic's environment variables. Like restic's `--password-file`, it ignores space around the password.
+ * @throws {ClusterError} with code `invalid-argument`. The message never contains any of the text.
+ */
+export function resticEnv(password: NamedText, credentials?: NamedText): RepositoryAccess["env"] {
+  const invalid = ({ name }: NamedText, problem: string) =>
+    new ClusterError("invalid-argument", `${name} ${problem}`);
+  const RESTIC_PASSWORD = password.text.trim();
+  if (
+    RESTIC_PASSWORD === "" ||
+    RESTIC_PASSWORD.length > VALUE_LENGTH_MAX ||
+    /[\p{Cc}\uFFFD]/u.test(RESTIC_PASSWORD)
+  ) {
+    throw invalid(
+      password,
+      `must contain the repository's password: one line of 1 to ${VALUE_LENGTH_MAX} printable characters`,
+    );
+  }
+  const env: RepositoryAccess["env"] = { RESTIC_PASSWORD };
+  if (!credentials) return env;
+  for (const [index, line] of credentials.text.split("\n").entries()) {
+    if (/^\s*(?:#|$)/.test(line)) continue;
+    const [, name = "", , value = ""] =
+      /^\s*(?:export )?(\w+)=(["']?)([!-~]+?)\2\s*$/.exec(line) ?? [];
+    if (!VARIABLES.includes(name) || value.length > VALUE_LENGTH_MAX) {
+      throw invalid(
+        credentials,
+        `is invalid in line ${index + 1}: use NAME=VALUE with the names ${VARIABLES.join(", ")}`,
+      );
+    }
+    env[name] = value;
+  }
+  // Without both variables, restic would use the credentials of the host's cloud instance.
+  const missing = REQUIRED_VARIABLES.find((name) => env[name] === undefined);
+  if (missing !== undefined) throw invalid(credentials, `lacks the line ${missing}=...`);
+  return env;
+}
+
+/**
+ * Decodes a password or credentials. Replacing invalid bytes would change a password, so that plain restic could not
+ * open the repository with the same file.
+ */
+export function decodeKeys(name: string, bytes: Uint8Array): string {
+  const text = decodeText(bytes);
+  if (text !== undefined) return text;
+  throw new ClusterError(
+    "invalid-argument",
+    `${name} is not valid UTF-8 text: save it as UTF-8, or encode it with base64`,
+  );
+}
+
+/** Like `resticEnv`, for the contents of `--password-file` and `--credentials-file`. */
+export function repositoryEnv(
+  repository: string,
+  password: string,
+  credentials: string | undefined,
+): RepositoryAccess["env"] {
+  if (isDirectoryRepository(repository) !== (credentials === undefined)) {
+    const problem =
+      credentials === undefined
+        ? "an S3 repository needs credentials: specify"
+        : "a directory needs no credentials: remove";
+    throw new ClusterError("invalid-argument", `${problem} --credentials-file`);
+  }
+  return resticEnv(
+    { name: "the password file", text: password },
+    credentials === undefined ? undefined : { name: "the credentials file", text: credentials },
+  );
+}
+
+/** @throws {ClusterError} if one of the policy's secrets is missing or invalid. */
+export function serviceAccess(
+  view: ClusterView,
+  vault: Vault,
+  { spec }: Service,
+  { repository, image, passwordSecret, credentialsSecret }: BackupPolicy,
+): RepositoryAccess {
+  const read = (name: string): NamedText => {
+    const secret = findBackupSecret(view, spec.Labels?.[STACK_LABEL], name);
+    if (!secret) {
+      throw new ClusterError(
+        "failed-precondition",
+        `secret ${name} no longer exists: create it again`,
+      );
+    }
+    const { Data = "" } = openSecret(vault, secret.id, secret.spec);
+    return {
+      name: `secret ${name}`,
+      text: decodeKeys(`secret ${name}`, Buffer.from(Data, "base64")),
+    };
+  };
+  const env = resticEnv(
+    read(passwordSecret),
+    credentialsSecret ? read(credentialsSecret) : undefined,
+  );
+  const { Image, PullOptions } = spec.TaskTemplate.ContainerSpec;
+  // The service's registry credentials must not be sent to another registry.
+  if (!PullOptions || registryOf(Image) !== registryOf(image)) return { repository, image, env };
+  return {
+    repository,
+    image,
+    env,
+    registryAuth: openRegistryAuth(vault, PullOptions.RegistryAuth),
+  };
+}
+
+/** Returns the registry in an image name, or "" for the default registry. */
+function registryOf(image: string): string {
+  return /^(?:localhost|[^/]*[.:][^/]*)(?=\/)/.exec(image)?.[0] ?? "";
+}
+
+export function sealClusterKeys(vault: Vault, env: RepositoryAccess["env"]): string {
+  return vault.seal(SEAL_CONTEXTS.backupKeys, Buffer.from(JSON.stringify(env)));
+}
+
+export function clusterAccess(
+  vault: Vault,
+  { repository, image, sealedKeys }: ClusterBackup,
+): RepositoryAccess {
+  const text = Buffer.from(vault.open(SEAL_CONTEXTS.backupKeys, sealedKeys)).toString();
+  return { repository, image, env: z.record(z.string(), z.string()).parse(JSON.parse(text)) };
+}

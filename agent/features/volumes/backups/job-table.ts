@@ -1,0 +1,97 @@
+/**
+ * The restic jobs of this node. The leader repeats the same request to poll a job, so a lost response or a new leader
+ * finds the job that is already running, and a restarted agent starts it again.
+ */
+import { ClusterError, reasonOf } from "../../../../core/errors.ts";
+import {
+  JOB_MESSAGE_LENGTH_MAX,
+  type JobRequest,
+  type JobStatus,
+} from "../../../../net/rpc/backup-schemas.ts";
+import { isListing, type JobContext, runJob } from "./jobs.ts";
+
+/** A job is aborted if no manager has polled it for this long. */
+export const JOB_LEASE_MS = 45_000;
+/** How long a request waits for the job to end. */
+const POLL_WAIT_MS = 1_000;
+/** How long the outcome of a job is kept, so that a repeated request does not run it again. */
+const OUTCOME_KEPT_MS = 120_000;
+/** The limit applies separately to listings, which viewers can start, and to the jobs of operations. */
+const RUNNING_JOBS_MAX = 8;
+
+type Entry = {
+  status: JobStatus;
+  isListing: boolean;
+  isRunning: boolean;
+  abort: AbortController;
+  lease: NodeJS.Timeout;
+  ended: Promise<void>;
+};
+
+export type JobTable = (request: JobRequest) => Promise<JobStatus>;
+
+export function createJobTable(
+  node: Pick<JobContext, "socketPath" | "nodeId">,
+  { run = runJob, leaseMs = JOB_LEASE_MS } = {},
+): JobTable {
+  const entries = new Map<string, Entry>();
+
+  const start = (request: JobRequest): Entry => {
+    const abort = new AbortController();
+    const abortAfter = (delayMs: number, message: string) =>
+      setTimeout(() => abort.abort(new ClusterError("deadline", message)), delayMs);
+    const deadline = abortAfter(
+      request.timeoutMs,
+      `restic did not finish within ${request.timeoutMs / 1_000} s: check the repository, or raise the backup timeout`,
+    );
+    const onProgress: JobContext["onProgress"] = (progress) => {
+      if (entry.isRunning) entry.status = { progress };
+    };
+    const ended = run({ ...node, signal: abort.signal, onProgress }, request)
+      .then(
+        (result): JobStatus => ({ result }),
+        (error: unknown): JobStatus => ({
+          error: reasonOf(abort.signal.reason ?? error).slice(0, JOB_MESSAGE_LENGTH_MAX),
+        }),
+      )
+      .then((status) => {
+        Object.assign(entry, { status, isRunning: false });
+        clearTimeout(deadline);
+        clearTimeout(entry.lease);
+        setTimeout(() => entries.delete(request.id), OUTCOME_KEPT_MS).unref();
+      });
+    const entry: Entry = {
+      status: {},
+      isListing: isListing(request.job),
+      isRunning: true,
+      abort,
+      lease: abortAfter(leaseMs, "the node lost contact with the leader"),
+      ended,
+    };
+    entries.set(request.id, entry);
+    return entry;
+  };
+
+  return async (request) => {
+    let entry = entries.get(request.id);
+    if (!entry) {
+      if (request.shouldAbort) return { error: "the job was aborted" };
+      const similar = [...entries.values()].filter(
+        (other) => other.isRunning && other.isListing === isListing(request.job),
+      );
+      if (similar.length < RUNNING_JOBS_MAX) entry = start(request);
+      else if (isListing(request.job)) {
+        return {
+          error: `the node is already listing ${RUNNING_JOBS_MAX} repositories: try again later`,
+        };
+      }
+    }
+    // A job that has to wait for capacity starts with a later request.
+    if (!entry) return Bun.sleep(POLL_WAIT_MS).then(() => ({}));
+    if (request.shouldAbort) entry.abort.abort(new ClusterError("docker", "the job was aborted"));
+    if (entry.isRunning) entry.lease.refresh();
+    await Promise.race([entry.ended, Bun.sleep(POLL_WAIT_MS)]);
+    if (entry.isListing && !entry.isRunning) entries.delete(request.id);
+    return entry.status;
+  };
+}

@@ -1,0 +1,238 @@
+/** Runs one restic job on this node. */
+import { z } from "zod";
+import { unreachable } from "../../../../core/assert.ts";
+import { ClusterError } from "../../../../core/errors.ts";
+import { sizeText } from "../../../../core/size-text.ts";
+import type {
+  BackupJob,
+  JobProgress,
+  JobRequest,
+  JobResult,
+  JobVolume,
+} from "../../../../net/rpc/backup-schemas.ts";
+import { createEngine } from "../../../platform/engine/client.ts";
+import { requireUnmounted } from "../../../platform/engine/volume-users.ts";
+import { plainLine } from "../../../platform/host/plain-text.ts";
+import { checkShape } from "../../../platform/host/shape.ts";
+import { checkVolumeOwner } from "../../../runtime/reconciler/volume-owner.ts";
+import { callEngine, startCommand } from "./container.ts";
+import { forgetSnapshots, listSnapshots, restoreSize, saveSnapshot } from "./repository.ts";
+import { type Restic, type ResticOptions, type RunOptions, withRestic } from "./restic.ts";
+import { DUMP_SOURCE, volumePath } from "./snapshot-tags.ts";
+
+const RESTORE_DIR = "/restore";
+const DUMP_STDERR_LENGTH_MAX = 500;
+/** Prints the free and the used KiB of the directories, which are assumed to share a file system. */
+const MEASURE = `df -Pk "$1" | awk 'END { print $4 }'; du -skc "$@" | awk 'END { print $1 }'`;
+const FIRST_ENTRY = `find "$@" -mindepth 1 -maxdepth 1 | head -n 1`;
+const EMPTY = `find "$@" -mindepth 1 -maxdepth 1 -exec rm -rf {} +`;
+
+const volumeInfo = z.object({ Labels: z.record(z.string(), z.string()).nullish() });
+
+export type JobContext = {
+  socketPath: string;
+  nodeId: string;
+  signal: AbortSignal;
+  onProgress(progress: JobProgress): void;
+};
+type Job<Type extends BackupJob["type"]> = Extract<BackupJob, { type: Type }>;
+
+/** Reports whether the job only reads the repository's list of snapshots, and so needs no lock. */
+export function isListing(job: BackupJob): boolean {
+  return job.type === "list" && !job.shouldPrepare;
+}
+
+/**
+ * Returns the options for a job's container. Jobs that use the same repository get the same container name. A job
+ * therefore ends its predecessor on this node, and can then remove that job's lock.
+ */
+export function resticOptions(
+  { socketPath, nodeId, signal }: Omit<JobContext, "onProgress">,
+  access: JobRequest["access"],
+  name = access.repository,
+): ResticOptions {
+  const containerName = `shoal-backup-${Bun.SHA256.hash(name, "hex").slice(0, 12)}`;
+  const hostname = `shoal-${nodeId}`;
+  return { socketPath, access, containerName, hostname, canWrite: true, mounts: [], signal };
+}
+
+export async function runJob(
+  context: JobContext,
+  { id, access, job }: JobRequest,
+): Promise<JobResult> {
+  const { socketPath, onProgress } = context;
+  const options = resticOptions(context, access, isListing(job) ? id : undefined);
+  switch (job.type) {
+    case "list":
+      return withRestic({ ...options, canWrite: job.shouldPrepare }, (restic) =>
+        listSnapshots(restic, job),
+      );
+    case "forget":
+      return withRestic(options, (restic) =>
+        restic.run(["unlock"]).then(() => forgetSnapshots(restic, job)),
+      );
+    case "save-dump": {
+      const source = { fileName: job.fileName, feed: feedDump(context, job) };
+      return withRestic(options, (restic) => saveSnapshot(restic, job.series, source, onProgress));
+    }
+    case "save-files": {
+      await requireVolumes(socketPath, job.volumes);
+      const paths = job.volumes.map(({ name }) => volumePath(name));
+      const mounts = job.volumes.map(({ name }) => mountOf(name, volumePath(name), true));
+      return withRestic({ ...options, mounts }, (restic) =>
+        saveSnapshot(restic, job.series, { paths }, onProgress),
+      );
+    }
+    case "prepare-restore":
+      return prepareRestore(context, options, job);
+    case "restore":
+      return restore(context, options, job);
+    default:
+      return unreachable(job);
+  }
+}
+
+function mountOf(name: string, target: string, isReadOnly: boolean): object {
+  const VolumeOptions = { NoCopy: true };
+  return { Type: "volume", Source: name, Target: target, ReadOnly: isReadOnly, VolumeOptions };
+}
+
+/** Reports whether the volume exists. @throws {ClusterError} if it belongs to another stack. */
+async function hasVolume(socketPath: string, { name, labels }: JobVolume): Promise<boolean> {
+  const path = `/volumes/${encodeURIComponent(name)}`;
+  const info = await callEngine(socketPath, "GET", path, { allowed: [404] });
+  if (info === undefined) return false;
+  checkVolumeOwner({ Name: name, Labels: labels }, checkShape(info, volumeInfo).Labels);
+  return true;
+}
+
+/** Checks that the volumes exist, because the engine would create empty ones. */
+async function requireVolumes(socketPath: string, volumes: readonly JobVolume[]): Promise<void> {
+  for (const volume of volumes) {
+    if (await hasVolume(socketPath, volume)) continue;
+    throw new ClusterError("not-found", `volume ${volume.name} does not exist on the node`);
+  }
+}
+
+/** Checks for containers that fences do not stop, such as those of `docker run`. */
+async function requireUnused(
+  { socketPath, containerName }: ResticOptions,
+  volumes: readonly JobVolume[],
+): Promise<void> {
+  const engine = createEngine(socketPath);
+  for (const { name } of volumes)
+    await requireUnmounted(engine, name, { allowsTasks: false, except: containerName });
+}
+
+function feedDump(
+  { socketPath, onProgress }: JobContext,
+  { containerId, command }: Job<"save-dump">,
+): NonNullable<RunOptions["feed"]> {
+  return async (write, signal) => {
+    let [doneBytes, stderr] = [0, ""];
+    const dump = await startCommand(socketPath, containerId, {
+      args: ["sh", "-c", command],
+      onStdout: (bytes) => {
+        doneBytes += bytes.length;
+        onProgress({ doneBytes });
+        return write(bytes);
+      },
+      onStderr: (bytes) => {
+        stderr = (stderr + Buffer.from(bytes).toString()).slice(-DUMP_STDERR_LENGTH_MAX);
+      },
+    });
+    signal.addEventListener("abort", dump.close);
+    if (signal.aborted) dump.close();
+    const code = await dump.exitCode();
+    if (code === 0 && doneBytes > 0) return;
+    const problem = code === 0 ? "wrote nothing to standard output" : `exited with code ${code}`;
+    const detail = stderr.trim() === "" ? "" : `: ${plainLine(stderr.trim())}`;
+    throw new ClusterError(
+      "docker",
+      `the dump command ${problem}, so no snapshot was saved${detail}`,
+    );
+  };
+}
+
+async function prepareRestore(
+  { socketPath, onProgress }: JobContext,
+  options: ResticOptions,
+  { snapshotId, volumes, mustBeNew, safety }: Job<"prepare-restore">,
+): Promise<JobResult> {
+  const missing: JobVolume[] = [];
+  for (const volume of volumes) if (!(await hasVolume(socketPath, volume))) missing.push(volume);
+  const existing = volumes.find((volume) => !missing.includes(volume));
+  if (mustBeNew && existing) {
+    throw new ClusterError(
+      "name-conflict",
+      `volume ${existing.name} already exists: choose another name`,
+    );
+  }
+  await requireUnused(options, volumes);
+  const paths = volumes.map(({ name }) => volumePath(name));
+  const mounts = volumes.map(({ name }) => mountOf(name, volumePath(name), true));
+  try {
+    for (const { name: Name, labels: Labels, options: DriverOpts } of missing) {
+      await callEngine(socketPath, "POST", "/volumes/create", {
+        body: { Name, Labels, DriverOpts },
+      });
+    }
+    return await withRestic({ ...options, mounts }, async (restic) => {
+      const hasContent = (await restic.shell(FIRST_ENTRY, ...paths)) !== "";
+      if (hasContent) await restic.run(["unlock"]);
+      await requireSpace(restic, snapshotId, paths);
+      if (!hasContent) return {};
+      const saved = await saveSnapshot(restic, safety, { paths }, onProgress);
+      if (saved.warning === undefined) return saved;
+      throw new ClusterError("docker", `cannot save all of the current content: ${saved.warning}`);
+    });
+  } catch (error) {
+    for (const { name } of missing) {
+      await callEngine(socketPath, "DELETE", `/volumes/${encodeURIComponent(name)}`, {
+        allowed: [404, 409],
+      });
+    }
+    throw error;
+  }
+}
+
+async function requireSpace(restic: Restic, snapshotId: string, paths: string[]): Promise<void> {
+  const neededBytes = await restoreSize(restic, snapshotId);
+  const [freeKib = 0, usedKib = 0] = (await restic.shell(MEASURE, ...paths))
+    .split("\n")
+    .map(Number);
+  const availableBytes = (freeKib + usedKib) * 1024;
+  if (neededBytes <= availableBytes) return;
+  throw new ClusterError(
+    "failed-precondition",
+    `the snapshot needs ${sizeText(neededBytes)}, but the node has space for ${sizeText(availableBytes)}: free some space, or choose another node`,
+  );
+}
+
+async function restore(
+  { socketPath, onProgress }: JobContext,
+  options: ResticOptions,
+  { snapshotId, volumes }: Job<"restore">,
+): Promise<JobResult> {
+  await requireVolumes(socketPath, volumes);
+  await requireUnused(options, volumes);
+  // A dump is a file at the snapshot's root.
+  const paths = volumes.map(({ source }) => (source === DUMP_SOURCE ? "" : volumePath(source)));
+  const targets = paths.map((path) => `${RESTORE_DIR}${path}`);
+  const mounts = volumes.map(({ name }, index) => mountOf(name, targets[index] ?? "", false));
+  const includes = paths.filter((path) => path !== "").map((path) => `--include=${path}`);
+  return withRestic({ ...options, mounts, canWrite: false }, async (restic) => {
+    await restic.shell(EMPTY, ...targets);
+    const args = [
+      "--no-lock",
+      "restore",
+      "--json",
+      `--target=${RESTORE_DIR}`,
+      ...includes,
+      snapshotId,
+    ];
+    await restic.run(args, { onProgress });
+    await restic.shell('sync -f "$@" || sync', ...targets);
+    return {};
+  });
+}

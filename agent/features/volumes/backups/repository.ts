@@ -1,0 +1,121 @@
+/** The restic commands that shoal uses. They work with restic 0.14 and later. */
+import { z } from "zod";
+import { ClusterError } from "../../../../core/errors.ts";
+import type { Retention } from "../../../../core/objects/backup.ts";
+import { parseJson } from "../../../../core/parse-json.ts";
+import {
+  type JobProgress,
+  type JobResult,
+  type Series,
+  type Snapshot,
+  SNAPSHOTS_MAX,
+} from "../../../../net/rpc/backup-schemas.ts";
+import { INCOMPLETE_SNAPSHOT, type Restic, type RunOptions } from "./restic.ts";
+
+/** The deadline for opening the repository. */
+const PROBE_MS = 60_000;
+/** The API recognizes this start of a node's error message, so it must not change. */
+export const NO_REPOSITORY_MESSAGE = "the repository does not exist";
+const NO_REPOSITORY = /Is there a repository at|repository does not exist/;
+
+const listing = z
+  .array(z.object({ id: z.string(), time: z.string(), tags: z.array(z.string()).nullish() }))
+  .nullable();
+const summary = z.object({
+  message_type: z.literal("summary"),
+  snapshot_id: z.string(),
+  data_added: z.number(),
+});
+
+/**
+ * restic takes a lock for stale if no process has its PID, but every container counts PIDs from 1. `unlock` therefore
+ * runs early in a container, and commands that take a lock run after this script has used up the low PIDs.
+ */
+const SKIP_LOW_PIDS = "for _ in $(seq 300); do (:); done";
+
+/** restic combines the tags of one option with "and". */
+const tagOption = (tags: readonly string[]) => `--tag=${tags.join(",")}`;
+
+/**
+ * Lists the snapshots that have all the tags, oldest first. With `shouldPrepare`, it first creates a missing repository
+ * and removes stale locks.
+ */
+export async function listSnapshots(
+  restic: Restic,
+  { tags, shouldPrepare }: { tags: readonly string[]; shouldPrepare: boolean },
+): Promise<JobResult> {
+  const probe = shouldPrepare ? ["unlock"] : ["--no-lock", "cat", "config"];
+  const opened = await restic.run(probe, { allowed: "any", probeMs: PROBE_MS });
+  if (opened.code !== 0) {
+    if (!NO_REPOSITORY.test(opened.stderr)) throw restic.failure(opened);
+    if (!shouldPrepare) {
+      const { message } = restic.failure(opened);
+      throw new ClusterError(
+        "not-found",
+        `${NO_REPOSITORY_MESSAGE}: check its address, or create it with a first backup (${message})`,
+      );
+    }
+    await restic.run(["init"], { probeMs: PROBE_MS });
+    return { snapshots: [], isNewRepository: true };
+  }
+  const { stdout } = await restic.run(["--no-lock", "snapshots", "--json", tagOption(tags)]);
+  const parsed = listing.safeParse(parseJson(stdout.toString()));
+  if (!parsed.success)
+    throw new ClusterError("docker", "restic printed an invalid list of snapshots");
+  const snapshots = (parsed.data ?? []).map(
+    ({ id, time, tags }): Snapshot => ({ id, atMs: Date.parse(time), tags: tags ?? [] }),
+  );
+  return { snapshots: snapshots.sort((a, b) => a.atMs - b.atMs).slice(-SNAPSHOTS_MAX) };
+}
+
+export type SnapshotSource =
+  | { paths: string[] }
+  | { fileName: string; feed: NonNullable<RunOptions["feed"]> };
+
+/** Saves a snapshot of directories, or of one file that `feed` writes. */
+export async function saveSnapshot(
+  restic: Restic,
+  { host, tags }: Series,
+  source: SnapshotSource,
+  onProgress: (progress: JobProgress) => void,
+): Promise<JobResult> {
+  await restic.shell(SKIP_LOW_PIDS);
+  const input =
+    "paths" in source ? source.paths : ["--stdin", `--stdin-filename=${source.fileName}`];
+  const outcome = await restic.run(
+    ["backup", "--json", `--host=${host}`, tagOption(tags), ...input],
+    {
+      onProgress,
+      ...("feed" in source ? { feed: source.feed } : { allowed: [INCOMPLETE_SNAPSHOT] }),
+    },
+  );
+  const lines = outcome.stdout.toString().split("\n");
+  const saved = lines.map((line) => summary.safeParse(parseJson(line)).data).find(Boolean);
+  if (!saved) throw restic.failure(outcome);
+  const warning = outcome.code === 0 ? {} : { warning: restic.failure(outcome).message };
+  return { snapshotId: saved.snapshot_id, addedBytes: saved.data_added, ...warning };
+}
+
+/** Applies the retention policy to the snapshots that have all the tags, and deletes unreferenced data. */
+export async function forgetSnapshots(
+  restic: Restic,
+  { tags, keep }: { tags: readonly string[]; keep: Retention },
+): Promise<JobResult> {
+  await restic.shell(SKIP_LOW_PIDS);
+  const policy = Object.entries(keep).map(([period, count]) => `--keep-${period}=${count}`);
+  await restic.run(["forget", "--quiet", "--prune", "--group-by=", tagOption(tags), ...policy]);
+  return {};
+}
+
+/** Returns the size of the snapshot's files. */
+export async function restoreSize(restic: Restic, snapshotId: string): Promise<number> {
+  const { stdout } = await restic.run(["--no-lock", "stats", "--json", snapshotId]);
+  const stats = z.object({ total_size: z.number(), total_file_count: z.number() });
+  const parsed = stats.safeParse(parseJson(stdout.toString().trim().split("\n").at(-1))).data;
+  // restic only warns about an unknown snapshot, and counts nothing.
+  if (parsed?.total_file_count) return parsed.total_size;
+  throw new ClusterError(
+    "not-found",
+    `snapshot ${snapshotId.slice(0, 8)} is not in the repository that this node sees`,
+  );
+}

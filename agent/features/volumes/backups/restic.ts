@@ -1,0 +1,285 @@
+/** Runs restic in a job's container, with deadlines, and turns its output into results and errors. */
+import { z } from "zod";
+import { ClusterError, reasonOf } from "../../../../core/errors.ts";
+import { isDirectoryRepository } from "../../../../core/objects/backup-labels.ts";
+import { parseJson } from "../../../../core/parse-json.ts";
+import type { JobProgress, RepositoryAccess } from "../../../../net/rpc/backup-schemas.ts";
+import { type Command, RUN_DIR, startCommand, startJobContainer } from "./container.ts";
+
+const REPOSITORY_DIR = "/repository";
+const STDERR_LENGTH_MAX = 4_000;
+const REASON_LENGTH_MAX = 600;
+const STDOUT_BYTES_MAX = 64 * 1024 * 1024;
+/** How long restic gets to remove its lock after SIGINT. */
+const INTERRUPT_SECONDS = 5;
+/** The exit code of `restic backup` if it has created a snapshot, but could not read some files. */
+export const INCOMPLETE_SNAPSHOT = 3;
+
+/** Runs restic with the variables from the tmpfs, and records its PID for `close`. */
+const RESTIC = `set -a; . ${RUN_DIR}/env; echo $$ > ${RUN_DIR}/pid; exec restic "$@"`;
+/**
+ * Runs restic on standard input, but withholds the end of the input until the agent confirms that the data is complete.
+ * Otherwise restic would save a truncated snapshot if the dump failed or the connection broke. If restic exits first,
+ * the wait ends too.
+ */
+const RESTIC_ON_INPUT = `{ cat; until [ -e ${RUN_DIR}/complete ]; do sleep 0.1; done; } | { sh -c '${RESTIC}' sh "$@"; code=$?; : > ${RUN_DIR}/complete; exit $code; }`;
+const INTERRUPT = `pid=$(cat ${RUN_DIR}/pid) && kill -INT "$pid" && for _ in $(seq ${INTERRUPT_SECONDS}0); do kill -0 "$pid" || break; sleep 0.1; done`;
+
+/** Errors that restic would retry for minutes although they are permanent, and how to fix them. */
+const PERMANENT_ERRORS: readonly [pattern: RegExp, hint: string][] = [
+  [/no space left on device|disk quota exceeded|storage backend has reached/i, "the disk is full"],
+  [/wrong password/i, "the repository's password is wrong"],
+  [
+    /access denied|access key id|signature we calculated|SignatureDoesNotMatch/i,
+    "the S3 server rejected the credentials",
+  ],
+  [/bucket name|bucket is not valid/i, "the bucket name is invalid"],
+  [/exec: .*restic: not found/, "the image does not contain restic"],
+  [/x509: /, "the S3 server's certificate is not trusted"],
+  [/read-only file system/i, "the file system is read-only"],
+];
+const UNREACHABLE = /connection refused|no such host|network is unreachable|no route to host/i;
+
+const statusLine = z.object({
+  message_type: z.literal("status"),
+  total_bytes: z.number().optional(),
+  bytes_done: z.number().optional(),
+  bytes_restored: z.number().optional(),
+});
+
+export type Outcome = { code: number; stdout: Buffer; stderr: string };
+export type RunOptions = {
+  /** Exit codes other than 0 that are not errors. `any` accepts all. */
+  allowed?: number[] | "any";
+  /** A deadline for a command that only reads metadata. It also makes an unreachable server a permanent error. */
+  probeMs?: number;
+  stdoutBytesMax?: number;
+  /** Receives the status lines of `--json`, which are then left out of `stdout`. */
+  onProgress?(progress: JobProgress): void;
+  /** Writes restic's input. The snapshot is saved only if the function returns. */
+  feed?(write: Command["write"], signal: AbortSignal): Promise<void>;
+};
+
+export type Restic = {
+  /** @throws {ClusterError} with restic's reason if it fails. */
+  run(args: string[], options?: RunOptions): Promise<Outcome>;
+  /** Runs a shell script in the container, and returns its output. */
+  shell(script: string, ...args: string[]): Promise<string>;
+  /** Returns the error for a failed command. */
+  failure(outcome: Pick<Outcome, "stderr">): ClusterError;
+};
+
+export type ResticOptions = {
+  socketPath: string;
+  access: RepositoryAccess;
+  containerName: string;
+  /** restic treats the locks of dead processes with the same hostname as stale. */
+  hostname: string;
+  canWrite: boolean;
+  mounts: object[];
+  signal: AbortSignal;
+};
+
+/** Starts a container, passes it to `use`, and removes it afterwards. */
+export async function withRestic<T>(
+  options: ResticOptions,
+  use: (restic: Restic) => Promise<T>,
+): Promise<T> {
+  const { socketPath, access, signal } = options;
+  const { repository, image, registryAuth } = access;
+  const isDirectory = isDirectoryRepository(repository);
+  const bind = {
+    Type: "bind",
+    Source: repository,
+    Target: REPOSITORY_DIR,
+    ReadOnly: !options.canWrite,
+  };
+  const spec = {
+    name: options.containerName,
+    hostname: options.hostname,
+    image,
+    registryAuth,
+    hasNetwork: !isDirectory,
+    mounts: [...options.mounts, ...(isDirectory ? [bind] : [])],
+  };
+  const container = await startJobContainer(socketPath, spec, signal).catch((error: unknown) => {
+    signal.throwIfAborted();
+    const reason = reasonOf(error);
+    if (/bind source path does not exist/.test(reason)) {
+      throw new ClusterError(
+        "docker",
+        `the directory ${repository} does not exist: create or mount it`,
+      );
+    }
+    if (!/executable file not found/.test(reason)) throw error;
+    throw new ClusterError(
+      "docker",
+      `the image ${image} has no shell: use an image with restic and sh`,
+    );
+  });
+  const exec: Exec = (args, execOptions) => execute(socketPath, container.id, args, execOptions);
+  try {
+    const env = {
+      ...access.env,
+      RESTIC_REPOSITORY: isDirectory ? REPOSITORY_DIR : repository,
+      RESTIC_CACHE_DIR: "/tmp/restic-cache",
+      RESTIC_PROGRESS_FPS: "1",
+    };
+    const lines = Object.entries(env).map(
+      ([name, value]) => `${name}='${value.replaceAll("'", "'\\''")}'\n`,
+    );
+    const restic = createRestic(exec, options);
+    const written = await exec(["sh", "-c", `cat > ${RUN_DIR}/env`], {
+      signal,
+      feed: (command) => command.write(Buffer.from(lines.join(""))).then(command.endInput),
+    });
+    if (written.code !== 0) throw restic.failure(written);
+    return await use(restic);
+  } catch (error) {
+    // If the interruption fails, the next job removes the stale lock.
+    const grace = AbortSignal.timeout(2 * INTERRUPT_SECONDS * 1_000);
+    await exec(["sh", "-c", INTERRUPT], { signal: grace }).catch(() => {});
+    throw error;
+  } finally {
+    await container.remove();
+  }
+}
+
+type ExecOptions = {
+  signal: AbortSignal;
+  feed?(command: Command): Promise<void>;
+  /** Receives each line of standard output. Lines for which it returns true are dropped. */
+  consumeLine?(line: string): boolean;
+  onStderr?(tail: string): void;
+  stdoutBytesMax?: number | undefined;
+};
+type Exec = (args: string[], options: ExecOptions) => Promise<Outcome>;
+
+async function execute(
+  socketPath: string,
+  containerId: string,
+  args: string[],
+  { signal, feed, consumeLine, onStderr, stdoutBytesMax = STDOUT_BYTES_MAX }: ExecOptions,
+): Promise<Outcome> {
+  signal.throwIfAborted();
+  const failed = Promise.withResolvers<never>();
+  failed.promise.catch(() => {});
+  const chunks: Uint8Array[] = [];
+  let [sizeBytes, partialLine, stderr] = [0, "", ""];
+  const keep = (bytes: Uint8Array) => {
+    sizeBytes += bytes.length;
+    if (sizeBytes + partialLine.length <= stdoutBytesMax) chunks.push(bytes);
+    else
+      failed.reject(new ClusterError("docker", `restic printed more than ${stdoutBytesMax} bytes`));
+  };
+  const command = await startCommand(socketPath, containerId, {
+    args,
+    hasInput: feed !== undefined,
+    onStdout: (bytes) => {
+      if (!consumeLine) {
+        keep(bytes);
+        return;
+      }
+      const lines = (partialLine + Buffer.from(bytes).toString()).split("\n");
+      partialLine = lines.pop() ?? "";
+      keep(Buffer.from(lines.map((line) => (consumeLine(line) ? "" : `${line}\n`)).join("")));
+    },
+    onStderr: (bytes) => {
+      stderr = (stderr + Buffer.from(bytes).toString()).slice(-STDERR_LENGTH_MAX);
+      onStderr?.(stderr);
+    },
+  });
+  const abort = () => failed.reject(signal.reason);
+  signal.addEventListener("abort", abort);
+  if (signal.aborted) abort();
+  try {
+    feed?.(command).catch(failed.reject);
+    const code = await Promise.race([command.exitCode(), failed.promise]);
+    return { code, stdout: Buffer.concat(chunks), stderr };
+  } finally {
+    signal.removeEventListener("abort", abort);
+    command.close();
+  }
+}
+
+function createRestic(exec: Exec, { access, signal }: ResticOptions): Restic {
+  const failure: Restic["failure"] = ({ stderr }) =>
+    new ClusterError("docker", describeFailure(stderr, access));
+  const shell: Restic["shell"] = async (script, ...args) => {
+    const outcome = await exec(["sh", "-c", script, "sh", ...args], { signal });
+    if (outcome.code !== 0) throw failure(outcome);
+    return outcome.stdout.toString();
+  };
+  const run: Restic["run"] = async (
+    args,
+    { allowed = [], probeMs, onProgress, feed, stdoutBytesMax } = {},
+  ) => {
+    const stop = new AbortController();
+    const stopped = AbortSignal.any([signal, stop.signal]);
+    let lastStderr = "";
+    const onDeadline = () => {
+      const reason = lastStderr === "" ? "" : `: ${describeFailure(lastStderr, access)}`;
+      const message = `repository ${access.repository} did not respond within ${(probeMs ?? 0) / 1_000} s${reason}`;
+      stop.abort(new ClusterError("docker", message));
+    };
+    const timer = probeMs === undefined ? undefined : setTimeout(onDeadline, probeMs);
+    const feedAndConfirm = async (command: Command) => {
+      await feed?.(command.write, stopped);
+      command.endInput();
+      await shell(`: > ${RUN_DIR}/complete`);
+    };
+    try {
+      const outcome = await exec(["sh", "-c", feed ? RESTIC_ON_INPUT : RESTIC, "sh", ...args], {
+        signal: stopped,
+        stdoutBytesMax,
+        ...(feed ? { feed: feedAndConfirm } : {}),
+        ...(onProgress ? { consumeLine: (line) => reportProgress(line, onProgress) } : {}),
+        onStderr: (stderr) => {
+          lastStderr = stderr;
+          const isPermanent =
+            PERMANENT_ERRORS.some(([pattern]) => pattern.test(stderr)) ||
+            (probeMs !== undefined && UNREACHABLE.test(stderr));
+          if (isPermanent && stderr.endsWith("\n")) stop.abort(failure({ stderr }));
+        },
+      });
+      if (outcome.code === 0 || allowed === "any" || allowed.includes(outcome.code)) return outcome;
+      throw failure(outcome);
+    } finally {
+      clearTimeout(timer);
+      stop.abort(new ClusterError("docker", "restic has exited"));
+    }
+  };
+  return { run, shell, failure };
+}
+
+function reportProgress(line: string, onProgress: (progress: JobProgress) => void): boolean {
+  const status = statusLine.safeParse(parseJson(line)).data;
+  if (!status) return false;
+  const doneBytes = status.bytes_done ?? status.bytes_restored ?? 0;
+  const totalBytes = status.total_bytes ?? 0;
+  onProgress({ doneBytes, ...(totalBytes >= doneBytes && totalBytes > 0 ? { totalBytes } : {}) });
+  return true;
+}
+
+/** Summarizes restic's error output in one line, with a hint if the cause is known, and without secrets. */
+export function describeFailure(
+  stderr: string,
+  { repository, env }: Pick<RepositoryAccess, "repository" | "env">,
+): string {
+  const lines = stderr
+    .split("\n")
+    // With --json, newer versions of restic wrap their errors.
+    .map(
+      (line) => z.object({ message: z.string() }).safeParse(parseJson(line)).data?.message ?? line,
+    )
+    .map((line) => line.trim())
+    .filter((line) => line !== "");
+  const [pattern, hint] = PERMANENT_ERRORS.find(([candidate]) => candidate.test(stderr)) ?? [];
+  const relevant = lines.find((line) => pattern?.test(line)) ?? lines.slice(-4).join("; ");
+  let reason = relevant.replaceAll(REPOSITORY_DIR, () => repository);
+  for (const [name, value] of Object.entries(env)) {
+    if (/PASSWORD|SECRET|TOKEN/.test(name)) reason = reason.replaceAll(value, "***");
+  }
+  reason = reason.slice(0, REASON_LENGTH_MAX) || "it exited without a message";
+  return hint === undefined ? `restic failed: ${reason}` : `${hint} (restic: ${reason})`;
+}

@@ -1,0 +1,234 @@
+/** Drives a restore: stops the tasks, saves the volumes' current content, replaces it, and hands the volumes over. */
+import { ClusterError } from "../../../../core/errors.ts";
+import type { RestoreDetails, RestoreSlot } from "../../../../core/objects/backup.ts";
+import { volumeLock } from "../../../../core/objects/operation.ts";
+import { isStateful, moveSlot } from "../../../../core/objects/stateful.ts";
+import { volumeId } from "../../../../core/objects/volume.ts";
+import type { StoreAction } from "../../../../core/store/action.ts";
+import { hostnameOf } from "../../../../core/scheduler/home.ts";
+import type { ClusterView } from "../../../../core/store/view.ts";
+import { replicasWithData } from "../../../../core/backups/slots.ts";
+import { handOver, putVolume } from "../../../../core/volumes/hand-over.ts";
+import type { BackupJob, JobVolume } from "../../../../net/rpc/backup-schemas.ts";
+import type { OperationRun } from "../../../manager/operation-runner.ts";
+import { newJobVolume, slotJobVolumes } from "./job-volumes.ts";
+import { DUMP_SOURCE, dumpFileName, replicaSeries, shortId } from "./snapshot-tags.ts";
+import {
+  acquireLocks,
+  copiesOf,
+  type DriverDeps,
+  refusal,
+  repositoryLock,
+  requireBackupNode,
+  requireService,
+  resultsText,
+  runStep,
+  stopWriters,
+} from "./steps.ts";
+
+type Run = OperationRun<RestoreDetails>;
+
+export async function driveRestore(deps: DriverDeps, run: Run): Promise<void> {
+  if (run.operation.fenced.length === 0) run.cancelled.throwIfAborted();
+  const lock = repositoryLock(run.operation.details.policy.repository);
+  if (!run.operation.locks.includes(lock)) {
+    const copies = run.operation.details.pending.flatMap(({ nodeId, sourceId = nodeId, volumes }) =>
+      [nodeId, sourceId].flatMap((id) => copiesOf({ nodeId: id, volumes })),
+    );
+    await acquireLocks(run, () => ({ locks: [lock, ...copies.map(volumeLock)] }));
+  }
+  try {
+    const { pending, serviceName } = run.operation.details;
+    if (run.operation.fenced.length === 0) run.read((view) => requirePlanHolds(view, run));
+    // All slots stop together. A member that kept running would replicate its newer data over the restored data.
+    await stopWriters(
+      run,
+      [...run.operation.fenced, ...pending.flatMap(copiesOf)].filter(isFirst),
+      stopMessage(run, serviceName),
+    );
+    // Every slot is prepared before any is overwritten, so that most failures leave the whole service as it was.
+    for (const slot of pending) if (!slot.isPrepared) await prepareSlot(deps, run, slot);
+    for (const slot of run.operation.details.pending) await restoreSlot(deps, run, slot);
+  } catch (error) {
+    if (!(error instanceof ClusterError) || run.signal.aborted) throw error;
+    throw refusal(
+      `${error.message}. ${run.read((view) => describeDamage(view, run.operation.details))}`,
+    );
+  }
+  await run.commit({ state: "done", message: resultsText(run.operation.details.results) });
+}
+
+function isFirst<Copy extends { nodeId: string; name: string }>(
+  copy: Copy,
+  index: number,
+  all: Copy[],
+): boolean {
+  return all.findIndex((other) => volumeId(other) === volumeId(copy)) === index;
+}
+
+function stopMessage(run: Run, serviceName: string): string {
+  const { newVolume } = run.operation.details;
+  return newVolume === undefined
+    ? `Stopping the tasks of ${serviceName}`
+    : `Reserving volume ${newVolume}`;
+}
+
+/** Checks that no slot has moved while the operation was waiting for its locks. */
+function requirePlanHolds(view: ClusterView, { operation: { details } }: Run): void {
+  const replicas = replicasWithData(view, requireService(view, details.serviceId));
+  for (const { key, nodeId, sourceId } of details.pending) {
+    requireBackupNode(view, nodeId);
+    const now = replicas.find((replica) => replica.key === key)?.nodeId;
+    if (details.newVolume !== undefined || [sourceId, nodeId, undefined].includes(now)) continue;
+    throw refusal(`slot ${key} has moved to another node: start the restore again`);
+  }
+}
+
+function jobVolumes(view: ClusterView, details: RestoreDetails, slot: RestoreSlot): JobVolume[] {
+  const service = requireService(view, details.serviceId);
+  const { newVolume } = details;
+  if (newVolume === undefined) return slotJobVolumes(service, slot, view.node(slot.nodeId));
+  return [newJobVolume(service, newVolume, slot.content ?? DUMP_SOURCE)];
+}
+
+async function prepareSlot(deps: DriverDeps, run: Run, slot: RestoreSlot): Promise<void> {
+  const { id: operationId, stack, details } = run.operation;
+  const { serviceName, newVolume } = details;
+  const hostname = run.read((view) => hostnameOf(view, slot.nodeId));
+  const safety = replicaSeries(
+    { serviceName, stack },
+    { ...slot, kind: "before-restore", hostname, operationId },
+  );
+  const job: BackupJob = {
+    type: "prepare-restore",
+    snapshotId: slot.snapshotId,
+    volumes: run.read((view) => jobVolumes(view, details, slot)),
+    mustBeNew: newVolume !== undefined,
+    safety,
+  };
+  const action = newVolume === undefined ? "Saving the current content of" : "Creating";
+  const { snapshotId } = await runStep(
+    deps,
+    run,
+    slot,
+    job,
+    `${action} ${slot.volumes.join(", ")} on ${hostname}`,
+  );
+  const prepared: RestoreSlot = {
+    ...slot,
+    isPrepared: true,
+    ...(snapshotId ? { safetySnapshotId: snapshotId } : {}),
+  };
+  await run.commit((view, { details: stored }) => ({
+    details: {
+      ...stored,
+      pending: stored.pending.map((each) => (each.key === slot.key ? prepared : each)),
+    },
+    // No task may mistake a volume that was just created for the slot's data.
+    actions: slot.nodeId === slot.sourceId ? [] : markIncomplete(view, slot, stack),
+  }));
+}
+
+function markIncomplete(
+  view: ClusterView,
+  slot: RestoreSlot,
+  stack: string | undefined,
+): StoreAction[] {
+  const node = view.node(slot.nodeId);
+  if (!node) throw refusal("the node has been removed");
+  return copiesOf(slot).map((copy) => {
+    const owner = stack === undefined || view.volume(volumeId(copy)) ? {} : { stack };
+    return putVolume(view, node, copy.name, { stale: { reason: "incomplete" }, ...owner });
+  });
+}
+
+async function restoreSlot(deps: DriverDeps, run: Run, slot: RestoreSlot): Promise<void> {
+  const { stack, details } = run.operation;
+  const { serviceName, newVolume } = details;
+  run.cancelled.throwIfAborted();
+  await run.commit((view) => ({ actions: markIncomplete(view, slot, stack) }));
+  const volumes = run.read((view) => jobVolumes(view, details, slot));
+  const target = `${slot.volumes.join(", ")} on ${run.read((view) => hostnameOf(view, slot.nodeId))}`;
+  const step = `snapshot ${shortId(slot.snapshotId)} into ${target}`;
+  await runStep(
+    deps,
+    run,
+    slot,
+    { type: "restore", snapshotId: slot.snapshotId, volumes },
+    `Restoring ${step}`,
+  );
+  const file =
+    newVolume !== undefined && slot.content === DUMP_SOURCE
+      ? ` as the file ${dumpFileName(serviceName)}`
+      : "";
+  const kept = slot.safetySnapshotId
+    ? ` (the previous content is snapshot ${shortId(slot.safetySnapshotId)})`
+    : "";
+  await run.commit((view, { details: stored }) => ({
+    details: {
+      ...stored,
+      pending: stored.pending.filter(({ key }) => key !== slot.key),
+      results: [...stored.results, `${serviceName}.${slot.key}: restored ${step}${file}${kept}`],
+    },
+    actions: completeSlot(view, stored, slot),
+  }));
+}
+
+/** Returns the actions that make the restored volumes usable, and the slot's current ones. */
+export function completeSlot(
+  view: ClusterView,
+  details: RestoreDetails,
+  slot: RestoreSlot,
+): StoreAction[] {
+  const { nodeId, sourceId, volumes: names } = slot;
+  const target = view.node(nodeId);
+  if (!target) throw refusal("the node has been removed");
+  if (details.newVolume !== undefined)
+    return names.map((name) => putVolume(view, target, name, {}));
+  const hasMoved = sourceId !== undefined && sourceId !== nodeId;
+  // The source may be incomplete after an earlier, failed restore.
+  const current = names.filter(
+    (name) => hasMoved && !view.volume(volumeId({ nodeId: sourceId, name }))?.stale,
+  );
+  const actions = hasMoved ? handOver(view, { sourceId, target, names: current }) : [];
+  const lastBackup = { atMs: slot.snapshotAtMs, snapshotId: shortId(slot.snapshotId) };
+  const user = { serviceName: details.serviceName, slot: slot.slot };
+  for (const name of names) {
+    const others = (
+      view.volume(volumeId({ nodeId: sourceId ?? nodeId, name }))?.users ?? []
+    ).filter((other) => other.serviceName !== user.serviceName || other.slot !== user.slot);
+    actions.push(putVolume(view, target, name, { lastBackup, users: [...others, user] }));
+  }
+  // handOver repins only slots that are still pinned to the source, and removing a node unpins its slots.
+  const service = requireService(view, details.serviceId);
+  const isRepinned = actions.some((action) => action.type === "update" && action.id === service.id);
+  if (!isStateful(service.spec) || isRepinned || service.slots?.[slot.slot]?.nodeId === nodeId)
+    return actions;
+  const set = { slots: moveSlot(service, slot.slot, nodeId) };
+  return [
+    ...actions,
+    { type: "update", table: "service", id: service.id, ifVersion: service.version, set },
+  ];
+}
+
+/** Tells the user in which state a failed restore has left the volumes. */
+function describeDamage(
+  view: ClusterView,
+  { pending, results, newVolume }: RestoreDetails,
+): string {
+  const incomplete = pending
+    .filter((slot) =>
+      copiesOf(slot).some((copy) => view.volume(volumeId(copy))?.stale?.reason === "incomplete"),
+    )
+    .map(({ volumes, nodeId, safetySnapshotId }) => {
+      const kept = safetySnapshotId
+        ? `, and its previous content is snapshot ${shortId(safetySnapshotId)}`
+        : "";
+      const fix =
+        newVolume === undefined
+          ? "no task uses it until a restore succeeds"
+          : 'delete it with "shoal volume rm"';
+      return `Volume ${volumes.join(", ")} on ${hostnameOf(view, nodeId)} is incomplete${kept}: ${fix}`;
+    });
+  return resultsText([...incomplete, ...results]) || "No volume was changed";
+}

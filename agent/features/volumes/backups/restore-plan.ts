@@ -1,0 +1,283 @@
+/** Decides which snapshot each slot gets, and on which node, and builds the operation that restores them. No I/O. */
+import { ClusterError } from "../../../../core/errors.ts";
+import type { BackupPolicy, RestoreSlot } from "../../../../core/objects/backup.ts";
+import type { NodeObject } from "../../../../core/objects/node.ts";
+import type { Service } from "../../../../core/objects/service.ts";
+import { STACK_LABEL } from "../../../../core/objects/stack.ts";
+import { isStateful } from "../../../../core/objects/stateful.ts";
+import { volumeId } from "../../../../core/objects/volume.ts";
+import { matchesConstraints } from "../../../../core/placement/constraint.ts";
+import type { Draft } from "../../../../core/store/action.ts";
+import type { ClusterView } from "../../../../core/store/view.ts";
+import { backedUpVolumes, type Replica, replicasWithData } from "../../../../core/backups/slots.ts";
+import type { Snapshot } from "../../../../net/rpc/backup-schemas.ts";
+import { nodeName } from "../../../specs/request/lookup.ts";
+import { DUMP_SOURCE, shortId, tagValue, tagValues } from "./snapshot-tags.ts";
+import { nodeProblem, refusal } from "./steps.ts";
+
+export type RestoreRequest = {
+  service: Service;
+  policy: BackupPolicy;
+  /** The service's snapshots, oldest first. */
+  snapshots: readonly Snapshot[];
+  snapshotRef?: string | undefined;
+  slotKey?: string | undefined;
+  volume?: string | undefined;
+  node?: NodeObject | undefined;
+  newVolume?: string | undefined;
+  /** Restores only the slots whose data is lost, and skips those that cannot be restored. */
+  isLostOnly: boolean;
+};
+
+export type RestorePlan = {
+  slots: RestoreSlot[];
+  /** Explains each slot that `isLostOnly` could not restore. */
+  problems: string[];
+};
+
+/** @throws {ClusterError} if the request is invalid or impossible. */
+export function planRestore(view: ClusterView, request: RestoreRequest): RestorePlan {
+  const { service, isLostOnly, node, newVolume } = request;
+  const { Name } = service.spec;
+  const chosen =
+    request.snapshotRef === undefined
+      ? undefined
+      : findSnapshot(request.snapshots, request.snapshotRef);
+  const all = replicasWithData(view, service);
+  const key = request.slotKey ?? (chosen && tagValue(chosen, "slot"));
+  if (chosen && key !== tagValue(chosen, "slot")) {
+    throw refusal(
+      `snapshot ${shortId(chosen.id)} belongs to slot ${tagValue(chosen, "slot")}, not ${key}`,
+    );
+  }
+  // A new volume can also take the snapshot of a slot that no longer exists.
+  const former: Replica[] = newVolume !== undefined && key !== undefined ? [{ slot: 0, key }] : [];
+  const replicas = [...all, ...former].filter(
+    (replica) => key === undefined || replica.key === key,
+  );
+  if (key !== undefined) replicas.splice(1);
+  if (replicas.length === 0 && !isLostOnly) {
+    const which = key === undefined ? "replicas" : `slot ${key}`;
+    throw refusal(
+      `service ${Name} has no ${which}: scale it up, or restore into a new volume with --slot and --as`,
+    );
+  }
+  if (replicas.length > 1 && (node || newVolume !== undefined)) {
+    throw refusal(
+      `service ${Name} has several slots: choose one of ${replicas.map((each) => each.key).join(", ")} with --slot`,
+    );
+  }
+  const plan: RestorePlan = { slots: [], problems: [] };
+  const seen = new Set<string>();
+  for (const replica of replicas) {
+    const volumes = backedUpVolumes(service, replica.slot, view.node(replica.nodeId ?? ""));
+    // Replicas that share their volumes are backed up and restored once.
+    const content = [replica.nodeId ?? replica.key, ...volumes].join(" ");
+    if (seen.has(content)) continue;
+    seen.add(content);
+    const snapshot = chosen ?? latestSnapshot(request.snapshots, replica.key);
+    if (isLostOnly && !isLost(view, replica, volumes, snapshot)) continue;
+    try {
+      if (!snapshot) throw refusal(`the repository has no snapshot of ${Name}.${replica.key}`);
+      plan.slots.push(planSlot(view, request, { replica, snapshot, planned: plan.slots }));
+    } catch (error) {
+      if (!isLostOnly || !(error instanceof ClusterError)) throw error;
+      plan.problems.push(error.message);
+    }
+  }
+  return plan;
+}
+
+/** Finds a snapshot by a prefix of its ID. */
+export function findSnapshot(snapshots: readonly Snapshot[], ref: string): Snapshot {
+  const [match, other] = snapshots.filter(({ id }) => ref !== "" && id.startsWith(ref));
+  if (!match)
+    throw new ClusterError(
+      "not-found",
+      `snapshot ${ref} not found: choose an ID from the list of snapshots`,
+    );
+  if (other)
+    throw new ClusterError("invalid-argument", `snapshot ${ref} is ambiguous: use a longer ID`);
+  return match;
+}
+
+function latestSnapshot(snapshots: readonly Snapshot[], key: string): Snapshot | undefined {
+  return snapshots.findLast(
+    (snapshot) =>
+      tagValue(snapshot, "slot") === key && tagValue(snapshot, "kind") !== "before-restore",
+  );
+}
+
+/** Reports whether the replica's node is gone, or its volumes are incomplete or newer than its snapshots. */
+function isLost(
+  view: ClusterView,
+  { nodeId }: Replica,
+  volumes: string[],
+  snapshot: Snapshot | undefined,
+): boolean {
+  if (nodeId === undefined) return snapshot !== undefined;
+  if (view.node(nodeId)?.status.state !== "ready") return true;
+  return (snapshot ? tagValues(snapshot, "volume") : [])
+    .filter((name) => volumes.includes(name))
+    .map((name) => view.volume(volumeId({ nodeId, name })))
+    .some((copy) => !copy?.lastBackup || copy.stale !== undefined);
+}
+
+type SlotInput = { replica: Replica; snapshot: Snapshot; planned: readonly RestoreSlot[] };
+
+function planSlot(view: ClusterView, request: RestoreRequest, input: SlotInput): RestoreSlot {
+  const { service, newVolume, volume } = request;
+  const { replica, snapshot } = input;
+  const { slot, key, nodeId: sourceId } = replica;
+  const id = shortId(snapshot.id);
+  const saved = tagValues(snapshot, "volume");
+  const isDump = tagValue(snapshot, "kind") === "dump";
+  if (volume !== undefined && !saved.includes(volume)) {
+    throw refusal(`snapshot ${id} does not contain volume ${volume}, but ${saved.join(", ")}`);
+  }
+  const selected = volume === undefined ? saved : [volume];
+  const source = view.node(sourceId ?? "");
+  const target =
+    request.node ?? (source?.status.state === "ready" ? source : chooseNode(view, request, input));
+  const problem = nodeProblem(target);
+  if (problem !== undefined) throw refusal(problem);
+  const base = {
+    slot,
+    key,
+    nodeId: target.id,
+    snapshotId: snapshot.id,
+    snapshotAtMs: snapshot.atMs,
+  };
+  if (newVolume !== undefined) {
+    const [content = "", other] = isDump ? [DUMP_SOURCE] : selected;
+    if (other !== undefined) {
+      throw refusal(
+        `snapshot ${id} contains several volumes: name one of ${saved.join(", ")} instead of the service`,
+      );
+    }
+    return { ...base, volumes: [newVolume], content };
+  }
+  if (isDump) {
+    throw refusal(
+      `snapshot ${id} of ${service.spec.Name}.${key} is a dump, which only the application can load: restore it into a new volume with --as (see "shoal help backups")`,
+    );
+  }
+  const mounted = backedUpVolumes(service, slot, target);
+  const volumes = selected.filter((name) => mounted.includes(name));
+  if (volumes.length === 0) {
+    throw refusal(
+      `the service does not mount ${selected.join(", ")} on ${nodeName(target)}: restore into a new volume with --as`,
+    );
+  }
+  if (target.id !== sourceId) {
+    const obstacle = targetProblem(view, service, target, input);
+    if (obstacle !== undefined) throw refusal(`cannot restore on ${nodeName(target)}: ${obstacle}`);
+    const leftBehind = mounted.find((name) => !volumes.includes(name));
+    if (leftBehind !== undefined && (volume !== undefined || source?.status.state === "ready")) {
+      throw refusal(
+        `the slot would move to ${nodeName(target)} without its volume ${leftBehind}: restore a snapshot of all its volumes`,
+      );
+    }
+  }
+  return { ...base, volumes, ...(sourceId === undefined ? {} : { sourceId }) };
+}
+
+/** Returns why the replica cannot move to the node. During a recovery, all nodes are paused. */
+function targetProblem(
+  view: ClusterView,
+  service: Service,
+  node: NodeObject,
+  { replica, planned }: SlotInput,
+): string | undefined {
+  if (replica.slot === 0) return "a task of a global service cannot move to another node";
+  if (node.spec.Availability === "drain") return "the node is drained";
+  const isActive = ({ spec, status }: NodeObject) =>
+    spec.Availability === "active" && status.state === "ready";
+  if (!isActive(node) && !isStateful(service.spec) && view.nodes().some(isActive)) {
+    return "the node is paused, so the task would start on an active node without its data";
+  }
+  const { Constraints = [], MaxReplicas } = service.spec.TaskTemplate.Placement ?? {};
+  if (!matchesConstraints(Constraints, node))
+    return "the node does not satisfy the service's placement constraints";
+  if (MaxReplicas && neighboursOn(view, service, node, planned) >= MaxReplicas) {
+    return "the node already has the service's maximum number of replicas";
+  }
+  const taken = backedUpVolumes(service, replica.slot, node).find((name) => {
+    const copy = view.volume(volumeId({ nodeId: node.id, name }));
+    const isInUse = copy && !copy.stale && copy.users.some(({ hasLeft }) => !hasLeft);
+    return (
+      isInUse || planned.some((other) => other.nodeId === node.id && other.volumes.includes(name))
+    );
+  });
+  return taken && `another replica or service uses volume ${taken} there`;
+}
+
+function neighboursOn(
+  view: ClusterView,
+  service: Service,
+  node: NodeObject,
+  planned: readonly RestoreSlot[],
+): number {
+  return [...replicasWithData(view, service), ...planned].filter(({ nodeId }) => nodeId === node.id)
+    .length;
+}
+
+/** Prefers the node with the hostname on which the snapshot was taken, and otherwise spreads the slots. */
+function chooseNode(
+  view: ClusterView,
+  { service, newVolume }: RestoreRequest,
+  input: SlotInput,
+): NodeObject {
+  const verdicts = view
+    .nodes()
+    .filter((node) => nodeProblem(node) === undefined)
+    .map((node) => ({
+      node,
+      problem: newVolume === undefined ? targetProblem(view, service, node, input) : undefined,
+    }));
+  const isNamesake = (node: NodeObject) =>
+    Number(nodeName(node) === tagValue(input.snapshot, "node"));
+  const neighbours = (node: NodeObject) => neighboursOn(view, service, node, input.planned);
+  const volumeCount = (node: NodeObject) => view.volumesByNode(node.id).length;
+  const [best] = verdicts
+    .flatMap(({ node, problem }) => (problem === undefined ? node : []))
+    .sort(
+      (a, b) =>
+        isNamesake(b) - isNamesake(a) ||
+        neighbours(a) - neighbours(b) ||
+        volumeCount(a) - volumeCount(b),
+    );
+  if (best) return best;
+  const reasons = verdicts.slice(0, 3).map(({ node, problem }) => `${nodeName(node)}: ${problem}`);
+  throw refusal(
+    `no node can take ${service.spec.Name}.${input.replica.key} (${reasons.join("; ") || "none is ready"})`,
+  );
+}
+
+export function restoreOperation(
+  id: string,
+  { service, policy, newVolume }: RestoreRequest,
+  pending: RestoreSlot[],
+): Draft<"operation"> {
+  const { Name: serviceName, Labels } = service.spec;
+  const stack = Labels?.[STACK_LABEL];
+  const into = newVolume === undefined ? {} : { newVolume };
+  return {
+    id,
+    details: {
+      kind: "restore",
+      serviceId: service.id,
+      serviceName,
+      policy,
+      ...into,
+      pending,
+      results: [],
+    },
+    title: `restore ${serviceName}${newVolume === undefined ? "" : ` into volume ${newVolume}`}`,
+    state: "running",
+    message: "Starting",
+    ...(stack === undefined ? {} : { stack }),
+    locks: [`restore/${service.id}`],
+    fenced: [],
+  };
+}

@@ -1,0 +1,170 @@
+/** The steps that the drivers of backups and restores share. */
+import { ClusterError } from "../../../../core/errors.ts";
+import type { NodeId } from "../../../../core/ids.ts";
+import { isDirectoryRepository } from "../../../../core/objects/backup-labels.ts";
+import type {
+  BackupDetails,
+  BackupSlot,
+  RestoreDetails,
+  VolumeBackupDetails,
+} from "../../../../core/objects/backup.ts";
+import type { NodeObject } from "../../../../core/objects/node.ts";
+import type { Operation } from "../../../../core/objects/operation.ts";
+import type { Service } from "../../../../core/objects/service.ts";
+import type { VolumeCopy } from "../../../../core/objects/volume.ts";
+import { nodeLevel, VOLUMES_LEVEL } from "../../../../core/store/levels.ts";
+import type { ClusterView } from "../../../../core/store/view.ts";
+import { writersOf } from "../../../../core/volumes/task-volumes.ts";
+import type { BackupJob, JobProgress, JobResult } from "../../../../net/rpc/backup-schemas.ts";
+import type { OperationRun, OperationUpdate } from "../../../manager/operation-runner.ts";
+import type { Vault } from "../../../platform/sealing/vault.ts";
+import { nodeName } from "../../../specs/request/lookup.ts";
+import { serviceAccess } from "./access.ts";
+import { runJobOn, type SendJob } from "./job-client.ts";
+
+/** How long an operation waits for other operations that use its repository or its volumes. */
+const LOCK_WAIT_MS = 24 * 3_600_000;
+/** How long tasks may take to stop, in addition to their grace period. */
+const STOP_WAIT_MS = 120_000;
+/** Each progress report is a Raft entry, so they are limited to one in this period. */
+const PROGRESS_MS = 5_000;
+
+export type DriverDeps = { vault: Vault; send: SendJob; nowMs(): number };
+
+export const refusal = (message: string) => new ClusterError("failed-precondition", message);
+
+/** Returns the lock that lets one operation at a time use a repository. */
+export function repositoryLock(repository: string): string {
+  const address = repository.replace(/^s3:(?:https?:\/\/)?/, "");
+  return `repository/${isDirectoryRepository(repository) ? "directory" : "s3/"}${address}`;
+}
+
+export function copiesOf({
+  nodeId,
+  volumes,
+}: Pick<BackupSlot, "nodeId" | "volumes">): VolumeCopy[] {
+  return volumes.map((name) => ({ nodeId, name }));
+}
+
+/** Returns why the node cannot run a restic job, or undefined if it can. */
+export function nodeProblem(node: NodeObject | undefined): string | undefined {
+  if (!node) return "the node has been removed";
+  if (node.status.state !== "ready") return `node ${nodeName(node)} is ${node.status.state}`;
+  if (nodeLevel(node) >= VOLUMES_LEVEL) return undefined;
+  return `node ${nodeName(node)} runs a shoal version without backups: upgrade it`;
+}
+
+/** @throws {ClusterError} if the node cannot run a restic job. */
+export function requireBackupNode(view: ClusterView, nodeId: NodeId): NodeObject {
+  const node = view.node(nodeId);
+  const problem = nodeProblem(node);
+  if (!node || problem !== undefined) throw refusal(problem ?? "");
+  return node;
+}
+
+export function requireService(view: ClusterView, serviceId: string): Service {
+  const service = view.service(serviceId);
+  if (!service) throw refusal("the service has been removed");
+  return service;
+}
+
+/**
+ * Waits until the locks of `plan` are free, and commits its update together with them. An operation takes all its locks
+ * at once, so two operations cannot deadlock.
+ */
+export async function acquireLocks<Details extends BackupDetails>(
+  run: OperationRun<Details>,
+  plan: (view: ClusterView) => OperationUpdate<Details> & { locks: string[] },
+): Promise<void> {
+  const holderOf = (view: ClusterView): Operation | undefined => {
+    const { locks } = plan(view);
+    return view
+      .operations()
+      .filter(({ id, state }) => state === "running" && id !== run.operation.id)
+      .find((other) => other.locks.some((lock) => locks.includes(lock)));
+  };
+  const deadlineMs = performance.now() + LOCK_WAIT_MS;
+  while (performance.now() < deadlineMs) {
+    run.cancelled.throwIfAborted();
+    const holder = run.read(holderOf);
+    if (holder) {
+      // The title could reveal another stack's service.
+      const name =
+        holder.stack === run.operation.stack
+          ? `the operation to ${holder.title}`
+          : "another operation";
+      await run.commit({
+        message: `Waiting for ${name}, which uses the same repository or volume`,
+      });
+      const hasEnded = (view: ClusterView) => view.operation(holder.id)?.state !== "running";
+      await run.until(hasEnded, deadlineMs - performance.now());
+      continue;
+    }
+    try {
+      return await run.commit((view, { locks: held }) => {
+        const update = plan(view);
+        return { ...update, locks: [...new Set([...held, ...update.locks])] };
+      });
+    } catch (error) {
+      // Another operation may have taken a lock first.
+      if (run.signal.aborted || !(error instanceof ClusterError) || !run.read(holderOf))
+        throw error;
+    }
+  }
+  throw refusal("other operations used the repository or the volumes for 24 hours");
+}
+
+/** Fences the copies, and waits until the tasks that mount them have exited. */
+export async function stopWriters<Details extends BackupDetails>(
+  run: OperationRun<Details>,
+  fenced: VolumeCopy[],
+  message: string,
+): Promise<void> {
+  await run.commit({ fenced, message });
+  const writers = (view: ClusterView) => fenced.flatMap((copy) => writersOf(view, copy));
+  const graceNs = run.read(writers).map(({ spec }) => spec.ContainerSpec.StopGracePeriod ?? 0);
+  const waitMs = STOP_WAIT_MS + Math.max(0, ...graceNs) / 1e6;
+  // A resumed operation continues to its job even if it was cancelled, so that the job is aborted.
+  if (run.read(writers).length === 0) return;
+  if (await run.until((view) => writers(view).length === 0, waitMs)) return;
+  throw refusal(`the tasks did not stop within ${Math.round(waitMs / 1_000)} s: check their node`);
+}
+
+/** Returns a function that records a step's progress in the operation. */
+export function progressReporter<Details extends BackupDetails>(
+  run: OperationRun<Details>,
+): (progress: JobProgress) => Promise<void> {
+  let reportedAtMs = performance.now();
+  return async (progress) => {
+    if (performance.now() - reportedAtMs < PROGRESS_MS) return;
+    reportedAtMs = performance.now();
+    await run.commit({ progress });
+  };
+}
+
+/** Runs a job on the slot's node, as the operation's current step. */
+export async function runStep<Details extends VolumeBackupDetails | RestoreDetails>(
+  { vault, send }: DriverDeps,
+  run: OperationRun<Details>,
+  { nodeId, key }: BackupSlot,
+  job: BackupJob,
+  message: string,
+): Promise<JobResult> {
+  const { id, details } = run.operation;
+  const { policy, serviceId } = details;
+  await run.commit({ message });
+  const access = run.read((view) =>
+    serviceAccess(view, vault, requireService(view, serviceId), policy),
+  );
+  const request = { id: `${id}/${key}/${job.type}`, access, job, timeoutMs: policy.timeoutMs };
+  const { signal, cancelled } = run;
+  return runJobOn(send, nodeId, request, { signal, cancelled, onProgress: progressReporter(run) });
+}
+
+/** The maximum number of slots that an operation's final message describes. */
+const RESULTS_MAX = 20;
+
+export function resultsText(results: readonly string[]): string {
+  const more = results.length - RESULTS_MAX;
+  return [...results.slice(0, RESULTS_MAX), ...(more > 0 ? [`and ${more} more`] : [])].join("; ");
+}

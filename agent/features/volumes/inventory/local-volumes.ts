@@ -1,0 +1,103 @@
+/** Lists the named volumes whose data is stored on this host. */
+import { z } from "zod";
+import { isRemoteFileSystem } from "../../../../core/objects/local-data.ts";
+import { STACK_LABEL } from "../../../../core/objects/stack.ts";
+import { VOLUMES_PER_NODE_MAX } from "../../../../core/objects/volume.ts";
+import type { ReportedVolume } from "../../../../core/volumes/reports.ts";
+import { reportedVolume, volumeName } from "../../../../net/rpc/volume-schemas.ts";
+import type { Engine } from "../../../platform/engine/client.ts";
+import { TASK_ID_LABEL } from "../../../platform/host/engine-labels.ts";
+import { checkShape } from "../../../platform/host/shape.ts";
+
+const ANONYMOUS_LABEL = "com.docker.volume.anonymous";
+/** Engines before version 23 do not label anonymous volumes, but give them such names. */
+const ANONYMOUS_NAME = /^[0-9a-f]{64}$/;
+
+const strings = z.record(z.string(), z.string()).nullish();
+const volumesSchema = z.object({
+  Volumes: z
+    .array(
+      z.object({
+        Name: z.string(),
+        Driver: z.string(),
+        Mountpoint: z.string(),
+        Labels: strings,
+        Options: strings,
+      }),
+    )
+    .nullish(),
+});
+const containersSchema = z.array(
+  z.object({
+    Id: z.string(),
+    Names: z.array(z.string()).nullish(),
+    State: z.string(),
+    Labels: strings,
+    Mounts: z.array(z.object({ Name: z.string().nullish() })).nullish(),
+  }),
+);
+
+export type LocalVolume = ReportedVolume & {
+  /** The directory that holds the data. Absent for a block device, which is mounted only while a container uses it. */
+  path?: string;
+};
+export type VolumeContainer = {
+  id: string;
+  name: string;
+  state: string;
+  isTask: boolean;
+  volumes: string[];
+};
+
+/**
+ * Returns all named local volumes, sorted by name.
+ * @throws {ClusterError} if the engine is unreachable or returns an error.
+ */
+export async function listLocalVolumes(engine: Pick<Engine, "getJson">): Promise<LocalVolume[]> {
+  const { Volumes } = checkShape(await engine.getJson("/volumes"), volumesSchema);
+  return (Volumes ?? [])
+    .filter(
+      ({ Name, Driver, Labels, Options }) =>
+        Driver === "local" &&
+        !isRemoteFileSystem(Options?.["type"]) &&
+        Labels?.[ANONYMOUS_LABEL] === undefined &&
+        !ANONYMOUS_NAME.test(Name) &&
+        volumeName.safeParse(Name).success,
+    )
+    .toSorted((a, b) => (a.Name < b.Name ? -1 : 1))
+    .map(({ Name, Mountpoint, Labels, Options }) => {
+      // The leader would reject the whole report because of one label that is not a valid stack name.
+      const stack = reportedVolume.shape.stack.safeParse(Labels?.[STACK_LABEL]).data;
+      const device = Options?.["device"];
+      const isBind = /(^|,)r?bind(,|$)/.test(Options?.["o"] ?? "");
+      const path = device === undefined ? Mountpoint : isBind ? device : undefined;
+      return { name: Name, ...(stack ? { stack } : {}), ...(path ? { path } : {}) };
+    });
+}
+
+/** Returns the running and stopped containers that mount a volume. */
+export async function listVolumeContainers(
+  engine: Pick<Engine, "getJson">,
+): Promise<VolumeContainer[]> {
+  return checkShape(await engine.getJson("/containers/json?all=1"), containersSchema)
+    .map(({ Id, Names, State, Labels, Mounts }) => ({
+      id: Id,
+      name: Names?.[0]?.replace(/^\//, "") ?? Id,
+      state: State,
+      isTask: Labels?.[TASK_ID_LABEL] !== undefined,
+      volumes: (Mounts ?? []).flatMap(({ Name }) => Name ?? []),
+    }))
+    .filter(({ volumes }) => volumes.length > 0);
+}
+
+/** Returns the volumes to report. If there are too many, those of tasks are preferred, and then those of stacks. */
+export async function selectVolumes(
+  engine: Pick<Engine, "getJson">,
+  volumes: readonly LocalVolume[],
+): Promise<LocalVolume[]> {
+  if (volumes.length <= VOLUMES_PER_NODE_MAX) return [...volumes];
+  const tasks = (await listVolumeContainers(engine)).filter(({ isTask }) => isTask);
+  const mounted = new Set(tasks.flatMap((container) => container.volumes));
+  const rank = ({ name, stack }: LocalVolume) => (mounted.has(name) ? 0 : stack ? 1 : 2);
+  return volumes.toSorted((a, b) => rank(a) - rank(b)).slice(0, VOLUMES_PER_NODE_MAX);
+}

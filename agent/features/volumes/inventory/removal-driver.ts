@@ -1,0 +1,70 @@
+/** Drives the operation that deletes one copy of a volume. Its lock and fence keep operations and tasks away. */
+import { ClusterError } from "../../../../core/errors.ts";
+import type { RemovalDetails } from "../../../../core/objects/volume-removal.ts";
+import { volumeId } from "../../../../core/objects/volume.ts";
+import { removalObstacle } from "../../../../core/inventory/usage.ts";
+import type { QueryResult } from "../../../../net/rpc/node-queries.ts";
+import type { OperationRun } from "../../../manager/operation-runner.ts";
+
+/** How long the node may be unreachable, as during an election or a restart of its agent. */
+const UNREACHABLE_MS_MAX = 30_000;
+const RETRY_MS = 500;
+
+export type AskToRemove = () => Promise<
+  { result: QueryResult<"volume-remove"> } | { problem: string }
+>;
+
+export async function driveRemoval(
+  run: OperationRun<RemovalDetails>,
+  ask: AskToRemove,
+): Promise<void> {
+  const { name, nodeId } = run.operation.details;
+  const id = volumeId({ nodeId, name });
+  const { hostname, isNodeRemoved, obstacle } = run.read((view) => {
+    const volume = view.volume(id);
+    return {
+      hostname: volume?.hostname ?? nodeId,
+      isNodeRemoved: !view.node(nodeId),
+      obstacle: volume && removalObstacle(view, volume, Date.now()),
+    };
+  });
+  // The API has checked this too, but before the fence was in place.
+  if (obstacle) throw refusal("a task or slot has just been assigned to it");
+  run.cancelled.throwIfAborted();
+  if (!isNodeRemoved) await deleteOnNode(run, ask);
+  await run.commit((view) => ({
+    state: "done",
+    message: isNodeRemoved
+      ? `Removed the record of volume ${name}. No data was deleted, because node ${hostname} is no longer in the cluster`
+      : `Deleted volume ${name} on ${hostname}`,
+    actions: view.volume(id) ? [{ type: "remove", table: "volume", id }] : [],
+  }));
+}
+
+/** A deletion cannot be undone, so a cancellation is ignored from here on. */
+async function deleteOnNode(run: OperationRun<RemovalDetails>, ask: AskToRemove): Promise<void> {
+  for (let reachedAtMs = performance.now(); ; await Bun.sleep(RETRY_MS)) {
+    run.signal.throwIfAborted();
+    const response = await ask();
+    if ("problem" in response) {
+      if (performance.now() - reachedAtMs < UNREACHABLE_MS_MAX) continue;
+      throw refusal(
+        `${response.problem}; once the node is back, check with "shoal volume ls" whether the volume still exists`,
+      );
+    }
+    reachedAtMs = performance.now();
+    const { state, detail = "" } = response.result;
+    if (state === "removed") return;
+    if (state === "failed") throw refusal(detail);
+    // The message omits the container's name, because only administrators may see standalone containers.
+    if (state === "in-use") {
+      throw refusal(
+        `a container uses it; find it with "docker ps --all --filter volume=${run.operation.details.name}" on that node, and remove it`,
+      );
+    }
+  }
+}
+
+function refusal(message: string): ClusterError {
+  return new ClusterError("failed-precondition", message);
+}

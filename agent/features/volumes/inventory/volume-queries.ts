@@ -1,0 +1,85 @@
+/** This node's handlers for the leader's requests to inspect and delete volumes. */
+import { z } from "zod";
+import { reasonOf } from "../../../../core/errors.ts";
+import type { QueryParams, QueryResult } from "../../../../net/rpc/node-queries.ts";
+import { CONTAINER_NAMES_MAX, DETAIL_LENGTH_MAX } from "../../../../net/rpc/volume-schemas.ts";
+import type { Engine } from "../../../platform/engine/client.ts";
+import type { Logger } from "../../../platform/host/logger.ts";
+import { listLocalVolumes, listVolumeContainers, selectVolumes } from "./local-volumes.ts";
+import { createSizes } from "./sizes.ts";
+
+/** How long a request waits for a measurement or a deletion, which then continues in the background. */
+const WAIT_MS = 1_500;
+const DELETE_TIMEOUT_MS = 3_600_000;
+const RESULT_KEPT_MS = 60_000;
+const STOPPED_STATES: ReadonlySet<string> = new Set(["created", "exited", "dead"]);
+const errorSchema = z.object({ message: z.string() });
+
+type Removal = QueryResult<"volume-remove">;
+export type VolumeQueries = {
+  inspect(params: QueryParams<"volumes-here">): Promise<QueryResult<"volumes-here">>;
+  remove(params: QueryParams<"volume-remove">): Promise<Removal>;
+};
+
+export function createVolumeQueries(engine: Engine, log: Logger): VolumeQueries {
+  const sizes = createSizes();
+  /** The deletion of each operation. Its result is kept for a while, because the leader polls for it. */
+  const removals = new Map<string, Promise<Removal>>();
+  return {
+    inspect: async ({ name }) => {
+      const [all, containers] = await Promise.all([
+        listLocalVolumes(engine),
+        listVolumeContainers(engine),
+      ]);
+      sizes.retain(new Set(all.flatMap(({ path }) => path ?? [])));
+      const matching = all.filter((volume) => name === undefined || volume.name === name);
+      const volumes = await selectVolumes(engine, matching);
+      const paths = volumes.flatMap(({ path }) => path ?? []);
+      const measured = await sizes.of(paths, WAIT_MS);
+      const standalone = containers.filter(({ isTask }) => !isTask);
+      return {
+        volumes: volumes.map((volume) => ({
+          name: volume.name,
+          ...measured.get(volume.path ?? ""),
+          containers: standalone
+            .filter((container) => container.volumes.includes(volume.name))
+            .slice(0, CONTAINER_NAMES_MAX)
+            .map((container) => container.name.slice(0, DETAIL_LENGTH_MAX)),
+        })),
+      };
+    },
+    remove: ({ name, operationId }) => {
+      const removal = removals.getOrInsertComputed(operationId, async () => {
+        const result = await removeVolume(engine, name).catch((error: unknown) =>
+          failure(reasonOf(error)),
+        );
+        if (result.state === "removed") log.info({ volume: name }, "Deleted a volume");
+        setTimeout(() => removals.delete(operationId), RESULT_KEPT_MS).unref();
+        return result;
+      });
+      return Promise.race([
+        removal,
+        Bun.sleep(WAIT_MS).then((): Removal => ({ state: "removing" })),
+      ]);
+    },
+  };
+}
+
+async function removeVolume(engine: Engine, name: string): Promise<Removal> {
+  const containers = await listVolumeContainers(engine);
+  const users = containers.filter(({ volumes }) => volumes.includes(name));
+  const isInUse = users.some(({ isTask, state }) => !isTask || !STOPPED_STATES.has(state));
+  if (isInUse) return { state: "in-use" };
+  // Nothing is forced, so the engine rejects the deletion if a container has started or been created meanwhile.
+  for (const path of [...users.map(({ id }) => `/containers/${id}?v=1`), `/volumes/${name}`]) {
+    const response = await engine.request(path, { method: "DELETE", timeoutMs: DELETE_TIMEOUT_MS });
+    if (response.ok || response.status === 404) continue;
+    const body = errorSchema.safeParse(await response.json().catch(() => undefined));
+    return failure(body.data?.message ?? `the Docker Engine returned status ${response.status}`);
+  }
+  return { state: "removed" };
+}
+
+function failure(reason: string): Removal {
+  return { state: "failed", detail: reason.slice(0, DETAIL_LENGTH_MAX) };
+}

@@ -1,0 +1,260 @@
+/** Drives a volume move on the leader. All I/O is behind `MoveNodes`, so the simulator can run it. See DESIGN.md. */
+import { ClusterError } from "../../../../core/errors.ts";
+import type { NodeId, UnixMs } from "../../../../core/ids.ts";
+import type { NodeObject } from "../../../../core/objects/node.ts";
+import { STACK_LABEL } from "../../../../core/objects/stack.ts";
+import { type Task, taskStateAtLeast } from "../../../../core/objects/task.ts";
+import type { MoveDetails } from "../../../../core/objects/volume-move.ts";
+import { volumeId } from "../../../../core/objects/volume.ts";
+import { describeVolumes, usersProblem } from "../../../../core/operations/move-request.ts";
+import { usersOfVolumes } from "../../../../core/operations/move-users.ts";
+import { unavailabilityWait } from "../../../../core/placement/availability.ts";
+import { stopWaitMs } from "../../../../core/placement/slot.ts";
+import { hostnameOf } from "../../../../core/scheduler/home.ts";
+import type { StoreAction } from "../../../../core/store/action.ts";
+import type { ClusterView } from "../../../../core/store/view.ts";
+import { handOver, putVolume } from "../../../../core/volumes/hand-over.ts";
+import { volumesOf, writersOf } from "../../../../core/volumes/task-volumes.ts";
+import { type MoveRun, overdueError, runStep } from "./attempts.ts";
+import type { MoveNodes } from "./nodes.ts";
+import { type InspectedVolume, preflightProblem } from "./preflight.ts";
+
+/** How long a failing step is retried while the tasks still run. It allows for the reboot of a host. */
+const RUNNING_RETRY_MS = 10 * 60_000;
+/** How long a failing step is retried while the tasks are stopped. It allows for the restart of an agent. */
+const STOPPED_RETRY_MS = 60_000;
+/** The time limit for the final pass, unless twice the duration of the first pass is longer. */
+const FINAL_PASS_MS = 10 * 60_000;
+
+export type MoveDeps = { nodes: MoveNodes; nowMs: () => UnixMs };
+type Move = MoveDeps & { run: MoveRun };
+type Cutover = NonNullable<MoveDetails["cutover"]>;
+
+/** Advances a move from its stored state until it has ended. */
+export async function driveMove(run: MoveRun, deps: MoveDeps): Promise<void> {
+  const move = { ...deps, run };
+  try {
+    const { cutover: resumed } = run.operation.details;
+    const cutover = resumed ?? (await copyWhileRunning(move));
+    await finish(move, cutover, resumed !== undefined);
+  } catch (error) {
+    if (!(error instanceof ClusterError) || !run.operation.details.isPrepared) throw error;
+    const { sourceId, targetId, volumes } = run.operation.details;
+    const [from, to] = [hostOf(run, sourceId), hostOf(run, targetId)];
+    throw new ClusterError(
+      error.code,
+      `${error.message}. The data stays on ${from}. Run the move again to resume it, or delete the incomplete copy with ${removeCommands(volumes, to)}`,
+    );
+  }
+}
+
+/** Makes the first pass and then fences the source, which stops its tasks. */
+async function copyWhileRunning(move: Move): Promise<Cutover> {
+  const { run, nodes, nowMs } = move;
+  const { sourceId, targetId, volumes } = run.operation.details;
+  const step = (message: string) => ({ message, retryMs: RUNNING_RETRY_MS });
+  const inspected = await runStep(run, nowMs, step("Checking both nodes"), ({ signal }) =>
+    inspect(move, signal),
+  );
+  const to = hostOf(run, targetId);
+  const users = run.read((view) => usersOfVolumes(view, sourceId, volumes));
+  for (const service of new Set(users.map((user) => user.service))) {
+    const image = service.spec.TaskTemplate.ContainerSpec;
+    await runStep(run, nowMs, step(`Preparing the image of ${service.spec.Name} on ${to}`), (at) =>
+      nodes.pull(targetId, image, at.signal),
+    );
+  }
+  const startedAtMs = nowMs();
+  const copiedAtMs: UnixMs[] = [];
+  for (const volume of inspected) {
+    const { name, onSource, onTarget } = volume;
+    // Files left by an earlier pass may differ although their sizes and times match.
+    let isChecksummed = onTarget.volume !== undefined;
+    const message = `Copying ${name} to ${to}`;
+    await run.commit((view, { details }) => ({
+      message,
+      details: { ...details, isPrepared: true },
+      actions: claimTarget(view, details, volume),
+    }));
+    const atMs = await runStep(run, nowMs, step(message), async ({ signal, progress }) => {
+      run.read((view) => nodesOf(view, run.operation.details));
+      await nodes.create({ nodeId: targetId, name }, onSource.volume?.labels ?? {}, signal);
+      const onBytes = (count: number) => {
+        progress.doneBytes += count;
+      };
+      if (!isChecksummed) progress.totalBytes = onSource.volume?.apparentBytes ?? 0;
+      const options = { isFinal: false, isChecksummed, onBytes };
+      isChecksummed = true;
+      return nodes.copy({ sourceId, targetId, name }, options, signal);
+    });
+    copiedAtMs.push(atMs);
+  }
+  const finalPassMs = Math.max(FINAL_PASS_MS, 2 * (nowMs() - startedAtMs));
+  await awaitAvailability(run);
+  const stopMs = run.read((view) => stopWaitMs(writersOn(view, run.operation.details)));
+  const cutover = { copiedAtMs, deadlineMs: nowMs() + stopMs + finalPassMs };
+  // After a restart, the target needs a moment to become ready. The source need not be: its tasks are awaited next.
+  await awaitTarget(run, RUNNING_RETRY_MS);
+  await run.commit((view, { details, fenced }) => {
+    requireUsersCanFollow(view, details, nowMs());
+    return {
+      message: `Stopping the tasks on ${hostnameOf(view, sourceId)}`,
+      details: { ...details, cutover },
+      fenced: [...fenced, ...volumes.map((name) => ({ nodeId: sourceId, name }))],
+    };
+  });
+  return cutover;
+}
+
+async function inspect({ run, nodes }: Move, signal: AbortSignal): Promise<InspectedVolume[]> {
+  const { details } = run.operation;
+  const { source, target } = run.read((view) => nodesOf(view, details));
+  const volumes: InspectedVolume[] = [];
+  for (const name of details.volumes) {
+    const [onSource, onTarget] = await Promise.all([
+      nodes.inspect({ nodeId: source.id, name }, signal),
+      nodes.inspect({ nodeId: target.id, name }, signal),
+    ]);
+    const record = run.read((view) => view.volume(volumeId({ nodeId: target.id, name })));
+    volumes.push({ name, onSource, onTarget, isTargetStale: record?.stale !== undefined });
+  }
+  const hasWriters = run.read((view) => writersOn(view, details).length > 0);
+  const problem = preflightProblem({ source, target, volumes, hasWriters });
+  if (problem !== undefined) throw new ClusterError("failed-precondition", problem);
+  return volumes;
+}
+
+/** Records the target's copy as incomplete. The source gets a record too, so that the handover can mark it as stale. */
+function claimTarget(
+  view: ClusterView,
+  details: MoveDetails,
+  { name, onSource }: InspectedVolume,
+): StoreAction[] {
+  const { source, target } = nodesOf(view, details);
+  const stack = onSource.volume?.labels[STACK_LABEL];
+  const owner = stack === undefined ? {} : { stack };
+  const isRecorded = view.volume(volumeId({ nodeId: source.id, name })) !== undefined;
+  return [
+    ...(isRecorded ? [] : [putVolume(view, source, name, owner)]),
+    putVolume(view, target, name, { ...owner, stale: { reason: "incomplete" } }),
+  ];
+}
+
+/** Waits for the tasks to stop, copies the difference, verifies it and hands the volumes over. */
+async function finish(move: Move, cutover: Cutover, isResumed: boolean): Promise<void> {
+  const { run, nodes, nowMs } = move;
+  const { details } = run.operation;
+  const { sourceId, targetId, volumes } = details;
+  const { copiedAtMs, deadlineMs } = cutover;
+  const [from, to] = [hostOf(run, sourceId), hostOf(run, targetId)];
+  const step = {
+    message: "Copying the changes and verifying",
+    retryMs: STOPPED_RETRY_MS,
+    deadlineMs,
+  };
+  const awaitStop = async () => {
+    const isStopped = (view: ClusterView) => writersOn(view, details).length === 0;
+    if (!(await run.until(isStopped, deadlineMs - nowMs()))) throw overdueError();
+  };
+  // An interrupted final pass may have left files whose times are set but whose contents never reached the disk.
+  let isInterrupted = isResumed;
+  await awaitStop();
+  await runStep(run, nowMs, step, async ({ signal, progress }) => {
+    const wasInterrupted = isInterrupted;
+    isInterrupted = true;
+    await awaitStop();
+    const stoppedIds = run.read((view) => assignedTaskIds(view, details));
+    const onBytes = (count: number) => {
+      progress.doneBytes += count;
+    };
+    for (const [index, name] of volumes.entries()) {
+      const transfer = { sourceId, targetId, name };
+      const pass = async (isChecksummed: boolean) => {
+        await nodes.copy(transfer, { isFinal: true, isChecksummed, onBytes }, signal);
+        return nodes.verify(transfer, copiedAtMs[index] ?? 0, signal);
+      };
+      const difference = (await pass(wasInterrupted)) === undefined ? undefined : await pass(true);
+      if (difference === undefined) continue;
+      const message = `the copy of ${name} on ${to} differs from the source: ${difference}`;
+      throw new ClusterError("failed-precondition", message);
+    }
+    await awaitTarget(run, STOPPED_RETRY_MS);
+    await run.commit((view, { isCancelled }) => {
+      if (isCancelled) throw new ClusterError("failed-precondition", "cancelled by a user");
+      if (assignedTaskIds(view, details).some((id) => !stoppedIds.includes(id))) {
+        throw new ClusterError("busy", `a task was assigned to ${from} during the final pass`);
+      }
+      requireUsersCanFollow(view, details, nowMs());
+      return {
+        state: "done",
+        message: `Moved ${describeVolumes(volumes)} to ${to}. The old data on ${from} is kept, and no task will use it. Delete it with ${removeCommands(volumes, from)}.`,
+        actions: handOver(view, {
+          sourceId,
+          target: nodesOf(view, details).target,
+          names: volumes,
+        }),
+      };
+    });
+  });
+}
+
+/** Waits until `shoal.max-unavailable` allows the volumes' tasks to stop. */
+async function awaitAvailability(run: MoveRun): Promise<void> {
+  const { sourceId, volumes } = run.operation.details;
+  const waitOf = (view: ClusterView) =>
+    usersOfVolumes(view, sourceId, volumes)
+      .map(({ service, slot }) => unavailabilityWait(view, service, slot))
+      .find(Boolean);
+  const wait = run.read(waitOf);
+  if (wait === undefined) return;
+  await run.commit({ message: `Cannot stop the tasks yet: ${wait}` });
+  if (await run.until((view) => waitOf(view) === undefined, RUNNING_RETRY_MS)) return;
+  throw new ClusterError("failed-precondition", `timed out ${wait}`);
+}
+
+async function awaitTarget(run: MoveRun, timeoutMs: number): Promise<void> {
+  const { details } = run.operation;
+  await run.until((view) => nodesOf(view, details).target.status.state === "ready", timeoutMs);
+}
+
+function requireUsersCanFollow(view: ClusterView, details: MoveDetails, nowMs: UnixMs): void {
+  const problem = usersProblem(view, {
+    ...nodesOf(view, details),
+    volumes: details.volumes,
+    nowMs,
+  });
+  if (problem !== undefined) throw new ClusterError("failed-precondition", problem);
+}
+
+/** @throws {ClusterError} if one of the nodes has been removed. */
+function nodesOf(
+  view: ClusterView,
+  { sourceId, targetId }: MoveDetails,
+): { source: NodeObject; target: NodeObject } {
+  const [source, target] = [view.node(sourceId), view.node(targetId)];
+  if (source && target) return { source, target };
+  const role = source ? "target" : "source";
+  throw new ClusterError("failed-precondition", `the ${role} node was removed from the cluster`);
+}
+
+function writersOn(view: ClusterView, { sourceId, volumes }: MoveDetails): Task[] {
+  return volumes.flatMap((name) => writersOf(view, { nodeId: sourceId, name }));
+}
+
+/** Returns the source's tasks that mount one of the volumes, including those that have already exited. */
+function assignedTaskIds(view: ClusterView, { sourceId, volumes }: MoveDetails): string[] {
+  const node = view.node(sourceId);
+  return view
+    .tasksByNode(sourceId)
+    .filter((task) => taskStateAtLeast(task.status.state, "assigned"))
+    .filter((task) => volumesOf(task, node).some(({ name }) => volumes.includes(name)))
+    .map(({ id }) => id);
+}
+
+function hostOf(run: MoveRun, nodeId: NodeId): string {
+  return run.read((view) => hostnameOf(view, nodeId));
+}
+
+function removeCommands(volumes: readonly string[], hostname: string): string {
+  return volumes.map((name) => `"shoal volume rm ${name} --node ${hostname}"`).join(" and ");
+}

@@ -1,0 +1,115 @@
+/** Runs the leader's calls on the source or the target of a move. */
+import { once } from "node:events";
+import { unreachable } from "../../../../core/assert.ts";
+import { ClusterError } from "../../../../core/errors.ts";
+import type { Engine } from "../../../platform/engine/client.ts";
+import { requireUnmounted } from "../../../platform/engine/volume-users.ts";
+import { createVolume, describeStorage, findVolume } from "./engine-volumes.ts";
+import { listTree } from "./listing.ts";
+import type { ImageSpec } from "../../../runtime/reconciler/image.ts";
+import type { CallHandler, MoveRequest, Pipes, ResultOf } from "./protocol.ts";
+import { receiveChecksums, receiveTree, requireRsync, sendChecksums, sendTree } from "./rsync.ts";
+
+/**
+ * How long a node remembers the highest term after its last call. A deposed leader loses its sessions long before that,
+ * and a cluster that is restored from a backup may continue with a lower term.
+ */
+const TERM_MEMORY_MS = 5 * 60_000;
+
+export type NodeCallDeps = { engine: Engine; ensureImage(image: ImageSpec): Promise<void> };
+type Running = { term: number; writes: string | undefined; abort: AbortController };
+
+/** Returns the node's handler. It runs one receiver per volume, and only the calls of the newest leader. */
+export function createNodeCalls(deps: NodeCallDeps): CallHandler {
+  const running = new Set<Running>();
+  let newest = { term: 0, atMs: 0 };
+  return async ({ term, request }, pipes, signal) => {
+    const isRemembered = running.size > 0 || performance.now() - newest.atMs < TERM_MEMORY_MS;
+    if (term < newest.term && isRemembered) {
+      throw new ClusterError("unavailable", "the request comes from a former leader");
+    }
+    newest = { term, atMs: performance.now() };
+    const writes = request.type === "receive" ? request.name : undefined;
+    for (const other of running) {
+      if (other.term < term || (writes !== undefined && other.writes === writes)) {
+        other.abort.abort(new ClusterError("unavailable", "a newer transfer has taken over"));
+      }
+    }
+    const call = { term, writes, abort: new AbortController() };
+    running.add(call);
+    try {
+      return await handle(deps, request, pipes, AbortSignal.any([signal, call.abort.signal]));
+    } finally {
+      running.delete(call);
+      newest.atMs = performance.now();
+    }
+  };
+}
+
+async function handle(
+  { engine, ensureImage }: NodeCallDeps,
+  request: MoveRequest,
+  pipes: Pipes,
+  signal: AbortSignal,
+): Promise<ResultOf<MoveRequest["type"]>> {
+  const open = async (name: string, allowsTasks = false) => {
+    const [volume] = await Promise.all([
+      findVolume(engine, name),
+      requireUnmounted(engine, name, { allowsTasks }),
+    ]);
+    if (volume) return { dir: volume.dir, pipes, signal };
+    throw new ClusterError("failed-precondition", `volume ${name} was removed during the move`);
+  };
+  switch (request.type) {
+    case "inspect":
+      return inspect(engine, request.name, signal);
+    case "pull": {
+      const { image: Image, registryAuth, policy } = request;
+      const pulled = ensureImage({
+        Image,
+        ...(registryAuth === undefined ? {} : { PullOptions: { RegistryAuth: registryAuth } }),
+        ...(policy === undefined ? {} : { EngineOptions: { PullPolicy: policy } }),
+      });
+      // The pull cannot be stopped, because tasks may share it.
+      await Promise.race([pulled, once(signal, "abort")]);
+      signal.throwIfAborted();
+      return {};
+    }
+    case "create":
+      await createVolume(engine, request.name, request.labels);
+      return {};
+    case "send":
+      return { startedAtMs: await sendTree(await open(request.name, !request.isFinal), request) };
+    case "receive":
+      await receiveTree(await open(request.name), request);
+      return {};
+    case "send-checksums":
+      return { differingCount: await sendChecksums(await open(request.name), request.sinceMs) };
+    case "receive-checksums":
+      await receiveChecksums(await open(request.name));
+      return {};
+    case "digest": {
+      const { dir } = await open(request.name);
+      const { entryCount, digest } = await listTree(dir, { isLive: false, signal });
+      await requireUnmounted(engine, request.name, { allowsTasks: false });
+      return { entryCount, digest };
+    }
+    default:
+      return unreachable(request);
+  }
+}
+
+async function inspect(
+  engine: Engine,
+  name: string,
+  signal: AbortSignal,
+): Promise<ResultOf<"inspect">> {
+  await requireRsync(signal);
+  const volume = await findVolume(engine, name);
+  const storage = await describeStorage(engine, volume);
+  if (!volume) return storage;
+  await requireUnmounted(engine, name, { allowsTasks: true });
+  const listing = await listTree(volume.dir, { isLive: true, signal });
+  const { usedBytes, largestBytes, apparentBytes } = listing;
+  return { ...storage, volume: { labels: volume.labels, usedBytes, largestBytes, apparentBytes } };
+}

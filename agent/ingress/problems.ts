@@ -1,7 +1,0 @@
-import type { IngressStatus } from "../specs/ingress.ts";
-
-/** Returns each problem once. While ingress is disabled, that is the only problem worth reporting. */
-export function problemsOf({ Enabled, Problems, Routes }: IngressStatus): string[] {
-  const ofRoutes = Enabled ? Routes.flatMap((route) => route.Problems) : [];
-  return [...new Set([...Problems, ...ofRoutes])];
-}

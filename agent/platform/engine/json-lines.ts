@@ -1,0 +1,43 @@
+/** Reads the progress of a pull or a build, which has one JSON object per line. */
+import { ClusterError } from "../../../core/errors.ts";
+import { engineRejected } from "./errors.ts";
+
+/** Yields each line's value. The caller states the type, because the lines are not validated. */
+export async function* jsonLines<Line>(
+  body: AsyncIterable<Uint8Array> | null,
+): AsyncGenerator<Line> {
+  const decoder = new TextDecoder();
+  let rest = "";
+  for await (const chunk of body ?? []) {
+    const lines = (rest + decoder.decode(chunk, { stream: true })).split("\n");
+    rest = lines.pop() ?? "";
+    for (const line of lines) if (line.trim() !== "") yield JSON.parse(line) as Line;
+  }
+}
+
+export type ProgressLine = {
+  stream?: string;
+  aux?: { ID?: string };
+  /** Engines before version 29 set `error`, and `errorDetail` is its replacement. */
+  error?: string;
+  errorDetail?: { message?: string };
+};
+
+/**
+ * Yields the lines of the engine's response.
+ * @throws {ClusterError} with code `docker` and the engine's message if the operation fails.
+ */
+export async function* progressLines(response: Response): AsyncGenerator<ProgressLine> {
+  if (!response.ok) {
+    const text = (await response.text()).trim();
+    const message = text.startsWith("{")
+      ? (JSON.parse(text) as { message?: string }).message
+      : undefined;
+    throw engineRejected(response.status, message ?? text);
+  }
+  for await (const line of jsonLines<ProgressLine>(response.body)) {
+    const failure = line.errorDetail?.message ?? line.error;
+    if (failure !== undefined) throw new ClusterError("docker", failure);
+    yield line;
+  }
+}

@@ -1,0 +1,46 @@
+/** Checks that no container uses a volume, before its content is copied or replaced. */
+import { z } from "zod";
+import { ClusterError } from "../../../core/errors.ts";
+import { TASK_ID_LABEL } from "../host/engine-labels.ts";
+import { checkShape } from "../host/shape.ts";
+import type { Engine } from "./client.ts";
+import { isSwarmTask } from "./swarm.ts";
+
+const containersSchema = z.array(
+  z.object({ Names: z.array(z.string()), Labels: z.record(z.string(), z.string()).nullish() }),
+);
+
+/**
+ * Throws if a running, paused or restarting container mounts the volume, other than the one named `except`. A task's
+ * container causes an error that a move retries, because the fence stops it.
+ */
+export async function requireUnmounted(
+  engine: Engine,
+  name: string,
+  { allowsTasks, except }: { allowsTasks: boolean; except?: string },
+): Promise<void> {
+  const filters = encodeURIComponent(JSON.stringify({ volume: [name] }));
+  const list = await engine.getJson(`/containers/json?filters=${filters}`);
+  const containers = checkShape(list, containersSchema)
+    .map(({ Names, Labels }) => ({
+      name: Names[0]?.slice(1),
+      isTask: Labels?.[TASK_ID_LABEL] !== undefined,
+      isSwarms: isSwarmTask(Labels),
+    }))
+    .filter((container) => container.name !== except);
+  if (containers.some(({ isSwarms }) => isSwarms)) {
+    throw new ClusterError(
+      "failed-precondition",
+      `a Docker Swarm task uses volume ${name}: move its stack with "shoal import" first`,
+    );
+  }
+  if (containers.some(({ isTask }) => !isTask)) {
+    // Only administrators may see standalone containers, so the message does not name it.
+    throw new ClusterError(
+      "failed-precondition",
+      `a standalone container uses volume ${name}: find it with "docker ps --filter volume=${name}" on that node, and stop it`,
+    );
+  }
+  const [task] = allowsTasks ? [] : containers;
+  if (task) throw new ClusterError("busy", `task ${task.name} still uses volume ${name}`);
+}

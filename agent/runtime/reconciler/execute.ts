@@ -1,0 +1,311 @@
+/**
+ * Executes one step of a task (prepare, start, stop or remove) with Docker Engine calls. Every step is idempotent, so
+ * it can be repeated after an interruption. The reconciler learns a step's effect by inspecting the container
+ * afterwards; the returned outcome only explains a failure.
+ */
+import { unreachable } from "../../../core/assert.ts";
+import { ClusterError, hasReason } from "../../../core/errors.ts";
+import { readEngineDns } from "../../platform/host/engine-dns.ts";
+import type { AssignedTask, NodeSettings } from "../../../core/dispatcher/assignment.ts";
+import type { Network } from "../../../core/objects/network.ts";
+import type { Config, Secret } from "../../../core/objects/secret.ts";
+import type { ApiSockets } from "./api-socket.ts";
+import {
+  type ContainerInput,
+  type ContainerPlan,
+  containerPlan,
+  managedNetworkIds,
+  STOP_GRACE_SECONDS_DEFAULT,
+  type VolumeBody,
+} from "./container-spec.ts";
+import { isEngineUnavailable } from "../../platform/engine/errors.ts";
+import type { Docker } from "./docker.ts";
+import type { Images } from "./image.ts";
+import { dockerNetworkName, type DockerNetworks } from "./networks.ts";
+import type { ObservedContainer } from "./observed.ts";
+import { type Plugins, preparePlugin } from "./plugins.ts";
+import type { EngineStep } from "./task-step.ts";
+import type { TaskFiles } from "./task-files.ts";
+
+/** This node's desired state. Each map is keyed by object ID. */
+export type DesiredNodeState = {
+  settings?: NodeSettings | undefined;
+  tasks: Map<string, AssignedTask>;
+  networks: Map<string, Network>;
+  secrets: Map<string, Secret>;
+  configs: Map<string, Config>;
+};
+
+type StepResult = {
+  /** Describes a harmless difference between the task and its spec. */
+  warning?: string;
+  /** The container that a `prepare` step created or completed. */
+  containerId?: string;
+};
+
+export type StepOutcome =
+  | ({ type: "done" } & StepResult)
+  /** The engine was unavailable, so the result is unknown. This never counts as a failure of the task. */
+  | { type: "engine-away"; message: string }
+  | { type: "failed"; message: string; isFatal: boolean }
+  /**
+   * Pulls from the image's registry are paused because of its rate limit
+   * (agent/features/images/site-cache/rate-limits.ts). The step is retried for a limited time.
+   */
+  | { type: "rate-limited"; message: string }
+  /** The container was removed before it could be started. */
+  | { type: "container-gone"; message: string };
+
+export type ExecuteDeps = {
+  docker: Docker;
+  images: Images;
+  networks: DockerNetworks;
+  files: TaskFiles;
+  /** The sockets used to redirect bind mounts of the Docker socket (api-socket.ts). */
+  sockets?: ApiSockets;
+  /** The engine's plugin operations. If absent, plugin tasks are rejected. */
+  plugins?: Plugins;
+  /** Waits for a task's connections to close (tcp-drain.ts). If absent, tasks stop without waiting. */
+  drainConnections?: (pid: number, timeoutMs: number) => Promise<void>;
+};
+
+export type ExecuteInput = {
+  step: EngineStep;
+  desired: DesiredNodeState;
+  platform: ContainerInput["platform"];
+  container: ObservedContainer | undefined;
+  /** For a plugin task: the plugin's name, and whether shoal may modify a plugin that is installed under that name. */
+  plugin?: { name: string; isOwn: boolean } | undefined;
+  /** Aborted when the task should stop, which ends the wait for an image pull. */
+  signal: AbortSignal;
+  /** Called when the task's image must be pulled first, which can take a long time. */
+  onFetch?: () => void;
+};
+
+/** Executes a step and returns its outcome. Rejects only on a bug. */
+export async function executeStep(deps: ExecuteDeps, input: ExecuteInput): Promise<StepOutcome> {
+  try {
+    return { type: "done", ...(await runStep(deps, input)) };
+  } catch (thrown) {
+    const error = isSyscallError(thrown) ? new ClusterError("docker", thrown.message) : thrown;
+    if (!(error instanceof ClusterError)) throw error;
+    // This node has not yet received a network, secret or config that the task needs. The step is retried for a limited
+    // time.
+    if (error.code === "failed-precondition") {
+      return { type: "failed", message: error.message, isFatal: false };
+    }
+    if (hasReason(error, "rate-limited")) return { type: "rate-limited", message: error.message };
+    if (isEngineUnavailable(error)) return { type: "engine-away", message: error.message };
+    if (isContainerGone(error)) return { type: "container-gone", message: error.message };
+    return { type: "failed", message: error.message, isFatal: failsTask(input.step, error) };
+  }
+}
+
+/**
+ * Returns true for a system call error, such as a full disk while writing secrets. Such an error fails the task instead
+ * of crashing the agent.
+ */
+function isSyscallError(error: unknown): error is NodeJS.ErrnoException {
+  return error instanceof Error && "syscall" in error;
+}
+
+/**
+ * Returns true if this engine error should fail the task. For other errors, the step is retried after the container has
+ * been inspected again.
+ */
+function failsTask({ type }: EngineStep, { details, message }: ClusterError): boolean {
+  switch (type) {
+    case "prepare":
+      // A conflict is not a failure: it means that an earlier call timed out, but did create or connect the container.
+      return details["status"] !== 409 && !/already exists in network/i.test(message);
+    case "start":
+      // A missing network is not a failure: it was pruned after the container was created, and will be created again.
+      return !/^network .* not found/i.test(message);
+    case "stop":
+    case "remove":
+      return false;
+    default:
+      return unreachable(type);
+  }
+}
+
+function isContainerGone({ details, message }: ClusterError): boolean {
+  return details["status"] === 404 && /no such container/i.test(message);
+}
+
+async function runStep(deps: ExecuteDeps, input: ExecuteInput): Promise<StepResult | undefined> {
+  const { step, plugin } = input;
+  if (plugin) {
+    await runPluginStep(deps, input, plugin);
+    return undefined;
+  }
+  switch (step.type) {
+    case "prepare":
+      return prepare(deps, input);
+    case "start": {
+      const { plan } = planOf(deps, input);
+      deps.files.write(step.taskId, plan.files);
+      await deps.docker.startContainer(step.containerId);
+      return undefined;
+    }
+    case "stop": {
+      const { container } = input;
+      const drainMs = input.desired.tasks.get(step.taskId)?.connectionDrainMs;
+      if (container && drainMs !== undefined) await deps.drainConnections?.(container.pid, drainMs);
+      await deps.docker.stopContainer(
+        step.containerId,
+        container?.stopGraceSeconds ?? STOP_GRACE_SECONDS_DEFAULT,
+      );
+      return undefined;
+    }
+    case "remove":
+      deps.files.remove(step.taskId);
+      await deps.docker.removeContainer(step.containerId);
+      return undefined;
+    default:
+      return unreachable(step);
+  }
+}
+
+async function runPluginStep(
+  { plugins, files }: ExecuteDeps,
+  { step, desired }: ExecuteInput,
+  { name, isOwn }: NonNullable<ExecuteInput["plugin"]>,
+): Promise<void> {
+  if (!plugins)
+    throw new ClusterError(
+      "invalid-argument",
+      `Cannot install plugin ${name}: this node does not support plugins`,
+    );
+  const { PluginSpec, ContainerSpec } = desired.tasks.get(step.taskId)?.spec ?? {};
+  switch (step.type) {
+    case "prepare": {
+      const registryAuth = ContainerSpec?.PullOptions?.RegistryAuth;
+      if (PluginSpec) await preparePlugin(plugins, PluginSpec, { isOwn, registryAuth });
+      return;
+    }
+    case "start":
+      if (!PluginSpec?.disabled) await plugins.enable(name);
+      return;
+    case "stop":
+      await plugins.disable(name);
+      return;
+    case "remove":
+      files.remove(step.taskId);
+      await plugins.remove(name);
+      return;
+    default:
+      unreachable(step);
+  }
+}
+
+async function prepare(deps: ExecuteDeps, input: ExecuteInput): Promise<StepResult> {
+  const { docker, images, networks, files } = deps;
+  const { step, desired, signal } = input;
+  const { plan, task, clusterId } = planOf(deps, input);
+  for (const leg of plan.legs) {
+    const network = desired.networks.get(leg.networkId);
+    if (network) await networks.ensure(network, clusterId);
+  }
+  await untilAborted(images.ensure(task.spec.ContainerSpec, input.onFetch), signal);
+  if (signal.aborted) return {};
+  let warning: string | undefined;
+  let containerId = input.container?.id;
+  if (containerId === undefined) {
+    files.write(step.taskId, plan.files);
+    for (const volume of plan.volumes) warning = (await createVolume(docker, volume)) ?? warning;
+    containerId = await docker.createContainer(plan.name, plan.body);
+  }
+  const connected = input.container?.dockerNetworks ?? plan.legs.slice(0, 1).map(dockerNetworkOf);
+  await connectNetworks(docker, plan, { containerId, connected });
+  return { containerId, ...(warning === undefined ? {} : { warning }) };
+}
+
+/**
+ * Creates a volume, and returns a warning if it already exists with different driver options. The engine reuses such a
+ * volume, and shoal never deletes data to fix the difference. The warning omits the options' values, which may contain
+ * passwords.
+ */
+async function createVolume(docker: Docker, volume: VolumeBody): Promise<string | undefined> {
+  const { Name, DriverOpts: requested = {} } = volume;
+  const hint = `to get a new volume, use another name or run "docker volume rm ${Name}" on this node`;
+  let actual: Record<string, string>;
+  try {
+    actual = await docker.createVolume(volume);
+  } catch (error) {
+    // The volume exists with another driver. Unlike a container name conflict, a retry cannot resolve this.
+    if (!(error instanceof ClusterError) || error.details["status"] !== 409) throw error;
+    throw new ClusterError("docker", `${error.message}: ${hint}`);
+  }
+  if (Object.keys(requested).length === 0) return undefined;
+  const keys = new Set([...Object.keys(requested), ...Object.keys(actual)]);
+  const differing = [...keys].filter((key) => requested[key] !== actual[key]).sort();
+  if (differing.length === 0) return undefined;
+  return `existing volume ${Name} is used unchanged, although its driver options (${differing.join(", ")}) differ from the service's; ${hint}`;
+}
+
+/** Connects the container to its remaining networks. `connected` lists the networks that it is already on. */
+async function connectNetworks(
+  docker: Docker,
+  plan: ContainerPlan,
+  { containerId, connected }: { containerId: string; connected: readonly string[] },
+): Promise<void> {
+  for (const leg of plan.legs) {
+    if (connected.includes(leg.dockerNetwork)) continue;
+    // Connect by name, which is unique within an engine and needs no lookup.
+    await docker.connectNetwork(leg.dockerNetwork, containerId, leg.endpoint);
+  }
+}
+
+function dockerNetworkOf(leg: ContainerPlan["legs"][number]): string {
+  return leg.dockerNetwork;
+}
+
+function planOf(deps: ExecuteDeps, input: ExecuteInput) {
+  const { desired, step } = input;
+  const task = desired.tasks.get(step.taskId);
+  const { settings } = desired;
+  if (!task || !settings) {
+    // The task was unassigned from this node after this step was planned. The next iteration of the reconciler loop
+    // cleans it up.
+    throw new ClusterError(
+      "failed-precondition",
+      `cannot create a container for task ${step.taskId}: the task is no longer assigned to this node`,
+    );
+  }
+  const { sockets } = deps;
+  // Without an overlay network, the engine applies its DNS settings itself.
+  const needsEngineDns = managedNetworkIds(task, desired.networks).length > 0;
+  const plan = containerPlan({
+    task,
+    settings,
+    platform: input.platform,
+    networks: desired.networks,
+    secrets: desired.secrets,
+    configs: desired.configs,
+    dockerNetworkName,
+    filesDir: deps.files.dirOf(task.id),
+    ...(sockets ? { sockets } : {}),
+    ...(sockets && needsEngineDns ? { engineDns: readEngineDns(sockets.engine) } : {}),
+  });
+  return { plan, task, clusterId: settings.clusterId };
+}
+
+async function untilAborted(work: Promise<void>, signal: AbortSignal): Promise<void> {
+  if (signal.aborted) {
+    work.catch(() => {});
+    return;
+  }
+  let onAbort = () => {};
+  const aborted = new Promise<void>((resolve) => {
+    onAbort = resolve;
+    signal.addEventListener("abort", onAbort, { once: true });
+  });
+  try {
+    await Promise.race([work, aborted]);
+  } finally {
+    signal.removeEventListener("abort", onAbort);
+    // After an abort nothing awaits the work, so avoid an unhandled rejection.
+    work.catch(() => {});
+  }
+}

@@ -1,0 +1,127 @@
+/**
+ * Port readiness: a task without a health check stays in the `starting` state until it listens on its ports. Until then
+ * it gets no traffic, and start-first updates and dependent services wait for it.
+ *
+ * A task is expected to listen on its published ports. If it publishes none but other containers can reach it, any port
+ * counts. Not every program listens, so the wait has a timeout, which depends on the previous task in the same slot:
+ *
+ * - The previous task listened: 60 s, or 5 s for a UDP port, since UDP ports are often opened only on demand.
+ * - Nothing is known about a previous task: 5 s, or 1 s if no port is published.
+ * - The previous task never listened: no wait.
+ *
+ * After the timeout the task is reported as running, as in Swarm. The service label `shoal.listen` sets a fixed timeout
+ * or disables the wait.
+ */
+import type { UnixMs } from "../../../core/ids.ts";
+import { listenMsOf } from "../../../core/objects/listen.ts";
+import type { PortSeen, Task } from "../../../core/objects/task.ts";
+import type { ObservedContainer } from "./observed.ts";
+import { declaredRoutes, hasRouteLabels } from "../../../core/ingress/labels.ts";
+
+const EXPECTED_PORT_WAIT_MS = 60_000;
+const UNKNOWN_PORT_WAIT_MS = 5_000;
+const ANY_PORT_WAIT_MS = 1_000;
+/**
+ * If a port is still closed this long after the container started, shoal concludes that the task does not listen on it.
+ */
+const CLOSED_AFTER_MS = 30_000;
+/** The maximum number of ports checked for a service that publishes a large range, such as for VoIP or FTP. */
+const PORTS_MAX = 16;
+/** A placeholder that matches any listening TCP port. */
+export const ANY_PORT = "any";
+/** Networks without service discovery. A task that is only on these networks is not expected to listen. */
+const PLAIN_NETWORKS = ["bridge", "none"];
+
+/** Returns the ports that the task should listen on. Jobs, plugins and tasks with a health check have none. */
+export function awaitedPorts(task: Task, container: ObservedContainer): string[] {
+  const isJob = task.jobIteration !== undefined;
+  if (isJob || container.health !== undefined || container.pid === 0) return [];
+  // With host networking, the task's sockets cannot be told apart from those of other processes.
+  if (container.dockerNetworks.includes("host")) return [];
+  const served = [...(task.ports ?? []), ...routedPorts(task)];
+  if (served.length === 0) {
+    const isDiscoverable = container.dockerNetworks.some((name) => !PLAIN_NETWORKS.includes(name));
+    return isDiscoverable ? [ANY_PORT] : [];
+  }
+  const namesOf = (protocol: string) =>
+    served
+      .filter(({ Protocol }) => Protocol === protocol)
+      .map(({ TargetPort }) => TargetPort)
+      .sort((a, b) => a - b)
+      .map((port) => `${port}/${protocol}`);
+  return [...new Set([...namesOf("tcp"), ...namesOf("udp")])].slice(0, PORTS_MAX);
+}
+
+/** Caches the parsed labels, because a starting task is polled many times per second. */
+const ROUTED_PORTS = new WeakMap<Task, { Protocol: "tcp"; TargetPort: number }[]>();
+
+/** Returns the ports to which the task's HTTP routes lead. */
+function routedPorts(task: Task) {
+  if (!hasRouteLabels(task.serviceLabels)) return [];
+  const known = ROUTED_PORTS.get(task);
+  if (known) return known;
+  const spec = { Labels: task.serviceLabels, EndpointSpec: { Ports: task.ports ?? [] } };
+  const numbers = new Set(declaredRoutes(spec).routes.map(({ port }) => port));
+  const ports = [...numbers].map((TargetPort) => ({ Protocol: "tcp" as const, TargetPort }));
+  ROUTED_PORTS.set(task, ports);
+  return ports;
+}
+
+/**
+ * Returns the ports on which the task is not listening yet, and how long to wait for them. Returns `undefined` once the
+ * task counts as ready.
+ */
+export function listenWait(
+  task: Task,
+  container: ObservedContainer,
+  nowMs: UnixMs,
+): { ports: string[]; untilMs: UnixMs } | undefined {
+  const { startedAtMs, openPorts } = container;
+  if (startedAtMs === undefined || !openPorts) return undefined;
+  const elapsedMs = sinceStartMs(container, nowMs);
+  const ports = awaitedPorts(task, container).filter((port) => !isOpen(port, openPorts));
+  const remainingMs = Math.max(0, ...ports.map((port) => waitMs(task, port) - elapsedMs));
+  return remainingMs > 0 ? { ports, untilMs: nowMs + remainingMs } : undefined;
+}
+
+/** Returns the time since the container started. The absolute value avoids a long wait if the clock was set back. */
+export function sinceStartMs({ startedAtMs = 0 }: ObservedContainer, nowMs: UnixMs): number {
+  return Math.abs(nowMs - startedAtMs);
+}
+
+function waitMs(task: Task, port: string): number {
+  const configuredMs = listenMsOf(task.serviceLabels);
+  if (configuredMs !== undefined) return configuredMs;
+  const before = task.portsSeenBefore?.find((seen) => seen.port === port);
+  if (before?.isOpen === false) return 0;
+  if (before?.isOpen && !port.endsWith("/udp")) return EXPECTED_PORT_WAIT_MS;
+  return port === ANY_PORT ? ANY_PORT_WAIT_MS : UNKNOWN_PORT_WAIT_MS;
+}
+
+function isOpen(port: string, openPorts: readonly string[]): boolean {
+  if (port === ANY_PORT) return openPorts.some((open) => open.endsWith("/tcp"));
+  return openPorts.includes(port);
+}
+
+/**
+ * Returns which of the task's ports have ever been seen open. It merges the container's currently open ports into the
+ * earlier result (`before`). Returns `undefined` while nothing is known.
+ *
+ * The next task in the same slot uses this history to decide how long to wait for its own ports to open.
+ */
+export function portsSeen(
+  task: Task,
+  container: ObservedContainer,
+  nowMs: UnixMs,
+  before: PortSeen[] | undefined,
+): PortSeen[] | undefined {
+  const { openPorts } = container;
+  if (!openPorts) return before;
+  const isOld = sinceStartMs(container, nowMs) >= CLOSED_AFTER_MS;
+  const seen = awaitedPorts(task, container).flatMap((port) => {
+    const wasOpen = before?.some((known) => known.port === port && known.isOpen);
+    if (wasOpen || isOpen(port, openPorts)) return [{ port, isOpen: true }];
+    return isOld ? [{ port, isOpen: false }] : [];
+  });
+  return seen.length > 0 ? seen : undefined;
+}

@@ -1,0 +1,183 @@
+/**
+ * Creates the engine networks that implement cluster networks on this node. An overlay network becomes a bridge. A
+ * network with a local driver, such as macvlan, is created with that driver and the settings of this node's config-only
+ * network.
+ *
+ * Those settings are copied instead of referenced with `ConfigFrom`, because the engine allows no labels on a network
+ * that uses `ConfigFrom`, and shoal identifies its networks by label.
+ */
+import { ClusterError } from "../../../core/errors.ts";
+import { isNodeLocal, type Network } from "../../../core/objects/network.ts";
+import { cidrsOverlap } from "../../../core/ipv4.ts";
+import {
+  dockerNetworkBody,
+  NETWORK_ID_LABEL,
+  networkMtu,
+} from "../../../net/mesh/plan/docker-network.ts";
+import { CLUSTER_ID_LABEL, LOCAL_CONFIG_LABEL } from "../../platform/host/engine-labels.ts";
+import type { Docker, NetworkBody, NetworkDetails } from "./docker.ts";
+
+export type DockerNetworks = {
+  /** Creates the network unless it exists. Concurrent calls for one network share a single creation. */
+  ensure(network: Network, clusterId: string): Promise<void>;
+  /** Removes a network. Does nothing if a container still uses it; the caller retries later. */
+  remove(dockerId: string): Promise<void>;
+};
+
+/**
+ * Matches the engine's errors for a network name or subnet conflict. "conflicts with network" occurs while an old
+ * network is being removed: its subnet is free, but its bridge still exists. Source: moby libnetwork, ipamapi and
+ * drivers/bridge.
+ */
+const NETWORK_CONFLICT = /already exists|Pool overlaps|conflicts with network/;
+
+/**
+ * Returns the name of the engine network that implements a cluster network. The names are the same, because libnetwork
+ * orders a container's networks by name.
+ */
+export function dockerNetworkName(network: Network): string {
+  return network.spec.Name;
+}
+
+/**
+ * Creates the object that manages this node's engine networks. If a network has no MTU option, its MTU is derived from
+ * `engineMtu()`, the engine's configured default, or else from `underlayMtu`.
+ */
+export function createDockerNetworks(
+  docker: Docker,
+  underlayMtu: number,
+  engineMtu: () => number | undefined = () => undefined,
+): DockerNetworks {
+  const creations = new Map<string, Promise<void>>();
+  const create = async (network: Network, clusterId: string) => {
+    if (isNodeLocal(network)) {
+      await createLocal(docker, network, clusterId);
+      return;
+    }
+    if (network.subnet === undefined || network.gateway === undefined) {
+      throw new ClusterError(
+        "failed-precondition",
+        `network ${network.spec.Name} has not been allocated a subnet yet`,
+      );
+    }
+    if (await isPresent(docker, network, clusterId)) return;
+    const body = dockerNetworkBody(network, networkMtu(network, engineMtu() ?? underlayMtu));
+    try {
+      await docker.createNetwork({
+        ...body,
+        Labels: { ...body.Labels, [CLUSTER_ID_LABEL]: clusterId },
+      });
+    } catch (error) {
+      // Make a name or subnet conflict retryable. It usually comes from the bridge of a removed cluster network, which
+      // is deleted once its last container stops (plan.ts). If the conflict is with a user's own network, the task
+      // fails after 30 s of retries.
+      if (!(error instanceof ClusterError) || !NETWORK_CONFLICT.test(error.message)) throw error;
+      throw new ClusterError("failed-precondition", error.message);
+    }
+  };
+  return {
+    ensure: (network, clusterId) => {
+      const running = creations.get(network.id);
+      if (running) return running;
+      const started = create(network, clusterId).finally(() => creations.delete(network.id));
+      creations.set(network.id, started);
+      return started;
+    },
+    remove: async (dockerId) => {
+      try {
+        await docker.removeNetwork(dockerId);
+      } catch (error) {
+        // Status 403 means that the network still has active endpoints.
+        if (error instanceof ClusterError && error.details["status"] === 403) return;
+        throw error;
+      }
+    },
+  };
+}
+
+async function isPresent(docker: Docker, network: Network, clusterId: string): Promise<boolean> {
+  const present = await docker.listNetworks(`${NETWORK_ID_LABEL}=${network.id}`);
+  return present.some((item) => item.labels[CLUSTER_ID_LABEL] === clusterId);
+}
+
+/** Returns true if an existing engine network has the same name as `network` or an overlapping subnet. */
+export function conflictsWithNetwork(
+  existing: { name: string; subnets?: string[] },
+  network: Network,
+): boolean {
+  const { subnet } = network;
+  return (
+    existing.name === dockerNetworkName(network) ||
+    (subnet !== undefined && (existing.subnets ?? []).some((other) => cidrsOverlap(other, subnet)))
+  );
+}
+
+/**
+ * Creates the engine network for a swarm-scoped network with a local driver, such as macvlan.
+ * @throws {ClusterError} with code `docker` if the config-only network is missing or the engine rejects the network.
+ */
+async function createLocal(docker: Docker, network: Network, clusterId: string): Promise<void> {
+  if (await isPresent(docker, network, clusterId)) return;
+  const { spec } = network;
+  const { ConfigFrom = "" } = spec;
+  const config = ConfigFrom === "" ? undefined : await docker.inspectNetwork(ConfigFrom);
+  if (ConfigFrom !== "" && !config?.ConfigOnly) {
+    // Use the engine's own message, followed by the remedy.
+    const problem = config
+      ? `"${ConfigFrom}" is not a configuration network`
+      : `configuration network "${ConfigFrom}" does not exist`;
+    throw new ClusterError(
+      "docker",
+      `${problem} on this node: create it with docker network create --config-only, or exclude the node with a constraint`,
+    );
+  }
+  const IPAM = config ? await addressesOf(docker, network, config) : spec.IPAM;
+  const body: NetworkBody & Record<string, unknown> = {
+    Name: spec.Name,
+    CheckDuplicate: true,
+    Driver: spec.Driver,
+    Internal: spec.Internal,
+    Attachable: spec.Attachable,
+    EnableIPv6: config?.EnableIPv6 ?? spec.EnableIPv6,
+    IPAM,
+    Options: config?.Options ?? spec.Options,
+    Labels: {
+      ...config?.Labels,
+      ...spec.Labels,
+      [NETWORK_ID_LABEL]: network.id,
+      [CLUSTER_ID_LABEL]: clusterId,
+      [LOCAL_CONFIG_LABEL]: ConfigFrom,
+    },
+  };
+  await docker.createNetwork(body);
+}
+
+/**
+ * Returns the IPAM settings of a config-only network. Docker Engine 29 and later show these settings only on networks
+ * created from it. The function therefore creates a temporary network, inspects it and removes it.
+ */
+async function addressesOf(
+  docker: Docker,
+  { spec }: Network,
+  { IPAM }: NetworkDetails,
+): Promise<unknown> {
+  const hasSubnets = (ipam: unknown) => (ipam as { Config?: unknown[] | null }).Config?.length;
+  if (IPAM === undefined || hasSubnets(IPAM)) return IPAM;
+  const Name = `${spec.Name}-shoal-config`;
+  const { ConfigFrom = "", Driver, Internal } = spec;
+  // Remove any temporary network left by an interrupted attempt.
+  await docker.removeNetwork(Name);
+  const probe = {
+    Name,
+    CheckDuplicate: true,
+    Driver,
+    Internal,
+    ConfigFrom: { Network: ConfigFrom },
+  };
+  await docker.createNetwork({ ...probe, Labels: {} });
+  try {
+    return (await docker.inspectNetwork(Name))?.IPAM ?? IPAM;
+  } finally {
+    await docker.removeNetwork(Name);
+  }
+}

@@ -1,0 +1,58 @@
+/** The observed state of the engine's containers and networks, in the form used by the task state machine. */
+import type { UnixMs } from "../../../core/ids.ts";
+import type { TaskStatus } from "../../../core/objects/task.ts";
+import type { SwarmUsage } from "./swarm-watch.ts";
+
+export type ObservedContainer = {
+  id: string;
+  taskId: string;
+  name: string;
+  hostname?: string;
+  /** `created` means never started. `running` includes paused containers. */
+  state: "created" | "running" | "exited";
+  pid: number;
+  exitCode: number;
+  /**
+   * Present if the kernel killed one of the container's processes for lack of memory. `limitBytes` is 0 if the
+   * container has no memory limit.
+   */
+  oomKill?: { limitBytes: number };
+  /** Absent if the container was never started. */
+  startedAtMs?: UnixMs;
+  finishedAtMs?: UnixMs;
+  /** The stop timeout that the container was created with. */
+  stopGraceSeconds: number;
+  /** Absent if the container has no health check. */
+  health?: "starting" | "healthy" | "unhealthy";
+  /** The names of the engine networks that the container is attached to. */
+  dockerNetworks: string[];
+  /** The names of the mounted volumes. Absent if there are none. */
+  volumes?: string[];
+  /** The host-mode ports that are currently bound. */
+  hostPorts: NonNullable<TaskStatus["ports"]>;
+  /** The ports that the container listens on (open-ports.ts). Absent if they were not checked, or could not be read. */
+  openPorts?: readonly string[];
+};
+
+/** An engine network that implements a cluster network on this node. */
+export type ObservedNetwork = {
+  dockerId: string;
+  name: string;
+  networkId: string;
+  /** The network's subnets. No other network on this engine can use them while this network exists. */
+  subnets?: string[];
+  /**
+   * True for a network with a local driver, such as macvlan (isNodeLocal in core/objects/network.ts). Absent for the
+   * bridge of an overlay network.
+   */
+  isLocal?: true;
+};
+
+export type Observed = {
+  /** The task containers, by task ID. */
+  containers: ReadonlyMap<string, ObservedContainer>;
+  /** The engine networks, by the ID of the cluster network that they implement. */
+  networks: ReadonlyMap<string, ObservedNetwork>;
+  /** Present if the engine is also in a Docker Swarm. */
+  swarm?: SwarmUsage | undefined;
+};

@@ -1,0 +1,83 @@
+/**
+ * Polls each starting container until it listens on its ports. The interval grows with the container's age, so polling
+ * adds at most a fifth to the startup time. A container that never listens is polled about 40 times in the first 30 s,
+ * and about 40 more times over the next day.
+ */
+import type { UnixMs } from "../../../core/ids.ts";
+import { isTaskDead, type Task } from "../../../core/objects/task.ts";
+import { awaitedPorts, listenWait, sinceStartMs } from "./listening.ts";
+import type { ObservedContainer } from "./observed.ts";
+import { currentRecord, type TaskRecord } from "./task-step.ts";
+
+/** The minimum time between two polls of a container. */
+const PERIOD_MS_MIN = 50;
+/** The poll interval, as a fraction of the time since the container started. */
+const PERIOD_SHARE = 0.15;
+/**
+ * For this long after a container starts, its ports are polled promptly, even if its task already counts as running.
+ * This applies only if nothing is known about the previous task's ports. If the service is updated soon, the results
+ * tell the replacement task which ports to wait for.
+ */
+const YOUNG_MS = 30_000;
+
+export type PortWatch = {
+  /** Returns the containers with `openPorts` filled in where needed, and the time of the next poll. */
+  poll(
+    containers: ReadonlyMap<string, ObservedContainer>,
+    tasks: ReadonlyMap<string, Task>,
+    records: ReadonlyMap<string, TaskRecord>,
+    nowMs: UnixMs,
+  ): { containers: Map<string, ObservedContainer>; wakeAtMs?: UnixMs };
+};
+
+type PortPoll = { pid: number; atMs: UnixMs; nextAtMs: UnixMs; openPorts: string[] | undefined };
+
+export function createPortWatch(readOpenPorts: (pid: number) => string[] | undefined): PortWatch {
+  /** The latest poll of each container, by container ID. */
+  let polls = new Map<string, PortPoll>();
+  const pollContainer = (container: ObservedContainer, nowMs: UnixMs): PortPoll => {
+    const last = polls.get(container.id);
+    const isDue = !last || last.pid !== container.pid || nowMs >= last.nextAtMs;
+    // If the clock was set back, poll now instead of waiting.
+    if (!isDue && nowMs >= last.atMs) return last;
+    const periodMs = Math.max(PERIOD_MS_MIN, PERIOD_SHARE * sinceStartMs(container, nowMs));
+    const openPorts = readOpenPorts(container.pid);
+    return { pid: container.pid, atMs: nowMs, nextAtMs: nowMs + periodMs, openPorts };
+  };
+  return {
+    poll: (containers, tasks, records, nowMs) => {
+      const next: typeof polls = new Map();
+      const seen = new Map(containers);
+      const wakes: UnixMs[] = [];
+      for (const [taskId, container] of containers) {
+        const task = tasks.get(taskId);
+        if (!task || !needsPolling(task, records.get(taskId), container)) continue;
+        const result = pollContainer(container, nowMs);
+        next.set(container.id, result);
+        if (!result.openPorts) continue;
+        const withPorts = { ...container, openPorts: result.openPorts };
+        seen.set(taskId, withPorts);
+        const isYoung = !task.portsSeenBefore && sinceStartMs(container, nowMs) < YOUNG_MS;
+        // Wake the reconciler for the next poll only if the task is new or is still waiting for a port. Otherwise the
+        // poll can wait until the reconciler runs anyway.
+        if (isYoung || listenWait(task, withPorts, nowMs)) wakes.push(result.nextAtMs);
+      }
+      polls = next;
+      return { containers: seen, ...(wakes.length > 0 ? { wakeAtMs: Math.min(...wakes) } : {}) };
+    },
+  };
+}
+
+/** Returns true if the task is running but has not yet been seen listening on one of its expected ports. */
+function needsPolling(
+  task: Task,
+  record: TaskRecord | undefined,
+  container: ObservedContainer,
+): boolean {
+  if (container.state !== "running") return false;
+  const { state, portsSeen = [] } = currentRecord(task, record).status;
+  if (isTaskDead(state)) return false;
+  return awaitedPorts(task, container).some(
+    (port) => !portsSeen.some((seen) => seen.port === port && seen.isOpen),
+  );
+}

@@ -1,0 +1,577 @@
+/**
+ * The task state machine. It decides a task's next step from the task as assigned by the managers, this node's stored
+ * record of it, the state of its container and the result of the last engine call. It is level-triggered, so the
+ * decision never depends on how the current state was reached.
+ *
+ * Invariants:
+ * T1. While a manager is reachable, a status only moves forward and a terminal status is final.
+ * T2. A container is started once, unless the node restarts it while no manager is reachable (local-restart.ts). A
+ * container that is removed before its start is created again.
+ * T3. A container is kept as long as its task is assigned, even after it exits, for its logs and history. The exception
+ * is a task that is shut down while its start may still be pending (`mayStillStart`).
+ * T4. A terminated or unassigned task has no running container: the container is stopped with its grace period.
+ * T5. An error before the `starting` state rejects the task. A later error fails it.
+ *
+ * Source of the states and messages: SwarmKit agent/exec/controller.go Do, moby
+ * daemon/cluster/executor/container/{controller,errors}.go.
+ */
+import { backOffMs } from "../../../core/back-off.ts";
+import type { AssignedTask } from "../../../core/dispatcher/assignment.ts";
+import type { UnixMs } from "../../../core/ids.ts";
+import { unreachable } from "../../../core/assert.ts";
+import {
+  isTaskDead,
+  type Task,
+  TASK_STATE_ORDER,
+  taskName,
+  type TaskStatus,
+} from "../../../core/objects/task.ts";
+import { reportsHostname } from "../../../core/objects/task-hostnames.ts";
+import { ANY_PORT, listenWait, portsSeen } from "./listening.ts";
+import type { ContainerProcess } from "./liveness-probes.ts";
+import type { ObservedContainer } from "./observed.ts";
+import {
+  isRestartPending,
+  jobRunEnded,
+  planLocalRestart,
+  type LocalRestarts,
+} from "./local-restart.ts";
+import type { HostShutdown } from "./host-shutdown.ts";
+
+/**
+ * The operations on a task that call the Docker Engine. Success is confirmed by inspecting the container afterwards,
+ * never by the engine's response.
+ */
+export type EngineStep =
+  /** Creates whatever is missing: networks, image, volumes, files, the container and its network attachments. */
+  | { type: "prepare"; taskId: string }
+  | { type: "start"; taskId: string; containerId: string }
+  /** Stops the container with its own signal and grace period, after draining its connections. */
+  | { type: "stop"; taskId: string; containerId: string }
+  /** Removes the container, its anonymous volumes and the task's files. */
+  | { type: "remove"; taskId: string; containerId: string };
+
+export type TaskStep =
+  | EngineStep
+  | { type: "report"; taskId: string; record: TaskRecord }
+  /** Deletes the record of a task that is no longer assigned and has no container. */
+  | { type: "forget"; taskId: string };
+
+/** This node's own state for a task, stored in node.db. */
+export type TaskRecord = {
+  status: TaskStatus;
+  /**
+   * True if the container is being stopped because it was unhealthy. The flag is saved before the stop, because the
+   * engine reports every stopped container with a health check as unhealthy.
+   */
+  isUnhealthy?: boolean;
+  /**
+   * Describes how the task differs from its spec. Shown as the task's error while it is alive and has no other error.
+   */
+  warning?: string;
+  /** For a plugin task, the plugin that it installed or was about to install (plugins.ts). */
+  plugin?: string;
+  /** The restarts that this node performed on its own while no manager was reachable. Absent if there were none. */
+  again?: LocalRestarts;
+  /** Set if the container stopped because the host went down. */
+  hasEndedWithHost?: true;
+  /**
+   * Set before this node stops the container for a host shutdown. The task is then marked as failed, whatever its exit
+   * code.
+   */
+  isStoppedForHost?: true;
+  /** The container's first process, once it was seen running (process-watch.ts). */
+  process?: ContainerProcess;
+  /**
+   * The time at which the engine shut down without live-restore. A container started before that time was stopped by
+   * the shutdown, so its task fails even if the exit code is 0.
+   */
+  engineStoppedAtMs?: UnixMs;
+  /** For a job, the cluster time at which its run ended. */
+  overAtMs?: UnixMs;
+  /** For a cron job's standby task, the cluster time at which another task last ran the job (standby-runs.ts). */
+  otherRunAtMs?: UnixMs;
+  /**
+   * When this node lost contact with the managers. It is stored only for tasks with the label `shoal.when-silent=stop`.
+   * The node stops such tasks after a period without contact.
+   */
+  lostAtMs?: UnixMs;
+};
+
+/**
+ * The result of a task's last engine operation (prepare, start, stop or remove). It is cleared when the task's state
+ * changes.
+ */
+export type Attempt = {
+  step: EngineStep["type"];
+  /** The error message, usually the engine's own. */
+  message: string;
+  /** True if a retry cannot succeed, so the task fails. */
+  isFatal: boolean;
+  /**
+   * True if the operation failed because the engine was unavailable. That never fails the task, however long the outage
+   * lasts.
+   */
+  isEngineAway: boolean;
+  /** True if the container had been removed before the step ran. */
+  isContainerGone?: boolean;
+  /** True if pulls from the image's registry were paused because of its rate limit. */
+  isRateLimited?: boolean;
+  count: number;
+  firstAtMs: UnixMs;
+  atMs: UnixMs;
+};
+
+export const ENDED_WITH_ENGINE = "container stopped with the Docker Engine (live-restore is off)";
+export const ENDED_WITH_HOST = "container stopped because its host shut down";
+
+const RETRY_DELAY_MS = 500;
+const RETRY_DELAY_MS_MAX = 30_000;
+/** How long a task waits for its networks, secrets and configs. Source: moby waitNodeAttachments. */
+export const PREPARE_WAIT_MS = 30_000;
+/**
+ * How long a task waits for a registry's rate limit to end before it is rejected. Its replacement may then go to
+ * another node.
+ */
+export const RATE_LIMIT_WAIT_MS = 900_000;
+
+/** Returns the earliest time at which a step may be retried. The delay starts at 0.5 s and doubles up to 30 s. */
+export function retryAtMs(attempt: Pick<Attempt, "count" | "atMs">): UnixMs {
+  return attempt.atMs + backOffMs(attempt.count - 1, RETRY_DELAY_MS, RETRY_DELAY_MS_MAX);
+}
+
+export type TaskSituation = {
+  /** Absent if the task is no longer assigned to this node. */
+  task?: AssignedTask | undefined;
+  record?: TaskRecord | undefined;
+  container?: ObservedContainer | undefined;
+  attempt?: Attempt | undefined;
+  /**
+   * The time from which this node restarts exited tasks on its own (offline-mode.ts). Absent while a manager is
+   * reachable.
+   */
+  aloneFromMs?: UnixMs | undefined;
+  /** When the task must stop because no manager is reachable (core/objects/when-silent.ts). */
+  stopAtMs?: UnixMs | undefined;
+  /**
+   * The deadline for waiting on a dependency that is not running yet. It applies only when this node restarts the task
+   * without the managers.
+   */
+  heldUntilMs?: UnixMs | undefined;
+  /**
+   * True if this is the standby task that should perform its cron job's next run while no manager is reachable
+   * (standby-runs.ts).
+   */
+  isStandbyTurn?: boolean | undefined;
+  /** The names of the engine networks that the container must be attached to. */
+  wantedDockerNetworks: readonly string[];
+  /** The networks in `wantedDockerNetworks` that do not exist in the engine. */
+  missingDockerNetworks: readonly string[];
+  /** The host's time, which is comparable with container timestamps. */
+  nowMs: UnixMs;
+  /** How far `nowMs` is ahead of the cluster's time. */
+  aheadMs?: number | undefined;
+  hostShutdown?: HostShutdown | undefined;
+};
+
+/**
+ * The decision for one task: a step to perform now, a time at which to check again, or neither if there is nothing to
+ * do.
+ */
+export type StepDecision = { step?: TaskStep; wakeAtMs?: UnixMs };
+
+/** Decides a task's next step. `taskId` is a separate parameter because an unassigned task has no Task object. */
+export function stepTask(taskId: string, situation: TaskSituation): StepDecision {
+  const { task, container } = situation;
+  if (!task) {
+    if (!container) return { step: { type: "forget", taskId } };
+    const type = container.state === "running" ? "stop" : "remove";
+    return engineStep({ type, taskId, containerId: container.id }, situation);
+  }
+  const record = currentRecord(task, situation.record);
+  const { state } = record.status;
+
+  // A cron job's standby task is reported to the managers as `ready` even after it has run and exited. When it is
+  // removed, it must therefore still report `shutdown`.
+  const isRetired =
+    record.again?.isStandby && task.desiredState === "remove" && state !== "shutdown";
+  if (isTaskDead(state) && !isRetired) {
+    if (container?.state === "running") return stop(situation, container);
+    // If the managers set the terminal status themselves, such as rejected or orphaned, accept it without reporting it
+    // back.
+    return stepIdle(task, record, situation);
+  }
+  if (task.desiredState === "shutdown" || task.desiredState === "remove") {
+    if (container?.state === "running") return stop(situation, container);
+    if (container && mayStillStart(task, record, container)) {
+      return engineStep({ type: "remove", taskId, containerId: container.id }, situation);
+    }
+    return report(task, record, situation, { state: "shutdown", message: "shutdown" });
+  }
+
+  if (situation.hostShutdown) return stepHostShutdown(task, record, situation);
+
+  const { stopAtMs, nowMs } = situation;
+  if (stopAtMs !== undefined && nowMs >= stopAtMs) {
+    if (container?.state === "running") return stop(situation, container);
+    return fail(task, record, situation, "stopped by the node because no manager was reachable");
+  }
+
+  switch (state) {
+    case "new":
+    case "pending":
+    case "assigned":
+      return report(task, record, situation, { state: "accepted", message: "accepted" });
+    case "accepted":
+      return report(task, record, situation, { state: "preparing", message: "preparing" });
+    case "preparing":
+      return (
+        stepMissing(task, record, situation) ??
+        report(task, record, situation, { state: "ready", message: "prepared" })
+      );
+    case "ready":
+      return (
+        stepMissing(task, record, situation) ??
+        (task.desiredState === "ready" && !record.again?.isStandby
+          ? stepIdle(task, record, situation)
+          : report(task, record, situation, { state: "starting", message: "starting" }))
+      );
+    case "starting":
+      return stepStarting(task, record, situation);
+    case "running":
+      return stepRunning(task, record, situation);
+    case "complete":
+    case "shutdown":
+    case "failed":
+    case "rejected":
+    case "remove":
+    case "orphaned":
+      return {};
+    default:
+      return unreachable(state);
+  }
+}
+
+/**
+ * Reports whether the engine may still be working on a start request that timed out, or that an earlier agent process
+ * sent. The managers reuse a task's address and volumes once it has ended, so its container must not start after that.
+ * Only a removal prevents this, because stopping a container that is not running has no effect.
+ */
+function mayStillStart(task: Task, record: TaskRecord, container: ObservedContainer): boolean {
+  if (record.status.state !== "starting" || task.spec.PluginSpec) return false;
+  return container.state === "created" || isRestartPending(record, container);
+}
+
+/**
+ * Decides a task's next step while the host shuts down. No container is started. A container that is stopped for the
+ * shutdown keeps its task's status until the next boot (host-shutdown.ts).
+ */
+function stepHostShutdown(task: Task, record: TaskRecord, situation: TaskSituation): StepDecision {
+  const { container, hostShutdown } = situation;
+  if (
+    container?.state === "exited" &&
+    record.status.state === "running" &&
+    !record.isStoppedForHost
+  ) {
+    return finish(task, record, situation, container);
+  }
+  if (hostShutdown !== "stopping" || container?.state !== "running") return {};
+  if (record.isStoppedForHost) return stop(situation, container);
+  return reportStep(task, { ...record, isStoppedForHost: true });
+}
+
+/** Decides whether to start an exited or prepared task while no manager is reachable. */
+function stepIdle(task: AssignedTask, record: TaskRecord, situation: TaskSituation): StepDecision {
+  const { aloneFromMs, heldUntilMs = 0, nowMs, aheadMs = 0, container } = situation;
+  if (aloneFromMs === undefined || situation.hostShutdown) return {};
+  const fromMs = Math.max(aloneFromMs, heldUntilMs);
+  const restart = planLocalRestart(task, record, {
+    fromMs,
+    nowMs,
+    aheadMs,
+    container,
+    isStandbyTurn: situation.isStandbyTurn,
+  });
+  if (!restart) return {};
+  return "record" in restart ? reportStep(task, restart.record) : { wakeAtMs: restart.atMs };
+}
+
+/**
+ * Returns the task's record with its most advanced status. There are two candidates: the status stored on this node and
+ * the managers' status. The managers' status can be ahead if node.db was lost. The local status always wins if this
+ * node has restarted the task on its own, because the managers do not know about that restart.
+ */
+export function currentRecord(task: Task, record: TaskRecord | undefined): TaskRecord {
+  if (!record) return { status: task.status };
+  if (record.again?.runAtMs !== undefined) return record;
+  if (record.again && !isTaskDead(task.status.state)) return record;
+  return TASK_STATE_ORDER[record.status.state] >= TASK_STATE_ORDER[task.status.state]
+    ? record
+    : { ...record, status: task.status };
+}
+
+/**
+ * Checks that the task's container and its networks still exist before the container is started. `docker system prune`,
+ * for example, may have removed them. Returns a `prepare` step if something is missing, and `undefined` otherwise.
+ */
+function stepMissing(
+  task: Task,
+  record: TaskRecord,
+  situation: TaskSituation,
+): StepDecision | undefined {
+  const { container, attempt, nowMs, wantedDockerNetworks, missingDockerNetworks } = situation;
+  const hasNetworks =
+    missingDockerNetworks.length === 0 &&
+    wantedDockerNetworks.every((name) => container?.dockerNetworks.includes(name));
+  if (container && (container.state !== "created" || hasNetworks)) return undefined;
+  if (attempt?.step === "prepare") {
+    // Use the absolute value in case the clock was set back.
+    const waitedMs = Math.abs(nowMs - attempt.firstAtMs);
+    const waitMsMax = attempt.isRateLimited ? RATE_LIMIT_WAIT_MS : PREPARE_WAIT_MS;
+    const hasWaited = !attempt.isEngineAway && waitedMs >= waitMsMax;
+    if (attempt.isFatal || hasWaited) return fail(task, record, situation, attempt.message);
+  }
+  return engineStep({ type: "prepare", taskId: task.id }, situation);
+}
+
+function stepStarting(task: Task, record: TaskRecord, situation: TaskSituation): StepDecision {
+  const { container, attempt } = situation;
+  if (!container) {
+    // The container may have run before it was removed, and a task must not run twice. Recreate it only if the last
+    // engine operation shows that it never started.
+    const neverRan = attempt?.step === "prepare" || attempt?.isContainerGone === true;
+    const retry = neverRan ? stepMissing(task, record, situation) : undefined;
+    return retry ?? fail(task, record, situation, noSuchContainerMessage(task));
+  }
+  switch (container.state) {
+    case "created":
+      return stepStart(task, record, situation, container);
+    case "running":
+      if (record.isUnhealthy) return stop(situation, container);
+      if (container.health === "starting") return {};
+      if (container.health === "unhealthy") return markUnhealthy(task, record);
+      return stepListening(task, record, situation, container);
+    case "exited":
+      if (isRestartPending(record, container)) return stepStart(task, record, situation, container);
+      // The container exited before it was seen running. Normally, report `running` now and the exit in the next step.
+      // Report only the exit in two cases:
+      // - The container has a health check, and so never became healthy.
+      // - A host or engine shutdown stopped the container, so its task must not get traffic.
+      return container.health === undefined && interruptionOf(task, record, container) === undefined
+        ? report(task, record, situation, { state: "running", message: "started" })
+        : finish(task, record, situation, container);
+    default:
+      return unreachable(container.state);
+  }
+}
+
+function stepStart(
+  task: Task,
+  record: TaskRecord,
+  situation: TaskSituation,
+  container: ObservedContainer,
+): StepDecision {
+  const { attempt } = situation;
+  if (attempt?.step === "start" && attempt.isFatal) {
+    return fail(task, record, situation, attempt.message);
+  }
+  return (
+    stepMissing(task, record, situation) ??
+    engineStep({ type: "start", taskId: task.id, containerId: container.id }, situation)
+  );
+}
+
+/** If a starting task is still not listening after this long, its error field lists the ports that are not open yet. */
+const PORT_NOTICE_DELAY_MS = 5_000;
+
+function stepListening(
+  task: Task,
+  record: TaskRecord,
+  situation: TaskSituation,
+  container: ObservedContainer,
+): StepDecision {
+  const { nowMs } = situation;
+  const wait = listenWait(task, container, nowMs);
+  if (!wait) return report(task, record, situation, { state: "running", message: "started" });
+  const { message, err, atMs } = record.status;
+  // Report `isAwaitingPorts` at once, which adds the task to DNS. Some programs look up their peers in DNS before they
+  // start listening.
+  const waiting = { state: "starting", message, atMs, isAwaitingPorts: true } as const;
+  if (!record.status.isAwaitingPorts) return report(task, record, situation, waiting);
+  const noticeAtMs = atMs + PORT_NOTICE_DELAY_MS;
+  if (err !== record.warning) return { wakeAtMs: wait.untilMs };
+  if (nowMs < noticeAtMs) return { wakeAtMs: Math.min(noticeAtMs, wait.untilMs) };
+  const ports = wait.ports.includes(ANY_PORT) ? "any port" : wait.ports.join(", ");
+  return report(task, record, situation, { ...waiting, err: `not listening on ${ports} yet` });
+}
+
+function stepRunning(task: Task, record: TaskRecord, situation: TaskSituation): StepDecision {
+  const { container } = situation;
+  if (!container || container.state === "created") {
+    return fail(task, record, situation, noSuchContainerMessage(task));
+  }
+  if (container.state === "exited") return finish(task, record, situation, container);
+  if (record.isUnhealthy) return stop(situation, container);
+  if (container.health === "unhealthy") return markUnhealthy(task, record);
+  const { status } = record;
+  const facts = { ...containerFacts(task, container), ...portFacts(task, record, situation) };
+  const isChanged =
+    status.container?.id !== container.id ||
+    status.container.pid !== container.pid ||
+    (facts.hostname !== undefined && status.hostname !== facts.hostname) ||
+    JSON.stringify(status.ports ?? []) !== JSON.stringify(container.hostPorts) ||
+    JSON.stringify(status.portsSeen) !== JSON.stringify(facts.portsSeen);
+  if (!isChanged) return {};
+  // The task is still running, but its details have changed, for example after a manual container restart or because a
+  // port has opened. Report them.
+  const { hasExited: _, ...running } = status;
+  const base = status.container?.pid === container.pid ? status : running;
+  return reportStep(task, { ...record, status: { ...base, ...facts } });
+}
+
+function finish(
+  task: Task,
+  record: TaskRecord,
+  situation: TaskSituation,
+  container: ObservedContainer,
+): StepDecision {
+  const atMs = container.finishedAtMs ?? situation.nowMs;
+  const { exitCode } = container;
+  const cause = interruptionOf(task, record, container);
+  if (cause !== undefined) {
+    const { message } = record.status;
+    const failed = { state: "failed", message, err: cause, isInterrupted: true, atMs } as const;
+    return report(task, record, situation, failed);
+  }
+  if (exitCode === 0 && !record.isUnhealthy) {
+    return report(task, record, situation, { state: "complete", message: "finished", atMs });
+  }
+  const unhealthy = "dockerexec: unhealthy container";
+  const exit = `task: non-zero exit (${exitCode})`;
+  const err = !record.isUnhealthy ? exit : exitCode === 0 ? unhealthy : `${exit}: ${unhealthy}`;
+  if (!container.oomKill) return fail(task, record, situation, err, atMs);
+  return report(task, record, situation, {
+    state: "failed",
+    message: record.status.message,
+    // Put "OOM killed" first, because `docker service ps` shows only 30 characters of an error.
+    err: `OOM killed (${limitText(container.oomKill.limitBytes)}): ${err}`,
+    isOomKilled: true,
+    atMs,
+  });
+}
+
+/** Returns the task's error message if its container was stopped by a shutdown of the host or the engine. */
+function interruptionOf(
+  task: Task,
+  record: TaskRecord,
+  { startedAtMs = Infinity, exitCode, oomKill }: ObservedContainer,
+): string | undefined {
+  if (record.isStoppedForHost) return ENDED_WITH_HOST;
+  if (startedAtMs <= (record.engineStoppedAtMs ?? -Infinity)) return ENDED_WITH_ENGINE;
+  // After an unexpected reboot, a job that exited with 0 may have finished before the host went down.
+  const mayHaveFinished = task.jobIteration !== undefined && exitCode === 0;
+  return record.hasEndedWithHost && !mayHaveFinished && !oomKill ? ENDED_WITH_HOST : undefined;
+}
+
+function limitText(bytes: number): string {
+  if (bytes <= 0) return "no memory limit";
+  const [size, unit] = bytes >= 2 ** 30 ? [bytes / 2 ** 30, "GiB"] : [bytes / 2 ** 20, "MiB"];
+  return `limit ${Number(size.toFixed(2))} ${unit}`;
+}
+
+function fail(
+  task: Task,
+  record: TaskRecord,
+  situation: TaskSituation,
+  err: string,
+  atMs?: UnixMs,
+): StepDecision {
+  const isBeforeStart = TASK_STATE_ORDER[record.status.state] < TASK_STATE_ORDER.starting;
+  return report(task, record, situation, {
+    state: isBeforeStart ? "rejected" : "failed",
+    // As in Swarm, keep the message of the state in which the failure occurred.
+    message: record.status.message,
+    err,
+    ...(atMs === undefined ? {} : { atMs }),
+  });
+}
+
+function noSuchContainerMessage(task: Task): string {
+  return `No such container: ${taskName(task)}`;
+}
+
+function markUnhealthy(task: Task, record: TaskRecord): StepDecision {
+  return reportStep(task, { ...record, isUnhealthy: true });
+}
+
+function stop(situation: TaskSituation, container: ObservedContainer): StepDecision {
+  return engineStep(
+    { type: "stop", taskId: container.taskId, containerId: container.id },
+    situation,
+  );
+}
+
+function engineStep(step: EngineStep, situation: TaskSituation): StepDecision {
+  const { attempt, nowMs } = situation;
+  if (attempt && attempt.step === step.type) {
+    const wakeAtMs = retryAtMs(attempt);
+    // Ignore the backoff if the clock was set back after the attempt.
+    if (wakeAtMs > nowMs && attempt.atMs <= nowMs) return { wakeAtMs };
+  }
+  return { step };
+}
+
+function report(
+  task: Task,
+  record: TaskRecord,
+  situation: TaskSituation,
+  next: Pick<
+    TaskStatus,
+    "state" | "message" | "isAwaitingPorts" | "isOomKilled" | "isInterrupted"
+  > & {
+    err?: string;
+    atMs?: UnixMs;
+  },
+): StepDecision {
+  const facts = situation.container
+    ? containerFacts(task, situation.container)
+    : record.status.container
+      ? { container: record.status.container }
+      : {};
+  const { warning } = record;
+  const { startedAgain } = record.status;
+  const warned = warning === undefined || isTaskDead(next.state) ? {} : { err: warning };
+  const fields = { ...(startedAgain ? { startedAgain } : {}), ...warned, ...next };
+  const { nowMs, aheadMs = 0 } = situation;
+  const status = { ...facts, ...portFacts(task, record, situation), ...fields };
+  return reportStep(task, {
+    ...record,
+    ...(isTaskDead(next.state) ? jobRunEnded(task, record, nowMs - aheadMs) : {}),
+    status: { ...status, atMs: next.atMs ?? nowMs },
+  });
+}
+
+function reportStep(task: Task, record: TaskRecord): StepDecision {
+  return { step: { type: "report", taskId: task.id, record } };
+}
+
+function portFacts(
+  task: Task,
+  { status: { portsSeen: before } }: TaskRecord,
+  { container, nowMs }: TaskSituation,
+): Pick<TaskStatus, "portsSeen"> {
+  const seen = container ? portsSeen(task, container, nowMs, before) : before;
+  return seen ? { portsSeen: seen } : {};
+}
+
+function containerFacts(
+  task: Task,
+  container: ObservedContainer,
+): Pick<TaskStatus, "container" | "ports" | "hostname"> {
+  const { hostname } = container;
+  return {
+    ...(hostname !== undefined && reportsHostname(task, hostname) ? { hostname } : {}),
+    container: { id: container.id, pid: container.pid, exitCode: container.exitCode },
+    ...(container.hostPorts.length > 0 ? { ports: container.hostPorts } : {}),
+  };
+}

@@ -1,0 +1,167 @@
+/** The reconciler's worker thread: connects the reconciler to the real engine, clock and disk. */
+import { readFileSync } from "node:fs";
+import { dirname, join } from "node:path";
+import { assert, unreachable } from "../../../core/assert.ts";
+import { serveWorker } from "../../../core/threads/worker-server.ts";
+import { mtuOption } from "../../../net/mesh/plan/docker-network.ts";
+import { createEngine } from "../../platform/engine/client.ts";
+import {
+  listSwarmContainers,
+  listSwarmIngressPorts,
+  listSwarmNetworks,
+} from "../../platform/engine/swarm.ts";
+import { readEngineConfig } from "../../platform/host/engine-config.ts";
+import { apiSocketsOf } from "./api-socket.ts";
+import { createDocker } from "./docker.ts";
+import { createPlugins } from "./engine-plugins.ts";
+import { isFirstSinceBoot } from "./reboot-detection.ts";
+import { createImages, type Images } from "./image.ts";
+import { createImageHold } from "./image-hold.ts";
+import { openLocalStore } from "./local-store.ts";
+import { createLivenessProbes } from "./liveness-probes.ts";
+import { createDockerNetworks } from "./networks.ts";
+import { readOpenPorts } from "./open-ports.ts";
+import type { ReconcilerResponse, ReconcilerInput, ReconcilerOutput } from "./protocol.ts";
+import { type Reconciler, startReconciler } from "./reconciler.ts";
+import { createSiteSeeds } from "./site-seeds.ts";
+import { createTaskFiles } from "./task-files.ts";
+import { drainConnections } from "./tcp-drain.ts";
+import { containerCounters, readHierarchies } from "../usage/cgroups.ts";
+import { hostCounters, spaceOf } from "../usage/host-counters.ts";
+import { type Sampler, startSampler } from "../usage/sampler.ts";
+import { createClusterImageLoads } from "./cluster-image-loads.ts";
+
+/** The tmpfs directory for task files. Task IDs are unique, so several agents on one test host can share it. */
+const TASK_FILES_DIR = "/run/shoal/tasks";
+/** A marker file that exists once a reconciler has run since the last boot. */
+const BOOT_MARK = "/run/shoal/has-run";
+/**
+ * The assumed MTU of the network between nodes: Ethernet's 1500 bytes. If the path to another node has a lower MTU, the
+ * host reports that to its containers through path MTU discovery, like any router.
+ */
+const UNDERLAY_MTU = 1_500;
+
+/** Serves the reconciler protocol (protocol.ts) in this worker thread. */
+export function startReconcilerWorker(): void {
+  let reconciler: Reconciler | undefined;
+  let images: Images | undefined;
+  let sampler: Sampler | undefined;
+  const running = (): Reconciler => {
+    assert(reconciler, "init must be the reconciler's first message");
+    return reconciler;
+  };
+  const seeds = createSiteSeeds((output) => server.notify(output));
+  const loads = createClusterImageLoads((output) => server.notify(output));
+  const imageHold = createImageHold();
+  const server = serveWorker<ReconcilerInput, ReconcilerResponse, ReconcilerOutput>(
+    async (input) => {
+      switch (input.type) {
+        case "init": {
+          assert(!reconciler, "init must be sent only once");
+          const { engineSocket, apiSocket } = input;
+          const docker = createDocker(engineSocket);
+          const engine = createEngine(engineSocket);
+          images = imageHold.guard(
+            createImages(docker, { seed: seeds.seed, loadFromCluster: loads.load }),
+          );
+          reconciler = startReconciler({
+            docker,
+            images,
+            plugins: createPlugins(engineSocket),
+            ...(apiSocket === undefined ? {} : { sockets: apiSocketsOf(engineSocket, apiSocket) }),
+            networks: createDockerNetworks(docker, UNDERLAY_MTU, () =>
+              mtuOption(readEngineConfig(engineSocket).overlayOptions),
+            ),
+            files: createTaskFiles(TASK_FILES_DIR),
+            store: openLocalStore(input.dir, join(dirname(input.dir), "pki", "journal.key")),
+            isFirstSinceBoot: isFirstSinceBoot(BOOT_MARK),
+            probes: createLivenessProbes(engineSocket),
+            swarm: {
+              containers: () => listSwarmContainers(engine),
+              networks: () => listSwarmNetworks(engine),
+              ingressPorts: listSwarmIngressPorts,
+            },
+            readOpenPorts,
+            drainConnections,
+            nowMs: () => Date.now(),
+            output: (output) => server.notify(output),
+          });
+          sampler = startUsageSampler(reconciler, input.dir);
+          return { type: "ready" };
+        }
+        case "assignments":
+          running().assignments(input);
+          return undefined;
+        case "describe":
+          return { type: "description", description: await running().describe() };
+        case "use":
+          assert(sampler, "init must be the reconciler's first message");
+          return { type: "use", use: await sampler.usage(input.past) };
+        case "is-kept":
+          return { type: "kept", isKept: running().keepsNetworkOf(input.attachmentId) };
+        case "ensure-image":
+          assert(images, "init must be the reconciler's first message");
+          await images.ensure(input.image);
+          return { type: "done" };
+        case "report-all":
+          running().reportAll();
+          return undefined;
+        case "managers-lost":
+          running().managersLost();
+          return undefined;
+        case "elsewhere":
+          running().runsElsewhere(input.tasks);
+          return undefined;
+        case "peer-jobs":
+          running().peerJobs(input.nodeId, input.jobs);
+          return undefined;
+        case "clock":
+          running().followClock(input.error);
+          return undefined;
+        case "site":
+        case "image-answered":
+        case "image-seeded":
+          seeds.take(input);
+          return undefined;
+        case "cluster-image-loaded":
+          loads.take(input);
+          return undefined;
+        case "hold-images":
+          imageHold.hold();
+          return { type: "images-held", references: running().taskImages() };
+        case "release-images":
+          imageHold.release();
+          return undefined;
+        case "stop-tasks":
+          return { type: "tasks-stopped", left: await running().stopTasks() };
+        case "wipe":
+          await running().wipe();
+          sampler?.forget();
+          return { type: "done" };
+        case "stop":
+          sampler?.stop();
+          await reconciler?.stop();
+          reconciler = undefined;
+          setTimeout(() => server.exit(), 0);
+          return { type: "done" };
+        default:
+          return unreachable(input);
+      }
+    },
+  );
+}
+
+/** Starts sampling the resource usage of the host and its tasks, from /proc and cgroups. */
+function startUsageSampler({ running, engineDataDir }: Reconciler, dir: string): Sampler {
+  const hierarchies = readHierarchies(readFileSync("/proc/self/mountinfo", "utf8"));
+  return startSampler({
+    dir,
+    running,
+    host: hostCounters,
+    container: (container) => containerCounters(hierarchies, container),
+    space: () => spaceOf(engineDataDir()),
+    nowMs: () => Date.now(),
+    monotonicMs: () => performance.now(),
+    sleep: (ms) => Bun.sleep(ms),
+  });
+}

@@ -1,0 +1,299 @@
+/**
+ * Replaces the relative bind mounts of a project with volumes, configs and secrets, because the project's directory
+ * does not exist on the nodes. DESIGN.md has the rules.
+ */
+import { posix } from "node:path";
+import { PROJECT_PATH_LABEL } from "../../../../core/objects/stack.ts";
+import { checkKeys } from "./keys.ts";
+import type { PathUse, ProjectPath } from "./model.ts";
+import { pathKey } from "./names.ts";
+import {
+  entriesOf,
+  itemsOf,
+  listNode,
+  mapNode,
+  type Mapping,
+  type Node,
+  textAt,
+  textNode,
+  textsNode,
+  updateAt,
+  withEntries,
+} from "./node.ts";
+import { compareTexts } from "./order.ts";
+import type { ProjectSources } from "./project-files.ts";
+import { joinPath } from "./project-paths.ts";
+import { child, isSet, readList, readMap } from "./read.ts";
+import { type Report, reportInvalidValue, reportProblem, throwProblems, warn } from "./report.ts";
+
+/** The maximum number of project files in one stack. Each is an object in the cluster and a mount in a container. */
+export const PROJECT_FILES_MAX = 1_000;
+/** A file counts once for each service that mounts it, because every mount adds to the stored revision. */
+const MOUNTS_MAX = 5_000;
+/** Configs are stored unencrypted and every role can read them, so files like these become secrets. */
+const SECRET_NAME =
+  /(?:^|\/)\.env(?:\.[^/]*)?$|\.(?:env|key|p12|pfx|jks)$|htpasswd$|(?:^|\/)\.?secrets?[/.]/i;
+const PRIVATE_KEY = "PRIVATE KEY-----";
+
+type Section = "configs" | "secrets";
+type Bind = { node: Mapping; path: string; target: string; isReadOnly: boolean };
+/** A path that some service mounts. */
+type Source = ProjectPath & { isVolume: boolean };
+type Binding = {
+  report: Report;
+  sources: Map<string, Source>;
+  /** Returns the section and the key under which a file is declared. */
+  declare(path: string, origin: Node): { section: Section; key: string };
+};
+
+/** Returns the rewritten tree, and a function that describes what each path became once the names are known. */
+export function replaceProjectBinds(
+  report: Report,
+  project: ProjectSources,
+  file: Mapping,
+): { file: Mapping; paths(nameOf: (section: Section, key: string) => string): PathUse[] } {
+  const binds = entriesOf(child(file, "services")).flatMap(([, service]) =>
+    itemsOf(child(service, "volumes")).flatMap((mount) => bindOf(report, mount) ?? []),
+  );
+  const sources = describeSources(report, project, binds);
+  const added = {
+    configs: new Map<string, Node>(),
+    secrets: new Map<string, Node>(),
+    volumes: new Map<string, Node>(),
+  };
+  const files = new Map<string, { section: Section; key: string }>();
+  const declare: Binding["declare"] = (path, origin) =>
+    files.getOrInsertComputed(path, () => {
+      const isSecret =
+        SECRET_NAME.test(path) ||
+        Buffer.from(project.contents(path, "secret") ?? "", "base64").includes(PRIVATE_KEY);
+      const declared = { section: isSecret ? "secrets" : "configs", key: pathKey(path) } as const;
+      added[declared.section].set(declared.key, textsNode(origin, { file: path }));
+      return declared;
+    });
+  for (const { node, path } of binds) {
+    if (!sources.get(path)?.isVolume) continue;
+    const labels = textsNode(node, { [PROJECT_PATH_LABEL]: displayPath(path) });
+    added.volumes.set(pathKey(path), mapNode(node, [["labels", labels]]));
+  }
+  const mountCount = binds.reduce(
+    (sum, { path }) => sum + 1 + (sources.get(path)?.Files.length ?? 0),
+    0,
+  );
+  if (mountCount > MOUNTS_MAX) {
+    reportProblem(
+      report,
+      undefined,
+      `The services mount project files ${mountCount} times, more than the limit of ${MOUNTS_MAX}: copy the files into the images with \`build\``,
+    );
+    throwProblems(report);
+  }
+  let result = updateAt(file, ["services", "*"], (service) =>
+    service.kind === "map" ? bindService({ report, sources, declare }, service) : service,
+  );
+  for (const [section, entries] of Object.entries(added)) {
+    const before = entriesOf(readMap(report, child(result, section)));
+    if (entries.size > 0)
+      result = withEntries(result, { [section]: mapNode(file, [...before, ...entries]) });
+  }
+  const paths = (nameOf: (section: Section, key: string) => string) =>
+    [...sources]
+      .sort(([a], [b]) => compareTexts(a, b))
+      .map(([path, { isVolume, Files }]): PathUse => {
+        const declared = Files.flatMap(({ Name }) => files.get(joinPath(path, Name)) ?? []);
+        const names = (wanted: Section) =>
+          declared
+            .filter(({ section }) => section === wanted)
+            .map(({ key }) => nameOf(wanted, key));
+        return {
+          Path: displayPath(path),
+          ...(isVolume ? { Volume: `${project.stack}_${pathKey(path)}` } : {}),
+          Configs: names("configs"),
+          Secrets: names("secrets"),
+        };
+      });
+  return { file: result, paths };
+}
+
+export function displayPath(path: string): string {
+  return /^(?:\/|\.\.?(?:\/|$))/.test(path) ? path : `./${path}`;
+}
+
+function bindOf(report: Report, node: Node): Bind | undefined {
+  const source = child(node, "source");
+  if (node.kind !== "map" || source?.kind !== "scalar" || !source.isProjectPath) return undefined;
+  const target = textAt(node, "target");
+  if (!target.startsWith("/"))
+    reportInvalidValue(report, node, "`target` must be an absolute path");
+  return {
+    node,
+    path: source.text,
+    target: posix.resolve("/", target),
+    isReadOnly: isSet(report, node, "read_only"),
+  };
+}
+
+/** Returns the rest of `path` if it lies below `directory`. */
+function below(directory: string, path: string): string | undefined {
+  if (directory === ".") return /^(?:\/|\.\.?(?:\/|$))/.test(path) ? undefined : path;
+  const rest = path.startsWith(`${directory}/`) ? path.slice(directory.length + 1) : undefined;
+  return rest === undefined || /^\.\.(?:\/|$)/.test(rest) ? undefined : rest;
+}
+
+/** Decides for each path whether it is a volume. Deeper paths come first, because their parents leave them out. */
+function describeSources(
+  report: Report,
+  project: ProjectSources,
+  binds: Bind[],
+): Map<string, Source> {
+  const sources = new Map<string, Source>();
+  const byPath = [...Map.groupBy(binds, ({ path }) => path)];
+  if (byPath.length > PROJECT_FILES_MAX && binds[0]) {
+    reportInvalidValue(
+      report,
+      binds[0].node,
+      `more than ${PROJECT_FILES_MAX} relative paths are mounted: split the stack`,
+    );
+    return sources;
+  }
+  const written = [
+    ...new Set(binds.filter(({ isReadOnly }) => !isReadOnly).map(({ path }) => path)),
+  ];
+  const depth = (path: string) => (path === "." ? 0 : path.split("/").length);
+  let fileCount = 0;
+  for (const [path, [bind]] of byPath.sort(([a], [b]) => depth(b) - depth(a))) {
+    if (!bind) continue;
+    const isWritten = written.includes(path);
+    const isWritable = isWritten || written.some((parent) => below(parent, path) !== undefined);
+    const excluded = [...sources].flatMap(([other, { isVolume }]) =>
+      isVolume ? (below(path, other) ?? []) : [],
+    );
+    const found = project.path(path, { isWritable, excluded });
+    fileCount += found?.Files.length ?? 0;
+    if (!found || fileCount > PROJECT_FILES_MAX) {
+      const problem = found
+        ? `the bind mounts have more than ${PROJECT_FILES_MAX} files: copy them into the image with \`build\``
+        : `the client did not describe ${displayPath(path)}: deploy the project with "shoal deploy"`;
+      reportInvalidValue(report, bind.node, problem);
+      continue;
+    }
+    const isEmpty = found.Files.length === 0 && excluded.length === 0;
+    sources.set(path, { ...found, isVolume: found.Type !== "file" && (isWritten || isEmpty) });
+    if (found.Type === "missing" && /[^/.]\.(?!d$)[a-z]\w*$|(?:^|\/)\.env$|file$/i.test(path)) {
+      warn(
+        report,
+        bind.node,
+        `${displayPath(path)} does not exist, so it is mounted as a directory: if it should be a file, create it`,
+      );
+    } else if (isEmpty && !isWritable) {
+      warn(
+        report,
+        bind.node,
+        `${displayPath(path)} has no files and no service writes to it, so it stays empty`,
+      );
+    }
+  }
+  return sources;
+}
+
+function bindService({ report, sources, declare }: Binding, service: Mapping): Mapping {
+  const list = child(service, "volumes");
+  const binds = itemsOf(list).flatMap((mount) => bindOf(report, mount) ?? []);
+  if (!list || binds.length === 0) return service;
+  const mounts = itemsOf(list).filter((mount) => !bindOf(report, mount));
+  const references = {
+    configs: [...(readList(report, child(service, "configs"))?.items ?? [])],
+    secrets: [...(readList(report, child(service, "secrets"))?.items ?? [])],
+  };
+  const targetOf = (directory: string) => (item: Node) =>
+    posix.resolve(directory, textAt(item, "target") || textAt(item, "source"));
+  const targets = [
+    ...[...itemsOf(list), ...references.configs].map(targetOf("/")),
+    ...references.secrets.map(targetOf("/run/secrets")),
+    ...itemsOf(child(service, "tmpfs")).map((item) =>
+      item.kind === "scalar" ? (item.text.split(":")[0] ?? "") : "",
+    ),
+  ];
+  const mount = (bind: Bind, inherited: readonly string[]): void => {
+    const { node, path, target } = bind;
+    const source = sources.get(path);
+    if (!source) return;
+    // A deeper mount hides the files below its target, as it would on one host.
+    const deeper = inherited.filter((other) => below(target, other) !== undefined);
+    const isVisible = (at: string) =>
+      !deeper.some((other) => other === at || below(other, at) !== undefined);
+    for (const [other, { isVolume }] of [...sources].reverse()) {
+      const rest = isVolume ? below(path, other) : undefined;
+      if (rest === undefined || !isVisible(posix.join(target, rest))) continue;
+      mount({ ...bind, path: other, target: posix.join(target, rest) }, deeper);
+      deeper.push(posix.join(target, rest));
+    }
+    const files = source.Files.filter(({ Name }) => isVisible(posix.join(target, Name)));
+    for (const { Name, IsExecutable } of files) {
+      const { section, key } = declare(joinPath(path, Name), node);
+      const fields = {
+        source: key,
+        target: posix.join(target, Name),
+        mode: IsExecutable ? "555" : "444",
+      };
+      references[section].push(textsNode(node, fields));
+    }
+    if (source.Type !== "file")
+      mounts.push(directoryMount(report, bind, source, files.length + deeper.length > 0));
+    else if (!bind.isReadOnly) {
+      warn(
+        report,
+        node,
+        `${displayPath(path)} is mounted read-only: add :ro to confirm that, or mount a directory if the service writes to the file`,
+      );
+    }
+  };
+  for (const bind of binds) {
+    checkKeys(report, "service.volumes[]", bind.node);
+    const options = readMap(report, child(bind.node, "bind"));
+    if (options) checkKeys(report, "service.volumes[].bind", options);
+    if (
+      sources.get(bind.path)?.Type === "missing" &&
+      textAt(options, "create_host_path") === "false"
+    ) {
+      reportInvalidValue(
+        report,
+        bind.node,
+        `${displayPath(bind.path)} does not exist: create it, or remove create_host_path`,
+      );
+    }
+    mount(bind, targets);
+  }
+  return withEntries(service, {
+    volumes: listNode(list, mounts),
+    configs: listNode(list, references.configs),
+    secrets: listNode(list, references.secrets),
+  });
+}
+
+function directoryMount(
+  report: Report,
+  bind: Bind,
+  source: Source,
+  hasMountsInside: boolean,
+): Mapping {
+  const { node, path, target, isReadOnly } = bind;
+  if (!source.isVolume) {
+    // The empty tmpfs hides the image's own files, as a bind mount would.
+    const tmpfs = textsNode(node, { type: "tmpfs", target, read_only: String(isReadOnly) });
+    return withEntries(tmpfs, { tmpfs: textsNode(node, { mode: "755" }) });
+  }
+  if (isReadOnly && hasMountsInside) {
+    warn(
+      report,
+      node,
+      `${displayPath(path)} is mounted writable, because Docker has to create mount points in its volume`,
+    );
+  }
+  const volume = textsNode(node, { type: "volume", source: pathKey(path), target });
+  return withEntries(volume, {
+    read_only: textNode(node, String(isReadOnly && !hasMountsInside)),
+    // A data directory takes its owner from the image, so that a user other than root can write to it.
+    volume: textsNode(node, { nocopy: String(source.Files.length > 0) }),
+  });
+}

@@ -1,0 +1,281 @@
+/**
+ * Reads the files of a project into one tree: applies `extends` and `include` to each file, merges the files, and
+ * drops the services whose profiles are not selected.
+ *
+ * Source: Compose specification, Extends, Include and Profiles; compose-go, loader.
+ */
+import { posix } from "node:path";
+import { decodeText, INVALID_ENCODING } from "../../../platform/host/text-file.ts";
+import { canonicalFile } from "./canonical.ts";
+import { parseEnvFile } from "./env-file.ts";
+import { interpolateTree } from "./interpolate.ts";
+import { checkKeys } from "./keys.ts";
+import { mergeKeepingTags, mergeProjectFiles } from "./merge.ts";
+import type { Lookup, ProjectPath } from "./model.ts";
+import {
+  entriesOf,
+  isNull,
+  mapChildren,
+  mapNode,
+  type Mapping,
+  type Node,
+  textNode,
+  textsNode,
+  updateAt,
+  withEntries,
+} from "./node.ts";
+import { checkLength, NODES_MAX, parseFile } from "./parse.ts";
+import { isRemote, joinPath, resolvePaths, withRelativeSources } from "./project-paths.ts";
+import { child, readBoolean, readList, readMap, readText, readTexts } from "./read.ts";
+import { type Report, reportInvalidValue, reportProblem, throwProblems } from "./report.ts";
+
+/** The maximum depth of `include` and of `extends`. */
+const DEPTH_MAX = 30;
+const SECTIONS = ["services", "networks", "volumes", "secrets", "configs", "models"];
+
+/** A project and the means to read it. Paths are relative to the project directory, unless they are absolute. */
+export type ProjectSources = {
+  stack: string;
+  /** The Compose files to merge, in order. */
+  files: string[];
+  profiles: string[];
+  env: Lookup;
+  /** Returns the text of a Compose file. */
+  text: Lookup;
+  /** Returns the base64 contents of any other file. */
+  contents: Lookup;
+  /** Describes the source of a relative bind mount. `excluded` lists the paths below it that are volumes. */
+  path(path: string, use: { isWritable: boolean; excluded: string[] }): ProjectPath | undefined;
+};
+
+/** The total size of what was read so far. A file that is included twice counts twice. */
+type Loading = { report: Report; sources: ProjectSources; length: number; nodeCount: number };
+/** The main project or an included one. `extended` caches the files that its services extend. */
+type Scope = { directory: string; env: Lookup; parents: string[]; extended: Map<string, Mapping> };
+
+/** @throws {ClusterError} with code `invalid-argument` if a file is missing, too large or cannot be parsed. */
+export function readProjectFiles(report: Report, sources: ProjectSources): Mapping {
+  const loading = { report, sources, length: 0, nodeCount: 0 };
+  const scope = { directory: ".", env: sources.env, parents: [], extended: new Map() };
+  const files = sources.files.map((name) => loadFile(loading, scope, name, undefined));
+  return selectProfiles(report, mergeProjectFiles(files), sources.profiles);
+}
+
+/** Returns the top-level `name` of a Compose file, or undefined if it has none or is invalid. */
+export function nameIn(
+  report: Report,
+  file: { name: string; text: string },
+  env: Lookup,
+): string | undefined {
+  checkLength(report, file.text.length);
+  const name = child(parseFile(report, file), "name");
+  const top = name && interpolateTree(report, env, mapNode(name, [["name", name]]), true);
+  return readText(report, child(top, "name")) || undefined;
+}
+
+/** Reports a problem after which the project cannot be read further. */
+function fail(report: Report, node: Node | undefined, message: string): never {
+  if (node) reportInvalidValue(report, node, message);
+  else reportProblem(report, undefined, message);
+  throwProblems(report);
+  throw new Error(message);
+}
+
+/** Parses, interpolates and expands one file. `origin` is the value that names the file. */
+function readFile(
+  loading: Loading,
+  { directory, env }: Pick<Scope, "directory" | "env">,
+  name: string,
+  origin: Node | undefined,
+): Mapping {
+  const { report, sources } = loading;
+  const text = sources.text(name);
+  if (text === undefined) fail(report, origin, `the Compose file ${name} does not exist`);
+  loading.length += text.length + 1;
+  checkLength(report, loading.length - 1);
+  if (!report.files.includes(name)) report.files.push(name);
+  const parsed = parseFile(report, { name, text });
+  if (!parsed) fail(report, undefined, `Cannot read ${name}`);
+  const interpolated = interpolateTree(report, env, withRelativeSources(parsed, directory), true);
+  const file = updateAt(
+    canonicalFile(report, interpolated, true),
+    ["services", "*", "environment"],
+    (map) =>
+      // A variable without a value is resolved now, because an included project has its own variables.
+      mapChildren(map, (value, key) => {
+        const text = isNull(value) && !value.tag ? env(key) : undefined;
+        return text === undefined ? value : textNode(value, text);
+      }),
+  );
+  return resolvePaths(file, directory);
+}
+
+function loadFile(loading: Loading, scope: Scope, name: string, origin: Node | undefined): Mapping {
+  const { report } = loading;
+  const read = readFile(loading, scope, name, origin);
+  const source = { name, directory: scope.directory, file: read };
+  const file = updateAt(read, ["services"], (services) =>
+    mapChildren(services, (service, key) =>
+      service.kind === "map"
+        ? extend(loading, scope, source, service, [`${name}: ${key}`])
+        : service,
+    ),
+  );
+  const inner = { ...scope, parents: [...scope.parents, name] };
+  const included = (readList(report, child(file, "include"))?.items ?? []).map((item) =>
+    include(loading, inner, item),
+  );
+  const own = withEntries(file, { include: undefined });
+  return included.length === 0 ? own : mergeKeepingTags(mergeProjectFiles(included), own, "");
+}
+
+/** Returns the services and resources of an included project. */
+function include(loading: Loading, parent: Scope, item: Node): Mapping {
+  const { report } = loading;
+  const entry = item.kind === "map" ? item : mapNode(item, [["path", item]]);
+  checkKeys(report, "include[]", entry);
+  const pathsAt = (key: string) =>
+    (readTexts(report, child(entry, key)) ?? []).map((path) => {
+      if (isRemote(path))
+        fail(report, item, "remote files are not supported: copy them into the project");
+      return joinPath(parent.directory, path);
+    });
+  const names = pathsAt("path");
+  const [first] = names;
+  if (first === undefined) fail(report, item, "`path` is required");
+  const repeated = names.find((name) => parent.parents.includes(name));
+  if (repeated !== undefined || parent.parents.length > DEPTH_MAX) {
+    const chain = [...parent.parents, repeated ?? first].join(" includes ");
+    fail(report, item, `${chain}: remove the cycle, or nest at most ${DEPTH_MAX} files`);
+  }
+  const [directory = posix.dirname(first)] = pathsAt("project_directory");
+  const envFiles = pathsAt("env_file");
+  const variables = new Map<string, string>();
+  const env: Lookup = (name) => parent.env(name) ?? variables.get(name);
+  for (const path of envFiles.length > 0 ? envFiles : [joinPath(directory, ".env")]) {
+    // The main project's .env is already part of the variables, and need not be sent.
+    const base64 =
+      path === ".env" && envFiles.length === 0 ? undefined : loading.sources.contents(path);
+    if (base64 === undefined && envFiles.length > 0) fail(report, item, `${path} does not exist`);
+    const text = decodeText(Buffer.from(base64 ?? "", "base64"));
+    if (text === undefined) fail(report, item, `${path}: ${INVALID_ENCODING}`);
+    loading.length += text.length;
+    const parsed = parseEnvFile(text, {
+      path,
+      env: parent.env,
+      earlier: (name) => variables.get(name),
+    });
+    for (const warning of parsed.warnings) report.warnings.add(warning);
+    for (const [name, value] of Object.entries(parsed.variables)) variables.set(name, value);
+  }
+  const scope = { directory, env, parents: parent.parents, extended: new Map() };
+  const merged = mergeProjectFiles(names.map((name) => loadFile(loading, scope, name, item)));
+  checkKeys(report, "file", merged);
+  const sections = mapNode(
+    merged,
+    entriesOf(merged).filter(([key]) => SECTIONS.includes(key)),
+  );
+  // The default build context is the directory of the included project.
+  return updateAt(sections, ["services", "*", "build"], (build) =>
+    build.kind === "map" && isNull(child(build, "context"))
+      ? withEntries(build, { context: textNode(build, directory) })
+      : build,
+  );
+}
+
+type Source = { name: string; directory: string; file: Mapping };
+
+/** Merges a service into the service that it extends. `chain` lists the services that led to it. */
+function extend(
+  loading: Loading,
+  scope: Scope,
+  source: Source,
+  service: Mapping,
+  chain: string[],
+): Mapping {
+  const { report } = loading;
+  const node = child(service, "extends");
+  const own = withEntries(service, { extends: undefined });
+  if (!node || isNull(node)) return counted(loading, own);
+  const reference =
+    node.kind === "scalar" ? textsNode(node, { service: node.text }) : readMap(report, node);
+  if (reference) checkKeys(report, "service.extends", reference);
+  const key = readText(report, child(reference, "service"));
+  if (key === undefined) fail(report, node, "`service` is required");
+  const path = readText(report, child(reference, "file"));
+  let from = source;
+  if (path !== undefined) {
+    const name = joinPath(source.directory, path);
+    const directory = posix.dirname(name);
+    const file = scope.extended.getOrInsertComputed(name, () =>
+      readFile(loading, { directory, env: scope.env }, name, node),
+    );
+    from = { name, directory, file };
+  }
+  const base = child(child(from.file, "services"), key);
+  if (!base) fail(report, node, `service ${key} is not defined in ${from.name}`);
+  const link = `${from.name}: ${key}`;
+  if (chain.includes(link) || chain.length > DEPTH_MAX) {
+    const text = [...chain, link].join(" extends ");
+    fail(report, node, `${text}: remove the cycle, or chain at most ${DEPTH_MAX} services`);
+  }
+  if (base.kind !== "map") return counted(loading, own);
+  const extended = extend(loading, scope, from, base, [...chain, link]);
+  return { ...mergeKeepingTags(extended, counted(loading, own), "services.*"), at: service.at };
+}
+
+/** Counts a service against the limit on values, which `extends` and `include` could otherwise multiply. */
+function counted(loading: Loading, service: Mapping): Mapping {
+  const count = (node: Node): number => {
+    if (node.kind === "scalar") return 1;
+    const children = node.kind === "list" ? node.items : [...node.entries.values()];
+    return children.reduce((sum, value) => sum + count(value), 1);
+  };
+  loading.nodeCount += count(service);
+  if (loading.nodeCount <= NODES_MAX) return service;
+  return fail(
+    loading.report,
+    service,
+    `more than ${NODES_MAX} values after extends and include: split the stack`,
+  );
+}
+
+function selectProfiles(report: Report, file: Mapping, selected: readonly string[]): Mapping {
+  const section = child(file, "services");
+  if (section?.kind !== "map") return file;
+  const profiles = new Map(
+    entriesOf(section).map(([key, service]) => [
+      key,
+      readTexts(report, child(service, "profiles")) ?? [],
+    ]),
+  );
+  const known = new Set([...profiles.values()].flat());
+  for (const name of selected) {
+    if (name !== "*" && !known.has(name)) report.warnings.add(`No service has the profile ${name}`);
+  }
+  const isActive = (key: string) => {
+    const names = profiles.get(key) ?? [];
+    return (
+      names.length === 0 || selected.includes("*") || names.some((name) => selected.includes(name))
+    );
+  };
+  const active = entriesOf(section).filter(([key]) => isActive(key));
+  if (active.length === 0 && known.size > 0) {
+    fail(
+      report,
+      section,
+      `every service has a profile: select one with --profile (${[...known].join(", ")})`,
+    );
+  }
+  for (const [, service] of active) {
+    for (const [key, item] of entriesOf(child(service, "depends_on"))) {
+      if (isActive(key) || readBoolean(report, child(item, "required")) === false) continue;
+      const hint = `add --profile ${profiles.get(key)?.[0]}, or set required: false`;
+      reportInvalidValue(report, item, `the profile of service ${key} is not selected: ${hint}`);
+    }
+  }
+  const services = mapChildren(mapNode(section, active), (service) =>
+    service.kind === "map" ? withEntries(service, { profiles: undefined }) : service,
+  );
+  return withEntries(file, { services });
+}

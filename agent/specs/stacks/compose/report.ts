@@ -1,0 +1,90 @@
+/** Collects the errors and warnings for a set of Compose files, so that the user sees them all at once. */
+import { ClusterError } from "../../../../core/errors.ts";
+import type { Node, SourcePosition } from "./node.ts";
+
+/** NUL terminates C strings, so a value that contains it would be truncated or fail container creation. */
+export const NUL = "\0";
+export const NUL_PROBLEM = "contains a NUL character: remove it";
+const PROBLEMS_SHOWN_MAX = 20;
+/** Values longer than this are truncated in messages. */
+const VALUE_LENGTH_MAX = 80;
+
+export type Report = {
+  /** The file names in merge order, used to sort the problems. */
+  files: string[];
+  problems: { at: SourcePosition | undefined; text: string }[];
+  /**
+   * Unusual whitespace, such as non-breaking spaces, found in files that are still valid YAML. It is reported only if
+   * there are other problems, as their likely cause.
+   */
+  unusualWhitespace: { at: SourcePosition; text: string }[];
+  /** The warning messages. This is a set, so that a warning is not repeated when the same value is read twice. */
+  warnings: Set<string>;
+};
+
+export function newReport(files: readonly { name: string }[] = []): Report {
+  return {
+    files: files.map(({ name }) => name),
+    problems: [],
+    unusualWhitespace: [],
+    warnings: new Set(),
+  };
+}
+
+/** Reports an invalid value. `message` explains the problem and the remedy. */
+export function reportInvalidValue(report: Report, node: Node, message: string): void {
+  const valueText = node.kind === "scalar" && node.value !== null ? ` is ${quote(node.text)}` : "";
+  report.problems.push({ at: node.at, text: `${node.path}${valueText}: ${message}` });
+}
+
+export function reportInvalidKey(report: Report, node: Node, message: string): void {
+  report.problems.push({ at: node.keyAt ?? node.at, text: `${node.path}: ${message}` });
+}
+
+export function reportProblem(report: Report, at: SourcePosition | undefined, text: string): void {
+  report.problems.push({ at, text });
+}
+
+export function warn(report: Report, node: Node, message: string): void {
+  report.warnings.add(`${positionPrefix(node.keyAt ?? node.at)}${node.path}: ${message}`);
+}
+
+/**
+ * Throws if any problems were reported. If a value has several problems, only the first is shown.
+ * @throws {ClusterError} with code `invalid-argument`. The message lists one problem per line, in file order.
+ */
+export function throwProblems({ files, problems, unusualWhitespace }: Report): void {
+  if (problems.length === 0) return;
+  const sorted = [...unusualWhitespace, ...problems].toSorted((a, b) =>
+    comparePositions(files, a.at, b.at),
+  );
+  const texts = new Map<string, string>();
+  for (const { at, text } of sorted) {
+    const subject = positionPrefix(at) + text.slice(0, text.indexOf(": "));
+    if (!texts.has(subject)) texts.set(subject, positionPrefix(at) + text);
+  }
+  const lines = [...texts.values()].slice(0, PROBLEMS_SHOWN_MAX);
+  const more = texts.size - lines.length;
+  if (more > 0)
+    lines[PROBLEMS_SHOWN_MAX - 1] = `… and ${more + 1} more problems: fix the problems above first`;
+  throw new ClusterError("invalid-argument", lines.join("\n"));
+}
+
+function comparePositions(
+  files: string[],
+  a: SourcePosition | undefined,
+  b: SourcePosition | undefined,
+): number {
+  if (!a || !b) return Number(Boolean(a)) - Number(Boolean(b));
+  const byFile = files.indexOf(a.file) - files.indexOf(b.file);
+  return byFile || a.line - b.line || a.column - b.column;
+}
+
+function quote(text: string): string {
+  const valueText = text.length > VALUE_LENGTH_MAX ? `${text.slice(0, VALUE_LENGTH_MAX)}…` : text;
+  return JSON.stringify(valueText);
+}
+
+function positionPrefix(at: SourcePosition | undefined): string {
+  return at ? `${at.file}:${at.line}:${at.column}: ` : "";
+}

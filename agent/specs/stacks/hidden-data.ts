@@ -1,0 +1,66 @@
+/**
+ * Warns if an update cuts a service off from data that it wrote to a relative bind mount. What such a mount becomes
+ * depends on the client's disk, so it can change although the Compose file has not.
+ */
+import { posix } from "node:path";
+import type { Labels } from "../../../core/objects/object-meta.ts";
+import type { ServiceSpec } from "../../../core/objects/service.ts";
+import { PROJECT_PATH_LABEL } from "../../../core/objects/stack.ts";
+
+type Mount = {
+  Type?: string;
+  ReadOnly?: boolean;
+  Source?: string;
+  Target?: string;
+  VolumeOptions?: { Labels?: Labels };
+};
+const TARGETS_SHOWN_MAX = 3;
+
+export function hiddenDataWarnings(before: ServiceSpec, after: ServiceSpec): string[] {
+  const known = new Set(targetsOf(before));
+  const added = targetsOf(after).filter((target) => !known.has(target));
+  return mountsOf(before).flatMap((mount) => {
+    const { Source } = mount;
+    const path = projectPathOf(mount);
+    if (path === undefined) return replacedBindWarning(mount, after) ?? [];
+    const kept = mountsOf(after).find((other) => other.Source === Source);
+    if (!kept) {
+      return `service ${after.Name} no longer mounts volume ${Source}, which holds the data of ${path}: the volume is kept on its node`;
+    }
+    const hiding = added.filter((target) => target.startsWith(`${kept.Target}/`));
+    if (hiding.length === 0) return [];
+    const more =
+      hiding.length > TARGETS_SHOWN_MAX ? ` and ${hiding.length - TARGETS_SHOWN_MAX} more` : "";
+    return `service ${after.Name}: new mounts at ${hiding.slice(0, TARGETS_SHOWN_MAX).join(", ")}${more} hide any data that the volume of ${path} has at these paths`;
+  });
+}
+
+/** `docker stack deploy` turns a relative path into a bind mount of the client's absolute path. */
+function replacedBindWarning(
+  { Type, Source, Target, ReadOnly }: Mount,
+  after: ServiceSpec,
+): string | undefined {
+  const volume = mountsOf(after).find((mount) => mount.Target === Target && projectPathOf(mount));
+  if (Type !== "bind" || ReadOnly || !volume) return undefined;
+  return `service ${after.Name}: volume ${volume.Source} replaces the node's directory ${Source}, without its data: to keep the directory, write its absolute path in the Compose file`;
+}
+
+function projectPathOf({ VolumeOptions }: Mount): string | undefined {
+  return VolumeOptions?.Labels?.[PROJECT_PATH_LABEL];
+}
+
+function mountsOf(spec: ServiceSpec): Mount[] {
+  return spec.TaskTemplate.ContainerSpec.Mounts ?? [];
+}
+
+function targetsOf(spec: ServiceSpec): string[] {
+  const { Configs = [], Secrets = [] } = spec.TaskTemplate.ContainerSpec;
+  // The cast is safe because the request schema has checked the references.
+  const nameOf = ({ File }: Record<string, unknown>) =>
+    (File as { Name?: string } | undefined)?.Name ?? "";
+  return [
+    ...mountsOf(spec).map(({ Target = "" }) => Target),
+    ...Configs.map((config) => posix.resolve("/", nameOf(config))),
+    ...Secrets.map((secret) => posix.resolve("/run/secrets", nameOf(secret))),
+  ];
+}

@@ -1,0 +1,196 @@
+/** Plans the start, growth and promotion of a stack's canaries, which core/orchestrator/canary.ts runs. */
+import { assert } from "../../../core/assert.ts";
+import { ClusterError } from "../../../core/errors.ts";
+import type { UnixMs } from "../../../core/ids.ts";
+import {
+  isJob,
+  replicasOf,
+  type Service,
+  type ServiceSpec,
+} from "../../../core/objects/service.ts";
+import { STACK_LABEL, type Stack } from "../../../core/objects/stack.ts";
+import { isStateful } from "../../../core/objects/stateful.ts";
+import { isCanarySlot, stableServiceOf } from "../../../core/orchestrator/canary.ts";
+import {
+  resumedStatus,
+  rollbackTargetOf,
+  startedStatus,
+} from "../../../core/orchestrator/spec-change.ts";
+import { shouldRun, slotsOf } from "../../../core/placement/slot.ts";
+import { isTaskDirty } from "../../../core/placement/task-dirty.ts";
+import type { StoreAction } from "../../../core/store/action.ts";
+import { DEPLOYMENTS_LEVEL, requireLevel } from "../../../core/store/levels.ts";
+import type { ClusterView } from "../../../core/store/view.ts";
+import type { ServiceUpdate } from "../validate/service-change.ts";
+import { addChange, type Draft, propose, taskCountText } from "./plan-draft.ts";
+
+/** Returns the number of tasks that get a service's changed spec before the update waits for promotion. */
+export function canaryTasksOf(draft: Draft, service: Service, spec: ServiceSpec): number | "all" {
+  const { view } = draft.scratch;
+  const { canaryTasks } = draft.deployment;
+  if (canaryTasks === undefined || isJob(spec)) return "all";
+  if (service.canary) return canaryTasks;
+  // Use a spec version that no task has, so that each task's spec is compared instead of its version.
+  const isReplacing = outdatedCount(view, { ...service, spec, specVersion: -1 }) > 0;
+  if (!isReplacing || replicasOf(spec) === 0) return "all";
+  if (rollbackTargetOf(view, service) !== "none") return canaryTasks;
+  draft.warnings.push(
+    `service ${spec.Name}: all tasks are updated without a canary, because no earlier version has converged`,
+  );
+  return "all";
+}
+
+/** Describes the planned canary of a service and adds its warnings. Returns undefined if the service has no canary. */
+export function describeCanary(draft: Draft, { id, spec }: Service): string | undefined {
+  const { view } = draft.scratch;
+  const service = view.service(id);
+  const stable = service && stableServiceOf(service);
+  if (!service?.canary || !stable) return undefined;
+  const slots = slotsOf(view.tasksByService(id)).filter(({ tasks }) => tasks.some(shouldRun));
+  const total = replicasOf(service.spec) ?? slots.length;
+  const earlier = slots.filter((slot) => isCanarySlot(stable, slot)).length;
+  const count = Math.min(Math.max(service.canary.tasks, earlier), total);
+  const warn = (text: string) => draft.warnings.push(`service ${spec.Name}: ${text}`);
+  if (count > service.canary.tasks) {
+    warn(
+      `the canary has ${count} tasks, because that many have already left the last converged version`,
+    );
+  }
+  if (count === total) warn("the canary covers every task, so no task keeps the old version");
+  if (isStateful(service.spec)) {
+    warn("the canary uses the data of the highest slots, and a rollback does not undo its writes");
+  }
+  const before = replicasOf(spec) ?? total;
+  const scaling = total === before ? "" : `; scales from ${before} to ${total} now`;
+  return `updates ${count} of ${taskCountText(total)} as a canary, then waits for promotion${scaling}`;
+}
+
+/**
+ * Handles a service that has a canary and whose spec is unchanged. A deployment without a canary promotes it, and one
+ * with more tasks extends it. Either retries a canary that has failed.
+ */
+export function planExistingCanary(draft: Draft, service: Service): void {
+  const { id, version: ifVersion, canary, updateStatus } = service;
+  const { canaryTasks: tasks } = draft.deployment;
+  const { nowMs } = draft.tools;
+  const change = { kind: "service", name: service.spec.Name } as const;
+  if (tasks === undefined) {
+    const effect = describePromotion(draft.scratch.view, service);
+    propose(draft, promoteAction(service, nowMs));
+    addChange(draft, { ...change, action: "update", effect });
+    return;
+  }
+  if (updateStatus?.state === "updating" && canary && tasks <= canary.tasks) {
+    if (tasks < canary.tasks) {
+      draft.warnings.push(
+        `service ${change.name}: the canary keeps its ${canary.tasks} tasks; to make it smaller, roll back and deploy again`,
+      );
+    }
+    addChange(draft, { ...change, action: "keep" });
+    return;
+  }
+  const set = { canary: { tasks }, updateStatus: continuedStatus(service, nowMs) };
+  propose(draft, { type: "update", table: "service", id, ifVersion, set });
+  addChange(draft, { ...change, action: "update", effect: describeCanary(draft, service) ?? "" });
+}
+
+/**
+ * Completes the plan of a canary deployment, after its services have been planned. Warns about the changes that apply
+ * in full before the promotion.
+ * @throws {ClusterError} with code `failed-precondition` if the cluster does not support canaries yet.
+ */
+export function finishCanaryPlan(draft: Draft): void {
+  const { canaryTasks } = draft.deployment;
+  if (canaryTasks === undefined) return;
+  const { view } = draft.scratch;
+  requireLevel(view, DEPLOYMENTS_LEVEL, "canary deployments");
+  draft.readVersions.push(`canary ${canaryTasks}`);
+  const changes = draft.changes.filter(
+    ({ kind, action }) => kind === "service" && action !== "keep",
+  );
+  if (!servicesOf(view, draft.stack).some(({ canary }) => canary)) {
+    if (changes.length === 0) return;
+    draft.warnings.push("no service gets a canary, so this deployment does not wait for promotion");
+    return;
+  }
+  for (const { name, action } of changes) {
+    const warn = (text: string) => draft.warnings.push(`service ${name}: ${text}`);
+    const spec = view.serviceByName(name)?.spec;
+    if (!spec) warn("it is removed before the promotion, although old tasks may still use it");
+    else if (isJob(spec)) {
+      warn("a job has no canary, so old tasks must work with the results of its new version");
+    } else if (action === "create") warn("a new service has no canary, so all its tasks start now");
+  }
+}
+
+/**
+ * Returns the actions that promote all canaries of a stack, and the services that they affect. A stack that has already
+ * been promoted needs no actions.
+ * @throws {ClusterError} with code `failed-precondition` if the canary has failed or was rolled back.
+ */
+export function planPromotion(
+  view: ClusterView,
+  { id, version, spec: { Name: stack }, revisions }: Stack,
+  nowMs: UnixMs,
+): { actions: StoreAction[]; revision: number; services: { name: string; effect: string }[] } {
+  const current = revisions.at(-1);
+  assert(current !== undefined, `Stack ${stack} has no revision`);
+  const refusal = (text: string) =>
+    new ClusterError("failed-precondition", `Cannot promote stack ${stack}: ${text}`);
+  const canaries = servicesOf(view, stack).filter(({ canary }) => canary);
+  const paused = canaries.find(({ updateStatus }) => updateStatus?.state === "paused");
+  const failure =
+    current.failure?.message ?? (paused && `${paused.spec.Name}: ${paused.updateStatus?.message}`);
+  if (failure !== undefined) {
+    throw refusal(
+      `revision ${current.number} has failed (${failure}). Deploy again, or run "shoal stack rollback ${stack}"`,
+    );
+  }
+  if (canaries.length === 0 && current.repeats !== undefined) {
+    throw refusal(`it has no canary, because it was rolled back to revision ${current.repeats}`);
+  }
+  const actions: StoreAction[] = canaries.map((service) => promoteAction(service, nowMs));
+  if (actions.length > 0 && current.supervision) {
+    // The version check keeps a promotion from overtaking a failure that the leader records at the same time.
+    const set = {
+      revisions: revisions.with(revisions.length - 1, { ...current, outcome: "deploying" }),
+    };
+    actions.push({ type: "update", table: "stack", id, ifVersion: version, set });
+  }
+  const services = canaries.map((service) => ({
+    name: service.spec.Name,
+    effect: describePromotion(view, service),
+  }));
+  return { actions, revision: current.number, services };
+}
+
+export function promoteAction(service: Service, nowMs: UnixMs): ServiceUpdate {
+  const { id, version: ifVersion, endpoint } = service;
+  const set = {
+    updateStatus: continuedStatus(service, nowMs),
+    // An outdated version makes the allocator release the virtual IPs on networks that only the old spec used.
+    ...(endpoint ? { endpoint: { ...endpoint, specVersion: 0 } } : {}),
+  };
+  return { type: "update", table: "service", id, ifVersion, set, unset: ["canary"] };
+}
+
+function continuedStatus(service: Service, nowMs: UnixMs) {
+  const { updateStatus } = service;
+  return updateStatus?.state === "updating"
+    ? resumedStatus(service, updateStatus, nowMs)
+    : startedStatus(nowMs);
+}
+
+function describePromotion(view: ClusterView, service: Service): string {
+  const count = outdatedCount(view, service);
+  return `promotes the canary: ${count === 0 ? "no task is replaced" : `replaces ${taskCountText(count)}`}`;
+}
+
+function outdatedCount(view: ClusterView, service: Service): number {
+  const tasks = view.tasksByService(service.id);
+  return tasks.filter((task) => shouldRun(task) && isTaskDirty(view, service, task)).length;
+}
+
+function servicesOf(view: ClusterView, stack: string): Service[] {
+  return view.services().filter(({ spec }) => spec.Labels?.[STACK_LABEL] === stack);
+}

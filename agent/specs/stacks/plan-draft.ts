@@ -1,0 +1,116 @@
+/** The input of a deployment plan, and the draft that its steps add to. */
+import { ClusterError } from "../../../core/errors.ts";
+import type { UnixMs } from "../../../core/ids.ts";
+import type { Service, ServiceSpec } from "../../../core/objects/service.ts";
+import {
+  STACK_LABEL,
+  type StackModel,
+  type StackRevision,
+  type Supervision,
+} from "../../../core/objects/stack.ts";
+import type { Random } from "../../../core/random.ts";
+import type { StoreAction } from "../../../core/store/action.ts";
+import type { Vault } from "../../platform/sealing/vault.ts";
+import type { FieldChange } from "./diff.ts";
+import type { Scratch } from "./scratch.ts";
+import type { RevisionInputs } from "./stored-inputs.ts";
+
+export type StackDeployment = {
+  name: string;
+  files: StackRevision["files"];
+  model: StackModel;
+  /** The inputs to store with the revision. For a rollback, they are those of the restored revision, still sealed. */
+  inputs?: RevisionInputs | string | undefined;
+  author?: string | undefined;
+  /** For an edit, the revision that it is based on. Only services that this revision declares are pruned. */
+  base?: StackRevision | undefined;
+  /**
+   * The base64 data of secrets and configs, by name. It is empty for a rollback, which reuses the existing secrets and
+   * configs.
+   */
+  data: { secrets: ReadonlyMap<string, string>; configs: ReadonlyMap<string, string> };
+  /** For a rollback, the number of the stack revision to restore. */
+  repeats?: number;
+  /** For an automatic rollback, the number of the revision that failed. */
+  rollbackOf?: number;
+  /** @default the leader records the outcome, and keeps a failed deployment in place */
+  supervision?: Supervision;
+  /** True if the stack's existing services that are no longer in the Compose files should be removed. */
+  prune: boolean;
+  /** The number of tasks of each changed service to update before waiting for promotion (plan-canary.ts). */
+  canaryTasks?: number | undefined;
+  /** Images pinned to a digest, by service name. Other services use the image as written in the file. */
+  images: ReadonlyMap<string, string>;
+  /** Returns the X-Registry-Auth value for the service's image, if the client sent credentials. */
+  authOf(spec: ServiceSpec): string | undefined;
+};
+
+export type PlanTools = { random: Random; nowMs: UnixMs; vault: Vault };
+
+export type StackChange = {
+  kind: "service" | "network" | "secret" | "config";
+  name: string;
+  action: "create" | "update" | "remove" | "keep";
+  /** The changed fields, for an update. */
+  fields: FieldChange[];
+  /** A short description of the effect on running tasks, or "" if there is none. */
+  effect: string;
+};
+
+export type Draft = {
+  scratch: Scratch;
+  stack: string;
+  stackId: string;
+  deployment: StackDeployment;
+  tools: PlanTools;
+  actions: StoreAction[];
+  changes: StackChange[];
+  /**
+   * The services that lose a published port to another service in this deployment, by name. Each value is the service
+   * as it was before the deployment.
+   */
+  portDonors: Map<string, Service>;
+  warnings: string[];
+  /**
+   * The versions of the existing objects that were read while planning. They are hashed into the plan's token, so that
+   * the token becomes invalid if one of them changes.
+   */
+  readVersions: (string | number)[];
+};
+
+export function propose(draft: Draft, action: StoreAction): void {
+  const adjusted = withoutKnownVersion(draft, action);
+  draft.scratch.apply(adjusted);
+  draft.actions.push(adjusted);
+}
+
+/**
+ * Drops the version check from a service's second update in one Raft proposal. A service is updated twice when it gives
+ * a published port to another service. The first update already checks the version, and the version between the two
+ * updates is not known in advance.
+ */
+function withoutKnownVersion(draft: Draft, action: StoreAction): StoreAction {
+  if (action.type !== "update" || action.table !== "service") return action;
+  const isReleased = [...draft.portDonors.values()].some(({ id }) => id === action.id);
+  if (!isReleased) return action;
+  const { ifVersion: _known, ...rest } = action;
+  return rest;
+}
+
+export function addChange(
+  draft: Draft,
+  change: Omit<StackChange, "fields" | "effect"> & Partial<StackChange>,
+): void {
+  draft.changes.push({ fields: [], effect: "", ...change });
+}
+
+export function taskCountText(count: number): string {
+  return count === 1 ? "1 task" : `${count} tasks`;
+}
+
+export function ownershipConflict(draft: Draft): ClusterError {
+  return new ClusterError(
+    "name-conflict",
+    `an object with this name already exists and does not belong to stack ${draft.stack} (label ${STACK_LABEL}): remove it, or use a different name`,
+  );
+}

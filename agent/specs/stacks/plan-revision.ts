@@ -1,0 +1,139 @@
+/** Plans the change to the stack object: a new revision, or another deployment of the current one. */
+import { ClusterError } from "../../../core/errors.ts";
+import {
+  isSameVersion,
+  STACK_LENGTH_MAX,
+  type Stack,
+  type StackRevision,
+  type Supervision,
+  withinLimits,
+  withRevision,
+} from "../../../core/objects/stack.ts";
+import { clusterLevel, DEPLOYMENTS_LEVEL, requireLevel } from "../../../core/store/levels.ts";
+import type { ClusterView } from "../../../core/store/view.ts";
+import { type Draft, propose } from "./plan-draft.ts";
+import { openInputs, sealInputs } from "./stored-inputs.ts";
+
+/** Returns the number of the revision that the deployment applies. Must run after the other steps of the plan. */
+export function planRevision(draft: Draft, view: ClusterView, stack: Stack | undefined): number {
+  const { files, model, repeats, rollbackOf, author } = draft.deployment;
+  // Sort the images, because revisions are compared as JSON.
+  const images = Object.fromEntries(
+    [...draft.deployment.images].sort(([a], [b]) => (a < b ? -1 : 1)),
+  );
+  const supervision = supervisionOf(view, draft.deployment.supervision);
+  const current = stack?.revisions.at(-1);
+  const isSame =
+    current && Bun.deepEquals(current.files, files) && isSameVersion(current, { model, images });
+  if (stack && current && isSame) {
+    if (supervision) planRepetition(draft, stack, current, supervision);
+    return current.number;
+  }
+  const next: Omit<StackRevision, "number"> = {
+    atMs: draft.tools.nowMs,
+    files,
+    model,
+    images,
+    ...(repeats === undefined ? {} : { repeats }),
+    ...(rollbackOf === undefined ? {} : { rollbackOf }),
+    ...(supervision && { outcome: "deploying", supervision }),
+    ...(supervision && author !== undefined && { author }),
+  };
+  checkSize(draft.stack, next);
+  const revisions = withRevision(stack?.revisions ?? [], withInputs(draft, view, next));
+  if (stack) setRevisions(draft, stack, revisions);
+  else {
+    const object = { id: draft.stackId, spec: { Name: draft.stack }, revisions };
+    propose(draft, { type: "create", table: "stack", object });
+  }
+  return (current?.number ?? 0) + 1;
+}
+
+/**
+ * Stores the inputs of a deployment that creates no revision, because the current revision may have none or older ones.
+ * This does not count as a change. Must run after planRevision().
+ */
+export function planInputsUpdate(draft: Draft, view: ClusterView, stack: Stack | undefined): void {
+  const { inputs } = draft.deployment;
+  const planned = draft.actions.find(
+    (action) => action.type === "update" && action.table === "stack",
+  );
+  const revisions = planned?.set.revisions ?? stack?.revisions ?? [];
+  const current = revisions.at(-1);
+  if (!stack || !current || current.number !== stack.revisions.at(-1)?.number) return;
+  if (typeof inputs !== "object") return;
+  if (Bun.deepEquals(openInputs(draft.tools.vault, stack.id, current), inputs)) return;
+  const updated = withInputs(draft, view, current);
+  if (updated === current) return;
+  const next = withinLimits([...revisions.slice(0, -1), updated]);
+  if (planned) planned.set.revisions = next;
+  else setRevisions(draft, stack, next);
+}
+
+/** Returns the revision itself if it cannot store the deployment's inputs. */
+function withInputs<R extends Omit<StackRevision, "number">>(
+  { deployment: { inputs }, tools, stackId, warnings }: Draft,
+  view: ClusterView,
+  revision: R,
+): R {
+  if (inputs === undefined || clusterLevel(view) < DEPLOYMENTS_LEVEL) return revision;
+  const sealedInputs =
+    typeof inputs === "string" ? inputs : sealInputs(tools.vault, stackId, inputs);
+  const result = { ...revision, sealedInputs };
+  if (JSON.stringify(result).length <= STACK_LENGTH_MAX) return result;
+  warnings.push(
+    "the variables and env files are too large to store with the revision: an edit in the console will need them again",
+  );
+  return revision;
+}
+
+/** Returns undefined below the feature level from which every possible leader supervises deployments. */
+function supervisionOf(
+  view: ClusterView,
+  requested: Supervision = { onFailure: "keep" },
+): Supervision | undefined {
+  if (requested.onFailure === "rollback") {
+    requireLevel(view, DEPLOYMENTS_LEVEL, "the automatic rollback of stacks");
+  }
+  if (requested.stableMs !== undefined || requested.timeoutMs !== undefined) {
+    requireLevel(view, DEPLOYMENTS_LEVEL, "StableSeconds and TimeoutSeconds");
+  }
+  return clusterLevel(view) >= DEPLOYMENTS_LEVEL ? requested : undefined;
+}
+
+/** Starts the supervision of the current revision again, unless nothing has changed since it last started. */
+function planRepetition(
+  draft: Draft,
+  stack: Stack,
+  current: StackRevision,
+  supervision: Supervision,
+): void {
+  const { failure, ...rest } = current;
+  const hasOtherSettings =
+    !draft.deployment.base &&
+    current.supervision &&
+    !Bun.deepEquals(current.supervision, supervision);
+  if (draft.actions.length === 0 && !failure && !hasOtherSettings) return;
+  if (failure) {
+    draft.warnings.push(
+      `revision ${current.number} has failed, and is tried again. The cause was: ${failure.message}`,
+    );
+  }
+  setRevisions(draft, stack, [
+    ...stack.revisions.slice(0, -1),
+    { ...rest, outcome: "deploying", supervision },
+  ]);
+}
+
+function setRevisions(draft: Draft, { id, version }: Stack, revisions: StackRevision[]): void {
+  propose(draft, { type: "update", table: "stack", id, ifVersion: version, set: { revisions } });
+}
+
+function checkSize(name: string, revision: Omit<StackRevision, "number">): void {
+  const { length } = JSON.stringify(revision);
+  if (length <= STACK_LENGTH_MAX) return;
+  throw new ClusterError(
+    "invalid-argument",
+    `Cannot store stack ${name}: its files and specs have ${length} characters, more than the limit of ${STACK_LENGTH_MAX}; split the stack`,
+  );
+}

@@ -1,0 +1,281 @@
+/** Plans the changes to a stack's services. */
+import { ClusterError } from "../../../core/errors.ts";
+import { newId } from "../../../core/ids.ts";
+import { isScheduled, SCHEDULE_LABEL } from "../../../core/objects/job-schedule.ts";
+import type { Secret } from "../../../core/objects/secret.ts";
+import { isJob, type Service, type ServiceSpec } from "../../../core/objects/service.ts";
+import { STACK_LABEL } from "../../../core/objects/stack.ts";
+import { isSameSpec, isTaskDirty } from "../../../core/placement/task-dirty.ts";
+import { shouldRun } from "../../../core/placement/slot.ts";
+import type { ClusterView } from "../../../core/store/view.ts";
+import { alignKeys } from "../request/align-keys.ts";
+import { checkShape } from "../../platform/host/shape.ts";
+import { specWarnings } from "../validate/spec-warnings.ts";
+import { withoutNulls } from "../request/go-values.ts";
+import { withEnumDefaults } from "../render/render.ts";
+import {
+  createServiceAction,
+  keptAuth,
+  rejectImmutableChanges,
+  sameAuth,
+  sealedAuth,
+  updateAction,
+  withAuth,
+} from "../validate/service-change.ts";
+import { serviceSpecSchema } from "../request/spec-schema.ts";
+import {
+  normaliseServiceSpec,
+  resolveNetworks,
+  validateServiceSpec,
+} from "../validate/validate.ts";
+import { resolveContainerOptions } from "../options/container-options.ts";
+import { diffFields } from "./diff.ts";
+import { hiddenDataWarnings } from "./hidden-data.ts";
+import { canaryTasksOf, describeCanary, planExistingCanary } from "./plan-canary.ts";
+import { portTakers, withoutMovedPorts } from "./port-moves.ts";
+import { type Draft, propose, addChange, ownershipConflict, taskCountText } from "./plan-draft.ts";
+
+/**
+ * Removes the stack's services that are no longer in the Compose files. This runs first, so that other services can
+ * take their ports.
+ */
+export function planRemovals(draft: Draft): void {
+  if (!draft.deployment.prune) return;
+  const desiredNames = new Set(draft.deployment.model.services.map(({ Name }) => Name));
+  const declared = draft.deployment.base?.model.services.map(({ Name }) => Name);
+  for (const { id, spec } of draft.scratch.view.services()) {
+    if (spec.Labels?.[STACK_LABEL] !== draft.stack || desiredNames.has(spec.Name)) continue;
+    if (declared && !declared.includes(spec.Name)) continue;
+    propose(draft, { type: "remove", table: "service", id });
+    const count = draft.scratch.view.tasksByService(id).filter(shouldRun).length;
+    addChange(draft, {
+      kind: "service",
+      name: spec.Name,
+      action: "remove",
+      effect: describeStop(count),
+    });
+  }
+}
+
+/**
+ * Plans the removal of published ports that move from one service of the stack to another. Any remaining port conflict
+ * is reported later, when the service that takes the port is validated.
+ */
+export function planPortReleases(draft: Draft): void {
+  const { services } = draft.deployment.model;
+  const takers = portTakers(services);
+  for (const newSpec of services) {
+    const service = draft.scratch.view.serviceByName(newSpec.Name);
+    if (!service || service.spec.Labels?.[STACK_LABEL] !== draft.stack) continue;
+    const set = withoutMovedPorts(service, newSpec, takers);
+    if (!set) continue;
+    const { id, version: ifVersion } = service;
+    // This update only removes the ports that the service must release. A later action in the same Raft proposal sets
+    // the service's new spec.
+    propose(draft, { type: "update", table: "service", id, ifVersion, set, isSameSpec: true });
+    draft.portDonors.set(newSpec.Name, service);
+    warnOfRollback(draft, newSpec);
+  }
+}
+
+function warnOfRollback({ stack, warnings }: Draft, { Name, UpdateConfig }: ServiceSpec): void {
+  if (UpdateConfig?.FailureAction !== "rollback") return;
+  warnings.push(
+    `a published port moves from service ${Name} to another service of the stack: if the update of ${Name} fails, it rolls back without that port; run shoal stack rollback ${stack} to restore the ports of both services`,
+  );
+}
+
+export function planService(draft: Draft, fileSpec: ServiceSpec): void {
+  const { scratch, tools, deployment } = draft;
+  const current = scratch.view.serviceByName(fileSpec.Name);
+  const before = draft.portDonors.get(fileSpec.Name) ?? current;
+  if (before && before.spec.Labels?.[STACK_LABEL] !== draft.stack) throw ownershipConflict(draft);
+  const desired = desiredSpec(draft, withCurrentReplicas(draft, fileSpec, before), before);
+  const auth = deployment.authOf(desired);
+  const sealed = before
+    ? (sameAuth(tools.vault, before, auth) ??
+      sealedAuth(tools.vault, auth) ??
+      keptAuth(before, "spec"))
+    : sealedAuth(tools.vault, auth);
+  const spec = resolveContainerOptions(withAuth(desired, sealed));
+  validateServiceSpec(scratch.view, spec, before);
+  const change = { kind: "service", name: spec.Name } as const;
+  const warn = () => {
+    for (const text of specWarnings(scratch.view, spec)) {
+      // Skip a warning that the plan already contains because it was raised for a new network of the stack.
+      if (!draft.warnings.includes(text)) draft.warnings.push(`service ${spec.Name}: ${text}`);
+    }
+  };
+  if (!before || !current) {
+    warn();
+    propose(draft, createServiceAction(scratch.view, newId(tools.random), spec, tools.nowMs));
+    addChange(draft, { ...change, action: "create", effect: describeStart(spec) });
+    return;
+  }
+  rejectImmutableChanges(before.spec, spec);
+  draft.readVersions.push(before.specVersion);
+  // Compare with defaults filled in, because clients that read a spec and write it back make the defaults explicit.
+  if (isSameSpec(withEnumDefaults(before.spec), withEnumDefaults(spec))) {
+    if (before.canary) planExistingCanary(draft, before);
+    else keepService(draft, before);
+    return;
+  }
+  warn();
+  draft.warnings.push(...hiddenDataWarnings(before.spec, spec));
+  // Base the update on `current` rather than `before`. `current` no longer lists the ports that moved to other
+  // services, so a rollback cannot take those ports back.
+  propose(
+    draft,
+    updateAction(scratch.view, current, spec, {
+      version: current.specVersion,
+      nowMs: tools.nowMs,
+      canaryTasks: canaryTasksOf(draft, current, spec),
+    }),
+  );
+  addChange(draft, {
+    ...change,
+    action: "update",
+    fields: diffFields(specForDiff(scratch.view, before.spec), specForDiff(scratch.view, spec)),
+    effect: describeCanary(draft, before) ?? describeUpdate(scratch.view, before, spec),
+  });
+}
+
+/** Applies the stack's rule for a service whose file has no replica count. */
+function withCurrentReplicas(
+  draft: Draft,
+  spec: ServiceSpec,
+  before: Service | undefined,
+): ServiceSpec {
+  const Replicas = before?.spec.Mode.Replicated?.Replicas ?? 1;
+  const { Replicated } = spec.Mode;
+  if (!Replicated || Replicated.Replicas !== undefined || Replicas === 1) return spec;
+  if (draft.deployment.model.keepsReplicas) return { ...spec, Mode: { Replicated: { Replicas } } };
+  draft.warnings.push(
+    `service ${spec.Name} goes from ${Replicas} replicas to 1, because the file sets none: set deploy.replicas, or use shoal deploy, which keeps the current count`,
+  );
+  return spec;
+}
+
+/**
+ * Handles a service whose spec is unchanged. If its last update was paused or rolled back, clears the update status.
+ * Clearing it retries a paused update, or acknowledges a rollback.
+ */
+function keepService(draft: Draft, { id, spec, version, updateStatus }: Service): void {
+  const change = { kind: "service", name: spec.Name } as const;
+  const state = updateStatus?.state;
+  if (state === undefined || state === "updating" || state === "completed") {
+    addChange(draft, { ...change, action: "keep" });
+    return;
+  }
+  const unset = ["updateStatus"];
+  propose(draft, { type: "update", table: "service", id, ifVersion: version, set: {}, unset });
+  addChange(draft, {
+    ...change,
+    action: "update",
+    effect: `clears the update status "${state.replace("_", " ")}"`,
+  });
+}
+
+/**
+ * Returns the normalized spec, with names resolved to IDs, the image pinned and the existing ForceUpdate count kept.
+ */
+function desiredSpec(
+  draft: Draft,
+  fileSpec: ServiceSpec,
+  before: Service | undefined,
+): ServiceSpec {
+  const { view } = draft.scratch;
+  const aligned = alignKeys(withoutNulls(structuredClone(fileSpec)), serviceSpecSchema);
+  const normalized = normaliseServiceSpec(checkShape(aligned, serviceSpecSchema));
+  const spec = withResolvedNames(view, normalized);
+  const container = { ...spec.TaskTemplate.ContainerSpec };
+  const image = draft.deployment.images.get(fileSpec.Name);
+  if (image !== undefined) container.Image = image;
+  const ForceUpdate = before?.spec.TaskTemplate.ForceUpdate;
+  return {
+    ...spec,
+    TaskTemplate: {
+      ...spec.TaskTemplate,
+      ContainerSpec: container,
+      ...(ForceUpdate === undefined ? {} : { ForceUpdate }),
+    },
+  };
+}
+
+/**
+ * Looks up the IDs of the networks, secrets and configs that a spec names.
+ * @throws {ClusterError} with code `not-found` if one of them does not exist.
+ */
+export function withResolvedNames(view: ClusterView, normalized: ServiceSpec): ServiceSpec {
+  const { spec, unknown } = resolveNetworks(view, normalized);
+  if (unknown !== undefined) throw new ClusterError("not-found", `network ${unknown} not found`);
+  const container = { ...spec.TaskTemplate.ContainerSpec };
+  const withIds = (
+    references: Record<string, unknown>[] | undefined,
+    kind: "Secret" | "Config",
+    find: (name: string) => Secret | undefined,
+  ) =>
+    references?.map((reference) => {
+      const name = reference[`${kind}Name`];
+      const id = typeof name === "string" ? find(name)?.id : undefined;
+      if (id === undefined)
+        throw new ClusterError(
+          "not-found",
+          `${kind.toLowerCase()} ${JSON.stringify(name)} not found`,
+        );
+      return { ...reference, [`${kind}ID`]: id };
+    });
+  const Secrets = withIds(container.Secrets, "Secret", view.secretByName);
+  const Configs = withIds(container.Configs, "Config", view.configByName);
+  if (Secrets) container.Secrets = Secrets;
+  if (Configs) container.Configs = Configs;
+  return { ...spec, TaskTemplate: { ...spec.TaskTemplate, ContainerSpec: container } };
+}
+
+/** Prepares a spec for the diff: removes credentials, IDs and derived fields, and shows networks by name. */
+function specForDiff(view: ClusterView, spec: ServiceSpec): unknown {
+  const { TaskTemplate, ...rest } = withEnumDefaults(spec);
+  const { PullOptions: _auth, EngineOptions: _resolved, ...container } = TaskTemplate.ContainerSpec;
+  const withoutIds = (references: Record<string, unknown>[] | undefined) =>
+    references?.map(({ SecretID: _secret, ConfigID: _config, ...reference }) => reference);
+  const Networks = TaskTemplate.Networks?.map((attachment) => ({
+    ...attachment,
+    Target: view.network(attachment.Target)?.spec.Name ?? attachment.Target,
+  }));
+  const ContainerSpec = {
+    ...container,
+    Secrets: withoutIds(container.Secrets),
+    Configs: withoutIds(container.Configs),
+  };
+  return { ...rest, TaskTemplate: { ...TaskTemplate, ContainerSpec, Networks } };
+}
+
+function describeStop(count: number): string {
+  return count === 0 ? "" : `stops ${taskCountText(count)}`;
+}
+
+function describeStart(spec: ServiceSpec): string {
+  const { Replicated, ReplicatedJob } = spec.Mode;
+  if (Replicated) return `starts ${taskCountText(Replicated.Replicas ?? 1)}`;
+  if (isScheduled(spec)) return `runs on schedule: ${spec.Labels?.[SCHEDULE_LABEL]}`;
+  if (ReplicatedJob)
+    return `runs ${taskCountText(ReplicatedJob.TotalCompletions ?? 1)} to completion`;
+  return spec.Mode.GlobalJob ? "runs once on every node" : "starts a task on every node";
+}
+
+function describeUpdate(view: ClusterView, before: Service, spec: ServiceSpec): string {
+  if (isScheduled(spec)) return "applies from the next scheduled run";
+  if (isJob(spec)) return "the job runs again";
+  // Use a spec version that no task has, so that isTaskDirty() compares each task's spec instead of its version.
+  const after = { ...before, spec, specVersion: -1 };
+  const activeTasks = view.tasksByService(before.id).filter(shouldRun);
+  const count = activeTasks.filter((task) => isTaskDirty(view, after, task)).length;
+  const { Parallelism = 1, Order = "stop-first" } = spec.UpdateConfig ?? {};
+  const pace = Parallelism === 0 ? "all at once" : `${Parallelism} at a time`;
+  const replaced =
+    count === 0 ? "no task is replaced" : `replaces ${taskCountText(count)}, ${pace}, ${Order}`;
+  const from = before.spec.Mode.Replicated?.Replicas ?? 1;
+  const to = spec.Mode.Replicated?.Replicas ?? 1;
+  if (to === from) return replaced;
+  return `${replaced}; ${to > from ? "starts" : "stops"} ${taskCountText(Math.abs(to - from))}`;
+}

@@ -1,0 +1,167 @@
+/**
+ * Computes a deployment plan: the changes that deploying a stack would make, and the Raft proposal that makes them.
+ *
+ * 1. The deployment is atomic: one proposal contains every service, network, secret and config, and the revision.
+ * 2. Each action is first applied to a copy of the state (scratch.ts), so that errors are reported while planning.
+ * 3. An existing object that has the same name but lacks the stack's label is never modified.
+ * 4. The plan's token is a digest of its inputs. A deployment with that token applies exactly this plan or fails.
+ * 5. Unused networks, secrets and configs are removed later, by core/orchestrator/stack-reaper.ts.
+ */
+import { ClusterError } from "../../../core/errors.ts";
+import { newId } from "../../../core/ids.ts";
+import type { StackModel } from "../../../core/objects/stack.ts";
+import type { StoreAction } from "../../../core/store/action.ts";
+import type { ClusterView } from "../../../core/store/view.ts";
+import { DATA_KINDS } from "../validate/data-spec.ts";
+import { nodeName } from "../request/lookup.ts";
+import { validateName } from "../validate/validate.ts";
+import type { PathUse } from "./compose/model.ts";
+import { withExistingData } from "./reuse-data.ts";
+import { createScratch } from "./scratch.ts";
+import { requireCurrentRevision } from "./stored-inputs.ts";
+import {
+  type StackDeployment,
+  type PlanTools,
+  type StackChange,
+  type Draft,
+} from "./plan-draft.ts";
+import { finishCanaryPlan } from "./plan-canary.ts";
+import { planRemovals, planPortReleases } from "./plan-services.ts";
+import { planRollbackRemovals, planServiceWithRecovery } from "./plan-recovery.ts";
+import { planInputsUpdate, planRevision } from "./plan-revision.ts";
+import { planStackNetwork, planData, listUnusedNetworks } from "./plan-resources.ts";
+import { validateStackRoutes } from "../validate/routes.ts";
+
+export type StackPlan = {
+  changes: StackChange[];
+  /** True if the deployment changes anything; false if the cluster already matches the stack. */
+  isChange: boolean;
+  /** The number of the new revision, or of the current revision if none is created. */
+  revision: number;
+  token: string;
+  warnings: string[];
+  actions: StoreAction[];
+  /** What the sources of a project's relative bind mounts became. */
+  paths?: PathUse[];
+};
+
+/**
+ * Plans a deployment.
+ * @throws {ClusterError} when the deployment would be rejected, for example because of a name, subnet or port conflict.
+ */
+export function planStack(
+  view: ClusterView,
+  requested: StackDeployment,
+  tools: PlanTools,
+): StackPlan {
+  const deployment = withExistingData(view, requested, tools.vault);
+  validateName(deployment.name);
+  checkManagersSupportStacks(view);
+  const existingStack = view.stackByName(deployment.name);
+  if (deployment.base)
+    requireCurrentRevision(deployment.name, existingStack, deployment.base.number);
+  const draft: Draft = {
+    scratch: createScratch(view, tools.nowMs),
+    stack: deployment.name,
+    stackId: existingStack?.id ?? newId(tools.random),
+    deployment,
+    tools,
+    actions: [],
+    changes: [],
+    portDonors: new Map(),
+    warnings: [],
+    // Not the stack's version, which also changes when the leader records an outcome.
+    readVersions: [existingStack?.id ?? "", existingStack?.revisions.at(-1)?.number ?? 0],
+  };
+  checkExternalsExist(view, deployment.model.externals);
+  planRemovals(draft);
+  planRollbackRemovals(draft, existingStack);
+  planPortReleases(draft);
+  for (const network of deployment.model.networks)
+    withErrorContext("network", network, () => planStackNetwork(draft, network));
+  for (const secret of deployment.model.secrets)
+    withErrorContext("secret", secret, () => planData(draft, DATA_KINDS.secrets, secret));
+  for (const config of deployment.model.configs)
+    withErrorContext("config", config, () => planData(draft, DATA_KINDS.configs, config));
+  for (const service of deployment.model.services) {
+    withErrorContext("service", service, () =>
+      planServiceWithRecovery(draft, existingStack, service),
+    );
+  }
+  validateStackRoutes(draft.scratch.view, draft.stack);
+  finishCanaryPlan(draft);
+  listUnusedNetworks(draft, existingStack?.revisions.at(-1)?.model);
+  const revision = planRevision(draft, view, existingStack);
+  const isChange = draft.actions.length > 0;
+  planInputsUpdate(draft, view, existingStack);
+  return {
+    changes: draft.changes,
+    isChange,
+    revision,
+    token: tokenOf(draft),
+    warnings: draft.warnings,
+    actions: draft.actions,
+  };
+}
+
+function checkManagersSupportStacks(view: ClusterView): void {
+  const old = view
+    .nodes()
+    .filter(
+      ({ role, description }) =>
+        role === "manager" && description && !description.knows?.includes("stack"),
+    )
+    .map(nodeName);
+  if (old.length === 0) return;
+  throw new ClusterError(
+    "failed-precondition",
+    `Cannot deploy a stack: managers ${old.join(", ")} run a shoal version without stack support; upgrade them first`,
+  );
+}
+
+/**
+ * Computes the token that identifies a deployment plan. The token is a hash of the requested stack, the versions of the
+ * existing objects, and the list of changes. It excludes new object IDs and the descriptions of effects, because they
+ * differ between otherwise identical plans.
+ */
+function tokenOf({ stack, readVersions, changes, deployment }: Draft): string {
+  const { model, data, images, prune, repeats = 0 } = deployment;
+  const touched = changes.map(({ kind, name, action }) => [kind, name, action]);
+  const maps = [data.secrets, data.configs, images].map(byKey);
+  const text = JSON.stringify([stack, readVersions, touched, model, maps, prune, repeats]);
+  return new Bun.CryptoHasher("sha256").update(text).digest("hex").slice(0, 32);
+}
+
+function byKey(map: ReadonlyMap<string, string>): [string, string][] {
+  return [...map].sort(([a], [b]) => (a < b ? -1 : 1));
+}
+
+/** Runs `plan` and prefixes any error with the object's kind and name. */
+function withErrorContext(
+  kind: StackChange["kind"],
+  { Name }: { Name: string },
+  plan: () => void,
+): void {
+  try {
+    plan();
+  } catch (error) {
+    if (!(error instanceof ClusterError)) throw error;
+    const text = error.message.replace(/^rpc error: code = \w+ desc = /, "");
+    throw new ClusterError(error.code, `${kind} ${Name}: ${text}`, { cause: error });
+  }
+}
+
+function checkExternalsExist(view: ClusterView, externals: StackModel["externals"]): void {
+  const missing = [
+    ...externals.networks
+      .filter((name) => !view.networkByName(name))
+      .map((name) => `network ${name}`),
+    ...externals.secrets.filter((name) => !view.secretByName(name)).map((name) => `secret ${name}`),
+    ...externals.configs.filter((name) => !view.configByName(name)).map((name) => `config ${name}`),
+  ];
+  if (missing.length === 0) return;
+  throw new ClusterError(
+    "not-found",
+    `Cannot deploy the stack: these external resources do not exist: ${missing.join(", ")}; create them first`,
+  );
+}

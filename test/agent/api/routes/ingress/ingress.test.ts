@@ -1,0 +1,235 @@
+import { afterEach, beforeEach, describe, expect, test } from "bun:test";
+import { renderIngress } from "../../../../../agent/client/cli/ingress/ingress-list.ts";
+import type { ProxyReport } from "../../../../../agent/features/ingress/routes/proxy-status.ts";
+import { planAllocation } from "../../../../../core/allocator/allocate.ts";
+import { assert } from "../../../../../core/assert.ts";
+import { STACK_LABEL } from "../../../../../core/objects/stack.ts";
+import type { TaskStatus } from "../../../../../core/objects/task.ts";
+import { CA_PEM, makeNode, makeTask, NODE_ID } from "../../fake-ports.ts";
+import { type ApiLab, createLab, serviceSpec } from "../../lab.ts";
+import type { IngressStatus } from "../../../../../agent/specs/ingress.ts";
+
+const PATH = "/shoal/v1/ingress";
+let lab: ApiLab;
+
+beforeEach(() => {
+  lab = createLab();
+  setLevel(3);
+});
+afterEach(() => lab.engine.stop());
+
+function setLevel(level: number): void {
+  const cluster = lab.ports.rows.cluster();
+  assert(cluster !== undefined, "no cluster");
+  lab.ports.put("cluster", { ...cluster, level });
+  lab.ports.put(
+    "node",
+    makeNode(NODE_ID, "alpha", {
+      role: "manager",
+      level,
+      description: { ...makeNode("", "alpha").description!, knows: ["stack"] },
+    }),
+  );
+}
+
+function allocate(): void {
+  const { rows: view, random } = lab.ports;
+  const nowMs = lab.ports.nowMs();
+  lab.ports.applyEach(planAllocation({ view, nowMs, random }).actions, nowMs);
+}
+
+async function create(Name: string, labels: Record<string, string>, rest = {}) {
+  const [stack, short] = Name.split("_");
+  const Labels = { ...labels, ...(short ? { [STACK_LABEL]: stack } : {}) };
+  const answer = await lab.call("POST", "/services/create", serviceSpec({ Name, Labels, ...rest }));
+  allocate();
+  return answer;
+}
+
+const host = (name: string, path = "/") => ({
+  "shoal.ingress.host": name,
+  "shoal.ingress.path": path,
+});
+const enable = (body: object = {}) => lab.call("PUT", PATH, body);
+const status = async () => (await lab.call("GET", PATH)).body as IngressStatus;
+const proxy = () => lab.ports.rows.serviceByName("shoal-ingress");
+
+describe("routes", () => {
+  test("a route needs feature level 3, and warns while ingress is off", async () => {
+    setLevel(2);
+    expect((await create("web", host("a.example"))).text).toContain("feature level 3");
+    expect((await enable()).text).toContain("feature level 3");
+    setLevel(3);
+    expect((await create("web", host("a.example"))).text).toContain("shoal ingress enable");
+    expect((await lab.call("GET", "/shoal/v1/why/web")).text).toContain("Ingress is disabled");
+  });
+
+  test("a stack shares its hostname by path, and other stacks get neither it nor its owner's name", async () => {
+    expect((await create("bank_web", host("x.e.test"))).status).toBe(201);
+    expect((await create("bank_api", host("x.e.test", "/api"))).status).toBe(201);
+    expect((await create("bank_two", host("X.e.test"))).text).toContain(
+      "belongs to service bank_web",
+    );
+    for (const labels of [host("x.e.test", "/other"), host("*.e.test")]) {
+      for (const name of ["shop_web", "loner"]) {
+        const { status: code, text } = await create(name, labels);
+        expect([code, text]).toEqual([400, expect.stringContaining("another stack")]);
+        expect(text).not.toContain("bank");
+      }
+    }
+  });
+
+  test("labels in the wrong place, typos and unreachable networks are refused", async () => {
+    const inContainer = { container: { Labels: host("a.example") } };
+    expect((await create("web", {}, inContainer)).text).toContain("deploy.labels");
+    expect((await create("web", { "shoal.ingres.host": "a" })).text).toContain(
+      "shoal.ingress.host",
+    );
+    const onHost = { template: { Networks: [{ Target: "host" }] } };
+    expect((await create("web", host("a.example"), onHost)).text).toContain(
+      "use an overlay network",
+    );
+    expect(lab.ports.rows.serviceByName("web")).toBeUndefined();
+  });
+
+  test("one deployment can swap routes between its services, but not repeat one", async () => {
+    const deploy = async (a: string, b: string) => {
+      const service = (path: string) => ({
+        image: "app",
+        deploy: { labels: host("x.test", path) },
+      });
+      const Text = JSON.stringify({ services: { a: service(a), b: service(b) } });
+      const body = { Files: [{ Name: "c.yaml", Text }], ResolveImage: "never" };
+      const answer = await lab.call("PUT", "/shoal/v1/stacks/shop", body);
+      allocate();
+      return answer.text;
+    };
+    await deploy("/", "/api");
+    await deploy("/api", "/");
+    expect(await deploy("/", "/")).toContain("route x.test belongs to service");
+    const { Routes } = await status();
+    expect(Routes.map(({ URL, Service, IsActive }) => [URL, Service, IsActive])).toEqual([
+      ["https://x.test/", "shop_b", true],
+      ["https://x.test/api", "shop_a", true],
+    ]);
+  });
+});
+
+describe("settings", () => {
+  test("a later request keeps other settings, and replaces the proxies only if it must", async () => {
+    await enable({
+      Image: "proxy:1",
+      ACME: { Email: "a@b.test", Directory: "https://ca.test/d", CA: `junk\r\n${CA_PEM}` },
+    });
+    const first = proxy()?.specVersion;
+    expect((await enable({ MaxOldWorkers: 3, ACME: { Email: "c@b.test" } })).body).toMatchObject({
+      Image: "proxy:1",
+      MaxOldWorkers: 3,
+      ACME: {
+        Email: "c@b.test",
+        Directory: "https://ca.test/d",
+        CA: expect.stringMatching(/^-----BEGIN/),
+      },
+    });
+    expect(proxy()?.specVersion).toBe(first);
+    expect((await enable({ ACME: { Directory: "https://other.test/" } })).text).not.toContain(
+      "BEGIN",
+    );
+    expect((await enable({ ACME: false, Restart: true })).body).toMatchObject({ ACME: false });
+    expect(proxy()?.spec.TaskTemplate.ForceUpdate).toBe(1);
+  });
+
+  test.each([
+    [{ HTTPPort: 443 }, "cannot share port 443"],
+    [{ Image: "Not An Image" }, "not a valid repository"],
+    [{ Constraints: ["edge"] }, "constraint"],
+    [{ ACME: { Directory: "https://ca.test/" } }, "--acme-email"],
+    [{ ACME: { Email: "ops" } }, "not an email address"],
+    [{ ACME: { Email: "a@b.test", Directory: "http://ca.test/" } }, "not an https:// URL"],
+    [{ ACME: { Email: "a@b.test", CA: "hello" } }, "contains no certificate"],
+    [{ ACME: { Email: "a@b.test", CA: CA_PEM.replace(/\n.{8}/, "\n") } }, "is damaged"],
+    [{ Port: 80 }, "Port"],
+  ])("%j is refused", async (body, text) => {
+    const answer = await enable(body);
+    expect([answer.status, answer.text]).toEqual([400, expect.stringContaining(text)]);
+    expect(lab.ports.rows.cluster()?.ingress).toBeUndefined();
+  });
+
+  test("the proxy and the routing mesh never share a port", async () => {
+    const publish = (PublishedPort: number) => ({
+      EndpointSpec: { Ports: [{ TargetPort: 80, PublishedPort }] },
+    });
+    await create("old", {}, publish(80));
+    expect((await enable()).text).toContain("service old publishes port 80");
+    expect((await enable({ HTTPPort: 81 })).status).toBe(200);
+    expect((await create("thief", {}, publish(443))).text).toContain("shoal-ingress");
+  });
+
+  test("only the ingress routes change the proxy's service", async () => {
+    await enable();
+    await enable({ Restart: true });
+    const update = `/services/shoal-ingress/update?version=${proxy()?.version}`;
+    const spec = serviceSpec({ Name: "shoal-ingress", Mode: { Global: {} } });
+    for (const answer of [
+      await lab.call("POST", update, spec),
+      await lab.call("POST", `${update}&rollback=previous`, spec),
+      await lab.call("DELETE", "/services/shoal-ingress"),
+    ])
+      expect(answer.text).toContain("managed by shoal");
+    for (const _ of [1, 2]) expect((await lab.call("DELETE", PATH)).status).toBe(204);
+    expect([proxy(), lab.ports.rows.cluster()?.ingress]).toEqual([undefined, undefined]);
+  });
+
+  test("a user's service cannot pass for the proxy", async () => {
+    expect((await create("shoal-ingress", { "shoal.ingress-proxy": "true" })).status).toBe(400);
+    await create("shoal-ingress", {});
+    expect((await enable()).text).toContain("which is in use");
+    await lab.call("DELETE", PATH);
+    expect(proxy()).toBeDefined();
+  });
+});
+
+test("the status explains each proxy and each route that does not work", async () => {
+  await enable({ HTTPSPort: 8443 });
+  await create("web", { ...host("a.example"), "shoal.ingress.port": "81" });
+  const run = (name: string, nodeId: string, set: Partial<TaskStatus> = {}) => {
+    const service = lab.ports.rows.serviceByName(name);
+    assert(service !== undefined, "no service");
+    const task = makeTask(service, `${name}${nodeId}`, { nodeId });
+    lab.ports.put("task", { ...task, status: { ...task.status, state: "running", ...set } });
+  };
+  for (const [offset, id] of ["busy", "pulling", "old"].entries()) {
+    const place = { index: 10 + offset, meshAddress: `10.255.0.${10 + offset}` };
+    lab.ports.put("node", makeNode(id, id, { ...place, level: id === "old" ? 2 : 3 }));
+  }
+  run("web", NODE_ID, { portsSeen: [{ port: "81/tcp", isOpen: false }] });
+  run("shoal-ingress", NODE_ID);
+  run("shoal-ingress", "busy");
+  run("shoal-ingress", "pulling", { state: "rejected", err: "No such image" });
+  const nodes: ProxyReport[] = [
+    { nodeId: NODE_ID, isServing: true, certificateIds: [], oldWorkers: 0 },
+    {
+      nodeId: "busy",
+      isServing: false,
+      problem: "port 80 is in use",
+      certificateIds: [],
+      oldWorkers: 0,
+    },
+  ];
+  lab.ports.callLeader = async () => ({ nodes }) as never;
+
+  const listing = renderIngress(await status());
+  expect(listing).toMatch(/https:\/\/a.example:8443\/ +web:81 +1 +none/);
+  expect(listing).toContain("1 of 4 serving");
+  const why = (await lab.call("GET", "/shoal/v1/why/web")).text;
+  for (const text of [
+    "on busy: port 80 is in use",
+    "on pulling: No such image",
+    "on old: the node's shoal is too old",
+    "do not listen on port 81",
+    "No certificate for a.example",
+  ]) {
+    expect(listing).toContain(text);
+    expect(why).toContain(text);
+  }
+});

@@ -1,0 +1,67 @@
+/** The list of backups, and the dry run of a restore. test/lab/volumes/volume-backup.test.ts runs restic. */
+import { afterAll, beforeAll, expect, test } from "bun:test";
+import type { RestoreResponse, ServiceBackupInfo } from "../../../../../agent/specs/volumes.ts";
+import { assert } from "../../../../../core/assert.ts";
+import { volumeId } from "../../../../../core/objects/volume.ts";
+import { type AuthzCluster, startAuthzCluster } from "../../authz-cluster.ts";
+import { NODE_ID } from "../../fake-ports.ts";
+
+let authz: AuthzCluster;
+beforeAll(async () => {
+  authz = await startAuthzCluster();
+});
+afterAll(() => authz.stop());
+
+async function shopBackup(): Promise<ServiceBackupInfo | undefined> {
+  const { text } = await authz.call("look-shop", "GET", "/shoal/v1/backups");
+  return (JSON.parse(text) as ServiceBackupInfo[])[0];
+}
+
+async function preview(user: string, body: object = {}): Promise<RestoreResponse> {
+  const path = "/shoal/v1/backups/shop_web/restore";
+  return JSON.parse(
+    (await authz.call(user, "POST", path, { Slot: "1", DryRun: true, ...body })).text,
+  ) as RestoreResponse;
+}
+
+test("the volumes' records give the last success once the operations have been reaped", async () => {
+  const { rows } = authz.cluster.ports;
+  expect(await shopBackup()).toMatchObject({ Mode: "live", Volumes: ["shop_data"] });
+  expect(await shopBackup()).not.toHaveProperty("LastSuccess");
+  const volume = rows.volume(volumeId({ nodeId: NODE_ID, name: "shop_data" }));
+  assert(volume !== undefined, "The fixture has the volume");
+  rows.put("volume", { ...volume, lastBackup: { atMs: 5_000, snapshotId: "aaaaaaaa" } });
+  expect((await shopBackup())?.LastSuccess).toBe("1970-01-01T00:00:05.000Z");
+});
+
+test("a dry run changes nothing, and names every task of the user's stacks that mounts the volume", async () => {
+  const { rows } = authz.cluster.ports;
+  const [own, foreign] = [rows.task("shop_task"), rows.task("bank_task")];
+  assert(own !== undefined && foreign !== undefined, "The fixture has the tasks");
+  const ContainerSpec = {
+    ...foreign.spec.ContainerSpec,
+    Mounts: own.spec.ContainerSpec.Mounts ?? [],
+  };
+  rows.put("task", { ...foreign, spec: { ...foreign.spec, ContainerSpec } });
+  authz.effects.length = 0;
+  const slot = {
+    Slot: "1",
+    SnapshotID: "a".repeat(64),
+    Volumes: ["shop_data"],
+    NodeID: NODE_ID,
+    Node: "alpha",
+  };
+  expect(await preview("all")).toEqual({
+    Plan: { Slots: [slot], Tasks: ["bank_web.1", "shop_web.1"], OtherTasks: 0 },
+    Problems: [],
+  });
+  expect((await preview("steer-shop")).Plan).toMatchObject({
+    Tasks: ["shop_web.1"],
+    OtherTasks: 1,
+  });
+  expect((await preview("all", { As: "copy" })).Plan).toMatchObject({
+    Slots: [{ Volumes: ["copy"] }],
+    Tasks: [],
+  });
+  expect(authz.effects).toEqual([]);
+});

@@ -1,0 +1,34 @@
+import { expect, test } from "bun:test";
+import { type Volume, volumeId } from "../../../../../core/objects/volume.ts";
+import { NODE_ID } from "../../fake-ports.ts";
+import { createLab } from "../../lab.ts";
+
+const MOVED = { stale: { reason: "moved", movedTo: "alpha" } } as const;
+
+function setUp(...copies: (Partial<Volume> & { nodeId: string })[]) {
+  const lab = createLab();
+  for (const copy of copies) {
+    const id = volumeId({ ...copy, name: "data" });
+    const meta = { id, version: 1, createdAtMs: 1, updatedAtMs: 1 };
+    lab.ports.rows.put("volume", { ...meta, name: "data", hostname: "h9", users: [], ...copy });
+  }
+  return (query: string) => lab.call("DELETE", `/shoal/v1/volumes/data?${query}`);
+}
+
+test("a stale copy needs no force, and its deletion locks out a second one", async () => {
+  const remove = setUp({ nodeId: "old", ...MOVED }, { nodeId: NODE_ID, hostname: "alpha" });
+  expect((await remove("node=h9")).status).toBe(202);
+  expect((await remove("node=h9")).text).toContain("an operation uses it");
+});
+
+test("a moved copy needs force if no node has a current copy", async () => {
+  const remove = setUp({ nodeId: "old", ...MOVED }, { nodeId: "lost", hostname: "h8" });
+  expect((await remove("node=h9")).text).toContain("no node has a current copy");
+  expect((await remove("node=h9&force=true")).status).toBe(202);
+});
+
+test("a hostname that two nodes have had is rejected, and an ID prefix selects one", async () => {
+  const remove = setUp({ nodeId: "first" }, { nodeId: "second" });
+  expect((await remove("node=h9&force=true")).text).toContain("first (removed), second (removed)");
+  expect((await remove("node=seco&force=true")).status).toBe(202);
+});

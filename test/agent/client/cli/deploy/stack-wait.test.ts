@@ -1,0 +1,151 @@
+/** The client's side of a deployment, against scripted API responses. */
+import { expect, test } from "bun:test";
+import type { RevisionSummary } from "../../../../../agent/api/routes/deploy/stack-responses.ts";
+import type { ApiClient } from "../../../../../agent/client/api-client.ts";
+import {
+  followDeployment,
+  stableSecondsOf,
+} from "../../../../../agent/client/cli/deploy/stack-wait.ts";
+import { ClusterError } from "../../../../../core/errors.ts";
+
+const CONVERGED_AT = "2026-01-01T00:00:10Z";
+const SUPERVISED = { Outcome: "deploying", Supervision: { OnFailure: "rollback" } } as const;
+const Failure = { Message: "service s_web failed: exit 3", Service: "s_web", TaskID: "t1" };
+
+type Step =
+  | { revisions?: Partial<RevisionSummary>[]; state?: string; tasks?: object[] }
+  | ClusterError;
+
+const task = (ID: string, State = "running", more: object = {}) => ({
+  ID,
+  ServiceID: "web",
+  Slot: 1,
+  CreatedAt: "2026-01-01T00:00:00Z",
+  UpdatedAt: "2026-01-01T00:00:05Z",
+  DesiredState: State === "running" ? "running" : "shutdown",
+  Spec: {},
+  Status: { State },
+  ...more,
+});
+
+/** Follows revision 1. Each poll of the stack gets the next step, and the last step repeats. */
+function follow(
+  steps: Step[],
+  options: { stableSeconds?: number; timeoutSeconds?: number; log?: Buffer } = {},
+) {
+  let polls = 0;
+  const json = async (path: string) => {
+    const isTasks = path.startsWith("/tasks");
+    if (!isTasks) polls += 1;
+    const step = steps[Math.min(polls, steps.length) - 1] ?? expect.unreachable();
+    if (step instanceof ClusterError) throw step;
+    if (isTasks) return step.tasks ?? [];
+    const { revisions = [{}], state: State = "running" } = step;
+    return {
+      Name: "s",
+      Revision: revisions.length,
+      UpdatedAt: CONVERGED_AT,
+      State,
+      Outcome: revisions.at(-1)?.Outcome,
+      Services: [{ Name: "s_web", ID: "web", State, Running: 1, Desired: 1, Completed: 0 }],
+      Revisions: revisions.map((revision, index) => ({ Number: index + 1, ...revision })),
+    };
+  };
+  const call = async (path: string) => {
+    if (!path.includes("/logs")) {
+      return json(path).then(Response.json, (error: ClusterError) => {
+        if (error.code === "unavailable") throw error;
+        return new Response(error.message, { status: Number(error.details["status"]) });
+      });
+    }
+    if (!options.log) return new Response("task t1 not found", { status: 404 });
+    return new Response(new Uint8Array(options.log));
+  };
+  // The cast is safe: following a deployment uses only these two methods.
+  const api = { json, call } as unknown as ApiClient;
+  const progress = { update: () => undefined, log: () => undefined, end: () => undefined };
+  return followDeployment(api, "s", { revision: 1, timeoutSeconds: 60, progress, ...options }).then(
+    () => `succeeded after ${polls} polls`,
+    (error: ClusterError) => `${error.code}: ${error.message}`,
+  );
+}
+
+test.concurrent("waits for the leader's outcome, through an outage", async () => {
+  const outage = [
+    new ClusterError("unavailable", "Cannot reach the cluster"),
+    new ClusterError("docker", "no leader", { details: { status: 503 } }),
+  ];
+  const steps = [
+    { revisions: [SUPERVISED] },
+    ...outage,
+    { revisions: [{ Outcome: "converged" as const }] },
+  ];
+  expect(await follow(steps)).toBe("succeeded after 4 polls");
+});
+
+test.concurrent("a converged revision succeeds at once only if its tasks are the same", async () => {
+  const revisions = [{ Outcome: "converged" as const }];
+  expect(await follow([{ revisions, tasks: [task("t1")] }])).toBe("succeeded after 1 polls");
+  const restarted = (id: string) => ({
+    revisions,
+    tasks: [task(id, "running", { UpdatedAt: "2026-01-02T00:00:00Z" })],
+  });
+  const steps = [restarted("t2"), { revisions, state: "starting" }];
+  expect(await follow(steps, { timeoutSeconds: 1 })).toStartWith("deadline: Timed out after 1 s");
+});
+
+test.concurrent("with an older agent, a restart between two polls is not stable", async () => {
+  const steps = Array.from({ length: 100 }, (_, index) => ({ tasks: [task(`t${index}`)] }));
+  expect(await follow(steps, { stableSeconds: 0.1, timeoutSeconds: 1 })).toStartWith("deadline");
+  expect(await follow(steps.slice(0, 1), { stableSeconds: 0.1 })).toBe("succeeded after 2 polls");
+});
+
+test.concurrent("with an older agent, a one-shot service completes", async () => {
+  const tasks = [task("t1", "complete", { Spec: { RestartPolicy: { Condition: "none" } } })];
+  expect(await follow([{ state: "starting", tasks }])).toStartWith("succeeded");
+});
+
+test.concurrent.each([
+  [
+    "a multiplexed log",
+    Buffer.from("\x02\0\0\0\0\0\0\x04one\n\x01\0\0\0\0\0\0\x04two\n"),
+    "  | one\n  | two\n",
+  ],
+  ["the log of a TTY", Buffer.from("one\r\ntwo\r\n"), "  | one\n  | two\n"],
+  ["a missing log", undefined, "Cannot read the log of task t1: The task no longer exists"],
+])("a failure is reported with %s", async (_title, log, text) => {
+  const result = await follow([{ revisions: [{ Outcome: "failed", Failure }] }], log && { log });
+  expect(result).toContain(`Cause: ${Failure.Message}`);
+  expect(result).toContain(text);
+});
+
+test.concurrent.each([
+  [{ Outcome: "converged" }, "Rolled back to revision 7"],
+  [{ Outcome: "failed", Failure }, "The rollback to revision 7 also failed"],
+] as const)("a failure waits for its rollback (%#)", async (end, text) => {
+  const failed = { Outcome: "failed", Failure } as const;
+  const rollback = { RollbackOf: 1, Repeats: 7 };
+  const result = await follow([
+    { revisions: [{ ...SUPERVISED, ...failed }] },
+    { revisions: [failed, { ...rollback, ...SUPERVISED }] },
+    { revisions: [failed, { ...rollback, ...SUPERVISED }] },
+    { revisions: [failed, { ...rollback, ...end }] },
+  ]);
+  expect(result).toStartWith("failed-precondition");
+  expect(result).toContain(text);
+});
+
+test.concurrent("another deployment, a removal or a denied request ends the wait", async () => {
+  const replaced = {
+    revisions: [{ Outcome: "superseded" as const }, { Outcome: "converged" as const }],
+  };
+  const withStatus = (status: number) =>
+    new ClusterError("docker", "denied", { details: { status } });
+  expect(await follow([replaced])).toContain("was replaced by revision 2");
+  expect(await follow([withStatus(404)])).toContain("was removed");
+  expect(await follow([withStatus(403)])).toBe("docker: denied");
+});
+
+test.each(["", "-1", "5s", "3601"])("--stable %p is rejected", (stable) => {
+  expect(() => stableSecondsOf({ stable })).toThrow("Invalid --stable");
+});

@@ -1,0 +1,40 @@
+import { expect, test } from "bun:test";
+import { renderPlan } from "../../../../../agent/client/cli/deploy/plan-text.ts";
+
+const plan = (Fields: { Path: string; From?: unknown; To?: unknown }[]) => ({
+  Name: "shop",
+  Revision: 2,
+  IsChange: true,
+  Token: "t",
+  Warnings: [],
+  Changes: [{ Kind: "service" as const, Name: "shop_db", Action: "update" as const, Fields }],
+});
+const mount = (Source: string) => ({
+  Type: "bind",
+  Target: `/var/lib/${"long/".repeat(20)}data`,
+  Source,
+  ReadOnly: true,
+});
+
+test("a plan shows where long values differ", () => {
+  const [, went, came] = renderPlan(
+    plan([
+      { Path: "Mounts", From: mount("/srv/a") },
+      { Path: "Mounts", To: mount("/srv/b") },
+    ]),
+  ).split("\n");
+  expect(went).toStartWith('    Mounts: - {"Type":"bind","Targ…');
+  expect(went).toContain('"Source":"/srv/a"');
+  expect(came).toContain('"Source":"/srv/b"');
+});
+
+test("a plan truncates long values and shows short values in full", () => {
+  const [, long, short] = renderPlan(
+    plan([
+      { Path: "Env", To: `A=${"x".repeat(200)}` },
+      { Path: "Image", From: "a", To: "b" },
+    ]),
+  ).split("\n");
+  expect(long).toBe(`    Env: + "A=${"x".repeat(77)}…`);
+  expect(short).toBe('    Image: "a" → "b"');
+});

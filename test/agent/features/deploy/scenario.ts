@@ -1,0 +1,157 @@
+/** Runs the real stack planner, orchestrators and watch in simulated time. An image's name selects its behaviour. */
+import { expect } from "bun:test";
+import { createWatch, type Watch } from "../../../../agent/features/deploy/watch.ts";
+import type { StackDeployment } from "../../../../agent/specs/stacks/plan-draft.ts";
+import { restoring } from "../../../../agent/specs/stacks/plan-recovery.ts";
+import { planStack } from "../../../../agent/specs/stacks/plan.ts";
+import { stackStatus } from "../../../../agent/specs/stacks/status.ts";
+import { planAll } from "../../../../core/leader/merge-plans.ts";
+import { PLANNERS } from "../../../../core/leader/planners.ts";
+import type { Cluster } from "../../../../core/objects/cluster.ts";
+import type { ServiceSpec } from "../../../../core/objects/service.ts";
+import {
+  defaultRollbackTarget,
+  STACK_LABEL,
+  type Supervision,
+} from "../../../../core/objects/stack.ts";
+import type { Task, TaskStatus } from "../../../../core/objects/task.ts";
+import type { StoreAction } from "../../../../core/store/action.ts";
+import {
+  aCluster,
+  anAgent,
+  aNode,
+  aServiceSpec,
+  aState,
+  type ServiceOptions,
+  START_MS,
+} from "../../../fixtures/cluster.ts";
+import { createFakePorts } from "../../api/fake-ports.ts";
+
+const TICK_MS = 200;
+const { vault } = createFakePorts("/nowhere");
+
+/**
+ * Builds a service. Images: `crash:N` exits with 3 after N seconds, `done:N` exits with 0 after N seconds, `slow:N`
+ * needs N seconds to become healthy, `needs:N` exits until N seconds into the scenario, and `missing` is rejected.
+ */
+export function service(name: string, image: string, options: ServiceOptions = {}): ServiceSpec {
+  const labels = { [STACK_LABEL]: "s", ...options.labels };
+  return aServiceSpec(name, { replicas: 1, ...options, image, labels });
+}
+
+export function createScenario(cluster: Cluster = aCluster()) {
+  const state = aState({ cluster, nodes: [aNode({ id: "n1" }), aNode({ id: "n2" })] });
+  const { view, random } = state;
+  let nowMs = START_MS;
+  let [plannedIndex, wakeAtMs] = [0, 0];
+  let current: { version: number; sinceMs: number; watch: Watch } | undefined;
+  /** The image of every task that has started, in order. */
+  const started: string[] = [];
+  const startedAtMs = new Map<string, number>();
+  const stack = () => view.stackByName("s") ?? expect.unreachable();
+  const apply = (actions: StoreAction[]) => {
+    if (actions.length > 0) expect(state.apply(actions, nowMs)).toBe(0);
+  };
+
+  const healthyAgent = anAgent();
+  const report = (task: Task): TaskStatus | undefined => {
+    const next = healthyAgent(task, nowMs);
+    const { Image } = task.spec.ContainerSpec;
+    const [kind, seconds] = Image.split(":");
+    const ms = Number(seconds) * 1_000;
+    const to = (name: TaskStatus["state"], err?: string) => ({
+      state: name,
+      atMs: nowMs,
+      message: name,
+      ...(err && { err }),
+    });
+    if (kind === "missing" && next?.state === "ready") return to("rejected", "No such image");
+    if (next?.state === "running") {
+      if (!startedAtMs.has(task.id)) started.push(Image);
+      startedAtMs.set(task.id, startedAtMs.get(task.id) ?? nowMs);
+    } else if (next || task.status.state !== "running") return next;
+    const ageMs = nowMs - (startedAtMs.get(task.id) ?? nowMs);
+    if (kind === "slow" && ageMs < ms)
+      return task.status.state === "starting" ? undefined : to("starting");
+    if (next) return next;
+    if (kind === "done" && ageMs >= ms) return to("complete");
+    const crashes = kind === "crash" ? ageMs >= ms : kind === "needs" && nowMs - START_MS < ms;
+    return crashes ? to("failed", "task: non-zero exit (3)") : undefined;
+  };
+
+  const tick = () => {
+    nowMs += TICK_MS;
+    if (current?.version !== stack().version)
+      current = { version: stack().version, sinceMs: nowMs, watch: createWatch(stack()) };
+    for (const task of view.tasks()) {
+      const status = report(task);
+      if (!status) continue;
+      apply([{ type: "task-status", id: task.id, nodeId: task.nodeId ?? "", status }]);
+      current.watch.notice(view.task(task.id));
+    }
+    while (plannedIndex !== view.index || nowMs >= wakeAtMs) {
+      const plan = planAll(PLANNERS, { view, nowMs, random });
+      [plannedIndex, wakeAtMs] = [view.index, plan.wakeAtMs ?? Number.POSITIVE_INFINITY];
+      if (plan.actions.length > 0) state.apply(plan.actions, nowMs);
+      current.watch.notice();
+    }
+    apply(current.watch.step(view, nowMs - current.sinceMs, { random, vault, nowMs }));
+  };
+  const submit = (deployment: Pick<StackDeployment, "files" | "model" | "data" | "images">) => {
+    const plan = planStack(
+      view,
+      { name: "s", prune: true, authOf: () => undefined, ...deployment },
+      { random, vault, nowMs },
+    );
+    apply(plan.actions);
+    return plan;
+  };
+  const run = (seconds: number) => {
+    for (const endMs = nowMs + seconds * 1_000; nowMs < endMs; ) tick();
+  };
+  return {
+    view,
+    tools: () => ({ random, vault, nowMs }),
+    started,
+    stack,
+    run,
+    apply,
+    deploy: (
+      services: ServiceSpec[],
+      supervision: Partial<Supervision> = {},
+      more: Partial<StackDeployment> = {},
+    ) => {
+      const none = { networks: [], secrets: [], configs: [] };
+      return submit({
+        files: [],
+        model: { services, ...none, externals: none },
+        data: { secrets: new Map(), configs: new Map() },
+        images: new Map(),
+        supervision: { onFailure: "keep", ...supervision },
+        ...more,
+      });
+    },
+    rollBack: () => submit(restoring(defaultRollbackTarget(stack()) ?? expect.unreachable())),
+    /** Runs until the leader has no work left, and returns how many seconds that took. */
+    settle: () => {
+      const startMs = nowMs;
+      while (stack().revisions.at(-1)?.supervision) {
+        if (nowMs - startMs > 2_000_000) throw new Error("The deployment never ends");
+        tick();
+      }
+      return (nowMs - startMs) / 1_000;
+    },
+    /** Forgets everything that the leader holds in memory. */
+    changeLeader: () => {
+      current = undefined;
+    },
+    outcomes: () =>
+      stack()
+        .revisions.map(({ outcome }) => outcome)
+        .join(" "),
+    cause: () => stack().revisions.findLast(({ failure }) => failure)?.failure,
+    state: () => stackStatus(view, stack()).state,
+    live: (name: string) => view.serviceByName(name) ?? expect.unreachable(),
+    nowMs: () => nowMs,
+  };
+}

@@ -1,0 +1,318 @@
+/** Pushes, repairs and collects images between real stores, which a manager reaches over real links. */
+import { afterEach, beforeEach, expect, test } from "bun:test";
+import { mkdtempSync, readdirSync, rmSync, writeFileSync } from "node:fs";
+import net from "node:net";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { remoteHolder, serveBlobs } from "../../../../../agent/features/images/store/link.ts";
+import { digestOf } from "../../../../../agent/features/images/store/manifest.ts";
+import {
+  createReceiver,
+  type PushContext,
+} from "../../../../../agent/features/images/store/receive.ts";
+import { createRepair } from "../../../../../agent/features/images/store/repair.ts";
+import { UNUSED_KEPT_MS, unneededBlobs } from "../../../../../agent/specs/images/retention.ts";
+import {
+  type PushTarget,
+  type SendOptions,
+  sendImage,
+} from "../../../../../agent/features/images/store/send.ts";
+import { serveImages } from "../../../../../agent/features/images/store/serve.ts";
+import {
+  type BlobHolder,
+  createImageStore,
+  LEASE_MS,
+  RESERVE_BYTES,
+} from "../../../../../agent/features/images/store/store.ts";
+import { ClusterError } from "../../../../../core/errors.ts";
+import type { NodeObject } from "../../../../../core/objects/node.ts";
+import { createFakePorts, makeNode, NODE_ID } from "../../../api/fake-ports.ts";
+import { inChunks, inspect, makeImage, randomLayer, saved, type TestImage } from "./archives.ts";
+import { failureOf } from "../../../../net/rpc/identities.ts";
+
+const NODES = [NODE_ID, "node2", "node3"];
+const base = randomLayer(2_600_000);
+const version = (number: number) => makeImage([base, Buffer.from(`version ${number}`)]);
+
+function startCluster() {
+  const dir = mkdtempSync(join(tmpdir(), "shoal-images-"));
+  const ports = createFakePorts(join(dir, "engine.sock"));
+  const { rows } = ports;
+  const state = { nowMs: 0, full: new Set<string>(), warnings: [] as unknown[] };
+  const nowMs = () => state.nowMs;
+  const setNode = (id: string, set: Partial<NodeObject> = {}) =>
+    ports.put("node", makeNode(id, id, set));
+  const sockets = new Set<net.Socket>();
+  const nodes = NODES.map((id) => {
+    if (id !== NODE_ID) setNode(id);
+    const freeBytes = async () => (state.full.has(id) ? RESERVE_BYTES : 1e12);
+    const store = createImageStore({ dir: join(dir, id), nowMs, freeBytes });
+    const path = join(dir, `${id}.sock`);
+    const server = net.createServer((socket) => serveBlobs(socket, store)).listen(path);
+    const link = remoteHolder(async () => {
+      const socket = net.connect(path);
+      sockets.add(socket);
+      return socket;
+    });
+    return { id, store, server, link };
+  });
+  const nodeOf = (id: string) => nodes.find((node) => node.id === id) as (typeof nodes)[number];
+  const { store } = nodeOf(NODE_ID);
+  const holderOf = (id: string): BlobHolder => (id === NODE_ID ? store : nodeOf(id).link);
+  const peers = { selfId: NODE_ID, holderOf };
+  const receive = createReceiver({ ...peers, store }, 5);
+  const context: PushContext = {
+    read: ports.read,
+    propose: async (build) => void (await ports.propose(build(rows))),
+    isVisible: () => true,
+    nowMs,
+  };
+  const target: PushTarget = {
+    push: (request) => receive(context, request),
+    upload: async (upload) => ({
+      ...(await store.upload("", upload)),
+      sentBytes: upload.bytes.length,
+    }),
+  };
+  return {
+    dir,
+    rows,
+    state,
+    target,
+    nodeOf,
+    setNode,
+    source: serveImages({ ...peers, read: ports.read, readLocal: (read) => read(rows) }),
+    push: (
+      image: TestImage,
+      options: Partial<SendOptions> = {},
+      changes: Partial<PushTarget> = {},
+    ) =>
+      sendImage(
+        { ...target, ...changes },
+        {
+          Name: "web",
+          Keep: true,
+          archive: () => inChunks(saved(image)),
+          inspected: inspect(image),
+          retryMs: { min: 1, max: 1 },
+          ...options,
+        },
+      ),
+    repair: createRepair({
+      ...peers,
+      read: (read) => read(rows),
+      propose: ports.propose,
+      isLeader: () => true,
+      nowMs,
+      log: { info: () => {}, warn: (fields: unknown) => void state.warnings.push(fields) },
+    }),
+    collect: async () => {
+      state.nowMs += LEASE_MS;
+      for (const node of nodes)
+        await node.store.collect(async (digests) => unneededBlobs(rows, node.id, digests));
+    },
+    copies: () => rows.images().map(({ copies }) => copies.toSorted()),
+    blobCounts: () =>
+      Promise.all(
+        NODES.map(
+          async (id) => (await Array.fromAsync(new Bun.Glob(`${id}/blobs/*`).scan(dir))).length,
+        ),
+      ),
+    stop: () => {
+      for (const socket of sockets) socket.destroy();
+      for (const { server } of nodes) server.close();
+      rmSync(dir, { recursive: true });
+    },
+  };
+}
+
+const DOWN = { status: { state: "down", message: "", addr: "" } } as const;
+let cluster: ReturnType<typeof startCluster>;
+beforeEach(() => {
+  cluster = startCluster();
+});
+afterEach(() => cluster.stop());
+
+test("a push stores two copies, and later pushes send only new layers", async () => {
+  const first = await cluster.push(version(1));
+  expect(first).toMatchObject({ layersSent: 2, copies: 2, warnings: [] });
+  expect(await cluster.blobCounts()).toEqual([3, 3, 0]);
+  expect(readdirSync(join(cluster.dir, NODE_ID, "uploads"))).toEqual([]);
+  const archive = () => expect.unreachable("the image is known");
+  expect((await cluster.push(version(1), { archive })).reference).toBe(first.reference);
+  const second = await cluster.push(version(2));
+  expect(second).toMatchObject({ layersSent: 1, bytesSent: "version 2".length });
+  expect(second.reference).not.toBe(first.reference);
+  expect(cluster.rows.images().flatMap(({ tags }) => tags)).toEqual(["web:latest"]);
+});
+
+test("an ID that is not the configuration's digest, as in the containerd image store, gives the same image", async () => {
+  const image = version(1);
+  const inspected = { ...inspect(image), ID: digestOf(Buffer.from("index")) };
+  const options = { inspected, archive: () => inChunks(saved(image, "gzip")) };
+  const { reference } = await cluster.push(image, options);
+  expect(await cluster.push(image, options)).toMatchObject({ reference, layersSent: 0 });
+  expect(await cluster.push(image)).toMatchObject({ reference, layersSent: 0 });
+});
+
+test("concurrent pushes of images with a common layer all succeed", async () => {
+  await Promise.all(
+    [1, 1, 2, 3].map((number) => cluster.push(version(number), { Name: `web:${number}` })),
+  );
+  expect(await cluster.blobCounts()).toEqual([7, 7, 0]);
+});
+
+test.each([false, true])(
+  "an interrupted push resumes (partial file corrupt: %p)",
+  async (isCorrupt) => {
+    const upload: PushTarget["upload"] = async (chunk) => {
+      if (chunk.at > 0) throw new ClusterError("unavailable", "the link is down");
+      return cluster.target.upload(chunk);
+    };
+    expect((await failureOf(cluster.push(version(1), {}, { upload }))).message).toMatch(
+      "the link is down",
+    );
+    expect(cluster.copies()).toEqual([]);
+    const uploads = join(cluster.dir, NODE_ID, "uploads");
+    if (isCorrupt) writeFileSync(join(uploads, readdirSync(uploads)[0] ?? ""), "zeros");
+    const { bytesSent } = await cluster.push(version(1));
+    expect(bytesSent < base.length).toBe(!isCorrupt);
+    expect(await cluster.blobCounts()).toEqual([3, 3, 0]);
+  },
+);
+
+test("a push survives the loss of every other response", async () => {
+  let count = 0;
+  const lossy =
+    <A, R>(call: (argument: A) => Promise<R>) =>
+    async (argument: A) => {
+      const response = await call(argument);
+      if (count++ % 2 === 0) throw new ClusterError("unavailable", "lost");
+      return response;
+    };
+  const { push, upload } = cluster.target;
+  await cluster.push(version(1), {}, { push: lossy(push), upload: lossy(upload) });
+  expect(cluster.copies()).toEqual([[NODE_ID, "node2"]]);
+});
+
+test("content that differs from its digest is never stored", async () => {
+  const upload: PushTarget["upload"] = (chunk) =>
+    cluster.target.upload({ ...chunk, bytes: chunk.bytes.toReversed() });
+  expect((await failureOf(cluster.push(version(1), {}, { upload }))).message).toMatch(
+    "other content",
+  );
+  expect(await cluster.blobCounts()).toEqual([0, 0, 0]);
+  const Config = version(2).config.toString("base64");
+  for (const claim of [inspect(version(1)), { ...inspect(version(2)), Layers: [digestOf(base)] }]) {
+    expect(
+      (await failureOf(cluster.target.push({ Name: "web", Keep: true, Config, ...claim }))).message,
+    ).toMatch("do not match");
+  }
+});
+
+test("a full disk is skipped, and fails the push if no other node has room", async () => {
+  cluster.state.full = new Set([NODE_ID]);
+  expect((await failureOf(cluster.push(version(1)))).message).toMatch("Not enough disk space");
+  cluster.state.full = new Set(["node2", "node3"]);
+  expect((await failureOf(cluster.push(version(1)))).message).toMatch(
+    /on 2 nodes: node node2: Not enough disk space/,
+  );
+  expect(cluster.copies()).toEqual([]);
+  cluster.state.full.delete("node3");
+  expect((await cluster.push(version(1))).layersSent).toBe(0);
+  expect(cluster.copies()).toEqual([[NODE_ID, "node3"]]);
+});
+
+test("with only one usable node a push warns, and the second copy follows", async () => {
+  cluster.setNode("node2", DOWN);
+  cluster.setNode("node3", { level: 2 });
+  expect((await cluster.push(version(1))).warnings.join()).toContain(
+    "Only one node stores web:latest",
+  );
+  cluster.setNode("node3");
+  await cluster.repair();
+  expect(cluster.copies()).toEqual([[NODE_ID, "node3"]]);
+});
+
+test("a copy on a down node is replaced, and collected when the node returns", async () => {
+  await cluster.push(version(1));
+  cluster.setNode("node2", DOWN);
+  await cluster.repair();
+  expect(await cluster.blobCounts()).toEqual([3, 3, 3]);
+  cluster.setNode("node2");
+  await cluster.repair();
+  await cluster.collect();
+  expect(cluster.copies()).toEqual([[NODE_ID, "node3"]]);
+  expect(await cluster.blobCounts()).toEqual([3, 0, 3]);
+});
+
+test("copies are restored after a node is removed, loses its disk, or finds a corrupt layer", async () => {
+  await cluster.push(version(1));
+  cluster.rows.delete("node", "node2");
+  await cluster.repair();
+  expect(cluster.copies()).toEqual([[NODE_ID, "node3"]]);
+  rmSync(join(cluster.dir, NODE_ID), { recursive: true });
+  const [{ id } = { id: "" }] = cluster.rows.images();
+  const relayed = await cluster.source["image-chunk"]({
+    id,
+    digest: digestOf(base),
+    at: 4,
+    length: 9,
+    compress: false,
+  });
+  expect(Buffer.from(relayed.bytes)).toEqual(base.subarray(4, 13));
+  await cluster.repair();
+  expect(await cluster.blobCounts()).toEqual([3, 3, 3]);
+
+  const path = join(cluster.dir, "node3", "blobs", digestOf(base).slice("sha256:".length));
+  writeFileSync(path, base.toReversed());
+  cluster.state.nowMs += 24 * UNUSED_KEPT_MS;
+  const { store } = cluster.nodeOf("node3");
+  expect([await store.scrub(), await store.scrub(), await store.scrub()]).toContain(digestOf(base));
+  await cluster.repair();
+  expect(digestOf(await Bun.file(path).bytes())).toBe(digestOf(base));
+});
+
+test("a push repairs an image whose layers are all lost, as after a restore", async () => {
+  const { reference } = await cluster.push(version(1));
+  for (const id of NODES) rmSync(join(cluster.dir, id), { recursive: true, force: true });
+  await cluster.repair();
+  await cluster.repair();
+  expect(cluster.copies()).toEqual([[]]);
+  expect(cluster.state.warnings).toHaveLength(1);
+  expect(await cluster.push(version(1))).toMatchObject({ reference, layersSent: 2, copies: 2 });
+});
+
+test("a layer that is lost during a push is read from the archive after all", async () => {
+  await cluster.push(version(1));
+  const archive = () => {
+    for (const id of NODES)
+      rmSync(join(cluster.dir, id, "blobs"), { recursive: true, force: true });
+    return inChunks(saved(version(2)));
+  };
+  expect(await cluster.push(version(2), { archive })).toMatchObject({ layersSent: 2, copies: 2 });
+});
+
+test("unused images expire, except for pushed names, and their layers are collected", async () => {
+  for (const number of [1, 2, 3]) await cluster.push(version(number));
+  await cluster.push(version(4), { Name: "built:4", Keep: false });
+  cluster.state.nowMs += UNUSED_KEPT_MS - 1;
+  await cluster.repair();
+  expect(cluster.copies()).toHaveLength(4);
+  cluster.state.nowMs += 1;
+  await cluster.repair();
+  await cluster.collect();
+  expect(cluster.rows.images().map(({ tags }) => tags)).toEqual([["web:latest"]]);
+  expect(await cluster.blobCounts()).toEqual([3, 3, 0]);
+});
+
+test("a blob that a push leases while the leader responds is not collected", async () => {
+  await cluster.push(version(1));
+  cluster.state.nowMs += LEASE_MS;
+  const { store } = cluster.nodeOf("node2");
+  await store.collect(async (digests) => {
+    await store.lacking([{ digest: digestOf(base), size: base.length }]);
+    return digests;
+  });
+  expect(await cluster.blobCounts()).toEqual([3, 1, 0]);
+});

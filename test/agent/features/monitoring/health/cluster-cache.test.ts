@@ -1,0 +1,79 @@
+import { afterEach, beforeEach, expect, test } from "bun:test";
+import { createClusterCache } from "../../../../../agent/features/monitoring/health/cluster-cache.ts";
+import { buildOverview } from "../../../../../agent/features/monitoring/health/overview.ts";
+import { seededRandom } from "../../../../../core/random.ts";
+import { waitFor } from "../../../../../scripts/lab/command.ts";
+import { makeTask } from "../../../api/fake-ports.ts";
+import { type ApiLab, createLab } from "../../../api/lab.ts";
+
+let lab: ApiLab;
+beforeEach(() => {
+  lab = createLab();
+});
+afterEach(() => lab.engine.stop());
+
+test("the cache matches the state after any sequence of changes", async () => {
+  const { ports } = lab;
+  const copy = createClusterCache(ports);
+  const random = seededRandom(11);
+  const pick = <T>(list: readonly T[]) => list[Math.floor(random.next() * list.length)];
+  for (let step = 0; step < 300; step++) {
+    const service = pick(ports.rows.services());
+    const task = pick(ports.rows.tasks());
+    const chance = random.next();
+    if (!service || chance < 0.1) await lab.createService({ Name: `s${step}` });
+    else if (chance < 0.5) {
+      const {
+        version: _,
+        createdAtMs: __,
+        updatedAtMs: ___,
+        ...object
+      } = makeTask(service, `t${step}`, { slot: step });
+      await ports.propose([{ type: "create", table: "task", object }]);
+    } else if (task && chance < 0.75) {
+      const set = { desiredState: "shutdown" as const };
+      await ports.propose([{ type: "update", table: "task", id: task.id, set }]);
+    } else if (task && chance < 0.97)
+      await ports.propose([{ type: "remove", table: "task", id: task.id }]);
+    else await ports.propose([{ type: "remove", table: "service", id: service.id }]);
+    if (step % 7 === 0) {
+      const seen = buildOverview(await copy(), 0);
+      const byId = <T extends { id: string }>(list: T[]) =>
+        list.toSorted((a, b) => (a.id < b.id ? -1 : 1));
+      const wanted = buildOverview(ports.rows, 0);
+      expect(seen.index).toBe(wanted.index);
+      expect(byId(seen.tasks)).toEqual(byId(wanted.tasks));
+      expect(byId(seen.services)).toEqual(byId(wanted.services));
+    }
+  }
+  expect(ports.rows.tasks().length).toBeGreaterThan(10);
+});
+
+test("the state is read once, and again only after the cache expires", async () => {
+  const { ports } = lab;
+  let reads = 0;
+  const { rows } = ports;
+  const tasks = rows.tasks;
+  rows.tasks = () => {
+    reads++;
+    return tasks();
+  };
+  const copy = createClusterCache(ports);
+  await copy();
+  await copy();
+  expect(reads).toBe(1);
+  const forgetful = createClusterCache(ports, 0);
+  await waitFor("the disk to be read again", async () => {
+    await forgetful();
+    return reads > 2;
+  });
+});
+
+test("GET /shoal/v1/picture responds with 304 while nothing has changed", async () => {
+  const first = await lab.call("GET", "/shoal/v1/picture");
+  const tag = first.headers.get("etag") ?? "";
+  const ask = () => lab.call("GET", "/shoal/v1/picture", undefined, { "if-none-match": tag });
+  expect((await ask()).status).toBe(304);
+  await lab.createService({ Name: "web" });
+  expect((await ask()).body).toMatchObject({ services: [{ name: "web", wanted: 2, running: 0 }] });
+});

@@ -1,0 +1,143 @@
+/** The protocol between the leader and a node's jobs, and the handling of restic's input and output. */
+import { describe, expect, test } from "bun:test";
+import { resticEnv } from "../../../../../agent/features/volumes/backups/access.ts";
+import { createDemultiplexer } from "../../../../../agent/features/volumes/backups/attach.ts";
+import {
+  runJobOn,
+  type SendJob,
+} from "../../../../../agent/features/volumes/backups/job-client.ts";
+import { createJobTable } from "../../../../../agent/features/volumes/backups/job-table.ts";
+import { describeFailure } from "../../../../../agent/features/volumes/backups/restic.ts";
+import {
+  serviceTags,
+  tagValue,
+} from "../../../../../agent/features/volumes/backups/snapshot-tags.ts";
+import type { JobRequest, JobResult } from "../../../../../net/rpc/backup-schemas.ts";
+import { reasonOf } from "../../../../../core/errors.ts";
+
+const REQUEST: JobRequest = {
+  id: "operation/1/forget",
+  access: { repository: "/backups", image: "restic", env: {} },
+  job: { type: "forget", tags: [], keep: { last: 1 } },
+  timeoutMs: 60_000,
+  shouldAbort: false,
+};
+
+/** A node whose jobs run until the test ends them, or until they are aborted. */
+function aNodeWithJobs(leaseMs = 60_000) {
+  const runs: PromiseWithResolvers<JobResult>[] = [];
+  const table = createJobTable(
+    { socketPath: "", nodeId: "n1" },
+    {
+      leaseMs,
+      run: ({ signal }) => {
+        const run = Promise.withResolvers<JobResult>();
+        signal.addEventListener("abort", () => run.reject(signal.reason));
+        runs.push(run);
+        return run.promise;
+      },
+    },
+  );
+  const send: SendJob = async (_nodeId, request) => ({ result: await table(request) });
+  return { runs, table, send };
+}
+
+describe("jobs", () => {
+  test("a new leader finds the running job and its result, instead of running it again", async () => {
+    const { runs, send } = aNodeWithJobs();
+    const deposed = new AbortController();
+    const first = runJobOn(send, "n1", REQUEST, { signal: deposed.signal });
+    deposed.abort(new Error("the leader changed"));
+    expect(await first.catch(reasonOf)).toContain("the leader changed");
+    runs[0]?.resolve({ addedBytes: 7 });
+    expect(await runJobOn(send, "n1", REQUEST)).toEqual({ addedBytes: 7 });
+    expect(await runJobOn(send, "n1", REQUEST)).toEqual({ addedBytes: 7 });
+    expect(runs).toHaveLength(1);
+  });
+
+  test("a job ends when it is cancelled, late, or no longer polled", async () => {
+    const cancel = new AbortController();
+    const cancelled = runJobOn(aNodeWithJobs().send, "n1", REQUEST, { cancelled: cancel.signal });
+    cancel.abort(new Error("cancelled by a user"));
+    expect(await cancelled.catch(reasonOf)).toContain("cancelled by a user");
+    expect(
+      await runJobOn(aNodeWithJobs().send, "n1", { ...REQUEST, timeoutMs: 10 }).catch(reasonOf),
+    ).toContain("did not finish within");
+    expect(await aNodeWithJobs(10).table(REQUEST)).toEqual({
+      error: "the node lost contact with the leader",
+    });
+  });
+
+  test("an unreachable node fails the job", async () => {
+    const send: SendJob = async () => ({ problem: "no session" });
+    expect(await runJobOn(send, "n1", REQUEST, { unreachableMsMax: 10 }).catch(reasonOf)).toContain(
+      "unreachable: no session",
+    );
+  });
+
+  test("listings are limited, and cannot crowd out the jobs of operations", async () => {
+    const { runs, table } = aNodeWithJobs();
+    const job = { type: "list" as const, tags: [], shouldPrepare: false };
+    const statuses = Array.from({ length: 9 }, (_, id) =>
+      table({ ...REQUEST, id: String(id), job }),
+    );
+    statuses.push(table(REQUEST));
+    for (const run of runs) run.resolve({});
+    expect(
+      (await Promise.all(statuses)).map(({ error }) => error !== undefined).indexOf(true),
+    ).toBe(8);
+    expect(runs).toHaveLength(9);
+  });
+});
+
+test("the engine's stream is split correctly wherever its chunks end", async () => {
+  const frame = (stream: number, text: string) =>
+    Buffer.from([stream, 0, 0, 0, 0, 0, 0, text.length, ...Buffer.from(text)]);
+  const bytes = Buffer.concat([
+    frame(1, "first "),
+    frame(2, "error"),
+    frame(1, ""),
+    frame(1, "second"),
+  ]);
+  for (let size = 1; size <= bytes.length; size += 1) {
+    const [stdout, stderr]: [Uint8Array[], Uint8Array[]] = [[], []];
+    const push = createDemultiplexer({
+      onStdout: (chunk) => void stdout.push(chunk),
+      onStderr: (chunk) => void stderr.push(chunk),
+    });
+    for (let at = 0; at < bytes.length; at += size) await push(bytes.subarray(at, at + size));
+    expect([stdout, stderr].map((chunks) => Buffer.concat(chunks).toString())).toEqual([
+      "first second",
+      "error",
+    ]);
+  }
+});
+
+test("credentials set only the S3 variables, and errors do not repeat them", () => {
+  const parse = (text: string, password = " pass word\n") =>
+    resticEnv({ name: "P", text: password }, { name: "C", text });
+  expect(parse('# keys\r\nexport AWS_ACCESS_KEY_ID="id"\r\nAWS_SECRET_ACCESS_KEY=a/b=\n')).toEqual({
+    RESTIC_PASSWORD: "pass word",
+    AWS_ACCESS_KEY_ID: "id",
+    AWS_SECRET_ACCESS_KEY: "a/b=",
+  });
+  expect(() => parse("RESTIC_PASSWORD_COMMAND=hunter2")).toThrow(
+    /^C is invalid in line 1(?!.*hunter2)/,
+  );
+  expect(() => parse("AWS_ACCESS_KEY_ID=id")).toThrow("lacks the line AWS_SECRET_ACCESS_KEY");
+  expect(() => parse("", "\n")).toThrow("P must contain");
+  expect(() => parse("", "two\nlines")).toThrow("P must contain");
+});
+
+test("restic's errors name the host's directory and hide secrets", () => {
+  const access = { repository: "/mnt/backups", env: { RESTIC_PASSWORD: "hunter2" } };
+  expect(
+    describeFailure("noise\nwrite /repository/data/1: no space left on device (hunter2)\n", access),
+  ).toBe("the disk is full (restic: write /mnt/backups/data/1: no space left on device (***))");
+});
+
+test("a name cannot add tags to a filter", () => {
+  const tags = serviceTags({ serviceName: "db", stack: "a,kind=cluster" });
+  expect(tags.join(",").split(",")).toEqual(tags);
+  expect(tagValue({ tags }, "stack")).toBe("a,kind=cluster");
+});

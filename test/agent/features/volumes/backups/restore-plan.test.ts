@@ -1,0 +1,166 @@
+import { expect, test } from "bun:test";
+import { completeSlot } from "../../../../../agent/features/volumes/backups/restore-driver.ts";
+import {
+  planRestore,
+  type RestoreRequest,
+} from "../../../../../agent/features/volumes/backups/restore-plan.ts";
+import type { Volume } from "../../../../../core/objects/volume.ts";
+import { aBackedUpService, aSnapshot, policyOf } from "../../../../fixtures/backups.ts";
+import {
+  aNode,
+  aState,
+  type NodeOptions,
+  type ServiceOptions,
+} from "../../../../fixtures/cluster.ts";
+import { OWN_LEVEL } from "../../../../../core/store/levels.ts";
+
+const lastBackup = { atMs: 1, snapshotId: "11111111" };
+
+/** A stateful service whose slots 1 and 2 have their data on n1 and n2. */
+function scene(
+  nodes: NodeOptions[],
+  options: ServiceOptions = {},
+  firstCopy: Partial<Volume> = { lastBackup },
+  firstPin = "n1",
+) {
+  const service = aBackedUpService({
+    replicas: 2,
+    labels: { "shoal.stateful": "true" },
+    ...options,
+  });
+  const pin = (nodeId: string) => (nodes.some(({ id }) => id === nodeId) ? { nodeId } : {});
+  service.slots = { 1: pin(firstPin), 2: pin("n2") };
+  const cluster = aState({
+    nodes: nodes.map((node) => ({ ...aNode(node), level: OWN_LEVEL })),
+    services: [service],
+  });
+  for (const slot of [1, 2]) {
+    const copy = {
+      id: `n${slot}.data`,
+      nodeId: `n${slot}`,
+      name: "data",
+      hostname: `host-n${slot}`,
+    };
+    const object = {
+      ...copy,
+      users: [{ serviceName: "db", slot }],
+      ...(slot === 1 ? firstCopy : { lastBackup }),
+    };
+    cluster.apply([{ type: "create", table: "volume", object }], 1);
+  }
+  const snapshots = [
+    aSnapshot(1),
+    aSnapshot(2),
+    aSnapshot(3, "2", "files", "host-n5"),
+    aSnapshot(4, "1", "before-restore"),
+  ];
+  const policy = policyOf(service);
+  const plan = (request: Partial<RestoreRequest> = {}) =>
+    planRestore(cluster.view, { service, policy, snapshots, isLostOnly: false, ...request });
+  const places = (request?: Partial<RestoreRequest>) =>
+    plan(request).slots.map(
+      ({ key, snapshotId, nodeId }) => `slot ${key}: ${snapshotId[0]} on ${nodeId}`,
+    );
+  return { cluster, policy, plan, places, node: cluster.view.node };
+}
+const READY = [{ id: "n1" }, { id: "n2" }, { id: "n3" }];
+
+test("the default is each slot's latest snapshot, in place, and never the content that a restore replaced", () => {
+  expect(scene(READY).places()).toEqual(["slot 1: 2 on n1", "slot 2: 3 on n2"]);
+  expect(scene(READY).places({ snapshotRef: "44" })).toEqual(["slot 1: 4 on n1"]);
+});
+
+test("impossible requests are refused", () => {
+  const { plan, node } = scene([
+    ...READY,
+    { id: "n4", state: "down" },
+    { id: "n5", availability: "drain" },
+  ]);
+  expect(() => plan({ snapshotRef: "9" })).toThrow("snapshot 9 not found");
+  expect(() => plan({ snapshotRef: "3", slotKey: "1" })).toThrow("belongs to slot 2");
+  expect(() => plan({ slotKey: "7" })).toThrow("has no slot 7");
+  expect(() => plan({ node: node("n3") })).toThrow("choose one of 1, 2 with --slot");
+  expect(() => plan({ slotKey: "1", node: node("n2") })).toThrow(
+    "another replica or service uses volume data",
+  );
+  expect(() => plan({ slotKey: "1", node: node("n4") })).toThrow("host-n4 is down");
+  expect(() => plan({ slotKey: "1", node: node("n5") })).toThrow("drained");
+  expect(() => plan({ snapshots: [aSnapshot(1, "1", "dump")] })).toThrow("is a dump");
+});
+
+test("only lost slots are restored by --all", () => {
+  const lost = { isLostOnly: true };
+  expect(scene(READY).places(lost)).toEqual([]);
+  expect(scene(READY, {}, {}).places(lost)).toEqual(["slot 1: 2 on n1"]);
+  expect(scene(READY, {}, { lastBackup, stale: { reason: "incomplete" } }).places(lost)).toEqual([
+    "slot 1: 2 on n1",
+  ]);
+  expect(scene([{ id: "n1", state: "down" }, { id: "n2" }, { id: "n3" }]).places(lost)).toEqual([
+    "slot 1: 2 on n3",
+  ]);
+});
+
+test("lost slots go to different nodes, prefer their old hostname, and obey constraints", () => {
+  const fresh = ["n4", "n5", "n6"].map((id): NodeOptions => ({ id, availability: "pause" }));
+  expect(scene(fresh).places()).toEqual(["slot 1: 2 on n4", "slot 2: 3 on n5"]);
+  const constrained = scene(fresh, { placement: { Constraints: ["node.id == n6"] } });
+  const { slots, problems } = constrained.plan({ isLostOnly: true });
+  expect(slots.map(({ nodeId }) => nodeId)).toEqual(["n6"]);
+  expect(problems).toEqual([
+    expect.stringContaining("no node can take db.2 (host-n4: the node does not satisfy"),
+  ]);
+});
+
+test("a slot that was assigned to a dead node is restored from the node that had its data", () => {
+  const { cluster, plan } = scene(
+    [{ id: "n2" }, { id: "n3" }, { id: "n4", state: "down" }],
+    {},
+    { lastBackup },
+    "n4",
+  );
+  expect(cluster.view.service("db")?.slots?.[1]?.nodeId).toBe("n4");
+  expect(plan({ isLostOnly: true }).slots).toMatchObject([{ sourceId: "n1", nodeId: "n3" }]);
+});
+
+test("a plain service is not restored on a paused node while it could start on an active one", () => {
+  const { plan, node } = scene([...READY, { id: "n4", availability: "pause" }], { labels: {} });
+  expect(() => plan({ slotKey: "1", node: node("n4") })).toThrow("the node is paused");
+});
+
+test.each([
+  ["down", [{ id: "n1", state: "down" }, { id: "n2" }, { id: "n3" }]],
+  ["removed", [{ id: "n2" }, { id: "n3" }]],
+] as [string, NodeOptions[]][])(
+  "a restore pins the slot of a %s node to the restored copy",
+  (_title, nodes) => {
+    const { cluster, policy, plan } = scene(nodes);
+    const { view } = cluster;
+    const pending = plan({ isLostOnly: true }).slots;
+    const target = { id: "n3.data", nodeId: "n3", name: "data", hostname: "host-n3", users: [] };
+    cluster.apply(
+      [{ type: "create", table: "volume", object: { ...target, stale: { reason: "incomplete" } } }],
+      1,
+    );
+    const details = {
+      kind: "restore" as const,
+      serviceId: "db",
+      serviceName: "db",
+      policy,
+      pending,
+      results: [],
+    };
+    expect(
+      cluster.apply(
+        pending.flatMap((slot) => completeSlot(view, details, slot)),
+        2,
+      ),
+    ).toBe(0);
+    expect(view.service("db")?.slots?.[1]?.nodeId).toBe("n3");
+    expect(view.volume("n1.data")?.stale).toEqual({ reason: "moved", movedTo: "host-n3" });
+    expect(view.volume("n3.data")?.stale).toBeUndefined();
+    expect(view.volume("n3.data")).toMatchObject({
+      users: [{ serviceName: "db", slot: 1 }],
+      lastBackup: { snapshotId: "22222222" },
+    });
+  },
+);

@@ -1,0 +1,82 @@
+import { afterEach, expect, test } from "bun:test";
+import { pino } from "pino";
+import {
+  type SendReport,
+  startVolumeReporter,
+} from "../../../../../agent/features/volumes/inventory/reporter.ts";
+import { ClusterError } from "../../../../../core/errors.ts";
+import type { VolumeReport } from "../../../../../core/volumes/reports.ts";
+import { waitFor } from "../../../../../scripts/lab/command.ts";
+
+let stop = () => {};
+afterEach(() => stop());
+
+function start(respond: (count: number) => Awaited<ReturnType<SendReport>>) {
+  const engine = { names: ["data"], isDown: false, listings: 0 };
+  const sent: VolumeReport[] = [];
+  const getJson = async (path: string) => {
+    if (path === "/info") return { ID: "engine", Name: "h1" };
+    engine.listings += 1;
+    if (engine.isDown) throw new ClusterError("unavailable", "the engine is down");
+    return {
+      Volumes: engine.names.map((Name) => ({ Name, Driver: "local", Mountpoint: "/none" })),
+    };
+  };
+  const send: SendReport = async (report) => respond(sent.push(report));
+  const log = pino({ level: "silent" });
+  const reporter = startVolumeReporter({
+    engine: { getJson },
+    session: () => ({ nodeId: "n1", send }),
+    log,
+  });
+  stop = reporter.stop;
+  const untilSent = (count: number) => waitFor(`report ${count}`, () => sent.length >= count);
+  const untilListed = (count: number) =>
+    waitFor(`listing ${count}`, () => engine.listings >= count);
+  return { engine, sent, reporter, untilSent, untilListed };
+}
+
+test("sends a report after a change and in a new session, but not for an unchanged list", async () => {
+  const { engine, sent, reporter, untilSent, untilListed } = start((index) => ({
+    index,
+    kept: [],
+  }));
+  reporter.sessionOpened();
+  await untilSent(1);
+  reporter.volumesChanged();
+  await untilListed(2);
+  engine.names = [];
+  reporter.volumesChanged();
+  await untilSent(2);
+  reporter.sessionOpened();
+  await untilSent(3);
+  expect(sent.map(({ volumes, listedAfter }) => [volumes.length, listedAfter])).toEqual([
+    [1, 0],
+    [0, 1],
+    [0, 2],
+  ]);
+});
+
+test("sends nothing while the engine is down, and reports once it is back", async () => {
+  const { engine, sent, reporter, untilSent, untilListed } = start((index) => ({
+    index,
+    kept: [],
+  }));
+  engine.isDown = true;
+  reporter.sessionOpened();
+  await untilListed(2);
+  expect(sent).toEqual([]);
+  engine.isDown = false;
+  await untilSent(1);
+  expect(sent[0]?.volumes).toEqual([{ name: "data" }]);
+});
+
+test("retries until the feature level has risen, and until the record of a deleted volume is gone", async () => {
+  const { sent, reporter, untilSent } = start((count) => {
+    if (count === 1) throw new ClusterError("failed-precondition", "the level is too low");
+    return { index: 10 * count, kept: count === 2 ? ["deleted"] : [] };
+  });
+  reporter.sessionOpened();
+  await untilSent(3);
+  expect(sent.map(({ listedAfter }) => listedAfter)).toEqual([0, 0, 20]);
+});

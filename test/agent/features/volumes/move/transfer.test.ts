@@ -1,0 +1,175 @@
+/** Transfers between two directories with the real rsync, over loopback streams. A table replaces the engines. */
+import { afterEach, beforeEach, expect, test } from "bun:test";
+import { once } from "node:events";
+import { mkdirSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
+import { type AddressInfo, connect, createServer, type Server } from "node:net";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import type { Engine } from "../../../../../agent/platform/engine/client.ts";
+import { TASK_ID_LABEL } from "../../../../../agent/platform/host/engine-labels.ts";
+import { createNodeCalls } from "../../../../../agent/features/volumes/move/node-calls.ts";
+import type { CopyOptions } from "../../../../../agent/features/volumes/move/nodes.ts";
+import { createRemoteNodes } from "../../../../../agent/features/volumes/move/remote-nodes.ts";
+import {
+  callOverStream,
+  serveCall,
+} from "../../../../../agent/features/volumes/move/stream-call.ts";
+import { run, waitFor } from "../../../../../scripts/lab/command.ts";
+
+const TRANSFER = { sourceId: "source", targetId: "target", name: "data" };
+const NEVER = new AbortController().signal;
+
+let dir: string;
+let options: Record<string, string>;
+let containers: Record<string, object[]>;
+const servers = new Map<string, Server>();
+const sh = (script: string) => run(["sh", "-ec", `cd "$1"; ${script}`, "sh", dir]);
+
+beforeEach(async () => {
+  dir = mkdtempSync(join(tmpdir(), "shoal-move-"));
+  options = {};
+  containers = {};
+  mkdirSync(join(dir, "volumes"));
+  for (const node of ["source", "target"]) {
+    const Mountpoint = join(dir, node);
+    mkdirSync(Mountpoint);
+    const engine: Engine = {
+      request: async () => Response.json({ Driver: "local", Mountpoint, Options: options }),
+      getJson: async (path) =>
+        path === "/info" ? { DockerRootDir: dir } : (containers[node] ?? []),
+      version: () => expect.unreachable(),
+    };
+    const handle = createNodeCalls({ engine, ensureImage: async () => {} });
+    const server = createServer((socket) => serveCall(socket, handle)).listen(0, "127.0.0.1");
+    await once(server, "listening");
+    servers.set(node, server);
+  }
+});
+afterEach(() => {
+  for (const server of servers.values()) server.close();
+  rmSync(dir, { recursive: true });
+});
+
+function leader(term = 1) {
+  const nodes = createRemoteNodes({
+    term,
+    hostnameOf: (nodeId) => nodeId,
+    openAuth: (stored) => stored,
+    handlerOf: (nodeId) => (call, pipes, signal) => {
+      const { port } = (servers.get(nodeId) ?? expect.unreachable()).address() as AddressInfo;
+      return callOverStream(connect(port, "127.0.0.1"), call, pipes, signal);
+    },
+  });
+  const defaults = { isFinal: true, isChecksummed: false, onBytes: () => {} };
+  return {
+    inspect: (name = "data") => nodes.inspect({ nodeId: "source", name }, NEVER),
+    copy: (pass: Partial<CopyOptions> = {}, signal = NEVER) =>
+      nodes.copy(TRANSFER, { ...defaults, ...pass }, signal),
+    verify: (sinceMs = 0) => nodes.verify(TRANSFER, sinceMs, NEVER),
+  };
+}
+
+/** Holds the target's lock, as a receiver that a killed agent left behind does, and returns the release function. */
+async function holdLock(): Promise<() => Promise<unknown>> {
+  const command = ["flock", join(dir, "target"), "sh", "-c", "echo held; cat"];
+  const holder = Bun.spawn(command, { stdin: "pipe" });
+  await holder.stdout.getReader().read();
+  return async () => Promise.all([holder.stdin.end(), holder.exited]);
+}
+
+/** Waits until a receiver is queued for the target's lock. */
+async function awaitReceiver(isWaiting: boolean): Promise<void> {
+  const inode = await sh("stat -c %i target");
+  const queued = new RegExp(`-> FLOCK.*:${inode} `);
+  await waitFor(
+    "the receiver",
+    () => queued.test(readFileSync("/proc/locks", "utf8")) === isWaiting,
+  );
+}
+
+test("an empty volume is copied and verified", async () => {
+  await leader().copy();
+  expect(await leader().verify()).toBeUndefined();
+});
+
+test("the final pass adds, changes and deletes files, and only sends the difference", async () => {
+  await sh("cd source; head -c 20M /dev/urandom > big; mkdir d; echo 1 > d/f; ln big link");
+  expect((await leader().inspect()).volume?.apparentBytes).toBe(20 * 2 ** 20 + 2);
+  const sinceMs = await leader().copy({ isFinal: false });
+  await sh("cd source; echo more >> big; rm -r d; echo file > d");
+  expect(await leader().verify(sinceMs)).toBeString();
+  let sentBytes = 0;
+  await leader().copy({ onBytes: (count) => void (sentBytes += count) });
+  expect(sentBytes).toBeWithin(1, 2 ** 20);
+  expect(await leader().verify(sinceMs)).toBeUndefined();
+  await sh("diff -r source target; test target/big -ef target/link");
+});
+
+test("verification finds a change that kept the file's size and time, and checksums repair it", async () => {
+  await sh("mkdir source/d; echo old > source/d/f");
+  const sinceMs = await leader().copy({ isFinal: false });
+  await sh("echo new > source/d/f; touch -r target/d/f source/d/f");
+  await leader().copy();
+  expect(await leader().verify(sinceMs)).toContain("other contents");
+  await leader().copy({ isChecksummed: true });
+  expect(await leader().verify(sinceMs)).toBeUndefined();
+  expect(await sh("cat target/d/f")).toBe("new");
+});
+
+test.each(["chmod 600 f", "touch -d @1 f", "ln -sfn b link", "touch .extra"])(
+  "verification finds %s on the target",
+  async (change) => {
+    await sh("cd source; echo 1 > f; ln -s a link");
+    await leader().copy();
+    await sh(`cd target; ${change}`);
+    expect(await leader().verify(Date.now() + 5_000)).toBeString();
+  },
+);
+
+test("a task may use the source only in the first pass, and never the target", async () => {
+  const task = [{ Names: ["/db.1"], Labels: { [TASK_ID_LABEL]: "t" } }];
+  containers = { source: task };
+  await leader().copy({ isFinal: false });
+  expect(await leader().copy().catch(String)).toContain("node source: task db.1 still uses");
+  expect(await leader().verify().catch(String)).toContain("node source: task db.1 still uses");
+  containers = { target: task };
+  expect(await leader().copy({ isFinal: false }).catch(String)).toContain("node target: task db.1");
+});
+
+test("a volume with driver options, and a name that is a path, are refused", async () => {
+  expect(await leader().inspect("../info").catch(String)).toContain(
+    "invalid value for request.name",
+  );
+  options = { device: "/srv", o: "bind" };
+  expect(await leader().inspect().catch(String)).toContain("has driver options");
+});
+
+test("a new leader stops its predecessor's transfer, and later calls of that leader are refused", async () => {
+  const release = await holdLock();
+  const old = leader(1).copy().catch(String);
+  await awaitReceiver(true);
+  const current = leader(2).copy();
+  expect(await old).toContain("a newer transfer has taken over");
+  await release();
+  await current;
+  expect(await leader(1).copy().catch(String)).toContain("former leader");
+});
+
+test("an aborted transfer leaves no process behind, and has written nothing while the lock was held", async () => {
+  await sh("echo 1 > source/f");
+  const release = await holdLock();
+  const abort = new AbortController();
+  const copying = leader().copy({}, abort.signal).catch(String);
+  await awaitReceiver(true);
+  abort.abort(new Error("cancelled"));
+  expect(await copying).toContain("cancelled");
+  await awaitReceiver(false);
+  await release();
+  expect(await sh("ls target")).toBe("");
+});
+
+test("a call that is aborted while its stream opens fails without an unhandled rejection", async () => {
+  const signal = AbortSignal.abort(new Error("cancelled"));
+  expect(await leader().copy({}, signal).catch(String)).toContain("cancelled");
+  await leader().copy();
+});

@@ -1,0 +1,167 @@
+import { describe, expect, test } from "bun:test";
+import { awaitedPorts, listenWait } from "../../../../agent/runtime/reconciler/listening.ts";
+import { listenProblem } from "../../../../core/objects/listen.ts";
+import type { ObservedContainer } from "../../../../agent/runtime/reconciler/observed.ts";
+import { createPortWatch } from "../../../../agent/runtime/reconciler/port-watch.ts";
+import { stepTask, type TaskRecord } from "../../../../agent/runtime/reconciler/task-step.ts";
+import type { PortSeen, Task } from "../../../../core/objects/task.ts";
+import { aContainer, aTask } from "./wanted.ts";
+
+const START_MS = 1_000_000;
+const DAY_MS = 86_400_000;
+
+const published = (...names: string[]) =>
+  names.map((name) => {
+    const [port, Protocol = "tcp"] = name.split("/");
+    return { Protocol, TargetPort: Number(port), PublishedPort: 8_000, PublishMode: "ingress" };
+  });
+const web = (set: Partial<Task> = {}) => aTask("t1", { ports: published("80"), ...set });
+const started = (set: Partial<ObservedContainer> = {}) =>
+  aContainer({ startedAtMs: START_MS, openPorts: [], ...set });
+
+describe("awaitedPorts()", () => {
+  const table: [string, Task, Partial<ObservedContainer>, string[]][] = [
+    [
+      "published ports, those of TCP first",
+      web({ ports: published("53/udp", "443", "80", "80") }),
+      {},
+      ["80/tcp", "443/tcp", "53/udp"],
+    ],
+    [
+      "the ports of HTTP routes",
+      web({ serviceLabels: { "shoal.ingress.host": "a,b", "shoal.ingress.port": "3000" } }),
+      {},
+      ["80/tcp", "3000/tcp"],
+    ],
+    ["none for SCTP", web({ ports: published("9/sctp") }), {}, []],
+    ["any port of a container that others can call", aTask("t1"), {}, ["any"]],
+    ["none on the default bridge", aTask("t1"), { dockerNetworks: ["bridge"] }, []],
+    ["none on the host's network", web(), { dockerNetworks: ["host"] }, []],
+    ["none with a healthcheck", web(), { health: "healthy" }, []],
+    ["none for a job", web({ jobIteration: 1 }), {}, []],
+    ["none for a plugin", web(), { pid: 0 }, []],
+    [
+      "some of a whole range",
+      web({ ports: published(...Array.from({ length: 900 }, (_, i) => `${i + 1}`)) }),
+      {},
+      Array.from({ length: 16 }, (_, i) => `${i + 1}/tcp`),
+    ],
+  ];
+  test.each(table)("%s", (_name, task, container, expected) => {
+    expect(awaitedPorts(task, started(container))).toEqual(expected);
+  });
+});
+
+describe("listenWait()", () => {
+  /** Returns how many seconds after its start the task is waited for. */
+  const waited = (task: Task, container: Partial<ObservedContainer> = {}) => {
+    const wait = listenWait(task, started(container), START_MS);
+    return wait === undefined ? 0 : (wait.untilMs - START_MS) / 1_000;
+  };
+  const before = (port: string, isOpen: boolean): PortSeen[] => [{ port, isOpen }];
+
+  test("ends when all published ports are open", () => {
+    const task = web({ ports: published("80", "443") });
+    expect(waited(task, { openPorts: ["80/tcp"] })).toBe(5);
+    expect(waited(task, { openPorts: ["443/tcp", "80/tcp"] })).toBe(0);
+  });
+
+  test("is long if the previous task listened, and zero if it never did", () => {
+    expect(waited(web({ portsSeenBefore: before("80/tcp", true) }))).toBe(60);
+    expect(waited(web({ portsSeenBefore: before("80/tcp", false) }))).toBe(0);
+    expect(waited(aTask("t1"))).toBe(1);
+    expect(waited(aTask("t1", { portsSeenBefore: before("any", true) }))).toBe(60);
+    expect(waited(aTask("t1", { portsSeenBefore: before("any", false) }))).toBe(0);
+  });
+
+  test("is always short for UDP ports", () => {
+    const ports = published("53/udp");
+    expect(waited(web({ ports, portsSeenBefore: before("53/udp", true) }))).toBe(5);
+  });
+
+  test("follows the shoal.listen label", () => {
+    const labelled = (text: string) => web({ serviceLabels: { "shoal.listen": text } });
+    expect(waited(labelled("2m"))).toBe(120);
+    expect(waited(labelled("none"))).toBe(0);
+    expect(listenProblem({ "shoal.listen": "2m" })).toBeUndefined();
+    expect(listenProblem({ "shoal.listen": "soon" })).toStartWith('label shoal.listen: "soon"');
+    expect(listenProblem({ "shoal.listen": "2h" })).toContain("at most 1h");
+  });
+
+  test("ends if the clock is set back or the ports cannot be read", () => {
+    expect(listenWait(web(), started(), START_MS - DAY_MS)).toBeUndefined();
+    const { openPorts: _, ...unseen } = started();
+    expect(listenWait(web(), unseen, START_MS)).toBeUndefined();
+  });
+});
+
+/** Simulates a task whose program starts listening `opensAtMs` after its start. */
+function follow(task: Task, opensAtMs: number, durationMs: number) {
+  let lookCount = 0;
+  let nowMs = START_MS;
+  const watch = createPortWatch(() => {
+    lookCount += 1;
+    return nowMs - START_MS >= opensAtMs ? ["80/tcp"] : [];
+  });
+  let record: TaskRecord = { status: { state: "starting", atMs: START_MS, message: "starting" } };
+  let runningAtMs: number | undefined;
+  const errors = new Set<string>();
+  while (nowMs < START_MS + durationMs) {
+    const tasks = new Map([["t1", task]]);
+    const containers = new Map([["t1", aContainer({ startedAtMs: START_MS })]]);
+    const looked = watch.poll(containers, tasks, new Map([["t1", record]]), nowMs);
+    const container = looked.containers.get("t1");
+    const { step, wakeAtMs } = stepTask("t1", {
+      task,
+      record,
+      container,
+      wantedDockerNetworks: [],
+      missingDockerNetworks: [],
+      nowMs,
+    });
+    if (step?.type === "report") record = step.record;
+    if (record.status.state === "running") runningAtMs ??= nowMs - START_MS;
+    if (record.status.err) errors.add(record.status.err);
+    // Like the real loop, run a pass at least every 10 s.
+    const wakes = [nowMs + 10_000, wakeAtMs ?? Infinity, looked.wakeAtMs ?? Infinity];
+    nowMs = Math.max(nowMs + 5, Math.min(...wakes));
+  }
+  return { runningAtMs, lookCount, record, errors: [...errors] };
+}
+
+describe("a starting task", () => {
+  test("becomes running soon after it listens, and polling stops", () => {
+    const { runningAtMs, lookCount, record, errors } = follow(web(), 3_000, DAY_MS);
+    expect(runningAtMs).toBeGreaterThanOrEqual(3_000);
+    expect(runningAtMs).toBeLessThan(3_700);
+    expect(lookCount).toBeLessThan(40);
+    expect(record.status).toMatchObject({ portsSeen: [{ port: "80/tcp", isOpen: true }] });
+    expect(errors).toEqual([]);
+  });
+
+  test("reports isAwaitingPorts at once, and clears it when it is running", () => {
+    expect(follow(web(), 3_000, 1).record.status.isAwaitingPorts).toBeTrue();
+    expect(follow(web(), 3_000, 10_000).record.status.isAwaitingPorts).toBeUndefined();
+  });
+
+  test("reports the awaited ports until it is running", () => {
+    const task = web({ portsSeenBefore: [{ port: "80/tcp", isOpen: true }] });
+    const { runningAtMs, record, errors } = follow(task, 30_000, 60_000);
+    expect(runningAtMs).toBeGreaterThanOrEqual(30_000);
+    expect(errors).toEqual(["not listening on 80/tcp yet"]);
+    expect(record.status.err).toBeUndefined();
+  });
+
+  test("that never listens becomes running after the timeout, with few polls", () => {
+    const { runningAtMs, lookCount, record } = follow(web(), Infinity, DAY_MS);
+    expect(runningAtMs).toBe(5_000);
+    expect(lookCount).toBeLessThan(100);
+    expect(record.status.portsSeen).toEqual([{ port: "80/tcp", isOpen: false }]);
+  });
+
+  test("that listens only after the timeout is still recorded as listening", () => {
+    const { runningAtMs, record } = follow(web(), 40_000, 120_000);
+    expect(runningAtMs).toBe(5_000);
+    expect(record.status.portsSeen).toEqual([{ port: "80/tcp", isOpen: true }]);
+  });
+});

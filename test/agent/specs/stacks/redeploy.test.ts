@@ -1,0 +1,74 @@
+/** Plans of Compose files against services that already exist. */
+import { expect, test } from "bun:test";
+import { composeToModel } from "../../../../agent/specs/stacks/compose/compose.ts";
+import type { StackModel } from "../../../../agent/specs/stacks/compose/model.ts";
+import { createFakePorts } from "../../api/fake-ports.ts";
+import { planModel } from "../../client/project/plan-project.ts";
+import { compose, fileOf } from "./compose/compose-of.ts";
+
+async function deployed(model: StackModel) {
+  const ports = createFakePorts("/nowhere");
+  await ports.propose(planModel(ports, "s", model).actions);
+  return ports;
+}
+
+test("an omitted replica count is kept in a project, and reset with a warning in a stack", async () => {
+  const ports = await deployed(compose(fileOf("scale: 3")).model);
+  expect(planModel(ports, "s", compose(fileOf("")).model).warnings).toEqual([
+    expect.stringContaining("service s_web goes from 3 replicas to 1"),
+  ]);
+  const files = [{ name: "a", text: fileOf("user: me") }];
+  const project = { Files: ["a"], Profiles: [], Paths: {} };
+  const { model } = composeToModel({ stack: "s", files, env: {}, contents: {}, project });
+  await ports.propose(planModel(ports, "s", model).actions);
+  expect(ports.rows.serviceByName("s_web")?.spec.Mode).toEqual({ Replicated: { Replicas: 3 } });
+  expect(ports.rows.stackByName("s")?.revisions.at(-1)?.model.services[0]?.Mode).toEqual({
+    Replicated: {},
+  });
+});
+
+test("secrets and configs with the names that docker stack deploy gives are reused until their data changes", async () => {
+  // With digests, a-0 sorts before a.
+  const modelOf = (name: (key: string) => string, PASSWORD: string) =>
+    compose(
+      fileOf(
+        "configs: [a, a-0]\nsecrets: [p]",
+        `configs: {a: {content: x${name("a")}}, a-0: {content: y${name("a-0")}}}\nsecrets: {p: {environment: PASSWORD${name("p")}}}`,
+      ),
+      { env: { PASSWORD } },
+    ).model;
+  const ports = await deployed(modelOf((key) => `, name: s_${key}`, "1"));
+  const changesTo = (password: string) =>
+    planModel(
+      ports,
+      "s",
+      modelOf(() => "", password),
+    )
+      .changes.filter(({ action }) => action !== "keep")
+      .map(({ action, kind }) => `${action} ${kind}`);
+  expect(changesTo("1")).toEqual([]);
+  expect(changesTo("2")).toEqual(["create secret", "update service"]);
+});
+
+test.each([
+  [[fileOf("volumes: ['./data:/data']")], "./data is the path /app/data on the node"],
+  [[fileOf("command: a && b")], "would split the command differently"],
+  [
+    [fileOf("networks: {default: {aliases: [a]}}"), fileOf("networks: {default: {aliases: [b]}}")],
+    "would merge the files to a different value",
+  ],
+])("a stack warns where Compose would read %j differently", (texts, warning) => {
+  expect(compose(texts, { env: { PWD: "/app" } }).warnings).toEqual([
+    expect.stringContaining(warning),
+  ]);
+});
+
+test("!reset without an earlier value sets nothing, and devices are merged by target", () => {
+  const { model } = compose([
+    fileOf("devices: ['/dev/a:/dev/z']"),
+    fileOf("devices: ['/dev/b:/dev/z']\nenvironment: {A: !reset null}"),
+  ]);
+  const { Env, Shoal } = model.services[0]?.TaskTemplate.ContainerSpec ?? {};
+  expect(Env).toBeUndefined();
+  expect(Shoal?.Devices).toMatchObject([{ PathOnHost: "/dev/b" }]);
+});

@@ -1,0 +1,224 @@
+/** Alerts for real failures, as three managers report them. */
+import { beforeAll, expect, test } from "bun:test";
+import type { HealthReport, RootAlert } from "../../../agent/features/monitoring/health/alert.ts";
+import {
+  buildCommit,
+  commitObstacle,
+  LATEST_RELEASED_COMMIT,
+} from "../../../scripts/build-commit.ts";
+import { waitAtMost } from "../../../scripts/lab/command.ts";
+import type { Host } from "../../../scripts/lab/host.ts";
+import { DEFAULT_BINARY } from "../../../scripts/lab/lab.ts";
+import { describeLab, formSwarm, type Lab, waitFor } from "../support/lab.ts";
+import { scaledDetectionMs } from "../support/swarm.ts";
+
+const POLL_MS = 200;
+const CRASH = ["sh", "-c", "sleep 2; exit 1"];
+
+let lab: Lab;
+/** The manager that the tests keep running. */
+let observer: Host;
+const docker = (line: string, ...more: string[]) => observer.docker(...line.split(" "), ...more);
+const create = (name: string, flags: string, ...command: string[]) =>
+  docker(
+    `service create -d --no-resolve-image --restart-delay 1s --name ${name} ${flags} lab:latest`,
+    ...command,
+  );
+
+async function get<T>(path: string): Promise<T> {
+  const response = await fetch(`http://shoal/shoal/v1/${path}`, { unix: observer.agentSocket() });
+  return (await response.json()) as T;
+}
+const report = () => get<HealthReport>("alerts");
+const summary = ({ kind, subject }: Omit<RootAlert, "consequences">) => `${kind} ${subject.name}`;
+const untilAlert = (text: string) =>
+  waitAtMost(120_000, `the alert ${text}`, async () =>
+    (await report()).alerts.find((alert) => summary(alert) === text),
+  );
+const untilHealthy = () =>
+  waitAtMost(120_000, "no alerts and no unknown checks", async () => {
+    const { alerts, unknown } = await report();
+    return alerts.length + unknown.length === 0;
+  });
+const untilRunning = (name: string, replicas: string) =>
+  waitFor(`${name} to have ${replicas}`, async () =>
+    (await docker(`service ls -f name=${name} --format {{.Replicas}}`)).includes(replicas),
+  );
+
+/** Returns the root alerts of every poll during `run`, without repetitions. */
+async function rootsDuring(run: () => Promise<unknown>): Promise<string[]> {
+  const seen: string[] = [];
+  const done = new AbortController();
+  const poll = async () => {
+    while (!done.signal.aborted) {
+      const roots = (await report()).alerts.map(summary).join(", ");
+      if (roots !== seen.at(-1)) seen.push(roots);
+      await Bun.sleep(POLL_MS);
+    }
+    const roots = (await report()).alerts.map(summary).join(", ");
+    if (roots !== seen.at(-1)) seen.push(roots);
+  };
+  await Promise.all([poll(), run().finally(() => done.abort())]);
+  return seen;
+}
+
+describeLab("alerts", { agents: true, isFullOnly: true }, (made) => {
+  beforeAll(async () => {
+    lab = made();
+    observer = lab.host(3);
+    await formSwarm(lab, "manager", "manager");
+  });
+
+  test("normal operation raises no alert", async () => {
+    const roots = await rootsDuring(async () => {
+      await create("web", "--replicas 3 --update-monitor 3s --update-failure-action rollback");
+      await create("db", "--constraint node.hostname==h1 -l shoal.stateful=true");
+      await create("once", "--mode replicated-job", "true");
+      await create("setup", "--restart-condition on-failure", "true");
+      await create("off", "--replicas 0");
+      await untilRunning("web", "3/3");
+      await docker("service update --no-resolve-image --env-add A=1 web");
+      await docker("service update -d --no-resolve-image --entrypoint false web");
+      await waitFor(
+        "the rollback",
+        async () =>
+          (await docker("service inspect -f {{.UpdateStatus.State}} web")) === "rollback_completed",
+      );
+      await docker("node update --availability drain h2");
+      await waitFor("h2 to be empty", async () => (await lab.host(2).engine("ps", "-q")) === "");
+      await untilRunning("web", "3/3");
+      await docker("node update --availability active h2");
+    });
+    expect(roots).toEqual([""]);
+    await untilHealthy();
+    const { stdout, code } = await observer.tryRun(["shoal", "alerts", "--exit-code"]);
+    expect([stdout.trim(), code]).toEqual(["No alerts.", 0]);
+  });
+
+  test("powering off the leader gives one root alert, which ends when the host returns", async () => {
+    const leader = lab.host(1);
+    const roots = await rootsDuring(async () => {
+      await leader.powerOff();
+      const offAtMs = performance.now();
+      const alert = await untilAlert("node-down h1");
+      expect(performance.now() - offAtMs).toBeLessThan(scaledDetectionMs(15_000));
+      expect(alert.consequences.map(summary)).toContain("service-unavailable db");
+      expect(alert.consequences.map(summary)).toContain("quorum-at-risk cluster");
+      const { stdout, code } = await lab.host(2).tryRun(["shoal", "alerts", "--exit-code"]);
+      expect(stdout).toMatch(/h1 is down.*\n.*└ db is not running/);
+      expect(code).toBe(3);
+      expect(
+        await observer.run([
+          "curl",
+          "-s",
+          "--unix-socket",
+          observer.agentSocket(),
+          "http://shoal/shoal/v1/metrics",
+        ]),
+      ).toContain('shoal_alerts{kind="node-down",severity="critical"} 1');
+      // Long enough for the manager's absence from Raft and a pending task to become alerts of their own.
+      await Bun.sleep(35_000);
+      await leader.powerOn();
+      await leader.startDockerd();
+      await leader.startAgent();
+      await untilRunning("db", "1/1");
+      await untilHealthy();
+    });
+    expect(roots).toEqual(["", "node-down h1", ""]);
+  });
+
+  test("a stopped engine is the cause of its services' alerts", async () => {
+    const roots = await rootsDuring(async () => {
+      await lab.host(1).stopDockerd();
+      const alert = await untilAlert("engine-down h1");
+      expect(alert.consequences.map(summary)).toContain("service-unavailable db");
+      await lab.host(1).startDockerd();
+      await untilHealthy();
+    });
+    expect(roots).toEqual(["", "engine-down h1", ""]);
+  });
+
+  test("a crash loop does not flap", async () => {
+    await create("crash", "--replicas 1", ...CRASH);
+    const alert = await untilAlert("crash-loop crash");
+    expect(alert).toMatchObject({
+      severity: "critical",
+      reason: expect.stringContaining("non-zero exit (1)"),
+    });
+    expect(await rootsDuring(() => Bun.sleep(12_000))).toEqual(["crash-loop crash"]);
+    await docker("service scale -d crash=0");
+    await untilHealthy();
+  });
+
+  test("an OOM kill is reported with the limit", async () => {
+    await create("hungry", "--limit-memory 16M", "tail", "/dev/zero");
+    expect((await untilAlert("oom-kill hungry")).reason).toContain("OOM killed (limit 16 MiB)");
+    await docker("service rm hungry");
+    await untilHealthy();
+  });
+
+  test("a failed job's alert lasts until a later run succeeds", async () => {
+    await create(
+      "report",
+      "--mode replicated-job --restart-condition none",
+      "sh",
+      "-c",
+      "sleep 3; exit ${CODE:-7}",
+    );
+    expect((await untilAlert("job-failed report")).reason).toContain("non-zero exit (7)");
+    await docker("service update -d --no-resolve-image --env-add CODE=0 report");
+    expect((await report()).alerts.map(summary)).toEqual(["job-failed report"]);
+    await untilHealthy();
+  });
+
+  test("a failed deployment is the cause of its services' alerts", async () => {
+    const input = `services: {app: {image: "lab:latest", command: ["false"], deploy: {restart_policy: {delay: 1s}}}}`;
+    const deploy = "shoal stack deploy shop --resolve-image never -c -";
+    await observer.tryRun(["sh", "-c", `echo '${input}' | ${deploy}`]);
+    const alert = await untilAlert("deployment-failed shop_app");
+    expect(alert.consequences.map(summary)).toEqual(["crash-loop shop_app"]);
+    await docker("service rm shop_app");
+    await untilHealthy();
+  });
+
+  test("without a quorum, the last manager says so", async () => {
+    await Promise.all([lab.host(1).killAgent("SIGKILL"), lab.host(2).killAgent("SIGKILL")]);
+    const alert = await untilAlert("quorum-lost cluster");
+    expect(alert.consequences.map(summary)).toEqual(["node-down h1", "node-down h2"]);
+    expect((await report()).unknown).toMatchObject([
+      { reason: expect.stringContaining("no leader") },
+    ]);
+  });
+});
+
+const obstacle = await commitObstacle(LATEST_RELEASED_COMMIT);
+describeLab(
+  "alerts of the released version",
+  { hosts: 2, isFullOnly: true, ...(obstacle ? { obstacle } : {}) },
+  (made) => {
+    test("a new client evaluates an old manager's overview", async () => {
+      lab = made();
+      observer = lab.host(1);
+      const released = await buildCommit(LATEST_RELEASED_COMMIT);
+      for (const host of lab.hosts) {
+        await host.install(released);
+        await host.startAgent();
+      }
+      await formSwarm(lab, "worker");
+      await create("db", "--constraint node.hostname==h2");
+      await create("once", "--mode replicated-job --constraint node.hostname==h1", "true");
+      await create("crash", "--constraint node.hostname==h1", "false");
+      await untilRunning("db", "1/1");
+      await lab.host(2).powerOff();
+      const { alerts, unknown } = await waitFor("two alerts", async () => {
+        const found = JSON.parse(
+          await observer.run([DEFAULT_BINARY, "alerts", "--json"]),
+        ) as HealthReport;
+        return found.alerts.length >= 2 && found;
+      });
+      expect(alerts.map(summary)).toEqual(["node-down h2", "crash-loop crash"]);
+      expect(alerts[0]?.consequences.map(summary)).toEqual(["service-unavailable db"]);
+      expect(unknown.flatMap(({ kinds }) => kinds)).toContain("backup-overdue");
+    });
+  },
+);

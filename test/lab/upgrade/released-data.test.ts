@@ -1,0 +1,212 @@
+/**
+ * The current binary opens the data directories and backups that each release wrote, with and without autolock.
+ * Every host is a single-node cluster for one combination, and the hosts go through the stages in parallel.
+ */
+import { beforeAll, expect, test } from "bun:test";
+import { STATE_REBUILD_MESSAGE } from "../../../agent/manager/manager.ts";
+import {
+  buildCommit,
+  commitObstacle,
+  LATEST_RELEASED_COMMIT,
+  RELEASED_COMMIT,
+} from "../../../scripts/build-commit.ts";
+import type { Host } from "../../../scripts/lab/host.ts";
+import { IMAGE } from "../../../scripts/lab/image.ts";
+import { DEFAULT_BINARY } from "../../../scripts/lab/lab.ts";
+import { type Registry, startRegistry } from "../../../scripts/lab/registry.ts";
+import { describeLab, waitFor } from "../support/lab.ts";
+
+const CASES = [RELEASED_COMMIT, LATEST_RELEASED_COMMIT].flatMap((commit) =>
+  [false, true].map((autolock) => ({ commit, autolock })),
+);
+const DATA_DIR = "/var/lib/shoal";
+const BACKUP = "/var/lib/cluster.backup";
+const PASSPHRASE_FILE = "/var/lib/passphrase";
+const SECRET = "swordfish";
+const CONFIG = "listen 80";
+
+type Cluster = (typeof CASES)[number] & {
+  host: Host;
+  /** Values that the release reported, for comparison after the upgrade. */
+  written: Awaited<ReturnType<typeof readCredentials>>;
+  /** Undefined for the first release, which has no event log. */
+  events: unknown[] | undefined;
+};
+
+const obstacle =
+  (await commitObstacle(RELEASED_COMMIT)) ?? (await commitObstacle(LATEST_RELEASED_COMMIT));
+const labOptions = { hosts: CASES.length, tools: ["docker-registry"] };
+
+describeLab("data written by releases", { ...labOptions, ...(obstacle && { obstacle }) }, (lab) => {
+  let registry: Registry;
+  let clusters: Cluster[];
+
+  /** Runs one stage on every cluster and reports all failures, each with its case. */
+  const onEach = async (stage: (cluster: Cluster) => Promise<void>) => {
+    const failures = await Promise.all(
+      clusters.map((cluster) =>
+        stage(cluster).then(
+          () => [],
+          (error) => [`${cluster.commit}, autolock ${cluster.autolock}: ${String(error)}`],
+        ),
+      ),
+    );
+    expect(failures.flat()).toEqual([]);
+  };
+
+  beforeAll(async () => {
+    registry = await startRegistry(lab());
+    for (const commit of [RELEASED_COMMIT, LATEST_RELEASED_COMMIT]) await buildCommit(commit);
+    clusters = await Promise.all(
+      CASES.map((one, index) => writeWithRelease(lab().host(index + 1), one, registry)),
+    );
+  });
+
+  test("opens the data directory and decrypts secrets, credentials and events", () =>
+    onEach(async (cluster) => {
+      const { host, events } = cluster;
+      await host.install(DEFAULT_BINARY);
+      await startAndUnlock(cluster);
+      await expectContent(cluster, registry);
+      if (events) expect(await readEvents(host)).toEqual(expect.arrayContaining(events));
+      // An unreadable state.db or node.db is rebuilt rather than fatal, so look for the traces of a rebuild.
+      expect(host.agentLog()).not.toContain(STATE_REBUILD_MESSAGE);
+      expect(host.agentLog()).not.toContain("Failed to decrypt");
+      expect(await host.run(["find", DATA_DIR, "-name", "*.broken"])).toBe("");
+    }));
+
+  test("rebuilds the state from the release's Raft snapshot and log", () =>
+    onEach(async (cluster) => {
+      const { host } = cluster;
+      await host.killAgent();
+      await host.run(["sh", "-c", `rm ${DATA_DIR}/state/state.db*`]);
+      await startAndUnlock(cluster);
+      expect(await readCredentials(host, cluster.autolock)).toEqual(cluster.written);
+      expect(await host.docker("service", "ls", "--format", "{{.Name}}")).toBe("app");
+    }));
+
+  test("restores the release's backup", () =>
+    onEach(async (cluster) => {
+      const { host } = cluster;
+      const oldNodeId = await swarmInfo(host, "NodeID");
+      await host.docker("swarm", "leave", "--force");
+      await host.run(["shoal", "restore", BACKUP, "--passphrase-file", PASSPHRASE_FILE]);
+      await host.docker("node", "rm", "--force", oldNodeId);
+      await expectContent(cluster, registry);
+    }));
+});
+
+/** Creates a cluster with the released binary, fills it, backs it up and stops the agent. */
+async function writeWithRelease(
+  host: Host,
+  { commit, autolock }: (typeof CASES)[number],
+  registry: Registry,
+): Promise<Cluster> {
+  const docker = (line: string) => host.docker(...line.split(" "));
+  const image = imageOf(host, registry);
+  await host.install(await buildCommit(commit));
+  await host.startAgent();
+  await docker(`swarm init --autolock=${autolock}`);
+  await docker(
+    `login --username ${registry.user} --password ${registry.password} ${registry.address}`,
+  );
+  await host.engine("tag", IMAGE, image);
+  await host.engine("push", image);
+  await compactLogEarly(host);
+  await host.run(["docker", "secret", "create", "password", "-"], { stdin: SECRET });
+  await host.run(["docker", "config", "create", "settings", "-"], { stdin: CONFIG });
+  await docker(
+    `service create -d --name app --with-registry-auth --no-resolve-image --stop-grace-period 0s --secret password --config settings ${image}`,
+  );
+  await runningContainer(host);
+  // From here on only the credentials stored in the cluster can pull the image.
+  await docker(`logout ${registry.address}`);
+  // Keep the snapshot and the entries that follow it, so that a later rebuild reads the release's records.
+  await docker("swarm update --snapshot-interval 10000");
+  await docker("service update -d --label-add written-by=release app");
+
+  const written = await readCredentials(host, autolock);
+  // The backup of an autolocked cluster is encrypted with the unlock key.
+  const passphrase = written.unlockKey ?? "open sesame";
+  await host.run(["sh", "-c", `umask 077; cat > ${PASSPHRASE_FILE}`], { stdin: passphrase });
+  const flags = autolock ? [] : ["--passphrase-file", PASSPHRASE_FILE];
+  await host.run(["shoal", "backup", "--output", BACKUP, ...flags]);
+  const events = commit === RELEASED_COMMIT ? undefined : await readEvents(host);
+  if (events) expect(events).toContainEqual(expect.objectContaining({ name: "app" }));
+  await host.killAgent();
+  return { commit, autolock, host, written, events };
+}
+
+/** Makes Raft replace most of its log with a snapshot. The Docker CLI has no flag for the length of the kept tail. */
+async function compactLogEarly(host: Host): Promise<void> {
+  const unix = host.agentSocket();
+  const response = await fetch("http://lab/swarm", { unix });
+  // The agent's own response, whose shape the API tests check.
+  const { Version, Spec } = (await response.json()) as {
+    Version: { Index: number };
+    Spec: { Raft: object };
+  };
+  const Raft = { ...Spec.Raft, SnapshotInterval: 3, LogEntriesForSlowFollowers: 1 };
+  const updated = await fetch(`http://lab/swarm/update?version=${Version.Index}`, {
+    unix,
+    method: "POST",
+    headers: { "content-type": "application/json" },
+    body: JSON.stringify({ ...Spec, Raft }),
+  });
+  expect([updated.status, await updated.text()]).toEqual([200, ""]);
+}
+
+async function startAndUnlock({ host, autolock, written }: Cluster): Promise<void> {
+  await host.startAgent();
+  if (autolock) {
+    expect(await swarmInfo(host, "LocalNodeState")).toBe("locked");
+    await host.run(["docker", "swarm", "unlock"], { stdin: `${written.unlockKey}\n` });
+  }
+  await waitFor(`${host.name} to be a ready manager`, async () => {
+    const status = await host.docker("node", "ls", "--format", "{{.Status}} {{.ManagerStatus}}");
+    return status === "Ready Leader";
+  });
+}
+
+/** Starts a new task, which needs the decrypted secret and registry credentials. */
+async function expectContent(cluster: Cluster, registry: Registry): Promise<void> {
+  const { host, autolock, written } = cluster;
+  expect(await readCredentials(host, autolock)).toEqual(written);
+
+  const image = imageOf(host, registry);
+  // After a restore the task is rescheduled. Wait for it, or it could start late and be taken for the new one.
+  await runningContainer(host);
+  await host.docker("service", "scale", "-d", "app=0");
+  await waitFor("the old task to stop", async () => (await host.engine("ps", "-q")) === "");
+  await host.engine("rmi", "--force", image);
+  await host.docker("service", "scale", "-d", "app=1");
+  const container = await runningContainer(host);
+  expect(await host.engine("images", "-q", image)).not.toBe("");
+  expect(await host.engine("exec", container, "cat", "/run/secrets/password")).toBe(SECRET);
+  expect(await host.engine("exec", container, "cat", "/settings")).toBe(CONFIG);
+}
+
+const imageOf = (host: Host, registry: Registry) => `${registry.address}/${host.name}:1`;
+const swarmInfo = (host: Host, field: string) => host.docker("info", "-f", `{{.Swarm.${field}}}`);
+
+function runningContainer(host: Host): Promise<string> {
+  const filter = "label=com.docker.swarm.service.name=app";
+  return waitFor(
+    `a running task on ${host.name}`,
+    async () => (await host.engine("ps", "-q", "--filter", filter)) || undefined,
+  );
+}
+
+async function readCredentials(host: Host, autolock: boolean) {
+  return {
+    workerToken: await host.docker("swarm", "join-token", "-q", "worker"),
+    managerToken: await host.docker("swarm", "join-token", "-q", "manager"),
+    unlockKey: autolock ? await host.docker("swarm", "unlock-key", "-q") : undefined,
+  };
+}
+
+async function readEvents(host: Host): Promise<unknown[]> {
+  const events: unknown = JSON.parse(await host.run(["shoal", "events", "--json"]));
+  if (!Array.isArray(events)) throw new Error("shoal events --json did not print an array");
+  return events;
+}

@@ -1,0 +1,271 @@
+/**
+ * Backups and restores with real restic and a directory that all hosts share. h1 is the manager and h2 a worker, on
+ * which the stateful service `app_db` starts. The tests build on each other.
+ */
+import { beforeAll, expect, test } from "bun:test";
+import { mkdirSync, readdirSync, writeFileSync } from "node:fs";
+import { join } from "node:path";
+import { fullTest } from "../../fixtures/full.ts";
+import { importResticImage, plainRestic, RESTIC_IMAGE } from "../support/backup/restic.ts";
+import { describeLab, formSwarm, type Lab, waitFor } from "../support/lab.ts";
+import type { OperationInfo } from "../../../agent/specs/volumes.ts";
+
+const PASSWORD = "it's a $ecret `password`";
+const POLL = { intervalMs: 300 };
+let lab: Lab;
+let restic: ReturnType<typeof plainRestic>;
+
+const docker = (line: string) => lab.host(1).docker(...line.split(" "));
+const shoal = (line: string) => lab.host(1).run(["shoal", ...line.split(" ")]);
+const repository = () => join(lab.dir, "repository");
+
+async function failure(line: string): Promise<string> {
+  const { code, stdout, stderr } = await lab.host(1).tryRun(["shoal", ...line.split(" ")]);
+  expect(code, stdout).toBe(1);
+  return stderr;
+}
+
+/** Runs a script in the task of `app_db`, once that is running. */
+const inTask = (script: string) =>
+  waitFor(
+    "the task of app_db",
+    async () => `${await lab.host(1).docker("exec", "app_db.1", "sh", "-ec", script)}\n`,
+    POLL,
+  ).then((text) => text.trim());
+
+const taskId = () => docker("service ps -q --filter desired-state=running app_db");
+
+async function deploy(labels: Record<string, string>, password = PASSWORD): Promise<void> {
+  const settings = {
+    repository: repository(),
+    "password-secret": "key",
+    image: RESTIC_IMAGE,
+    ...labels,
+  };
+  const db = {
+    image: "lab:latest",
+    command: [
+      "sh",
+      "-c",
+      "trap 'echo clean > /data/state; exit' TERM; echo dirty > /data/state; sleep 9999 & wait",
+    ],
+    volumes: ["data:/data"],
+    deploy: {
+      labels: {
+        "shoal.stateful": "true",
+        ...Object.fromEntries(
+          Object.entries(settings).map(([name, value]) => [`shoal.backup.${name}`, value]),
+        ),
+      },
+    },
+  };
+  writeFileSync(join(lab.dir, "key"), `${password}\n`);
+  const file = { services: { db }, volumes: { data: {} }, secrets: { key: { file: "./key" } } };
+  writeFileSync(join(lab.dir, "app.yaml"), JSON.stringify(file));
+  await shoal(`stack deploy --resolve-image never -c ${join(lab.dir, "app.yaml")} app`);
+}
+
+async function operation(id: string): Promise<OperationInfo | undefined> {
+  return (JSON.parse(await shoal("operation ls --json")) as OperationInfo[]).find(
+    ({ ID }) => ID === id,
+  );
+}
+const untilStep = (id: string, step: RegExp) =>
+  waitFor(`the step ${step}`, async () => step.test((await operation(id))?.Message ?? ""), {
+    intervalMs: 50,
+  });
+const jobContainers = (index: number) =>
+  lab.host(index).engine("ps", "-aq", "--filter", "name=shoal-backup");
+const untilLocked = () =>
+  waitFor("restic's lock", async () => readdirSync(join(repository(), "locks")).length > 0, POLL);
+
+describeLab("volume backups", { hosts: 2, agents: true, tools: ["restic"] }, (made) => {
+  beforeAll(async () => {
+    lab = made();
+    mkdirSync(repository());
+    restic = plainRestic(lab, { RESTIC_REPOSITORY: repository(), RESTIC_PASSWORD: PASSWORD });
+    await Promise.all([importResticImage(lab, lab.hosts), formSwarm(lab, "worker")]);
+    await docker("node update --availability pause h1");
+    await deploy({ stop: "true", keep: "last=2" });
+    await docker("node update --availability active h1");
+    await inTask(
+      "echo one > /data/file; chown 7:8 /data /data/file; chmod 750 /data; ln -s file /data/link",
+    );
+  });
+
+  test("a backup stops the task, saves a snapshot that plain restic reads, and restarts the task", async () => {
+    expect(await shoal("volume backup app_db")).toMatch(
+      /app_db\.1: saved snapshot \w{8} in the new repository/,
+    );
+    expect(await restic("dump", "latest", "/volumes/app_data/state")).toBe("clean");
+    expect(await inTask("cat /data/state")).toBe("dirty");
+    expect(await shoal("volume snapshots app_data")).toMatch(/UTC +1 +files +h2 +app_data/);
+    expect(await jobContainers(2)).toBe("");
+  });
+
+  test("a restore in place keeps the previous content as a snapshot", async () => {
+    await inTask("echo two > /data/file; touch /data/.extra; chmod 700 /data");
+    const [, safetyId = ""] =
+      /previous content is snapshot (\w+)/.exec(await shoal("volume restore app_db")) ?? [];
+    expect(await inTask("cat /data/link; ls -A /data | xargs; stat -c %u:%g:%a /data")).toBe(
+      "one\nfile link state\n7:8:750",
+    );
+    expect(await restic("dump", safetyId, "/volumes/app_data/file")).toBe("two");
+  });
+
+  test("a wrong password fails before the task is stopped", async () => {
+    await deploy({ stop: "true" }, "wrong");
+    const before = await taskId();
+    expect(await failure("volume backup app_db")).toContain("the repository's password is wrong");
+    expect(await taskId()).toBe(before);
+    expect(await shoal("events")).toContain("back up app_db: failed");
+  });
+
+  test("a failed dump leaves no snapshot, and a good one is restored into a new volume", async () => {
+    await deploy({
+      dump: "head -c 3000000 /dev/urandom; test -e /data/ok || { echo broken >&2; exit 7; }",
+    });
+    expect(await failure("volume backup app_db")).toContain(
+      "exited with code 7, so no snapshot was saved: broken",
+    );
+    expect(await restic.snapshots("kind=dump")).toEqual([]);
+    await inTask("touch /data/ok");
+    await shoal("volume backup app_db");
+    expect(await shoal("volume restore app_db --as app_dump")).toContain("as the file app_db.dump");
+    const size = await lab
+      .host(2)
+      .engine(..."run --rm -v app_dump:/d lab:latest stat -c %s /d/app_db.dump".split(" "));
+    expect(size).toBe("3000000");
+  });
+
+  fullTest(
+    "a backup survives the death of the node's agent and of the leader, and hides the password",
+    async () => {
+      await deploy({
+        dump: "echo start; until [ -e /data/go ]; do sleep 1; done; echo end",
+        keep: "last=1",
+      });
+      const id = await shoal("volume backup app_db --detach");
+      await untilStep(id, /^Saving a dump/);
+      await untilLocked();
+      const container = await jobContainers(2);
+      const visible = [
+        await lab.host(2).engine("inspect", container),
+        await lab.host(2).engine("top", container),
+      ];
+      expect(visible.join()).not.toContain("ecret `");
+      await lab.host(2).killAgent("SIGKILL");
+      await waitFor("the job's container to go", async () => (await jobContainers(2)) === "", POLL);
+      expect(await restic.snapshots(`operation=${id}`)).toEqual([]);
+      await lab.host(2).startAgent();
+      await waitFor("the job to restart", async () => (await jobContainers(2)) !== "", POLL);
+      await lab.host(1).killAgent("SIGKILL");
+      await lab.host(1).startAgent();
+      await inTask("touch /data/go");
+      // Retention needs an exclusive lock, so it succeeds only if the killed run's lock was removed.
+      await shoal(`operation wait ${id}`);
+      const snapshots = await restic.snapshots("kind=dump");
+      expect(snapshots.map(({ tags }) => tags.includes(`operation=${id}`))).toEqual([true]);
+      expect(await restic("dump", snapshots[0]?.id ?? "", "/app_db.dump")).toBe("start\nend");
+      expect(lab.hosts.map((host) => host.agentLog()).join()).not.toContain("ecret `");
+    },
+  );
+
+  fullTest(
+    "cancellation and the timeout end a hanging dump without a snapshot or a lock",
+    async () => {
+      await deploy({ dump: "echo start; sleep 600" });
+      const id = await shoal("volume backup app_db --detach");
+      await untilStep(id, /^Saving a dump/);
+      await untilLocked();
+      expect(await failure("volume backup app_db")).toContain("is already running");
+      expect(await shoal(`operation cancel ${id}`)).toContain("cancelled by a user");
+      expect(readdirSync(join(repository(), "locks"))).toEqual([]);
+      await deploy({ dump: "echo start; sleep 600", timeout: "20s" });
+      expect(await failure("volume backup app_db")).toContain("did not finish within 20 s");
+      expect(await restic.snapshots("kind=dump")).toHaveLength(1);
+    },
+  );
+
+  fullTest("a full or missing directory fails the backup, and the task restarts", async () => {
+    await deploy({ repository: "/run/small", stop: "true" });
+    expect(await failure("volume backup app_db")).toContain(
+      "the directory /run/small does not exist",
+    );
+    await lab
+      .host(2)
+      .run(["sh", "-ec", "mkdir /run/small; mount -t tmpfs -o size=1m small /run/small"]);
+    await inTask("head -c 3000000 /dev/urandom > /data/big");
+    expect(await failure("volume backup app_db")).toContain("the disk is full");
+    expect(await inTask("rm /data/big; cat /data/file")).toBe("one");
+  });
+
+  fullTest("a scheduled backup runs, and retention spares other kinds of snapshots", async () => {
+    await deploy({ schedule: "* * * * *", keep: "last=1" });
+    const [first] = await restic.snapshots("kind=files");
+    await waitFor(
+      "a scheduled backup to replace the first snapshot",
+      async () => !(await restic.snapshots("kind=files")).some(({ id }) => id === first?.id),
+      { intervalMs: 3_000 },
+    );
+    await deploy({});
+    expect(await restic.snapshots("kind=before-restore")).toHaveLength(1);
+    expect(await restic.snapshots("kind=dump")).toHaveLength(1);
+  });
+
+  fullTest(
+    "a failed restore leaves the volume incomplete and unused until a restore succeeds",
+    async () => {
+      await deploy({});
+      await inTask("head -c 1000000 /dev/urandom > /data/unique");
+      const packs = () =>
+        readdirSync(join(repository(), "data"), { recursive: true, encoding: "utf8" });
+      await waitFor("a backup", () => shoal("volume backup app_db"), POLL);
+      const pack = packs()
+        .map((name) => join(repository(), "data", name))
+        .filter((path) => Bun.file(path).size > 1_000_000)
+        .sort((a, b) => Bun.file(b).lastModified - Bun.file(a).lastModified)[0];
+      const bytes = await Bun.file(pack ?? "").bytes();
+      await inTask("rm /data/unique");
+      writeFileSync(pack ?? "", Buffer.alloc(bytes.length));
+      expect(await failure("volume restore app_db")).toMatch(
+        /Volume app_data on h2 is incomplete, and its previous content is snapshot/,
+      );
+      await waitFor(
+        "the task to wait",
+        async () => (await shoal("why app_db")).includes("incomplete"),
+        POLL,
+      );
+      writeFileSync(pack ?? "", bytes);
+      await shoal("volume restore --all");
+      expect(await inTask("stat -c %s /data/unique")).toBe("1000000");
+    },
+  );
+
+  fullTest("a restore on another node moves the slot, and another one moves it back", async () => {
+    await shoal("volume restore app_db --node h1");
+    expect(await inTask("cat /data/file")).toBe("one");
+    expect(await shoal("slots ls app_db")).toContain("h1");
+    expect(await shoal("volume restore app_db --node h2")).toContain(
+      "the previous content is snapshot",
+    );
+    expect(await inTask("cat /data/file")).toBe("one");
+    expect(await shoal("slots ls app_db")).toContain("h2");
+    await lab.host(1).engine("container", "prune", "-f");
+    await shoal("volume rm app_data --node h1");
+  });
+
+  test("after a node is lost, the slot's empty volume is not backed up, and --all restores it", async () => {
+    await deploy({});
+    await shoal("volume backup app_db");
+    expect(await shoal("volume restore --all")).toBe("app_db: no volume is lost");
+    await lab.host(2).powerOff();
+    await docker("node rm --force h2");
+    expect(await inTask("ls /data")).toBe("state");
+    expect(await failure("volume backup app_db")).toContain("volume app_data may be new and empty");
+    await shoal("volume restore --all");
+    expect(await inTask("cat /data/file")).toBe("one");
+    await shoal("volume backup app_db");
+    await restic("check");
+  });
+});
