@@ -88,7 +88,7 @@ export const LABELS: Readonly<Record<`shoal.${string}`, Label>> = {
     values:
       "Up to 50 comma-separated `service:condition` pairs. Conditions: `started` (default), `healthy`, `completed`",
     description: "Delays the service's start until other services are ready",
-    topic: "stacks",
+    topic: "deploy",
   },
   "shoal.drain": {
     scope: "service",
@@ -170,33 +170,33 @@ export const LABELS: Readonly<Record<`shoal.${string}`, Label>> = {
     scope: "service",
     values: "`true`",
     description: "Pins each replica to its node, and gives it a stable name and address",
-    topic: "stateful",
+    topic: "volumes",
   },
   "shoal.stateful.on-node-removal": {
     scope: "service",
     values: "`reschedule` (default), `wait`",
     description:
       "Selects whether a replica starts elsewhere without its data when its node is removed",
-    topic: "stateful",
+    topic: "volumes",
   },
   "shoal.stateful.order": {
     scope: "service",
     values: "`ordered` (default), `parallel`",
     description: "Selects whether new replicas start one at a time or all at once",
-    topic: "stateful",
+    topic: "volumes",
   },
   "shoal.stateful.replace-after": {
     scope: "service",
     values: "A duration, or `never` (default)",
     description: "Moves a replica to another node after its node has been down for this long",
-    topic: "stateful",
+    topic: "volumes",
   },
   "shoal.subset": {
     scope: "service",
     values: "A number of tasks, or `off`",
     description:
       "Makes each node balance over at least this many tasks instead of all. Without the label, subsets start above 512 tasks",
-    topic: "network",
+    topic: "limits",
   },
   "shoal.update.progress-deadline": {
     scope: "service",
@@ -221,19 +221,19 @@ export const LABELS: Readonly<Record<`shoal.${string}`, Label>> = {
     scope: "node",
     values: "A percentage from `1` to `99`",
     description: "Removes unused images once the Docker Engine's disk is this full",
-    topic: "volumes",
+    topic: "images",
   },
   "shoal.image-cleanup.low": {
     scope: "node",
     values: "A lower percentage. Default: 10 below the high watermark",
     description: "Sets the disk usage at which the removal of images stops",
-    topic: "volumes",
+    topic: "images",
   },
   "shoal.image-cleanup.min-age": {
     scope: "node",
     values: "A duration up to `24h`. Default: `5m`",
     description: "Sets how long the cleanup must have seen an image unused before removing it",
-    topic: "volumes",
+    topic: "images",
   },
   "shoal.restart-hold": {
     scope: "node",
@@ -245,14 +245,14 @@ export const LABELS: Readonly<Record<`shoal.${string}`, Label>> = {
     scope: "node",
     values: "A duration up to `20m`. Default: `60s`",
     description: "Sets how long a reboot or poweroff waits for replacement tasks on other nodes",
-    topic: "reboots",
+    topic: "maintenance",
   },
   "shoal.site": {
     scope: "node",
     values: "A site name",
     description:
       "Groups nodes that share a WAN link, for image caching and for relaying between sites behind NAT",
-    topic: "services",
+    topic: "images",
   },
   "shoal.build.stack": {
     scope: "internal",

@@ -33,7 +33,7 @@ import { addVolumeMoveCommand } from "./volumes/volume-move-commands.ts";
 import { addSlotCommands } from "./volumes/slot-commands.ts";
 import { addVolumeInventoryCommands } from "./volumes/volume-inventory-commands.ts";
 import { addSystemdCommands } from "./cluster/systemd.ts";
-import { TOPICS } from "./topics.ts";
+import { topicIndex } from "./topics.ts";
 import type { ApiCertificateFlags } from "./cluster/credentials.ts";
 import type { EventFlags } from "./monitoring/events.ts";
 import type { RestoreFlags } from "./cluster/restore-state.ts";
@@ -56,7 +56,7 @@ export function addClientCommands(program: Command, spawn: SpawnWorker): void {
         printHelp(program, words);
       }),
     );
-  program.addHelpText("after", `\nManual: shoal help <topic>. Topics: ${TOPICS.join(", ")}`);
+  program.addHelpText("after", `\n${topicIndex()}`);
 
   addClusterCreateCommand(program);
   addDeployCommand(program);

@@ -62,7 +62,6 @@ const NOT_RUN = new Map([
     "shoal slots move db 1 --node h3 --with-data",
     "needs data: test/lab/volumes/volume-move.test.ts",
   ],
-  ["shoal volume rm", "needs a stale copy: test/lab/volumes/volume-inventory.test.ts"],
   [
     "shoal restore cluster.backup",
     "needs a host outside any cluster: test/lab/cluster/recovery.test.ts",
@@ -103,7 +102,7 @@ describeLab("the manual", { hosts: 3, agents: true }, (made) => {
       for (const image of IMAGES) await host.engine("tag", "lab:latest", image);
     }
     const prepare = `
-      mkdir -p /run/manual
+      mkdir -p /run/manual/tutorial
       echo example passphrase > /run/passphrase
       cat > /run/manual/compose.yaml <<E
 services:
@@ -137,8 +136,12 @@ E
         .replace("--label shoal.privileged=true ", "")
         .replaceAll("/dev/fuse", "/dev/zero")
         .replaceAll("/dev/net/tun", "/dev/full")
-        .replaceAll("/root/passphrase", "/run/passphrase");
-      await lab.host(1).run(["sh", "-ec", `cd /run/manual\n${script}`]);
+        .replaceAll("/root/passphrase", "/run/passphrase")
+        // There is no terminal to confirm a plan on.
+        .replaceAll(/^shoal (?:deploy|rebalance)$/gm, "$& --yes")
+        .replace(/^shoal deploy +# fails$/m, 'shoal deploy --yes 2>&1 | grep "| cannot start"');
+      const dir = example.page === "tutorial" ? "/run/manual/tutorial" : "/run/manual";
+      await lab.host(1).run(["sh", "-ec", `cd ${dir}\n${script}`]);
       if (script.includes("export-secrets")) await checkExportAndRemoveOriginals();
     });
   }
