@@ -1,5 +1,5 @@
 /**
- * Builds the release artifacts and their checksums (agent/manual/releases.md).
+ * Builds the release artifacts and their checksums (agent/manual/install.md).
  *
  *     bun scripts/release.ts [--only NAME[,NAME...]] [--out DIR] [--binary FILE]
  *

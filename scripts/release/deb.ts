@@ -95,7 +95,7 @@ Description: container orchestrator with Docker Swarm's API
 function changelog(version: string, date: Date): string {
   return `shoal (${version}) stable; urgency=medium
 
-  * Release ${version}. For the upgrade notes, run "shoal help upgrade".
+  * Release ${version}. For the upgrade notes, run "shoal help release-notes".
 
  -- ${MAINTAINER}  ${date.toUTCString().replace("GMT", "+0000")}
 `;

@@ -9,7 +9,7 @@ export function refuseHostCommandsOutsideLinux(program: Command): void {
   program.hook("preSubcommand", (_program, command) => {
     if (!HOST_COMMANDS.includes(command.name())) return;
     program.error(
-      `"shoal ${command.name()}" runs only on a Linux host of the cluster. The macOS and Windows binaries are clients; see "shoal help releases"`,
+      `"shoal ${command.name()}" runs only on a Linux host of the cluster. The macOS and Windows binaries are clients; see "shoal help platforms"`,
     );
   });
 }

@@ -65,7 +65,7 @@ export async function findBinary(
   if (dir === undefined) {
     throw new ClusterError(
       "not-found",
-      `Cannot find shoal ${version} for linux/${architecture}: ${name}.tar.gz is not in ${dirs.join(" or ")}. Pass --release with a directory that has this archive and SHA256SUMS (shoal help releases), or install that version on the host yourself`,
+      `Cannot find shoal ${version} for linux/${architecture}: ${name}.tar.gz is not in ${dirs.join(" or ")}. Pass --release with a directory that has this archive and SHA256SUMS (shoal help install), or install that version on the host yourself`,
     );
   }
   const bytes = await readFromArchive(dir, name);

@@ -304,7 +304,7 @@ function Certificates({
         empty={
           <Empty title="No certificates">
             With <code>--acme-email</code>, each route gets one. Add your own with{" "}
-            <code>shoal ingress cert add</code>. See <code>shoal help certificates</code>.
+            <code>shoal ingress cert add</code>. See <code>shoal help ingress</code>.
           </Empty>
         }
         columns={[

@@ -199,7 +199,7 @@ function AddDestination({ onClose }: { onClose: () => void }) {
       )}
       <p class="quiet">
         The URL and token are stored encrypted and are never shown again. For headers, a private CA
-        or a stack filter, see <code>shoal help notifications</code>.
+        or a stack filter, see <code>shoal help monitoring</code>.
       </p>
     </ActionDialog>
   );
