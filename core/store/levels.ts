@@ -9,7 +9,7 @@
  * |---|---|---|
  * | 1 | 0.1.0 | The features of the first release, which has no feature levels |
  * | 2 | 0.2.0 | Exclusion of managers below the cluster's level; more than 4,095 nodes |
- * | 3 | unreleased | Attachment updates, standbys, canaries, outages, `hasExited`; the tables after `stack` |
+ * | 3 | 0.3.0 | Attachment updates, standbys, canaries, outages, `hasExited`; the tables after `stack` |
  *
  * RPC features depend on the level that the peer announces in its hello, not on the cluster's level.
  */
