@@ -1,7 +1,4 @@
-/**
- * Classifies the errors that a caller can act on. The code determines the HTTP status of an API response, and
- * `ClusterError.retry` says whether a retry can succeed.
- */
+/** Classifies the errors that a caller can act on. The code determines the HTTP status of an API response. */
 export type ErrorCode =
   | "invalid-argument"
   | "failed-precondition"
@@ -42,11 +39,8 @@ export function hasReason(error: ClusterError | undefined, reason: ErrorReason):
   return error?.details["reason"] === reason;
 }
 
-export type Retry = "never" | "later" | { afterMs: number };
-
 export type ClusterErrorOptions = {
   details?: Record<string, unknown>;
-  retry?: Retry;
   cause?: unknown;
 };
 
@@ -57,13 +51,11 @@ export class ClusterError extends Error {
   override name = "ClusterError";
   readonly code: ErrorCode;
   readonly details: Record<string, unknown>;
-  readonly retry: Retry;
 
   constructor(code: ErrorCode, message: string, options: ClusterErrorOptions = {}) {
     super(message, options.cause === undefined ? undefined : { cause: options.cause });
     this.code = code;
     this.details = options.details ?? {};
-    this.retry = options.retry ?? "never";
   }
 }
 

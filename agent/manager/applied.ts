@@ -97,7 +97,7 @@ export function createApplyTracker(options: { onAwaited(isAwaited: boolean): voi
       const waiter = { index, resolve };
       const timer = setTimeout(() => {
         const text = `Timed out after ${timeoutMs} ms waiting for this manager to apply Raft entry ${index}`;
-        reject(new ClusterError("deadline", text, { retry: "later" }));
+        reject(new ClusterError("deadline", text));
       }, timeoutMs);
       indexWaiters.add(waiter);
       updateAwaited();

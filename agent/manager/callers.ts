@@ -47,7 +47,6 @@ export function createCallers(manager: Manager, ownId: NodeId): Callers {
     const leader = members.find((m) => m.nodeId === leaderId && m.nodeId !== ownId);
     return new ClusterError("not-leader", "This manager is not the leader", {
       details: leader ? { leader: { nodeId: leader.nodeId, addr: leader.addr } } : {},
-      retry: "later",
     });
   };
   const idOf = (connection: RpcConnection): NodeId => {

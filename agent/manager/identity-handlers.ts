@@ -112,7 +112,6 @@ function clusterOf(view: ClusterView): Cluster {
   throw new ClusterError(
     "unavailable",
     "This manager is still starting; try again in a few seconds",
-    { retry: "later" },
   );
 }
 

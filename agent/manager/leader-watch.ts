@@ -91,7 +91,6 @@ export function createLeaderWatch(options: {
       return new ClusterError(
         "no-quorum",
         `The swarm does not have a leader. It's possible that too few managers are online. Make sure more than half of the managers are online: ${needed} of ${voters.length} are needed, ${voters.length - missing.length} reachable; missing: ${list || "none"}. ${remedy}`,
-        { retry: "later" },
       );
     },
   };

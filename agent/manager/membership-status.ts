@@ -89,7 +89,7 @@ export function createMembershipStatus(options: {
     throw new ClusterError(
       "unavailable",
       `Manager ${nodeId} rejects changes: ${space.text}. Free up space on that file system, or let another manager become the leader`,
-      { details: { reason: NO_SPACE }, retry: "later" },
+      { details: { reason: NO_SPACE } },
     );
   };
   return {

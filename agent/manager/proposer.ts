@@ -165,7 +165,6 @@ export function createProposer(options: ProposerOptions): Proposer {
       throw new ClusterError(
         "deadline",
         "The change may or may not have been made: this manager reloaded the cluster state from the leader during the request. Check the result, and retry if necessary",
-        { retry: "later" },
       );
     }
   };
@@ -320,7 +319,6 @@ function stoppedError(): ClusterError {
   return new ClusterError(
     "unavailable",
     "This node is no longer a manager, or its agent is stopping. It is unknown whether the change was made: check, and retry if necessary",
-    { retry: "later" },
   );
 }
 
@@ -334,5 +332,5 @@ function noQuorumError(watch: LeaderWatch, isUncertain: boolean): ClusterError {
   const error = watch.error();
   if (!isUncertain) return error;
   const text = `${error.message}. It is unknown whether the change was made: check, and retry if necessary`;
-  return new ClusterError("no-quorum", text, { retry: "later" });
+  return new ClusterError("no-quorum", text);
 }

@@ -146,7 +146,6 @@ export function createRelays(
         `The leader has too many direct connections. Connect to manager ${nodeId} instead, which relays this node's session to the leader`,
         {
           details: { leader: { nodeId, addr }, isRelay: true },
-          retry: "later",
         },
       );
     };

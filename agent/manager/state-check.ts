@@ -70,7 +70,7 @@ export function startStateCheck(options: StateCheckOptions): StateCheck {
       const leftMs = deadlineMs - performance.now();
       if (leftMs <= 0) {
         const text = `Timed out waiting for this manager to compute the hash of its cluster state at Raft index ${index}`;
-        throw new ClusterError("deadline", text, { retry: "later" });
+        throw new ClusterError("deadline", text);
       }
       const { promise, resolve } = Promise.withResolvers<void>();
       const timer = setTimeout(resolve, leftMs);

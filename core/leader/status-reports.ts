@@ -88,7 +88,7 @@ export function startReports(deps: ReportDeps) {
       const cancelTimeout = after(REPORT_TIMEOUT_MS, () => {
         settle(id);
         const message = `Timed out after ${REPORT_TIMEOUT_MS} ms waiting for task status reports to be committed and applied`;
-        fail(sent, new ClusterError("deadline", message, { retry: "later" }));
+        fail(sent, new ClusterError("deadline", message));
         flushSoon();
       });
       inFlight.set(id, { sent, bytes: data.length, cancelTimeout });
@@ -123,7 +123,7 @@ export function startReports(deps: ReportDeps) {
         if (!isFull(queue.length, REPORTS_WAITING_MAX) && !isFull(nodeCount, REPORTS_PER_NODE_MAX))
           return;
         const message = `Cannot accept status reports: the queue is full (${nodeCount} from node ${nodeId}, ${queue.length} in total)`;
-        throw new ClusterError("busy", message, { retry: "later" });
+        throw new ClusterError("busy", message);
       };
       // Reject early, before examining each status: thousands of nodes may be retrying when the queue is full.
       throwIfFull(1);
@@ -156,7 +156,7 @@ export function startReports(deps: ReportDeps) {
       const batch = settle(proposalId);
       if (!batch) return;
       const message = `Cannot accept status reports now: ${error.message}`;
-      fail(batch.sent, new ClusterError("busy", message, { retry: "later" }));
+      fail(batch.sent, new ClusterError("busy", message));
       flushSoon();
     },
     stop: () => {

@@ -253,7 +253,6 @@ export function startLeader(deps: LeaderDeps): Leader {
       const conflict = findAddressConflict(sessions, view, info);
       if (conflict !== undefined) {
         throw new ClusterError("failed-precondition", conflict, {
-          retry: "later",
           details: reasonDetails("node-rejected"),
         });
       }

@@ -78,7 +78,6 @@ export async function signExternally(options: ExternalCaOptions): Promise<string
   throw new ClusterError(
     "unavailable",
     `The external CA did not sign the certificate of node ${request.nodeId}: ${reasons.slice(0, REASONS_MAX).join("; ") || "no URL is configured"}`,
-    { retry: "later" },
   );
 }
 

@@ -104,7 +104,6 @@ export async function connectRpc(options: ConnectOptions): Promise<RpcConnection
       throw new ClusterError(
         "unavailable",
         `Cannot use the node at ${addr}: it is node ${peer.nodeId}, not ${expectNodeId}`,
-        { retry: "later" },
       );
     }
     const { connection, opened } = createConnection({
@@ -142,7 +141,6 @@ export async function connectRpc(options: ConnectOptions): Promise<RpcConnection
       throw new ClusterError(
         "unavailable",
         `Cannot use the manager at ${addr}: its shoal version is older than the cluster's (feature level ${connection.level}, required ${minLevel}); upgrade that manager`,
-        { retry: "later" },
       );
     }
     return connection;
@@ -235,9 +233,7 @@ export function splitAddress(addr: string): { host: string; port: number } {
 }
 
 function connectTimeoutError(addr: string, timeoutMs: number): ClusterError {
-  return new ClusterError("deadline", `${addr} did not respond within ${timeoutMs} ms`, {
-    retry: "later",
-  });
+  return new ClusterError("deadline", `${addr} did not respond within ${timeoutMs} ms`);
 }
 
 /** Opens a socket and completes the TLS handshake. The caller must verify the server's certificate. */
@@ -290,7 +286,7 @@ function expiredCertificateError(addr: string, expiry: CertificateExpiry): Clust
   return new ClusterError(
     "unavailable",
     `Cannot use the manager at ${addr} yet: its certificate has expired and has not been renewed (${describeExpiry(expiry)})`,
-    { retry: "later", details: { [EXPIRED]: true } },
+    { details: { [EXPIRED]: true } },
   );
 }
 const EXPIRED = "hasCertificateExpired";
@@ -312,7 +308,6 @@ function connectError(addr: string, cause: unknown): ClusterError {
   }
   return new ClusterError("unavailable", `Cannot connect to ${addr}: ${describe(cause)}`, {
     cause,
-    retry: "later",
   });
 }
 

@@ -303,10 +303,10 @@ function takeQueuedNotes(peer: Peer): Peer["waiting"] {
  */
 function obsoleteAttemptError(peer: Peer): ClusterError {
   const text = `Connection to manager ${peer.nodeId} at ${peer.addr} cancelled: its address or this node's configuration changed`;
-  return new ClusterError("unavailable", text, { retry: "later" });
+  return new ClusterError("unavailable", text);
 }
 
 function requestTimeoutError(peer: Peer, timeoutMs: number): ClusterError {
   const text = `Manager ${peer.nodeId} at ${peer.addr} did not respond within ${timeoutMs} ms`;
-  return new ClusterError("deadline", text, { retry: "later" });
+  return new ClusterError("deadline", text);
 }

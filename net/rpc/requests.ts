@@ -47,7 +47,6 @@ export function createRequests(peer: PeerIdentity, writer: Writer): Requests {
       throw new ClusterError(
         "busy",
         `The connection to ${peer.address} is overloaded: ${pending.size} requests and ${writer.byteCount} bytes are pending`,
-        { retry: "later" },
       );
     }
     if (payload.length > FRAME_BYTES_MAX) {
@@ -75,7 +74,6 @@ export function createRequests(peer: PeerIdentity, writer: Writer): Requests {
             new ClusterError(
               "deadline",
               `${peer.nodeId ?? peer.address} did not respond to "${method}" within ${timeoutMs} ms`,
-              { retry: "later" },
             ),
           );
         }, timeoutMs);

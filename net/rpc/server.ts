@@ -179,9 +179,6 @@ function createRpcServer(options: ServeOptions) {
         rejection = new ClusterError(
           "busy",
           `Too many nodes are joining at once (${unauthenticatedCount}); try again shortly`,
-          {
-            retry: "later",
-          },
         );
       }
     } catch (error) {
@@ -266,7 +263,6 @@ function createRpcServer(options: ServeOptions) {
       const reason = new ClusterError(
         "unauthenticated",
         "The cluster's root CA has changed, and this connection used a certificate from the old CA; reconnect with a new certificate",
-        { retry: "later" },
       );
       for (const { certificate, refuse } of open.values()) {
         if (certificate && !isSignedBy(certificate, next.authorities)) refuse(reason);
@@ -278,9 +274,7 @@ function createRpcServer(options: ServeOptions) {
     },
     close: async () => {
       const closed = new Promise<void>((resolve) => server.close(() => resolve()));
-      const reason = new ClusterError("unavailable", "This manager is shutting down", {
-        retry: "later",
-      });
+      const reason = new ClusterError("unavailable", "This manager is shutting down");
       for (const owned of open.values()) owned.refuse(reason);
       for (const socket of opening.keys()) socket.destroy();
       const lingering = setTimeout(() => {

@@ -53,7 +53,7 @@ export async function askForCertificate(
   if (parts && isExpired) return signOwnCertificate(lifecycle, member, parts, params);
   const reasons =
     [...failures].slice(0, REASONS_MAX).join("; ") || "this node has no manager address to contact";
-  throw new ClusterError("unavailable", reasons, { retry: "later" });
+  throw new ClusterError("unavailable", reasons);
 }
 
 /**

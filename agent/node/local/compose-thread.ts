@@ -66,7 +66,7 @@ export function createComposeThread(
     read: async (input) => {
       if (count > WAITING_MAX) {
         const message = `Cannot read the compose files now: ${count} other stacks are being read; try again later`;
-        throw new ClusterError("busy", message, { retry: "later" });
+        throw new ClusterError("busy", message);
       }
       clearTimeout(idleTimer);
       count += 1;

@@ -307,7 +307,6 @@ function createStateNotifier(deps: Pick<SessionDeps, "onState">) {
             new ClusterError(
               "deadline",
               `Failed to open a session with the leader within ${timeoutMs} ms: ${lastState.reason ?? "still connecting"}`,
-              { retry: "later" },
             ),
           );
         }, timeoutMs);

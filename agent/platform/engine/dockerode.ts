@@ -176,9 +176,7 @@ function mapError(action: string, error: unknown): ClusterError {
   const { statusCode } = error as ModemError;
   const message = messageOf(error);
   if (statusCode === undefined || statusCode === 503 || SHUTTING_DOWN.test(message)) {
-    return new ClusterError("unavailable", `Docker Engine request "${action}" failed: ${message}`, {
-      retry: "later",
-    });
+    return new ClusterError("unavailable", `Docker Engine request "${action}" failed: ${message}`);
   }
   return engineRejected(statusCode, message, error);
 }

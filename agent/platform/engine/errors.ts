@@ -12,7 +12,7 @@ export function engineUnreachable(socketPath: string, cause: unknown): ClusterEr
   return new ClusterError(
     "unavailable",
     `Cannot connect to the Docker Engine at unix://${socketPath}: ${isText ? cause : reasonOf(cause)}. Is dockerd running on this node?`,
-    { retry: "later", ...(isText ? {} : { cause }) },
+    isText ? {} : { cause },
   );
 }
 

@@ -32,7 +32,7 @@ export function createFairLimit(max: number, resource: () => string): FairLimit 
           total >= max
             ? `all ${max} are in use. Try again later`
             : `${holder} has ${held} open, and the remaining ${max - total} of ${max} are reserved for other users. Close some and try again`;
-        throw new ClusterError("busy", `Too many ${resource()}: ${reason}`, { retry: "later" });
+        throw new ClusterError("busy", `Too many ${resource()}: ${reason}`);
       }
       add(user, 1);
       let isHeld = true;

@@ -151,7 +151,6 @@ export function openVault(dataDir: string, files = CLEAR_FILES, isLocked = false
         throw new ClusterError(
           "unavailable",
           "This manager has not received the key that encrypts secrets yet: try again in a few seconds",
-          { retry: "later" },
         );
       }
       return `${dataKey.id}.${sealBytes(Buffer.from(dataKey.key, "base64"), context, data)}`;
@@ -188,7 +187,6 @@ export function openByKeys(keys: readonly DataKey[], context: string, sealed: st
     throw new ClusterError(
       "unavailable",
       `Failed to decrypt "${context}": this manager does not have encryption key ${id} yet. It is requesting the key from the other managers; try again shortly`,
-      { retry: "later" },
     );
   }
   return openSealed(Buffer.from(dataKey.key, "base64"), context, text);

@@ -185,7 +185,6 @@ export async function forwardToNode(
       "unavailable",
       'the node is not connected to the managers; check its status with "docker node ls"',
       {
-        retry: "later",
         details: { hasNoSession: true },
       },
     );

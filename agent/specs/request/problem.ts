@@ -57,7 +57,6 @@ export function asControlError(error: unknown): unknown {
   if (!grpc) return error;
   return new ClusterError(error.code, `rpc error: code = ${grpc} desc = ${error.message}`, {
     details: error.details,
-    retry: error.retry,
     cause: error,
   });
 }

@@ -77,9 +77,7 @@ export function createSimEngine(options: {
 
   const isAway = () => awayUntilMs > world.nowMs;
   const away = () =>
-    new ClusterError("unavailable", "Docker Engine request failed: connection refused", {
-      retry: "later",
-    });
+    new ClusterError("unavailable", "Docker Engine request failed: connection refused");
   const failure = (status: number, text: string) =>
     new ClusterError("docker", text, { details: { status } });
 

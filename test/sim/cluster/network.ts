@@ -134,9 +134,7 @@ export function createSimNetwork(options: {
         if (!side.isOpen) return;
         side.isOpen = false;
         for (const waiter of side.pending.values()) {
-          waiter.reject(
-            new ClusterError("unavailable", `The connection ended: ${reason}`, { retry: "later" }),
-          );
+          waiter.reject(new ClusterError("unavailable", `The connection ended: ${reason}`));
         }
         side.pending.clear();
         for (const handler of side.closeHandlers) handler(reason);
@@ -180,17 +178,13 @@ export function createSimNetwork(options: {
     new Promise<unknown>((resolve, reject) => {
       const other = otherOf(side);
       if (!side.isOpen || !other) {
-        reject(new ClusterError("unavailable", "The connection is closed", { retry: "later" }));
+        reject(new ClusterError("unavailable", "The connection is closed"));
         return;
       }
       const id = side.nextId++;
       const timer = setTimeout(() => {
         side.pending.delete(id);
-        reject(
-          new ClusterError("deadline", `No answer to ${method} in ${timeoutMs} ms`, {
-            retry: "later",
-          }),
-        );
+        reject(new ClusterError("deadline", `No answer to ${method} in ${timeoutMs} ms`));
       }, timeoutMs);
       side.pending.set(id, {
         resolve: (value) => {

@@ -296,7 +296,6 @@ async function waitForBridge(
       throw new ClusterError(
         "deadline",
         `Network ${name} did not come up on this node within ${BRIDGE_WAIT_MS / 1_000} s: check the shoal log on this node and try again`,
-        { retry: "later" },
       );
     }
     await Bun.sleep(BRIDGE_POLL_MS);

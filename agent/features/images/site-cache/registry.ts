@@ -255,7 +255,7 @@ async function fetchHead(
     if (isLoopback(url) && isRefused(cause)) {
       throw new ClusterError("failed-precondition", `${url.host}: ${reason}`, { cause });
     }
-    throw new ClusterError("unavailable", `${url.host}: ${reason}`, { cause, retry: "later" });
+    throw new ClusterError("unavailable", `${url.host}: ${reason}`, { cause });
   } finally {
     clearTimeout(timer);
   }
@@ -292,7 +292,6 @@ async function responseError(answer: Response, host: string): Promise<ClusterErr
   return new ClusterError(
     mayPass ? "unavailable" : "failed-precondition",
     `${host} responded with status ${answer.status}${text === "" ? "" : `: ${text}`}`,
-    mayPass ? { retry: "later" } : {},
   );
 }
 
@@ -434,7 +433,7 @@ async function* chunksOf(
       const silence = Promise.withResolvers<never>();
       timer = setTimeout(() => {
         const message = `the download from the registry stalled: no data received for ${silenceMsMax / 1_000} s`;
-        silence.reject(new ClusterError("unavailable", message, { retry: "later" }));
+        silence.reject(new ClusterError("unavailable", message));
       }, silenceMsMax);
       const { done, value } = await Promise.race([reader.read(), silence.promise]);
       clearTimeout(timer);
@@ -443,7 +442,7 @@ async function* chunksOf(
     }
   } catch (cause) {
     if (cause instanceof ClusterError) throw cause;
-    throw new ClusterError("unavailable", reasonOf(cause), { cause, retry: "later" });
+    throw new ClusterError("unavailable", reasonOf(cause), { cause });
   } finally {
     clearTimeout(timer);
     // Close the connection when the consumer stops reading.

@@ -50,7 +50,7 @@ export function createDoctorRouter(ports: DoctorRouterDeps): DoctorRouter {
   const examineOnlyHere = async (why: string, ref?: string) => {
     const name = hostname();
     if (ref !== undefined && ref !== name && ref !== "self" && !nodeId.startsWith(ref)) {
-      throw new ClusterError("unavailable", `Cannot check node ${ref}: ${why}`, { retry: "later" });
+      throw new ClusterError("unavailable", `Cannot check node ${ref}: ${why}`);
     }
     return examineLocalNode({
       doctor,

@@ -107,7 +107,5 @@ export function createRelayClient(deps: RelayClientDeps): {
 }
 
 export function noLeader(): ClusterError {
-  return new ClusterError("unavailable", "The cluster has no leader at the moment", {
-    retry: "later",
-  });
+  return new ClusterError("unavailable", "The cluster has no leader at the moment");
 }
