@@ -16,10 +16,25 @@ import { join } from "node:path";
 import { LONG_HANG_MS, run, tryRun } from "./lab/command.ts";
 
 const ROOT = join(import.meta.dir, "..");
-/** Version 0.1.0, the first release. Every later version must interoperate with it and open its data. */
-export const RELEASED_COMMIT = "d031ec8";
-/** Version 0.2.0. */
-export const LATEST_RELEASED_COMMIT = "d8459dd";
+
+/**
+ * The releases, oldest first, with the highest feature level of each. Every later version must interoperate with all of
+ * them and open their data. test/agent/compatibility/recorded.ts says how to record a new one.
+ */
+export const RELEASES = [
+  { version: "0.1.0", commit: "d031ec8", level: 1 },
+  { version: "0.2.0", commit: "d8459dd", level: 2 },
+  { version: "0.3.0", commit: "adedd8ac", level: 3 },
+] as const;
+export type Release = (typeof RELEASES)[number];
+export const LATEST_RELEASE: Release = RELEASES.at(-1) ?? RELEASES[0];
+
+/** Returns the commit of one release, for a test that depends on what that release has or lacks. */
+export function releaseCommit(version: Release["version"]): string {
+  const release = RELEASES.find((one) => one.version === version);
+  if (!release) throw new Error(`Unknown release ${version}: add it to RELEASES`);
+  return release.commit;
+}
 
 const COMMIT_DIGITS = 12;
 

@@ -19,7 +19,7 @@ import { type Case, CASES, ORDERS } from "../test/lab/support/upgrade/cases.ts";
 import type { Version } from "../test/lab/support/upgrade/cluster.ts";
 import type { Versions } from "../test/lab/support/upgrade/moves.ts";
 import { describeStep, type StepReport } from "../test/lab/support/upgrade/steps.ts";
-import { buildCommit, commitObstacle, RELEASED_COMMIT } from "./build-commit.ts";
+import { buildCommit, commitObstacle, releaseCommit } from "./build-commit.ts";
 import { build } from "./build.ts";
 import { createLab, DEFAULT_BINARY } from "./lab/lab.ts";
 
@@ -29,7 +29,7 @@ const SIGNALS = ["SIGINT", "SIGTERM"] as const;
 
 const { values: flags } = parseArgs({
   options: {
-    from: { type: "string", default: RELEASED_COMMIT },
+    from: { type: "string", default: releaseCommit("0.1.0") },
     only: { type: "string" },
     orders: { type: "string" },
     next: { type: "boolean", default: false },

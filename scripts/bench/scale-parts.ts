@@ -7,7 +7,7 @@ import { join } from "node:path";
 import { encodeProposal } from "../../core/store/proposal.ts";
 import { connectRpc } from "../../net/rpc/client.ts";
 import { networkDraft } from "../../test/core/store/objects.ts";
-import { commitObstacle, LATEST_RELEASED_COMMIT, sourceOfCommit } from "../build-commit.ts";
+import { commitObstacle, sourceOfCommit, releaseCommit } from "../build-commit.ts";
 import { UsageError } from "./flags.ts";
 import { startShoal } from "./raft-cluster.ts";
 
@@ -36,7 +36,7 @@ export async function partsOfCommit(commit: string): Promise<ScaleParts> {
   const missing = Object.values(PATHS).find((path) => !existsSync(join(source, path)));
   if (missing !== undefined) {
     throw new UsageError(
-      `Invalid --against: commit ${commit} has no ${missing}; use ${LATEST_RELEASED_COMMIT} or a later commit`,
+      `Invalid --against: commit ${commit} has no ${missing}; use ${releaseCommit("0.2.0")} or a later commit`,
     );
   }
   const load = async <Name extends keyof ScaleParts>(name: Name) =>

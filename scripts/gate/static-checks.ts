@@ -2,12 +2,7 @@
 import { Glob } from "bun";
 import { readFileSync, statSync } from "node:fs";
 import { join } from "node:path";
-import {
-  buildCommit,
-  commitObstacle,
-  LATEST_RELEASED_COMMIT,
-  RELEASED_COMMIT,
-} from "../build-commit.ts";
+import { buildCommit, commitObstacle, RELEASES } from "../build-commit.ts";
 import type { Report } from "./report.ts";
 import { BIN, BUN, ROOT, type Runner } from "./runner.ts";
 
@@ -66,8 +61,11 @@ export async function buildBinaries(runner: Runner, report: Report): Promise<voi
       return { failures: [] };
     });
   };
+  const buildReleases = async () => {
+    for (const { commit } of RELEASES) await buildRelease(commit);
+  };
   await Promise.all([
     runCommand(runner, report, "build dist/shoal", [BUN, "scripts/build.ts"]),
-    buildRelease(RELEASED_COMMIT).then(() => buildRelease(LATEST_RELEASED_COMMIT)),
+    buildReleases(),
   ]);
 }

@@ -14,7 +14,7 @@ import { createMemoryRows } from "../../../core/store/memory-rows.ts";
 import { bodiesOf } from "../../../core/store/sqlite-snapshot.ts";
 import { FIRST_LEVEL } from "../../../core/store/levels.ts";
 import { encodeProposal } from "../../../core/store/proposal.ts";
-import { checkOut, commitObstacle, RELEASED_COMMIT } from "../../../scripts/build-commit.ts";
+import { checkOut, commitObstacle, releaseCommit } from "../../../scripts/build-commit.ts";
 import { simulateCluster } from "../../sim/cluster/simulate.ts";
 import { proposals } from "./random-actions.ts";
 
@@ -72,7 +72,7 @@ function* storyOf(program: Program, log: readonly Entry[]): Generator<string> {
   }
 }
 
-const obstacle = await commitObstacle(RELEASED_COMMIT);
+const obstacle = await commitObstacle(releaseCommit("0.1.0"));
 const title = "the released apply";
 describe.skipIf(obstacle !== undefined)(
   obstacle ? `${title} (skipped: ${obstacle})` : title,
@@ -82,7 +82,7 @@ describe.skipIf(obstacle !== undefined)(
     beforeAll(async () => {
       dir = mkdtempSync(join(tmpdir(), "shoal-released-"));
       const source = join(dir, "source");
-      await checkOut(RELEASED_COMMIT, source);
+      await checkOut(releaseCommit("0.1.0"), source);
       const load = (file: string) => import(join(source, "core/store", file));
       // The released modules have the same types as the current ones.
       released = {

@@ -2,7 +2,7 @@
 import { beforeAll, expect, test } from "bun:test";
 import { existsSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { buildCommit, LATEST_RELEASED_COMMIT } from "../../../scripts/build-commit.ts";
+import { buildCommit, releaseCommit } from "../../../scripts/build-commit.ts";
 import {
   buildArchive,
   createArguments,
@@ -252,7 +252,7 @@ describeSystemdLab("from servers to HTTPS", { hosts: 4, ...(obstacle && { obstac
 
   fullTest("node add installs the cluster's version, or says how", async () => {
     await reset();
-    const old = await buildCommit(LATEST_RELEASED_COMMIT);
+    const old = await buildCommit(releaseCommit("0.2.0"));
     await host(1).run(["sh", "-c", "cat >/var/tmp/old"], { stdin: Bun.file(old) });
     await host(1).install("--binary", "/var/tmp/old");
     await host(1).docker("swarm", "init");

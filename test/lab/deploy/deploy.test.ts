@@ -2,11 +2,7 @@
 import { beforeAll, expect, test } from "bun:test";
 import { mkdirSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import {
-  buildCommit,
-  commitObstacle,
-  LATEST_RELEASED_COMMIT,
-} from "../../../scripts/build-commit.ts";
+import { buildCommit, commitObstacle, releaseCommit } from "../../../scripts/build-commit.ts";
 import { DEFAULT_BINARY } from "../../../scripts/lab/lab.ts";
 import { openTerminal } from "../../agent/client/cli/terminal.ts";
 import { listenWithTls } from "../support/api-listener.ts";
@@ -112,16 +108,16 @@ describeLab("shoal deploy", { hosts: 1, tools: ["tmux"] }, (made) => {
   );
 });
 
-const obstacle = await commitObstacle(LATEST_RELEASED_COMMIT);
+const obstacle = await commitObstacle(releaseCommit("0.2.0"));
 describeLab(
-  "this client with a released agent",
+  "this client with an agent of 0.2.0",
   { hosts: 1, ...(obstacle && { obstacle }) },
   (made) => {
     const shoal = (...args: string[]) =>
       lab.host(1).tryRun(["env", "-C", dir, DEFAULT_BINARY, ...args]);
     beforeAll(async () => {
       lab = made();
-      await lab.host(1).install(await buildCommit(LATEST_RELEASED_COMMIT));
+      await lab.host(1).install(await buildCommit(releaseCommit("0.2.0")));
       await lab.host(1).startAgent();
       await formSwarm(lab);
     });

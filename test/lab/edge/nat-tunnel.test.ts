@@ -1,13 +1,13 @@
 /** Workers behind NAT with managers in a cloud, and a site behind NAT during an upgrade from 0.2.0. */
 import { beforeAll, expect, test } from "bun:test";
-import { buildCommit, commitObstacle } from "../../../scripts/build-commit.ts";
+import { buildCommit, commitObstacle, releaseCommit } from "../../../scripts/build-commit.ts";
 import { mappedAddress } from "../../../scripts/lab/fabric.ts";
 import { DEFAULT_BINARY } from "../../../scripts/lab/lab.ts";
 import { fullTest } from "../../fixtures/full.ts";
 import { describeLab, type Lab, waitFor } from "../support/lab.ts";
 
 /** The last release with the legacy handshake. */
-const LEGACY_COMMIT = "d8459dd";
+const LEGACY_COMMIT = releaseCommit("0.2.0");
 /** A second address of h5. Its routes use the first. */
 const FLOATING_ADDRESS = "192.168.77.55";
 /** Long enough that no node is marked down while its agent restarts or is cut off. */

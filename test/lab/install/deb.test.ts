@@ -3,12 +3,7 @@ import { beforeAll, expect, test } from "bun:test";
 import { appendFileSync, copyFileSync, mkdtempSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { VERSION } from "../../../agent/platform/host/version.ts";
-import {
-  buildCommit,
-  commitObstacle,
-  LATEST_RELEASED_COMMIT,
-  RELEASED_COMMIT,
-} from "../../../scripts/build-commit.ts";
+import { buildCommit, commitObstacle, releaseCommit } from "../../../scripts/build-commit.ts";
 import { run } from "../../../scripts/lab/command.ts";
 import { packDeb } from "../../../scripts/release/deb.ts";
 import { OWN_PLATFORM } from "../../../scripts/release/platforms.ts";
@@ -152,7 +147,7 @@ describeSystemdLab("the Debian package", { hosts: 1 }, (lab) => {
   });
 });
 
-const obstacle = await commitObstacle(RELEASED_COMMIT);
+const obstacle = await commitObstacle(releaseCommit("0.1.0"));
 
 describeSystemdLab(
   "the Debian package on hosts that a release installed",
@@ -165,8 +160,8 @@ describeSystemdLab(
     });
 
     test.each([
-      [1, RELEASED_COMMIT, []],
-      [2, LATEST_RELEASED_COMMIT, ["--default-socket"]],
+      [1, releaseCommit("0.1.0"), []],
+      [2, releaseCommit("0.2.0"), ["--default-socket"]],
     ])("takes over h%d from %s, also after a reboot", async (index, commit, flags) => {
       const host = lab().host(index);
       const [binary, script] = [sharedPath(lab(), commit), "/root/install.sh"];

@@ -2,11 +2,7 @@
 import { beforeAll, expect, test } from "bun:test";
 import { copyFileSync, mkdirSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import {
-  buildCommit,
-  commitObstacle,
-  LATEST_RELEASED_COMMIT,
-} from "../../../scripts/build-commit.ts";
+import { buildCommit, commitObstacle, releaseCommit } from "../../../scripts/build-commit.ts";
 import { run } from "../../../scripts/lab/command.ts";
 import { fullTest } from "../../fixtures/full.ts";
 import { waitFor } from "../support/lab.ts";
@@ -119,10 +115,10 @@ describeSystemdLab("install.sh with systemd", { hosts: 1 }, (lab) => {
   });
 });
 
-const obstacle = await commitObstacle(LATEST_RELEASED_COMMIT);
+const obstacle = await commitObstacle(releaseCommit("0.2.0"));
 
 describeSystemdLab(
-  "hosts that the latest release installed",
+  "hosts that 0.2.0 installed",
   { hosts: 2, isFullOnly: true, ...(obstacle ? { obstacle } : {}) },
   (lab) => {
     // Hosts see the lab's bin directory. h1 uses the Docker context, and h2 the default socket.
@@ -137,8 +133,8 @@ describeSystemdLab(
 
     beforeAll(async () => {
       mkdirSync(pathOf("released"));
-      copyFileSync(await buildCommit(LATEST_RELEASED_COMMIT), pathOf("released/shoal"));
-      const script = `${LATEST_RELEASED_COMMIT}:scripts/install.sh`;
+      copyFileSync(await buildCommit(releaseCommit("0.2.0")), pathOf("released/shoal"));
+      const script = `${releaseCommit("0.2.0")}:scripts/install.sh`;
       writeFileSync(
         pathOf("released/install.sh"),
         await run(["git", "-C", CHECKOUT, "show", script]),
@@ -182,7 +178,7 @@ describeSystemdLab(
         if (host.index === 1)
           await host.run(["shoal", "upgrade", "--to", pathOf("released/shoal")]);
         else await host.run(["sh", pathOf("released/install.sh")]);
-        expect(await versionOf(host)).toContain(LATEST_RELEASED_COMMIT);
+        expect(await versionOf(host)).toContain(releaseCommit("0.2.0"));
         await host.reboot();
         takeResults(host);
         expect(await waitFor("the agent", () => nodeNames(host))).toBe(host.name);

@@ -1,7 +1,7 @@
 /** A worker with live-restore shuts down while its leader cannot coordinate the shutdown. */
 import { beforeAll, expect, test } from "bun:test";
 import { copyFileSync } from "node:fs";
-import { buildCommit, LATEST_RELEASED_COMMIT } from "../../../scripts/build-commit.ts";
+import { buildCommit, releaseCommit } from "../../../scripts/build-commit.ts";
 import { waitFor } from "../support/lab.ts";
 import { describeSystemdLab } from "../support/systemd-lab.ts";
 import {
@@ -28,7 +28,7 @@ describeSystemdLab("two workers with a manager of 0.2.0", options, (lab) => {
     const h1 = host(1);
     await h1.run(["systemctl", "stop", "shoal"]);
     await h1.run(["rm", "/usr/local/bin/shoal"]);
-    copyFileSync(await buildCommit(LATEST_RELEASED_COMMIT), h1.pathOf("/usr/local/bin/shoal"));
+    copyFileSync(await buildCommit(releaseCommit("0.2.0")), h1.pathOf("/usr/local/bin/shoal"));
     await h1.run(["systemctl", "start", "shoal"]);
     await formSystemdSwarm(lab(), "worker");
     await createWebService(

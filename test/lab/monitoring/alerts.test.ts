@@ -1,11 +1,7 @@
 /** Alerts for real failures, as three managers report them. */
 import { beforeAll, expect, test } from "bun:test";
 import type { HealthReport, RootAlert } from "../../../agent/features/monitoring/health/alert.ts";
-import {
-  buildCommit,
-  commitObstacle,
-  LATEST_RELEASED_COMMIT,
-} from "../../../scripts/build-commit.ts";
+import { buildCommit, commitObstacle, releaseCommit } from "../../../scripts/build-commit.ts";
 import { waitAtMost } from "../../../scripts/lab/command.ts";
 import type { Host } from "../../../scripts/lab/host.ts";
 import { DEFAULT_BINARY } from "../../../scripts/lab/lab.ts";
@@ -191,15 +187,15 @@ describeLab("alerts", { agents: true, isFullOnly: true }, (made) => {
   });
 });
 
-const obstacle = await commitObstacle(LATEST_RELEASED_COMMIT);
+const obstacle = await commitObstacle(releaseCommit("0.2.0"));
 describeLab(
-  "alerts of the released version",
+  "alerts of 0.2.0",
   { hosts: 2, isFullOnly: true, ...(obstacle ? { obstacle } : {}) },
   (made) => {
     test("a new client evaluates an old manager's overview", async () => {
       lab = made();
       observer = lab.host(1);
-      const released = await buildCommit(LATEST_RELEASED_COMMIT);
+      const released = await buildCommit(releaseCommit("0.2.0"));
       for (const host of lab.hosts) {
         await host.install(released);
         await host.startAgent();

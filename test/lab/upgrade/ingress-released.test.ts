@@ -1,10 +1,6 @@
 /** Ingress during an upgrade from 0.2.0. h1 is the manager, and the worker h2 is upgraded last. */
 import { beforeAll, expect, test } from "bun:test";
-import {
-  buildCommit,
-  commitObstacle,
-  LATEST_RELEASED_COMMIT,
-} from "../../../scripts/build-commit.ts";
+import { buildCommit, commitObstacle, releaseCommit } from "../../../scripts/build-commit.ts";
 import { waitAtMost } from "../../../scripts/lab/command.ts";
 import type { Host } from "../../../scripts/lab/host.ts";
 import { DEFAULT_BINARY } from "../../../scripts/lab/lab.ts";
@@ -26,14 +22,14 @@ const waitForRoute = ({ address }: Host) =>
     return (await lab.client.tryRun(curl)).stdout.includes("task=routed");
   });
 
-const obstacle = await commitObstacle(LATEST_RELEASED_COMMIT);
+const obstacle = await commitObstacle(releaseCommit("0.2.0"));
 describeLab(
-  "ingress with the released version",
+  "ingress with 0.2.0",
   { hosts: 2, isFullOnly: true, ...(obstacle ? { obstacle } : {}) },
   (made) => {
     beforeAll(async () => {
       lab = made();
-      const released = await buildCommit(LATEST_RELEASED_COMMIT);
+      const released = await buildCommit(releaseCommit("0.2.0"));
       for (const host of lab.hosts) {
         await host.install(released);
         await host.startAgent();

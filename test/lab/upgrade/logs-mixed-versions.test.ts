@@ -3,11 +3,7 @@
  * h2 are managers and h3 is a worker. The tests build on each other.
  */
 import { beforeAll, expect, test } from "bun:test";
-import {
-  buildCommit,
-  commitObstacle,
-  LATEST_RELEASED_COMMIT,
-} from "../../../scripts/build-commit.ts";
+import { buildCommit, commitObstacle, releaseCommit } from "../../../scripts/build-commit.ts";
 import type { Host } from "../../../scripts/lab/host.ts";
 import { DEFAULT_BINARY } from "../../../scripts/lab/lab.ts";
 import { describeLab, formSwarm, type Lab, waitFor } from "../support/lab.ts";
@@ -71,14 +67,14 @@ const follower = () =>
     return code === 0 && (await workerConnectionsTo(host)) === 0 && host;
   });
 
-const obstacle = await commitObstacle(LATEST_RELEASED_COMMIT);
+const obstacle = await commitObstacle(releaseCommit("0.2.0"));
 describeLab(
   "service logs with mixed versions",
   { hosts: 3, ...(obstacle ? { obstacle } : {}) },
   (made) => {
     beforeAll(async () => {
       lab = made();
-      released = await buildCommit(LATEST_RELEASED_COMMIT);
+      released = await buildCommit(releaseCommit("0.2.0"));
       await lab.host(1).install(released);
       await Promise.all(lab.hosts.map((host) => host.startAgent()));
       await formSwarm(lab, "manager", "worker");

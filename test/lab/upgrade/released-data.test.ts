@@ -4,19 +4,14 @@
  */
 import { beforeAll, expect, test } from "bun:test";
 import { STATE_REBUILD_MESSAGE } from "../../../agent/manager/manager.ts";
-import {
-  buildCommit,
-  commitObstacle,
-  LATEST_RELEASED_COMMIT,
-  RELEASED_COMMIT,
-} from "../../../scripts/build-commit.ts";
+import { buildCommit, commitObstacle, releaseCommit } from "../../../scripts/build-commit.ts";
 import type { Host } from "../../../scripts/lab/host.ts";
 import { IMAGE } from "../../../scripts/lab/image.ts";
 import { DEFAULT_BINARY } from "../../../scripts/lab/lab.ts";
 import { type Registry, startRegistry } from "../../../scripts/lab/registry.ts";
 import { describeLab, waitFor } from "../support/lab.ts";
 
-const CASES = [RELEASED_COMMIT, LATEST_RELEASED_COMMIT].flatMap((commit) =>
+const CASES = [releaseCommit("0.1.0"), releaseCommit("0.2.0")].flatMap((commit) =>
   [false, true].map((autolock) => ({ commit, autolock })),
 );
 const DATA_DIR = "/var/lib/shoal";
@@ -34,7 +29,7 @@ type Cluster = (typeof CASES)[number] & {
 };
 
 const obstacle =
-  (await commitObstacle(RELEASED_COMMIT)) ?? (await commitObstacle(LATEST_RELEASED_COMMIT));
+  (await commitObstacle(releaseCommit("0.1.0"))) ?? (await commitObstacle(releaseCommit("0.2.0")));
 const labOptions = { hosts: CASES.length, tools: ["docker-registry"] };
 
 describeLab("data written by releases", { ...labOptions, ...(obstacle && { obstacle }) }, (lab) => {
@@ -56,7 +51,8 @@ describeLab("data written by releases", { ...labOptions, ...(obstacle && { obsta
 
   beforeAll(async () => {
     registry = await startRegistry(lab());
-    for (const commit of [RELEASED_COMMIT, LATEST_RELEASED_COMMIT]) await buildCommit(commit);
+    for (const commit of [releaseCommit("0.1.0"), releaseCommit("0.2.0")])
+      await buildCommit(commit);
     clusters = await Promise.all(
       CASES.map((one, index) => writeWithRelease(lab().host(index + 1), one, registry)),
     );
@@ -131,7 +127,7 @@ async function writeWithRelease(
   await host.run(["sh", "-c", `umask 077; cat > ${PASSPHRASE_FILE}`], { stdin: passphrase });
   const flags = autolock ? [] : ["--passphrase-file", PASSPHRASE_FILE];
   await host.run(["shoal", "backup", "--output", BACKUP, ...flags]);
-  const events = commit === RELEASED_COMMIT ? undefined : await readEvents(host);
+  const events = commit === releaseCommit("0.1.0") ? undefined : await readEvents(host);
   if (events) expect(events).toContainEqual(expect.objectContaining({ name: "app" }));
   await host.killAgent();
   return { commit, autolock, host, written, events };

@@ -2,12 +2,7 @@
 import { beforeAll, expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
-import {
-  buildCommit,
-  commitObstacle,
-  LATEST_RELEASED_COMMIT,
-  RELEASED_COMMIT,
-} from "../../../scripts/build-commit.ts";
+import { buildCommit, commitObstacle, releaseCommit } from "../../../scripts/build-commit.ts";
 import type { Host } from "../../../scripts/lab/host.ts";
 import { DEFAULT_BINARY } from "../../../scripts/lab/lab.ts";
 import { describeLab, formSwarm, type Lab, waitFor } from "../support/lab.ts";
@@ -44,7 +39,7 @@ function peakMb(pid: number | undefined): number {
   return Number(/VmHWM:\s*(\d+)/.exec(readFileSync(`/proc/${pid}/status`, "utf8"))?.[1]) / 1024;
 }
 
-const obstacle = await commitObstacle(RELEASED_COMMIT);
+const obstacle = await commitObstacle(releaseCommit("0.1.0"));
 describeLab(
   "with the released versions",
   { hosts: 2, isFullOnly: true, ...(obstacle ? { obstacle } : {}) },
@@ -52,8 +47,8 @@ describeLab(
     beforeAll(async () => {
       lab = made();
       const [first, latest] = [
-        await buildCommit(RELEASED_COMMIT),
-        await buildCommit(LATEST_RELEASED_COMMIT),
+        await buildCommit(releaseCommit("0.1.0")),
+        await buildCommit(releaseCommit("0.2.0")),
       ];
       const addresses = lab.hosts.map(({ address }) => address);
       await lab.client.run([

@@ -1,13 +1,15 @@
 /**
  * Short form of the host-by-host upgrade from each release to the current build; `bun scripts/upgrade.ts` is the long
- * form. test/lab/support/upgrade/steps.ts lists the checks that run after each step.
+ * form. test/lab/support/upgrade/steps.ts lists the checks that run after each step. Releases before the latest one run
+ * only with --full.
  */
 import { beforeAll, expect, test } from "bun:test";
+import { FIRST_LEVEL } from "../../../core/store/levels.ts";
 import {
   buildCommit,
   commitObstacle,
-  LATEST_RELEASED_COMMIT,
-  RELEASED_COMMIT,
+  LATEST_RELEASE,
+  RELEASES,
 } from "../../../scripts/build-commit.ts";
 import { DEFAULT_BINARY } from "../../../scripts/lab/lab.ts";
 import { describeLab } from "../support/lab.ts";
@@ -16,18 +18,23 @@ import { runMoves, type Versions } from "../support/upgrade/moves.ts";
 import { runRefusals } from "../support/upgrade/refusals.ts";
 import { describeStep, type StepReport } from "../support/upgrade/steps.ts";
 
-const obstacle = await commitObstacle(RELEASED_COMMIT);
-let versions: Versions;
 const say = (report: StepReport) => console.log(describeStep(report));
 const problemsOf = (reports: StepReport[]) => reports.flatMap(({ problems }) => problems);
 
-describeLab(
-  "upgrade from the released version",
-  { hosts: 3, ...(obstacle ? { obstacle } : {}) },
-  (lab) => {
+for (const release of RELEASES) {
+  const { version, commit, level } = release;
+  const obstacle = await commitObstacle(commit);
+  const options = {
+    hosts: 3,
+    isFullOnly: release !== LATEST_RELEASE,
+    ...(obstacle && { obstacle }),
+  };
+
+  describeLab(`upgrade from ${version}`, options, (lab) => {
+    let versions: Versions;
     beforeAll(async () => {
       versions = {
-        old: { name: RELEASED_COMMIT, binary: await buildCommit(RELEASED_COMMIT) },
+        old: { name: version, binary: await buildCommit(commit) },
         new: { name: "today's", binary: DEFAULT_BINARY },
       };
     });
@@ -39,27 +46,10 @@ describeLab(
       expect(Math.min(...reports.map(({ requests }) => requests))).toBeGreaterThan(0);
     });
 
-    test("the old version cannot take part in a cluster with a newer feature level, and says how to fix it", async () => {
-      expect(problemsOf(await runRefusals(lab(), versions, say))).toEqual([]);
-    });
-  },
-);
-
-const latestObstacle = await commitObstacle(LATEST_RELEASED_COMMIT);
-describeLab(
-  "upgrade from the latest release",
-  { hosts: 3, ...(latestObstacle ? { obstacle: latestObstacle } : {}) },
-  (lab) => {
-    test("host by host, led by either version: no request lost, no container replaced", async () => {
-      const old = {
-        name: LATEST_RELEASED_COMMIT,
-        binary: await buildCommit(LATEST_RELEASED_COMMIT),
-      };
-      const both = { old, new: { name: "today's", binary: DEFAULT_BINARY } };
-      const reports = await runMoves(lab(), both, SHORT_MOVES, say);
-      expect(problemsOf(reports)).toEqual([]);
-      expect(reports.length).toBe(SHORT_MOVES.length);
-      expect(Math.min(...reports.map(({ requests }) => requests))).toBeGreaterThan(0);
-    });
-  },
-);
+    if (level === FIRST_LEVEL) {
+      test("the old version cannot take part in a cluster with a newer feature level, and says how to fix it", async () => {
+        expect(problemsOf(await runRefusals(lab(), versions, say))).toEqual([]);
+      });
+    }
+  });
+}

@@ -3,11 +3,7 @@
  * the manager, and h2 is a worker.
  */
 import { beforeAll, expect, test } from "bun:test";
-import {
-  buildCommit,
-  commitObstacle,
-  LATEST_RELEASED_COMMIT,
-} from "../../../scripts/build-commit.ts";
+import { buildCommit, commitObstacle, releaseCommit } from "../../../scripts/build-commit.ts";
 import type { Host } from "../../../scripts/lab/host.ts";
 import { DEFAULT_BINARY, type Lab } from "../../../scripts/lab/lab.ts";
 import { describeLab, formSwarm, waitFor } from "../support/lab.ts";
@@ -115,13 +111,13 @@ describeLab("adoption of volumes and slots", { hosts: 2, agents: true }, (lab) =
   });
 });
 
-const obstacle = await commitObstacle(LATEST_RELEASED_COMMIT);
+const obstacle = await commitObstacle(releaseCommit("0.2.0"));
 describeLab(
   "adoption from a backup of 0.2.0",
   { hosts: 2, ...(obstacle && { obstacle }) },
   (lab) => {
     test("a restore on the original host starts its services on their data", async () => {
-      const binary = await buildCommit(LATEST_RELEASED_COMMIT);
+      const binary = await buildCommit(releaseCommit("0.2.0"));
       for (const host of lab().hosts) {
         await host.install(binary);
         await host.startAgent();
