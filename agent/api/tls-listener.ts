@@ -19,10 +19,11 @@ import { certificateOf, presentedPeerChain } from "../../net/rpc/tls.ts";
 import type { Logger } from "../platform/host/logger.ts";
 import type { ApiCertificateExpiry } from "../node/lifecycle/node-api.ts";
 import type { LocalRevocations } from "../platform/revocation/local-list.ts";
+import type { ProxyUpstreams } from "./proxy/upstreams.ts";
 import { callerOfCertificate, certificateIdentity } from "./request/user-credential.ts";
 import { type ClientLimits, createConnectionLimiter } from "./proxy/connection-limit.ts";
 import { createRoleEnforcer, type EnforcerDeps } from "./authz/enforce.ts";
-import { type ProxyUpstreams, serveClient } from "./proxy/connection.ts";
+import { serveClient } from "./proxy/connection.ts";
 import { certificateExpiryWarning } from "./authz/credential-expiry.ts";
 import { requiredRole } from "./routes/required-role.ts";
 

@@ -1,6 +1,5 @@
-import type { NetworkId, RaftIndex, UnixMs } from "../ids.ts";
+import type { NetworkId, NodeId, RaftIndex, UnixMs } from "../ids.ts";
 import type { Labels, Nanoseconds, ObjectMeta } from "./object-meta.ts";
-import type { SlotRecord } from "./stateful.ts";
 import type { TaskSpec } from "./task.ts";
 import type { BackupTimer } from "./backup.ts";
 import type { JobRun } from "./job-run.ts";
@@ -65,6 +64,24 @@ export type UpdateStatus = {
    * and all later versions belong to the update.
    */
   firstSpecVersion?: RaftIndex;
+};
+
+/**
+ * The node and IP addresses to which one slot (replica) of a stateful service is pinned. They are kept until a user
+ * removes them, even while the slot has no task.
+ */
+export type SlotRecord = {
+  /**
+   * The node to which the slot is pinned. If absent, the slot is unpinned, and will be pinned to the next node that the
+   * scheduler chooses.
+   */
+  nodeId?: NodeId;
+  /** The slot's addresses by overlay network, without prefix length. */
+  addresses?: Record<NetworkId, string>;
+  /** True after `shoal slots stop`. The slot's next task stays pending. */
+  isStopped?: true;
+  /** True if a user pinned the slot before its first start, so that it still waits for its turn in an ordered start. */
+  isNew?: true;
 };
 
 export type Service = ObjectMeta & {

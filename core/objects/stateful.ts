@@ -12,29 +12,11 @@
  *
  * core/placement/stateful.ts implements the rules.
  */
-import type { NetworkId, NodeId } from "../ids.ts";
+import type { NodeId } from "../ids.ts";
 import { parseGoDurationMs } from "./go-duration.ts";
 import type { Labels } from "./object-meta.ts";
 import { modeOf, replicasOf, type Service, type ServiceSpec } from "./service.ts";
 import type { Task } from "./task.ts";
-
-/**
- * The node and IP addresses to which one slot (replica) of a stateful service is pinned. They are kept until a user
- * removes them, even while the slot has no task.
- */
-export type SlotRecord = {
-  /**
-   * The node to which the slot is pinned. If absent, the slot is unpinned, and will be pinned to the next node that the
-   * scheduler chooses.
-   */
-  nodeId?: NodeId;
-  /** The slot's addresses by overlay network, without prefix length. */
-  addresses?: Record<NetworkId, string>;
-  /** True after `shoal slots stop`. The slot's next task stays pending. */
-  isStopped?: true;
-  /** True if a user pinned the slot before its first start, so that it still waits for its turn in an ordered start. */
-  isNew?: true;
-};
 
 export const STATEFUL_LABEL = "shoal.stateful";
 export const REPLACE_AFTER_LABEL = "shoal.stateful.replace-after";

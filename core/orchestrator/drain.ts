@@ -23,33 +23,19 @@
  * - A replacement that is scheduled but does not start blocks other slots until the progress deadline.
  * - In both cases, start-first stops the old task at the progress deadline.
  */
-import type { TaskId, UnixMs } from "../ids.ts";
+import type { UnixMs } from "../ids.ts";
 import type { Service } from "../objects/service.ts";
 import { isUnschedulable, type Task, taskStateAtLeast } from "../objects/task.ts";
 import { waitDeadline, type PlanDraft, wakeAt } from "../placement/plan-draft.ts";
 import { progressDeadlineMs } from "./progress-deadline.ts";
 import { canPrepareSuccessor, isPreparedFor, isReadyFor } from "./prepared-update.ts";
-import { lossOf } from "./restart.ts";
+import { lossOf, type Moves } from "./restart.ts";
 import { exitedOnItsOwn, mayRestart } from "../placement/may-restart.ts";
 import { type Slot, activeTasksIn } from "../placement/slot.ts";
 import { isTaskDirty } from "../placement/task-dirty.ts";
 
 /** How long a drain waits for a replacement task to be scheduled before it moves the service's next slot. */
 export const PLACE_WAIT_MS = 60_000;
-
-export type Moves = {
-  /** The tasks that must leave their node, but keep running for now. */
-  staying: Set<TaskId>;
-  /** The subset of `staying` that gets a replacement task in this run. */
-  followed: Set<TaskId>;
-  /**
-   * The tasks in `followed` that use the stop-first order. Each is stopped as soon as its replacement is ready to
-   * start.
-   */
-  relieved: Set<TaskId>;
-  /** The keys of the slots that are being moved off a drained node, including slots whose move starts now. */
-  moving: Set<string>;
-};
 
 export function noMoves(): Moves {
   return { staying: new Set(), followed: new Set(), relieved: new Set(), moving: new Set() };

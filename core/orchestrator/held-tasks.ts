@@ -12,8 +12,7 @@ import type { PlanDraft } from "../placement/plan-draft.ts";
 import { activeTasksIn, type Slot } from "../placement/slot.ts";
 import type { ClusterView } from "../store/view.ts";
 import { evictForConstraints, violatesConstraints } from "./constraint-enforcer.ts";
-import type { Moves } from "./drain.ts";
-import { lossOf } from "./restart.ts";
+import { lossOf, type Moves } from "./restart.ts";
 
 type Departure = "node-drained" | "moved" | "constraints";
 

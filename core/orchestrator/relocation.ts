@@ -11,8 +11,7 @@ import { openDraft, type PlanDraft, updateTask } from "../placement/plan-draft.t
 import { activeTasksIn, createTask, type Slot, slotsOf } from "../placement/slot.ts";
 import type { Draft } from "../store/action.ts";
 import type { PlanInput } from "../store/plan.ts";
-import type { Moves } from "./drain.ts";
-import { lossOf } from "./restart.ts";
+import { lossOf, type Moves } from "./restart.ts";
 
 /** Builds the task that replaces `old` on the node `targetId`. */
 export function newRelocation(

@@ -8,7 +8,7 @@
  * Source: SwarmKit manager/orchestrator/restart. Unlike in SwarmKit, only a task's own exits (failed, rejected,
  * complete) count as attempts, and there is no delay after a node is lost.
  */
-import type { UnixMs } from "../ids.ts";
+import type { TaskId, UnixMs } from "../ids.ts";
 import { engineOutageOf } from "../objects/engine-outage.ts";
 import { hasLeft } from "../objects/node.ts";
 import type { Service } from "../objects/service.ts";
@@ -17,7 +17,6 @@ import { replacedAfterMs, staysOnDisconnect } from "../objects/when-silent.ts";
 import type { ClusterView } from "../store/view.ts";
 import { isDisconnected } from "../placement/disconnected-tasks.ts";
 import { wasEvicted } from "./constraint-enforcer.ts";
-import type { Moves } from "./drain.ts";
 import { mayRestart } from "../placement/may-restart.ts";
 import { type PlanDraft, updateTask, wakeAt } from "../placement/plan-draft.ts";
 import {
@@ -32,6 +31,21 @@ import { isTaskDirty } from "../placement/task-dirty.ts";
 import { movesBeforeShutdown, waitsForHost } from "../placement/host-shutdown.ts";
 import { isPreparedFor } from "./prepared-update.ts";
 import { successorNode } from "./successor-node.ts";
+
+/** The tasks that leave their nodes step by step (drain.ts), and so are not all replaced at once. */
+export type Moves = {
+  /** The tasks that must leave their node, but keep running for now. */
+  staying: Set<TaskId>;
+  /** The subset of `staying` that gets a replacement task in this run. */
+  followed: Set<TaskId>;
+  /**
+   * The tasks in `followed` that use the stop-first order. Each is stopped as soon as its replacement is ready to
+   * start.
+   */
+  relieved: Set<TaskId>;
+  /** The keys of the slots that are being moved off a drained node, including slots whose move starts now. */
+  moving: Set<string>;
+};
 
 /** The reason why a task must be replaced. `moved` means that its stateful slot is now pinned to another node. */
 export type Loss = "dead" | "node-lost" | "node-drained" | "moved";

@@ -46,7 +46,6 @@ import {
   takeSlot,
 } from "../placement/availability.ts";
 import { canaryMessage, isCanaryWaiting } from "./canary.ts";
-import type { Moves } from "./drain.ts";
 import {
   newTaskLimit,
   waitDeadline,
@@ -57,7 +56,7 @@ import {
   wakeAt,
 } from "../placement/plan-draft.ts";
 import { progressDeadlineMs, showDuration } from "./progress-deadline.ts";
-import { isStopped } from "./restart.ts";
+import { isStopped, type Moves } from "./restart.ts";
 import { countsAsAttempt, exitedOnItsOwn } from "../placement/may-restart.ts";
 import {
   compareTasks,

@@ -22,13 +22,9 @@ import {
   replicasOf,
   retainedSpecsOf,
   type Service,
-} from "../objects/service.ts";
-import {
-  isStateful,
-  replaceAfterMs,
   type SlotRecord,
-  waitsForRemovedNode,
-} from "../objects/stateful.ts";
+} from "../objects/service.ts";
+import { isStateful, replaceAfterMs, waitsForRemovedNode } from "../objects/stateful.ts";
 import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
 import { holdsAddresses } from "../store/claims.ts";
 import type { ClusterView } from "../store/view.ts";

@@ -2,6 +2,8 @@
 import type { NodeId, RaftIndex } from "../ids.ts";
 import type { Member } from "../threads/protocol.ts";
 
+export type Role = "follower" | "pre-candidate" | "candidate" | "leader";
+
 export type ConfigurationMember = Member & {
   /**
    * The index of the log entry that added this member. It distinguishes successive memberships of the same node,

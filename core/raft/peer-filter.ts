@@ -24,9 +24,24 @@
 import type { NodeId, RaftIndex } from "../ids.ts";
 import type { ManagerList, RaftStatus } from "../threads/protocol.ts";
 import { findMember } from "./configuration.ts";
-import { configurationAt, lastIndex } from "./log.ts";
-import type { Message } from "./messages.ts";
-import type { Raft } from "./raft.ts";
+import { configurationAt, lastIndex, type RaftLog } from "./log.ts";
+import type { Configuration, Message, Role } from "./messages.ts";
+import type { Progress } from "./progress.ts";
+
+/** The part of a node's Raft state that the rules read. `Raft` in raft.ts documents the fields. */
+type FilterState = {
+  options: { electionTicks: number };
+  joinedIndex: RaftIndex | undefined;
+  lowestEpoch: RaftIndex;
+  role: Role;
+  leaderId: NodeId | undefined;
+  log: RaftLog;
+  configuration: Configuration;
+  announcedManagers: ManagerList;
+  tick: number;
+  lastContactTick: number;
+  progress: ReadonlyMap<NodeId, Progress>;
+};
 
 export const NO_KNOWN_MANAGERS: ManagerList = { nodeIds: [], asOf: 0 };
 
@@ -35,7 +50,7 @@ export const NO_KNOWN_MANAGERS: ManagerList = { nodeIds: [], asOf: 0 };
  * then, the node must not act on the configurations in its log. They are old, and may list the node as a voter from an
  * earlier membership.
  */
-export function hasJoined(raft: Raft): boolean {
+export function hasJoined(raft: FilterState): boolean {
   return raft.joinedIndex !== undefined && lastIndex(raft.log) >= raft.joinedIndex;
 }
 
@@ -43,7 +58,7 @@ export function hasJoined(raft: Raft): boolean {
  * Reports whether a Raft message of this type is accepted from this sender. In general, only current managers are
  * accepted. The top of this file lists the exact rules (S1 to S5).
  */
-export function isSenderAccepted(raft: Raft, from: NodeId, type: Message["type"]): boolean {
+export function isSenderAccepted(raft: FilterState, from: NodeId, type: Message["type"]): boolean {
   const { log, announcedManagers: named } = raft;
   const isJoined = hasJoined(raft);
   if (isJoined) {
@@ -60,7 +75,7 @@ export function isSenderAccepted(raft: Raft, from: NodeId, type: Message["type"]
 }
 
 /** Reports whether a leader's message may be meant for an earlier membership of this node (rule S6). */
-export function isForEarlierMembership(raft: Raft, message: Message): boolean {
+export function isForEarlierMembership(raft: FilterState, message: Message): boolean {
   if (!("epoch" in message) || !LEADER_MESSAGE_TYPES.has(message.type)) return false;
   return message.epoch < raft.lowestEpoch && !hasJoined(raft);
 }
@@ -79,12 +94,12 @@ export function lowestEpochOf(status: RaftStatus, nodeId: NodeId): RaftIndex {
 
 /** A member counts as isolated after this many election timeouts without a message from any other member. */
 const ISOLATED_ELECTIONS = 20;
-const isIsolated = (raft: Raft) =>
+const isIsolated = (raft: FilterState) =>
   raft.role !== "leader" &&
   raft.tick - raft.lastContactTick >= ISOLATED_ELECTIONS * raft.options.electionTicks;
 
 /** Reports whether the node appears in any configuration that is still in the log. */
-const wasMember = ({ log }: Raft, nodeId: NodeId) =>
+const wasMember = ({ log }: FilterState, nodeId: NodeId) =>
   log.configurations.some(({ configuration }) => findMember(configuration, nodeId));
 
 const LEADER_MESSAGE_TYPES: ReadonlySet<Message["type"]> = new Set([

@@ -52,6 +52,7 @@ import {
   type Message,
   NO_BYTES,
   type OutgoingMessage,
+  type Role,
   type SnapshotMeta,
 } from "./messages.ts";
 import {
@@ -119,8 +120,6 @@ export type StoredRaft = {
   entries: Entry[];
   snapshot: SnapshotMeta | undefined;
 };
-
-export type Role = "follower" | "pre-candidate" | "candidate" | "leader";
 
 export type RaftInput =
   /**

@@ -3,7 +3,7 @@
  * so that the DNS thread can answer queries between them.
  */
 import type { MessagePort } from "node:worker_threads";
-import type { NameChange } from "../endpoints/name-table.ts";
+import type { NameChange } from "../endpoints/name-change.ts";
 import type { DnsLinkInput, DnsLinkOutput } from "./protocol.ts";
 
 /** The maximum number of changed items in one message. The DNS thread needs about 0.2 ms to apply that many. */

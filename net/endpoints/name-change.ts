@@ -4,9 +4,47 @@
  */
 import { isDeepStrictEqual } from "node:util";
 import { unreachable } from "../../core/assert.ts";
-import type { AssignmentItem } from "../../core/dispatcher/assignment.ts";
-import { applyAssignments, type AssignmentsChange, type MeshTable, tableItems } from "./table.ts";
-import type { NameChange, NameItem } from "./name-table.ts";
+import type {
+  AssignmentItem,
+  EndpointEntry,
+  ServiceEntry,
+} from "../../core/dispatcher/assignment.ts";
+import type { NetworkId } from "../../core/ids.ts";
+import {
+  applyAssignments,
+  type AssignmentsChange,
+  type MeshTable,
+  type ResolverEntry,
+  tableItems,
+} from "./table.ts";
+
+/** The fields that DNS needs from each kind of item. */
+export type NameBodies = {
+  network: {
+    id: NetworkId;
+    name: string;
+    subnet?: string;
+    subnet6?: string;
+    isInternal: boolean;
+    isIngress?: true;
+  };
+  service: Omit<ServiceEntry, "ports" | "balancing">;
+  endpoint: Pick<
+    EndpointEntry,
+    "serviceId" | "name" | "addresses" | "aliases" | "hostnames" | "isOutOfSlot"
+  > & {
+    /**
+     * True if the task is ready, or is only waiting for its ports to open. DNS then includes it in `tasks.<service>`
+     * and resolves its hostnames.
+     */
+    isListed: boolean;
+  };
+  resolver: ResolverEntry;
+};
+export type NameKind = keyof NameBodies;
+/** One entry of the DNS name index. `key` is unique across all kinds of entry. */
+export type NameItem = { [K in NameKind]: { key: string; kind: K; body: NameBodies[K] } }[NameKind];
+export type NameChange = { put: NameItem[]; removed: string[] };
 
 /** Extracts the fields that DNS needs. Returns undefined for items that do not affect names. */
 function nameItem(item: AssignmentItem): NameItem | undefined {

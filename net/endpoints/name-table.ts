@@ -8,48 +8,10 @@
  *
  * Lookups are in `name-lookup.ts`. `../dns/answer.ts` decides which networks a client sees.
  */
-import type { EndpointEntry, ServiceEntry } from "../../core/dispatcher/assignment.ts";
 import type { NetworkId, ServiceId } from "../../core/ids.ts";
 import { type Ipv4Block, parseIpv4Block } from "../../core/ipv4.ts";
-import type { MeshTable } from "./table.ts";
-import { nameItems } from "./name-change.ts";
-
-/** The upstream DNS servers configured for a task. */
-export type ResolverEntry = {
-  /** The task's IP addresses. A query is attributed to the task by its source address. */
-  addresses: string[];
-  nameservers: string[];
-  /** The task's container, inside which a server on a loopback address is queried. Absent in older saved tables. */
-  container?: string;
-};
-
-/** The fields that DNS needs from each kind of item. */
-export type NameBodies = {
-  network: {
-    id: NetworkId;
-    name: string;
-    subnet?: string;
-    subnet6?: string;
-    isInternal: boolean;
-    isIngress?: true;
-  };
-  service: Omit<ServiceEntry, "ports" | "balancing">;
-  endpoint: Pick<
-    EndpointEntry,
-    "serviceId" | "name" | "addresses" | "aliases" | "hostnames" | "isOutOfSlot"
-  > & {
-    /**
-     * True if the task is ready, or is only waiting for its ports to open. DNS then includes it in `tasks.<service>`
-     * and resolves its hostnames.
-     */
-    isListed: boolean;
-  };
-  resolver: ResolverEntry;
-};
-export type NameKind = keyof NameBodies;
-/** One entry of the DNS name index. `key` is unique across all kinds of entry. */
-export type NameItem = { [K in NameKind]: { key: string; kind: K; body: NameBodies[K] } }[NameKind];
-export type NameChange = { put: NameItem[]; removed: string[] };
+import type { MeshTable, ResolverEntry } from "./table.ts";
+import { type NameBodies, type NameChange, type NameItem, nameItems } from "./name-change.ts";
 
 export type NetworkAddress = { networkId: NetworkId; address: string; address6?: string };
 /**

@@ -18,7 +18,15 @@ import {
 } from "../../core/dispatcher/assignment.ts";
 import type { Network } from "../../core/objects/network.ts";
 import { type Task, taskName } from "../../core/objects/task.ts";
-import type { ResolverEntry } from "./name-table.ts";
+
+/** The upstream DNS servers configured for a task. */
+export type ResolverEntry = {
+  /** The task's IP addresses. A query is attributed to the task by its source address. */
+  addresses: string[];
+  nameservers: string[];
+  /** The task's container, inside which a server on a loopback address is queried. Absent in older saved tables. */
+  container?: string;
+};
 
 /**
  * The endpoint table: the network-related objects that the managers have sent to this node. Each map is keyed by the

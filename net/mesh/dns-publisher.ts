@@ -4,7 +4,7 @@
  * ready.
  */
 import type { DnsLink } from "../dns/link.ts";
-import type { NameChange, NameItem } from "../endpoints/name-table.ts";
+import type { NameChange, NameItem } from "../endpoints/name-change.ts";
 
 export type DnsPublisher = {
   /**

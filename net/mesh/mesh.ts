@@ -33,7 +33,7 @@ import { watchHost } from "./host-watch.ts";
 import { createKernelReconciler } from "./kernel-reconciler.ts";
 import { createDnsPublisher } from "./dns-publisher.ts";
 import { createOfflineUpdates } from "./offline-updates.ts";
-import type { MeshOutput } from "./protocol.ts";
+import type { MeshOutput, MeshStatus, NamedConnectionCount } from "./protocol.ts";
 import { createProxyLink, type ProxyLink } from "./proxy-link.ts";
 import { createReconciler } from "./reconcile.ts";
 import { createReport, type Report } from "./report.ts";
@@ -70,20 +70,6 @@ export type MeshOptions = {
   /** The directory shared with the HTTP proxy. If absent, no proxy is configured. */
   proxyDir?: string;
 };
-
-export type MeshStatus = {
-  backend: string;
-  repairs: Record<string, number>;
-  lastError?: string;
-  /**
-   * True if `lastError` is only a warning about invalid or conflicting entries that were skipped. Everything else was
-   * applied.
-   */
-  hasConflicts?: true;
-  /** Limitations caused by missing kernel features. */
-  notes?: string[];
-};
-export type NamedConnectionCount = ConnectionCount & { serviceName: string };
 
 export type Mesh = {
   /**

@@ -8,9 +8,23 @@ import type { NodeEncryption } from "../../core/objects/node.ts";
 import type { AddressChange } from "../endpoints/moves.ts";
 import type { ReadinessReport } from "../endpoints/serving.ts";
 import type { ProxyMetrics, ProxyStatus } from "../proxy/status.ts";
-import type { BackendName } from "./backends/backend.ts";
+import type { BackendName, ConnectionCount } from "./backends/backend.ts";
 import type { NatTunnelPlan } from "./plan/nat-tunnel-plan.ts";
-import type { MeshStatus, NamedConnectionCount } from "./mesh.ts";
+
+export type MeshStatus = {
+  backend: string;
+  repairs: Record<string, number>;
+  lastError?: string;
+  /**
+   * True if `lastError` is only a warning about invalid or conflicting entries that were skipped. Everything else was
+   * applied.
+   */
+  hasConflicts?: true;
+  /** Limitations caused by missing kernel features. */
+  notes?: string[];
+};
+
+export type NamedConnectionCount = ConnectionCount & { serviceName: string };
 
 export type MeshInput =
   /**

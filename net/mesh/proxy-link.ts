@@ -12,7 +12,7 @@ import type { ProxyController } from "../proxy/controller.ts";
 import { CONFIG_DIR } from "../proxy/layout.ts";
 import type { RoutedService } from "../proxy/model.ts";
 import type { ProxyMetrics, ProxyStatus } from "../proxy/status.ts";
-import { publishAddressOf } from "./plan/plan.ts";
+import { publishAddressOf } from "./plan/planner.ts";
 import type { MeshOutput } from "./protocol.ts";
 
 /** How long an acknowledgement waits for the proxy. It is below the leader's own limit, ACK_WAIT_MS. */

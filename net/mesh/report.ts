@@ -4,8 +4,7 @@
  */
 import { reasonOf } from "../../core/errors.ts";
 import type { DriftCounts } from "./kernel/drift.ts";
-import type { MeshStatus } from "./mesh.ts";
-import type { MeshOutput } from "./protocol.ts";
+import type { MeshOutput, MeshStatus } from "./protocol.ts";
 
 export type Report = {
   fail(error: unknown): void;

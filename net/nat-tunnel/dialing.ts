@@ -11,12 +11,11 @@ import {
   endAttempt,
   isAlive,
   isOutdated,
-  isSameEndpoint,
   type PeerState,
   REKEY_MS,
   type TunnelState,
-  type UdpEndpoint,
 } from "./sessions.ts";
+import { isSameEndpoint, type UdpEndpoint } from "./udp-endpoint.ts";
 
 const RETRY_MS_MIN = 1_000;
 const RETRY_MS_MAX = 16_000;

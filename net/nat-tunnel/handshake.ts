@@ -22,14 +22,13 @@ import { type NoiseHandshake, PUBLIC_KEY_BYTES, startNoise } from "./noise.ts";
 import {
   activateSession,
   createSession,
-  isSameEndpoint,
   KEEPALIVE,
   type PeerState,
   sendPacket,
   setPendingSession,
   type TunnelState,
-  type UdpEndpoint,
 } from "./sessions.ts";
+import { isSameEndpoint, type UdpEndpoint } from "./udp-endpoint.ts";
 
 const [COOKIE_REQUEST, COOKIE, INITIATION, RESPONSE, COMPLETION] = [1, 2, 3, 4, 5];
 const ID_BYTES = 16;

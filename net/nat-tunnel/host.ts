@@ -11,7 +11,7 @@ import { ClusterError } from "../../core/errors.ts";
 import { formatIpv4, parseIpv4 } from "../../core/ipv4.ts";
 import { commandRunner } from "../mesh/backends/backend.ts";
 import { NAT_TUNNEL_DEVICE, NAT_TUNNEL_SUBNETS, natTunnelAddress } from "../mesh/plan/names.ts";
-import { REMOTE_BYTES, type UdpEndpoint } from "./sessions.ts";
+import { REMOTE_BYTES, type UdpEndpoint } from "./udp-endpoint.ts";
 
 const AF_INET = 2;
 const SOCK_DGRAM_NONBLOCK_CLOEXEC = 0x80802;

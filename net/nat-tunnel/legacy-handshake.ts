@@ -10,13 +10,7 @@
  * Both sides derive the session keys with HKDF-SHA256. The listener activates the session when the dialer's first
  * encrypted packet arrives.
  */
-import {
-  createPublicKey,
-  diffieHellman,
-  generateKeyPairSync,
-  hkdfSync,
-  type KeyObject,
-} from "node:crypto";
+import { createPublicKey, diffieHellman, generateKeyPairSync, hkdfSync } from "node:crypto";
 import { z } from "zod";
 import { KDF_LABELS, SIGNATURE_LABELS } from "../../core/frozen.ts";
 import { createCookies, COOKIE_LENGTH } from "../pki/proof.ts";
@@ -32,13 +26,14 @@ import {
   activateSession,
   createSession,
   KEEPALIVE,
+  type LegacyKeys,
   type PeerState,
   type Session,
   sendPacket,
   setPendingSession,
   type TunnelState,
-  type UdpEndpoint,
 } from "./sessions.ts";
+import type { UdpEndpoint } from "./udp-endpoint.ts";
 
 /**
  * Limits on the `hello` handshake messages verified per second, in total and per peer. Verifying a signature costs
@@ -78,9 +73,6 @@ const offers = z.object({
   proof: hex,
 });
 type Offer = z.infer<typeof offers>;
-
-/** This node's ephemeral key pair and session number for one handshake. */
-export type LegacyKeys = { key: string; privateKey: KeyObject; number: number };
 
 export type LegacyHandshakes = {
   /** Sends the first message of an attempt, unless the peer requires Noise. */

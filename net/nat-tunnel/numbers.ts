@@ -3,7 +3,7 @@
  * There are 32,768 numbers, and each peer uses at most four. If they run out, several sessions share a number, and the
  * receiver tries to decrypt with each.
  */
-import { isSameEndpoint } from "./sessions.ts";
+import { isSameEndpoint } from "./udp-endpoint.ts";
 
 /** Session numbers have the top bit set, which distinguishes packets from handshake messages. */
 export const SESSION_NUMBER_MIN = 0x8000;

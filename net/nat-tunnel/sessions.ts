@@ -2,13 +2,14 @@
  * State shared by the parts of the NAT tunnel: the peers and their sessions. A session is the pair of keys that one
  * handshake produces.
  */
+import type { KeyObject } from "node:crypto";
 import type { NodeId } from "../../core/ids.ts";
 import type { TlsIdentity } from "../pki/identity.ts";
 import type { NoiseIdentity } from "./identity.ts";
-import type { LegacyKeys } from "./legacy-handshake.ts";
 import type { NoiseHandshake } from "./noise.ts";
 import type { SessionRegistry } from "./numbers.ts";
 import { createOpener, createSealer, type SessionKeys } from "./seal.ts";
+import type { UdpEndpoint } from "./udp-endpoint.ts";
 
 /** A session is considered down after this long without a packet, which is two unanswered keepalives. */
 const IDLE_TIMEOUT_MS = 45_000;
@@ -20,18 +21,6 @@ const SESSION_LIFETIME_MS = 2 * REKEY_MS;
 const REPLACED_GRACE_MS = 30_000;
 /** A packet without payload is a keepalive. */
 export const KEEPALIVE = Buffer.alloc(0);
-
-/**
- * A remote UDP port and IPv4 address, as 6 bytes. The source of a received datagram has 4 more bytes: the local address
- * that the datagram was sent to. A datagram sent to such an endpoint leaves from that address.
- */
-export type UdpEndpoint = Buffer;
-export const REMOTE_BYTES = 6;
-
-/** Compares the remote ports and addresses. */
-export function isSameEndpoint(one: UdpEndpoint, other: UdpEndpoint): boolean {
-  return one.compare(other, 0, REMOTE_BYTES, 0, REMOTE_BYTES) === 0;
-}
 
 /** See `NatTunnelPlanPeer` for the flags. */
 export type TunnelPeer = {
@@ -73,6 +62,9 @@ export type Session = {
   /** True if the legacy handshake produced the keys. */
   isLegacy: boolean;
 };
+
+/** This node's ephemeral key pair and session number for one handshake. */
+export type LegacyKeys = { key: string; privateKey: KeyObject; number: number };
 
 /** A dialer's handshake in progress. */
 export type Attempt = {

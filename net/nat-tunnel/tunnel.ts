@@ -20,17 +20,16 @@ import {
   endAttempt,
   isAlive,
   isOutdated,
-  isSameEndpoint,
   type PeerState,
   retireSession,
   KEEPALIVE,
   type TunnelPeer,
   type TunnelDeps,
-  type UdpEndpoint,
   type Session,
   sendPacket,
   type TunnelState,
 } from "./sessions.ts";
+import { isSameEndpoint, type UdpEndpoint } from "./udp-endpoint.ts";
 
 /** The keepalive interval. It must be below 30 s, because some routers drop an idle UDP mapping after that long. */
 const KEEPALIVE_MS = 20_000;

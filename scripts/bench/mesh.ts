@@ -12,14 +12,10 @@ import type { BackendName, RunCommand } from "../../net/mesh/backends/backend.ts
 import { changedRouting, diffRouting } from "../../net/mesh/kernel/diff.ts";
 import { formatIpv4, parseIpv4 } from "../../core/ipv4.ts";
 import { nftPlanChange } from "../../net/mesh/backends/nft-change.ts";
-import {
-  createPlanMemory,
-  type MeshPlan,
-  type PlanMemory,
-  planMesh,
-} from "../../net/mesh/plan/plan.ts";
+import type { MeshPlan } from "../../net/mesh/plan/plan.ts";
 import { chooseBackend, createBackend } from "../../net/mesh/backends/probe.ts";
 import { applyAssignments, emptyTable, type MeshTable } from "../../net/endpoints/table.ts";
+import { createPlanMemory, type PlanMemory, planMesh } from "../../net/mesh/plan/planner.ts";
 import { networkDraft } from "../../test/core/store/objects.ts";
 import { countOf, countsOf, parseFlags } from "./flags.ts";
 import { median } from "./median.ts";

@@ -21,6 +21,7 @@ import {
   roleDeniedMessage,
   roleName,
 } from "../../specs/access.ts";
+import type { Forwarding, ProxyRejection, ProxyUpstreams } from "../proxy/upstreams.ts";
 import {
   type ContainerCall,
   containerCall,
@@ -32,7 +33,6 @@ import { scopedView } from "./stack-scope.ts";
 import { routedPath, splitVersion, upstreamOf } from "../request/paths.ts";
 import type { UpstreamName } from "../request/proxy-routes.ts";
 import { readExecId } from "../remote/remote-containers.ts";
-import type { ProxyUpstreams, ProxyRejection, Forwarding } from "../proxy/connection.ts";
 import type { ContainerAudit } from "../remote/audit.ts";
 
 /** Number of recent exec instances whose creator is remembered. */

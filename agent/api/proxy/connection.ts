@@ -21,13 +21,16 @@ import {
   parseRequestHead,
   type RequestHead,
 } from "../../../net/http/framing.ts";
-import type { Caller } from "../../specs/access.ts";
 import { withCaller } from "../request/caller.ts";
 import { type ResponseReader, createResponseReader } from "./response-reader.ts";
 import type { ConnectionLimiter } from "./connection-limit.ts";
 import { canHijack, isFollowing, upstreamOf } from "../request/paths.ts";
-import type { UpstreamName } from "../request/proxy-routes.ts";
-import { createUpstreamConnections, type UpstreamConnections } from "./upstreams.ts";
+import {
+  createUpstreamConnections,
+  type Forwarding,
+  type ProxyUpstreams,
+  type UpstreamConnections,
+} from "./upstreams.ts";
 import { ClientInput } from "./client-input.ts";
 
 /** How long a rejected client may keep sending before it is disconnected. */
@@ -36,55 +39,6 @@ const REJECTED_LINGER_MS = 5_000;
 const READ_BODY_BYTES_MAX = 64 * 1024;
 /** Maximum retries of a request whose upstream closed without responding. */
 const RETRIES_MAX = 5;
-
-/** An error response that the proxy sends itself, without contacting an upstream. */
-export type ProxyRejection = { status: number; message: string };
-
-/** Describes how to forward a request that is rewritten or that goes to another node or a container port. */
-export type Forwarding = {
-  upstream: UpstreamKey;
-  /** The request line and headers to send instead of the original ones. */
-  head: Uint8Array;
-  /**
-   * Opens the upstream connection. Called only if this client has no connection to that upstream yet. If opening fails,
-   * the error's message is sent to the client.
-   */
-  open?(): Promise<net.Socket>;
-  /** Called with the upstream connection before the request is sent. */
-  watch?(upstream: net.Socket): void;
-};
-/** Identifies an upstream: a local server, another node, or a container port. A client has one connection per key. */
-type UpstreamKey = UpstreamName | `node ${string}` | `port ${string}`;
-
-/** The servers behind a proxy, and the hooks that choose between them. */
-export type ProxyUpstreams = {
-  /** Socket of shoal's API server (inner-server.ts). */
-  innerSocketPath: string;
-  /** Socket of the server for streaming responses (stream-server.ts). Defaults to `innerSocketPath`. */
-  streamSocketPath?: string;
-  /** Returns whether this node is currently a manager. Defaults to false. */
-  isManager?(): boolean;
-  /** Socket of the local Docker Engine. */
-  engineSocket: string;
-  /** Identifies the client. The proxy passes the result to shoal's own servers, which trust it. */
-  callerOf?(client: net.Socket): Caller;
-  /** The user whose share of the listener's connections is limited. Absent on the Unix socket, whose users are admins. */
-  user?: string;
-  /**
-   * Chooses the upstream server for a request. If this hook is absent or returns undefined, request/paths.ts decides.
-   *
-   * If the hook chooses the server for a GET or HEAD request without a body, the proxy retries that request when the
-   * server closes the connection before responding.
-   * @param readBody returns the request body without consuming it. It returns undefined if the body is too long,
-   * chunked or truncated.
-   */
-  choose?(
-    request: RequestHead,
-    client: net.Socket,
-    head: Uint8Array,
-    readBody: () => Promise<string | undefined>,
-  ): Promise<UpstreamName | ProxyRejection | Forwarding> | undefined;
-};
 
 /** One request and its response. */
 type Exchange = {

@@ -7,7 +7,8 @@ import { fdOf } from "../../../net/sockets/fd.ts";
 import { connectTo, destroyWhenGone, isAlive, peerPidOf } from "../../platform/host/socket-peer.ts";
 import { isOnStandby, switchToStandby } from "../../platform/host/standby-socket.ts";
 import { type ClientLimits, createConnectionLimiter } from "./connection-limit.ts";
-import { type ProxyUpstreams, type ServedClient, serveClient } from "./connection.ts";
+import { type ServedClient, serveClient } from "./connection.ts";
+import type { ProxyUpstreams } from "./upstreams.ts";
 
 /** The socket's file mode. As with dockerd's socket, only the owner and the group may connect. */
 const SOCKET_MODE = 0o660;

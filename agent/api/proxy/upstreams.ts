@@ -3,13 +3,61 @@
  * container port. The connections are reused for the client's later requests.
  */
 import net from "node:net";
+import type { RequestHead } from "../../../net/http/framing.ts";
+import type { Caller } from "../../specs/access.ts";
 import type { UpstreamName } from "../request/proxy-routes.ts";
-import type { ProxyUpstreams, Forwarding } from "./connection.ts";
-
-type Key = Forwarding["upstream"];
 
 /** Idle timeout of a connection to another node or a container port. */
 const REMOTE_IDLE_TIMEOUT_MS = 30_000;
+
+/** An error response that the proxy sends itself, without contacting an upstream. */
+export type ProxyRejection = { status: number; message: string };
+
+/** Describes how to forward a request that is rewritten or that goes to another node or a container port. */
+export type Forwarding = {
+  upstream: UpstreamKey;
+  /** The request line and headers to send instead of the original ones. */
+  head: Uint8Array;
+  /**
+   * Opens the upstream connection. Called only if this client has no connection to that upstream yet. If opening fails,
+   * the error's message is sent to the client.
+   */
+  open?(): Promise<net.Socket>;
+  /** Called with the upstream connection before the request is sent. */
+  watch?(upstream: net.Socket): void;
+};
+/** Identifies an upstream: a local server, another node, or a container port. A client has one connection per key. */
+type UpstreamKey = UpstreamName | `node ${string}` | `port ${string}`;
+
+/** The servers behind a proxy, and the hooks that choose between them. */
+export type ProxyUpstreams = {
+  /** Socket of shoal's API server (inner-server.ts). */
+  innerSocketPath: string;
+  /** Socket of the server for streaming responses (stream-server.ts). Defaults to `innerSocketPath`. */
+  streamSocketPath?: string;
+  /** Returns whether this node is currently a manager. Defaults to false. */
+  isManager?(): boolean;
+  /** Socket of the local Docker Engine. */
+  engineSocket: string;
+  /** Identifies the client. The proxy passes the result to shoal's own servers, which trust it. */
+  callerOf?(client: net.Socket): Caller;
+  /** The user whose share of the listener's connections is limited. Absent on the Unix socket, whose users are admins. */
+  user?: string;
+  /**
+   * Chooses the upstream server for a request. If this hook is absent or returns undefined, request/paths.ts decides.
+   *
+   * If the hook chooses the server for a GET or HEAD request without a body, the proxy retries that request when the
+   * server closes the connection before responding.
+   * @param readBody returns the request body without consuming it. It returns undefined if the body is too long,
+   * chunked or truncated.
+   */
+  choose?(
+    request: RequestHead,
+    client: net.Socket,
+    head: Uint8Array,
+    readBody: () => Promise<string | undefined>,
+  ): Promise<UpstreamName | ProxyRejection | Forwarding> | undefined;
+};
 
 export type UpstreamConnections = {
   /** Returns the connection to a local server, connecting if needed. */
@@ -52,7 +100,7 @@ export function createUpstreamConnections(
   events: UpstreamEvents,
   idleTimeoutMs = REMOTE_IDLE_TIMEOUT_MS,
 ): UpstreamConnections {
-  const connections = new Map<Key, net.Socket>();
+  const connections = new Map<UpstreamKey, net.Socket>();
   let idleTimer: Timer | undefined;
   const closeRemoteConnections = () => {
     for (const [name, connection] of connections) {
@@ -66,7 +114,7 @@ export function createUpstreamConnections(
     if (name === "engine") return options.engineSocket;
     return (name === "streams" && options.streamSocketPath) || options.innerSocketPath;
   };
-  const register = (name: Key, upstream: net.Socket): net.Socket => {
+  const register = (name: UpstreamKey, upstream: net.Socket): net.Socket => {
     connections.set(name, upstream);
     const forget = () => {
       if (connections.get(name) === upstream) connections.delete(name);
@@ -129,7 +177,7 @@ export function createUpstreamConnections(
   };
 }
 
-function isLocalUpstream(name: Key): name is UpstreamName {
+function isLocalUpstream(name: UpstreamKey): name is UpstreamName {
   return name === "engine" || name === "inner" || name === "streams";
 }
 

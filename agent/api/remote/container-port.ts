@@ -4,7 +4,7 @@ import { z } from "zod";
 import { ClusterError, reasonOf } from "../../../core/errors.ts";
 import type { Engine } from "../../platform/engine/client.ts";
 import { checkShape } from "../../platform/host/shape.ts";
-import type { Forwarding } from "../proxy/connection.ts";
+import type { Forwarding } from "../proxy/upstreams.ts";
 
 /** Connect timeout per container address. It is short because the container is on this host. */
 const CONNECT_TIMEOUT_MS = 3_000;

@@ -13,6 +13,7 @@ import { createEngine } from "../../platform/engine/client.ts";
 import { TASK_ID_LABEL } from "../../platform/host/engine-labels.ts";
 import { createRecent } from "../../platform/host/recent.ts";
 import type { ApiDeps } from "../../node/lifecycle/node-api.ts";
+import type { Forwarding, ProxyRejection, ProxyUpstreams } from "../proxy/upstreams.ts";
 import {
   type ContainerCall,
   containerCall,
@@ -24,7 +25,6 @@ import { portRoute } from "./container-port.ts";
 import { findById, findByName, findOnNode, type FoundContainer } from "./find-container.ts";
 import { parseNodeUpgradeRequest } from "./upgrade.ts";
 import { createContainerAudit, nameOfClient } from "./audit.ts";
-import type { ProxyUpstreams, ProxyRejection, Forwarding } from "../proxy/connection.ts";
 
 /** The maximum number of entries in each cache that maps exec or container IDs to nodes. */
 const CACHE_ENTRIES_MAX = 10_000;

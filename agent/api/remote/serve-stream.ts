@@ -9,11 +9,12 @@ import type { RequestHead } from "../../../net/http/framing.ts";
 import { createEngine, type EngineVersion } from "../../platform/engine/client.ts";
 import { isOlder } from "../../platform/engine/api-version.ts";
 import type { Logger } from "../../platform/host/logger.ts";
+import type { Forwarding, ProxyRejection } from "../proxy/upstreams.ts";
 import { containerCall, localUpstreamOf, targetOf, withTarget } from "./container-calls.ts";
 import { portRoute } from "./container-port.ts";
 import { isUpgradeRequest } from "./upgrade.ts";
 import { createConnectionLimiter } from "../proxy/connection-limit.ts";
-import { type ProxyRejection, type Forwarding, serveClient } from "../proxy/connection.ts";
+import { serveClient } from "../proxy/connection.ts";
 import { splitVersion } from "../request/paths.ts";
 
 /**

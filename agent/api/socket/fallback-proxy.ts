@@ -8,8 +8,8 @@
  */
 import { statSync } from "node:fs";
 import type net from "node:net";
-import type { ProxyRejection } from "../proxy/connection.ts";
 import type { RequestHead } from "../../../net/http/framing.ts";
+import type { ProxyRejection } from "../proxy/upstreams.ts";
 import { type ContainerCall, containerCall } from "../remote/container-calls.ts";
 import {
   isClusterOnly,

@@ -9,23 +9,30 @@ import { attachedContainers, findData } from "./group-checks.ts";
 import {
   containersByService,
   dataNames,
-  type Group,
   networkNames,
   portableSpec,
-  type SavedService,
   titleOf,
   volumeNames,
   withDataIds,
 } from "./groups.ts";
 import { type Options, secondsSince, stopGroup, waitUntilRunning } from "./handover.ts";
-import type { MoveResult } from "./move.ts";
 import { type Findings, ownSpec, satisfies, unreachableHosts } from "./nodes.ts";
-import { type ImportRecord, type Places, removeRecord, setPhase } from "./records.ts";
+import {
+  type Group,
+  type ImportRecord,
+  type Places,
+  removeRecord,
+  type SavedService,
+  setPhase,
+} from "./records.ts";
 import { restoreInSwarm } from "./restore.ts";
 import { slotPlaces } from "./slots.ts";
 import { nodeName, type Session, type Survey } from "./survey.ts";
 import { constraintsOf, dynamicPorts, shoalSpec } from "./translate.ts";
 import type { OperationInfo } from "../../specs/volumes.ts";
+
+/** `OutageSeconds` is absent if an earlier run had stopped the group. */
+export type MoveResult = { Members: string[]; OutageSeconds?: number };
 
 export type BackPlan = Findings & {
   record: ImportRecord;

@@ -6,15 +6,13 @@ import {
   containerName,
   containersByService,
   dataNames,
-  type Group,
   memberOf,
   namedMounts,
   ownerOf,
-  type SavedService,
   volumeNames,
 } from "./groups.ts";
 import { type Findings, ownSpec, satisfies, targetSpec } from "./nodes.ts";
-import { RECORD_BYTES_MAX, recordText } from "./records.ts";
+import { type Group, RECORD_BYTES_MAX, recordText, type SavedService } from "./records.ts";
 import { slotPlaces } from "./slots.ts";
 import type { Survey } from "./survey.ts";
 import {

@@ -1,32 +1,12 @@
 /** Divides a Swarm into groups, each of which moves in one step. No I/O. */
 import type { Labels } from "../../../core/objects/object-meta.ts";
-import type { PortConfig, ServiceSpec } from "../../../core/objects/service.ts";
+import type { ServiceSpec } from "../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import { TASK_ID_LABEL } from "../../platform/host/engine-labels.ts";
-import type { DockerContainer, DockerNetwork, DockerService } from "./docker-objects.ts";
+import type { DockerContainer, DockerService } from "./docker-objects.ts";
+import type { Group, SavedService } from "./records.ts";
 import { runningCount, slotPlaces } from "./slots.ts";
 import { attachmentsOf, type ClusterObjects, type Survey } from "./survey.ts";
-
-/** A service as Swarm ran it. Records store this type, so its fields must stay readable. */
-export type SavedService = {
-  ID: string;
-  /** It refers to networks by name. */
-  Spec: ServiceSpec;
-  /** The published ports, including those that Swarm has chosen. */
-  Ports: PortConfig[];
-  /** The Swarm ID of each slot's node (slots.ts). */
-  Nodes: string[];
-  Running: number;
-};
-
-export type Group = {
-  /** The names of the stacks, and of the services and unused networks outside stacks. */
-  Members: string[];
-  Services: SavedService[];
-  Networks: DockerNetwork[];
-  /** The names of the named volumes. */
-  Volumes: string[];
-};
 
 const PREDEFINED_NETWORKS: ReadonlySet<string> = new Set(["host", "bridge", "none"]);
 const SERVICE_ID_LABEL = "com.docker.swarm.service.id";

@@ -1,19 +1,16 @@
 /** Moves one group from Swarm to shoal. */
 import { ClusterError } from "../../../core/errors.ts";
 import type { ApiClient } from "../api-client.ts";
-import { moveBack, planBack } from "./back.ts";
+import { moveBack, type MoveResult, planBack } from "./back.ts";
 import { postImport, statusOf, waitUntil } from "./calls.ts";
 import { dataOfGroup } from "./group-checks.ts";
-import { type Group, titleOf } from "./groups.ts";
+import { titleOf } from "./groups.ts";
 import { failureOf, type Options, secondsSince, stopGroup, waitUntilRunning } from "./handover.ts";
 import { unreachableHosts } from "./nodes.ts";
 import { type GroupPlan, listEntries, planEntry, selectEntries } from "./plan.ts";
-import { createRecord, type ImportRecord, reloadRecord, setPhase } from "./records.ts";
+import { createRecord, type Group, type ImportRecord, reloadRecord, setPhase } from "./records.ts";
 import { openSession, type Session } from "./survey.ts";
 import { groupRequest } from "./translate.ts";
-
-/** `OutageSeconds` is absent if an earlier run had stopped the group. */
-export type MoveResult = { Members: string[]; OutageSeconds?: number };
 
 /** Covers an election in shoal. */
 const PROPOSAL_TIMEOUT_MS = 30_000;

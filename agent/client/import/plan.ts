@@ -13,9 +13,9 @@ import {
   isUnreadable,
   unreadableSecretText,
 } from "./group-checks.ts";
-import { findGroups, type Group, sharedResources, titleOf, volumeNames } from "./groups.ts";
+import { findGroups, sharedResources, titleOf, volumeNames } from "./groups.ts";
 import { nodeChanges, nodeWarnings, unreachableHosts } from "./nodes.ts";
-import type { ImportRecord, Phase } from "./records.ts";
+import type { Group, ImportRecord, Phase } from "./records.ts";
 import type { Session, Survey } from "./survey.ts";
 import { groupRequest, hostOf, imageOf } from "./translate.ts";
 

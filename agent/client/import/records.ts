@@ -2,11 +2,11 @@
 import { z } from "zod";
 import { ClusterError } from "../../../core/errors.ts";
 import type { Labels } from "../../../core/objects/object-meta.ts";
+import type { PortConfig, ServiceSpec } from "../../../core/objects/service.ts";
 import { parseJson } from "../../../core/parse-json.ts";
 import { PHASE_LABEL } from "../../specs/policy/import-labels.ts";
 import { type Caller, filterQuery, remove } from "./calls.ts";
-import type { DockerData } from "./docker-objects.ts";
-import type { Group } from "./groups.ts";
+import type { DockerData, DockerNetwork } from "./docker-objects.ts";
 
 /** DESIGN.md describes the phases and their order. */
 const PHASES = ["stopping", "starting", "imported", "returning", "restoring"] as const;
@@ -17,6 +17,27 @@ const PLACES_LABEL = "shoal.import.places";
 const FORMAT = 1;
 /** The size limit of a config. */
 export const RECORD_BYTES_MAX = 1_000_000;
+
+/** A service as Swarm ran it. Records store this type, so its fields must stay readable. */
+export type SavedService = {
+  ID: string;
+  /** It refers to networks by name. */
+  Spec: ServiceSpec;
+  /** The published ports, including those that Swarm has chosen. */
+  Ports: PortConfig[];
+  /** The Swarm ID of each slot's node (slots.ts). */
+  Nodes: string[];
+  Running: number;
+};
+
+export type Group = {
+  /** The names of the stacks, and of the services and unused networks outside stacks. */
+  Members: string[];
+  Services: SavedService[];
+  Networks: DockerNetwork[];
+  /** The names of the named volumes. */
+  Volumes: string[];
+};
 
 /** By service name, the Swarm ID of each slot's node. */
 export type Places = Record<string, string[]>;

@@ -8,10 +8,10 @@ import { hasLocalData } from "../../../core/objects/local-data.ts";
 import { replicasOf, type ServiceSpec } from "../../../core/objects/service.ts";
 import { filterQuery, mapLimited, remove, waitUntil } from "./calls.ts";
 import type { DockerNetwork, DockerNode, DockerService, DockerTask } from "./docker-objects.ts";
-import { type SavedService, withDataIds } from "./groups.ts";
+import { withDataIds } from "./groups.ts";
 import { failureOf, liveTask, type Options, stopTimeoutMs } from "./handover.ts";
 import { ownSpec, PAUSED_LABEL, satisfies } from "./nodes.ts";
-import { type ImportRecord, requireUnchanged } from "./records.ts";
+import { type ImportRecord, requireUnchanged, type SavedService } from "./records.ts";
 import { nodeName, type Session } from "./survey.ts";
 import { authOf, constraintsOf, networkRequest, overlaps, subnetsOf } from "./translate.ts";
 

@@ -7,8 +7,8 @@ import { registryOfImage } from "../../specs/images/image-name.ts";
 import { VXLAN_OPTION } from "../../specs/render/render.ts";
 import type { GroupRequest } from "../../features/import/request.ts";
 import type { DockerNetwork } from "./docker-objects.ts";
-import type { Group, SavedService } from "./groups.ts";
 import { satisfies, targetSpec } from "./nodes.ts";
+import type { Group, SavedService } from "./records.ts";
 import type { Host, Survey } from "./survey.ts";
 
 const NODE_ID_CONSTRAINT = /^(\s*node\.id\s*[=!]=\s*)(\S+)(\s*)$/i;

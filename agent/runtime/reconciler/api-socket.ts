@@ -4,7 +4,6 @@
  * task is replaced.
  */
 import { basename, dirname, join, normalize } from "node:path";
-import type { HostConfig } from "./container-spec.ts";
 
 export type ApiSockets = {
   /** The path of the local Docker Engine's socket. */
@@ -37,7 +36,10 @@ const HOST_PROPAGATING_MODES = new Set(["shared", "rshared"]);
  * instead, to survive engine restarts. In that case, shoal's socket is mounted over the Docker socket inside that
  * directory.
  */
-export function shareApiSocket(host: HostConfig, sockets: ApiSockets): void {
+export function shareApiSocket(
+  host: { Mounts: Record<string, unknown>[]; Binds?: string[] },
+  sockets: ApiSockets,
+): void {
   const files = new Set([DEFAULT_SOCKET_PATH, sockets.engine, sockets.agent].map(canonical));
   const folders = new Map([sockets.engine, sockets.agent].map((path) => [folderOf(path), path]));
   const extra: Record<string, unknown>[] = [];

@@ -1,11 +1,25 @@
 /** The tasks, networks, secrets and configs assigned to this node, held in memory and persisted in node.db. */
-import type { AssignmentItem } from "../../../core/dispatcher/assignment.ts";
+import type {
+  AssignedTask,
+  AssignmentItem,
+  NodeSettings,
+} from "../../../core/dispatcher/assignment.ts";
 import type { NetworkId } from "../../../core/ids.ts";
+import type { Network } from "../../../core/objects/network.ts";
+import type { Config, Secret } from "../../../core/objects/secret.ts";
 import { TASK_STATE_ORDER } from "../../../core/objects/task.ts";
-import type { DesiredNodeState } from "./execute.ts";
 import type { LocalStore } from "./local-store.ts";
 
 export type AssignmentChange = { isComplete: boolean; put: AssignmentItem[]; removed: string[] };
+
+/** This node's desired state. Each map is keyed by object ID. */
+export type DesiredNodeState = {
+  settings?: NodeSettings | undefined;
+  tasks: Map<string, AssignedTask>;
+  networks: Map<string, Network>;
+  secrets: Map<string, Secret>;
+  configs: Map<string, Config>;
+};
 
 export type DesiredSet = {
   now(): DesiredNodeState;

@@ -6,9 +6,6 @@
 import { unreachable } from "../../../core/assert.ts";
 import { ClusterError, hasReason } from "../../../core/errors.ts";
 import { readEngineDns } from "../../platform/host/engine-dns.ts";
-import type { AssignedTask, NodeSettings } from "../../../core/dispatcher/assignment.ts";
-import type { Network } from "../../../core/objects/network.ts";
-import type { Config, Secret } from "../../../core/objects/secret.ts";
 import type { ApiSockets } from "./api-socket.ts";
 import {
   type ContainerInput,
@@ -19,6 +16,7 @@ import {
   type VolumeBody,
 } from "./container-spec.ts";
 import { isEngineUnavailable } from "../../platform/engine/errors.ts";
+import type { DesiredNodeState } from "./desired-set.ts";
 import type { Docker } from "./docker.ts";
 import type { Images } from "./image.ts";
 import { dockerNetworkName, type DockerNetworks } from "./networks.ts";
@@ -26,15 +24,6 @@ import type { ObservedContainer } from "./observed.ts";
 import { type Plugins, preparePlugin } from "./plugins.ts";
 import type { EngineStep } from "./task-step.ts";
 import type { TaskFiles } from "./task-files.ts";
-
-/** This node's desired state. Each map is keyed by object ID. */
-export type DesiredNodeState = {
-  settings?: NodeSettings | undefined;
-  tasks: Map<string, AssignedTask>;
-  networks: Map<string, Network>;
-  secrets: Map<string, Secret>;
-  configs: Map<string, Config>;
-};
 
 type StepResult = {
   /** Describes a harmless difference between the task and its spec. */

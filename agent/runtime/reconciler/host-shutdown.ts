@@ -7,17 +7,13 @@ import { CONNECTION_DRAIN_MS, drainMsOf } from "../../../core/dispatcher/withdra
 import type { DesiredSet } from "./desired-set.ts";
 import type { ExecuteDeps } from "./execute.ts";
 import type { ObservedContainer } from "./observed.ts";
+import type { HostShutdown } from "./task-step.ts";
 
 /** If no manager is reachable, other nodes get this long to remove this node's tasks from their load balancers. */
 const OFFLINE_DRAIN_MS = 1_000;
 /** Extra time to wait after the longest stop grace period, because the engine still needs to clean up after SIGKILL. */
 const STOP_MARGIN_MS = 15_000;
 const POLL_MS = 50;
-
-/**
- * The stage of a host shutdown. In `draining`, the node starts no more containers. In `stopping`, it stops all of them.
- */
-export type HostShutdown = "draining" | "stopping";
 
 /**
  * Stops the task containers. Resolves when they have stopped or the timeout has passed, with the names of those that

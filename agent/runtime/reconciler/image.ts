@@ -21,8 +21,17 @@ import { OPTION_LABEL_PREFIX } from "../../specs/options/container-options.ts";
 import { imageReference } from "./container-spec.ts";
 import { isEngineUnavailable } from "../../platform/engine/errors.ts";
 import type { Docker } from "./docker.ts";
-import type { Seed } from "./site-seeds.ts";
 import { isClusterReference } from "../../../core/objects/image.ts";
+
+/**
+ * Fetches an image through the cache shared by the nodes on this LAN. Resolves when the engine can start its own pull.
+ * `onAnswer` is called once the registry has responded.
+ * @throws {ClusterError} with the reason `rate-limited` if the engine must not contact the registry now.
+ */
+export type Seed = (
+  request: { reference: string; auth?: string },
+  onAnswer: () => void,
+) => Promise<{ pulled(): void }>;
 
 export type ImageSpec = Pick<ContainerSpec, "Image" | "PullOptions" | "EngineOptions">;
 

@@ -21,28 +21,8 @@ import { isTaskDead, type Task, type TaskStatus } from "../../../core/objects/ta
 import { stopsAfterMs } from "../../../core/objects/when-silent.ts";
 import { exitedOnItsOwn, hasAttemptLeft, mayRestart } from "../../../core/placement/may-restart.ts";
 import { restartDelayMs } from "../../../core/placement/slot.ts";
+import type { TaskRecord } from "./local-store.ts";
 import type { ObservedContainer } from "./observed.ts";
-import type { TaskRecord } from "./task-step.ts";
-
-/** The restarts of a task that this node performed on its own, while no manager was reachable. */
-export type LocalRestarts = {
-  /** The exit time of the container that is being restarted, or 0 if the task had no container. */
-  endedAtMs: UnixMs;
-  /** The times of the latest restarts, oldest first, used to enforce the restart policy's attempt limit. */
-  startsMs: UnixMs[];
-  /**
-   * For a cron job, the time (by the cluster's clock) at which this node started the latest run on its own, without the
-   * managers.
-   */
-  runAtMs?: UnixMs;
-  /** Set if the task had reached the state `running` before a restart. */
-  wasRunning?: true;
-  /**
-   * Set for a cron job's standby task, which is created in advance so that this node can run the job without the
-   * managers.
-   */
-  isStandby?: true;
-};
 
 /** The maximum number of restart times kept per task. */
 const STARTS_MAX = 100;

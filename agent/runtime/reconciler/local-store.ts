@@ -12,11 +12,74 @@ import { chmodSync, closeSync, mkdirSync, openSync, renameSync, rmSync, statfsSy
 import { dirname, join } from "node:path";
 import type { AssignmentItem } from "../../../core/dispatcher/assignment.ts";
 import { ClusterError } from "../../../core/errors.ts";
+import type { UnixMs } from "../../../core/ids.ts";
 import type { NodeDescription } from "../../../core/objects/node.ts";
+import type { TaskStatus } from "../../../core/objects/task.ts";
 import { migrate, type MigrationStep } from "../../../core/sqlite-migrate.ts";
 import { isDiskFull, isOutOfSpace } from "../../../core/sqlite-disk-full.ts";
+import type { ContainerProcess } from "./liveness-probes.ts";
 import { type ItemSealer, openItemSealer } from "./sealed-items.ts";
-import type { TaskRecord } from "./task-step.ts";
+
+/** The restarts of a task that this node performed on its own, while no manager was reachable. */
+export type LocalRestarts = {
+  /** The exit time of the container that is being restarted, or 0 if the task had no container. */
+  endedAtMs: UnixMs;
+  /** The times of the latest restarts, oldest first, used to enforce the restart policy's attempt limit. */
+  startsMs: UnixMs[];
+  /**
+   * For a cron job, the time (by the cluster's clock) at which this node started the latest run on its own, without the
+   * managers.
+   */
+  runAtMs?: UnixMs;
+  /** Set if the task had reached the state `running` before a restart. */
+  wasRunning?: true;
+  /**
+   * Set for a cron job's standby task, which is created in advance so that this node can run the job without the
+   * managers.
+   */
+  isStandby?: true;
+};
+
+/** This node's own state for a task, stored in node.db. */
+export type TaskRecord = {
+  status: TaskStatus;
+  /**
+   * True if the container is being stopped because it was unhealthy. The flag is saved before the stop, because the
+   * engine reports every stopped container with a health check as unhealthy.
+   */
+  isUnhealthy?: boolean;
+  /**
+   * Describes how the task differs from its spec. Shown as the task's error while it is alive and has no other error.
+   */
+  warning?: string;
+  /** For a plugin task, the plugin that it installed or was about to install (plugins.ts). */
+  plugin?: string;
+  /** The restarts that this node performed on its own while no manager was reachable. Absent if there were none. */
+  again?: LocalRestarts;
+  /** Set if the container stopped because the host went down. */
+  hasEndedWithHost?: true;
+  /**
+   * Set before this node stops the container for a host shutdown. The task is then marked as failed, whatever its exit
+   * code.
+   */
+  isStoppedForHost?: true;
+  /** The container's first process, once it was seen running (process-watch.ts). */
+  process?: ContainerProcess;
+  /**
+   * The time at which the engine shut down without live-restore. A container started before that time was stopped by
+   * the shutdown, so its task fails even if the exit code is 0.
+   */
+  engineStoppedAtMs?: UnixMs;
+  /** For a job, the cluster time at which its run ended. */
+  overAtMs?: UnixMs;
+  /** For a cron job's standby task, the cluster time at which another task last ran the job (standby-runs.ts). */
+  otherRunAtMs?: UnixMs;
+  /**
+   * When this node lost contact with the managers. It is stored only for tasks with the label `shoal.when-silent=stop`.
+   * The node stops such tasks after a period without contact.
+   */
+  lostAtMs?: UnixMs;
+};
 
 /**
  * The engine's last known description and live-restore setting. An agent uses them if it starts while the engine is

@@ -1,7 +1,6 @@
 /** The observed state of the engine's containers and networks, in the form used by the task state machine. */
 import type { UnixMs } from "../../../core/ids.ts";
 import type { TaskStatus } from "../../../core/objects/task.ts";
-import type { SwarmUsage } from "./swarm-watch.ts";
 
 export type ObservedContainer = {
   id: string;
@@ -46,6 +45,14 @@ export type ObservedNetwork = {
    * bridge of an overlay network.
    */
   isLocal?: true;
+};
+
+export type SwarmUsage = {
+  networkNames: ReadonlySet<string>;
+  /** The name of a Swarm container that mounts each volume. */
+  volumes: ReadonlyMap<string, string>;
+  /** The published ports, such as `80/tcp`. */
+  ports: ReadonlySet<string>;
 };
 
 export type Observed = {

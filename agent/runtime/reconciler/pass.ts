@@ -22,8 +22,7 @@ import type { RemoteTask } from "./start-order.ts";
 import type { StepRunner } from "./step-runner.ts";
 import { withIngressBridgeName } from "./swarm-guard.ts";
 import type { TaskRecords } from "./task-records.ts";
-import type { EngineStep, TaskStep } from "./task-step.ts";
-import type { HostShutdown } from "./host-shutdown.ts";
+import type { EngineStep, HostShutdown, TaskStep } from "./task-step.ts";
 
 /**
  * The maximum number of status changes of one task in one iteration of the reconciler loop. It guards against an

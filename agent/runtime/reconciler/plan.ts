@@ -11,6 +11,7 @@ import { localVolumeMounts } from "../../../core/objects/local-data.ts";
 import { STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
 import { stopsAfterMs } from "../../../core/objects/when-silent.ts";
 import { managedNetworkIds } from "./container-spec.ts";
+import type { TaskRecord } from "./local-store.ts";
 import { conflictsWithNetwork } from "./networks.ts";
 import type { Observed } from "./observed.ts";
 import { isTurnOf, jobReports, type PeerJobs } from "./standby-runs.ts";
@@ -19,11 +20,10 @@ import { guardStep } from "./swarm-guard.ts";
 import {
   type Attempt,
   currentRecord,
+  type HostShutdown,
   stepTask,
-  type TaskRecord,
   type TaskStep,
 } from "./task-step.ts";
-import type { HostShutdown } from "./host-shutdown.ts";
 
 export type PlanInput = {
   /** The assigned tasks, by ID. */

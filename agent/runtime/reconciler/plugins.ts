@@ -18,8 +18,9 @@ import {
   type Task,
   taskStateAtLeast,
 } from "../../../core/objects/task.ts";
+import type { TaskRecord } from "./local-store.ts";
 import type { ObservedContainer } from "./observed.ts";
-import { currentRecord, type TaskRecord } from "./task-step.ts";
+import { currentRecord } from "./task-step.ts";
 
 export type EnginePlugin = {
   id: string;

@@ -6,8 +6,9 @@
 import type { UnixMs } from "../../../core/ids.ts";
 import { isTaskDead, type Task } from "../../../core/objects/task.ts";
 import { awaitedPorts, listenWait, sinceStartMs } from "./listening.ts";
+import type { TaskRecord } from "./local-store.ts";
 import type { ObservedContainer } from "./observed.ts";
-import { currentRecord, type TaskRecord } from "./task-step.ts";
+import { currentRecord } from "./task-step.ts";
 
 /** The minimum time between two polls of a container. */
 const PERIOD_MS_MIN = 50;

@@ -7,10 +7,11 @@ import { ClusterError } from "../../../core/errors.ts";
 import { isTaskDead } from "../../../core/objects/task.ts";
 import type { EngineLink } from "./engine-link.ts";
 import type { LivenessProbes } from "./liveness-probes.ts";
+import type { TaskRecord } from "./local-store.ts";
 import type { Observed } from "./observed.ts";
 import { stepWithoutEngine } from "./step-without-engine.ts";
 import type { TaskRecords } from "./task-records.ts";
-import { currentRecord, type TaskRecord } from "./task-step.ts";
+import { currentRecord } from "./task-step.ts";
 import type { DesiredSet } from "./desired-set.ts";
 
 const PERIOD_MS = 400;

@@ -23,7 +23,7 @@ import { crash } from "../../../core/threads/crash.ts";
 import { createOfflineMode } from "./offline-mode.ts";
 import { createEngineLink } from "./engine-link.ts";
 import type { ExecuteDeps } from "./execute.ts";
-import type { LocalStore } from "./local-store.ts";
+import type { LocalStore, TaskRecord } from "./local-store.ts";
 import type { ClockError } from "../../../net/pki/identity.ts";
 import type { RunningContainer } from "../usage/sampler.ts";
 import type { LivenessProbes } from "./liveness-probes.ts";
@@ -39,7 +39,6 @@ import type { RemoteTask } from "./start-order.ts";
 import { createStepRunner } from "./step-runner.ts";
 import { createSwarmWatch, type SwarmReader } from "./swarm-watch.ts";
 import { createTaskRecords } from "./task-records.ts";
-import type { TaskRecord } from "./task-step.ts";
 import { createDesiredSet } from "./desired-set.ts";
 import { stopForShutdown } from "./host-shutdown.ts";
 

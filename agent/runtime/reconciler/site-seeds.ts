@@ -4,17 +4,8 @@
  * alone at its site.
  */
 import { ClusterError, reasonDetails } from "../../../core/errors.ts";
+import type { Seed } from "./image.ts";
 import type { ReconcilerInput, ReconcilerOutput } from "./protocol.ts";
-
-/**
- * Fetches an image through the cache shared by the nodes on this LAN. Resolves when the engine can start its own pull.
- * `onAnswer` is called once the registry has responded.
- * @throws {ClusterError} with the reason `rate-limited` if the engine must not contact the registry now.
- */
-export type Seed = (
-  request: { reference: string; auth?: string },
-  onAnswer: () => void,
-) => Promise<{ pulled(): void }>;
 
 type SiteInput = Extract<
   ReconcilerInput,

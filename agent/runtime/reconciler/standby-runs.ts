@@ -18,8 +18,9 @@ import type { JobReport } from "../../../core/objects/standby.ts";
 import { isTaskDead } from "../../../core/objects/task.ts";
 import { shouldRun } from "../../../core/placement/slot.ts";
 import { lastRunAtMs, latestRunAtMs, nextAttemptAtMs } from "./local-restart.ts";
+import type { TaskRecord } from "./local-store.ts";
 import type { TaskRecords } from "./task-records.ts";
-import { currentRecord, type TaskRecord } from "./task-step.ts";
+import { currentRecord } from "./task-step.ts";
 
 /** The latest report of each peer. A peer that is known to be unreachable has an empty list. */
 export type PeerJobs = ReadonlyMap<NodeId, readonly JobReport[]>;

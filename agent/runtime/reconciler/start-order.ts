@@ -7,7 +7,7 @@ import type { UnixMs } from "../../../core/ids.ts";
 import { dependenciesOf } from "../../../core/objects/start-order.ts";
 import type { Task } from "../../../core/objects/task.ts";
 import { hasStarted } from "../../../core/placement/start-order.ts";
-import type { TaskRecord } from "./task-step.ts";
+import type { TaskRecord } from "./local-store.ts";
 
 /**
  * The longest time that a task waits for its dependencies. Most databases finish crash recovery after a power failure

@@ -4,7 +4,8 @@
  */
 import type { UnixMs } from "../../../core/ids.ts";
 import { crash } from "../../../core/threads/crash.ts";
-import type { StepOutcome, DesiredNodeState } from "./execute.ts";
+import type { DesiredNodeState } from "./desired-set.ts";
+import type { StepOutcome } from "./execute.ts";
 import type { Attempt, EngineStep } from "./task-step.ts";
 
 /**

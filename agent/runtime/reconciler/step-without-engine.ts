@@ -8,7 +8,8 @@
 import type { UnixMs } from "../../../core/ids.ts";
 import { type Task, type TaskStatus, taskStateAtLeast } from "../../../core/objects/task.ts";
 import { shouldRun } from "../../../core/placement/slot.ts";
-import { ENDED_WITH_ENGINE, ENDED_WITH_HOST, type TaskRecord } from "./task-step.ts";
+import type { TaskRecord } from "./local-store.ts";
+import { ENDED_WITH_ENGINE, ENDED_WITH_HOST } from "./task-step.ts";
 
 /**
  * The delay between a container process's exit and reporting its task with `hasExited`. That flag removes the task from

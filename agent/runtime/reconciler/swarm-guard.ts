@@ -6,9 +6,9 @@ import {
   WAITING_FOR_SWARM,
 } from "../../../core/objects/swarm-conflict.ts";
 import { isTaskDead, type Task } from "../../../core/objects/task.ts";
-import type { Observed, ObservedContainer } from "./observed.ts";
-import type { SwarmUsage } from "./swarm-watch.ts";
-import type { TaskRecord, TaskStep } from "./task-step.ts";
+import type { TaskRecord } from "./local-store.ts";
+import type { Observed, ObservedContainer, SwarmUsage } from "./observed.ts";
+import type { TaskStep } from "./task-step.ts";
 
 /** Every Swarm node has a network named `ingress`, so the bridge of shoal's ingress network needs another name. */
 const INGRESS_SUFFIX = "-shoal";

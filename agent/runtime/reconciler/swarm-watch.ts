@@ -4,6 +4,7 @@
  */
 import type { UnixMs } from "../../../core/ids.ts";
 import type { SwarmContainer, SwarmNetwork } from "../../platform/engine/swarm.ts";
+import type { SwarmUsage } from "./observed.ts";
 import type { ReconcilerOutput } from "./protocol.ts";
 
 /** The polling period of the routing mesh's ports, whose changes cause no engine event on a worker. */
@@ -15,14 +16,6 @@ const WAITING_PERIOD_MS = 400;
 /** Reading the ports takes the iptables lock, so the period is at least this multiple of a reading's duration. */
 const PORTS_PAUSE_FACTOR = 10;
 const PORTS_PERIOD_MS_MAX = 15_000;
-
-export type SwarmUsage = {
-  networkNames: ReadonlySet<string>;
-  /** The name of a Swarm container that mounts each volume. */
-  volumes: ReadonlyMap<string, string>;
-  /** The published ports, such as `80/tcp`. */
-  ports: ReadonlySet<string>;
-};
 
 export type SwarmReader = {
   containers(): Promise<SwarmContainer[]>;

@@ -4,10 +4,9 @@
  * intermediate states.
  */
 import { isTaskDead, type TaskStatus } from "../../../core/objects/task.ts";
-import type { LocalStore } from "./local-store.ts";
+import type { LocalStore, TaskRecord } from "./local-store.ts";
 import type { ReconcilerOutput } from "./protocol.ts";
 import { reportedStatus } from "./local-restart.ts";
-import type { TaskRecord } from "./task-step.ts";
 
 /**
  * The minimum time between two batches of status reports. The first status after a quiet period is sent immediately.

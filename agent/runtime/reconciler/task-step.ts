@@ -28,15 +28,9 @@ import {
 } from "../../../core/objects/task.ts";
 import { reportsHostname } from "../../../core/objects/task-hostnames.ts";
 import { ANY_PORT, listenWait, portsSeen } from "./listening.ts";
-import type { ContainerProcess } from "./liveness-probes.ts";
+import type { TaskRecord } from "./local-store.ts";
 import type { ObservedContainer } from "./observed.ts";
-import {
-  isRestartPending,
-  jobRunEnded,
-  planLocalRestart,
-  type LocalRestarts,
-} from "./local-restart.ts";
-import type { HostShutdown } from "./host-shutdown.ts";
+import { isRestartPending, jobRunEnded, planLocalRestart } from "./local-restart.ts";
 
 /**
  * The operations on a task that call the Docker Engine. Success is confirmed by inspecting the container afterwards,
@@ -56,47 +50,6 @@ export type TaskStep =
   | { type: "report"; taskId: string; record: TaskRecord }
   /** Deletes the record of a task that is no longer assigned and has no container. */
   | { type: "forget"; taskId: string };
-
-/** This node's own state for a task, stored in node.db. */
-export type TaskRecord = {
-  status: TaskStatus;
-  /**
-   * True if the container is being stopped because it was unhealthy. The flag is saved before the stop, because the
-   * engine reports every stopped container with a health check as unhealthy.
-   */
-  isUnhealthy?: boolean;
-  /**
-   * Describes how the task differs from its spec. Shown as the task's error while it is alive and has no other error.
-   */
-  warning?: string;
-  /** For a plugin task, the plugin that it installed or was about to install (plugins.ts). */
-  plugin?: string;
-  /** The restarts that this node performed on its own while no manager was reachable. Absent if there were none. */
-  again?: LocalRestarts;
-  /** Set if the container stopped because the host went down. */
-  hasEndedWithHost?: true;
-  /**
-   * Set before this node stops the container for a host shutdown. The task is then marked as failed, whatever its exit
-   * code.
-   */
-  isStoppedForHost?: true;
-  /** The container's first process, once it was seen running (process-watch.ts). */
-  process?: ContainerProcess;
-  /**
-   * The time at which the engine shut down without live-restore. A container started before that time was stopped by
-   * the shutdown, so its task fails even if the exit code is 0.
-   */
-  engineStoppedAtMs?: UnixMs;
-  /** For a job, the cluster time at which its run ended. */
-  overAtMs?: UnixMs;
-  /** For a cron job's standby task, the cluster time at which another task last ran the job (standby-runs.ts). */
-  otherRunAtMs?: UnixMs;
-  /**
-   * When this node lost contact with the managers. It is stored only for tasks with the label `shoal.when-silent=stop`.
-   * The node stops such tasks after a period without contact.
-   */
-  lostAtMs?: UnixMs;
-};
 
 /**
  * The result of a task's last engine operation (prepare, start, stop or remove). It is cleared when the task's state
@@ -139,6 +92,11 @@ export const RATE_LIMIT_WAIT_MS = 900_000;
 export function retryAtMs(attempt: Pick<Attempt, "count" | "atMs">): UnixMs {
   return attempt.atMs + backOffMs(attempt.count - 1, RETRY_DELAY_MS, RETRY_DELAY_MS_MAX);
 }
+
+/**
+ * The stage of a host shutdown. In `draining`, the node starts no more containers. In `stopping`, it stops all of them.
+ */
+export type HostShutdown = "draining" | "stopping";
 
 export type TaskSituation = {
   /** Absent if the task is no longer assigned to this node. */

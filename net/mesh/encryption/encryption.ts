@@ -30,7 +30,7 @@ import {
 } from "../backends/backend.ts";
 import { observedDevice } from "../kernel/device.ts";
 import type { DriftCounts } from "../kernel/drift.ts";
-import type { EncryptionPlan } from "../plan/encryption-plan.ts";
+import type { EncryptionPlan } from "../plan/plan.ts";
 import {
   chooseOutbound,
   diffEncryption,

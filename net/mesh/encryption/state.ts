@@ -7,9 +7,9 @@
  */
 import { type DeviceState, type DeviceSteps, diffDevice, desiredDevice } from "../kernel/device.ts";
 import { compareLines, countDrift } from "../kernel/drift.ts";
-import type { EncryptionPlan, EncryptionPolicy } from "../plan/encryption-plan.ts";
 import type { Association } from "../plan/esp.ts";
 import { ENCRYPTED_DEVICE, XFRM_BLOCK_PRIORITY, XFRM_PRIORITY, XFRM_REQID } from "../plan/names.ts";
+import type { EncryptionPlan, EncryptionPolicy } from "../plan/plan.ts";
 
 /** The anti-replay window, large enough for the reordering caused by multiple CPUs and queues. */
 const REPLAY_WINDOW = 1_024;

@@ -11,7 +11,7 @@ import { isEncrypted, type Network } from "../../../core/objects/network.ts";
 import type { MeshKeys, Peer } from "../../../core/dispatcher/assignment.ts";
 import { type Association, deriveEsp, encryptedMtu, type EspParties } from "./esp.ts";
 import { ENCRYPTED_VNI, encryptedMac, encryptedPort, encryptedProbeAddress } from "./names.ts";
-import type { MeshLink } from "./plan.ts";
+import type { EncryptionPlan, EncryptionPolicy, Outbound } from "./plan.ts";
 
 type MeshKey = MeshKeys["keys"][number];
 
@@ -20,54 +20,6 @@ type MeshKey = MeshKeys["keys"][number];
  * from which the node derives its outbound IPsec keys.
  */
 export const GENERATIONS_MAX = 2;
-
-export type EncryptionPolicy = {
-  direction: "in" | "out";
-  port: number;
-  /**
-   * The pair of hosts whose traffic must be encrypted. Undefined for the catch-all policy, which blocks all other
-   * traffic on the port.
-   */
-  between?: { source: string; target: string };
-};
-
-export type Outbound = {
-  peerId: string;
-  keyId: string;
-  target: string;
-  /**
-   * One outbound security association for each of this node's key generations, newest last. A key generation is a
-   * random value from which the node derives its keys.
-   */
-  byGeneration: { generation: string; association: Association }[];
-};
-
-export type EncryptionPlan = {
-  link: MeshLink;
-  /**
-   * The addresses of the encrypted VXLAN device: the node's address inside the overlay, and the address that `shoal net
-   * doctor` probes.
-   */
-  addresses: string[];
-  peers: { address: string; mac: string }[];
-  policies: EncryptionPolicy[];
-  /** This node's key generations (random inputs to its outbound IPsec keys) that the managers have confirmed. */
-  generations: string[];
-  /**
-   * The IPsec security associations (SAs) derived from the cluster's keys. Absent while the keys are unknown, for
-   * example after starting with no manager reachable. Existing SAs are then left in place.
-   */
-  keyed?: {
-    keyIds: string[];
-    inbound: Association[];
-    outbound: Outbound[];
-    /**
-     * The outbound security associations that may stay in the kernel because their key is still valid. If there are
-     * several for one peer, the kernel sends with the newest.
-     */
-    allowed: Association[];
-  };
-};
 
 export type EncryptionInput = {
   networks: readonly Pick<Network, "spec">[];

@@ -8,7 +8,7 @@
  * the winner. The state therefore counts the users of each address (`claims`). `patchFamily` returns undefined if a
  * change touches an address with more than one user.
  */
-import type { EndpointEntry, ServiceEntry } from "../../../core/dispatcher/assignment.ts";
+import type { ServiceEntry } from "../../../core/dispatcher/assignment.ts";
 import type { NetworkId } from "../../../core/ids.ts";
 import { isEncrypted, type Network } from "../../../core/objects/network.ts";
 import type { NodeRank } from "../../endpoints/subset.ts";
@@ -28,17 +28,15 @@ import {
   uniqueSorted,
 } from "./lists.ts";
 import type { Hop } from "./node-plan.ts";
-import { chooseTargets, patchRings, PUBLISHED, type Rings, type Side } from "./targets.ts";
+import {
+  chooseTargets,
+  patchRings,
+  type PlannedTask,
+  PUBLISHED,
+  type Rings,
+  type Side,
+} from "./targets.ts";
 
-/** A task's networking details, restricted to one address family. */
-export type PlannedTask = {
-  /** The task's key in the endpoint table, the list of all task addresses that the managers send. */
-  key: string;
-  /** The task's endpoint, with only its usable addresses of this family. */
-  endpoint: EndpointEntry;
-  /** The task address that published ports forward to. */
-  published: string | undefined;
-};
 export type TaskChange = {
   key: string;
   before: PlannedTask | undefined;

@@ -17,8 +17,8 @@ import {
 } from "./names.ts";
 import type { MeshNeighbour6, MeshSysctl } from "./plan.ts";
 import type { OverlayNetwork } from "./choices.ts";
-import type { PlannedTask } from "./family-plan.ts";
 import type { Hop } from "./node-plan.ts";
+import type { PlannedTask } from "./targets.ts";
 
 /**
  * Returns copies of the IPv6-enabled networks with `subnet` and `gateway` replaced by their IPv6 values, sorted by

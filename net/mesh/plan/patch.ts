@@ -1,7 +1,7 @@
 /**
  * Updates the desired networking state (the plan) incrementally when only services and tasks have changed.
  *
- * The result must equal a full recomputation (`plan.ts`). If a change cannot be applied incrementally, the caller
+ * The result must equal a full recomputation (`planner.ts`). If a change cannot be applied incrementally, the caller
  * recomputes the plan from scratch.
  */
 import type { EndpointEntry, Peer, ServiceEntry } from "../../../core/dispatcher/assignment.ts";
@@ -12,7 +12,6 @@ import {
   type FamilyContext,
   type FamilyState,
   patchFamily,
-  type PlannedTask,
   type TaskChange,
 } from "./family-plan.ts";
 import { servicesInIpv6 } from "./ipv6-plan.ts";
@@ -25,6 +24,7 @@ import {
 } from "./memory.ts";
 import { rankOf } from "../../endpoints/subset.ts";
 import type { MeshTable } from "../../endpoints/table.ts";
+import type { PlannedTask } from "./targets.ts";
 
 /** The desired networking state (`plan`), with the bookkeeping needed to update it incrementally. */
 export type PlanState = {

@@ -1,14 +1,24 @@
 /** Chooses the tasks that a virtual IP or published port sends new connections to. */
-import type { ServiceEntry } from "../../../core/dispatcher/assignment.ts";
+import type { EndpointEntry, ServiceEntry } from "../../../core/dispatcher/assignment.ts";
 import type { NetworkId, ServiceId } from "../../../core/ids.ts";
-import { compareOnRing, ringOf, subsetOf } from "../../endpoints/subset.ts";
+import { compareOnRing, type NodeRank, ringOf, subsetOf } from "../../endpoints/subset.ts";
 import { uniqueAddresses } from "./addresses.ts";
-import type { FamilyContext, PlannedTask } from "./family-plan.ts";
 import { patchSorted } from "./lists.ts";
 
 export const PUBLISHED = Symbol("published");
 /** Selects one address of each task: that on a network, or the address that published ports forward to. */
 export type Side = NetworkId | typeof PUBLISHED;
+
+/** A task's networking details, restricted to one address family. */
+export type PlannedTask = {
+  /** The task's key in the endpoint table, the list of all task addresses that the managers send. */
+  key: string;
+  /** The task's endpoint, with only its usable addresses of this family. */
+  endpoint: EndpointEntry;
+  /** The task address that published ports forward to. */
+  published: string | undefined;
+};
+
 /**
  * Caches the rings of large services (../../endpoints/subset.ts), so that a change to one task does not visit the
  * service's other tasks.
@@ -17,7 +27,7 @@ export type Rings = Map<ServiceId, Map<Side, string[]>>;
 
 /** Returns the targets, and the remaining tasks, which get no new connections but keep their existing ones. */
 export function chooseTargets(
-  context: FamilyContext,
+  context: { selfId: string; rank: NodeRank; needsUnready: boolean },
   rings: Rings,
   request: {
     service: ServiceEntry;

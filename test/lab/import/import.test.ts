@@ -2,7 +2,7 @@
 import { beforeAll, expect, test } from "bun:test";
 import { existsSync, readFileSync } from "node:fs";
 import { join } from "node:path";
-import type { MoveResult } from "../../../agent/client/import/move.ts";
+import type { MoveResult } from "../../../agent/client/import/back.ts";
 import type { ImportPlan } from "../../../agent/client/import/plan.ts";
 import { diffFields } from "../../../agent/specs/stacks/diff.ts";
 import { fullTest, IS_FULL } from "../../fixtures/full.ts";

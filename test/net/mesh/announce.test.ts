@@ -1,8 +1,8 @@
 import { expect, test } from "bun:test";
 import { announcementFrame, announcementsOf } from "../../../net/mesh/announce.ts";
 import { bridgeName } from "../../../net/mesh/plan/names.ts";
-import { planMesh } from "../../../net/mesh/plan/plan.ts";
 import { applyAssignments, emptyTable } from "../../../net/endpoints/table.ts";
+import { planMesh } from "../../../net/mesh/plan/planner.ts";
 import { labItems6, six } from "./ipv6-lab.ts";
 import { networkId } from "./lab-state.ts";
 

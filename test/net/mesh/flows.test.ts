@@ -1,7 +1,7 @@
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { commandRunner } from "../../../net/mesh/backends/backend.ts";
 import { flowSource, kernelFlows, portKey, strayFlowSources } from "../../../net/mesh/flows.ts";
-import { planMesh } from "../../../net/mesh/plan/plan.ts";
+import { planMesh } from "../../../net/mesh/plan/planner.ts";
 import { labTable } from "./lab-state.ts";
 
 test("strayFlowSources returns overlay addresses that no task, service or gateway has", () => {

@@ -1,7 +1,8 @@
 /** Generates filter plans from a seed: the lab cluster with random services, tasks and networks. */
 import { PUBLISH_POLICIES } from "../../../core/objects/balancing.ts";
-import { type FilterPlan, planMesh, type PlanOptions } from "../../../net/mesh/plan/plan.ts";
+import type { FilterPlan, PlanOptions } from "../../../net/mesh/plan/plan.ts";
 import type { MeshTable } from "../../../net/endpoints/table.ts";
+import { planMesh } from "../../../net/mesh/plan/planner.ts";
 import { LAB_TASKS, labEndpoint, type LabTask, labTable, networkId, NODE_ID } from "./lab-state.ts";
 
 /** Returns a seeded generator of numbers in [0, 1). Source: mulberry32, public domain. */

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import type { CommandResult } from "../../../net/mesh/backends/backend.ts";
-import { planMesh } from "../../../net/mesh/plan/plan.ts";
+import { planMesh } from "../../../net/mesh/plan/planner.ts";
 import { kernelRouting } from "../../../net/mesh/routing.ts";
 import { applyAssignments, emptyTable } from "../../../net/endpoints/table.ts";
 import { labItems6 } from "./ipv6-lab.ts";

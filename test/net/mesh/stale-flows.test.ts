@@ -3,7 +3,7 @@ import type { FlowQuery, Flow, Flows } from "../../../net/mesh/flows.ts";
 import type { Interface } from "../../../net/mesh/kernel/observe.ts";
 import { addressDigits } from "../../../net/mesh/plan/family.ts";
 import { PROTOCOL_NUMBERS } from "../../../net/mesh/plan/names.ts";
-import { planMesh } from "../../../net/mesh/plan/plan.ts";
+import { planMesh } from "../../../net/mesh/plan/planner.ts";
 import { createStaleFlowCleaner } from "../../../net/mesh/stale-flows.ts";
 import type { MeshTable } from "../../../net/endpoints/table.ts";
 import { waitFor } from "../../../scripts/lab/command.ts";

@@ -18,7 +18,8 @@ import { emptyJournal, type JournalFile } from "./journal.ts";
 import type { SimNetwork } from "./network.ts";
 import { emptyStateFile, type StateFile, type StateObserver } from "./state-store.ts";
 import type { Clock, Process, VirtualTime } from "./virtual-time.ts";
-import type { SimVolume } from "./volumes.ts";
+
+export type SimVolume = { rows: number[] };
 
 /** The contents of node.json and of the node's certificate. */
 type Identity = {

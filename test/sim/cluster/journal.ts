@@ -1,6 +1,9 @@
 /** An in-memory node.db. It survives agent crashes, but a power failure may lose the latest writes. */
-import type { LocalStore, KnownEngine } from "../../../agent/runtime/reconciler/local-store.ts";
-import type { TaskRecord } from "../../../agent/runtime/reconciler/task-step.ts";
+import type {
+  LocalStore,
+  KnownEngine,
+  TaskRecord,
+} from "../../../agent/runtime/reconciler/local-store.ts";
 import type { AssignmentItem } from "../../../core/dispatcher/assignment.ts";
 
 export type JournalFile = {

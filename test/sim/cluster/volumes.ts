@@ -6,9 +6,7 @@ import type { MoveNodes } from "../../../agent/features/volumes/move/nodes.ts";
 import { ClusterError } from "../../../core/errors.ts";
 import type { VolumeCopy } from "../../../core/objects/volume.ts";
 import type { SimContainer } from "./engine.ts";
-import type { HostContext, SimHost } from "./host.ts";
-
-export type SimVolume = { rows: number[] };
+import type { HostContext, SimHost, SimVolume } from "./host.ts";
 
 const CALL_MS_MAX = 50;
 const PASS_MS_MAX = 2_500;

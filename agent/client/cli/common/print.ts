@@ -2,6 +2,8 @@ import { plainText } from "../../../platform/host/plain-text.ts";
 import { EXIT_CODES } from "./exit-codes.ts";
 import { endLiveProgress } from "../../progress.ts";
 
+export type JsonFlag = { json?: boolean };
+
 /**
  * Prints a line with its control characters replaced. Do not use this for JSON or file contents, which it would alter.
  */

@@ -1,8 +1,7 @@
 /** Defines `shoal image`. */
 import type { Command } from "commander";
 import { runWithClient, withEndpoint } from "../common/endpoint-options.ts";
-
-export type ImageFlags = { stack?: string; json?: boolean };
+import type { ImageFlags } from "./images.ts";
 
 export function addImageCommands(program: Command): void {
   const image = program

@@ -3,12 +3,13 @@ import { sizeText } from "../../../../core/size-text.ts";
 import type { ImageInfo, ImageRemoval } from "../../../api/routes/images/images.ts";
 import type { ApiClient } from "../../api-client.ts";
 import { pushLocalImage } from "../../push/push-image.ts";
-import type { ImageFlags } from "./image-commands.ts";
 import { print, printJson } from "../common/print.ts";
 import { createProgress } from "../../progress.ts";
 import { ago, table } from "../common/table.ts";
 
 const PATH = "/shoal/v1/images";
+
+export type ImageFlags = { stack?: string; json?: boolean };
 
 export async function pushCommand(
   api: ApiClient,

@@ -1,16 +1,7 @@
 /** Defines `shoal import`. */
 import type { Command } from "commander";
 import { runWithClient, withEndpoint } from "../common/endpoint-options.ts";
-
-export type ImportFlags = {
-  json?: boolean;
-  yes?: boolean;
-  all?: boolean;
-  force?: boolean;
-  withRegistryAuth?: boolean;
-  timeout?: string;
-  stable?: string;
-};
+import type { ImportFlags } from "./import.ts";
 
 const NAMES = "Stacks, or services and networks outside stacks";
 

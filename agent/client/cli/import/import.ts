@@ -1,7 +1,7 @@
 /** Runs the subcommands of `shoal import`. See ../../import/DESIGN.md. */
 import { ClusterError } from "../../../../core/errors.ts";
 import type { ApiClient } from "../../api-client.ts";
-import { type BackPlan, moveBack, planBack } from "../../import/back.ts";
+import { type BackPlan, moveBack, type MoveResult, planBack } from "../../import/back.ts";
 import { shoalCaller } from "../../import/calls.ts";
 import { copyConfigs, copyNodeSettings, transferSecrets } from "../../import/copy.ts";
 import type { DockerData } from "../../import/docker-objects.ts";
@@ -9,7 +9,7 @@ import { differsText, findLeftovers } from "../../import/finish.ts";
 import { dataOfGroup } from "../../import/group-checks.ts";
 import { titleOf } from "../../import/groups.ts";
 import type { Options } from "../../import/handover.ts";
-import { moveGroup, type MoveResult } from "../../import/move.ts";
+import { moveGroup } from "../../import/move.ts";
 import {
   buildPlan,
   type Entry,
@@ -23,10 +23,19 @@ import { imageOf } from "../../import/translate.ts";
 import { createProgress } from "../../progress.ts";
 import { registryAuths } from "../../registry-auth.ts";
 import { confirm } from "../common/confirm.ts";
-import type { ImportFlags } from "./import-commands.ts";
 import { bullets, HOW_TO_LEAVE, renderPlan } from "./import-text.ts";
 import { print, printError, printJson } from "../common/print.ts";
 import { stableSecondsOf, waitSecondsOf } from "../deploy/stack-wait.ts";
+
+export type ImportFlags = {
+  json?: boolean;
+  yes?: boolean;
+  all?: boolean;
+  force?: boolean;
+  withRegistryAuth?: boolean;
+  timeout?: string;
+  stable?: string;
+};
 
 export async function showPlan(api: ApiClient, names: string[], flags: ImportFlags): Promise<void> {
   const session = await openSession(api);

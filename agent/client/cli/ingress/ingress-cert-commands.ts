@@ -1,8 +1,7 @@
 /** Defines `shoal ingress cert`. */
 import type { Command } from "commander";
 import { runWithClient, withEndpoint } from "../common/endpoint-options.ts";
-
-export type CertFlags = { json?: boolean; name?: string; force?: boolean; detach?: boolean };
+import type { CertFlags } from "./ingress-certs.ts";
 
 export function addIngressCertCommands(ingress: Command): void {
   const cert = ingress

@@ -12,7 +12,6 @@ import {
   requestRenewal,
 } from "../../ingress-api.ts";
 import { readBytes } from "../../project/read-file.ts";
-import type { CertFlags } from "./ingress-cert-commands.ts";
 import { print, printError, printJson } from "../common/print.ts";
 import { table } from "../common/table.ts";
 
@@ -21,6 +20,8 @@ const POLL_MS = 500;
 const HOSTNAMES_SHOWN_MAX = 3;
 /** The first byte of an ASN.1 sequence. */
 const DER_SEQUENCE = 0x30;
+
+export type CertFlags = { json?: boolean; name?: string; force?: boolean; detach?: boolean };
 
 export async function addCertificate(
   api: ApiClient,

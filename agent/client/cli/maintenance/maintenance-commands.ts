@@ -3,8 +3,7 @@ import { type Command, Option } from "commander";
 import { requireDryRunForJson } from "../common/dry-run-json.ts";
 import { runWithClient, withEndpoint } from "../common/endpoint-options.ts";
 import { addNodeAddCommand } from "../cluster/provision-commands.ts";
-
-export type PlanFlags = { dryRun?: boolean; yes?: boolean; detach?: boolean; json?: boolean };
+import type { PlanFlags } from "./maintenance.ts";
 
 export function addMaintenanceCommands(program: Command): void {
   const withPlan = (command: Command) =>

@@ -9,13 +9,14 @@ import type {
 } from "../../../api/routes/maintenance/maintenance.ts";
 import type { ApiClient } from "../../api-client.ts";
 import { confirm } from "../common/confirm.ts";
-import type { PlanFlags } from "./maintenance-commands.ts";
 import { followOperation } from "../common/operations.ts";
 import { print, printJson } from "../common/print.ts";
 import { table } from "../common/table.ts";
 
 /** The maximum number of skipped services that a plan names for each reason. */
 const NAMES_MAX = 5;
+
+export type PlanFlags = { dryRun?: boolean; yes?: boolean; detach?: boolean; json?: boolean };
 
 export async function retireNode(api: ApiClient, ref: string, flags: PlanFlags): Promise<void> {
   const send = (node: string, DryRun: boolean) =>

@@ -6,17 +6,30 @@ import {
   type DestinationRequest,
   DESTINATIONS_PATH,
   type DestinationTest,
+  type DestinationType,
 } from "../../../specs/notifications.ts";
 import type { ApiClient } from "../../api-client.ts";
 import { readText, STDIN_PATH } from "../../project/read-file.ts";
 import { parseSeconds } from "../common/duration.ts";
-import type { DestinationFlags, JsonFlag } from "./notification-commands.ts";
-import { print, printError, printJson } from "../common/print.ts";
+import { type JsonFlag, print, printError, printJson } from "../common/print.ts";
 import { ago, table } from "../common/table.ts";
 
 const invalid = (message: string) => new ClusterError("invalid-argument", message);
 const fetchList = async (api: ApiClient) =>
   (await api.json(DESTINATIONS_PATH)) as DestinationInfo[];
+
+export type DestinationFlags = JsonFlag & {
+  type: DestinationType;
+  urlFile?: string;
+  tokenFile?: string;
+  header?: string[];
+  headersFile?: string;
+  caFile?: string;
+  minSeverity?: "critical" | "warning";
+  stack?: string[];
+  interval?: string;
+  replace?: boolean;
+};
 
 function pathOf(name: string): string {
   // Other names would change the request's path, and a URL given by mistake must not appear in an error.

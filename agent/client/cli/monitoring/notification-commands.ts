@@ -1,30 +1,11 @@
 /** Defines the subcommands of `shoal alerts`, which manage notification destinations and silences. */
 import { type Command, Option } from "commander";
 import { ALERT_KINDS } from "../../../features/monitoring/health/alert.ts";
-import { DESTINATION_TYPES, type DestinationType } from "../../../specs/notifications.ts";
+import { DESTINATION_TYPES } from "../../../specs/notifications.ts";
 import { runWithClient, withEndpoint } from "../common/endpoint-options.ts";
-
-export type JsonFlag = { json?: boolean };
-export type DestinationFlags = JsonFlag & {
-  type: DestinationType;
-  urlFile?: string;
-  tokenFile?: string;
-  header?: string[];
-  headersFile?: string;
-  caFile?: string;
-  minSeverity?: "critical" | "warning";
-  stack?: string[];
-  interval?: string;
-  replace?: boolean;
-};
-export type SilenceFlags = JsonFlag & {
-  kind?: string;
-  node?: string;
-  service?: string;
-  stack?: string;
-  duration: string;
-  comment?: string;
-};
+import type { JsonFlag } from "../common/print.ts";
+import type { DestinationFlags } from "./destinations.ts";
+import type { SilenceFlags } from "./silences.ts";
 
 const collect = (value: string, values: string[] = []) => [...values, value];
 const loadDestinations = () => import("./destinations.ts");

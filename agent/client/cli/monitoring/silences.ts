@@ -4,14 +4,22 @@ import { describeMatch } from "../../../../core/objects/notification.ts";
 import { type SilenceInfo, SILENCES_PATH } from "../../../specs/notifications.ts";
 import type { ApiClient } from "../../api-client.ts";
 import { parseSeconds } from "../common/duration.ts";
-import type { JsonFlag, SilenceFlags } from "./notification-commands.ts";
-import { print, printJson } from "../common/print.ts";
+import { type JsonFlag, print, printJson } from "../common/print.ts";
 import { table, timeText } from "../common/table.ts";
 
 const SHORT_ID_LENGTH = 12;
 
 const shortId = ({ id }: SilenceInfo) => id.slice(0, SHORT_ID_LENGTH);
 const endOf = ({ endsAtMs }: SilenceInfo) => timeText(new Date(endsAtMs).toISOString());
+
+export type SilenceFlags = JsonFlag & {
+  kind?: string;
+  node?: string;
+  service?: string;
+  stack?: string;
+  duration: string;
+  comment?: string;
+};
 
 export async function addSilence(
   api: ApiClient,

@@ -12,8 +12,8 @@ import {
   pathTo,
   usesNatTunnel,
 } from "../../../../net/mesh/plan/nat-tunnel-plan.ts";
-import { publishAddressOf } from "../../../../net/mesh/plan/plan.ts";
 import type { MeshTable } from "../../../../net/endpoints/table.ts";
+import { publishAddressOf } from "../../../../net/mesh/plan/planner.ts";
 import type {
   DnsTarget,
   EndpointTarget,

@@ -1,5 +1,5 @@
-/** The supported keys of `deploy` and of a service's other nested maps. The format is described in keys.ts. */
-import type { KeyRules } from "./keys.ts";
+/** The supported keys of `deploy` and of a service's other nested maps. */
+import type { KeyRules } from "./key-rules.ts";
 
 const UPDATE_KEYS: KeyRules = {
   parallelism: { to: "Parallelism (default 1)" },

@@ -1,5 +1,5 @@
-/** The supported keys of a service. The format is described in keys.ts. */
-import type { KeyRules } from "./keys.ts";
+/** The supported keys of a service. */
+import type { KeyRules } from "./key-rules.ts";
 
 const WINDOWS = "the key applies only to Windows containers";
 const BY_NAME = "services on a shared network resolve each other by name";

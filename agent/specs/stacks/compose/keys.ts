@@ -2,20 +2,12 @@
  * Lists every known Compose key and how it is handled. DESIGN.md and the manual are generated from these tables.
  * Extension keys (`x-…`) are always allowed and ignored.
  */
+import type { KeyRules } from "./key-rules.ts";
 import type { Mapping } from "./node.ts";
 import { nearestName } from "../../nearest-name.ts";
 import { type Report, reportInvalidKey, warn } from "./report.ts";
 import { DEPLOY_SECTIONS } from "./keys-deploy.ts";
 import { BUILD_KEYS, SERVICE_KEYS } from "./keys-service.ts";
-
-/**
- * How a key is handled: mapped to the field described by `to`, ignored with a warning, or rejected with an error.
- * `inProject` describes a key that `shoal deploy` applies, and removes, before this rule is checked.
- */
-export type KeyRule = ({ to: string } | { warning: string } | { error: string }) & {
-  inProject?: string;
-};
-export type KeyRules = Readonly<Record<string, KeyRule>>;
 
 const CREATE = "POST /networks/create";
 

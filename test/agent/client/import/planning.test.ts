@@ -3,7 +3,7 @@ import { describe, expect, test } from "bun:test";
 import { renderPlan } from "../../../../agent/client/cli/import/import-text.ts";
 import { checkBack } from "../../../../agent/client/import/back.ts";
 import { checkGroup } from "../../../../agent/client/import/group-checks.ts";
-import { findGroups, type Group } from "../../../../agent/client/import/groups.ts";
+import { findGroups } from "../../../../agent/client/import/groups.ts";
 import {
   nodeChanges,
   nodeWarnings,
@@ -11,7 +11,7 @@ import {
   unreachableHosts,
 } from "../../../../agent/client/import/nodes.ts";
 import { listEntries, selectEntries } from "../../../../agent/client/import/plan.ts";
-import { parseRecord } from "../../../../agent/client/import/records.ts";
+import { type Group, parseRecord } from "../../../../agent/client/import/records.ts";
 import { slotPlaces } from "../../../../agent/client/import/slots.ts";
 import type { Survey } from "../../../../agent/client/import/survey.ts";
 import { groupRequest } from "../../../../agent/client/import/translate.ts";

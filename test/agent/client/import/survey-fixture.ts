@@ -6,8 +6,7 @@ import type {
   DockerService,
   DockerTask,
 } from "../../../../agent/client/import/docker-objects.ts";
-import type { Group } from "../../../../agent/client/import/groups.ts";
-import type { ImportRecord, Phase } from "../../../../agent/client/import/records.ts";
+import type { Group, ImportRecord, Phase } from "../../../../agent/client/import/records.ts";
 import type { ClusterObjects, Host, Survey } from "../../../../agent/client/import/survey.ts";
 import type { ServiceSpec } from "../../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../../core/objects/stack.ts";

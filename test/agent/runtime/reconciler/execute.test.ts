@@ -1,10 +1,7 @@
 import { describe, expect, test } from "bun:test";
+import type { DesiredNodeState } from "../../../../agent/runtime/reconciler/desired-set.ts";
 import type { Docker } from "../../../../agent/runtime/reconciler/docker.ts";
-import {
-  executeStep,
-  type ExecuteDeps,
-  type DesiredNodeState,
-} from "../../../../agent/runtime/reconciler/execute.ts";
+import { executeStep, type ExecuteDeps } from "../../../../agent/runtime/reconciler/execute.ts";
 import type { ObservedContainer } from "../../../../agent/runtime/reconciler/observed.ts";
 import type { EngineStep } from "../../../../agent/runtime/reconciler/task-step.ts";
 import { ClusterError } from "../../../../core/errors.ts";

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { createFetchNotice } from "../../../../agent/runtime/reconciler/fetch-notice.ts";
-import type { TaskRecord } from "../../../../agent/runtime/reconciler/task-step.ts";
+import type { TaskRecord } from "../../../../agent/runtime/reconciler/local-store.ts";
 
 function noticeOf(status: Pick<TaskRecord["status"], "state"> & { err?: string }) {
   const record: TaskRecord = { status: { atMs: 7, message: "preparing", ...status } };

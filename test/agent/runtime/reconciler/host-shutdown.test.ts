@@ -1,12 +1,10 @@
 import { describe, expect, test } from "bun:test";
-import {
-  type HostShutdown,
-  stopForShutdown,
-} from "../../../../agent/runtime/reconciler/host-shutdown.ts";
+import { stopForShutdown } from "../../../../agent/runtime/reconciler/host-shutdown.ts";
+import type { TaskRecord } from "../../../../agent/runtime/reconciler/local-store.ts";
 import type { ObservedContainer } from "../../../../agent/runtime/reconciler/observed.ts";
 import {
+  type HostShutdown,
   stepTask,
-  type TaskRecord,
   type TaskSituation,
 } from "../../../../agent/runtime/reconciler/task-step.ts";
 import type { TaskState } from "../../../../core/objects/task.ts";

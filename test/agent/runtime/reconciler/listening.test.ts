@@ -1,9 +1,10 @@
 import { describe, expect, test } from "bun:test";
 import { awaitedPorts, listenWait } from "../../../../agent/runtime/reconciler/listening.ts";
+import type { TaskRecord } from "../../../../agent/runtime/reconciler/local-store.ts";
 import { listenProblem } from "../../../../core/objects/listen.ts";
 import type { ObservedContainer } from "../../../../agent/runtime/reconciler/observed.ts";
 import { createPortWatch } from "../../../../agent/runtime/reconciler/port-watch.ts";
-import { stepTask, type TaskRecord } from "../../../../agent/runtime/reconciler/task-step.ts";
+import { stepTask } from "../../../../agent/runtime/reconciler/task-step.ts";
 import type { PortSeen, Task } from "../../../../core/objects/task.ts";
 import { aContainer, aTask } from "./wanted.ts";
 

@@ -3,7 +3,7 @@ import {
   planLocalRestart,
   reportedStatus,
 } from "../../../../agent/runtime/reconciler/local-restart.ts";
-import type { TaskRecord } from "../../../../agent/runtime/reconciler/task-step.ts";
+import type { TaskRecord } from "../../../../agent/runtime/reconciler/local-store.ts";
 import { aContainer, aTask } from "./wanted.ts";
 
 const HOUR_MS = 3_600_000;

@@ -1,5 +1,6 @@
 import { describe, expect, test } from "bun:test";
 import * as fc from "fast-check";
+import type { TaskRecord } from "../../../../agent/runtime/reconciler/local-store.ts";
 import type { Observed, ObservedContainer } from "../../../../agent/runtime/reconciler/observed.ts";
 import {
   NETWORK_LINGER_MS,
@@ -7,11 +8,7 @@ import {
   planTasks,
   type PlanInput,
 } from "../../../../agent/runtime/reconciler/plan.ts";
-import type {
-  Attempt,
-  EngineStep,
-  TaskRecord,
-} from "../../../../agent/runtime/reconciler/task-step.ts";
+import type { Attempt, EngineStep } from "../../../../agent/runtime/reconciler/task-step.ts";
 import {
   type DesiredState,
   isTaskDead,

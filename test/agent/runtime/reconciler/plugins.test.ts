@@ -1,4 +1,5 @@
 import { describe, expect, test } from "bun:test";
+import type { TaskRecord } from "../../../../agent/runtime/reconciler/local-store.ts";
 import {
   type EnginePlugin,
   pluginContainers,
@@ -7,7 +8,6 @@ import {
   preparePlugin,
   takenOverPlugins,
 } from "../../../../agent/runtime/reconciler/plugins.ts";
-import type { TaskRecord } from "../../../../agent/runtime/reconciler/task-step.ts";
 import type { PluginSpec, Task, TaskState } from "../../../../core/objects/task.ts";
 import { aTask } from "./wanted.ts";
 

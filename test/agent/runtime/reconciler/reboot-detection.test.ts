@@ -2,11 +2,11 @@ import { expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import type { TaskRecord } from "../../../../agent/runtime/reconciler/local-store.ts";
 import {
   createRebootDetector,
   isFirstSinceBoot,
 } from "../../../../agent/runtime/reconciler/reboot-detection.ts";
-import type { TaskRecord } from "../../../../agent/runtime/reconciler/task-step.ts";
 import type { TaskState } from "../../../../core/objects/task.ts";
 import { aContainer } from "./wanted.ts";
 

@@ -1,8 +1,8 @@
 import { describe, expect, test } from "bun:test";
 import { reportedStatus } from "../../../../agent/runtime/reconciler/local-restart.ts";
+import type { TaskRecord } from "../../../../agent/runtime/reconciler/local-store.ts";
 import { planTasks } from "../../../../agent/runtime/reconciler/plan.ts";
 import { jobReports } from "../../../../agent/runtime/reconciler/standby-runs.ts";
-import type { TaskRecord } from "../../../../agent/runtime/reconciler/task-step.ts";
 import type { AssignedTask } from "../../../../core/dispatcher/assignment.ts";
 import type { JobReport } from "../../../../core/objects/standby.ts";
 import { aContainer, aTask } from "./wanted.ts";

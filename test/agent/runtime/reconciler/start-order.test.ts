@@ -1,11 +1,11 @@
 import { describe, expect, test } from "bun:test";
+import type { TaskRecord } from "../../../../agent/runtime/reconciler/local-store.ts";
 import {
   DEPENDENCY_WAIT_MS,
   awaitedServices,
   heldUntilMs,
   type RemoteTask,
 } from "../../../../agent/runtime/reconciler/start-order.ts";
-import type { TaskRecord } from "../../../../agent/runtime/reconciler/task-step.ts";
 import type { Task, TaskState } from "../../../../core/objects/task.ts";
 import { aTask } from "./wanted.ts";
 

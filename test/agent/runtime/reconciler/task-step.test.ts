@@ -1,11 +1,11 @@
 import { describe, expect, test } from "bun:test";
+import type { TaskRecord } from "../../../../agent/runtime/reconciler/local-store.ts";
 import type { ObservedContainer } from "../../../../agent/runtime/reconciler/observed.ts";
 import {
   type Attempt,
   PREPARE_WAIT_MS,
   RATE_LIMIT_WAIT_MS,
   stepTask,
-  type TaskRecord,
 } from "../../../../agent/runtime/reconciler/task-step.ts";
 import type { DesiredState, TaskState } from "../../../../core/objects/task.ts";
 import { aContainer, aTask } from "./wanted.ts";

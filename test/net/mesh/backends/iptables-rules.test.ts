@@ -14,9 +14,10 @@ import {
   renderIptables,
 } from "../../../../net/mesh/backends/iptables-rules.ts";
 import { parseIpv4 } from "../../../../core/ipv4.ts";
-import { type FilterPlan, planMesh } from "../../../../net/mesh/plan/plan.ts";
+import type { FilterPlan } from "../../../../net/mesh/plan/plan.ts";
 import { changedParts, membershipOf } from "../../../../net/mesh/plan/change.ts";
 import { applyAssignments, emptyTable } from "../../../../net/endpoints/table.ts";
+import { planMesh } from "../../../../net/mesh/plan/planner.ts";
 import { labItems6 } from "../ipv6-lab.ts";
 import { withUnmarkedIndex, labTable } from "../lab-state.ts";
 import { randomPlan } from "../random-plan.ts";

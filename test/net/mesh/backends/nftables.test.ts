@@ -8,8 +8,9 @@ import {
 } from "../../../../net/mesh/backends/nft-change.ts";
 import type { NftElementChange } from "../../../../net/mesh/kernel/nft-elements.ts";
 import { nftablesBackend } from "../../../../net/mesh/backends/nftables.ts";
-import { type FilterPlan, planMesh } from "../../../../net/mesh/plan/plan.ts";
+import type { FilterPlan } from "../../../../net/mesh/plan/plan.ts";
 import { renderNftTable } from "../../../../net/mesh/kernel/render.ts";
+import { planMesh } from "../../../../net/mesh/plan/planner.ts";
 import { labEndpoint, labTable } from "../lab-state.ts";
 import { randomPlan } from "../random-plan.ts";
 

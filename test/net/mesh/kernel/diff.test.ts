@@ -19,8 +19,9 @@ import {
   portsWithoutHairpin,
 } from "../../../../net/mesh/kernel/observe.ts";
 import { bridgeName, MESH_DEVICE } from "../../../../net/mesh/plan/names.ts";
-import { type MeshPlan, planMesh } from "../../../../net/mesh/plan/plan.ts";
+import type { MeshPlan } from "../../../../net/mesh/plan/plan.ts";
 import { applyAssignments, emptyTable } from "../../../../net/endpoints/table.ts";
+import { planMesh } from "../../../../net/mesh/plan/planner.ts";
 import { labItems6 } from "../ipv6-lab.ts";
 import { labEndpoint, labTable } from "../lab-state.ts";
 import { randomTable } from "../random-plan.ts";

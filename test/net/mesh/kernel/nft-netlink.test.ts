@@ -12,8 +12,9 @@ import { nftPlanChange } from "../../../../net/mesh/backends/nft-change.ts";
 import { nftDeclaration, type NftElementChange } from "../../../../net/mesh/kernel/nft-elements.ts";
 import { encodeNftChange, type Nft, openNft } from "../../../../net/mesh/kernel/nft-netlink.ts";
 import { nftablesBackend } from "../../../../net/mesh/backends/nftables.ts";
-import { type FilterPlan, planMesh } from "../../../../net/mesh/plan/plan.ts";
+import type { FilterPlan } from "../../../../net/mesh/plan/plan.ts";
 import { nftTableText, renderNftTable } from "../../../../net/mesh/kernel/render.ts";
+import { planMesh } from "../../../../net/mesh/plan/planner.ts";
 import { randomTable, seededRandom } from "../random-plan.ts";
 
 const slots = (count: number): NftElementChange => ({

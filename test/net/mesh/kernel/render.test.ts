@@ -2,10 +2,11 @@ import { describe, expect, test } from "bun:test";
 import { existsSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { diffRouting } from "../../../../net/mesh/kernel/diff.ts";
-import { type MeshPlan, planMesh } from "../../../../net/mesh/plan/plan.ts";
+import type { MeshPlan } from "../../../../net/mesh/plan/plan.ts";
 import { nftChange, nftChangesText } from "../../../../net/mesh/backends/nft-change.ts";
 import { type NftTable, nftTableText, renderNftTable } from "../../../../net/mesh/kernel/render.ts";
 import { applyAssignments, emptyTable, type MeshTable } from "../../../../net/endpoints/table.ts";
+import { planMesh } from "../../../../net/mesh/plan/planner.ts";
 import { labItems6 } from "../ipv6-lab.ts";
 import { withUnmarkedIndex, LAB_TASKS, labEndpoint, labTable, taskId } from "../lab-state.ts";
 

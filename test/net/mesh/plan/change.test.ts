@@ -8,8 +8,9 @@ import {
 } from "../../../../net/mesh/backends/iptables-rules.ts";
 import { diffIpvs, ipvsMarks, renderIpvs } from "../../../../net/mesh/kernel/ipvs-services.ts";
 import { NO_NFT_CHANGE, nftPlanChange } from "../../../../net/mesh/backends/nft-change.ts";
-import { type FilterPlan, planMesh } from "../../../../net/mesh/plan/plan.ts";
+import type { FilterPlan } from "../../../../net/mesh/plan/plan.ts";
 import { applyAssignments, emptyTable } from "../../../../net/endpoints/table.ts";
+import { planMesh } from "../../../../net/mesh/plan/planner.ts";
 import { labItems6 } from "../ipv6-lab.ts";
 
 const FEATURES = { hasZones: true, hasCluster: true, hasU32: true };

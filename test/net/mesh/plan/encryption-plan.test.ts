@@ -9,7 +9,7 @@ import {
 import { renderIptables } from "../../../../net/mesh/backends/iptables-rules.ts";
 import { bridgeName } from "../../../../net/mesh/plan/names.ts";
 import { parseNeighbours6, parseRoutes6, parseRules } from "../../../../net/mesh/kernel/observe.ts";
-import { type MeshPlan, planMesh, type PlanOptions } from "../../../../net/mesh/plan/plan.ts";
+import type { MeshPlan, PlanOptions } from "../../../../net/mesh/plan/plan.ts";
 import { renderNftTable, ruleLine } from "../../../../net/mesh/kernel/render.ts";
 import {
   applyAssignments,
@@ -17,6 +17,7 @@ import {
   saveTable,
   loadTable,
 } from "../../../../net/endpoints/table.ts";
+import { planMesh } from "../../../../net/mesh/plan/planner.ts";
 import { labItems6, six } from "../ipv6-lab.ts";
 import { labItems, networkId, UNDERLAY } from "../lab-state.ts";
 import { mkdtempSync, readFileSync, rmSync } from "node:fs";

@@ -2,8 +2,9 @@
 import { describe, expect, test } from "bun:test";
 import type { AssignmentItem } from "../../../../core/dispatcher/assignment.ts";
 import { bridgeName } from "../../../../net/mesh/plan/names.ts";
-import { createPlanMemory, planMesh, type PlanOptions } from "../../../../net/mesh/plan/plan.ts";
+import type { PlanOptions } from "../../../../net/mesh/plan/plan.ts";
 import { applyAssignments, emptyTable, type MeshTable } from "../../../../net/endpoints/table.ts";
+import { createPlanMemory, planMesh } from "../../../../net/mesh/plan/planner.ts";
 import { labItems6, six, UNDERLAY6 } from "../ipv6-lab.ts";
 import { labTable, networkId } from "../lab-state.ts";
 

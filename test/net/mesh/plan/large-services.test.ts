@@ -3,7 +3,8 @@ import type { EndpointEntry, ServiceEntry } from "../../../../core/dispatcher/as
 import type { MeshTable } from "../../../../net/endpoints/table.ts";
 import { renderIpvs } from "../../../../net/mesh/kernel/ipvs-services.ts";
 import { changedLegs, legsOf } from "../../../../net/mesh/plan/legs.ts";
-import { type PlanOptions, planMesh } from "../../../../net/mesh/plan/plan.ts";
+import type { PlanOptions } from "../../../../net/mesh/plan/plan.ts";
+import { planMesh } from "../../../../net/mesh/plan/planner.ts";
 import { routedServices } from "../../../../net/mesh/proxy-link.ts";
 import { labEndpoint, labService, labTable, networkId, NODE_ID } from "../lab-state.ts";
 import { unnamed } from "../unnamed.ts";

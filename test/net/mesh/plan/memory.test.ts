@@ -8,16 +8,12 @@ import {
 } from "../../../../net/mesh/backends/iptables-rules.ts";
 import { diffIpvs, ipvsMarks, renderIpvs } from "../../../../net/mesh/kernel/ipvs-services.ts";
 import { nftChange, nftPlanChange } from "../../../../net/mesh/backends/nft-change.ts";
-import {
-  createPlanMemory,
-  type FilterPlan,
-  type MeshPlan,
-  planMesh,
-} from "../../../../net/mesh/plan/plan.ts";
+import type { FilterPlan, MeshPlan } from "../../../../net/mesh/plan/plan.ts";
 import { changedParts, membershipOf } from "../../../../net/mesh/plan/change.ts";
 import { changedEntries, snapshotEntries } from "../../../../net/mesh/plan/memory.ts";
 import { renderNftTable } from "../../../../net/mesh/kernel/render.ts";
 import type { MeshTable } from "../../../../net/endpoints/table.ts";
+import { createPlanMemory, planMesh } from "../../../../net/mesh/plan/planner.ts";
 import { changingTable } from "../random-change.ts";
 import { seededRandom } from "../random-plan.ts";
 

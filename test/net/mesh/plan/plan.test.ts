@@ -2,14 +2,10 @@ import { describe, expect, test } from "bun:test";
 import * as fc from "fast-check";
 import type { AssignmentItem } from "../../../../core/dispatcher/assignment.ts";
 import { bridgeName } from "../../../../net/mesh/plan/names.ts";
-import {
-  createPlanMemory,
-  type MeshPlan,
-  planMesh,
-  publishAddressOf,
-} from "../../../../net/mesh/plan/plan.ts";
+import type { MeshPlan } from "../../../../net/mesh/plan/plan.ts";
 import { nftTableText, renderNftTable } from "../../../../net/mesh/kernel/render.ts";
 import { applyAssignments, emptyTable, type MeshTable } from "../../../../net/endpoints/table.ts";
+import { createPlanMemory, planMesh, publishAddressOf } from "../../../../net/mesh/plan/planner.ts";
 import {
   withUnmarkedIndex,
   labEndpoint,

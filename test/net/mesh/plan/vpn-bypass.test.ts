@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { parseForeignRules, parseRules } from "../../../../net/mesh/kernel/observe.ts";
 import { ruleLine } from "../../../../net/mesh/kernel/render.ts";
-import { planMesh } from "../../../../net/mesh/plan/plan.ts";
+import { planMesh } from "../../../../net/mesh/plan/planner.ts";
 import { withVpnBypass } from "../../../../net/mesh/plan/vpn-bypass.ts";
 import { labTable } from "../lab-state.ts";
 
