@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Installs the test dependencies (Debian or Ubuntu, as root) and runs the gate. Works in a fresh clone.
-#   scripts/test.sh [--full | --quick] [--shard I/N] [--record] [PATH...]    see --help
+#   scripts/test.sh [--quick | --area NAME | --changed [BASE] | --full] [PATH...]    see --help
 set -euo pipefail
 cd "$(dirname "$0")/.."
 unset BUN_OPTIONS BUN_BE_BUN BUN_INSPECT || true
@@ -8,7 +8,7 @@ scripts/setup.sh --build-only
 # --help validates the other arguments, so a typo fails before the Debian packages are installed.
 node_modules/.bin/bun scripts/check.ts --help "$@" >/dev/null
 case " $* " in
-  *" --quick "* | *" --help "* | *" -h "*) ;;
+  *" --quick "* | *" --list "* | *" --help "* | *" -h "*) ;;
   *) scripts/setup.sh ;;
 esac
 exec node_modules/.bin/bun scripts/check.ts "$@"

@@ -1,4 +1,7 @@
-/** Reads and writes costs.json, the recorded duration and CPU time of each job. They affect only the scheduling. */
+/**
+ * Reads and writes costs.json, the recorded duration and CPU time of each job. They decide the scheduling and the
+ * budget.
+ */
 import { readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 
@@ -15,11 +18,15 @@ const PATH = join(import.meta.dir, "costs.json");
 // Only `recordCosts` writes the file.
 const readFile = () => JSON.parse(readFileSync(PATH, "utf8")) as CostsFile;
 
-/** A job without an entry for the long form is assumed to cost as much as its short form. */
-export function readCosts(form: Form): Costs {
-  const file = readFile();
-  const entries = Object.entries({ ...file.short, ...file[form] });
+/** Returns only the costs that were recorded for this form. */
+export function recordedCosts(form: Form): Costs {
+  const entries = Object.entries(readFile()[form]);
   return new Map(entries.map(([name, [seconds, cpuSeconds]]) => [name, { seconds, cpuSeconds }]));
+}
+
+/** A job without an entry for this form is assumed to cost as much as its other form. */
+export function readCosts(form: Form): Costs {
+  return new Map([...recordedCosts(form === "full" ? "short" : "full"), ...recordedCosts(form)]);
 }
 
 /** Replaces the entries of the measured jobs and keeps the others. */

@@ -1,6 +1,7 @@
 /** Groups test files into jobs, one process each, and divides the jobs among shards. */
 import type { Cost, Costs } from "./costs.ts";
 import type { Shard } from "./options.ts";
+import { isLabFile } from "./selection.ts";
 
 export type Job = Cost & {
   name: string;
@@ -23,21 +24,6 @@ const EXCLUSIVE_FILES = [
 const BATCH_COUNT = 8;
 /** The estimate for a job that has not been recorded. */
 const UNKNOWN_COST: Cost = { seconds: 60, cpuSeconds: 50 };
-
-export const isLabFile = (file: string) => file.startsWith("test/lab/");
-
-/**
- * Returns the files that are one of `paths` or lie under one, or all files when there are no paths.
- * @throws {Error} when a path matches no file.
- */
-export function selectFiles(files: readonly string[], paths: readonly string[]): string[] {
-  const isUnder = (file: string, path: string) => file === path || file.startsWith(`${path}/`);
-  for (const path of paths) {
-    if (!files.some((file) => isUnder(file, path)))
-      throw new Error(`No test file matches "${path}"`);
-  }
-  return files.filter((file) => paths.length === 0 || paths.some((path) => isUnder(file, path)));
-}
 
 /**
  * Gives each lab file, and each other file that has a recorded cost, a job of its own, and batches the rest. Returns
@@ -64,10 +50,13 @@ export function planJobs(files: readonly string[], costs: Costs): Job[] {
   );
 }
 
+/**
+ * Returns the CPU seconds that a job uses up. An exclusive job occupies both cores of the smallest supported machine.
+ */
+export const workOf = (job: Job) => (job.isExclusive ? 2 * job.seconds : job.cpuSeconds);
+
 /** Assigns each job to the shard with the least work so far. Independent of the machine, so all shards agree. */
 export function jobsOfShard(jobs: readonly Job[], shard: Shard): Job[] {
-  // An exclusive job occupies both cores of the smallest supported machine.
-  const workOf = (job: Job) => (job.isExclusive ? 2 * job.seconds : job.cpuSeconds);
   const totals = Array.from({ length: shard.count }, () => 0);
   const own = new Set<Job>();
   for (const job of jobs.toSorted((a, b) => workOf(b) - workOf(a))) {

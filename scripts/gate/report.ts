@@ -15,10 +15,17 @@ export type StageResult = {
   cpuSeconds?: number | undefined;
 };
 
+export type Outcome = StageResult & { seconds: number };
+
 export type Report = {
   /** Runs and times one stage. An exception counts as a failure. */
-  stage(name: string, body: () => Promise<StageResult>): Promise<void>;
+  stage(name: string, body: () => Promise<StageResult>): Promise<Outcome>;
+  /** Takes over a stage's outcomes in earlier runs, oldest first. Returns true if it has passed and need not run. */
+  resume(name: string, earlier: readonly Outcome[]): boolean;
+  fail(text: string): void;
   skip(text: string): void;
+  /** Notes what is not part of this run. Each file counts as one skip. */
+  leaveOut(texts: readonly string[], fileCount: number): void;
   hasFailed(): boolean;
   /** The costs of the test stages that passed. */
   costs: Map<string, Cost>;
@@ -28,6 +35,8 @@ export type Report = {
 
 const EXCERPTS_MAX = 5;
 
+const isOk = (result: StageResult) => result.failures.length === 0;
+
 export function startReport(): Report {
   const startMs = performance.now();
   const startCpu = machineCpuMs();
@@ -36,8 +45,24 @@ export function startReport(): Report {
   const skips: string[] = [];
   const excerpts: string[] = [];
   const costs = new Map<string, Cost>();
+  const leftOut: string[] = [];
+  const earlierFailures: string[] = [];
+  let leftOutCount = 0;
+  let resumedCount = 0;
   let passed = 0;
   let fullOnlyCount = 0;
+
+  const add = (name: string, outcome: Outcome, status: string) => {
+    const { seconds, cpuSeconds } = outcome;
+    if (isOk(outcome) && cpuSeconds !== undefined) costs.set(name, { seconds, cpuSeconds });
+    passed += outcome.passed ?? 0;
+    fullOnlyCount += outcome.fullOnlyCount ?? 0;
+    failures.push(...outcome.failures);
+    skips.push(...(outcome.skips ?? []));
+    excerpts.push(...(outcome.excerpts ?? []));
+    lines.push(stageLine(status, seconds, cpuSeconds, name));
+    console.log(lines.at(-1));
+  };
 
   const stage: Report["stage"] = async (name, body) => {
     console.log(`\n── ${name} started`);
@@ -45,17 +70,19 @@ export function startReport(): Report {
     const result = await body().catch(
       (error: unknown): StageResult => ({ failures: [`${name}: ${reasonOf(error)}`] }),
     );
-    const seconds = (performance.now() - stageStartMs) / 1000;
-    const { cpuSeconds } = result;
-    const isOk = result.failures.length === 0;
-    if (isOk && cpuSeconds !== undefined) costs.set(name, { seconds, cpuSeconds });
-    passed += result.passed ?? 0;
-    fullOnlyCount += result.fullOnlyCount ?? 0;
-    failures.push(...result.failures);
-    skips.push(...(result.skips ?? []));
-    excerpts.push(...(result.excerpts ?? []));
-    lines.push(stageLine(isOk ? "ok" : "FAILED", seconds, cpuSeconds, name));
-    console.log(lines.at(-1));
+    const outcome = { ...result, seconds: (performance.now() - stageStartMs) / 1000 };
+    add(name, outcome, isOk(outcome) ? "ok" : "FAILED");
+    return outcome;
+  };
+
+  const resume: Report["resume"] = (name, earlier) => {
+    // Resuming must not hide a test that passes only sometimes.
+    earlierFailures.push(...earlier.flatMap((outcome) => outcome.failures));
+    const last = earlier.at(-1);
+    if (last === undefined || !isOk(last)) return false;
+    resumedCount += 1;
+    add(name, last, "kept");
+    return true;
   };
 
   const finish = () => {
@@ -65,18 +92,33 @@ export function startReport(): Report {
     const cpuSeconds = (busy - startCpu.busy) / 1000;
     const totalLine = stageLine("", seconds, cpuSeconds, `total, machine ${percent}% busy`);
     printSection("stages", [...lines, totalLine]);
+    printSection("left out", leftOut.length > 0 ? leftOut : ["nothing"]);
     printSection("skipped", skips);
+    printSection("failed in an earlier run on this source", earlierFailures);
     for (const excerpt of excerpts.slice(0, EXCERPTS_MAX))
       printSection("failure output", [excerpt]);
     printSection("failed", failures);
     console.log("");
-    if (fullOnlyCount > 0) console.log(`${fullOnlyCount} of the skipped tests run with --full.`);
-    const skipped = skips.length + fullOnlyCount;
+    if (resumedCount > 0)
+      console.log(
+        `Jobs kept from earlier runs on this source: ${resumedCount}. --fresh runs them again.`,
+      );
+    const skipped = skips.length + fullOnlyCount + leftOutCount;
+    if (skipped > skips.length)
+      console.log(
+        `Counted as skipped: long forms (${fullOnlyCount}) and files left out (${leftOutCount}).`,
+      );
     console.log(`${passed} passed, ${failures.length} failed, ${skipped} skipped`);
     return failures.length === 0 && passed > 0 ? 0 : 1;
   };
   return {
     stage,
+    resume,
+    fail: (text) => void failures.push(text),
+    leaveOut: (texts, fileCount) => {
+      leftOut.push(...texts);
+      leftOutCount += fileCount;
+    },
     skip: (text) => void skips.push(text),
     hasFailed: () => failures.length > 0,
     costs,

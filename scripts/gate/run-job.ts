@@ -2,11 +2,12 @@
 import { existsSync, mkdtempSync, readdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { cpuSecondsOf } from "../lab/processes.ts";
-import { isLabFile, type Job } from "./jobs.ts";
+import type { Job } from "./jobs.ts";
 import { parseJunit, type TestResult } from "./junit.ts";
 import type { GateOptions } from "./options.ts";
 import type { StageResult } from "./report.ts";
 import { BUN, type Exit, type Runner } from "./runner.ts";
+import { isLabFile } from "./selection.ts";
 import { allowedSkipReason, FULL_ONLY_REASON, FULL_VARIABLE } from "./skips.ts";
 
 type Mode = Pick<GateOptions, "isFull" | "isQuick">;
@@ -29,12 +30,13 @@ export async function runJob(runner: Runner, job: Job, mode: Mode): Promise<Stag
     `--reporter-outfile=${reportPath}`,
     ...job.files.map((file) => `./${file}`),
   ]);
-  const exit = await runner.spawn(command, {
+  const env = {
     ...runner.enclosure.env,
     [FULL_VARIABLE]: mode.isFull ? "1" : "0",
     SHOAL_LAB_LOGS: logsDir,
     SHOAL_LAB_CPU_LOG: labCpuPath,
-  });
+  };
+  const exit = await runner.spawn(command, { env, expectedMs: job.seconds * 1000 });
   const results = parseJunit(readIfPresent(reportPath));
   const result = evaluateJob(job.files, results, exit, mode);
   if (result.failures.length > 0) printAgentLogs(logsDir);

@@ -9,10 +9,10 @@ export const BIN = join(ROOT, "node_modules/.bin");
 /** Also runs the tools, so that the version of the machine's Node.js does not matter. */
 export const BUN = join(BIN, "bun");
 
-/** CI kills a run after 90 minutes without reporting which test hung. */
-const GATE_TIMEOUT_MS = 80 * 60_000;
 /** Longer than the timeout of a test (test/preload.ts), which gives the better message. */
 const PROCESS_TIMEOUT_MS = 30 * 60_000;
+/** A job that is known to be long gets this multiple of its recorded duration, if that is more. */
+const SLOWDOWN_MAX = 4;
 /** After SIGTERM a test process prints its pending waits. */
 const KILL_GRACE_MS = 10_000;
 
@@ -21,15 +21,18 @@ export type Exit = { code: number | "timeout"; output: string };
 export type Runner = {
   enclosure: Enclosure;
   /** Prints the output when the process has exited, so that concurrent outputs do not interleave. */
-  spawn(command: string[], env?: Record<string, string>): Promise<Exit>;
+  spawn(
+    command: string[],
+    options?: { env: Record<string, string>; expectedMs: number },
+  ): Promise<Exit>;
   cleanUp(): Promise<void>;
 };
 
 /** The terminal's Ctrl-C does not reach these processes, because each has its own session. */
 const children = new Set<Bun.Subprocess>();
 
-export async function startRunner(): Promise<Runner> {
-  const deadlineMs = performance.now() + GATE_TIMEOUT_MS;
+export async function startRunner(runTimeoutMs: number): Promise<Runner> {
+  const deadlineMs = performance.now() + runTimeoutMs;
   const enclosure = await makeEnclosure();
   await removeStaleLabs();
   const cleanUp = async () => {
@@ -52,14 +55,17 @@ export async function startRunner(): Promise<Runner> {
   const stallIfInterrupted = () =>
     isInterrupted ? new Promise<void>(() => {}) : Promise.resolve();
 
-  const spawn: Runner["spawn"] = async (command, env = {}) => {
+  const spawn: Runner["spawn"] = async (
+    command,
+    { env, expectedMs } = { env: {}, expectedMs: 0 },
+  ) => {
     await stallIfInterrupted();
     const leftMs = deadlineMs - performance.now();
     if (leftMs <= 0) {
-      throw new Error(`not run: the gate exceeded its ${GATE_TIMEOUT_MS / 60_000} minutes`);
+      throw new Error(`not run: the gate exceeded its ${runTimeoutMs / 60_000} minutes`);
     }
     const outputPath = join(enclosure.dir, `output-${Bun.randomUUIDv7()}`);
-    const timeoutMs = Math.min(leftMs, PROCESS_TIMEOUT_MS);
+    const timeoutMs = Math.min(leftMs, Math.max(PROCESS_TIMEOUT_MS, SLOWDOWN_MAX * expectedMs));
     const code = await runToFile(command, env, outputPath, timeoutMs);
     await stallIfInterrupted();
     const output = readFileSync(outputPath, "utf8");

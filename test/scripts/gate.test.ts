@@ -1,9 +1,10 @@
 import { describe, expect, test } from "bun:test";
-import { type Job, jobsOfShard, planJobs, selectFiles } from "../../scripts/gate/jobs.ts";
+import { type Job, jobsOfShard, planJobs } from "../../scripts/gate/jobs.ts";
 import type { TestResult } from "../../scripts/gate/junit.ts";
 import { parseOptions } from "../../scripts/gate/options.ts";
 import { runQueue } from "../../scripts/gate/queue.ts";
 import { evaluateJob } from "../../scripts/gate/run-job.ts";
+import { selectFiles } from "../../scripts/gate/selection.ts";
 import { FULL_ONLY_REASON } from "../../scripts/gate/skips.ts";
 import { findShellScripts } from "../../scripts/gate/static-checks.ts";
 
@@ -16,10 +17,28 @@ describe("command line", () => {
     });
   });
 
-  test.each(["--ful", "--full --quick", "--shard 0/2", "--shard 3/2", "--shard 2", "--shard"])(
-    "rejects %s",
-    (line) => expect(() => parseOptions(line.split(" "))).toThrow(),
-  );
+  test("--changed takes an optional base, and --area can be repeated", () => {
+    expect(parseOptions(["--changed"]).changed).toEqual({ base: undefined });
+    expect(parseOptions(["--changed", "v1"])).toMatchObject({ changed: { base: "v1" }, paths: [] });
+    expect(parseOptions(["--area", "api", "--area=edge"]).areas).toEqual(["api", "edge"]);
+  });
+
+  test.each([
+    "--ful",
+    "--full --quick",
+    "--shard 0/2",
+    "--shard 3/2",
+    "--shard 2",
+    "--shard",
+    "--area",
+    "--area nowhere",
+    "--area api --full",
+    "--area api test/core",
+    "--changed --quick",
+    "--changed main test/core",
+    "--fresh",
+    "--fresh --full test/core",
+  ])("rejects %s", (line) => expect(() => parseOptions(line.split(" "))).toThrow());
 
   test("a path selects a file or a directory, and must match", () => {
     const files = ["test/a/x.test.ts", "test/ab/y.test.ts"];
@@ -31,16 +50,16 @@ describe("command line", () => {
 
 describe("planning", () => {
   const units = Array.from({ length: 30 }, (_, index) => `test/core/${index}.test.ts`);
-  const files = [...units, "test/lab/slow.test.ts", "test/lab/upgrade/upgrade.test.ts"];
+  const files = [...units, "test/lab/api/slow.test.ts", "test/lab/upgrade/upgrade.test.ts"];
   const jobs = planJobs(
     files,
-    new Map([["test/lab/slow.test.ts", { seconds: 500, cpuSeconds: 9 }]]),
+    new Map([["test/lab/api/slow.test.ts", { seconds: 500, cpuSeconds: 9 }]]),
   );
 
   test("exclusive jobs come first, then the longest", () => {
     expect(jobs.slice(0, 2).map((job) => job.name)).toEqual([
       "test/lab/upgrade/upgrade.test.ts",
-      "test/lab/slow.test.ts",
+      "test/lab/api/slow.test.ts",
     ]);
   });
 
