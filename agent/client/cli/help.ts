@@ -6,6 +6,7 @@ import type { Command } from "commander";
 import { ClusterError } from "../../../core/errors.ts";
 import alerts from "../../manual/alerts.md" with { type: "text" };
 import api from "../../manual/api.md" with { type: "text" };
+import architecture from "../../manual/architecture.md" with { type: "text" };
 import backups from "../../manual/backups.md" with { type: "text" };
 import benchmarks from "../../manual/benchmarks.md" with { type: "text" };
 import builders from "../../manual/builders.md" with { type: "text" };
@@ -80,6 +81,7 @@ export const PAGES: Record<Topic, string> = {
   ports,
   files,
   platforms,
+  architecture,
   benchmarks,
   "release-notes": releaseNotes,
 };

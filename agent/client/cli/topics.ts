@@ -26,6 +26,7 @@ export const TOPIC_GROUPS = {
     "ports",
     "files",
     "platforms",
+    "architecture",
     "benchmarks",
     "release-notes",
   ],
