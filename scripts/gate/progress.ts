@@ -12,8 +12,11 @@ export type Progress = {
   save(job: Job, outcome: Outcome): boolean;
 };
 
-/** A batch has the same name in runs that give it other files. */
-const keyOf = (job: Job) => job.files.join(" ");
+/** A batch has the same name in runs that give it other files, and variables can select another binary or engine. */
+function keyOf(job: Job): string {
+  const variables = Object.entries(process.env).filter(([name]) => name.startsWith("SHOAL_"));
+  return [...job.files, ...variables.map((entry) => entry.join("=")).toSorted()].join(" ");
+}
 
 /** Returns undefined outside a git clone. With `isFresh`, earlier outcomes are discarded. */
 export function openProgress(root: string, isFresh: boolean): Progress | undefined {

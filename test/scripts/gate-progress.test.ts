@@ -49,6 +49,14 @@ describe("progress", () => {
     expect(remembered()).toEqual([]);
   });
 
+  test("does not count with other settings of the lab", () => {
+    openProgress(root, false)?.save(job, pass);
+    process.env["SHOAL_LAB_OTHER"] = "1";
+    const outcomes = remembered();
+    delete process.env["SHOAL_LAB_OTHER"];
+    expect(outcomes).toEqual([]);
+  });
+
   test.each([
     ["an edit", () => write("a.ts", "b")],
     ["a new file", () => write("new.ts", "")],
