@@ -3,37 +3,36 @@
  * (core/store/levels.ts). The level is raised once all managers have supported the higher level for a minute. During
  * that minute, the last upgraded host can still be rolled back.
  */
-import { ClusterError } from "../../core/errors.ts";
 import { clusterLevel, commonLevel, OWN_LEVEL } from "../../core/store/levels.ts";
 import type { Logger } from "../platform/host/logger.ts";
+import type { Controller } from "./controller.ts";
 import type { Manager } from "./manager.ts";
 
 const PERIOD_MS = 2_000;
 export const RAISE_AFTER_MS = 60_000;
 
-export function startLevelController(options: {
-  manager: Pick<Manager, "status" | "readLocal" | "propose">;
-  log: Logger;
+export function levelController(options: {
+  manager: Pick<Manager, "readLocal" | "propose">;
   /** The feature level that this manager supports. */
   ownLevel?: number;
   /** How long all managers must have supported a higher feature level before it is enabled. @default RAISE_AFTER_MS */
   raiseAfterMs?: number;
   /** A monotonic clock. */
   nowMs?: () => number;
-}): { stop(): void; look(): Promise<void> } {
-  const { manager, log, ownLevel = OWN_LEVEL, raiseAfterMs = RAISE_AFTER_MS } = options;
+}): Controller {
+  const { manager, ownLevel = OWN_LEVEL, raiseAfterMs = RAISE_AFTER_MS } = options;
   const { nowMs = () => performance.now() } = options;
   /** The highest feature level that all managers support, and the time since which they have all supported it. */
   let common: { level: number; sinceMs: number } | undefined;
 
-  const check = async () => {
+  const check = async (log: Logger) => {
     const { cluster, level, currentLevel } = manager.readLocal((view) => ({
       cluster: view.cluster(),
       // Finding the managers reads all nodes, so skip it if the level cannot rise.
       level: clusterLevel(view) < ownLevel ? Math.min(commonLevel(view) ?? 0, ownLevel) : ownLevel,
       currentLevel: clusterLevel(view),
     }));
-    if (!manager.status().isLeader || !cluster || level <= currentLevel) {
+    if (!cluster || level <= currentLevel) {
       common = undefined;
       return;
     }
@@ -49,15 +48,16 @@ export function startLevelController(options: {
     );
   };
 
-  const timer = setInterval(() => {
-    check().catch((error: unknown) => {
-      // Expected if the leader changed or the cluster object was updated concurrently. The next timer tick retries.
-      if (!(error instanceof ClusterError)) throw error;
-      log.debug(
-        { err: error.message },
-        "Failed to enable newer shoal features in the cluster (raise its feature level); will retry",
-      );
-    });
-  }, PERIOD_MS);
-  return { look: check, stop: () => clearInterval(timer) };
+  return {
+    name: "level",
+    runsOn: "leader",
+    failure:
+      "Failed to enable newer shoal features in the cluster (raise its feature level); will retry",
+    periodMs: PERIOD_MS,
+    start: ({ log }) => {
+      // A manager may have been rolled back while another one was the leader.
+      common = undefined;
+      return () => check(log);
+    },
+  };
 }

@@ -4,37 +4,26 @@
  */
 import { planMeshKeys } from "../../core/encryption/mesh-keys.ts";
 import { withFreeEpoch } from "../../core/encryption/key-epochs.ts";
-import { ClusterError } from "../../core/errors.ts";
 import { newId } from "../../core/ids.ts";
 import type { MeshKey } from "../../core/objects/cluster.ts";
 import type { Random } from "../../core/random.ts";
-import type { StateOutput } from "../../core/threads/protocol.ts";
 import type { Logger } from "../platform/host/logger.ts";
+import type { Controller } from "./controller.ts";
 import type { Manager } from "./manager.ts";
 import { sealMeshKey, type Vault } from "../platform/sealing/vault.ts";
 
 const PERIOD_MS = 5_000;
 const KEY_BYTES = 32;
 
-export type MeshKeyController = {
-  /** Processes applied state changes, and checks the keys immediately if a network has changed. */
-  take(output: StateOutput): void;
-  stop(): void;
-};
-
-export function startMeshKeys(options: {
-  manager: Pick<Manager, "status" | "readLocal" | "propose">;
+export function meshKeyController(options: {
+  manager: Pick<Manager, "readLocal" | "propose">;
   vault: Vault;
   random: Random;
-  log: Logger;
   nowMs?: () => number;
-}): MeshKeyController {
-  const { manager, vault, random, log, nowMs = () => Date.now() } = options;
-  let isRunning = false;
-  let isStopped = false;
+}): Controller {
+  const { manager, vault, random, nowMs = () => Date.now() } = options;
 
-  const reconcile = async (): Promise<void> => {
-    if (!manager.status().isLeader) return;
+  const reconcile = async (log: Logger): Promise<void> => {
     const atMs = nowMs();
     const { cluster, plan } = manager.readLocal((view) => ({
       cluster: view.cluster(),
@@ -62,32 +51,15 @@ export function startMeshKeys(options: {
         : "Network encryption keys changed",
     );
   };
-  const run = () => {
-    if (isRunning || isStopped) return;
-    isRunning = true;
-    reconcile()
-      .catch((error: unknown) => {
-        // Expected if the leader changed, the cluster object was updated concurrently, or there is no data key yet to
-        // encrypt the new key with. The next periodic run retries.
-        if (!(error instanceof ClusterError)) throw error;
-        log.debug(
-          { err: error.message, code: error.code },
-          "Failed to update the network encryption keys; will retry",
-        );
-      })
-      .finally(() => {
-        isRunning = false;
-      });
-  };
-  const timer = setInterval(run, PERIOD_MS);
   return {
-    take: (output) => {
-      if (output.type !== "applied") return;
-      if (output.changes.some(({ table }) => table === "network")) run();
-    },
-    stop: () => {
-      isStopped = true;
-      clearInterval(timer);
-    },
+    name: "mesh-keys",
+    runsOn: "leader",
+    failure: "Failed to update the network encryption keys; will retry",
+    periodMs: PERIOD_MS,
+    wakesOn: ({ table }) => table === "network",
+    start:
+      ({ log }) =>
+      () =>
+        reconcile(log),
   };
 }

@@ -6,29 +6,18 @@
  * from Raft first, so that a worker never has a vote.
  * Source: SwarmKit manager/role_manager.go (order of steps).
  */
-import { ClusterError } from "../../core/errors.ts";
 import { majority } from "../../core/raft/quorum.ts";
 import type { NodeId } from "../../core/ids.ts";
-import type { Change } from "../../core/store/action.ts";
 import type { Logger } from "../platform/host/logger.ts";
+import type { Controller } from "./controller.ts";
 import type { Manager } from "./manager.ts";
 
 const PERIOD_MS = 1_000;
 
-/** Reports whether the change may give the role manager work. Joins and status changes do not. */
-export function affectsRoles({ table, kind, object }: Change): boolean {
-  return table === "node" && (kind === "remove" || object.role !== object.spec.Role);
-}
+export function roleController(options: { manager: Manager; nodeId: NodeId }): Controller {
+  const { manager } = options;
 
-export function startRoleManager(options: { manager: Manager; nodeId: NodeId; log: Logger }): {
-  wake(): void;
-  stop(): void;
-} {
-  const { manager, log } = options;
-  let isRunning = false;
-  let isStopped = false;
-
-  const reconcile = async (): Promise<void> => {
+  const reconcile = async (log: Logger): Promise<void> => {
     const status = await manager.freshStatus();
     if (!status.isLeader) return;
     const unreachableIds = status.members
@@ -99,30 +88,19 @@ export function startRoleManager(options: { manager: Manager; nodeId: NodeId; lo
     }
   };
 
-  const run = () => {
-    if (isRunning || isStopped) return;
-    isRunning = true;
-    reconcile()
-      .catch((error: unknown) => {
-        // Expected if the leader changed, another membership change is in progress or a node was updated concurrently.
-        // The next periodic run retries.
-        if (error instanceof ClusterError)
-          log.debug(
-            { err: error.message, code: error.code },
-            "Failed to apply pending promotions and demotions of nodes; will retry",
-          );
-        else throw error;
-      })
-      .finally(() => {
-        isRunning = false;
-      });
-  };
-  const timer = setInterval(run, PERIOD_MS);
   return {
-    wake: run,
-    stop: () => {
-      isStopped = true;
-      clearInterval(timer);
-    },
+    name: "roles",
+    runsOn: "leader",
+    failure: "Failed to apply pending promotions and demotions of nodes; will retry",
+    periodMs: PERIOD_MS,
+    // A failing change must not delay the report of unreachable managers.
+    retryMsMax: PERIOD_MS,
+    wakesOn: ({ table, kind, object }) =>
+      table === "node" && (kind === "remove" || object.role !== object.spec.Role),
+    wakesOnRaftStatus: true,
+    start:
+      ({ log }) =>
+      () =>
+        reconcile(log),
   };
 }

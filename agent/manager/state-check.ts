@@ -14,6 +14,7 @@ import type { RpcMethods } from "../../net/rpc/methods.ts";
 import type { RpcConnection } from "../../net/rpc/peer.ts";
 import type { RpcHandlers } from "../../net/rpc/server.ts";
 import type { Logger } from "../platform/host/logger.ts";
+import type { Controller } from "./controller.ts";
 import type { Manager } from "./manager.ts";
 
 /**
@@ -53,10 +54,10 @@ export type StateCheck = {
    * passed on.
    */
   compare(): Promise<{ index: RaftIndex; compared: NodeId[]; differing: NodeId[] }>;
-  stop(): void;
+  controller: Controller;
 };
 
-export function startStateCheck(options: StateCheckOptions): StateCheck {
+export function createStateCheck(options: StateCheckOptions): StateCheck {
   const { manager, nodeId, log } = options;
   const digests = new Map<RaftIndex, string>();
   const waiters = new Set<() => void>();
@@ -129,20 +130,10 @@ export function startStateCheck(options: StateCheckOptions): StateCheck {
     return { index, compared: [nodeId, ...peerDigests.map(({ peer }) => peer.nodeId)], differing };
   };
 
-  let isComparing = false;
-  const compareIfChanged = () => {
-    const { isLeader, members } = manager.status();
-    if (!isLeader || isComparing || members.length < 2) return;
-    if (manager.readLocal((view) => view.index) === checkedIndex) return;
-    isComparing = true;
-    compare()
-      .catch(ignoreClusterError)
-      .finally(() => {
-        isComparing = false;
-      });
+  const compareIfChanged = async () => {
+    if (manager.status().members.length < 2) return;
+    if (manager.readLocal((view) => view.index) !== checkedIndex) await compare();
   };
-  const first = setTimeout(compareIfChanged, FIRST_AFTER_MS);
-  const timer = setInterval(compareIfChanged, PERIOD_MS);
 
   const requireLeaderCaller = (connection: RpcConnection) => {
     if (connection.peer.nodeId === manager.status().leaderId) return;
@@ -171,9 +162,13 @@ export function startStateCheck(options: StateCheckOptions): StateCheck {
       for (const wake of waiters) wake();
     },
     compare,
-    stop: () => {
-      clearTimeout(first);
-      clearInterval(timer);
+    controller: {
+      name: "state-check",
+      runsOn: "leader",
+      failure: "Failed to compare the managers' copies of the cluster state; will retry",
+      periodMs: PERIOD_MS,
+      firstAfterMs: FIRST_AFTER_MS,
+      start: () => compareIfChanged,
     },
   };
 }

@@ -1,23 +1,20 @@
-/**
- * Starts a manager's background services: autolock, the keys of encrypted networks, raising the cluster's feature
- * level, comparing the managers' states, the event log, and change notifications for the API.
- */
+/** Starts a manager's background services: its controllers, the event log, and change notifications for the API. */
 import { join } from "node:path";
 import type { RpcConnection } from "../../net/rpc/peer.ts";
 import type { RpcHandlers } from "../../net/rpc/server.ts";
 import { startCertificateLeader } from "../features/ingress/certificates/leader.ts";
 import { openEventLog } from "../features/monitoring/event-log/event-log.ts";
 import { createLogRelay } from "../features/monitoring/logs/legacy-relay.ts";
-import { startLevelController } from "../manager/level-controller.ts";
+import { createControllerRunner } from "../manager/controller.ts";
 import type { ManagerRpc } from "../manager/manager-handlers.ts";
 import type { Manager } from "../manager/manager.ts";
-import { startMeshKeys } from "../manager/mesh-keys.ts";
-import { startStateCheck } from "../manager/state-check.ts";
+import { createStateCheck } from "../manager/state-check.ts";
 import { startNotifications } from "../features/monitoring/notifications/service.ts";
 import { startOperationRunner } from "../manager/operation-runner.ts";
 import { startSupervisor } from "../features/deploy/supervisor.ts";
 import { startLockController } from "../platform/sealing/lock.ts";
 import { loadStorageKey } from "../platform/sealing/storage-key.ts";
+import { listControllers } from "./controllers.ts";
 import { lazyHealthMonitor } from "./health-wiring.ts";
 import type { Lifecycle } from "./lifecycle/context.ts";
 import type { NodeHost } from "./lifecycle/node-host.ts";
@@ -40,7 +37,7 @@ export function startManagerServices(
 ): ManagerServices {
   const { log, random, exclusive } = life;
   const { vault, lock, clusterEvents, specVersions, taskListeners, changeListeners } = host;
-  const check = startStateCheck({
+  const check = createStateCheck({
     manager,
     nodeId: member.identity.nodeId,
     random,
@@ -57,13 +54,6 @@ export function startManagerServices(
     exclusive,
     log: log.child({ component: "lock" }),
   });
-  const meshKeys = startMeshKeys({
-    manager,
-    vault,
-    random,
-    log: log.child({ component: "mesh-keys" }),
-  });
-  const level = startLevelController({ manager, log: log.child({ component: "level" }) });
   const eventLog = openEventLog({
     dir: join(host.dataDir, "state"),
     storageKey: loadStorageKey(host.dataDir, lock.files),
@@ -106,10 +96,12 @@ export function startManagerServices(
     random,
     log: log.child({ component: "certificates" }),
   });
+  const controllers = listControllers(life, host, member, { manager, rpc, stateCheck: check });
   const imageSource = async () => (await host.images.get()).manager().source;
   return {
     methods,
     health,
+    controllers: createControllerRunner(controllers, { manager, log }),
     handlers: {
       ...check.handlers,
       ...forManagersOnly(methods, rpc),
@@ -132,7 +124,6 @@ export function startManagerServices(
       for (const listener of changeListeners) listener();
     },
     take: (output) => {
-      meshKeys.take(output);
       check.take(output);
       if (output.type !== "applied") return;
       clusterEvents.take(output.changes);
@@ -155,16 +146,7 @@ export function startManagerServices(
     },
     eventLog,
     stop: async () => {
-      for (const part of [
-        operations,
-        deployments,
-        certificates,
-        notifications,
-        level,
-        check,
-        meshKeys,
-        lockController,
-      ])
+      for (const part of [operations, deployments, certificates, notifications, lockController])
         part.stop();
       clusterEvents.clear();
       specVersions.clear();

@@ -106,7 +106,7 @@ export function createClusterImages(deps: Deps) {
 }
 
 function createManagerSide(
-  { now, clock, log }: Deps,
+  { clock, log }: Deps,
   store: ReturnType<typeof createImageStore>,
   selfId: NodeId,
   { manager, streams }: ManagerComponents,
@@ -129,7 +129,6 @@ function createManagerSide(
       ...peers,
       read: (read) => manager.readLocal(read),
       propose: (actions) => manager.propose(actions, "each"),
-      isLeader: () => managerOf(now.state)?.manager === manager && manager.status().isLeader,
       nowMs: clock.nowMs,
       log,
     }),

@@ -2,8 +2,9 @@
 import { existsSync } from "node:fs";
 import { ClusterError, isSystemError, reasonOf } from "../../../core/errors.ts";
 import { crash } from "../../../core/threads/crash.ts";
+import type { Controller } from "../../manager/controller.ts";
+import type { Manager } from "../../manager/manager.ts";
 import type { ClusterImages, createClusterImages } from "./cluster-images.ts";
-import { managerOf } from "./state.ts";
 
 const PERIOD_MS = 10_000;
 
@@ -13,40 +14,38 @@ export function startImageStore(deps: Parameters<typeof createClusterImages>[0])
   let loaded: Promise<ClusterImages> | undefined;
   const get = () =>
     (loaded ??= import("./cluster-images.ts").then((module) => module.createClusterImages(deps)));
-  /** Runs `work` in every period in which it is due and not still running. */
-  const repeat = (isDue: () => boolean, work: (images: ClusterImages) => Promise<void>) => {
-    let isRunning = false;
-    const run = async () => {
-      if (isRunning) return;
-      isRunning = true;
-      try {
-        if (isDue()) await work(await get());
-      } catch (error) {
-        if (!(error instanceof ClusterError) && !isSystemError(error)) throw error;
-        deps.log.debug({ err: reasonOf(error) }, "Failed to maintain the image store; retrying");
-      } finally {
-        isRunning = false;
-      }
-    };
-    return setInterval(() => void run().catch(crash), PERIOD_MS).unref();
+  let isRunning = false;
+  const maintain = async () => {
+    if (isRunning || !existsSync(deps.dir)) return;
+    isRunning = true;
+    try {
+      await (await get()).maintain();
+    } catch (error) {
+      if (!(error instanceof ClusterError) && !isSystemError(error)) throw error;
+      deps.log.debug({ err: reasonOf(error) }, "Failed to maintain the image store; retrying");
+    } finally {
+      isRunning = false;
+    }
   };
-  const leadsWithImages = () => {
-    const manager = managerOf(deps.now.state)?.manager;
-    return (
-      manager?.status().isLeader === true && manager.readLocal((view) => view.images().length > 0)
-    );
+  const timer = setInterval(() => void maintain().catch(crash), PERIOD_MS).unref();
+  return { get, stop: () => clearInterval(timer) };
+}
+
+export function imageRepairController(manager: Manager, images: LazyImageStore): Controller {
+  const repair = async (signal: AbortSignal) => {
+    if (manager.readLocal((view) => view.images().length === 0)) return;
+    await (await images.get()).manager().repair(signal);
   };
-  const timers = [
-    repeat(leadsWithImages, (images) => images.manager().repair()),
-    repeat(
-      () => existsSync(deps.dir),
-      (images) => images.maintain(),
-    ),
-  ];
   return {
-    get,
-    stop: () => {
-      for (const timer of timers) clearInterval(timer);
-    },
+    name: "images",
+    runsOn: "leader",
+    failure: "Failed to check the copies of the stored images; retrying",
+    periodMs: PERIOD_MS,
+    // The nodes that hold the copies must first reconnect to the new leader.
+    firstAfterMs: PERIOD_MS,
+    start:
+      ({ signal }) =>
+      () =>
+        repair(signal),
   };
 }

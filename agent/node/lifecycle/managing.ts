@@ -13,7 +13,6 @@ import { crash } from "../../../core/threads/crash.ts";
 import { watchDepartures } from "../../manager/departures.ts";
 import { admit } from "../../manager/peer-admission.ts";
 import { relaysOf } from "../../manager/relays.ts";
-import { affectsRoles, startRoleManager } from "../../manager/role-manager.ts";
 import {
   createStreams,
   forwardToNode,
@@ -39,7 +38,7 @@ export async function startManaging(
   member: Member,
   start: ManagerStart,
 ): Promise<ManagerComponents> {
-  const { deps, log } = lifecycle;
+  const { deps } = lifecycle;
   const { nodeId } = member.identity;
   await using started = new AsyncDisposableStack();
   const threads = await deps.startThreads(member, {
@@ -93,8 +92,7 @@ export async function startManaging(
   started.defer(async () => {
     await server.close();
   });
-  const roles = startRoleManager({ manager, nodeId, log: log.child({ component: "roles" }) });
-  started.defer(roles.stop);
+  started.defer(services.controllers.stop);
   const running = started.move();
   const parts: ManagerComponents = {
     manager,
@@ -102,7 +100,6 @@ export async function startManaging(
     server,
     departures,
     relays,
-    roles,
     disk: threads.disk,
     services,
     streams,
@@ -217,20 +214,16 @@ function stateChanged(
   parts: ManagerComponents,
   output: StateOutput,
 ): void {
-  const { rpc, departures, relays, services, roles } = parts;
+  const { rpc, departures, relays, services } = parts;
   departures.take(output);
   rpc.onStateOutput(output);
   const changed = (table: string) =>
     output.type === "restored" ||
     (output.type === "applied" && output.changes.some((change) => change.table === table));
   if (changed("node")) relays.nodesChanged();
-  if (
-    output.type === "restored" ||
-    (output.type === "applied" && output.changes.some(affectsRoles))
-  )
-    roles.wake();
   if (changed("cluster")) clusterChanged(lifecycle, member, parts);
   services.take(output);
+  services.controllers.take(output);
   if (output.type === "restored") seed(parts);
 }
 
@@ -278,7 +271,7 @@ function statusChanged(
       voters.map(({ nodeId, addr }) => ({ nodeId, addr })),
     );
   }
-  parts.roles.wake();
+  parts.services.controllers.statusChanged();
   parts.relays.leaderChanged();
   parts.services.statusChanged(status);
   const leader = status.members.find((peer) => peer.nodeId === status.leaderId);

@@ -14,6 +14,7 @@ import type { NodeIdentity } from "../../platform/host/identity.ts";
 import type { HealthMonitor } from "../../features/monitoring/health/monitor.ts";
 import type { EventLog } from "../../features/monitoring/event-log/event-log.ts";
 import type { LogRelay } from "../../features/monitoring/logs/legacy-relay.ts";
+import type { ControllerRunner } from "../../manager/controller.ts";
 import type { Departures } from "../../manager/departures.ts";
 import type { Relays } from "../../manager/relays.ts";
 import type { DiskWatch } from "../../manager/disk-space.ts";
@@ -82,7 +83,6 @@ export type ManagerComponents = {
   readonly server: ManagerServer;
   readonly departures: Departures;
   readonly relays: Relays;
-  readonly roles: { wake(): void };
   readonly disk: Pick<DiskWatch, "space">;
   readonly services: ManagerServices;
   /** Byte streams to other nodes. */
@@ -108,6 +108,7 @@ export type ManagerServices = {
   /** Additional RPC methods that other managers may call. */
   handlers: RpcHandlers;
   logs: LogRelay;
+  controllers: ControllerRunner;
   /**
    * Reinitializes the manager's background services from the full cluster state. Called at startup and after a Raft
    * snapshot is installed.

@@ -1,10 +1,10 @@
-import { expect, test } from "bun:test";
-import { RAISE_AFTER_MS, startLevelController } from "../../../agent/manager/level-controller.ts";
+import { expect, jest, test } from "bun:test";
+import { RAISE_AFTER_MS, levelController } from "../../../agent/manager/level-controller.ts";
 import { clusterLevel, OWN_LEVEL } from "../../../core/store/levels.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import { createMemoryRows } from "../../../core/store/memory-rows.ts";
 import { applyOrThrow, clusterDraft, create, nodeDraft } from "../../core/store/objects.ts";
-import { createLogger } from "../../../agent/platform/host/logger.ts";
+import { advance, runController } from "./run-controller.ts";
 
 test("the leader raises the level once all managers have had it for a while", async () => {
   const rows = createMemoryRows();
@@ -16,21 +16,25 @@ test("the leader raises the level once all managers have had it for a while", as
     applyOrThrow(rows, { type: "update", table: "node", id: "m2", set: { level } });
   let nowMs = 0;
   let isLeader = false;
-  const keeper = startLevelController({
+  jest.useFakeTimers();
+  const controller = levelController({
     manager: {
-      status: () => ({ term: 1, isLeader, commitIndex: 1, appliedIndex: 1, members: [] }),
       readLocal: (read) => read(rows),
       propose: async (actions: StoreAction[]) => {
         applyOrThrow(rows, ...actions);
         return { index: rows.index };
       },
     },
-    log: createLogger("silent"),
     nowMs: () => nowMs,
+  });
+  const runner = runController(controller, {
+    status: () => ({ term: 1, isLeader, commitIndex: 1, appliedIndex: 1, members: [] }),
+    readLocal: (read) => read(rows),
   });
   const lookAt = async (atMs: number) => {
     nowMs = atMs;
-    await keeper.look();
+    runner.statusChanged();
+    await advance(controller.periodMs ?? 0);
     return clusterLevel(rows);
   };
   try {
@@ -47,6 +51,7 @@ test("the leader raises the level once all managers have had it for a while", as
     expect(await lookAt(2 * RAISE_AFTER_MS - 1)).toBe(1);
     expect(await lookAt(2 * RAISE_AFTER_MS)).toBe(OWN_LEVEL);
   } finally {
-    keeper.stop();
+    runner.stop();
+    jest.useRealTimers();
   }
 });

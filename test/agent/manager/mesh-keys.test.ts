@@ -1,9 +1,9 @@
-import { afterEach, describe, expect, test } from "bun:test";
+import { afterEach, describe, expect, jest, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { planReseal } from "../../../agent/platform/sealing/data-keys.ts";
-import { startMeshKeys } from "../../../agent/manager/mesh-keys.ts";
+import { meshKeyController } from "../../../agent/manager/mesh-keys.ts";
 import {
   openAssignments,
   openVault,
@@ -16,7 +16,6 @@ import { MESH_KEY_LIFETIME_MS } from "../../../core/encryption/mesh-keys.ts";
 import { epochOf } from "../../../core/encryption/key-epochs.ts";
 import { seededRandom } from "../../../core/random.ts";
 import { createMemoryRows } from "../../../core/store/memory-rows.ts";
-import { createLogger } from "../../../agent/platform/host/logger.ts";
 import {
   applyOrThrow,
   clusterDraft,
@@ -24,9 +23,11 @@ import {
   networkDraft,
   nodeDraft,
 } from "../../core/store/objects.ts";
+import { advance, runController } from "./run-controller.ts";
 
 const dirs: string[] = [];
 afterEach(() => {
+  jest.useRealTimers();
   for (const dir of dirs.splice(0)) rmSync(dir, { recursive: true, force: true });
 });
 function madeVault(): Vault {
@@ -42,10 +43,9 @@ function leader(vault: Vault) {
   const rows = createMemoryRows();
   applyOrThrow(rows, create("cluster", clusterDraft()));
   const clock = { nowMs: 1_700_000_000_000 };
-  const keeper = startMeshKeys({
+  jest.useFakeTimers();
+  const controller = meshKeyController({
     manager: {
-      // Only `isLeader` is read.
-      status: () => ({ isLeader: true }) as never,
       readLocal: (read) => read(rows),
       propose: async (actions) => {
         applyOrThrow(rows, ...actions);
@@ -54,15 +54,17 @@ function leader(vault: Vault) {
     },
     vault,
     random: seededRandom(7),
-    log: createLogger("silent"),
     nowMs: () => clock.nowMs,
+  });
+  const keeper = runController(controller, {
+    status: () => ({ term: 1, isLeader: true, commitIndex: 1, appliedIndex: 1, members: [] }),
+    readLocal: (read) => read(rows),
   });
   const look = async () => {
     const change = { index: 1, kind: "create", table: "network", id: "n" } as const;
     // Only the table is read.
-    keeper.take({ type: "applied", index: 1, outcomes: [], changes: [change as never] });
-    await Promise.resolve();
-    await Bun.sleep(0);
+    keeper.apply([change as never]);
+    await advance(2);
   };
   const keys = () => rows.cluster()?.meshKeys ?? [];
   return { rows, clock, keeper, look, keys };

@@ -1,6 +1,6 @@
 import { afterEach, expect, test } from "bun:test";
 import { createLogger } from "../../../agent/platform/host/logger.ts";
-import { type StateCheck, startStateCheck } from "../../../agent/manager/state-check.ts";
+import { type StateCheck, createStateCheck } from "../../../agent/manager/state-check.ts";
 import { ClusterError } from "../../../core/errors.ts";
 import { createMemoryRows } from "../../../core/store/memory-rows.ts";
 import type { RpcConnection } from "../../../net/rpc/peer.ts";
@@ -10,7 +10,6 @@ const LEADER = "m1";
 
 let checks: StateCheck[] = [];
 afterEach(() => {
-  for (const check of checks) check.stop();
   checks = [];
 });
 
@@ -24,7 +23,7 @@ function group(states: (string | undefined)[]) {
   for (const [i, state] of states.entries()) {
     if (state === undefined) continue;
     const nodeId = `m${i + 1}`;
-    const check = startStateCheck({
+    const check = createStateCheck({
       nodeId,
       manager: {
         status: () => ({

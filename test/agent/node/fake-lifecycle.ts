@@ -3,6 +3,7 @@ import { createLogger } from "../../../agent/platform/host/logger.ts";
 import { type ManagerRpc, managerRpc } from "../../../agent/manager/manager-handlers.ts";
 import type { Manager } from "../../../agent/manager/manager.ts";
 import { createLifecycleCore, type Lifecycle } from "../../../agent/node/lifecycle/context.ts";
+import { createControllerRunner } from "../../../agent/manager/controller.ts";
 import type { LocalComponents } from "../../../agent/node/local/components.ts";
 import { becomeMember } from "../../../agent/node/lifecycle/member.ts";
 import type { Identity, Member } from "../../../agent/node/lifecycle/state.ts";
@@ -130,6 +131,7 @@ export function fakeLife(): FakeLife {
       serve: (): ManagerRpc => managerRpc({ manager, nodeId: "n1", log, random }),
       startServices: () => ({
         handlers: {},
+        controllers: createControllerRunner([], { manager, log }),
         logs: {
           open: () => ({ more: () => {}, grant: () => {}, close: () => {} }),
           serve: () => {},

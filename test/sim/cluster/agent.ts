@@ -11,7 +11,9 @@ import {
 import { startOperationRunner } from "../../../agent/manager/operation-runner.ts";
 import { driveMove } from "../../../agent/features/volumes/move/driver.ts";
 import { createLogRelay } from "../../../agent/features/monitoring/logs/legacy-relay.ts";
-import { startLevelController } from "../../../agent/manager/level-controller.ts";
+import { createControllerRunner } from "../../../agent/manager/controller.ts";
+import { levelController } from "../../../agent/manager/level-controller.ts";
+import { roleController } from "../../../agent/manager/role-manager.ts";
 import { managerRpc } from "../../../agent/manager/manager-handlers.ts";
 import { type Manager, startManagerWithWorkers } from "../../../agent/manager/manager.ts";
 import type { CertificateRenewer, CertificateDeps } from "../../../agent/node/identity/renewal.ts";
@@ -240,15 +242,17 @@ function simPorts(agent: Agent): LifecycleDeps {
     startThreads: (_member, options) => startThreads(agent, options),
     serve: (_life, { identity: { nodeId } }, manager) =>
       managerRpc({ manager, nodeId, log: SILENT_LOG, random, sign: async (_, { role }) => role }),
-    startServices: (_life, _member, { manager, rpc }) => {
+    startServices: ({ log }, member, { manager, rpc }) => {
       const { raiseAfterMs } = faults;
-      const keeper = knowsLevels
-        ? startLevelController({ manager, log: SILENT_LOG, ownLevel: level, raiseAfterMs })
-        : undefined;
+      const controllers = [
+        roleController({ manager, nodeId: member.identity.nodeId }),
+        ...(knowsLevels ? [levelController({ manager, ownLevel: level, raiseAfterMs })] : []),
+      ];
       const operations = agent.reporter && startOperations(agent, manager);
       let ledTerm = 0;
       return {
         handlers: {},
+        controllers: createControllerRunner(controllers, { manager, log, onBug: crash }),
         logs: createLogRelay({
           sessionOf: rpc.sessionOf,
           isLeader: () => manager.status().isLeader,
@@ -265,7 +269,6 @@ function simPorts(agent: Agent): LifecycleDeps {
           context.trace(host, `leads term ${term}`);
         },
         stop: () => {
-          keeper?.stop();
           operations?.stop();
         },
       };

@@ -22,13 +22,12 @@ export type RepairDeps = CopyDeps & {
   read<T>(read: (view: ClusterView) => T): T;
   /** Skips the actions that conflict. */
   propose(actions: StoreAction[]): Promise<unknown>;
-  isLeader(): boolean;
   nowMs(): UnixMs;
   log: Pick<Logger, "info" | "warn">;
 };
 
 /** Returns the function that runs one pass. Its calls must not overlap. */
-export function createRepair(deps: RepairDeps): () => Promise<void> {
+export function createRepair(deps: RepairDeps): (signal?: AbortSignal) => Promise<void> {
   const { read, log } = deps;
   /** The images whose failed repair has been logged. */
   let failing = new Set<string>();
@@ -85,7 +84,7 @@ export function createRepair(deps: RepairDeps): () => Promise<void> {
     return undefined;
   };
 
-  return async () => {
+  return async (signal) => {
     const expired = read((view) => expiredImages(view, deps.nowMs())).slice(0, REMOVALS_PER_PASS);
     if (expired.length > 0) {
       await deps.propose(
@@ -100,7 +99,7 @@ export function createRepair(deps: RepairDeps): () => Promise<void> {
     const { images, lacking } = await audit();
     const failed = new Set<string>();
     for (const image of images) {
-      if (!deps.isLeader()) return;
+      if (signal?.aborted) return;
       const isIntact = (id: NodeId) =>
         !blobsOf(image).some(({ digest }) => lacking.get(id)?.has(digest));
       const err = await repair(image, image.copies.filter(isIntact));

@@ -102,7 +102,6 @@ function startCluster() {
       ...peers,
       read: (read) => read(rows),
       propose: ports.propose,
-      isLeader: () => true,
       nowMs,
       log: { info: () => {}, warn: (fields: unknown) => void state.warnings.push(fields) },
     }),

@@ -1,0 +1,33 @@
+/** Lists a manager's controllers (manager/controller.ts). */
+import type { Controller } from "../manager/controller.ts";
+import { levelController } from "../manager/level-controller.ts";
+import { meshKeyController } from "../manager/mesh-keys.ts";
+import { roleController } from "../manager/role-manager.ts";
+import type { StateCheck } from "../manager/state-check.ts";
+import type { Lifecycle } from "./lifecycle/context.ts";
+import { imageRepairController } from "./lifecycle/image-store.ts";
+import type { NodeHost } from "./lifecycle/node-host.ts";
+import type { ManagerComponents, Member } from "./lifecycle/state.ts";
+
+type Parts = Pick<ManagerComponents, "manager" | "rpc"> & {
+  stateCheck: StateCheck;
+};
+
+export function listControllers(
+  life: Lifecycle,
+  host: NodeHost,
+  member: Member,
+  parts: Parts,
+): Controller[] {
+  const { manager } = parts;
+  const { random } = life;
+  const { vault } = host;
+  const { nodeId } = member.identity;
+  return [
+    roleController({ manager, nodeId }),
+    levelController({ manager }),
+    parts.stateCheck.controller,
+    meshKeyController({ manager, vault, random }),
+    imageRepairController(manager, host.images),
+  ];
+}
