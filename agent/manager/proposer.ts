@@ -28,7 +28,7 @@ import type {
   ConsensusInput,
   ConsensusOutput,
 } from "../../core/threads/protocol.ts";
-import { withTimeout } from "../../net/rpc/timeout.ts";
+import { withTimeout } from "../../net/wait.ts";
 import { createRecent } from "../platform/host/recent.ts";
 import type { WorkerClient } from "../platform/host/worker-client.ts";
 import type { ApplyTracker, ExpectedOutcome } from "./applied.ts";

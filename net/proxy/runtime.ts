@@ -1,6 +1,7 @@
 /** A client for HAProxy's runtime API. Source: HAProxy's management guide, sections 9.3 and 9.4. */
 import { connect } from "node:net";
 import { join } from "node:path";
+import { waitUntil } from "../wait.ts";
 import { MASTER_SOCKET, WORKER_SOCKET } from "./layout.ts";
 import { CERTIFICATE_LIST, MAPS, type Maps } from "./render.ts";
 
@@ -33,11 +34,10 @@ export function createRuntime(runDir: string) {
       .map((row) => row.split(" "));
   /** The master's socket is closed for a moment whenever it executes itself again, which a reload does twice. */
   const showProcesses = async () => {
-    for (const endMs = performance.now() + MASTER_WAIT_MS; performance.now() < endMs; ) {
-      const text = await askMaster("show proc").catch(() => "");
-      if (text.includes("master")) return text;
-      await Bun.sleep(20);
-    }
+    const read = () => askMaster("show proc").catch(() => "");
+    const isAnswer = (text: string) => text.includes("master");
+    const text = await waitUntil({ periodMs: 20, timeoutMs: MASTER_WAIT_MS }, read, isAnswer);
+    if (isAnswer(text)) return text;
     throw new Error("HAProxy's master process does not respond");
   };
   return {

@@ -12,7 +12,7 @@
  */
 import { backOffMs, withJitterMs } from "../../core/back-off.ts";
 import { ClusterError } from "../../core/errors.ts";
-import { withTimeout } from "./timeout.ts";
+import { withTimeout } from "../wait.ts";
 import { type ConnectOptions, connectRpc } from "./client.ts";
 import type { RpcMethod, RpcMethods, RpcNote, RpcNotes } from "./methods.ts";
 import type { RpcConnection } from "./peer.ts";

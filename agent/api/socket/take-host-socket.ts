@@ -6,6 +6,7 @@ import net from "node:net";
 import { dirname } from "node:path";
 import { assert } from "../../../core/assert.ts";
 import { ClusterError } from "../../../core/errors.ts";
+import { waitUntil } from "../../../net/wait.ts";
 import type { Logger } from "../../platform/host/logger.ts";
 import { fileIdOf } from "./file-id.ts";
 import { startHolder } from "./holder.ts";
@@ -13,8 +14,7 @@ import { hostNames, repairHostSocket } from "./host-socket.ts";
 import { fdOf } from "../../../net/sockets/fd.ts";
 import { connectTo, peerPidOf } from "../../platform/host/socket-peer.ts";
 
-const READY_TIMEOUT_MS = 10_000;
-const READY_PERIOD_MS = 50;
+const READY_WAIT = { periodMs: 50, timeoutMs: 10_000 };
 const GUARD_PERIOD_MS = 5_000;
 
 /**
@@ -54,11 +54,11 @@ export async function takeHostSocket(taken: string, agent: string): Promise<void
     // docker.sock when the engine creates it.
     return [file, undefined].includes(fileIdOf(taken));
   };
-  if (await until(isReady)) return;
+  if (await waitUntil(READY_WAIT, isReady)) return;
   rmSync(marker, { force: true });
   throw new ClusterError(
     "unavailable",
-    `Failed to serve the cluster API on ${taken}: the proxy was not ready after ${READY_TIMEOUT_MS / 1_000} s. The socket still belongs to the Docker Engine`,
+    `Failed to serve the cluster API on ${taken}: the proxy was not ready after ${READY_WAIT.timeoutMs / 1_000} s. The socket still belongs to the Docker Engine`,
   );
 }
 
@@ -68,7 +68,7 @@ export async function giveHostSocketBack(taken: string, agent: string): Promise<
   const file = fileIdOf(names.marker);
   rmSync(names.marker, { force: true });
   const isDone = async () => fileIdOf(taken) !== file || (await repairHostSocket(names));
-  if (file === undefined || (await until(isDone))) return;
+  if (file === undefined || (await waitUntil(READY_WAIT, isDone))) return;
   throw new ClusterError(
     "unavailable",
     `Failed to return ${taken} to the Docker Engine: the shoal-socket process is not responding`,
@@ -96,13 +96,4 @@ export async function guardHostSocket(taken: string, agent: string, log: Logger)
     }
     await Bun.sleep(GUARD_PERIOD_MS);
   }
-}
-
-async function until(condition: () => Promise<boolean>): Promise<boolean> {
-  const endsAtMs = performance.now() + READY_TIMEOUT_MS;
-  while (!(await condition())) {
-    if (performance.now() > endsAtMs) return false;
-    await Bun.sleep(READY_PERIOD_MS);
-  }
-  return true;
 }

@@ -1,6 +1,7 @@
 /** Sends requests to the hosts' engines and to Swarm through shoal's API, and waits for conditions. */
 import { ClusterError } from "../../../core/errors.ts";
 import { PEER_ERROR_TEXTS } from "../../../core/frozen.ts";
+import { waitUntil } from "../../../net/wait.ts";
 import type { EngineResponse } from "../../features/import/request.ts";
 import { type ApiClient, messageOf, textOf } from "../api-client.ts";
 
@@ -99,20 +100,22 @@ export function filterQuery(filters: Record<string, readonly string[]>): string 
  * restart does not end a move.
  * @throws {ClusterError} with code `deadline` and the last obstacle.
  */
-export async function waitUntil(
+export async function waitOut(
   timeoutMs: number,
   check: () => Promise<string | undefined | void>,
 ): Promise<void> {
-  const endMs = performance.now() + timeoutMs;
-  for (; ; await Bun.sleep(POLL_MS)) {
-    const obstacle = await check().catch((error: unknown) => {
+  const read = () =>
+    check().catch((error: unknown) => {
       if (error instanceof ClusterError) return error.message;
       throw error;
     });
-    if (typeof obstacle !== "string") return;
-    if (performance.now() < endMs) continue;
-    throw new ClusterError("deadline", `after ${Math.round(timeoutMs / 1_000)} s, ${obstacle}`);
-  }
+  const obstacle = await waitUntil(
+    { periodMs: POLL_MS, timeoutMs },
+    read,
+    (it) => typeof it !== "string",
+  );
+  if (typeof obstacle !== "string") return;
+  throw new ClusterError("deadline", `after ${Math.round(timeoutMs / 1_000)} s, ${obstacle}`);
 }
 
 /** Maps with limited concurrency. If a call fails, the others finish first, so that none outlives the caller. */

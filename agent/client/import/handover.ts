@@ -3,7 +3,7 @@ import { ClusterError } from "../../../core/errors.ts";
 import { NS_PER_MS } from "../../../core/objects/object-meta.ts";
 import { isTaskDead } from "../../../core/objects/task.ts";
 import type { Progress } from "../progress.ts";
-import { type Caller, engineCaller, filterQuery, mapLimited, remove, waitUntil } from "./calls.ts";
+import { type Caller, engineCaller, filterQuery, mapLimited, remove, waitOut } from "./calls.ts";
 import type { DockerContainer, DockerNetwork, DockerTask } from "./docker-objects.ts";
 import { containerName, ownerOf } from "./groups.ts";
 import type { Group, SavedService } from "./records.ts";
@@ -54,17 +54,17 @@ export async function stopGroup(
   const call = cluster === "Swarm" ? session.callSwarm : session.callShoal;
   const timeoutMs = stopTimeoutMs(group, options);
   const removeAll = (path: string, ids: readonly string[]) =>
-    mapLimited(ids, (id) => waitUntil(timeoutMs, () => remove(call, `${path}/${id}`)));
+    mapLimited(ids, (id) => waitOut(timeoutMs, () => remove(call, `${path}/${id}`)));
   const onEveryHost = (check: (engine: Caller) => Promise<string | undefined>) =>
     mapLimited(session.hosts, (host) =>
-      waitUntil(timeoutMs, async () => {
+      waitOut(timeoutMs, async () => {
         const obstacle = await check(engineCaller(session.api, host));
         return obstacle && `${obstacle} on ${host.name}`;
       }),
     );
 
   await removeAll("/services", serviceIds);
-  await waitUntil(timeoutMs, async () => {
+  await waitOut(timeoutMs, async () => {
     const task = await liveTask(call, serviceIds);
     if (!task) return undefined;
     const host = session.hosts.find(({ id, swarmNode }) =>
@@ -110,7 +110,7 @@ export async function waitUntilRunning(
   /** By task ID, when it was first seen running. */
   const seenAtMs = new Map<string, number>();
   let upSinceMs = 0;
-  await waitUntil(timeoutMs + stableMs, async () => {
+  await waitOut(timeoutMs + stableMs, async () => {
     const tasksOf = ({ Spec }: SavedService) =>
       call<DockerTask[]>(`/tasks?${filterQuery({ service: [Spec.Name] })}`);
     const lists = await mapLimited(expected, tasksOf);

@@ -2,7 +2,7 @@
 import { ClusterError } from "../../../core/errors.ts";
 import type { ApiClient } from "../api-client.ts";
 import { moveBack, type MoveResult, planBack } from "./back.ts";
-import { postImport, statusOf, waitUntil } from "./calls.ts";
+import { postImport, statusOf, waitOut } from "./calls.ts";
 import { dataOfGroup } from "./group-checks.ts";
 import { titleOf } from "./groups.ts";
 import { failureOf, type Options, secondsSince, stopGroup, waitUntilRunning } from "./handover.ts";
@@ -87,7 +87,7 @@ async function startInShoal(
   };
   let rejection: ClusterError | undefined;
   let current: ImportRecord | undefined;
-  await waitUntil(PROPOSAL_TIMEOUT_MS, async () => {
+  await waitOut(PROPOSAL_TIMEOUT_MS, async () => {
     try {
       await postImport(api, "group", request);
     } catch (error) {

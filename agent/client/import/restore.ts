@@ -6,7 +6,7 @@
 import { ClusterError } from "../../../core/errors.ts";
 import { hasLocalData } from "../../../core/objects/local-data.ts";
 import { replicasOf, type ServiceSpec } from "../../../core/objects/service.ts";
-import { filterQuery, mapLimited, remove, waitUntil } from "./calls.ts";
+import { filterQuery, mapLimited, remove, waitOut } from "./calls.ts";
 import type { DockerNetwork, DockerNode, DockerService, DockerTask } from "./docker-objects.ts";
 import { withDataIds } from "./groups.ts";
 import { failureOf, liveTask, type Options, stopTimeoutMs } from "./handover.ts";
@@ -50,7 +50,7 @@ async function restoreNetworks(
   { progress }: Options,
 ): Promise<void> {
   for (const network of networks) {
-    await waitUntil(STEP_TIMEOUT_MS, async () => {
+    await waitOut(STEP_TIMEOUT_MS, async () => {
       const all = await callSwarm<DockerNetwork[]>("/networks");
       const present = all.filter(({ Scope }) => Scope === "swarm");
       if (present.some(({ Name }) => Name === network.Name)) return;
@@ -79,7 +79,7 @@ async function restoreService(
   };
   /** Creates the service, or changes only its replica count. */
   const scale = (Replicas: number | undefined) =>
-    waitUntil(STEP_TIMEOUT_MS, async () => {
+    waitOut(STEP_TIMEOUT_MS, async () => {
       const current = await find();
       if (current && replicasOf(current.Spec) === Replicas) return;
       const base = current?.Spec ?? spec;
@@ -93,7 +93,7 @@ async function restoreService(
   const existing = await find();
   if (existing?.ID === saved.ID) return;
   if (hasLocalData(spec.TaskTemplate)) {
-    await waitUntil(timeoutMs, async () =>
+    await waitOut(timeoutMs, async () =>
       (await liveTask(callSwarm, [saved.ID])) ? "its previous task has not stopped" : undefined,
     );
   }
@@ -130,7 +130,7 @@ function needsSteering({ swarm }: Session, spec: ServiceSpec, nodes: readonly st
 }
 
 function waitUntilAssigned({ callSwarm }: Session, spec: ServiceSpec, slot: number): Promise<void> {
-  return waitUntil(STEP_TIMEOUT_MS, async () => {
+  return waitOut(STEP_TIMEOUT_MS, async () => {
     const all = await callSwarm<DockerTask[]>(`/tasks?${filterQuery({ service: [spec.Name] })}`);
     const tasks = all.filter(
       ({ Slot, DesiredState }) =>
@@ -143,7 +143,7 @@ function waitUntilAssigned({ callSwarm }: Session, spec: ServiceSpec, slot: numb
 
 /** Pauses every active Swarm node except `nodeId`. Without a node, it activates the nodes that it has paused. */
 async function pauseAllExcept({ callSwarm }: Session, nodeId: string | undefined): Promise<void> {
-  await waitUntil(STEP_TIMEOUT_MS, async () => {
+  await waitOut(STEP_TIMEOUT_MS, async () => {
     const nodes = await callSwarm<DockerNode[]>("/nodes");
     const target = nodes.find(({ ID }) => ID === nodeId);
     const isUsable = target?.Status.State === "ready" && ownSpec(target).Availability === "active";

@@ -23,14 +23,14 @@ import { nameOf } from "../../../core/scheduler/home.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import type { RaftStatus } from "../../../core/threads/protocol.ts";
+import { waitUntil } from "../../../net/wait.ts";
 import type { OperationRun, OperationUpdate } from "../../manager/operation-runner.ts";
 import { settleNodes } from "./settle.ts";
 
 /** How long a step may wait without any change. It is longer than the default progress deadline, which ends a drain. */
 const STALL_MS = 30 * 60_000;
 /** How long a cancelled move gets to clean up before the retirement ends without it. */
-const CLEANUP_MS = 60_000;
-const POLL_MS = 250;
+const CLEANUP_WAIT = { periodMs: 250, timeoutMs: 60_000 };
 
 type Run = OperationRun<RetireDetails>;
 export type RetireDeps = {
@@ -275,10 +275,7 @@ async function abandon(run: Run, reason: string): Promise<void> {
     };
     await run.commit({ message: "Cancelling the current move", actions: [cancel] });
     // `run.until` cannot wait in a cancelled operation.
-    for (let waitedMs = 0; waitedMs < CLEANUP_MS && run.read(isMoving); waitedMs += POLL_MS) {
-      run.signal.throwIfAborted();
-      await Bun.sleep(POLL_MS);
-    }
+    await waitUntil({ ...CLEANUP_WAIT, signal: run.signal }, () => !run.read(isMoving));
   }
   await run.commit((view) => {
     const node = view.node(nodeId);

@@ -3,6 +3,7 @@
  * applied, so they are repeated after a crash.
  */
 import { ClusterError } from "../../../core/errors.ts";
+import { waitUntil } from "../../../net/wait.ts";
 import type { Manager } from "../../manager/manager.ts";
 import { type Lifecycle, updateIdentity } from "./context.ts";
 import type { Member } from "./state.ts";
@@ -14,14 +15,10 @@ const LEADER_TIMEOUT_MS = 10_000;
  * @throws {ClusterError} if that does not happen within LEADER_TIMEOUT_MS.
  */
 export async function waitForLeadership(manager: Manager): Promise<void> {
-  const deadlineMs = performance.now() + LEADER_TIMEOUT_MS;
-  while (!manager.status().isLeader) {
-    if (performance.now() > deadlineMs) {
-      const text = `This manager did not become the leader within ${LEADER_TIMEOUT_MS} ms`;
-      throw manager.leaderLost()?.error ?? new ClusterError("unavailable", text);
-    }
-    await Bun.sleep(10);
-  }
+  const wait = { periodMs: 10, timeoutMs: LEADER_TIMEOUT_MS };
+  if (await waitUntil(wait, () => manager.status().isLeader)) return;
+  const text = `This manager did not become the leader within ${LEADER_TIMEOUT_MS} ms`;
+  throw manager.leaderLost()?.error ?? new ClusterError("unavailable", text);
 }
 
 /** Proposes the initial cluster objects, unless they already exist. */

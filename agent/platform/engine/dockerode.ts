@@ -6,7 +6,7 @@
 import { AsyncLocalStorage } from "node:async_hooks";
 import Dockerode from "dockerode";
 import { ClusterError } from "../../../core/errors.ts";
-import { withTimeout } from "../../../net/rpc/timeout.ts";
+import { withTimeout } from "../../../net/wait.ts";
 import { apiPrefix } from "./api-version.ts";
 import { engineRejected, isEngineSlow } from "./errors.ts";
 import { fetchEngine } from "./transport.ts";

@@ -5,7 +5,7 @@
 import type Dockerode from "dockerode";
 import { ClusterError } from "../../../core/errors.ts";
 import type { UnixMs } from "../../../core/ids.ts";
-import { withTimeout } from "../../../net/rpc/timeout.ts";
+import { withTimeout } from "../../../net/wait.ts";
 import {
   asBody,
   type Calls,

@@ -8,6 +8,7 @@
  * The direction of the last packet is not used to detect a pending request, because TLS and HTTP/2 servers send other
  * data before their response.
  */
+import { waitUntil } from "../../../net/wait.ts";
 import { readConnectionIdleMs } from "./open-ports.ts";
 
 const POLL_MS = 100;
@@ -17,10 +18,6 @@ const POLL_MS = 100;
  * connections cannot be read, for example because the process has exited.
  */
 export async function drainConnections(pid: number, timeoutMs: number): Promise<void> {
-  const deadlineMs = performance.now() + timeoutMs;
-  while (performance.now() < deadlineMs) {
-    const idleMs = readConnectionIdleMs(pid);
-    if (idleMs === undefined || idleMs >= timeoutMs) return;
-    await Bun.sleep(POLL_MS);
-  }
+  const isIdle = () => (readConnectionIdleMs(pid) ?? timeoutMs) >= timeoutMs;
+  await waitUntil({ periodMs: POLL_MS, timeoutMs }, isIdle);
 }

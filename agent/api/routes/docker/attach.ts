@@ -10,6 +10,7 @@ import type { Context } from "hono";
 import { z } from "zod";
 import { ClusterError } from "../../../../core/errors.ts";
 import { NETWORK_ID_LABEL } from "../../../../net/mesh/plan/docker-network.ts";
+import { waitUntil } from "../../../../net/wait.ts";
 import { readEngineDns } from "../../../platform/host/engine-dns.ts";
 import { DNS_GATEWAY_LABEL } from "../../../platform/host/engine-labels.ts";
 import { checkShape } from "../../../platform/host/shape.ts";
@@ -27,8 +28,7 @@ import { route } from "../common/route.ts";
  * How long to wait for the network's bridge to appear on this node after an address is allocated. This needs one
  * message from the leader and one engine call.
  */
-const BRIDGE_WAIT_MS = 15_000;
-const BRIDGE_POLL_MS = 50;
+const BRIDGE_WAIT = { periodMs: 50, timeoutMs: 15_000 };
 const CREATE_TIMEOUT_MS = 120_000;
 /** Names of the engine's built-in networks. */
 const BUILT_IN = new Set(["", "default", "bridge", "host", "none", "nat"]);
@@ -287,19 +287,16 @@ async function waitForBridge(
     const { Labels } = checkShape(await response.json(), engineNetworkSchema);
     return networkId === undefined || Labels?.[NETWORK_ID_LABEL] === networkId;
   };
-  const deadlineMs = performance.now() + BRIDGE_WAIT_MS;
-  for (;;) {
+  const isUp = await waitUntil(BRIDGE_WAIT, async () => {
     const isNetworkRetained = await context.deps.keepsNetworkOf(id);
     const response = await context.engine.request(`/networks/${encodeURIComponent(name)}`);
-    if (isNetworkRetained && (await isExpectedBridge(response))) return;
-    if (performance.now() > deadlineMs) {
-      throw new ClusterError(
-        "deadline",
-        `Network ${name} did not come up on this node within ${BRIDGE_WAIT_MS / 1_000} s: check the shoal log on this node and try again`,
-      );
-    }
-    await Bun.sleep(BRIDGE_POLL_MS);
-  }
+    return isNetworkRetained && isExpectedBridge(response);
+  });
+  if (isUp) return;
+  throw new ClusterError(
+    "deadline",
+    `Network ${name} did not come up on this node within ${BRIDGE_WAIT.timeoutMs / 1_000} s: check the shoal log on this node and try again`,
+  );
 }
 
 async function containerName(context: ApiContext, ref: string): Promise<string | undefined> {

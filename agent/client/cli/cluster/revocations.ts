@@ -4,6 +4,7 @@ import { readFileSync, statSync } from "node:fs";
 import { join } from "node:path";
 import { ClusterError, reasonOf } from "../../../../core/errors.ts";
 import { normalizeSerial, type Revocation, revokes } from "../../../../core/objects/revocation.ts";
+import { waitUntil } from "../../../../net/wait.ts";
 import { callerOfCertificate, certificateIdentity } from "../../../api/request/user-credential.ts";
 import type {
   RevocationInfo,
@@ -18,8 +19,7 @@ import { print, printError, printJson } from "../common/print.ts";
 import { table, timeText } from "../common/table.ts";
 
 const PATH = "/shoal/v1/revocations";
-const CONFIRM_TIMEOUT_MS = 15_000;
-const POLL_MS = 250;
+const CONFIRM_WAIT = { periodMs: 250, timeoutMs: 15_000 };
 const FILE_BYTES_MAX = 1024 * 1024;
 const SERVER_AUTH = "1.3.6.1.5.5.7.3.1";
 const CLIENT_AUTH = "1.3.6.1.5.5.7.3.2";
@@ -68,7 +68,6 @@ export async function listRevocations(api: ApiClient, flags: { json?: boolean })
 
 /** Waits for the connected nodes to apply the list. @throws {ClusterError} if any node has not confirmed it. */
 async function confirm(api: ApiClient, { json }: CertificateFlags): Promise<void> {
-  const deadlineMs = performance.now() + CONFIRM_TIMEOUT_MS;
   const stored = 'The change is stored. Check the nodes later with "shoal cert revoked"';
   const read = () =>
     api.json(PATH).catch((cause: unknown) => {
@@ -78,11 +77,9 @@ async function confirm(api: ApiClient, { json }: CertificateFlags): Promise<void
         { cause },
       );
     }) as Promise<RevocationStatus>;
-  let status = await read();
-  while (status.Unconfirmed.some((node) => node.IsConnected) && performance.now() < deadlineMs) {
-    await Bun.sleep(POLL_MS);
-    status = await read();
-  }
+  const isSettled = ({ Unconfirmed }: RevocationStatus) =>
+    !Unconfirmed.some((node) => node.IsConnected);
+  const status = await waitUntil(CONFIRM_WAIT, read, isSettled);
   if (json) printJson(status);
   if (status.Unconfirmed.length > 0)
     throw new ClusterError("unavailable", `${unconfirmedText(status.Unconfirmed)}\n${stored}`);

@@ -5,6 +5,7 @@
 import { readFile } from "node:fs/promises";
 import { resolve } from "node:path";
 import { ClusterError, reasonOf } from "../../../../core/errors.ts";
+import { waitUntil } from "../../../../net/wait.ts";
 import { sha256, sha256OfFile } from "../../../platform/blobs/store.ts";
 import { type Uploader, createUploader, type BinaryFile } from "../../upgrade/upload.ts";
 import type { ActivateRequest, BinaryReport } from "../../../node/upgrade/host-upgrade.ts";
@@ -412,9 +413,9 @@ async function pollUntil(host: Node, text: string, isMet: () => Promise<boolean>
   const startedMs = performance.now();
   let lastError: string | undefined;
   let printedError: string | undefined;
-  while (performance.now() - startedMs < RECONNECT_TIMEOUT_MS) {
+  const check = async () => {
     try {
-      if (await isMet()) return;
+      if (await isMet()) return true;
       lastError = undefined;
     } catch (error) {
       if (!(error instanceof ClusterError)) throw error;
@@ -428,8 +429,9 @@ async function pollUntil(host: Node, text: string, isMet: () => Promise<boolean>
       printedError = lastError;
       print(`${host.name}: still waiting: ${lastError}`);
     }
-    await Bun.sleep(POLL_MS);
-  }
+    return false;
+  };
+  if (await waitUntil({ periodMs: POLL_MS, timeoutMs: RECONNECT_TIMEOUT_MS }, check)) return;
   const why = lastError === undefined ? "" : `: ${lastError}`;
   throw new ClusterError("deadline", `${text} within ${RECONNECT_TIMEOUT_MS / 60_000} min${why}`);
 }

@@ -1,14 +1,14 @@
 /** `shoal vault rotate`: starts a key rotation (agent/platform/sealing/data-keys.ts) and waits for it to finish. */
 import { ClusterError } from "../../../../core/errors.ts";
+import { waitUntil } from "../../../../net/wait.ts";
 import type { ApiClient } from "../../api-client.ts";
 import type { VaultStatus } from "../../../platform/sealing/data-keys.ts";
 
-const POLL_MS = 250;
 /**
  * How long the command waits for the rotation. If an unreachable manager delays it further, the rotation continues in
  * the background.
  */
-const WAIT_MS = 120_000;
+const ROTATION_WAIT = { periodMs: 250, timeoutMs: 120_000 };
 
 /**
  * Starts a rotation of the key that encrypts secrets, and waits for it to finish unless `flags.detach` is set.
@@ -18,19 +18,13 @@ const WAIT_MS = 120_000;
 export async function rotateVault(api: ApiClient, flags: { detach?: boolean }): Promise<void> {
   await api.request("/shoal/v1/vault/rotate", { method: "POST" });
   if (flags.detach === true) return;
-  const deadlineMs = performance.now() + WAIT_MS;
-  for (;;) {
-    const response = await api.request("/shoal/v1/vault");
-    const status = (await response.json()) as VaultStatus;
-    if (status.nextKeyId === undefined && status.staleCount === 0) {
-      process.stdout.write(
-        `All secrets are now encrypted with data key ${status.sealingKeyId ?? ""}.\n`,
-      );
-      return;
-    }
-    if (performance.now() > deadlineMs) throw new ClusterError("deadline", timeoutMessage(status));
-    await Bun.sleep(POLL_MS);
-  }
+  const read = async () => (await (await api.request("/shoal/v1/vault")).json()) as VaultStatus;
+  const isDone = (status: VaultStatus) => status.nextKeyId === undefined && status.staleCount === 0;
+  const status = await waitUntil(ROTATION_WAIT, read, isDone);
+  if (!isDone(status)) throw new ClusterError("deadline", timeoutMessage(status));
+  process.stdout.write(
+    `All secrets are now encrypted with data key ${status.sealingKeyId ?? ""}.\n`,
+  );
 }
 
 function timeoutMessage({ nextKeyId, lateManagers, staleCount }: VaultStatus): string {
@@ -38,5 +32,5 @@ function timeoutMessage({ nextKeyId, lateManagers, staleCount }: VaultStatus): s
     nextKeyId === undefined
       ? `${staleCount} objects are not re-encrypted yet`
       : `managers without the new key: ${lateManagers.join(", ")}`;
-  return `The key rotation did not finish within ${WAIT_MS / 1_000} s and continues in the background: ${detail}. Run "shoal vault rotate" again to restart it with a new key`;
+  return `The key rotation did not finish within ${ROTATION_WAIT.timeoutMs / 1_000} s and continues in the background: ${detail}. Run "shoal vault rotate" again to restart it with a new key`;
 }

@@ -1,5 +1,6 @@
 /** Prints the URLs of a stack after `shoal deploy`, once their certificates have been issued. */
 import { ClusterError } from "../../../../core/errors.ts";
+import { waitUntil } from "../../../../net/wait.ts";
 import type { ApiClient } from "../../api-client.ts";
 import type { Progress } from "../../progress.ts";
 import { readIngress } from "../../ingress-api.ts";
@@ -7,8 +8,7 @@ import { problemsOf } from "../../../features/ingress/routes/problems.ts";
 import type { IngressStatus, RouteInfo } from "../../../specs/ingress.ts";
 
 /** An order usually takes a few seconds. After this time, the command reports the certificate as pending. */
-const CERTIFICATE_WAIT_MS = 60_000;
-const POLL_MS = 500;
+const CERTIFICATE_WAIT = { periodMs: 500, timeoutMs: 60_000 };
 const URLS_MAX = 20;
 
 /** Never throws for a problem of the cluster, because the deployment has already succeeded. */
@@ -39,19 +39,19 @@ export async function reportRoutes(
   return Routes;
 }
 
-async function waitForCertificates(
+function waitForCertificates(
   api: ApiClient,
   stack: string,
   progress: Progress,
 ): Promise<IngressStatus> {
-  const deadlineMs = performance.now() + CERTIFICATE_WAIT_MS;
-  for (let hasWaited = false; ; hasWaited = true) {
-    const status = await readIngress(api, stack);
-    const pending = status.Routes.filter(({ Certificate }) => Certificate?.State === "pending");
+  let hasWaited = false;
+  const isDone = ({ Routes, Proxies }: IngressStatus) => {
+    const pending = Routes.filter(({ Certificate }) => Certificate?.State === "pending");
     const count = new Set(pending.map(({ Host }) => Host)).size;
-    if (count > 0 || hasWaited) progress.update("certificates", `Certificates: ${count} pending`);
-    const canFinish = status.Proxies.some(({ State }) => State === "serving");
-    if (count === 0 || !canFinish || performance.now() > deadlineMs) return status;
-    await Bun.sleep(POLL_MS);
-  }
+    hasWaited ||= count > 0;
+    if (hasWaited) progress.update("certificates", `Certificates: ${count} pending`);
+    const canFinish = Proxies.some(({ State }) => State === "serving");
+    return count === 0 || !canFinish;
+  };
+  return waitUntil(CERTIFICATE_WAIT, () => readIngress(api, stack), isDone);
 }

@@ -1,5 +1,6 @@
 /** `shoal ingress cert`. */
 import { ClusterError } from "../../../../core/errors.ts";
+import { waitUntil } from "../../../../net/wait.ts";
 import type { CertificateRequest } from "../../../api/routes/ingress/ingress-certificates.ts";
 import type { CertificateAddition } from "../../../features/ingress/certificates/admin.ts";
 import { INPUT_LENGTH_MAX } from "../../../features/ingress/certificates/key-pair.ts";
@@ -105,7 +106,6 @@ export async function renewCertificates(
 ): Promise<void> {
   const renewal = await requestRenewal(api, hostname);
   const hostnames = new Set(renewal.Hostnames);
-  const deadlineMs = performance.now() + (detach ? 0 : RENEW_TIMEOUT_MS);
   if (!json) {
     for (const warning of renewal.Warnings) printError(`Warning: ${warning}`);
     print(
@@ -116,11 +116,12 @@ export async function renewCertificates(
     (await fetchCertificates(api)).filter(
       ({ Name, Source }) => Source !== "user" && hostnames.has(Name),
     );
-  let certificates = await fetchOrdered();
-  while (certificates.some(({ IsOrdering }) => IsOrdering) && performance.now() < deadlineMs) {
-    await Bun.sleep(POLL_MS);
-    certificates = await fetchOrdered();
-  }
+  const wait = { periodMs: POLL_MS, timeoutMs: detach ? 0 : RENEW_TIMEOUT_MS };
+  const certificates = await waitUntil(
+    wait,
+    fetchOrdered,
+    (all) => !all.some((it) => it.IsOrdering),
+  );
   if (json) printJson({ Certificates: certificates, Warnings: renewal.Warnings });
   if (detach) return;
   const problems = certificates.flatMap(({ Name, IsOrdering, Problem, ExpiresAt }) => {

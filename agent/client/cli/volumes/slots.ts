@@ -1,12 +1,12 @@
 /** `shoal slots`: lists, moves, stops and releases slots, which are the numbered replicas of a stateful service. */
 import { ClusterError } from "../../../../core/errors.ts";
+import { waitUntil } from "../../../../net/wait.ts";
 import type { SlotInfo } from "../../../api/routes/volumes/slots.ts";
 import type { ApiClient } from "../../api-client.ts";
 import { print, printJson } from "../common/print.ts";
 import { table } from "../common/table.ts";
 
-const POLL_MS = 250;
-const STOP_TIMEOUT_MS = 600_000;
+const STOP_WAIT = { periodMs: 250, timeoutMs: 600_000 };
 
 const pathOf = (service: string) => `/shoal/v1/services/${encodeURIComponent(service)}/slots`;
 const slotPath = (service: string, slot: string) =>
@@ -40,18 +40,18 @@ function taskText({ IsStopped, IsStopping, TaskState, IsUsed }: SlotInfo): strin
 /** Stops a slot, and waits until its container has exited, so that its volume can be used next. */
 export async function stopSlot(api: ApiClient, service: string, slot: string): Promise<void> {
   await api.request(`${slotPath(service, slot)}/stop`, { method: "POST" });
-  const deadlineMs = performance.now() + STOP_TIMEOUT_MS;
-  for (;;) {
-    const slots = (await api.json(pathOf(service))) as SlotInfo[];
-    const info = slots.find(({ Slot }) => Slot === Number(slot));
-    if (!info?.IsStopping) break;
-    if (info.Node?.State === "down" || performance.now() > deadlineMs) {
-      throw new ClusterError(
-        "deadline",
-        `Slot ${slot} of ${service} is marked as stopped, but its node ${info.Node?.Hostname} (${info.Node?.State}) has not confirmed that the container exited: check with shoal slots ls ${service}`,
-      );
-    }
-    await Bun.sleep(POLL_MS);
+  const read = async () =>
+    ((await api.json(pathOf(service))) as SlotInfo[]).find(({ Slot }) => Slot === Number(slot));
+  const info = await waitUntil(
+    STOP_WAIT,
+    read,
+    (it) => !it?.IsStopping || it.Node?.State === "down",
+  );
+  if (info?.IsStopping) {
+    throw new ClusterError(
+      "deadline",
+      `Slot ${slot} of ${service} is marked as stopped, but its node ${info.Node?.Hostname} (${info.Node?.State}) has not confirmed that the container exited: check with shoal slots ls ${service}`,
+    );
   }
   print(
     `Slot ${slot} of ${service} is stopped. Start it with: shoal slots start ${service} ${slot}`,

@@ -1,5 +1,6 @@
 /** `shoal volume move` and `shoal slots move --with-data`. */
 import { ClusterError } from "../../../../core/errors.ts";
+import { waitUntil } from "../../../../net/wait.ts";
 import type { StartedMove } from "../../../api/routes/volumes/volume-moves.ts";
 import type { ApiClient } from "../../api-client.ts";
 import { followOperation } from "../common/operations.ts";
@@ -52,14 +53,12 @@ async function move(
   const deadlineMs = performance.now() + START_MS_MAX;
   for (const slot of started.Slots) {
     const name = `${slot.Name}.${slot.Slot}`;
-    while (!(await runsOn(api, slot, started.TargetID))) {
-      if (performance.now() > deadlineMs) {
-        throw new ClusterError(
-          "deadline",
-          `The data has moved, but ${name} is not running after ${START_MS_MAX / 1_000} s. Run "shoal why ${name}" for the reason`,
-        );
-      }
-      await Bun.sleep(POLL_MS);
+    const wait = { periodMs: POLL_MS, timeoutMs: deadlineMs - performance.now() };
+    if (!(await waitUntil(wait, () => runsOn(api, slot, started.TargetID)))) {
+      throw new ClusterError(
+        "deadline",
+        `The data has moved, but ${name} is not running after ${START_MS_MAX / 1_000} s. Run "shoal why ${name}" for the reason`,
+      );
     }
     print(`${name} is running again.`);
   }

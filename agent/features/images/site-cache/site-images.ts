@@ -11,12 +11,12 @@
 import { ClusterError, reasonOf } from "../../../../core/errors.ts";
 import type { Random } from "../../../../core/random.ts";
 import { crash } from "../../../../core/threads/crash.ts";
-import { withTimeout } from "../../../../net/rpc/timeout.ts";
 import { LAYER_PORT } from "../../../../net/mesh/plan/names.ts";
 import type { TlsIdentity } from "../../../../net/pki/identity.ts";
 import type { LayerSource } from "../../../../net/rpc/methods.ts";
 import { type RpcServer, startRpcServer } from "../../../../net/rpc/server.ts";
 import type { RpcHandlers } from "../../../../net/rpc/serving.ts";
+import { withTimeout } from "../../../../net/wait.ts";
 import { createEngine } from "../../../platform/engine/client.ts";
 import type { Logger } from "../../../platform/host/logger.ts";
 import { endpointsOf } from "./endpoints.ts";

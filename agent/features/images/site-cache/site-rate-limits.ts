@@ -5,7 +5,7 @@
  */
 import { ClusterError } from "../../../../core/errors.ts";
 import type { RegistryPause } from "../../../../net/rpc/methods.ts";
-import { withTimeout } from "../../../../net/rpc/timeout.ts";
+import { withTimeout } from "../../../../net/wait.ts";
 import type { SiteHost, SitePeers } from "./site-peers.ts";
 
 const REPLICAS = 2;

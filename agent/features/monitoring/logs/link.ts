@@ -6,14 +6,14 @@ import type { Socket } from "node:net";
 import { ClusterError } from "../../../../core/errors.ts";
 import type { NodeId } from "../../../../core/ids.ts";
 import type { LogOpen } from "../../../../net/rpc/methods.ts";
+import { waitUntil } from "../../../../net/wait.ts";
 import { isNodeOffline } from "../../../platform/streams/streams.ts";
 import { createRelayClient, noLeader, type RelayClientDeps } from "./legacy-relay.ts";
 import { requestLogs } from "./protocol.ts";
 import { deferredStream, type LogOpener } from "./stream.ts";
 
 /** How long a request waits for a leader. An election normally takes less than half of this. */
-const LEADER_TIMEOUT_MS = 5_000;
-const LEADER_POLL_MS = 200;
+const LEADER_WAIT = { periodMs: 200, timeoutMs: 5_000 };
 
 /** Opens the log streams of one request. */
 export type LogLink = {
@@ -34,11 +34,7 @@ export type LogLinkDeps = RelayClientDeps & {
  * @throws {ClusterError} with code `unavailable` if no leader is elected in time.
  */
 export async function openLogLink(deps: LogLinkDeps): Promise<LogLink> {
-  const deadlineMs = performance.now() + LEADER_TIMEOUT_MS;
-  while (!deps.leader()) {
-    if (performance.now() >= deadlineMs) throw noLeader();
-    await Bun.sleep(LEADER_POLL_MS);
-  }
+  if (!(await waitUntil(LEADER_WAIT, () => deps.leader()))) throw noLeader();
   const relay = createRelayClient(deps);
   const connect = async ({ nodeId, user }: LogOpen): Promise<LogOpener> => {
     try {

@@ -2,6 +2,7 @@
 import { z } from "zod";
 import { ClusterError } from "../../../../core/errors.ts";
 import { parseJson } from "../../../../core/parse-json.ts";
+import { waitUntil } from "../../../../net/wait.ts";
 import { createEngine } from "../../../platform/engine/client.ts";
 import { engineRejected } from "../../../platform/engine/errors.ts";
 import { checkShape } from "../../../platform/host/shape.ts";
@@ -139,10 +140,9 @@ export async function startJobContainer(
 async function removeContainer(socketPath: string, ref: string): Promise<void> {
   const path = `/containers/${ref}`;
   await callEngine(socketPath, "DELETE", `${path}?force=1&v=1`, { allowed: [404, 409] });
-  for (let waitedMs = 0; waitedMs < CALL_TIMEOUT_MS; waitedMs += EXIT_POLL_MS) {
-    if (!(await callEngine(socketPath, "GET", `${path}/json`, { allowed: [404] }))) return;
-    await Bun.sleep(EXIT_POLL_MS);
-  }
+  const isGone = async () =>
+    !(await callEngine(socketPath, "GET", `${path}/json`, { allowed: [404] }));
+  if (await waitUntil({ periodMs: EXIT_POLL_MS, timeoutMs: CALL_TIMEOUT_MS }, isGone)) return;
   throw new ClusterError("docker", `the Docker Engine did not remove container ${ref}`);
 }
 

@@ -1,0 +1,42 @@
+/** Waiting with a deadline. */
+
+export type Wait = {
+  periodMs: number;
+  /** Counted from the call. A read in progress is not interrupted. */
+  timeoutMs: number;
+  /** Once it has aborted, the wait rejects with its reason instead of reading again. */
+  signal?: AbortSignal;
+};
+
+/**
+ * Calls `read` at once, and again after each period, until `isDone` accepts the value or the time is up. Returns the
+ * last value in both cases, so that the caller can say what is still missing. An error of `read` ends the wait.
+ */
+export async function waitUntil<T>(
+  { periodMs, timeoutMs, signal }: Wait,
+  read: () => T | Promise<T>,
+  isDone: (value: T) => boolean = Boolean,
+): Promise<T> {
+  const deadlineMs = performance.now() + timeoutMs;
+  for (;;) {
+    const value = await read();
+    if (isDone(value) || performance.now() >= deadlineMs) return value;
+    await Bun.sleep(periodMs);
+    signal?.throwIfAborted();
+  }
+}
+
+/** Awaits `work`, but rejects with `createError()` if that takes longer than `ms`. */
+export async function withTimeout<T>(
+  work: Promise<T>,
+  ms: number,
+  createError: () => Error,
+): Promise<T> {
+  const timeout = Promise.withResolvers<never>();
+  const timer = setTimeout(() => timeout.reject(createError()), ms);
+  try {
+    return await Promise.race([work, timeout.promise]);
+  } finally {
+    clearTimeout(timer);
+  }
+}
