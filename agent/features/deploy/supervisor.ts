@@ -1,4 +1,5 @@
 /** Runs a watch for each stack with a supervised revision while this manager is the leader. See DESIGN.md. */
+import { backOffMs } from "../../../core/back-off.ts";
 import { ClusterError, reasonOf } from "../../../core/errors.ts";
 import { STACK_LABEL, type Stack } from "../../../core/objects/stack.ts";
 import type { Change } from "../../../core/store/action.ts";
@@ -57,7 +58,7 @@ export function startSupervisor({ manager, tools, log }: SupervisorDeps): Superv
     schedule(0);
   };
   const backOff = (entry: Entry, error: unknown) => {
-    const delayMs = Math.min(RETRY_DELAY_MS.first * 2 ** entry.failedAttempts, RETRY_DELAY_MS.max);
+    const delayMs = backOffMs(entry.failedAttempts, RETRY_DELAY_MS.first, RETRY_DELAY_MS.max);
     entry.failedAttempts += 1;
     entry.notBeforeMs = performance.now() + delayMs;
     const level = error instanceof ClusterError && delayMs < RETRY_DELAY_MS.max ? "debug" : "error";

@@ -1,5 +1,6 @@
 /** Serves one destination, with one request at a time. There is no queue: each attempt is planned from the ledger. */
 import { createHash } from "node:crypto";
+import { backOffMs } from "../../../../core/back-off.ts";
 import type { Destination, Ledger, NotifiedAlert } from "../../../../core/objects/notification.ts";
 import type { Logger } from "../../../platform/host/logger.ts";
 import { deliver, type DeliveryDeps } from "./deliver.ts";
@@ -126,7 +127,7 @@ export function createSender(deps: SenderDeps): Sender {
         ({ sealedEndpoint } = destination);
         const { type, settings } = destination;
         const intervalMs = (settings.intervalSeconds ?? Number.POSITIVE_INFINITY) * 1_000;
-        const retryMs = Math.min(POLL_MS * 2 ** (failureCount - 1), RETRY_MS_MAX, intervalMs);
+        const retryMs = Math.min(backOffMs(failureCount - 1, POLL_MS, RETRY_MS_MAX), intervalMs);
         if (hasPassed(last.failureMs, retryMs)) {
           if (type === "alertmanager") await repeat(destination, situation, others);
           if (type === "heartbeat") await beat(destination, situation, intervalMs);
