@@ -1,30 +1,53 @@
 /** Decides which images the cluster may still need. No I/O. */
 import { DEFAULT_RESTIC_IMAGE, readBackupPolicy } from "../../../core/objects/backup-labels.ts";
+import { engineNameOf, parseClusterReference } from "../../../core/objects/image.ts";
 import { retainedSpecsOf, type ServiceSpec } from "../../../core/objects/service.ts";
+import { isTaskDead } from "../../../core/objects/task.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import type { LocalImage } from "../../../net/rpc/image-schemas.ts";
 import { parseImageName } from "./image-name.ts";
-import { engineNameOf } from "../../../core/objects/image.ts";
 
-/** Returns the image references of all services and backups, and of every spec that a rollback can restore. */
-export function neededReferences(view: ClusterView): Set<string> {
-  const revisions = view.stacks().flatMap((stack) => stack.revisions);
-  const specs: ServiceSpec[] = [
-    ...view.services().flatMap(retainedSpecsOf),
-    ...revisions.flatMap(({ model }) => model.services),
-  ];
-  return new Set([
-    ...specs.map(({ TaskTemplate }) => TaskTemplate.ContainerSpec.Image),
-    ...revisions.flatMap(({ images }) => Object.values(images)),
-    ...specs.flatMap(backupImageOf),
-    view.cluster()?.backup?.image ?? DEFAULT_RESTIC_IMAGE,
-    DEFAULT_RESTIC_IMAGE,
-  ]);
+/**
+ * Lists the image references of all services, tasks and backups, and of every spec that a rollback can restore. Each
+ * comes with a name for what needs it.
+ */
+function* imageUses(view: ClusterView): Generator<[reference: string, user: string]> {
+  for (const service of view.services()) {
+    const user = `service ${service.spec.Name}`;
+    for (const image of retainedSpecsOf(service).flatMap(imagesOf)) yield [image, user];
+    // An interrupted update can leave tasks whose spec the service no longer has.
+    for (const { spec, status } of view.tasksByService(service.id)) {
+      if (!isTaskDead(status.state)) yield [spec.ContainerSpec.Image, user];
+    }
+  }
+  for (const { spec, revisions } of view.stacks()) {
+    for (const { number, images, model } of revisions) {
+      for (const image of [...Object.values(images), ...model.services.flatMap(imagesOf)]) {
+        yield [image, `revision ${number} of stack ${spec.Name}`];
+      }
+    }
+  }
+  yield [view.cluster()?.backup?.image ?? DEFAULT_RESTIC_IMAGE, "the cluster backup"];
+  yield [DEFAULT_RESTIC_IMAGE, "backups"];
 }
 
-function backupImageOf({ Labels }: ServiceSpec): string[] {
+function imagesOf({ TaskTemplate, Labels }: ServiceSpec): string[] {
   const policy = readBackupPolicy(Labels);
-  return typeof policy === "object" ? [policy.image] : [];
+  return [TaskTemplate.ContainerSpec.Image, ...(typeof policy === "object" ? [policy.image] : [])];
+}
+
+export function neededReferences(view: ClusterView): Set<string> {
+  return new Set(Array.from(imageUses(view), ([reference]) => reference));
+}
+
+/** Returns what needs each of the images that the cluster stores, by image ID. */
+export function usersOf(view: ClusterView): Map<string, Set<string>> {
+  const users = new Map<string, Set<string>>();
+  for (const [reference, user] of imageUses(view)) {
+    const id = parseClusterReference(reference)?.id;
+    if (id !== undefined) users.set(id, (users.get(id) ?? new Set<string>()).add(user));
+  }
+  return users;
 }
 
 /** Returns a function that reports whether one of the references may denote the image. */

@@ -1,42 +1,14 @@
 /** Decides which images and blobs the cluster still needs, and where they should be stored. No I/O. */
 import type { NodeId, UnixMs } from "../../../core/ids.ts";
-import { blobsOf, type ClusterImage, parseClusterReference } from "../../../core/objects/image.ts";
+import { blobsOf, type ClusterImage } from "../../../core/objects/image.ts";
 import { hasLeft, type NodeObject } from "../../../core/objects/node.ts";
-import { retainedSpecsOf } from "../../../core/objects/service.ts";
-import { isTaskDead } from "../../../core/objects/task.ts";
 import { DEPLOYMENTS_LEVEL, nodeLevel } from "../../../core/store/levels.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
+import { usersOf } from "./needed-images.ts";
 
 export const COPIES = 2;
 /** An image that nothing needs is kept this long after its last use, which covers the time between push and deploy. */
 export const UNUSED_KEPT_MS = 3_600_000;
-
-/** Returns the services and stack revisions that need each image, by image ID. */
-export function usersOf(view: ClusterView): Map<string, Set<string>> {
-  const users = new Map<string, Set<string>>();
-  const add = (reference: string, user: string) => {
-    const id = parseClusterReference(reference)?.id;
-    if (id !== undefined) users.set(id, (users.get(id) ?? new Set<string>()).add(user));
-  };
-  for (const service of view.services()) {
-    const user = `service ${service.spec.Name}`;
-    for (const { TaskTemplate } of retainedSpecsOf(service))
-      add(TaskTemplate.ContainerSpec.Image, user);
-    // An interrupted update can leave tasks whose spec the service no longer has.
-    for (const { spec, status } of view.tasksByService(service.id)) {
-      if (!isTaskDead(status.state)) add(spec.ContainerSpec.Image, user);
-    }
-  }
-  for (const { spec, revisions } of view.stacks()) {
-    for (const { number, images, model } of revisions) {
-      const written = model.services.map(({ TaskTemplate }) => TaskTemplate.ContainerSpec.Image);
-      for (const reference of [...Object.values(images), ...written]) {
-        add(reference, `revision ${number} of stack ${spec.Name}`);
-      }
-    }
-  }
-  return users;
-}
 
 export function expiredImages(view: ClusterView, nowMs: UnixMs): ClusterImage[] {
   const candidates = view

@@ -14,7 +14,8 @@ import {
   stackName,
 } from "../../../features/images/store/protocol.ts";
 import { untagAction } from "../../../features/images/store/receive.ts";
-import { isAvailable, usersOf } from "../../../specs/images/retention.ts";
+import { usersOf } from "../../../specs/images/needed-images.ts";
+import { isAvailable } from "../../../specs/images/retention.ts";
 import { checkShape } from "../../../platform/host/shape.ts";
 import { parseBody } from "../../../specs/request/body.ts";
 import { authorizeActions } from "../../../specs/policy/write-policy.ts";
