@@ -7,6 +7,7 @@ import { z } from "zod";
 import { ClusterError } from "../../../core/errors.ts";
 import type { QueryParams, QueryResult } from "../../../net/rpc/node-queries.ts";
 import { type Engine, inspectIfPresent } from "../../platform/engine/client.ts";
+import { createDemultiplexer, STDOUT } from "../../platform/engine/frames.ts";
 import { checkShape } from "../../platform/host/shape.ts";
 import { READER_LABEL } from "../../specs/policy/import-labels.ts";
 
@@ -16,8 +17,6 @@ const PROGRAM_DIRECTORIES = ["/usr", "/bin", "/lib", "/lib64"];
 const EMPTY_ARCHIVE = "\0".repeat(1_024);
 /** Printed after a successful `cat`, so that a truncated stream is never mistaken for the secret. */
 const TRAILER = "end of the secret";
-const FRAME_HEAD_BYTES = 8;
-const STDOUT = 1;
 
 const idSchema = z.object({ Id: z.string() });
 const containerSchema = z.object({
@@ -71,10 +70,8 @@ async function readSecret(
 export function secretOf(stream: Buffer): Buffer {
   const stdout: Buffer[] = [];
   const stderr: Buffer[] = [];
-  for (let at = 0; at + FRAME_HEAD_BYTES <= stream.length; ) {
-    const end = at + FRAME_HEAD_BYTES + stream.readUInt32BE(at + 4);
-    (stream[at] === STDOUT ? stdout : stderr).push(stream.subarray(at + FRAME_HEAD_BYTES, end));
-    at = end;
+  for (const part of createDemultiplexer()(stream)) {
+    (part.stream === STDOUT ? stdout : stderr).push(part.payload);
   }
   const output = Buffer.concat(stdout);
   if (output.subarray(-TRAILER.length).toString() === TRAILER) {

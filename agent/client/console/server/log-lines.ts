@@ -1,10 +1,9 @@
 /** Converts Docker log streams to plain text lines for display, removing terminal escape sequences. */
+import { createLogFrameReader, STDERR, SYSTEM_ERROR } from "../../../platform/engine/frames.ts";
 import { plainLine } from "../../../platform/host/plain-text.ts";
 import { incompleteText } from "../../../features/monitoring/logs/render.ts";
 import type { LogLine } from "../messages/logs.ts";
 
-const FRAME_HEAD_BYTES = 8;
-const STDERR = 2;
 /** Longer lines are truncated for display. */
 const LINE_LENGTH_MAX = 10_000;
 const TASK_KEY = "com.docker.swarm.task.id=";
@@ -19,43 +18,30 @@ const ESCAPES =
 
 /**
  * Parses a log that was requested with timestamps and details. Output of containers without a TTY is multiplexed in
- * frames (moby pkg/stdcopy). Older API versions do not announce the format, so it is detected from the bytes.
+ * frames. Older API versions do not announce the format, so it is detected from the first byte.
  */
 export async function* logLines(body: AsyncIterable<Uint8Array>): AsyncGenerator<LogLine[]> {
-  let buffered: Buffer = Buffer.alloc(0);
+  const readFrames = createLogFrameReader(Number.POSITIVE_INFINITY);
+  const decoder = new TextDecoder();
+  let firstByte: number | undefined;
+  let unfinished = "";
   for await (const bytes of body) {
-    buffered = Buffer.concat([buffered, bytes]);
+    firstByte ??= bytes[0];
     const lines: LogLine[] = [];
-    for (;;) {
-      const chunk = nextChunk(buffered);
-      if (!chunk) break;
-      buffered = buffered.subarray(chunk.end);
-      const text = chunk.bytes.toString().replace(/\n$/, "");
-      for (const line of text.split("\n")) lines.push(parseLine(line, chunk.isError));
+    if ((firstByte ?? 0) <= SYSTEM_ERROR) {
+      for (const { stream, payload } of readFrames(bytes)) {
+        const text = payload.toString().replace(/\n$/, "");
+        for (const line of text.split("\n")) lines.push(parseLine(line, stream >= STDERR));
+      }
+    } else {
+      const texts = decoder.decode(bytes, { stream: true }).split("\n");
+      texts[0] = unfinished + texts[0];
+      unfinished = texts.pop() ?? "";
+      for (const line of texts) lines.push(parseLine(line, false));
     }
     if (lines.length > 0) yield lines;
   }
-  if (buffered.length > 0) yield [parseLine(buffered.toString(), false)];
-}
-
-/**
- * Returns the next frame of a multiplexed log, or the next line of a raw log. Returns undefined if more bytes are
- * needed.
- */
-function nextChunk(buffered: Buffer): { bytes: Buffer; end: number; isError: boolean } | undefined {
-  const isFrame =
-    buffered.length >= FRAME_HEAD_BYTES &&
-    (buffered[0] ?? 0) <= 3 &&
-    buffered[1] === 0 &&
-    buffered[2] === 0;
-  const start = isFrame ? FRAME_HEAD_BYTES : 0;
-  const end = isFrame ? start + buffered.readUInt32BE(4) : buffered.indexOf("\n") + 1;
-  if (end === 0 || buffered.length < end) return undefined;
-  return {
-    bytes: buffered.subarray(start, end),
-    end,
-    isError: isFrame && (buffered[0] ?? 0) >= STDERR,
-  };
+  if (unfinished !== "") yield [parseLine(unfinished, false)];
 }
 
 /** Parses a line of the form `2026-12-23T12:00:00.1Z com.docker…=…,… text`. */

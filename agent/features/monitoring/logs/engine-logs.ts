@@ -2,6 +2,7 @@
 import { z } from "zod";
 import { ClusterError } from "../../../../core/errors.ts";
 import type { LogTask } from "../../../../net/rpc/methods.ts";
+import { createLogFrameReader, SYSTEM_ERROR } from "../../../platform/engine/frames.ts";
 import { openEngineStream } from "../../../platform/engine/stream.ts";
 import { CHUNK_BYTES, createLineJoiner, prefixOf } from "./long-lines.ts";
 import { type LogRecord, RECORD_BYTES_MAX, TIME_LENGTH, utcTime } from "./record.ts";
@@ -10,7 +11,6 @@ import { type LogRecord, RECORD_BYTES_MAX, TIME_LENGTH, utcTime } from "./record
 const HEAD_TIMEOUT_MS = 30_000;
 /** Without `follow`, reading a log fails if the engine sends nothing for this long. */
 const IDLE_TIMEOUT_MS = 30_000;
-const FRAME_HEAD_BYTES = 8;
 const LF = 0x0a;
 const SPACE = 0x20;
 
@@ -94,33 +94,16 @@ async function readProblem(stream: { read(): Promise<Uint8Array | undefined> }):
 /** Takes the next chunk of the stream, or undefined at its end, and returns the records that are now complete. */
 export type Splitter = (bytes: Uint8Array | undefined) => LogRecord[];
 
-/** Splits the engine's multiplexed stream: an 8-byte header (stream, 0, 0, 0, length), then `<time> <line>`. */
+/** Splits the engine's multiplexed stream, in which each frame holds `<time> <line>`. */
 export function createFrameSplitter(number: number): Splitter {
-  let held: Buffer = Buffer.alloc(0);
+  const read = createLogFrameReader(RECORD_BYTES_MAX);
   return (piece) => {
-    // Drop an incomplete last frame, which a crashing engine can leave.
-    if (!piece) return [];
-    held = held.length === 0 ? Buffer.from(piece) : Buffer.concat([held, piece]);
     const records: LogRecord[] = [];
-    let at = 0;
-    while (held.length - at >= FRAME_HEAD_BYTES) {
-      const size = held.readUInt32BE(at + 4);
-      const stream = held.readUInt8(at);
-      if (stream > 3 || size > RECORD_BYTES_MAX) {
-        throw new ClusterError(
-          "docker",
-          `The Docker Engine sent an invalid log frame of ${size} bytes`,
-        );
-      }
-      const end = at + FRAME_HEAD_BYTES + size;
-      if (end > held.length) break;
-      const payload = held.subarray(at + FRAME_HEAD_BYTES, end);
-      // Stream 3 carries the engine's own error message, which has no timestamp and is not a line of the task.
-      if (stream === 3) throw new ClusterError("docker", payload.toString().trim());
-      if (size > 0) records.push({ stream, task: number, payload: inUtc(payload) });
-      at = end;
+    for (const { stream, payload } of piece ? read(piece) : []) {
+      // The engine's own error message has no timestamp and is not a line of the task.
+      if (stream === SYSTEM_ERROR) throw new ClusterError("docker", payload.toString().trim());
+      if (payload.length > 0) records.push({ stream, task: number, payload: inUtc(payload) });
     }
-    held = held.subarray(at);
     return records;
   };
 }

@@ -2,6 +2,7 @@
  * Renders log records in the format of the Docker API.
  * Source: moby api/server/httputils/write_log_stream.go, daemon/cluster/services.go (ServiceLogs).
  */
+import { STDERR, SYSTEM_ERROR } from "../../../platform/engine/frames.ts";
 import { RECORD_HEAD_BYTES, type LogRecord, TIME_LENGTH } from "./record.ts";
 
 /** The task, service and node that a line is from. */
@@ -23,11 +24,6 @@ export type RenderOptions = {
 const NODE_KEY = "com.docker.swarm.node.id";
 const SERVICE_KEY = "com.docker.swarm.service.id";
 const TASK_KEY = "com.docker.swarm.task.id";
-const STDERR = 2;
-/**
- * The stream type that Docker uses for server errors. A client exits and shows the frame's text as the error message.
- */
-const SYSTEM_ERROR = 3;
 const SPACE = 0x20;
 const Z = 0x5a;
 const NOTHING = Buffer.alloc(0);

@@ -1,6 +1,7 @@
 /** Collects the logs of a stack's services in one request, as records that name their task and node. */
 import { shownSlot } from "../../../../core/objects/task.ts";
 import { hostnameOf } from "../../../../core/scheduler/home.ts";
+import { STDERR } from "../../../platform/engine/frames.ts";
 import { createRecent } from "../../../platform/host/recent.ts";
 import { collectLogs, type LogCollection, type LogDeps, type LogRequest } from "./collect.ts";
 import { recordTime, TIME_LENGTH } from "./record.ts";
@@ -8,7 +9,6 @@ import type { LogItem, LogTaskRef } from "./render.ts";
 import { createResume } from "./resume.ts";
 
 const NAMES_MAX = 10_000;
-const STDERR = 2;
 
 type TaskNames = { Service: string; Task: string; TaskID: string; Node: string };
 export type StackLogLine = TaskNames & { Time: string; Stream: "stdout" | "stderr"; Text: string };

@@ -4,11 +4,9 @@ import { ClusterError } from "../../../../core/errors.ts";
 import { createHeadReader, parseResponseHead } from "../../../../net/http/framing.ts";
 import { apiPrefix } from "../../../platform/engine/api-version.ts";
 import { engineUnreachable } from "../../../platform/engine/errors.ts";
+import { createDemultiplexer, STDOUT } from "../../../platform/engine/frames.ts";
 
 const RESPONSE_TIMEOUT_MS = 30_000;
-/** A frame's header has the stream number in its first byte, and the payload's length in its last four. */
-const FRAME_HEAD_BYTES = 8;
-const STDOUT = 1;
 
 export type Output = {
   /** If this returns a promise, no more output is read until it resolves. */
@@ -55,27 +53,29 @@ export async function attach(
 
   const read = async () => {
     const headReader = createHeadReader();
-    const demultiplex = createDemultiplexer(output);
+    const demultiplex = createDemultiplexer();
     let isOpen = false;
-    for await (const bytes of socket as AsyncIterable<Buffer>) {
-      if (isOpen) {
-        await demultiplex(bytes);
-        continue;
+    for await (let bytes of socket as AsyncIterable<Buffer>) {
+      if (!isOpen) {
+        const found = headReader.push(bytes, 0);
+        if (!found.head) continue;
+        bytes = bytes.subarray(found.end);
+        const status = parseResponseHead(found.head, "POST")?.status;
+        if (status !== 101 && status !== 200) {
+          throw new ClusterError(
+            "docker",
+            `the Docker Engine returned status ${status}: ${bytes.toString().trim()}`,
+          );
+        }
+        isOpen = true;
+        clearTimeout(timer);
+        opened.resolve();
       }
-      const found = headReader.push(bytes, 0);
-      if (!found.head) continue;
-      const rest = bytes.subarray(found.end);
-      const status = parseResponseHead(found.head, "POST")?.status;
-      if (status !== 101 && status !== 200) {
-        throw new ClusterError(
-          "docker",
-          `the Docker Engine returned status ${status}: ${rest.toString().trim()}`,
-        );
+      for (const { stream, payload } of demultiplex(bytes)) {
+        if (payload.length === 0) continue;
+        if (stream === STDOUT) await output.onStdout(payload);
+        else output.onStderr(payload);
       }
-      isOpen = true;
-      clearTimeout(timer);
-      opened.resolve();
-      await demultiplex(rest);
     }
     if (!isOpen) throw new Error("the engine closed the connection");
     return true;
@@ -99,28 +99,5 @@ export async function attach(
     endInput: () => void socket.end(),
     ended: ended.then((isComplete) => closed.then(() => isComplete)),
     close: () => void socket.destroy(),
-  };
-}
-
-/** Returns a function that passes on the payloads of the stream's frames, without buffering them. */
-export function createDemultiplexer(output: Output): (bytes: Buffer) => Promise<void> {
-  const head = Buffer.alloc(FRAME_HEAD_BYTES);
-  let headBytes = 0;
-  let payloadBytes = 0;
-  return async (bytes) => {
-    for (let at = 0; at < bytes.length; ) {
-      if (payloadBytes === 0) {
-        const copied = bytes.copy(head, headBytes, at);
-        at += copied;
-        headBytes = (headBytes + copied) % FRAME_HEAD_BYTES;
-        if (headBytes === 0) payloadBytes = head.readUInt32BE(4);
-        continue;
-      }
-      const payload = bytes.subarray(at, at + payloadBytes);
-      at += payload.length;
-      payloadBytes -= payload.length;
-      if (head[0] === STDOUT) await output.onStdout(payload);
-      else output.onStderr(payload);
-    }
   };
 }

@@ -1,7 +1,6 @@
 /** The protocol between the leader and a node's jobs, and the handling of restic's input and output. */
 import { describe, expect, test } from "bun:test";
 import { resticEnv } from "../../../../../agent/features/volumes/backups/access.ts";
-import { createDemultiplexer } from "../../../../../agent/features/volumes/backups/attach.ts";
 import {
   runJobOn,
   type SendJob,
@@ -12,6 +11,7 @@ import {
   serviceTags,
   tagValue,
 } from "../../../../../agent/features/volumes/backups/snapshot-tags.ts";
+import { createDemultiplexer, STDOUT } from "../../../../../agent/platform/engine/frames.ts";
 import type { JobRequest, JobResult } from "../../../../../net/rpc/backup-schemas.ts";
 import { reasonOf } from "../../../../../core/errors.ts";
 
@@ -90,7 +90,7 @@ describe("jobs", () => {
   });
 });
 
-test("the engine's stream is split correctly wherever its chunks end", async () => {
+test("the engine's stream is split correctly wherever its chunks end", () => {
   const frame = (stream: number, text: string) =>
     Buffer.from([stream, 0, 0, 0, 0, 0, 0, text.length, ...Buffer.from(text)]);
   const bytes = Buffer.concat([
@@ -101,11 +101,12 @@ test("the engine's stream is split correctly wherever its chunks end", async () 
   ]);
   for (let size = 1; size <= bytes.length; size += 1) {
     const [stdout, stderr]: [Uint8Array[], Uint8Array[]] = [[], []];
-    const push = createDemultiplexer({
-      onStdout: (chunk) => void stdout.push(chunk),
-      onStderr: (chunk) => void stderr.push(chunk),
-    });
-    for (let at = 0; at < bytes.length; at += size) await push(bytes.subarray(at, at + size));
+    const push = createDemultiplexer();
+    for (let at = 0; at < bytes.length; at += size) {
+      for (const { stream, payload } of push(bytes.subarray(at, at + size))) {
+        (stream === STDOUT ? stdout : stderr).push(payload);
+      }
+    }
     expect([stdout, stderr].map((chunks) => Buffer.concat(chunks).toString())).toEqual([
       "first second",
       "error",
