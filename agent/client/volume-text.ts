@@ -1,6 +1,6 @@
 /** Describes volumes and operations, for the CLI and the web console. This file also runs in the browser. */
 import type { Retention } from "../../core/objects/backup.ts";
-import { sizeText } from "../../core/size-text.ts";
+import { sizeText } from "../../core/text.ts";
 import type { OperationInfo, VolumeInfo } from "../specs/volumes.ts";
 
 export function volumeSizeText({ SizeBytes, IsMeasuring }: VolumeInfo): string {

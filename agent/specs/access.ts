@@ -1,4 +1,5 @@
 /** The API roles. This file has no imports, because the web console also loads it. */
+import { nounFor } from "../../core/text.ts";
 
 /**
  * The internal names of the roles viewer, operator, deployer and admin. Each role includes the permissions of the roles
@@ -61,5 +62,5 @@ export function roleDeniedMessage(
 
 /** Returns the message for a request that affects objects outside the caller's stacks. */
 export function scopeDeniedMessage({ name, stacks = [] }: Caller, problem: string): string {
-  return `Permission denied: ${problem}. User "${name}" is limited to ${stacks.length === 1 ? "stack" : "stacks"} ${stacks.join(", ")}`;
+  return `Permission denied: ${problem}. User "${name}" is limited to ${nounFor(stacks.length, "stack")} ${stacks.join(", ")}`;
 }

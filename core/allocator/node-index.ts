@@ -17,6 +17,7 @@ import { assert } from "../assert.ts";
 import { formatIpv4, parseIpv4, parseIpv4Block } from "../ipv4.ts";
 import { UNMARKED_PEERS_LEVEL, clusterLevel, nodeLevel } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
+import { listText } from "../text.ts";
 
 /** The maximum number of hostnames listed in an error message about nodes that need an upgrade. */
 const NAMES_MAX = 5;
@@ -97,10 +98,8 @@ function chooseIndexes(view: ClusterView, nodes: readonly NodeObject[], count: n
 function whyNoUnmarkedIndexes(view: ClusterView, nodes: readonly NodeObject[]): string | undefined {
   const outdated = nodes.filter((node) => nodeLevel(node) < UNMARKED_PEERS_LEVEL && !hasLeft(node));
   if (outdated.length > 0) {
-    const names = outdated.slice(0, NAMES_MAX).map((node) => node.description?.Hostname ?? node.id);
-    const more =
-      outdated.length > names.length ? ` and ${outdated.length - names.length} more` : "";
-    return `the limit is ${MARKED_INDEX_MAX} while some nodes run an older shoal: install this version on ${names.join(", ")}${more}, or remove unused nodes`;
+    const names = outdated.map((node) => node.description?.Hostname ?? node.id);
+    return `the limit is ${MARKED_INDEX_MAX} while some nodes run an older shoal: install this version on ${listText(names, NAMES_MAX)}, or remove unused nodes`;
   }
   if (clusterLevel(view) >= UNMARKED_PEERS_LEVEL) return undefined;
   return `the cluster allows only ${MARKED_INDEX_MAX} until it enables the features of the new shoal version, which happens automatically now that all nodes are up to date: try again in a minute`;

@@ -11,6 +11,7 @@ import {
 } from "../objects/certificate.ts";
 import { PROXY_SERVICE_NAME } from "../objects/ingress.ts";
 import type { ClusterView } from "../store/view.ts";
+import { roughDuration } from "../text.ts";
 
 export type CertificateState = "valid" | "pending" | "failed" | "expired" | "none";
 
@@ -116,17 +117,4 @@ function failureText(
   return (mustWaitUntilMs ?? 0) <= nowMs
     ? `${next}; to retry now, run "shoal ingress cert renew ${host}"`
     : `${next}, because the CA has asked shoal to wait`;
-}
-
-const UNITS = [
-  ["day", 86_400_000],
-  ["hour", 3_600_000],
-  ["minute", 60_000],
-] as const;
-
-/** Formats a duration in one unit, such as `89 days` or `90 seconds`. */
-export function roughDuration(ms: number): string {
-  const [unit, unitMs] = UNITS.find(([, size]) => ms >= 2 * size) ?? ["second", 1_000];
-  const count = Math.max(1, Math.floor(ms / unitMs));
-  return `${count} ${unit}${count === 1 ? "" : "s"}`;
 }

@@ -9,6 +9,7 @@ import { desiredSlots } from "../placement/stateful.ts";
 import { buildTree, choose } from "../scheduler/spread.ts";
 import { hypotheticalTask } from "../scheduler/why.ts";
 import type { ClusterView } from "../store/view.ts";
+import { plural } from "../text.ts";
 
 export type ServiceSlot = { service: Service; slot: number };
 
@@ -18,14 +19,13 @@ const VETOES_MAX = 5;
 const NO_ROOM: Filter = {
   name: "copy",
   check: () => false,
-  explain: (count) =>
-    `${count === 1 ? "1 node has" : `${count} nodes have`} another volume of the same name`,
+  explain: (count) => `${plural(count, "node has", "nodes have")} another volume of the same name`,
 };
 const NOT_ELIGIBLE: Filter = {
   name: "eligible",
   check: () => false,
   explain: (count) =>
-    `${count === 1 ? "1 node is" : `${count} nodes are`} unavailable or excluded by constraints`,
+    `${plural(count, "node is", "nodes are")} unavailable or excluded by constraints`,
 };
 
 type Checks = {

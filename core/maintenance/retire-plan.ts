@@ -18,6 +18,7 @@ import { nameOf } from "../scheduler/home.ts";
 import { observeCapacity } from "../scheduler/reserved-capacity.ts";
 import { nodeLevel, VOLUMES_LEVEL } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
+import { plural } from "../text.ts";
 import type { RaftStatus } from "../threads/protocol.ts";
 import { placeTogether, type ServiceSlot } from "./place-together.ts";
 
@@ -244,6 +245,6 @@ function availabilityWarnings(view: ClusterView, groups: readonly Group[]): stri
       limit === undefined
         ? `the move stops another. To make it wait, set the label ${MAX_UNAVAILABLE_LABEL}`
         : `its move waits (${MAX_UNAVAILABLE_LABEL} is ${limit})`;
-    return `${service.spec.Name} has ${down.length} unavailable ${down.length === 1 ? "replica" : "replicas"}, and ${effect}`;
+    return `${service.spec.Name} has ${plural(down.length, "unavailable replica")}, and ${effect}`;
   });
 }

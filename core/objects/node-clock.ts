@@ -1,21 +1,15 @@
 /** Measures and describes the skew between a host's clock and the time on which the managers agree. */
+import { plural, TIME_UNITS } from "../text.ts";
 
 /** Clock skew smaller than this is ignored. */
 export const CLOCK_TOLERANCE_MS = 60_000;
-
-const UNITS = [
-  ["day", 86_400_000],
-  ["hour", 3_600_000],
-  ["minute", 60_000],
-] as const;
 
 /** Formats a skew, such as "2 days ahead" or "1 hour behind". Returns undefined if it is within the tolerance. */
 export function describeClockSkew(aheadMs: number): string | undefined {
   const skewMs = Math.abs(aheadMs);
   if (skewMs < CLOCK_TOLERANCE_MS) return undefined;
-  const [unit, unitMs] = UNITS.find(([, ms]) => skewMs >= ms * 0.99) ?? UNITS[2];
-  const count = Math.round(skewMs / unitMs);
-  return `${count} ${unit}${count === 1 ? "" : "s"} ${aheadMs > 0 ? "ahead" : "behind"}`;
+  const [unit, unitMs] = TIME_UNITS.find(([, ms]) => skewMs >= ms * 0.99) ?? TIME_UNITS[2];
+  return `${plural(Math.round(skewMs / unitMs), unit)} ${aheadMs > 0 ? "ahead" : "behind"}`;
 }
 
 /**

@@ -17,6 +17,7 @@ import { hypotheticalTask, moveVerdicts } from "../scheduler/why.ts";
 import type { Draft } from "../store/action.ts";
 import { nodeLevel, requireLevel, VOLUMES_LEVEL } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
+import { nounFor } from "../text.ts";
 import { nextTaskOf, volumesOf } from "../volumes/task-volumes.ts";
 import { type SlotWithData, usersOfVolumes, volumesMovingWith } from "./move-users.ts";
 
@@ -84,7 +85,7 @@ export function newVolumeMove(view: ClusterView, request: MoveRequest): Draft<"o
 
 /** Returns "volume a" or "volumes a, b". */
 export function describeVolumes(names: readonly string[]): string {
-  return `${names.length === 1 ? "volume" : "volumes"} ${names.join(", ")}`;
+  return `${nounFor(names.length, "volume")} ${names.join(", ")}`;
 }
 
 /**

@@ -42,15 +42,3 @@ export function progressDeadlineMs(spec: ServiceSpec): number {
     PROGRESS_DEADLINE_DEFAULT_MS + ((Healthcheck?.StartPeriod ?? 0) + StopGracePeriod) / NS_PER_MS
   );
 }
-
-/** Formats a duration in Go's style, omitting zero parts: `10m`, `1h30m`, `1m30s`. */
-export function showDuration(ms: number): string {
-  if (ms < 1_000) return `${Math.round(ms)}ms`;
-  const seconds = Math.round(ms / 1_000);
-  const parts = [
-    [Math.floor(seconds / 3_600), "h"],
-    [Math.floor(seconds / 60) % 60, "m"],
-    [seconds % 60, "s"],
-  ] as const;
-  return parts.map(([amount, unit]) => (amount === 0 ? "" : `${amount}${unit}`)).join("");
-}

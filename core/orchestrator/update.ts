@@ -45,6 +45,7 @@ import {
   slotObstacle,
   takeSlot,
 } from "../placement/availability.ts";
+import { showDuration } from "../text.ts";
 import { canaryMessage, isCanaryWaiting } from "./canary.ts";
 import {
   newTaskLimit,
@@ -55,7 +56,7 @@ import {
   updateTask,
   wakeAt,
 } from "../placement/plan-draft.ts";
-import { progressDeadlineMs, showDuration } from "./progress-deadline.ts";
+import { progressDeadlineMs } from "./progress-deadline.ts";
 import { isStopped, type Moves } from "./restart.ts";
 import { countsAsAttempt, exitedOnItsOwn } from "../placement/may-restart.ts";
 import {

@@ -11,6 +11,7 @@ import { isSlotStopped } from "../objects/stateful.ts";
 import { isTaskAlive, type Task } from "../objects/task.ts";
 import { volumeId } from "../objects/volume.ts";
 import type { ClusterView } from "../store/view.ts";
+import { plural } from "../text.ts";
 import { volumesOf } from "../volumes/task-volumes.ts";
 import { movesBeforeShutdown } from "./host-shutdown.ts";
 import { desiredSlots } from "./stateful.ts";
@@ -107,7 +108,7 @@ export function describeWait(
   const more = slots.length > names.length ? ` and ${slots.length - names.length} more` : "";
   const rule =
     maxUnavailableOf(service.spec.Labels) === undefined
-      ? `a stateful update allows ${limit} unavailable ${limit === 1 ? "replica" : "replicas"}; the label ${MAX_UNAVAILABLE_LABEL} sets another limit`
+      ? `a stateful update allows ${plural(limit, "unavailable replica")}; the label ${MAX_UNAVAILABLE_LABEL} sets another limit`
       : `${MAX_UNAVAILABLE_LABEL} is ${limit}`;
   return `waiting for ${names.join(", ")}${more} to become available, because ${rule}`;
 }

@@ -8,6 +8,7 @@ import { isEncrypted } from "../objects/network.ts";
 import type { NodeObject } from "../objects/node.ts";
 import { logDriverOf, type Task } from "../objects/task.ts";
 import type { ClusterView } from "../store/view.ts";
+import { plural } from "../text.ts";
 import { architectureOf, type Constraint, readConstraints, satisfiesAll } from "./constraint.ts";
 import { type Amounts, hostPortsOf, type NodeInfo, reservationsOf } from "./node-info.ts";
 import { type VolumeObstacle, volumeObstacles } from "./volume-obstacles.ts";
@@ -73,10 +74,7 @@ export const FILTERS: readonly Filter[] = [
     name: "ready",
     check: (_requirements, { node }) =>
       node.status.state === "ready" && node.spec.Availability === "active",
-    explain: (count) =>
-      count === 1
-        ? "1 node not available for new tasks"
-        : `${count} nodes not available for new tasks`,
+    explain: (count) => `${plural(count, "node")} not available for new tasks`,
   },
   {
     name: "resources",
@@ -84,7 +82,7 @@ export const FILTERS: readonly Filter[] = [
       for (const [kind, amount] of reservations) if ((free.get(kind) ?? 0) < amount) return false;
       return true;
     },
-    explain: (count) => `insufficient resources on ${nodes(count)}`,
+    explain: (count) => `insufficient resources on ${plural(count, "node")}`,
   },
   {
     name: "plugin",
@@ -98,40 +96,40 @@ export const FILTERS: readonly Filter[] = [
         ),
       );
     },
-    explain: (count) => `missing plugin on ${nodes(count)}`,
+    explain: (count) => `missing plugin on ${plural(count, "node")}`,
   },
   {
     name: "encryption",
     check: ({ isEncrypted }, { node }) => !isEncrypted || whyCannotEncrypt(node) === undefined,
     explain: (count) =>
-      `${count === 1 ? "1 node" : `${count} nodes`} cannot encrypt (kernel lacks ESP: load module esp4)`,
+      `${plural(count, "node")} cannot encrypt (kernel lacks ESP: load module esp4)`,
   },
   {
     name: "constraint",
     check: ({ constraints }, { node }) =>
       constraints !== undefined && satisfiesAll(constraints, node),
-    explain: (count) => `scheduling constraints not satisfied on ${nodes(count)}`,
+    explain: (count) => `scheduling constraints not satisfied on ${plural(count, "node")}`,
   },
   {
     name: "platform",
     check: ({ platforms, image }, { node }) =>
       supportsPlatform(platforms, node) && imageObstacle(image, node) !== "architecture",
-    explain: (count) => `unsupported platform on ${nodes(count)}`,
+    explain: (count) => `unsupported platform on ${plural(count, "node")}`,
   },
   {
     name: "version",
     check: ({ image }, { node }) => imageObstacle(image, node) !== "version",
-    explain: (count) => `shoal is too old for cluster images on ${nodes(count)}`,
+    explain: (count) => `shoal is too old for cluster images on ${plural(count, "node")}`,
   },
   {
     name: "ingress",
     check: ({ isProxy }, { node }) => !isProxy || nodeLevel(node) >= INGRESS_LEVEL,
-    explain: (count) => `shoal is too old for HTTP ingress on ${nodes(count)}`,
+    explain: (count) => `shoal is too old for HTTP ingress on ${plural(count, "node")}`,
   },
   {
     name: "host-port",
     check: ({ hostPorts }, info) => !hostPorts.some((port) => info.hostPorts.has(port)),
-    explain: (count) => `host-mode port already in use on ${nodes(count)}`,
+    explain: (count) => `host-mode port already in use on ${plural(count, "node")}`,
   },
   {
     name: "max-replicas",
@@ -143,7 +141,7 @@ export const FILTERS: readonly Filter[] = [
   {
     name: "volume",
     check: ({ volumeObstacle }, { node }) => volumeObstacle?.(node) === undefined,
-    explain: (count) => `volume is stale or locked on ${nodes(count)}`,
+    explain: (count) => `volume is stale or locked on ${plural(count, "node")}`,
   },
 ];
 
@@ -185,10 +183,6 @@ export function supportsPlatform(platforms: readonly Platform[], node: NodeObjec
         architectureOf(Architecture) === architectureOf(nodePlatform.Architecture)) &&
       (OS === "" || OS.toLowerCase() === nodePlatform.OS.toLowerCase()),
   );
-}
-
-function nodes(count: number): string {
-  return count === 1 ? "1 node" : `${count} nodes`;
 }
 
 /** Returns the log, volume and network drivers that the task needs and that a node might lack. */

@@ -6,6 +6,7 @@
 import { unreachable } from "../assert.ts";
 import type { ErrorCode } from "../errors.ts";
 import { isTaskDead, TASK_STATE_ORDER, type Task, type TaskStatus } from "../objects/task.ts";
+import { nounFor } from "../text.ts";
 import type { TableName, Tables } from "./action.ts";
 import { cidrsOverlap } from "../ipv4.ts";
 import { cidrs6Overlap } from "./cidr6.ts";
@@ -285,7 +286,7 @@ export function refuseRemoval(rows: RowStore, table: TableName, id: string): Ref
       });
       if (users.length === 0) return undefined;
       const name = rows.get(table, id)?.spec.Name ?? id;
-      const services = users.length === 1 ? "service" : "services";
+      const services = nounFor(users.length, "service");
       return {
         code: "in-use",
         message: `${table} '${name}' is in use by the following ${services}: ${users.sort().join(", ")}`,

@@ -10,6 +10,7 @@ import {
   PROXY_SERVICE_NAME,
   type ProxyCertificate,
 } from "../../core/objects/ingress.ts";
+import { listText } from "../../core/text.ts";
 import { createCertificates } from "./certificates.ts";
 import { changesFor } from "./changes.ts";
 import { createProxyFiles } from "./files.ts";
@@ -374,7 +375,5 @@ function errorsIn(output: string): string {
 }
 
 function summarize(problems: readonly string[]): string {
-  const more = problems.length - PROBLEMS_SHOWN_MAX;
-  const shown = problems.slice(0, PROBLEMS_SHOWN_MAX);
-  return [...shown, ...(more > 0 ? [`and ${more} more`] : [])].join("; ");
+  return listText(problems, PROBLEMS_SHOWN_MAX, "; ", "; ");
 }

@@ -1,5 +1,6 @@
 /** Builds the images of a Compose project and stores them in the cluster (DESIGN.md). */
 import { ClusterError } from "../../../core/errors.ts";
+import { plural } from "../../../core/text.ts";
 import type { BuildSpec } from "../../specs/stacks/compose/build-spec.ts";
 import type { ApiClient } from "../api-client.ts";
 import type { Progress } from "../progress.ts";
@@ -101,9 +102,7 @@ async function withNode(api: ApiClient, jobs: Job[], { stack }: BuildOptions): P
     const { Reference, LayersSent } = await reportFailure(job, () =>
       buildOnNode(api, { ...build, stack, output: job.output }),
     );
-    job.output.status(
-      `built on the cluster, ${LayersSent} new ${LayersSent === 1 ? "layer" : "layers"}`,
-    );
+    job.output.status(`built on the cluster, ${plural(LayersSent, "new layer")}`);
     references.push(...referencesOf(job, Reference));
   }
   return references;

@@ -2,7 +2,7 @@
 import { existsSync } from "node:fs";
 import { join, resolve } from "node:path";
 import { ClusterError, reasonOf } from "../../../core/errors.ts";
-import { sizeText } from "../../../core/size-text.ts";
+import { sizeText } from "../../../core/text.ts";
 import {
   imagesOf,
   NEEDS_BUILDKIT,

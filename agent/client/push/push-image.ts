@@ -3,7 +3,7 @@ import { text } from "node:stream/consumers";
 import { z } from "zod";
 import { ClusterError } from "../../../core/errors.ts";
 import { parseJson } from "../../../core/parse-json.ts";
-import { sizeText } from "../../../core/size-text.ts";
+import { plural, sizeText } from "../../../core/text.ts";
 import { encodeChunk } from "../../features/images/store/chunks.ts";
 import { requireTag } from "../../features/images/store/names.ts";
 import { blobDigest, type PushResponse } from "../../features/images/store/protocol.ts";
@@ -55,7 +55,7 @@ export async function pushImage(
     onProgress: show,
   });
   const { layersSent, bytesSent, warnings } = result;
-  const layers = `${layersSent} ${layersSent === 1 ? "layer" : "layers"}`;
+  const layers = plural(layersSent, "layer");
   show(
     layersSent === 0 ? "the cluster has all layers" : `pushed ${layers} (${sizeText(bytesSent)})`,
   );

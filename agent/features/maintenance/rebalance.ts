@@ -9,7 +9,7 @@ import {
 } from "../../../core/maintenance/rebalance-plan.ts";
 import type { RebalanceDetails } from "../../../core/objects/maintenance.ts";
 import { isTaskDead, isUnschedulable, type Task } from "../../../core/objects/task.ts";
-import { progressDeadlineMs, showDuration } from "../../../core/orchestrator/progress-deadline.ts";
+import { progressDeadlineMs } from "../../../core/orchestrator/progress-deadline.ts";
 import { newRelocation } from "../../../core/orchestrator/relocation.ts";
 import { failedFilter, requirementsOf } from "../../../core/placement/filters.ts";
 import { occupy } from "../../../core/placement/node-info.ts";
@@ -20,6 +20,7 @@ import { observeCapacity } from "../../../core/scheduler/reserved-capacity.ts";
 import { hypotheticalTask } from "../../../core/scheduler/why.ts";
 import type { Draft, StoreAction } from "../../../core/store/action.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
+import { plural, showDuration } from "../../../core/text.ts";
 import type { OperationRun, OperationUpdate } from "../../manager/operation-runner.ts";
 import { isReconnecting, settleNodes } from "./settle.ts";
 
@@ -58,15 +59,11 @@ export async function rebalance(run: Run, deps: RebalanceDeps): Promise<void> {
       const starting = batch.flatMap(({ newId }) => view.task(newId) ?? []).filter(isUnfinished);
       return {
         state: "failed",
-        message: `${error.message}. Moved ${tasksText(movedCount + batch.length - starting.length)}; the others keep running where they are`,
+        message: `${error.message}. Moved ${plural(movedCount + batch.length - starting.length, "task")}; the others keep running where they are`,
         actions: starting.map(stop),
       };
     });
   }
-}
-
-function tasksText(count: number): string {
-  return `${count} ${count === 1 ? "task" : "tasks"}`;
 }
 
 function isUnfinished(task: Task): boolean {
@@ -178,7 +175,7 @@ function outcome(
   { movedCount, failures }: RebalanceDetails,
   skippedCount: number,
 ): OperationUpdate<RebalanceDetails> {
-  const moved = `Moved ${tasksText(movedCount)}`;
+  const moved = `Moved ${plural(movedCount, "task")}`;
   if (failures.length > 0) {
     const reasons = failures.map(({ message }) => message).join("; ");
     return {
@@ -189,6 +186,6 @@ function outcome(
   if (skippedCount === 0) return { state: "done", message: moved };
   return {
     state: "done",
-    message: `${moved}, and skipped ${tasksText(skippedCount)} because the cluster changed or had no room for a second task. Run "shoal rebalance" again for a new plan`,
+    message: `${moved}, and skipped ${plural(skippedCount, "task")} because the cluster changed or had no room for a second task. Run "shoal rebalance" again for a new plan`,
   };
 }

@@ -15,13 +15,13 @@ import { isSlotStopped, moveSlot } from "../../../core/objects/stateful.ts";
 import { isTaskDead, taskStateAtLeast } from "../../../core/objects/task.ts";
 import { newVolumeMove } from "../../../core/operations/move-request.ts";
 import { heldTasksOf } from "../../../core/orchestrator/held-tasks.ts";
-import { showDuration } from "../../../core/orchestrator/progress-deadline.ts";
 import { isServing, unavailabilityWait } from "../../../core/placement/availability.ts";
 import { desiredSlots } from "../../../core/placement/stateful.ts";
 import type { Random } from "../../../core/random.ts";
 import { nameOf } from "../../../core/scheduler/home.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
+import { plural, showDuration } from "../../../core/text.ts";
 import type { RaftStatus } from "../../../core/threads/protocol.ts";
 import { waitUntil } from "../../../net/wait.ts";
 import type { OperationRun, OperationUpdate } from "../../manager/operation-runner.ts";
@@ -215,7 +215,7 @@ function drainStatus(view: ClusterView, node: NodeObject): string | undefined {
         !isStandby && taskStateAtLeast(state, "assigned") && !isTaskDead(state),
     );
   if (tasks.length === 0) return undefined;
-  const status = `Draining ${nameOf(node)}: ${tasks.length} ${tasks.length === 1 ? "task" : "tasks"} left`;
+  const status = `Draining ${nameOf(node)}: ${plural(tasks.length, "task")} left`;
   for (const [serviceId, own] of Map.groupBy(tasks, (task) => task.serviceId)) {
     const service = view.service(serviceId);
     const held = service && heldTasksOf(view, service);

@@ -6,6 +6,7 @@ import { posix } from "node:path";
 import type { Labels } from "../../../core/objects/object-meta.ts";
 import type { ServiceSpec } from "../../../core/objects/service.ts";
 import { PROJECT_PATH_LABEL } from "../../../core/objects/stack.ts";
+import { listText } from "../../../core/text.ts";
 
 type Mount = {
   Type?: string;
@@ -29,9 +30,7 @@ export function hiddenDataWarnings(before: ServiceSpec, after: ServiceSpec): str
     }
     const hiding = added.filter((target) => target.startsWith(`${kept.Target}/`));
     if (hiding.length === 0) return [];
-    const more =
-      hiding.length > TARGETS_SHOWN_MAX ? ` and ${hiding.length - TARGETS_SHOWN_MAX} more` : "";
-    return `service ${after.Name}: new mounts at ${hiding.slice(0, TARGETS_SHOWN_MAX).join(", ")}${more} hide any data that the volume of ${path} has at these paths`;
+    return `service ${after.Name}: new mounts at ${listText(hiding, TARGETS_SHOWN_MAX)} hide any data that the volume of ${path} has at these paths`;
   });
 }
 

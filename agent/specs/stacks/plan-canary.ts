@@ -21,8 +21,9 @@ import { isTaskDirty } from "../../../core/placement/task-dirty.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import { DEPLOYMENTS_LEVEL, requireLevel } from "../../../core/store/levels.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
+import { plural } from "../../../core/text.ts";
 import type { ServiceUpdate } from "../validate/service-change.ts";
-import { addChange, type Draft, propose, taskCountText } from "./plan-draft.ts";
+import { addChange, type Draft, propose } from "./plan-draft.ts";
 
 /** Returns the number of tasks that get a service's changed spec before the update waits for promotion. */
 export function canaryTasksOf(draft: Draft, service: Service, spec: ServiceSpec): number | "all" {
@@ -53,7 +54,7 @@ export function describeCanary(draft: Draft, { id, spec }: Service): string | un
   const warn = (text: string) => draft.warnings.push(`service ${spec.Name}: ${text}`);
   if (count > service.canary.tasks) {
     warn(
-      `the canary has ${count} tasks, because that many have already left the last converged version`,
+      `the canary has ${plural(count, "task")}, because that many have already left the last converged version`,
     );
   }
   if (count === total) warn("the canary covers every task, so no task keeps the old version");
@@ -62,7 +63,7 @@ export function describeCanary(draft: Draft, { id, spec }: Service): string | un
   }
   const before = replicasOf(spec) ?? total;
   const scaling = total === before ? "" : `; scales from ${before} to ${total} now`;
-  return `updates ${count} of ${taskCountText(total)} as a canary, then waits for promotion${scaling}`;
+  return `updates ${count} of ${plural(total, "task")} as a canary, then waits for promotion${scaling}`;
 }
 
 /**
@@ -183,7 +184,7 @@ function continuedStatus(service: Service, nowMs: UnixMs) {
 
 function describePromotion(view: ClusterView, service: Service): string {
   const count = outdatedCount(view, service);
-  return `promotes the canary: ${count === 0 ? "no task is replaced" : `replaces ${taskCountText(count)}`}`;
+  return `promotes the canary: ${count === 0 ? "no task is replaced" : `replaces ${plural(count, "task")}`}`;
 }
 
 function outdatedCount(view: ClusterView, service: Service): number {

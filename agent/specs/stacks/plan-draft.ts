@@ -104,10 +104,6 @@ export function addChange(
   draft.changes.push({ fields: [], effect: "", ...change });
 }
 
-export function taskCountText(count: number): string {
-  return count === 1 ? "1 task" : `${count} tasks`;
-}
-
 export function ownershipConflict(draft: Draft): ClusterError {
   return new ClusterError(
     "name-conflict",

@@ -8,6 +8,7 @@ import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import { isSameSpec, isTaskDirty } from "../../../core/placement/task-dirty.ts";
 import { shouldRun } from "../../../core/placement/slot.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
+import { plural } from "../../../core/text.ts";
 import { alignKeys } from "../request/align-keys.ts";
 import { checkShape } from "../../platform/host/shape.ts";
 import { specWarnings } from "../validate/spec-warnings.ts";
@@ -33,7 +34,7 @@ import { diffFields } from "./diff.ts";
 import { hiddenDataWarnings } from "./hidden-data.ts";
 import { canaryTasksOf, describeCanary, planExistingCanary } from "./plan-canary.ts";
 import { portTakers, withoutMovedPorts } from "./port-moves.ts";
-import { type Draft, propose, addChange, ownershipConflict, taskCountText } from "./plan-draft.ts";
+import { type Draft, propose, addChange, ownershipConflict } from "./plan-draft.ts";
 
 /**
  * Removes the stack's services that are no longer in the Compose files. This runs first, so that other services can
@@ -251,15 +252,15 @@ function specForDiff(view: ClusterView, spec: ServiceSpec): unknown {
 }
 
 function describeStop(count: number): string {
-  return count === 0 ? "" : `stops ${taskCountText(count)}`;
+  return count === 0 ? "" : `stops ${plural(count, "task")}`;
 }
 
 function describeStart(spec: ServiceSpec): string {
   const { Replicated, ReplicatedJob } = spec.Mode;
-  if (Replicated) return `starts ${taskCountText(Replicated.Replicas ?? 1)}`;
+  if (Replicated) return `starts ${plural(Replicated.Replicas ?? 1, "task")}`;
   if (isScheduled(spec)) return `runs on schedule: ${spec.Labels?.[SCHEDULE_LABEL]}`;
   if (ReplicatedJob)
-    return `runs ${taskCountText(ReplicatedJob.TotalCompletions ?? 1)} to completion`;
+    return `runs ${plural(ReplicatedJob.TotalCompletions ?? 1, "task")} to completion`;
   return spec.Mode.GlobalJob ? "runs once on every node" : "starts a task on every node";
 }
 
@@ -273,9 +274,9 @@ function describeUpdate(view: ClusterView, before: Service, spec: ServiceSpec): 
   const { Parallelism = 1, Order = "stop-first" } = spec.UpdateConfig ?? {};
   const pace = Parallelism === 0 ? "all at once" : `${Parallelism} at a time`;
   const replaced =
-    count === 0 ? "no task is replaced" : `replaces ${taskCountText(count)}, ${pace}, ${Order}`;
+    count === 0 ? "no task is replaced" : `replaces ${plural(count, "task")}, ${pace}, ${Order}`;
   const from = before.spec.Mode.Replicated?.Replicas ?? 1;
   const to = spec.Mode.Replicated?.Replicas ?? 1;
   if (to === from) return replaced;
-  return `${replaced}; ${to > from ? "starts" : "stops"} ${taskCountText(Math.abs(to - from))}`;
+  return `${replaced}; ${to > from ? "starts" : "stops"} ${plural(Math.abs(to - from), "task")}`;
 }

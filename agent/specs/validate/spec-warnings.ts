@@ -2,10 +2,10 @@
 import type { ServiceSpec } from "../../../core/objects/service.ts";
 import { maxUnavailableWarning } from "../../../core/objects/max-unavailable.ts";
 import { NS_PER_MS } from "../../../core/objects/object-meta.ts";
-import { showDuration } from "../../../core/orchestrator/progress-deadline.ts";
 import { restartDelayMs } from "../../../core/placement/slot.ts";
 import type { ContainerSpec } from "../../../core/objects/task.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
+import { plural, showDuration } from "../../../core/text.ts";
 import { attachmentWarnings } from "./network-warnings.ts";
 import { volumeWarnings } from "./volume-warnings.ts";
 import type { ParsedServiceSpec } from "../request/spec-schema.ts";
@@ -145,6 +145,6 @@ function startIntervalWarning(view: ClusterView, startPeriod = 0): string | unde
     return major < START_INTERVAL_SINCE;
   });
   if (older.length === 0) return undefined;
-  const nodes = older.length === 1 ? "1 node has" : `${older.length} nodes have`;
+  const nodes = plural(older.length, "node has", "nodes have");
   return `the healthcheck's start interval needs Docker Engine ${START_INTERVAL_SINCE}; ${nodes} an older engine, which uses the regular interval instead`;
 }

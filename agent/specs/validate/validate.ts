@@ -41,6 +41,7 @@ import {
   expandVariable,
   sampleTemplateContext,
 } from "../../../core/objects/template.ts";
+import { nounFor } from "../../../core/text.ts";
 import { findNetwork } from "../request/lookup.ts";
 import { requireLabels } from "./new-labels.ts";
 import { controlError } from "../request/problem.ts";
@@ -372,7 +373,7 @@ function validateReferences(view: ClusterView, container: ContainerSpec): void {
       .filter((reference) => nameOf(textOf(reference, idField)) !== textOf(reference, nameField))
       .map((reference) => textOf(reference, nameField));
     if (missing.length === 0) return;
-    refuse(`${kind}${missing.length > 1 ? "s" : ""} not found: ${missing.join(", ")}`);
+    refuse(`${nounFor(missing.length, kind)} not found: ${missing.join(", ")}`);
   };
   check(
     "secret",

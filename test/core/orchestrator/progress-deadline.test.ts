@@ -3,8 +3,8 @@ import {
   parseProgressDeadline,
   progressDeadlineMs,
   progressDeadlineProblem,
-  showDuration,
 } from "../../../core/orchestrator/progress-deadline.ts";
+import { showDuration } from "../../../core/text.ts";
 import { aServiceSpec } from "../../fixtures/cluster.ts";
 
 test("parseProgressDeadline() parses Go durations and the keywords for no deadline", () => {

@@ -6,6 +6,7 @@
  */
 import { newId } from "../../../../core/ids.ts";
 import type { Secret, SecretSpec } from "../../../../core/objects/secret.ts";
+import { nounFor } from "../../../../core/text.ts";
 import { openSecret, sealSecret } from "../../../platform/sealing/vault.ts";
 import { readBody } from "../../../specs/request/body.ts";
 import { scopedView } from "../../authz/stack-scope.ts";
@@ -132,7 +133,7 @@ function dataRoutes(dataKind: DataKind): ServedRoute[] {
             );
           if (users.length === 0) return object;
           const names = users.map((service) => service.spec.Name).join(", ");
-          const noun = users.length > 1 ? "services" : "service";
+          const noun = nounFor(users.length, "service");
           throw controlError(
             "invalid-argument",
             `${kind} '${object.spec.Name}' is in use by the following ${noun}: ${names}`,

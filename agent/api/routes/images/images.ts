@@ -5,6 +5,7 @@ import { blobsOf, type ClusterImage } from "../../../../core/objects/image.ts";
 import { nameOf } from "../../../../core/scheduler/home.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
+import { listText } from "../../../../core/text.ts";
 import { CHUNK_BYTES_MAX } from "../../../platform/blobs/store.ts";
 import { decodeChunk } from "../../../features/images/store/chunks.ts";
 import { matchingTag, referenceOf } from "../../../features/images/store/names.ts";
@@ -203,11 +204,9 @@ function planRemoval(
   if (caller) authorizeActions(view, [action], caller);
   const users = [...(usersOf(view).get(image.id) ?? [])];
   if (users.length > 0) {
-    const more =
-      users.length > USERS_SHOWN_MAX ? ` and ${users.length - USERS_SHOWN_MAX} more` : "";
     throw new ClusterError(
       "in-use",
-      `Cannot remove image ${name}: it is needed to run or roll back ${users.slice(0, USERS_SHOWN_MAX).join(", ")}${more}`,
+      `Cannot remove image ${name}: it is needed to run or roll back ${listText(users, USERS_SHOWN_MAX)}`,
     );
   }
   return { Untagged: image.tags, Deleted: [`sha256:${image.id}`], action };

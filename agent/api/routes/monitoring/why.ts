@@ -20,6 +20,7 @@ import { shouldRun } from "../../../../core/placement/slot.ts";
 import { dependencyWaitOf } from "../../../../core/placement/start-order.ts";
 import { hypotheticalTask, type NodeVerdict, verdictsOn } from "../../../../core/scheduler/why.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
+import { plural } from "../../../../core/text.ts";
 import { ANY_PORT } from "../../../runtime/reconciler/listening.ts";
 import { goTime } from "../../../specs/request/go-values.ts";
 import { nodeName } from "../../../specs/request/lookup.ts";
@@ -212,7 +213,7 @@ function ineligibleNodes(
   return [
     {
       tasks: [name],
-      reason: `${nodes.length === 1 ? "1 node is" : `${nodes.length} nodes are`} not eligible to run this service`,
+      reason: `${plural(nodes.length, "node is", "nodes are")} not eligible to run this service`,
       nodes,
     },
   ];

@@ -1,5 +1,6 @@
 /** Implements `shoal cluster create` and `shoal node add` (../../provision/DESIGN.md). */
 import { ClusterError } from "../../../../core/errors.ts";
+import { plural } from "../../../../core/text.ts";
 import { renderReport } from "../../../features/monitoring/doctor/render.ts";
 import { checkShape } from "../../../platform/host/shape.ts";
 import { ingressRequestSchema, mergeSettings } from "../../../features/ingress/routes/settings.ts";
@@ -81,7 +82,7 @@ function parseIngressFlags(flags: IngressFlags): EnableFlags | undefined {
 
 async function showPlan(request: Request, flags: OutputFlags, api?: ApiClient): Promise<Plan> {
   const count = request.hosts.length;
-  if (!flags.json) print(`Checking ${count === 1 ? "1 host" : `${count} hosts`}`);
+  if (!flags.json) print(`Checking ${plural(count, "host")}`);
   const hasTerminal = process.stdin.isTTY && process.stderr.isTTY;
   const plan = await makePlan(request, { ...(api && { api }), env: process.env, hasTerminal });
   if (flags.json) {

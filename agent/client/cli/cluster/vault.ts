@@ -1,5 +1,6 @@
 /** `shoal vault rotate`: starts a key rotation (agent/platform/sealing/data-keys.ts) and waits for it to finish. */
 import { ClusterError } from "../../../../core/errors.ts";
+import { plural } from "../../../../core/text.ts";
 import { waitUntil } from "../../../../net/wait.ts";
 import type { ApiClient } from "../../api-client.ts";
 import type { VaultStatus } from "../../../platform/sealing/data-keys.ts";
@@ -30,7 +31,7 @@ export async function rotateVault(api: ApiClient, flags: { detach?: boolean }): 
 function timeoutMessage({ nextKeyId, lateManagers, staleCount }: VaultStatus): string {
   const detail =
     nextKeyId === undefined
-      ? `${staleCount} objects are not re-encrypted yet`
+      ? `${plural(staleCount, "object is", "objects are")} not re-encrypted yet`
       : `managers without the new key: ${lateManagers.join(", ")}`;
   return `The key rotation did not finish within ${ROTATION_WAIT.timeoutMs / 1_000} s and continues in the background: ${detail}. Run "shoal vault rotate" again to restart it with a new key`;
 }

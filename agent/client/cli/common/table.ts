@@ -1,4 +1,5 @@
 /** Formats tables and times for the terminal. */
+import { shortDuration } from "../../../../core/text.ts";
 import { plainLine } from "../../../platform/host/plain-text.ts";
 
 /** Pads each column to its widest cell and separates columns with two spaces. */
@@ -17,10 +18,7 @@ export function table(head: string[], rows: string[][]): string {
 
 /** Formats an RFC 3339 time as an age, such as `5 min ago`. */
 export function ago(time: string, nowMs: number): string {
-  const seconds = Math.max(0, Math.round((nowMs - Date.parse(time)) / 1000));
-  if (seconds < 120) return `${seconds} s ago`;
-  if (seconds < 7_200) return `${Math.round(seconds / 60)} min ago`;
-  return `${Math.round(seconds / 3_600)} h ago`;
+  return `${shortDuration(nowMs - Date.parse(time))} ago`;
 }
 
 /** Formats an RFC 3339 time in UTC, to the second. */

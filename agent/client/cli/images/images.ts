@@ -1,5 +1,5 @@
 /** `shoal image`. */
-import { sizeText } from "../../../../core/size-text.ts";
+import { sizeText } from "../../../../core/text.ts";
 import type { ImageInfo, ImageRemoval } from "../../../api/routes/images/images.ts";
 import type { ApiClient } from "../../api-client.ts";
 import { pushLocalImage } from "../../push/push-image.ts";

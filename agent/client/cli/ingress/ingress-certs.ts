@@ -1,5 +1,6 @@
 /** `shoal ingress cert`. */
 import { ClusterError } from "../../../../core/errors.ts";
+import { listText } from "../../../../core/text.ts";
 import { waitUntil } from "../../../../net/wait.ts";
 import type { CertificateRequest } from "../../../api/routes/ingress/ingress-certificates.ts";
 import type { CertificateAddition } from "../../../features/ingress/certificates/admin.ts";
@@ -72,8 +73,7 @@ export async function listCertificates(api: ApiClient, { json }: CertFlags): Pro
   if (json) return printJson(certificates);
   const rows = certificates.map(
     ({ Name, Source = "-", Hostnames, State, UsedBy, Issuer = "-", ExpiresAt }) => {
-      const more = Hostnames.length - HOSTNAMES_SHOWN_MAX;
-      const hostnames = `${Hostnames.slice(0, HOSTNAMES_SHOWN_MAX).join(", ")}${more > 0 ? ` and ${more} more` : ""}`;
+      const hostnames = listText(Hostnames, HOSTNAMES_SHOWN_MAX);
       return [
         Name,
         Source,

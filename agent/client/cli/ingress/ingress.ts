@@ -2,6 +2,7 @@
 import { readFileSync, statSync } from "node:fs";
 import { ClusterError, reasonOf } from "../../../../core/errors.ts";
 import { parseGoDurationMs } from "../../../../core/objects/go-duration.ts";
+import { plural } from "../../../../core/text.ts";
 import { decodeText } from "../../../platform/host/text-file.ts";
 import type { IngressRequest } from "../../../features/ingress/routes/settings.ts";
 import type { ApiClient } from "../../api-client.ts";
@@ -181,7 +182,7 @@ export async function disableIngress(
 ): Promise<void> {
   const { Enabled, Routes } = await readIngress(api);
   if (Enabled && Routes.length > 0 && flags.yes !== true) {
-    const routes = Routes.length === 1 ? "1 route" : `${Routes.length} routes`;
+    const routes = plural(Routes.length, "route");
     await confirm(`Stop serving ${routes} on ${api.name}?`);
   }
   await api.request(INGRESS_PATH, { method: "DELETE" });

@@ -2,6 +2,7 @@
 import { ClusterError } from "../../../../core/errors.ts";
 import { PEER_ERROR_TEXTS } from "../../../../core/frozen.ts";
 import { retiredMessage } from "../../../../core/objects/maintenance.ts";
+import { listText, nounFor, plural } from "../../../../core/text.ts";
 import { plainText } from "../../../platform/host/plain-text.ts";
 import type {
   RebalanceResponse,
@@ -48,7 +49,7 @@ export async function rebalance(
   if (flags.json) printJson(plan);
   else show(renderRebalancing(plan), flags);
   const count = plan.Moves.length;
-  if (count === 0 || !(await isConfirmed(`Move ${tasksText(count)}?`, flags))) return;
+  if (count === 0 || !(await isConfirmed(`Move ${plural(count, "task")}?`, flags))) return;
   const { OperationID } = await send(false);
   if (OperationID === undefined) show("No task has to move any more.", flags);
   else await followOperation(api, OperationID, flags);
@@ -90,10 +91,6 @@ function bullets(lines: readonly string[]): string {
   return lines.map((line) => `- ${line}`).join("\n");
 }
 
-function tasksText(count: number): string {
-  return `${count} ${count === 1 ? "task" : "tasks"}`;
-}
-
 function renderRetirement(plan: RetireResponse): string {
   const { Node, Moves, DrainedTasks, IsManager, LeftBehind, Warnings } = plan;
   const steps = [
@@ -101,10 +98,10 @@ function renderRetirement(plan: RetireResponse): string {
       const data =
         Volumes.length === 0
           ? "no volumes"
-          : `${Volumes.length === 1 ? "volume" : "volumes"} ${Volumes.join(", ")}`;
+          : `${nounFor(Volumes.length, "volume")} ${Volumes.join(", ")}`;
       return `Move ${Slots} to ${To}, with ${data}`;
     }),
-    `Drain ${Node} (${tasksText(DrainedTasks)})`,
+    `Drain ${Node} (${plural(DrainedTasks, "task")})`,
     ...(IsManager ? [`Demote ${Node}`] : []),
     `Remove ${Node} from the cluster`,
   ];
@@ -119,10 +116,8 @@ function renderRebalancing({ Moves, Skipped }: RebalanceResponse): string {
   const rows = Moves.map(({ Task, From, To }) => [Task, From, To]);
   const moves = rows.length === 0 ? "No task has to move." : table(["TASK", "FROM", "TO"], rows);
   const skipped = [...Map.groupBy(Skipped, ({ Reason }) => Reason)].map(([reason, services]) => {
-    const names = services.slice(0, NAMES_MAX).map(({ Service }) => Service);
-    const more =
-      services.length > names.length ? ` and ${services.length - names.length} more` : "";
-    return `${names.join(", ")}${more}: ${reason}`;
+    const names = services.map(({ Service }) => Service);
+    return `${listText(names, NAMES_MAX)}: ${reason}`;
   });
   return skipped.length === 0
     ? moves

@@ -1,5 +1,5 @@
 /** `shoal status`. */
-import { sizeText } from "../../../../core/size-text.ts";
+import { sizeText } from "../../../../core/text.ts";
 import type { RaftStatus } from "../../../../core/threads/protocol.ts";
 import type { LocalNode } from "../../../node/lifecycle/node-api.ts";
 import type { ApiClient } from "../../api-client.ts";

@@ -1,5 +1,6 @@
 /** `shoal why`: renders the response of GET /shoal/v1/why as text. */
 import { ClusterError } from "../../../../core/errors.ts";
+import { listText } from "../../../../core/text.ts";
 import type { WhyReport } from "../../../api/routes/monitoring/why.ts";
 import type { ApiClient } from "../../api-client.ts";
 import { EXIT_CODES } from "../common/exit-codes.ts";
@@ -63,9 +64,7 @@ export function renderWhy(report: WhyReport, nowMs: number): string {
 }
 
 function renderPending(group: WhyReport["pending"][number]): string {
-  const more = group.tasks.length - NAMES_MAX;
-  const names = group.tasks.slice(0, NAMES_MAX).join(", ");
-  const head = `${names}${more > 0 ? ` and ${more} more` : ""}: ${group.reason}`;
+  const head = `${listText(group.tasks, NAMES_MAX)}: ${group.reason}`;
   if (group.nodes.length === 0) return head;
   const rows = group.nodes.flatMap(({ hostname, reasons }) =>
     reasons.length === 0

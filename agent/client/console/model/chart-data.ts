@@ -1,5 +1,5 @@
 /** Pure functions that prepare time series for the web console's charts. */
-import { sizeText } from "../../../../core/size-text.ts";
+import { sizeText } from "../../../../core/text.ts";
 import { percentText, rateText } from "./usage.ts";
 
 export type Point = { atMs: number; value: number };

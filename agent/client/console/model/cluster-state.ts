@@ -77,8 +77,3 @@ export function partsOf({ nodes, services, tasks }: ClusterCopyState): Parts {
     tasks: [...tasks.values()],
   };
 }
-
-/** Formats a count with its noun: `1 task`, `3 tasks`. */
-export function count(number: number, noun: string): string {
-  return `${number} ${noun}${number === 1 ? "" : "s"}`;
-}

@@ -1,7 +1,7 @@
 /** Describes the consequences of draining, promoting or demoting a node. Pure, because it runs in the browser. */
 import { majority } from "../../../../core/raft/quorum.ts";
+import { plural } from "../../../../core/text.ts";
 import type { OverviewService, OverviewTask } from "../../../specs/overview.ts";
-import { count } from "./cluster-state.ts";
 import type { ManagerState } from "../messages/cluster.ts";
 
 /** A service that has tasks on the node. */
@@ -37,8 +37,8 @@ export function drainSummary(residents: readonly Resident[]): string {
   const stopping = taskCount(residents) - moving;
   if (moving + stopping === 0) return "The node has no tasks, and gets none until it is activated.";
   return [
-    ...(moving > 0 ? [`${count(moving, "task")} will be rescheduled on other nodes.`] : []),
-    ...(stopping > 0 ? [`${count(stopping, "global or stateful task")} will stop.`] : []),
+    ...(moving > 0 ? [`${plural(moving, "task")} will be rescheduled on other nodes.`] : []),
+    ...(stopping > 0 ? [`${plural(stopping, "global or stateful task")} will stop.`] : []),
     "The node gets no new tasks until it is activated.",
   ].join(" ");
 }
@@ -77,7 +77,7 @@ export function quorumAfter(managers: readonly Pick<ManagerState, "isReachable">
 } {
   if (managers.length === 0)
     return { level: "critical", text: "This is the only manager. Promote another node first." };
-  const size = `The cluster will have ${count(managers.length, "manager")}`;
+  const size = `The cluster will have ${plural(managers.length, "manager")}`;
   const tolerated = toleratedFailures(managers);
   if (tolerated < 0)
     return { level: "critical", text: `${size}, but too few are reachable for a quorum.` };

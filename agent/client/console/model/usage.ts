@@ -1,5 +1,5 @@
 /** Pure functions that index and format resource usage for the web console and `shoal top`. */
-import { sizeText } from "../../../../core/size-text.ts";
+import { sizeText } from "../../../../core/text.ts";
 import type { NodeUsage, TaskUsage, ResourceUsage } from "../../../../net/rpc/methods.ts";
 
 export type UsageIndex = {

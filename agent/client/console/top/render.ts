@@ -1,9 +1,10 @@
 /** Renders the screen of `shoal top`. */
 import { styleText } from "node:util";
+import { plural } from "../../../../core/text.ts";
 import type { HealthReport, StatusLevel } from "../../../features/monitoring/health/alert.ts";
 import { taskStatus } from "../../../features/monitoring/health/status.ts";
 import { plainLine } from "../../../platform/host/plain-text.ts";
-import { type ClusterCopyState, count, isHealthUnknown, partsOf } from "../model/cluster-state.ts";
+import { type ClusterCopyState, isHealthUnknown, partsOf } from "../model/cluster-state.ts";
 import type { Parts } from "../messages/cluster.ts";
 import { uncheckedText } from "./rows.ts";
 import { COLUMNS, type List, LISTS, type Row, selectedIndex, type TopState } from "./state.ts";
@@ -153,9 +154,9 @@ function summaryOf({ nodes, services, tasks }: Parts, nodeNoun: string): string 
     (task) => taskStatus(task, nodesById.get(task.nodeId ?? "")).level === "healthy",
   ).length;
   return [
-    count(nodes.length, nodeNoun),
-    count(services.length, "service"),
-    count(running, "running task"),
+    plural(nodes.length, nodeNoun),
+    plural(services.length, "service"),
+    plural(running, "running task"),
   ].join(", ");
 }
 

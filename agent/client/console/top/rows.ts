@@ -1,5 +1,5 @@
 /** Builds, filters and sorts the rows of `shoal top`. */
-import { sizeText } from "../../../../core/size-text.ts";
+import { sizeText } from "../../../../core/text.ts";
 import type { NodeUsage, ResourceUsage } from "../../../../net/rpc/methods.ts";
 import {
   type Alert,

@@ -2,7 +2,7 @@
 import { statfs } from "node:fs/promises";
 import { z } from "zod";
 import type { ImageCleanup } from "../../../../core/objects/image-cleanup.ts";
-import { sizeText } from "../../../../core/size-text.ts";
+import { sizeText } from "../../../../core/text.ts";
 import {
   IMAGE_NAME_LENGTH_MAX,
   IMAGE_NAMES_MAX,

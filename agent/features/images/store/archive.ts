@@ -14,9 +14,9 @@ import { createTarDecoder } from "modern-tar";
 import { z } from "zod";
 import { ClusterError, reasonOf } from "../../../../core/errors.ts";
 import { parseJson } from "../../../../core/parse-json.ts";
+import { sizeText } from "../../../../core/text.ts";
 import { chunkDone } from "./chunks.ts";
 import { CONFIG_BYTES_MAX, parseConfig } from "./manifest.ts";
-import { sizeText } from "../../../../core/size-text.ts";
 import { freeBytes } from "../../../platform/blobs/store.ts";
 
 const FILES_MAX = 10_000;

@@ -1,7 +1,7 @@
 /** The sending side of a push. It runs in the client, and on a manager that imports an image from a node's engine. */
 import { backOffMs } from "../../../../core/back-off.ts";
 import { ClusterError } from "../../../../core/errors.ts";
-import { sizeText } from "../../../../core/size-text.ts";
+import { sizeText } from "../../../../core/text.ts";
 import { CHUNK_BYTES_MAX } from "../../../platform/blobs/store.ts";
 import { nextChunkBytes } from "../../../platform/blobs/transfer.ts";
 import { type ImageArchive, malformed, readArchive } from "./archive.ts";

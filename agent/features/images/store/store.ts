@@ -6,7 +6,7 @@ import { link, mkdir, open, rename, rm, stat } from "node:fs/promises";
 import { join } from "node:path";
 import { ClusterError, reasonOf } from "../../../../core/errors.ts";
 import type { ImageBlob } from "../../../../core/objects/image.ts";
-import { sizeText } from "../../../../core/size-text.ts";
+import { sizeText } from "../../../../core/text.ts";
 import { createBlobStore, freeBytes, sha256, sha256OfFile } from "../../../platform/blobs/store.ts";
 import { blobIdOf } from "../site-cache/layer-store.ts";
 import { chunkDone } from "./chunks.ts";

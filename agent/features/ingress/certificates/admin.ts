@@ -6,7 +6,6 @@ import { updateCertificate } from "../../../../core/certificates/update.ts";
 import { ClusterError } from "../../../../core/errors.ts";
 import { SEAL_CONTEXTS } from "../../../../core/frozen.ts";
 import { newId, type UnixMs } from "../../../../core/ids.ts";
-import { roughDuration } from "../../../../core/ingress/certificate-status.ts";
 import {
   type AcmeFailure,
   type Certificate,
@@ -16,6 +15,7 @@ import { coversHost } from "../../../../core/objects/ingress.ts";
 import type { Random } from "../../../../core/random.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
+import { listText, roughDuration } from "../../../../core/text.ts";
 import { decodeCertificates } from "../../../../net/pki/pem.ts";
 import type { Vault } from "../../../platform/sealing/vault.ts";
 import type { KeyPair } from "./key-pair.ts";
@@ -137,8 +137,7 @@ function hostsLeftWithout(
     (certificate?.issued?.notAfterMs ?? 0) > nowMs;
   const lost = hosts.filter((host) => isValid(before(host)) && !isValid(after(host)));
   if (lost.length === 0) return undefined;
-  const more = lost.length > HOSTS_SHOWN_MAX ? ` and ${lost.length - HOSTS_SHOWN_MAX} more` : "";
-  return `${lost.slice(0, HOSTS_SHOWN_MAX).join(", ")}${more}`;
+  return listText(lost, HOSTS_SHOWN_MAX);
 }
 
 /** Orders one hostname's certificate now. Without a hostname, retries all failed orders. */

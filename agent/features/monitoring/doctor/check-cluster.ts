@@ -15,6 +15,7 @@ import { isJob, replicasOf } from "../../../../core/objects/service.ts";
 import { isDisconnected } from "../../../../core/placement/disconnected-tasks.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { isInBlock, parseIpv4, parseIpv4Block } from "../../../../core/ipv4.ts";
+import { plural } from "../../../../core/text.ts";
 import type { NetFinding, NetNodeReport } from "../../../../net/rpc/methods.ts";
 import { nodeName } from "../../../specs/request/lookup.ts";
 import { partitionedNetworks } from "../../../specs/validate/partitioned-networks.ts";
@@ -56,9 +57,7 @@ export function checkPools(view: ClusterView): NetFinding[] {
     } else good += 1;
   }
   if (good > 0) {
-    findings.push(
-      ok("addresses", pluralize(good, "network"), "free addresses are available", good),
-    );
+    findings.push(ok("addresses", plural(good, "network"), "free addresses are available", good));
   }
   return findings;
 }
@@ -112,7 +111,7 @@ export function checkServices(view: ClusterView, nowMs: number): NetFinding[] {
   }
   if (good > 0)
     findings.push(
-      ok("services", pluralize(good, "service"), "each service has at least one ready task", good),
+      ok("services", plural(good, "service"), "each service has at least one ready task", good),
     );
   return findings;
 }
@@ -252,8 +251,4 @@ export function unresponsiveNodeFinding(
       ? "the node has never connected: check its agent's log (journalctl -u shoal)"
       : `check that the node's agent is running (systemctl status shoal) and can reach the leader's port; the node was last seen at ${node.status.addr}`,
   );
-}
-
-function pluralize(count: number, word: string): string {
-  return `${count} ${word}${count === 1 ? "" : "s"}`;
 }

@@ -3,6 +3,7 @@
  * are in check-cluster.ts.
  */
 import { unreachable } from "../../../../core/assert.ts";
+import { plural } from "../../../../core/text.ts";
 import {
   DNS_SERVER_PORT,
   MARK_PERMIT,
@@ -370,7 +371,7 @@ export function checkEndpoints(facts: NodeFacts): NetFinding[] {
       ok(
         "endpoints",
         listNames(services),
-        `${good.length} ready ${good.length === 1 ? "task accepts" : "tasks accept"} connections${skippedSuffix(facts.leftOut.endpoints)}`,
+        `${plural(good.length, "ready task accepts", "ready tasks accept")} connections${skippedSuffix(facts.leftOut.endpoints)}`,
         good.length,
       ),
     );

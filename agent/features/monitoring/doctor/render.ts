@@ -1,4 +1,5 @@
 /** Formats a `shoal net doctor` report for a terminal. */
+import { plural } from "../../../../core/text.ts";
 import type { NetFinding, NetReport } from "../../../../net/rpc/methods.ts";
 
 const MARKS = { error: "ERROR", warning: "WARN", ok: "ok" } as const;
@@ -26,6 +27,5 @@ function renderFinding({ check, severity, about, seen, fix }: NetFinding, width:
 }
 
 function renderTotals({ checks, warnings, errors }: NetReport): string {
-  const many = (count: number, word: string) => `${count} ${word}${count === 1 ? "" : "s"}`;
-  return `${many(checks, "check")}, ${many(warnings, "warning")}, ${many(errors, "error")}`;
+  return `${plural(checks, "check")}, ${plural(warnings, "warning")}, ${plural(errors, "error")}`;
 }

@@ -1,4 +1,5 @@
 /** Builds, sorts and validates the findings and reports of `shoal net doctor`. */
+import { listText } from "../../../../core/text.ts";
 import type { NetFinding, NetNodeReport, NetReport } from "../../../../net/rpc/methods.ts";
 import { FINDINGS_MAX } from "../../../../net/rpc/limits.ts";
 import { plainLine } from "../../../platform/host/plain-text.ts";
@@ -9,9 +10,7 @@ const NAMES_MAX = 5;
 
 /** Joins names for a finding, and only counts those beyond NAMES_MAX. */
 export function listNames(names: readonly string[]): string {
-  const more = names.length - NAMES_MAX;
-  const shown = names.slice(0, NAMES_MAX).join(", ");
-  return more > 0 ? `${shown} and ${more} more` : shown;
+  return listText(names, NAMES_MAX);
 }
 
 /** Returns a passing finding that covers `count` targets. */

@@ -7,6 +7,7 @@ import type { Service } from "../../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../../core/objects/stack.ts";
 import { shownSlot, type Task } from "../../../../core/objects/task.ts";
 import type { Change } from "../../../../core/store/action.ts";
+import { listText } from "../../../../core/text.ts";
 import type { EventLogEntry } from "./entry.ts";
 import { createRecent } from "../../../platform/host/recent.ts";
 import { type ClusterEvent, describeService } from "../../../manager/cluster-events.ts";
@@ -282,9 +283,7 @@ function specEntry({ id, spec, previousSpec, updatedAtMs, updateStatus }: Servic
   if (changes.length === 0) return entry("updated without changes");
   const fields = changes.filter(({ path }) => !INTERNAL_FIELDS.test(path));
   if (fields.length === 0) return entry("restarted");
-  const texts = fields.slice(0, FIELDS_MAX).map(fieldText);
-  if (fields.length > FIELDS_MAX) texts.push(`and ${fields.length - FIELDS_MAX} more`);
-  return entry(texts.join(", "));
+  return entry(listText(fields.map(fieldText), FIELDS_MAX, ", ", ", "));
 }
 
 /**

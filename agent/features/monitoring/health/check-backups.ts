@@ -1,5 +1,5 @@
 /** Checks the backups of volumes and of the cluster state. */
-import { roughDuration } from "../../../../core/ingress/certificate-status.ts";
+import { roughDuration } from "../../../../core/text.ts";
 import { addFinding, addMissing, type CheckContext, MINUTE_MS, nodeAlertId } from "./check.ts";
 import type { ServiceTasks } from "./service-tasks.ts";
 

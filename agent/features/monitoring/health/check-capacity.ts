@@ -1,5 +1,5 @@
 /** Checks the nodes' disks and memory. */
-import { sizeText } from "../../../../core/size-text.ts";
+import { sizeText } from "../../../../core/text.ts";
 import type { OverviewNode } from "../../../specs/overview.ts";
 import type { AlertSeverity } from "./alert.ts";
 import { addFinding, addMissing, type CheckContext, nodeSubject, wasFiring } from "./check.ts";

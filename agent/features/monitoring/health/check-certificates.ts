@@ -1,5 +1,5 @@
 /** Checks the certificates of the nodes, the root CA, the remote API and the HTTP routes. */
-import { roughDuration } from "../../../../core/ingress/certificate-status.ts";
+import { roughDuration } from "../../../../core/text.ts";
 import type { AlertSubject } from "./alert.ts";
 import { notReported } from "./check-capacity.ts";
 import {

@@ -1,5 +1,5 @@
 /** Checks the latest run of a job, and the schedule of a cron job. */
-import { roughDuration } from "../../../../core/ingress/certificate-status.ts";
+import { roughDuration } from "../../../../core/text.ts";
 import { type CheckContext, MINUTE_MS, serviceAlertId, wasRoot } from "./check.ts";
 import {
   failureFields,

@@ -1,5 +1,5 @@
 /** Checks the services and the deployments that they belong to. */
-import { roughDuration } from "../../../../core/ingress/certificate-status.ts";
+import { roughDuration } from "../../../../core/text.ts";
 import type { OverviewFailure, OverviewService } from "../../../specs/overview.ts";
 import { checkJob } from "./check-jobs.ts";
 import {

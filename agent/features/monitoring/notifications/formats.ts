@@ -1,6 +1,7 @@
 /** Turns a message into the HTTP request that each type of receiver expects. */
 import { unreachable } from "../../../../core/assert.ts";
 import type { Destination } from "../../../../core/objects/notification.ts";
+import { plural } from "../../../../core/text.ts";
 import { type Message, type MessageAlert, shorten } from "./message.ts";
 
 /** Alertmanager resolves an alert by itself if it is not sent again within this time. */
@@ -80,7 +81,7 @@ function bodyText({ status, alerts }: Message): string {
   const [only, second] = alerts;
   if (!only || second) {
     const titles = alerts.map(({ title, consequenceCount: count = 0 }) =>
-      count === 0 ? title : `${title} (${count} ${count === 1 ? "consequence" : "consequences"})`,
+      count === 0 ? title : `${title} (${plural(count, "consequence")})`,
     );
     return listLines(titles, alerts.length).join("\n");
   }

@@ -6,7 +6,6 @@ import { isStateful } from "../../../../core/objects/stateful.ts";
 import { volumeId } from "../../../../core/objects/volume.ts";
 import { unavailabilityWait } from "../../../../core/placement/availability.ts";
 import { shouldRun } from "../../../../core/placement/slot.ts";
-import { sizeText } from "../../../../core/size-text.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import {
@@ -14,6 +13,7 @@ import {
   replicasWithData,
   runningTaskOf,
 } from "../../../../core/backups/slots.ts";
+import { sizeText } from "../../../../core/text.ts";
 import { putVolume } from "../../../../core/volumes/hand-over.ts";
 import type { BackupJob, JobResult, Snapshot } from "../../../../net/rpc/backup-schemas.ts";
 import type { OperationRun } from "../../../manager/operation-runner.ts";

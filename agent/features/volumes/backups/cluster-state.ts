@@ -1,7 +1,7 @@
 /** Saves the cluster state in a restic repository, and fetches it from there. The file is that of `shoal backup`. */
 import { ClusterError } from "../../../../core/errors.ts";
 import type { BackupDetails } from "../../../../core/objects/backup.ts";
-import { sizeText } from "../../../../core/size-text.ts";
+import { sizeText } from "../../../../core/text.ts";
 import type { RepositoryAccess } from "../../../../net/rpc/backup-schemas.ts";
 import type { OperationRun } from "../../../manager/operation-runner.ts";
 import type { Vault } from "../../../platform/sealing/vault.ts";

@@ -2,7 +2,7 @@
 import { z } from "zod";
 import { unreachable } from "../../../../core/assert.ts";
 import { ClusterError } from "../../../../core/errors.ts";
-import { sizeText } from "../../../../core/size-text.ts";
+import { sizeText } from "../../../../core/text.ts";
 import type {
   BackupJob,
   JobProgress,

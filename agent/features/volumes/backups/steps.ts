@@ -14,6 +14,7 @@ import type { Service } from "../../../../core/objects/service.ts";
 import type { VolumeCopy } from "../../../../core/objects/volume.ts";
 import { nodeLevel, VOLUMES_LEVEL } from "../../../../core/store/levels.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
+import { listText } from "../../../../core/text.ts";
 import { writersOf } from "../../../../core/volumes/task-volumes.ts";
 import type { BackupJob, JobProgress, JobResult } from "../../../../net/rpc/backup-schemas.ts";
 import type { OperationRun, OperationUpdate } from "../../../manager/operation-runner.ts";
@@ -165,6 +166,5 @@ export async function runStep<Details extends VolumeBackupDetails | RestoreDetai
 const RESULTS_MAX = 20;
 
 export function resultsText(results: readonly string[]): string {
-  const more = results.length - RESULTS_MAX;
-  return [...results.slice(0, RESULTS_MAX), ...(more > 0 ? [`and ${more} more`] : [])].join("; ");
+  return listText(results, RESULTS_MAX, "; ", "; ");
 }

@@ -2,7 +2,7 @@
 import type { NodeObject } from "../../../../core/objects/node.ts";
 import { occupiedMessage } from "../../../../core/operations/move-request.ts";
 import { nameOf } from "../../../../core/scheduler/home.ts";
-import { sizeText } from "../../../../core/size-text.ts";
+import { sizeText } from "../../../../core/text.ts";
 import type { CopyFacts } from "./nodes.ts";
 
 /** The space that a move leaves free on the target, so that the engine and the agent keep working. */

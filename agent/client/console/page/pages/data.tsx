@@ -2,7 +2,7 @@
 /** The lists of secrets and configs, and the page of one config. The API never returns a secret's data. */
 import { useState } from "hono/jsx/dom";
 import { reasonOf } from "../../../../../core/errors.ts";
-import { sizeText } from "../../../../../core/size-text.ts";
+import { sizeText } from "../../../../../core/text.ts";
 import type { Status } from "../../../../features/monitoring/health/alert.ts";
 import { isAtLeast, roleDeniedMessage } from "../../../../specs/access.ts";
 import type { ConfigContent, DataKind, DataObject } from "../../messages/resources.ts";

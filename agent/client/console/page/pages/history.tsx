@@ -1,6 +1,7 @@
 /** @jsxImportSource hono/jsx/dom */
 /** Shows nodes and services as they were at the selected time, and the changes since. */
 import type { Child } from "hono/jsx/dom";
+import { plural } from "../../../../../core/text.ts";
 import type {
   HistoricalCluster,
   HistoricalObject,
@@ -8,7 +9,6 @@ import type {
 import type { Status } from "../../../../features/monitoring/health/alert.ts";
 import { nodeStatus } from "../../../../features/monitoring/health/status.ts";
 import type { OverviewNode } from "../../../../specs/overview.ts";
-import { count } from "../../model/cluster-state.ts";
 import type { StackRevisions } from "../../messages/stacks.ts";
 import {
   ActionButton,
@@ -269,7 +269,7 @@ function RestoreButtons({ service: { id, name, was, is = {} } }: { service: Hist
           label="Restore replica count"
           title={`Scale ${name} back?`}
           action={{ do: "scale", service: id, replicas: Number(replicas) }}
-          done={`Scaling ${name} to ${count(Number(replicas), "replica")}`}
+          done={`Scaling ${name} to ${plural(Number(replicas), "replica")}`}
           onDone={leaveHistory}
         >
           <p>{`The replica count changes from ${is["replicas"] ?? "none"} to ${replicas}.`}</p>
@@ -306,7 +306,7 @@ function sinceText({ was, is }: HistoricalObject): string {
   const changes = Object.keys(FIELDS)
     .filter((field) => valueOf(field, was) !== valueOf(field, is) && is[field] !== undefined)
     .map((field) =>
-      field === "replicas" ? count(Number(is[field]), "replica") : valueOf(field, is),
+      field === "replicas" ? plural(Number(is[field]), "replica") : valueOf(field, is),
     );
   return changes.length === 0 ? "" : `now ${changes.join(", ")}`;
 }

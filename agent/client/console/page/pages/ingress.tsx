@@ -1,6 +1,7 @@
 /** @jsxImportSource hono/jsx/dom */
 /** The routes page: HTTP routes, their certificates, the ingress proxies and the published ports. */
 import { useLayoutEffect, useState } from "hono/jsx/dom";
+import { plural } from "../../../../../core/text.ts";
 import type { Status } from "../../../../features/monitoring/health/alert.ts";
 import type {
   CertificateInfo,
@@ -8,7 +9,6 @@ import type {
   ProxyInfo,
   RouteInfo,
 } from "../../../../specs/ingress.ts";
-import { count } from "../../model/cluster-state.ts";
 import type { NetworkUsage } from "../../messages/resources.ts";
 import {
   ActionButton,
@@ -227,7 +227,7 @@ function RouteTable({
             cell: ({ Service, Port, ReadyTasks }) => (
               <>
                 <Links links={[{ title: `${Service}:${Port}`, to: addressOf(Service) }]} />
-                <p class="quiet">{count(ReadyTasks, "ready task")}</p>
+                <p class="quiet">{plural(ReadyTasks, "ready task")}</p>
               </>
             ),
           },
@@ -358,7 +358,7 @@ function Certificates({
               UsedBy.length === 0 ? (
                 <None text="Unused" />
               ) : (
-                <span title={UsedBy.join(", ")}>{count(UsedBy.length, "hostname")}</span>
+                <span title={UsedBy.join(", ")}>{plural(UsedBy.length, "hostname")}</span>
               ),
           },
           {

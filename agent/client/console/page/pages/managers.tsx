@@ -1,8 +1,7 @@
 /** @jsxImportSource hono/jsx/dom */
 /** The managers page: the leader, the fault tolerance, each manager's status and the age of the last backup. */
-import { sizeText } from "../../../../../core/size-text.ts";
+import { plural, sizeText } from "../../../../../core/text.ts";
 import type { Status } from "../../../../features/monitoring/health/alert.ts";
-import { count } from "../../model/cluster-state.ts";
 import type { ManagerState } from "../../messages/cluster.ts";
 import type { ManagersResponse } from "../../messages/nodes.ts";
 import { toleratedFailures } from "../../model/node-changes.ts";
@@ -71,7 +70,7 @@ export function ManagersPage() {
           facts={[
             ["Leader", leader ? nodeLink(leader) : "None"],
             ["Reachable", `${reachable} of ${voters.length}`],
-            ["Tolerated failures", tolerated < 0 ? "Quorum lost" : count(tolerated, "manager")],
+            ["Tolerated failures", tolerated < 0 ? "Quorum lost" : plural(tolerated, "manager")],
             ["Last cluster backup", backupMs === undefined ? noBackup : <Time atMs={backupMs} />],
             ["Version", [...versions].join(", ") || store.cluster?.version],
           ]}

@@ -2,9 +2,9 @@
 /** The network page: the cluster's networks, connections to published ports, and the network diagnostics. */
 import { useState } from "hono/jsx/dom";
 import { reasonOf } from "../../../../../core/errors.ts";
+import { plural } from "../../../../../core/text.ts";
 import type { NetFinding, NetReport } from "../../../../../net/rpc/methods.ts";
 import type { Status } from "../../../../features/monitoring/health/alert.ts";
-import { count } from "../../model/cluster-state.ts";
 import type { ClusterNetwork, NetworkUsage } from "../../messages/resources.ts";
 import {
   ActionButton,
@@ -207,7 +207,7 @@ function Findings({
     .flatMap(({ hostname, findings }) => findings.map((finding) => ({ ...finding, hostname })))
     .filter(({ severity }) => severity !== "ok")
     .map((row, index) => ({ ...row, id: String(index) }));
-  const totals = `${count(checks, "check")}, ${count(warnings, "warning")}, ${count(errors, "error")}`;
+  const totals = `${plural(checks, "check")}, ${plural(warnings, "warning")}, ${plural(errors, "error")}`;
   return (
     <>
       {note === undefined ? null : <Notice>{note}</Notice>}

@@ -1,10 +1,9 @@
 /** @jsxImportSource hono/jsx/dom */
 /** The page of one node: its state, capacity, tasks, metrics and events. */
-import { sizeText } from "../../../../../core/size-text.ts";
+import { plural, sizeText } from "../../../../../core/text.ts";
 import type { HostUsage } from "../../../../../net/rpc/methods.ts";
 import { isOutOfService, nodeStatus } from "../../../../features/monitoring/health/status.ts";
 import type { OverviewNode, OverviewTask } from "../../../../specs/overview.ts";
-import { count } from "../../model/cluster-state.ts";
 import type { NodeDetails } from "../../messages/nodes.ts";
 import {
   Card,
@@ -85,7 +84,7 @@ function Overview({ node, tasks }: NodeProps) {
           facts={[
             ["Role", roleText(node).replace("Leader", "Manager (leader)")],
             ["Availability", AVAILABILITIES[node.availability]],
-            ["Tasks", <a href={href("node", id, "tasks")}>{count(tasks.length, "task")}</a>],
+            ["Tasks", <a href={href("node", id, "tasks")}>{plural(tasks.length, "task")}</a>],
             ["Address", node.addr || "Unknown"],
             ["Docker Engine", node.engine || "Unknown"],
             ["Platform", platform || undefined],
@@ -119,7 +118,7 @@ function resourcesOf(node: OverviewNode, host: HostUsage | undefined): Resource[
       total: node.cpus,
       used: host?.cpus,
       reserved: node.reservedCpus,
-      text: (cpus) => count(Number(cpus.toFixed(2)), "CPU"),
+      text: (cpus) => plural(Number(cpus.toFixed(2)), "CPU"),
     },
     {
       name: "Memory",

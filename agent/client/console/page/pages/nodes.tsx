@@ -1,11 +1,11 @@
 /** @jsxImportSource hono/jsx/dom */
 /** The table of all nodes, with totals for each value of a label. */
 import { type Child, useMemo, useState } from "hono/jsx/dom";
+import { plural } from "../../../../../core/text.ts";
 import type { HostUsage } from "../../../../../net/rpc/methods.ts";
 import type { Status } from "../../../../features/monitoring/health/alert.ts";
 import { nodeStatus } from "../../../../features/monitoring/health/status.ts";
 import type { OverviewNode } from "../../../../specs/overview.ts";
-import { count } from "../../model/cluster-state.ts";
 import type { ClusterUsage } from "../../messages/nodes.ts";
 import { percentText } from "../../model/usage.ts";
 import {
@@ -88,7 +88,7 @@ export function NodesPage() {
   return (
     <Page
       title="Nodes"
-      description={`${ready} of ${count(rows.length, "node")} ready`}
+      description={`${ready} of ${plural(rows.length, "node")} ready`}
       actions={labels.length === 0 ? null : groupField}
     >
       {problem === "" ? null : (

@@ -1,11 +1,11 @@
 /** @jsxImportSource hono/jsx/dom */
 /** The start page: totals, the most urgent alerts, capacity, and where tasks run. */
+import { plural } from "../../../../../core/text.ts";
 import {
   nodeStatus,
   serviceStatus,
   taskStatus,
 } from "../../../../features/monitoring/health/status.ts";
-import { count } from "../../model/cluster-state.ts";
 import { alertOf, Card, href, LinkButton, may, Page, store } from "../ui/index.ts";
 import { AlertList } from "../widgets/alerts.tsx";
 import { Capacity } from "../widgets/capacity.tsx";
@@ -95,7 +95,7 @@ function NodeStat() {
   const managers = nodes.filter(({ role }) => role === "manager").length;
   const note =
     tally(others.map(({ label }) => label)) ||
-    `${count(managers, "manager")}, ${count(nodes.length - managers, "worker")}`;
+    `${plural(managers, "manager")}, ${plural(nodes.length - managers, "worker")}`;
   return (
     <Stat
       to="nodes"
@@ -116,7 +116,7 @@ function ServiceStat() {
   const stacks = new Set(all.flatMap(({ stack }) => stack ?? []));
   const note =
     tally(others.map(({ label }) => label)) ||
-    `${count(stacks.size, "stack")}, ${count(all.length - services.length, "job")}`;
+    `${plural(stacks.size, "stack")}, ${plural(all.length - services.length, "job")}`;
   return (
     <Stat
       to="services"

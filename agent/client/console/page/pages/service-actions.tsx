@@ -4,8 +4,8 @@ import { useState } from "hono/jsx/dom";
 import { PROXY_LABEL } from "../../../../../core/objects/ingress.ts";
 import { isScheduled } from "../../../../../core/objects/job-schedule.ts";
 import { TASKS_PER_SERVICE_MAX } from "../../../../../core/objects/service.ts";
+import { plural } from "../../../../../core/text.ts";
 import type { OverviewService } from "../../../../specs/overview.ts";
-import { count } from "../../model/cluster-state.ts";
 import { maskValue, splitVariable } from "../../../../specs/mask-credentials.ts";
 import type { ServiceDetails, UpdateResult } from "../../messages/services.ts";
 import {
@@ -138,7 +138,7 @@ function ScaleDialog({ service, onDone, onClose }: DialogProps) {
       title={`Scale ${name}`}
       label="Scale"
       action={isValid && replicas !== wanted ? { do: "scale", service: id, replicas } : undefined}
-      done={`Scaling ${name} to ${count(replicas, "replica")}`}
+      done={`Scaling ${name} to ${plural(replicas, "replica")}`}
       onDone={onDone}
       onClose={onClose}
     >
@@ -147,7 +147,7 @@ function ScaleDialog({ service, onDone, onClose }: DialogProps) {
         type="number"
         value={text}
         onChange={setText}
-        hint={`The service now has ${count(wanted, "replica")}.`}
+        hint={`The service now has ${plural(wanted, "replica")}.`}
         problem={isValid ? undefined : `Enter a whole number from 0 to ${TASKS_PER_SERVICE_MAX}.`}
       />
       {isValid && replicas === 0 && wanted > 0 ? (

@@ -3,7 +3,7 @@
 import { type Child, useState } from "hono/jsx/dom";
 import type { ServiceSpec, UpdateConfig } from "../../../../../core/objects/service.ts";
 import type { ContainerSpec, TaskSpec } from "../../../../../core/objects/task.ts";
-import { sizeText } from "../../../../../core/size-text.ts";
+import { sizeText } from "../../../../../core/text.ts";
 import { maskSpec, splitVariable } from "../../../../specs/mask-credentials.ts";
 import type { ServiceDetails } from "../../messages/services.ts";
 import {

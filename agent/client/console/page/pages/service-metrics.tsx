@@ -1,7 +1,7 @@
 /** @jsxImportSource hono/jsx/dom */
 /** A service's Metrics tab, with one line per task in each chart. */
 import { useState } from "hono/jsx/dom";
-import { sizeText } from "../../../../../core/size-text.ts";
+import { sizeText } from "../../../../../core/text.ts";
 import type { TaskUsage } from "../../../../../net/rpc/methods.ts";
 import type { OverviewService } from "../../../../specs/overview.ts";
 import type { TaskHistories } from "../../messages/services.ts";

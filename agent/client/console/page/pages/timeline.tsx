@@ -1,11 +1,11 @@
 /** @jsxImportSource hono/jsx/dom */
 /** The event timeline. Selecting a time on it makes the other pages show that time. */
 import { useLayoutEffect, useRef, useState } from "hono/jsx/dom";
+import { plural } from "../../../../../core/text.ts";
 import {
   EVENTS_PER_RESPONSE_MAX,
   type EventLogEntry,
 } from "../../../../features/monitoring/event-log/entry.ts";
-import { count } from "../../model/cluster-state.ts";
 import {
   Button,
   Card,
@@ -159,7 +159,7 @@ function Histogram({ entries, scale }: { entries: readonly EventLogEntry[]; scal
       viewBox={`0 0 ${STEPS + 1} ${HEIGHT}`}
       preserveAspectRatio="none"
       role="img"
-      aria-label={`${count(entries.length, "event")}, including ${count(entries.filter(isFailure).length, "failure")}`}
+      aria-label={`${plural(entries.length, "event")}, including ${plural(entries.filter(isFailure).length, "failure")}`}
     >
       {[...steps].map(([step, list]) => {
         const all = heightOf(list.length);

@@ -1,6 +1,6 @@
 /** @jsxImportSource hono/jsx/dom */
 /** The volumes of all nodes, and the page of one volume with its copies, snapshots and operations. */
-import { sizeText } from "../../../../../core/size-text.ts";
+import { sizeText } from "../../../../../core/text.ts";
 import type { ServiceBackupInfo, VolumeInfo, VolumeList } from "../../../../specs/volumes.ts";
 import {
   Card,

@@ -1,14 +1,6 @@
 /** @jsxImportSource hono/jsx/dom */
 /** Times and durations, in the browser's time zone. */
-
-/** Formats a duration, such as `3 min`. */
-export function durationText(ms: number): string {
-  const seconds = Math.max(0, Math.round(ms / 1_000));
-  if (seconds < 120) return `${seconds} s`;
-  if (seconds < 7_200) return `${Math.round(seconds / 60)} min`;
-  if (seconds < 172_800) return `${Math.round(seconds / 3_600)} h`;
-  return `${Math.round(seconds / 86_400)} days`;
-}
+import { durationText } from "../../../../../core/text.ts";
 
 /** Creates the format on first use, because loading the locale's data would delay the first page. */
 function formatter(options: Intl.DateTimeFormatOptions): (atMs: number) => string {

@@ -1,12 +1,12 @@
 /** @jsxImportSource hono/jsx/dom */
 /** Shows alerts: each root cause with its consequences, the log of the failed task, and the remedy. */
 import { useState } from "hono/jsx/dom";
+import { plural } from "../../../../../core/text.ts";
 import type {
   Alert,
   AlertSubject,
   RootAlert,
 } from "../../../../features/monitoring/health/alert.ts";
-import { count } from "../../model/cluster-state.ts";
 import { ActionButton, Badge, Button, href, LinkButton, store, Time } from "../ui/index.ts";
 import { Log } from "./log.tsx";
 import { SilenceButton } from "./silence.tsx";
@@ -93,7 +93,7 @@ function Consequences({ alerts }: { alerts: readonly Alert[] }) {
   if (alerts.length === 0) return null;
   return (
     <div class="consequences">
-      <small>{count(alerts.length, "consequence")}</small>
+      <small>{plural(alerts.length, "consequence")}</small>
       <ul>
         {alerts.slice(0, limit).map(({ id, subject, title, reason }) => (
           <li key={id}>

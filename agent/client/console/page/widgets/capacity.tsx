@@ -1,9 +1,8 @@
 /** @jsxImportSource hono/jsx/dom */
 /** The cluster's total CPU, memory and disk, and how much of each is used and reserved. */
-import { sizeText } from "../../../../../core/size-text.ts";
+import { plural, sizeText } from "../../../../../core/text.ts";
 import type { HostUsage } from "../../../../../net/rpc/methods.ts";
 import type { OverviewNode } from "../../../../specs/overview.ts";
-import { count } from "../../model/cluster-state.ts";
 import type { ClusterUsage } from "../../messages/nodes.ts";
 import { percentText } from "../../model/usage.ts";
 import { Loaded, Meter, store, useEvery } from "../ui/index.ts";
@@ -61,7 +60,7 @@ function Totals({ usage }: { usage: ClusterUsage }) {
         />
       </div>
       {silent <= 0 ? null : (
-        <small>{`Not included: ${count(silent, "node")} without metrics.`}</small>
+        <small>{`Not included: ${plural(silent, "node")} without metrics.`}</small>
       )}
     </>
   );

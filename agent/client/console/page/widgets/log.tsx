@@ -1,8 +1,8 @@
 /** @jsxImportSource hono/jsx/dom */
 /** Shows, follows and searches the log of a task or a service. */
 import { useMemo, useState } from "hono/jsx/dom";
+import { plural } from "../../../../../core/text.ts";
 import type { Status } from "../../../../features/monitoring/health/alert.ts";
-import { count } from "../../model/cluster-state.ts";
 import { LOG_LINES_MAX } from "../../logs/buffer.ts";
 import type { LogStatus } from "../../logs/follower.ts";
 import { localTime } from "../../logs/time.ts";
@@ -102,7 +102,7 @@ function Viewer({ kind, id, tail: firstTail }: LogProps) {
           value={String(tail)}
           options={tails.map((one) => [
             String(one),
-            `${count(one, "line")}${labelOf ? " per task" : ""}`,
+            `${plural(one, "line")}${labelOf ? " per task" : ""}`,
           ])}
           onChange={(value) => {
             setTail(Number(value));
@@ -142,7 +142,7 @@ function Viewer({ kind, id, tail: firstTail }: LogProps) {
         <small>
           {[
             (shown.length === lines.length ? "" : `${shown.length} of `) +
-              count(lines.length, "line"),
+              plural(lines.length, "line"),
             ...(log.isTruncated ? ["older lines were dropped"] : []),
             ...(log.status.state === "ended" ? [log.status.reason] : []),
           ].join(" · ")}

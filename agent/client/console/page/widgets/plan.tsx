@@ -1,6 +1,7 @@
 /** @jsxImportSource hono/jsx/dom */
 /** Shows what a deployment changes, and the buttons that roll a stack back or promote its canary. */
 import { useLayoutEffect, useState } from "hono/jsx/dom";
+import { plural } from "../../../../../core/text.ts";
 import type { FieldDiff, FileDiff, SourceDiff, StackPlan } from "../../messages/stacks.ts";
 import {
   ActionButton,
@@ -70,7 +71,7 @@ export function Plan({ plan }: { plan: StackPlan }) {
           <p class="quiet">
             {changes.length === 0
               ? "No service, network, secret or config changes."
-              : `${unchangedCount} other ${unchangedCount === 1 ? "object is" : "objects are"} unchanged.`}
+              : `${plural(unchangedCount, "other object is", "other objects are")} unchanged.`}
           </p>
           <SourceChanges diff={source} />
         </>

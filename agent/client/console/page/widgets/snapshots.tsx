@@ -1,9 +1,9 @@
 /** @jsxImportSource hono/jsx/dom */
 /** The snapshots of a service or volume, and the dialogs that back it up and restore it. */
 import { useRef, useState } from "hono/jsx/dom";
+import { plural } from "../../../../../core/text.ts";
 import { shortId } from "../../../../features/volumes/backups/snapshot-tags.ts";
 import type { RestorePreview, ServiceBackupInfo, SnapshotInfo } from "../../../../specs/volumes.ts";
-import { count } from "../../model/cluster-state.ts";
 import {
   ActionDialog,
   Card,
@@ -244,7 +244,7 @@ function RestoreEffects({ preview: { Slots, Tasks, OtherTasks } }: { preview: Re
   const stopping = [
     ...Tasks.slice(0, TASKS_SHOWN_MAX),
     ...(Tasks.length > TASKS_SHOWN_MAX ? [`${Tasks.length - TASKS_SHOWN_MAX} more`] : []),
-    ...(OtherTasks > 0 ? [`${count(OtherTasks, "task")} outside your stacks`] : []),
+    ...(OtherTasks > 0 ? [`${plural(OtherTasks, "task")} outside your stacks`] : []),
   ];
   return (
     <ol>

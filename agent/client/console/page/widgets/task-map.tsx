@@ -1,9 +1,9 @@
 /** @jsxImportSource hono/jsx/dom */
 /** Shows where tasks run. The larger the cluster, the less detail each node gets. */
+import { plural } from "../../../../../core/text.ts";
 import type { OverviewNode, OverviewTask } from "../../../../specs/overview.ts";
 import type { Status } from "../../../../features/monitoring/health/alert.ts";
 import { nodeStatus, taskStatus } from "../../../../features/monitoring/health/status.ts";
-import { count } from "../../model/cluster-state.ts";
 import { alertOf, Badge, href, statusRank, store } from "../ui/index.ts";
 import { compareNames } from "../../model/name-order.ts";
 
@@ -49,7 +49,7 @@ function square(node: OverviewNode, taskCount: number) {
       key={node.id}
       class={taskCount === 0 ? `${level} idle` : level}
       href={href("node", node.id)}
-      title={`${node.name}: ${status.label}, ${count(taskCount, "task")}`}
+      title={`${node.name}: ${status.label}, ${plural(taskCount, "task")}`}
       tabindex={-1}
     />
   );

@@ -1,6 +1,6 @@
 /** @jsxImportSource hono/jsx/dom */
 /** Lists tasks. */
-import { sizeText } from "../../../../../core/size-text.ts";
+import { sizeText } from "../../../../../core/text.ts";
 import type { TaskUsage } from "../../../../../net/rpc/methods.ts";
 import type { Status } from "../../../../features/monitoring/health/alert.ts";
 import { taskStatus } from "../../../../features/monitoring/health/status.ts";

@@ -1,9 +1,9 @@
 /** @jsxImportSource hono/jsx/dom */
 /** Shows the progress of a rolling update, batch by batch, with the errors of tasks that are not running. */
+import { plural } from "../../../../../core/text.ts";
 import type { Status } from "../../../../features/monitoring/health/alert.ts";
 import { taskStatus } from "../../../../features/monitoring/health/status.ts";
 import type { OverviewBatchTask, OverviewService } from "../../../../specs/overview.ts";
-import { count } from "../../model/cluster-state.ts";
 import {
   Badge,
   Card,
@@ -94,7 +94,7 @@ export function UpdateProgress({ service }: { service: OverviewService }) {
         />
       )}
       {omitted > 0 ? (
-        <p class="quiet">{`These batches have ${count(omitted, "more task")}.`}</p>
+        <p class="quiet">{`These batches have ${plural(omitted, "more task")}.`}</p>
       ) : null}
     </Card>
   );

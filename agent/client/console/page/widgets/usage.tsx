@@ -1,8 +1,7 @@
 /** @jsxImportSource hono/jsx/dom */
 /** Charts the current and recent resource usage of a node or task, polling while it is displayed. */
-import { sizeText } from "../../../../../core/size-text.ts";
+import { plural, sizeText } from "../../../../../core/text.ts";
 import type { Point } from "../../model/chart-data.ts";
-import { count } from "../../model/cluster-state.ts";
 import type { UsageResponse } from "../../messages/nodes.ts";
 import { Loading, Notice, useEvery } from "../ui/index.ts";
 import { SeriesChart } from "./chart.tsx";
@@ -53,7 +52,7 @@ export function UsageCharts({
     <div class="charts">
       <SeriesChart
         title="CPU"
-        note={`of ${count(cpus || 1, "CPU")}`}
+        note={`of ${plural(cpus || 1, "CPU")}`}
         unit="percent"
         max={cpus ? 1 : undefined}
         series={[{ name: "Used", points: cpuPoints }]}

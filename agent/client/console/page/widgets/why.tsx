@@ -1,6 +1,6 @@
 /** @jsxImportSource hono/jsx/dom */
 /** Shows the output of `shoal why` for a service or task. */
-import { count } from "../../model/cluster-state.ts";
+import { listText, plural } from "../../../../../core/text.ts";
 import {
   type Column,
   Loaded,
@@ -30,9 +30,7 @@ const COLUMNS: Column<Obstacle>[] = [
   {
     title: "Nodes",
     type: "text",
-    cell: ({ nodes }) =>
-      nodes.slice(0, NAMES_MAX).join(", ") +
-      (nodes.length > NAMES_MAX ? ` and ${nodes.length - NAMES_MAX} more` : ""),
+    cell: ({ nodes }) => listText(nodes, NAMES_MAX),
   },
   { title: "Obstacle", type: "text", cell: ({ text }) => text },
   { title: "Suggested fix", type: "text", cell: ({ fix }) => fix },
@@ -78,7 +76,7 @@ export function Why({ id, state }: { id: string; state: string }) {
             <li key={String(index)}>{readable(note)}</li>
           ))}
           {notes.length > NOTES_MAX ? (
-            <li>{count(notes.length - NOTES_MAX, "more note")}</li>
+            <li>{plural(notes.length - NOTES_MAX, "more note")}</li>
           ) : null}
         </ul>
       )}
@@ -97,7 +95,7 @@ export function Why({ id, state }: { id: string; state: string }) {
         </div>
       ))}
       {pending.length > GROUPS_MAX ? (
-        <p class="quiet">{`${count(pending.length - GROUPS_MAX, "more group")} of tasks cannot be scheduled.`}</p>
+        <p class="quiet">{`${plural(pending.length - GROUPS_MAX, "more group")} of tasks cannot be scheduled.`}</p>
       ) : null}
     </div>
   );
