@@ -1,4 +1,4 @@
-/** The routes, parameters and JSON fields of 0.2.0 still work. */
+/** The routes, parameters and JSON fields of the releases still work. */
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { z } from "zod";
 import { at, createLab } from "../api/lab.ts";
@@ -12,7 +12,7 @@ describe("routes", () => {
   /** Any response counts, including an error about the made-up ID, except for the router's own 404. */
   async function isRouted(route: string): Promise<boolean> {
     const [method = "", path = ""] = route.split(" ");
-    const target = path.replaceAll(/:\w+/g, "1");
+    const target = path.replaceAll(/:\w+(?:\{.*?\})?/g, "1");
     const body = method === "POST" ? "{}" : null;
     const response = await lab.app.request(target, { method, body });
     if (response.status !== 404) {

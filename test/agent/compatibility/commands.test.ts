@@ -1,12 +1,14 @@
-/** The commands, flags, environment variables, help topics and scripts of 0.2.0 still work. */
+/** The commands, flags, exit codes, environment variables, help topics and scripts of the releases still work. */
 import { afterAll, describe, expect, test } from "bun:test";
 import { mkdtempSync, readFileSync, rmSync, statSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import type { Command } from "commander";
+import { EXIT_CODES } from "../../../agent/client/cli/common/exit-codes.ts";
 import { registryAuths } from "../../../agent/client/registry-auth.ts";
 import { program } from "../../../agent/main.ts";
 import { allCommands, commandPath } from "../../../scripts/reference/cli.ts";
+import { VARIABLES } from "../../../scripts/reference/variables.ts";
 import { RECORDED, type RecordedFlag } from "./recorded.ts";
 
 const ROOT = join(import.meta.dir, "../../..");
@@ -21,14 +23,14 @@ for (const command of allCommands(program)) {
 }
 
 /** Parses a command with its required arguments and flags, followed by `extra`. */
-function parse(name: string, extra: readonly string[] = []): Command {
+function parse(name: string, extra: readonly string[] = [], argument?: string): Command {
   const recorded = RECORDED.commands[name] ?? expect.unreachable();
   const required = recorded.flags.filter((flag) => flag.isRequired);
   reached = undefined;
   program.parse(
     [
       ...name.split(" "),
-      ...Array.from({ length: recorded.arguments }, () => "1"),
+      ...Array.from({ length: recorded.arguments }, () => argument ?? recorded.choices?.[0] ?? "1"),
       ...required.flatMap((flag) => spellings(flag)[0] ?? []),
       ...extra,
     ],
@@ -59,11 +61,17 @@ const shoal = (args: string[], env?: Record<string, string>) =>
   run([process.execPath, join(ROOT, "agent/main.ts"), ...args], env);
 
 describe("commands and flags", () => {
-  test.each(Object.entries(RECORDED.commands))("shoal %s", (name, { flags }) => {
+  test.each(Object.entries(RECORDED.commands))("shoal %s", (name, { flags, choices = [] }) => {
     expect(commandPath(parse(name))).toBe(`shoal ${name}`);
+    for (const choice of choices) expect(parse(name, [], choice).args).toEqual([choice]);
+    // Some commands print JSON only for a dry run.
+    const hasDryRun = flags.some(({ names }) => names.includes("--dry-run"));
     for (const flag of flags) {
       for (const args of spellings(flag)) {
-        const command = parse(name, args);
+        const command = parse(
+          name,
+          hasDryRun && args[0] === "--json" ? [...args, "--dry-run"] : args,
+        );
         expect(command.getOptionValueSource(optionKey(command, flag)), args.join(" ")).toBe("cli");
       }
     }
@@ -84,7 +92,16 @@ describe("commands and flags", () => {
   });
 });
 
+test("the exit codes keep their values", () => {
+  expect(EXIT_CODES).toMatchObject(RECORDED.exitCodes);
+});
+
 describe("environment variables", () => {
+  // test/scripts/reference.test.ts checks that VARIABLES lists exactly the variables in the product's source.
+  test.each(RECORDED.variables)("%s is read", (variable) => {
+    expect(Object.keys(VARIABLES)).toContain(variable);
+  });
+
   const flags = RECORDED.commands["agent"]?.flags ?? [];
   const variables = flags.flatMap((flag) =>
     flag.variable ? [[flag.variable, flag] as const] : [],

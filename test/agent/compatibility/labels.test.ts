@@ -1,4 +1,4 @@
-/** The labels, container options and metrics of 0.2.0 still work. */
+/** The labels, container options and metrics of the releases still work. */
 import { afterEach, beforeEach, describe, expect, test } from "bun:test";
 import {
   CLUSTER_ID_LABEL,
@@ -7,10 +7,11 @@ import {
 } from "../../../agent/platform/host/engine-labels.ts";
 import { STACK_ID_LABEL } from "../../../core/objects/stack.ts";
 import { NETWORK_ID_LABEL } from "../../../net/mesh/plan/docker-network.ts";
+import { LABELS } from "../../../scripts/reference/labels.ts";
 import { exportedMetrics } from "../../../scripts/reference/metrics.ts";
 import { NET1_ID, NODE_ID } from "../api/fake-ports.ts";
 import { type ApiLab, asObject, createLab } from "../api/lab.ts";
-import { RECORDED } from "./recorded.ts";
+import { NODE_LABEL_LEVELS, RECORDED } from "./recorded.ts";
 
 let lab: ApiLab;
 beforeEach(() => {
@@ -23,18 +24,45 @@ function parseLabel(text: string): Record<string, string> {
   return { [text.slice(0, equals)]: text.slice(equals + 1) };
 }
 
+/** The labels that the other labels with this prefix require. */
+const REQUIRED_LABELS: Record<string, Record<string, string>> = {
+  "shoal.backup.": {
+    "shoal.backup.repository": "s3:https://s3.example.com/backups",
+    "shoal.backup.password-secret": "password",
+    "shoal.backup.credentials-secret": "s3",
+    "shoal.backup.schedule": "@daily",
+  },
+  "shoal.image-cleanup.": { "shoal.image-cleanup.high": "90" },
+  "shoal.ingress.": { "shoal.ingress.host": "example.com" },
+};
+
+function withRequiredLabels(label: string): Record<string, string> {
+  const [, required] =
+    Object.entries(REQUIRED_LABELS).find(([prefix]) => label.startsWith(prefix)) ?? [];
+  return { ...required, ...parseLabel(label) };
+}
+
 /** Creates a service with this label, plus the settings that some labels require. */
-function createWithLabel(label: string): Promise<string> {
+async function createWithLabel(label: string): Promise<string> {
+  const isBackedUp = label.startsWith("shoal.backup.");
+  for (const Name of isBackedUp ? ["password", "s3"] : []) {
+    await lab.call("POST", "/secrets/create", {
+      Name,
+      Data: btoa("AWS_ACCESS_KEY_ID=a\nAWS_SECRET_ACCESS_KEY=b"),
+    });
+  }
+  const Mounts = [{ Type: "volume", Source: "data", Target: "/data" }];
   const isJob = label.startsWith("shoal.schedule");
   const hasNetwork = !label.startsWith("shoal.network=");
   return lab.createService({
     Labels: {
       ...(isJob ? { "shoal.schedule": "@daily" } : {}),
       ...(label.startsWith("shoal.stateful") ? { "shoal.stateful": "true" } : {}),
-      ...parseLabel(label),
+      ...withRequiredLabels(label),
     },
     Mode: isJob ? { ReplicatedJob: {} } : { Replicated: { Replicas: 1 } },
     template: {
+      ...(isBackedUp && { ContainerSpec: { Image: "app:1", Mounts } }),
       Resources: { Limits: { MemoryBytes: 64 * 2 ** 20 } },
       Networks: hasNetwork ? [{ Target: NET1_ID }] : [],
     },
@@ -62,11 +90,11 @@ describe("service labels", () => {
   });
 });
 
-// Nodes accept any label. However, shoal's own node labels need feature level 2, which shows that they are known.
+// Nodes accept any label. However, shoal's own node labels need a feature level, which shows that they are known.
 describe("node labels", () => {
   async function setLabel(label: string): Promise<boolean> {
     const { version, spec } = lab.ports.rows.node(NODE_ID) ?? expect.unreachable();
-    const body = { ...spec, Labels: parseLabel(label) };
+    const body = { ...spec, Labels: withRequiredLabels(label) };
     const response = await lab.call("POST", `/nodes/${NODE_ID}/update?version=${version}`, body);
     return response.status === 200;
   }
@@ -75,12 +103,25 @@ describe("node labels", () => {
     lab.ports.put("cluster", { ...(lab.ports.rows.cluster() ?? expect.unreachable()), level });
   }
 
-  test.each(RECORDED.nodeLabels)("%s is known and accepted", async (label) => {
-    setFeatureLevel(1);
-    expect(await setLabel(label)).toBe(false);
-    setFeatureLevel(2);
-    expect(await setLabel(label)).toBe(true);
-  });
+  const isLevelFree = (label: string) => label.startsWith("shoal.shutdown-wait=");
+
+  test.each(RECORDED.nodeLabels.filter(isLevelFree))(
+    "%s needs no level, but is validated",
+    async (label) => {
+      expect(await setLabel(`${label}?`)).toBe(false);
+      expect(await setLabel(label)).toBe(true);
+    },
+  );
+
+  test.each(NODE_LABEL_LEVELS.filter(([label]) => !isLevelFree(label)))(
+    "%s is known and accepted",
+    async (label, level) => {
+      setFeatureLevel(level - 1);
+      expect(await setLabel(label)).toBe(false);
+      setFeatureLevel(level);
+      expect(await setLabel(label)).toBe(true);
+    },
+  );
 
   test("control: an unknown label does not need a feature level", async () => {
     setFeatureLevel(1);
@@ -96,7 +137,10 @@ test("the labels that shoal sets keep their names", () => {
     STACK_ID_LABEL,
     TASK_ID_LABEL,
   ];
-  expect<string[]>(labels).toEqual(RECORDED.internalLabels);
+  // The labels of 0.2.0 come first.
+  expect<string[]>(labels).toEqual(RECORDED.internalLabels.slice(0, labels.length));
+  // test/scripts/reference.test.ts checks that LABELS lists exactly the labels in the product's source.
+  expect(RECORDED.internalLabels.filter((label) => !(label in LABELS))).toEqual([]);
 });
 
 test.each(Object.entries(RECORDED.metrics))("metric %s keeps its type and labels", (name, old) => {

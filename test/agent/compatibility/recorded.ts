@@ -1,14 +1,15 @@
 /**
- * The public names of release 0.2.0 (commit d8459dd), which must keep working. Never remove a name from 0.2.0.json.
+ * The public names of all releases since 0.2.0, which must keep working. `<version>.json` holds the names that a
+ * release added. Never remove a name from these files.
  *
- * The file was extracted from that commit: commands and flags from its command tree, routes from its router, operations
- * from its OpenAPI document, JSON fields from that document and from the TypeScript types of its requests and
- * responses, metrics from its exporter's output, and labels from its constants. Fields that a shared type declares but
- * a route never returned, such as `Services` in the list of stacks, are left out.
+ * To record a release, run record.ts on its commit and add it to `RELEASES` in scripts/build-commit.ts. The upgrade
+ * tests then use its binary, and its feature level is frozen.
  */
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import { z } from "zod";
+import { RELEASES } from "../../../scripts/build-commit.ts";
+import { mergeRecords } from "./merge.ts";
 
 const names = z.array(z.string()).min(1);
 
@@ -25,20 +26,32 @@ export type RecordedFlag = z.output<typeof flagSchema>;
 const operationSchema = z.strictObject({
   id: z.string(),
   query: z.array(z.string()),
-  /** Paths in the response, such as `nodes[].id`. */
-  fields: z.array(z.string()),
+  /** Paths in the response, such as `nodes[].id`, which api-scenario.ts must see. */
+  fields: z.array(z.string()).default([]),
   bodyFields: z.array(z.string()).default([]),
 });
 
 const recordedSchema = z.strictObject({
-  commit: z.literal("d8459dd"),
+  commit: z.string(),
   commands: z.record(
     z.string(),
-    z.strictObject({ arguments: z.int(), flags: z.array(flagSchema) }),
+    z.strictObject({
+      arguments: z.int(),
+      /** The choices of the first argument. */ choices: names.optional(),
+      flags: z.array(flagSchema),
+    }),
   ),
+  exitCodes: z.record(z.string(), z.int()),
+  /** Variables that set no flag. */
+  variables: names,
   helpTopics: names,
   routes: names,
   operations: z.record(z.string(), operationSchema),
+  /** The fields that typed-fields.ts finds, by operation ID. */
+  typedFields: z.record(
+    z.string(),
+    z.strictObject({ fields: z.array(z.string()), bodyFields: z.array(z.string()) }),
+  ),
   metrics: z.record(z.string(), z.strictObject({ type: z.string(), labels: z.array(z.string()) })),
   /** Maps each field of `ContainerSpec.Shoal` to its label with an example value. */
   containerOptions: z.record(z.string(), z.string()),
@@ -48,8 +61,23 @@ const recordedSchema = z.strictObject({
   scripts: names,
   npmScripts: names,
   installerFlags: names,
+  replicatedFields: names,
 });
 
-export const RECORDED = recordedSchema.parse(
-  JSON.parse(readFileSync(join(import.meta.dir, "0.2.0.json"), "utf8")),
+const records = RELEASES.filter(({ version }) => version !== "0.1.0").map((release) => {
+  const json: unknown = JSON.parse(
+    readFileSync(join(import.meta.dir, `${release.version}.json`), "utf8"),
+  );
+  const schema = z.object({
+    commit: z.literal(release.commit),
+    nodeLabels: z.array(z.string()).default([]),
+  });
+  return { json, level: release.level, ...schema.parse(json) };
+});
+
+export const RECORDED = recordedSchema.parse(records.map(({ json }) => json).reduce(mergeRecords));
+
+/** Each node label with the feature level of the release that added it. */
+export const NODE_LABEL_LEVELS = records.flatMap(({ nodeLabels, level }) =>
+  nodeLabels.map((label): [string, number] => [label, level]),
 );
