@@ -3,7 +3,9 @@
  * same log, so a new `apply` rule, table or action type must not be used until all of them understand it. The leader
  * raises the level once every manager supports the next one, and never lowers it.
  *
- * A new optional field needs no level unless `apply` reads it, because every version preserves unknown fields.
+ * Levels 1 to 3 are released and frozen, so new replicated state needs level 4. Add it with the first such state,
+ * because a cluster that reaches it cannot roll back to 0.3.0. A new optional field needs no level if `apply` does not
+ * read it and an older leader may ignore it, because every version preserves unknown fields.
  *
  * | Level | Since | Enables |
  * |---|---|---|
