@@ -10,3 +10,4 @@ export * from "./status.tsx";
 export * from "./store.ts";
 export * from "./table.tsx";
 export * from "./time.tsx";
+export { durationText } from "../../../../../core/text.ts";
