@@ -40,3 +40,14 @@ export async function withTimeout<T>(
     clearTimeout(timer);
   }
 }
+
+/** Awaits `work`, but returns undefined if that takes longer than `ms`. */
+export async function within<T>(work: Promise<T>, ms: number): Promise<T | undefined> {
+  const timeout = Promise.withResolvers<undefined>();
+  const timer = setTimeout(timeout.resolve, ms);
+  try {
+    return await Promise.race([work, timeout.promise]);
+  } finally {
+    clearTimeout(timer);
+  }
+}

@@ -4,6 +4,7 @@
  */
 import type { EndpointQuery } from "../../core/dispatcher/assignment.ts";
 import type { NameTable } from "../endpoints/name-table.ts";
+import { within } from "../wait.ts";
 import type { FoundTask } from "./unnamed.ts";
 
 const FRESH_MS = 3_000;
@@ -60,10 +61,7 @@ export function createNameCache(
     if (oldest !== undefined && missing.size > MISSING_MAX) missing.delete(oldest);
   };
   const request = async (key: string, query: EndpointQuery): Promise<boolean> => {
-    const timeout = Promise.withResolvers<undefined>();
-    const timer = setTimeout(timeout.resolve, TIMEOUT_MS);
-    const tasks = await Promise.race([find(query), timeout.promise]);
-    clearTimeout(timer);
+    const tasks = await within(find(query), TIMEOUT_MS);
     requests.delete(key);
     if (tasks) store(key, tasks);
     else failedAtMs = nowMs();

@@ -12,6 +12,7 @@ import type { ProxyController } from "../proxy/controller.ts";
 import { CONFIG_DIR } from "../proxy/layout.ts";
 import type { RoutedService } from "../proxy/model.ts";
 import type { ProxyMetrics, ProxyStatus } from "../proxy/status.ts";
+import { within } from "../wait.ts";
 import { publishAddressOf } from "./plan/planner.ts";
 import type { MeshOutput } from "./protocol.ts";
 
@@ -80,10 +81,8 @@ export function createProxyLink(
       return () => void enqueue(update);
     },
     settled: async () => {
-      const { promise, resolve } = Promise.withResolvers<void>();
-      const timer = setTimeout(resolve, SETTLE_MS_MAX);
-      await Promise.race([tail.then(() => controller?.settled()), promise]);
-      clearTimeout(timer);
+      const settled = tail.then(() => controller?.settled());
+      await within(settled, SETTLE_MS_MAX);
     },
     setCertificates: (next) => {
       certificates = next;

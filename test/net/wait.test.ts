@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { waitUntil } from "../../net/wait.ts";
+import { waitUntil, within } from "../../net/wait.ts";
 
 const LONG = { periodMs: 1, timeoutMs: 600_000 };
 
@@ -39,4 +39,9 @@ test("nothing is read after the signal has aborted", () => {
   });
   expect(waiting).rejects.toThrow("stopped");
   expect(reads).toBe(2);
+});
+
+test("within() returns the result, or undefined if it is late", async () => {
+  expect(await within(Promise.resolve("done"), 600_000)).toBe("done");
+  expect(await within(new Promise(() => undefined), 1)).toBeUndefined();
 });

@@ -2,6 +2,7 @@
  * Runs a manager's allocations of the next free address, number or subnet one at a time. Concurrent allocations would
  * all pick the same value, and all but one would be rejected. Conflicts with other managers are rare and are retried.
  */
+import { within } from "../../../net/wait.ts";
 
 /**
  * The longest time that an address or subnet allocation waits in the queue for the previous allocation. After that the
@@ -17,12 +18,7 @@ export function createSerialQueue(waitMsMax = WAIT_MS_MAX): SerialQueue {
     const before = last;
     const { promise, resolve } = Promise.withResolvers<void>();
     last = promise;
-    let timer: Timer | undefined;
-    const tired = new Promise<void>((go) => {
-      timer = setTimeout(go, waitMsMax);
-    });
-    await Promise.race([before, tired]);
-    clearTimeout(timer);
+    await within(before, waitMsMax);
     try {
       return await run();
     } finally {

@@ -17,6 +17,7 @@
  */
 import { ClusterError, hasReason } from "../../../core/errors.ts";
 import type { ContainerSpec } from "../../../core/objects/task.ts";
+import { within } from "../../../net/wait.ts";
 import { OPTION_LABEL_PREFIX } from "../../specs/options/container-options.ts";
 import { imageReference } from "./container-spec.ts";
 import { isEngineUnavailable } from "../../platform/engine/errors.ts";
@@ -196,15 +197,7 @@ async function awaitPullOrTimeout(
 ): Promise<{ error?: unknown } | undefined> {
   const { progress } = pull;
   if (progress.hasAnswered) return pull.outcome;
-  let timer: Timer | undefined;
-  const timeout = new Promise<undefined>((resolve) => {
-    const remainingMs = Math.max(0, progress.startedAtMs + silenceMaxMs - nowMs());
-    timer = setTimeout(() => resolve(undefined), remainingMs);
-  });
-  try {
-    const outcome = await Promise.race([pull.outcome, timeout]);
-    return outcome === undefined && progress.hasAnswered ? await pull.outcome : outcome;
-  } finally {
-    clearTimeout(timer);
-  }
+  const remainingMs = Math.max(0, progress.startedAtMs + silenceMaxMs - nowMs());
+  const outcome = await within(pull.outcome, remainingMs);
+  return outcome === undefined && progress.hasAnswered ? pull.outcome : outcome;
 }

@@ -5,6 +5,7 @@ import { clusterLevel, oldManagers, OWN_LEVEL } from "../../../../core/store/lev
 import type { NodeAvailability } from "../../../../core/objects/node.ts";
 import type { RaftStatus } from "../../../../core/threads/protocol.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
+import { within } from "../../../../net/wait.ts";
 import { nodeName } from "../../../specs/request/lookup.ts";
 import { vaultStatus } from "../../../platform/sealing/data-keys.ts";
 import { currentCaller } from "../../request/caller.ts";
@@ -281,9 +282,11 @@ export const SHOAL_ROUTES = [
         report.notes.push(...(await ingressNotes(deps, report.id)));
       }
       if (published.length > 0) {
-        const timeout = Bun.sleep(LISTENERS_WAIT_MS).then(() => undefined);
         // If the network check fails or times out, return the report without port conflicts.
-        const diagnosis = await Promise.race([orError(() => deps.netDoctor({})), timeout]);
+        const diagnosis = await within(
+          orError(() => deps.netDoctor({})),
+          LISTENERS_WAIT_MS,
+        );
         if (diagnosis && "value" in diagnosis)
           report.notes.push(...listenerNotes(diagnosis.value, published));
       }

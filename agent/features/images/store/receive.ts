@@ -5,6 +5,7 @@ import { blobsOf, type ClusterImage, type ImageBlob } from "../../../../core/obj
 import type { StoreAction } from "../../../../core/store/action.ts";
 import { DEPLOYMENTS_LEVEL, requireLevel } from "../../../../core/store/levels.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
+import { within } from "../../../../net/wait.ts";
 import { type CopyDeps, makeCopies, planCopies } from "./copy.ts";
 import { digestOf, type ImageContent, imageIdOf, parseConfig } from "./manifest.ts";
 import { referenceOf, repositoryOf, requireTag } from "./names.ts";
@@ -72,16 +73,12 @@ export function createReceiver(deps: ReceiverDeps, waitMs = WAIT_MS) {
       const target = { ...found, tag, isKept: request.Keep };
       job = jobs.get(key) ?? start(key, (onCopied) => storeImage(deps, context, target, onCopied));
     }
-    const timeout = Promise.withResolvers<undefined>();
-    const timer = setTimeout(timeout.resolve, waitMs);
     try {
-      const response = await Promise.race([job.done, timeout.promise]);
+      const response = await within(job.done, waitMs);
       return response ?? { State: "replicating", CopiedBytes: job.copiedBytes };
     } catch (error) {
       if (jobs.get(key) === job) jobs.delete(key);
       throw error;
-    } finally {
-      clearTimeout(timer);
     }
   };
 }

@@ -11,6 +11,7 @@ import { emptyTable, type MeshTable } from "../../../../net/endpoints/table.ts";
 import { MESH_DEVICE, NEIGHBOUR_PORT } from "../../../../net/mesh/plan/names.ts";
 import { parseIpv4 } from "../../../../core/ipv4.ts";
 import type { Interface } from "../../../../net/mesh/kernel/observe.ts";
+import { within } from "../../../../net/wait.ts";
 import { parseHostPort, DEFAULT_RPC_PORT } from "../../../platform/host/address.ts";
 import { missingInBoth } from "./engine-rules.ts";
 import {
@@ -207,17 +208,7 @@ async function gatherOtherSoftware(
 function createDeadline(timeoutMs: number) {
   const endsAtMs = performance.now() + timeoutMs;
   const leftMs = () => Math.max(1, endsAtMs - performance.now());
-  return async <T>(work: Promise<T>, spareMs = 0): Promise<T | undefined> => {
-    let timer: Timer | undefined;
-    const late = new Promise<undefined>((resolve) => {
-      timer = setTimeout(() => resolve(undefined), Math.max(1, leftMs() - spareMs));
-    });
-    try {
-      return await Promise.race([work, late]);
-    } finally {
-      clearTimeout(timer);
-    }
-  };
+  return <T>(work: Promise<T>, spareMs = 0) => within(work, Math.max(1, leftMs() - spareMs));
 }
 
 /**

@@ -3,6 +3,7 @@ import { ClusterError } from "../../../../core/errors.ts";
 import { heartbeatPeriodOf } from "../../../../core/objects/node-absence.ts";
 import type { RaftStatus } from "../../../../core/threads/protocol.ts";
 import type { ManagerStatus, NodeUsage } from "../../../../net/rpc/methods.ts";
+import { within } from "../../../../net/wait.ts";
 import type { Overview } from "../../../specs/overview.ts";
 import type { Alert, HealthReport } from "./alert.ts";
 import type { AlertMemory } from "./check.ts";
@@ -11,7 +12,7 @@ import { type Assessment, assessHealth } from "./model.ts";
 import type { ManagerObservation, Observations } from "./observations.ts";
 import { observeBackups, observeCertificates, observeDeployments } from "./observe-state.ts";
 import { buildOverview, filterOverview } from "./overview.ts";
-import { createProbe, within } from "./probe.ts";
+import { createProbe } from "./probe.ts";
 import { groupAlerts } from "./report.ts";
 import { createUsageProbe } from "./usage-probe.ts";
 

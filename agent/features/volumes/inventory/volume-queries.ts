@@ -3,6 +3,7 @@ import { z } from "zod";
 import { reasonOf } from "../../../../core/errors.ts";
 import type { QueryParams, QueryResult } from "../../../../net/rpc/node-queries.ts";
 import { CONTAINER_NAMES_MAX, DETAIL_LENGTH_MAX } from "../../../../net/rpc/volume-schemas.ts";
+import { within } from "../../../../net/wait.ts";
 import type { Engine } from "../../../platform/engine/client.ts";
 import type { Logger } from "../../../platform/host/logger.ts";
 import { listLocalVolumes, listVolumeContainers, selectVolumes } from "./local-volumes.ts";
@@ -48,7 +49,7 @@ export function createVolumeQueries(engine: Engine, log: Logger): VolumeQueries 
         })),
       };
     },
-    remove: ({ name, operationId }) => {
+    remove: async ({ name, operationId }) => {
       const removal = removals.getOrInsertComputed(operationId, async () => {
         const result = await removeVolume(engine, name).catch((error: unknown) =>
           failure(reasonOf(error)),
@@ -57,10 +58,7 @@ export function createVolumeQueries(engine: Engine, log: Logger): VolumeQueries 
         setTimeout(() => removals.delete(operationId), RESULT_KEPT_MS).unref();
         return result;
       });
-      return Promise.race([
-        removal,
-        Bun.sleep(WAIT_MS).then((): Removal => ({ state: "removing" })),
-      ]);
+      return (await within(removal, WAIT_MS)) ?? { state: "removing" };
     },
   };
 }
