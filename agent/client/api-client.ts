@@ -6,6 +6,7 @@ import net from "node:net";
 import tls from "node:tls";
 import { ClusterError, reasonOf } from "../../core/errors.ts";
 import { PEER_ERROR_TEXTS } from "../../core/frozen.ts";
+import { parseJson } from "../../core/parse-json.ts";
 import { createHeadReader, parseResponseHead } from "../../net/http/framing.ts";
 import { DEFAULT_SOCKET } from "../platform/host/default-paths.ts";
 import { IS_LINUX, SELECT_CLUSTER_HINT } from "./client-os.ts";
@@ -175,12 +176,8 @@ export async function textOf(response: Response): Promise<string> {
 
 /** Extracts the message from an error response, which may be Docker's JSON or plain text. */
 export function messageOf(text: string): string {
-  try {
-    const body: unknown = JSON.parse(text);
-    if (typeof body === "object" && body !== null && "message" in body) return String(body.message);
-  } catch (error) {
-    if (!(error instanceof SyntaxError)) throw error;
-  }
+  const body = parseJson(text);
+  if (typeof body === "object" && body !== null && "message" in body) return String(body.message);
   return text.trim();
 }
 

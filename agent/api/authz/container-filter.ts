@@ -6,6 +6,7 @@ import { z } from "zod";
 import { ClusterError } from "../../../core/errors.ts";
 import type { Labels } from "../../../core/objects/object-meta.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
+import { parseJson } from "../../../core/parse-json.ts";
 import { TASK_ID_LABEL, TASK_NAME_LABEL } from "../../platform/host/engine-labels.ts";
 import type { EngineStream } from "../../platform/engine/stream.ts";
 import type { ClusterEvent } from "../../manager/cluster-events.ts";
@@ -106,11 +107,6 @@ export function visibleEngineEvents(
  * Otherwise returns undefined.
  */
 function attributesOf(line: Buffer): Labels | undefined {
-  try {
-    const text = line.subarray(line[0] === RECORD_SEPARATOR ? 1 : 0).toString();
-    return containerEventSchema.safeParse(JSON.parse(text)).data?.Actor.Attributes;
-  } catch (error) {
-    if (error instanceof SyntaxError) return undefined;
-    throw error;
-  }
+  const text = line.subarray(line[0] === RECORD_SEPARATOR ? 1 : 0).toString();
+  return containerEventSchema.safeParse(parseJson(text)).data?.Actor.Attributes;
 }

@@ -11,6 +11,7 @@ import { dirname, join } from "node:path";
 import { z } from "zod";
 import { isSystemError } from "../../../core/errors.ts";
 import type { UnixMs } from "../../../core/ids.ts";
+import { parseJson } from "../../../core/parse-json.ts";
 import { readText, syncDirectory, writeAtomically } from "../../../net/pki/atomic-file.ts";
 import { isSameFile, removeTrialBinaries, trialBinaryPath } from "./binary.ts";
 
@@ -88,12 +89,8 @@ done
 export function readTrial(dir: string): Trial | undefined {
   const text = readText(trialPath(dir));
   if (text === undefined) return undefined;
-  try {
-    return trialSchema.parse(JSON.parse(text));
-  } catch {
-    // Treat an unreadable file, such as one in another version's format, as if no upgrade were in progress.
-    return undefined;
-  }
+  // Treat an unreadable file, such as one in another version's format, as if no upgrade were in progress.
+  return trialSchema.safeParse(parseJson(text)).data;
 }
 
 function writeTrial(dir: string, trial: Trial): void {

@@ -8,6 +8,7 @@ import { readFileSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { z } from "zod";
 import { isSystemError } from "../../../core/errors.ts";
+import { parseJson } from "../../../core/parse-json.ts";
 import { MTU_OPTION, MTU_OPTION_RANGE, mtuOption } from "../../../net/mesh/plan/docker-network.ts";
 
 const DEFAULT_CONFIG_FILE = "/etc/docker/daemon.json";
@@ -60,7 +61,7 @@ export function engineUsesIptables(engineSocket: string): boolean {
   // A boolean flag takes its value only after "=".
   const flag = args.findLast((arg) => /^--iptables(=|$)/.test(arg));
   if (flag !== undefined) return !/=(false|f|0)$/i.test(flag);
-  return fileSchema.safeParse(jsonOrEmpty(fileText)).data?.["iptables"] !== false;
+  return fileSchema.safeParse(parseJson(fileText.trim())).data?.["iptables"] !== false;
 }
 
 function readSources(engineSocket: string): { args: string[]; fileText: string } {
@@ -76,7 +77,7 @@ function readSources(engineSocket: string): { args: string[]; fileText: string }
  * dockerd refuses to start if a setting is in both.
  */
 export function parseEngineConfig(args: readonly string[], fileText: string): EngineConfig {
-  const file = fileSchema.safeParse(jsonOrEmpty(fileText)).data ?? fileSchema.parse({});
+  const file = fileSchema.safeParse(parseJson(fileText.trim())).data ?? fileSchema.parse({});
   const overlayOptions = { ...file["default-network-opts"].overlay };
   for (const value of flagValues(args, "default-network-opt")) {
     const [, name, setting = ""] = /^overlay=([^=]+)(?:=(.*))?$/.exec(value) ?? [];
@@ -140,19 +141,6 @@ export function readOrEmpty(path: string): string {
     return readFileSync(path, "utf8");
   } catch (error) {
     if (isSystemError(error)) return "";
-    throw error;
-  }
-}
-
-/**
- * Parses dockerd's configuration file. Returns an empty object if the file is missing or invalid. It can be invalid if
- * it was edited after the engine started.
- */
-function jsonOrEmpty(text: string): unknown {
-  try {
-    return JSON.parse(text.trim());
-  } catch (error) {
-    if (error instanceof SyntaxError) return {};
     throw error;
   }
 }

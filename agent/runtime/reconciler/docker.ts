@@ -5,6 +5,7 @@
 import type Dockerode from "dockerode";
 import { ClusterError } from "../../../core/errors.ts";
 import type { UnixMs } from "../../../core/ids.ts";
+import { parseJson } from "../../../core/parse-json.ts";
 import { withTimeout } from "../../../net/wait.ts";
 import {
   asBody,
@@ -429,47 +430,44 @@ async function watchEvents(
   };
 }
 
+/** The fields of the Engine API's EventMessage that shoal uses. */
+type EventMessage = {
+  Type?: string;
+  Action?: string;
+  scope?: string;
+  timeNano?: number;
+  Actor?: { ID?: string; Attributes?: Record<string, string> };
+};
+
 function parseEvent(line: string): EngineEvent | undefined {
-  if (line.trim() === "") return undefined;
-  try {
-    const event = JSON.parse(line) as {
-      // The fields of the Engine API's EventMessage that shoal uses.
-      Type?: string;
-      Action?: string;
-      scope?: string;
-      timeNano?: number;
-      Actor?: { ID?: string; Attributes?: Record<string, string> };
-    };
-    // Ignore exec events: every health check causes three, and they do not change the container's state.
-    if (event.Action?.startsWith("exec_")) return undefined;
-    if (event.Type === "volume") {
-      const isChange = event.Action === "create" || event.Action === "destroy";
-      return isChange ? { isOfVolume: true } : undefined;
-    }
-    // Connect and disconnect events name the container in an attribute. Other network events have no container.
-    const attributes = event.Actor?.Attributes ?? {};
-    const { container, exitCode, type: driver, [TASK_ID_LABEL]: taskId } = attributes;
-    const isOfSwarm =
-      event.Type === "container"
-        ? isSwarmTask(attributes)
-        : event.scope === "swarm" || driver === "overlay";
-    const containerId = event.Type === "container" ? event.Actor?.ID : container;
-    const hasEnded = event.Action === "die" && exitCode !== undefined;
-    const finishedAtMs = Math.floor((event.timeNano ?? 0) / 1e6);
-    const isGone = event.Action === "destroy" || event.Action === "disconnect";
-    if (event.Type === "plugin" || event.Type === "daemon") return { isOfEngine: true };
-    return {
-      ...(containerId ? { containerId } : {}),
-      ...(taskId ? { taskId } : {}),
-      ...(hasEnded ? { end: { exitCode: Number(exitCode), finishedAtMs } } : {}),
-      ...(isGone ? { isGone } : {}),
-      ...(isOfSwarm ? { isOfSwarm } : {}),
-      ...(event.Action === "kill" ? { isSignal: true } : {}),
-    };
-  } catch (error) {
-    // Ignore a truncated line, which a dying engine can send. Losing an event is safe, because the periodic inspection
-    // of all containers finds the change.
-    if (error instanceof SyntaxError) return undefined;
-    throw error;
+  const event = parseJson(line) as EventMessage | undefined;
+  // Ignore a truncated line, which a dying engine can send. Losing an event is safe, because the periodic inspection
+  // of all containers finds the change.
+  if (!event) return undefined;
+  // Ignore exec events: every health check causes three, and they do not change the container's state.
+  if (event.Action?.startsWith("exec_")) return undefined;
+  if (event.Type === "volume") {
+    const isChange = event.Action === "create" || event.Action === "destroy";
+    return isChange ? { isOfVolume: true } : undefined;
   }
+  // Connect and disconnect events name the container in an attribute. Other network events have no container.
+  const attributes = event.Actor?.Attributes ?? {};
+  const { container, exitCode, type: driver, [TASK_ID_LABEL]: taskId } = attributes;
+  const isOfSwarm =
+    event.Type === "container"
+      ? isSwarmTask(attributes)
+      : event.scope === "swarm" || driver === "overlay";
+  const containerId = event.Type === "container" ? event.Actor?.ID : container;
+  const hasEnded = event.Action === "die" && exitCode !== undefined;
+  const finishedAtMs = Math.floor((event.timeNano ?? 0) / 1e6);
+  const isGone = event.Action === "destroy" || event.Action === "disconnect";
+  if (event.Type === "plugin" || event.Type === "daemon") return { isOfEngine: true };
+  return {
+    ...(containerId ? { containerId } : {}),
+    ...(taskId ? { taskId } : {}),
+    ...(hasEnded ? { end: { exitCode: Number(exitCode), finishedAtMs } } : {}),
+    ...(isGone ? { isGone } : {}),
+    ...(isOfSwarm ? { isOfSwarm } : {}),
+    ...(event.Action === "kill" ? { isSignal: true } : {}),
+  };
 }

@@ -1,5 +1,6 @@
 /** Implements the Plugins interface (plugins.ts) with the Docker Engine API. */
 import { ClusterError } from "../../../core/errors.ts";
+import { parseJson } from "../../../core/parse-json.ts";
 import { createEngine } from "../../platform/engine/client.ts";
 import { engineRejected, engineUnreachable, unlessStatus } from "../../platform/engine/errors.ts";
 import { type FailedLine, failureIn } from "./pull-progress.ts";
@@ -88,12 +89,7 @@ export function createPlugins(socketPath: string): Plugins {
 }
 
 function messageIn(text: string): string {
-  try {
-    // The text is either an API error or a line of pull progress.
-    const line = JSON.parse(text) as FailedLine & { message?: string };
-    return line.message ?? failureIn(line) ?? text;
-  } catch (error) {
-    if (error instanceof SyntaxError) return text.trim();
-    throw error;
-  }
+  // The text is either an API error or a line of pull progress.
+  const line = parseJson(text) as (FailedLine & { message?: string }) | undefined;
+  return line ? (line.message ?? failureIn(line) ?? text) : text.trim();
 }

@@ -5,6 +5,7 @@
  */
 import { appendFileSync, mkdirSync, readdirSync, rmSync, statSync } from "node:fs";
 import { join } from "node:path";
+import { parseJson } from "../../../core/parse-json.ts";
 import type { UsagePoint } from "../../../net/rpc/methods.ts";
 import { USAGE_POINTS_MAX } from "../../../net/rpc/limits.ts";
 import { read } from "./cgroups.ts";
@@ -106,22 +107,17 @@ function pack(usage: UsageValues): (number | null)[] {
  * point.
  */
 function pointOf(text: string, id: string): UsagePoint[] {
-  try {
-    // The line needs no validation, because only this module writes these files.
-    const { atMs, of } = JSON.parse(text) as Line;
-    const [cpus = null, memoryBytes = null, disk = null, network = null] = of[id] ?? [];
-    if (cpus === null || memoryBytes === null) return [];
-    return [
-      {
-        atMs,
-        cpus,
-        memoryBytes,
-        ...(disk === null ? {} : { diskBytesPerS: disk }),
-        ...(network === null ? {} : { networkBytesPerS: network }),
-      },
-    ];
-  } catch (error) {
-    if (error instanceof SyntaxError) return [];
-    throw error;
-  }
+  // The line needs no validation, because only this module writes these files.
+  const line = parseJson(text) as Line | undefined;
+  const [cpus = null, memoryBytes = null, disk = null, network = null] = line?.of[id] ?? [];
+  if (!line || cpus === null || memoryBytes === null) return [];
+  return [
+    {
+      atMs: line.atMs,
+      cpus,
+      memoryBytes,
+      ...(disk === null ? {} : { diskBytesPerS: disk }),
+      ...(network === null ? {} : { networkBytesPerS: network }),
+    },
+  ];
 }

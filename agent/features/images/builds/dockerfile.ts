@@ -5,6 +5,7 @@
  * Source: Docker's Dockerfile reference.
  */
 import { ClusterError } from "../../../../core/errors.ts";
+import { parseJson } from "../../../../core/parse-json.ts";
 import { expandArguments, parseArgInstruction } from "./dockerfile-args.ts";
 
 /** An image by name, or an earlier stage by index. */
@@ -268,13 +269,9 @@ function hasHereDocument(text: string): boolean {
 
 function jsonList(text: string): string[] | undefined {
   if (!text.startsWith("[")) return undefined;
-  try {
-    const list = JSON.parse(text) as unknown[];
-    return list.every((item) => typeof item === "string") ? list : undefined;
-  } catch {
-    // As in Docker, text that is not JSON is the shell form.
-    return undefined;
-  }
+  // As in Docker, text that is not JSON is the shell form.
+  const list = parseJson(text) as unknown[] | undefined;
+  return list?.every((item) => typeof item === "string") ? list : undefined;
 }
 
 function invalid(message: string): ClusterError {

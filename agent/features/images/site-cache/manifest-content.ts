@@ -3,6 +3,7 @@
  * unchanged, and the layers that they list. Layers for other platforms are never fetched, because the engine requests
  * only its own platform.
  */
+import { parseJson } from "../../../../core/parse-json.ts";
 import { LAYER_DIGEST } from "../../../../net/rpc/limits.ts";
 import type { Content } from "./loopback-registry.ts";
 import type { Manifest, Registry } from "./registry.ts";
@@ -44,14 +45,11 @@ export function manifestContent(
 
 /** Returns the configuration blob and the layers of an image manifest. A manifest list has neither. */
 export function layersOf(manifest: Uint8Array): { digest: string; size: number }[] {
-  let parsed: { config?: Descriptor; layers?: Descriptor[] } | null;
-  try {
-    // Each field is validated below.
-    parsed = JSON.parse(new TextDecoder().decode(manifest)) as typeof parsed;
-  } catch (error) {
-    if (error instanceof SyntaxError) return [];
-    throw error;
-  }
+  // Each field is validated below.
+  const parsed = parseJson(new TextDecoder().decode(manifest)) as
+    | { config?: Descriptor; layers?: Descriptor[] }
+    | null
+    | undefined;
   const layers = Array.isArray(parsed?.layers) ? parsed.layers : [];
   return [parsed?.config, ...layers].flatMap((one) => {
     const { digest, size } = one ?? {};

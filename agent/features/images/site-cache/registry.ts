@@ -8,6 +8,7 @@
  * 4. Only the start of an error response is read, and redirects can never lead to local files.
  */
 import { ClusterError, reasonOf } from "../../../../core/errors.ts";
+import { parseJson } from "../../../../core/parse-json.ts";
 import type { LayerSource } from "../../../../net/rpc/methods.ts";
 import { LAYER_DIGEST } from "../../../../net/rpc/limits.ts";
 import { decodeRegistryAuth } from "../../../runtime/reconciler/registry-auth.ts";
@@ -395,14 +396,9 @@ function withQuery(url: URL, query: Record<string, string>): URL {
 }
 
 function tokenIn(text: string): string | undefined {
-  try {
-    const answer = JSON.parse(text) as { token?: unknown; access_token?: unknown } | null;
-    const token = answer?.token ?? answer?.access_token;
-    return typeof token === "string" && token !== "" ? token : undefined;
-  } catch (error) {
-    if (error instanceof SyntaxError) return undefined;
-    throw error;
-  }
+  const answer = parseJson(text) as { token?: unknown; access_token?: unknown } | null | undefined;
+  const token = answer?.token ?? answer?.access_token;
+  return typeof token === "string" && token !== "" ? token : undefined;
 }
 
 async function readAll(answer: Response, bytesMax: number): Promise<Uint8Array> {

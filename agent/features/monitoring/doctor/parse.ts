@@ -1,5 +1,6 @@
 /** Parsers for /proc files and command output. They skip malformed input instead of throwing. */
 import { z } from "zod";
+import { parseJson } from "../../../../core/parse-json.ts";
 import type { DnsOutcome, PingOutcome } from "./facts.ts";
 
 /** Extracts a chain's rules from `iptables -S` output, without the `-A CHAIN` prefix. */
@@ -40,9 +41,5 @@ const asked: z.ZodType<DnsOutcome> = z.discriminatedUnion("type", [
 
 /** Parses the output of `shoal net ask`. */
 export function parseDnsOutcome(text: string): DnsOutcome | undefined {
-  try {
-    return asked.safeParse(JSON.parse(text)).data;
-  } catch {
-    return undefined;
-  }
+  return asked.safeParse(parseJson(text)).data;
 }

@@ -1,6 +1,7 @@
 /** Reads one container's log from the local engine and splits it into records. */
 import { z } from "zod";
 import { ClusterError } from "../../../../core/errors.ts";
+import { parseJson } from "../../../../core/parse-json.ts";
 import type { LogTask } from "../../../../net/rpc/methods.ts";
 import { createLogFrameReader, SYSTEM_ERROR } from "../../../platform/engine/frames.ts";
 import { openEngineStream } from "../../../platform/engine/stream.ts";
@@ -82,13 +83,7 @@ const problemSchema = z.object({ message: z.string() });
 
 async function readProblem(stream: { read(): Promise<Uint8Array | undefined> }): Promise<string> {
   const text = Buffer.from((await stream.read()) ?? []).toString();
-  try {
-    const problem = problemSchema.safeParse(JSON.parse(text));
-    return problem.success ? problem.data.message : text;
-  } catch (error) {
-    if (!(error instanceof SyntaxError)) throw error;
-    return text;
-  }
+  return problemSchema.safeParse(parseJson(text)).data?.message ?? text;
 }
 
 /** Takes the next chunk of the stream, or undefined at its end, and returns the records that are now complete. */

@@ -1,3 +1,5 @@
+import { parseJson } from "../../../../core/parse-json.ts";
+
 /**
  * The frames of a move's stream: a type byte, a big-endian u32 length and the payload. Unlike net/stream/frames.ts, the
  * reader passes data on as it arrives, because joining and copying every frame dominates the cost of a transfer.
@@ -57,12 +59,4 @@ export function createFrameReader(handlers: {
     }
     return true;
   };
-}
-
-function parseJson(text: string): unknown {
-  try {
-    return JSON.parse(text);
-  } catch {
-    return undefined;
-  }
 }
