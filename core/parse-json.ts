@@ -3,7 +3,13 @@ export function parseJson(text: unknown): unknown {
   try {
     return JSON.parse(String(text));
   } catch (error) {
-    if (!(error instanceof SyntaxError)) throw error;
+    // JSON.parse() throws a RangeError when the input is nested too deeply.
+    if (!(error instanceof SyntaxError || error instanceof RangeError)) throw error;
     return undefined;
   }
+}
+
+/** Reports whether the value is a JSON object, as opposed to an array or a scalar. */
+export function isObject(value: unknown): value is Record<string, unknown> {
+  return typeof value === "object" && value !== null && !Array.isArray(value);
 }

@@ -69,7 +69,7 @@ export function isDiskFull(error: unknown): boolean {
   return error instanceof SQLiteError && FULL_CODES.has(error.code ?? "");
 }
 
-function freeBytesOf(dir: string): number {
+export function freeBytesOf(dir: string): number {
   const { bavail, bsize } = statfsSync(dir);
   return bavail * bsize;
 }

@@ -11,9 +11,9 @@
  * ballast does not count as recovery. manager-disk.ts and manager.ts act on the state.
  */
 import { randomBytes } from "node:crypto";
-import { existsSync, rmSync, statfsSync, writeFileSync } from "node:fs";
+import { existsSync, rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { isOutOfSpace } from "../../core/sqlite-disk-full.ts";
+import { freeBytesOf, isOutOfSpace } from "../../core/sqlite-disk-full.ts";
 
 const MIB = 1024 * 1024;
 export const LOW_BYTES = 64 * MIB;
@@ -118,11 +118,6 @@ export function watchDiskSpace(options: {
     },
     stop: () => clearInterval(timer),
   };
-}
-
-function freeBytesOf(dir: string): number {
-  const { bavail, bsize } = statfsSync(dir);
-  return bavail * bsize;
 }
 
 /**

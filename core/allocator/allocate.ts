@@ -10,7 +10,7 @@
  *
  * An allocation failure is reported in the task's `status.err` and retried whenever the allocator runs.
  */
-import type { Network } from "../objects/network.ts";
+import { isOverlay, type Network } from "../objects/network.ts";
 import { activeSpecsOf, type Service, type ServiceEndpoint } from "../objects/service.ts";
 import { slotNameOf } from "../objects/stateful.ts";
 import type { Task, TaskNetwork } from "../objects/task.ts";
@@ -214,10 +214,6 @@ function overlaysOf(view: ClusterView, service: Service): Network[] | string {
     if (isOverlay(network)) networks.add(network);
   }
   return [...networks];
-}
-
-function isOverlay(network: Network): boolean {
-  return !network.predefined && network.spec.Driver === "overlay";
 }
 
 function ingressOf(view: ClusterView): Network | undefined {

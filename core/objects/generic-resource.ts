@@ -68,9 +68,7 @@ export function resourceEnvironment(resources: readonly GenericResource[]): stri
     const { Kind, Value } =
       "NamedResourceSpec" in resource ? resource.NamedResourceSpec : resource.DiscreteResourceSpec;
     const name = `DOCKER_RESOURCE_${Kind.toUpperCase()}`;
-    const existing = values.get(name);
-    if (existing) existing.push(String(Value));
-    else values.set(name, [String(Value)]);
+    values.getOrInsert(name, []).push(String(Value));
   }
   return [...values].map(([name, list]) => `${name}=${list.join(",")}`);
 }

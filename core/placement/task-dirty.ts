@@ -1,5 +1,6 @@
 import type { PortConfig, Service, ServiceSpec } from "../objects/service.ts";
 import { isTaskDead, type Task, type TaskSpec, taskStateAtLeast } from "../objects/task.ts";
+import { isObject } from "../parse-json.ts";
 import { matchesConstraints } from "./constraint.ts";
 import { supportsPlatform } from "./filters.ts";
 import type { ClusterView } from "../store/view.ts";
@@ -183,10 +184,6 @@ function isSameMap(a: unknown, b: unknown): boolean {
   const keys = Object.keys(left);
   if (keys.length !== Object.keys(right).length) return false;
   return keys.every((key) => left[key] === right[key]);
-}
-
-function isObject(value: unknown): value is Record<string, unknown> {
-  return typeof value === "object" && value !== null && !Array.isArray(value);
 }
 
 function isEmpty(value: unknown): boolean {

@@ -312,9 +312,7 @@ function sendAll(host: Host, outgoing: readonly OutgoingMessage[]): void {
   for (const { to, message } of outgoing) {
     const filled = message.type === "snapshot-piece" ? withChunkData(host, message) : message;
     if (!filled) continue;
-    const messages = byPeer.get(to);
-    if (messages) messages.push(filled);
-    else byPeer.set(to, [filled]);
+    byPeer.getOrInsert(to, []).push(filled);
   }
   for (const [to, messages] of byPeer) host.deps.send(to, encodeFrame(messages));
 }

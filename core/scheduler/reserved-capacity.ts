@@ -89,9 +89,7 @@ function claimsOf(view: ClusterView, service: Service, nowMs: UnixMs): Claim[] {
     Object.keys(service.slots ?? {}).map((slot) => [Number(slot), []]),
   );
   for (const task of tasks) {
-    const others = bySlot.get(task.slot);
-    if (others) others.push(task);
-    else bySlot.set(task.slot, [task]);
+    bySlot.getOrInsert(task.slot, []).push(task);
   }
   const desired = desiredSlots(service, tasks);
   return [...bySlot].flatMap(([slot, slotTasks]) => {

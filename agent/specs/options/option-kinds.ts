@@ -12,6 +12,7 @@ import type {
   ThrottleDevice,
   WeightDevice,
 } from "../../../core/objects/container-options.ts";
+import { isObject } from "../../../core/parse-json.ts";
 
 export type OptionKind<T> = {
   /** Describes the syntax. It completes the sentence "the value must be …" in error messages. */
@@ -316,10 +317,6 @@ function isTexts(value: unknown): value is string[] {
 
 function isAbsentOr(value: unknown, test: (value: unknown) => boolean): boolean {
   return value === undefined || test(value);
-}
-
-function isObject(value: unknown): value is Record<string, unknown> {
-  return typeof value === "object" && value !== null && !Array.isArray(value);
 }
 
 function hasOnly(value: Record<string, unknown>, keys: readonly string[]): boolean {

@@ -1,5 +1,6 @@
 /** Lists the differences between two specs, field by field, for display in a deployment plan. */
 
+import { isObject } from "../../../core/parse-json.ts";
 import { MAP_FIELDS } from "../../../core/placement/task-dirty.ts";
 
 /** A changed field with its JSON values. `from` is absent for an added field, and `to` for a removed field. */
@@ -21,13 +22,13 @@ export function diffFields(from: unknown, to: unknown): FieldChange[] {
 }
 
 function compare(path: string, from: unknown, to: unknown, changes: FieldChange[]): void {
-  if (isRecord(from) || isRecord(to)) {
-    if ((!isRecord(from) && !isEmpty(from)) || (!isRecord(to) && !isEmpty(to))) {
+  if (isObject(from) || isObject(to)) {
+    if ((!isObject(from) && !isEmpty(from)) || (!isObject(to) && !isEmpty(to))) {
       changes.push(fieldChange(path, from, to));
       return;
     }
-    const left = isRecord(from) ? from : {};
-    const right = isRecord(to) ? to : {};
+    const left = isObject(from) ? from : {};
+    const right = isObject(to) ? to : {};
     const isMap = MAP_FIELDS.has(path.slice(path.lastIndexOf(".") + 1));
     for (const key of new Set([...Object.keys(right), ...Object.keys(left)])) {
       const field = path === "" ? key : `${path}.${key}`;
@@ -71,10 +72,6 @@ function definedValues(from: unknown, to: unknown): Omit<FieldChange, "path"> {
 
 function fieldChange(path: string, from: unknown, to: unknown): FieldChange {
   return { path, ...(isEmpty(from) ? {} : { from }), ...(isEmpty(to) ? {} : { to }) };
-}
-
-function isRecord(value: unknown): value is Record<string, unknown> {
-  return typeof value === "object" && value !== null && !Array.isArray(value);
 }
 
 function isEmpty(value: unknown): boolean {

@@ -71,13 +71,7 @@ function buildTree(
   if (entries.length <= ENTRIES_PER_CHAIN_MAX || length === undefined) {
     return entries.flatMap((entry) => entry.rules);
   }
-  const groups = new Map<string, TreeEntry[]>();
-  for (const entry of entries) {
-    const prefix = entry.digits.slice(0, length);
-    const group = groups.get(prefix);
-    if (group) group.push(entry);
-    else groups.set(prefix, [entry]);
-  }
+  const groups = Map.groupBy(entries, (entry) => entry.digits.slice(0, length));
   if (groups.size === 1 && kind.isAdaptive)
     return buildTree(chains, root, kind, entries, level + 1);
   return [...groups].map(([prefix, group]) => {
@@ -99,9 +93,7 @@ function addressEntries(
   const joined = new Map<string, string[]>();
   for (const { address, rules } of entries) {
     const digits = addressDigits(family, address);
-    const existing = joined.get(digits);
-    if (existing) existing.push(...rules);
-    else joined.set(digits, [...rules]);
+    joined.getOrInsert(digits, []).push(...rules);
   }
   return [...joined].map(([digits, rules]) => ({ digits, rules })).sort(byDigits);
 }

@@ -373,13 +373,7 @@ function replaceVirtualIps(list: VirtualIp[], changed: readonly VirtualIp[]): Vi
 }
 
 function groupByService(tasks: readonly PlannedTask[]): Map<string, PlannedTask[]> {
-  const groups = new Map<string, PlannedTask[]>();
-  for (const task of tasks) {
-    const group = groups.get(task.endpoint.serviceId);
-    if (group) group.push(task);
-    else groups.set(task.endpoint.serviceId, [task]);
-  }
-  return groups;
+  return Map.groupBy(tasks, (task) => task.endpoint.serviceId);
 }
 
 const NONE: readonly never[] = [];

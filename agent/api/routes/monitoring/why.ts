@@ -172,9 +172,7 @@ function pendingGroups(view: ClusterView, activeTasks: readonly Task[], nowMs: U
     if (taskStateAtLeast(task.status.state, "assigned")) continue;
     // Group the tasks that the scheduler treats alike: those with the same spec version, target node, state and error.
     const key = [task.specVersion, task.nodeId ?? "", task.status.state, task.status.err ?? ""];
-    const group = groups.get(key.join("/"));
-    if (group) group.push(task);
-    else groups.set(key.join("/"), [task]);
+    groups.getOrInsert(key.join("/"), []).push(task);
   }
   return [...groups.values()].flatMap((tasks) => {
     const [first] = tasks;
