@@ -4,8 +4,6 @@ export type NodeId = string;
 export type ServiceId = string;
 export type TaskId = string;
 export type NetworkId = string;
-export type SecretId = string;
-export type ConfigId = string;
 
 /** A Raft log index, starting at 1; 0 means "before the first entry". Object versions are Raft indexes too. */
 export type RaftIndex = number;

@@ -35,15 +35,6 @@ type Progress = { state: "pending" | "failed" | "none"; text: string };
 const EXPIRY_WARNING_MS = 14 * 86_400_000;
 const ADD = 'add one with "shoal ingress cert add"';
 
-/** Returns the status of one hostname. This reads all certificates, so use `readCertificateStatuses` for a list. */
-export function certificateStatusOf(
-  view: StatusView,
-  host: string,
-  nowMs: UnixMs,
-): CertificateStatus {
-  return readCertificateStatuses(view, nowMs)(host);
-}
-
 /** Reads the certificates once, and returns a lookup by hostname. `stack` is the stack that holds the hostname. */
 export function readCertificateStatuses(
   view: StatusView,

@@ -10,8 +10,8 @@
  */
 import type { NetworkId, ServiceId } from "../../core/ids.ts";
 import { type Ipv4Block, parseIpv4Block } from "../../core/ipv4.ts";
-import type { MeshTable, ResolverEntry } from "./table.ts";
-import { type NameBodies, type NameChange, type NameItem, nameItems } from "./name-change.ts";
+import type { ResolverEntry } from "./table.ts";
+import type { NameBodies, NameChange, NameItem } from "./name-change.ts";
 
 export type NetworkAddress = { networkId: NetworkId; address: string; address6?: string };
 /**
@@ -142,13 +142,6 @@ export function createNameTable(): NameTable {
     resolvers: new Map(),
     resolverAt: new Map(),
   };
-}
-
-/** Builds the DNS name index from the endpoint table. */
-export function nameTable(table: MeshTable): NameTable {
-  const names = createNameTable();
-  changeNames(names, { put: nameItems(table), removed: [] });
-  return names;
 }
 
 /** Applies a change to the DNS name index in place: first additions and updates, then removals. */

@@ -2,7 +2,6 @@
 import {
   CONTAINER_OPTIONS,
   type ContainerOption,
-  inspectPath,
   OPTION_LABEL_PREFIX,
   UNSUPPORTED_FLAGS,
 } from "../../agent/specs/options/container-options.ts";
@@ -35,4 +34,9 @@ function row(field: string, option: ContainerOption): string[] {
     `${capitalize(doc)}${requirement}`,
     path === undefined ? "" : code(path),
   ];
+}
+
+/** Returns the option's path in the output of `docker inspect`. */
+export function inspectPath({ at }: Pick<ContainerOption, "at">): string | undefined {
+  return at === undefined || /^(?:HostConfig|NetworkSettings)\./.test(at) ? at : `Config.${at}`;
 }

@@ -13,7 +13,8 @@ import {
 } from "../../core/raft/raft.ts";
 import { NO_KNOWN_MANAGERS } from "../../core/raft/peer-filter.ts";
 import type { ManagerList, RaftStatus } from "../../core/threads/protocol.ts";
-import { type Random, seededRandom } from "../../core/random.ts";
+import type { Random } from "../../core/random.ts";
+import { seededRandom } from "../fixtures/random.ts";
 import type { Disk } from "./disk.ts";
 import type { Faults } from "./faults.ts";
 import {

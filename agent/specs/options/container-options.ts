@@ -454,11 +454,6 @@ const BY_SERVICE = "use the service flag";
 const NOT_ON_LINUX = "the option applies only to Windows containers";
 const NO_CLIENT = "the option applies to a client's terminal, and tasks have none";
 
-/** Returns the option's path in the output of `docker inspect`. */
-export function inspectPath({ at }: Pick<ContainerOption, "at">): string | undefined {
-  return at === undefined || /^(?:HostConfig|NetworkSettings)\./.test(at) ? at : `Config.${at}`;
-}
-
 /** The `docker run` flags that are not available as labels, each with the alternative or the reason. */
 export const UNSUPPORTED_FLAGS: Readonly<Record<string, string>> = {
   "add-host": `${BY_SERVICE} --host`,

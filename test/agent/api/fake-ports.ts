@@ -33,13 +33,13 @@ import type { Service } from "../../../core/objects/service.ts";
 import type { Task } from "../../../core/objects/task.ts";
 import type { NodeUsage } from "../../../net/rpc/methods.ts";
 import type { RaftStatus } from "../../../core/threads/protocol.ts";
-import { seededRandom } from "../../../core/random.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import { apply } from "../../../core/store/apply.ts";
 import { OWN_LEVEL } from "../../../core/store/levels.ts";
 import { createMemoryRows, type MemoryRows } from "../../../core/store/memory-rows.ts";
 import { createReceiver } from "../../../agent/features/images/store/receive.ts";
 import { createImageStore } from "../../../agent/features/images/store/store.ts";
+import { seededRandom } from "../../fixtures/random.ts";
 
 export const NODE_ID = "node1aaaaaaaaaaaaaaaaaaaa";
 export const CLUSTER_ID = "cluster1aaaaaaaaaaaaaaaaa";

@@ -1,5 +1,5 @@
 /** Seeded generators of invalid requests for the API fuzz tests. */
-import { seededRandom } from "../../../core/random.ts";
+import { seededRandom } from "../../fixtures/random.ts";
 import { type ApiLab, asObject, field } from "./lab.ts";
 
 export type Call = { method: string; path: string; body?: string | Uint8Array; type?: string };

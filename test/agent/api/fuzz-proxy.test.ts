@@ -10,8 +10,8 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { serveApp } from "../../../agent/api/inner-server.ts";
 import { startApiProxy } from "../../../agent/api/proxy/listener.ts";
-import { seededRandom } from "../../../core/random.ts";
 import { HANG_MS } from "../../../scripts/lab/command.ts";
+import { seededRandom } from "../../fixtures/random.ts";
 import { type ApiLab, createLab } from "./lab.ts";
 
 /** Set SHOAL_FUZZ_SEED to run different cases. */

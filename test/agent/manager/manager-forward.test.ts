@@ -16,8 +16,8 @@ import type {
   StateOutput,
 } from "../../../core/threads/protocol.ts";
 import { encodeProposal } from "../../../core/store/proposal.ts";
-import { seededRandom } from "../../../core/random.ts";
 import { scaledForLoad } from "../../fixtures/pace.ts";
+import { seededRandom } from "../../fixtures/random.ts";
 
 /** A fake thread that responds immediately with `answer`. `say` emits unsolicited output. */
 function fakeWorker<I, A, O>(answer: (input: I) => A) {

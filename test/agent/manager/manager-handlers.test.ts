@@ -14,7 +14,6 @@ import {
   type NodeRole,
   type PresentedCertificate,
 } from "../../../core/objects/node.ts";
-import { seededRandom } from "../../../core/random.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import { apply } from "../../../core/store/apply.ts";
 import { createMemoryRows } from "../../../core/store/memory-rows.ts";
@@ -23,6 +22,7 @@ import { createRootCa } from "../../../net/pki/issue.ts";
 import { makeJoinToken } from "../../../net/pki/join-token.ts";
 import type { RpcConnection } from "../../../net/rpc/peer.ts";
 import { applyOrThrow, clusterDraft, create } from "../../core/store/objects.ts";
+import { seededRandom } from "../../fixtures/random.ts";
 import { failureOf } from "../../net/rpc/identities.ts";
 
 const viewOf = (nodes: Partial<NodeObject>[]) =>

@@ -14,7 +14,6 @@ import type { AssignmentItem } from "../../../core/dispatcher/assignment.ts";
 import { ownAssignments } from "../../../core/dispatcher/assignments.ts";
 import { MESH_KEY_LIFETIME_MS } from "../../../core/encryption/mesh-keys.ts";
 import { epochOf } from "../../../core/encryption/key-epochs.ts";
-import { seededRandom } from "../../../core/random.ts";
 import { createMemoryRows } from "../../../core/store/memory-rows.ts";
 import {
   applyOrThrow,
@@ -23,6 +22,7 @@ import {
   networkDraft,
   nodeDraft,
 } from "../../core/store/objects.ts";
+import { seededRandom } from "../../fixtures/random.ts";
 import { advance, runController } from "./run-controller.ts";
 
 const dirs: string[] = [];

@@ -2,7 +2,6 @@ import { expect, test } from "bun:test";
 import type { Callers } from "../../../agent/manager/callers.ts";
 import type { Manager } from "../../../agent/manager/manager.ts";
 import { networkHandlers } from "../../../agent/manager/network-handlers.ts";
-import { seededRandom } from "../../../core/random.ts";
 import { createMemoryRows } from "../../../core/store/memory-rows.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
@@ -14,6 +13,7 @@ import {
   networkDraft,
   nodeDraft,
 } from "../../core/store/objects.ts";
+import { seededRandom } from "../../fixtures/random.ts";
 
 test("an attach response includes the network ID, because the node may have an older network with that name", async () => {
   const rows = createMemoryRows();

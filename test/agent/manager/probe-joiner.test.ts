@@ -3,10 +3,10 @@ import { afterEach, beforeAll, describe, expect, test } from "bun:test";
 import { type ProbeTimeouts, probeJoiner } from "../../../agent/manager/probe-joiner.ts";
 import { joinListener } from "../../../agent/node/lifecycle/join-listen.ts";
 import { ClusterError } from "../../../core/errors.ts";
-import { seededRandom } from "../../../core/random.ts";
 import type { TlsIdentity } from "../../../net/pki/identity.ts";
 import { connectRpc } from "../../../net/rpc/client.ts";
 import { type RpcHandlers, startRpcServer } from "../../../net/rpc/server.ts";
+import { seededRandom } from "../../fixtures/random.ts";
 import { failureOf, makeCluster, makeNode } from "../../net/rpc/identities.ts";
 
 const LONG: ProbeTimeouts = { totalMs: 30_000, redialMs: 20 };

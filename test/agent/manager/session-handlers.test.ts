@@ -6,8 +6,8 @@ import type { Manager } from "../../../agent/manager/manager.ts";
 import { createNodeSessions } from "../../../agent/manager/session-handlers.ts";
 import type { NodeSettings } from "../../../core/dispatcher/assignment.ts";
 import type { NodeDescription } from "../../../core/objects/node.ts";
-import { seededRandom } from "../../../core/random.ts";
 import type { RpcConnection } from "../../../net/rpc/peer.ts";
+import { seededRandom } from "../../fixtures/random.ts";
 
 const ONE = { nodeId: "m1", addr: "a:1" };
 const TWO = { nodeId: "m2", addr: "a:2" };

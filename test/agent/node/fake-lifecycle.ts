@@ -8,10 +8,10 @@ import type { LocalComponents } from "../../../agent/node/local/components.ts";
 import { becomeMember } from "../../../agent/node/lifecycle/member.ts";
 import type { Identity, Member } from "../../../agent/node/lifecycle/state.ts";
 import type { NodeRole } from "../../../core/objects/node.ts";
-import { seededRandom } from "../../../core/random.ts";
 import { FIRST_LEVEL } from "../../../core/store/levels.ts";
 import { createMemoryRows } from "../../../core/store/memory-rows.ts";
 import { createPool } from "../../../net/rpc/pool.ts";
+import { seededRandom } from "../../fixtures/random.ts";
 
 const IDENTITY: Identity = {
   nodeId: "n1",

@@ -9,7 +9,7 @@ import { join } from "node:path";
 import { createApp } from "../../../agent/api/app.ts";
 import { createLogger } from "../../../agent/platform/host/logger.ts";
 import { createNode } from "../../../agent/node/node.ts";
-import { seededRandom } from "../../../core/random.ts";
+import { seededRandom } from "../../fixtures/random.ts";
 
 const dataDir = mkdtempSync(join(tmpdir(), "shoal-newer-"));
 afterAll(() => rmSync(dataDir, { recursive: true, force: true }));

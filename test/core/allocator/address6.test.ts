@@ -12,10 +12,10 @@ import { formatIpv4 } from "../../../core/ipv4.ts";
 import { openAddressPools, takeAddress } from "../../../core/allocator/ipam.ts";
 import { planAllocation } from "../../../core/allocator/allocate.ts";
 import type { Network } from "../../../core/objects/network.ts";
-import { seededRandom } from "../../../core/random.ts";
 import { cidrs6Overlap, parseAddress6, parseCidr6 } from "../../../core/store/cidr6.ts";
 import { isMeshAddress6, meshAddress6 } from "../../../net/mesh/plan/names.ts";
 import { aNetwork, aService, aState, aTask, START_MS } from "../../fixtures/cluster.ts";
+import { seededRandom } from "../../fixtures/random.ts";
 
 const SIX = { subnet6: "fd00:1::/64", gateway6: "fd00:1::1" };
 const net = (name: string, over: Partial<Network> = {}): Network => ({

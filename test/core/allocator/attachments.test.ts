@@ -5,8 +5,8 @@ import {
   planAttachment,
   planDetachment,
 } from "../../../core/allocator/attachments.ts";
-import { seededRandom } from "../../../core/random.ts";
 import { createMemoryRows } from "../../../core/store/memory-rows.ts";
+import { seededRandom } from "../../fixtures/random.ts";
 import {
   applyNext,
   applyOrThrow,

@@ -3,8 +3,8 @@ import { planAllocation } from "../../../core/allocator/allocate.ts";
 import { planAttachment } from "../../../core/allocator/attachments.ts";
 import type { Service } from "../../../core/objects/service.ts";
 import type { Task } from "../../../core/objects/task.ts";
-import { seededRandom } from "../../../core/random.ts";
 import { aNetwork, aNode, aService, aState, aTask, START_MS } from "../../fixtures/cluster.ts";
+import { seededRandom } from "../../fixtures/random.ts";
 
 const labels = { "shoal.stateful": "true" };
 const net = aNetwork("net", { subnet: "10.0.1.0/29", gateway: "10.0.1.1" });

@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { planRootRotation, signingCa, trustedRoots } from "../../../core/ca/root-rotation.ts";
-import { seededRandom } from "../../../core/random.ts";
 import { createMemoryRows } from "../../../core/store/memory-rows.ts";
+import { seededRandom } from "../../fixtures/random.ts";
 import { applyOrThrow, clusterDraft, create, DESCRIPTION, nodeDraft } from "../store/objects.ts";
 
 const NEW = "-----BEGIN new-----\n";

@@ -1,6 +1,6 @@
 import { describe, expect, test } from "bun:test";
 import { renewAtMs } from "../../../core/ca/rotation.ts";
-import { seededRandom } from "../../../core/random.ts";
+import { seededRandom } from "../../fixtures/random.ts";
 
 describe("renewAtMs()", () => {
   const life = { notBeforeMs: 1_000, notAfterMs: 101_000 };

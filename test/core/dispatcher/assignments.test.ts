@@ -4,7 +4,6 @@ import {
   applyAssignments,
   type AssignmentSet,
   assignmentsFor,
-  diffAssignments,
   isSameItem,
 } from "../../../core/dispatcher/assignments.ts";
 import type { Draft, StoreAction } from "../../../core/store/action.ts";
@@ -24,6 +23,7 @@ import {
   taskStatus,
 } from "../store/objects.ts";
 import { proposals } from "../store/random-actions.ts";
+import { diffAssignments } from "./diff-assignments.ts";
 
 /** Builds a state with two nodes, a published service on a network, secrets and configs, and no tasks. */
 function world() {

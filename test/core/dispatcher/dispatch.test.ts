@@ -1,6 +1,6 @@
 import { describe, expect, test } from "bun:test";
 import * as fc from "fast-check";
-import { assignmentsFor, diffAssignments } from "../../../core/dispatcher/assignments.ts";
+import { assignmentsFor } from "../../../core/dispatcher/assignments.ts";
 import {
   addReceiver,
   createDispatch,
@@ -24,6 +24,7 @@ import {
   taskStatus,
 } from "../store/objects.ts";
 import { proposals } from "../store/random-actions.ts";
+import { diffAssignments } from "./diff-assignments.ts";
 import { deliver, type SimulatedNode, simulatedNode } from "./simulated-node.ts";
 
 const ATTACHED = { networkId: "net1", address: "10.0.0.2/24", aliases: [] };

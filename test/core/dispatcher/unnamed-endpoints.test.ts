@@ -4,8 +4,8 @@ import { type SharedUpdate, unnamedId } from "../../../core/dispatcher/assignmen
 import { encodeUnnamed, type UnnamedEndpoint } from "../../../core/dispatcher/unnamed-endpoints.ts";
 import { formatIpv4 } from "../../../core/ipv4.ts";
 import { packUpdate, unpackUpdate } from "../../../core/leader/worker-update.ts";
-import { seededRandom } from "../../../core/random.ts";
 import { formatAddress6 } from "../../../core/store/cidr6.ts";
+import { seededRandom } from "../../fixtures/random.ts";
 
 const PEERS = new Map([1, 255, 256, 65_535].map((index) => [index, `node${index}`]));
 const updateOf = (...content: Parameters<typeof encodeUnnamed>): SharedUpdate => {

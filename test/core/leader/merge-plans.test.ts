@@ -1,8 +1,8 @@
 import { describe, expect, test } from "bun:test";
 import { planAll } from "../../../core/leader/merge-plans.ts";
 import type { Plan, Planner } from "../../../core/store/plan.ts";
-import { seededRandom } from "../../../core/random.ts";
 import { createMemoryRows } from "../../../core/store/memory-rows.ts";
+import { seededRandom } from "../../fixtures/random.ts";
 
 const input = { view: createMemoryRows(), nowMs: 7, random: seededRandom(1) };
 const remove = (id: string) => ({ type: "remove", table: "task", id }) as const;

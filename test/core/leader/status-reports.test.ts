@@ -2,8 +2,8 @@
 import { expect, test } from "bun:test";
 import { ClusterError } from "../../../core/errors.ts";
 import { startReports } from "../../../core/leader/status-reports.ts";
-import { seededRandom } from "../../../core/random.ts";
 import { createMemoryRows } from "../../../core/store/memory-rows.ts";
+import { seededRandom } from "../../fixtures/random.ts";
 import {
   AT_MS,
   applyOrThrow,

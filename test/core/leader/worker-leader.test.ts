@@ -8,11 +8,11 @@ import type { Planner } from "../../../core/store/plan.ts";
 import { PLANNERS } from "../../../core/leader/planners.ts";
 import type { StateOutput } from "../../../core/threads/protocol.ts";
 import { encodeProposal, PROPOSAL_BYTES_MAX } from "../../../core/store/proposal.ts";
-import { seededRandom } from "../../../core/random.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import { applyEntry } from "../../../core/store/apply.ts";
 import { createMemoryRows } from "../../../core/store/memory-rows.ts";
 import { startLeader } from "../../../core/leader/worker-leader.ts";
+import { seededRandom } from "../../fixtures/random.ts";
 import {
   AT_MS,
   applyOrThrow,

@@ -12,7 +12,6 @@ import { isDisconnected } from "../../../core/placement/disconnected-tasks.ts";
 import { planJobs } from "../../../core/orchestrator/jobs.ts";
 import { shouldRun, slotKeyOf } from "../../../core/placement/slot.ts";
 import { PLANNERS } from "../../../core/leader/planners.ts";
-import { seededRandom } from "../../../core/random.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import {
   type AgentModel,
@@ -32,6 +31,7 @@ import {
   type TestCluster,
   updateSpec,
 } from "../../fixtures/cluster.ts";
+import { seededRandom } from "../../fixtures/random.ts";
 
 const planners = PLANNERS;
 const NODES = ["n1", "n2", "n3"];

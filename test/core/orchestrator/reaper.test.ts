@@ -1,8 +1,8 @@
 import { describe, expect, test } from "bun:test";
 import type { Task } from "../../../core/objects/task.ts";
 import { ORPHAN_AFTER_MS, planReaping } from "../../../core/orchestrator/reaper.ts";
-import { seededRandom } from "../../../core/random.ts";
 import { aCluster, aNode, aService, aState, aTask, START_MS } from "../../fixtures/cluster.ts";
+import { seededRandom } from "../../fixtures/random.ts";
 
 const service = aService("web", { replicas: 1 });
 const dead = (id: string, age: number, over: Partial<Task> = {}) =>

@@ -4,7 +4,6 @@ import { defaultClusterSpec } from "../../../core/objects/cluster.ts";
 import { TASKS_PER_SERVICE_MAX } from "../../../core/objects/service.ts";
 import { logDriverOf } from "../../../core/objects/task.ts";
 import { PLANNERS } from "../../../core/leader/planners.ts";
-import { seededRandom } from "../../../core/random.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import {
   aCluster,
@@ -23,6 +22,7 @@ import {
   stoppingIn,
   updateSpec,
 } from "../../fixtures/cluster.ts";
+import { seededRandom } from "../../fixtures/random.ts";
 
 const threeNodes = () => [aNode({ id: "n1" }), aNode({ id: "n2" }), aNode({ id: "n3" })];
 const planners = PLANNERS;

@@ -1,9 +1,9 @@
 import { expect, test } from "bun:test";
 import { STACK_ID_LABEL } from "../../../core/objects/stack.ts";
 import { planStackReaping } from "../../../core/orchestrator/stack-reaper.ts";
-import { seededRandom } from "../../../core/random.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import { createMemoryRows } from "../../../core/store/memory-rows.ts";
+import { seededRandom } from "../../fixtures/random.ts";
 import {
   applyNext,
   applyOrThrow,

@@ -3,7 +3,6 @@ import { expect, test } from "bun:test";
 import { PLANNERS as planners } from "../../../core/leader/planners.ts";
 import { replicasOf } from "../../../core/objects/service.ts";
 import { taskStateAtLeast } from "../../../core/objects/task.ts";
-import { seededRandom } from "../../../core/random.ts";
 import {
   type AgentModel,
   aNode,
@@ -20,6 +19,7 @@ import {
   stoppingIn,
   updateSpec,
 } from "../../fixtures/cluster.ts";
+import { seededRandom } from "../../fixtures/random.ts";
 
 const NODES = ["n1", "n2", "n3", "n4"];
 /** The last four are regression seeds in which a node returns with a task that the update had skipped. */

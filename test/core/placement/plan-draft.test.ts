@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { openDraft, updateService, updateTask } from "../../../core/placement/plan-draft.ts";
-import { seededRandom } from "../../../core/random.ts";
 import { createMemoryRows } from "../../../core/store/memory-rows.ts";
+import { seededRandom } from "../../fixtures/random.ts";
 import { applyOrThrow, create, serviceDraft, taskDraft } from "../store/objects.ts";
 
 test("stopping a task ignores concurrent status reports, while other changes require the planned version", () => {

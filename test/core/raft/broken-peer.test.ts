@@ -5,7 +5,7 @@ import { decodeFrame, encodeFrame } from "../../../core/raft/codec.ts";
 import { configurationOf, encodeConfiguration } from "../../../core/raft/configuration.ts";
 import { createHost, hasWork, pushInput, runIteration } from "../../../core/raft/host.ts";
 import type { Entry, Message } from "../../../core/raft/messages.ts";
-import { seededRandom } from "../../../core/random.ts";
+import { seededRandom } from "../../fixtures/random.ts";
 import { createDisk } from "../../sim/disk.ts";
 
 /** Keep numbers small, so that they often match the receiver's terms and indexes. */

@@ -2,7 +2,7 @@
 import { expect, test } from "bun:test";
 import { configurationOf, encodeConfiguration } from "../../../core/raft/configuration.ts";
 import { createRaft, type Raft, step, takeReady } from "../../../core/raft/raft.ts";
-import { seededRandom } from "../../../core/random.ts";
+import { seededRandom } from "../../fixtures/random.ts";
 
 const ELECTION_TICKS = 10;
 

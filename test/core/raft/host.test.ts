@@ -11,7 +11,7 @@ import {
 } from "../../../core/raft/host.ts";
 import type { RaftResponse } from "../../../core/raft/raft.ts";
 import { bootstrapBatch } from "../../../core/raft/sqlite-log.ts";
-import { seededRandom } from "../../../core/random.ts";
+import { seededRandom } from "../../fixtures/random.ts";
 import { createDisk, type Disk } from "../../sim/disk.ts";
 
 type Recorded = { host: Host; duties: string[]; answers: RaftResponse[]; restored: Uint8Array[] };

@@ -2,9 +2,9 @@
 import { expect, test } from "bun:test";
 import { configurationOf, encodeConfiguration } from "../../../core/raft/configuration.ts";
 import { startConsensusLoop } from "../../../core/raft/loop.ts";
-import { seededRandom } from "../../../core/random.ts";
 import { packEntries } from "../../../core/threads/packed-entries.ts";
 import type { ConsensusOutput } from "../../../core/threads/protocol.ts";
+import { seededRandom } from "../../fixtures/random.ts";
 import { createDisk } from "../../sim/disk.ts";
 import { manualTime } from "../manual-time.ts";
 

@@ -15,7 +15,7 @@ import {
   step,
   takeReady,
 } from "../../../core/raft/raft.ts";
-import { seededRandom } from "../../../core/random.ts";
+import { seededRandom } from "../../fixtures/random.ts";
 
 const ELECTION_TICKS = 10;
 

@@ -10,7 +10,7 @@ import {
   takeDueForwards,
   takeForward,
 } from "../../../core/raft/read-index.ts";
-import { seededRandom } from "../../../core/random.ts";
+import { seededRandom } from "../../fixtures/random.ts";
 
 const own = (requestId: number, startedTick = 0) => ({ requestId, startedTick });
 const other = (readId: number) => ({ from: "b", readId, startedTick: 0 });

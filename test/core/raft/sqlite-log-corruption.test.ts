@@ -14,7 +14,7 @@ import { EMPTY_CONFIGURATION, type Entry } from "../../../core/raft/messages.ts"
 import type { PersistBatch } from "../../../core/raft/raft.ts";
 import { openSqliteLog, type SqliteLog } from "../../../core/raft/sqlite-log.ts";
 import { inspectWal } from "../../../core/raft/sqlite-wal.ts";
-import { seededRandom } from "../../../core/random.ts";
+import { seededRandom } from "../../fixtures/random.ts";
 
 const FRAME_BYTES = 24 + 4096;
 const dirs: string[] = [];

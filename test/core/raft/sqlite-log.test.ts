@@ -13,7 +13,8 @@ import {
   openSqliteLog,
 } from "../../../core/raft/sqlite-log.ts";
 import { createRowSealer } from "../../../core/sqlite-seal.ts";
-import { type Random, seededRandom } from "../../../core/random.ts";
+import type { Random } from "../../../core/random.ts";
+import { seededRandom } from "../../fixtures/random.ts";
 import { createDisk } from "../../sim/disk.ts";
 
 const dirs: string[] = [];

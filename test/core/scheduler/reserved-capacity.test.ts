@@ -3,7 +3,6 @@ import type { NodeObject } from "../../../core/objects/node.ts";
 import type { PortConfig, Service } from "../../../core/objects/service.ts";
 import type { Task } from "../../../core/objects/task.ts";
 import { PLANNERS } from "../../../core/leader/planners.ts";
-import { seededRandom } from "../../../core/random.ts";
 import {
   observeCapacity,
   releaseSlotReservation,
@@ -24,6 +23,7 @@ import {
   START_MS,
   updateSpec,
 } from "../../fixtures/cluster.ts";
+import { seededRandom } from "../../fixtures/random.ts";
 
 const LABELS = { "shoal.stateful": "true" };
 const PORT: Required<Omit<PortConfig, "Name">> = {

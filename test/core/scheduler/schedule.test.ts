@@ -4,7 +4,6 @@ import type { NodeObject } from "../../../core/objects/node.ts";
 import type { Service } from "../../../core/objects/service.ts";
 import type { Task } from "../../../core/objects/task.ts";
 import { PLANNERS } from "../../../core/leader/planners.ts";
-import { seededRandom } from "../../../core/random.ts";
 import { planSchedule } from "../../../core/scheduler/schedule.ts";
 import {
   aCluster,
@@ -20,6 +19,7 @@ import {
   START_MS,
 } from "../../fixtures/cluster.ts";
 import { scaledForLoad } from "../../fixtures/pace.ts";
+import { seededRandom } from "../../fixtures/random.ts";
 
 function pending(service: Service, count: number, over: Partial<Task> = {}): Task[] {
   return Array.from({ length: count }, (_, index) =>

@@ -1,10 +1,10 @@
 import { describe, expect, test } from "bun:test";
 import { decodeProposal } from "../../../core/store/proposal.ts";
-import { seededRandom } from "../../../core/random.ts";
 import { apply } from "../../../core/store/apply.ts";
 import { splitPlan } from "../../../core/store/cut-plan.ts";
 import { createMemoryRows } from "../../../core/store/memory-rows.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
+import { seededRandom } from "../../fixtures/random.ts";
 import { applyOrThrow, create, secretDraft, serviceDraft, taskDraft, taskSpec } from "./objects.ts";
 
 const secrets = (count: number, dataBytes: number) => {

@@ -12,12 +12,12 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import type { Entry } from "../../../core/store/action.ts";
 import { encodeProposal } from "../../../core/store/proposal.ts";
-import { seededRandom } from "../../../core/random.ts";
 import {
   openOrRebuildStateStore,
   openStateReader,
   openStateStore,
 } from "../../../core/store/sqlite-store.ts";
+import { seededRandom } from "../../fixtures/random.ts";
 import { create, nodeDraft, proposal } from "./objects.ts";
 
 let dir: string;

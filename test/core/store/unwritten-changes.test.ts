@@ -1,10 +1,10 @@
 import { expect, test } from "bun:test";
-import { seededRandom } from "../../../core/random.ts";
 import type { Change, StoreAction } from "../../../core/store/action.ts";
 import { apply } from "../../../core/store/apply.ts";
 import { createMemoryRows } from "../../../core/store/memory-rows.ts";
 import { createUnwrittenChanges } from "../../../core/store/unwritten-changes.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
+import { seededRandom } from "../../fixtures/random.ts";
 import { nodeDraft } from "./objects.ts";
 
 const IDS = ["a", "b", "c", "d"];

@@ -6,12 +6,12 @@ import { beforeAll, expect, test } from "bun:test";
 import { existsSync } from "node:fs";
 import {
   CONTAINER_OPTIONS,
-  inspectPath,
   OPTION_LABEL_PREFIX,
 } from "../../../agent/specs/options/container-options.ts";
 import type { ContainerOptions } from "../../../core/objects/container-options.ts";
 import { waitFor } from "../../../scripts/lab/command.ts";
 import type { Lab } from "../../../scripts/lab/lab.ts";
+import { inspectPath } from "../../../scripts/reference/container-options.ts";
 import { describeLab } from "../support/lab.ts";
 
 let lab: Lab;

@@ -1,9 +1,9 @@
 import { describe, expect, test } from "bun:test";
-import { seededRandom } from "../../../core/random.ts";
 import { parseAddress6 } from "../../../core/store/cidr6.ts";
 import { answerQuestion, type DnsAnswer, LIST_TTL_S } from "../../../net/dns/answer.ts";
-import { nameTable } from "../../../net/endpoints/name-table.ts";
 import { applyAssignments, emptyTable, type MeshTable } from "../../../net/endpoints/table.ts";
+import { seededRandom } from "../../fixtures/random.ts";
+import { nameTable } from "../endpoints/build-name-table.ts";
 import { labItems6 } from "../mesh/ipv6-lab.ts";
 import { labEndpoint, labService, labTable, networkId } from "../mesh/lab-state.ts";
 

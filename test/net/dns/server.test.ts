@@ -4,7 +4,6 @@ import { connect, createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import dnsPacket from "dns-packet";
-import { nameTable } from "../../../net/endpoints/name-table.ts";
 import type { FindTasks } from "../../../net/dns/name-cache.ts";
 import { type DnsServer, startDnsServer } from "../../../net/dns/server.ts";
 import {
@@ -14,6 +13,7 @@ import {
   startUpstream,
 } from "../../../net/dns/upstream.ts";
 import type { MeshTable } from "../../../net/endpoints/table.ts";
+import { nameTable } from "../endpoints/build-name-table.ts";
 import { labEndpoint, labService, labTable, networkId } from "../mesh/lab-state.ts";
 import { unnamed } from "../mesh/unnamed.ts";
 import { HANG_MS } from "../../../scripts/lab/command.ts";

@@ -5,7 +5,8 @@ import { allowedResolvers, dnsClientAt } from "../../../net/dns/forwarding.ts";
 import { CACHED_TASKS_MAX, createNameCache, REQUESTS_MAX } from "../../../net/dns/name-cache.ts";
 import { answerFrom, type FoundTask, lookupFor } from "../../../net/dns/unnamed.ts";
 import { changeTable } from "../../../net/endpoints/name-change.ts";
-import { changeNames, nameTable } from "../../../net/endpoints/name-table.ts";
+import { changeNames } from "../../../net/endpoints/name-table.ts";
+import { nameTable } from "../endpoints/build-name-table.ts";
 import { LAB_TASKS, labEndpoint, labService, labTable, networkId } from "../mesh/lab-state.ts";
 import { unnamed } from "../mesh/unnamed.ts";
 

@@ -1,8 +1,8 @@
 import { describe, expect, test } from "bun:test";
 import type { EndpointEntry, ServiceEntry } from "../../../core/dispatcher/assignment.ts";
 import { answerQuestion } from "../../../net/dns/answer.ts";
-import { nameTable } from "../../../net/endpoints/name-table.ts";
 import { labTable, networkId } from "../mesh/lab-state.ts";
+import { nameTable } from "./build-name-table.ts";
 
 const SUBNETS = { netA: "10.101.0", netB: "10.102.0" };
 type Net = keyof typeof SUBNETS;

@@ -1,17 +1,14 @@
 import { describe, expect, test } from "bun:test";
 import type { AssignmentItem } from "../../../core/dispatcher/assignment.ts";
 import type { Task } from "../../../core/objects/task.ts";
-import { type Random, seededRandom } from "../../../core/random.ts";
+import type { Random } from "../../../core/random.ts";
 import { answerQuestion } from "../../../net/dns/answer.ts";
 import { changeTable } from "../../../net/endpoints/name-change.ts";
-import {
-  changeNames,
-  createNameTable,
-  type NameTable,
-  nameTable,
-} from "../../../net/endpoints/name-table.ts";
+import { changeNames, createNameTable, type NameTable } from "../../../net/endpoints/name-table.ts";
 import { emptyTable, type MeshTable } from "../../../net/endpoints/table.ts";
+import { seededRandom } from "../../fixtures/random.ts";
 import { labItems, labNetwork, labService, labTable, networkId } from "../mesh/lab-state.ts";
+import { nameTable } from "./build-name-table.ts";
 
 const NETWORKS = ["netA", "netB", "netI"];
 const addressOf = (place: number) => `10.10${1 + (place % 3)}.0.${10 + place}`;

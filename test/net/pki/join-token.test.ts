@@ -2,7 +2,6 @@ import { createHash } from "node:crypto";
 import { beforeAll, describe, expect, test } from "bun:test";
 import * as fc from "fast-check";
 import { ClusterError } from "../../../core/errors.ts";
-import { seededRandom } from "../../../core/random.ts";
 import { createRootCa } from "../../../net/pki/issue.ts";
 import {
   caDigest,
@@ -10,6 +9,7 @@ import {
   parseJoinToken,
   tokenSecretsEqual,
 } from "../../../net/pki/join-token.ts";
+import { seededRandom } from "../../fixtures/random.ts";
 
 let pem = "";
 beforeAll(async () => {

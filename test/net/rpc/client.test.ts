@@ -2,12 +2,12 @@ import { createServer as createTcpServer } from "node:net";
 import { createServer as createTlsServer } from "node:tls";
 import { afterEach, beforeAll, describe, expect, test } from "bun:test";
 import type { ClusterError } from "../../../core/errors.ts";
-import { seededRandom } from "../../../core/random.ts";
 import { caDigest, makeJoinToken } from "../../../net/pki/join-token.ts";
 import { connectRpc, fetchRootCa, splitAddress } from "../../../net/rpc/client.ts";
 import type { TlsIdentity } from "../../../net/pki/identity.ts";
 import { startRpcServer } from "../../../net/rpc/server.ts";
 import { HANG_MS } from "../../../scripts/lab/command.ts";
+import { seededRandom } from "../../fixtures/random.ts";
 import { type TestCluster, failureOf, makeCluster, makeNode } from "./identities.ts";
 
 let cluster: TestCluster;

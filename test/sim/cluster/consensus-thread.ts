@@ -14,7 +14,8 @@ import type {
 import type { Host } from "../../../core/raft/host.ts";
 import { type ConsensusLoop, startConsensusLoop } from "../../../core/raft/loop.ts";
 import { raftStatus } from "../../../core/raft/raft.ts";
-import { type Random, seededRandom } from "../../../core/random.ts";
+import type { Random } from "../../../core/random.ts";
+import { seededRandom } from "../../fixtures/random.ts";
 import type { Disk } from "../disk.ts";
 import type { ClusterFaults } from "./faults.ts";
 import type { CrashPoints } from "./crash-points.ts";

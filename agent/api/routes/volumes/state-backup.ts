@@ -37,7 +37,6 @@ const settingsSchema = z.strictObject({
   Image: optional,
   Timeout: optional,
 });
-export type ClusterBackupRequest = z.input<typeof settingsSchema>;
 
 export const CLUSTER_BACKUP_ROUTES = [
   route({

@@ -20,11 +20,6 @@ export function percentText(share: number): string {
   return `${percent.toFixed(percent > 0 && percent < 1 ? 1 : 0)} %`;
 }
 
-/** Formats a task's usage. As in `docker stats`, CPU usage can exceed 100%. */
-export function taskUsageText({ cpus, memoryBytes }: ResourceUsage): string {
-  return `${percentText(cpus)} CPU, ${sizeText(memoryBytes)}`;
-}
-
 export function rateText(bytesPerS: number | undefined): string {
   return bytesPerS === undefined ? "no data" : `${sizeText(bytesPerS)}/s`;
 }

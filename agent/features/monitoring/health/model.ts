@@ -1,5 +1,5 @@
 /** The health model (DESIGN.md). It does no I/O and reads no clock, so managers and clients can both run it. */
-import { ALERT_KINDS, type HealthReport, type UnknownCheck } from "./alert.ts";
+import { ALERT_KINDS, type UnknownCheck } from "./alert.ts";
 import { checkBackups } from "./check-backups.ts";
 import { checkCapacity, checkManagerDisks } from "./check-capacity.ts";
 import { checkCertificates } from "./check-certificates.ts";
@@ -8,7 +8,6 @@ import { checkDeployments, checkServices } from "./check-services.ts";
 import { addMissing, type CheckContext, type HealthHistory } from "./check.ts";
 import { type FiringAlert, settle } from "./history.ts";
 import type { Observations } from "./observations.ts";
-import { groupAlerts } from "./report.ts";
 
 /** With a quorum, an election ends well within this time. */
 const QUORUM_LOST_MS = 10_000;
@@ -19,11 +18,6 @@ export type Assessment = {
   /** The input of the next assessment. */
   history: HealthHistory;
 };
-
-/** Evaluates the observations once. A caller that polls uses `assessHealth`, so that alerts do not flap. */
-export function evaluateHealth(observations: Observations, nowMs: number): HealthReport {
-  return groupAlerts(assessHealth(observations, nowMs));
-}
 
 export function assessHealth(
   observations: Observations,

@@ -5,13 +5,13 @@ import net from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { createApiProxy, startApiProxy } from "../../../../agent/api/proxy/listener.ts";
-import { seededRandom } from "../../../../core/random.ts";
 import {
   createBodyScanner,
   createHeadReader,
   parseRequestHead,
 } from "../../../../net/http/framing.ts";
 import { HANG_MS, waitFor } from "../../../../scripts/lab/command.ts";
+import { seededRandom } from "../../../fixtures/random.ts";
 
 type Upstream = {
   path: string;

@@ -8,7 +8,7 @@ import type { BinaryReport } from "../../../../agent/node/upgrade/host-upgrade.t
 import { createPatchStore } from "../../../../agent/node/upgrade/staging.ts";
 import type { NodeCalls } from "../../../../agent/client/upgrade/node-calls.ts";
 import { ClusterError } from "../../../../core/errors.ts";
-import { seededRandom } from "../../../../core/random.ts";
+import { seededRandom } from "../../../fixtures/random.ts";
 
 const dir = mkdtempSync(join(tmpdir(), "shoal-carry-"));
 afterAll(() => rmSync(dir, { recursive: true }));

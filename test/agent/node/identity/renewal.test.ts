@@ -3,10 +3,10 @@ import { createCertificateRenewer } from "../../../../agent/node/identity/renewa
 import { createLogger } from "../../../../agent/platform/host/logger.ts";
 import type { NodeSettings } from "../../../../core/dispatcher/assignment.ts";
 import { ClusterError } from "../../../../core/errors.ts";
-import { seededRandom } from "../../../../core/random.ts";
 import { issueCertificate } from "../../../../net/pki/issue.ts";
 import { tlsInfo } from "../../../../net/pki/read.ts";
 import type { TlsIdentity } from "../../../../net/pki/identity.ts";
+import { seededRandom } from "../../../fixtures/random.ts";
 import {
   failureOf,
   makeCluster,

@@ -2,11 +2,11 @@ import { describe, expect, test } from "bun:test";
 import type { InitRequest } from "../../../../agent/node/lifecycle/node-api.ts";
 import { buildInitialCluster } from "../../../../agent/node/lifecycle/initial-objects.ts";
 import { type ClusterSpec, defaultClusterSpec } from "../../../../core/objects/cluster.ts";
-import { seededRandom } from "../../../../core/random.ts";
 import { apply } from "../../../../core/store/apply.ts";
 import { createMemoryRows } from "../../../../core/store/memory-rows.ts";
 import { caDigest, parseJoinToken } from "../../../../net/pki/join-token.ts";
 import { isIssuedBy, parseCertificate, readCertificate } from "../../../../net/pki/read.ts";
+import { seededRandom } from "../../../fixtures/random.ts";
 import { failureOf } from "../../../net/rpc/identities.ts";
 
 const ADDRESSES = {

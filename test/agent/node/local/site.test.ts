@@ -5,7 +5,7 @@ import { join } from "node:path";
 import { createSite, type Site } from "../../../../agent/node/local/site.ts";
 import type { ReconcilerInput } from "../../../../agent/runtime/reconciler/protocol.ts";
 import type { AssignmentItem, Peer } from "../../../../core/dispatcher/assignment.ts";
-import { seededRandom } from "../../../../core/random.ts";
+import { seededRandom } from "../../../fixtures/random.ts";
 import { until } from "../../../net/rpc/identities.ts";
 
 let dir: string;

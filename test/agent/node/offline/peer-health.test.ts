@@ -5,12 +5,12 @@ import {
   type PeerHealth,
 } from "../../../../agent/node/offline/peer-health.ts";
 import type { Peer } from "../../../../core/dispatcher/assignment.ts";
-import { seededRandom } from "../../../../core/random.ts";
 import type { TlsIdentity } from "../../../../net/pki/identity.ts";
 import { createRootCa } from "../../../../net/pki/issue.ts";
 import { connectRpc } from "../../../../net/rpc/client.ts";
 import { HANG_MS, waitFor } from "../../../../scripts/lab/command.ts";
 import { freePort } from "../../../../scripts/lab/ports.ts";
+import { seededRandom } from "../../../fixtures/random.ts";
 import {
   failureOf,
   makeCluster,

@@ -7,13 +7,13 @@ import {
 import type { AssignmentItem, AssignmentsMessage } from "../../../../core/dispatcher/assignment.ts";
 import { ClusterError, reasonDetails } from "../../../../core/errors.ts";
 import type { TaskState, TaskStatus } from "../../../../core/objects/task.ts";
-import { seededRandom } from "../../../../core/random.ts";
 import { connectRpc } from "../../../../net/rpc/client.ts";
 import type { ManagerAddress } from "../../../../net/rpc/methods.ts";
 import type { RpcConnection } from "../../../../net/rpc/peer.ts";
 import type { TlsIdentity } from "../../../../net/pki/identity.ts";
 import { type RpcHandlers, type RpcServer, startRpcServer } from "../../../../net/rpc/server.ts";
 import { HANG_MS } from "../../../../scripts/lab/command.ts";
+import { seededRandom } from "../../../fixtures/random.ts";
 import {
   type TestCluster,
   failureOf,

@@ -17,7 +17,6 @@ import { restoreCluster, writeRestoredLog } from "../../../../agent/node/state-a
 import { ClusterError } from "../../../../core/errors.ts";
 import { createHost } from "../../../../core/raft/host.ts";
 import { openSqliteLog } from "../../../../core/raft/sqlite-log.ts";
-import { seededRandom } from "../../../../core/random.ts";
 import { createMemoryRows } from "../../../../core/store/memory-rows.ts";
 import {
   bodiesOf,
@@ -36,6 +35,7 @@ import {
   secretDraft,
   serviceDraft,
 } from "../../../core/store/objects.ts";
+import { seededRandom } from "../../../fixtures/random.ts";
 
 const PASSPHRASE = "correct horse battery";
 const dirs: string[] = [];

@@ -4,7 +4,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { sha256 } from "../../../../agent/platform/blobs/store.ts";
 import { applyPatch, makePatch } from "../../../../agent/node/upgrade/patch.ts";
-import { seededRandom } from "../../../../core/random.ts";
+import { seededRandom } from "../../../fixtures/random.ts";
 
 const dir = mkdtempSync(join(tmpdir(), "shoal-patch-"));
 afterAll(() => rmSync(dir, { recursive: true }));

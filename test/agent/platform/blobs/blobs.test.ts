@@ -9,7 +9,7 @@ import {
   pullBlob,
 } from "../../../../agent/platform/blobs/transfer.ts";
 import { ClusterError } from "../../../../core/errors.ts";
-import { seededRandom } from "../../../../core/random.ts";
+import { seededRandom } from "../../../fixtures/random.ts";
 import { failureOf } from "../../../net/rpc/identities.ts";
 
 const BYTES = Buffer.from(seededRandom(5).bytes(1_000));

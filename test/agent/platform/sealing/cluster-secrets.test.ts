@@ -16,10 +16,10 @@ import {
 import { makeUnlockKey } from "../../../../agent/platform/sealing/unlock-key.ts";
 import { openVault, type Vault } from "../../../../agent/platform/sealing/vault.ts";
 import { planRootRotation } from "../../../../core/ca/root-rotation.ts";
-import { seededRandom } from "../../../../core/random.ts";
 import { type Cluster, defaultClusterSpec } from "../../../../core/objects/cluster.ts";
 import { applyOrThrow, clusterDraft, create } from "../../../core/store/objects.ts";
 import { createMemoryRows } from "../../../../core/store/memory-rows.ts";
+import { seededRandom } from "../../../fixtures/random.ts";
 
 const dirs: string[] = [];
 afterEach(() => {

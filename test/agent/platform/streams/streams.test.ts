@@ -8,12 +8,12 @@ import {
   type Streams,
 } from "../../../../agent/platform/streams/streams.ts";
 import { ClusterError } from "../../../../core/errors.ts";
-import { seededRandom } from "../../../../core/random.ts";
 import type { TlsIdentity } from "../../../../net/pki/identity.ts";
 import { connectRpc } from "../../../../net/rpc/client.ts";
 import { dialStream } from "../../../../net/stream/dial.ts";
 import { startRpcServer } from "../../../../net/rpc/server.ts";
 import { HANG_MS } from "../../../../scripts/lab/command.ts";
+import { seededRandom } from "../../../fixtures/random.ts";
 import { failureOf, makeCluster, makeNode, until } from "../../../net/rpc/identities.ts";
 
 let manager: TlsIdentity;

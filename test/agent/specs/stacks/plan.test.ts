@@ -8,7 +8,7 @@ import {
   type StackData,
   type StackModel,
 } from "../../../../core/objects/stack.ts";
-import { seededRandom } from "../../../../core/random.ts";
+import { seededRandom } from "../../../fixtures/random.ts";
 import { createFakePorts, type FakePorts, makeNode } from "../../api/fake-ports.ts";
 
 const Labels = { [STACK_LABEL]: "shop" };

@@ -7,7 +7,6 @@ import { planMeshKeys } from "../../../../core/encryption/mesh-keys.ts";
 import type { MeshKeys, Peer } from "../../../../core/dispatcher/assignment.ts";
 import { withFreeEpoch } from "../../../../core/encryption/key-epochs.ts";
 import { MARKED_INDEX_MAX } from "../../../../core/objects/node.ts";
-import { seededRandom } from "../../../../core/random.ts";
 import type { NodeEncryption } from "../../../../core/objects/node.ts";
 import type { CommandResult } from "../../../../net/mesh/backends/backend.ts";
 import { type Encryption, startEncryption } from "../../../../net/mesh/encryption/encryption.ts";
@@ -20,6 +19,7 @@ import {
   policyKey,
   policyLine,
 } from "../../../../net/mesh/encryption/state.ts";
+import { seededRandom } from "../../../fixtures/random.ts";
 
 const OK: CommandResult = { code: 0, stdout: "", stderr: "" };
 const address = (node: number) => `10.0.0.${node}`;

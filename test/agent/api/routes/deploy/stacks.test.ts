@@ -1,7 +1,7 @@
 import { afterEach, beforeEach, describe, expect, test } from "bun:test";
 import { openRegistryAuth } from "../../../../../agent/platform/sealing/vault.ts";
 import { ClusterError } from "../../../../../core/errors.ts";
-import { seededRandom } from "../../../../../core/random.ts";
+import { seededRandom } from "../../../../fixtures/random.ts";
 import { type ApiLab, at, createLab } from "../../lab.ts";
 
 const COMPOSE = `

@@ -7,8 +7,8 @@ import {
   type SiteImages,
 } from "../../../../../agent/features/images/site-cache/site-images.ts";
 import type { SiteHost } from "../../../../../agent/features/images/site-cache/site-peers.ts";
-import { seededRandom } from "../../../../../core/random.ts";
 import type { TlsIdentity } from "../../../../../net/pki/identity.ts";
+import { seededRandom } from "../../../../fixtures/random.ts";
 import { makeCluster, makeNode } from "../../../../net/rpc/identities.ts";
 import { type MockEngine, startEngine } from "./mock-engine.ts";
 import { type MockRegistry, startRegistry } from "./mock-registry.ts";

@@ -11,18 +11,18 @@ import {
 } from "../../../../../agent/features/ingress/certificates/leader.ts";
 import { openVault } from "../../../../../agent/platform/sealing/vault.ts";
 import { ClusterError } from "../../../../../core/errors.ts";
-import { certificateStatusOf } from "../../../../../core/ingress/certificate-status.ts";
+import { readCertificateStatuses } from "../../../../../core/ingress/certificate-status.ts";
 import {
   type AcmeSettings,
   PROXY_LABEL,
   PROXY_SERVICE_NAME,
 } from "../../../../../core/objects/ingress.ts";
-import { seededRandom } from "../../../../../core/random.ts";
 import type { Change, Proposal, StoreAction } from "../../../../../core/store/action.ts";
 import { apply } from "../../../../../core/store/apply.ts";
 import { createMemoryRows } from "../../../../../core/store/memory-rows.ts";
 import { createRootCa, issueApiCertificate } from "../../../../../net/pki/issue.ts";
 import { aCluster, aNode, aService, aTask } from "../../../../fixtures/cluster.ts";
+import { seededRandom } from "../../../../fixtures/random.ts";
 
 export const DAY_MS = 86_400_000;
 const PROXY = {
@@ -150,7 +150,7 @@ export function createScenario() {
       commit(actions);
       return { ...result, keyPem };
     },
-    status: (host: string) => certificateStatusOf(view, host, nowMs()),
+    status: (host: string) => readCertificateStatuses(view, nowMs())(host),
     record: (host: string) =>
       view.certificates().find(({ name, source }) => name === host && source === "acme"),
     /** Starts a new term, in which the leader remembers nothing, after `elapsedMs`. */

@@ -1,8 +1,8 @@
 import { afterEach, beforeEach, expect, test } from "bun:test";
 import { createClusterCache } from "../../../../../agent/features/monitoring/health/cluster-cache.ts";
 import { buildOverview } from "../../../../../agent/features/monitoring/health/overview.ts";
-import { seededRandom } from "../../../../../core/random.ts";
 import { waitFor } from "../../../../../scripts/lab/command.ts";
+import { seededRandom } from "../../../../fixtures/random.ts";
 import { makeTask } from "../../../api/fake-ports.ts";
 import { type ApiLab, createLab } from "../../../api/lab.ts";
 

@@ -4,7 +4,8 @@ import {
   CLUSTER_SUBJECT,
   serviceSubject,
 } from "../../../../../agent/features/monitoring/health/check.ts";
-import { evaluateHealth } from "../../../../../agent/features/monitoring/health/model.ts";
+import { assessHealth } from "../../../../../agent/features/monitoring/health/model.ts";
+import { groupAlerts } from "../../../../../agent/features/monitoring/health/report.ts";
 import type { OverviewNode } from "../../../../../agent/specs/overview.ts";
 import { STATUS_TEXTS } from "../../../../../core/frozen.ts";
 import {
@@ -317,8 +318,12 @@ test("a backup is overdue 15 minutes after its time", () => {
 });
 
 test("missing observations are unknown checks", () => {
-  const kindsOf = (observations: Parameters<typeof evaluateHealth>[0]) =>
-    [...new Set(evaluateHealth(observations, NOW).unknown.flatMap(({ kinds }) => kinds))].sort();
+  const kindsOf = (observations: Parameters<typeof assessHealth>[0]) =>
+    [
+      ...new Set(
+        groupAlerts(assessHealth(observations, NOW)).unknown.flatMap(({ kinds }) => kinds),
+      ),
+    ].sort();
   expect(kindsOf({})).toEqual(ALERT_KINDS.toSorted());
   expect(
     kindsOf({

@@ -21,11 +21,11 @@ import {
   forwardToNode,
 } from "../../../../../agent/platform/streams/streams.ts";
 import { ClusterError } from "../../../../../core/errors.ts";
-import { seededRandom } from "../../../../../core/random.ts";
 import type { TlsIdentity } from "../../../../../net/pki/identity.ts";
 import { encodeFrameHead } from "../../../../../net/rpc/frame.ts";
 import type { LogEnd, LogOpen } from "../../../../../net/rpc/methods.ts";
 import { startRpcServer } from "../../../../../net/rpc/server.ts";
+import { seededRandom } from "../../../../fixtures/random.ts";
 import { makeCluster, makeNode } from "../../../../net/rpc/identities.ts";
 import { type FakeConnection, fakePair } from "./fake-connection.ts";
 import {

@@ -3,8 +3,8 @@ import { afterEach, expect, test } from "bun:test";
 import { requestLogs, serveLogs } from "../../../../../agent/features/monitoring/logs/protocol.ts";
 import type { LogOpener } from "../../../../../agent/features/monitoring/logs/stream.ts";
 import { createStreams, dialManager } from "../../../../../agent/platform/streams/streams.ts";
-import { seededRandom } from "../../../../../core/random.ts";
 import { startRpcServer } from "../../../../../net/rpc/server.ts";
+import { seededRandom } from "../../../../fixtures/random.ts";
 import { makeCluster, makeNode, until } from "../../../../net/rpc/identities.ts";
 
 const IDLE_TIMEOUT_MS = 500;
