@@ -117,8 +117,7 @@ describeLab("data written by releases", { ...labOptions, ...(obstacle && { obsta
       const oldNodeId = await swarmInfo(host, "NodeID");
       await host.docker("swarm", "leave", "--force");
       await host.run(["shoal", "restore", BACKUP, "--passphrase-file", PASSPHRASE_FILE]);
-      // A host with volumes takes over its former node, which is then gone.
-      if (!level3) await host.docker("node", "rm", "--force", oldNodeId);
+      await host.docker("node", "rm", "--force", oldNodeId);
       await expectContent(cluster, registry);
       await level3?.expectListed();
       await level3?.expectUsable();

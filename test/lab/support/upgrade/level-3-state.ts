@@ -33,8 +33,9 @@ const LISTINGS: [command: string, text: string, volatile: string[]][] = [
   ],
   ["operation ls", "shop_db", []],
   ["image ls", "shop-db:latest", ["Copies"]],
-  ["ingress ls", HOSTNAME, ["Proxies", "ReadyTasks", "Problems"]],
-  ["ingress cert ls", HOSTNAME, []],
+  ["ingress ls", HOSTNAME, ["Proxies", "ReadyTasks", "Certificate", "Problems"]],
+  // A certificate is pending until a restarted proxy has it.
+  ["ingress cert ls", HOSTNAME, ["State", "Problem"]],
   ["alerts destination ls", "pager", ["state", "lastDeliveryAtMs"]],
   ["alerts silences", "planned", []],
   ["cert revoked", "mallory", ["Unconfirmed"]],
