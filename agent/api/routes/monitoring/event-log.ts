@@ -2,6 +2,7 @@
 import { ClusterError } from "../../../../core/errors.ts";
 import {
   EVENT_CURSOR_HEADER,
+  EVENT_SINCE_HEADER,
   EVENTS_PER_RESPONSE_MAX,
   type EventLogEntry,
 } from "../../../features/monitoring/event-log/entry.ts";
@@ -31,7 +32,7 @@ export const EVENT_LOG_ROUTES = [
       operationId: "getJournal",
       summary: "Read this manager's copy of the cluster's event log (managers only)",
       query: {
-        since: "A date, a Unix timestamp, or a duration before now such as 90m (default: 24h)",
+        since: `A date, a Unix timestamp, or a duration before now such as 90m (default: 24h). The ${EVENT_SINCE_HEADER} response header has it as a date`,
         until: "Same format as since (default: now)",
         about:
           "Include only entries about this object (ID or name). For a service, includes its tasks",
@@ -46,6 +47,8 @@ export const EVENT_LOG_ROUTES = [
     },
     handler: async (c, { deps }) => {
       const sinceMs = readTime(deps, "since", c.req.query("since") || SINCE_DEFAULT);
+      const since = new Date(Math.ceil(sinceMs));
+      if (!Number.isNaN(since.getTime())) c.header(EVENT_SINCE_HEADER, since.toISOString());
       const until = c.req.query("until");
       const untilMs = until ? readTime(deps, "until", until) : Number.POSITIVE_INFINITY;
       const about = c.req.query("about") || undefined;

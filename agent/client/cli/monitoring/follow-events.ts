@@ -6,6 +6,7 @@
  */
 import {
   EVENT_CURSOR_HEADER,
+  EVENT_SINCE_HEADER,
   EVENTS_PER_RESPONSE_MAX,
   type EventLogEntry,
 } from "../../../features/monitoring/event-log/entry.ts";
@@ -25,14 +26,14 @@ export async function* followEvents(
   warn: (text: string) => void,
 ): AsyncGenerator<EventLogEntry[]> {
   const seen = createRecent<true>(4 * EVENTS_PER_RESPONSE_MAX);
-  const since = query.get("since") ?? "";
+  let since = query.get("since") ?? "";
   const startedMs = performance.now();
   let cursor: string | null = null;
   const path = () => {
     const next = new URLSearchParams(query);
-    // Lengthen a duration, so that the period keeps its start. This does not depend on this machine's clock.
-    if (isDuration(since))
-      next.set("since", `${since}${Math.ceil(performance.now() - startedMs)}ms`);
+    // An older manager does not resolve a duration. Lengthening it keeps the start, apart from a request's latency.
+    const elapsed = isDuration(since) ? `${Math.ceil(performance.now() - startedMs)}ms` : "";
+    next.set("since", `${since}${elapsed}`);
     if (cursor !== null) next.set("cursor", cursor);
     return `/shoal/v1/journal?${next.toString()}`;
   };
@@ -51,6 +52,7 @@ export async function* followEvents(
         `Some events may be missing, because only the newest ${EVENTS_PER_RESPONSE_MAX} can be read at once`,
       );
     yield fresh;
+    since = headers.get(EVENT_SINCE_HEADER) ?? since;
     cursor = headers.get(EVENT_CURSOR_HEADER);
     await Bun.sleep(cursor === null ? POLL_WITHOUT_CURSOR_MS : POLL_MS);
     ({ body, headers } = await readWithRetry(api, path, {

@@ -5,6 +5,8 @@ import type { UnixMs } from "../../../../core/ids.ts";
 export const EVENTS_PER_RESPONSE_MAX = 5_000;
 /** The response header with the position from which the next request can continue. */
 export const EVENT_CURSOR_HEADER = "Shoal-Event-Cursor";
+/** The response header with the date to which `since` was resolved. Versions before 0.4.0 do not send it. */
+export const EVENT_SINCE_HEADER = "Shoal-Event-Since";
 
 export type Attributes = Record<string, string>;
 export type EventLogEntry = {

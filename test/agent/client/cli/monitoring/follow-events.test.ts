@@ -3,6 +3,7 @@ import { afterEach, beforeEach, expect, test } from "bun:test";
 import { join } from "node:path";
 import { createClusterApi } from "../../../../../agent/client/api-client.ts";
 import { followEvents } from "../../../../../agent/client/cli/monitoring/follow-events.ts";
+import { EVENT_CURSOR_HEADER } from "../../../../../agent/features/monitoring/event-log/entry.ts";
 import {
   type EventLog,
   openEventLog,
@@ -24,8 +25,8 @@ const write = (text: string, agoMs = 0) =>
   log.write({ atMs: Date.now() - agoMs, type: "node", id: "n", name: "n", text });
 
 /** Returns a function that polls once. */
-function follow(since: string) {
-  const api = createClusterApi({ type: "unix", path: join(cluster.dir, "api.sock") });
+function follow(since: string, socket = "api.sock") {
+  const api = createClusterApi({ type: "unix", path: join(cluster.dir, socket) });
   const batches = followEvents(api, new URLSearchParams({ since }), (text) => warnings.push(text));
   return async () => {
     const batch = await batches.next();
@@ -73,6 +74,39 @@ test("a restart of the manager repeats and skips nothing, even with --since 0s",
   };
   expect(await poll()).toEqual(["unread", "after"]);
   expect(warnings).toEqual([expect.stringMatching(/^Reconnecting: .*starting/)]);
+});
+
+test("a request that reaches the manager late does not move the start of the period", async () => {
+  const poll = follow("0s");
+  await poll();
+  write("just after the start");
+  cluster.lab.ports.nowMs = () => Date.now() + 60_000;
+  expect(await poll()).toEqual(["just after the start"]);
+});
+
+test("the period keeps its start if the manager does not return it", async () => {
+  const released = Bun.serve({
+    unix: join(cluster.dir, "released.sock"),
+    fetch: async ({ url }) => {
+      const response = await fetch(url, { unix: join(cluster.dir, "api.sock") });
+      const cursor = response.headers.get(EVENT_CURSOR_HEADER) ?? "";
+      return Response.json(await response.json(), { headers: { [EVENT_CURSOR_HEADER]: cursor } });
+    },
+  });
+  try {
+    const poll = follow("0s", "released.sock");
+    await poll();
+    await Bun.sleep(3_000);
+    write("written before the next request");
+    expect(await poll()).toEqual(["written before the next request"]);
+  } finally {
+    await released.stop(true);
+  }
+});
+
+test("a period that no date can express is followed", async () => {
+  write("first");
+  expect(await follow("99999999999h")()).toEqual(["first"]);
 });
 
 test("a burst is complete up to the response limit, and reported above it", async () => {
