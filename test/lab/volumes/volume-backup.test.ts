@@ -76,6 +76,8 @@ const untilStep = (id: string, step: RegExp) =>
   });
 const jobContainers = (index: number) =>
   lab.host(index).engine("ps", "-aq", "--filter", "name=shoal-backup");
+const runningTasks = (index: number) =>
+  lab.host(index).engine("ps", "-q", "--filter", "name=app_db");
 const untilLocked = () =>
   waitFor("restic's lock", async () => readdirSync(join(repository(), "locks")).length > 0, POLL);
 
@@ -244,11 +246,13 @@ describeLab("volume backups", { hosts: 2, agents: true, tools: ["restic"] }, (ma
 
   fullTest("a restore on another node moves the slot, and another one moves it back", async () => {
     await shoal("volume restore app_db --node h1");
+    expect(await runningTasks(2)).toBe("");
     expect(await inTask("cat /data/file")).toBe("one");
     expect(await shoal("slots ls app_db")).toContain("h1");
     expect(await shoal("volume restore app_db --node h2")).toContain(
       "the previous content is snapshot",
     );
+    expect(await runningTasks(1)).toBe("");
     expect(await inTask("cat /data/file")).toBe("one");
     expect(await shoal("slots ls app_db")).toContain("h2");
     await lab.host(1).engine("container", "prune", "-f");

@@ -3,7 +3,7 @@ import { ClusterError } from "../../../../core/errors.ts";
 import type { RestoreDetails, RestoreSlot } from "../../../../core/objects/backup.ts";
 import { volumeLock } from "../../../../core/objects/operation.ts";
 import { isStateful, moveSlot } from "../../../../core/objects/stateful.ts";
-import { volumeId } from "../../../../core/objects/volume.ts";
+import { type VolumeCopy, volumeId } from "../../../../core/objects/volume.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
 import { hostnameOf } from "../../../../core/scheduler/home.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
@@ -49,6 +49,12 @@ export async function driveRestore(deps: DriverDeps, run: Run): Promise<void> {
     // Every slot is prepared before any is overwritten, so that most failures leave the whole service as it was.
     for (const slot of pending) if (!slot.isPrepared) await prepareSlot(deps, run, slot);
     for (const slot of run.operation.details.pending) await restoreSlot(deps, run, slot);
+    // A slot that has moved serves its old data until its task on the former node has stopped.
+    const former = run.read((view) => formerCopies(view, run));
+    if (former.length > 0) {
+      const fenced = [...run.operation.fenced, ...former].filter(isFirst);
+      await stopWriters(run, fenced, stopMessage(run, serviceName));
+    }
   } catch (error) {
     if (!(error instanceof ClusterError) || run.signal.aborted) throw error;
     throw refusal(
@@ -58,12 +64,17 @@ export async function driveRestore(deps: DriverDeps, run: Run): Promise<void> {
   await run.commit({ state: "done", message: resultsText(run.operation.details.results) });
 }
 
-function isFirst<Copy extends { nodeId: string; name: string }>(
-  copy: Copy,
-  index: number,
-  all: Copy[],
-): boolean {
+function isFirst(copy: VolumeCopy, index: number, all: VolumeCopy[]): boolean {
   return all.findIndex((other) => volumeId(other) === volumeId(copy)) === index;
+}
+
+/** Returns the copies that the restore has made stale, except on nodes that cannot report a stopped task. */
+function formerCopies(view: ClusterView, { operation }: Run): VolumeCopy[] {
+  return view
+    .volumes()
+    .filter((copy) => copy.stale && operation.locks.includes(volumeLock(copy)))
+    .filter(({ nodeId }) => view.node(nodeId)?.status.state === "ready")
+    .map(({ nodeId, name }) => ({ nodeId, name }));
 }
 
 function stopMessage(run: Run, serviceName: string): string {
