@@ -19,8 +19,9 @@ export type ErrorCode =
   | "internal";
 
 /**
- * A more specific cause than `ErrorCode`, sent in `details.reason`. Callers should check it instead of the message
- * text. Older shoal versions send no reason, so their errors are recognized by the message fragments in frozen.ts.
+ * A more specific cause than `ErrorCode`, sent in `details.reason`, and as `reason` in an API response. Callers should
+ * check it instead of the message text. Older shoal versions send no reason, so their errors are recognized by the
+ * message fragments in frozen.ts.
  */
 export type ErrorReason =
   /**
@@ -31,7 +32,9 @@ export type ErrorReason =
   /** The peer sent nothing, not even keepalives, until the connection timed out. */
   | "keepalive-timeout"
   /** An image registry has responded with status 429, and pulls from it are paused. */
-  | "rate-limited";
+  | "rate-limited"
+  /** The cluster or the files have changed since the plan whose token a deployment names. */
+  | "plan-outdated";
 
 export const reasonDetails = (reason: ErrorReason) => ({ reason });
 

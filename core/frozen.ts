@@ -87,22 +87,32 @@ export const FORMAT_MARKERS = {
 
 /**
  * Status texts that are stored in the replicated state. They must not change, because a new leader compares them with
- * the texts that a leader of another version stored.
+ * the texts that a leader or an agent of another version stored.
  */
 export const STATUS_TEXTS = {
   nodeLeft: "node left the swarm",
   agentRestarting: "its agent restarts",
+  hostShutDown: "its host was shut down",
   massDisconnect:
     "silent since the same moment as a large part of the nodes: the fault may be near the leader, so its tasks are not made elsewhere yet",
   clockSkewPrefix: "its clock",
   unfitNodePrefix: "assigned node",
   updateInProgress: "update in progress",
+  waitsFor: (name: string) => `waits for ${name}`,
+  waitsForUpdate: (name: string) => `waits for the update of ${name}`,
+  noMemoryLimit: "no memory limit",
+  /** Begins the error of a task that cannot start until Swarm releases a volume, a network name or a port. */
+  waitingForSwarmPrefix: "waiting for Docker Swarm: ",
+  /** Begins the error of a running task whose volume Swarm mounts too. */
+  sharedWithSwarmPrefix: "DATA AT RISK: ",
 } as const;
 
 /** The texts of stored event log entries. An object's history is reconstructed by matching these texts. */
 export const EVENT_TEXTS = {
   created: "created",
   removed: "removed",
+  filesRead: "files copied out of its container",
+  logRead: "container logs read",
 } as const;
 
 /**
@@ -117,4 +127,20 @@ export const PEER_ERROR_TEXTS = {
   nodeTooOld: "the shoal there is older",
   /** Part of the error returned by a leader whose version does not support node-to-node streams. */
   streamsUnsupported: '"line-open" is no method',
+  /** How the error about a request's unknown field names that field. */
+  unknownField: (name: string) => `"${name}"`,
+  planOutdated: (token: string) => `plan ${token} is out of date`,
+  noRepository: "the repository does not exist",
+} as const;
+
+/** Fragments of the plans and reports in API responses, which released consoles search for. */
+export const REPORT_TEXTS = {
+  cannotMove: " cannot move: ",
+  stranded: " will not run on another node: ",
+  updateNotePrefix: "Update ",
+  fileMissing: "the file does not exist",
+  variableUnset: (name: string) => `The variable ${name} is not set`,
+  variableRequired: (name: string) => `the variable ${name} is required`,
+  variableNotStored: (name: string) => `stored value of ${name} is not available`,
+  environmentUnset: "the environment variable is not set",
 } as const;

@@ -1,6 +1,6 @@
 /**
  * Builds a Hono app from route declarations, with the behaviour that all routes share: Docker's response headers,
- * version checks, body size limits, the caller's identity, and errors rendered as `{"message"}`.
+ * version checks, body size limits, the caller's identity, and errors rendered as `{"message", "reason"}`.
  */
 import { Hono, type MiddlewareHandler } from "hono";
 import { bodyLimit } from "hono/body-limit";
@@ -109,8 +109,8 @@ export function createRouter(
     // A broken invariant must crash the process instead of becoming an error response.
     if (error instanceof AssertionError) crash(error);
     if (!(error instanceof ClusterError)) deps.reportBug(`${c.req.method} ${c.req.path}`, error);
-    const { status, message } = renderProblem(error);
-    return c.json({ message }, status);
+    const { status, ...body } = renderProblem(error);
+    return c.json(body, status);
   });
   return app;
 }

@@ -116,14 +116,15 @@ export function createClusterApi(
   const requireOk = async (path: string, response: Response) => {
     if (response.ok) return response;
     const { status } = response;
-    let message = messageOf(await textOf(response)) || `status ${status}`;
+    const problem = problemOf(await textOf(response));
+    let message = problem.message || `status ${status}`;
     if (message === PEER_ERROR_TEXTS.unknownRoute && path.startsWith("/shoal/")) {
       const hint = IS_LINUX
         ? `Select a shoal endpoint; for the agent on this host, pass --socket ${DEFAULT_SOCKET}`
         : SELECT_CLUSTER_HINT;
       message += `: ${name} is a plain Docker Engine or an older shoal. ${hint}`;
     }
-    throw new ClusterError("docker", message, { details: { status } });
+    throw new ClusterError("docker", message, { details: { status, reason: problem.reason } });
   };
   const json: ClusterApi["json"] = async (path, options) => {
     const text = await textOf(await requireOk(path, await call(path, options)));
@@ -175,10 +176,13 @@ export async function textOf(response: Response): Promise<string> {
 }
 
 /** Extracts the message from an error response, which may be Docker's JSON or plain text. */
-export function messageOf(text: string): string {
+export const messageOf = (text: string) => problemOf(text).message;
+
+function problemOf(text: string): { message: string; reason?: unknown } {
   const body = parseJson(text);
-  if (typeof body === "object" && body !== null && "message" in body) return String(body.message);
-  return text.trim();
+  if (typeof body !== "object" || body === null || !("message" in body))
+    return { message: text.trim() };
+  return { ...body, message: String(body.message) };
 }
 
 /**

@@ -59,7 +59,7 @@ export function statusOfAbsent(
 ): Pick<NodeObject["status"], "state" | "message"> | undefined {
   // The stored status may show that the node announced its restart to an earlier leader.
   const isRestarting = node.status.state === "unknown" && node.status.message === RESTARTS_MESSAGE;
-  if (farewell === "shuts-down") return { state: "down", message: "its host was shut down" };
+  if (farewell === "shuts-down") return { state: "down", message: STATUS_TEXTS.hostShutDown };
   if (farewell === "restarts" || farewell === "upgrades" || isRestarting) {
     const isHeld = silentMs < restartHoldMs(node, farewell === "upgrades");
     if (isHeld) return { state: "unknown", message: RESTARTS_MESSAGE };

@@ -1,5 +1,6 @@
 /** Plans the removal of a node: where its data and its stateful slots go, and what stays behind. See DESIGN.md. */
 import { ClusterError } from "../errors.ts";
+import { REPORT_TEXTS } from "../frozen.ts";
 import type { NodeId, UnixMs } from "../ids.ts";
 import { dataBindPaths } from "../objects/local-data.ts";
 import { MAX_UNAVAILABLE_LABEL, maxUnavailableOf } from "../objects/max-unavailable.ts";
@@ -36,6 +37,10 @@ export type RetirePlan = {
   warnings: string[];
   /** The reasons why the node cannot be retired. */
   problems: string[];
+  /** The slots, with their volumes, that cannot move. Each is also among the problems. */
+  immovable: string[];
+  /** The warnings about tasks that a drain stops for good. */
+  stranded: string[];
 };
 
 export function slotNames(slots: readonly ServiceSlot[]): string {
@@ -54,6 +59,8 @@ export function planRetirement(view: ClusterView, node: NodeObject, nowMs: UnixM
     leftBehind: leftBehind(view, node, groups, users),
     warnings: availabilityWarnings(view, groups),
     problems: [],
+    immovable: [],
+    stranded: [],
   };
   for (const group of groups) {
     const veto = (target: NodeObject) => moveProblem(view, group, { node, target, nowMs });
@@ -68,7 +75,9 @@ export function planRetirement(view: ClusterView, node: NodeObject, nowMs: UnixM
     if (typeof found !== "string") plan.moves.push({ ...group, targetId: found.id });
     else {
       const data = group.volumes.length > 0 ? ` with ${describeVolumes(group.volumes)}` : "";
-      plan.problems.push(`${slotNames(group.slots)}${data} cannot move: ${found}`);
+      const slots = `${slotNames(group.slots)}${data}`;
+      plan.immovable.push(slots);
+      plan.problems.push(`${slots}${REPORT_TEXTS.cannotMove}${found}`);
     }
   }
   const moving = new Set(groups.flatMap(({ slots }) => slots.map(keyOf)));
@@ -84,8 +93,9 @@ export function planRetirement(view: ClusterView, node: NodeObject, nowMs: UnixM
         ? "its restart condition is none"
         : placeTogether({ view, infos, nowMs }, [slot]);
     if (typeof found === "string")
-      plan.warnings.push(`${slotNames([slot])} will not run on another node: ${found}`);
+      plan.stranded.push(`${slotNames([slot])}${REPORT_TEXTS.stranded}${found}`);
   }
+  plan.warnings.push(...plan.stranded);
   if (nodeLevel(node) < VOLUMES_LEVEL) {
     plan.warnings.push(
       `${nameOf(node)} runs an older shoal version that does not report its volumes, so unused volumes are not listed`,

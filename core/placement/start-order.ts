@@ -10,6 +10,7 @@
  * update, the old tasks keep running until the wait ends. Once any task with the current spec has been scheduled, the
  * service no longer waits.
  */
+import { STATUS_TEXTS } from "../frozen.ts";
 import type { NodeObject } from "../objects/node.ts";
 import { isUpdateActive, isJob, replicasOf, type Service } from "../objects/service.ts";
 import { type Dependency, dependenciesOf, whyUnsatisfiable } from "../objects/start-order.ts";
@@ -20,6 +21,8 @@ import { nodeFit } from "./node-fit.ts";
 import { permanentlyFailedTask, hasCompleted, serviceStatus } from "./service-status.ts";
 import { shouldRun } from "./slot.ts";
 import { isTaskDirty } from "./task-dirty.ts";
+
+const { waitsFor, waitsForUpdate } = STATUS_TEXTS;
 
 /** The reason why a service is waiting for its dependencies, for display. */
 export type Wait = {
@@ -68,7 +71,7 @@ function missingDependency(
 ): UnmetCondition | undefined {
   // A service that is already running does not wait for a missing dependency.
   if (!isFirst) return undefined;
-  return { message: `waits for ${serviceName}, which does not exist: create it` };
+  return { message: `${waitsFor(serviceName)}, which does not exist: create it` };
 }
 
 function unmetCondition(
@@ -82,25 +85,25 @@ function unmetCondition(
   if (problem !== undefined)
     return isFirst ? { message: `dependency can never be met: ${problem}` } : undefined;
   if (condition === "completed") return unmetJobCondition(view, required);
-  if (isBeingUpdated(view, required)) return { message: `waits for the update of ${name}` };
+  if (isBeingUpdated(view, required)) return { message: waitsForUpdate(name) };
   if (!isFirst) return undefined;
   if (replicasOf(required.spec) === 0) {
     // As in Compose, a service with no replicas counts as started, but not as healthy.
     if (condition === "started") return undefined;
-    return { message: `waits for ${name}, which is scaled to 0: scale it up` };
+    return { message: `${waitsFor(name)}, which is scaled to 0: scale it up` };
   }
   if (condition === "started") {
     const isStarted = view
       .tasksByService(required.id)
       .some((task) => hasStarted(task) && !isDisconnected(view, task));
-    return isStarted ? undefined : { message: `waits for ${name} to be started` };
+    return isStarted ? undefined : { message: `${waitsFor(name)} to be started` };
   }
   const { RunningTasks, DesiredTasks } = serviceStatus(required, view);
   // Require at least one running task, because a new global service has 0 desired tasks until the orchestrator has
   // processed it.
   if (RunningTasks >= Math.max(1, DesiredTasks)) return undefined;
   return {
-    message: `waits for ${name} to be healthy: ${RunningTasks} of ${DesiredTasks} tasks run`,
+    message: `${waitsFor(name)} to be healthy: ${RunningTasks} of ${DesiredTasks} tasks run`,
   };
 }
 
@@ -114,12 +117,12 @@ function unmetJobCondition(view: ClusterView, job: Service): UnmetCondition | un
     const detail = hasNoEligibleNode
       ? `, but no node is eligible to run that job: see shoal why ${name}`
       : "";
-    return { message: `waits for ${name} to complete${detail}` };
+    return { message: `${waitsFor(name)} to complete${detail}` };
   }
   const { err, message } = failed.status;
   const detail = `${taskName(failed)} has failed: ${err || message || failed.status.state}`;
   return {
-    message: `waits for ${name} to complete, and ${detail}: fix the job, and run it again (docker service update --force ${name})`,
+    message: `${waitsFor(name)} to complete, and ${detail}: fix the job, and run it again (docker service update --force ${name})`,
     needsUserAction: true,
   };
 }

@@ -7,6 +7,8 @@ import * as frozen from "../../core/frozen.ts";
  */
 const PINNED = {
   "EVENT_TEXTS.created": "created",
+  "EVENT_TEXTS.filesRead": "files copied out of its container",
+  "EVENT_TEXTS.logRead": "container logs read",
   "EVENT_TEXTS.removed": "removed",
   "FORMAT_MARKERS.backup": "shoal-backup ",
   "FORMAT_MARKERS.resolvConf":
@@ -22,12 +24,23 @@ const PINNED = {
   "KDF_LABELS.storageKeyId": "shoal key id",
   "KDF_LABELS.storageNames": "shoal names",
   "KDF_LABELS.storageRows": "shoal rows",
+  "PEER_ERROR_TEXTS.noRepository": "the repository does not exist",
   "PEER_ERROR_TEXTS.nodeRefusedPrefix": "Cannot take this node into the cluster",
   "PEER_ERROR_TEXTS.nodeRemoved": "is not part of this cluster any more",
   "PEER_ERROR_TEXTS.nodeTooOld": "the shoal there is older",
+  "PEER_ERROR_TEXTS.planOutdated": "plan $1 is out of date",
   "PEER_ERROR_TEXTS.routeNotServed": "is not served to other nodes",
   "PEER_ERROR_TEXTS.streamsUnsupported": '"line-open" is no method',
+  "PEER_ERROR_TEXTS.unknownField": '"$1"',
   "PEER_ERROR_TEXTS.unknownRoute": "page not found",
+  "REPORT_TEXTS.cannotMove": " cannot move: ",
+  "REPORT_TEXTS.environmentUnset": "the environment variable is not set",
+  "REPORT_TEXTS.fileMissing": "the file does not exist",
+  "REPORT_TEXTS.stranded": " will not run on another node: ",
+  "REPORT_TEXTS.updateNotePrefix": "Update ",
+  "REPORT_TEXTS.variableNotStored": "stored value of $1 is not available",
+  "REPORT_TEXTS.variableRequired": "the variable $1 is required",
+  "REPORT_TEXTS.variableUnset": "The variable $1 is not set",
   "SEAL_CONTEXTS.bootstrapRequest": "ask",
   "SEAL_CONTEXTS.bootstrapResponse": "answer",
   "SEAL_CONTEXTS.caKey": "the CA's key",
@@ -58,11 +71,17 @@ const PINNED = {
   "SIGNATURE_LABELS.signedText": "shoal $1\n$2",
   "STATUS_TEXTS.agentRestarting": "its agent restarts",
   "STATUS_TEXTS.clockSkewPrefix": "its clock",
+  "STATUS_TEXTS.hostShutDown": "its host was shut down",
   "STATUS_TEXTS.massDisconnect":
     "silent since the same moment as a large part of the nodes: the fault may be near the leader, so its tasks are not made elsewhere yet",
+  "STATUS_TEXTS.noMemoryLimit": "no memory limit",
   "STATUS_TEXTS.nodeLeft": "node left the swarm",
+  "STATUS_TEXTS.sharedWithSwarmPrefix": "DATA AT RISK: ",
   "STATUS_TEXTS.unfitNodePrefix": "assigned node",
   "STATUS_TEXTS.updateInProgress": "update in progress",
+  "STATUS_TEXTS.waitingForSwarmPrefix": "waiting for Docker Swarm: ",
+  "STATUS_TEXTS.waitsFor": "waits for $1",
+  "STATUS_TEXTS.waitsForUpdate": "waits for the update of $1",
 };
 
 function flatten(path: string, value: unknown): [string, unknown][] {

@@ -13,6 +13,7 @@ import {
 import { isDisconnected } from "../../../core/placement/disconnected-tasks.ts";
 import { countsAsAttempt } from "../../../core/placement/may-restart.ts";
 import { shouldRun, slotKeyOf } from "../../../core/placement/slot.ts";
+import { dependencyWaitOf } from "../../../core/placement/start-order.ts";
 import { isTaskDirty } from "../../../core/placement/task-dirty.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { exitText, isSettled, stackStatus } from "../../specs/stacks/status.ts";
@@ -92,6 +93,7 @@ function taskFacts(
     })),
     isLaunching: launching.length > 0,
     isCanary: service.canary !== undefined,
+    awaitsDependency: dependencyWaitOf(view, service) !== undefined,
     suspectId: (exits.at(-1) ?? failures.at(-1) ?? launching[0])?.id,
     // After a leader change, a task counts as running until its node has reconnected, although it may have exited.
     unreported: running.find(({ nodeId = "" }) => {

@@ -35,6 +35,8 @@ export type ServiceSample = {
   /** True if a task is on a node but not up yet: it pulls its image, waits for its health check, or is a running job. */
   isLaunching: boolean;
   isCanary: boolean;
+  /** True if its start or update waits for another service, which is then the better explanation of a timeout. */
+  awaitsDependency?: boolean;
   /** The task whose log most likely explains a failure. */
   suspectId?: string | undefined;
 };
@@ -185,8 +187,7 @@ function timeoutVerdict(
   const late = samples.filter(
     ({ name, state }) => !isSettled(state) || (services.get(name)?.upSinceMs ?? 0) > endMs,
   );
-  const isWaitingForOther = ({ reason = "" }: ServiceSample) => reason.includes("waits for ");
-  const culprit = late.find((sample) => !isWaitingForOther(sample)) ?? late[0];
+  const culprit = late.find(({ awaitsDependency }) => !awaitsDependency) ?? late[0];
   if (!culprit) return undefined;
   const { name, state, running, desired } = culprit;
   const reason =

@@ -15,6 +15,7 @@
  * Source of the states and messages: SwarmKit agent/exec/controller.go Do, moby
  * daemon/cluster/executor/container/{controller,errors}.go.
  */
+import { STATUS_TEXTS } from "../../../core/frozen.ts";
 import { backOffMs } from "../../../core/back-off.ts";
 import type { AssignedTask } from "../../../core/dispatcher/assignment.ts";
 import type { UnixMs } from "../../../core/ids.ts";
@@ -432,7 +433,7 @@ function interruptionOf(
 }
 
 function limitText(bytes: number): string {
-  if (bytes <= 0) return "no memory limit";
+  if (bytes <= 0) return STATUS_TEXTS.noMemoryLimit;
   const [size, unit] = bytes >= 2 ** 30 ? [bytes / 2 ** 30, "GiB"] : [bytes / 2 ** 20, "MiB"];
   return `limit ${Number(size.toFixed(2))} ${unit}`;
 }

@@ -6,7 +6,7 @@
  */
 import { ClusterError, type ErrorCode, reasonOf } from "../../../core/errors.ts";
 
-export type Problem = { status: ProblemStatus; message: string };
+export type Problem = { status: ProblemStatus; message: string; reason?: string };
 export type ProblemStatus = 400 | 401 | 403 | 404 | 409 | 500 | 501 | 503;
 
 const STATUS_OF: Record<ErrorCode, ProblemStatus> = {
@@ -68,7 +68,12 @@ export function asControlError(error: unknown): unknown {
 export function renderProblem(error: unknown): Problem {
   if (error instanceof ClusterError) {
     const message = error.code === "version-conflict" ? OUT_OF_SEQUENCE : error.message;
-    return { status: STATUS_OF[error.code], message };
+    const { reason } = error.details;
+    return {
+      status: STATUS_OF[error.code],
+      message,
+      ...(typeof reason === "string" && { reason }),
+    };
   }
   return { status: 500, message: reasonOf(error) };
 }

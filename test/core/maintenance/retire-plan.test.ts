@@ -80,6 +80,8 @@ describe("a retirement plan", () => {
     expect(plan()).toEqual({
       moves: [expect.stringMatching(/^[ab]\.1, [ab]\.1 \[one,two\] n2$/), "c.1 [] n3"],
       drainedCount: 3,
+      immovable: [],
+      stranded: [],
       leftBehind: [
         "volume cache (this node's data of the global service agent)",
         "volume old (unused)",
@@ -92,11 +94,12 @@ describe("a retirement plan", () => {
 
   test("counts the capacity that earlier moves take", () => {
     const names = ["a", "b", "c"];
-    const { moves, problems } = running(
+    const { moves, problems, immovable } = running(
       names.map((name) => mounting(name, [name], { reserve: { cpus: 3 } })),
       names,
     ).plan();
     expect(moves.map((move) => move.slice(-2))).toEqual(["n2", "n3"]);
+    expect(immovable).toEqual([expect.stringMatching(/^([abc])\.1 with volume \1$/)]);
     expect(problems).toEqual([
       expect.stringContaining("cannot move: no suitable node (insufficient resources on 2 nodes)"),
     ]);
@@ -142,6 +145,7 @@ describe("a retirement plan", () => {
     expect(plan()).toMatchObject({
       problems: [],
       warnings: [expect.stringContaining("big.1 will not run on another node")],
+      stranded: [expect.stringContaining("big.1")],
     });
   });
 });

@@ -127,7 +127,8 @@ async function redactError(context: ApiContext, c: Context): Promise<void> {
   // has this name.
   const sent = `${c.req.url} ${c.req.method === "GET" ? "" : await c.req.text()}`;
   for (const word of sent.match(WORD) ?? []) hiddenNames.delete(word);
-  replaceBody(c, { message: redact(renderProblem(c.error).message, hiddenNames) });
+  const { message, reason } = renderProblem(c.error);
+  replaceBody(c, { message: redact(message, hiddenNames), reason });
 }
 
 /** Returns the names and ids of the objects that the caller cannot see. */

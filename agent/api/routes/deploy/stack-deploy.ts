@@ -1,4 +1,5 @@
-import { ClusterError } from "../../../../core/errors.ts";
+import { ClusterError, reasonDetails } from "../../../../core/errors.ts";
+import { PEER_ERROR_TEXTS } from "../../../../core/frozen.ts";
 import type { Supervision } from "../../../../core/objects/stack.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
 import { planStack, type StackPlan } from "../../../specs/stacks/plan.ts";
@@ -96,7 +97,8 @@ export async function deploy(
       if (options.Token !== "" && options.Token !== plan.token) {
         throw new ClusterError(
           "name-conflict",
-          `Cannot deploy stack ${name}: plan ${options.Token} is out of date because the cluster or the files have changed. Create a new plan with "shoal stack plan" and deploy with its token`,
+          `Cannot deploy stack ${name}: ${PEER_ERROR_TEXTS.planOutdated(options.Token)} because the cluster or the files have changed. Create a new plan with "shoal stack plan" and deploy with its token`,
+          { details: reasonDetails("plan-outdated") },
         );
       }
       return { actions: plan.actions, response: renderPlan(plan) };

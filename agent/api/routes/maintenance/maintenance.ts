@@ -27,6 +27,9 @@ export type RetireResponse = {
   LeftBehind: string[];
   Warnings: string[];
   Problems: string[];
+  /** These two are absent before version 0.4.0. See RetirePlan. */
+  Immovable?: string[];
+  Stranded?: string[];
   OperationID?: string;
 };
 
@@ -127,11 +130,8 @@ async function retirementPlan({ deps }: ApiContext, ref: string): Promise<Retire
   return deps.read((view) => {
     requireLevel(view, VOLUMES_LEVEL, "shoal node retire");
     const node = findNode(view, ref);
-    const { moves, drainedCount, leftBehind, warnings, problems } = planRetirement(
-      view,
-      node,
-      deps.nowMs(),
-    );
+    const plan = planRetirement(view, node, deps.nowMs());
+    const { moves, drainedCount, leftBehind, warnings, problems } = plan;
     const demotion = demotionProblem(view, node, raft);
     const IsManager = node.spec.Role === "manager";
     const others = view
@@ -156,6 +156,8 @@ async function retirementPlan({ deps }: ApiContext, ref: string): Promise<Retire
       LeftBehind: leftBehind,
       Warnings: warnings,
       Problems: demotion === undefined ? problems : [demotion, ...problems],
+      Immovable: plan.immovable,
+      Stranded: plan.stranded,
     };
   });
 }

@@ -4,6 +4,7 @@
  * tasks from their last status. No I/O.
  */
 import { ClusterError } from "../../../../core/errors.ts";
+import { REPORT_TEXTS } from "../../../../core/frozen.ts";
 import type { UnixMs } from "../../../../core/ids.ts";
 import { isScheduled } from "../../../../core/objects/job-schedule.ts";
 import { replicasOf, type Service } from "../../../../core/objects/service.ts";
@@ -227,7 +228,9 @@ function notesOf(
   if (!service) return ["The service was removed; its tasks are being stopped"];
   const update = service.updateStatus;
   if (update && update.state !== "completed" && update.state !== "rollback_completed") {
-    notes.push(`Update ${update.state.replace("_", " ")}: ${update.message}`);
+    notes.push(
+      `${REPORT_TEXTS.updateNotePrefix}${update.state.replace("_", " ")}: ${update.message}`,
+    );
   }
   if (replicasOf(service.spec) === 0) {
     notes.push(

@@ -1,10 +1,10 @@
 /** Lists a repository's snapshots for the API, by running restic on nodes. */
 import { ClusterError } from "../../../../core/errors.ts";
+import { PEER_ERROR_TEXTS } from "../../../../core/frozen.ts";
 import { newId } from "../../../../core/ids.ts";
 import type { NodeObject } from "../../../../core/objects/node.ts";
 import type { RepositoryAccess, Snapshot } from "../../../../net/rpc/backup-schemas.ts";
 import { runJobOn, type SendJob } from "../../../features/volumes/backups/job-client.ts";
-import { NO_REPOSITORY_MESSAGE } from "../../../features/volumes/backups/repository.ts";
 import { tagValue, tagValues } from "../../../features/volumes/backups/snapshot-tags.ts";
 import type { ApiDeps } from "../../../node/lifecycle/node-api.ts";
 import { nodeName } from "../../../specs/request/lookup.ts";
@@ -41,7 +41,10 @@ export async function readSnapshots(
       const message = `cannot read repository ${access.repository} on ${nodeName(node)}: ${error.message}`;
       errors.push(new ClusterError(error.code, message));
       // Each node may have its own directory, and that is empty until the node's first backup.
-      if (errors.length === nodes.length || !error.message.startsWith(NO_REPOSITORY_MESSAGE))
+      if (
+        errors.length === nodes.length ||
+        !error.message.startsWith(PEER_ERROR_TEXTS.noRepository)
+      )
         throw errors.at(-1);
     }
   }

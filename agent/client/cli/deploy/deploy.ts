@@ -1,5 +1,6 @@
 /** Implements `shoal deploy`. See ../../DESIGN.md. */
-import { ClusterError } from "../../../../core/errors.ts";
+import { ClusterError, hasReason } from "../../../../core/errors.ts";
+import { PEER_ERROR_TEXTS } from "../../../../core/frozen.ts";
 import type { StackRequestBody } from "../../../api/routes/deploy/stack-request.ts";
 import type { PlanResponse } from "../../../api/routes/deploy/stack-responses.ts";
 import type { ApiClient } from "../../api-client.ts";
@@ -10,7 +11,7 @@ import { renderChanges, renderPlan } from "./plan-text.ts";
 import { printError } from "../common/print.ts";
 import type { Progress } from "../../progress.ts";
 import { registryAuths } from "../../registry-auth.ts";
-import { pathOf, send } from "./stack-api.ts";
+import { pathOf, rejectsField, send } from "./stack-api.ts";
 import type { StackChange } from "./stack-change.ts";
 import { rollbackSettings } from "./stack-submit.ts";
 import { followDeployment, stableSecondsOf, type WaitFlags, waitSecondsOf } from "./stack-wait.ts";
@@ -138,7 +139,11 @@ async function confirmAndApply(deployment: Deployment): Promise<PlanResponse> {
     return await submit({ ...deployment, request: { ...request, Token: shown.Token } }, "apply");
   } catch (error) {
     // The manager's message refers to "shoal stack plan".
-    if (!(error instanceof ClusterError) || !error.message.includes(shown.Token)) throw error;
+    const isOutdated =
+      error instanceof ClusterError &&
+      (hasReason(error, "plan-outdated") ||
+        error.message.includes(PEER_ERROR_TEXTS.planOutdated(shown.Token)));
+    if (!isOutdated) throw error;
     throw new ClusterError(
       "failed-precondition",
       `Nothing was changed, because stack ${name} or one of its images changed after the plan was shown. Run "shoal deploy" again for a new plan`,
@@ -156,8 +161,7 @@ async function submit(
       ? send<PlanResponse>(api, `${pathOf(name)}/plan`, "POST", request)
       : send<PlanResponse>(api, pathOf(name), "PUT", request));
   } catch (error) {
-    // Older agents reject the request's new fields by name.
-    if (!(error instanceof ClusterError) || !error.message.includes('"OnFailure"')) throw error;
+    if (!rejectsField(error, ["OnFailure"])) throw error;
     throw new ClusterError(
       "failed-precondition",
       `Cannot deploy: the agent at ${api.name} is too old for "shoal deploy". Upgrade the cluster (shoal help upgrade), or use "shoal stack deploy"`,

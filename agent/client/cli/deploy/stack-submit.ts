@@ -1,5 +1,6 @@
 /** The common part of the commands that change a stack: the wait flags and the wait itself. */
 import { ClusterError } from "../../../../core/errors.ts";
+import { rejectsField } from "./stack-api.ts";
 import type { RollbackRequestBody } from "../../../api/routes/deploy/stack-request.ts";
 import type { PlanResponse } from "../../../api/routes/deploy/stack-responses.ts";
 import { PROGRESS_TIMEOUT_MS } from "../../../features/deploy/verdict.ts";
@@ -61,10 +62,7 @@ async function submitCompatibly(
   try {
     return await submit(settings);
   } catch (error) {
-    const isRejected =
-      error instanceof ClusterError &&
-      Object.keys(settings).some((key) => error.message.includes(key));
-    if (!isRejected) throw error;
+    if (!rejectsField(error, Object.keys(settings))) throw error;
     if (rollsBack) {
       throw new ClusterError(
         "failed-precondition",

@@ -1,6 +1,7 @@
 /** The server's part of the node, manager and event pages. */
 import { z } from "zod";
 import { ClusterError, reasonOf } from "../../../../core/errors.ts";
+import { REPORT_TEXTS } from "../../../../core/frozen.ts";
 import { MAX_UNAVAILABLE_LABEL } from "../../../../core/objects/max-unavailable.ts";
 import { describeVolumes } from "../../../../core/operations/move-request.ts";
 import type { RetireResponse } from "../../../api/routes/maintenance/maintenance.ts";
@@ -57,17 +58,19 @@ async function impactOf(api: ClusterApi, id: string): Promise<NodeImpact> {
 
 /** Uses a dry run of `shoal node retire`, which finds the node's data and the tasks that no other node can run. */
 async function plannedImpact(api: ClusterApi, id: string) {
-  const { Moves, Problems, Warnings, LeftBehind } = (await api.json(
+  const { Moves, Problems, Warnings, LeftBehind, Immovable, Stranded } = (await api.json(
     `/shoal/v1${nodePath(id)}/retire`,
     { method: "POST", body: { DryRun: true } },
   )) as RetireResponse;
   const movable = Moves.map(({ Slots, Volumes }) =>
     Volumes.length === 0 ? Slots : `${Slots} with ${describeVolumes(Volumes)}`,
   );
-  const immovable = Problems.flatMap((text) => /^(.*?) cannot move: /.exec(text)?.[1] ?? []);
+  const immovable =
+    Immovable ??
+    Problems.flatMap((text) => text.match(`^(.*?)${REPORT_TEXTS.cannotMove}`)?.[1] ?? []);
   return {
     // The other warnings are about the steps of a retirement that a drain does not have.
-    stranded: Warnings.filter((text) => text.includes(" will not run on another node: ")),
+    stranded: Stranded ?? Warnings.filter((text) => text.includes(REPORT_TEXTS.stranded)),
     slotsWithData: [...movable, ...immovable],
     otherData: LeftBehind,
   };

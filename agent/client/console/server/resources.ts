@@ -1,8 +1,8 @@
 /** The server's part of the volume, secret, config, route and network pages. */
 import { z } from "zod";
 import { ClusterError, reasonOf } from "../../../../core/errors.ts";
+import { PEER_ERROR_TEXTS } from "../../../../core/frozen.ts";
 import { STACK_LABEL } from "../../../../core/objects/stack.ts";
-import { NO_REPOSITORY_MESSAGE } from "../../../features/volumes/backups/repository.ts";
 import type { ClusterBackupInfo } from "../../../specs/volumes.ts";
 import type { ClusterApi } from "../../api-client.ts";
 import {
@@ -57,7 +57,7 @@ export const RESOURCES: Area<ResourceAction> = {
     get("/backups/snapshots", snapshotFields, ({ subject, isNew }) =>
       fetchSnapshots(api, subject).catch((error: unknown) => {
         // The first backup creates the repository. After that, a missing repository is an error.
-        if (isNew === "true" && reasonOf(error).includes(NO_REPOSITORY_MESSAGE)) return [];
+        if (isNew === "true" && reasonOf(error).includes(PEER_ERROR_TEXTS.noRepository)) return [];
         throw error;
       }),
     );

@@ -1,6 +1,7 @@
 /** The requests behind the stack editor: reading a revision, decoding uploads, and reviewing and deploying an edit. */
 import { z } from "zod";
 import { ClusterError } from "../../../../core/errors.ts";
+import { REPORT_TEXTS } from "../../../../core/frozen.ts";
 import type { InputsResponse } from "../../../api/routes/deploy/stack-edit.ts";
 import type { StackRequestBody } from "../../../api/routes/deploy/stack-request.ts";
 import type { PlanResponse, StackDetails } from "../../../api/routes/deploy/stack-responses.ts";
@@ -138,9 +139,12 @@ function requestOf({ base, hasInputs, isProject }: StackSource, edit: StackEdit)
   };
 }
 
+/** A regular expression that captures a variable's name. */
+const NAME = "(\\w+)";
+
 function unsetVariables(warnings: readonly string[]): Problem[] {
   return warnings.flatMap((warning) => {
-    const missingVariable = /^The variable (\w+) is not set/.exec(warning)?.[1];
+    const missingVariable = warning.match(`^${REPORT_TEXTS.variableUnset(NAME)}`)?.[1];
     if (missingVariable === undefined) return [];
     const text = `The variable ${missingVariable} is not set: add it, with an empty value if it should be empty`;
     return { text, missingVariable };
@@ -167,12 +171,13 @@ async function interpolationWarnings(source: StackSource, edit: StackEdit): Prom
 function problemOf(line: string): Problem {
   const [, file, row, column, text = line] = /^(.+?):(\d+):(\d+): (.*)$/.exec(line) ?? [];
   const at = file === undefined ? {} : { at: { file, line: Number(row), column: Number(column) } };
-  const [, subject, path] = /^(.* is "([^"\\]*)"): the file does not exist/.exec(text) ?? [];
+  const [, subject, path] = text.match(`^(.* is "([^"\\\\]*)"): ${REPORT_TEXTS.fileMissing}`) ?? [];
   if (path !== undefined)
     return { ...at, text: `${subject}: the cluster does not have this file`, missingFile: path };
   const missingVariable =
-    /(?:the variable|stored value of) (\w+) is (?:required|not available)/.exec(text)?.[1] ??
-    /"(\w+)": the environment variable is not set/.exec(text)?.[1];
+    text.match(REPORT_TEXTS.variableRequired(NAME))?.[1] ??
+    text.match(REPORT_TEXTS.variableNotStored(NAME))?.[1] ??
+    text.match(`"${NAME}": ${REPORT_TEXTS.environmentUnset}`)?.[1];
   return { ...at, text, ...(missingVariable !== undefined && { missingVariable }) };
 }
 

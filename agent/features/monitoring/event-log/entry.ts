@@ -1,4 +1,5 @@
 /** The event log's entry type. The browser console imports this file too. */
+import { EVENT_TEXTS } from "../../../../core/frozen.ts";
 import type { UnixMs } from "../../../../core/ids.ts";
 
 /** The maximum number of entries in a response. If more match, the newest are returned. */
@@ -42,10 +43,7 @@ export type EventLogEntry = {
 export type AggregatedEntry = EventLogEntry & { counts: string };
 
 /** Texts of audit entries for read-only access to a task's container. */
-export const READ_ACCESS_TEXTS = {
-  files: "files copied out of its container",
-  log: "container logs read",
-} as const;
+export const READ_ACCESS_TEXTS = { files: EVENT_TEXTS.filesRead, log: EVENT_TEXTS.logRead };
 
 /** Formats an entry's text, followed by the actor if there is one. */
 export function formatEntry({ text, by }: Pick<EventLogEntry, "text" | "by">): string {

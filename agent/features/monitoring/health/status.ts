@@ -3,9 +3,6 @@ import { STATUS_TEXTS } from "../../../../core/frozen.ts";
 import type { OverviewNode, OverviewService, OverviewTask } from "../../../specs/overview.ts";
 import type { Alert, AlertKind, HealthReport, Status } from "./alert.ts";
 
-/** The only sign of a shutdown in the overview of version 0.2.0. */
-const SHUT_DOWN_MESSAGE = "its host was shut down";
-
 function capitalize(word: string): string {
   return word.charAt(0).toUpperCase() + word.slice(1);
 }
@@ -20,7 +17,8 @@ export function isOutOfService(node: OverviewNode): boolean {
 }
 
 export function isShutDown(node: OverviewNode): boolean {
-  return node.isShutDown === true || node.message === SHUT_DOWN_MESSAGE;
+  // The overview of version 0.2.0 has only the message.
+  return node.isShutDown === true || node.message === STATUS_TEXTS.hostShutDown;
 }
 
 export function hasLeft({ state, message }: OverviewNode): boolean {

@@ -1,6 +1,7 @@
 /** The restic commands that shoal uses. They work with restic 0.14 and later. */
 import { z } from "zod";
 import { ClusterError } from "../../../../core/errors.ts";
+import { PEER_ERROR_TEXTS } from "../../../../core/frozen.ts";
 import type { Retention } from "../../../../core/objects/backup.ts";
 import { parseJson } from "../../../../core/parse-json.ts";
 import {
@@ -14,8 +15,6 @@ import { INCOMPLETE_SNAPSHOT, type Restic, type RunOptions } from "./restic.ts";
 
 /** The deadline for opening the repository. */
 const PROBE_MS = 60_000;
-/** The API recognizes this start of a node's error message, so it must not change. */
-export const NO_REPOSITORY_MESSAGE = "the repository does not exist";
 const NO_REPOSITORY = /Is there a repository at|repository does not exist/;
 
 const listing = z
@@ -52,7 +51,7 @@ export async function listSnapshots(
       const { message } = restic.failure(opened);
       throw new ClusterError(
         "not-found",
-        `${NO_REPOSITORY_MESSAGE}: check its address, or create it with a first backup (${message})`,
+        `${PEER_ERROR_TEXTS.noRepository}: check its address, or create it with a first backup (${message})`,
       );
     }
     await restic.run(["init"], { probeMs: PROBE_MS });

@@ -2,6 +2,7 @@
  * Converts secrets and configs. Their data is immutable, so each name includes a digest of the data. Changing the data
  * creates a new object, which triggers a rolling update of the services that use it.
  */
+import { REPORT_TEXTS } from "../../../../core/frozen.ts";
 import { type Context, readDeclared } from "./context.ts";
 import { checkKeys } from "./keys.ts";
 import type { DataModel } from "./model.ts";
@@ -99,12 +100,12 @@ function readContents(
   if (source === "environment") {
     const variable = env(text, kind);
     if (variable !== undefined) return Buffer.from(variable);
-    reportInvalidValue(report, value, "the environment variable is not set");
+    reportInvalidValue(report, value, REPORT_TEXTS.environmentUnset);
     return undefined;
   }
   const base64 = contents(text, kind);
   if (base64 !== undefined) return Buffer.from(base64, "base64");
-  reportInvalidValue(report, value, "the file does not exist, or the client did not send it");
+  reportInvalidValue(report, value, `${REPORT_TEXTS.fileMissing}, or the client did not send it`);
   return undefined;
 }
 

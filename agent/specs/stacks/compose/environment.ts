@@ -1,5 +1,6 @@
 /** Reads a container's environment and labels, including `env_file` and `label_file`. */
 import { ClusterError } from "../../../../core/errors.ts";
+import { REPORT_TEXTS } from "../../../../core/frozen.ts";
 import { decodeText, INVALID_ENCODING } from "../../../platform/host/text-file.ts";
 import type { Context } from "./context.ts";
 import { parseEnvFile } from "./env-file.ts";
@@ -143,7 +144,11 @@ function contentsOf(context: Context, node: Node, isRequired: boolean): string |
   const base64 = path === undefined ? undefined : contents(path);
   if (base64 === undefined) {
     if (isRequired)
-      reportInvalidValue(report, node, "the file does not exist, or the client did not send it");
+      reportInvalidValue(
+        report,
+        node,
+        `${REPORT_TEXTS.fileMissing}, or the client did not send it`,
+      );
     return undefined;
   }
   namedFiles.bytes += Buffer.byteLength(base64, "base64");

@@ -6,6 +6,7 @@
  * data of secrets stays in the secret objects, and an edit can use it only for a secret.
  */
 import { ClusterError } from "../../../../core/errors.ts";
+import { REPORT_TEXTS } from "../../../../core/frozen.ts";
 import { decodeText } from "../../../platform/host/text-file.ts";
 import { composeToModel } from "./compose.ts";
 import {
@@ -83,11 +84,11 @@ function lookupsOf({ env, contents, stored }: ComposeInput): Lookups {
 function rejectStandIns({ model }: ComposeResult): void {
   const text = [...visibleTexts(model), ...model.secrets.map(decodedData)].join("\n");
   const found = text.matchAll(new RegExp(`${NOT_STORED}(\\w+)`, "g"));
-  const names = new Set([...found].map(([, name]) => name));
+  const names = new Set([...found].map(([, name = ""]) => name));
   if (names.size === 0) return;
   const lines = [...names].map(
     (name) =>
-      `The stored value of ${name} is not available here, because it is a secret or no service used it: enter it again, as a variable or in its env file`,
+      `The ${REPORT_TEXTS.variableNotStored(name)} here, because it is a secret or no service used it: enter it again, as a variable or in its env file`,
   );
   throw new ClusterError("invalid-argument", lines.slice(0, 20).join("\n"));
 }

@@ -4,6 +4,7 @@
  *
  * Source: Compose specification, Interpolation.
  */
+import { REPORT_TEXTS } from "../../../../core/frozen.ts";
 import type { Lookup } from "./model.ts";
 import type { Mapping, Node } from "./node.ts";
 import { type Report, reportInvalidValue } from "./report.ts";
@@ -64,7 +65,7 @@ function interpolateNode(state: Interpolation, node: Node): Node {
   }
   state.lengthLeft -= result.text.length;
   for (const name of result.unset) {
-    state.report.warnings.add(`The variable ${name} is not set: using an empty string`);
+    state.report.warnings.add(`${REPORT_TEXTS.variableUnset(name)}: using an empty string`);
   }
   return { ...node, value: result.text, text: result.text };
 }
@@ -179,7 +180,7 @@ function expandBraced(inner: string, expansion: Expansion, depth: number): strin
   if (operator.endsWith("+")) return isSet ? expandWord() : "";
   if (isSet) return value ?? "";
   throw new InterpolationError(
-    `the variable ${name} is required${word === "" ? "" : `: ${expandWord()}`}`,
+    `${REPORT_TEXTS.variableRequired(name)}${word === "" ? "" : `: ${expandWord()}`}`,
   );
 }
 

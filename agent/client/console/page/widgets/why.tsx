@@ -1,5 +1,6 @@
 /** @jsxImportSource hono/jsx/dom */
 /** Shows the output of `shoal why` for a service or task. */
+import { REPORT_TEXTS } from "../../../../../core/frozen.ts";
 import { listText, plural } from "../../../../../core/text.ts";
 import {
   type Column,
@@ -60,7 +61,8 @@ function readable(text: string): string {
 
 /** The update's progress has its own card. */
 function withoutUpdateNote(report: Report): Report {
-  return { ...report, notes: report.notes.filter((note) => !note.startsWith("Update ")) };
+  const notes = report.notes.filter((note) => !note.startsWith(REPORT_TEXTS.updateNotePrefix));
+  return { ...report, notes };
 }
 
 /** Shows the diagnosis of a service or task, and reloads it whenever `state` changes. */

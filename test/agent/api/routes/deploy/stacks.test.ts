@@ -1,7 +1,10 @@
 import { afterEach, beforeEach, describe, expect, test } from "bun:test";
+import { join } from "node:path";
+import { createClusterApi } from "../../../../../agent/client/api-client.ts";
 import { openRegistryAuth } from "../../../../../agent/platform/sealing/vault.ts";
 import { ClusterError } from "../../../../../core/errors.ts";
 import { seededRandom } from "../../../../fixtures/random.ts";
+import { serveCluster } from "../../../client/cli/served-cluster.ts";
 import { type ApiLab, at, createLab } from "../../lab.ts";
 
 const COMPOSE = `
@@ -114,6 +117,20 @@ describe("stacks", () => {
       expect(lab.ports.proposed).toEqual([]);
     },
   );
+
+  test("an outdated plan is rejected with a reason code, which the client receives", async () => {
+    const cluster = await serveCluster();
+    try {
+      const api = createClusterApi({ type: "unix", path: join(cluster.dir, "api.sock") });
+      const body = request({ Token: "0" });
+      const error = await api
+        .json("/shoal/v1/stacks/blog", { method: "PUT", body })
+        .catch((cause: unknown) => cause);
+      expect(error).toMatchObject({ details: { status: 409, reason: "plan-outdated" } });
+    } finally {
+      await cluster.stop();
+    }
+  });
 
   test("the error distinguishes a stack deployed by another client from a missing one", async () => {
     await lab.createService({ Name: "shop_x", Labels: { "com.docker.stack.namespace": "shop" } });
