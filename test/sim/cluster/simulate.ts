@@ -168,16 +168,22 @@ export function simulateCluster(options: ClusterSimulationOptions): ClusterSimul
     if (sim) onThrow(sim, process.name, error);
     else throw error;
   });
+  let sim: Simulation;
   try {
-    const sim = build(options, time);
+    sim = build(options, time);
     holder.sim = sim;
     if (options.script) options.script(controlOf(sim));
     run(sim, options.script !== undefined);
     options.inspect?.(sim.hosts);
-    return { seed: options.seed, violations: sim.violations, stats: sim.stats };
   } finally {
     time.uninstall();
   }
+  const pending = time.realWork().join(", ");
+  if (pending !== "") {
+    const what = `real work outlives the run (${pending}): replace the timer, I/O or import() with a test double`;
+    violate(sim, "pending", what);
+  }
+  return { seed: options.seed, violations: sim.violations, stats: sim.stats };
 }
 
 function controlOf(sim: Simulation): ScenarioControl {

@@ -9,7 +9,7 @@
  *
  * An uncaught exception kills the process and counts as a violation.
  */
-import { drainMicrotasks } from "bun:jsc";
+import { drainMicrotasks, heapStats } from "bun:jsc";
 import { assert } from "../../../core/assert.ts";
 import type { World } from "../world.ts";
 
@@ -34,9 +34,14 @@ export type VirtualTime = {
   /** Returns the process's wall clock time. */
   wallMs(process: Process): number;
   monotonicMs(process: Process): number;
-  /** Restores the real clocks and timers. */
+  /** Ends the simulation's work, and restores the real clocks and timers. */
   uninstall(): void;
+  /** Describes the real timers, I/O and module loads that have begun since the installation. */
+  realWork(): string[];
 };
+
+/** The types of object that the runtime protects from garbage collection while their real work is pending. */
+const PENDING_TYPES = ["Promise", "Function", "Timeout", "Immediate"];
 
 class VirtualTimer {
   isOver = false;
@@ -50,6 +55,7 @@ export function installVirtualTime(
   onThrow: (process: Process, error: unknown) => void,
 ): VirtualTime {
   let current: Process | undefined;
+  const protectedBefore = heapStats().protectedObjectTypeCounts;
 
   const enter = (process: Process, run: () => void) => {
     assert(!current, "Another process is already running");
@@ -144,7 +150,18 @@ export function installVirtualTime(
     post,
     wallMs,
     monotonicMs,
+    realWork: () => {
+      const protectedNow = heapStats().protectedObjectTypeCounts;
+      return PENDING_TYPES.flatMap((type) => {
+        const count = (protectedNow[type] ?? 0) - (protectedBefore[type] ?? 0);
+        return count > 0 ? `${count} ${type}` : [];
+      });
+    },
     uninstall: () => {
+      // An exception, or an event outside of any process, leaves microtasks. They must not get real timers, so they run
+      // now, in a process whose timers never fire.
+      current = { name: "end", isAlive: false, pausedUntilMs: 0, clock: { offsetMs: 0, rate: 1 } };
+      drainMicrotasks();
       Object.assign(globalThis, {
         setTimeout: real.setTimeout,
         clearTimeout: real.clearTimeout,
