@@ -159,8 +159,13 @@ describeLab("cluster images", { agents: true, hosts: 4 }, (made) => {
 
   fullTest("a node that has lost its layers gets them again", async () => {
     const host = Number((await copiesOf("app:latest")).at(-1)?.slice(1));
-    const [blob = ""] = await blobsOn(host);
-    await lab.host(host).run(["rm", "-r", STORE]);
+    // Watch the configuration of the running image. Other blobs may belong to a removed image, which is not restored.
+    const container = await lab.host(host).engine("ps", "-q", "-f", "name=app");
+    const imageId = await lab.host(host).engine("inspect", "-f", "{{.Image}}", container);
+    const blob = imageId.replace("sha256:", "");
+    expect(await blobsOn(host)).toContain(blob);
+    // The leader restores a blob as soon as it is missing, so the store has to vanish in one step.
+    await lab.host(host).run(["sh", "-ec", `mv ${STORE} ${STORE}.lost; rm -r ${STORE}.lost`]);
     await waitFor("a second copy", async () =>
       [...(await blobsOn(2)), ...(await blobsOn(3))].includes(blob),
     );
