@@ -39,6 +39,8 @@ export type Pass = () => Promise<number | void> | number | void;
 export type ControllerContext = {
   /** Aborted when the term ends, the controller is no longer needed, or the manager stops. */
   signal: AbortSignal;
+  /** The Raft term, or 0 in a controller that runs on every manager. */
+  term: number;
   log: Logger;
   /** Requests a pass within `afterMs`. A call from an earlier term's work wakes the current term's controller. */
   wake(afterMs?: number): void;
@@ -88,7 +90,7 @@ function createLoop(controller: Controller, { manager, onBug, ...deps }: RunnerD
   const { runsOn, periodMs, firstAfterMs } = controller;
   const { retryMsMax = Math.max(RETRY_MS_MAX, periodMs ?? 0) } = controller;
   const log = deps.log.child({ component: controller.name });
-  /** Undefined while the controller may not run. For one that runs on every manager, it is otherwise 0. */
+  /** Undefined while the controller may not run. */
   let term: number | undefined;
   let instance: { abort: AbortController; handlers: ChangeHandler[]; pass?: Pass } | undefined;
   let dueAtMs = Number.POSITIVE_INFINITY;
@@ -124,6 +126,7 @@ function createLoop(controller: Controller, { manager, onBug, ...deps }: RunnerD
     wake(backOffMs(failures.count++, periodMs ?? RETRY_MS, retryMsMax));
   };
   const run = async () => {
+    if (term === undefined) return;
     isRunning = true;
     dueAtMs = Number.POSITIVE_INFINITY;
     const current = (instance ??= { abort: new AbortController(), handlers: [] });
@@ -131,7 +134,7 @@ function createLoop(controller: Controller, { manager, onBug, ...deps }: RunnerD
     const onChanges = (handler: ChangeHandler) => void current.handlers.push(handler);
     try {
       if (controller.isNeeded && !manager.readLocal(controller.isNeeded)) return discard();
-      current.pass ??= await controller.start({ signal, log, wake, onChanges });
+      current.pass ??= await controller.start({ signal, term, log, wake, onChanges });
       if (signal.aborted) return;
       const againInMs = (await current.pass()) ?? periodMs;
       if (signal.aborted) return;
@@ -154,7 +157,7 @@ function createLoop(controller: Controller, { manager, onBug, ...deps }: RunnerD
     dueAtMs = Number.POSITIVE_INFINITY;
     clearTimeout(timer);
     if (isRunning || firstAfterMs !== undefined) wake(firstAfterMs);
-    else if (term !== undefined) void run();
+    else void run();
   };
 
   return {

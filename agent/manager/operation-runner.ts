@@ -1,13 +1,13 @@
 /** Runs a driver for each running operation while this manager is the leader. See core/volumes/DESIGN.md. */
 import { ClusterError, type ErrorCode, reasonOf } from "../../core/errors.ts";
 import type { Operation, OperationDetails, OperationKind } from "../../core/objects/operation.ts";
-import type { Change, StoreAction } from "../../core/store/action.ts";
+import type { StoreAction } from "../../core/store/action.ts";
 import type { ClusterView } from "../../core/store/view.ts";
 import type { Logger } from "../platform/host/logger.ts";
+import type { Controller, ControllerContext } from "./controller.ts";
 import type { Manager } from "./manager.ts";
 
-/** How often the runner checks for a leader change, and how soon it restarts a driver. */
-const PERIOD_MS = 500;
+const RESTART_AFTER_MS = 500;
 const COMMIT_ATTEMPTS_MAX = 20;
 /** After these errors a write may or may not have been applied, so the driver restarts from the stored state. */
 const INTERRUPTIONS: ReadonlySet<ErrorCode> = new Set([
@@ -67,67 +67,54 @@ export type Drivers = {
 };
 
 type RunnerDeps = {
-  manager: Pick<Manager, "status" | "readLocal" | "propose">;
+  manager: Pick<Manager, "readLocal" | "propose">;
   drivers: Drivers;
-  log: Logger;
 };
 type Active = { term: number; stop: AbortController; cancel: AbortController };
 
 /** Thrown in a driver whose write failed or is no longer allowed. It does not fail the operation. */
 class Interrupted extends Error {}
 
-export function startOperationRunner(deps: RunnerDeps): {
-  take(changes: readonly Change[]): void;
-  stop(): void;
-} {
-  const { manager, log } = deps;
+export function operationController(deps: RunnerDeps): Controller {
+  /** Outlives the term, so that an operation's next driver starts only after the previous one has returned. */
   const active = new Map<string, Active>();
-  /** The term in which the stored operations were last read. They are read again only after a change. */
-  let checkedTerm: number | undefined;
-  let isStopped = false;
 
-  const start = (operation: Operation, term: number) => {
+  const start = (operation: Operation, { term, log, wake }: ControllerContext) => {
     const entry = { term, stop: new AbortController(), cancel: new AbortController() };
     active.set(operation.id, entry);
     if (operation.isCancelled) entry.cancel.abort(cancelledError());
-    void drive(deps, createRun(deps, operation, entry))
+    void drive(deps, createRun(deps, operation, entry), log)
       .catch((error: unknown) =>
         log.debug({ id: operation.id, err: reasonOf(error) }, "An operation was interrupted"),
       )
       .finally(() => {
         entry.stop.abort(new Interrupted("the driver has returned"));
         active.delete(operation.id);
-        checkedTerm = undefined;
+        wake(RESTART_AFTER_MS);
       });
   };
-  const check = () => {
-    const { isLeader, term } = manager.status();
-    const leads = isLeader && !isStopped;
-    for (const entry of active.values()) {
-      if (!leads || entry.term !== term) entry.stop.abort(new Interrupted("the leader changed"));
-    }
-    if (!leads || checkedTerm === term) return;
-    checkedTerm = term;
-    for (const operation of manager.readLocal((view) => view.operations())) {
-      if (operation.state === "running" && !active.has(operation.id)) start(operation, term);
-    }
-  };
-  const timer = setInterval(check, PERIOD_MS);
-
   return {
-    take: (changes) => {
-      for (const { table, kind, object } of changes) {
-        if (table !== "operation") continue;
-        const entry = active.get(object.id);
-        if (object.isCancelled) entry?.cancel.abort(cancelledError());
-        if (!entry) checkedTerm = undefined;
-        if (kind === "create") check();
-      }
-    },
-    stop: () => {
-      isStopped = true;
-      clearInterval(timer);
-      check();
+    name: "operations",
+    runsOn: "leader",
+    failure: "Failed to start the running operations; retrying",
+    wakesOn: ({ table, kind }) => table === "operation" && kind === "create",
+    start: (context) => {
+      context.signal.addEventListener("abort", () => {
+        for (const { stop } of active.values()) stop.abort(new Interrupted("the leader changed"));
+      });
+      context.onChanges((changes) => {
+        for (const { table, object } of changes) {
+          if (table !== "operation") continue;
+          const entry = active.get(object.id);
+          if (!entry) context.wake(RESTART_AFTER_MS);
+          else if (object.isCancelled) entry.cancel.abort(cancelledError());
+        }
+      });
+      return () => {
+        for (const operation of deps.manager.readLocal((view) => view.operations())) {
+          if (operation.state === "running" && !active.has(operation.id)) start(operation, context);
+        }
+      };
     },
   };
 }
@@ -136,7 +123,7 @@ function cancelledError(): ClusterError {
   return new ClusterError("failed-precondition", "cancelled by a user");
 }
 
-async function drive({ drivers, log }: RunnerDeps, run: OperationRun<OperationDetails>) {
+async function drive({ drivers }: RunnerDeps, run: OperationRun<OperationDetails>, log: Logger) {
   // This write records the leader's term, which shuts out the previous leader's driver.
   await run.commit({});
   const { kind } = run.operation.details;

@@ -3,6 +3,7 @@ import { ClusterError, isSystemError } from "../../core/errors.ts";
 import type { ManagerAddress } from "../../net/rpc/methods.ts";
 import type { Logger } from "../platform/host/logger.ts";
 import type { AskManagers } from "./ask-managers.ts";
+import type { Controller } from "./controller.ts";
 import type { DataKeyController } from "./data-key-controller.ts";
 import type { ManagerRpc } from "./manager-handlers.ts";
 import type { Manager } from "./manager.ts";
@@ -14,6 +15,7 @@ export const RAFT_JOIN_TIMEOUT_MS = 25_000;
  */
 const SET_ADDRESS_TIMEOUT_MS = 3_000;
 const RETRY_MS = 500;
+const FAILURE = "Failed to join Raft as a manager; will retry";
 /** Interval at which a manager checks that it is still a Raft member. */
 const RAFT_CHECK_MS = 5_000;
 
@@ -34,12 +36,10 @@ export type RaftMember = {
    * @throws {ClusterError} if that fails within the timeout.
    */
   join(parts: Parts, timeoutMs: number, isCurrent: () => boolean): Promise<void>;
-  /**
-   * Joins Raft, then periodically checks this manager's Raft membership and data keys until `isCurrent` returns false.
-   */
-  keep(parts: Parts, isCurrent: () => boolean): Promise<void>;
-  /** Runs the next check immediately. Call when the cluster object may have changed. */
-  wake(): void;
+  /** Lets `controller` work until `isCurrent` returns false. It is idle before, so that it cannot race with `join`. */
+  keep(parts: Parts, isCurrent: () => boolean): void;
+  /** Fetches the data keys, joins Raft if necessary, and then advances a rotation of the keys. */
+  controller: Controller;
 };
 
 /**
@@ -94,36 +94,27 @@ export function createRaftMember(deps: RaftMemberDeps): RaftMember {
     await deps.ask("raft-join", { addr: me.advertiseAddr }, remainingMs, deps.otherManagers());
   };
 
-  let wakeUp: (() => void) | undefined;
-  const pause = async (waitMs: number) => {
-    const { promise, resolve } = Promise.withResolvers<void>();
-    wakeUp = resolve;
-    const timer = setTimeout(resolve, waitMs);
-    await promise;
-    clearTimeout(timer);
-  };
-
-  const maintainMembership = async (parts: Parts, isCurrent: () => boolean) => {
+  let kept: { parts: Parts; isCurrent: () => boolean; isFirst: boolean } | undefined;
+  let wake: (() => void) | undefined;
+  const maintain = async () => {
+    if (!kept?.isCurrent()) return undefined;
+    const { parts, isCurrent, isFirst } = kept;
     const { manager } = parts;
-    for (let isFirst = true; isCurrent(); isFirst = false) {
-      let waitMs = RAFT_CHECK_MS;
-      try {
-        await keys?.fetchKeys(parts, isCurrent);
-        const { nodeId } = deps.me();
-        const { members } = manager.status();
-        const isVoter = members.some((m) => m.nodeId === nodeId && !m.isLearner);
-        await joinRaft(manager, isVoter ? SET_ADDRESS_TIMEOUT_MS : RAFT_JOIN_TIMEOUT_MS);
-        if (keys) waitMs = await keys.reconcile(manager);
-      } catch (error) {
-        // The failure is expected if the node has left or been demoted meanwhile.
-        if (!isCurrent()) return;
-        if (!(error instanceof ClusterError) && !isSystemError(error)) throw error;
-        // The first attempt after a start usually fails, because no leader is known yet.
-        const level = isFirst ? "info" : "warn";
-        log[level]({ err: error.message }, "Failed to join Raft as a manager; will retry");
-        waitMs = RETRY_MS;
-      }
-      await pause(waitMs);
+    kept.isFirst = false;
+    try {
+      await keys?.fetchKeys(parts, isCurrent);
+      const { nodeId } = deps.me();
+      const isVoter = manager.status().members.some((m) => m.nodeId === nodeId && !m.isLearner);
+      await joinRaft(manager, isVoter ? SET_ADDRESS_TIMEOUT_MS : RAFT_JOIN_TIMEOUT_MS);
+      return await keys?.reconcile(manager);
+    } catch (error) {
+      // The failure is expected if the node has left or been demoted meanwhile.
+      if (!isCurrent()) return undefined;
+      if (!(error instanceof ClusterError) && !isSystemError(error)) throw error;
+      // The first attempt after a start usually fails, because no leader is known yet.
+      log[isFirst ? "info" : "warn"]({ err: error.message }, FAILURE);
+      // There is no back-off, because the cluster may need this manager for its quorum.
+      return RETRY_MS;
     }
   };
 
@@ -132,7 +123,20 @@ export function createRaftMember(deps: RaftMemberDeps): RaftMember {
       await keys?.fetchKeys(parts, isCurrent);
       await joinRaft(parts.manager, timeoutMs);
     },
-    keep: maintainMembership,
-    wake: () => wakeUp?.(),
+    keep: (parts, isCurrent) => {
+      kept = { parts, isCurrent, isFirst: true };
+      wake?.();
+    },
+    controller: {
+      name: "membership",
+      runsOn: "manager",
+      failure: FAILURE,
+      periodMs: RAFT_CHECK_MS,
+      wakesOn: ({ table }) => table === "cluster",
+      start: (context) => {
+        wake = context.wake;
+        return maintain;
+      },
+    },
   };
 }

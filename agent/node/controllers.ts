@@ -1,13 +1,16 @@
 /** Lists a manager's controllers (manager/controller.ts). */
+import { deploymentController } from "../features/deploy/supervisor.ts";
 import type { Controller } from "../manager/controller.ts";
 import { levelController } from "../manager/level-controller.ts";
 import { meshKeyController } from "../manager/mesh-keys.ts";
+import { operationController } from "../manager/operation-runner.ts";
 import { roleController } from "../manager/role-manager.ts";
 import type { StateCheck } from "../manager/state-check.ts";
 import type { Lifecycle } from "./lifecycle/context.ts";
 import { imageRepairController } from "./lifecycle/image-store.ts";
 import type { NodeHost } from "./lifecycle/node-host.ts";
 import type { ManagerComponents, Member } from "./lifecycle/state.ts";
+import { operationDrivers } from "./operation-drivers.ts";
 
 type Parts = Pick<ManagerComponents, "manager" | "rpc"> & {
   stateCheck: StateCheck;
@@ -23,11 +26,15 @@ export function listControllers(
   const { random } = life;
   const { vault } = host;
   const { nodeId } = member.identity;
+  const { nowMs } = host.clock;
   return [
+    member.raft.controller,
     roleController({ manager, nodeId }),
     levelController({ manager }),
     parts.stateCheck.controller,
     meshKeyController({ manager, vault, random }),
     imageRepairController(manager, host.images),
+    operationController({ manager, drivers: operationDrivers(life, host, member, parts) }),
+    deploymentController({ manager, tools: () => ({ random, vault, nowMs: nowMs() }) }),
   ];
 }

@@ -10,8 +10,6 @@ import type { ManagerRpc } from "../manager/manager-handlers.ts";
 import type { Manager } from "../manager/manager.ts";
 import { createStateCheck } from "../manager/state-check.ts";
 import { startNotifications } from "../features/monitoring/notifications/service.ts";
-import { startOperationRunner } from "../manager/operation-runner.ts";
-import { startSupervisor } from "../features/deploy/supervisor.ts";
 import { startLockController } from "../platform/sealing/lock.ts";
 import { loadStorageKey } from "../platform/sealing/storage-key.ts";
 import { listControllers } from "./controllers.ts";
@@ -21,7 +19,6 @@ import type { NodeHost } from "./lifecycle/node-host.ts";
 import { rebuildState } from "./lifecycle/rebuilding.ts";
 import type { ManagerServices, ManagerMethods, Member } from "./lifecycle/state.ts";
 import { managerMethods } from "./manager-methods.ts";
-import { operationDrivers } from "./operation-drivers.ts";
 
 /**
  * The timeout for fetching the hash of another manager's cluster state. It is long because that manager may first have
@@ -74,16 +71,6 @@ export function startManagerServices(
     monotonicMs: () => performance.now(),
     log: log.child({ component: "notifications" }),
   });
-  const operations = startOperationRunner({
-    manager,
-    drivers: operationDrivers(life, host, member, { manager, rpc }),
-    log: log.child({ component: "operations" }),
-  });
-  const deployments = startSupervisor({
-    manager,
-    tools: () => ({ random, vault, nowMs: host.clock.nowMs() }),
-    log: log.child({ component: "deployments" }),
-  });
   const certificates = startCertificateLeader({
     manager,
     vault,
@@ -119,7 +106,6 @@ export function startManagerServices(
         clusterEvents.seed(view);
         specVersions.seed(view);
       });
-      deployments.checkLeadership();
       notifications.take();
       for (const listener of changeListeners) listener();
     },
@@ -127,8 +113,6 @@ export function startManagerServices(
       check.take(output);
       if (output.type !== "applied") return;
       clusterEvents.take(output.changes);
-      operations.take(output.changes);
-      deployments.take(output.changes, output.tasks);
       notifications.take(output.changes);
       eventLog.recordChanges(output.changes);
       for (const listener of changeListeners) listener(output.changes, output.tasks);
@@ -141,13 +125,11 @@ export function startManagerServices(
     },
     statusChanged: (status) => {
       clusterEvents.takeStatus(status);
-      deployments.checkLeadership();
       certificates.checkLeadership();
     },
     eventLog,
     stop: async () => {
-      for (const part of [operations, deployments, certificates, notifications, lockController])
-        part.stop();
+      for (const part of [certificates, notifications, lockController]) part.stop();
       clusterEvents.clear();
       specVersions.clear();
       tasksChanged();

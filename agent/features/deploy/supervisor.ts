@@ -2,10 +2,8 @@
 import { backOffMs } from "../../../core/back-off.ts";
 import { ClusterError, reasonOf } from "../../../core/errors.ts";
 import { STACK_LABEL, type Stack } from "../../../core/objects/stack.ts";
-import type { Change } from "../../../core/store/action.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
-import type { ChangedTasks } from "../../../core/threads/protocol.ts";
-import type { Logger } from "../../platform/host/logger.ts";
+import type { Controller, ControllerContext, Pass } from "../../manager/controller.ts";
 import type { Manager } from "../../manager/manager.ts";
 import type { PlanTools } from "../../specs/stacks/plan-draft.ts";
 import type { Watch } from "./watch.ts";
@@ -16,15 +14,8 @@ const PAUSE_FACTOR = 10;
 const RETRY_DELAY_MS = { first: 200, max: 30_000 };
 
 export type SupervisorDeps = {
-  manager: Pick<Manager, "status" | "read" | "readLocal" | "propose">;
+  manager: Pick<Manager, "read" | "readLocal" | "propose">;
   tools(): PlanTools;
-  log: Logger;
-};
-export type Supervisor = {
-  take(changes: readonly Change[], tasks?: readonly ChangedTasks[]): void;
-  /** Call at startup, and when the Raft status has changed. */
-  checkLeadership(): void;
-  stop(): void;
 };
 
 type Entry = {
@@ -36,16 +27,22 @@ type Entry = {
   failedAttempts: number;
 };
 
-export function startSupervisor({ manager, tools, log }: SupervisorDeps): Supervisor {
+export function deploymentController(deps: SupervisorDeps): Controller {
+  return {
+    name: "deployments",
+    runsOn: "leader",
+    failure: "Failed to supervise the deployments; retrying",
+    start: (context) => supervise(deps, context),
+  };
+}
+
+function supervise({ manager, tools }: SupervisorDeps, context: ControllerContext): Pass {
+  const { signal, log } = context;
   /** By stack name. */
   const entries = new Map<string, Entry>();
-  let leaderTerm: number | undefined;
-  let timer: ReturnType<typeof setTimeout> | undefined;
-  let isStopped = false;
+  /** A new deployment wakes only an idle supervisor, so that it cannot shorten the pause between rounds. */
+  let isIdle = false;
 
-  const schedule = (delayMs: number) => {
-    if (entries.size > 0) timer ??= setTimeout(() => void runRound(), delayMs);
-  };
   const track = (stack: Stack) => {
     entries.delete(stack.spec.Name);
     if (!stack.revisions.at(-1)?.supervision) return;
@@ -55,7 +52,7 @@ export function startSupervisor({ manager, tools, log }: SupervisorDeps): Superv
       notBeforeMs: 0,
       failedAttempts: 0,
     });
-    schedule(0);
+    if (isIdle) context.wake();
   };
   const backOff = (entry: Entry, error: unknown) => {
     const delayMs = backOffMs(entry.failedAttempts, RETRY_DELAY_MS.first, RETRY_DELAY_MS.max);
@@ -76,7 +73,8 @@ export function startSupervisor({ manager, tools, log }: SupervisorDeps): Superv
     try {
       const actions = await manager.read((view) => {
         entry.watch?.notice();
-        return entries.get(entry.stack.spec.Name) === entry ? step(view, entry) : [];
+        const isCurrent = !signal.aborted && entries.get(entry.stack.spec.Name) === entry;
+        return isCurrent ? step(view, entry) : [];
       });
       if (actions.length > 0) await manager.propose(actions);
       entry.notBeforeMs = 0;
@@ -84,58 +82,40 @@ export function startSupervisor({ manager, tools, log }: SupervisorDeps): Superv
       backOff(entry, error);
     }
   };
-  const runRound = async () => {
+
+  for (const stack of manager.readLocal((view) => view.stacks())) track(stack);
+  context.onChanges((changes, tasks) => {
+    for (const { table, kind, object } of changes) {
+      if (table === "stack") {
+        if (kind === "remove") entries.delete(object.spec.Name);
+        else track(object);
+      } else if (table === "task") {
+        entries
+          .get(object.serviceLabels[STACK_LABEL] ?? "")
+          ?.watch?.notice(kind === "remove" ? undefined : object);
+      } else if (table === "service" || table === "node") {
+        for (const { watch } of entries.values()) watch?.notice();
+      }
+    }
+    if (entries.size === 0 || tasks.length === 0) return;
+    const services = manager.readLocal((view) => tasks.map((each) => view.service(each.serviceId)));
+    for (const service of services)
+      entries.get(service?.spec.Labels?.[STACK_LABEL] ?? "")?.watch?.notice();
+  });
+  return async () => {
+    isIdle = entries.size === 0;
+    if (isIdle) return undefined;
     const { createWatch } = await import("./watch.ts");
     const startMs = performance.now();
     for (const entry of entries.values()) {
-      if (entry.notBeforeMs > startMs) continue;
-      entry.watch ??= createWatch(entry.stack);
+      if (signal.aborted || entry.notBeforeMs > startMs) continue;
       try {
+        entry.watch ??= createWatch(entry.stack);
         if (manager.readLocal((view) => step(view, entry)).length > 0) void commit(entry);
       } catch (error) {
         backOff(entry, error);
       }
     }
-    timer = undefined;
-    schedule(Math.max(PERIOD_MS, PAUSE_FACTOR * (performance.now() - startMs)));
-  };
-  const checkLeadership = () => {
-    const { isLeader, term } = manager.status();
-    const current = isLeader && !isStopped ? term : undefined;
-    if (current === leaderTerm) return;
-    leaderTerm = current;
-    entries.clear();
-    if (current === undefined) return;
-    for (const stack of manager.readLocal((view) => view.stacks())) track(stack);
-  };
-
-  return {
-    take: (changes, tasks = []) => {
-      if (leaderTerm === undefined) return;
-      for (const { table, kind, object } of changes) {
-        if (table === "stack") {
-          if (kind === "remove") entries.delete(object.spec.Name);
-          else track(object);
-        } else if (table === "task") {
-          entries
-            .get(object.serviceLabels[STACK_LABEL] ?? "")
-            ?.watch?.notice(kind === "remove" ? undefined : object);
-        } else if (table === "service" || table === "node") {
-          for (const { watch } of entries.values()) watch?.notice();
-        }
-      }
-      if (entries.size === 0 || tasks.length === 0) return;
-      const services = manager.readLocal((view) =>
-        tasks.map((each) => view.service(each.serviceId)),
-      );
-      for (const service of services)
-        entries.get(service?.spec.Labels?.[STACK_LABEL] ?? "")?.watch?.notice();
-    },
-    checkLeadership,
-    stop: () => {
-      isStopped = true;
-      checkLeadership();
-      clearTimeout(timer);
-    },
+    return Math.max(PERIOD_MS, PAUSE_FACTOR * (performance.now() - startMs));
   };
 }

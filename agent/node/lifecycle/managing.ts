@@ -9,7 +9,6 @@ import { ClusterError } from "../../../core/errors.ts";
 import type { NodeId } from "../../../core/ids.ts";
 import { FIRST_LEVEL } from "../../../core/store/levels.ts";
 import type { ManagerList, RaftStatus, StateOutput } from "../../../core/threads/protocol.ts";
-import { crash } from "../../../core/threads/crash.ts";
 import { watchDepartures } from "../../manager/departures.ts";
 import { admit } from "../../manager/peer-admission.ts";
 import { relaysOf } from "../../manager/relays.ts";
@@ -156,7 +155,7 @@ export async function stopManaging(member: Member): Promise<void> {
 export function stayInRaft({ now }: Lifecycle, member: Member): void {
   const parts = managerOf(member);
   if (!parts) return;
-  member.raft.keep(parts, () => managerOf(member) === parts && !now.isStopping).catch(crash);
+  member.raft.keep(parts, () => managerOf(member) === parts && !now.isStopping);
 }
 
 function threadOptions(lifecycle: Lifecycle, member: Member): ThreadsOptions {
@@ -230,7 +229,6 @@ function stateChanged(
 function clusterChanged(lifecycle: Lifecycle, member: Member, parts: ManagerComponents): void {
   applyFeatureLevel(lifecycle, member, parts);
   parts.services.clusterChanged();
-  member.raft.wake();
 }
 
 /**

@@ -5,16 +5,18 @@ import { type Controller, createControllerRunner } from "../../../agent/manager/
 import type { Manager } from "../../../agent/manager/manager.ts";
 import { createLogger } from "../../../agent/platform/host/logger.ts";
 import type { Change } from "../../../core/store/action.ts";
-import { crash } from "../../../core/threads/crash.ts";
 
 const log = createLogger("silent");
 
-/** Starts the real runner. An unexpected exception in the controller fails the test. */
+/** The rejection is unhandled, and so fails the test even under fake timers. */
+const onBug = (error: unknown) => void Promise.reject(error);
+
+/** Starts the real runner. */
 export function runController(
   controller: Controller,
   manager: Pick<Manager, "status" | "readLocal">,
 ) {
-  const runner = createControllerRunner([controller], { manager, log, onBug: crash });
+  const runner = createControllerRunner([controller], { manager, log, onBug });
   runner.statusChanged();
   const apply = (changes: Change[]) =>
     runner.take({ type: "applied", index: 1, outcomes: [], changes });

@@ -8,7 +8,7 @@ import {
   startVolumeReporter,
   type VolumeReporter,
 } from "../../../agent/features/volumes/inventory/reporter.ts";
-import { startOperationRunner } from "../../../agent/manager/operation-runner.ts";
+import { operationController } from "../../../agent/manager/operation-runner.ts";
 import { driveMove } from "../../../agent/features/volumes/move/driver.ts";
 import { createLogRelay } from "../../../agent/features/monitoring/logs/legacy-relay.ts";
 import { createControllerRunner } from "../../../agent/manager/controller.ts";
@@ -132,8 +132,8 @@ function startReporter(host: SimHost): VolumeReporter {
   });
 }
 
-function startOperations({ host, context }: Agent, manager: Manager) {
-  return startOperationRunner({
+function simOperations({ host, context }: Agent, manager: Manager) {
+  return operationController({
     manager,
     drivers: {
       move: (run) => {
@@ -141,7 +141,6 @@ function startOperations({ host, context }: Agent, manager: Manager) {
         return driveMove(run, { nodes, nowMs: () => Date.now() });
       },
     },
-    log: SILENT_LOG,
   });
 }
 
@@ -245,10 +244,11 @@ function simPorts(agent: Agent): LifecycleDeps {
     startServices: ({ log }, member, { manager, rpc }) => {
       const { raiseAfterMs } = faults;
       const controllers = [
+        member.raft.controller,
         roleController({ manager, nodeId: member.identity.nodeId }),
         ...(knowsLevels ? [levelController({ manager, ownLevel: level, raiseAfterMs })] : []),
+        ...(agent.reporter ? [simOperations(agent, manager)] : []),
       ];
-      const operations = agent.reporter && startOperations(agent, manager);
       let ledTerm = 0;
       return {
         handlers: {},
@@ -259,18 +259,14 @@ function simPorts(agent: Agent): LifecycleDeps {
           admit: rpc.admitManager,
         }),
         seed: () => undefined,
-        take: (output) => {
-          if (output.type === "applied") operations?.take(output.changes);
-        },
+        take: () => undefined,
         clusterChanged: () => undefined,
         statusChanged: ({ isLeader, term }) => {
           if (!isLeader || term === ledTerm) return;
           ledTerm = term;
           context.trace(host, `leads term ${term}`);
         },
-        stop: () => {
-          operations?.stop();
-        },
+        stop: () => undefined,
       };
     },
     listen: async (_member, { handlers, notes, admit }) => {

@@ -1,8 +1,9 @@
 import { expect, test } from "bun:test";
-import { pino } from "pino";
-import { startSupervisor } from "../../../../agent/features/deploy/supervisor.ts";
+import { deploymentController } from "../../../../agent/features/deploy/supervisor.ts";
+import type { Manager } from "../../../../agent/manager/manager.ts";
 import { ClusterError } from "../../../../core/errors.ts";
 import { waitFor } from "../../../../scripts/lab/command.ts";
+import { runController } from "../../manager/run-controller.ts";
 import { createScenario, service } from "./scenario.ts";
 
 test("only a leader that can confirm its state records an outcome", async () => {
@@ -11,46 +12,43 @@ test("only a leader that can confirm its state records an outcome", async () => 
   s.run(2);
   s.deploy([service("web", "ok:1")], { stableMs: 0 });
   const raft = { isLeader: false, hasQuorum: false, localReads: 0, failedReads: 0 };
-  const supervisor = startSupervisor({
-    manager: {
-      status: () => ({
-        isLeader: raft.isLeader,
-        term: 2,
-        commitIndex: 1,
-        appliedIndex: 1,
-        members: [],
-      }),
-      readLocal: (read) => {
-        raft.localReads += 1;
-        return read(s.view);
-      },
-      read: async (read) => {
-        if (raft.hasQuorum) return read(s.view);
-        raft.failedReads += 1;
-        throw new ClusterError("no-quorum", "cut off");
-      },
-      propose: async (actions) => {
-        s.apply(actions);
-        supervisor.take([
-          {
-            index: s.view.index,
-            table: "stack",
-            kind: "update",
-            id: s.stack().id,
-            object: s.stack(),
-          },
-        ]);
-        return { index: s.view.index };
-      },
+  const manager: Pick<Manager, "status" | "read" | "readLocal" | "propose"> = {
+    status: () => ({
+      isLeader: raft.isLeader,
+      term: 2,
+      commitIndex: 1,
+      appliedIndex: 1,
+      members: [],
+    }),
+    readLocal: (read) => {
+      raft.localReads += 1;
+      return read(s.view);
     },
-    tools: s.tools,
-    log: pino({ level: "silent" }),
-  });
+    read: async (read) => {
+      if (raft.hasQuorum) return read(s.view);
+      raft.failedReads += 1;
+      throw new ClusterError("no-quorum", "cut off");
+    },
+    propose: async (actions) => {
+      s.apply(actions);
+      supervisor.apply([
+        {
+          index: s.view.index,
+          table: "stack",
+          kind: "update",
+          id: s.stack().id,
+          object: s.stack(),
+        },
+      ]);
+      return { index: s.view.index };
+    },
+  };
+  const supervisor = runController(deploymentController({ manager, tools: s.tools }), manager);
   try {
-    supervisor.checkLeadership();
+    supervisor.statusChanged();
     expect(raft.localReads).toBe(0);
     raft.isLeader = true;
-    supervisor.checkLeadership();
+    supervisor.statusChanged();
     await waitFor("a retry", () => raft.failedReads >= 2);
     expect(s.outcomes()).toBe("deploying");
     raft.hasQuorum = true;
