@@ -1,5 +1,7 @@
 /** Lists a manager's controllers (manager/controller.ts). */
 import { deploymentController } from "../features/deploy/supervisor.ts";
+import { certificateController } from "../features/ingress/certificates/leader.ts";
+import { notificationController } from "../features/monitoring/notifications/service.ts";
 import type { Controller } from "../manager/controller.ts";
 import { levelController } from "../manager/level-controller.ts";
 import { meshKeyController } from "../manager/mesh-keys.ts";
@@ -9,12 +11,13 @@ import type { StateCheck } from "../manager/state-check.ts";
 import type { Lifecycle } from "./lifecycle/context.ts";
 import { imageRepairController } from "./lifecycle/image-store.ts";
 import type { NodeHost } from "./lifecycle/node-host.ts";
-import type { ManagerComponents, Member } from "./lifecycle/state.ts";
+import type { ManagerComponents, ManagerServices, Member } from "./lifecycle/state.ts";
 import { operationDrivers } from "./operation-drivers.ts";
 
-type Parts = Pick<ManagerComponents, "manager" | "rpc"> & {
-  stateCheck: StateCheck;
-};
+type Parts = Pick<ManagerComponents, "manager" | "rpc"> &
+  Required<Pick<ManagerServices, "methods" | "health">> & {
+    stateCheck: StateCheck;
+  };
 
 export function listControllers(
   life: Lifecycle,
@@ -22,11 +25,13 @@ export function listControllers(
   member: Member,
   parts: Parts,
 ): Controller[] {
-  const { manager } = parts;
+  const { manager, methods, health } = parts;
   const { random } = life;
   const { vault } = host;
   const { nodeId } = member.identity;
   const { nowMs } = host.clock;
+  const notifier = { nodeId, manager, vault, health, nowMs, monotonicMs: () => performance.now() };
+  const askProxy = async (id: string) => (await methods.proxies({ nodeId: id })).nodes[0];
   return [
     member.raft.controller,
     roleController({ manager, nodeId }),
@@ -36,5 +41,8 @@ export function listControllers(
     imageRepairController(manager, host.images),
     operationController({ manager, drivers: operationDrivers(life, host, member, parts) }),
     deploymentController({ manager, tools: () => ({ random, vault, nowMs: nowMs() }) }),
+    certificateController({ manager, vault, askProxy, nowMs, random }),
+    notificationController("leader", notifier),
+    notificationController("manager", notifier),
   ];
 }

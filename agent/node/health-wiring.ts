@@ -3,7 +3,7 @@ import { ClusterError } from "../../core/errors.ts";
 import type { HealthMonitor } from "../features/monitoring/health/monitor.ts";
 import type { Manager } from "../manager/manager.ts";
 import { currentReadMark } from "../manager/stale.ts";
-import { reportBug } from "./host-deps.ts";
+import { reportBug } from "./report-bug.ts";
 import { callOnLeader, clusterStatus } from "./leader-calls.ts";
 import type { Lifecycle } from "./lifecycle/context.ts";
 import { IS_PREPARING } from "./lifecycle/errors.ts";

@@ -28,6 +28,7 @@ import type { ManagerDeps } from "./manager-deps.ts";
 import type { NodeHost } from "./lifecycle/node-host.ts";
 import { identityOf, managerOf, type Member } from "./lifecycle/state.ts";
 import { queryHandlers } from "./query-handlers.ts";
+import { reportBug } from "./report-bug.ts";
 
 /** Initial timeout for connecting to a manager. It is short, so that a dead manager is skipped quickly. */
 export const CONNECT_TIMEOUT_MS = 2_000;
@@ -149,18 +150,6 @@ function sessionHandlers(host: NodeHost, now: LifecycleState, member: Member) {
       );
     }),
   };
-}
-
-/** Logs an unexpected exception from a handler. */
-export function reportBug({ options }: NodeHost, where: string, error: unknown): void {
-  options.log.error(
-    { where, err: textOf(error) },
-    "Unexpected error while handling a request or event; this is probably a bug in shoal",
-  );
-}
-
-export function textOf(error: unknown): string | undefined {
-  return error instanceof Error ? error.stack : String(error);
 }
 
 function nodeFiles({ dataDir, lock, vault, reseal }: NodeHost): NodeFiles {

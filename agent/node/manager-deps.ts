@@ -13,7 +13,7 @@ import { explainTakenPort } from "../manager/taken-port.ts";
 import type { SignCertificate } from "../platform/sealing/identity-signer.ts";
 import { loadStorageKey } from "../platform/sealing/storage-key.ts";
 import { startManagerServices } from "./manager-services.ts";
-import { textOf } from "./host-deps.ts";
+import { textOf } from "./report-bug.ts";
 import type { LifecycleDeps, ThreadsOptions } from "./lifecycle/context.ts";
 import type { NodeHost } from "./lifecycle/node-host.ts";
 import type { Member } from "./lifecycle/state.ts";

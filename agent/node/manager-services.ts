@@ -2,14 +2,12 @@
 import { join } from "node:path";
 import type { RpcConnection } from "../../net/rpc/peer.ts";
 import type { RpcHandlers } from "../../net/rpc/server.ts";
-import { startCertificateLeader } from "../features/ingress/certificates/leader.ts";
 import { openEventLog } from "../features/monitoring/event-log/event-log.ts";
 import { createLogRelay } from "../features/monitoring/logs/legacy-relay.ts";
 import { createControllerRunner } from "../manager/controller.ts";
 import type { ManagerRpc } from "../manager/manager-handlers.ts";
 import type { Manager } from "../manager/manager.ts";
 import { createStateCheck } from "../manager/state-check.ts";
-import { startNotifications } from "../features/monitoring/notifications/service.ts";
 import { startLockController } from "../platform/sealing/lock.ts";
 import { loadStorageKey } from "../platform/sealing/storage-key.ts";
 import { listControllers } from "./controllers.ts";
@@ -62,28 +60,13 @@ export function startManagerServices(
   };
   const methods = managerMethods(life, host, member, { manager, rpc });
   const health = lazyHealthMonitor(life, host, member, { manager, methods });
-  const notifications = startNotifications({
-    nodeId: member.identity.nodeId,
+  const controllers = listControllers(life, host, member, {
     manager,
-    vault,
+    rpc,
+    methods,
     health,
-    nowMs: host.clock.nowMs,
-    monotonicMs: () => performance.now(),
-    log: log.child({ component: "notifications" }),
+    stateCheck: check,
   });
-  const certificates = startCertificateLeader({
-    manager,
-    vault,
-    onChanges: (handler) => {
-      changeListeners.add(handler);
-      return () => void changeListeners.delete(handler);
-    },
-    askProxy: async (nodeId) => (await methods.proxies({ nodeId })).nodes[0],
-    nowMs: host.clock.nowMs,
-    random,
-    log: log.child({ component: "certificates" }),
-  });
-  const controllers = listControllers(life, host, member, { manager, rpc, stateCheck: check });
   const imageSource = async () => (await host.images.get()).manager().source;
   return {
     methods,
@@ -92,7 +75,7 @@ export function startManagerServices(
     handlers: {
       ...check.handlers,
       ...forManagersOnly(methods, rpc),
-      "proxy-certificates": certificates.serve,
+      ...Object.fromEntries(controllers.flatMap(({ handlers = {} }) => Object.entries(handlers))),
       "image-record": async (params) => (await imageSource())["image-record"](params),
       "image-chunk": async (params) => (await imageSource())["image-chunk"](params),
     },
@@ -106,14 +89,12 @@ export function startManagerServices(
         clusterEvents.seed(view);
         specVersions.seed(view);
       });
-      notifications.take();
       for (const listener of changeListeners) listener();
     },
     take: (output) => {
       check.take(output);
       if (output.type !== "applied") return;
       clusterEvents.take(output.changes);
-      notifications.take(output.changes);
       eventLog.recordChanges(output.changes);
       for (const listener of changeListeners) listener(output.changes, output.tasks);
       specVersions.take(output.changes);
@@ -123,13 +104,10 @@ export function startManagerServices(
       lockController.wake();
       vault.setKeyIds(manager.readLocal((view) => view.cluster()?.dataKeys));
     },
-    statusChanged: (status) => {
-      clusterEvents.takeStatus(status);
-      certificates.checkLeadership();
-    },
+    statusChanged: (status) => clusterEvents.takeStatus(status),
     eventLog,
     stop: async () => {
-      for (const part of [certificates, notifications, lockController]) part.stop();
+      lockController.stop();
       clusterEvents.clear();
       specVersions.clear();
       tasksChanged();

@@ -7,15 +7,12 @@ import type { RaftStatus } from "../../../core/threads/protocol.ts";
 import type { ManagerStatus } from "../../../net/rpc/methods.ts";
 import type { Lifecycle } from "./context.ts";
 import type { NodeHost } from "./node-host.ts";
-import type { LocalNode } from "./node-api.ts";
+import type { LocalNode, ManagerReport } from "./node-api.ts";
 import type { Member } from "./state.ts";
 import { localNode } from "./status.ts";
 
 const QUERY_TIMEOUT_MS = 2_000;
 const LAST_BACKUP = "state/last-backup";
-
-/** A manager's status, or the reason (`problem`) why it sent none. */
-export type ManagerReport = { nodeId: string; status?: ManagerStatus; problem?: string };
 
 /** Returns the node's status as `docker info` shows it. */
 export function statusOf({ now }: Lifecycle, { options, lock, clock }: NodeHost): LocalNode {

@@ -10,6 +10,7 @@ import type { Random } from "../../../core/random.ts";
 import type { Change, StoreAction } from "../../../core/store/action.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import type {
+  ManagerStatus,
   ManagerMethod,
   NetReport,
   NodeConnections,
@@ -17,7 +18,6 @@ import type {
   RpcMethods,
 } from "../../../net/rpc/methods.ts";
 import type { CertificateStatus } from "../identity/renewal.ts";
-import type { ManagerReport } from "./manager-status.ts";
 import type { ResolvConfs } from "../local/resolv-confs.ts";
 import type { EventLogEntry } from "../../features/monitoring/event-log/entry.ts";
 import type { EventLog } from "../../features/monitoring/event-log/event-log.ts";
@@ -32,6 +32,9 @@ import type { ImageStore } from "../../features/images/store/store.ts";
 
 /** The earliest expiry among the API's TLS certificates, and the file that contains that certificate. */
 export type ApiCertificateExpiry = { notAfterMs: number; path: string };
+
+/** A manager's status, or the reason (`problem`) why it sent none. */
+export type ManagerReport = { nodeId: string; status?: ManagerStatus; problem?: string };
 
 export type LocalNode = {
   /** Docker's LocalNodeState. */

@@ -32,7 +32,8 @@ import { filterForMesh, filterForReconciler } from "../session/assignment-filter
 import { createNatTunnelThread } from "./nat-tunnel-thread.ts";
 import { createOfflineMode, type LocalWorkers, type OfflineOptions } from "./offline-mode.ts";
 import { createSite } from "./site.ts";
-import { type NodeDeps, startNodeCertificates } from "../../features/ingress/certificates/node.ts";
+import type { NodeDeps } from "../../features/ingress/certificates/node-deps.ts";
+import { startNodeCertificates } from "../../features/ingress/certificates/node.ts";
 import { readEngineDns } from "../../platform/host/engine-dns.ts";
 import { createEngine } from "../../platform/engine/client.ts";
 import type { ImageSpec } from "../../runtime/reconciler/image.ts";

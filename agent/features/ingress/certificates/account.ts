@@ -6,7 +6,7 @@ import type { AcmeAccount } from "../../../../core/objects/certificate.ts";
 import type { AcmeSettings } from "../../../../core/objects/ingress.ts";
 import { type AcmeClient, createAcmeClient } from "./acme.ts";
 import { accountFailure, type Diagnosis, diagnose } from "./failure.ts";
-import type { LeaderDeps } from "./leader.ts";
+import type { LeaderDeps } from "./leader-deps.ts";
 import { settingsDigestOf, stillApplies } from "./plan.ts";
 
 const UPDATE_ATTEMPTS_MAX = 5;

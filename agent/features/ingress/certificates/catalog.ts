@@ -4,7 +4,7 @@ import type { Cluster } from "../../../../core/objects/cluster.ts";
 import type { Service } from "../../../../core/objects/service.ts";
 import type { Change } from "../../../../core/store/action.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
-import type { LeaderDeps } from "./leader.ts";
+import type { LeaderDeps } from "./leader-deps.ts";
 
 export type Catalog = {
   cluster(): Cluster | undefined;
@@ -19,18 +19,15 @@ export type Catalog = {
  * Reads the state once, after a read barrier: with outdated state, a new leader would take certificates from the nodes.
  * @throws {ClusterError} if there is no quorum.
  */
-export function loadCatalog(
-  deps: Pick<LeaderDeps, "manager" | "onChanges">,
-  signal: AbortSignal,
-): Promise<Catalog> {
+export function loadCatalog(deps: Pick<LeaderDeps, "manager" | "onChanges">): Promise<Catalog> {
   return deps.manager.read((view) => {
     const { take, ...catalog } = createCatalog(view);
-    if (!signal.aborted) signal.addEventListener("abort", deps.onChanges(take));
+    deps.onChanges(take);
     return catalog;
   });
 }
 
-function createCatalog(view: ClusterView): Catalog & { take(changes?: readonly Change[]): void } {
+function createCatalog(view: ClusterView): Catalog & { take(changes: readonly Change[]): void } {
   const { index } = view;
   let cluster = view.cluster();
   const certificates = new Map(
@@ -64,7 +61,7 @@ function createCatalog(view: ClusterView): Catalog & { take(changes?: readonly C
       handlers.add(handler);
       signal.addEventListener("abort", () => handlers.delete(handler));
     },
-    take: (changes = []) => {
+    take: (changes) => {
       let isChanged = false;
       for (const change of changes) if (change.index > index && apply(change)) isChanged = true;
       if (isChanged) for (const handler of handlers) handler();

@@ -4,7 +4,7 @@ import { ClusterError } from "../../../../core/errors.ts";
 import type { UnixMs } from "../../../../core/ids.ts";
 import { PROXY_SERVICE_NAME } from "../../../../core/objects/ingress.ts";
 import { mayServe } from "../../../../core/objects/node.ts";
-import { crash } from "../../../../core/threads/crash.ts";
+import type { Pass } from "../../../manager/controller.ts";
 import {
   type AcmeContext,
   createAccountKey,
@@ -30,34 +30,22 @@ const SLEEP_MS_MAX = 60_000;
 
 export type ControllerContext = AcmeContext & { catalog: Catalog };
 
-/** Runs until the context's signal aborts. */
-export async function runController(context: ControllerContext): Promise<void> {
-  const { catalog, signal, nowMs } = context;
-  let changed = new AbortController();
-  const wake = () => changed.abort();
-  catalog.onChange(wake, signal);
-  signal.addEventListener("abort", wake);
+export function createAcmePass(context: ControllerContext, wake: () => void): Pass {
+  const { signal, nowMs } = context;
   const round = createRound(context, wake);
-  while (!signal.aborted) {
-    changed = new AbortController();
-    const wakeAtMs = await round().catch(async (error: unknown) => {
-      await recover(context, error);
-      return 0;
-    });
-    await pause(Math.min(Math.max(wakeAtMs - nowMs(), 0), SLEEP_MS_MAX), changed.signal);
+  return async () => {
     await pause(ROUND_DELAY_MS, signal);
-  }
+    if (signal.aborted) return undefined;
+    return Math.min(Math.max((await round()) - nowMs(), 0), SLEEP_MS_MAX);
+  };
 }
 
-/** Waits after a failure to read or change the cluster's state. */
+/** Delays the next attempt of an order that has thrown, without delaying the other orders. */
 async function recover({ log, signal }: AcmeContext, error: unknown): Promise<void> {
-  if (!(error instanceof ClusterError)) throw error;
-  const isCorrupt = error.code === "internal";
-  log[isCorrupt ? "error" : "debug"](
-    { err: error.message },
-    "Failed to advance the ACME orders; retrying",
-  );
-  await pause(isCorrupt ? SLEEP_MS_MAX : RETRY_DELAY_MS, signal);
+  const isExpected = error instanceof ClusterError && error.code !== "internal";
+  const err = error instanceof Error && !isExpected ? error.stack : String(error);
+  log[isExpected ? "debug" : "error"]({ err }, "Failed to advance the ACME orders; retrying");
+  await pause(isExpected ? RETRY_DELAY_MS : SLEEP_MS_MAX, signal);
 }
 
 /** Returns a function that takes the next steps, and returns when it must run again. */
@@ -96,9 +84,8 @@ function createRound(context: ControllerContext, wake: () => void): () => Promis
     // A running order may have met a rate limit while the proxies were queried.
     for (const due of signal.aborted ? [] : plan().orders) {
       busy.add(due.host);
-      runOrder(context, account, due)
+      void runOrder(context, account, due)
         .catch((error: unknown) => recover(context, error))
-        .catch(crash)
         .finally(() => {
           busy.delete(due.host);
           wake();

@@ -16,7 +16,7 @@ import {
 } from "../../../../net/rpc/certificate-schemas.ts";
 import type { RpcConnection } from "../../../../net/rpc/peer.ts";
 import type { Catalog } from "./catalog.ts";
-import type { CertificatesHandler, LeaderDeps } from "./leader.ts";
+import type { CertificatesHandler, LeaderDeps } from "./leader-deps.ts";
 import { pause } from "./pause.ts";
 
 /** Changes are collected for this long, because each update makes the proxies reload. */

@@ -1,46 +1,39 @@
-/** Starts the distribution of certificates, and the ACME controller once the settings name a CA. */
-import { ClusterError } from "../../../../core/errors.ts";
-import { crash } from "../../../../core/threads/crash.ts";
-import { type Catalog, loadCatalog } from "./catalog.ts";
+/** Starts the distribution of certificates, and the ACME rounds once the settings name a CA. */
+import type { Pass } from "../../../manager/controller.ts";
+import { loadCatalog } from "./catalog.ts";
 import { createDistributor } from "./distributor.ts";
-import type { CertificatesHandler, LeaderDeps } from "./leader.ts";
-import { pause } from "./pause.ts";
+import type { CertificatesHandler, LeaderDeps } from "./leader-deps.ts";
 
-const RETRY_DELAY_MS = 1_000;
-
-/** Returns the handler of the nodes' requests, or undefined if `signal` aborts before the state can be read. */
+/** @throws {ClusterError} if there is no quorum. */
 export async function startDuties(
   deps: LeaderDeps,
   signal: AbortSignal,
-): Promise<CertificatesHandler | undefined> {
-  while (!signal.aborted) {
-    try {
-      const catalog = await loadCatalog(deps, signal);
-      followAcmeSettings(deps, catalog, signal);
-      return createDistributor(deps, catalog, signal);
-    } catch (error) {
-      if (!(error instanceof ClusterError)) throw error;
-      await pause(RETRY_DELAY_MS, signal);
+  wake: () => void,
+): Promise<{ serve: CertificatesHandler; pass: Pass }> {
+  const catalog = await loadCatalog(deps);
+  const settingsOf = () => catalog.cluster()?.ingress?.acme;
+  let acme: { json: string; abort: AbortController; pass: Pass } | undefined;
+  catalog.onChange(() => {
+    // A change of the settings cancels the requests to the previous CA.
+    if (acme?.json !== JSON.stringify(settingsOf())) acme?.abort.abort();
+    wake();
+  }, signal);
+  const pass = async () => {
+    if (!settingsOf()) return undefined;
+    const { createAcmePass } = await import("./controller.ts");
+    const settings = settingsOf();
+    if (!settings) return undefined;
+    if (!acme || acme.abort.signal.aborted) {
+      const abort = new AbortController();
+      const context = {
+        ...deps,
+        catalog,
+        settings,
+        signal: AbortSignal.any([signal, abort.signal]),
+      };
+      acme = { json: JSON.stringify(settings), abort, pass: createAcmePass(context, wake) };
     }
-  }
-  return undefined;
-}
-
-/** Restarts the controller whenever the ACME settings change, which cancels its requests to the previous CA. */
-function followAcmeSettings(deps: LeaderDeps, catalog: Catalog, signal: AbortSignal): void {
-  let current: { json: string | undefined; abort: AbortController } | undefined;
-  const follow = () => {
-    const settings = catalog.cluster()?.ingress?.acme;
-    const json = JSON.stringify(settings);
-    if (json === current?.json) return;
-    current?.abort.abort();
-    current = { json, abort: new AbortController() };
-    if (!settings) return;
-    const either = AbortSignal.any([signal, current.abort.signal]);
-    import("./controller.ts")
-      .then(({ runController }) => runController({ ...deps, catalog, settings, signal: either }))
-      .catch(crash);
+    return acme.pass();
   };
-  catalog.onChange(follow, signal);
-  follow();
+  return { serve: createDistributor(deps, catalog, signal), pass };
 }

@@ -7,7 +7,7 @@ import { SEAL_CONTEXTS } from "../../../../core/frozen.ts";
 import type { ProxyCertificate } from "../../../../core/objects/ingress.ts";
 import { syncDirectory } from "../../../../net/pki/atomic-file.ts";
 import { openSealed, SEAL_KEY_BYTES, sealBytes } from "../../../../net/pki/seal.ts";
-import { cacheDirOf } from "./node.ts";
+import { cacheDirOf } from "./node-deps.ts";
 
 export type NodeCache = {
   /** Returns the readable certificates, or undefined if there is no cache. */

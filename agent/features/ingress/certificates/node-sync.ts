@@ -10,7 +10,7 @@ import {
 import type { RpcMethods } from "../../../../net/rpc/methods.ts";
 import { createSerialQueue } from "../../../platform/host/serial-queue.ts";
 import { createNodeCache } from "./node-cache.ts";
-import type { NodeDeps } from "./node.ts";
+import type { NodeDeps } from "./node-deps.ts";
 import { pause } from "./pause.ts";
 
 const RESPONSE_TIMEOUT_MS = 30_000;

@@ -1,30 +1,15 @@
 /** Decides from a node's assignments whether its proxy needs certificates, and loads node-sync.ts if ingress is on. */
 import { existsSync } from "node:fs";
-import { join } from "node:path";
 import { isLiveProxyTask } from "../../../../core/certificates/proxy-tasks.ts";
 import type { AssignmentsMessage } from "../../../../core/dispatcher/assignment.ts";
-import type { ProxyCertificate } from "../../../../core/objects/ingress.ts";
-import type { RpcConnection } from "../../../../net/rpc/peer.ts";
-import type { Logger } from "../../../platform/host/logger.ts";
+import { cacheDirOf, type NodeDeps } from "./node-deps.ts";
 import type { NodeSync } from "./node-sync.ts";
-
-export type NodeDeps = {
-  dataDir: string;
-  /** Returns the session's connection to the leader, if there is one. */
-  connection(): Pick<RpcConnection, "request"> | undefined;
-  publish(certificates: ProxyCertificate[]): void;
-  log: Logger;
-};
 
 export type NodeCertificates = {
   assign(message: Pick<AssignmentsMessage, "type" | "put" | "removed">): void;
   /** With `wipe`, also deletes the node's copy of the certificates. */
   stop(wipe: boolean): Promise<void>;
 };
-
-export function cacheDirOf(dataDir: string): string {
-  return join(dataDir, "ingress-certificates");
-}
 
 export function startNodeCertificates(deps: NodeDeps): NodeCertificates {
   const proxyTasks = new Set<string>();

@@ -7,24 +7,40 @@ import type { Destination } from "../../../../core/objects/notification.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { type Alert, ALERT_KINDS, type HealthReport } from "../health/alert.ts";
+import type { HealthMonitor } from "../health/monitor.ts";
+import type { Logger } from "../../../platform/host/logger.ts";
+import type { Manager } from "../../../manager/manager.ts";
+import type { Vault } from "../../../platform/sealing/vault.ts";
+import type { Controller, Pass } from "../../../manager/controller.ts";
 import { createDamper } from "./damper.ts";
 import { clusterNameOf } from "./message.ts";
 import { createSender, type DeliveryRecord, POLL_MS, type Sender } from "./sender.ts";
-import type { NotifierDeps } from "./service.ts";
 import { applySilences } from "./silences.ts";
 
 const HEALTHY: HealthReport = { alerts: [], unknown: [] };
 
-export function runNotifier(deps: NotifierDeps, signal: AbortSignal): void {
-  const notifier = createNotifier(deps);
-  let timer: Timer | undefined;
-  const poll = async () => {
-    // The deliveries are not awaited, so that a slow receiver delays no other.
-    void (await notifier.poll());
-    if (!signal.aborted) timer = setTimeout(() => void poll(), POLL_MS);
-  };
-  signal.addEventListener("abort", () => clearTimeout(timer));
-  if (!signal.aborted) void poll();
+export type NotifierDeps = {
+  nodeId: string;
+  manager: Pick<
+    Manager,
+    "status" | "read" | "readLocal" | "propose" | "leaderLost" | "withdrawalReason"
+  >;
+  vault: Pick<Vault, "open">;
+  health(): Promise<Pick<HealthMonitor, "report" | "resume">>;
+  nowMs(): number;
+  monotonicMs(): number;
+  requestTimeoutMs?: number;
+  log: Logger;
+};
+
+export function startNotifier(
+  runsOn: Controller["runsOn"],
+  deps: NotifierDeps,
+  signal: AbortSignal,
+): Pass {
+  const notifier = createNotifier(runsOn, deps, signal);
+  // The deliveries are not awaited, so that a slow receiver delays no other.
+  return () => notifier.poll().then(() => POLL_MS);
 }
 
 export type Notifier = {
@@ -32,10 +48,14 @@ export type Notifier = {
   poll(): Promise<Promise<void>[]>;
 };
 
-export function createNotifier(deps: NotifierDeps): Notifier {
+export function createNotifier(
+  runsOn: Controller["runsOn"],
+  deps: NotifierDeps,
+  signal: AbortSignal,
+): Notifier {
   const { manager, log } = deps;
-  let leadership: { term: number; group: SenderGroup; isResumed?: true } | undefined;
-  const outage = createOutageReporter(deps);
+  const group = createSenderGroup(deps, (id, record) => save(deps, id, record));
+  let isResumed = false;
   let lastProblem: string | undefined;
   const logProblem = (error: unknown) => {
     const reason = reasonOf(error);
@@ -44,16 +64,9 @@ export function createNotifier(deps: NotifierDeps): Notifier {
   };
 
   const lead = async (start: (delivery: Promise<void>) => void) => {
-    const { isLeader, term } = manager.status();
-    if (!isLeader || leadership?.term !== term) leadership = undefined;
-    if (!isLeader) return;
-    leadership ??= { term, group: createSenderGroup(deps, (id, record) => save(deps, id, record)) };
-    const current = leadership;
-    const { group } = current;
-    const isStillLeader = () => manager.status().isLeader && manager.status().term === term;
     // A linearizable read proves that there is a quorum, and includes the previous leader's last ledgers.
     const state = await manager.read(readState);
-    if (!isStillLeader()) return;
+    if (signal.aborted) return;
     start(removeExpiredSilences(deps, state));
     // Heartbeats come first, so that they do not depend on the health report.
     const { heartbeats = [], others = [] } = Object.groupBy(state.destinations, ({ type }) =>
@@ -64,27 +77,27 @@ export function createNotifier(deps: NotifierDeps): Notifier {
     if (others.length === 0) return;
     const monitor = await deps.health();
     // The ledgers hold values that came from the health model, although core cannot name their types.
-    if (!current.isResumed)
+    if (!isResumed)
       monitor.resume(group.firing(others) as Pick<Alert, "id" | "kind" | "severity" | "subject">[]);
-    current.isResumed = true;
+    isResumed = true;
     // Without a report, nothing fires or resolves, but Alertmanager still gets its repetitions.
     const { alerts, unknown } = await monitor.report().catch((error: unknown): HealthReport => {
       logProblem(error);
       return { alerts: [], unknown: [{ kinds: [...ALERT_KINDS], reason: reasonOf(error) }] };
     });
     // Such a report comes from stale state. The outage reporter sends this alert.
-    if (!isStillLeader() || alerts.some(({ kind }) => kind === "quorum-lost")) return;
+    if (signal.aborted || alerts.some(({ kind }) => kind === "quorum-lost")) return;
     const report = applySilences({ alerts, unknown }, state.silences, deps.nowMs());
     group.observe(report, others);
     for (const destination of others) start(group.run(destination, state, report));
   };
+  const step = runsOn === "leader" ? lead : createOutageReporter(deps);
 
   return {
     poll: async () => {
       const deliveries: Promise<void>[] = [];
       const start = (delivery: Promise<void>) => void deliveries.push(delivery.catch(logProblem));
-      await lead(start).catch(logProblem);
-      await outage(start).catch(logProblem);
+      await step(start).catch(logProblem);
       return deliveries;
     },
   };

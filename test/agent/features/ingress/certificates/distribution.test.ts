@@ -7,8 +7,8 @@ import { startNodeSync } from "../../../../../agent/features/ingress/certificate
 import {
   cacheDirOf,
   type NodeDeps,
-  startNodeCertificates,
-} from "../../../../../agent/features/ingress/certificates/node.ts";
+} from "../../../../../agent/features/ingress/certificates/node-deps.ts";
+import { startNodeCertificates } from "../../../../../agent/features/ingress/certificates/node.ts";
 import { ownAssignments } from "../../../../../core/dispatcher/assignments.ts";
 import type { ProxyCertificate } from "../../../../../core/objects/ingress.ts";
 import type { CertificateUpdate } from "../../../../../net/rpc/certificate-schemas.ts";

@@ -5,10 +5,8 @@ import { join } from "node:path";
 import { pino } from "pino";
 import { planAddition } from "../../../../../agent/features/ingress/certificates/admin.ts";
 import { readKeyPair } from "../../../../../agent/features/ingress/certificates/key-pair.ts";
-import {
-  type LeaderDeps,
-  startCertificateLeader,
-} from "../../../../../agent/features/ingress/certificates/leader.ts";
+import { certificateController } from "../../../../../agent/features/ingress/certificates/leader.ts";
+import type { LeaderDeps } from "../../../../../agent/features/ingress/certificates/leader-deps.ts";
 import { openVault } from "../../../../../agent/platform/sealing/vault.ts";
 import { ClusterError } from "../../../../../core/errors.ts";
 import { readCertificateStatuses } from "../../../../../core/ingress/certificate-status.ts";
@@ -23,6 +21,7 @@ import { createMemoryRows } from "../../../../../core/store/memory-rows.ts";
 import { createRootCa, issueApiCertificate } from "../../../../../net/pki/issue.ts";
 import { aCluster, aNode, aService, aTask } from "../../../../fixtures/cluster.ts";
 import { seededRandom } from "../../../../fixtures/random.ts";
+import { runController } from "../../../manager/run-controller.ts";
 
 export const DAY_MS = 86_400_000;
 const PROXY = {
@@ -62,7 +61,6 @@ export function createScenario() {
     ],
     1,
   );
-  const listeners = new Set<(changes?: readonly Change[]) => void>();
   const state = { term: 1, skewMs: 0, isProxyServing: true, changes: [] as Change[] };
   const nowMs = () => Date.now() + state.skewMs;
   const commit = (actions: StoreAction[], mode: Proposal["mode"] = "all") => {
@@ -75,27 +73,16 @@ export function createScenario() {
     );
     if (outcome.type === "refused") throw new ClusterError(outcome.code, outcome.message);
     state.changes.push(...changes);
-    for (const listener of listeners) listener(changes);
+    runner.apply(changes);
     return { index };
   };
-  const deps: LeaderDeps = {
+  const deps: Omit<LeaderDeps, "onChanges"> = {
     manager: {
-      status: () => ({
-        isLeader: true,
-        term: state.term,
-        commitIndex: 1,
-        appliedIndex: 1,
-        members: [],
-      }),
       read: async (read) => read(view),
       readLocal: (read) => read(view),
       propose: async (actions, mode) => commit(actions, mode),
     },
     vault,
-    onChanges: (handler) => {
-      listeners.add(handler);
-      return () => void listeners.delete(handler);
-    },
     askProxy: async () => ({
       isServing: state.isProxyServing,
       acmeThumbprint: view.cluster()?.acmeAccount?.thumbprint,
@@ -104,8 +91,18 @@ export function createScenario() {
     random: seededRandom(1),
     log: pino({ level: "silent" }),
   };
-  const leader = startCertificateLeader(deps);
-  leader.checkLeadership();
+  const controller = certificateController(deps);
+  const runner = runController(controller, {
+    status: () => ({
+      isLeader: true,
+      term: state.term,
+      commitIndex: 1,
+      appliedIndex: 1,
+      members: [],
+    }),
+    readLocal: (read) => read(view),
+  });
+  const leader = { serve: controller.handlers["proxy-certificates"] };
 
   return Object.assign(state, {
     dir,
@@ -157,10 +154,10 @@ export function createScenario() {
     changeLeader: (elapsedMs = 0) => {
       state.skewMs += elapsedMs;
       state.term += 1;
-      leader.checkLeadership();
+      runner.statusChanged();
     },
     stop: () => {
-      leader.stop();
+      runner.stop();
       rmSync(dir, { recursive: true, force: true });
     },
   });

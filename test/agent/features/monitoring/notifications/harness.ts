@@ -8,7 +8,7 @@ import type {
 import type { WebhookPayload } from "../../../../../agent/features/monitoring/notifications/formats.ts";
 import { createNotifier } from "../../../../../agent/features/monitoring/notifications/notifier.ts";
 import { POLL_MS } from "../../../../../agent/features/monitoring/notifications/sender.ts";
-import type { NotifierDeps } from "../../../../../agent/features/monitoring/notifications/service.ts";
+import type { NotifierDeps } from "../../../../../agent/features/monitoring/notifications/notifier.ts";
 import type {
   DestinationInfo,
   DestinationRequest,
@@ -116,10 +116,18 @@ export function createHarness() {
     monotonicMs: () => nowMs,
     log: pino({}, { write: (line) => void logLines.push(line) }),
   };
-  let notifier = createNotifier(deps);
-  const poll = () => {
+  const { signal } = new AbortController();
+  const start = () => ({
+    leader: createNotifier("leader", deps, signal),
+    manager: createNotifier("manager", deps, signal),
+  });
+  let notifiers = start();
+  const poll = async () => {
     nowMs += POLL_MS;
-    return notifier.poll();
+    // As in the runner, the leader's state ends with its term.
+    if (!ports.raft.isLeader) notifiers.leader = start().leader;
+    const led = ports.raft.isLeader ? await notifiers.leader.poll() : [];
+    return [...led, ...(await notifiers.manager.poll())];
   };
   const put = async (name: string, request: DestinationRequest) => {
     const { status, text } = await lab.call("PUT", `/shoal/v1/destinations/${name}`, request);
@@ -152,7 +160,7 @@ export function createHarness() {
     /** The new leader has only the replicated state. */
     changeLeader() {
       ports.raft = { ...ports.raft, term: ports.raft.term + 1 };
-      notifier = createNotifier(deps);
+      notifiers = start();
     },
     async stop() {
       for (const started of receivers) started.stop();

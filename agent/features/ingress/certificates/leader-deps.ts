@@ -1,0 +1,23 @@
+/** The types that the leader's certificate modules share. */
+import type { UnixMs } from "../../../../core/ids.ts";
+import type { Random } from "../../../../core/random.ts";
+import type { Change } from "../../../../core/store/action.ts";
+import type { RpcHandlers } from "../../../../net/rpc/server.ts";
+import type { Logger } from "../../../platform/host/logger.ts";
+import type { Manager } from "../../../manager/manager.ts";
+import type { Vault } from "../../../platform/sealing/vault.ts";
+
+export type LeaderDeps = {
+  manager: Pick<Manager, "read" | "readLocal" | "propose">;
+  vault: Pick<Vault, "seal" | "open">;
+  onChanges(handler: (changes: readonly Change[]) => void): void;
+  /** Queries one node's proxy. */
+  askProxy(
+    nodeId: string,
+  ): Promise<{ isServing: boolean; acmeThumbprint?: string | undefined } | undefined>;
+  nowMs(): UnixMs;
+  random: Random;
+  log: Logger;
+};
+
+export type CertificatesHandler = NonNullable<RpcHandlers["proxy-certificates"]>;
