@@ -8,10 +8,13 @@ import type { LocalImage } from "../../../net/rpc/image-schemas.ts";
 import { parseImageName } from "./image-name.ts";
 
 /**
- * Lists the image references of all services, tasks and backups, and of every spec that a rollback can restore. Each
+ * Lists the image references of all services and tasks, and of every spec that a rollback can restore. Each
  * comes with a name for what needs it.
  */
-function* imageUses(view: ClusterView): Generator<[reference: string, user: string]> {
+function* imageUses(
+  view: ClusterView,
+  imagesOf: (spec: ServiceSpec) => string[],
+): Generator<[reference: string, user: string]> {
   for (const service of view.services()) {
     const user = `service ${service.spec.Name}`;
     for (const image of retainedSpecsOf(service).flatMap(imagesOf)) yield [image, user];
@@ -27,23 +30,24 @@ function* imageUses(view: ClusterView): Generator<[reference: string, user: stri
       }
     }
   }
-  yield [view.cluster()?.backup?.image ?? DEFAULT_RESTIC_IMAGE, "the cluster backup"];
-  yield [DEFAULT_RESTIC_IMAGE, "backups"];
 }
 
-function imagesOf({ TaskTemplate, Labels }: ServiceSpec): string[] {
-  const policy = readBackupPolicy(Labels);
-  return [TaskTemplate.ContainerSpec.Image, ...(typeof policy === "object" ? [policy.image] : [])];
-}
+const taskImageOf = (spec: ServiceSpec) => [spec.TaskTemplate.ContainerSpec.Image];
 
+/** Returns the images that an engine should keep, which include those that run backups. */
 export function neededReferences(view: ClusterView): Set<string> {
-  return new Set(Array.from(imageUses(view), ([reference]) => reference));
+  const uses = imageUses(view, (spec) => {
+    const policy = readBackupPolicy(spec.Labels);
+    return [...taskImageOf(spec), ...(typeof policy === "object" ? [policy.image] : [])];
+  });
+  const restic = [DEFAULT_RESTIC_IMAGE, view.cluster()?.backup?.image ?? DEFAULT_RESTIC_IMAGE];
+  return new Set([...restic, ...uses.map(([reference]) => reference)]);
 }
 
-/** Returns what needs each of the images that the cluster stores, by image ID. */
+/** Returns what needs each of the images that the cluster stores, by image ID. A backup cannot run such an image. */
 export function usersOf(view: ClusterView): Map<string, Set<string>> {
   const users = new Map<string, Set<string>>();
-  for (const [reference, user] of imageUses(view)) {
+  for (const [reference, user] of imageUses(view, taskImageOf)) {
     const id = parseClusterReference(reference)?.id;
     if (id !== undefined) users.set(id, (users.get(id) ?? new Set<string>()).add(user));
   }

@@ -21,19 +21,19 @@ test.each([
   },
 );
 
-test("a stored image is needed by the service whose backups run it", () => {
+test("engines keep the image of a service's backups, but the label cannot hold a stored image", () => {
   const labels = {
     "shoal.backup.repository": "/backups",
     "shoal.backup.password-secret": "password",
     "shoal.backup.image": STORED,
   };
   const { view } = aState({ services: [aService("db", { image: "db:1", labels })] });
-  expect(usersOf(view)).toEqual(new Map([[ID, new Set(["service db"])]]));
+  expect(neededReferences(view)).toContain(STORED);
+  expect(usersOf(view).size).toBe(0);
 });
 
-test("a stored image is needed by the cluster backup that runs it", () => {
+test("engines keep the image of the cluster backup", () => {
   const backup = { image: STORED } as ClusterBackup;
   const { view } = aState({ cluster: { ...aCluster(), backup } });
-  expect(usersOf(view)).toEqual(new Map([[ID, new Set(["the cluster backup"])]]));
   expect(neededReferences(view)).toContain(STORED);
 });
