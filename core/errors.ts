@@ -19,7 +19,7 @@ export type ErrorCode =
   | "internal";
 
 /**
- * A more specific cause than `ErrorCode`, sent in `details.reason`, and as `reason` in an API response. Callers should
+ * A more specific cause than `ErrorCode`, sent in `details.reason`. Callers should
  * check it instead of the message text. Older shoal versions send no reason, so their errors are recognized by the
  * message fragments in frozen.ts.
  */

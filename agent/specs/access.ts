@@ -1,4 +1,4 @@
-/** The API roles. This file has no imports, because the web console also loads it. */
+/** The API roles. The web console also loads this file, so it imports nothing that needs Bun. */
 import { nounFor } from "../../core/text.ts";
 
 /**

@@ -4,7 +4,7 @@
  *
  * Source: moby daemon/server/httpstatus/status.go; gRPC status codes.
  */
-import { ClusterError, type ErrorCode, reasonOf } from "../../../core/errors.ts";
+import { ClusterError, type ErrorCode, hasReason, reasonOf } from "../../../core/errors.ts";
 
 export type Problem = { status: ProblemStatus; message: string; reason?: string };
 export type ProblemStatus = 400 | 401 | 403 | 404 | 409 | 500 | 501 | 503;
@@ -68,12 +68,9 @@ export function asControlError(error: unknown): unknown {
 export function renderProblem(error: unknown): Problem {
   if (error instanceof ClusterError) {
     const message = error.code === "version-conflict" ? OUT_OF_SEQUENCE : error.message;
-    const { reason } = error.details;
-    return {
-      status: STATUS_OF[error.code],
-      message,
-      ...(typeof reason === "string" && { reason }),
-    };
+    // A reason is a released name once it is sent, so the others stay internal.
+    const isPublic = hasReason(error, "plan-outdated");
+    return { status: STATUS_OF[error.code], message, ...(isPublic && { reason: "plan-outdated" }) };
   }
   return { status: 500, message: reasonOf(error) };
 }
