@@ -22,7 +22,7 @@ import { createNodeRegistrar } from "./node-entry.ts";
 import { removedNodeError } from "./peer-admission.ts";
 import { probeJoiner } from "./probe-joiner.ts";
 
-/** Responds to a host that is bootstrapping automatically (see ../bootstrap/). */
+/** Responds to a host that is bootstrapping automatically (see ../node/bootstrap/). */
 export type BootstrapResponder = (
   sealed: Uint8Array,
   tokens: () => Promise<Cluster["joinTokens"]>,

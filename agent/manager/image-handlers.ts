@@ -1,4 +1,4 @@
-/** The leader's RPC handlers that tell a node which images (../image-cleanup) and blobs (../cluster-images) can go. */
+/** The leader's RPC handlers that tell a node which images and stored blobs can go (../features/images). */
 import type { RpcHandlers } from "../../net/rpc/server.ts";
 import type { Callers } from "./callers.ts";
 import type { Manager } from "./manager.ts";

@@ -1,4 +1,4 @@
-/** Connects the health monitor (../health) to a running manager. */
+/** Connects the health monitor (../features/monitoring/health) to a running manager. */
 import { ClusterError } from "../../core/errors.ts";
 import type { HealthMonitor } from "../features/monitoring/health/monitor.ts";
 import type { Manager } from "../manager/manager.ts";

@@ -1,4 +1,4 @@
-/** Connects volume moves (../volume-move) to this node. It is imported when the node first takes part in a move. */
+/** Connects volume moves to this node. It is imported when the node first takes part in a move. */
 import type { Socket } from "node:net";
 import { ClusterError } from "../../core/errors.ts";
 import type { NodeId } from "../../core/ids.ts";

@@ -1,4 +1,4 @@
-/** Connects the image store (../../cluster-images) to this node. It is imported on first use. */
+/** Connects the image store (agent/features/images/store) to this node. It is imported on first use. */
 import type { Socket } from "node:net";
 import { ClusterError } from "../../../core/errors.ts";
 import type { NodeId } from "../../../core/ids.ts";

@@ -3,7 +3,7 @@
  * same container, following the service's restart policy. Tasks stopped by a host reboot restart without delay.
  *
  * Cron jobs also keep running on schedule, in their standby tasks (standby-runs.ts) or, if they have none, in the tasks
- * of their last run. Schedules use this node's estimate of the cluster's time (certificates/clock.ts). All other times
+ * of their last run. Schedules use this node's estimate of the cluster's time (identity/clock.ts). All other times
  * use the host's clock, like container timestamps.
  *
  * A task is not restarted if the managers are known to have seen its exit, because they have replaced it. If the

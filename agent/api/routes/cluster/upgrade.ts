@@ -129,8 +129,8 @@ function upgradeOf({ upgrade }: ApiContext): HostUpgrade {
 }
 
 /**
- * Rejects a request to upgrade another node. Normally the API proxy (../remote) forwards such a request to that node.
- * The request reaches this handler only if the local node is not a manager or is not ready yet.
+ * Rejects a request to upgrade another node. Normally the API proxy (agent/api/remote) forwards such a request to that
+ * node. The request reaches this handler only if the local node is not a manager or is not ready yet.
  */
 async function rejectUnforwarded(_c: Context, { deps }: ApiContext): Promise<never> {
   await deps.read((view) => view.index);

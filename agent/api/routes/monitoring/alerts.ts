@@ -1,4 +1,4 @@
-/** Serves the alerts of the health model (../../health). */
+/** Serves the alerts of the health model (agent/features/monitoring/health). */
 import { ClusterError } from "../../../../core/errors.ts";
 import type { Alert, HealthReport } from "../../../features/monitoring/health/alert.ts";
 import { renderAlertMetrics } from "../../../features/monitoring/health/metrics.ts";

@@ -1,4 +1,4 @@
-/** Routes that read this manager's event log (../../event-log), and reconstruct earlier cluster states from it. */
+/** Routes that read this manager's event log, and reconstruct earlier cluster states from it. */
 import { ClusterError } from "../../../../core/errors.ts";
 import {
   EVENT_CURSOR_HEADER,

@@ -1,4 +1,4 @@
-/** Routes that report the resource usage of nodes and tasks, both current and for the last hours (../../usage). */
+/** Routes that report the resource usage of nodes and tasks, both current and for the last hours. */
 import type { NodeUsage, TaskUsage } from "../../../../net/rpc/methods.ts";
 import { findNode } from "../../../specs/request/lookup.ts";
 import { currentCaller } from "../../request/caller.ts";
