@@ -4,7 +4,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { isEtcdInstalled } from "../../scripts/bench/etcd.ts";
 import type { BenchRow } from "../../scripts/bench/rows.ts";
-import { releaseCommit } from "../../scripts/build-commit.ts";
+import { LATEST_RELEASE } from "../../scripts/build-commit.ts";
 import { LONG_HANG_MS, run, tryRun } from "../../scripts/lab/command.ts";
 import { fullTest } from "../fixtures/full.ts";
 
@@ -63,7 +63,7 @@ fullTest(
 
 fullTest("the scale benchmark measures the latest release in the same run", async () => {
   const sizes = ["--hosts", "8", "--tasks", "24", "--rollout-only"];
-  const rows = await bench("scale", ...sizes, "--against", releaseCommit("0.2.0"));
+  const rows = await bench("scale", ...sizes, "--against", LATEST_RELEASE.commit);
   const rollout = rows.find(({ name }) => name === "24 tasks run");
   expect(rollout?.ratio).toBeCloseTo((rollout?.peer ?? 0) / (rollout?.ours ?? 0), 1);
   expect(rows.map(({ name }) => name)).not.toContain("tasks that run after it");

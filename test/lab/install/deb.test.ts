@@ -3,7 +3,12 @@ import { beforeAll, expect, test } from "bun:test";
 import { appendFileSync, copyFileSync, mkdtempSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { VERSION } from "../../../agent/platform/host/version.ts";
-import { buildCommit, commitObstacle, releaseCommit } from "../../../scripts/build-commit.ts";
+import {
+  buildCommit,
+  commitObstacle,
+  LATEST_RELEASE,
+  releaseCommit,
+} from "../../../scripts/build-commit.ts";
 import { run } from "../../../scripts/lab/command.ts";
 import { packDeb } from "../../../scripts/release/deb.ts";
 import { OWN_PLATFORM } from "../../../scripts/release/platforms.ts";
@@ -151,7 +156,7 @@ const obstacle = await commitObstacle(releaseCommit("0.1.0"));
 
 describeSystemdLab(
   "the Debian package on hosts that a release installed",
-  { hosts: 3, isFullOnly: true, ...(obstacle ? { obstacle } : {}) },
+  { hosts: 4, isFullOnly: true, ...(obstacle ? { obstacle } : {}) },
   (lab) => {
     let deb = "";
     beforeAll(async () => {
@@ -162,6 +167,7 @@ describeSystemdLab(
     test.each([
       [1, releaseCommit("0.1.0"), []],
       [2, releaseCommit("0.2.0"), ["--default-socket"]],
+      [4, LATEST_RELEASE.commit, []],
     ])("takes over h%d from %s, also after a reboot", async (index, commit, flags) => {
       const host = lab().host(index);
       const [binary, script] = [sharedPath(lab(), commit), "/root/install.sh"];

@@ -2,7 +2,7 @@
 import { beforeAll, expect, test } from "bun:test";
 import { copyFileSync, mkdirSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { buildCommit, commitObstacle, releaseCommit } from "../../../scripts/build-commit.ts";
+import { buildCommit, commitObstacle, RELEASES } from "../../../scripts/build-commit.ts";
 import { run } from "../../../scripts/lab/command.ts";
 import { fullTest } from "../../fixtures/full.ts";
 import { waitFor } from "../support/lab.ts";
@@ -115,83 +115,92 @@ describeSystemdLab("install.sh with systemd", { hosts: 1 }, (lab) => {
   });
 });
 
-const obstacle = await commitObstacle(releaseCommit("0.2.0"));
+// 0.2.0 is the last release without the standby socket.
+for (const { version, commit } of RELEASES.slice(1)) {
+  const obstacle = await commitObstacle(commit);
 
-describeSystemdLab(
-  "hosts that 0.2.0 installed",
-  { hosts: 2, isFullOnly: true, ...(obstacle ? { obstacle } : {}) },
-  (lab) => {
-    // Hosts see the lab's bin directory. h1 uses the Docker context, and h2 the default socket.
-    const pathOf = (name: string) => join(lab().dir, "bin", name);
-    const onBoth = (action: (host: SystemdHost) => Promise<unknown>) =>
-      Promise.all(lab().hosts.map(action));
-    const versionOf = (host: SystemdHost) => host.run(["shoal", "--version"]);
-    const expectWorkingReboot = async (host: SystemdHost) => {
-      await host.reboot();
-      expect(takeResults(host)).toEqual(["stop ok", "start ok"]);
-    };
-
-    beforeAll(async () => {
-      mkdirSync(pathOf("released"));
-      copyFileSync(await buildCommit(releaseCommit("0.2.0")), pathOf("released/shoal"));
-      const script = `${releaseCommit("0.2.0")}:scripts/install.sh`;
-      writeFileSync(
-        pathOf("released/install.sh"),
-        await run(["git", "-C", CHECKOUT, "show", script]),
-      );
-      await onBoth(async (host) => {
-        const flags = host.index === 2 ? ["--default-socket"] : [];
-        await host.run(["sh", pathOf("released/install.sh"), ...flags]);
-        if (host.index === 1) await useContext(host);
-        await host.docker("swarm", "init", "--advertise-addr", host.address);
-        await installDockerUser(host, { usesCluster: true });
-      });
-    });
-
-    test("a failed upgrade by install.sh restores the released binary and unit", async () => {
-      const host = lab().host(1);
-      const before = await installedFiles(host);
-      // The current binary, with an agent that fails: it writes its units, which must be removed again.
-      const wrapper = `#!/bin/sh\n[ $1 != agent ] && exec ${pathOf("shoal")} "$@"\n`;
-      host.writeFile("/root/broken", wrapper);
-      const result = await host.tryRun([SCRIPT, "--binary", "/root/broken"]);
-      expect(result.stdout).toContain("shoal-standby.socket");
-      expect(result.stderr).toContain("the previous agent is running");
-      expect(await installedFiles(host)).toBe(before);
-      expect(await nodeNames(host)).toBe("h1");
-    });
-
-    test("after shoal upgrade, the process keeps its name and the next reboot harms no unit", async () => {
-      await onBoth(async (host) => {
-        await host.run(["shoal", "upgrade", "--to", pathOf("shoal")]);
-        const pid = await host.run(["systemctl", "show", "--value", "--property=MainPID", "shoal"]);
-        expect(await host.run(["pgrep", "-x", "shoal"])).toContain(pid);
-        await waitFor("the units", () =>
-          host.run(["systemctl", "is-active", "shoal-standby.socket"]),
-        );
-        await expectWorkingReboot(host);
-      });
-    });
-
-    test("a downgrade works with shoal upgrade and with the released installer, also after a reboot", async () => {
-      await onBoth(async (host) => {
-        if (host.index === 1)
-          await host.run(["shoal", "upgrade", "--to", pathOf("released/shoal")]);
-        else await host.run(["sh", pathOf("released/install.sh")]);
-        expect(await versionOf(host)).toContain(releaseCommit("0.2.0"));
+  describeSystemdLab(
+    `hosts that ${version} installed`,
+    { hosts: 2, isFullOnly: true, ...(obstacle ? { obstacle } : {}) },
+    (lab) => {
+      // Hosts see the lab's bin directory. h1 uses the Docker context, and h2 the default socket.
+      const pathOf = (name: string) => join(lab().dir, "bin", name);
+      const onBoth = (action: (host: SystemdHost) => Promise<unknown>) =>
+        Promise.all(lab().hosts.map(action));
+      const versionOf = (host: SystemdHost) => host.run(["shoal", "--version"]);
+      const expectWorkingReboot = async (host: SystemdHost) => {
         await host.reboot();
-        takeResults(host);
-        expect(await waitFor("the agent", () => nodeNames(host))).toBe(host.name);
-      });
-    });
+        expect(takeResults(host)).toEqual(["stop ok", "start ok"]);
+      };
 
-    test("after an upgrade by install.sh, the next reboot harms no unit", async () => {
-      await onBoth(async (host) => {
-        await host.install();
-        await host.run(["systemctl", "start", "app"]);
-        takeResults(host);
-        await expectWorkingReboot(host);
+      beforeAll(async () => {
+        mkdirSync(pathOf("released"));
+        copyFileSync(await buildCommit(commit), pathOf("released/shoal"));
+        const script = `${commit}:scripts/install.sh`;
+        writeFileSync(
+          pathOf("released/install.sh"),
+          await run(["git", "-C", CHECKOUT, "show", script]),
+        );
+        await onBoth(async (host) => {
+          const flags = host.index === 2 ? ["--default-socket"] : [];
+          await host.run(["sh", pathOf("released/install.sh"), ...flags]);
+          if (host.index === 1) await useContext(host);
+          await host.docker("swarm", "init", "--advertise-addr", host.address);
+          await installDockerUser(host, { usesCluster: true });
+        });
       });
-    });
-  },
-);
+
+      test("a failed upgrade by install.sh restores the released binary and unit", async () => {
+        const host = lab().host(1);
+        const before = await installedFiles(host);
+        // The current binary, with an agent that fails: it writes its units, which must be removed again.
+        const wrapper = `#!/bin/sh\n[ $1 != agent ] && exec ${pathOf("shoal")} "$@"\n`;
+        host.writeFile("/root/broken", wrapper);
+        const result = await host.tryRun([SCRIPT, "--binary", "/root/broken"]);
+        if (version === "0.2.0") expect(result.stdout).toContain("shoal-standby.socket");
+        expect(result.stderr).toContain("the previous agent is running");
+        expect(await installedFiles(host)).toBe(before);
+        expect(await nodeNames(host)).toBe("h1");
+      });
+
+      test("after shoal upgrade, the process keeps its name and the next reboot harms no unit", async () => {
+        await onBoth(async (host) => {
+          await host.run(["shoal", "upgrade", "--to", pathOf("shoal")]);
+          const pid = await host.run([
+            "systemctl",
+            "show",
+            "--value",
+            "--property=MainPID",
+            "shoal",
+          ]);
+          expect(await host.run(["pgrep", "-x", "shoal"])).toContain(pid);
+          await waitFor("the units", () =>
+            host.run(["systemctl", "is-active", "shoal-standby.socket"]),
+          );
+          await expectWorkingReboot(host);
+        });
+      });
+
+      test("a downgrade works with shoal upgrade and with the released installer, also after a reboot", async () => {
+        await onBoth(async (host) => {
+          if (host.index === 1)
+            await host.run(["shoal", "upgrade", "--to", pathOf("released/shoal")]);
+          else await host.run(["sh", pathOf("released/install.sh")]);
+          expect(await versionOf(host)).toContain(commit);
+          await host.reboot();
+          takeResults(host);
+          expect(await waitFor("the agent", () => nodeNames(host))).toBe(host.name);
+        });
+      });
+
+      test("after an upgrade by install.sh, the next reboot harms no unit", async () => {
+        await onBoth(async (host) => {
+          await host.install();
+          await host.run(["systemctl", "start", "app"]);
+          takeResults(host);
+          await expectWorkingReboot(host);
+        });
+      });
+    },
+  );
+}
