@@ -12,7 +12,7 @@ import { changedFiles } from "./gate/checkout.ts";
 import { readCosts, recordCosts } from "./gate/costs.ts";
 import { type Job, jobsOfShard, planJobs } from "./gate/jobs.ts";
 import { parseOptions, USAGE } from "./gate/options.ts";
-import { openProgress } from "./gate/progress.ts";
+import { openProgress, OVERRIDES } from "./gate/progress.ts";
 import { runQueue } from "./gate/queue.ts";
 import { startReport } from "./gate/report.ts";
 import { runJob } from "./gate/run-job.ts";
@@ -67,9 +67,13 @@ if (affected !== undefined && selection.files.length === 0) {
 
 const report = startReport();
 report.leaveOut(leftOutLines, leftOut.length);
-const progress = selection.isResumable ? openProgress(ROOT, options.isFresh) : undefined;
+const progress = selection.isResumable
+  ? openProgress(ROOT, options.isFresh, process.env)
+  : undefined;
 if (selection.isResumable && progress === undefined)
-  console.log("This run cannot be resumed, because it is not in a git clone.");
+  console.log(
+    `This run cannot be resumed: that needs a git clone, and none of ${OVERRIDES.join(", ")}.`,
+  );
 const pending = jobs.filter((job) => !report.resume(job.name, progress?.outcomesOf(job) ?? []));
 
 const runner = await startRunner(selection.isLongForm ? Infinity : SHORT_RUN_TIMEOUT_MS);
@@ -87,5 +91,6 @@ async function run(job: Job): Promise<void> {
 if (report.hasFailed()) report.leaveOut(["all tests, because a static check or a build failed"], 0);
 else await runQueue(pending, availableParallelism(), run);
 await runner.cleanUp();
-if (options.isRecording) recordCosts(form, report.costs);
+// In a run of some paths or areas, the batches have the usual names but other files.
+if (options.isRecording) recordCosts(form, report.costs, selection.hasStaticChecks ? planned : []);
 process.exitCode = report.finish();

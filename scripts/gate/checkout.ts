@@ -1,5 +1,5 @@
 /** Asks git about the working tree. Uncommitted and new files count, because they are what the tests run. */
-import { lstatSync, readFileSync } from "node:fs";
+import { readFileSync, statSync } from "node:fs";
 import { join } from "node:path";
 
 function git(root: string, ...args: string[]): string | undefined {
@@ -41,10 +41,12 @@ export function sourceDigest(root: string): string | undefined {
   if (listed === undefined) return undefined;
   const hasher = new Bun.CryptoHasher("sha256");
   for (const path of pathsOf(listed).toSorted()) {
-    const stats = lstatSync(join(root, path), { throwIfNoEntry: false });
-    if (!stats?.isFile()) continue;
-    hasher.update(`${path}\0${stats.mode & 0o100}\0${stats.size}\0`);
-    hasher.update(readFileSync(join(root, path)));
+    try {
+      const { mode, size } = statSync(join(root, path));
+      hasher.update(readFileSync(join(root, path))).update(`\0${path}\0${mode & 0o100}\0${size}\0`);
+    } catch {
+      // git also lists a file that was removed, and a link to a directory.
+    }
   }
   return hasher.digest("hex");
 }

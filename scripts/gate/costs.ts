@@ -5,13 +5,13 @@
 import { readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 
-export type Cost = { seconds: number; cpuSeconds: number };
+export type Cost = { seconds: number; cpuSeconds: number; fileCount?: number | undefined };
 /** By job name. */
 export type Costs = ReadonlyMap<string, Cost>;
 export type Form = "short" | "full";
 
-/** Each entry is `[seconds, cpuSeconds]`. */
-type CostsFile = Record<Form, Record<string, [number, number]>>;
+/** Each entry is `[seconds, cpuSeconds]`. That of a batch also has its number of files. */
+type CostsFile = Record<Form, Record<string, [number, number, number?]>>;
 
 const PATH = join(import.meta.dir, "costs.json");
 
@@ -21,7 +21,12 @@ const readFile = () => JSON.parse(readFileSync(PATH, "utf8")) as CostsFile;
 /** Returns only the costs that were recorded for this form. */
 export function recordedCosts(form: Form): Costs {
   const entries = Object.entries(readFile()[form]);
-  return new Map(entries.map(([name, [seconds, cpuSeconds]]) => [name, { seconds, cpuSeconds }]));
+  return new Map(
+    entries.map(([name, [seconds, cpuSeconds, fileCount]]) => [
+      name,
+      { seconds, cpuSeconds, fileCount },
+    ]),
+  );
 }
 
 /** A job without an entry for this form is assumed to cost as much as its other form. */
@@ -29,11 +34,18 @@ export function readCosts(form: Form): Costs {
   return new Map([...recordedCosts(form === "full" ? "short" : "full"), ...recordedCosts(form)]);
 }
 
-/** Replaces the entries of the measured jobs and keeps the others. */
-export function recordCosts(form: Form, measured: Costs): void {
+/** Replaces the entries of the measured files, and of the measured batches among `jobs`. Keeps the others. */
+export function recordCosts(
+  form: Form,
+  measured: Costs,
+  jobs: readonly { name: string; files: string[] }[],
+): void {
   const file = readFile();
   for (const [name, { seconds, cpuSeconds }] of measured) {
-    file[form][name] = [Math.ceil(seconds), Math.ceil(cpuSeconds)];
+    const cost = [Math.ceil(seconds), Math.ceil(cpuSeconds)] as const;
+    const batch = jobs.find((job) => job.name === name);
+    if (name.startsWith("test/")) file[form][name] = [...cost];
+    else if (batch) file[form][name] = [...cost, batch.files.length];
   }
   const section = (name: Form) => {
     const rows = Object.entries(file[name]).map(

@@ -30,12 +30,18 @@ const UNKNOWN_COST: Cost = { seconds: 60, cpuSeconds: 50 };
  * the exclusive jobs first and then the longest first, so that no long job runs alone at the end.
  */
 export function planJobs(files: readonly string[], costs: Costs): Job[] {
-  const makeJob = (name: string, jobFiles: string[]): Job => ({
-    name,
-    files: jobFiles,
-    isExclusive: EXCLUSIVE_FILES.includes(name),
-    ...(costs.get(name) ?? UNKNOWN_COST),
-  });
+  const makeJob = (name: string, jobFiles: string[]): Job => {
+    const { seconds, cpuSeconds, fileCount = jobFiles.length } = costs.get(name) ?? UNKNOWN_COST;
+    // Files that were added to a batch after it was measured are assumed to cost the average.
+    const scale = jobFiles.length / fileCount;
+    return {
+      name,
+      files: jobFiles,
+      isExclusive: EXCLUSIVE_FILES.includes(name),
+      seconds: seconds * scale,
+      cpuSeconds: cpuSeconds * scale,
+    };
+  };
   const hasOwnJob = (file: string) => isLabFile(file) || costs.has(file);
   const batched = files.filter((file) => !hasOwnJob(file));
   const batchCount = Math.min(BATCH_COUNT, batched.length);

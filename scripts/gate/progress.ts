@@ -12,16 +12,27 @@ export type Progress = {
   save(job: Job, outcome: Outcome): boolean;
 };
 
-/** A batch has the same name in runs that give it other files, and variables can select another binary or engine. */
-function keyOf(job: Job): string {
-  const variables = Object.entries(process.env).filter(([name]) => name.startsWith("SHOAL_"));
-  return [...job.files, ...variables.map((entry) => entry.join("=")).toSorted()].join(" ");
-}
+export const OVERRIDES = [
+  "SHOAL_LAB_BINARY",
+  "SHOAL_LAB_ENGINE",
+  "SHOAL_NEWEST_ENGINE",
+  "SHOAL_TEST_SEED",
+];
 
-/** Returns undefined outside a git clone. With `isFresh`, earlier outcomes are discarded. */
-export function openProgress(root: string, isFresh: boolean): Progress | undefined {
+/** A batch has the same name in runs that give it other files. */
+const keyOf = (job: Job) => job.files.join(" ");
+
+/**
+ * Returns undefined if the source does not determine the results: outside a git clone, or if a variable selects
+ * another binary, engine or seed. With `isFresh`, earlier outcomes are discarded.
+ */
+export function openProgress(
+  root: string,
+  isFresh: boolean,
+  env: Record<string, string | undefined> = {},
+): Progress | undefined {
   const digest = sourceDigest(root);
-  if (digest === undefined) return undefined;
+  if (digest === undefined || OVERRIDES.some((name) => env[name])) return undefined;
   const dir = join(root, ".tools/gate");
   const path = join(dir, `${digest}.jsonl`);
   mkdirSync(dir, { recursive: true });

@@ -3,6 +3,7 @@ import { afterEach, beforeEach, describe, expect, spyOn, test } from "bun:test";
 import {
   appendFileSync,
   chmodSync,
+  copyFileSync,
   mkdtempSync,
   readdirSync,
   rmSync,
@@ -14,6 +15,7 @@ import { changedFiles } from "../../scripts/gate/checkout.ts";
 import type { Job } from "../../scripts/gate/jobs.ts";
 import { openProgress } from "../../scripts/gate/progress.ts";
 import { type Outcome, startReport } from "../../scripts/gate/report.ts";
+import { ROOT } from "../../scripts/gate/runner.ts";
 
 let root = "";
 const write = (name: string, text: string) => writeFileSync(join(root, name), text);
@@ -29,7 +31,7 @@ function commit(): void {
 beforeEach(() => {
   root = mkdtempSync(join(tmpdir(), "shoal-gate-"));
   git("init", "--initial-branch=main");
-  write(".gitignore", ".tools/\n");
+  copyFileSync(join(ROOT, ".gitignore"), join(root, ".gitignore"));
   write("a.ts", "a");
   commit();
 });
@@ -49,12 +51,8 @@ describe("progress", () => {
     expect(remembered()).toEqual([]);
   });
 
-  test("does not count with other settings of the lab", () => {
-    openProgress(root, false)?.save(job, pass);
-    process.env["SHOAL_LAB_OTHER"] = "1";
-    const outcomes = remembered();
-    delete process.env["SHOAL_LAB_OTHER"];
-    expect(outcomes).toEqual([]);
+  test("is not kept when a variable selects another binary", () => {
+    expect(openProgress(root, false, { SHOAL_LAB_BINARY: "/other" })).toBeUndefined();
   });
 
   test.each([
@@ -77,6 +75,12 @@ describe("progress", () => {
     write("a.ts", "a");
     expect(progress?.save(job, pass)).toBe(false);
     expect(remembered()).toEqual([]);
+  });
+
+  test("is saved while a test compiles a binary, which puts a file in the working directory", () => {
+    const progress = openProgress(root, false);
+    write(".18a1f0c3-00000000.bun-build", "");
+    expect(progress?.save(job, pass)).toBe(true);
   });
 
   test("survives a run that was killed while it wrote", () => {

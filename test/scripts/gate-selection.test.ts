@@ -4,7 +4,7 @@ import { describe, expect, test } from "bun:test";
 import { existsSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { AREA_NAMES, AREAS, affectedAreas, areasOf, labAreaOf } from "../../scripts/gate/areas.ts";
-import { recordedCosts } from "../../scripts/gate/costs.ts";
+import { readCosts, recordedCosts } from "../../scripts/gate/costs.ts";
 import { planJobs, workOf } from "../../scripts/gate/jobs.ts";
 import { parseOptions } from "../../scripts/gate/options.ts";
 import { ROOT } from "../../scripts/gate/runner.ts";
@@ -36,7 +36,7 @@ describe("the default run", () => {
   });
 
   test("fits its CPU budget", () => {
-    const jobs = planJobs(selected().files, recordedCosts("short"));
+    const jobs = planJobs(selected().files, readCosts("short"));
     const total = jobs.reduce((sum, job) => sum + workOf(job), 0);
     const hint = "Make a test cheaper, or move its fault cases into a simulator or the long form";
     expect(total, hint).toBeLessThanOrEqual(BUDGET_CPU_SECONDS);
@@ -95,6 +95,10 @@ describe("areas", () => {
     ["agent/features/volumes/move/driver.ts", ["volumes"]],
     ["agent/api/routes/ingress/ingress.ts", ["ingress"]],
     ["agent/api/router.ts", ["api"]],
+    ["agent/client/cli/cluster/upgrade.ts", ["upgrade"]],
+    ["agent/node/backup-wiring.ts", ["volumes"]],
+    ["agent/node/controllers.ts", "shared"],
+    ["agent/manager/controller.ts", "shared"],
     ["core/store/apply.ts", ["cluster", "upgrade"]],
     ["test/lab/edge/site.test.ts", ["edge"]],
     ["test/core/raft/raft.test.ts", ["cluster"]],

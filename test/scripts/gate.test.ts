@@ -63,6 +63,12 @@ describe("planning", () => {
     ]);
   });
 
+  test("a batch's cost grows with its files", () => {
+    const costs = new Map([["unit tests 1 of 8", { seconds: 9, cpuSeconds: 5, fileCount: 2 }]]);
+    const batch = planJobs(units, costs).find(({ name }) => costs.has(name));
+    expect(batch).toMatchObject({ seconds: 18, cpuSeconds: 10 });
+  });
+
   test.each([1, 2, 5, 20])("%d shards run every file exactly once", (count) => {
     const shards = Array.from({ length: count }, (_, i) =>
       jobsOfShard(jobs, { index: i + 1, count }),
