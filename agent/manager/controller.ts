@@ -17,6 +17,8 @@ export type Controller = {
   runsOn: "leader" | "manager";
   /** The log message for a failed pass. */
   failure: string;
+  /** Logs each new reason of an expected failure as a warning, instead of at debug level. */
+  warnsOnFailure?: boolean;
   /** The delay between passes. Without it, the controller sleeps until it is woken. */
   periodMs?: number;
   /** Delays the start. */
@@ -115,11 +117,15 @@ function createLoop(controller: Controller, { manager, onBug, ...deps }: RunnerD
   };
   const backOff = (error: unknown) => {
     const reason = reasonOf(error);
+    const isNew = reason !== failures.loggedReason;
+    failures.loggedReason = reason;
     const isCluster = error instanceof ClusterError;
     if (isCluster ? error.code !== "internal" : isSystemError(error)) {
-      log.debug({ err: reason }, controller.failure);
-    } else if (reason !== failures.loggedReason) {
-      failures.loggedReason = reason;
+      log[isNew && controller.warnsOnFailure ? "warn" : "debug"](
+        { err: reason },
+        controller.failure,
+      );
+    } else if (isNew) {
       log.error({ err: error instanceof Error ? error.stack : reason }, controller.failure);
       if (!isCluster) onBug?.(error);
     }

@@ -2,6 +2,7 @@
 import { deploymentController } from "../features/deploy/supervisor.ts";
 import { certificateController } from "../features/ingress/certificates/leader.ts";
 import { notificationController } from "../features/monitoring/notifications/service.ts";
+import { autolockController } from "../manager/autolock.ts";
 import type { Controller } from "../manager/controller.ts";
 import { levelController } from "../manager/level-controller.ts";
 import { meshKeyController } from "../manager/mesh-keys.ts";
@@ -26,14 +27,15 @@ export function listControllers(
   parts: Parts,
 ): Controller[] {
   const { manager, methods, health } = parts;
-  const { random } = life;
-  const { vault } = host;
+  const { random, exclusive } = life;
+  const { vault, lock } = host;
   const { nodeId } = member.identity;
   const { nowMs } = host.clock;
   const notifier = { nodeId, manager, vault, health, nowMs, monotonicMs: () => performance.now() };
   const askProxy = async (id: string) => (await methods.proxies({ nodeId: id })).nodes[0];
   return [
     member.raft.controller,
+    autolockController({ manager, lock, vault, exclusive, reseal: () => host.reseal(member.tls) }),
     roleController({ manager, nodeId }),
     levelController({ manager }),
     parts.stateCheck.controller,

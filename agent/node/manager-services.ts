@@ -8,7 +8,6 @@ import { createControllerRunner } from "../manager/controller.ts";
 import type { ManagerRpc } from "../manager/manager-handlers.ts";
 import type { Manager } from "../manager/manager.ts";
 import { createStateCheck } from "../manager/state-check.ts";
-import { startLockController } from "../platform/sealing/lock.ts";
 import { loadStorageKey } from "../platform/sealing/storage-key.ts";
 import { listControllers } from "./controllers.ts";
 import { lazyHealthMonitor } from "./health-wiring.ts";
@@ -30,7 +29,7 @@ export function startManagerServices(
   member: Member,
   { manager, rpc }: { manager: Manager; rpc: ManagerRpc },
 ): ManagerServices {
-  const { log, random, exclusive } = life;
+  const { log, random } = life;
   const { vault, lock, clusterEvents, specVersions, taskListeners, changeListeners } = host;
   const check = createStateCheck({
     manager,
@@ -40,14 +39,6 @@ export function startManagerServices(
       member.pool.request(nodeId, addr, method, params, { timeoutMs: DIGEST_TIMEOUT_MS }),
     onDiffers: (index) => rebuildState(life, member, index),
     log: log.child({ component: "state-check" }),
-  });
-  const lockController = startLockController({
-    lock,
-    vault,
-    manager,
-    reseal: () => host.reseal(member.tls),
-    exclusive,
-    log: log.child({ component: "lock" }),
   });
   const eventLog = openEventLog({
     dir: join(host.dataDir, "state"),
@@ -101,13 +92,11 @@ export function startManagerServices(
       if (output.tasks || output.changes.some(({ table }) => table === "service")) tasksChanged();
     },
     clusterChanged: () => {
-      lockController.wake();
       vault.setKeyIds(manager.readLocal((view) => view.cluster()?.dataKeys));
     },
     statusChanged: (status) => clusterEvents.takeStatus(status),
     eventLog,
     stop: async () => {
-      lockController.stop();
       clusterEvents.clear();
       specVersions.clear();
       tasksChanged();

@@ -9,7 +9,7 @@
  * 2. Enabling autolock creates a new lock key, because the old one was stored in plaintext. lock.json first gets both
  *    keys, then the files are re-encrypted, then the old key is dropped. A crash is safe: the remaining steps run
  *    later.
- * 3. `startLockController` applies changes of the cluster's autolock setting. It confirms each change with a
+ * 3. manager/autolock.ts applies changes of the cluster's autolock setting. It confirms each change with a
  *    linearizable read, because the local state may be replaying an old snapshot.
  * 4. Workers have no lock.json and store their files in plaintext. A lock.json on a worker means that a demotion was
  *    interrupted.
@@ -25,15 +25,11 @@ import { assert } from "../../../core/assert.ts";
 import { ClusterError } from "../../../core/errors.ts";
 import { FORMAT_MARKERS, SEAL_CONTEXTS } from "../../../core/frozen.ts";
 import { parseJson } from "../../../core/parse-json.ts";
-import type { Cluster } from "../../../core/objects/cluster.ts";
-import type { ClusterView } from "../../../core/store/view.ts";
 import { readText, syncDirectory, writeAtomically } from "../../../net/pki/atomic-file.ts";
 import { openSealed, SEAL_KEY_BYTES, sealBytes } from "../../../net/pki/seal.ts";
 import { type FileSealer, pkiPaths } from "../../../net/pki/store.ts";
-import { unlockKeyOf } from "./cluster-secrets.ts";
-import type { Logger } from "../host/logger.ts";
 import { STORAGE_KEY_FILE } from "./storage-key.ts";
-import { DATA_KEYS_FILE, type Vault } from "./vault.ts";
+import { DATA_KEYS_FILE } from "./vault.ts";
 
 const FILE = "pki/lock.json";
 const FORMAT_VERSION = 1;
@@ -41,7 +37,6 @@ const FORMAT_VERSION = 1;
  * Maximum number of keys in lock.json. It holds both the old and the new key while the private files are re-encrypted.
  */
 const KEYS_MAX = 2;
-const RETRY_MS = 500;
 
 /** Docker's error for a locked manager. Source: moby daemon/cluster/errors.go, errSwarmLocked. */
 export const LOCKED =
@@ -255,89 +250,4 @@ function load(path: string): State {
   if ("sealed" in parsed.data) return { type: "locked", sealed: parsed.data.sealed };
   const keys = parsed.data.keys.map((key) => Buffer.from(key, "base64"));
   return { type: "open", keys, unlockKey: undefined };
-}
-
-export type LockController = {
-  /** Call when the cluster object may have changed. */
-  wake(): void;
-  stop(): void;
-};
-
-/** Linearizable and local reads of the cluster state. */
-type StateReader = {
-  read<T>(read: (view: ClusterView) => T): Promise<T>;
-  readLocal<T>(read: (view: ClusterView) => T): T;
-};
-
-/**
- * Keeps this manager's lock.json in sync with the cluster's autolock setting. Checks immediately and whenever `wake` is
- * called, and retries after failures.
- */
-export function startLockController(options: {
-  lock: NodeLock;
-  vault: Vault;
-  manager: StateReader;
-  reseal(): void;
-  /** Runs `run` exclusively, so that nothing else changes the node's files in the meantime. */
-  exclusive(run: () => Promise<void>): Promise<void>;
-  log: Logger;
-}): LockController {
-  const { lock, vault, manager, log } = options;
-  let isRunning = false;
-  let isWoken = false;
-  let isStopped = false;
-  let timer: Timer | undefined;
-  let lastLoggedError: string | undefined;
-
-  const isInSync = (cluster: Cluster | undefined) =>
-    !cluster || lock.usesUnlockKey(unlockKeyOf(vault, cluster));
-  const reconcile = async () => {
-    // Skip the more expensive linearizable read if the local state has no cluster object yet, or if lock.json already
-    // matches the autolock setting.
-    if (isInSync(manager.readLocal((view) => view.cluster()))) return;
-    const cluster = await manager.read((view) => view.cluster());
-    if (!cluster) return;
-    await options.exclusive(async () => {
-      if (isStopped || lock.isLocked() || isInSync(cluster)) return;
-      const unlockKey = unlockKeyOf(vault, cluster);
-      lock.setUnlockKey(unlockKey, options.reseal);
-      log.info(
-        { isLockedAtStart: unlockKey !== undefined },
-        "Applied the cluster's autolock setting",
-      );
-    });
-    lastLoggedError = undefined;
-  };
-  const run = () => {
-    if (isStopped) return;
-    isWoken = true;
-    if (isRunning) return;
-    isRunning = true;
-    isWoken = false;
-    clearTimeout(timer);
-    reconcile()
-      .catch((error: unknown) => {
-        // Expected errors have a code: no leader, a missing data key or a full disk. Anything else is a bug.
-        if (!(error instanceof Error) || !("code" in error)) throw error;
-        if (lastLoggedError !== error.message)
-          log.warn(
-            { err: error.message },
-            "Failed to apply the cluster's autolock setting; will retry",
-          );
-        lastLoggedError = error.message;
-        timer = setTimeout(run, RETRY_MS);
-      })
-      .finally(() => {
-        isRunning = false;
-        if (isWoken) run();
-      });
-  };
-  run();
-  return {
-    wake: run,
-    stop: () => {
-      isStopped = true;
-      clearTimeout(timer);
-    },
-  };
 }

@@ -211,6 +211,17 @@ test("the back-off after a ClusterError doubles up to its bound, and a success r
   expect(t.starts).toHaveLength(1);
 });
 
+test("a controller can ask for one warning per reason", async () => {
+  const reasons = ["disk full", "no leader", "no leader"];
+  const pass = failing(() => new ClusterError("unavailable", reasons.pop() ?? "disk full"));
+  const t = setUp({ runsOn: "manager", warnsOnFailure: true, retryMsMax: 10 }, pass);
+  await advance(50);
+  expect(t.errors.map((line) => JSON.parse(line))).toMatchObject([
+    { level: 40, err: "no leader" },
+    { level: 40, err: "disk full" },
+  ]);
+});
+
 test("a change ends the back-off", async () => {
   const t = setUp(
     {},

@@ -5,7 +5,6 @@ import { join } from "node:path";
 import { ClusterError } from "../../../../core/errors.ts";
 import { type Cluster, defaultClusterSpec } from "../../../../core/objects/cluster.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
-import type { Logger } from "../../../../agent/platform/host/logger.ts";
 import type { TlsIdentity } from "../../../../net/pki/identity.ts";
 import { makeCluster, makeNode } from "../../../net/rpc/identities.ts";
 import { clusterDraft } from "../../../core/store/objects.ts";
@@ -32,9 +31,9 @@ await mock.module("node:fs", () => ({
     real.rmSync(path, options);
   },
 }));
-const { startLockController, openLock } = await import(
-  "../../../../agent/platform/sealing/lock.ts"
-);
+const { openLock } = await import("../../../../agent/platform/sealing/lock.ts");
+const { autolockController } = await import("../../../../agent/manager/autolock.ts");
+const { runController } = await import("../../manager/run-controller.ts");
 const { openVault } = await import("../../../../agent/platform/sealing/vault.ts");
 const { removeManagerData } = await import("../../../../agent/node/lifecycle/demote.ts");
 const { loadStorageKey } = await import("../../../../agent/platform/sealing/storage-key.ts");
@@ -306,8 +305,15 @@ describe("failures", () => {
   });
 });
 
-describe("startLockController()", () => {
-  const noLog = { info: () => undefined, warn: () => undefined } as unknown as Logger;
+describe("autolockController()", () => {
+  const startLockController = (options: Parameters<typeof autolockController>[0]) => {
+    const { stop, apply } = runController(autolockController(options), {
+      status: () => ({ term: 1, isLeader: false, commitIndex: 1, appliedIndex: 1, members: [] }),
+      readLocal: options.manager.readLocal,
+    });
+    // Only the table is read.
+    return { stop, wake: () => apply([{ table: "cluster" } as never]) };
+  };
   const clusterWith = (unlockKey: string | undefined): Cluster =>
     ({
       ...clusterDraft(),
@@ -343,7 +349,6 @@ describe("startLockController()", () => {
       },
       reseal,
       exclusive: (run) => run(),
-      log: noLog,
     });
     cluster = clusterWith(sealUnlockKey(vault, one));
     keeper.wake();
@@ -358,6 +363,7 @@ describe("startLockController()", () => {
     keeper.stop();
     cluster = clusterWith(sealUnlockKey(vault, one));
     keeper.wake();
+    await Bun.sleep(10);
     expect(lock.usesUnlockKey(undefined)).toBe(true);
   });
 
@@ -380,9 +386,9 @@ describe("startLockController()", () => {
       },
       reseal,
       exclusive: (run) => run(),
-      log: noLog,
     });
     const before = textOf(lockPath());
+    await Bun.sleep(0);
     expect(reads).toBe(0);
     local = clusterWith(undefined);
     await waitFor(() => {
