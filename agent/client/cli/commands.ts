@@ -12,7 +12,12 @@ import {
   DEFAULT_ENGINE,
   DEFAULT_SOCKET,
 } from "../../platform/host/default-paths.ts";
-import { runLocally, runWithClient, withEndpoint } from "./common/endpoint-options.ts";
+import {
+  runLocally,
+  clientAction,
+  runWithClient,
+  withEndpoint,
+} from "./common/endpoint-options.ts";
 import {
   addClusterBackupCommands,
   addVolumeBackupCommands,
@@ -35,11 +40,9 @@ import { addVolumeInventoryCommands } from "./volumes/volume-inventory-commands.
 import { addSystemdCommands } from "./cluster/systemd.ts";
 import { topicIndex } from "./topics.ts";
 import type { ApiCertificateFlags } from "./cluster/credentials.ts";
-import type { EventFlags } from "./monitoring/events.ts";
 import type { RestoreFlags } from "./cluster/restore-state.ts";
 import type { UiFlags } from "./monitoring/ui.ts";
 import type { UpgradeFlags } from "./cluster/upgrade.ts";
-import type { WhyFlags } from "./monitoring/why.ts";
 import type { WipeFlags } from "./cluster/wipe.ts";
 import { addStackCommands } from "./deploy/stack-commands.ts";
 import { addIngressCommands } from "./ingress/ingress-commands.ts";
@@ -87,11 +90,8 @@ function addInspectionCommands(program: Command): void {
     .description("Show the status of this node and its cluster as JSON")
     .option("--json", "Print JSON, which is the default")
     .addOption(new Option("--pretty", "Print a readable summary instead").conflicts("json"))
-    .action((flags: { pretty?: boolean }, command: Command) =>
-      runWithClient(command, "reads", async (api) => {
-        const { printStatus } = await import("./monitoring/status.ts");
-        await printStatus(api, flags);
-      }),
+    .action(
+      clientAction("reads", async () => (await import("./monitoring/status.ts")).printStatus),
     );
 
   withEndpoint(program.command("why"))
@@ -99,12 +99,7 @@ function addInspectionCommands(program: Command): void {
     .argument("<service or task>", "Name, ID or ID prefix")
     .option("--exit-code", "Exit with 3 if the service or task is not healthy")
     .option("--json", "Print JSON")
-    .action((ref: string, flags: WhyFlags, command: Command) =>
-      runWithClient(command, "reads", async (api) => {
-        const { printWhy } = await import("./monitoring/why.ts");
-        await printWhy(api, ref, flags);
-      }),
-    );
+    .action(clientAction("reads", async () => (await import("./monitoring/why.ts")).printWhy));
 
   withEndpoint(program.command("ui"))
     .description(
@@ -136,31 +131,20 @@ function addInspectionCommands(program: Command): void {
     )
     .addOption(new Option("-f, --follow", "Keep printing new events").conflicts(["until", "at"]))
     .option("--json", "Print JSON; with --follow, one event per line")
-    .action((name: string | undefined, flags: EventFlags, command: Command) =>
-      runWithClient(command, "reads", async (api) => {
-        const { printEvents } = await import("./monitoring/events.ts");
-        await printEvents(api, name, flags);
-      }),
+    .action(
+      clientAction("reads", async () => (await import("./monitoring/events.ts")).printEvents),
     );
 
   withEndpoint(program.command("top"))
     .description("Show a live view of the cluster in the terminal, with alerts, logs and shells")
-    .action((_flags: unknown, command: Command) =>
-      runWithClient(command, "changes", async (api) => {
-        const { runTop } = await import("./monitoring/top.ts");
-        await runTop(api);
-      }),
-    );
+    .action(clientAction("changes", async () => (await import("./monitoring/top.ts")).runTop));
 
   withEndpoint(program.command("forward"))
     .description("Forward a local port to a task on any node")
     .argument("<task>", "Task name, such as web.2")
     .argument("<port:port>", "Local port and task port, such as 8080:80")
-    .action((task: string, ports: string, _flags: unknown, command: Command) =>
-      runWithClient(command, "reads", async (api) => {
-        const { forwardPort } = await import("./monitoring/forward.ts");
-        await forwardPort(api, task, ports);
-      }),
+    .action(
+      clientAction("reads", async () => (await import("./monitoring/forward.ts")).forwardPort),
     );
 }
 
@@ -211,12 +195,7 @@ function addSocketAndNetworkCommands(program: Command): void {
     .description("Check the network on every node and suggest fixes; exits with 1 on errors")
     .option("--node <node>", "Check only this node (name, ID or ID prefix)")
     .option("--json", "Print the report as JSON")
-    .action((flags: { node?: string; json?: boolean }, command: Command) =>
-      runWithClient(command, "reads", async (api) => {
-        const { runDoctor } = await import("./monitoring/net.ts");
-        await runDoctor(api, flags);
-      }),
-    );
+    .action(clientAction("reads", async () => (await import("./monitoring/net.ts")).runDoctor));
 }
 
 function addAdministrationCommands(program: Command): void {
@@ -245,12 +224,7 @@ function addAdministrationCommands(program: Command): void {
   withEndpoint(vault.command("rotate"))
     .description("Rotate the key that encrypts secrets; run it on a manager")
     .option("--detach", "Return at once instead of waiting for the key rotation to finish")
-    .action((flags: { detach?: boolean }, command: Command) =>
-      runWithClient(command, "changes", async (api) => {
-        const { rotateVault } = await import("./cluster/vault.ts");
-        await rotateVault(api, flags);
-      }),
-    );
+    .action(clientAction("changes", async () => (await import("./cluster/vault.ts")).rotateVault));
 
   program
     .command("api-certs")
@@ -294,12 +268,7 @@ function addAdministrationCommands(program: Command): void {
       "--passphrase-file <file>",
       "Encrypt the backup, using the first line of this file as the passphrase (default: the unlock key, if autolock is on)",
     )
-    .action((flags: { output?: string; passphraseFile?: string }, command: Command) =>
-      runWithClient(command, "reads", async (api) => {
-        const { runBackup } = await import("./cluster/save-state.ts");
-        await runBackup(api, flags);
-      }),
-    );
+    .action(clientAction("reads", async () => (await import("./cluster/save-state.ts")).runBackup));
 
   const restore = withEndpoint(program.command("restore"))
     .description("Restore a backup on a node that is not in a cluster, making it the only manager")

@@ -1,6 +1,6 @@
 /** Defines `shoal cert`. */
 import { type Command, Option } from "commander";
-import { runWithClient, withEndpoint } from "../common/endpoint-options.ts";
+import { clientAction, runWithClient, withEndpoint } from "../common/endpoint-options.ts";
 import type { CertificateFlags } from "./revocations.ts";
 
 export function addRevocationCommands(program: Command): void {
@@ -34,19 +34,11 @@ export function addRevocationCommands(program: Command): void {
     );
   withCertificate(cert.command("unrevoke"))
     .description("Undo a revocation")
-    .action((user: string | undefined, flags: CertificateFlags, command: Command) =>
-      runWithClient(command, "changes", async (api) => {
-        const { unrevokeCertificates } = await import("./revocations.ts");
-        await unrevokeCertificates(api, user, flags);
-      }),
+    .action(
+      clientAction("changes", async () => (await import("./revocations.ts")).unrevokeCertificates),
     );
   withEndpoint(cert.command("revoked"))
     .description("List the revocations, and the nodes that have not confirmed them")
     .option("--json", "Print JSON")
-    .action((flags: { json?: boolean }, command: Command) =>
-      runWithClient(command, "reads", async (api) => {
-        const { listRevocations } = await import("./revocations.ts");
-        await listRevocations(api, flags);
-      }),
-    );
+    .action(clientAction("reads", async () => (await import("./revocations.ts")).listRevocations));
 }

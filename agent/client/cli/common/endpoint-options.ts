@@ -63,6 +63,19 @@ export function runWithClient(
   });
 }
 
+/**
+ * Returns a command's action, which calls the function that `load` imports with an API client, then the command's
+ * arguments in their order, then its options.
+ */
+export function clientAction<Args extends unknown[]>(
+  effect: "reads" | "changes",
+  load: () => Promise<(api: ApiClient, ...args: Args) => Promise<void>>,
+): (this: Command, ...args: Args) => Promise<void> {
+  return function (...args) {
+    return runWithClient(this, effect, async (api) => (await load())(api, ...args));
+  };
+}
+
 /** Runs the action of a command that acts only on this host, and fails if another endpoint is selected. */
 export function runLocally(
   command: Command,

@@ -1,7 +1,7 @@
 /** Defines the `shoal stack` commands. */
 import { type Command, Option } from "commander";
 import { takeTrailingArgument } from "../common/trailing-argument.ts";
-import { runWithClient, withEndpoint } from "../common/endpoint-options.ts";
+import { clientAction, runWithClient, withEndpoint } from "../common/endpoint-options.ts";
 import { runStackChange } from "./stack-change.ts";
 import type { RollbackFlags } from "./stack.ts";
 import { addStackLogsCommand } from "./stack-logs-command.ts";
@@ -118,37 +118,17 @@ export function addStackCommands(program: Command): void {
   withEndpoint(stack.command("ls"))
     .description("List stacks")
     .option("--json", "Print JSON")
-    .action((flags: { json?: boolean }, command: Command) =>
-      runWithClient(command, "reads", async (api) => {
-        const { listStacks } = await import("./stack.ts");
-        await listStacks(api, flags);
-      }),
-    );
+    .action(clientAction("reads", async () => (await import("./stack.ts")).listStacks));
   withEndpoint(stack.command("show"))
     .description("Show a stack's services, states and revisions")
     .argument("<name>")
     .option("--files", "Print the Compose files as they were deployed")
     .option("--revision <number>", "Revision whose Compose files are printed; use with --files")
     .option("--json", "Print JSON")
-    .action(
-      (
-        name: string,
-        flags: { json?: boolean; files?: boolean; revision?: string },
-        command: Command,
-      ) =>
-        runWithClient(command, "reads", async (api) => {
-          const { showStack } = await import("./stack.ts");
-          await showStack(api, name, flags);
-        }),
-    );
+    .action(clientAction("reads", async () => (await import("./stack.ts")).showStack));
   addStackLogsCommand(stack);
   withEndpoint(stack.command("rm"))
     .description("Remove a stack with its services, networks, secrets and configs")
     .argument("<name>")
-    .action((name: string, _flags: unknown, command: Command) =>
-      runWithClient(command, "changes", async (api) => {
-        const { removeStack } = await import("./stack.ts");
-        await removeStack(api, name);
-      }),
-    );
+    .action(clientAction("changes", async () => (await import("./stack.ts")).removeStack));
 }

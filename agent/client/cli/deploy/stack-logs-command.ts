@@ -1,7 +1,6 @@
 /** Defines `shoal stack logs`. */
 import type { Command } from "commander";
-import { runWithClient, withEndpoint } from "../common/endpoint-options.ts";
-import type { LogFlags } from "./stack-logs.ts";
+import { clientAction, withEndpoint } from "../common/endpoint-options.ts";
 
 export function addStackLogsCommand(stack: Command): void {
   withEndpoint(stack.command("logs"))
@@ -16,10 +15,5 @@ export function addStackLogsCommand(stack: Command): void {
     )
     .option("-t, --timestamps", "Show the time of each line")
     .option("--json", "Print one JSON object per line")
-    .action((name: string, services: string[], flags: LogFlags, command: Command) =>
-      runWithClient(command, "reads", async (api) => {
-        const { printStackLogs } = await import("./stack-logs.ts");
-        await printStackLogs(api, name, services, flags);
-      }),
-    );
+    .action(clientAction("reads", async () => (await import("./stack-logs.ts")).printStackLogs));
 }

@@ -1,7 +1,6 @@
 /** Defines `shoal import`. */
 import type { Command } from "commander";
-import { runWithClient, withEndpoint } from "../common/endpoint-options.ts";
-import type { ImportFlags } from "./import.ts";
+import { clientAction, withEndpoint } from "../common/endpoint-options.ts";
 
 const NAMES = "Stacks, or services and networks outside stacks";
 
@@ -23,38 +22,22 @@ export function addImportCommands(program: Command): void {
     )
     .argument("[name...]", `${NAMES} (default: all)`)
     .option("--json", "Print JSON")
-    .action((names: string[], flags: ImportFlags, command: Command) =>
-      runWithClient(command, "reads", async (api) => {
-        await (await import("./import.ts")).showPlan(api, names, flags);
-      }),
-    );
+    .action(clientAction("reads", async () => (await import("./import.ts")).showPlan));
   withMoveOptions(parent.command("move"))
     .description("Stop stacks in Swarm and start them in shoal, or continue an interrupted move")
     .argument("[name...]", NAMES)
     .option("--all", "Move everything, including unused secrets and configs")
-    .action((names: string[], flags: ImportFlags, command: Command) =>
-      runWithClient(command, "changes", async (api) => {
-        await (await import("./import.ts")).move(api, names, flags);
-      }),
-    );
+    .action(clientAction("changes", async () => (await import("./import.ts")).move));
   withMoveOptions(parent.command("back"))
     .description("Return stacks to Swarm, with the definitions that they had there")
     .argument("<name...>", NAMES)
     .option("--force", "Discard the changes that were made to their services in shoal")
-    .action((names: string[], flags: ImportFlags, command: Command) =>
-      runWithClient(command, "changes", async (api) => {
-        await (await import("./import.ts")).back(api, names, flags);
-      }),
-    );
+    .action(clientAction("changes", async () => (await import("./import.ts")).back));
   withEndpoint(parent.command("finish"))
     .description(
       "Verify that nothing exists only in Swarm, and explain how to leave it. Afterwards, delete the saved definitions",
     )
     .option("-y, --yes", "Do not ask for confirmation")
     .option("--json", "Print JSON")
-    .action((flags: ImportFlags, command: Command) =>
-      runWithClient(command, "changes", async (api) => {
-        await (await import("./import.ts")).finish(api, flags);
-      }),
-    );
+    .action(clientAction("changes", async () => (await import("./import.ts")).finish));
 }

@@ -1,6 +1,6 @@
 /** Defines `shoal ingress cert`. */
 import type { Command } from "commander";
-import { runWithClient, withEndpoint } from "../common/endpoint-options.ts";
+import { clientAction, runWithClient, withEndpoint } from "../common/endpoint-options.ts";
 import type { CertFlags } from "./ingress-certs.ts";
 
 export function addIngressCertCommands(ingress: Command): void {
@@ -24,27 +24,17 @@ export function addIngressCertCommands(ingress: Command): void {
   withEndpoint(cert.command("ls"))
     .description("List the certificates, and explain missing ones")
     .option("--json", "Print JSON")
-    .action((flags: CertFlags, command: Command) =>
-      runWithClient(command, "reads", async (api) => (await load()).listCertificates(api, flags)),
-    );
+    .action(clientAction("reads", async () => (await load()).listCertificates));
   withEndpoint(cert.command("rm"))
     .description("Remove a certificate")
     .argument("<name>", "Name of the certificate")
     .option("--force", "Remove it even if a routed hostname is then left without one")
     .option("--json", "Print JSON")
-    .action((name: string, flags: CertFlags, command: Command) =>
-      runWithClient(command, "changes", async (api) =>
-        (await load()).removeCertificate(api, name, flags),
-      ),
-    );
+    .action(clientAction("changes", async () => (await load()).removeCertificate));
   withEndpoint(cert.command("renew"))
     .description("Order a certificate now, for example after correcting a DNS record")
     .argument("[hostname]", "Hostname of a route (default: retry all failed orders)")
     .option("-d, --detach", "Do not wait for the orders")
     .option("--json", "Print JSON")
-    .action((hostname: string | undefined, flags: CertFlags, command: Command) =>
-      runWithClient(command, "changes", async (api) =>
-        (await load()).renewCertificates(api, hostname, flags),
-      ),
-    );
+    .action(clientAction("changes", async () => (await load()).renewCertificates));
 }

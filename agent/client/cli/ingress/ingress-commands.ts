@@ -1,8 +1,7 @@
 /** Defines `shoal ingress`. */
 import { type Command, Option } from "commander";
-import { runWithClient, withEndpoint } from "../common/endpoint-options.ts";
+import { clientAction, withEndpoint } from "../common/endpoint-options.ts";
 import { addIngressCertCommands } from "./ingress-cert-commands.ts";
-import type { EnableFlags } from "./ingress.ts";
 
 export function addIngressCommands(program: Command): void {
   const ingress = program
@@ -46,30 +45,15 @@ export function addIngressCommands(program: Command): void {
     .option("--timeout <seconds>", "Maximum time to wait for the proxies", "300")
     .option("--detach", "Return at once instead of waiting for the proxies")
     .option("--json", "Print JSON")
-    .action((flags: EnableFlags, command: Command) =>
-      runWithClient(command, "changes", async (api) => {
-        const { runEnable } = await import("./ingress.ts");
-        await runEnable(api, flags);
-      }),
-    );
+    .action(clientAction("changes", async () => (await import("./ingress.ts")).runEnable));
   withEndpoint(ingress.command("disable"))
     .description("Stop the proxies and forget their settings; routes and certificates are kept")
     .option("-y, --yes", "Do not ask for confirmation")
     .option("--json", "Print JSON")
-    .action((flags: { yes?: boolean; json?: boolean }, command: Command) =>
-      runWithClient(command, "changes", async (api) => {
-        const { disableIngress } = await import("./ingress.ts");
-        await disableIngress(api, flags);
-      }),
-    );
+    .action(clientAction("changes", async () => (await import("./ingress.ts")).disableIngress));
   withEndpoint(ingress.command("ls"))
     .description("List the routes with their certificates, and explain any problems")
     .option("--json", "Print JSON")
-    .action((flags: { json?: boolean }, command: Command) =>
-      runWithClient(command, "reads", async (api) => {
-        const { listIngress } = await import("./ingress-list.ts");
-        await listIngress(api, flags);
-      }),
-    );
+    .action(clientAction("reads", async () => (await import("./ingress-list.ts")).listIngress));
   addIngressCertCommands(ingress);
 }

@@ -1,7 +1,7 @@
 /** Defines `shoal node` and `shoal rebalance`. */
 import { type Command, Option } from "commander";
 import { requireDryRunForJson } from "../common/dry-run-json.ts";
-import { runWithClient, withEndpoint } from "../common/endpoint-options.ts";
+import { clientAction, runWithClient, withEndpoint } from "../common/endpoint-options.ts";
 import { addNodeAddCommand } from "../cluster/provision-commands.ts";
 import type { PlanFlags } from "./maintenance.ts";
 
@@ -34,12 +34,7 @@ export function addMaintenanceCommands(program: Command): void {
     .description(
       "Make all paused nodes active in one step, so that tasks start next to their volumes",
     )
-    .action((_flags: unknown, command: Command) =>
-      runWithClient(command, "changes", async (api) => {
-        const { resumeNodes } = await import("./resume-nodes.ts");
-        await resumeNodes(api);
-      }),
-    );
+    .action(clientAction("changes", async () => (await import("./resume-nodes.ts")).resumeNodes));
   withPlan(program.command("rebalance"))
     .description("Spread stateless tasks evenly over the nodes, with as few moves as possible")
     .argument("[service...]", "Move only the tasks of these services")

@@ -1,7 +1,6 @@
 /** Defines `shoal alerts`. */
 import type { Command } from "commander";
-import type { AlertFlags } from "./alerts.ts";
-import { runWithClient, withEndpoint } from "../common/endpoint-options.ts";
+import { clientAction, withEndpoint } from "../common/endpoint-options.ts";
 import { addNotificationCommands } from "./notification-commands.ts";
 
 export function addAlertCommands(program: Command): void {
@@ -15,11 +14,6 @@ export function addAlertCommands(program: Command): void {
       "Exit with 3 if an alert is firing, or else with 4 if a check could not run",
     )
     .option("--json", "Print JSON")
-    .action((flags: AlertFlags, command: Command) =>
-      runWithClient(command, "reads", async (api) => {
-        const { printAlerts } = await import("./alerts.ts");
-        await printAlerts(api, flags);
-      }),
-    );
+    .action(clientAction("reads", async () => (await import("./alerts.ts")).printAlerts));
   addNotificationCommands(alerts);
 }

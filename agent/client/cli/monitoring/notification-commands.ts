@@ -2,10 +2,7 @@
 import { type Command, Option } from "commander";
 import { ALERT_KINDS } from "../../../features/monitoring/health/alert.ts";
 import { DESTINATION_TYPES } from "../../../specs/notifications.ts";
-import { runWithClient, withEndpoint } from "../common/endpoint-options.ts";
-import type { JsonFlag } from "../common/print.ts";
-import type { DestinationFlags } from "./destinations.ts";
-import type { SilenceFlags } from "./silences.ts";
+import { clientAction, withEndpoint } from "../common/endpoint-options.ts";
 
 const collect = (value: string, values: string[] = []) => [...values, value];
 const loadDestinations = () => import("./destinations.ts");
@@ -50,37 +47,21 @@ function addDestinationCommands(alerts: Command): void {
     .option("--interval <duration>", "Time between heartbeats (default: 1m)")
     .option("--replace", "Replace all settings of an existing destination with this name")
     .option("--json", "Print JSON")
-    .action((name: string, url: string | undefined, flags: DestinationFlags, command: Command) =>
-      runWithClient(command, "changes", async (api) =>
-        (await loadDestinations()).addDestination(api, name, url, flags),
-      ),
-    );
+    .action(clientAction("changes", async () => (await loadDestinations()).addDestination));
   withEndpoint(destination.command("ls"))
     .description("List the destinations, with their last delivery and last error")
     .option("--json", "Print JSON")
-    .action((flags: JsonFlag, command: Command) =>
-      runWithClient(command, "reads", async (api) =>
-        (await loadDestinations()).listDestinations(api, flags),
-      ),
-    );
+    .action(clientAction("reads", async () => (await loadDestinations()).listDestinations));
   withEndpoint(destination.command("rm"))
     .description("Remove a destination")
     .argument("<name>", "Name of the destination")
     .option("--json", "Print JSON")
-    .action((name: string, flags: JsonFlag, command: Command) =>
-      runWithClient(command, "changes", async (api) =>
-        (await loadDestinations()).removeDestination(api, name, flags),
-      ),
-    );
+    .action(clientAction("changes", async () => (await loadDestinations()).removeDestination));
   withEndpoint(alerts.command("test"))
     .description("Send a test notification, and fail if it is not delivered")
     .argument("[destination]", "Name of a destination (default: all)")
     .option("--json", "Print JSON")
-    .action((name: string | undefined, flags: JsonFlag, command: Command) =>
-      runWithClient(command, "changes", async (api) =>
-        (await loadDestinations()).testDestinations(api, name, flags),
-      ),
-    );
+    .action(clientAction("changes", async () => (await loadDestinations()).testDestinations));
 }
 
 function addSilenceCommands(alerts: Command): void {
@@ -94,26 +75,14 @@ function addSilenceCommands(alerts: Command): void {
     .option("--duration <duration>", "How long the silence lasts, such as 30m, 12h or 7d", "2h")
     .option("--comment <text>", "Reason for the silence")
     .option("--json", "Print JSON")
-    .action((alertId: string | undefined, flags: SilenceFlags, command: Command) =>
-      runWithClient(command, "changes", async (api) =>
-        (await loadSilences()).addSilence(api, alertId, flags),
-      ),
-    );
+    .action(clientAction("changes", async () => (await loadSilences()).addSilence));
   withEndpoint(alerts.command("silences"))
     .description("List the silences")
     .option("--json", "Print JSON")
-    .action((flags: JsonFlag, command: Command) =>
-      runWithClient(command, "reads", async (api) =>
-        (await loadSilences()).listSilences(api, flags),
-      ),
-    );
+    .action(clientAction("reads", async () => (await loadSilences()).listSilences));
   withEndpoint(alerts.command("unsilence"))
     .description("End a silence")
     .argument("<silence-id>", "ID or ID prefix of the silence")
     .option("--json", "Print JSON")
-    .action((id: string, flags: JsonFlag, command: Command) =>
-      runWithClient(command, "changes", async (api) =>
-        (await loadSilences()).removeSilence(api, id, flags),
-      ),
-    );
+    .action(clientAction("changes", async () => (await loadSilences()).removeSilence));
 }

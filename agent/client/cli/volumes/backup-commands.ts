@@ -1,9 +1,7 @@
 /** Defines the commands that use restic repositories: `shoal cluster-backup`, and three `shoal volume` subcommands. */
 import { type Command, Option } from "commander";
 import { DEFAULT_RESTIC_IMAGE } from "../../../../core/objects/backup-labels.ts";
-import type { EnableFlags } from "./state-backups.ts";
-import { runWithClient, withEndpoint } from "../common/endpoint-options.ts";
-import type { VolumeBackupFlags, VolumeRestoreFlags } from "./volume-backups.ts";
+import { clientAction, withEndpoint } from "../common/endpoint-options.ts";
 
 const SUBJECT = "A service with shoal.backup labels, or one of its volumes";
 const DETACH = ["-d, --detach", "Print the operation's ID instead of waiting for it"] as const;
@@ -29,22 +27,16 @@ export function addVolumeBackupCommands(volume: Command): void {
       "Back up a new volume although the repository has snapshots of an earlier one",
     )
     .option(...DETACH)
-    .action((ref: string, flags: VolumeBackupFlags, command: Command) =>
-      runWithClient(command, "changes", async (api) => {
-        const { backUpVolumes } = await import("./volume-backups.ts");
-        await backUpVolumes(api, ref, flags);
-      }),
+    .action(
+      clientAction("changes", async () => (await import("./volume-backups.ts")).backUpVolumes),
     );
   withEndpoint(volume.command("snapshots"))
     .description("List the snapshots of a service's volumes")
     .argument("<service or volume>", SUBJECT)
     .option("--node <node>", "Read the repository on this node")
     .option("--json", "Print JSON")
-    .action((ref: string, flags: { node?: string; json?: boolean }, command: Command) =>
-      runWithClient(command, "reads", async (api) => {
-        const { listVolumeSnapshots } = await import("./volume-backups.ts");
-        await listVolumeSnapshots(api, ref, flags);
-      }),
+    .action(
+      clientAction("reads", async () => (await import("./volume-backups.ts")).listVolumeSnapshots),
     );
   withEndpoint(volume.command("restore"))
     .description("Restore a service's volumes from a snapshot, after saving their current content")
@@ -60,11 +52,8 @@ export function addVolumeBackupCommands(volume: Command): void {
       ).conflicts(["snapshot", "slot", "node", "as", "detach"]),
     )
     .option(...DETACH)
-    .action((ref: string | undefined, flags: VolumeRestoreFlags, command: Command) =>
-      runWithClient(command, "changes", async (api) => {
-        const { restoreVolumes } = await import("./volume-backups.ts");
-        await restoreVolumes(api, ref, flags);
-      }),
+    .action(
+      clientAction("changes", async () => (await import("./volume-backups.ts")).restoreVolumes),
     );
 }
 
@@ -83,36 +72,27 @@ export function addClusterBackupCommands(program: Command): void {
     .option("--timezone <name>", "Time zone of the schedule (default: UTC)")
     .option("--keep <policy>", "Snapshots to keep, such as hourly=24,daily=30 (default: all)")
     .option("--timeout <duration>", "Deadline of each backup (default: 6h)")
-    .action((flags: EnableFlags, command: Command) =>
-      runWithClient(command, "changes", async (api) => {
-        const { enableClusterBackup } = await import("./state-backups.ts");
-        await enableClusterBackup(api, flags);
-      }),
+    .action(
+      clientAction("changes", async () => (await import("./state-backups.ts")).enableClusterBackup),
     );
   withEndpoint(group.command("run"))
     .description("Back up the cluster state now")
     .option(...DETACH)
-    .action((flags: { detach?: boolean }, command: Command) =>
-      runWithClient(command, "changes", async (api) => {
-        const { runClusterBackup } = await import("./state-backups.ts");
-        await runClusterBackup(api, flags);
-      }),
+    .action(
+      clientAction("changes", async () => (await import("./state-backups.ts")).runClusterBackup),
     );
   withEndpoint(group.command("show"))
     .description("Show the settings and the snapshots")
     .option("--json", "Print JSON")
-    .action((flags: { json?: boolean }, command: Command) =>
-      runWithClient(command, "reads", async (api) => {
-        const { showClusterBackup } = await import("./state-backups.ts");
-        await showClusterBackup(api, flags);
-      }),
+    .action(
+      clientAction("reads", async () => (await import("./state-backups.ts")).showClusterBackup),
     );
   withEndpoint(group.command("disable"))
     .description("Stop backing up the cluster state; the repository is kept")
-    .action((_flags: unknown, command: Command) =>
-      runWithClient(command, "changes", async (api) => {
-        const { disableClusterBackup } = await import("./state-backups.ts");
-        await disableClusterBackup(api);
-      }),
+    .action(
+      clientAction(
+        "changes",
+        async () => (await import("./state-backups.ts")).disableClusterBackup,
+      ),
     );
 }

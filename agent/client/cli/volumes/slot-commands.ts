@@ -1,6 +1,6 @@
 /** Defines `shoal slots`. */
 import type { Command } from "commander";
-import { runWithClient, withEndpoint } from "../common/endpoint-options.ts";
+import { clientAction, runWithClient, withEndpoint } from "../common/endpoint-options.ts";
 
 export function addSlotCommands(program: Command): void {
   const slots = program
@@ -14,12 +14,7 @@ export function addSlotCommands(program: Command): void {
     )
     .argument("<service>")
     .option("--json", "Print JSON")
-    .action((service: string, flags: { json?: boolean }, command: Command) =>
-      runWithClient(command, "reads", async (api) => {
-        const { listSlots } = await import("./slots.ts");
-        await listSlots(api, service, flags);
-      }),
-    );
+    .action(clientAction("reads", async () => (await import("./slots.ts")).listSlots));
   withEndpoint(slots.command("move"))
     .description(
       "Move a slot (a numbered replica of a stateful service) to another node; its volumes move only with --with-data",
@@ -55,32 +50,17 @@ export function addSlotCommands(program: Command): void {
     )
     .argument("<service>")
     .argument("<slot>", "Slot number")
-    .action((service: string, slot: string, _flags: unknown, command: Command) =>
-      runWithClient(command, "changes", async (api) => {
-        const { stopSlot } = await import("./slots.ts");
-        await stopSlot(api, service, slot);
-      }),
-    );
+    .action(clientAction("changes", async () => (await import("./slots.ts")).stopSlot));
   withEndpoint(slots.command("start"))
     .description("Start a slot that was stopped")
     .argument("<service>")
     .argument("<slot>", "Slot number")
-    .action((service: string, slot: string, _flags: unknown, command: Command) =>
-      runWithClient(command, "changes", async (api) => {
-        const { startSlot } = await import("./slots.ts");
-        await startSlot(api, service, slot);
-      }),
-    );
+    .action(clientAction("changes", async () => (await import("./slots.ts")).startSlot));
   withEndpoint(slots.command("forget"))
     .description(
       "After scaling a stateful service down, release the node pinning and IP addresses of a removed replica (slot)",
     )
     .argument("<service>")
     .argument("<slot>", "Slot number")
-    .action((service: string, slot: string, _flags: unknown, command: Command) =>
-      runWithClient(command, "changes", async (api) => {
-        const { forgetSlot } = await import("./slots.ts");
-        await forgetSlot(api, service, slot);
-      }),
-    );
+    .action(clientAction("changes", async () => (await import("./slots.ts")).forgetSlot));
 }

@@ -1,7 +1,6 @@
 /** Defines `shoal volume ls` and `shoal volume rm`. */
 import type { Command } from "commander";
-import { runWithClient, withEndpoint } from "../common/endpoint-options.ts";
-import type { ListFlags, RemoveFlags } from "./volume-inventory.ts";
+import { clientAction, withEndpoint } from "../common/endpoint-options.ts";
 
 export function addVolumeInventoryCommands(volume: Command): void {
   withEndpoint(volume.command("ls"))
@@ -10,21 +9,13 @@ export function addVolumeInventoryCommands(volume: Command): void {
     .option("--node <node>", "List only the volumes of this node (name or ID)")
     .option("--orphans", "List only volumes that no service or container uses")
     .option("--json", "Print the list as JSON")
-    .action((name: string | undefined, flags: ListFlags, command: Command) =>
-      runWithClient(command, "reads", async (api) => {
-        const { listVolumes } = await import("./volume-inventory.ts");
-        await listVolumes(api, name, flags);
-      }),
-    );
+    .action(clientAction("reads", async () => (await import("./volume-inventory.ts")).listVolumes));
   withEndpoint(volume.command("rm"))
     .description("Permanently delete one node's copy of a volume")
     .argument("<name>")
     .requiredOption("--node <node>", "Name or ID of the node that holds the copy")
     .option("--force", "Delete the copy even if it is not stale, and may be the only one")
-    .action((name: string, flags: RemoveFlags, command: Command) =>
-      runWithClient(command, "changes", async (api) => {
-        const { removeVolume } = await import("./volume-inventory.ts");
-        await removeVolume(api, name, flags);
-      }),
+    .action(
+      clientAction("changes", async () => (await import("./volume-inventory.ts")).removeVolume),
     );
 }

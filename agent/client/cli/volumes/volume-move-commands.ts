@@ -1,6 +1,6 @@
 /** Defines `shoal volume move`. */
 import type { Command } from "commander";
-import { runWithClient, withEndpoint } from "../common/endpoint-options.ts";
+import { clientAction, withEndpoint } from "../common/endpoint-options.ts";
 
 export function addVolumeMoveCommand(volume: Command): void {
   withEndpoint(volume.command("move"))
@@ -11,11 +11,5 @@ export function addVolumeMoveCommand(volume: Command): void {
     .requiredOption("--node <node>", "Name or ID of the target node")
     .option("--from <node>", "The source node, if several nodes have a volume of this name")
     .option("--detach", "Print the operation's ID instead of waiting for it")
-    .action(
-      (name: string, flags: { node: string; from?: string; detach?: boolean }, command: Command) =>
-        runWithClient(command, "changes", async (api) => {
-          const { moveVolume } = await import("./volume-moves.ts");
-          await moveVolume(api, name, flags);
-        }),
-    );
+    .action(clientAction("changes", async () => (await import("./volume-moves.ts")).moveVolume));
 }
