@@ -63,6 +63,30 @@ function imports(path: string): string[] {
   return [...code(path).matchAll(IMPORT)].map((match) => match[1] ?? match[2] ?? match[3] ?? "");
 }
 
+/**
+ * Returns import cycles as `a -> b -> a`, at least one for each group of units that depend on each other. `unitOf` maps
+ * a file to its unit, such as its folder.
+ */
+function importCycles(paths: readonly string[], unitOf: (path: string) => string): string[] {
+  const graph = new Map<string, Set<string>>();
+  for (const path of paths) {
+    const unit = unitOf(path);
+    const others = graph.getOrInsert(unit, new Set());
+    for (const target of imports(path).filter((one) => one.startsWith("."))) {
+      others.add(unitOf(join(dirname(path), target)));
+    }
+    others.delete(unit);
+  }
+  const visited = new Set<string>();
+  const visit = (unit: string, trail: readonly string[]): string[] => {
+    if (trail.includes(unit)) return [[...trail.slice(trail.indexOf(unit)), unit].join(" -> ")];
+    if (visited.has(unit)) return [];
+    visited.add(unit);
+    return [...(graph.get(unit) ?? [])].flatMap((other) => visit(other, [...trail, unit]));
+  };
+  return [...graph.keys()].flatMap((unit) => visit(unit, []));
+}
+
 describe("tidy", () => {
   test("git lists the sources", () => {
     expect(sources.length).toBeGreaterThan(20);
@@ -146,28 +170,12 @@ describe("tidy", () => {
   });
 
   test("folders have no import cycles", () => {
-    const folders = new Map<string, Set<string>>();
-    for (const path of sources.filter((one) => /^(?:agent|core|net)\//.test(one))) {
-      const folder = dirname(path);
-      const known = folders.get(folder) ?? new Set();
-      folders.set(folder, known);
-      for (const target of imports(path).filter((one) => one.startsWith("."))) {
-        const other = normalize(join(folder, dirname(target)));
-        if (other !== folder) known.add(other);
-      }
-    }
-    // Repeatedly remove folders that import no remaining folder. The folders left over depend on a cycle.
-    for (let before = -1; before !== folders.size; ) {
-      before = folders.size;
-      for (const [folder, others] of folders) {
-        if (![...others].some((other) => folders.has(other))) folders.delete(folder);
-      }
-    }
-    const left = [...folders].map(
-      ([folder, others]) =>
-        `${folder} -> ${[...others].filter((other) => folders.has(other)).join(", ")}`,
-    );
-    expect(left).toEqual([]);
+    const product = sources.filter((path) => /^(?:agent|core|net)\//.test(path));
+    expect(importCycles(product, dirname)).toEqual([]);
+  });
+
+  test("files have no import cycles, counting type imports and dynamic imports", () => {
+    expect(importCycles(sources, (path) => path)).toEqual([]);
   });
 
   test("relative imports name an existing file with its extension", () => {
