@@ -1,8 +1,10 @@
 /** Runs a manager's recurring work. See "Controllers" in ../DESIGN.md for the guarantees. */
+import { AssertionError } from "../../core/assert.ts";
 import { backOffMs } from "../../core/back-off.ts";
 import { ClusterError, isSystemError, reasonOf } from "../../core/errors.ts";
 import type { Change } from "../../core/store/action.ts";
 import type { ClusterView } from "../../core/store/view.ts";
+import { crash } from "../../core/threads/crash.ts";
 import type { ChangedTasks, StateOutput } from "../../core/threads/protocol.ts";
 import type { RpcHandlers } from "../../net/rpc/server.ts";
 import type { Logger } from "../platform/host/logger.ts";
@@ -17,7 +19,7 @@ export type Controller = {
   runsOn: "leader" | "manager";
   /** The log message for a failed pass. */
   failure: string;
-  /** Logs each new reason of an expected failure as a warning, instead of at debug level. */
+  /** Logs each new reason of a ClusterError as a warning, like an I/O error, instead of at debug level. */
   warnsOnFailure?: boolean;
   /** The delay between passes. Without it, the controller sleeps until it is woken. */
   periodMs?: number;
@@ -116,15 +118,14 @@ function createLoop(controller: Controller, { manager, onBug, ...deps }: RunnerD
     instance = undefined;
   };
   const backOff = (error: unknown) => {
+    if (error instanceof AssertionError) crash(error);
     const reason = reasonOf(error);
     const isNew = reason !== failures.loggedReason;
     failures.loggedReason = reason;
     const isCluster = error instanceof ClusterError;
     if (isCluster ? error.code !== "internal" : isSystemError(error)) {
-      log[isNew && controller.warnsOnFailure ? "warn" : "debug"](
-        { err: reason },
-        controller.failure,
-      );
+      const isNotable = isNew && (controller.warnsOnFailure || !isCluster);
+      log[isNotable ? "warn" : "debug"]({ err: reason }, controller.failure);
     } else if (isNew) {
       log.error({ err: error instanceof Error ? error.stack : reason }, controller.failure);
       if (!isCluster) onBug?.(error);

@@ -1,4 +1,4 @@
-import { afterEach, beforeEach, expect, jest, test } from "bun:test";
+import { afterEach, beforeEach, expect, jest, spyOn, test } from "bun:test";
 import { pino } from "pino";
 import {
   type Controller,
@@ -6,6 +6,8 @@ import {
   createControllerRunner,
   type Pass,
 } from "../../../agent/manager/controller.ts";
+import { AssertionError } from "../../../core/assert.ts";
+import * as crashing from "../../../core/threads/crash.ts";
 import { ClusterError } from "../../../core/errors.ts";
 import type { Change } from "../../../core/store/action.ts";
 import { createMemoryRows } from "../../../core/store/memory-rows.ts";
@@ -247,6 +249,33 @@ test("an unexpected exception is logged once with its stack, and retried", async
   expect(t.errors.map((line) => JSON.parse(line))).toMatchObject([
     { level: 50, component: "test", msg: "Failed to test", err: bug.stack },
   ]);
+});
+
+test("an I/O error is logged once as a warning", async () => {
+  const error = Object.assign(new Error("no space left"), { errno: -28 });
+  const t = setUp(
+    { runsOn: "manager", periodMs: 10 },
+    failing(() => error),
+  );
+  await advance(100);
+  expect(t.errors.map((line) => JSON.parse(line))).toMatchObject([
+    { level: 40, err: error.message },
+  ]);
+});
+
+test("a failed assertion ends the agent", async () => {
+  const crashed = spyOn(crashing, "crash").mockImplementation(() => {});
+  const error = new AssertionError("broken");
+  try {
+    setUp(
+      { runsOn: "manager" },
+      failing(() => error),
+    );
+    await advance(1);
+    expect(crashed.mock.calls).toEqual([[error]]);
+  } finally {
+    crashed.mockRestore();
+  }
 });
 
 test("a failed start is aborted and repeated", async () => {

@@ -1,5 +1,7 @@
 /** The leader's loop that registers the ACME account and starts the orders that are due. */
 import { isLiveProxyTask } from "../../../../core/certificates/proxy-tasks.ts";
+import { AssertionError } from "../../../../core/assert.ts";
+import { crash } from "../../../../core/threads/crash.ts";
 import { ClusterError } from "../../../../core/errors.ts";
 import type { UnixMs } from "../../../../core/ids.ts";
 import { PROXY_SERVICE_NAME } from "../../../../core/objects/ingress.ts";
@@ -42,6 +44,7 @@ export function createAcmePass(context: ControllerContext, wake: () => void): Pa
 
 /** Delays the next attempt of an order that has thrown, without delaying the other orders. */
 async function recover({ log, signal }: AcmeContext, error: unknown): Promise<void> {
+  if (error instanceof AssertionError) crash(error);
   const isExpected = error instanceof ClusterError && error.code !== "internal";
   const err = error instanceof Error && !isExpected ? error.stack : String(error);
   log[isExpected ? "debug" : "error"]({ err }, "Failed to advance the ACME orders; retrying");
