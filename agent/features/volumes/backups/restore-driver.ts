@@ -3,12 +3,14 @@ import { ClusterError } from "../../../../core/errors.ts";
 import type { RestoreDetails, RestoreSlot } from "../../../../core/objects/backup.ts";
 import { volumeLock } from "../../../../core/objects/operation.ts";
 import { isStateful, moveSlot } from "../../../../core/objects/stateful.ts";
+import type { Task } from "../../../../core/objects/task.ts";
 import { type VolumeCopy, volumeId } from "../../../../core/objects/volume.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
 import { hostnameOf } from "../../../../core/scheduler/home.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { replicasWithData } from "../../../../core/backups/slots.ts";
 import { handOver, putVolume } from "../../../../core/volumes/hand-over.ts";
+import { writersOf } from "../../../../core/volumes/task-volumes.ts";
 import type { BackupJob, JobVolume } from "../../../../net/rpc/backup-schemas.ts";
 import type { OperationRun } from "../../../manager/operation-runner.ts";
 import { newJobVolume, slotJobVolumes } from "./job-volumes.ts";
@@ -24,6 +26,7 @@ import {
   resultsText,
   runStep,
   stopWriters,
+  waitForStop,
 } from "./steps.ts";
 
 type Run = OperationRun<RestoreDetails>;
@@ -38,50 +41,51 @@ export async function driveRestore(deps: DriverDeps, run: Run): Promise<void> {
     await acquireLocks(run, () => ({ locks: [lock, ...copies.map(volumeLock)] }));
   }
   try {
-    const { pending, serviceName } = run.operation.details;
+    const { pending, serviceName, newVolume } = run.operation.details;
     if (run.operation.fenced.length === 0) run.read((view) => requirePlanHolds(view, run));
     // All slots stop together. A member that kept running would replicate its newer data over the restored data.
     await stopWriters(
       run,
       [...run.operation.fenced, ...pending.flatMap(copiesOf)].filter(isFirst),
-      stopMessage(run, serviceName),
+      newVolume === undefined
+        ? `Stopping the tasks of ${serviceName}`
+        : `Reserving volume ${newVolume}`,
     );
     // Every slot is prepared before any is overwritten, so that most failures leave the whole service as it was.
     for (const slot of pending) if (!slot.isPrepared) await prepareSlot(deps, run, slot);
     for (const slot of run.operation.details.pending) await restoreSlot(deps, run, slot);
-    // A slot that has moved serves its old data until its task on the former node has stopped.
-    const former = run.read((view) => formerCopies(view, run));
-    if (former.length > 0) {
-      const fenced = [...run.operation.fenced, ...former].filter(isFirst);
-      await stopWriters(run, fenced, stopMessage(run, serviceName));
-    }
   } catch (error) {
     if (!(error instanceof ClusterError) || run.signal.aborted) throw error;
     throw refusal(
       `${error.message}. ${run.read((view) => describeDamage(view, run.operation.details))}`,
     );
   }
-  await run.commit({ state: "done", message: resultsText(run.operation.details.results) });
+  // A slot that has moved serves its old data until its task on the former node has stopped. The data is restored by
+  // now, so neither a timeout nor a cancellation fails the operation.
+  const writers = (view: ClusterView) => formerWriters(view, run);
+  await waitForStop(run, writers).catch(() => run.signal.throwIfAborted());
+  const notes = run.read((view) =>
+    writers(view).map(
+      ({ nodeId = "" }) =>
+        `The previous task on ${hostnameOf(view, nodeId)} has not stopped yet, and may still serve the old data: check that node`,
+    ),
+  );
+  const message = resultsText([...notes, ...run.operation.details.results]);
+  await run.commit({ state: "done", message });
 }
 
 function isFirst(copy: VolumeCopy, index: number, all: VolumeCopy[]): boolean {
   return all.findIndex((other) => volumeId(other) === volumeId(copy)) === index;
 }
 
-/** Returns the copies that the restore has made stale, except on nodes that cannot report a stopped task. */
-function formerCopies(view: ClusterView, { operation }: Run): VolumeCopy[] {
+/** Returns the tasks on copies that the restore has made stale, except on nodes that cannot report their end. */
+function formerWriters(view: ClusterView, { operation }: Run): Task[] {
   return view
     .volumes()
     .filter((copy) => copy.stale && operation.locks.includes(volumeLock(copy)))
     .filter(({ nodeId }) => view.node(nodeId)?.status.state === "ready")
-    .map(({ nodeId, name }) => ({ nodeId, name }));
-}
-
-function stopMessage(run: Run, serviceName: string): string {
-  const { newVolume } = run.operation.details;
-  return newVolume === undefined
-    ? `Stopping the tasks of ${serviceName}`
-    : `Reserving volume ${newVolume}`;
+    .flatMap((copy) => writersOf(view, copy))
+    .filter((task, index, all) => all.findIndex(({ id }) => id === task.id) === index);
 }
 
 /** Checks that no slot has moved while the operation was waiting for its locks. */

@@ -15,6 +15,7 @@ import type { VolumeCopy } from "../../../../core/objects/volume.ts";
 import { nodeLevel, VOLUMES_LEVEL } from "../../../../core/store/levels.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { listText } from "../../../../core/text.ts";
+import type { Task } from "../../../../core/objects/task.ts";
 import { writersOf } from "../../../../core/volumes/task-volumes.ts";
 import type { BackupJob, JobProgress, JobResult } from "../../../../net/rpc/backup-schemas.ts";
 import type { OperationRun, OperationUpdate } from "../../../manager/operation-runner.ts";
@@ -122,7 +123,14 @@ export async function stopWriters<Details extends BackupDetails>(
   message: string,
 ): Promise<void> {
   await run.commit({ fenced, message });
-  const writers = (view: ClusterView) => fenced.flatMap((copy) => writersOf(view, copy));
+  await waitForStop(run, (view) => fenced.flatMap((copy) => writersOf(view, copy)));
+}
+
+/** Waits until `writers` returns no task. @throws if their grace period and STOP_WAIT_MS have passed. */
+export async function waitForStop<Details extends BackupDetails>(
+  run: OperationRun<Details>,
+  writers: (view: ClusterView) => Task[],
+): Promise<void> {
   const graceNs = run.read(writers).map(({ spec }) => spec.ContainerSpec.StopGracePeriod ?? 0);
   const waitMs = STOP_WAIT_MS + Math.max(0, ...graceNs) / 1e6;
   // A resumed operation continues to its job even if it was cancelled, so that the job is aborted.

@@ -1,0 +1,77 @@
+/** The end of a restore on another node: the data is on n2, and the slot's previous task still runs on n1. */
+import { expect, test } from "bun:test";
+import { driveRestore } from "../../../../../agent/features/volumes/backups/restore-driver.ts";
+import {
+  type DriverDeps,
+  repositoryLock,
+} from "../../../../../agent/features/volumes/backups/steps.ts";
+import type { OperationRun } from "../../../../../agent/manager/operation-runner.ts";
+import { ClusterError } from "../../../../../core/errors.ts";
+import type { RestoreDetails } from "../../../../../core/objects/backup.ts";
+import { volumeLock } from "../../../../../core/objects/operation.ts";
+import { aBackedUpService, policyOf } from "../../../../fixtures/backups.ts";
+import { aNode, aState, aTask } from "../../../../fixtures/cluster.ts";
+
+type Run = OperationRun<RestoreDetails>;
+type Cluster = ReturnType<typeof aState>;
+const RESULT = "db.1: restored";
+
+/** Resumes the restore, calls `meanwhile` once it waits, and returns the operation as it has ended. */
+async function finishRestore(meanwhile: (cluster: Cluster) => void) {
+  const service = aBackedUpService();
+  const tasks = [aTask(service, { nodeId: "n1" })];
+  const cluster = aState({
+    nodes: [aNode({ id: "n1" }), aNode({ id: "n2" })],
+    services: [service],
+    tasks,
+  });
+  const former = { id: "n1.data", nodeId: "n1", name: "data", hostname: "host-n1", users: [] };
+  const stale = { reason: "moved" as const, movedTo: "host-n2" };
+  cluster.apply([{ type: "create", table: "volume", object: { ...former, stale } }], 1);
+  const policy = policyOf(service);
+  const operation = {
+    state: "running",
+    locks: [repositoryLock(policy.repository), volumeLock(former)],
+    fenced: [{ nodeId: "n2", name: "data" }],
+    details: { serviceId: "db", serviceName: "db", policy, pending: [], results: [RESULT] },
+  } as unknown as Run["operation"];
+  const { signal } = new AbortController();
+  let waitCount = 0;
+  await driveRestore({} as DriverDeps, {
+    operation,
+    signal,
+    cancelled: signal,
+    read: (read) => read(cluster.view),
+    commit: async (update) => void Object.assign(operation, update),
+    until: async (check) => {
+      waitCount++;
+      meanwhile(cluster);
+      return check(cluster.view) || undefined;
+    },
+  });
+  expect(waitCount).toBe(1);
+  return operation;
+}
+
+test("a restore stops waiting for the previous task when its node goes down", async () => {
+  const set = { status: aNode({ id: "n1", state: "down" }).status };
+  const ended = await finishRestore((cluster) =>
+    cluster.apply([{ type: "update", table: "node", id: "n1", set }], 2),
+  );
+  expect(ended).toMatchObject({ state: "done", message: RESULT });
+});
+
+test.each([
+  ["a timeout", () => {}],
+  [
+    "a cancellation",
+    () => {
+      throw new ClusterError("failed-precondition", "cancelled");
+    },
+  ],
+])("after %s, a restore succeeds and names the node of the previous task", async (_title, end) => {
+  const { state, message } = await finishRestore(end);
+  expect(state).toBe("done");
+  expect(message).toContain("The previous task on host-n1 has not stopped yet");
+  expect(message).toContain(RESULT);
+});
