@@ -34,6 +34,8 @@ export type Wait = {
   isFirstStart: boolean;
   /** True if only a user can end the wait, because a job that the service depends on has failed permanently. */
   needsUserAction: boolean;
+  /** True if the fault is in this service's label, and not in the service that it names. */
+  isUnsatisfiable?: boolean;
 };
 
 /** Returns the reason why the service must wait for its dependencies, or undefined if it may start. */
@@ -63,7 +65,7 @@ function hasCurrentSpec(view: ClusterView, service: Service, task: Task): boolea
   return !isTaskDirty(view, service, task);
 }
 
-type UnmetCondition = Pick<Wait, "message"> & { needsUserAction?: boolean };
+type UnmetCondition = Pick<Wait, "message" | "isUnsatisfiable"> & { needsUserAction?: boolean };
 
 function missingDependency(
   { serviceName }: Dependency,
@@ -82,8 +84,10 @@ function unmetCondition(
 ): UnmetCondition | undefined {
   const { serviceName: name, condition } = dependency;
   const problem = whyUnsatisfiable(dependency, required.spec);
-  if (problem !== undefined)
-    return isFirst ? { message: `dependency can never be met: ${problem}` } : undefined;
+  if (problem !== undefined) {
+    const message = `dependency can never be met: ${problem}`;
+    return isFirst ? { message, isUnsatisfiable: true } : undefined;
+  }
   if (condition === "completed") return unmetJobCondition(view, required);
   if (isBeingUpdated(view, required)) return { message: waitsForUpdate(name) };
   if (!isFirst) return undefined;

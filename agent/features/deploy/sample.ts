@@ -78,6 +78,7 @@ function taskFacts(
     .sort((a, b) => a.status.atMs - b.status.atMs);
   const exits = failures.filter(isCurrent);
   const hasNewTasks = running.some(({ version }) => version > sinceIndex);
+  const wait = dependencyWaitOf(view, service);
   const { Image, Command = [], Args = [], Env = [] } = spec.TaskTemplate.ContainerSpec;
   return {
     // The Docker CLI adds the default tag and reorders lists when it only scales or labels a service.
@@ -93,7 +94,7 @@ function taskFacts(
     })),
     isLaunching: launching.length > 0,
     isCanary: service.canary !== undefined,
-    awaitsDependency: dependencyWaitOf(view, service) !== undefined,
+    awaitsDependency: wait !== undefined && !wait.isUnsatisfiable,
     suspectId: (exits.at(-1) ?? failures.at(-1) ?? launching[0])?.id,
     // After a leader change, a task counts as running until its node has reconnected, although it may have exited.
     unreported: running.find(({ nodeId = "" }) => {

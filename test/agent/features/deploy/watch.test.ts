@@ -105,6 +105,13 @@ describe("the outcome", () => {
     );
   });
 
+  test("a timeout names the service whose dependency can never be met, and not one that waits for it", () => {
+    const web = service("app", "ok:1", { labels: { "shoal.depends-on": "db" } });
+    const db = service("db", "ok:1", AFTER_JOB);
+    deploy([web, db, service("migrate", "ok:1")], { timeoutMs: 30_000 });
+    expect(s.cause()?.message).toMatch(/^service db did not converge.*can never be met/);
+  });
+
   test("without an explicit timeout, a slow update that makes progress does not fail", () => {
     const options = { replicas: 4, update: { Parallelism: 1, Delay: 250e9 } };
     deploy([service("web", "ok:1", options)]);
