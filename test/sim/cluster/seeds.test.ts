@@ -22,6 +22,11 @@ describe("Cluster: fixed seeds", () => {
     expect(stats.moves).toBeGreaterThan(0);
   });
 
+  // An open fault: a task that was assigned to a dead node starts when the node returns, beside its replacement.
+  test.failing("a plain service's volume has one writer after a dead node has returned", () => {
+    expect(simulateCluster({ seed: 1, profile: "volumes" }).violations).toEqual([]);
+  });
+
   test.each([2, 3, 4])("seed %d keeps canaries and rolls back to converged versions", (seed) => {
     const { violations, stats } = simulateCluster({ seed, profile: "canaries" });
     expect(violations).toEqual([]);
