@@ -62,6 +62,8 @@ export class ClusterError extends Error {
   }
 }
 
+export const invalid = (message: string) => new ClusterError("invalid-argument", message);
+
 /** Reports whether the error comes from the operating system (it has an `errno`), as opposed to a bug. */
 export function isSystemError(error: unknown): error is Error {
   return error instanceof Error && "errno" in error;

@@ -1,7 +1,7 @@
 /** Builds an image on the manager that the client is connected to (agent/features/images/builds). */
 import { existsSync } from "node:fs";
 import { join, resolve } from "node:path";
-import { ClusterError, reasonOf } from "../../../core/errors.ts";
+import { ClusterError, invalid, reasonOf } from "../../../core/errors.ts";
 import { sizeText } from "../../../core/text.ts";
 import {
   imagesOf,
@@ -123,8 +123,4 @@ export async function buildOnNode(
   } finally {
     abort.abort();
   }
-}
-
-function invalid(message: string): ClusterError {
-  return new ClusterError("invalid-argument", message);
 }

@@ -11,7 +11,7 @@
  * Source: SwarmKit manager/controlapi/ca_rotation.go, validateCAConfig.
  */
 import { externalCasOf, isSamePem } from "../../../../core/ca/external-ca.ts";
-import { ClusterError } from "../../../../core/errors.ts";
+import { ClusterError, invalid } from "../../../../core/errors.ts";
 import type { CaRotation, Cluster, ExternalCa } from "../../../../core/objects/cluster.ts";
 import type { Random } from "../../../../core/random.ts";
 import { readRootCa, createRootCa } from "../../../../net/pki/issue.ts";
@@ -65,7 +65,6 @@ export type CaChange = {
  * root certificate.
  */
 export function externalCas(requested: readonly ExternalCaRequest[] | undefined): ExternalCa[] {
-  const invalid = (message: string) => new ClusterError("invalid-argument", message);
   const entries = (requested ?? []).map(
     ({ Protocol = "", URL: url = "", Options, CACert = "" }) => {
       // An empty protocol means cfssl, as in Swarm.

@@ -1,6 +1,6 @@
 /** The handlers of the silence routes in notifications.ts. */
 import { z } from "zod";
-import { ClusterError } from "../../../../core/errors.ts";
+import { ClusterError, invalid } from "../../../../core/errors.ts";
 import { newId } from "../../../../core/ids.ts";
 import type { Silence } from "../../../../core/objects/notification.ts";
 import { STACK_LABEL } from "../../../../core/objects/stack.ts";
@@ -34,8 +34,6 @@ const requestSchema = z.strictObject({
     .max(365 * 86_400, DURATION_RANGE),
   comment: z.string().max(500).exactOptional(),
 }) satisfies z.ZodType<SilenceRequest>;
-
-const invalid = (message: string) => new ClusterError("invalid-argument", message);
 
 export async function listSilences({ deps }: ApiContext): Promise<SilenceInfo[]> {
   const silences = await deps.read((view) => activeSilences(scopedView(view), deps.nowMs()));

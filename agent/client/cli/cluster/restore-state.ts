@@ -3,7 +3,7 @@
  * restores the cluster or changes nothing.
  */
 import { readFileSync } from "node:fs";
-import { ClusterError, reasonOf } from "../../../../core/errors.ts";
+import { ClusterError, invalid, reasonOf } from "../../../../core/errors.ts";
 import { decodeBackup, encodeBackup } from "../../../node/state-archive/archive.ts";
 import type { RestoreResult } from "../../../node/lifecycle/node-api.ts";
 import type { ApiClient } from "../../api-client.ts";
@@ -60,7 +60,6 @@ async function readSource(
   { file, socket }: { file: string | undefined; socket: string },
   flags: RestoreFlags,
 ): Promise<Uint8Array<ArrayBuffer>> {
-  const invalid = (message: string) => new ClusterError("invalid-argument", message);
   const { repository, snapshot, passwordFile, credentialsFile, image } = flags;
   if (repository === undefined) {
     if (file === undefined) throw invalid("Specify a backup file, or --repository");

@@ -1,5 +1,5 @@
 /** `shoal alerts destination` and `shoal alerts test`. */
-import { ClusterError } from "../../../../core/errors.ts";
+import { ClusterError, invalid } from "../../../../core/errors.ts";
 import { STACK_LABEL } from "../../../../core/objects/stack.ts";
 import {
   type DestinationInfo,
@@ -14,7 +14,6 @@ import { parseSeconds } from "../common/duration.ts";
 import { type JsonFlag, print, printError, printJson } from "../common/print.ts";
 import { ago, table } from "../common/table.ts";
 
-const invalid = (message: string) => new ClusterError("invalid-argument", message);
 const fetchList = async (api: ApiClient) =>
   (await api.json(DESTINATIONS_PATH)) as DestinationInfo[];
 

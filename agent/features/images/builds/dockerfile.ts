@@ -4,7 +4,7 @@
  *
  * Source: Docker's Dockerfile reference.
  */
-import { ClusterError } from "../../../../core/errors.ts";
+import { ClusterError, invalid } from "../../../../core/errors.ts";
 import { parseJson } from "../../../../core/parse-json.ts";
 import { expandArguments, parseArgInstruction } from "./dockerfile-args.ts";
 
@@ -272,10 +272,6 @@ function jsonList(text: string): string[] | undefined {
   // As in Docker, text that is not JSON is the shell form.
   const list = parseJson(text) as unknown[] | undefined;
   return list?.every((item) => typeof item === "string") ? list : undefined;
-}
-
-function invalid(message: string): ClusterError {
-  return new ClusterError("invalid-argument", message);
 }
 
 export function adminOnly(subject: string, remedy: string): ClusterError {

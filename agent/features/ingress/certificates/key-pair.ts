@@ -1,6 +1,6 @@
 /** Parses and checks a certificate chain and its private key. */
 import { createPrivateKey, type KeyObject, X509Certificate } from "node:crypto";
-import { ClusterError } from "../../../../core/errors.ts";
+import { ClusterError, invalid } from "../../../../core/errors.ts";
 import type { UnixMs } from "../../../../core/ids.ts";
 import type { IssuedCertificate } from "../../../../core/objects/certificate.ts";
 import { encodePem } from "../../../../net/pki/pem.ts";
@@ -20,8 +20,6 @@ export type KeyPair = Omit<IssuedCertificate, "sealedKey" | "directoryUrl"> & {
   names: string[];
   keyPem: string;
 };
-
-const invalid = (message: string) => new ClusterError("invalid-argument", message);
 
 /**
  * Returns the chain and the key in canonical PEM. Text outside the PEM blocks is ignored, and the two texts may be the

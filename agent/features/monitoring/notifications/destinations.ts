@@ -1,6 +1,6 @@
 /** Validates and plans an admin's changes to the destinations. */
 import { z } from "zod";
-import { ClusterError } from "../../../../core/errors.ts";
+import { ClusterError, invalid } from "../../../../core/errors.ts";
 import { newId } from "../../../../core/ids.ts";
 import type { Destination } from "../../../../core/objects/notification.ts";
 import { parseJson } from "../../../../core/parse-json.ts";
@@ -41,7 +41,6 @@ export type ParsedDestination = Pick<Destination, "name" | "type" | "settings"> 
 
 /** @throws {ClusterError} with code `invalid-argument`. */
 export function parseDestination(name: string, body: string): ParsedDestination {
-  const invalid = (message: string) => new ClusterError("invalid-argument", message);
   // The name is not quoted, because a URL is easily given in its place.
   if (!/^[a-z0-9][\w.-]{0,62}$/i.test(name))
     throw invalid("Invalid destination name: expected up to 63 letters, digits and . _ -");

@@ -1,6 +1,6 @@
 /** Validates, encrypts and decrypts the secret part of a destination. No error here quotes a URL or a header value. */
 import { X509Certificate } from "node:crypto";
-import { ClusterError } from "../../../../core/errors.ts";
+import { ClusterError, invalid } from "../../../../core/errors.ts";
 import { SEAL_CONTEXTS } from "../../../../core/frozen.ts";
 import type { Destination } from "../../../../core/objects/notification.ts";
 import { decodeCertificates, encodePem } from "../../../../net/pki/pem.ts";
@@ -15,8 +15,6 @@ const HEADER_VALUE = /^[\x20-\x7e]{1,8192}$/;
 const RESERVED_HEADERS =
   /^(?:host|connection|content-(?:length|type|encoding)|transfer-encoding|upgrade|expect|te|trailer|keep-alive)$/;
 const NTFY_TOPIC = /\/[\w-]{1,64}$/;
-
-const invalid = (message: string) => new ClusterError("invalid-argument", message);
 
 /** @throws {ClusterError} with code `invalid-argument`. */
 export function parseEndpoint(request: DestinationRequest): Endpoint {
