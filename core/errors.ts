@@ -85,3 +85,8 @@ export function toErrorBody(error: unknown): ErrorBody {
 export function fromErrorBody(body: ErrorBody): ClusterError {
   return new ClusterError(body.code, body.message, body.details ? { details: body.details } : {});
 }
+
+/** Reports whether the Raft log was rejected as corrupt. */
+export function isLogDamaged(error: unknown): error is ClusterError {
+  return error instanceof ClusterError && error.details["isDamaged"] === true;
+}

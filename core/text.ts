@@ -67,3 +67,8 @@ export function durationText(ms: number): string {
   const seconds = Math.round(ms / 1_000);
   return seconds < 172_800 ? shortDuration(ms) : `${Math.round(seconds / 86_400)} days`;
 }
+
+/** Orders by UTF-16 code units, so that the order does not depend on the locale. */
+export function compareText(a: string, b: string): number {
+  return a < b ? -1 : Number(a > b);
+}

@@ -15,16 +15,10 @@
  */
 import { existsSync, renameSync, rmSync } from "node:fs";
 import { join } from "node:path";
-import { ClusterError } from "../../core/errors.ts";
 
 const LOG_DIR = "raft";
 const PENDING_DIR = "raft.rebuild";
 const KEPT_DIR = "raft.damaged";
-
-/** Whether the Raft worker rejected its log as corrupt. */
-export function isLogDamaged(error: unknown): error is ClusterError {
-  return error instanceof ClusterError && error.details["isDamaged"] === true;
-}
 
 /** Whether a rebuild has started and not finished. */
 export function isRebuildPending(dataDir: string): boolean {

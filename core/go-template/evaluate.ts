@@ -11,6 +11,7 @@ import {
   ArgumentError,
   isStruct,
   isTrue,
+  requireString,
   type Struct,
   TemplateError,
   TEXT_LENGTH_MAX,
@@ -327,9 +328,4 @@ function limitError(offset: number): TemplateError {
     "the template exceeds the execution limit: reduce its loops or its output",
     offset,
   );
-}
-
-function requireString(value: Value): string {
-  if (typeof value === "string") return value;
-  throw new ArgumentError("expected a string argument");
 }

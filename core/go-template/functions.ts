@@ -3,7 +3,7 @@
  * Source: Go text/template/funcs.go.
  */
 import { print, printf, formatValue } from "./format.ts";
-import { ArgumentError, isTrue, typeName, type Value } from "./value.ts";
+import { ArgumentError, isTrue, requireString, typeName, type Value } from "./value.ts";
 
 type TemplateFunction = (args: readonly Value[]) => Value;
 
@@ -37,7 +37,7 @@ const FUNCTIONS: Readonly<Record<string, Entry>> = {
   slice: withArity(1, 3, sliceText),
   print: withArity(0, Infinity, print),
   println: withArity(0, Infinity, (args) => `${args.map(formatValue).join(" ")}\n`),
-  printf: withArity(1, Infinity, ([format, ...values]) => printf(textOf(format), values)),
+  printf: withArity(1, Infinity, ([format, ...values]) => printf(requireString(format), values)),
   html: withArity(0, Infinity, (args) => print(args).replaceAll(/[\0"'&<>]/g, (c) => HTML[c] ?? c)),
   js: withArity(0, Infinity, (args) => escapeForJs(print(args))),
   urlquery: withArity(0, Infinity, (args) =>
@@ -71,11 +71,6 @@ function bytesOf(text: string): Uint8Array {
   return new TextEncoder().encode(text);
 }
 
-function textOf(value: Value | undefined): string {
-  if (typeof value === "string") return value;
-  throw new ArgumentError("expected a string argument");
-}
-
 /** Looks up one key for the `index` function. A missing map key yields "", whereas `.Map.key` fails. */
 function indexOne(value: Value, key: Value): Value {
   if (value instanceof Map) {
@@ -90,7 +85,7 @@ function indexOne(value: Value, key: Value): Value {
 
 /** Slices a string by byte offsets, as Go does. */
 function sliceText([value, ...bounds]: readonly Value[]): Value {
-  const bytes = bytesOf(textOf(value));
+  const bytes = bytesOf(requireString(value));
   const [from = 0, to = bytes.length] = bounds.map((bound) =>
     typeof bound === "bigint" ? Number(bound) : -1,
   );

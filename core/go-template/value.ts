@@ -52,3 +52,8 @@ export function typeName(value: Value): string {
   if (typeof value === "number") return "float64";
   return typeof value === "boolean" ? "bool" : "struct";
 }
+
+export function requireString(value: Value | undefined): string {
+  if (typeof value === "string") return value;
+  throw new ArgumentError("expected a string argument");
+}

@@ -40,7 +40,7 @@ import {
 } from "node:fs";
 import { join } from "node:path";
 import { assert } from "../assert.ts";
-import { ClusterError } from "../errors.ts";
+import { ClusterError, isLogDamaged } from "../errors.ts";
 import { SEAL_CONTEXTS } from "../frozen.ts";
 import type { NodeId, RaftIndex } from "../ids.ts";
 import { migrate, type MigrationStep, readUserVersion } from "../sqlite-migrate.ts";
@@ -386,7 +386,7 @@ function createLog(
     try {
       return work();
     } catch (error) {
-      if (!isCorruption(error) && !isDamaged(error)) throw error;
+      if (!isCorruption(error) && !isLogDamaged(error)) throw error;
       writeCorruptionFile(dir, error.message);
       throw isCorruption(error) ? corruptionError(path, error.message) : error;
     }
@@ -557,10 +557,6 @@ function corruptionError(path: string, problem: string): ClusterError {
     // This flag makes the agent rebuild the manager from its peers.
     { details: { isDamaged: true } },
   );
-}
-
-function isDamaged(error: unknown): error is ClusterError {
-  return error instanceof ClusterError && error.details["isDamaged"] === true;
 }
 
 function corruptChunkError(path: string, index: RaftIndex, piece: number): ClusterError {

@@ -15,6 +15,7 @@ import { ClusterError } from "../../core/errors.ts";
 import { parseJson } from "../../core/parse-json.ts";
 import type { UnixMs } from "../../core/ids.ts";
 import type { NodeRole } from "../../core/objects/node.ts";
+import { readBounded } from "../http/read-bounded.ts";
 import { readCsrKey } from "./issue.ts";
 import { decodeCertificates, encodePem } from "./pem.ts";
 import { identityOf, isIssuedBy, ROLE_UNITS } from "./read.ts";
@@ -113,7 +114,7 @@ async function ask(url: string, options: ExternalCaOptions, timeoutMs: number): 
       },
     },
   });
-  const text = await readBounded(response);
+  const text = await readBounded(response, RESPONSE_BYTES_MAX);
   if (response.status !== 200) {
     // CFSSL uses the same JSON format for error responses.
     const said = responseSchema.safeParse(parseJson(text)).data?.errors?.[0]?.message ?? text;
@@ -127,19 +128,6 @@ async function ask(url: string, options: ExternalCaOptions, timeoutMs: number): 
     throw new Error(`the request was rejected: ${shortened(said || "no reason given")}`);
   }
   return result.certificate;
-}
-
-async function readBounded(response: Response): Promise<string> {
-  const chunks: Uint8Array[] = [];
-  let sizeBytes = 0;
-  for await (const chunk of response.body ?? []) {
-    sizeBytes += chunk.length;
-    if (sizeBytes > RESPONSE_BYTES_MAX) {
-      throw new Error(`the response is larger than ${RESPONSE_BYTES_MAX} bytes`);
-    }
-    chunks.push(chunk);
-  }
-  return Buffer.concat(chunks).toString();
 }
 
 /**

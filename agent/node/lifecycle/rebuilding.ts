@@ -2,11 +2,10 @@
  * Rebuilds a manager whose Raft log is corrupt or whose state differs from that of the other managers. The steps are in
  * manager/rebuild.ts. The node's containers keep running.
  */
-import { ClusterError, isSystemError } from "../../../core/errors.ts";
+import { ClusterError, isLogDamaged, isSystemError } from "../../../core/errors.ts";
 import type { RaftIndex } from "../../../core/ids.ts";
 import { crash } from "../../../core/threads/crash.ts";
 import { RAFT_JOIN_TIMEOUT_MS } from "../../manager/raft-member.ts";
-import { isLogDamaged } from "../../manager/rebuild.ts";
 import type { Lifecycle, ManagerStart } from "./context.ts";
 import { startManaging, stayInRaft, stopManaging } from "./managing.ts";
 import { managerOf, type ManagerComponents, type Member, otherManagers } from "./state.ts";

@@ -6,10 +6,10 @@ import { BACKUP_SECRET_LABELS } from "../../../core/objects/backup-labels.ts";
 import type { ServiceSpec } from "../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
+import { compareText } from "../../../core/text.ts";
 import { openSecret, type Vault } from "../../platform/sealing/vault.ts";
 import { DATA_KINDS } from "../validate/data-spec.ts";
 import { digestName } from "./compose/names.ts";
-import { compareTexts } from "./compose/order.ts";
 import type { StackDeployment } from "./plan-draft.ts";
 
 type Section = keyof typeof DATA_KINDS;
@@ -66,7 +66,7 @@ function renameReferences(spec: ServiceSpec, renames: Renames): ServiceSpec {
         return { name: renames[section].get(name) ?? name, reference };
       })
       // The Docker CLI sorts by name, and another order would count as a change.
-      .sort((a, b) => compareTexts(a.name, b.name))
+      .sort((a, b) => compareText(a.name, b.name))
       .map(({ name, reference }) => ({ ...reference, [field]: name }));
   const { Secrets, Configs } = ContainerSpec;
   const labels = Object.entries(spec.Labels ?? {}).map(([label, value]): [string, string] => [

@@ -1,6 +1,6 @@
 /** Helpers for sorting and formatting IPv4 and IPv6 addresses. */
 import { parseIpv4 } from "../../../core/ipv4.ts";
-import { compareText } from "./lists.ts";
+import { compareText } from "../../../core/text.ts";
 
 /** Returns the address as a /32 or /128 block. */
 export function hostBlock(address: string): string {

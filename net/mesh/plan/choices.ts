@@ -6,11 +6,11 @@ import type { Peer, ServiceEntry } from "../../../core/dispatcher/assignment.ts"
 import type { Network } from "../../../core/objects/network.ts";
 import { NODE_INDEX_MAX } from "../../../core/objects/node.ts";
 import { compareIpv4, isInBlock, isIpv4, parseIpv4, parseIpv4Block } from "../../../core/ipv4.ts";
+import { compareText } from "../../../core/text.ts";
 import { bridgeName } from "./names.ts";
 import type { FilterPlan } from "./plan.ts";
 import { sortByAddress } from "./addresses.ts";
 import { withReachableAddress, hasOtherPublicAddress } from "./nat-tunnel-plan.ts";
-import { compareText } from "./lists.ts";
 import type { MeshTable } from "../../endpoints/table.ts";
 
 /**

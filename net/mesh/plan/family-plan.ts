@@ -11,6 +11,7 @@
 import type { ServiceEntry } from "../../../core/dispatcher/assignment.ts";
 import type { NetworkId } from "../../../core/ids.ts";
 import { isEncrypted, type Network } from "../../../core/objects/network.ts";
+import { compareText } from "../../../core/text.ts";
 import type { NodeRank } from "../../endpoints/subset.ts";
 import { chainNamePart, ENCRYPTED_DEVICE } from "./names.ts";
 import type { FilterPlan, MeshProxy, MeshRoute } from "./plan.ts";
@@ -19,7 +20,6 @@ import { chooseVirtualIps, type PortEntry } from "./choices.ts";
 import { legsOf } from "./legs.ts";
 import {
   addRun,
-  compareText,
   emptyRuns,
   patchRuns,
   patchSorted,

@@ -5,6 +5,7 @@
  * The lists can have tens of thousands of entries. Copying a list takes microseconds, while sorting or indexing it
  * takes milliseconds.
  */
+import { compareText } from "../../../core/text.ts";
 
 /**
  * A list whose entries are grouped by owner, such as a task or service. Each group is called a run, and the runs are
@@ -158,8 +159,4 @@ export function differenceOf<Item>(
 
 function joined<Item>(parts: readonly (readonly Item[])[]): Item[] {
   return new Array<Item>().concat(...parts);
-}
-
-export function compareText(a: string, b: string): number {
-  return a < b ? -1 : a > b ? 1 : 0;
 }

@@ -22,6 +22,7 @@ import { isMarked } from "../../../core/objects/node.ts";
 import { overlayMtu } from "./docker-network.ts";
 import { planEncryption } from "./encryption-plan.ts";
 import { isIpv4 } from "../../../core/ipv4.ts";
+import { compareText } from "../../../core/text.ts";
 import {
   BRIDGE_LINK_LOCAL,
   bridgeName,
@@ -51,7 +52,6 @@ import {
   servicesInIpv6,
   taskInIpv6,
 } from "./ipv6-plan.ts";
-import { compareText } from "./lists.ts";
 import { snapshotInputs, isSameInputs, snapshotEntries } from "./memory.ts";
 import {
   deviceSysctls,

@@ -2,13 +2,8 @@ import { afterEach, describe, expect, test } from "bun:test";
 import { existsSync, mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import {
-  clearForRebuild,
-  isLogDamaged,
-  isRebuildPending,
-  putLogAside,
-} from "../../../agent/manager/rebuild.ts";
-import { ClusterError } from "../../../core/errors.ts";
+import { clearForRebuild, isRebuildPending, putLogAside } from "../../../agent/manager/rebuild.ts";
+import { ClusterError, isLogDamaged } from "../../../core/errors.ts";
 import { openSqliteLog } from "../../../core/raft/sqlite-log.ts";
 
 const dirs: string[] = [];

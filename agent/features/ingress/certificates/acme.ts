@@ -7,6 +7,7 @@ import { z } from "zod";
 import { reasonOf } from "../../../../core/errors.ts";
 import type { AcmeSettings } from "../../../../core/objects/ingress.ts";
 import { parseJson } from "../../../../core/parse-json.ts";
+import { readBounded } from "../../../../net/http/read-bounded.ts";
 import { plainText } from "../../../platform/host/plain-text.ts";
 import { trustedRoots } from "../../../platform/host/trusted-roots.ts";
 
@@ -76,7 +77,7 @@ export function createAcmeClient(options: {
         signal: AbortSignal.any([signal, timeout]),
         tls,
       });
-      return { response, text: await readBounded(response) };
+      return { response, text: await readBounded(response, RESPONSE_BYTES_MAX) };
     } catch (cause) {
       const reason = timeout.aborted
         ? `no response within ${requestTimeoutMs / 1_000} s`
@@ -98,18 +99,6 @@ export function createAcmeClient(options: {
   };
   Object.assign(Reflect.get(client, "http") as object, { request });
   return { client, retryAfterMs: () => retryAfterMs };
-}
-
-async function readBounded({ body }: Response): Promise<string> {
-  const chunks: Uint8Array[] = [];
-  let size = 0;
-  for await (const chunk of body ?? []) {
-    size += chunk.length;
-    if (size > RESPONSE_BYTES_MAX)
-      throw new Error(`the response exceeds ${RESPONSE_BYTES_MAX} bytes`);
-    chunks.push(chunk);
-  }
-  return Buffer.concat(chunks).toString();
 }
 
 /** Returns the delay. A date is compared with the server's own clock, so that this host's clock does not matter. */

@@ -1,6 +1,6 @@
 /** Parses and checks a certificate chain and its private key. */
 import { createPrivateKey, type KeyObject, X509Certificate } from "node:crypto";
-import { ClusterError, invalid } from "../../../../core/errors.ts";
+import { invalid } from "../../../../core/errors.ts";
 import type { UnixMs } from "../../../../core/ids.ts";
 import type { IssuedCertificate } from "../../../../core/objects/certificate.ts";
 import { encodePem } from "../../../../net/pki/pem.ts";

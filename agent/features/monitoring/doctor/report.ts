@@ -1,5 +1,5 @@
 /** Builds, sorts and validates the findings and reports of `shoal net doctor`. */
-import { listText } from "../../../../core/text.ts";
+import { compareText, listText } from "../../../../core/text.ts";
 import type { NetFinding, NetNodeReport, NetReport } from "../../../../net/rpc/methods.ts";
 import { FINDINGS_MAX } from "../../../../net/rpc/limits.ts";
 import { plainLine } from "../../../platform/host/plain-text.ts";
@@ -88,10 +88,6 @@ export function makeReport(
 
 function worst(findings: readonly NetFinding[]): number {
   return Math.min(2, ...findings.map(({ severity }) => SEVERITIES[severity]));
-}
-
-function compareText(a: string, b: string): number {
-  return a < b ? -1 : a > b ? 1 : 0;
 }
 
 /**

@@ -1,6 +1,6 @@
 /** Validates, encrypts and decrypts the secret part of a destination. No error here quotes a URL or a header value. */
 import { X509Certificate } from "node:crypto";
-import { ClusterError, invalid } from "../../../../core/errors.ts";
+import { invalid } from "../../../../core/errors.ts";
 import { SEAL_CONTEXTS } from "../../../../core/frozen.ts";
 import type { Destination } from "../../../../core/objects/notification.ts";
 import { decodeCertificates, encodePem } from "../../../../net/pki/pem.ts";

@@ -4,6 +4,7 @@
  * reads the files, and agent/specs/stacks/plan.ts checks the result against the cluster.
  */
 import type { ServiceSpec } from "../../../../core/objects/service.ts";
+import { compareText } from "../../../../core/text.ts";
 import { canonicalFile } from "./canonical.ts";
 import { type Context, type Declared, readDeclared } from "./context.ts";
 import { type DataInputs, dataFiles, readData } from "./data.ts";
@@ -15,7 +16,6 @@ import { mergeFiles } from "./merge.ts";
 import { type ComposeInput, type ComposeResult, lookupIn, type NetworkModel } from "./model.ts";
 import { DEFAULT_NETWORK, readNetwork } from "./networks.ts";
 import type { Mapping, Node } from "./node.ts";
-import { compareTexts } from "./order.ts";
 import { checkLength, parseFile } from "./parse.ts";
 import { adaptProject } from "./project-adapt.ts";
 import { replaceProjectBinds } from "./project-binds.ts";
@@ -209,9 +209,9 @@ function readModel(
     services,
     networks: byName(networks),
     externals: {
-      networks: [...externalNetworks].sort(compareTexts),
-      secrets: [...externals.secrets].sort(compareTexts),
-      configs: [...externals.configs].sort(compareTexts),
+      networks: [...externalNetworks].sort(compareText),
+      secrets: [...externals.secrets].sort(compareText),
+      configs: [...externals.configs].sort(compareText),
     },
     secrets: byName(data.secrets.models),
     configs: byName(data.configs.models),
@@ -284,5 +284,5 @@ function checkServiceCount(report: Report, services: Node | undefined): void {
 }
 
 function byName<T extends { Name: string }>(list: T[]): T[] {
-  return list.sort((a, b) => compareTexts(a.Name, b.Name));
+  return list.sort((a, b) => compareText(a.Name, b.Name));
 }

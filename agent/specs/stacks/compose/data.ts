@@ -3,12 +3,13 @@
  * creates a new object, which triggers a rolling update of the services that use it.
  */
 import { REPORT_TEXTS } from "../../../../core/frozen.ts";
+import { compareText } from "../../../../core/text.ts";
 import { type Context, readDeclared } from "./context.ts";
 import { checkKeys } from "./keys.ts";
 import type { DataModel } from "./model.ts";
 import { DATA_NAME_LENGTH_MAX, digestName } from "./names.ts";
 import { isNull, type Mapping, type Node } from "./node.ts";
-import { compareTexts, stackLabels } from "./order.ts";
+import { stackLabels } from "./order.ts";
 import { child, readList, readMap, readText, readTextMap, readInteger } from "./read.ts";
 import { type Report, reportInvalidValue } from "./report.ts";
 
@@ -141,7 +142,7 @@ export function readReferences(
     });
   }
   // Sort by name, so that reordering the file does not update the service.
-  references.sort((a, b) => compareTexts(a.name, b.name));
+  references.sort((a, b) => compareText(a.name, b.name));
   const [idField, nameField] =
     section === "secrets" ? ["SecretID", "SecretName"] : ["ConfigID", "ConfigName"];
   return references.map(({ name, File }) => ({ File, [idField]: "", [nameField]: name }));

@@ -1,13 +1,13 @@
 /** Reads a container's environment and labels, including `env_file` and `label_file`. */
 import { ClusterError } from "../../../../core/errors.ts";
 import { REPORT_TEXTS } from "../../../../core/frozen.ts";
+import { compareText } from "../../../../core/text.ts";
 import { decodeText, INVALID_ENCODING } from "../../../platform/host/text-file.ts";
 import type { Context } from "./context.ts";
 import { parseEnvFile } from "./env-file.ts";
 import { checkKeys } from "./keys.ts";
 import type { Lookup } from "./model.ts";
 import { type Node, withEntries } from "./node.ts";
-import { compareTexts } from "./order.ts";
 import {
   child,
   readBoolean,
@@ -49,7 +49,7 @@ export function readEnvironment(context: Context, service: Node): string[] {
       if (isProject) return `${name}=${escapeTemplates(value)}`;
       return `${name}=${value || fillEmpty(context, child(node, name) ?? service, name)}`;
     })
-    .sort(compareTexts);
+    .sort(compareText);
 }
 
 /**

@@ -7,6 +7,7 @@
  */
 import { ClusterError } from "../../../../core/errors.ts";
 import { REPORT_TEXTS } from "../../../../core/frozen.ts";
+import { compareText } from "../../../../core/text.ts";
 import { decodeText } from "../../../platform/host/text-file.ts";
 import { composeToModel } from "./compose.ts";
 import {
@@ -20,7 +21,6 @@ import {
   type StackInputs,
 } from "./model.ts";
 import { dataDigest } from "./names.ts";
-import { compareTexts } from "./order.ts";
 
 /** The limits on the extra conversions that test whether a value is needed: their number, and their total size. */
 const PROBES_MAX = 64;
@@ -154,7 +154,7 @@ function selectInputs(
   const record = <T>(entries: Iterable<[string, T]>, convert: (value: T) => string) =>
     Object.fromEntries(
       [...entries]
-        .sort(([a], [b]) => compareTexts(a, b))
+        .sort(([a], [b]) => compareText(a, b))
         .map(([name, value]) => [name, convert(value)]),
     );
   const fileDigest = (base64: string) => dataDigest(Uint8Array.fromBase64(base64));

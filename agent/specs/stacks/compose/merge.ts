@@ -10,6 +10,7 @@
  */
 import { posix } from "node:path";
 import { assert } from "../../../../core/assert.ts";
+import { compareText } from "../../../../core/text.ts";
 import {
   entriesOf,
   isNull,
@@ -22,7 +23,6 @@ import {
   textAt,
   updateAt,
 } from "./node.ts";
-import { compareTexts } from "./order.ts";
 import { child } from "./read.ts";
 import { type Report, warn } from "./report.ts";
 
@@ -208,7 +208,7 @@ function unordered(node: Node): string {
 
 /** Sorts each service's mounts by target, as Docker does if several files were merged. */
 function sortMounts(file: Mapping): Mapping {
-  const byTarget = (a: Node, b: Node) => compareTexts(textAt(a, "target"), textAt(b, "target"));
+  const byTarget = (a: Node, b: Node) => compareText(textAt(a, "target"), textAt(b, "target"));
   return updateAt(file, ["services", "*", "volumes"], (volumes) =>
     volumes.kind === "list" ? listNode(volumes, volumes.items.toSorted(byTarget)) : volumes,
   );

@@ -1,10 +1,11 @@
 /** Converts a stack's networks and each service's network attachments. */
 import type { TaskSpec } from "../../../../core/objects/task.ts";
+import { compareText } from "../../../../core/text.ts";
 import type { Context, Declared } from "./context.ts";
 import { checkKeys } from "./keys.ts";
 import type { NetworkModel } from "./model.ts";
 import type { Mapping, Node } from "./node.ts";
-import { compareTexts, stackLabels } from "./order.ts";
+import { stackLabels } from "./order.ts";
 import { child, readBoolean, readList, readMap, readText, readTextMap, readTexts } from "./read.ts";
 import { reportInvalidValue } from "./report.ts";
 
@@ -58,7 +59,7 @@ export function readAttachments(
       ...(driverOptions ? { DriverOpts: driverOptions } : {}),
     });
   }
-  return { networks: networks.sort((a, b) => compareTexts(a.Target, b.Target)), addresses, keys };
+  return { networks: networks.sort((a, b) => compareText(a.Target, b.Target)), addresses, keys };
 }
 
 export function readNetwork(context: Context, { name, map }: Declared): NetworkModel {

@@ -1,13 +1,9 @@
 /** Sorts unordered values as the Docker CLI does, so that the same stack always produces the same JSON. */
 import { STACK_LABEL } from "../../../../core/objects/stack.ts";
-
-/** Compares strings by code unit, independently of the locale, to match Go's sort order. */
-export function compareTexts(a: string, b: string): number {
-  return a < b ? -1 : Number(a > b);
-}
+import { compareText } from "../../../../core/text.ts";
 
 export function sortKeys<T>(map: Readonly<Record<string, T>>): Record<string, T> {
-  return Object.fromEntries(Object.entries(map).sort(([a], [b]) => compareTexts(a, b)));
+  return Object.fromEntries(Object.entries(map).sort(([a], [b]) => compareText(a, b)));
 }
 
 /** Adds the stack's namespace label and sorts the labels. */

@@ -4,6 +4,7 @@
  */
 import { posix } from "node:path";
 import { PROJECT_PATH_LABEL } from "../../../../core/objects/stack.ts";
+import { compareText } from "../../../../core/text.ts";
 import { checkKeys } from "./keys.ts";
 import type { PathUse, ProjectPath } from "./model.ts";
 import { pathKey } from "./names.ts";
@@ -20,7 +21,6 @@ import {
   updateAt,
   withEntries,
 } from "./node.ts";
-import { compareTexts } from "./order.ts";
 import type { ProjectSources } from "./project-files.ts";
 import { joinPath } from "./project-paths.ts";
 import { child, isSet, readList, readMap } from "./read.ts";
@@ -98,7 +98,7 @@ export function replaceProjectBinds(
   }
   const paths = (nameOf: (section: Section, key: string) => string) =>
     [...sources]
-      .sort(([a], [b]) => compareTexts(a, b))
+      .sort(([a], [b]) => compareText(a, b))
       .map(([path, { isVolume, Files }]): PathUse => {
         const declared = Files.flatMap(({ Name }) => files.get(joinPath(path, Name)) ?? []);
         const names = (wanted: Section) =>

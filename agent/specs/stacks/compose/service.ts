@@ -4,6 +4,7 @@ import type { Labels } from "../../../../core/objects/object-meta.ts";
 import { isIP } from "node:net";
 import type { ServiceSpec } from "../../../../core/objects/service.ts";
 import type { ContainerSpec } from "../../../../core/objects/task.ts";
+import { compareText } from "../../../../core/text.ts";
 import { invalidDnsServerMessage } from "../../request/spec-schema.ts";
 import type { Context } from "./context.ts";
 import { readReferences } from "./data.ts";
@@ -22,7 +23,7 @@ import { serviceName } from "./names.ts";
 import { readAttachments, readNetworkMode } from "./networks.ts";
 import { isNull, type Mapping, type Node } from "./node.ts";
 import { readOptions } from "./options.ts";
-import { compareTexts, stackLabels } from "./order.ts";
+import { stackLabels } from "./order.ts";
 import { readPorts } from "./ports.ts";
 import {
   child,
@@ -296,7 +297,7 @@ function readUlimits(
     else if (!isSingleValue)
       reportInvalidValue(report, value, "must be a number, or a map with soft and hard");
   }
-  return limits.sort((a, b) => compareTexts(a.Name, b.Name));
+  return limits.sort((a, b) => compareText(a.Name, b.Name));
 }
 
 /** Replaces the keys of secrets in backup labels with their full names, which change with the secrets' data. */

@@ -1,7 +1,7 @@
 import { describe, expect, test } from "bun:test";
+import { compareText } from "../../../../core/text.ts";
 import {
   addRun,
-  compareText,
   differenceOf,
   emptyRuns,
   patchRuns,

@@ -35,6 +35,7 @@ import {
   useResponse,
 } from "../ui/index.ts";
 import { capitalize, Links, serviceLink, StackLink } from "../widgets/resource-links.tsx";
+import { base64Of } from "./stack-draft.ts";
 
 /** The Docker API lists configs with their data, so the list is expensive. */
 const POLL_MS = 30_000;
@@ -198,10 +199,6 @@ function RemoveButton({
   return <DialogButton label="Remove" role="steer" tone="danger" dialog={dialog} />;
 }
 
-function toBase64(bytes: Uint8Array): string {
-  return btoa(Array.from(bytes, (byte) => String.fromCodePoint(byte)).join(""));
-}
-
 function CreateDialog({ kind, onClose }: { kind: DataKind; onClose: () => void }) {
   const stacks = session.stacks ?? [
     "",
@@ -218,7 +215,7 @@ function CreateDialog({ kind, onClose }: { kind: DataKind; onClose: () => void }
       : `The data has ${size} bytes, but a ${kind} must have less than ${KINDS[kind].bytesMax}.`;
   const encode = (bytes: Uint8Array) => {
     const problem = sizeProblem(bytes.length);
-    return problem === undefined ? { base64: toBase64(bytes) } : { base64: "", problem };
+    return problem === undefined ? { base64: base64Of(bytes) } : { base64: "", problem };
   };
   const read = async (chosen: File | undefined) => {
     const problem = chosen?.size === 0 ? "The file is empty." : sizeProblem(chosen?.size ?? 0);

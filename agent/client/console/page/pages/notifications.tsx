@@ -1,6 +1,7 @@
 /** @jsxImportSource hono/jsx/dom */
 /** The page of notification destinations and silences. */
 import { useState } from "hono/jsx/dom";
+import { describeMatch } from "../../../../../core/objects/notification.ts";
 import type { Status } from "../../../../features/monitoring/health/alert.ts";
 import {
   DESTINATION_TYPES,
@@ -205,12 +206,6 @@ function AddDestination({ onClose }: { onClose: () => void }) {
   );
 }
 
-function matchText({ alertId, kind, node, service, stack }: SilenceInfo): string {
-  return Object.entries({ alert: alertId, kind, node, service, stack })
-    .flatMap(([field, value]) => (value === undefined ? [] : [`${field} ${value}`]))
-    .join(", ");
-}
-
 function Silences({ rows }: { rows: readonly SilenceInfo[] }) {
   return (
     <Table
@@ -224,7 +219,7 @@ function Silences({ rows }: { rows: readonly SilenceInfo[] }) {
         </Empty>
       }
       columns={[
-        { title: "Matches", type: "text", value: matchText },
+        { title: "Matches", type: "text", value: describeMatch },
         {
           title: "Ends",
           value: ({ endsAtMs }) => endsAtMs,
@@ -243,7 +238,7 @@ function Silences({ rows }: { rows: readonly SilenceInfo[] }) {
               action={{ do: "unsilence", id: silence.id }}
               done="Silence ended"
             >
-              <p>{`Notifications resume for ${matchText(silence)}.`}</p>
+              <p>{`Notifications resume for ${describeMatch(silence)}.`}</p>
             </ActionButton>
           ),
         },

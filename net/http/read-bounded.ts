@@ -1,0 +1,11 @@
+/** Reads a response's text, and fails as soon as it exceeds `bytesMax`. */
+export async function readBounded({ body }: Response, bytesMax: number): Promise<string> {
+  const chunks: Uint8Array[] = [];
+  let size = 0;
+  for await (const chunk of body ?? []) {
+    size += chunk.length;
+    if (size > bytesMax) throw new Error(`the response exceeds ${bytesMax} bytes`);
+    chunks.push(chunk);
+  }
+  return Buffer.concat(chunks).toString();
+}
