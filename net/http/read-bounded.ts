@@ -4,7 +4,7 @@ export async function readBounded({ body }: Response, bytesMax: number): Promise
   let size = 0;
   for await (const chunk of body ?? []) {
     size += chunk.length;
-    if (size > bytesMax) throw new Error(`the response exceeds ${bytesMax} bytes`);
+    if (size > bytesMax) throw new Error(`the response is larger than ${bytesMax} bytes`);
     chunks.push(chunk);
   }
   return Buffer.concat(chunks).toString();
