@@ -131,13 +131,19 @@ describe.skipIf(reason !== undefined)("reconciler", () => {
     };
     const network = aNetwork("netm", { name: "made", driver: "bridge" });
     network.spec.ConfigFrom = "cfg";
-    await createDockerNetworks(silent, 1_500).ensure(network, "cluster1");
-    const format = "{{range .IPAM.Config}}{{.Subnet}} {{.IPRange}}{{end}}";
-    expect(engine.docker("network", "inspect", "made", "-f", format)).toBe(
-      "10.7.0.0/24 10.7.0.64/28",
-    );
-    expect(engine.docker("network", "ls", "-qf", "name=shoal-config")).toBe("");
-    engine.docker("network", "rm", "made", "cfg");
+    // A running reconciler removes the network, because no task uses it.
+    await node.reconciler.stop();
+    try {
+      await createDockerNetworks(silent, 1_500).ensure(network, "cluster1");
+      const format = "{{range .IPAM.Config}}{{.Subnet}} {{.IPRange}}{{end}}";
+      expect(engine.docker("network", "inspect", "made", "-f", format)).toBe(
+        "10.7.0.0/24 10.7.0.64/28",
+      );
+      expect(engine.docker("network", "ls", "-qf", "name=shoal-config")).toBe("");
+      engine.docker("network", "rm", "made", "cfg");
+    } finally {
+      node = startNode(engine, node.sent);
+    }
   });
 
   test("a volume with other options than the service's is used, with a warning", async () => {
