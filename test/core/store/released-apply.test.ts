@@ -19,7 +19,7 @@ import { simulateCluster } from "../../sim/cluster/simulate.ts";
 import { proposals } from "./random-actions.ts";
 import { level3Proposals } from "./random-level-3-actions.ts";
 
-const SEED_COUNT = IS_FULL ? 12 : 4;
+const SEED_COUNT = IS_FULL ? 12 : 2;
 const RANDOM_RUNS = 1_000;
 /** Runs the current version from the start, in a cluster that stays at the feature level at which it starts. */
 const UPGRADING = {

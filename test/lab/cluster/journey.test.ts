@@ -148,7 +148,7 @@ describeSystemdLab("from servers to HTTPS", { hosts: 4, ...(obstacle && { obstac
     expect(stderr).toContain("already exists with --data-path-port 4789");
   });
 
-  test("node add joins a host through sudo, and no command line contains a token", async () => {
+  fullTest("node add joins a host through sudo, and no command line contains a token", async () => {
     const trace = await traceCommands(scene, [host(1), host(4)]);
     await run(trace.onWorkstation(["shoal", "node", "add", "deploy@h4"]));
     const commands = await trace.finish();

@@ -75,13 +75,16 @@ describeSystemdLab("one manager and one worker", { hosts: 2, agents: true }, (la
     expect(await h1().journal("--unit=shoal", "--output=cat")).not.toContain("in time");
   });
 
-  test("after a Docker restart, the services come back without using up restart attempts", async () => {
-    const before = await returningTasks();
-    await h1().run(["systemctl", "restart", "docker"]);
-    const after = await returningTasks(before);
-    expect(after.map(({ node }) => node)).toEqual(RETURNING.map(() => "h1"));
-    expect((await databaseLog(h1(), "db")).slice(-2)).toEqual(["stopped", "started"]);
-  });
+  fullTest(
+    "after a Docker restart, the services come back without using up restart attempts",
+    async () => {
+      const before = await returningTasks();
+      await h1().run(["systemctl", "restart", "docker"]);
+      const after = await returningTasks(before);
+      expect(after.map(({ node }) => node)).toEqual(RETURNING.map(() => "h1"));
+      expect((await databaseLog(h1(), "db")).slice(-2)).toEqual(["stopped", "started"]);
+    },
+  );
 
   fullTest("a restart of the agent stops and moves nothing", async () => {
     const before = await returningTasks();

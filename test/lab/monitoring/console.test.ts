@@ -147,7 +147,7 @@ describeLab(
       expect(problems).toEqual([]);
     });
 
-    test("shows current and past resource usage of a remote task and its host", async () => {
+    fullTest("shows current and past resource usage of a remote task and its host", async () => {
       await goTo(page, "Services", "busy", "Tasks", "busy.1");
       await page.getByRole("heading", { name: "busy.1" }).waitFor();
       await tab("Metrics");

@@ -125,7 +125,7 @@ describeLab("jobs", { hosts: 3, agents: true }, (made) => {
     expect(runs.every((run, i) => i === 0 || (runs[i - 1]?.to ?? "") <= run.from)).toBe(true);
   });
 
-  test("any update, scale or rollback reruns the job with new tasks", async () => {
+  fullTest("any update, scale or rollback reruns the job with new tasks", async () => {
     const first = await idsOf("count");
     const updated = await docker("service", "update", "--label-add", "a=b", "count");
     expect(updated).toContain("job complete");
@@ -139,7 +139,7 @@ describeLab("jobs", { hosts: 3, agents: true }, (made) => {
     expect([await iteration("count"), await replicas("count")]).toEqual([3, "0/1 (3/3 completed)"]);
   });
 
-  test("updating a running job stops the previous run", async () => {
+  fullTest("updating a running job stops the previous run", async () => {
     const grace = ["--stop-grace-period", "1s"];
     await create(
       "long",
@@ -161,30 +161,33 @@ describeLab("jobs", { hosts: 3, agents: true }, (made) => {
     await docker("service", "rm", "long");
   });
 
-  test("failed tasks are retried according to the restart policy, per slot and per node", async () => {
-    const policy = ["--restart-max-attempts", "2", "--restart-delay", "200ms"];
-    await create("bad", "replicated-job", "-d", "--replicas", "2", ...policy, ...shell("exit 3"));
-    await create("everybad", "global-job", "-d", ...policy, ...shell("exit 4"));
-    for (const name of ["bad", "everybad"]) {
-      await waitFor(
-        `${name} to give up`,
-        async () => (await statesOf(name)).filter((state) => state === "failed").length === 6,
-      );
-    }
-    const once = ["--restart-condition", "none"];
-    await create("once", "replicated-job", "-d", ...once, ...shell("exit 5"));
-    await waitFor("the one try", async () => (await statesOf("once")).includes("failed"));
-    // Wait well beyond the restart delay, then check that no further attempt was made.
-    await Bun.sleep(3_000);
-    expect(await statesOf("bad")).toEqual(Array(6).fill("failed"));
-    expect(await statesOf("everybad")).toEqual(Array(6).fill("failed"));
-    expect(await statesOf("once")).toEqual(["failed"]);
-    expect(await replicas("bad")).toBe("0/2 (0/2 completed)");
-    expect(await replicas("everybad")).toBe("0/2 (0/2 completed)");
-    // An update resets the attempt count.
-    expect(await docker("service", "update", "--args", "true", "bad")).toContain("job complete");
-    await docker("service", "rm", "bad", "everybad", "once");
-  });
+  fullTest(
+    "failed tasks are retried according to the restart policy, per slot and per node",
+    async () => {
+      const policy = ["--restart-max-attempts", "2", "--restart-delay", "200ms"];
+      await create("bad", "replicated-job", "-d", "--replicas", "2", ...policy, ...shell("exit 3"));
+      await create("everybad", "global-job", "-d", ...policy, ...shell("exit 4"));
+      for (const name of ["bad", "everybad"]) {
+        await waitFor(
+          `${name} to give up`,
+          async () => (await statesOf(name)).filter((state) => state === "failed").length === 6,
+        );
+      }
+      const once = ["--restart-condition", "none"];
+      await create("once", "replicated-job", "-d", ...once, ...shell("exit 5"));
+      await waitFor("the one try", async () => (await statesOf("once")).includes("failed"));
+      // Wait well beyond the restart delay, then check that no further attempt was made.
+      await Bun.sleep(3_000);
+      expect(await statesOf("bad")).toEqual(Array(6).fill("failed"));
+      expect(await statesOf("everybad")).toEqual(Array(6).fill("failed"));
+      expect(await statesOf("once")).toEqual(["failed"]);
+      expect(await replicas("bad")).toBe("0/2 (0/2 completed)");
+      expect(await replicas("everybad")).toBe("0/2 (0/2 completed)");
+      // An update resets the attempt count.
+      expect(await docker("service", "update", "--args", "true", "bad")).toContain("job complete");
+      await docker("service", "rm", "bad", "everybad", "once");
+    },
+  );
 
   test("a global job runs once on each node, also on one that joins later", async () => {
     const output = await create("each", "global-job", ...shell("sleep 1"));

@@ -127,7 +127,7 @@ describeLab("stateful services", { hosts: 3, agents: true }, (made) => {
     expect(await inSlot(2, "cat", "/data/identity")).toStartWith("2 on ");
   });
 
-  test("an update goes from the highest slot to the lowest and moves none", async () => {
+  fullTest("an update goes from the highest slot to the lowest and moves none", async () => {
     const before = await currentTasks();
     await docker("service", "update", "--detach", "--env-add", "VERSION=2", "db");
     const order: number[] = [];
@@ -146,14 +146,17 @@ describeLab("stateful services", { hosts: 3, agents: true }, (made) => {
     expect(await inSlot(3, "cat", "/data/starts")).toBe("db-3 starts\ndb-3 starts");
   });
 
-  test("after scaling from 3 to 1 and back, the slots have their previous nodes and data", async () => {
-    await docker("service", "scale", "--detach", "db=1");
-    expect(await waitForPlacements(1)).toEqual({ 1: homes[1] ?? "" });
-    await docker("service", "scale", "--detach", "db=3");
-    expect(await waitForPlacements(3)).toEqual(homes);
-    expect(await inSlot(2, "cat", "/data/identity")).toStartWith("2 on ");
-    expect(await inSlot(3, "cat", "/data/starts")).toBe("db-3 starts\ndb-3 starts\ndb-3 starts");
-  });
+  fullTest(
+    "after scaling from 3 to 1 and back, the slots have their previous nodes and data",
+    async () => {
+      await docker("service", "scale", "--detach", "db=1");
+      expect(await waitForPlacements(1)).toEqual({ 1: homes[1] ?? "" });
+      await docker("service", "scale", "--detach", "db=3");
+      expect(await waitForPlacements(3)).toEqual(homes);
+      expect(await inSlot(2, "cat", "/data/identity")).toStartWith("2 on ");
+      expect(await inSlot(3, "cat", "/data/starts")).toBe("db-3 starts\ndb-3 starts\ndb-3 starts");
+    },
+  );
 
   test("a slot on a down node is not replaced, and keeps its container when the node returns", async () => {
     const before = await currentTasks();

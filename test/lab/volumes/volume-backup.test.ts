@@ -115,7 +115,7 @@ describeLab("volume backups", { hosts: 2, agents: true, tools: ["restic"] }, (ma
     expect(await restic("dump", safetyId, "/volumes/app_data/file")).toBe("two");
   });
 
-  test("a wrong password fails before the task is stopped", async () => {
+  fullTest("a wrong password fails before the task is stopped", async () => {
     await deploy({ stop: "true" }, "wrong");
     const before = await taskId();
     expect(await failure("volume backup app_db")).toContain("the repository's password is wrong");

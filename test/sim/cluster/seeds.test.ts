@@ -1,8 +1,11 @@
 /** Fixed seeds of the control-plane simulator; `bun scripts/sim-cluster.ts` runs many more. */
 import { describe, expect, test } from "bun:test";
+import { IS_FULL } from "../../fixtures/full.ts";
 import { simulateCluster } from "./simulate.ts";
 
-const SEED_COUNT = 40;
+const SEED_COUNT = IS_FULL ? 40 : 8;
+/** The short form runs two seeds of each profile. */
+const some = (...seeds: number[]) => (IS_FULL ? seeds : seeds.slice(0, 2));
 
 describe("Cluster: fixed seeds", () => {
   for (let seed = 1; seed <= SEED_COUNT; seed++) {
@@ -12,11 +15,11 @@ describe("Cluster: fixed seeds", () => {
     });
   }
 
-  test.each([4, 5, 6, 12, 13, 20])("seed %d converges after graceful reboots", (seed) => {
+  test.each(some(4, 5, 6, 12, 13, 20))("seed %d converges after graceful reboots", (seed) => {
     expect(simulateCluster({ seed, profile: "reboots" }).violations).toEqual([]);
   });
 
-  test.each([2, 3, 4, 16])("seed %d moves volumes without losing a row", (seed) => {
+  test.each(some(2, 3, 4, 16))("seed %d moves volumes without losing a row", (seed) => {
     const { violations, stats } = simulateCluster({ seed, profile: "volumes" });
     expect(violations).toEqual([]);
     expect(stats.moves).toBeGreaterThan(0);
@@ -27,14 +30,18 @@ describe("Cluster: fixed seeds", () => {
     expect(simulateCluster({ seed: 1, profile: "volumes" }).violations).toEqual([]);
   });
 
-  test.each([2, 3, 4])("seed %d keeps canaries and rolls back to converged versions", (seed) => {
-    const { violations, stats } = simulateCluster({ seed, profile: "canaries" });
-    expect(violations).toEqual([]);
-    expect(stats.canaries + stats.rollbacks).toBeGreaterThan(0);
-  });
+  test.each(some(2, 3, 4))(
+    "seed %d keeps canaries and rolls back to converged versions",
+    (seed) => {
+      const { violations, stats } = simulateCluster({ seed, profile: "canaries" });
+      expect(violations).toEqual([]);
+      expect(stats.canaries + stats.rollbacks).toBeGreaterThan(0);
+    },
+  );
 
   test.each(["returns", "refusals"] as const)("the profile %s converges", (profile) => {
-    for (const seed of [1, 2, 3]) expect(simulateCluster({ seed, profile }).violations).toEqual([]);
+    for (const seed of some(1, 2, 3))
+      expect(simulateCluster({ seed, profile }).violations).toEqual([]);
   });
 
   test("the same seed produces the same trace", () => {
