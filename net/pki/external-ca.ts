@@ -115,6 +115,8 @@ async function ask(url: string, options: ExternalCaOptions, timeoutMs: number): 
     },
   });
   const text = await readBounded(response, RESPONSE_BYTES_MAX);
+  if (text === undefined)
+    throw new Error(`the response is larger than ${RESPONSE_BYTES_MAX} bytes`);
   if (response.status !== 200) {
     // CFSSL uses the same JSON format for error responses.
     const said = responseSchema.safeParse(parseJson(text)).data?.errors?.[0]?.message ?? text;

@@ -77,7 +77,9 @@ export function createAcmeClient(options: {
         signal: AbortSignal.any([signal, timeout]),
         tls,
       });
-      return { response, text: await readBounded(response, RESPONSE_BYTES_MAX) };
+      const text = await readBounded(response, RESPONSE_BYTES_MAX);
+      if (text === undefined) throw new Error(`the response exceeds ${RESPONSE_BYTES_MAX} bytes`);
+      return { response, text };
     } catch (cause) {
       const reason = timeout.aborted
         ? `no response within ${requestTimeoutMs / 1_000} s`
