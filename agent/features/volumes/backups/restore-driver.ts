@@ -83,7 +83,7 @@ function formerWriters(view: ClusterView, { operation }: Run): Task[] {
   return view
     .volumes()
     .filter((copy) => copy.stale && operation.locks.includes(volumeLock(copy)))
-    .filter(({ nodeId }) => view.node(nodeId)?.status.state === "ready")
+    .filter(({ nodeId }) => (view.node(nodeId)?.status.state ?? "down") !== "down")
     .flatMap((copy) => writersOf(view, copy))
     .filter((task, index, all) => all.findIndex(({ id }) => id === task.id) === index);
 }

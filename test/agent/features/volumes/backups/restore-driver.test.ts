@@ -64,6 +64,13 @@ test("a restore stops waiting for the previous task when its node goes down", as
 test.each([
   ["a timeout", () => {}],
   [
+    "a timeout while the node's state is unknown",
+    (cluster: Cluster) => {
+      const set = { status: aNode({ id: "n1", state: "unknown" }).status };
+      cluster.apply([{ type: "update", table: "node", id: "n1", set }], 2);
+    },
+  ],
+  [
     "a cancellation",
     () => {
       throw new ClusterError("failed-precondition", "cancelled");
