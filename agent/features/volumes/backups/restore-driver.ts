@@ -62,10 +62,14 @@ export async function driveRestore(deps: DriverDeps, run: Run): Promise<void> {
   }
   // A slot that has moved serves its old data until its task on the former node has stopped. The data is restored by
   // now, so neither a timeout nor a cancellation fails the operation.
-  const writers = (view: ClusterView) => formerWriters(view, run);
+  const writers = (view: ClusterView) =>
+    formerWriters(view, run).filter(
+      ({ nodeId = "" }) => view.node(nodeId)?.status.state !== "down",
+    );
+  if (run.read(writers).length > 0) await run.commit({ message: "Stopping the previous task" });
   await waitForStop(run, writers).catch(() => run.signal.throwIfAborted());
   const notes = run.read((view) =>
-    writers(view).map(
+    formerWriters(view, run).map(
       ({ nodeId = "" }) =>
         `The previous task on ${hostnameOf(view, nodeId)} has not stopped yet, and may still serve the old data: check that node`,
     ),
@@ -78,12 +82,12 @@ function isFirst(copy: VolumeCopy, index: number, all: VolumeCopy[]): boolean {
   return all.findIndex((other) => volumeId(other) === volumeId(copy)) === index;
 }
 
-/** Returns the tasks on copies that the restore has made stale, except on nodes that cannot report their end. */
+/** Returns the tasks on copies that the restore has made stale, except on nodes that have been removed. */
 function formerWriters(view: ClusterView, { operation }: Run): Task[] {
   return view
     .volumes()
     .filter((copy) => copy.stale && operation.locks.includes(volumeLock(copy)))
-    .filter(({ nodeId }) => (view.node(nodeId)?.status.state ?? "down") !== "down")
+    .filter(({ nodeId }) => view.node(nodeId) !== undefined)
     .flatMap((copy) => writersOf(view, copy))
     .filter((task, index, all) => all.findIndex(({ id }) => id === task.id) === index);
 }

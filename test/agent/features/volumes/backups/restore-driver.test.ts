@@ -44,6 +44,7 @@ async function finishRestore(meanwhile: (cluster: Cluster) => void) {
     read: (read) => read(cluster.view),
     commit: async (update) => void Object.assign(operation, update),
     until: async (check) => {
+      expect(operation.message).toBe("Stopping the previous task");
       waitCount++;
       meanwhile(cluster);
       return check(cluster.view) || undefined;
@@ -53,11 +54,22 @@ async function finishRestore(meanwhile: (cluster: Cluster) => void) {
   return operation;
 }
 
-test("a restore stops waiting for the previous task when its node goes down", async () => {
+test("a restore stops waiting for the previous task when its node goes down, and says so", async () => {
   const set = { status: aNode({ id: "n1", state: "down" }).status };
   const ended = await finishRestore((cluster) =>
     cluster.apply([{ type: "update", table: "node", id: "n1", set }], 2),
   );
+  expect(ended).toMatchObject({ state: "done" });
+  expect(ended.message).toContain(RESULT);
+  expect(ended.message).toContain("The previous task on host-n1 has not stopped yet");
+});
+
+test("a restore names no previous task once that has stopped", async () => {
+  const ended = await finishRestore((cluster) => {
+    const { id, status } = cluster.view.tasks()[0] ?? expect.unreachable();
+    const set = { status: { ...status, state: "shutdown" as const } };
+    cluster.apply([{ type: "update", table: "task", id, set }], 2);
+  });
   expect(ended).toMatchObject({ state: "done", message: RESULT });
 });
 
