@@ -5,6 +5,7 @@
  *
  * Source: the kernel's linux/sock_diag.h, linux/inet_diag.h, linux/tcp.h.
  */
+import { existsSync } from "node:fs";
 import { ClusterError } from "../../../core/errors.ts";
 import {
   ADDRESS_FAMILY,
@@ -47,10 +48,10 @@ const DATAGRAMS_MAX = 1_000;
 
 /**
  * Returns the sorted open ports, such as `80/tcp` and `53/udp`. Loopback sockets, including the engine's embedded DNS
- * server, are excluded. Returns `undefined` if the process is gone or the kernel lacks sock_diag.
+ * server, are excluded. Returns `undefined` if the kernel lacks sock_diag.
  */
 export function readOpenPorts(pid: number): string[] | undefined {
-  return withSockDiag(pid, (socket) => {
+  const open = withSockDiag(pid, (socket) => {
     const ports = new Set<string>();
     for (const kind of KINDS) {
       const found = dumpSockets(socket, kind);
@@ -59,6 +60,8 @@ export function readOpenPorts(pid: number): string[] | undefined {
     }
     return [...ports].sort();
   });
+  // A process that has exited listens nowhere. Unknown ports would count as ready until the engine reports the exit.
+  return open ?? (existsSync(`/proc/${pid}/ns/net`) ? undefined : []);
 }
 
 /**
