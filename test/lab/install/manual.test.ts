@@ -27,7 +27,7 @@ const NOT_RUN = new Map([
     "docker swarm init                        # on the first host",
     "already run by this test's setup",
   ],
-  ["docker swarm leave                       # add --force", "would destroy the cluster"],
+  ["docker -H unix:///run/shoal/docker.sock swarm leave", "would destroy the cluster"],
   ["shoal api-certs", "needs systemd: test/lab/security/api-tls.test.ts"],
   ["docker swarm init --force-new-cluster", "test/lab/cluster/cluster.test.ts"],
   ["docker context create prod", "needs another machine: test/lab/api/remote-cli.test.ts"],
