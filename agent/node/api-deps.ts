@@ -2,6 +2,7 @@
 import { ClusterError } from "../../core/errors.ts";
 import { signExternally } from "../../net/pki/external-ca.ts";
 import { createKeyAndCsr } from "../../net/pki/issue.ts";
+import { within } from "../../net/wait.ts";
 import type { LogDeps } from "../features/monitoring/logs/collect.ts";
 import { openLogLink } from "../features/monitoring/logs/link.ts";
 import { currentReadMark } from "../manager/stale.ts";
@@ -160,8 +161,8 @@ async function managingMember(
   };
   if (now.state.type !== "out") {
     if (host.lock.isLocked()) throw new ClusterError("unavailable", LOCKED);
-    if (!currentManager())
-      await Promise.race([exclusive(async () => {}), Bun.sleep(START_WAIT_MS)]);
+    const transitionsEnded = () => exclusive(async () => {});
+    if (!currentManager()) await within(transitionsEnded(), START_WAIT_MS);
   }
   const managing = currentManager();
   if (managing) return managing;

@@ -7,6 +7,7 @@
  */
 import { createServer, type Server, type Socket } from "node:net";
 import type { NameTable } from "../endpoints/name-table.ts";
+import { within } from "../wait.ts";
 import { answerQuestion, type DnsAnswer } from "./answer.ts";
 import { decodeQuery, type DecodedQuery, encodeAnswer } from "./codec.ts";
 import { createContainerResolver, type FindNamespace } from "./container-resolver.ts";
@@ -263,9 +264,8 @@ function createResponder(
     if (!answer.isBare) return orServfail(query, transport, upstreamResponse);
     // An unknown name without dots is usually a service that does not exist yet. Answer NXDOMAIN after a short timeout
     // instead of waiting for every upstream server to time out.
-    const timeout = Bun.sleep(SINGLE_LABEL_TIMEOUT_MS).then(() => undefined);
     const code = "NXDOMAIN";
-    return Promise.race([upstreamResponse, timeout]).then((response) =>
+    return within(upstreamResponse, SINGLE_LABEL_TIMEOUT_MS).then((response) =>
       isSuccess(response)
         ? response
         : encodeAnswer(query, { code, isAuthority: true, records: [] }, transport),

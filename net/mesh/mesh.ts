@@ -18,6 +18,7 @@ import {
   type MeshTable,
   removeTable,
 } from "../endpoints/table.ts";
+import { waitUntil } from "../wait.ts";
 import {
   type BackendName,
   commandRunner,
@@ -37,7 +38,7 @@ import type { MeshOutput, MeshStatus, NamedConnectionCount } from "./protocol.ts
 import { createProxyLink, type ProxyLink } from "./proxy-link.ts";
 import { createReconciler } from "./reconcile.ts";
 import { createReport, type Report } from "./report.ts";
-import { createRounds, type Rounds } from "./rounds.ts";
+import { createRounds } from "./rounds.ts";
 import { kernelRouting } from "./routing.ts";
 import { createStaleFlowCleaner } from "./stale-flows.ts";
 import { createTableSaver } from "./table-file.ts";
@@ -229,7 +230,7 @@ export async function startMesh(options: MeshOptions): Promise<Mesh> {
     status: () => meshStatus(backend.current(), report),
     connections: async () => withServiceNames(await totals.read(), table),
     proxy,
-    settled: () => untilIdle(rounds, isBusy),
+    settled: () => waitUntil({ periodMs: 5, timeoutMs: Infinity }, rounds.done, () => !isBusy()),
     check: async () => {
       await rounds.done();
       await check();
@@ -279,14 +280,6 @@ export async function startMesh(options: MeshOptions): Promise<Mesh> {
       dns?.close();
     },
   };
-}
-
-async function untilIdle(rounds: Rounds, isBusy: () => boolean): Promise<void> {
-  await rounds.done();
-  while (isBusy()) {
-    await Bun.sleep(5);
-    await rounds.done();
-  }
 }
 
 function withServiceNames(

@@ -4,6 +4,7 @@
  */
 import type { Argument, Command, Option } from "commander";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
+import { within } from "../../../net/wait.ts";
 import type { EndpointFlags } from "../endpoint.ts";
 import { TOPICS } from "./topics.ts";
 
@@ -184,7 +185,7 @@ type Listed = {
 };
 
 /** Reads only Docker's lists, which every role and every version may use. Any failure gives no names. */
-const lookUpNames: NameLookup = (kind, endpoint, stack) => {
+const lookUpNames: NameLookup = async (kind, endpoint, stack) => {
   const read = async () => {
     const { connect } = await import("./common/connect.ts");
     const api = await connect(endpoint, "reads");
@@ -196,5 +197,5 @@ const lookUpNames: NameLookup = (kind, endpoint, stack) => {
       return ownStack === stack ? (Spec?.Name?.replace(`${stack}_`, "") ?? []) : [];
     });
   };
-  return Promise.race([read().catch(() => []), Bun.sleep(LOOKUP_TIMEOUT_MS).then(() => [])]);
+  return (await within(read(), LOOKUP_TIMEOUT_MS).catch(() => [])) ?? [];
 };

@@ -17,6 +17,7 @@ import { ClusterError, reasonOf } from "../../../core/errors.ts";
 import type { Random } from "../../../core/random.ts";
 import { writeAtomically } from "../../../net/pki/atomic-file.ts";
 import { splitAddress } from "../../../net/rpc/client.ts";
+import { within } from "../../../net/wait.ts";
 import { DEFAULT_RPC_PORT } from "../../platform/host/address.ts";
 import type { Logger } from "../../platform/host/logger.ts";
 import { decideBootstrap, type BootstrapRole, ownReports } from "./decide.ts";
@@ -244,7 +245,7 @@ export function createBootstrap(options: BootstrapOptions): Bootstrap {
       clearTimeout(timer);
       await setListening(false);
       // Do not wait long for a join in progress; stopping the node aborts it.
-      await Promise.race([running, Bun.sleep(POLL_INTERVAL_MS)]);
+      await within(running, POLL_INTERVAL_MS);
     },
   };
 }

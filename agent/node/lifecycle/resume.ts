@@ -4,6 +4,7 @@
  */
 import type { ShutdownReason } from "../../../core/dispatcher/absence.ts";
 import type { TlsIdentity } from "../../../net/pki/identity.ts";
+import { within } from "../../../net/wait.ts";
 import { sendShutdownNotice } from "../session/shutdown-notice.ts";
 import { finishForce, finishInit } from "./first-steps.ts";
 import type { Lifecycle } from "./context.ts";
@@ -56,14 +57,10 @@ export async function stopNode(lifecycle: Lifecycle, reason: ShutdownReason): Pr
   now.isStopping = true;
   const manager = managerOf(now.state)?.manager;
   if (manager?.status().isLeader && manager.status().members.length > 1) {
-    await Promise.race([
-      manager
-        .transferLeadership()
-        .catch((error: unknown) =>
-          log.warn({ err: String(error) }, "Failed to transfer leadership before stopping"),
-        ),
-      Bun.sleep(HANDOVER_TIMEOUT_MS),
-    ]);
+    const transfer = manager.transferLeadership().catch((error: unknown) => {
+      log.warn({ err: String(error) }, "Failed to transfer leadership before stopping");
+    });
+    await within(transfer, HANDOVER_TIMEOUT_MS);
   }
   const { state } = now;
   if (state.type === "member") {

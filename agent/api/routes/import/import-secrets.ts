@@ -7,6 +7,7 @@ import { ClusterError, reasonOf } from "../../../../core/errors.ts";
 import { newId } from "../../../../core/ids.ts";
 import type { SecretSpec } from "../../../../core/objects/secret.ts";
 import type { QueryParams } from "../../../../net/rpc/node-queries.ts";
+import { waitUntil } from "../../../../net/wait.ts";
 import { openSecret, sealSecret } from "../../../platform/sealing/vault.ts";
 import { readBody } from "../../../specs/request/body.ts";
 import { checkDataSpec, DATA_KINDS } from "../../../specs/validate/data-spec.ts";
@@ -23,6 +24,7 @@ import { callNodeEngine, importNodeId, LEADER_LIMITS, resultOf } from "./import-
 const READER_LIFETIME_S = 600;
 const START_TIMEOUT_MS = 60_000;
 const POLL_MS = 200;
+const ENDED_STATES = new Set(["failed", "rejected", "complete"]);
 
 type SwarmSecret = { ID: string; Spec: SecretSpec & { Driver?: { Name?: string } } };
 type ReaderTask = {
@@ -141,18 +143,15 @@ function readerSpec(reader: {
 
 /** Returns the ID of the reader's container once it runs. */
 async function waitForReader(swarm: SwarmCall, serviceId: string): Promise<string> {
-  const endMs = performance.now() + START_TIMEOUT_MS;
   const path = `/tasks?${filterQuery({ service: [serviceId] })}`;
-  for (; ; await Bun.sleep(POLL_MS)) {
-    const [task] = await swarm<ReaderTask[]>("GET", path);
-    const { State = "new", Err, ContainerStatus } = task?.Status ?? {};
-    if (State === "running" && ContainerStatus?.ContainerID) return ContainerStatus.ContainerID;
-    if (!["failed", "rejected", "complete"].includes(State) && performance.now() < endMs) continue;
-    throw new ClusterError(
-      "failed-precondition",
-      `the Swarm task that reads the secrets did not start: ${Err ?? `its state is ${State}`}`,
-    );
-  }
+  const read = async () => (await swarm<ReaderTask[]>("GET", path))[0]?.Status ?? { State: "new" };
+  const isDone = ({ State, ContainerStatus }: ReaderTask["Status"]) =>
+    State === "running" ? !!ContainerStatus?.ContainerID : ENDED_STATES.has(State);
+  const status = await waitUntil({ periodMs: POLL_MS, timeoutMs: START_TIMEOUT_MS }, read, isDone);
+  const { State, Err = `its state is ${State}`, ContainerStatus } = status;
+  if (State === "running" && ContainerStatus?.ContainerID) return ContainerStatus.ContainerID;
+  const message = `the Swarm task that reads the secrets did not start: ${Err}`;
+  throw new ClusterError("failed-precondition", message);
 }
 
 async function store(

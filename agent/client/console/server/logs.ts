@@ -3,6 +3,7 @@ import type { Hono } from "hono";
 import { upgradeWebSocket } from "hono/bun";
 import type { WSEvents } from "hono/ws";
 import { z } from "zod";
+import { waitUntil } from "../../../../net/wait.ts";
 import type { ClusterApi } from "../../api-client.ts";
 import { LOG_LINES_MAX } from "../logs/buffer.ts";
 import type { LogQuery } from "../messages/logs.ts";
@@ -37,11 +38,9 @@ function logEvents(api: ClusterApi, query: LogQuery): WSEvents {
       stop = streamLog(api, query, async (message) => {
         socket.send(JSON.stringify(message));
         if (message.type !== "open" && message.type !== "lines") socket.close(1000);
-        while (
-          socket.readyState === WebSocket.OPEN &&
-          socket.getBufferedAmount() > WAITING_BYTES_MAX
-        )
-          await Bun.sleep(DRAIN_POLL_MS);
+        const isFull = () =>
+          socket.readyState === WebSocket.OPEN && socket.getBufferedAmount() > WAITING_BYTES_MAX;
+        await waitUntil({ periodMs: DRAIN_POLL_MS, timeoutMs: Infinity }, () => !isFull());
       });
     },
     onClose: () => stop?.(),

@@ -8,6 +8,7 @@ import {
   type JobRequest,
   type JobStatus,
 } from "../../../../net/rpc/backup-schemas.ts";
+import { within } from "../../../../net/wait.ts";
 import { isListing, type JobContext, runJob } from "./jobs.ts";
 
 /** A job is aborted if no manager has polled it for this long. */
@@ -90,7 +91,7 @@ export function createJobTable(
     if (!entry) return Bun.sleep(POLL_WAIT_MS).then(() => ({}));
     if (request.shouldAbort) entry.abort.abort(new ClusterError("docker", "the job was aborted"));
     if (entry.isRunning) entry.lease.refresh();
-    await Promise.race([entry.ended, Bun.sleep(POLL_WAIT_MS)]);
+    await within(entry.ended, POLL_WAIT_MS);
     if (entry.isListing && !entry.isRunning) entries.delete(request.id);
     return entry.status;
   };

@@ -1,5 +1,6 @@
 /** Measures the disk usage of volumes with `du`, in the background, and caches the results. */
 import { setPriority } from "node:os";
+import { within } from "../../../../net/wait.ts";
 import { createSerialQueue } from "../../../platform/host/serial-queue.ts";
 
 /** A volume that takes longer is measured again in a separate queue, so that it does not delay the small ones. */
@@ -53,7 +54,7 @@ export function createSizes(measure: Measure = diskUsage): Sizes {
         return { path, entry };
       });
       const pending = wanted.flatMap(({ entry }) => (entry.isSlow ? [] : (entry.pending ?? [])));
-      await Promise.race([Promise.all(pending), Bun.sleep(waitMs)]);
+      await within(Promise.all(pending), waitMs);
       return new Map(wanted.map(({ path, entry }) => [path, sizeOf(entry)]));
     },
     retain: (paths) => {
