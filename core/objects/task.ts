@@ -1,3 +1,4 @@
+import { STATUS_TEXTS } from "../frozen.ts";
 import type { NetworkId, NodeId, RaftIndex, ServiceId, TaskId, UnixMs } from "../ids.ts";
 import type { ContainerOptions } from "./container-options.ts";
 import type { GenericResource } from "./generic-resource.ts";
@@ -321,3 +322,12 @@ export function isUnassigned({ status }: Pick<Task, "status">): boolean {
 export function isUnschedulable({ status }: Pick<Task, "status">): boolean {
   return !taskStateAtLeast(status.state, "assigned") && status.err !== undefined;
 }
+
+export function memoryLimitText(bytes: number): string {
+  if (bytes <= 0) return STATUS_TEXTS.noMemoryLimit;
+  const [size, unit] = bytes >= 2 ** 30 ? [bytes / 2 ** 30, "GiB"] : [bytes / 2 ** 20, "MiB"];
+  return `limit ${Number(size.toFixed(2))} ${unit}`;
+}
+
+/** Decodes the error of an OOM-killed task, whose status stores the limit only as `memoryLimitText`. */
+export const hadNoMemoryLimit = (err: string) => err.includes(STATUS_TEXTS.noMemoryLimit);

@@ -55,6 +55,11 @@ export function dependencyWaitOf(view: ClusterView, service: Service): Wait | un
   return undefined;
 }
 
+/** Decodes the awaited service's name from a task's or an update's status, which stores a `Wait` only as text. */
+export function awaitedServiceIn(status = ""): string | undefined {
+  return status.match(`(?:${waitsForUpdate("")}|${waitsFor("")})([\\w.-]+)`)?.[1];
+}
+
 /** Reports whether the task was ever assigned to a node. */
 export function isPlaced(task: Task): boolean {
   return task.nodeId !== undefined && taskStateAtLeast(task.status.state, "assigned");

@@ -15,13 +15,13 @@
  * Source of the states and messages: SwarmKit agent/exec/controller.go Do, moby
  * daemon/cluster/executor/container/{controller,errors}.go.
  */
-import { STATUS_TEXTS } from "../../../core/frozen.ts";
 import { backOffMs } from "../../../core/back-off.ts";
 import type { AssignedTask } from "../../../core/dispatcher/assignment.ts";
 import type { UnixMs } from "../../../core/ids.ts";
 import { unreachable } from "../../../core/assert.ts";
 import {
   isTaskDead,
+  memoryLimitText,
   type Task,
   TASK_STATE_ORDER,
   taskName,
@@ -413,7 +413,7 @@ function finish(
     state: "failed",
     message: record.status.message,
     // Put "OOM killed" first, because `docker service ps` shows only 30 characters of an error.
-    err: `OOM killed (${limitText(container.oomKill.limitBytes)}): ${err}`,
+    err: `OOM killed (${memoryLimitText(container.oomKill.limitBytes)}): ${err}`,
     isOomKilled: true,
     atMs,
   });
@@ -430,12 +430,6 @@ function interruptionOf(
   // After an unexpected reboot, a job that exited with 0 may have finished before the host went down.
   const mayHaveFinished = task.jobIteration !== undefined && exitCode === 0;
   return record.hasEndedWithHost && !mayHaveFinished && !oomKill ? ENDED_WITH_HOST : undefined;
-}
-
-function limitText(bytes: number): string {
-  if (bytes <= 0) return STATUS_TEXTS.noMemoryLimit;
-  const [size, unit] = bytes >= 2 ** 30 ? [bytes / 2 ** 30, "GiB"] : [bytes / 2 ** 20, "MiB"];
-  return `limit ${Number(size.toFixed(2))} ${unit}`;
 }
 
 function fail(

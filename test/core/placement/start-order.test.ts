@@ -1,7 +1,7 @@
 import { describe, expect, test } from "bun:test";
 import type { Task, TaskState } from "../../../core/objects/task.ts";
 import { shouldRun } from "../../../core/placement/slot.ts";
-import { dependencyWaitOf } from "../../../core/placement/start-order.ts";
+import { awaitedServiceIn, dependencyWaitOf } from "../../../core/placement/start-order.ts";
 import { PLANNERS } from "../../../core/leader/planners.ts";
 import {
   type AgentModel,
@@ -324,4 +324,14 @@ describe("an update", () => {
     expect(wanted.map((task) => task.spec.ContainerSpec.Image)).toEqual(["busybox:2"]);
     expect(errOf(cluster, "web")).toBe("waits for db, which does not exist: create it");
   });
+});
+
+test.each([
+  ["waits for app_db to be started", "app_db"],
+  ["waits for db, which does not exist: create it", "db"],
+  ["update waits for the update of db", "db"],
+  ["update paused because it waits for job to complete", "job"],
+  ["update in progress", undefined],
+])("decodes the awaited service from %p", (status, name) => {
+  expect(awaitedServiceIn(status)).toBe(name);
 });

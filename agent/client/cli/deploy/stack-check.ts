@@ -1,6 +1,6 @@
 /** Checks a stack's health from the client, with the leader's rules. It uses only routes that every version has. */
-import { STATUS_TEXTS } from "../../../../core/frozen.ts";
 import { STACK_LABEL } from "../../../../core/objects/stack.ts";
+import { awaitedServiceIn } from "../../../../core/placement/start-order.ts";
 import type { StackDetails } from "../../../api/routes/deploy/stack-responses.ts";
 import {
   judge,
@@ -110,7 +110,7 @@ function sampleOf(
       })),
     isLaunching: !isCron && newest.some((task) => LAUNCHING.has(task.Status.State)),
     isCanary: false,
-    awaitsDependency: service.Reason?.includes(STATUS_TEXTS.waitsFor("")) === true,
+    awaitsDependency: awaitedServiceIn(service.Reason) !== undefined,
     suspectId: failures.at(-1)?.ID,
   };
 }

@@ -1,5 +1,6 @@
 /** Checks the services and the deployments that they belong to. */
-import { STATUS_TEXTS } from "../../../../core/frozen.ts";
+import { hadNoMemoryLimit } from "../../../../core/objects/task.ts";
+import { awaitedServiceIn } from "../../../../core/placement/start-order.ts";
 import { roughDuration } from "../../../../core/text.ts";
 import type { OverviewFailure, OverviewService } from "../../../specs/overview.ts";
 import { checkJob } from "./check-jobs.ts";
@@ -75,7 +76,7 @@ function oomFields({ name }: OverviewService, failure: OverviewFailure) {
     kind: "oom-kill" as const,
     title: `${name} ran out of memory`,
     ...failureFields(failure),
-    remedy: failure.error.includes(STATUS_TEXTS.noMemoryLimit)
+    remedy: hadNoMemoryLimit(failure.error)
       ? `Its host ran out of memory. Reserve enough with "docker service update --reserve-memory SIZE ${name}"`
       : `Reduce its memory usage, or raise the limit with "docker service update --limit-memory SIZE ${name}"`,
   };
@@ -228,7 +229,7 @@ function linkDependencies(context: CheckContext, sorted: ReadonlyMap<string, Ser
     const finding = findings.get(serviceAlertId(service.id));
     if (!finding || finding.causeIds) continue;
     const dependencies = (service.dependsOn ?? []).flatMap((name) => byName.get(name) ?? []);
-    const awaitedName = awaitedService(starting.find(isPending)?.message ?? "");
+    const awaitedName = awaitedServiceIn(starting.find(isPending)?.message);
     const awaited = dependencies.find(({ name }) => name === awaitedName);
     if (awaited) {
       finding.causeIds = [serviceAlertId(awaited.id)];
@@ -273,10 +274,4 @@ export function checkDeployments(context: CheckContext): void {
       ...(failedTaskId === undefined ? {} : { failedTaskId }),
     });
   }
-}
-
-/** Reads the name from a pending task's stored status, which core/placement/start-order.ts writes. */
-function awaitedService(message: string): string | undefined {
-  const after = (text: (name: string) => string) => message.match(`^${text("([\\w.-]+)")}`)?.[1];
-  return after(STATUS_TEXTS.waitsForUpdate) ?? after(STATUS_TEXTS.waitsFor);
 }
