@@ -82,11 +82,11 @@ function isFirst(copy: VolumeCopy, index: number, all: VolumeCopy[]): boolean {
   return all.findIndex((other) => volumeId(other) === volumeId(copy)) === index;
 }
 
-/** Returns the tasks on copies that the restore has made stale, except on nodes that have been removed. */
+/** Returns the tasks on stale copies of the restored volumes, also after an earlier move, except on removed nodes. */
 function formerWriters(view: ClusterView, { operation }: Run): Task[] {
   return view
     .volumes()
-    .filter((copy) => copy.stale && operation.locks.includes(volumeLock(copy)))
+    .filter((copy) => copy.stale && operation.fenced.some(({ name }) => name === copy.name))
     .filter(({ nodeId }) => view.node(nodeId) !== undefined)
     .flatMap((copy) => writersOf(view, copy))
     .filter((task, index, all) => all.findIndex(({ id }) => id === task.id) === index);

@@ -17,7 +17,7 @@ type Cluster = ReturnType<typeof aState>;
 const RESULT = "db.1: restored";
 
 /** Resumes the restore, calls `meanwhile` once it waits, and returns the operation as it has ended. */
-async function finishRestore(meanwhile: (cluster: Cluster) => void) {
+async function finishRestore(meanwhile: (cluster: Cluster) => void, { isRepeated = false } = {}) {
   const service = aBackedUpService();
   const tasks = [aTask(service, { nodeId: "n1" })];
   const cluster = aState({
@@ -31,7 +31,7 @@ async function finishRestore(meanwhile: (cluster: Cluster) => void) {
   const policy = policyOf(service);
   const operation = {
     state: "running",
-    locks: [repositoryLock(policy.repository), volumeLock(former)],
+    locks: [repositoryLock(policy.repository), ...(isRepeated ? [] : [volumeLock(former)])],
     fenced: [{ nodeId: "n2", name: "data" }],
     details: { serviceId: "db", serviceName: "db", policy, pending: [], results: [RESULT] },
   } as unknown as Run["operation"];
@@ -71,6 +71,11 @@ test("a restore names no previous task once that has stopped", async () => {
     cluster.apply([{ type: "update", table: "task", id, set }], 2);
   });
   expect(ended).toMatchObject({ state: "done", message: RESULT });
+});
+
+test("a repeated restore names the task on the copy that an earlier one left", async () => {
+  const { message } = await finishRestore(() => {}, { isRepeated: true });
+  expect(message).toContain("The previous task on host-n1 has not stopped yet");
 });
 
 test.each([
