@@ -11,6 +11,8 @@ import { fullOnlyObstacle } from "../../fixtures/full.ts";
 const ROOT = join(import.meta.dir, "../../..");
 /** A run takes five minutes on an idle machine. This timeout stays below the gate's limit of thirty minutes. */
 const RUN_MS = 25 * 60_000;
+/** A run with a lab takes about twenty minutes, and the gate allows four times its recorded duration. */
+const LAB_RUN_MS = 70 * 60_000;
 
 /**
  * Runs the file and declares its results as tests. Await it at the top level, because the names are known only after
@@ -47,7 +49,7 @@ export async function describeUmlTests(options: {
     cwd: ROOT,
     env,
     hasLab,
-    timeoutMs: RUN_MS,
+    timeoutMs: hasLab ? LAB_RUN_MS : RUN_MS,
   });
   const report = uml.read("rows.xml");
   uml.remove();
