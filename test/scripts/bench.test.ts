@@ -6,7 +6,7 @@ import { isEtcdInstalled } from "../../scripts/bench/etcd.ts";
 import type { BenchRow } from "../../scripts/bench/rows.ts";
 import { LATEST_RELEASE } from "../../scripts/build-commit.ts";
 import { LONG_HANG_MS, run, tryRun } from "../../scripts/lab/command.ts";
-import { fullTest } from "../fixtures/full.ts";
+import { fullOnlyObstacle, fullTest } from "../fixtures/full.ts";
 
 const SCRIPT = join(import.meta.dir, "../../scripts/bench.ts");
 
@@ -70,8 +70,9 @@ fullTest("the scale benchmark measures the latest release in the same run", asyn
 });
 
 // Install Debian's etcd-server and etcd-client to test the comparison with etcd.
-test.skipIf(!isEtcdInstalled())(
-  `the raft benchmark also measures etcd${isEtcdInstalled() ? "" : " (skipped: etcd is not installed)"}`,
+const etcdObstacle = fullOnlyObstacle ?? (isEtcdInstalled() ? undefined : "etcd is not installed");
+test.skipIf(etcdObstacle !== undefined)(
+  `the raft benchmark also measures etcd${etcdObstacle ? ` (skipped: ${etcdObstacle})` : ""}`,
   async () => {
     const rows = await bench("raft", ...SHORT, "--only", "throughput");
     for (const name of ["writes 1 writer", "linearizable reads 16 readers"]) {

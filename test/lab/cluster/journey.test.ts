@@ -15,7 +15,7 @@ import {
 } from "../../../scripts/journey/steps.ts";
 import { run, waitFor } from "../../../scripts/lab/command.ts";
 import { DEFAULT_BINARY } from "../../../scripts/lab/lab.ts";
-import { fullTest } from "../../fixtures/full.ts";
+import { fullTest, IS_FULL } from "../../fixtures/full.ts";
 import { labSkipReason } from "../support/lab.ts";
 import {
   addUser,
@@ -27,9 +27,10 @@ import {
 import { describeSystemdLab, type SystemdHost } from "../support/systemd-lab.ts";
 
 const obstacle = labSkipReason({ tools: ["ssh", "pebble", "strace"] });
+const LAB = { hosts: IS_FULL ? 4 : 3, ...(obstacle && { obstacle }) };
 const BINARY = "/usr/local/bin/shoal";
 
-describeSystemdLab("from servers to HTTPS", { hosts: 4, ...(obstacle && { obstacle }) }, (lab) => {
+describeSystemdLab("from servers to HTTPS", LAB, (lab) => {
   let scene: Scene;
   const host = (index: number) => lab().host(index);
   const shoal = (line: string) => scene.workstation.shoal(line.split(" "));
@@ -48,10 +49,10 @@ describeSystemdLab("from servers to HTTPS", { hosts: 4, ...(obstacle && { obstac
 
   beforeAll(async () => {
     scene = await prepareScene(lab(), await buildArchive(lab(), DEFAULT_BINARY));
-    await addUser(host(4), scene, "deploy", "NOPASSWD: ALL");
+    if (IS_FULL) await addUser(host(4), scene, "deploy", "NOPASSWD: ALL");
   });
 
-  test("reports the problems of all hosts together, and changes none", async () => {
+  fullTest("reports the problems of all hosts together, and changes none", async () => {
     await addUser(host(3), scene, "guest");
     await host(2).run(["docker", "run", "-d", "--name=old", "--network=host", "lab"]);
     const block = [
@@ -96,7 +97,7 @@ describeSystemdLab("from servers to HTTPS", { hosts: 4, ...(obstacle && { obstac
     expect(existsSync(dockerConfig())).toBe(false);
   });
 
-  test("refuses unknown and changed host keys without a terminal", async () => {
+  fullTest("refuses unknown and changed host keys without a terminal", async () => {
     const { knownHostsPath } = scene.workstation;
     const known = readFileSync(knownHostsPath, "utf8");
     const wrong = `${host(2).address} ${scene.workstation.publicKey}`;
@@ -141,6 +142,9 @@ describeSystemdLab("from servers to HTTPS", { hosts: 4, ...(obstacle && { obstac
     const before = await state();
     expect(await runShoal(scene, createArguments(scene))).toContain("The cluster is ready");
     expect(await state()).toEqual(before);
+  });
+
+  fullTest("cluster create refuses other hosts and settings for an existing cluster", async () => {
     const { stderr } = await shoal("cluster create root@h2 deploy@h4 --data-path-port 5000");
     expect(stderr).toContain(
       "root@h2: This host belongs to a cluster with nodes that you did not list",

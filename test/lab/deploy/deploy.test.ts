@@ -111,7 +111,7 @@ describeLab("shoal deploy", { hosts: 1, tools: ["tmux"] }, (made) => {
 const obstacle = await commitObstacle(releaseCommit("0.2.0"));
 describeLab(
   "this client with an agent of 0.2.0",
-  { hosts: 1, ...(obstacle && { obstacle }) },
+  { hosts: 1, isFullOnly: true, ...(obstacle && { obstacle }) },
   (made) => {
     const shoal = (...args: string[]) =>
       lab.host(1).tryRun(["env", "-C", dir, DEFAULT_BINARY, ...args]);

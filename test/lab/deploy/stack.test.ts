@@ -5,6 +5,7 @@
 import { beforeAll, expect, test } from "bun:test";
 import { waitFor } from "../../../scripts/lab/command.ts";
 import type { Lab } from "../../../scripts/lab/lab.ts";
+import { fullTest } from "../../fixtures/full.ts";
 import { describeLab, formSwarm } from "../support/lab.ts";
 
 let lab: Lab;
@@ -237,32 +238,35 @@ describeLab("stack", { hosts: 2, agents: true }, (made) => {
     expect(await inTask("shop_web", "sh", "-c", "echo $LEVEL")).toBe("two");
   });
 
-  test("an update that no node can take is paused by its progress deadline, with the reason", async () => {
-    const flags = ["--label-add", "shoal.update.progress-deadline=3s", "--env-add", "LEVEL=four"];
-    const nowhere = ["--constraint-add", "node.labels.zone == z9"];
-    const rules = ["--update-failure-action", "pause", "--update-order", "stop-first"];
-    await docker("service", "update", "-d", ...flags, ...nowhere, ...rules, "shop_db");
-    await waitFor("the pause", async () => (await updateState("shop_db")) === "paused");
-    expect(
-      await docker("service", "inspect", "--format", "{{.UpdateStatus.Message}}", "shop_db"),
-    ).toMatch(
-      /^update paused due to no progress for 3s: task \w+ is pending: no suitable node \(scheduling constraints not satisfied on 2 nodes\)$/,
-    );
-    const refused = await lab
-      .host(1)
-      .tryRun([
-        "docker",
-        "service",
-        "update",
-        "-d",
-        "--label-add",
-        "shoal.update.progress-deadline=soon",
-        "shop_db",
-      ]);
-    expect(refused.stderr).toContain('"soon" is not a duration');
-  });
+  fullTest(
+    "an update that no node can take is paused by its progress deadline, with the reason",
+    async () => {
+      const flags = ["--label-add", "shoal.update.progress-deadline=3s", "--env-add", "LEVEL=four"];
+      const nowhere = ["--constraint-add", "node.labels.zone == z9"];
+      const rules = ["--update-failure-action", "pause", "--update-order", "stop-first"];
+      await docker("service", "update", "-d", ...flags, ...nowhere, ...rules, "shop_db");
+      await waitFor("the pause", async () => (await updateState("shop_db")) === "paused");
+      expect(
+        await docker("service", "inspect", "--format", "{{.UpdateStatus.Message}}", "shop_db"),
+      ).toMatch(
+        /^update paused due to no progress for 3s: task \w+ is pending: no suitable node \(scheduling constraints not satisfied on 2 nodes\)$/,
+      );
+      const refused = await lab
+        .host(1)
+        .tryRun([
+          "docker",
+          "service",
+          "update",
+          "-d",
+          "--label-add",
+          "shoal.update.progress-deadline=soon",
+          "shop_db",
+        ]);
+      expect(refused.stderr).toContain('"soon" is not a duration');
+    },
+  );
 
-  test("a task leaves a node that loses the label it was placed by", async () => {
+  fullTest("a task leaves a node that loses the label it was placed by", async () => {
     const flags = ["-d", "--no-resolve-image", "--stop-grace-period", "1s"];
     const place = ["--constraint", "node.labels.disk == ssd"];
     await docker("node", "update", "--label-add", "disk=ssd", "h1");

@@ -192,7 +192,7 @@ describeLab("a site behind NAT", { hosts: 4, agents: true }, (made) => {
     expect(await docker("node inspect h2 --format {{.Spec.Role}}")).toBe("worker");
   });
 
-  test("a deleted tunnel device is recreated", async () => {
+  fullTest("a deleted tunnel device is recreated", async () => {
     for (const host of [2, 4]) await lab.host(host).run(["ip", "link", "del", "viashoal"]);
     await waitFor("the device", async () =>
       [2, 4].every((host) =>
@@ -202,24 +202,28 @@ describeLab("a site behind NAT", { hosts: 4, agents: true }, (made) => {
     await waitFor("all answers", () => areAllReached([2, 4], [4, 2], [4, 3]));
   });
 
-  test("two sites without a direct path are relayed through a node that both can reach", async () => {
-    // Drop in the raw table, because the agents move their ACCEPT rules back to the top of INPUT at each drift check.
-    const change = (host: number, how: "-I" | "-D") => {
-      const drop = ["PREROUTING", "-s", `10.77.0.${5 - host}`, "-j", "DROP"];
-      return lab.host(host).run(["iptables", "-t", "raw", how, ...drop]);
-    };
-    for (const host of [2, 3]) await change(host, "-I");
-    expect(await reaches(2, 3)).toBe(false);
-    for (const host of [2, 3]) await docker(`node update --label-add shoal.site=s${host} h${host}`);
-    await waitFor("the way over others", () => areAllReached([2, 3], [3, 2]));
-    for (const host of [2, 3]) {
-      await docker(`node update --label-rm shoal.site h${host}`);
-      await change(host, "-D");
-    }
-    await waitFor("the short way", () => areAllReached([2, 3], [3, 2]));
-  });
+  fullTest(
+    "two sites without a direct path are relayed through a node that both can reach",
+    async () => {
+      // Drop in the raw table, because the agents move their ACCEPT rules back to the top of INPUT at each drift check.
+      const change = (host: number, how: "-I" | "-D") => {
+        const drop = ["PREROUTING", "-s", `10.77.0.${5 - host}`, "-j", "DROP"];
+        return lab.host(host).run(["iptables", "-t", "raw", how, ...drop]);
+      };
+      for (const host of [2, 3]) await change(host, "-I");
+      expect(await reaches(2, 3)).toBe(false);
+      for (const host of [2, 3])
+        await docker(`node update --label-add shoal.site=s${host} h${host}`);
+      await waitFor("the way over others", () => areAllReached([2, 3], [3, 2]));
+      for (const host of [2, 3]) {
+        await docker(`node update --label-rm shoal.site h${host}`);
+        await change(host, "-D");
+      }
+      await waitFor("the short way", () => areAllReached([2, 3], [3, 2]));
+    },
+  );
 
-  test("an address change during a WAN outage replaces no container", async () => {
+  fullTest("an address change during a WAN outage replaces no container", async () => {
     const containers = () => Promise.all([2, 3, 4].map(containerOf));
     const before = await containers();
     await lab.setNatLink("down");

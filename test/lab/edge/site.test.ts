@@ -5,7 +5,7 @@
 import { beforeAll, expect, test } from "bun:test";
 import { findFaketime } from "../../../scripts/lab/host.ts";
 import { DEFAULT_BINARY } from "../../../scripts/lab/lab.ts";
-import { fullTest } from "../../fixtures/full.ts";
+import { fullTest, IS_FULL } from "../../fixtures/full.ts";
 import { describeLab, formSwarm, type Lab, waitFor } from "../support/lab.ts";
 
 const SITE = [2, 3, 4] as const;
@@ -69,13 +69,9 @@ describeLab("a site without managers", { hosts: 4, agents: true }, (made) => {
     (await docker(`service ps -q --filter desired-state=running ${service}`)).split("\n").sort();
   let tasks: string[];
 
-  beforeAll(async () => {
-    lab = made();
-    await formSwarm(lab, "worker", "worker", "worker");
-    const there = "--constraint node.role==worker --no-resolve-image -d";
-    await docker(
-      `service create ${there} --name web --replicas 3 --replicas-max-per-node 1 --restart-delay 10s --publish ${PORT}:80 lab:latest`,
-    );
+  const there = "--constraint node.role==worker --no-resolve-image -d";
+
+  async function createLongFormServices(): Promise<void> {
     await docker(
       `service create ${there} --name patient --restart-delay 1h --publish ${PATIENT_PORT}:80 lab:latest`,
     );
@@ -100,10 +96,19 @@ describeLab("a site without managers", { hosts: 4, agents: true }, (made) => {
     ];
     const times = ["--label", "shoal.schedule=* * * * *", "--constraint", "node.role==worker"];
     await lab.host(1).docker(...due, ...times, "lab:latest", "date", "+%s");
-    await waitFor("all tasks", async () => (await running("web")).length === 3);
-    await waitFor("the tables", () => areAllAnswered(SITE, 10));
     await waitFor("the patient one", () => areAllAnswered(SITE, 1, PATIENT_PORT));
     await waitFor("the shop", async () => (await running("shop")).length === 1);
+  }
+
+  beforeAll(async () => {
+    lab = made();
+    await formSwarm(lab, "worker", "worker", "worker");
+    await docker(
+      `service create ${there} --name web --replicas 3 --replicas-max-per-node 1 --restart-delay 10s --publish ${PORT}:80 lab:latest`,
+    );
+    if (IS_FULL) await createLongFormServices();
+    await waitFor("all tasks", async () => (await running("web")).length === 3);
+    await waitFor("the tables", () => areAllAnswered(SITE, 10));
     tasks = await tasksOf("web");
     expect(tasks).toHaveLength(3);
   });
@@ -128,7 +133,7 @@ describeLab("a site without managers", { hosts: 4, agents: true }, (made) => {
     });
   });
 
-  test("all hosts lose power, and serve again without a manager", async () => {
+  fullTest("all hosts lose power, and serve again without a manager", async () => {
     const before = await running("web");
     await Promise.all(SITE.map((host) => lab.host(host).powerOff()));
     const readyMs = await Promise.all(

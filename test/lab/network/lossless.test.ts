@@ -3,6 +3,7 @@
  * of requests; a higher value also adds rounds of updates.
  */
 import { beforeAll, expect, test } from "bun:test";
+import { IS_FULL } from "../../fixtures/full.ts";
 import { describeLab, formSwarm, type Lab, waitFor } from "../support/lab.ts";
 import { bunMounts } from "../support/traffic/bun-container.ts";
 import { LOAD_COMMAND, startLoad } from "../support/traffic/start-load.ts";
@@ -43,6 +44,8 @@ describeLab("change under load", { hosts: 3, agents: true }, (made) => {
     const load = startLoad(lab.client.enter(LOAD_COMMAND), {
       targets: lab.hosts.map(({ address }) => ({ host: address, port: PORT })),
       users: 16,
+      // Without a pause, the load takes the CPU from the updates, which then last much longer.
+      pauseMs: IS_FULL ? 0 : 10,
       requestsMin: REQUESTS_MIN,
       requestsMax: 10 * REQUESTS_MIN + 1_000_000,
     });

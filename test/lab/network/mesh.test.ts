@@ -7,6 +7,7 @@ import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { type CommandResult, run } from "../../../scripts/lab/command.ts";
 import { CLIENT_ADDRESS } from "../../../scripts/lab/fabric.ts";
 import { scaledForLoad } from "../../fixtures/pace.ts";
+import { fullOnlyObstacle, fullTest } from "../../fixtures/full.ts";
 import { describeLab, formSwarm, type Lab, type LabTestOptions, waitFor } from "../support/lab.ts";
 import { newestEngine } from "../support/newest-engine.ts";
 
@@ -103,8 +104,9 @@ async function start(service: string, replicas: number, ...flags: string[]): Pro
 }
 
 /** Declares the connectivity tests for the backend that the agents currently use. */
-function describeBackend(backend: "nftables" | "iptables"): void {
-  describe(`with ${backend}`, () => {
+function describeBackend(backend: "nftables" | "iptables", obstacle?: string): void {
+  const title = `with ${backend}${obstacle ? ` (skipped: ${obstacle})` : ""}`;
+  describe.skipIf(obstacle !== undefined)(title, () => {
     test("the agents report this backend, and the other backend's rules are gone", async () => {
       for (const host of HOSTS) {
         const lines = lab.host(host).agentLog().trim().split("\n");
@@ -340,15 +342,15 @@ function describeMesh(title: string, options: LabTestOptions): void {
 
     describeBackend("nftables");
 
-    test("switching to iptables under traffic loses no request", async () => {
+    fullTest("switching to iptables under traffic loses no request", async () => {
       const { asked, lost } = await switchBackend("iptables");
       expect(lost).toEqual([]);
       expect(asked).toBeGreaterThan(30);
     });
 
-    describeBackend("iptables");
+    describeBackend("iptables", fullOnlyObstacle);
 
-    test("switching back to nftables loses no request", async () => {
+    fullTest("switching back to nftables loses no request", async () => {
       const { asked, lost } = await switchBackend("nftables");
       expect(lost).toEqual([]);
       expect(asked).toBeGreaterThan(30);

@@ -199,7 +199,7 @@ describeLab("a node whose engine is down", { hosts: 2, agents: true }, (made) =>
     );
   });
 
-  test("a killed engine that restarts at once changes no task", async () => {
+  fullTest("a killed engine that restarts at once changes no task", async () => {
     const before = await runningOf("web");
     const traffic = startTraffic();
     await worker().killDockerd();

@@ -185,27 +185,30 @@ describeLab("stateful services", { hosts: 3, agents: true }, (made) => {
     expect(running.split("\n")).toContain(containerOf(lost));
   });
 
-  test("a slot whose node is drained waits with an explanation, and restarts when the node is active again", async () => {
-    const id = await lab.host(2).docker("info", "--format", "{{.Swarm.NodeID}}");
-    const { Slot = 0 } =
-      [...(await currentTasks()).values()].find((one) => one.NodeID === id) ?? {};
-    await docker("node", "update", "--availability", "drain", "h2");
-    const said = await waitFor("the slot to wait", async () => {
-      const err = errOf(await currentTasks(), Slot);
-      return err.includes("is pinned to") ? err : undefined;
-    });
-    expect(said).toStartWith(
-      `slot ${Slot} is pinned to node h2, which is drained: activate it, or move the slot to another node (`,
-    );
-    expect((await currentTasks()).size).toBe(3);
-    const other = String((Slot % 3) + 1);
-    expect(await refusalOf("move", "db", other, "--node", "h2")).toContain(
-      "cannot move to h2: its availability is drain",
-    );
-    await docker("node", "update", "--availability", "active", "h2");
-    expect(await waitForPlacements(3)).toEqual(homes);
-    expect(await inSlot(Slot, "cat", "/data/identity")).toBe(`${Slot} on h2`);
-  });
+  fullTest(
+    "a slot whose node is drained waits with an explanation, and restarts when the node is active again",
+    async () => {
+      const id = await lab.host(2).docker("info", "--format", "{{.Swarm.NodeID}}");
+      const { Slot = 0 } =
+        [...(await currentTasks()).values()].find((one) => one.NodeID === id) ?? {};
+      await docker("node", "update", "--availability", "drain", "h2");
+      const said = await waitFor("the slot to wait", async () => {
+        const err = errOf(await currentTasks(), Slot);
+        return err.includes("is pinned to") ? err : undefined;
+      });
+      expect(said).toStartWith(
+        `slot ${Slot} is pinned to node h2, which is drained: activate it, or move the slot to another node (`,
+      );
+      expect((await currentTasks()).size).toBe(3);
+      const other = String((Slot % 3) + 1);
+      expect(await refusalOf("move", "db", other, "--node", "h2")).toContain(
+        "cannot move to h2: its availability is drain",
+      );
+      await docker("node", "update", "--availability", "active", "h2");
+      expect(await waitForPlacements(3)).toEqual(homes);
+      expect(await inSlot(Slot, "cat", "/data/identity")).toBe(`${Slot} on h2`);
+    },
+  );
 
   test("a slot that is moved to another node keeps its name and address", async () => {
     const id = await lab.host(1).docker("info", "--format", "{{.Swarm.NodeID}}");

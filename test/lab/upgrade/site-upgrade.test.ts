@@ -10,7 +10,7 @@ import { build } from "../../../scripts/build.ts";
 import { LONG_HANG_MS } from "../../../scripts/lab/command.ts";
 import type { Host } from "../../../scripts/lab/host.ts";
 import { DEFAULT_BINARY } from "../../../scripts/lab/lab.ts";
-import { fullTest } from "../../fixtures/full.ts";
+import { fullTest, IS_FULL } from "../../fixtures/full.ts";
 import { describeLab, formSwarm, type Lab, waitFor } from "../support/lab.ts";
 import { bunMounts } from "../support/traffic/bun-container.ts";
 import { type Load, LOAD_COMMAND, startLoad } from "../support/traffic/start-load.ts";
@@ -62,7 +62,7 @@ describeLab("shoal upgrade", { hosts: 3 }, (made) => {
   beforeAll(async () => {
     lab = made();
     await build({ outfile: files.next, level: OWN_LEVEL + 1 });
-    for (const name of ["exits", "hangs"] as const) {
+    for (const name of IS_FULL ? (["exits", "hangs"] as const) : []) {
       await build({ outfile: files[name], entryPoints: [join(BROKEN, `${name}.ts`)] });
     }
     for (const host of lab.hosts) {
@@ -134,7 +134,7 @@ describeLab("shoal upgrade", { hosts: 3 }, (made) => {
     );
   });
 
-  test("a host rolls back when the new binary exits immediately", async () => {
+  fullTest("a host rolls back when the new binary exits immediately", async () => {
     const old = await versionOf(lab.host(3));
     const result = await upgrade(lab.host(1), "--to", files.exits, "--only", "h3");
     expect(result.code).toBe(1);

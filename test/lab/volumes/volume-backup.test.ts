@@ -123,22 +123,27 @@ describeLab("volume backups", { hosts: 2, agents: true, tools: ["restic"] }, (ma
     expect(await shoal("events")).toContain("back up app_db: failed");
   });
 
-  test("a failed dump leaves no snapshot, and a good one is restored into a new volume", async () => {
-    await deploy({
-      dump: "head -c 3000000 /dev/urandom; test -e /data/ok || { echo broken >&2; exit 7; }",
-    });
-    expect(await failure("volume backup app_db")).toContain(
-      "exited with code 7, so no snapshot was saved: broken",
-    );
-    expect(await restic.snapshots("kind=dump")).toEqual([]);
-    await inTask("touch /data/ok");
-    await shoal("volume backup app_db");
-    expect(await shoal("volume restore app_db --as app_dump")).toContain("as the file app_db.dump");
-    const size = await lab
-      .host(2)
-      .engine(..."run --rm -v app_dump:/d lab:latest stat -c %s /d/app_db.dump".split(" "));
-    expect(size).toBe("3000000");
-  });
+  fullTest(
+    "a failed dump leaves no snapshot, and a good one is restored into a new volume",
+    async () => {
+      await deploy({
+        dump: "head -c 3000000 /dev/urandom; test -e /data/ok || { echo broken >&2; exit 7; }",
+      });
+      expect(await failure("volume backup app_db")).toContain(
+        "exited with code 7, so no snapshot was saved: broken",
+      );
+      expect(await restic.snapshots("kind=dump")).toEqual([]);
+      await inTask("touch /data/ok");
+      await shoal("volume backup app_db");
+      expect(await shoal("volume restore app_db --as app_dump")).toContain(
+        "as the file app_db.dump",
+      );
+      const size = await lab
+        .host(2)
+        .engine(..."run --rm -v app_dump:/d lab:latest stat -c %s /d/app_db.dump".split(" "));
+      expect(size).toBe("3000000");
+    },
+  );
 
   fullTest(
     "a backup survives the death of the node's agent and of the leader, and hides the password",
@@ -259,17 +264,22 @@ describeLab("volume backups", { hosts: 2, agents: true, tools: ["restic"] }, (ma
     await shoal("volume rm app_data --node h1");
   });
 
-  test("after a node is lost, the slot's empty volume is not backed up, and --all restores it", async () => {
-    await deploy({});
-    await shoal("volume backup app_db");
-    expect(await shoal("volume restore --all")).toBe("app_db: no volume is lost");
-    await lab.host(2).powerOff();
-    await docker("node rm --force h2");
-    expect(await inTask("ls /data")).toBe("state");
-    expect(await failure("volume backup app_db")).toContain("volume app_data may be new and empty");
-    await shoal("volume restore --all");
-    expect(await inTask("cat /data/file")).toBe("one");
-    await shoal("volume backup app_db");
-    await restic("check");
-  });
+  fullTest(
+    "after a node is lost, the slot's empty volume is not backed up, and --all restores it",
+    async () => {
+      await deploy({});
+      await shoal("volume backup app_db");
+      expect(await shoal("volume restore --all")).toBe("app_db: no volume is lost");
+      await lab.host(2).powerOff();
+      await docker("node rm --force h2");
+      expect(await inTask("ls /data")).toBe("state");
+      expect(await failure("volume backup app_db")).toContain(
+        "volume app_data may be new and empty",
+      );
+      await shoal("volume restore --all");
+      expect(await inTask("cat /data/file")).toBe("one");
+      await shoal("volume backup app_db");
+      await restic("check");
+    },
+  );
 });

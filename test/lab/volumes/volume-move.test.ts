@@ -1,6 +1,7 @@
 /** Moves volumes between real engines. h1 is the manager, and h2 and h3 are workers. The tests build on each other. */
 import { beforeAll, expect, test } from "bun:test";
 import { DEFAULT_BINARY } from "../../../scripts/lab/lab.ts";
+import { fullTest } from "../../fixtures/full.ts";
 import { describeLab, formSwarm, type Lab, waitFor } from "../support/lab.ts";
 
 let lab: Lab;
@@ -110,29 +111,32 @@ describeLab("volume moves", { agents: true, tools: ["rsync", "setfattr"] }, (mad
     await lab.host(1).engine("volume", "rm", "extra");
   });
 
-  test("a standalone container, a missing image or a full disk fails the move, and the task keeps running", async () => {
-    const task = await lab.host(2).engine("ps", "-q");
-    const move = () => refusal("volume", "move", "data", "--node", "h3");
-    await lab.host(2).engine("run", "-d", "--name=own", "-v", "extra:/x", "lab:latest");
-    expect(await move()).toContain("a standalone container uses volume extra");
-    await lab.host(2).engine("rm", "-f", "own");
+  fullTest(
+    "a standalone container, a missing image or a full disk fails the move, and the task keeps running",
+    async () => {
+      const task = await lab.host(2).engine("ps", "-q");
+      const move = () => refusal("volume", "move", "data", "--node", "h3");
+      await lab.host(2).engine("run", "-d", "--name=own", "-v", "extra:/x", "lab:latest");
+      expect(await move()).toContain("a standalone container uses volume extra");
+      await lab.host(2).engine("rm", "-f", "own");
 
-    const dir = "/var/lib/docker/volumes/data/_data";
-    await lab.host(3).run(["mount", "-t", "tmpfs", "-o", "size=1m", "small", dir]);
-    expect(await move()).toMatch(/h3 has .* of free disk space, but the move needs/);
-    // The check of free space does not count inodes, so this disk fills up during the copy.
-    await lab.host(3).run(["mount", "-o", "remount,size=1g,nr_inodes=4", dir]);
-    expect(await move()).toMatch(/node h3: the disk is full.*The data stays on h2/);
-    await lab.host(3).run(["umount", dir]);
+      const dir = "/var/lib/docker/volumes/data/_data";
+      await lab.host(3).run(["mount", "-t", "tmpfs", "-o", "size=1m", "small", dir]);
+      expect(await move()).toMatch(/h3 has .* of free disk space, but the move needs/);
+      // The check of free space does not count inodes, so this disk fills up during the copy.
+      await lab.host(3).run(["mount", "-o", "remount,size=1g,nr_inodes=4", dir]);
+      expect(await move()).toMatch(/node h3: the disk is full.*The data stays on h2/);
+      await lab.host(3).run(["umount", dir]);
 
-    await lab.host(3).engine("tag", "lab:latest", "lab:saved");
-    await lab.host(3).engine("rmi", "lab:latest");
-    expect(await move()).toContain("node h3: No such image: lab:latest");
-    await lab.host(3).engine("tag", "lab:saved", "lab:latest");
-    expect(await lab.host(2).engine("ps", "-q")).toBe(task);
-  });
+      await lab.host(3).engine("tag", "lab:latest", "lab:saved");
+      await lab.host(3).engine("rmi", "lab:latest");
+      expect(await move()).toContain("node h3: No such image: lab:latest");
+      await lab.host(3).engine("tag", "lab:saved", "lab:latest");
+      expect(await lab.host(2).engine("ps", "-q")).toBe(task);
+    },
+  );
 
-  test("a failed move can be run again", async () => {
+  fullTest("a failed move can be run again", async () => {
     await shoal("volume", "move", "data", "--node", "h3");
     expect(await writersOf(3, "data")).toEqual(["h2", "h3", "h2", "h3"]);
   });
@@ -157,7 +161,7 @@ describeLab("volume moves", { agents: true, tools: ["rsync", "setfattr"] }, (mad
     expect(await writersOf(2, "shared")).toEqual([first, "h1", "h2"]);
   });
 
-  test("a remote deployer moves the volumes of their own stack, and no others", async () => {
+  fullTest("a remote deployer moves the volumes of their own stack, and no others", async () => {
     const [h1, certs] = [lab.host(1), `${lab.dir}/api`];
     const user = ["--client", "bob", "--role", "deployer", "--stack", "shop"];
     await shoal("api-certs", certs, "--host", h1.address, ...user);
