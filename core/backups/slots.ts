@@ -3,8 +3,10 @@ import type { NodeId } from "../ids.ts";
 import type { NodeObject } from "../objects/node.ts";
 import { replicasOf, type Service } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
-import type { Task } from "../objects/task.ts";
-import { shouldRun } from "../placement/slot.ts";
+import { isTaskDead, type Task } from "../objects/task.ts";
+import { userKey } from "../placement/data-places.ts";
+import { shouldRun, tasksInSlot } from "../placement/slot.ts";
+import type { StoreAction } from "../store/action.ts";
 import type { ClusterView } from "../store/view.ts";
 import { nextTaskOf, volumesOf } from "../volumes/task-volumes.ts";
 
@@ -68,4 +70,31 @@ export function runningTaskOf(
     .tasksByService(serviceId)
     .filter((task) => task.slot === slot && (nodeId === undefined || task.nodeId === nodeId))
     .find((task) => shouldRun(task) && task.status.state === "running");
+}
+
+/**
+ * Returns the actions that take a slot away from all nodes but `nodeId`. After a failover, a slot that is not stateful
+ * can have a task and copies besides those of the source, and would keep them or return to them.
+ */
+export function leaveOtherCopies(
+  view: ClusterView,
+  service: Service,
+  { slot, nodeId, volumes }: { slot: number; nodeId: NodeId; volumes: readonly string[] },
+): StoreAction[] {
+  if (slot === 0 || isStateful(service.spec)) return [];
+  const actions: StoreAction[] = [];
+  for (const task of tasksInSlot(view, service.id, slot).filter(shouldRun)) {
+    if ((task.nodeId ?? nodeId) === nodeId || task.isStandby || isTaskDead(task.status.state))
+      continue;
+    const set = { desiredState: "shutdown", isSuspended: true } as const;
+    actions.push({ type: "update", table: "task", id: task.id, ifVersion: task.version, set });
+  }
+  const left = { serviceName: service.spec.Name, slot, hasLeft: true } as const;
+  for (const copy of volumes.flatMap((name) => view.volumesByName(name))) {
+    const index = copy.users.findIndex((user) => !user.hasLeft && userKey(user) === userKey(left));
+    if (index < 0 || copy.nodeId === nodeId) continue;
+    const set = { users: copy.users.with(index, left) };
+    actions.push({ type: "update", table: "volume", id: copy.id, ifVersion: copy.version, set });
+  }
+  return actions;
 }

@@ -97,7 +97,7 @@ function isBeingMoved(view: ClusterView, copy: VolumeCopy): boolean {
     .operations()
     .some(
       ({ state, details, locks }) =>
-        state === "running" && details.kind === "move" && locks.includes(lock),
+        state === "running" && ["move", "restore"].includes(details.kind) && locks.includes(lock),
     );
 }
 

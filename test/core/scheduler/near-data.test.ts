@@ -2,8 +2,11 @@
 import { describe, expect, test } from "bun:test";
 import { whyReport } from "../../../agent/api/routes/monitoring/why.ts";
 import { createEntryBuilder } from "../../../agent/features/monitoring/event-log/entries.ts";
+import { completeSlot } from "../../../agent/features/volumes/backups/restore-driver.ts";
 import { volumeWarnings } from "../../../agent/specs/validate/volume-warnings.ts";
 import { PLANNERS } from "../../../core/leader/planners.ts";
+import type { RestoreDetails } from "../../../core/objects/backup.ts";
+import { volumeLock } from "../../../core/objects/operation.ts";
 import type { ServiceSpec } from "../../../core/objects/service.ts";
 import { moveSlot } from "../../../core/objects/stateful.ts";
 import { volumeId } from "../../../core/objects/volume.ts";
@@ -398,4 +401,62 @@ describe.each<[string, ServiceOptions]>([
     world.create(withVolume("db", "data", options));
     expect(world.newest("db").status.state).toBe("pending");
   });
+});
+
+describe("a restored replica that is not stateful", () => {
+  const details = { kind: "restore", serviceId: "s1", serviceName: "db" } as RestoreDetails;
+  const aRestore = (sourceId: string, nodeId: string) => {
+    const world = aWorld();
+    world.create(withVolume("db", "data"));
+    const copyOn = (id: string) => ({ nodeId: id, name: "data" });
+    const locks = [...new Set([sourceId, nodeId])].map(copyOn).map(volumeLock);
+    const object = { id: "op", details, title: "", message: "", locks, fenced: [copyOn(nodeId)] };
+    const slot = { slot: 1, key: "1", nodeId, sourceId, volumes: ["data"] };
+    const start = () =>
+      world.apply(
+        { type: "create", table: "operation", object: { ...object, state: "running" } },
+        putVolume(world.view, aNode({ id: nodeId }), "data", { stale: { reason: "incomplete" } }),
+      );
+    const finish = () => {
+      world.apply(
+        ...completeSlot(world.view, details, { ...slot, snapshotId: "1", snapshotAtMs: 1 }),
+      );
+      world.apply({ type: "update", table: "operation", id: "op", set: { state: "done" } });
+    };
+    const nodesUp = () =>
+      world.nodesOf("db").filter((id = "") => world.view.node(id)?.status.state === "ready");
+    return { world, start, finish, nodesUp };
+  };
+
+  test("waits for the restore if its node fails meanwhile", () => {
+    const { world, start, finish, nodesUp } = aRestore("n1", "n3");
+    start();
+    world.setState("n1", "down");
+    expect(nodesUp()).toEqual([]);
+    finish();
+    expect(nodesUp()).toEqual(["n3"]);
+  });
+
+  test("leaves an empty volume on which it has started since the restore was planned", () => {
+    const { world, start, finish, nodesUp } = aRestore("n1", "n3");
+    world.setState("n1", "down");
+    expect(nodesUp()).toEqual(["n2"]);
+    start();
+    finish();
+    expect(nodesUp()).toEqual(["n3"]);
+    expect(world.view.volume("n2.data")?.stale).toBeUndefined();
+  });
+
+  test.each(["during", "after"])(
+    "keeps the restored copy if its first node returns %s the restore",
+    (when) => {
+      const { world, start, finish, nodesUp } = aRestore("n2", "n2");
+      world.setState("n1", "down");
+      start();
+      if (when === "during") world.setState("n1", "ready");
+      finish();
+      world.setState("n1", "ready");
+      expect(nodesUp()).toEqual(["n2"]);
+    },
+  );
 });

@@ -8,7 +8,8 @@ import { type VolumeCopy, volumeId } from "../../../../core/objects/volume.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
 import { hostnameOf } from "../../../../core/scheduler/home.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
-import { replicasWithData } from "../../../../core/backups/slots.ts";
+import { leaveOtherCopies, replicasWithData } from "../../../../core/backups/slots.ts";
+import { userKey } from "../../../../core/placement/data-places.ts";
 import { handOver, putVolume } from "../../../../core/volumes/hand-over.ts";
 import { writersOf } from "../../../../core/volumes/task-volumes.ts";
 import type { BackupJob, JobVolume } from "../../../../net/rpc/backup-schemas.ts";
@@ -82,14 +83,19 @@ function isFirst(copy: VolumeCopy, index: number, all: VolumeCopy[]): boolean {
   return all.findIndex((other) => volumeId(other) === volumeId(copy)) === index;
 }
 
-/** Returns the tasks on stale copies of the restored volumes, also after an earlier move, except on removed nodes. */
+/** Returns the tasks on the copies that the restored ones replace, except on nodes that have been removed. */
 function formerWriters(view: ClusterView, { operation }: Run): Task[] {
-  return view
-    .volumes()
-    .filter((copy) => copy.stale && operation.fenced.some(({ name }) => name === copy.name))
-    .filter(({ nodeId }) => view.node(nodeId) !== undefined)
-    .flatMap((copy) => writersOf(view, copy))
-    .filter((task, index, all) => all.findIndex(({ id }) => id === task.id) === index);
+  const tasks = operation.fenced.flatMap((restored) => {
+    const users = view.volume(volumeId(restored))?.users ?? [];
+    const keys = users.filter(({ slot, hasLeft }) => slot > 0 && !hasLeft).map(userKey);
+    return view
+      .volumesByName(restored.name)
+      .filter(({ nodeId }) => nodeId !== restored.nodeId && view.node(nodeId))
+      .flatMap((copy) =>
+        writersOf(view, copy).filter((it) => copy.stale ?? keys.includes(userKey(it))),
+      );
+  });
+  return tasks.filter((task, index) => tasks.findIndex(({ id }) => id === task.id) === index);
 }
 
 /** Checks that no slot has moved while the operation was waiting for its locks. */
@@ -218,8 +224,9 @@ export function completeSlot(
     ).filter((other) => other.serviceName !== user.serviceName || other.slot !== user.slot);
     actions.push(putVolume(view, target, name, { lastBackup, users: [...others, user] }));
   }
-  // handOver repins only slots that are still pinned to the source, and removing a node unpins its slots.
   const service = requireService(view, details.serviceId);
+  actions.unshift(...leaveOtherCopies(view, service, slot));
+  // handOver repins only slots that are still pinned to the source, and removing a node unpins its slots.
   const isRepinned = actions.some((action) => action.type === "update" && action.id === service.id);
   if (!isStateful(service.spec) || isRepinned || service.slots?.[slot.slot]?.nodeId === nodeId)
     return actions;

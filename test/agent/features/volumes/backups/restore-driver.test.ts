@@ -17,7 +17,10 @@ type Cluster = ReturnType<typeof aState>;
 const RESULT = "db.1: restored";
 
 /** Resumes the restore, calls `meanwhile` once it waits, and returns the operation as it has ended. */
-async function finishRestore(meanwhile: (cluster: Cluster) => void, { isRepeated = false } = {}) {
+async function finishRestore(
+  meanwhile: (cluster: Cluster) => void,
+  { isRepeated = false, isStale = true } = {},
+) {
   const service = aBackedUpService();
   const tasks = [aTask(service, { nodeId: "n1" })];
   const cluster = aState({
@@ -27,7 +30,14 @@ async function finishRestore(meanwhile: (cluster: Cluster) => void, { isRepeated
   });
   const former = { id: "n1.data", nodeId: "n1", name: "data", hostname: "host-n1", users: [] };
   const stale = { reason: "moved" as const, movedTo: "host-n2" };
-  cluster.apply([{ type: "create", table: "volume", object: { ...former, stale } }], 1);
+  const restored = {
+    ...former,
+    id: "n2.data",
+    nodeId: "n2",
+    users: [{ serviceName: "db", slot: 1 }],
+  };
+  for (const object of [isStale ? { ...former, stale } : former, restored])
+    cluster.apply([{ type: "create", table: "volume", object }], 1);
   const policy = policyOf(service);
   const operation = {
     state: "running",
@@ -75,6 +85,11 @@ test("a restore names no previous task once that has stopped", async () => {
 
 test("a repeated restore names the task on the copy that an earlier one left", async () => {
   const { message } = await finishRestore(() => {}, { isRepeated: true });
+  expect(message).toContain("The previous task on host-n1 has not stopped yet");
+});
+
+test("a restore names the task on a copy that a failover has left behind", async () => {
+  const { message } = await finishRestore(() => {}, { isStale: false });
   expect(message).toContain("The previous task on host-n1 has not stopped yet");
 });
 
