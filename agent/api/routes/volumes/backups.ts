@@ -1,6 +1,6 @@
 /** Routes that back up and restore the volumes of a service with `shoal.backup.*` labels. */
 import { z } from "zod";
-import { ClusterError } from "../../../../core/errors.ts";
+import { ClusterError, refusal } from "../../../../core/errors.ts";
 import { newId } from "../../../../core/ids.ts";
 import {
   isDirectoryRepository,
@@ -23,11 +23,7 @@ import {
   tagValue,
   tagValues,
 } from "../../../features/volumes/backups/snapshot-tags.ts";
-import {
-  nodeProblem,
-  refusal,
-  requireBackupNode,
-} from "../../../features/volumes/backups/steps.ts";
+import { nodeProblem, requireBackupNode } from "../../../features/volumes/backups/steps.ts";
 import { isAtLeast, roleDeniedMessage, scopeDeniedMessage } from "../../../specs/access.ts";
 import { readBody } from "../../../specs/request/body.ts";
 import { findNode } from "../../../specs/request/lookup.ts";

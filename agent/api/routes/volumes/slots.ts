@@ -1,6 +1,6 @@
 /** Routes that list, move, stop and release the slots (replicas) of a stateful service. */
 import { z } from "zod";
-import { ClusterError } from "../../../../core/errors.ts";
+import { ClusterError, refusal } from "../../../../core/errors.ts";
 import type { UnixMs } from "../../../../core/ids.ts";
 import type { NodeObject } from "../../../../core/objects/node.ts";
 import { replicasOf, type Service } from "../../../../core/objects/service.ts";
@@ -195,8 +195,7 @@ function stopRoute(action: "stop" | "start", summary: string) {
 }
 
 function noNode({ spec }: Service, slot: number): never {
-  throw new ClusterError(
-    "failed-precondition",
+  throw refusal(
     `slot ${slot} of ${spec.Name} has not been placed on a node yet: pin it first (${moveCommand(spec.Name, slot)})`,
   );
 }
@@ -211,8 +210,7 @@ function refuseMoveDuringOperation(view: ClusterView, service: Service, slot: nu
     .operations()
     .find(({ state, locks: held }) => state === "running" && held.some((l) => locks.includes(l)));
   if (!operation) return;
-  throw new ClusterError(
-    "failed-precondition",
+  throw refusal(
     `slot ${slot} of ${service.spec.Name} cannot move during an operation on its volume: wait for it, or cancel it (shoal operation cancel ${operation.id})`,
   );
 }
@@ -226,8 +224,7 @@ function refuseUnusableVolume(
 ): void {
   const obstacle = volumeObstacles(view, nextTaskOf(service, slot))?.(node);
   if (!obstacle || obstacle.isTemporary) return;
-  throw new ClusterError(
-    "failed-precondition",
+  throw refusal(
     `slot ${slot} of ${service.spec.Name} cannot move to ${nodeName(node)}: ${obstacle.text}. Add --with-data to bring the current data, or ${obstacle.fix}`,
   );
 }
@@ -255,8 +252,7 @@ function refuseUnpinning(view: ClusterView, service: Service, slot: number): voi
     .find((candidate) => candidate.slot === slot && shouldRun(candidate));
   const node = view.node(task?.nodeId ?? "");
   if (!node || node.status.state === "down" || node.spec.Availability === "drain") return;
-  throw new ClusterError(
-    "failed-precondition",
+  throw refusal(
     `cannot move slot ${slot} of ${service.spec.Name} without a target node, because its current node ${nodeName(node)} is still available: specify the node to move it to (--node)`,
   );
 }
@@ -272,8 +268,7 @@ function refuseUnschedulableMove(
   const { service, slot, node, nowMs } = move;
   const dependencyWait = dependencyWaitOf(view, service);
   if (dependencyWait) {
-    throw new ClusterError(
-      "failed-precondition",
+    throw refusal(
       `slot ${slot} of ${service.spec.Name} cannot move now: the new task would have to wait for a dependency (${dependencyWait.message}). Try again later, or use --force to move the slot anyway`,
     );
   }
@@ -282,8 +277,7 @@ function refuseUnschedulableMove(
   if (candidates.some(({ reasons }) => reasons.length === 0)) return;
   const [best] = candidates;
   if (!best)
-    throw new ClusterError(
-      "failed-precondition",
+    throw refusal(
       `slot ${slot} of ${service.spec.Name} cannot move: no node is available. Check the nodes with "docker node ls"`,
     );
   const { hostname } = best;
@@ -294,8 +288,7 @@ function refuseUnschedulableMove(
     .map((verdict) => verdict.hostname);
   const suggestion =
     suitable.length > 0 ? `. Suitable nodes: ${suitable.slice(0, NAMES_MAX).join(", ")}` : "";
-  throw new ClusterError(
-    "failed-precondition",
+  throw refusal(
     `slot ${slot} of ${service.spec.Name} cannot move ${where}: ${details.join("; ")}${suggestion}. Use --force to move it anyway; its task stays pending until it can be scheduled`,
   );
 }
@@ -305,8 +298,7 @@ function refuseReleasing(view: ClusterView, service: Service, slot: number): voi
   const tasks = view.tasksByService(service.id);
   const { Name } = service.spec;
   if (desiredSlots(service, tasks).has(slot)) {
-    throw new ClusterError(
-      "failed-precondition",
+    throw refusal(
       `cannot release slot ${slot} of ${Name}: it is still in use. Scale the service down (docker service scale ${Name}=${slot - 1}), or move the slot to another node (${moveCommand(Name, slot)})`,
     );
   }
@@ -318,8 +310,7 @@ function refuseReleasing(view: ClusterView, service: Service, slot: number): voi
     node?.status.state === "down"
       ? "bring the node back, or remove it (docker node rm)"
       : "try again when it has stopped";
-  throw new ClusterError(
-    "failed-precondition",
+  throw refusal(
     `cannot release slot ${slot} of ${Name}: its task ${taskName(task)} is ${task.status.state}${where}; ${fix}`,
   );
 }

@@ -1,6 +1,6 @@
 /** Routes that configure and run backups of the cluster state to a restic repository. They are for admins only. */
 import { z } from "zod";
-import { ClusterError } from "../../../../core/errors.ts";
+import { ClusterError, refusal } from "../../../../core/errors.ts";
 import { newId } from "../../../../core/ids.ts";
 import { parseBackupSettings } from "../../../../core/objects/backup-labels.ts";
 import type { ClusterBackup } from "../../../../core/objects/backup.ts";
@@ -14,7 +14,7 @@ import {
   sealClusterKeys,
 } from "../../../features/volumes/backups/access.ts";
 import { clusterTags } from "../../../features/volumes/backups/cluster-state.ts";
-import { refusal, requireBackupNode } from "../../../features/volumes/backups/steps.ts";
+import { requireBackupNode } from "../../../features/volumes/backups/steps.ts";
 import { readBody } from "../../../specs/request/body.ts";
 import { describeSnapshot, readSnapshots } from "./backup-snapshots.ts";
 import { startOperation } from "./backups.ts";

@@ -1,7 +1,7 @@
 /** Routes that start a move of volumes to another node. The operation routes report its progress. */
 import type { Context } from "hono";
 import { z } from "zod";
-import { ClusterError } from "../../../../core/errors.ts";
+import { ClusterError, refusal } from "../../../../core/errors.ts";
 import { type NodeId, newId } from "../../../../core/ids.ts";
 import { isStateful, STATEFUL_LABEL } from "../../../../core/objects/stateful.ts";
 import { newVolumeMove } from "../../../../core/operations/move-request.ts";
@@ -170,8 +170,7 @@ function findSlotVolumes(
     (user) => user.service.id === service.id && user.slot === slot,
   )?.volumes;
   if (names) return { sourceId, names };
-  throw new ClusterError(
-    "failed-precondition",
+  throw refusal(
     `slot ${slot} of ${Name} has no named local volume on its node: move it without --with-data (${moveCommand(Name, slot)})`,
   );
 }

@@ -1,5 +1,5 @@
 /** Checks a request to delete a copy of a volume, and creates the operation that deletes it. */
-import { ClusterError } from "../../../../core/errors.ts";
+import { ClusterError, refusal } from "../../../../core/errors.ts";
 import { newId } from "../../../../core/ids.ts";
 import { volumeLock } from "../../../../core/objects/operation.ts";
 import { taskName } from "../../../../core/objects/task.ts";
@@ -36,7 +36,7 @@ export async function startRemoval(context: ApiContext, request: Request): Promi
         (request.isForced ? undefined : forceProblem(view, volume));
       if (problem !== undefined) {
         const message = `cannot delete volume ${name} on ${hostname}: ${problem}`;
-        throw new ClusterError("failed-precondition", message);
+        throw refusal(message);
       }
       const by = currentCaller()?.name;
       const object = {

@@ -1,6 +1,6 @@
 /** Builds the settings and credentials with which restic opens a repository. */
 import { z } from "zod";
-import { ClusterError } from "../../../../core/errors.ts";
+import { ClusterError, refusal } from "../../../../core/errors.ts";
 import { SEAL_CONTEXTS } from "../../../../core/frozen.ts";
 import type { BackupPolicy, ClusterBackup } from "../../../../core/objects/backup.ts";
 import type { Service } from "../../../../core/objects/service.ts";
@@ -99,10 +99,7 @@ export function serviceAccess(
   const read = (name: string): NamedText => {
     const secret = findBackupSecret(view, spec.Labels?.[STACK_LABEL], name);
     if (!secret) {
-      throw new ClusterError(
-        "failed-precondition",
-        `secret ${name} no longer exists: create it again`,
-      );
+      throw refusal(`secret ${name} no longer exists: create it again`);
     }
     const { Data = "" } = openSecret(vault, secret.id, secret.spec);
     return {

@@ -1,5 +1,5 @@
 /** Drives a backup of a service's volumes, one slot at a time. */
-import { ClusterError } from "../../../../core/errors.ts";
+import { ClusterError, refusal } from "../../../../core/errors.ts";
 import type { BackupSlot, VolumeBackupDetails } from "../../../../core/objects/backup.ts";
 import { volumeLock } from "../../../../core/objects/operation.ts";
 import { isStateful } from "../../../../core/objects/stateful.ts";
@@ -31,7 +31,6 @@ import {
   acquireLocks,
   copiesOf,
   type DriverDeps,
-  refusal,
   repositoryLock,
   requireBackupNode,
   requireService,

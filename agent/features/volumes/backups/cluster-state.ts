@@ -1,5 +1,5 @@
 /** Saves the cluster state in a restic repository, and fetches it from there. The file is that of `shoal backup`. */
-import { ClusterError } from "../../../../core/errors.ts";
+import { ClusterError, refusal } from "../../../../core/errors.ts";
 import type { BackupDetails } from "../../../../core/objects/backup.ts";
 import { sizeText } from "../../../../core/text.ts";
 import type { RepositoryAccess } from "../../../../net/rpc/backup-schemas.ts";
@@ -11,7 +11,7 @@ import { forgetSnapshots, listSnapshots, saveSnapshot } from "./repository.ts";
 import { type Restic, withRestic } from "./restic.ts";
 import { findSnapshot } from "./restore-plan.ts";
 import { CLUSTER_FILE, CLUSTER_TAGS, shortId, tagValue } from "./snapshot-tags.ts";
-import { acquireLocks, refusal, repositoryLock } from "./steps.ts";
+import { acquireLocks, repositoryLock } from "./steps.ts";
 
 const FETCH_TIMEOUT_MS = 600_000;
 const STATE_BYTES_MAX = 1024 * 1024 * 1024;

@@ -1,5 +1,5 @@
 /** Runs a restic job on a node from a manager, by polling it until it ends. */
-import { ClusterError } from "../../../../core/errors.ts";
+import { refusal } from "../../../../core/errors.ts";
 import type { NodeId } from "../../../../core/ids.ts";
 import type {
   JobProgress,
@@ -36,7 +36,6 @@ export async function runJobOn(
   request: Omit<JobRequest, "shouldAbort">,
   { signal, cancelled, unreachableMsMax = UNREACHABLE_MS_MAX, onProgress }: JobOptions = {},
 ): Promise<JobResult> {
-  const fail = (message: string) => new ClusterError("failed-precondition", message);
   let reachedAtMs = performance.now();
   // The node enforces the job's deadline. This one also ends a job that keeps being restarted.
   let deadlineMs = reachedAtMs + request.timeoutMs + ABORT_WAIT_MS;
@@ -48,12 +47,12 @@ export async function runJobOn(
     if ("result" in response) {
       const { result, error, progress } = response.result;
       if (result) return result;
-      if (error !== undefined) throw shouldAbort ? cancelled.reason : fail(error);
+      if (error !== undefined) throw shouldAbort ? cancelled.reason : refusal(error);
       reachedAtMs = performance.now();
       if (progress) await onProgress?.(progress);
     } else if (performance.now() - reachedAtMs >= unreachableMsMax) {
-      throw fail(`the node is unreachable: ${response.problem}`);
+      throw refusal(`the node is unreachable: ${response.problem}`);
     } else await Bun.sleep(RETRY_MS);
-    if (performance.now() > deadlineMs) throw fail("the node did not end the job in time");
+    if (performance.now() > deadlineMs) throw refusal("the node did not end the job in time");
   }
 }

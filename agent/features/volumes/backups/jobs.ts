@@ -1,7 +1,7 @@
 /** Runs one restic job on this node. */
 import { z } from "zod";
 import { unreachable } from "../../../../core/assert.ts";
-import { ClusterError } from "../../../../core/errors.ts";
+import { ClusterError, refusal } from "../../../../core/errors.ts";
 import { sizeText } from "../../../../core/text.ts";
 import type {
   BackupJob,
@@ -203,8 +203,7 @@ async function requireSpace(restic: Restic, snapshotId: string, paths: string[])
     .map(Number);
   const availableBytes = (freeKib + usedKib) * 1024;
   if (neededBytes <= availableBytes) return;
-  throw new ClusterError(
-    "failed-precondition",
+  throw refusal(
     `the snapshot needs ${sizeText(neededBytes)}, but the node has space for ${sizeText(availableBytes)}: free some space, or choose another node`,
   );
 }

@@ -1,5 +1,5 @@
 /** Drives a restore: stops the tasks, saves the volumes' current content, replaces it, and hands the volumes over. */
-import { ClusterError } from "../../../../core/errors.ts";
+import { ClusterError, refusal } from "../../../../core/errors.ts";
 import type { RestoreDetails, RestoreSlot } from "../../../../core/objects/backup.ts";
 import { volumeLock } from "../../../../core/objects/operation.ts";
 import { isStateful, moveSlot } from "../../../../core/objects/stateful.ts";
@@ -20,7 +20,6 @@ import {
   acquireLocks,
   copiesOf,
   type DriverDeps,
-  refusal,
   repositoryLock,
   requireBackupNode,
   requireService,

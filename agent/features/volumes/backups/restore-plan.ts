@@ -1,5 +1,5 @@
 /** Decides which snapshot each slot gets, and on which node, and builds the operation that restores them. No I/O. */
-import { ClusterError } from "../../../../core/errors.ts";
+import { ClusterError, refusal } from "../../../../core/errors.ts";
 import type { BackupPolicy, RestoreSlot } from "../../../../core/objects/backup.ts";
 import type { NodeObject } from "../../../../core/objects/node.ts";
 import type { Service } from "../../../../core/objects/service.ts";
@@ -13,7 +13,7 @@ import { backedUpVolumes, type Replica, replicasWithData } from "../../../../cor
 import type { Snapshot } from "../../../../net/rpc/backup-schemas.ts";
 import { nodeName } from "../../../specs/request/lookup.ts";
 import { DUMP_SOURCE, shortId, tagValue, tagValues } from "./snapshot-tags.ts";
-import { nodeProblem, refusal } from "./steps.ts";
+import { nodeProblem } from "./steps.ts";
 
 export type RestoreRequest = {
   service: Service;

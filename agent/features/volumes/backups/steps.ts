@@ -1,5 +1,5 @@
 /** The steps that the drivers of backups and restores share. */
-import { ClusterError } from "../../../../core/errors.ts";
+import { ClusterError, refusal } from "../../../../core/errors.ts";
 import type { NodeId } from "../../../../core/ids.ts";
 import { isDirectoryRepository } from "../../../../core/objects/backup-labels.ts";
 import type {
@@ -32,8 +32,6 @@ const STOP_WAIT_MS = 120_000;
 const PROGRESS_MS = 5_000;
 
 export type DriverDeps = { vault: Vault; send: SendJob; nowMs(): number };
-
-export const refusal = (message: string) => new ClusterError("failed-precondition", message);
 
 /** Returns the lock that lets one operation at a time use a repository. */
 export function repositoryLock(repository: string): string {

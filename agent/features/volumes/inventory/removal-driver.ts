@@ -1,5 +1,5 @@
 /** Drives the operation that deletes one copy of a volume. Its lock and fence keep operations and tasks away. */
-import { ClusterError } from "../../../../core/errors.ts";
+import { refusal } from "../../../../core/errors.ts";
 import type { RemovalDetails } from "../../../../core/objects/volume-removal.ts";
 import { volumeId } from "../../../../core/objects/volume.ts";
 import { removalObstacle } from "../../../../core/inventory/usage.ts";
@@ -63,8 +63,4 @@ async function deleteOnNode(run: OperationRun<RemovalDetails>, ask: AskToRemove)
       );
     }
   }
-}
-
-function refusal(message: string): ClusterError {
-  return new ClusterError("failed-precondition", message);
 }

@@ -1,5 +1,5 @@
 /** Runs a step of a move with retries, a deadline and progress updates. It uses no timer of its own. */
-import { ClusterError, type ErrorCode } from "../../../../core/errors.ts";
+import { ClusterError, type ErrorCode, refusal } from "../../../../core/errors.ts";
 import type { UnixMs } from "../../../../core/ids.ts";
 import type { MoveDetails } from "../../../../core/objects/volume-move.ts";
 import type { OperationRun } from "../../../manager/operation-runner.ts";
@@ -46,10 +46,7 @@ export async function runStep<T>(
       failingSinceMs ??= nowMs();
       if (nowMs() - failingSinceMs >= step.retryMs || count >= ATTEMPTS_MAX) {
         const seconds = Math.round((nowMs() - failingSinceMs) / 1_000);
-        throw new ClusterError(
-          "failed-precondition",
-          `${error.message} (retried for ${seconds} s)`,
-        );
+        throw refusal(`${error.message} (retried for ${seconds} s)`);
       }
       const message = `Retrying: ${error.message}`;
       if (run.operation.message !== message) await run.commit({ message });
@@ -59,10 +56,7 @@ export async function runStep<T>(
 }
 
 export function overdueError(): ClusterError {
-  return new ClusterError(
-    "failed-precondition",
-    "the move did not finish within its time limit after the tasks were told to stop",
-  );
+  return refusal("the move did not finish within its time limit after the tasks were told to stop");
 }
 
 /** Runs one attempt, and aborts it when the operation is cancelled, the leader changes or the deadline passes. */

@@ -1,5 +1,5 @@
 /** Drives a volume move on the leader. All I/O is behind `MoveNodes`, so the simulator can run it. See DESIGN.md. */
-import { ClusterError } from "../../../../core/errors.ts";
+import { ClusterError, refusal } from "../../../../core/errors.ts";
 import type { NodeId, UnixMs } from "../../../../core/ids.ts";
 import type { NodeObject } from "../../../../core/objects/node.ts";
 import { STACK_LABEL } from "../../../../core/objects/stack.ts";
@@ -120,7 +120,7 @@ async function inspect({ run, nodes }: Move, signal: AbortSignal): Promise<Inspe
   }
   const hasWriters = run.read((view) => writersOn(view, details).length > 0);
   const problem = preflightProblem({ source, target, volumes, hasWriters });
-  if (problem !== undefined) throw new ClusterError("failed-precondition", problem);
+  if (problem !== undefined) throw refusal(problem);
   return volumes;
 }
 
@@ -176,11 +176,11 @@ async function finish(move: Move, cutover: Cutover, isResumed: boolean): Promise
       const difference = (await pass(wasInterrupted)) === undefined ? undefined : await pass(true);
       if (difference === undefined) continue;
       const message = `the copy of ${name} on ${to} differs from the source: ${difference}`;
-      throw new ClusterError("failed-precondition", message);
+      throw refusal(message);
     }
     await awaitTarget(run, STOPPED_RETRY_MS);
     await run.commit((view, { isCancelled }) => {
-      if (isCancelled) throw new ClusterError("failed-precondition", "cancelled by a user");
+      if (isCancelled) throw refusal("cancelled by a user");
       if (assignedTaskIds(view, details).some((id) => !stoppedIds.includes(id))) {
         throw new ClusterError("busy", `a task was assigned to ${from} during the final pass`);
       }
@@ -209,7 +209,7 @@ async function awaitAvailability(run: MoveRun): Promise<void> {
   if (wait === undefined) return;
   await run.commit({ message: `Cannot stop the tasks yet: ${wait}` });
   if (await run.until((view) => waitOf(view) === undefined, RUNNING_RETRY_MS)) return;
-  throw new ClusterError("failed-precondition", `timed out ${wait}`);
+  throw refusal(`timed out ${wait}`);
 }
 
 async function awaitTarget(run: MoveRun, timeoutMs: number): Promise<void> {
@@ -223,7 +223,7 @@ function requireUsersCanFollow(view: ClusterView, details: MoveDetails, nowMs: U
     volumes: details.volumes,
     nowMs,
   });
-  if (problem !== undefined) throw new ClusterError("failed-precondition", problem);
+  if (problem !== undefined) throw refusal(problem);
 }
 
 /** @throws {ClusterError} if one of the nodes has been removed. */
@@ -234,7 +234,7 @@ function nodesOf(
   const [source, target] = [view.node(sourceId), view.node(targetId)];
   if (source && target) return { source, target };
   const role = source ? "target" : "source";
-  throw new ClusterError("failed-precondition", `the ${role} node was removed from the cluster`);
+  throw refusal(`the ${role} node was removed from the cluster`);
 }
 
 function writersOn(view: ClusterView, { sourceId, volumes }: MoveDetails): Task[] {

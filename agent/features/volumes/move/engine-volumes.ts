@@ -2,7 +2,7 @@
 import { statfs } from "node:fs/promises";
 import { join } from "node:path";
 import { z } from "zod";
-import { ClusterError } from "../../../../core/errors.ts";
+import { ClusterError, refusal } from "../../../../core/errors.ts";
 import type { Labels } from "../../../../core/objects/object-meta.ts";
 import type { Engine } from "../../../platform/engine/client.ts";
 import { checkShape } from "../../../platform/host/shape.ts";
@@ -27,8 +27,7 @@ export async function findVolume(engine: Engine, name: string): Promise<EngineVo
     return { dir: Mountpoint, labels: Labels ?? {} };
   }
   const reason = Driver === "local" ? "has driver options" : `uses the driver ${Driver}`;
-  throw new ClusterError(
-    "failed-precondition",
+  throw refusal(
     `volume ${name} ${reason}, and only plain local volumes can be moved. Copy its data yourself`,
   );
 }

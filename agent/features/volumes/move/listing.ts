@@ -1,5 +1,5 @@
 /** Summarizes a directory tree in constant memory, independently of rsync. */
-import { ClusterError } from "../../../../core/errors.ts";
+import { ClusterError, refusal } from "../../../../core/errors.ts";
 import { runProgram } from "./program.ts";
 
 const BLOCK_BYTES = 512;
@@ -48,7 +48,7 @@ export async function listTree(
   if (code === undefined) throw new ClusterError("unavailable", "find was killed");
   if (code !== 0 && !(isLive && totals.entryCount > 0)) {
     const [reason] = stderr.split("\n");
-    throw new ClusterError("failed-precondition", `cannot list the volume's files: ${reason}`);
+    throw refusal(`cannot list the volume's files: ${reason}`);
   }
   return {
     ...totals,

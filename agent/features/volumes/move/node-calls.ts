@@ -1,7 +1,7 @@
 /** Runs the leader's calls on the source or the target of a move. */
 import { once } from "node:events";
 import { unreachable } from "../../../../core/assert.ts";
-import { ClusterError } from "../../../../core/errors.ts";
+import { ClusterError, refusal } from "../../../../core/errors.ts";
 import type { Engine } from "../../../platform/engine/client.ts";
 import { requireUnmounted } from "../../../platform/engine/volume-users.ts";
 import { createVolume, describeStorage, findVolume } from "./engine-volumes.ts";
@@ -58,7 +58,7 @@ async function handle(
       requireUnmounted(engine, name, { allowsTasks }),
     ]);
     if (volume) return { dir: volume.dir, pipes, signal };
-    throw new ClusterError("failed-precondition", `volume ${name} was removed during the move`);
+    throw refusal(`volume ${name} was removed during the move`);
   };
   switch (request.type) {
     case "inspect":

@@ -2,7 +2,7 @@
  * Runs the two ends of an rsync transfer in a volume's directory. The source runs the client and the target runs
  * `rsync --server`, as over SSH, except that the target builds the server's arguments itself.
  */
-import { ClusterError } from "../../../../core/errors.ts";
+import { ClusterError, refusal } from "../../../../core/errors.ts";
 import type { UnixMs } from "../../../../core/ids.ts";
 import { type Exit, runProgram } from "./program.ts";
 import type { Pipes } from "./protocol.ts";
@@ -49,10 +49,7 @@ export async function requireRsync(signal: AbortSignal): Promise<void> {
   const version = /version v?(\d+\.\d+\.\d+)/.exec(text)?.[1];
   if (version === undefined || Bun.semver.order(version, VERSION_MIN) < 0) {
     const found = version === undefined ? "is not installed" : `has version ${version}`;
-    throw new ClusterError(
-      "failed-precondition",
-      `rsync ${found}: install rsync ${VERSION_MIN} or later on that host`,
-    );
+    throw refusal(`rsync ${found}: install rsync ${VERSION_MIN} or later on that host`);
   }
 }
 
@@ -105,7 +102,7 @@ function passOptions({ isFinal, isChecksummed }: Pass): string[] {
 function checkExit({ code, stderr }: Exit, { isFinal }: Pick<Pass, "isFinal">): void {
   if (code === 0) return;
   if (DISK_FULL.test(stderr)) {
-    throw new ClusterError("failed-precondition", "the disk is full: free some space there");
+    throw refusal("the disk is full: free some space there");
   }
   // Files change and vanish while tasks run. The final pass catches up, unless it is the receiver that has problems.
   const isSourceChanging =
@@ -117,8 +114,5 @@ function checkExit({ code, stderr }: Exit, { isFinal }: Pick<Pass, "isFinal">): 
   }
   const lines = stderr.split("\n").filter((line) => line !== "" && !line.startsWith(DIFFERS));
   const reason = lines.find((line) => line.startsWith("rsync")) ?? lines[0] ?? "no message";
-  throw new ClusterError(
-    "failed-precondition",
-    `rsync failed with exit code ${code}: ${reason.slice(0, 300)}`,
-  );
+  throw refusal(`rsync failed with exit code ${code}: ${reason.slice(0, 300)}`);
 }
