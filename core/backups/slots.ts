@@ -4,6 +4,7 @@ import type { NodeObject } from "../objects/node.ts";
 import { replicasOf, type Service } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
 import { isTaskDead, type Task } from "../objects/task.ts";
+import { type VolumeCopy, volumeId, type VolumeUser } from "../objects/volume.ts";
 import { userKey } from "../placement/data-places.ts";
 import { shouldRun, tasksInSlot } from "../placement/slot.ts";
 import type { StoreAction } from "../store/action.ts";
@@ -97,4 +98,15 @@ export function leaveOtherCopies(
     actions.push({ type: "update", table: "volume", id: copy.id, ifVersion: copy.version, set });
   }
   return actions;
+}
+
+/** Reports whether a failover has put the slot on a copy that holds the data of another slot of its service. */
+export function isOnOthersCopy(view: ClusterView, user: VolumeUser, copy: VolumeCopy): boolean {
+  const slotsOn = (users: VolumeUser[] = []) =>
+    users.filter(({ serviceName }) => serviceName === user.serviceName).map(({ slot }) => slot);
+  const present = slotsOn(view.volume(volumeId(copy))?.users.filter(({ hasLeft }) => !hasLeft));
+  return view
+    .volumesByName(copy.name)
+    .map(({ stale, users }) => (stale ? [] : slotsOn(users)))
+    .some((slots) => slots.includes(user.slot) && present.some((slot) => !slots.includes(slot)));
 }

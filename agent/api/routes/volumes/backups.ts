@@ -1,6 +1,6 @@
 /** Routes that back up and restore the volumes of a service with `shoal.backup.*` labels. */
 import { z } from "zod";
-import { ClusterError, refusal } from "../../../../core/errors.ts";
+import { ClusterError, invalid, refusal } from "../../../../core/errors.ts";
 import { newId } from "../../../../core/ids.ts";
 import {
   isDirectoryRepository,
@@ -195,10 +195,7 @@ export const BACKUP_ROUTES = [
         isLostOnly &&
         [body.Snapshot, body.Node, newVolume].some((value) => value !== undefined)
       ) {
-        throw new ClusterError(
-          "invalid-argument",
-          "LostOnly cannot be combined with Snapshot, Node or As",
-        );
+        throw invalid("LostOnly cannot be combined with Snapshot, Node or As");
       }
       await deps.read((view) =>
         authorizeRestore(view, findSubject(view, c.req.param("id")).service, newVolume),
@@ -263,10 +260,7 @@ function findSubject(view: ClusterView, ref: string): Subject {
   });
   if (users.length > 1) {
     const names = users.map(({ service }) => service.spec.Name).join(", ");
-    throw new ClusterError(
-      "invalid-argument",
-      `several services back up volume ${ref}: name one of ${names}`,
-    );
+    throw invalid(`several services back up volume ${ref}: name one of ${names}`);
   }
   const found = users[0] ?? { service: findNamedService(view, ref) };
   const policy = readBackupPolicy(found.service.spec.Labels);
@@ -329,8 +323,7 @@ function authorizeRestore(
     requireAdmin(`restoring service ${spec.Name} with host access (${privilege})`);
   if (newVolume === undefined) return;
   if (!VOLUME_NAME.test(newVolume)) {
-    throw new ClusterError(
-      "invalid-argument",
+    throw invalid(
       `"${newVolume}" is not a valid volume name: use 2 to 255 letters, digits, "_", "." and "-", starting with a letter or digit`,
     );
   }

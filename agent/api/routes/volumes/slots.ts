@@ -1,6 +1,6 @@
 /** Routes that list, move, stop and release the slots (replicas) of a stateful service. */
 import { z } from "zod";
-import { ClusterError, refusal } from "../../../../core/errors.ts";
+import { ClusterError, invalid, refusal } from "../../../../core/errors.ts";
 import type { UnixMs } from "../../../../core/ids.ts";
 import type { NodeObject } from "../../../../core/objects/node.ts";
 import { replicasOf, type Service } from "../../../../core/objects/service.ts";
@@ -236,8 +236,7 @@ function setSlots({ id, version }: Service, slots: NonNullable<Service["slots"]>
 function findStateful(view: ClusterView, ref: string): Service {
   const service = findScopedService(view, ref);
   if (isStateful(service.spec)) return service;
-  throw new ClusterError(
-    "invalid-argument",
+  throw invalid(
     `service ${service.spec.Name} is not stateful, so its tasks are not pinned to nodes: add the label ${STATEFUL_LABEL}=true to pin them`,
   );
 }

@@ -1,5 +1,5 @@
 /** Checks a request to delete a copy of a volume, and creates the operation that deletes it. */
-import { ClusterError, refusal } from "../../../../core/errors.ts";
+import { ClusterError, invalid, refusal } from "../../../../core/errors.ts";
 import { newId } from "../../../../core/ids.ts";
 import { volumeLock } from "../../../../core/objects/operation.ts";
 import { taskName } from "../../../../core/objects/task.ts";
@@ -65,7 +65,7 @@ function findCopy(view: ClusterView, { name, node }: Request): Volume {
   if (copies.length === 0) throw new ClusterError("not-found", `volume ${name} not found`);
   const hostnames = [...new Set(copies.map(({ hostname }) => hostname))].sort().slice(0, 10);
   const hint = `it exists on ${hostnames.join(", ")}`;
-  if (!node) throw new ClusterError("invalid-argument", `${NO_NODE}; ${hint}`);
+  if (!node) throw invalid(`${NO_NODE}; ${hint}`);
   const nodeIds = matchingNodeIds(view, node);
   const [copy, ...others] = copies.filter(({ nodeId }) => nodeIds.has(nodeId));
   if (!copy) throw new ClusterError("not-found", `volume ${name} not found on ${node}: ${hint}`);
@@ -73,10 +73,7 @@ function findCopy(view: ClusterView, { name, node }: Request): Volume {
   const choices = [copy, ...others]
     .slice(0, 10)
     .map(({ nodeId }) => `${nodeId} (${view.node(nodeId)?.status.state ?? "removed"})`);
-  throw new ClusterError(
-    "invalid-argument",
-    `node ${node} is ambiguous: use one of the IDs ${choices.join(", ")}`,
-  );
+  throw invalid(`node ${node} is ambiguous: use one of the IDs ${choices.join(", ")}`);
 }
 
 function useProblem(view: ClusterView, volume: Volume, nowMs: number): string | undefined {

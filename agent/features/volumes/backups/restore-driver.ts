@@ -8,7 +8,11 @@ import { type VolumeCopy, volumeId } from "../../../../core/objects/volume.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
 import { hostnameOf } from "../../../../core/scheduler/home.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
-import { leaveOtherCopies, replicasWithData } from "../../../../core/backups/slots.ts";
+import {
+  isOnOthersCopy,
+  leaveOtherCopies,
+  replicasWithData,
+} from "../../../../core/backups/slots.ts";
 import { userKey } from "../../../../core/placement/data-places.ts";
 import { handOver, putVolume } from "../../../../core/volumes/hand-over.ts";
 import { writersOf } from "../../../../core/volumes/task-volumes.ts";
@@ -204,23 +208,25 @@ export function completeSlot(
   details: RestoreDetails,
   slot: RestoreSlot,
 ): StoreAction[] {
-  const { nodeId, sourceId, volumes: names } = slot;
+  const { nodeId, sourceId = nodeId, volumes: names } = slot;
   const target = view.node(nodeId);
   if (!target) throw refusal("the node has been removed");
   if (details.newVolume !== undefined)
     return names.map((name) => putVolume(view, target, name, {}));
-  const hasMoved = sourceId !== undefined && sourceId !== nodeId;
+  const user = { serviceName: details.serviceName, slot: slot.slot };
+  const isGuest =
+    sourceId !== nodeId &&
+    names.some((name) => isOnOthersCopy(view, user, { nodeId: sourceId, name }));
+  const hasMoved = sourceId !== nodeId && !isGuest;
   // The source may be incomplete after an earlier, failed restore.
   const current = names.filter(
     (name) => hasMoved && !view.volume(volumeId({ nodeId: sourceId, name }))?.stale,
   );
   const actions = hasMoved ? handOver(view, { sourceId, target, names: current }) : [];
   const lastBackup = { atMs: slot.snapshotAtMs, snapshotId: shortId(slot.snapshotId) };
-  const user = { serviceName: details.serviceName, slot: slot.slot };
   for (const name of names) {
-    const others = (
-      view.volume(volumeId({ nodeId: sourceId ?? nodeId, name }))?.users ?? []
-    ).filter((other) => other.serviceName !== user.serviceName || other.slot !== user.slot);
+    const source = isGuest ? undefined : view.volume(volumeId({ nodeId: sourceId, name }));
+    const others = source?.users.filter((other) => userKey(other) !== userKey(user)) ?? [];
     actions.push(putVolume(view, target, name, { lastBackup, users: [...others, user] }));
   }
   const service = requireService(view, details.serviceId);

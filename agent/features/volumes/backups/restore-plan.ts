@@ -1,5 +1,5 @@
 /** Decides which snapshot each slot gets, and on which node, and builds the operation that restores them. No I/O. */
-import { ClusterError, refusal } from "../../../../core/errors.ts";
+import { ClusterError, invalid, refusal } from "../../../../core/errors.ts";
 import type { BackupPolicy, RestoreSlot } from "../../../../core/objects/backup.ts";
 import type { NodeObject } from "../../../../core/objects/node.ts";
 import type { Service } from "../../../../core/objects/service.ts";
@@ -9,7 +9,12 @@ import { volumeId } from "../../../../core/objects/volume.ts";
 import { matchesConstraints } from "../../../../core/placement/constraint.ts";
 import type { Draft } from "../../../../core/store/action.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
-import { backedUpVolumes, type Replica, replicasWithData } from "../../../../core/backups/slots.ts";
+import {
+  backedUpVolumes,
+  isOnOthersCopy,
+  type Replica,
+  replicasWithData,
+} from "../../../../core/backups/slots.ts";
 import type { Snapshot } from "../../../../net/rpc/backup-schemas.ts";
 import { nodeName } from "../../../specs/request/lookup.ts";
 import { DUMP_SOURCE, shortId, tagValue, tagValues } from "./snapshot-tags.ts";
@@ -96,8 +101,7 @@ export function findSnapshot(snapshots: readonly Snapshot[], ref: string): Snaps
       "not-found",
       `snapshot ${ref} not found: choose an ID from the list of snapshots`,
     );
-  if (other)
-    throw new ClusterError("invalid-argument", `snapshot ${ref} is ambiguous: use a longer ID`);
+  if (other) throw invalid(`snapshot ${ref} is ambiguous: use a longer ID`);
   return match;
 }
 
@@ -178,6 +182,12 @@ function planSlot(view: ClusterView, request: RestoreRequest, input: SlotInput):
         `the slot would move to ${nodeName(target)} without its volume ${leftBehind}: restore a snapshot of all its volumes`,
       );
     }
+  } else if (tagValue(snapshot, "node") !== nodeName(target)) {
+    const user = { serviceName: service.spec.Name, slot };
+    if (volumes.some((name) => isOnOthersCopy(view, user, { nodeId: target.id, name })))
+      throw refusal(
+        `slot ${key} has failed over to the data of another slot on ${nodeName(target)}: restore it on another node with --slot ${key} and --node`,
+      );
   }
   return { ...base, volumes, ...(sourceId === undefined ? {} : { sourceId }) };
 }

@@ -164,3 +164,43 @@ test.each([
     });
   },
 );
+
+/** Slot 1 of a plain service has left its copy on n1, together with `alsoLeft`, and runs beside slot 2 on n2. */
+function afterFailover(alsoLeft: number[]) {
+  const userOf = (slot: number) => ({ serviceName: "db", slot });
+  const users = [1, ...alsoLeft].map((slot) => ({ ...userOf(slot), hasLeft: true as const }));
+  const made = scene(READY, { labels: {} }, { users }, "n2");
+  const { cluster, plan, policy, node } = made;
+  const set = { users: [2, 1].map(userOf) };
+  cluster.apply([{ type: "update", table: "volume", id: "n2.data", set }], 2);
+  const restoreOnThird = () => {
+    const pending = plan({ slotKey: "1", node: node("n3") }).slots;
+    const object = { id: "n3.data", nodeId: "n3", name: "data", hostname: "host-n3", users: [] };
+    cluster.apply([{ type: "create", table: "volume", object }], 2);
+    const details = {
+      kind: "restore" as const,
+      serviceId: "db",
+      serviceName: "db",
+      policy,
+      pending,
+      results: [],
+    };
+    const actions = pending.flatMap((slot) => completeSlot(cluster.view, details, slot));
+    expect(cluster.apply(actions, 3)).toBe(0);
+    const slots = cluster.view.volume("n3.data")?.users.map(({ slot }) => slot);
+    return { slots, stale: cluster.view.volume("n2.data")?.stale?.reason };
+  };
+  return { ...made, restoreOnThird };
+}
+
+test("restoring a slot that has failed over to another slot's copy leaves that copy alone", () => {
+  const { plan, restoreOnThird } = afterFailover([]);
+  expect(() => plan({ slotKey: "1" })).toThrow("has failed over to the data of another slot");
+  expect(restoreOnThird()).toEqual({ slots: [1], stale: undefined });
+});
+
+test("slots that shared a copy before a failover are restored together", () => {
+  const { places, restoreOnThird } = afterFailover([2]);
+  expect(places()).toEqual(["slot 1: 2 on n2"]);
+  expect(restoreOnThird()).toEqual({ slots: [2, 1], stale: "moved" });
+});
