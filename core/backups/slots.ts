@@ -1,5 +1,6 @@
 /** Finds the replicas of a service and the nodes that hold their volumes, for backups and restores. */
 import type { NodeId } from "../ids.ts";
+import type { RestoreSlot } from "../objects/backup.ts";
 import type { NodeObject } from "../objects/node.ts";
 import { replicasOf, type Service } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
@@ -73,28 +74,48 @@ export function runningTaskOf(
     .find((task) => shouldRun(task) && task.status.state === "running");
 }
 
+/** Returns the users of the copy that replaces `source`. Those who have left it together with `user` return too. */
+export function restoredUsers(view: ClusterView, user: VolumeUser, source: VolumeCopy) {
+  const beside = view
+    .volumesByName(source.name)
+    .map(({ stale, users }) => users.filter(({ hasLeft }) => !stale && !hasLeft).map(userKey))
+    .flatMap((keys) => (keys.includes(userKey(user)) ? keys : []));
+  const others = (view.volume(volumeId(source))?.users ?? [])
+    .filter((other) => userKey(other) !== userKey(user))
+    .map((it) =>
+      beside.includes(userKey(it)) ? { serviceName: it.serviceName, slot: it.slot } : it,
+    );
+  return [...others, user];
+}
+
 /**
- * Returns the actions that take a slot away from all nodes but `nodeId`. After a failover, a slot that is not stateful
- * can have a task and copies besides those of the source, and would keep them or return to them.
+ * Returns the actions that take the slots of `users` away from all nodes but `nodeId`. After a failover, a slot that is
+ * not stateful can have a task and copies besides those of the source, and would keep them or return to them.
  */
 export function leaveOtherCopies(
   view: ClusterView,
-  service: Service,
-  { slot, nodeId, volumes }: { slot: number; nodeId: NodeId; volumes: readonly string[] },
+  users: VolumeUser[],
+  { nodeId, volumes }: RestoreSlot,
 ): StoreAction[] {
-  if (slot === 0 || isStateful(service.spec)) return [];
+  const slots = new Map<string, readonly Task[]>();
+  for (const user of users.filter(({ slot, hasLeft }) => slot > 0 && !hasLeft)) {
+    const service = view.serviceByName(user.serviceName);
+    if (service && !isStateful(service.spec))
+      slots.set(userKey(user), tasksInSlot(view, service.id, user.slot));
+  }
+  const isUser = (user: VolumeUser) => slots.has(userKey(user));
   const actions: StoreAction[] = [];
-  for (const task of tasksInSlot(view, service.id, slot).filter(shouldRun)) {
-    if ((task.nodeId ?? nodeId) === nodeId || task.isStandby || isTaskDead(task.status.state))
-      continue;
+  for (const task of [...slots.values()].flat().filter((it) => shouldRun(it) && !it.isStandby)) {
+    if ((task.nodeId ?? nodeId) === nodeId || isTaskDead(task.status.state)) continue;
+    if (!volumesOf(task).some(({ name }) => volumes.includes(name))) continue;
     const set = { desiredState: "shutdown", isSuspended: true } as const;
     actions.push({ type: "update", table: "task", id: task.id, ifVersion: task.version, set });
   }
-  const left = { serviceName: service.spec.Name, slot, hasLeft: true } as const;
   for (const copy of volumes.flatMap((name) => view.volumesByName(name))) {
-    const index = copy.users.findIndex((user) => !user.hasLeft && userKey(user) === userKey(left));
-    if (index < 0 || copy.nodeId === nodeId) continue;
-    const set = { users: copy.users.with(index, left) };
+    if (copy.nodeId === nodeId || !copy.users.some(isUser)) continue;
+    const set = {
+      users: copy.users.map((it): VolumeUser => (isUser(it) ? { ...it, hasLeft: true } : it)),
+    };
     actions.push({ type: "update", table: "volume", id: copy.id, ifVersion: copy.version, set });
   }
   return actions;

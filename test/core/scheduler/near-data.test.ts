@@ -451,11 +451,13 @@ describe("a restored replica that is not stateful", () => {
     "keeps the restored copy if its first node returns %s the restore",
     (when) => {
       const { world, start, finish, nodesUp } = aRestore("n2", "n2");
+      world.create(withVolume("sidecar", "data"));
       world.setState("n1", "down");
       start();
       if (when === "during") world.setState("n1", "ready");
       finish();
       world.setState("n1", "ready");
+      expect(world.nodesOf("sidecar")).toEqual(["n2"]);
       expect(nodesUp()).toEqual(["n2"]);
     },
   );

@@ -12,6 +12,7 @@ import {
   isOnOthersCopy,
   leaveOtherCopies,
   replicasWithData,
+  restoredUsers,
 } from "../../../../core/backups/slots.ts";
 import { userKey } from "../../../../core/placement/data-places.ts";
 import { handOver, putVolume } from "../../../../core/volumes/hand-over.ts";
@@ -224,14 +225,13 @@ export function completeSlot(
   );
   const actions = hasMoved ? handOver(view, { sourceId, target, names: current }) : [];
   const lastBackup = { atMs: slot.snapshotAtMs, snapshotId: shortId(slot.snapshotId) };
-  for (const name of names) {
-    const source = isGuest ? undefined : view.volume(volumeId({ nodeId: sourceId, name }));
-    const others = source?.users.filter((other) => userKey(other) !== userKey(user)) ?? [];
-    actions.push(putVolume(view, target, name, { lastBackup, users: [...others, user] }));
-  }
-  const service = requireService(view, details.serviceId);
-  actions.unshift(...leaveOtherCopies(view, service, slot));
+  const usersOf = (name: string) =>
+    isGuest ? [user] : restoredUsers(view, user, { nodeId: sourceId, name });
+  for (const name of names)
+    actions.push(putVolume(view, target, name, { lastBackup, users: usersOf(name) }));
+  actions.unshift(...leaveOtherCopies(view, names.flatMap(usersOf), slot));
   // handOver repins only slots that are still pinned to the source, and removing a node unpins its slots.
+  const service = requireService(view, details.serviceId);
   const isRepinned = actions.some((action) => action.type === "update" && action.id === service.id);
   if (!isStateful(service.spec) || isRepinned || service.slots?.[slot.slot]?.nodeId === nodeId)
     return actions;
