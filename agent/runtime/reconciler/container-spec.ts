@@ -15,7 +15,7 @@
  *
  * Source of the mapping: moby daemon/cluster/executor/container/container.go.
  */
-import { ClusterError } from "../../../core/errors.ts";
+import { invalid, refusal } from "../../../core/errors.ts";
 import type { NodeSettings } from "../../../core/dispatcher/assignment.ts";
 import { resourceEnvironment } from "../../../core/objects/generic-resource.ts";
 import {
@@ -253,8 +253,7 @@ export function containerPlan(input: ContainerInput): ContainerPlan {
   const options = expandAll(spec.EngineOptions, context);
   if (options?.StorageOpt !== undefined && input.platform.hasContainerdStore === true) {
     // The containerd image store would silently ignore the options.
-    throw new ClusterError(
-      "invalid-argument",
+    throw invalid(
       "Cannot apply option StorageOpt (shoal.storage-opt): this node's engine uses the containerd image store, which does not support it; remove the option, or exclude the node with a constraint",
     );
   }
@@ -338,10 +337,7 @@ function networkLegs(input: ContainerInput): Leg[] {
     }
     if (!attachment.address) {
       // Use SwarmKit's message, which users already know.
-      throw new ClusterError(
-        "failed-precondition",
-        "node is missing network attachments, ip addresses may be exhausted",
-      );
+      throw refusal("node is missing network attachments, ip addresses may be exhausted");
     }
     const { address, address6 } = attachment;
     legs.push({
@@ -381,8 +377,7 @@ function withDefaultRoute({ task, platform }: ContainerInput, legs: Leg[]): Leg[
   const major = Number.parseInt(platform.engineVersion ?? "", 10);
   if (major < GW_PRIORITY_ENGINE) {
     if (preferred === first) return legs;
-    throw new ClusterError(
-      "invalid-argument",
+    throw invalid(
       `Cannot publish ports in ingress mode from network "${first.network.spec.Name}": Docker Engine ${platform.engineVersion} takes the default route from the first network in name order, and "${first.network.spec.Name}" sorts before "${preferred.network.spec.Name}"; rename the network, publish with mode=host, or upgrade to Docker Engine ${GW_PRIORITY_ENGINE}`,
     );
   }
@@ -394,8 +389,7 @@ function withDefaultRoute({ task, platform }: ContainerInput, legs: Leg[]): Leg[
 function requireNetwork(input: ContainerInput, id: string): Network {
   const network = input.networks.get(id);
   if (!network) {
-    throw new ClusterError(
-      "failed-precondition",
+    throw refusal(
       `cannot create the task's container yet: network ${id} has not been received from the managers`,
     );
   }
@@ -623,8 +617,7 @@ function payloadContext(
     );
     if (found) return new TextDecoder().decode(found.data);
     // Leave the requested target out of the error, because it comes from the template's contents, which may be secret.
-    throw new ClusterError(
-      "invalid-argument",
+    throw invalid(
       `Cannot expand template in ${payloadOf}: it refers to a ${kind.toLowerCase()} that this task does not have`,
     );
   };
@@ -654,10 +647,7 @@ function fileReference(
   const object = objects.get(id);
   if (!object) {
     const name = textOf(reference[`${kind}Name`]) ?? id;
-    throw new ClusterError(
-      "failed-precondition",
-      `${kind.toLowerCase()} reference ${name} not found`,
-    );
+    throw refusal(`${kind.toLowerCase()} reference ${name} not found`);
   }
   const fileName = textOf(file["Name"]) ?? object.spec.Name;
   const directory = kind === "Secret" ? "/run/secrets/" : "/";

@@ -1,5 +1,5 @@
 /** Checks a service's reference to an image that the cluster stores (agent/features/images/store/DESIGN.md). */
-import { ClusterError } from "../../../core/errors.ts";
+import { invalid, type ClusterError } from "../../../core/errors.ts";
 import { isClusterReference, parseClusterReference } from "../../../core/objects/image.ts";
 import { hasLeft } from "../../../core/objects/node.ts";
 import type { ServiceSpec } from "../../../core/objects/service.ts";
@@ -8,8 +8,7 @@ import { imageArchitectureOf, imageObstacle } from "../../../core/placement/imag
 import type { ClusterView } from "../../../core/store/view.ts";
 
 export function noSuchImage(reference: string): ClusterError {
-  return new ClusterError(
-    "invalid-argument",
+  return invalid(
     `The cluster does not store the image ${reference}: push it with "shoal image push", or see "shoal image ls"`,
   );
 }
@@ -40,8 +39,5 @@ export function validateClusterImage(
   const problem = obstacles.has("version")
     ? "is stored in the cluster, but the nodes that could run it have an older shoal. Upgrade them"
     : `was built for linux/${image.architecture}, but the nodes that may run the service are ${[...platforms].join(", ")}. Build it for that platform, for example with "--platform" or with "platform:" in the Compose file`;
-  throw new ClusterError(
-    "invalid-argument",
-    `No node can run service ${spec.Name}: its image ${pinned.repository} ${problem}`,
-  );
+  throw invalid(`No node can run service ${spec.Name}: its image ${pinned.repository} ${problem}`);
 }

@@ -1,5 +1,5 @@
 /** Validates the labels that enable a node's image cleanup. */
-import { ClusterError } from "../../../core/errors.ts";
+import { invalid, refusal } from "../../../core/errors.ts";
 import { IMAGE_CLEANUP_LABELS, readImageCleanup } from "../../../core/objects/image-cleanup.ts";
 import type { NodeObject } from "../../../core/objects/node.ts";
 import type { Labels } from "../../../core/objects/object-meta.ts";
@@ -10,15 +10,14 @@ import { nodeName } from "../request/lookup.ts";
 /** @throws {ClusterError} if the new labels are invalid, or the managers or the node would ignore them. */
 export function checkImageCleanup(view: ClusterView, node: NodeObject, labels: Labels): void {
   const settings = readImageCleanup(labels);
-  if (typeof settings === "string") throw new ClusterError("invalid-argument", settings);
+  if (typeof settings === "string") throw invalid(settings);
   const changed = IMAGE_CLEANUP_LABELS.find(
     (label) => labels[label] !== undefined && labels[label] !== node.spec.Labels[label],
   );
   if (changed === undefined) return;
   requireLevel(view, VOLUMES_LEVEL, `label ${changed}`);
   if (nodeLevel(node) >= VOLUMES_LEVEL) return;
-  throw new ClusterError(
-    "failed-precondition",
+  throw refusal(
     `label ${changed}: node ${nodeName(node)} runs a shoal version that cannot clean up images: upgrade it first`,
   );
 }

@@ -1,5 +1,5 @@
 /** Validates a service's HTTP routes, and protects the service that runs the ingress proxy. */
-import { ClusterError } from "../../../core/errors.ts";
+import { invalid } from "../../../core/errors.ts";
 import {
   declaredRoutes,
   hasRouteLabels,
@@ -49,7 +49,7 @@ export function validateStackRoutes(view: ClusterView, stack: string): void {
     if (ownerOf(spec) !== stack) continue;
     for (const route of declaredRoutes(spec).routes) {
       const conflict = table.conflict(spec, route);
-      if (conflict) throw new ClusterError("invalid-argument", `service ${spec.Name}: ${conflict}`);
+      if (conflict) throw invalid(`service ${spec.Name}: ${conflict}`);
       table.add(spec, route);
     }
   }
@@ -101,8 +101,7 @@ export function routeWarning(view: ClusterView, spec: ServiceSpec): string | und
 /** @throws {ClusterError} if the service runs the ingress proxy, whose spec follows from the ingress settings. */
 export function rejectProxyChange({ Name, Labels }: ServiceSpec): void {
   if (Labels?.[PROXY_LABEL] === undefined) return;
-  throw new ClusterError(
-    "invalid-argument",
+  throw invalid(
     `Service ${Name} is managed by shoal: change or restart it with "shoal ingress enable", or remove it with "shoal ingress disable"`,
   );
 }

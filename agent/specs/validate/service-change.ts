@@ -2,7 +2,7 @@
  * Builds the store actions that create and update services, and handles their registry credentials. Used by both the
  * /services routes and stack deployments.
  */
-import { ClusterError } from "../../../core/errors.ts";
+import { ClusterError, invalid, refusal } from "../../../core/errors.ts";
 import type { ServiceId, UnixMs } from "../../../core/ids.ts";
 import { isSameSchedule, isScheduled } from "../../../core/objects/job-schedule.ts";
 import { isJob, modeOf, type Service, type ServiceSpec } from "../../../core/objects/service.ts";
@@ -81,10 +81,7 @@ export function updateAction(
     const remedy = service.canary
       ? "promote or roll back the current canary first"
       : "deploy that change without --canary first";
-    throw new ClusterError(
-      "failed-precondition",
-      `Cannot limit the update to a canary: ${problem}; ${remedy}`,
-    );
+    throw refusal(`Cannot limit the update to a canary: ${problem}; ${remedy}`);
   }
   const run = nextRun(service, spec, options.nowMs);
   const isNewRun = run.jobStatus && run.jobStatus.iteration !== service.jobStatus?.iteration;
@@ -188,10 +185,10 @@ export function keptAuth(service: Service, from: string): string | undefined {
   const authOf = (spec: ServiceSpec) => spec.TaskTemplate.ContainerSpec.PullOptions?.RegistryAuth;
   if (from === "spec") return authOf(service.spec);
   if (from !== "previous-spec") {
-    throw new ClusterError("invalid-argument", `unsupported registryAuthFrom value: ${from}`);
+    throw invalid(`unsupported registryAuthFrom value: ${from}`);
   }
   if (!service.previousSpec) {
-    throw new ClusterError("invalid-argument", "service does not have a previous spec");
+    throw invalid("service does not have a previous spec");
   }
   return authOf(service.previousSpec);
 }

@@ -6,7 +6,7 @@
  * Source: SwarmKit manager/controlapi/service.go, common.go; moby daemon/cluster/services.go, convert/service.go.
  */
 import { checkFixedAddresses } from "../../../core/allocator/fixed.ts";
-import { ClusterError } from "../../../core/errors.ts";
+import { ClusterError, invalid, refusal } from "../../../core/errors.ts";
 import { genericReservationProblem } from "../../../core/objects/generic-resource.ts";
 import {
   type EndpointSpec,
@@ -91,11 +91,11 @@ export function normaliseServiceSpec(parsed: ParsedServiceSpec): ServiceSpec {
   const { ContainerSpec, PluginSpec, NetworkAttachmentSpec, ...template } = parsed.TaskTemplate;
   const runtime = template.Runtime || "container";
   if (runtime === "container" && !ContainerSpec) {
-    throw new ClusterError("invalid-argument", "mismatched Runtime and *Spec fields");
+    throw invalid("mismatched Runtime and *Spec fields");
   }
   if (runtime === "plugin") return pluginService(parsed);
   if (PluginSpec) {
-    throw new ClusterError("invalid-argument", "mismatched Runtime and *Spec fields");
+    throw invalid("mismatched Runtime and *Spec fields");
   }
   if (NetworkAttachmentSpec || runtime === "attachment") {
     notSupported("services of runtime attachment are", "use runtime container");
@@ -103,7 +103,7 @@ export function normaliseServiceSpec(parsed: ParsedServiceSpec): ServiceSpec {
   if (runtime !== "container") refuse(`TaskSpec: runtime "${runtime}" is unknown: use container`);
   const modes = Object.values(Mode).filter((mode) => mode !== undefined);
   if (modes.length > 1) {
-    throw new ClusterError("invalid-argument", "must specify only one service mode");
+    throw invalid("must specify only one service mode");
   }
   const networks = template.Networks?.length ? template.Networks : (legacyNetworks ?? []);
   const { Networks: _, ...templateRest } = template;
@@ -127,10 +127,9 @@ export function normaliseServiceSpec(parsed: ParsedServiceSpec): ServiceSpec {
 function pluginService(parsed: ParsedServiceSpec): ServiceSpec {
   const { Networks: _, Mode, EndpointSpec, ...rest } = parsed;
   const pluginSpec = parsed.TaskTemplate.PluginSpec;
-  if (!pluginSpec)
-    throw new ClusterError("invalid-argument", "mismatched Runtime and *Spec fields");
+  if (!pluginSpec) throw invalid("mismatched Runtime and *Spec fields");
   if (Mode.Replicated) {
-    throw new ClusterError("invalid-argument", "plugins must not use replicated mode");
+    throw invalid("plugins must not use replicated mode");
   }
   if (Mode.ReplicatedJob || Mode.GlobalJob)
     refuse("a plugin service cannot be a job: use global mode");
@@ -304,7 +303,7 @@ function validateMount(mount: Record<string, unknown>, target: string): void {
   if (type === "cluster") notSupported("cluster volumes (CSI) are", "use a volume driver");
   if (type === "npipe") refuse(`invalid mount ${target}: npipe mounts are for Windows`);
   if (!["", "bind", "volume", "tmpfs", "image"].includes(type)) {
-    throw new ClusterError("invalid-argument", `invalid MountType: "${type}"`);
+    throw invalid(`invalid MountType: "${type}"`);
   }
   const bind = mount["BindOptions"];
   const propagation =
@@ -312,7 +311,7 @@ function validateMount(mount: Record<string, unknown>, target: string): void {
       ? String(bind.Propagation)
       : "";
   if (propagation !== "" && !PROPAGATIONS.includes(propagation)) {
-    throw new ClusterError("invalid-argument", `invalid MountPropagation: "${propagation}"`);
+    throw invalid(`invalid MountPropagation: "${propagation}"`);
   }
   if (type === "bind" && !mount["Source"]) {
     refuse(`invalid bind mount ${target}: its source must be provided`);
@@ -333,17 +332,11 @@ function validateFileReferences(kind: "secret" | "config", references: Record<st
     // A config with `Runtime` needs no target file, because it is read by a credential spec instead of being mounted.
     if (kind === "config") {
       if (reference["Runtime"] && reference["File"]) {
-        throw new ClusterError(
-          "invalid-argument",
-          "invalid Config: cannot specify both File and Runtime",
-        );
+        throw invalid("invalid Config: cannot specify both File and Runtime");
       }
       if (reference["Runtime"]) continue;
       if (!reference["File"]) {
-        throw new ClusterError(
-          "invalid-argument",
-          "invalid Config: either File or Runtime should be set",
-        );
+        throw invalid("invalid Config: either File or Runtime should be set");
       }
     }
     const file = reference["File"];
@@ -441,7 +434,7 @@ export function validateRollback(view: ClusterView, service: Service, to: Servic
   if (problem !== undefined) refuse(problem);
   validateDependencies(view, to, service.id);
   const loss = rollbackProblem(service, to);
-  if (loss !== undefined) throw new ClusterError("failed-precondition", loss);
+  if (loss !== undefined) throw refusal(loss);
   checkFixedAddresses(view, to, service.id);
   validateRoutes(view, to, service);
 }
@@ -545,14 +538,12 @@ function validateCredentialSpec(container: ContainerSpec): void {
     kinds.includes(kind),
   );
   if (first === undefined) {
-    throw new ClusterError(
-      "invalid-argument",
+    throw invalid(
       'invalid CredentialSpec: must either provide "file", "registry", or "config" for credential spec',
     );
   }
   if (second !== undefined) {
-    throw new ClusterError(
-      "invalid-argument",
+    throw invalid(
       `invalid CredentialSpec: cannot specify both ${first} and ${second} credential specs`,
     );
   }

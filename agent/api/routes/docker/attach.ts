@@ -8,7 +8,7 @@
  */
 import type { Context } from "hono";
 import { z } from "zod";
-import { ClusterError } from "../../../../core/errors.ts";
+import { ClusterError, invalid } from "../../../../core/errors.ts";
 import { NETWORK_ID_LABEL } from "../../../../net/mesh/plan/docker-network.ts";
 import { waitUntil } from "../../../../net/wait.ts";
 import { readEngineDns } from "../../../platform/host/engine-dns.ts";
@@ -113,7 +113,7 @@ export const ATTACH_ROUTES = [
         if (!(error instanceof ClusterError) || error.code !== "not-found") throw error;
         // Respond with 400 instead of 404, because the Docker CLI would take a 404 for a missing image, pull it and
         // retry.
-        throw new ClusterError("invalid-argument", error.message);
+        throw invalid(error.message);
       }
       if (ids.length === 0 && hostConfig.Dns === body.HostConfig?.Dns) {
         return settleAttachments(context, ids, forward(context, c, text), false);
@@ -235,8 +235,7 @@ async function attach(
   try {
     // `address` is empty on networks with a local driver, where the engine or the user chooses addresses.
     if (IPv6Address && attachment.address !== "") {
-      throw new ClusterError(
-        "invalid-argument",
+      throw invalid(
         `Cannot assign address ${IPv6Address} on network ${ref}: IPv6 addresses on overlay networks are allocated automatically; remove --ip6`,
       );
     }

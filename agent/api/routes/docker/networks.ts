@@ -8,7 +8,7 @@
  */
 import type { Context } from "hono";
 import { z } from "zod";
-import { ClusterError } from "../../../../core/errors.ts";
+import { ClusterError, invalid } from "../../../../core/errors.ts";
 import { newId } from "../../../../core/ids.ts";
 import { isNodeLocal, type Network } from "../../../../core/objects/network.ts";
 import { networkIdsOf } from "../../../../core/store/claims.ts";
@@ -317,10 +317,7 @@ function choose(candidates: readonly Candidate[], ref: string): Found {
   if (!only) throw notFound(ref);
   if (matching.length === 1) return only.found;
   const matchedBy = byName.length > 0 ? "name" : "ID prefix";
-  throw new ClusterError(
-    "invalid-argument",
-    `network ${ref} is ambiguous (${matching.length} matches found on ${matchedBy})`,
-  );
+  throw invalid(`network ${ref} is ambiguous (${matching.length} matches found on ${matchedBy})`);
 }
 
 /**

@@ -1,5 +1,5 @@
 /** Routes for /swarm. Source: Docker Engine API, tag Swarm; moby daemon/cluster/swarm.go. */
-import { ClusterError } from "../../../../core/errors.ts";
+import { ClusterError, invalid } from "../../../../core/errors.ts";
 import {
   type Cluster,
   type ClusterSpec,
@@ -64,14 +64,11 @@ export const SWARM_ROUTES = [
       }
       const spec = request.Spec;
       if (spec?.Name && spec.Name !== "default") {
-        throw new ClusterError("invalid-argument", 'swarm spec must be named "default"');
+        throw invalid('swarm spec must be named "default"');
       }
       const dataPathPort = request.DataPathPort ?? 0;
       if (dataPathPort !== 0 && (dataPathPort < 1024 || dataPathPort > 49_151)) {
-        throw new ClusterError(
-          "invalid-argument",
-          `Datapath port number is not in valid range (1024-49151) : ${dataPathPort}`,
-        );
+        throw invalid(`Datapath port number is not in valid range (1024-49151) : ${dataPathPort}`);
       }
       refuseSigningCa(body.Spec?.CAConfig);
       const ExternalCAs = externalCas(body.Spec?.CAConfig?.ExternalCAs);
@@ -94,7 +91,7 @@ export const SWARM_ROUTES = [
         throw new ClusterError("unavailable", ALREADY_IN_SWARM);
       }
       if (body.RemoteAddrs.length === 0) {
-        throw new ClusterError("invalid-argument", "at least 1 RemoteAddr is required to join");
+        throw invalid("at least 1 RemoteAddr is required to join");
       }
       const request: JoinRequest = { ...body, ...availabilityField(Availability) };
       await deps.join(request);
@@ -237,8 +234,7 @@ function newUnlockKey(
  */
 function refuseUnknownRoot(entries: readonly ExternalCa[]): void {
   if (entries.every(({ CACert }) => CACert !== "")) return;
-  throw new ClusterError(
-    "invalid-argument",
+  throw invalid(
     "an external CA cannot sign for the root CA that init generates: run init without it, then run docker swarm ca --rotate --ca-cert FILE --external-ca protocol=cfssl,url=URL",
   );
 }
@@ -262,7 +258,7 @@ function checkClusterSpec(
 ): ClusterSpec {
   // An empty name means "default", as in Swarm.
   if (parsed.Name !== "" && parsed.Name !== "default") {
-    throw new ClusterError("invalid-argument", 'swarm spec must be named "default"');
+    throw invalid('swarm spec must be named "default"');
   }
   const ca = parsed.CAConfig;
   // Zero means that the field is not set.
