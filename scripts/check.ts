@@ -10,7 +10,7 @@ import { reasonOf } from "../core/errors.ts";
 import { affectedAreas } from "./gate/areas.ts";
 import { changedFiles } from "./gate/checkout.ts";
 import { readCosts, recordCosts } from "./gate/costs.ts";
-import { type Job, jobsOfShard, planJobs } from "./gate/jobs.ts";
+import { describeWork, type Job, jobsOfShard, planJobs } from "./gate/jobs.ts";
 import { parseOptions, USAGE } from "./gate/options.ts";
 import { openProgress, OVERRIDES } from "./gate/progress.ts";
 import { runQueue } from "./gate/queue.ts";
@@ -91,6 +91,8 @@ async function run(job: Job): Promise<void> {
 if (report.hasFailed()) report.leaveOut(["all tests, because a static check or a build failed"], 0);
 else await runQueue(pending, availableParallelism(), run);
 await runner.cleanUp();
+if (selection.hasStaticChecks && report.costs.size > 0)
+  console.log(`\n${describeWork(jobs, report.costs)}`);
 // In a run of some paths or areas, the batches have the usual names but other files.
 if (options.isRecording) recordCosts(form, report.costs, selection.hasStaticChecks ? planned : []);
 process.exitCode = report.finish();

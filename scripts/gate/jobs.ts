@@ -73,3 +73,12 @@ export function jobsOfShard(jobs: readonly Job[], shard: Shard): Job[] {
   }
   return jobs.filter((job) => own.has(job));
 }
+
+/** Compares a run with the record. The budget test reads only the record, so it cannot tell when that is outdated. */
+export function describeWork(jobs: readonly Job[], measured: Costs): string {
+  const total = (list: readonly Job[]) =>
+    Math.round(list.reduce((sum, job) => sum + workOf(job), 0));
+  const passed = jobs.filter(({ name }) => measured.has(name));
+  const actual = passed.map((job) => ({ ...job, ...measured.get(job.name) }));
+  return `The jobs that passed used ${total(actual)} CPU seconds, and ${total(passed)} are recorded. If an idle machine differs much, run with --record.`;
+}

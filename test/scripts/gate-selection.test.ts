@@ -5,7 +5,7 @@ import { existsSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { AREA_NAMES, AREAS, affectedAreas, areasOf, labAreaOf } from "../../scripts/gate/areas.ts";
 import { readCosts, recordedCosts } from "../../scripts/gate/costs.ts";
-import { planJobs, workOf } from "../../scripts/gate/jobs.ts";
+import { describeWork, planJobs, workOf } from "../../scripts/gate/jobs.ts";
 import { parseOptions } from "../../scripts/gate/options.ts";
 import { ROOT } from "../../scripts/gate/runner.ts";
 import { describeFiles, isLabFile, select } from "../../scripts/gate/selection.ts";
@@ -57,6 +57,16 @@ describe("costs", () => {
       expect(unmeasured, `Run scripts/test.sh ${flags} FILE`).toEqual([]);
     },
   );
+
+  test("a run compares the work of the jobs that passed with their record", () => {
+    const [alone, shared, failed] = ["test/lab/network/lossless.test.ts", "a.test.ts", "b.test.ts"];
+    const each = (names: string[], seconds: number, cpuSeconds: number) =>
+      new Map(names.map((name) => [name, { seconds, cpuSeconds }]));
+    const jobs = planJobs([alone, shared, failed], each([alone, shared, failed], 10, 3));
+    expect(describeWork(jobs, each([alone, shared], 20, 5))).toContain(
+      "used 45 CPU seconds, and 23 are recorded",
+    );
+  });
 
   test("no entry outlives its file", () => {
     const names = [...recordedCosts("short").keys(), ...recordedCosts("full").keys()];
