@@ -78,7 +78,7 @@ export type RestoreSlot = BackupSlot & {
   snapshotAtMs: UnixMs;
   /** For a new volume: the volume of the snapshot that it receives, or "" for a dump. */
   content?: string;
-  /** The node that held the slot's volumes when the restore was planned. */
+  /** The node that held the slot's volumes when the restore was planned, unless another slot keeps them. */
   sourceId?: NodeId;
   /** Set once the volumes may be overwritten. `safetySnapshotId` then has their previous content, if they had any. */
   isPrepared?: true;

@@ -447,6 +447,18 @@ describe("a restored replica that is not stateful", () => {
     expect(world.view.volume("n2.data")?.stale).toBeUndefined();
   });
 
+  test("lets a replica that has failed over to its copy return to its own", () => {
+    const { world, start, finish, nodesUp } = aRestore("n1", "n1");
+    world.setAvailability("n3", "drain");
+    world.update("db", (spec) => ({ ...spec, Mode: { Replicated: { Replicas: 2 } } }));
+    world.setState("n2", "down");
+    expect(nodesUp()).toEqual(["n1", "n1"]);
+    start();
+    finish();
+    world.setState("n2", "ready");
+    expect(nodesUp()).toEqual(["n1", "n2"]);
+  });
+
   test.each(["during", "after"])(
     "keeps the restored copy if its first node returns %s the restore",
     (when) => {

@@ -79,7 +79,7 @@ export async function driveRestore(deps: DriverDeps, run: Run): Promise<void> {
         `The previous task on ${hostnameOf(view, nodeId)} has not stopped yet, and may still serve the old data: check that node`,
     ),
   );
-  const message = resultsText([...notes, ...run.operation.details.results]);
+  const message = resultsText([...new Set(notes), ...run.operation.details.results]);
   await run.commit({ state: "done", message });
 }
 
@@ -89,7 +89,7 @@ function isFirst(copy: VolumeCopy, index: number, all: VolumeCopy[]): boolean {
 
 /** Returns the tasks on the copies that the restored ones replace, except on nodes that have been removed. */
 function formerWriters(view: ClusterView, { operation }: Run): Task[] {
-  const tasks = operation.fenced.flatMap((restored) => {
+  return operation.fenced.flatMap((restored) => {
     const users = view.volume(volumeId(restored))?.users ?? [];
     const keys = users.filter(({ slot, hasLeft }) => slot > 0 && !hasLeft).map(userKey);
     return view
@@ -99,14 +99,15 @@ function formerWriters(view: ClusterView, { operation }: Run): Task[] {
         writersOf(view, copy).filter((it) => copy.stale ?? keys.includes(userKey(it))),
       );
   });
-  return tasks.filter((task, index) => tasks.findIndex(({ id }) => id === task.id) === index);
 }
 
 /** Checks that no slot has moved while the operation was waiting for its locks. */
 function requirePlanHolds(view: ClusterView, { operation: { details } }: Run): void {
-  const replicas = replicasWithData(view, requireService(view, details.serviceId));
+  const service = requireService(view, details.serviceId);
+  const replicas = replicasWithData(view, service);
   for (const { key, nodeId, sourceId } of details.pending) {
     requireBackupNode(view, nodeId);
+    if (sourceId === undefined && !isStateful(service.spec)) continue;
     const now = replicas.find((replica) => replica.key === key)?.nodeId;
     if (details.newVolume !== undefined || [sourceId, nodeId, undefined].includes(now)) continue;
     throw refusal(`slot ${key} has moved to another node: start the restore again`);
@@ -215,10 +216,7 @@ export function completeSlot(
   if (details.newVolume !== undefined)
     return names.map((name) => putVolume(view, target, name, {}));
   const user = { serviceName: details.serviceName, slot: slot.slot };
-  const isGuest =
-    sourceId !== nodeId &&
-    names.some((name) => isOnOthersCopy(view, user, { nodeId: sourceId, name }));
-  const hasMoved = sourceId !== nodeId && !isGuest;
+  const hasMoved = sourceId !== nodeId;
   // The source may be incomplete after an earlier, failed restore.
   const current = names.filter(
     (name) => hasMoved && !view.volume(volumeId({ nodeId: sourceId, name }))?.stale,
@@ -226,10 +224,14 @@ export function completeSlot(
   const actions = hasMoved ? handOver(view, { sourceId, target, names: current }) : [];
   const lastBackup = { atMs: slot.snapshotAtMs, snapshotId: shortId(slot.snapshotId) };
   const usersOf = (name: string) =>
-    isGuest ? [user] : restoredUsers(view, user, { nodeId: sourceId, name });
+    slot.sourceId === undefined ? [user] : restoredUsers(view, user, { nodeId: sourceId, name });
   for (const name of names)
     actions.push(putVolume(view, target, name, { lastBackup, users: usersOf(name) }));
-  actions.unshift(...leaveOtherCopies(view, names.flatMap(usersOf), slot));
+  // A slot that is only here because of a failover can still return to its own copy.
+  const owners = names.flatMap((name) =>
+    usersOf(name).filter((it) => it === user || !isOnOthersCopy(view, it, { nodeId, name })),
+  );
+  actions.unshift(...leaveOtherCopies(view, owners, slot));
   // handOver repins only slots that are still pinned to the source, and removing a node unpins its slots.
   const service = requireService(view, details.serviceId);
   const isRepinned = actions.some((action) => action.type === "update" && action.id === service.id);

@@ -173,6 +173,7 @@ function planSlot(view: ClusterView, request: RestoreRequest, input: SlotInput):
       `the service does not mount ${selected.join(", ")} on ${nodeName(target)}: restore into a new volume with --as`,
     );
   }
+  const isGuest = volumes.some((name) => holdsOtherSlot(view, request, input, name));
   if (target.id !== sourceId) {
     const obstacle = targetProblem(view, service, target, input);
     if (obstacle !== undefined) throw refusal(`cannot restore on ${nodeName(target)}: ${obstacle}`);
@@ -182,14 +183,30 @@ function planSlot(view: ClusterView, request: RestoreRequest, input: SlotInput):
         `the slot would move to ${nodeName(target)} without its volume ${leftBehind}: restore a snapshot of all its volumes`,
       );
     }
-  } else if (tagValue(snapshot, "node") !== nodeName(target)) {
-    const user = { serviceName: service.spec.Name, slot };
-    if (volumes.some((name) => isOnOthersCopy(view, user, { nodeId: target.id, name })))
-      throw refusal(
-        `slot ${key} has failed over to the data of another slot on ${nodeName(target)}: restore it on another node with --slot ${key} and --node`,
-      );
+  } else if (isGuest && tagValue(snapshot, "node") !== nodeName(target)) {
+    throw refusal(
+      `slot ${key} has failed over to the data of another slot on ${nodeName(target)}: restore it on another node with --slot ${key} and --node`,
+    );
   }
-  return { ...base, volumes, ...(sourceId === undefined ? {} : { sourceId }) };
+  // Without a source, nothing is handed over, and the other slot keeps its copy.
+  const hasSource = sourceId !== undefined && (!isGuest || sourceId === target.id);
+  return { ...base, volumes, ...(hasSource ? { sourceId } : {}) };
+}
+
+/** Reports whether the replica's present copy is also used by a slot whose data is not in the snapshot. */
+function holdsOtherSlot(
+  view: ClusterView,
+  { service: { spec }, snapshots }: RestoreRequest,
+  { replica: { slot, nodeId = "" }, snapshot }: SlotInput,
+  name: string,
+): boolean {
+  if (isStateful(spec)) return false;
+  if (isOnOthersCopy(view, { serviceName: spec.Name, slot }, { nodeId, name })) return true;
+  // The slot's own copy may have been deleted. Slots that share a copy have no snapshots from different nodes.
+  return (view.volume(volumeId({ nodeId, name }))?.users ?? [])
+    .filter((user) => user.serviceName === spec.Name && user.slot !== slot && !user.hasLeft)
+    .flatMap((user) => latestSnapshot(snapshots, String(user.slot)) ?? [])
+    .some((other) => tagValue(other, "node") !== tagValue(snapshot, "node"));
 }
 
 /** Returns why the replica cannot move to the node. During a recovery, all nodes are paused. */

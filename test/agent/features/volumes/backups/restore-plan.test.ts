@@ -5,6 +5,7 @@ import {
   type RestoreRequest,
 } from "../../../../../agent/features/volumes/backups/restore-plan.ts";
 import type { Volume } from "../../../../../core/objects/volume.ts";
+import { putVolume } from "../../../../../core/volumes/hand-over.ts";
 import { aBackedUpService, aSnapshot, policyOf } from "../../../../fixtures/backups.ts";
 import {
   aNode,
@@ -173,10 +174,13 @@ function afterFailover(alsoLeft: number[]) {
   const { cluster, plan, policy, node } = made;
   const set = { users: [2, 1].map(userOf) };
   cluster.apply([{ type: "update", table: "volume", id: "n2.data", set }], 2);
-  const restoreOnThird = () => {
-    const pending = plan({ slotKey: "1", node: node("n3") }).slots;
-    const object = { id: "n3.data", nodeId: "n3", name: "data", hostname: "host-n3", users: [] };
-    cluster.apply([{ type: "create", table: "volume", object }], 2);
+  const restoreOn = (nodeId: string, request: Partial<RestoreRequest> = {}) => {
+    const target = node(nodeId) ?? expect.unreachable();
+    const pending = plan({ slotKey: "1", node: target, ...request }).slots;
+    cluster.apply(
+      [putVolume(cluster.view, target, "data", { stale: { reason: "incomplete" } })],
+      2,
+    );
     const details = {
       kind: "restore" as const,
       serviceId: "db",
@@ -187,20 +191,31 @@ function afterFailover(alsoLeft: number[]) {
     };
     const actions = pending.flatMap((slot) => completeSlot(cluster.view, details, slot));
     expect(cluster.apply(actions, 3)).toBe(0);
-    const slots = cluster.view.volume("n3.data")?.users.map(({ slot }) => slot);
+    const slots = cluster.view.volume(`${nodeId}.data`)?.users.map(({ slot }) => slot);
     return { slots, stale: cluster.view.volume("n2.data")?.stale?.reason };
   };
-  return { ...made, restoreOnThird };
+  return { ...made, restoreOn };
 }
 
-test("restoring a slot that has failed over to another slot's copy leaves that copy alone", () => {
-  const { plan, restoreOnThird } = afterFailover([]);
-  expect(() => plan({ slotKey: "1" })).toThrow("has failed over to the data of another slot");
-  expect(restoreOnThird()).toEqual({ slots: [1], stale: undefined });
+const FIRST_SLOT_ONLY = { snapshots: [aSnapshot(2)] };
+
+test.each(["n3", "n1"])(
+  "a slot that has failed over to another slot's copy leaves that alone when restored on %s",
+  (nodeId) => {
+    const { plan, restoreOn } = afterFailover([]);
+    expect(() => plan({ slotKey: "1" })).toThrow("has failed over to the data of another slot");
+    expect(restoreOn(nodeId, FIRST_SLOT_ONLY)).toEqual({ slots: [1], stale: undefined });
+  },
+);
+
+test("the other slot also keeps its copy after the first one's has been deleted", () => {
+  const { cluster, restoreOn } = afterFailover([]);
+  cluster.apply([{ type: "remove", table: "volume", id: "n1.data" }], 2);
+  expect(restoreOn("n3")).toEqual({ slots: [1], stale: undefined });
 });
 
 test("slots that shared a copy before a failover are restored together", () => {
-  const { places, restoreOnThird } = afterFailover([2]);
-  expect(places()).toEqual(["slot 1: 2 on n2"]);
-  expect(restoreOnThird()).toEqual({ slots: [2, 1], stale: "moved" });
+  const { places, restoreOn } = afterFailover([2]);
+  expect(places(FIRST_SLOT_ONLY)).toEqual(["slot 1: 2 on n2"]);
+  expect(restoreOn("n3", FIRST_SLOT_ONLY)).toEqual({ slots: [2, 1], stale: "moved" });
 });
