@@ -1,5 +1,5 @@
 /** Describes the services' backups, and the effects of a planned restore. No I/O. */
-import { backedUpVolumes } from "../../../../core/backups/slots.ts";
+import { backedUpVolumes, runningTaskOf } from "../../../../core/backups/slots.ts";
 import { readBackupPolicy } from "../../../../core/objects/backup-labels.ts";
 import type { RestoreSlot } from "../../../../core/objects/backup.ts";
 import { STACK_LABEL } from "../../../../core/objects/stack.ts";
@@ -64,16 +64,21 @@ export function listBackups(view: ClusterView): ServiceBackupInfo[] {
   });
 }
 
-export function previewRestore(view: ClusterView, slots: readonly RestoreSlot[]): RestorePreview {
+export function previewRestore(
+  view: ClusterView,
+  serviceId: string,
+  slots: readonly RestoreSlot[],
+): RestorePreview {
   // A slot that moves also stops on its present node, once its copies there are stale.
   const copies = slots.flatMap(({ nodeId, sourceId = nodeId, volumes }) =>
     [...new Set([nodeId, sourceId])].flatMap((id) => copiesOf({ nodeId: id, volumes })),
   );
-  const tasks = [
-    ...new Map(
-      copies.flatMap((copy) => writersOf(view, copy)).map((task) => [task.id, task]),
-    ).values(),
-  ];
+  // So does one that leaves its copy to another slot, and therefore has no source.
+  const stopped = slots
+    .filter(({ sourceId, content }) => sourceId === undefined && content === undefined)
+    .flatMap(({ slot, key }) => runningTaskOf(view, serviceId, { slot, key }) ?? [])
+    .concat(copies.flatMap((copy) => writersOf(view, copy)));
+  const tasks = [...new Map(stopped.map((task) => [task.id, task])).values()];
   const visible = tasks.filter((task) => isTaskInScope(task));
   return {
     Slots: slots.map(({ key, snapshotId, volumes, nodeId, sourceId = nodeId }) => ({

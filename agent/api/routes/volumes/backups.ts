@@ -205,7 +205,7 @@ export const BACKUP_ROUTES = [
       const request = { ...subject, snapshotRef: body.Snapshot, slotKey, newVolume, isLostOnly };
       const { slots, problems: Problems } = await deps.read((view) => planRestore(view, request));
       if (body.DryRun) {
-        const Plan = await deps.read((view) => previewRestore(view, slots));
+        const Plan = await deps.read((view) => previewRestore(view, subject.service.id, slots));
         return c.json({ Plan, Problems } satisfies RestoreResponse);
       }
       if (slots.length === 0) return c.json({ Problems } satisfies RestoreResponse);

@@ -78,9 +78,11 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
     const volumes = backedUpVolumes(service, replica.slot, view.node(replica.nodeId ?? ""));
     // Replicas that share their volumes are backed up and restored once.
     const content = [replica.nodeId ?? replica.key, ...volumes].join(" ");
-    if (seen.has(content)) continue;
-    seen.add(content);
     const snapshot = chosen ?? latestSnapshot(request.snapshots, replica.key);
+    if (!snapshot || !isGuest(view, service, replica, volumes)) {
+      if (seen.has(content)) continue;
+      seen.add(content);
+    }
     if (isLostOnly && !isLost(view, replica, volumes, snapshot)) continue;
     try {
       if (!snapshot) throw refusal(`the repository has no snapshot of ${Name}.${replica.key}`);
@@ -173,7 +175,9 @@ function planSlot(view: ClusterView, request: RestoreRequest, input: SlotInput):
       `the service does not mount ${selected.join(", ")} on ${nodeName(target)}: restore into a new volume with --as`,
     );
   }
-  const isGuest = volumes.some((name) => holdsOtherSlot(view, request, input, name));
+  const hasFailedOver = isGuest(view, service, replica, volumes);
+  const isForeign =
+    hasFailedOver || volumes.some((name) => holdsOtherSlot(view, request, input, name));
   if (target.id !== sourceId) {
     const obstacle = targetProblem(view, service, target, input);
     if (obstacle !== undefined) throw refusal(`cannot restore on ${nodeName(target)}: ${obstacle}`);
@@ -183,14 +187,19 @@ function planSlot(view: ClusterView, request: RestoreRequest, input: SlotInput):
         `the slot would move to ${nodeName(target)} without its volume ${leftBehind}: restore a snapshot of all its volumes`,
       );
     }
-  } else if (isGuest && tagValue(snapshot, "node") !== nodeName(target)) {
+  } else if (hasFailedOver || (isForeign && tagValue(snapshot, "node") !== nodeName(target))) {
     throw refusal(
-      `slot ${key} has failed over to the data of another slot on ${nodeName(target)}: restore it on another node with --slot ${key} and --node`,
+      `slot ${key} has failed over to the data of another slot on ${nodeName(target)}: restore it on another node with --slot ${key} and --node (see "shoal help backups")`,
     );
   }
   // Without a source, nothing is handed over, and the other slot keeps its copy.
-  const hasSource = sourceId !== undefined && (!isGuest || sourceId === target.id);
+  const hasSource = sourceId !== undefined && (!isForeign || sourceId === target.id);
   return { ...base, volumes, ...(hasSource ? { sourceId } : {}) };
+}
+
+function isGuest(view: ClusterView, { spec }: Service, replica: Replica, volumes: string[]) {
+  const [user, nodeId] = [{ serviceName: spec.Name, slot: replica.slot }, replica.nodeId ?? ""];
+  return !isStateful(spec) && volumes.some((name) => isOnOthersCopy(view, user, { nodeId, name }));
 }
 
 /** Reports whether the replica's present copy is also used by a slot whose data is not in the snapshot. */
@@ -201,7 +210,6 @@ function holdsOtherSlot(
   name: string,
 ): boolean {
   if (isStateful(spec)) return false;
-  if (isOnOthersCopy(view, { serviceName: spec.Name, slot }, { nodeId, name })) return true;
   // The slot's own copy may have been deleted. Slots that share a copy have no snapshots from different nodes.
   return (view.volume(volumeId({ nodeId, name }))?.users ?? [])
     .filter((user) => user.serviceName === spec.Name && user.slot !== slot && !user.hasLeft)

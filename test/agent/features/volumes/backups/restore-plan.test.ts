@@ -1,4 +1,5 @@
 import { expect, test } from "bun:test";
+import { previewRestore } from "../../../../../agent/api/routes/volumes/backup-reports.ts";
 import { completeSlot } from "../../../../../agent/features/volumes/backups/restore-driver.ts";
 import {
   planRestore,
@@ -10,6 +11,7 @@ import { aBackedUpService, aSnapshot, policyOf } from "../../../../fixtures/back
 import {
   aNode,
   aState,
+  aTask,
   type NodeOptions,
   type ServiceOptions,
 } from "../../../../fixtures/cluster.ts";
@@ -218,4 +220,35 @@ test("slots that shared a copy before a failover are restored together", () => {
   const { places, restoreOn } = afterFailover([2]);
   expect(places(FIRST_SLOT_ONLY)).toEqual(["slot 1: 2 on n2"]);
   expect(restoreOn("n3", FIRST_SLOT_ONLY)).toEqual({ slots: [2, 1], stale: "moved" });
+});
+
+test("another slot's copy is not replaced by a snapshot that was taken on its node", () => {
+  const snapshots = [aSnapshot(2, "1", "files", "host-n2")];
+  expect(() => afterFailover([]).plan({ slotKey: "1", snapshots })).toThrow("has failed over");
+});
+
+test("a restore of all slots does not skip one that has failed over to an earlier slot's copy", () => {
+  const [first, second] = [
+    { serviceName: "db", slot: 1 },
+    { serviceName: "db", slot: 2 },
+  ];
+  const { cluster, plan } = scene(
+    [{ id: "n1" }, { id: "n2", state: "down" }],
+    { labels: {} },
+    { users: [first, second] },
+  );
+  const set = { users: [{ ...second, hasLeft: true as const }] };
+  cluster.apply([{ type: "update", table: "volume", id: "n2.data", set }], 2);
+  expect(() => plan()).toThrow("slot 2 has failed over");
+});
+
+test("the preview lists the task that leaves another slot's copy", () => {
+  const { cluster, plan, node } = afterFailover([]);
+  const service = cluster.view.service("db") ?? expect.unreachable();
+  for (const slot of [1, 2]) {
+    const object = aTask(service, { slot, nodeId: "n2" });
+    cluster.apply([{ type: "create", table: "task", object }], 2);
+  }
+  const { slots } = plan({ slotKey: "1", node: node("n3") });
+  expect(previewRestore(cluster.view, "db", slots).Tasks).toEqual(["db.1"]);
 });
