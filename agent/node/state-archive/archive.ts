@@ -14,7 +14,7 @@
  */
 import { createCipheriv, createDecipheriv, createHash, randomBytes, scryptSync } from "node:crypto";
 import { z } from "zod";
-import { ClusterError } from "../../../core/errors.ts";
+import { ClusterError, invalid, refusal } from "../../../core/errors.ts";
 import { FORMAT_MARKERS } from "../../../core/frozen.ts";
 import { parseJson } from "../../../core/parse-json.ts";
 import { createMemoryRows } from "../../../core/store/memory-rows.ts";
@@ -86,8 +86,7 @@ export function encodeBackup(
     return withChecksum(headBytes({ ...backup.header, encryption: null }), [keys, backup.snapshot]);
   }
   if (passphrase.length < PASSPHRASE_LENGTH_MIN) {
-    throw new ClusterError(
-      "invalid-argument",
+    throw invalid(
       `Cannot encrypt the backup: the passphrase has ${passphrase.length} characters, but at least ${PASSPHRASE_LENGTH_MIN} are required`,
     );
   }
@@ -186,15 +185,11 @@ function withChecksum(head: Uint8Array, body: Uint8Array[]): Uint8Array<ArrayBuf
 function splitFile(data: Uint8Array) {
   const [magic, afterMagic] = lineAt(data, 0);
   if (magic === undefined || !magic.startsWith(MAGIC)) {
-    throw new ClusterError(
-      "invalid-argument",
-      'Cannot read the backup: this is not a file that "shoal backup" wrote',
-    );
+    throw invalid('Cannot read the backup: this is not a file that "shoal backup" wrote');
   }
   const format = Number(magic.slice(MAGIC.length));
   if (format > FORMAT_VERSION) {
-    throw new ClusterError(
-      "failed-precondition",
+    throw refusal(
       `Cannot read the backup: its format is ${format}, but this shoal version supports only up to format ${FORMAT_VERSION}; use the version that wrote it, or a newer one`,
     );
   }
@@ -229,8 +224,7 @@ function decrypt(
   passphrase: string | undefined,
 ): Uint8Array {
   if (passphrase === undefined) {
-    throw new ClusterError(
-      "invalid-argument",
+    throw invalid(
       "Cannot read the backup: it is encrypted; pass its passphrase with --passphrase-file",
     );
   }

@@ -17,7 +17,7 @@ import { rmSync } from "node:fs";
 import { join } from "node:path";
 import { chooseMeshIdentity } from "../../../core/allocator/node-index.ts";
 import { trustedRoots } from "../../../core/ca/root-rotation.ts";
-import { ClusterError } from "../../../core/errors.ts";
+import { refusal } from "../../../core/errors.ts";
 import { newId, type NodeId, type RaftIndex, type UnixMs } from "../../../core/ids.ts";
 import type { AdoptedHost } from "../../../core/inventory/first-report.ts";
 import type { Cluster } from "../../../core/objects/cluster.ts";
@@ -82,8 +82,7 @@ export async function restoreCluster(input: {
   rows.replaceAll(decoded.rows, index);
   const cluster = rows.cluster();
   if (!cluster) {
-    throw new ClusterError(
-      "failed-precondition",
+    throw refusal(
       "Cannot restore: the backup was taken before its cluster finished initializing; use another backup",
     );
   }
@@ -195,10 +194,7 @@ export function writeLogFromState(
   }
   const { index, rows } = decodeSnapshot(data);
   if (!rows.some(({ table }) => table === "cluster")) {
-    throw new ClusterError(
-      "failed-precondition",
-      "this manager's database (state.db) contains no cluster",
-    );
+    throw refusal("this manager's database (state.db) contains no cluster");
   }
   // Continue at a much higher index, so that object versions from the lost part of the log are never reused.
   const next = index + INDEX_GAP;

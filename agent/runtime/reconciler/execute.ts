@@ -4,7 +4,7 @@
  * afterwards; the returned outcome only explains a failure.
  */
 import { unreachable } from "../../../core/assert.ts";
-import { ClusterError, hasReason } from "../../../core/errors.ts";
+import { ClusterError, hasReason, invalid, refusal } from "../../../core/errors.ts";
 import { readEngineDns } from "../../platform/host/engine-dns.ts";
 import type { ApiSockets } from "./api-socket.ts";
 import {
@@ -161,11 +161,7 @@ async function runPluginStep(
   { step, desired }: ExecuteInput,
   { name, isOwn }: NonNullable<ExecuteInput["plugin"]>,
 ): Promise<void> {
-  if (!plugins)
-    throw new ClusterError(
-      "invalid-argument",
-      `Cannot install plugin ${name}: this node does not support plugins`,
-    );
+  if (!plugins) throw invalid(`Cannot install plugin ${name}: this node does not support plugins`);
   const { PluginSpec, ContainerSpec } = desired.tasks.get(step.taskId)?.spec ?? {};
   switch (step.type) {
     case "prepare": {
@@ -257,8 +253,7 @@ function planOf(deps: ExecuteDeps, input: ExecuteInput) {
   if (!task || !settings) {
     // The task was unassigned from this node after this step was planned. The next iteration of the reconciler loop
     // cleans it up.
-    throw new ClusterError(
-      "failed-precondition",
+    throw refusal(
       `cannot create a container for task ${step.taskId}: the task is no longer assigned to this node`,
     );
   }

@@ -6,7 +6,7 @@
  * Those settings are copied instead of referenced with `ConfigFrom`, because the engine allows no labels on a network
  * that uses `ConfigFrom`, and shoal identifies its networks by label.
  */
-import { ClusterError } from "../../../core/errors.ts";
+import { ClusterError, refusal } from "../../../core/errors.ts";
 import { isNodeLocal, type Network } from "../../../core/objects/network.ts";
 import { cidrsOverlap } from "../../../core/ipv4.ts";
 import {
@@ -55,10 +55,7 @@ export function createDockerNetworks(
       return;
     }
     if (network.subnet === undefined || network.gateway === undefined) {
-      throw new ClusterError(
-        "failed-precondition",
-        `network ${network.spec.Name} has not been allocated a subnet yet`,
-      );
+      throw refusal(`network ${network.spec.Name} has not been allocated a subnet yet`);
     }
     if (await isPresent(docker, network, clusterId)) return;
     const body = dockerNetworkBody(network, networkMtu(network, engineMtu() ?? underlayMtu));
@@ -72,7 +69,7 @@ export function createDockerNetworks(
       // is deleted once its last container stops (plan.ts). If the conflict is with a user's own network, the task
       // fails after 30 s of retries.
       if (!(error instanceof ClusterError) || !NETWORK_CONFLICT.test(error.message)) throw error;
-      throw new ClusterError("failed-precondition", error.message);
+      throw refusal(error.message);
     }
   };
   return {

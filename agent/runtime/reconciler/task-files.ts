@@ -8,7 +8,7 @@
 import { chmodSync, chownSync, mkdirSync, rmSync, statfsSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { assert } from "../../../core/assert.ts";
-import { ClusterError } from "../../../core/errors.ts";
+import { refusal } from "../../../core/errors.ts";
 import type { TaskFile } from "./container-spec.ts";
 
 export type TaskFiles = {
@@ -68,9 +68,6 @@ function ensureTmpfs(root: string): void {
     root,
   ]);
   if (exitCode !== 0) {
-    throw new ClusterError(
-      "failed-precondition",
-      `Cannot mount a tmpfs on ${root} for secrets: ${stderr.toString().trim()}`,
-    );
+    throw refusal(`Cannot mount a tmpfs on ${root} for secrets: ${stderr.toString().trim()}`);
   }
 }

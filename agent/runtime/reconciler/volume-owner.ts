@@ -3,7 +3,7 @@
  * `data` of stack `shop_eu` are both named `shop_eu_data`. The managers cannot detect this, because a volume stays on
  * its node after its stack is removed.
  */
-import { ClusterError } from "../../../core/errors.ts";
+import { invalid } from "../../../core/errors.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import type { VolumeBody } from "./container-spec.ts";
 
@@ -19,8 +19,7 @@ export function checkVolumeOwner(
   const stacks = [Labels?.[STACK_LABEL], existing?.[STACK_LABEL]];
   const isCollision = stacks.every((stack) => stack !== undefined && Name.startsWith(`${stack}_`));
   if (!isCollision || stacks[0] === stacks[1]) return;
-  throw new ClusterError(
-    "invalid-argument",
+  throw invalid(
     `volume ${Name} on this node belongs to another stack: rename the volume in stack ${stacks[0]}, or have an administrator declare it as external`,
   );
 }
