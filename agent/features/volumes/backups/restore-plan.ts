@@ -79,7 +79,7 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
     // Replicas that share their volumes are backed up and restored once.
     const content = [replica.nodeId ?? replica.key, ...volumes].join(" ");
     const snapshot = chosen ?? latestSnapshot(request.snapshots, replica.key);
-    if (!snapshot || !isGuest(view, service, replica, volumes)) {
+    if (!snapshot || !volumes.some((name) => isGuest(view, request, replica, name))) {
       if (seen.has(content)) continue;
       seen.add(content);
     }
@@ -175,9 +175,7 @@ function planSlot(view: ClusterView, request: RestoreRequest, input: SlotInput):
       `the service does not mount ${selected.join(", ")} on ${nodeName(target)}: restore into a new volume with --as`,
     );
   }
-  const hasFailedOver = isGuest(view, service, replica, volumes);
-  const isForeign =
-    hasFailedOver || volumes.some((name) => holdsOtherSlot(view, request, input, name));
+  const isForeign = volumes.some((name) => isGuest(view, request, replica, name));
   if (target.id !== sourceId) {
     const obstacle = targetProblem(view, service, target, input);
     if (obstacle !== undefined) throw refusal(`cannot restore on ${nodeName(target)}: ${obstacle}`);
@@ -187,34 +185,37 @@ function planSlot(view: ClusterView, request: RestoreRequest, input: SlotInput):
         `the slot would move to ${nodeName(target)} without its volume ${leftBehind}: restore a snapshot of all its volumes`,
       );
     }
-  } else if (hasFailedOver || (isForeign && tagValue(snapshot, "node") !== nodeName(target))) {
+  } else if (isForeign) {
     throw refusal(
       `slot ${key} has failed over to the data of another slot on ${nodeName(target)}: restore it on another node with --slot ${key} and --node (see "shoal help backups")`,
     );
   }
   // Without a source, nothing is handed over, and the other slot keeps its copy.
-  const hasSource = sourceId !== undefined && (!isForeign || sourceId === target.id);
+  const hasSource = sourceId !== undefined && !isForeign;
   return { ...base, volumes, ...(hasSource ? { sourceId } : {}) };
 }
 
-function isGuest(view: ClusterView, { spec }: Service, replica: Replica, volumes: string[]) {
-  const [user, nodeId] = [{ serviceName: spec.Name, slot: replica.slot }, replica.nodeId ?? ""];
-  return !isStateful(spec) && volumes.some((name) => isOnOthersCopy(view, user, { nodeId, name }));
-}
-
-/** Reports whether the replica's present copy is also used by a slot whose data is not in the snapshot. */
-function holdsOtherSlot(
+/**
+ * Reports whether the replica's present copy holds the data of another slot. The evidence is which slot has left a copy
+ * of its own, and for which slot this copy was last saved or restored.
+ */
+function isGuest(
   view: ClusterView,
   { service: { spec }, snapshots }: RestoreRequest,
-  { replica: { slot, nodeId = "" }, snapshot }: SlotInput,
+  { slot, key, nodeId = "" }: Replica,
   name: string,
 ): boolean {
-  if (isStateful(spec)) return false;
-  // The slot's own copy may have been deleted. Slots that share a copy have no snapshots from different nodes.
-  return (view.volume(volumeId({ nodeId, name }))?.users ?? [])
+  const copy = view.volume(volumeId({ nodeId, name }));
+  if (!copy || isStateful(spec)) return false;
+  const last = snapshots.find(({ id }) => shortId(id) === copy.lastBackup?.snapshotId);
+  const savedKey = last && tagValue(last, "slot");
+  const hasJoined = isOnOthersCopy(view, { serviceName: spec.Name, slot }, copy);
+  const residents = copy.users
     .filter((user) => user.serviceName === spec.Name && user.slot !== slot && !user.hasLeft)
-    .flatMap((user) => latestSnapshot(snapshots, String(user.slot)) ?? [])
-    .some((other) => tagValue(other, "node") !== tagValue(snapshot, "node"));
+    .flatMap((user) => (isOnOthersCopy(view, user, copy) ? [] : String(user.slot)));
+  // A backup after the failover saves the copy for the lowest slot, whoever owns it.
+  if (savedKey === key) return hasJoined && residents.some((it) => latestSnapshot(snapshots, it));
+  return hasJoined || residents.includes(savedKey ?? "");
 }
 
 /** Returns why the replica cannot move to the node. During a recovery, all nodes are paused. */

@@ -174,7 +174,7 @@ function afterFailover(alsoLeft: number[]) {
   const users = [1, ...alsoLeft].map((slot) => ({ ...userOf(slot), hasLeft: true as const }));
   const made = scene(READY, { labels: {} }, { users }, "n2");
   const { cluster, plan, policy, node } = made;
-  const set = { users: [2, 1].map(userOf) };
+  const set = { users: [2, 1].map(userOf), lastBackup: { atMs: 3, snapshotId: "33333333" } };
   cluster.apply([{ type: "update", table: "volume", id: "n2.data", set }], 2);
   const restoreOn = (nodeId: string, request: Partial<RestoreRequest> = {}) => {
     const target = node(nodeId) ?? expect.unreachable();
@@ -251,4 +251,21 @@ test("the preview lists the task that leaves another slot's copy", () => {
   }
   const { slots } = plan({ slotKey: "1", node: node("n3") });
   expect(previewRestore(cluster.view, "db", slots).Tasks).toEqual(["db.1"]);
+});
+
+test.each([false, true])(
+  "a copy's owner is restored as usual beside a slot that has joined it (its own copy deleted: %p)",
+  (isDeleted) => {
+    const { cluster, places, restoreOn } = afterFailover([]);
+    if (isDeleted) cluster.apply([{ type: "remove", table: "volume", id: "n1.data" }], 2);
+    expect(places({ slotKey: "2" })).toEqual(["slot 2: 3 on n2"]);
+    expect(restoreOn("n3", { slotKey: "2" })).toEqual({ slots: [1, 2], stale: "moved" });
+  },
+);
+
+test("a backup after the failover does not change the copy's owner", () => {
+  const { cluster, plan, places } = afterFailover([]);
+  cluster.apply([{ type: "update", table: "volume", id: "n2.data", set: { lastBackup } }], 2);
+  expect(() => plan({ slotKey: "1" })).toThrow("slot 1 has failed over");
+  expect(places({ slotKey: "2" })).toEqual(["slot 2: 3 on n2"]);
 });
