@@ -187,7 +187,7 @@ function planSlot(view: ClusterView, request: RestoreRequest, input: SlotInput):
     }
   } else if (isForeign) {
     throw refusal(
-      `slot ${key} has failed over to the data of another slot on ${nodeName(target)}: restore it on another node with --slot ${key} and --node (see "shoal help backups")`,
+      `slot ${key} has failed over to a copy that another slot uses on ${nodeName(target)}: restore it on another node with --slot ${key} and --node (see "shoal help backups")`,
     );
   }
   // Without a source, nothing is handed over, and the other slot keeps its copy.
@@ -201,7 +201,7 @@ function planSlot(view: ClusterView, request: RestoreRequest, input: SlotInput):
  */
 function isGuest(
   view: ClusterView,
-  { service: { spec }, snapshots }: RestoreRequest,
+  { service: { spec }, snapshots, slotKey, node }: RestoreRequest,
   { slot, key, nodeId = "" }: Replica,
   name: string,
 ): boolean {
@@ -213,6 +213,9 @@ function isGuest(
   const residents = copy.users
     .filter((user) => user.serviceName === spec.Name && user.slot !== slot && !user.hasLeft)
     .flatMap((user) => (isOnOthersCopy(view, user, copy) ? [] : String(user.slot)));
+  // A new copy to which all of its slots have failed over is nobody's, so the user may choose one for it.
+  const isChosen = slotKey !== undefined && (node?.id ?? nodeId) === nodeId;
+  if (isChosen && !copy.lastBackup && residents.length === 0) return false;
   // A backup after the failover saves the copy for the lowest slot, whoever owns it.
   if (savedKey === key) return hasJoined && residents.some((it) => latestSnapshot(snapshots, it));
   return hasJoined || residents.includes(savedKey ?? "");

@@ -205,7 +205,9 @@ test.each(["n3", "n1"])(
   "a slot that has failed over to another slot's copy leaves that alone when restored on %s",
   (nodeId) => {
     const { plan, restoreOn } = afterFailover([]);
-    expect(() => plan({ slotKey: "1" })).toThrow("has failed over to the data of another slot");
+    expect(() => plan({ slotKey: "1" })).toThrow(
+      "has failed over to a copy that another slot uses",
+    );
     expect(restoreOn(nodeId, FIRST_SLOT_ONLY)).toEqual({ slots: [1], stale: undefined });
   },
 );
@@ -268,4 +270,18 @@ test("a backup after the failover does not change the copy's owner", () => {
   cluster.apply([{ type: "update", table: "volume", id: "n2.data", set: { lastBackup } }], 2);
   expect(() => plan({ slotKey: "1" })).toThrow("slot 1 has failed over");
   expect(places({ slotKey: "2" })).toEqual(["slot 2: 3 on n2"]);
+});
+
+test("of two slots that have failed over to one new volume, the named one is restored in place", () => {
+  const { cluster, plan, places, node } = afterFailover([]);
+  const users = [{ serviceName: "db", slot: 2, hasLeft: true as const }];
+  cluster.apply(
+    [
+      putVolume(cluster.view, node("n3") ?? expect.unreachable(), "data", { users }),
+      { type: "update", table: "volume", id: "n2.data", set: {}, unset: ["lastBackup"] },
+    ],
+    2,
+  );
+  expect(() => plan()).toThrow("slot 1 has failed over");
+  expect(places({ slotKey: "1" })).toEqual(["slot 1: 2 on n2"]);
 });
