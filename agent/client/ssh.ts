@@ -92,6 +92,8 @@ function cleanUpAtExit(cleanup: () => void): void {
   isWatchingExit = true;
   const runAll = () => cleanups.forEach((each) => each());
   process.once("exit", runAll);
+  // Ctrl-C also ends ssh, and with it the command. Without another turn of the event loop, Bun drops the signal.
+  process.once("beforeExit", () => void Bun.sleep(1));
   for (const signal of ["SIGINT", "SIGTERM", "SIGHUP"] as const) {
     process.once(signal, () => {
       runAll();

@@ -137,6 +137,16 @@ describe.skipIf(Bun.which("docker") === null)("over SSH (needs the docker comman
     process.env["PATH"] = `${dir}${delimiter}${PATH}`;
   });
 
+  test("a signal that arrives as the last ssh exits still ends the command", async () => {
+    const script = `
+      import { runSsh } from ${JSON.stringify(join(MAIN, "../client/ssh.ts"))};
+      runSsh({ host: "shut.invalid" }, "true", { timeoutMs: 60_000 }).then(() => process.kill(process.pid, "SIGINT"));
+      Bun.sleepSync(200);`;
+    const command = Bun.spawn([process.execPath, "-e", script], { env: { ...process.env } });
+    await command.exited;
+    expect(command.signalCode).toBe("SIGINT");
+  });
+
   test("commands clean up their ssh processes on exit and on a signal", async () => {
     const own = mkdtempSync(join(dir, "own-"));
     const DOCKER_HOST = `ssh://h1.invalid${socket}`;
