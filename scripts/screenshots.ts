@@ -123,7 +123,7 @@ for (const signal of ["SIGINT", "SIGTERM"] as const)
   process.on(signal, () => void cleanUp().finally(() => process.exit(130)));
 try {
   const socket = flags.socket ?? (await fillLab((lab = await createLab({ agents: true }))));
-  browser = await startBrowser();
+  browser = await startBrowser("chromium");
   // The console runs from the sources, so that a change to a page needs no build.
   const shoal = [process.execPath, join(ROOT, "agent/main.ts")];
   ui = await openConsole(browser, [...shoal, "ui", "--socket", socket]);

@@ -78,6 +78,7 @@ if [ "$scope" = tests ]; then
   need restic restic
   need libfaketime /usr/lib/*/faketime/libfaketime.so.1
   need chromium chromium
+  need chromium-headless-shell chromium-headless-shell
   need wireguard-tools wg-quick
   need wireguard-go wireguard-go
   # The dependencies of firewalld. The tests only unpack firewalld itself, because installing it would enable it.

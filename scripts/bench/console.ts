@@ -61,7 +61,7 @@ async function measureOnce(
     server.send(request);
     return reply.promise;
   };
-  const browser = await startBrowser();
+  const browser = await startBrowser("chromium");
   cleanup.defer(() => browser.close());
   const page = await (await browser.newContext()).newPage();
   const session = await page.context().newCDPSession(page);

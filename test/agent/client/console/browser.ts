@@ -2,17 +2,19 @@
 import axe from "axe-core";
 import { type Browser, type BrowserContextOptions, chromium, type Page } from "playwright-core";
 
+/** The same engine without the browser's own interface, which Chromium renders anew for every context. */
+const HEADLESS_SHELL = "chromium-headless-shell";
+
 /** Returns the reason why no browser can be started, or undefined. */
 export function browserObstacle(): string | undefined {
-  return Bun.which("chromium") === null ? "needs chromium: run scripts/setup.sh" : undefined;
+  const missing = ["chromium", HEADLESS_SHELL].find((name) => Bun.which(name) === null);
+  return missing && `needs ${missing}: run scripts/setup.sh`;
 }
 
-/** Launches `command` (default: chromium) with its background network traffic disabled. */
-export function startBrowser(
-  command: string = Bun.which("chromium") ?? "chromium",
-): Promise<Browser> {
+/** Launches `command` with its background network traffic disabled. */
+export function startBrowser(command = HEADLESS_SHELL): Promise<Browser> {
   return chromium.launch({
-    executablePath: command,
+    executablePath: Bun.which(command) ?? command,
     args: [
       "--disable-gpu",
       "--disable-quic",
