@@ -9,23 +9,12 @@ export const STORIES: Readonly<Record<string, readonly string[]>> = {
   "Real client addresses": ["network/mesh"],
   "Zero-downtime updates": ["network/lossless"],
   "Routine reboots": ["maintenance/systemd-shutdown"],
-  "upgrade Docker or shoal": [
-    "services/engine-outage",
-    "upgrade/site-upgrade",
-    "upgrade/released-data",
-  ],
+  "upgrade Docker or shoal": ["services/engine-outage", "upgrade/released-data"],
   "Data stays with its service": ["volumes/volume-move", "volumes/volume-backup"],
   "Built for edge sites": ["edge/site"],
   "join from behind NAT": ["edge/site-nat"],
   "A console and alerts, built in": ["monitoring/console", "monitoring/notifications"],
-  "Features that Swarm lacks": [
-    "services/stateful",
-    "services/jobs",
-    "services/start-order",
-    "deploy/canary",
-    "services/options",
-    "security/authz",
-  ],
+  "Features that Swarm lacks": ["services/stateful", "services/options", "security/authz"],
   "Importing a swarm": ["import/import"],
 };
 

@@ -44,6 +44,13 @@ describe("the default run", () => {
 });
 
 describe("costs", () => {
+  test("each batch has its number of files, so that new files count against the budget", () => {
+    const costs = recordedCosts("short");
+    const batches = planJobs(selected().files, costs).filter(({ files }) => files.length > 1);
+    expect(batches).not.toBeEmpty();
+    expect(batches.filter(({ name }) => !costs.get(name)?.fileCount)).toEqual([]);
+  });
+
   // Starting one engine takes longer, so less was guessed, or measured while the tests were skipped.
   const SECONDS_MIN = 3;
   test.each([
