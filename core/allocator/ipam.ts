@@ -10,7 +10,7 @@
  *    as late as possible, because clients and kernels may still have it cached.
  */
 import { assert } from "../assert.ts";
-import { ClusterError } from "../errors.ts";
+import { invalid, refusal } from "../errors.ts";
 import type { Network } from "../objects/network.ts";
 import type { Task } from "../objects/task.ts";
 import {
@@ -62,8 +62,7 @@ export function chooseSubnet(source: ClusterView | SubnetSource): ChosenSubnet {
     lowestFreeSubnet(inputs, hostSubnets(24)) ??
     lowestFreeSubnet(inputs, []);
   if (found) return found;
-  throw new ClusterError(
-    "failed-precondition",
+  throw refusal(
     `Cannot find a free /${subnetSize} subnet in ${addressPools.join(", ")}: ${used.length} networks have exhausted the pools; remove unused networks, or specify a subnet outside the pools with --subnet`,
   );
 }
@@ -149,12 +148,11 @@ export function validateSubnet(
     const reason = request.subnet.includes(":")
       ? "IPv6 subnets are not supported"
       : "not an IPv4 CIDR";
-    throw new ClusterError("invalid-argument", `invalid subnet ${request.subnet} : ${reason}`);
+    throw invalid(`invalid subnet ${request.subnet} : ${reason}`);
   }
   const length = range.prefixLength;
   if (length < PREFIX_LENGTH_MIN || length > PREFIX_LENGTH_MAX) {
-    throw new ClusterError(
-      "invalid-argument",
+    throw invalid(
       `invalid subnet ${request.subnet} : the prefix length is ${length}, choose one from ${PREFIX_LENGTH_MIN} to ${PREFIX_LENGTH_MAX}`,
     );
   }
@@ -165,8 +163,7 @@ export function validateSubnet(
     others.push({ name: "the mesh pool (the nodes' internal addresses)", subnet: meshPool });
   for (const other of others) {
     if (!blocksOverlap(range, mustParse(other.subnet))) continue;
-    throw new ClusterError(
-      "failed-precondition",
+    throw refusal(
       `invalid pool request: Pool overlaps with other one on this address space: ${subnet} and ${other.subnet} of ${other.name}`,
     );
   }
@@ -179,8 +176,7 @@ export function validateSubnet(
   }
   const gateway = parseIpv4(request.gateway.split("/")[0] ?? "");
   if (gateway === undefined || gateway <= range.first || gateway >= range.last) {
-    throw new ClusterError(
-      "invalid-argument",
+    throw invalid(
       `no matching subnet for gateway ${request.gateway}: choose an address within ${subnet}`,
     );
   }
@@ -188,8 +184,7 @@ export function validateSubnet(
 }
 
 function rangeWithin(outer: Ipv4Block, subnet: string, ipRange: string): Ipv4Block {
-  const invalidRange = (reason: string) =>
-    new ClusterError("invalid-argument", `invalid ip-range ${ipRange} : ${reason}`);
+  const invalidRange = (reason: string) => invalid(`invalid ip-range ${ipRange} : ${reason}`);
   const range = parseIpv4Block(ipRange);
   if (range === undefined) {
     throw invalidRange(
@@ -222,18 +217,16 @@ export function validatePools(
   for (const pool of addressPools) {
     const range = parseIpv4Block(pool);
     if (range === undefined) {
-      throw new ClusterError("invalid-argument", `invalid CIDR address: ${pool}`);
+      throw invalid(`invalid CIDR address: ${pool}`);
     }
     if (range.prefixLength > subnetSize) {
-      throw new ClusterError(
-        "invalid-argument",
+      throw invalid(
         `Cannot allocate /${subnetSize} subnets from pool ${pool}: use a larger pool or a longer --default-addr-pool-mask-length`,
       );
     }
     const other = ranges.find((item) => blocksOverlap(item.range, range));
     if (other) {
-      throw new ClusterError(
-        "invalid-argument",
+      throw invalid(
         `Cannot use pool ${pool}: it overlaps pool ${other.pool}; each --default-addr-pool must be a separate range`,
       );
     }
@@ -242,8 +235,7 @@ export function validatePools(
   const mesh = mustParse(meshPool);
   const inside = ranges.find(({ range }) => mesh.first <= range.first && range.last <= mesh.last);
   if (inside) {
-    throw new ClusterError(
-      "invalid-argument",
+    throw invalid(
       `Cannot use pool ${inside.pool}: it lies within the mesh pool ${meshPool}, which shoal reserves for node addresses; choose another --default-addr-pool`,
     );
   }
@@ -374,14 +366,12 @@ export function takeRequestedAddress(pool: AddressPool, address: string): string
   const value = parseIpv4(address);
   const isUsable = value !== undefined && isInBlock(pool.range, value);
   if (!isUsable || value === pool.gateway) {
-    throw new ClusterError(
-      "invalid-argument",
+    throw invalid(
       `Cannot assign address ${address} on network ${spec.Name}: ${isUsable ? "it is the gateway address" : `it is not a usable address in ${subnet}`}; choose another address`,
     );
   }
   if (pool.used.has(value)) {
-    throw new ClusterError(
-      "failed-precondition",
+    throw refusal(
       `Address already in use: ${address} on network ${spec.Name}; choose another address, or omit it to have one assigned`,
     );
   }
