@@ -9,7 +9,11 @@ export const STORIES: Readonly<Record<string, readonly string[]>> = {
   "Real client addresses": ["network/mesh"],
   "Zero-downtime updates": ["network/lossless"],
   "Routine reboots": ["maintenance/systemd-shutdown"],
-  "upgrade Docker or shoal": ["services/engine-outage", "upgrade/released-data"],
+  "upgrade Docker or shoal": [
+    "services/engine-outage",
+    "upgrade/site-upgrade",
+    "upgrade/released-data",
+  ],
   "Data stays with its service": ["volumes/volume-move", "volumes/volume-backup"],
   "Built for edge sites": ["edge/site"],
   "join from behind NAT": ["edge/site-nat"],

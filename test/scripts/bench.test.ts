@@ -39,15 +39,18 @@ test(
 
 const SHORT = ["--quick", "--rounds", "1", "--duration", "500", "--workers", "1,16"];
 
-test("the raft benchmark measures writes, reads and leader failover, and leaves no files", async () => {
-  const rows = await bench("raft", ...SHORT, "--kills", "1", "--writes", "500", "--no-peer");
-  const found = (name: string) => rows.find((row) => row.name === name)?.ours ?? Number.NaN;
-  expect(found("writes 1 writer")).toBeGreaterThan(0);
-  expect(found("writes 16 writers")).toBeGreaterThan(0);
-  expect(found("linearizable reads 16 readers")).toBeGreaterThan(0);
-  expect(found("failover median, 1 kills")).toBeGreaterThan(0);
-  expect(found("leader's memory after them")).toBeGreaterThan(10);
-});
+fullTest(
+  "the raft benchmark measures writes, reads and leader failover, and leaves no files",
+  async () => {
+    const rows = await bench("raft", ...SHORT, "--kills", "1", "--writes", "500", "--no-peer");
+    const found = (name: string) => rows.find((row) => row.name === name)?.ours ?? Number.NaN;
+    expect(found("writes 1 writer")).toBeGreaterThan(0);
+    expect(found("writes 16 writers")).toBeGreaterThan(0);
+    expect(found("linearizable reads 16 readers")).toBeGreaterThan(0);
+    expect(found("failover median, 1 kills")).toBeGreaterThan(0);
+    expect(found("leader's memory after them")).toBeGreaterThan(10);
+  },
+);
 
 fullTest(
   "the scale bench has hosts joined, tasks run and a leader killed, and leaves no files",
