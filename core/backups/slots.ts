@@ -89,30 +89,39 @@ export function restoredUsers(view: ClusterView, user: VolumeUser, source: Volum
 }
 
 /**
- * Returns the actions that take the slots of `users` away from all nodes but `nodeId`. After a failover, a slot that is
- * not stateful can have a task and copies besides those of the source, and would keep them or return to them.
+ * Returns the actions that take the `restored` slot away from all nodes but `nodeId`. After a failover, a slot that is
+ * not stateful can have a task and copies besides those of the source, and would keep them or return to them. The other
+ * `users` of its volumes leave only the same nodes, so that they can still return to copies of their own.
  */
 export function leaveOtherCopies(
   view: ClusterView,
+  restored: VolumeUser,
   users: VolumeUser[],
   { nodeId, volumes }: RestoreSlot,
 ): StoreAction[] {
-  const slots = new Map<string, readonly Task[]>();
+  const slots = new Map<string, Task[]>();
+  const usesVolumes = (task: Task) =>
+    shouldRun(task) &&
+    !task.isStandby &&
+    !isTaskDead(task.status.state) &&
+    volumesOf(task).some(({ name }) => volumes.includes(name));
   for (const user of users.filter(({ slot, hasLeft }) => slot > 0 && !hasLeft)) {
     const service = view.serviceByName(user.serviceName);
     if (service && !isStateful(service.spec))
-      slots.set(userKey(user), tasksInSlot(view, service.id, user.slot));
+      slots.set(userKey(user), tasksInSlot(view, service.id, user.slot).filter(usesVolumes));
   }
   const isUser = (user: VolumeUser) => slots.has(userKey(user));
+  const isRestored = (user: VolumeUser) => userKey(user) === userKey(restored) && !user.hasLeft;
+  const copies = volumes.flatMap((name) => view.volumesByName(name));
+  const held = copies.filter((copy) => copy.users.some(isRestored));
+  const places = [...held, ...(slots.get(userKey(restored)) ?? [])];
+  const isLeft = (id = nodeId) => id !== nodeId && places.some((place) => place.nodeId === id);
   const actions: StoreAction[] = [];
-  for (const task of [...slots.values()].flat().filter((it) => shouldRun(it) && !it.isStandby)) {
-    if ((task.nodeId ?? nodeId) === nodeId || isTaskDead(task.status.state)) continue;
-    if (!volumesOf(task).some(({ name }) => volumes.includes(name))) continue;
+  for (const task of [...slots.values()].flat().filter((it) => isLeft(it.nodeId))) {
     const set = { desiredState: "shutdown", isSuspended: true } as const;
     actions.push({ type: "update", table: "task", id: task.id, ifVersion: task.version, set });
   }
-  for (const copy of volumes.flatMap((name) => view.volumesByName(name))) {
-    if (copy.nodeId === nodeId || !copy.users.some(isUser)) continue;
+  for (const copy of copies.filter((it) => isLeft(it.nodeId) && it.users.some(isUser))) {
     const set = {
       users: copy.users.map((it): VolumeUser => (isUser(it) ? { ...it, hasLeft: true } : it)),
     };

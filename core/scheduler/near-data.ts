@@ -70,7 +70,7 @@ function temporaryObstacle(
   const isAwaited = obstacle?.isTemporary || place.kind === "own";
   if (obstacle) return isAwaited ? `${obstacle.text}; ${obstacle.fix}` : undefined;
   // A failover during a move would leave the task on an empty volume, next to which the moved data would be useless.
-  if (isBeingMoved(view, place)) return "the volume is being moved";
+  if (isBeingMoved(view, place)) return "the volume is being moved or restored";
   const vacated = view
     .tasksByNode(node.id)
     .filter((other) => isPredecessor(other, task))

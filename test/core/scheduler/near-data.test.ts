@@ -447,16 +447,21 @@ describe("a restored replica that is not stateful", () => {
     expect(world.view.volume("n2.data")?.stale).toBeUndefined();
   });
 
-  test("lets a replica that has failed over to its copy return to its own", () => {
-    const { world, start, finish, nodesUp } = aRestore("n1", "n1");
+  test.each(["n1", "n3"])("on %s lets those who have failed over to its copy return", (target) => {
+    const { world, start, finish, nodesUp } = aRestore("n1", target);
     world.setAvailability("n3", "drain");
     world.update("db", (spec) => ({ ...spec, Mode: { Replicated: { Replicas: 2 } } }));
+    world.crowd("n1");
+    world.create(withVolume("sidecar", "data"));
+    expect(world.nodesOf("sidecar")).toEqual(["n2"]);
     world.setState("n2", "down");
     expect(nodesUp()).toEqual(["n1", "n1"]);
+    world.setAvailability("n3", "active");
     start();
     finish();
     world.setState("n2", "ready");
-    expect(nodesUp()).toEqual(["n1", "n2"]);
+    expect(nodesUp()).toEqual([target, "n2"]);
+    expect(world.nodesOf("sidecar")).toEqual(["n2"]);
   });
 
   test.each(["during", "after"])(

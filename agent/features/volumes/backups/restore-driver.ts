@@ -9,7 +9,6 @@ import type { StoreAction } from "../../../../core/store/action.ts";
 import { hostnameOf } from "../../../../core/scheduler/home.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import {
-  isOnOthersCopy,
   leaveOtherCopies,
   replicasWithData,
   restoredUsers,
@@ -227,11 +226,7 @@ export function completeSlot(
     slot.sourceId === undefined ? [user] : restoredUsers(view, user, { nodeId: sourceId, name });
   for (const name of names)
     actions.push(putVolume(view, target, name, { lastBackup, users: usersOf(name) }));
-  // A slot that is only here because of a failover can still return to its own copy.
-  const owners = names.flatMap((name) =>
-    usersOf(name).filter((it) => it === user || !isOnOthersCopy(view, it, { nodeId, name })),
-  );
-  actions.unshift(...leaveOtherCopies(view, owners, slot));
+  actions.unshift(...leaveOtherCopies(view, user, names.flatMap(usersOf), slot));
   // handOver repins only slots that are still pinned to the source, and removing a node unpins its slots.
   const service = requireService(view, details.serviceId);
   const isRepinned = actions.some((action) => action.type === "update" && action.id === service.id);

@@ -186,8 +186,11 @@ function planSlot(view: ClusterView, request: RestoreRequest, input: SlotInput):
       );
     }
   } else if (isForeign) {
+    const fix = volumes.some((name) => isGuest(view, { ...request, slotKey: key }, replica, name))
+      ? `restore it on another node with --slot ${key} and --node`
+      : `use --slot ${key} to replace that copy, and add --node to keep it`;
     throw refusal(
-      `slot ${key} has failed over to a copy that another slot uses on ${nodeName(target)}: restore it on another node with --slot ${key} and --node (see "shoal help backups")`,
+      `slot ${key} has failed over to a copy that another slot uses on ${nodeName(target)}: ${fix} (see "shoal help backups")`,
     );
   }
   // Without a source, nothing is handed over, and the other slot keeps its copy.
@@ -201,20 +204,27 @@ function planSlot(view: ClusterView, request: RestoreRequest, input: SlotInput):
  */
 function isGuest(
   view: ClusterView,
-  { service: { spec }, snapshots, slotKey, node }: RestoreRequest,
+  { service, snapshots, slotKey, snapshotRef, node }: RestoreRequest,
   { slot, key, nodeId = "" }: Replica,
   name: string,
 ): boolean {
+  const { spec } = service;
   const copy = view.volume(volumeId({ nodeId, name }));
   if (!copy || isStateful(spec)) return false;
   const last = snapshots.find(({ id }) => shortId(id) === copy.lastBackup?.snapshotId);
   const savedKey = last && tagValue(last, "slot");
   const hasJoined = isOnOthersCopy(view, { serviceName: spec.Name, slot }, copy);
-  const residents = copy.users
-    .filter((user) => user.serviceName === spec.Name && user.slot !== slot && !user.hasLeft)
-    .flatMap((user) => (isOnOthersCopy(view, user, copy) ? [] : String(user.slot)));
+  const others = copy.users.filter(
+    (user) => user.serviceName === spec.Name && user.slot !== slot && !user.hasLeft,
+  );
+  const isInPlace = (node?.id ?? nodeId) === nodeId;
+  // A slot that was scaled away must not block the restore. Its data is saved first.
+  const replicas = others.length > 0 ? replicasWithData(view, service) : [];
+  if (isInPlace && !replicas.some((it) => others.some((user) => user.slot === it.slot)))
+    return false;
+  const residents = others.flatMap((it) => (isOnOthersCopy(view, it, copy) ? [] : String(it.slot)));
   // A new copy to which all of its slots have failed over is nobody's, so the user may choose one for it.
-  const isChosen = slotKey !== undefined && (node?.id ?? nodeId) === nodeId;
+  const isChosen = isInPlace && (slotKey ?? snapshotRef) !== undefined;
   if (isChosen && !copy.lastBackup && residents.length === 0) return false;
   // A backup after the failover saves the copy for the lowest slot, whoever owns it.
   if (savedKey === key) return hasJoined && residents.some((it) => latestSnapshot(snapshots, it));

@@ -282,6 +282,16 @@ test("of two slots that have failed over to one new volume, the named one is res
     ],
     2,
   );
-  expect(() => plan()).toThrow("slot 1 has failed over");
+  expect(() => plan()).toThrow(/slot 1 has failed over.*use --slot 1 to replace that copy/);
+  expect(places({ snapshotRef: "11" })).toEqual(["slot 1: 1 on n2"]);
   expect(places({ slotKey: "1" })).toEqual(["slot 1: 2 on n2"]);
+});
+
+test("a slot that was scaled away does not block a restore on its former copy", () => {
+  const { cluster, places } = afterFailover([]);
+  const service = aBackedUpService({ replicas: 1 });
+  const set = { users: [1, 2].map((slot) => ({ serviceName: "db", slot })) };
+  cluster.apply([{ type: "update", table: "volume", id: "n2.data", set }], 2);
+  expect(() => places()).toThrow("slot 1 has failed over");
+  expect(places({ service })).toEqual(["slot 1: 2 on n2"]);
 });
