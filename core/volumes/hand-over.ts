@@ -1,5 +1,5 @@
 /** Builds the store actions that make another node's copies of some volumes the current ones. */
-import { ClusterError } from "../errors.ts";
+import { refusal } from "../errors.ts";
 import type { NodeId } from "../ids.ts";
 import type { NodeObject } from "../objects/node.ts";
 import { isStateful, moveSlot } from "../objects/stateful.ts";
@@ -47,8 +47,7 @@ export function handOver(
     const old = view.volume(volumeId({ nodeId: sourceId, name }));
     if (!old) return [putVolume(view, target, name, {})];
     if (old.stale) {
-      throw new ClusterError(
-        "failed-precondition",
+      throw refusal(
         `the copy of ${name} on ${old.hostname} has become stale; find the current copy with "shoal volume ls ${name}"`,
       );
     }

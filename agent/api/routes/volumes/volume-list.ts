@@ -1,5 +1,5 @@
 /** Builds the list of all nodes' volumes from the cluster's records and the nodes' measurements. */
-import { ClusterError } from "../../../../core/errors.ts";
+import { ClusterError, invalid } from "../../../../core/errors.ts";
 import type { NodeId } from "../../../../core/ids.ts";
 import { localVolumeMounts } from "../../../../core/objects/local-data.ts";
 import type { NodeObject } from "../../../../core/objects/node.ts";
@@ -80,8 +80,7 @@ export async function listVolumes({ deps }: ApiContext, filter: Filter): Promise
 /** @throws {ClusterError} with code `invalid-argument` if no volume can have this name. */
 export function checkVolumeName(name: string): void {
   if (volumeName.safeParse(name).success) return;
-  throw new ClusterError(
-    "invalid-argument",
+  throw invalid(
     `invalid volume name ${JSON.stringify(name.slice(0, 80))}: use at most 255 letters, digits, "_", "." and "-", starting with a letter or digit`,
   );
 }
@@ -100,7 +99,7 @@ export function matchingNodeIds(view: ClusterView, ref: string): Set<NodeId> {
   ];
   const named = known.filter(({ id, names }) => id === ref || names.includes(ref));
   const found = named.length > 0 ? named : known.filter(({ id }) => ref && id.startsWith(ref));
-  if (found.length === 0 && ref === "") throw new ClusterError("invalid-argument", NO_NODE);
+  if (found.length === 0 && ref === "") throw invalid(NO_NODE);
   return new Set(found.length > 0 ? found.map(({ id }) => id) : [findNode(view, ref).id]);
 }
 

@@ -1,7 +1,7 @@
 /** Routes that start a move of volumes to another node. The operation routes report its progress. */
 import type { Context } from "hono";
 import { z } from "zod";
-import { ClusterError, refusal } from "../../../../core/errors.ts";
+import { ClusterError, invalid, refusal } from "../../../../core/errors.ts";
 import { type NodeId, newId } from "../../../../core/ids.ts";
 import { isStateful, STATEFUL_LABEL } from "../../../../core/objects/stateful.ts";
 import { newVolumeMove } from "../../../../core/operations/move-request.ts";
@@ -133,8 +133,7 @@ function findVolume(view: ClusterView, name: string, from: string | undefined): 
   const current = candidates.filter(({ stale }) => !stale);
   if (current.length > 1) {
     const hosts = current.map(({ hostname }) => hostname).sort();
-    throw new ClusterError(
-      "invalid-argument",
+    throw invalid(
       `several nodes have a volume named ${name} (${hosts.join(", ")}): choose one with --from`,
     );
   }
@@ -153,8 +152,7 @@ function findSlotVolumes(
   const service = findScopedService(view, ref);
   const { Name } = service.spec;
   if (!isStateful(service.spec)) {
-    throw new ClusterError(
-      "invalid-argument",
+    throw invalid(
       `service ${Name} does not have the label ${STATEFUL_LABEL}=true: move its data with "shoal volume move"`,
     );
   }
