@@ -80,8 +80,13 @@ export function restoredUsers(view: ClusterView, user: VolumeUser, source: Volum
     .volumesByName(source.name)
     .map(({ stale, users }) => users.filter(({ hasLeft }) => !stale && !hasLeft).map(userKey))
     .flatMap((keys) => (keys.includes(userKey(user)) ? keys : []));
+  // If the copy was that of a slot that has been scaled away, the slot must not return to it.
+  const service = isOnOthersCopy(view, user, source) && view.serviceByName(user.serviceName);
+  const slots = service && !isStateful(service.spec) && replicasWithData(view, service);
+  const isGone = ({ serviceName, slot }: VolumeUser) =>
+    slots && serviceName === user.serviceName && !slots.some((it) => it.slot === slot);
   const others = (view.volume(volumeId(source))?.users ?? [])
-    .filter((other) => userKey(other) !== userKey(user))
+    .filter((other) => userKey(other) !== userKey(user) && !isGone(other))
     .map((it) =>
       beside.includes(userKey(it)) ? { serviceName: it.serviceName, slot: it.slot } : it,
     );
@@ -117,7 +122,12 @@ export function leaveOtherCopies(
   const places = [...held, ...(slots.get(userKey(restored)) ?? [])];
   const isLeft = (id = nodeId) => id !== nodeId && places.some((place) => place.nodeId === id);
   const actions: StoreAction[] = [];
-  for (const task of [...slots.values()].flat().filter((it) => isLeft(it.nodeId))) {
+  const leaving = [...slots.values()].flatMap((tasks) => {
+    // A slot's oldest task is on its own copy. Without that one, it has none to return to.
+    const [oldest] = tasks.toSorted((a, b) => a.createdAtMs - b.createdAtMs);
+    return isLeft(oldest?.nodeId) ? tasks : tasks.filter((it) => isLeft(it.nodeId));
+  });
+  for (const task of leaving.filter((it) => (it.nodeId ?? nodeId) !== nodeId)) {
     const set = { desiredState: "shutdown", isSuspended: true } as const;
     actions.push({ type: "update", table: "task", id: task.id, ifVersion: task.version, set });
   }

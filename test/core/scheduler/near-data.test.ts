@@ -41,6 +41,11 @@ function withVolume(name: string, volume: string, options: ServiceOptions = {}):
   return spec;
 }
 
+const withReplicas = (Replicas: number) => (spec: ServiceSpec) => ({
+  ...spec,
+  Mode: { Replicated: { Replicas } },
+});
+
 /** A cluster of three nodes whose agents take time to stop a task, and report the volumes of their tasks. */
 function aWorld({ isReporting = true } = {}) {
   const cluster = aState({ nodes: ["n1", "n2", "n3"].map((id) => aNode({ id })) });
@@ -450,7 +455,7 @@ describe("a restored replica that is not stateful", () => {
   test.each(["n1", "n3"])("on %s lets those who have failed over to its copy return", (target) => {
     const { world, start, finish, nodesUp } = aRestore("n1", target);
     world.setAvailability("n3", "drain");
-    world.update("db", (spec) => ({ ...spec, Mode: { Replicated: { Replicas: 2 } } }));
+    world.update("db", withReplicas(2));
     world.crowd("n1");
     world.create(withVolume("sidecar", "data"));
     expect(world.nodesOf("sidecar")).toEqual(["n2"]);
@@ -462,6 +467,33 @@ describe("a restored replica that is not stateful", () => {
     world.setState("n2", "ready");
     expect(nodesUp()).toEqual([target, "n2"]);
     expect(world.nodesOf("sidecar")).toEqual(["n2"]);
+  });
+
+  test("does not share its copy with the slot that had it before it was scaled away", () => {
+    const { world, start, finish, nodesUp } = aRestore("n2", "n2");
+    world.setAvailability("n3", "drain");
+    for (const count of [2, 1]) world.update("db", withReplicas(count));
+    world.setState("n1", "down");
+    expect(world.view.volume("n2.data")?.users.map(({ slot }) => slot)).toEqual([2, 1]);
+    start();
+    finish();
+    world.setState("n1", "ready");
+    world.update("db", withReplicas(2));
+    expect(nodesUp()).toEqual(["n2", "n1"]);
+  });
+
+  test("keeps a service that shares its volume, but has failed over by way of another node", () => {
+    const { world, start, finish, nodesUp } = aRestore("n3", "n3");
+    world.create(withVolume("sidecar", "data"));
+    world.update("db", withReplicas(2));
+    world.setState("n1", "down");
+    expect(nodesUp()).toEqual(["n3", "n2"]);
+    expect(world.nodesOf("sidecar")).toContain("n2");
+    world.setState("n2", "down");
+    start();
+    finish();
+    for (const id of ["n1", "n2"]) world.setState(id, "ready");
+    expect([nodesUp(), world.nodesOf("sidecar")]).toEqual([["n3", "n2"], ["n3"]]);
   });
 
   test.each(["during", "after"])(

@@ -217,7 +217,7 @@ function isGuest(
   const others = copy.users.filter(
     (user) => user.serviceName === spec.Name && user.slot !== slot && !user.hasLeft,
   );
-  const isInPlace = (node?.id ?? nodeId) === nodeId;
+  const isInPlace = node ? node.id === nodeId : view.node(nodeId)?.status.state === "ready";
   // A slot that was scaled away must not block the restore. Its data is saved first.
   const replicas = others.length > 0 ? replicasWithData(view, service) : [];
   if (isInPlace && !replicas.some((it) => others.some((user) => user.slot === it.slot)))

@@ -14,6 +14,7 @@ import {
   aTask,
   type NodeOptions,
   type ServiceOptions,
+  setNodeState,
 } from "../../../../fixtures/cluster.ts";
 import { OWN_LEVEL } from "../../../../../core/store/levels.ts";
 
@@ -288,10 +289,13 @@ test("of two slots that have failed over to one new volume, the named one is res
 });
 
 test("a slot that was scaled away does not block a restore on its former copy", () => {
-  const { cluster, places } = afterFailover([]);
+  const { cluster, plan, places } = afterFailover([]);
   const service = aBackedUpService({ replicas: 1 });
   const set = { users: [1, 2].map((slot) => ({ serviceName: "db", slot })) };
   cluster.apply([{ type: "update", table: "volume", id: "n2.data", set }], 2);
   expect(() => places()).toThrow("slot 1 has failed over");
   expect(places({ service })).toEqual(["slot 1: 2 on n2"]);
+  // Without a source, a restore elsewhere does not mark that copy as stale.
+  setNodeState(cluster, "n2", "down", 3);
+  expect(plan({ service }).slots.map(({ sourceId }) => sourceId)).toEqual([undefined]);
 });
