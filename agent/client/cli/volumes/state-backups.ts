@@ -1,6 +1,6 @@
 /** `shoal cluster-backup`, and reading the cluster state from a repository for `shoal restore`. */
 import { readFileSync } from "node:fs";
-import { ClusterError, reasonOf } from "../../../../core/errors.ts";
+import { ClusterError, invalid, reasonOf } from "../../../../core/errors.ts";
 import { parseBackupSettings } from "../../../../core/objects/backup-labels.ts";
 import { decodeKeys, repositoryEnv } from "../../../features/volumes/backups/access.ts";
 import { fetchClusterState } from "../../../features/volumes/backups/cluster-state.ts";
@@ -91,7 +91,7 @@ export async function readClusterBackup(
     (name) => (name === "repository" || name === "image" ? flags[name] : undefined),
     (name) => `--${name}`,
   );
-  if (typeof settings === "string") throw new ClusterError("invalid-argument", settings);
+  if (typeof settings === "string") throw invalid(settings);
   const { repository, image } = settings;
   const { Password, Credentials } = readKeys(flags);
   const access = { repository, image, env: repositoryEnv(repository, Password, Credentials) };
@@ -112,10 +112,7 @@ function readKeys({ passwordFile, credentialsFile }: RepositoryFlags): {
   Credentials?: string;
 } {
   if (passwordFile === undefined) {
-    throw new ClusterError(
-      "invalid-argument",
-      "The repository needs a password: specify --password-file",
-    );
+    throw invalid("The repository needs a password: specify --password-file");
   }
   return {
     Password: readText(passwordFile),

@@ -1,6 +1,6 @@
 /** Builds the settings and credentials with which restic opens a repository. */
 import { z } from "zod";
-import { ClusterError, refusal } from "../../../../core/errors.ts";
+import { invalid, refusal } from "../../../../core/errors.ts";
 import { SEAL_CONTEXTS } from "../../../../core/frozen.ts";
 import type { BackupPolicy, ClusterBackup } from "../../../../core/objects/backup.ts";
 import type { Service } from "../../../../core/objects/service.ts";
@@ -24,15 +24,14 @@ export type NamedText = { name: string; text: string };
  * @throws {ClusterError} with code `invalid-argument`. The message never contains any of the text.
  */
 export function resticEnv(password: NamedText, credentials?: NamedText): RepositoryAccess["env"] {
-  const invalid = ({ name }: NamedText, problem: string) =>
-    new ClusterError("invalid-argument", `${name} ${problem}`);
+  const unusable = ({ name }: NamedText, problem: string) => invalid(`${name} ${problem}`);
   const RESTIC_PASSWORD = password.text.trim();
   if (
     RESTIC_PASSWORD === "" ||
     RESTIC_PASSWORD.length > VALUE_LENGTH_MAX ||
     /[\p{Cc}\uFFFD]/u.test(RESTIC_PASSWORD)
   ) {
-    throw invalid(
+    throw unusable(
       password,
       `must contain the repository's password: one line of 1 to ${VALUE_LENGTH_MAX} printable characters`,
     );
@@ -44,7 +43,7 @@ export function resticEnv(password: NamedText, credentials?: NamedText): Reposit
     const [, name = "", , value = ""] =
       /^\s*(?:export )?(\w+)=(["']?)([!-~]+?)\2\s*$/.exec(line) ?? [];
     if (!VARIABLES.includes(name) || value.length > VALUE_LENGTH_MAX) {
-      throw invalid(
+      throw unusable(
         credentials,
         `is invalid in line ${index + 1}: use NAME=VALUE with the names ${VARIABLES.join(", ")}`,
       );
@@ -53,7 +52,7 @@ export function resticEnv(password: NamedText, credentials?: NamedText): Reposit
   }
   // Without both variables, restic would use the credentials of the host's cloud instance.
   const missing = REQUIRED_VARIABLES.find((name) => env[name] === undefined);
-  if (missing !== undefined) throw invalid(credentials, `lacks the line ${missing}=...`);
+  if (missing !== undefined) throw unusable(credentials, `lacks the line ${missing}=...`);
   return env;
 }
 
@@ -64,10 +63,7 @@ export function resticEnv(password: NamedText, credentials?: NamedText): Reposit
 export function decodeKeys(name: string, bytes: Uint8Array): string {
   const text = decodeText(bytes);
   if (text !== undefined) return text;
-  throw new ClusterError(
-    "invalid-argument",
-    `${name} is not valid UTF-8 text: save it as UTF-8, or encode it with base64`,
-  );
+  throw invalid(`${name} is not valid UTF-8 text: save it as UTF-8, or encode it with base64`);
 }
 
 /** Like `resticEnv`, for the contents of `--password-file` and `--credentials-file`. */
@@ -81,7 +77,7 @@ export function repositoryEnv(
       credentials === undefined
         ? "an S3 repository needs credentials: specify"
         : "a directory needs no credentials: remove";
-    throw new ClusterError("invalid-argument", `${problem} --credentials-file`);
+    throw invalid(`${problem} --credentials-file`);
   }
   return resticEnv(
     { name: "the password file", text: password },
