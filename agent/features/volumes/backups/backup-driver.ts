@@ -60,10 +60,10 @@ export async function driveBackup(deps: DriverDeps, run: Run): Promise<void> {
   for (;;) {
     const [slot, ...pending] = run.operation.details.pending ?? [];
     if (!slot) break;
-    const name = `${run.operation.details.serviceName}.${slot.key}`;
+    const name = nameOf(run, slot);
     let outcome: { text: string; hasFailed?: true };
     try {
-      outcome = { text: await backUpSlot(deps, run, slot, name) };
+      outcome = { text: await backUpSlot(deps, run, slot) };
     } catch (error) {
       if (!(error instanceof ClusterError) || run.signal.aborted || run.cancelled.aborted)
         throw error;
@@ -100,17 +100,15 @@ export function slotsToBackUp(
   });
 }
 
+const nameOf = (run: Run, { key }: BackupSlot) => `${run.operation.details.serviceName}.${key}`;
+
 /** Backs up one slot, applies the retention policy, and describes the result. */
-async function backUpSlot(
-  deps: DriverDeps,
-  run: Run,
-  slot: BackupSlot,
-  name: string,
-): Promise<string> {
+async function backUpSlot(deps: DriverDeps, run: Run, slot: BackupSlot): Promise<string> {
   const { stack, details } = run.operation;
   const { policy, serviceName, serviceId } = details;
-  if (!details.current) await openRepository(deps, run, slot, name);
-  const text = run.operation.details.current?.saved ?? (await saveAndRecord(deps, run, slot, name));
+  const name = nameOf(run, slot);
+  if (!details.current) await openRepository(deps, run, slot);
+  const text = run.operation.details.current?.saved ?? (await saveAndRecord(deps, run, slot));
   if (Object.keys(policy.keep).length > 0) {
     const kind = policy.dump === undefined ? "files" : "dump";
     const forget: BackupJob = {
@@ -132,12 +130,7 @@ async function backUpSlot(
 }
 
 /** Finds a wrong password or address before any task is stopped, and creates the repository if it is missing. */
-async function openRepository(
-  deps: DriverDeps,
-  run: Run,
-  slot: BackupSlot,
-  name: string,
-): Promise<void> {
+async function openRepository(deps: DriverDeps, run: Run, slot: BackupSlot): Promise<void> {
   const { stack, details } = run.operation;
   const { policy, serviceName } = details;
   run.read((view) => requireUsable(view, slot));
@@ -146,7 +139,7 @@ async function openRepository(
     tags: serviceTags({ serviceName, stack }),
     shouldPrepare: true,
   };
-  const message = `Opening repository ${policy.repository} for ${name}`;
+  const message = `Opening repository ${policy.repository} for ${nameOf(run, slot)}`;
   const { snapshots = [], isNewRepository } = await runStep(deps, run, slot, list, message);
   const earlier = snapshots.filter(
     (snapshot) =>
@@ -159,13 +152,8 @@ async function openRepository(
 }
 
 /** Saves the snapshot, records it in the volumes and lifts the fence. */
-async function saveAndRecord(
-  deps: DriverDeps,
-  run: Run,
-  slot: BackupSlot,
-  name: string,
-): Promise<string> {
-  const { snapshotId = "", addedBytes = 0, warning } = await saveSlot(deps, run, slot, name);
+async function saveAndRecord(deps: DriverDeps, run: Run, slot: BackupSlot): Promise<string> {
+  const { snapshotId = "", addedBytes = 0, warning } = await saveSlot(deps, run, slot);
   const { details } = run.operation;
   const created = details.current?.isNewRepository
     ? ` in the new repository ${details.policy.repository}`
@@ -181,12 +169,8 @@ async function saveAndRecord(
   throw refusal(`${saved}, but it lacks some files, so old snapshots were kept: ${warning}`);
 }
 
-async function saveSlot(
-  deps: DriverDeps,
-  run: Run,
-  slot: BackupSlot,
-  name: string,
-): Promise<JobResult> {
+async function saveSlot(deps: DriverDeps, run: Run, slot: BackupSlot): Promise<JobResult> {
+  const name = nameOf(run, slot);
   const { id: operationId, stack, details } = run.operation;
   const { policy, serviceName, serviceId } = details;
   const [service, node] = run.read(
