@@ -102,7 +102,7 @@ export function leaveOtherCopies(
   view: ClusterView,
   restored: VolumeUser,
   users: VolumeUser[],
-  { nodeId, volumes }: RestoreSlot,
+  { nodeId, sourceId, volumes }: RestoreSlot,
 ): StoreAction[] {
   const slots = new Map<string, Task[]>();
   const usesVolumes = (task: Task) =>
@@ -117,6 +117,8 @@ export function leaveOtherCopies(
   }
   const isUser = (user: VolumeUser) => slots.has(userKey(user));
   const isRestored = (user: VolumeUser) => userKey(user) === userKey(restored) && !user.hasLeft;
+  const isSibling = ({ serviceName, slot }: VolumeUser) =>
+    serviceName === restored.serviceName && slot !== restored.slot;
   const copies = volumes.flatMap((name) => view.volumesByName(name));
   const held = copies.filter((copy) => copy.users.some(isRestored));
   const places = [...held, ...(slots.get(userKey(restored)) ?? [])];
@@ -135,7 +137,11 @@ export function leaveOtherCopies(
     const set = {
       users: copy.users.map((it): VolumeUser => (isUser(it) ? { ...it, hasLeft: true } : it)),
     };
-    actions.push({ type: "update", table: "volume", id: copy.id, ifVersion: copy.version, set });
+    // Whoever starts on the superseded data must not back it up over their snapshots.
+    const isOwn = copy.users.every((it) => isUser(it) && !isSibling(it));
+    const unset = isOwn && copy.nodeId !== sourceId ? ["lastBackup" as const] : [];
+    const { id, version: ifVersion } = copy;
+    actions.push({ type: "update", table: "volume", id, ifVersion, set, unset });
   }
   return actions;
 }

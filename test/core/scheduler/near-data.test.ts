@@ -469,6 +469,22 @@ describe("a restored replica that is not stateful", () => {
     expect(world.nodesOf("sidecar")).toEqual(["n2"]);
   });
 
+  test.each([1, 2])("of %d unmarks as backed up only the copy that it supersedes", (count) => {
+    const { world, start, finish } = aRestore("n3", "n3");
+    world.setAvailability("n3", "drain");
+    world.update("db", withReplicas(count));
+    world.setState("n1", "down");
+    const lastBackup = { atMs: 1, snapshotId: "1" };
+    const ids = ["n1.data", "n2.data"];
+    for (const id of ids) world.apply({ type: "update", table: "volume", id, set: { lastBackup } });
+    world.setAvailability("n3", "active");
+    world.setState("n2", "down");
+    start();
+    finish();
+    const kept = ids.filter((id) => world.view.volume(id)?.lastBackup);
+    expect(kept).toEqual(count === 1 ? [] : ["n2.data"]);
+  });
+
   test("does not share its copy with the slot that had it before it was scaled away", () => {
     const { world, start, finish, nodesUp } = aRestore("n2", "n2");
     world.setAvailability("n3", "drain");

@@ -151,6 +151,7 @@ describeLab("disaster recovery", { ...LAB, ...skip }, (made) => {
     // As at a prompt, the second command runs although the first reports the dump that it cannot restore.
     const output = await sh(first, `set +e\n${finish}`);
     expect(output).toMatch(/shop_reports: not restored: .* is a dump/);
+    expect(output).toContain("but no task starts there while it is paused");
     expect(await sql(first, "shop_db", CHECKSUM)).toBe(checksum);
     expect(checksum).toStartWith("50000|");
     expect(

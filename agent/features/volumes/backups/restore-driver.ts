@@ -193,11 +193,14 @@ async function restoreSlot(deps: DriverDeps, run: Run, slot: RestoreSlot): Promi
   const kept = slot.safetySnapshotId
     ? ` (the previous content is snapshot ${shortId(slot.safetySnapshotId)})`
     : "";
+  const isPaused = run.read((view) => view.node(slot.nodeId)?.spec.Availability === "pause");
+  const waits = isPaused && !newVolume ? ", but no task starts there while it is paused" : "";
+  const result = `${serviceName}.${slot.key}: restored ${step}${file}${kept}${waits}`;
   await run.commit((view, { details: stored }) => ({
     details: {
       ...stored,
       pending: stored.pending.filter(({ key }) => key !== slot.key),
-      results: [...stored.results, `${serviceName}.${slot.key}: restored ${step}${file}${kept}`],
+      results: [...stored.results, result],
     },
     actions: completeSlot(view, stored, slot),
   }));

@@ -271,7 +271,7 @@ function neighboursOn(
     .length;
 }
 
-/** Prefers the node with the hostname on which the snapshot was taken, and otherwise spreads the slots. */
+/** Prefers the node with the hostname on which the snapshot was taken, then active nodes, and spreads the slots. */
 function chooseNode(
   view: ClusterView,
   { service, newVolume }: RestoreRequest,
@@ -293,6 +293,7 @@ function chooseNode(
     .sort(
       (a, b) =>
         isNamesake(b) - isNamesake(a) ||
+        Number(b.spec.Availability === "active") - Number(a.spec.Availability === "active") ||
         neighbours(a) - neighbours(b) ||
         volumeCount(a) - volumeCount(b),
     );

@@ -126,6 +126,11 @@ test("a slot that was assigned to a dead node is restored from the node that had
   expect(plan({ isLostOnly: true }).slots).toMatchObject([{ sourceId: "n1", nodeId: "n3" }]);
 });
 
+test("a lost slot is restored on an active node rather than a paused one", () => {
+  const { places } = scene([{ id: "n2" }, { id: "n3", availability: "pause" }, { id: "n4" }]);
+  expect(places({ isLostOnly: true })).toEqual(["slot 1: 2 on n4"]);
+});
+
 test("a plain service is not restored on a paused node while it could start on an active one", () => {
   const { plan, node } = scene([...READY, { id: "n4", availability: "pause" }], { labels: {} });
   expect(() => plan({ slotKey: "1", node: node("n4") })).toThrow("the node is paused");
