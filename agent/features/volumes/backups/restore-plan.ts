@@ -224,11 +224,14 @@ function isGuest(
     return false;
   const residents = others.flatMap((it) => (isOnOthersCopy(view, it, copy) ? [] : String(it.slot)));
   // A new copy to which all of its slots have failed over is nobody's, so the user may choose one for it.
-  const isChosen = isInPlace && (slotKey ?? snapshotRef) !== undefined;
-  if (isChosen && !copy.lastBackup && residents.length === 0) return false;
+  const isNamed = (slotKey ?? snapshotRef) !== undefined;
+  if (isInPlace && isNamed && !copy.lastBackup && residents.length === 0) return false;
   // A backup after the failover saves the copy for the lowest slot, whoever owns it.
   if (savedKey === key) return hasJoined && residents.some((it) => latestSnapshot(snapshots, it));
-  return hasJoined || residents.includes(savedKey ?? "");
+  // Slots are saved in order, so a newer snapshot of a lower slot shows that backups treat the copy as shared.
+  const isNewer = last && last.atMs > (latestSnapshot(snapshots, key)?.atMs ?? 0);
+  const isShared = !isNamed && isNewer && Number(savedKey) < slot;
+  return hasJoined || (!isShared && residents.includes(savedKey ?? ""));
 }
 
 /** Returns why the replica cannot move to the node. During a recovery, all nodes are paused. */

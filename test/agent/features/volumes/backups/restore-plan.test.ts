@@ -304,3 +304,20 @@ test("a slot that was scaled away does not block a restore on its former copy", 
   setNodeState(cluster, "n2", "down", 3);
   expect(plan({ service }).slots.map(({ sourceId }) => sourceId)).toEqual([undefined]);
 });
+
+test("slots share a copy once the other one is deleted and a backup has run", () => {
+  const { cluster, places } = afterFailover([]);
+  const snapshots = [aSnapshot(2), aSnapshot(3, "2"), aSnapshot(5)];
+  const markSaved = (snapshotId: string) => {
+    const set = { lastBackup: { atMs: 5, snapshotId } };
+    cluster.apply([{ type: "update", table: "volume", id: "n2.data", set }], 2);
+  };
+  cluster.apply([{ type: "remove", table: "volume", id: "n1.data" }], 2);
+  markSaved("22222222");
+  expect(() => places({ snapshots })).toThrow("slot 2 has failed over");
+  markSaved("55555555");
+  expect(places({ snapshots })).toEqual(["slot 1: 5 on n2"]);
+  expect(() => places({ snapshots, slotKey: "2" })).toThrow("slot 2 has failed over");
+  setNodeState(cluster, "n2", "down", 3);
+  expect(places({ snapshots, isLostOnly: true })).toEqual(["slot 1: 5 on n1"]);
+});
