@@ -115,6 +115,15 @@ describeLab("volume backups", { hosts: 2, agents: true, tools: ["restic"] }, (ma
     expect(await restic("dump", safetyId, "/volumes/app_data/file")).toBe("two");
   });
 
+  fullTest("a backup does not stop a task on a paused node", async () => {
+    const before = await taskId();
+    await docker("node update --availability pause h2");
+    const output = await failure("volume backup app_db");
+    await docker("node update --availability active h2");
+    expect(output).toContain("h2, which is paused");
+    expect(await taskId()).toBe(before);
+  });
+
   fullTest("a wrong password fails before the task is stopped", async () => {
     await deploy({ stop: "true" }, "wrong");
     const before = await taskId();

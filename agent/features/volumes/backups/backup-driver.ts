@@ -199,6 +199,10 @@ async function saveSlot(deps: DriverDeps, run: Run, slot: BackupSlot): Promise<J
   }
   if (policy.shouldStop) {
     if (run.operation.fenced.length === 0) await waitForOtherSlots(run, slot, name);
+    const isPaused = (view: ClusterView) =>
+      view.node(slot.nodeId)?.spec.Availability === "pause" && runningTaskOf(view, serviceId, slot);
+    if (run.operation.fenced.length === 0 && run.read(isPaused))
+      throw refusal(`a stopped task cannot restart on ${hostname}, which is paused: activate it`);
     await stopWriters(run, copiesOf(slot), `Stopping ${name}`);
   }
   const volumes = slotJobVolumes(service, slot, node);
