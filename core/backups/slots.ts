@@ -133,13 +133,15 @@ export function leaveOtherCopies(
     const set = { desiredState: "shutdown", isSuspended: true } as const;
     actions.push({ type: "update", table: "task", id: task.id, ifVersion: task.version, set });
   }
-  for (const copy of copies.filter((it) => isLeft(it.nodeId) && it.users.some(isUser))) {
+  for (const copy of copies.filter((it) => it.nodeId !== nodeId && it.users.some(isUser))) {
+    const wasUsed = copy.users.some((it) => userKey(it) === userKey(restored));
+    const isOwn = wasUsed && copy.users.every((it) => isUser(it) && !isSibling(it));
+    if (!isOwn && !isLeft(copy.nodeId)) continue;
     const set = {
       users: copy.users.map((it): VolumeUser => (isUser(it) ? { ...it, hasLeft: true } : it)),
     };
     // Whoever starts on the superseded data must not back it up over their snapshots.
-    const isOwn = copy.users.every((it) => isUser(it) && !isSibling(it));
-    const unset = isOwn && copy.nodeId !== sourceId ? ["lastBackup" as const] : [];
+    const unset = isOwn && !copy.stale && copy.nodeId !== sourceId ? ["lastBackup" as const] : [];
     const { id, version: ifVersion } = copy;
     actions.push({ type: "update", table: "volume", id, ifVersion, set, unset });
   }

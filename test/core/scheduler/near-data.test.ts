@@ -485,6 +485,16 @@ describe("a restored replica that is not stateful", () => {
     expect(kept).toEqual(count === 1 ? [] : ["n2.data"]);
   });
 
+  test("unmarks as backed up a copy on which it has no task any more", () => {
+    const { world, start, finish } = aRestore("n2", "n2");
+    const lastBackup = { atMs: 1, snapshotId: "1" };
+    world.apply({ type: "update", table: "volume", id: "n1.data", set: { lastBackup } });
+    world.setAvailability("n1", "drain");
+    start();
+    finish();
+    expect(world.view.volume("n1.data")).not.toHaveProperty("lastBackup");
+  });
+
   test("does not share its copy with the slot that had it before it was scaled away", () => {
     const { world, start, finish, nodesUp } = aRestore("n2", "n2");
     world.setAvailability("n3", "drain");
