@@ -80,13 +80,8 @@ export function restoredUsers(view: ClusterView, user: VolumeUser, source: Volum
     .volumesByName(source.name)
     .map(({ stale, users }) => users.filter(({ hasLeft }) => !stale && !hasLeft).map(userKey))
     .flatMap((keys) => (keys.includes(userKey(user)) ? keys : []));
-  // If the copy was that of a slot that has been scaled away, the slot must not return to it.
-  const service = isOnOthersCopy(view, user, source) && view.serviceByName(user.serviceName);
-  const slots = service && !isStateful(service.spec) && replicasWithData(view, service);
-  const isGone = ({ serviceName, slot }: VolumeUser) =>
-    slots && serviceName === user.serviceName && !slots.some((it) => it.slot === slot);
   const others = (view.volume(volumeId(source))?.users ?? [])
-    .filter((other) => userKey(other) !== userKey(user) && !isGone(other))
+    .filter((other) => userKey(other) !== userKey(user))
     .map((it) =>
       beside.includes(userKey(it)) ? { serviceName: it.serviceName, slot: it.slot } : it,
     );
@@ -102,7 +97,7 @@ export function leaveOtherCopies(
   view: ClusterView,
   restored: VolumeUser,
   users: VolumeUser[],
-  { nodeId, sourceId, volumes }: RestoreSlot,
+  { nodeId, volumes }: RestoreSlot,
 ): StoreAction[] {
   const slots = new Map<string, Task[]>();
   const usesVolumes = (task: Task) =>
@@ -117,8 +112,6 @@ export function leaveOtherCopies(
   }
   const isUser = (user: VolumeUser) => slots.has(userKey(user));
   const isRestored = (user: VolumeUser) => userKey(user) === userKey(restored) && !user.hasLeft;
-  const isSibling = ({ serviceName, slot }: VolumeUser) =>
-    serviceName === restored.serviceName && slot !== restored.slot;
   const copies = volumes.flatMap((name) => view.volumesByName(name));
   const held = copies.filter((copy) => copy.users.some(isRestored));
   const places = [...held, ...(slots.get(userKey(restored)) ?? [])];
@@ -133,17 +126,11 @@ export function leaveOtherCopies(
     const set = { desiredState: "shutdown", isSuspended: true } as const;
     actions.push({ type: "update", table: "task", id: task.id, ifVersion: task.version, set });
   }
-  for (const copy of copies.filter((it) => it.nodeId !== nodeId && it.users.some(isUser))) {
-    const wasUsed = copy.users.some((it) => userKey(it) === userKey(restored));
-    const isOwn = wasUsed && copy.users.every((it) => isUser(it) && !isSibling(it));
-    if (!isOwn && !isLeft(copy.nodeId)) continue;
+  for (const copy of copies.filter((it) => isLeft(it.nodeId) && it.users.some(isUser))) {
     const set = {
       users: copy.users.map((it): VolumeUser => (isUser(it) ? { ...it, hasLeft: true } : it)),
     };
-    // Whoever starts on the superseded data must not back it up over their snapshots.
-    const unset = isOwn && !copy.stale && copy.nodeId !== sourceId ? ["lastBackup" as const] : [];
-    const { id, version: ifVersion } = copy;
-    actions.push({ type: "update", table: "volume", id, ifVersion, set, unset });
+    actions.push({ type: "update", table: "volume", id: copy.id, ifVersion: copy.version, set });
   }
   return actions;
 }

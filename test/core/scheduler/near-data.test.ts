@@ -469,43 +469,20 @@ describe("a restored replica that is not stateful", () => {
     expect(world.nodesOf("sidecar")).toEqual(["n2"]);
   });
 
-  test.each([1, 2])("of %d unmarks as backed up only the copy that it supersedes", (count) => {
-    const { world, start, finish } = aRestore("n3", "n3");
-    world.setAvailability("n3", "drain");
-    world.update("db", withReplicas(count));
-    world.setState("n1", "down");
-    const lastBackup = { atMs: 1, snapshotId: "1" };
-    const ids = ["n1.data", "n2.data"];
-    for (const id of ids) world.apply({ type: "update", table: "volume", id, set: { lastBackup } });
-    world.setAvailability("n3", "active");
-    world.setState("n2", "down");
-    start();
-    finish();
-    const kept = ids.filter((id) => world.view.volume(id)?.lastBackup);
-    expect(kept).toEqual(count === 1 ? [] : ["n2.data"]);
-  });
-
-  test("unmarks as backed up a copy on which it has no task any more", () => {
-    const { world, start, finish } = aRestore("n2", "n2");
+  // `restore --all` takes a copy without a backup for a new one, and would replace it after a deliberate return.
+  test("leaves its former copy marked as backed up, and unused after a scale-up", () => {
+    const { world, start, finish, nodesUp } = aRestore("n2", "n2");
     const lastBackup = { atMs: 1, snapshotId: "1" };
     world.apply({ type: "update", table: "volume", id: "n1.data", set: { lastBackup } });
-    world.setAvailability("n1", "drain");
-    start();
-    finish();
-    expect(world.view.volume("n1.data")).not.toHaveProperty("lastBackup");
-  });
-
-  test("does not share its copy with the slot that had it before it was scaled away", () => {
-    const { world, start, finish, nodesUp } = aRestore("n2", "n2");
     world.setAvailability("n3", "drain");
     for (const count of [2, 1]) world.update("db", withReplicas(count));
     world.setState("n1", "down");
-    expect(world.view.volume("n2.data")?.users.map(({ slot }) => slot)).toEqual([2, 1]);
     start();
     finish();
     world.setState("n1", "ready");
     world.update("db", withReplicas(2));
-    expect(nodesUp()).toEqual(["n2", "n1"]);
+    expect(nodesUp()).toEqual(["n2", "n2"]);
+    expect(world.view.volume("n1.data")?.lastBackup).toEqual(lastBackup);
   });
 
   test("keeps a service that shares its volume, but has failed over by way of another node", () => {
