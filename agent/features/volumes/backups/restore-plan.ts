@@ -2,7 +2,7 @@
 import { ClusterError, invalid, refusal } from "../../../../core/errors.ts";
 import type { BackupPolicy, RestoreSlot } from "../../../../core/objects/backup.ts";
 import type { NodeObject } from "../../../../core/objects/node.ts";
-import type { Service } from "../../../../core/objects/service.ts";
+import { replicasOf, type Service } from "../../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../../core/objects/stack.ts";
 import { isStateful } from "../../../../core/objects/stateful.ts";
 import { volumeId } from "../../../../core/objects/volume.ts";
@@ -190,8 +190,14 @@ function planSlot(view: ClusterView, request: RestoreRequest, input: SlotInput):
       ? `restore it on another node with --slot ${key} and --node`
       : `use --slot ${key} to replace that copy, and add --node to keep it`;
     throw refusal(
-      `slot ${key} has failed over to a copy that another slot uses on ${nodeName(target)}: ${fix} (see "shoal help backups")`,
+      `slot ${key} uses a copy that holds the data of another slot on ${nodeName(target)}: ${fix} (see "shoal help backups")`,
     );
+  } else if (!isActive(target) && !isStateful(service.spec) && replicasOf(service.spec)) {
+    const { Constraints = [] } = service.spec.TaskTemplate.Placement ?? {};
+    if (view.nodes().some((node) => isActive(node) && matchesConstraints(Constraints, node)))
+      throw refusal(
+        `slot ${key} would start on another node without its data: activate ${nodeName(target)} first`,
+      );
   }
   // Without a source, nothing is handed over, and the other slot keeps its copy.
   const hasSource = sourceId !== undefined && !isForeign;
@@ -234,6 +240,9 @@ function isGuest(
   return hasJoined || (!isShared && residents.includes(savedKey ?? ""));
 }
 
+const isActive = ({ spec, status }: NodeObject) =>
+  spec.Availability === "active" && status.state === "ready";
+
 /** Returns why the replica cannot move to the node. During a recovery, all nodes are paused. */
 function targetProblem(
   view: ClusterView,
@@ -243,8 +252,6 @@ function targetProblem(
 ): string | undefined {
   if (replica.slot === 0) return "a task of a global service cannot move to another node";
   if (node.spec.Availability === "drain") return "the node is drained";
-  const isActive = ({ spec, status }: NodeObject) =>
-    spec.Availability === "active" && status.state === "ready";
   if (!isActive(node) && !isStateful(service.spec) && view.nodes().some(isActive)) {
     return "the node is paused, so the task would start on an active node without its data";
   }

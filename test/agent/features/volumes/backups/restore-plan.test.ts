@@ -131,6 +131,15 @@ test("a lost slot is restored on an active node rather than a paused one", () =>
   expect(places({ isLostOnly: true })).toEqual(["slot 1: 2 on n4"]);
 });
 
+test("a restore in place on a paused node is refused if the task would start elsewhere", () => {
+  const nodes: NodeOptions[] = [{ id: "n1", availability: "pause" }, { id: "n2" }];
+  const places = (options: ServiceOptions) => scene(nodes, options).places({ slotKey: "1" });
+  expect(() => places({ labels: {} })).toThrow("activate host-n1 first");
+  const placement = { Constraints: ["node.id==n1"] };
+  for (const options of [{}, { labels: {}, placement }, { labels: {}, replicas: 0 }])
+    expect(places(options)).toEqual(["slot 1: 2 on n1"]);
+});
+
 test("a plain service is not restored on a paused node while it could start on an active one", () => {
   const { plan, node } = scene([...READY, { id: "n4", availability: "pause" }], { labels: {} });
   expect(() => plan({ slotKey: "1", node: node("n4") })).toThrow("the node is paused");
@@ -211,9 +220,7 @@ test.each(["n3", "n1"])(
   "a slot that has failed over to another slot's copy leaves that alone when restored on %s",
   (nodeId) => {
     const { plan, restoreOn } = afterFailover([]);
-    expect(() => plan({ slotKey: "1" })).toThrow(
-      "has failed over to a copy that another slot uses",
-    );
+    expect(() => plan({ slotKey: "1" })).toThrow("uses a copy that holds the data of another slot");
     expect(restoreOn(nodeId, FIRST_SLOT_ONLY)).toEqual({ slots: [1], stale: undefined });
   },
 );
@@ -232,7 +239,7 @@ test("slots that shared a copy before a failover are restored together", () => {
 
 test("another slot's copy is not replaced by a snapshot that was taken on its node", () => {
   const snapshots = [aSnapshot(2, "1", "files", "host-n2")];
-  expect(() => afterFailover([]).plan({ slotKey: "1", snapshots })).toThrow("has failed over");
+  expect(() => afterFailover([]).plan({ slotKey: "1", snapshots })).toThrow("of another slot");
 });
 
 test("a restore of all slots does not skip one that has failed over to an earlier slot's copy", () => {
@@ -247,7 +254,7 @@ test("a restore of all slots does not skip one that has failed over to an earlie
   );
   const set = { users: [{ ...second, hasLeft: true as const }] };
   cluster.apply([{ type: "update", table: "volume", id: "n2.data", set }], 2);
-  expect(() => plan()).toThrow("slot 2 has failed over");
+  expect(() => plan()).toThrow("slot 2 uses a copy");
 });
 
 test("the preview lists the task that leaves another slot's copy", () => {
@@ -274,7 +281,7 @@ test.each([false, true])(
 test("a backup after the failover does not change the copy's owner", () => {
   const { cluster, plan, places } = afterFailover([]);
   cluster.apply([{ type: "update", table: "volume", id: "n2.data", set: { lastBackup } }], 2);
-  expect(() => plan({ slotKey: "1" })).toThrow("slot 1 has failed over");
+  expect(() => plan({ slotKey: "1" })).toThrow("slot 1 uses a copy");
   expect(places({ slotKey: "2" })).toEqual(["slot 2: 3 on n2"]);
 });
 
@@ -288,7 +295,7 @@ test("of two slots that have failed over to one new volume, the named one is res
     ],
     2,
   );
-  expect(() => plan()).toThrow(/slot 1 has failed over.*use --slot 1 to replace that copy/);
+  expect(() => plan()).toThrow(/slot 1 uses a copy.*use --slot 1 to replace that copy/);
   expect(places({ snapshotRef: "11" })).toEqual(["slot 1: 1 on n2"]);
   expect(places({ slotKey: "1" })).toEqual(["slot 1: 2 on n2"]);
 });
@@ -298,7 +305,7 @@ test("a slot that was scaled away does not block a restore on its former copy", 
   const service = aBackedUpService({ replicas: 1 });
   const set = { users: [1, 2].map((slot) => ({ serviceName: "db", slot })) };
   cluster.apply([{ type: "update", table: "volume", id: "n2.data", set }], 2);
-  expect(() => places()).toThrow("slot 1 has failed over");
+  expect(() => places()).toThrow("slot 1 uses a copy");
   expect(places({ service })).toEqual(["slot 1: 2 on n2"]);
   // Without a source, a restore elsewhere does not mark that copy as stale.
   setNodeState(cluster, "n2", "down", 3);
@@ -314,10 +321,10 @@ test("slots share a copy once the other one is deleted and a backup has run", ()
   };
   cluster.apply([{ type: "remove", table: "volume", id: "n1.data" }], 2);
   markSaved("22222222");
-  expect(() => places({ snapshots })).toThrow("slot 2 has failed over");
+  expect(() => places({ snapshots })).toThrow("slot 2 uses a copy");
   markSaved("55555555");
   expect(places({ snapshots })).toEqual(["slot 1: 5 on n2"]);
-  expect(() => places({ snapshots, slotKey: "2" })).toThrow("slot 2 has failed over");
+  expect(() => places({ snapshots, slotKey: "2" })).toThrow("slot 2 uses a copy");
   setNodeState(cluster, "n2", "down", 3);
   expect(places({ snapshots, isLostOnly: true })).toEqual(["slot 1: 5 on n1"]);
 });
