@@ -235,8 +235,8 @@ function isGuest(
   // A backup after the failover saves the copy for the lowest slot, whoever owns it.
   if (savedKey === key) return hasJoined && residents.some((it) => latestSnapshot(snapshots, it));
   // Slots are saved in order, so a newer snapshot of a lower slot shows that backups treat the copy as shared.
-  const isNewer = last && last.atMs > (latestSnapshot(snapshots, key)?.atMs ?? 0);
-  const isShared = !isNamed && isNewer && Number(savedKey) < slot;
+  const savedAtMs = (it = "") => latestSnapshot(snapshots, it)?.atMs ?? 0;
+  const isShared = !isNamed && savedAtMs(savedKey) > savedAtMs(key) && Number(savedKey) < slot;
   return hasJoined || (!isShared && residents.includes(savedKey ?? ""));
 }
 

@@ -321,7 +321,9 @@ test("slots share a copy once the other one is deleted and a backup has run", ()
   };
   cluster.apply([{ type: "remove", table: "volume", id: "n1.data" }], 2);
   markSaved("22222222");
-  expect(() => places({ snapshots })).toThrow("slot 2 uses a copy");
+  expect(() => places({ snapshots: snapshots.slice(0, 2) })).toThrow("slot 2 uses a copy");
+  // As after a restore of a snapshot from before the sharing.
+  expect(places({ snapshots })).toEqual(["slot 1: 5 on n2"]);
   markSaved("55555555");
   expect(places({ snapshots })).toEqual(["slot 1: 5 on n2"]);
   expect(() => places({ snapshots, slotKey: "2" })).toThrow("slot 2 uses a copy");
