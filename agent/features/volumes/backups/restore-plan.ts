@@ -5,7 +5,7 @@ import type { NodeObject } from "../../../../core/objects/node.ts";
 import { replicasOf, type Service } from "../../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../../core/objects/stack.ts";
 import { isStateful } from "../../../../core/objects/stateful.ts";
-import { volumeId } from "../../../../core/objects/volume.ts";
+import { volumeId, type VolumeUser } from "../../../../core/objects/volume.ts";
 import { matchesConstraints } from "../../../../core/placement/constraint.ts";
 import type { Draft } from "../../../../core/store/action.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
@@ -196,7 +196,7 @@ function planSlot(view: ClusterView, request: RestoreRequest, input: SlotInput):
     const { Constraints = [] } = service.spec.TaskTemplate.Placement ?? {};
     if (view.nodes().some((node) => isActive(node) && matchesConstraints(Constraints, node)))
       throw refusal(
-        `slot ${key} would start on another node without its data: activate ${nodeName(target)} first`,
+        `slot ${key} could start on another node without its data: activate ${nodeName(target)} first`,
       );
   }
   // Without a source, nothing is handed over, and the other slot keeps its copy.
@@ -223,7 +223,13 @@ function isGuest(
   const others = copy.users.filter(
     (user) => user.serviceName === spec.Name && user.slot !== slot && !user.hasLeft,
   );
-  const isInPlace = node ? node.id === nodeId : view.node(nodeId)?.status.state === "ready";
+  const isReady = view.node(nodeId)?.status.state === "ready";
+  const isInPlace = node ? node.id === nodeId : isReady;
+  // The others have no newer data to get back. They still keep a live copy from which this slot moves away.
+  const own = snapshotRef ? findSnapshot(snapshots, snapshotRef) : latestSnapshot(snapshots, key);
+  const isSavedByOwn = (it: VolumeUser) =>
+    it.slot > slot && isLaterOnSameHost(own, latestSnapshot(snapshots, String(it.slot)));
+  if ((isInPlace || !isReady) && others.length > 0 && others.every(isSavedByOwn)) return false;
   // A slot that was scaled away must not block the restore. Its data is saved first.
   const replicas = others.length > 0 ? replicasWithData(view, service) : [];
   if (isInPlace && !replicas.some((it) => others.some((user) => user.slot === it.slot)))
@@ -239,6 +245,10 @@ function isGuest(
   const isShared = !isNamed && savedAtMs(savedKey) > savedAtMs(key) && Number(savedKey) < slot;
   return hasJoined || (!isShared && residents.includes(savedKey ?? ""));
 }
+
+/** A shared copy is saved only for its lowest slot, whose snapshots then continue those of the other slots. */
+const isLaterOnSameHost = (a?: Snapshot, b?: Snapshot) =>
+  a && b && a.atMs > b.atMs && tagValue(a, "node") === tagValue(b, "node");
 
 const isActive = ({ spec, status }: NodeObject) =>
   spec.Availability === "active" && status.state === "ready";

@@ -285,6 +285,33 @@ test("a backup after the failover does not change the copy's owner", () => {
   expect(places({ slotKey: "2" })).toEqual(["slot 2: 3 on n2"]);
 });
 
+test("a copy's owner gets the snapshot that was saved for the slot that joined it", () => {
+  const { cluster, plan, places, node } = afterFailover([]);
+  const onCopy = (digit: number, key: string) => aSnapshot(digit, key, "files", "host-n2");
+  const snapshots = [aSnapshot(1), onCopy(2, "2"), onCopy(9, "1")];
+  const update = (set: Partial<Volume>) =>
+    cluster.apply([{ type: "update", table: "volume", id: "n2.data", set }], 2);
+  update({ lastBackup: { atMs: 9, snapshotId: "99999999" } });
+  for (const request of [{}, { slotKey: "1" }, { snapshotRef: "99" }])
+    expect(places({ snapshots, ...request })).toEqual(["slot 1: 9 on n2"]);
+  expect(() => places({ snapshots, snapshotRef: "11" })).toThrow("slot 1 uses a copy");
+  // Without a source, the owner keeps its live copy.
+  const [away] = plan({ snapshots, slotKey: "1", node: node("n3") }).slots;
+  expect([away?.nodeId, away?.sourceId]).toEqual(["n3", undefined]);
+
+  setNodeState(cluster, "n2", "down", 3);
+  expect(places({ snapshots, isLostOnly: true })).toEqual(["slot 1: 9 on n3"]);
+
+  const users = [1, 2].map((slot) => ({ serviceName: "db", slot }));
+  update({ users: users.map((user) => ({ ...user, hasLeft: true })) });
+  cluster.apply(
+    [putVolume(cluster.view, node("n3") ?? expect.unreachable(), "data", { users })],
+    4,
+  );
+  expect(plan({ snapshots, isLostOnly: true }).problems).toEqual([]);
+  expect(places({ snapshots, isLostOnly: true })).toEqual(["slot 1: 9 on n3"]);
+});
+
 test("of two slots that have failed over to one new volume, the named one is restored in place", () => {
   const { cluster, plan, places, node } = afterFailover([]);
   const users = [{ serviceName: "db", slot: 2, hasLeft: true as const }];
