@@ -1,4 +1,5 @@
 /** Decides which service gets a route: a hostname belongs to one stack, and a hostname with a path to one service. */
+import { STATUS_TEXTS } from "../frozen.ts";
 import type { ServiceId } from "../ids.ts";
 import type { Route, ServiceRouting } from "../objects/ingress.ts";
 import type { Service, ServiceSpec } from "../objects/service.ts";
@@ -39,12 +40,12 @@ export function createRouteTable(): RouteTable {
       if (other !== undefined) {
         const holder = other === "" ? "a service without a stack" : "another stack";
         const relation = ownerOfHost.has(host) ? "belongs to" : "overlaps a hostname of";
-        return `hostname ${host} ${relation} ${holder}: choose another hostname, or remove it there first (shoal ingress ls)`;
+        return `${STATUS_TEXTS.hostTaken(host)}${relation} ${holder}: choose another hostname, or remove it there first (shoal ingress ls)`;
       }
       const name = serviceOfRoute.get(routeName(route));
       return name === undefined || name === spec.Name
         ? undefined
-        : `route ${routeName(route)} belongs to service ${name}: choose another hostname or path, or remove it there first`;
+        : `${STATUS_TEXTS.routeTaken(routeName(route))}belongs to service ${name}: choose another hostname or path, or remove it there first`;
     },
   };
 }

@@ -1,4 +1,5 @@
 /** The availability limit of a rolling update, and the status message of an update that waits for it. */
+import { STATUS_TEXTS } from "../frozen.ts";
 import { maxUnavailableOf } from "../objects/max-unavailable.ts";
 import { isUpdateActive, type Service } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
@@ -8,7 +9,6 @@ import type { Slot } from "../placement/slot.ts";
 
 /** Separates an update's status message from the wait (`describeWait`) that is appended to it. */
 const WAIT_SEPARATOR = "; ";
-const WAIT_START = `${WAIT_SEPARATOR}waiting for `;
 
 /**
  * Counts the service's unavailable slots, or returns undefined if its updates have no limit. Without the label, a
@@ -32,7 +32,7 @@ export function showWait(draft: PlanDraft, service: Service, wait: string | unde
   const planned = plannedService(draft, service);
   const { updateStatus } = planned;
   if (!updateStatus || !isUpdateActive(planned)) return;
-  const [base = ""] = updateStatus.message.split(WAIT_START);
+  const [base = ""] = updateStatus.message.split(WAIT_SEPARATOR + STATUS_TEXTS.updateWaitPrefix);
   const message = wait === undefined ? base : `${base}${WAIT_SEPARATOR}${wait}`;
   if (message === updateStatus.message) return;
   updateService(draft, service, { updateStatus: { ...updateStatus, message } });

@@ -2,6 +2,7 @@
  * Counts the unavailable slots of a replicated service, and decides whether another slot may be stopped on purpose. See
  * "Availability limits" in ../orchestrator/DESIGN.md.
  */
+import { STATUS_TEXTS } from "../frozen.ts";
 import type { TaskId } from "../ids.ts";
 import { shutdownPhaseOf } from "../objects/host-shutdown.ts";
 import { MAX_UNAVAILABLE_LABEL, maxUnavailableOf } from "../objects/max-unavailable.ts";
@@ -110,7 +111,7 @@ export function describeWait(
     maxUnavailableOf(service.spec.Labels) === undefined
       ? `a stateful update allows ${plural(limit, "unavailable replica")}; the label ${MAX_UNAVAILABLE_LABEL} sets another limit`
       : `${MAX_UNAVAILABLE_LABEL} is ${limit}`;
-  return `waiting for ${names.join(", ")}${more} to become available, because ${rule}`;
+  return `${STATUS_TEXTS.updateWaitPrefix}${names.join(", ")}${more} to become available, because ${rule}`;
 }
 
 /** Returns why a stateful slot cannot start a task, whatever its spec: it is stopped, or its node is unavailable. */

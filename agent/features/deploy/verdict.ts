@@ -2,6 +2,7 @@
  * Decides from successive samples of a stack's services whether a deployment has converged or failed. No I/O and no
  * clock. The leader uses it, and so does the CLI where the leader does not supervise the deployment.
  */
+import { STATUS_TEXTS } from "../../../core/frozen.ts";
 import type { DeploymentFailure } from "../../../core/objects/stack.ts";
 import { isBroken, isSettled, type StackState } from "../../specs/stacks/status.ts";
 
@@ -207,7 +208,7 @@ function failed(
   taskId = suspectId,
 ): Extract<Verdict, { outcome: "failed" }> {
   // Docker's text for this case does not mention the health check.
-  const hint = text.includes("unhealthy container") ? " (its health check failed)" : "";
+  const hint = text.includes(STATUS_TEXTS.unhealthy) ? " (its health check failed)" : "";
   const message = `service ${name} ${text}${hint}`.slice(0, MESSAGE_LENGTH_MAX);
   return {
     outcome: "failed",

@@ -10,6 +10,7 @@
  * connection broke before their confirmation arrived, the restarted task and its replacement may both run until the
  * node reconnects. A service that must never run twice needs restart condition `none`.
  */
+import { STATUS_TEXTS } from "../../../core/frozen.ts";
 import type { AssignedTask } from "../../../core/dispatcher/assignment.ts";
 import type { UnixMs } from "../../../core/ids.ts";
 import {
@@ -91,7 +92,8 @@ export function planLocalRestart(
   const { err, message: ___, isOomKilled: _isOomKilled, isInterrupted, ...facts } = status;
   // A failed status keeps the message of the state in which the task failed.
   const wasRunning =
-    record.again?.wasRunning ?? (status.state === "complete" || status.message === "started");
+    record.again?.wasRunning ??
+    (status.state === "complete" || status.message === STATUS_TEXTS.taskStarted);
   const hasRun = container?.state === "exited";
   return {
     record: {

@@ -15,6 +15,7 @@
  * Source of the states and messages: SwarmKit agent/exec/controller.go Do, moby
  * daemon/cluster/executor/container/{controller,errors}.go.
  */
+import { STATUS_TEXTS } from "../../../core/frozen.ts";
 import { backOffMs } from "../../../core/back-off.ts";
 import type { AssignedTask } from "../../../core/dispatcher/assignment.ts";
 import type { UnixMs } from "../../../core/ids.ts";
@@ -317,7 +318,7 @@ function stepStarting(task: Task, record: TaskRecord, situation: TaskSituation):
       // - The container has a health check, and so never became healthy.
       // - A host or engine shutdown stopped the container, so its task must not get traffic.
       return container.health === undefined && interruptionOf(task, record, container) === undefined
-        ? report(task, record, situation, { state: "running", message: "started" })
+        ? report(task, record, situation, { state: "running", message: STATUS_TEXTS.taskStarted })
         : finish(task, record, situation, container);
     default:
       return unreachable(container.state);
@@ -351,7 +352,8 @@ function stepListening(
 ): StepDecision {
   const { nowMs } = situation;
   const wait = listenWait(task, container, nowMs);
-  if (!wait) return report(task, record, situation, { state: "running", message: "started" });
+  if (!wait)
+    return report(task, record, situation, { state: "running", message: STATUS_TEXTS.taskStarted });
   const { message, err, atMs } = record.status;
   // Report `isAwaitingPorts` at once, which adds the task to DNS. Some programs look up their peers in DNS before they
   // start listening.
@@ -405,7 +407,7 @@ function finish(
   if (exitCode === 0 && !record.isUnhealthy) {
     return report(task, record, situation, { state: "complete", message: "finished", atMs });
   }
-  const unhealthy = "dockerexec: unhealthy container";
+  const { unhealthy } = STATUS_TEXTS;
   const exit = `task: non-zero exit (${exitCode})`;
   const err = !record.isUnhealthy ? exit : exitCode === 0 ? unhealthy : `${exit}: ${unhealthy}`;
   if (!container.oomKill) return fail(task, record, situation, err, atMs);

@@ -1,4 +1,5 @@
 /** Describes the HTTP routes of services, with the reasons why a route does not work. No I/O. */
+import { STATUS_TEXTS } from "../../../../core/frozen.ts";
 import type { UnixMs } from "../../../../core/ids.ts";
 import { readCertificateStatuses } from "../../../../core/ingress/certificate-status.ts";
 import { declaredRoutes, ROUTE_LABELS, routeName } from "../../../../core/ingress/labels.ts";
@@ -59,8 +60,8 @@ export function routeInfos(
 }
 
 function isAbout(problem: string, route: Route): boolean {
-  const [, subject] = problem.split(" ", 2);
-  return subject === route.host || subject === routeName(route);
+  const prefixes = [STATUS_TEXTS.hostTaken(route.host), STATUS_TEXTS.routeTaken(routeName(route))];
+  return prefixes.some((prefix) => problem.startsWith(prefix));
 }
 
 function isReady(view: ClusterView, task: Task): boolean {
