@@ -8,7 +8,7 @@
 import { spawnSync } from "node:child_process";
 import { lstatSync, readdirSync, realpathSync, type Stats, statSync } from "node:fs";
 import { basename, isAbsolute, join, posix, relative, resolve } from "node:path";
-import { ClusterError } from "../../../core/errors.ts";
+import { ClusterError, invalid } from "../../../core/errors.ts";
 import { DATA_KINDS } from "../../specs/validate/data-spec.ts";
 import type { ProjectPath } from "../../specs/stacks/compose/model.ts";
 import { displayPath, PROJECT_FILES_MAX } from "../../specs/stacks/compose/project-binds.ts";
@@ -34,10 +34,7 @@ export function bindSources(project: Project): (path: string, use: Use) => Proje
   let totalBytes = 0;
   return (path, use) => {
     const refuse = (reason: string): never => {
-      throw new ClusterError(
-        "invalid-argument",
-        `Cannot send ${displayPath(path)} to the cluster: ${reason}`,
-      );
+      throw invalid(`Cannot send ${displayPath(path)} to the cluster: ${reason}`);
     };
     const root = resolve(project.directory, path);
     const Files: ProjectPath["Files"] = [];

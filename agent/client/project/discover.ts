@@ -5,7 +5,7 @@
  */
 import { existsSync } from "node:fs";
 import { basename, delimiter, dirname, join, resolve } from "node:path";
-import { ClusterError } from "../../../core/errors.ts";
+import { invalid } from "../../../core/errors.ts";
 import { parseEnvFile } from "../../specs/stacks/compose/env-file.ts";
 import { type ComposeFile, type Lookup, lookupIn } from "../../specs/stacks/compose/model.ts";
 import { nameIn } from "../../specs/stacks/compose/project-files.ts";
@@ -107,8 +107,7 @@ function defaultFiles(start: string, warnings: string[]): string[] {
     const main = firstOf(FILE_NAMES);
     if (main.length > 0) return [...main, ...firstOf(OVERRIDE_NAMES)];
     if (directory !== dirname(directory)) continue;
-    throw new ClusterError(
-      "invalid-argument",
+    throw invalid(
       `Cannot find compose.yaml in ${start} or its parents: change to the project's directory, or name the file with -f`,
     );
   }
@@ -136,8 +135,7 @@ export function projectName(
     .replace(/^[_-]+/, "")
     .replace(/(?<![_-])[_-]+$/, "");
   if (name !== "" && name.length <= NAME_LENGTH_MAX && name === (explicit ?? name)) return name;
-  throw new ClusterError(
-    "invalid-argument",
+  throw invalid(
     `Invalid project name ${JSON.stringify(written)}: use -p with at most ${NAME_LENGTH_MAX} lowercase letters, digits, "-" and "_", starting and ending with a letter or digit`,
   );
 }

@@ -4,7 +4,7 @@
  */
 import { realpathSync, statSync } from "node:fs";
 import { relative } from "node:path";
-import { ClusterError } from "../../../core/errors.ts";
+import { invalid } from "../../../core/errors.ts";
 import type { StackRequestBody } from "../../api/routes/deploy/stack-request.ts";
 import { readBuilds } from "../../specs/stacks/compose/build.ts";
 import type { BuildSpec } from "../../specs/stacks/compose/build-spec.ts";
@@ -33,10 +33,7 @@ export function loadProject(options: ProjectOptions): Project {
   const found = discover(options);
   const { directory, warnings } = found;
   if (!statSync(directory, { throwIfNoEntry: false })?.isDirectory()) {
-    throw new ClusterError(
-      "invalid-argument",
-      `Cannot read the project: the directory ${directory} does not exist`,
-    );
+    throw invalid(`Cannot read the project: the directory ${directory} does not exist`);
   }
   const files = found.files.map((path) =>
     path === STANDARD_INPUT

@@ -2,7 +2,7 @@
 import { closeSync, openSync, readSync, statSync } from "node:fs";
 import { homedir } from "node:os";
 import { resolve } from "node:path";
-import { ClusterError } from "../../../core/errors.ts";
+import { invalid } from "../../../core/errors.ts";
 import { decodeText, INVALID_ENCODING } from "../../platform/host/text-file.ts";
 import { IS_WINDOWS } from "../client-os.ts";
 
@@ -42,19 +42,16 @@ export function readBytes(path: string): Buffer {
       size += count;
     }
   } catch (error) {
-    throw new ClusterError("invalid-argument", `Cannot read ${path}: ${String(error)}`);
+    throw invalid(`Cannot read ${path}: ${String(error)}`);
   } finally {
     if (descriptor !== undefined && descriptor !== 0) closeSync(descriptor);
   }
-  throw new ClusterError(
-    "invalid-argument",
-    `Cannot read ${path}: it has more than ${FILE_BYTES_MAX} bytes`,
-  );
+  throw invalid(`Cannot read ${path}: it has more than ${FILE_BYTES_MAX} bytes`);
 }
 
 /** @throws {ClusterError} with code `invalid-argument` if the file cannot be read or is not text. */
 export function readText(path: string): string {
   const text = decodeText(readBytes(path));
   if (text !== undefined) return text;
-  throw new ClusterError("invalid-argument", `Cannot read ${path}: ${INVALID_ENCODING}`);
+  throw invalid(`Cannot read ${path}: ${INVALID_ENCODING}`);
 }

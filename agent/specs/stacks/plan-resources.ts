@@ -1,5 +1,5 @@
 /** Plans the changes to a stack's networks, secrets and configs. */
-import { ClusterError } from "../../../core/errors.ts";
+import { invalid, refusal } from "../../../core/errors.ts";
 import { newId } from "../../../core/ids.ts";
 import type { Network } from "../../../core/objects/network.ts";
 import type { Labels } from "../../../core/objects/object-meta.ts";
@@ -78,8 +78,7 @@ export function planStackNetwork(draft: Draft, model: StackNetwork): void {
     return;
   }
   if (!isClusterNetwork(request)) {
-    throw new ClusterError(
-      "invalid-argument",
+    throw invalid(
       `driver "${request.Driver}" has local scope: use overlay, or create the network with --scope swarm and declare it as external`,
     );
   }
@@ -123,8 +122,7 @@ function checkNetworkUnchanged({ spec }: Network, desired: NetworkCreate): void 
   });
   const [first] = diffFields(compared(spec), compared(desired));
   if (!first) return;
-  throw new ClusterError(
-    "failed-precondition",
+  throw refusal(
     `cannot change ${first.path} of an existing network from ${JSON.stringify(first.from ?? null)} to ${JSON.stringify(first.to ?? null)}: to create a new network instead, give it another "name:" in the Compose file`,
   );
 }
@@ -187,8 +185,7 @@ export function planData(draft: Draft, dataKind: DataKind, model: StackData): vo
     return;
   }
   if (data === undefined) {
-    throw new ClusterError(
-      "failed-precondition",
+    throw refusal(
       "the secret or config was removed after the revision that you are rolling back to, and its data cannot be restored: deploy the Compose file again",
     );
   }
@@ -207,8 +204,7 @@ export function planData(draft: Draft, dataKind: DataKind, model: StackData): vo
 function checkDataUnchanged(vault: Vault, { id, spec }: Secret, data: string): void {
   const before = Buffer.from(openSecret(vault, id, spec).Data ?? "", "base64");
   if (before.equals(Buffer.from(data, "base64"))) return;
-  throw new ClusterError(
-    "failed-precondition",
+  throw refusal(
     'cannot change the data of an existing secret or config: change its "name:" key in the Compose file, or remove that key so that shoal generates a new name for each version',
   );
 }
@@ -216,8 +212,7 @@ function checkDataUnchanged(vault: Vault, { id, spec }: Secret, data: string): v
 function checkTemplatingUnchanged({ spec }: Secret, { Templating }: StackData): void {
   const [from, to] = [spec.Templating?.Name ?? "", Templating?.Name ?? ""];
   if (from === to) return;
-  throw new ClusterError(
-    "failed-precondition",
+  throw refusal(
     `cannot change template_driver from ${JSON.stringify(from)} to ${JSON.stringify(to)} for an existing secret or config: change its "name:" key in the Compose file, or remove that key`,
   );
 }

@@ -1,5 +1,5 @@
 /** Plans the change to the stack object: a new revision, or another deployment of the current one. */
-import { ClusterError } from "../../../core/errors.ts";
+import { invalid } from "../../../core/errors.ts";
 import {
   isSameVersion,
   STACK_LENGTH_MAX,
@@ -132,8 +132,7 @@ function setRevisions(draft: Draft, { id, version }: Stack, revisions: StackRevi
 function checkSize(name: string, revision: Omit<StackRevision, "number">): void {
   const { length } = JSON.stringify(revision);
   if (length <= STACK_LENGTH_MAX) return;
-  throw new ClusterError(
-    "invalid-argument",
+  throw invalid(
     `Cannot store stack ${name}: its files and specs have ${length} characters, more than the limit of ${STACK_LENGTH_MAX}; split the stack`,
   );
 }

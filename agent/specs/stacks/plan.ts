@@ -7,7 +7,7 @@
  * 4. The plan's token is a digest of its inputs. A deployment with that token applies exactly this plan or fails.
  * 5. Unused networks, secrets and configs are removed later, by core/orchestrator/stack-reaper.ts.
  */
-import { ClusterError } from "../../../core/errors.ts";
+import { ClusterError, refusal } from "../../../core/errors.ts";
 import { newId } from "../../../core/ids.ts";
 import type { StackModel } from "../../../core/objects/stack.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
@@ -113,8 +113,7 @@ function checkManagersSupportStacks(view: ClusterView): void {
     )
     .map(nodeName);
   if (old.length === 0) return;
-  throw new ClusterError(
-    "failed-precondition",
+  throw refusal(
     `Cannot deploy a stack: managers ${old.join(", ")} run a shoal version without stack support; upgrade them first`,
   );
 }

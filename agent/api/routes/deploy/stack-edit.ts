@@ -1,5 +1,5 @@
 /** Edits of a stack: requests with `Base`, which reuse the variables, files and images of the current revision. */
-import { ClusterError } from "../../../../core/errors.ts";
+import { refusal } from "../../../../core/errors.ts";
 import type { Stack, StackModel, StackRevision } from "../../../../core/objects/stack.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { decodeText } from "../../../platform/host/text-file.ts";
@@ -44,8 +44,7 @@ export function readBase(
   const revision = stack?.revisions.at(-1);
   const inputs = stack && revision && openInputs(vault, stack.id, revision);
   if (!inputs) {
-    throw new ClusterError(
-      "failed-precondition",
+    throw refusal(
       `Cannot edit revision ${base.Revision} of stack ${name}: it does not store its variables and files. Deploy the stack with all of them and without Base`,
     );
   }

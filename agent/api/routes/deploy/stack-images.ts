@@ -1,5 +1,5 @@
 /** Chooses the image of each service of a stack. */
-import { ClusterError } from "../../../../core/errors.ts";
+import { ClusterError, invalid } from "../../../../core/errors.ts";
 import { type ClusterImage, parseClusterReference } from "../../../../core/objects/image.ts";
 import type { ServiceSpec } from "../../../../core/objects/service.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
@@ -90,8 +90,7 @@ export function withImageNotes(
 /** @throws {ClusterError} with code `invalid-argument` if a service's image has not been built. */
 export function requireBuilt({ unbuilt }: Images): void {
   if (unbuilt.length === 0) return;
-  throw new ClusterError(
-    "invalid-argument",
+  throw invalid(
     `Cannot deploy ${unbuilt.join(", ")}: the Compose file has "build", but the request names no built image in BuiltImages. Deploy with "shoal deploy", which builds it`,
   );
 }

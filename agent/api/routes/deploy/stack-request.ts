@@ -1,7 +1,7 @@
 /** Reads a request to plan or deploy a stack, and converts its Compose files. */
 import type { Context } from "hono";
 import { z } from "zod";
-import { ClusterError } from "../../../../core/errors.ts";
+import { invalid } from "../../../../core/errors.ts";
 import type { StackModel } from "../../../../core/objects/stack.ts";
 import type { PathUse } from "../../../specs/stacks/compose/model.ts";
 import type { StackDeployment } from "../../../specs/stacks/plan-draft.ts";
@@ -130,15 +130,14 @@ export async function readRequest(c: Context): Promise<StackRequest> {
     const request = parseBody(await c.req.text(), requestSchema, REQUEST_VALUES_MAX);
     const { length } = request.Project?.Files ?? request.Files;
     if (length <= MERGED_FILES_MAX) return request;
-    throw new ClusterError(
-      "invalid-argument",
+    throw invalid(
       `Cannot merge ${length} Compose files: the limit is ${MERGED_FILES_MAX}; combine some of them`,
     );
   }
   const prune = c.req.query("prune");
   const Text = decodeText(new Uint8Array(await c.req.arrayBuffer()));
   if (Text === undefined) {
-    throw new ClusterError("invalid-argument", `Cannot read the compose file: ${INVALID_ENCODING}`);
+    throw invalid(`Cannot read the compose file: ${INVALID_ENCODING}`);
   }
   return parseBody(
     JSON.stringify({

@@ -1,4 +1,4 @@
-import { ClusterError } from "../../../../core/errors.ts";
+import { ClusterError, refusal } from "../../../../core/errors.ts";
 import {
   defaultRollbackTarget,
   STACK_LABEL,
@@ -257,10 +257,7 @@ function previousOf(stack: Stack): StackRevision {
   const hint = hasOthers
     ? `: no other revision has converged. Choose one from "shoal stack show ${Name}" with --revision`
     : "";
-  throw new ClusterError(
-    "failed-precondition",
-    `stack ${Name} has no earlier revision to roll back to${hint}`,
-  );
+  throw refusal(`stack ${Name} has no earlier revision to roll back to${hint}`);
 }
 
 /**

@@ -4,7 +4,7 @@
  */
 import { z } from "zod";
 import { assert } from "../../../../core/assert.ts";
-import { ClusterError } from "../../../../core/errors.ts";
+import { invalid } from "../../../../core/errors.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
 import { INGRESS_LEVEL, requireLevel } from "../../../../core/store/levels.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
@@ -118,10 +118,7 @@ export const INGRESS_CERTIFICATE_ROUTES = [
     handler: async (c, context) => {
       const given = name.safeParse(c.req.query("name")).data;
       if (given === undefined)
-        throw new ClusterError(
-          "invalid-argument",
-          'Specify the name of a certificate, as "shoal ingress cert ls" shows it',
-        );
+        throw invalid('Specify the name of a certificate, as "shoal ingress cert ls" shows it');
       const isForced = ["1", "true"].includes(c.req.query("force") ?? "");
       const { planRemoval } = await loadAdmin();
       return c.json(

@@ -1,5 +1,5 @@
 /** Implements `shoal deploy`. See ../../DESIGN.md. */
-import { ClusterError, hasReason } from "../../../../core/errors.ts";
+import { ClusterError, hasReason, invalid } from "../../../../core/errors.ts";
 import { PEER_ERROR_TEXTS } from "../../../../core/frozen.ts";
 import type { StackRequestBody } from "../../../api/routes/deploy/stack-request.ts";
 import type { PlanResponse } from "../../../api/routes/deploy/stack-responses.ts";
@@ -106,10 +106,7 @@ function readProject(flags: DeployFlags): Project {
 function canaryOf({ canary }: DeployFlags): { Canary?: number } {
   if (canary === undefined) return {};
   if (/^[1-9]\d{0,8}$/.test(canary)) return { Canary: Number(canary) };
-  throw new ClusterError(
-    "invalid-argument",
-    `Invalid --canary ${JSON.stringify(canary)}: expected a positive number of tasks`,
-  );
+  throw invalid(`Invalid --canary ${JSON.stringify(canary)}: expected a positive number of tasks`);
 }
 
 function renderDryRun(plan: PlanResponse, { builds }: Project): string {

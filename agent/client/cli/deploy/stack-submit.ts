@@ -1,5 +1,5 @@
 /** The common part of the commands that change a stack: the wait flags and the wait itself. */
-import { ClusterError } from "../../../../core/errors.ts";
+import { refusal } from "../../../../core/errors.ts";
 import { rejectsField } from "./stack-api.ts";
 import type { RollbackRequestBody } from "../../../api/routes/deploy/stack-request.ts";
 import type { PlanResponse } from "../../../api/routes/deploy/stack-responses.ts";
@@ -64,8 +64,7 @@ async function submitCompatibly(
   } catch (error) {
     if (!rejectsField(error, Object.keys(settings))) throw error;
     if (rollsBack) {
-      throw new ClusterError(
-        "failed-precondition",
+      throw refusal(
         "Cannot use --rollback-on-failure, because the manager runs an older version of shoal: upgrade the cluster, or deploy without this flag",
       );
     }

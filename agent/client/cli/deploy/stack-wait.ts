@@ -1,5 +1,5 @@
 /** Follows a deployment until its outcome is known. See agent/features/deploy/DESIGN.md. */
-import { ClusterError } from "../../../../core/errors.ts";
+import { ClusterError, invalid, refusal } from "../../../../core/errors.ts";
 import type { RevisionSummary, StackDetails } from "../../../api/routes/deploy/stack-responses.ts";
 import { PROGRESS_TIMEOUT_MS, STABLE_DEFAULT_MS } from "../../../features/deploy/verdict.ts";
 import { isSettled } from "../../../specs/stacks/status.ts";
@@ -31,8 +31,7 @@ export type WaitFlags = { detach?: boolean; timeout?: string; stable?: string };
 export function waitSecondsOf({ timeout }: WaitFlags): number {
   const seconds = Number(timeout ?? WAIT_S_DEFAULT);
   if (seconds > 0) return seconds;
-  throw new ClusterError(
-    "invalid-argument",
+  throw invalid(
     `Invalid --timeout ${JSON.stringify(timeout)}: expected a positive number of seconds`,
   );
 }
@@ -45,8 +44,7 @@ export function stableSecondsOf({ stable }: WaitFlags): number | undefined {
   if (stable === undefined) return undefined;
   const seconds = stable.trim() === "" ? Number.NaN : Number(stable);
   if (seconds >= 0 && seconds <= STABLE_S_MAX) return seconds;
-  throw new ClusterError(
-    "invalid-argument",
+  throw invalid(
     `Invalid --stable ${JSON.stringify(stable)}: expected a number of seconds from 0 to ${STABLE_S_MAX}`,
   );
 }
@@ -112,8 +110,7 @@ async function waitForOutcome(
     const entry = revisionOf(stack, revision);
     if (entry?.Failure) return { stack, failure: entry.Failure };
     if (!entry || stack.Revision !== revision) {
-      throw new ClusterError(
-        "failed-precondition",
+      throw refusal(
         `Revision ${revision} of stack ${stack.Name} was replaced by revision ${stack.Revision} before this command could confirm it. Run "shoal stack show ${stack.Name}" for its state`,
       );
     }

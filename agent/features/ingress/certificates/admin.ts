@@ -3,7 +3,7 @@ import { X509Certificate } from "node:crypto";
 import { whyNotOrderable } from "../../../../core/certificates/hostnames.ts";
 import { createSelector, hasUserCertificate } from "../../../../core/certificates/select.ts";
 import { updateCertificate } from "../../../../core/certificates/update.ts";
-import { ClusterError } from "../../../../core/errors.ts";
+import { ClusterError, refusal } from "../../../../core/errors.ts";
 import { SEAL_CONTEXTS } from "../../../../core/frozen.ts";
 import { newId, type UnixMs } from "../../../../core/ids.ts";
 import {
@@ -43,8 +43,7 @@ export function planAddition(
   const own = certificatesByName(certificates, "user");
   const old = own.get(name);
   if (!old && own.size >= USER_CERTIFICATES_MAX) {
-    throw new ClusterError(
-      "failed-precondition",
+    throw refusal(
       `Cannot add certificate ${name}: the cluster has reached its limit of ${USER_CERTIFICATES_MAX} added certificates; remove one with "shoal ingress cert rm"`,
     );
   }
@@ -148,8 +147,7 @@ export function planRenewal(
 ): Planned<CertificateRenewal> {
   const cluster = view.cluster();
   const settings = cluster?.ingress?.acme;
-  const refuse = (reason: string) =>
-    new ClusterError("failed-precondition", `Cannot renew ${host ?? "certificates"}: ${reason}`);
+  const refuse = (reason: string) => refusal(`Cannot renew ${host ?? "certificates"}: ${reason}`);
   if (!cluster || !settings)
     throw refuse('automatic certificates are off; run "shoal ingress enable --acme-email ADDRESS"');
   const waitOf = (failure: AcmeFailure | undefined) => {

@@ -5,7 +5,7 @@ import {
   isIssued,
   type UsableCertificate,
 } from "../../../../core/certificates/select.ts";
-import { ClusterError } from "../../../../core/errors.ts";
+import { ClusterError, refusal } from "../../../../core/errors.ts";
 import { SEAL_CONTEXTS } from "../../../../core/frozen.ts";
 import type { UnixMs } from "../../../../core/ids.ts";
 import type { Certificate } from "../../../../core/objects/certificate.ts";
@@ -134,11 +134,7 @@ export function createDistributor(
   return async (params, connection) => {
     authorize(connection);
     const held = params.held ? new Set(params.held) : heldBy.get(connection);
-    if (!held)
-      throw new ClusterError(
-        "failed-precondition",
-        "The first request must list the node's certificates",
-      );
+    if (!held) throw refusal("The first request must list the node's certificates");
     heldBy.set(connection, held);
     const { hasUnreadable, ...update } = nextUpdate(held);
     if (params.held || params.isContinued || update.put.length + update.removed.length > 0)
