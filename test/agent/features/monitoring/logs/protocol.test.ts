@@ -7,7 +7,8 @@ import { startRpcServer } from "../../../../../net/rpc/server.ts";
 import { seededRandom } from "../../../../fixtures/random.ts";
 import { makeCluster, makeNode, until } from "../../../../net/rpc/identities.ts";
 
-const IDLE_TIMEOUT_MS = 500;
+/** Both ends share this thread, which sends no heartbeat while it fills the buffers. */
+const IDLE_TIMEOUT_MS = 2_000;
 const cleanups: (() => void | Promise<void>)[] = [];
 afterEach(async () => {
   for (const cleanup of cleanups.splice(0).reverse()) await cleanup();
