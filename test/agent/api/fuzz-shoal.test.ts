@@ -6,10 +6,11 @@ import { afterAll, afterEach, beforeAll, expect, test } from "bun:test";
 import { parse } from "yaml";
 import { ALL_ROUTES } from "../../../agent/api/routes/all.ts";
 import { buildOpenApi } from "../../../agent/api/routes/common/openapi.ts";
+import { IS_FULL } from "../../fixtures/full.ts";
 import { type Call, createFuzzInput, expectRefusal, send, storedBy } from "./fuzz-input.ts";
 import { type ApiLab, at, createLab } from "./lab.ts";
 
-const CASES = Number(process.env["SHOAL_FUZZ_CASES"] ?? 1_200);
+const CASES = Number(process.env["SHOAL_FUZZ_CASES"] ?? (IS_FULL ? 1_200 : 400));
 const DIGEST = `sha256:${"0".repeat(64)}`;
 const MIB = 1024 * 1024;
 

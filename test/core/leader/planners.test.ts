@@ -21,6 +21,7 @@ import {
   setNodeState,
   updateSpec,
 } from "../../fixtures/cluster.ts";
+import { IS_FULL } from "../../fixtures/full.ts";
 
 const NODES = ["n1", "n2", "n3", "n4"];
 const SERVICES = ["first", "second", "kept", "all"];
@@ -176,7 +177,7 @@ test("PLANNERS keep slots, resources and addresses safe in random histories, and
         expect(service?.updateStatus?.state ?? "completed").toBe("completed");
       }
     }),
-    { numRuns: 150 },
+    { numRuns: IS_FULL ? 150 : 30 },
   );
 });
 

@@ -32,6 +32,7 @@ import {
   updateSpec,
 } from "../../fixtures/cluster.ts";
 import { seededRandom } from "../../fixtures/random.ts";
+import { IS_FULL } from "../../fixtures/full.ts";
 
 const planners = PLANNERS;
 const NODES = ["n1", "n2", "n3"];
@@ -471,6 +472,6 @@ test("planJobs() respects its limits in random histories, loses no completion, a
       expect([...new Set(completedSlots(cluster.view, "everywhere"))]).toEqual(NODES);
       expect(tasksOf(cluster.view).filter(shouldRun).length).toBeLessThanOrEqual(total);
     }),
-    { numRuns: 150 },
+    { numRuns: IS_FULL ? 150 : 30 },
   );
 });

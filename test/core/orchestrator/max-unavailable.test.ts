@@ -26,6 +26,7 @@ import {
   stoppingIn,
   updateSpec,
 } from "../../fixtures/cluster.ts";
+import { IS_FULL } from "../../fixtures/full.ts";
 
 const STATEFUL = { "shoal.stateful": "true" };
 const ONE = { "shoal.max-unavailable": "1" };
@@ -264,7 +265,7 @@ describe("shoal.max-unavailable", () => {
         run();
         expect(db.running().map(isNew)).toEqual([true, true, true]);
       }),
-      { numRuns: 100 },
+      { numRuns: IS_FULL ? 100 : 20 },
     );
   });
 

@@ -20,10 +20,17 @@ import {
   updateSpec,
 } from "../../fixtures/cluster.ts";
 import { seededRandom } from "../../fixtures/random.ts";
+import { IS_FULL } from "../../fixtures/full.ts";
 
 const NODES = ["n1", "n2", "n3", "n4"];
 /** The last four are regression seeds in which a node returns with a task that the update had skipped. */
-const SEEDS = [...Array.from({ length: 100 }, (_, index) => index + 1), 110, 942, 1528, 2902];
+const SEEDS = [
+  ...Array.from({ length: IS_FULL ? 100 : 20 }, (_, index) => index + 1),
+  110,
+  942,
+  1528,
+  2902,
+];
 const STEPS = 8;
 const ROUND_MS = 1_000;
 

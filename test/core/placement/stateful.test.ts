@@ -30,6 +30,7 @@ import {
   type TestCluster,
   updateSpec,
 } from "../../fixtures/cluster.ts";
+import { IS_FULL } from "../../fixtures/full.ts";
 
 const planners = PLANNERS;
 const LABELS = { "shoal.stateful": "true" };
@@ -612,7 +613,7 @@ test("random histories: each slot has one task, on its pinned node, with its add
         }
       },
     ),
-    { numRuns: 200 },
+    { numRuns: IS_FULL ? 200 : 40 },
   );
 });
 
@@ -677,7 +678,7 @@ test("random histories on full nodes: capacity is never overcommitted, and no sl
         for (const task of running) expect(task.nodeId).toBe(slots?.[task.slot]?.nodeId ?? "none");
       },
     ),
-    { numRuns: 150 },
+    { numRuns: IS_FULL ? 150 : 30 },
   );
 });
 

@@ -7,13 +7,14 @@ import { newId } from "../../../core/ids.ts";
 import type { NodeRole } from "../../../core/objects/node.ts";
 import type { ServiceSpec } from "../../../core/objects/service.ts";
 import { isVoter } from "../../../core/raft/configuration.ts";
+import { IS_FULL } from "../../fixtures/full.ts";
 import { START_FIRST_LABEL } from "./checkers/slots.ts";
 import { networkAction, type Session, write } from "./clients.ts";
 import { type ClusterFaults, QUIET } from "./faults.ts";
 import type { SimHost } from "./host.ts";
 import { type ScenarioControl, simulateCluster } from "./simulate.ts";
 
-const SEEDS = [1, 2, 3, 4, 5];
+const SEEDS = IS_FULL ? [1, 2, 3, 4, 5] : [1, 2];
 
 function scenario(
   title: string,

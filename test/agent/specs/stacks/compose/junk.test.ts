@@ -4,6 +4,7 @@ import fc from "fast-check";
 import { neededContents } from "../../../../../agent/specs/stacks/compose/compose.ts";
 import { KEY_SECTIONS } from "../../../../../agent/specs/stacks/compose/keys.ts";
 import { problemsOf } from "./compose-of.ts";
+import { IS_FULL } from "../../../../fixtures/full.ts";
 
 const keys = (section: string) => Object.keys(KEY_SECTIONS[section] ?? {});
 const scalar = fc.oneof(
@@ -58,6 +59,6 @@ test("any value of a known key is accepted or rejected with a message", () => {
       }
       neededContents({ files: texts.map((text) => ({ name: "x", text })), env: {} });
     }),
-    { numRuns: 100 },
+    { numRuns: IS_FULL ? 100 : 20 },
   );
 });
