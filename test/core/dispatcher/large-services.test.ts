@@ -31,7 +31,6 @@ import {
   taskStatus,
 } from "../store/objects.ts";
 import { deliver, type SimulatedNode, simulatedNode } from "./simulated-node.ts";
-import { IS_FULL } from "../../fixtures/full.ts";
 
 const ENDPOINT = { specVersion: 0, mode: "vip" as const, ports: [], virtualIps: [] };
 const READY = { state: "ready", message: "", addr: "" } as const;
@@ -280,7 +279,7 @@ test("every node's table equals the one computed from scratch, across sessions, 
         }
       }
     }),
-    { numRuns: IS_FULL ? 100 : 20 },
+    { numRuns: 100 },
   );
   expect(unnamedCount).toBeGreaterThan(100);
   expect(resumedCount).toBeGreaterThan(10);
