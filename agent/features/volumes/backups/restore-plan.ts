@@ -5,7 +5,7 @@ import type { NodeObject } from "../../../../core/objects/node.ts";
 import { replicasOf, type Service } from "../../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../../core/objects/stack.ts";
 import { isStateful } from "../../../../core/objects/stateful.ts";
-import { volumeId, type VolumeUser } from "../../../../core/objects/volume.ts";
+import { volumeId } from "../../../../core/objects/volume.ts";
 import { matchesConstraints } from "../../../../core/placement/constraint.ts";
 import type { Draft } from "../../../../core/store/action.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
@@ -223,13 +223,7 @@ function isGuest(
   const others = copy.users.filter(
     (user) => user.serviceName === spec.Name && user.slot !== slot && !user.hasLeft,
   );
-  const isReady = view.node(nodeId)?.status.state === "ready";
-  const isInPlace = node ? node.id === nodeId : isReady;
-  // The others have no newer data to get back. They still keep a live copy from which this slot moves away.
-  const own = snapshotRef ? findSnapshot(snapshots, snapshotRef) : latestSnapshot(snapshots, key);
-  const isSavedByOwn = (it: VolumeUser) =>
-    it.slot > slot && isLaterOnSameHost(own, latestSnapshot(snapshots, String(it.slot)));
-  if ((isInPlace || !isReady) && others.length > 0 && others.every(isSavedByOwn)) return false;
+  const isInPlace = node ? node.id === nodeId : view.node(nodeId)?.status.state === "ready";
   // A slot that was scaled away must not block the restore. Its data is saved first.
   const replicas = others.length > 0 ? replicasWithData(view, service) : [];
   if (isInPlace && !replicas.some((it) => others.some((user) => user.slot === it.slot)))
@@ -238,6 +232,12 @@ function isGuest(
   // A new copy to which all of its slots have failed over is nobody's, so the user may choose one for it.
   const isNamed = (slotKey ?? snapshotRef) !== undefined;
   if (isInPlace && isNamed && !copy.lastBackup && residents.length === 0) return false;
+  // The owners have no newer snapshot to get back. A named slot that moves away still leaves them their copy.
+  const own = snapshotRef ? findSnapshot(snapshots, snapshotRef) : latestSnapshot(snapshots, key);
+  const isSavedByOwn = (it: string) =>
+    Number(it) > slot && isLaterOnSameHost(own, latestSnapshot(snapshots, it));
+  if ((isInPlace || !isNamed) && residents.length > 0 && residents.every(isSavedByOwn))
+    return false;
   // A backup after the failover saves the copy for the lowest slot, whoever owns it.
   if (savedKey === key) return hasJoined && residents.some((it) => latestSnapshot(snapshots, it));
   // Slots are saved in order, so a newer snapshot of a lower slot shows that backups treat the copy as shared.

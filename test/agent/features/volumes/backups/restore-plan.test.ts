@@ -295,11 +295,13 @@ test("a copy's owner gets the snapshot that was saved for the slot that joined i
   for (const request of [{}, { slotKey: "1" }, { snapshotRef: "99" }])
     expect(places({ snapshots, ...request })).toEqual(["slot 1: 9 on n2"]);
   expect(() => places({ snapshots, snapshotRef: "11" })).toThrow("slot 1 uses a copy");
-  // Without a source, the owner keeps its live copy.
-  const [away] = plan({ snapshots, slotKey: "1", node: node("n3") }).slots;
-  expect([away?.nodeId, away?.sourceId]).toEqual(["n3", undefined]);
-
-  setNodeState(cluster, "n2", "down", 3);
+  expect(places({ snapshots, slotKey: "2" })).toEqual(["slot 2: 2 on n2"]);
+  for (const state of ["ready", "unknown", "disconnected", "down"] as const) {
+    setNodeState(cluster, "n2", state, 3);
+    // Without a source, the owner keeps its copy.
+    const [away] = plan({ snapshots, slotKey: "1", node: node("n3") }).slots;
+    expect([state, away?.nodeId, away?.sourceId]).toEqual([state, "n3", undefined]);
+  }
   expect(places({ snapshots, isLostOnly: true })).toEqual(["slot 1: 9 on n3"]);
 
   const users = [1, 2].map((slot) => ({ serviceName: "db", slot }));
@@ -310,6 +312,27 @@ test("a copy's owner gets the snapshot that was saved for the slot that joined i
   );
   expect(plan({ snapshots, isLostOnly: true }).problems).toEqual([]);
   expect(places({ snapshots, isLostOnly: true })).toEqual(["slot 1: 9 on n3"]);
+});
+
+test("a copy's owner also gets the newest snapshot when two slots have joined it", () => {
+  const { cluster, places, node } = scene([...READY, { id: "n4" }], { labels: {}, replicas: 3 });
+  const userOf = (slot: number) => ({ serviceName: "db", slot });
+  const put = (id: string, fields: Partial<Volume>) =>
+    cluster.apply([putVolume(cluster.view, node(id) ?? expect.unreachable(), "data", fields)], 2);
+  for (const slot of [1, 2]) put(`n${slot}`, { users: [{ ...userOf(slot), hasLeft: true }] });
+  put("n3", { users: [3, 1, 2].map(userOf), lastBackup: { atMs: 9, snapshotId: "99999999" } });
+  const service = cluster.view.service("db") ?? expect.unreachable();
+  for (const slot of [1, 2, 3]) {
+    const object = aTask(service, { slot, nodeId: "n3" });
+    cluster.apply([{ type: "create", table: "task", object }], 2);
+  }
+  setNodeState(cluster, "n3", "down", 3);
+  const snapshots = [
+    aSnapshot(2, "2", "files", "host-n2"),
+    aSnapshot(3, "3", "files", "host-n3"),
+    aSnapshot(9, "1", "files", "host-n3"),
+  ];
+  expect(places({ snapshots, isLostOnly: true })).toEqual(["slot 1: 9 on n4", "slot 2: 2 on n2"]);
 });
 
 test("of two slots that have failed over to one new volume, the named one is restored in place", () => {
