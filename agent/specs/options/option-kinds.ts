@@ -197,6 +197,15 @@ function readDevice(text: string): DeviceMapping {
   };
 }
 
+function areDeviceLimits(field: "Rate" | "Weight", min: number, max: number) {
+  const isLimit = (it: unknown) => isInteger(it) && it >= min && it <= max;
+  return (value: unknown) =>
+    areObjects(
+      value,
+      (it) => isPath(it["Path"]) && isLimit(it[field]) && hasOnly(it, ["Path", field]),
+    );
+}
+
 export function throttles(unit: "bytes" | "operations"): OptionKind<ThrottleDevice[]> {
   return {
     syntax: unit === "bytes" ? "/dev/name:rate such as /dev/sda:10m" : "/dev/name:rate",
@@ -206,15 +215,7 @@ export function throttles(unit: "bytes" | "operations"): OptionKind<ThrottleDevi
         const [Path, rate] = splitOnce(text, ":");
         return { Path, Rate: unit === "bytes" ? readSize(rate) : readInteger(rate) };
       }),
-    accepts: (value) =>
-      areObjects(
-        value,
-        (item) =>
-          isPath(item["Path"]) &&
-          isInteger(item["Rate"]) &&
-          item["Rate"] >= 0 &&
-          hasOnly(item, ["Path", "Rate"]),
-      ),
+    accepts: areDeviceLimits("Rate", 0, Infinity),
   };
 }
 
@@ -226,16 +227,7 @@ export const weights: OptionKind<WeightDevice[]> = {
       const [Path, weight] = splitOnce(text, ":");
       return { Path, Weight: readInteger(weight) };
     }),
-  accepts: (value) =>
-    areObjects(
-      value,
-      (item) =>
-        isPath(item["Path"]) &&
-        isInteger(item["Weight"]) &&
-        item["Weight"] >= 10 &&
-        item["Weight"] <= 1_000 &&
-        hasOnly(item, ["Path", "Weight"]),
-    ),
+  accepts: areDeviceLimits("Weight", 10, 1_000),
 };
 
 /** Device requests in `docker run --gpus` syntax, one per label. Source: docker/cli opts/gpus.go. */
