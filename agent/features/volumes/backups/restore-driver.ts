@@ -19,6 +19,7 @@ import { writersOf } from "../../../../core/volumes/task-volumes.ts";
 import type { BackupJob, JobVolume } from "../../../../net/rpc/backup-schemas.ts";
 import type { OperationRun } from "../../../manager/operation-runner.ts";
 import { newJobVolume, slotJobVolumes } from "./job-volumes.ts";
+import { couldStartElsewhere } from "./restore-plan.ts";
 import { DUMP_SOURCE, dumpFileName, replicaSeries, shortId } from "./snapshot-tags.ts";
 import {
   acquireLocks,
@@ -78,8 +79,22 @@ export async function driveRestore(deps: DriverDeps, run: Run): Promise<void> {
         `The previous task on ${hostnameOf(view, nodeId)} has not stopped yet, and may still serve the old data: check that node`,
     ),
   );
-  const message = resultsText([...new Set(notes), ...run.operation.details.results]);
-  await run.commit({ state: "done", message });
+  const failures = run.read((view) => unusableNodes(view, run));
+  const problems = new Set([...failures, ...notes]);
+  const message = resultsText([...problems, ...run.operation.details.results]);
+  await run.commit({ state: failures.length > 0 ? "failed" : "done", message });
+}
+
+/** Describes the nodes that were paused or drained during the restore, so that a task may not return to its data. */
+function unusableNodes(view: ClusterView, { operation: { details, fenced } }: Run): string[] {
+  const service = view.service(details.serviceId);
+  if (!service || details.newVolume !== undefined) return [];
+  return fenced.flatMap(({ nodeId }) => {
+    const node = view.node(nodeId);
+    if (!node || !couldStartElsewhere(view, service, node)) return [];
+    const name = hostnameOf(view, nodeId);
+    return `${name} is no longer active, so the task could start on another node without its data: activate ${name}, and restore its slot again with --slot and --node ${name}`;
+  });
 }
 
 function isFirst(copy: VolumeCopy, index: number, all: VolumeCopy[]): boolean {

@@ -79,11 +79,12 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
     // Replicas that share their volumes are backed up and restored once.
     const content = [replica.nodeId ?? replica.key, ...volumes].join(" ");
     const snapshot = chosen ?? latestSnapshot(request.snapshots, replica.key);
-    if (!snapshot || !volumes.some((name) => isGuest(view, request, replica, name))) {
+    const isForeign = snapshot && volumes.some((name) => isGuest(view, request, replica, name));
+    if (!isForeign) {
       if (seen.has(content)) continue;
       seen.add(content);
     }
-    if (isLostOnly && !isLost(view, replica, volumes, snapshot)) continue;
+    if (isLostOnly && !isForeign && !isLost(view, replica, volumes, snapshot)) continue;
     try {
       if (!snapshot) throw refusal(`the repository has no snapshot of ${Name}.${replica.key}`);
       plan.slots.push(planSlot(view, request, { replica, snapshot, planned: plan.slots }));
@@ -192,12 +193,10 @@ function planSlot(view: ClusterView, request: RestoreRequest, input: SlotInput):
     throw refusal(
       `slot ${key} uses a copy that holds the data of another slot on ${nodeName(target)}: ${fix} (see "shoal help backups")`,
     );
-  } else if (!isActive(target) && !isStateful(service.spec) && replicasOf(service.spec)) {
-    const { Constraints = [] } = service.spec.TaskTemplate.Placement ?? {};
-    if (view.nodes().some((node) => isActive(node) && matchesConstraints(Constraints, node)))
-      throw refusal(
-        `slot ${key} could start on another node without its data: activate ${nodeName(target)} first`,
-      );
+  } else if (couldStartElsewhere(view, service, target)) {
+    throw refusal(
+      `slot ${key} could start on another node without its data: activate ${nodeName(target)} first`,
+    );
   }
   // Without a source, nothing is handed over, and the other slot keeps its copy.
   const hasSource = sourceId !== undefined && !isForeign;
@@ -238,6 +237,9 @@ function isGuest(
     Number(it) > slot && isLaterOnSameHost(own, latestSnapshot(snapshots, it));
   if ((isInPlace || !isNamed) && residents.length > 0 && residents.every(isSavedByOwn))
     return false;
+  // The user has chosen an earlier state of this copy.
+  const isEarlier = snapshotRef && own && tagValue(own, "node") === copy.hostname;
+  if (isInPlace && isEarlier && !hasJoined) return false;
   // A backup after the failover saves the copy for the lowest slot, whoever owns it.
   if (savedKey === key) return hasJoined && residents.some((it) => latestSnapshot(snapshots, it));
   // Slots are saved in order, so a newer snapshot of a lower slot shows that backups treat the copy as shared.
@@ -252,6 +254,13 @@ const isLaterOnSameHost = (a?: Snapshot, b?: Snapshot) =>
 
 const isActive = ({ spec, status }: NodeObject) =>
   spec.Availability === "active" && status.state === "ready";
+
+/** Reports whether a task whose data is on `home` may be scheduled elsewhere, because `home` is paused or drained. */
+export function couldStartElsewhere(view: ClusterView, { spec }: Service, home: NodeObject) {
+  if (home.spec.Availability === "active" || isStateful(spec) || !replicasOf(spec)) return false;
+  const { Constraints = [] } = spec.TaskTemplate.Placement ?? {};
+  return view.nodes().some((node) => isActive(node) && matchesConstraints(Constraints, node));
+}
 
 /** Returns why the replica cannot move to the node. During a recovery, all nodes are paused. */
 function targetProblem(

@@ -114,3 +114,25 @@ test.each([
   expect(message).toContain("The previous task on host-n1 has not stopped yet");
   expect(message).toContain(RESULT);
 });
+
+test.each([
+  ["pause", "active", "failed"],
+  ["drain", "active", "failed"],
+  ["pause", "pause", "done"],
+] as const)(
+  "with the restored copy's node set to %s and the other to %s, the restore has the state %s",
+  async (own, other, expected) => {
+    const { state, message } = await finishRestore((cluster) => {
+      for (const [id, availability] of [
+        ["n2", own],
+        ["n1", other],
+      ] as const) {
+        const set = { spec: aNode({ id, availability }).spec };
+        cluster.apply([{ type: "update", table: "node", id, set }], 2);
+      }
+    });
+    expect(state).toBe(expected);
+    expect(message.includes("activate host-n2")).toBe(expected === "failed");
+    expect(message).toContain(RESULT);
+  },
+);

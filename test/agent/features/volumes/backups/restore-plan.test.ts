@@ -335,6 +335,27 @@ test("a copy's owner also gets the newest snapshot when two slots have joined it
   expect(places({ snapshots, isLostOnly: true })).toEqual(["slot 1: 9 on n4", "slot 2: 2 on n2"]);
 });
 
+test("--all reports a slot that runs on another slot's copy", () => {
+  const { slots, problems } = afterFailover([]).plan({ isLostOnly: true });
+  expect(slots).toEqual([]);
+  expect(problems).toEqual([expect.stringContaining("--slot 1 and --node")]);
+});
+
+test("slots that have come to share a copy can return to a snapshot of it from before that", () => {
+  const { cluster, places } = afterFailover([]);
+  const set = { lastBackup: { atMs: 9, snapshotId: "99999999" } };
+  cluster.apply([{ type: "update", table: "volume", id: "n2.data", set }], 2);
+  cluster.apply([{ type: "remove", table: "volume", id: "n1.data" }], 2);
+  const snapshots = [
+    aSnapshot(1, "2", "files", "host-n3"),
+    aSnapshot(2, "2", "files", "host-n2"),
+    aSnapshot(9, "1", "files", "host-n2"),
+  ];
+  expect(places({ snapshots, snapshotRef: "22" })).toEqual(["slot 2: 2 on n2"]);
+  expect(() => places({ snapshots, snapshotRef: "11" })).toThrow("slot 2 uses a copy");
+  expect(places({ snapshots, isLostOnly: true })).toEqual([]);
+});
+
 test("of two slots that have failed over to one new volume, the named one is restored in place", () => {
   const { cluster, plan, places, node } = afterFailover([]);
   const users = [{ serviceName: "db", slot: 2, hasLeft: true as const }];
