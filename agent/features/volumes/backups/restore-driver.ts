@@ -93,7 +93,7 @@ function unusableNodes(view: ClusterView, { operation: { details, fenced } }: Ru
     const node = view.node(nodeId);
     if (!node || !couldStartElsewhere(view, service, node)) return [];
     const name = hostnameOf(view, nodeId);
-    return `${name} is no longer active, so the task could start on another node without its data: activate ${name}, and restore its slot again with --slot and --node ${name}`;
+    return `${name} is no longer active, so the task could start on another node without its data: activate ${name}, and restore the same snapshot again with --snapshot and --node ${name}`;
   });
 }
 

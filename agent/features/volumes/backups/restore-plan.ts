@@ -79,12 +79,16 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
     // Replicas that share their volumes are backed up and restored once.
     const content = [replica.nodeId ?? replica.key, ...volumes].join(" ");
     const snapshot = chosen ?? latestSnapshot(request.snapshots, replica.key);
-    const isForeign = snapshot && volumes.some((name) => isGuest(view, request, replica, name));
+    // planSlot judges the same volumes, so it refuses a foreign slot that is not lost.
+    const saved = snapshot
+      ? tagValues(snapshot, "volume").filter((it) => volumes.includes(it))
+      : [];
+    const isForeign = saved.some((name) => isGuest(view, request, replica, name));
     if (!isForeign) {
       if (seen.has(content)) continue;
       seen.add(content);
     }
-    if (isLostOnly && !isForeign && !isLost(view, replica, volumes, snapshot)) continue;
+    if (isLostOnly && !isForeign && !isLost(view, replica, saved, snapshot)) continue;
     try {
       if (!snapshot) throw refusal(`the repository has no snapshot of ${Name}.${replica.key}`);
       plan.slots.push(planSlot(view, request, { replica, snapshot, planned: plan.slots }));
@@ -124,8 +128,7 @@ function isLost(
 ): boolean {
   if (nodeId === undefined) return snapshot !== undefined;
   if (view.node(nodeId)?.status.state !== "ready") return true;
-  return (snapshot ? tagValues(snapshot, "volume") : [])
-    .filter((name) => volumes.includes(name))
+  return volumes
     .map((name) => view.volume(volumeId({ nodeId, name })))
     .some((copy) => !copy?.lastBackup || copy.stale !== undefined);
 }
@@ -231,26 +234,26 @@ function isGuest(
   // A new copy to which all of its slots have failed over is nobody's, so the user may choose one for it.
   const isNamed = (slotKey ?? snapshotRef) !== undefined;
   if (isInPlace && isNamed && !copy.lastBackup && residents.length === 0) return false;
-  // The owners have no newer snapshot to get back. A named slot that moves away still leaves them their copy.
+  // This slot's snapshots continue the owners'. A named slot that moves away still leaves them their copy.
   const own = snapshotRef ? findSnapshot(snapshots, snapshotRef) : latestSnapshot(snapshots, key);
+  const savedAtMs = (it = "") => latestSnapshot(snapshots, it)?.atMs ?? 0;
   const isSavedByOwn = (it: string) =>
-    Number(it) > slot && isLaterOnSameHost(own, latestSnapshot(snapshots, it));
+    Number(it) > slot &&
+    (own?.atMs ?? 0) > savedAtMs(it) &&
+    isSameHost(own, latestSnapshot(snapshots, it));
   if ((isInPlace || !isNamed) && residents.length > 0 && residents.every(isSavedByOwn))
     return false;
-  // The user has chosen an earlier state of this copy.
-  const isEarlier = snapshotRef && own && tagValue(own, "node") === copy.hostname;
-  if (isInPlace && isEarlier && !hasJoined) return false;
+  // Without a copy that the slot has left, only snapshots from different hosts show a failover.
+  if (!hasJoined && isSameHost(own, last)) return false;
   // A backup after the failover saves the copy for the lowest slot, whoever owns it.
   if (savedKey === key) return hasJoined && residents.some((it) => latestSnapshot(snapshots, it));
   // Slots are saved in order, so a newer snapshot of a lower slot shows that backups treat the copy as shared.
-  const savedAtMs = (it = "") => latestSnapshot(snapshots, it)?.atMs ?? 0;
   const isShared = !isNamed && savedAtMs(savedKey) > savedAtMs(key) && Number(savedKey) < slot;
   return hasJoined || (!isShared && residents.includes(savedKey ?? ""));
 }
 
-/** A shared copy is saved only for its lowest slot, whose snapshots then continue those of the other slots. */
-const isLaterOnSameHost = (a?: Snapshot, b?: Snapshot) =>
-  a && b && a.atMs > b.atMs && tagValue(a, "node") === tagValue(b, "node");
+const isSameHost = (a?: Snapshot, b?: Snapshot) =>
+  a && b && tagValue(a, "node") === tagValue(b, "node");
 
 const isActive = ({ spec, status }: NodeObject) =>
   spec.Availability === "active" && status.state === "ready";

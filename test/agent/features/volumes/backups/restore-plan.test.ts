@@ -356,6 +356,36 @@ test("slots that have come to share a copy can return to a snapshot of it from b
   expect(places({ snapshots, isLostOnly: true })).toEqual([]);
 });
 
+/** Two slots of a plain service on n2, which share `data` and have a volume each. */
+function withOwnVolumes(saved: (slot: number) => string[]) {
+  const made = afterFailover([2]);
+  const service = aBackedUpService({ replicas: 2 });
+  const own = { Type: "volume" as const, Source: "own{{.Task.Slot}}", Target: "/own" };
+  service.spec.TaskTemplate.ContainerSpec.Mounts?.push(own);
+  const snapshots = [1, 2].map((slot) => {
+    const { tags, ...snapshot } = aSnapshot(slot + 1, String(slot), "files", "host-n2");
+    const others = tags.filter((tag) => !tag.startsWith("volume="));
+    return { ...snapshot, tags: [...others, ...saved(slot).map((name) => `volume=${name}`)] };
+  });
+  const node = made.node("n2") ?? expect.unreachable();
+  for (const name of ["own1", "own2"])
+    made.cluster.apply([putVolume(made.cluster.view, node, name, { lastBackup })], 2);
+  return { ...made, request: { service, snapshots } };
+}
+
+test("slots that share one of their volumes and never failed over are restored as usual", () => {
+  const { plan, places, request } = withOwnVolumes((slot) => ["data", `own${slot}`]);
+  expect(places(request)).toEqual(["slot 1: 2 on n2", "slot 2: 3 on n2"]);
+  expect(plan({ ...request, isLostOnly: true })).toEqual({ slots: [], problems: [] });
+});
+
+test("--all leaves a healthy volume alone when a volume that was never saved is another slot's", () => {
+  const { cluster, plan, request } = withOwnVolumes((slot) => [`own${slot}`]);
+  const set = { users: [{ serviceName: "db", slot: 1, hasLeft: true as const }] };
+  cluster.apply([{ type: "update", table: "volume", id: "n1.data", set }], 2);
+  expect(plan({ ...request, isLostOnly: true }).slots).toEqual([]);
+});
+
 test("of two slots that have failed over to one new volume, the named one is restored in place", () => {
   const { cluster, plan, places, node } = afterFailover([]);
   const users = [{ serviceName: "db", slot: 2, hasLeft: true as const }];
@@ -385,7 +415,7 @@ test("a slot that was scaled away does not block a restore on its former copy", 
 
 test("slots share a copy once the other one is deleted and a backup has run", () => {
   const { cluster, places } = afterFailover([]);
-  const snapshots = [aSnapshot(2), aSnapshot(3, "2"), aSnapshot(5)];
+  const snapshots = [aSnapshot(2), aSnapshot(3, "2", "files", "host-n5"), aSnapshot(5)];
   const markSaved = (snapshotId: string) => {
     const set = { lastBackup: { atMs: 5, snapshotId } };
     cluster.apply([{ type: "update", table: "volume", id: "n2.data", set }], 2);
