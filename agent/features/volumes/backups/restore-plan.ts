@@ -212,7 +212,7 @@ function planSlot(view: ClusterView, request: RestoreRequest, input: SlotInput):
  */
 function isGuest(
   view: ClusterView,
-  { service, snapshots, slotKey, snapshotRef, node }: RestoreRequest,
+  { service, snapshots, slotKey, snapshotRef, node, isLostOnly }: RestoreRequest,
   { slot, key, nodeId = "" }: Replica,
   name: string,
 ): boolean {
@@ -243,8 +243,9 @@ function isGuest(
     isSameHost(own, latestSnapshot(snapshots, it));
   if ((isInPlace || !isNamed) && residents.length > 0 && residents.every(isSavedByOwn))
     return false;
-  // Without a copy that the slot has left, only snapshots from different hosts show a failover.
-  if (!hasJoined && isSameHost(own, last)) return false;
+  // Without a copy that the slot has left, only snapshots from different hosts suggest a failover. A move explains
+  // those too, so --all does not separate replicas because of them.
+  if (!hasJoined && (isLostOnly || isSameHost(own, last))) return false;
   // A backup after the failover saves the copy for the lowest slot, whoever owns it.
   if (savedKey === key) return hasJoined && residents.some((it) => latestSnapshot(snapshots, it));
   // Slots are saved in order, so a newer snapshot of a lower slot shows that backups treat the copy as shared.

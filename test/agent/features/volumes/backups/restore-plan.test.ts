@@ -386,6 +386,16 @@ test("--all leaves a healthy volume alone when a volume that was never saved is 
   expect(plan({ ...request, isLostOnly: true }).slots).toEqual([]);
 });
 
+test("--all keeps slots together whose shared copy was moved and then saved for the higher slot", () => {
+  const { cluster, plan, places } = afterFailover([2]);
+  const stale = { reason: "moved" as const, movedTo: "host-n2" };
+  cluster.apply([{ type: "update", table: "volume", id: "n1.data", set: { stale } }], 2);
+  const snapshots = [aSnapshot(2), aSnapshot(3, "2", "files", "host-n2")];
+  expect(plan({ snapshots, isLostOnly: true })).toEqual({ slots: [], problems: [] });
+  setNodeState(cluster, "n2", "down", 3);
+  expect(places({ snapshots, isLostOnly: true })).toEqual(["slot 1: 2 on n1"]);
+});
+
 test("of two slots that have failed over to one new volume, the named one is restored in place", () => {
   const { cluster, plan, places, node } = afterFailover([]);
   const users = [{ serviceName: "db", slot: 2, hasLeft: true as const }];
