@@ -74,13 +74,13 @@ export function runningTaskOf(
     .find((task) => shouldRun(task) && task.status.state === "running");
 }
 
-/** Returns the users of the copy that replaces `source`. Those who have left it together with `user` return too. */
-export function restoredUsers(view: ClusterView, user: VolumeUser, source: VolumeCopy) {
+/** Returns the users of the copy that replaces the source's, if any. Those who have left it with `user` return too. */
+export function restoredUsers(view: ClusterView, user: VolumeUser, name: string, sourceId = "") {
   const beside = view
-    .volumesByName(source.name)
+    .volumesByName(name)
     .map(({ stale, users }) => users.filter(({ hasLeft }) => !stale && !hasLeft).map(userKey))
     .flatMap((keys) => (keys.includes(userKey(user)) ? keys : []));
-  const others = (view.volume(volumeId(source))?.users ?? [])
+  const others = (view.volume(volumeId({ nodeId: sourceId, name }))?.users ?? [])
     .filter((other) => userKey(other) !== userKey(user))
     .map((it) =>
       beside.includes(userKey(it)) ? { serviceName: it.serviceName, slot: it.slot } : it,

@@ -51,8 +51,9 @@ function stackFile(): object {
     volumes: ["cache:/cache"],
     deploy: { mode: "global", labels },
   };
-  const volumes = { data: {}, wal: { name: "app_wal-{{.Task.Slot}}" }, cache: {} };
-  return { services: { db, edge }, volumes, secrets: { key: { file: "./key" } } };
+  const web = { image: "lab:latest", volumes: ["files:/files"], deploy: { replicas: 2, labels } };
+  const volumes = { data: {}, wal: { name: "app_wal-{{.Task.Slot}}" }, cache: {}, files: {} };
+  return { services: { db, edge, web }, volumes, secrets: { key: { file: "./key" } } };
 }
 
 describeLab(
@@ -115,6 +116,41 @@ describeLab(
         "into app_cache on h2",
       );
       expect(await asDeployer("cluster-backup run").catch(reasonOf)).toContain("admin");
+    });
+
+    test("a replica that a drain has put on another's copy leaves that alone, or is named", async () => {
+      const docker = (line: string) => lab.host(1).docker(...line.split(" "));
+      const slotsOn = async (host: string) => {
+        const filter = `-f desired-state=running -f node=${host}`;
+        const list = await docker(
+          `service ps app_web ${filter} --format {{.Name}}{{.CurrentState}}`,
+        );
+        return [...list.matchAll(/app_web\.(\d)Running/g)].map(([, slot]) => slot ?? "").sort();
+      };
+      const waitForSlots = (host: string, count: number) =>
+        waitFor(`${count} replicas on ${host}`, async () => {
+          const slots = await slotsOn(host);
+          return slots.length === count && slots;
+        });
+      const [owner] = await waitForSlots("h1", 1);
+      const [guest] = await waitForSlots("h2", 1);
+      await shoal("volume backup app_web");
+      await docker("node update --availability drain h2");
+      await waitForSlots("h1", 2);
+      await docker("node update --availability active h2");
+      await waitFor("the deletion of the copy that was left behind", () =>
+        shoal("volume rm app_files --node h2 --force"),
+      );
+
+      expect(await shoal(`volume restore app_web --slot ${guest}`).catch(reasonOf)).toContain(
+        "holds the data of another slot",
+      );
+      expect(await shoal(`volume restore app_web --slot ${owner}`)).toContain(
+        `into app_files on h1, also for app_web.${guest}`,
+      );
+      expect(await shoal(`volume restore app_web --slot ${guest} --node h2`)).not.toContain("also");
+      expect(await waitForSlots("h2", 1)).toEqual([guest ?? ""]);
+      expect(await waitForSlots("h1", 1)).toEqual([owner ?? ""]);
     });
   },
 );

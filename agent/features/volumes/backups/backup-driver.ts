@@ -20,6 +20,7 @@ import type { OperationRun } from "../../../manager/operation-runner.ts";
 import { nodeName } from "../../../specs/request/lookup.ts";
 import {
   dumpFileName,
+  latestSnapshot,
   replicaSeries,
   retentionTags,
   serviceTags,
@@ -141,11 +142,7 @@ async function openRepository(deps: DriverDeps, run: Run, slot: BackupSlot): Pro
   };
   const message = `Opening repository ${policy.repository} for ${nameOf(run, slot)}`;
   const { snapshots = [], isNewRepository } = await runStep(deps, run, slot, list, message);
-  const earlier = snapshots.filter(
-    (snapshot) =>
-      tagValue(snapshot, "slot") === slot.key && tagValue(snapshot, "kind") !== "before-restore",
-  );
-  if (!details.isForced) run.read((view) => refuseNewVolume(view, slot, earlier, serviceName));
+  if (!details.isForced) run.read((view) => refuseNewVolume(view, slot, snapshots, serviceName));
   await run.commit({
     details: { ...details, current: isNewRepository ? { isNewRepository } : {} },
   });
@@ -173,9 +170,8 @@ async function saveSlot(deps: DriverDeps, run: Run, slot: BackupSlot): Promise<J
   const name = nameOf(run, slot);
   const { id: operationId, stack, details } = run.operation;
   const { policy, serviceName, serviceId } = details;
-  const [service, node] = run.read(
-    (view) => [requireService(view, serviceId), view.node(slot.nodeId)] as const,
-  );
+  const service = run.read((view) => requireService(view, serviceId));
+  const node = run.read((view) => view.node(slot.nodeId));
   const hostname = node ? nodeName(node) : slot.nodeId;
   const kind = policy.dump === undefined ? "files" : "dump";
   const series = replicaSeries({ serviceName, stack }, { ...slot, kind, hostname, operationId });
@@ -251,12 +247,13 @@ function requireUsable(view: ClusterView, slot: BackupSlot): void {
 function refuseNewVolume(
   view: ClusterView,
   slot: BackupSlot,
-  earlier: readonly Snapshot[],
+  snapshots: readonly Snapshot[],
   serviceName: string,
 ): void {
   for (const copy of copiesOf(slot)) {
     if (view.volume(volumeId(copy))?.lastBackup) continue;
-    const last = earlier.findLast((snapshot) => tagValues(snapshot, "volume").includes(copy.name));
+    const ofVolume = snapshots.filter((it) => tagValues(it, "volume").includes(copy.name));
+    const last = latestSnapshot(ofVolume, slot.key);
     if (!last) continue;
     throw refusal(
       `volume ${copy.name} may be new and empty: it has never been backed up, but the repository has snapshot ${shortId(last.id)} of an earlier volume on ${tagValue(last, "node")}. Restore that with "shoal volume restore ${serviceName} --slot ${slot.key}", or keep the new content with "shoal volume backup ${serviceName} --force"`,

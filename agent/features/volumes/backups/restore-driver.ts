@@ -4,7 +4,7 @@ import type { RestoreDetails, RestoreSlot } from "../../../../core/objects/backu
 import { volumeLock } from "../../../../core/objects/operation.ts";
 import { isStateful, moveSlot } from "../../../../core/objects/stateful.ts";
 import type { Task } from "../../../../core/objects/task.ts";
-import { type VolumeCopy, volumeId } from "../../../../core/objects/volume.ts";
+import { volumeId } from "../../../../core/objects/volume.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
 import { hostnameOf } from "../../../../core/scheduler/home.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
@@ -49,13 +49,11 @@ export async function driveRestore(deps: DriverDeps, run: Run): Promise<void> {
     const { pending, serviceName, newVolume } = run.operation.details;
     if (run.operation.fenced.length === 0) run.read((view) => requirePlanHolds(view, run));
     // All slots stop together. A member that kept running would replicate its newer data over the restored data.
-    await stopWriters(
-      run,
-      [...run.operation.fenced, ...pending.flatMap(copiesOf)].filter(isFirst),
-      newVolume === undefined
-        ? `Stopping the tasks of ${serviceName}`
-        : `Reserving volume ${newVolume}`,
-    );
+    const step = newVolume
+      ? `Reserving volume ${newVolume}`
+      : `Stopping the tasks of ${serviceName}`;
+    const fenced = [...run.operation.fenced, ...pending.flatMap(copiesOf)];
+    await stopWriters(run, [...new Map(fenced.map((it) => [volumeId(it), it])).values()], step);
     // Every slot is prepared before any is overwritten, so that most failures leave the whole service as it was.
     for (const slot of pending) if (!slot.isPrepared) await prepareSlot(deps, run, slot);
     for (const slot of run.operation.details.pending) await restoreSlot(deps, run, slot);
@@ -95,10 +93,6 @@ function unusableNodes(view: ClusterView, { operation: { details, fenced } }: Ru
     const name = hostnameOf(view, nodeId);
     return `${name} is no longer active, so the task could start on another node without its data: activate ${name}, and restore the same snapshot again with --snapshot and --node ${name}`;
   });
-}
-
-function isFirst(copy: VolumeCopy, index: number, all: VolumeCopy[]): boolean {
-  return all.findIndex((other) => volumeId(other) === volumeId(copy)) === index;
 }
 
 /** Returns the tasks on the copies that the restored ones replace, except on nodes that have been removed. */
@@ -210,7 +204,9 @@ async function restoreSlot(deps: DriverDeps, run: Run, slot: RestoreSlot): Promi
     : "";
   const isPaused = run.read((view) => view.node(slot.nodeId)?.spec.Availability === "pause");
   const waits = isPaused && !newVolume ? ", but no task starts there while it is paused" : "";
-  const result = `${serviceName}.${slot.key}: restored ${step}${file}${kept}${waits}`;
+  const sharers = newVolume ? "" : run.read((view) => sharersOf(view, details, slot));
+  const shared = sharers && `, also for ${sharers}`;
+  const result = `${serviceName}.${slot.key}: restored ${step}${file}${shared}${kept}${waits}`;
   await run.commit((view, { details: stored }) => ({
     details: {
       ...stored,
@@ -219,6 +215,17 @@ async function restoreSlot(deps: DriverDeps, run: Run, slot: RestoreSlot): Promi
     },
     actions: completeSlot(view, stored, slot),
   }));
+}
+
+/** Names the service's other replicas that get the restored data, because they share a volume with the slot. */
+function sharersOf(view: ClusterView, { serviceId, serviceName }: RestoreDetails, to: RestoreSlot) {
+  const slots = to.volumes
+    .flatMap((name) => restoredUsers(view, { serviceName, slot: to.slot }, name, to.sourceId))
+    .flatMap((user) => (user.hasLeft || user.serviceName !== serviceName ? [] : user.slot));
+  return replicasWithData(view, requireService(view, serviceId))
+    .filter(({ slot }) => slot !== to.slot && slots.includes(slot))
+    .map(({ key }) => `${serviceName}.${key}`)
+    .join(", ");
 }
 
 /** Returns the actions that make the restored volumes usable, and the slot's current ones. */
@@ -240,8 +247,7 @@ export function completeSlot(
   );
   const actions = hasMoved ? handOver(view, { sourceId, target, names: current }) : [];
   const lastBackup = { atMs: slot.snapshotAtMs, snapshotId: shortId(slot.snapshotId) };
-  const usersOf = (name: string) =>
-    slot.sourceId === undefined ? [user] : restoredUsers(view, user, { nodeId: sourceId, name });
+  const usersOf = (name: string) => restoredUsers(view, user, name, slot.sourceId);
   for (const name of names)
     actions.push(putVolume(view, target, name, { lastBackup, users: usersOf(name) }));
   actions.unshift(...leaveOtherCopies(view, user, names.flatMap(usersOf), slot));

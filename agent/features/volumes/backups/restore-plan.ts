@@ -17,7 +17,7 @@ import {
 } from "../../../../core/backups/slots.ts";
 import type { Snapshot } from "../../../../net/rpc/backup-schemas.ts";
 import { nodeName } from "../../../specs/request/lookup.ts";
-import { DUMP_SOURCE, shortId, tagValue, tagValues } from "./snapshot-tags.ts";
+import { DUMP_SOURCE, latestSnapshot, shortId, tagValue, tagValues } from "./snapshot-tags.ts";
 import { nodeProblem } from "./steps.ts";
 
 export type RestoreRequest = {
@@ -112,13 +112,6 @@ export function findSnapshot(snapshots: readonly Snapshot[], ref: string): Snaps
   return match;
 }
 
-function latestSnapshot(snapshots: readonly Snapshot[], key: string): Snapshot | undefined {
-  return snapshots.findLast(
-    (snapshot) =>
-      tagValue(snapshot, "slot") === key && tagValue(snapshot, "kind") !== "before-restore",
-  );
-}
-
 /** Reports whether the replica's node is gone, or its volumes are incomplete or newer than its snapshots. */
 function isLost(
   view: ClusterView,
@@ -206,22 +199,16 @@ function planSlot(view: ClusterView, request: RestoreRequest, input: SlotInput):
   return { ...base, volumes, ...(hasSource ? { sourceId } : {}) };
 }
 
-/**
- * Reports whether the replica's present copy holds the data of another slot. The evidence is which slot has left a copy
- * of its own, and for which slot this copy was last saved or restored.
- */
+/** Reports whether the replica's present copy holds the data of another slot. */
 function isGuest(
   view: ClusterView,
-  { service, snapshots, slotKey, snapshotRef, node, isLostOnly }: RestoreRequest,
+  { service, snapshots, slotKey, snapshotRef, node }: RestoreRequest,
   { slot, key, nodeId = "" }: Replica,
   name: string,
 ): boolean {
   const { spec } = service;
   const copy = view.volume(volumeId({ nodeId, name }));
   if (!copy || isStateful(spec)) return false;
-  const last = snapshots.find(({ id }) => shortId(id) === copy.lastBackup?.snapshotId);
-  const savedKey = last && tagValue(last, "slot");
-  const hasJoined = isOnOthersCopy(view, { serviceName: spec.Name, slot }, copy);
   const others = copy.users.filter(
     (user) => user.serviceName === spec.Name && user.slot !== slot && !user.hasLeft,
   );
@@ -230,31 +217,37 @@ function isGuest(
   const replicas = others.length > 0 ? replicasWithData(view, service) : [];
   if (isInPlace && !replicas.some((it) => others.some((user) => user.slot === it.slot)))
     return false;
+  const isNamed = (slotKey ?? snapshotRef) !== undefined;
+  const own = snapshotRef ? findSnapshot(snapshots, snapshotRef) : latestSnapshot(snapshots, key);
+  // Without a copy that the slot has left, the only evidence is one backup that saved the two copies separately. A
+  // newer backup makes the copy shared, unless the user asks for this slot's data.
+  const isSavedBeside = (it: Snapshot) =>
+    isAlike("operation", it, own) &&
+    !isAlike("node", it, own) &&
+    tagValue(it, "node") === copy.hostname &&
+    tagValues(it, "volume").includes(name) &&
+    others.some((user) => String(user.slot) === tagValue(it, "slot")) &&
+    (isNamed || it === latestSnapshot(snapshots, tagValue(it, "slot")));
+  if (!isOnOthersCopy(view, { serviceName: spec.Name, slot }, copy))
+    return snapshots.some(isSavedBeside);
   const residents = others.flatMap((it) => (isOnOthersCopy(view, it, copy) ? [] : String(it.slot)));
   // A new copy to which all of its slots have failed over is nobody's, so the user may choose one for it.
-  const isNamed = (slotKey ?? snapshotRef) !== undefined;
   if (isInPlace && isNamed && !copy.lastBackup && residents.length === 0) return false;
   // This slot's snapshots continue the owners'. A named slot that moves away still leaves them their copy.
-  const own = snapshotRef ? findSnapshot(snapshots, snapshotRef) : latestSnapshot(snapshots, key);
-  const savedAtMs = (it = "") => latestSnapshot(snapshots, it)?.atMs ?? 0;
   const isSavedByOwn = (it: string) =>
     Number(it) > slot &&
-    (own?.atMs ?? 0) > savedAtMs(it) &&
-    isSameHost(own, latestSnapshot(snapshots, it));
+    (own?.atMs ?? 0) > (latestSnapshot(snapshots, it)?.atMs ?? 0) &&
+    isAlike("node", own, latestSnapshot(snapshots, it));
   if ((isInPlace || !isNamed) && residents.length > 0 && residents.every(isSavedByOwn))
     return false;
-  // Without a copy that the slot has left, only snapshots from different hosts suggest a failover. A move explains
-  // those too, so --all does not separate replicas because of them.
-  if (!hasJoined && (isLostOnly || isSameHost(own, last))) return false;
   // A backup after the failover saves the copy for the lowest slot, whoever owns it.
-  if (savedKey === key) return hasJoined && residents.some((it) => latestSnapshot(snapshots, it));
-  // Slots are saved in order, so a newer snapshot of a lower slot shows that backups treat the copy as shared.
-  const isShared = !isNamed && savedAtMs(savedKey) > savedAtMs(key) && Number(savedKey) < slot;
-  return hasJoined || (!isShared && residents.includes(savedKey ?? ""));
+  const last = snapshots.find(({ id }) => shortId(id) === copy.lastBackup?.snapshotId);
+  if (!last || tagValue(last, "slot") !== key) return true;
+  return residents.some((it) => latestSnapshot(snapshots, it));
 }
 
-const isSameHost = (a?: Snapshot, b?: Snapshot) =>
-  a && b && tagValue(a, "node") === tagValue(b, "node");
+const isAlike = (tag: string, a?: Snapshot, b?: Snapshot) =>
+  a && b && tagValue(a, tag) === tagValue(b, tag);
 
 const isActive = ({ spec, status }: NodeObject) =>
   spec.Availability === "active" && status.state === "ready";

@@ -59,3 +59,10 @@ export function tagValues({ tags }: Pick<Snapshot, "tags">, name: string): strin
 export function tagValue(snapshot: Pick<Snapshot, "tags">, name: string): string {
   return tagValues(snapshot, name)[0] ?? "";
 }
+
+/** Returns the slot's latest snapshot, ignoring the content that restores have replaced. */
+export function latestSnapshot(snapshots: readonly Snapshot[], key: string): Snapshot | undefined {
+  return snapshots.findLast(
+    (it) => tagValue(it, "slot") === key && tagValue(it, "kind") !== "before-restore",
+  );
+}

@@ -39,11 +39,8 @@ export function repositoryLock(repository: string): string {
   return `repository/${isDirectoryRepository(repository) ? "directory" : "s3/"}${address}`;
 }
 
-export function copiesOf({
-  nodeId,
-  volumes,
-}: Pick<BackupSlot, "nodeId" | "volumes">): VolumeCopy[] {
-  return volumes.map((name) => ({ nodeId, name }));
+export function copiesOf(slot: Pick<BackupSlot, "nodeId" | "volumes">): VolumeCopy[] {
+  return slot.volumes.map((name) => ({ nodeId: slot.nodeId, name }));
 }
 
 /** Returns why the node cannot run a restic job, or undefined if it can. */

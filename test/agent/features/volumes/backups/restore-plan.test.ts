@@ -215,6 +215,8 @@ function afterFailover(alsoLeft: number[]) {
 }
 
 const FIRST_SLOT_ONLY = { snapshots: [aSnapshot(2)] };
+/** The snapshots of one backup, from when slot 1 was on n1 and slot 2 on n2. */
+const APART = [aSnapshot(2), aSnapshot(3, "2", "files", "host-n2", "backup-2")];
 
 test.each(["n3", "n1"])(
   "a slot that has failed over to another slot's copy leaves that alone when restored on %s",
@@ -228,7 +230,17 @@ test.each(["n3", "n1"])(
 test("the other slot also keeps its copy after the first one's has been deleted", () => {
   const { cluster, restoreOn } = afterFailover([]);
   cluster.apply([{ type: "remove", table: "volume", id: "n1.data" }], 2);
-  expect(restoreOn("n3")).toEqual({ slots: [1], stale: undefined });
+  expect(restoreOn("n3", { snapshots: APART })).toEqual({ slots: [1], stale: undefined });
+});
+
+test("a slot returns alone to its data although both slots once used the copy that it left", () => {
+  const { cluster, plan, restoreOn } = afterFailover([2]);
+  const set = { lastBackup: { atMs: 9, snapshotId: "99999999" } };
+  cluster.apply([{ type: "update", table: "volume", id: "n2.data", set }], 2);
+  const snapshots = [...APART, aSnapshot(9, "1", "files", "host-n2")];
+  const request = { snapshots, snapshotRef: "22" };
+  expect(() => plan(request)).toThrow("slot 1 uses a copy");
+  expect(restoreOn("n1", request)).toEqual({ slots: [1], stale: undefined });
 });
 
 test("slots that shared a copy before a failover are restored together", () => {
@@ -348,6 +360,7 @@ test("slots that have come to share a copy can return to a snapshot of it from b
   cluster.apply([{ type: "remove", table: "volume", id: "n1.data" }], 2);
   const snapshots = [
     aSnapshot(1, "2", "files", "host-n3"),
+    aSnapshot(7, "1", "files", "host-n2", "backup-1"),
     aSnapshot(2, "2", "files", "host-n2"),
     aSnapshot(9, "1", "files", "host-n2"),
   ];
@@ -377,6 +390,22 @@ test("slots that share one of their volumes and never failed over are restored a
   const { plan, places, request } = withOwnVolumes((slot) => ["data", `own${slot}`]);
   expect(places(request)).toEqual(["slot 1: 2 on n2", "slot 2: 3 on n2"]);
   expect(plan({ ...request, isLostOnly: true })).toEqual({ slots: [], problems: [] });
+});
+
+test("slots whose shared copy has moved are restored in place from any of their snapshots", () => {
+  const { cluster, places, request } = withOwnVolumes((slot) => ["data", `own${slot}`]);
+  const before = request.snapshots.map(({ tags }, index) => ({
+    id: String(index + 7).repeat(64),
+    atMs: 1,
+    tags: tags.map((tag) => tag.replace("host-n2", "host-n1").replace(/backup-\d/, "first")),
+  }));
+  const snapshots = [...before, ...request.snapshots];
+  const moved = { ...request, snapshots };
+  expect(places({ ...moved, snapshotRef: "77" })).toEqual(["slot 1: 7 on n2"]);
+  expect(places({ ...moved, snapshotRef: "88" })).toEqual(["slot 2: 8 on n2"]);
+  const set = { lastBackup: { atMs: 1, snapshotId: "77777777" } };
+  cluster.apply([{ type: "update", table: "volume", id: "n2.data", set }], 2);
+  expect(places(moved)).toEqual(["slot 1: 2 on n2", "slot 2: 3 on n2"]);
 });
 
 test("--all leaves a healthy volume alone when a volume that was never saved is another slot's", () => {
@@ -425,7 +454,11 @@ test("a slot that was scaled away does not block a restore on its former copy", 
 
 test("slots share a copy once the other one is deleted and a backup has run", () => {
   const { cluster, places } = afterFailover([]);
-  const snapshots = [aSnapshot(2), aSnapshot(3, "2", "files", "host-n5"), aSnapshot(5)];
+  const snapshots = [
+    aSnapshot(2, "1", "files", "host-n2"),
+    aSnapshot(3, "2", "files", "host-n5", "backup-2"),
+    aSnapshot(5, "1", "files", "host-n2"),
+  ];
   const markSaved = (snapshotId: string) => {
     const set = { lastBackup: { atMs: 5, snapshotId } };
     cluster.apply([{ type: "update", table: "volume", id: "n2.data", set }], 2);
