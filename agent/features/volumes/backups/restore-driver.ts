@@ -217,13 +217,14 @@ async function restoreSlot(deps: DriverDeps, run: Run, slot: RestoreSlot): Promi
   }));
 }
 
-/** Names the service's other replicas that get the restored data, because they share a volume with the slot. */
-function sharersOf(view: ClusterView, { serviceId, serviceName }: RestoreDetails, to: RestoreSlot) {
+/** Names the replicas that share a volume with the pending slot, except those that get a snapshot of their own. */
+export function sharersOf(view: ClusterView, details: RestoreDetails, to: RestoreSlot): string {
+  const { serviceId, serviceName, pending } = details;
   const slots = to.volumes
     .flatMap((name) => restoredUsers(view, { serviceName, slot: to.slot }, name, to.sourceId))
     .flatMap((user) => (user.hasLeft || user.serviceName !== serviceName ? [] : user.slot));
   return replicasWithData(view, requireService(view, serviceId))
-    .filter(({ slot }) => slot !== to.slot && slots.includes(slot))
+    .filter(({ slot }) => slots.includes(slot) && !pending.some((it) => it.slot === slot))
     .map(({ key }) => `${serviceName}.${key}`)
     .join(", ");
 }

@@ -5,7 +5,7 @@ import type { NodeObject } from "../../../../core/objects/node.ts";
 import { replicasOf, type Service } from "../../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../../core/objects/stack.ts";
 import { isStateful } from "../../../../core/objects/stateful.ts";
-import { volumeId } from "../../../../core/objects/volume.ts";
+import { volumeId, type VolumeUser } from "../../../../core/objects/volume.ts";
 import { matchesConstraints } from "../../../../core/placement/constraint.ts";
 import type { Draft } from "../../../../core/store/action.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
@@ -219,17 +219,18 @@ function isGuest(
     return false;
   const isNamed = (slotKey ?? snapshotRef) !== undefined;
   const own = snapshotRef ? findSnapshot(snapshots, snapshotRef) : latestSnapshot(snapshots, key);
+  const last = snapshots.find(({ id }) => shortId(id) === copy.lastBackup?.snapshotId);
   // Without a copy that the slot has left, the only evidence is one backup that saved the two copies separately. A
-  // newer backup makes the copy shared, unless the user asks for this slot's data.
-  const isSavedBeside = (it: Snapshot) =>
-    isAlike("operation", it, own) &&
-    !isAlike("node", it, own) &&
-    tagValue(it, "node") === copy.hostname &&
-    tagValues(it, "volume").includes(name) &&
-    others.some((user) => String(user.slot) === tagValue(it, "slot")) &&
-    (isNamed || it === latestSnapshot(snapshots, tagValue(it, "slot")));
-  if (!isOnOthersCopy(view, { serviceName: spec.Name, slot }, copy))
-    return snapshots.some(isSavedBeside);
+  // newer backup for a lower slot makes the copy shared, unless the user asks for this slot's data.
+  const isSavedApart = ({ slot: other }: VolumeUser, it: Snapshot) =>
+    tagValue(it, "slot") === String(other) &&
+    (isNamed || other > slot || it === latestSnapshot(snapshots, String(other)));
+  if (!isOnOthersCopy(view, { serviceName: spec.Name, slot }, copy)) {
+    if (!last || others.length === 0 || isAlike("node", own, last)) return false;
+    return snapshots
+      .filter((it) => isAlike("operation", it, own) && isAlike("node", it, last))
+      .some((it) => others.some((user) => isSavedApart(user, it)));
+  }
   const residents = others.flatMap((it) => (isOnOthersCopy(view, it, copy) ? [] : String(it.slot)));
   // A new copy to which all of its slots have failed over is nobody's, so the user may choose one for it.
   if (isInPlace && isNamed && !copy.lastBackup && residents.length === 0) return false;
@@ -241,7 +242,6 @@ function isGuest(
   if ((isInPlace || !isNamed) && residents.length > 0 && residents.every(isSavedByOwn))
     return false;
   // A backup after the failover saves the copy for the lowest slot, whoever owns it.
-  const last = snapshots.find(({ id }) => shortId(id) === copy.lastBackup?.snapshotId);
   if (!last || tagValue(last, "slot") !== key) return true;
   return residents.some((it) => latestSnapshot(snapshots, it));
 }

@@ -1,6 +1,9 @@
 import { expect, test } from "bun:test";
 import { previewRestore } from "../../../../../agent/api/routes/volumes/backup-reports.ts";
-import { completeSlot } from "../../../../../agent/features/volumes/backups/restore-driver.ts";
+import {
+  completeSlot,
+  sharersOf,
+} from "../../../../../agent/features/volumes/backups/restore-driver.ts";
 import {
   planRestore,
   type RestoreRequest,
@@ -285,10 +288,66 @@ test.each([false, true])(
   (isDeleted) => {
     const { cluster, places, restoreOn } = afterFailover([]);
     if (isDeleted) cluster.apply([{ type: "remove", table: "volume", id: "n1.data" }], 2);
-    expect(places({ slotKey: "2" })).toEqual(["slot 2: 3 on n2"]);
-    expect(restoreOn("n3", { slotKey: "2" })).toEqual({ slots: [1, 2], stale: "moved" });
+    const request = { slotKey: "2", snapshots: APART };
+    expect(places(request)).toEqual(["slot 2: 3 on n2"]);
+    expect(restoreOn("n3", request)).toEqual({ slots: [1, 2], stale: "moved" });
   },
 );
+
+/** Like `afterFailover`, but the copy that slot 1 has left is deleted, so only snapshots show the failover. */
+function afterDeletion() {
+  const made = afterFailover([]);
+  made.cluster.apply([{ type: "remove", table: "volume", id: "n1.data" }], 2);
+  return made;
+}
+
+test("a newer snapshot of the owner alone does not make its copy shared", () => {
+  const { cluster, places } = afterDeletion();
+  const snapshots = [...APART, aSnapshot(4, "2", "files", "host-n2")];
+  const set = { lastBackup: { atMs: 4, snapshotId: "44444444" } };
+  cluster.apply([{ type: "update", table: "volume", id: "n2.data", set }], 2);
+  expect(() => places({ snapshots })).toThrow("slot 1 uses a copy");
+  setNodeState(cluster, "n2", "down", 3);
+  const lost = places({ snapshots, isLostOnly: true });
+  expect(lost).toEqual(["slot 1: 2 on n1", "slot 2: 4 on n3"]);
+});
+
+test("a new volume on a host of the same name belongs to no slot", () => {
+  const { cluster, places } = afterDeletion();
+  const unset = ["lastBackup"];
+  cluster.apply([{ type: "update", table: "volume", id: "n2.data", set: {}, unset }], 2);
+  for (const request of [{}, { slotKey: "1" }, { isLostOnly: true }])
+    expect(places({ snapshots: APART, ...request })).toEqual(["slot 1: 2 on n2"]);
+});
+
+test("a copy keeps its owner on the former node of the slot that joined it", () => {
+  const { cluster, places, restoreOn } = afterDeletion();
+  expect(restoreOn("n1", { snapshots: APART, slotKey: "2" }).slots).toEqual([1, 2]);
+  const service = cluster.view.service("db") ?? expect.unreachable();
+  for (const slot of [1, 2]) {
+    const object = aTask(service, { slot, nodeId: "n1" });
+    cluster.apply([{ type: "create", table: "task", object }], 4);
+  }
+  expect(places({ snapshots: APART, slotKey: "2" })).toEqual(["slot 2: 3 on n1"]);
+  expect(() => places({ snapshots: APART, slotKey: "1" })).toThrow("slot 1 uses a copy");
+});
+
+test("a slot that is not on a copy has no claim to it", () => {
+  const snapshots = [aSnapshot(2), aSnapshot(3, "3", "files", "host-n2", "backup-2")];
+  expect(afterDeletion().places({ snapshots, slotKey: "1" })).toEqual(["slot 1: 2 on n2"]);
+});
+
+test("the result names the replicas that get a slot's snapshot, but not those that get their own", () => {
+  const { cluster, plan, policy } = afterFailover([]);
+  const sharers = (request: Partial<RestoreRequest>) => {
+    const pending = plan({ snapshots: APART, ...request }).slots;
+    const details = { serviceId: "db", serviceName: "db", policy, pending, results: [] };
+    return pending.map((slot) => sharersOf(cluster.view, { kind: "restore", ...details }, slot));
+  };
+  expect(sharers({ slotKey: "2" })).toEqual(["db.1"]);
+  setNodeState(cluster, "n2", "down", 3);
+  expect(sharers({ isLostOnly: true })).toEqual(["", ""]);
+});
 
 test("a backup after the failover does not change the copy's owner", () => {
   const { cluster, plan, places } = afterFailover([]);
@@ -376,7 +435,7 @@ function withOwnVolumes(saved: (slot: number) => string[]) {
   const own = { Type: "volume" as const, Source: "own{{.Task.Slot}}", Target: "/own" };
   service.spec.TaskTemplate.ContainerSpec.Mounts?.push(own);
   const snapshots = [1, 2].map((slot) => {
-    const { tags, ...snapshot } = aSnapshot(slot + 1, String(slot), "files", "host-n2");
+    const { tags, ...snapshot } = aSnapshot(slot + 1, String(slot), "files", "host-n2", "second");
     const others = tags.filter((tag) => !tag.startsWith("volume="));
     return { ...snapshot, tags: [...others, ...saved(slot).map((name) => `volume=${name}`)] };
   });
@@ -397,7 +456,7 @@ test("slots whose shared copy has moved are restored in place from any of their 
   const before = request.snapshots.map(({ tags }, index) => ({
     id: String(index + 7).repeat(64),
     atMs: 1,
-    tags: tags.map((tag) => tag.replace("host-n2", "host-n1").replace(/backup-\d/, "first")),
+    tags: tags.map((tag) => tag.replace("host-n2", "host-n1").replace("second", "first")),
   }));
   const snapshots = [...before, ...request.snapshots];
   const moved = { ...request, snapshots };
