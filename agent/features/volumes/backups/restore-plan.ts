@@ -42,12 +42,9 @@ export type RestorePlan = {
 
 /** @throws {ClusterError} if the request is invalid or impossible. */
 export function planRestore(view: ClusterView, request: RestoreRequest): RestorePlan {
-  const { service, isLostOnly, node, newVolume } = request;
+  const { service, snapshots, snapshotRef, isLostOnly, node, newVolume } = request;
   const { Name } = service.spec;
-  const chosen =
-    request.snapshotRef === undefined
-      ? undefined
-      : findSnapshot(request.snapshots, request.snapshotRef);
+  const chosen = snapshotRef === undefined ? undefined : findSnapshot(snapshots, snapshotRef);
   const all = replicasWithData(view, service);
   const key = request.slotKey ?? (chosen && tagValue(chosen, "slot"));
   if (chosen && key !== tagValue(chosen, "slot")) {
@@ -78,7 +75,7 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
     const volumes = backedUpVolumes(service, replica.slot, view.node(replica.nodeId ?? ""));
     // Replicas that share their volumes are backed up and restored once.
     const content = [replica.nodeId ?? replica.key, ...volumes].join(" ");
-    const snapshot = chosen ?? latestSnapshot(request.snapshots, replica.key);
+    const snapshot = chosen ?? latestSnapshot(snapshots, replica.key);
     // planSlot judges the same volumes, so it refuses a foreign slot that is not lost.
     const saved = snapshot
       ? tagValues(snapshot, "volume").filter((it) => volumes.includes(it))
@@ -132,7 +129,8 @@ function planSlot(view: ClusterView, request: RestoreRequest, input: SlotInput):
   const { service, newVolume, volume } = request;
   const { replica, snapshot } = input;
   const { slot, key, nodeId: sourceId } = replica;
-  const id = shortId(snapshot.id);
+  const { id: snapshotId, atMs: snapshotAtMs } = snapshot;
+  const id = shortId(snapshotId);
   const saved = tagValues(snapshot, "volume");
   const isDump = tagValue(snapshot, "kind") === "dump";
   if (volume !== undefined && !saved.includes(volume)) {
@@ -140,17 +138,11 @@ function planSlot(view: ClusterView, request: RestoreRequest, input: SlotInput):
   }
   const selected = volume === undefined ? saved : [volume];
   const source = view.node(sourceId ?? "");
-  const target =
-    request.node ?? (source?.status.state === "ready" ? source : chooseNode(view, request, input));
+  const isSourceReady = source?.status.state === "ready";
+  const target = request.node ?? (isSourceReady ? source : chooseNode(view, request, input));
   const problem = nodeProblem(target);
   if (problem !== undefined) throw refusal(problem);
-  const base = {
-    slot,
-    key,
-    nodeId: target.id,
-    snapshotId: snapshot.id,
-    snapshotAtMs: snapshot.atMs,
-  };
+  const base = { slot, key, nodeId: target.id, snapshotId, snapshotAtMs };
   if (newVolume !== undefined) {
     const [content = "", other] = isDump ? [DUMP_SOURCE] : selected;
     if (other !== undefined) {
@@ -177,9 +169,19 @@ function planSlot(view: ClusterView, request: RestoreRequest, input: SlotInput):
     const obstacle = targetProblem(view, service, target, input);
     if (obstacle !== undefined) throw refusal(`cannot restore on ${nodeName(target)}: ${obstacle}`);
     const leftBehind = mounted.find((name) => !volumes.includes(name));
-    if (leftBehind !== undefined && (volume !== undefined || source?.status.state === "ready")) {
+    if (leftBehind !== undefined && (volume !== undefined || isSourceReady)) {
       throw refusal(
         `the slot would move to ${nodeName(target)} without its volume ${leftBehind}: restore a snapshot of all its volumes`,
+      );
+    }
+    // Replicas that share one of the volumes move along.
+    const stranded = (isForeign || !isSourceReady ? [] : replicasWithData(view, service))
+      .map((it) => (it.nodeId === sourceId ? backedUpVolumes(service, it.slot, target) : []))
+      .flatMap((names) => (names.some((name) => volumes.includes(name)) ? names : []))
+      .find((name) => !volumes.includes(name));
+    if (stranded !== undefined) {
+      throw refusal(
+        `another slot would move too, without its volume ${stranded}: run "shoal volume move ${stranded} --node ${nodeName(target)}", and then restore in place`,
       );
     }
   } else if (isForeign) {
@@ -206,44 +208,44 @@ function isGuest(
   { slot, key, nodeId = "" }: Replica,
   name: string,
 ): boolean {
-  const { spec } = service;
   const copy = view.volume(volumeId({ nodeId, name }));
-  if (!copy || isStateful(spec)) return false;
-  const others = copy.users.filter(
-    (user) => user.serviceName === spec.Name && user.slot !== slot && !user.hasLeft,
-  );
+  if (!copy || isStateful(service.spec)) return false;
+  const serviceName = service.spec.Name;
+  const present = copy.users.filter((user) => user.serviceName === serviceName && !user.hasLeft);
+  const others = present.filter((user) => user.slot !== slot);
   const isInPlace = node ? node.id === nodeId : view.node(nodeId)?.status.state === "ready";
+  const isOther = ({ slot: it }: Replica) => others.some((user) => user.slot === it);
   // A slot that was scaled away must not block the restore. Its data is saved first.
-  const replicas = others.length > 0 ? replicasWithData(view, service) : [];
-  if (isInPlace && !replicas.some((it) => others.some((user) => user.slot === it.slot)))
+  if (others.length === 0 || (isInPlace && !replicasWithData(view, service).some(isOther)))
     return false;
   const isNamed = (slotKey ?? snapshotRef) !== undefined;
   const own = snapshotRef ? findSnapshot(snapshots, snapshotRef) : latestSnapshot(snapshots, key);
   const last = snapshots.find(({ id }) => shortId(id) === copy.lastBackup?.snapshotId);
-  // Without a copy that the slot has left, the only evidence is one backup that saved the two copies separately. A
-  // newer backup for a lower slot makes the copy shared, unless the user asks for this slot's data.
-  const isSavedApart = ({ slot: other }: VolumeUser, it: Snapshot) =>
-    tagValue(it, "slot") === String(other) &&
-    (isNamed || other > slot || it === latestSnapshot(snapshots, String(other)));
-  if (!isOnOthersCopy(view, { serviceName: spec.Name, slot }, copy)) {
-    if (!last || others.length === 0 || isAlike("node", own, last)) return false;
-    return snapshots
-      .filter((it) => isAlike("operation", it, own) && isAlike("node", it, last))
-      .some((it) => others.some((user) => isSavedApart(user, it)));
-  }
-  const residents = others.flatMap((it) => (isOnOthersCopy(view, it, copy) ? [] : String(it.slot)));
+  const hasJoined = isOnOthersCopy(view, { serviceName, slot }, copy);
+  if (!hasJoined && (!last || isAlike("node", own, last))) return false;
+  const sameBackup = snapshots.filter((it) => isAlike("operation", it, own));
+  const isSavedBeside = (user: VolumeUser, place?: Snapshot) =>
+    sameBackup.some((it) => tagValue(it, "slot") === `${user.slot}` && isAlike("node", it, place));
+  // Without a copy that the slot has left, the only evidence is one backup that saved the two copies separately. The
+  // lowest slot stands for a shared copy, so a higher one is judged only if the user asks for its data.
+  if (!hasJoined)
+    return others.some((it) => isSavedBeside(it, last) && (isNamed || it.slot > slot));
+  // A slot that has no snapshot, or that shared the copy in this backup, has no other data to be restored to.
+  const latestOf = (user: VolumeUser) => latestSnapshot(snapshots, `${user.slot}`);
+  const rivals = others.filter((it) => latestOf(it) && !isSavedBeside(it, own));
+  if (rivals.length === 0) return false;
+  const owners = rivals.filter((it) => !isOnOthersCopy(view, it, copy));
   // A new copy to which all of its slots have failed over is nobody's, so the user may choose one for it.
-  if (isInPlace && isNamed && !copy.lastBackup && residents.length === 0) return false;
-  // This slot's snapshots continue the owners'. A named slot that moves away still leaves them their copy.
-  const isSavedByOwn = (it: string) =>
-    Number(it) > slot &&
-    (own?.atMs ?? 0) > (latestSnapshot(snapshots, it)?.atMs ?? 0) &&
-    isAlike("node", own, latestSnapshot(snapshots, it));
-  if ((isInPlace || !isNamed) && residents.length > 0 && residents.every(isSavedByOwn))
-    return false;
+  if (owners.length === 0 && !copy.lastBackup) return !(isInPlace && isNamed);
   // A backup after the failover saves the copy for the lowest slot, whoever owns it.
-  if (!last || tagValue(last, "slot") !== key) return true;
-  return residents.some((it) => latestSnapshot(snapshots, it));
+  const isSavedAsOwn = last !== undefined && tagValue(last, "slot") === key;
+  if (owners.length === 0) return !isSavedAsOwn;
+  // A named slot that moves away leaves the owners their copy. Otherwise it may get a snapshot of that copy.
+  if (isNamed && !isInPlace) return true;
+  if (isSavedAsOwn && isAlike("node", own, last)) return false;
+  const isContinued = (it?: Snapshot) =>
+    (own?.atMs ?? 0) > (it?.atMs ?? 0) && isAlike("node", own, it);
+  return !owners.every((it) => it.slot > slot && isContinued(latestOf(it)));
 }
 
 const isAlike = (tag: string, a?: Snapshot, b?: Snapshot) =>

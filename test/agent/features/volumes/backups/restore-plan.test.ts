@@ -226,7 +226,7 @@ test.each(["n3", "n1"])(
   (nodeId) => {
     const { plan, restoreOn } = afterFailover([]);
     expect(() => plan({ slotKey: "1" })).toThrow("uses a copy that holds the data of another slot");
-    expect(restoreOn(nodeId, FIRST_SLOT_ONLY)).toEqual({ slots: [1], stale: undefined });
+    expect(restoreOn(nodeId, { snapshots: APART })).toEqual({ slots: [1], stale: undefined });
   },
 );
 
@@ -253,7 +253,7 @@ test("slots that shared a copy before a failover are restored together", () => {
 });
 
 test("another slot's copy is not replaced by a snapshot that was taken on its node", () => {
-  const snapshots = [aSnapshot(2, "1", "files", "host-n2")];
+  const snapshots = [aSnapshot(2, "1", "files", "host-n2"), aSnapshot(3, "2", "files", "host-n2")];
   expect(() => afterFailover([]).plan({ slotKey: "1", snapshots })).toThrow("of another slot");
 });
 
@@ -351,9 +351,29 @@ test("the result names the replicas that get a slot's snapshot, but not those th
 
 test("a backup after the failover does not change the copy's owner", () => {
   const { cluster, plan, places } = afterFailover([]);
-  cluster.apply([{ type: "update", table: "volume", id: "n2.data", set: { lastBackup } }], 2);
-  expect(() => plan({ slotKey: "1" })).toThrow("slot 1 uses a copy");
-  expect(places({ slotKey: "2" })).toEqual(["slot 2: 3 on n2"]);
+  const set = { lastBackup: { atMs: 9, snapshotId: "99999999" } };
+  cluster.apply([{ type: "update", table: "volume", id: "n2.data", set }], 2);
+  const snapshots = [...APART, aSnapshot(9, "1", "files", "host-n2")];
+  expect(() => plan({ snapshots, snapshotRef: "22" })).toThrow("slot 1 uses a copy");
+  expect(places({ snapshots, slotKey: "2" })).toEqual(["slot 2: 3 on n2"]);
+});
+
+test("a replica that was added after a failover does not own the copy", () => {
+  const { cluster, places, restoreOn } = afterFailover([]);
+  const unset = ["lastBackup"];
+  cluster.apply([{ type: "update", table: "volume", id: "n2.data", set: {}, unset }], 2);
+  for (const request of [{}, { slotKey: "1" }, { snapshotRef: "22" }, { isLostOnly: true }])
+    expect(places({ ...FIRST_SLOT_ONLY, ...request })).toEqual(["slot 1: 2 on n2"]);
+  expect(restoreOn("n3", FIRST_SLOT_ONLY)).toEqual({ slots: [2, 1], stale: "moved" });
+});
+
+test("a copy is shared once it has been restored for the slot that joined it", () => {
+  const { cluster, places } = afterFailover([]);
+  const set = { lastBackup: { atMs: 2, snapshotId: "22222222" } };
+  cluster.apply([{ type: "update", table: "volume", id: "n2.data", set }], 2);
+  for (const request of [{}, { slotKey: "1" }])
+    expect(places({ snapshots: APART, ...request })).toEqual(["slot 1: 2 on n2"]);
+  expect(() => places({ snapshots: APART, slotKey: "2" })).toThrow("slot 2 uses a copy");
 });
 
 test("a copy's owner gets the snapshot that was saved for the slot that joined it", () => {
@@ -451,6 +471,20 @@ test("slots that share one of their volumes and never failed over are restored a
   expect(plan({ ...request, isLostOnly: true })).toEqual({ slots: [], problems: [] });
 });
 
+test("slots that one backup saved on one copy still share it after a failover", () => {
+  const { cluster, places, request } = withOwnVolumes((slot) => ["data", `own${slot}`]);
+  const set = { users: [{ serviceName: "db", slot: 1, hasLeft: true as const }] };
+  cluster.apply([{ type: "update", table: "volume", id: "n1.data", set }], 2);
+  expect(places(request)).toEqual(["slot 1: 2 on n2", "slot 2: 3 on n2"]);
+});
+
+test("a restore does not move a slot that shares a volume away from its own one", () => {
+  const { plan, request, node } = withOwnVolumes((slot) => ["data", `own${slot}`]);
+  expect(() => plan({ ...request, slotKey: "2", node: node("n3") })).toThrow(
+    'without its volume own1: run "shoal volume move own1 --node host-n3"',
+  );
+});
+
 test("slots whose shared copy has moved are restored in place from any of their snapshots", () => {
   const { cluster, places, request } = withOwnVolumes((slot) => ["data", `own${slot}`]);
   const before = request.snapshots.map(({ tags }, index) => ({
@@ -524,7 +558,8 @@ test("slots share a copy once the other one is deleted and a backup has run", ()
   };
   cluster.apply([{ type: "remove", table: "volume", id: "n1.data" }], 2);
   markSaved("22222222");
-  expect(() => places({ snapshots: snapshots.slice(0, 2) })).toThrow("slot 2 uses a copy");
+  const apart = { snapshots: snapshots.slice(0, 2), slotKey: "2" };
+  expect(() => places(apart)).toThrow("slot 2 uses a copy");
   // As after a restore of a snapshot from before the sharing.
   expect(places({ snapshots })).toEqual(["slot 1: 5 on n2"]);
   markSaved("55555555");
