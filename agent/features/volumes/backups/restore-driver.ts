@@ -217,11 +217,11 @@ async function restoreSlot(deps: DriverDeps, run: Run, slot: RestoreSlot): Promi
   }));
 }
 
-/** Names the replicas that share a volume with the pending slot, except those that get a snapshot of their own. */
+/** Names the replicas that still share a volume with the pending slot, except those that will get their own snapshot. */
 export function sharersOf(view: ClusterView, details: RestoreDetails, to: RestoreSlot): string {
   const { serviceId, serviceName, pending } = details;
   const slots = to.volumes
-    .flatMap((name) => restoredUsers(view, { serviceName, slot: to.slot }, name, to.sourceId))
+    .flatMap((name) => view.volume(volumeId({ nodeId: to.sourceId ?? "", name }))?.users ?? [])
     .flatMap((user) => (user.hasLeft || user.serviceName !== serviceName ? [] : user.slot));
   return replicasWithData(view, requireService(view, serviceId))
     .filter(({ slot }) => slots.includes(slot) && !pending.some((it) => it.slot === slot))

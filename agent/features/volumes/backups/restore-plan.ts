@@ -174,8 +174,11 @@ function planSlot(view: ClusterView, request: RestoreRequest, input: SlotInput):
         `the slot would move to ${nodeName(target)} without its volume ${leftBehind}: restore a snapshot of all its volumes`,
       );
     }
-    // Replicas that share one of the volumes move along.
-    const stranded = (isForeign || !isSourceReady ? [] : replicasWithData(view, service))
+    // Replicas that share one of the volumes move along. A move needs complete copies on a node that is ready.
+    const isStale = (name: string) =>
+      view.volume(volumeId({ nodeId: sourceId ?? "", name }))?.stale;
+    const canMove = isSourceReady && !isForeign && !volumes.some(isStale);
+    const stranded = (canMove ? replicasWithData(view, service) : [])
       .map((it) => (it.nodeId === sourceId ? backedUpVolumes(service, it.slot, target) : []))
       .flatMap((names) => (names.some((name) => volumes.includes(name)) ? names : []))
       .find((name) => !volumes.includes(name));
@@ -211,21 +214,23 @@ function isGuest(
   const copy = view.volume(volumeId({ nodeId, name }));
   if (!copy || isStateful(service.spec)) return false;
   const serviceName = service.spec.Name;
-  const present = copy.users.filter((user) => user.serviceName === serviceName && !user.hasLeft);
-  const others = present.filter((user) => user.slot !== slot);
   const isInPlace = node ? node.id === nodeId : view.node(nodeId)?.status.state === "ready";
-  const isOther = ({ slot: it }: Replica) => others.some((user) => user.slot === it);
-  // A slot that was scaled away must not block the restore. Its data is saved first.
-  if (others.length === 0 || (isInPlace && !replicasWithData(view, service).some(isOther)))
-    return false;
   const isNamed = (slotKey ?? snapshotRef) !== undefined;
+  // A copy that was never saved is no slot's backed-up data, so the user may choose a slot for it.
+  if (isInPlace && isNamed && !copy.lastBackup) return false;
+  // A slot that was scaled away must not block the restore. Its data is saved first.
+  const slots = isInPlace && copy.users.length > 1 ? replicasWithData(view, service) : undefined;
+  const others = copy.users
+    .filter((user) => user.serviceName === serviceName && user.slot !== slot && !user.hasLeft)
+    .filter((user) => slots?.some((it) => it.slot === user.slot) ?? true);
+  if (others.length === 0) return false;
   const own = snapshotRef ? findSnapshot(snapshots, snapshotRef) : latestSnapshot(snapshots, key);
   const last = snapshots.find(({ id }) => shortId(id) === copy.lastBackup?.snapshotId);
   const hasJoined = isOnOthersCopy(view, { serviceName, slot }, copy);
   if (!hasJoined && (!last || isAlike("node", own, last))) return false;
   const sameBackup = snapshots.filter((it) => isAlike("operation", it, own));
   const isSavedBeside = (user: VolumeUser, place?: Snapshot) =>
-    sameBackup.some((it) => tagValue(it, "slot") === `${user.slot}` && isAlike("node", it, place));
+    sameBackup.some((it) => it.tags.includes(`slot=${user.slot}`) && isAlike("node", it, place));
   // Without a copy that the slot has left, the only evidence is one backup that saved the two copies separately. The
   // lowest slot stands for a shared copy, so a higher one is judged only if the user asks for its data.
   if (!hasJoined)
@@ -235,8 +240,6 @@ function isGuest(
   const rivals = others.filter((it) => latestOf(it) && !isSavedBeside(it, own));
   if (rivals.length === 0) return false;
   const owners = rivals.filter((it) => !isOnOthersCopy(view, it, copy));
-  // A new copy to which all of its slots have failed over is nobody's, so the user may choose one for it.
-  if (owners.length === 0 && !copy.lastBackup) return !(isInPlace && isNamed);
   // A backup after the failover saves the copy for the lowest slot, whoever owns it.
   const isSavedAsOwn = last !== undefined && tagValue(last, "slot") === key;
   if (owners.length === 0) return !isSavedAsOwn;
@@ -248,8 +251,8 @@ function isGuest(
   return !owners.every((it) => it.slot > slot && isContinued(latestOf(it)));
 }
 
-const isAlike = (tag: string, a?: Snapshot, b?: Snapshot) =>
-  a && b && tagValue(a, tag) === tagValue(b, tag);
+const isAlike = (name: string, a?: Snapshot, b?: Snapshot) =>
+  a?.tags.some((tag) => tag.startsWith(`${name}=`) && b?.tags.includes(tag));
 
 const isActive = ({ spec, status }: NodeObject) =>
   spec.Availability === "active" && status.state === "ready";
@@ -340,17 +343,10 @@ export function restoreOperation(
   const { Name: serviceName, Labels } = service.spec;
   const stack = Labels?.[STACK_LABEL];
   const into = newVolume === undefined ? {} : { newVolume };
+  const subject = { serviceId: service.id, serviceName, policy, ...into };
   return {
     id,
-    details: {
-      kind: "restore",
-      serviceId: service.id,
-      serviceName,
-      policy,
-      ...into,
-      pending,
-      results: [],
-    },
+    details: { kind: "restore", ...subject, pending, results: [] },
     title: `restore ${serviceName}${newVolume === undefined ? "" : ` into volume ${newVolume}`}`,
     state: "running",
     message: "Starting",

@@ -52,8 +52,9 @@ export function replicaSeries(
 
 /** Returns the values of the snapshot's tags with this name. */
 export function tagValues({ tags }: Pick<Snapshot, "tags">, name: string): string[] {
+  const named = tags.filter((text) => text.startsWith(`${name}=`));
   // URLSearchParams tolerates malformed escapes, which another tool may have written.
-  return tags.flatMap((text) => new URLSearchParams(text).get(name) ?? []);
+  return named.flatMap((text) => new URLSearchParams(text).get(name) ?? []);
 }
 
 export function tagValue(snapshot: Pick<Snapshot, "tags">, name: string): string {

@@ -367,6 +367,14 @@ test("a replica that was added after a failover does not own the copy", () => {
   expect(restoreOn("n3", FIRST_SLOT_ONLY)).toEqual({ slots: [2, 1], stale: "moved" });
 });
 
+test("a named slot replaces a copy that was never saved, although another slot was there first", () => {
+  const { cluster, places } = afterFailover([]);
+  const unset = ["lastBackup"];
+  cluster.apply([{ type: "update", table: "volume", id: "n2.data", set: {}, unset }], 2);
+  expect(() => places({ snapshots: APART })).toThrow("use --slot 1 to replace that copy");
+  expect(places({ snapshots: APART, slotKey: "1" })).toEqual(["slot 1: 2 on n2"]);
+});
+
 test("a copy is shared once it has been restored for the slot that joined it", () => {
   const { cluster, places } = afterFailover([]);
   const set = { lastBackup: { atMs: 2, snapshotId: "22222222" } };
@@ -483,6 +491,32 @@ test("a restore does not move a slot that shares a volume away from its own one"
   expect(() => plan({ ...request, slotKey: "2", node: node("n3") })).toThrow(
     'without its volume own1: run "shoal volume move own1 --node host-n3"',
   );
+});
+
+test("a slot is restored elsewhere all the same if a move could not take the other volumes along", () => {
+  const { cluster, places, request, node } = withOwnVolumes((slot) => ["data", `own${slot}`]);
+  const away = () => places({ ...request, slotKey: "2", node: node("n3") });
+  setNodeState(cluster, "n2", "down", 3);
+  expect(away()).toEqual(["slot 2: 3 on n3"]);
+  setNodeState(cluster, "n2", "ready", 4);
+  const set = { stale: { reason: "incomplete" as const } };
+  cluster.apply([{ type: "update", table: "volume", id: "n2.data", set }], 5);
+  expect(away()).toEqual(["slot 2: 3 on n3"]);
+});
+
+test("the result does not name a slot that has already been restored on another node", () => {
+  const { cluster, plan, policy, request } = withOwnVolumes((slot) => ["data", `own${slot}`]);
+  const { view } = cluster;
+  setNodeState(cluster, "n2", "down", 3);
+  const pending = plan({ ...request, isLostOnly: true }).slots;
+  const details = { kind: "restore" as const, serviceId: "db", serviceName: "db", policy };
+  const names = pending.map((slot, index) => {
+    const remaining = { ...details, pending: pending.slice(index), results: [] };
+    const sharers = sharersOf(view, remaining, slot);
+    cluster.apply(completeSlot(view, remaining, slot), 4);
+    return sharers;
+  });
+  expect(names).toEqual(["", ""]);
 });
 
 test("slots whose shared copy has moved are restored in place from any of their snapshots", () => {
