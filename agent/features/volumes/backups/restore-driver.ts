@@ -9,6 +9,7 @@ import type { StoreAction } from "../../../../core/store/action.ts";
 import { hostnameOf } from "../../../../core/scheduler/home.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import {
+  backedUpVolumes,
   leaveOtherCopies,
   replicasWithData,
   restoredUsers,
@@ -223,9 +224,16 @@ export function sharersOf(view: ClusterView, details: RestoreDetails, to: Restor
   const slots = to.volumes
     .flatMap((name) => view.volume(volumeId({ nodeId: to.sourceId ?? "", name }))?.users ?? [])
     .flatMap((user) => (user.hasLeft || user.serviceName !== serviceName ? [] : user.slot));
-  return replicasWithData(view, requireService(view, serviceId))
+  const service = requireService(view, serviceId);
+  const noteFor = (slot: number) => {
+    const names =
+      to.sourceId === to.nodeId ? [] : backedUpVolumes(service, slot, view.node(to.nodeId));
+    const left = names.filter((name) => !to.volumes.includes(name)).join(", ");
+    return left && ` (but its volume ${left} was not moved: restore that slot too)`;
+  };
+  return replicasWithData(view, service)
     .filter(({ slot }) => slots.includes(slot) && !pending.some((it) => it.slot === slot))
-    .map(({ key }) => `${serviceName}.${key}`)
+    .map(({ key, slot }) => `${serviceName}.${key}${noteFor(slot)}`)
     .join(", ");
 }
 

@@ -174,19 +174,6 @@ function planSlot(view: ClusterView, request: RestoreRequest, input: SlotInput):
         `the slot would move to ${nodeName(target)} without its volume ${leftBehind}: restore a snapshot of all its volumes`,
       );
     }
-    // Replicas that share one of the volumes move along. A move needs complete copies on a node that is ready.
-    const isStale = (name: string) =>
-      view.volume(volumeId({ nodeId: sourceId ?? "", name }))?.stale;
-    const canMove = isSourceReady && !isForeign && !volumes.some(isStale);
-    const stranded = (canMove ? replicasWithData(view, service) : [])
-      .map((it) => (it.nodeId === sourceId ? backedUpVolumes(service, it.slot, target) : []))
-      .flatMap((names) => (names.some((name) => volumes.includes(name)) ? names : []))
-      .find((name) => !volumes.includes(name));
-    if (stranded !== undefined) {
-      throw refusal(
-        `another slot would move too, without its volume ${stranded}: run "shoal volume move ${stranded} --node ${nodeName(target)}", and then restore in place`,
-      );
-    }
   } else if (isForeign) {
     const fix = volumes.some((name) => isGuest(view, { ...request, slotKey: key }, replica, name))
       ? `restore it on another node with --slot ${key} and --node`
@@ -235,9 +222,12 @@ function isGuest(
   // lowest slot stands for a shared copy, so a higher one is judged only if the user asks for its data.
   if (!hasJoined)
     return others.some((it) => isSavedBeside(it, last) && (isNamed || it.slot > slot));
-  // A slot that has no snapshot, or that shared the copy in this backup, has no other data to be restored to.
-  const latestOf = (user: VolumeUser) => latestSnapshot(snapshots, `${user.slot}`);
-  const rivals = others.filter((it) => latestOf(it) && !isSavedBeside(it, own));
+  // A slot has no data of its own if it has no snapshot, or shared the copy in this backup or in the latest one.
+  const latestOf = (user: { slot: number }) => latestSnapshot(snapshots, `${user.slot}`);
+  const latest = latestOf({ slot });
+  const isApart = (it?: Snapshot) =>
+    it && !(isAlike("operation", it, latest) && isAlike("node", it, latest));
+  const rivals = others.filter((it) => isApart(latestOf(it)) && !isSavedBeside(it, own));
   if (rivals.length === 0) return false;
   const owners = rivals.filter((it) => !isOnOthersCopy(view, it, copy));
   // A backup after the failover saves the copy for the lowest slot, whoever owns it.

@@ -486,22 +486,27 @@ test("slots that one backup saved on one copy still share it after a failover", 
   expect(places(request)).toEqual(["slot 1: 2 on n2", "slot 2: 3 on n2"]);
 });
 
-test("a restore does not move a slot that shares a volume away from its own one", () => {
-  const { plan, request, node } = withOwnVolumes((slot) => ["data", `own${slot}`]);
-  expect(() => plan({ ...request, slotKey: "2", node: node("n3") })).toThrow(
-    'without its volume own1: run "shoal volume move own1 --node host-n3"',
-  );
+test("the result names the volume that a slot leaves behind when it moves along with a shared one", () => {
+  const { cluster, plan, policy, request, node } = withOwnVolumes((slot) => ["data", `own${slot}`]);
+  const set = { spec: request.service.spec };
+  cluster.apply([{ type: "update", table: "service", id: "db", set }], 2);
+  const sharersOn = (nodeId: string) => {
+    const pending = plan({ ...request, slotKey: "2", node: node(nodeId) }).slots;
+    const details = { serviceId: "db", serviceName: "db", policy, pending, results: [] };
+    return pending.map((slot) => sharersOf(cluster.view, { kind: "restore", ...details }, slot));
+  };
+  expect(sharersOn("n2")).toEqual(["db.1"]);
+  expect(sharersOn("n3")).toEqual([
+    "db.1 (but its volume own1 was not moved: restore that slot too)",
+  ]);
 });
 
-test("a slot is restored elsewhere all the same if a move could not take the other volumes along", () => {
-  const { cluster, places, request, node } = withOwnVolumes((slot) => ["data", `own${slot}`]);
-  const away = () => places({ ...request, slotKey: "2", node: node("n3") });
-  setNodeState(cluster, "n2", "down", 3);
-  expect(away()).toEqual(["slot 2: 3 on n3"]);
-  setNodeState(cluster, "n2", "ready", 4);
-  const set = { stale: { reason: "incomplete" as const } };
-  cluster.apply([{ type: "update", table: "volume", id: "n2.data", set }], 5);
-  expect(away()).toEqual(["slot 2: 3 on n3"]);
+test("slots that the latest backup saved on one copy can return to a snapshot from before a failover", () => {
+  const { cluster, places, request } = withOwnVolumes((slot) => ["data", `own${slot}`]);
+  const set = { users: [{ serviceName: "db", slot: 1, hasLeft: true as const }] };
+  cluster.apply([{ type: "update", table: "volume", id: "n1.data", set }], 2);
+  const snapshots = [aSnapshot(1), ...request.snapshots];
+  expect(places({ ...request, snapshots, snapshotRef: "11" })).toEqual(["slot 1: 1 on n2"]);
 });
 
 test("the result does not name a slot that has already been restored on another node", () => {
