@@ -221,15 +221,16 @@ async function restoreSlot(deps: DriverDeps, run: Run, slot: RestoreSlot): Promi
 /** Names the replicas that still share a volume with the pending slot, except those that will get their own snapshot. */
 export function sharersOf(view: ClusterView, details: RestoreDetails, to: RestoreSlot): string {
   const { serviceId, serviceName, pending } = details;
-  const slots = to.volumes
-    .flatMap((name) => view.volume(volumeId({ nodeId: to.sourceId ?? "", name }))?.users ?? [])
+  const { nodeId, sourceId = "", volumes } = to;
+  const slots = volumes
+    .filter((name) => view.volume(volumeId({ nodeId: sourceId, name }))?.stale?.reason !== "moved")
+    .flatMap((name) => restoredUsers(view, { serviceName, slot: to.slot }, name, sourceId))
     .flatMap((user) => (user.hasLeft || user.serviceName !== serviceName ? [] : user.slot));
   const service = requireService(view, serviceId);
   const noteFor = (slot: number) => {
-    const names =
-      to.sourceId === to.nodeId ? [] : backedUpVolumes(service, slot, view.node(to.nodeId));
-    const left = names.filter((name) => !to.volumes.includes(name)).join(", ");
-    return left && ` (but its volume ${left} was not moved: restore that slot too)`;
+    const names = sourceId === nodeId ? [] : backedUpVolumes(service, slot, view.node(nodeId));
+    const left = names.filter((name) => !volumes.includes(name)).join(", ");
+    return left && ` (but its volume ${left} was not moved: see "shoal help backups")`;
   };
   return replicasWithData(view, service)
     .filter(({ slot }) => slots.includes(slot) && !pending.some((it) => it.slot === slot))

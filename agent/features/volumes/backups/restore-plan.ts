@@ -212,6 +212,8 @@ function isGuest(
     .filter((user) => slots?.some((it) => it.slot === user.slot) ?? true);
   if (others.length === 0) return false;
   const own = snapshotRef ? findSnapshot(snapshots, snapshotRef) : latestSnapshot(snapshots, key);
+  const isUndo = own && tagValue(own, "kind") === "before-restore";
+  if (isInPlace && isUndo && tagValue(own, "node") === copy.hostname) return false;
   const last = snapshots.find(({ id }) => shortId(id) === copy.lastBackup?.snapshotId);
   const hasJoined = isOnOthersCopy(view, { serviceName, slot }, copy);
   if (!hasJoined && (!last || isAlike("node", own, last))) return false;

@@ -375,6 +375,30 @@ test("a named slot replaces a copy that was never saved, although another slot w
   expect(places({ snapshots: APART, slotKey: "1" })).toEqual(["slot 1: 2 on n2"]);
 });
 
+test("a restore in place on another slot's copy can be undone", () => {
+  const { cluster, places } = afterFailover([]);
+  const set = { lastBackup: { atMs: 2, snapshotId: "22222222" } };
+  cluster.apply([{ type: "update", table: "volume", id: "n2.data", set }], 2);
+  const undo = (hostname: string) => {
+    const other = aSnapshot(3, "2", "files", "host-n5", "backup-2");
+    const snapshots = [aSnapshot(2), other, aSnapshot(4, "1", "before-restore", hostname)];
+    return places({ snapshots, snapshotRef: "44" });
+  };
+  expect(undo("host-n2")).toEqual(["slot 1: 4 on n2"]);
+  expect(() => undo("host-n3")).toThrow("slot 1 uses a copy");
+});
+
+test("the result names a replica that returns with the slot after both failed over meanwhile", () => {
+  const { cluster, plan, policy, node } = afterFailover([2]);
+  const [slot = expect.unreachable()] = plan(FIRST_SLOT_ONLY).slots;
+  const users = [1, 2].map((it) => ({ serviceName: "db", slot: it }));
+  const set = { users: users.map((user) => ({ ...user, hasLeft: true as const })) };
+  const joined = putVolume(cluster.view, node("n3") ?? expect.unreachable(), "data", { users });
+  cluster.apply([{ type: "update", table: "volume", id: "n2.data", set }, joined], 3);
+  const details = { serviceId: "db", serviceName: "db", policy, pending: [slot], results: [] };
+  expect(sharersOf(cluster.view, { kind: "restore", ...details }, slot)).toBe("db.2");
+});
+
 test("a copy is shared once it has been restored for the slot that joined it", () => {
   const { cluster, places } = afterFailover([]);
   const set = { lastBackup: { atMs: 2, snapshotId: "22222222" } };
@@ -497,7 +521,7 @@ test("the result names the volume that a slot leaves behind when it moves along 
   };
   expect(sharersOn("n2")).toEqual(["db.1"]);
   expect(sharersOn("n3")).toEqual([
-    "db.1 (but its volume own1 was not moved: restore that slot too)",
+    'db.1 (but its volume own1 was not moved: see "shoal help backups")',
   ]);
 });
 
@@ -509,20 +533,28 @@ test("slots that the latest backup saved on one copy can return to a snapshot fr
   expect(places({ ...request, snapshots, snapshotRef: "11" })).toEqual(["slot 1: 1 on n2"]);
 });
 
-test("the result does not name a slot that has already been restored on another node", () => {
-  const { cluster, plan, policy, request } = withOwnVolumes((slot) => ["data", `own${slot}`]);
-  const { view } = cluster;
-  setNodeState(cluster, "n2", "down", 3);
-  const pending = plan({ ...request, isLostOnly: true }).slots;
-  const details = { kind: "restore" as const, serviceId: "db", serviceName: "db", policy };
-  const names = pending.map((slot, index) => {
-    const remaining = { ...details, pending: pending.slice(index), results: [] };
-    const sharers = sharersOf(view, remaining, slot);
-    cluster.apply(completeSlot(view, remaining, slot), 4);
-    return sharers;
-  });
-  expect(names).toEqual(["", ""]);
-});
+test.each([{}, { "shoal.stateful": "true" }])(
+  "the result does not name a slot that has already been restored on another node (labels: %j)",
+  (labels) => {
+    const { cluster, plan, policy, request } = withOwnVolumes((slot) => ["data", `own${slot}`]);
+    const { view } = cluster;
+    Object.assign(request.service.spec.Labels ?? {}, labels);
+    cluster.apply(
+      [{ type: "update", table: "service", id: "db", set: { spec: request.service.spec } }],
+      2,
+    );
+    setNodeState(cluster, "n2", "down", 3);
+    const pending = plan({ ...request, isLostOnly: true }).slots;
+    const details = { kind: "restore" as const, serviceId: "db", serviceName: "db", policy };
+    const names = pending.map((slot, index) => {
+      const remaining = { ...details, pending: pending.slice(index), results: [] };
+      const sharers = sharersOf(view, remaining, slot);
+      cluster.apply(completeSlot(view, remaining, slot), 4);
+      return sharers;
+    });
+    expect(names).toEqual(["", ""]);
+  },
+);
 
 test("slots whose shared copy has moved are restored in place from any of their snapshots", () => {
   const { cluster, places, request } = withOwnVolumes((slot) => ["data", `own${slot}`]);
