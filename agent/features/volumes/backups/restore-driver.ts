@@ -218,7 +218,7 @@ async function restoreSlot(deps: DriverDeps, run: Run, slot: RestoreSlot): Promi
   }));
 }
 
-/** Names the replicas that still share a volume with the pending slot, except those that will get their own snapshot. */
+/** Names the replicas that still share a volume with the pending slot, except those with a snapshot to come. */
 export function sharersOf(view: ClusterView, details: RestoreDetails, to: RestoreSlot): string {
   const { serviceId, serviceName, pending } = details;
   const { nodeId, sourceId = "", volumes } = to;

@@ -100,11 +100,8 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
 /** Finds a snapshot by a prefix of its ID. */
 export function findSnapshot(snapshots: readonly Snapshot[], ref: string): Snapshot {
   const [match, other] = snapshots.filter(({ id }) => ref !== "" && id.startsWith(ref));
-  if (!match)
-    throw new ClusterError(
-      "not-found",
-      `snapshot ${ref} not found: choose an ID from the list of snapshots`,
-    );
+  const hint = "choose an ID from the list of snapshots";
+  if (!match) throw new ClusterError("not-found", `snapshot ${ref} not found: ${hint}`);
   if (other) throw invalid(`snapshot ${ref} is ambiguous: use a longer ID`);
   return match;
 }
@@ -230,7 +227,11 @@ function isGuest(
   const isApart = (it?: Snapshot) =>
     it && !(isAlike("operation", it, latest) && isAlike("node", it, latest));
   const rivals = others.filter((it) => isApart(latestOf(it)) && !isSavedBeside(it, own));
-  if (rivals.length === 0) return false;
+  // Nor has one that a later scale-up added to the copy. Users are listed in the order of their arrival.
+  const arrival = copy.users.findIndex((it) => it.serviceName === serviceName && it.slot === slot);
+  const isAdded = (it: VolumeUser) =>
+    it.slot > slot && copy.users.indexOf(it) > arrival && !latestSnapshot(sameBackup, `${it.slot}`);
+  if (rivals.every(isAdded)) return false;
   const owners = rivals.filter((it) => !isOnOthersCopy(view, it, copy));
   // A backup after the failover saves the copy for the lowest slot, whoever owns it.
   const isSavedAsOwn = last !== undefined && tagValue(last, "slot") === key;

@@ -367,6 +367,16 @@ test("a replica that was added after a failover does not own the copy", () => {
   expect(restoreOn("n3", FIRST_SLOT_ONLY)).toEqual({ slots: [2, 1], stale: "moved" });
 });
 
+test("a replica that was added after a failover does not own the copy once it has been saved", () => {
+  const { cluster, places } = afterFailover([]);
+  const snapshots = [aSnapshot(2), aSnapshot(3, "2", "files", "host-n2")];
+  expect(() => places({ snapshots, slotKey: "1" })).toThrow("slot 1 uses a copy");
+  const set = { users: [1, 2].map((slot) => ({ serviceName: "db", slot })) };
+  cluster.apply([{ type: "update", table: "volume", id: "n2.data", set }], 2);
+  expect(places({ snapshots, slotKey: "1" })).toEqual(["slot 1: 2 on n2"]);
+  expect(() => places({ snapshots: APART, slotKey: "1" })).toThrow("slot 1 uses a copy");
+});
+
 test("a named slot replaces a copy that was never saved, although another slot was there first", () => {
   const { cluster, places } = afterFailover([]);
   const unset = ["lastBackup"];
@@ -609,11 +619,12 @@ test("a slot that was scaled away does not block a restore on its former copy", 
   const service = aBackedUpService({ replicas: 1 });
   const set = { users: [1, 2].map((slot) => ({ serviceName: "db", slot })) };
   cluster.apply([{ type: "update", table: "volume", id: "n2.data", set }], 2);
-  expect(() => places()).toThrow("slot 1 uses a copy");
-  expect(places({ service })).toEqual(["slot 1: 2 on n2"]);
+  const snapshots = APART;
+  expect(() => places({ snapshots })).toThrow("slot 1 uses a copy");
+  expect(places({ service, snapshots })).toEqual(["slot 1: 2 on n2"]);
   // Without a source, a restore elsewhere does not mark that copy as stale.
   setNodeState(cluster, "n2", "down", 3);
-  expect(plan({ service }).slots.map(({ sourceId }) => sourceId)).toEqual([undefined]);
+  expect(plan({ service, snapshots }).slots.map(({ sourceId }) => sourceId)).toEqual([undefined]);
 });
 
 test("slots share a copy once the other one is deleted and a backup has run", () => {
