@@ -107,14 +107,6 @@ export function encodeBackup(
 }
 
 /**
- * Verifies the checksum and returns the header.
- * @throws {ClusterError} with code `invalid-argument` or `failed-precondition` if the backup is unusable.
- */
-export function readBackupHeader(data: Uint8Array): BackupHeader {
-  return splitFile(data).header;
-}
-
-/**
  * Verifies and decodes a backup file.
  * @throws {ClusterError} with code `invalid-argument` if the file is not a backup or is corrupt, or if the passphrase
  * is missing or wrong.
@@ -182,7 +174,7 @@ function withChecksum(head: Uint8Array, body: Uint8Array[]): Uint8Array<ArrayBuf
   return whole;
 }
 
-function splitFile(data: Uint8Array) {
+export function splitFile(data: Uint8Array) {
   const [magic, afterMagic] = lineAt(data, 0);
   if (magic === undefined || !magic.startsWith(MAGIC)) {
     throw invalid('Cannot read the backup: this is not a file that "shoal backup" wrote');

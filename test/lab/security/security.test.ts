@@ -2,7 +2,7 @@
 import { beforeAll, describe, expect, test } from "bun:test";
 import { copyFileSync, existsSync, readdirSync, readFileSync, writeFileSync } from "node:fs";
 import { join as joinPath } from "node:path";
-import { decodeBackup, readBackupHeader } from "../../../agent/node/state-archive/archive.ts";
+import { decodeBackup, splitFile } from "../../../agent/node/state-archive/archive.ts";
 import { fullTest } from "../../fixtures/full.ts";
 import { describeLab, formSwarm, type Lab, waitFor } from "../support/lab.ts";
 import { readIfExists } from "../support/read-if-there.ts";
@@ -160,7 +160,7 @@ describeLab("autolock", { hosts: 3, agents: true }, (made) => {
     await lab.host(1).run(["shoal", "backup", "--output", "/etc/cluster.backup"]);
     const bytes = readFileSync(`${rootOf(1)}/etc/cluster.backup`);
     backupKey = key;
-    expect(readBackupHeader(bytes).encryption).not.toBeNull();
+    expect(splitFile(bytes).header.encryption).not.toBeNull();
     // One data key from before autolock was enabled, and one created since.
     expect(decodeBackup(bytes, key).dataKeys.length).toBe(2);
   });

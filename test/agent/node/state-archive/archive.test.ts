@@ -7,7 +7,7 @@ import {
   type BackupHeader,
   decodeBackup,
   encodeBackup,
-  readBackupHeader,
+  splitFile,
   unlockKeyIn,
 } from "../../../../agent/node/state-archive/archive.ts";
 import { chooseAddresses } from "../../../../agent/platform/host/address.ts";
@@ -99,7 +99,7 @@ describe("backup file", () => {
     const isReadable = Buffer.from(bytes).includes(DATA_KEYS[0]!.key);
     expect(isReadable).toBe(phrase === undefined);
     // The header is readable without the passphrase.
-    expect(readBackupHeader(bytes)).toEqual(backup.header);
+    expect(splitFile(bytes).header).toEqual(backup.header);
   });
 
   test("is different each time it is encrypted, and does not open without the passphrase", async () => {
