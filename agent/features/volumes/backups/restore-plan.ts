@@ -5,8 +5,9 @@ import type { NodeObject } from "../../../../core/objects/node.ts";
 import { replicasOf, type Service } from "../../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../../core/objects/stack.ts";
 import { isStateful } from "../../../../core/objects/stateful.ts";
-import { volumeId, type VolumeUser } from "../../../../core/objects/volume.ts";
+import { type Volume, volumeId, type VolumeUser } from "../../../../core/objects/volume.ts";
 import { matchesConstraints } from "../../../../core/placement/constraint.ts";
+import { userKey } from "../../../../core/placement/data-places.ts";
 import type { Draft } from "../../../../core/store/action.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import {
@@ -211,7 +212,7 @@ function isGuest(
   const own = snapshotRef ? findSnapshot(snapshots, snapshotRef) : latestSnapshot(snapshots, key);
   const isUndo = own && tagValue(own, "kind") === "before-restore";
   if (isInPlace && isUndo && tagValue(own, "node") === copy.hostname) return false;
-  const last = snapshots.find(({ id }) => shortId(id) === copy.lastBackup?.snapshotId);
+  const last = snapshots.find((it) => isLastBackupOf(copy, it));
   const hasJoined = isOnOthersCopy(view, { serviceName, slot }, copy);
   if (!hasJoined && (!last || isAlike("node", own, last))) return false;
   const sameBackup = snapshots.filter((it) => isAlike("operation", it, own));
@@ -239,10 +240,16 @@ function isGuest(
   // A named slot that moves away leaves the owners their copy. Otherwise it may get a snapshot of that copy.
   if (isNamed && !isInPlace) return true;
   if (isSavedAsOwn && isAlike("node", own, last)) return false;
-  const isContinued = (it?: Snapshot) =>
-    (own?.atMs ?? 0) > (it?.atMs ?? 0) && isAlike("node", own, it);
-  return !owners.every((it) => it.slot > slot && isContinued(latestOf(it)));
+  const origin = view.volumesByName(name).find((it) => isLastBackupOf(it, own));
+  const isContinued = (user: VolumeUser, it = latestOf(user)) =>
+    (own?.atMs ?? 0) > (it?.atMs ?? 0) &&
+    (isAlike("node", own, it) ||
+      (!copy.lastBackup && origin?.users.map(userKey).includes(userKey(user))));
+  return !owners.every((it) => it.slot > slot && isContinued(it));
 }
+
+const isLastBackupOf = ({ lastBackup }: Volume, snapshot?: Snapshot) =>
+  snapshot && shortId(snapshot.id) === lastBackup?.snapshotId;
 
 const isAlike = (name: string, a?: Snapshot, b?: Snapshot) =>
   a?.tags.some((tag) => tag.startsWith(`${name}=`) && b?.tags.includes(tag));

@@ -447,6 +447,26 @@ test("a copy's owner gets the snapshot that was saved for the slot that joined i
   expect(places({ snapshots, isLostOnly: true })).toEqual(["slot 1: 9 on n3"]);
 });
 
+test("slots get the newest snapshot of a shared copy that was moved, saved and then lost", () => {
+  const { cluster, plan, places, node } = afterFailover([]);
+  const users = [2, 1].map((slot) => ({ serviceName: "db", slot }));
+  const put = (id: string, fields: Partial<Volume>) =>
+    cluster.apply([putVolume(cluster.view, node(id) ?? expect.unreachable(), "data", fields)], 3);
+  const left = users.map((user) => ({ ...user, hasLeft: true as const }));
+  put("n3", { users: left, lastBackup: { atMs: 9, snapshotId: "99999999" } });
+  setNodeState(cluster, "n3", "down", 3);
+  const unset = ["lastBackup"];
+  cluster.apply([{ type: "update", table: "volume", id: "n2.data", set: { users }, unset }], 4);
+  const request = { snapshots: [...APART, aSnapshot(9, "1", "files", "host-n3")] };
+  expect(places(request)).toEqual(["slot 1: 9 on n2"]);
+  expect(places({ ...request, isLostOnly: true })).toEqual(["slot 1: 9 on n2"]);
+  expect(plan({ ...request, isLostOnly: true }).problems).toEqual([]);
+
+  // If slot 2 never used the saved copy, that snapshot is not its data.
+  put("n3", { users: left.slice(1) });
+  expect(() => places(request)).toThrow("slot 1 uses a copy");
+});
+
 test("a copy's owner also gets the newest snapshot when two slots have joined it", () => {
   const { cluster, places, node } = scene([...READY, { id: "n4" }], { labels: {}, replicas: 3 });
   const userOf = (slot: number) => ({ serviceName: "db", slot });
