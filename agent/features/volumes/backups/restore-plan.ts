@@ -5,9 +5,8 @@ import type { NodeObject } from "../../../../core/objects/node.ts";
 import { replicasOf, type Service } from "../../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../../core/objects/stack.ts";
 import { isStateful } from "../../../../core/objects/stateful.ts";
-import { type Volume, volumeId, type VolumeUser } from "../../../../core/objects/volume.ts";
+import { volumeId } from "../../../../core/objects/volume.ts";
 import { matchesConstraints } from "../../../../core/placement/constraint.ts";
-import { userKey } from "../../../../core/placement/data-places.ts";
 import type { Draft } from "../../../../core/store/action.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import {
@@ -189,7 +188,10 @@ function planSlot(view: ClusterView, request: RestoreRequest, input: SlotInput):
   return { ...base, volumes, ...(hasSource ? { sourceId } : {}) };
 }
 
-/** Reports whether the replica's present copy holds the data of another slot. */
+/**
+ * Reports whether the replica's present copy holds the data of another slot. A copy does not record its owner, so it
+ * counts as shared unless there is evidence of a failover.
+ */
 function isGuest(
   view: ClusterView,
   { service, snapshots, slotKey, snapshotRef, node }: RestoreRequest,
@@ -197,59 +199,39 @@ function isGuest(
   name: string,
 ): boolean {
   const copy = view.volume(volumeId({ nodeId, name }));
-  if (!copy || isStateful(service.spec)) return false;
+  if (!copy || copy.users.length < 2 || isStateful(service.spec)) return false;
   const serviceName = service.spec.Name;
   const isInPlace = node ? node.id === nodeId : view.node(nodeId)?.status.state === "ready";
   const isNamed = (slotKey ?? snapshotRef) !== undefined;
   // A copy that was never saved is no slot's backed-up data, so the user may choose a slot for it.
   if (isInPlace && isNamed && !copy.lastBackup) return false;
-  // A slot that was scaled away must not block the restore. Its data is saved first.
-  const slots = isInPlace && copy.users.length > 1 ? replicasWithData(view, service) : undefined;
-  const others = copy.users
-    .filter((user) => user.serviceName === serviceName && user.slot !== slot && !user.hasLeft)
-    .filter((user) => slots?.some((it) => it.slot === user.slot) ?? true);
-  if (others.length === 0) return false;
-  const own = snapshotRef ? findSnapshot(snapshots, snapshotRef) : latestSnapshot(snapshots, key);
+  const latest = latestSnapshot(snapshots, key);
+  const own = snapshotRef ? findSnapshot(snapshots, snapshotRef) : latest;
   const isUndo = own && tagValue(own, "kind") === "before-restore";
   if (isInPlace && isUndo && tagValue(own, "node") === copy.hostname) return false;
-  const last = snapshots.find((it) => isLastBackupOf(copy, it));
+  const last = snapshots.find(({ id }) => shortId(id) === copy.lastBackup?.snapshotId);
+  const backups = [latest, own].flatMap((mine) =>
+    snapshots.filter((it) => isAlike("operation", it, mine)),
+  );
   const hasJoined = isOnOthersCopy(view, { serviceName, slot }, copy);
-  if (!hasJoined && (!last || isAlike("node", own, last))) return false;
-  const sameBackup = snapshots.filter((it) => isAlike("operation", it, own));
-  const isSavedBeside = (user: VolumeUser, place?: Snapshot) =>
-    sameBackup.some((it) => it.tags.includes(`slot=${user.slot}`) && isAlike("node", it, place));
-  // Without a copy that the slot has left, the only evidence is one backup that saved the two copies separately. The
-  // lowest slot stands for a shared copy, so a higher one is judged only if the user asks for its data.
-  if (!hasJoined)
-    return others.some((it) => isSavedBeside(it, last) && (isNamed || it.slot > slot));
-  // A slot has no data of its own if it has no snapshot, or shared the copy in this backup or in the latest one.
-  const latestOf = (user: { slot: number }) => latestSnapshot(snapshots, `${user.slot}`);
-  const latest = latestOf({ slot });
-  const isApart = (it?: Snapshot) =>
-    it && !(isAlike("operation", it, latest) && isAlike("node", it, latest));
-  const rivals = others.filter((it) => isApart(latestOf(it)) && !isSavedBeside(it, own));
-  // Nor has one that a later scale-up added to the copy. Users are listed in the order of their arrival.
-  const arrival = copy.users.findIndex((it) => it.serviceName === serviceName && it.slot === slot);
-  const isAdded = (it: VolumeUser) =>
-    it.slot > slot && copy.users.indexOf(it) > arrival && !latestSnapshot(sameBackup, `${it.slot}`);
-  if (rivals.every(isAdded)) return false;
-  const owners = rivals.filter((it) => !isOnOthersCopy(view, it, copy));
-  // A backup after the failover saves the copy for the lowest slot, whoever owns it.
-  const isSavedAsOwn = last !== undefined && tagValue(last, "slot") === key;
-  if (owners.length === 0) return !isSavedAsOwn;
-  // A named slot that moves away leaves the owners their copy. Otherwise it may get a snapshot of that copy.
-  if (isNamed && !isInPlace) return true;
-  if (isSavedAsOwn && isAlike("node", own, last)) return false;
-  const origin = view.volumesByName(name).find((it) => isLastBackupOf(it, own));
-  const isContinued = (user: VolumeUser, it = latestOf(user)) =>
-    (own?.atMs ?? 0) > (it?.atMs ?? 0) &&
-    (isAlike("node", own, it) ||
-      (!copy.lastBackup && origin?.users.map(userKey).includes(userKey(user))));
-  return !owners.every((it) => it.slot > slot && isContinued(it));
+  // A slot that was scaled away must not block a restore in place. Its data is saved first.
+  const slots = isInPlace ? replicasWithData(view, service).map((it) => it.slot) : undefined;
+  const others = copy.users
+    .filter((user) => user.serviceName === serviceName && user.slot !== slot && !user.hasLeft)
+    .filter((user) => slots?.includes(user.slot) ?? true);
+  return others.some((other) => {
+    const theirs = latestSnapshot(snapshots, `${other.slot}`);
+    const isSavedTogether = isAlike("operation", theirs, latest) && isAlike("node", theirs, latest);
+    if (!theirs || isSavedTogether) return false;
+    // Leaving alone takes nothing from the other slot, so the copy that this one has left is evidence enough.
+    if (isNamed && !isInPlace && hasJoined) return true;
+    const beside = latestSnapshot(backups, `${other.slot}`);
+    if (!beside || isAlike("node", own, beside) || isAlike("node", own, last)) return false;
+    // A shared copy is saved and restored as its lowest slot, whose later snapshot is the newest data of both.
+    if (!isNamed && other.slot < slot) return hasJoined && beside === theirs;
+    return hasJoined || isAlike("node", beside, last);
+  });
 }
-
-const isLastBackupOf = ({ lastBackup }: Volume, snapshot?: Snapshot) =>
-  snapshot && shortId(snapshot.id) === lastBackup?.snapshotId;
 
 const isAlike = (name: string, a?: Snapshot, b?: Snapshot) =>
   a?.tags.some((tag) => tag.startsWith(`${name}=`) && b?.tags.includes(tag));

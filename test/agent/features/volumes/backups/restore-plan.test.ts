@@ -58,7 +58,7 @@ function scene(
   const snapshots = [
     aSnapshot(1),
     aSnapshot(2),
-    aSnapshot(3, "2", "files", "host-n5"),
+    aSnapshot(3, "2", "files", "host-n5", "backup-2"),
     aSnapshot(4, "1", "before-restore"),
   ];
   const policy = policyOf(service);
@@ -252,9 +252,18 @@ test("slots that shared a copy before a failover are restored together", () => {
   expect(restoreOn("n3", FIRST_SLOT_ONLY)).toEqual({ slots: [2, 1], stale: "moved" });
 });
 
-test("another slot's copy is not replaced by a snapshot that was taken on its node", () => {
-  const snapshots = [aSnapshot(2, "1", "files", "host-n2"), aSnapshot(3, "2", "files", "host-n2")];
-  expect(() => afterFailover([]).plan({ slotKey: "1", snapshots })).toThrow("of another slot");
+test("another slot's copy is not replaced by a snapshot from before that slot was added", () => {
+  const request = { snapshotRef: "11", snapshots: [aSnapshot(1), ...APART] };
+  expect(() => afterFailover([]).plan(request)).toThrow("of another slot");
+});
+
+test("a slot leaves alone although no backup that is kept saved the two apart", () => {
+  const { cluster, restoreOn } = afterFailover([]);
+  // A restore of the owner lists it last, so the order of the users is no evidence.
+  const set = { users: [1, 2].map((slot) => ({ serviceName: "db", slot })) };
+  cluster.apply([{ type: "update", table: "volume", id: "n2.data", set }], 2);
+  const snapshots = [aSnapshot(2), aSnapshot(3, "2", "files", "host-n2")];
+  expect(restoreOn("n3", { snapshots })).toEqual({ slots: [1], stale: undefined });
 });
 
 test("a restore of all slots does not skip one that has failed over to an earlier slot's copy", () => {
@@ -370,7 +379,6 @@ test("a replica that was added after a failover does not own the copy", () => {
 test("a replica that was added after a failover does not own the copy once it has been saved", () => {
   const { cluster, places } = afterFailover([]);
   const snapshots = [aSnapshot(2), aSnapshot(3, "2", "files", "host-n2")];
-  expect(() => places({ snapshots, slotKey: "1" })).toThrow("slot 1 uses a copy");
   const set = { users: [1, 2].map((slot) => ({ serviceName: "db", slot })) };
   cluster.apply([{ type: "update", table: "volume", id: "n2.data", set }], 2);
   expect(places({ snapshots, slotKey: "1" })).toEqual(["slot 1: 2 on n2"]);
@@ -420,8 +428,11 @@ test("a copy is shared once it has been restored for the slot that joined it", (
 
 test("a copy's owner gets the snapshot that was saved for the slot that joined it", () => {
   const { cluster, plan, places, node } = afterFailover([]);
-  const onCopy = (digit: number, key: string) => aSnapshot(digit, key, "files", "host-n2");
-  const snapshots = [aSnapshot(1), onCopy(2, "2"), onCopy(9, "1")];
+  const snapshots = [
+    aSnapshot(1),
+    aSnapshot(2, "2", "files", "host-n2", "backup-1"),
+    aSnapshot(9, "1", "files", "host-n2"),
+  ];
   const update = (set: Partial<Volume>) =>
     cluster.apply([{ type: "update", table: "volume", id: "n2.data", set }], 2);
   update({ lastBackup: { atMs: 9, snapshotId: "99999999" } });
@@ -447,25 +458,28 @@ test("a copy's owner gets the snapshot that was saved for the slot that joined i
   expect(places({ snapshots, isLostOnly: true })).toEqual(["slot 1: 9 on n3"]);
 });
 
-test("slots get the newest snapshot of a shared copy that was moved, saved and then lost", () => {
-  const { cluster, plan, places, node } = afterFailover([]);
-  const users = [2, 1].map((slot) => ({ serviceName: "db", slot }));
-  const put = (id: string, fields: Partial<Volume>) =>
-    cluster.apply([putVolume(cluster.view, node(id) ?? expect.unreachable(), "data", fields)], 3);
-  const left = users.map((user) => ({ ...user, hasLeft: true as const }));
-  put("n3", { users: left, lastBackup: { atMs: 9, snapshotId: "99999999" } });
-  setNodeState(cluster, "n3", "down", 3);
-  const unset = ["lastBackup"];
-  cluster.apply([{ type: "update", table: "volume", id: "n2.data", set: { users }, unset }], 4);
-  const request = { snapshots: [...APART, aSnapshot(9, "1", "files", "host-n3")] };
-  expect(places(request)).toEqual(["slot 1: 9 on n2"]);
-  expect(places({ ...request, isLostOnly: true })).toEqual(["slot 1: 9 on n2"]);
-  expect(plan({ ...request, isLostOnly: true }).problems).toEqual([]);
-
-  // If slot 2 never used the saved copy, that snapshot is not its data.
-  put("n3", { users: left.slice(1) });
-  expect(() => places(request)).toThrow("slot 1 uses a copy");
-});
+test.each([1, 2])(
+  "slots get the newest snapshot of a shared copy that was moved, saved and lost (slot %i failed over first)",
+  (guest) => {
+    const { cluster, plan, places, node } = afterFailover([]);
+    const users = [2, 1].map((slot) => ({ serviceName: "db", slot }));
+    const left = users.map((user) => ({ ...user, hasLeft: true as const }));
+    const put = (id: string, fields: Partial<Volume>) =>
+      cluster.apply([putVolume(cluster.view, node(id) ?? expect.unreachable(), "data", fields)], 3);
+    put("n1", { users: left.filter(({ slot }) => slot === guest) });
+    put("n3", { users: left, lastBackup: { atMs: 9, snapshotId: "99999999" } });
+    setNodeState(cluster, "n3", "down", 3);
+    const unset = ["lastBackup"];
+    cluster.apply([{ type: "update", table: "volume", id: "n2.data", set: { users }, unset }], 4);
+    const snapshots = [...APART, aSnapshot(9, "1", "files", "host-n3")];
+    for (const isDeleted of [false, true]) {
+      if (isDeleted) cluster.apply([{ type: "remove", table: "volume", id: "n3.data" }], 5);
+      expect(places({ snapshots })).toEqual(["slot 1: 9 on n2"]);
+      expect(places({ snapshots, isLostOnly: true })).toEqual(["slot 1: 9 on n2"]);
+      expect(plan({ snapshots, isLostOnly: true }).problems).toEqual([]);
+    }
+  },
+);
 
 test("a copy's owner also gets the newest snapshot when two slots have joined it", () => {
   const { cluster, places, node } = scene([...READY, { id: "n4" }], { labels: {}, replicas: 3 });
@@ -485,7 +499,7 @@ test("a copy's owner also gets the newest snapshot when two slots have joined it
     aSnapshot(3, "3", "files", "host-n3"),
     aSnapshot(9, "1", "files", "host-n3"),
   ];
-  expect(places({ snapshots, isLostOnly: true })).toEqual(["slot 1: 9 on n4", "slot 2: 2 on n2"]);
+  expect(places({ snapshots, isLostOnly: true })).toEqual(["slot 1: 9 on n4"]);
 });
 
 test("--all reports a slot that runs on another slot's copy", () => {
