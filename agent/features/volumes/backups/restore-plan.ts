@@ -201,7 +201,8 @@ function isGuest(
   const copy = view.volume(volumeId({ nodeId, name }));
   if (!copy || copy.users.length < 2 || isStateful(service.spec)) return false;
   const serviceName = service.spec.Name;
-  const isInPlace = node ? node.id === nodeId : view.node(nodeId)?.status.state === "ready";
+  const state = view.node(nodeId)?.status.state ?? "down";
+  const isInPlace = node ? node.id === nodeId : state === "ready";
   const isNamed = (slotKey ?? snapshotRef) !== undefined;
   // A copy that was never saved is no slot's backed-up data, so the user may choose a slot for it.
   if (isInPlace && isNamed && !copy.lastBackup) return false;
@@ -210,8 +211,8 @@ function isGuest(
   const isUndo = own && tagValue(own, "kind") === "before-restore";
   if (isInPlace && isUndo && tagValue(own, "node") === copy.hostname) return false;
   const last = snapshots.find(({ id }) => shortId(id) === copy.lastBackup?.snapshotId);
-  const backups = [latest, own].flatMap((mine) =>
-    snapshots.filter((it) => isAlike("operation", it, mine)),
+  const apart = [latest, own].flatMap((mine) =>
+    snapshots.filter((it) => isAlike("operation", it, mine) && !isAlike("node", it, mine)),
   );
   const hasJoined = isOnOthersCopy(view, { serviceName, slot }, copy);
   // A slot that was scaled away must not block a restore in place. Its data is saved first.
@@ -223,12 +224,13 @@ function isGuest(
     const theirs = latestSnapshot(snapshots, `${other.slot}`);
     const isSavedTogether = isAlike("operation", theirs, latest) && isAlike("node", theirs, latest);
     if (!theirs || isSavedTogether) return false;
-    // Leaving alone takes nothing from the other slot, so the copy that this one has left is evidence enough.
-    if (isNamed && !isInPlace && hasJoined) return true;
-    const beside = latestSnapshot(backups, `${other.slot}`);
-    if (!beside || isAlike("node", own, beside) || isAlike("node", own, last)) return false;
+    // If the other slot still has its data there, leaving alone takes nothing from it, and needs less evidence.
+    if (isNamed && !isInPlace && hasJoined && copy.lastBackup && state !== "down") return true;
+    const beside = latestSnapshot(apart, `${other.slot}`);
+    if (!own || !beside || isAlike("node", own, last)) return false;
     // A shared copy is saved and restored as its lowest slot, whose later snapshot is the newest data of both.
-    if (!isNamed && other.slot < slot) return hasJoined && beside === theirs;
+    const hasAll = tagValues(own, "volume").every((it) => tagValues(theirs, "volume").includes(it));
+    if (!isNamed && other.slot < slot) return hasJoined && (beside === theirs || !hasAll);
     return hasJoined || isAlike("node", beside, last);
   });
 }

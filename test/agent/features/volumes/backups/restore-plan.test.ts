@@ -8,6 +8,8 @@ import {
   planRestore,
   type RestoreRequest,
 } from "../../../../../agent/features/volumes/backups/restore-plan.ts";
+import { tagValue } from "../../../../../agent/features/volumes/backups/snapshot-tags.ts";
+import type { Snapshot } from "../../../../../net/rpc/backup-schemas.ts";
 import type { Volume } from "../../../../../core/objects/volume.ts";
 import { putVolume } from "../../../../../core/volumes/hand-over.ts";
 import { aBackedUpService, aSnapshot, policyOf } from "../../../../fixtures/backups.ts";
@@ -341,6 +343,22 @@ test("a copy keeps its owner on the former node of the slot that joined it", () 
   expect(() => places({ snapshots: APART, slotKey: "1" })).toThrow("slot 1 uses a copy");
 });
 
+test.each([
+  { serviceName: "db", slot: 2, hasLeft: true as const },
+  { serviceName: "web", slot: 2 },
+])("the user %j is not another slot on the copy", (other) => {
+  const { cluster, plan, node } = afterDeletion();
+  const set = { users: [other, { serviceName: "db", slot: 1 }] };
+  cluster.apply([{ type: "update", table: "volume", id: "n2.data", set }], 2);
+  expect(plan({ snapshots: APART, slotKey: "1", node: node("n3") }).slots[0]?.sourceId).toBe("n2");
+});
+
+test("stateful slots on one copy always share it", () => {
+  const service = aBackedUpService({ replicas: 2, labels: { "shoal.stateful": "true" } });
+  const request = { service, snapshots: APART, slotKey: "1" };
+  expect(afterDeletion().places(request)).toEqual(["slot 1: 2 on n2"]);
+});
+
 test("a slot that is not on a copy has no claim to it", () => {
   const snapshots = [aSnapshot(2), aSnapshot(3, "3", "files", "host-n2", "backup-2")];
   expect(afterDeletion().places({ snapshots, slotKey: "1" })).toEqual(["slot 1: 2 on n2"]);
@@ -386,11 +404,12 @@ test("a replica that was added after a failover does not own the copy once it ha
 });
 
 test("a named slot replaces a copy that was never saved, although another slot was there first", () => {
-  const { cluster, places } = afterFailover([]);
+  const { cluster, places, restoreOn } = afterFailover([]);
   const unset = ["lastBackup"];
   cluster.apply([{ type: "update", table: "volume", id: "n2.data", set: {}, unset }], 2);
   expect(() => places({ snapshots: APART })).toThrow("use --slot 1 to replace that copy");
   expect(places({ snapshots: APART, slotKey: "1" })).toEqual(["slot 1: 2 on n2"]);
+  expect(restoreOn("n3", { snapshots: APART })).toEqual({ slots: [1], stale: undefined });
 });
 
 test("a restore in place on another slot's copy can be undone", () => {
@@ -440,12 +459,15 @@ test("a copy's owner gets the snapshot that was saved for the slot that joined i
     expect(places({ snapshots, ...request })).toEqual(["slot 1: 9 on n2"]);
   expect(() => places({ snapshots, snapshotRef: "11" })).toThrow("slot 1 uses a copy");
   expect(places({ snapshots, slotKey: "2" })).toEqual(["slot 2: 2 on n2"]);
-  for (const state of ["ready", "unknown", "disconnected", "down"] as const) {
+  for (const state of ["ready", "unknown", "disconnected"] as const) {
     setNodeState(cluster, "n2", state, 3);
     // Without a source, the owner keeps its copy.
     const [away] = plan({ snapshots, slotKey: "1", node: node("n3") }).slots;
     expect([state, away?.nodeId, away?.sourceId]).toEqual([state, "n3", undefined]);
   }
+  // Once the copy is lost, that snapshot is the owner's newest data too, so the owner moves along.
+  setNodeState(cluster, "n2", "down", 3);
+  expect(plan({ snapshots, slotKey: "1", node: node("n3") }).slots[0]?.sourceId).toBe("n2");
   expect(places({ snapshots, isLostOnly: true })).toEqual(["slot 1: 9 on n3"]);
 
   const users = [1, 2].map((slot) => ({ serviceName: "db", slot }));
@@ -456,6 +478,7 @@ test("a copy's owner gets the snapshot that was saved for the slot that joined i
   );
   expect(plan({ snapshots, isLostOnly: true }).problems).toEqual([]);
   expect(places({ snapshots, isLostOnly: true })).toEqual(["slot 1: 9 on n3"]);
+  expect(plan({ snapshots, slotKey: "1", node: node("n1") }).slots[0]?.sourceId).toBe("n3");
 });
 
 test.each([1, 2])(
@@ -524,6 +547,11 @@ test("slots that have come to share a copy can return to a snapshot of it from b
   expect(places({ snapshots, isLostOnly: true })).toEqual([]);
 });
 
+const withOwn = (snapshot: Snapshot): Snapshot => ({
+  ...snapshot,
+  tags: [...snapshot.tags, `volume=own${tagValue(snapshot, "slot")}`],
+});
+
 /** Two slots of a plain service on n2, which share `data` and have a volume each. */
 function withOwnVolumes(saved: (slot: number) => string[]) {
   const made = afterFailover([2]);
@@ -545,6 +573,38 @@ test("slots that share one of their volumes and never failed over are restored a
   const { plan, places, request } = withOwnVolumes((slot) => ["data", `own${slot}`]);
   expect(places(request)).toEqual(["slot 1: 2 on n2", "slot 2: 3 on n2"]);
   expect(plan({ ...request, isLostOnly: true })).toEqual({ slots: [], problems: [] });
+});
+
+test("--all does not overwrite a copy's owner when a backup has refused the slot that joined it", () => {
+  const { cluster, plan, request } = withOwnVolumes((slot) => ["data", `own${slot}`]);
+  const users = [{ serviceName: "db", slot: 2, hasLeft: true as const }];
+  const set = { lastBackup: { atMs: 9, snapshotId: "99999999" } };
+  cluster.apply(
+    [
+      { type: "update", table: "volume", id: "n1.data", set: { users } },
+      { type: "update", table: "volume", id: "n2.data", set },
+      { type: "update", table: "volume", id: "n2.own2", set: {}, unset: ["lastBackup"] },
+    ],
+    2,
+  );
+  const snapshots = [
+    withOwn(aSnapshot(2, "1", "files", "host-n2")),
+    withOwn(aSnapshot(3, "2", "files", "host-n1", "backup-2")),
+    withOwn(aSnapshot(9, "1", "files", "host-n2")),
+  ];
+  expect(plan({ ...request, snapshots, isLostOnly: true })).toEqual({
+    slots: [],
+    problems: [expect.stringContaining("slot 2 uses a copy")],
+  });
+});
+
+test("a snapshot from before a move is restored in place although only the other slot was saved last", () => {
+  const { cluster, places, request } = withOwnVolumes((slot) => ["data", `own${slot}`]);
+  const set = { lastBackup: { atMs: 9, snapshotId: "99999999" } };
+  cluster.apply([{ type: "update", table: "volume", id: "n2.data", set }], 2);
+  const alone = withOwn(aSnapshot(9, "2", "files", "host-n2"));
+  const snapshots = [withOwn(aSnapshot(1)), ...request.snapshots, alone];
+  expect(places({ ...request, snapshots, snapshotRef: "11" })).toEqual(["slot 1: 1 on n2"]);
 });
 
 test("slots that one backup saved on one copy still share it after a failover", () => {
