@@ -215,6 +215,11 @@ function isGuest(
     snapshots.filter((it) => isAlike("operation", it, mine) && !isAlike("node", it, mine)),
   );
   const hasJoined = isOnOthersCopy(view, { serviceName, slot }, copy);
+  // The other slot may once have used the copy that this one has left, which hides the failover from `hasJoined`.
+  const isSavedElsewhere = view
+    .volumesByName(name)
+    .some((it) => own && !it.stale && it.lastBackup?.snapshotId === shortId(own.id));
+  const isAway = hasJoined || isSavedElsewhere;
   // A slot that was scaled away must not block a restore in place. Its data is saved first.
   const slots = isInPlace ? replicasWithData(view, service).map((it) => it.slot) : undefined;
   const others = copy.users
@@ -230,8 +235,8 @@ function isGuest(
     if (!own || !beside || isAlike("node", own, last)) return false;
     // A shared copy is saved and restored as its lowest slot, whose later snapshot is the newest data of both.
     const hasAll = tagValues(own, "volume").every((it) => tagValues(theirs, "volume").includes(it));
-    if (!isNamed && other.slot < slot) return hasJoined && (beside === theirs || !hasAll);
-    return hasJoined || isAlike("node", beside, last);
+    if (!isNamed && other.slot < slot) return isAway && (beside === theirs || !hasAll);
+    return isAway || isAlike("node", beside, last);
   });
 }
 

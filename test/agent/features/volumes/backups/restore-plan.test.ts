@@ -283,6 +283,31 @@ test("a restore of all slots does not skip one that has failed over to an earlie
   expect(() => plan()).toThrow("slot 2 uses a copy");
 });
 
+test("--all reports a slot that has failed over to an earlier slot's copy, although that slot once used its own", () => {
+  const { cluster, plan } = afterFailover([]);
+  const users = [1, 2].map((slot) => ({ serviceName: "db", slot }));
+  const left = users.map((user) => ({ ...user, hasLeft: true as const }));
+  const set = { users, lastBackup: { atMs: 2, snapshotId: "22222222" } };
+  cluster.apply(
+    [
+      { type: "update", table: "volume", id: "n1.data", set },
+      { type: "update", table: "volume", id: "n2.data", set: { users: left } },
+    ],
+    2,
+  );
+  setNodeState(cluster, "n2", "down", 3);
+  const service = cluster.view.service("db") ?? expect.unreachable();
+  for (const slot of [1, 2]) {
+    const object = aTask(service, { slot, nodeId: "n1" });
+    cluster.apply([{ type: "create", table: "task", object }], 4);
+  }
+  expect(plan({ snapshots: APART, isLostOnly: true })).toEqual({
+    slots: [],
+    problems: [expect.stringContaining("slot 2 uses a copy")],
+  });
+  expect(() => plan({ snapshots: APART })).toThrow("slot 2 uses a copy");
+});
+
 test("the preview lists the task that leaves another slot's copy", () => {
   const { cluster, plan, node } = afterFailover([]);
   const service = cluster.view.service("db") ?? expect.unreachable();
