@@ -499,13 +499,14 @@ export const SERVICE_RARE_CASES: readonly Case[] = [
     ],
     "inspect of several": [
       setup(create("--name s1 --replicas 0"), { save: "svc" }),
-      setup(create("--name s2 --replicas 0"), { save: "svc2" }),
-      sh("docker service inspect -f '{{.Spec.Name}}' s2 s1"),
+      setup(create("--name s-2 --replicas 0"), { save: "svc2" }),
+      sh("docker service inspect -f '{{.Spec.Name}}' s-2 s1"),
       sh("docker service inspect -f '{{.Spec.Name}}' nosuch s1 alsonot"),
       sh("docker service inspect --pretty nosuch s1"),
       sh("docker service inspect -f '{{.Nosuch}}' s1"),
       sh("docker service inspect --format '{{json .Endpoint}}' s1"),
-      sh("docker inspect -f '{{.Spec.Name}}' s1"),
+      // Without a type, networks are tried first, and a random network ID can begin with "s1".
+      sh("docker inspect -f '{{.Spec.Name}}' s-2"),
       sh("docker inspect --type service -f '{{.Spec.Name}}' s1"),
       sh("docker inspect --type service nosuch"),
       sh("docker inspect nosuch"),
