@@ -62,7 +62,7 @@ export type VolumeBackupDetails = {
   policy: BackupPolicy;
   /** Limits the backup to the replica with this key. */
   only?: string;
-  /** Allows a volume that has never been backed up to continue the snapshots of an earlier volume. */
+  /** Allows a new volume, or the copy of another slot, to continue the snapshots of an earlier volume. */
   isForced?: true;
   /** The slots that remain. They are determined when the operation gets its locks. */
   pending?: BackupSlot[];

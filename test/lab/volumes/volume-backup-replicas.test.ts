@@ -151,6 +151,19 @@ describeLab(
       expect(await shoal(`volume restore app_web --slot ${guest} --node h2`)).not.toContain("also");
       expect(await waitForSlots("h2", 1)).toEqual([guest ?? ""]);
       expect(await waitForSlots("h1", 1)).toEqual([owner ?? ""]);
+
+      // A backup after the failover saves the shared copy as slot 1, and must not hide whose data that is.
+      await docker("node update --availability drain h2");
+      await waitForSlots("h1", 2);
+      await docker("node update --availability active h2");
+      const saved = await shoal("volume backup app_web").catch(reasonOf);
+      expect(saved).toContain("app_web.1: saved snapshot");
+      expect(saved.includes("old snapshots were kept")).toBe(guest === "1");
+      const report = await shoal("volume restore app_web").catch(reasonOf);
+      expect(report).toContain(`slot ${guest} uses other data than its snapshot`);
+      await shoal(`volume restore app_web ${/--snapshot \w+/.exec(report)?.[0]} --node h2`);
+      expect(await waitForSlots("h2", 1)).toEqual([guest ?? ""]);
+      expect(await waitForSlots("h1", 1)).toEqual([owner ?? ""]);
     });
   },
 );

@@ -86,7 +86,7 @@ export const BACKUP_ROUTES = [
       requestBody: {
         required: true,
         ...json(
-          "Slot: back up only this slot. Force: accept a new volume although the repository has snapshots of an earlier one",
+          "Slot: back up only this slot. Force: accept a new volume or another slot's copy although the repository has snapshots of the slot's earlier data",
           {
             type: "object",
             properties: { Slot: { type: "string" }, Force: { type: "boolean", default: false } },
@@ -182,7 +182,7 @@ export const BACKUP_ROUTES = [
         ),
       },
       responses: {
-        200: "ID: the operation's ID, unless there is nothing to restore. Problems: the lost slots that cannot be restored. Plan, for a dry run: the volumes that would be written, and the tasks that would stop",
+        200: "ID: the operation's ID, unless there is nothing to restore. Problems: the slots that are left without their data. Plan, for a dry run: the volumes that would be written, and the tasks that would stop",
         400: "The restore is impossible; the message says why",
         404: "No such service, volume, node or snapshot",
       },

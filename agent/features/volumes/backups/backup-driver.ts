@@ -40,11 +40,13 @@ import {
   stopWriters,
 } from "./steps.ts";
 import { slotJobVolumes } from "./job-volumes.ts";
+import { missingSnapshot, missingText, sharersOn } from "./owners.ts";
 
 /** How long a backup waits for a task to run, before a dump and around a stop. */
 const RUNNING_WAIT_MS = 300_000;
 
 type Run = OperationRun<VolumeBackupDetails>;
+type OwnedSlot = BackupSlot & { owners: string[] };
 
 export async function driveBackup(deps: DriverDeps, run: Run): Promise<void> {
   if (!run.operation.details.pending) {
@@ -108,8 +110,18 @@ async function backUpSlot(deps: DriverDeps, run: Run, slot: BackupSlot): Promise
   const { stack, details } = run.operation;
   const { policy, serviceName, serviceId } = details;
   const name = nameOf(run, slot);
-  if (!details.current) await openRepository(deps, run, slot);
-  const text = run.operation.details.current?.saved ?? (await saveAndRecord(deps, run, slot));
+  const snapshots = await openRepository(deps, run, slot);
+  const missingOf = (key: string) =>
+    details.isForced || policy.dump !== undefined
+      ? undefined
+      : run.read((view) => missingSnapshot(view, snapshots, { ...slot, key }));
+  const missing = missingOf(slot.key);
+  const sharers = run.read((view) => sharersOn(view, requireService(view, serviceId), slot));
+  const owners = [slot.key, ...sharers].filter((key) => !missingOf(key));
+  const text = details.current?.saved ?? (await saveAndRecord(deps, run, { ...slot, owners }));
+  // Retention would remove the slot's own data in favour of another slot's.
+  const reason = missing && missingText(serviceName, slot.key, missing);
+  if (reason) throw refusal(`${text}, but old snapshots were kept, because ${reason}`);
   if (Object.keys(policy.keep).length > 0) {
     const kind = policy.dump === undefined ? "files" : "dump";
     const forget: BackupJob = {
@@ -130,26 +142,27 @@ async function backUpSlot(deps: DriverDeps, run: Run, slot: BackupSlot): Promise
   throw refusal(`${text}, but the task has not started again: see "shoal why ${serviceName}"`);
 }
 
-/** Finds a wrong password or address before any task is stopped, and creates the repository if it is missing. */
-async function openRepository(deps: DriverDeps, run: Run, slot: BackupSlot): Promise<void> {
+/** Lists the snapshots, which finds a wrong password or address before any task stops. Creates a missing repository. */
+async function openRepository(deps: DriverDeps, run: Run, slot: BackupSlot): Promise<Snapshot[]> {
   const { stack, details } = run.operation;
-  const { policy, serviceName } = details;
-  run.read((view) => requireUsable(view, slot));
-  const list: BackupJob = {
-    type: "list",
-    tags: serviceTags({ serviceName, stack }),
-    shouldPrepare: true,
-  };
+  const { policy, serviceName, current } = details;
+  const tags = serviceTags({ serviceName, stack });
+  const list: BackupJob = { type: "list", tags, shouldPrepare: !current };
   const message = `Opening repository ${policy.repository} for ${nameOf(run, slot)}`;
+  // A resumed operation must continue to its job, which may be running behind a fence.
+  if (current)
+    return (await runStep(deps, run, slot, list, message).catch(() => {}))?.snapshots ?? [];
+  run.read((view) => requireUsable(view, slot));
   const { snapshots = [], isNewRepository } = await runStep(deps, run, slot, list, message);
   if (!details.isForced) run.read((view) => refuseNewVolume(view, slot, snapshots, serviceName));
   await run.commit({
     details: { ...details, current: isNewRepository ? { isNewRepository } : {} },
   });
+  return snapshots;
 }
 
 /** Saves the snapshot, records it in the volumes and lifts the fence. */
-async function saveAndRecord(deps: DriverDeps, run: Run, slot: BackupSlot): Promise<string> {
+async function saveAndRecord(deps: DriverDeps, run: Run, slot: OwnedSlot): Promise<string> {
   const { snapshotId = "", addedBytes = 0, warning } = await saveSlot(deps, run, slot);
   const { details } = run.operation;
   const created = details.current?.isNewRepository
@@ -166,7 +179,7 @@ async function saveAndRecord(deps: DriverDeps, run: Run, slot: BackupSlot): Prom
   throw refusal(`${saved}, but it lacks some files, so old snapshots were kept: ${warning}`);
 }
 
-async function saveSlot(deps: DriverDeps, run: Run, slot: BackupSlot): Promise<JobResult> {
+async function saveSlot(deps: DriverDeps, run: Run, slot: OwnedSlot): Promise<JobResult> {
   const name = nameOf(run, slot);
   const { id: operationId, stack, details } = run.operation;
   const { policy, serviceName, serviceId } = details;

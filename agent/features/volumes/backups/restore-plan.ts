@@ -17,7 +17,15 @@ import {
 } from "../../../../core/backups/slots.ts";
 import type { Snapshot } from "../../../../net/rpc/backup-schemas.ts";
 import { nodeName } from "../../../specs/request/lookup.ts";
-import { DUMP_SOURCE, latestSnapshot, shortId, tagValue, tagValues } from "./snapshot-tags.ts";
+import { missingSnapshot, missingText } from "./owners.ts";
+import {
+  DUMP_SOURCE,
+  isOwner,
+  latestSnapshot,
+  shortId,
+  tagValue,
+  tagValues,
+} from "./snapshot-tags.ts";
 import { nodeProblem } from "./steps.ts";
 
 export type RestoreRequest = {
@@ -36,7 +44,7 @@ export type RestoreRequest = {
 
 export type RestorePlan = {
   slots: RestoreSlot[];
-  /** Explains each slot that `isLostOnly` could not restore. */
+  /** Explains each slot that is left without its data. */
   problems: string[];
 };
 
@@ -70,7 +78,8 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
     );
   }
   const plan: RestorePlan = { slots: [], problems: [] };
-  const seen = new Set<string>();
+  /** The snapshot that each set of volumes gets, if any. */
+  const seen = new Map<string, Snapshot | undefined>();
   for (const replica of replicas) {
     const volumes = backedUpVolumes(service, replica.slot, view.node(replica.nodeId ?? ""));
     // Replicas that share their volumes are backed up and restored once.
@@ -81,14 +90,20 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
       ? tagValues(snapshot, "volume").filter((it) => volumes.includes(it))
       : [];
     const isForeign = saved.some((name) => isGuest(view, request, replica, name));
-    if (!isForeign) {
-      if (seen.has(content)) continue;
-      seen.add(content);
-    }
-    if (isLostOnly && !isForeign && !isLost(view, replica, saved, snapshot)) continue;
+    const isShared = !isForeign && seen.has(content);
+    const isSkipped =
+      isShared || (isLostOnly && !isForeign && !isLost(view, replica, saved, snapshot));
+    if (!isForeign && !isShared) seen.set(content, isSkipped ? undefined : snapshot);
     try {
-      if (!snapshot) throw refusal(`the repository has no snapshot of ${Name}.${replica.key}`);
-      plan.slots.push(planSlot(view, request, { replica, snapshot, planned: plan.slots }));
+      if (!isSkipped) {
+        if (!snapshot) throw refusal(`the repository has no snapshot of ${Name}.${replica.key}`);
+        plan.slots.push(planSlot(view, request, { replica, snapshot, planned: plan.slots }));
+      }
+      // The choices above rest on evidence that can be missing, so the outcome is checked separately.
+      const place = { nodeId: "", ...replica, volumes };
+      const restored = isForeign ? snapshot : seen.get(content);
+      const missing = missingSnapshot(view, snapshots, place, restored);
+      if (missing && key === undefined) plan.problems.push(missingText(Name, replica.key, missing));
     } catch (error) {
       if (!isLostOnly || !(error instanceof ClusterError)) throw error;
       plan.problems.push(error.message);
@@ -214,6 +229,8 @@ function isGuest(
   const apart = [latest, own].flatMap((mine) =>
     snapshots.filter((it) => isAlike("operation", it, mine) && !isAlike("node", it, mine)),
   );
+  const place = { slot, key, nodeId, volumes: [name] };
+  const isMissing = isNamed && own && isOwner(own, key) && missingSnapshot(view, snapshots, place);
   const hasJoined = isOnOthersCopy(view, { serviceName, slot }, copy);
   // The other slot may once have used the copy that this one has left, which hides the failover from `hasJoined`.
   const isSavedElsewhere = view
@@ -227,6 +244,9 @@ function isGuest(
     .filter((user) => slots?.includes(user.slot) ?? true);
   return others.some((other) => {
     const theirs = latestSnapshot(snapshots, `${other.slot}`);
+    // A higher slot that has never been saved may have been added to this slot's volume since.
+    const hasOtherData = own && !isOwner(own, `${other.slot}`) && (theirs ?? other.slot < slot);
+    if (isMissing && (copy.lastBackup ?? hasOtherData)) return true;
     const isSavedTogether = isAlike("operation", theirs, latest) && isAlike("node", theirs, latest);
     if (!theirs || isSavedTogether) return false;
     // If the other slot still has its data there, leaving alone takes nothing from it, and needs less evidence.
@@ -262,10 +282,10 @@ function targetProblem(
 ): string | undefined {
   if (replica.slot === 0) return "a task of a global service cannot move to another node";
   if (node.spec.Availability === "drain") return "the node is drained";
-  if (!isActive(node) && !isStateful(service.spec) && view.nodes().some(isActive)) {
-    return "the node is paused, so the task would start on an active node without its data";
-  }
   const { Constraints = [], MaxReplicas } = service.spec.TaskTemplate.Placement ?? {};
+  const isOpen = (it: NodeObject) => isActive(it) && matchesConstraints(Constraints, it);
+  if (!isActive(node) && !isStateful(service.spec) && view.nodes().some(isOpen))
+    return "the node is paused, so the task would start on an active node without its data";
   if (!matchesConstraints(Constraints, node))
     return "the node does not satisfy the service's placement constraints";
   if (MaxReplicas && neighboursOn(view, service, node, planned) >= MaxReplicas) {

@@ -39,6 +39,8 @@ export function replicaSeries(
     volumes: string[];
     hostname: string;
     operationId: string;
+    /** The slots whose data the volumes hold. */
+    owners?: string[];
   },
 ): Series {
   const tags = [
@@ -46,6 +48,7 @@ export function replicaSeries(
     ...snapshot.volumes.map((name) => tag("volume", name)),
     tag("node", snapshot.hostname),
     tag("operation", snapshot.operationId),
+    ...(snapshot.owners ? [tag("owners", snapshot.owners.join("~"))] : []),
   ];
   return { host: `${owner.serviceName}.${snapshot.key}`, tags };
 }
@@ -60,6 +63,10 @@ export function tagValues({ tags }: Pick<Snapshot, "tags">, name: string): strin
 export function tagValue(snapshot: Pick<Snapshot, "tags">, name: string): string {
   return tagValues(snapshot, name)[0] ?? "";
 }
+
+/** Reports whether the snapshot holds the slot's data. One that names no owners may hold the data of any slot. */
+export const isOwner = (snapshot: Snapshot, key: string) =>
+  tagValues(snapshot, "owners").every((keys) => keys.split("~").includes(key));
 
 /** Returns the slot's latest snapshot, ignoring the content that restores have replaced. */
 export function latestSnapshot(snapshots: readonly Snapshot[], key: string): Snapshot | undefined {

@@ -254,6 +254,18 @@ test("slots that shared a copy before a failover are restored together", () => {
   expect(restoreOn("n3", FIRST_SLOT_ONLY)).toEqual({ slots: [2, 1], stale: "moved" });
 });
 
+/** Adds the tag that a backup of a slot that is alone on its copy writes. Snapshots of 0.3.0 lack it. */
+const savedAlone = (snapshot: Snapshot): Snapshot => ({
+  ...snapshot,
+  tags: [...snapshot.tags, `owners=${tagValue(snapshot, "slot")}`],
+});
+
+test("another slot's copy is not replaced by a snapshot that was taken on its node", () => {
+  const taken = [aSnapshot(2, "1", "files", "host-n2"), aSnapshot(3, "2", "files", "host-n2")];
+  const snapshots = taken.map(savedAlone);
+  expect(() => afterFailover([]).plan({ slotKey: "1", snapshots })).toThrow("of another slot");
+});
+
 test("another slot's copy is not replaced by a snapshot from before that slot was added", () => {
   const request = { snapshotRef: "11", snapshots: [aSnapshot(1), ...APART] };
   expect(() => afterFailover([]).plan(request)).toThrow("of another slot");
@@ -422,6 +434,8 @@ test("a replica that was added after a failover does not own the copy", () => {
 test("a replica that was added after a failover does not own the copy once it has been saved", () => {
   const { cluster, places } = afterFailover([]);
   const snapshots = [aSnapshot(2), aSnapshot(3, "2", "files", "host-n2")];
+  const alone = { snapshots: snapshots.map(savedAlone), slotKey: "1" };
+  expect(() => places(alone)).toThrow("slot 1 uses a copy");
   const set = { users: [1, 2].map((slot) => ({ serviceName: "db", slot })) };
   cluster.apply([{ type: "update", table: "volume", id: "n2.data", set }], 2);
   expect(places({ snapshots, slotKey: "1" })).toEqual(["slot 1: 2 on n2"]);
@@ -525,12 +539,17 @@ test.each([1, 2])(
       expect(places({ snapshots })).toEqual(["slot 1: 9 on n2"]);
       expect(places({ snapshots, isLostOnly: true })).toEqual(["slot 1: 9 on n2"]);
       expect(plan({ snapshots, isLostOnly: true }).problems).toEqual([]);
+      // If slot 2 never used the saved copy, that snapshot is not its data.
+      expect(plan({ snapshots: snapshots.map(savedAlone) }).problems).toEqual([
+        expect.stringContaining("slot 2 uses other data than its snapshot 33333333"),
+      ]);
     }
   },
 );
 
 test("a copy's owner also gets the newest snapshot when two slots have joined it", () => {
-  const { cluster, places, node } = scene([...READY, { id: "n4" }], { labels: {}, replicas: 3 });
+  const nodes = [...READY, { id: "n4" }];
+  const { cluster, plan, places, node } = scene(nodes, { labels: {}, replicas: 3 });
   const userOf = (slot: number) => ({ serviceName: "db", slot });
   const put = (id: string, fields: Partial<Volume>) =>
     cluster.apply([putVolume(cluster.view, node(id) ?? expect.unreachable(), "data", fields)], 2);
@@ -548,6 +567,13 @@ test("a copy's owner also gets the newest snapshot when two slots have joined it
     aSnapshot(9, "1", "files", "host-n3"),
   ];
   expect(places({ snapshots, isLostOnly: true })).toEqual(["slot 1: 9 on n4"]);
+  const owned = snapshots.map((it, index) => ({
+    ...it,
+    tags: [...it.tags, `owners=${index === 0 ? 2 : 3}`],
+  }));
+  expect(plan({ snapshots: owned, isLostOnly: true }).problems).toEqual([
+    expect.stringContaining("slot 2 uses other data than its snapshot 22222222"),
+  ]);
 });
 
 test("--all reports a slot that runs on another slot's copy", () => {
