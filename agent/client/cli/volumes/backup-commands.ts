@@ -24,7 +24,7 @@ export function addVolumeBackupCommands(volume: Command): void {
     .option("--slot <slot>", "Back up only this slot (for a global service: this hostname)")
     .option(
       "--force",
-      "Back up a new volume although the repository has snapshots of an earlier one",
+      "Accept a new volume, or another slot's copy, in place of a slot's earlier data",
     )
     .option(...DETACH)
     .action(
