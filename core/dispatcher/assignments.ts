@@ -32,38 +32,16 @@ import type { ClusterView } from "../store/view.ts";
 import {
   type AssignedTask,
   type AssignmentItem,
-  type AssignmentsMessage,
   MESH_KEYS_KEY,
   type NodeSettings,
   type ServiceEntry,
 } from "./assignment.ts";
 import { heartbeatPeriodMs, isHeartbeatScaled } from "./heartbeat-period.ts";
 import { withStandbyPlan } from "./standby-plans.ts";
-import { isPeer, namedItem, taskEndpoint } from "./task-endpoint.ts";
+import { isPeer } from "./task-endpoint.ts";
 import { connectionDrainMs } from "./withdrawal.ts";
 
-export type AssignmentSet = ReadonlyMap<string, AssignmentItem>;
 export type AssignmentDiff = { put: AssignmentItem[]; removed: string[] };
-
-/** Returns a node's complete assignment set in the named format. It is empty if the node is not in the view. */
-export function assignmentsFor(
-  view: ClusterView,
-  nodeId: NodeId,
-  isHeld?: (taskId: TaskId) => boolean,
-): AssignmentSet {
-  if (!view.node(nodeId)) return new Map();
-  return new Map([...sharedAssignments(view), ...ownAssignments(view, nodeId, isHeld)]);
-}
-
-/** Returns the items that all nodes share, in the named format: peers, networks, services and endpoints. */
-function sharedAssignments(view: ClusterView): Map<string, AssignmentItem> {
-  const items = sharedItems(view);
-  for (const task of view.tasks()) {
-    const endpoint = taskEndpoint(view, task);
-    if (endpoint) items.set(`endpoint/${task.id}`, namedItem(endpoint));
-  }
-  return items;
-}
 
 /** Returns the items that all nodes share, except for the tasks' endpoints. */
 export function sharedItems(view: ClusterView): Map<string, AssignmentItem> {
@@ -412,14 +390,3 @@ const TASK_DECIDED = [
   "serviceLabels",
   "specVersion",
 ] as const satisfies readonly (keyof AssignedTask)[];
-
-/** Applies a message on the receiving side, and returns the resulting set. */
-export function applyAssignments(
-  before: AssignmentSet,
-  message: Pick<AssignmentsMessage, "type" | "put" | "removed">,
-): Map<string, AssignmentItem> {
-  const items = new Map(message.type === "complete" ? [] : before);
-  for (const key of message.removed) items.delete(key);
-  for (const item of message.put) items.set(item.key, item);
-  return items;
-}

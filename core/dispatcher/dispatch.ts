@@ -5,7 +5,7 @@
  *    steps. A step contains only changed items, and is encoded once for all nodes. The leader pauses after each step,
  *    to batch further changes and to leave CPU time for heartbeats and scheduling.
  * 2. Items for a single node are recomputed only if a change affects that node. They are sent without a pause.
- * 3. After a step, each connected node has been sent exactly `assignmentsFor(view, node)`, as compared by `isSameItem`.
+ * 3. After a step, each connected node has been sent exactly its own and the shared items, as compared by `isSameItem`.
  *    Draining tasks are still shown as running (withdrawal.ts), and the compact format leaves out the names of large
  *    services' endpoints. Message numbers (generations) have no gaps.
  * 4. A node on version 0.1.0 receives both kinds of item in one message. It receives all items in each new session.

@@ -1,11 +1,6 @@
 import { describe, expect, test } from "bun:test";
 import * as fc from "fast-check";
-import {
-  applyAssignments,
-  type AssignmentSet,
-  assignmentsFor,
-  isSameItem,
-} from "../../../core/dispatcher/assignments.ts";
+import { isSameItem } from "../../../core/dispatcher/assignments.ts";
 import type { Draft, StoreAction } from "../../../core/store/action.ts";
 import { apply } from "../../../core/store/apply.ts";
 import { createMemoryRows } from "../../../core/store/memory-rows.ts";
@@ -23,7 +18,12 @@ import {
   taskStatus,
 } from "../store/objects.ts";
 import { proposals } from "../store/random-actions.ts";
-import { diffAssignments } from "./diff-assignments.ts";
+import {
+  applyAssignments,
+  type AssignmentSet,
+  assignmentsFor,
+  diffAssignments,
+} from "./assignment-sets.ts";
 
 /** Builds a state with two nodes, a published service on a network, secrets and configs, and no tasks. */
 function world() {

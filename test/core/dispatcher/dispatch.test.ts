@@ -1,6 +1,5 @@
 import { describe, expect, test } from "bun:test";
 import * as fc from "fast-check";
-import { assignmentsFor } from "../../../core/dispatcher/assignments.ts";
 import {
   addReceiver,
   createDispatch,
@@ -24,8 +23,8 @@ import {
   taskStatus,
 } from "../store/objects.ts";
 import { proposals } from "../store/random-actions.ts";
-import { diffAssignments } from "./diff-assignments.ts";
 import { deliver, type SimulatedNode, simulatedNode } from "./simulated-node.ts";
+import { assignmentsFor, diffAssignments } from "./assignment-sets.ts";
 
 const ATTACHED = { networkId: "net1", address: "10.0.0.2/24", aliases: [] };
 

@@ -1,7 +1,6 @@
 import { describe, expect, test } from "bun:test";
 import * as fc from "fast-check";
 import { type AssignmentItem, unnamedId } from "../../../core/dispatcher/assignment.ts";
-import { assignmentsFor } from "../../../core/dispatcher/assignments.ts";
 import {
   acknowledge,
   createDispatch,
@@ -31,6 +30,7 @@ import {
   taskStatus,
 } from "../store/objects.ts";
 import { deliver, type SimulatedNode, simulatedNode } from "./simulated-node.ts";
+import { assignmentsFor } from "./assignment-sets.ts";
 
 const ENDPOINT = { specVersion: 0, mode: "vip" as const, ports: [], virtualIps: [] };
 const READY = { state: "ready", message: "", addr: "" } as const;

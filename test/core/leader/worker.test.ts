@@ -4,7 +4,6 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { MessageChannel, Worker } from "node:worker_threads";
 import { type WorkerClient, workerClient } from "../../../agent/platform/host/worker-client.ts";
-import { applyAssignments, type AssignmentSet } from "../../../core/dispatcher/assignments.ts";
 import { ClusterError } from "../../../core/errors.ts";
 import { unpackMessage } from "../../../core/leader/worker-update.ts";
 import { assignmentsMessage } from "../../../net/rpc/schemas.ts";
@@ -31,6 +30,7 @@ import {
   serviceDraft,
   taskStatus,
 } from "../store/objects.ts";
+import { applyAssignments, type AssignmentSet } from "../dispatcher/assignment-sets.ts";
 
 /** Returns the code of the error that the promise rejects with. `expect().rejects` would block the event loop. */
 const refusalOf = (promise: Promise<unknown>): Promise<unknown> =>
