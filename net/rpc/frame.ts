@@ -27,13 +27,10 @@ export type FrameDecoder = {
    * @throws {RangeError} if a frame exceeds the limit. The stream is unusable afterwards.
    */
   push(chunk: Uint8Array): Uint8Array[];
-  /** Changes the size limit for subsequent frames. */
-  setLimit(bytesMax: number): void;
 };
 
 /** Creates a decoder for one stream. `bytesMax` limits the size of each payload. */
 export function createFrameDecoder(bytesMax: number): FrameDecoder {
-  let limit = bytesMax;
   let chunks: Uint8Array[] = [];
   let size = 0;
   /** How many bytes must be buffered before decoding can continue. */
@@ -60,8 +57,10 @@ export function createFrameDecoder(bytesMax: number): FrameDecoder {
         let length = 0;
         for (let at = offset; at < offset + FRAME_HEAD_BYTES; at++)
           length = length * 256 + (all[at] ?? 0);
-        if (length > limit) {
-          throw new RangeError(`Cannot read a message of ${length} bytes: the limit is ${limit}`);
+        if (length > bytesMax) {
+          throw new RangeError(
+            `Cannot read a message of ${length} bytes: the limit is ${bytesMax}`,
+          );
         }
         neededBytes += length;
         if (rest < neededBytes) break;
@@ -72,9 +71,6 @@ export function createFrameDecoder(bytesMax: number): FrameDecoder {
       chunks = rest.length > 0 ? [rest] : [];
       size = rest.length;
       return payloads;
-    },
-    setLimit: (next) => {
-      limit = next;
     },
   };
 }

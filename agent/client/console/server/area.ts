@@ -35,15 +35,3 @@ export function parseBody<T>(schema: z.ZodType<T>, body: unknown): T {
     `Invalid request: ${issue?.path.join(".") ?? ""}: ${issue?.message ?? ""}`,
   );
 }
-
-/** Reads a Docker API object, changes its spec and writes it back. Fields that `change` leaves alone are preserved. */
-export async function updateSpec<S>(
-  api: ClusterApi,
-  path: string,
-  change: (spec: S) => void,
-  query = "",
-): Promise<void> {
-  const { Version, Spec } = (await api.json(path)) as { Version: { Index: number }; Spec: S };
-  change(Spec);
-  await api.json(`${path}/update?version=${Version.Index}${query}`, { method: "POST", body: Spec });
-}

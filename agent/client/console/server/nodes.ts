@@ -8,7 +8,7 @@ import type { RetireResponse } from "../../../api/routes/maintenance/maintenance
 import type { NodeUsage } from "../../../../net/rpc/methods.ts";
 import type { ClusterApi } from "../../api-client.ts";
 import type { ClusterUsage, NodeAction, NodeDetails, NodeImpact } from "../messages/nodes.ts";
-import { action, type Area, nameField, updateSpec } from "./area.ts";
+import { action, type Area, nameField } from "./area.ts";
 
 type Labels = Record<string, string>;
 type NodeSpec = { Availability: string; Role: string; Labels?: Labels | null };
@@ -24,8 +24,15 @@ function nodePath(id: string): string {
   return `/nodes/${encodeURIComponent(id)}`;
 }
 
-function updateNode(api: ClusterApi, id: string, change: (spec: NodeSpec) => void) {
-  return updateSpec(api, nodePath(id), change);
+/** Reads a node, changes its spec and writes it back. Fields that `change` leaves alone are preserved. */
+async function updateNode(api: ClusterApi, id: string, change: (spec: NodeSpec) => void) {
+  const path = nodePath(id);
+  const { Version, Spec } = (await api.json(path)) as {
+    Version: { Index: number };
+    Spec: NodeSpec;
+  };
+  change(Spec);
+  await api.json(`${path}/update?version=${Version.Index}`, { method: "POST", body: Spec });
 }
 
 async function detailsOf(api: ClusterApi, id: string): Promise<NodeDetails> {

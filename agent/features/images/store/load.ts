@@ -35,7 +35,6 @@ export type LoadDeps = {
   connect(managerId: NodeId): Promise<Connection>;
   loopback: LoopbackRegistry;
   engine: Pick<EngineImages, "pull" | "tag" | "remove">;
-  stallMs?: number;
 };
 
 export async function loadImage(deps: LoadDeps, reference: string): Promise<void> {
@@ -94,7 +93,7 @@ async function* readBlob(
 type Failover = ReturnType<typeof createFailover>;
 
 /** Sends calls to one manager, and moves on to the next when it fails. */
-function createFailover({ managerIds, connect, stallMs = STALL_MS }: LoadDeps) {
+function createFailover({ managerIds, connect }: LoadDeps) {
   let current: { id: NodeId; connection: Promise<Connection> } | undefined;
   let preferred: readonly NodeId[] = [];
   let isClosed = false;
@@ -125,7 +124,7 @@ function createFailover({ managerIds, connect, stallMs = STALL_MS }: LoadDeps) {
           return await call(await used.connection);
         } catch (error) {
           if (!(error instanceof ClusterError) || error.code === "not-found") throw error;
-          if (performance.now() - startedAtMs >= stallMs) throw error;
+          if (performance.now() - startedAtMs >= STALL_MS) throw error;
           failed.add(id);
           if (current === used) disconnect();
           await Bun.sleep(backOffMs(attempt, RETRY_MS.min, RETRY_MS.max));
