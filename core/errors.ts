@@ -63,6 +63,8 @@ export class ClusterError extends Error {
 }
 
 export const invalid = (message: string) => new ClusterError("invalid-argument", message);
+export const cannotUse = (subject: string, reason: string) =>
+  invalid(`Cannot use ${subject}: ${reason}`);
 export const refusal = (message: string) => new ClusterError("failed-precondition", message);
 
 /** Reports whether the error comes from the operating system (it has an `errno`), as opposed to a bug. */

@@ -72,3 +72,13 @@ export function durationText(ms: number): string {
 export function compareText(a: string, b: string): number {
   return a < b ? -1 : Number(a > b);
 }
+
+/** Splits a comma-separated list, trimming the items and dropping empty ones. */
+export function splitList(text: string): string[] {
+  return text
+    .split(",")
+    .map((item) => item.trim())
+    .filter((item) => item !== "");
+}
+
+export const capitalize = (text: string) => text.charAt(0).toUpperCase() + text.slice(1);

@@ -1,4 +1,4 @@
-/** Waiting with a deadline. */
+/** Waiting with a deadline, or for earlier work. */
 
 export type Wait = {
   periodMs: number;
@@ -50,4 +50,14 @@ export async function within<T>(work: Promise<T>, ms: number): Promise<T | undef
   } finally {
     clearTimeout(timer);
   }
+}
+
+/** Returns a function that runs each action once all earlier ones have succeeded or failed. */
+export function oneAtATime(): <T>(action: () => Promise<T>) => Promise<T> {
+  let last: Promise<unknown> = Promise.resolve();
+  return (action) => {
+    const result = last.then(action);
+    last = result.catch(() => undefined);
+    return result;
+  };
 }

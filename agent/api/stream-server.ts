@@ -6,6 +6,7 @@
 import { chmodSync, rmSync } from "node:fs";
 import { createServer, type IncomingMessage, type ServerResponse } from "node:http";
 import { HEAD_BYTES_MAX } from "../../net/http/framing.ts";
+import { listenOn } from "../../net/sockets/listen.ts";
 import type { App } from "./first-app.ts";
 
 /** Serves the same routes as inner-server.ts. `stop` aborts all open responses. */
@@ -22,10 +23,7 @@ export async function serveStreams(
   server.requestTimeout = 0;
   // Like dockerd, keep idle connections open: a request sent just as the server closes one would be lost.
   server.keepAliveTimeout = 0;
-  await new Promise<void>((resolve, reject) => {
-    server.once("error", reject);
-    server.listen(socketPath, resolve);
-  });
+  await listenOn(server, socketPath);
   chmodSync(socketPath, 0o600);
   return {
     stop: () =>

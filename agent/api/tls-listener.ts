@@ -16,6 +16,7 @@ import type { CertificateIdentity } from "../../core/objects/revocation.ts";
 import { decodeCertificates } from "../../net/pki/pem.ts";
 import { isChainOf } from "../../net/pki/read.ts";
 import { certificateOf, presentedPeerChain } from "../../net/rpc/tls.ts";
+import { listenTcp } from "../../net/sockets/listen.ts";
 import type { Logger } from "../platform/host/logger.ts";
 import type { ApiCertificateExpiry } from "../node/lifecycle/node-api.ts";
 import type { LocalRevocations } from "../platform/revocation/local-list.ts";
@@ -186,18 +187,12 @@ export async function startTlsListener(options: TlsListenerOptions): Promise<Tls
   // In Bun, the "connection" event already delivers the TLSSocket, before its handshake has completed.
   server.on("connection", (socket) => onSocket(socket as TLSSocket));
   server.on("tlsClientError", (_error, socket) => socket?.destroy());
-  await new Promise<void>((resolve, reject) => {
-    server.once("error", (cause) =>
-      reject(
-        new ClusterError(
-          "unavailable",
-          `Cannot serve the API at tcp://${host}:${options.port}: ${cause.message}`,
-          { cause },
-        ),
-      ),
-    );
-    server.listen(options.port, host, resolve);
-  });
+  await listenTcp(
+    server,
+    host,
+    options.port,
+    (cause) => `Cannot serve the API at tcp://${host}:${options.port}: ${cause.message}`,
+  );
   server.on("error", (error) => reportProblem(`The API's TLS listener failed: ${error.message}`));
   const address = server.address();
   const port = typeof address === "object" && address ? address.port : options.port;

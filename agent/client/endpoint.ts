@@ -7,7 +7,7 @@ import { createHash } from "node:crypto";
 import { existsSync, realpathSync } from "node:fs";
 import { join, resolve } from "node:path";
 import { z } from "zod";
-import { ClusterError } from "../../core/errors.ts";
+import { cannotUse, ClusterError } from "../../core/errors.ts";
 import { DEFAULT_ENGINE, DEFAULT_SOCKET } from "../platform/host/default-paths.ts";
 import { IS_LINUX, SELECT_CLUSTER_HINT } from "./client-os.ts";
 import {
@@ -72,7 +72,7 @@ export function resolveEndpoint(flags: EndpointFlags, env: Env, local = LOCAL_SO
     // Reject an empty value instead of using the default cluster, because it usually comes from an unset shell
     // variable.
     if (flags[name]?.trim() === "")
-      throw invalid(`--${name}`, "its value is empty; give a value, or omit the option");
+      throw cannotUse(`--${name}`, "its value is empty; give a value, or omit the option");
   }
   if (flags.socket !== undefined) return { target: { type: "unix", path: flags.socket } };
   const localShoal: Endpoint = { target: { type: "unix", path: local.shoal } };
@@ -116,7 +116,7 @@ export function targetName(target: Target): string {
 
 function select({ host, context }: EndpointFlags, env: Env): Selection | undefined {
   if (host !== undefined && context !== undefined) {
-    throw invalid("both --host and --context", "specify only one");
+    throw cannotUse("both --host and --context", "specify only one");
   }
   const fromAddress = (address: string, selectedBy: string): Selection => ({
     address,
@@ -167,14 +167,14 @@ function fromContext(name: string, env: Env): Selection {
   const { store, meta: path, tls: dir } = contextPaths(name, env);
   const text = readOptionalFile(path);
   if (text === undefined) {
-    throw invalid(
+    throw cannotUse(
       selectedBy,
       `the context does not exist in ${store}; "docker context ls" lists the contexts`,
     );
   }
   const docker = parseDockerJson(path, text, contextSchema).Endpoints?.docker;
   if (!docker?.Host)
-    throw invalid(selectedBy, `${path} has no Docker endpoint; recreate the context`);
+    throw cannotUse(selectedBy, `${path} has no Docker endpoint; recreate the context`);
   return {
     address: docker.Host,
     context: name,
@@ -204,7 +204,7 @@ function loadTls(subject: string, dir: string, { needsCa }: { needsCa: boolean }
     if (text !== undefined) return text;
     const hint = needsCa ? "Set DOCKER_CERT_PATH" : "Add ca, cert and key to the context";
     const orLocal = IS_LINUX ? `, or pass --socket ${DEFAULT_SOCKET} for this host` : "";
-    throw invalid(
+    throw cannotUse(
       subject,
       `a TCP endpoint requires a client certificate, and ${join(dir, file)} does not exist. ${hint} (see "shoal help security")${orLocal}`,
     );
@@ -220,7 +220,7 @@ function parseTarget(selection: Selection, shoalSocket: string): Target {
     return { type: "unix", path: address.slice("unix://".length) || DEFAULT_ENGINE };
   }
   if (address.startsWith("npipe://")) {
-    throw invalid(
+    throw cannotUse(
       selection.selectedBy,
       `the named pipe ${address} belongs to this machine's Docker Engine. ${SELECT_CLUSTER_HINT}`,
     );
@@ -230,7 +230,7 @@ function parseTarget(selection: Selection, shoalSocket: string): Target {
   const match = address === "" ? null : TCP_ADDRESS.exec(address);
   const port = Number(match?.[3] ?? DEFAULT_PORT);
   if (!match || port < 1 || port > 65_535) {
-    throw invalid(
+    throw cannotUse(
       `the address ${JSON.stringify(address)} of ${selection.selectedBy}`,
       "expected unix://<path>, tcp://<host>:<port> or ssh://<user>@<host>:<port>",
     );
@@ -240,8 +240,4 @@ function parseTarget(selection: Selection, shoalSocket: string): Target {
 
 function realPath(path: string): string {
   return existsSync(path) ? realpathSync(path) : resolve(path);
-}
-
-function invalid(subject: string, reason: string): ClusterError {
-  return new ClusterError("invalid-argument", `Cannot use ${subject}: ${reason}`);
 }

@@ -13,8 +13,8 @@ import { ClusterError } from "../errors.ts";
 import type { Network } from "../objects/network.ts";
 import { parseIpv4, parseIpv4Block } from "../ipv4.ts";
 import { cidrs6Overlap, formatAddress6, parseAddress6, parseCidr6 } from "../store/cidr6.ts";
-import { holdsAddresses } from "../store/claims.ts";
 import type { ClusterView } from "../store/view.ts";
+import { orphanedAddresses } from "./ipam.ts";
 
 /** The IPv6 prefix reserved for the nodes' own addresses in the overlay mesh. No user network may overlap it. */
 export const MESH_POOL6 = "fd73:686f:616c::/48";
@@ -48,7 +48,7 @@ export function chooseSubnet6(view: ClusterView): ChosenSubnet6 {
   const taken = [
     MESH_POOL6,
     ...usedSubnets6(view).map(({ subnet }) => subnet),
-    ...orphanedAddresses6(view),
+    ...orphanedAddresses(view, "address6"),
   ]
     .flatMap((text) => parseCidr6(text) ?? [])
     .filter(({ first, last }) => first <= range.last && last >= range.first);
@@ -117,19 +117,6 @@ function usedSubnets6(view: ClusterView): { name: string; subnet: string }[] {
   return view
     .networks()
     .flatMap(({ spec, subnet6 }) => (subnet6 ? [{ name: spec.Name, subnet: subnet6 }] : []));
-}
-
-/**
- * Returns the IPv6 addresses that tasks still hold on removed networks. New subnets must avoid them, because the
- * removed network's bridge may still exist on the task's node.
- */
-function orphanedAddresses6(view: ClusterView): string[] {
-  return view
-    .tasks()
-    .filter(holdsAddresses)
-    .flatMap((task) => task.networks ?? [])
-    .filter(({ networkId, address6 }) => address6 !== undefined && !view.network(networkId))
-    .map(({ address6 }) => `${address6}/128`);
 }
 
 function prefixLengthMax(subnet: string): number {

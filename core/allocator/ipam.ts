@@ -102,7 +102,7 @@ function subnetSourceOf(view: ClusterView): SubnetSource {
     addressPools,
     subnetSize,
     meshPool,
-    used: [...usedSubnets(view).map(({ subnet }) => subnet), ...orphanedAddresses(view)],
+    used: [...usedSubnets(view).map(({ subnet }) => subnet), ...orphanedAddresses(view, "address")],
     hostAddresses: view
       .nodes()
       .flatMap(({ dataPathAddr, description }) => [
@@ -116,13 +116,13 @@ function subnetSourceOf(view: ClusterView): SubnetSource {
  * Returns the addresses that tasks still hold on networks that were removed. New subnets must avoid these addresses,
  * because a removed network's bridge may still exist on the task's node.
  */
-function orphanedAddresses(view: ClusterView): string[] {
+export function orphanedAddresses(view: ClusterView, family: "address" | "address6"): string[] {
   return view
     .tasks()
     .filter(holdsAddresses)
     .flatMap((task) => task.networks ?? [])
-    .filter(({ networkId, address }) => address !== undefined && !view.network(networkId))
-    .map(({ address }) => `${address}/32`);
+    .filter((held) => held[family] !== undefined && !view.network(held.networkId))
+    .map((held) => `${held[family]}/${family === "address" ? 32 : 128}`);
 }
 
 function usedSubnets(view: ClusterView): { name: string; subnet: string }[] {

@@ -63,6 +63,7 @@ export type SessionInfo = {
   dataPathAddr: string;
   /** The feature level of the node's binary (core/store/levels.ts). */
   level: number;
+  /** The certificate that the node presented. Absent in the simulator. */
   certificate?: PresentedCertificate;
   /** How far the node's clock is ahead of the time on which the managers agree. */
   clockAheadMs?: number;

@@ -12,10 +12,9 @@
  */
 import { STATUS_TEXTS } from "../frozen.ts";
 import { maxUnavailableOf } from "../objects/max-unavailable.ts";
-import { isEncrypted } from "../objects/network.ts";
 import type { NodeObject } from "../objects/node.ts";
 import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
-import type { PlanInput, Planner } from "../store/plan.ts";
+import type { Planner } from "../store/plan.ts";
 import type { ClusterView } from "../store/view.ts";
 import { isServing } from "../placement/availability.ts";
 import { matchesConstraints } from "../placement/constraint.ts";
@@ -28,6 +27,7 @@ import {
   updateTask,
 } from "../placement/plan-draft.ts";
 import { compareTasks, shouldRun } from "../placement/slot.ts";
+import { isOnEncrypted } from "../placement/filters.ts";
 import { strandedTasks } from "./engine-outage.ts";
 
 /** The prefix of every `status.err` written here. The error stays on the task after it has stopped. */
@@ -101,13 +101,6 @@ function planNode(draft: PlanDraft, node: NodeObject): void {
   ended.push(...tasksOverCapacity(node, reserving));
   for (const task of ended) evictForConstraints(draft, task);
   for (const task of cutOff) stop(task, `${UNFIT} can no longer encrypt: ${lack}`);
-}
-
-function isOnEncrypted(view: PlanInput["view"], task: Task): boolean {
-  return (task.networks ?? []).some(({ networkId }) => {
-    const network = view.network(networkId);
-    return network !== undefined && isEncrypted(network);
-  });
 }
 
 function isPlaced(task: Task): boolean {

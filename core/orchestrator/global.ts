@@ -22,7 +22,14 @@ import {
 import { markStableSlots } from "./canary.ts";
 import { planConvergence } from "./convergence.ts";
 import { planSlotRestart } from "./restart.ts";
-import { createTask, shouldRun, releaseHeldTasks, type Slot, slotsOf } from "../placement/slot.ts";
+import {
+  createTask,
+  emptySlot,
+  releaseHeldTasks,
+  shouldRun,
+  type Slot,
+  slotsOf,
+} from "../placement/slot.ts";
 import { planUpdate } from "./update.ts";
 
 export const planGlobal: Planner = (input) => {
@@ -40,13 +47,7 @@ function planService(draft: PlanDraft, service: Service): void {
   const closed: Slot[] = [];
   for (const node of draft.view.nodes()) {
     const fit = nodeFit(service, node);
-    const slot = byNode.get(node.id) ?? {
-      key: node.id,
-      number: 0,
-      nodeId: node.id,
-      tasks: [],
-      removedTasks: [],
-    };
+    const slot = byNode.get(node.id) ?? emptySlot(node.id);
     byNode.delete(node.id);
     if (fit === "open") open.push(slot);
     if (fit === "closed") closed.push(slot);

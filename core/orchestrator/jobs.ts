@@ -38,14 +38,15 @@ import {
 } from "../placement/plan-draft.ts";
 import { planSlotRestart } from "./restart.ts";
 import {
+  activeTasksIn,
   compareTasks,
   createTask,
-  shouldRun,
+  emptySlot,
   mayStillRun,
   releaseHeldTasks,
+  shouldRun,
   type Slot,
   slotsOf,
-  activeTasksIn,
   stopWaitMs,
 } from "../placement/slot.ts";
 
@@ -86,12 +87,7 @@ function planReplicatedJob(
   const slotMax = Math.min(totalCount, TASKS_PER_SERVICE_MAX);
   let allowance = newTaskLimit(draft);
   for (let number = 1; number <= slotMax && allowance > 0; number += 1) {
-    const slot = byNumber.get(number) ?? {
-      key: String(number),
-      number,
-      tasks: [],
-      removedTasks: [],
-    };
+    const slot = byNumber.get(number) ?? emptySlot(number);
     if (slot.tasks.length > 0) continue;
     // The slot may already be in `active`, if its task from the job's previous run is still stopping. The new task then
     // waits for the old task to stop.
@@ -108,7 +104,7 @@ function planGlobalJob(draft: PlanDraft, service: Service): void {
   for (const node of draft.view.nodes()) {
     const fit = nodeFit(service, node);
     const { id } = node;
-    const slot = byNode.get(id) ?? { key: id, number: 0, nodeId: id, tasks: [], removedTasks: [] };
+    const slot = byNode.get(id) ?? emptySlot(id);
     byNode.delete(id);
     if (fit === "open") {
       if (slot.tasks.length === 0) createTask(draft, { service, slot });

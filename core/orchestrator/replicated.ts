@@ -35,12 +35,13 @@ import {
 } from "../placement/plan-draft.ts";
 import { planSlotRestart } from "./restart.ts";
 import {
+  activeTasksIn,
   createTask,
+  emptySlot,
   releaseHeldTasks,
   shouldRun,
   type Slot,
   slotsOf,
-  activeTasksIn,
 } from "../placement/slot.ts";
 import { pruneSlotRecords, planPinnedNodes } from "../placement/stateful.ts";
 import { isTaskDirty } from "../placement/task-dirty.ts";
@@ -138,12 +139,7 @@ function fill(
   let missing = isInTurn ? allMissing : takeNewTaskBudget(draft, allMissing);
   let isHeld = false;
   for (let number = 1; missing > 0; number += 1) {
-    const slot = byNumber.get(number) ?? {
-      key: String(number),
-      number,
-      tasks: [],
-      removedTasks: [],
-    };
+    const slot = byNumber.get(number) ?? emptySlot(number);
     if (slot.tasks.length > 0) {
       isHeld ||= isInTurn && !isServing(draft, slot);
       continue;

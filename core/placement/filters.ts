@@ -62,11 +62,16 @@ export function requirementsOf(task: Task, view: ClusterView): TaskRequirements 
     replaces: task.replaces,
     isProxy: PROXY_LABEL in task.serviceLabels,
     volumeObstacle: volumeObstacles(view, task),
-    isEncrypted: (task.networks ?? []).some(({ networkId }) => {
-      const network = view.network(networkId);
-      return network !== undefined && isEncrypted(network);
-    }),
+    isEncrypted: isOnEncrypted(view, task),
   };
+}
+
+/** Reports whether the task is attached to an encrypted network. */
+export function isOnEncrypted(view: ClusterView, task: Task): boolean {
+  return (task.networks ?? []).some(({ networkId }) => {
+    const network = view.network(networkId);
+    return network !== undefined && isEncrypted(network);
+  });
 }
 
 export const FILTERS: readonly Filter[] = [

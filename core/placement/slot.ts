@@ -61,6 +61,13 @@ export type Slot = {
   stable?: Service;
 };
 
+/** Returns a slot without tasks, for a replica number or a node. */
+export function emptySlot(place: number | NodeId): Slot {
+  if (typeof place === "string")
+    return { key: place, number: 0, nodeId: place, tasks: [], removedTasks: [] };
+  return { key: String(place), number: place, tasks: [], removedTasks: [] };
+}
+
 /** Orders tasks by creation time. Tasks created at the same time are ordered by ID. */
 export function compareTasks(a: Task, b: Task): number {
   return orderMsOf(a) - orderMsOf(b) || (a.id < b.id ? -1 : a.id > b.id ? 1 : 0);

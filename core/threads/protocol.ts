@@ -16,10 +16,10 @@ import type {
 } from "../dispatcher/assignment.ts";
 import type { ErrorBody } from "../errors.ts";
 import type { NodeId, RaftIndex, ServiceId, TaskId, UnixMs } from "../ids.ts";
-import type { NodeDescription, PresentedCertificate } from "../objects/node.ts";
 import type { TaskState, TaskStatus } from "../objects/task.ts";
 import type { Change, Entry, Outcome } from "../store/action.ts";
 import type { ShutdownProgress } from "../objects/host-shutdown.ts";
+import type { SessionInfo } from "../dispatcher/sessions.ts";
 
 export type Member = {
   nodeId: NodeId;
@@ -274,22 +274,7 @@ export type StateInput =
       storageKey?: Uint8Array;
     }
   /** Leader only: opens a node's session, which then receives its full assignments. Response: `{ type: "session" }`. */
-  | {
-      type: "session-open";
-      nodeId: NodeId;
-      sessionId: string;
-      description: NodeDescription;
-      addr: string;
-      dataPathAddr: string;
-      /** The feature level of the node's binary (store/levels.ts). */
-      level: number;
-      held?: CachedAssignments;
-      /** The certificate that the node presented. Absent in the simulator. */
-      certificate?: PresentedCertificate;
-      /** How far the node's clock is ahead, if the node reports it. */
-      clockAheadMs?: number;
-      nowMs: UnixMs;
-    }
+  | ({ type: "session-open"; held?: CachedAssignments; nowMs: UnixMs } & SessionInfo)
   | { type: "session-close"; sessionId: string }
   /** Notification: a node has sent a heartbeat. */
   | { type: "heartbeat"; nodeId: NodeId; sessionId: string; nowMs: UnixMs }

@@ -18,6 +18,7 @@ import type { PeerIdentity, RpcConnection } from "./peer.ts";
 import { RELAY_QUEUE_BYTES_MAX } from "./relay.ts";
 import { clusterTimeMs, type TlsIdentity } from "../pki/identity.ts";
 import { isSignedBy } from "../pki/read.ts";
+import { listenTcp } from "../sockets/listen.ts";
 import type { Admit, RpcHandlers, RpcNoteHandlers } from "./serving.ts";
 import {
   type Trust,
@@ -115,7 +116,12 @@ export async function startRpcServer(options: RpcServerOptions): Promise<RpcServ
   server.on("connection", (socket: TLSSocket) => {
     if (!isDiverted?.(socket)) onSocket(socket);
   });
-  await listen(server, options);
+  await listenTcp(
+    server,
+    options.host,
+    options.port,
+    (cause) => `Cannot listen on ${options.host}:${options.port}: ${describe(cause)}`,
+  );
   if (options.onRaftSocket) isDiverted = divertRaft(server, options.onRaftSocket);
   server.on("error", (error) => options.onError?.("listener", error));
   const address = server.address();
@@ -323,19 +329,4 @@ function trackSockets(limits: RpcServerLimits) {
   };
 
   return { sockets, opening, onSocket, ready };
-}
-
-function listen(server: Server, options: Pick<RpcServerOptions, "host" | "port">): Promise<void> {
-  return new Promise<void>((resolve, reject) => {
-    server.once("error", (cause) =>
-      reject(
-        new ClusterError(
-          "unavailable",
-          `Cannot listen on ${options.host}:${options.port}: ${describe(cause)}`,
-          { cause },
-        ),
-      ),
-    );
-    server.listen(options.port, options.host, resolve);
-  });
 }

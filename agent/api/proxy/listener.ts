@@ -4,6 +4,7 @@ import { lstat, readFile, rmdir, unlink } from "node:fs/promises";
 import net from "node:net";
 import { ClusterError } from "../../../core/errors.ts";
 import { fdOf } from "../../../net/sockets/fd.ts";
+import { listenOn } from "../../../net/sockets/listen.ts";
 import { connectTo, destroyWhenGone, isAlive, peerPidOf } from "../../platform/host/socket-peer.ts";
 import { isOnStandby, switchToStandby } from "../../platform/host/standby-socket.ts";
 import { type ClientLimits, createConnectionLimiter } from "./connection-limit.ts";
@@ -66,10 +67,7 @@ export async function startApiProxy(
   // Bind another path and rename it, so that clients find the standby socket or this one at every moment.
   const boundPath = `${socketPath}.new`;
   rmSync(boundPath, { force: true });
-  await new Promise<void>((resolve, reject) => {
-    proxy.server.once("error", reject);
-    proxy.server.listen(boundPath, resolve);
-  });
+  await listenOn(proxy.server, boundPath);
   // The socket is safe until its group and mode are set here, because the usual umask lets only root connect. Do not
   // use `await` below: a connection could then be served before the caller has started the upstream servers.
   if (gid !== undefined) chownSync(boundPath, 0, gid);

@@ -5,6 +5,7 @@
  */
 import { existsSync, writeFileSync } from "node:fs";
 import { dirname } from "node:path";
+import { listenOn } from "../../../net/sockets/listen.ts";
 import { createApiProxy } from "../proxy/listener.ts";
 import type { ContainerCall } from "../remote/container-calls.ts";
 import { isUnknownToEngine } from "../../platform/engine/probes.ts";
@@ -100,10 +101,7 @@ async function serve(log: Logger, options: ProxyOptions): Promise<void> {
     },
     choose: standIn.choose,
   });
-  await new Promise<void>((resolve, reject) => {
-    front.server.once("error", reject);
-    front.server.listen({ fd: LISTENER_FD }, resolve);
-  });
+  await listenOn(front.server, { fd: LISTENER_FD });
   log.info(
     { agent },
     "Socket proxy started: shoal's Docker API socket now stays available while the agent is down",

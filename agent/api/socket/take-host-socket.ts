@@ -12,6 +12,7 @@ import { fileIdOf } from "./file-id.ts";
 import { startHolder } from "./holder.ts";
 import { hostNames, repairHostSocket } from "./host-socket.ts";
 import { fdOf } from "../../../net/sockets/fd.ts";
+import { listenOn } from "../../../net/sockets/listen.ts";
 import { connectTo, peerPidOf } from "../../platform/host/socket-peer.ts";
 
 const READY_WAIT = { periodMs: 50, timeoutMs: 10_000 };
@@ -30,10 +31,7 @@ export async function takeHostSocket(taken: string, agent: string): Promise<void
   const fresh = `${marker}.new`;
   rmSync(fresh, { force: true });
   const server = net.createServer();
-  await new Promise<void>((resolve, reject) => {
-    server.once("error", reject);
-    server.listen(fresh, resolve);
-  });
+  await listenOn(server, fresh);
   const file = fileIdOf(fresh);
   const fd = fdOf(server);
   assert(

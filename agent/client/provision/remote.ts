@@ -1,5 +1,6 @@
 /** Logs in to the hosts, gains root access and runs scripts. */
 import { ClusterError } from "../../../core/errors.ts";
+import { oneAtATime } from "../../../net/wait.ts";
 import {
   askForHostKey,
   runSsh,
@@ -42,12 +43,7 @@ export type Login = HostArgument & {
  */
 export function createLogins(hasTerminal: boolean): (host: HostArgument) => Promise<Login> {
   let password: string | undefined;
-  let lastPrompt: Promise<unknown> = Promise.resolve();
-  const inTurn = <T>(prompt: () => Promise<T>): Promise<T> => {
-    const result = lastPrompt.then(prompt);
-    lastPrompt = result.catch(() => undefined);
-    return result;
-  };
+  const inTurn = oneAtATime();
 
   const findPassword = async ({ name, target }: HostArgument, user: string): Promise<string> => {
     for (let promptCount = 0; ; promptCount += 1) {

@@ -4,7 +4,7 @@ import {
   DEFAULT_MESH_POOL,
   validatePools,
 } from "../../../core/allocator/ipam.ts";
-import { ClusterError } from "../../../core/errors.ts";
+import { cannotUse } from "../../../core/errors.ts";
 import { BESIDE_SWARM } from "../../platform/host/beside-swarm.ts";
 import { DEFAULT_SOCKET } from "../../platform/host/default-paths.ts";
 import { parseSshTarget } from "../ssh.ts";
@@ -75,7 +75,7 @@ export function parseCreate(
     Math.min(MANAGERS_MAX, names.length),
   );
   if (managerCount !== undefined && managerCount % 2 === 0) {
-    throw invalid(
+    throw cannotUse(
       `--managers ${managerCount}`,
       `use an odd number; ${managerCount} managers tolerate no more failures than ${managerCount - 1}`,
     );
@@ -96,7 +96,7 @@ export function parseCreate(
   );
   const name = flags.contextName;
   if (name !== undefined && (name === "default" || !CONTEXT_NAME.test(name))) {
-    throw invalid(
+    throw cannotUse(
       `--context-name ${JSON.stringify(name)}`,
       'use two or more letters, digits or "_.+-", and not "default"',
     );
@@ -112,17 +112,17 @@ export function parseAdd(names: string[], flags: AddFlags): AddRequest {
 
 function parseCommon(names: string[], flags: HostFlags): Common {
   if (names.length > HOSTS_MAX)
-    throw invalid(
+    throw cannotUse(
       `${names.length} hosts`,
       `give at most ${HOSTS_MAX}, and add more with "shoal node add"`,
     );
-  if (flags.release === "") throw invalid("--release", "its value is empty");
+  if (flags.release === "") throw cannotUse("--release", "its value is empty");
   const hosts = names.map((name, index) => {
     const target = parseSshTarget(`ssh://${name.replace(/^ssh:\/\//, "")}`, DEFAULT_SOCKET);
     const port = Number(target?.port ?? 22);
     if (target?.path !== DEFAULT_SOCKET || port < 1 || port > 65_535)
-      throw invalid(`the host ${JSON.stringify(name)}`, "expected [USER@]HOST[:PORT]");
-    if (names.indexOf(name) < index) throw invalid(`the host ${name}`, "it is listed twice");
+      throw cannotUse(`the host ${JSON.stringify(name)}`, "expected [USER@]HOST[:PORT]");
+    if (names.indexOf(name) < index) throw cannotUse(`the host ${name}`, "it is listed twice");
     return { name, target };
   });
   return {
@@ -142,9 +142,5 @@ function integer(
 ): number | undefined {
   if (text === undefined) return undefined;
   if (/^\d+$/.test(text) && Number(text) >= min && Number(text) <= max) return Number(text);
-  throw invalid(`${flag} ${JSON.stringify(text)}`, `expected a number from ${min} to ${max}`);
-}
-
-function invalid(subject: string, reason: string): ClusterError {
-  return new ClusterError("invalid-argument", `Cannot use ${subject}: ${reason}`);
+  throw cannotUse(`${flag} ${JSON.stringify(text)}`, `expected a number from ${min} to ${max}`);
 }

@@ -18,6 +18,7 @@ import type { Random } from "../../../core/random.ts";
 import { writeAtomically } from "../../../net/pki/atomic-file.ts";
 import { splitAddress } from "../../../net/rpc/client.ts";
 import { within } from "../../../net/wait.ts";
+import { splitList } from "../../../core/text.ts";
 import { DEFAULT_RPC_PORT } from "../../platform/host/address.ts";
 import type { Logger } from "../../platform/host/logger.ts";
 import { decideBootstrap, type BootstrapRole, ownReports } from "./decide.ts";
@@ -80,10 +81,7 @@ export type Bootstrap = {
  * @throws {ClusterError} with code `invalid-argument` if the list is invalid.
  */
 export function parsePeers(text: string): string[] {
-  const peers = text
-    .split(",")
-    .map((part) => part.trim())
-    .filter((part) => part !== "");
+  const peers = splitList(text);
   if (peers.length === 0 || peers.length > PEERS_MAX) {
     throw new ClusterError(
       "invalid-argument",

@@ -20,6 +20,7 @@ import type { ManagerAddress } from "../../../net/rpc/methods.ts";
 import type { RpcConnection } from "../../../net/rpc/peer.ts";
 import type { PoolOptions, RpcPool } from "../../../net/rpc/pool.ts";
 import type { RpcServerOptions } from "../../../net/rpc/server.ts";
+import { oneAtATime } from "../../../net/wait.ts";
 import type { Logger } from "../../platform/host/logger.ts";
 import { type AskManagers, createAskManagers } from "../../manager/ask-managers.ts";
 import type { DataKeyController, DataKeyDeps } from "../../manager/data-key-controller.ts";
@@ -158,14 +159,9 @@ export function createLifecycleCore({
     blockingError: undefined,
     stateRebuiltAtMs: Number.NEGATIVE_INFINITY,
   };
-  let last: Promise<unknown> = Promise.resolve();
   return {
     now,
-    exclusive: (step) => {
-      const result = last.then(step, step);
-      last = result.catch(() => undefined);
-      return result;
-    },
+    exclusive: oneAtATime(),
     ask: createAskManagers({
       pool: () => (now.state.type === "member" ? now.state.pool : undefined),
       isStopping: () => now.isStopping,

@@ -5,6 +5,7 @@
  */
 import type { Worker } from "node:worker_threads";
 import { ClusterError } from "../../../core/errors.ts";
+import { oneAtATime } from "../../../net/wait.ts";
 import type { ComposeInput, ConvertedStack } from "../../specs/stacks/compose/model.ts";
 import { type WorkerClient, workerClient } from "../../platform/host/worker-client.ts";
 
@@ -31,7 +32,7 @@ export function createComposeThread(
   { deadlineMs = DEADLINE_MS, idleMs = IDLE_MS }: { deadlineMs?: number; idleMs?: number } = {},
 ): ComposeThread {
   let thread: Thread | undefined;
-  let last: Promise<unknown> = Promise.resolve();
+  const inTurn = oneAtATime();
   let count = 0;
   let idleTimer: Timer | undefined;
 
@@ -70,10 +71,8 @@ export function createComposeThread(
       }
       clearTimeout(idleTimer);
       count += 1;
-      const read = last.then(() => readNow(input));
-      last = read.catch(() => undefined);
       try {
-        return await read;
+        return await inTurn(() => readNow(input));
       } finally {
         count -= 1;
         if (count === 0) idleTimer = setTimeout(() => void terminate(), idleMs).unref();

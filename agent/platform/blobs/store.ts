@@ -6,6 +6,7 @@
 import { mkdir, open, readdir, rm, stat, statfs } from "node:fs/promises";
 import { join } from "node:path";
 import { ClusterError } from "../../../core/errors.ts";
+import { oneAtATime } from "../../../net/wait.ts";
 
 /** The largest chunk that is read, or accepted by `put`. */
 export const CHUNK_BYTES_MAX = 1024 * 1024;
@@ -67,7 +68,6 @@ export function createBlobStore(options: {
 }): BlobStore {
   const { dir, suffix = "", quota, nowMs = () => Date.now() } = options;
   const usedAtMs = new Map<string, number>();
-  let lastPut: Promise<unknown> = Promise.resolve();
 
   const pathOf = (id: string) => join(dir, `${id}${suffix}`);
   const statOf = (id: string) => stat(pathOf(id)).catch(() => undefined);
@@ -149,11 +149,7 @@ export function createBlobStore(options: {
   };
 
   /** Runs actions one at a time, because a retransmitted chunk can arrive while the original is still being written. */
-  const serialized = <T>(action: () => Promise<T>): Promise<T> => {
-    const result = lastPut.then(action);
-    lastPut = result.catch(() => undefined);
-    return result;
-  };
+  const serialized = oneAtATime();
 
   return {
     pathOf,

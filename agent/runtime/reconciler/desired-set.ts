@@ -8,9 +8,8 @@ import type { NetworkId } from "../../../core/ids.ts";
 import type { Network } from "../../../core/objects/network.ts";
 import type { Config, Secret } from "../../../core/objects/secret.ts";
 import { TASK_STATE_ORDER } from "../../../core/objects/task.ts";
+import type { AssignmentsChange } from "../../../net/endpoints/table.ts";
 import type { LocalStore } from "./local-store.ts";
-
-export type AssignmentChange = { isComplete: boolean; put: AssignmentItem[]; removed: string[] };
 
 /** This node's desired state. Each map is keyed by object ID. */
 export type DesiredNodeState = {
@@ -29,7 +28,7 @@ export type DesiredSet = {
    * Applies and persists a change to the assignments. Returns false, and writes nothing to disk, if the change does not
    * affect this node.
    */
-  applyChange(change: AssignmentChange): boolean;
+  applyChange(change: AssignmentsChange): boolean;
   /** Drops every assignment except the node's settings. Returns false if the node has never received settings. */
   unassignAll(): boolean;
   forget(): void;
@@ -39,7 +38,7 @@ export function createDesiredSet(store: LocalStore): DesiredSet {
   const items = new Map(store.assignments().map((item) => [item.key, item]));
   let desired = desiredStateOf(items);
   let attached = attachedNetworks(items, desired.settings?.nodeId);
-  const change = ({ isComplete, put, removed }: AssignmentChange) => {
+  const change = ({ isComplete, put, removed }: AssignmentsChange) => {
     if (isComplete) items.clear();
     for (const key of removed) items.delete(key);
     for (const item of put) items.set(item.key, item);

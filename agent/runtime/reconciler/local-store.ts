@@ -17,6 +17,7 @@ import type { NodeDescription } from "../../../core/objects/node.ts";
 import type { TaskStatus } from "../../../core/objects/task.ts";
 import { migrate, type MigrationStep } from "../../../core/sqlite-migrate.ts";
 import { isDiskFull, isOutOfSpace } from "../../../core/sqlite-disk-full.ts";
+import type { AssignmentsChange } from "../../../net/endpoints/table.ts";
 import type { ContainerProcess } from "./liveness-probes.ts";
 import { type ItemSealer, openItemSealer } from "./sealed-items.ts";
 
@@ -94,7 +95,7 @@ export type LocalStore = {
    */
   hasCompleteSet(): boolean;
   assignments(): AssignmentItem[];
-  putAssignments(change: AssignmentChange): void;
+  putAssignments(change: AssignmentsChange): void;
   records(): Map<string, TaskRecord>;
   putRecord(taskId: string, record: TaskRecord): void;
   deleteRecord(taskId: string): void;
@@ -103,8 +104,6 @@ export type LocalStore = {
   clear(): void;
   close(): void;
 };
-
-type AssignmentChange = { isComplete: boolean; put: AssignmentItem[]; removed: string[] };
 
 const FILE_NAME = "node.db";
 const FILE_SUFFIXES = ["", "-wal", "-shm"] as const;
@@ -225,7 +224,7 @@ function emptyContents(): Contents {
 type LocalStoreFile = {
   read(): Contents;
   replace(contents: Contents): void;
-  putAssignments(change: AssignmentChange): void;
+  putAssignments(change: AssignmentsChange): void;
   putRecord(taskId: string, record: TaskRecord): void;
   deleteRecord(taskId: string): void;
   putEngine(engine: KnownEngine): void;
@@ -329,7 +328,7 @@ function fileOf(db: Database, sealer: ItemSealer): LocalStoreFile {
       .get();
     return row ? (JSON.parse(row.value) as KnownEngine) : undefined;
   };
-  const store = db.transaction((change: AssignmentChange) => {
+  const store = db.transaction((change: AssignmentsChange) => {
     if (change.isComplete) {
       db.run("DELETE FROM assignment");
       db.run("INSERT OR REPLACE INTO meta VALUES ('complete', '1')");

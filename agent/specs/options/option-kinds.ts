@@ -13,6 +13,7 @@ import type {
   WeightDevice,
 } from "../../../core/objects/container-options.ts";
 import { isObject } from "../../../core/parse-json.ts";
+import { splitList } from "../../../core/text.ts";
 
 export type OptionKind<T> = {
   /** Describes the syntax. It completes the sentence "the value must be …" in error messages. */
@@ -281,13 +282,6 @@ function splitQuoted(text: string): string[] {
 
 function readInteger(text: string): number {
   return /^\d+$/.test(text) ? Number(text) : invalidSyntax();
-}
-
-function splitList(text: string): string[] {
-  return text
-    .split(",")
-    .map((item) => item.trim())
-    .filter((item) => item !== "");
 }
 
 function splitOnce(text: string, separator: string): [string, string] {

@@ -50,6 +50,10 @@ export function controlError(code: ErrorCode, message: string): ClusterError {
   return new ClusterError(code, grpc ? `rpc error: code = ${grpc} desc = ${message}` : message);
 }
 
+export function refuse(message: string): never {
+  throw controlError("invalid-argument", message);
+}
+
 /** Adds the `rpc error:` prefix to an existing error, if its code has a gRPC equivalent. */
 export function asControlError(error: unknown): unknown {
   if (!(error instanceof ClusterError) || error.message.startsWith("rpc error:")) return error;

@@ -14,7 +14,7 @@ import { ENCRYPTED_OPTION, type NetworkSpec } from "../../../core/objects/networ
 import type { Draft } from "../../../core/store/action.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { checkLocalNetwork, isLocalDriver, localNetworkSpec } from "./local-network.ts";
-import { asControlError, controlError } from "../request/problem.ts";
+import { asControlError, controlError, refuse } from "../request/problem.ts";
 import { VXLAN_OPTION } from "../render/render.ts";
 import type { NetworkCreate } from "../request/spec-schema.ts";
 import { validateName } from "./validate.ts";
@@ -24,10 +24,6 @@ const PREDEFINED_LABEL = "com.docker.swarm.predefined";
 /** The first VXLAN ID that is allocated, as in Swarm. */
 const VNI_FIRST = 4096;
 const VNI_LAST = 2 ** 24 - 1;
-
-function refuse(message: string): never {
-  throw controlError("invalid-argument", message);
-}
 
 /** Returns true for a swarm-scoped network. The local engine creates all other networks. */
 export function isClusterNetwork(request: NetworkCreate): boolean {

@@ -44,7 +44,7 @@ import {
 import { nounFor } from "../../../core/text.ts";
 import { findNetwork } from "../request/lookup.ts";
 import { requireLabels } from "./new-labels.ts";
-import { controlError } from "../request/problem.ts";
+import { controlError, refuse } from "../request/problem.ts";
 import { type ParsedServiceSpec, PROPAGATIONS } from "../request/spec-schema.ts";
 import { sizeProblem, startProblem } from "./startable.ts";
 import { validateClusterImage } from "./cluster-image.ts";
@@ -60,10 +60,6 @@ const HEALTH_DURATION_NS_MIN = 1_000_000;
 function textOf(object: Record<string, unknown>, field: string): string {
   const value = object[field];
   return typeof value === "string" ? value : "";
-}
-
-function refuse(message: string): never {
-  throw controlError("invalid-argument", message);
 }
 
 function notSupported(feature: string, alternative: string): never {

@@ -2,9 +2,8 @@
  * Formats IPv6 addresses, routes and neighbours as `ip -6` arguments. Desired and actual objects use the same format so
  * that they can be compared as strings.
  */
-import { MESH_DEVICE, ROUTE_PROTOCOL } from "../plan/names.ts";
 import type { MeshAddress6, MeshNeighbour6, MeshProxy, MeshRoute } from "../plan/plan.ts";
-import { neighbourLine } from "./render.ts";
+import { neighbourLine, scopedRouteLine } from "./render.ts";
 
 /** Returns the arguments of `ip -6 addr`. */
 export function addressLine6({ address, prefixLength, device }: MeshAddress6): string {
@@ -13,14 +12,7 @@ export function addressLine6({ address, prefixLength, device }: MeshAddress6): s
 
 /** Returns the arguments of `ip -6 route`. Unlike IPv4 routes, these have no scope. */
 export function routeLine6(route: MeshRoute): string {
-  const kind = route.isLocal ? "local " : "";
-  const via = route.via === undefined ? "" : ` via ${route.via}`;
-  const onlink = route.via === undefined ? "" : " onlink";
-  const source = route.source === undefined ? "" : ` src ${route.source}`;
-  return (
-    `${kind}${route.destination}${via} dev ${route.device ?? MESH_DEVICE}${onlink}${source} ` +
-    `table ${route.table} proto ${ROUTE_PROTOCOL}`
-  );
+  return scopedRouteLine(route, route.via === undefined ? "" : " onlink");
 }
 
 /** Returns the arguments of `ip -6 neigh replace`. */

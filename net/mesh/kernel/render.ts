@@ -614,8 +614,13 @@ export function linkLine(link: MeshLink, device = MESH_DEVICE): string {
 
 /** Returns the canonical `ip route` arguments for a route over a VXLAN device. */
 export function routeLine(route: MeshRoute): string {
-  const via = route.via === undefined ? "" : ` via ${route.via}`;
   const scope = route.isLocal ? " scope host" : route.via === undefined ? " scope link" : " onlink";
+  return scopedRouteLine(route, scope);
+}
+
+/** Returns the `ip route` arguments of either family. `scope` is empty or starts with a space. */
+export function scopedRouteLine(route: MeshRoute, scope: string): string {
+  const via = route.via === undefined ? "" : ` via ${route.via}`;
   const kind = route.isLocal ? "local " : "";
   const source = route.source === undefined ? "" : ` src ${route.source}`;
   return (

@@ -6,7 +6,7 @@
 import type { FilterPlan } from "./plan.ts";
 import { differenceOf } from "./lists.ts";
 
-type ListName = "localAddresses" | "selfLoops" | "publishedTasks" | "virtualIps" | "ports";
+export type ListName = "localAddresses" | "selfLoops" | "publishedTasks" | "virtualIps" | "ports";
 type Entry<Name extends ListName> = FilterPlan[Name][number];
 
 /**

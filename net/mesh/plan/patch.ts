@@ -25,6 +25,7 @@ import {
 import { rankOf } from "../../endpoints/subset.ts";
 import type { MeshTable } from "../../endpoints/table.ts";
 import type { PlannedTask } from "./targets.ts";
+import type { ListName } from "./change.ts";
 
 /** The desired networking state (`plan`), with the bookkeeping needed to update it incrementally. */
 export type PlanState = {
@@ -48,7 +49,6 @@ export type PlanState = {
   plan: MeshPlan;
 };
 
-type ListName = "localAddresses" | "selfLoops" | "publishedTasks" | "virtualIps" | "ports";
 type FixedFilter = Omit<FilterPlan, ListName>;
 /** The part of the desired networking state that does not depend on tasks or services. */
 export type FixedPlan = Omit<

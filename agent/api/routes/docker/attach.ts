@@ -18,7 +18,7 @@ import { parseBody } from "../../../specs/request/body.ts";
 import { isNdotsOption } from "../../../specs/render/resolv-conf.ts";
 import { resolverFields, withResolvConf } from "./closed-resolver.ts";
 import type { ApiContext } from "../common/context.ts";
-import { engineNetworkNames } from "./engine-networks.ts";
+import { engineNetworkNames, engineNetworkSchema } from "./engine-networks.ts";
 import { relayResponse } from "../../request/pass-on.ts";
 import { versionPrefix } from "../../request/paths.ts";
 import { PROXY_ROUTES } from "../../request/proxy-routes.ts";
@@ -49,10 +49,6 @@ const createSchema = z.looseObject({
 const connectSchema = z.looseObject({
   Container: z.string().default(""),
   EndpointConfig: endpointSchema.nullish(),
-});
-const engineNetworkSchema = z.looseObject({
-  Name: z.string(),
-  Labels: z.record(z.string(), z.string()).nullish(),
 });
 
 export const ATTACH_ROUTES = [

@@ -13,6 +13,10 @@ const NETWORK_IDS_MAX = 10_000;
  */
 const NETWORK_ID_FIELD = /"NetworkID":"([0-9a-f]{64})"(?=,"EndpointID":)/g;
 
+export const engineNetworkSchema = z.looseObject({
+  Name: z.string(),
+  Labels: z.record(z.string(), z.string()).nullish(),
+});
 const listSchema = z.array(
   z.looseObject({
     Id: z.string(),

@@ -1,6 +1,5 @@
 /** Routes for /services. Source: Docker Engine API, tag Service; moby daemon/cluster/services.go. */
 import type { Context } from "hono";
-import { z } from "zod";
 import { ClusterError } from "../../../../core/errors.ts";
 import { newId } from "../../../../core/ids.ts";
 import { nextRunAfter, SCHEDULE_LABEL } from "../../../../core/objects/job-schedule.ts";
@@ -52,6 +51,7 @@ import { randomName } from "./name-generator.ts";
 import { route } from "../common/route.ts";
 import { resolveServiceImage } from "../common/image-names.ts";
 import { rejectProxyChange, validateRoutesInStack } from "../../../specs/validate/routes.ts";
+import { engineNetworkSchema } from "./engine-networks.ts";
 
 const FILTERS = ["id", "label", "mode", "name", "runtime"] as const;
 
@@ -258,16 +258,11 @@ async function readSpec<T>(
   throw await unknownNetworkError(context, result.unknown);
 }
 
-const localNetworkSchema = z.looseObject({
-  Name: z.string(),
-  Labels: z.record(z.string(), z.string()).nullish(),
-});
-
 async function unknownNetworkError(context: ApiContext, ref: string): Promise<ClusterError> {
   const notFound = new ClusterError("not-found", `network ${ref} not found`);
   const response = await context.engine.request(`/networks/${encodeURIComponent(ref)}`);
   if (response.status !== 200) return notFound;
-  const network = localNetworkSchema.safeParse(await response.json());
+  const network = engineNetworkSchema.safeParse(await response.json());
   if (!network.success || network.data.Labels?.[NETWORK_ID_LABEL] !== undefined) return notFound;
   if (isSwarmNetwork(network.data))
     return new ClusterError("forbidden", swarmNetworkText(network.data.Name));

@@ -1,6 +1,7 @@
 /** `shoal forward`: forwards connections from a port on 127.0.0.1 to a task's port on any node. */
 import net from "node:net";
 import { ClusterError } from "../../../../core/errors.ts";
+import { listenTcp } from "../../../../net/sockets/listen.ts";
 import { plainText } from "../../../platform/host/plain-text.ts";
 import { type ClusterApi, messageOf, textOf } from "../../api-client.ts";
 import { print } from "../common/print.ts";
@@ -38,20 +39,12 @@ export async function forwardPort(api: ClusterApi, task: string, ports: string):
   };
   const server = net.createServer({ allowHalfOpen: true }, (client) => void serve(client));
   server.maxConnections = CONNECTIONS_MAX;
-  await new Promise<void>((resolve, reject) => {
-    server.once("error", (cause) =>
-      reject(
-        new ClusterError(
-          "unavailable",
-          `Cannot listen on 127.0.0.1:${localPort}: ${cause.message}`,
-          {
-            cause,
-          },
-        ),
-      ),
-    );
-    server.listen(localPort, "127.0.0.1", resolve);
-  });
+  await listenTcp(
+    server,
+    "127.0.0.1",
+    localPort,
+    (cause) => `Cannot listen on 127.0.0.1:${localPort}: ${cause.message}`,
+  );
   const address = server.address();
   const port = typeof address === "object" && address ? address.port : localPort;
   print(`Forwarding 127.0.0.1:${port} to port ${taskPort} of ${task}. Press Ctrl-C to stop.`);

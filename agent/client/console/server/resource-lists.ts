@@ -7,6 +7,7 @@ import { STACK_LABEL } from "../../../../core/objects/stack.ts";
 import { configIdsOf, networkIdsOf, secretIdsOf } from "../../../../core/store/claims.ts";
 import { decodeText } from "../../../platform/host/text-file.ts";
 import type { ClusterApi } from "../../api-client.ts";
+import type { DockerNetwork } from "../../import/docker-objects.ts";
 import type {
   ClusterNetwork,
   ConfigContent,
@@ -33,16 +34,6 @@ type ApiService = {
   };
 };
 type ApiData = { ID: string; CreatedAt: string; Spec: SecretSpec };
-type ApiNetwork = {
-  Id: string;
-  Name: string;
-  Scope: string;
-  Driver: string;
-  Ingress?: boolean;
-  Internal?: boolean;
-  Attachable?: boolean;
-  Labels?: Labels | null;
-};
 type Config = { id: string; name: string; isTemplate: boolean; data: Buffer };
 
 async function readServices(api: ClusterApi): Promise<ApiService[]> {
@@ -110,7 +101,7 @@ export function describeConfig({ data, ...config }: Config): ConfigContent {
 
 export async function listNetworks(api: ClusterApi): Promise<ClusterNetwork[]> {
   const [networks, users] = await Promise.all([
-    api.json("/networks") as Promise<ApiNetwork[]>,
+    api.json("/networks") as Promise<DockerNetwork[]>,
     // A service joins the ingress network without naming it in its spec.
     readUsers(api, ({ Spec, Endpoint }) => [
       ...networkIdsOf(Spec),

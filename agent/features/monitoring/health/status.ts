@@ -1,11 +1,8 @@
 /** Rates single nodes, services and tasks. These functions are pure, because they also run in the browser. */
 import { STATUS_TEXTS } from "../../../../core/frozen.ts";
+import { capitalize } from "../../../../core/text.ts";
 import type { OverviewNode, OverviewService, OverviewTask } from "../../../specs/overview.ts";
 import type { Alert, AlertKind, HealthReport, Status } from "./alert.ts";
-
-function capitalize(word: string): string {
-  return word.charAt(0).toUpperCase() + word.slice(1);
-}
 
 export function isUnreachable({ state }: OverviewNode): boolean {
   return state === "down" || state === "disconnected";

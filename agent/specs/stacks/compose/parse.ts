@@ -164,19 +164,11 @@ function toNode(
 ): Node | undefined {
   const position = parsing.positionOf(rangeOf(yamlNode));
   if (depth > DEPTH_MAX || ++parsing.nodeCount > NODES_MAX) {
-    if (!parsing.isTooLarge) {
-      const problem =
-        depth > DEPTH_MAX
-          ? `nested more than ${DEPTH_MAX} levels deep`
-          : `more than ${NODES_MAX} values`;
-      reportProblem(
-        parsing.report,
-        position,
-        `${path}: ${problem} after expanding aliases: simplify the file`,
-      );
-    }
-    parsing.isTooLarge = true;
-    return undefined;
+    const problem =
+      depth > DEPTH_MAX
+        ? `nested more than ${DEPTH_MAX} levels deep`
+        : `more than ${NODES_MAX} values`;
+    return reportTooLarge(parsing, position, `${path}: ${problem}`);
   }
   if (isAlias(yamlNode)) {
     const target = parsing.targets.get(yamlNode);
@@ -253,18 +245,22 @@ function toNode(
   }
   parsing.textLength += scalar.text.length;
   if (parsing.textLength > TEXT_LENGTH_MAX) {
-    if (!parsing.isTooLarge) {
-      const problem = `more than ${TEXT_LENGTH_MAX} characters of values`;
-      reportProblem(
-        parsing.report,
-        position,
-        `${path}: ${problem} after expanding aliases: simplify the file`,
-      );
-    }
-    parsing.isTooLarge = true;
-    return undefined;
+    const problem = `more than ${TEXT_LENGTH_MAX} characters of values`;
+    return reportTooLarge(parsing, position, `${path}: ${problem}`);
   }
   return { ...common, kind: "scalar", ...scalar };
+}
+
+/** Reports only the first limit that the file exceeds. */
+function reportTooLarge(parsing: Parsing, position: SourcePosition, problem: string): undefined {
+  if (!parsing.isTooLarge) {
+    reportProblem(
+      parsing.report,
+      position,
+      `${problem} after expanding aliases: simplify the file`,
+    );
+  }
+  parsing.isTooLarge = true;
 }
 
 /** Returns the entries that a merge key (`<<`) imports from a map or a list of maps. Earlier maps take precedence. */

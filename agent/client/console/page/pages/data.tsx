@@ -2,7 +2,7 @@
 /** The lists of secrets and configs, and the page of one config. The API never returns a secret's data. */
 import { useState } from "hono/jsx/dom";
 import { reasonOf } from "../../../../../core/errors.ts";
-import { sizeText } from "../../../../../core/text.ts";
+import { capitalize, sizeText } from "../../../../../core/text.ts";
 import type { Status } from "../../../../features/monitoring/health/alert.ts";
 import { isAtLeast, roleDeniedMessage } from "../../../../specs/access.ts";
 import type { ConfigContent, DataKind, DataObject } from "../../messages/resources.ts";
@@ -34,7 +34,7 @@ import {
   useEvery,
   useResponse,
 } from "../ui/index.ts";
-import { capitalize, Links, serviceLink, StackLink } from "../widgets/resource-links.tsx";
+import { Links, serviceLink, StackLink } from "../widgets/resource-links.tsx";
 import { base64Of } from "./stack-draft.ts";
 
 /** The Docker API lists configs with their data, so the list is expensive. */

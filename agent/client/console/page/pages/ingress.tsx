@@ -1,7 +1,7 @@
 /** @jsxImportSource hono/jsx/dom */
 /** The routes page: HTTP routes, their certificates, the ingress proxies and the published ports. */
 import { useLayoutEffect, useState } from "hono/jsx/dom";
-import { plural } from "../../../../../core/text.ts";
+import { capitalize, plural } from "../../../../../core/text.ts";
 import type { Status } from "../../../../features/monitoring/health/alert.ts";
 import type {
   CertificateInfo,
@@ -27,14 +27,7 @@ import {
   useEvery,
 } from "../ui/index.ts";
 import { PortsCard } from "../widgets/port-table.tsx";
-import {
-  ApiTime,
-  capitalize,
-  Links,
-  NodeLink,
-  None,
-  serviceAddresses,
-} from "../widgets/resource-links.tsx";
+import { ApiTime, Links, NodeLink, None, serviceAddresses } from "../widgets/resource-links.tsx";
 
 const POLL_MS = 10_000;
 const ORDERING_POLL_MS = 1_000;

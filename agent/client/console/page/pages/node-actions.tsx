@@ -30,7 +30,7 @@ import {
 
 const ITEMS_SHOWN = 10;
 
-type NodeProps = { node: OverviewNode; tasks: readonly OverviewTask[] };
+export type NodeProps = { node: OverviewNode; tasks: readonly OverviewTask[] };
 type DialogProps = NodeProps & { onClose: () => void };
 
 export function NodeActions({ node, tasks }: NodeProps) {

@@ -3,7 +3,7 @@
 import { plural, sizeText } from "../../../../../core/text.ts";
 import type { HostUsage } from "../../../../../net/rpc/methods.ts";
 import { isOutOfService, nodeStatus } from "../../../../features/monitoring/health/status.ts";
-import type { OverviewNode, OverviewTask } from "../../../../specs/overview.ts";
+import type { OverviewNode } from "../../../../specs/overview.ts";
 import type { NodeDetails } from "../../messages/nodes.ts";
 import {
   Card,
@@ -26,13 +26,11 @@ import { AlertList } from "../widgets/alerts.tsx";
 import { Events } from "../widgets/events.tsx";
 import { TaskTable } from "../widgets/task-table.tsx";
 import { UsageCharts, useUsage } from "../widgets/usage.tsx";
-import { NodeActions } from "./node-actions.tsx";
+import { NodeActions, type NodeProps } from "./node-actions.tsx";
 import { AVAILABILITIES, labelTags, labelTexts, roleText } from "./nodes.tsx";
 
 const DETAILS_PERIOD_MS = 5_000;
 const PARENT = { title: "Nodes", to: href("nodes") };
-
-type NodeProps = { node: OverviewNode; tasks: readonly OverviewTask[] };
 
 export function NodePage({ id, tab }: { id: string; tab: string }) {
   const node = store.nodes.get(id);

@@ -1,6 +1,7 @@
 /** @jsxImportSource hono/jsx/dom */
 /** Backups, restores, moves and deletions. The cluster holds their state, so their progress survives a page reload. */
 import { useLayoutEffect, useState } from "hono/jsx/dom";
+import { capitalize } from "../../../../../core/text.ts";
 import type { Status } from "../../../../features/monitoring/health/alert.ts";
 import type { OperationInfo } from "../../../../specs/volumes.ts";
 import { operationStatusText, progressText } from "../../../volume-text.ts";
@@ -19,7 +20,7 @@ import {
   Table,
   useEvery,
 } from "../ui/index.ts";
-import { ApiTime, capitalize, None } from "./resource-links.tsx";
+import { ApiTime, None } from "./resource-links.tsx";
 
 const IDLE_POLL_MS = 5_000;
 const BUSY_POLL_MS = 1_000;

@@ -60,5 +60,3 @@ export function NodeLink({ id, name }: { id: string; name: string }) {
 export function ApiTime({ time, none = "–" }: { time: string | undefined; none?: string }) {
   return time === undefined ? <None text={none} /> : <Time atMs={Date.parse(time)} />;
 }
-
-export const capitalize = (text: string) => text.charAt(0).toUpperCase() + text.slice(1);

@@ -1,6 +1,6 @@
 /** @jsxImportSource hono/jsx/dom */
 /** Charts the current and recent resource usage of a node or task, polling while it is displayed. */
-import { plural, sizeText } from "../../../../../core/text.ts";
+import { capitalize, plural, sizeText } from "../../../../../core/text.ts";
 import type { Point } from "../../model/chart-data.ts";
 import type { UsageResponse } from "../../messages/nodes.ts";
 import { Loading, Notice, useEvery } from "../ui/index.ts";
@@ -39,7 +39,7 @@ export function UsageCharts({
   if (reason !== "")
     return (
       <Notice level="warning" title="Metrics unavailable">
-        {reason.charAt(0).toUpperCase() + reason.slice(1)}
+        {capitalize(reason)}
       </Notice>
     );
   if (!response) return <Loading />;

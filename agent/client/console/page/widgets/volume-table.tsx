@@ -1,13 +1,13 @@
 /** @jsxImportSource hono/jsx/dom */
 /** A table of volume copies. Volumes of the same name on different nodes are independent copies. */
 import type { Child } from "hono/jsx/dom";
+import { capitalize } from "../../../../../core/text.ts";
 import type { Status } from "../../../../features/monitoring/health/alert.ts";
 import type { VolumeInfo, VolumeList } from "../../../../specs/volumes.ts";
 import { volumeSizeText, volumeStatusText, volumeUserText } from "../../../volume-text.ts";
 import { ActionButton, Badge, type Column, href, Notice, statusRank, Table } from "../ui/index.ts";
 import {
   ApiTime,
-  capitalize,
   type Link,
   Links,
   NodeLink,
