@@ -67,7 +67,13 @@ export type VolumeBackupDetails = {
   /** The slots that remain. They are determined when the operation gets its locks. */
   pending?: BackupSlot[];
   /** The progress of the first pending slot: present once its repository is open, with `saved` once it has a snapshot. */
-  current?: { isNewRepository?: true; saved?: string };
+  current?: {
+    isNewRepository?: true;
+    saved?: string;
+    /** The slots whose data the snapshot will hold. `missing` explains why the slot itself is not one of them. */
+    owners?: string[];
+    missing?: string;
+  };
   /** The result of each finished slot. */
   results: string[];
   hasFailed?: true;

@@ -10,7 +10,11 @@ import { readTypedFields, type TypedFields } from "./typed-fields.ts";
  * Optional fields that are new since the latest release and need no feature level, because `apply` does not read them
  * and the cluster works while a released leader ignores them. Give the reason for each.
  */
-const FIELDS_WITHOUT_LEVEL: readonly string[] = [];
+const FIELDS_WITHOUT_LEVEL: readonly string[] = [
+  // They last for one slot of one backup. A released leader saves that slot as it always has, without naming owners.
+  "operation.details.current.missing",
+  "operation.details.current.owners",
+];
 
 let current: TypedFields;
 beforeAll(async () => {

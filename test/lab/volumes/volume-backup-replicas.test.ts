@@ -159,9 +159,10 @@ describeLab(
       const saved = await shoal("volume backup app_web").catch(reasonOf);
       expect(saved).toContain("app_web.1: saved snapshot");
       expect(saved.includes("old snapshots were kept")).toBe(guest === "1");
-      const report = await shoal("volume restore app_web").catch(reasonOf);
-      expect(report).toContain(`slot ${guest} uses other data than its snapshot`);
-      await shoal(`volume restore app_web ${/--snapshot \w+/.exec(report)?.[0]} --node h2`);
+      expect(await shoal("volume restore app_web").catch(reasonOf)).toContain(
+        `slot ${guest} uses a copy that holds the data of another slot`,
+      );
+      await shoal(`volume restore app_web --slot ${guest} --node h2`);
       expect(await waitForSlots("h2", 1)).toEqual([guest ?? ""]);
       expect(await waitForSlots("h1", 1)).toEqual([owner ?? ""]);
     });

@@ -182,7 +182,7 @@ export const BACKUP_ROUTES = [
         ),
       },
       responses: {
-        200: "ID: the operation's ID, unless there is nothing to restore. Problems: the slots that are left without their data. Plan, for a dry run: the volumes that would be written, and the tasks that would stop",
+        200: "ID: the operation's ID, unless there is nothing to restore. Problems: the lost slots that cannot be restored. Plan, for a dry run: the volumes that would be written, and the tasks that would stop",
         400: "The restore is impossible; the message says why",
         404: "No such service, volume, node or snapshot",
       },

@@ -1,5 +1,5 @@
 /** `shoal volume backup`, `snapshots` and `restore`. */
-import { ClusterError, refusal } from "../../../../core/errors.ts";
+import { ClusterError } from "../../../../core/errors.ts";
 import { REPOSITORY_LABEL } from "../../../../core/objects/backup-labels.ts";
 import { shortId } from "../../../features/volumes/backups/snapshot-tags.ts";
 import type { ApiClient } from "../../api-client.ts";
@@ -55,9 +55,8 @@ export async function restoreVolumes(
   }
   if (ref === undefined) return restoreLostVolumes(api);
   const body = { Snapshot: flags.snapshot, Slot: flags.slot, Node: flags.node, As: flags.as };
-  const { ID = "", Problems } = await requestRestore(api, ref, body);
+  const { ID = "" } = await requestRestore(api, ref, body);
   await followOperation(api, ID, flags);
-  if (Problems.length > 0) throw refusal(`Not every slot is restored: ${Problems.join("; ")}`);
 }
 
 /** Restores one service after the other, and continues after a failure. */

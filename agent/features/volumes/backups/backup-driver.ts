@@ -46,7 +46,6 @@ import { missingSnapshot, missingText, sharersOn } from "./owners.ts";
 const RUNNING_WAIT_MS = 300_000;
 
 type Run = OperationRun<VolumeBackupDetails>;
-type OwnedSlot = BackupSlot & { owners: string[] };
 
 export async function driveBackup(deps: DriverDeps, run: Run): Promise<void> {
   if (!run.operation.details.pending) {
@@ -110,18 +109,11 @@ async function backUpSlot(deps: DriverDeps, run: Run, slot: BackupSlot): Promise
   const { stack, details } = run.operation;
   const { policy, serviceName, serviceId } = details;
   const name = nameOf(run, slot);
-  const snapshots = await openRepository(deps, run, slot);
-  const missingOf = (key: string) =>
-    details.isForced || policy.dump !== undefined
-      ? undefined
-      : run.read((view) => missingSnapshot(view, snapshots, { ...slot, key }));
-  const missing = missingOf(slot.key);
-  const sharers = run.read((view) => sharersOn(view, requireService(view, serviceId), slot));
-  const owners = [slot.key, ...sharers].filter((key) => !missingOf(key));
-  const text = details.current?.saved ?? (await saveAndRecord(deps, run, { ...slot, owners }));
+  if (!details.current) await openRepository(deps, run, slot);
+  const { saved, missing } = run.operation.details.current ?? {};
+  const text = saved ?? (await saveAndRecord(deps, run, slot));
   // Retention would remove the slot's own data in favour of another slot's.
-  const reason = missing && missingText(serviceName, slot.key, missing);
-  if (reason) throw refusal(`${text}, but old snapshots were kept, because ${reason}`);
+  if (missing) throw refusal(`${text}, but old snapshots were kept, because ${missing}`);
   if (Object.keys(policy.keep).length > 0) {
     const kind = policy.dump === undefined ? "files" : "dump";
     const forget: BackupJob = {
@@ -143,26 +135,31 @@ async function backUpSlot(deps: DriverDeps, run: Run, slot: BackupSlot): Promise
 }
 
 /** Lists the snapshots, which finds a wrong password or address before any task stops. Creates a missing repository. */
-async function openRepository(deps: DriverDeps, run: Run, slot: BackupSlot): Promise<Snapshot[]> {
+async function openRepository(deps: DriverDeps, run: Run, slot: BackupSlot): Promise<void> {
   const { stack, details } = run.operation;
-  const { policy, serviceName, current } = details;
-  const tags = serviceTags({ serviceName, stack });
-  const list: BackupJob = { type: "list", tags, shouldPrepare: !current };
-  const message = `Opening repository ${policy.repository} for ${nameOf(run, slot)}`;
-  // A resumed operation must continue to its job, which may be running behind a fence.
-  if (current)
-    return (await runStep(deps, run, slot, list, message).catch(() => {}))?.snapshots ?? [];
+  const { policy, serviceName, serviceId } = details;
   run.read((view) => requireUsable(view, slot));
+  const tags = serviceTags({ serviceName, stack });
+  const list: BackupJob = { type: "list", tags, shouldPrepare: true };
+  const message = `Opening repository ${policy.repository} for ${nameOf(run, slot)}`;
   const { snapshots = [], isNewRepository } = await runStep(deps, run, slot, list, message);
   if (!details.isForced) run.read((view) => refuseNewVolume(view, slot, snapshots, serviceName));
-  await run.commit({
-    details: { ...details, current: isNewRepository ? { isNewRepository } : {} },
-  });
-  return snapshots;
+  const missingOf = (key: string) =>
+    details.isForced || policy.dump !== undefined
+      ? undefined
+      : run.read((view) => missingSnapshot(view, snapshots, { ...slot, key }));
+  const own = missingOf(slot.key);
+  const sharers = run.read((view) => sharersOn(view, requireService(view, serviceId), slot));
+  const current = {
+    owners: [slot.key, ...sharers].filter((key) => !missingOf(key)),
+    ...(own ? { missing: missingText(serviceName, slot.key, own) } : {}),
+    ...(isNewRepository ? { isNewRepository } : {}),
+  };
+  await run.commit({ details: { ...details, current } });
 }
 
 /** Saves the snapshot, records it in the volumes and lifts the fence. */
-async function saveAndRecord(deps: DriverDeps, run: Run, slot: OwnedSlot): Promise<string> {
+async function saveAndRecord(deps: DriverDeps, run: Run, slot: BackupSlot): Promise<string> {
   const { snapshotId = "", addedBytes = 0, warning } = await saveSlot(deps, run, slot);
   const { details } = run.operation;
   const created = details.current?.isNewRepository
@@ -172,14 +169,15 @@ async function saveAndRecord(deps: DriverDeps, run: Run, slot: OwnedSlot): Promi
   const lastBackup = { atMs: deps.nowMs(), snapshotId: shortId(snapshotId) };
   await run.commit((view) => ({
     fenced: [],
-    details: warning === undefined ? { ...details, current: { saved } } : details,
+    details:
+      warning === undefined ? { ...details, current: { ...details.current, saved } } : details,
     actions: recordBackup(view, slot, lastBackup),
   }));
   if (warning === undefined) return saved;
   throw refusal(`${saved}, but it lacks some files, so old snapshots were kept: ${warning}`);
 }
 
-async function saveSlot(deps: DriverDeps, run: Run, slot: OwnedSlot): Promise<JobResult> {
+async function saveSlot(deps: DriverDeps, run: Run, slot: BackupSlot): Promise<JobResult> {
   const name = nameOf(run, slot);
   const { id: operationId, stack, details } = run.operation;
   const { policy, serviceName, serviceId } = details;
@@ -187,7 +185,8 @@ async function saveSlot(deps: DriverDeps, run: Run, slot: OwnedSlot): Promise<Jo
   const node = run.read((view) => view.node(slot.nodeId));
   const hostname = node ? nodeName(node) : slot.nodeId;
   const kind = policy.dump === undefined ? "files" : "dump";
-  const series = replicaSeries({ serviceName, stack }, { ...slot, kind, hostname, operationId });
+  const content = { ...slot, ...details.current, kind, hostname, operationId } as const;
+  const series = replicaSeries({ serviceName, stack }, content);
   if (policy.dump !== undefined) {
     await run.commit({ message: `Looking for a running task of ${name}` });
     const containerOf = (view: ClusterView) =>

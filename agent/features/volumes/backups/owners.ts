@@ -5,28 +5,51 @@ import type { Service } from "../../../../core/objects/service.ts";
 import { volumeId } from "../../../../core/objects/volume.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import type { Snapshot } from "../../../../net/rpc/backup-schemas.ts";
-import { isOwner, shortId, tagValue, tagValues } from "./snapshot-tags.ts";
+import {
+  ownersOf,
+  isAlike,
+  isOwner,
+  latestSnapshot,
+  shortId,
+  tagValue,
+  tagValues,
+} from "./snapshot-tags.ts";
 
-/** Returns the slot's latest snapshot if its volumes hold other data, or will once they contain `restored`. */
+/** Returns the latest snapshot of the slot's data. It may have been saved as another slot on the same copy. */
+export function latestOwned(snapshots: readonly Snapshot[], key: string): Snapshot | undefined {
+  const owned = snapshots.filter((it) => isOwner(it, key));
+  const own = latestSnapshot(owned, key);
+  if (!own || tagValue(own, "kind") === "dump") return own;
+  const content = (it: Snapshot) => [tagValue(it, "kind"), ...tagValues(it, "volume")].join();
+  return owned.findLast((it) => it === own || (ownersOf(it) && content(it) === content(own)));
+}
+
+/** Returns the latest snapshot of the slot's data if one of its volumes holds other data. */
 export function missingSnapshot(
   view: ClusterView,
   snapshots: readonly Snapshot[],
   { key, nodeId, volumes }: BackupSlot,
-  restored?: Snapshot,
 ): Snapshot | undefined {
-  const own = snapshots
-    .filter((it) => tagValue(it, "slot") === key && tagValue(it, "kind") === "files")
-    .findLast((it) => isOwner(it, key) && tagValues(it, "volume").some((v) => volumes.includes(v)));
-  const ids = volumes.map(
-    (name) => view.volume(volumeId({ nodeId, name }))?.lastBackup?.snapshotId,
-  );
-  const held = restored ?? snapshots.find(({ id }) => ids.every((it) => it === shortId(id)));
-  // Volumes that were saved in different snapshots, or in one that is gone, show nothing.
-  if (!own || !held) return ids.some((id) => id !== undefined) ? undefined : own;
-  const heldKey = tagValue(held, "slot");
-  if (heldKey === key || held.atMs >= own.atMs) return isOwner(held, key) ? undefined : own;
-  // A user may have gone back to an older snapshot of the same data.
-  return !restored && isOwner(own, heldKey) ? undefined : own;
+  for (const name of volumes) {
+    const saved = snapshots.filter(
+      (it) => tagValue(it, "kind") === "files" && tagValues(it, "volume").includes(name),
+    );
+    const own = latestOwned(saved, key);
+    if (!own) continue;
+    const id = view.volume(volumeId({ nodeId, name }))?.lastBackup?.snapshotId;
+    if (id === undefined) return own;
+    const last = snapshots.find((it) => shortId(it.id) === id);
+    // The content that a restore has replaced names no owners, and continues the last snapshot of its node or slot.
+    const isReplaced = last && tagValue(last, "kind") === "before-restore";
+    const held = isReplaced
+      ? (saved.findLast((it) => it.atMs < last.atMs && isAlike("node", it, last)) ??
+        latestOwned(saved, tagValue(last, "slot")))
+      : last;
+    if (!held || isOwner(held, key)) continue;
+    // A user may have gone back to a snapshot of the same data from before this slot shared it.
+    if (held.atMs >= own.atMs || !ownersOf(own)?.some((it) => isOwner(held, it))) return own;
+  }
+  return undefined;
 }
 
 /** Returns the keys of the other replicas that use any of the slot's volumes on its node. */
@@ -40,5 +63,5 @@ export function sharersOn(view: ClusterView, service: Service, slot: BackupSlot)
 
 export function missingText(serviceName: string, key: string, snapshot: Snapshot): string {
   const id = shortId(snapshot.id);
-  return `slot ${key} uses other data than its snapshot ${id} from ${tagValue(snapshot, "node")}: restore that on a node of its own with "shoal volume restore ${serviceName} --snapshot ${id} --node NODE", or keep the present content with "shoal volume backup ${serviceName} --force"`;
+  return `slot ${key} uses other data than its snapshot ${id} from ${tagValue(snapshot, "node")}: restore that on a node of its own with "shoal volume restore ${serviceName} --slot ${key} --node NODE", or keep the present content with "shoal volume backup ${serviceName} --slot ${key} --force"`;
 }

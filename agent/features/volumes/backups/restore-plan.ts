@@ -17,9 +17,11 @@ import {
 } from "../../../../core/backups/slots.ts";
 import type { Snapshot } from "../../../../net/rpc/backup-schemas.ts";
 import { nodeName } from "../../../specs/request/lookup.ts";
-import { missingSnapshot, missingText } from "./owners.ts";
+import { latestOwned, missingSnapshot, missingText } from "./owners.ts";
 import {
   DUMP_SOURCE,
+  ownersOf,
+  isAlike,
   isOwner,
   latestSnapshot,
   shortId,
@@ -44,7 +46,7 @@ export type RestoreRequest = {
 
 export type RestorePlan = {
   slots: RestoreSlot[];
-  /** Explains each slot that is left without its data. */
+  /** Explains each slot that `isLostOnly` could not restore. */
   problems: string[];
 };
 
@@ -78,32 +80,30 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
     );
   }
   const plan: RestorePlan = { slots: [], problems: [] };
-  /** The snapshot that each set of volumes gets, if any. */
-  const seen = new Map<string, Snapshot | undefined>();
+  const seen = new Set<string>();
   for (const replica of replicas) {
     const volumes = backedUpVolumes(service, replica.slot, view.node(replica.nodeId ?? ""));
     // Replicas that share their volumes are backed up and restored once.
     const content = [replica.nodeId ?? replica.key, ...volumes].join(" ");
-    const snapshot = chosen ?? latestSnapshot(snapshots, replica.key);
+    const snapshot = chosen ?? latestOwned(snapshots, replica.key);
     // planSlot judges the same volumes, so it refuses a foreign slot that is not lost.
     const saved = snapshot
       ? tagValues(snapshot, "volume").filter((it) => volumes.includes(it))
       : [];
     const isForeign = saved.some((name) => isGuest(view, request, replica, name));
-    const isShared = !isForeign && seen.has(content);
-    const isSkipped =
-      isShared || (isLostOnly && !isForeign && !isLost(view, replica, saved, snapshot));
-    if (!isForeign && !isShared) seen.set(content, isSkipped ? undefined : snapshot);
+    if (!isForeign) {
+      if (seen.has(content)) continue;
+      if (snapshot) seen.add(content);
+    }
+    if (isLostOnly && !isForeign && !isLost(view, replica, saved, snapshot)) {
+      // The slot may have landed on the copy of one that has left it or was scaled away.
+      const missing = missingSnapshot(view, snapshots, { nodeId: "", ...replica, volumes: saved });
+      if (missing) plan.problems.push(missingText(Name, replica.key, missing));
+      continue;
+    }
     try {
-      if (!isSkipped) {
-        if (!snapshot) throw refusal(`the repository has no snapshot of ${Name}.${replica.key}`);
-        plan.slots.push(planSlot(view, request, { replica, snapshot, planned: plan.slots }));
-      }
-      // The choices above rest on evidence that can be missing, so the outcome is checked separately.
-      const place = { nodeId: "", ...replica, volumes };
-      const restored = isForeign ? snapshot : seen.get(content);
-      const missing = missingSnapshot(view, snapshots, place, restored);
-      if (missing && key === undefined) plan.problems.push(missingText(Name, replica.key, missing));
+      if (!snapshot) throw refusal(`the repository has no snapshot of ${Name}.${replica.key}`);
+      plan.slots.push(planSlot(view, request, { replica, snapshot, planned: plan.slots }));
     } catch (error) {
       if (!isLostOnly || !(error instanceof ClusterError)) throw error;
       plan.problems.push(error.message);
@@ -204,7 +204,7 @@ function planSlot(view: ClusterView, request: RestoreRequest, input: SlotInput):
 }
 
 /**
- * Reports whether the replica's present copy holds the data of another slot. A copy does not record its owner, so it
+ * Reports whether the replica's present copy holds the data of another slot. If the snapshots name no owners, the copy
  * counts as shared unless there is evidence of a failover.
  */
 function isGuest(
@@ -222,7 +222,7 @@ function isGuest(
   // A copy that was never saved is no slot's backed-up data, so the user may choose a slot for it.
   if (isInPlace && isNamed && !copy.lastBackup) return false;
   const latest = latestSnapshot(snapshots, key);
-  const own = snapshotRef ? findSnapshot(snapshots, snapshotRef) : latest;
+  const own = snapshotRef ? findSnapshot(snapshots, snapshotRef) : latestOwned(snapshots, key);
   const isUndo = own && tagValue(own, "kind") === "before-restore";
   if (isInPlace && isUndo && tagValue(own, "node") === copy.hostname) return false;
   const last = snapshots.find(({ id }) => shortId(id) === copy.lastBackup?.snapshotId);
@@ -230,7 +230,7 @@ function isGuest(
     snapshots.filter((it) => isAlike("operation", it, mine) && !isAlike("node", it, mine)),
   );
   const place = { slot, key, nodeId, volumes: [name] };
-  const isMissing = isNamed && own && isOwner(own, key) && missingSnapshot(view, snapshots, place);
+  const isMissing = own && isOwner(own, key) && missingSnapshot(view, snapshots, place);
   const hasJoined = isOnOthersCopy(view, { serviceName, slot }, copy);
   // The other slot may once have used the copy that this one has left, which hides the failover from `hasJoined`.
   const isSavedElsewhere = view
@@ -244,9 +244,12 @@ function isGuest(
     .filter((user) => slots?.includes(user.slot) ?? true);
   return others.some((other) => {
     const theirs = latestSnapshot(snapshots, `${other.slot}`);
+    const owners = own && ownersOf(own);
+    const isShared = owners?.includes(`${other.slot}`);
     // A higher slot that has never been saved may have been added to this slot's volume since.
-    const hasOtherData = own && !isOwner(own, `${other.slot}`) && (theirs ?? other.slot < slot);
+    const hasOtherData = !isShared && (theirs ? owners : other.slot < slot);
     if (isMissing && (copy.lastBackup ?? hasOtherData)) return true;
+    if (isShared) return false;
     const isSavedTogether = isAlike("operation", theirs, latest) && isAlike("node", theirs, latest);
     if (!theirs || isSavedTogether) return false;
     // If the other slot still has its data there, leaving alone takes nothing from it, and needs less evidence.
@@ -259,9 +262,6 @@ function isGuest(
     return isAway || isAlike("node", beside, last);
   });
 }
-
-const isAlike = (name: string, a?: Snapshot, b?: Snapshot) =>
-  a?.tags.some((tag) => tag.startsWith(`${name}=`) && b?.tags.includes(tag));
 
 const isActive = ({ spec, status }: NodeObject) =>
   spec.Availability === "active" && status.state === "ready";

@@ -1,5 +1,6 @@
 /** Replicas that are not stateful come to share a volume, and no command hides that one of them has lost its data. */
 import { expect, test } from "bun:test";
+import { reasonOf } from "../../../../../core/errors.ts";
 import { aBackupCluster, type BackupCluster } from "../../../../fixtures/backup-cluster.ts";
 
 const ALL = { isLostOnly: true };
@@ -21,33 +22,34 @@ function failOver(cluster: BackupCluster, slot: number, spare?: string): string 
   return nodeId;
 }
 
-/** Restores the snapshot that the message names on n4, as it advises. */
-async function followAdvice(cluster: BackupCluster, message = "") {
-  const snapshotRef = /--snapshot (\w+) --node/.exec(message)?.[1] ?? expect.unreachable(message);
+/** Restores the slot on n4, as the messages advise. */
+async function restoreElsewhere(cluster: BackupCluster, slot: number) {
   cluster.setAvailability("n4", "active");
-  const { result } = await cluster.restore({ snapshotRef, node: cluster.view.node("n4") });
+  const { result } = await cluster.restore({ slotKey: `${slot}`, node: cluster.view.node("n4") });
   expect(result).toStartWith("done");
 }
 
+const reportOf = (...slots: number[]) => ({
+  problems: slots.map((slot) =>
+    expect.stringMatching(new RegExp(`^slot ${slot} uses .*--slot ${slot} .*--node`)),
+  ),
+});
+
 const rowsOf = (cluster: BackupCluster) => SLOTS.map((slot) => cluster.rowsOf(slot)?.join());
 
-test.each([ALL, {}])(
-  "a restore of %j reports the slot that a backup between two failovers has refused",
-  async (request) => {
-    const cluster = await savedApart();
-    failOver(cluster, 2, "n3");
-    cluster.write(1, "b1");
-    expect(await cluster.backUp()).toContain("db.2: volume data may be new and empty");
-    failOver(cluster, 1);
+test("a restore does not merge slots after a backup between two failovers has refused one", async () => {
+  const cluster = await savedApart();
+  failOver(cluster, 2, "n3");
+  cluster.write(1, "b1");
+  expect(await cluster.backUp()).toContain("db.2: volume data may be new and empty");
+  failOver(cluster, 1);
 
-    const { problems } = await cluster.restore(request);
-    expect(rowsOf(cluster)).toEqual(["a1,b1", "a1,b1"]);
-    expect(problems).toEqual([expect.stringContaining("slot 2 uses other data than its snapshot")]);
-    await followAdvice(cluster, problems[0]);
-    expect(rowsOf(cluster)).toEqual(["a1,b1", "a2"]);
-    expect(await cluster.restore(ALL)).toEqual({ problems: [] });
-  },
-);
+  expect(await cluster.restore().catch(reasonOf)).toContain("holds the data of another slot");
+  expect(await cluster.restore(ALL)).toEqual(reportOf(1, 2));
+  await restoreElsewhere(cluster, 2);
+  expect((await cluster.restore(ALL)).problems).toEqual([]);
+  expect(rowsOf(cluster)).toEqual(["a1,b1", "a2"]);
+});
 
 test("--all reports a slot that shares a new volume with a lower slot that has no snapshot", async () => {
   const cluster = aBackupCluster({ replicas: 2 });
@@ -55,10 +57,8 @@ test("--all reports a slot that shares a new volume with a lower slot that has n
   await cluster.backUp({ only: "2" });
   failOver(cluster, 2);
   cluster.write(1, "unsaved");
-  const { problems, result } = await cluster.restore(ALL);
-  expect(result).toBeUndefined();
-  expect(problems).toEqual([expect.stringContaining("slot 2 uses other data")]);
-  await followAdvice(cluster, problems[0]);
+  expect(await cluster.restore(ALL)).toEqual(reportOf(2));
+  await restoreElsewhere(cluster, 2);
   expect(rowsOf(cluster)).toEqual(["unsaved", "a2"]);
 });
 
@@ -71,9 +71,8 @@ test.each(SLOTS)(
       cluster.write(guest, row);
       await cluster.backUp();
     }
-    const { problems } = await cluster.restore(ALL);
-    expect(problems).toEqual([expect.stringContaining(`slot ${guest} uses other data`)]);
-    await followAdvice(cluster, problems[0]);
+    expect(await cluster.restore(ALL)).toEqual(reportOf(guest));
+    await restoreElsewhere(cluster, guest);
     expect(cluster.rowsOf(guest)).toEqual([`a${guest}`]);
     expect(cluster.rowsOf(3 - guest)).toEqual([`a${3 - guest}`, "b", "c"]);
     expect(await cluster.backUp()).toStartWith("done");
@@ -107,8 +106,8 @@ test("--all reports a slot that has landed on the copy of one that was scaled aw
   const slot = SLOTS.find((it) => cluster.nodeOf(it)) ?? expect.unreachable();
   failOver(cluster, slot);
   expect(cluster.rowsOf(slot)).toEqual([`a${3 - slot}`]);
-  const { problems } = await cluster.restore(ALL);
-  await followAdvice(cluster, problems[0]);
+  expect(await cluster.restore(ALL)).toEqual(reportOf(slot));
+  await restoreElsewhere(cluster, slot);
   expect(cluster.rowsOf(slot)).toEqual([`a${slot}`]);
 });
 
@@ -129,13 +128,37 @@ test("replicas that have always shared a volume are saved, lost and restored wit
   expect(await cluster.restore(ALL)).toEqual({ problems: [] });
 });
 
-test("a restore of the lowest slot's snapshot names a newer one of the shared volume", async () => {
-  const cluster = aBackupCluster({ replicas: 2 }, 1);
+test.each([true, false])(
+  "a shared volume gets its newest snapshot, whichever slot that was saved as (slot 1 has one: %p)",
+  async (hasOlder) => {
+    const cluster = aBackupCluster({ replicas: 2 }, 1);
+    if (hasOlder) await cluster.backUp();
+    cluster.write(2, "b");
+    await cluster.backUp({ only: "2" });
+    failOver(cluster, 1, "n2");
+    expect((await cluster.restore(ALL)).problems).toEqual([]);
+    expect(rowsOf(cluster)).toEqual(["b", "b"]);
+  },
+);
+
+test("a copy's owner gets the snapshot that was saved as the slot that joined it", async () => {
+  const cluster = await savedApart();
+  failOver(cluster, 1);
+  cluster.write(2, "b2");
   await cluster.backUp();
-  cluster.write(2, "b");
-  await cluster.backUp({ only: "2" });
-  const newest = cluster.repository.at(-1)?.id.slice(0, 8);
-  expect((await cluster.restore()).problems).toEqual([expect.stringContaining(`${newest}`)]);
+  await restoreElsewhere(cluster, 1);
+  expect((await cluster.restore()).result).toStartWith("done");
+  expect(rowsOf(cluster)).toEqual(["a1", "a2,b2"]);
+});
+
+test("undoing a restore does not make a copy everyone's", async () => {
+  const cluster = await savedApart();
+  const { result = "" } = await cluster.restore({ slotKey: "2" });
+  await cluster.restore({ snapshotRef: /previous content is snapshot (\w+)/.exec(result)?.[1] });
+  failOver(cluster, 1);
+  expect(await cluster.backUp()).toContain("old snapshots were kept");
+  await restoreElsewhere(cluster, 1);
+  expect(rowsOf(cluster)).toEqual(["a1", "a2"]);
 });
 
 test("a restore moves to a paused node if no active node meets the constraints", async () => {

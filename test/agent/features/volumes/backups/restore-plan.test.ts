@@ -540,16 +540,13 @@ test.each([1, 2])(
       expect(places({ snapshots, isLostOnly: true })).toEqual(["slot 1: 9 on n2"]);
       expect(plan({ snapshots, isLostOnly: true }).problems).toEqual([]);
       // If slot 2 never used the saved copy, that snapshot is not its data.
-      expect(plan({ snapshots: snapshots.map(savedAlone) }).problems).toEqual([
-        expect.stringContaining("slot 2 uses other data than its snapshot 33333333"),
-      ]);
+      expect(() => places({ snapshots: snapshots.map(savedAlone) })).toThrow("slot 1 uses a copy");
     }
   },
 );
 
 test("a copy's owner also gets the newest snapshot when two slots have joined it", () => {
-  const nodes = [...READY, { id: "n4" }];
-  const { cluster, plan, places, node } = scene(nodes, { labels: {}, replicas: 3 });
+  const { cluster, places, node } = scene([...READY, { id: "n4" }], { labels: {}, replicas: 3 });
   const userOf = (slot: number) => ({ serviceName: "db", slot });
   const put = (id: string, fields: Partial<Volume>) =>
     cluster.apply([putVolume(cluster.view, node(id) ?? expect.unreachable(), "data", fields)], 2);
@@ -567,12 +564,15 @@ test("a copy's owner also gets the newest snapshot when two slots have joined it
     aSnapshot(9, "1", "files", "host-n3"),
   ];
   expect(places({ snapshots, isLostOnly: true })).toEqual(["slot 1: 9 on n4"]);
-  const owned = snapshots.map((it, index) => ({
-    ...it,
-    tags: [...it.tags, `owners=${index === 0 ? 2 : 3}`],
-  }));
-  expect(plan({ snapshots: owned, isLostOnly: true }).problems).toEqual([
-    expect.stringContaining("slot 2 uses other data than its snapshot 22222222"),
+
+  // With owners, each slot gets its own data.
+  const last = aSnapshot(9, "1", "files", "host-n3");
+  const owned = [aSnapshot(1), ...snapshots.slice(0, 2)].map(savedAlone);
+  owned.push({ ...last, tags: [...last.tags, "owners=3"] });
+  expect(places({ snapshots: owned, isLostOnly: true })).toEqual([
+    "slot 1: 1 on n1",
+    "slot 2: 2 on n2",
+    "slot 3: 9 on n4",
   ]);
 });
 
