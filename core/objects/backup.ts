@@ -70,7 +70,7 @@ export type VolumeBackupDetails = {
   current?: {
     isNewRepository?: true;
     saved?: string;
-    /** The slots whose data the snapshot will hold. `missing` explains why the slot itself is not one of them. */
+    /** The slots whose data the snapshot will hold. `missing` names a slot on the copy that is not one of them. */
     owners?: string[];
     missing?: string;
   };
@@ -88,6 +88,8 @@ export type RestoreSlot = BackupSlot & {
   sourceId?: NodeId;
   /** Set once the volumes may be overwritten. `safetySnapshotId` then has their previous content, if they had any. */
   isPrepared?: true;
+  /** The owners of the content that the restore replaces. */
+  owners?: string[];
   safetySnapshotId?: string;
 };
 

@@ -158,7 +158,7 @@ describeLab(
       await docker("node update --availability active h2");
       const saved = await shoal("volume backup app_web").catch(reasonOf);
       expect(saved).toContain("app_web.1: saved snapshot");
-      expect(saved.includes("old snapshots were kept")).toBe(guest === "1");
+      expect(saved).toContain(`old snapshots were kept, because slot ${guest} uses other data`);
       expect(await shoal("volume restore app_web").catch(reasonOf)).toContain(
         `slot ${guest} uses a copy that holds the data of another slot`,
       );

@@ -112,7 +112,7 @@ async function backUpSlot(deps: DriverDeps, run: Run, slot: BackupSlot): Promise
   if (!details.current) await openRepository(deps, run, slot);
   const { saved, missing } = run.operation.details.current ?? {};
   const text = saved ?? (await saveAndRecord(deps, run, slot));
-  // Retention would remove the slot's own data in favour of another slot's.
+  // Retention could remove a slot's own data in favour of another slot's.
   if (missing) throw refusal(`${text}, but old snapshots were kept, because ${missing}`);
   if (Object.keys(policy.keep).length > 0) {
     const kind = policy.dump === undefined ? "files" : "dump";
@@ -144,15 +144,20 @@ async function openRepository(deps: DriverDeps, run: Run, slot: BackupSlot): Pro
   const message = `Opening repository ${policy.repository} for ${nameOf(run, slot)}`;
   const { snapshots = [], isNewRepository } = await runStep(deps, run, slot, list, message);
   if (!details.isForced) run.read((view) => refuseNewVolume(view, slot, snapshots, serviceName));
-  const missingOf = (key: string) =>
-    details.isForced || policy.dump !== undefined
-      ? undefined
-      : run.read((view) => missingSnapshot(view, snapshots, { ...slot, key }));
-  const own = missingOf(slot.key);
   const sharers = run.read((view) => sharersOn(view, requireService(view, serviceId), slot));
+  const owners: string[] = [];
+  let missing: string | undefined;
+  for (const key of [slot.key, ...sharers]) {
+    const isAccepted =
+      policy.dump !== undefined || (details.isForced && key === (details.only ?? key));
+    const own =
+      !isAccepted && run.read((view) => missingSnapshot(view, snapshots, { ...slot, key }));
+    if (own) missing ??= missingText(serviceName, key, own);
+    else owners.push(key);
+  }
   const current = {
-    owners: [slot.key, ...sharers].filter((key) => !missingOf(key)),
-    ...(own ? { missing: missingText(serviceName, slot.key, own) } : {}),
+    owners,
+    ...(missing ? { missing } : {}),
     ...(isNewRepository ? { isNewRepository } : {}),
   };
   await run.commit({ details: { ...details, current } });
@@ -268,7 +273,7 @@ function refuseNewVolume(
     const last = latestSnapshot(ofVolume, slot.key);
     if (!last) continue;
     throw refusal(
-      `volume ${copy.name} may be new and empty: it has never been backed up, but the repository has snapshot ${shortId(last.id)} of an earlier volume on ${tagValue(last, "node")}. Restore that with "shoal volume restore ${serviceName} --slot ${slot.key}", or keep the new content with "shoal volume backup ${serviceName} --force"`,
+      `volume ${copy.name} may be new and empty: it has never been backed up, but the repository has snapshot ${shortId(last.id)} of an earlier volume on ${tagValue(last, "node")}. Restore that with "shoal volume restore ${serviceName} --slot ${slot.key}", or keep the new content with "shoal volume backup ${serviceName} --slot ${slot.key} --force"`,
     );
   }
 }

@@ -2,27 +2,26 @@
 import { backedUpVolumes, replicasWithData } from "../../../../core/backups/slots.ts";
 import type { BackupSlot } from "../../../../core/objects/backup.ts";
 import type { Service } from "../../../../core/objects/service.ts";
-import { volumeId } from "../../../../core/objects/volume.ts";
+import { type Volume, volumeId } from "../../../../core/objects/volume.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import type { Snapshot } from "../../../../net/rpc/backup-schemas.ts";
-import {
-  ownersOf,
-  isAlike,
-  isOwner,
-  latestSnapshot,
-  shortId,
-  tagValue,
-  tagValues,
-} from "./snapshot-tags.ts";
+import { isOwner, ownersOf, shortId, tagValue, tagValues } from "./snapshot-tags.ts";
 
 /** Returns the latest snapshot of the slot's data. It may have been saved as another slot on the same copy. */
 export function latestOwned(snapshots: readonly Snapshot[], key: string): Snapshot | undefined {
-  const owned = snapshots.filter((it) => isOwner(it, key));
-  const own = latestSnapshot(owned, key);
-  if (!own || tagValue(own, "kind") === "dump") return own;
+  const own = snapshots.findLast(
+    (it) =>
+      tagValue(it, "slot") === key && tagValue(it, "kind") !== "before-restore" && isOwner(it, key),
+  );
+  // After a snapshot that names no owners, a later claim may only reflect a failover that was missed.
+  if (!own || !ownersOf(own) || tagValue(own, "kind") === "dump") return own;
   const content = (it: Snapshot) => [tagValue(it, "kind"), ...tagValues(it, "volume")].join();
-  return owned.findLast((it) => it === own || (ownersOf(it) && content(it) === content(own)));
+  return snapshots.findLast((it) => ownersOf(it)?.includes(key) && content(it) === content(own));
 }
+
+/** Returns the snapshot that the copy was last saved to or restored from. */
+export const snapshotOf = (snapshots: readonly Snapshot[], copy: Volume | undefined) =>
+  snapshots.findLast(({ id }) => shortId(id) === copy?.lastBackup?.snapshotId);
 
 /** Returns the latest snapshot of the slot's data if one of its volumes holds other data. */
 export function missingSnapshot(
@@ -31,23 +30,18 @@ export function missingSnapshot(
   { key, nodeId, volumes }: BackupSlot,
 ): Snapshot | undefined {
   for (const name of volumes) {
+    const copy = view.volume(volumeId({ nodeId, name }));
+    const held = snapshotOf(snapshots, copy);
+    if (copy?.lastBackup && (!held || isOwner(held, key))) continue;
     const saved = snapshots.filter(
       (it) => tagValue(it, "kind") === "files" && tagValues(it, "volume").includes(name),
     );
     const own = latestOwned(saved, key);
     if (!own) continue;
-    const id = view.volume(volumeId({ nodeId, name }))?.lastBackup?.snapshotId;
-    if (id === undefined) return own;
-    const last = snapshots.find((it) => shortId(it.id) === id);
-    // The content that a restore has replaced names no owners, and continues the last snapshot of its node or slot.
-    const isReplaced = last && tagValue(last, "kind") === "before-restore";
-    const held = isReplaced
-      ? (saved.findLast((it) => it.atMs < last.atMs && isAlike("node", it, last)) ??
-        latestOwned(saved, tagValue(last, "slot")))
-      : last;
-    if (!held || isOwner(held, key)) continue;
     // A user may have gone back to a snapshot of the same data from before this slot shared it.
-    if (held.atMs >= own.atMs || !ownersOf(own)?.some((it) => isOwner(held, it))) return own;
+    const isEarlier =
+      held && held.atMs < own.atMs && ownersOf(own)?.some((it) => isOwner(held, it));
+    if (!isEarlier) return own;
   }
   return undefined;
 }

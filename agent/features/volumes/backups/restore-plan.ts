@@ -17,7 +17,7 @@ import {
 } from "../../../../core/backups/slots.ts";
 import type { Snapshot } from "../../../../net/rpc/backup-schemas.ts";
 import { nodeName } from "../../../specs/request/lookup.ts";
-import { latestOwned, missingSnapshot, missingText } from "./owners.ts";
+import { latestOwned, missingSnapshot, missingText, snapshotOf } from "./owners.ts";
 import {
   DUMP_SOURCE,
   ownersOf,
@@ -57,7 +57,7 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
   const chosen = snapshotRef === undefined ? undefined : findSnapshot(snapshots, snapshotRef);
   const all = replicasWithData(view, service);
   const key = request.slotKey ?? (chosen && tagValue(chosen, "slot"));
-  if (chosen && key !== tagValue(chosen, "slot")) {
+  if (chosen && ![tagValue(chosen, "slot"), ...(ownersOf(chosen) ?? [])].includes(key ?? "")) {
     throw refusal(
       `snapshot ${shortId(chosen.id)} belongs to slot ${tagValue(chosen, "slot")}, not ${key}`,
     );
@@ -200,7 +200,10 @@ function planSlot(view: ClusterView, request: RestoreRequest, input: SlotInput):
   }
   // Without a source, nothing is handed over, and the other slot keeps its copy.
   const hasSource = sourceId !== undefined && !isForeign;
-  return { ...base, volumes, ...(hasSource ? { sourceId } : {}) };
+  const replaced = view.volume(volumeId({ nodeId: target.id, name: volumes[0] ?? "" }));
+  const last = snapshotOf(request.snapshots, replaced);
+  const owners = replaced?.lastBackup ? last && ownersOf(last) : [key];
+  return { ...base, volumes, ...(hasSource ? { sourceId } : {}), ...(owners ? { owners } : {}) };
 }
 
 /**
@@ -225,10 +228,11 @@ function isGuest(
   const own = snapshotRef ? findSnapshot(snapshots, snapshotRef) : latestOwned(snapshots, key);
   const isUndo = own && tagValue(own, "kind") === "before-restore";
   if (isInPlace && isUndo && tagValue(own, "node") === copy.hostname) return false;
-  const last = snapshots.find(({ id }) => shortId(id) === copy.lastBackup?.snapshotId);
+  const last = snapshotOf(snapshots, copy);
   const apart = [latest, own].flatMap((mine) =>
     snapshots.filter((it) => isAlike("operation", it, mine) && !isAlike("node", it, mine)),
   );
+  const owners = own && ownersOf(own);
   const place = { slot, key, nodeId, volumes: [name] };
   const isMissing = own && isOwner(own, key) && missingSnapshot(view, snapshots, place);
   const hasJoined = isOnOthersCopy(view, { serviceName, slot }, copy);
@@ -243,13 +247,11 @@ function isGuest(
     .filter((user) => user.serviceName === serviceName && user.slot !== slot && !user.hasLeft)
     .filter((user) => slots?.includes(user.slot) ?? true);
   return others.some((other) => {
+    if (owners?.includes(`${other.slot}`)) return isMissing && copy.lastBackup;
     const theirs = latestSnapshot(snapshots, `${other.slot}`);
-    const owners = own && ownersOf(own);
-    const isShared = owners?.includes(`${other.slot}`);
     // A higher slot that has never been saved may have been added to this slot's volume since.
-    const hasOtherData = !isShared && (theirs ? owners : other.slot < slot);
+    const hasOtherData = theirs ? owners : other.slot < slot;
     if (isMissing && (copy.lastBackup ?? hasOtherData)) return true;
-    if (isShared) return false;
     const isSavedTogether = isAlike("operation", theirs, latest) && isAlike("node", theirs, latest);
     if (!theirs || isSavedTogether) return false;
     // If the other slot still has its data there, leaving alone takes nothing from it, and needs less evidence.

@@ -161,6 +161,52 @@ test("undoing a restore does not make a copy everyone's", async () => {
   expect(rowsOf(cluster)).toEqual(["a1", "a2"]);
 });
 
+test("a backup names a higher slot on the copy, which only its own --force gives up", async () => {
+  const cluster = await savedApart();
+  failOver(cluster, 2);
+  for (const request of [{}, { only: "1", isForced: true } as const])
+    expect(await cluster.backUp(request)).toMatch(/^failed: .* --slot 2 --force"$/);
+  expect(await cluster.restore(ALL)).toEqual(reportOf(2));
+  expect(await cluster.backUp({ only: "2", isForced: true })).toStartWith("done");
+  expect(await cluster.backUp()).toStartWith("done");
+  expect(await cluster.restore(ALL)).toEqual({ problems: [] });
+});
+
+test("a slot keeps its snapshot of 0.3.0 after a backup has missed its failover", async () => {
+  const cluster = await savedApart();
+  for (const it of cluster.repository)
+    it.tags = it.tags.filter((tag) => !tag.startsWith("owners="));
+  failOver(cluster, 2);
+  await cluster.backUp();
+  await restoreElsewhere(cluster, 2);
+  expect(rowsOf(cluster)).toEqual(["a1", "a2"]);
+});
+
+test("backups continue after an undo on a node that once held another slot's data", async () => {
+  const cluster = await savedApart();
+  const [first = "", second = ""] = SLOTS.map(cluster.nodeOf);
+  cluster.scale(1);
+  const freed = cluster.nodeOf(1) === first ? second : first;
+  cluster.deleteCopy(freed);
+  await cluster.restore({ node: cluster.view.node(freed) });
+  const { result = "" } = await cluster.restore();
+  await cluster.restore({ snapshotRef: /previous content is snapshot (\w+)/.exec(result)?.[1] });
+  expect(await cluster.backUp()).toStartWith("done");
+});
+
+test("a slot can choose a snapshot that it owns, although that was saved as another slot", async () => {
+  const cluster = await savedApart();
+  failOver(cluster, 1);
+  cluster.write(2, "b2");
+  await cluster.backUp();
+  await restoreElsewhere(cluster, 1);
+  const [foreign, , owned] = cluster.repository.map(({ id }) => id);
+  const restore = (snapshotRef?: string) => cluster.restore({ slotKey: "2", snapshotRef });
+  expect(await restore(foreign).catch(reasonOf)).toContain("belongs to slot 1, not 2");
+  expect((await restore(owned)).result).toStartWith("done");
+  expect(rowsOf(cluster)).toEqual(["a1", "a2,b2"]);
+});
+
 test("a restore moves to a paused node if no active node meets the constraints", async () => {
   const placement = { Constraints: ["node.id != n2"] };
   const cluster = aBackupCluster({ replicas: 1, placement }, 2);
