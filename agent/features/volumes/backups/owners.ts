@@ -5,7 +5,7 @@ import type { Service } from "../../../../core/objects/service.ts";
 import { type Volume, volumeId } from "../../../../core/objects/volume.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import type { Snapshot } from "../../../../net/rpc/backup-schemas.ts";
-import { isOwner, ownersOf, shortId, tagValue, tagValues } from "./snapshot-tags.ts";
+import { isAlike, isOwner, ownersOf, shortId, tagValue, tagValues } from "./snapshot-tags.ts";
 
 /** Returns the latest snapshot of the slot's data. It may have been saved as another slot on the same copy. */
 export function latestOwned(snapshots: readonly Snapshot[], key: string): Snapshot | undefined {
@@ -13,10 +13,12 @@ export function latestOwned(snapshots: readonly Snapshot[], key: string): Snapsh
     (it) =>
       tagValue(it, "slot") === key && tagValue(it, "kind") !== "before-restore" && isOwner(it, key),
   );
-  // After a snapshot that names no owners, a later claim may only reflect a failover that was missed.
-  if (!own || !ownersOf(own) || tagValue(own, "kind") === "dump") return own;
+  if (!own || tagValue(own, "kind") === "dump") return own;
   const content = (it: Snapshot) => [tagValue(it, "kind"), ...tagValues(it, "volume")].join();
-  return snapshots.findLast((it) => ownersOf(it)?.includes(key) && content(it) === content(own));
+  // After a snapshot that names no owners, a claim from another node may only reflect a failover that was missed.
+  const isClaimed = (it: Snapshot) =>
+    ownersOf(it)?.includes(key) && (ownersOf(own) || isAlike("node", it, own));
+  return snapshots.findLast((it) => it === own || (isClaimed(it) && content(it) === content(own)));
 }
 
 /** Returns the snapshot that the copy was last saved to or restored from. */
@@ -32,18 +34,27 @@ export function missingSnapshot(
   for (const name of volumes) {
     const copy = view.volume(volumeId({ nodeId, name }));
     const held = snapshotOf(snapshots, copy);
-    if (copy?.lastBackup && (!held || isOwner(held, key))) continue;
-    const saved = snapshots.filter(
-      (it) => tagValue(it, "kind") === "files" && tagValues(it, "volume").includes(name),
-    );
+    if (copy?.lastBackup && !held) continue;
+    const isListed = held && isOwner(held, key);
+    // Only the slot's later snapshots can contradict one that it owns.
+    const saved = snapshots
+      .slice(isListed ? snapshots.indexOf(held) : 0)
+      .filter((it) => tagValue(it, "kind") === "files" && tagValues(it, "volume").includes(name));
     const own = latestOwned(saved, key);
-    if (!own) continue;
-    // A user may have gone back to a snapshot of the same data from before this slot shared it.
-    const isEarlier =
-      held && held.atMs < own.atMs && ownersOf(own)?.some((it) => isOwner(held, it));
-    if (!isEarlier) return own;
+    if (own && !(held && isSameData(held, own, key))) return own;
   }
   return undefined;
+}
+
+/** Reports whether a copy that continues `held` has the data of `own`, the slot's latest snapshot, at any age. */
+function isSameData(held: Snapshot, own: Snapshot, key: string): boolean {
+  const isSameNode = isAlike("node", held, own) === true;
+  // The slot may have been saved on a volume of its own since it shared this data.
+  if (isOwner(held, key)) return isSameNode || isOwner(own, tagValue(held, "slot"));
+  // A user may have gone back to before the slot shared the copy, or have scaled the slot away for a while.
+  return (
+    (isSameNode || held.atMs < own.atMs) && (ownersOf(own) ?? []).some((it) => isOwner(held, it))
+  );
 }
 
 /** Returns the keys of the other replicas that use any of the slot's volumes on its node. */

@@ -57,7 +57,11 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
   const chosen = snapshotRef === undefined ? undefined : findSnapshot(snapshots, snapshotRef);
   const all = replicasWithData(view, service);
   const key = request.slotKey ?? (chosen && tagValue(chosen, "slot"));
-  if (chosen && ![tagValue(chosen, "slot"), ...(ownersOf(chosen) ?? [])].includes(key ?? "")) {
+  // A snapshot of another slot on the same copy lacks the volumes that this slot has to itself.
+  const isShared = (it: Snapshot) =>
+    ownersOf(it)?.includes(key ?? "") &&
+    backedUpVolumes(service, Number(key)).every((name) => tagValues(it, "volume").includes(name));
+  if (chosen && key !== tagValue(chosen, "slot") && !isShared(chosen)) {
     throw refusal(
       `snapshot ${shortId(chosen.id)} belongs to slot ${tagValue(chosen, "slot")}, not ${key}`,
     );

@@ -35,6 +35,11 @@ const reportOf = (...slots: number[]) => ({
   ),
 });
 
+/** Makes the snapshots look like those of 0.3.0. */
+function dropOwners({ repository }: BackupCluster): void {
+  for (const it of repository) it.tags = it.tags.filter((tag) => !tag.startsWith("owners="));
+}
+
 const rowsOf = (cluster: BackupCluster) => SLOTS.map((slot) => cluster.rowsOf(slot)?.join());
 
 test("a restore does not merge slots after a backup between two failovers has refused one", async () => {
@@ -174,8 +179,7 @@ test("a backup names a higher slot on the copy, which only its own --force gives
 
 test("a slot keeps its snapshot of 0.3.0 after a backup has missed its failover", async () => {
   const cluster = await savedApart();
-  for (const it of cluster.repository)
-    it.tags = it.tags.filter((tag) => !tag.startsWith("owners="));
+  dropOwners(cluster);
   failOver(cluster, 2);
   await cluster.backUp();
   await restoreElsewhere(cluster, 2);
@@ -205,6 +209,40 @@ test("a slot can choose a snapshot that it owns, although that was saved as anot
   expect(await restore(foreign).catch(reasonOf)).toContain("belongs to slot 1, not 2");
   expect((await restore(owned)).result).toStartWith("done");
   expect(rowsOf(cluster)).toEqual(["a1", "a2,b2"]);
+});
+
+test("--all reports a slot that was saved on its own volume since it last shared the copy's data", async () => {
+  const cluster = aBackupCluster({ replicas: 2 }, 1);
+  cluster.write(1, "a");
+  await cluster.backUp();
+  cluster.setAvailability("n2", "active");
+  failOver(cluster, 1, "n3");
+  cluster.write(2, "b2");
+  await cluster.backUp();
+  await cluster.restore(ALL);
+  failOver(cluster, 2);
+  expect(await cluster.restore(ALL)).toEqual(reportOf(2));
+  await restoreElsewhere(cluster, 2);
+  expect(rowsOf(cluster)).toEqual(["a", "b2"]);
+});
+
+test("backups continue after a slot has been scaled away and has returned to the copy that it shared", async () => {
+  const cluster = aBackupCluster({ replicas: 2 }, 1);
+  await cluster.backUp({ only: "2" });
+  cluster.scale(1);
+  await cluster.backUp();
+  cluster.scale(2);
+  expect(await cluster.backUp()).toStartWith("done");
+});
+
+test("a slot's snapshot of 0.3.0 gives way to later ones of the copy that it shares", async () => {
+  const cluster = aBackupCluster({ replicas: 2 }, 1);
+  await cluster.backUp({ only: "2" });
+  dropOwners(cluster);
+  cluster.write(2, "new");
+  await cluster.backUp();
+  await cluster.restore({ slotKey: "2" });
+  expect(rowsOf(cluster)).toEqual(["new", "new"]);
 });
 
 test("a restore moves to a paused node if no active node meets the constraints", async () => {

@@ -626,6 +626,13 @@ test("slots that share one of their volumes and never failed over are restored a
   expect(plan({ ...request, isLostOnly: true })).toEqual({ slots: [], problems: [] });
 });
 
+test("a slot is not restored from another's snapshot that lacks its own volume", () => {
+  const { plan, request } = withOwnVolumes((slot) => ["data", `own${slot}`]);
+  const snapshots = request.snapshots.map((it) => ({ ...it, tags: [...it.tags, "owners=1~2"] }));
+  const wish = { ...request, snapshots, slotKey: "2", snapshotRef: "22" };
+  expect(() => plan(wish)).toThrow("belongs to slot 1, not 2");
+});
+
 test("--all does not overwrite a copy's owner when a backup has refused the slot that joined it", () => {
   const { cluster, plan, request } = withOwnVolumes((slot) => ["data", `own${slot}`]);
   const users = [{ serviceName: "db", slot: 2, hasLeft: true as const }];
