@@ -18,11 +18,7 @@ import { backedUpVolumes, replicasWithData } from "../../../../core/backups/slot
 import type { Snapshot } from "../../../../net/rpc/backup-schemas.ts";
 import { serviceAccess } from "../../../features/volumes/backups/access.ts";
 import { planRestore, restoreOperation } from "../../../features/volumes/backups/restore-plan.ts";
-import {
-  serviceTags,
-  tagValue,
-  tagValues,
-} from "../../../features/volumes/backups/snapshot-tags.ts";
+import { serviceTags, tagValue } from "../../../features/volumes/backups/snapshot-tags.ts";
 import { nodeProblem, requireBackupNode } from "../../../features/volumes/backups/steps.ts";
 import { isAtLeast, roleDeniedMessage, scopeDeniedMessage } from "../../../specs/access.ts";
 import { readBody } from "../../../specs/request/body.ts";
@@ -137,22 +133,17 @@ export const BACKUP_ROUTES = [
       },
     },
     handler: async (c, context) => {
-      const caller = currentCaller();
+      const [caller, nodeRef] = [currentCaller(), c.req.query("node")];
       // The node receives the repository's password, so only a user who could deploy a task there may choose it.
-      if (c.req.query("node") && caller && !isAtLeast(caller.access, "steer")) {
+      if (nodeRef && caller && !isAtLeast(caller.access, "steer")) {
         throw new ClusterError(
           "forbidden",
           roleDeniedMessage(caller, "choosing the node that reads a repository", "steer"),
         );
       }
-      const { volume, snapshots } = await readSubject(
-        context,
-        c.req.param("id"),
-        c.req.query("node"),
-      );
-      const matches = (snapshot: Snapshot) =>
-        volume === undefined || tagValues(snapshot, "volume").includes(volume);
-      return c.json(snapshots.filter(matches).map(describeSnapshot));
+      const { volume, snapshots } = await readSubject(context, c.req.param("id"), nodeRef);
+      const all = snapshots.map(describeSnapshot);
+      return c.json(all.filter(({ Volumes }) => volume === undefined || Volumes.includes(volume)));
     },
   }),
 

@@ -40,7 +40,7 @@ import {
   stopWriters,
 } from "./steps.ts";
 import { slotJobVolumes } from "./job-volumes.ts";
-import { missingSnapshot, missingText, sharersOn } from "./owners.ts";
+import { nextOwners } from "./owners.ts";
 
 /** How long a backup waits for a task to run, before a dump and around a stop. */
 const RUNNING_WAIT_MS = 300_000;
@@ -144,22 +144,12 @@ async function openRepository(deps: DriverDeps, run: Run, slot: BackupSlot): Pro
   const message = `Opening repository ${policy.repository} for ${nameOf(run, slot)}`;
   const { snapshots = [], isNewRepository } = await runStep(deps, run, slot, list, message);
   if (!details.isForced) run.read((view) => refuseNewVolume(view, slot, snapshots, serviceName));
-  const sharers = run.read((view) => sharersOn(view, requireService(view, serviceId), slot));
-  const owners: string[] = [];
-  let missing: string | undefined;
-  for (const key of [slot.key, ...sharers]) {
-    const isAccepted =
-      policy.dump !== undefined || (details.isForced && key === (details.only ?? key));
-    const own =
-      !isAccepted && run.read((view) => missingSnapshot(view, snapshots, { ...slot, key }));
-    if (own) missing ??= missingText(serviceName, key, own);
-    else owners.push(key);
-  }
-  const current = {
-    owners,
-    ...(missing ? { missing } : {}),
-    ...(isNewRepository ? { isNewRepository } : {}),
-  };
+  const isAccepted = (key: string) =>
+    policy.dump !== undefined || (details.isForced === true && key === (details.only ?? key));
+  const next = run.read((view) =>
+    nextOwners(view, requireService(view, serviceId), snapshots, slot, isAccepted),
+  );
+  const current = isNewRepository ? { ...next, isNewRepository } : next;
   await run.commit({ details: { ...details, current } });
 }
 

@@ -5,7 +5,17 @@ import type { Service } from "../../../../core/objects/service.ts";
 import { type Volume, volumeId } from "../../../../core/objects/volume.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import type { Snapshot } from "../../../../net/rpc/backup-schemas.ts";
-import { isAlike, isOwner, ownersOf, shortId, tagValue, tagValues } from "./snapshot-tags.ts";
+import { shortId, tagValue, tagValues } from "./snapshot-tags.ts";
+
+/** Reports whether both snapshots have a tag of this name with the same value. */
+export const isAlike = (name: string, a?: Snapshot, b?: Snapshot) =>
+  a?.tags.some((text) => text.startsWith(`${name}=`) && b?.tags.includes(text));
+
+/** Returns the slots whose data the snapshot holds, unless it does not name them. */
+export const ownersOf = (snapshot: Snapshot) => tagValues(snapshot, "owners")[0]?.split("~");
+
+/** A snapshot that names no owners may hold the data of any slot. */
+const isOwner = (snapshot: Snapshot, key: string) => ownersOf(snapshot)?.includes(key) ?? true;
 
 /** Returns the latest snapshot of the slot's data. It may have been saved as another slot on the same copy. */
 export function latestOwned(snapshots: readonly Snapshot[], key: string): Snapshot | undefined {
@@ -57,16 +67,36 @@ function isSameData(held: Snapshot, own: Snapshot, key: string): boolean {
   );
 }
 
-/** Returns the keys of the other replicas that use any of the slot's volumes on its node. */
-export function sharersOn(view: ClusterView, service: Service, slot: BackupSlot): string[] {
-  const node = view.node(slot.nodeId);
-  return replicasWithData(view, service)
+/** Returns the owners of the slot's next snapshot, and explains the first slot on its copy that is not one. */
+export function nextOwners(
+  view: ClusterView,
+  service: Service,
+  snapshots: readonly Snapshot[],
+  slot: BackupSlot,
+  isAccepted: (key: string) => boolean,
+): { owners: string[]; missing?: string } {
+  const replicas = replicasWithData(view, service);
+  const mounts = (it: number) => backedUpVolumes(service, it, view.node(slot.nodeId));
+  const sharers = replicas
     .filter(({ key, nodeId }) => key !== slot.key && nodeId === slot.nodeId)
-    .filter((it) => backedUpVolumes(service, it.slot, node).some((v) => slot.volumes.includes(v)))
-    .map(({ key }) => key);
+    .filter((it) => mounts(it.slot).some((name) => slot.volumes.includes(name)));
+  const next: ReturnType<typeof nextOwners> = { owners: [] };
+  for (const { key } of [slot, ...sharers]) {
+    const own = !isAccepted(key) && missingSnapshot(view, snapshots, { ...slot, key });
+    if (own) next.missing ??= missingText(service.spec.Name, key, own);
+    else next.owners.push(key);
+  }
+  // A slot that has left its data here, and has it nowhere else, still owns it.
+  const [name = ""] = slot.volumes;
+  const held = snapshotOf(snapshots, view.volume(volumeId({ ...slot, name })));
+  for (const key of (held && ownersOf(held)) ?? []) {
+    const nodeId = replicas.find((it) => it.key === key)?.nodeId ?? "";
+    if (missingSnapshot(view, snapshots, { ...slot, key, nodeId }) === held) next.owners.push(key);
+  }
+  return next;
 }
 
-export function missingText(serviceName: string, key: string, snapshot: Snapshot): string {
+function missingText(serviceName: string, key: string, snapshot: Snapshot): string {
   const id = shortId(snapshot.id);
   return `slot ${key} uses other data than its snapshot ${id} from ${tagValue(snapshot, "node")}: restore that on a node of its own with "shoal volume restore ${serviceName} --slot ${key} --node NODE", or keep the present content with "shoal volume backup ${serviceName} --slot ${key} --force"`;
 }

@@ -114,10 +114,13 @@ function formerWriters(view: ClusterView, { operation }: Run): Task[] {
 function requirePlanHolds(view: ClusterView, { operation: { details } }: Run): void {
   const service = requireService(view, details.serviceId);
   const replicas = replicasWithData(view, service);
-  for (const { key, nodeId, sourceId } of details.pending) {
+  for (const { key, nodeId, sourceId, volumes } of details.pending) {
     requireBackupNode(view, nodeId);
     if (sourceId === undefined && !isStateful(service.spec)) continue;
     const now = replicas.find((replica) => replica.key === key)?.nodeId;
+    // A slot that leaves another's copy has no source.
+    const copies = volumes.map((name) => view.volume(volumeId({ nodeId: now ?? "", name })));
+    if (sourceId === undefined && copies.some((it) => it && it.users.length > 1)) continue;
     if (details.newVolume !== undefined || [sourceId, nodeId, undefined].includes(now)) continue;
     throw refusal(`slot ${key} has moved to another node: start the restore again`);
   }

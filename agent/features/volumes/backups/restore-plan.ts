@@ -17,17 +17,8 @@ import {
 } from "../../../../core/backups/slots.ts";
 import type { Snapshot } from "../../../../net/rpc/backup-schemas.ts";
 import { nodeName } from "../../../specs/request/lookup.ts";
-import { latestOwned, missingSnapshot, missingText, snapshotOf } from "./owners.ts";
-import {
-  DUMP_SOURCE,
-  ownersOf,
-  isAlike,
-  isOwner,
-  latestSnapshot,
-  shortId,
-  tagValue,
-  tagValues,
-} from "./snapshot-tags.ts";
+import { isAlike, latestOwned, missingSnapshot, ownersOf, snapshotOf } from "./owners.ts";
+import { DUMP_SOURCE, latestSnapshot, shortId, tagValue, tagValues } from "./snapshot-tags.ts";
 import { nodeProblem } from "./steps.ts";
 
 export type RestoreRequest = {
@@ -99,12 +90,7 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
       if (seen.has(content)) continue;
       if (snapshot) seen.add(content);
     }
-    if (isLostOnly && !isForeign && !isLost(view, replica, saved, snapshot)) {
-      // The slot may have landed on the copy of one that has left it or was scaled away.
-      const missing = missingSnapshot(view, snapshots, { nodeId: "", ...replica, volumes: saved });
-      if (missing) plan.problems.push(missingText(Name, replica.key, missing));
-      continue;
-    }
+    if (isLostOnly && !isForeign && !isLost(view, replica, saved, snapshot)) continue;
     try {
       if (!snapshot) throw refusal(`the repository has no snapshot of ${Name}.${replica.key}`);
       plan.slots.push(planSlot(view, request, { replica, snapshot, planned: plan.slots }));
@@ -191,7 +177,8 @@ function planSlot(view: ClusterView, request: RestoreRequest, input: SlotInput):
       );
     }
   } else if (isForeign) {
-    const fix = volumes.some((name) => isGuest(view, { ...request, slotKey: key }, replica, name))
+    const named = { ...request, slotKey: key, isLostOnly: false };
+    const fix = volumes.some((name) => isGuest(view, named, replica, name))
       ? `restore it on another node with --slot ${key} and --node`
       : `use --slot ${key} to replace that copy, and add --node to keep it`;
     throw refusal(
@@ -216,12 +203,12 @@ function planSlot(view: ClusterView, request: RestoreRequest, input: SlotInput):
  */
 function isGuest(
   view: ClusterView,
-  { service, snapshots, slotKey, snapshotRef, node }: RestoreRequest,
+  { service, snapshots, slotKey, snapshotRef, node, isLostOnly }: RestoreRequest,
   { slot, key, nodeId = "" }: Replica,
   name: string,
 ): boolean {
   const copy = view.volume(volumeId({ nodeId, name }));
-  if (!copy || copy.users.length < 2 || isStateful(service.spec)) return false;
+  if (!copy) return false;
   const serviceName = service.spec.Name;
   const state = view.node(nodeId)?.status.state ?? "down";
   const isInPlace = node ? node.id === nodeId : state === "ready";
@@ -232,13 +219,16 @@ function isGuest(
   const own = snapshotRef ? findSnapshot(snapshots, snapshotRef) : latestOwned(snapshots, key);
   const isUndo = own && tagValue(own, "kind") === "before-restore";
   if (isInPlace && isUndo && tagValue(own, "node") === copy.hostname) return false;
+  const owners = own && ownersOf(own);
+  const place = { slot, key, nodeId, volumes: [name] };
+  const isMissing = (owners?.includes(key) ?? own) && missingSnapshot(view, snapshots, place);
+  // The copy's owner may have left it or been scaled away. Only a user may then replace it, which saves it first.
+  if (isMissing && copy.lastBackup && (isLostOnly || !isInPlace)) return true;
+  if (copy.users.length < 2) return false;
   const last = snapshotOf(snapshots, copy);
   const apart = [latest, own].flatMap((mine) =>
     snapshots.filter((it) => isAlike("operation", it, mine) && !isAlike("node", it, mine)),
   );
-  const owners = own && ownersOf(own);
-  const place = { slot, key, nodeId, volumes: [name] };
-  const isMissing = own && isOwner(own, key) && missingSnapshot(view, snapshots, place);
   const hasJoined = isOnOthersCopy(view, { serviceName, slot }, copy);
   // The other slot may once have used the copy that this one has left, which hides the failover from `hasJoined`.
   const isSavedElsewhere = view
@@ -257,7 +247,7 @@ function isGuest(
     const hasOtherData = theirs ? owners : other.slot < slot;
     if (isMissing && (copy.lastBackup ?? hasOtherData)) return true;
     const isSavedTogether = isAlike("operation", theirs, latest) && isAlike("node", theirs, latest);
-    if (!theirs || isSavedTogether) return false;
+    if (!theirs || isSavedTogether || isStateful(service.spec)) return false;
     // If the other slot still has its data there, leaving alone takes nothing from it, and needs less evidence.
     if (isNamed && !isInPlace && hasJoined && copy.lastBackup && state !== "down") return true;
     const beside = latestSnapshot(apart, `${other.slot}`);
@@ -304,7 +294,10 @@ function targetProblem(
       isInUse || planned.some((other) => other.nodeId === node.id && other.volumes.includes(name))
     );
   });
-  return taken && `another replica or service uses volume ${taken} there`;
+  return (
+    taken &&
+    `another replica or service uses volume ${taken} there, or did so last: choose another node, or delete that copy with "shoal volume rm"`
+  );
 }
 
 function neighboursOn(

@@ -64,17 +64,6 @@ export function tagValue(snapshot: Pick<Snapshot, "tags">, name: string): string
   return tagValues(snapshot, name)[0] ?? "";
 }
 
-/** Reports whether both snapshots have a tag of this name with the same value. */
-export const isAlike = (name: string, a?: Snapshot, b?: Snapshot) =>
-  a?.tags.some((text) => text.startsWith(`${name}=`) && b?.tags.includes(text));
-
-/** Returns the slots whose data the snapshot holds, unless it does not name them. */
-export const ownersOf = (snapshot: Snapshot) => tagValues(snapshot, "owners")[0]?.split("~");
-
-/** A snapshot that names no owners may hold the data of any slot. */
-export const isOwner = (snapshot: Snapshot, key: string) =>
-  ownersOf(snapshot)?.includes(key) ?? true;
-
 /** Returns the slot's latest snapshot, ignoring the content that restores have replaced. */
 export function latestSnapshot(snapshots: readonly Snapshot[], key: string): Snapshot | undefined {
   return snapshots.findLast(

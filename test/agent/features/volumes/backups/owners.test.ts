@@ -7,8 +7,11 @@ const ALL = { isLostOnly: true };
 const SLOTS = [1, 2];
 
 /** Two replicas on nodes of their own, whose rows `a1` and `a2` one backup has saved. */
-async function savedApart() {
-  const cluster = aBackupCluster({ replicas: 2, labels: { "shoal.backup.keep": "last=1" } });
+async function savedApart(labels = {}) {
+  const cluster = aBackupCluster({
+    replicas: 2,
+    labels: { "shoal.backup.keep": "last=1", ...labels },
+  });
   for (const slot of SLOTS) cluster.write(slot, `a${slot}`);
   expect(await cluster.backUp()).toStartWith("done");
   return cluster;
@@ -243,6 +246,54 @@ test("a slot's snapshot of 0.3.0 gives way to later ones of the copy that it sha
   await cluster.backUp();
   await cluster.restore({ slotKey: "2" });
   expect(rowsOf(cluster)).toEqual(["new", "new"]);
+});
+
+test.each(SLOTS)(
+  "stateful slot %i leaves the copy of the other, on which it was replaced",
+  async (guest) => {
+    const cluster = await savedApart({
+      "shoal.stateful": "true",
+      "shoal.stateful.replace-after": "10s",
+    });
+    failOver(cluster, guest);
+    expect(cluster.rowsOf(guest)).toEqual([`a${3 - guest}`]);
+    expect(await cluster.restore(ALL)).toEqual(reportOf(guest));
+    expect(await cluster.restore({ slotKey: `${guest}` }).catch(reasonOf)).toContain(
+      "of another slot",
+    );
+    await restoreElsewhere(cluster, guest);
+    expect(rowsOf(cluster)).toEqual(["a1", "a2"]);
+    expect(await cluster.backUp()).toStartWith("done");
+  },
+);
+
+/** Drains leave slot 1 on a new volume on n3, and slot 2 alone on slot 1's copy, which a backup then saves. */
+async function afterRollingDrains() {
+  const cluster = await savedApart();
+  const [first = "", second = ""] = SLOTS.map(cluster.nodeOf);
+  cluster.write(1, "b1");
+  cluster.setAvailability("n3", "active");
+  cluster.setAvailability(first, "drain");
+  cluster.setAvailability(first, "active");
+  cluster.setAvailability(second, "drain");
+  expect(rowsOf(cluster)).toEqual(["", "a1,b1"]);
+  for (const _ of [1, 2]) expect(await cluster.backUp()).toStartWith("failed");
+  return { cluster, first };
+}
+
+test("a slot that has left its copy gets the snapshot that was saved there since, and the copy is kept", async () => {
+  const { cluster, first } = await afterRollingDrains();
+  expect((await cluster.restore(ALL)).problems).toEqual(reportOf(2).problems);
+  await restoreElsewhere(cluster, 2);
+  expect(rowsOf(cluster)).toEqual(["a1,b1", "a2"]);
+  expect(cluster.view.volume(`${first}.data`)?.stale).toBeUndefined();
+});
+
+test("a slot that returns to its copy still owns it after a backup in its absence", async () => {
+  const { cluster } = await afterRollingDrains();
+  cluster.setAvailability("n3", "drain");
+  expect(rowsOf(cluster)).toEqual(["a1,b1", "a1,b1"]);
+  expect(await cluster.restore(ALL)).toEqual(reportOf(2));
 });
 
 test("a restore moves to a paused node if no active node meets the constraints", async () => {
