@@ -70,7 +70,7 @@ export type VolumeBackupDetails = {
   current?: {
     isNewRepository?: true;
     saved?: string;
-    /** The slots whose data the snapshot will hold. `missing` names a slot on the copy that is not one of them. */
+    /** The slots whose data the snapshot will hold. `missing` says why old snapshots must be kept. */
     owners?: string[];
     missing?: string;
   };

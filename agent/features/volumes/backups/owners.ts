@@ -46,6 +46,8 @@ export function missingSnapshot(
     const held = snapshotOf(snapshots, copy);
     if (copy?.lastBackup && !held) continue;
     const isListed = held && isOwner(held, key);
+    // No failover has led to a copy that only this slot has used, so a user has chosen its snapshot.
+    if (isListed && copy?.users.every((it) => `${it.slot}` === key)) continue;
     // Only the slot's later snapshots can contradict one that it owns.
     const saved = snapshots
       .slice(isListed ? snapshots.indexOf(held) : 0)
@@ -62,12 +64,11 @@ function isSameData(held: Snapshot, own: Snapshot, key: string): boolean {
   // The slot may have been saved on a volume of its own since it shared this data.
   if (isOwner(held, key)) return isSameNode || isOwner(own, tagValue(held, "slot"));
   // A user may have gone back to before the slot shared the copy, or have scaled the slot away for a while.
-  return (
-    (isSameNode || held.atMs < own.atMs) && (ownersOf(own) ?? []).some((it) => isOwner(held, it))
-  );
+  const hasCommonOwner = (ownersOf(own) ?? []).some((it) => isOwner(held, it));
+  return hasCommonOwner && (isSameNode || held.atMs < own.atMs);
 }
 
-/** Returns the owners of the slot's next snapshot, and explains the first slot on its copy that is not one. */
+/** Returns the owners of the slot's next snapshot, and explains the first slot that retention could cost its data. */
 export function nextOwners(
   view: ClusterView,
   service: Service,
@@ -75,28 +76,30 @@ export function nextOwners(
   slot: BackupSlot,
   isAccepted: (key: string) => boolean,
 ): { owners: string[]; missing?: string } {
-  const replicas = replicasWithData(view, service);
+  const [replicas, name = ""] = [replicasWithData(view, service), slot.volumes[0]];
   const mounts = (it: number) => backedUpVolumes(service, it, view.node(slot.nodeId));
   const sharers = replicas
     .filter(({ key, nodeId }) => key !== slot.key && nodeId === slot.nodeId)
-    .filter((it) => mounts(it.slot).some((name) => slot.volumes.includes(name)));
+    .filter((it) => mounts(it.slot).some((each) => slot.volumes.includes(each)));
   const next: ReturnType<typeof nextOwners> = { owners: [] };
   for (const { key } of [slot, ...sharers]) {
     const own = !isAccepted(key) && missingSnapshot(view, snapshots, { ...slot, key });
     if (own) next.missing ??= missingText(service.spec.Name, key, own);
     else next.owners.push(key);
   }
-  // A slot that has left its data here, and has it nowhere else, still owns it.
-  const [name = ""] = slot.volumes;
   const held = snapshotOf(snapshots, view.volume(volumeId({ ...slot, name })));
-  for (const key of (held && ownersOf(held)) ?? []) {
+  const series = snapshots.filter((it) => it === held || tagValue(it, "slot") === slot.key);
+  for (const key of new Set(series.flatMap((it) => ownersOf(it) ?? []))) {
     const nodeId = replicas.find((it) => it.key === key)?.nodeId ?? "";
-    if (missingSnapshot(view, snapshots, { ...slot, key, nodeId }) === held) next.owners.push(key);
+    const own = missingSnapshot(view, snapshots, { ...slot, key, nodeId });
+    // A slot that has left its data here, and has it nowhere else, owns it until a user gives it to another.
+    if (own && own === held && !isAccepted(slot.key)) next.owners.push(key);
+    else if (own && nodeId && !isAccepted(key) && tagValue(own, "slot") === slot.key)
+      next.missing ??= missingText(service.spec.Name, key, own);
   }
   return next;
 }
 
 function missingText(serviceName: string, key: string, snapshot: Snapshot): string {
-  const id = shortId(snapshot.id);
-  return `slot ${key} uses other data than its snapshot ${id} from ${tagValue(snapshot, "node")}: restore that on a node of its own with "shoal volume restore ${serviceName} --slot ${key} --node NODE", or keep the present content with "shoal volume backup ${serviceName} --slot ${key} --force"`;
+  return `slot ${key} uses other data than its snapshot ${shortId(snapshot.id)} from ${tagValue(snapshot, "node")}: restore that on a node of its own with "shoal volume restore ${serviceName} --slot ${key} --node NODE", or keep the present content with "shoal volume backup ${serviceName} --slot ${key} --force"`;
 }

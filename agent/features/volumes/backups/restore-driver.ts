@@ -116,11 +116,11 @@ function requirePlanHolds(view: ClusterView, { operation: { details } }: Run): v
   const replicas = replicasWithData(view, service);
   for (const { key, nodeId, sourceId, volumes } of details.pending) {
     requireBackupNode(view, nodeId);
-    if (sourceId === undefined && !isStateful(service.spec)) continue;
     const now = replicas.find((replica) => replica.key === key)?.nodeId;
-    // A slot that leaves another's copy has no source.
+    // A stateful slot without a source may be leaving another's copy.
     const copies = volumes.map((name) => view.volume(volumeId({ nodeId: now ?? "", name })));
-    if (sourceId === undefined && copies.some((it) => it && it.users.length > 1)) continue;
+    const mayLeave = !isStateful(service.spec) || copies.some((it) => it && it.users.length > 1);
+    if (sourceId === undefined && mayLeave) continue;
     if (details.newVolume !== undefined || [sourceId, nodeId, undefined].includes(now)) continue;
     throw refusal(`slot ${key} has moved to another node: start the restore again`);
   }

@@ -247,7 +247,7 @@ function isGuest(
     const hasOtherData = theirs ? owners : other.slot < slot;
     if (isMissing && (copy.lastBackup ?? hasOtherData)) return true;
     const isSavedTogether = isAlike("operation", theirs, latest) && isAlike("node", theirs, latest);
-    if (!theirs || isSavedTogether || isStateful(service.spec)) return false;
+    if (!theirs || isSavedTogether) return false;
     // If the other slot still has its data there, leaving alone takes nothing from it, and needs less evidence.
     if (isNamed && !isInPlace && hasJoined && copy.lastBackup && state !== "down") return true;
     const beside = latestSnapshot(apart, `${other.slot}`);
@@ -290,13 +290,11 @@ function targetProblem(
   const taken = backedUpVolumes(service, replica.slot, node).find((name) => {
     const copy = view.volume(volumeId({ nodeId: node.id, name }));
     const isInUse = copy && !copy.stale && copy.users.some(({ hasLeft }) => !hasLeft);
-    return (
-      isInUse || planned.some((other) => other.nodeId === node.id && other.volumes.includes(name))
-    );
+    return isInUse || planned.some((it) => it.nodeId === node.id && it.volumes.includes(name));
   });
   return (
     taken &&
-    `another replica or service uses volume ${taken} there, or did so last: choose another node, or delete that copy with "shoal volume rm"`
+    `another replica or service uses volume ${taken} there, or did so last: choose another node, or delete that copy with "shoal volume rm --force"`
   );
 }
 

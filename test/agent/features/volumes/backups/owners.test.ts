@@ -268,8 +268,8 @@ test.each(SLOTS)(
 );
 
 /** Drains leave slot 1 on a new volume on n3, and slot 2 alone on slot 1's copy, which a backup then saves. */
-async function afterRollingDrains() {
-  const cluster = await savedApart();
+async function afterRollingDrains(labels = {}) {
+  const cluster = await savedApart(labels);
   const [first = "", second = ""] = SLOTS.map(cluster.nodeOf);
   cluster.write(1, "b1");
   cluster.setAvailability("n3", "active");
@@ -294,6 +294,33 @@ test("a slot that returns to its copy still owns it after a backup in its absenc
   cluster.setAvailability("n3", "drain");
   expect(rowsOf(cluster)).toEqual(["a1,b1", "a1,b1"]);
   expect(await cluster.restore(ALL)).toEqual(reportOf(2));
+});
+
+test("retention spares a snapshot that was saved as this slot while another slot needs it", async () => {
+  const { cluster } = await afterRollingDrains();
+  await restoreElsewhere(cluster, 2);
+  await cluster.backUp();
+  await cluster.restore(ALL);
+  expect(rowsOf(cluster)).toEqual(["a1,b1", "a2"]);
+  expect(await cluster.backUp()).toStartWith("done");
+});
+
+test("a forced backup takes a copy from the owner that has left it", async () => {
+  const { cluster } = await afterRollingDrains({ "shoal.backup.keep": "last=9" });
+  cluster.write(2, "b2");
+  await cluster.backUp({ only: "2", isForced: true });
+  await cluster.restore(ALL);
+  expect(rowsOf(cluster)).toEqual(["a1,b1", "a1,b1,b2"]);
+});
+
+test("backups continue after a slot has gone back to its snapshot that was saved as another", async () => {
+  const { cluster } = await afterRollingDrains({ "shoal.backup.keep": "last=9" });
+  const snapshotRef = cluster.repository.at(-1)?.id;
+  await cluster.restore(ALL);
+  await restoreElsewhere(cluster, 2);
+  await cluster.backUp();
+  await cluster.restore({ slotKey: "1", snapshotRef });
+  expect(await cluster.backUp()).toStartWith("done");
 });
 
 test("a restore moves to a paused node if no active node meets the constraints", async () => {

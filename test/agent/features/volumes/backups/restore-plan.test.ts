@@ -390,10 +390,10 @@ test.each([
   expect(plan({ snapshots: APART, slotKey: "1", node: node("n3") }).slots[0]?.sourceId).toBe("n2");
 });
 
-test("stateful slots on one copy always share it", () => {
+test("a stateful slot is not restored over the copy of another either", () => {
   const service = aBackedUpService({ replicas: 2, labels: { "shoal.stateful": "true" } });
   const request = { service, snapshots: APART, slotKey: "1" };
-  expect(afterDeletion().places(request)).toEqual(["slot 1: 2 on n2"]);
+  expect(() => afterDeletion().places(request)).toThrow("slot 1 uses a copy");
 });
 
 test("a slot that is not on a copy has no claim to it", () => {
