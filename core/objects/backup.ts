@@ -73,6 +73,8 @@ export type VolumeBackupDetails = {
     /** The slots whose data the snapshot will hold. `missing` says why old snapshots must be kept. */
     owners?: string[];
     missing?: string;
+    /** Skips retention, because another slot's latest snapshot was saved as this one. */
+    shouldKeep?: true;
   };
   /** The result of each finished slot. */
   results: string[];

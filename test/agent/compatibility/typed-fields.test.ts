@@ -14,6 +14,7 @@ const FIELDS_WITHOUT_LEVEL: readonly string[] = [
   // They last for one slot of one backup. A released leader saves that slot as it always has, without naming owners.
   "operation.details.current.missing",
   "operation.details.current.owners",
+  "operation.details.current.shouldKeep",
   // A released leader saves the content that a restore replaces without naming its owners.
   "operation.details.pending[].owners",
 ];

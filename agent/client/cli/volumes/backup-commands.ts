@@ -5,6 +5,8 @@ import { clientAction, withEndpoint } from "../common/endpoint-options.ts";
 
 const SUBJECT = "A service with shoal.backup labels, or one of its volumes";
 const DETACH = ["-d, --detach", "Print the operation's ID instead of waiting for it"] as const;
+const loadVolume = () => import("./volume-backups.ts");
+const loadState = () => import("./state-backups.ts");
 
 /** Adds the options that open a repository, except for `--repository`. */
 export function withRepositoryKeys(command: Command): Command {
@@ -27,17 +29,13 @@ export function addVolumeBackupCommands(volume: Command): void {
       "Accept a new volume, or another slot's copy, in place of a slot's earlier data",
     )
     .option(...DETACH)
-    .action(
-      clientAction("changes", async () => (await import("./volume-backups.ts")).backUpVolumes),
-    );
+    .action(clientAction("changes", async () => (await loadVolume()).backUpVolumes));
   withEndpoint(volume.command("snapshots"))
     .description("List the snapshots of a service's volumes")
     .argument("<service or volume>", SUBJECT)
     .option("--node <node>", "Read the repository on this node")
     .option("--json", "Print JSON")
-    .action(
-      clientAction("reads", async () => (await import("./volume-backups.ts")).listVolumeSnapshots),
-    );
+    .action(clientAction("reads", async () => (await loadVolume()).listVolumeSnapshots));
   withEndpoint(volume.command("restore"))
     .description("Restore a service's volumes from a snapshot, after saving their current content")
     .argument("[service or volume]", SUBJECT)
@@ -52,9 +50,7 @@ export function addVolumeBackupCommands(volume: Command): void {
       ).conflicts(["snapshot", "slot", "node", "as", "detach"]),
     )
     .option(...DETACH)
-    .action(
-      clientAction("changes", async () => (await import("./volume-backups.ts")).restoreVolumes),
-    );
+    .action(clientAction("changes", async () => (await loadVolume()).restoreVolumes));
 }
 
 export function addClusterBackupCommands(program: Command): void {
@@ -72,27 +68,16 @@ export function addClusterBackupCommands(program: Command): void {
     .option("--timezone <name>", "Time zone of the schedule (default: UTC)")
     .option("--keep <policy>", "Snapshots to keep, such as hourly=24,daily=30 (default: all)")
     .option("--timeout <duration>", "Deadline of each backup (default: 6h)")
-    .action(
-      clientAction("changes", async () => (await import("./state-backups.ts")).enableClusterBackup),
-    );
+    .action(clientAction("changes", async () => (await loadState()).enableClusterBackup));
   withEndpoint(group.command("run"))
     .description("Back up the cluster state now")
     .option(...DETACH)
-    .action(
-      clientAction("changes", async () => (await import("./state-backups.ts")).runClusterBackup),
-    );
+    .action(clientAction("changes", async () => (await loadState()).runClusterBackup));
   withEndpoint(group.command("show"))
     .description("Show the settings and the snapshots")
     .option("--json", "Print JSON")
-    .action(
-      clientAction("reads", async () => (await import("./state-backups.ts")).showClusterBackup),
-    );
+    .action(clientAction("reads", async () => (await loadState()).showClusterBackup));
   withEndpoint(group.command("disable"))
     .description("Stop backing up the cluster state; the repository is kept")
-    .action(
-      clientAction(
-        "changes",
-        async () => (await import("./state-backups.ts")).disableClusterBackup,
-      ),
-    );
+    .action(clientAction("changes", async () => (await loadState()).disableClusterBackup));
 }

@@ -110,11 +110,11 @@ async function backUpSlot(deps: DriverDeps, run: Run, slot: BackupSlot): Promise
   const { policy, serviceName, serviceId } = details;
   const name = nameOf(run, slot);
   if (!details.current) await openRepository(deps, run, slot);
-  const { saved, missing } = run.operation.details.current ?? {};
+  const { saved, missing, shouldKeep } = run.operation.details.current ?? {};
   const text = saved ?? (await saveAndRecord(deps, run, slot));
   // Retention could remove a slot's own data in favour of another slot's.
   if (missing) throw refusal(`${text}, but old snapshots were kept, because ${missing}`);
-  if (Object.keys(policy.keep).length > 0) {
+  if (Object.keys(policy.keep).length > 0 && !shouldKeep) {
     const kind = policy.dump === undefined ? "files" : "dump";
     const forget: BackupJob = {
       type: "forget",

@@ -44,7 +44,6 @@ export function missingSnapshot(
   for (const name of volumes) {
     const copy = view.volume(volumeId({ nodeId, name }));
     const held = snapshotOf(snapshots, copy);
-    if (copy?.lastBackup && !held) continue;
     const isListed = held && isOwner(held, key);
     // No failover has led to a copy that only this slot has used, so a user has chosen its snapshot.
     if (isListed && copy?.users.every((it) => `${it.slot}` === key)) continue;
@@ -53,7 +52,7 @@ export function missingSnapshot(
       .slice(isListed ? snapshots.indexOf(held) : 0)
       .filter((it) => tagValue(it, "kind") === "files" && tagValues(it, "volume").includes(name));
     const own = latestOwned(saved, key);
-    if (own && !(held && isSameData(held, own, key))) return own;
+    if (own && !(held ? isSameData(held, own, key) : mayContinue(copy, own))) return own;
   }
   return undefined;
 }
@@ -68,6 +67,13 @@ function isSameData(held: Snapshot, own: Snapshot, key: string): boolean {
   return hasCommonOwner && (isSameNode || held.atMs < own.atMs);
 }
 
+/** Judges a copy whose last snapshot is gone. On another host, only the owners of `own` may have used it. */
+function mayContinue(copy: Volume | undefined, own: Snapshot): boolean {
+  if (!copy?.lastBackup) return false;
+  const users = copy.users.filter((it) => it.serviceName === tagValue(own, "service"));
+  return copy.hostname === tagValue(own, "node") || users.every((it) => isOwner(own, `${it.slot}`));
+}
+
 /** Returns the owners of the slot's next snapshot, and explains the first slot that retention could cost its data. */
 export function nextOwners(
   view: ClusterView,
@@ -75,7 +81,7 @@ export function nextOwners(
   snapshots: readonly Snapshot[],
   slot: BackupSlot,
   isAccepted: (key: string) => boolean,
-): { owners: string[]; missing?: string } {
+): { owners: string[]; missing?: string; shouldKeep?: true } {
   const [replicas, name = ""] = [replicasWithData(view, service), slot.volumes[0]];
   const mounts = (it: number) => backedUpVolumes(service, it, view.node(slot.nodeId));
   const sharers = replicas
@@ -96,6 +102,9 @@ export function nextOwners(
     if (own && own === held && !isAccepted(slot.key)) next.owners.push(key);
     else if (own && nodeId && !isAccepted(key) && tagValue(own, "slot") === slot.key)
       next.missing ??= missingText(service.spec.Name, key, own);
+    const latest = nodeId && nodeId !== slot.nodeId && latestOwned(snapshots, key);
+    if (latest && !next.owners.includes(key) && tagValue(latest, "slot") === slot.key)
+      next.shouldKeep = true;
   }
   return next;
 }

@@ -323,6 +323,34 @@ test("backups continue after a slot has gone back to its snapshot that was saved
   expect(await cluster.backUp()).toStartWith("done");
 });
 
+test.each(SLOTS)(
+  "slot %i is a guest on a copy that was left behind, although its snapshot has expired",
+  async (guest) => {
+    const cluster = await savedApart();
+    const leftId = failOver(cluster, 3 - guest, "n3");
+    await cluster.restore(ALL);
+    await cluster.backUp();
+    cluster.setState(leftId, "ready");
+    failOver(cluster, guest);
+    expect(cluster.nodeOf(guest)).toBe(leftId);
+    expect(await cluster.backUp()).toContain(`old snapshots were kept, because slot ${guest}`);
+    expect(await cluster.restore(ALL)).toEqual(reportOf(guest));
+    await restoreElsewhere(cluster, guest);
+    expect(rowsOf(cluster)).toEqual(["a1", "a2"]);
+  },
+);
+
+test("retention spares another slot's latest snapshot after that slot has been restored from it", async () => {
+  const { cluster } = await afterRollingDrains();
+  await restoreElsewhere(cluster, 2);
+  await cluster.restore(ALL);
+  expect(await cluster.backUp({ only: "2" })).toStartWith("done");
+  await cluster.restore({ slotKey: "1" });
+  expect(rowsOf(cluster)).toEqual(["a1,b1", "a2"]);
+  await cluster.backUp();
+  expect(cluster.repository.filter(({ tags }) => tags.includes("kind=files"))).toHaveLength(2);
+});
+
 test("a restore moves to a paused node if no active node meets the constraints", async () => {
   const placement = { Constraints: ["node.id != n2"] };
   const cluster = aBackupCluster({ replicas: 1, placement }, 2);
