@@ -52,7 +52,7 @@ export function missingSnapshot(
       .slice(isListed ? snapshots.indexOf(held) : 0)
       .filter((it) => tagValue(it, "kind") === "files" && tagValues(it, "volume").includes(name));
     const own = latestOwned(saved, key);
-    if (own && !(held ? isSameData(held, own, key) : mayContinue(copy, own))) return own;
+    if (own && !(held ? isSameData(held, own, key) : mayContinue(view, copy, own))) return own;
   }
   return undefined;
 }
@@ -67,11 +67,16 @@ function isSameData(held: Snapshot, own: Snapshot, key: string): boolean {
   return hasCommonOwner && (isSameNode || held.atMs < own.atMs);
 }
 
-/** Judges a copy whose last snapshot is gone. On another host, only the owners of `own` may have used it. */
-function mayContinue(copy: Volume | undefined, own: Snapshot): boolean {
+/** Judges a copy whose last snapshot has expired, or belongs to another service that mounts it. */
+function mayContinue(view: ClusterView, copy: Volume | undefined, own: Snapshot): boolean {
   if (!copy?.lastBackup) return false;
   const users = copy.users.filter((it) => it.serviceName === tagValue(own, "service"));
-  return copy.hostname === tagValue(own, "node") || users.every((it) => isOwner(own, `${it.slot}`));
+  if (users.every((it) => isOwner(own, `${it.slot}`))) return true;
+  const hostname = tagValue(own, "node");
+  const home = view.volumesByName(copy.name).find((it) => !it.stale && it.hostname === hostname);
+  // A record that predates a backup of its own copy comes from a restored cluster state.
+  if (copy.lastBackup.atMs < own.atMs) return home === copy;
+  return users.length < copy.users.length && (home ?? copy) === copy;
 }
 
 /** Returns the owners of the slot's next snapshot, and explains the first slot that retention could cost its data. */

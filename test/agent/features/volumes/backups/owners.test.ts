@@ -351,6 +351,41 @@ test("retention spares another slot's latest snapshot after that slot has been r
   expect(cluster.repository.filter(({ tags }) => tags.includes("kind=files"))).toHaveLength(2);
 });
 
+test("a slot is a guest on its former host once another slot's data has replaced its own", async () => {
+  const cluster = await savedApart();
+  const [first = "", second = ""] = SLOTS.map(cluster.nodeOf);
+  cluster.scale(1);
+  for (const [from, to] of [
+    [first, second],
+    [second, "n3"],
+  ] as const) {
+    cluster.setAvailability(to, "active");
+    cluster.setAvailability(from, "drain");
+    await cluster.restore({ slotKey: "1" });
+    await cluster.backUp();
+  }
+  cluster.setAvailability(second, "active");
+  cluster.scale(2);
+  expect(rowsOf(cluster)).toEqual(["a1", "a1"]);
+  expect(await cluster.backUp()).toContain("old snapshots were kept, because slot 2");
+  expect(await cluster.restore(ALL)).toEqual(reportOf(2));
+});
+
+test("a copy that another service has saved last is not foreign after a move", async () => {
+  const cluster = aBackupCluster({ replicas: 2 }, 1);
+  cluster.scale(1);
+  await cluster.backUp();
+  const { users } = cluster.view.volume("n1.data") ?? expect.unreachable();
+  const set = {
+    hostname: "another-host",
+    users: [...users, { serviceName: "worker", slot: 1 }],
+    lastBackup: { atMs: Number.MAX_SAFE_INTEGER, snapshotId: "ffffffff" },
+  };
+  cluster.apply([{ type: "update", table: "volume", id: "n1.data", set }]);
+  expect(await cluster.restore(ALL)).toEqual({ problems: [] });
+  expect(await cluster.backUp()).toStartWith("done");
+});
+
 test("a restore moves to a paused node if no active node meets the constraints", async () => {
   const placement = { Constraints: ["node.id != n2"] };
   const cluster = aBackupCluster({ replicas: 1, placement }, 2);
