@@ -222,15 +222,8 @@ async function restore(
   const includes = paths.filter((path) => path !== "").map((path) => `--include=${path}`);
   return withRestic({ ...options, mounts, canWrite: false }, async (restic) => {
     await restic.shell(EMPTY, ...targets);
-    const args = [
-      "--no-lock",
-      "restore",
-      "--json",
-      `--target=${RESTORE_DIR}`,
-      ...includes,
-      snapshotId,
-    ];
-    await restic.run(args, { onProgress });
+    const args = ["--no-lock", "restore", "--json", `--target=${RESTORE_DIR}`];
+    await restic.run([...args, ...includes, snapshotId], { onProgress });
     await restic.shell('sync -f "$@" || sync', ...targets);
     return {};
   });

@@ -52,7 +52,9 @@ export function missingSnapshot(
       .slice(isListed ? snapshots.indexOf(held) : 0)
       .filter((it) => tagValue(it, "kind") === "files" && tagValues(it, "volume").includes(name));
     const own = latestOwned(saved, key);
-    if (own && !(held ? isSameData(held, own, key) : mayContinue(view, copy, own))) return own;
+    if (!own || (held && isSameData(held, own, key))) continue;
+    if (held || !copy?.lastBackup || !mayContinue(view.volumesByName(name), copy, own, key))
+      return own;
   }
   return undefined;
 }
@@ -67,16 +69,16 @@ function isSameData(held: Snapshot, own: Snapshot, key: string): boolean {
   return hasCommonOwner && (isSameNode || held.atMs < own.atMs);
 }
 
-/** Judges a copy whose last snapshot has expired, or belongs to another service that mounts it. */
-function mayContinue(view: ClusterView, copy: Volume | undefined, own: Snapshot): boolean {
-  if (!copy?.lastBackup) return false;
+/** Judges one of the `copies` whose last snapshot has expired, or belongs to another service that mounts it. */
+function mayContinue(copies: readonly Volume[], copy: Volume, own: Snapshot, key: string): boolean {
   const users = copy.users.filter((it) => it.serviceName === tagValue(own, "service"));
   if (users.every((it) => isOwner(own, `${it.slot}`))) return true;
-  const hostname = tagValue(own, "node");
-  const home = view.volumesByName(copy.name).find((it) => !it.stale && it.hostname === hostname);
-  // A record that predates a backup of its own copy comes from a restored cluster state.
-  if (copy.lastBackup.atMs < own.atMs) return home === copy;
-  return users.length < copy.users.length && (home ?? copy) === copy;
+  const isRecent = (it: Volume) => (it.lastBackup?.atMs ?? 0) >= own.atMs;
+  // A record that predates a backup on its own host comes from a restored cluster state.
+  if (!isRecent(copy)) return copy.hostname === tagValue(own, "node");
+  const left = copies.filter((it) => it.id !== copy.id && !it.stale && isRecent(it));
+  const hasLeft = left.some((it) => it.users.some(({ slot }) => `${slot}` === key));
+  return users.length < copy.users.length && !hasLeft;
 }
 
 /** Returns the owners of the slot's next snapshot, and explains the first slot that retention could cost its data. */
@@ -87,7 +89,8 @@ export function nextOwners(
   slot: BackupSlot,
   isAccepted: (key: string) => boolean,
 ): { owners: string[]; missing?: string; shouldKeep?: true } {
-  const [replicas, name = ""] = [replicasWithData(view, service), slot.volumes[0]];
+  const replicas = replicasWithData(view, service);
+  const [name = ""] = slot.volumes;
   const mounts = (it: number) => backedUpVolumes(service, it, view.node(slot.nodeId));
   const sharers = replicas
     .filter(({ key, nodeId }) => key !== slot.key && nodeId === slot.nodeId)

@@ -1,6 +1,7 @@
 /** Replicas that are not stateful come to share a volume, and no command hides that one of them has lost its data. */
 import { expect, test } from "bun:test";
 import { reasonOf } from "../../../../../core/errors.ts";
+import type { StoreAction } from "../../../../../core/store/action.ts";
 import { aBackupCluster, type BackupCluster } from "../../../../fixtures/backup-cluster.ts";
 
 const ALL = { isLostOnly: true };
@@ -371,19 +372,41 @@ test("a slot is a guest on its former host once another slot's data has replaced
   expect(await cluster.restore(ALL)).toEqual(reportOf(2));
 });
 
-test("a copy that another service has saved last is not foreign after a move", async () => {
-  const cluster = aBackupCluster({ replicas: 2 }, 1);
-  cluster.scale(1);
-  await cluster.backUp();
-  const { users } = cluster.view.volume("n1.data") ?? expect.unreachable();
-  const set = {
-    hostname: "another-host",
+/** Records a move of the node's copy to `hostname`, and then a backup by another service if `isShared`. */
+function touchCopy(cluster: BackupCluster, nodeId = "", hostname: string, isShared: boolean): void {
+  const { id, users } = cluster.view.volume(`${nodeId}.data`) ?? expect.unreachable();
+  const shared = {
     users: [...users, { serviceName: "worker", slot: 1 }],
     lastBackup: { atMs: Number.MAX_SAFE_INTEGER, snapshotId: "ffffffff" },
   };
-  cluster.apply([{ type: "update", table: "volume", id: "n1.data", set }]);
-  expect(await cluster.restore(ALL)).toEqual({ problems: [] });
-  expect(await cluster.backUp()).toStartWith("done");
+  const set = { hostname, ...(isShared ? shared : {}) };
+  const spec = { ...cluster.view.node(nodeId)?.description, Hostname: hostname };
+  cluster.apply([
+    { type: "update", table: "volume", id, set },
+    { type: "update", table: "node", id: nodeId, set: { description: spec } } as StoreAction,
+  ]);
+}
+
+test.each(["host-n1", "another-host"])(
+  "a copy on %s that another service has saved last is not foreign",
+  async (hostname) => {
+    const cluster = aBackupCluster({ replicas: 2 }, 1);
+    cluster.scale(1);
+    await cluster.backUp();
+    touchCopy(cluster, "n1", hostname, true);
+    expect(await cluster.restore(ALL)).toEqual({ problems: [] });
+    expect(await cluster.backUp()).toStartWith("done");
+  },
+);
+
+test("a slot that has moved is a guest on a copy that another service has saved last", async () => {
+  const cluster = await savedApart();
+  touchCopy(cluster, cluster.nodeOf(1), "moved-1", true);
+  touchCopy(cluster, cluster.nodeOf(2), "moved-2", false);
+  failOver(cluster, 2);
+  expect(await cluster.backUp()).toContain("old snapshots were kept, because slot 2");
+  await restoreElsewhere(cluster, 2);
+  expect(rowsOf(cluster)).toEqual(["a1", "a2"]);
 });
 
 test("a restore moves to a paused node if no active node meets the constraints", async () => {
