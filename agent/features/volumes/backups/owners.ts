@@ -74,11 +74,14 @@ function mayContinue(copies: readonly Volume[], copy: Volume, own: Snapshot, key
   const users = copy.users.filter((it) => it.serviceName === tagValue(own, "service"));
   if (users.every((it) => isOwner(own, `${it.slot}`))) return true;
   const isRecent = (it: Volume) => (it.lastBackup?.atMs ?? 0) >= own.atMs;
+  const isHome = copy.hostname === tagValue(own, "node");
   // A record that predates a backup on its own host comes from a restored cluster state.
-  if (!isRecent(copy)) return copy.hostname === tagValue(own, "node");
+  if (!isRecent(copy)) return isHome;
   const left = copies.filter((it) => it.id !== copy.id && !it.stale && isRecent(it));
   const hasLeft = left.some((it) => it.users.some(({ slot }) => `${slot}` === key));
-  return users.length < copy.users.length && !hasLeft;
+  // If no slot has left the copy, it is not retention but a user that has removed the snapshot.
+  const isUnchanged = isHome && !users.some((it) => it.hasLeft);
+  return !hasLeft && (isUnchanged || users.length < copy.users.length);
 }
 
 /** Returns the owners of the slot's next snapshot, and explains the first slot that retention could cost its data. */

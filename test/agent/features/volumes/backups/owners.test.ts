@@ -409,6 +409,18 @@ test("a slot that has moved is a guest on a copy that another service has saved 
   expect(rowsOf(cluster)).toEqual(["a1", "a2"]);
 });
 
+test("backups continue after a user has removed the snapshot that an undo restored", async () => {
+  const cluster = aBackupCluster({ replicas: 2 }, 1);
+  cluster.scale(1);
+  cluster.write(1, "a");
+  await cluster.backUp();
+  await cluster.restore();
+  await cluster.restore({ snapshotRef: cluster.repository.at(-1)?.id });
+  cluster.repository.splice(1);
+  expect(await cluster.restore(ALL)).toEqual({ problems: [] });
+  expect(await cluster.backUp()).toStartWith("done");
+});
+
 test("a restore moves to a paused node if no active node meets the constraints", async () => {
   const placement = { Constraints: ["node.id != n2"] };
   const cluster = aBackupCluster({ replicas: 1, placement }, 2);
