@@ -15,7 +15,10 @@ export function operationDrivers(
   parts: Pick<ManagerComponents, "manager" | "rpc">,
 ): Drivers {
   return {
-    ...maintenanceDrivers({ random: life.random, nowMs: host.clock.nowMs }, parts.manager),
+    ...maintenanceDrivers(
+      { random: life.random, nowMs: host.clock.nowMs, imageRefusals: host.images.refusals },
+      parts.manager,
+    ),
     move: async (run) => (await import("./volume-moves.ts")).runMove(host, member, run),
     ...backupDrivers(host, member, parts),
     removal: async (run) => {

@@ -5,7 +5,7 @@ import type { Manager } from "../../manager/manager.ts";
 import type { Drivers } from "../../manager/operation-runner.ts";
 
 export function maintenanceDrivers(
-  deps: { random: Random; nowMs: () => UnixMs },
+  deps: { random: Random; nowMs: () => UnixMs; imageRefusals: Map<string, string> },
   manager: Pick<Manager, "freshStatus">,
 ): Drivers {
   const raftStatus = async () => {

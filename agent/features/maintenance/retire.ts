@@ -25,6 +25,8 @@ import { plural, showDuration } from "../../../core/text.ts";
 import type { RaftStatus } from "../../../core/threads/protocol.ts";
 import { waitUntil } from "../../../net/wait.ts";
 import type { OperationRun, OperationUpdate } from "../../manager/operation-runner.ts";
+import { labelOf } from "../../specs/images/image-name.ts";
+import { describeImages, planEvacuation } from "../../specs/images/retirement.ts";
 import { settleNodes } from "./settle.ts";
 
 /** How long a step may wait without any change. It is longer than the default progress deadline, which ends a drain. */
@@ -36,19 +38,28 @@ type Run = OperationRun<RetireDetails>;
 export type RetireDeps = {
   random: Random;
   nowMs(): UnixMs;
+  /** Why the image repair cannot copy an image, by image ID. */
+  imageRefusals: Map<string, string>;
   /** Returns undefined if this manager is no longer the leader. */
   raftStatus(): Promise<RaftStatus | undefined>;
 };
 
 export async function retireNode(run: Run, deps: RetireDeps): Promise<void> {
   try {
-    if (!run.operation.details.before) await moveData(run, deps);
+    if (!run.operation.details.before) {
+      // Images go first, because a failure to copy them then interrupts no task.
+      await awaitImageCopies(run, deps);
+      await moveData(run, deps);
+    }
     await waitWhile(run, (view) => drainStatus(view, nodeOf(run, view)));
     const raft = await deps.raftStatus();
     if (!raft) return;
     await demote(run, raft);
-    run.cancelled.throwIfAborted();
-    await run.commit((view) => removal(view, nodeOf(run, view), deps));
+    while (run.operation.state === "running") {
+      await awaitImageCopies(run, deps);
+      run.cancelled.throwIfAborted();
+      await run.commit((view) => removal(view, nodeOf(run, view), deps));
+    }
   } catch (error) {
     // Other errors interrupt the driver, and the next one resumes the operation.
     if (!(error instanceof ClusterError) || run.signal.aborted) throw error;
@@ -84,6 +95,29 @@ async function waitWhile(
     const shown = message;
     if (await run.until((view) => statusOf(view) !== shown, STALL_MS)) continue;
     fail(`no progress for ${showDuration(STALL_MS)} (${message})`);
+  }
+}
+
+/** Waits for the leader's image repair, which does not count the copies on a node that is being retired. */
+async function awaitImageCopies(run: Run, { imageRefusals }: RetireDeps): Promise<void> {
+  const planOf = (view: ClusterView) => planEvacuation(view, nodeOf(run, view));
+  // The user may have freed space since an earlier attempt.
+  imageRefusals.clear();
+  while (run.read(planOf).images.length > 0) {
+    await settleNodes(run);
+    const { problem } = run.read(planOf);
+    if (problem !== undefined) fail(problem);
+    await waitWhile(run, (view) => {
+      const plan = planOf(view);
+      for (const image of plan.images) {
+        const reason = imageRefusals.get(image.id);
+        if (reason !== undefined)
+          fail(`${describeImages([labelOf(image)])} cannot be copied: ${reason}`);
+      }
+      // A problem may be due to a node that is reconnecting, so it counts only after the nodes have settled.
+      if (plan.images.length === 0 || plan.problem !== undefined) return undefined;
+      return `Waiting for other nodes to get copies of ${describeImages(plan.images.map(labelOf))}`;
+    });
   }
 }
 
@@ -254,6 +288,7 @@ function removal(
     fail("a user promoted or activated the node");
   const late = nextMove(view, node, deps);
   if (late) fail(`${slotNames(late.slots)} was placed on the node during its retirement`);
+  if (planEvacuation(view, node).images.length > 0) return {};
   return {
     state: "done",
     message: retiredMessage(nameOf(node)),

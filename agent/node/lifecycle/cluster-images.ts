@@ -27,6 +27,7 @@ type Deps = {
   now: LifecycleState;
   clock: Pick<NodeClock, "connect" | "nowMs">;
   random: Random;
+  refusals: Map<string, string>;
   log: Logger;
 };
 
@@ -106,7 +107,7 @@ export function createClusterImages(deps: Deps) {
 }
 
 function createManagerSide(
-  { clock, log }: Deps,
+  { clock, refusals, log }: Deps,
   store: ReturnType<typeof createImageStore>,
   selfId: NodeId,
   { manager, streams }: ManagerComponents,
@@ -129,6 +130,7 @@ function createManagerSide(
       ...peers,
       read: (read) => manager.readLocal(read),
       propose: (actions) => manager.propose(actions, "each"),
+      refusals,
       nowMs: clock.nowMs,
       log,
     }),

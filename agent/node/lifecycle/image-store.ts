@@ -8,12 +8,22 @@ import type { ClusterImages, createClusterImages } from "./cluster-images.ts";
 
 const PERIOD_MS = 10_000;
 
-export type LazyImageStore = { get(): Promise<ClusterImages>; stop(): void };
+export type LazyImageStore = {
+  get(): Promise<ClusterImages>;
+  /** Why the nodes have refused the copies of an image in the last repair pass, by image ID. */
+  refusals: Map<string, string>;
+  stop(): void;
+};
 
-export function startImageStore(deps: Parameters<typeof createClusterImages>[0]): LazyImageStore {
+export function startImageStore(
+  deps: Omit<Parameters<typeof createClusterImages>[0], "refusals">,
+): LazyImageStore {
   let loaded: Promise<ClusterImages> | undefined;
+  const refusals = new Map<string, string>();
   const get = () =>
-    (loaded ??= import("./cluster-images.ts").then((module) => module.createClusterImages(deps)));
+    (loaded ??= import("./cluster-images.ts").then((module) =>
+      module.createClusterImages({ ...deps, refusals }),
+    ));
   let isRunning = false;
   const maintain = async () => {
     if (isRunning || !existsSync(deps.dir)) return;
@@ -28,7 +38,7 @@ export function startImageStore(deps: Parameters<typeof createClusterImages>[0])
     }
   };
   const timer = setInterval(() => void maintain().catch(crash), PERIOD_MS).unref();
-  return { get, stop: () => clearInterval(timer) };
+  return { get, refusals, stop: () => clearInterval(timer) };
 }
 
 export function imageRepairController(manager: Manager, images: LazyImageStore): Controller {

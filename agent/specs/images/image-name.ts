@@ -1,4 +1,5 @@
 /** Parses image references as the engine does. Source: distribution reference/normalize.go. */
+import type { ClusterImage } from "../../../core/objects/image.ts";
 
 /** The default registry for references that do not name one. */
 export const DOCKER_HUB = "docker.io";
@@ -43,4 +44,10 @@ export function registryOfImage(image: string): string {
   const [first = "", rest] = image.split("/", 2);
   const isHost = rest !== undefined && (/[.:]/.test(first) || first === "localhost");
   return isHost ? first : DOCKER_HUB;
+}
+
+/** Names a stored image in a message. */
+export function labelOf(image: Pick<ClusterImage, "id" | "tags" | "repository" | "stack">): string {
+  const name = image.tags[0] ?? `${image.repository}@${image.id.slice(0, 12)}`;
+  return image.stack === undefined ? name : `${name} of stack ${image.stack}`;
 }

@@ -25,6 +25,13 @@ export function isAvailable(node: NodeObject | undefined): boolean {
   return node?.status.state === "ready" && !hasLeft(node) && nodeLevel(node) >= DEPLOYMENTS_LEVEL;
 }
 
+/** Returns the node that is being retired. Its copies can be read, but they do not count. */
+export function retiringNodeId(view: ClusterView): NodeId | undefined {
+  for (const { state, details } of view.operations())
+    if (state === "running" && details.kind === "retire") return details.nodeId;
+  return undefined;
+}
+
 export function availableCopies(view: ClusterView, { copies }: ClusterImage): NodeId[] {
   return copies.filter((id) => isAvailable(view.node(id)));
 }
@@ -59,22 +66,34 @@ export function holdersOf(
 
 /**
  * Orders the available nodes by their suitability for a copy. Nodes that have most of the bytes come first. Managers
- * come before workers, because they serve images without a relay.
+ * come before workers, because they serve images without a relay. A node that is being retired comes last.
  */
 export function rankNodes(view: ClusterView, storedBytes: (nodeId: NodeId) => number): NodeId[] {
+  const retiringId = retiringNodeId(view);
   return view
     .nodes()
     .filter(isAvailable)
-    .map(({ id, role }) => ({ id, bytes: storedBytes(id), isManager: role === "manager" }))
+    .map(({ id, role }) => ({
+      id,
+      bytes: id === retiringId ? -1 : storedBytes(id),
+      isManager: role === "manager",
+    }))
     .toSorted((a, b) => b.bytes - a.bytes || Number(b.isManager) - Number(a.isManager))
     .map(({ id }) => id);
 }
 
-/** Returns `copies` without removed nodes, with at most COPIES available nodes and as many that may come back. */
+/**
+ * Returns `copies` without removed nodes. Other copies are dropped only if COPIES available nodes remain, because it is
+ * unknown which of the absent nodes will come back.
+ */
 export function trimCopies(view: ClusterView, copies: readonly NodeId[]): NodeId[] {
-  const nodes = [...new Set(copies)].flatMap((id) => view.node(id) ?? []);
-  const available = nodes.filter(isAvailable);
-  const absent = nodes.filter((node) => !isAvailable(node) && !hasLeft(node));
-  const kept = new Set([...available.slice(0, COPIES), ...absent.slice(-COPIES)]);
+  const nodes = [...new Set(copies)]
+    .flatMap((id) => view.node(id) ?? [])
+    .filter((node) => !hasLeft(node));
+  const retiringId = nodes.length > COPIES ? retiringNodeId(view) : undefined;
+  const staying = nodes.filter((node) => isAvailable(node) && node.id !== retiringId);
+  if (staying.length < COPIES) return nodes.map(({ id }) => id);
+  const others = nodes.filter((node) => !staying.includes(node));
+  const kept = new Set([...staying.slice(0, COPIES), ...others.slice(-COPIES)]);
   return nodes.filter((node) => kept.has(node)).map(({ id }) => id);
 }

@@ -8,6 +8,7 @@ import { STACK_LABEL } from "../../../../core/objects/stack.ts";
 import { hostnameOf, nameOf } from "../../../../core/scheduler/home.ts";
 import { requireLevel, VOLUMES_LEVEL } from "../../../../core/store/levels.ts";
 import { scopeDeniedMessage } from "../../../specs/access.ts";
+import { labelOf } from "../../../specs/images/image-name.ts";
 import { readBody } from "../../../specs/request/body.ts";
 import { findNode } from "../../../specs/request/lookup.ts";
 import { findScopedService, scopedView } from "../../authz/stack-scope.ts";
@@ -30,6 +31,8 @@ export type RetireResponse = {
   /** These two are absent before version 0.4.0. See RetirePlan. */
   Immovable?: string[];
   Stranded?: string[];
+  /** The stored images that are copied to other nodes first. Absent if the manager is too old to do that. */
+  Images?: string[];
   OperationID?: string;
 };
 
@@ -126,6 +129,7 @@ async function retirementPlan({ deps }: ApiContext, ref: string): Promise<Retire
   const { demotionProblem, planRetirement, slotNames } = await import(
     "../../../../core/maintenance/retire-plan.ts"
   );
+  const { planEvacuation } = await import("../../../specs/images/retirement.ts");
   const raft = await deps.clusterStatus();
   return deps.read((view) => {
     requireLevel(view, VOLUMES_LEVEL, "shoal node retire");
@@ -133,6 +137,7 @@ async function retirementPlan({ deps }: ApiContext, ref: string): Promise<Retire
     const plan = planRetirement(view, node, deps.nowMs());
     const { moves, drainedCount, leftBehind, warnings, problems } = plan;
     const demotion = demotionProblem(view, node, raft);
+    const evacuation = planEvacuation(view, node);
     const IsManager = node.spec.Role === "manager";
     const others = view
       .nodes()
@@ -155,9 +160,10 @@ async function retirementPlan({ deps }: ApiContext, ref: string): Promise<Retire
       DrainedTasks: drainedCount,
       LeftBehind: leftBehind,
       Warnings: warnings,
-      Problems: demotion === undefined ? problems : [demotion, ...problems],
+      Problems: [demotion, ...problems, evacuation.problem].filter((text) => text !== undefined),
       Immovable: plan.immovable,
       Stranded: plan.stranded,
+      Images: evacuation.images.map(labelOf),
     };
   });
 }

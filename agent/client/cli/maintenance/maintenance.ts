@@ -14,7 +14,7 @@ import { followOperation } from "../common/operations.ts";
 import { print, printJson } from "../common/print.ts";
 import { table } from "../common/table.ts";
 
-/** The maximum number of skipped services that a plan names for each reason. */
+/** The maximum number of images that a plan names, and of skipped services for each reason. */
 const NAMES_MAX = 5;
 
 export type PlanFlags = { dryRun?: boolean; yes?: boolean; detach?: boolean; json?: boolean };
@@ -92,8 +92,13 @@ function bullets(lines: readonly string[]): string {
 }
 
 function renderRetirement(plan: RetireResponse): string {
-  const { Node, Moves, DrainedTasks, IsManager, LeftBehind, Warnings } = plan;
+  const { Node, Moves, DrainedTasks, IsManager, LeftBehind, Warnings, Images = [] } = plan;
   const steps = [
+    ...(Images.length > 0
+      ? [
+          `Copy ${plural(Images.length, "stored image")} to other nodes: ${listText(Images, NAMES_MAX)}`,
+        ]
+      : []),
     ...Moves.map(({ Slots, Volumes, To }) => {
       const data =
         Volumes.length === 0

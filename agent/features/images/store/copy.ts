@@ -89,6 +89,11 @@ export async function makeCopies(
   return { copies, failures };
 }
 
+/** Reports whether all nodes have refused the copy, as with full disks, so that a retry would fail too. */
+export function isPermanent(failures: readonly ClusterError[]): boolean {
+  return failures.length > 0 && failures.every(({ code }) => code === "failed-precondition");
+}
+
 async function copyTo(
   deps: CopyDeps,
   { blobs, sources }: CopyPlan,

@@ -6,7 +6,7 @@ import type { StoreAction } from "../../../../core/store/action.ts";
 import { DEPLOYMENTS_LEVEL, requireLevel } from "../../../../core/store/levels.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { within } from "../../../../net/wait.ts";
-import { type CopyDeps, makeCopies, planCopies } from "./copy.ts";
+import { type CopyDeps, isPermanent, makeCopies, planCopies } from "./copy.ts";
 import { digestOf, type ImageContent, imageIdOf, parseConfig } from "./manifest.ts";
 import { referenceOf, repositoryOf, requireTag } from "./names.ts";
 import type { PushRequest, PushResponse } from "./protocol.ts";
@@ -191,11 +191,9 @@ async function storeImage(
   const { copies, failures } = await makeCopies(deps, plan, onCopied);
   const wanted = Math.max(1, Math.min(COPIES, plan.targets.length));
   if (copies.length < wanted) {
-    const isPermanent =
-      failures.length > 0 && failures.every(({ code }) => code === "failed-precondition");
     const reasons = failures.map(({ message }) => message).join("; ") || "no node is ready";
     throw new ClusterError(
-      isPermanent ? "failed-precondition" : "unavailable",
+      isPermanent(failures) ? "failed-precondition" : "unavailable",
       `Cannot store ${tag} on ${wanted === 1 ? "a node" : `${wanted} nodes`}: ${reasons}`,
     );
   }
@@ -219,6 +217,13 @@ function recordActions(
   copies: NodeId[],
   usedAtMs: UnixMs,
 ): StoreAction[] {
+  // A retirement does not see copies that are not recorded yet. The sender repeats the request.
+  if (copies.some((nodeId) => !view.node(nodeId))) {
+    throw new ClusterError(
+      "unavailable",
+      `Cannot store ${tag}: a node was removed during the push`,
+    );
+  }
   const id = imageIdOf(content);
   const images = view.images();
   const actions = images

@@ -5,13 +5,14 @@ import { blobsOf, type ClusterImage } from "../../../../core/objects/image.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import type { Logger } from "../../../platform/host/logger.ts";
-import { type CopyDeps, makeCopies, planCopies } from "./copy.ts";
+import { type CopyDeps, isPermanent, makeCopies, planCopies } from "./copy.ts";
 import { referenceOf } from "./names.ts";
 import {
   availableCopies,
   COPIES,
   expiredImages,
   isAvailable,
+  retiringNodeId,
   trimCopies,
 } from "../../../specs/images/retention.ts";
 
@@ -22,6 +23,8 @@ export type RepairDeps = CopyDeps & {
   read<T>(read: (view: ClusterView) => T): T;
   /** Skips the actions that conflict. */
   propose(actions: StoreAction[]): Promise<unknown>;
+  /** Receives, by image ID, why the nodes have refused a copy. A retirement that waits for the copy reads it. */
+  refusals: Map<string, string>;
   nowMs(): UnixMs;
   log: Pick<Logger, "info" | "warn">;
 };
@@ -61,13 +64,22 @@ export function createRepair(deps: RepairDeps): (signal?: AbortSignal) => Promis
   };
 
   /** Returns the reason if the image is still short of copies. */
-  const repair = async (image: ClusterImage, intact: NodeId[]): Promise<string | undefined> => {
+  const repair = async (
+    image: ClusterImage,
+    intact: NodeId[],
+    retiringId: NodeId | undefined,
+  ): Promise<string | undefined> => {
+    const isStaying = ({ id }: { id: NodeId }) => id !== retiringId;
     const plan = read((view) => {
-      const count = availableCopies(view, { ...image, copies: intact }).length;
-      if (count >= COPIES || count >= view.nodes().filter(isAvailable).length) return undefined;
+      const count = availableCopies(view, { ...image, copies: intact }).filter(
+        (id) => id !== retiringId,
+      ).length;
+      if (count >= COPIES || count >= view.nodes().filter(isAvailable).filter(isStaying).length)
+        return undefined;
       // This manager may have blobs that no record mentions, for example after a restore on the same host.
       const blobs = blobsOf(image);
-      return planCopies(view, deps.selfId, blobs, new Set(blobs.map(({ digest }) => digest)));
+      const all = planCopies(view, deps.selfId, blobs, new Set(blobs.map(({ digest }) => digest)));
+      return { ...all, targets: all.targets.filter(isStaying) };
     });
     if (!plan) {
       await setCopies(image, intact);
@@ -79,7 +91,11 @@ export function createRepair(deps: RepairDeps): (signal?: AbortSignal) => Promis
     const others = current?.copies.filter((id) => !lost.includes(id)) ?? [];
     // The new copies come first, so that a node that returns is dropped rather than a verified copy.
     if (current) await setCopies(current, [...copies, ...others]);
-    if (copies.length < Math.min(COPIES, plan.targets.length)) return failures[0]?.message;
+    if (copies.length < Math.min(COPIES, plan.targets.length)) {
+      if (isPermanent(failures))
+        deps.refusals.set(image.id, failures.map(({ message }) => message).join("; "));
+      return failures[0]?.message;
+    }
     log.info({ image: referenceOf(image), nodes: copies }, "Restored the copies of an image");
     return undefined;
   };
@@ -97,12 +113,14 @@ export function createRepair(deps: RepairDeps): (signal?: AbortSignal) => Promis
       );
     }
     const { images, lacking } = await audit();
+    deps.refusals.clear();
     const failed = new Set<string>();
+    const retiringId = read(retiringNodeId);
     for (const image of images) {
       if (signal?.aborted) return;
       const isIntact = (id: NodeId) =>
         !blobsOf(image).some(({ digest }) => lacking.get(id)?.has(digest));
-      const err = await repair(image, image.copies.filter(isIntact));
+      const err = await repair(image, image.copies.filter(isIntact), retiringId);
       if (err === undefined) continue;
       failed.add(image.id);
       if (failing.has(image.id)) continue;

@@ -1,129 +1,16 @@
 /** Pushes, repairs and collects images between real stores, which a manager reaches over real links. */
 import { afterEach, beforeEach, expect, test } from "bun:test";
-import { mkdtempSync, readdirSync, rmSync, writeFileSync } from "node:fs";
-import net from "node:net";
-import { tmpdir } from "node:os";
+import { readdirSync, rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { remoteHolder, serveBlobs } from "../../../../../agent/features/images/store/link.ts";
 import { digestOf } from "../../../../../agent/features/images/store/manifest.ts";
-import {
-  createReceiver,
-  type PushContext,
-} from "../../../../../agent/features/images/store/receive.ts";
-import { createRepair } from "../../../../../agent/features/images/store/repair.ts";
-import { UNUSED_KEPT_MS, unneededBlobs } from "../../../../../agent/specs/images/retention.ts";
-import {
-  type PushTarget,
-  type SendOptions,
-  sendImage,
-} from "../../../../../agent/features/images/store/send.ts";
-import { serveImages } from "../../../../../agent/features/images/store/serve.ts";
-import {
-  type BlobHolder,
-  createImageStore,
-  LEASE_MS,
-  RESERVE_BYTES,
-} from "../../../../../agent/features/images/store/store.ts";
+import type { PushTarget } from "../../../../../agent/features/images/store/send.ts";
+import { LEASE_MS } from "../../../../../agent/features/images/store/store.ts";
+import { UNUSED_KEPT_MS } from "../../../../../agent/specs/images/retention.ts";
 import { ClusterError } from "../../../../../core/errors.ts";
-import type { NodeObject } from "../../../../../core/objects/node.ts";
-import { createFakePorts, makeNode, NODE_ID } from "../../../api/fake-ports.ts";
-import { inChunks, inspect, makeImage, randomLayer, saved, type TestImage } from "./archives.ts";
 import { failureOf } from "../../../../net/rpc/identities.ts";
-
-const NODES = [NODE_ID, "node2", "node3"];
-const base = randomLayer(2_600_000);
-const version = (number: number) => makeImage([base, Buffer.from(`version ${number}`)]);
-
-function startCluster() {
-  const dir = mkdtempSync(join(tmpdir(), "shoal-images-"));
-  const ports = createFakePorts(join(dir, "engine.sock"));
-  const { rows } = ports;
-  const state = { nowMs: 0, full: new Set<string>(), warnings: [] as unknown[] };
-  const nowMs = () => state.nowMs;
-  const setNode = (id: string, set: Partial<NodeObject> = {}) =>
-    ports.put("node", makeNode(id, id, set));
-  const sockets = new Set<net.Socket>();
-  const nodes = NODES.map((id) => {
-    if (id !== NODE_ID) setNode(id);
-    const freeBytes = async () => (state.full.has(id) ? RESERVE_BYTES : 1e12);
-    const store = createImageStore({ dir: join(dir, id), nowMs, freeBytes });
-    const path = join(dir, `${id}.sock`);
-    const server = net.createServer((socket) => serveBlobs(socket, store)).listen(path);
-    const link = remoteHolder(async () => {
-      const socket = net.connect(path);
-      sockets.add(socket);
-      return socket;
-    });
-    return { id, store, server, link };
-  });
-  const nodeOf = (id: string) => nodes.find((node) => node.id === id) as (typeof nodes)[number];
-  const { store } = nodeOf(NODE_ID);
-  const holderOf = (id: string): BlobHolder => (id === NODE_ID ? store : nodeOf(id).link);
-  const peers = { selfId: NODE_ID, holderOf };
-  const receive = createReceiver({ ...peers, store }, 5);
-  const context: PushContext = {
-    read: ports.read,
-    propose: async (build) => void (await ports.propose(build(rows))),
-    isVisible: () => true,
-    nowMs,
-  };
-  const target: PushTarget = {
-    push: (request) => receive(context, request),
-    upload: async (upload) => ({
-      ...(await store.upload("", upload)),
-      sentBytes: upload.bytes.length,
-    }),
-  };
-  return {
-    dir,
-    rows,
-    state,
-    target,
-    nodeOf,
-    setNode,
-    source: serveImages({ ...peers, read: ports.read, readLocal: (read) => read(rows) }),
-    push: (
-      image: TestImage,
-      options: Partial<SendOptions> = {},
-      changes: Partial<PushTarget> = {},
-    ) =>
-      sendImage(
-        { ...target, ...changes },
-        {
-          Name: "web",
-          Keep: true,
-          archive: () => inChunks(saved(image)),
-          inspected: inspect(image),
-          retryMs: { min: 1, max: 1 },
-          ...options,
-        },
-      ),
-    repair: createRepair({
-      ...peers,
-      read: (read) => read(rows),
-      propose: ports.propose,
-      nowMs,
-      log: { info: () => {}, warn: (fields: unknown) => void state.warnings.push(fields) },
-    }),
-    collect: async () => {
-      state.nowMs += LEASE_MS;
-      for (const node of nodes)
-        await node.store.collect(async (digests) => unneededBlobs(rows, node.id, digests));
-    },
-    copies: () => rows.images().map(({ copies }) => copies.toSorted()),
-    blobCounts: () =>
-      Promise.all(
-        NODES.map(
-          async (id) => (await Array.fromAsync(new Bun.Glob(`${id}/blobs/*`).scan(dir))).length,
-        ),
-      ),
-    stop: () => {
-      for (const socket of sockets) socket.destroy();
-      for (const { server } of nodes) server.close();
-      rmSync(dir, { recursive: true });
-    },
-  };
-}
+import { NODE_ID } from "../../../api/fake-ports.ts";
+import { inChunks, inspect, saved } from "./archives.ts";
+import { base, NODES, startCluster, version } from "./cluster.ts";
 
 const DOWN = { status: { state: "down", message: "", addr: "" } } as const;
 let cluster: ReturnType<typeof startCluster>;
@@ -243,6 +130,26 @@ test("a copy on a down node is replaced, and collected when the node returns", a
   await cluster.collect();
   expect(cluster.copies()).toEqual([[NODE_ID, "node3"]]);
   expect(await cluster.blobCounts()).toEqual([3, 0, 3]);
+});
+
+test("no copy is forgotten while its node is absent and the image is short of copies", async () => {
+  await cluster.push(version(1));
+  cluster.setNode("node2", DOWN);
+  await cluster.repair();
+  for (const id of NODES) cluster.setNode(id, { status: { ...DOWN.status, state: "unknown" } });
+  await cluster.repair();
+  expect(cluster.copies()).toEqual([NODES]);
+});
+
+test("a push is repeated if a node is removed before its copy is recorded", async () => {
+  const propose: typeof cluster.context.propose = (build) => {
+    if (cluster.rows.node("node2")) cluster.rows.delete("node", "node2");
+    return cluster.context.propose(build);
+  };
+  const push: PushTarget["push"] = (request) =>
+    cluster.receive({ ...cluster.context, propose }, request);
+  await cluster.push(version(1), {}, { push });
+  expect(cluster.copies()).toEqual([[NODE_ID, "node3"]]);
 });
 
 test("copies are restored after a node is removed, loses its disk, or finds a corrupt layer", async () => {
