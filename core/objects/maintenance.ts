@@ -11,7 +11,10 @@ export type RetireDetails = {
   nodeId: NodeId;
   /** The current move: its operation, unless it has no volumes, and the slots that must run again before the next. */
   move?: { operationId?: string; slots: SlotRef[] };
-  /** Set once the node is drained: its earlier settings, which a failure or a cancellation restores. */
+  /**
+   * Set once the node is drained: its earlier settings, which a failure or a cancellation restores. `Role` becomes
+   * `manager` only when the retirement itself demotes the node, so that a user's demotion is not undone.
+   */
   before?: Pick<NodeSpec, "Availability" | "Role">;
 };
 

@@ -151,9 +151,9 @@ async function moveData(run: Run, deps: RetireDeps): Promise<void> {
           fail(`${slotNames(next.slots)} has returned to ${nameOf(node)} after its move`);
         return startMove(run, view, next, deps);
       }
-      const { Availability, Role } = node.spec;
+      const { Availability } = node.spec;
       return {
-        details: { kind, nodeId, before: { Availability, Role } },
+        details: { kind, nodeId, before: { Availability, Role: "worker" } },
         actions: [setSpec(node, { Availability: "drain" })],
       };
     });
@@ -263,11 +263,17 @@ function drainStatus(view: ClusterView, node: NodeObject): string | undefined {
 async function demote(run: Run, raft: RaftStatus): Promise<void> {
   if (run.read((view) => nodeOf(run, view).spec.Role) === "manager") {
     run.cancelled.throwIfAborted();
-    await run.commit((view) => {
+    await run.commit((view, { details }) => {
       const node = nodeOf(run, view);
+      if (node.spec.Role === "worker") return {};
       const problem = demotionProblem(view, node, raft);
       if (problem !== undefined) fail(problem);
-      return { message: `Demoting ${nameOf(node)}`, actions: [setSpec(node, { Role: "worker" })] };
+      const { Availability } = details.before ?? node.spec;
+      return {
+        details: { ...details, before: { Availability, Role: "manager" } },
+        message: `Demoting ${nameOf(node)}`,
+        actions: [setSpec(node, { Role: "worker" })],
+      };
     });
   }
   await waitWhile(run, (view) => {

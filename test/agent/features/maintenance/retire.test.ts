@@ -9,7 +9,8 @@ import { operationController } from "../../../../agent/manager/operation-runner.
 import type { NodeObject } from "../../../../core/objects/node.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
 import { waitUntil } from "../../../../net/wait.ts";
-import { NODE_ID } from "../../api/fake-ports.ts";
+import { aService } from "../../../fixtures/cluster.ts";
+import { makeTask, NODE_ID } from "../../api/fake-ports.ts";
 import { startCluster, version } from "../images/store/cluster.ts";
 
 const WAITING = "Waiting for other nodes to get copies of the stored image web:latest";
@@ -169,4 +170,21 @@ test("an image that is pushed during the retirement avoids the node, or is copie
   await retirement.shows(WAITING);
   await cluster.repair();
   expect((await retirement.end()).state).toBe("done");
+});
+
+test.each([
+  ["the retirement", "manager"],
+  ["a user", "worker"],
+] as const)("a cancellation after a demotion by %s leaves a %s", async (_, role) => {
+  const { ports } = cluster;
+  await update("node2", { role: "manager", spec: { ...specOf("node2"), Role: "manager" } });
+  if (role === "worker") ports.put("task", makeTask(aService("web"), "task1", { nodeId: "node2" }));
+  const retirement = await retire("node2");
+  await retirement.shows(role === "worker" ? "Draining" : "Demoting");
+  if (role === "worker") await update("node2", { spec: { ...specOf("node2"), Role: "worker" } });
+  await ports.propose([
+    { type: "update", table: "operation", id: retirement.id, set: { isCancelled: true } },
+  ]);
+  expect((await retirement.end()).message).toStartWith("cancelled by a user");
+  expect(specOf("node2")).toMatchObject({ Role: role, Availability: "active" });
 });
