@@ -95,6 +95,7 @@ function createLocalModel(api: Pick<ClusterApi, "json">): HealthReader {
         backups: TOO_OLD,
         deployments: TOO_OLD,
         certificates: TOO_OLD,
+        lostImages: TOO_OLD,
         ...(usageProblem === undefined ? {} : { usage: usageProblem }),
       },
     };

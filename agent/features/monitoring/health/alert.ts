@@ -20,13 +20,14 @@ export const ALERT_KINDS = [
   "job-failed",
   "backup-overdue",
   "certificate",
+  "image-lost",
 ] as const;
 export type AlertKind = (typeof ALERT_KINDS)[number];
 
 export type AlertSeverity = "critical" | "warning";
 
 export type AlertSubject = {
-  type: "cluster" | "node" | "service" | "volume" | "certificate";
+  type: "cluster" | "node" | "service" | "volume" | "certificate" | "image";
   id: string;
   name: string;
   stack?: string;

@@ -6,6 +6,7 @@
 import type { ServiceId, TaskId } from "../../../../core/ids.ts";
 import type { Certificate } from "../../../../core/objects/certificate.ts";
 import type { Cluster } from "../../../../core/objects/cluster.ts";
+import type { ClusterImage } from "../../../../core/objects/image.ts";
 import type { NodeObject } from "../../../../core/objects/node.ts";
 import type { Operation } from "../../../../core/objects/operation.ts";
 import type { Service } from "../../../../core/objects/service.ts";
@@ -23,7 +24,7 @@ export type OverviewView = TaskView &
   Pick<ClusterView, "index" | "nodes" | "services" | "standbysByService" | "operations">;
 
 export type CachedView = OverviewView &
-  Pick<ClusterView, "cluster" | "certificates" | "serviceByName"> & {
+  Pick<ClusterView, "cluster" | "certificates" | "images" | "serviceByName"> & {
     /** The same object until the cache is dropped, for use as the key of derived data. */
     identity: object;
     /** Only the volumes that have been backed up. */
@@ -56,6 +57,7 @@ type Cache = {
   staleTasks: Map<TaskId, ServiceId>;
   cluster: Cluster | undefined;
   certificates: Map<string, Certificate>;
+  images: Map<string, ClusterImage>;
   operations: Map<string, Operation>;
   backedUpVolumes: Map<string, Volume>;
   failedStacks: Map<string, FailedStack>;
@@ -106,6 +108,7 @@ function buildCache(view: ClusterView): Cache {
     staleTasks: new Map(),
     cluster: view.cluster(),
     certificates: byId(view.certificates()),
+    images: byId(view.images()),
     operations: byId(view.operations()),
     backedUpVolumes: byId(view.volumes().filter(({ lastBackup }) => lastBackup)),
     failedStacks: new Map(),
@@ -134,6 +137,7 @@ function applyChanges(
     else if (table === "task") putTask(cache, object, isRemoved);
     else if (table === "cluster") cache.cluster = object;
     else if (table === "certificate") put(cache.certificates, object, isRemoved);
+    else if (table === "image") put(cache.images, object, isRemoved);
     else if (table === "operation") put(cache.operations, object, isRemoved);
     else if (table === "volume")
       put(cache.backedUpVolumes, object, isRemoved || !object.lastBackup);
@@ -212,6 +216,7 @@ function viewOf(cache: Cache): CachedView {
     tasksByService: (id) => sortedTasks(cache.tasks.get(id)),
     standbysByService: (id) => sortedTasks(cache.standbys.get(id)),
     certificates: () => [...cache.certificates.values()],
+    images: () => [...cache.images.values()],
     operations: () => [...cache.operations.values()],
     backedUpVolumes: () => [...cache.backedUpVolumes.values()],
     failedStacks: () => [...cache.failedStacks.values()],

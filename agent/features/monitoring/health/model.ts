@@ -3,6 +3,7 @@ import { ALERT_KINDS, type UnknownCheck } from "./alert.ts";
 import { checkBackups } from "./check-backups.ts";
 import { checkCapacity, checkManagerDisks } from "./check-capacity.ts";
 import { checkCertificates } from "./check-certificates.ts";
+import { checkImages } from "./check-images.ts";
 import { checkLostQuorum, checkManagers, checkNodes } from "./check-nodes.ts";
 import { checkDeployments, checkServices } from "./check-services.ts";
 import { addMissing, type CheckContext, type HealthHistory } from "./check.ts";
@@ -43,6 +44,7 @@ export function assessHealth(
     checkCertificates(context);
     checkBackups(context, checkServices(context));
     checkDeployments(context);
+    checkImages(context);
   } else checkManagerDisks(context);
 
   const isStale = leaderLostMs !== undefined || !overview;

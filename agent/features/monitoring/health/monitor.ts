@@ -6,6 +6,7 @@ import type { ManagerStatus, NodeUsage } from "../../../../net/rpc/methods.ts";
 import { within } from "../../../../net/wait.ts";
 import type { Overview } from "../../../specs/overview.ts";
 import type { Alert, HealthReport } from "./alert.ts";
+import { observeLostImages } from "./check-images.ts";
 import type { AlertMemory } from "./check.ts";
 import { type CacheDeps, type CachedView, createClusterCache } from "./cluster-cache.ts";
 import { type Assessment, assessHealth } from "./model.ts";
@@ -56,7 +57,7 @@ export type HealthMonitor = {
 };
 
 /** The observations that depend only on the cluster state. */
-type StateObservations = Pick<Observations, "backups" | "deployments"> & {
+type StateObservations = Pick<Observations, "backups" | "deployments" | "lostImages"> & {
   overview: Overview;
   usageHints: { readyCount: number; isMetered: boolean };
 };
@@ -88,6 +89,7 @@ export function createHealthMonitor(
       overview: buildOverview(view, deps.nowMs()),
       backups: observeBackups(view),
       deployments: observeDeployments(view),
+      lostImages: observeLostImages(view),
       usageHints: {
         readyCount: nodes.filter(({ status }) => status.state === "ready").length,
         isMetered: nodes.some((node) => heartbeatPeriodOf(node, 0) > 0),

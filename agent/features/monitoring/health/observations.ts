@@ -1,4 +1,5 @@
 /** The inputs of the health model. */
+import type { ClusterImage } from "../../../../core/objects/image.ts";
 import type { NodeUsage } from "../../../../net/rpc/methods.ts";
 import type { Overview } from "../../../specs/overview.ts";
 import type { AlertSubject } from "./alert.ts";
@@ -14,6 +15,7 @@ export type Observations = {
   backups?: readonly BackupObservation[] | undefined;
   deployments?: readonly DeploymentObservation[] | undefined;
   certificates?: CertificateObservations | undefined;
+  lostImages?: readonly LostImage[] | undefined;
   /** Why observations are missing. */
   problems?: Partial<Record<ObservationName, string>>;
 };
@@ -24,7 +26,8 @@ export type ObservationName =
   | "usage"
   | "backups"
   | "deployments"
-  | "certificates";
+  | "certificates"
+  | "lostImages";
 
 export type ManagerObservation = {
   nodeId: string;
@@ -69,3 +72,6 @@ export type CertificateObservations = {
   /** The routed hostnames whose certificate has a problem. */
   ingress: { host: string; stack?: string; isUsable: boolean; message: string }[];
 };
+
+/** A stored image without a copy, and the names of the services that use it. */
+export type LostImage = { image: ClusterImage; services: string[] };

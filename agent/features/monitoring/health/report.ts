@@ -19,6 +19,7 @@ const STACK_KINDS: ReadonlySet<AlertKind> = new Set([
   "job-failed",
   "backup-overdue",
   "certificate",
+  "image-lost",
 ]);
 
 /** With `stacks`, the report has only the alerts of these stacks, and the alerts of the nodes that cause them. */

@@ -19,7 +19,9 @@ const SEVERITY_LABELS = { critical: "Critical", warning: "Warning" } as const;
 
 export function subjectHref({ type, id }: AlertSubject): string {
   if (type === "node" || type === "service") return href(type, id);
-  return href({ cluster: "managers", volume: "volumes", certificate: "routes" }[type]);
+  return href(
+    { cluster: "managers", volume: "volumes", certificate: "routes", image: "services" }[type],
+  );
 }
 
 /** The first `expanded` alerts start with their details shown. */
@@ -131,7 +133,7 @@ function Details({ alert }: { alert: Alert }) {
         </p>
       )}
       <div class="actions">
-        {isElsewhere ? (
+        {isElsewhere && subject.type !== "image" ? (
           <LinkButton
             label={`Open ${subject.type === "cluster" ? "managers" : subject.type}`}
             to={to}

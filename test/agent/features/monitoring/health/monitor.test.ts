@@ -419,3 +419,52 @@ describe("the API", () => {
     expect(renderAlerts({ alerts: [], unknown: [] }, 0)).toBe("No alerts.");
   });
 });
+
+test("an image that is used or kept has an alert once no node of the cluster has a copy", async () => {
+  const monitor = newMonitor();
+  const lost = async () =>
+    (await monitor.report()).alerts.filter(({ kind }) => kind === "image-lost");
+  addDownNode();
+  expect(await lost()).toEqual([]);
+  const store = (digit: string, repository: string, set: { isKept: boolean; stack?: string }) => {
+    const config = { digest: `sha256:${digit.repeat(64)}`, size: 1 };
+    const content = {
+      architecture: "amd64",
+      config,
+      layers: [],
+      copies: ["node2"],
+      usedAtMs: clockMs,
+    };
+    const object = {
+      id: digit.repeat(64),
+      repository,
+      tags: [`${repository}:1`],
+      ...content,
+      ...set,
+    };
+    return lab.ports.propose([{ type: "create", table: "image", object }]);
+  };
+  await store("a", "kept", { isKept: true, stack: "shop" });
+  await store("b", "used", { isKept: false });
+  await store("c", "expiring", { isKept: false });
+  const Image = `shoal.internal/amd64/used:1@sha256:${"b".repeat(64)}`;
+  await lab.createService({
+    Mode: { Replicated: { Replicas: 0 } },
+    TaskTemplate: { ContainerSpec: { Image } },
+  });
+  expect(await lost()).toEqual([]);
+
+  await lab.ports.propose([{ type: "remove", table: "node", id: "node2" }]);
+  expect((await lost()).map(({ remedy }) => remedy)).toEqual([
+    expect.stringMatching(/"shoal image push --stack shop kept:1".*"shoal image rm a{12}"/),
+    expect.stringContaining('"shoal deploy"'),
+  ]);
+  expect(outline(await monitor.report({ stacks: ["shop"] }))).toEqual([
+    "warning: No node stores the image kept:1 of stack shop",
+  ]);
+  await lab.ports.propose([
+    { type: "remove", table: "image", id: "a".repeat(64) },
+    { type: "update", table: "image", id: "b".repeat(64), set: { copies: [NODE_ID] } },
+  ]);
+  expect(await lost()).toEqual([]);
+});

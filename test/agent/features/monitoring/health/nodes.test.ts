@@ -334,6 +334,7 @@ test("missing observations are unknown checks", () => {
     "certificate",
     "deployment-failed",
     "disk-full",
+    "image-lost",
     "manager-problem",
     "memory-full",
     "quorum-at-risk",
