@@ -58,8 +58,7 @@ function outageOf(context: CheckContext, node: OverviewNode): Finding | undefine
       severity: "warning",
       title: `${name} ${state === "down" ? "was shut down" : "is shutting down"}`,
       reason: "Its tasks with local data wait for the host. Other tasks move where possible",
-      remedy:
-        "Start the host again. If you drain or remove the node, the waiting tasks start elsewhere with empty volumes",
+      remedy: `${node.role === "manager" ? unlockHint(context) : ""}Start the host again. If you drain or remove the node, the waiting tasks start elsewhere with empty volumes`,
     };
   }
   if (isUnreachable(node)) {
@@ -72,7 +71,7 @@ function outageOf(context: CheckContext, node: OverviewNode): Finding | undefine
       reason: isDown
         ? "The node does not respond to the managers. Its tasks are rescheduled where possible"
         : `The node does not respond to the managers, and its tasks get no requests. ${whyNotRescheduled(message)}`,
-      remedy: `Check the host, its network and its agent. If it is gone for good, run "docker node rm ${name}"${node.role === "manager" ? " after demoting it" : ""}`,
+      remedy: `${node.role === "manager" ? unlockHint(context) : ""}Check the host, its network and its agent. If it is gone for good, run "docker node rm ${name}"${node.role === "manager" ? " after demoting it" : ""}`,
     };
   }
   if (!node.isEngineDown) return undefined;
@@ -85,6 +84,13 @@ function outageOf(context: CheckContext, node: OverviewNode): Finding | undefine
     reason: message,
     remedy: `The node takes no new tasks until you ${outageRemedy(name)}`,
   };
+}
+
+/** A locked manager cannot connect, so the others cannot tell it from one that is down. */
+function unlockHint({ observations }: CheckContext): string {
+  return observations.isAutolocked
+    ? 'Autolock is on, so a manager that has restarted waits until you run "docker swarm unlock" on it. '
+    : "";
 }
 
 function whyNotRescheduled(message: string): string {
@@ -199,8 +205,7 @@ export function checkLostQuorum(context: CheckContext, lostMs: number): void {
     subject: CLUSTER_SUBJECT,
     title: "Quorum lost: the cluster cannot be changed",
     reason: `This manager has no leader${missing.length === 0 ? "" : `, and cannot reach ${names} (${missing.length} of ${managers.length} managers)`}. Running tasks keep running, but are not rescheduled`,
-    remedy:
-      'Start the missing managers. If they are lost for good, run "docker swarm init --force-new-cluster" on a remaining manager',
+    remedy: `${unlockHint(context)}Start the missing managers. If they are lost for good, run "docker swarm init --force-new-cluster" on a remaining manager`,
     sinceMs: context.nowMs - lostMs,
   });
   for (const node of missing) {

@@ -144,6 +144,8 @@ export function createHealthMonitor(
         ? {}
         : { ...observeState(view), certificates: observeCertificates(view, nowMs) }),
       leaderLostMs,
+      isAutolocked:
+        typeof view !== "string" && view.cluster()?.spec.EncryptionConfig.AutoLockManagers,
       managers: observeManagers(),
       usage: usage.value(),
       problems: Object.fromEntries(problems),

@@ -9,6 +9,7 @@ export type Observations = {
   overview?: Omit<Overview, "index"> | undefined;
   /** How long the observing manager has had no leader. The overview is then its last known state. */
   leaderLostMs?: number | undefined;
+  isAutolocked?: boolean | undefined;
   /** The Raft voters. */
   managers?: readonly ManagerObservation[] | undefined;
   usage?: readonly UsageObservation[] | undefined;

@@ -468,3 +468,19 @@ test("an image that is used or kept has an alert once no node of the cluster has
   ]);
   expect(await lost()).toEqual([]);
 });
+
+test("with autolock, the alert for a down manager suggests unlocking it first", async () => {
+  const status = { state: "down", message: "", addr: "" } as const;
+  const spec = { Labels: {}, Role: "manager", Availability: "active" } as const;
+  lab.ports.put("node", makeNode("node3", "gamma", { status, spec, role: "manager" }));
+  addDownNode();
+  const remedies = async () => (await newMonitor().report()).alerts.map(({ remedy }) => remedy);
+  expect((await remedies()).join()).not.toContain("unlock");
+  const cluster = lab.ports.rows.cluster() ?? expect.unreachable();
+  const EncryptionConfig = { AutoLockManagers: true };
+  lab.ports.put("cluster", { ...cluster, spec: { ...cluster.spec, EncryptionConfig } });
+  const unlockFirst = expect.stringMatching(/^[^"]*"docker swarm unlock"/);
+  expect(await remedies()).toEqual([expect.not.stringContaining("unlock"), unlockFirst]);
+  lab.ports.local.leaderLostMs = MINUTE;
+  expect(await remedies()).toEqual([unlockFirst]);
+});
