@@ -191,6 +191,13 @@ describeLab("cluster images", { agents: true, hosts: 4 }, (made) => {
       ),
     );
   });
+
+  test("a retirement copies the node's images before it removes the node", async () => {
+    await shoal("node", "retire", "--yes", "h1");
+    const holder = (await copiesOf("app:latest")).at(-1) ?? "";
+    expect(await shoal("node", "retire", "--yes", holder)).toMatch(/1\. Copy \d+ stored image/);
+    expect(await copiesOf("app:latest")).toHaveLength(2);
+  });
 });
 
 const newest = IS_FULL ? await newestEngine() : {};
