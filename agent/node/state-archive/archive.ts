@@ -73,6 +73,14 @@ export type Backup = {
   dataKeys: readonly DataKey[];
 };
 
+/** @throws {ClusterError} with code `invalid-argument` if the passphrase is too short for a new backup. */
+export function checkPassphrase({ length }: string): void {
+  if (length >= PASSPHRASE_LENGTH_MIN) return;
+  throw invalid(
+    `Cannot encrypt the backup: the passphrase has ${length} characters, but at least ${PASSPHRASE_LENGTH_MIN} are required`,
+  );
+}
+
 /**
  * Encodes a backup file.
  * @throws {ClusterError} with code `invalid-argument` if the passphrase is too short.
@@ -85,11 +93,7 @@ export function encodeBackup(
   if (passphrase === undefined) {
     return withChecksum(headBytes({ ...backup.header, encryption: null }), [keys, backup.snapshot]);
   }
-  if (passphrase.length < PASSPHRASE_LENGTH_MIN) {
-    throw invalid(
-      `Cannot encrypt the backup: the passphrase has ${passphrase.length} characters, but at least ${PASSPHRASE_LENGTH_MIN} are required`,
-    );
-  }
+  checkPassphrase(passphrase);
   const salt = randomBytes(16);
   const nonce = randomBytes(12);
   const encryption = {

@@ -18,6 +18,7 @@ import type { ApiClient } from "../../api-client.ts";
 import { IS_WINDOWS } from "../../client-os.ts";
 import {
   type Backup,
+  checkPassphrase,
   decodeBackup,
   encodeBackup,
   unlockKeyIn,
@@ -31,6 +32,7 @@ export type BackupFlags = { output?: string; passphraseFile?: string };
  */
 export async function runBackup(api: ApiClient, flags: BackupFlags): Promise<void> {
   const passphrase = readPassphrase(flags.passphraseFile);
+  if (passphrase !== undefined) checkPassphrase(passphrase);
   const isToStdout = flags.output === "-";
   if (isToStdout && process.stdout.isTTY) {
     throw new ClusterError(
