@@ -6,6 +6,7 @@ import { type NodeId, newId } from "../../../../core/ids.ts";
 import { isStateful, STATEFUL_LABEL } from "../../../../core/objects/stateful.ts";
 import { newVolumeMove } from "../../../../core/operations/move-request.ts";
 import { slotsWithDataOn, usersOfVolumes } from "../../../../core/operations/move-users.ts";
+import { shouldRun } from "../../../../core/placement/slot.ts";
 import { pinnedNodeOf } from "../../../../core/placement/stateful.ts";
 import { moveCommand } from "../../../../core/scheduler/home.ts";
 import { requireLevel, VOLUMES_LEVEL } from "../../../../core/store/levels.ts";
@@ -123,7 +124,7 @@ async function startMove(
 function isRunning(view: ClusterView, serviceId: string, slot: number): boolean {
   return view
     .tasksByService(serviceId)
-    .some((task) => task.slot === slot && task.status.state === "running");
+    .some((task) => task.slot === slot && shouldRun(task) && task.status.state === "running");
 }
 
 function findVolume(view: ClusterView, name: string, from: string | undefined): Subject {
