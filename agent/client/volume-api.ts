@@ -4,7 +4,7 @@
  */
 import { ClusterError } from "../../core/errors.ts";
 import { volumeName } from "../../net/rpc/volume-schemas.ts";
-import type { RestoreResponse, SnapshotInfo } from "../specs/volumes.ts";
+import type { AcceptedVolume, RestoreResponse, SnapshotInfo } from "../specs/volumes.ts";
 import type { ClusterApi } from "./api-client.ts";
 
 const backupPath = (ref: string) => `/shoal/v1/backups/${encodeURIComponent(ref)}`;
@@ -39,22 +39,30 @@ export async function requestRestore(
   return (await response.json()) as RestoreResponse;
 }
 
+type CopyFlags = { node: string; force?: boolean };
+
 /** Starts to delete one copy of a volume. Returns the operation's ID. */
 export async function requestVolumeRemoval(
   api: ClusterApi,
   name: string,
-  { node, force }: { node: string; force?: boolean },
+  flags: CopyFlags,
 ): Promise<string> {
+  const response = await api.request(copyPath(name, "", flags), { method: "DELETE" });
+  return ((await response.json()) as { ID: string }).ID;
+}
+
+export async function requestAcceptance(api: ClusterApi, name: string, flags: CopyFlags) {
+  return (await api.json(copyPath(name, "/accept", flags), { method: "POST" })) as AcceptedVolume;
+}
+
+function copyPath(name: string, suffix: string, { node, force }: CopyFlags): string {
   // Names such as ".." would change the request's path.
   if (!volumeName.safeParse(name).success) {
     const message = `invalid volume name ${JSON.stringify(name)}: see "shoal volume ls" for the names`;
     throw new ClusterError("invalid-argument", message);
   }
   const query = new URLSearchParams({ node, force: String(force === true) });
-  const response = await api.request(`/shoal/v1/volumes/${name}?${query.toString()}`, {
-    method: "DELETE",
-  });
-  return ((await response.json()) as { ID: string }).ID;
+  return `/shoal/v1/volumes/${name}${suffix}?${query.toString()}`;
 }
 
 export async function requestCancel(api: ClusterApi, ref: string): Promise<void> {

@@ -3,6 +3,13 @@ import type { Retention } from "../../core/objects/backup.ts";
 import { sizeText } from "../../core/text.ts";
 import type { OperationInfo, VolumeInfo } from "../specs/volumes.ts";
 
+const LOSS_WORDS: Record<NonNullable<VolumeInfo["Loss"]>, string> = {
+  missing: "missing",
+  other: "other data",
+  older: "older data",
+  returned: "returned",
+};
+
 export function volumeSizeText({ SizeBytes, IsMeasuring }: VolumeInfo): string {
   if (SizeBytes === undefined) return IsMeasuring ? "measuring" : "-";
   return `${sizeText(SizeBytes)}${IsMeasuring ? " (measuring)" : ""}`;
@@ -12,9 +19,10 @@ export function volumeUserText({ Service, Slot, HasLeft }: VolumeInfo["Users"][n
   return `${Service}${Slot === 0 ? "" : `.${Slot}`}${HasLeft ? " (left)" : ""}`;
 }
 
-export function volumeStatusText({ Status, Stale, Node }: VolumeInfo): string {
+export function volumeStatusText({ Status, Stale, Loss, Node }: VolumeInfo): string {
   const reason = Stale?.Reason === "moved" ? `moved to ${Stale.MovedTo}` : Stale?.Reason;
-  const status = reason === undefined ? Status.replace("-", " ") : `stale (${reason})`;
+  const detail = reason ?? (Loss && LOSS_WORDS[Loss]);
+  const status = detail === undefined ? Status.replace("-", " ") : `${Status} (${detail})`;
   if (Node.State === "ready" || Node.State === "unknown") return status;
   const isImplied = Status === "unknown" || (Status === "in-use" && Node.State !== "disconnected");
   return isImplied ? `node ${Node.State}` : `${status}, node ${Node.State}`;

@@ -1,9 +1,10 @@
 /** The leader's RPC handler for the nodes' reports of their volumes. See agent/features/volumes/inventory/DESIGN.md. */
 import { ClusterError, type ErrorCode } from "../../core/errors.ts";
-import type { NodeId } from "../../core/ids.ts";
+import { newId, type NodeId } from "../../core/ids.ts";
 import { planFirstReport } from "../../core/inventory/first-report.ts";
+import type { Random } from "../../core/random.ts";
 import { requireLevel, VOLUMES_LEVEL } from "../../core/store/levels.ts";
-import { planVolumeReport } from "../../core/volumes/reports.ts";
+import { planVolumeReport } from "../../core/inventory/reports.ts";
 import type { RpcHandlers } from "../../net/rpc/server.ts";
 import type { Logger } from "../platform/host/logger.ts";
 import type { Callers } from "./callers.ts";
@@ -22,24 +23,25 @@ export function volumeHandlers(options: {
   manager: Manager;
   callers: Callers;
   log: Logger;
+  random: Random;
   isConnected(nodeId: NodeId): boolean;
 }): Pick<RpcHandlers, "report-volumes"> {
-  const { manager, callers, log, isConnected } = options;
+  const { manager, callers, log, random, isConnected } = options;
   return {
     "report-volumes": async (report, connection) => {
       callers.requireLeader();
       const { id } = await callers.node(connection);
       for (let attempt = 1; ; attempt += 1) {
-        const { actions, kept, index, adopted } = await manager.read((view) => {
+        const { actions, adopted, ...result } = await manager.read((view) => {
           requireLevel(view, VOLUMES_LEVEL, "volume reports");
           const node = view.node(id);
           if (!node) throw removedNodeError(id);
-          const plan: typeof planFirstReport = node.volumeReport
-            ? planVolumeReport
-            : planFirstReport;
-          return { ...plan(view, node, report, { type: "join", isConnected }), index: view.index };
+          const plan: ReturnType<typeof planFirstReport> = node.volumeReport
+            ? planVolumeReport(view, node, report, { newId: newId(random), nowMs: Date.now() })
+            : planFirstReport(view, node, report, { type: "join", isConnected });
+          return { ...plan, index: view.index };
         });
-        if (actions.length === 0) return { kept, index };
+        if (actions.length === 0) return result;
         try {
           const applied = await manager.propose(actions);
           if (adopted) {
@@ -48,7 +50,7 @@ export function volumeHandlers(options: {
               "A host has joined again and took over the volumes and slots of its former node",
             );
           }
-          return { kept, index: applied.index };
+          return { ...result, index: applied.index };
         } catch (error) {
           const isConflict = error instanceof ClusterError && CONFLICTS.has(error.code);
           if (!isConflict || attempt === ATTEMPTS_MAX) throw error;

@@ -2,14 +2,18 @@
 import type { Retention } from "../../core/objects/backup.ts";
 import type { NodeState } from "../../core/objects/node.ts";
 import type { Operation } from "../../core/objects/operation.ts";
-import type { VolumeStatus } from "../../core/objects/volume.ts";
+import type { Loss, VolumeStatus } from "../../core/objects/volume.ts";
 
 export type VolumeInfo = {
   Name: string;
   Node: { ID: string; Hostname: string; State: NodeState | "removed" };
   Stack?: string;
   Status: VolumeStatus;
-  Stale?: { Reason: "moved"; MovedTo: string } | { Reason: "incomplete" };
+  Stale?: { Reason: "moved"; MovedTo: string } | { Reason: "incomplete" | "replaced" };
+  /** How the volume on the node differs from the one that held the data. */
+  Loss?: Loss;
+  /** True if deleting the copy needs no force, because another copy has all of its data. */
+  IsSpare?: true;
   /** The slots of existing services that use the copy or have left it. A global service has slot 0. */
   Users: { Service: string; Slot: number; HasLeft: boolean }[];
   /** The names of some standalone containers that mount the copy. Only administrators receive them. */
@@ -21,6 +25,9 @@ export type VolumeInfo = {
 };
 
 export type VolumeList = { Volumes: VolumeInfo[]; Warnings: string[] };
+
+/** The slots that continue on an accepted copy, as `SERVICE.SLOT`. */
+export type AcceptedVolume = { Slots: string[] };
 
 export type OperationInfo = {
   ID: string;
@@ -52,6 +59,8 @@ export type SnapshotInfo = {
   /** The hostname of the node on which the snapshot was taken. */
   Node: string;
   Volumes: string[];
+  /** True if the snapshot lacks files that restic could not read. */
+  IsIncomplete?: true;
 };
 
 /** `ID` is absent if `LostOnly` found nothing to restore. A dry run returns `Plan` instead. */

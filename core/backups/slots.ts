@@ -10,6 +10,7 @@ import { userKey } from "../placement/data-places.ts";
 import { shouldRun, tasksInSlot } from "../placement/slot.ts";
 import type { StoreAction } from "../store/action.ts";
 import type { ClusterView } from "../store/view.ts";
+import { leaveCopy, type VolumeEdits } from "../volumes/edits.ts";
 import { nextTaskOf, volumesOf } from "../volumes/task-volumes.ts";
 
 /** `nodeId` is absent if the replica has no data yet, or if its location is unknown. The node may be down or gone. */
@@ -21,7 +22,7 @@ export function replicasWithData(view: ClusterView, service: Service): Replica[]
   const copies = view.volumes().flatMap((volume) =>
     volume.users
       .filter(({ serviceName, hasLeft }) => serviceName === service.spec.Name && !hasLeft)
-      .filter(() => volume.stale?.reason !== "moved")
+      .filter(() => !volume.stale || volume.stale.reason === "incomplete")
       .map(({ slot }) => ({ slot, volume })),
   );
   // An incomplete copy counts last, because it may be the target of an unfinished move.
@@ -89,12 +90,14 @@ export function restoredUsers(view: ClusterView, user: VolumeUser, name: string,
 }
 
 /**
- * Returns the actions that take the `restored` slot away from all nodes but `nodeId`. After a failover, a slot that is
- * not stateful can have a task and copies besides those of the source, and would keep them or return to them. The other
- * `users` of its volumes leave only the same nodes, so that they can still return to copies of their own.
+ * Takes the `restored` slot away from all nodes but `nodeId`, and returns the actions that stop its tasks. After a
+ * failover, a slot that is not stateful can have a task and copies besides those of the source, and would keep them or
+ * return to them. The other `users` of its volumes leave only the same nodes, so that they can still return to copies
+ * of their own.
  */
 export function leaveOtherCopies(
   view: ClusterView,
+  edits: VolumeEdits,
   restored: VolumeUser,
   users: VolumeUser[],
   { nodeId, volumes }: RestoreSlot,
@@ -127,10 +130,8 @@ export function leaveOtherCopies(
     actions.push({ type: "update", table: "task", id: task.id, ifVersion: task.version, set });
   }
   for (const copy of copies.filter((it) => isLeft(it.nodeId) && it.users.some(isUser))) {
-    const set = {
-      users: copy.users.map((it): VolumeUser => (isUser(it) ? { ...it, hasLeft: true } : it)),
-    };
-    actions.push({ type: "update", table: "volume", id: copy.id, ifVersion: copy.version, set });
+    for (const { serviceName, slot } of copy.users.filter((it) => isUser(it) && !it.hasLeft))
+      leaveCopy(view, edits, copy, { serviceName, slot, hasLeft: true });
   }
   return actions;
 }

@@ -389,4 +389,5 @@ const TASK_DECIDED = [
   "serviceName",
   "serviceLabels",
   "specVersion",
+  "expectedVolumes",
 ] as const satisfies readonly (keyof AssignedTask)[];

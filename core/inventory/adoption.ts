@@ -12,7 +12,7 @@ import { lastStarted } from "../placement/data-places.ts";
 import { slotKeyOf } from "../placement/slot.ts";
 import type { StoreAction } from "../store/action.ts";
 import type { ClusterView } from "../store/view.ts";
-import type { HostIdentity } from "../volumes/reports.ts";
+import type { HostIdentity } from "../objects/volume-report.ts";
 import { nextTaskOf, volumesOf } from "../volumes/task-volumes.ts";
 
 /** A host either restores a backup, which had these managers, or joins a cluster whose leader has sessions. */
@@ -29,7 +29,10 @@ export type NewHost = HostIdentity & {
   arrival: Arrival;
 };
 
-export type Inheritance = Pick<Volume, "users" | "stale" | "lastBackup">;
+export type Inheritance = Pick<
+  Volume,
+  "users" | "stale" | "lastBackup" | "repository" | "data" | "marker" | "loss"
+>;
 
 export type Adoption = {
   /** The node that the host was before. Absent if the host takes over nothing. */
@@ -74,8 +77,15 @@ export function planAdoption(view: ClusterView, host: NewHost): Adoption {
     }
     const users = record?.users.length ? record.users : history.get(name);
     if (!record && !users) continue;
-    const backup = record?.lastBackup ? { lastBackup: record.lastBackup } : {};
-    inherited.set(name, { users: users ?? [], ...stale, ...backup });
+    const { lastBackup, repository, data, marker, loss } = record ?? {};
+    const identity = { ...(data && { data }), ...(marker && { marker }), ...(loss && { loss }) };
+    inherited.set(name, {
+      users: users ?? [],
+      ...stale,
+      ...(lastBackup && { lastBackup }),
+      ...(repository === undefined ? {} : { repository }),
+      ...identity,
+    });
     if (!record) continue;
     actions.push({ type: "remove", table: "volume", id: record.id, ifVersion: record.version });
   }

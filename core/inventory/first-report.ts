@@ -5,12 +5,8 @@ import { volumeLock } from "../objects/operation.ts";
 import type { Volume } from "../objects/volume.ts";
 import type { StoreAction } from "../store/action.ts";
 import type { ClusterView } from "../store/view.ts";
-import {
-  locksOf,
-  planVolumeReport,
-  type ReportPlan,
-  type VolumeReport,
-} from "../volumes/reports.ts";
+import { locksOf, planVolumeReport, type ReportPlan } from "./reports.ts";
+import type { VolumeReport } from "../objects/volume-report.ts";
 import { type Arrival, planAdoption } from "./adoption.ts";
 
 /** The maximum number of records of removed nodes. The limit is enforced when a new node first reports. */
@@ -26,7 +22,10 @@ export function planFirstReport(
   report: VolumeReport,
   arrival: Arrival,
 ): ReportPlan & { adopted?: AdoptedHost } {
-  const { actions: own, kept } = planVolumeReport(view, node, report);
+  // Any record that an operation has made for the node counts as newer, so the plan needs neither an ID nor the time.
+  const unused = { newId: "", nowMs: 0 };
+  const first = { ...report, listedAfter: 0 };
+  const { actions: own, ...result } = planVolumeReport(view, node, first, unused);
   // A restore cancels the operations of the backup.
   const locks = new Set(arrival.type === "restore" ? [] : view.operations().flatMap(locksOf));
   const volumes = own.flatMap((action) => (isCreation(action) ? action.object.name : []));
@@ -39,8 +38,12 @@ export function planFirstReport(
   });
   actions.push(...(adoption?.actions ?? []));
   actions.push(...pruneRemovedNodes(view, locks, actions));
-  if (adoption?.formerId === undefined) return { actions, kept };
-  return { actions, kept, adopted: { formerNodeId: adoption.formerId, slots: adoption.slots } };
+  if (adoption?.formerId === undefined) return { ...result, actions };
+  return {
+    ...result,
+    actions,
+    adopted: { formerNodeId: adoption.formerId, slots: adoption.slots },
+  };
 }
 
 function isCreation(

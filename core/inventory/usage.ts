@@ -2,17 +2,17 @@
 import type { UnixMs } from "../ids.ts";
 import type { Service } from "../objects/service.ts";
 import type { Task } from "../objects/task.ts";
-import type { Volume, VolumeCopy, VolumeStatus, VolumeUser } from "../objects/volume.ts";
+import type { Volume, VolumeStatus, VolumeUser } from "../objects/volume.ts";
 import { pinnedNodeOf } from "../placement/stateful.ts";
+import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
-import { nextTaskOf, volumesOf, writersOf } from "../volumes/task-volumes.ts";
+import { isMounting, writersOf } from "../volumes/task-volumes.ts";
+
+export type UserView = Pick<ClusterView, "node" | "serviceByName">;
 
 /** Returns the recorded users whose service still exists and still mounts the volume. */
-export function currentUsers(view: ClusterView, volume: Volume): VolumeUser[] {
-  return volume.users.filter(({ serviceName, slot }) => {
-    const service = view.serviceByName(serviceName);
-    return service !== undefined && mounts(view, service, slot, volume);
-  });
+export function currentUsers(view: UserView, volume: Volume): VolumeUser[] {
+  return volume.users.filter((user) => isMounting(view, user, volume));
 }
 
 /**
@@ -20,14 +20,42 @@ export function currentUsers(view: ClusterView, volume: Volume): VolumeUser[] {
  * standalone containers that mount it, and is undefined if the node cannot be queried.
  */
 export function volumeStatus(
-  { stale }: Volume,
+  { stale, loss }: Volume,
   users: readonly VolumeUser[],
   containerCount: number | undefined,
 ): VolumeStatus {
   if (stale) return "stale";
+  if (loss) return "lost";
   if (containerCount || users.some(({ hasLeft }) => !hasLeft)) return "in-use";
   if (users.length > 0) return "left-behind";
   return containerCount === undefined ? "unknown" : "orphan";
+}
+
+/** Reports whether `current` has everything that is in a stale copy, which may then be deleted or overwritten. */
+export function isContinuedBy(view: ClusterView, old: Volume, current: Volume): boolean {
+  if (!old.stale || old.stale.reason === "replaced" || old.loss || current.stale || current.loss)
+    return false;
+  // Before the data had an identity, a restore marked the copy that it replaced as moved too.
+  return !hasDataIdentity(view) || (old.data !== undefined && old.data.id === current.data?.id);
+}
+
+/** Returns why deleting the copy may destroy the last copy of some data, or undefined if it cannot. */
+export function removalRisk(view: ClusterView, volume: Volume): string | undefined {
+  const { stale, loss, data } = volume;
+  if (stale?.reason === "incomplete" && !data) return undefined;
+  if (!view.node(volume.nodeId) && !stale)
+    return "its node was removed, and this record is the only trace of the data; add --force to delete the record";
+  const isUp = ({ nodeId }: Volume) => (view.node(nodeId)?.status.state ?? "down") !== "down";
+  const current = view.volumesByName(volume.name).filter((it) => !it.stale && isUp(it));
+  if (current.some((it) => isContinuedBy(view, volume, it))) return undefined;
+  const user = currentUsers(view, volume).find(({ hasLeft }) => !hasLeft);
+  let risk = "it is not a stale copy, so its data may exist nowhere else";
+  if (stale && current.length === 0) risk = "it is stale, but no node has a current copy";
+  else if (stale) risk = "it may hold writes that the current copy lacks";
+  else if (loss === "missing")
+    return "the volume is missing, and this record is the only trace of it; add --force to delete the record";
+  else if (user) risk = `it holds the data of service ${user.serviceName}`;
+  return `${risk}; add --force to delete it permanently`;
 }
 
 export type RemovalObstacle = { task: Task } | { service: Service; slot: number };
@@ -40,19 +68,15 @@ export function removalObstacle(
 ): RemovalObstacle | undefined {
   const [task] = view.node(volume.nodeId) ? writersOf(view, volume) : [];
   if (task) return { task };
-  // A slot cannot start on a stale copy, so deleting that copy takes nothing away from it.
-  if (volume.stale) return undefined;
+  // A slot cannot start on a stale copy or on a removed node, so the deletion takes nothing away from it.
+  if (volume.stale || !view.node(volume.nodeId)) return undefined;
   for (const service of view.services()) {
     for (const [number, { nodeId }] of Object.entries(service.slots ?? {})) {
       const slot = Number(number);
-      if (nodeId !== volume.nodeId || !mounts(view, service, slot, volume)) continue;
+      const user = { serviceName: service.spec.Name, slot };
+      if (nodeId !== volume.nodeId || !isMounting(view, user, volume)) continue;
       if (pinnedNodeOf(view, service, slot, nowMs) === nodeId) return { service, slot };
     }
   }
   return undefined;
-}
-
-function mounts(view: ClusterView, service: Service, slot: number, copy: VolumeCopy): boolean {
-  const volumes = volumesOf(nextTaskOf(service, slot), view.node(copy.nodeId));
-  return volumes.some(({ name }) => name === copy.name);
 }

@@ -222,7 +222,7 @@ function leftBehind(
       if (global !== undefined)
         return `volume ${name} (this node's data of the global service ${global})`;
       if (stale)
-        return `volume ${name} (${stale.reason === "moved" ? `moved to ${stale.movedTo}` : "incomplete"})`;
+        return `volume ${name} (${stale.reason === "moved" ? `moved to ${stale.movedTo}` : stale.reason})`;
       const last = former.at(-1)?.serviceName;
       return `volume ${name} (unused${last === undefined ? "" : `, last used by ${last}`})`;
     });

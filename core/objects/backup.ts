@@ -3,10 +3,14 @@
  * agent/features/volumes/backups/DESIGN.md.
  */
 import type { NodeId, UnixMs } from "../ids.ts";
+import type { DataRef } from "./volume.ts";
 
 export const KEEP_PERIODS = ["last", "hourly", "daily", "weekly", "monthly", "yearly"] as const;
 /** The number of snapshots to keep for each period, as in restic's `--keep-*` options. Empty keeps all snapshots. */
 export type Retention = Partial<Record<(typeof KEEP_PERIODS)[number], number>>;
+
+/** Returns the prefix by which restic shows a snapshot. */
+export const shortId = (snapshotId: string) => snapshotId.slice(0, 8);
 
 /** The settings that backups of volumes and of the cluster state have in common. */
 export type BackupSettings = {
@@ -55,6 +59,8 @@ export type BackupSlot = {
   volumes: string[];
 };
 
+export type VolumeData = DataRef & { name: string };
+
 export type VolumeBackupDetails = {
   kind: "backup";
   serviceId: string;
@@ -62,7 +68,7 @@ export type VolumeBackupDetails = {
   policy: BackupPolicy;
   /** Limits the backup to the replica with this key. */
   only?: string;
-  /** Allows a new volume, or the copy of another slot, to continue the snapshots of an earlier volume. */
+  /** Accepts other data than that of the slot's snapshots, and creates a repository that has vanished. */
   isForced?: true;
   /** The slots that remain. They are determined when the operation gets its locks. */
   pending?: BackupSlot[];
@@ -70,10 +76,14 @@ export type VolumeBackupDetails = {
   current?: {
     isNewRepository?: true;
     saved?: string;
-    /** The slots whose data the snapshot will hold. `missing` says why old snapshots must be kept. */
+    /** The data that the snapshot will hold, and the slots that own it. */
+    data?: VolumeData[];
     owners?: string[];
+    /** The time of the service's latest snapshot. */
+    afterMs?: UnixMs;
+    /** Says which slot uses other data than its snapshots, which fails the backup. */
     missing?: string;
-    /** Skips retention, because another slot's latest snapshot was saved as this one. */
+    /** Skips retention, because it could not tell this data from that of other snapshots. */
     shouldKeep?: true;
   };
   /** The result of each finished slot. */
@@ -90,8 +100,10 @@ export type RestoreSlot = BackupSlot & {
   sourceId?: NodeId;
   /** Set once the volumes may be overwritten. `safetySnapshotId` then has their previous content, if they had any. */
   isPrepared?: true;
-  /** The owners of the content that the restore replaces. */
-  owners?: string[];
+  /** The data whose history the restored volumes may continue, because no later snapshot holds it. */
+  data?: VolumeData[];
+  /** The service's other slots on the replaced copy that have snapshots of other data. */
+  guests?: number[];
   safetySnapshotId?: string;
 };
 

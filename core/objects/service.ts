@@ -82,6 +82,8 @@ export type SlotRecord = {
   isStopped?: true;
   /** True if a user pinned the slot before its first start, so that it still waits for its turn in an ordered start. */
   isNew?: true;
+  /** True from `shoal slots move` until the slot runs on its new node, where it may therefore start without its data. */
+  mayLackData?: true;
 };
 
 export type Service = ObjectMeta & {

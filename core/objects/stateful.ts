@@ -8,12 +8,13 @@
  * - `shoal.stateful.order=parallel` creates all slots at once. By default (`ordered`), each slot is created once the
  *   lower ones are running.
  * - `shoal.stateful.on-node-removal=wait` keeps a slot pending when its node is removed, until a user moves or restores
- *   it. By default (`reschedule`), the slot starts on another node.
+ *   it. With `reschedule`, the slot starts on another node. The default is `wait` if the slot would lose a volume.
  *
  * core/placement/stateful.ts implements the rules.
  */
 import type { NodeId } from "../ids.ts";
 import { parseGoDurationMs } from "./go-duration.ts";
+import { localVolumeMounts } from "./local-data.ts";
 import type { Labels } from "./object-meta.ts";
 import { modeOf, replicasOf, type Service, type ServiceSpec } from "./service.ts";
 import type { Task } from "./task.ts";
@@ -52,8 +53,12 @@ export function isOrdered(labels: Labels | undefined): boolean {
 }
 
 /** Reports whether a slot stays pinned to a node that has been removed. */
-export function waitsForRemovedNode(labels: Labels | undefined): boolean {
-  return labels?.[ON_NODE_REMOVAL_LABEL] === "wait";
+export function waitsForRemovedNode({ Labels: labels, TaskTemplate }: ServiceSpec): boolean {
+  const choice = labels?.[ON_NODE_REMOVAL_LABEL];
+  if (choice !== undefined) return choice === "wait";
+  // With `replace-after`, the user has said that the slot may move without its node.
+  const mayMove = Number.isFinite(replaceAfterMs(labels));
+  return !mayMove && localVolumeMounts(TaskTemplate).some(({ isWritable }) => isWritable);
 }
 
 export function isSlotStopped({ spec, slots }: Service, slot: number): boolean {
@@ -79,7 +84,7 @@ export function moveSlot(
   slot: number,
   nodeId: NodeId | undefined,
 ): NonNullable<Service["slots"]> {
-  const { nodeId: _before, ...rest } = service.slots?.[slot] ?? {};
+  const { nodeId: _before, mayLackData: _decided, ...rest } = service.slots?.[slot] ?? {};
   return { ...service.slots, [slot]: nodeId === undefined ? rest : { ...rest, nodeId } };
 }
 

@@ -3,6 +3,7 @@ import type { NetworkId, NodeId, RaftIndex, ServiceId, TaskId, UnixMs } from "..
 import type { ContainerOptions } from "./container-options.ts";
 import type { GenericResource } from "./generic-resource.ts";
 import type { Labels, Nanoseconds, ObjectMeta } from "./object-meta.ts";
+import type { ExpectedVolume } from "./volume.ts";
 
 /** ContainerSpec in the Docker API's shape. Source: Docker Engine API, TaskSpec.ContainerSpec. */
 export type ContainerSpec = {
@@ -262,6 +263,8 @@ export type Task = ObjectMeta & {
   isSuspended?: true;
   /** The scheduler's warning that the task starts away from its data, or next to another writer. */
   dataNotice?: string;
+  /** The volumes that a stateful task's node must find before it starts the task, with or without the managers. */
+  expectedVolumes?: ExpectedVolume[];
   /**
    * The cluster's default log driver when the task was created. Set only if the service specifies no log driver.
    * Source: SwarmKit, NewTask.

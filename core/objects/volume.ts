@@ -1,5 +1,5 @@
 /** The cluster's record of named local volumes. See core/volumes/DESIGN.md. */
-import type { NodeId, UnixMs } from "../ids.ts";
+import type { NodeId, RaftIndex, UnixMs } from "../ids.ts";
 import type { ObjectMeta } from "./object-meta.ts";
 
 /** One named volume on one node. Volumes of the same name on different nodes are independent copies. */
@@ -12,6 +12,42 @@ export type VolumeUser = {
   slot: number;
   /** True if the slot has since run on another node's copy. */
   hasLeft?: true;
+  /** True if a user has acknowledged that the slot has left. */
+  isAccepted?: true;
+  /** True from a user's decision for this copy until the next backup, whose snapshot then records the decision. */
+  isChosen?: true;
+};
+
+/**
+ * Names the data in a copy. Among the copies and snapshots of one volume name, those with the same `id` form one
+ * history, in which each holds all writes of the earlier ones. Each move, restore or decision raises the `epoch`.
+ */
+export type DataRef = { id: string; epoch: number };
+
+/** The file that a node keeps next to a volume's data. It is deleted, lost and rolled back together with the volume. */
+export type Marker = {
+  /** Identifies this volume on this disk. */
+  copy: string;
+  /** Rises with every write of the marker. */
+  generation: number;
+  data: DataRef;
+  isStale?: true;
+  /** The copy's latest users, for a cluster that has lost its record. */
+  users: Omit<VolumeUser, "isChosen">[];
+  /** The version of the record from which the marker was written. */
+  version: RaftIndex;
+};
+
+/** How the volume on a node differs from its record. `returned` means that a task may have run on another meanwhile. */
+export type Loss = "missing" | "other" | "older" | "returned";
+
+/** What a node must find before it starts a stateful task. Without `marker`, the volume only has to exist. */
+export type ExpectedVolume = {
+  name: string;
+  epoch: number;
+  /** The slot, if it was a user of the copy in this version of the record. */
+  user?: Pick<VolumeUser, "serviceName" | "slot"> & { version: RaftIndex };
+  marker?: NonNullable<Volume["marker"]>;
 };
 
 export type Volume = ObjectMeta &
@@ -21,9 +57,24 @@ export type Volume = ObjectMeta &
     /** The stack that created the volume, from the volume's labels. */
     stack?: string;
     users: VolumeUser[];
-    /** Set if no task may use this copy, because its data has moved on or an operation left it incomplete. */
-    stale?: { reason: "moved"; movedTo: string } | { reason: "incomplete" };
+    /** Set if no task may use this copy. Unlike a moved copy, a replaced one may hold writes that no other has. */
+    stale?:
+      | { reason: "moved"; movedTo: string }
+      | { reason: "incomplete" }
+      | { reason: "replaced" };
     lastBackup?: { atMs: UnixMs; snapshotId: string };
+    /** The address of the last backup. Unlike `lastBackup`, it stays when the data is lost. */
+    repository?: string;
+    data?: DataRef;
+    /** The marker that the node reported last. While `loss` is set, the other fields describe the lost data. */
+    marker?: Pick<Marker, "copy" | "generation"> & Pick<DataRef, "epoch">;
+    loss?: Loss;
+    /** True if a user has accepted that the volume is missing, until a task creates it. */
+    isAbsent?: true;
+    /** True if an operation has made the record, and the node has not listed the volume since. */
+    isUnlisted?: true;
+    /** True if the volume mounts a device or a host directory, which other nodes may share. */
+    hasDevice?: true;
   };
 
 /** The maximum number of named volumes that one node reports. */
@@ -31,9 +82,12 @@ export const VOLUMES_PER_NODE_MAX = 1_000;
 /** The maximum number of entries in `Volume.users`. */
 export const VOLUME_USERS_MAX = 64;
 
+/** The maximum number of entries in `Marker.users`. */
+export const MARKER_USERS_MAX = 8;
+
 /** Returns the ID of a copy's record. */
 export function volumeId({ nodeId, name }: VolumeCopy): string {
   return `${nodeId}.${name}`;
 }
 
-export type VolumeStatus = "in-use" | "left-behind" | "orphan" | "stale" | "unknown";
+export type VolumeStatus = "in-use" | "left-behind" | "orphan" | "stale" | "lost" | "unknown";

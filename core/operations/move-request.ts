@@ -1,6 +1,7 @@
 /** Decides whether volumes can move to another node, and builds the operation that moves them. */
 import { ClusterError } from "../errors.ts";
 import type { NodeId, UnixMs } from "../ids.ts";
+import { isContinuedBy } from "../inventory/usage.ts";
 import { dataBindPaths } from "../objects/local-data.ts";
 import type { NodeObject } from "../objects/node.ts";
 import { volumeLock } from "../objects/operation.ts";
@@ -18,6 +19,7 @@ import type { Draft } from "../store/action.ts";
 import { nodeLevel, requireLevel, VOLUMES_LEVEL } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { nounFor } from "../text.ts";
+import { lossText } from "../volumes/loss.ts";
 import { nextTaskOf, volumesOf } from "../volumes/task-volumes.ts";
 import { type SlotWithData, usersOfVolumes, volumesMovingWith } from "./move-users.ts";
 
@@ -146,23 +148,25 @@ function copyProblem(
     return `${nameOf(source)} has no volume ${name}; see "shoal volume ls"`;
   }
   if (current?.stale) {
-    const why =
-      current.stale.reason === "moved" ? `has moved to ${current.stale.movedTo}` : "is incomplete";
+    const { stale } = current;
+    const why = stale.reason === "moved" ? `has moved to ${stale.movedTo}` : `is ${stale.reason}`;
     return `the copy of ${name} on ${nameOf(source)} is stale, because its data ${why}`;
   }
+  if (current?.loss) return lossText(current);
   const existing = view.volume(volumeId({ nodeId: target.id, name }));
-  if (!existing || existing.stale?.reason === "incomplete") return undefined;
-  if (current && isEarlierCopy(existing, current)) return undefined;
+  if (!existing || (existing.stale?.reason === "incomplete" && !existing.data)) return undefined;
+  const isSpare = current && isContinuedBy(view, existing, current);
+  if (isSpare && (existing.data ?? isEarlierCopy(existing, current))) return undefined;
   return occupiedMessage(name, target);
 }
 
 /** Returns the message for a target whose volume of the same name must not be overwritten. */
 export function occupiedMessage(name: string, target: NodeObject): string {
   const host = nameOf(target);
-  return `${host} already has another volume named ${name}, and a move never overwrites data. Choose another node, or delete that volume with "shoal volume rm ${name} --node ${host}"`;
+  return `${host} already has another volume named ${name}, and a move never overwrites data. Choose another node, or delete that volume with "shoal volume rm ${name} --node ${host}", which says if it needs --force`;
 }
 
-/** Reports whether `old` was left behind by a move of `current`'s data, and not of another replica's. */
+/** Without identities, guesses whether `old` was left by a move of `current`'s data, and not of another replica's. */
 function isEarlierCopy(old: Volume, current: Volume): boolean {
   if (old.stale?.reason !== "moved") return false;
   return (

@@ -12,6 +12,7 @@
  * slots always stop first, because the successor inherits their address and volume.
  */
 import { PREPARED_UPDATES_LEVEL, clusterLevel } from "../store/levels.ts";
+import { localVolumeMounts } from "../objects/local-data.ts";
 import { mayServe } from "../objects/node.ts";
 import type { Service } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
@@ -41,9 +42,12 @@ export function servingUntilPrepared(
   const { Image, EngineOptions } = service.spec.TaskTemplate.ContainerSpec;
   // With this pull policy, the same tag may resolve to a new image.
   const isAlwaysPulled = EngineOptions?.PullPolicy === "always" && !Image.includes("@");
+  const names = localVolumeMounts(service.spec.TaskTemplate).map(({ name }) => name);
   return outdated.find(
     ({ status, nodeId = "", spec }) =>
       status.state === "running" &&
+      // Another service may be waiting for a volume that this one gives up, and this one for a volume of the other.
+      localVolumeMounts(spec).every(({ name }) => names.includes(name)) &&
       (isAlwaysPulled || spec.ContainerSpec.Image !== Image) &&
       mayServe(draft.view.node(nodeId)),
   );

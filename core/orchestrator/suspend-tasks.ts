@@ -1,14 +1,19 @@
 /**
- * Stops the tasks that must not run for now: tasks on a fenced or stale copy of a volume, and the tasks of a stopped
- * slot. The orchestrators replace them whatever the restart policy says, and the scheduler keeps the replacements
- * pending for as long as the reason lasts.
+ * Stops the tasks that must not run for now: tasks on a fenced or stale copy of a volume, stateful tasks whose volume
+ * is lost, and the tasks of a stopped slot. The orchestrators replace them whatever the restart policy says, and the
+ * scheduler keeps the replacements pending for as long as the reason lasts.
  */
 import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
+import type { VolumeMount } from "../objects/local-data.ts";
+import { findDataPlaces } from "../placement/data-places.ts";
+import { isDisconnected } from "../placement/disconnected-tasks.ts";
 import { closeDraft, openDraft, updateTask } from "../placement/plan-draft.ts";
 import { shouldRun } from "../placement/slot.ts";
+import { hasDataIdentity } from "../store/levels.ts";
 import type { Planner } from "../store/plan.ts";
+import type { ClusterView } from "../store/view.ts";
 import { volumesOf, writersOf } from "../volumes/task-volumes.ts";
-import { isSlotStopped } from "../objects/stateful.ts";
+import { isSlotStopped, isStateful } from "../objects/stateful.ts";
 
 export const planSuspension: Planner = (input) => {
   const draft = openDraft(input);
@@ -30,6 +35,13 @@ export const planSuspension: Planner = (input) => {
       if (isBound && volumesOf(task).some(({ name }) => name === copy.name)) suspend(task);
     }
   }
+  for (const copy of view.volumes().filter(({ loss }) => loss)) {
+    for (const task of writersOf(view, copy)) {
+      const spec = view.service(task.serviceId)?.spec;
+      if (spec && isStateful(spec)) suspend(task);
+    }
+  }
+  for (const task of outrunTasks(view)) suspend(task);
   for (const service of view.services()) {
     if (!service.slots) continue;
     for (const task of view.tasksByService(service.id)) {
@@ -40,3 +52,22 @@ export const planSuspension: Planner = (input) => {
   }
   return closeDraft(draft);
 };
+
+/**
+ * Returns the tasks on nodes that are down whose slots have since run on another copy. When its node returned, such a
+ * task would start or win over its replacement, and serve older data.
+ */
+function outrunTasks(view: ClusterView): Task[] {
+  if (view.volumes().length === 0 || !hasDataIdentity(view)) return [];
+  const places = findDataPlaces(view);
+  const isOutrun = (task: Task, { name, isWritable }: VolumeMount) => {
+    const own = isWritable && task.slot > 0 ? places.recorded(task, name) : [];
+    return own.length > 0 && own.every((it) => it.nodeId !== task.nodeId && !it.hasDevice);
+  };
+  return view
+    .nodes()
+    .flatMap(({ id, status }) => (status.state === "down" ? view.tasksByNode(id) : []))
+    .filter(
+      (task) => volumesOf(task).some((it) => isOutrun(task, it)) && isDisconnected(view, task),
+    );
+}

@@ -23,6 +23,8 @@
  *
  * Source: SwarmKit manager/orchestrator/update/updater.go (states, messages, defaults).
  */
+import { localVolumeMounts } from "../objects/local-data.ts";
+import { hasDataIdentity } from "../store/levels.ts";
 import { STATUS_TEXTS } from "../frozen.ts";
 import type { NodeId, UnixMs } from "../ids.ts";
 import { engineOutageOf } from "../objects/engine-outage.ts";
@@ -417,8 +419,10 @@ function stopDuplicates(
   availability: Availability | undefined,
 ): boolean {
   if (item.clean.length + item.dirty.length < 2) return false;
-  const [best, ...rest] = inKeepOrder(item.clean);
-  const [serving, ...outdated] = inKeepOrder(item.dirty, (task) => isPreparedFor(best, task));
+  const [best, ...rest] = inKeepOrder(draft, item.clean);
+  const [serving, ...outdated] = inKeepOrder(draft, item.dirty, (task) =>
+    isPreparedFor(best, task),
+  );
   const ended = [...rest, ...outdated];
   let hasNoPlace = false;
   if (serving && best && isPreparedFor(best, serving)) {
@@ -439,16 +443,25 @@ function stopDuplicates(
 
 /**
  * Sorts tasks so that the best ones to keep come first. Tasks that match `isFirst` rank highest, then running tasks,
- * then prepared tasks. Ties go to the oldest.
+ * then prepared tasks. Ties go to the oldest, unless both run on volumes: the newer one then has the latest writes.
  */
-function inKeepOrder(tasks: readonly Task[], isFirst: (task: Task) => boolean = () => false) {
+function inKeepOrder(
+  { view }: PlanDraft,
+  tasks: readonly Task[],
+  isFirst: (task: Task) => boolean = () => false,
+) {
   const rank = (task: Task) => {
     const { state } = task.status;
     if (isFirst(task)) return 3;
     if (state === "running") return isTaskAlive(task) ? 2 : -1;
     return taskStateAtLeast(state, "ready") && !isTaskDead(state) ? 1 : 0;
   };
-  return tasks.toSorted((a, b) => rank(b) - rank(a) || compareTasks(a, b));
+  const hasData = (task: Task) =>
+    hasDataIdentity(view) &&
+    task.status.state === "running" &&
+    localVolumeMounts(task.spec).some((it) => it.isWritable);
+  const byAge = (a: Task, b: Task) => (hasData(a) && hasData(b) ? -1 : 1) * compareTasks(a, b);
+  return tasks.toSorted((a, b) => rank(b) - rank(a) || byAge(a, b));
 }
 
 function isInProgress(

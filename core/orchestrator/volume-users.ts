@@ -1,56 +1,96 @@
 /** Records in each volume which slots have run on it. Unlike the task history, this record outlives the service. */
 import { localVolumeMounts } from "../objects/local-data.ts";
 import type { Task } from "../objects/task.ts";
-import { type Volume, volumeId, type VolumeUser, VOLUME_USERS_MAX } from "../objects/volume.ts";
-import { copyLookup, isLiveAndReachable, lastStarted, userKey } from "../placement/data-places.ts";
+import {
+  type ExpectedVolume,
+  type Volume,
+  type VolumeCopy,
+  volumeId,
+  type VolumeUser,
+  VOLUME_USERS_MAX,
+} from "../objects/volume.ts";
+import {
+  type DataPlaces,
+  findDataPlaces,
+  isLiveAndReachable,
+  lastStarted,
+  userKey,
+} from "../placement/data-places.ts";
 import { shouldRun, slotKeyOf } from "../placement/slot.ts";
 import type { StoreAction } from "../store/action.ts";
 import type { Planner } from "../store/plan.ts";
 import type { ClusterView } from "../store/view.ts";
-import { volumesOf } from "../volumes/task-volumes.ts";
+import { editVolumes, leaveCopy } from "../volumes/edits.ts";
+import { expectedVolumesOf } from "../volumes/loss.ts";
+import { isMounting, volumesOf } from "../volumes/task-volumes.ts";
 
 export const planVolumeUsers: Planner = ({ view }) => {
   if (view.volumes().length === 0) return { actions: [], reasons: [] };
-  const copiesOf = copyLookup(view);
-  const changed = new Map<string, { copy: Volume; users: VolumeUser[] }>();
-  const put = (copy: Volume, user: VolumeUser) => {
-    const users = withUser(view, changed.get(copy.id)?.users ?? copy.users, user);
-    if (users) changed.set(copy.id, { copy, users });
+  const places = findDataPlaces(view);
+  const edits = editVolumes(view);
+  const put = (copy: VolumeCopy, user: VolumeUser) => {
+    const users = withUser(view, edits.get(copy)?.users ?? [], user);
+    if (users) edits.set(copy, { users });
   };
+  const taskActions: StoreAction[] = [];
 
-  for (const task of lastTasksWithVolumes(view)) {
+  for (const tasks of slotsWithVolumes(view)) {
+    const next = tasks.findLast(shouldRun);
+    if (next) for (const [copy, user] of inheritedUsers(view, places, next)) put(copy, user);
+    const task = lastStarted(view, tasks);
+    if (!task) continue;
     const { serviceName, slot, nodeId = "" } = task;
-    const isLive = shouldRun(task) && isLiveAndReachable(view, task);
+    // A stateful slot that has just been pinned elsewhere is about to stop this task.
+    const pinnedId = view.service(task.serviceId)?.slots?.[slot]?.nodeId ?? nodeId;
+    const isLive = shouldRun(task) && isLiveAndReachable(view, task) && pinnedId === nodeId;
     for (const { name } of volumesOf(task, view.node(nodeId))) {
       const here = view.volume(volumeId({ nodeId, name }));
       if (here?.stale) continue;
       // A global service uses every node's copy at once.
-      const entries = slot === 0 ? [] : (copiesOf(name).byUser.get(userKey(task)) ?? []);
-      const elsewhere = entries.filter(({ copy, hasLeft }) => !hasLeft && copy.nodeId !== nodeId);
-      // A task that has ended may predate a handover, so only a live task can take the slot away from another copy.
-      if (!isLive && elsewhere.length > 0) continue;
-      for (const { copy } of elsewhere) put(copy, { serviceName, slot, hasLeft: true });
+      const own = slot === 0 ? [] : places.recorded(task, name);
+      const elsewhere = own.filter((copy) => copy.nodeId !== nodeId && !copy.stale);
+      // A task that has ended may predate a handover, and one that never served has acknowledged no write.
+      if (!(isLive && task.status.state === "running") && elsewhere.length > 0) continue;
+      for (const copy of elsewhere)
+        leaveCopy(view, edits, copy, { serviceName, slot, hasLeft: true });
       if (here) put(here, { serviceName, slot });
     }
+    if (isLive) taskActions.push(...refreshExpectation(view, task));
   }
-  const actions = [...changed.values()].map(
-    ({ copy: { id, version }, users }): StoreAction => ({
-      type: "update",
-      table: "volume",
-      id,
-      ifVersion: version,
-      set: { users },
-    }),
-  );
-  return { actions, reasons: [] };
+  return { actions: [...edits.actions(), ...taskActions], reasons: [] };
 };
 
-/** Returns the last started task of each slot of the services that mount local volumes. */
-function lastTasksWithVolumes(view: ClusterView): Task[] {
+/** Returns the entries that a slot takes over from a service that was renamed, even before its task starts. */
+function inheritedUsers(view: ClusterView, places: DataPlaces, task: Task): [Volume, VolumeUser][] {
+  const { serviceName, slot } = task;
+  return volumesOf(task).flatMap(({ name }) => {
+    const [own] = slot === 0 ? [] : places.recorded(task, name);
+    const isListed = own?.users.some((it) => !it.hasLeft && userKey(it) === userKey(task));
+    if (slot === 0 || task.jobIteration !== undefined || isListed) return [];
+    return places.ofSlotNumber(name, slot).flatMap(({ copy, user }): [Volume, VolumeUser][] => {
+      const isOwn = copy.id === own?.id;
+      if (!user.hasLeft !== isOwn || isMounting(view, user, copy)) return [];
+      const isKnown = !isOwn && copy.users.some((it) => userKey(it) === userKey(task));
+      return isKnown ? [] : [[copy, { ...user, serviceName }]];
+    });
+  });
+}
+
+/** A slot's first task creates its volumes, so its node learns only afterwards what it must find after a reboot. */
+function refreshExpectation(view: ClusterView, task: Task): StoreAction[] {
+  const expectedVolumes = expectedVolumesOf(view, task, task.nodeId ?? "");
+  const copies = (list: readonly ExpectedVolume[] = []) =>
+    list.map(({ name, marker }) => `${name}/${marker?.copy}`).join();
+  if (copies(expectedVolumes) === copies(task.expectedVolumes)) return [];
+  const { id, version: ifVersion } = task;
+  return [{ type: "update", table: "task", id, ifVersion, set: { expectedVolumes } }];
+}
+
+/** Returns the tasks of each slot of the services that mount local volumes. */
+function slotsWithVolumes(view: ClusterView): Task[][] {
   return view.services().flatMap(({ id, spec }) => {
     if (localVolumeMounts(spec.TaskTemplate).length === 0) return [];
-    const slots = Map.groupBy(view.tasksByService(id), slotKeyOf);
-    return [...slots.values()].flatMap((tasks) => lastStarted(view, tasks) ?? []);
+    return [...Map.groupBy(view.tasksByService(id), slotKeyOf).values()];
   });
 }
 

@@ -6,6 +6,7 @@ import { replicasOf } from "../objects/service.ts";
 import type { Task } from "../objects/task.ts";
 import { type VolumeCopy, volumeId } from "../objects/volume.ts";
 import type { ClusterView } from "../store/view.ts";
+import { LOSS_TEXTS } from "../volumes/loss.ts";
 import { volumesOf, writersOf } from "../volumes/task-volumes.ts";
 import type { DataPlaces, Place } from "./data-places.ts";
 import { shouldRun } from "./slot.ts";
@@ -35,6 +36,8 @@ export function dataNotice(
       node.id,
       places.filter((place) => place.name === name),
     );
+    const { loss } = view.volume(volumeId(copy)) ?? {};
+    if (loss) return `starts although volume ${name} on ${here} ${LOSS_TEXTS[loss]}`;
     if (data) {
       const what = view.volume(volumeId(copy)) ? "a different copy of" : "a new, empty";
       return `starts on ${what} volume ${name} on ${here}; its data is on ${holderName(view, data)}`;

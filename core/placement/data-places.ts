@@ -2,15 +2,15 @@
 import type { NodeId } from "../ids.ts";
 import { localVolumeMounts } from "../objects/local-data.ts";
 import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
-import { type Volume, volumeId } from "../objects/volume.ts";
+import { type Volume, volumeId, type VolumeUser } from "../objects/volume.ts";
 import type { ClusterView } from "../store/view.ts";
-import { type VolumeTask, volumesOf } from "../volumes/task-volumes.ts";
+import { isMounting, type VolumeTask, volumesOf } from "../volumes/task-volumes.ts";
 import { isDisconnected } from "./disconnected-tasks.ts";
 import { shouldRun, tasksInSlot } from "./slot.ts";
 
 /**
  * How a copy relates to a slot:
- * - `own`: the slot last ran on it.
+ * - `own`: the slot last ran on it. A slot without such a copy inherits that of a service that was renamed or removed.
  * - `shared`: another service uses it.
  * - `left`: the slot ran on it before it ran on another copy.
  * - `unused`: no service is known to have used it.
@@ -27,6 +27,12 @@ export type DataPlaces = {
   of(task: VolumeTask): Place[];
   /** Like `of`, but returns only the copies on which the slot last ran. */
   own(task: VolumeTask): Place[];
+  /** Returns the slot's `own` and `left` copies of one volume. */
+  ofSlot(task: VolumeTask, name: string): Place[];
+  /** Returns the records that make a copy the slot's `own`, without regard to the task history. */
+  recorded(task: VolumeTask, name: string): Volume[];
+  /** Returns the entries of this slot number in the copies of a volume, of whichever service. */
+  ofSlotNumber(name: string, slot: number): { copy: Volume; user: VolumeUser }[];
   /** Records an assignment that is not in the view yet, so that services which share a volume can follow it. */
   add(task: VolumeTask, nodeId: NodeId): void;
 };
@@ -47,9 +53,11 @@ export function isLiveAndReachable(view: ClusterView, { status, nodeId = "" }: T
 export function lastStarted(view: ClusterView, tasks: readonly Task[]): Task | undefined {
   const rank = (task: Task) =>
     Number(isLiveAndReachable(view, task)) * (1 + Number(shouldRun(task)));
+  // Of two live tasks, the older one is on a node that has just returned.
+  const age = (task: Task) => (rank(task) === 2 ? (task.orderMs ?? task.createdAtMs) : 0);
   return tasks
     .filter(hasStarted)
-    .sort((a, b) => rank(a) - rank(b) || a.version - b.version)
+    .sort((a, b) => rank(a) - rank(b) || age(a) - age(b) || a.version - b.version)
     .at(-1);
 }
 
@@ -58,14 +66,16 @@ export function userKey({ serviceName, slot }: { serviceName: string; slot: numb
 }
 
 /** The copies of one volume name. `all` and `byUser` omit the stale ones. */
-export type Copies = {
+type Copies = {
   all: Volume[];
   incomplete: Volume[];
   byUser: Map<string, { copy: Volume; hasLeft: boolean }[]>;
+  /** The users of `all` and `incomplete`, by their slot number. */
+  bySlot: Map<number, { copy: Volume; user: VolumeUser }[]>;
 };
 
 /** Returns a cached lookup of a volume's copies. It is valid while the view does not change. */
-export function copyLookup(view: Pick<ClusterView, "volumesByName">): (name: string) => Copies {
+function copyLookup(view: Pick<ClusterView, "volumesByName">): (name: string) => Copies {
   const cache = new Map<string, Copies>();
   return (name) =>
     cache.getOrInsertComputed(name, () => {
@@ -78,7 +88,10 @@ export function copyLookup(view: Pick<ClusterView, "volumesByName">): (name: str
           byUser.getOrInsert(userKey(user), []).push({ copy, hasLeft: user.hasLeft === true });
         }
       }
-      return { all, incomplete, byUser };
+      const entries = [...all, ...incomplete].flatMap((copy) =>
+        copy.users.map((user) => ({ copy, user })),
+      );
+      return { all, incomplete, byUser, bySlot: Map.groupBy(entries, ({ user }) => user.slot) };
     });
 }
 
@@ -151,12 +164,32 @@ export function findDataPlaces(view: ClusterView): DataPlaces {
       users.some((user) => !user.hasLeft && userKey(user) === userKey(task)),
     );
     if (restored) return [{ name, nodeId: restored.nodeId, kind: "own" }, ...places];
+    const inherited = inheritedCopy(task, name);
+    if (inherited) return [{ name, nodeId: inherited.nodeId, kind: "own" }, ...places];
     return [...fromHistory(task, name), ...places];
+  };
+
+  /** Returns the copy of the same slot of a service that no longer mounts the volume. */
+  const inheritedCopy = (task: VolumeTask, name: string): Volume | undefined => {
+    if (task.slot === 0 || task.jobIteration !== undefined) return undefined;
+    const isFormer = ({ copy, user }: { copy: Volume; user: VolumeUser }) =>
+      user.serviceName !== task.serviceName && !user.hasLeft && !isMounting(view, user, copy);
+    return (copiesOf(name).bySlot.get(task.slot) ?? [])
+      .filter(isFormer)
+      .map(({ copy }) => copy)
+      .sort((a, b) => Number(!b.stale) - Number(!a.stale) || b.version - a.version)[0];
   };
 
   return {
     add: (task, nodeId) => {
       if (localVolumeMounts(task.spec).length > 0) note(task, nodeId);
+    },
+    ofSlot: slotPlaces,
+    ofSlotNumber: (name, slot) => copiesOf(name).bySlot.get(slot) ?? [],
+    recorded: (task, name) => {
+      const own = (copiesOf(name).byUser.get(userKey(task)) ?? []).filter((it) => !it.hasLeft);
+      if (own.length > 0) return own.map(({ copy }) => copy);
+      return [inheritedCopy(task, name) ?? []].flat();
     },
     own: (task) =>
       volumesOf(task)

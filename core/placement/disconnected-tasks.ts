@@ -2,6 +2,7 @@
  * A task is "disconnected" if it should be running but its node is down. Its container may still be running, so the
  * task is replaced but not stopped. It does not count as a replica while the node is down. When the node returns, the
  * replica has two tasks, and the task that has served longer is kept (`stopDuplicates` in update.ts and jobs.ts).
+ * A task whose slot has moved on to another copy of its volume is stopped instead (suspend-tasks.ts).
  *
  * This state is derived from the node's status and is not stored. A leader that runs an older version therefore sees
  * only a task on a down node, and stops it as usual.

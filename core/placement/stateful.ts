@@ -98,14 +98,14 @@ function unpinAtMs(view: ClusterView, service: Service, node: NodeObject): UnixM
  * Reports whether the service's slots are no longer pinned to this node, because the node was removed or has been
  * unavailable for longer than `shoal.stateful.replace-after`.
  */
-function isUnpinnedFrom(
+export function isUnpinnedFrom(
   view: ClusterView,
   service: Service,
   nodeId: NodeId,
   nowMs: UnixMs,
 ): boolean {
   const node = view.node(nodeId);
-  if (node === undefined) return !waitsForRemovedNode(service.spec.Labels);
+  if (node === undefined) return !waitsForRemovedNode(service.spec);
   return isOutOfService(view, service, node) && nowMs >= unpinAtMs(view, service, node);
 }
 
@@ -190,13 +190,23 @@ function slotRecordOf(
   // stopped, or were created before the service became stateful.
   const sourceTasks = record ? activeTasks.filter((task) => task.nodeId === nodeId) : tasks;
   const addresses = addressesIn(view, sourceTasks);
-  const { isNew, ...flags } = record ?? {};
-  const kept = isNew && sourceTasks.length === 0 ? { ...flags, isNew } : flags;
+  const { isNew, mayLackData, ...flags } = record ?? {};
+  const isRunning = sourceTasks.some(({ status }) => status.state === "running");
+  const kept = {
+    ...flags,
+    ...(isNew && sourceTasks.length === 0 ? { isNew } : {}),
+    ...(mayLackData && !isRunning ? { mayLackData } : {}),
+  };
   return makeSlotRecord({ ...kept, nodeId }, { ...record?.addresses, ...addresses });
 }
 
 function makeSlotRecord(
-  { nodeId, isStopped, isNew }: Omit<SlotRecord, "nodeId"> & { nodeId?: NodeId | undefined },
+  {
+    nodeId,
+    isStopped,
+    isNew,
+    mayLackData,
+  }: Omit<SlotRecord, "nodeId"> & { nodeId?: NodeId | undefined },
   addresses: Record<NetworkId, string>,
 ): SlotRecord {
   return {
@@ -204,6 +214,7 @@ function makeSlotRecord(
     ...(Object.keys(addresses).length > 0 ? { addresses } : {}),
     ...(isStopped ? { isStopped } : {}),
     ...(isNew ? { isNew } : {}),
+    ...(mayLackData ? { mayLackData } : {}),
   };
 }
 

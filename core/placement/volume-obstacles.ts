@@ -1,16 +1,32 @@
 /** Decides whether a task may use a node's copies of its volumes. */
+import type { NodeId } from "../ids.ts";
 import { localVolumeMounts } from "../objects/local-data.ts";
 import type { NodeObject } from "../objects/node.ts";
 import type { Operation } from "../objects/operation.ts";
-import { type Volume, volumeId } from "../objects/volume.ts";
+import { replicasOf, type Service } from "../objects/service.ts";
+import { isStateful } from "../objects/stateful.ts";
+import { type Volume, type VolumeCopy, volumeId, type VolumeUser } from "../objects/volume.ts";
+import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
-import { type VolumeTask, volumesOf, writersOf } from "../volumes/task-volumes.ts";
+import { acceptCommand, describeLoss } from "../volumes/loss.ts";
+import {
+  isMounting,
+  nextTaskOf,
+  type VolumeTask,
+  volumesOf,
+  writersOf,
+} from "../volumes/task-volumes.ts";
+import { holderName } from "./data-notice.ts";
+import { type DataPlaces, findDataPlaces } from "./data-places.ts";
+import { shouldRun } from "./slot.ts";
 
 export type VolumeObstacle = {
   text: string;
   fix: string;
   /** True if the obstacle goes away by itself, so that a task should wait instead of leaving its data. */
   isTemporary: boolean;
+  /** True if the only obstacle is that the slot has left the copy. */
+  isLeft?: true;
 };
 
 /** Maps the ID of each fenced copy to the running operation that fences it. */
@@ -30,13 +46,27 @@ export function volumeObstacles(
 ): ((node: NodeObject) => VolumeObstacle | undefined) | undefined {
   if (localVolumeMounts(task.spec).length === 0) return undefined;
   const fences = fencesOf(view);
+  const service = view.service(task.serviceId);
+  const places = findDataPlaces(view);
+  const recordObstacle = (volume: Volume, isWritable: boolean): VolumeObstacle | undefined => {
+    if (volume.stale) {
+      const [own] = places.recorded(task, volume.name).filter(({ stale }) => !stale);
+      return staleObstacle(volume, own);
+    }
+    if (volume.loss && service && isStateful(service.spec))
+      return { ...describeLoss(volume), isTemporary: false };
+    return service && isWritable
+      ? leftObstacle(view, places, { service, task }, volume)
+      : undefined;
+  };
   return (node) => {
-    for (const { name } of volumesOf(task, node)) {
-      const id = volumeId({ nodeId: node.id, name });
-      const [operation, volume] = [fences.get(id), view.volume(id)];
-      const obstacle = operation
-        ? fenceObstacle(name, operation)
-        : volume && (staleObstacle(volume) ?? predecessorObstacle(view, task, volume));
+    for (const { name, isWritable } of volumesOf(task, node)) {
+      const copy = { nodeId: node.id, name };
+      const [operation, volume] = [fences.get(volumeId(copy)), view.volume(volumeId(copy))];
+      if (operation) return fenceObstacle(name, operation);
+      const obstacle =
+        (volume && recordObstacle(volume, isWritable)) ??
+        (isWritable ? predecessorObstacle(view, task, copy) : undefined);
       if (obstacle) return obstacle;
     }
     return undefined;
@@ -51,30 +81,104 @@ function fenceObstacle(name: string, { id, details }: Operation): VolumeObstacle
   };
 }
 
-function staleObstacle({ name, hostname, stale }: Volume): VolumeObstacle | undefined {
-  if (!stale) return undefined;
-  const why = stale.reason === "moved" ? `stale (moved to ${stale.movedTo})` : "incomplete";
-  const repeat = stale.reason === "moved" ? "" : "repeat the restore or move that wrote it, or ";
+function staleObstacle(copy: Volume, own: Volume | undefined): VolumeObstacle {
+  const { name, hostname, stale } = copy;
+  const remove = `shoal volume rm ${name} --node ${hostname}`;
+  const text = `the copy of volume ${name} on ${hostname} is`;
+  const base = { isTemporary: false };
+  if (stale?.reason === "moved") {
+    const fix = `delete that copy (${remove})`;
+    return { ...base, text: `${text} stale (moved to ${stale.movedTo})`, fix };
+  }
+  if (stale?.reason === "replaced") {
+    const current = own
+      ? `use the current copy (${acceptCommand(own)})`
+      : "restore a backup (shoal volume restore --all)";
+    const fix = `${current}, return to this one (${acceptCommand(copy)}), or delete it (${remove} --force)`;
+    return { ...base, text: `${text} stale (replaced)`, fix };
+  }
+  const fix = `repeat the restore or move that wrote it, or delete that copy (${remove})`;
+  return { ...base, text: `${text} incomplete`, fix };
+}
+
+/** Reports whether the slot is the only one of its service that mounts this name, or keeps data of its own there. */
+function isOwnVolume(service: Service, { slot }: VolumeTask, name: string): boolean {
+  if (isStateful(service.spec) || replicasOf(service.spec) === 1) return true;
+  return !volumesOf(nextTaskOf(service, slot + 1)).some((mount) => mount.name === name);
+}
+
+/**
+ * Keeps a slot from switching back to data that it has left. Replicas that mount one name are interchangeable, and
+ * would run out of nodes. A device may be storage that the nodes share.
+ */
+function leftObstacle(
+  view: ClusterView,
+  places: DataPlaces,
+  { service, task }: { service: Service; task: VolumeTask },
+  copy: Volume,
+): VolumeObstacle | undefined {
+  const { name, nodeId, hostname, users, hasDevice } = copy;
+  if (hasDevice || !users.some(({ hasLeft }) => hasLeft) || !hasDataIdentity(view))
+    return undefined;
+  const isPinned = service.slots?.[task.slot]?.nodeId === nodeId;
+  if (isPinned || task.jobIteration !== undefined || !isOwnVolume(service, task, name))
+    return undefined;
+  const [own, ...others] = places.ofSlot(task, name).filter(({ kind }) => kind === "own");
+  const hasLeft = (it: VolumeUser) =>
+    it.hasLeft &&
+    it.slot === task.slot &&
+    (it.serviceName === task.serviceName || !isMounting(view, it, copy));
+  if (!own || [own, ...others].some((it) => it.nodeId === nodeId) || !users.some(hasLeft))
+    return undefined;
   return {
-    text: `the copy of volume ${name} on ${hostname} is ${why}`,
-    fix: `${repeat}delete that copy (shoal volume rm ${name} --node ${hostname})`,
+    text: `the slot has left the copy of volume ${name} on ${hostname}, and its newer data is on ${holderName(view, own)}`,
+    fix: `run it there, or return to the older data (${acceptCommand(copy)})`,
     isTemporary: false,
+    isLeft: true,
   };
 }
 
-/** A service that is removed and created again must not start while its previous container is still stopping. */
+/** Returns why a stateful slot must not start on the node to which it is pinned, if some of its data is elsewhere. */
+export function dataElsewhere(
+  view: ClusterView,
+  places: DataPlaces,
+  task: VolumeTask,
+  node: NodeObject,
+  isGivenUp: (nodeId: NodeId) => boolean,
+): string | undefined {
+  for (const { name } of hasDataIdentity(view) ? volumesOf(task, node) : []) {
+    const own = places.ofSlot(task, name).filter(({ kind }) => kind === "own");
+    if (own.some(({ nodeId }) => nodeId === node.id)) continue;
+    const copy = own.map((place) => view.volume(volumeId(place))).find(Boolean);
+    if (!copy || copy.hasDevice || isGivenUp(copy.nodeId)) continue;
+    const host = node.description?.Hostname ?? node.id;
+    return `slot ${task.slot} is pinned to node ${host}, but its volume ${name} is on ${holderName(view, copy)}: ${view.node(copy.nodeId) ? `run it there (${acceptCommand(copy)}), ` : ""}bring the data (shoal volume move ${name} --from ${copy.hostname} --node ${host}, or shoal volume restore --all), or start without it (shoal slots move ${task.serviceName} ${task.slot} --node ${host})`;
+  }
+  return undefined;
+}
+
+/** A task waits for every writer that the specs no longer ask for, such as that of a service that was renamed. */
 function predecessorObstacle(
   view: ClusterView,
-  { serviceId, serviceName }: VolumeTask,
-  volume: Volume,
+  { serviceId }: VolumeTask,
+  copy: VolumeCopy,
 ): VolumeObstacle | undefined {
-  const isStopping = writersOf(view, volume).some(
-    (other) => other.serviceName === serviceName && other.serviceId !== serviceId,
-  );
-  if (!isStopping || view.node(volume.nodeId)?.status.state === "down") return undefined;
+  const node = view.node(copy.nodeId);
+  const other = writersOf(view, copy).find((it) => {
+    const isWriting = volumesOf(it, node).some((m) => m.name === copy.name && m.isWritable);
+    const spec = view.service(it.serviceId)?.spec;
+    const isKept = spec && replicasOf(spec) !== 0 && it.desiredState !== "remove";
+    const isWanted = isKept && isMounting(view, it, copy);
+    return it.serviceId !== serviceId && isWriting && !isWanted;
+  });
+  if (!other || node?.status.state === "down") return undefined;
+  const isRemoved = !view.service(other.serviceId);
   return {
-    text: `volume ${volume.name} is still in use by a task of the removed service ${serviceName}`,
-    fix: "wait until that task has stopped",
+    text: `volume ${copy.name} is still in use by a task of the ${isRemoved ? "removed " : ""}service ${other.serviceName}`,
+    fix:
+      isRemoved || !shouldRun(other) || isMounting(view, other, copy)
+        ? "wait until that task has stopped"
+        : `wait until the update of ${other.serviceName} has replaced that task (shoal why ${other.serviceName})`,
     isTemporary: true,
   };
 }

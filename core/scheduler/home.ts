@@ -20,7 +20,7 @@ export function explainReturnNode(task: Task, node: NodeObject, failed: Filter):
   return `waiting for its previous node ${nameOf(node)}, which ${describeProblem(task, node, failed)}, or drain that node to move the task without its data`;
 }
 
-/** Explains why a slot waits although its node is gone (`shoal.stateful.on-node-removal=wait`). */
+/** Explains why a slot waits although its node is gone (`shoal.stateful.on-node-removal`). */
 export function explainRemovedNode({ serviceName, slot }: Task): string {
   return `the node of slot ${slot} was removed: restore its volumes on another node (shoal volume restore), or start the slot without its data (${moveCommand(serviceName, slot)})`;
 }

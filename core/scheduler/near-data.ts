@@ -4,6 +4,7 @@ import { engineOutageOf } from "../objects/engine-outage.ts";
 import { shutdownPhaseOf } from "../objects/host-shutdown.ts";
 import { hasLeft, type NodeObject } from "../objects/node.ts";
 import { volumeLock } from "../objects/operation.ts";
+import { replicasOf } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
 import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
 import type { VolumeCopy } from "../objects/volume.ts";
@@ -17,7 +18,7 @@ import {
 } from "../placement/filters.ts";
 import { FAILURES_MAX, failureKey, type NodeInfo, withoutTask } from "../placement/node-info.ts";
 import type { ClusterView } from "../store/view.ts";
-import { nameOf } from "./home.ts";
+import { moveCommand, nameOf } from "./home.ts";
 
 /** Either the chosen node, or the reason why the task waits for the node `nodeId`. */
 export type DataChoice = { info: NodeInfo } | { wait: string; nodeId: NodeId };
@@ -77,15 +78,20 @@ function temporaryObstacle(
     .reduce(withoutTask, info);
   const failed = FILTERS.filter((filter) => !filter.check(requirements, vacated));
   if (failed.length === 0) return "the previous task has to stop first";
-  const isOnlyAbsent =
-    failed.every(({ name }) => name === "ready") && node.spec.Availability === "active";
-  if (!isOnlyAbsent) return undefined;
-  const absence = `the node's state is ${node.status.state}`;
-  if (mayReturnSoon(node)) return absence;
+  if (!failed.every(({ name }) => name === "ready")) return undefined;
+  const isActive = node.spec.Availability === "active";
+  const absence = isActive
+    ? `the node's state is ${node.status.state}`
+    : `the node's availability is ${node.spec.Availability}`;
+  if (isActive && mayReturnSoon(node)) return absence;
+  const spec = view.service(task.serviceId)?.spec;
+  // Several replicas would spread over other copies anyway.
+  if (place.kind === "shared" && spec && isStateful(spec) && replicasOf(spec) === 1)
+    return `${absence}; bring it back, or start without the data (${moveCommand(task.serviceName, task.slot)})`;
+  if (!isActive) return undefined;
   // These tasks also wait for their node when they are not replaced for another reason (restart.ts).
   const mustStay = shutdownPhaseOf(node) !== undefined || staysOnDisconnect(task.serviceLabels);
   // A stateful slot gets here only after it has been unpinned from that node.
-  const spec = view.service(task.serviceId)?.spec;
   if (place.kind !== "own" || !mustStay || hasLeft(node) || (spec && isStateful(spec)))
     return undefined;
   return `${absence}; bring it back, or drain it to move the task without its data`;

@@ -9,7 +9,7 @@
  * Cost: O(groups × nodes) to order the nodes, and O(log nodes) per task and rejected node. Source: SwarmKit
  * manager/scheduler/scheduler.go.
  */
-import { convergedVersionOf } from "../objects/service.ts";
+import { convergedVersionOf, type Service } from "../objects/service.ts";
 import type { Task } from "../objects/task.ts";
 import { isSlotStopped } from "../objects/stateful.ts";
 import { dataNotice } from "../placement/data-notice.ts";
@@ -23,7 +23,8 @@ import {
 } from "../placement/plan-draft.ts";
 import { waitingTasks } from "../placement/slot.ts";
 import { dependencyWaitOf } from "../placement/start-order.ts";
-import { pinnedNodeOf } from "../placement/stateful.ts";
+import { isUnpinnedFrom, pinnedNodeOf } from "../placement/stateful.ts";
+import { dataElsewhere } from "../placement/volume-obstacles.ts";
 import type { Planner } from "../store/plan.ts";
 import {
   explain,
@@ -32,6 +33,7 @@ import {
   type TaskRequirements,
   requirementsOf,
 } from "../placement/filters.ts";
+import { expectedVolumesOf } from "../volumes/loss.ts";
 import { volumesOf } from "../volumes/task-volumes.ts";
 import {
   explainPinnedNode,
@@ -80,8 +82,8 @@ export const planSchedule: Planner = (input) => {
       continue;
     }
     const pinnedNodeId = service && pinnedNodeOf(input.view, service, task.slot, input.nowMs);
-    if (pinnedNodeId !== undefined) {
-      placeOnPinnedNode(draft, task, infos.get(pinnedNodeId));
+    if (service && pinnedNodeId !== undefined) {
+      placeOnPinnedNode(draft, service, task, infos.get(pinnedNodeId));
       continue;
     }
     // A task that has data of its own goes first, before other tasks take the capacity of its node.
@@ -103,7 +105,8 @@ export const planSchedule: Planner = (input) => {
   // Build the failure messages last, so that they account for the capacity taken by all tasks scheduled in this run.
   for (const { requirements, tasks } of unscheduled) {
     if (tasks.length === 0) continue;
-    const message = explain(countFailures(requirements, allNodes));
+    const message =
+      explain(countFailures(requirements, allNodes)) + volumeHint(requirements, allNodes);
     for (const task of tasks) markUnschedulable(draft, task, message);
   }
   return closeDraft(draft);
@@ -147,18 +150,26 @@ function confirmNode(draft: Draft, task: Task, info: NodeInfo | undefined): void
   assign(draft, task, info, "scheduler confirmed task can run on preassigned node");
 }
 
-function placeOnPinnedNode(draft: Draft, task: Task, pinnedNode: NodeInfo | undefined): void {
+function placeOnPinnedNode(
+  draft: Draft,
+  service: Service,
+  task: Task,
+  pinnedNode: NodeInfo | undefined,
+): void {
   if (!pinnedNode) return markUnschedulable(draft, task, explainRemovedNode(task));
+  const { view, places, nowMs } = draft;
+  const isGivenUp = (nodeId: string) =>
+    service.slots?.[task.slot]?.mayLackData ?? isUnpinnedFrom(view, service, nodeId, nowMs);
+  const missing = dataElsewhere(view, places, task, pinnedNode.node, isGivenUp);
   const restoreReservation = releaseSlotReservation(pinnedNode, task);
   const requirements = requirementsOf(task, draft.view);
   const failed = failedFilter(requirements, pinnedNode);
-  if (!failed)
+  if (!failed && missing === undefined)
     return assign(draft, task, pinnedNode, "scheduler assigned task to the slot's pinned node");
   restoreReservation();
   const obstacle = requirements.volumeObstacle?.(pinnedNode.node);
-  const reason = obstacle
-    ? `${obstacle.text}: ${obstacle.fix}`
-    : explainPinnedNode(task, pinnedNode.node, failed);
+  const problem = failed && explainPinnedNode(task, pinnedNode.node, failed);
+  const reason = obstacle ? `${obstacle.text}: ${obstacle.fix}` : (problem ?? missing ?? "");
   markUnschedulable(draft, task, reason);
 }
 
@@ -217,16 +228,29 @@ function countFailures(
   return counts;
 }
 
+/** Names the decision that the tasks wait for, if a node's volume is all that keeps them from running there. */
+function volumeHint(requirements: TaskRequirements, infos: readonly NodeInfo[]): string {
+  if (!requirements.volumeObstacle) return "";
+  const others = { ...requirements, volumeObstacle: undefined };
+  for (const info of infos) {
+    const obstacle = requirements.volumeObstacle(info.node);
+    if (obstacle && !failedFilter(others, info)) return `; ${obstacle.text}: ${obstacle.fix}`;
+  }
+  return "";
+}
+
 function assign(draft: Draft, task: Task, info: NodeInfo, message: string): void {
   const genericResources = takeGenericResources(info, task);
   const resourceField = genericResources.length > 0 ? { genericResources } : {};
   if (!task.isStandby) occupy(draft.view, info, { ...task, ...resourceField });
   const notice = dataNotice(draft.view, draft.places, task, info.node);
+  const expectedVolumes = expectedVolumesOf(draft.view, task, info.node.id);
   if (!task.isStandby) draft.places.add(task, info.node.id);
   updateTask(draft, task, {
     nodeId: info.node.id,
     ...resourceField,
     ...(notice === undefined ? {} : { dataNotice: notice }),
+    ...(expectedVolumes.length > 0 ? { expectedVolumes } : {}),
     status: { state: "assigned", atMs: draft.nowMs, message },
   });
 }

@@ -3,15 +3,15 @@
  * same log, so a new `apply` rule, table or action type must not be used until all of them understand it. The leader
  * raises the level once every manager supports the next one, and never lowers it.
  *
- * Levels 1 to 3 are released and frozen, so new replicated state needs level 4. Add it with the first such state,
- * because a cluster that reaches it cannot roll back to 0.3.0. A new optional field needs no level if `apply` does not
- * read it and an older leader may ignore it, because every version preserves unknown fields.
+ * Levels 1 to 3 are released and frozen, so new replicated state belongs to level 4. A new optional field needs no
+ * level if `apply` does not read it and an older leader may ignore it, because every version preserves unknown fields.
  *
  * | Level | Since | Enables |
  * |---|---|---|
  * | 1 | 0.1.0 | The features of the first release, which has no feature levels |
  * | 2 | 0.2.0 | Exclusion of managers below the cluster's level; more than 4,095 nodes |
  * | 3 | 0.3.0 | Attachment updates, standbys, canaries, outages, `hasExited`; the tables after `stack` |
+ * | 4 | 0.4.0 | The identity of the data in volumes and snapshots |
  *
  * RPC features depend on the level that the peer announces in its hello, not on the cluster's level.
  */
@@ -25,7 +25,7 @@ import type { ClusterView } from "./view.ts";
  */
 declare const SHOAL_LEVEL: number | undefined;
 /** The highest feature level that this binary supports. */
-export const OWN_LEVEL = typeof SHOAL_LEVEL === "number" ? SHOAL_LEVEL : 3;
+export const OWN_LEVEL = typeof SHOAL_LEVEL === "number" ? SHOAL_LEVEL : 4;
 /**
  * From this feature level on, a node receives cluster-wide data (peers, networks, services, endpoints) as incremental
  * updates, separately from its own tasks. See core/dispatcher/shared-table.ts.
@@ -65,11 +65,17 @@ export const INGRESS_LEVEL = 3;
 export const NOTIFICATIONS_LEVEL = 3;
 /** From this feature level on, a node expects no keepalives while the cluster's size lengthens the heartbeat period. */
 export const SCALED_HEARTBEAT_LEVEL = 3;
+/** From this feature level on, the cluster knows which data each copy of a volume holds, and nodes keep markers. */
+export const IDENTITY_LEVEL = 4;
 /** The feature level that is assumed for a cluster or node with no recorded level. */
 export const FIRST_LEVEL = 1;
 
 export function clusterLevel(view: Pick<ClusterView, "cluster">): number {
   return view.cluster()?.level ?? FIRST_LEVEL;
+}
+
+export function hasDataIdentity(view: Pick<ClusterView, "cluster">): boolean {
+  return clusterLevel(view) >= IDENTITY_LEVEL;
 }
 
 export function nodeLevel(node: Pick<NodeObject, "level">): number {

@@ -1,67 +1,75 @@
-/** Builds the store actions that make another node's copies of some volumes the current ones. */
+/** Makes another node's copies of some volumes the current ones. */
 import { refusal } from "../errors.ts";
 import type { NodeId } from "../ids.ts";
 import type { NodeObject } from "../objects/node.ts";
 import { isStateful, moveSlot } from "../objects/stateful.ts";
 import { type Volume, type VolumeCopy, volumeId } from "../objects/volume.ts";
 import type { StoreAction } from "../store/action.ts";
+import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
+import { editVolumes, unlisted } from "./edits.ts";
+import { lossText } from "./loss.ts";
 import { nextTaskOf, volumesOf } from "./task-volumes.ts";
-
-type VolumeFields = Pick<Volume, "users" | "stack" | "stale" | "lastBackup">;
 
 /** Returns the action that creates or updates the record of the copy on `node`. Without `stale`, the copy is usable. */
 export function putVolume(
   view: ClusterView,
   node: NodeObject,
   name: string,
-  fields: Partial<VolumeFields>,
+  fields: Partial<Pick<Volume, "users" | "stack" | "stale" | "lastBackup" | "data">>,
 ): StoreAction {
   const copy: VolumeCopy = { nodeId: node.id, name };
   const id = volumeId(copy);
   if (view.volume(id)) {
-    const unset = fields.stale ? [] : ["stale"];
+    // The marker on the disk describes the former content.
+    const unset = [...(fields.stale ? [] : ["stale"]), ...(fields.data ? ["marker"] : [])];
     return { type: "update", table: "volume", id, set: fields, unset };
   }
   const hostname = node.description?.Hostname ?? node.id;
   return {
     type: "create",
     table: "volume",
-    object: { id, ...copy, hostname, users: [], ...fields },
+    object: { id, ...copy, hostname, users: [], ...unlisted(view), ...fields },
   };
 }
 
+type Move = { sourceId: NodeId; target: NodeObject; names: readonly string[]; newId: string };
+
 /**
- * Returns the actions that mark the source's copies as stale, transfer their users to the target's copies, and pin the
- * stateful slots that use them to the target. Propose them in mode `all`, together with the end of the operation. The
- * source node may be gone.
- * @throws {ClusterError} if a source copy is stale. Another operation can end between the validation of a request and
- * the creation of its operation.
+ * Returns the actions that end a move: they mark the source's copies as stale, transfer their users and data to the
+ * target's copies, and pin the stateful slots that use them to the target. Propose them in mode `all`, together with
+ * the end of the operation. `newId` names data that has no identity yet.
+ * @throws {ClusterError} if a source copy is stale or lost. Either can happen after the request was validated.
  */
 export function handOver(
   view: ClusterView,
-  { sourceId, target, names }: { sourceId: NodeId; target: NodeObject; names: readonly string[] },
+  { sourceId, target, names, newId }: Move,
 ): StoreAction[] {
   const movedTo = target.description?.Hostname ?? target.id;
-  const actions = names.flatMap((name): StoreAction[] => {
-    const old = view.volume(volumeId({ nodeId: sourceId, name }));
-    if (!old) return [putVolume(view, target, name, {})];
+  const edits = editVolumes(view);
+  for (const name of names) {
+    const copy = { nodeId: target.id, name };
+    const old = edits.get({ nodeId: sourceId, name });
+    edits.set(copy, {
+      stale: undefined,
+      marker: undefined,
+      loss: undefined,
+      isAbsent: undefined,
+      isUnlisted: undefined,
+    });
+    if (!old) continue;
+    if (old.loss) throw refusal(lossText(old));
     if (old.stale) {
       throw refusal(
         `the copy of ${name} on ${old.hostname} has become stale; find the current copy with "shoal volume ls ${name}"`,
       );
     }
-    const { id, users, stack, lastBackup } = old;
-    return [
-      { type: "update", table: "volume", id, set: { stale: { reason: "moved", movedTo } } },
-      putVolume(view, target, name, {
-        users,
-        ...(stack === undefined ? {} : { stack }),
-        ...(lastBackup ? { lastBackup } : {}),
-      }),
-    ];
-  });
-  return [...actions, ...repinSlots(view, { sourceId, targetId: target.id, names })];
+    const { users, stack = edits.get(copy)?.stack, lastBackup, repository } = old;
+    edits.set(old, { stale: { reason: "moved", movedTo } });
+    edits.set(copy, { users, stack, lastBackup, repository });
+    if (hasDataIdentity(view)) edits.setData(copy, (old.data ?? edits.setData(old, newId)).id);
+  }
+  return [...edits.actions(), ...repinSlots(view, { sourceId, targetId: target.id, names })];
 }
 
 /** Returns the actions that pin to the target those stateful slots of the source that use one of the volumes. */

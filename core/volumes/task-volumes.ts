@@ -5,7 +5,7 @@ import type { NodeObject } from "../objects/node.ts";
 import type { Service } from "../objects/service.ts";
 import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
 import { expandTemplate, type TemplateTask, taskTemplateContext } from "../objects/template.ts";
-import type { VolumeCopy } from "../objects/volume.ts";
+import type { VolumeCopy, VolumeUser } from "../objects/volume.ts";
 import type { ClusterView } from "../store/view.ts";
 
 /** The fields that determine a task's volume names. */
@@ -50,6 +50,17 @@ export function nextTaskOf(
     spec: spec.TaskTemplate,
     ...(jobStatus ? { jobIteration: jobStatus.iteration } : {}),
   };
+}
+
+/** Reports whether the user's service still exists, and its spec still gives the slot this volume. */
+export function isMounting(
+  view: Pick<ClusterView, "node" | "serviceByName">,
+  { serviceName, slot }: Pick<VolumeUser, "serviceName" | "slot">,
+  { nodeId, name }: VolumeCopy,
+): boolean {
+  const service = view.serviceByName(serviceName);
+  const mounts = service ? volumesOf(nextTaskOf(service, slot), view.node(nodeId)) : [];
+  return mounts.some((mount) => mount.name === name);
 }
 
 /**

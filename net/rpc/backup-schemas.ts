@@ -4,6 +4,8 @@ import { KEEP_PERIODS } from "../../core/objects/backup.ts";
 
 /** The maximum number of snapshots in a listing. Older ones are left out. */
 export const SNAPSHOTS_MAX = 2_000;
+/** The maximum number of former names of a service whose snapshots a listing includes. */
+export const FORMER_NAMES_MAX = 16;
 export const JOB_MESSAGE_LENGTH_MAX = 2_000;
 
 const text = z.string().max(4_096);
@@ -18,8 +20,20 @@ const repositoryAccess = z.object({
   env: z.record(z.string().regex(/^[A-Z_]+$/), text),
 });
 
-/** The snapshots of one replica, or of the cluster state. */
-const series = z.object({ host: text, tags: texts });
+/** The snapshots of one replica, or of the cluster state. The next one is dated after `afterMs` in any case. */
+const series = z.object({ host: text, tags: texts, afterMs: z.number().exactOptional() });
+
+/** The volumes that the node must find before it saves them. */
+const expected = z
+  .array(
+    z.object({
+      name: text,
+      epoch: z.number(),
+      marker: z.object({ copy: text, generation: z.number(), epoch: z.number() }).exactOptional(),
+    }),
+  )
+  .max(1_000)
+  .exactOptional();
 
 /** An engine volume, and its name in the snapshot. The labels and driver options are used to create it. */
 const jobVolume = z.object({
@@ -31,12 +45,22 @@ const jobVolume = z.object({
 const volumes = z.array(jobVolume).max(1_000);
 
 const backupJob = z.discriminatedUnion("type", [
-  /** Lists the snapshots that have all the tags. `shouldPrepare` also creates the repository and removes stale locks. */
-  z.object({ type: z.literal("list"), tags: texts, shouldPrepare: z.boolean() }),
-  z.object({ type: z.literal("save-files"), series, volumes }),
+  /**
+   * Lists the snapshots that have all the tags, or all of one of the `alternatives`. `shouldPrepare` also removes stale
+   * locks, and creates the repository unless `mustExist` is set.
+   */
+  z.object({
+    type: z.literal("list"),
+    tags: texts,
+    alternatives: z.array(texts).max(FORMER_NAMES_MAX).exactOptional(),
+    shouldPrepare: z.boolean(),
+    mustExist: z.boolean().exactOptional(),
+  }),
+  z.object({ type: z.literal("save-files"), series, expected, volumes }),
   z.object({
     type: z.literal("save-dump"),
     series,
+    expected,
     containerId: z.string().regex(/^[\da-f]{12,64}$/),
     command: text,
     fileName: text,

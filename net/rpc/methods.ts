@@ -5,6 +5,7 @@
 import { z } from "zod";
 import type { EndpointEntry } from "../../core/dispatcher/assignment.ts";
 import type { NodeId, RaftIndex } from "../../core/ids.ts";
+import type { ReportResult } from "../../core/objects/volume-report.ts";
 import type { Network } from "../../core/objects/network.ts";
 import type { NodeRole } from "../../core/objects/node.ts";
 import type { ManagerList, RaftStatus } from "../../core/threads/protocol.ts";
@@ -301,15 +302,12 @@ const PROTOCOL_METHODS = {
   },
   /** Reports whether the caller supports encrypted networks, and which keys other nodes may use to send to it. */
   "mesh-state": { role: "worker", params: z.object({ encryption }), result: returns() },
-  /**
-   * Reports the calling node's named volumes. `index` is the `listedAfter` of its next report, and `kept` names the
-   * records that the report omitted but could not remove. Managers up to version 0.2.0 do not have this method.
-   */
+  /** Reports the calling node's named volumes. Managers up to version 0.2.0 do not have this method. */
   "report-volumes": {
     role: "worker",
     params: volumeReport,
-    result: returns<{ index: RaftIndex; kept: string[] }>(),
-    paramsBytesMax: 2 * PARAMS_BYTES_MAX,
+    result: returns<ReportResult>(),
+    paramsBytesMax: 4 * PARAMS_BYTES_MAX,
   },
   /**
    * Returns the IDs of those of the caller's images that no service, rollback or backup needs. Managers up to version

@@ -1,7 +1,8 @@
 /** The schemas of the RPCs that report and inspect a node's volumes (agent/features/volumes/inventory/DESIGN.md). */
 import { z } from "zod";
 import { VOLUMES_PER_NODE_MAX } from "../../core/objects/volume.ts";
-import { RECORDS_PER_NODE_MAX } from "../../core/volumes/reports.ts";
+import { RECORDS_PER_NODE_MAX } from "../../core/objects/volume-report.ts";
+import { volumeMarker } from "./marker-schema.ts";
 import { count } from "./schemas.ts";
 
 /** The names that the `local` driver accepts. A volume is a directory, which limits the length. */
@@ -9,6 +10,8 @@ export const volumeName = z.string().regex(/^[a-zA-Z0-9][\w.-]{0,254}$/);
 
 export const reportedVolume = z.object({
   name: volumeName,
+  hasDevice: z.literal(true).exactOptional(),
+  marker: volumeMarker.nullable().exactOptional(),
   stack: z
     .string()
     .regex(/^[\w.-]{1,255}$/)
@@ -18,6 +21,8 @@ export const reportedVolume = z.object({
 export const volumeReport = z.object({
   volumes: z.array(reportedVolume).max(VOLUMES_PER_NODE_MAX),
   listedAfter: count,
+  deleted: z.array(volumeName).max(VOLUMES_PER_NODE_MAX).exactOptional(),
+  isDue: z.literal(true).exactOptional(),
   truncated: z.object({ absent: z.array(volumeName).max(RECORDS_PER_NODE_MAX) }).exactOptional(),
   host: z
     .object({

@@ -174,9 +174,9 @@ export const LABELS: Readonly<Record<`shoal.${string}`, Label>> = {
   },
   "shoal.stateful.on-node-removal": {
     scope: "service",
-    values: "`reschedule` (default), `wait`",
+    values: "`reschedule`, `wait`",
     description:
-      "Selects whether a replica starts elsewhere without its data when its node is removed",
+      "Selects whether a replica starts elsewhere without its data when its node is removed. By default, it waits if it has a writable local volume and no `replace-after`",
     topic: "volumes",
   },
   "shoal.stateful.order": {

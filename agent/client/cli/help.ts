@@ -16,6 +16,7 @@ import concepts from "../../manual/concepts.md" with { type: "text" };
 import configuration from "../../manual/configuration.md" with { type: "text" };
 import containerOptions from "../../manual/container-options.md" with { type: "text" };
 import deploy from "../../manual/deploy.md" with { type: "text" };
+import dataSafety from "../../manual/data-safety.md" with { type: "text" };
 import failures from "../../manual/failures.md" with { type: "text" };
 import files from "../../manual/files.md" with { type: "text" };
 import hosts from "../../manual/hosts.md" with { type: "text" };
@@ -76,6 +77,7 @@ export const PAGES: Record<Topic, string> = {
   alerts,
   "ingress-proxy": ingressProxy,
   failures,
+  "data-safety": dataSafety,
   limits,
   hosts,
   ports,

@@ -21,6 +21,7 @@ export const TOPIC_GROUPS = {
     "alerts",
     "ingress-proxy",
     "failures",
+    "data-safety",
     "limits",
     "hosts",
     "ports",

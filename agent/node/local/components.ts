@@ -43,6 +43,7 @@ import type {
   ReconcilerInput,
   ReconcilerOutput,
 } from "../../runtime/reconciler/protocol.ts";
+import type { VolumeEvent } from "../../platform/engine/volume-markers.ts";
 import { type SpawnWorker, workerClient } from "../../platform/host/worker-client.ts";
 import { reasonOf } from "../../../core/errors.ts";
 
@@ -128,7 +129,7 @@ type LocalOptions = OfflineOptions & {
   /** Called when any container is removed or disconnected from a network. */
   onContainerGone(): void;
   /** Called when a volume may have been created or removed. */
-  onVolumesChanged?(): void;
+  onVolumesChanged?(event?: VolumeEvent): void;
   onStatuses(batch: Extract<ReconcilerOutput, { type: "statuses" }>): void;
   /** Called when the result of `describe` has changed. */
   onDescriptionChanged(): void;
@@ -177,14 +178,14 @@ export async function startLocalComponents(options: LocalOptions): Promise<Local
     return response.problems;
   };
   reconciler.onOutput((output) => {
-    if (output.type === "statuses") logSharedVolumes(log, output.statuses);
+    logVolumeProblems(log, output);
     if (output.type === "statuses") options.onStatuses(output);
     else if (output.type === "serving") offline.serving(output);
     else if (output.type === "awaited") offline.awaited(output.serviceNames);
     else if (output.type === "image-wanted" || output.type === "image-pulled") site?.take(output);
     else if (output.type === "cluster-image-wanted")
       void loadClusterImage(options, output.reference, reconciler.notify);
-    else if (output.type === "volumes-changed") options.onVolumesChanged?.();
+    else if (output.type === "volumes-changed") options.onVolumesChanged?.(output.event);
     else if (output.type === "container-gone") {
       options.onContainerGone();
       void containerDns?.refresh(false);
@@ -198,7 +199,7 @@ export async function startLocalComponents(options: LocalOptions): Promise<Local
     } else if (output.type === "engine-outage") {
       logOutage(log, output.outage);
       options.onDescriptionChanged();
-    } else {
+    } else if (output.type === "description-changed") {
       const { EngineVersion: engine } = output.description.Engine;
       log.info({ engine }, "The Docker Engine's version or settings changed");
       options.onDescriptionChanged();
@@ -462,4 +463,13 @@ function logSharedVolumes(log: Logger, statuses: { taskId: string; status: TaskS
     if (status.err?.startsWith(SHARED_WITH_SWARM))
       log.error({ task: taskId, err: status.err }, "A task shares a volume with Docker Swarm");
   }
+}
+
+function logVolumeProblems(log: Logger, output: ReconcilerOutput): void {
+  if (output.type === "statuses") logSharedVolumes(log, output.statuses);
+  if (output.type !== "wrong-volume") return;
+  log.warn(
+    { task: output.taskId, err: output.problem },
+    'A stateful task waits for its volume; bring the disk back, or see "shoal why" on a manager',
+  );
 }

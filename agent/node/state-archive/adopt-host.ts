@@ -7,7 +7,7 @@ import type { StoreAction } from "../../../core/store/action.ts";
 import { apply } from "../../../core/store/apply.ts";
 import { clusterLevel, VOLUMES_LEVEL } from "../../../core/store/levels.ts";
 import type { RowStore } from "../../../core/store/rows.ts";
-import type { VolumeReport } from "../../../core/volumes/reports.ts";
+import type { VolumeReport } from "../../../core/objects/volume-report.ts";
 
 /**
  * Applies the host's first volume report to the restored state. This must happen before the cluster starts, or the

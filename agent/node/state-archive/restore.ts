@@ -31,7 +31,7 @@ import { createMemoryRows } from "../../../core/store/memory-rows.ts";
 import { bodiesOf, decodeSnapshot, encodeSnapshot } from "../../../core/store/sqlite-snapshot.ts";
 import { sealedRows } from "../../../core/store/sqlite-row-form.ts";
 import { openStateStore } from "../../../core/store/sqlite-store.ts";
-import type { VolumeReport } from "../../../core/volumes/reports.ts";
+import type { VolumeReport } from "../../../core/objects/volume-report.ts";
 import { createKeyAndCsr } from "../../../net/pki/issue.ts";
 import type { TlsIdentity } from "../../../net/pki/identity.ts";
 import type { NodeAddresses } from "../../platform/host/address.ts";

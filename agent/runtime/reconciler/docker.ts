@@ -6,6 +6,7 @@ import type Dockerode from "dockerode";
 import { ClusterError } from "../../../core/errors.ts";
 import type { UnixMs } from "../../../core/ids.ts";
 import { parseJson } from "../../../core/parse-json.ts";
+import type { FoundVolume } from "../../../core/volumes/loss.ts";
 import { withTimeout } from "../../../net/wait.ts";
 import {
   asBody,
@@ -19,6 +20,11 @@ import {
 import { unlessStatus } from "../../platform/engine/errors.ts";
 import { firewallProblem } from "../../platform/engine/firewall.ts";
 import { isInSwarm, isSwarmTask } from "../../platform/engine/swarm.ts";
+import {
+  DISK_MARKERS,
+  type VolumeEvent,
+  type VolumeLocation,
+} from "../../platform/engine/volume-markers.ts";
 import { TASK_ID_LABEL } from "../../platform/host/engine-labels.ts";
 import type { ContainerBody, EndpointConfig, VolumeBody } from "./container-spec.ts";
 import { checkVolumeOwner } from "./volume-owner.ts";
@@ -88,8 +94,7 @@ export type EngineEvent = {
   isGone?: boolean;
   /** True for plugin and daemon events, after which the node's description may have changed. */
   isOfEngine?: boolean;
-  /** True when a volume was created or removed. */
-  isOfVolume?: boolean;
+  volume?: VolumeEvent;
   /** True for the events of Docker Swarm's containers and networks. */
   isOfSwarm?: boolean;
 };
@@ -122,6 +127,8 @@ export type Docker = {
    * Creates a volume unless it exists, and returns its actual driver options. An existing volume keeps its old options.
    */
   createVolume(body: VolumeBody): Promise<Record<string, string>>;
+  /** Reads a volume's marker. Returns `undefined` if the volume does not exist. */
+  findVolume(name: string): Promise<FoundVolume | undefined>;
   listNetworks(label: string): Promise<NetworkSummary[]>;
   /** Inspects a network by ID or name. Returns `undefined` if it does not exist. */
   inspectNetwork(ref: string): Promise<NetworkDetails | undefined>;
@@ -225,6 +232,12 @@ export function createDocker(
       const volume = await call("inspect volume", () => engine.getVolume(body.Name).inspect());
       checkVolumeOwner(body, volume.Labels);
       return volume.Options ?? {};
+    },
+    findVolume: async (name) => {
+      const volume = await unlessStatus([404], () =>
+        call("inspect volume", () => get<VolumeLocation>(`/volumes/${name}`)),
+      );
+      return volume && { marker: await DISK_MARKERS.read(volume) };
     },
     listNetworks: async (label) => {
       const filters = encodeURIComponent(JSON.stringify({ label: [label] }));
@@ -439,6 +452,13 @@ type EventMessage = {
   Actor?: { ID?: string; Attributes?: Record<string, string> };
 };
 
+const VOLUME_ACTIONS = new Map<string | undefined, VolumeEvent["action"]>([
+  ["create", "create"],
+  ["destroy", "delete"],
+  ["mount", "use"],
+  ["unmount", "use"],
+]);
+
 function parseEvent(line: string): EngineEvent | undefined {
   const event = parseJson(line) as EventMessage | undefined;
   // Ignore a truncated line, which a dying engine can send. Losing an event is safe, because the periodic inspection
@@ -447,8 +467,8 @@ function parseEvent(line: string): EngineEvent | undefined {
   // Ignore exec events: every health check causes three, and they do not change the container's state.
   if (event.Action?.startsWith("exec_")) return undefined;
   if (event.Type === "volume") {
-    const isChange = event.Action === "create" || event.Action === "destroy";
-    return isChange ? { isOfVolume: true } : undefined;
+    const action = VOLUME_ACTIONS.get(event.Action);
+    return action && { volume: { name: event.Actor?.ID ?? "", action } };
   }
   // Connect and disconnect events name the container in an attribute. Other network events have no container.
   const attributes = event.Actor?.Attributes ?? {};

@@ -125,9 +125,9 @@ export function createEngineLink(options: {
     // Subscribe to events before listing containers, so that no change is missed in between.
     const opened = await docker.watchEvents({
       onEvent: (event) => {
-        const { containerId, end, isGone, isOfEngine, isOfSwarm, isOfVolume, isSignal } = event;
+        const { containerId, end, isGone, isOfEngine, isOfSwarm, volume, isSignal } = event;
         if (isOfSwarm) options.onSwarmEvent?.();
-        if (isOfVolume) return output({ type: "volumes-changed" });
+        if (volume) return output({ type: "volumes-changed", event: volume });
         if (containerId && isSignal) observer.noteSignal(containerId);
         if (containerId && end) observer.noteEnd(containerId, end);
         if (isGone) output({ type: "container-gone" });

@@ -5,6 +5,8 @@
  */
 import { unreachable } from "../../../core/assert.ts";
 import { ClusterError, hasReason, invalid, refusal } from "../../../core/errors.ts";
+import type { Task } from "../../../core/objects/task.ts";
+import { startProblem } from "../../../core/volumes/loss.ts";
 import { readEngineDns } from "../../platform/host/engine-dns.ts";
 import type { ApiSockets } from "./api-socket.ts";
 import {
@@ -69,6 +71,8 @@ export type ExecuteInput = {
   signal: AbortSignal;
   /** Called when the task's image must be pulled first, which can take a long time. */
   onFetch?: () => void;
+  /** Called when the task cannot start because a volume is not the expected one. */
+  onWrongVolume?: (problem: string) => void;
 };
 
 /** Executes a step and returns its outcome. Rejects only on a bug. */
@@ -78,8 +82,7 @@ export async function executeStep(deps: ExecuteDeps, input: ExecuteInput): Promi
   } catch (thrown) {
     const error = isSyscallError(thrown) ? new ClusterError("docker", thrown.message) : thrown;
     if (!(error instanceof ClusterError)) throw error;
-    // This node has not yet received a network, secret or config that the task needs. The step is retried for a limited
-    // time.
+    // This node lacks a network, secret, config or volume that the task needs. The step is retried for a limited time.
     if (error.code === "failed-precondition") {
       return { type: "failed", message: error.message, isFatal: false };
     }
@@ -132,7 +135,8 @@ async function runStep(deps: ExecuteDeps, input: ExecuteInput): Promise<StepResu
     case "prepare":
       return prepare(deps, input);
     case "start": {
-      const { plan } = planOf(deps, input);
+      const { plan, task } = planOf(deps, input);
+      await requireVolumes(deps.docker, task, input);
       deps.files.write(step.taskId, plan.files);
       await deps.docker.startContainer(step.containerId);
       return undefined;
@@ -197,6 +201,7 @@ async function prepare(deps: ExecuteDeps, input: ExecuteInput): Promise<StepResu
   let warning: string | undefined;
   let containerId = input.container?.id;
   if (containerId === undefined) {
+    await requireVolumes(docker, task, input);
     files.write(step.taskId, plan.files);
     for (const volume of plan.volumes) warning = (await createVolume(docker, volume)) ?? warning;
     containerId = await docker.createContainer(plan.name, plan.body);
@@ -204,6 +209,20 @@ async function prepare(deps: ExecuteDeps, input: ExecuteInput): Promise<StepResu
   const connected = input.container?.dockerNetworks ?? plan.legs.slice(0, 1).map(dockerNetworkOf);
   await connectNetworks(docker, plan, { containerId, connected });
   return { containerId, ...(warning === undefined ? {} : { warning }) };
+}
+
+/** The engine would create a missing volume. The step is retried, because the disk may come back. */
+async function requireVolumes(
+  docker: Docker,
+  { expectedVolumes = [] }: Task,
+  { onWrongVolume }: ExecuteInput,
+): Promise<void> {
+  for (const expected of expectedVolumes) {
+    const problem = startProblem(expected, await docker.findVolume(expected.name));
+    if (problem === undefined) continue;
+    onWrongVolume?.(problem);
+    throw refusal(`${problem}: see "shoal volume ls ${expected.name}"`);
+  }
 }
 
 /**

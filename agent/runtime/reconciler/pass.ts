@@ -17,6 +17,7 @@ import type { OfflineMode } from "./offline-mode.ts";
 import type { OfflineReports } from "./offline-reports.ts";
 import { type PlanInput, planNetworks, planTasks } from "./plan.ts";
 import type { ProcessWatch } from "./process-watch.ts";
+import type { ReconcilerOutput } from "./protocol.ts";
 import { createRebootDetector } from "./reboot-detection.ts";
 import type { RemoteTask } from "./start-order.ts";
 import type { StepRunner } from "./step-runner.ts";
@@ -55,6 +56,7 @@ export type PassDeps = {
   offline: OfflineReports;
   processes: ProcessWatch;
   inputs: Readonly<PassInputs>;
+  output(message: ReconcilerOutput): void;
   isStopped(): boolean;
 };
 
@@ -64,7 +66,7 @@ export type PassDeps = {
  */
 export function createPass(deps: PassDeps): () => Promise<UnixMs | undefined> {
   const { io, set, records, engine, steps, networks, snapshot } = deps;
-  const { offlineMode, offline, processes, inputs, isStopped } = deps;
+  const { offlineMode, offline, processes, inputs, output, isStopped } = deps;
   const { store, nowMs } = io;
   const detectReboot = io.isFirstSinceBoot ? createRebootDetector(records) : undefined;
   let networkLastUsedMs = new Map<string, UnixMs>();
@@ -197,6 +199,10 @@ export function createPass(deps: PassDeps): () => Promise<UnixMs | undefined> {
         container: snapshot.seen().containers.get(step.taskId),
         signal,
         onFetch: notice.begin,
+        onWrongVolume: (problem) => {
+          if (!steps.attempts.get(step.taskId)?.message.startsWith(problem))
+            output({ type: "wrong-volume", taskId: step.taskId, problem });
+        },
       }).then((outcome) => {
         notice.end(outcome.type === "rate-limited" ? outcome.message : undefined);
         return outcome;

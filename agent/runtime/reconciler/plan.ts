@@ -105,21 +105,25 @@ export function planTasks(input: PlanInput): ReconcilerPlan {
  * node. Both would write to the same volume. The managers normally wait for the old task to stop, but this node may
  * have restarted it on its own while they were unreachable.
  *
- * Other tasks with volumes wait only for a container that the managers no longer know, such as one from before this
- * host joined again, because a start-first update overlaps on purpose.
+ * Other tasks with volumes wait only for a container that is stopping or that the managers no longer know, such as one
+ * from before this host joined again, because a start-first update overlaps on purpose.
  */
 function isSlotTaken(task: Task, { tasks, observed, busyTaskIds }: PlanInput): boolean {
   const isStateful = task.serviceLabels[STATEFUL_LABEL] === "true";
   if (!isStateful && localVolumeMounts(task.spec).length === 0) return false;
   const prefix = `${task.serviceName}.${task.slot}.`;
-  return [...observed.containers.values()].some(({ taskId, name, state }) => {
+  const own = observed.containers.get(task.id)?.volumes;
+  return [...observed.containers.values()].some(({ taskId, name, state, volumes }) => {
     // A container whose task has an engine operation in progress may be starting right now.
     const mayRun = state === "running" || busyTaskIds.has(taskId);
     if (taskId === task.id || !mayRun) return false;
     const other = tasks.get(taskId);
-    // The task is no longer assigned, so only the container's name identifies its slot.
-    if (!other) return name.startsWith(prefix);
-    return isStateful && other.serviceId === task.serviceId && other.slot === task.slot;
+    // The task is no longer assigned, so only its name identifies its slot, unless its service was renamed.
+    if (!other) return name.startsWith(prefix) || volumes?.some((it) => own?.includes(it));
+    const isStopping = other.desiredState === "shutdown" || other.desiredState === "remove";
+    return (
+      (isStateful || isStopping) && other.serviceId === task.serviceId && other.slot === task.slot
+    );
   });
 }
 

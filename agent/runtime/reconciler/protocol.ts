@@ -7,6 +7,7 @@ import type { NodeDescription } from "../../../core/objects/node.ts";
 import type { TaskStatus } from "../../../core/objects/task.ts";
 import type { ClockError } from "../../../net/pki/identity.ts";
 import type { LocalUsage } from "../../../net/rpc/methods.ts";
+import type { VolumeEvent } from "../../platform/engine/volume-markers.ts";
 import type { ImageSpec } from "./image.ts";
 import type { RemoteTask } from "./start-order.ts";
 
@@ -147,8 +148,10 @@ export type ReconcilerOutput =
   | { type: "cluster-image-wanted"; reference: string }
   /** A container, which need not be a task's, was removed or disconnected from a network. */
   | { type: "container-gone" }
-  /** A volume may have been created or removed. */
-  | { type: "volumes-changed" }
+  /** A stateful task waits for its volume. Without the managers, only the log can say so. */
+  | { type: "wrong-volume"; taskId: string; problem: string }
+  /** Without an event, any volume may have changed. */
+  | { type: "volumes-changed"; event?: VolumeEvent }
   /**
    * A Docker Engine outage has begun or ended. `outage` is undefined if it has ended. The node's description also
    * reports the current outage.

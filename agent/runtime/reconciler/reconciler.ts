@@ -167,7 +167,7 @@ export function startReconciler(deps: ReconcilerDeps): Reconciler {
   });
   const inputs: PassInputs = { aheadMs: 0, elsewhere: undefined, onWiped: undefined };
   const parts = { ...shared, snapshot, offlineMode, offline, processes };
-  const pass = createPass({ io: deps, ...parts, inputs, isStopped: loop.isStopped });
+  const pass = createPass({ io: deps, ...parts, inputs, output, isStopped: loop.isStopped });
   const managerReached = () => {
     if (offlineMode.lostAtMs() === undefined) return;
     offlineMode.managerReached();

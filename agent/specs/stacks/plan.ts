@@ -30,6 +30,7 @@ import { planRemovals, planPortReleases } from "./plan-services.ts";
 import { planRollbackRemovals, planServiceWithRecovery } from "./plan-recovery.ts";
 import { planInputsUpdate, planRevision } from "./plan-revision.ts";
 import { planStackNetwork, planData, listUnusedNetworks } from "./plan-resources.ts";
+import { refuseKeptTwins } from "./plan-renames.ts";
 import { validateStackRoutes } from "../validate/routes.ts";
 
 export type StackPlan = {
@@ -76,6 +77,7 @@ export function planStack(
   checkExternalsExist(view, deployment.model.externals);
   planRemovals(draft);
   planRollbackRemovals(draft, existingStack);
+  refuseKeptTwins(draft, view);
   planPortReleases(draft);
   for (const network of deployment.model.networks)
     withErrorContext("network", network, () => planStackNetwork(draft, network));

@@ -67,7 +67,12 @@ function missedData(view: ClusterView, spec: ServiceSpec, replicas: number): str
     if (equals.some((place) => obstacleAt(place) === undefined)) return [];
     const name = `${spec.Name}.${task.slot}`;
     const cause = `volume ${best.name} is on ${holderName(view, best)}, which ${obstacleAt(best)}`;
-    const waits = isStateful(spec) && pinnedNodeOf(view, service, task.slot, nowMs) === best.nodeId;
+    const pinnedId = pinnedNodeOf(view, service, task.slot, nowMs);
+    const holder = view.node(best.nodeId);
+    const isAway =
+      holder?.status.state === "down" || (holder && holder.spec.Availability !== "active");
+    const isAwaited = best.kind === "shared" && pinnedId === undefined && isAway;
+    const waits = isStateful(spec) && (pinnedId === best.nodeId || isAwaited);
     const outcome = waits ? "stay pending" : "start without that data";
     return [`${cause}, so a new task of ${name} will ${outcome} (see shoal help volumes)`];
   });

@@ -87,6 +87,7 @@ const RULES: [Access, Kind, string[]][] = [
       "POST /shoal/v1/operations/:id/cancel",
       "POST /shoal/v1/backups/:id{,/restore}",
       "DELETE /shoal/v1/{volumes/:id,images}",
+      "POST /shoal/v1/volumes/:id/accept",
       "POST /shoal/v1/{volumes/:id,services/:id/slots/:id}/move",
     ],
   ],
@@ -247,6 +248,7 @@ function requestFor(route: string, owner: string): { path: string; body?: unknow
   if (route === "POST /configs/:id/update") return update(rows.configByName(key.Name), key);
   if (route === "POST /nodes/:id/update")
     return update(rows.node("node2"), rows.node("node2")?.spec);
+  if (route.endsWith("/accept")) return { path: `${path.replace("_old/", "_data/")}?node=alpha` };
   if (route === "DELETE /shoal/v1/volumes/:id") return { path: `${path}?node=h9&force=1` };
   if (route === "DELETE /shoal/v1/images") return { path: `${path}?name=${owner}_image` };
   if (route === "PUT /shoal/v1/images/layers/:id")

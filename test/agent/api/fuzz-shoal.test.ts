@@ -324,6 +324,7 @@ const hostile: (() => Call)[] = [
     path: `/shoal/v1/services/${pick(["db", "plain", oddName()])}/slots/${pick(BAD_NUMBERS)}`,
   }),
   () => ({ method: "GET", path: `/shoal/v1/volumes?${pick(["name=-", "node=x"])}${oddName()}` }),
+  () => ({ method: "POST", path: `/shoal/v1/volumes/${oddName()}/accept?node=${oddName()}` }),
   () => ({ method: "DELETE", path: `/shoal/v1/volumes/${oddName()}?node=${oddName()}&force=1` }),
   () => ({
     method: "POST",

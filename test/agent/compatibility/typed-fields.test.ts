@@ -10,14 +10,7 @@ import { readTypedFields, type TypedFields } from "./typed-fields.ts";
  * Optional fields that are new since the latest release and need no feature level, because `apply` does not read them
  * and the cluster works while a released leader ignores them. Give the reason for each.
  */
-const FIELDS_WITHOUT_LEVEL: readonly string[] = [
-  // They last for one slot of one backup. A released leader saves that slot as it always has, without naming owners.
-  "operation.details.current.missing",
-  "operation.details.current.owners",
-  "operation.details.current.shouldKeep",
-  // A released leader saves the content that a restore replaces without naming its owners.
-  "operation.details.pending[].owners",
-];
+const FIELDS_WITHOUT_LEVEL: readonly string[] = [];
 
 let current: TypedFields;
 beforeAll(async () => {

@@ -5,7 +5,7 @@ import { NODE_LEFT_MESSAGE, type NodeObject } from "../../../core/objects/node.t
 import type { Service } from "../../../core/objects/service.ts";
 import type { Task } from "../../../core/objects/task.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
-import type { HostIdentity } from "../../../core/volumes/reports.ts";
+import type { HostIdentity } from "../../../core/objects/volume-report.ts";
 import { aNode, aState, aTask, START_MS } from "../../fixtures/cluster.ts";
 import { aHost, aVolumeService, operationOn, record } from "./fixture.ts";
 

@@ -1,11 +1,8 @@
 import { expect, test } from "bun:test";
 import { assert } from "../../../core/assert.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
-import {
-  planVolumeReport,
-  RECORDS_PER_NODE_MAX,
-  type VolumeReport,
-} from "../../../core/volumes/reports.ts";
+import { planVolumeReport } from "../../../core/inventory/reports.ts";
+import { RECORDS_PER_NODE_MAX, type VolumeReport } from "../../../core/objects/volume-report.ts";
 import { volumeReport } from "../../../net/rpc/volume-schemas.ts";
 import { aState, START_MS } from "../../fixtures/cluster.ts";
 import { aHost, operationOn, record } from "./fixture.ts";
@@ -18,7 +15,12 @@ function setUp(...actions: StoreAction[]) {
     const node = view.node("n1");
     assert(node, "n1 exists");
     const volumes = names.map((name) => ({ name }));
-    const plan = planVolumeReport(view, node, { volumes, listedAfter: view.index, ...over });
+    const plan = planVolumeReport(
+      view,
+      node,
+      { volumes, listedAfter: view.index, ...over },
+      { newId: "new", nowMs: START_MS },
+    );
     expect(cluster.apply(plan.actions, START_MS)).toBe(0);
     return plan;
   };

@@ -114,6 +114,8 @@ test.each<[string, World, string]>([
   expect(() => move(world)).toThrow(message);
 });
 
+const data = (id: string) => ({ data: { id, epoch: 1 } });
+
 test("a missing volume and the source itself are refused", () => {
   expect(() => move({}, { names: ["nope"] })).toThrow("host-n1 has no volume nope");
   expect(() => move({}, { targetId: "n1" })).toThrow("already on host-n1");
@@ -125,7 +127,23 @@ test.each<Partial<Volume>>([
   { ...user(1), ...movedTo("h7") },
 ])("an earlier copy of the same data may be overwritten: %j", (old) => {
   const services = { db: { mounts: ["a"] } };
-  expect(move({ services, volumes: { "n1 a": user(1), "n2 a": old } }).state).toBe("running");
+  const volumes = { "n1 a": { ...user(1), ...data("d") }, "n2 a": { ...old, ...data("d") } };
+  expect(move({ services, volumes }).state).toBe("running");
+});
+
+test.each<Partial<Volume>>([
+  { ...data("d"), stale: { reason: "replaced" } },
+  { ...data("other"), ...movedTo("host-n1") },
+  { ...data("other"), stale: { reason: "incomplete" } },
+  { ...data("d"), ...movedTo("host-n1"), loss: "other" },
+  movedTo("host-n1"),
+])("a stale copy that may hold other writes is not overwritten: %j", (old) => {
+  const volumes = { "n1 a": { ...user(1), ...data("d") }, "n2 a": { ...user(1), ...old } };
+  expect(() => move({ volumes })).toThrow("a move never overwrites data");
+});
+
+test("a lost volume is not moved", () => {
+  expect(() => move({ volumes: { "n1 a": { loss: "older" } } })).toThrow("shoal volume accept a");
 });
 
 test("a scoped user moves only their own volumes and services, and learns no other names", () => {

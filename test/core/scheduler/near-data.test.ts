@@ -2,8 +2,10 @@
 import { describe, expect, test } from "bun:test";
 import { whyReport } from "../../../agent/api/routes/monitoring/why.ts";
 import { createEntryBuilder } from "../../../agent/features/monitoring/event-log/entries.ts";
-import { completeSlot } from "../../../agent/features/volumes/backups/restore-driver.ts";
+import { completeSlot } from "../../../agent/features/volumes/backups/restore-result.ts";
 import { volumeWarnings } from "../../../agent/specs/validate/volume-warnings.ts";
+import { planAcceptance } from "../../../core/inventory/choose-copy.ts";
+import { IDENTITY_LEVEL, VOLUMES_LEVEL } from "../../../core/store/levels.ts";
 import { PLANNERS } from "../../../core/leader/planners.ts";
 import type { RestoreDetails } from "../../../core/objects/backup.ts";
 import { volumeLock } from "../../../core/objects/operation.ts";
@@ -12,7 +14,7 @@ import { moveSlot } from "../../../core/objects/stateful.ts";
 import { volumeId } from "../../../core/objects/volume.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import { handOver, putVolume } from "../../../core/volumes/hand-over.ts";
-import { volumesOf } from "../../../core/volumes/task-volumes.ts";
+import { volumesOf, writersOf } from "../../../core/volumes/task-volumes.ts";
 import {
   type AgentModel,
   anAgent,
@@ -53,6 +55,7 @@ function aWorld({ isReporting = true } = {}) {
   let nowMs = START_MS;
   let createdCount = 0;
   let writersMax = 0;
+  let copyWritersMax = 0;
   const slowAgent = stoppingIn(20, anAgent());
   const container = { id: "c", pid: 1, exitCode: 0 };
   const agent: AgentModel = (task, atMs) => {
@@ -72,6 +75,8 @@ function aWorld({ isReporting = true } = {}) {
       }
     }
     writersMax = Math.max(writersMax, ...writers.values());
+    for (const copy of view.volumes())
+      copyWritersMax = Math.max(copyWritersMax, writersOf(view, copy).length);
   };
   const settle = () => {
     const options = { planners: PLANNERS, agent, onRound, isTogether: true };
@@ -101,6 +106,7 @@ function aWorld({ isReporting = true } = {}) {
     newest,
     creation,
     writersMax: () => writersMax,
+    copyWritersMax: () => copyWritersMax,
     apply: after(apply),
     create: after((...specs: ServiceSpec[]) => apply(...specs.map(creation))),
     remove: after((name: string) =>
@@ -121,6 +127,10 @@ function aWorld({ isReporting = true } = {}) {
     setSlots: after((name: string, slots: ReturnType<typeof moveSlot>) =>
       set(cluster, "service", service(name).id, { slots }, nowMs),
     ),
+    accept: after((id: string) => {
+      const options = { newId: `accepted-${nowMs}`, isForced: false, isAllowed: () => true };
+      apply(...planAcceptance(view, view.volume(id) ?? expect.unreachable(), options).actions);
+    }),
     /** Makes `nodeId` the node that spreading would choose last. */
     crowd: after((nodeId: string) => {
       const placement = { Constraints: [`node.id==${nodeId}`] };
@@ -218,7 +228,7 @@ describe("a replacement task", () => {
     ]);
   });
 
-  test("announces a new volume in the warnings, the report and the event log, and can return", () => {
+  test("announces a new volume in the warnings, the report and the event log, and never returns", () => {
     const world = aWorld();
     world.create(withVolume("db", "data"));
     const elsewhere = withVolume("db", "data", { placement: { Constraints: ["node.id==n2"] } });
@@ -229,7 +239,8 @@ describe("a replacement task", () => {
 
     world.setAvailability("n1", "drain");
     const notice = "starts on a new, empty volume data on host-n2; its data is on host-n1";
-    expect(world.notes("db")).toEqual([expect.stringContaining(notice)]);
+    const decision = expect.stringContaining('"shoal volume accept data --node host-n2"');
+    expect(world.notes("db")).toEqual([expect.stringContaining(notice), decision]);
     const task = world.newest("db");
     const object = { ...task, status: { ...task.status, state: "assigned" as const } };
     const change = { index: 1, kind: "update", table: "task", id: task.id, object } as const;
@@ -242,23 +253,60 @@ describe("a replacement task", () => {
     expect(world.notes("db")).toEqual([
       expect.stringContaining("left data behind in volume data on host-n1"),
     ]);
-    world.crowd("n1");
+    world.setAvailability("n3", "drain");
     world.setAvailability("n2", "drain");
-    expect(world.nodesOf("db")).toEqual(["n1"]);
+    expect(world.nodesOf("db")).toEqual([]);
+    expect(world.newest("db").status.err).toEndWith("(shoal volume accept data --node host-n1)");
+    world.setAvailability("n1", "drain");
+    expect(() => world.accept("n1.data")).toThrow("would start on another without the data");
+    world.setAvailability("n1", "active");
+    world.accept("n1.data");
+    expect([world.nodesOf("db"), world.notes("db")]).toEqual([["n1"], []]);
   });
 
-  test("keeps the volume of a node that returns with its container", () => {
+  test("may return to a volume that it only reads", () => {
     const world = aWorld();
+    const spec = withVolume("web", "static");
+    spec.TaskTemplate.ContainerSpec.Mounts = [
+      { Type: "volume", Source: "static", Target: "/s", ReadOnly: true },
+    ];
+    world.setAvailability("n3", "drain");
+    world.create(spec);
+    world.setAvailability("n1", "drain");
+    world.setAvailability("n1", "active");
+    world.setAvailability("n2", "drain");
+    world.update("web");
+    expect([world.nodesOf("web"), world.notes("web")]).toEqual([["n1"], []]);
+  });
+
+  test.each([
+    [IDENTITY_LEVEL, "n2"],
+    [VOLUMES_LEVEL, "n1"],
+  ])("at feature level %i, runs on %s after its first node has returned", (level, nodeId) => {
+    const world = aWorld();
+    world.apply({ type: "update", table: "cluster", id: "cluster", set: { level } });
     world.create(withVolume("db", "data"));
     world.setState("n1", "down");
     expect(world.nodesOf("db")).toEqual(["n2"]);
     world.setState("n1", "ready");
     world.update("db");
-    expect(world.nodesOf("db")).toEqual(["n1"]);
+    expect(world.nodesOf("db")).toEqual([nodeId]);
   });
 });
 
 describe("services", () => {
+  test.each(["removed", "scaled to 0"])("wait for the writer of one that is %s", (how) => {
+    const world = aWorld();
+    world.create(withVolume("db", "data"));
+    const { id, spec } = world.service("db");
+    const change: StoreAction =
+      how === "removed"
+        ? { type: "remove", table: "service", id }
+        : { type: "update", table: "service", id, set: { spec: withReplicas(0)(spec) } };
+    world.apply(change, world.creation(withVolume("postgres", "data")));
+    expect([world.nodesOf("postgres"), world.copyWritersMax()]).toEqual([["n1"], 1]);
+  });
+
   test("that share a volume start on one node, and move together", () => {
     const world = aWorld();
     world.create(withVolume("app", "files"), withVolume("proxy", "files"));
@@ -316,25 +364,33 @@ describe("a stateful service", () => {
     );
   });
 
-  test("starts elsewhere and says so when a node is removed", () => {
+  test("with on-node-removal=reschedule, starts elsewhere and says so when a node is removed", () => {
     const world = aWorld();
-    world.create(db(PER_SLOT));
+    world.create(db(PER_SLOT, { "shoal.stateful.on-node-removal": "reschedule" }));
     world.apply({ type: "remove", table: "node", id: "n1" });
     expect(world.nodesOf("db")).toHaveLength(3);
     expect(world.notes("db")).toEqual([
       expect.stringContaining("its data is on the removed node host-n1"),
+      expect.stringContaining("db.1 left data behind in volume data-1 on host-n1"),
     ]);
   });
 
-  test("waits for a user with on-node-removal=wait", () => {
-    const world = aWorld();
-    world.create(db(PER_SLOT, { "shoal.stateful.on-node-removal": "wait" }));
-    world.apply({ type: "remove", table: "node", id: "n1" });
-    expect(world.nodesOf("db")).toEqual(["n2", "n3"]);
-    expect(world.newest("db").status.err).toStartWith("the node of slot 1 was removed");
-    world.setSlots("db", moveSlot(world.service("db"), 1, "n3"));
-    expect(world.nodesOf("db")).toEqual(["n3", "n2", "n3"]);
-  });
+  test.each([{}, { "shoal.stateful.on-node-removal": "wait" }])(
+    "waits for a user when a node is removed (labels: %j)",
+    (labels) => {
+      const world = aWorld();
+      world.create(db(PER_SLOT, labels));
+      world.apply({ type: "remove", table: "node", id: "n1" });
+      expect(world.nodesOf("db")).toEqual(["n2", "n3"]);
+      expect(world.newest("db").status.err).toStartWith("the node of slot 1 was removed");
+      const slots = moveSlot(world.service("db"), 1, "n3");
+      world.setSlots("db", slots);
+      expect(world.newest("db").status.err).toContain("its volume data-1 is on the removed node");
+      world.setSlots("db", { ...slots, 1: { ...slots[1], mayLackData: true } });
+      expect(world.nodesOf("db")).toEqual(["n3", "n2", "n3"]);
+      expect(world.service("db").slots?.[1]).toEqual({ nodeId: "n3" });
+    },
+  );
 
   test("starts slots that were pinned in advance on their nodes, in order", () => {
     const world = aWorld();
@@ -397,7 +453,7 @@ describe.each<[string, ServiceOptions]>([
 
   test("ends with a handover, after which the stale copy is never used", () => {
     const world = fenced();
-    const move = { sourceId: "n1", target: aNode({ id: "n3" }), names: ["data"] };
+    const move = { sourceId: "n1", target: aNode({ id: "n3" }), names: ["data"], newId: "moved" };
     world.apply(...handOver(world.view, move), END_FENCE);
     expect([world.nodesOf("db"), world.notes("db")]).toEqual([["n3"], []]);
     world.setAvailability("n2", "drain");
@@ -409,7 +465,12 @@ describe.each<[string, ServiceOptions]>([
 });
 
 describe("a restored replica that is not stateful", () => {
-  const details = { kind: "restore", serviceId: "s1", serviceName: "db" } as RestoreDetails;
+  const details = {
+    kind: "restore",
+    serviceId: "s1",
+    serviceName: "db",
+    policy: { repository: "/backups" },
+  } as RestoreDetails;
   const aRestore = (sourceId: string, nodeId: string) => {
     const world = aWorld();
     world.create(withVolume("db", "data"));
@@ -424,7 +485,12 @@ describe("a restored replica that is not stateful", () => {
       );
     const finish = () => {
       world.apply(
-        ...completeSlot(world.view, details, { ...slot, snapshotId: "1", snapshotAtMs: 1 }),
+        ...completeSlot(
+          world.view,
+          details,
+          { ...slot, snapshotId: "1", snapshotAtMs: 1 },
+          "restored",
+        ),
       );
       world.apply({ type: "update", table: "operation", id: "op", set: { state: "done" } });
     };
@@ -452,22 +518,26 @@ describe("a restored replica that is not stateful", () => {
     expect(world.view.volume("n2.data")?.stale).toBeUndefined();
   });
 
-  test.each(["n1", "n3"])("on %s lets those who have failed over to its copy return", (target) => {
-    const { world, start, finish, nodesUp } = aRestore("n1", target);
-    world.setAvailability("n3", "drain");
-    world.update("db", withReplicas(2));
-    world.crowd("n1");
-    world.create(withVolume("sidecar", "data"));
-    expect(world.nodesOf("sidecar")).toEqual(["n2"]);
-    world.setState("n2", "down");
-    expect(nodesUp()).toEqual(["n1", "n1"]);
-    world.setAvailability("n3", "active");
-    start();
-    finish();
-    world.setState("n2", "ready");
-    expect(nodesUp()).toEqual([target, "n2"]);
-    expect(world.nodesOf("sidecar")).toEqual(["n2"]);
-  });
+  test.each(["n1", "n3"])(
+    "on %s does not decide for those who have failed over to its copy",
+    (target) => {
+      const { world, start, finish, nodesUp } = aRestore("n1", target);
+      world.setAvailability("n3", "drain");
+      world.update("db", withReplicas(2));
+      world.crowd("n1");
+      world.create(withVolume("sidecar", "data"));
+      expect(world.nodesOf("sidecar")).toEqual(["n2"]);
+      world.setState("n2", "down");
+      expect(nodesUp()).toEqual(["n1", "n1"]);
+      world.setAvailability("n3", "active");
+      start();
+      finish();
+      world.setState("n2", "ready");
+      expect([nodesUp(), world.nodesOf("sidecar")]).toEqual([[target, target], [target]]);
+      for (const name of ["db", "sidecar"])
+        expect(world.notes(name).at(-1)).toContain("left data behind in volume data on host-n2");
+    },
+  );
 
   // `restore --all` takes a copy without a backup for a new one, and would replace it after a deliberate return.
   test("leaves its former copy marked as backed up, and unused after a scale-up", () => {
@@ -496,7 +566,7 @@ describe("a restored replica that is not stateful", () => {
     start();
     finish();
     for (const id of ["n1", "n2"]) world.setState(id, "ready");
-    expect([nodesUp(), world.nodesOf("sidecar")]).toEqual([["n3", "n2"], ["n3"]]);
+    expect([nodesUp(), world.nodesOf("sidecar")]).toEqual([["n3", "n3"], ["n3"]]);
   });
 
   test.each(["during", "after"])(

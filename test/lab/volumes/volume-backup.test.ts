@@ -270,7 +270,9 @@ describeLab("volume backups", { hosts: 2, agents: true, tools: ["restic"] }, (ma
     expect(await inTask("cat /data/file")).toBe("one");
     expect(await shoal("slots ls app_db")).toContain("h2");
     await lab.host(1).engine("container", "prune", "-f");
-    await shoal("volume rm app_data --node h1");
+    expect(await failure("volume move app_data --node h1")).toContain("never overwrites data");
+    expect(await failure("volume rm app_data --node h1")).toContain("add --force");
+    await shoal("volume rm app_data --node h1 --force");
   });
 
   fullTest(
@@ -281,6 +283,7 @@ describeLab("volume backups", { hosts: 2, agents: true, tools: ["restic"] }, (ma
       expect(await shoal("volume restore --all")).toBe("app_db: no volume is lost");
       await lab.host(2).powerOff();
       await docker("node rm --force h2");
+      await shoal("slots move app_db 1 --node h1");
       expect(await inTask("ls /data")).toBe("state");
       expect(await failure("volume backup app_db")).toContain(
         "volume app_data may be new and empty",

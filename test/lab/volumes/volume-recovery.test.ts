@@ -161,7 +161,7 @@ describeLab("disaster recovery", { ...LAB, ...skip }, (made) => {
         POLL,
       ),
     ).toBe("kept");
-    expect(await sh(first, "shoal volume ls shop_data")).toContain("stale (moved to");
+    expect(await sh(first, "shoal volume ls shop_data")).toContain("stale (replaced)");
     for (const volume of ["shop_data", "shop_files"]) {
       expect(
         (await sh(first, `shoal volume ls ${volume}`)).match(/^\S+ +h[456] /gm),

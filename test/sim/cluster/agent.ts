@@ -67,7 +67,7 @@ import { emptyStateFile } from "./state-store.ts";
 import { startStateThread } from "./state-thread.ts";
 import { createThreadChannel } from "./threads.ts";
 import type { Process } from "./virtual-time.ts";
-import { simMoveNodes, volumeListing } from "./volumes.ts";
+import { simMoveNodes, simMarkers, volumeListing } from "./volumes.ts";
 import { shutDownTasks } from "../../../agent/node/lifecycle/host-shutdown.ts";
 
 const SESSION_CONNECT_TIMEOUT_MS = 2_000;
@@ -108,7 +108,7 @@ export function startAgent(host: SimHost, process: Process, context: HostContext
     stateDiffers: () => {
       if (now.state.type === "member") rebuildState(life, now.state, 0);
     },
-    volumesChanged: () => agent.reporter?.volumesChanged(),
+    volumesChanged: (event) => agent.reporter?.volumesChanged(event),
     stop: () => stopNode(life, "restarts"),
     shutDown: async () => {
       await shutDownTasks(life);
@@ -120,6 +120,7 @@ export function startAgent(host: SimHost, process: Process, context: HostContext
 function startReporter(host: SimHost): VolumeReporter {
   return startVolumeReporter({
     engine: { getJson: async () => volumeListing(host) },
+    markers: simMarkers(host),
     session: () => {
       const connection = host.life?.session()?.connection();
       if (!connection) return undefined;

@@ -3,6 +3,7 @@
  * and enforces the real rules: names are unique, a static address belongs to one running container per network, and an
  * image must be pulled before use.
  */
+import type { Marker } from "../../../core/objects/volume.ts";
 import { ClusterError } from "../../../core/errors.ts";
 import type { Random } from "../../../core/random.ts";
 import type {
@@ -59,6 +60,7 @@ export type SimEngine = {
 const FLAKY_LIFE_MS = 8_000;
 
 export function createSimEngine(options: {
+  findVolume(name: string): { marker?: Marker } | undefined;
   time: VirtualTime;
   random: Random;
   faults: ClusterFaults;
@@ -261,6 +263,11 @@ export function createSimEngine(options: {
         images.add(reference);
       }),
     createVolume: () => call(process, () => ({})),
+    findVolume: (name) =>
+      call(process, () => {
+        const volume = options.findVolume(name);
+        return volume && { marker: volume.marker };
+      }),
     listNetworks: (label) =>
       call(
         process,

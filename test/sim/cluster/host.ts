@@ -1,4 +1,6 @@
 /** A simulated host. Its engine and disk persist while its agent crashes and restarts (lives.ts). */
+import type { VolumeEvent } from "../../../agent/platform/engine/volume-markers.ts";
+import type { Marker } from "../../../core/objects/volume.ts";
 import type { Manager } from "../../../agent/manager/manager.ts";
 import type { Session } from "../../../agent/node/session/session.ts";
 import type { AssignmentItem, AssignmentsMessage } from "../../../core/dispatcher/assignment.ts";
@@ -19,7 +21,7 @@ import type { SimNetwork } from "./network.ts";
 import { emptyStateFile, type StateFile, type StateObserver } from "./state-store.ts";
 import type { Clock, Process, VirtualTime } from "./virtual-time.ts";
 
-export type SimVolume = { rows: number[] };
+export type SimVolume = { rows: number[]; marker?: Marker };
 
 /** The contents of node.json and of the node's certificate. */
 type Identity = {
@@ -75,7 +77,7 @@ export type AgentRun = {
   /** Notifies the manager that the leader found its state to have diverged. */
   stateDiffers(): void;
   /** Tells the agent that the engine may have a new volume. */
-  volumesChanged(): void;
+  volumesChanged(event?: VolumeEvent): void;
   /** The highest Raft term from which this run has accepted a volume transfer. */
   transferTerm?: number;
 };

@@ -25,8 +25,7 @@ describe("Cluster: fixed seeds", () => {
     expect(stats.moves).toBeGreaterThan(0);
   });
 
-  // An open fault: a task that was assigned to a dead node starts when the node returns, beside its replacement.
-  test.failing("a plain service's volume has one writer after a dead node has returned", () => {
+  test("a plain service's volume has one writer after a dead node has returned", () => {
     expect(simulateCluster({ seed: 1, profile: "volumes" }).violations).toEqual([]);
   });
 

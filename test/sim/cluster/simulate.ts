@@ -62,7 +62,13 @@ import {
   type ProfileName,
 } from "./faults.ts";
 import { createRecorder, type Recorder } from "./history.ts";
-import { type AgentRun, createSimHost, type HostContext, type SimHost } from "./host.ts";
+import {
+  type AgentRun,
+  createSimHost,
+  type HostContext,
+  type SimHost,
+  type SimVolume,
+} from "./host.ts";
 import { killHostAgent, startHostAgent } from "./lives.ts";
 import { createSimNetwork, type SimNetwork } from "./network.ts";
 import { type Clock, EPOCH_MS, installVirtualTime, type VirtualTime } from "./virtual-time.ts";
@@ -326,6 +332,7 @@ function build(options: ClusterSimulationOptions, time: VirtualTime): Simulation
         rate: 1 + (random.next() - 0.5) * 2 * faults.clockDrift,
       };
       const engine = createSimEngine({
+        findVolume: (volume): SimVolume | undefined => hosts[at]?.volumes.get(volume),
         time,
         random,
         faults,
@@ -465,8 +472,10 @@ function build(options: ClusterSimulationOptions, time: VirtualTime): Simulation
 function mountVolumes({ hosts, time }: Simulation, index: number, container: SimContainer): void {
   const host = hosts[index];
   for (const name of volumeNamesOf(container)) {
+    const { life } = host ?? {};
+    const event = { name, action: host?.volumes.has(name) ? "use" : "create" } as const;
     if (host) ensureVolume(host, name);
-    if (host?.life) time.post(host.life.process, 1, host.life.volumesChanged);
+    if (life) time.post(life.process, 1, () => life.volumesChanged(event));
   }
 }
 

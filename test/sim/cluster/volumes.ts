@@ -3,8 +3,9 @@
  * keeps appending. The reporter, the operation runner and the move driver are the real code.
  */
 import type { MoveNodes } from "../../../agent/features/volumes/move/nodes.ts";
+import type { MarkerStore, VolumeLocation } from "../../../agent/platform/engine/volume-markers.ts";
 import { ClusterError } from "../../../core/errors.ts";
-import type { VolumeCopy } from "../../../core/objects/volume.ts";
+import type { Marker, VolumeCopy } from "../../../core/objects/volume.ts";
 import type { SimContainer } from "./engine.ts";
 import type { HostContext, SimHost, SimVolume } from "./host.ts";
 
@@ -23,11 +24,25 @@ export function ensureVolume(host: SimHost, name: string): SimVolume {
 
 /**
  * Returns the response to the engine's GET /volumes. The volumes have no mount point, because the reporter would open
- * it, and real I/O completes only after the simulation has ended.
+ * it, and real I/O completes only after the simulation has ended. An option names them for `simMarkers` instead.
  */
-export function volumeListing(host: SimHost) {
-  const names = [...host.volumes.keys()];
-  return { Volumes: names.map((Name) => ({ Name, Driver: "local", Mountpoint: "" })) };
+export function volumeListing(host: { volumes: ReadonlyMap<string, unknown> }) {
+  const describe = (Name: string) => ({ Name, Driver: "local", Mountpoint: "", Options: { Name } });
+  return { Volumes: [...host.volumes.keys()].map(describe) };
+}
+
+export function simMarkers(host: {
+  volumes: ReadonlyMap<string, { marker?: Marker }>;
+}): MarkerStore {
+  const find = ({ Options }: VolumeLocation) => host.volumes.get(Options?.["Name"] ?? "");
+  return {
+    read: async (volume) => find(volume)?.marker,
+    write: async (location, marker) => {
+      const volume = find(location);
+      if (!volume) throw new Error("no such directory");
+      volume.marker = marker;
+    },
+  };
 }
 
 /** Returns the calls that the leader `self` makes to other nodes in `term`, with the guards of the real nodes. */

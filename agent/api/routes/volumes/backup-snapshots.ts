@@ -4,8 +4,13 @@ import { PEER_ERROR_TEXTS } from "../../../../core/frozen.ts";
 import { newId } from "../../../../core/ids.ts";
 import type { NodeObject } from "../../../../core/objects/node.ts";
 import type { RepositoryAccess, Snapshot } from "../../../../net/rpc/backup-schemas.ts";
+import type { SnapshotQuery } from "../../../features/volumes/backups/former-names.ts";
 import { runJobOn, type SendJob } from "../../../features/volumes/backups/job-client.ts";
-import { tagValue, tagValues } from "../../../features/volumes/backups/snapshot-tags.ts";
+import {
+  isComplete,
+  tagValue,
+  tagValues,
+} from "../../../features/volumes/backups/snapshot-tags.ts";
 import type { ApiDeps } from "../../../node/lifecycle/node-api.ts";
 import { nodeName } from "../../../specs/request/lookup.ts";
 import type { SnapshotInfo } from "../../../specs/volumes.ts";
@@ -14,12 +19,12 @@ import type { SnapshotInfo } from "../../../specs/volumes.ts";
 const LIST_TIMEOUT_MS = 300_000;
 const UNREACHABLE_MS_MAX = 5_000;
 
-/** Returns the snapshots with all the tags that any of the nodes sees, oldest first. */
+/** Returns the snapshots that match the query and that any of the nodes sees, oldest first. */
 export async function readSnapshots(
   deps: ApiDeps,
   nodes: readonly NodeObject[],
   access: RepositoryAccess,
-  tags: string[],
+  query: SnapshotQuery,
 ): Promise<Snapshot[]> {
   const send: SendJob = async (nodeId, request) => {
     const [response] = (await deps.callLeader("backup-job-on", { ...request, nodeId })).nodes;
@@ -29,7 +34,7 @@ export async function readSnapshots(
   const byId = new Map<string, Snapshot>();
   const errors: ClusterError[] = [];
   for (const node of nodes) {
-    const job = { type: "list", tags, shouldPrepare: false } as const;
+    const job = { type: "list", ...query, shouldPrepare: false } as const;
     const request = { id: newId(deps.random), access, job, timeoutMs: LIST_TIMEOUT_MS };
     try {
       const { snapshots = [] } = await runJobOn(send, node.id, request, {
@@ -59,5 +64,6 @@ export function describeSnapshot(snapshot: Snapshot): SnapshotInfo {
     Slot: tagValue(snapshot, "slot"),
     Node: tagValue(snapshot, "node"),
     Volumes: tagValues(snapshot, "volume"),
+    ...(isComplete(snapshot) ? {} : { IsIncomplete: true }),
   };
 }

@@ -10,15 +10,15 @@ import {
 import type { BackupPolicy } from "../../../../core/objects/backup.ts";
 import type { NodeObject } from "../../../../core/objects/node.ts";
 import type { Service } from "../../../../core/objects/service.ts";
-import { STACK_LABEL } from "../../../../core/objects/stack.ts";
 import { volumeBackupOperation } from "../../../../core/orchestrator/scheduled-backups.ts";
 import type { Draft } from "../../../../core/store/action.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { backedUpVolumes, replicasWithData } from "../../../../core/backups/slots.ts";
 import type { Snapshot } from "../../../../net/rpc/backup-schemas.ts";
 import { serviceAccess } from "../../../features/volumes/backups/access.ts";
+import { adoptSnapshots, snapshotQuery } from "../../../features/volumes/backups/former-names.ts";
 import { planRestore, restoreOperation } from "../../../features/volumes/backups/restore-plan.ts";
-import { serviceTags, tagValue } from "../../../features/volumes/backups/snapshot-tags.ts";
+import { tagValue } from "../../../features/volumes/backups/snapshot-tags.ts";
 import { nodeProblem, requireBackupNode } from "../../../features/volumes/backups/steps.ts";
 import { isAtLeast, roleDeniedMessage, scopeDeniedMessage } from "../../../specs/access.ts";
 import { readBody } from "../../../specs/request/body.ts";
@@ -280,15 +280,17 @@ async function readSubject(
   ref: string,
   nodeRef: string | undefined,
 ): Promise<Subject & { node: NodeObject | undefined; snapshots: Snapshot[] }> {
-  const { subject, node, nodes, access } = await deps.read((view) => {
+  const { subject, node, nodes, access, query } = await deps.read((view) => {
     const subject = findSubject(view, ref);
     const node = nodeRef ? requireBackupNode(view, findNode(view, nodeRef).id) : undefined;
     const access = serviceAccess(view, deps.vault, subject.service, subject.policy);
-    return { subject, node, nodes: node ? [node] : readersOf(view, subject), access };
+    const query = snapshotQuery(view, subject.service);
+    return { subject, node, nodes: node ? [node] : readersOf(view, subject), access, query };
   });
-  const { Name: serviceName, Labels } = subject.service.spec;
-  const tags = serviceTags({ serviceName, stack: Labels?.[STACK_LABEL] });
-  const snapshots = await readSnapshots(deps, nodes, access, tags);
+  const snapshots = adoptSnapshots(
+    subject.service,
+    await readSnapshots(deps, nodes, access, query),
+  );
   return { ...subject, node, snapshots: snapshots.filter((each) => tagValue(each, "slot") !== "") };
 }
 

@@ -20,7 +20,7 @@ import { moveCommand } from "../../../../core/scheduler/home.ts";
 import { moveVerdicts } from "../../../../core/scheduler/why.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
-import { requireLevel, VOLUMES_LEVEL } from "../../../../core/store/levels.ts";
+import { hasDataIdentity, requireLevel, VOLUMES_LEVEL } from "../../../../core/store/levels.ts";
 import { nextTaskOf, volumesOf } from "../../../../core/volumes/task-volumes.ts";
 import { readBody } from "../../../specs/request/body.ts";
 import { proposeWithRetry } from "../common/context.ts";
@@ -121,6 +121,9 @@ export const SLOT_ROUTES = [
           const slots = moveSlot(service, slot, node?.id);
           const hasRun = view.tasksByService(service.id).some((task) => task.slot === slot);
           if (!hasRun && !service.slots?.[slot]) slots[slot] = { ...slots[slot], isNew: true };
+          const hasVolumes = volumesOf(nextTaskOf(service, slot)).length > 0;
+          if (hasVolumes && hasDataIdentity(view))
+            slots[slot] = { ...slots[slot], mayLackData: true };
           return setSlots(service, slots);
         }),
       );
@@ -223,7 +226,7 @@ function refuseUnusableVolume(
   node: NodeObject,
 ): void {
   const obstacle = volumeObstacles(view, nextTaskOf(service, slot))?.(node);
-  if (!obstacle || obstacle.isTemporary) return;
+  if (!obstacle || obstacle.isTemporary || obstacle.isLeft) return;
   throw refusal(
     `slot ${slot} of ${service.spec.Name} cannot move to ${nodeName(node)}: ${obstacle.text}. Add --with-data to bring the current data, or ${obstacle.fix}`,
   );

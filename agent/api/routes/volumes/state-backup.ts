@@ -169,12 +169,9 @@ export const CLUSTER_BACKUP_ROUTES = [
       // The leader writes the snapshots, and the repository's password must not reach a worker.
       const { leaderId = "" } = await deps.clusterStatus();
       const leader = await deps.read((view) => requireBackupNode(view, leaderId));
-      const snapshots = await readSnapshots(
-        deps,
-        [leader],
-        clusterAccess(deps.vault, backup),
-        clusterTags(id),
-      );
+      const snapshots = await readSnapshots(deps, [leader], clusterAccess(deps.vault, backup), {
+        tags: clusterTags(id),
+      });
       return c.json(snapshots.map(describeSnapshot));
     },
   }),

@@ -1,4 +1,4 @@
-/** Routes that list and delete the named volumes of all nodes. Their handlers are loaded on first use. */
+/** Routes that list, accept and delete the named volumes of all nodes. Their handlers are loaded on first use. */
 import { isTruthy } from "../../../specs/request/go-values.ts";
 import { json } from "../common/openapi.ts";
 import { route } from "../common/route.ts";
@@ -32,6 +32,32 @@ export const VOLUME_INVENTORY_ROUTES = [
   }),
 
   route({
+    method: "POST",
+    path: "/shoal/v1/volumes/:name/accept",
+    role: "steer",
+    scope: "object",
+    openapi: {
+      operationId: "acceptVolume",
+      summary: "Let a volume's slots continue on one node's copy as it is now. No data is deleted",
+      query: {
+        node: "The node that holds the copy (name or ID). Required",
+        force: "If true, also stop the tasks that run on another copy",
+      },
+      responses: {
+        200: json("Slots: the slots that continue on the copy"),
+        400: "The copy is incomplete or locked, or a task runs on another; the message suggests a fix",
+        404: "No such volume on that node",
+      },
+    },
+    handler: async (c, context) => {
+      const { acceptCopy } = await import("./volume-acceptance.ts");
+      const { node, force } = c.req.query();
+      const request = { name: c.req.param("name"), node, isForced: isTruthy(force) };
+      return c.json(await acceptCopy(context, request));
+    },
+  }),
+
+  route({
     method: "DELETE",
     path: "/shoal/v1/volumes/:name",
     role: "steer",
@@ -41,7 +67,7 @@ export const VOLUME_INVENTORY_ROUTES = [
       summary: "Start an operation that deletes one node's copy of a volume",
       query: {
         node: "The node that holds the copy (name or ID). Required",
-        force: "If true, delete the copy even if it is not stale",
+        force: "If true, delete the copy even if no other has its data",
       },
       responses: {
         202: json("ID: the operation"),

@@ -14,7 +14,7 @@ import { userKey } from "../../../../core/placement/data-places.ts";
 import { nodeLevel, requireLevel, VOLUMES_LEVEL } from "../../../../core/store/levels.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { volumesOf } from "../../../../core/volumes/task-volumes.ts";
-import { currentUsers, volumeStatus } from "../../../../core/inventory/usage.ts";
+import { currentUsers, removalRisk, volumeStatus } from "../../../../core/inventory/usage.ts";
 import type { NodeResult } from "../../../../net/rpc/node-queries.ts";
 import { volumeName } from "../../../../net/rpc/volume-schemas.ts";
 import { isLimited } from "../../../specs/access.ts";
@@ -129,7 +129,7 @@ function describe(
   live: readonly VolumeUser[],
   details: Details | undefined,
 ): VolumeInfo {
-  const { name, nodeId, hostname, stack, stale, lastBackup } = volume;
+  const { name, nodeId, hostname, stack, stale, loss, lastBackup } = volume;
   const node = view.node(nodeId);
   const all = [...currentUsers(view, volume), ...live];
   const users = [...new Map(all.map((user) => [userKey(user), user])).values()];
@@ -142,7 +142,9 @@ function describe(
     ...(stack === undefined ? {} : { Stack: stack }),
     Status: volumeStatus(volume, users, node ? details?.containers.length : 0),
     ...(stale?.reason === "moved" ? { Stale: { Reason: "moved", MovedTo: stale.movedTo } } : {}),
-    ...(stale?.reason === "incomplete" ? { Stale: { Reason: "incomplete" } } : {}),
+    ...(stale && stale.reason !== "moved" ? { Stale: { Reason: stale.reason } } : {}),
+    ...(loss && !stale ? { Loss: loss } : {}),
+    ...(stale && removalRisk(view, volume) === undefined ? { IsSpare: true } : {}),
     Users: users
       .filter(({ serviceName }) => !caller?.stacks || visible.serviceByName(serviceName))
       .map((user) => ({ Service: user.serviceName, Slot: user.slot, HasLeft: !!user.hasLeft })),

@@ -7,17 +7,17 @@ import type { Volume } from "../../../../core/objects/volume.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
 import { nodeLevel, requireLevel, VOLUMES_LEVEL } from "../../../../core/store/levels.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
-import { locksOf } from "../../../../core/volumes/reports.ts";
-import { currentUsers, removalObstacle } from "../../../../core/inventory/usage.ts";
+import { locksOf } from "../../../../core/inventory/reports.ts";
+import { currentUsers, removalObstacle, removalRisk } from "../../../../core/inventory/usage.ts";
 import { isServiceInScope, isTaskInScope, scopedView } from "../../authz/stack-scope.ts";
 import { currentCaller, isStackInScope, requireAdmin } from "../../request/caller.ts";
 import { type ApiContext, proposeWithRetry } from "../common/context.ts";
 import { checkVolumeName, matchingNodeIds, NO_NODE } from "./volume-list.ts";
 
-type Request = { name: string; node: string | undefined; isForced: boolean };
+export type CopyRequest = { name: string; node: string | undefined; isForced: boolean };
 
 /** Returns the ID of the new operation. */
-export async function startRemoval(context: ApiContext, request: Request): Promise<string> {
+export async function startRemoval(context: ApiContext, request: CopyRequest): Promise<string> {
   const { deps } = context;
   checkVolumeName(request.name);
   const id = newId(deps.random);
@@ -33,7 +33,7 @@ export async function startRemoval(context: ApiContext, request: Request): Promi
       const problem =
         useProblem(view, volume, deps.nowMs()) ??
         nodeProblem(view, volume) ??
-        (request.isForced ? undefined : forceProblem(view, volume));
+        (request.isForced ? undefined : removalRisk(view, volume));
       if (problem !== undefined) {
         const message = `cannot delete volume ${name} on ${hostname}: ${problem}`;
         throw refusal(message);
@@ -60,7 +60,7 @@ export async function startRemoval(context: ApiContext, request: Request): Promi
   return id;
 }
 
-function findCopy(view: ClusterView, { name, node }: Request): Volume {
+export function findCopy(view: ClusterView, { name, node }: CopyRequest): Volume {
   const copies = view.volumesByName(name).filter(({ stack }) => isStackInScope(stack));
   if (copies.length === 0) throw new ClusterError("not-found", `volume ${name} not found`);
   const hostnames = [...new Set(copies.map(({ hostname }) => hostname))].sort().slice(0, 10);
@@ -111,23 +111,4 @@ function nodeProblem(view: ClusterView, { nodeId }: Volume): string | undefined 
   return nodeLevel(node) < VOLUMES_LEVEL
     ? "the node runs an older shoal version; upgrade it"
     : undefined;
-}
-
-function forceProblem(view: ClusterView, volume: Volume): string | undefined {
-  if (volume.stale) {
-    const isCurrent = ({ stale, nodeId }: Volume) => !stale && view.node(nodeId) !== undefined;
-    const isSpare =
-      volume.stale.reason === "incomplete" || view.volumesByName(volume.name).some(isCurrent);
-    return isSpare
-      ? undefined
-      : "it is stale, but no node has a current copy; add --force to delete it permanently";
-  }
-  if (!view.node(volume.nodeId)) {
-    return "its node was removed, and this record is the only trace of the data; add --force to delete the record";
-  }
-  const user = currentUsers(view, volume).find(({ hasLeft }) => !hasLeft);
-  const risk = user
-    ? `it holds the data of service ${user.serviceName}`
-    : "it is not a stale copy, so its data may exist nowhere else";
-  return `${risk}; add --force to delete it permanently`;
 }

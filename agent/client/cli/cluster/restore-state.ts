@@ -45,7 +45,7 @@ export async function runRestore(
     `Restored cluster ${result.clusterId} as of ${header.createdAt} (index ${header.index}): ${result.services} services. This node, ${result.nodeId}, is its only manager.
 Workers (${result.workers}) reconnect automatically if this host has the address of a former manager. Otherwise they must leave and join again.
 Former managers (${result.formerManagers}) are listed as down workers. Keep them off the network, run "docker swarm leave --force" on each and join it again.
-${adoptionText(result)}Remove an old entry with "docker node rm" only after its host has joined again or its volumes have been restored. Removing it earlier lets its stateful slots start on other nodes without their data.
+${adoptionText(result)}Remove an old entry with "docker node rm" only after its host has joined again or its volumes have been restored. Removing it earlier can let its slots start on other nodes without their data.
 `,
   );
 }

@@ -26,7 +26,7 @@ export function addVolumeBackupCommands(volume: Command): void {
     .option("--slot <slot>", "Back up only this slot (for a global service: this hostname)")
     .option(
       "--force",
-      "Accept a new volume, or another slot's copy, in place of a slot's earlier data",
+      "Accept other data than that of a slot's snapshots, and create a repository that has vanished",
     )
     .option(...DETACH)
     .action(clientAction("changes", async () => (await loadVolume()).backUpVolumes));

@@ -1,10 +1,10 @@
 /** `shoal cluster-backup`, and reading the cluster state from a repository for `shoal restore`. */
 import { readFileSync } from "node:fs";
+import { shortId } from "../../../../core/objects/backup.ts";
 import { ClusterError, invalid, reasonOf } from "../../../../core/errors.ts";
 import { parseBackupSettings } from "../../../../core/objects/backup-labels.ts";
 import { decodeKeys, repositoryEnv } from "../../../features/volumes/backups/access.ts";
 import { fetchClusterState } from "../../../features/volumes/backups/cluster-state.ts";
-import { shortId } from "../../../features/volumes/backups/snapshot-tags.ts";
 import type { ApiClient } from "../../api-client.ts";
 import { retentionText } from "../../volume-text.ts";
 import { followOperation } from "../common/operations.ts";

@@ -1,7 +1,7 @@
 /** `shoal volume backup`, `snapshots` and `restore`. */
+import { shortId } from "../../../../core/objects/backup.ts";
 import { ClusterError } from "../../../../core/errors.ts";
 import { REPOSITORY_LABEL } from "../../../../core/objects/backup-labels.ts";
-import { shortId } from "../../../features/volumes/backups/snapshot-tags.ts";
 import type { ApiClient } from "../../api-client.ts";
 import { fetchSnapshots, requestBackup, requestRestore } from "../../volume-api.ts";
 import { followOperation } from "../common/operations.ts";
@@ -34,11 +34,11 @@ export async function listVolumeSnapshots(
 ): Promise<void> {
   const snapshots = await fetchSnapshots(api, ref, flags.node);
   if (flags.json) return printJson(snapshots);
-  const rows = snapshots.map(({ ID, Time, Slot, Kind, Node, Volumes }) => [
+  const rows = snapshots.map(({ ID, Time, Slot, Kind, Node, Volumes, IsIncomplete }) => [
     shortId(ID),
     timeText(Time),
     Slot,
-    Kind,
+    IsIncomplete ? `${Kind} (incomplete)` : Kind,
     Node,
     Volumes.join(", "),
   ]);

@@ -1,7 +1,7 @@
-/** `shoal volume ls` and `shoal volume rm`. */
+/** `shoal volume ls`, `accept` and `rm`. */
 import { plainLine } from "../../../platform/host/plain-text.ts";
 import type { ApiClient } from "../../api-client.ts";
-import { requestVolumeRemoval } from "../../volume-api.ts";
+import { requestAcceptance, requestVolumeRemoval } from "../../volume-api.ts";
 import { volumeSizeText, volumeStatusText, volumeUserText } from "../../volume-text.ts";
 import { followOperation } from "../common/operations.ts";
 import { print, printJson } from "../common/print.ts";
@@ -9,7 +9,7 @@ import { ago, table } from "../common/table.ts";
 import type { VolumeInfo, VolumeList } from "../../../specs/volumes.ts";
 
 export type ListFlags = { node?: string; orphans?: boolean; json?: boolean };
-export type RemoveFlags = { node: string; force?: boolean };
+export type CopyFlags = { node: string; force?: boolean };
 
 const USERS_SHOWN_MAX = 3;
 const SHORT_ID_LENGTH = 12;
@@ -45,11 +45,15 @@ export async function listVolumes(
   for (const warning of list.Warnings) process.stderr.write(`Warning: ${plainLine(warning)}\n`);
 }
 
-export async function removeVolume(
-  api: ApiClient,
-  name: string,
-  flags: RemoveFlags,
-): Promise<void> {
+export async function acceptVolume(api: ApiClient, name: string, flags: CopyFlags): Promise<void> {
+  const { Slots } = await requestAcceptance(api, name, flags);
+  const users = Slots.length > 0 ? ` for ${Slots.join(", ")}` : "";
+  print(
+    `Accepted volume ${name} on ${flags.node}${users}. Other copies and all snapshots were kept.`,
+  );
+}
+
+export async function removeVolume(api: ApiClient, name: string, flags: CopyFlags): Promise<void> {
   await followOperation(api, await requestVolumeRemoval(api, name, flags));
 }
 

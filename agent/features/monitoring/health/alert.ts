@@ -12,6 +12,7 @@ export const ALERT_KINDS = [
   "engine-down",
   "disk-full",
   "memory-full",
+  "volume-data",
   "deployment-failed",
   "service-unavailable",
   "crash-loop",

@@ -79,6 +79,7 @@ const MISSING: Record<ObservationName, string> = {
   backups: "The state of the backups is not available",
   deployments: "The outcomes of deployments are not available",
   certificates: "The state of the certificates is not available",
+  volumes: "The state of the volumes is not available",
   lostImages: "The state of the stored images is not available",
 };
 

@@ -27,8 +27,8 @@ export type CachedView = OverviewView &
   Pick<ClusterView, "cluster" | "certificates" | "images" | "serviceByName"> & {
     /** The same object until the cache is dropped, for use as the key of derived data. */
     identity: object;
-    /** Only the volumes that have been backed up. */
-    backedUpVolumes(): Volume[];
+    /** Only the volumes that a service has used. */
+    usedVolumes(): Volume[];
     failedStacks(): FailedStack[];
   };
 
@@ -59,7 +59,7 @@ type Cache = {
   certificates: Map<string, Certificate>;
   images: Map<string, ClusterImage>;
   operations: Map<string, Operation>;
-  backedUpVolumes: Map<string, Volume>;
+  usedVolumes: Map<string, Volume>;
   failedStacks: Map<string, FailedStack>;
 };
 /** Tasks by ID, and the same tasks as a list sorted by ID. `sorted` is a cache that is cleared when a task changes. */
@@ -110,7 +110,7 @@ function buildCache(view: ClusterView): Cache {
     certificates: byId(view.certificates()),
     images: byId(view.images()),
     operations: byId(view.operations()),
-    backedUpVolumes: byId(view.volumes().filter(({ lastBackup }) => lastBackup)),
+    usedVolumes: byId(view.volumes().filter(({ users }) => users.length > 0)),
     failedStacks: new Map(),
   };
   for (const task of view.tasks()) putTask(cache, task, false);
@@ -140,7 +140,7 @@ function applyChanges(
     else if (table === "image") put(cache.images, object, isRemoved);
     else if (table === "operation") put(cache.operations, object, isRemoved);
     else if (table === "volume")
-      put(cache.backedUpVolumes, object, isRemoved || !object.lastBackup);
+      put(cache.usedVolumes, object, isRemoved || object.users.length === 0);
     else if (table === "stack") putStack(cache, object, isRemoved);
   }
   // Remember the last Raft index applied. This is safe because changes arrive in order, and all changes of one Raft
@@ -218,7 +218,7 @@ function viewOf(cache: Cache): CachedView {
     certificates: () => [...cache.certificates.values()],
     images: () => [...cache.images.values()],
     operations: () => [...cache.operations.values()],
-    backedUpVolumes: () => [...cache.backedUpVolumes.values()],
+    usedVolumes: () => [...cache.usedVolumes.values()],
     failedStacks: () => [...cache.failedStacks.values()],
   };
 }

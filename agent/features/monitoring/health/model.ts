@@ -6,6 +6,7 @@ import { checkCertificates } from "./check-certificates.ts";
 import { checkImages } from "./check-images.ts";
 import { checkLostQuorum, checkManagers, checkNodes } from "./check-nodes.ts";
 import { checkDeployments, checkServices } from "./check-services.ts";
+import { checkVolumes } from "./check-volumes.ts";
 import { addMissing, type CheckContext, type HealthHistory } from "./check.ts";
 import { type FiringAlert, settle } from "./history.ts";
 import type { Observations } from "./observations.ts";
@@ -43,6 +44,7 @@ export function assessHealth(
     checkCapacity(context);
     checkCertificates(context);
     checkBackups(context, checkServices(context));
+    checkVolumes(context);
     checkDeployments(context);
     checkImages(context);
   } else checkManagerDisks(context);

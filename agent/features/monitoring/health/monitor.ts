@@ -11,7 +11,12 @@ import type { AlertMemory } from "./check.ts";
 import { type CacheDeps, type CachedView, createClusterCache } from "./cluster-cache.ts";
 import { type Assessment, assessHealth } from "./model.ts";
 import type { ManagerObservation, Observations } from "./observations.ts";
-import { observeBackups, observeCertificates, observeDeployments } from "./observe-state.ts";
+import {
+  observeBackups,
+  observeCertificates,
+  observeDeployments,
+  observeVolumes,
+} from "./observe-state.ts";
 import { buildOverview, filterOverview } from "./overview.ts";
 import { createProbe } from "./probe.ts";
 import { groupAlerts } from "./report.ts";
@@ -57,7 +62,10 @@ export type HealthMonitor = {
 };
 
 /** The observations that depend only on the cluster state. */
-type StateObservations = Pick<Observations, "backups" | "deployments" | "lostImages"> & {
+type StateObservations = Pick<
+  Observations,
+  "backups" | "deployments" | "lostImages" | "volumes"
+> & {
   overview: Overview;
   usageHints: { readyCount: number; isMetered: boolean };
 };
@@ -89,6 +97,7 @@ export function createHealthMonitor(
       overview: buildOverview(view, deps.nowMs()),
       backups: observeBackups(view),
       deployments: observeDeployments(view),
+      volumes: observeVolumes(view),
       lostImages: observeLostImages(view),
       usageHints: {
         readyCount: nodes.filter(({ status }) => status.state === "ready").length,

@@ -16,6 +16,7 @@ export type Observations = {
   backups?: readonly BackupObservation[] | undefined;
   deployments?: readonly DeploymentObservation[] | undefined;
   certificates?: CertificateObservations | undefined;
+  volumes?: readonly VolumeObservation[] | undefined;
   lostImages?: readonly LostImage[] | undefined;
   /** Why observations are missing. */
   problems?: Partial<Record<ObservationName, string>>;
@@ -28,6 +29,7 @@ export type ObservationName =
   | "backups"
   | "deployments"
   | "certificates"
+  | "volumes"
   | "lostImages";
 
 export type ManagerObservation = {
@@ -72,6 +74,15 @@ export type CertificateObservations = {
   rootEndMs?: number;
   /** The routed hostnames whose certificate has a problem. */
   ingress: { host: string; stack?: string; isUsable: boolean; message: string }[];
+};
+
+/** A service that has lost sight of some data, until a user decides. */
+export type VolumeObservation = {
+  id: string;
+  subject: AlertSubject;
+  isWaiting: boolean;
+  text: string;
+  fix: string;
 };
 
 /** A stored image without a copy, and the names of the services that use it. */

@@ -1,6 +1,7 @@
 /** Reads the observations that the cluster state holds in addition to the overview. */
 import { ClusterError } from "../../../../core/errors.ts";
 import { readCertificateStatuses } from "../../../../core/ingress/certificate-status.ts";
+import { findUndecided } from "../../../../core/inventory/undecided.ts";
 import {
   BACKUP_SCHEDULE_LABEL,
   BACKUP_TIMEZONE_LABEL,
@@ -12,6 +13,7 @@ import type { Operation } from "../../../../core/objects/operation.ts";
 import { isJob, type Service } from "../../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../../core/objects/stack.ts";
 import { FINISHED_OPERATIONS_MAX } from "../../../../core/orchestrator/operation-reaper.ts";
+import { hasDataIdentity } from "../../../../core/store/levels.ts";
 import { parseCertificate } from "../../../../net/pki/read.ts";
 import { tlsHostsOf } from "../../ingress/certificates/catalog.ts";
 import { CLUSTER_SUBJECT, serviceSubject } from "./check.ts";
@@ -20,6 +22,7 @@ import type {
   BackupObservation,
   CertificateObservations,
   DeploymentObservation,
+  VolumeObservation,
 } from "./observations.ts";
 
 export function observeBackups(view: CachedView): BackupObservation[] {
@@ -32,7 +35,7 @@ export function observeBackups(view: CachedView): BackupObservation[] {
     .filter(({ details, state }) => details.kind === "backup" && state !== "running");
   const mayBeReaped = finished.length >= FINISHED_OPERATIONS_MAX;
   const savedAtMs = new Map<string, number>();
-  for (const { users, lastBackup } of view.backedUpVolumes()) {
+  for (const { users, lastBackup } of view.usedVolumes()) {
     for (const { serviceName } of users)
       savedAtMs.set(serviceName, Math.max(savedAtMs.get(serviceName) ?? 0, lastBackup?.atMs ?? 0));
   }
@@ -87,6 +90,15 @@ function reapedFailure(
   const isRare = backupTimer.dueAtMs - setAtMs > CLOCK_SKEW_MS_MAX;
   if (!wasRun || !isRare || savedAtMs >= earliestMs) return undefined;
   return { atMs: setAtMs, message: "The last scheduled backup saved no snapshot" };
+}
+
+export function observeVolumes(view: CachedView): VolumeObservation[] {
+  // Below that feature level, nothing could acknowledge the alert.
+  if (!hasDataIdentity(view)) return [];
+  return findUndecided(view, view.usedVolumes()).map(({ service: { id, spec }, ...rest }) => ({
+    ...rest,
+    subject: serviceSubject({ id, name: spec.Name, stack: spec.Labels?.[STACK_LABEL] }),
+  }));
 }
 
 export function observeDeployments(view: CachedView): DeploymentObservation[] {

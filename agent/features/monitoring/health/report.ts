@@ -20,6 +20,7 @@ const STACK_KINDS: ReadonlySet<AlertKind> = new Set([
   "backup-overdue",
   "certificate",
   "image-lost",
+  "volume-data",
 ]);
 
 /** With `stacks`, the report has only the alerts of these stacks, and the alerts of the nodes that cause them. */

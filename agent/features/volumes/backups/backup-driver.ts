@@ -1,12 +1,16 @@
 /** Drives a backup of a service's volumes, one slot at a time. */
 import { ClusterError, refusal } from "../../../../core/errors.ts";
-import type { BackupSlot, VolumeBackupDetails } from "../../../../core/objects/backup.ts";
-import { volumeLock } from "../../../../core/objects/operation.ts";
+import {
+  shortId,
+  type BackupSlot,
+  type VolumeBackupDetails,
+} from "../../../../core/objects/backup.ts";
+import { type Operation, volumeLock } from "../../../../core/objects/operation.ts";
 import { isStateful } from "../../../../core/objects/stateful.ts";
 import { volumeId } from "../../../../core/objects/volume.ts";
 import { unavailabilityWait } from "../../../../core/placement/availability.ts";
 import { shouldRun } from "../../../../core/placement/slot.ts";
-import type { StoreAction } from "../../../../core/store/action.ts";
+import { hasDataIdentity, IDENTITY_LEVEL, nodeLevel } from "../../../../core/store/levels.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import {
   backedUpVolumes,
@@ -14,36 +18,31 @@ import {
   runningTaskOf,
 } from "../../../../core/backups/slots.ts";
 import { sizeText } from "../../../../core/text.ts";
-import { putVolume } from "../../../../core/volumes/hand-over.ts";
-import type { BackupJob, JobResult, Snapshot } from "../../../../net/rpc/backup-schemas.ts";
+import { expectationOf } from "../../../../core/volumes/loss.ts";
+import type { BackupJob, JobProgress, JobResult } from "../../../../net/rpc/backup-schemas.ts";
 import type { OperationRun } from "../../../manager/operation-runner.ts";
 import { nodeName } from "../../../specs/request/lookup.ts";
-import {
-  dumpFileName,
-  latestSnapshot,
-  replicaSeries,
-  retentionTags,
-  serviceTags,
-  shortId,
-  tagValue,
-  tagValues,
-} from "./snapshot-tags.ts";
+import { dumpFileName, replicaSeries, retentionTags } from "./snapshot-tags.ts";
 import {
   acquireLocks,
   copiesOf,
   type DriverDeps,
+  newDataId,
+  progressReporter,
   repositoryLock,
-  requireBackupNode,
   requireService,
   resultsText,
   runStep,
   stopWriters,
 } from "./steps.ts";
+import { adoptSnapshots, snapshotQuery } from "./former-names.ts";
 import { slotJobVolumes } from "./job-volumes.ts";
-import { nextOwners } from "./owners.ts";
+import { hasRepository, planSnapshot, recordBackup, requireUsable } from "./backup-plan.ts";
 
 /** How long a backup waits for a task to run, before a dump and around a stop. */
 const RUNNING_WAIT_MS = 300_000;
+/** How long a dump may write nothing before other operations get to use the repository. */
+const DUMP_SILENCE_MS = 15_000;
 
 type Run = OperationRun<VolumeBackupDetails>;
 
@@ -106,51 +105,86 @@ const nameOf = (run: Run, { key }: BackupSlot) => `${run.operation.details.servi
 
 /** Backs up one slot, applies the retention policy, and describes the result. */
 async function backUpSlot(deps: DriverDeps, run: Run, slot: BackupSlot): Promise<string> {
-  const { stack, details } = run.operation;
-  const { policy, serviceName, serviceId } = details;
+  const { policy, serviceName, serviceId, current } = run.operation.details;
   const name = nameOf(run, slot);
-  if (!details.current) await openRepository(deps, run, slot);
-  const { saved, missing, shouldKeep } = run.operation.details.current ?? {};
-  const text = saved ?? (await saveAndRecord(deps, run, slot));
-  // Retention could remove a slot's own data in favour of another slot's.
+  if (!current) await openRepository(deps, run, slot);
+  const { saved, missing } = run.operation.details.current ?? {};
+  let text = saved ?? (await saveAndRecord(deps, run, slot));
   if (missing) throw refusal(`${text}, but old snapshots were kept, because ${missing}`);
-  if (Object.keys(policy.keep).length > 0 && !shouldKeep) {
-    const kind = policy.dump === undefined ? "files" : "dump";
-    const forget: BackupJob = {
-      type: "forget",
-      tags: retentionTags({ serviceName, stack }, slot.key, kind),
-      keep: policy.keep,
-    };
-    await runStep(deps, run, slot, forget, `Removing old snapshots of ${name}`).catch(
-      (error: unknown) => {
-        if (!(error instanceof ClusterError)) throw error;
-        throw refusal(`${text}, but old snapshots were not removed: ${error.message}`);
-      },
-    );
-  }
-  if (!policy.shouldStop || !run.read((view) => isWanted(view, serviceId, slot))) return text;
+  text += await applyRetention(deps, run, slot).catch((error: unknown) => {
+    if (!(error instanceof ClusterError)) throw error;
+    throw refusal(`${text}, but old snapshots were not removed: ${error.message}`);
+  });
+  const willStart = (view: ClusterView) =>
+    isWanted(view, serviceId, slot) && view.node(slot.nodeId)?.spec.Availability !== "drain";
+  if (!policy.shouldStop || !run.read(willStart)) return text;
   await run.commit({ message: `Waiting for ${name} to start` });
-  if (await run.until((view) => runningTaskOf(view, serviceId, slot), RUNNING_WAIT_MS)) return text;
+  const isOver = (view: ClusterView) => runningTaskOf(view, serviceId, slot) ?? isStuck(view, slot);
+  await run.until(isOver, RUNNING_WAIT_MS);
+  if (run.read((view) => runningTaskOf(view, serviceId, slot))) return text;
   throw refusal(`${text}, but the task has not started again: see "shoal why ${serviceName}"`);
 }
 
-/** Lists the snapshots, which finds a wrong password or address before any task stops. Creates a missing repository. */
+/** Takes the repository's lock again if a silent dump has released it. */
+async function lockRepository(run: Run): Promise<void> {
+  const lock = repositoryLock(run.operation.details.policy.repository);
+  if (!run.operation.locks.includes(lock)) await acquireLocks(run, () => ({ locks: [lock] }));
+}
+
+/** Returns a note for the result. */
+async function applyRetention(deps: DriverDeps, run: Run, slot: BackupSlot): Promise<string> {
+  const { id, stack, details } = run.operation;
+  const { policy, serviceName, current } = details;
+  if (Object.keys(policy.keep).length === 0 || current?.shouldKeep) return "";
+  await lockRepository(run);
+  const lock = repositoryLock(policy.repository);
+  const isDumping = ({ id: otherId, state, details: other }: Operation) =>
+    otherId !== id &&
+    state === "running" &&
+    other.kind === "backup" &&
+    other.current !== undefined &&
+    other.current.saved === undefined &&
+    repositoryLock(other.policy.repository) === lock;
+  // restic removes data only while nothing else writes to the repository.
+  if (run.read((view) => view.operations().some(isDumping)))
+    return " (old snapshots stay until the next backup, because another dump is still running)";
+  const kind = policy.dump === undefined ? "files" : "dump";
+  const tags = retentionTags({ serviceName, stack }, { ...slot, ...current, kind });
+  const message = `Removing old snapshots of ${nameOf(run, slot)}`;
+  await runStep(deps, run, slot, { type: "forget", tags, keep: policy.keep }, message);
+  return "";
+}
+
+/** Lists the snapshots, which finds a wrong password or address before any task stops. Creates a new repository. */
 async function openRepository(deps: DriverDeps, run: Run, slot: BackupSlot): Promise<void> {
-  const { stack, details } = run.operation;
-  const { policy, serviceName, serviceId } = details;
+  const { id, details } = run.operation;
+  const { policy, serviceId, isForced } = details;
   run.read((view) => requireUsable(view, slot));
-  const tags = serviceTags({ serviceName, stack });
-  const list: BackupJob = { type: "list", tags, shouldPrepare: true };
+  await lockRepository(run);
+  const mustExist = !isForced && run.read((view) => hasRepository(view, details, slot));
+  const list: BackupJob = {
+    type: "list",
+    ...run.read((view) => snapshotQuery(view, requireService(view, serviceId))),
+    // An older node would ignore `mustExist`.
+    shouldPrepare: !mustExist || run.read((view) => isUpToDate(view, slot)),
+    ...(mustExist ? { mustExist } : {}),
+  };
   const message = `Opening repository ${policy.repository} for ${nameOf(run, slot)}`;
   const { snapshots = [], isNewRepository } = await runStep(deps, run, slot, list, message);
-  if (!details.isForced) run.read((view) => refuseNewVolume(view, slot, snapshots, serviceName));
-  const isAccepted = (key: string) =>
-    policy.dump !== undefined || (details.isForced === true && key === (details.only ?? key));
-  const next = run.read((view) =>
-    nextOwners(view, requireService(view, serviceId), snapshots, slot, isAccepted),
-  );
-  const current = isNewRepository ? { ...next, isNewRepository } : next;
-  await run.commit({ details: { ...details, current } });
+  await run.commit((view) => {
+    const input = {
+      slot,
+      snapshots: adoptSnapshots(requireService(view, serviceId), snapshots),
+      newId: newDataId(id, slot),
+    };
+    const { current, actions } = planSnapshot(view, details, input);
+    const created = isNewRepository ? { isNewRepository } : {};
+    return { details: { ...details, current: { ...current, ...created } }, actions };
+  });
+}
+
+function isUpToDate(view: ClusterView, { nodeId }: BackupSlot): boolean {
+  return hasDataIdentity(view) && nodeLevel(view.node(nodeId) ?? {}) >= IDENTITY_LEVEL;
 }
 
 /** Saves the snapshot, records it in the volumes and lifts the fence. */
@@ -161,15 +195,33 @@ async function saveAndRecord(deps: DriverDeps, run: Run, slot: BackupSlot): Prom
     ? ` in the new repository ${details.policy.repository}`
     : "";
   const saved = `saved snapshot ${shortId(snapshotId)}${created}, ${sizeText(addedBytes)} added`;
+  if (warning !== undefined)
+    throw refusal(`${saved}, but it lacks some files, so old snapshots were kept: ${warning}`);
   const lastBackup = { atMs: deps.nowMs(), snapshotId: shortId(snapshotId) };
   await run.commit((view) => ({
     fenced: [],
-    details:
-      warning === undefined ? { ...details, current: { ...details.current, saved } } : details,
-    actions: recordBackup(view, slot, lastBackup),
+    details: { ...details, current: { ...details.current, saved } },
+    actions: recordBackup(view, details, slot, lastBackup),
   }));
-  if (warning === undefined) return saved;
-  throw refusal(`${saved}, but it lacks some files, so old snapshots were kept: ${warning}`);
+  return saved;
+}
+
+/** Reports progress, and releases the repository while the dump is silent, so that it holds up no other service. */
+function dumpWatcher(run: Run, slot: BackupSlot): (progress: JobProgress) => Promise<void> {
+  const report = progressReporter(run);
+  const lock = repositoryLock(run.operation.details.policy.repository);
+  let last = { doneBytes: -1, atMs: 0 };
+  return async (progress) => {
+    const { doneBytes } = progress;
+    if (doneBytes !== last.doneBytes) {
+      last = { doneBytes, atMs: performance.now() };
+      return report(progress);
+    }
+    const { locks } = run.operation;
+    const isSilent = performance.now() - last.atMs >= DUMP_SILENCE_MS;
+    if (isSilent && locks.includes(lock) && run.read((view) => isUpToDate(view, slot)))
+      await run.commit({ locks: locks.filter((it) => it !== lock) });
+  };
 }
 
 async function saveSlot(deps: DriverDeps, run: Run, slot: BackupSlot): Promise<JobResult> {
@@ -181,24 +233,43 @@ async function saveSlot(deps: DriverDeps, run: Run, slot: BackupSlot): Promise<J
   const hostname = node ? nodeName(node) : slot.nodeId;
   const kind = policy.dump === undefined ? "files" : "dump";
   const content = { ...slot, ...details.current, kind, hostname, operationId } as const;
-  const series = replicaSeries({ serviceName, stack }, content);
+  const { afterMs } = content;
+  const series = {
+    ...replicaSeries({ serviceName, stack }, content),
+    ...(afterMs ? { afterMs } : {}),
+  };
+  // The node may have booted from another disk, and not have reported that yet.
+  const expected = run.read((view) => {
+    requireUsable(view, slot);
+    return copiesOf(slot).flatMap((copy) => expectationOf(view.volume(volumeId(copy))) ?? []);
+  });
   if (policy.dump !== undefined) {
     await run.commit({ message: `Looking for a running task of ${name}` });
     const containerOf = (view: ClusterView) =>
       runningTaskOf(view, serviceId, slot)?.status.container?.id;
     const waitMs = run.read((view) => isWanted(view, serviceId, slot)) ? RUNNING_WAIT_MS : 0;
-    const containerId = await run.until(containerOf, Math.min(waitMs, policy.timeoutMs));
+    const isOver = (view: ClusterView) => containerOf(view) ?? isStuck(view, slot);
+    await run.until(isOver, Math.min(waitMs, policy.timeoutMs));
+    const containerId = run.read(containerOf);
     if (containerId === undefined)
       throw refusal("the dump needs a running task, but there is none");
     const fileName = dumpFileName(serviceName);
     const job: BackupJob = {
       type: "save-dump",
       series,
+      expected,
       containerId,
       command: policy.dump,
       fileName,
     };
-    return runStep(deps, run, slot, job, `Saving a dump of ${name} on ${hostname}`);
+    return runStep(
+      deps,
+      run,
+      slot,
+      job,
+      `Saving a dump of ${name} on ${hostname}`,
+      dumpWatcher(run, slot),
+    );
   }
   if (policy.shouldStop) {
     if (run.operation.fenced.length === 0) await waitForOtherSlots(run, slot, name);
@@ -210,12 +281,22 @@ async function saveSlot(deps: DriverDeps, run: Run, slot: BackupSlot): Promise<J
   }
   const volumes = slotJobVolumes(service, slot, node);
   const message = `Saving ${slot.volumes.join(", ")} on ${hostname}`;
-  return runStep(deps, run, slot, { type: "save-files", series, volumes }, message);
+  return runStep(deps, run, slot, { type: "save-files", series, expected, volumes }, message);
 }
 
 /** Reports whether the slot has a task that is running or waiting to run. */
 function isWanted(view: ClusterView, serviceId: string, { slot }: BackupSlot): boolean {
   return view.tasksByService(serviceId).some((task) => task.slot === slot && shouldRun(task));
+}
+
+/** Reports whether no task will start on these volumes until a user acts or the node returns. */
+function isStuck(view: ClusterView, place: Pick<BackupSlot, "nodeId" | "volumes">): boolean {
+  const node = view.node(place.nodeId);
+  if (!node || node.status.state === "down" || node.spec.Availability !== "active") return true;
+  return copiesOf(place).some((copy) => {
+    const { loss, stale } = view.volume(volumeId(copy)) ?? {};
+    return loss ?? stale;
+  });
 }
 
 /** Waits for the other members of a stateful service, because stopping a second member could cost it its quorum. */
@@ -231,7 +312,17 @@ async function waitForOtherSlots(run: Run, slot: BackupSlot, name: string): Prom
   const mayStop = (view: ClusterView) => !downSlot(view) && limitWait(view) === undefined;
   if (run.read(mayStop)) return;
   await run.commit({ message: `Waiting for the other slots to run before stopping ${name}` });
-  await run.until(mayStop, Math.min(RUNNING_WAIT_MS, policy.timeoutMs));
+  // A slot that needs a user would only keep its own restore waiting for this backup's locks.
+  const isHopeless = (view: ClusterView) => {
+    const service = requireService(view, serviceId);
+    const { slot: number = 0, nodeId = slot.nodeId } = downSlot(view) ?? {};
+    const volumes = backedUpVolumes(service, number, view.node(nodeId));
+    return number > 0 && isStuck(view, { nodeId, volumes });
+  };
+  await run.until(
+    (view) => mayStop(view) || isHopeless(view),
+    Math.min(RUNNING_WAIT_MS, policy.timeoutMs),
+  );
   const down = run.read(downSlot);
   if (down)
     throw refusal(
@@ -239,44 +330,4 @@ async function waitForOtherSlots(run: Run, slot: BackupSlot, name: string): Prom
     );
   const wait = run.read(limitWait);
   if (wait !== undefined) throw refusal(`the task was not stopped for a backup: timed out ${wait}`);
-}
-
-function requireUsable(view: ClusterView, slot: BackupSlot): void {
-  requireBackupNode(view, slot.nodeId);
-  const stale = copiesOf(slot).find((copy) => view.volume(volumeId(copy))?.stale);
-  if (stale) throw refusal(`volume ${stale.name} is stale or incomplete: see "shoal volume ls"`);
-}
-
-/**
- * Refuses to back up a volume that has replaced an earlier one. It may be empty, and its snapshots would become the
- * latest and push the good ones out of retention.
- */
-function refuseNewVolume(
-  view: ClusterView,
-  slot: BackupSlot,
-  snapshots: readonly Snapshot[],
-  serviceName: string,
-): void {
-  for (const copy of copiesOf(slot)) {
-    if (view.volume(volumeId(copy))?.lastBackup) continue;
-    const ofVolume = snapshots.filter((it) => tagValues(it, "volume").includes(copy.name));
-    const last = latestSnapshot(ofVolume, slot.key);
-    if (!last) continue;
-    throw refusal(
-      `volume ${copy.name} may be new and empty: it has never been backed up, but the repository has snapshot ${shortId(last.id)} of an earlier volume on ${tagValue(last, "node")}. Restore that with "shoal volume restore ${serviceName} --slot ${slot.key}", or keep the new content with "shoal volume backup ${serviceName} --slot ${slot.key} --force"`,
-    );
-  }
-}
-
-function recordBackup(
-  view: ClusterView,
-  slot: BackupSlot,
-  lastBackup: { atMs: number; snapshotId: string },
-): StoreAction[] {
-  const node = view.node(slot.nodeId);
-  return copiesOf(slot).flatMap((copy): StoreAction[] => {
-    const id = volumeId(copy);
-    if (view.volume(id)) return [{ type: "update", table: "volume", id, set: { lastBackup } }];
-    return node ? [putVolume(view, node, copy.name, { lastBackup })] : [];
-  });
 }

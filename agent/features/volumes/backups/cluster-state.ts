@@ -1,6 +1,6 @@
 /** Saves the cluster state in a restic repository, and fetches it from there. The file is that of `shoal backup`. */
 import { ClusterError, refusal } from "../../../../core/errors.ts";
-import type { BackupDetails } from "../../../../core/objects/backup.ts";
+import { shortId, type BackupDetails } from "../../../../core/objects/backup.ts";
 import { sizeText } from "../../../../core/text.ts";
 import type { RepositoryAccess } from "../../../../net/rpc/backup-schemas.ts";
 import type { OperationRun } from "../../../manager/operation-runner.ts";
@@ -9,8 +9,7 @@ import { clusterAccess } from "./access.ts";
 import { resticOptions } from "./jobs.ts";
 import { forgetSnapshots, listSnapshots, saveSnapshot } from "./repository.ts";
 import { type Restic, withRestic } from "./restic.ts";
-import { findSnapshot } from "./restore-plan.ts";
-import { CLUSTER_FILE, CLUSTER_TAGS, shortId, tagValue } from "./snapshot-tags.ts";
+import { findSnapshot, CLUSTER_FILE, CLUSTER_TAGS, tagValue } from "./snapshot-tags.ts";
 import { acquireLocks, repositoryLock } from "./steps.ts";
 
 const FETCH_TIMEOUT_MS = 600_000;

@@ -39,16 +39,20 @@ export function createJobTable(
 
   const start = (request: JobRequest): Entry => {
     const abort = new AbortController();
-    const abortAfter = (delayMs: number, message: string) =>
-      setTimeout(() => abort.abort(new ClusterError("deadline", message)), delayMs);
-    const deadline = abortAfter(
-      request.timeoutMs,
-      `restic did not finish within ${request.timeoutMs / 1_000} s: check the repository, or raise the backup timeout`,
+    const abortAfter = (delayMs: number, message: () => string) =>
+      setTimeout(() => abort.abort(new ClusterError("deadline", message())), delayMs);
+    let isWaitingForDump = false;
+    const onDumpWait = (isWaiting: boolean) => void (isWaitingForDump = isWaiting);
+    const limit = `within ${request.timeoutMs / 1_000} s`;
+    const deadline = abortAfter(request.timeoutMs, () =>
+      isWaitingForDump
+        ? `the dump command did not finish ${limit}, and was ended: check the command, or raise the backup timeout`
+        : `restic did not finish ${limit}: check the repository, or raise the backup timeout`,
     );
     const onProgress: JobContext["onProgress"] = (progress) => {
       if (entry.isRunning) entry.status = { progress };
     };
-    const ended = run({ ...node, signal: abort.signal, onProgress }, request)
+    const ended = run({ ...node, signal: abort.signal, onProgress, onDumpWait }, request)
       .then(
         (result): JobStatus => ({ result }),
         (error: unknown): JobStatus => ({
@@ -66,7 +70,7 @@ export function createJobTable(
       isListing: isListing(request.job),
       isRunning: true,
       abort,
-      lease: abortAfter(leaseMs, "the node lost contact with the leader"),
+      lease: abortAfter(leaseMs, () => "the node lost contact with the leader"),
       ended,
     };
     entries.set(request.id, entry);

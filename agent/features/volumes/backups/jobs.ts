@@ -2,39 +2,36 @@
 import { z } from "zod";
 import { unreachable } from "../../../../core/assert.ts";
 import { ClusterError, refusal } from "../../../../core/errors.ts";
+import type { ExpectedVolume } from "../../../../core/objects/volume.ts";
 import { sizeText } from "../../../../core/text.ts";
+import { startProblem } from "../../../../core/volumes/loss.ts";
 import type {
   BackupJob,
-  JobProgress,
   JobRequest,
   JobResult,
   JobVolume,
 } from "../../../../net/rpc/backup-schemas.ts";
 import { createEngine } from "../../../platform/engine/client.ts";
 import { requireUnmounted } from "../../../platform/engine/volume-users.ts";
-import { plainLine } from "../../../platform/host/plain-text.ts";
+import { DISK_MARKERS } from "../../../platform/engine/volume-markers.ts";
 import { checkShape } from "../../../platform/host/shape.ts";
 import { checkVolumeOwner } from "../../../runtime/reconciler/volume-owner.ts";
-import { callEngine, startCommand } from "./container.ts";
+import { callEngine } from "./container.ts";
+import { type DumpContext, feedDump } from "./dump.ts";
 import { forgetSnapshots, listSnapshots, restoreSize, saveSnapshot } from "./repository.ts";
-import { type Restic, type ResticOptions, type RunOptions, withRestic } from "./restic.ts";
+import { type Restic, type ResticOptions, withRestic } from "./restic.ts";
 import { DUMP_SOURCE, volumePath } from "./snapshot-tags.ts";
 
 const RESTORE_DIR = "/restore";
-const DUMP_STDERR_LENGTH_MAX = 500;
 /** Prints the free and the used KiB of the directories, which are assumed to share a file system. */
 const MEASURE = `df -Pk "$1" | awk 'END { print $4 }'; du -skc "$@" | awk 'END { print $1 }'`;
 const FIRST_ENTRY = `find "$@" -mindepth 1 -maxdepth 1 | head -n 1`;
 const EMPTY = `find "$@" -mindepth 1 -maxdepth 1 -exec rm -rf {} +`;
 
-const volumeInfo = z.object({ Labels: z.record(z.string(), z.string()).nullish() });
+const textMap = z.record(z.string(), z.string()).nullish();
+const volumeInfo = z.object({ Labels: textMap, Options: textMap, Mountpoint: z.string() });
 
-export type JobContext = {
-  socketPath: string;
-  nodeId: string;
-  signal: AbortSignal;
-  onProgress(progress: JobProgress): void;
-};
+export type JobContext = DumpContext & { nodeId: string; signal: AbortSignal };
 type Job<Type extends BackupJob["type"]> = Extract<BackupJob, { type: Type }>;
 
 /** Reports whether the job only reads the repository's list of snapshots, and so needs no lock. */
@@ -47,7 +44,7 @@ export function isListing(job: BackupJob): boolean {
  * therefore ends its predecessor on this node, and can then remove that job's lock.
  */
 export function resticOptions(
-  { socketPath, nodeId, signal }: Omit<JobContext, "onProgress">,
+  { socketPath, nodeId, signal }: Pick<JobContext, "socketPath" | "nodeId" | "signal">,
   access: JobRequest["access"],
   name = access.repository,
 ): ResticOptions {
@@ -73,10 +70,18 @@ export async function runJob(
       );
     case "save-dump": {
       const source = { fileName: job.fileName, feed: feedDump(context, job) };
-      return withRestic(options, (restic) => saveSnapshot(restic, job.series, source, onProgress));
+      await requireExpected(socketPath, job.expected);
+      // Other jobs may use the repository during a silent dump, and must neither replace its container nor its lock.
+      const own = resticOptions(context, access, `${access.repository} ${job.series.host}`);
+      const hostname = `${own.hostname}-${own.containerName.slice(-12)}`;
+      return withRestic({ ...own, hostname }, async (restic) => {
+        await restic.run(["unlock"]);
+        return saveSnapshot(restic, job.series, source, onProgress);
+      });
     }
     case "save-files": {
       await requireVolumes(socketPath, job.volumes);
+      await requireExpected(socketPath, job.expected);
       const paths = job.volumes.map(({ name }) => volumePath(name));
       const mounts = job.volumes.map(({ name }) => mountOf(name, volumePath(name), true));
       return withRestic({ ...options, mounts }, (restic) =>
@@ -124,34 +129,15 @@ async function requireUnused(
     await requireUnmounted(engine, name, { allowsTasks: false, except: containerName });
 }
 
-function feedDump(
-  { socketPath, onProgress }: JobContext,
-  { containerId, command }: Job<"save-dump">,
-): NonNullable<RunOptions["feed"]> {
-  return async (write, signal) => {
-    let [doneBytes, stderr] = [0, ""];
-    const dump = await startCommand(socketPath, containerId, {
-      args: ["sh", "-c", command],
-      onStdout: (bytes) => {
-        doneBytes += bytes.length;
-        onProgress({ doneBytes });
-        return write(bytes);
-      },
-      onStderr: (bytes) => {
-        stderr = (stderr + Buffer.from(bytes).toString()).slice(-DUMP_STDERR_LENGTH_MAX);
-      },
-    });
-    signal.addEventListener("abort", dump.close);
-    if (signal.aborted) dump.close();
-    const code = await dump.exitCode();
-    if (code === 0 && doneBytes > 0) return;
-    const problem = code === 0 ? "wrote nothing to standard output" : `exited with code ${code}`;
-    const detail = stderr.trim() === "" ? "" : `: ${plainLine(stderr.trim())}`;
-    throw new ClusterError(
-      "docker",
-      `the dump command ${problem}, so no snapshot was saved${detail}`,
-    );
-  };
+/** Checks that the volumes are those whose data the snapshot's tags will name. */
+async function requireExpected(socketPath: string, volumes: readonly ExpectedVolume[] = []) {
+  for (const expected of volumes) {
+    const path = `/volumes/${encodeURIComponent(expected.name)}`;
+    const info = await callEngine(socketPath, "GET", path, { allowed: [404] });
+    const volume = info === undefined ? undefined : checkShape(info, volumeInfo);
+    const problem = startProblem(expected, volume && { marker: await DISK_MARKERS.read(volume) });
+    if (problem !== undefined) throw refusal(`${problem}: see "shoal volume ls ${expected.name}"`);
+  }
 }
 
 async function prepareRestore(

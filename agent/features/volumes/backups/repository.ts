@@ -5,6 +5,7 @@ import { PEER_ERROR_TEXTS } from "../../../../core/frozen.ts";
 import type { Retention } from "../../../../core/objects/backup.ts";
 import { parseJson } from "../../../../core/parse-json.ts";
 import {
+  type BackupJob,
   type JobProgress,
   type JobResult,
   type Series,
@@ -12,6 +13,7 @@ import {
   SNAPSHOTS_MAX,
 } from "../../../../net/rpc/backup-schemas.ts";
 import { INCOMPLETE_SNAPSHOT, type Restic, type RunOptions } from "./restic.ts";
+import { incompleteTags } from "./snapshot-tags.ts";
 
 /** The deadline for opening the repository. */
 const PROBE_MS = 60_000;
@@ -41,23 +43,33 @@ const tagOption = (tags: readonly string[]) => `--tag=${tags.join(",")}`;
  */
 export async function listSnapshots(
   restic: Restic,
-  { tags, shouldPrepare }: { tags: readonly string[]; shouldPrepare: boolean },
+  {
+    tags,
+    alternatives = [],
+    shouldPrepare,
+    mustExist,
+  }: Omit<Extract<BackupJob, { type: "list" }>, "type">,
 ): Promise<JobResult> {
   const probe = shouldPrepare ? ["unlock"] : ["--no-lock", "cat", "config"];
   const opened = await restic.run(probe, { allowed: "any", probeMs: PROBE_MS });
   if (opened.code !== 0) {
     if (!NO_REPOSITORY.test(opened.stderr)) throw restic.failure(opened);
-    if (!shouldPrepare) {
+    if (!shouldPrepare || mustExist) {
       const { message } = restic.failure(opened);
-      throw new ClusterError(
-        "not-found",
-        `${PEER_ERROR_TEXTS.noRepository}: check its address, or create it with a first backup (${message})`,
-      );
+      const fix = mustExist
+        ? "earlier backups went there, so mount or repair its storage, or start a new repository with --force"
+        : "check its address, or create it with a first backup";
+      throw new ClusterError("not-found", `${PEER_ERROR_TEXTS.noRepository}: ${fix} (${message})`);
     }
     await restic.run(["init"], { probeMs: PROBE_MS });
     return { snapshots: [], isNewRepository: true };
   }
-  const { stdout } = await restic.run(["--no-lock", "snapshots", "--json", tagOption(tags)]);
+  const { stdout } = await restic.run([
+    "--no-lock",
+    "snapshots",
+    "--json",
+    ...[tags, ...alternatives].map(tagOption),
+  ]);
   const parsed = listing.safeParse(parseJson(stdout.toString()));
   if (!parsed.success)
     throw new ClusterError("docker", "restic printed an invalid list of snapshots");
@@ -74,15 +86,18 @@ export type SnapshotSource =
 /** Saves a snapshot of directories, or of one file that `feed` writes. */
 export async function saveSnapshot(
   restic: Restic,
-  { host, tags }: Series,
+  { host, tags, afterMs = 0 }: Series,
   source: SnapshotSource,
   onProgress: (progress: JobProgress) => void,
 ): Promise<JobResult> {
   await restic.shell(SKIP_LOW_PIDS);
   const input =
     "paths" in source ? source.paths : ["--stdin", `--stdin-filename=${source.fileName}`];
+  // Retention and restores go by the time, and this node's clock may be behind that of the previous snapshot.
+  const earliest = new Date(afterMs + 1_000).toISOString().slice(0, 19).replace("T", " ");
+  const time = Date.now() <= afterMs ? [`--time=${earliest}`] : [];
   const outcome = await restic.run(
-    ["backup", "--json", `--host=${host}`, tagOption(tags), ...input],
+    ["backup", "--json", `--host=${host}`, tagOption(tags), ...time, ...input],
     {
       onProgress,
       ...("feed" in source ? { feed: source.feed } : { allowed: [INCOMPLETE_SNAPSHOT] }),
@@ -91,8 +106,17 @@ export async function saveSnapshot(
   const lines = outcome.stdout.toString().split("\n");
   const saved = lines.map((line) => summary.safeParse(parseJson(line)).data).find(Boolean);
   if (!saved) throw restic.failure(outcome);
-  const warning = outcome.code === 0 ? {} : { warning: restic.failure(outcome).message };
-  return { snapshotId: saved.snapshot_id, addedBytes: saved.data_added, ...warning };
+  const result = { snapshotId: saved.snapshot_id, addedBytes: saved.data_added };
+  if (outcome.code === 0) return result;
+  // Tagging a snapshot changes its ID.
+  const query = { tags: incompleteTags(tags), shouldPrepare: false };
+  await restic.run(["tag", `--set=${query.tags.join(",")}`, saved.snapshot_id]);
+  const { id = "" } = (await listSnapshots(restic, query)).snapshots?.at(-1) ?? {};
+  return {
+    ...result,
+    snapshotId: id || saved.snapshot_id,
+    warning: restic.failure(outcome).message,
+  };
 }
 
 /** Applies the retention policy to the snapshots that have all the tags, and deletes unreferenced data. */

@@ -124,6 +124,7 @@ export async function withRestic<T>(
       RESTIC_REPOSITORY: isDirectory ? REPOSITORY_DIR : repository,
       RESTIC_CACHE_DIR: "/tmp/restic-cache",
       RESTIC_PROGRESS_FPS: "1",
+      TZ: "UTC",
     };
     const lines = Object.entries(env).map(
       ([name, value]) => `${name}='${value.replaceAll("'", "'\\''")}'\n`,

@@ -1,8 +1,8 @@
 /** Drives a restore: stops the tasks, saves the volumes' current content, replaces it, and hands the volumes over. */
 import { ClusterError, refusal } from "../../../../core/errors.ts";
-import type { RestoreDetails, RestoreSlot } from "../../../../core/objects/backup.ts";
+import { shortId, type RestoreDetails, type RestoreSlot } from "../../../../core/objects/backup.ts";
 import { volumeLock } from "../../../../core/objects/operation.ts";
-import { isStateful, moveSlot } from "../../../../core/objects/stateful.ts";
+import { isStateful } from "../../../../core/objects/stateful.ts";
 import type { Task } from "../../../../core/objects/task.ts";
 import { volumeId } from "../../../../core/objects/volume.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
@@ -10,22 +10,23 @@ import { hostnameOf } from "../../../../core/scheduler/home.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import {
   backedUpVolumes,
-  leaveOtherCopies,
   replicasWithData,
   restoredUsers,
 } from "../../../../core/backups/slots.ts";
 import { userKey } from "../../../../core/placement/data-places.ts";
-import { handOver, putVolume } from "../../../../core/volumes/hand-over.ts";
+import { putVolume } from "../../../../core/volumes/hand-over.ts";
 import { writersOf } from "../../../../core/volumes/task-volumes.ts";
 import type { BackupJob, JobVolume } from "../../../../net/rpc/backup-schemas.ts";
 import type { OperationRun } from "../../../manager/operation-runner.ts";
 import { newJobVolume, slotJobVolumes } from "./job-volumes.ts";
 import { couldStartElsewhere } from "./restore-plan.ts";
-import { DUMP_SOURCE, dumpFileName, replicaSeries, shortId } from "./snapshot-tags.ts";
+import { completeSlot } from "./restore-result.ts";
+import { DUMP_SOURCE, dumpFileName, replicaSeries } from "./snapshot-tags.ts";
 import {
   acquireLocks,
   copiesOf,
   type DriverDeps,
+  newDataId,
   repositoryLock,
   requireBackupNode,
   requireService,
@@ -139,7 +140,7 @@ async function prepareSlot(deps: DriverDeps, run: Run, slot: RestoreSlot): Promi
   const hostname = run.read((view) => hostnameOf(view, slot.nodeId));
   const safety = replicaSeries(
     { serviceName, stack },
-    { ...slot, kind: "before-restore", hostname, operationId },
+    { key: slot.key, volumes: slot.volumes, kind: "before-restore", hostname, operationId },
   );
   const job: BackupJob = {
     type: "prepare-restore",
@@ -217,7 +218,7 @@ async function restoreSlot(deps: DriverDeps, run: Run, slot: RestoreSlot): Promi
       pending: stored.pending.filter(({ key }) => key !== slot.key),
       results: [...stored.results, result],
     },
-    actions: completeSlot(view, stored, slot),
+    actions: completeSlot(view, stored, slot, newDataId(run.operation.id, slot)),
   }));
 }
 
@@ -226,7 +227,10 @@ export function sharersOf(view: ClusterView, details: RestoreDetails, to: Restor
   const { serviceId, serviceName, pending } = details;
   const { nodeId, sourceId = "", volumes } = to;
   const slots = volumes
-    .filter((name) => view.volume(volumeId({ nodeId: sourceId, name }))?.stale?.reason !== "moved")
+    .filter((name) => {
+      const { stale } = view.volume(volumeId({ nodeId: sourceId, name })) ?? {};
+      return !stale || stale.reason === "incomplete";
+    })
     .flatMap((name) => restoredUsers(view, { serviceName, slot: to.slot }, name, sourceId))
     .flatMap((user) => (user.hasLeft || user.serviceName !== serviceName ? [] : user.slot));
   const service = requireService(view, serviceId);
@@ -239,41 +243,6 @@ export function sharersOf(view: ClusterView, details: RestoreDetails, to: Restor
     .filter(({ slot }) => slots.includes(slot) && !pending.some((it) => it.slot === slot))
     .map(({ key, slot }) => `${serviceName}.${key}${noteFor(slot)}`)
     .join(", ");
-}
-
-/** Returns the actions that make the restored volumes usable, and the slot's current ones. */
-export function completeSlot(
-  view: ClusterView,
-  details: RestoreDetails,
-  slot: RestoreSlot,
-): StoreAction[] {
-  const { nodeId, sourceId = nodeId, volumes: names } = slot;
-  const target = view.node(nodeId);
-  if (!target) throw refusal("the node has been removed");
-  if (details.newVolume !== undefined)
-    return names.map((name) => putVolume(view, target, name, {}));
-  const user = { serviceName: details.serviceName, slot: slot.slot };
-  const hasMoved = sourceId !== nodeId;
-  // The source may be incomplete after an earlier, failed restore.
-  const current = names.filter(
-    (name) => hasMoved && !view.volume(volumeId({ nodeId: sourceId, name }))?.stale,
-  );
-  const actions = hasMoved ? handOver(view, { sourceId, target, names: current }) : [];
-  const lastBackup = { atMs: slot.snapshotAtMs, snapshotId: shortId(slot.snapshotId) };
-  const usersOf = (name: string) => restoredUsers(view, user, name, slot.sourceId);
-  for (const name of names)
-    actions.push(putVolume(view, target, name, { lastBackup, users: usersOf(name) }));
-  actions.unshift(...leaveOtherCopies(view, user, names.flatMap(usersOf), slot));
-  // handOver repins only slots that are still pinned to the source, and removing a node unpins its slots.
-  const service = requireService(view, details.serviceId);
-  const isRepinned = actions.some((action) => action.type === "update" && action.id === service.id);
-  if (!isStateful(service.spec) || isRepinned || service.slots?.[slot.slot]?.nodeId === nodeId)
-    return actions;
-  const set = { slots: moveSlot(service, slot.slot, nodeId) };
-  return [
-    ...actions,
-    { type: "update", table: "service", id: service.id, ifVersion: service.version, set },
-  ];
 }
 
 /** Tells the user in which state a failed restore has left the volumes. */

@@ -1,38 +1,40 @@
 /** Decides which snapshot each slot gets, and on which node, and builds the operation that restores them. No I/O. */
-import { ClusterError, invalid, refusal } from "../../../../core/errors.ts";
-import type { BackupPolicy, RestoreSlot } from "../../../../core/objects/backup.ts";
+import { ClusterError, refusal } from "../../../../core/errors.ts";
+import {
+  shortId,
+  type BackupPolicy,
+  type RestoreSlot,
+  type VolumeData,
+} from "../../../../core/objects/backup.ts";
 import type { NodeObject } from "../../../../core/objects/node.ts";
 import { replicasOf, type Service } from "../../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../../core/objects/stack.ts";
 import { isStateful } from "../../../../core/objects/stateful.ts";
 import { volumeId } from "../../../../core/objects/volume.ts";
+import { usersOfVolumes } from "../../../../core/operations/move-users.ts";
 import { matchesConstraints } from "../../../../core/placement/constraint.ts";
 import type { Draft } from "../../../../core/store/action.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
-import {
-  backedUpVolumes,
-  isOnOthersCopy,
-  type Replica,
-  replicasWithData,
-} from "../../../../core/backups/slots.ts";
+import { backedUpVolumes, type Replica, replicasWithData } from "../../../../core/backups/slots.ts";
+import { lossText } from "../../../../core/volumes/loss.ts";
 import type { Snapshot } from "../../../../net/rpc/backup-schemas.ts";
 import { nodeName } from "../../../specs/request/lookup.ts";
-import { isAlike, latestOwned, missingSnapshot, ownersOf, snapshotOf } from "./owners.ts";
-import { DUMP_SOURCE, latestSnapshot, shortId, tagValue, tagValues } from "./snapshot-tags.ts";
+import { type GuestQuery, isGuest } from "./guests.ts";
+import { latestOfVolume, latestOwned, missingSnapshot, ownersOf } from "./owners.ts";
+import {
+  dataOf,
+  DUMP_SOURCE,
+  findSnapshot,
+  isComplete,
+  tagValue,
+  tagValues,
+} from "./snapshot-tags.ts";
 import { nodeProblem } from "./steps.ts";
 
-export type RestoreRequest = {
-  service: Service;
+export type RestoreRequest = GuestQuery & {
   policy: BackupPolicy;
-  /** The service's snapshots, oldest first. */
-  snapshots: readonly Snapshot[];
-  snapshotRef?: string | undefined;
-  slotKey?: string | undefined;
   volume?: string | undefined;
-  node?: NodeObject | undefined;
   newVolume?: string | undefined;
-  /** Restores only the slots whose data is lost, and skips those that cannot be restored. */
-  isLostOnly: boolean;
 };
 
 export type RestorePlan = {
@@ -80,7 +82,14 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
     const volumes = backedUpVolumes(service, replica.slot, view.node(replica.nodeId ?? ""));
     // Replicas that share their volumes are backed up and restored once.
     const content = [replica.nodeId ?? replica.key, ...volumes].join(" ");
-    const snapshot = chosen ?? latestOwned(snapshots, replica.key);
+    // The service may have returned to volumes that its latest snapshot lacks.
+    const usable = snapshots.filter((it) =>
+      tagValues(it, "volume").some((name) => volumes.includes(name)),
+    );
+    const snapshot =
+      chosen ??
+      latestOwned(usable, replica.key, volumes) ??
+      latestOwned(snapshots, replica.key, volumes);
     // planSlot judges the same volumes, so it refuses a foreign slot that is not lost.
     const saved = snapshot
       ? tagValues(snapshot, "volume").filter((it) => volumes.includes(it))
@@ -90,9 +99,19 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
       if (seen.has(content)) continue;
       if (snapshot) seen.add(content);
     }
-    if (isLostOnly && !isForeign && !isLost(view, replica, saved, snapshot)) continue;
+    const copyOf = (name: string) => view.volume(volumeId({ nodeId: replica.nodeId ?? "", name }));
+    const needsRestore =
+      replica.nodeId === undefined
+        ? snapshot !== undefined
+        : isLost(view, snapshots, replica, saved) ||
+          (!snapshot && volumes.some((name) => copyOf(name)?.loss));
+    if (isLostOnly && !isForeign && !needsRestore) continue;
     try {
-      if (!snapshot) throw refusal(`the repository has no snapshot of ${Name}.${replica.key}`);
+      if (!snapshot) throw refusal(noSnapshotText(Name, replica.key, snapshots));
+      // Such a volume has the saved data, and probably more.
+      const returned = volumes.map(copyOf).find((it) => it?.loss === "returned" && !it.stale);
+      if (isLostOnly && returned && view.node(returned.nodeId)?.status.state === "ready")
+        throw refusal(lossText(returned));
       plan.slots.push(planSlot(view, request, { replica, snapshot, planned: plan.slots }));
     } catch (error) {
       if (!isLostOnly || !(error instanceof ClusterError)) throw error;
@@ -102,27 +121,23 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
   return plan;
 }
 
-/** Finds a snapshot by a prefix of its ID. */
-export function findSnapshot(snapshots: readonly Snapshot[], ref: string): Snapshot {
-  const [match, other] = snapshots.filter(({ id }) => ref !== "" && id.startsWith(ref));
-  const hint = "choose an ID from the list of snapshots";
-  if (!match) throw new ClusterError("not-found", `snapshot ${ref} not found: ${hint}`);
-  if (other) throw invalid(`snapshot ${ref} is ambiguous: use a longer ID`);
-  return match;
+function noSnapshotText(serviceName: string, key: string, snapshots: readonly Snapshot[]): string {
+  const partial = snapshots.findLast((it) => !isComplete(it) && tagValue(it, "slot") === key);
+  if (!partial) return `the repository has no snapshot of ${serviceName}.${key}`;
+  return `the snapshots of ${serviceName}.${key} lack some files: to restore the latest anyway, add --snapshot ${shortId(partial.id)}`;
 }
 
-/** Reports whether the replica's node is gone, or its volumes are incomplete or newer than its snapshots. */
+/** Reports whether the replica's node is not ready, or its volumes do not hold the data of its snapshots. */
 function isLost(
   view: ClusterView,
-  { nodeId }: Replica,
+  snapshots: readonly Snapshot[],
+  { slot, key, nodeId = "" }: Replica,
   volumes: string[],
-  snapshot: Snapshot | undefined,
 ): boolean {
-  if (nodeId === undefined) return snapshot !== undefined;
   if (view.node(nodeId)?.status.state !== "ready") return true;
-  return volumes
-    .map((name) => view.volume(volumeId({ nodeId, name })))
-    .some((copy) => !copy?.lastBackup || copy.stale !== undefined);
+  const mounted = volumes.flatMap((name) => view.volume(volumeId({ nodeId, name })) ?? []);
+  if (mounted.some(({ stale }) => stale)) return true;
+  return missingSnapshot(view, snapshots, { slot, key, nodeId, volumes }) !== undefined;
 }
 
 type SlotInput = { replica: Replica; snapshot: Snapshot; planned: readonly RestoreSlot[] };
@@ -141,6 +156,11 @@ function planSlot(view: ClusterView, request: RestoreRequest, input: SlotInput):
   const selected = volume === undefined ? saved : [volume];
   const source = view.node(sourceId ?? "");
   const isSourceReady = source?.status.state === "ready";
+  if (source && !isSourceReady && source.status.state !== "down" && !request.node && !newVolume) {
+    throw refusal(
+      `the state of ${nodeName(source)}, which holds ${service.spec.Name}.${key}, is ${source.status.state}, so its data may be intact: wait until the node is ready or down, or restore the slot elsewhere with --slot ${key} and --node`,
+    );
+  }
   const target = request.node ?? (isSourceReady ? source : chooseNode(view, request, input));
   const problem = nodeProblem(target);
   if (problem !== undefined) throw refusal(problem);
@@ -176,6 +196,15 @@ function planSlot(view: ClusterView, request: RestoreRequest, input: SlotInput):
         `the slot would move to ${nodeName(target)} without its volume ${leftBehind}: restore a snapshot of all its volumes`,
       );
     }
+    const sharers =
+      source && isSourceReady && !isForeign ? usersOfVolumes(view, source.id, volumes) : [];
+    for (const other of sharers.filter((it) => it.service.id !== service.id && it.slot > 0)) {
+      const name = other.volumes.find((it) => !volumes.includes(it));
+      if (name === undefined) continue;
+      throw refusal(
+        `service ${other.service.spec.Name} shares the data, and would move to ${nodeName(target)} without its volume ${name}: move the volumes with "shoal volume move ${volumes[0]} --node ${nodeName(target)}", and then restore in place`,
+      );
+    }
   } else if (isForeign) {
     const named = { ...request, slotKey: key, isLostOnly: false };
     const fix = volumes.some((name) => isGuest(view, named, replica, name))
@@ -191,71 +220,49 @@ function planSlot(view: ClusterView, request: RestoreRequest, input: SlotInput):
   }
   // Without a source, nothing is handed over, and the other slot keeps its copy.
   const hasSource = sourceId !== undefined && !isForeign;
-  const replaced = view.volume(volumeId({ nodeId: target.id, name: volumes[0] ?? "" }));
-  const last = snapshotOf(request.snapshots, replaced);
-  const owners = replaced?.lastBackup ? last && ownersOf(last) : [key];
-  return { ...base, volumes, ...(hasSource ? { sourceId } : {}), ...(owners ? { owners } : {}) };
+  const data = continuedData(request.snapshots, snapshot, volumes);
+  const guests = hasSource ? guestsBeside(view, request, replica, volumes) : [];
+  return {
+    ...base,
+    volumes,
+    ...(hasSource ? { sourceId } : {}),
+    ...(data.length > 0 ? { data } : {}),
+    ...(guests.length > 0 ? { guests } : {}),
+  };
 }
 
-/**
- * Reports whether the replica's present copy holds the data of another slot. If the snapshots name no owners, the copy
- * counts as shared unless there is evidence of a failover.
- */
-function isGuest(
+/** Returns the data of the volumes for which the snapshot is the latest, so that the restored ones can continue it. */
+function continuedData(
+  snapshots: readonly Snapshot[],
+  snapshot: Snapshot,
+  volumes: readonly string[],
+): VolumeData[] {
+  return (isComplete(snapshot) ? volumes : []).flatMap((name) => {
+    const data = dataOf(snapshot, name);
+    const last = data && snapshots.findLast((it) => dataOf(it, name)?.id === data.id);
+    return data && last === snapshot ? { name, ...data } : [];
+  });
+}
+
+/** Returns the other slots on the replica's copy whose snapshots hold other data than those of the replica. */
+function guestsBeside(
   view: ClusterView,
-  { service, snapshots, slotKey, snapshotRef, node, isLostOnly }: RestoreRequest,
-  { slot, key, nodeId = "" }: Replica,
-  name: string,
-): boolean {
-  const copy = view.volume(volumeId({ nodeId, name }));
-  if (!copy) return false;
-  const serviceName = service.spec.Name;
-  const state = view.node(nodeId)?.status.state ?? "down";
-  const isInPlace = node ? node.id === nodeId : state === "ready";
-  const isNamed = (slotKey ?? snapshotRef) !== undefined;
-  // A copy that was never saved is no slot's backed-up data, so the user may choose a slot for it.
-  if (isInPlace && isNamed && !copy.lastBackup) return false;
-  const latest = latestSnapshot(snapshots, key);
-  const own = snapshotRef ? findSnapshot(snapshots, snapshotRef) : latestOwned(snapshots, key);
-  const isUndo = own && tagValue(own, "kind") === "before-restore";
-  if (isInPlace && isUndo && tagValue(own, "node") === copy.hostname) return false;
-  const owners = own && ownersOf(own);
-  const place = { slot, key, nodeId, volumes: [name] };
-  const isMissing = (owners?.includes(key) ?? own) && missingSnapshot(view, snapshots, place);
-  // The copy's owner may have left it or been scaled away. Only a user may then replace it, which saves it first.
-  if (isMissing && copy.lastBackup && (isLostOnly || !isInPlace)) return true;
-  if (copy.users.length < 2) return false;
-  const last = snapshotOf(snapshots, copy);
-  const apart = [latest, own].flatMap((mine) =>
-    snapshots.filter((it) => isAlike("operation", it, mine) && !isAlike("node", it, mine)),
-  );
-  const hasJoined = isOnOthersCopy(view, { serviceName, slot }, copy);
-  // The other slot may once have used the copy that this one has left, which hides the failover from `hasJoined`.
-  const isSavedElsewhere = view
-    .volumesByName(name)
-    .some((it) => own && !it.stale && it.lastBackup?.snapshotId === shortId(own.id));
-  const isAway = hasJoined || isSavedElsewhere;
-  // A slot that was scaled away must not block a restore in place. Its data is saved first.
-  const slots = isInPlace ? replicasWithData(view, service).map((it) => it.slot) : undefined;
-  const others = copy.users
-    .filter((user) => user.serviceName === serviceName && user.slot !== slot && !user.hasLeft)
-    .filter((user) => slots?.includes(user.slot) ?? true);
-  return others.some((other) => {
-    if (owners?.includes(`${other.slot}`)) return isMissing && copy.lastBackup;
-    const theirs = latestSnapshot(snapshots, `${other.slot}`);
-    // A higher slot that has never been saved may have been added to this slot's volume since.
-    const hasOtherData = theirs ? owners : other.slot < slot;
-    if (isMissing && (copy.lastBackup ?? hasOtherData)) return true;
-    const isSavedTogether = isAlike("operation", theirs, latest) && isAlike("node", theirs, latest);
-    if (!theirs || isSavedTogether) return false;
-    // If the other slot still has its data there, leaving alone takes nothing from it, and needs less evidence.
-    if (isNamed && !isInPlace && hasJoined && copy.lastBackup && state !== "down") return true;
-    const beside = latestSnapshot(apart, `${other.slot}`);
-    if (!own || !beside || isAlike("node", own, last)) return false;
-    // A shared copy is saved and restored as its lowest slot, whose later snapshot is the newest data of both.
-    const hasAll = tagValues(own, "volume").every((it) => tagValues(theirs, "volume").includes(it));
-    if (!isNamed && other.slot < slot) return isAway && (beside === theirs || !hasAll);
-    return isAway || isAlike("node", beside, last);
+  { service, snapshots }: RestoreRequest,
+  { key, nodeId = "" }: Replica,
+  volumes: string[],
+): number[] {
+  const idOf = (slotKey: string, name: string) => {
+    const latest = latestOfVolume(snapshots, slotKey, name);
+    return latest && dataOf(latest, name)?.id;
+  };
+  return volumes.flatMap((name) => {
+    const { users = [] } = view.volume(volumeId({ nodeId, name })) ?? {};
+    // These include the slots that have been scaled away.
+    return users
+      .filter((it) => it.serviceName === service.spec.Name && it.slot > 0 && `${it.slot}` !== key)
+      .map(({ slot }) => slot)
+      .filter((slot) => latestOfVolume(snapshots, `${slot}`, name))
+      .filter((slot) => idOf(`${slot}`, name) !== idOf(key, name));
   });
 }
 

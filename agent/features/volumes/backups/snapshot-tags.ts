@@ -3,6 +3,9 @@
  * still found after a move, a new deployment or the loss of the cluster. Repositories outlive releases, so this format
  * must stay readable.
  */
+import { ClusterError, invalid } from "../../../../core/errors.ts";
+import type { VolumeData } from "../../../../core/objects/backup.ts";
+import type { DataRef } from "../../../../core/objects/volume.ts";
 import type { Series, Snapshot } from "../../../../net/rpc/backup-schemas.ts";
 
 export type SnapshotKind = "files" | "dump" | "before-restore" | "cluster";
@@ -10,12 +13,13 @@ type Owner = { serviceName: string; stack: string | undefined };
 
 /** Stands for a dump where a volume's name in a snapshot is expected. */
 export const DUMP_SOURCE = "";
+/** Marks a snapshot that lacks files which restic could not read. */
+const INCOMPLETE_TAG = "incomplete";
 export const CLUSTER_FILE = "cluster.backup";
 export const CLUSTER_TAGS = ["shoal", "kind=cluster"];
 
 export const volumePath = (name: string) => `/volumes/${name}`;
 export const dumpFileName = (serviceName: string) => `${serviceName}.dump`;
-export const shortId = (snapshotId: string) => snapshotId.slice(0, 8);
 
 /** restic separates tags with commas, and a stack name or hostname could contain one. */
 const tag = (name: string, value: string) => `${name}=${encodeURIComponent(value)}`;
@@ -25,18 +29,26 @@ export function serviceTags({ serviceName, stack = "" }: Owner): string[] {
   return ["shoal", tag("stack", stack), tag("service", serviceName)];
 }
 
+type Content = { key: string; kind: SnapshotKind; volumes: string[]; data?: VolumeData[] };
+
 /** Returns the tags that select the snapshots to which one retention policy applies. */
-export function retentionTags(owner: Owner, key: string, kind: SnapshotKind): string[] {
-  return [...serviceTags(owner), tag("slot", key), tag("kind", kind)];
+export function retentionTags(owner: Owner, { key, kind, volumes, data }: Content): string[] {
+  // restic also selects snapshots with further tags, so one tag stands for all volumes.
+  const ids = data?.map(({ name, id }) => `${name}~${id}`).join();
+  return [
+    ...serviceTags(owner),
+    // The files of a shared copy are one series, whichever slot they were saved as.
+    ...(data && kind === "files" ? [] : [tag("slot", key)]),
+    tag("kind", kind),
+    ...volumes.map((name) => tag("volume", name)),
+    ...(ids === undefined ? [] : [tag("series", Bun.SHA256.hash(ids, "hex").slice(0, 16))]),
+  ];
 }
 
 /** Returns the host and tags of a replica's new snapshot. restic finds the previous snapshot by its host. */
 export function replicaSeries(
   owner: Owner,
-  snapshot: {
-    key: string;
-    kind: SnapshotKind;
-    volumes: string[];
+  snapshot: Content & {
     hostname: string;
     operationId: string;
     /** The slots whose data the volumes hold. */
@@ -44,8 +56,8 @@ export function replicaSeries(
   },
 ): Series {
   const tags = [
-    ...retentionTags(owner, snapshot.key, snapshot.kind),
-    ...snapshot.volumes.map((name) => tag("volume", name)),
+    ...new Set([...retentionTags(owner, snapshot), tag("slot", snapshot.key)]),
+    ...(snapshot.data ?? []).map(({ name, id, epoch }) => tag("data", `${name}~${id}~${epoch}`)),
     tag("node", snapshot.hostname),
     tag("operation", snapshot.operationId),
     ...(snapshot.owners ? [tag("owners", snapshot.owners.join("~"))] : []),
@@ -69,4 +81,28 @@ export function latestSnapshot(snapshots: readonly Snapshot[], key: string): Sna
   return snapshots.findLast(
     (it) => tagValue(it, "slot") === key && tagValue(it, "kind") !== "before-restore",
   );
+}
+
+/** Retention must not select an incomplete snapshot, because the records do not show whether later ones continue it. */
+export const incompleteTags = (tags: readonly string[]) => [
+  ...tags.filter((it) => !it.startsWith("series=")),
+  INCOMPLETE_TAG,
+];
+
+export const isComplete = ({ tags }: Snapshot) => !tags.includes(INCOMPLETE_TAG);
+
+/** Returns the data that one volume of the snapshot holds. Snapshots of 0.3.0 do not name it. */
+export function dataOf(snapshot: Snapshot, name: string): DataRef | undefined {
+  const value = tagValues(snapshot, "data").find((it) => it.startsWith(`${name}~`));
+  const [, id, epoch] = /^[^~]+~([\w.-]{1,64})~(\d{1,15})$/.exec(value ?? "") ?? [];
+  return id === undefined ? undefined : { id, epoch: Number(epoch) };
+}
+
+/** Finds a snapshot by a prefix of its ID. */
+export function findSnapshot(snapshots: readonly Snapshot[], ref: string): Snapshot {
+  const [match, other] = snapshots.filter(({ id }) => ref !== "" && id.startsWith(ref));
+  const hint = "choose an ID from the list of snapshots";
+  if (!match) throw new ClusterError("not-found", `snapshot ${ref} not found: ${hint}`);
+  if (other) throw invalid(`snapshot ${ref} is ambiguous: use a longer ID`);
+  return match;
 }

@@ -39,6 +39,11 @@ export function repositoryLock(repository: string): string {
   return `repository/${isDirectoryRepository(repository) ? "directory" : "s3/"}${address}`;
 }
 
+/** Returns an ID for the data of one slot, which is as unique as that of the operation. */
+export function newDataId(operationId: string, { key }: Pick<BackupSlot, "key">): string {
+  return Bun.SHA256.hash(`${operationId}/${key}`, "hex").slice(0, 25);
+}
+
 export function copiesOf(slot: Pick<BackupSlot, "nodeId" | "volumes">): VolumeCopy[] {
   return slot.volumes.map((name) => ({ nodeId: slot.nodeId, name }));
 }
@@ -93,8 +98,11 @@ export async function acquireLocks<Details extends BackupDetails>(
       await run.commit({
         message: `Waiting for ${name}, which uses the same repository or volume`,
       });
-      const hasEnded = (view: ClusterView) => view.operation(holder.id)?.state !== "running";
-      await run.until(hasEnded, deadlineMs - performance.now());
+      const hasReleased = (view: ClusterView) => {
+        const { state, locks } = view.operation(holder.id) ?? {};
+        return state !== "running" || locks?.length !== holder.locks.length;
+      };
+      await run.until(hasReleased, deadlineMs - performance.now());
       continue;
     }
     try {
@@ -153,6 +161,7 @@ export async function runStep<Details extends VolumeBackupDetails | RestoreDetai
   { nodeId, key }: BackupSlot,
   job: BackupJob,
   message: string,
+  onProgress = progressReporter(run),
 ): Promise<JobResult> {
   const { id, details } = run.operation;
   const { policy, serviceId } = details;
@@ -162,7 +171,7 @@ export async function runStep<Details extends VolumeBackupDetails | RestoreDetai
   );
   const request = { id: `${id}/${key}/${job.type}`, access, job, timeoutMs: policy.timeoutMs };
   const { signal, cancelled } = run;
-  return runJobOn(send, nodeId, request, { signal, cancelled, onProgress: progressReporter(run) });
+  return runJobOn(send, nodeId, request, { signal, cancelled, onProgress });
 }
 
 /** The maximum number of slots that an operation's final message describes. */

@@ -1,7 +1,7 @@
 /** Collects the facts by which the leader recognizes a host that was a node before (core/inventory/adoption.ts). */
 import { opendir } from "node:fs/promises";
 import { z } from "zod";
-import type { HostIdentity } from "../../../../core/volumes/reports.ts";
+import type { HostIdentity } from "../../../../core/objects/volume-report.ts";
 import type { Engine } from "../../../platform/engine/client.ts";
 import { checkShape } from "../../../platform/host/shape.ts";
 import type { LocalVolume } from "./local-volumes.ts";

@@ -3,9 +3,10 @@ import { z } from "zod";
 import { isRemoteFileSystem } from "../../../../core/objects/local-data.ts";
 import { STACK_LABEL } from "../../../../core/objects/stack.ts";
 import { VOLUMES_PER_NODE_MAX } from "../../../../core/objects/volume.ts";
-import type { ReportedVolume } from "../../../../core/volumes/reports.ts";
+import type { ReportedVolume } from "../../../../core/objects/volume-report.ts";
 import { reportedVolume, volumeName } from "../../../../net/rpc/volume-schemas.ts";
 import type { Engine } from "../../../platform/engine/client.ts";
+import { dataPathOf, type VolumeLocation } from "../../../platform/engine/volume-markers.ts";
 import { TASK_ID_LABEL } from "../../../platform/host/engine-labels.ts";
 import { checkShape } from "../../../platform/host/shape.ts";
 
@@ -40,6 +41,7 @@ const containersSchema = z.array(
 export type LocalVolume = ReportedVolume & {
   /** The directory that holds the data. Absent for a block device, which is mounted only while a container uses it. */
   path?: string;
+  location: VolumeLocation;
 };
 export type VolumeContainer = {
   id: string;
@@ -68,10 +70,15 @@ export async function listLocalVolumes(engine: Pick<Engine, "getJson">): Promise
     .map(({ Name, Mountpoint, Labels, Options }) => {
       // The leader would reject the whole report because of one label that is not a valid stack name.
       const stack = reportedVolume.shape.stack.safeParse(Labels?.[STACK_LABEL]).data;
-      const device = Options?.["device"];
-      const isBind = /(^|,)r?bind(,|$)/.test(Options?.["o"] ?? "");
-      const path = device === undefined ? Mountpoint : isBind ? device : undefined;
-      return { name: Name, ...(stack ? { stack } : {}), ...(path ? { path } : {}) };
+      const location = { Mountpoint, Options };
+      const path = dataPathOf(location);
+      return {
+        name: Name,
+        location,
+        ...(stack ? { stack } : {}),
+        ...(path ? { path } : {}),
+        ...(Options?.["device"] === undefined ? {} : { hasDevice: true as const }),
+      };
     });
 }
 

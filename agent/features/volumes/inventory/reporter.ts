@@ -1,9 +1,15 @@
-/** Reports this node's named volumes to the leader when they change, and in each new session. See DESIGN.md. */
+/** Reports this node's named volumes to the leader, and writes the markers that it returns. See DESIGN.md. */
 import { backOffMs } from "../../../../core/back-off.ts";
 import { ClusterError, reasonOf } from "../../../../core/errors.ts";
 import type { NodeId, RaftIndex } from "../../../../core/ids.ts";
-import type { ReportedVolume, VolumeReport } from "../../../../core/volumes/reports.ts";
+import { type Marker, VOLUMES_PER_NODE_MAX } from "../../../../core/objects/volume.ts";
+import type {
+  ReportedVolume,
+  ReportResult,
+  VolumeReport,
+} from "../../../../core/objects/volume-report.ts";
 import type { Engine } from "../../../platform/engine/client.ts";
+import type { MarkerStore, VolumeEvent } from "../../../platform/engine/volume-markers.ts";
 import type { Logger } from "../../../platform/host/logger.ts";
 import { identifyHost } from "./host-identity.ts";
 import { listLocalVolumes, type LocalVolume, selectVolumes } from "./local-volumes.ts";
@@ -12,18 +18,21 @@ import { listLocalVolumes, type LocalVolume, selectVolumes } from "./local-volum
 const INTERVAL_MS = 250;
 const DEBOUNCE_MS = 20;
 const RETRY_MS_MAX = 10_000;
+/** How often the markers advance. A disk that goes back by less than this may not be recognized as older. */
+export const MARKER_PERIOD_MS = 30_000;
 
-export type SendReport = (report: VolumeReport) => Promise<{ index: RaftIndex; kept: string[] }>;
+export type SendReport = (report: VolumeReport) => Promise<ReportResult>;
 
 export type VolumeReporter = {
-  /** Call when a volume may have been created or removed. */
-  volumesChanged(): void;
+  /** Call without an event if any volume may have changed. */
+  volumesChanged(event?: VolumeEvent): void;
   sessionOpened(): void;
   stop(): void;
 };
 
 type Options = {
   engine: Pick<Engine, "getJson">;
+  markers: MarkerStore;
   /** Returns the open session with the leader, if there is one. */
   session(): { nodeId: NodeId; send: SendReport } | undefined;
   log: Logger;
@@ -32,7 +41,7 @@ type Options = {
 /** The leader's last response. `settled` is the report that left the records equal to the node's volumes. */
 type Known = { nodeId: NodeId; index: RaftIndex; kept: string[]; settled?: string };
 
-export function startVolumeReporter({ engine, session, log }: Options): VolumeReporter {
+export function startVolumeReporter({ engine, markers, session, log }: Options): VolumeReporter {
   let known: Known | undefined;
   let timer: Timer | undefined;
   let startedAtMs = Number.NEGATIVE_INFINITY;
@@ -40,7 +49,32 @@ export function startVolumeReporter({ engine, session, log }: Options): VolumeRe
   let sessionCount = 0;
   let state: "idle" | "reporting" | "due-again" | "stopped" = "idle";
 
-  /** Returns false if the leader still has a record of a volume that is gone. */
+  /** The volumes of the last listing. True for those that the engine has deleted since. */
+  let listed = new Map<string, boolean>();
+  /** Counts the reasons to advance the markers, and those that the leader has handled. */
+  const due = { count: 0, handled: 0 };
+
+  const describe = async (volume: LocalVolume): Promise<ReportedVolume> => {
+    try {
+      return { ...withoutPath(volume), marker: (await markers.read(volume.location)) ?? null };
+    } catch (error) {
+      log.warn({ volume: volume.name, err: reasonOf(error) }, "Failed to read a volume's marker");
+      return withoutPath(volume);
+    }
+  };
+  /** Returns true if the marker was written. The volume may have been replaced since the listing. */
+  const write = async ({ name, location }: LocalVolume, seen: ReportedVolume, next: Marker) => {
+    try {
+      if (!Bun.deepEquals((await markers.read(location)) ?? null, seen.marker)) return true;
+      await markers.write(location, next);
+      return true;
+    } catch (error) {
+      log.warn({ volume: name, err: reasonOf(error) }, "Failed to write a volume's marker");
+      return false;
+    }
+  };
+
+  /** Returns false if the records do not match the volumes yet. */
   const report = async (): Promise<boolean> => {
     const current = session();
     if (!current) return true;
@@ -50,17 +84,36 @@ export function startVolumeReporter({ engine, session, log }: Options): VolumeRe
     const all = await listLocalVolumes(engine);
     const names = new Set(all.map(({ name }) => name));
     const selected = await selectVolumes(engine, all);
-    const volumes = selected.map(withoutPath);
+    const dueCount = due.count;
+    const volumes: ReportedVolume[] = [];
+    for (const volume of selected) volumes.push(await describe(volume));
     const absent = (previous?.kept ?? []).filter((name) => !names.has(name));
     const content = { volumes, ...(volumes.length < all.length ? { truncated: { absent } } : {}) };
     const digest = `${prefix}${Bun.hash(JSON.stringify(content))}`;
-    if (digest === previous?.settled) return true;
+    const isDue = dueCount > due.handled && volumes.length > 0;
+    if (digest === previous?.settled && !isDue) return true;
+    const deleted = [...listed]
+      .flatMap(([name, isDeleted]) => (isDeleted && !names.has(name) ? name : []))
+      .slice(-VOLUMES_PER_NODE_MAX);
+    for (const { name } of selected) if (!listed.has(name)) listed.set(name, false);
     // If the response is lost, the leader may or may not have applied this report.
     delete previous?.settled;
     const host = previous ? {} : { host: await identifyHost(engine, selected) };
     const listedAfter = previous?.index ?? 0;
-    const { index, kept } = await current.send({ ...content, ...host, listedAfter });
-    const isSettled = kept.every((name) => names.has(name));
+    const extras = { deleted, ...(isDue ? { isDue } : {}) };
+    const result = await current.send({ ...content, ...host, ...extras, listedAfter });
+    const { index, kept, markers: wanted, isUnsettled } = result;
+    listed = new Map([...listed].filter(([name]) => names.has(name) || kept.includes(name)));
+    if (isDue && (!isUnsettled || wanted?.length)) due.handled = dueCount;
+    let isSettled = !isUnsettled && kept.every((name) => names.has(name));
+    for (const { name, marker } of wanted ?? []) {
+      const at = selected.findIndex((it) => it.name === name);
+      const [volume, seen] = [selected[at], volumes[at]];
+      if (!volume || !seen || !(await write(volume, seen, marker))) continue;
+      // The leader knows a marker only once the node has reported it.
+      isSettled = false;
+      retries = 0;
+    }
     known = { nodeId, index, kept, ...(isSettled ? { settled: digest } : {}) };
     return isSettled;
   };
@@ -98,15 +151,28 @@ export function startVolumeReporter({ engine, session, log }: Options): VolumeRe
     runIn(Math.max(DEBOUNCE_MS, startedAtMs + INTERVAL_MS - performance.now()));
   };
 
+  const advance = () => {
+    due.count += 1;
+    request();
+  };
+  // This also lets a node notice that the cluster has begun to use markers.
+  const periodTimer = setInterval(() => listed.size > 0 && advance(), MARKER_PERIOD_MS).unref();
+
   return {
-    volumesChanged: request,
+    volumesChanged: (event) => {
+      if (event && listed.has(event.name) && event.action !== "use")
+        listed.set(event.name, event.action === "delete");
+      if (event?.action !== "use") request();
+      else if (listed.has(event.name)) advance();
+    },
     sessionOpened: () => {
       sessionCount += 1;
-      request();
+      advance();
     },
     stop: () => {
       state = "stopped";
       clearTimeout(timer);
+      clearInterval(periodTimer);
     },
   };
 }
@@ -126,6 +192,6 @@ export async function firstReport(engine: Options["engine"]): Promise<VolumeRepo
   };
 }
 
-function withoutPath({ name, stack }: LocalVolume): ReportedVolume {
-  return stack === undefined ? { name } : { name, stack };
+function withoutPath({ path: _path, location: _location, ...volume }: LocalVolume): ReportedVolume {
+  return volume;
 }

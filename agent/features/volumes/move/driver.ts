@@ -133,10 +133,12 @@ function claimTarget(
   const { source, target } = nodesOf(view, details);
   const stack = onSource.volume?.labels[STACK_LABEL];
   const owner = stack === undefined ? {} : { stack };
-  const isRecorded = view.volume(volumeId({ nodeId: source.id, name })) !== undefined;
+  const record = view.volume(volumeId({ nodeId: source.id, name }));
+  // If the source is lost, the partial copy may be all that is left of this data.
+  const data = record?.data && { data: record.data };
   return [
-    ...(isRecorded ? [] : [putVolume(view, source, name, owner)]),
-    putVolume(view, target, name, { ...owner, stale: { reason: "incomplete" } }),
+    ...(record ? [] : [putVolume(view, source, name, owner)]),
+    putVolume(view, target, name, { ...owner, ...data, stale: { reason: "incomplete" } }),
   ];
 }
 
@@ -192,6 +194,7 @@ async function finish(move: Move, cutover: Cutover, isResumed: boolean): Promise
           sourceId,
           target: nodesOf(view, details).target,
           names: volumes,
+          newId: run.operation.id,
         }),
       };
     });

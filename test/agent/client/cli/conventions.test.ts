@@ -24,6 +24,7 @@ const WITHOUT_JSON = {
     "slots stop",
     "stack rm",
     "vault rotate",
+    "volume accept",
     "volume rm",
     "operation cancel",
   ],

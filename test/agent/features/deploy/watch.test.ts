@@ -398,3 +398,31 @@ describe("a canary", () => {
     expect([s.outcomes(), imageOf("web")]).toEqual(["converged superseded converged", "ok:1"]);
   });
 });
+
+describe("a renamed service with a volume", () => {
+  const withData = (name: string, image = "ok:1") => {
+    const spec = service(name, image);
+    spec.TaskTemplate.ContainerSpec.Mounts = [{ Type: "volume", Source: "data", Target: "/data" }];
+    return spec;
+  };
+
+  test("is refused beside its former self, unless it runs another program", () => {
+    deploy([withData("db")]);
+    const keep = { prune: false };
+    expect(() => s.deploy([withData("postgres", "ok:2")], {}, keep)).toThrow("remove db first");
+    expect(() => s.deploy([withData("sidecar", "other:1")], {}, keep)).not.toThrow();
+  });
+
+  test("is not started again by an automatic rollback", () => {
+    deploy([withData("db")]);
+    s.deploy([withData("db", "slow:60")], ROLLBACK);
+    const object = { id: "renamed", spec: withData("postgres") };
+    s.apply([
+      { type: "remove", table: "service", id: s.live("db").id },
+      { type: "create", table: "service", object },
+    ]);
+    s.settle();
+    expect(s.view.serviceByName("db")).toBeUndefined();
+    expect(s.cause()?.rollbackError).toContain("at the same time as postgres");
+  });
+});

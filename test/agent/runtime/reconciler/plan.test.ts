@@ -241,13 +241,16 @@ describe("planTasks()", () => {
     expect(startsWith([next, old], { ...running, state: "exited" })).toBe(true);
     expect(startsWith([next], { ...running, name: "web.31.old" })).toBe(true);
     expect(startsWith([{ ...next, serviceLabels: {} }, old], running)).toBe(true);
-    // A plain task with a volume waits only for a container whose task is unknown.
+    // A plain task with a volume waits only for a container that is stopping, or whose task is unknown.
     const Mounts = [{ Type: "volume", Source: "data", Target: "/data" }];
     const plain = aTask("next", { slot: 3, container: { Mounts } });
-    expect([startsWith([plain, old], running), startsWith([plain], running)]).toEqual([
-      true,
-      false,
-    ]);
+    expect(startsWith([plain, { ...old, desiredState: "running" }], running)).toBe(true);
+    expect(startsWith([plain, old], running)).toBe(false);
+    expect(startsWith([plain], running)).toBe(false);
+    created.volumes = ["data"];
+    const renamed = { ...running, name: "former.3.old" };
+    expect(startsWith([plain], { ...renamed, volumes: ["other"] })).toBe(true);
+    expect(startsWith([plain], { ...renamed, volumes: ["data"] })).toBe(false);
   });
 
   test("after a power failure, a task starts once its dependency is serving, or after a minute", () => {

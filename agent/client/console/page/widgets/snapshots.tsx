@@ -1,8 +1,8 @@
 /** @jsxImportSource hono/jsx/dom */
 /** The snapshots of a service or volume, and the dialogs that back it up and restore it. */
 import { useRef, useState } from "hono/jsx/dom";
+import { shortId } from "../../../../../core/objects/backup.ts";
 import { plural } from "../../../../../core/text.ts";
-import { shortId } from "../../../../features/volumes/backups/snapshot-tags.ts";
 import type { RestorePreview, ServiceBackupInfo, SnapshotInfo } from "../../../../specs/volumes.ts";
 import {
   ActionDialog,
@@ -124,7 +124,13 @@ export function SnapshotsCard({ subject, backup, state }: Subject & { state: str
                 value: ({ Time: time }) => Date.parse(time),
                 cell: ({ Time: time }) => <Time atMs={Date.parse(time)} isAbsolute />,
               },
-              { title: "Kind", value: ({ Kind }) => Kind, cell: ({ Kind }) => <Tag>{Kind}</Tag> },
+              {
+                title: "Kind",
+                value: ({ Kind }) => Kind,
+                cell: ({ Kind, IsIncomplete }) => (
+                  <Tag>{IsIncomplete ? `${Kind} (incomplete)` : Kind}</Tag>
+                ),
+              },
               { title: "Slot", isMinor: true, value: ({ Slot }) => Slot },
               { title: "Node", isMinor: true, value: ({ Node }) => Node },
               {

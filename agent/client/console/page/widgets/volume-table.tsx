@@ -34,6 +34,11 @@ const STATUSES: Record<VolumeInfo["Status"], Omit<Status, "label">> = {
     level: "inactive",
     detail: "The data was moved or restored to another node. No task starts on this copy.",
   },
+  lost: {
+    level: "critical",
+    detail:
+      'The node does not have the data that this volume held. Bring the disk back, restore a backup, or run "shoal volume accept".',
+  },
   unknown: {
     level: "unknown",
     detail: "No service uses it, and its node did not say whether a container does.",
@@ -126,7 +131,7 @@ export function VolumeTable(props: { list: VolumeList; isOneVolume?: boolean; em
   const remove: Column<VolumeInfo> = {
     title: "Actions",
     type: "actions",
-    cell: (row) => <RemoveButton volume={row} copies={Volumes} />,
+    cell: (row) => <RemoveButton volume={row} />,
   };
   const search = (row: VolumeInfo) =>
     [
@@ -162,12 +167,9 @@ export function VolumeTable(props: { list: VolumeList; isOneVolume?: boolean; em
   );
 }
 
-function RemoveButton({ volume, copies }: { volume: VolumeInfo; copies: readonly VolumeInfo[] }) {
-  const { Name, Node, Stale } = volume;
+function RemoveButton({ volume }: { volume: VolumeInfo }) {
   // The cluster checks again that a spare copy is still spare, unless the removal is forced.
-  const isSpare =
-    Stale?.Reason === "incomplete" ||
-    (Stale !== undefined && copies.some((copy) => !copy.Stale && copy.Node.State !== "removed"));
+  const { Name, Node, IsSpare: isSpare } = volume;
   const {
     detail = "A service keeps its data in this copy. The removal is refused while a task, a container or a stateful slot uses it.",
   } = volumeStatus(volume);

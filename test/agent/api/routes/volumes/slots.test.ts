@@ -240,3 +240,30 @@ test("a slot cannot be moved onto a stale copy of its volume, even with Force", 
   const { status, text } = await move("pg/slots/1", { Node: NODE_ID, Force: true });
   expect([status, text]).toEqual([400, expect.stringContaining("is stale (moved to beta)")]);
 });
+
+test.each([
+  { "shoal.stateful": "true", "shoal.stateful.replace-after": "10m" },
+  { "shoal.when-silent": "stop:1m" },
+])("a timer in place of a fence gets a warning: %j", async (Labels) => {
+  const { text } = await lab.call(
+    "POST",
+    "/services/create",
+    serviceSpec({ Name: "timed", Labels }),
+  );
+  expect(text).toContain("two tasks of a replica can run at once");
+});
+
+test("a move does not wait for a replica that is being scaled away", async () => {
+  const { rows } = lab.ports;
+  const container = { Mounts: [{ Type: "volume", Source: "files", Target: "/files" }] };
+  const id = await lab.createService({ Name: "app", container });
+  const service = rows.service(id) ?? expect.unreachable();
+  lab.ports.put("node", makeNode(BETA_ID, "beta"));
+  lab.ports.put("task", makeTask(service, "stays"));
+  lab.ports.put("task", makeTask(service, "leaves", { slot: 2, desiredState: "remove" }));
+  await lab.ports.propose([
+    putVolume(rows, rows.node(NODE_ID) ?? expect.unreachable(), "files", {}),
+  ]);
+  const { body } = await lab.call("POST", "/shoal/v1/volumes/files/move", { Node: "beta" });
+  expect(body).toMatchObject({ Slots: [{ Slot: 1 }] });
+});

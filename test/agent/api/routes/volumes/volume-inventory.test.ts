@@ -15,11 +15,25 @@ function setUp(...copies: (Partial<Volume> & { nodeId: string })[]) {
   return (query: string) => lab.call("DELETE", `/shoal/v1/volumes/data?${query}`);
 }
 
+const data = { id: "d", epoch: 1 };
+
 test("a stale copy needs no force, and its deletion locks out a second one", async () => {
-  const remove = setUp({ nodeId: "old", ...MOVED }, { nodeId: NODE_ID, hostname: "alpha" });
+  const remove = setUp(
+    { nodeId: "old", ...MOVED, data },
+    { nodeId: NODE_ID, hostname: "alpha", data },
+  );
   expect((await remove("node=h9")).status).toBe(202);
   expect((await remove("node=h9")).text).toContain("an operation uses it");
 });
+
+test.each([{ stale: { reason: "replaced" as const }, data }, MOVED])(
+  "a copy that a restore may have replaced needs force: %j",
+  async (old) => {
+    const remove = setUp({ nodeId: "old", ...old }, { nodeId: NODE_ID, hostname: "alpha", data });
+    expect((await remove("node=h9")).text).toContain("may hold writes that the current copy lacks");
+    expect((await remove("node=h9&force=true")).status).toBe(202);
+  },
+);
 
 test("a moved copy needs force if no node has a current copy", async () => {
   const remove = setUp({ nodeId: "old", ...MOVED }, { nodeId: "lost", hostname: "h8" });

@@ -106,6 +106,7 @@ export function observe({
     backups: [],
     deployments: [],
     certificates: { ingress: [] },
+    volumes: [],
     lostImages: [],
     ...rest,
   };

@@ -338,5 +338,6 @@ test("missing observations are unknown checks", () => {
     "manager-problem",
     "memory-full",
     "quorum-at-risk",
+    "volume-data",
   ]);
 });

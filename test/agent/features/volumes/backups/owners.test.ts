@@ -41,7 +41,8 @@ const reportOf = (...slots: number[]) => ({
 
 /** Makes the snapshots look like those of 0.3.0. */
 function dropOwners({ repository }: BackupCluster): void {
-  for (const it of repository) it.tags = it.tags.filter((tag) => !tag.startsWith("owners="));
+  for (const it of repository)
+    it.tags = it.tags.filter((tag) => !/^(owners|data|series)=/.test(tag));
 }
 
 const rowsOf = (cluster: BackupCluster) => SLOTS.map((slot) => cluster.rowsOf(slot)?.join());
@@ -222,7 +223,7 @@ test("--all reports a slot that was saved on its own volume since it last shared
   cluster.setAvailability("n2", "active");
   failOver(cluster, 1, "n3");
   cluster.write(2, "b2");
-  await cluster.backUp();
+  await cluster.backUp({ only: "2", isForced: true });
   await cluster.restore(ALL);
   failOver(cluster, 2);
   expect(await cluster.restore(ALL)).toEqual(reportOf(2));
@@ -334,7 +335,9 @@ test.each(SLOTS)(
     cluster.setState(leftId, "ready");
     failOver(cluster, guest);
     expect(cluster.nodeOf(guest)).toBe(leftId);
-    expect(await cluster.backUp()).toContain(`old snapshots were kept, because slot ${guest}`);
+    expect(await cluster.backUp()).toStartWith(
+      `failed: db.${guest}: slot ${guest} uses other data`,
+    );
     expect(await cluster.restore(ALL)).toEqual(reportOf(guest));
     await restoreElsewhere(cluster, guest);
     expect(rowsOf(cluster)).toEqual(["a1", "a2"]);
@@ -368,7 +371,7 @@ test("a slot is a guest on its former host once another slot's data has replaced
   cluster.setAvailability(second, "active");
   cluster.scale(2);
   expect(rowsOf(cluster)).toEqual(["a1", "a1"]);
-  expect(await cluster.backUp()).toContain("old snapshots were kept, because slot 2");
+  expect(await cluster.backUp()).toStartWith("failed: db.2: slot 2 uses other data");
   expect(await cluster.restore(ALL)).toEqual(reportOf(2));
 });
 
@@ -430,4 +433,11 @@ test("a restore moves to a paused node if no active node meets the constraints",
   expect((await cluster.restore(ALL)).problems).toEqual([]);
   for (const nodeId of ["n3", "n4"]) cluster.setAvailability(nodeId, "active");
   expect(cluster.rowsOf(1)).toEqual(["a"]);
+});
+
+test("a backup does not wait for a slot whose node is drained before it refuses to stop another", async () => {
+  const cluster = await savedApart({ "shoal.stateful": "true", "shoal.backup.stop": "true" });
+  cluster.setAvailability(cluster.nodeOf(2) ?? "", "drain");
+  expect(await cluster.backUp()).toContain("because slot 2 is not running");
+  expect(cluster.timeouts).toEqual([]);
 });

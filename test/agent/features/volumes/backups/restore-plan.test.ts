@@ -1,9 +1,7 @@
 import { expect, test } from "bun:test";
 import { previewRestore } from "../../../../../agent/api/routes/volumes/backup-reports.ts";
-import {
-  completeSlot,
-  sharersOf,
-} from "../../../../../agent/features/volumes/backups/restore-driver.ts";
+import { sharersOf } from "../../../../../agent/features/volumes/backups/restore-driver.ts";
+import { completeSlot } from "../../../../../agent/features/volumes/backups/restore-result.ts";
 import {
   planRestore,
   type RestoreRequest,
@@ -15,6 +13,7 @@ import { putVolume } from "../../../../../core/volumes/hand-over.ts";
 import { aBackedUpService, aSnapshot, policyOf } from "../../../../fixtures/backups.ts";
 import {
   aNode,
+  aService,
   aState,
   aTask,
   type NodeOptions,
@@ -53,6 +52,7 @@ function scene(
     const object = {
       ...copy,
       users: [{ serviceName: "db", slot }],
+      data: { id: `d${slot}`, epoch: 1 },
       ...(slot === 1 ? firstCopy : { lastBackup }),
     };
     cluster.apply([{ type: "create", table: "volume", object }], 1);
@@ -174,12 +174,12 @@ test.each([
     };
     expect(
       cluster.apply(
-        pending.flatMap((slot) => completeSlot(view, details, slot)),
+        pending.flatMap((slot) => completeSlot(view, details, slot, "restored")),
         2,
       ),
     ).toBe(0);
     expect(view.service("db")?.slots?.[1]?.nodeId).toBe("n3");
-    expect(view.volume("n1.data")?.stale).toEqual({ reason: "moved", movedTo: "host-n3" });
+    expect(view.volume("n1.data")?.stale).toEqual({ reason: "replaced" });
     expect(view.volume("n3.data")?.stale).toBeUndefined();
     expect(view.volume("n3.data")).toMatchObject({
       users: [{ serviceName: "db", slot: 1 }],
@@ -211,7 +211,9 @@ function afterFailover(alsoLeft: number[]) {
       pending,
       results: [],
     };
-    const actions = pending.flatMap((slot) => completeSlot(cluster.view, details, slot));
+    const actions = pending.flatMap((slot) =>
+      completeSlot(cluster.view, details, slot, "restored"),
+    );
     expect(cluster.apply(actions, 3)).toBe(0);
     const slots = cluster.view.volume(`${nodeId}.data`)?.users.map(({ slot }) => slot);
     return { slots, stale: cluster.view.volume("n2.data")?.stale?.reason };
@@ -251,13 +253,17 @@ test("a slot returns alone to its data although both slots once used the copy th
 test("slots that shared a copy before a failover are restored together", () => {
   const { places, restoreOn } = afterFailover([2]);
   expect(places(FIRST_SLOT_ONLY)).toEqual(["slot 1: 2 on n2"]);
-  expect(restoreOn("n3", FIRST_SLOT_ONLY)).toEqual({ slots: [2, 1], stale: "moved" });
+  expect(restoreOn("n3", FIRST_SLOT_ONLY)).toEqual({ slots: [2, 1], stale: "replaced" });
 });
 
-/** Adds the tag that a backup of a slot that is alone on its copy writes. Snapshots of 0.3.0 lack it. */
+/** Adds the tags that a backup of a slot that is alone on its copy writes. Snapshots of 0.3.0 lack them. */
 const savedAlone = (snapshot: Snapshot): Snapshot => ({
   ...snapshot,
-  tags: [...snapshot.tags, `owners=${tagValue(snapshot, "slot")}`],
+  tags: [
+    ...snapshot.tags,
+    `owners=${tagValue(snapshot, "slot")}`,
+    `data=data~d${tagValue(snapshot, "slot")}~1`,
+  ],
 });
 
 test("another slot's copy is not replaced by a snapshot that was taken on its node", () => {
@@ -338,7 +344,7 @@ test.each([false, true])(
     if (isDeleted) cluster.apply([{ type: "remove", table: "volume", id: "n1.data" }], 2);
     const request = { slotKey: "2", snapshots: APART };
     expect(places(request)).toEqual(["slot 2: 3 on n2"]);
-    expect(restoreOn("n3", request)).toEqual({ slots: [1, 2], stale: "moved" });
+    expect(restoreOn("n3", request)).toEqual({ slots: [1, 2], stale: "replaced" });
   },
 );
 
@@ -428,7 +434,7 @@ test("a replica that was added after a failover does not own the copy", () => {
   cluster.apply([{ type: "update", table: "volume", id: "n2.data", set: {}, unset }], 2);
   for (const request of [{}, { slotKey: "1" }, { snapshotRef: "22" }, { isLostOnly: true }])
     expect(places({ ...FIRST_SLOT_ONLY, ...request })).toEqual(["slot 1: 2 on n2"]);
-  expect(restoreOn("n3", FIRST_SLOT_ONLY)).toEqual({ slots: [2, 1], stale: "moved" });
+  expect(restoreOn("n3", FIRST_SLOT_ONLY)).toEqual({ slots: [2, 1], stale: "replaced" });
 });
 
 test("a replica that was added after a failover does not own the copy once it has been saved", () => {
@@ -551,7 +557,11 @@ test("a copy's owner also gets the newest snapshot when two slots have joined it
   const put = (id: string, fields: Partial<Volume>) =>
     cluster.apply([putVolume(cluster.view, node(id) ?? expect.unreachable(), "data", fields)], 2);
   for (const slot of [1, 2]) put(`n${slot}`, { users: [{ ...userOf(slot), hasLeft: true }] });
-  put("n3", { users: [3, 1, 2].map(userOf), lastBackup: { atMs: 9, snapshotId: "99999999" } });
+  put("n3", {
+    data: { id: "d3", epoch: 1 },
+    users: [3, 1, 2].map(userOf),
+    lastBackup: { atMs: 9, snapshotId: "99999999" },
+  });
   const service = cluster.view.service("db") ?? expect.unreachable();
   for (const slot of [1, 2, 3]) {
     const object = aTask(service, { slot, nodeId: "n3" });
@@ -568,7 +578,7 @@ test("a copy's owner also gets the newest snapshot when two slots have joined it
   // With owners, each slot gets its own data.
   const last = aSnapshot(9, "1", "files", "host-n3");
   const owned = [aSnapshot(1), ...snapshots.slice(0, 2)].map(savedAlone);
-  owned.push({ ...last, tags: [...last.tags, "owners=3"] });
+  owned.push({ ...last, tags: [...last.tags, "owners=3", "data=data~d3~1"] });
   expect(places({ snapshots: owned, isLostOnly: true })).toEqual([
     "slot 1: 1 on n1",
     "slot 2: 2 on n2",
@@ -711,7 +721,7 @@ test.each([{}, { "shoal.stateful": "true" }])(
     const names = pending.map((slot, index) => {
       const remaining = { ...details, pending: pending.slice(index), results: [] };
       const sharers = sharersOf(view, remaining, slot);
-      cluster.apply(completeSlot(view, remaining, slot), 4);
+      cluster.apply(completeSlot(view, remaining, slot, "restored"), 4);
       return sharers;
     });
     expect(names).toEqual(["", ""]);
@@ -801,4 +811,47 @@ test("slots share a copy once the other one is deleted and a backup has run", ()
   expect(() => places({ snapshots, slotKey: "2" })).toThrow("slot 2 uses a copy");
   setNodeState(cluster, "n2", "down", 3);
   expect(places({ snapshots, isLostOnly: true })).toEqual(["slot 1: 5 on n1"]);
+});
+
+test.each(["unknown", "disconnected"] as const)(
+  "a node that is %s is not given up without --node",
+  (state) => {
+    const { plan, places, node } = scene([{ id: "n1", state }, { id: "n2" }, { id: "n3" }]);
+    const problems = [expect.stringContaining("its data may be intact")];
+    expect(plan({ isLostOnly: true })).toEqual({ slots: [], problems });
+    expect(() => plan()).toThrow("its data may be intact");
+    expect(places({ slotKey: "1", node: node("n3") })).toEqual(["slot 1: 2 on n3"]);
+  },
+);
+
+test("a default restore passes over a snapshot that lacks files", () => {
+  const { plan, places } = scene(READY);
+  const partial = { ...aSnapshot(2), tags: [...aSnapshot(2).tags, "incomplete"] };
+  expect(places({ slotKey: "1", snapshots: [aSnapshot(1), partial] })).toEqual(["slot 1: 1 on n1"]);
+  expect(() => plan({ slotKey: "1", snapshots: [partial] })).toThrow("add --snapshot 22222222");
+  expect(places({ snapshotRef: "22", snapshots: [partial] })).toEqual(["slot 1: 2 on n1"]);
+});
+
+test("--all restores a volume that is lost, and reports one that has returned", () => {
+  const planFor = (loss: "older" | "returned") =>
+    scene(READY, {}, { lastBackup, loss }).plan({ isLostOnly: true });
+  expect(planFor("older")).toMatchObject({ slots: [{ key: "1", nodeId: "n1" }], problems: [] });
+  expect(planFor("returned")).toEqual({
+    slots: [],
+    problems: [expect.stringContaining("shoal volume accept data")],
+  });
+});
+
+test("a restore does not move another service away from one of its volumes", () => {
+  const users = ["db", "worker"].map((serviceName) => ({ serviceName, slot: 1 }));
+  const { cluster, plan, node } = scene(READY, {}, { lastBackup, users });
+  const { spec } = aService("worker", { replicas: 1 });
+  spec.TaskTemplate.ContainerSpec.Mounts = ["data", "queue"].map((Source) => ({
+    Type: "volume",
+    Source,
+    Target: `/${Source}`,
+  }));
+  const queue = putVolume(cluster.view, node("n1") ?? expect.unreachable(), "queue", {});
+  cluster.apply([{ type: "create", table: "service", object: { id: "worker", spec } }, queue], 2);
+  expect(() => plan({ slotKey: "1", node: node("n3") })).toThrow("without its volume queue");
 });

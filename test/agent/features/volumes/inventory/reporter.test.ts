@@ -5,14 +5,20 @@ import {
   startVolumeReporter,
 } from "../../../../../agent/features/volumes/inventory/reporter.ts";
 import { ClusterError } from "../../../../../core/errors.ts";
-import type { VolumeReport } from "../../../../../core/volumes/reports.ts";
+import type { VolumeReport } from "../../../../../core/objects/volume-report.ts";
+import type { Marker } from "../../../../../core/objects/volume.ts";
 import { waitFor } from "../../../../../scripts/lab/command.ts";
 
 let stop = () => {};
 afterEach(() => stop());
 
 function start(respond: (count: number) => Awaited<ReturnType<SendReport>>) {
-  const engine = { names: ["data"], isDown: false, listings: 0 };
+  const engine = {
+    names: ["data"],
+    isDown: false,
+    listings: 0,
+    marker: undefined as Marker | undefined,
+  };
   const sent: VolumeReport[] = [];
   const getJson = async (path: string) => {
     if (path === "/info") return { ID: "engine", Name: "h1" };
@@ -26,6 +32,10 @@ function start(respond: (count: number) => Awaited<ReturnType<SendReport>>) {
   const log = pino({ level: "silent" });
   const reporter = startVolumeReporter({
     engine: { getJson },
+    markers: {
+      read: async () => engine.marker,
+      write: async (_volume, marker) => void (engine.marker = marker),
+    },
     session: () => ({ nodeId: "n1", send }),
     log,
   });
@@ -68,7 +78,7 @@ test("sends nothing while the engine is down, and reports once it is back", asyn
   expect(sent).toEqual([]);
   engine.isDown = false;
   await untilSent(1);
-  expect(sent[0]?.volumes).toEqual([{ name: "data" }]);
+  expect(sent[0]?.volumes).toEqual([{ name: "data", marker: null }]);
 });
 
 test("retries until the feature level has risen, and until the record of a deleted volume is gone", async () => {

@@ -1,0 +1,25 @@
+/** Checks that services still use the data that they had. */
+import { capitalize } from "../../../../core/text.ts";
+import { addFinding, addMissing, type CheckContext, serviceAlertId } from "./check.ts";
+
+export function checkVolumes(context: CheckContext): void {
+  const { volumes } = context.observations;
+  if (!volumes) {
+    addMissing(context, "volumes", ["volume-data"]);
+    return;
+  }
+  for (const { id, subject, isWaiting, text, fix } of volumes) {
+    const { name } = subject;
+    addFinding(context, {
+      id: `volume/${id}`,
+      kind: "volume-data",
+      severity: isWaiting ? "critical" : "warning",
+      subject,
+      title: isWaiting ? `${name} waits for its data` : `${name} does not have its earlier data`,
+      reason: text.replace(/^volume/, "Volume"),
+      remedy: capitalize(fix),
+    });
+    const outage = isWaiting ? context.findings.get(serviceAlertId(subject.id)) : undefined;
+    if (outage?.kind === "service-unavailable") outage.causeIds ??= [`volume/${id}`];
+  }
+}

@@ -1,0 +1,129 @@
+/** Decides whether a slot may be backed up, and which data and owners its snapshot names. No I/O. */
+import { refusal } from "../../../../core/errors.ts";
+import { chooseCopy } from "../../../../core/inventory/choose-copy.ts";
+import {
+  shortId,
+  type BackupSlot,
+  type VolumeBackupDetails,
+} from "../../../../core/objects/backup.ts";
+import { type Volume, volumeId } from "../../../../core/objects/volume.ts";
+import type { StoreAction } from "../../../../core/store/action.ts";
+import { hasDataIdentity } from "../../../../core/store/levels.ts";
+import type { ClusterView } from "../../../../core/store/view.ts";
+import { editVolumes } from "../../../../core/volumes/edits.ts";
+import { lossText } from "../../../../core/volumes/loss.ts";
+import type { Snapshot } from "../../../../net/rpc/backup-schemas.ts";
+import { findOwners, guestText, type Owners } from "./owners.ts";
+import { dataOf, tagValue, tagValues } from "./snapshot-tags.ts";
+import { copiesOf, requireBackupNode, requireService } from "./steps.ts";
+
+type Current = NonNullable<VolumeBackupDetails["current"]>;
+
+export function requireUsable(view: ClusterView, slot: BackupSlot): void {
+  requireBackupNode(view, slot.nodeId);
+  for (const copy of copiesOf(slot).flatMap((it) => view.volume(volumeId(it)) ?? [])) {
+    if (copy.stale)
+      throw refusal(`volume ${copy.name} is stale or incomplete: see "shoal volume ls"`);
+    if (copy.loss) throw refusal(lossText(copy));
+  }
+}
+
+/** Reports whether the slot has been saved to the policy's address, which must then have a repository. */
+export function hasRepository(
+  view: ClusterView,
+  { serviceName, policy }: VolumeBackupDetails,
+  { slot, nodeId, volumes }: BackupSlot,
+): boolean {
+  // Each node of a global service may have a directory of its own.
+  const isRelated = (copy: Volume) =>
+    (copy.nodeId === nodeId && volumes.includes(copy.name)) ||
+    (slot > 0 && copy.users.some((it) => it.serviceName === serviceName && it.slot === slot));
+  // Records of 0.3.0 do not name the address.
+  const addressOf = ({ repository, lastBackup }: Volume) =>
+    repository ?? (lastBackup && policy.repository);
+  return view.volumes().some((copy) => isRelated(copy) && addressOf(copy) === policy.repository);
+}
+
+/**
+ * Plans the snapshot of one slot. Propose the actions together with `current`. `newId` names data that needs an ID.
+ * @throws {ClusterError} if the volumes hold none of the data that the service's snapshots hold.
+ */
+export function planSnapshot(
+  view: ClusterView,
+  details: VolumeBackupDetails,
+  { slot, snapshots, newId }: { slot: BackupSlot; snapshots: readonly Snapshot[]; newId: string },
+): { current: Current; actions: StoreAction[] } {
+  requireUsable(view, slot);
+  const { serviceId, serviceName, policy, isForced, only } = details;
+  const service = requireService(view, serviceId);
+  const found = findOwners(view, service, snapshots, slot, policy.dump !== undefined);
+  const forced = found.guests.filter(({ key }) => isForced && key === (only ?? key));
+  const guests = found.guests.filter((it) => !forced.includes(it));
+  const present = [...found.present, ...forced.map(({ key }) => key)];
+  const copies = copiesOf(slot);
+  const [guest] = guests;
+  const isNew = copies.find((it) => !view.volume(volumeId(it))?.lastBackup);
+  if (guest?.key === slot.key && isNew)
+    throw refusal(newVolumeText(serviceName, isNew.name, guest));
+  if (guest && present.length + found.absent.length === 0)
+    throw refusal(guestText(serviceName, guest));
+  const missing = guest ? { missing: guestText(serviceName, guest) } : {};
+  if (!hasDataIdentity(view)) {
+    // The state was restored from before the upgrade, and this retention could not tell the snapshots apart.
+    const shouldKeep = snapshots.some((it) => tagValues(it, "data").length > 0);
+    return { current: { ...missing, ...(shouldKeep ? { shouldKeep } : {}) }, actions: [] };
+  }
+
+  // Once a user has given the copy to other slots, the snapshots so far stay with those that have left it.
+  const named = (key: string) =>
+    snapshots.some(
+      (it) =>
+        tagValue(it, "owners").split("~").includes(key) &&
+        copies.every((copy) => dataOf(it, copy.name)?.id === view.volume(volumeId(copy))?.data?.id),
+    );
+  const isTaken = found.absent.length > 0 && present.length > 0 && !present.some(named);
+  const edits = editVolumes(view);
+  const users = forced.map((it) => ({ serviceName, slot: it.slot }));
+  let hasForked = false;
+  const data = copies.map((copy) => {
+    if (users.length > 0) chooseCopy(view, edits, copy, users);
+    const known = edits.set(copy, { repository: policy.repository }).data;
+    const isOvertaken = snapshots.some((it) => {
+      const saved = dataOf(it, copy.name);
+      return saved && saved.id === known?.id && saved.epoch > known.epoch;
+    });
+    const isKept = known && !isOvertaken && !isTaken;
+    hasForked ||= !isKept;
+    return { name: copy.name, ...(isKept ? known : edits.setData(copy, newId)) };
+  });
+  const owners = [...new Set([...present, ...(hasForked ? [] : found.absent)])];
+  if (guest && owners.length === 0) throw refusal(guestText(serviceName, guest));
+  const afterMs = snapshots.at(-1)?.atMs ?? 0;
+  return { current: { ...missing, owners, data, afterMs }, actions: edits.actions() };
+}
+
+function newVolumeText(service: string, name: string, guest: Owners["guests"][number]): string {
+  const { key, snapshot } = guest;
+  return `volume ${name} may be new and empty: it has never been backed up, but the repository has snapshot ${shortId(snapshot.id)} of an earlier volume on ${tagValue(snapshot, "node")}. Restore that with "shoal volume restore ${service} --slot ${key}", or keep the new content with "shoal volume backup ${service} --slot ${key} --force"`;
+}
+
+/** Returns the actions that record a complete snapshot in the slot's volumes. */
+export function recordBackup(
+  view: ClusterView,
+  { serviceName, current }: VolumeBackupDetails,
+  slot: BackupSlot,
+  lastBackup: { atMs: number; snapshotId: string },
+): StoreAction[] {
+  const edits = editVolumes(view);
+  for (const copy of copiesOf(slot)) {
+    const record = edits.get(copy);
+    if (!record && !view.node(slot.nodeId)) continue;
+    const users = (record?.users ?? []).map((user) => {
+      const key = user.slot === slot.slot ? slot.key : `${user.slot}`;
+      const { isChosen: _, ...recorded } = user;
+      return user.serviceName === serviceName && current?.owners?.includes(key) ? recorded : user;
+    });
+    edits.set(copy, { lastBackup, users });
+  }
+  return edits.actions();
+}

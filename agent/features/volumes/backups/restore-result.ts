@@ -1,0 +1,123 @@
+/** Builds the store actions that make restored volumes the current ones. No I/O. */
+import { leaveOtherCopies, restoredUsers } from "../../../../core/backups/slots.ts";
+import { refusal } from "../../../../core/errors.ts";
+import { chooseCopy } from "../../../../core/inventory/choose-copy.ts";
+import { shortId, type RestoreDetails, type RestoreSlot } from "../../../../core/objects/backup.ts";
+import { isStateful, moveSlot } from "../../../../core/objects/stateful.ts";
+import type { DataRef, VolumeCopy, VolumeUser } from "../../../../core/objects/volume.ts";
+import { userKey } from "../../../../core/placement/data-places.ts";
+import { nameOf } from "../../../../core/scheduler/home.ts";
+import type { StoreAction } from "../../../../core/store/action.ts";
+import { hasDataIdentity } from "../../../../core/store/levels.ts";
+import type { ClusterView } from "../../../../core/store/view.ts";
+import { editVolumes, type VolumeEdits } from "../../../../core/volumes/edits.ts";
+import { putVolume, repinSlots } from "../../../../core/volumes/hand-over.ts";
+import { requireService } from "./steps.ts";
+
+/** `newId` names data that starts a history of its own. */
+export function completeSlot(
+  view: ClusterView,
+  details: RestoreDetails,
+  slot: RestoreSlot,
+  newId: string,
+): StoreAction[] {
+  const { nodeId, sourceId = nodeId, volumes: names } = slot;
+  const target = view.node(nodeId);
+  if (!target) throw refusal("the node has been removed");
+  if (details.newVolume !== undefined)
+    return names.map((name) => putVolume(view, target, name, {}));
+  const user = { serviceName: details.serviceName, slot: slot.slot };
+  const hasIdentity = hasDataIdentity(view);
+  const lastBackup = { atMs: slot.snapshotAtMs, snapshotId: shortId(slot.snapshotId) };
+  const usersOf = (name: string) => restoredUsers(view, user, name, slot.sourceId);
+  const edits = editVolumes(view);
+  const actions = leaveOtherCopies(view, edits, user, names.flatMap(usersOf), slot);
+  const moved: string[] = [];
+  for (const name of names) {
+    const copy = { nodeId, name };
+    const source = sourceId === nodeId ? undefined : edits.get({ nodeId: sourceId, name });
+    // The source may be incomplete after an earlier, failed restore.
+    if (sourceId !== nodeId && !source?.stale) moved.push(name);
+    if (source && !source.stale) {
+      const movedTo = nameOf(target);
+      edits.set(source, {
+        stale: hasIdentity ? { reason: "replaced" } : { reason: "moved", movedTo },
+      });
+    }
+    const users = usersOf(name);
+    const cleared = { stale: undefined, loss: undefined, marker: undefined, isAbsent: undefined };
+    edits.set(copy, {
+      ...cleared,
+      lastBackup,
+      users,
+      stack: source?.stack ?? edits.get(copy)?.stack,
+    });
+    if (!hasIdentity) continue;
+    edits.set(copy, { repository: details.policy.repository });
+    const isOwner = (it: VolumeUser) => !it.hasLeft && !isGuestOf(view, it, user, slot, name);
+    chooseCopy(view, edits, copy, users.filter(isOwner));
+    continueData(edits, copy, lastSavedData(view, slot, name), newId);
+  }
+  actions.push(
+    ...edits.actions(),
+    ...repinSlots(view, { sourceId, targetId: nodeId, names: moved }),
+  );
+  // That repins only slots that are still pinned to the source, and removing a node can unpin its slots.
+  const service = requireService(view, details.serviceId);
+  const isRepinned = actions.some((action) => action.type === "update" && action.id === service.id);
+  if (!isStateful(service.spec) || isRepinned || service.slots?.[slot.slot]?.nodeId === nodeId)
+    return actions;
+  const set = { slots: moveSlot(service, slot.slot, nodeId) };
+  return [
+    ...actions,
+    { type: "update", table: "service", id: service.id, ifVersion: service.version, set },
+  ];
+}
+
+/** Reports whether another user of the restored copy has data of its own, about which the restore decides nothing. */
+function isGuestOf(
+  view: ClusterView,
+  other: VolumeUser,
+  restored: VolumeUser,
+  { guests = [] }: RestoreSlot,
+  name: string,
+): boolean {
+  if (other.serviceName === restored.serviceName && guests.includes(other.slot)) return true;
+  return view
+    .volumesByName(name)
+    .some(
+      ({ stale, users }) =>
+        !stale &&
+        users.some((it) => it.hasLeft && !it.isAccepted && userKey(it) === userKey(other)) &&
+        !users.some((it) => userKey(it) === userKey(restored)),
+    );
+}
+
+/** Returns the snapshot's data, unless another service, or a backup since the plan, may have saved it later. */
+function lastSavedData(view: ClusterView, slot: RestoreSlot, name: string): DataRef | undefined {
+  const data = slot.data?.find((it) => it.name === name);
+  const saved = view
+    .volumesByName(name)
+    .flatMap((it) => (it.data?.id === data?.id && it.lastBackup) || []);
+  const isThis = ({ snapshotId }: { snapshotId: string }) =>
+    snapshotId === shortId(slot.snapshotId);
+  const isLast =
+    saved.some(isThis) && saved.every((it) => isThis(it) || it.atMs <= slot.snapshotAtMs);
+  return isLast ? data : undefined;
+}
+
+/** Lets the copy continue the snapshot's history, unless another slot does. Copies with later writes leave it. */
+function continueData(
+  edits: VolumeEdits,
+  copy: VolumeCopy,
+  saved: DataRef | undefined,
+  newId: string,
+): void {
+  const twins = edits
+    .copies(copy.name)
+    .filter(({ nodeId, data }) => nodeId !== copy.nodeId && data && data.id === saved?.id);
+  const isInUse = twins.some(({ stale, users }) => !stale && users.some((it) => !it.hasLeft));
+  if (!saved || isInUse) return void edits.setData(copy, newId);
+  for (const twin of twins) edits.setData(twin, newId, saved.epoch);
+  edits.setData(copy, saved.id, saved.epoch);
+}

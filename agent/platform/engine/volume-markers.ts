@@ -1,0 +1,80 @@
+/**
+ * Reads and writes the marker of a local volume (core/volumes/DESIGN.md). The engine keeps a volume's files in the
+ * directory `_data`, and deletes its parent with it. The marker is in that parent, where no container sees it.
+ */
+import { open, readFile, rename, stat, statfs } from "node:fs/promises";
+import { dirname, join } from "node:path";
+import { z } from "zod";
+import type { Marker } from "../../../core/objects/volume.ts";
+import { parseJson } from "../../../core/parse-json.ts";
+import { volumeMarker } from "../../../net/rpc/marker-schema.ts";
+
+const FILE_NAME = "shoal-marker.json";
+const stored = z.object({
+  marker: volumeMarker,
+  dir: z.string().optional(),
+  parent: z.string().optional(),
+});
+
+/** The fields of the engine's description of a volume that locate its files. */
+export type VolumeLocation = {
+  Mountpoint: string;
+  Options?: Record<string, string> | null | undefined;
+};
+
+/** `use` means that a container has mounted or unmounted the volume. */
+export type VolumeEvent = { name: string; action: "create" | "delete" | "use" };
+
+export type MarkerStore = {
+  /** Returns undefined if the volume has no valid marker. */
+  read(volume: VolumeLocation): Promise<Marker | undefined>;
+  write(volume: VolumeLocation, marker: Marker): Promise<void>;
+};
+
+/** Returns the directory with the data, or undefined for a block device, which is mounted only while it is in use. */
+export function dataPathOf({ Mountpoint, Options }: VolumeLocation): string | undefined {
+  const device = Options?.["device"];
+  const isBind = /(^|,)r?bind(,|$)/.test(Options?.["o"] ?? "");
+  return device === undefined ? Mountpoint : isBind ? device : undefined;
+}
+
+/** The types of FUSE, CIFS, SMB2, 9p and overlayfs, whose inode numbers can change at any time. Source: statfs(2). */
+const UNSTABLE_TYPES = new Set([0x65735546, 0xff534d42, 0xfe534d42, 0x01021997, 0x794c7630]);
+
+/** Tells a directory from the mount point below it. Device numbers can change with each boot. */
+async function directoryId(path: string | undefined): Promise<string | undefined> {
+  if (path === undefined) return undefined;
+  const found = await Promise.all([statfs(path), stat(path)]).catch(() => undefined);
+  if (!found) return "";
+  const [{ type }, { ino, birthtimeMs }] = found;
+  return UNSTABLE_TYPES.has(type >>> 0) ? `${type}` : `${type}/${ino}/${Math.floor(birthtimeMs)}`;
+}
+
+export const DISK_MARKERS: MarkerStore = {
+  read: async (volume) => {
+    const parent = dirname(volume.Mountpoint);
+    const text = await readFile(join(parent, FILE_NAME), "utf8").catch((error: unknown) => {
+      if (!(error instanceof Error && "code" in error && error.code === "ENOENT")) throw error;
+      return "";
+    });
+    const { marker, dir, parent: parentId } = stored.safeParse(parseJson(text)).data ?? {};
+    const path = dataPathOf(volume);
+    if (!marker || path === undefined || dir === (await directoryId(path))) return marker;
+    // Unless the marker was copied along with the data, the data has a disk of its own, which is not mounted.
+    const isCopied = path === volume.Mountpoint && parentId !== (await directoryId(parent));
+    return isCopied ? marker : undefined;
+  },
+  write: async (volume, marker) => {
+    const parent = dirname(volume.Mountpoint);
+    const path = join(parent, FILE_NAME);
+    const [dir, parentId] = await Promise.all([dataPathOf(volume), parent].map(directoryId));
+    const text = JSON.stringify({ marker, dir, parent: parentId });
+    await using file = await open(`${path}.tmp`, "w", 0o600);
+    await file.writeFile(text);
+    await file.sync();
+    await rename(`${path}.tmp`, path);
+    // A marker that was reported and then lost in a power failure would look like an older disk.
+    await using directory = await open(parent, "r");
+    await directory.sync();
+  },
+};

@@ -1,0 +1,166 @@
+/** Records a user's decision that slots continue on a copy as it is now. See core/volumes/DESIGN.md. */
+import { refusal } from "../errors.ts";
+import type { NodeId } from "../ids.ts";
+import { currentUsers } from "./usage.ts";
+import { volumeLock } from "../objects/operation.ts";
+import { isJob } from "../objects/service.ts";
+import { isStateful, moveSlot } from "../objects/stateful.ts";
+import { isTaskDead, type Task } from "../objects/task.ts";
+import type { Volume, VolumeCopy, VolumeUser } from "../objects/volume.ts";
+import { matchesConstraints } from "../placement/constraint.ts";
+import { userKey } from "../placement/data-places.ts";
+import { shouldRun, tasksInSlot } from "../placement/slot.ts";
+import { hostnameOf } from "../scheduler/home.ts";
+import type { StoreAction } from "../store/action.ts";
+import { IDENTITY_LEVEL, requireLevel } from "../store/levels.ts";
+import type { ClusterView } from "../store/view.ts";
+import { editVolumes, leaveCopy, type VolumeEdits } from "../volumes/edits.ts";
+import { locksOf } from "./reports.ts";
+import { isMounting } from "../volumes/task-volumes.ts";
+
+/** Makes the copy the one of `users`, and ends the alerts about the copies that they have left. */
+export function chooseCopy(
+  view: ClusterView,
+  edits: VolumeEdits,
+  copy: VolumeCopy,
+  users: readonly VolumeUser[],
+): void {
+  const keys = new Set(users.map(userKey));
+  const others = edits.get(copy)?.users.filter((it) => !keys.has(userKey(it))) ?? [];
+  const chosen = users.map(({ serviceName, slot }) => ({
+    serviceName,
+    slot,
+    isChosen: true as const,
+  }));
+  edits.set(copy, { users: [...others, ...chosen] });
+  for (const other of edits.copies(copy.name).filter(({ nodeId }) => nodeId !== copy.nodeId)) {
+    // A global service keeps the copies of its other nodes.
+    for (const { serviceName, slot } of users.filter((it) => it.slot > 0))
+      leaveCopy(view, edits, other, { serviceName, slot, hasLeft: true, isAccepted: true });
+  }
+}
+
+export type Acceptance = { actions: StoreAction[]; users: VolumeUser[] };
+
+/**
+ * Plans `shoal volume accept`. It deletes nothing.
+ * @throws {ClusterError} if the copy cannot be used, or a task would leave another copy and `isForced` is not set.
+ */
+export function planAcceptance(
+  view: ClusterView,
+  copy: Volume,
+  {
+    newId,
+    isForced,
+    isAllowed,
+  }: { newId: string; isForced: boolean; isAllowed(serviceName: string): boolean },
+): Acceptance {
+  requireLevel(view, IDENTITY_LEVEL, "shoal volume accept");
+  const { name, nodeId, hostname, stale, loss } = copy;
+  const refuse = (problem: string) =>
+    refusal(`cannot accept volume ${name} on ${hostname}: ${problem}`);
+  if (!view.node(nodeId)) throw refuse("the node has been removed; choose a copy on another node");
+  if (stale?.reason === "incomplete")
+    throw refuse("it is incomplete; repeat the restore or move that wrote it");
+  const locks = view.volumesByName(name).map(volumeLock);
+  const operation = view.operations().find((it) => locksOf(it).some((l) => locks.includes(l)));
+  if (operation) throw refuse('an operation uses the volume; see "shoal operation ls"');
+
+  const users = usersToAccept(view, copy);
+  if (!users.every(({ serviceName }) => isAllowed(serviceName)))
+    throw refuse("a service outside your stacks uses it");
+  const stray = users.find((user) => wouldStartElsewhere(view, user, copy));
+  if (stray) {
+    throw refuse(
+      `${stray.serviceName} cannot run on that node now, and would start on another without the data; make the node ready and active, and check the service's constraints`,
+    );
+  }
+  const tasks = users.flatMap((user) => tasksElsewhere(view, user, copy));
+  const running = tasks.find((task) => isRunning(view, task));
+  if (running && !isForced) {
+    throw refuse(
+      `${running.serviceName}.${running.slot} runs on the copy on ${hostnameOf(view, running.nodeId)}, and would lose sight of what it has written there; add --force to switch`,
+    );
+  }
+  const edits = editVolumes(view);
+  chooseCopy(view, edits, copy, users);
+  // Snapshots and stale copies of the former data hold writes that this copy lacks, so it starts a history of its own.
+  if (stale ?? (loss && loss !== "returned")) {
+    edits.setData(copy, newId);
+    const isAbsent = loss === "missing" || undefined;
+    edits.set(copy, { stale: undefined, marker: undefined, lastBackup: undefined, isAbsent });
+  }
+  edits.set(copy, { loss: undefined });
+  return {
+    actions: [...edits.actions(), ...tasks.map(suspend), ...pin(view, users, nodeId)],
+    users,
+  };
+}
+
+/** Only a stateful slot waits for the copy to which it returns. */
+function wouldStartElsewhere(view: ClusterView, user: VolumeUser, copy: Volume): boolean {
+  const [node, spec] = [view.node(copy.nodeId), view.serviceByName(user.serviceName)?.spec];
+  if (!(user.hasLeft ?? copy.stale) || !node || !spec || isStateful(spec) || isJob(spec))
+    return false;
+  const isOpen = node.status.state === "ready" && node.spec.Availability === "active";
+  return !isOpen || !matchesConstraints(spec.TaskTemplate.Placement?.Constraints ?? [], node);
+}
+
+/** Returns the slots that use the copy. If there are none, or some wait without another copy, those return to it. */
+function usersToAccept(view: ClusterView, copy: Volume): VolumeUser[] {
+  const all = [...currentUsers(view, copy), ...pinnedUsers(view, copy)];
+  const hasUser = !copy.stale && all.some(({ hasLeft }) => !hasLeft);
+  return all.filter((user) => {
+    if (!hasUser || !user.hasLeft) return true;
+    const id = view.serviceByName(user.serviceName)?.id ?? "";
+    const tasks = tasksInSlot(view, id, user.slot).filter(shouldRun);
+    return tasks.length > 0 && tasks.every(({ status }) => status.state === "pending");
+  });
+}
+
+/** Returns the slots that wait for the copy's node, but have never run there. */
+function pinnedUsers(view: ClusterView, copy: Volume): VolumeUser[] {
+  const listed = new Set(copy.users.map(userKey));
+  return view.services().flatMap(({ spec, slots = {} }) =>
+    Object.entries(slots)
+      .filter(([, { nodeId }]) => nodeId === copy.nodeId)
+      .map(([slot]) => ({ serviceName: spec.Name, slot: Number(slot) }))
+      .filter((user) => !listed.has(userKey(user)) && isMounting(view, user, copy)),
+  );
+}
+
+function tasksElsewhere(view: ClusterView, user: VolumeUser, copy: VolumeCopy): Task[] {
+  const service = user.slot > 0 ? view.serviceByName(user.serviceName) : undefined;
+  return tasksInSlot(view, service?.id ?? "", user.slot).filter(
+    (task) =>
+      shouldRun(task) &&
+      !task.isStandby &&
+      !isTaskDead(task.status.state) &&
+      (task.nodeId ?? copy.nodeId) !== copy.nodeId,
+  );
+}
+
+/** A stateful task on a node that is down may still run, so it counts. */
+function isRunning(view: ClusterView, { status, nodeId = "", serviceId }: Task): boolean {
+  const [node, spec] = [view.node(nodeId), view.service(serviceId)?.spec];
+  if (!node || status.state === "pending") return false;
+  return node.status.state !== "down" || (spec !== undefined && isStateful(spec));
+}
+
+function suspend({ id, version: ifVersion }: Task): StoreAction {
+  const set = { desiredState: "shutdown", isSuspended: true } as const;
+  return { type: "update", table: "task", id, ifVersion, set };
+}
+
+function pin(view: ClusterView, users: readonly VolumeUser[], nodeId: NodeId): StoreAction[] {
+  return [...Map.groupBy(users, ({ serviceName }) => serviceName)].flatMap(([name, group]) => {
+    const stored = view.serviceByName(name);
+    if (!stored || !isStateful(stored.spec)) return [];
+    let service = stored;
+    for (const { slot } of group.filter((it) => stored.slots?.[it.slot]?.nodeId !== nodeId))
+      service = { ...service, slots: moveSlot(service, slot, nodeId) };
+    if (service === stored) return [];
+    const { id, version: ifVersion, slots = {} } = service;
+    return { type: "update", table: "service", id, ifVersion, set: { slots } } as const;
+  });
+}

@@ -1,0 +1,134 @@
+/** Compares a marker on a node's disk with its record, and chooses the next marker. See core/volumes/DESIGN.md. */
+import { REPOSITORY_LABEL } from "../objects/backup-labels.ts";
+import { hasLeft } from "../objects/node.ts";
+import { isStateful } from "../objects/stateful.ts";
+import {
+  type Loss,
+  type Marker,
+  MARKER_USERS_MAX,
+  type Volume,
+  VOLUME_USERS_MAX,
+  type VolumeCopy,
+} from "../objects/volume.ts";
+import { userKey } from "../placement/data-places.ts";
+import type { ClusterView } from "../store/view.ts";
+import type { VolumeEdits, VolumeRecord } from "../volumes/edits.ts";
+import { type FoundVolume, lossOf } from "../volumes/loss.ts";
+import { writersOf } from "../volumes/task-volumes.ts";
+import { currentUsers } from "./usage.ts";
+
+export type MarkerInput = {
+  view: ClusterView;
+  edits: VolumeEdits;
+  /** A random ID for new copies and data. Both need to be unique only among the volumes of one name. */
+  newId: string;
+  /** Advances the markers of the volumes that matter, so that a disk from before this moment counts as older. */
+  isDue: boolean;
+};
+
+/** Updates the record from the marker on its disk. Returns the marker that the node should write instead, if any. */
+export function planMarker(
+  input: MarkerInput,
+  stored: Volume,
+  { marker }: FoundVolume,
+): Marker | undefined {
+  const { view, edits, newId } = input;
+  const isTracked = stored.data ?? marker ?? stored.users[0] ?? writersOf(view, stored)[0];
+  if (!isTracked) return undefined;
+  // An operation may create an incomplete copy again, and its content counts for nothing.
+  const isIncomplete = stored.stale?.reason === "incomplete";
+  const loss = isIncomplete ? undefined : nextLoss(view, stored, { marker });
+  edits.set(stored, { loss, isAbsent: undefined });
+  if (loss) return undefined;
+  if (marker) adoptMarker(input, stored, marker);
+  else edits.set(stored, { marker: undefined });
+  const record = edits.get(stored) ?? stored;
+  const { data = isIncomplete ? undefined : edits.setData(stored, newId), stale } = record;
+  if (!data) return undefined;
+  const { copy = newId, generation = 0 } = marker ?? {};
+  const users = record.users
+    .filter(({ slot }) => slot > 0)
+    .slice(-MARKER_USERS_MAX)
+    .map(({ isChosen: _, ...user }) => user);
+  const state = { data, users, ...(stale ? { isStale: true as const } : {}) };
+  const isCurrent =
+    marker && marker.version <= stored.version && describe(state) === describe(marker);
+  if (isCurrent && !(input.isDue && isWatched(view, stored))) return undefined;
+  return { copy, generation: generation + 1, version: stored.version, ...state };
+}
+
+function describe({ data, isStale, users }: Pick<Marker, "data" | "isStale" | "users">): string {
+  const entries = users.map((it) => [userKey(it), it.hasLeft, it.isAccepted]);
+  return JSON.stringify([data.id, data.epoch, isStale, entries]);
+}
+
+function nextLoss(view: ClusterView, copy: Volume, found: FoundVolume): Loss | undefined {
+  const loss = lossOf(copy.marker, found);
+  // Without a marker, a volume that reappears cannot be told from a new one.
+  if (!copy.marker && copy.loss) return "other";
+  if (loss || copy.loss === undefined || copy.loss === "missing") return loss;
+  const hasWaited = currentUsers(view, copy).every((user) => {
+    const spec = view.serviceByName(user.serviceName)?.spec;
+    return user.hasLeft ?? (spec && isStateful(spec));
+  });
+  return hasWaited && copy.loss !== "returned" ? undefined : "returned";
+}
+
+/** Records a marker. It knows more than the record if the cluster is new, or was restored from a backup. */
+function adoptMarker(input: MarkerInput, stored: Volume, marker: Marker): void {
+  const { edits } = input;
+  const { copy, generation, data, isStale } = marker;
+  const { data: known, marker: confirmed } = stored;
+  edits.set(stored, { marker: { copy, generation, epoch: data.epoch } });
+  if (known && data.epoch < known.epoch) return;
+  if (known && !confirmed) {
+    // An operation or a user has given the copy its data, and the marker may still describe the former content.
+    if (isStale ?? (data.id !== known.id || data.epoch > known.epoch))
+      edits.setData(stored, known.id, data.epoch);
+    return;
+  }
+  const isNewData = !known || data.epoch > known.epoch;
+  if (stored.stale?.reason === "incomplete" && !(known && isNewData)) return;
+  if (isStale && !stored.stale) edits.set(stored, { stale: { reason: "replaced" } });
+  // The leader chooses one marker at a time, from a version that the record has had.
+  const writeCount = generation - (confirmed?.generation ?? 0);
+  const isAhead = writeCount > 1 || (writeCount === 1 && marker.version > stored.version);
+  if (isNewData || isAhead) {
+    const users = new Map([...stored.users, ...marker.users].map((it) => [userKey(it), it]));
+    edits.set(stored, { users: [...users.values()].slice(-VOLUME_USERS_MAX) });
+  }
+  if (!isNewData) return;
+  const stale = isStale ? ({ reason: "replaced" } as const) : undefined;
+  rankTwins(input, edits.set(stored, { data, stale }), marker);
+}
+
+/** Leaves only the newest of the copies that have the same data usable. */
+function rankTwins({ view, edits, newId }: MarkerInput, copy: VolumeRecord, marker: Marker): void {
+  const { id, epoch } = marker.data;
+  const twins = edits.copies(copy.name).filter((it) => it.id !== copy.id && it.data?.id === id);
+  const replace = (it: VolumeCopy) => edits.set(it, { stale: { reason: "replaced" } });
+  for (const twin of copy.stale ? [] : twins) {
+    const order = epoch - (twin.data?.epoch ?? 0);
+    if (order < 0) return void replace(copy);
+    // The disk was cloned, so the two go separate ways.
+    const node = view.node(twin.nodeId);
+    const hasRejoined = (!node || hasLeft(node)) && !lossOf(twin.marker, { marker });
+    if (order === 0 && !twin.stale && !hasRejoined) {
+      edits.set(copy, { users: [] });
+      return void edits.setData(copy, newId);
+    }
+    if (!twin.stale) replace(twin);
+  }
+}
+
+/** Each advance is a Raft entry, so only the volumes of stateful and backed-up services get one. */
+function isWatched(view: ClusterView, copy: Volume): boolean {
+  const names = [...copy.users.filter((it) => !it.hasLeft), ...writersOf(view, copy)];
+  return (
+    !copy.stale &&
+    names.some(({ serviceName }) => {
+      const spec = view.serviceByName(serviceName)?.spec;
+      return spec && (isStateful(spec) || spec.Labels?.[REPOSITORY_LABEL] !== undefined);
+    })
+  );
+}

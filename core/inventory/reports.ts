@@ -1,0 +1,119 @@
+/**
+ * Compares a node's report of its volumes with the cluster's records. See agent/features/volumes/inventory/DESIGN.md.
+ */
+import type { UnixMs } from "../ids.ts";
+import { currentUsers } from "./usage.ts";
+import type { NodeObject } from "../objects/node.ts";
+import { type Operation, volumeLock } from "../objects/operation.ts";
+import {
+  RECORDS_PER_NODE_MAX,
+  type ReportedVolume,
+  type ReportResult,
+  type VolumeReport,
+} from "../objects/volume-report.ts";
+import type { Volume } from "../objects/volume.ts";
+import { userKey } from "../placement/data-places.ts";
+import type { StoreAction } from "../store/action.ts";
+import { hasDataIdentity } from "../store/levels.ts";
+import type { ClusterView } from "../store/view.ts";
+import { editVolumes } from "../volumes/edits.ts";
+import { planMarker } from "./markers.ts";
+
+/** A service this young may have been created just after its volume was deleted, but before the node reported that. */
+const NEW_SERVICE_MS = 10_000;
+
+/** Propose the actions in mode `all`, and plan again after a conflict. */
+export type ReportPlan = Omit<ReportResult, "index"> & { actions: StoreAction[] };
+
+/** Returns the actions that make the node's records match its report. `newId` is random. */
+export function planVolumeReport(
+  view: ClusterView,
+  node: NodeObject,
+  report: VolumeReport,
+  { newId, nowMs }: { newId: string; nowMs: UnixMs },
+): ReportPlan {
+  const records = new Map(view.volumesByNode(node.id).map((record) => [record.name, record]));
+  const reported = new Map(report.volumes.map((volume) => [volume.name, volume]));
+  const absent = report.truncated && new Set(report.truncated.absent);
+  const locks = new Set(view.operations().flatMap(locksOf));
+  const host = node.volumeReport === undefined ? report.host : undefined;
+  const hostname = node.description?.Hostname ?? report.host?.hostname ?? node.id;
+  const hasIdentity = hasDataIdentity(view);
+  const edits = editVolumes(view);
+  const fieldsOf = ({ stack, hasDevice }: ReportedVolume) =>
+    hasIdentity ? { hostname, stack, hasDevice, isUnlisted: undefined } : { hostname, stack };
+  const plan: ReportPlan = { actions: [], kept: [], ...(hasIdentity ? { markers: [] } : {}) };
+  for (const record of records.values()) {
+    const { id, name, version } = record;
+    const volume = reported.get(name);
+    const isLocked = locks.has(volumeLock(record));
+    const isNewer = version > report.listedAfter;
+    if (volume) {
+      if (!isLocked) edits.set(record, fieldsOf(volume));
+      if (!hasIdentity) continue;
+      edits.set(record, { isUnlisted: undefined });
+      if (volume.marker === undefined) {
+        if (!isNewer && record.loss === "missing") edits.set(record, { loss: undefined });
+        if (!isNewer) edits.set(record, { isAbsent: undefined });
+        continue;
+      }
+      if (isLocked || isNewer) plan.isUnsettled = true;
+      if (isNewer) continue;
+      const input = { view, edits, newId, isDue: report.isDue === true };
+      const marker = planMarker(input, record, { marker: volume.marker ?? undefined });
+      if (marker) plan.markers?.push({ name, marker });
+    } else if (isLocked || isNewer || absent?.has(name) === false) plan.kept.push(name);
+    else if (!hasIdentity || !isMissed(view, record, report, nowMs))
+      plan.actions.push({ type: "remove", table: "volume", id, ifVersion: version });
+    // A backup or restore has recorded a volume that is on a network file system, or has another driver.
+    else if (record.isUnlisted) edits.set(record, { hasDevice: true });
+    else if (!record.isAbsent) edits.set(record, { loss: "missing" });
+  }
+  const room = RECORDS_PER_NODE_MAX - records.size + plan.actions.length;
+  const added = [...reported.values()].filter(({ name }) => !records.has(name));
+  for (const volume of added.slice(0, Math.max(0, room))) {
+    edits.set({ nodeId: node.id, name: volume.name }, fieldsOf(volume));
+    // A first report may still adopt the record of a former node, so markers are compared in the next one.
+    if (hasIdentity && volume.marker !== undefined) plan.isUnsettled = true;
+  }
+  plan.actions.push(...edits.actions());
+  const volumeReport = absent ? "truncated" : "complete";
+  if (node.volumeReport !== volumeReport) {
+    const set = { volumeReport, ...(host ? { engineId: host.engineId } : {}) } as const;
+    plan.actions.push({ type: "update", table: "node", id: node.id, set });
+  }
+  return plan;
+}
+
+/** Reports whether a volume that is gone held data that a slot would miss. Its record then shows the loss. */
+function isMissed(
+  view: ClusterView,
+  record: Volume,
+  { deleted }: VolumeReport,
+  nowMs: UnixMs,
+): boolean {
+  if (record.stale && record.stale.reason !== "incomplete") return false;
+  const elsewhere = view
+    .volumesByName(record.name)
+    .flatMap(({ id, stale, users }) => (id === record.id || stale ? [] : users));
+  const current = new Set(currentUsers(view, record).map(userKey));
+  const isDeleted = !record.loss && (deleted?.includes(record.name) ?? true);
+  return record.users.some((user) => {
+    const entries = elsewhere.filter((it) => user.slot > 0 && userKey(it) === userKey(user));
+    // The record of a copy that was left keeps up the alert, and keeps the slot away if the disk returns.
+    if (user.hasLeft)
+      return !record.stale && (!isDeleted || (current.has(userKey(user)) && !user.isAccepted));
+    if (record.stale && entries.some(({ hasLeft }) => !hasLeft)) return false;
+    // Without the record, the slot would return to a copy that it has left.
+    if (!isDeleted || entries.length > 0) return true;
+    // Deleting the volumes of a removed service is the usual way to start afresh.
+    const createdAtMs = view.serviceByName(user.serviceName)?.createdAtMs ?? 0;
+    const isNew = createdAtMs > record.updatedAtMs && nowMs - createdAtMs < NEW_SERVICE_MS;
+    return current.has(userKey(user)) && !isNew;
+  });
+}
+
+/** Returns the locks that an operation holds now. A fenced copy counts as locked. */
+export function locksOf({ state, locks, fenced }: Operation): string[] {
+  return state === "running" ? [...locks, ...fenced.map(volumeLock)] : [];
+}

@@ -1,0 +1,88 @@
+/** Finds the services that have lost sight of their data, for `shoal why` and the alerts. */
+import { REPOSITORY_LABEL } from "../objects/backup-labels.ts";
+import { isJob, type Service } from "../objects/service.ts";
+import { isStateful } from "../objects/stateful.ts";
+import type { Volume, VolumeUser } from "../objects/volume.ts";
+import { userKey } from "../placement/data-places.ts";
+import { shouldRun } from "../placement/slot.ts";
+import type { ClusterView } from "../store/view.ts";
+import { acceptCommand, describeLoss } from "../volumes/loss.ts";
+import { nextTaskOf, volumesOf } from "../volumes/task-volumes.ts";
+import { currentUsers, type UserView } from "./usage.ts";
+
+export type Undecided = {
+  /** The same for as long as the problem lasts. */
+  id: string;
+  service: Service;
+  /** True if the service waits instead of running on other data. */
+  isWaiting: boolean;
+  text: string;
+  fix: string;
+};
+
+/** `volumes` must include every copy that has users. */
+export function findUndecided(
+  view: UserView & Pick<ClusterView, "tasksByService">,
+  volumes: readonly Volume[],
+): Undecided[] {
+  const usable = volumes.filter(({ stale }) => !stale);
+  // A restore onto the copy that was left may yet fail.
+  const affected = volumes
+    .filter(({ stale }) => !stale || stale.reason === "incomplete")
+    .filter(({ loss, users }) => loss ?? users.some((it) => it.hasLeft && !it.isAccepted));
+  const owned = new Map<string, Volume>();
+  for (const copy of affected.length > 0 ? usable : [])
+    for (const user of copy.users)
+      if (!user.hasLeft) owned.set(`${copy.name}/${userKey(user)}`, copy);
+  const wanted = new Map<string, Set<number | string | undefined>>();
+  const isWanted = ({ id }: Service, slot: number, { nodeId }: Volume) => {
+    const keys = () =>
+      view
+        .tasksByService(id)
+        .filter(shouldRun)
+        .map((it) => it.slot || it.nodeId);
+    return wanted.getOrInsertComputed(id, () => new Set(keys())).has(slot || nodeId);
+  };
+  const found = new Map<string, Undecided>();
+  for (const copy of affected) {
+    const node = view.node(copy.nodeId);
+    for (const user of currentUsers(view, copy)) {
+      const service = view.serviceByName(user.serviceName);
+      if (!service) continue;
+      if (copy.loss && !copy.stale && !user.hasLeft && node && isWanted(service, user.slot, copy)) {
+        const id = `${service.id}/${copy.id}`;
+        found.set(id, { id, service, isWaiting: isStateful(service.spec), ...describeLoss(copy) });
+      }
+      // A job follows the data of other services, and a device may be storage that the nodes share.
+      if (!user.hasLeft || user.isAccepted || copy.hasDevice || isJob(service.spec)) continue;
+      const own = owned.get(`${copy.name}/${userKey(user)}`);
+      const mounts = volumesOf(nextTaskOf(service, user.slot), node);
+      const isWriter = mounts.some((it) => it.name === copy.name && it.isWritable);
+      if (!own || !isWriter || !view.node(own.nodeId)) continue;
+      if (own.loss && isWanted(service, user.slot, own)) continue;
+      const id = `${service.id}/${own.id}`;
+      found.set(id, {
+        id,
+        service,
+        isWaiting: false,
+        ...describeLeft(service, user, [copy, own], node && !copy.loss && !copy.stale),
+      });
+    }
+  }
+  return [...found.values()];
+}
+
+function describeLeft(
+  { spec }: Service,
+  user: VolumeUser,
+  [left, own]: [Volume, Volume],
+  canReturn: boolean | undefined,
+) {
+  const isSaved = left.lastBackup && spec.Labels?.[REPOSITORY_LABEL] !== undefined;
+  const restore = isSaved ? 'restore it with "shoal volume restore --all", ' : "";
+  const back = canReturn ? `return to it with "${acceptCommand(left)} --force", ` : "";
+  return {
+    text: `${user.serviceName}.${user.slot} left data behind in volume ${left.name} on ${left.hostname}, and now uses another copy on ${own.hostname}`,
+    fix: `${restore}${back}${restore || back ? "or " : ""}continue without it with "${acceptCommand(own)}"`,
+  };
+}

@@ -1,0 +1,104 @@
+/** Compares the volume that a node finds with the one that the cluster expects there. */
+import type { NodeId } from "../ids.ts";
+import { isStateful } from "../objects/stateful.ts";
+import type { Task } from "../objects/task.ts";
+import {
+  type ExpectedVolume,
+  type Loss,
+  type Marker,
+  type Volume,
+  volumeId,
+  type VolumeUser,
+} from "../objects/volume.ts";
+import { hasDataIdentity } from "../store/levels.ts";
+import type { ClusterView } from "../store/view.ts";
+import { volumesOf } from "./task-volumes.ts";
+
+/** A volume that exists on a node. */
+export type FoundVolume = { marker: Marker | undefined };
+
+type Slot = Pick<VolumeUser, "serviceName" | "slot">;
+const isSlot = (a: Slot, b: Slot) => a.serviceName === b.serviceName && a.slot === b.slot;
+
+/** Each text continues "volume NAME". */
+export const LOSS_TEXTS: Record<Loss, string> = {
+  missing: "is missing",
+  other: "is not the one that holds the data",
+  older: "has gone back to an older state",
+  returned: "is back, but a task has written to another volume in its absence",
+};
+
+/** Returns how the volume that a node has found differs from the expected one, if it does. */
+export function lossOf(
+  expected: Volume["marker"],
+  found: FoundVolume | undefined,
+): Loss | undefined {
+  if (!found) return "missing";
+  if (!expected) return undefined;
+  if (found.marker?.copy !== expected.copy) return "other";
+  // The disk that a user has given up for an older one has the higher generation, but the lower epoch.
+  const { generation, data } = found.marker;
+  return generation < expected.generation || data.epoch < expected.epoch ? "older" : undefined;
+}
+
+/** Returns why a task must not start on the volume that its node has found, or undefined if it may. */
+export function startProblem(
+  { name, epoch, user, marker: expected }: ExpectedVolume,
+  found: FoundVolume | undefined,
+): string | undefined {
+  const loss = lossOf(expected, found);
+  if (loss) return `volume ${name} ${LOSS_TEXTS[loss]}`;
+  const { marker } = found ?? {};
+  if (!expected || !marker) return undefined;
+  // Only the disk knows of these changes if the cluster state has been restored from before them.
+  const isReplaced = marker.isStale && marker.data.epoch >= epoch;
+  const isLeft =
+    user &&
+    marker.version > user.version &&
+    marker.users.some((it) => it.hasLeft && isSlot(it, user));
+  return isReplaced || isLeft ? `volume ${name} has been replaced by another copy` : undefined;
+}
+
+/** Returns what a node must find for this record, or undefined if a task may create the volume. */
+export function expectationOf(copy: Volume | undefined, slot?: Slot): ExpectedVolume | undefined {
+  if (!copy || copy.isAbsent || copy.isUnlisted || (!copy.data && copy.users.length === 0))
+    return undefined;
+  const { name, data, marker, version } = copy;
+  const isUser = slot && copy.users.some((it) => !it.hasLeft && isSlot(it, slot));
+  const user = isUser ? { user: { serviceName: slot.serviceName, slot: slot.slot, version } } : {};
+  return { name, epoch: data?.epoch ?? 0, ...user, ...(marker && { marker }) };
+}
+
+/** Returns `Task.expectedVolumes` for a task on this node. Other tasks than stateful ones start on any volume. */
+export function expectedVolumesOf(view: ClusterView, task: Task, nodeId: NodeId): ExpectedVolume[] {
+  const volumes = volumesOf(task, view.node(nodeId));
+  const spec = volumes.length > 0 ? view.service(task.serviceId)?.spec : undefined;
+  if (!spec || !isStateful(spec) || !hasDataIdentity(view)) return [];
+  return volumes.flatMap(
+    ({ name }) => expectationOf(view.volume(volumeId({ nodeId, name })), task) ?? [],
+  );
+}
+
+type Named = Pick<Volume, "name" | "hostname">;
+
+export function acceptCommand({ name, hostname }: Named): string {
+  return `shoal volume accept ${name} --node ${hostname}`;
+}
+
+/** Describes a copy whose `loss` is set, and what to do. */
+export function describeLoss(copy: Named & Pick<Volume, "loss" | "lastBackup">) {
+  const { name, hostname, loss = "missing", lastBackup } = copy;
+  const disk = loss === "returned" ? "" : "bring its disk back, ";
+  const restore =
+    lastBackup && loss !== "returned" ? 'restore it with "shoal volume restore --all", ' : "";
+  const rest = loss === "missing" ? "start without the data" : "keep it as it is now";
+  return {
+    text: `volume ${name} on ${hostname} ${LOSS_TEXTS[loss]}`,
+    fix: `${disk}${restore}${disk || restore ? "or " : ""}${rest} with "${acceptCommand(copy)}"`,
+  };
+}
+
+export function lossText(copy: Parameters<typeof describeLoss>[0]): string {
+  const { text, fix } = describeLoss(copy);
+  return `${text}: ${fix}`;
+}

@@ -1,0 +1,31 @@
+/** Runs the script that guards a dump command in this host's shell. */
+import { expect, test } from "bun:test";
+import { existsSync } from "node:fs";
+import { GUARDED_COMMAND } from "../../../../../agent/features/volumes/backups/dump.ts";
+
+const start = (command: string) =>
+  Bun.spawn(["sh", "-c", GUARDED_COMMAND, "sh", command], {
+    stdin: "pipe",
+    stderr: "pipe",
+    detached: true,
+  });
+
+test("the command's output and exit code pass through, and it reads no input", async () => {
+  const child = start(`cat; echo "it's $((1 + 1))"; echo warning >&2; exit 3`);
+  expect(await child.stdout.text()).toBe("it's 2\n");
+  expect([await child.stderr.text(), await child.exited]).toEqual(["warning\n", 3]);
+});
+
+test.each(["", "trap '' TERM;"])(
+  "a command that hangs ends with its children when the input closes: %s",
+  async (trap) => {
+    const child = start(`${trap} sh -c 'echo $$; exec sleep 300' | cat; sleep 300`);
+    const { value } = await child.stdout.getReader().read();
+    const pid = Number(new TextDecoder().decode(value));
+    expect(existsSync(`/proc/${pid}`)).toBe(true);
+    await child.stdin.end();
+    expect(await child.exited).not.toBe(0);
+    expect(existsSync(`/proc/${pid}`)).toBe(false);
+  },
+  60_000,
+);

@@ -1,0 +1,63 @@
+import { afterEach, beforeEach, expect, test } from "bun:test";
+import {
+  cpSync,
+  mkdirSync,
+  mkdtempSync,
+  readdirSync,
+  renameSync,
+  rmSync,
+  writeFileSync,
+} from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { DISK_MARKERS } from "../../../../agent/platform/engine/volume-markers.ts";
+
+const marker = { copy: "c", generation: 3, data: { id: "d", epoch: 1 }, users: [], version: 1 };
+let root = "";
+let volume = { Mountpoint: "" };
+beforeEach(() => {
+  root = mkdtempSync(join(tmpdir(), "shoal-markers-"));
+  volume = { Mountpoint: join(root, "data", "_data") };
+  mkdirSync(volume.Mountpoint, { recursive: true });
+});
+afterEach(() => rmSync(root, { recursive: true }));
+
+test("a marker is read back, and the application's directory stays empty", async () => {
+  expect(await DISK_MARKERS.read(volume)).toBeUndefined();
+  await DISK_MARKERS.write(volume, marker);
+  expect(await DISK_MARKERS.read(volume)).toEqual(marker);
+  expect(readdirSync(volume.Mountpoint)).toEqual([]);
+});
+
+test.each(["", "{", "null", '{"marker":{"copy":"../x"}}'])(
+  "the file %j is no marker",
+  async (text) => {
+    writeFileSync(join(root, "data", "shoal-marker.json"), text);
+    expect(await DISK_MARKERS.read(volume)).toBeUndefined();
+  },
+);
+
+test("a file that cannot be read is an error, and not a missing marker", async () => {
+  mkdirSync(join(root, "data", "shoal-marker.json"));
+  expect(await DISK_MARKERS.read(volume).catch(String)).toContain("EISDIR");
+});
+
+test("the marker does not count for the mount point of a disk, even once that has files", async () => {
+  const device = join(root, "disk");
+  const bound = { ...volume, Options: { type: "none", o: "bind", device } };
+  mkdirSync(device);
+  await DISK_MARKERS.write(bound, marker);
+  renameSync(device, join(root, "unmounted"));
+  mkdirSync(device);
+  writeFileSync(join(device, "rows"), "1");
+  expect(await DISK_MARKERS.read(bound)).toBeUndefined();
+  rmSync(device, { recursive: true });
+  renameSync(join(root, "unmounted"), device);
+  expect(await DISK_MARKERS.read(bound)).toEqual(marker);
+});
+
+test("the marker still counts after it was copied along with the data", async () => {
+  await DISK_MARKERS.write(volume, marker);
+  cpSync(join(root, "data"), join(root, "copy"), { recursive: true });
+  expect(await DISK_MARKERS.read({ Mountpoint: join(root, "copy", "_data") })).toEqual(marker);
+});

@@ -1,0 +1,227 @@
+/** Reports with markers, including those of a cluster whose state is older than its disks. */
+import { expect, test } from "bun:test";
+import { planAcceptance } from "../../../core/inventory/choose-copy.ts";
+import { planVolumeReport } from "../../../core/inventory/reports.ts";
+import type { VolumeReport } from "../../../core/objects/volume-report.ts";
+import { findUndecided } from "../../../core/inventory/undecided.ts";
+import type { Marker, Volume } from "../../../core/objects/volume.ts";
+import { VOLUMES_LEVEL } from "../../../core/store/levels.ts";
+import { putVolume } from "../../../core/volumes/hand-over.ts";
+import { expectationOf, startProblem } from "../../../core/volumes/loss.ts";
+import { aBackedUpService } from "../../fixtures/backups.ts";
+import { aNode, aState, aTask, START_MS } from "../../fixtures/cluster.ts";
+
+const USER = { serviceName: "db", slot: 1 };
+const STATEFUL = { "shoal.stateful": "true" };
+
+/** The service `db`, whose volume on n1 has a confirmed marker. A disk is null if its volume has no marker. */
+function setUp(labels: Record<string, string> = STATEFUL) {
+  const nodes = ["n1", "n2"].map((id) => aNode({ id }));
+  const service = aBackedUpService({ labels });
+  const tasks = [aTask(service, { state: "pending" })];
+  const cluster = aState({ nodes, services: [service], tasks });
+  const { view } = cluster;
+  const disks = new Map<string, Marker | null>([["n1", null]]);
+  const record = (id = "n1") => view.volume(`${id}.data`) ?? expect.unreachable();
+  const edit = (set: Partial<Volume>) =>
+    cluster.apply([{ type: "update", table: "volume", id: "n1.data", set }], START_MS);
+  const reportOnce = (id: string, over: Partial<VolumeReport> = {}) => {
+    const marker = disks.get(id);
+    const volumes = marker === undefined ? [] : [{ name: "data", marker }];
+    const report = { volumes, listedAfter: view.index, deleted: [], ...over };
+    const context = { newId: `id${view.index}`, nowMs: START_MS };
+    const plan = planVolumeReport(view, view.node(id) ?? expect.unreachable(), report, context);
+    expect(cluster.apply(plan.actions, START_MS)).toBe(0);
+    for (const it of plan.markers ?? []) disks.set(id, it.marker);
+    return plan;
+  };
+  const report = (id = "n1", over: Partial<VolumeReport> = {}) => {
+    reportOnce(id, over);
+    for (const _ of [1, 2, 3]) reportOnce(id);
+  };
+  const accept = () => {
+    const options = { newId: "accepted", isForced: false, isAllowed: () => true };
+    expect(cluster.apply(planAcceptance(view, record(), options).actions, START_MS)).toBe(0);
+  };
+  reportOnce("n1");
+  edit({ users: [USER] });
+  report();
+  const disk = () => disks.get("n1") ?? expect.unreachable();
+  const alerts = () => findUndecided(view, view.volumes()).map(({ text }) => text);
+  return { cluster, view, disks, disk, record, edit, report, reportOnce, accept, alerts };
+}
+
+test("a used volume gets a marker, which advances only when it is due", () => {
+  const { disk, record, report, reportOnce } = setUp();
+  expect(record()).toMatchObject({
+    data: disk().data,
+    marker: { copy: disk().copy, generation: 1 },
+  });
+  expect(reportOnce("n1")).toEqual({ actions: [], kept: [], markers: [] });
+  report("n1", { isDue: true });
+  expect(record().marker?.generation).toBe(2);
+});
+
+test("a volume that no task has used is left alone, and so is every volume below feature level 4", () => {
+  const { cluster, disks, report, reportOnce } = setUp();
+  disks.set("n2", null);
+  report("n2");
+  expect(disks.get("n2")).toBeNull();
+  cluster.apply(
+    [{ type: "update", table: "cluster", id: "cluster", set: { level: VOLUMES_LEVEL } }],
+    START_MS,
+  );
+  disks.set("n1", null);
+  expect(reportOnce("n1")).toEqual({ actions: [], kept: [] });
+});
+
+test.each(["missing", "other", "older"] as const)(
+  "a volume that is %s is lost until its disk is back",
+  (loss) => {
+    const { disks, disk, record, report, alerts } = setUp();
+    const early = disk();
+    report("n1", { isDue: true });
+    const [right, expected] = [disk(), expectationOf(record()) ?? expect.unreachable()];
+    if (loss === "missing") disks.delete("n1");
+    else disks.set("n1", loss === "older" ? early : null);
+    const found = disks.has("n1") ? { marker: disks.get("n1") ?? undefined } : undefined;
+    expect(startProblem(expected, found)).toStartWith("volume data");
+    report("n1", { isDue: true });
+    expect([record().loss, alerts().length]).toEqual([loss, 1]);
+    disks.set("n1", right);
+    report();
+    expect([record().loss, alerts()]).toEqual([undefined, []]);
+  },
+);
+
+test("a disk that returns to a service which has run without it still needs a decision", () => {
+  const { disks, disk, record, report, accept } = setUp({});
+  const right = disk();
+  for (const marker of [null, right]) {
+    disks.set("n1", marker);
+    report();
+  }
+  expect(record().loss).toBe("returned");
+  accept();
+  expect([record().loss, record().data]).toEqual([undefined, right.data]);
+});
+
+test("an accepted loss starts another history, and the volume may stay missing until a task creates it", () => {
+  const { disks, disk, record, report, accept, alerts } = setUp();
+  disks.delete("n1");
+  report();
+  accept();
+  report();
+  expect([alerts(), expectationOf(record())]).toEqual([[], undefined]);
+  disks.set("n1", null);
+  report();
+  expect([disk().data.id, record().isAbsent]).toEqual(["accepted", undefined]);
+});
+
+test("a listing from before the last marker is not taken for an older disk", () => {
+  const { view, disks, disk, record, report, reportOnce } = setUp();
+  const [early, listedAfter] = [disk(), view.index];
+  report("n1", { isDue: true });
+  disks.set("n1", early);
+  expect(reportOnce("n1", { listedAfter }).isUnsettled).toBe(true);
+  expect(record().loss).toBeUndefined();
+});
+
+test.each([
+  [["data"], false],
+  [[], true],
+])("the volume of a removed service is forgotten only if it was deleted: %j", (deleted, isKept) => {
+  const { cluster, view, disks, report } = setUp();
+  cluster.apply([{ type: "remove", table: "service", id: "db" }], START_MS);
+  disks.delete("n1");
+  report("n1", { deleted });
+  expect(view.volumes().length > 0).toBe(isKept);
+});
+
+test.each([
+  ["n1", "n2"],
+  ["n2", "n1"],
+])("a restored state learns of a later move when %s reports before %s", (first, second) => {
+  const { disks, disk, record, report } = setUp();
+  const expected = expectationOf(record()) ?? expect.unreachable();
+  disks.set("n2", { ...disk(), copy: "target", generation: 1, data: { ...disk().data, epoch: 2 } });
+  disks.set("n1", { ...disk(), generation: 2, isStale: true });
+  expect(startProblem(expected, { marker: disk() })).toContain("replaced");
+  for (const id of [first, second]) report(id);
+  expect([record("n1").stale, record("n2").stale]).toEqual([{ reason: "replaced" }, undefined]);
+  expect(record("n2").users).toEqual([USER]);
+});
+
+test("a cloned disk starts a history of its own", () => {
+  const { disks, disk, record, report } = setUp();
+  disks.set("n2", disk());
+  report("n2");
+  expect(record("n2").data?.id).not.toBe(record("n1").data?.id);
+  expect([record("n1").stale, record("n2").stale]).toEqual([undefined, undefined]);
+});
+
+test("the original disk is older once an older one has been accepted", () => {
+  const { disks, disk, record, report, accept } = setUp();
+  const early = disk();
+  for (let count = 0; count < 10; count += 1) report("n1", { isDue: true });
+  const original = disk();
+  disks.set("n1", early);
+  report();
+  accept();
+  report();
+  disks.set("n1", original);
+  report();
+  expect(record().loss).toBe("older");
+});
+
+test("a volume that its node never lists, such as one on NFS, is not lost", () => {
+  const { cluster, view, record, report } = setUp();
+  const node = view.node("n2") ?? expect.unreachable();
+  cluster.apply([putVolume(view, node, "data", { users: [USER] })], START_MS);
+  report("n2");
+  expect([record("n2").loss, record("n2").hasDevice]).toEqual([undefined, true]);
+});
+
+test("on a node without markers, a missing volume ends being lost when it is back", () => {
+  const { disks, record, reportOnce } = setUp();
+  disks.delete("n1");
+  reportOnce("n1");
+  expect(record().loss).toBe("missing");
+  reportOnce("n1", { volumes: [{ name: "data" }] });
+  expect(record().loss).toBeUndefined();
+});
+
+test.each(["task", "node"] as const)("a lost volume raises no alert without its %s", (table) => {
+  const { cluster, disks, report, alerts } = setUp();
+  disks.delete("n1");
+  report();
+  cluster.apply([{ type: "remove", table, id: table === "task" ? "db-1" : "n1" }], START_MS);
+  expect(alerts()).toEqual([]);
+});
+
+test("a restored state learns that a slot has left a copy", () => {
+  const { view, disks, disk, record, report } = setUp();
+  const expected = expectationOf(record(), USER) ?? expect.unreachable();
+  const later = { generation: 2, version: view.index + 100 };
+  disks.set("n2", { ...disk(), ...later, copy: "new", data: { id: "new", epoch: 2 } });
+  disks.set("n1", { ...disk(), ...later, users: [{ ...USER, hasLeft: true }] });
+  expect(startProblem(expected, { marker: disk() })).toContain("replaced");
+  for (const id of ["n1", "n2"]) report(id);
+  expect([record("n1").users, record("n2").users]).toEqual([[{ ...USER, hasLeft: true }], [USER]]);
+});
+
+test("a restored state accepts a copy that was restored in place since", () => {
+  const { disks, disk, record, report } = setUp();
+  const data = { id: "restored", epoch: 2 };
+  disks.set("n1", { ...disk(), generation: 9, data });
+  report();
+  expect([record().loss, record().stale, record().data]).toEqual([undefined, undefined, data]);
+});
+
+test("a disk keeps its history on a host that has joined again", () => {
+  const { cluster, disks, disk, record, report } = setUp();
+  cluster.apply([{ type: "remove", table: "node", id: "n1" }], START_MS);
+  disks.set("n2", disk());
+  report("n2");
+  expect(record("n2")).toMatchObject({ data: disk().data, users: [USER] });
+});

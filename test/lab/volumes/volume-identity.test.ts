@@ -1,0 +1,220 @@
+/** Accidents that change which data a volume holds, or which repository an address has. */
+import { beforeAll, expect, test } from "bun:test";
+import { mkdirSync, renameSync, writeFileSync } from "node:fs";
+import { dirname, join } from "node:path";
+import { reasonOf } from "../../../core/errors.ts";
+import type { Host } from "../../../scripts/lab/host.ts";
+import { importResticImage, RESTIC_IMAGE } from "../support/backup/restic.ts";
+import { describeLab, formSwarm, type Lab, waitFor } from "../support/lab.ts";
+
+const WAIT = { intervalMs: 300 };
+let lab: Lab;
+let service = "db";
+
+const shoal = (line: string) => lab.host(1).run(["shoal", ...line.split(" ")]);
+const inTask = (script: string) =>
+  waitFor(
+    "the task",
+    () => lab.host(1).docker("exec", `app_${service}.1`, "sh", "-ec", script),
+    WAIT,
+  );
+/** These commands exit with 1 if they have something to report. */
+const untilShown = (command: string, text: string) =>
+  waitFor(
+    `${text} in shoal ${command}`,
+    async () => (await lab.host(1).tryRun(["shoal", ...command.split(" ")])).stdout.includes(text),
+    WAIT,
+  );
+const snapshotCount = async () =>
+  (JSON.parse(await shoal(`volume snapshots app_${service} --json`)) as unknown[]).length;
+
+/** The task takes a second to stop, and logs its start and end in the volume. */
+async function deploy(backup: Record<string, string> = {}, volume = "data") {
+  const settings = {
+    repository: join(lab.dir, "repository"),
+    "password-secret": "key",
+    image: RESTIC_IMAGE,
+    keep: "last=1",
+    ...backup,
+  };
+  const labels = Object.fromEntries(
+    Object.entries(settings).map(([name, value]) => [`shoal.backup.${name}`, value]),
+  );
+  const script =
+    "trap 'sleep 2; echo end >> /data/log; exit' TERM; echo start >> /data/log; sleep 9999 & wait";
+  const placement = { constraints: ["node.role==worker"] };
+  const db = {
+    image: "lab:latest",
+    command: ["sh", "-c", script],
+    volumes: [`${volume}:/data`],
+    deploy: { labels: { ...labels, "shoal.stateful": "true" }, placement },
+  };
+  const other = {
+    image: "lab:latest",
+    volumes: ["files:/files"],
+    deploy: { labels: { ...labels, "shoal.backup.dump": undefined }, placement },
+  };
+  const stack = {
+    services: { [service]: db, other },
+    volumes: { [volume]: {}, files: {} },
+    secrets: { key: { file: "./key" } },
+  };
+  writeFileSync(join(lab.dir, "app.yaml"), JSON.stringify(stack));
+  await shoal(`stack deploy --resolve-image never -c ${join(lab.dir, "app.yaml")} app`);
+}
+
+async function volumeDir(host: Host): Promise<string> {
+  return dirname(await host.engine("volume", "inspect", "-f", "{{.Mountpoint}}", "app_data"));
+}
+
+async function reboot(host: Host, script: string): Promise<void> {
+  await host.powerOff();
+  await host.powerOn();
+  await host.run(["sh", "-ec", script]);
+  await host.startDockerd();
+  await host.startAgent();
+}
+
+describeLab(
+  "the identity of data",
+  { hosts: 2, agents: true, isFullOnly: true, tools: ["restic"] },
+  (made) => {
+    let dir = "";
+    beforeAll(async () => {
+      lab = made();
+      mkdirSync(join(lab.dir, "repository"));
+      writeFileSync(join(lab.dir, "key"), "password");
+      await Promise.all([importResticImage(lab, lab.hosts), formSwarm(lab, "worker")]);
+      await deploy();
+      await inTask("echo one | tee /data/rows");
+      await shoal("volume backup app_db");
+      dir = await volumeDir(lab.host(2));
+    });
+
+    test("after a power failure, a node without its volume starts no task, even without managers", async () => {
+      const [manager, worker] = [lab.host(1), lab.host(2)];
+      await manager.killAgent();
+      await reboot(worker, `mv ${dir} ${lab.dir}/unmounted`);
+      await waitFor(
+        "the refusal",
+        () => /volume app_data is (missing|not the one)/.test(worker.agentLog()),
+        WAIT,
+      );
+      expect(await worker.engine("ps", "-q", "--filter", "name=app_db")).toBe("");
+      await manager.startAgent();
+      for (const command of ["alerts", "why app_db"])
+        await untilShown(command, "shoal volume accept app_data --node h2");
+      expect(await shoal("volume backup app_db --force").catch(reasonOf)).toContain(
+        "bring its disk back",
+      );
+
+      await reboot(worker, `rm -rf ${dir}; mv ${lab.dir}/unmounted ${dir}`);
+      expect(await inTask("cat /data/rows")).toBe("one");
+    });
+
+    test("an older disk waits for a decision, and its backups keep the newer snapshot", async () => {
+      const worker = lab.host(2);
+      const marker = () => worker.run(["cat", join(dir, "shoal-marker.json")]);
+      await worker.run(["cp", "-a", dir, join(lab.dir, "older")]);
+      const early = await worker.run(["cat", join(lab.dir, "older/shoal-marker.json")]);
+      await inTask("echo two | tee /data/rows");
+      await shoal("volume backup app_db");
+      await waitFor("the next marker", async () => (await marker()) !== early, WAIT);
+      await shoal("volume backup app_db");
+
+      await reboot(worker, `rm -rf ${dir}; mv ${lab.dir}/older ${dir}`);
+      await untilShown("volume ls", "lost (older data)");
+      expect(await shoal("volume accept app_data --node h2")).toContain("for app_db.1");
+      expect(await inTask("cat /data/rows")).toBe("one");
+      await shoal("volume backup app_db");
+      expect(await snapshotCount()).toBe(2);
+    });
+
+    test("a pruned volume is restored by --all", async () => {
+      const worker = lab.host(2);
+      await shoal("slots stop app_db 1");
+      await worker.engine("container", "prune", "-f");
+      await worker.engine("volume", "rm", "app_data");
+      await shoal("slots start app_db 1");
+      await untilShown("volume ls", "lost (missing)");
+      await shoal("volume backup app_other");
+      await shoal("volume restore --all");
+      expect(await inTask("cat /data/rows")).toBe("one");
+      expect(await shoal("volume restore --all")).toContain("no volume is lost");
+    });
+
+    test("a renamed service starts only after its former task has ended", async () => {
+      await inTask(": > /data/log; echo cleared");
+      service = "postgres";
+      await deploy();
+      expect(await inTask("grep -q start /data/log; cat /data/log")).toBe("end\nstart");
+      expect(await snapshotCount()).toBe(2);
+      await shoal("volume backup app_postgres");
+    });
+
+    test("the backup of another volume does not expire the former one's snapshot", async () => {
+      await deploy({}, "pgdata");
+      await shoal("volume backup app_postgres");
+      expect((await shoal("volume snapshots app_postgres")).match(/app_(pg)?data/g)).toEqual([
+        "app_data",
+        "app_pgdata",
+      ]);
+    });
+
+    test("a repository that has vanished fails the backup", async () => {
+      const path = join(lab.dir, "repository");
+      renameSync(path, `${path}.away`);
+      mkdirSync(path);
+      const failure = await shoal("volume backup app_postgres").catch(reasonOf);
+      renameSync(`${path}.away`, path);
+      expect(failure).toContain("earlier backups went there");
+    });
+
+    test("a snapshot that lacks files is tagged, and a restore passes over it", async () => {
+      const worker = lab.host(2);
+      const wrapper =
+        '#!/bin/sh\\n/real "$@" || exit\\n[ "$1" != backup ] || { echo unreadable >&2; exit 3; }\\n';
+      const script = `r=$(which restic); mv $r /real; printf '${wrapper}' > $r; chmod +x $r`;
+      await worker.engine(
+        "run",
+        "--name",
+        "wrap",
+        "--entrypoint",
+        "sh",
+        RESTIC_IMAGE,
+        "-ec",
+        script,
+      );
+      await worker.engine("commit", "wrap", "localhost/partial:1");
+      await inTask("echo complete | tee /data/rows");
+      await shoal("volume backup app_postgres");
+      await inTask("echo partial | tee /data/rows");
+      await deploy({ image: "localhost/partial:1" }, "pgdata");
+      const failure = await shoal("volume backup app_postgres").catch(reasonOf);
+      const [, id] = /saved snapshot (\w+).*lacks some files/.exec(failure) ?? [];
+      await deploy({}, "pgdata");
+      expect(await shoal("volume snapshots app_postgres")).toMatch(
+        new RegExp(`${id} .*incomplete`),
+      );
+      await shoal("volume restore app_postgres");
+      expect(await inTask("cat /data/rows")).toBe("complete");
+    });
+
+    test("a dump that hangs blocks no other service, and is ended", async () => {
+      await deploy({ dump: "echo x; sleep 3000" }, "pgdata");
+      const id = await shoal("volume backup app_postgres --detach");
+      await inTask("ps | grep 'sleep 300[0]'");
+      expect(await shoal("volume restore app_other")).toContain("restored snapshot");
+      expect(await shoal("volume backup app_other")).toContain("another dump is still running");
+      await shoal(`operation cancel ${id}`).catch(reasonOf);
+      await inTask("if ps | grep -q 'sleep 300[0]'; then exit 1; fi; echo ended");
+      await shoal("volume backup app_other");
+
+      await deploy({ dump: "echo x; sleep 3000", timeout: "20s" }, "pgdata");
+      expect(await shoal("volume backup app_postgres").catch(reasonOf)).toContain(
+        "the dump command did not finish within 20 s",
+      );
+      await inTask("if ps | grep -q 'sleep 300[0]'; then exit 1; fi; echo ended");
+    });
+  },
+);
