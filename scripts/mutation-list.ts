@@ -6,7 +6,7 @@ export type Mutation = {
   /** The simulator that must detect the bug. */
   simulator: "raft" | "cluster";
   /** Restricts the seeds to one fault profile (test/sim/cluster/faults.ts). */
-  profile?: ProfileName;
+  profile?: ProfileName | "operator";
   file: string;
   /** The text to replace. It must occur exactly once in the file. */
   find: string;
@@ -426,8 +426,8 @@ export const MUTATIONS: readonly Mutation[] = [
     simulator: "cluster",
     profile: "volumes",
     file: "core/volumes/hand-over.ts",
-    find: "  return [...actions, ...repinSlots(view, { sourceId, targetId: target.id, names })];",
-    replace: "  return actions;",
+    find: "...repinSlots(view, { sourceId, targetId: target.id, names })];",
+    replace: "];",
   },
   {
     name: "a replacement task ignores its volume",
@@ -436,5 +436,137 @@ export const MUTATIONS: readonly Mutation[] = [
     file: "core/scheduler/near-data.ts",
     find: "  if (places.length === 0) return undefined;",
     replace: "  if (places.length >= 0) return undefined;",
+  },
+
+  // ---- the promises of agent/manual/data-safety.md: test/sim/operator ----------------------------
+  {
+    name: "data: a task does not wait for a renamed writer",
+    simulator: "cluster",
+    profile: "operator",
+    file: "core/placement/volume-obstacles.ts",
+    find: "it.serviceId !== serviceId && isWriting && !isWanted",
+    replace: "false",
+  },
+  {
+    name: "data: a rollback starts a service beside its new name",
+    simulator: "cluster",
+    profile: "operator",
+    file: "agent/specs/stacks/plan-renames.ts",
+    find: "name === undefined || !isTwin",
+    replace: "true",
+  },
+  {
+    name: "data: a replaced copy counts as spare",
+    simulator: "cluster",
+    profile: "operator",
+    file: "core/inventory/usage.ts",
+    find: '  if (!old.stale || old.stale.reason === "replaced"',
+    replace:
+      '  if (old.stale && !current.stale) return true;\n  if (!old.stale || old.stale.reason === "replaced"',
+  },
+  {
+    name: "data: an older disk passes",
+    simulator: "cluster",
+    profile: "operator",
+    file: "core/volumes/loss.ts",
+    find: "generation < expected.generation ||",
+    replace: "",
+  },
+  {
+    name: "data: a node starts a task on any volume",
+    simulator: "cluster",
+    profile: "operator",
+    file: "core/volumes/loss.ts",
+    find: "if (!spec || !isStateful(spec) || !hasDataIdentity(view)) return [];",
+    replace: "if (spec || !spec) return [];",
+  },
+  {
+    name: "data: a renamed service does not inherit its copy",
+    simulator: "cluster",
+    profile: "operator",
+    file: "core/placement/data-places.ts",
+    find: "      .filter(isFormer)",
+    replace: "      .filter(() => false)",
+  },
+  {
+    name: "data: a slot may return to a copy that it has left",
+    simulator: "cluster",
+    profile: "operator",
+    file: "core/placement/volume-obstacles.ts",
+    find: "!users.some(hasLeft))",
+    replace: "true)",
+  },
+  {
+    name: "data: a task on a node that returns wins",
+    simulator: "cluster",
+    profile: "operator",
+    file: "core/orchestrator/suspend-tasks.ts",
+    find: "for (const task of outrunTasks(view)) suspend(task);",
+    replace: "",
+  },
+  {
+    name: "data: leaving data behind raises no alert",
+    simulator: "cluster",
+    profile: "operator",
+    file: "core/inventory/undecided.ts",
+    find: "if (!own || !isWriter ||",
+    replace: "if (!own || isWriter ||",
+  },
+  {
+    name: "data: retention ignores the data",
+    simulator: "cluster",
+    profile: "operator",
+    file: "agent/features/volumes/backups/snapshot-tags.ts",
+    find: "ids === undefined ? []",
+    replace: "ids || !ids ? []",
+  },
+  {
+    name: "data: a restore of an older snapshot continues its history",
+    simulator: "cluster",
+    profile: "operator",
+    file: "agent/features/volumes/backups/restore-result.ts",
+    find: "if (!saved || isInUse) return void edits.setData(copy, newId);",
+    replace:
+      "if (!saved || isInUse) return void edits.setData(copy, edits.get(copy)?.data?.id ?? newId);",
+  },
+  {
+    name: "data: a default restore picks an incomplete snapshot",
+    simulator: "cluster",
+    profile: "operator",
+    file: "agent/features/volumes/backups/owners.ts",
+    find: "      isComplete(it) &&\n",
+    replace: "",
+  },
+  {
+    name: "data: a vanished repository is created again",
+    simulator: "cluster",
+    profile: "operator",
+    file: "agent/features/volumes/backups/backup-driver.ts",
+    find: "const mustExist = !isForced &&",
+    replace: "const mustExist = false &&",
+  },
+  {
+    name: "data: --all takes any saved copy for the slot's data",
+    simulator: "cluster",
+    profile: "operator",
+    file: "agent/features/volumes/backups/owners.ts",
+    find: "if (!isSame) return own;",
+    replace: "if (!isSame && !copy.lastBackup) return own;",
+  },
+  {
+    name: "data: an unknown node counts as lost",
+    simulator: "cluster",
+    profile: "operator",
+    file: "agent/features/volumes/backups/restore-plan.ts",
+    find: 'source.status.state !== "down" &&',
+    replace: "false &&",
+  },
+  {
+    name: "data: a wait names no command",
+    simulator: "cluster",
+    profile: "operator",
+    file: "core/volumes/loss.ts",
+    find: "`shoal volume accept ${name} --node ${hostname}`",
+    replace: "`a command for ${name} on ${hostname}`",
   },
 ];

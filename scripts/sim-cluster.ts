@@ -4,6 +4,7 @@
  * Usage: bun scripts/sim-cluster.ts --seeds 1..1000 [--profile NAME] [--first] [--processes N] [--verbose]
  * --seed N: replay one seed; with --verbose, print every transition
  * --profile: inject only one kind of fault, such as `silences` (test/sim/cluster/faults.ts)
+ *   or, with `operator`, run the simulator of commands and accidents (test/sim/operator)
  * --first: stop at the first violation
  * --processes: the number of processes that share the seeds (default 2)
  *
@@ -11,16 +12,14 @@
  */
 import { parseArgs } from "node:util";
 import { PROFILE_NAMES } from "../test/sim/cluster/faults.ts";
-import {
-  type ClusterSimulationResult,
-  type ClusterSimulationStats,
-  simulateCluster,
-} from "../test/sim/cluster/simulate.ts";
+import { simulateCluster } from "../test/sim/cluster/simulate.ts";
+import { simulateOperator } from "../test/sim/operator/simulate.ts";
 
 /** The maximum number of failing seeds that each process reports. */
 const SHOWN_MAX = 20;
 
-type Share = { seeds: number; bad: ClusterSimulationResult[]; totals: Record<string, number> };
+type Result = { seed: number; violations: readonly string[]; stats: Record<string, number> };
+type Share = { seeds: number; bad: Result[]; totals: Record<string, number> };
 
 const { values } = parseArgs({
   options: {
@@ -35,12 +34,17 @@ const { values } = parseArgs({
   },
 });
 
-const profile = PROFILE_NAMES.find((name) => name === values.profile);
+const PROFILES = [...PROFILE_NAMES, "operator"] as const;
+const profile = PROFILES.find((name) => name === values.profile);
 if (values.profile !== undefined && !profile) {
-  console.error(`Unknown --profile "${values.profile}": choose from ${PROFILE_NAMES.join(", ")}`);
+  console.error(`Unknown --profile "${values.profile}": choose from ${PROFILES.join(", ")}`);
   process.exit(2);
 }
-const ofProfile = profile ? { profile } : {};
+
+function simulate(options: { seed: number; trace?: (line: string) => void }): Result {
+  if (profile === "operator") return simulateOperator(options);
+  return simulateCluster({ ...options, ...(profile ? { profile } : {}) });
+}
 
 function parseRange(text: string): { from: number; to: number } {
   const match = /^(\d+)\.\.(\d+)$/.exec(text);
@@ -55,7 +59,7 @@ function runShare(range: { from: number; to: number }, step: number, offset: num
   const share: Share = { seeds: 0, bad: [], totals: {} };
   for (let seed = range.from + offset; seed <= range.to; seed += step) {
     const startedMs = performance.now();
-    const result = simulateCluster({ seed, ...ofProfile });
+    const result = simulate({ seed });
     share.seeds++;
     addStats(share.totals, result.stats);
     if (result.violations.length > 0 && share.bad.length < SHOWN_MAX) share.bad.push(result);
@@ -69,10 +73,7 @@ function runShare(range: { from: number; to: number }, step: number, offset: num
 }
 
 /** Adds `stats` to the totals. For the convergence time it keeps the maximum. */
-function addStats(
-  totals: Record<string, number>,
-  stats: ClusterSimulationStats | Record<string, number>,
-): void {
+function addStats(totals: Record<string, number>, stats: Record<string, number>): void {
   for (const [key, value] of Object.entries(stats)) {
     const before = totals[key] ?? 0;
     totals[key] = key === "convergedMs" ? Math.max(before, value) : before + value;
@@ -122,7 +123,7 @@ const startedMs = performance.now();
 if (values.seed !== undefined) {
   const seed = Number(values.seed);
   const trace = (line: string) => console.log(line);
-  const result = simulateCluster({ seed, ...ofProfile, ...(values.verbose ? { trace } : {}) });
+  const result = simulate({ seed, ...(values.verbose ? { trace } : {}) });
   console.log(JSON.stringify(result.stats));
   finish({ seeds: 1, bad: result.violations.length > 0 ? [result] : [], totals: {} }, startedMs);
 } else {
@@ -132,7 +133,7 @@ if (values.seed !== undefined) {
     await Bun.write(Bun.stdout, JSON.stringify(runShare(range, step ?? 1, offset ?? 0)));
   } else {
     const all = await runAll(range, Number(values.processes));
-    console.log(JSON.stringify(all.totals));
+    console.log(JSON.stringify(all.totals, Object.keys(all.totals).sort()));
     finish(all, startedMs);
   }
 }

@@ -1,0 +1,108 @@
+/** The operator's stack, and the three ways to deploy it. */
+import { restoring } from "../../../agent/specs/stacks/plan-recovery.ts";
+import { planPromotion } from "../../../agent/specs/stacks/plan-canary.ts";
+import type { StackDeployment } from "../../../agent/specs/stacks/plan-draft.ts";
+import { planStack } from "../../../agent/specs/stacks/plan.ts";
+import { newId } from "../../../core/ids.ts";
+import type { ServiceSpec } from "../../../core/objects/service.ts";
+import { defaultRollbackTarget, STACK_LABEL } from "../../../core/objects/stack.ts";
+import { specChange } from "../../../core/orchestrator/spec-change.ts";
+import type { StoreAction } from "../../../core/store/action.ts";
+import { STACK, VAULT } from "./leader.ts";
+import { chance, fail, pick, ROLE_LABEL, type Sim } from "./types.ts";
+
+export const REPOSITORY = "s3:https://s3.test/backups";
+
+export type Application = ReturnType<typeof createApplication>;
+
+export function createApplication(sim: Sim) {
+  const { view, random } = sim;
+  /** `shoal deploy` makes services with volumes stateful, and the other two commands do not. */
+  const isStateful = chance(sim, 0.5);
+  /** Whether replicas mount one name, have a name each, or the service never has more than one. */
+  const layout = pick(sim, ["single", "single", "per-slot", "common"] as const);
+  const isStopping = chance(sim, 0.5);
+  const file = { name: "db", volume: "data", replicas: 1, image: "db:1", worker: [] as string[] };
+
+  const service = (
+    role: string,
+    name: string,
+    volumes: string[],
+    Replicas: number,
+  ): ServiceSpec => ({
+    Name: `${STACK}_${name}`,
+    Labels: {
+      [STACK_LABEL]: STACK,
+      [ROLE_LABEL]: role,
+      sharing: layout === "common" && role === "db" ? "may" : "never",
+      ...(isStateful ? { "shoal.stateful": "true" } : {}),
+      "shoal.backup.repository": REPOSITORY,
+      "shoal.backup.password-secret": "password",
+      "shoal.backup.credentials-secret": "credentials",
+      "shoal.backup.keep": "last=1",
+      "shoal.backup.stop": String(isStopping),
+    },
+    Mode: { Replicated: { Replicas } },
+    TaskTemplate: {
+      ContainerSpec: {
+        Image: role === "db" ? file.image : "worker:1",
+        Mounts: volumes.map((Source) => ({
+          Type: "volume",
+          Source,
+          Target: `/${Source.split("-")[0]}`,
+        })),
+      },
+      RestartPolicy: { Delay: 1e9 },
+    },
+  });
+  const services = () => {
+    const volume = layout === "per-slot" ? `${file.volume}-{{.Task.Slot}}` : file.volume;
+    const worker = file.worker.length > 0 ? [service("worker", "worker", file.worker, 1)] : [];
+    return [service("db", file.name, [volume], file.replicas), ...worker];
+  };
+  const submit = (deployment: Pick<StackDeployment, "files" | "model" | "data" | "images">) => {
+    const request = { name: STACK, prune: true, authOf: () => undefined, ...deployment };
+    sim.propose(planStack(view, request, { random, vault: VAULT, nowMs: sim.nowMs() }).actions);
+  };
+  const removals = (keep: readonly ServiceSpec[]) =>
+    view
+      .services()
+      .filter(({ spec }) => !keep.some(({ Name }) => Name === spec.Name))
+      .map(({ id }): StoreAction => ({ type: "remove", table: "service", id }));
+  const stack = () => view.stackByName(STACK) ?? fail("the stack has no revisions");
+
+  return {
+    file,
+    layout,
+    isStateful,
+    deploy(options: Pick<StackDeployment, "canaryTasks"> = {}): void {
+      const none = { networks: [], secrets: [], configs: [] };
+      const supervision = { onFailure: chance(sim, 0.5) ? "rollback" : "keep" } as const;
+      const model = { services: services(), ...none, externals: none };
+      const data = { secrets: new Map(), configs: new Map() };
+      const deployment = { files: [], model, data, images: new Map(), supervision, ...options };
+      submit(deployment);
+    },
+    /** Like `docker stack deploy --prune`, which sends one request for each service. */
+    deployWithDocker(): void {
+      const specs = services();
+      for (const action of removals(specs)) sim.propose([action]);
+      for (const spec of specs) {
+        const old = view.serviceByName(spec.Name);
+        const change = old && specChange(view, old, spec, { nowMs: sim.nowMs() });
+        if (change) sim.propose([{ type: "update", table: "service", id: old.id, ...change }]);
+        else
+          sim.propose([{ type: "create", table: "service", object: { id: newId(random), spec } }]);
+      }
+    },
+    promote: () => sim.propose(planPromotion(view, stack(), sim.nowMs()).actions),
+    rollBack: () =>
+      submit(restoring(defaultRollbackTarget(stack()) ?? fail("no earlier revision"))),
+    remove(): void {
+      const stacks = view
+        .stacks()
+        .map(({ id }): StoreAction => ({ type: "remove", table: "stack", id }));
+      sim.propose([...removals([]), ...stacks]);
+    },
+  };
+}

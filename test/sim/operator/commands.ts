@@ -1,0 +1,282 @@
+/** The operator's commands. Each runs the planning code of its API route, and throws if that refuses. */
+import type { ApiContext } from "../../../agent/api/routes/common/context.ts";
+import { acceptCopy } from "../../../agent/api/routes/volumes/volume-acceptance.ts";
+import { startRemoval } from "../../../agent/api/routes/volumes/volume-removal.ts";
+import {
+  planRestore,
+  type RestoreRequest,
+  restoreOperation,
+} from "../../../agent/features/volumes/backups/restore-plan.ts";
+import {
+  adoptSnapshots,
+  snapshotQuery,
+} from "../../../agent/features/volumes/backups/former-names.ts";
+import { newId } from "../../../core/ids.ts";
+import { MAINTENANCE_LOCK } from "../../../core/objects/maintenance.ts";
+import type { NodeAvailability } from "../../../core/objects/node.ts";
+import type { Service } from "../../../core/objects/service.ts";
+import { moveSlot } from "../../../core/objects/stateful.ts";
+import { newVolumeMove } from "../../../core/operations/move-request.ts";
+import { volumeBackupOperation } from "../../../core/orchestrator/scheduled-backups.ts";
+import type { Draft, StoreAction } from "../../../core/store/action.ts";
+import type { ClusterView } from "../../../core/store/view.ts";
+import { policyOf } from "../../fixtures/backups.ts";
+import type { Application } from "./application.ts";
+import { powerOff } from "./faults.ts";
+import { CRASHING_IMAGE } from "./hosts.ts";
+import { contains, type Ledger } from "./ledger.ts";
+import type { Storage } from "./storage.ts";
+import { chance, fail, pick, ROLE_LABEL, type Sim } from "./types.ts";
+
+export type Operator = ReturnType<typeof createOperator>;
+
+export function createOperator(sim: Sim, app: Application, ledger: Ledger, storage: Storage) {
+  const { view, random } = sim;
+  const { file } = app;
+  const any = <T>(items: readonly T[]) => pick(sim, items) ?? fail("nothing to choose");
+  const deps = {
+    random,
+    nowMs: () => sim.nowMs(),
+    read: async <T>(read: (view: ClusterView) => T) => read(view),
+    propose: async (actions: StoreAction[]) => sim.propose(actions),
+  };
+  // The two routes need nothing else from an unrestricted caller's context.
+  const context = { deps } as unknown as ApiContext;
+  const start = (object: Draft<"operation">) =>
+    sim.propose([{ type: "create", table: "operation", object }]);
+  const maintain = (details: Draft<"operation">["details"]) =>
+    start({
+      id: newId(random),
+      details,
+      title: details.kind,
+      state: "running",
+      message: "",
+      locks: [MAINTENANCE_LOCK],
+      fenced: [],
+    });
+  const deploy = () => (app.isStateful || chance(sim, 0.5) ? app.deploy() : app.deployWithDocker());
+  const setAvailability = (id: string, Availability: NodeAvailability) => {
+    const { spec } = view.node(id) ?? fail("no such node");
+    sim.propose([{ type: "update", table: "node", id, set: { spec: { ...spec, Availability } } }]);
+  };
+  /** The manual asks for this before a slot leaves a node that does not respond. */
+  const powerOffAbsentHosts = () => {
+    for (const host of sim.hosts)
+      if (view.node(host.id)?.status.state === "down" && host.isOn) powerOff(sim, host);
+  };
+
+  const restore = (service: Service, wish: Partial<RestoreRequest>) => {
+    const snapshots = adoptSnapshots(service, storage.list(snapshotQuery(view, service)));
+    const request = { service, policy: policyOf(service), snapshots, isLostOnly: false, ...wish };
+    const { slots, problems } = planRestore(view, request);
+    for (const { snapshotId, sourceId = "", nodeId } of slots) {
+      if (
+        !wish.snapshotRef &&
+        sim.repository.snapshots.find(({ id }) => id === snapshotId)?.isPartial
+      )
+        sim.violation("partial-snapshot", `a default restore picks ${snapshotId.slice(0, 8)}`);
+      if (!wish.node && sourceId !== nodeId && view.node(sourceId)?.status.state === "unknown")
+        sim.violation("unknown-node", `a restore gives up ${sourceId}, which is only unknown`);
+    }
+    if (wish.isLostOnly && slots.length + problems.length === 0) checkNothingLost(service);
+    if (slots.length === 0) fail(problems.join("; ") || "no volume is lost");
+    powerOffAbsentHosts();
+    start(restoreOperation(newId(random), request, slots));
+  };
+  const checkNothingLost = ({ id, spec }: Service) => {
+    for (const { writer, tip, saved, name } of ledger.steadyLines()) {
+      if (writer.task.serviceId !== id || contains(tip, saved)) continue;
+      const text = `--all finds nothing lost, but ${spec.Name}.${writer.task.slot} lacks token ${saved?.id} of ${name}`;
+      sim.violation("false-success", text);
+    }
+  };
+  const accept = async (name: string, node: string, isForced: boolean) => {
+    await acceptCopy(context, { name, node, isForced });
+    const host = sim.hosts.find((it) => it.id === node || it.name === node);
+    if (host) ledger.decided(host, name);
+  };
+  const moveWithoutData = (service: Service, slot: number, nodeId: string) => {
+    const slots = moveSlot(service, slot, nodeId);
+    const set = { slots: { ...slots, [slot]: { ...slots[slot], mayLackData: true as const } } };
+    sim.propose([{ type: "update", table: "service", id: service.id, set }]);
+    // The decision is about the slot, whichever volumes its spec names when it starts.
+    for (const name of ["queue", "data", "pgdata"].flatMap((it) => [it, `${it}-${slot}`]))
+      ledger.decided({ id: nodeId }, name);
+  };
+  const removeCopy = async (name: string, node: string, isForced: boolean) => {
+    const { id = "" } = sim.hosts.find((it) => it.id === node || it.name === node) ?? {};
+    await startRemoval(context, { name, node, isForced });
+    storage.forced[isForced ? "add" : "delete"](`${id}.${name}`);
+    // Deleting the record of a removed node gives its data up too.
+    const host = sim.hosts.find((it) => it.id === id);
+    const disk = host?.volumes.get(name) ?? host?.unmounted?.get(name) ?? { content: undefined };
+    if (host && isForced && (!view.node(id) || !host.volumes.has(name)))
+      ledger.givenUp(host, name, disk, true);
+  };
+
+  /** Each command's weight and action. */
+  const commands: Record<string, [number, () => Promise<void> | void]> = {
+    deploy: [3, () => ((file.image = any(["db:1", "db:2", "db:3"])), deploy())],
+    "deploy-crashing": [
+      1,
+      () => ((file.image = CRASHING_IMAGE), deploy(), void (file.image = "db:1")),
+    ],
+    canary: [1, () => ((file.image = any(["db:4", "db:5"])), app.deploy({ canaryTasks: 1 }))],
+    promote: [1, app.promote],
+    "roll-back": [2, app.rollBack],
+    rename: [2, () => ((file.name = file.name === "db" ? "postgres" : "db"), deploy())],
+    "change-volume": [
+      1,
+      () => ((file.volume = file.volume === "data" ? "pgdata" : "data"), deploy()),
+    ],
+    share: [
+      2,
+      () => {
+        const shared = app.layout === "per-slot" ? `${file.volume}-1` : file.volume;
+        file.worker = any([[], [shared], [shared, "queue"]]);
+        deploy();
+      },
+    ],
+    scale: [
+      2,
+      () => (
+        (file.replicas = any(app.layout === "single" ? [0, 1, 1] : [0, 1, 2, 2, 3])), deploy()
+      ),
+    ],
+    "remove-stack": [1, app.remove],
+    "back-up": [
+      8,
+      () => {
+        const service = any(view.services());
+        start(volumeBackupOperation(newId(random), service, policyOf(service)));
+      },
+    ],
+    "back-up-forced": [
+      1,
+      () => {
+        const service = any(view.services());
+        start(volumeBackupOperation(newId(random), service, policyOf(service), { isForced: true }));
+      },
+    ],
+    restore: [1, () => restore(any(view.services()), {})],
+    "restore-all": [5, () => restore(any(view.services()), { isLostOnly: true })],
+    "restore-elsewhere": [
+      3,
+      () =>
+        restore(any(view.services()), { slotKey: any(["1", "1", "2"]), node: any(view.nodes()) }),
+    ],
+    "restore-snapshot": [
+      2,
+      () => restore(any(view.services()), { snapshotRef: any(sim.repository.snapshots).id }),
+    ],
+    move: [
+      6,
+      () => {
+        const { nodeId: sourceId, name } = any(view.volumes().filter(({ stale }) => !stale));
+        const request = {
+          id: newId(random),
+          sourceId,
+          targetId: any(view.nodes()).id,
+          names: [name],
+        };
+        start(newVolumeMove(view, { ...request, nowMs: sim.nowMs() }));
+      },
+    ],
+    "delete-copy": [
+      3,
+      () => {
+        const { name, nodeId } = any(view.volumes());
+        return removeCopy(name, nodeId, false);
+      },
+    ],
+    "delete-copy-forced": [
+      1,
+      () => {
+        const { name, nodeId } = any(view.volumes());
+        return removeCopy(name, nodeId, true);
+      },
+    ],
+    accept: [
+      1,
+      () => {
+        const { name, nodeId } = any(view.volumes());
+        return accept(name, nodeId, chance(sim, 0.5));
+      },
+    ],
+    cancel: [
+      2,
+      () => {
+        const { id } = any(view.operations().filter(({ state }) => state === "running"));
+        sim.propose([{ type: "update", table: "operation", id, set: { isCancelled: true } }]);
+      },
+    ],
+    drain: [2, () => setAvailability(any(view.nodes()).id, "drain")],
+    activate: [
+      4,
+      () =>
+        setAvailability(
+          any(view.nodes().filter(({ spec }) => spec.Availability !== "active")).id,
+          "active",
+        ),
+    ],
+    rebalance: [1, () => maintain({ kind: "rebalance", batch: [], movedCount: 0, failures: [] })],
+    retire: [1, () => maintain({ kind: "retire", nodeId: any(view.nodes().slice(2)).id })],
+    "remove-node": [
+      1,
+      () => {
+        const { id } = any(
+          view
+            .nodes()
+            .slice(2)
+            .filter(({ status }) => status.state === "down"),
+        );
+        powerOffAbsentHosts();
+        sim.propose([{ type: "remove", table: "node", id }]);
+      },
+    ],
+  };
+
+  /** Runs the first command of the advice that shoal accepts. Returns false if there is none. */
+  const follow = async (service: Service, advice: string): Promise<boolean> => {
+    const ways: (() => Promise<void> | void)[] = [];
+    if (/shoal volume restore|repeat the restore/.test(advice))
+      ways.push(() => restore(service, { isLostOnly: true }));
+    for (const [, name = "", node = "", flag] of advice.matchAll(
+      /shoal volume accept (\S+) --node ([\w-]+)( --force)?/g,
+    ))
+      ways.push(() => accept(name, node, flag !== undefined));
+    for (const [, slot, node] of advice.matchAll(/shoal slots move \S+ (\d+) --node ([\w-]+)/g)) {
+      const { id } = sim.hosts.find(({ name }) => name === node) ?? any(view.nodes());
+      ways.push(() => moveWithoutData(service, Number(slot), id));
+    }
+    for (const [, name = "", node = ""] of advice.matchAll(
+      /shoal volume rm (\S+) --node ([\w-]+)/g,
+    ))
+      ways.push(() => removeCopy(name, node, true));
+    const first = Math.floor(random.next() * ways.length);
+    for (const way of [...ways.slice(first), ...ways.slice(0, first)])
+      if (await attempt("advice", way)) return true;
+    return false;
+  };
+  const attempt = async (name: string, run: () => Promise<void> | void): Promise<boolean> => {
+    sim.count(`${name} tried`);
+    const names = () =>
+      view
+        .services()
+        .map(({ spec }) => `${spec.Labels?.[ROLE_LABEL]}=${spec.Name}`)
+        .join();
+    try {
+      sim.trace(`> ${name}`);
+      await run();
+    } catch (error) {
+      if (!(error instanceof Error && "code" in error)) throw error;
+      sim.trace(`  refused: ${error.message}`);
+      return false;
+    }
+    sim.trace(`  ${names()} ${JSON.stringify(file)}`);
+    sim.count(`${name} accepted`);
+    return true;
+  };
+
+  return { commands, attempt, follow, deploy, setAvailability };
+}

@@ -1,0 +1,133 @@
+/** The accidents. Each throws if it cannot happen now. */
+import { closeSession, deleteDisk, isMounted, stopAgent } from "./hosts.ts";
+import type { Leader } from "./leader.ts";
+import type { Ledger } from "./ledger.ts";
+import { type Disk, fail, type Host, pick, type Sim } from "./types.ts";
+
+const copyOf = (volumes: Map<string, Disk>) =>
+  new Map(
+    [...volumes].map(([name, { content, marker, isPartial = false }]) => [
+      name,
+      { content, isPartial, ...(marker && { marker }) },
+    ]),
+  );
+
+export function powerOff(sim: Sim, host: Host): void {
+  host.isOn = false;
+  stopAgent(sim, host, 0);
+  for (const container of host.containers.values()) container.isRunning = false;
+}
+
+export function createFaults(sim: Sim, ledger: Ledger, leader: Leader) {
+  const any = <T>(items: readonly T[]) => pick(sim, items) ?? fail("nothing to choose");
+  const members = () => sim.hosts.filter(({ id }) => sim.view.node(id));
+  /** Accidents matter where the data is. */
+  const victim = () => {
+    const host = any(members().flatMap((it) => (it.volumes.size > 0 ? [it, it, it] : [it])));
+    sim.trace(`  on ${host.name}`);
+    return host;
+  };
+  const later = (msMax: number, run: () => void) => void setTimeout(run, sim.random.next() * msMax);
+  const reboot = (host: Host, change = () => {}) => {
+    powerOff(sim, host);
+    change();
+    later(20_000, () => (host.isOn = sim.view.node(host.id) !== undefined));
+  };
+  const replaceDisk = (host: Host, volumes: Map<string, Disk>, sinceMs?: number) => {
+    for (const [name, disk] of host.volumes)
+      if (volumes.get(name)?.content !== disk.content)
+        ledger.lost(host, name, disk, volumes.has(name) ? sinceMs : undefined);
+    host.volumes = volumes;
+  };
+  const trouble = (kind: Sim["repository"]["trouble"]) => () => {
+    sim.repository.trouble = kind;
+    later(30_000, () => (sim.repository.trouble = undefined));
+  };
+
+  const faults: Record<string, [number, () => Promise<void> | void]> = {
+    "power-loss": [4, () => reboot(victim())],
+    "host-dies": [1, () => powerOff(sim, victim())],
+    partition: [
+      4,
+      () => {
+        const host = victim();
+        host.isCutOff = true;
+        later(30_000, () => (host.isCutOff = false));
+      },
+    ],
+    "agent-restart": [3, () => stopAgent(sim, victim(), sim.random.next() * 4_000)],
+    "leader-change": [
+      3,
+      () => {
+        for (const host of sim.hosts) closeSession(sim, host);
+        return leader.elect();
+      },
+    ],
+    "empty-disk": [
+      2,
+      () => {
+        const host = victim();
+        if (host.unmounted) fail("its disk is missing already");
+        reboot(host, () => {
+          host.unmounted = host.volumes;
+          replaceDisk(host, new Map());
+        });
+      },
+    ],
+    "disk-returns": [
+      2,
+      () => {
+        const host = any(members().filter(({ unmounted }) => unmounted));
+        reboot(host, () => {
+          replaceDisk(host, host.unmounted ?? new Map());
+          host.unmounted = undefined;
+        });
+      },
+    ],
+    "disk-image": [
+      4,
+      () => {
+        const host = victim();
+        host.image = { atMs: sim.nowMs(), volumes: copyOf(host.volumes) };
+      },
+    ],
+    "older-disk": [
+      2,
+      () => {
+        const host = any(members().filter(({ image, unmounted }) => image && !unmounted));
+        const { atMs, volumes } = host.image ?? fail("no image");
+        reboot(host, () => replaceDisk(host, copyOf(volumes), atMs));
+      },
+    ],
+    prune: [
+      2,
+      () => {
+        const host = victim();
+        const [name, disk] = any(
+          [...host.volumes].filter(([it]) => host.isOn && !isMounted(host, it)),
+        );
+        // Deleting a volume that no service mounts is the user's way to start afresh.
+        const isWanted = sim.view
+          .services()
+          .some(
+            ({ spec, createdAtMs }) =>
+              sim.nowMs() - createdAtMs > 60_000 &&
+              JSON.stringify(spec.TaskTemplate).includes(
+                `"${name.replace(/-\d+$/, "-{{.Task.Slot}}")}"`,
+              ),
+          );
+        if (isWanted) ledger.lost(host, name, disk);
+        else ledger.givenUp(host, name, disk);
+        deleteDisk(host, name);
+      },
+    ],
+    "repository-missing": [1, trouble("missing")],
+    "repository-full": [1, trouble("full")],
+    "repository-slow": [1, trouble("slow")],
+  };
+  const end = () => {
+    sim.repository.trouble = undefined;
+    for (const host of members()) Object.assign(host, { isOn: true, isCutOff: false });
+  };
+  return { faults, end };
+}

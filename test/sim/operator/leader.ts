@@ -1,0 +1,111 @@
+/** The leader, without Raft: the real planners, deployment watch, operation runner and drivers. */
+import { pino } from "pino";
+import { createWatch, type Watch } from "../../../agent/features/deploy/watch.ts";
+import { rebalance } from "../../../agent/features/maintenance/rebalance.ts";
+import { retireNode } from "../../../agent/features/maintenance/retire.ts";
+import { driveBackup } from "../../../agent/features/volumes/backups/backup-driver.ts";
+import { driveRestore } from "../../../agent/features/volumes/backups/restore-driver.ts";
+import { driveRemoval } from "../../../agent/features/volumes/inventory/removal-driver.ts";
+import { driveMove } from "../../../agent/features/volumes/move/driver.ts";
+import type { ControllerContext, Pass } from "../../../agent/manager/controller.ts";
+import { type Drivers, operationController } from "../../../agent/manager/operation-runner.ts";
+import type { Vault } from "../../../agent/platform/sealing/vault.ts";
+import { ClusterError } from "../../../core/errors.ts";
+import { planAll } from "../../../core/leader/merge-plans.ts";
+import { PLANNERS } from "../../../core/leader/planners.ts";
+import type { Change, StoreAction } from "../../../core/store/action.ts";
+import type { Storage } from "./storage.ts";
+import type { Sim } from "./types.ts";
+
+export const STACK = "app";
+/** The simulated stack has no secrets of its own, and the repository's keys are stored unsealed. */
+export const VAULT = {} as Vault;
+const ROUNDS_MAX = 50;
+
+export type Leader = ReturnType<typeof createLeader>;
+
+export function createLeader(
+  sim: Sim,
+  storage: Storage,
+  applyEach: (actions: StoreAction[]) => void,
+) {
+  const { view, random } = sim;
+  const nowMs = () => sim.nowMs();
+  const backupDeps = { vault: VAULT, send: storage.send, nowMs };
+  const raft = { term: 1, isLeader: true, commitIndex: 0, appliedIndex: 0, members: [] };
+  const drivers: Drivers = {
+    move: (run) => driveMove(run, { nodes: storage.nodes, nowMs }),
+    backup: (run) => driveBackup(backupDeps, run),
+    restore: (run) => driveRestore(backupDeps, run),
+    removal: (run) => driveRemoval(run, () => storage.remove(run.operation.details)),
+    retire: (run) =>
+      retireNode(run, { random, nowMs, imageRefusals: new Map(), raftStatus: async () => raft }),
+    rebalance: (run) => rebalance(run, { random, nowMs }),
+  };
+  const operations = operationController({
+    drivers,
+    manager: {
+      readLocal: (read) => read(view),
+      propose: async (actions) => {
+        sim.propose(actions);
+        await Bun.sleep(5);
+        return { index: view.index };
+      },
+    },
+  });
+  const log = Object.assign(pino({ level: "silent" }), {
+    error: (fields: object) => sim.violation("bug", JSON.stringify(fields)),
+  });
+  let term = { number: 0, abort: new AbortController() };
+  let handlers: Parameters<ControllerContext["onChanges"]>[0][] = [];
+  let pass: Pass | undefined;
+  let watched: { version: number; sinceMs: number; watch: Watch } | undefined;
+  let [plannedIndex, wakeAtMs] = [0, 0];
+
+  const supervise = () => {
+    const stack = view.stackByName(STACK);
+    if (!stack?.revisions.at(-1)?.supervision) return;
+    if (watched?.version !== stack.version)
+      watched = { version: stack.version, sinceMs: nowMs(), watch: createWatch(stack) };
+    try {
+      const tools = { random, vault: VAULT, nowMs: nowMs() };
+      const actions = watched.watch.step(view, nowMs() - watched.sinceMs, tools);
+      if (actions.length > 0) sim.propose(actions);
+    } catch (error) {
+      if (!(error instanceof ClusterError)) throw error;
+    }
+  };
+
+  return {
+    /** Starts a term, which forgets everything that the previous leader held in memory. */
+    async elect(): Promise<void> {
+      term.abort.abort();
+      term = { number: term.number + 1, abort: new AbortController() };
+      [handlers, watched] = [[], undefined];
+      const onChanges: ControllerContext["onChanges"] = (handler) => void handlers.push(handler);
+      const context = {
+        signal: term.abort.signal,
+        term: term.number,
+        log,
+        wake: () => {},
+        onChanges,
+      };
+      pass = await operations.start(context);
+    },
+    applied(changes: readonly Change[]): void {
+      for (const handler of handlers) handler(changes, []);
+      for (const { table, object } of changes)
+        watched?.watch.notice(table === "task" ? object : undefined);
+    },
+    run(): void {
+      for (let round = 0; plannedIndex !== view.index || nowMs() >= wakeAtMs; round += 1) {
+        if (round === ROUNDS_MAX) return sim.violation("planners", "they do not come to rest");
+        const plan = planAll(PLANNERS, { view, nowMs: nowMs(), random });
+        [plannedIndex, wakeAtMs] = [view.index, plan.wakeAtMs ?? Number.POSITIVE_INFINITY];
+        if (plan.actions.length > 0) applyEach(plan.actions);
+      }
+      supervise();
+      void pass?.();
+    },
+  };
+}

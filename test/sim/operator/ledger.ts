@@ -1,0 +1,195 @@
+/** The checker. It follows tokens on disks and in snapshots, and reads none of shoal's records of volumes. */
+import { isStateful } from "../../../core/objects/stateful.ts";
+import type { TaskSpec } from "../../../core/objects/task.ts";
+import type { Container, Disk, Host, SavedSnapshot, Sim, Token } from "./types.ts";
+import { ROLE_LABEL } from "./types.ts";
+
+/** A volume that a connected host has written for this long has had its marker advanced. */
+const PROOF_MS = 40_000;
+/** A connected host has reported a new volume, or the loss of one, within this time. */
+export const REPORT_MS = 12_000;
+
+/** What one slot has written to one volume name. */
+type Line = {
+  role: string;
+  name: string;
+  tip: Token;
+  host: Host;
+  writer: Container;
+  /** The last writes to the copies that the slot has left. */
+  left: { host: Host; tip: Token }[];
+  /** When the slot started on other data, until a user decides. */
+  switchedAtMs?: number | undefined;
+  /** The content of the latest snapshot of this slot's writes. */
+  saved?: Token | undefined;
+};
+
+export function contains(content: Token | undefined, token: Token | undefined): boolean {
+  if (!token) return true;
+  let at = content;
+  while (at && at.depth > token.depth) at = at.parent;
+  return at === token;
+}
+
+const mountsOf = (spec: TaskSpec | undefined) => spec?.ContainerSpec.Mounts;
+
+export type Ledger = ReturnType<typeof createLedger>;
+
+export function createLedger(sim: Sim) {
+  const lines = new Map<string, Line>();
+  /** The copies that a user has chosen, and the slots that have used that decision up. */
+  const chosen = new Map<string, Set<string>>();
+  /** Content that a fault has destroyed. shoal may rely on it until the host could have said so. */
+  let ghosts: { token: Token; host: Host | undefined; atMs: number }[] = [];
+  let nextId = 1;
+
+  const disks = () =>
+    sim.hosts.flatMap((host) => [...host.volumes.values(), ...(host.unmounted?.values() ?? [])]);
+  const isGhost = (token: Token) => {
+    ghosts = ghosts.filter(({ host, atMs }) => {
+      const sinceMs = Math.max(atMs, host?.session.sinceMs ?? 0);
+      return !host?.session.isOpen || sim.nowMs() - sinceMs < REPORT_MS;
+    });
+    return ghosts.some((it) => contains(it.token, token));
+  };
+  const isSaved = (token: Token, snapshots: readonly SavedSnapshot[]) =>
+    snapshots.some(
+      ({ contents, isPartial }) =>
+        !isPartial && contents.values().some((it) => contains(it, token)),
+    );
+
+  const checkStart = (key: string, line: Line, host: Host, disk: Disk, next: Container) => {
+    const { task } = next;
+    const decisions = chosen.get(`${host.id}/${line.name}`);
+    const isDecided = decisions !== undefined && !decisions.has(key);
+    decisions?.add(key);
+    const who = `${task.serviceName}.${task.slot} on ${host.name}`;
+    if (disk.isPartial && !isDecided)
+      sim.violation("partial-data", `${who} runs on a partial ${line.name}`);
+    disk.isPartial = false;
+    if (contains(disk.content, line.tip)) return;
+    sim.trace(`${who} does not find token ${line.tip.id} in ${line.name}`);
+    if (isDecided) {
+      Object.assign(line, { switchedAtMs: undefined, saved: undefined });
+      return;
+    }
+    const spec = sim.view.service(task.serviceId)?.spec;
+    if (spec && isStateful(spec))
+      sim.violation("older-data", `${who} starts without token ${line.tip.id} of ${line.name}`);
+    const isBack = line.left.some((it) => it.host === host && contains(disk.content, it.tip));
+    if (isBack && line.host !== host && task.serviceLabels["sharing"] === "never")
+      sim.violation("switch-back", `${who} has returned to the ${line.name} that it had left`);
+    line.left.push({ host: line.host, tip: line.tip });
+    line.switchedAtMs = sim.nowMs();
+  };
+  const forget = (isMatch: (line: Line) => boolean) => {
+    for (const [key, line] of lines) if (isMatch(line)) lines.delete(key);
+  };
+
+  return {
+    /** Appends an acknowledged write to each of the container's volumes. */
+    write(host: Host, container: Container): void {
+      const { task, names } = container;
+      const role = task.serviceLabels[ROLE_LABEL] ?? "";
+      const nowMs = sim.nowMs();
+      for (const name of names) {
+        const disk = host.volumes.get(name);
+        const key = `${role}.${task.slot}/${name}`;
+        const line = lines.get(key);
+        // A task that is stopping keeps only the clients that it has.
+        if (!disk || (line?.writer !== container && task.desiredState !== "running")) continue;
+        if (line && line.writer !== container) checkStart(key, line, host, disk, container);
+        const tip = { id: nextId++, parent: disk.content, depth: (disk.content?.depth ?? 0) + 1 };
+        disk.content = tip;
+        lines.set(
+          key,
+          Object.assign(line ?? { role, name, left: [] }, { tip, host, writer: container }),
+        );
+        const isSteady = disk.streak && nowMs - disk.streak.lastMs <= 1_000;
+        disk.streak = {
+          sinceMs: isSteady ? (disk.streak?.sinceMs ?? nowMs) : nowMs,
+          lastMs: nowMs,
+        };
+        if (nowMs - disk.streak.sinceMs >= PROOF_MS) disk.provenMs = nowMs - PROOF_MS;
+        else if (nowMs - disk.streak.sinceMs >= REPORT_MS) disk.provenMs ??= 0;
+      }
+    },
+    started(host: Host, { task, names }: Container): void {
+      for (const other of host.containers.values()) {
+        const isSameSlot =
+          other.task.slot === task.slot &&
+          other.task.serviceLabels[ROLE_LABEL] === task.serviceLabels[ROLE_LABEL];
+        const name = names.find((it) => other.names.includes(it));
+        if (other.task.id === task.id || !other.isRunning || !isSameSlot || !name) continue;
+        const who = `${task.serviceName}.${task.slot} and ${other.task.serviceName}.${task.slot}`;
+        sim.violation("two-writers", `${who} write to ${name} on ${host.name}`);
+      }
+    },
+    /** Call after shoal has deleted or overwritten `content` without --force. */
+    destroyed(content: Token | undefined, how: string): void {
+      if (!content || isSaved(content, sim.repository.snapshots) || isGhost(content)) return;
+      if (disks().some((disk) => contains(disk.content, content))) return;
+      sim.violation("last-copy", `${how} has destroyed the last copy of token ${content.id}`);
+    },
+    /** Call after retention has removed the snapshot. */
+    expired({ id, contents }: SavedSnapshot): void {
+      for (const [name, content] of contents) {
+        if (!content || isSaved(content, sim.repository.snapshots) || isGhost(content)) continue;
+        sim.violation("retention", `no snapshot replaces ${id.slice(0, 8)} of ${name}`);
+      }
+    },
+    saved(host: Host, { contents }: SavedSnapshot, role: string): void {
+      for (const line of lines.values()) {
+        const content = contents.get(line.name);
+        const isOwn = line.role === role && line.host === host && line.switchedAtMs === undefined;
+        if (isOwn && content && contains(line.tip, content)) line.saved = content;
+      }
+    },
+    /** Call when a fault takes `disk` away, and leaves the state of `sinceMs` instead. */
+    lost(host: Host, name: string, disk: Disk, sinceMs = Number.NEGATIVE_INFINITY): void {
+      if (!disk.content) return;
+      const isRecognized = disk.provenMs !== undefined && disk.provenMs > sinceMs;
+      ghosts.push({
+        token: disk.content,
+        host: isRecognized ? host : undefined,
+        atMs: sim.nowMs(),
+      });
+      if (!isRecognized) forget((line) => line.name === name && contains(disk.content, line.tip));
+    },
+    /** Call when a user deliberately deletes a copy. */
+    givenUp(host: Host, name: string, { content }: Disk, isRecord = false): void {
+      if (content) ghosts.push({ token: content, host: undefined, atMs: 0 });
+      const wasChosen = isRecord || chosen.has(`${host.id}/${name}`);
+      forget(
+        (line) =>
+          line.name === name && (wasChosen || line.host === host || contains(content, line.tip)),
+      );
+      for (const line of lines.values()) if (line.name === name) line.switchedAtMs = undefined;
+    },
+    /** Call when a user decides that the slots continue on this host's copy. */
+    decided(host: Pick<Host, "id">, name: string): void {
+      chosen.set(`${host.id}/${name}`, new Set());
+      for (const line of lines.values())
+        if (line.name === name) Object.assign(line, { switchedAtMs: undefined, saved: undefined });
+    },
+    /** A move takes a decision along. */
+    moved(from: Host, to: Host, name: string): void {
+      const decisions = chosen.get(`${from.id}/${name}`);
+      if (decisions) chosen.set(`${to.id}/${name}`, decisions);
+    },
+    /** The slots that have been writing for a while. */
+    steadyLines: () =>
+      [...lines.values()].filter(
+        ({ host, name, writer }) =>
+          writer.isRunning &&
+          Bun.deepEquals(
+            mountsOf(sim.view.service(writer.task.serviceId)?.spec.TaskTemplate),
+            mountsOf(writer.task.spec),
+          ) &&
+          host.session.isOpen &&
+          sim.nowMs() - Math.max(writer.startedAtMs, host.session.sinceMs) > REPORT_MS &&
+          sim.nowMs() - (host.volumes.get(name)?.streak?.lastMs ?? 0) <= 1_000 &&
+          sim.view.task(writer.task.id)?.desiredState === "running",
+      ),
+  };
+}

@@ -1,0 +1,54 @@
+/** Fixed seeds of the operator simulator; `bun scripts/sim-cluster.ts --profile operator` runs many more. */
+import { expect, test } from "bun:test";
+import { VOLUMES_LEVEL } from "../../../core/store/levels.ts";
+import { IS_FULL } from "../../fixtures/full.ts";
+import { simulateOperator } from "./simulate.ts";
+
+const seeds = (count: number) => Array.from({ length: count }, (_, index) => index + 1);
+const TIMEOUT_MS = 600_000;
+
+test(
+  "no seed loses data silently, and every kind of step succeeds in some",
+  () => {
+    const results = seeds(IS_FULL ? 400 : 60).map((seed) => simulateOperator({ seed }));
+    expect(
+      results.flatMap(({ seed, violations }) => violations.map((it) => `${seed}: ${it}`)),
+    ).toEqual([]);
+    const counted = new Set(results.flatMap(({ stats }) => Object.keys(stats)));
+    const steps = [...counted].flatMap((name) => /^(.*) tried$/.exec(name)?.[1] ?? []);
+    const operations = ["backup", "restore", "move", "removal", "retire", "rebalance"];
+    const wanted = [
+      ...steps.map((it) => `${it} accepted`),
+      ...operations.map((it) => `${it} done`),
+    ];
+    expect([...wanted, "expired"].filter((name) => !counted.has(name))).toEqual([]);
+    expect(steps.length).toBeGreaterThan(35);
+  },
+  TIMEOUT_MS,
+);
+
+test(
+  "without the identity of data, the checkers find lost data",
+  () => {
+    const found = seeds(12).flatMap(
+      (seed) => simulateOperator({ seed, level: VOLUMES_LEVEL }).violations,
+    );
+    expect(found).toContainEqual(expect.stringMatching(/^(older-data|retention|last-copy) /));
+  },
+  TIMEOUT_MS,
+);
+
+test(
+  "the same seed produces the same trace",
+  () => {
+    const tell = () => {
+      const lines: string[] = [];
+      simulateOperator({ seed: 7, trace: (line) => lines.push(line) });
+      return lines;
+    };
+    const first = tell();
+    expect(first.length).toBeGreaterThan(100);
+    expect(tell()).toEqual(first);
+  },
+  TIMEOUT_MS,
+);

@@ -1,0 +1,232 @@
+/** Runs one seed of the operator simulator. See DESIGN.md. */
+import { whyReport } from "../../../agent/api/routes/monitoring/why.ts";
+import { fromErrorBody } from "../../../core/errors.ts";
+import { findUndecided } from "../../../core/inventory/undecided.ts";
+import { replicasOf } from "../../../core/objects/service.ts";
+import { STACK_LABEL } from "../../../core/objects/stack.ts";
+import type { Change, StoreAction } from "../../../core/store/action.ts";
+import { apply } from "../../../core/store/apply.ts";
+import { OWN_LEVEL } from "../../../core/store/levels.ts";
+import { createMemoryRows, type Row } from "../../../core/store/memory-rows.ts";
+import { aCluster, aNode, runningTasks } from "../../fixtures/cluster.ts";
+import { seededRandom } from "../../fixtures/random.ts";
+import { EPOCH_MS, installVirtualTime } from "../cluster/virtual-time.ts";
+import { createWorld } from "../world.ts";
+import { createApplication } from "./application.ts";
+import { createOperator, type Operator } from "./commands.ts";
+import { createFaults } from "./faults.ts";
+import { createHost, runHost, writeRows } from "./hosts.ts";
+import { createLeader, STACK } from "./leader.ts";
+import { createLedger, type Ledger } from "./ledger.ts";
+import { createStorage } from "./storage.ts";
+import { chance, pick, type Sim } from "./types.ts";
+
+const TICK_MS = 500;
+const STEP_COUNT = 40;
+const ADVICE_ROUNDS_MAX = 25;
+
+export type OperatorResult = { seed: number; violations: string[]; stats: Record<string, number> };
+export type OperatorOptions = {
+  seed: number;
+  /** The cluster's feature level. Level 3 has no identity of data. */
+  level?: number;
+  trace?(line: string): void;
+};
+
+export function simulateOperator({
+  seed,
+  level = OWN_LEVEL,
+  trace,
+}: OperatorOptions): OperatorResult {
+  const result: OperatorResult = { seed, violations: [], stats: {} };
+  const world = createWorld();
+  const violation = (checker: string, text: string) => {
+    trace?.(`VIOLATION ${checker}: ${text}`);
+    if (result.violations.length === 0)
+      result.violations.push(`${checker} at ${Math.round(world.nowMs / 1_000)} s: ${text}`);
+  };
+  const onThrow = (error: unknown) =>
+    violation("bug", error instanceof Error ? (error.stack ?? "") : String(error));
+  const time = installVirtualTime(world, (_process, error) => onThrow(error));
+  const process = { name: "all", isAlive: true, pausedUntilMs: 0, clock: { offsetMs: 0, rate: 1 } };
+  let isDone = false;
+  const report = {
+    violation,
+    trace: (text: string) => trace?.(`${(world.nowMs / 1_000).toFixed(1).padStart(6)} ${text}`),
+    count: (name: string) => void (result.stats[name] = (result.stats[name] ?? 0) + 1),
+  };
+  try {
+    time.post(process, 0, () => {
+      run(seed, level, report, trace !== undefined)
+        .catch(onThrow)
+        .finally(() => (isDone = true));
+    });
+    while (!isDone && result.violations.length === 0 && world.runNext());
+  } finally {
+    time.uninstall();
+  }
+  return result;
+}
+
+async function run(
+  seed: number,
+  level: number,
+  report: Pick<Sim, "violation" | "trace" | "count">,
+  isTraced: boolean,
+) {
+  const random = seededRandom(seed);
+  const hosts = [1, 2, 3, 4].slice(0, random.next() < 0.3 ? 3 : 4).map(createHost);
+  const rows = createMemoryRows();
+  const secret = (id: string, text: string): Row => {
+    const spec = { Name: id, Labels: { [STACK_LABEL]: STACK }, Data: btoa(text) };
+    return {
+      table: "secret",
+      object: { id, version: 1, createdAtMs: EPOCH_MS, updatedAtMs: EPOCH_MS, spec },
+    };
+  };
+  rows.replaceAll(
+    [
+      { table: "cluster", object: aCluster({ level }) },
+      ...hosts.map(({ id }): Row => ({ table: "node", object: { ...aNode({ id }), level } })),
+      secret("password", "secret"),
+      secret("credentials", "AWS_ACCESS_KEY_ID=a\nAWS_SECRET_ACCESS_KEY=b"),
+    ],
+    1,
+  );
+  const commit = (actions: StoreAction[], mode: "all" | "each") => {
+    const index = rows.index + 1;
+    rows.setIndex(index);
+    const { outcome, changes } = apply(
+      rows,
+      { id: `p${index}`, atMs: Date.now(), mode, actions },
+      index,
+    );
+    if (outcome.type === "refused") throw fromErrorBody(outcome);
+    leader.applied(changes);
+    for (const change of changes) observe(sim, ledger, change, isTraced);
+  };
+  const sim: Sim = {
+    ...report,
+    view: rows,
+    random,
+    hosts,
+    repository: { exists: false, snapshots: [] },
+    nowMs: () => Date.now(),
+    propose: (actions) => commit(actions, "all"),
+  };
+  const ledger = createLedger(sim);
+  const storage = createStorage(sim, ledger);
+  const leader = createLeader(sim, storage, (actions) => commit(actions, "each"));
+  const app = createApplication(sim);
+  const operator = createOperator(sim, app, ledger, storage);
+  const { faults, end } = createFaults(sim, ledger, leader);
+  sim.trace(`stateful: ${app.isStateful}, layout: ${app.layout}`);
+  await leader.elect();
+  setInterval(() => {
+    for (const host of hosts) runHost(sim, ledger, host);
+    leader.run();
+    for (const host of hosts) writeRows(sim, ledger, host);
+  }, TICK_MS);
+
+  // Each seed leaves out some kinds of steps, so that the others meet more often.
+  const steps = Object.entries({ ...operator.commands, ...faults })
+    .filter(([name]) => ["back-up", "deploy", "activate"].includes(name) || chance(sim, 0.7))
+    .flatMap(([name, [weight, action]]) =>
+      Array.from({ length: weight }, () => ({ name, action })),
+    );
+  await operator.attempt("deploy", operator.deploy);
+  await Bun.sleep(15_000);
+  for (let count = 0; count < STEP_COUNT; count += 1) {
+    const step = pick(sim, steps);
+    const isDone = step && (await operator.attempt(step.name, step.action));
+    if (isDone) await Bun.sleep(random.next() * (pick(sim, [1_000, 5_000, 20_000, 50_000]) ?? 0));
+    checkAlerts(sim, ledger);
+    if (chance(sim, 0.15)) await followAdvice(sim, operator);
+  }
+  await Bun.sleep(30_000);
+  end();
+  await recover(sim, operator);
+}
+
+/** Counts the outcomes of operations, tells the ledger about decisions, and traces the state. */
+function observe(
+  sim: Sim,
+  ledger: Ledger,
+  { table, kind, object }: Change,
+  isTraced: boolean,
+): void {
+  if (table === "operation" && kind === "update") {
+    const { state, details, title, message } = object;
+    const [slot] = details.kind === "backup" && details.isForced ? (details.pending ?? []) : [];
+    if (slot) for (const name of slot.volumes) ledger.decided({ id: slot.nodeId }, name);
+    if (state === "running") return;
+    sim.count(`${details.kind} ${state}`);
+    sim.trace(`${title}: ${state}: ${message}`);
+  }
+  if (!isTraced) return;
+  if (table === "volume") {
+    const { id, users, stale, loss, data, marker, lastBackup } = object;
+    sim.trace(
+      `    ${kind} ${id} ${JSON.stringify({ users, stale, loss, data, marker, saved: lastBackup?.snapshotId })}`,
+    );
+  } else if (table === "task") {
+    const { serviceName, slot, id, nodeId, desiredState, status } = object;
+    sim.trace(
+      `    ${kind} ${serviceName}.${slot}.${id.slice(0, 4)} ${nodeId} ${desiredState}/${status.state} ${status.err ?? ""}`,
+    );
+  } else if (table === "node")
+    sim.trace(`    ${kind} ${object.id} ${object.status.state} ${object.spec.Availability}`);
+  else if (table === "operation" && kind === "create")
+    sim.trace(`    ${object.title} ${JSON.stringify({ ...object.details, policy: undefined })}`);
+}
+
+function checkAlerts(sim: Sim, ledger: Ledger): void {
+  const alerts = findUndecided(sim.view, sim.view.volumes());
+  for (const { writer, name, switchedAtMs } of ledger.steadyLines()) {
+    const { serviceId, serviceName, slot } = writer.task;
+    if (switchedAtMs === undefined || alerts.some(({ service }) => service.id === serviceId))
+      continue;
+    sim.violation(
+      "no-alert",
+      `${serviceName}.${slot} runs on other data in ${name} without an alert`,
+    );
+  }
+}
+
+/** Acts on one message of `shoal why` or one alert. Returns that advice if shoal accepts none of its commands. */
+async function followAdvice(sim: Sim, operator: Operator): Promise<string | undefined> {
+  const waits = sim.view.services().flatMap((service) =>
+    whyReport(sim.view, service.spec.Name, sim.nowMs()).pending.map(({ reason }) => ({
+      service,
+      fix: reason,
+    })),
+  );
+  const advice = pick(sim, [...waits, ...findUndecided(sim.view, sim.view.volumes())]);
+  if (!advice) return undefined;
+  sim.trace(`advice: ${advice.fix}`);
+  return (await operator.follow(advice.service, advice.fix)) ? undefined : advice.fix;
+}
+
+/** After the faults, following shoal's advice must bring every replica back, and end every alert. */
+async function recover(sim: Sim, operator: Operator): Promise<void> {
+  const { view } = sim;
+  let stuck: string | undefined;
+  for (let round = 0; round < ADVICE_ROUNDS_MAX; round += 1) {
+    const isBusy = () => view.operations().some(({ state }) => state === "running");
+    for (const { id, details, state } of view.operations())
+      if (state === "running" && details.kind === "retire")
+        sim.propose([{ type: "update", table: "operation", id, set: { isCancelled: true } }]);
+    for (let waited = 0; waited < 100 && isBusy(); waited += 1) await Bun.sleep(5_000);
+    for (const { id, spec } of view.nodes())
+      if (spec.Availability !== "active") operator.setAvailability(id, "active");
+    if (round % 8 === 0) await operator.attempt("deploy", operator.deploy);
+    await Bun.sleep(15_000);
+    const isRunning = view
+      .services()
+      .every(({ id, spec }) => runningTasks(view, id).length === replicasOf(spec));
+    if (isRunning && findUndecided(view, view.volumes()).length === 0)
+      return sim.count("recovered");
+    stuck = (await followAdvice(sim, operator)) ?? stuck;
+  }
+  sim.violation("stuck", stuck ?? "the advice does not bring the services back");
+}

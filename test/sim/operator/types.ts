@@ -1,0 +1,87 @@
+/** The parts of one simulation that all of its files share. See DESIGN.md. */
+import type { VolumeReporter } from "../../../agent/features/volumes/inventory/reporter.ts";
+import { refusal } from "../../../core/errors.ts";
+import type { Task } from "../../../core/objects/task.ts";
+import type { Marker } from "../../../core/objects/volume.ts";
+import type { Random } from "../../../core/random.ts";
+import type { StoreAction } from "../../../core/store/action.ts";
+import type { ClusterView } from "../../../core/store/view.ts";
+import type { Snapshot } from "../../../net/rpc/backup-schemas.ts";
+
+/** One write, which links to the content that it was appended to. A volume's content is its last write. */
+export type Token = { id: number; parent: Token | undefined; depth: number };
+
+export type Disk = {
+  content: Token | undefined;
+  marker?: Marker;
+  /** True while a transfer or a restore has written only some of the files. */
+  isPartial?: boolean;
+  /** Since when a connected host has written to the volume without a pause, and when it did so last. */
+  streak?: { sinceMs: number; lastMs: number };
+  /** The manual promises to recognize a disk from before this time as older. */
+  provenMs?: number;
+};
+
+export type Container = {
+  task: Task;
+  names: string[];
+  isRunning: boolean;
+  startedAtMs: number;
+  /** When the container exits after a stop signal or a crash. */
+  endsAtMs?: number;
+};
+
+export type Host = {
+  id: string;
+  name: string;
+  isOn: boolean;
+  isCutOff: boolean;
+  /** The agent is not running before this time. */
+  agentAtMs: number;
+  /** Since when the host has had a session, or none. */
+  session: { isOpen: boolean; sinceMs: number };
+  volumes: Map<string, Disk>;
+  /** The volumes of a disk that is not mounted, and a copy of the disk from earlier. */
+  unmounted?: Map<string, Disk> | undefined;
+  image?: { atMs: number; volumes: Map<string, Disk> };
+  tasks: Map<string, Task>;
+  containers: Map<string, Container>;
+  reporter?: VolumeReporter | undefined;
+};
+
+export type SavedSnapshot = Snapshot & {
+  contents: Map<string, Token | undefined>;
+  isPartial: boolean;
+};
+
+export type Repository = {
+  exists: boolean;
+  snapshots: SavedSnapshot[];
+  trouble?: "missing" | "full" | "slow" | undefined;
+};
+
+export type Sim = {
+  view: ClusterView;
+  random: Random;
+  hosts: Host[];
+  repository: Repository;
+  nowMs(): number;
+  /** @throws {ClusterError} if the store refuses an action. */
+  propose(actions: StoreAction[]): void;
+  trace(text: string): void;
+  violation(checker: string, text: string): void;
+  count(name: string): void;
+};
+
+export const pick = <T>({ random }: Pick<Sim, "random">, items: readonly T[]): T | undefined =>
+  items[Math.floor(random.next() * items.length)];
+
+export const chance = ({ random }: Pick<Sim, "random">, share: number) => random.next() < share;
+
+/** The label that names a service's part in the application, which a rename keeps. */
+export const ROLE_LABEL = "role";
+
+/** Refuses a step that is impossible now. */
+export function fail(message: string): never {
+  throw refusal(message);
+}
