@@ -1,0 +1,51 @@
+import { expect, test } from "bun:test";
+import { Ledger } from "../../scripts/rehearse/ledger.ts";
+
+const rows = (...ids: number[]) => new Set(ids);
+const checking =
+  (ledger: Ledger, ...ids: number[]) =>
+  () =>
+    ledger.checkState("the database", rows(...ids), 100);
+
+/** Row N is acknowledged at 10 N ms. */
+function acknowledge(ledger: Ledger, serverMs: number, ...ids: number[]): Ledger {
+  ledger.acks.push(...ids.map((id) => ({ id, atMs: 10 * id, serverMs })));
+  return ledger;
+}
+
+/** A restore of row 1 begins at 25 ms. The old server still acknowledges row 3, and the new one row 5. */
+function restored(): Ledger {
+  const ledger = acknowledge(new Ledger(), 1, 1, 2, 3);
+  ledger.choose(rows(1), 25);
+  return acknowledge(ledger, 40, 5);
+}
+
+test("the database needs every row that was acknowledged before it was read", () => {
+  const ledger = acknowledge(new Ledger(), 1, 1, 2, 11);
+  expect(checking(ledger, 1, 2)).not.toThrow();
+  expect(checking(ledger, 1, 2, 3, 11)).not.toThrow();
+  expect(checking(ledger, 1)).toThrow("lacks acknowledged rows: 1, from row 2");
+});
+
+test("after a decision, the database has exactly the chosen rows and those of later servers", () => {
+  expect(checking(restored(), 1, 5)).not.toThrow();
+  expect(checking(restored(), 5)).toThrow("lacks acknowledged rows");
+  expect(checking(restored(), 1)).toThrow("lacks acknowledged rows");
+  expect(checking(restored(), 1, 3, 5)).toThrow("has rows of another state: 1, from row 3");
+});
+
+test("displaced rows must be stored, unless a fault has destroyed them", () => {
+  const ledger = restored();
+  expect(() => ledger.checkDisplaced(rows(2, 3))).not.toThrow();
+  expect(() => ledger.checkDisplaced(rows(2))).toThrow("no copy or snapshot has displaced rows");
+  const undo = ledger.destroyAllBut(rows(2));
+  expect(ledger.displaced()).toEqual(rows(2));
+  undo();
+  expect(ledger.displaced()).toEqual(rows(2, 3));
+});
+
+test("a fault does not excuse a database that starts without its rows", () => {
+  const ledger = acknowledge(new Ledger(), 1, 1, 2);
+  ledger.destroyAllBut(rows());
+  expect(checking(ledger)).toThrow("lacks acknowledged rows: 2");
+});
