@@ -9,6 +9,8 @@ type Remedy = {
   name: string;
   /** Must match the output of both `shoal why` and `shoal alerts`. */
   advice: RegExp;
+  /** True if the remedy gives up or replaces data, so that it is a false alarm unless a step has damaged a copy. */
+  needsDamage?: true;
   follow(site: Site, match: RegExpExecArray): Promise<boolean>;
 };
 
@@ -18,11 +20,13 @@ const ALERT_TIMEOUT_MS = 90_000;
 const REMEDIES: Remedy[] = [
   {
     name: "restore --all",
+    needsDamage: true,
     advice: /shoal volume restore --all/,
     follow: (site) => restore(site, "--all"),
   },
   {
     name: "accept",
+    needsDamage: true,
     advice: /with "(shoal volume accept \S+ --node h(\d))"/,
     follow: async (site, [, command = "", index]) => {
       const rows = await copyRows(site, site.lab.host(Number(index)));
@@ -50,7 +54,7 @@ const REMEDIES: Remedy[] = [
  * @throws {Violation} if the database stays down without advice, or the advice is no alert or does not work.
  */
 export async function untilServing(site: Site, bringBack?: () => Promise<boolean>): Promise<void> {
-  const disk = bringBack && {
+  const disk: Remedy | undefined = bringBack && {
     name: "disk back",
     advice: /bring its disk back/i,
     follow: bringBack,
@@ -74,6 +78,8 @@ export async function untilServing(site: Site, bringBack?: () => Promise<boolean
         .find((line) => line.includes(match[0]))
         ?.trim()}`,
     );
+    if (remedy.needsDamage && !site.isDamaged)
+      throw new Violation(`the database waits for a decision, but its data is intact:\n${why}`);
     await requireAlert(site, remedy);
     const isOk = await remedy.follow(site, match);
     site.count(`advice: ${remedy.name}`, isOk);

@@ -1,4 +1,4 @@
-/** The operator's commands. shoal may refuse any of them, as long as no row is lost. */
+/** The operator's commands. shoal may refuse any but a backup, as long as no row is lost. */
 import { waitFor } from "../lab/command.ts";
 import { databasesOn } from "./containers.ts";
 import { Violation } from "./ledger.ts";
@@ -58,7 +58,8 @@ export const COMMANDS = {
   },
   backup: async (site) => {
     const atMs = Date.now();
-    if (!(await succeeds(site, backupLine(site)))) return false;
+    const { isOk, output } = await site.run(backupLine(site));
+    if (!isOk) throw new Violation(`a backup failed although nothing is wrong:\n${output}`);
     const latest = (await listSnapshots(site)).findLast(isBackup);
     if (!latest) throw new Violation("a backup succeeded, but the repository has no snapshot");
     site.ledger.checkState(`snapshot ${latest.short_id}`, await snapshotRows(site, latest), atMs);

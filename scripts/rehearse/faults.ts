@@ -132,8 +132,9 @@ export const FAULTS = {
     renameSync(repository, `${repository}-aside`);
     // A network file system that is not mounted leaves an empty directory.
     if (site.pick([true, false])) mkdirSync(repository);
-    const { isOk } = await site.run(backupLine(site));
-    if (isOk) throw new Violation("a backup succeeded although its repository is missing");
+    const { isOk, output } = await site.run(backupLine(site));
+    if (isOk || !output.includes("does not exist"))
+      throw new Violation(`a backup did not report that its repository is missing:\n${output}`);
     rmSync(repository, { recursive: true, force: true });
     renameSync(`${repository}-aside`, repository);
     return true;

@@ -13,6 +13,8 @@ const STEPS = { ...COMMANDS, ...FAULTS } satisfies Record<string, Step>;
 export type StepName = keyof typeof STEPS;
 export const STEP_NAMES = Object.keys(STEPS) as StepName[];
 
+const DAMAGING = new Set<StepName>(["empty-disk", "older-disk", "prune", "cancel"]);
+
 /** Deals shuffled decks, so that a long run has every step. The extra cards create snapshots and clear copies. */
 export function* randomSteps(seed: number): Generator<StepName> {
   const random = seededRandom(seed);
@@ -64,6 +66,7 @@ export async function rehearse(site: Site, plan: Plan, taken: StepName[]): Promi
       site.note(`step ${taken.push(name)}: ${name}`);
       // Timing changes how many choices a step makes, which must not affect later steps.
       site.random = seededRandom(plan.seed * 1_000 + taken.length);
+      site.isDamaged = DAMAGING.has(name);
       site.count(name, await STEPS[name](site));
       if (overlap === undefined) await check(site);
     }

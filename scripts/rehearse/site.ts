@@ -35,6 +35,8 @@ export class Site {
   /** The host on which the database last served, and the one that a fault has made unusable. */
   home: Host;
   faulty: Host | undefined;
+  /** True during a step that can destroy the database's copy, or leave it incomplete. */
+  isDamaged = false;
 
   constructor(lab: Lab, note: (line: string) => void) {
     this.lab = lab;
