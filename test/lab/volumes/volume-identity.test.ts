@@ -1,6 +1,6 @@
 /** Accidents that change which data a volume holds, or which repository an address has. */
 import { beforeAll, expect, test } from "bun:test";
-import { mkdirSync, renameSync, writeFileSync } from "node:fs";
+import { mkdirSync, readdirSync, renameSync, writeFileSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { reasonOf } from "../../../core/errors.ts";
 import type { Host } from "../../../scripts/lab/host.ts";
@@ -198,6 +198,26 @@ describeLab(
       );
       await shoal("volume restore app_postgres");
       expect(await inTask("cat /data/rows")).toBe("complete");
+    });
+
+    test("a restore to another node stops the task before it overwrites storage that they share", async () => {
+      const shared = join(lab.dir, "shared");
+      mkdirSync(shared);
+      const labels = [
+        "stateful=true",
+        `backup.repository=${join(lab.dir, "repository")}`,
+        "backup.password-secret=app_key",
+        `backup.image=${RESTIC_IMAGE}`,
+      ].map((it) => `--label=shoal.${it}`);
+      const options = ["type=none", "o=bind", `device=${shared}`].map((it) => `volume-opt=${it}`);
+      const mount = `--mount=source=nfs,target=/data,${options.join()}`;
+      const script = "trap 'echo end > /data/end; exit' TERM; touch /data/rows; sleep 9999 & wait";
+      const create = ["service", "create", "--name=nfs", "--no-resolve-image", mount, ...labels];
+      await lab.host(1).docker(...create, "lab:latest", "sh", "-c", script);
+      await shoal("volume backup nfs");
+      const home = await lab.host(1).docker("service", "ps", "--format={{.Node}}", "nfs");
+      await shoal(`volume restore nfs --slot 1 --node ${home === "h1" ? "h2" : "h1"}`);
+      expect(readdirSync(shared)).toEqual(["rows"]);
     });
 
     test("a dump that hangs blocks no other service, and is ended", async () => {

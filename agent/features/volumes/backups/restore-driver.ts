@@ -4,9 +4,10 @@ import { shortId, type RestoreDetails, type RestoreSlot } from "../../../../core
 import { volumeLock } from "../../../../core/objects/operation.ts";
 import { isStateful } from "../../../../core/objects/stateful.ts";
 import type { Task } from "../../../../core/objects/task.ts";
-import { volumeId } from "../../../../core/objects/volume.ts";
+import { type VolumeCopy, volumeId } from "../../../../core/objects/volume.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
 import { hostnameOf } from "../../../../core/scheduler/home.ts";
+import { hasDataIdentity } from "../../../../core/store/levels.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import {
   backedUpVolumes,
@@ -14,6 +15,7 @@ import {
   restoredUsers,
 } from "../../../../core/backups/slots.ts";
 import { userKey } from "../../../../core/placement/data-places.ts";
+import { editVolumes } from "../../../../core/volumes/edits.ts";
 import { putVolume } from "../../../../core/volumes/hand-over.ts";
 import { writersOf } from "../../../../core/volumes/task-volumes.ts";
 import type { BackupJob, JobVolume } from "../../../../net/rpc/backup-schemas.ts";
@@ -54,13 +56,16 @@ export async function driveRestore(deps: DriverDeps, run: Run): Promise<void> {
     const step = newVolume
       ? `Reserving volume ${newVolume}`
       : `Stopping the tasks of ${serviceName}`;
-    const fenced = [...run.operation.fenced, ...pending.flatMap(copiesOf)];
+    const sources = run.read((view) => pending.flatMap((it) => sharedSources(view, run, it)));
+    const fenced = [...run.operation.fenced, ...pending.flatMap(copiesOf), ...sources];
     await stopWriters(run, [...new Map(fenced.map((it) => [volumeId(it), it])).values()], step);
     // Every slot is prepared before any is overwritten, so that most failures leave the whole service as it was.
     for (const slot of pending) if (!slot.isPrepared) await prepareSlot(deps, run, slot);
     for (const slot of run.operation.details.pending) await restoreSlot(deps, run, slot);
   } catch (error) {
     if (!(error instanceof ClusterError) || run.signal.aborted) throw error;
+    if (run.read((view) => closeSharedSources(view, run)).length > 0)
+      await run.commit((view) => ({ actions: closeSharedSources(view, run) }));
     throw refusal(
       `${error.message}. ${run.read((view) => describeDamage(view, run.operation.details))}`,
     );
@@ -85,13 +90,36 @@ export async function driveRestore(deps: DriverDeps, run: Run): Promise<void> {
   await run.commit({ state: failures.length > 0 ? "failed" : "done", message });
 }
 
+/** Returns the copies that the slot leaves, if they may be the very files that the restore overwrites. */
+function sharedSources(view: ClusterView, { operation }: Run, slot: RestoreSlot): VolumeCopy[] {
+  const { sourceId: nodeId = "" } = slot;
+  const isUp = (view.node(nodeId)?.status.state ?? "down") !== "down";
+  if (!isUp || nodeId === slot.nodeId || !view.service(operation.details.serviceId)) return [];
+  return jobVolumes(view, operation.details, slot).flatMap(({ name, options }) => {
+    const { hasDevice, isUnlisted } = view.volume(volumeId({ nodeId, name })) ?? {};
+    return (hasDevice ?? isUnlisted ?? options["device"]) ? { nodeId, name } : [];
+  });
+}
+
+/** A target that had content may be the source's own storage, to which no task may return after a partial restore. */
+function closeSharedSources(view: ClusterView, run: Run): StoreAction[] {
+  const edits = editVolumes(view);
+  const touched = run.operation.details.pending.filter((it) => it.safetySnapshotId);
+  for (const copy of touched.flatMap((it) => sharedSources(view, run, it))) {
+    if (hasDataIdentity(view) && edits.get(copy) && !edits.get(copy)?.stale)
+      edits.set(copy, { stale: { reason: "replaced" } });
+  }
+  return edits.actions();
+}
+
 /** Describes the nodes that were paused or drained during the restore, so that a task may not return to its data. */
 function unusableNodes(view: ClusterView, { operation: { details, fenced } }: Run): string[] {
   const service = view.service(details.serviceId);
   if (!service || details.newVolume !== undefined) return [];
-  return fenced.flatMap(({ nodeId }) => {
+  return fenced.flatMap(({ nodeId, name: volume }) => {
     const node = view.node(nodeId);
-    if (!node || !couldStartElsewhere(view, service, node)) return [];
+    const isSource = view.volume(volumeId({ nodeId, name: volume }))?.stale;
+    if (!node || isSource || !couldStartElsewhere(view, service, node)) return [];
     const name = hostnameOf(view, nodeId);
     return `${name} is no longer active, so the task could start on another node without its data: activate ${name}, and restore the same snapshot again with --snapshot and --node ${name}`;
   });

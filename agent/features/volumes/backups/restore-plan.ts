@@ -16,7 +16,7 @@ import { matchesConstraints } from "../../../../core/placement/constraint.ts";
 import type { Draft } from "../../../../core/store/action.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { backedUpVolumes, type Replica, replicasWithData } from "../../../../core/backups/slots.ts";
-import { lossText } from "../../../../core/volumes/loss.ts";
+import { acceptCommand, lossText } from "../../../../core/volumes/loss.ts";
 import type { Snapshot } from "../../../../net/rpc/backup-schemas.ts";
 import { nodeName } from "../../../specs/request/lookup.ts";
 import { type GuestQuery, isGuest } from "./guests.ts";
@@ -112,6 +112,11 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
       const returned = volumes.map(copyOf).find((it) => it?.loss === "returned" && !it.stale);
       if (isLostOnly && returned && view.node(returned.nodeId)?.status.state === "ready")
         throw refusal(lossText(returned));
+      const device = volumes.map(copyOf).find((it) => it?.hasDevice && !it.stale && !it.loss);
+      if (isLostOnly && device && view.node(device.nodeId)?.status.state === "ready")
+        throw refusal(
+          `volume ${device.name} on ${device.hostname} may be shared storage that still has the data of ${Name}.${replica.key}: keep it with "${acceptCommand(device)}", or replace it with "shoal volume restore ${Name} --slot ${replica.key}"`,
+        );
       plan.slots.push(planSlot(view, request, { replica, snapshot, planned: plan.slots }));
     } catch (error) {
       if (!isLostOnly || !(error instanceof ClusterError)) throw error;

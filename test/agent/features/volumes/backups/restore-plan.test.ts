@@ -855,3 +855,12 @@ test("a restore does not move another service away from one of its volumes", () 
   cluster.apply([{ type: "create", table: "service", object: { id: "worker", spec } }, queue], 2);
   expect(() => plan({ slotKey: "1", node: node("n3") })).toThrow("without its volume queue");
 });
+
+test("--all does not overwrite a device that may be shared, and still hold the data", () => {
+  const { plan } = scene(READY, {}, { hasDevice: true, data: { id: "other", epoch: 2 } });
+  expect(plan({ isLostOnly: true })).toEqual({
+    slots: [],
+    problems: [expect.stringContaining('keep it with "shoal volume accept data --node host-n1"')],
+  });
+  expect(plan({ slotKey: "1" }).slots).toHaveLength(1);
+});
