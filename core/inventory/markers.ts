@@ -13,8 +13,8 @@ import {
 import { userKey } from "../placement/data-places.ts";
 import type { ClusterView } from "../store/view.ts";
 import type { VolumeEdits, VolumeRecord } from "../volumes/edits.ts";
-import { type FoundVolume, lossOf } from "../volumes/loss.ts";
-import { writersOf } from "../volumes/task-volumes.ts";
+import { type FoundVolume, isLaterCopy, lossOf } from "../volumes/loss.ts";
+import { nextTaskOf, volumesOf, writersOf } from "../volumes/task-volumes.ts";
 import { currentUsers } from "./usage.ts";
 
 export type MarkerInput = {
@@ -49,7 +49,7 @@ export function planMarker(
   const users = record.users
     .filter(({ slot }) => slot > 0)
     .slice(-MARKER_USERS_MAX)
-    .map(({ isChosen: _, ...user }) => user);
+    .map(({ isChosen: _isChosen, ...user }) => user);
   const state = { data, users, ...(stale ? { isStale: true as const } : {}) };
   const isCurrent =
     marker && marker.version <= stored.version && describe(state) === describe(marker);
@@ -63,13 +63,17 @@ function describe({ data, isStale, users }: Pick<Marker, "data" | "isStale" | "u
 }
 
 function nextLoss(view: ClusterView, copy: Volume, found: FoundVolume): Loss | undefined {
+  if (isLaterCopy(copy.data, found)) return undefined;
   const loss = lossOf(copy.marker, found);
   // Without a marker, a volume that reappears cannot be told from a new one.
   if (!copy.marker && copy.loss) return "other";
   if (loss || copy.loss === undefined || copy.loss === "missing") return loss;
   const hasWaited = currentUsers(view, copy).every((user) => {
-    const spec = view.serviceByName(user.serviceName)?.spec;
-    return user.hasLeft ?? (spec && isStateful(spec));
+    const service = view.serviceByName(user.serviceName);
+    const mounts = service ? volumesOf(nextTaskOf(service, user.slot), view.node(copy.nodeId)) : [];
+    const isReader = mounts.some(({ name, isWritable }) => name === copy.name && !isWritable);
+    const isWriter = mounts.some(({ name, isWritable }) => name === copy.name && isWritable);
+    return user.hasLeft ?? ((isReader && !isWriter) || (service && isStateful(service.spec)));
   });
   return hasWaited && copy.loss !== "returned" ? undefined : "returned";
 }
@@ -83,7 +87,7 @@ function adoptMarker(input: MarkerInput, stored: Volume, marker: Marker): void {
   if (known && data.epoch < known.epoch) return;
   if (known && !confirmed) {
     // An operation or a user has given the copy its data, and the marker may still describe the former content.
-    if (isStale ?? (data.id !== known.id || data.epoch > known.epoch))
+    if ((isStale && !stored.stale) || data.id !== known.id || data.epoch > known.epoch)
       edits.setData(stored, known.id, data.epoch);
     return;
   }

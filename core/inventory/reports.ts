@@ -35,6 +35,7 @@ export function planVolumeReport(
   const records = new Map(view.volumesByNode(node.id).map((record) => [record.name, record]));
   const reported = new Map(report.volumes.map((volume) => [volume.name, volume]));
   const absent = report.truncated && new Set(report.truncated.absent);
+  const remote = new Set(report.remote);
   const locks = new Set(view.operations().flatMap(locksOf));
   const host = node.volumeReport === undefined ? report.host : undefined;
   const hostname = node.description?.Hostname ?? report.host?.hostname ?? node.id;
@@ -66,7 +67,8 @@ export function planVolumeReport(
     else if (!hasIdentity || !isMissed(view, record, report, nowMs))
       plan.actions.push({ type: "remove", table: "volume", id, ifVersion: version });
     // A backup or restore has recorded a volume that is on a network file system, or has another driver.
-    else if (record.isUnlisted) edits.set(record, { hasDevice: true });
+    else if (record.isUnlisted ?? (!record.marker && remote.has(name)))
+      edits.set(record, { isUnlisted: true, hasDevice: true, loss: undefined });
     else if (!record.isAbsent) edits.set(record, { loss: "missing" });
   }
   const room = RECORDS_PER_NODE_MAX - records.size + plan.actions.length;

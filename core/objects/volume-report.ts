@@ -33,6 +33,8 @@ export type VolumeReport = {
   host?: HostIdentity;
   /** The volumes that were deleted through the engine, as opposed to those that are just gone. Older nodes omit it. */
   deleted?: string[];
+  /** The named volumes that are on a network file system or have another driver. Older nodes omit it. */
+  remote?: string[];
   /** Asks the leader to advance the markers. */
   isDue?: true;
 };

@@ -44,6 +44,7 @@ export type Loss = "missing" | "other" | "older" | "returned";
 /** What a node must find before it starts a stateful task. Without `marker`, the volume only has to exist. */
 export type ExpectedVolume = {
   name: string;
+  dataId?: string;
   epoch: number;
   /** The slot, if it was a user of the copy in this version of the record. */
   user?: Pick<VolumeUser, "serviceName" | "slot"> & { version: RaftIndex };

@@ -38,7 +38,7 @@ export const planVolumeUsers: Planner = ({ view }) => {
     const next = tasks.findLast(shouldRun);
     if (next) for (const [copy, user] of inheritedUsers(view, places, next)) put(copy, user);
     const task = lastStarted(view, tasks);
-    if (!task) continue;
+    if (!task || predatesLeaving(view, task)) continue;
     const { serviceName, slot, nodeId = "" } = task;
     // A stateful slot that has just been pinned elsewhere is about to stop this task.
     const pinnedId = view.service(task.serviceId)?.slots?.[slot]?.nodeId ?? nodeId;
@@ -60,6 +60,15 @@ export const planVolumeUsers: Planner = ({ view }) => {
   return { actions: [...edits.actions(), ...taskActions], reasons: [] };
 };
 
+/** A restored state lists a task as running until its node reports, and the marker may be reported first. */
+function predatesLeaving(view: ClusterView, task: Task): boolean {
+  const { nodeId = "", expectedVolumes = [] } = task;
+  return expectedVolumes.some(({ name, user }) => {
+    const { users = [] } = view.volume(volumeId({ nodeId, name })) ?? {};
+    return user && users.some((it) => it.hasLeft && userKey(it) === userKey(task));
+  });
+}
+
 /** Returns the entries that a slot takes over from a service that was renamed, even before its task starts. */
 function inheritedUsers(view: ClusterView, places: DataPlaces, task: Task): [Volume, VolumeUser][] {
   const { serviceName, slot } = task;
@@ -80,7 +89,7 @@ function inheritedUsers(view: ClusterView, places: DataPlaces, task: Task): [Vol
 function refreshExpectation(view: ClusterView, task: Task): StoreAction[] {
   const expectedVolumes = expectedVolumesOf(view, task, task.nodeId ?? "");
   const copies = (list: readonly ExpectedVolume[] = []) =>
-    list.map(({ name, marker }) => `${name}/${marker?.copy}`).join();
+    list.map(({ name, marker, user }) => `${name}/${marker?.copy}/${user?.slot}`).join();
   if (copies(expectedVolumes) === copies(task.expectedVolumes)) return [];
   const { id, version: ifVersion } = task;
   return [{ type: "update", table: "task", id, ifVersion, set: { expectedVolumes } }];

@@ -17,7 +17,7 @@ import {
   writersOf,
 } from "../volumes/task-volumes.ts";
 import { holderName } from "./data-notice.ts";
-import { type DataPlaces, findDataPlaces } from "./data-places.ts";
+import { type DataPlaces, findDataPlaces, userKey } from "./data-places.ts";
 import { shouldRun } from "./slot.ts";
 
 export type VolumeObstacle = {
@@ -97,7 +97,10 @@ function staleObstacle(copy: Volume, own: Volume | undefined): VolumeObstacle {
     const fix = `${current}, return to this one (${acceptCommand(copy)}), or delete it (${remove} --force)`;
     return { ...base, text: `${text} stale (replaced)`, fix };
   }
-  const fix = `repeat the restore or move that wrote it, or delete that copy (${remove})`;
+  const user = own ? undefined : copy.users.find(({ hasLeft }) => !hasLeft);
+  const fix = user
+    ? `repeat the restore (shoal volume restore ${user.serviceName}), or delete that copy and start without its data (${remove} --force)`
+    : `repeat the restore or move that wrote it, or delete that copy (${remove})`;
   return { ...base, text: `${text} incomplete`, fix };
 }
 
@@ -146,12 +149,18 @@ export function dataElsewhere(
   node: NodeObject,
   isGivenUp: (nodeId: NodeId) => boolean,
 ): string | undefined {
-  for (const { name } of hasDataIdentity(view) ? volumesOf(task, node) : []) {
+  for (const { name, isWritable } of hasDataIdentity(view) ? volumesOf(task, node) : []) {
+    const host = node.description?.Hostname ?? node.id;
+    // In a restored state, the pin can be older than the marker, and the node with the newer data may report later.
+    const here = isWritable ? view.volume(volumeId({ nodeId: node.id, name })) : undefined;
+    const isLeft = here?.users.some((it) => it.hasLeft && userKey(it) === userKey(task));
+    const isUnreported = isLeft && places.recorded(task, name).length === 0;
+    if (here && isUnreported && !here.hasDevice && !isGivenUp(node.id))
+      return `slot ${task.slot} is pinned to node ${host}, but has left its volume ${name} there for a copy that no node reports: bring that node back, or return to the older data (${acceptCommand(here)})`;
     const own = places.ofSlot(task, name).filter(({ kind }) => kind === "own");
     if (own.some(({ nodeId }) => nodeId === node.id)) continue;
     const copy = own.map((place) => view.volume(volumeId(place))).find(Boolean);
     if (!copy || copy.hasDevice || isGivenUp(copy.nodeId)) continue;
-    const host = node.description?.Hostname ?? node.id;
     return `slot ${task.slot} is pinned to node ${host}, but its volume ${name} is on ${holderName(view, copy)}: ${view.node(copy.nodeId) ? `run it there (${acceptCommand(copy)}), ` : ""}bring the data (shoal volume move ${name} --from ${copy.hostname} --node ${host}, or shoal volume restore --all), or start without it (shoal slots move ${task.serviceName} ${task.slot} --node ${host})`;
   }
   return undefined;

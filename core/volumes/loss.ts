@@ -3,6 +3,7 @@ import type { NodeId } from "../ids.ts";
 import { isStateful } from "../objects/stateful.ts";
 import type { Task } from "../objects/task.ts";
 import {
+  type DataRef,
   type ExpectedVolume,
   type Loss,
   type Marker,
@@ -41,12 +42,19 @@ export function lossOf(
   return generation < expected.generation || data.epoch < expected.epoch ? "older" : undefined;
 }
 
+/** Reports whether a move has brought later data of the same history since the state that was restored. */
+export function isLaterCopy(known: DataRef | undefined, found: FoundVolume | undefined): boolean {
+  const { data, isStale } = found?.marker ?? {};
+  return known !== undefined && !isStale && data?.id === known.id && data.epoch > known.epoch;
+}
+
 /** Returns why a task must not start on the volume that its node has found, or undefined if it may. */
 export function startProblem(
-  { name, epoch, user, marker: expected }: ExpectedVolume,
+  { name, dataId: id, epoch, user, marker: expected }: ExpectedVolume,
   found: FoundVolume | undefined,
 ): string | undefined {
-  const loss = lossOf(expected, found);
+  const isLater = id !== undefined && isLaterCopy({ id, epoch }, found);
+  const loss = isLater ? undefined : lossOf(expected, found);
   if (loss) return `volume ${name} ${LOSS_TEXTS[loss]}`;
   const { marker } = found ?? {};
   if (!expected || !marker) return undefined;
@@ -66,7 +74,8 @@ export function expectationOf(copy: Volume | undefined, slot?: Slot): ExpectedVo
   const { name, data, marker, version } = copy;
   const isUser = slot && copy.users.some((it) => !it.hasLeft && isSlot(it, slot));
   const user = isUser ? { user: { serviceName: slot.serviceName, slot: slot.slot, version } } : {};
-  return { name, epoch: data?.epoch ?? 0, ...user, ...(marker && { marker }) };
+  const history = data ? { dataId: data.id, epoch: data.epoch } : { epoch: 0 };
+  return { name, ...history, ...user, ...(marker && { marker }) };
 }
 
 /** Returns `Task.expectedVolumes` for a task on this node. Other tasks than stateful ones start on any volume. */

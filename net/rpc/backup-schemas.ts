@@ -28,6 +28,7 @@ const expected = z
   .array(
     z.object({
       name: text,
+      dataId: text.exactOptional(),
       epoch: z.number(),
       marker: z.object({ copy: text, generation: z.number(), epoch: z.number() }).exactOptional(),
     }),

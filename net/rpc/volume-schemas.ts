@@ -22,6 +22,7 @@ export const volumeReport = z.object({
   volumes: z.array(reportedVolume).max(VOLUMES_PER_NODE_MAX),
   listedAfter: count,
   deleted: z.array(volumeName).max(VOLUMES_PER_NODE_MAX).exactOptional(),
+  remote: z.array(volumeName).max(VOLUMES_PER_NODE_MAX).exactOptional(),
   isDue: z.literal(true).exactOptional(),
   truncated: z.object({ absent: z.array(volumeName).max(RECORDS_PER_NODE_MAX) }).exactOptional(),
   host: z

@@ -41,10 +41,17 @@ export function dataPathOf({ Mountpoint, Options }: VolumeLocation): string | un
 /** The types of FUSE, CIFS, SMB2, 9p and overlayfs, whose inode numbers can change at any time. Source: statfs(2). */
 const UNSTABLE_TYPES = new Set([0x65735546, 0xff534d42, 0xfe534d42, 0x01021997, 0x794c7630]);
 
+/** An I/O error says nothing about which disk is there. */
+function unlessMissing(error: unknown): undefined {
+  const code = error instanceof Error && "code" in error ? error.code : undefined;
+  if (code !== "ENOENT" && code !== "ENOTDIR") throw error;
+  return undefined;
+}
+
 /** Tells a directory from the mount point below it. Device numbers can change with each boot. */
 async function directoryId(path: string | undefined): Promise<string | undefined> {
   if (path === undefined) return undefined;
-  const found = await Promise.all([statfs(path), stat(path)]).catch(() => undefined);
+  const found = await Promise.all([statfs(path), stat(path)]).catch(unlessMissing);
   if (!found) return "";
   const [{ type }, { ino, birthtimeMs }] = found;
   return UNSTABLE_TYPES.has(type >>> 0) ? `${type}` : `${type}/${ino}/${Math.floor(birthtimeMs)}`;
@@ -53,11 +60,8 @@ async function directoryId(path: string | undefined): Promise<string | undefined
 export const DISK_MARKERS: MarkerStore = {
   read: async (volume) => {
     const parent = dirname(volume.Mountpoint);
-    const text = await readFile(join(parent, FILE_NAME), "utf8").catch((error: unknown) => {
-      if (!(error instanceof Error && "code" in error && error.code === "ENOENT")) throw error;
-      return "";
-    });
-    const { marker, dir, parent: parentId } = stored.safeParse(parseJson(text)).data ?? {};
+    const text = await readFile(join(parent, FILE_NAME), "utf8").catch(unlessMissing);
+    const { marker, dir, parent: parentId } = stored.safeParse(parseJson(text ?? "")).data ?? {};
     const path = dataPathOf(volume);
     if (!marker || path === undefined || dir === (await directoryId(path))) return marker;
     // Unless the marker was copied along with the data, the data has a disk of its own, which is not mounted.

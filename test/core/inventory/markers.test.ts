@@ -218,6 +218,39 @@ test("a restored state accepts a copy that was restored in place since", () => {
   expect([record().loss, record().stale, record().data]).toEqual([undefined, undefined, data]);
 });
 
+test("a restored state accepts a copy that a move has created again since", () => {
+  const { disks, disk, record, report } = setUp();
+  const expected = expectationOf(record()) ?? expect.unreachable();
+  const data = { ...disk().data, epoch: 3 };
+  disks.set("n1", { ...disk(), copy: "again", generation: 1, data });
+  expect(startProblem(expected, { marker: disk() })).toBeUndefined();
+  report();
+  expect([record().loss, record().stale, record().data]).toEqual([undefined, undefined, data]);
+});
+
+test("the target of a cancelled move does not outrank its source in a new cluster", () => {
+  const { cluster, view, disks, disk, record, report } = setUp();
+  const claim = { data: disk().data, stale: { reason: "incomplete" } } as const;
+  const target = view.node("n2") ?? expect.unreachable();
+  cluster.apply([putVolume(view, target, "data", claim)], START_MS);
+  disks.set("n2", null);
+  report("n2");
+  for (const { id } of view.volumes())
+    cluster.apply([{ type: "remove", table: "volume", id }], START_MS);
+  for (const id of ["n2", "n1"]) report(id);
+  expect([record("n1").stale, record("n2").stale]).toEqual([undefined, { reason: "replaced" }]);
+});
+
+test("a record of version 0.3.0 for a volume on NFS is not lost", () => {
+  const { cluster, view, record, report } = setUp();
+  const node = view.node("n2") ?? expect.unreachable();
+  cluster.apply([putVolume(view, node, "data", { users: [USER] })], START_MS);
+  const change = { id: "n2.data", set: {}, unset: ["isUnlisted"] };
+  cluster.apply([{ type: "update", table: "volume", ...change }], START_MS);
+  report("n2", { remote: ["data"] });
+  expect([record("n2").loss, expectationOf(record("n2"))]).toEqual([undefined, undefined]);
+});
+
 test("a disk keeps its history on a host that has joined again", () => {
   const { cluster, disks, disk, record, report } = setUp();
   cluster.apply([{ type: "remove", table: "node", id: "n1" }], START_MS);

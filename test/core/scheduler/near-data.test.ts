@@ -392,6 +392,20 @@ describe("a stateful service", () => {
     },
   );
 
+  test("does not follow a restored pin to a copy whose marker says that the slot has left", () => {
+    const world = aWorld();
+    world.create(withVolume("db", "data", { labels: STATEFUL }));
+    world.apply({ type: "update", table: "volume", id: "n1.data", set: {}, unset: ["isUnlisted"] });
+    const users = [{ serviceName: "db", slot: 1, hasLeft: true as const }];
+    world.apply({ type: "update", table: "volume", id: "n1.data", set: { users } });
+    expect(world.view.volume("n1.data")?.users).toEqual(users);
+    world.update("db");
+    expect(world.nodesOf("db")).toEqual([]);
+    expect(world.newest("db").status.err).toContain("shoal volume accept data --node host-n1");
+    world.accept("n1.data");
+    expect(world.nodesOf("db")).toEqual(["n1"]);
+  });
+
   test("starts slots that were pinned in advance on their nodes, in order", () => {
     const world = aWorld();
     world.create(withVolume("db", PER_SLOT, { replicas: 0, labels: STATEFUL }));

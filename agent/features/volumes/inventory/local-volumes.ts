@@ -56,16 +56,24 @@ export type VolumeContainer = {
  * @throws {ClusterError} if the engine is unreachable or returns an error.
  */
 export async function listLocalVolumes(engine: Pick<Engine, "getJson">): Promise<LocalVolume[]> {
+  return (await listNamedVolumes(engine)).local;
+}
+
+/** Like `listLocalVolumes`, but also names the volumes whose data is elsewhere. */
+export async function listNamedVolumes(
+  engine: Pick<Engine, "getJson">,
+): Promise<{ local: LocalVolume[]; remote: string[] }> {
   const { Volumes } = checkShape(await engine.getJson("/volumes"), volumesSchema);
-  return (Volumes ?? [])
-    .filter(
-      ({ Name, Driver, Labels, Options }) =>
-        Driver === "local" &&
-        !isRemoteFileSystem(Options?.["type"]) &&
-        Labels?.[ANONYMOUS_LABEL] === undefined &&
-        !ANONYMOUS_NAME.test(Name) &&
-        volumeName.safeParse(Name).success,
-    )
+  const named = (Volumes ?? []).filter(
+    ({ Name, Labels }) =>
+      Labels?.[ANONYMOUS_LABEL] === undefined &&
+      !ANONYMOUS_NAME.test(Name) &&
+      volumeName.safeParse(Name).success,
+  );
+  const { here = [], elsewhere = [] } = Object.groupBy(named, ({ Driver, Options }) =>
+    Driver === "local" && !isRemoteFileSystem(Options?.["type"]) ? "here" : "elsewhere",
+  );
+  const local = here
     .toSorted((a, b) => (a.Name < b.Name ? -1 : 1))
     .map(({ Name, Mountpoint, Labels, Options }) => {
       // The leader would reject the whole report because of one label that is not a valid stack name.
@@ -80,6 +88,8 @@ export async function listLocalVolumes(engine: Pick<Engine, "getJson">): Promise
         ...(Options?.["device"] === undefined ? {} : { hasDevice: true as const }),
       };
     });
+  const remote = elsewhere.map(({ Name }) => Name).toSorted();
+  return { local, remote: remote.slice(0, VOLUMES_PER_NODE_MAX) };
 }
 
 /** Returns the running and stopped containers that mount a volume. */

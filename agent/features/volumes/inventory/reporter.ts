@@ -12,7 +12,12 @@ import type { Engine } from "../../../platform/engine/client.ts";
 import type { MarkerStore, VolumeEvent } from "../../../platform/engine/volume-markers.ts";
 import type { Logger } from "../../../platform/host/logger.ts";
 import { identifyHost } from "./host-identity.ts";
-import { listLocalVolumes, type LocalVolume, selectVolumes } from "./local-volumes.ts";
+import {
+  listLocalVolumes,
+  listNamedVolumes,
+  type LocalVolume,
+  selectVolumes,
+} from "./local-volumes.ts";
 
 /** The minimum time between two listings, because every task with an anonymous volume causes engine events. */
 const INTERVAL_MS = 250;
@@ -81,7 +86,7 @@ export function startVolumeReporter({ engine, markers, session, log }: Options):
     const { nodeId } = current;
     const previous = known?.nodeId === nodeId ? known : undefined;
     const prefix = `${sessionCount}:`;
-    const all = await listLocalVolumes(engine);
+    const { local: all, remote } = await listNamedVolumes(engine);
     const names = new Set(all.map(({ name }) => name));
     const selected = await selectVolumes(engine, all);
     const dueCount = due.count;
@@ -100,7 +105,7 @@ export function startVolumeReporter({ engine, markers, session, log }: Options):
     delete previous?.settled;
     const host = previous ? {} : { host: await identifyHost(engine, selected) };
     const listedAfter = previous?.index ?? 0;
-    const extras = { deleted, ...(isDue ? { isDue } : {}) };
+    const extras = { deleted, ...(remote.length > 0 && { remote }), ...(isDue ? { isDue } : {}) };
     const result = await current.send({ ...content, ...host, ...extras, listedAfter });
     const { index, kept, markers: wanted, isUnsettled } = result;
     listed = new Map([...listed].filter(([name]) => names.has(name) || kept.includes(name)));

@@ -6,6 +6,7 @@ import {
   readdirSync,
   renameSync,
   rmSync,
+  symlinkSync,
   writeFileSync,
 } from "node:fs";
 import { tmpdir } from "node:os";
@@ -40,6 +41,16 @@ test.each(["", "{", "null", '{"marker":{"copy":"../x"}}'])(
 test("a file that cannot be read is an error, and not a missing marker", async () => {
   mkdirSync(join(root, "data", "shoal-marker.json"));
   expect(await DISK_MARKERS.read(volume).catch(String)).toContain("EISDIR");
+});
+
+test("a device that cannot be examined is an error, and not another disk", async () => {
+  const device = join(root, "disk");
+  const bound = { ...volume, Options: { type: "none", o: "bind", device } };
+  mkdirSync(device);
+  await DISK_MARKERS.write(bound, marker);
+  rmSync(device, { recursive: true });
+  symlinkSync(device, device);
+  expect(await DISK_MARKERS.read(bound).catch(String)).toContain("ELOOP");
 });
 
 test("the marker does not count for the mount point of a disk, even once that has files", async () => {
