@@ -2,7 +2,7 @@
 import { closeSession, deleteDisk, isMounted, stopAgent } from "./hosts.ts";
 import type { Leader } from "./leader.ts";
 import type { Ledger } from "./ledger.ts";
-import { type Disk, fail, type Host, pick, type Sim } from "./types.ts";
+import { chance, type Disk, fail, type Host, pick, type Sim } from "./types.ts";
 
 const copyOf = (volumes: Map<string, Disk>) =>
   new Map(
@@ -28,6 +28,10 @@ export function createFaults(sim: Sim, ledger: Ledger, leader: Leader) {
     return host;
   };
   const later = (msMax: number, run: () => void) => void setTimeout(run, sim.random.next() * msMax);
+  const cutOff = (host: Host) => {
+    host.isCutOff = true;
+    later(30_000, () => (host.isCutOff = false));
+  };
   const reboot = (host: Host, change = () => {}) => {
     powerOff(sim, host);
     change();
@@ -47,14 +51,7 @@ export function createFaults(sim: Sim, ledger: Ledger, leader: Leader) {
   const faults: Record<string, [number, () => Promise<void> | void]> = {
     "power-loss": [4, () => reboot(victim())],
     "host-dies": [1, () => powerOff(sim, victim())],
-    partition: [
-      4,
-      () => {
-        const host = victim();
-        host.isCutOff = true;
-        later(30_000, () => (host.isCutOff = false));
-      },
-    ],
+    partition: [4, () => cutOff(victim())],
     "agent-restart": [3, () => stopAgent(sim, victim(), sim.random.next() * 4_000)],
     "leader-change": [
       3,
@@ -72,6 +69,7 @@ export function createFaults(sim: Sim, ledger: Ledger, leader: Leader) {
           host.unmounted = host.volumes;
           replaceDisk(host, new Map());
         });
+        if (chance(sim, 0.5)) cutOff(host);
       },
     ],
     "disk-returns": [
@@ -97,6 +95,16 @@ export function createFaults(sim: Sim, ledger: Ledger, leader: Leader) {
         const host = any(members().filter(({ image, unmounted }) => image && !unmounted));
         const { atMs, volumes } = host.image ?? fail("no image");
         reboot(host, () => replaceDisk(host, copyOf(volumes), atMs));
+      },
+    ],
+    // By chance alone, a slot rarely stays in place for long enough after an image.
+    "rolled-back": [
+      1,
+      async () => {
+        const host = victim();
+        const [atMs, volumes] = [sim.nowMs(), copyOf(host.volumes)];
+        await Bun.sleep(100_000);
+        if (!host.unmounted) reboot(host, () => replaceDisk(host, volumes, atMs));
       },
     ],
     prune: [
