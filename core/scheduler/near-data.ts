@@ -1,5 +1,5 @@
 /** Chooses a node for a task from the nodes that hold its data. See core/volumes/DESIGN.md. */
-import type { NodeId } from "../ids.ts";
+import type { NodeId, UnixMs } from "../ids.ts";
 import { engineOutageOf } from "../objects/engine-outage.ts";
 import { shutdownPhaseOf } from "../objects/host-shutdown.ts";
 import { hasLeft, type NodeObject } from "../objects/node.ts";
@@ -21,7 +21,10 @@ import type { ClusterView } from "../store/view.ts";
 import { moveCommand, nameOf } from "./home.ts";
 
 /** Either the chosen node, or the reason why the task waits for the node `nodeId`. */
-export type DataChoice = { info: NodeInfo } | { wait: string; nodeId: NodeId };
+export type DataChoice = { info: NodeInfo } | { wait: string; nodeId: NodeId; untilMs?: UnixMs };
+
+/** How long a task waits for the Docker Engine on the node with its data. A restart or upgrade takes less time. */
+const ENGINE_WAIT_MS = 60_000;
 
 /**
  * Returns the best of `places` that can run the task. If a better place will probably be available soon, the task waits
@@ -32,6 +35,7 @@ export function chooseNearData(
   infos: ReadonlyMap<NodeId, NodeInfo>,
   task: Task,
   places: readonly Place[],
+  nowMs: UnixMs,
 ): DataChoice | undefined {
   if (places.length === 0) return undefined;
   const requirements = requirementsOf(task, view);
@@ -44,9 +48,13 @@ export function chooseNearData(
     if (chosen) return { info: chosen.info };
     for (const { place, info } of candidates) {
       const reason = temporaryObstacle(view, task, requirements, { info, place });
-      if (reason === undefined) continue;
-      const wait = `waiting for node ${nameOf(info.node)}, which holds volume ${place.name}: ${reason}`;
-      return { wait, nodeId: place.nodeId };
+      const { nodeId } = place;
+      const prefix = `waiting for node ${nameOf(info.node)}, which holds volume ${place.name}`;
+      if (reason !== undefined) return { wait: `${prefix}: ${reason}`, nodeId };
+      // The start of the outage is not stored, but is never later than the node's last change.
+      const untilMs = info.node.updatedAtMs + ENGINE_WAIT_MS;
+      if (place.kind === "own" && hasOnlyEngineDown(info.node) && nowMs < untilMs)
+        return { wait: `${prefix}: its Docker Engine is not working`, nodeId, untilMs };
     }
   }
   return undefined;
@@ -110,6 +118,11 @@ function isBeingMoved(view: ClusterView, copy: VolumeCopy): boolean {
 function isPredecessor({ serviceId, slot, status, isStandby }: Task, task: Task): boolean {
   if (serviceId !== task.serviceId || slot !== task.slot || isStandby) return false;
   return taskStateAtLeast(status.state, "assigned") && !isTaskDead(status.state);
+}
+
+function hasOnlyEngineDown(node: NodeObject): boolean {
+  const isActive = node.spec.Availability === "active";
+  return isActive && node.status.state === "unknown" && engineOutageOf(node) !== undefined;
 }
 
 /** A node in these states becomes either ready or down within a bounded time, unless its engine is down. */

@@ -20,6 +20,7 @@ import {
   openDraft,
   type PlanDraft,
   updateTask,
+  wakeAt,
 } from "../placement/plan-draft.ts";
 import { waitingTasks } from "../placement/slot.ts";
 import { dependencyWaitOf } from "../placement/start-order.ts";
@@ -129,8 +130,9 @@ function placeNearData(
   infos: ReadonlyMap<string, NodeInfo>,
   places: readonly Place[],
 ): boolean {
-  const choice = chooseNearData(draft.view, infos, task, places);
+  const choice = chooseNearData(draft.view, infos, task, places, draft.nowMs);
   if (!choice) return false;
+  if ("wait" in choice && choice.untilMs !== undefined) wakeAt(draft, choice.untilMs);
   if ("wait" in choice) markUnschedulable(draft, task, choice.wait);
   else assign(draft, task, choice.info, "scheduler assigned task to the node of its volume");
   return true;

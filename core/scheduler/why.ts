@@ -60,7 +60,7 @@ export function verdictsOn(view: ClusterView, task: Task, nowMs: UnixMs): NodeVe
   if (service && isSlotStopped(service, task.slot)) return [];
   const capacity = observeCapacity(view, nowMs);
   const places = task.slot === 0 ? [] : findDataPlaces(view).of(task);
-  const nearData = chooseNearData(view, capacity, task, places);
+  const nearData = chooseNearData(view, capacity, task, places, nowMs);
   const awaitedId = nearData && "wait" in nearData ? nearData.nodeId : undefined;
   const boundId = task.nodeId ?? pinnedNodeId ?? awaitedId;
   const infos = [...capacity.values()];

@@ -206,6 +206,24 @@ describe("a replacement task", () => {
     expect(world.nodesOf("db")).toEqual(["n1"]);
   });
 
+  test("waits a minute for the Docker Engine on the node with its data", () => {
+    const world = aWorld();
+    world.create(withVolume("db", "data"));
+    world.update("db", withReplicas(0));
+    const { status, description } = world.view.node("n1") ?? expect.unreachable();
+    const engineOutage = { reason: "unreachable", detail: "" };
+    const down = {
+      status: { ...status, state: "unknown" as const },
+      description: { ...(description ?? expect.unreachable()), engineOutage },
+    };
+    world.apply({ type: "update", table: "node", id: "n1", set: down });
+    world.update("db", withReplicas(1));
+    world.apply();
+    const { updatedAtMs } = world.view.node("n1") ?? expect.unreachable();
+    expect(world.newest("db").nodeId).toMatch(/n[23]/);
+    expect(world.newest("db").status.atMs - updatedAtMs).toBeGreaterThanOrEqual(60_000);
+  });
+
   test("waits through an update for a down node, with when-silent=stay", () => {
     const world = aWorld();
     world.create(withVolume("db", "data", { labels: { "shoal.when-silent": "stay" } }));
