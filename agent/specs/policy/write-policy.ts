@@ -153,7 +153,9 @@ function stepOf(view: ClusterView, action: StoreAction): Step {
   }
   const { type, id } = action;
   const table = type === "task-status" ? "task" : action.table;
-  const before = objectOf(view, table, id);
+  const before = isSuspension(action)
+    ? view.service(view.task(id)?.serviceId ?? "")
+    : objectOf(view, table, id);
   const name = before?.spec?.Name ?? id;
   const step = { type, table, name, before, after: before };
   if (type !== "update") return step;
@@ -170,6 +172,12 @@ function stepOf(view: ClusterView, action: StoreAction): Step {
     ? convergedVersionOf({ ...existing, ...action.set })?.spec
     : undefined;
   return { ...step, after, service, fallback, isSlotStop: onlyStopsSlots(existing, action.set) };
+}
+
+/** Stopping a task so that it is replaced counts as a change to its service. */
+function isSuspension(action: StoreAction): boolean {
+  const set = { desiredState: "shutdown", isSuspended: true };
+  return action.type === "update" && action.table === "task" && Bun.deepEquals(action.set, set);
 }
 
 function onlyStopsSlots(before: Service, { slots, ...others }: Partial<Service>): boolean {
