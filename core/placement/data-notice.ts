@@ -67,7 +67,7 @@ function missedPlace(
 }
 
 function startsBesidePredecessor(view: ClusterView, task: Task, copy: VolumeCopy): boolean {
-  if (task.replaces !== undefined) return false;
+  if (task.replaces !== undefined || task.jobIteration !== undefined) return false;
   return writersOf(view, copy).some(
     (other) => other.serviceId === task.serviceId && other.slot === task.slot && shouldRun(other),
   );

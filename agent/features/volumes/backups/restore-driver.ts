@@ -185,10 +185,14 @@ async function prepareSlot(deps: DriverDeps, run: Run, slot: RestoreSlot): Promi
     job,
     `${action} ${slot.volumes.join(", ")} on ${hostname}`,
   );
+  // The content that a user would want back was saved by the restore that left the copy incomplete.
+  const isLeftover = run.read((view) =>
+    copiesOf(slot).every((it) => view.volume(volumeId(it))?.stale?.reason === "incomplete"),
+  );
   const prepared: RestoreSlot = {
     ...slot,
     isPrepared: true,
-    ...(snapshotId ? { safetySnapshotId: snapshotId } : {}),
+    ...(snapshotId && !isLeftover ? { safetySnapshotId: snapshotId } : {}),
   };
   await run.commit((view, { details: stored }) => ({
     details: {
