@@ -1,6 +1,7 @@
 /** Finds the nodes that hold a task's data, from the volume records and the tasks. See core/volumes/DESIGN.md. */
 import type { NodeId } from "../ids.ts";
 import { localVolumeMounts } from "../objects/local-data.ts";
+import { isStateful } from "../objects/stateful.ts";
 import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
 import { type Volume, volumeId, type VolumeUser } from "../objects/volume.ts";
 import type { ClusterView } from "../store/view.ts";
@@ -69,6 +70,7 @@ export function userKey({ serviceName, slot }: { serviceName: string; slot: numb
 type Copies = {
   all: Volume[];
   incomplete: Volume[];
+  replaced: Volume[];
   byUser: Map<string, { copy: Volume; hasLeft: boolean }[]>;
   /** The users of `all` and `incomplete`, by their slot number. */
   bySlot: Map<number, { copy: Volume; user: VolumeUser }[]>;
@@ -91,7 +93,9 @@ function copyLookup(view: Pick<ClusterView, "volumesByName">): (name: string) =>
       const entries = [...all, ...incomplete].flatMap((copy) =>
         copy.users.map((user) => ({ copy, user })),
       );
-      return { all, incomplete, byUser, bySlot: Map.groupBy(entries, ({ user }) => user.slot) };
+      const replaced = records.filter(({ stale }) => stale?.reason === "replaced");
+      const bySlot = Map.groupBy(entries, ({ user }) => user.slot);
+      return { all, incomplete, replaced, byUser, bySlot };
     });
 }
 
@@ -166,7 +170,18 @@ export function findDataPlaces(view: ClusterView): DataPlaces {
     if (restored) return [{ name, nodeId: restored.nodeId, kind: "own" }, ...places];
     const inherited = inheritedCopy(task, name);
     if (inherited) return [{ name, nodeId: inherited.nodeId, kind: "own" }, ...places];
-    return [...fromHistory(task, name), ...places];
+    const known = fromHistory(task, name);
+    return [...(known.length > 0 ? known : fromReplaced(task, name)), ...places];
+  };
+
+  /** In a new cluster, a replaced copy shows that a stateful slot has data on a host that has yet to join. */
+  const fromReplaced = (task: VolumeTask, name: string): Place[] => {
+    const service = view.service(task.serviceId);
+    if (!service || !isStateful(service.spec) || service.slots?.[task.slot]?.nodeId) return [];
+    return copiesOf(name)
+      .replaced.filter(({ nodeId }) => view.node(nodeId))
+      .filter(({ users }) => users.some((it) => !it.hasLeft && userKey(it) === userKey(task)))
+      .map(({ nodeId }) => ({ name, nodeId, kind: "own" }));
   };
 
   /** Returns the copy of the same slot of a service that no longer mounts the volume. */
