@@ -203,10 +203,11 @@ describeLab(
     test("a restore to another node stops the task before it overwrites storage that they share", async () => {
       const shared = join(lab.dir, "shared");
       mkdirSync(shared);
+      await lab.host(1).docker("secret", "create", "key", join(lab.dir, "key"));
       const labels = [
         "stateful=true",
         `backup.repository=${join(lab.dir, "repository")}`,
-        "backup.password-secret=app_key",
+        "backup.password-secret=key",
         `backup.image=${RESTIC_IMAGE}`,
       ].map((it) => `--label=shoal.${it}`);
       const options = ["type=none", "o=bind", `device=${shared}`].map((it) => `volume-opt=${it}`);
