@@ -1,13 +1,16 @@
 /** Keeps a deployment from starting a service beside its former self, on the same volume. */
 import { refusal } from "../../../core/errors.ts";
-import { localVolumeMounts } from "../../../core/objects/local-data.ts";
 import type { ServiceSpec } from "../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
+import { nextTaskOf, volumesOf } from "../../../core/volumes/task-volumes.ts";
 import type { Draft } from "./plan-draft.ts";
 
-const writtenBy = ({ TaskTemplate }: ServiceSpec) =>
-  localVolumeMounts(TaskTemplate).flatMap(({ name, isWritable }) => (isWritable ? name : []));
+/** Names with templates are compared as those of the first slot. */
+const writtenBy = (spec: ServiceSpec) =>
+  volumesOf(nextTaskOf({ id: spec.Name, spec }, 1)).flatMap(({ name, isWritable }) =>
+    isWritable ? name : [],
+  );
 
 /** An upgrade may come with the rename, so the image's tag does not count. */
 function programOf({ TaskTemplate: { ContainerSpec } }: ServiceSpec): string {

@@ -400,9 +400,9 @@ describe("a canary", () => {
 });
 
 describe("a renamed service with a volume", () => {
-  const withData = (name: string, image = "ok:1") => {
+  const withData = (name: string, image = "ok:1", Source = "data") => {
     const spec = service(name, image);
-    spec.TaskTemplate.ContainerSpec.Mounts = [{ Type: "volume", Source: "data", Target: "/data" }];
+    spec.TaskTemplate.ContainerSpec.Mounts = [{ Type: "volume", Source, Target: "/data" }];
     return spec;
   };
 
@@ -411,6 +411,14 @@ describe("a renamed service with a volume", () => {
     const keep = { prune: false };
     expect(() => s.deploy([withData("postgres", "ok:2")], {}, keep)).toThrow("remove db first");
     expect(() => s.deploy([withData("sidecar", "other:1")], {}, keep)).not.toThrow();
+  });
+
+  test("is not taken for a service whose volume name only has the same template", () => {
+    const [a, b] = ["a", "b"].map((name) =>
+      withData(name, "ok:1", "{{.Service.Name}}-{{.Task.Slot}}"),
+    );
+    deploy([a ?? expect.unreachable()]);
+    expect(() => s.deploy([b ?? expect.unreachable()], {}, { prune: false })).not.toThrow();
   });
 
   test("is not started again by an automatic rollback", () => {
