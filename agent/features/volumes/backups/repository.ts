@@ -13,7 +13,7 @@ import {
   SNAPSHOTS_MAX,
 } from "../../../../net/rpc/backup-schemas.ts";
 import { INCOMPLETE_SNAPSHOT, type Restic, type RunOptions } from "./restic.ts";
-import { incompleteTags } from "./snapshot-tags.ts";
+import { incompleteTags, isNoteOn, NOTE_TAG, noteTags } from "./snapshot-tags.ts";
 
 /** The deadline for opening the repository. */
 const PROBE_MS = 60_000;
@@ -64,20 +64,32 @@ export async function listSnapshots(
     await restic.run(["init"], { probeMs: PROBE_MS });
     return { snapshots: [], isNewRepository: true };
   }
-  const { stdout } = await restic.run([
-    "--no-lock",
-    "snapshots",
-    "--json",
-    ...[tags, ...alternatives].map(tagOption),
-  ]);
+  const all = await findSnapshots(restic, [tags, ...alternatives, [NOTE_TAG]]);
+  const { notes = [], others = [] } = Object.groupBy(all, (it) =>
+    it.tags.includes(NOTE_TAG) ? "notes" : "others",
+  );
+  const snapshots = others.map((it) =>
+    notes.some((note) => isNoteOn(note, it)) ? { ...it, tags: incompleteTags(it.tags) } : it,
+  );
+  return { snapshots: snapshots.slice(-SNAPSHOTS_MAX) };
+}
+
+/** Returns the snapshots that have all the tags of one of the sets, oldest first. */
+async function findSnapshots(restic: Restic, sets: (readonly string[])[]): Promise<Snapshot[]> {
+  const { stdout } = await restic.run(["--no-lock", "snapshots", "--json", ...sets.map(tagOption)]);
   const parsed = listing.safeParse(parseJson(stdout.toString()));
   if (!parsed.success)
     throw new ClusterError("docker", "restic printed an invalid list of snapshots");
-  const snapshots = (parsed.data ?? []).map(
-    ({ id, time, tags }): Snapshot => ({ id, atMs: Date.parse(time), tags: tags ?? [] }),
-  );
-  return { snapshots: snapshots.sort((a, b) => a.atMs - b.atMs).slice(-SNAPSHOTS_MAX) };
+  return (parsed.data ?? [])
+    .map(({ id, time, tags }): Snapshot => ({ id, atMs: Date.parse(time), tags: tags ?? [] }))
+    .sort((a, b) => a.atMs - b.atMs);
 }
+
+const markIncomplete = (
+  restic: Restic,
+  { id, tags }: Pick<Snapshot, "id" | "tags">,
+  options?: RunOptions,
+) => restic.run(["tag", `--set=${incompleteTags(tags).join(",")}`, id], options);
 
 export type SnapshotSource =
   | { paths: string[] }
@@ -108,15 +120,23 @@ export async function saveSnapshot(
   if (!saved) throw restic.failure(outcome);
   const result = { snapshotId: saved.snapshot_id, addedBytes: saved.data_added };
   if (outcome.code === 0) return result;
+  const warning = restic.failure(outcome).message;
+  const tagged = await markIncomplete(restic, { id: saved.snapshot_id, tags }, { allowed: "any" });
+  if (tagged.code !== 0) {
+    // Tagging needs the repository to itself, but a further snapshot does not.
+    const note = [
+      "backup",
+      "--stdin",
+      `--host=${NOTE_TAG}`,
+      tagOption(noteTags(saved.snapshot_id)),
+    ];
+    await restic.run(note, { feed: (write) => write(Buffer.from(warning)) });
+    return { ...result, warning };
+  }
   // Tagging a snapshot changes its ID.
-  const query = { tags: incompleteTags(tags), shouldPrepare: false };
-  await restic.run(["tag", `--set=${query.tags.join(",")}`, saved.snapshot_id]);
-  const { id = "" } = (await listSnapshots(restic, query)).snapshots?.at(-1) ?? {};
-  return {
-    ...result,
-    snapshotId: id || saved.snapshot_id,
-    warning: restic.failure(outcome).message,
-  };
+  const { id = saved.snapshot_id } =
+    (await findSnapshots(restic, [incompleteTags(tags)])).at(-1) ?? {};
+  return { ...result, snapshotId: id, warning };
 }
 
 /** Applies the retention policy to the snapshots that have all the tags, and deletes unreferenced data. */
@@ -125,6 +145,11 @@ export async function forgetSnapshots(
   { tags, keep }: { tags: readonly string[]; keep: Retention },
 ): Promise<JobResult> {
   await restic.shell(SKIP_LOW_PIDS);
+  for (const note of await findSnapshots(restic, [[NOTE_TAG]])) {
+    const snapshot = (await findSnapshots(restic, [["shoal"]])).find((it) => isNoteOn(note, it));
+    if (snapshot) await markIncomplete(restic, snapshot);
+    await restic.run(["forget", "--quiet", note.id]);
+  }
   const policy = Object.entries(keep).map(([period, count]) => `--keep-${period}=${count}`);
   await restic.run(["forget", "--quiet", "--prune", "--group-by=", tagOption(tags), ...policy]);
   return {};

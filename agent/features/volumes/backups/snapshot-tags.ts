@@ -89,6 +89,12 @@ export const incompleteTags = (tags: readonly string[]) => [
   INCOMPLETE_TAG,
 ];
 
+/** Marks a *note*, a small snapshot that says that another is incomplete, until that one can be tagged. */
+export const NOTE_TAG = "shoal-note";
+export const noteTags = (snapshotId: string) => [NOTE_TAG, tag(INCOMPLETE_TAG, snapshotId)];
+export const isNoteOn = (note: Snapshot, { id }: Snapshot) =>
+  tagValues(note, INCOMPLETE_TAG).some((it) => it !== "" && id.startsWith(it));
+
 export const isComplete = ({ tags }: Snapshot) => !tags.includes(INCOMPLETE_TAG);
 
 /** Returns the data that one volume of the snapshot holds. Snapshots of 0.3.0 do not name it. */
