@@ -50,7 +50,9 @@ export const planVolumeUsers: Planner = ({ view }) => {
       const own = slot === 0 ? [] : places.recorded(task, name);
       const elsewhere = own.filter((copy) => copy.nodeId !== nodeId && !copy.stale);
       // A task that has ended may predate a handover, and one that never served has acknowledged no write.
-      if (!(isLive && task.status.state === "running") && elsewhere.length > 0) continue;
+      const hasLeft = here?.users.some((it) => it.hasLeft && userKey(it) === userKey(task));
+      if (!(isLive && task.status.state === "running") && (elsewhere.length > 0 || hasLeft))
+        continue;
       for (const copy of elsewhere)
         leaveCopy(view, edits, copy, { serviceName, slot, hasLeft: true });
       if (here) put(here, { serviceName, slot });
