@@ -41,8 +41,19 @@ export function planVolumeReport(
   const hostname = node.description?.Hostname ?? report.host?.hostname ?? node.id;
   const hasIdentity = hasDataIdentity(view);
   const edits = editVolumes(view);
-  const fieldsOf = ({ stack, hasDevice }: ReportedVolume) =>
-    hasIdentity ? { hostname, stack, hasDevice, isUnlisted: undefined } : { hostname, stack };
+  const storageOf = ({ hasDevice, directory, marker }: ReportedVolume) =>
+    hasIdentity
+      ? {
+          hasDevice,
+          ...((directory ?? marker !== undefined) && { directory }),
+          isUnlisted: undefined,
+        }
+      : {};
+  const fieldsOf = (volume: ReportedVolume) => ({
+    hostname,
+    stack: volume.stack,
+    ...storageOf(volume),
+  });
   const plan: ReportPlan = { actions: [], kept: [], ...(hasIdentity ? { markers: [] } : {}) };
   for (const record of records.values()) {
     const { id, name, version } = record;
@@ -50,9 +61,8 @@ export function planVolumeReport(
     const isLocked = locks.has(volumeLock(record));
     const isNewer = version > report.listedAfter;
     if (volume) {
-      if (!isLocked) edits.set(record, fieldsOf(volume));
+      edits.set(record, isLocked ? storageOf(volume) : fieldsOf(volume));
       if (!hasIdentity) continue;
-      edits.set(record, { isUnlisted: undefined });
       if (volume.marker === undefined) {
         if (!isNewer && record.loss === "missing") edits.set(record, { loss: undefined });
         if (!isNewer) edits.set(record, { isAbsent: undefined });

@@ -7,6 +7,7 @@ import { userKey } from "../placement/data-places.ts";
 import { shouldRun } from "../placement/slot.ts";
 import type { ClusterView } from "../store/view.ts";
 import { acceptCommand, describeLoss } from "../volumes/loss.ts";
+import { mayShareStorage } from "../volumes/shared-storage.ts";
 import { nextTaskOf, volumesOf } from "../volumes/task-volumes.ts";
 import { currentUsers, type UserView } from "./usage.ts";
 
@@ -53,13 +54,13 @@ export function findUndecided(
         const id = `${service.id}/${copy.id}`;
         found.set(id, { id, service, isWaiting: isStateful(service.spec), ...describeLoss(copy) });
       }
-      // A job follows the data of other services, and a device may be storage that the nodes share.
-      if (!user.hasLeft || user.isAccepted || copy.hasDevice || isJob(service.spec)) continue;
+      // A job follows the data of other services.
+      if (!user.hasLeft || user.isAccepted || isJob(service.spec)) continue;
       const own = owned.get(`${copy.name}/${userKey(user)}`);
       const mounts = volumesOf(nextTaskOf(service, user.slot), node);
       const isWriter = mounts.some((it) => it.name === copy.name && it.isWritable);
       if (!own || !isWriter || !view.node(own.nodeId)) continue;
-      if (own.loss && isWanted(service, user.slot, own)) continue;
+      if (mayShareStorage(copy, own) || (own.loss && isWanted(service, user.slot, own))) continue;
       const id = `${service.id}/${own.id}`;
       found.set(id, {
         id,

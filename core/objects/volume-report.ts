@@ -1,6 +1,6 @@
 /** A node's report of its volumes, and the leader's response. See agent/features/volumes/inventory/DESIGN.md. */
 import type { RaftIndex } from "../ids.ts";
-import { type Marker, VOLUMES_PER_NODE_MAX } from "./volume.ts";
+import { type BoundDirectory, type Marker, VOLUMES_PER_NODE_MAX } from "./volume.ts";
 
 /** Truncated reports can list different volumes each time, so a node can have more records than one report holds. */
 export const RECORDS_PER_NODE_MAX = 2 * VOLUMES_PER_NODE_MAX;
@@ -9,6 +9,7 @@ export type ReportedVolume = {
   name: string;
   stack?: string;
   hasDevice?: true;
+  directory?: BoundDirectory;
   /** Null if the volume has no marker. Absent if the node cannot read it, or is too old. */
   marker?: Marker | null;
 };

@@ -51,6 +51,9 @@ export type ExpectedVolume = {
   marker?: NonNullable<Volume["marker"]>;
 };
 
+/** The host directory that a volume mounts. `isLocal` means that it is on a disk, not on a network file system. */
+export type BoundDirectory = { id: string; isLocal: boolean };
+
 export type Volume = ObjectMeta &
   VolumeCopy & {
     /** The node's hostname, kept here because the record outlives the node. */
@@ -58,10 +61,13 @@ export type Volume = ObjectMeta &
     /** The stack that created the volume, from the volume's labels. */
     stack?: string;
     users: VolumeUser[];
-    /** Set if no task may use this copy. Unlike a moved copy, a replaced one may hold writes that no other has. */
+    /**
+     * Set if no task may use this copy. Unlike a moved copy, a replaced one may hold writes that no other has.
+     * `isShared` also closes the copies that may have the same files.
+     */
     stale?:
       | { reason: "moved"; movedTo: string }
-      | { reason: "incomplete" }
+      | { reason: "incomplete"; isShared?: true }
       | { reason: "replaced" };
     lastBackup?: { atMs: UnixMs; snapshotId: string };
     /** The address of the last backup. Unlike `lastBackup`, it stays when the data is lost. */
@@ -76,6 +82,7 @@ export type Volume = ObjectMeta &
     isUnlisted?: true;
     /** True if the volume mounts a device or a host directory, which other nodes may share. */
     hasDevice?: true;
+    directory?: BoundDirectory;
   };
 
 /** The maximum number of named volumes that one node reports. */

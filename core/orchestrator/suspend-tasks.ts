@@ -5,6 +5,7 @@
  */
 import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
 import type { VolumeMount } from "../objects/local-data.ts";
+import { volumeId } from "../objects/volume.ts";
 import { findDataPlaces } from "../placement/data-places.ts";
 import { isDisconnected } from "../placement/disconnected-tasks.ts";
 import { closeDraft, openDraft, updateTask } from "../placement/plan-draft.ts";
@@ -12,6 +13,12 @@ import { shouldRun } from "../placement/slot.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { Planner } from "../store/plan.ts";
 import type { ClusterView } from "../store/view.ts";
+import {
+  assumeDevice,
+  closesSharers,
+  mayShareStorage,
+  storageSharers,
+} from "../volumes/shared-storage.ts";
 import { volumesOf, writersOf } from "../volumes/task-volumes.ts";
 import { isSlotStopped, isStateful } from "../objects/stateful.ts";
 
@@ -27,7 +34,11 @@ export const planSuspension: Planner = (input) => {
   const fences = view
     .operations()
     .flatMap(({ state, fenced }) => (state === "running" ? fenced : []));
-  for (const copy of [...fences, ...view.volumes().filter(({ stale }) => stale)]) {
+  const stale = view.volumes().filter((it) => it.stale);
+  const damaged = stale
+    .filter(closesSharers)
+    .flatMap((it) => storageSharers(view, it, assumeDevice(it)));
+  for (const copy of [...fences, ...stale, ...damaged]) {
     for (const task of writersOf(view, copy)) suspend(task);
     // A pending task that is bound to this node for the sake of its data has to be free to follow that data.
     for (const task of view.tasksByNode(copy.nodeId)) {
@@ -62,7 +73,10 @@ function outrunTasks(view: ClusterView): Task[] {
   const places = findDataPlaces(view);
   const isOutrun = (task: Task, { name, isWritable }: VolumeMount) => {
     const own = isWritable && task.slot > 0 ? places.recorded(task, name) : [];
-    return own.length > 0 && own.every((it) => it.nodeId !== task.nodeId && !it.hasDevice);
+    const here = view.volume(volumeId({ nodeId: task.nodeId ?? "", name }));
+    return (
+      own.length > 0 && own.every((it) => it.nodeId !== task.nodeId && !mayShareStorage(it, here))
+    );
   };
   return view
     .nodes()

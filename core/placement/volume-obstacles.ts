@@ -10,6 +10,11 @@ import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { acceptCommand, describeLoss } from "../volumes/loss.ts";
 import {
+  damagedSharer,
+  describeDamagedSharer,
+  mayShareStorage,
+} from "../volumes/shared-storage.ts";
+import {
   isMounting,
   nextTaskOf,
   type VolumeTask,
@@ -64,6 +69,8 @@ export function volumeObstacles(
       const copy = { nodeId: node.id, name };
       const [operation, volume] = [fences.get(volumeId(copy)), view.volume(volumeId(copy))];
       if (operation) return fenceObstacle(name, operation);
+      const damaged = volume?.stale ? undefined : damagedSharer(view, copy);
+      if (damaged) return { ...describeDamagedSharer(damaged), isTemporary: true };
       const obstacle =
         (volume && recordObstacle(volume, isWritable)) ??
         (isWritable ? predecessorObstacle(view, task, copy) : undefined);
@@ -112,7 +119,7 @@ function isOwnVolume(service: Service, { slot }: VolumeTask, name: string): bool
 
 /**
  * Keeps a slot from switching back to data that it has left. Replicas that mount one name are interchangeable, and
- * would run out of nodes. A device may be storage that the nodes share.
+ * would run out of nodes.
  */
 function leftObstacle(
   view: ClusterView,
@@ -120,9 +127,8 @@ function leftObstacle(
   { service, task }: { service: Service; task: VolumeTask },
   copy: Volume,
 ): VolumeObstacle | undefined {
-  const { name, nodeId, hostname, users, hasDevice } = copy;
-  if (hasDevice || !users.some(({ hasLeft }) => hasLeft) || !hasDataIdentity(view))
-    return undefined;
+  const { name, nodeId, hostname, users } = copy;
+  if (!users.some(({ hasLeft }) => hasLeft) || !hasDataIdentity(view)) return undefined;
   const isPinned = service.slots?.[task.slot]?.nodeId === nodeId;
   if (isPinned || task.jobIteration !== undefined || !isOwnVolume(service, task, name))
     return undefined;
@@ -133,6 +139,7 @@ function leftObstacle(
     (it.serviceName === task.serviceName || !isMounting(view, it, copy));
   if (!own || [own, ...others].some((it) => it.nodeId === nodeId) || !users.some(hasLeft))
     return undefined;
+  if (mayShareStorage(copy, view.volume(volumeId(own)))) return undefined;
   return {
     text: `the slot has left the copy of volume ${name} on ${hostname}, and its newer data is on ${holderName(view, own)}`,
     fix: `run it there, or return to the older data (${acceptCommand(copy)})`,
@@ -160,7 +167,8 @@ export function dataElsewhere(
     const own = places.ofSlot(task, name).filter(({ kind }) => kind === "own");
     if (own.some(({ nodeId }) => nodeId === node.id)) continue;
     const copy = own.map((place) => view.volume(volumeId(place))).find(Boolean);
-    if (!copy || copy.hasDevice || isGivenUp(copy.nodeId)) continue;
+    const local = view.volume(volumeId({ nodeId: node.id, name }));
+    if (!copy || mayShareStorage(copy, local) || isGivenUp(copy.nodeId)) continue;
     return `slot ${task.slot} is pinned to node ${host}, but its volume ${name} is on ${holderName(view, copy)}: ${view.node(copy.nodeId) ? `run it there (${acceptCommand(copy)}), ` : ""}bring the data (shoal volume move ${name} --from ${copy.hostname} --node ${host}, or shoal volume restore --all), or start without it (shoal slots move ${task.serviceName} ${task.slot} --node ${host})`;
   }
   return undefined;

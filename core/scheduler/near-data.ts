@@ -17,6 +17,7 @@ import {
   type TaskRequirements,
 } from "../placement/filters.ts";
 import { FAILURES_MAX, failureKey, type NodeInfo, withoutTask } from "../placement/node-info.ts";
+import { tasksInSlot } from "../placement/slot.ts";
 import type { ClusterView } from "../store/view.ts";
 import { moveCommand, nameOf } from "./home.ts";
 
@@ -96,6 +97,19 @@ function temporaryObstacle(
   // Several replicas would spread over other copies anyway.
   if (place.kind === "shared" && spec && isStateful(spec) && replicasOf(spec) === 1)
     return `${absence}; bring it back, or start without the data (${moveCommand(task.serviceName, task.slot)})`;
+  // Pausing a node leaves its tasks running, so the one that an operation has stopped was meant to stay.
+  const last = tasksInSlot(view, task.serviceId, task.slot)
+    .filter((it) => it.nodeId !== undefined && it.id !== task.id)
+    .sort((a, b) => a.createdAtMs - b.createdAtMs)
+    .at(-1);
+  if (
+    place.kind === "own" &&
+    node.spec.Availability === "pause" &&
+    node.status.state === "ready" &&
+    last?.isSuspended &&
+    last.nodeId === node.id
+  )
+    return `${absence}; activate it, or drain it to move the task without its data`;
   if (!isActive) return undefined;
   // These tasks also wait for their node when they are not replaced for another reason (restart.ts).
   const mustStay = shutdownPhaseOf(node) !== undefined || staysOnDisconnect(task.serviceLabels);

@@ -15,8 +15,8 @@ import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { volumesOf } from "./task-volumes.ts";
 
-/** A volume that exists on a node. */
-export type FoundVolume = { marker: Marker | undefined };
+/** A volume that exists on a node. `lastWritten` is the marker that the node remembers writing to it. */
+export type FoundVolume = { marker: Marker | undefined; lastWritten?: Marker | undefined };
 
 type Slot = Pick<VolumeUser, "serviceName" | "slot">;
 const isSlot = (a: Slot, b: Slot) => a.serviceName === b.serviceName && a.slot === b.slot;
@@ -58,6 +58,9 @@ export function startProblem(
   if (loss) return `volume ${name} ${LOSS_TEXTS[loss]}`;
   const { marker } = found ?? {};
   if (!expected || !marker) return undefined;
+  const { lastWritten: last } = found ?? {};
+  if (last?.copy === marker.copy && last.data.epoch >= epoch && last.generation > marker.generation)
+    return `volume ${name} ${LOSS_TEXTS.older}`;
   // Only the disk knows of these changes if the cluster state has been restored from before them.
   const isReplaced = marker.isStale && marker.data.epoch >= epoch;
   const isLeft =

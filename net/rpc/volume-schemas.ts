@@ -11,6 +11,7 @@ export const volumeName = z.string().regex(/^[a-zA-Z0-9][\w.-]{0,254}$/);
 export const reportedVolume = z.object({
   name: volumeName,
   hasDevice: z.literal(true).exactOptional(),
+  directory: z.object({ id: z.string().max(100), isLocal: z.boolean() }).exactOptional(),
   marker: volumeMarker.nullable().exactOptional(),
   stack: z
     .string()

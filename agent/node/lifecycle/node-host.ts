@@ -17,7 +17,7 @@ import type { PortConnections } from "../../../net/rpc/methods.ts";
 import { createConnectionCount } from "../../features/monitoring/doctor/connections.ts";
 import type { NodeDoctor } from "../../features/monitoring/doctor/doctor.ts";
 import type { Bootstrap } from "../bootstrap/bootstrap.ts";
-import { DISK_MARKERS } from "../../platform/engine/volume-markers.ts";
+import { rememberedMarkers } from "../../platform/engine/written-markers.ts";
 import { createEngine } from "../../platform/engine/client.ts";
 import type { Logger } from "../../platform/host/logger.ts";
 import { ownCommand } from "../../platform/host/own-command.ts";
@@ -168,7 +168,7 @@ export function createNodeHost(options: NodeOptions, { now, ask }: LifecycleCore
   });
   const volumes = startVolumeReporter({
     engine: createEngine(engineSocket),
-    markers: DISK_MARKERS,
+    markers: rememberedMarkers(join(dataDir, "node")),
     session: () => {
       const [id, connection] = [nodeId(), sessionOf(now)?.connection()];
       if (id === undefined || !connection) return undefined;

@@ -5,7 +5,7 @@
 import { open, readFile, rename, stat, statfs } from "node:fs/promises";
 import { dirname, join } from "node:path";
 import { z } from "zod";
-import type { Marker } from "../../../core/objects/volume.ts";
+import type { BoundDirectory, Marker } from "../../../core/objects/volume.ts";
 import { parseJson } from "../../../core/parse-json.ts";
 import { volumeMarker } from "../../../net/rpc/marker-schema.ts";
 
@@ -41,6 +41,9 @@ export function dataPathOf({ Mountpoint, Options }: VolumeLocation): string | un
 /** The types of FUSE, CIFS, SMB2, 9p and overlayfs, whose inode numbers can change at any time. Source: statfs(2). */
 const UNSTABLE_TYPES = new Set([0x65735546, 0xff534d42, 0xfe534d42, 0x01021997, 0x794c7630]);
 
+/** The types of ext2 to ext4, XFS, Btrfs, ZFS, F2FS and tmpfs, which one host has to itself. Source: statfs(2), OpenZFS. */
+const LOCAL_TYPES = new Set([0xef53, 0x58465342, 0x9123683e, 0x2fc12fc1, 0xf2f52010, 0x01021994]);
+
 /** An I/O error says nothing about which disk is there. */
 function unlessMissing(error: unknown): undefined {
   const code = error instanceof Error && "code" in error ? error.code : undefined;
@@ -55,6 +58,14 @@ async function directoryId(path: string | undefined): Promise<string | undefined
   if (!found) return "";
   const [{ type }, { ino, birthtimeMs }] = found;
   return UNSTABLE_TYPES.has(type >>> 0) ? `${type}` : `${type}/${ino}/${Math.floor(birthtimeMs)}`;
+}
+
+/** Identifies the host directory that a volume mounts, if its file system allows that. */
+export async function boundDirectory(volume: VolumeLocation): Promise<BoundDirectory | undefined> {
+  const path = dataPathOf(volume);
+  const id = path === volume.Mountpoint ? undefined : await directoryId(path);
+  if (!id?.includes("/")) return undefined;
+  return { id, isLocal: LOCAL_TYPES.has(Number.parseInt(id, 10) >>> 0) };
 }
 
 export const DISK_MARKERS: MarkerStore = {

@@ -25,6 +25,7 @@ import {
   type VolumeEvent,
   type VolumeLocation,
 } from "../../platform/engine/volume-markers.ts";
+import { lastWrittenMarker } from "../../platform/engine/written-markers.ts";
 import { TASK_ID_LABEL } from "../../platform/host/engine-labels.ts";
 import type { ContainerBody, EndpointConfig, VolumeBody } from "./container-spec.ts";
 import { checkVolumeOwner } from "./volume-owner.ts";
@@ -161,8 +162,14 @@ export function createDocker(
   socketPath: string,
   {
     pullSilenceMsMax = PULL_STALL_TIMEOUT_MS,
+    nodeDir,
     ...timeouts
-  }: { pullSilenceMsMax?: number; callTimeoutMs?: number; changeTimeoutMs?: number } = {},
+  }: {
+    nodeDir?: string;
+    pullSilenceMsMax?: number;
+    callTimeoutMs?: number;
+    changeTimeoutMs?: number;
+  } = {},
 ): Docker {
   const engine = connectEngine(socketPath);
   const { call, change } = createCalls(timeouts);
@@ -237,7 +244,11 @@ export function createDocker(
       const volume = await unlessStatus([404], () =>
         call("inspect volume", () => get<VolumeLocation>(`/volumes/${name}`)),
       );
-      return volume && { marker: await DISK_MARKERS.read(volume) };
+      if (!volume) return undefined;
+      // The agent writes the volume's own marker first, so this order never finds it behind.
+      const lastWritten =
+        nodeDir === undefined ? undefined : await lastWrittenMarker(nodeDir, volume);
+      return { lastWritten, marker: await DISK_MARKERS.read(volume) };
     },
     listNetworks: async (label) => {
       const filters = encodeURIComponent(JSON.stringify({ label: [label] }));

@@ -59,7 +59,7 @@ export function startReconcilerWorker(): void {
         case "init": {
           assert(!reconciler, "init must be sent only once");
           const { engineSocket, apiSocket } = input;
-          const docker = createDocker(engineSocket);
+          const docker = createDocker(engineSocket, { nodeDir: input.dir });
           const engine = createEngine(engineSocket);
           images = imageHold.guard(
             createImages(docker, { seed: seeds.seed, loadFromCluster: loads.load }),

@@ -219,6 +219,10 @@ describeLab(
       const home = await lab.host(1).docker("service", "ps", "--format={{.Node}}", "nfs");
       await shoal(`volume restore nfs --slot 1 --node ${home === "h1" ? "h2" : "h1"}`);
       expect(readdirSync(shared)).toEqual(["rows"]);
+      // A second replica writes to the same files from the other node.
+      await lab.host(1).docker("service", "scale", "nfs=2");
+      await shoal("volume restore nfs --slot 1");
+      expect(readdirSync(shared)).toEqual(["rows"]);
     });
 
     test("a dump that hangs blocks no other service, and is ended", async () => {

@@ -8,7 +8,7 @@ const copyOf = (volumes: Map<string, Disk>) =>
   new Map(
     [...volumes].map(([name, { content, marker, isPartial = false }]) => [
       name,
-      { content, isPartial, ...(marker && { marker }) },
+      { content, isPartial, isRolledBack: true, ...(marker && { marker }) },
     ]),
   );
 
@@ -95,6 +95,7 @@ export function createFaults(sim: Sim, ledger: Ledger, leader: Leader) {
         const host = any(members().filter(({ image, unmounted }) => image && !unmounted));
         const { atMs, volumes } = host.image ?? fail("no image");
         reboot(host, () => replaceDisk(host, copyOf(volumes), atMs));
+        if (chance(sim, 0.5)) cutOff(host);
       },
     ],
     // By chance alone, a slot rarely stays in place for long enough after an image.
@@ -104,7 +105,9 @@ export function createFaults(sim: Sim, ledger: Ledger, leader: Leader) {
         const host = victim();
         const [atMs, volumes] = [sim.nowMs(), copyOf(host.volumes)];
         await Bun.sleep(100_000);
-        if (!host.unmounted) reboot(host, () => replaceDisk(host, volumes, atMs));
+        if (host.unmounted) return;
+        reboot(host, () => replaceDisk(host, volumes, atMs));
+        if (chance(sim, 0.5)) cutOff(host);
       },
     ],
     prune: [

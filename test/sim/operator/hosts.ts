@@ -31,6 +31,7 @@ export function createHost(index: number): Host {
     agentAtMs: 0,
     session: { isOpen: false, sinceMs: Date.now() },
     volumes: new Map(),
+    written: new Map(),
     tasks: new Map(),
     containers: new Map(),
   };
@@ -62,9 +63,16 @@ export function closeSession(sim: Sim, host: Host): void {
 
 function startReporter(sim: Sim, host: Host) {
   const delay = () => Bun.sleep(sim.random.next() * (chance(sim, 0.1) ? 1_500 : 30));
+  const markers = simMarkers(host);
   return startVolumeReporter({
     engine: { getJson: async () => volumeListing(host) },
-    markers: simMarkers(host),
+    markers: {
+      read: (volume) => markers.read(volume),
+      write: async (volume, marker) => {
+        await markers.write(volume, marker);
+        host.written.set(volume.Options?.["Name"] ?? "", marker);
+      },
+    },
     session: () => {
       if (!host.session.isOpen) return undefined;
       return {
@@ -155,7 +163,10 @@ function start(sim: Sim, ledger: Ledger, host: Host, task: Task): boolean {
   const isHeld = host.containers.values().some((it) => it.isRunning && isInWay(it));
   const isRefused = task.expectedVolumes?.some((expected) => {
     const disk = host.volumes.get(expected.name);
-    return startProblem(expected, disk && { marker: disk.marker });
+    return startProblem(
+      expected,
+      disk && { marker: disk.marker, lastWritten: host.written.get(expected.name) },
+    );
   });
   if (isHeld || isRefused) return false;
   const container: Container = { task, names, isRunning: true, startedAtMs: sim.nowMs() };

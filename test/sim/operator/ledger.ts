@@ -64,7 +64,9 @@ export function createLedger(sim: Sim) {
     const isDecided = decisions !== undefined && !decisions.has(key);
     decisions?.add(key);
     const who = `${task.serviceName}.${task.slot} on ${host.name}`;
-    if (disk.isPartial && !isDecided)
+    const spec = sim.view.service(task.serviceId)?.spec;
+    const mustWait = spec !== undefined && isStateful(spec);
+    if (disk.isPartial && !isDecided && (mustWait || !disk.isRolledBack))
       sim.violation("partial-data", `${who} runs on a partial ${line.name}`);
     disk.isPartial = false;
     if (contains(disk.content, line.tip)) return;
@@ -73,8 +75,7 @@ export function createLedger(sim: Sim) {
       Object.assign(line, { switchedAtMs: undefined, saved: undefined });
       return;
     }
-    const spec = sim.view.service(task.serviceId)?.spec;
-    if (spec && isStateful(spec))
+    if (mustWait)
       sim.violation("older-data", `${who} starts without token ${line.tip.id} of ${line.name}`);
     const isBack = line.left.some((it) => it.host === host && contains(disk.content, it.tip));
     if (isBack && line.host !== host && task.serviceLabels["sharing"] === "never")

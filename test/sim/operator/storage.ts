@@ -40,7 +40,13 @@ export function createStorage(sim: Sim, ledger: Ledger) {
   };
   const overwrite = (disk: Disk, content: Token | undefined, isPartial: boolean, how: string) => {
     const before = disk.isPartial ? undefined : disk.content;
-    Object.assign(disk, { content, isPartial, streak: undefined, provenMs: undefined });
+    Object.assign(disk, {
+      content,
+      isPartial,
+      isRolledBack: false,
+      streak: undefined,
+      provenMs: undefined,
+    });
     if (!contains(content, before)) ledger.destroyed(before, how);
   };
 

@@ -16,6 +16,8 @@ export type Disk = {
   marker?: Marker;
   /** True while a transfer or a restore has written only some of the files. */
   isPartial?: boolean;
+  /** True if a fault has brought this content back, which makes even a partial copy merely older data. */
+  isRolledBack?: boolean;
   /** Since when a connected host has written to the volume without a pause, and when it did so last. */
   streak?: { sinceMs: number; lastMs: number };
   /** The manual promises to recognize a disk from before this time as older. */
@@ -44,6 +46,8 @@ export type Host = {
   /** The volumes of a disk that is not mounted, and a copy of the disk from earlier. */
   unmounted?: Map<string, Disk> | undefined;
   image?: { atMs: number; volumes: Map<string, Disk> };
+  /** The markers that the agent remembers on its own disk. */
+  written: Map<string, Marker>;
   tasks: Map<string, Task>;
   containers: Map<string, Container>;
   reporter?: VolumeReporter | undefined;

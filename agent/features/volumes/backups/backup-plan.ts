@@ -14,6 +14,7 @@ import { editVolumes } from "../../../../core/volumes/edits.ts";
 import { lossText } from "../../../../core/volumes/loss.ts";
 import type { Snapshot } from "../../../../net/rpc/backup-schemas.ts";
 import { findOwners, guestText, type Owners } from "./owners.ts";
+import { damagedSharer, describeDamagedSharer } from "../../../../core/volumes/shared-storage.ts";
 import { dataOf, tagValue, tagValues } from "./snapshot-tags.ts";
 import { copiesOf, requireBackupNode, requireService } from "./steps.ts";
 
@@ -25,6 +26,10 @@ export function requireUsable(view: ClusterView, slot: BackupSlot): void {
     if (copy.stale)
       throw refusal(`volume ${copy.name} is stale or incomplete: see "shoal volume ls"`);
     if (copy.loss) throw refusal(lossText(copy));
+  }
+  for (const copy of copiesOf(slot).flatMap((it) => damagedSharer(view, it) ?? [])) {
+    const { text, fix } = describeDamagedSharer(copy);
+    throw refusal(`${text}: ${fix}`);
   }
 }
 

@@ -15,13 +15,13 @@ import {
   restoredUsers,
 } from "../../../../core/backups/slots.ts";
 import { userKey } from "../../../../core/placement/data-places.ts";
-import { editVolumes } from "../../../../core/volumes/edits.ts";
 import { putVolume } from "../../../../core/volumes/hand-over.ts";
 import { writersOf } from "../../../../core/volumes/task-volumes.ts";
 import type { BackupJob, JobVolume } from "../../../../net/rpc/backup-schemas.ts";
 import type { OperationRun } from "../../../manager/operation-runner.ts";
 import { newJobVolume, slotJobVolumes } from "./job-volumes.ts";
 import { couldStartElsewhere } from "./restore-plan.ts";
+import { copiesToFence, sharedStorage } from "./restore-sharing.ts";
 import { completeSlot } from "./restore-result.ts";
 import { DUMP_SOURCE, dumpFileName, replicaSeries } from "./snapshot-tags.ts";
 import {
@@ -34,7 +34,6 @@ import {
   requireService,
   resultsText,
   runStep,
-  stopWriters,
   waitForStop,
 } from "./steps.ts";
 
@@ -56,16 +55,12 @@ export async function driveRestore(deps: DriverDeps, run: Run): Promise<void> {
     const step = newVolume
       ? `Reserving volume ${newVolume}`
       : `Stopping the tasks of ${serviceName}`;
-    const sources = run.read((view) => pending.flatMap((it) => sharedSources(view, run, it)));
-    const fenced = [...run.operation.fenced, ...pending.flatMap(copiesOf), ...sources];
-    await stopWriters(run, [...new Map(fenced.map((it) => [volumeId(it), it])).values()], step);
+    await stopAllWriters(run, step);
     // Every slot is prepared before any is overwritten, so that most failures leave the whole service as it was.
     for (const slot of pending) if (!slot.isPrepared) await prepareSlot(deps, run, slot);
     for (const slot of run.operation.details.pending) await restoreSlot(deps, run, slot);
   } catch (error) {
     if (!(error instanceof ClusterError) || run.signal.aborted) throw error;
-    if (run.read((view) => closeSharedSources(view, run)).length > 0)
-      await run.commit((view) => ({ actions: closeSharedSources(view, run) }));
     throw refusal(
       `${error.message}. ${run.read((view) => describeDamage(view, run.operation.details))}`,
     );
@@ -85,44 +80,56 @@ export async function driveRestore(deps: DriverDeps, run: Run): Promise<void> {
     ),
   );
   const failures = run.read((view) => unusableNodes(view, run));
-  const problems = new Set([...failures, ...notes]);
+  const problems = new Set([...failures, ...notes, ...run.read((view) => unstopped(view, run))]);
   const message = resultsText([...problems, ...run.operation.details.results]);
   await run.commit({ state: failures.length > 0 ? "failed" : "done", message });
 }
 
-/** Returns the copies that the slot leaves, if they may be the very files that the restore overwrites. */
-function sharedSources(view: ClusterView, { operation }: Run, slot: RestoreSlot): VolumeCopy[] {
-  const { sourceId: nodeId = "" } = slot;
-  const isUp = (view.node(nodeId)?.status.state ?? "down") !== "down";
-  if (!isUp || nodeId === slot.nodeId || !view.service(operation.details.serviceId)) return [];
-  return jobVolumes(view, operation.details, slot).flatMap(({ name, options }) => {
-    const { hasDevice, isUnlisted } = view.volume(volumeId({ nodeId, name })) ?? {};
-    return (hasDevice ?? isUnlisted ?? options["device"]) ? { nodeId, name } : [];
-  });
-}
-
-/** A target that had content may be the source's own storage, to which no task may return after a partial restore. */
-function closeSharedSources(view: ClusterView, run: Run): StoreAction[] {
-  const edits = editVolumes(view);
-  const touched = run.operation.details.pending.filter((it) => it.safetySnapshotId);
-  for (const copy of touched.flatMap((it) => sharedSources(view, run, it))) {
-    if (hasDataIdentity(view) && edits.get(copy) && !edits.get(copy)?.stale)
-      edits.set(copy, { stale: { reason: "replaced" } });
-  }
-  return edits.actions();
+/** Stops the tasks on the copies to restore, and on those that may have the same files. */
+async function stopAllWriters(run: Run, message: string): Promise<void> {
+  const { details, fenced: stored } = run.operation;
+  const targets = details.pending.flatMap(copiesOf);
+  const all = run.read((view) =>
+    stored.length > 0 ? stored : details.pending.flatMap((it) => copiesToFence(view, details, it)),
+  );
+  const fenced = [...new Map([...all, ...targets].map((it) => [volumeId(it), it])).values()];
+  await run.commit({ fenced, message });
+  // A node that is down must not block a recovery. The result names its tasks.
+  const isAwaited = (view: ClusterView, { nodeId }: VolumeCopy) =>
+    (view.node(nodeId)?.status.state ?? "down") !== "down" ||
+    targets.some((it) => it.nodeId === nodeId);
+  await waitForStop(run, (view) =>
+    fenced.flatMap((copy) => (isAwaited(view, copy) ? writersOf(view, copy) : [])),
+  );
 }
 
 /** Describes the nodes that were paused or drained during the restore, so that a task may not return to its data. */
-function unusableNodes(view: ClusterView, { operation: { details, fenced } }: Run): string[] {
+function unusableNodes(
+  view: ClusterView,
+  { operation: { details, fenced, locks } }: Run,
+): string[] {
   const service = view.service(details.serviceId);
   if (!service || details.newVolume !== undefined) return [];
   return fenced.flatMap(({ nodeId, name: volume }) => {
     const node = view.node(nodeId);
-    const isSource = view.volume(volumeId({ nodeId, name: volume }))?.stale;
-    if (!node || isSource || !couldStartElsewhere(view, service, node)) return [];
+    const copy = { nodeId, name: volume };
+    const isTarget = locks.includes(volumeLock(copy)) && !view.volume(volumeId(copy))?.stale;
+    if (!node || !isTarget || !couldStartElsewhere(view, service, node)) return [];
     const name = hostnameOf(view, nodeId);
     return `${name} is no longer active, so the task could start on another node without its data: activate ${name}, and restore the same snapshot again with --snapshot and --node ${name}`;
   });
+}
+
+/** Describes the tasks on nodes that are down which may have written to the restored files. */
+function unstopped(view: ClusterView, { operation }: Run): string[] {
+  return operation.fenced
+    .filter(({ nodeId }) => view.node(nodeId)?.status.state === "down")
+    .flatMap((copy) =>
+      writersOf(view, copy).map(
+        ({ serviceName, slot }) =>
+          `${serviceName}.${slot} could not be stopped, because ${hostnameOf(view, copy.nodeId)} is down: if that host still runs and shares the storage of volume ${copy.name}, shut it down and restore again`,
+      ),
+    );
 }
 
 /** Returns the tasks on the copies that the restored ones replace, except on nodes that have been removed. */
@@ -185,9 +192,12 @@ async function prepareSlot(deps: DriverDeps, run: Run, slot: RestoreSlot): Promi
     job,
     `${action} ${slot.volumes.join(", ")} on ${hostname}`,
   );
-  // The content that a user would want back was saved by the restore that left the copy incomplete.
+  // The content that a user would want back was saved by the restore that left the copy incomplete, unless another
+  // node has written to the same storage since.
   const isLeftover = run.read((view) =>
-    copiesOf(slot).every((it) => view.volume(volumeId(it))?.stale?.reason === "incomplete"),
+    copiesOf(slot)
+      .map((it) => view.volume(volumeId(it)))
+      .every((it) => it?.stale?.reason === "incomplete" && (it.stale.isShared ?? !it.hasDevice)),
   );
   const prepared: RestoreSlot = {
     ...slot,
@@ -208,12 +218,20 @@ function markIncomplete(
   view: ClusterView,
   slot: RestoreSlot,
   stack: string | undefined,
+  shared: readonly string[] = [],
 ): StoreAction[] {
   const node = view.node(slot.nodeId);
   if (!node) throw refusal("the node has been removed");
   return copiesOf(slot).map((copy) => {
     const owner = stack === undefined || view.volume(volumeId(copy)) ? {} : { stack };
-    return putVolume(view, node, copy.name, { stale: { reason: "incomplete" }, ...owner });
+    const { stale: before } = view.volume(volumeId(copy)) ?? {};
+    const isShared = shared.includes(copy.name) && hasDataIdentity(view);
+    const stale = {
+      ...(before?.reason === "incomplete" && before),
+      reason: "incomplete",
+      ...(isShared && { isShared }),
+    } as const;
+    return putVolume(view, node, copy.name, { stale, ...owner });
   });
 }
 
@@ -221,7 +239,10 @@ async function restoreSlot(deps: DriverDeps, run: Run, slot: RestoreSlot): Promi
   const { stack, details } = run.operation;
   const { serviceName, newVolume } = details;
   run.cancelled.throwIfAborted();
-  await run.commit((view) => ({ actions: markIncomplete(view, slot, stack) }));
+  await run.commit((view) => {
+    const shared = sharedStorage(view, details, slot).map(({ name }) => name);
+    return { actions: markIncomplete(view, slot, stack, shared) };
+  });
   const volumes = run.read((view) => jobVolumes(view, details, slot));
   const target = `${slot.volumes.join(", ")} on ${run.read((view) => hostnameOf(view, slot.nodeId))}`;
   const step = `snapshot ${shortId(slot.snapshotId)} into ${target}`;
@@ -290,9 +311,13 @@ function describeDamage(
       const kept = safetySnapshotId
         ? `, and its previous content is snapshot ${shortId(safetySnapshotId)}`
         : "";
+      const isShared = volumes.some((name) => {
+        const { stale } = view.volume(volumeId({ nodeId, name })) ?? {};
+        return stale?.reason === "incomplete" && stale.isShared;
+      });
       const fix =
         newVolume === undefined
-          ? "no task uses it until a restore succeeds"
+          ? `no task uses it${isShared ? ", or storage that it may share," : ""} until a restore succeeds`
           : 'delete it with "shoal volume rm"';
       return `Volume ${volumes.join(", ")} on ${hostnameOf(view, nodeId)} is incomplete${kept}: ${fix}`;
     });

@@ -10,13 +10,14 @@ import type { NodeObject } from "../../../../core/objects/node.ts";
 import { replicasOf, type Service } from "../../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../../core/objects/stack.ts";
 import { isStateful } from "../../../../core/objects/stateful.ts";
-import { volumeId } from "../../../../core/objects/volume.ts";
+import { type Volume, volumeId } from "../../../../core/objects/volume.ts";
 import { usersOfVolumes } from "../../../../core/operations/move-users.ts";
 import { matchesConstraints } from "../../../../core/placement/constraint.ts";
 import type { Draft } from "../../../../core/store/action.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { backedUpVolumes, type Replica, replicasWithData } from "../../../../core/backups/slots.ts";
 import { acceptCommand, lossText } from "../../../../core/volumes/loss.ts";
+import { mayShareStorage, storageSharers } from "../../../../core/volumes/shared-storage.ts";
 import type { Snapshot } from "../../../../net/rpc/backup-schemas.ts";
 import { nodeName } from "../../../specs/request/lookup.ts";
 import { type GuestQuery, isGuest } from "./guests.ts";
@@ -112,10 +113,15 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
       const returned = volumes.map(copyOf).find((it) => it?.loss === "returned" && !it.stale);
       if (isLostOnly && returned && view.node(returned.nodeId)?.status.state === "ready")
         throw refusal(lossText(returned));
-      const device = volumes.map(copyOf).find((it) => it?.hasDevice && !it.stale && !it.loss);
+      const device = volumes.map(copyOf).find((it) => it && mayHoldSavedData(view, it, snapshot));
       if (isLostOnly && device && view.node(device.nodeId)?.status.state === "ready")
         throw refusal(
           `volume ${device.name} on ${device.hostname} may be shared storage that still has the data of ${Name}.${replica.key}: keep it with "${acceptCommand(device)}", or replace it with "shoal volume restore ${Name} --slot ${replica.key}"`,
+        );
+      const outliving = volumes.map(copyOf).find((it) => it && mayOutliveNode(view, it));
+      if (isLostOnly && outliving)
+        throw refusal(
+          `volume ${outliving.name} on ${outliving.hostname} may be shared storage that still has the data of ${Name}.${replica.key}: use it from another node with "shoal slots move ${Name} ${replica.key} --node NODE", or replace it with "shoal volume restore ${Name} --slot ${replica.key}"`,
         );
       plan.slots.push(planSlot(view, request, { replica, snapshot, planned: plan.slots }));
     } catch (error) {
@@ -124,6 +130,26 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
     }
   }
   return plan;
+}
+
+/** Reports whether the copy may be the very files that the snapshot was taken from. */
+function mayHoldSavedData(view: ClusterView, copy: Volume, snapshot: Snapshot): boolean {
+  if (!copy.hasDevice || copy.stale || copy.loss) return false;
+  const dataId = dataOf(snapshot, copy.name)?.id;
+  const saved = view
+    .volumesByName(copy.name)
+    .find((it) => it.id !== copy.id && dataId && it.data?.id === dataId);
+  return mayShareStorage(copy, saved);
+}
+
+/** Reports whether other nodes can probably reach the files of a copy whose node is not ready. */
+function mayOutliveNode(view: ClusterView, copy: Volume): boolean {
+  const { hasDevice, stale, loss, directory, nodeId } = copy;
+  if (!hasDevice || stale || loss || view.node(nodeId)?.status.state === "ready") return false;
+  return (
+    !directory?.isLocal ||
+    storageSharers(view, copy, copy).some((it) => it.directory?.id === directory.id)
+  );
 }
 
 function noSnapshotText(serviceName: string, key: string, snapshots: readonly Snapshot[]): string {

@@ -12,6 +12,7 @@ import { hasDataIdentity } from "../../../../core/store/levels.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { editVolumes, type VolumeEdits } from "../../../../core/volumes/edits.ts";
 import { putVolume, repinSlots } from "../../../../core/volumes/hand-over.ts";
+import { assumeDevice, storageSharers } from "../../../../core/volumes/shared-storage.ts";
 import { requireService } from "./steps.ts";
 
 /** `newId` names data that starts a history of its own. */
@@ -54,6 +55,10 @@ export function completeSlot(
     });
     if (!hasIdentity) continue;
     edits.set(copy, { repository: details.policy.repository });
+    // If these have the same files, the restore has repaired them for the other nodes.
+    for (const other of storageSharers(view, copy, assumeDevice(edits.get(copy) ?? { name })))
+      if (other.stale?.reason === "incomplete")
+        edits.set(other, { stale: { reason: "incomplete" } });
     const isOwner = (it: VolumeUser) => !it.hasLeft && !isGuestOf(view, it, user, slot, name);
     chooseCopy(view, edits, copy, users.filter(isOwner));
     continueData(edits, copy, lastSavedData(view, slot, name), newId);

@@ -13,11 +13,13 @@ const infoSchema = z.object({ ID: z.string().default(""), Name: z.string().defau
 export async function identifyHost(
   engine: Pick<Engine, "getJson">,
   volumes: readonly LocalVolume[],
+  unreadable: ReadonlySet<string> = new Set(),
 ): Promise<HostIdentity> {
   const { ID, Name } = checkShape(await engine.getJson("/info"), infoSchema);
   const emptyVolumes: string[] = [];
   for (const { name, path } of volumes) {
-    if (path !== undefined && (await isEmpty(path))) emptyVolumes.push(name);
+    if (path !== undefined && (unreadable.has(name) || (await isEmpty(path))))
+      emptyVolumes.push(name);
   }
   const hostname = Name.slice(0, TEXT_LENGTH_MAX);
   return { hostname, engineId: ID.slice(0, TEXT_LENGTH_MAX), emptyVolumes };

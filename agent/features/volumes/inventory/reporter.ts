@@ -9,7 +9,11 @@ import type {
   VolumeReport,
 } from "../../../../core/objects/volume-report.ts";
 import type { Engine } from "../../../platform/engine/client.ts";
-import type { MarkerStore, VolumeEvent } from "../../../platform/engine/volume-markers.ts";
+import {
+  boundDirectory,
+  type MarkerStore,
+  type VolumeEvent,
+} from "../../../platform/engine/volume-markers.ts";
 import type { Logger } from "../../../platform/host/logger.ts";
 import { identifyHost } from "./host-identity.ts";
 import {
@@ -22,6 +26,7 @@ import {
 /** The minimum time between two listings, because every task with an anonymous volume causes engine events. */
 const INTERVAL_MS = 250;
 const DEBOUNCE_MS = 20;
+const READ_MS = 5_000;
 const RETRY_MS_MAX = 10_000;
 /** How often the markers advance. A disk that goes back by less than this may not be recognized as older. */
 export const MARKER_PERIOD_MS = 30_000;
@@ -59,9 +64,32 @@ export function startVolumeReporter({ engine, markers, session, log }: Options):
   /** Counts the reasons to advance the markers, and those that the leader has handled. */
   const due = { count: 0, handled: 0 };
 
+  /** The volumes with a read that has not returned. Each holds a thread, so no second one is started. */
+  const hung = new Set<string>();
+  /** A directory on a network file system blocks for as long as its server is away. */
+  const readDevice = async ({ name, location }: LocalVolume) => {
+    if (hung.has(name)) throw new Error("its directory still does not respond");
+    hung.add(name);
+    const read = async () => ({
+      marker: await markers.read(location),
+      directory: await boundDirectory(location),
+    });
+    const result = Promise.withResolvers<Awaited<ReturnType<typeof read>>>();
+    const deadline = setTimeout(
+      () => result.reject(new Error("its directory does not respond")),
+      READ_MS,
+    ).unref();
+    void read()
+      .then(result.resolve, result.reject)
+      .finally(() => hung.delete(name));
+    return result.promise.finally(() => clearTimeout(deadline));
+  };
   const describe = async (volume: LocalVolume): Promise<ReportedVolume> => {
     try {
-      return { ...withoutPath(volume), marker: (await markers.read(volume.location)) ?? null };
+      const { marker = null, directory } = volume.hasDevice
+        ? await readDevice(volume)
+        : { marker: await markers.read(volume.location), directory: undefined };
+      return { ...withoutPath(volume), marker, ...(directory && { directory }) };
     } catch (error) {
       log.warn({ volume: volume.name, err: reasonOf(error) }, "Failed to read a volume's marker");
       return withoutPath(volume);
@@ -103,7 +131,7 @@ export function startVolumeReporter({ engine, markers, session, log }: Options):
     for (const { name } of selected) if (!listed.has(name)) listed.set(name, false);
     // If the response is lost, the leader may or may not have applied this report.
     delete previous?.settled;
-    const host = previous ? {} : { host: await identifyHost(engine, selected) };
+    const host = previous ? {} : { host: await identifyHost(engine, selected, hung) };
     const listedAfter = previous?.index ?? 0;
     const extras = { deleted, ...(remote.length > 0 && { remote }), ...(isDue ? { isDue } : {}) };
     const result = await current.send({ ...content, ...host, ...extras, listedAfter });

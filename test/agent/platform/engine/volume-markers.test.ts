@@ -11,7 +11,12 @@ import {
 } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { DISK_MARKERS } from "../../../../agent/platform/engine/volume-markers.ts";
+import { boundDirectory, DISK_MARKERS } from "../../../../agent/platform/engine/volume-markers.ts";
+import {
+  lastWrittenMarker,
+  rememberedMarkers,
+} from "../../../../agent/platform/engine/written-markers.ts";
+import { startProblem } from "../../../../core/volumes/loss.ts";
 
 const marker = { copy: "c", generation: 3, data: { id: "d", epoch: 1 }, users: [], version: 1 };
 let root = "";
@@ -71,4 +76,31 @@ test("the marker still counts after it was copied along with the data", async ()
   await DISK_MARKERS.write(volume, marker);
   cpSync(join(root, "data"), join(root, "copy"), { recursive: true });
   expect(await DISK_MARKERS.read({ Mountpoint: join(root, "copy", "_data") })).toEqual(marker);
+});
+
+test("a node recognizes a disk from after its task's start as older, until a user accepts it", async () => {
+  const nodeDir = join(root, "node");
+  const problem = async (epoch: number) =>
+    startProblem(
+      { name: "data", epoch, marker: { copy: "c", generation: 1, epoch: 1 } },
+      {
+        marker: await DISK_MARKERS.read(volume),
+        lastWritten: await lastWrittenMarker(nodeDir, volume),
+      },
+    );
+  await rememberedMarkers(nodeDir).write(volume, { ...marker, generation: 9 });
+  expect(await problem(1)).toBeUndefined();
+  await DISK_MARKERS.write(volume, marker);
+  expect(await problem(1)).toBe("volume data has gone back to an older state");
+  expect(await problem(2)).toBeUndefined();
+});
+
+test("two volumes have the same directory only if they mount the same one", async () => {
+  const bind = (device: string) => boundDirectory({ ...volume, Options: { o: "bind", device } });
+  symlinkSync(root, join(root, "link"));
+  expect((await bind(root))?.id).toBe((await bind(join(root, "link")))?.id);
+  expect(await boundDirectory(volume)).toBeUndefined();
+  expect(await bind(join(root, "none"))).toBeUndefined();
+  expect(await bind("/proc")).toMatchObject({ isLocal: false });
+  expect(await bind("/dev/shm")).toMatchObject({ isLocal: true });
 });

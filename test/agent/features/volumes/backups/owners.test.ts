@@ -441,3 +441,16 @@ test("a backup does not wait for a slot whose node is drained before it refuses 
   expect(await cluster.backUp()).toContain("because slot 2 is not running");
   expect(cluster.timeouts).toEqual([]);
 });
+
+test("a task that a backup has stopped waits for its node, which was paused meanwhile", async () => {
+  const cluster = aBackupCluster({ labels: { "shoal.backup.stop": "true" } }, 2);
+  const home = cluster.nodeOf(1) ?? expect.unreachable();
+  cluster.write(1, "a");
+  cluster.hooks.onJob = ({ type }) => {
+    if (type === "save-files") cluster.setAvailability(home, "pause");
+  };
+  expect(await cluster.backUp()).toContain("has not started again");
+  expect(cluster.nodeOf(1)).toBeUndefined();
+  cluster.setAvailability(home, "active");
+  expect(cluster.rowsOf(1)).toEqual(["a"]);
+});

@@ -41,7 +41,11 @@ async function finishRestore(
   const policy = policyOf(service);
   const operation = {
     state: "running",
-    locks: [repositoryLock(policy.repository), ...(isRepeated ? [] : [volumeLock(former)])],
+    locks: [
+      repositoryLock(policy.repository),
+      volumeLock(restored),
+      ...(isRepeated ? [] : [volumeLock(former)]),
+    ],
     fenced: [{ nodeId: "n2", name: "data" }],
     details: { serviceId: "db", serviceName: "db", policy, pending: [], results: [RESULT] },
   } as unknown as Run["operation"];

@@ -90,3 +90,36 @@ test("retries until the feature level has risen, and until the record of a delet
   await untilSent(3);
   expect(sent.map(({ listedAfter }) => listedAfter)).toEqual([0, 0, 20]);
 });
+
+test("a directory that does not respond holds up no other volume, and is read only once", async () => {
+  const sent: VolumeReport[] = [];
+  let hungCount = 0;
+  const Volumes = ["data", "nfs"].map((Name) => ({
+    Name,
+    Driver: "local",
+    Mountpoint: `/none/${Name}`,
+    Options: Name === "nfs" ? { device: "/none/export", o: "bind" } : {},
+  }));
+  const reporter = startVolumeReporter({
+    engine: { getJson: async () => ({ Volumes }) },
+    markers: {
+      read: async ({ Mountpoint }) => {
+        if (Mountpoint.endsWith("nfs")) await new Promise(() => hungCount++);
+        return undefined;
+      },
+      write: async () => {},
+    },
+    session: () => ({ nodeId: "n1", send: async (it) => ({ index: sent.push(it), kept: [] }) }),
+    log: pino({ level: "silent" }),
+  });
+  stop = reporter.stop;
+  for (const count of [1, 2]) {
+    reporter.sessionOpened();
+    await waitFor(`report ${count}`, () => sent.length >= count);
+  }
+  expect(sent[1]?.volumes).toEqual([
+    { name: "data", marker: null },
+    { name: "nfs", hasDevice: true },
+  ]);
+  expect(hungCount).toBe(1);
+}, 30_000);

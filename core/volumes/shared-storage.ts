@@ -1,0 +1,42 @@
+/** Judges whether two copies are the same files, because both mount a device or directory that their nodes share. */
+import { type Volume, type VolumeCopy, volumeId } from "../objects/volume.ts";
+import type { ClusterView } from "../store/view.ts";
+
+export type Storage = Pick<Volume, "name" | "hasDevice" | "isUnlisted" | "directory">;
+
+/** A record that an operation has made says nothing about the storage until the node lists the volume. */
+export const assumeDevice = (copy: Storage): Storage =>
+  copy.isUnlisted ? { ...copy, hasDevice: true } : copy;
+
+/** `other` is undefined for a node that has no volume of this name yet. Only two local directories surely differ. */
+export function mayShareStorage(copy: Storage, other: Storage | undefined): boolean {
+  if (!copy.hasDevice) return false;
+  if (!other || (copy.directory && copy.directory.id === other.directory?.id)) return true;
+  if (copy.name !== other.name || !assumeDevice(other).hasDevice) return false;
+  return !(copy.directory?.isLocal && other.directory?.isLocal);
+}
+
+/** Returns the other copies that may have the same files, also those of other names. */
+export function storageSharers(view: ClusterView, copy: VolumeCopy, storage: Storage): Volume[] {
+  const records = storage.directory ? view.volumes() : view.volumesByName(copy.name);
+  return records.filter((it) => it.id !== volumeId(copy) && mayShareStorage(storage, it));
+}
+
+export const closesSharers = ({ stale }: Volume) =>
+  stale?.reason === "incomplete" && stale.isShared === true;
+
+/** Returns the copy through which an unfinished restore may have overwritten a part of this copy's files. */
+export function damagedSharer(view: ClusterView, copy: VolumeCopy): Volume | undefined {
+  const record = view.volume(volumeId(copy));
+  if (record && !assumeDevice(record).hasDevice) return undefined;
+  return (record?.directory ? view.volumes() : view.volumesByName(copy.name)).find(
+    (it) => it.id !== record?.id && closesSharers(it) && mayShareStorage(assumeDevice(it), record),
+  );
+}
+
+export function describeDamagedSharer({ name, hostname }: Volume) {
+  return {
+    text: `a restore has left volume ${name} on ${hostname} incomplete, and other nodes may share its storage`,
+    fix: `repeat the restore, or go on with the files as they are (shoal volume rm ${name} --node ${hostname} --force)`,
+  };
+}

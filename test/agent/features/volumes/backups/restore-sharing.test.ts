@@ -1,0 +1,145 @@
+/** Restores of volumes that mount a directory, which the nodes may or may not share. */
+import { expect, test } from "bun:test";
+import { refusal } from "../../../../../core/errors.ts";
+import { findUndecided } from "../../../../../core/inventory/undecided.ts";
+import { aBackupCluster, type BackupCluster } from "../../../../fixtures/backup-cluster.ts";
+import { runningTasks } from "../../../../fixtures/cluster.ts";
+
+type Options = Parameters<typeof aBackupCluster>[0];
+const SHARED = ["shared", "network"] as const;
+
+/** The snapshot has the row `saved`, and the volume also the row `new`. */
+async function saved(options: Options, activeCount?: number) {
+  const cluster = aBackupCluster(options, activeCount);
+  cluster.write(1, "saved");
+  expect(await cluster.backUp()).toStartWith("done");
+  cluster.write(1, "new");
+  return cluster;
+}
+
+const runningSlots = ({ view }: BackupCluster) => runningTasks(view, "db").map(({ slot }) => slot);
+
+function breakRestores({ hooks }: BackupCluster): () => void {
+  hooks.onJob = ({ type }) => {
+    if (type === "restore") throw refusal("restic failed");
+  };
+  return () => (hooks.onJob = () => {});
+}
+
+const elsewhere = ({ view, nodeOf }: BackupCluster) => ({
+  slotKey: "1",
+  node: view.node(nodeOf(1) === "n1" ? "n2" : "n1") ?? expect.unreachable(),
+});
+
+test.each([
+  ["shared", []],
+  ["network", []],
+  ["separate", [2]],
+] as const)("while slot 1 is restored on %s storage, the slots %j run", async (device, slots) => {
+  const cluster = await saved({ replicas: 2, device });
+  const seen: number[][] = [];
+  cluster.hooks.onJob = () => void seen.push(runningSlots(cluster));
+  expect((await cluster.restore({ slotKey: "1" })).result).toStartWith("done");
+  expect(seen).toEqual([[...slots], [...slots]]);
+  expect(runningSlots(cluster).sort((a, b) => a - b)).toEqual([1, 2]);
+});
+
+test("a replica that is added during a restore does not start on the shared storage", async () => {
+  const cluster = await saved({ device: "shared" }, 3);
+  const seen: number[] = [];
+  cluster.hooks.onJob = () => {
+    cluster.scale(2);
+    seen.push(...runningSlots(cluster));
+  };
+  expect((await cluster.restore()).result).toStartWith("done");
+  expect([seen, runningSlots(cluster).length]).toEqual([[], 2]);
+});
+
+test.each([...SHARED])(
+  "after a failed restore on %s storage, nothing runs or is saved until one succeeds",
+  async (device) => {
+    const cluster = await saved({ replicas: 2, device }, 3);
+    const repair = breakRestores(cluster);
+    const { result } = await cluster.restore({ slotKey: "1" });
+    expect(result).toContain("no task uses it, or storage that it may share, until");
+    expect(runningSlots(cluster)).toEqual([]);
+    expect(await cluster.backUp({ only: "2" })).toContain("other nodes may share its storage");
+    repair();
+    const repeated = await cluster.restore({ slotKey: "1" });
+    expect(repeated.result).not.toContain("previous content");
+    expect([cluster.rowsOf(1), cluster.rowsOf(2)]).toEqual([["saved"], ["saved"]]);
+  },
+);
+
+test("a stateful task does not return to shared storage that a restore damaged in its node's absence", async () => {
+  const cluster = await saved({ device: "shared", labels: { "shoal.stateful": "true" } }, 2);
+  const home = cluster.nodeOf(1) ?? "";
+  cluster.setState(home, "down");
+  const repair = breakRestores(cluster);
+  expect((await cluster.restore({ isLostOnly: true })).result).toStartWith("failed");
+  cluster.setState(home, "ready");
+  expect(runningSlots(cluster)).toEqual([]);
+  repair();
+  expect((await cluster.restore()).result).toStartWith("done");
+  expect([cluster.nodeOf(1), cluster.rowsOf(1)]).toEqual([home, ["saved"]]);
+});
+
+test("a restore names the task on shared storage that it could not stop", async () => {
+  const cluster = await saved({
+    replicas: 2,
+    device: "shared",
+    labels: { "shoal.stateful": "true" },
+  });
+  const away = cluster.nodeOf(2) ?? "";
+  cluster.setState(away, "down");
+  const { result } = await cluster.restore({ slotKey: "1" });
+  expect(result).toContain(`db.2 could not be stopped, because host-${away} is down`);
+  expect(cluster.timeouts).toEqual([]);
+});
+
+test("a failed restore to another node leaves a task on its own directory", async () => {
+  const cluster = await saved({ device: "separate" }, 3);
+  breakRestores(cluster);
+  expect((await cluster.restore(elsewhere(cluster))).result).toStartWith("failed");
+  expect(cluster.rowsOf(1)).toEqual(["saved", "new"]);
+});
+
+test("a restore names the snapshot with the rows that were written since a failed one", async () => {
+  const cluster = await saved({ device: "shared" }, 2);
+  const target = elsewhere(cluster);
+  const repair = breakRestores(cluster);
+  await cluster.restore(target);
+  repair();
+  await cluster.restore();
+  cluster.write(1, "later");
+  breakRestores(cluster);
+  const { result = "" } = await cluster.restore(target);
+  const named = cluster.repository.find(({ id }) => result.includes(id.slice(0, 8)));
+  expect([named?.rows, runningSlots(cluster)]).toEqual([["saved", "later"], []]);
+});
+
+test.each([
+  ["shared", 0],
+  ["network", 0],
+  ["separate", 1],
+] as const)("a failover on %s storage raises %d alerts", async (device, count) => {
+  const cluster = await saved({ device }, 2);
+  cluster.setState(cluster.nodeOf(1) ?? "", "down");
+  cluster.settle();
+  expect(findUndecided(cluster.view, cluster.view.volumes())).toHaveLength(count);
+});
+
+test("--all restores a slot that has failed over to a directory of another disk", async () => {
+  const cluster = await saved({ device: "separate" }, 2);
+  cluster.setState(cluster.nodeOf(1) ?? "", "down");
+  expect((await cluster.restore({ isLostOnly: true })).problems).toEqual([]);
+  expect(cluster.rowsOf(1)).toEqual(["saved"]);
+});
+
+test("--all does not roll back network storage because one of its nodes is down", async () => {
+  const cluster = await saved({ device: "network", labels: { "shoal.stateful": "true" } }, 2);
+  cluster.setState(cluster.nodeOf(1) ?? "", "down");
+  expect(await cluster.restore({ isLostOnly: true })).toEqual({
+    problems: [expect.stringContaining("shoal slots move db 1")],
+  });
+});
