@@ -34,6 +34,7 @@ export function damagedSharer(view: ClusterView, copy: VolumeCopy): Volume | und
   );
 }
 
+/** Describes a result of `damagedSharer`, and what to do. */
 export function describeDamagedSharer({ name, hostname }: Volume) {
   return {
     text: `a restore has left volume ${name} on ${hostname} incomplete, and other nodes may share its storage`,

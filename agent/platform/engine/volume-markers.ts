@@ -41,7 +41,7 @@ export function dataPathOf({ Mountpoint, Options }: VolumeLocation): string | un
 /** The types of FUSE, CIFS, SMB2, 9p and overlayfs, whose inode numbers can change at any time. Source: statfs(2). */
 const UNSTABLE_TYPES = new Set([0x65735546, 0xff534d42, 0xfe534d42, 0x01021997, 0x794c7630]);
 
-/** The types of ext2 to ext4, XFS, Btrfs, ZFS, F2FS and tmpfs, which one host has to itself. Source: statfs(2), OpenZFS. */
+/** The types of ext2 to ext4, XFS, Btrfs, ZFS, F2FS and tmpfs. Source: statfs(2), OpenZFS. */
 const LOCAL_TYPES = new Set([0xef53, 0x58465342, 0x9123683e, 0x2fc12fc1, 0xf2f52010, 0x01021994]);
 
 /** An I/O error says nothing about which disk is there. */

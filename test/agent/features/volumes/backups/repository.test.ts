@@ -77,5 +77,4 @@ test.skipIf(!Bun.which("restic"))(
       "shoal-note",
     );
   },
-  120_000,
 );

@@ -122,4 +122,4 @@ test("a directory that does not respond holds up no other volume, and is read on
     { name: "nfs", hasDevice: true },
   ]);
   expect(hungCount).toBe(1);
-}, 30_000);
+});
