@@ -15,7 +15,6 @@ import type { ClusterView } from "../store/view.ts";
 import type { VolumeEdits, VolumeRecord } from "../volumes/edits.ts";
 import { type FoundVolume, isLaterCopy, lossOf } from "../volumes/loss.ts";
 import { nextTaskOf, volumesOf, writersOf } from "../volumes/task-volumes.ts";
-import { currentUsers } from "./usage.ts";
 
 export type MarkerInput = {
   view: ClusterView;
@@ -68,13 +67,19 @@ function nextLoss(view: ClusterView, copy: Volume, found: FoundVolume): Loss | u
   // Without a marker, a volume that reappears cannot be told from a new one.
   if (!copy.marker && copy.loss) return "other";
   if (loss || copy.loss === undefined || copy.loss === "missing") return loss;
-  const hasWaited = currentUsers(view, copy).every((user) => {
-    const service = view.serviceByName(user.serviceName);
-    const mounts = service ? volumesOf(nextTaskOf(service, user.slot), view.node(copy.nodeId)) : [];
-    const isReader = mounts.some(({ name, isWritable }) => name === copy.name && !isWritable);
-    const isWriter = mounts.some(({ name, isWritable }) => name === copy.name && isWritable);
-    return user.hasLeft ?? ((isReader && !isWriter) || (service && isStateful(service.spec)));
-  });
+  // A service that no longer mounts the volume, or no longer exists, may have written while it did.
+  const users = copy.users.filter(({ serviceName }) => view.serviceByName(serviceName));
+  const hasWaited =
+    users.length > 0 &&
+    users.every((user) => {
+      const service = view.serviceByName(user.serviceName);
+      const mounts = service
+        ? volumesOf(nextTaskOf(service, user.slot), view.node(copy.nodeId))
+        : [];
+      const isReader = mounts.some(({ name, isWritable }) => name === copy.name && !isWritable);
+      const isWriter = mounts.some(({ name, isWritable }) => name === copy.name && isWritable);
+      return user.hasLeft ?? ((isReader && !isWriter) || (service && isStateful(service.spec)));
+    });
   return hasWaited && copy.loss !== "returned" ? undefined : "returned";
 }
 

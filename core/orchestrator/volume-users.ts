@@ -53,8 +53,11 @@ export const planVolumeUsers: Planner = ({ view }) => {
       const hasLeft = here?.users.some((it) => it.hasLeft && userKey(it) === userKey(task));
       if (!(isLive && task.status.state === "running") && (elsewhere.length > 0 || hasLeft))
         continue;
-      for (const copy of elsewhere)
+      for (const copy of elsewhere) {
+        // A copy that the slot has inherited may not list it yet.
+        put(copy, { serviceName, slot });
         leaveCopy(view, edits, copy, { serviceName, slot, hasLeft: true });
+      }
       if (here) put(here, { serviceName, slot });
     }
     if (isLive) taskActions.push(...refreshExpectation(view, task));

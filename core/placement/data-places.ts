@@ -158,15 +158,18 @@ export function findDataPlaces(view: ClusterView): DataPlaces {
     return [{ name, nodeId, kind: "own" }];
   };
 
+  /** A restore in place leaves the slot's only copy incomplete until it succeeds. The slot has to wait for that copy. */
+  const restoredCopy = (task: VolumeTask, name: string) =>
+    copiesOf(name).incomplete.find(({ users }) =>
+      users.some((user) => !user.hasLeft && userKey(user) === userKey(task)),
+    );
+
   const slotPlaces = (task: VolumeTask, name: string): Place[] => {
     const places = (copiesOf(name).byUser.get(userKey(task)) ?? []).map(
       ({ copy, hasLeft }): Place => ({ name, nodeId: copy.nodeId, kind: hasLeft ? "left" : "own" }),
     );
     if (places.some(({ kind }) => kind === "own")) return places;
-    // A restore in place leaves the slot's only copy incomplete until it succeeds. The slot has to wait for that copy.
-    const restored = copiesOf(name).incomplete.find(({ users }) =>
-      users.some((user) => !user.hasLeft && userKey(user) === userKey(task)),
-    );
+    const restored = restoredCopy(task, name);
     if (restored) return [{ name, nodeId: restored.nodeId, kind: "own" }, ...places];
     const inherited = inheritedCopy(task, name);
     if (inherited) return [{ name, nodeId: inherited.nodeId, kind: "own" }, ...places];
@@ -189,10 +192,18 @@ export function findDataPlaces(view: ClusterView): DataPlaces {
     if (task.slot === 0 || task.jobIteration !== undefined) return undefined;
     const isFormer = ({ copy, user }: { copy: Volume; user: VolumeUser }) =>
       user.serviceName !== task.serviceName && !user.hasLeft && !isMounting(view, user, copy);
+    // The first slot of another service may merely have joined the copy of a higher one.
+    const isFounder = ({ users }: Volume) =>
+      Number(users.find((it) => !it.hasLeft)?.slot === task.slot);
     return (copiesOf(name).bySlot.get(task.slot) ?? [])
       .filter(isFormer)
       .map(({ copy }) => copy)
-      .sort((a, b) => Number(!b.stale) - Number(!a.stale) || b.version - a.version)[0];
+      .sort(
+        (a, b) =>
+          isFounder(b) - isFounder(a) ||
+          Number(!b.stale) - Number(!a.stale) ||
+          b.version - a.version,
+      )[0];
   };
 
   return {
@@ -204,7 +215,7 @@ export function findDataPlaces(view: ClusterView): DataPlaces {
     recorded: (task, name) => {
       const own = (copiesOf(name).byUser.get(userKey(task)) ?? []).filter((it) => !it.hasLeft);
       if (own.length > 0) return own.map(({ copy }) => copy);
-      return [inheritedCopy(task, name) ?? []].flat();
+      return restoredCopy(task, name) ? [] : [inheritedCopy(task, name) ?? []].flat();
     },
     own: (task) =>
       volumesOf(task)

@@ -65,7 +65,7 @@ export function createOperator(sim: Sim, app: Application, ledger: Ledger, stora
       if (view.node(host.id)?.status.state === "down" && host.isOn) powerOff(sim, host);
   };
 
-  const restore = (service: Service, wish: Partial<RestoreRequest>) => {
+  const plan = (service: Service, wish: Partial<RestoreRequest>) => {
     const snapshots = adoptSnapshots(service, storage.list(snapshotQuery(view, service)));
     const request = { service, policy: policyOf(service), snapshots, isLostOnly: false, ...wish };
     const { slots, problems } = planRestore(view, request);
@@ -79,6 +79,15 @@ export function createOperator(sim: Sim, app: Application, ledger: Ledger, stora
         sim.violation("unknown-node", `a restore gives up ${sourceId}, which is only unknown`);
     }
     if (wish.isLostOnly && slots.length + problems.length === 0) checkNothingLost(service);
+    return { request, slots, problems };
+  };
+  /** Checks what `restore --all` would do now, because the command is rarely drawn at the moment that matters. */
+  const checkPlans = () => {
+    if (!sim.repository.exists || sim.repository.trouble === "missing") return;
+    for (const service of view.services()) plan(service, { isLostOnly: true });
+  };
+  const restore = (service: Service, wish: Partial<RestoreRequest>) => {
+    const { request, slots, problems } = plan(service, wish);
     if (slots.length === 0) fail(problems.join("; ") || "no volume is lost");
     powerOffAbsentHosts();
     start(restoreOperation(newId(random), request, slots));
@@ -278,5 +287,5 @@ export function createOperator(sim: Sim, app: Application, ledger: Ledger, stora
     return true;
   };
 
-  return { commands, attempt, follow, deploy, setAvailability };
+  return { commands, checkPlans, attempt, follow, deploy, setAvailability };
 }

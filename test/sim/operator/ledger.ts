@@ -134,8 +134,12 @@ export function createLedger(sim: Sim) {
     },
     /** Call after retention has removed the snapshot. */
     expired({ id, contents }: SavedSnapshot): void {
+      // What a restore has replaced is no longer the same data.
+      const later = sim.repository.snapshots.filter(
+        ({ tags }) => !tags.includes("kind=before-restore"),
+      );
       for (const [name, content] of contents) {
-        if (!content || isSaved(content, sim.repository.snapshots) || isGhost(content)) continue;
+        if (!content || isSaved(content, later) || isGhost(content)) continue;
         sim.violation("retention", `no snapshot replaces ${id.slice(0, 8)} of ${name}`);
       }
     },

@@ -141,6 +141,7 @@ async function run(
     const isDone = step && (await operator.attempt(step.name, step.action));
     if (isDone) await Bun.sleep(random.next() * (pick(sim, [1_000, 5_000, 20_000, 50_000]) ?? 0));
     checkAlerts(sim, ledger);
+    operator.checkPlans();
     if (chance(sim, 0.15)) await followAdvice(sim, operator);
   }
   await Bun.sleep(30_000);
