@@ -24,7 +24,7 @@ export function hasLocalData(spec: TaskSpec): boolean {
 }
 
 /** A mount of a named volume of the `local` driver. `name` may contain templates. */
-export type VolumeMount = { name: string; isWritable: boolean };
+export type VolumeMount = { name: string; isWritable: boolean; device?: string };
 
 /** Returns the task's mounts of named volumes whose data is stored on its host. */
 export function localVolumeMounts(spec: TaskSpec): VolumeMount[] {
@@ -32,7 +32,10 @@ export function localVolumeMounts(spec: TaskSpec): VolumeMount[] {
   if (!Mounts && !EngineOptions?.Binds) return [];
   return mountsOf(spec)
     .filter((mount) => mount.Type === "volume" && isLocalData(mount))
-    .map(({ Source = "", ReadOnly }) => ({ name: Source, isWritable: !ReadOnly }));
+    .map(({ Source = "", ReadOnly, VolumeOptions }) => {
+      const device = VolumeOptions?.DriverConfig?.Options?.["device"];
+      return { name: Source, isWritable: !ReadOnly, ...(device && { device }) };
+    });
 }
 
 /** Returns the task's writable bind mounts of host directories, which shoal neither tracks nor moves. */

@@ -51,8 +51,16 @@ export type ExpectedVolume = {
   marker?: NonNullable<Volume["marker"]>;
 };
 
-/** The host directory that a volume mounts. `isLocal` means that it is on a disk, not on a network file system. */
-export type BoundDirectory = { id: string; isLocal: boolean };
+/** The host directory that a volume mounts. */
+export type BoundDirectory = {
+  path: string;
+  id: string;
+  /** The IDs of the directories that contain it, nearest first. */
+  parents: string[];
+  /** True if it is on a disk, not on a network file system. */
+  isLocal: boolean;
+};
+export const DIRECTORY_PARENTS_MAX = 16;
 
 export type Volume = ObjectMeta &
   VolumeCopy & {

@@ -65,11 +65,11 @@ export function volumeObstacles(
       : undefined;
   };
   return (node) => {
-    for (const { name, isWritable } of volumesOf(task, node)) {
+    for (const { name, isWritable, device } of volumesOf(task, node)) {
       const copy = { nodeId: node.id, name };
       const [operation, volume] = [fences.get(volumeId(copy)), view.volume(volumeId(copy))];
       if (operation) return fenceObstacle(name, operation);
-      const damaged = volume?.stale ? undefined : damagedSharer(view, copy);
+      const damaged = volume?.stale ? undefined : damagedSharer(view, copy, device);
       if (damaged) return { ...describeDamagedSharer(damaged), isTemporary: true };
       const obstacle =
         (volume && recordObstacle(volume, isWritable)) ??

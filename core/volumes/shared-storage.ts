@@ -8,10 +8,21 @@ export type Storage = Pick<Volume, "name" | "hasDevice" | "isUnlisted" | "direct
 export const assumeDevice = (copy: Storage): Storage =>
   copy.isUnlisted ? { ...copy, hasDevice: true } : copy;
 
+/** Reports whether the copies mount one directory, or one mounts a directory inside the other's. */
+export function overlaps({ directory: a }: Storage, { directory: b }: Storage): boolean {
+  return (
+    a !== undefined &&
+    b !== undefined &&
+    (a.id === b.id || a.parents.includes(b.id) || b.parents.includes(a.id))
+  );
+}
+
+const isWithin = (path: string, outer: string) => `${path}/`.startsWith(outer.replace(/\/*$/, "/"));
+
 /** `other` is undefined for a node that has no volume of this name yet. Only two local directories surely differ. */
 export function mayShareStorage(copy: Storage, other: Storage | undefined): boolean {
   if (!copy.hasDevice) return false;
-  if (!other || (copy.directory && copy.directory.id === other.directory?.id)) return true;
+  if (!other || overlaps(copy, other)) return true;
   if (copy.name !== other.name || !assumeDevice(other).hasDevice) return false;
   return !(copy.directory?.isLocal && other.directory?.isLocal);
 }
@@ -25,13 +36,30 @@ export function storageSharers(view: ClusterView, copy: VolumeCopy, storage: Sto
 export const closesSharers = ({ stale }: Volume) =>
   stale?.reason === "incomplete" && stale.isShared === true;
 
-/** Returns the copy through which an unfinished restore may have overwritten a part of this copy's files. */
-export function damagedSharer(view: ClusterView, copy: VolumeCopy): Volume | undefined {
+/**
+ * Returns the copy through which an unfinished restore may have overwritten a part of this copy's files. `device` is
+ * the option with which a task would create the volume.
+ */
+export function damagedSharer(
+  view: ClusterView,
+  copy: VolumeCopy,
+  device?: string,
+): Volume | undefined {
   const record = view.volume(volumeId(copy));
   if (record && !assumeDevice(record).hasDevice) return undefined;
-  return (record?.directory ? view.volumes() : view.volumesByName(copy.name)).find(
-    (it) => it.id !== record?.id && closesSharers(it) && mayShareStorage(assumeDevice(it), record),
-  );
+  const isSharer = (it: Volume) => {
+    if (record || it.name === copy.name) return mayShareStorage(assumeDevice(it), record);
+    const { path } = it.directory ?? {};
+    return (
+      path !== undefined &&
+      device !== undefined &&
+      (isWithin(path, device) || isWithin(device, path))
+    );
+  };
+  const records = (record ? record.directory : device)
+    ? view.volumes()
+    : view.volumesByName(copy.name);
+  return records.find((it) => it.id !== record?.id && closesSharers(it) && isSharer(it));
 }
 
 /** Describes a result of `damagedSharer`, and what to do. */

@@ -1,6 +1,6 @@
 /** The schemas of the RPCs that report and inspect a node's volumes (agent/features/volumes/inventory/DESIGN.md). */
 import { z } from "zod";
-import { VOLUMES_PER_NODE_MAX } from "../../core/objects/volume.ts";
+import { DIRECTORY_PARENTS_MAX, VOLUMES_PER_NODE_MAX } from "../../core/objects/volume.ts";
 import { RECORDS_PER_NODE_MAX } from "../../core/objects/volume-report.ts";
 import { volumeMarker } from "./marker-schema.ts";
 import { count } from "./schemas.ts";
@@ -8,10 +8,19 @@ import { count } from "./schemas.ts";
 /** The names that the `local` driver accepts. A volume is a directory, which limits the length. */
 export const volumeName = z.string().regex(/^[a-zA-Z0-9][\w.-]{0,254}$/);
 
+const directoryId = z.string().max(32);
+
 export const reportedVolume = z.object({
   name: volumeName,
   hasDevice: z.literal(true).exactOptional(),
-  directory: z.object({ id: z.string().max(100), isLocal: z.boolean() }).exactOptional(),
+  directory: z
+    .object({
+      path: z.string().max(4_096),
+      id: directoryId,
+      parents: z.array(directoryId).max(DIRECTORY_PARENTS_MAX),
+      isLocal: z.boolean(),
+    })
+    .exactOptional(),
   marker: volumeMarker.nullable().exactOptional(),
   stack: z
     .string()

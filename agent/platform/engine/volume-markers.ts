@@ -2,10 +2,14 @@
  * Reads and writes the marker of a local volume (core/volumes/DESIGN.md). The engine keeps a volume's files in the
  * directory `_data`, and deletes its parent with it. The marker is in that parent, where no container sees it.
  */
-import { open, readFile, rename, stat, statfs } from "node:fs/promises";
+import { open, readFile, realpath, rename, stat, statfs } from "node:fs/promises";
 import { dirname, join } from "node:path";
 import { z } from "zod";
-import type { BoundDirectory, Marker } from "../../../core/objects/volume.ts";
+import {
+  type BoundDirectory,
+  DIRECTORY_PARENTS_MAX,
+  type Marker,
+} from "../../../core/objects/volume.ts";
 import { parseJson } from "../../../core/parse-json.ts";
 import { volumeMarker } from "../../../net/rpc/marker-schema.ts";
 
@@ -60,12 +64,20 @@ async function directoryId(path: string | undefined): Promise<string | undefined
   return UNSTABLE_TYPES.has(type >>> 0) ? `${type}` : `${type}/${ino}/${Math.floor(birthtimeMs)}`;
 }
 
-/** Identifies the host directory that a volume mounts, if its file system allows that. */
+/** Identifies the host directory that a volume mounts, if it exists. */
 export async function boundDirectory(volume: VolumeLocation): Promise<BoundDirectory | undefined> {
   const path = dataPathOf(volume);
-  const id = path === volume.Mountpoint ? undefined : await directoryId(path);
-  if (!id?.includes("/")) return undefined;
-  return { id, isLocal: LOCAL_TYPES.has(Number.parseInt(id, 10) >>> 0) };
+  if (path === undefined || path === volume.Mountpoint) return undefined;
+  const real = await realpath(path).catch(unlessMissing);
+  if (real === undefined) return undefined;
+  const chain: string[] = [];
+  for (let at = real; at !== "/" && chain.length <= DIRECTORY_PARENTS_MAX; at = dirname(at)) {
+    const id = (await directoryId(at)) ?? "";
+    // Without stable inode numbers, the path has to do.
+    chain.push(Bun.hash(id.includes("/") ? id : `${id}:${at}`).toString(36));
+  }
+  const [id = "/", ...parents] = chain;
+  return { path, id, parents, isLocal: LOCAL_TYPES.has((await statfs(real)).type >>> 0) };
 }
 
 export const DISK_MARKERS: MarkerStore = {

@@ -21,7 +21,7 @@ import type { BackupJob, JobVolume } from "../../../../net/rpc/backup-schemas.ts
 import type { OperationRun } from "../../../manager/operation-runner.ts";
 import { newJobVolume, slotJobVolumes } from "./job-volumes.ts";
 import { couldStartElsewhere } from "./restore-plan.ts";
-import { copiesToFence, sharedStorage } from "./restore-sharing.ts";
+import { copiesToFence, describeSharers, sharedStorage } from "./restore-sharing.ts";
 import { completeSlot } from "./restore-result.ts";
 import { DUMP_SOURCE, dumpFileName, replicaSeries } from "./snapshot-tags.ts";
 import {
@@ -81,7 +81,11 @@ export async function driveRestore(deps: DriverDeps, run: Run): Promise<void> {
   );
   const failures = run.read((view) => unusableNodes(view, run));
   const problems = new Set([...failures, ...notes, ...run.read((view) => unstopped(view, run))]);
-  const message = resultsText([...problems, ...run.operation.details.results]);
+  const message = resultsText([
+    ...problems,
+    ...run.operation.details.results,
+    ...run.read((view) => describeSharers(view, run.operation)),
+  ]);
   await run.commit({ state: failures.length > 0 ? "failed" : "done", message });
 }
 

@@ -17,11 +17,16 @@ import type { Draft } from "../../../../core/store/action.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { backedUpVolumes, type Replica, replicasWithData } from "../../../../core/backups/slots.ts";
 import { acceptCommand, lossText } from "../../../../core/volumes/loss.ts";
-import { mayShareStorage, storageSharers } from "../../../../core/volumes/shared-storage.ts";
+import {
+  mayShareStorage,
+  overlaps,
+  storageSharers,
+} from "../../../../core/volumes/shared-storage.ts";
 import type { Snapshot } from "../../../../net/rpc/backup-schemas.ts";
 import { nodeName } from "../../../specs/request/lookup.ts";
 import { type GuestQuery, isGuest } from "./guests.ts";
 import { latestOfVolume, latestOwned, missingSnapshot, ownersOf } from "./owners.ts";
+import { orderForSharing } from "./restore-sharing.ts";
 import {
   dataOf,
   DUMP_SOURCE,
@@ -129,7 +134,7 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
       plan.problems.push(error.message);
     }
   }
-  return plan;
+  return { ...plan, slots: orderForSharing(view, plan.slots) };
 }
 
 /** Reports whether the copy may be the very files that the snapshot was taken from. */
@@ -146,10 +151,7 @@ function mayHoldSavedData(view: ClusterView, copy: Volume, snapshot: Snapshot): 
 function mayOutliveNode(view: ClusterView, copy: Volume): boolean {
   const { hasDevice, stale, loss, directory, nodeId } = copy;
   if (!hasDevice || stale || loss || view.node(nodeId)?.status.state === "ready") return false;
-  return (
-    !directory?.isLocal ||
-    storageSharers(view, copy, copy).some((it) => it.directory?.id === directory.id)
-  );
+  return !directory?.isLocal || storageSharers(view, copy, copy).some((it) => overlaps(copy, it));
 }
 
 function noSnapshotText(serviceName: string, key: string, snapshots: readonly Snapshot[]): string {

@@ -55,13 +55,10 @@ export function completeSlot(
     });
     if (!hasIdentity) continue;
     edits.set(copy, { repository: details.policy.repository });
-    // If these have the same files, the restore has repaired them for the other nodes.
-    for (const other of storageSharers(view, copy, assumeDevice(edits.get(copy) ?? { name })))
-      if (other.stale?.reason === "incomplete")
-        edits.set(other, { stale: { reason: "incomplete" } });
     const isOwner = (it: VolumeUser) => !it.hasLeft && !isGuestOf(view, it, user, slot, name);
     chooseCopy(view, edits, copy, users.filter(isOwner));
     continueData(edits, copy, lastSavedData(view, slot, name), newId);
+    updateSharers(view, edits, copy, newId);
   }
   actions.push(
     ...edits.actions(),
@@ -77,6 +74,27 @@ export function completeSlot(
     ...actions,
     { type: "update", table: "service", id: service.id, ifVersion: service.version, set },
   ];
+}
+
+/** If other copies have the same files, the restore has repaired them, and has ended their histories. */
+function updateSharers(
+  view: ClusterView,
+  edits: VolumeEdits,
+  copy: VolumeCopy,
+  newId: string,
+): void {
+  for (const [at, other] of storageSharers(
+    view,
+    copy,
+    assumeDevice(edits.get(copy) ?? copy),
+  ).entries()) {
+    const { stale, loss, lastBackup, users = [] } = edits.get(other) ?? {};
+    if (stale?.reason === "incomplete") edits.set(other, { stale: { reason: "incomplete" } });
+    if (!lastBackup) continue;
+    edits.setData(other, `${newId}-${at}`);
+    if (!stale && !loss)
+      edits.set(other, { users: users.map((it) => (it.hasLeft ? it : { ...it, isChosen: true })) });
+  }
 }
 
 /** Reports whether another user of the restored copy has data of its own, about which the restore decides nothing. */

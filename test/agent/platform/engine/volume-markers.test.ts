@@ -99,6 +99,7 @@ test("two volumes have the same directory only if they mount the same one", asyn
   const bind = (device: string) => boundDirectory({ ...volume, Options: { o: "bind", device } });
   symlinkSync(root, join(root, "link"));
   expect((await bind(root))?.id).toBe((await bind(join(root, "link")))?.id);
+  expect((await bind(join(root, "link", "data")))?.parents[0]).toBe((await bind(root))?.id);
   expect(await boundDirectory(volume)).toBeUndefined();
   expect(await bind(join(root, "none"))).toBeUndefined();
   expect(await bind("/proc")).toMatchObject({ isLocal: false });

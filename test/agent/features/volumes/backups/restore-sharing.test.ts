@@ -2,6 +2,7 @@
 import { expect, test } from "bun:test";
 import { refusal } from "../../../../../core/errors.ts";
 import { findUndecided } from "../../../../../core/inventory/undecided.ts";
+import { damagedSharer } from "../../../../../core/volumes/shared-storage.ts";
 import { aBackupCluster, type BackupCluster } from "../../../../fixtures/backup-cluster.ts";
 import { runningTasks } from "../../../../fixtures/cluster.ts";
 
@@ -142,4 +143,60 @@ test("--all does not roll back network storage because one of its nodes is down"
   expect(await cluster.restore({ isLostOnly: true })).toEqual({
     problems: [expect.stringContaining("shoal slots move db 1")],
   });
+});
+
+test.each([...SHARED])("on %s storage, the newest snapshot of any slot wins", async (device) => {
+  const cluster = await saved({ replicas: 2, device });
+  await cluster.backUp({ only: "1" });
+  cluster.write(1, "accident");
+  expect((await cluster.restore()).result).toStartWith("done");
+  expect([cluster.rowsOf(1), cluster.rowsOf(2)]).toEqual([
+    ["saved", "new"],
+    ["saved", "new"],
+  ]);
+});
+
+test("a restore through one slot keeps the other's newer snapshot from expiring, and names that slot", async () => {
+  const cluster = await saved({
+    replicas: 2,
+    device: "shared",
+    labels: { "shoal.backup.keep": "last=1" },
+  });
+  await cluster.backUp({ only: "2" });
+  expect((await cluster.restore({ slotKey: "1" })).result).toContain(
+    "have the restored files too: db.2",
+  );
+  expect(await cluster.backUp()).toStartWith("done");
+  const files = cluster.repository.filter(({ tags }) => tags.includes("kind=files"));
+  expect(files.map(({ rows }) => rows)).toContainEqual(["saved", "new"]);
+});
+
+test("a failed restore closes the volumes of other names inside its directory, even new ones", async () => {
+  const cluster = await saved({ device: "shared" });
+  const directory = { path: "/srv/uploads", id: "uploads", parents: ["all"], isLocal: true };
+  const copy = { nodeId: "n2", name: "uploads" };
+  const object = {
+    ...copy,
+    id: "n2.uploads",
+    hostname: "n2",
+    users: [],
+    hasDevice: true as const,
+    directory,
+  };
+  breakRestores(cluster);
+  await cluster.restore();
+  expect(damagedSharer(cluster.view, copy, "/srv/uploads/")?.name).toBe("data");
+  expect(damagedSharer(cluster.view, copy, "/srv2")).toBeUndefined();
+  cluster.apply([{ type: "create", table: "volume", object }]);
+  expect(damagedSharer(cluster.view, copy)?.name).toBe("data");
+});
+
+test("a slot whose copy is incomplete does not take that of a removed service", async () => {
+  const cluster = await saved({}, 2);
+  const users = [{ serviceName: "removed", slot: 1 }];
+  const { id: nodeId } = elsewhere(cluster).node;
+  cluster.addCopy(nodeId, users);
+  breakRestores(cluster);
+  await cluster.restore();
+  expect(runningSlots(cluster)).toEqual([]);
 });
