@@ -114,6 +114,8 @@ export type RestoreDetails = {
   policy: BackupPolicy;
   /** Restores into a new volume with this name, and leaves the service alone. */
   newVolume?: string;
+  /** The IDs of the copies that are locked only because they may have the same files. */
+  sharers?: string[];
   pending: RestoreSlot[];
   results: string[];
 };

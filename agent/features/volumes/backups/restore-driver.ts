@@ -21,7 +21,13 @@ import type { BackupJob, JobVolume } from "../../../../net/rpc/backup-schemas.ts
 import type { OperationRun } from "../../../manager/operation-runner.ts";
 import { newJobVolume, slotJobVolumes } from "./job-volumes.ts";
 import { couldStartElsewhere } from "./restore-plan.ts";
-import { copiesToFence, describeSharers, sharedStorage } from "./restore-sharing.ts";
+import {
+  copiesToFence,
+  describeSharers,
+  isOwnCopy,
+  sharedStorage,
+  slotName,
+} from "./restore-sharing.ts";
 import { completeSlot } from "./restore-result.ts";
 import { DUMP_SOURCE, dumpFileName, replicaSeries } from "./snapshot-tags.ts";
 import {
@@ -46,7 +52,22 @@ export async function driveRestore(deps: DriverDeps, run: Run): Promise<void> {
     const copies = run.operation.details.pending.flatMap(({ nodeId, sourceId = nodeId, volumes }) =>
       [nodeId, sourceId].flatMap((id) => copiesOf({ nodeId: id, volumes })),
     );
-    await acquireLocks(run, () => ({ locks: [lock, ...copies.map(volumeLock)] }));
+    await acquireLocks(run, (view) => {
+      const { details } = run.operation;
+      // A backup of the same files through another copy would save them half restored.
+      const sharers = details.pending
+        .flatMap((slot) => copiesToFence(view, details, slot))
+        .filter(
+          (it) =>
+            view.volume(volumeId(it)) && !copies.some((own) => volumeId(own) === volumeId(it)),
+        );
+      return {
+        locks: [...new Set([lock, ...[...copies, ...sharers].map(volumeLock)])],
+        ...(sharers.length > 0 && {
+          details: { ...details, sharers: [...new Set(sharers.map(volumeId))] },
+        }),
+      };
+    });
   }
   try {
     const { pending, serviceName, newVolume } = run.operation.details;
@@ -108,16 +129,14 @@ async function stopAllWriters(run: Run, message: string): Promise<void> {
 }
 
 /** Describes the nodes that were paused or drained during the restore, so that a task may not return to its data. */
-function unusableNodes(
-  view: ClusterView,
-  { operation: { details, fenced, locks } }: Run,
-): string[] {
+function unusableNodes(view: ClusterView, { operation }: Run): string[] {
+  const { details, fenced } = operation;
   const service = view.service(details.serviceId);
   if (!service || details.newVolume !== undefined) return [];
   return fenced.flatMap(({ nodeId, name: volume }) => {
     const node = view.node(nodeId);
     const copy = { nodeId, name: volume };
-    const isTarget = locks.includes(volumeLock(copy)) && !view.volume(volumeId(copy))?.stale;
+    const isTarget = isOwnCopy(operation, copy) && !view.volume(volumeId(copy))?.stale;
     if (!node || !isTarget || !couldStartElsewhere(view, service, node)) return [];
     const name = hostnameOf(view, nodeId);
     return `${name} is no longer active, so the task could start on another node without its data: activate ${name}, and restore the same snapshot again with --snapshot and --node ${name}`;
@@ -130,8 +149,8 @@ function unstopped(view: ClusterView, { operation }: Run): string[] {
     .filter(({ nodeId }) => view.node(nodeId)?.status.state === "down")
     .flatMap((copy) =>
       writersOf(view, copy).map(
-        ({ serviceName, slot }) =>
-          `${serviceName}.${slot} could not be stopped, because ${hostnameOf(view, copy.nodeId)} is down: if that host still runs and shares the storage of volume ${copy.name}, shut it down and restore again`,
+        (task) =>
+          `${slotName(view, operation, task)} could not be stopped, because ${hostnameOf(view, copy.nodeId)} is down: if that host still runs and shares the storage of volume ${copy.name}, shut it down and restore again`,
       ),
     );
 }

@@ -2,7 +2,8 @@
 import type { RestoreDetails, RestoreSlot } from "../../../../core/objects/backup.ts";
 import { currentUsers } from "../../../../core/inventory/usage.ts";
 import { type Operation, volumeLock } from "../../../../core/objects/operation.ts";
-import { type VolumeCopy, volumeId } from "../../../../core/objects/volume.ts";
+import { STACK_LABEL } from "../../../../core/objects/stack.ts";
+import { type VolumeCopy, volumeId, type VolumeUser } from "../../../../core/objects/volume.ts";
 import { hasDataIdentity } from "../../../../core/store/levels.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import {
@@ -32,7 +33,10 @@ export function sharedStorage(
     // Nodes do not list the volumes of network file systems and other drivers.
     const isRemote = !source && writersOf(view, { nodeId: sourceId, name }).length > 0;
     const isDevice = options["device"] !== undefined || target?.hasDevice || source?.hasDevice;
-    return isDevice || isRemote || source?.isUnlisted ? [{ name, hasDevice: true }] : [];
+    if (!isDevice && !isRemote && !source?.isUnlisted) return [];
+    // The target may turn out to have the source's directory.
+    const directory = source?.directory && { directory: { ...source.directory, isLocal: false } };
+    return [{ name, hasDevice: true, ...directory }];
   });
 }
 
@@ -62,22 +66,36 @@ export function orderForSharing(view: ClusterView, slots: RestoreSlot[]): Restor
   return slots.toSorted((a, b) => a.snapshotAtMs - b.snapshotAtMs);
 }
 
-/** Describes whose files a finished restore may have replaced through other copies than their own. */
-export function describeSharers(
+/** Reports whether a fenced copy is the source or target of a slot, and not only on storage that it may share. */
+export function isOwnCopy(
+  { locks, details }: Operation<RestoreDetails>,
+  copy: VolumeCopy,
+): boolean {
+  return locks.includes(volumeLock(copy)) && !details.sharers?.includes(volumeId(copy));
+}
+
+/** Those who may see a stack's operations need not be allowed to see other stacks. */
+export function slotName(
   view: ClusterView,
-  { fenced, locks }: Pick<Operation, "fenced" | "locks">,
-): string[] {
-  const records = fenced
+  { stack }: Operation,
+  { serviceName, slot }: Pick<VolumeUser, "serviceName" | "slot">,
+): string {
+  const owner = view.serviceByName(serviceName)?.spec.Labels?.[STACK_LABEL];
+  if (stack !== undefined && owner !== stack) return "a task outside the stack";
+  return slot > 0 ? `${serviceName}.${slot}` : serviceName;
+}
+
+/** Describes whose files a finished restore may have replaced through other copies than their own. */
+export function describeSharers(view: ClusterView, operation: Operation<RestoreDetails>): string[] {
+  const records = operation.fenced
     .flatMap((copy) => view.volume(volumeId(copy)) ?? [])
     .filter(({ stale }) => !stale);
   const { restored = [], others = [] } = Object.groupBy(records, (it) =>
-    locks.includes(volumeLock(it)) ? "restored" : "others",
+    isOwnCopy(operation, it) ? "restored" : "others",
   );
   const names = others
     .flatMap((copy) => currentUsers(view, copy))
-    .flatMap(({ serviceName, slot, hasLeft }) =>
-      hasLeft ? [] : slot ? `${serviceName}.${slot}` : serviceName,
-    );
+    .flatMap((user) => (user.hasLeft ? [] : slotName(view, operation, user)));
   const isRepeated = restored.some((a) =>
     restored.some((b) => a.nodeId !== b.nodeId && mayShareStorage(a, b)),
   );

@@ -2,6 +2,7 @@
 import { expect, test } from "bun:test";
 import { refusal } from "../../../../../core/errors.ts";
 import { findUndecided } from "../../../../../core/inventory/undecided.ts";
+import { volumeLock } from "../../../../../core/objects/operation.ts";
 import { damagedSharer } from "../../../../../core/volumes/shared-storage.ts";
 import { aBackupCluster, type BackupCluster } from "../../../../fixtures/backup-cluster.ts";
 import { runningTasks } from "../../../../fixtures/cluster.ts";
@@ -199,4 +200,14 @@ test("a slot whose copy is incomplete does not take that of a removed service", 
   breakRestores(cluster);
   await cluster.restore();
   expect(runningSlots(cluster)).toEqual([]);
+});
+
+test("a restore locks the other copies of its storage against backups and restores", async () => {
+  const cluster = await saved({ replicas: 2, device: "shared" });
+  let locks: string[] = [];
+  cluster.hooks.onJob = () => {
+    locks = cluster.view.operations().find(({ state }) => state === "running")?.locks ?? [];
+  };
+  await cluster.restore({ slotKey: "1" });
+  expect(locks).toContainValues(["n1", "n2"].map((nodeId) => volumeLock({ nodeId, name: "data" })));
 });
