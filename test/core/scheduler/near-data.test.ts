@@ -12,6 +12,8 @@ import { volumeLock } from "../../../core/objects/operation.ts";
 import type { ServiceSpec } from "../../../core/objects/service.ts";
 import { moveSlot } from "../../../core/objects/stateful.ts";
 import { volumeId } from "../../../core/objects/volume.ts";
+import { dataNotice } from "../../../core/placement/data-notice.ts";
+import { findDataPlaces } from "../../../core/placement/data-places.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import { handOver, putVolume } from "../../../core/volumes/hand-over.ts";
 import { volumesOf, writersOf } from "../../../core/volumes/task-volumes.ts";
@@ -244,6 +246,17 @@ describe("a replacement task", () => {
     expect(world.notes("db")).toEqual([
       expect.stringContaining("previous task still writes to volume data"),
     ]);
+  });
+
+  test("does not take a job's next run for a second writer", () => {
+    const world = aWorld();
+    world.create(withVolume("db", "data"));
+    const task = world.newest("db");
+    const node = world.view.node(task.nodeId ?? "") ?? expect.unreachable();
+    const notice = (fields: object) =>
+      dataNotice(world.view, findDataPlaces(world.view), { ...task, id: "next", ...fields }, node);
+    expect(notice({})).toContain("previous task still writes");
+    expect(notice({ jobIteration: 2 })).toBeUndefined();
   });
 
   test("announces a new volume in the warnings, the report and the event log, and never returns", () => {

@@ -245,6 +245,18 @@ export function createOperator(sim: Sim, app: Application, ledger: Ledger, stora
     ],
   };
 
+  /** Goes back to the oldest snapshot between two backups, of which the second may expire the first. */
+  const undo = async () => {
+    const service = any(view.services());
+    const backUp = () => start(volumeBackupOperation(newId(random), service, policyOf(service)));
+    backUp();
+    await Bun.sleep(20_000);
+    const [oldest] = storage.list(snapshotQuery(view, service));
+    restore(view.service(service.id) ?? fail("no service"), { snapshotRef: oldest?.id ?? "" });
+    await Bun.sleep(20_000);
+    backUp();
+  };
+
   /** Runs the first command of the advice that shoal accepts. Returns false if there is none. */
   const follow = async (service: Service, advice: string): Promise<boolean> => {
     const ways: (() => Promise<void> | void)[] = [];
@@ -287,5 +299,5 @@ export function createOperator(sim: Sim, app: Application, ledger: Ledger, stora
     return true;
   };
 
-  return { commands, checkPlans, attempt, follow, deploy, setAvailability };
+  return { commands, undo, checkPlans, attempt, follow, deploy, setAvailability };
 }

@@ -140,5 +140,15 @@ export function createFaults(sim: Sim, ledger: Ledger, leader: Leader) {
     sim.repository.trouble = undefined;
     for (const host of members()) Object.assign(host, { isOn: true, isCutOff: false });
   };
-  return { faults, end };
+  /** A host returns just when the tasks that have replaced its own are restarting. */
+  const returnDuringCrash = async () => {
+    const host = any(members().filter((it) => it.containers.values().some((c) => c.isRunning)));
+    host.isCutOff = true;
+    await Bun.sleep(15_000);
+    for (const other of members().filter((it) => it !== host))
+      for (const container of other.containers.values()) container.endsAtMs ??= sim.nowMs();
+    await Bun.sleep(sim.random.next() * 2_000);
+    host.isCutOff = false;
+  };
+  return { faults, returnDuringCrash, end };
 }

@@ -119,7 +119,7 @@ async function run(
   const leader = createLeader(sim, storage, (actions) => commit(actions, "each"));
   const app = createApplication(sim);
   const operator = createOperator(sim, app, ledger, storage);
-  const { faults, end } = createFaults(sim, ledger, leader);
+  const { faults, returnDuringCrash, end } = createFaults(sim, ledger, leader);
   sim.trace(`stateful: ${app.isStateful}, layout: ${app.layout}`);
   await leader.elect();
   setInterval(() => {
@@ -144,6 +144,9 @@ async function run(
     operator.checkPlans();
     if (chance(sim, 0.15)) await followAdvice(sim, operator);
   }
+  // Single steps rarely form these sequences.
+  if (chance(sim, 0.25)) await operator.attempt("undo", operator.undo);
+  if (chance(sim, 0.25)) await operator.attempt("return-during-crash", returnDuringCrash);
   await Bun.sleep(30_000);
   end();
   await recover(sim, operator);
