@@ -66,7 +66,7 @@ export function planAcceptance(
   const operation = view.operations().find((it) => locksOf(it).some((l) => locks.includes(l)));
   if (operation) throw refuse('an operation uses the volume; see "shoal operation ls"');
 
-  const users = usersToAccept(view, copy);
+  const users = usersToAccept(view, copy, isForced);
   if (!users.every(({ serviceName }) => isAllowed(serviceName)))
     throw refuse("a service outside your stacks uses it");
   const stray = users.find((user) => wouldStartElsewhere(view, user, copy));
@@ -107,15 +107,16 @@ function wouldStartElsewhere(view: ClusterView, user: VolumeUser, copy: Volume):
 }
 
 /** Returns the slots that use the copy. If there are none, or some wait without another copy, those return to it. */
-function usersToAccept(view: ClusterView, copy: Volume): VolumeUser[] {
+function usersToAccept(view: ClusterView, copy: Volume, isForced: boolean): VolumeUser[] {
   const all = [...currentUsers(view, copy), ...pinnedUsers(view, copy)];
   const hasUser = !copy.stale && all.some(({ hasLeft }) => !hasLeft);
-  return all.filter((user) => {
-    if (!hasUser || !user.hasLeft) return true;
+  const waiting = all.filter((user) => {
+    if (!user.hasLeft) return true;
     const id = view.serviceByName(user.serviceName)?.id ?? "";
     const tasks = tasksInSlot(view, id, user.slot).filter(shouldRun);
     return tasks.length > 0 && tasks.every(({ status }) => status.state === "pending");
   });
+  return hasUser || (waiting.length > 0 && !isForced && !copy.stale) ? waiting : all;
 }
 
 /** Returns the slots that wait for the copy's node, but have never run there. */

@@ -9,12 +9,13 @@ import {
   type Volume,
   VOLUME_USERS_MAX,
   type VolumeCopy,
+  type VolumeUser,
 } from "../objects/volume.ts";
 import { userKey } from "../placement/data-places.ts";
 import type { ClusterView } from "../store/view.ts";
 import type { VolumeEdits, VolumeRecord } from "../volumes/edits.ts";
 import { type FoundVolume, isLaterCopy, lossOf } from "../volumes/loss.ts";
-import { nextTaskOf, volumesOf, writersOf } from "../volumes/task-volumes.ts";
+import { isMounting, nextTaskOf, volumesOf, writersOf } from "../volumes/task-volumes.ts";
 
 export type MarkerInput = {
   view: ClusterView;
@@ -103,12 +104,40 @@ function adoptMarker(input: MarkerInput, stored: Volume, marker: Marker): void {
   const writeCount = generation - (confirmed?.generation ?? 0);
   const isAhead = writeCount > 1 || (writeCount === 1 && marker.version > stored.version);
   if (isNewData || isAhead) {
-    const users = new Map([...stored.users, ...marker.users].map((it) => [userKey(it), it]));
+    const found = marker.users.map((it) =>
+      isOutrun(input, stored, marker, it) ? { ...it, hasLeft: true as const } : it,
+    );
+    const users = new Map([...stored.users, ...found].map((it) => [userKey(it), it]));
     edits.set(stored, { users: [...users.values()].slice(-VOLUME_USERS_MAX) });
   }
   if (!isNewData) return;
   const stale = isStale ? ({ reason: "replaced" } as const) : undefined;
   rankTwins(input, edits.set(stored, { data, stale }), marker);
+}
+
+/** Reports whether the slot has gone on with later data while this disk was away, and its record was dropped. */
+function isOutrun(
+  { view, edits }: MarkerInput,
+  copy: Volume,
+  { data }: Marker,
+  user: VolumeUser,
+): boolean {
+  const isSlot = (it: VolumeUser) =>
+    !it.hasLeft &&
+    it.slot === user.slot &&
+    (it.serviceName === user.serviceName || !isMounting(view, user, copy));
+  return (
+    !copy.data &&
+    edits
+      .copies(copy.name)
+      .some(
+        (it) =>
+          it.id !== copy.id &&
+          !it.stale &&
+          (it.data?.epoch ?? 0) > data.epoch &&
+          it.users.some(isSlot),
+      )
+  );
 }
 
 /** Leaves only the newest of the copies that have the same data usable. */

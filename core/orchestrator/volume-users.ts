@@ -12,6 +12,7 @@ import {
 import {
   type DataPlaces,
   findDataPlaces,
+  hasStarted,
   isLiveAndReachable,
   lastStarted,
   userKey,
@@ -37,6 +38,9 @@ export const planVolumeUsers: Planner = ({ view }) => {
   for (const tasks of slotsWithVolumes(view)) {
     const next = tasks.findLast(shouldRun);
     if (next) for (const [copy, user] of inheritedUsers(view, places, next)) put(copy, user);
+    // A task that has yet to start may expect a volume whose record is gone.
+    if (next?.expectedVolumes?.length && !hasStarted(next) && !predatesLeaving(view, next))
+      taskActions.push(...refreshExpectation(view, next));
     const task = lastStarted(view, tasks);
     if (!task || predatesLeaving(view, task)) continue;
     const { serviceName, slot, nodeId = "" } = task;

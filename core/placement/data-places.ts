@@ -110,6 +110,9 @@ export function findDataPlaces(view: ClusterView): DataPlaces {
   /** For each volume name and service name, the places of the kinds `shared` and `unused`. */
   const foreign = new Map<string, Map<string, Place[]>>();
 
+  /** The tasks of removed services. */
+  let removed: Task[] | undefined;
+
   const note = (task: VolumeTask, nodeId: NodeId) => {
     // A global service has a copy on every node, which says nothing about where the data is.
     if (task.slot === 0) return;
@@ -158,6 +161,18 @@ export function findDataPlaces(view: ClusterView): DataPlaces {
     return [{ name, nodeId, kind: "own" }];
   };
 
+  /** A service can be renamed before its first use of a volume has been recorded. */
+  const fromRemoved = (task: VolumeTask, name: string): Place[] => {
+    if (task.slot === 0 || task.jobIteration !== undefined) return [];
+    removed ??= view.tasks().filter((it) => !view.service(it.serviceId));
+    const former = removed.filter(
+      (it) => it.slot === task.slot && volumesOf(it).some((mount) => mount.name === name),
+    );
+    const nodeId = lastStarted(view, former)?.nodeId;
+    const { stale, users = [] } = view.volume(volumeId({ nodeId: nodeId ?? "", name })) ?? {};
+    return nodeId === undefined || stale || users.length > 0 ? [] : [{ name, nodeId, kind: "own" }];
+  };
+
   /** A restore in place leaves the slot's only copy incomplete until it succeeds. The slot has to wait for that copy. */
   const restoredCopy = (task: VolumeTask, name: string) =>
     copiesOf(name).incomplete.find(({ users }) =>
@@ -173,7 +188,8 @@ export function findDataPlaces(view: ClusterView): DataPlaces {
     if (restored) return [{ name, nodeId: restored.nodeId, kind: "own" }, ...places];
     const inherited = inheritedCopy(task, name);
     if (inherited) return [{ name, nodeId: inherited.nodeId, kind: "own" }, ...places];
-    const known = fromHistory(task, name);
+    const history = fromHistory(task, name);
+    const known = history.length > 0 ? history : fromRemoved(task, name);
     return [...(known.length > 0 ? known : fromReplaced(task, name)), ...places];
   };
 
@@ -192,17 +208,18 @@ export function findDataPlaces(view: ClusterView): DataPlaces {
     if (task.slot === 0 || task.jobIteration !== undefined) return undefined;
     const isFormer = ({ copy, user }: { copy: Volume; user: VolumeUser }) =>
       user.serviceName !== task.serviceName && !user.hasLeft && !isMounting(view, user, copy);
-    // The first slot of another service may merely have joined the copy of a higher one.
-    const isFounder = ({ users }: Volume) =>
-      Number(users.find((it) => !it.hasLeft)?.slot === task.slot);
+    // Another service may have stayed on a copy that this slot has left, or have joined that of a higher slot.
+    const rank = ({ users }: Volume) =>
+      users.some((it) => it.hasLeft && it.slot === task.slot)
+        ? 0
+        : users[0]?.slot === task.slot
+          ? 2
+          : 1;
     return (copiesOf(name).bySlot.get(task.slot) ?? [])
       .filter(isFormer)
       .map(({ copy }) => copy)
       .sort(
-        (a, b) =>
-          isFounder(b) - isFounder(a) ||
-          Number(!b.stale) - Number(!a.stale) ||
-          b.version - a.version,
+        (a, b) => rank(b) - rank(a) || Number(!b.stale) - Number(!a.stale) || b.version - a.version,
       )[0];
   };
 

@@ -5,6 +5,7 @@ import type { NodeObject } from "../objects/node.ts";
 import type { Operation } from "../objects/operation.ts";
 import { replicasOf, type Service } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
+import type { Task } from "../objects/task.ts";
 import { type Volume, type VolumeCopy, volumeId, type VolumeUser } from "../objects/volume.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
@@ -22,7 +23,13 @@ import {
   writersOf,
 } from "../volumes/task-volumes.ts";
 import { holderName } from "./data-notice.ts";
-import { type DataPlaces, findDataPlaces, userKey } from "./data-places.ts";
+import {
+  type DataPlaces,
+  findDataPlaces,
+  hasStarted,
+  isLiveAndReachable,
+  userKey,
+} from "./data-places.ts";
 import { shouldRun } from "./slot.ts";
 
 export type VolumeObstacle = {
@@ -53,6 +60,7 @@ export function volumeObstacles(
   const fences = fencesOf(view);
   const service = view.service(task.serviceId);
   const places = findDataPlaces(view);
+  let stopping: Task[] | undefined;
   const recordObstacle = (volume: Volume, isWritable: boolean): VolumeObstacle | undefined => {
     if (volume.stale) {
       const [own] = places.recorded(task, volume.name).filter(({ stale }) => !stale);
@@ -64,6 +72,29 @@ export function volumeObstacles(
       ? leftObstacle(view, places, { service, task }, volume)
       : undefined;
   };
+  /** A rename can change the volume's name along with the service's, and the device may be shared. */
+  const deviceObstacle = (device: string | undefined): VolumeObstacle | undefined => {
+    if (device === undefined) return undefined;
+    stopping ??= view
+      .tasks()
+      .filter(
+        (it) =>
+          it.serviceId !== task.serviceId &&
+          (it.desiredState === "remove" || !view.service(it.serviceId)) &&
+          hasStarted(it) &&
+          isLiveAndReachable(view, it),
+      );
+    const other = stopping.find((it) =>
+      volumesOf(it).some((m) => m.isWritable && m.device === device),
+    );
+    return (
+      other && {
+        text: `device ${device} is still in use by a task of service ${other.serviceName}`,
+        fix: "wait until that task has stopped",
+        isTemporary: true,
+      }
+    );
+  };
   return (node) => {
     for (const { name, isWritable, device } of volumesOf(task, node)) {
       const copy = { nodeId: node.id, name };
@@ -73,7 +104,9 @@ export function volumeObstacles(
       if (damaged) return { ...describeDamagedSharer(damaged), isTemporary: true };
       const obstacle =
         (volume && recordObstacle(volume, isWritable)) ??
-        (isWritable ? predecessorObstacle(view, task, copy) : undefined);
+        (isWritable
+          ? (predecessorObstacle(view, task, copy) ?? deviceObstacle(device))
+          : undefined);
       if (obstacle) return obstacle;
     }
     return undefined;

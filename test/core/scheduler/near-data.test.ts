@@ -14,6 +14,7 @@ import { moveSlot } from "../../../core/objects/stateful.ts";
 import { volumeId } from "../../../core/objects/volume.ts";
 import { dataNotice } from "../../../core/placement/data-notice.ts";
 import { findDataPlaces } from "../../../core/placement/data-places.ts";
+import { volumeObstacles } from "../../../core/placement/volume-obstacles.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import { handOver, putVolume } from "../../../core/volumes/hand-over.ts";
 import { volumesOf, writersOf } from "../../../core/volumes/task-volumes.ts";
@@ -246,6 +247,27 @@ describe("a replacement task", () => {
     expect(world.notes("db")).toEqual([
       expect.stringContaining("previous task still writes to volume data"),
     ]);
+  });
+
+  test("waits for a removed service that writes to its device under another volume name", () => {
+    const world = aWorld();
+    const withDevice = (name: string) => {
+      const spec = withVolume(name, name);
+      const VolumeOptions = { DriverConfig: { Options: { device: "/srv/db" } } };
+      spec.TaskTemplate.ContainerSpec.Mounts = [
+        { Type: "volume", Source: name, Target: "/data", VolumeOptions },
+      ];
+      return spec;
+    };
+    world.create(withDevice("db"));
+    const former = world.newest("db");
+    const next = { ...former, serviceId: "postgres", spec: withDevice("postgres").TaskTemplate };
+    const obstacle = (desiredState: "running" | "remove") => {
+      const view = { ...world.view, tasks: () => [{ ...former, desiredState }] };
+      return volumeObstacles(view, next)?.(aNode({ id: "n2" }))?.text;
+    };
+    expect(obstacle("running")).toBeUndefined();
+    expect(obstacle("remove")).toBe("device /srv/db is still in use by a task of service db");
   });
 
   test("does not take a job's next run for a second writer", () => {

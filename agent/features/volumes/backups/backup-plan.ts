@@ -14,6 +14,7 @@ import { editVolumes } from "../../../../core/volumes/edits.ts";
 import { lossText } from "../../../../core/volumes/loss.ts";
 import type { Snapshot } from "../../../../net/rpc/backup-schemas.ts";
 import { findOwners, guestText, type Owners } from "./owners.ts";
+import { isDirectoryRepository } from "../../../../core/objects/backup-labels.ts";
 import { damagedSharer, describeDamagedSharer } from "../../../../core/volumes/shared-storage.ts";
 import { dataOf, tagValue, tagValues } from "./snapshot-tags.ts";
 import { copiesOf, requireBackupNode, requireService } from "./steps.ts";
@@ -33,16 +34,20 @@ export function requireUsable(view: ClusterView, slot: BackupSlot): void {
   }
 }
 
-/** Reports whether the slot has been saved to the policy's address, which must then have a repository. */
+/** Reports whether the service has been saved to the policy's address, which must then have a repository. */
 export function hasRepository(
   view: ClusterView,
   { serviceName, policy }: VolumeBackupDetails,
   { slot, nodeId, volumes }: BackupSlot,
 ): boolean {
-  // Each node of a global service may have a directory of its own.
+  // Each node may have a directory of its own, in which its other slots have no snapshots.
+  const isNear = (copy: Volume) =>
+    copy.nodeId === nodeId || !isDirectoryRepository(policy.repository);
   const isRelated = (copy: Volume) =>
     (copy.nodeId === nodeId && volumes.includes(copy.name)) ||
-    (slot > 0 && copy.users.some((it) => it.serviceName === serviceName && it.slot === slot));
+    copy.users.some(
+      (it) => it.serviceName === serviceName && (isNear(copy) || (slot > 0 && it.slot === slot)),
+    );
   // Records of 0.3.0 do not name the address.
   const addressOf = ({ repository, lastBackup }: Volume) =>
     repository ?? (lastBackup && policy.repository);
