@@ -106,12 +106,13 @@ function wouldStartElsewhere(view: ClusterView, user: VolumeUser, copy: Volume):
   return !isOpen || !matchesConstraints(spec.TaskTemplate.Placement?.Constraints ?? [], node);
 }
 
-/** Returns the slots that use the copy. If there are none, or some wait without another copy, those return to it. */
+/** Returns the slots that use the copy. Those that have left return to it if they wait, or if there is no other. */
 function usersToAccept(view: ClusterView, copy: Volume, isForced: boolean): VolumeUser[] {
   const all = [...currentUsers(view, copy), ...pinnedUsers(view, copy)];
   const hasUser = !copy.stale && all.some(({ hasLeft }) => !hasLeft);
   const waiting = all.filter((user) => {
-    if (!user.hasLeft) return true;
+    // The alert about a slot that has left offers --force as the way back.
+    if (!user.hasLeft || (isForced && !user.isAccepted)) return true;
     const id = view.serviceByName(user.serviceName)?.id ?? "";
     const tasks = tasksInSlot(view, id, user.slot).filter(shouldRun);
     return tasks.length > 0 && tasks.every(({ status }) => status.state === "pending");

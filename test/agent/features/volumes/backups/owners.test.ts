@@ -1,6 +1,7 @@
 /** Replicas that are not stateful come to share a volume, and no command hides that one of them has lost its data. */
 import { expect, test } from "bun:test";
 import { reasonOf } from "../../../../../core/errors.ts";
+import { planAcceptance } from "../../../../../core/inventory/choose-copy.ts";
 import type { StoreAction } from "../../../../../core/store/action.ts";
 import { aBackupCluster, type BackupCluster } from "../../../../fixtures/backup-cluster.ts";
 
@@ -453,4 +454,19 @@ test("a task that a backup has stopped waits for its node, which was paused mean
   expect(cluster.nodeOf(1)).toBeUndefined();
   cluster.setAvailability(home, "active");
   expect(cluster.rowsOf(1)).toEqual(["a"]);
+});
+
+test("accept --force returns a slot to the copy that it has left, although another uses that copy", () => {
+  const cluster = aBackupCluster({ replicas: 2 });
+  const home = failOver(cluster, 1, "n3");
+  cluster.setState(home, "ready");
+  const copy = () => cluster.view.volume(`${home}.data`) ?? expect.unreachable();
+  const users = [...copy().users, { serviceName: "db", slot: 2 }];
+  cluster.apply([{ type: "update", table: "volume", id: copy().id, set: { users } }]);
+  const accepted = planAcceptance(cluster.view, copy(), {
+    newId: "new",
+    isForced: true,
+    isAllowed: () => true,
+  });
+  expect(accepted.users.map(({ slot }) => slot)).toEqual([1, 2]);
 });
