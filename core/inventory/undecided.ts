@@ -1,5 +1,6 @@
 /** Finds the services that have lost sight of their data, for `shoal why` and the alerts. */
 import { REPOSITORY_LABEL } from "../objects/backup-labels.ts";
+import { volumeLock } from "../objects/operation.ts";
 import { isJob, type Service } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
 import type { Volume, VolumeUser } from "../objects/volume.ts";
@@ -7,7 +8,12 @@ import { userKey } from "../placement/data-places.ts";
 import { shouldRun } from "../placement/slot.ts";
 import type { ClusterView } from "../store/view.ts";
 import { acceptCommand, describeLoss } from "../volumes/loss.ts";
-import { mayShareStorage } from "../volumes/shared-storage.ts";
+import {
+  assumeDevice,
+  closesSharers,
+  describeDamage,
+  mayShareStorage,
+} from "../volumes/shared-storage.ts";
 import { nextTaskOf, volumesOf } from "../volumes/task-volumes.ts";
 import { currentUsers, type UserView } from "./usage.ts";
 
@@ -21,9 +27,9 @@ export type Undecided = {
   fix: string;
 };
 
-/** `volumes` must include every copy that has users. */
+/** `volumes` must include every copy that has users or closes shared storage. */
 export function findUndecided(
-  view: UserView & Pick<ClusterView, "tasksByService">,
+  view: UserView & Pick<ClusterView, "tasksByService" | "operations">,
   volumes: readonly Volume[],
 ): Undecided[] {
   const usable = volumes.filter(({ stale }) => !stale);
@@ -70,7 +76,36 @@ export function findUndecided(
       });
     }
   }
+  for (const [copy, advice] of closedByRestores(view, volumes)) {
+    for (const user of currentUsers(view, copy)) {
+      const service = view.serviceByName(user.serviceName);
+      if (!service || user.hasLeft || !isWanted(service, user.slot, copy)) continue;
+      const id = `${service.id}/${copy.id}`;
+      found.set(id, { id, service, isWaiting: true, ...advice });
+    }
+  }
   return [...found.values()];
+}
+
+/** Returns the copies that no task may use because a restore has failed, each with the reason. */
+function closedByRestores(
+  view: UserView & Pick<ClusterView, "operations">,
+  volumes: readonly Volume[],
+) {
+  const incomplete = volumes.filter(({ stale }) => stale?.reason === "incomplete");
+  const running =
+    incomplete.length > 0 ? view.operations().filter(({ state }) => state === "running") : [];
+  return incomplete
+    .filter((copy) => !running.some(({ locks }) => locks.includes(volumeLock(copy))))
+    .flatMap((copy) => {
+      const sharers = closesSharers(copy)
+        ? volumes.filter((it) => !it.stale && mayShareStorage(assumeDevice(copy), it))
+        : [];
+      const advice = describeDamage(copy);
+      return [...(view.node(copy.nodeId) ? [copy] : []), ...sharers].map(
+        (it) => [it, advice] as const,
+      );
+    });
 }
 
 function describeLeft(

@@ -181,6 +181,12 @@ function groupProblem(
   if (volumes.length > 0 && node.status.state !== "ready") {
     return `${nameOf(node)} is ${node.status.state}. Bring it back, or give up its data with docker node rm`;
   }
+  const device = volumes.find(
+    (name) => view.volume(volumeId({ nodeId: node.id, name }))?.hasDevice,
+  );
+  if (device !== undefined) {
+    return `volume ${device} mounts a device. Copy its data unless the nodes share it, drain the node, and move stateful slots with shoal slots move`;
+  }
   const byService = Map.groupBy(availableAmong(view, slots), ({ service }) => service.id);
   for (const together of byService.values()) {
     const limit = maxUnavailableOf(together[0]?.service.spec.Labels) ?? together.length;

@@ -57,7 +57,14 @@ export const planVolumeUsers: Planner = ({ view }) => {
       const hasLeft = here?.users.some((it) => it.hasLeft && userKey(it) === userKey(task));
       if (!(isLive && task.status.state === "running") && (elsewhere.length > 0 || hasLeft))
         continue;
-      for (const copy of elsewhere) {
+      const damaged = (
+        slot === 0 || !isLive || task.status.state !== "running"
+          ? []
+          : places.ofSlotNumber(name, slot)
+      )
+        .filter(({ copy, user }) => copy.stale && !user.hasLeft && userKey(user) === userKey(task))
+        .map(({ copy }) => copy);
+      for (const copy of [...elsewhere, ...damaged]) {
         // A copy that the slot has inherited may not list it yet.
         put(copy, { serviceName, slot });
         leaveCopy(view, edits, copy, { serviceName, slot, hasLeft: true });

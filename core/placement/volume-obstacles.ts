@@ -10,11 +10,7 @@ import { type Volume, type VolumeCopy, volumeId, type VolumeUser } from "../obje
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { acceptCommand, describeLoss } from "../volumes/loss.ts";
-import {
-  damagedSharer,
-  describeDamagedSharer,
-  mayShareStorage,
-} from "../volumes/shared-storage.ts";
+import { damagedSharer, describeDamage, mayShareStorage } from "../volumes/shared-storage.ts";
 import {
   isMounting,
   nextTaskOf,
@@ -101,7 +97,7 @@ export function volumeObstacles(
       const [operation, volume] = [fences.get(volumeId(copy)), view.volume(volumeId(copy))];
       if (operation) return fenceObstacle(name, operation);
       const damaged = volume?.stale ? undefined : damagedSharer(view, copy, device);
-      if (damaged) return { ...describeDamagedSharer(damaged), isTemporary: true };
+      if (damaged) return { ...describeDamage(damaged), isTemporary: true };
       const obstacle =
         (volume && recordObstacle(volume, isWritable)) ??
         (isWritable

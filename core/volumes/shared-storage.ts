@@ -62,10 +62,14 @@ export function damagedSharer(
   return records.find((it) => it.id !== record?.id && closesSharers(it) && isSharer(it));
 }
 
-/** Describes a result of `damagedSharer`, and what to do. */
-export function describeDamagedSharer({ name, hostname }: Volume) {
+/** Describes a copy that a restore has left incomplete, and what to do. */
+export function describeDamage(copy: Volume) {
+  const { name, hostname } = copy;
+  const [sharing, rest] = closesSharers(copy)
+    ? [", and other nodes may share its storage", "go on with the files as they are"]
+    : ["", "start without its data"];
   return {
-    text: `a restore has left volume ${name} on ${hostname} incomplete, and other nodes may share its storage`,
-    fix: `repeat the restore, or go on with the files as they are (shoal volume rm ${name} --node ${hostname} --force)`,
+    text: `a restore has left volume ${name} on ${hostname} incomplete${sharing}`,
+    fix: `repeat the restore (shoal volume restore --all), or ${rest} (shoal volume rm ${name} --node ${hostname} --force)`,
   };
 }

@@ -27,7 +27,7 @@ test(
   TIMEOUT_MS,
 );
 
-test.each([554, 877, 1551, 2737, 3014, 4881, 4886, 6168, 6981, 7760])(
+test.each([554, 877, 1551, 2737, 3014, 4881, 4886, 6168, 6981, 7760, 9554])(
   "seed %d, which has found a fault, passes",
   (seed) => {
     expect(simulateOperator({ seed }).violations).toEqual([]);

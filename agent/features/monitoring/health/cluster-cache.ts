@@ -16,6 +16,7 @@ import type { Volume } from "../../../../core/objects/volume.ts";
 import type { Change } from "../../../../core/store/action.ts";
 import type { ClusterView, TaskView } from "../../../../core/store/view.ts";
 import type { ChangedTasks } from "../../../../core/threads/protocol.ts";
+import { closesSharers } from "../../../../core/volumes/shared-storage.ts";
 
 /** Longer than Prometheus's default scrape interval. */
 const CACHE_IDLE_MS = 90_000;
@@ -27,7 +28,7 @@ export type CachedView = OverviewView &
   Pick<ClusterView, "cluster" | "certificates" | "images" | "serviceByName"> & {
     /** The same object until the cache is dropped, for use as the key of derived data. */
     identity: object;
-    /** Only the volumes that a service has used. */
+    /** Only the volumes that a service has used, or that close shared storage. */
     usedVolumes(): Volume[];
     failedStacks(): FailedStack[];
   };
@@ -110,13 +111,15 @@ function buildCache(view: ClusterView): Cache {
     certificates: byId(view.certificates()),
     images: byId(view.images()),
     operations: byId(view.operations()),
-    usedVolumes: byId(view.volumes().filter(({ users }) => users.length > 0)),
+    usedVolumes: byId(view.volumes().filter(isUsed)),
     failedStacks: new Map(),
   };
   for (const task of view.tasks()) putTask(cache, task, false);
   for (const stack of view.stacks()) putStack(cache, stack, false);
   return cache;
 }
+
+const isUsed = (volume: Volume) => volume.users.length > 0 || closesSharers(volume);
 
 function byId<T extends { id: string }>(objects: readonly T[]): Map<string, T> {
   return new Map(objects.map((object) => [object.id, object]));
@@ -139,8 +142,7 @@ function applyChanges(
     else if (table === "certificate") put(cache.certificates, object, isRemoved);
     else if (table === "image") put(cache.images, object, isRemoved);
     else if (table === "operation") put(cache.operations, object, isRemoved);
-    else if (table === "volume")
-      put(cache.usedVolumes, object, isRemoved || object.users.length === 0);
+    else if (table === "volume") put(cache.usedVolumes, object, isRemoved || !isUsed(object));
     else if (table === "stack") putStack(cache, object, isRemoved);
   }
   // Remember the last Raft index applied. This is safe because changes arrive in order, and all changes of one Raft

@@ -15,7 +15,7 @@ import { lossText } from "../../../../core/volumes/loss.ts";
 import type { Snapshot } from "../../../../net/rpc/backup-schemas.ts";
 import { findOwners, guestText, type Owners } from "./owners.ts";
 import { isDirectoryRepository } from "../../../../core/objects/backup-labels.ts";
-import { damagedSharer, describeDamagedSharer } from "../../../../core/volumes/shared-storage.ts";
+import { damagedSharer, describeDamage } from "../../../../core/volumes/shared-storage.ts";
 import { dataOf, tagValue, tagValues } from "./snapshot-tags.ts";
 import { copiesOf, requireBackupNode, requireService } from "./steps.ts";
 
@@ -29,7 +29,7 @@ export function requireUsable(view: ClusterView, slot: BackupSlot): void {
     if (copy.loss) throw refusal(lossText(copy));
   }
   for (const copy of copiesOf(slot).flatMap((it) => damagedSharer(view, it) ?? [])) {
-    const { text, fix } = describeDamagedSharer(copy);
+    const { text, fix } = describeDamage(copy);
     throw refusal(`${text}: ${fix}`);
   }
 }

@@ -18,6 +18,7 @@ import type { ClusterView } from "../../../../core/store/view.ts";
 import { backedUpVolumes, type Replica, replicasWithData } from "../../../../core/backups/slots.ts";
 import { acceptCommand, lossText } from "../../../../core/volumes/loss.ts";
 import {
+  damagedSharer,
   mayShareStorage,
   overlaps,
   storageSharers,
@@ -119,9 +120,13 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
       if (isLostOnly && returned && view.node(returned.nodeId)?.status.state === "ready")
         throw refusal(lossText(returned));
       const device = volumes.map(copyOf).find((it) => it && mayHoldSavedData(view, it, snapshot));
+      const plain = volumes.map(copyOf).find((it) => it && !it.hasDevice);
+      const rest = plain
+        ? ` and restore only another volume with "shoal volume restore ${plain.name} --slot ${replica.key}"`
+        : "";
       if (isLostOnly && device && view.node(device.nodeId)?.status.state === "ready")
         throw refusal(
-          `volume ${device.name} on ${device.hostname} may be shared storage that still has the data of ${Name}.${replica.key}: keep it with "${acceptCommand(device)}", or replace it with "shoal volume restore ${Name} --slot ${replica.key}"`,
+          `volume ${device.name} on ${device.hostname} may be shared storage that still has the data of ${Name}.${replica.key}: keep it with "${acceptCommand(device)}"${rest}, or replace it with "shoal volume restore ${Name} --slot ${replica.key}"`,
         );
       const outliving = volumes.map(copyOf).find((it) => it && mayOutliveNode(view, it));
       if (isLostOnly && outliving)
@@ -139,7 +144,7 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
 
 /** Reports whether the copy may be the very files that the snapshot was taken from. */
 function mayHoldSavedData(view: ClusterView, copy: Volume, snapshot: Snapshot): boolean {
-  if (!copy.hasDevice || copy.stale || copy.loss) return false;
+  if (!copy.hasDevice || copy.stale || copy.loss || damagedSharer(view, copy)) return false;
   const dataId = dataOf(snapshot, copy.name)?.id;
   const saved = view
     .volumesByName(copy.name)
@@ -169,7 +174,7 @@ function isLost(
 ): boolean {
   if (view.node(nodeId)?.status.state !== "ready") return true;
   const mounted = volumes.flatMap((name) => view.volume(volumeId({ nodeId, name })) ?? []);
-  if (mounted.some(({ stale }) => stale)) return true;
+  if (mounted.some((it) => it.stale ?? damagedSharer(view, it))) return true;
   return missingSnapshot(view, snapshots, { slot, key, nodeId, volumes }) !== undefined;
 }
 

@@ -2,6 +2,7 @@
 import { expect, test } from "bun:test";
 import { refusal } from "../../../../../core/errors.ts";
 import { findUndecided } from "../../../../../core/inventory/undecided.ts";
+import { planRetirement } from "../../../../../core/maintenance/retire-plan.ts";
 import { volumeLock } from "../../../../../core/objects/operation.ts";
 import { damagedSharer } from "../../../../../core/volumes/shared-storage.ts";
 import { aBackupCluster, type BackupCluster } from "../../../../fixtures/backup-cluster.ts";
@@ -81,8 +82,11 @@ test("a stateful task does not return to shared storage that a restore damaged i
   expect((await cluster.restore({ isLostOnly: true })).result).toStartWith("failed");
   cluster.setState(home, "ready");
   expect(runningSlots(cluster)).toEqual([]);
+  expect(findUndecided(cluster.view, cluster.view.volumes())).toMatchObject([
+    { isWaiting: true, fix: expect.stringContaining("restore --all") },
+  ]);
   repair();
-  expect((await cluster.restore()).result).toStartWith("done");
+  expect((await cluster.restore({ isLostOnly: true })).result).toStartWith("done");
   expect([cluster.nodeOf(1), cluster.rowsOf(1)]).toEqual([home, ["saved"]]);
 });
 
@@ -210,4 +214,14 @@ test("a restore locks the other copies of its storage against backups and restor
   };
   await cluster.restore({ slotKey: "1" });
   expect(locks).toContainValues(["n1", "n2"].map((nodeId) => volumeLock({ nodeId, name: "data" })));
+});
+
+test("a retirement's plan refuses a volume that mounts a device", async () => {
+  const { view, nodeOf } = await saved({ device: "separate" }, 2);
+  const { moves, problems } = planRetirement(
+    view,
+    view.node(nodeOf(1) ?? "") ?? expect.unreachable(),
+    0,
+  );
+  expect([moves, problems]).toEqual([[], [expect.stringContaining("volume data mounts a device")]]);
 });
