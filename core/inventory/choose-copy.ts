@@ -15,6 +15,7 @@ import type { StoreAction } from "../store/action.ts";
 import { IDENTITY_LEVEL, requireLevel } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { editVolumes, leaveCopy, type VolumeEdits } from "../volumes/edits.ts";
+import { damagedSharer, describeDamage } from "../volumes/shared-storage.ts";
 import { locksOf } from "./reports.ts";
 import { isMounting } from "../volumes/task-volumes.ts";
 
@@ -62,6 +63,8 @@ export function planAcceptance(
   if (!view.node(nodeId)) throw refuse("the node has been removed; choose a copy on another node");
   if (stale?.reason === "incomplete")
     throw refuse("it is incomplete; repeat the restore or move that wrote it");
+  const damaged = damagedSharer(view, copy);
+  if (damaged) throw refuse(`${describeDamage(damaged).text}; ${describeDamage(damaged).fix}`);
   const locks = view.volumesByName(name).map(volumeLock);
   const operation = view.operations().find((it) => locksOf(it).some((l) => locks.includes(l)));
   if (operation) throw refuse('an operation uses the volume; see "shoal operation ls"');

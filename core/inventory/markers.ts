@@ -68,7 +68,7 @@ function nextLoss(view: ClusterView, copy: Volume, found: FoundVolume): Loss | u
   // Without a marker, a volume that reappears cannot be told from a new one.
   if (!copy.marker && copy.loss) return "other";
   if (loss || copy.loss === undefined || copy.loss === "missing") return loss;
-  // A service that no longer mounts the volume, or no longer exists, may have written while it did.
+  // A service that no longer mounts the volume may have written while it did. Of a removed one, nothing is known.
   const users = copy.users.filter(({ serviceName }) => view.serviceByName(serviceName));
   const hasWaited =
     users.length > 0 &&

@@ -17,6 +17,7 @@ import type { StoreAction } from "../store/action.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { editVolumes } from "../volumes/edits.ts";
+import { closesSharers } from "../volumes/shared-storage.ts";
 import { planMarker } from "./markers.ts";
 
 /** A service this young may have been created just after its volume was deleted, but before the node reported that. */
@@ -104,6 +105,8 @@ function isMissed(
   { deleted }: VolumeReport,
   nowMs: UnixMs,
 ): boolean {
+  // Deleting the volume leaves the partial files on its device.
+  if (closesSharers(record)) return true;
   if (record.stale && record.stale.reason !== "incomplete") return false;
   const elsewhere = view
     .volumesByName(record.name)

@@ -7,6 +7,7 @@ import { pinnedNodeOf } from "../placement/stateful.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { isMounting, writersOf } from "../volumes/task-volumes.ts";
+import { closesSharers } from "../volumes/shared-storage.ts";
 
 export type UserView = Pick<ClusterView, "node" | "serviceByName">;
 
@@ -42,6 +43,8 @@ export function isContinuedBy(view: ClusterView, old: Volume, current: Volume): 
 /** Returns why deleting the copy may destroy the last copy of some data, or undefined if it cannot. */
 export function removalRisk(view: ClusterView, volume: Volume): string | undefined {
   const { stale, loss, data } = volume;
+  if (closesSharers(volume))
+    return "tasks would then start on the partial files of shared storage; add --force to let them";
   if (stale?.reason === "incomplete" && !data) return undefined;
   if (!view.node(volume.nodeId) && !stale)
     return "its node was removed, and this record is the only trace of the data; add --force to delete the record";

@@ -116,6 +116,8 @@ export type RestoreDetails = {
   newVolume?: string;
   /** The IDs of the copies that are locked only because they may have the same files. */
   sharers?: string[];
+  /** Describes the tasks on those copies that could not be stopped. */
+  unstopped?: string[];
   pending: RestoreSlot[];
   results: string[];
 };

@@ -71,11 +71,11 @@ export type Volume = ObjectMeta &
     users: VolumeUser[];
     /**
      * Set if no task may use this copy. Unlike a moved copy, a replaced one may hold writes that no other has.
-     * `isShared` also closes the copies that may have the same files.
+     * `sharedSlot` is the slot that was being restored, if the copies that may have the same files are closed too.
      */
     stale?:
       | { reason: "moved"; movedTo: string }
-      | { reason: "incomplete"; isShared?: true }
+      | { reason: "incomplete"; sharedSlot?: number }
       | { reason: "replaced" };
     lastBackup?: { atMs: UnixMs; snapshotId: string };
     /** The address of the last backup. Unlike `lastBackup`, it stays when the data is lost. */

@@ -5,7 +5,7 @@ import { isStateful } from "../objects/stateful.ts";
 import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
 import { type Volume, volumeId, type VolumeUser } from "../objects/volume.ts";
 import type { ClusterView } from "../store/view.ts";
-import { isMounting, type VolumeTask, volumesOf } from "../volumes/task-volumes.ts";
+import { endingTasks, isMounting, type VolumeTask, volumesOf } from "../volumes/task-volumes.ts";
 import { isDisconnected } from "./disconnected-tasks.ts";
 import { shouldRun, tasksInSlot } from "./slot.ts";
 
@@ -164,7 +164,7 @@ export function findDataPlaces(view: ClusterView): DataPlaces {
   /** A service can be renamed before its first use of a volume has been recorded. */
   const fromRemoved = (task: VolumeTask, name: string): Place[] => {
     if (task.slot === 0 || task.jobIteration !== undefined) return [];
-    removed ??= view.tasks().filter((it) => !view.service(it.serviceId));
+    removed ??= endingTasks(view).filter((it) => !view.service(it.serviceId));
     const former = removed.filter(
       (it) => it.slot === task.slot && volumesOf(it).some((mount) => mount.name === name),
     );

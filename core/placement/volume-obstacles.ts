@@ -10,8 +10,14 @@ import { type Volume, type VolumeCopy, volumeId, type VolumeUser } from "../obje
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { acceptCommand, describeLoss } from "../volumes/loss.ts";
-import { damagedSharer, describeDamage, mayShareStorage } from "../volumes/shared-storage.ts";
 import {
+  closingCopies,
+  damagedSharer,
+  describeDamage,
+  mayShareStorage,
+} from "../volumes/shared-storage.ts";
+import {
+  endingTasks,
   isMounting,
   nextTaskOf,
   type VolumeTask,
@@ -56,6 +62,7 @@ export function volumeObstacles(
   const fences = fencesOf(view);
   const service = view.service(task.serviceId);
   const places = findDataPlaces(view);
+  const closing = closingCopies(view);
   let stopping: Task[] | undefined;
   const recordObstacle = (volume: Volume, isWritable: boolean): VolumeObstacle | undefined => {
     if (volume.stale) {
@@ -71,15 +78,9 @@ export function volumeObstacles(
   /** A rename can change the volume's name along with the service's, and the device may be shared. */
   const deviceObstacle = (device: string | undefined): VolumeObstacle | undefined => {
     if (device === undefined) return undefined;
-    stopping ??= view
-      .tasks()
-      .filter(
-        (it) =>
-          it.serviceId !== task.serviceId &&
-          (it.desiredState === "remove" || !view.service(it.serviceId)) &&
-          hasStarted(it) &&
-          isLiveAndReachable(view, it),
-      );
+    stopping ??= endingTasks(view).filter(
+      (it) => it.serviceId !== task.serviceId && hasStarted(it) && isLiveAndReachable(view, it),
+    );
     const other = stopping.find((it) =>
       volumesOf(it).some((m) => m.isWritable && m.device === device),
     );
@@ -96,7 +97,7 @@ export function volumeObstacles(
       const copy = { nodeId: node.id, name };
       const [operation, volume] = [fences.get(volumeId(copy)), view.volume(volumeId(copy))];
       if (operation) return fenceObstacle(name, operation);
-      const damaged = volume?.stale ? undefined : damagedSharer(view, copy, device);
+      const damaged = volume?.stale ? undefined : damagedSharer(view, copy, device, closing);
       if (damaged) return { ...describeDamage(damaged), isTemporary: true };
       const obstacle =
         (volume && recordObstacle(volume, isWritable)) ??

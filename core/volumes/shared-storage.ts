@@ -33,8 +33,15 @@ export function storageSharers(view: ClusterView, copy: VolumeCopy, storage: Sto
   return records.filter((it) => it.id !== volumeId(copy) && mayShareStorage(storage, it));
 }
 
-export const closesSharers = ({ stale }: Volume) =>
-  stale?.reason === "incomplete" && stale.isShared === true;
+/** Returns the slot whose unfinished restore into this copy has closed those that may have the same files. */
+export const sharedSlotOf = (copy: Pick<Volume, "stale"> | undefined) =>
+  copy?.stale?.reason === "incomplete" ? copy.stale.sharedSlot : undefined;
+export const closesSharers = (copy: Pick<Volume, "stale"> | undefined) =>
+  sharedSlotOf(copy) !== undefined;
+
+const closingLists = new WeakMap<readonly Volume[], Volume[]>();
+export const closingCopies = (view: ClusterView) =>
+  closingLists.getOrInsertComputed(view.volumes(), (volumes) => volumes.filter(closesSharers));
 
 /**
  * Returns the copy through which an unfinished restore may have overwritten a part of this copy's files. `device` is
@@ -44,7 +51,9 @@ export function damagedSharer(
   view: ClusterView,
   copy: VolumeCopy,
   device?: string,
+  closing = closingCopies(view),
 ): Volume | undefined {
+  if (closing.length === 0) return undefined;
   const record = view.volume(volumeId(copy));
   if (record && !assumeDevice(record).hasDevice) return undefined;
   const isSharer = (it: Volume) => {
@@ -56,10 +65,7 @@ export function damagedSharer(
       (isWithin(path, device) || isWithin(device, path))
     );
   };
-  const records = (record ? record.directory : device)
-    ? view.volumes()
-    : view.volumesByName(copy.name);
-  return records.find((it) => it.id !== record?.id && closesSharers(it) && isSharer(it));
+  return closing.find((it) => it.id !== record?.id && isSharer(it));
 }
 
 /** Describes a copy that a restore has left incomplete, and what to do. */

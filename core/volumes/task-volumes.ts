@@ -81,3 +81,16 @@ export function writersOf(
         volumesOf(task, node).some((mount) => mount.name === name),
     );
 }
+
+const endingLists = new WeakMap<readonly Task[], { index: number; tasks: Task[] }>();
+
+/** Returns the tasks with local volumes whose slot or service has been removed. */
+export function endingTasks(view: ClusterView): Task[] {
+  const all = view.tasks();
+  const known = endingLists.get(all);
+  if (known?.index === view.index) return known.tasks;
+  const isEnding = (it: Task) => it.desiredState === "remove" || !view.service(it.serviceId);
+  const tasks = all.filter((it) => localVolumeMounts(it.spec).length > 0 && isEnding(it));
+  endingLists.set(all, { index: view.index, tasks });
+  return tasks;
+}

@@ -45,8 +45,9 @@ export function dataPathOf({ Mountpoint, Options }: VolumeLocation): string | un
 /** The types of FUSE, CIFS, SMB2, 9p and overlayfs, whose inode numbers can change at any time. Source: statfs(2). */
 const UNSTABLE_TYPES = new Set([0x65735546, 0xff534d42, 0xfe534d42, 0x01021997, 0x794c7630]);
 
+const EXT4 = 0xef53;
 /** The types of ext2 to ext4, XFS, Btrfs, ZFS, F2FS and tmpfs. Source: statfs(2), OpenZFS. */
-const LOCAL_TYPES = new Set([0xef53, 0x58465342, 0x9123683e, 0x2fc12fc1, 0xf2f52010, 0x01021994]);
+const LOCAL_TYPES = new Set([EXT4, 0x58465342, 0x9123683e, 0x2fc12fc1, 0xf2f52010, 0x01021994]);
 
 /** An I/O error says nothing about which disk is there. */
 function unlessMissing(error: unknown): undefined {
@@ -64,6 +65,13 @@ async function directoryId(path: string | undefined): Promise<string | undefined
   return UNSTABLE_TYPES.has(type >>> 0) ? `${type}` : `${type}/${ino}/${Math.floor(birthtimeMs)}`;
 }
 
+/** The root directories of ext4 file systems that were made in the same second differ only in the file system's ID. */
+async function diskSuffix(id: string, path: string): Promise<string> {
+  if (!id.startsWith(`${EXT4}/2/`)) return "";
+  const child = Bun.spawn(["stat", "--file-system", "--format=%i", path], { stderr: "ignore" });
+  return child.stdout.text();
+}
+
 /** Identifies the host directory that a volume mounts, if it exists. */
 export async function boundDirectory(volume: VolumeLocation): Promise<BoundDirectory | undefined> {
   const path = dataPathOf(volume);
@@ -74,7 +82,9 @@ export async function boundDirectory(volume: VolumeLocation): Promise<BoundDirec
   for (let at = real; at !== "/" && chain.length <= DIRECTORY_PARENTS_MAX; at = dirname(at)) {
     const id = (await directoryId(at)) ?? "";
     // Without stable inode numbers, the path has to do.
-    chain.push(Bun.hash(id.includes("/") ? id : `${id}:${at}`).toString(36));
+    chain.push(
+      Bun.hash(id.includes("/") ? `${id}${await diskSuffix(id, at)}` : `${id}:${at}`).toString(36),
+    );
   }
   const [id = "/", ...parents] = chain;
   return { path, id, parents, isLocal: LOCAL_TYPES.has((await statfs(real)).type >>> 0) };

@@ -11,7 +11,7 @@ import type { StoreAction } from "../../../../core/store/action.ts";
 import { hasDataIdentity } from "../../../../core/store/levels.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { editVolumes } from "../../../../core/volumes/edits.ts";
-import { lossText } from "../../../../core/volumes/loss.ts";
+import { acceptCommand, lossText } from "../../../../core/volumes/loss.ts";
 import type { Snapshot } from "../../../../net/rpc/backup-schemas.ts";
 import { findOwners, guestText, type Owners } from "./owners.ts";
 import { isDirectoryRepository } from "../../../../core/objects/backup-labels.ts";
@@ -74,7 +74,9 @@ export function planSnapshot(
   const [guest] = guests;
   const isNew = copies.find((it) => !view.volume(volumeId(it))?.lastBackup);
   if (guest?.key === slot.key && isNew)
-    throw refusal(newVolumeText(serviceName, isNew.name, guest));
+    throw refusal(
+      `${sharingHint(view.volume(volumeId(isNew)))}${newVolumeText(serviceName, isNew.name, guest)}`,
+    );
   if (guest && present.length + found.absent.length === 0)
     throw refusal(guestText(serviceName, guest));
   const missing = guest ? { missing: guestText(serviceName, guest) } : {};
@@ -111,6 +113,11 @@ export function planSnapshot(
   const afterMs = snapshots.at(-1)?.atMs ?? 0;
   return { current: { ...missing, owners, data, afterMs }, actions: edits.actions() };
 }
+
+const sharingHint = (copy: Volume | undefined) =>
+  copy?.hasDevice
+    ? `if the nodes share its device, the data is intact: run "${acceptCommand(copy)}". Otherwise `
+    : "";
 
 function newVolumeText(service: string, name: string, guest: Owners["guests"][number]): string {
   const { key, snapshot } = guest;

@@ -16,6 +16,7 @@ import {
 } from "../../../../core/backups/slots.ts";
 import { userKey } from "../../../../core/placement/data-places.ts";
 import { putVolume } from "../../../../core/volumes/hand-over.ts";
+import { closesSharers } from "../../../../core/volumes/shared-storage.ts";
 import { writersOf } from "../../../../core/volumes/task-volumes.ts";
 import type { BackupJob, JobVolume } from "../../../../net/rpc/backup-schemas.ts";
 import type { OperationRun } from "../../../manager/operation-runner.ts";
@@ -28,7 +29,7 @@ import {
   sharedStorage,
   slotName,
 } from "./restore-sharing.ts";
-import { completeSlot } from "./restore-result.ts";
+import { completeSlot, forkSharers } from "./restore-result.ts";
 import { DUMP_SOURCE, dumpFileName, replicaSeries } from "./snapshot-tags.ts";
 import {
   acquireLocks,
@@ -42,6 +43,8 @@ import {
   runStep,
   waitForStop,
 } from "./steps.ts";
+
+const UNSTOPPED_MAX = 8;
 
 type Run = OperationRun<RestoreDetails>;
 
@@ -101,7 +104,7 @@ export async function driveRestore(deps: DriverDeps, run: Run): Promise<void> {
     ),
   );
   const failures = run.read((view) => unusableNodes(view, run));
-  const problems = new Set([...failures, ...notes, ...run.read((view) => unstopped(view, run))]);
+  const problems = new Set([...failures, ...notes, ...(run.operation.details.unstopped ?? [])]);
   const message = resultsText([
     ...problems,
     ...run.operation.details.results,
@@ -126,6 +129,14 @@ async function stopAllWriters(run: Run, message: string): Promise<void> {
   await waitForStop(run, (view) =>
     fenced.flatMap((copy) => (isAwaited(view, copy) ? writersOf(view, copy) : [])),
   );
+  // Such a node may be back by the end, after its task has written to the restored files.
+  const notes = [
+    ...new Set([...(details.unstopped ?? []), ...run.read((view) => unstopped(view, run))]),
+  ];
+  if (notes.length > 0)
+    await run.commit({
+      details: { ...run.operation.details, unstopped: notes.slice(0, UNSTOPPED_MAX) },
+    });
 }
 
 /** Describes the nodes that were paused or drained during the restore, so that a task may not return to its data. */
@@ -137,7 +148,11 @@ function unusableNodes(view: ClusterView, { operation }: Run): string[] {
     const node = view.node(nodeId);
     const copy = { nodeId, name: volume };
     const isTarget = isOwnCopy(operation, copy) && !view.volume(volumeId(copy))?.stale;
-    if (!node || !isTarget || !couldStartElsewhere(view, service, node)) return [];
+    // A task that the restore has stopped waits for a paused node.
+    const waits =
+      node?.spec.Availability === "pause" &&
+      view.tasksByNode(nodeId).some((it) => it.serviceId === service.id && it.isSuspended);
+    if (!node || !isTarget || waits || !couldStartElsewhere(view, service, node)) return [];
     const name = hostnameOf(view, nodeId);
     return `${name} is no longer active, so the task could start on another node without its data: activate ${name}, and restore the same snapshot again with --snapshot and --node ${name}`;
   });
@@ -220,7 +235,7 @@ async function prepareSlot(deps: DriverDeps, run: Run, slot: RestoreSlot): Promi
   const isLeftover = run.read((view) =>
     copiesOf(slot)
       .map((it) => view.volume(volumeId(it)))
-      .every((it) => it?.stale?.reason === "incomplete" && (it.stale.isShared ?? !it.hasDevice)),
+      .every((it) => it?.stale?.reason === "incomplete" && (closesSharers(it) || !it.hasDevice)),
   );
   const prepared: RestoreSlot = {
     ...slot,
@@ -252,7 +267,7 @@ function markIncomplete(
     const stale = {
       ...(before?.reason === "incomplete" && before),
       reason: "incomplete",
-      ...(isShared && { isShared }),
+      ...(isShared && { sharedSlot: slot.slot }),
     } as const;
     return putVolume(view, node, copy.name, { stale, ...owner });
   });
@@ -263,8 +278,19 @@ async function restoreSlot(deps: DriverDeps, run: Run, slot: RestoreSlot): Promi
   const { serviceName, newVolume } = details;
   run.cancelled.throwIfAborted();
   await run.commit((view) => {
-    const shared = sharedStorage(view, details, slot).map(({ name }) => name);
-    return { actions: markIncomplete(view, slot, stack, shared) };
+    const shared = sharedStorage(view, details, slot);
+    const forks = forkSharers(view, slot.nodeId, shared, newDataId(run.operation.id, slot));
+    return {
+      actions: [
+        ...markIncomplete(
+          view,
+          slot,
+          stack,
+          shared.map(({ name }) => name),
+        ),
+        ...forks,
+      ],
+    };
   });
   const volumes = run.read((view) => jobVolumes(view, details, slot));
   const target = `${slot.volumes.join(", ")} on ${run.read((view) => hostnameOf(view, slot.nodeId))}`;
@@ -334,10 +360,9 @@ function describeDamage(
       const kept = safetySnapshotId
         ? `, and its previous content is snapshot ${shortId(safetySnapshotId)}`
         : "";
-      const isShared = volumes.some((name) => {
-        const { stale } = view.volume(volumeId({ nodeId, name })) ?? {};
-        return stale?.reason === "incomplete" && stale.isShared;
-      });
+      const isShared = volumes.some((name) =>
+        closesSharers(view.volume(volumeId({ nodeId, name }))),
+      );
       const fix =
         newVolume === undefined
           ? `no task uses it${isShared ? ", or storage that it may share," : ""} until a restore succeeds`

@@ -21,6 +21,7 @@ import {
   damagedSharer,
   mayShareStorage,
   overlaps,
+  sharedSlotOf,
   storageSharers,
 } from "../../../../core/volumes/shared-storage.ts";
 import type { Snapshot } from "../../../../net/rpc/backup-schemas.ts";
@@ -144,7 +145,16 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
 
 /** Reports whether the copy may be the very files that the snapshot was taken from. */
 function mayHoldSavedData(view: ClusterView, copy: Volume, snapshot: Snapshot): boolean {
-  if (!copy.hasDevice || copy.stale || copy.loss || damagedSharer(view, copy)) return false;
+  if (!copy.hasDevice || copy.loss || damagedSharer(view, copy)) return false;
+  if (copy.stale) {
+    const isCurrent = (it: Volume) =>
+      !it.stale && !it.loss && it.directory?.id === copy.directory?.id;
+    return (
+      copy.stale.reason === "replaced" &&
+      copy.directory !== undefined &&
+      storageSharers(view, copy, copy).some(isCurrent)
+    );
+  }
   const dataId = dataOf(snapshot, copy.name)?.id;
   const saved = view
     .volumesByName(copy.name)
@@ -174,7 +184,12 @@ function isLost(
 ): boolean {
   if (view.node(nodeId)?.status.state !== "ready") return true;
   const mounted = volumes.flatMap((name) => view.volume(volumeId({ nodeId, name })) ?? []);
-  if (mounted.some((it) => it.stale ?? damagedSharer(view, it))) return true;
+  // The other slots that a failed restore has stopped may have disks of their own.
+  const isDamaged = (copy: Volume) => {
+    const damaged = damagedSharer(view, copy);
+    return damaged?.name === copy.name && sharedSlotOf(damaged) === slot;
+  };
+  if (mounted.some((it) => it.stale ?? isDamaged(it))) return true;
   return missingSnapshot(view, snapshots, { slot, key, nodeId, volumes }) !== undefined;
 }
 

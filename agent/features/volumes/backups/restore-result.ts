@@ -1,6 +1,7 @@
 /** Builds the store actions that make restored volumes the current ones. No I/O. */
 import { leaveOtherCopies, restoredUsers } from "../../../../core/backups/slots.ts";
 import { refusal } from "../../../../core/errors.ts";
+import type { NodeId } from "../../../../core/ids.ts";
 import { chooseCopy } from "../../../../core/inventory/choose-copy.ts";
 import { shortId, type RestoreDetails, type RestoreSlot } from "../../../../core/objects/backup.ts";
 import { isStateful, moveSlot } from "../../../../core/objects/stateful.ts";
@@ -12,7 +13,12 @@ import { hasDataIdentity } from "../../../../core/store/levels.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { editVolumes, type VolumeEdits } from "../../../../core/volumes/edits.ts";
 import { putVolume, repinSlots } from "../../../../core/volumes/hand-over.ts";
-import { assumeDevice, storageSharers } from "../../../../core/volumes/shared-storage.ts";
+import {
+  assumeDevice,
+  overlaps,
+  type Storage,
+  storageSharers,
+} from "../../../../core/volumes/shared-storage.ts";
 import { requireService } from "./steps.ts";
 
 /** `newId` names data that starts a history of its own. */
@@ -58,7 +64,7 @@ export function completeSlot(
     const isOwner = (it: VolumeUser) => !it.hasLeft && !isGuestOf(view, it, user, slot, name);
     chooseCopy(view, edits, copy, users.filter(isOwner));
     continueData(edits, copy, lastSavedData(view, slot, name), newId);
-    updateSharers(view, edits, copy, newId);
+    repairSharers(view, edits, copy);
   }
   actions.push(
     ...edits.actions(),
@@ -76,24 +82,46 @@ export function completeSlot(
   ];
 }
 
-/** If other copies have the same files, the restore has repaired them, and has ended their histories. */
-function updateSharers(
+/** Ends the histories of the copies that may have the files which the restore is about to overwrite. */
+export function forkSharers(
   view: ClusterView,
-  edits: VolumeEdits,
-  copy: VolumeCopy,
+  nodeId: NodeId,
+  storages: readonly Storage[],
   newId: string,
-): void {
-  for (const [at, other] of storageSharers(
-    view,
-    copy,
-    assumeDevice(edits.get(copy) ?? copy),
-  ).entries()) {
-    const { stale, loss, lastBackup, users = [] } = edits.get(other) ?? {};
-    if (stale?.reason === "incomplete") edits.set(other, { stale: { reason: "incomplete" } });
-    if (!lastBackup) continue;
-    edits.setData(other, `${newId}-${at}`);
-    if (!stale && !loss)
-      edits.set(other, { users: users.map((it) => (it.hasLeft ? it : { ...it, isChosen: true })) });
+): StoreAction[] {
+  if (!hasDataIdentity(view)) return [];
+  const edits = editVolumes(view);
+  for (const storage of storages) {
+    for (const [at, other] of storageSharers(
+      view,
+      { nodeId, name: storage.name },
+      storage,
+    ).entries()) {
+      const { stale, loss, lastBackup, users } = other;
+      if (!lastBackup || loss || stale?.reason === "incomplete") continue;
+      edits.setData(other, `${newId}-${at}`);
+      // Unless the files are the same, the restore decides nothing for a slot that has come from another copy.
+      const left = view
+        .volumesByName(other.name)
+        .flatMap((it) => it.users.filter(({ hasLeft }) => hasLeft))
+        .map(userKey);
+      const isOpen = (it: VolumeUser) => !overlaps(storage, other) && left.includes(userKey(it));
+      const choose = (it: VolumeUser): VolumeUser =>
+        it.hasLeft || isOpen(it) ? it : { ...it, isChosen: true };
+      if (!stale) edits.set(other, { users: users.map(choose) });
+    }
+  }
+  return edits.actions();
+}
+
+/** Reopens the storage that an earlier restore has closed, if this one has replaced all of its files. */
+function repairSharers(view: ClusterView, edits: VolumeEdits, copy: VolumeCopy): void {
+  const restored = assumeDevice(edits.get(copy) ?? copy);
+  for (const other of storageSharers(view, copy, restored)) {
+    const isSame = overlaps(restored, other);
+    const isPart = restored.directory?.parents.includes(other.directory?.id ?? "");
+    if (other.stale?.reason === "incomplete" && (other.name === copy.name || (isSame && !isPart)))
+      edits.set(other, { stale: isSame ? { reason: "replaced" } : { reason: "incomplete" } });
   }
 }
 

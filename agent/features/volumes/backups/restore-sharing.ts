@@ -35,7 +35,7 @@ export function sharedStorage(
     const isDevice = options["device"] !== undefined || target?.hasDevice || source?.hasDevice;
     if (!isDevice && !isRemote && !source?.isUnlisted) return [];
     // The target may turn out to have the source's directory.
-    const directory = source?.directory && { directory: { ...source.directory, isLocal: false } };
+    const directory = source?.directory && { directory: source.directory };
     return [{ name, hasDevice: true, ...directory }];
   });
 }

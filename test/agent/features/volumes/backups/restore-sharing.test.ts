@@ -1,6 +1,8 @@
 /** Restores of volumes that mount a directory, which the nodes may or may not share. */
 import { expect, test } from "bun:test";
 import { refusal } from "../../../../../core/errors.ts";
+import { planVolumeReport } from "../../../../../core/inventory/reports.ts";
+import { removalRisk } from "../../../../../core/inventory/usage.ts";
 import { findUndecided } from "../../../../../core/inventory/undecided.ts";
 import { planRetirement } from "../../../../../core/maintenance/retire-plan.ts";
 import { volumeLock } from "../../../../../core/objects/operation.ts";
@@ -224,4 +226,91 @@ test("a retirement's plan refuses a volume that mounts a device", async () => {
     0,
   );
   expect([moves, problems]).toEqual([[], [expect.stringContaining("volume data mounts a device")]]);
+});
+
+test("--all repeats a failed restore only for its slot, because the others may have their own disks", async () => {
+  const cluster = await saved({ replicas: 2, device: "network" });
+  const repair = breakRestores(cluster);
+  await cluster.restore({ slotKey: "1" });
+  repair();
+  const { result } = await cluster.restore({ isLostOnly: true });
+  expect(result).toContain("db.1: restored");
+  expect(result).not.toContain("db.2: restored");
+});
+
+test("shared storage stays closed when the incomplete volume is pruned", async () => {
+  const cluster = await saved({ device: "shared" }, 2);
+  const { node } = elsewhere(cluster);
+  breakRestores(cluster);
+  await cluster.restore(elsewhere(cluster));
+  const report = { volumes: [], listedAfter: cluster.view.index, deleted: ["data"] };
+  cluster.apply(planVolumeReport(cluster.view, node, report, { newId: "new", nowMs: 0 }).actions);
+  const copy = cluster.view.volume(`${node.id}.data`) ?? expect.unreachable();
+  expect(removalRisk(cluster.view, copy)).toContain("partial files");
+});
+
+test("a restore names a task that it could not stop even if its node is back by the end", async () => {
+  const cluster = await saved({
+    replicas: 2,
+    device: "shared",
+    labels: { "shoal.stateful": "true" },
+  });
+  const away = cluster.nodeOf(2) ?? "";
+  cluster.setState(away, "down");
+  cluster.hooks.onJob = () => cluster.setState(away, "ready");
+  expect((await cluster.restore({ slotKey: "1" })).result).toContain("db.2 could not be stopped");
+});
+
+test("replacing a member with a local directory leaves the others running", async () => {
+  const cluster = await saved(
+    { replicas: 2, device: "separate", labels: { "shoal.stateful": "true" } },
+    3,
+  );
+  cluster.setState(cluster.nodeOf(1) ?? "", "down");
+  const seen: boolean[] = [];
+  cluster.hooks.onJob = () => void seen.push(runningSlots(cluster).includes(2));
+  expect((await cluster.restore({ isLostOnly: true })).result).toStartWith("done");
+  expect(seen).toEqual([true, true]);
+});
+
+test("--all leaves shared storage alone that another slot's restore has repaired", async () => {
+  const cluster = await saved({
+    replicas: 2,
+    device: "shared",
+    labels: { "shoal.stateful": "true" },
+  });
+  const repair = breakRestores(cluster);
+  await cluster.restore({ slotKey: "2" });
+  repair();
+  await cluster.restore({ slotKey: "1" });
+  expect(await cluster.restore({ isLostOnly: true })).toEqual({
+    problems: [expect.stringContaining('keep it with "shoal volume accept')],
+  });
+});
+
+test("a restore in place succeeds although its node is paused meanwhile", async () => {
+  const cluster = await saved({}, 2);
+  const home = cluster.nodeOf(1) ?? "";
+  cluster.hooks.onJob = () => cluster.setAvailability(home, "pause");
+  expect((await cluster.restore()).result).toStartWith("done");
+  cluster.setAvailability(home, "active");
+  expect(cluster.rowsOf(1)).toEqual(["saved"]);
+});
+
+test("going on with the files of a failed restore expires no earlier snapshot", async () => {
+  const cluster = await saved({ device: "shared", labels: { "shoal.backup.keep": "last=1" } }, 2);
+  const target = elsewhere(cluster);
+  breakRestores(cluster);
+  await cluster.restore(target);
+  cluster.deleteCopy(target.node.id);
+  cluster.rowsOf(1)?.splice(0);
+  expect(await cluster.backUp()).toStartWith("done");
+  const files = cluster.repository.filter(({ tags }) => tags.includes("kind=files"));
+  expect(files.map(({ rows }) => rows)).toEqual([["saved"], []]);
+});
+
+test("after a failover on a device, the failing backup first offers to keep the data", async () => {
+  const cluster = await saved({ device: "shared" }, 2);
+  cluster.setState(cluster.nodeOf(1) ?? "", "down");
+  expect(await cluster.backUp()).toMatch(/shoal volume accept.*shoal volume restore/);
 });
