@@ -11,13 +11,14 @@ import {
   type ReportResult,
   type VolumeReport,
 } from "../objects/volume-report.ts";
-import type { Volume } from "../objects/volume.ts";
+import type { Volume, VolumeUser } from "../objects/volume.ts";
 import { userKey } from "../placement/data-places.ts";
 import type { StoreAction } from "../store/action.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { editVolumes } from "../volumes/edits.ts";
 import { closesSharers } from "../volumes/shared-storage.ts";
+import { isMounting } from "../volumes/task-volumes.ts";
 import { planMarker } from "./markers.ts";
 
 /** A service this young may have been created just after its volume was deleted, but before the node reported that. */
@@ -42,11 +43,11 @@ export function planVolumeReport(
   const hostname = node.description?.Hostname ?? report.host?.hostname ?? node.id;
   const hasIdentity = hasDataIdentity(view);
   const edits = editVolumes(view);
-  const storageOf = ({ hasDevice, directory, marker }: ReportedVolume) =>
+  const storageOf = ({ hasDevice, directory }: ReportedVolume) =>
     hasIdentity
       ? {
           hasDevice,
-          ...((directory ?? marker !== undefined) && { directory }),
+          ...((directory ?? !hasDevice) && { directory }),
           isUnlisted: undefined,
         }
       : {};
@@ -124,8 +125,30 @@ function isMissed(
     // Deleting the volumes of a removed service is the usual way to start afresh.
     const createdAtMs = view.serviceByName(user.serviceName)?.createdAtMs ?? 0;
     const isNew = createdAtMs > record.updatedAtMs && nowMs - createdAtMs < NEW_SERVICE_MS;
-    return current.has(userKey(user)) && !isNew;
+    return current.has(userKey(user)) ? !isNew : hasHeir(view, record, user, { elsewhere, nowMs });
   });
+}
+
+/** Reports whether a renamed service would find the user's data here, although none of its tasks has done so yet. */
+function hasHeir(
+  view: ClusterView,
+  copy: Volume,
+  { slot }: VolumeUser,
+  { elsewhere, nowMs }: { elsewhere: VolumeUser[]; nowMs: UnixMs },
+): boolean {
+  return (
+    slot > 0 &&
+    view.services().some(({ spec, createdAtMs }) => {
+      const heir = { serviceName: spec.Name, slot };
+      const hasCopy = [...elsewhere, ...copy.users].some((it) => userKey(it) === userKey(heir));
+      return (
+        spec.Mode.Replicated &&
+        !hasCopy &&
+        nowMs - createdAtMs >= NEW_SERVICE_MS &&
+        isMounting(view, heir, copy)
+      );
+    })
+  );
 }
 
 /** Returns the locks that an operation holds now. A fenced copy counts as locked. */

@@ -19,6 +19,7 @@ import {
 } from "../placement/data-places.ts";
 import { shouldRun, slotKeyOf } from "../placement/slot.ts";
 import type { StoreAction } from "../store/action.ts";
+import { hasDataIdentity } from "../store/levels.ts";
 import type { Planner } from "../store/plan.ts";
 import type { ClusterView } from "../store/view.ts";
 import { editVolumes, leaveCopy } from "../volumes/edits.ts";
@@ -69,12 +70,34 @@ export const planVolumeUsers: Planner = ({ view }) => {
         put(copy, { serviceName, slot });
         leaveCopy(view, edits, copy, { serviceName, slot, hasLeft: true });
       }
+      const unreported =
+        own.length === 0 && isLive && here && !here.hasDevice
+          ? unreportedCopy(view, tasks, here)
+          : undefined;
+      if (unreported && slot > 0) put(unreported, { serviceName, slot, hasLeft: true });
       if (here) put(here, { serviceName, slot });
     }
     if (isLive) taskActions.push(...refreshExpectation(view, task));
   }
   return { actions: [...edits.actions(), ...taskActions], reasons: [] };
 };
+
+/** Returns the slot's previous copy if its node has failed before it could report the new volume. */
+function unreportedCopy(
+  view: ClusterView,
+  tasks: Task[],
+  { name, nodeId }: VolumeCopy,
+): VolumeCopy | undefined {
+  const earlier = tasks.filter(
+    (it) => it.nodeId !== nodeId && volumesOf(it).some((m) => m.name === name),
+  );
+  const node = view.node(lastStarted(view, earlier)?.nodeId ?? "");
+  const copy = { nodeId: node?.id ?? "", name };
+  const isUnknown = node?.status.state === "down" && node.volumeReport !== undefined;
+  return isUnknown && hasDataIdentity(view) && !view.volume(volumeId(copy))?.users.length
+    ? copy
+    : undefined;
+}
 
 /** A restored state lists a task as running until its node reports, and the marker may be reported first. */
 function predatesLeaving(view: ClusterView, task: Task): boolean {

@@ -186,6 +186,8 @@ export function dataElsewhere(
   node: NodeObject,
   isGivenUp: (nodeId: NodeId) => boolean,
 ): string | undefined {
+  // Running the slot on the other node would then only leave this data behind.
+  const hasDataHere = () => places.own(task).some(({ nodeId }) => nodeId === node.id);
   for (const { name, isWritable } of hasDataIdentity(view) ? volumesOf(task, node) : []) {
     const host = node.description?.Hostname ?? node.id;
     // In a restored state, the pin can be older than the marker, and the node with the newer data may report later.
@@ -199,7 +201,7 @@ export function dataElsewhere(
     const copy = own.map((place) => view.volume(volumeId(place))).find(Boolean);
     const local = view.volume(volumeId({ nodeId: node.id, name }));
     if (!copy || mayShareStorage(copy, local) || isGivenUp(copy.nodeId)) continue;
-    return `slot ${task.slot} is pinned to node ${host}, but its volume ${name} is on ${holderName(view, copy)}: ${view.node(copy.nodeId) ? `run it there (${acceptCommand(copy)}), ` : ""}bring the data (shoal volume move ${name} --from ${copy.hostname} --node ${host}, or shoal volume restore --all), or start without it (shoal slots move ${task.serviceName} ${task.slot} --node ${host})`;
+    return `slot ${task.slot} is pinned to node ${host}, but its volume ${name} is on ${holderName(view, copy)}: ${view.node(copy.nodeId) && !hasDataHere() ? `run it there (${acceptCommand(copy)}), ` : ""}bring the data (shoal volume move ${name} --from ${copy.hostname} --node ${host}, or shoal volume restore --all), or start without it (shoal slots move ${task.serviceName} ${task.slot} --node ${host})`;
   }
   return undefined;
 }

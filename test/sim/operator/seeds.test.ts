@@ -27,12 +27,11 @@ test(
   TIMEOUT_MS,
 );
 
-test.each([554, 877, 1551, 2737, 3014, 4881, 4886, 6168, 6981, 7760, 9554])(
-  "seed %d, which has found a fault, passes",
-  (seed) => {
-    expect(simulateOperator({ seed }).violations).toEqual([]);
-  },
-);
+test.each([
+  554, 877, 1551, 2737, 3014, 4881, 4886, 6168, 6981, 7760, 9554, 13889, 14450, 14812, 15869,
+])("seed %d, which has found a fault, passes", (seed) => {
+  expect(simulateOperator({ seed }).violations).toEqual([]);
+});
 
 test(
   "without the identity of data, the checkers find lost data",

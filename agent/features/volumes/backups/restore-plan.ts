@@ -10,7 +10,7 @@ import type { NodeObject } from "../../../../core/objects/node.ts";
 import { replicasOf, type Service } from "../../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../../core/objects/stack.ts";
 import { isStateful } from "../../../../core/objects/stateful.ts";
-import { type Volume, volumeId } from "../../../../core/objects/volume.ts";
+import { type Volume, volumeId, type VolumeUser } from "../../../../core/objects/volume.ts";
 import { usersOfVolumes } from "../../../../core/operations/move-users.ts";
 import { matchesConstraints } from "../../../../core/placement/constraint.ts";
 import type { Draft } from "../../../../core/store/action.ts";
@@ -113,7 +113,14 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
         ? snapshot !== undefined
         : isLost(view, snapshots, replica, saved) ||
           (!snapshot && volumes.some((name) => copyOf(name)?.loss));
-    if (isLostOnly && !isForeign && !needsRestore) continue;
+    if (isLostOnly && !isForeign && !needsRestore) {
+      plan.problems.push(
+        ...saved
+          .filter((name) => snapshot && dataOf(snapshot, name))
+          .flatMap((name) => leftBehindText(view, Name, replica, name) ?? []),
+      );
+      continue;
+    }
     try {
       if (!snapshot) throw refusal(noSnapshotText(Name, replica.key, snapshots));
       // Such a volume has the saved data, and probably more.
@@ -141,6 +148,23 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
     }
   }
   return { ...plan, slots: orderForSharing(view, plan.slots) };
+}
+
+/** The latest snapshot may be that of another service, which has saved the copy to which both have failed over. */
+function leftBehindText(
+  view: ClusterView,
+  serviceName: string,
+  { slot, nodeId = "" }: Replica,
+  name: string,
+): string | undefined {
+  const own = view.volume(volumeId({ nodeId, name }));
+  const isOpen = (it: VolumeUser) =>
+    it.hasLeft && !it.isAccepted && it.serviceName === serviceName && it.slot === slot;
+  const left = view
+    .volumesByName(name)
+    .find((it) => !it.stale && it.lastBackup && it.users.some(isOpen) && !mayShareStorage(it, own));
+  if (!own || !left?.lastBackup) return undefined;
+  return `${serviceName}.${slot} left data behind in volume ${name} on ${left.hostname}, but its latest snapshot is of the new copy: restore an earlier one with --snapshot, or continue without it with "${acceptCommand(own)}"`;
 }
 
 /** Reports whether the copy may be the very files that the snapshot was taken from. */

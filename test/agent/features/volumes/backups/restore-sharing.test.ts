@@ -314,3 +314,24 @@ test("after a failover on a device, the failing backup first offers to keep the 
   cluster.setState(cluster.nodeOf(1) ?? "", "down");
   expect(await cluster.backUp()).toMatch(/shoal volume accept.*shoal volume restore/);
 });
+
+test("a volume inside the restored directory does not count as lost afterwards", async () => {
+  const cluster = await saved({ device: "shared" });
+  const directory = { path: "/srv/sub", id: "sub", parents: ["all"], isLocal: true };
+  const marker = { copy: "c", generation: 3, epoch: 1 };
+  const users = [{ serviceName: "uploads", slot: 1 }];
+  const object = {
+    id: "n9.sub",
+    nodeId: "n9",
+    name: "sub",
+    hostname: "n9",
+    users,
+    directory,
+    marker,
+  };
+  cluster.apply([
+    { type: "create", table: "volume", object: { ...object, hasDevice: true, loss: "other" } },
+  ]);
+  await cluster.restore();
+  expect(cluster.view.volume("n9.sub")).not.toContainAnyKeys(["marker", "loss"]);
+});
