@@ -119,7 +119,7 @@ function repairSharers(view: ClusterView, edits: VolumeEdits, copy: VolumeCopy):
   const restored = assumeDevice(edits.get(copy) ?? copy);
   for (const other of storageSharers(view, copy, restored)) {
     const isSame = overlaps(restored, other);
-    // The restore has created the directories inside its own anew, so their markers no longer fit.
+    // The restore has created the directories inside its own again, so their markers no longer fit.
     if (other.directory?.parents.includes(restored.directory?.id ?? "") && !other.stale)
       edits.set(other, { marker: undefined, loss: undefined });
     const isPart = restored.directory?.parents.includes(other.directory?.id ?? "");
