@@ -120,6 +120,9 @@ function usersToAccept(view: ClusterView, copy: Volume, isForced: boolean): Volu
     const tasks = tasksInSlot(view, id, user.slot).filter(shouldRun);
     return tasks.length > 0 && tasks.every(({ status }) => status.state === "pending");
   });
+  // Returning a slot decides nothing for one that has failed over to its copy.
+  const returning = waiting.filter((it) => it.hasLeft ?? tasksElsewhere(view, it, copy).length > 0);
+  if (isForced && hasUser && !copy.loss && returning.length > 0) return returning;
   return hasUser || (waiting.length > 0 && !isForced && !copy.stale) ? waiting : all;
 }
 

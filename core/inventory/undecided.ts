@@ -1,5 +1,5 @@
 /** Finds the services that have lost sight of their data, for `shoal why` and the alerts. */
-import { REPOSITORY_LABEL } from "../objects/backup-labels.ts";
+import { DUMP_LABEL, REPOSITORY_LABEL } from "../objects/backup-labels.ts";
 import { volumeLock } from "../objects/operation.ts";
 import { isJob, type Service } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
@@ -115,7 +115,11 @@ function describeLeft(
   canReturn: boolean | undefined,
 ) {
   const isSaved = left.lastBackup && spec.Labels?.[REPOSITORY_LABEL] !== undefined;
-  const restore = isSaved ? 'restore it with "shoal volume restore --all", ' : "";
+  const command =
+    spec.Labels?.[DUMP_LABEL] === undefined
+      ? "--all"
+      : `${spec.Name} --slot ${user.slot} --as VOLUME`;
+  const restore = isSaved ? `restore it with "shoal volume restore ${command}", ` : "";
   const back = canReturn ? `return to it with "${acceptCommand(left)} --force", ` : "";
   return {
     text: `${user.serviceName}.${user.slot} left data behind in volume ${left.name} on ${left.hostname}, and now uses another copy on ${own.hostname}`,

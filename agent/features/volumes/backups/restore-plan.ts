@@ -405,6 +405,9 @@ function chooseNode(
       node,
       problem: newVolume === undefined ? targetProblem(view, service, node, input) : undefined,
     }));
+  // A new volume can be anywhere, but the service may have to mount it.
+  const { Constraints = [] } = service.spec.TaskTemplate.Placement ?? {};
+  const isEligible = (node: NodeObject) => Number(matchesConstraints(Constraints, node));
   const isNamesake = (node: NodeObject) =>
     Number(nodeName(node) === tagValue(input.snapshot, "node"));
   const neighbours = (node: NodeObject) => neighboursOn(view, service, node, input.planned);
@@ -413,6 +416,7 @@ function chooseNode(
     .flatMap(({ node, problem }) => (problem === undefined ? node : []))
     .sort(
       (a, b) =>
+        isEligible(b) - isEligible(a) ||
         isNamesake(b) - isNamesake(a) ||
         Number(b.spec.Availability === "active") - Number(a.spec.Availability === "active") ||
         neighbours(a) - neighbours(b) ||

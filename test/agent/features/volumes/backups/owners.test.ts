@@ -461,12 +461,21 @@ test("accept --force returns a slot to the copy that it has left, although anoth
   const home = failOver(cluster, 1, "n3");
   cluster.setState(home, "ready");
   const copy = () => cluster.view.volume(`${home}.data`) ?? expect.unreachable();
-  const users = [...copy().users, { serviceName: "db", slot: 2 }];
-  cluster.apply([{ type: "update", table: "volume", id: copy().id, set: { users } }]);
+  for (const { id } of cluster.view.nodes()) if (id !== home) cluster.setAvailability(id, "pause");
+  failOver(cluster, 2);
+  expect(cluster.nodeOf(2)).toBe(home);
   const accepted = planAcceptance(cluster.view, copy(), {
     newId: "new",
     isForced: true,
     isAllowed: () => true,
   });
-  expect(accepted.users.map(({ slot }) => slot)).toEqual([1, 2]);
+  expect(accepted.users.map(({ slot }) => slot)).toEqual([1]);
+});
+
+test("a new volume is restored on a node that the service can use", async () => {
+  const cluster = aBackupCluster({ placement: { Constraints: ["node.id!=n1"] } }, 3);
+  await cluster.backUp();
+  cluster.setState(cluster.nodeOf(1) ?? "", "down");
+  const { result } = await cluster.restore({ newVolume: "copy" });
+  expect(result).toMatch(/into copy on host-n[23]/);
 });
