@@ -6,6 +6,7 @@ import { isStateful } from "../objects/stateful.ts";
 import type { Volume, VolumeUser } from "../objects/volume.ts";
 import { userKey } from "../placement/data-places.ts";
 import { shouldRun } from "../placement/slot.ts";
+import { staleObstacle } from "../placement/volume-obstacles.ts";
 import type { ClusterView } from "../store/view.ts";
 import { acceptCommand, describeLoss } from "../volumes/loss.ts";
 import {
@@ -82,6 +83,27 @@ export function findUndecided(
       if (!service || user.hasLeft || !isWanted(service, user.slot, copy)) continue;
       const id = `${service.id}/${copy.id}`;
       found.set(id, { id, service, isWaiting: true, ...advice });
+    }
+  }
+  // After a restore of the state, a slot can be pinned to a copy that has been replaced.
+  for (const copy of volumes.filter(
+    ({ stale, nodeId }) => stale?.reason === "replaced" && view.node(nodeId),
+  )) {
+    for (const user of currentUsers(view, copy)) {
+      const service = view.serviceByName(user.serviceName);
+      if (
+        service?.slots?.[user.slot]?.nodeId !== copy.nodeId ||
+        !isWanted(service, user.slot, copy)
+      )
+        continue;
+      const own = usable.find(
+        (it) =>
+          it.name === copy.name &&
+          it.users.some((entry) => !entry.hasLeft && userKey(entry) === userKey(user)),
+      );
+      const { text, fix } = staleObstacle(copy, own);
+      const id = `${service.id}/${copy.id}`;
+      found.set(id, { id, service, isWaiting: true, text, fix });
     }
   }
   return [...found.values()];

@@ -118,7 +118,8 @@ function fenceObstacle(name: string, { id, details }: Operation): VolumeObstacle
   };
 }
 
-function staleObstacle(copy: Volume, own: Volume | undefined): VolumeObstacle {
+/** Describes a stale copy, and what to do. `own` is the slot's current copy. */
+export function staleObstacle(copy: Volume, own: Volume | undefined): VolumeObstacle {
   const { name, hostname, stale } = copy;
   const remove = `shoal volume rm ${name} --node ${hostname}`;
   const text = `the copy of volume ${name} on ${hostname} is`;

@@ -152,7 +152,7 @@ export function createOperator(sim: Sim, app: Application, ledger: Ledger, stora
         (file.replicas = any(app.layout === "single" ? [0, 1, 1] : [0, 1, 2, 2, 3])), deploy()
       ),
     ],
-    "remove-stack": [1, app.remove],
+    "remove-stack": [1, () => (app.remove(), ledger.stackRemoved())],
     "back-up": [
       8,
       () => {

@@ -130,6 +130,7 @@ export function createFaults(sim: Sim, ledger: Ledger, leader: Leader) {
           );
         if (isWanted) ledger.lost(host, name, disk);
         else ledger.givenUp(host, name, disk);
+        ledger.pruned(name);
         deleteDisk(host, name);
       },
     ],

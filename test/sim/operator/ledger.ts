@@ -41,6 +41,7 @@ export function createLedger(sim: Sim) {
   const chosen = new Map<string, Set<string>>();
   /** Content that a fault has destroyed. shoal may rely on it until the host could have said so. */
   let ghosts: { token: Token; host: Host | undefined; atMs: number }[] = [];
+  const prunes = new Map<string, number>();
   let nextId = 1;
 
   const disks = () =>
@@ -160,6 +161,13 @@ export function createLedger(sim: Sim) {
         atMs: sim.nowMs(),
       });
       if (!isRecognized) forget((line) => line.name === name && contains(disk.content, line.tip));
+    },
+    pruned: (name: string) => void prunes.set(name, sim.nowMs()),
+    /** A pruning that the host has had no time to report cannot be told from one after the stack's removal. */
+    stackRemoved(): void {
+      const isRecent = ({ name }: Line) =>
+        sim.nowMs() - (prunes.get(name) ?? -Infinity) < REPORT_MS;
+      forget((line) => isRecent(line) && !line.host.volumes.has(line.name));
     },
     /** Call when a user deliberately deletes a copy. */
     givenUp(host: Host, name: string, { content }: Disk, isRecord = false): void {

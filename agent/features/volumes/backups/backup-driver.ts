@@ -1,11 +1,13 @@
 /** Drives a backup of a service's volumes, one slot at a time. */
 import { ClusterError, refusal } from "../../../../core/errors.ts";
+import type { NodeId } from "../../../../core/ids.ts";
 import {
   shortId,
   type BackupSlot,
   type VolumeBackupDetails,
 } from "../../../../core/objects/backup.ts";
 import { type Operation, volumeLock } from "../../../../core/objects/operation.ts";
+import type { Service } from "../../../../core/objects/service.ts";
 import { isStateful } from "../../../../core/objects/stateful.ts";
 import { volumeId } from "../../../../core/objects/volume.ts";
 import { unavailabilityWait } from "../../../../core/placement/availability.ts";
@@ -93,12 +95,29 @@ export function slotsToBackUp(
   const seen = new Set<string>();
   return replicasWithData(view, service).flatMap(({ slot, key, nodeId }) => {
     if (nodeId === undefined || (only !== undefined && key !== only)) return [];
-    const volumes = backedUpVolumes(service, slot, view.node(nodeId));
+    const volumes = volumesToSave(view, service, slot, nodeId);
     const content = [nodeId, ...volumes].join(" ");
     if (volumes.length === 0 || (seen.has(content) && policy.dump === undefined)) return [];
     seen.add(content);
     return [{ slot, key, nodeId, volumes }];
   });
+}
+
+/** While a canary waits, the other slots still run the former spec, whose volumes may have other names. */
+function volumesToSave(
+  view: ClusterView,
+  service: Service,
+  slot: number,
+  nodeId: NodeId,
+): string[] {
+  const node = view.node(nodeId);
+  const wanted = backedUpVolumes(service, slot, node);
+  const task =
+    slot > 0 ? runningTaskOf(view, service.id, { slot, key: `${slot}`, nodeId }) : undefined;
+  if (!task || wanted.every((name) => view.volume(volumeId({ nodeId, name })))) return wanted;
+  const spec = { ...service.spec, TaskTemplate: task.spec };
+  const mounted = backedUpVolumes({ ...service, spec }, slot, node);
+  return mounted.length > 0 ? mounted : wanted;
 }
 
 const nameOf = (run: Run, { key }: BackupSlot) => `${run.operation.details.serviceName}.${key}`;

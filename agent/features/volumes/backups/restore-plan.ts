@@ -13,6 +13,7 @@ import { isStateful } from "../../../../core/objects/stateful.ts";
 import { type Volume, volumeId, type VolumeUser } from "../../../../core/objects/volume.ts";
 import { usersOfVolumes } from "../../../../core/operations/move-users.ts";
 import { matchesConstraints } from "../../../../core/placement/constraint.ts";
+import { findDataPlaces } from "../../../../core/placement/data-places.ts";
 import type { Draft } from "../../../../core/store/action.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { backedUpVolumes, type Replica, replicasWithData } from "../../../../core/backups/slots.ts";
@@ -24,6 +25,7 @@ import {
   sharedSlotOf,
   storageSharers,
 } from "../../../../core/volumes/shared-storage.ts";
+import { nextTaskOf } from "../../../../core/volumes/task-volumes.ts";
 import type { Snapshot } from "../../../../net/rpc/backup-schemas.ts";
 import { nodeName } from "../../../specs/request/lookup.ts";
 import { type GuestQuery, isGuest } from "./guests.ts";
@@ -127,6 +129,14 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
       const returned = volumes.map(copyOf).find((it) => it?.loss === "returned" && !it.stale);
       if (isLostOnly && returned && view.node(returned.nodeId)?.status.state === "ready")
         throw refusal(lossText(returned));
+      const current = volumes
+        .map(copyOf)
+        .map((it) => it?.stale && currentCopy(view, service, replica, it.name))
+        .find(Boolean);
+      if (isLostOnly && current)
+        throw refusal(
+          `${Name}.${replica.key} has a current copy of volume ${current.name} on ${current.hostname}: use it with "${acceptCommand(current)}", or replace it with "shoal volume restore ${Name} --slot ${replica.key}"`,
+        );
       const device = volumes.map(copyOf).find((it) => it && mayHoldSavedData(view, it, snapshot));
       const plain = volumes.map(copyOf).find((it) => it && !it.hasDevice);
       const rest = plain
@@ -148,6 +158,20 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
     }
   }
   return { ...plan, slots: orderForSharing(view, plan.slots) };
+}
+
+/** In a restored state, a slot can be pinned to a copy from which it has since been moved. */
+function currentCopy(
+  view: ClusterView,
+  service: Service,
+  { slot }: Replica,
+  name: string,
+): Volume | undefined {
+  const copies = slot > 0 ? findDataPlaces(view).recorded(nextTaskOf(service, slot), name) : [];
+  return copies.find(
+    ({ stale, loss, nodeId }) =>
+      !stale && !loss && (view.node(nodeId)?.status.state ?? "down") !== "down",
+  );
 }
 
 /** The latest snapshot may be that of another service, which has saved the copy to which both have failed over. */

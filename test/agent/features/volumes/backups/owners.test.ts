@@ -1,9 +1,12 @@
 /** Replicas that are not stateful come to share a volume, and no command hides that one of them has lost its data. */
 import { expect, test } from "bun:test";
+import { slotsToBackUp } from "../../../../../agent/features/volumes/backups/backup-driver.ts";
 import { reasonOf } from "../../../../../core/errors.ts";
 import { planAcceptance } from "../../../../../core/inventory/choose-copy.ts";
+import { findUndecided } from "../../../../../core/inventory/undecided.ts";
 import type { StoreAction } from "../../../../../core/store/action.ts";
 import { aBackupCluster, type BackupCluster } from "../../../../fixtures/backup-cluster.ts";
+import { policyOf } from "../../../../fixtures/backups.ts";
 
 const ALL = { isLostOnly: true };
 const SLOTS = [1, 2];
@@ -478,4 +481,33 @@ test("a new volume is restored on a node that the service can use", async () => 
   cluster.setState(cluster.nodeOf(1) ?? "", "down");
   const { result } = await cluster.restore({ newVolume: "copy" });
   expect(result).toMatch(/into copy on host-n[23]/);
+});
+
+test("--all and the alert point a slot that is pinned to a replaced copy to its current one", async () => {
+  const cluster = aBackupCluster({ labels: { "shoal.stateful": "true" } }, 2);
+  const home = cluster.nodeOf(1) ?? expect.unreachable();
+  const other = home === "n1" ? "n2" : "n1";
+  await cluster.backUp();
+  cluster.apply([
+    { type: "update", table: "volume", id: `${home}.data`, set: { stale: { reason: "replaced" } } },
+  ]);
+  cluster.addCopy(other, [{ serviceName: "db", slot: 1 }]);
+  const advice = expect.stringContaining(
+    `shoal volume accept data --node ${cluster.view.volume(`${other}.data`)?.hostname}`,
+  );
+  expect(await cluster.restore(ALL)).toEqual({ problems: [advice] });
+  expect(findUndecided(cluster.view, cluster.view.volumes())).toMatchObject([
+    { isWaiting: true, fix: advice },
+  ]);
+});
+
+test("a slot that still runs the former spec has its own volume saved", () => {
+  const { view, apply } = aBackupCluster({});
+  const service = view.service("db") ?? expect.unreachable();
+  const spec = structuredClone(service.spec);
+  spec.TaskTemplate.ContainerSpec.Mounts = [{ Type: "volume", Source: "other", Target: "/data" }];
+  apply([{ type: "update", table: "service", id: "db", set: { spec } }]);
+  expect(slotsToBackUp(view, { serviceId: "db", policy: policyOf(service) })).toMatchObject([
+    { volumes: ["data"] },
+  ]);
 });
