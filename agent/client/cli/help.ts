@@ -129,10 +129,20 @@ export function printHelp(program: Command, words: readonly string[]): void {
   for (const word of words) command = command?.commands.find((it) => it.name() === word);
   if (command) command.outputHelp();
   if (page !== undefined) process.stdout.write(`${command ? "\n" : ""}${page.trimEnd()}\n`);
+  if (words.length === 1 && (name === "backup" || name === "restore"))
+    process.stdout.write(
+      '\nThis command is for the cluster state. For volumes, see "shoal help backups".\n',
+    );
   if (command || page !== undefined) return;
   const commands = program.commands.map((it) => it.name());
   const nearest = nearestName(name, [...TOPICS, ...TOPIC_ALIASES.keys(), ...commands]);
-  const hint = nearest === undefined ? "" : ` Did you mean "${nearest}"?`;
+  const hasHeading = (it: Topic) =>
+    PAGES[it]
+      .split("\n")
+      .some((line) => line.startsWith("## ") && line.toLowerCase().includes(name.toLowerCase()));
+  const found = name.length > 3 ? TOPICS.filter((it) => it !== "cli" && hasHeading(it)) : [];
+  const pages = found.length > 0 ? ` See the topics ${found.slice(0, 4).join(", ")}.` : "";
+  const hint = nearest === undefined ? pages : ` Did you mean "${nearest}"?`;
   throw new ClusterError(
     "not-found",
     `Unknown help topic or command "${words.join(" ")}".${hint} Run "shoal help" for a list`,

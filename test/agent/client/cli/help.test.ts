@@ -94,4 +94,9 @@ describe("shoal help", () => {
   test("suggests the closest name for an unknown topic", () => {
     expect(() => helpOf("jbos")).toThrow('topic or command "jbos". Did you mean "jobs"?');
   });
+
+  test("leads to the pages about a word that is no topic, or that names two things", () => {
+    expect(() => helpOf("rollback")).toThrow("See the topics deploy");
+    expect(helpOf("restore")).toContain('For volumes, see "shoal help backups"');
+  });
 });
