@@ -7,6 +7,7 @@ import { isStateful } from "../objects/stateful.ts";
 import { isTaskDead, type Task } from "../objects/task.ts";
 import { type VolumeCopy, volumeId, type VolumeUser } from "../objects/volume.ts";
 import { userKey } from "../placement/data-places.ts";
+import { isCanaryTask, stableServiceOf } from "../orchestrator/canary.ts";
 import { shouldRun, tasksInSlot } from "../placement/slot.ts";
 import type { StoreAction } from "../store/action.ts";
 import type { ClusterView } from "../store/view.ts";
@@ -61,6 +62,19 @@ export function replicasWithData(view: ClusterView, service: Service): Replica[]
 export function backedUpVolumes(service: Service, slot: number, node?: NodeObject): string[] {
   const mounts = volumesOf(nextTaskOf(service, slot), node).filter(({ isWritable }) => isWritable);
   return [...new Set(mounts.map(({ name }) => name))].sort();
+}
+
+/** Returns the service as the slot runs it, which during a canary can be the last converged version. */
+export function serviceOfSlot(view: ClusterView, service: Service, slot: number): Service {
+  const stable = slot > 0 ? stableServiceOf(service) : undefined;
+  const last =
+    stable &&
+    tasksInSlot(view, service.id, slot)
+      .toSorted((a, b) => a.createdAtMs - b.createdAtMs)
+      .at(-1);
+  return stable && last && !isCanaryTask(stable, last)
+    ? { ...service, spec: { ...service.spec, TaskTemplate: stable.spec.TaskTemplate } }
+    : service;
 }
 
 /** Returns the replica's running task, if it has one. */

@@ -33,7 +33,13 @@ export function chooseCopy(
     slot,
     isChosen: true as const,
   }));
-  edits.set(copy, { users: [...others, ...chosen] });
+  // The slots' former names have left with them, and return with them.
+  const isFormer = (it: VolumeUser) =>
+    users.some(({ slot }) => slot === it.slot) && !isMounting(view, it, copy);
+  const kept = others.map((it) =>
+    it.hasLeft && isFormer(it) ? { serviceName: it.serviceName, slot: it.slot } : it,
+  );
+  edits.set(copy, { users: [...kept, ...chosen] });
   for (const other of edits.copies(copy.name).filter(({ nodeId }) => nodeId !== copy.nodeId)) {
     // A global service keeps the copies of its other nodes.
     for (const { serviceName, slot } of users.filter((it) => it.slot > 0))

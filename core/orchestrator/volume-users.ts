@@ -75,7 +75,9 @@ export const planVolumeUsers: Planner = ({ view }) => {
           ? unreportedCopy(view, tasks, here)
           : undefined;
       if (unreported && slot > 0) put(unreported, { serviceName, slot, hasLeft: true });
-      if (here) put(here, { serviceName, slot });
+      // A slot that has left a copy must have another, even if its node has yet to report it.
+      if (here ?? (elsewhere.length > 0 && hasDataIdentity(view)))
+        put({ nodeId, name }, { serviceName, slot });
     }
     if (isLive) taskActions.push(...refreshExpectation(view, task));
   }

@@ -9,7 +9,7 @@ import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { editVolumes, unlisted } from "./edits.ts";
 import { lossText } from "./loss.ts";
-import { nextTaskOf, volumesOf } from "./task-volumes.ts";
+import { activeVolumesOf } from "./task-volumes.ts";
 
 /** Returns the action that creates or updates the record of the copy on `node`. Without `stale`, the copy is usable. */
 export function putVolume(
@@ -83,7 +83,7 @@ export function repinSlots(
     let moved = service;
     for (const [number, { nodeId }] of Object.entries(service.slots ?? {})) {
       if (nodeId !== sourceId) continue;
-      const mounts = volumesOf(nextTaskOf(service, Number(number)), source);
+      const mounts = activeVolumesOf(service, Number(number), source);
       if (!mounts.some(({ name }) => names.includes(name))) continue;
       moved = { ...moved, slots: moveSlot(moved, Number(number), targetId) };
     }

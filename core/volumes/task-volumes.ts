@@ -2,7 +2,7 @@
 import { ClusterError } from "../errors.ts";
 import { localVolumeMounts, type VolumeMount } from "../objects/local-data.ts";
 import type { NodeObject } from "../objects/node.ts";
-import type { Service } from "../objects/service.ts";
+import { activeSpecsOf, type Service } from "../objects/service.ts";
 import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
 import { expandTemplate, type TemplateTask, taskTemplateContext } from "../objects/template.ts";
 import type { VolumeCopy, VolumeUser } from "../objects/volume.ts";
@@ -59,8 +59,17 @@ export function isMounting(
   { nodeId, name }: VolumeCopy,
 ): boolean {
   const service = view.serviceByName(serviceName);
-  const mounts = service ? volumesOf(nextTaskOf(service, slot), view.node(nodeId)) : [];
-  return mounts.some((mount) => mount.name === name);
+  return (
+    service !== undefined &&
+    activeVolumesOf(service, slot, view.node(nodeId)).some((mount) => mount.name === name)
+  );
+}
+
+/** Returns the slot's volumes. During a canary, they include those of the spec that the other slots still run. */
+export function activeVolumesOf(service: Service, slot: number, node?: NodeObject): VolumeMount[] {
+  return activeSpecsOf(service).flatMap((spec) =>
+    volumesOf(nextTaskOf({ ...service, spec }, slot), node),
+  );
 }
 
 /**

@@ -130,7 +130,7 @@ export function createFaults(sim: Sim, ledger: Ledger, leader: Leader) {
           );
         if (isWanted) ledger.lost(host, name, disk);
         else ledger.givenUp(host, name, disk);
-        ledger.pruned(name);
+        ledger.pruned(host, name);
         deleteDisk(host, name);
       },
     ],

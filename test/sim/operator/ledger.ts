@@ -162,7 +162,12 @@ export function createLedger(sim: Sim) {
       });
       if (!isRecognized) forget((line) => line.name === name && contains(disk.content, line.tip));
     },
-    pruned: (name: string) => void prunes.set(name, sim.nowMs()),
+    /** A removed service starts afresh, even if another mounts the name on another node. */
+    pruned(host: Host, name: string): void {
+      prunes.set(name, sim.nowMs());
+      const roles = sim.view.services().map(({ spec }) => spec.Labels?.[ROLE_LABEL]);
+      forget((line) => line.host === host && line.name === name && !roles.includes(line.role));
+    },
     /** A pruning that the host has had no time to report cannot be told from one after the stack's removal. */
     stackRemoved(): void {
       const isRecent = ({ name }: Line) =>

@@ -1,13 +1,11 @@
 /** Drives a backup of a service's volumes, one slot at a time. */
 import { ClusterError, refusal } from "../../../../core/errors.ts";
-import type { NodeId } from "../../../../core/ids.ts";
 import {
   shortId,
   type BackupSlot,
   type VolumeBackupDetails,
 } from "../../../../core/objects/backup.ts";
 import { type Operation, volumeLock } from "../../../../core/objects/operation.ts";
-import type { Service } from "../../../../core/objects/service.ts";
 import { isStateful } from "../../../../core/objects/stateful.ts";
 import { volumeId } from "../../../../core/objects/volume.ts";
 import { unavailabilityWait } from "../../../../core/placement/availability.ts";
@@ -18,6 +16,7 @@ import {
   backedUpVolumes,
   replicasWithData,
   runningTaskOf,
+  serviceOfSlot,
 } from "../../../../core/backups/slots.ts";
 import { sizeText } from "../../../../core/text.ts";
 import { expectationOf } from "../../../../core/volumes/loss.ts";
@@ -95,29 +94,12 @@ export function slotsToBackUp(
   const seen = new Set<string>();
   return replicasWithData(view, service).flatMap(({ slot, key, nodeId }) => {
     if (nodeId === undefined || (only !== undefined && key !== only)) return [];
-    const volumes = volumesToSave(view, service, slot, nodeId);
+    const volumes = backedUpVolumes(serviceOfSlot(view, service, slot), slot, view.node(nodeId));
     const content = [nodeId, ...volumes].join(" ");
     if (volumes.length === 0 || (seen.has(content) && policy.dump === undefined)) return [];
     seen.add(content);
     return [{ slot, key, nodeId, volumes }];
   });
-}
-
-/** While a canary waits, the other slots still run the former spec, whose volumes may have other names. */
-function volumesToSave(
-  view: ClusterView,
-  service: Service,
-  slot: number,
-  nodeId: NodeId,
-): string[] {
-  const node = view.node(nodeId);
-  const wanted = backedUpVolumes(service, slot, node);
-  const task =
-    slot > 0 ? runningTaskOf(view, service.id, { slot, key: `${slot}`, nodeId }) : undefined;
-  if (!task || wanted.every((name) => view.volume(volumeId({ nodeId, name })))) return wanted;
-  const spec = { ...service.spec, TaskTemplate: task.spec };
-  const mounted = backedUpVolumes({ ...service, spec }, slot, node);
-  return mounted.length > 0 ? mounted : wanted;
 }
 
 const nameOf = (run: Run, { key }: BackupSlot) => `${run.operation.details.serviceName}.${key}`;
@@ -247,7 +229,9 @@ async function saveSlot(deps: DriverDeps, run: Run, slot: BackupSlot): Promise<J
   const name = nameOf(run, slot);
   const { id: operationId, stack, details } = run.operation;
   const { policy, serviceName, serviceId } = details;
-  const service = run.read((view) => requireService(view, serviceId));
+  const service = run.read((view) =>
+    serviceOfSlot(view, requireService(view, serviceId), slot.slot),
+  );
   const node = run.read((view) => view.node(slot.nodeId));
   const hostname = node ? nodeName(node) : slot.nodeId;
   const kind = policy.dump === undefined ? "files" : "dump";

@@ -13,6 +13,7 @@ import {
   backedUpVolumes,
   replicasWithData,
   restoredUsers,
+  serviceOfSlot,
 } from "../../../../core/backups/slots.ts";
 import { userKey } from "../../../../core/placement/data-places.ts";
 import { putVolume } from "../../../../core/volumes/hand-over.ts";
@@ -201,7 +202,7 @@ function requirePlanHolds(view: ClusterView, { operation: { details } }: Run): v
 }
 
 function jobVolumes(view: ClusterView, details: RestoreDetails, slot: RestoreSlot): JobVolume[] {
-  const service = requireService(view, details.serviceId);
+  const service = serviceOfSlot(view, requireService(view, details.serviceId), slot.slot);
   const { newVolume } = details;
   if (newVolume === undefined) return slotJobVolumes(service, slot, view.node(slot.nodeId));
   return [newJobVolume(service, newVolume, slot.content ?? DUMP_SOURCE)];

@@ -16,7 +16,12 @@ import { matchesConstraints } from "../../../../core/placement/constraint.ts";
 import { findDataPlaces } from "../../../../core/placement/data-places.ts";
 import type { Draft } from "../../../../core/store/action.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
-import { backedUpVolumes, type Replica, replicasWithData } from "../../../../core/backups/slots.ts";
+import {
+  backedUpVolumes,
+  type Replica,
+  replicasWithData,
+  serviceOfSlot,
+} from "../../../../core/backups/slots.ts";
 import { acceptCommand, lossText } from "../../../../core/volumes/loss.ts";
 import {
   damagedSharer,
@@ -89,7 +94,8 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
   const plan: RestorePlan = { slots: [], problems: [] };
   const seen = new Set<string>();
   for (const replica of replicas) {
-    const volumes = backedUpVolumes(service, replica.slot, view.node(replica.nodeId ?? ""));
+    const running = serviceOfSlot(view, service, replica.slot);
+    const volumes = backedUpVolumes(running, replica.slot, view.node(replica.nodeId ?? ""));
     // Replicas that share their volumes are backed up and restored once.
     const content = [replica.nodeId ?? replica.key, ...volumes].join(" ");
     // The service may have returned to volumes that its latest snapshot lacks.
@@ -151,7 +157,13 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
         throw refusal(
           `volume ${outliving.name} on ${outliving.hostname} may be shared storage that still has the data of ${Name}.${replica.key}: use it from another node with "shoal slots move ${Name} ${replica.key} --node NODE", or replace it with "shoal volume restore ${Name} --slot ${replica.key}"`,
         );
-      plan.slots.push(planSlot(view, request, { replica, snapshot, planned: plan.slots }));
+      plan.slots.push(
+        planSlot(
+          view,
+          { ...request, service: running },
+          { replica, snapshot, planned: plan.slots },
+        ),
+      );
     } catch (error) {
       if (!isLostOnly || !(error instanceof ClusterError)) throw error;
       plan.problems.push(error.message);

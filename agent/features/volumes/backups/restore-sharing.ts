@@ -1,4 +1,5 @@
 /** Finds the copies that a restore may overwrite through storage that the nodes share. No I/O. */
+import { serviceOfSlot } from "../../../../core/backups/slots.ts";
 import type { RestoreDetails, RestoreSlot } from "../../../../core/objects/backup.ts";
 import { currentUsers } from "../../../../core/inventory/usage.ts";
 import { type Operation, volumeLock } from "../../../../core/objects/operation.ts";
@@ -24,7 +25,11 @@ export function sharedStorage(
 ): Storage[] {
   if (newVolume !== undefined) return [];
   const { nodeId, sourceId = nodeId } = slot;
-  const volumes = slotJobVolumes(requireService(view, serviceId), slot, view.node(nodeId));
+  const volumes = slotJobVolumes(
+    serviceOfSlot(view, requireService(view, serviceId), slot.slot),
+    slot,
+    view.node(nodeId),
+  );
   return volumes.flatMap(({ name, options }): Storage[] => {
     const target = view.volume(volumeId({ nodeId, name }));
     if (target && !target.isUnlisted && hasDataIdentity(view))

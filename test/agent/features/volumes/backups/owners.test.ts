@@ -1,12 +1,12 @@
 /** Replicas that are not stateful come to share a volume, and no command hides that one of them has lost its data. */
 import { expect, test } from "bun:test";
-import { slotsToBackUp } from "../../../../../agent/features/volumes/backups/backup-driver.ts";
 import { reasonOf } from "../../../../../core/errors.ts";
 import { planAcceptance } from "../../../../../core/inventory/choose-copy.ts";
 import { findUndecided } from "../../../../../core/inventory/undecided.ts";
+import { specChange } from "../../../../../core/orchestrator/spec-change.ts";
 import type { StoreAction } from "../../../../../core/store/action.ts";
+import { repinSlots } from "../../../../../core/volumes/hand-over.ts";
 import { aBackupCluster, type BackupCluster } from "../../../../fixtures/backup-cluster.ts";
-import { policyOf } from "../../../../fixtures/backups.ts";
 
 const ALL = { isLostOnly: true };
 const SLOTS = [1, 2];
@@ -501,13 +501,28 @@ test("--all and the alert point a slot that is pinned to a replaced copy to its 
   ]);
 });
 
-test("a slot that still runs the former spec has its own volume saved", () => {
-  const { view, apply } = aBackupCluster({});
-  const service = view.service("db") ?? expect.unreachable();
-  const spec = structuredClone(service.spec);
-  spec.TaskTemplate.ContainerSpec.Mounts = [{ Type: "volume", Source: "other", Target: "/data" }];
-  apply([{ type: "update", table: "service", id: "db", set: { spec } }]);
-  expect(slotsToBackUp(view, { serviceId: "db", policy: policyOf(service) })).toMatchObject([
-    { volumes: ["data"] },
-  ]);
-});
+test.each([[["other"]], [[]]])(
+  "during a canary with the volumes %j, the other slots keep their own",
+  async (names) => {
+    const cluster = aBackupCluster({ replicas: 2, labels: { "shoal.stateful": "true" } }, 3);
+    const { view } = cluster;
+    const service = view.service("db") ?? expect.unreachable();
+    const spec = structuredClone(service.spec);
+    spec.TaskTemplate.ContainerSpec.Mounts = names.map((Source) => ({
+      Type: "volume",
+      Source,
+      Target: "/data",
+    }));
+    const change = specChange(view, service, spec, { nowMs: service.updatedAtMs, canaryTasks: 1 });
+    cluster.apply([{ type: "update", table: "service", id: "db", ...change }]);
+    cluster.write(1, "a");
+    cluster.settle();
+    expect(view.service("db")?.canary).toBeDefined();
+    const home = cluster.nodeOf(1) ?? expect.unreachable();
+    expect(await cluster.backUp({ only: "1" })).toStartWith("done");
+    expect(cluster.repository.at(-1)?.tags).toContain("volume=data");
+    expect((await cluster.restore({ slotKey: "1" })).result).toStartWith("done");
+    const moved = repinSlots(view, { sourceId: home, targetId: "n3", names: ["data"] });
+    expect(moved).toMatchObject([{ set: { slots: { 1: { nodeId: "n3" } } } }]);
+  },
+);
