@@ -9,9 +9,13 @@ import { ClusterError, reasonOf } from "../../../core/errors.ts";
 export function engineUnreachable(socketPath: string, cause: unknown): ClusterError {
   if (cause instanceof ClusterError) return cause;
   const isText = typeof cause === "string";
+  // Bun adds advice about URLs and ports, which a Unix socket does not have.
+  const { code } = Object(cause) as { code?: unknown };
+  const isRefused = code === "ECONNREFUSED" || code === "ENOENT";
+  const reason = isRefused ? "nothing is listening" : reasonOf(cause);
   return new ClusterError(
     "unavailable",
-    `Cannot connect to the Docker Engine at unix://${socketPath}: ${isText ? cause : reasonOf(cause)}. Is dockerd running on this node?`,
+    `Cannot connect to the Docker Engine at unix://${socketPath}: ${reason}. Is dockerd running on this node?`,
     isText ? {} : { cause },
   );
 }

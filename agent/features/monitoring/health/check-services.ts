@@ -2,7 +2,7 @@
 import { hadNoMemoryLimit } from "../../../../core/objects/task.ts";
 import { awaitedServiceIn } from "../../../../core/placement/start-order.ts";
 import { roughDuration } from "../../../../core/text.ts";
-import type { OverviewFailure, OverviewService } from "../../../specs/overview.ts";
+import type { OverviewFailure, OverviewService, OverviewTask } from "../../../specs/overview.ts";
 import { checkJob } from "./check-jobs.ts";
 import {
   addFinding,
@@ -171,9 +171,9 @@ function checkReplicas(context: CheckContext, tasks: ServiceTasks): ServiceProbl
   const [last] = failures;
   const [oldest] = overdue;
   if (oldest) {
-    const stopping = new Set(
-      all.filter(({ desired }) => desired === "shutdown").map((task) => task.name),
-    );
+    const isStopping = ({ desired, nodeId = "" }: OverviewTask) =>
+      desired === "shutdown" && context.nodes.get(nodeId)?.state !== "down";
+    const stopping = new Set(all.filter(isStopping).map((task) => task.name));
     const blocked = overdue.find(
       (task) => !stopping.has(task.name) || nowMs - task.sinceMs >= STARTING_MS,
     );

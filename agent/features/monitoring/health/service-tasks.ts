@@ -51,7 +51,12 @@ export function sortTasks(
   const replaced = new Set(stranded.length === 0 ? [] : reachable.map(({ name }) => name));
   const startingNames = new Set(starting.map(({ name }) => name));
   const lost = stranded.filter(({ name, desired }) => !replaced.has(name) && desired !== "remove");
-  const predecessor = stranded.find(({ name }) => startingNames.has(name));
+  // A host that has joined again is up, although its former entry stays down until it is removed.
+  const hasRejoined = (nodeId = "") =>
+    nodes.values().some((it) => it.name === nodes.get(nodeId)?.name && !isOutOfService(it));
+  const predecessor = stranded.find(
+    ({ name, nodeId }) => startingNames.has(name) && !hasRejoined(nodeId),
+  );
   const failures = countedFailures(service);
   const byReplica = Map.groupBy(failures, ({ name }) => name).values();
   // A manager that sets `changedAtMs` has looked at the whole task history, and not only at the listed failures.

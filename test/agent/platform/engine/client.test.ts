@@ -4,6 +4,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { ENGINE_API_TESTED } from "../../../../agent/platform/engine/api-version.ts";
 import { createEngine } from "../../../../agent/platform/engine/client.ts";
+import { engineUnreachable } from "../../../../agent/platform/engine/errors.ts";
 import {
   findNetworkNamespace,
   isUnknownToEngine,
@@ -108,5 +109,10 @@ describe("probes", () => {
     expect(await pingEngine(missingSocket)).toMatchObject({ reason: "unreachable" });
     expect(await findNetworkNamespace(missingSocket, "web")).toBeUndefined();
     expect(await isUnknownToEngine(missingSocket, web)).toBe(false);
+    const { message } = await fetch("http://engine/", { unix: missingSocket }).then(
+      () => expect.unreachable(),
+      (error: unknown) => engineUnreachable(missingSocket, error),
+    );
+    expect(message).toEndWith(": nothing is listening. Is dockerd running on this node?");
   });
 });
