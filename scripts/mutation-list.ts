@@ -425,7 +425,7 @@ export const MUTATIONS: readonly Mutation[] = [
     name: "a handover does not repin stateful slots",
     simulator: "cluster",
     profile: "volumes",
-    file: "core/volumes/hand-over.ts",
+    file: "core/operations/hand-over.ts",
     find: "...repinSlots(view, { sourceId, targetId: target.id, names })];",
     replace: "];",
   },

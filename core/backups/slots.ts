@@ -7,11 +7,11 @@ import { isStateful } from "../objects/stateful.ts";
 import { isTaskDead, type Task } from "../objects/task.ts";
 import { type VolumeCopy, volumeId, type VolumeUser } from "../objects/volume.ts";
 import { userKey } from "../placement/data-places.ts";
-import { isCanaryTask, stableServiceOf } from "../orchestrator/canary.ts";
 import { shouldRun, tasksInSlot } from "../placement/slot.ts";
 import type { StoreAction } from "../store/action.ts";
 import type { ClusterView } from "../store/view.ts";
 import { leaveCopy, type VolumeEdits } from "../volumes/edits.ts";
+import { runningServiceOf } from "../orchestrator/slot-version.ts";
 import { nextTaskOf, volumesOf } from "../volumes/task-volumes.ts";
 
 /** `nodeId` is absent if the replica has no data yet, or if its location is unknown. The node may be down or gone. */
@@ -64,17 +64,14 @@ export function backedUpVolumes(service: Service, slot: number, node?: NodeObjec
   return [...new Set(mounts.map(({ name }) => name))].sort();
 }
 
-/** Returns the service as the slot runs it, which during a canary can be the last converged version. */
-export function serviceOfSlot(view: ClusterView, service: Service, slot: number): Service {
-  const stable = slot > 0 ? stableServiceOf(service) : undefined;
-  const last =
-    stable &&
-    tasksInSlot(view, service.id, slot)
-      .toSorted((a, b) => a.createdAtMs - b.createdAtMs)
-      .at(-1);
-  return stable && last && !isCanaryTask(stable, last)
-    ? { ...service, spec: { ...service.spec, TaskTemplate: stable.spec.TaskTemplate } }
-    : service;
+/** Like `backedUpVolumes`, for the version that the replica runs now. */
+export function liveVolumes(
+  view: ClusterView,
+  service: Service,
+  { slot, nodeId }: Pick<Replica, "slot" | "nodeId">,
+): string[] {
+  const running = runningServiceOf(view, service, { slot, nodeId });
+  return backedUpVolumes(running, slot, view.node(nodeId ?? ""));
 }
 
 /** Returns the replica's running task, if it has one. */

@@ -34,8 +34,14 @@ export function chooseCopy(
     isChosen: true as const,
   }));
   // The slots' former names have left with them, and return with them.
+  const isOn = (other: Pick<Volume, "stale" | "users">, user: VolumeUser) =>
+    !other.stale && other.users.some((it) => !it.hasLeft && userKey(it) === userKey(user));
+  // A removed service that has data of its own elsewhere is another service, and may come back.
+  const isApart = (it: VolumeUser, user: VolumeUser) =>
+    edits.copies(copy.name).some((other) => isOn(other, it) && !isOn(other, user));
   const isFormer = (it: VolumeUser) =>
-    users.some(({ slot }) => slot === it.slot) && !isMounting(view, it, copy);
+    users.some((user) => user.slot === it.slot && !isApart(it, user)) &&
+    !isMounting(view, it, copy);
   const kept = others.map((it) =>
     it.hasLeft && isFormer(it) ? { serviceName: it.serviceName, slot: it.slot } : it,
   );

@@ -15,7 +15,7 @@ import { userKey } from "../placement/data-places.ts";
 import type { ClusterView } from "../store/view.ts";
 import type { VolumeEdits, VolumeRecord } from "../volumes/edits.ts";
 import { type FoundVolume, isLaterCopy, lossOf } from "../volumes/loss.ts";
-import { isMounting, nextTaskOf, volumesOf, writersOf } from "../volumes/task-volumes.ts";
+import { isMounting, activeVolumesOf, writersOf } from "../volumes/task-volumes.ts";
 
 export type MarkerInput = {
   view: ClusterView;
@@ -74,9 +74,7 @@ function nextLoss(view: ClusterView, copy: Volume, found: FoundVolume): Loss | u
     users.length > 0 &&
     users.every((user) => {
       const service = view.serviceByName(user.serviceName);
-      const mounts = service
-        ? volumesOf(nextTaskOf(service, user.slot), view.node(copy.nodeId))
-        : [];
+      const mounts = service ? activeVolumesOf(service, user.slot, view.node(copy.nodeId)) : [];
       const isReader = mounts.some(({ name, isWritable }) => name === copy.name && !isWritable);
       const isWriter = mounts.some(({ name, isWritable }) => name === copy.name && isWritable);
       return user.hasLeft ?? ((isReader && !isWriter) || (service && isStateful(service.spec)));

@@ -1,21 +1,22 @@
 /** Finds the services that have lost sight of their data, for `shoal why` and the alerts. */
-import { DUMP_LABEL, REPOSITORY_LABEL } from "../objects/backup-labels.ts";
+import { REPOSITORY_LABEL } from "../objects/backup-labels.ts";
 import { volumeLock } from "../objects/operation.ts";
 import { isJob, type Service } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
+import type { Task } from "../objects/task.ts";
 import type { Volume, VolumeUser } from "../objects/volume.ts";
 import { userKey } from "../placement/data-places.ts";
 import { shouldRun } from "../placement/slot.ts";
 import { staleObstacle } from "../placement/volume-obstacles.ts";
 import type { ClusterView } from "../store/view.ts";
-import { acceptCommand, describeLoss } from "../volumes/loss.ts";
+import { acceptCommand, describeLoss, restoreCommand } from "../volumes/loss.ts";
 import {
   assumeDevice,
   closesSharers,
   describeDamage,
   mayShareStorage,
 } from "../volumes/shared-storage.ts";
-import { nextTaskOf, volumesOf } from "../volumes/task-volumes.ts";
+import { activeVolumesOf } from "../volumes/task-volumes.ts";
 import { currentUsers, type UserView } from "./usage.ts";
 
 export type Undecided = {
@@ -59,12 +60,13 @@ export function findUndecided(
       if (!service) continue;
       if (copy.loss && !copy.stale && !user.hasLeft && node && isWanted(service, user.slot, copy)) {
         const id = `${service.id}/${copy.id}`;
-        found.set(id, { id, service, isWaiting: isStateful(service.spec), ...describeLoss(copy) });
+        const advice = describeLoss(copy, restoreCommand(service.spec, user.slot));
+        found.set(id, { id, service, isWaiting: isStateful(service.spec), ...advice });
       }
       // A job follows the data of other services.
       if (!user.hasLeft || user.isAccepted || isJob(service.spec)) continue;
       const own = owned.get(`${copy.name}/${userKey(user)}`);
-      const mounts = volumesOf(nextTaskOf(service, user.slot), node);
+      const mounts = activeVolumesOf(service, user.slot, node);
       const isWriter = mounts.some((it) => it.name === copy.name && it.isWritable);
       if (!own || !isWriter || !view.node(own.nodeId)) continue;
       if (mayShareStorage(copy, own) || (own.loss && isWanted(service, user.slot, own))) continue;
@@ -85,25 +87,28 @@ export function findUndecided(
       found.set(id, { id, service, isWaiting: true, ...advice });
     }
   }
-  // After a restore of the state, a slot can be pinned to a copy that has been replaced.
-  for (const copy of volumes.filter(
-    ({ stale, nodeId }) => stale?.reason === "replaced" && view.node(nodeId),
-  )) {
+  // After a restore of the state, a slot can be pinned to a copy that has been replaced, or that it has left.
+  const isOutdated = ({ stale, loss, users }: Volume) =>
+    stale ? stale.reason === "replaced" : !loss && users.some(({ hasLeft }) => hasLeft);
+  for (const copy of volumes.filter((it) => isOutdated(it) && view.node(it.nodeId))) {
     for (const user of currentUsers(view, copy)) {
       const service = view.serviceByName(user.serviceName);
-      if (
-        service?.slots?.[user.slot]?.nodeId !== copy.nodeId ||
-        !isWanted(service, user.slot, copy)
-      )
-        continue;
+      const pin = service?.slots?.[user.slot];
+      if (!service || pin?.nodeId !== copy.nodeId || !isWanted(service, user.slot, copy)) continue;
       const own = usable.find(
         (it) =>
           it.name === copy.name &&
           it.users.some((entry) => !entry.hasLeft && userKey(entry) === userKey(user)),
       );
-      const { text, fix } = staleObstacle(copy, own);
       const id = `${service.id}/${copy.id}`;
-      found.set(id, { id, service, isWaiting: true, text, fix });
+      if (copy.stale) {
+        const { text, fix } = staleObstacle(copy, own);
+        found.set(id, { id, service, isWaiting: true, text, fix });
+      } else if (own && user.hasLeft && !pin.mayLackData && !mayShareStorage(own, copy)) {
+        const isPending = (it: Task) => it.slot !== user.slot || it.status.state === "pending";
+        if (!view.tasksByService(service.id).filter(shouldRun).every(isPending)) continue;
+        found.set(id, { id, service, isWaiting: true, ...describePin(user, copy, own, view) });
+      }
     }
   }
   return [...found.values()];
@@ -130,6 +135,14 @@ function closedByRestores(
     });
 }
 
+function describePin({ serviceName, slot }: VolumeUser, left: Volume, own: Volume, view: UserView) {
+  const current = view.node(own.nodeId) ? `run it there (${acceptCommand(own)}), or ` : "";
+  return {
+    text: `${serviceName}.${slot} is pinned to ${left.hostname}, but its newer data is in volume ${own.name} on ${own.hostname}`,
+    fix: `${current}return to the older data (${acceptCommand(left)})`,
+  };
+}
+
 function describeLeft(
   { spec }: Service,
   user: VolumeUser,
@@ -137,11 +150,7 @@ function describeLeft(
   canReturn: boolean | undefined,
 ) {
   const isSaved = left.lastBackup && spec.Labels?.[REPOSITORY_LABEL] !== undefined;
-  const command =
-    spec.Labels?.[DUMP_LABEL] === undefined
-      ? "--all"
-      : `${spec.Name} --slot ${user.slot} --as VOLUME`;
-  const restore = isSaved ? `restore it with "shoal volume restore ${command}", ` : "";
+  const restore = isSaved ? `restore it with "${restoreCommand(spec, user.slot)}", ` : "";
   const back = canReturn ? `return to it with "${acceptCommand(left)} --force", ` : "";
   return {
     text: `${user.serviceName}.${user.slot} left data behind in volume ${left.name} on ${left.hostname}, and now uses another copy on ${own.hostname}`,

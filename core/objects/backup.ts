@@ -61,6 +61,9 @@ export type BackupSlot = {
 
 export type VolumeData = DataRef & { name: string };
 
+/** A saved slot, and the tags of the snapshots to which the retention policy has yet to be applied. */
+export type PostponedRetention = BackupSlot & { tags: string[] };
+
 export type VolumeBackupDetails = {
   kind: "backup";
   serviceId: string;
@@ -70,6 +73,9 @@ export type VolumeBackupDetails = {
   only?: string;
   /** Accepts other data than that of the slot's snapshots, and creates a repository that has vanished. */
   isForced?: true;
+  /** Nobody waits for the result, so retention may wait for other services' dumps. */
+  isScheduled?: true;
+  postponed?: PostponedRetention[];
   /** The slots that remain. They are determined when the operation gets its locks. */
   pending?: BackupSlot[];
   /** The progress of the first pending slot: present once its repository is open, with `saved` once it has a snapshot. */
@@ -102,6 +108,8 @@ export type RestoreSlot = BackupSlot & {
   isPrepared?: true;
   /** The data whose history the restored volumes may continue, because no later snapshot holds it. */
   data?: VolumeData[];
+  /** Set once `data` has been compared with the volumes' records. */
+  isDataChecked?: true;
   /** The service's other slots on the replaced copy that have snapshots of other data. */
   guests?: number[];
   safetySnapshotId?: string;
@@ -116,6 +124,8 @@ export type RestoreDetails = {
   newVolume?: string;
   /** The IDs of the copies that are locked only because they may have the same files. */
   sharers?: string[];
+  /** Those of them that were lost before the restore. */
+  lostSharers?: string[];
   /** Describes the tasks on those copies that could not be stopped. */
   unstopped?: string[];
   pending: RestoreSlot[];

@@ -75,7 +75,7 @@ export type Volume = ObjectMeta &
      */
     stale?:
       | { reason: "moved"; movedTo: string }
-      | { reason: "incomplete"; sharedSlot?: number }
+      | { reason: "incomplete"; sharedSlot?: Pick<VolumeUser, "serviceName" | "slot"> }
       | { reason: "replaced" };
     lastBackup?: { atMs: UnixMs; snapshotId: string };
     /** The address of the last backup. Unlike `lastBackup`, it stays when the data is lost. */

@@ -20,6 +20,7 @@ import { nodeLevel, requireLevel, VOLUMES_LEVEL } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { nounFor } from "../text.ts";
 import { lossText } from "../volumes/loss.ts";
+import { nextVolumesOf } from "../orchestrator/slot-version.ts";
 import { nextTaskOf, volumesOf } from "../volumes/task-volumes.ts";
 import { type SlotWithData, usersOfVolumes, volumesMovingWith } from "./move-users.ts";
 
@@ -109,6 +110,7 @@ export function usersProblem(
   const users = usersOfVolumes(view, source.id, volumes);
   return (
     firstProblem(users, (user) => mountProblem(user, source, target)) ??
+    firstProblem(users, (user) => updateProblem(view, user, source)) ??
     placementProblem(view, { users, source, target, nowMs })
   );
 }
@@ -175,6 +177,18 @@ function isEarlierCopy(old: Volume, current: Volume): boolean {
       current.users.some((user) => user.serviceName === serviceName && user.slot === slot),
     )
   );
+}
+
+/** The move stops the task, and its replacement has the service's new spec. */
+function updateProblem(
+  view: ClusterView,
+  { service, slot, volumes }: SlotWithData,
+  source: NodeObject,
+): string | undefined {
+  if (nextVolumesOf(view, service, slot, source).some(({ name }) => volumes.includes(name)))
+    return undefined;
+  const { Name } = service.spec;
+  return `an update of ${Name} takes ${describeVolumes(volumes)} away from slot ${slot}, which would not follow the data: finish or roll back that update first`;
 }
 
 function mountProblem(

@@ -5,7 +5,8 @@ import { isStateful } from "../objects/stateful.ts";
 import { isTaskDead, type Task } from "../objects/task.ts";
 import { volumeId } from "../objects/volume.ts";
 import type { ClusterView } from "../store/view.ts";
-import { nextTaskOf, volumesOf } from "../volumes/task-volumes.ts";
+import { nextVolumesOf } from "../orchestrator/slot-version.ts";
+import { volumesOf } from "../volumes/task-volumes.ts";
 
 /** A slot whose data is on a node, whether or not it has a running task. The slot is 0 for a global service. */
 export type SlotWithData = { service: Service; slot: number; volumes: string[] };
@@ -19,7 +20,7 @@ export function slotsWithDataOn(view: ClusterView, nodeId: NodeId): SlotWithData
     const names = [
       ...(slots.get(key)?.volumes ?? []),
       ...(task ? volumesOf(task, node) : []).map(({ name }) => name),
-      ...volumesOf(nextTaskOf(service, slot), node)
+      ...nextVolumesOf(view, service, slot, node)
         .map(({ name }) => name)
         .filter((name) => view.volume(volumeId({ nodeId, name }))),
     ];

@@ -17,7 +17,7 @@ import { CLOCK_SKEW_MS_MAX } from "../objects/job-schedule.ts";
 import type { Service } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import type { Draft } from "../store/action.ts";
-import { clusterLevel, VOLUMES_LEVEL } from "../store/levels.ts";
+import { clusterLevel, hasDataIdentity, VOLUMES_LEVEL } from "../store/levels.ts";
 import type { Plan, Planner, PlanInput } from "../store/plan.ts";
 
 const ID_LENGTH = 25;
@@ -27,7 +27,7 @@ export function volumeBackupOperation(
   id: string,
   { id: serviceId, spec }: Service,
   policy: BackupPolicy,
-  options: Pick<VolumeBackupDetails, "only" | "isForced"> = {},
+  options: Pick<VolumeBackupDetails, "only" | "isForced" | "isScheduled"> = {},
 ): Draft<"operation"> {
   const stack = spec.Labels?.[STACK_LABEL];
   return {
@@ -86,7 +86,13 @@ export const planScheduledBackups: Planner = (input) => {
       timezone: Labels?.[BACKUP_TIMEZONE_LABEL] ?? "UTC",
       operation: (id) => {
         const policy = readBackupPolicy(Labels);
-        return typeof policy === "object" ? volumeBackupOperation(id, service, policy) : undefined;
+        if (typeof policy !== "object") return undefined;
+        return volumeBackupOperation(
+          id,
+          service,
+          policy,
+          hasDataIdentity(view) ? { isScheduled: true } : {},
+        );
       },
     });
   }

@@ -1,5 +1,6 @@
 /** Records in each volume which slots have run on it. Unlike the task history, this record outlives the service. */
 import { localVolumeMounts } from "../objects/local-data.ts";
+import { activeSpecsOf } from "../objects/service.ts";
 import type { Task } from "../objects/task.ts";
 import {
   type ExpectedVolume,
@@ -138,9 +139,10 @@ function refreshExpectation(view: ClusterView, task: Task): StoreAction[] {
 
 /** Returns the tasks of each slot of the services that mount local volumes. */
 function slotsWithVolumes(view: ClusterView): Task[][] {
-  return view.services().flatMap(({ id, spec }) => {
-    if (localVolumeMounts(spec.TaskTemplate).length === 0) return [];
-    return [...Map.groupBy(view.tasksByService(id), slotKeyOf).values()];
+  return view.services().flatMap((service) => {
+    if (activeSpecsOf(service).every((it) => localVolumeMounts(it.TaskTemplate).length === 0))
+      return [];
+    return [...Map.groupBy(view.tasksByService(service.id), slotKeyOf).values()];
   });
 }
 

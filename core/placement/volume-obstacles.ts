@@ -9,7 +9,7 @@ import type { Task } from "../objects/task.ts";
 import { type Volume, type VolumeCopy, volumeId, type VolumeUser } from "../objects/volume.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
-import { acceptCommand, describeLoss } from "../volumes/loss.ts";
+import { acceptCommand, describeLoss, restoreCommand } from "../volumes/loss.ts";
 import {
   closingCopies,
   damagedSharer,
@@ -70,7 +70,10 @@ export function volumeObstacles(
       return staleObstacle(volume, own);
     }
     if (volume.loss && service && isStateful(service.spec))
-      return { ...describeLoss(volume), isTemporary: false };
+      return {
+        ...describeLoss(volume, restoreCommand(service.spec, task.slot)),
+        isTemporary: false,
+      };
     return service && isWritable
       ? leftObstacle(view, places, { service, task }, volume)
       : undefined;

@@ -97,18 +97,7 @@ function temporaryObstacle(
   // Several replicas would spread over other copies anyway.
   if (place.kind === "shared" && spec && isStateful(spec) && replicasOf(spec) === 1)
     return `${absence}; bring it back, or start without the data (${moveCommand(task.serviceName, task.slot)})`;
-  // Pausing a node leaves its tasks running, so the one that an operation has stopped was meant to stay.
-  const last = tasksInSlot(view, task.serviceId, task.slot)
-    .filter((it) => it.nodeId !== undefined && it.id !== task.id)
-    .sort((a, b) => a.createdAtMs - b.createdAtMs)
-    .at(-1);
-  if (
-    place.kind === "own" &&
-    node.spec.Availability === "pause" &&
-    node.status.state === "ready" &&
-    last?.isSuspended &&
-    last.nodeId === node.id
-  )
+  if (place.kind === "own" && waitsForPausedNode(view, task, node))
     return `${absence}; activate it, or drain it to move the task without its data`;
   if (!isActive) return undefined;
   // These tasks also wait for their node when they are not replaced for another reason (restart.ts).
@@ -117,6 +106,20 @@ function temporaryObstacle(
   if (place.kind !== "own" || !mustStay || hasLeft(node) || (spec && isStateful(spec)))
     return undefined;
   return `${absence}; bring it back, or drain it to move the task without its data`;
+}
+
+/** Pausing a node leaves its tasks running, so the one that an operation has stopped was meant to stay. */
+export function waitsForPausedNode(
+  view: ClusterView,
+  { serviceId, slot, id }: Pick<Task, "serviceId" | "slot"> & { id?: string },
+  node: NodeObject,
+): boolean {
+  if (node.spec.Availability !== "pause" || node.status.state !== "ready") return false;
+  const last = tasksInSlot(view, serviceId, slot)
+    .filter((it) => it.nodeId !== undefined && it.id !== id)
+    .sort((a, b) => a.createdAtMs - b.createdAtMs)
+    .at(-1);
+  return last?.isSuspended === true && last.nodeId === node.id;
 }
 
 function isBeingMoved(view: ClusterView, copy: VolumeCopy): boolean {

@@ -1,5 +1,7 @@
 /** Compares the volume that a node finds with the one that the cluster expects there. */
 import type { NodeId } from "../ids.ts";
+import { DUMP_LABEL } from "../objects/backup-labels.ts";
+import type { ServiceSpec } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
 import type { Task } from "../objects/task.ts";
 import {
@@ -97,12 +99,20 @@ export function acceptCommand({ name, hostname }: Named): string {
   return `shoal volume accept ${name} --node ${hostname}`;
 }
 
+/** Returns the command that brings back a slot's data. Only the application can load a dump. */
+export function restoreCommand(spec: ServiceSpec | undefined, slot = 0): string {
+  if (spec?.Labels?.[DUMP_LABEL] === undefined) return "shoal volume restore --all";
+  return `shoal volume restore ${spec.Name}${slot > 0 ? ` --slot ${slot}` : ""} --as VOLUME`;
+}
+
 /** Describes a copy whose `loss` is set, and what to do. */
-export function describeLoss(copy: Named & Pick<Volume, "loss" | "lastBackup">) {
+export function describeLoss(
+  copy: Named & Pick<Volume, "loss" | "lastBackup">,
+  command = restoreCommand(undefined),
+) {
   const { name, hostname, loss = "missing", lastBackup } = copy;
   const disk = loss === "returned" ? "" : "bring its disk back, ";
-  const restore =
-    lastBackup && loss !== "returned" ? 'restore it with "shoal volume restore --all", ' : "";
+  const restore = lastBackup && loss !== "returned" ? `restore it with "${command}", ` : "";
   const rest = loss === "missing" ? "start without the data" : "keep it as it is now";
   return {
     text: `volume ${name} on ${hostname} ${LOSS_TEXTS[loss]}`,
@@ -110,7 +120,7 @@ export function describeLoss(copy: Named & Pick<Volume, "loss" | "lastBackup">) 
   };
 }
 
-export function lossText(copy: Parameters<typeof describeLoss>[0]): string {
-  const { text, fix } = describeLoss(copy);
+export function lossText(...args: Parameters<typeof describeLoss>): string {
+  const { text, fix } = describeLoss(...args);
   return `${text}: ${fix}`;
 }

@@ -51,9 +51,9 @@ export function damagedSharer(
   view: ClusterView,
   copy: VolumeCopy,
   device?: string,
-  closing = closingCopies(view),
+  closing?: Volume[],
 ): Volume | undefined {
-  if (closing.length === 0) return undefined;
+  if (closing?.length === 0) return undefined;
   const record = view.volume(volumeId(copy));
   if (record && !assumeDevice(record).hasDevice) return undefined;
   const isSharer = (it: Volume) => {
@@ -65,7 +65,7 @@ export function damagedSharer(
       (isWithin(path, device) || isWithin(device, path))
     );
   };
-  return closing.find((it) => it.id !== record?.id && isSharer(it));
+  return (closing ?? closingCopies(view)).find((it) => it.id !== record?.id && isSharer(it));
 }
 
 /** Describes a copy that a restore has left incomplete, and what to do. */

@@ -69,7 +69,10 @@ async function directoryId(path: string | undefined): Promise<string | undefined
 async function diskSuffix(id: string, path: string): Promise<string> {
   if (!id.startsWith(`${EXT4}/2/`)) return "";
   const child = Bun.spawn(["stat", "--file-system", "--format=%i", path], { stderr: "ignore" });
-  return child.stdout.text();
+  const suffix = await child.stdout.text();
+  if ((await child.exited) !== 0)
+    throw new Error(`Cannot read the ID of the file system at ${path}`);
+  return suffix;
 }
 
 /** Identifies the host directory that a volume mounts, if it exists. */

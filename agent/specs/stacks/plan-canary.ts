@@ -1,5 +1,6 @@
 /** Plans the start, growth and promotion of a stack's canaries, which core/orchestrator/canary.ts runs. */
 import { assert } from "../../../core/assert.ts";
+import { backedUpVolumes } from "../../../core/backups/slots.ts";
 import { ClusterError } from "../../../core/errors.ts";
 import type { UnixMs } from "../../../core/ids.ts";
 import {
@@ -58,7 +59,14 @@ export function describeCanary(draft: Draft, { id, spec }: Service): string | un
     );
   }
   if (count === total) warn("the canary covers every task, so no task keeps the old version");
-  if (isStateful(service.spec)) {
+  const [mounted, former] = [service, stable].map((it) => backedUpVolumes(it, total));
+  const dropped = former?.filter((name) => !mounted?.includes(name)) ?? [];
+  if (dropped.length > 0)
+    warn(`the canary starts without the data of ${dropped.join(", ")}, which the old tasks keep`);
+  if (
+    isStateful(service.spec) &&
+    (dropped.length === 0 || dropped.length < (former?.length ?? 0))
+  ) {
     warn("the canary uses the data of the highest slots, and a rollback does not undo its writes");
   }
   const before = replicasOf(spec) ?? total;

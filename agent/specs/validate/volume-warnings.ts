@@ -3,6 +3,7 @@ import type { UnixMs } from "../../../core/ids.ts";
 import { localVolumeMounts } from "../../../core/objects/local-data.ts";
 import { replicasOf, type Service, type ServiceSpec } from "../../../core/objects/service.ts";
 import { isStateful } from "../../../core/objects/stateful.ts";
+import { volumeId } from "../../../core/objects/volume.ts";
 import { holderName } from "../../../core/placement/data-notice.ts";
 import { findDataPlaces, type Place } from "../../../core/placement/data-places.ts";
 import { failedFilter, requirementsOf } from "../../../core/placement/filters.ts";
@@ -73,7 +74,9 @@ function missedData(view: ClusterView, spec: ServiceSpec, replicas: number): str
       holder?.status.state === "down" || (holder && holder.spec.Availability !== "active");
     const isAwaited = best.kind === "shared" && pinnedId === undefined && isAway;
     const waits = isStateful(spec) && (pinnedId === best.nodeId || isAwaited);
-    const outcome = waits ? "stay pending" : "start without that data";
+    const { hasDevice, directory } = view.volume(volumeId(best)) ?? {};
+    const unless = hasDevice && !directory?.isLocal ? ", unless the nodes share its device" : "";
+    const outcome = waits ? "stay pending" : `start without that data${unless}`;
     return [`${cause}, so a new task of ${name} will ${outcome} (see shoal help volumes)`];
   });
   const more = warnings.length - WARNINGS_MAX;

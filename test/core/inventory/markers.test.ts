@@ -6,7 +6,7 @@ import type { VolumeReport } from "../../../core/objects/volume-report.ts";
 import { findUndecided } from "../../../core/inventory/undecided.ts";
 import type { Marker, Volume } from "../../../core/objects/volume.ts";
 import { VOLUMES_LEVEL } from "../../../core/store/levels.ts";
-import { putVolume } from "../../../core/volumes/hand-over.ts";
+import { putVolume } from "../../../core/operations/hand-over.ts";
 import { expectationOf, startProblem } from "../../../core/volumes/loss.ts";
 import { aBackedUpService } from "../../fixtures/backups.ts";
 import { aNode, aState, aTask, START_MS } from "../../fixtures/cluster.ts";

@@ -6,7 +6,7 @@ import {
   slotNames,
 } from "../../../core/maintenance/retire-plan.ts";
 import type { Service } from "../../../core/objects/service.ts";
-import { putVolume } from "../../../core/volumes/hand-over.ts";
+import { putVolume } from "../../../core/operations/hand-over.ts";
 import {
   aNode,
   aService,

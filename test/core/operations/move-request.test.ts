@@ -4,7 +4,7 @@ import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import type { Volume } from "../../../core/objects/volume.ts";
 import { type MoveRequest, newVolumeMove } from "../../../core/operations/move-request.ts";
 import { VOLUMES_LEVEL } from "../../../core/store/levels.ts";
-import { putVolume } from "../../../core/volumes/hand-over.ts";
+import { putVolume } from "../../../core/operations/hand-over.ts";
 import {
   aNode,
   aService,

@@ -16,7 +16,7 @@ import { dataNotice } from "../../../core/placement/data-notice.ts";
 import { findDataPlaces } from "../../../core/placement/data-places.ts";
 import { volumeObstacles } from "../../../core/placement/volume-obstacles.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
-import { handOver, putVolume } from "../../../core/volumes/hand-over.ts";
+import { handOver, putVolume } from "../../../core/operations/hand-over.ts";
 import { volumesOf, writersOf } from "../../../core/volumes/task-volumes.ts";
 import {
   type AgentModel,

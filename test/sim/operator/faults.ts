@@ -77,7 +77,8 @@ export function createFaults(sim: Sim, ledger: Ledger, leader: Leader) {
       () => {
         const host = any(members().filter(({ unmounted }) => unmounted));
         reboot(host, () => {
-          for (const disk of host.unmounted?.values() ?? []) disk.isRolledBack = true;
+          for (const [name, disk] of host.unmounted ?? [])
+            if (host.volumes.has(name)) disk.isRolledBack = true;
           replaceDisk(host, host.unmounted ?? new Map());
           host.unmounted = undefined;
         });

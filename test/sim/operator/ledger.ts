@@ -164,14 +164,14 @@ export function createLedger(sim: Sim) {
     },
     /** A removed service starts afresh, even if another mounts the name on another node. */
     pruned(host: Host, name: string): void {
-      prunes.set(name, sim.nowMs());
+      prunes.set(`${host.id}/${name}`, sim.nowMs());
       const roles = sim.view.services().map(({ spec }) => spec.Labels?.[ROLE_LABEL]);
       forget((line) => line.host === host && line.name === name && !roles.includes(line.role));
     },
     /** A pruning that the host has had no time to report cannot be told from one after the stack's removal. */
     stackRemoved(): void {
-      const isRecent = ({ name }: Line) =>
-        sim.nowMs() - (prunes.get(name) ?? -Infinity) < REPORT_MS;
+      const isRecent = ({ host, name }: Line) =>
+        sim.nowMs() - (prunes.get(`${host.id}/${name}`) ?? -Infinity) < REPORT_MS;
       forget((line) => isRecent(line) && !line.host.volumes.has(line.name));
     },
     /** Call when a user deliberately deletes a copy. */

@@ -1,5 +1,5 @@
 /** Describes the services' backups, and the effects of a planned restore. No I/O. */
-import { backedUpVolumes, runningTaskOf } from "../../../../core/backups/slots.ts";
+import { liveVolumes, runningTaskOf } from "../../../../core/backups/slots.ts";
 import { readBackupPolicy } from "../../../../core/objects/backup-labels.ts";
 import type { RestoreSlot } from "../../../../core/objects/backup.ts";
 import { STACK_LABEL } from "../../../../core/objects/stack.ts";
@@ -32,7 +32,9 @@ export function listBackups(view: ClusterView): ServiceBackupInfo[] {
     const policy = readBackupPolicy(spec.Labels);
     if (typeof policy !== "object") return [];
     const volumes = (usesByService.get(spec.Name) ?? []).flatMap(({ slot, volume }) =>
-      backedUpVolumes(service, slot, view.node(volume.nodeId)).includes(volume.name) ? volume : [],
+      liveVolumes(view, service, { slot, nodeId: volume.nodeId }).includes(volume.name)
+        ? volume
+        : [],
     );
     const runs = runsByService.get(id) ?? [];
     const failure = runs.findLast(({ state, isCancelled }) => state === "failed" && !isCancelled);

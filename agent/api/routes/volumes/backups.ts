@@ -13,7 +13,7 @@ import type { Service } from "../../../../core/objects/service.ts";
 import { volumeBackupOperation } from "../../../../core/orchestrator/scheduled-backups.ts";
 import type { Draft } from "../../../../core/store/action.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
-import { backedUpVolumes, replicasWithData } from "../../../../core/backups/slots.ts";
+import { liveVolumes, replicasWithData } from "../../../../core/backups/slots.ts";
 import type { Snapshot } from "../../../../net/rpc/backup-schemas.ts";
 import { serviceAccess } from "../../../features/volumes/backups/access.ts";
 import { adoptSnapshots, snapshotQuery } from "../../../features/volumes/backups/former-names.ts";
@@ -241,9 +241,7 @@ function findSubject(view: ClusterView, ref: string): Subject {
   const users = candidates.flatMap((service) => {
     if (service.spec.Labels?.[REPOSITORY_LABEL] === undefined) return [];
     const keys = replicasWithData(view, service)
-      .filter(({ slot, nodeId = "" }) =>
-        backedUpVolumes(service, slot, view.node(nodeId)).includes(ref),
-      )
+      .filter((replica) => liveVolumes(view, service, replica).includes(ref))
       .map(({ key }) => key);
     const [slotKey, other] = keys;
     if (slotKey === undefined) return [];

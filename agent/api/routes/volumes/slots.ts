@@ -21,7 +21,8 @@ import { moveVerdicts } from "../../../../core/scheduler/why.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { hasDataIdentity, requireLevel, VOLUMES_LEVEL } from "../../../../core/store/levels.ts";
-import { nextTaskOf, volumesOf } from "../../../../core/volumes/task-volumes.ts";
+import { nextVolumesOf, serviceOfSlot } from "../../../../core/orchestrator/slot-version.ts";
+import { activeVolumesOf, nextTaskOf } from "../../../../core/volumes/task-volumes.ts";
 import { readBody } from "../../../specs/request/body.ts";
 import { proposeWithRetry } from "../common/context.ts";
 import { findNode, nodeName } from "../../../specs/request/lookup.ts";
@@ -121,7 +122,7 @@ export const SLOT_ROUTES = [
           const slots = moveSlot(service, slot, node?.id);
           const hasRun = view.tasksByService(service.id).some((task) => task.slot === slot);
           if (!hasRun && !service.slots?.[slot]) slots[slot] = { ...slots[slot], isNew: true };
-          const hasVolumes = volumesOf(nextTaskOf(service, slot)).length > 0;
+          const hasVolumes = nextVolumesOf(view, service, slot).length > 0;
           if (hasVolumes && hasDataIdentity(view))
             slots[slot] = { ...slots[slot], mayLackData: true };
           return setSlots(service, slots);
@@ -206,7 +207,7 @@ function noNode({ spec }: Service, slot: number): never {
 /** An operation that moves or restores the slot's volumes pins the slot itself when it ends. */
 function refuseMoveDuringOperation(view: ClusterView, service: Service, slot: number): void {
   const nodeId = service.slots?.[slot]?.nodeId ?? "";
-  const locks = volumesOf(nextTaskOf(service, slot), view.node(nodeId)).map(({ name }) =>
+  const locks = activeVolumesOf(service, slot, view.node(nodeId)).map(({ name }) =>
     volumeLock({ nodeId, name }),
   );
   const operation = view
@@ -225,7 +226,8 @@ function refuseUnusableVolume(
   slot: number,
   node: NodeObject,
 ): void {
-  const obstacle = volumeObstacles(view, nextTaskOf(service, slot))?.(node);
+  const task = nextTaskOf(serviceOfSlot(view, service, { slot }), slot);
+  const obstacle = volumeObstacles(view, task)?.(node);
   if (!obstacle || obstacle.isTemporary || obstacle.isLeft) return;
   throw refusal(
     `slot ${slot} of ${service.spec.Name} cannot move to ${nodeName(node)}: ${obstacle.text}. Add --with-data to bring the current data, or ${obstacle.fix}`,

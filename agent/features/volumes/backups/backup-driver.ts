@@ -5,29 +5,27 @@ import {
   type BackupSlot,
   type VolumeBackupDetails,
 } from "../../../../core/objects/backup.ts";
-import { type Operation, volumeLock } from "../../../../core/objects/operation.ts";
+import { volumeLock } from "../../../../core/objects/operation.ts";
 import { isStateful } from "../../../../core/objects/stateful.ts";
 import { volumeId } from "../../../../core/objects/volume.ts";
 import { unavailabilityWait } from "../../../../core/placement/availability.ts";
 import { shouldRun } from "../../../../core/placement/slot.ts";
 import { hasDataIdentity, IDENTITY_LEVEL, nodeLevel } from "../../../../core/store/levels.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
-import {
-  backedUpVolumes,
-  replicasWithData,
-  runningTaskOf,
-  serviceOfSlot,
-} from "../../../../core/backups/slots.ts";
+import { liveVolumes, replicasWithData, runningTaskOf } from "../../../../core/backups/slots.ts";
 import { sizeText } from "../../../../core/text.ts";
 import { expectationOf } from "../../../../core/volumes/loss.ts";
+import { runningServiceOf } from "../../../../core/orchestrator/slot-version.ts";
 import type { BackupJob, JobProgress, JobResult } from "../../../../net/rpc/backup-schemas.ts";
 import type { OperationRun } from "../../../manager/operation-runner.ts";
 import { nodeName } from "../../../specs/request/lookup.ts";
-import { dumpFileName, replicaSeries, retentionTags } from "./snapshot-tags.ts";
+import { applyRetention, finishRetention, retentionLock } from "./retention.ts";
+import { dumpFileName, replicaSeries } from "./snapshot-tags.ts";
 import {
   acquireLocks,
   copiesOf,
   type DriverDeps,
+  lockRepository,
   newDataId,
   progressReporter,
   repositoryLock,
@@ -55,7 +53,11 @@ export async function driveBackup(deps: DriverDeps, run: Run): Promise<void> {
       const volumeLocks = pending.flatMap(copiesOf).map(volumeLock);
       return {
         details: { ...details, pending },
-        locks: [repositoryLock(details.policy.repository), ...volumeLocks],
+        locks: [
+          repositoryLock(details.policy.repository),
+          retentionLock(details.serviceId),
+          ...volumeLocks,
+        ],
       };
     });
   }
@@ -82,7 +84,11 @@ export async function driveBackup(deps: DriverDeps, run: Run): Promise<void> {
   }
   const { results, hasFailed } = run.operation.details;
   if (results.length === 0) throw refusal("the service has no volume on any node yet");
-  await run.commit({ state: hasFailed ? "failed" : "done", message: resultsText(results) });
+  const rest = await finishRetention(deps, run);
+  await run.commit({
+    state: (hasFailed ?? rest?.hasFailed) ? "failed" : "done",
+    message: rest ? `${resultsText(results)}; ${rest.text}` : resultsText(results),
+  });
 }
 
 /** Lists the slots that have data. Replicas on one node that share all their volumes are backed up once. */
@@ -94,7 +100,7 @@ export function slotsToBackUp(
   const seen = new Set<string>();
   return replicasWithData(view, service).flatMap(({ slot, key, nodeId }) => {
     if (nodeId === undefined || (only !== undefined && key !== only)) return [];
-    const volumes = backedUpVolumes(serviceOfSlot(view, service, slot), slot, view.node(nodeId));
+    const volumes = liveVolumes(view, service, { slot, nodeId });
     const content = [nodeId, ...volumes].join(" ");
     if (volumes.length === 0 || (seen.has(content) && policy.dump === undefined)) return [];
     seen.add(content);
@@ -126,41 +132,11 @@ async function backUpSlot(deps: DriverDeps, run: Run, slot: BackupSlot): Promise
   throw refusal(`${text}, but the task has not started again: see "shoal why ${serviceName}"`);
 }
 
-/** Takes the repository's lock again if a silent dump has released it. */
-async function lockRepository(run: Run): Promise<void> {
-  const lock = repositoryLock(run.operation.details.policy.repository);
-  if (!run.operation.locks.includes(lock)) await acquireLocks(run, () => ({ locks: [lock] }));
-}
-
-/** Returns a note for the result. */
-async function applyRetention(deps: DriverDeps, run: Run, slot: BackupSlot): Promise<string> {
-  const { id, stack, details } = run.operation;
-  const { policy, serviceName, current } = details;
-  if (Object.keys(policy.keep).length === 0 || current?.shouldKeep) return "";
-  await lockRepository(run);
-  const lock = repositoryLock(policy.repository);
-  const isDumping = ({ id: otherId, state, details: other }: Operation) =>
-    otherId !== id &&
-    state === "running" &&
-    other.kind === "backup" &&
-    other.current !== undefined &&
-    other.current.saved === undefined &&
-    repositoryLock(other.policy.repository) === lock;
-  // restic removes data only while nothing else writes to the repository.
-  if (run.read((view) => view.operations().some(isDumping)))
-    return " (old snapshots stay until the next backup, because another dump is still running)";
-  const kind = policy.dump === undefined ? "files" : "dump";
-  const tags = retentionTags({ serviceName, stack }, { ...slot, ...current, kind });
-  const message = `Removing old snapshots of ${nameOf(run, slot)}`;
-  await runStep(deps, run, slot, { type: "forget", tags, keep: policy.keep }, message);
-  return "";
-}
-
 /** Lists the snapshots, which finds a wrong password or address before any task stops. Creates a new repository. */
 async function openRepository(deps: DriverDeps, run: Run, slot: BackupSlot): Promise<void> {
   const { id, details } = run.operation;
   const { policy, serviceId, isForced } = details;
-  run.read((view) => requireUsable(view, slot));
+  run.read((view) => requireUsable(view, serviceId, slot));
   await lockRepository(run);
   const mustExist = !isForced && run.read((view) => hasRepository(view, details, slot));
   const list: BackupJob = {
@@ -229,9 +205,7 @@ async function saveSlot(deps: DriverDeps, run: Run, slot: BackupSlot): Promise<J
   const name = nameOf(run, slot);
   const { id: operationId, stack, details } = run.operation;
   const { policy, serviceName, serviceId } = details;
-  const service = run.read((view) =>
-    serviceOfSlot(view, requireService(view, serviceId), slot.slot),
-  );
+  const service = run.read((view) => runningServiceOf(view, requireService(view, serviceId), slot));
   const node = run.read((view) => view.node(slot.nodeId));
   const hostname = node ? nodeName(node) : slot.nodeId;
   const kind = policy.dump === undefined ? "files" : "dump";
@@ -243,7 +217,7 @@ async function saveSlot(deps: DriverDeps, run: Run, slot: BackupSlot): Promise<J
   };
   // The node may have booted from another disk, and not have reported that yet.
   const expected = run.read((view) => {
-    requireUsable(view, slot);
+    requireUsable(view, serviceId, slot);
     return copiesOf(slot).flatMap((copy) => expectationOf(view.volume(volumeId(copy))) ?? []);
   });
   if (policy.dump !== undefined) {
@@ -319,7 +293,7 @@ async function waitForOtherSlots(run: Run, slot: BackupSlot, name: string): Prom
   const isHopeless = (view: ClusterView) => {
     const service = requireService(view, serviceId);
     const { slot: number = 0, nodeId = slot.nodeId } = downSlot(view) ?? {};
-    const volumes = backedUpVolumes(service, number, view.node(nodeId));
+    const volumes = liveVolumes(view, service, { slot: number, nodeId });
     return number > 0 && isStuck(view, { nodeId, volumes });
   };
   await run.until(

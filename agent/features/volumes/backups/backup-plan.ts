@@ -11,22 +11,23 @@ import type { StoreAction } from "../../../../core/store/action.ts";
 import { hasDataIdentity } from "../../../../core/store/levels.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { editVolumes } from "../../../../core/volumes/edits.ts";
-import { acceptCommand, lossText } from "../../../../core/volumes/loss.ts";
+import { acceptCommand, lossText, restoreCommand } from "../../../../core/volumes/loss.ts";
 import type { Snapshot } from "../../../../net/rpc/backup-schemas.ts";
 import { findOwners, guestText, type Owners } from "./owners.ts";
 import { isDirectoryRepository } from "../../../../core/objects/backup-labels.ts";
 import { damagedSharer, describeDamage } from "../../../../core/volumes/shared-storage.ts";
-import { dataOf, tagValue, tagValues } from "./snapshot-tags.ts";
+import { dataOf, isDump, tagValue, tagValues } from "./snapshot-tags.ts";
 import { copiesOf, requireBackupNode, requireService } from "./steps.ts";
 
 type Current = NonNullable<VolumeBackupDetails["current"]>;
 
-export function requireUsable(view: ClusterView, slot: BackupSlot): void {
+export function requireUsable(view: ClusterView, serviceId: string, slot: BackupSlot): void {
   requireBackupNode(view, slot.nodeId);
   for (const copy of copiesOf(slot).flatMap((it) => view.volume(volumeId(it)) ?? [])) {
     if (copy.stale)
       throw refusal(`volume ${copy.name} is stale or incomplete: see "shoal volume ls"`);
-    if (copy.loss) throw refusal(lossText(copy));
+    if (copy.loss)
+      throw refusal(lossText(copy, restoreCommand(view.service(serviceId)?.spec, slot.slot)));
   }
   for (const copy of copiesOf(slot).flatMap((it) => damagedSharer(view, it) ?? [])) {
     const { text, fix } = describeDamage(copy);
@@ -63,8 +64,8 @@ export function planSnapshot(
   details: VolumeBackupDetails,
   { slot, snapshots, newId }: { slot: BackupSlot; snapshots: readonly Snapshot[]; newId: string },
 ): { current: Current; actions: StoreAction[] } {
-  requireUsable(view, slot);
   const { serviceId, serviceName, policy, isForced, only } = details;
+  requireUsable(view, serviceId, slot);
   const service = requireService(view, serviceId);
   const found = findOwners(view, service, snapshots, slot, policy.dump !== undefined);
   const forced = found.guests.filter(({ key }) => isForced && key === (only ?? key));
@@ -121,7 +122,8 @@ const sharingHint = (copy: Volume | undefined) =>
 
 function newVolumeText(service: string, name: string, guest: Owners["guests"][number]): string {
   const { key, snapshot } = guest;
-  return `volume ${name} may be new and empty: it has never been backed up, but the repository has snapshot ${shortId(snapshot.id)} of an earlier volume on ${tagValue(snapshot, "node")}. Restore that with "shoal volume restore ${service} --slot ${key}", or keep the new content with "shoal volume backup ${service} --slot ${key} --force"`;
+  const into = isDump(snapshot) ? " --as VOLUME" : "";
+  return `volume ${name} may be new and empty: it has never been backed up, but the repository has snapshot ${shortId(snapshot.id)} of an earlier volume on ${tagValue(snapshot, "node")}. Restore that with "shoal volume restore ${service} --slot ${key}${into}", or keep the new content with "shoal volume backup ${service} --slot ${key} --force"`;
 }
 
 /** Returns the actions that record a complete snapshot in the slot's volumes. */

@@ -1,11 +1,11 @@
 /** Compares the data in a slot's volumes with that in its snapshots, through their tags `data` and `owners`. No I/O. */
-import { backedUpVolumes, replicasWithData } from "../../../../core/backups/slots.ts";
+import { liveVolumes, replicasWithData } from "../../../../core/backups/slots.ts";
 import { shortId, type BackupSlot } from "../../../../core/objects/backup.ts";
 import type { Service } from "../../../../core/objects/service.ts";
 import { type Volume, volumeId } from "../../../../core/objects/volume.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import type { Snapshot } from "../../../../net/rpc/backup-schemas.ts";
-import { dataOf, isComplete, tagValue, tagValues } from "./snapshot-tags.ts";
+import { dataOf, isComplete, isDump, tagValue, tagValues } from "./snapshot-tags.ts";
 
 /** Reports whether both snapshots have a tag of this name with the same value. */
 export const isAlike = (name: string, a?: Snapshot, b?: Snapshot) =>
@@ -90,13 +90,13 @@ export function findOwners(
   service: Service,
   snapshots: readonly Snapshot[],
   slot: BackupSlot,
-  isDump: boolean,
+  savesDump: boolean,
 ): Owners {
   const owners: Owners = { present: [], absent: [], guests: [] };
-  const others = isDump ? [] : replicasWithData(view, service);
+  const others = savesDump ? [] : replicasWithData(view, service);
   const sharers = others.filter((it) => it.key !== slot.key && it.nodeId === slot.nodeId);
   for (const { slot: number, key } of [slot, ...sharers]) {
-    const mounted = backedUpVolumes(service, number, view.node(slot.nodeId));
+    const mounted = liveVolumes(view, service, { slot: number, nodeId: slot.nodeId });
     const volumes = slot.volumes.filter((name) => key === slot.key || mounted.includes(name));
     if (volumes.length === 0) continue;
     const snapshot = missingSnapshot(view, snapshots, { ...slot, slot: number, key, volumes });
@@ -109,7 +109,7 @@ export function findOwners(
       const id = view.volume(volumeId({ nodeId: slot.nodeId, name }))?.data?.id;
       return id !== undefined && dataOf(it, name)?.id === id;
     });
-  const named = isDump ? [] : snapshots.filter(hasSameData).flatMap((it) => ownersOf(it) ?? []);
+  const named = savesDump ? [] : snapshots.filter(hasSameData).flatMap((it) => ownersOf(it) ?? []);
   for (const key of new Set(named)) {
     if (!owners.present.includes(key) && hasSameData(latestOwned(snapshots, key, slot.volumes)))
       owners.absent.push(key);
@@ -121,5 +121,8 @@ export function guestText(
   serviceName: string,
   { key, snapshot }: Owners["guests"][number],
 ): string {
-  return `slot ${key} uses other data than its snapshot ${shortId(snapshot.id)} from ${tagValue(snapshot, "node")}: restore that on a node of its own with "shoal volume restore ${serviceName} --slot ${key} --node NODE", or keep the present content with "shoal volume backup ${serviceName} --slot ${key} --force"`;
+  const [where, flag] = isDump(snapshot)
+    ? ["into a new volume", "--as VOLUME"]
+    : ["on a node of its own", "--node NODE"];
+  return `slot ${key} uses other data than its snapshot ${shortId(snapshot.id)} from ${tagValue(snapshot, "node")}: restore that ${where} with "shoal volume restore ${serviceName} --slot ${key} ${flag}", or keep the present content with "shoal volume backup ${serviceName} --slot ${key} --force"`;
 }

@@ -7,17 +7,18 @@ import type { Task } from "../../../../core/objects/task.ts";
 import { type VolumeCopy, volumeId } from "../../../../core/objects/volume.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
 import { hostnameOf } from "../../../../core/scheduler/home.ts";
+import { waitsForPausedNode } from "../../../../core/scheduler/near-data.ts";
 import { hasDataIdentity } from "../../../../core/store/levels.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import {
   backedUpVolumes,
   replicasWithData,
   restoredUsers,
-  serviceOfSlot,
 } from "../../../../core/backups/slots.ts";
 import { userKey } from "../../../../core/placement/data-places.ts";
-import { putVolume } from "../../../../core/volumes/hand-over.ts";
+import { putVolume } from "../../../../core/operations/hand-over.ts";
 import { closesSharers } from "../../../../core/volumes/shared-storage.ts";
+import { serviceOfSlot } from "../../../../core/orchestrator/slot-version.ts";
 import { writersOf } from "../../../../core/volumes/task-volumes.ts";
 import type { BackupJob, JobVolume } from "../../../../net/rpc/backup-schemas.ts";
 import type { OperationRun } from "../../../manager/operation-runner.ts";
@@ -30,7 +31,7 @@ import {
   sharedStorage,
   slotName,
 } from "./restore-sharing.ts";
-import { completeSlot, forkSharers } from "./restore-result.ts";
+import { completeSlot, forkSharers, withLastSavedData } from "./restore-result.ts";
 import { DUMP_SOURCE, dumpFileName, replicaSeries } from "./snapshot-tags.ts";
 import {
   acquireLocks,
@@ -65,10 +66,12 @@ export async function driveRestore(deps: DriverDeps, run: Run): Promise<void> {
           (it) =>
             view.volume(volumeId(it)) && !copies.some((own) => volumeId(own) === volumeId(it)),
         );
+      const ids = [...new Set(sharers.map(volumeId))];
+      const lostSharers = ids.filter((id) => view.volume(id)?.loss);
       return {
         locks: [...new Set([lock, ...[...copies, ...sharers].map(volumeLock)])],
         ...(sharers.length > 0 && {
-          details: { ...details, sharers: [...new Set(sharers.map(volumeId))] },
+          details: { ...details, sharers: ids, ...(lostSharers.length > 0 && { lostSharers }) },
         }),
       };
     });
@@ -149,11 +152,12 @@ function unusableNodes(view: ClusterView, { operation }: Run): string[] {
     const node = view.node(nodeId);
     const copy = { nodeId, name: volume };
     const isTarget = isOwnCopy(operation, copy) && !view.volume(volumeId(copy))?.stale;
-    // A task that the restore has stopped waits for a paused node.
-    const waits =
-      node?.spec.Availability === "pause" &&
-      view.tasksByNode(nodeId).some((it) => it.serviceId === service.id && it.isSuspended);
-    if (!node || !isTarget || waits || !couldStartElsewhere(view, service, node)) return [];
+    if (!node || !isTarget || !couldStartElsewhere(view, service, node)) return [];
+    const slots = (view.volume(volumeId(copy))?.users ?? []).filter(
+      (it) => it.serviceName === details.serviceName && !it.hasLeft,
+    );
+    if (slots.every(({ slot }) => waitsForPausedNode(view, { serviceId: service.id, slot }, node)))
+      return [];
     const name = hostnameOf(view, nodeId);
     return `${name} is no longer active, so the task could start on another node without its data: activate ${name}, and restore the same snapshot again with --snapshot and --node ${name}`;
   });
@@ -202,7 +206,7 @@ function requirePlanHolds(view: ClusterView, { operation: { details } }: Run): v
 }
 
 function jobVolumes(view: ClusterView, details: RestoreDetails, slot: RestoreSlot): JobVolume[] {
-  const service = serviceOfSlot(view, requireService(view, details.serviceId), slot.slot);
+  const service = serviceOfSlot(view, requireService(view, details.serviceId), slot);
   const { newVolume } = details;
   if (newVolume === undefined) return slotJobVolumes(service, slot, view.node(slot.nodeId));
   return [newJobVolume(service, newVolume, slot.content ?? DUMP_SOURCE)];
@@ -249,14 +253,14 @@ async function prepareSlot(deps: DriverDeps, run: Run, slot: RestoreSlot): Promi
       pending: stored.pending.map((each) => (each.key === slot.key ? prepared : each)),
     },
     // No task may mistake a volume that was just created for the slot's data.
-    actions: slot.nodeId === slot.sourceId ? [] : markIncomplete(view, slot, stack),
+    actions: slot.nodeId === slot.sourceId ? [] : markIncomplete(view, run.operation, slot),
   }));
 }
 
 function markIncomplete(
   view: ClusterView,
+  { stack, details: { serviceName } }: Run["operation"],
   slot: RestoreSlot,
-  stack: string | undefined,
   shared: readonly string[] = [],
 ): StoreAction[] {
   const node = view.node(slot.nodeId);
@@ -268,28 +272,26 @@ function markIncomplete(
     const stale = {
       ...(before?.reason === "incomplete" && before),
       reason: "incomplete",
-      ...(isShared && { sharedSlot: slot.slot }),
+      ...(isShared && { sharedSlot: { serviceName, slot: slot.slot } }),
     } as const;
     return putVolume(view, node, copy.name, { stale, ...owner });
   });
 }
 
-async function restoreSlot(deps: DriverDeps, run: Run, slot: RestoreSlot): Promise<void> {
-  const { stack, details } = run.operation;
+async function restoreSlot(deps: DriverDeps, run: Run, planned: RestoreSlot): Promise<void> {
+  const { details } = run.operation;
   const { serviceName, newVolume } = details;
   run.cancelled.throwIfAborted();
-  await run.commit((view) => {
+  const slot = run.read((view) => withLastSavedData(view, planned));
+  await run.commit((view, { details: stored }) => {
     const shared = sharedStorage(view, details, slot);
-    const forks = forkSharers(view, slot.nodeId, shared, newDataId(run.operation.id, slot));
+    const names = shared.map(({ name }) => name);
+    const pending = stored.pending.map((each) => (each.key === slot.key ? slot : each));
     return {
+      details: { ...stored, pending },
       actions: [
-        ...markIncomplete(
-          view,
-          slot,
-          stack,
-          shared.map(({ name }) => name),
-        ),
-        ...forks,
+        ...markIncomplete(view, run.operation, slot, names),
+        ...forkSharers(view, slot.nodeId, shared, newDataId(run.operation.id, slot)),
       ],
     };
   });
@@ -338,7 +340,8 @@ export function sharersOf(view: ClusterView, details: RestoreDetails, to: Restor
     .flatMap((user) => (user.hasLeft || user.serviceName !== serviceName ? [] : user.slot));
   const service = requireService(view, serviceId);
   const noteFor = (slot: number) => {
-    const names = sourceId === nodeId ? [] : backedUpVolumes(service, slot, view.node(nodeId));
+    const next = serviceOfSlot(view, service, { slot, nodeId });
+    const names = sourceId === nodeId ? [] : backedUpVolumes(next, slot, view.node(nodeId));
     const left = names.filter((name) => !volumes.includes(name)).join(", ");
     return left && ` (but its volume ${left} was not moved: see "shoal help backups")`;
   };

@@ -16,20 +16,17 @@ import { matchesConstraints } from "../../../../core/placement/constraint.ts";
 import { findDataPlaces } from "../../../../core/placement/data-places.ts";
 import type { Draft } from "../../../../core/store/action.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
-import {
-  backedUpVolumes,
-  type Replica,
-  replicasWithData,
-  serviceOfSlot,
-} from "../../../../core/backups/slots.ts";
+import { backedUpVolumes, type Replica, replicasWithData } from "../../../../core/backups/slots.ts";
 import { acceptCommand, lossText } from "../../../../core/volumes/loss.ts";
 import {
   damagedSharer,
+  describeDamage,
   mayShareStorage,
   overlaps,
   sharedSlotOf,
   storageSharers,
 } from "../../../../core/volumes/shared-storage.ts";
+import { serviceOfSlot } from "../../../../core/orchestrator/slot-version.ts";
 import { nextTaskOf } from "../../../../core/volumes/task-volumes.ts";
 import type { Snapshot } from "../../../../net/rpc/backup-schemas.ts";
 import { nodeName } from "../../../specs/request/lookup.ts";
@@ -41,6 +38,7 @@ import {
   DUMP_SOURCE,
   findSnapshot,
   isComplete,
+  isDump,
   tagValue,
   tagValues,
 } from "./snapshot-tags.ts";
@@ -68,7 +66,9 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
   // A snapshot of another slot on the same copy lacks the volumes that this slot has to itself.
   const isShared = (it: Snapshot) =>
     ownersOf(it)?.includes(key ?? "") &&
-    backedUpVolumes(service, Number(key)).every((name) => tagValues(it, "volume").includes(name));
+    backedUpVolumes(serviceOfSlot(view, service, { slot: Number(key) }), Number(key)).every(
+      (name) => tagValues(it, "volume").includes(name),
+    );
   if (chosen && key !== tagValue(chosen, "slot") && !isShared(chosen)) {
     throw refusal(
       `snapshot ${shortId(chosen.id)} belongs to slot ${tagValue(chosen, "slot")}, not ${key}`,
@@ -94,7 +94,7 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
   const plan: RestorePlan = { slots: [], problems: [] };
   const seen = new Set<string>();
   for (const replica of replicas) {
-    const running = serviceOfSlot(view, service, replica.slot);
+    const running = serviceOfSlot(view, service, replica);
     const volumes = backedUpVolumes(running, replica.slot, view.node(replica.nodeId ?? ""));
     // Replicas that share their volumes are backed up and restored once.
     const content = [replica.nodeId ?? replica.key, ...volumes].join(" ");
@@ -119,13 +119,14 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
     const needsRestore =
       replica.nodeId === undefined
         ? snapshot !== undefined
-        : isLost(view, snapshots, replica, saved) ||
+        : isLost(view, request, replica, saved) ||
           (!snapshot && volumes.some((name) => copyOf(name)?.loss));
     if (isLostOnly && !isForeign && !needsRestore) {
       plan.problems.push(
         ...saved
           .filter((name) => snapshot && dataOf(snapshot, name))
           .flatMap((name) => leftBehindText(view, Name, replica, name) ?? []),
+        ...saved.flatMap((name) => closedText(view, Name, replica, name) ?? []),
       );
       continue;
     }
@@ -135,9 +136,17 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
       const returned = volumes.map(copyOf).find((it) => it?.loss === "returned" && !it.stale);
       if (isLostOnly && returned && view.node(returned.nodeId)?.status.state === "ready")
         throw refusal(lossText(returned));
+      const isPinned = service.slots?.[replica.slot]?.nodeId === replica.nodeId;
+      const hasLeft = (it: VolumeUser) =>
+        isPinned && it.hasLeft && it.serviceName === Name && it.slot === replica.slot;
       const current = volumes
         .map(copyOf)
-        .map((it) => it?.stale && currentCopy(view, service, replica, it.name))
+        .map(
+          (it) =>
+            it &&
+            (it.stale ?? it.users.some(hasLeft)) &&
+            currentCopy(view, service, replica, it.name),
+        )
         .find(Boolean);
       if (isLostOnly && current)
         throw refusal(
@@ -203,6 +212,21 @@ function leftBehindText(
   return `${serviceName}.${slot} left data behind in volume ${name} on ${left.hostname}, but its latest snapshot is of the new copy: restore an earlier one with --snapshot, or continue without it with "${acceptCommand(own)}"`;
 }
 
+/** `--all` cannot repeat the failed restore that has closed the storage if its slot has been removed since. */
+function closedText(
+  view: ClusterView,
+  serviceName: string,
+  { key, nodeId = "" }: Replica,
+  name: string,
+): string | undefined {
+  const damaged = damagedSharer(view, { nodeId, name });
+  const owner = sharedSlotOf(damaged);
+  const service = view.serviceByName(owner?.serviceName ?? "");
+  const replicas = service ? replicasWithData(view, service) : [];
+  if (!damaged || replicas.some(({ slot }) => slot === owner?.slot)) return undefined;
+  return `${describeDamage(damaged).text}, but the slot that it was for no longer exists: restore ${serviceName}.${key} instead with "shoal volume restore ${serviceName} --slot ${key}"`;
+}
+
 /** Reports whether the copy may be the very files that the snapshot was taken from. */
 function mayHoldSavedData(view: ClusterView, copy: Volume, snapshot: Snapshot): boolean {
   if (!copy.hasDevice || copy.loss || damagedSharer(view, copy)) return false;
@@ -238,7 +262,7 @@ function noSnapshotText(serviceName: string, key: string, snapshots: readonly Sn
 /** Reports whether the replica's node is not ready, or its volumes do not hold the data of its snapshots. */
 function isLost(
   view: ClusterView,
-  snapshots: readonly Snapshot[],
+  { service, snapshots }: RestoreRequest,
   { slot, key, nodeId = "" }: Replica,
   volumes: string[],
 ): boolean {
@@ -247,7 +271,10 @@ function isLost(
   // The other slots that a failed restore has stopped may have disks of their own.
   const isDamaged = (copy: Volume) => {
     const damaged = damagedSharer(view, copy);
-    return damaged?.name === copy.name && sharedSlotOf(damaged) === slot;
+    const owner = sharedSlotOf(damaged);
+    return (
+      damaged?.name === copy.name && owner?.serviceName === service.spec.Name && owner.slot === slot
+    );
   };
   if (mounted.some((it) => it.stale ?? isDamaged(it))) return true;
   return missingSnapshot(view, snapshots, { slot, key, nodeId, volumes }) !== undefined;
@@ -262,7 +289,6 @@ function planSlot(view: ClusterView, request: RestoreRequest, input: SlotInput):
   const { id: snapshotId, atMs: snapshotAtMs } = snapshot;
   const id = shortId(snapshotId);
   const saved = tagValues(snapshot, "volume");
-  const isDump = tagValue(snapshot, "kind") === "dump";
   if (volume !== undefined && !saved.includes(volume)) {
     throw refusal(`snapshot ${id} does not contain volume ${volume}, but ${saved.join(", ")}`);
   }
@@ -279,7 +305,7 @@ function planSlot(view: ClusterView, request: RestoreRequest, input: SlotInput):
   if (problem !== undefined) throw refusal(problem);
   const base = { slot, key, nodeId: target.id, snapshotId, snapshotAtMs };
   if (newVolume !== undefined) {
-    const [content = "", other] = isDump ? [DUMP_SOURCE] : selected;
+    const [content = "", other] = isDump(snapshot) ? [DUMP_SOURCE] : selected;
     if (other !== undefined) {
       throw refusal(
         `snapshot ${id} contains several volumes: name one of ${saved.join(", ")} instead of the service`,
@@ -287,7 +313,7 @@ function planSlot(view: ClusterView, request: RestoreRequest, input: SlotInput):
     }
     return { ...base, volumes: [newVolume], content };
   }
-  if (isDump) {
+  if (isDump(snapshot)) {
     throw refusal(
       `snapshot ${id} of ${service.spec.Name}.${key} is a dump, which only the application can load: restore it into a new volume with --as (see "shoal help backups")`,
     );

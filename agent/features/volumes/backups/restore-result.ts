@@ -12,7 +12,7 @@ import type { StoreAction } from "../../../../core/store/action.ts";
 import { hasDataIdentity } from "../../../../core/store/levels.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { editVolumes, type VolumeEdits } from "../../../../core/volumes/edits.ts";
-import { putVolume, repinSlots } from "../../../../core/volumes/hand-over.ts";
+import { putVolume, repinSlots } from "../../../../core/operations/hand-over.ts";
 import {
   assumeDevice,
   overlaps,
@@ -63,8 +63,13 @@ export function completeSlot(
     edits.set(copy, { repository: details.policy.repository });
     const isOwner = (it: VolumeUser) => !it.hasLeft && !isGuestOf(view, it, user, slot, name);
     chooseCopy(view, edits, copy, users.filter(isOwner));
-    continueData(edits, copy, lastSavedData(view, slot, name), newId);
-    repairSharers(view, edits, copy);
+    continueData(
+      edits,
+      copy,
+      slot.data?.find((it) => it.name === name),
+      newId,
+    );
+    repairSharers(view, edits, copy, details.lostSharers);
   }
   actions.push(
     ...edits.actions(),
@@ -115,12 +120,19 @@ export function forkSharers(
 }
 
 /** Reopens the storage that an earlier restore has closed, if this one has replaced all of its files. */
-function repairSharers(view: ClusterView, edits: VolumeEdits, copy: VolumeCopy): void {
+function repairSharers(
+  view: ClusterView,
+  edits: VolumeEdits,
+  copy: VolumeCopy,
+  lost: readonly string[] = [],
+): void {
   const restored = assumeDevice(edits.get(copy) ?? copy);
   for (const other of storageSharers(view, copy, restored)) {
     const isSame = overlaps(restored, other);
-    // The restore has created the directories inside its own again, so their markers no longer fit.
-    if (other.directory?.parents.includes(restored.directory?.id ?? "") && !other.stale)
+    // The restore has created the directories inside its own again, so their markers no longer fit. A loss that is
+    // older than the restore may be that of another disk.
+    const isInside = other.directory?.parents.includes(restored.directory?.id ?? "");
+    if (isInside && !other.stale && !lost.includes(other.id))
       edits.set(other, { marker: undefined, loss: undefined });
     const isPart = restored.directory?.parents.includes(other.directory?.id ?? "");
     if (other.stale?.reason === "incomplete" && (other.name === copy.name || (isSame && !isPart)))
@@ -147,17 +159,21 @@ function isGuestOf(
     );
 }
 
-/** Returns the snapshot's data, unless another service, or a backup since the plan, may have saved it later. */
-function lastSavedData(view: ClusterView, slot: RestoreSlot, name: string): DataRef | undefined {
-  const data = slot.data?.find((it) => it.name === name);
-  const saved = view
-    .volumesByName(name)
-    .flatMap((it) => (it.data?.id === data?.id && it.lastBackup) || []);
+/**
+ * Drops the data that another service, or a backup since the plan, may have saved later. Call it before `forkSharers`,
+ * which hides that.
+ */
+export function withLastSavedData(view: ClusterView, slot: RestoreSlot): RestoreSlot {
+  if (!slot.data || slot.isDataChecked) return slot;
   const isThis = ({ snapshotId }: { snapshotId: string }) =>
     snapshotId === shortId(slot.snapshotId);
-  const isLast =
-    saved.some(isThis) && saved.every((it) => isThis(it) || it.atMs <= slot.snapshotAtMs);
-  return isLast ? data : undefined;
+  const data = slot.data.filter(({ name, id }) => {
+    const saved = view
+      .volumesByName(name)
+      .flatMap((it) => (it.data?.id === id && it.lastBackup) || []);
+    return saved.some(isThis) && saved.every((it) => isThis(it) || it.atMs <= slot.snapshotAtMs);
+  });
+  return { ...slot, data, isDataChecked: true };
 }
 
 /** Lets the copy continue the snapshot's history, unless another slot does. Copies with later writes leave it. */

@@ -1,5 +1,4 @@
 /** Finds the copies that a restore may overwrite through storage that the nodes share. No I/O. */
-import { serviceOfSlot } from "../../../../core/backups/slots.ts";
 import type { RestoreDetails, RestoreSlot } from "../../../../core/objects/backup.ts";
 import { currentUsers } from "../../../../core/inventory/usage.ts";
 import { type Operation, volumeLock } from "../../../../core/objects/operation.ts";
@@ -13,6 +12,7 @@ import {
   type Storage,
   storageSharers,
 } from "../../../../core/volumes/shared-storage.ts";
+import { serviceOfSlot } from "../../../../core/orchestrator/slot-version.ts";
 import { writersOf } from "../../../../core/volumes/task-volumes.ts";
 import { slotJobVolumes } from "./job-volumes.ts";
 import { copiesOf, requireService } from "./steps.ts";
@@ -26,7 +26,7 @@ export function sharedStorage(
   if (newVolume !== undefined) return [];
   const { nodeId, sourceId = nodeId } = slot;
   const volumes = slotJobVolumes(
-    serviceOfSlot(view, requireService(view, serviceId), slot.slot),
+    serviceOfSlot(view, requireService(view, serviceId), slot),
     slot,
     view.node(nodeId),
   );

@@ -112,3 +112,5 @@ export function findSnapshot(snapshots: readonly Snapshot[], ref: string): Snaps
   if (other) throw invalid(`snapshot ${ref} is ambiguous: use a longer ID`);
   return match;
 }
+
+export const isDump = (snapshot: Snapshot) => tagValue(snapshot, "kind") === "dump";

@@ -25,7 +25,7 @@ import { serviceAccess } from "./access.ts";
 import { runJobOn, type SendJob } from "./job-client.ts";
 
 /** How long an operation waits for other operations that use its repository or its volumes. */
-const LOCK_WAIT_MS = 24 * 3_600_000;
+export const LOCK_WAIT_MS = 24 * 3_600_000;
 /** How long tasks may take to stop, in addition to their grace period. */
 const STOP_WAIT_MS = 120_000;
 /** Each progress report is a Raft entry, so they are limited to one in this period. */
@@ -117,6 +117,12 @@ export async function acquireLocks<Details extends BackupDetails>(
     }
   }
   throw refusal("other operations used the repository or the volumes for 24 hours");
+}
+
+/** Takes the repository's lock again if the backup has released it. */
+export async function lockRepository(run: OperationRun<VolumeBackupDetails>): Promise<void> {
+  const lock = repositoryLock(run.operation.details.policy.repository);
+  if (!run.operation.locks.includes(lock)) await acquireLocks(run, () => ({ locks: [lock] }));
 }
 
 /** Fences the copies, and waits until the tasks that mount them have exited. */

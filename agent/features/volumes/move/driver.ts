@@ -13,7 +13,7 @@ import { stopWaitMs } from "../../../../core/placement/slot.ts";
 import { hostnameOf } from "../../../../core/scheduler/home.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
-import { handOver, putVolume } from "../../../../core/volumes/hand-over.ts";
+import { handOver, putVolume } from "../../../../core/operations/hand-over.ts";
 import { volumesOf, writersOf } from "../../../../core/volumes/task-volumes.ts";
 import { type MoveRun, overdueError, runStep } from "./attempts.ts";
 import type { MoveNodes } from "./nodes.ts";

@@ -1,5 +1,5 @@
 import { afterEach, beforeEach, expect, test } from "bun:test";
-import { putVolume } from "../../../../../core/volumes/hand-over.ts";
+import { putVolume } from "../../../../../core/operations/hand-over.ts";
 import { type ApiLab, createLab, serviceSpec } from "../../lab.ts";
 import { makeNode, makeTask, NODE_ID } from "../../fake-ports.ts";
 

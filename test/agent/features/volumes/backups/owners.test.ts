@@ -3,9 +3,7 @@ import { expect, test } from "bun:test";
 import { reasonOf } from "../../../../../core/errors.ts";
 import { planAcceptance } from "../../../../../core/inventory/choose-copy.ts";
 import { findUndecided } from "../../../../../core/inventory/undecided.ts";
-import { specChange } from "../../../../../core/orchestrator/spec-change.ts";
 import type { StoreAction } from "../../../../../core/store/action.ts";
-import { repinSlots } from "../../../../../core/volumes/hand-over.ts";
 import { aBackupCluster, type BackupCluster } from "../../../../fixtures/backup-cluster.ts";
 
 const ALL = { isLostOnly: true };
@@ -501,28 +499,62 @@ test("--all and the alert point a slot that is pinned to a replaced copy to its 
   ]);
 });
 
-test.each([[["other"]], [[]]])(
-  "during a canary with the volumes %j, the other slots keep their own",
-  async (names) => {
-    const cluster = aBackupCluster({ replicas: 2, labels: { "shoal.stateful": "true" } }, 3);
-    const { view } = cluster;
-    const service = view.service("db") ?? expect.unreachable();
-    const spec = structuredClone(service.spec);
-    spec.TaskTemplate.ContainerSpec.Mounts = names.map((Source) => ({
-      Type: "volume",
-      Source,
-      Target: "/data",
-    }));
-    const change = specChange(view, service, spec, { nowMs: service.updatedAtMs, canaryTasks: 1 });
-    cluster.apply([{ type: "update", table: "service", id: "db", ...change }]);
-    cluster.write(1, "a");
-    cluster.settle();
-    expect(view.service("db")?.canary).toBeDefined();
-    const home = cluster.nodeOf(1) ?? expect.unreachable();
-    expect(await cluster.backUp({ only: "1" })).toStartWith("done");
-    expect(cluster.repository.at(-1)?.tags).toContain("volume=data");
-    expect((await cluster.restore({ slotKey: "1" })).result).toStartWith("done");
-    const moved = repinSlots(view, { sourceId: home, targetId: "n3", names: ["data"] });
-    expect(moved).toMatchObject([{ set: { slots: { 1: { nodeId: "n3" } } } }]);
-  },
-);
+test("a restore decides nothing for a removed service that has data of its own elsewhere", async () => {
+  const cluster = aBackupCluster({}, 3);
+  const [id, x] = [`${cluster.nodeOf(1)}.data`, { serviceName: "x", slot: 1 }];
+  const left = { ...x, hasLeft: true, isAccepted: true } as const;
+  const users = [{ serviceName: "db", slot: 1 }, left];
+  cluster.apply([{ type: "update", table: "volume", id, set: { users } }]);
+  cluster.addCopy(cluster.nodeOf(1) === "n1" ? "n2" : "n1", [x]);
+  await cluster.backUp();
+  expect((await cluster.restore()).result).toStartWith("done");
+  expect(cluster.view.volume(id)?.users).toContainEqual(left);
+});
+
+test("a restore fails if its target is paused and the slot last ran on another node", async () => {
+  const cluster = aBackupCluster({}, 3);
+  const to = (id: string) => ({
+    slotKey: "1",
+    node: cluster.view.node(id) ?? expect.unreachable(),
+  });
+  const home = cluster.nodeOf(1) ?? "";
+  await cluster.backUp();
+  await cluster.restore();
+  await cluster.restore(to(home === "n1" ? "n2" : "n1"));
+  cluster.hooks.onJob = () => cluster.setAvailability(home, "pause");
+  expect((await cluster.restore(to(home))).result).toMatch(/^failed: .* is no longer active/);
+});
+
+test("a stateful slot that is pinned to a copy that it has left raises the alert, and --all leaves it alone", async () => {
+  const cluster = aBackupCluster({ labels: { "shoal.stateful": "true" } }, 2);
+  const { view, repository } = cluster;
+  await cluster.backUp();
+  const { id, nodeId, data } = view.volumes()[0] ?? expect.unreachable();
+  const [slot, other] = [{ serviceName: "db", slot: 1 }, nodeId === "n1" ? "n2" : "n1"];
+  const users = [{ ...slot, hasLeft: true, isAccepted: true } as const];
+  cluster.apply(view.tasks().map((it) => ({ type: "remove", table: "task", id: it.id })));
+  cluster.apply([{ type: "update", table: "volume", id, set: { users } }]);
+  cluster.addCopy(other, [slot]);
+  const last = repository.at(-1) ?? expect.unreachable();
+  const tags = last.tags.map((it) => it.replace(data?.id ?? "", "later"));
+  repository.push({ ...last, id: "9".repeat(64), atMs: last.atMs + 1, tags });
+  const command = expect.stringContaining(`shoal volume accept data --node host-${other}`);
+  expect(findUndecided(view, view.volumes())).toMatchObject([{ isWaiting: true, fix: command }]);
+  expect(await cluster.restore(ALL)).toEqual({ problems: [command] });
+});
+
+test("the advice for a lost volume whose backups are dumps restores into a new volume", async () => {
+  const cluster = aBackupCluster({ labels: { "shoal.backup.dump": "pg_dumpall" } });
+  const set = { loss: "missing", lastBackup: { atMs: 1, snapshotId: "1" } } as const;
+  cluster.apply([{ type: "update", table: "volume", id: "n1.data", set }]);
+  const command = "shoal volume restore db --slot 1 --as VOLUME";
+  expect(findUndecided(cluster.view, cluster.view.volumes())[0]?.fix).toContain(command);
+  expect(await cluster.backUp()).toContain(command);
+
+  cluster.apply([
+    { type: "update", table: "volume", id: "n1.data", set: {}, unset: ["loss", "lastBackup"] },
+  ]);
+  const tags = ["service=db", "slot=1", "kind=dump", "volume=data", "node=n2"];
+  cluster.repository.push({ id: "1".repeat(64), atMs: 1, tags, rows: [] });
+  expect(await cluster.backUp()).toContain(command);
+});

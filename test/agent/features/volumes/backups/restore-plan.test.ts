@@ -9,7 +9,7 @@ import {
 import { tagValue } from "../../../../../agent/features/volumes/backups/snapshot-tags.ts";
 import type { Snapshot } from "../../../../../net/rpc/backup-schemas.ts";
 import type { Volume } from "../../../../../core/objects/volume.ts";
-import { putVolume } from "../../../../../core/volumes/hand-over.ts";
+import { putVolume } from "../../../../../core/operations/hand-over.ts";
 import { aBackedUpService, aSnapshot, policyOf } from "../../../../fixtures/backups.ts";
 import {
   aNode,

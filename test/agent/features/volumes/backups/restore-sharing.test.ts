@@ -1,5 +1,6 @@
 /** Restores of volumes that mount a directory, which the nodes may or may not share. */
 import { expect, test } from "bun:test";
+import { volumeWarnings } from "../../../../../agent/specs/validate/volume-warnings.ts";
 import { refusal } from "../../../../../core/errors.ts";
 import { planVolumeReport } from "../../../../../core/inventory/reports.ts";
 import { removalRisk } from "../../../../../core/inventory/usage.ts";
@@ -315,7 +316,7 @@ test("after a failover on a device, the failing backup first offers to keep the 
   expect(await cluster.backUp()).toMatch(/shoal volume accept.*shoal volume restore/);
 });
 
-test("a volume inside the restored directory does not count as lost afterwards", async () => {
+test("a volume inside the restored directory counts as lost afterwards only if it did before", async () => {
   const cluster = await saved({ device: "shared" });
   const directory = { path: "/srv/sub", id: "sub", parents: ["all"], isLocal: true };
   const marker = { copy: "c", generation: 3, epoch: 1 };
@@ -329,9 +330,45 @@ test("a volume inside the restored directory does not count as lost afterwards",
     directory,
     marker,
   };
-  cluster.apply([
-    { type: "create", table: "volume", object: { ...object, hasDevice: true, loss: "other" } },
-  ]);
+  cluster.apply([{ type: "create", table: "volume", object: { ...object, hasDevice: true } }]);
+  const lose = (loss: "other" | "older") =>
+    cluster.apply([{ type: "update", table: "volume", id: "n9.sub", set: { marker, loss } }]);
+  cluster.hooks.onJob = () => lose("other");
   await cluster.restore();
   expect(cluster.view.volume("n9.sub")).not.toContainAnyKeys(["marker", "loss"]);
+
+  cluster.hooks.onJob = () => {};
+  lose("older");
+  await cluster.restore();
+  expect(cluster.view.volume("n9.sub")).toMatchObject({ marker, loss: "older" });
+});
+
+test("--all names the restore that reopens the storage once the failed one's slot is gone", async () => {
+  const cluster = await saved({ replicas: 2, device: "network" }, 3);
+  const repair = breakRestores(cluster);
+  await cluster.restore({ slotKey: "2" });
+  repair();
+  cluster.scale(1);
+  expect(await cluster.restore({ isLostOnly: true })).toEqual({
+    problems: [expect.stringContaining("shoal volume restore db --slot 1")],
+  });
+  await cluster.restore({ slotKey: "1" });
+  expect([runningSlots(cluster), cluster.rowsOf(1)]).toEqual([[1], ["saved"]]);
+});
+
+test("the latest snapshot of a local directory continues its history on another node", async () => {
+  const labels = { "shoal.stateful": "true", "shoal.backup.keep": "last=1" };
+  const cluster = await saved({ device: "separate", labels }, 2);
+  cluster.setState(cluster.nodeOf(1) ?? "", "down");
+  await cluster.restore({ isLostOnly: true });
+  expect(await cluster.backUp()).toStartWith("done");
+  expect(cluster.repository.map(({ rows }) => rows)).toEqual([["saved"]]);
+});
+
+test("the warning about a volume's node allows for a device that the nodes share", async () => {
+  const { view, nodeOf, setState } = await saved({ device: "network" });
+  setState(nodeOf(1) ?? "", "down");
+  expect(volumeWarnings(view, view.service("db")?.spec ?? expect.unreachable())).toEqual([
+    expect.stringContaining("start without that data, unless the nodes share its device"),
+  ]);
 });

@@ -7,7 +7,7 @@ import { ClusterError, reasonOf } from "../../../../../core/errors.ts";
 import { PLANNERS } from "../../../../../core/leader/planners.ts";
 import { newVolumeMove } from "../../../../../core/operations/move-request.ts";
 import { VOLUMES_LEVEL } from "../../../../../core/store/levels.ts";
-import { putVolume } from "../../../../../core/volumes/hand-over.ts";
+import { putVolume } from "../../../../../core/operations/hand-over.ts";
 import {
   aNode,
   aService,

@@ -7,9 +7,9 @@ import { type Volume, type VolumeCopy, volumeId } from "../objects/volume.ts";
 import type { StoreAction } from "../store/action.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
-import { editVolumes, unlisted } from "./edits.ts";
-import { lossText } from "./loss.ts";
-import { activeVolumesOf } from "./task-volumes.ts";
+import { editVolumes, unlisted } from "../volumes/edits.ts";
+import { lossText } from "../volumes/loss.ts";
+import { nextVolumesOf } from "../orchestrator/slot-version.ts";
 
 /** Returns the action that creates or updates the record of the copy on `node`. Without `stale`, the copy is usable. */
 export function putVolume(
@@ -83,7 +83,7 @@ export function repinSlots(
     let moved = service;
     for (const [number, { nodeId }] of Object.entries(service.slots ?? {})) {
       if (nodeId !== sourceId) continue;
-      const mounts = activeVolumesOf(service, Number(number), source);
+      const mounts = nextVolumesOf(view, service, Number(number), source);
       if (!mounts.some(({ name }) => names.includes(name))) continue;
       moved = { ...moved, slots: moveSlot(moved, Number(number), targetId) };
     }

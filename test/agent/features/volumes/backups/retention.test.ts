@@ -1,0 +1,61 @@
+/** Retention while another service's dump writes to the same repository. */
+import { expect, test } from "bun:test";
+import type { StoreAction } from "../../../../../core/store/action.ts";
+import { aBackupCluster } from "../../../../fixtures/backup-cluster.ts";
+import { policyOf } from "../../../../fixtures/backups.ts";
+
+/** Two slots with a snapshot each, and a silent dump of another service. */
+async function duringDump() {
+  const cluster = aBackupCluster({ replicas: 2, labels: { "shoal.backup.keep": "last=1" } });
+  await cluster.backUp();
+  const policy = policyOf(cluster.view.service("db") ?? expect.unreachable());
+  const start = (id: string, serviceId: string, more: object, locks: string[] = []) => {
+    const details = {
+      kind: "backup" as const,
+      serviceId,
+      serviceName: serviceId,
+      policy,
+      results: [],
+    };
+    const rest = { title: id, state: "running" as const, message: "", locks, fenced: [] };
+    const object = { id, details: { ...details, ...more }, ...rest };
+    cluster.apply([{ type: "create", table: "operation", object }]);
+  };
+  start("dump", "other", { current: {} });
+  return { ...cluster, start };
+}
+
+const END_DUMP: StoreAction = {
+  type: "update",
+  table: "operation",
+  id: "dump",
+  set: { state: "done" },
+};
+
+test("a manual backup does not wait, and says that it has kept old snapshots", async () => {
+  const { backUp, repository, timeouts } = await duringDump();
+  expect(await backUp()).toMatch(/^done.*another dump is still running/);
+  expect([repository.length, timeouts]).toEqual([4, []]);
+});
+
+test("a scheduled backup saves all slots at once, and removes old snapshots after the dump", async () => {
+  const { backUp, repository, hooks, apply, view } = await duringDump();
+  const seen: unknown[] = [];
+  hooks.onWait = () => {
+    const { locks } =
+      view.operations().find((it) => it.state === "running" && it.id !== "dump") ?? {};
+    seen.push(repository.length, locks);
+    apply([END_DUMP]);
+  };
+  const result = await backUp({ isScheduled: true }, ["forget"]);
+  expect(result).toStartWith("done");
+  expect(result).not.toContain("another dump");
+  expect([...seen, repository.length]).toEqual([4, ["retention/db"], 2]);
+});
+
+test("the service's next backup ends the wait", async () => {
+  const { backUp, repository, hooks, timeouts, start } = await duringDump();
+  hooks.onWait = () => start("next", "db", {}, ["backup/db"]);
+  expect(await backUp({ isScheduled: true })).toMatch(/^done.*another dump is still running/);
+  expect([repository.length, timeouts]).toEqual([4, []]);
+});

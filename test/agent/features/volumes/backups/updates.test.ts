@@ -1,0 +1,102 @@
+/** During a canary or a paused update, each slot has the volumes of its own version. */
+import { expect, test } from "bun:test";
+import { findUndecided } from "../../../../../core/inventory/undecided.ts";
+import { usersProblem } from "../../../../../core/operations/move-request.ts";
+import { specChange } from "../../../../../core/orchestrator/spec-change.ts";
+import { repinSlots } from "../../../../../core/operations/hand-over.ts";
+import { runningServiceOf, serviceOfSlot } from "../../../../../core/orchestrator/slot-version.ts";
+import { aBackupCluster, type BackupCluster } from "../../../../fixtures/backup-cluster.ts";
+import { runningTasks } from "../../../../fixtures/cluster.ts";
+
+const STATEFUL = { replicas: 2, labels: { "shoal.stateful": "true" } };
+const OTHER_VOLUMES = [[["other"]], [[]]];
+
+const serviceOf = ({ view }: BackupCluster) => view.service("db") ?? expect.unreachable();
+
+/** Starts a canary of one task that mounts `names` instead of the volume `data`. */
+function startCanary(cluster: BackupCluster, names: string[]): void {
+  const service = serviceOf(cluster);
+  const spec = structuredClone(service.spec);
+  spec.TaskTemplate.ContainerSpec.Mounts = names.map((Source) => ({
+    Type: "volume",
+    Source,
+    Target: "/data",
+  }));
+  const options = { nowMs: service.updatedAtMs, canaryTasks: 1 };
+  const change = specChange(cluster.view, service, spec, options);
+  cluster.apply([{ type: "update", table: "service", id: "db", ...change }]);
+  cluster.settle();
+  expect(serviceOf(cluster).canary).toBeDefined();
+}
+
+const stableTasks = (cluster: BackupCluster) =>
+  runningTasks(cluster.view, "db").filter((it) => it.specVersion < serviceOf(cluster).specVersion);
+
+const moveOf = ({ nodeOf }: BackupCluster, slot: number) => ({
+  sourceId: nodeOf(slot) ?? expect.unreachable(),
+  targetId: "n3",
+  names: ["data"],
+});
+
+test.each(OTHER_VOLUMES)(
+  "during a canary with the volumes %j, the other slots keep their own",
+  async (names) => {
+    const cluster = aBackupCluster(STATEFUL, 3);
+    cluster.write(1, "a");
+    startCanary(cluster, names);
+    expect(await cluster.backUp({ only: "1" })).toStartWith("done");
+    expect(cluster.repository.at(-1)?.tags).toContain("volume=data");
+    expect((await cluster.restore({ slotKey: "1" })).result).toStartWith("done");
+    expect(repinSlots(cluster.view, moveOf(cluster, 1))).toMatchObject([
+      { set: { slots: { 1: { nodeId: "n3" } } } },
+    ]);
+    expect(repinSlots(cluster.view, moveOf(cluster, 2))).toEqual([]);
+  },
+);
+
+test.each(OTHER_VOLUMES)(
+  "during a canary with the volumes %j, a failover of an old task raises the alert",
+  (names) => {
+    const cluster = aBackupCluster({ replicas: 2 }, 3);
+    startCanary(cluster, names);
+    cluster.setState(stableTasks(cluster)[0]?.nodeId ?? "", "down");
+    expect(findUndecided(cluster.view, cluster.view.volumes())).toMatchObject([
+      { text: expect.stringContaining("left data behind in volume data") },
+    ]);
+  },
+);
+
+test("during a canary, the old tasks on one copy all own its snapshot", async () => {
+  const cluster = aBackupCluster({ replicas: 3 }, 1);
+  startCanary(cluster, []);
+  await cluster.backUp();
+  const slots = stableTasks(cluster).map(({ slot }) => slot);
+  expect(cluster.repository.at(-1)?.tags).toContain(
+    `owners=${slots.sort((a, b) => a - b).join("~")}`,
+  );
+});
+
+test("during the canary of a global service, the version follows the node", () => {
+  const cluster = aBackupCluster({ isGlobal: true }, 2);
+  startCanary(cluster, ["other"]);
+  const tasks = runningTasks(cluster.view, "db");
+  expect(stableTasks(cluster)).toHaveLength(1);
+  for (const find of [serviceOfSlot, runningServiceOf])
+    for (const task of tasks)
+      expect(find(cluster.view, serviceOf(cluster), task).spec.TaskTemplate).toEqual(task.spec);
+});
+
+test("while an update is paused, a backup saves what the task mounts, and a move would not be followed", async () => {
+  const cluster = aBackupCluster(STATEFUL, 3);
+  const { view } = cluster;
+  startCanary(cluster, ["other"]);
+  const status = serviceOf(cluster).updateStatus ?? expect.unreachable();
+  const set = { updateStatus: { ...status, state: "paused" as const } };
+  cluster.apply([{ type: "update", table: "service", id: "db", set, unset: ["canary"] }]);
+  cluster.settle();
+  expect(await cluster.backUp({ only: "1" })).toStartWith("done");
+  expect(cluster.repository.at(-1)?.tags).toContain("volume=data");
+  const nodeOf = (id = "") => view.node(id) ?? expect.unreachable();
+  const move = { source: nodeOf(cluster.nodeOf(1)), target: nodeOf("n3"), volumes: ["data"] };
+  expect(usersProblem(view, { ...move, nowMs: 0 })).toContain("finish or roll back");
+});
