@@ -4,7 +4,6 @@
  */
 import type { NodeId } from "../ids.ts";
 import { hasLeft, type NodeObject } from "../objects/node.ts";
-import { volumeLock } from "../objects/operation.ts";
 import { isStateful, moveSlot } from "../objects/stateful.ts";
 import { isTaskDead } from "../objects/task.ts";
 import { type Volume, VOLUME_USERS_MAX, type VolumeUser, volumeId } from "../objects/volume.ts";
@@ -13,7 +12,8 @@ import { slotKeyOf } from "../placement/slot.ts";
 import type { StoreAction } from "../store/action.ts";
 import type { ClusterView } from "../store/view.ts";
 import type { HostIdentity } from "../objects/volume-report.ts";
-import { nextTaskOf, volumesOf } from "../volumes/task-volumes.ts";
+import { nextVolumesOf } from "../orchestrator/slot-version.ts";
+import { volumesOf } from "../volumes/task-volumes.ts";
 
 /** A host either restores a backup, which had these managers, or joins a cluster whose leader has sessions. */
 export type Arrival =
@@ -24,8 +24,6 @@ export type NewHost = HostIdentity & {
   node: NodeObject;
   /** The names of the volumes in the node's first report. */
   volumes: readonly string[];
-  /** The locks of running operations. */
-  locks: ReadonlySet<string>;
   arrival: Arrival;
 };
 
@@ -55,13 +53,11 @@ export function planAdoption(view: ClusterView, host: NewHost): Adoption {
   // A task of the new node may have created its volume, which then is not the former node's data.
   const mounted = view.tasksByNode(host.node.id).flatMap((task) => volumesOf(task, host.node));
   const present = new Set(host.volumes).difference(new Set(mounted.map(({ name }) => name)));
-  const isLocked = (name: string) => host.locks.has(volumeLock({ nodeId: formerId, name }));
-  const available = new Set([...present].filter((name) => !isLocked(name)));
   // A replacement host can have volumes of the same names, but nothing has written to them yet.
-  const proven = isSameEngine ? available : available.difference(new Set(host.emptyVolumes));
+  const proven = isSameEngine ? present : present.difference(new Set(host.emptyVolumes));
 
   const pinned = pinnedSlots(view, formerId, host).filter(({ names }) =>
-    names.every((name) => available.has(name)),
+    names.every((name) => present.has(name)),
   );
   const withData = pinned.filter(({ names }) => names.some((name) => proven.has(name)));
   const history = usersInHistory(view, formerId);
@@ -71,10 +67,7 @@ export function planAdoption(view: ClusterView, host: NewHost): Adoption {
   for (const name of present) {
     const record = view.volume(volumeId({ nodeId: formerId, name }));
     const stale = record?.stale ? { stale: record.stale } : {};
-    if (!adopted.has(name)) {
-      if (record?.stale && isLocked(name)) inherited.set(name, { users: [], ...stale });
-      continue;
-    }
+    if (!adopted.has(name)) continue;
     const users = record?.users.length ? record.users : history.get(name);
     if (!record && !users) continue;
     const { lastBackup, repository, data, marker, loss } = record ?? {};
@@ -175,7 +168,7 @@ function pinnedSlots(view: ClusterView, formerId: NodeId, host: NewHost): Pinned
       .map(([number]) => ({
         serviceId: service.id,
         slot: Number(number),
-        names: volumesOf(nextTaskOf(service, Number(number)), node).map(({ name }) => name),
+        names: nextVolumesOf(view, service, Number(number), node).map(({ name }) => name),
       })),
   );
 }

@@ -57,6 +57,15 @@ describe("a host takes over", () => {
       "an empty volume, if it has the same engine",
       { host: { engineId: "old-engine", emptyVolumes: ["data"] } },
     ],
+    [
+      "while an operation waits for the former node",
+      {
+        records: [
+          record("old", "data", { users: USERS }),
+          operationOn({ nodeId: "old", name: "data" }),
+        ],
+      },
+    ],
     ["from the last of several former nodes", { nodes: [old(LEFT), old(LEFT, "older", 2)] }],
   ])("%s", (_title, scene) => {
     const { view, adopted, pinOf } = arrive(scene);
@@ -100,10 +109,6 @@ describe("a host takes over nothing", () => {
   const connected: Arrival = { type: "join", isConnected: () => true };
   const behindOtherNat = { ...SAME_ADDRESS, status: { ...NEW.status, addr: "203.0.113.7" } };
   const twins = [record("old", "data", { users: USERS }), record("twin", "data")];
-  const locked = [
-    record("old", "data", { users: USERS }),
-    operationOn({ nodeId: "old", name: "data" }),
-  ];
   test.each<[string, Parameters<typeof arrive>[0]]>([
     ["without the volume", { volumes: [] }],
     ["with an empty volume of the same name", { host: { emptyVolumes: ["data"] } }],
@@ -119,7 +124,6 @@ describe("a host takes over nothing", () => {
       "if two former nodes match equally",
       { nodes: [old(LEFT), old(LEFT, "twin", 2)], records: twins },
     ],
-    ["while an operation locks the volume", { records: locked }],
     [
       "that one of its own tasks may have created",
       { tasks: [aTask(DB, { slot: 2, nodeId: "new" })] },

@@ -327,6 +327,7 @@ function planSlot(view: ClusterView, request: RestoreRequest, input: SlotInput):
   }
   const isForeign = volumes.some((name) => isGuest(view, request, replica, name));
   if (target.id !== sourceId) {
+    if (request.isLostOnly) refuseRejoinedHost(view, service, input, target, volumes);
     const obstacle = targetProblem(view, service, target, input);
     if (obstacle !== undefined) throw refusal(`cannot restore on ${nodeName(target)}: ${obstacle}`);
     const leftBehind = mounted.find((name) => !volumes.includes(name));
@@ -368,6 +369,24 @@ function planSlot(view: ClusterView, request: RestoreRequest, input: SlotInput):
     ...(data.length > 0 ? { data } : {}),
     ...(guests.length > 0 ? { guests } : {}),
   };
+}
+
+/** A host that has joined again at another address is not recognized, but its volume has more than the snapshot. */
+function refuseRejoinedHost(
+  view: ClusterView,
+  { spec }: Service,
+  { replica: { key }, snapshot }: SlotInput,
+  target: NodeObject,
+  volumes: readonly string[],
+): void {
+  if (!isStateful(spec) || nodeName(target) !== tagValue(snapshot, "node")) return;
+  const used = volumes
+    .map((name) => view.volume(volumeId({ nodeId: target.id, name })))
+    .find((it) => it?.marker && !it.stale && it.users.length === 0);
+  if (!used) return;
+  throw refusal(
+    `${nodeName(target)} already has a volume ${used.name}, which may have newer data of ${spec.Name}.${key}: use it with "shoal slots move ${spec.Name} ${key} --node ${target.id}", or replace it with "shoal volume restore ${spec.Name} --slot ${key}"`,
+  );
 }
 
 /** Returns the data of the volumes for which the snapshot is the latest, so that the restored ones can continue it. */

@@ -558,3 +558,19 @@ test("the advice for a lost volume whose backups are dumps restores into a new v
   cluster.repository.push({ id: "1".repeat(64), atMs: 1, tags, rows: [] });
   expect(await cluster.backUp()).toContain(command);
 });
+
+test("--all does not overwrite the volume of a host that has joined again without being recognized", async () => {
+  const cluster = aBackupCluster({ labels: { "shoal.stateful": "true" } });
+  await cluster.backUp();
+  cluster.setState("n1", "down");
+  const { description } = cluster.view.node("n1") ?? expect.unreachable();
+  cluster.addCopy("n2", []);
+  const marker = { copy: "c", generation: 3, epoch: 1 };
+  cluster.apply([
+    { type: "update", table: "node", id: "n2", set: description ? { description } : {} },
+    { type: "update", table: "volume", id: "n2.data", set: { marker } },
+  ]);
+  expect(await cluster.restore(ALL)).toEqual({
+    problems: [expect.stringContaining("shoal slots move db 1 --node n2")],
+  });
+});
