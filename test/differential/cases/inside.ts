@@ -64,7 +64,7 @@ export const INSIDE_CASES: readonly Case[] = [
       sh("docker inspect -f '{{json .Config}}' $box"),
       inside("cat /etc/resolv.conf"),
       inside(
-        "sh -c 'grep db /etc/hosts; id; pwd; grep files /proc/1/limits; ls -ld /t | cut -c1-10; cat /proc/sys/net/ipv4/ip_unprivileged_port_start'",
+        "sh -c 'grep -w db /etc/hosts; id; pwd; grep files /proc/1/limits; ls -ld /t | cut -c1-10; cat /proc/sys/net/ipv4/ip_unprivileged_port_start'",
       ),
       sh("docker volume inspect -f '{{json .Labels}} {{.Driver}}' in-v"),
       sh("docker inspect -f '{{.State.Health.Status}}' $box", { until: /healthy/ }),
