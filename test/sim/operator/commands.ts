@@ -8,8 +8,9 @@ import {
   restoreOperation,
 } from "../../../agent/features/volumes/backups/restore-plan.ts";
 import {
-  adoptSnapshots,
+  restoreQuery,
   snapshotQuery,
+  sortSnapshots,
 } from "../../../agent/features/volumes/backups/former-names.ts";
 import { newId } from "../../../core/ids.ts";
 import { MAINTENANCE_LOCK } from "../../../core/objects/maintenance.ts";
@@ -66,8 +67,8 @@ export function createOperator(sim: Sim, app: Application, ledger: Ledger, stora
   };
 
   const plan = (service: Service, wish: Partial<RestoreRequest>) => {
-    const snapshots = adoptSnapshots(service, storage.list(snapshotQuery(view, service)));
-    const request = { service, policy: policyOf(service), snapshots, isLostOnly: false, ...wish };
+    const listed = sortSnapshots(view, service, storage.list(restoreQuery(view, service)));
+    const request = { service, policy: policyOf(service), ...listed, isLostOnly: false, ...wish };
     const { slots, problems } = planRestore(view, request);
     for (const { snapshotId, sourceId = "", nodeId } of slots) {
       if (

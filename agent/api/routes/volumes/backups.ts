@@ -14,9 +14,13 @@ import { volumeBackupOperation } from "../../../../core/orchestrator/scheduled-b
 import type { Draft } from "../../../../core/store/action.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { liveVolumes, replicasWithData } from "../../../../core/backups/slots.ts";
-import type { Snapshot } from "../../../../net/rpc/backup-schemas.ts";
+import { type Snapshot, SNAPSHOTS_MAX } from "../../../../net/rpc/backup-schemas.ts";
 import { serviceAccess } from "../../../features/volumes/backups/access.ts";
-import { adoptSnapshots, snapshotQuery } from "../../../features/volumes/backups/former-names.ts";
+import {
+  restoreQuery,
+  snapshotQuery,
+  sortSnapshots,
+} from "../../../features/volumes/backups/former-names.ts";
 import { planRestore, restoreOperation } from "../../../features/volumes/backups/restore-plan.ts";
 import { tagValue } from "../../../features/volumes/backups/snapshot-tags.ts";
 import { nodeProblem, requireBackupNode } from "../../../features/volumes/backups/steps.ts";
@@ -277,19 +281,35 @@ async function readSubject(
   { deps }: ApiContext,
   ref: string,
   nodeRef: string | undefined,
-): Promise<Subject & { node: NodeObject | undefined; snapshots: Snapshot[] }> {
-  const { subject, node, nodes, access, query } = await deps.read((view) => {
+): Promise<Subject & { node: NodeObject | undefined; snapshots: Snapshot[]; others: Snapshot[] }> {
+  const { subject, node, nodes, access, query, ownQuery } = await deps.read((view) => {
     const subject = findSubject(view, ref);
     const node = nodeRef ? requireBackupNode(view, findNode(view, nodeRef).id) : undefined;
     const access = serviceAccess(view, deps.vault, subject.service, subject.policy);
-    const query = snapshotQuery(view, subject.service);
-    return { subject, node, nodes: node ? [node] : readersOf(view, subject), access, query };
+    const [query, ownQuery] = [
+      restoreQuery(view, subject.service),
+      snapshotQuery(view, subject.service),
+    ];
+    return {
+      subject,
+      node,
+      nodes: node ? [node] : readersOf(view, subject),
+      access,
+      query,
+      ownQuery,
+    };
   });
-  const snapshots = adoptSnapshots(
-    subject.service,
-    await readSnapshots(deps, nodes, access, query),
-  );
-  return { ...subject, node, snapshots: snapshots.filter((each) => tagValue(each, "slot") !== "") };
+  const all = await readSnapshots(deps, nodes, access, query);
+  // Those of other services may have displaced the service's own.
+  const rest = all.length < SNAPSHOTS_MAX ? [] : await readSnapshots(deps, nodes, access, ownQuery);
+  const listed = [...new Map([...rest, ...all].map((it) => [it.id, it])).values()]
+    .filter((it) => tagValue(it, "slot") !== "")
+    .sort((a, b) => a.atMs - b.atMs);
+  return {
+    ...subject,
+    node,
+    ...(await deps.read((view) => sortSnapshots(view, subject.service, listed))),
+  };
 }
 
 /** Chooses the nodes that list the snapshots. A directory may differ between nodes, so each slot's node reads it. */

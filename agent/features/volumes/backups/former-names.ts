@@ -1,12 +1,12 @@
-/** Finds the snapshots that were saved before a service was renamed. No I/O. */
-import { backedUpVolumes } from "../../../../core/backups/slots.ts";
+/** Finds the snapshots that were saved under another name of a service. No I/O. */
+import { backedUpVolumes, liveVolumes, replicasWithData } from "../../../../core/backups/slots.ts";
 import type { Service } from "../../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../../core/objects/stack.ts";
 import type { VolumeUser } from "../../../../core/objects/volume.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { isMounting } from "../../../../core/volumes/task-volumes.ts";
 import { FORMER_NAMES_MAX, type Snapshot } from "../../../../net/rpc/backup-schemas.ts";
-import { serviceTags, tagValue, tagValues } from "./snapshot-tags.ts";
+import { dataOf, serviceTags, tagValue, tagValues, volumeTags } from "./snapshot-tags.ts";
 
 export type SnapshotQuery = { tags: string[]; alternatives?: string[][] };
 
@@ -35,4 +35,40 @@ export function adoptSnapshots(service: Service, listed: readonly Snapshot[]): S
     const tags = snapshot.tags.map((tag) => (tag.startsWith("service=") ? `service=${Name}` : tag));
     return { ...snapshot, tags };
   });
+}
+
+/**
+ * Extends the query to all snapshots of the service's volumes. The cluster may not know who has saved them last, for
+ * example if its state is from before a rename.
+ */
+export function restoreQuery(view: ClusterView, service: Service): SnapshotQuery {
+  const { tags, alternatives = [] } = snapshotQuery(view, service);
+  const names = new Set(
+    replicasWithData(view, service).flatMap((it) => liveVolumes(view, service, it)),
+  );
+  const all = [...alternatives, ...[...names].map(volumeTags)];
+  const stack = tags.filter((it) => !it.startsWith("service="));
+  return { tags, alternatives: all.length <= FORMER_NAMES_MAX ? all : [stack] };
+}
+
+/** Splits the result of `restoreQuery` into the service's own snapshots, under whichever name, and those of others. */
+export function sortSnapshots(
+  view: ClusterView,
+  service: Service,
+  listed: readonly Snapshot[],
+): { snapshots: Snapshot[]; others: Snapshot[] } {
+  const { tags, alternatives = [] } = snapshotQuery(view, service);
+  const isKnown = (it: Snapshot) =>
+    [tags, ...alternatives].some((set) => set.every((tag) => it.tags.includes(tag)));
+  const contentOf = (it: Snapshot) =>
+    ["stack", "slot", "kind"].map((name) => tagValue(it, name)).join() +
+    tagValues(it, "volume")
+      .map((name) => ` ${name}~${dataOf(it, name)?.id ?? it.id}`)
+      .join();
+  const known = new Set(listed.filter(isKnown).map(contentOf));
+  const isOwn = (it: Snapshot) =>
+    isKnown(it) || (known.has(contentOf(it)) && !view.serviceByName(tagValue(it, "service")));
+  const snapshots = adoptSnapshots(service, listed.filter(isOwn));
+  const ids = new Set(snapshots.map(({ id }) => id));
+  return { snapshots, others: listed.filter(({ id }) => !ids.has(id)) };
 }

@@ -30,6 +30,7 @@ import { serviceOfSlot } from "../../../../core/orchestrator/slot-version.ts";
 import { nextTaskOf } from "../../../../core/volumes/task-volumes.ts";
 import type { Snapshot } from "../../../../net/rpc/backup-schemas.ts";
 import { nodeName } from "../../../specs/request/lookup.ts";
+import { absentReplicas } from "./global-replicas.ts";
 import { type GuestQuery, isGuest } from "./guests.ts";
 import { latestOfVolume, latestOwned, missingSnapshot, ownersOf } from "./owners.ts";
 import { orderForSharing } from "./restore-sharing.ts";
@@ -46,6 +47,8 @@ import { nodeProblem } from "./steps.ts";
 
 export type RestoreRequest = GuestQuery & {
   policy: BackupPolicy;
+  /** The snapshots that other services have of the volumes. */
+  others?: readonly Snapshot[];
   volume?: string | undefined;
   newVolume?: string | undefined;
 };
@@ -61,7 +64,9 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
   const { service, snapshots, snapshotRef, isLostOnly, node, newVolume } = request;
   const { Name } = service.spec;
   const chosen = snapshotRef === undefined ? undefined : findSnapshot(snapshots, snapshotRef);
-  const all = replicasWithData(view, service);
+  const placed = replicasWithData(view, service);
+  const absent = absentReplicas(view, service, snapshots, placed);
+  const all = [...placed, ...absent.replicas];
   const key = request.slotKey ?? (chosen && tagValue(chosen, "slot"));
   // A snapshot of another slot on the same copy lacks the volumes that this slot has to itself.
   const isShared = (it: Snapshot) =>
@@ -91,7 +96,10 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
       `service ${Name} has several slots: choose one of ${replicas.map((each) => each.key).join(", ")} with --slot`,
     );
   }
-  const plan: RestorePlan = { slots: [], problems: [] };
+  const plan: RestorePlan = {
+    slots: [],
+    problems: isLostOnly && key === undefined ? absent.problems : [],
+  };
   const seen = new Set<string>();
   for (const replica of replicas) {
     const running = serviceOfSlot(view, service, replica);
@@ -360,7 +368,7 @@ function planSlot(view: ClusterView, request: RestoreRequest, input: SlotInput):
   }
   // Without a source, nothing is handed over, and the other slot keeps its copy.
   const hasSource = sourceId !== undefined && !isForeign;
-  const data = continuedData(request.snapshots, snapshot, volumes);
+  const data = continuedData(request, snapshot, volumes);
   const guests = hasSource ? guestsBeside(view, request, replica, volumes) : [];
   return {
     ...base,
@@ -391,14 +399,15 @@ function refuseRejoinedHost(
 
 /** Returns the data of the volumes for which the snapshot is the latest, so that the restored ones can continue it. */
 function continuedData(
-  snapshots: readonly Snapshot[],
+  { snapshots, others = [] }: RestoreRequest,
   snapshot: Snapshot,
   volumes: readonly string[],
 ): VolumeData[] {
   return (isComplete(snapshot) ? volumes : []).flatMap((name) => {
     const data = dataOf(snapshot, name);
     const last = data && snapshots.findLast((it) => dataOf(it, name)?.id === data.id);
-    return data && last === snapshot ? { name, ...data } : [];
+    const isLater = (it: Snapshot) => it.atMs >= snapshot.atMs && dataOf(it, name)?.id === data?.id;
+    return data && last === snapshot && !others.some(isLater) ? { name, ...data } : [];
   });
 }
 

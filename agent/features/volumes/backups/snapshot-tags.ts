@@ -29,6 +29,9 @@ export function serviceTags({ serviceName, stack = "" }: Owner): string[] {
   return ["shoal", tag("stack", stack), tag("service", serviceName)];
 }
 
+/** Returns the tags that select the snapshots of a volume, of whichever service. */
+export const volumeTags = (name: string) => ["shoal", tag("volume", name)];
+
 type Content = { key: string; kind: SnapshotKind; volumes: string[]; data?: VolumeData[] };
 
 /** Returns the tags that select the snapshots to which one retention policy applies. */

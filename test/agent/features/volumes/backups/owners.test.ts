@@ -1,5 +1,6 @@
 /** Replicas that are not stateful come to share a volume, and no command hides that one of them has lost its data. */
 import { expect, test } from "bun:test";
+import { dataOf } from "../../../../../agent/features/volumes/backups/snapshot-tags.ts";
 import { reasonOf } from "../../../../../core/errors.ts";
 import { planAcceptance } from "../../../../../core/inventory/choose-copy.ts";
 import { findUndecided } from "../../../../../core/inventory/undecided.ts";
@@ -573,4 +574,50 @@ test("--all does not overwrite the volume of a host that has joined again withou
   expect(await cluster.restore(ALL)).toEqual({
     problems: [expect.stringContaining("shoal slots move db 1 --node n2")],
   });
+});
+
+/** After a backup, `name` has saved a later state of the same data, of which the cluster knows nothing. */
+async function savedLaterAs(name: string, stack = "") {
+  const cluster = aBackupCluster({ labels: { "shoal.backup.keep": "last=1" } });
+  cluster.write(1, "old");
+  await cluster.backUp();
+  const last = cluster.repository.at(-1) ?? expect.unreachable();
+  const tags = last.tags.map((it) =>
+    it.replace(/^service=.*/, `service=${name}`).replace(/^stack=.*/, `stack=${stack}`),
+  );
+  const later = { id: "9".repeat(64), atMs: last.atMs + 1, tags, rows: ["old", "new"] };
+  cluster.repository.push(later);
+  return { ...cluster, later };
+}
+
+test("a restore takes the later snapshot of a name that the restored state does not know", async () => {
+  const { restore, rowsOf } = await savedLaterAs("renamed");
+  expect((await restore()).result).toStartWith("done");
+  expect(rowsOf(1)).toEqual(["old", "new"]);
+});
+
+test("a restore starts a new history if another stack has saved the same data later", async () => {
+  const { restore, rowsOf, view, later } = await savedLaterAs("other_db", "other");
+  expect((await restore()).result).toStartWith("done");
+  expect(rowsOf(1)).toEqual(["old"]);
+  expect(view.volume("n1.data")?.data?.id).not.toBe(dataOf(later, "data")?.id);
+});
+
+test("--all restores a global service before it starts on a new host, and names the hosts that are missing", async () => {
+  const cluster = aBackupCluster({ isGlobal: true }, 2);
+  await cluster.backUp();
+  for (const { rows } of cluster.repository) rows.push("a");
+  const { description } = cluster.view.node("n1") ?? expect.unreachable();
+  for (const id of ["n1", "n2"]) cluster.setState(id, "down");
+  cluster.apply([
+    { type: "update", table: "node", id: "n3", set: description ? { description } : {} },
+  ]);
+  expect(await cluster.restore(ALL)).toEqual({
+    result: expect.stringMatching(/^done: db.host-n1: restored/),
+    problems: [expect.stringContaining("no node named host-n2 is ready")],
+  });
+  expect((await cluster.restore(ALL)).result).toBeUndefined();
+  cluster.setAvailability("n3", "active");
+  expect(await cluster.backUp()).toStartWith("done");
+  expect(cluster.repository.slice(2).map(({ rows }) => rows)).toEqual([["a"]]);
 });
