@@ -3,7 +3,10 @@ import type { NodeIngressSettings, ProxySettings } from "../../core/objects/ingr
 import { RUN_DIR, WORKER_SOCKET } from "./layout.ts";
 import { type AssignedRoute, backendName, isPort, POOLS, type PoolSizes } from "./model.ts";
 
-/** Maps a route's key to `BACKEND:TLS:ACME:SERVICE`. ACME is `pass` if the services answer challenges themselves. */
+/**
+ * Maps a route's key to `BACKEND:TLS:ACME:SERVICE:PROTOCOL`. ACME is `pass` if the services answer challenges
+ * themselves.
+ */
 export const ROUTES_MAP = "routes.map";
 /** The names that have a certificate. */
 export const NAMES_MAP = "names.map";
@@ -17,6 +20,8 @@ export const CERTIFICATE_LIST = "certificates.list";
 
 const CHALLENGE_PREFIX = "/.well-known/acme-challenge/";
 const NO_BACKEND = "none";
+const RELAY_IDS: Record<string, number> = { http: 101, https: 102 };
+const IS_SAFE = "{ method GET HEAD OPTIONS }";
 
 /** What differs between a container and a test. */
 export type Platform = {
@@ -78,7 +83,7 @@ function sections({ settings, platform }: Structure, description: string): strin
     ...platform.listenAddresses.map(
       (address) => `bind ${address}:${port} v6only name ${name} ${options}`,
     ),
-    `bind ${run}/relay-${name}.sock mode 666 accept-proxy name ${name}`,
+    `bind ${run}/relay-${name}.sock mode 666 accept-proxy name ${name} id ${RELAY_IDS[name]}`,
   ];
   return [
     "# Written by the shoal agent, which overwrites any change.",
@@ -121,11 +126,15 @@ function sections({ settings, platform }: Structure, description: string): strin
     ]),
     ...["http", "https"].map((name) =>
       section(`backend relay-${name}`, [
-        "http-request set-log-level silent",
+        // The other side logs the request, unless it closes the connection without a response.
+        "http-response set-log-level silent",
         "retry-on conn-failure",
-        "use-server h2 if { req.hdr(content-type) -m beg application/grpc }",
+        // Each request needs a connection of its own: see `needsGuard`.
+        "option http-server-close",
+        "use-server h2 if { var(txn.route),field(5,:) -m str h2c }",
+        "use-server h2 if { stopping } { req.hdr(content-type) -m beg application/grpc }",
         `server h1 ${run}/relay-${name}.sock send-proxy-v2`,
-        `server h2 ${run}/relay-${name}.sock send-proxy-v2 proto h2 weight 0`,
+        `server h2 ${run}/relay-${name}.sock send-proxy-v2 proto h2 max-reuse 0 weight 0`,
       ]),
     ),
     section(`backend ${NO_BACKEND}`, [
@@ -154,6 +163,9 @@ function requestRules({ httpsPort }: ProxySettings): string[] {
   const wildcard = `var(txn.host),regsub('"^[a-z0-9_-]+[.]"','"*."')`;
   const lookUp = `concat(,txn.path,/),map_beg(${ROUTES_MAP})`;
   const origin = `https://%[var(txn.host)]${httpsPort === 443 ? "" : `:${httpsPort}`}`;
+  // If a reused connection to a task ends without a response, HAProxy tells the client to repeat the request, and no
+  // setting prevents that. Seen through a new connection to the relay, it is a 502. A stopping worker has no relay.
+  const needsGuard = `!${IS_SAFE} !is_relayed !{ stopping }`;
   return [
     // The listeners are named after their scheme.
     "acl is_plain so_name -m str http",
@@ -162,6 +174,7 @@ function requestRules({ httpsPort }: ProxySettings): string[] {
     `acl has_certificate var(txn.host),map(${NAMES_MAP}) -m found`,
     `acl has_certificate ${wildcard},map(${NAMES_MAP}) -m found`,
     `acl has_successor ${flag(RELAY_FLAG)} -m found`,
+    `acl is_relayed so_id ${Object.values(RELAY_IDS).join(" ")}`,
     // A replaced worker's routes are frozen, so it hands new requests to the current worker.
     "http-request allow if { stopping } has_successor",
     // A slash in the hostname, or a dot segment in the path, would let a request leave its route's prefix.
@@ -172,6 +185,7 @@ function requestRules({ httpsPort }: ProxySettings): string[] {
     `http-request set-var(txn.route) ${wildcard},${lookUp} unless { var(txn.route) -m found }`,
     `http-request return status 200 content-type text/plain lf-string "%[path,field(4,/)].%[${flag("thumbprint")}]" if is_challenge is_plain is_token { ${flag("thumbprint")} -m found } !{ var(txn.route),field(3,:) -m str pass }`,
     `http-request redirect location ${origin}%[pathq] code 308 if is_plain { var(txn.route),field(2,:) -m str redirect } !is_challenge has_certificate`,
+    `http-request allow if ${needsGuard}`,
     ...REMOVE_FORWARDING_HEADERS,
     "http-request add-header x-real-ip %[src]",
     "http-request add-header x-forwarded-for %[src]",
@@ -179,6 +193,7 @@ function requestRules({ httpsPort }: ProxySettings): string[] {
     "http-request add-header x-forwarded-host %[req.fhdr(host)]",
     "http-request add-header x-forwarded-port %[dst_port]",
     "use_backend relay-%[so_name] if { stopping } has_successor",
+    `use_backend relay-%[so_name] if ${needsGuard}`,
     "use_backend %[var(txn.route),field(1,:)]",
     `default_backend ${NO_BACKEND}`,
   ];
@@ -195,7 +210,9 @@ function backends(sizes: PoolSizes, routes: readonly AssignedRoute[]): string[] 
           ? ["balance source", "hash-type consistent"]
           : ["balance roundrobin"]),
         // A task may have processed a request that it did not answer.
-        "http-request disable-l7-retry unless { method GET HEAD OPTIONS }",
+        `http-request disable-l7-retry unless ${IS_SAFE}`,
+        // Such a request is the first on its relay connection, so it opens a new one, which would only fill the pool.
+        `http-request set-header connection close unless ${IS_SAFE}`,
         ...[...(route ? serversOf(route) : [])].map(([id, options]) => `server ${id} ${options}`),
       ]);
     }),
@@ -239,8 +256,8 @@ export function renderMaps(
   const entries = new Map(
     routes.map(({ host }) => [`${host}/`, `${NO_BACKEND}:off:${acmeOf(host)}:-`]),
   );
-  for (const { key, backend, tls, host, serviceName } of routes) {
-    entries.set(key, `${backend}:${tls}:${acmeOf(host)}:${serviceName}`);
+  for (const { key, backend, tls, host, serviceName, protocol } of routes) {
+    entries.set(key, `${backend}:${tls}:${acmeOf(host)}:${serviceName}:${protocol}`);
   }
   return {
     [ROUTES_MAP]: entries,

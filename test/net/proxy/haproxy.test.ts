@@ -112,34 +112,43 @@ describe.each(["stable", "newest"] as const)("HAProxy of Debian's %s release", (
     expect(proxy.output).not.toMatch(/WARNING.*(?:config|pars)/);
   });
 
-  test("sets forwarding headers, drops the client's, and logs the request without its query", async () => {
-    await using proxy = await createProxy(root);
-    await proxy.startTasks(2);
-    await proxy.route(proxy.service("web", ["a.test"], [2]));
-    await proxy.start();
-    const names = ["for", "proto", "host", "port", "user"].map((name) => `x-forwarded-${name}`);
-    const headers = Object.fromEntries(
-      [...names, "forwarded", "x-real-ip", "x_forwarded_for", "x-forwarded_for"].map((n) => [
-        n,
-        "no",
-      ]),
-    );
-    const { body } = await proxy.call("a.test:81", "/page?token=secret", { headers });
-    const { connection: _, ...seen } = (JSON.parse(body) as Echo).headers;
-    expect(seen).toEqual({
-      host: "a.test:81",
-      "x-forwarded-for": "127.0.0.1",
-      "x-forwarded-host": "a.test:81",
-      "x-forwarded-port": String(proxy.input.settings.httpPort),
-      "x-forwarded-proto": "http",
-      "x-real-ip": "127.0.0.1",
-    });
-    await waitFor("the access log", () => proxy.output.includes("end="));
-    expect(proxy.output).toMatch(
-      /client=127.0.0.1 host=a.test method=GET path="\/page" status=200 .* service=web task=127.0.0.2:/,
-    );
-    expect(proxy.output).not.toContain("secret");
-  });
+  test.each(["GET", "POST"])(
+    "sets forwarding headers, drops the client's, and logs a %s once, without its query",
+    async (method) => {
+      await using proxy = await createProxy(root);
+      await proxy.startTasks(2);
+      await proxy.route(proxy.service("web", ["a.test"], [2]));
+      await proxy.start();
+      const names = ["for", "proto", "host", "port", "user"].map((name) => `x-forwarded-${name}`);
+      const headers = Object.fromEntries(
+        [...names, "forwarded", "x-real-ip", "x_forwarded_for", "x-forwarded_for"].map((n) => [
+          n,
+          "no",
+        ]),
+      );
+      const { body } = await proxy.call("a.test:81", "/page?token=secret", { method, headers });
+      const { connection, "content-length": _, ...seen } = (JSON.parse(body) as Echo).headers;
+      if (method === "POST") expect(connection).toBe("close");
+      expect(seen).toEqual({
+        host: "a.test:81",
+        "x-forwarded-for": "127.0.0.1",
+        "x-forwarded-host": "a.test:81",
+        "x-forwarded-port": String(proxy.input.settings.httpPort),
+        "x-forwarded-proto": "http",
+        "x-real-ip": "127.0.0.1",
+      });
+      await proxy.call("a.test", "/last");
+      await waitFor("the access log", () => proxy.output.includes('path="/last"'));
+      expect(proxy.output.split("\n").filter((line) => line.includes("/page"))).toEqual([
+        expect.stringMatching(
+          new RegExp(
+            `client=127.0.0.1 host=a.test method=${method} path="/page" status=200 .* service=web task=127.0.0.2:`,
+          ),
+        ),
+      ]);
+      expect(proxy.output).not.toContain("secret");
+    },
+  );
 
   test("spreads requests, reuses connections, honours affinity and retries only what is safe", async () => {
     await using proxy = await createProxy(root);
