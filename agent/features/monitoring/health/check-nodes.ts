@@ -148,6 +148,17 @@ export function checkManagers(context: CheckContext): void {
     causeIds.push(causeId);
     names.push(node.name);
   }
+  if (names.length === 0 && managers.length === 2) {
+    addFinding(context, {
+      id: "quorum-at-risk",
+      kind: "quorum-at-risk",
+      severity: "warning",
+      subject: CLUSTER_SUBJECT,
+      title: "The cluster loses quorum if either manager fails",
+      reason: "A cluster of two managers needs both",
+      remedy: 'Add a third with "docker node promote", or demote one',
+    });
+  }
   if (names.length === 0 || managers.length - names.length > majority(managers.length)) return;
   addFinding(context, {
     id: "quorum-at-risk",

@@ -25,6 +25,8 @@ export type AlertMemory = {
   wasRoot?: true;
   /** Until this time, the alert does not become a root alert, because its cause has only just ended. */
   quietUntilMs?: number;
+  /** The root alert under which this alert has fired. A critical alert keeps it open until `quietUntilMs`. */
+  root?: Alert;
 };
 export type HealthHistory = ReadonlyMap<string, AlertMemory>;
 

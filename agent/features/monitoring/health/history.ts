@@ -24,6 +24,7 @@ export function settle(context: CheckContext): {
   const firing = new Map<string, FiringAlert>();
   const history = new Map<string, AlertMemory>();
   const visited = new Set<string>();
+  const outlasting = new Map<string, Alert>();
 
   /** Settles the finding after its causes. A cycle of causes ends at the finding that was visited first. */
   const isFiring = (id: string): boolean => {
@@ -33,6 +34,11 @@ export function settle(context: CheckContext): {
       settleOne(finding, finding.causeIds?.find(isFiring));
     }
     return firing.has(id);
+  };
+
+  const rootOf = (id: string): Alert | undefined => {
+    const { alert, causeId } = firing.get(id) ?? {};
+    return causeId !== undefined && firing.has(causeId) ? rootOf(causeId) : alert;
   };
 
   const settleOne = (finding: Finding, causeId: string | undefined) => {
@@ -46,12 +52,12 @@ export function settle(context: CheckContext): {
       (isContinued ? old?.sinceMs : undefined) ?? nowMs,
     );
     const { wasRoot, quietUntilMs = 0 } = old ?? {};
-    const fire = (memory: Partial<AlertMemory>) => {
+    const fire = (memory: Partial<AlertMemory>, parentId = causeId) => {
       history.set(id, { kind, subjectId: subject.id, sinceMs, severity, ...memory });
       const since = alert.sinceMs === undefined ? {} : { sinceMs };
       firing.set(id, {
         alert: { ...alert, ...since },
-        ...(causeId === undefined ? {} : { causeId }),
+        ...(parentId === undefined ? {} : { causeId: parentId }),
       });
     };
     const hold = (untilMs: number) =>
@@ -59,9 +65,17 @@ export function settle(context: CheckContext): {
 
     // A node that is still down when the quorum returns is not recovering.
     const recovery = subject.type === "node" ? {} : { quietUntilMs: nowMs + RECOVERY_MS };
-    if (causeId !== undefined) fire(wasRoot ? { wasRoot } : recovery);
-    else if (wasRoot) fire({ wasRoot });
-    else if (isExpected) hold(Math.max(quietUntilMs, nowMs + TRANSITION_MS));
+    const root = !wasRoot && nowMs < quietUntilMs ? old?.root : undefined;
+    const isRootGone = root?.subject.type === "node" && !context.nodes.has(root.subject.id);
+    if (causeId !== undefined) {
+      const cause = rootOf(causeId);
+      fire(wasRoot ? { wasRoot } : { ...recovery, ...(cause && { root: cause }) });
+    } else if (wasRoot || isRootGone) fire({ wasRoot: true });
+    else if (root && severity === "critical") {
+      // The root's end would announce that the outage is over.
+      fire({ quietUntilMs, root }, root.id);
+      outlasting.set(root.id, root);
+    } else if (isExpected) hold(Math.max(quietUntilMs, nowMs + TRANSITION_MS));
     else if (nowMs < quietUntilMs) hold(quietUntilMs);
     else if (confirmMs > 0 && nowMs - sinceMs < confirmMs) {
       hold(0);
@@ -70,6 +84,11 @@ export function settle(context: CheckContext): {
   };
 
   for (const id of findings.keys()) isFiring(id);
+  for (const { remedy: _, ...root } of outlasting.values().filter(({ id }) => !firing.has(id))) {
+    const reason =
+      "The cause has ended, but the services that it took down are not running again yet";
+    firing.set(root.id, { alert: { ...root, title: `Recovering: ${root.title}`, reason } });
+  }
   keepMemories(context, history);
   return { firing, history };
 }

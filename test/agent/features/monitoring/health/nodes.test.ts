@@ -143,11 +143,37 @@ describe("a dead manager host", () => {
     expect(report.alerts[0]?.consequences[0]?.reason).toBe("db.1 is on h2, which is down");
   });
 
-  test("leaves its consequences time to recover, but not forever", () => {
+  test("that is removed leaves its services as alerts of their own at once", () => {
     const poll = createPoller();
     poll(outage({ state: "down" }), MINUTE);
-    expect(outline(poll(returned, MINUTE + 1_000))).toEqual([]);
-    expect(outline(poll(returned, 3 * MINUTE))).toEqual([]);
+    const nodes = returned.nodes?.filter(({ id }) => id !== "h2") ?? [];
+    const tasks = [task("db.1", "pending")];
+    const report = poll(
+      {
+        ...returned,
+        nodes,
+        tasks,
+        managers: managers(true, true, true).filter(({ nodeId }) => nodeId !== "h2"),
+      },
+      MINUTE + 1_000,
+    );
+    expect(outline(report)).toEqual(
+      expect.arrayContaining([
+        "critical: db is not running",
+        "warning: The cluster loses quorum if either manager fails",
+      ]),
+    );
+  });
+
+  test("is not resolved while its services are down, and leaves them time to recover, but not forever", () => {
+    const poll = createPoller();
+    poll(outage({ state: "down" }), MINUTE);
+    const recovering = ["critical: Recovering: h2 is down", "  critical: db is not running"];
+    expect(outline(poll(returned, MINUTE + 1_000))).toEqual([
+      ...recovering,
+      "  critical: web is in a crash loop",
+    ]);
+    expect(outline(poll(returned, 3 * MINUTE))).toEqual(recovering);
     expect(outline(poll(returned, 4.1 * MINUTE))).toEqual([
       "critical: db is not running",
       "warning: api has 1 of 2 tasks running",
