@@ -69,6 +69,8 @@ export type OverviewService = {
   /** A node that is not ready, and that a task or the next scheduled run is waiting for. */
   awaitedNodeId?: string;
   repeatedExits?: RepeatedExits;
+  /** Present if a task does not listen on a route's port. `isDown` means that a route reaches no task at all. */
+  closedRoute?: { text: string; isDown: boolean };
   /** True if the service has a previous spec to roll back to. */
   canUndo: boolean;
   /** The failed tasks in the task history, newest first. */

@@ -1,21 +1,77 @@
 /** Stores the HTTP routes that each service holds (agent/features/ingress/routes/DESIGN.md). */
+import { routeName } from "../ingress/labels.ts";
 import { grantRoutes } from "../ingress/ownership.ts";
-import { type PlanDraft, updateService } from "../placement/plan-draft.ts";
+import { isListening, originalPortsOf } from "../ingress/ports.ts";
+import type { ServiceRouting } from "../objects/ingress.ts";
+import type { Service } from "../objects/service.ts";
+import { isTaskDead } from "../objects/task.ts";
+import { isFull, type PlanDraft, updateService, updateTask } from "../placement/plan-draft.ts";
+import { declaredPortsOf, followsRoutes, isReady } from "../placement/route-health.ts";
+import { shouldRun } from "../placement/slot.ts";
+import { isOutdated } from "../placement/task-dirty.ts";
+import { clusterLevel, READINESS_LEVEL } from "../store/levels.ts";
+import type { ClusterView } from "../store/view.ts";
 
 /** Updates the services whose granted routes have changed. */
 export function allocateRoutes(draft: PlanDraft): void {
-  const services = draft.view.services();
-  // Only a new spec changes the result, or the removal of a service for whose route another service is waiting.
+  const { view } = draft;
+  const services = view.services();
+  // Only a new spec changes the result, or something for which a route is waiting.
   const isDue = services.some(
     ({ endpoint, specVersion, routing }) =>
-      endpoint?.specVersion !== specVersion || routing?.problems !== undefined,
+      endpoint?.specVersion !== specVersion || (routing?.problems ?? routing?.hasFormerPort),
   );
-  if (!isDue) return;
-  const granted = grantRoutes(services);
+  const granted = isDue ? grantRoutes(services) : undefined;
   for (const service of services) {
-    const routing = granted.get(service.id);
-    if (JSON.stringify(routing) === JSON.stringify(service.routing)) continue;
+    const wanted = granted?.get(service.id);
+    const routing = granted ? wanted && withWorkingPorts(view, service, wanted) : service.routing;
+    if (routing ?? service.routing) announcePorts(draft, service, routing);
+    if (!granted || JSON.stringify(routing) === JSON.stringify(service.routing)) continue;
     if (routing) updateService(draft, service, { routing });
     else updateService(draft, service, {}, ["routing"]);
+  }
+}
+
+/** Keeps a route on its former port while more tasks listen only there than listen on the new one. */
+function withWorkingPorts(
+  view: ClusterView,
+  service: Service,
+  wanted: ServiceRouting,
+): ServiceRouting {
+  const held = new Map(service.routing?.routes.map((route) => [routeName(route), route]));
+  const isChanged = wanted.routes.some((it) => it.port !== (held.get(routeName(it)) ?? it).port);
+  if (!isChanged || declaredPortsOf(service).length === 0) return wanted;
+  const ready = view.tasksByService(service.id).filter((task) => isReady(view, task));
+  if (!ready.every((task) => followsRoutes(view, task))) return wanted;
+  const routes = wanted.routes.map((route) => {
+    const { port, protocol } = held.get(routeName(route)) ?? route;
+    const moved = ready.filter((task) => isListening(task, route.port));
+    const behind = ready.filter(
+      (task) => isListening(task, port) && !isListening(task, route.port),
+    );
+    return behind.length > moved.length ? { ...route, port, protocol } : route;
+  });
+  const isKept = routes.some((route, index) => route !== wanted.routes[index]);
+  return isKept ? { ...wanted, routes, hasFormerPort: true } : wanted;
+}
+
+/** A change of labels replaces no task, so the tasks' nodes must be told which ports to check. */
+function announcePorts(
+  draft: PlanDraft,
+  service: Service,
+  routing: ServiceRouting | undefined,
+): void {
+  const { view } = draft;
+  if (clusterLevel(view) < READINESS_LEVEL) return;
+  const { routes = [], hasFormerPort } = routing ?? {};
+  const former = hasFormerPort ? routes.map(({ port }) => port) : [];
+  const routedPorts = [...new Set([...declaredPortsOf(service), ...former])].sort((a, b) => a - b);
+  for (const task of view.tasksByService(service.id)) {
+    if (task.specVersion === service.specVersion && !task.routedPorts) continue;
+    if (!shouldRun(task) || isTaskDead(task.status.state) || task.status.state === "new") continue;
+    const known = task.routedPorts ?? originalPortsOf(task);
+    if (known.join() === routedPorts.join() || isOutdated(service, task)) continue;
+    if (isFull(draft)) return;
+    updateTask(draft, task, { routedPorts });
   }
 }

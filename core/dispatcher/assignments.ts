@@ -390,4 +390,5 @@ const TASK_DECIDED = [
   "serviceLabels",
   "specVersion",
   "expectedVolumes",
+  "routedPorts",
 ] as const satisfies readonly (keyof AssignedTask)[];

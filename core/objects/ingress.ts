@@ -34,6 +34,8 @@ export type ServiceRouting = {
   routes: Route[];
   /** Why other routes were left out. */
   problems?: string[];
+  /** True while a route stays on its former port, because the tasks do not listen on the new one. */
+  hasFormerPort?: true;
 };
 
 export type AcmeSettings = {

@@ -64,6 +64,8 @@ export type UpdateStatus = {
    * and all later versions belong to the update.
    */
   firstSpecVersion?: RaftIndex;
+  /** True for a rollback that a user has asked for. */
+  isManual?: true;
 };
 
 /**

@@ -1,6 +1,7 @@
 import type { UnixMs } from "../ids.ts";
 import type { Labels, ObjectMeta } from "./object-meta.ts";
 import type { ServiceSpec } from "./service.ts";
+import type { TaskSpec } from "./task.ts";
 
 /** The label that groups a stack's objects, as in `docker stack`. */
 export const STACK_LABEL = "com.docker.stack.namespace";
@@ -55,6 +56,8 @@ export type StackRevision = {
   outcome?: Outcome;
   /** True once any deployment of this revision has converged, even if a later one failed. */
   hasConverged?: true;
+  /** True if the services run other templates than `model`. Their converging then says nothing about the revision. */
+  isAmended?: true;
   failure?: DeploymentFailure;
   /** Present while the leader has work left: watching the deployment, or rolling it back after it has failed. */
   supervision?: Supervision;
@@ -77,6 +80,10 @@ export type Supervision = {
   onFailure: "keep" | "rollback";
   stableMs?: number;
   timeoutMs?: number;
+  /** By service, what ran before the deployment. `template` is present if it is not that of the last good revision. */
+  ran?: Record<string, { replicas?: number; template?: TaskSpec }>;
+  /** The IDs of services that the revision lacks, but that keep serving their routes until it has converged. */
+  retiring?: string[];
   /** The user who deployed, unless that is an unrestricted admin. An automatic rollback has this user's permissions. */
   caller?: { name: string; access: "look" | "run" | "steer" | "all"; stacks?: readonly string[] };
 };

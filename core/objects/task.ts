@@ -286,6 +286,10 @@ export type Task = ObjectMeta & {
    * uses them to decide how long to wait for this task to listen.
    */
   portsSeenBefore?: PortSeen[];
+  /** The ports of the service's routes, if they have changed since `serviceLabels` was copied. */
+  routedPorts?: number[];
+  /** Set if the task replaces one that serves. It is then not ready until it listens on its routes' ports. */
+  mustListen?: true;
   /**
    * A timestamp that is used instead of `createdAtMs` to sort the tasks of a slot. It is set if the clock went back, so
    * that this task still sorts after the tasks that it replaces. Older managers ignore it.
@@ -334,3 +338,16 @@ export function memoryLimitText(bytes: number): string {
 
 /** Decodes the error of an OOM-killed task, whose status stores the limit only as `memoryLimitText`. */
 export const hadNoMemoryLimit = (err: string) => err.includes(STATUS_TEXTS.noMemoryLimit);
+
+/** A program that sets up a volume may start a server for a moment. */
+const SERVER_RUN_MS_MIN = 10_000;
+
+/** Reports whether a task that ran for this long was a server, which is never done, whatever its exit code. */
+export function wasServer({ portsSeen = [] }: TaskStatus, ranMs: number): boolean {
+  return ranMs >= SERVER_RUN_MS_MIN && portsSeen.some(({ isOpen }) => isOpen);
+}
+
+/** Reports whether the task has exited with 0 because its work is done. */
+export function hasFinished({ status, createdAtMs }: Task): boolean {
+  return status.state === "complete" && !wasServer(status, status.atMs - createdAtMs);
+}

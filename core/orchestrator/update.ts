@@ -718,12 +718,13 @@ function setStatus(draft: PlanDraft, service: Service, state: UpdateState, messa
   const hasEnded = state === "completed" || state === "rollback_completed";
   const startedAtMs =
     state === "updating" ? draft.nowMs : (service.updateStatus?.startedAtMs ?? draft.nowMs);
-  const { firstSpecVersion } = service.updateStatus ?? {};
+  const { firstSpecVersion, isManual } = service.updateStatus ?? {};
   updateService(draft, service, {
     updateStatus: {
       state,
       startedAtMs,
       ...(hasEnded || firstSpecVersion === undefined ? {} : { firstSpecVersion }),
+      ...(isManual && state.startsWith("rollback") ? { isManual } : {}),
       ...(hasEnded ? { completedAtMs: draft.nowMs } : {}),
       message,
     },

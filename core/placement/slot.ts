@@ -6,6 +6,9 @@
  * Invariant: a new task is held back (desired state `ready`) while an old task of its slot may still be running. Two
  * tasks of a slot therefore run at the same time only in a start-first update.
  */
+import { hasRouteLabels } from "../ingress/labels.ts";
+import { servesRoutes } from "../ingress/ports.ts";
+import { clusterLevel, READINESS_LEVEL } from "../store/levels.ts";
 import { type NodeId, newId, type ServiceId, type UnixMs } from "../ids.ts";
 import { engineOutageOf } from "../objects/engine-outage.ts";
 import { replacedAfterMs, stopsAfterMs } from "../objects/when-silent.ts";
@@ -215,6 +218,14 @@ export function createTask(
   const orderMs = 1 + Math.max(0, ...[...slot.tasks, ...slot.removedTasks].map(orderMsOf));
   const recentFailures = failuresIn(slot, service, nowMs);
   const portsSeenBefore = portsSeenIn(slot.tasks.at(-1) ?? view.tasksByService(service.id).at(-1));
+  const serving = slot.tasks.findLast(({ status }) => status.state === "running");
+  const mustListen =
+    serving !== undefined &&
+    serving.specVersion !== service.specVersion &&
+    hasRouteLabels(service.spec.Labels) &&
+    servesRoutes(serving) &&
+    view.cluster()?.ingress !== undefined &&
+    clusterLevel(view) >= READINESS_LEVEL;
   const job = service.jobStatus ? { jobIteration: service.jobStatus.iteration } : {};
   draft.actions.push({
     type: "create",
@@ -228,6 +239,7 @@ export function createTask(
       ...job,
       ...(recentFailures.length > 0 ? { recentFailures } : {}),
       ...(portsSeenBefore.length > 0 ? { portsSeenBefore } : {}),
+      ...(mustListen ? { mustListen } : {}),
       desiredState: isDelayed || isBlocked ? "ready" : runningState(job),
       ...(orderMs > nowMs ? { orderMs } : {}),
       ...(isDelayed ? { startAfterMs } : {}),

@@ -5,6 +5,7 @@ import { NS_PER_MS } from "../../../core/objects/object-meta.ts";
 import { isJob, type Service } from "../../../core/objects/service.ts";
 import type { Stack } from "../../../core/objects/stack.ts";
 import {
+  hasFinished,
   isTaskAlive,
   isTaskDead,
   type Task,
@@ -16,6 +17,7 @@ import { shouldRun, slotKeyOf } from "../../../core/placement/slot.ts";
 import { dependencyWaitOf } from "../../../core/placement/start-order.ts";
 import { isTaskDirty } from "../../../core/placement/task-dirty.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
+import { hasDrifted } from "../../specs/stacks/drift.ts";
 import { exitText, isSettled, stackStatus } from "../../specs/stacks/status.ts";
 import type { ServiceSample } from "./verdict.ts";
 
@@ -31,9 +33,17 @@ export function sampleStack(
 ): ServiceSample[] {
   const exitedOf = Map.groupBy(exited, ({ serviceId }) => serviceId);
   return stackStatus(view, stack).services.map(
-    ({ id = "", name, state, reason, running, desired }) => {
-      const status = { name, state, reason, running, desired };
+    ({ id = "", name, state, reason, running, desired, route }) => {
       const service = view.service(id);
+      const status = {
+        name,
+        state,
+        reason,
+        running,
+        desired,
+        ...(route?.isCertain && { closedRoute: route }),
+        ...(service && isOverridden(view, stack, service) && { isOverridden: true as const }),
+      };
       if (!service || isScheduled(service.spec)) return { ...status, ...NO_TASKS };
       const all = [...(exitedOf.get(id) ?? []), ...view.tasksByService(id)];
       const tasks = [...new Map(all.map((task) => [task.id, task])).values()];
@@ -50,6 +60,16 @@ export function sampleStack(
   );
 }
 
+/** Reports whether another command has changed the service's tasks since the deployment. */
+function isOverridden(view: ClusterView, stack: Stack, service: Service): boolean {
+  const revision = stack.revisions.at(-1);
+  const { specVersion, updateStatus } = service;
+  if (!revision || revision.isAmended || specVersion <= stack.version) return false;
+  // A failed update has rolled back by itself.
+  if (updateStatus?.state.startsWith("rollback") && !updateStatus.isManual) return false;
+  return updateStatus?.isManual === true || hasDrifted(view, revision, service);
+}
+
 const NO_TASKS = { upTasks: [], monitorMs: 0, exits: [], isLaunching: false, isCanary: false };
 
 function taskFacts(
@@ -62,7 +82,7 @@ function taskFacts(
   const isCurrent = (task: Task) =>
     isJob(spec) ? task.jobIteration === jobStatus?.iteration : !isTaskDirty(view, service, task);
   const mayFinish = isJob(spec) || (spec.TaskTemplate.RestartPolicy?.Condition ?? "any") !== "any";
-  const isFinished = ({ status }: Task) => mayFinish && status.state === "complete";
+  const isFinished = (task: Task) => mayFinish && hasFinished(task);
   const current = tasks.filter(isCurrent);
   const active = current.filter(
     (task) => shouldRun(task) && !isTaskDead(task.status.state) && !isDisconnected(view, task),
@@ -79,10 +99,7 @@ function taskFacts(
   const exits = failures.filter(isCurrent);
   const hasNewTasks = running.some(({ version }) => version > sinceIndex);
   const wait = dependencyWaitOf(view, service);
-  const { Image, Command = [], Args = [], Env = [] } = spec.TaskTemplate.ContainerSpec;
   return {
-    // The Docker CLI adds the default tag and reorders lists when it only scales or labels a service.
-    version: JSON.stringify([Image.replace(/:latest(?=@|$)/, ""), Command, Args, Env.toSorted()]),
     upTasks: [...running, ...current.filter(isFinished)].map(
       ({ id, status }) => `${id}/${status.startedAgain?.count ?? 0}`,
     ),

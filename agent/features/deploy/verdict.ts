@@ -4,6 +4,7 @@
  */
 import { STATUS_TEXTS } from "../../../core/frozen.ts";
 import type { DeploymentFailure } from "../../../core/objects/stack.ts";
+import { ROUTE_REMEDY } from "../../../core/placement/route-health.ts";
 import { isBroken, isSettled, type StackState } from "../../specs/stacks/status.ts";
 
 export const STABLE_DEFAULT_MS = 5_000;
@@ -14,6 +15,8 @@ export const PROGRESS_TIMEOUT_MS = 600_000;
  * times until their database is up, and a short restart delay must not use up their chances at once.
  */
 const CRASH_LOOP = { exits: 3, spanMs: 20_000 };
+/** Longer than a node's interval between two checks, so that a port which has just opened does not count. */
+const CLOSED_ROUTE_MS = 5_000;
 /** Task errors come from containers and registries, and the message is stored in Raft. */
 const MESSAGE_LENGTH_MAX = 1_000;
 
@@ -25,8 +28,10 @@ export type ServiceSample = {
   reason?: string | undefined;
   running: number;
   desired: number;
-  /** Identifies the image, command and environment, so that a change by another client is noticed. */
-  version?: string;
+  /** True if another command has changed the service's tasks. */
+  isOverridden?: true;
+  /** Present if a node has found that an up-to-date task does not listen on a route's port. */
+  closedRoute?: { text: string; taskId: string };
   /** Identifies the up-to-date tasks that run or have finished. A restart changes it, even between two samples. */
   upTasks: string[];
   /** The service's own monitor period if this deployment has started tasks of it, otherwise 0. */
@@ -50,7 +55,7 @@ export type Settings = {
 };
 
 type ServiceHistory = {
-  version: string | undefined;
+  closedSinceMs?: number | undefined;
   upKey: string;
   upSinceMs: number;
   upCountMax: number;
@@ -97,16 +102,13 @@ export function judge(
         `keeps exiting (${loop.count} times): ${loop.reason}`,
         loop.taskId,
       );
-    if (history.version !== sample.version) {
-      // The revision is no longer what runs, so it must not be recorded as converged.
-      failure ??= {
-        ...failed(
-          { ...sample, suspectId: undefined },
-          "was updated by another command during the deployment",
-        ),
-        isOverridden: true,
-      };
-    }
+    const { closedRoute } = sample;
+    if (closedRoute && elapsedMs - (history.closedSinceMs ?? 0) >= CLOSED_ROUTE_MS)
+      failure ??= failed(
+        sample,
+        `is unreachable: ${closedRoute.text}: ${ROUTE_REMEDY}`,
+        closedRoute.taskId,
+      );
     const [exit] = sample.exits;
     if (exit && sample.isCanary && settings.isWaiting === true) {
       failure ??= failed(sample, `lost a canary task: ${exit.reason}`, exit.taskId);
@@ -117,7 +119,7 @@ export function judge(
     isStable &&= isUp;
   }
   const history = { services, progressAtMs };
-  const verdict = brokenVerdict(samples) ?? failure;
+  const verdict = overriddenVerdict(samples) ?? brokenVerdict(samples) ?? failure;
   if (verdict) return { history, verdict };
   if (isStable) {
     const isCanary = samples.some(({ state }) => state === "canary");
@@ -154,7 +156,7 @@ function track(
       loop = { ...exit, count: count + 1 };
   }
   const history: ServiceHistory = {
-    version: previous ? previous.version : sample.version,
+    closedSinceMs: sample.closedRoute && (previous?.closedSinceMs ?? elapsedMs),
     upKey,
     upSinceMs: previous?.upKey === upKey && fresh.length === 0 ? previous.upSinceMs : elapsedMs,
     upCountMax: Math.max(previous?.upCountMax ?? 0, sample.upTasks.length),
@@ -163,6 +165,14 @@ function track(
     lastExit: fresh.at(-1) ?? previous?.lastExit,
   };
   return { history, loop };
+}
+
+/** The revision is no longer what runs, so it must be neither recorded as converged nor rolled back. */
+function overriddenVerdict(samples: readonly ServiceSample[]): Verdict | undefined {
+  const sample = samples.find(({ isOverridden }) => isOverridden);
+  if (!sample) return undefined;
+  const text = "was updated by another command during the deployment";
+  return { ...failed({ ...sample, suspectId: undefined }, text), isOverridden: true };
 }
 
 function brokenVerdict(samples: readonly ServiceSample[]): Verdict | undefined {

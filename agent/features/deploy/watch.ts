@@ -15,7 +15,8 @@ import type { StoreAction } from "../../../core/store/action.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { authorizeActions } from "../../specs/policy/write-policy.ts";
 import type { PlanTools } from "../../specs/stacks/plan-draft.ts";
-import { restoring } from "../../specs/stacks/plan-recovery.ts";
+import { refuseLostImages, restoring } from "../../specs/stacks/plan-recovery.ts";
+import { retirementActions } from "../../specs/stacks/plan-renames.ts";
 import { planStack } from "../../specs/stacks/plan.ts";
 import { sampleStack } from "./sample.ts";
 import { judge, NO_HISTORY, type ServiceSample, type Verdict } from "./verdict.ts";
@@ -58,6 +59,9 @@ export function createWatch(stack: Stack): Watch {
       samples ??= sampleStack(view, stack, exited);
       exited = [];
       const isWaiting = revision.outcome === "canary";
+      // A user may adjust a canary that is waiting.
+      if (isWaiting && !failed && samples.some(({ isOverridden }) => isOverridden))
+        return [record(stack, { ...revision, isAmended: true })];
       const result = judge(history, samples, elapsedMs, { ...supervision, isWaiting });
       const { verdict } = result;
       history = result.history;
@@ -72,7 +76,11 @@ export function createWatch(stack: Stack): Watch {
       if (verdict.outcome === "canary" && !isWaiting)
         return [record(stack, { ...revision, outcome: "canary" })];
       if (verdict.outcome !== "converged") return [];
-      return [record(stack, { ...ended, outcome: "converged", hasConverged: true })];
+      const proof = revision.isAmended ? {} : { hasConverged: true as const };
+      return [
+        record(stack, { ...ended, outcome: "converged", ...proof }),
+        ...retirementActions(view, stack, supervision),
+      ];
     },
   };
 }
@@ -101,7 +109,8 @@ function rollBack(
   ];
   const target = lastGoodRevision(stack);
   if (!target) return giveUp("no earlier revision has converged");
-  if (isSameVersion(target, revision)) {
+  const hasOtherTemplates = Object.values(supervision.ran ?? {}).some(({ template }) => template);
+  if (isSameVersion(target, revision) && !hasOtherTemplates) {
     return giveUp(`the services are the same as when revision ${target.number} converged`);
   }
   const restored = target.model.services.find(({ Name }) => Name === failure.service);
@@ -124,6 +133,7 @@ function rollBack(
       },
       tools,
     );
+    refuseLostImages(view, actions);
     if (caller) authorizeActions(view, actions, caller);
     return actions;
   } catch (error) {

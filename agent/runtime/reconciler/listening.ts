@@ -11,12 +11,15 @@
  *
  * After the timeout the task is reported as running, as in Swarm. The service label `shoal.listen` sets a fixed timeout
  * or disables the wait.
+ *
+ * The ports of HTTP routes are checked even with a health check, and have no timeout for a task that replaces a serving
+ * one (`Task.mustListen`). A slow start is never cut short by stopping the task: the deployment judges the report.
  */
 import type { UnixMs } from "../../../core/ids.ts";
 import { listenMsOf } from "../../../core/objects/listen.ts";
 import type { PortSeen, Task } from "../../../core/objects/task.ts";
 import type { ObservedContainer } from "./observed.ts";
-import { declaredRoutes, hasRouteLabels } from "../../../core/ingress/labels.ts";
+import { originalPortsOf } from "../../../core/ingress/ports.ts";
 
 const EXPECTED_PORT_WAIT_MS = 60_000;
 const UNKNOWN_PORT_WAIT_MS = 5_000;
@@ -25,6 +28,8 @@ const ANY_PORT_WAIT_MS = 1_000;
  * If a port is still closed this long after the container started, shoal concludes that the task does not listen on it.
  */
 const CLOSED_AFTER_MS = 30_000;
+/** The same for a route's port, if the task listens on no port at all and so may still be starting. */
+const SILENT_MS_MAX = 300_000;
 /** The maximum number of ports checked for a service that publishes a large range, such as for VoIP or FTP. */
 const PORTS_MAX = 16;
 /** A placeholder that matches any listening TCP port. */
@@ -32,14 +37,15 @@ export const ANY_PORT = "any";
 /** Networks without service discovery. A task that is only on these networks is not expected to listen. */
 const PLAIN_NETWORKS = ["bridge", "none"];
 
-/** Returns the ports that the task should listen on. Jobs, plugins and tasks with a health check have none. */
+/** Returns the ports that the task should listen on. A health check leaves only those of its routes. */
 export function awaitedPorts(task: Task, container: ObservedContainer): string[] {
   const isJob = task.jobIteration !== undefined;
-  if (isJob || container.health !== undefined || container.pid === 0) return [];
+  if (isJob || container.pid === 0) return [];
   // With host networking, the task's sockets cannot be told apart from those of other processes.
   if (container.dockerNetworks.includes("host")) return [];
-  const served = [...(task.ports ?? []), ...routedPorts(task)];
-  if (served.length === 0) {
+  const [served, routed] = [task.ports ?? [], routedPorts(task)];
+  if (container.health !== undefined) return routed;
+  if (served.length + routed.length === 0) {
     const isDiscoverable = container.dockerNetworks.some((name) => !PLAIN_NETWORKS.includes(name));
     return isDiscoverable ? [ANY_PORT] : [];
   }
@@ -49,22 +55,15 @@ export function awaitedPorts(task: Task, container: ObservedContainer): string[]
       .map(({ TargetPort }) => TargetPort)
       .sort((a, b) => a - b)
       .map((port) => `${port}/${protocol}`);
-  return [...new Set([...namesOf("tcp"), ...namesOf("udp")])].slice(0, PORTS_MAX);
+  const published = [...new Set([...namesOf("tcp"), ...namesOf("udp")])].slice(0, PORTS_MAX);
+  return [...new Set([...published, ...routed])];
 }
 
-/** Caches the parsed labels, because a starting task is polled many times per second. */
-const ROUTED_PORTS = new WeakMap<Task, { Protocol: "tcp"; TargetPort: number }[]>();
-
 /** Returns the ports to which the task's HTTP routes lead. */
-function routedPorts(task: Task) {
-  if (!hasRouteLabels(task.serviceLabels)) return [];
-  const known = ROUTED_PORTS.get(task);
-  if (known) return known;
-  const spec = { Labels: task.serviceLabels, EndpointSpec: { Ports: task.ports ?? [] } };
-  const numbers = new Set(declaredRoutes(spec).routes.map(({ port }) => port));
-  const ports = [...numbers].map((TargetPort) => ({ Protocol: "tcp" as const, TargetPort }));
-  ROUTED_PORTS.set(task, ports);
-  return ports;
+export function routedPorts(task: Task): string[] {
+  return (task.routedPorts ?? originalPortsOf(task))
+    .slice(0, PORTS_MAX)
+    .map((port) => `${port}/tcp`);
 }
 
 /**
@@ -90,6 +89,7 @@ export function sinceStartMs({ startedAtMs = 0 }: ObservedContainer, nowMs: Unix
 }
 
 function waitMs(task: Task, port: string): number {
+  if (task.mustListen && routedPorts(task).includes(port)) return Number.POSITIVE_INFINITY;
   const configuredMs = listenMsOf(task.serviceLabels);
   if (configuredMs !== undefined) return configuredMs;
   const before = task.portsSeenBefore?.find((seen) => seen.port === port);
@@ -117,11 +117,22 @@ export function portsSeen(
 ): PortSeen[] | undefined {
   const { openPorts } = container;
   if (!openPorts) return before;
-  const isOld = sinceStartMs(container, nowMs) >= CLOSED_AFTER_MS;
+  const routed = routedPorts(task);
+  const isOld = (port: string) =>
+    sinceStartMs(container, nowMs) >=
+    (routed.includes(port) ? routeWaitMs(task, container) : CLOSED_AFTER_MS);
   const seen = awaitedPorts(task, container).flatMap((port) => {
     const wasOpen = before?.some((known) => known.port === port && known.isOpen);
     if (wasOpen || isOpen(port, openPorts)) return [{ port, isOpen: true }];
-    return isOld ? [{ port, isOpen: false }] : [];
+    return isOld(port) ? [{ port, isOpen: false }] : [];
   });
-  return seen.length > 0 ? seen : undefined;
+  // An empty list tells the managers that the routes' ports are being checked.
+  return seen.length > 0 || routed.length > 0 ? seen : undefined;
+}
+
+/** Returns the time after which a route's port counts as closed, which fails a deployment. */
+function routeWaitMs(task: Task, { health, openPorts = [] }: ObservedContainer): number {
+  if (health === "starting") return Number.POSITIVE_INFINITY;
+  const isUp = health !== undefined || isOpen(ANY_PORT, openPorts);
+  return listenMsOf(task.serviceLabels) ?? (isUp ? EXPECTED_PORT_WAIT_MS : SILENT_MS_MAX);
 }

@@ -5,7 +5,7 @@
  */
 import type { UnixMs } from "../../../core/ids.ts";
 import { isTaskDead, type Task } from "../../../core/objects/task.ts";
-import { awaitedPorts, listenWait, sinceStartMs } from "./listening.ts";
+import { awaitedPorts, listenWait, routedPorts, sinceStartMs } from "./listening.ts";
 import type { TaskRecord } from "./local-store.ts";
 import type { ObservedContainer } from "./observed.ts";
 import { currentRecord } from "./task-step.ts";
@@ -14,6 +14,8 @@ import { currentRecord } from "./task-step.ts";
 const PERIOD_MS_MIN = 50;
 /** The poll interval, as a fraction of the time since the container started. */
 const PERIOD_SHARE = 0.15;
+/** The longest interval while a route's port is closed, because deployments and alerts depend on it. */
+const ROUTED_PERIOD_MS_MAX = 2_000;
 /**
  * For this long after a container starts, its ports are polled promptly, even if its task already counts as running.
  * This applies only if nothing is known about the previous task's ports. If the service is updated soon, the results
@@ -31,19 +33,31 @@ export type PortWatch = {
   ): { containers: Map<string, ObservedContainer>; wakeAtMs?: UnixMs };
 };
 
-type PortPoll = { pid: number; atMs: UnixMs; nextAtMs: UnixMs; openPorts: string[] | undefined };
+type PortPoll = {
+  pid: number;
+  atMs: UnixMs;
+  nextAtMs: UnixMs;
+  openPorts: string[] | undefined;
+  task: Task;
+};
 
 export function createPortWatch(readOpenPorts: (pid: number) => string[] | undefined): PortWatch {
   /** The latest poll of each container, by container ID. */
   let polls = new Map<string, PortPoll>();
-  const pollContainer = (container: ObservedContainer, nowMs: UnixMs): PortPoll => {
+  const pollContainer = (task: Task, container: ObservedContainer, nowMs: UnixMs): PortPoll => {
     const last = polls.get(container.id);
-    const isDue = !last || last.pid !== container.pid || nowMs >= last.nextAtMs;
+    const isDue =
+      !last ||
+      last.pid !== container.pid ||
+      nowMs >= last.nextAtMs ||
+      last.task.routedPorts?.join() !== task.routedPorts?.join();
     // If the clock was set back, poll now instead of waiting.
     if (!isDue && nowMs >= last.atMs) return last;
     const periodMs = Math.max(PERIOD_MS_MIN, PERIOD_SHARE * sinceStartMs(container, nowMs));
     const openPorts = readOpenPorts(container.pid);
-    return { pid: container.pid, atMs: nowMs, nextAtMs: nowMs + periodMs, openPorts };
+    const periodMsMax = missesRoute(task, openPorts) ? ROUTED_PERIOD_MS_MAX : periodMs;
+    const nextAtMs = nowMs + Math.min(periodMs, periodMsMax);
+    return { pid: container.pid, atMs: nowMs, nextAtMs, openPorts, task };
   };
   return {
     poll: (containers, tasks, records, nowMs) => {
@@ -53,7 +67,7 @@ export function createPortWatch(readOpenPorts: (pid: number) => string[] | undef
       for (const [taskId, container] of containers) {
         const task = tasks.get(taskId);
         if (!task || !needsPolling(task, records.get(taskId), container)) continue;
-        const result = pollContainer(container, nowMs);
+        const result = pollContainer(task, container, nowMs);
         next.set(container.id, result);
         if (!result.openPorts) continue;
         const withPorts = { ...container, openPorts: result.openPorts };
@@ -61,13 +75,17 @@ export function createPortWatch(readOpenPorts: (pid: number) => string[] | undef
         const isYoung = !task.portsSeenBefore && sinceStartMs(container, nowMs) < YOUNG_MS;
         // Wake the reconciler for the next poll only if the task is new or is still waiting for a port. Otherwise the
         // poll can wait until the reconciler runs anyway.
-        if (isYoung || listenWait(task, withPorts, nowMs)) wakes.push(result.nextAtMs);
+        if (isYoung || listenWait(task, withPorts, nowMs) || missesRoute(task, result.openPorts))
+          wakes.push(result.nextAtMs);
       }
       polls = next;
       return { containers: seen, ...(wakes.length > 0 ? { wakeAtMs: Math.min(...wakes) } : {}) };
     },
   };
 }
+
+const missesRoute = (task: Task, openPorts: readonly string[] | undefined) =>
+  openPorts !== undefined && routedPorts(task).some((port) => !openPorts.includes(port));
 
 /** Returns true if the task is running but has not yet been seen listening on one of its expected ports. */
 function needsPolling(

@@ -27,7 +27,9 @@ import {
   TASK_STATE_ORDER,
   taskName,
   type TaskStatus,
+  wasServer,
 } from "../../../core/objects/task.ts";
+import { STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
 import { reportsHostname } from "../../../core/objects/task-hostnames.ts";
 import { ANY_PORT, listenWait, portsSeen } from "./listening.ts";
 import type { TaskRecord } from "./local-store.ts";
@@ -80,6 +82,8 @@ export type Attempt = {
 export const ENDED_WITH_ENGINE = "container stopped with the Docker Engine (live-restore is off)";
 export const ENDED_WITH_HOST = "container stopped because its host shut down";
 
+/** An error that a retry has not cured within this time is shown in the task's status. */
+const ERROR_NOTICE_DELAY_MS = 3_000;
 const RETRY_DELAY_MS = 500;
 const RETRY_DELAY_MS_MAX = 30_000;
 /** How long a task waits for its networks, secrets and configs. Source: moby waitNodeAttachments. */
@@ -291,7 +295,24 @@ function stepMissing(
     const hasWaited = !attempt.isEngineAway && waitedMs >= waitMsMax;
     if (attempt.isFatal || hasWaited) return fail(task, record, situation, attempt.message);
   }
-  return engineStep({ type: "prepare", taskId: task.id }, situation);
+  return (
+    showAttempt(task, record, situation) ??
+    engineStep({ type: "prepare", taskId: task.id }, situation)
+  );
+}
+
+/** Reports the error of a step that keeps being retried, because nothing else would explain the wait. */
+function showAttempt(
+  task: Task,
+  record: TaskRecord,
+  { attempt, nowMs }: TaskSituation,
+): StepDecision | undefined {
+  if (attempt?.step !== "prepare" && attempt?.step !== "start") return undefined;
+  const { message: err, firstAtMs, isEngineAway, isRateLimited } = attempt;
+  // The node's own status explains an engine outage, and fetch-notice.ts a rate limit.
+  if (isEngineAway || isRateLimited || record.status.err === err) return undefined;
+  if (Math.abs(nowMs - firstAtMs) < ERROR_NOTICE_DELAY_MS) return undefined;
+  return reportStep(task, { ...record, status: { ...record.status, err } });
 }
 
 function stepStarting(task: Task, record: TaskRecord, situation: TaskSituation): StepDecision {
@@ -337,6 +358,7 @@ function stepStart(
   }
   return (
     stepMissing(task, record, situation) ??
+    showAttempt(task, record, situation) ??
     engineStep({ type: "start", taskId: task.id, containerId: container.id }, situation)
   );
 }
@@ -360,7 +382,11 @@ function stepListening(
   const waiting = { state: "starting", message, atMs, isAwaitingPorts: true } as const;
   if (!record.status.isAwaitingPorts) return report(task, record, situation, waiting);
   const noticeAtMs = atMs + PORT_NOTICE_DELAY_MS;
-  if (err !== record.warning) return { wakeAtMs: wait.untilMs };
+  const { portsSeen: seen } = portFacts(task, record, situation);
+  if (task.mustListen && JSON.stringify(seen) !== JSON.stringify(record.status.portsSeen))
+    return report(task, record, situation, { ...waiting, ...(err === undefined ? {} : { err }) });
+  if (err !== record.warning)
+    return Number.isFinite(wait.untilMs) ? { wakeAtMs: wait.untilMs } : {};
   if (nowMs < noticeAtMs) return { wakeAtMs: Math.min(noticeAtMs, wait.untilMs) };
   const ports = wait.ports.includes(ANY_PORT) ? "any port" : wait.ports.join(", ");
   return report(task, record, situation, { ...waiting, err: `not listening on ${ports} yet` });
@@ -390,6 +416,20 @@ function stepRunning(task: Task, record: TaskRecord, situation: TaskSituation): 
   return reportStep(task, { ...record, status: { ...base, ...facts } });
 }
 
+/** A database exits with 0 after `docker restart` or an emergency stop, and `on-failure` must then start it again. */
+function isStoppedDatabase(
+  task: Task,
+  { status }: TaskRecord,
+  container: ObservedContainer,
+): boolean {
+  const { startedAtMs = 0, finishedAtMs = 0 } = container;
+  return (
+    task.serviceLabels[STATEFUL_LABEL] === "true" &&
+    task.spec.RestartPolicy?.Condition === "on-failure" &&
+    wasServer(status, finishedAtMs - startedAtMs)
+  );
+}
+
 function finish(
   task: Task,
   record: TaskRecord,
@@ -405,6 +445,8 @@ function finish(
     return report(task, record, situation, failed);
   }
   if (exitCode === 0 && !record.isUnhealthy) {
+    if (isStoppedDatabase(task, record, container))
+      return fail(task, record, situation, "exited with code 0 while it was serving", atMs);
     return report(task, record, situation, { state: "complete", message: "finished", atMs });
   }
   const { unhealthy } = STATUS_TEXTS;

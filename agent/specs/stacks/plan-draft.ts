@@ -71,6 +71,10 @@ export type Draft = {
    */
   portDonors: Map<string, Service>;
   warnings: string[];
+  /** The IDs of the services whose removal waits until the deployment has converged. */
+  retiring: string[];
+  /** Set if a rollback restores templates that its revision does not have. */
+  isAmended?: true;
   /**
    * The versions of the existing objects that were read while planning. They are hashed into the plan's token, so that
    * the token becomes invalid if one of them changes.

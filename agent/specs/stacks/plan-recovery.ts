@@ -1,4 +1,7 @@
 /** Plans what a rollback or a retry does differently from an ordinary deployment. */
+import { ClusterError, refusal } from "../../../core/errors.ts";
+import { parseClusterReference } from "../../../core/objects/image.ts";
+import { hasStarted } from "../../../core/placement/data-places.ts";
 import { isScheduled } from "../../../core/objects/job-schedule.ts";
 import {
   isJob,
@@ -6,9 +9,15 @@ import {
   type Service,
   type ServiceSpec,
 } from "../../../core/objects/service.ts";
-import { STACK_LABEL, type Stack, type StackRevision } from "../../../core/objects/stack.ts";
-import { isTaskAlive } from "../../../core/objects/task.ts";
+import {
+  lastGoodRevision,
+  STACK_LABEL,
+  type Stack,
+  type StackRevision,
+} from "../../../core/objects/stack.ts";
+import { isTaskAlive, type Task } from "../../../core/objects/task.ts";
 import { hasCompleted, lastRun } from "../../../core/placement/service-status.ts";
+import type { StoreAction } from "../../../core/store/action.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { updateAction } from "../validate/service-change.ts";
 import { addChange, type Draft, propose, type StackDeployment } from "./plan-draft.ts";
@@ -60,17 +69,19 @@ export function planServiceWithRecovery(
   const before = view.serviceByName(spec.Name);
   const isRollback = stack !== undefined && draft.deployment.repeats !== undefined;
   const actionCount = draft.actions.length;
-  planService(draft, isRollback && before ? withManualChanges(stack, before, spec) : spec);
+  if (isRollback) planRestoredService(draft, stack, before, spec);
+  else planService(draft, spec);
   const after = view.serviceByName(spec.Name);
   const change = draft.changes.at(-1);
   if (!before || !after || !change) return;
   const planned = draft.actions[actionCount];
   const update = planned?.type === "update" && planned.table === "service" ? planned : undefined;
+  const rerun = rerunReason(draft, stack, after);
   if (update?.set.jobStatus && isRollback && mayKeepRun(view, stack, before)) {
     delete update.set.jobStatus;
     change.effect = "the job does not run again";
-  } else if (statusOf(view, after).state === "failed" && !draft.portDonors.has(spec.Name)) {
-    // As `docker service update --force` does. Otherwise no later deployment of the stack could converge.
+  } else if (rerun !== undefined && !draft.portDonors.has(spec.Name)) {
+    // As `docker service update --force` does.
     const { TaskTemplate } = after.spec;
     const ForceUpdate = (TaskTemplate.ForceUpdate ?? 0) + 1;
     const forced = { ...after.spec, TaskTemplate: { ...TaskTemplate, ForceUpdate } };
@@ -80,11 +91,76 @@ export function planServiceWithRecovery(
       canaryTasks: after.canary?.tasks ?? "all",
     });
     change.action = "update";
-    change.effect = "runs again, because it has failed";
+    change.effect = `runs again, because it has ${rerun}`;
   } else if (update?.set.updateStatus?.state === "rollback_started") {
     // The service is rolling back to the tasks that this deployment wants, which must not count as its failure.
     delete update.set.updateStatus;
     update.unset = [...(update.unset ?? []), "updateStatus"];
+  }
+}
+
+/** Says why a deployment starts the service's stopped tasks again, if it does. */
+function rerunReason({ scratch, deployment }: Draft, stack: Stack | undefined, service: Service) {
+  const { state } = statusOf(scratch.view, service);
+  // Otherwise no later deployment of the stack could converge.
+  if (state === "failed") return "failed";
+  // As with `docker compose up`, because a worker that was stopped by hand exits with 0 too.
+  const isProject =
+    deployment.model.keepsReplicas && deployment.repeats === undefined && !deployment.base;
+  const isWatched = stack?.revisions.at(-1)?.outcome === "deploying";
+  return isProject && !isWatched && state === "completed" && !isJob(service.spec)
+    ? "exited"
+    : undefined;
+}
+
+/** Restores a service as it ran before the unfinished deployment if that is known, or else as in its revision. */
+function planRestoredService(
+  draft: Draft,
+  stack: Stack,
+  before: Service | undefined,
+  restored: ServiceSpec,
+): void {
+  const { model, supervision } = stack.revisions.at(-1) ?? {};
+  const isLastGood = lastGoodRevision(stack)?.number === draft.deployment.repeats;
+  const { replicas, template } = (isLastGood && supervision?.ran?.[restored.Name]) || {};
+  let spec = before ? withManualChanges(stack, before, restored) : restored;
+  const declared = model?.services.find(({ Name }) => Name === spec.Name)?.Mode.Replicated;
+  const deployed = declared?.Replicas ?? (model?.keepsReplicas ? replicas : 1);
+  // A user who has scaled the service since has the last word.
+  const isUntouched = !before || replicasOf(before.spec) === deployed;
+  if (replicas !== undefined && spec.Mode.Replicated && isUntouched)
+    spec = { ...spec, Mode: { Replicated: { Replicas: replicas } } };
+  if (!template) return planService(draft, spec);
+  try {
+    planService(draft, { ...spec, TaskTemplate: template }, template.ContainerSpec.Image);
+    draft.isAmended = true;
+  } catch (error) {
+    if (!(error instanceof ClusterError)) throw error;
+    draft.warnings.push(
+      `service ${spec.Name}: its manual changes cannot be restored: ${error.message}`,
+    );
+    planService(draft, spec);
+  }
+}
+
+/** @throws {ClusterError} if the actions would replace a service's tasks with ones whose stored image no node has. */
+export function refuseLostImages(view: ClusterView, actions: readonly StoreAction[]): void {
+  const isPresent = (nodeId = "") => (view.node(nodeId)?.status.state ?? "down") !== "down";
+  for (const action of actions) {
+    if (action.type !== "update" || action.table !== "service" || !action.set.spec) continue;
+    const { Name, TaskTemplate } = action.set.spec;
+    const { Image } = TaskTemplate.ContainerSpec;
+    const { id } = parseClusterReference(Image) ?? {};
+    if (
+      id === undefined ||
+      Image === view.service(action.id)?.spec.TaskTemplate.ContainerSpec.Image
+    )
+      continue;
+    if (view.image(id)?.copies.some(isPresent)) continue;
+    const hasRun = (task: Task) =>
+      task.spec.ContainerSpec.Image === Image && hasStarted(task) && isPresent(task.nodeId);
+    if (view.tasksByService(action.id).some(hasRun)) continue;
+    throw refusal(`no node that is up has the image ${Image} of service ${Name}`);
   }
 }
 

@@ -1,7 +1,13 @@
-/** Keeps a deployment from starting a service beside its former self, on the same volume. */
+/** Decides whether a renamed service may run beside its former self: never on one volume, but until a route works. */
 import { refusal } from "../../../core/errors.ts";
-import type { ServiceSpec } from "../../../core/objects/service.ts";
-import { STACK_LABEL } from "../../../core/objects/stack.ts";
+import { declaredRoutes, routeName } from "../../../core/ingress/labels.ts";
+import { grantRoutes } from "../../../core/ingress/ownership.ts";
+import { dataBindPaths } from "../../../core/objects/local-data.ts";
+import type { StoreAction } from "../../../core/store/action.ts";
+import { clusterLevel, READINESS_LEVEL } from "../../../core/store/levels.ts";
+import { canOverlap } from "./compose/project-defaults.ts";
+import type { Service, ServiceSpec } from "../../../core/objects/service.ts";
+import { type Stack, STACK_LABEL, type Supervision } from "../../../core/objects/stack.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { nextTaskOf, volumesOf } from "../../../core/volumes/task-volumes.ts";
 import type { Draft } from "./plan-draft.ts";
@@ -41,4 +47,50 @@ export function refuseKeptTwins(draft: Draft, before: ClusterView): void {
       );
     }
   }
+}
+
+/**
+ * Lets a service whose route passes to another keep serving until the deployment has converged, if both can run at
+ * once. The rest of the plan sees it as removed.
+ */
+export function postponeRemoval(draft: Draft, { id, spec, routing }: Service): boolean {
+  const { scratch, deployment } = draft;
+  const isSupported =
+    clusterLevel(scratch.view) >= READINESS_LEVEL && scratch.view.cluster()?.ingress;
+  if (!routing || !isSupported || deployment.canaryTasks !== undefined) return false;
+  const isExclusive =
+    spec.EndpointSpec?.Ports?.length || dataBindPaths(spec.TaskTemplate).length > 0;
+  if (isExclusive || !canOverlap(spec)) return false;
+  const held = new Set(routing.routes.map(routeName));
+  const hasHeir = deployment.model.services.some((it) =>
+    declaredRoutes(it).routes.some((route) => held.has(routeName(route))),
+  );
+  if (!hasHeir) return false;
+  scratch.apply({ type: "remove", table: "service", id });
+  draft.retiring.push(id);
+  return true;
+}
+
+/** Removes the services whose removal was postponed, and passes on their routes in the same proposal, without a gap. */
+export function retirementActions(
+  view: ClusterView,
+  stack: Stack,
+  { retiring = [] }: Supervision,
+): StoreAction[] {
+  const ids = retiring.filter(
+    (id) => view.service(id)?.spec.Labels?.[STACK_LABEL] === stack.spec.Name,
+  );
+  if (ids.length === 0) return [];
+  const rest = view.services().filter(({ id }) => !ids.includes(id));
+  const granted = grantRoutes(rest);
+  const heirs = rest.filter(
+    ({ routing }) => routing?.owner === stack.spec.Name && routing.problems,
+  );
+  return [
+    ...ids.map((id): StoreAction => ({ type: "remove", table: "service", id })),
+    ...heirs.flatMap(({ id, version: ifVersion }): StoreAction[] => {
+      const routing = granted.get(id);
+      return routing ? [{ type: "update", table: "service", id, ifVersion, set: { routing } }] : [];
+    }),
+  ];
 }

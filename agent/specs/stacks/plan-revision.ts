@@ -9,8 +9,14 @@ import {
   withinLimits,
   withRevision,
 } from "../../../core/objects/stack.ts";
-import { clusterLevel, DEPLOYMENTS_LEVEL, requireLevel } from "../../../core/store/levels.ts";
+import {
+  clusterLevel,
+  DEPLOYMENTS_LEVEL,
+  READINESS_LEVEL,
+  requireLevel,
+} from "../../../core/store/levels.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
+import { recordRunning } from "./drift.ts";
 import { type Draft, propose } from "./plan-draft.ts";
 import { openInputs, sealInputs } from "./stored-inputs.ts";
 
@@ -21,11 +27,12 @@ export function planRevision(draft: Draft, view: ClusterView, stack: Stack | und
   const images = Object.fromEntries(
     [...draft.deployment.images].sort(([a], [b]) => (a < b ? -1 : 1)),
   );
-  const supervision = supervisionOf(view, draft.deployment.supervision);
+  const settings = supervisionOf(view, draft.deployment.supervision);
+  const supervision = settings && { ...settings, ...factsOf(draft, view, stack) };
   const current = stack?.revisions.at(-1);
   const isSame =
     current && Bun.deepEquals(current.files, files) && isSameVersion(current, { model, images });
-  if (stack && current && isSame) {
+  if (stack && current && isSame && !draft.isAmended) {
     if (supervision) planRepetition(draft, stack, current, supervision);
     return current.number;
   }
@@ -36,6 +43,7 @@ export function planRevision(draft: Draft, view: ClusterView, stack: Stack | und
     images,
     ...(repeats === undefined ? {} : { repeats }),
     ...(rollbackOf === undefined ? {} : { rollbackOf }),
+    ...(draft.isAmended && { isAmended: true }),
     ...(supervision && { outcome: "deploying", supervision }),
     ...(supervision && author !== undefined && { author }),
   };
@@ -101,6 +109,13 @@ function supervisionOf(
   return clusterLevel(view) >= DEPLOYMENTS_LEVEL ? requested : undefined;
 }
 
+/** Returns what the leader needs at the end of the deployment, besides the request's settings. */
+function factsOf({ retiring, deployment }: Draft, view: ClusterView, stack: Stack | undefined) {
+  const mayRollBack = clusterLevel(view) >= READINESS_LEVEL && deployment.rollbackOf === undefined;
+  const ran = mayRollBack ? recordRunning(view, stack) : undefined;
+  return { ...(ran && { ran }), ...(retiring.length > 0 && { retiring }) };
+}
+
 /** Starts the supervision of the current revision again, unless nothing has changed since it last started. */
 function planRepetition(
   draft: Draft,
@@ -108,12 +123,13 @@ function planRepetition(
   current: StackRevision,
   supervision: Supervision,
 ): void {
-  const { failure, ...rest } = current;
+  const { failure, isAmended: _, ...rest } = current;
   const hasOtherSettings =
     !draft.deployment.base &&
     current.supervision &&
     !Bun.deepEquals(current.supervision, supervision);
-  if (draft.actions.length === 0 && !failure && !hasOtherSettings) return;
+  const hasRemovals = draft.retiring.length > 0 && !current.supervision;
+  if (draft.actions.length === 0 && !failure && !hasOtherSettings && !hasRemovals) return;
   if (failure) {
     draft.warnings.push(
       `revision ${current.number} has failed, and is tried again. The cause was: ${failure.message}`,

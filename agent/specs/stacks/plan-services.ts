@@ -33,6 +33,7 @@ import { resolveContainerOptions } from "../options/container-options.ts";
 import { diffFields } from "./diff.ts";
 import { hiddenDataWarnings } from "./hidden-data.ts";
 import { canaryTasksOf, describeCanary, planExistingCanary } from "./plan-canary.ts";
+import { postponeRemoval } from "./plan-renames.ts";
 import { portTakers, withoutMovedPorts } from "./port-moves.ts";
 import { type Draft, propose, addChange, ownershipConflict } from "./plan-draft.ts";
 
@@ -44,16 +45,20 @@ export function planRemovals(draft: Draft): void {
   if (!draft.deployment.prune) return;
   const desiredNames = new Set(draft.deployment.model.services.map(({ Name }) => Name));
   const declared = draft.deployment.base?.model.services.map(({ Name }) => Name);
-  for (const { id, spec } of draft.scratch.view.services()) {
+  for (const service of draft.scratch.view.services()) {
+    const { id, spec } = service;
     if (spec.Labels?.[STACK_LABEL] !== draft.stack || desiredNames.has(spec.Name)) continue;
     if (declared && !declared.includes(spec.Name)) continue;
-    propose(draft, { type: "remove", table: "service", id });
+    const isLater = postponeRemoval(draft, service);
+    if (!isLater) propose(draft, { type: "remove", table: "service", id });
     const count = draft.scratch.view.tasksByService(id).filter(shouldRun).length;
     addChange(draft, {
       kind: "service",
       name: spec.Name,
       action: "remove",
-      effect: describeStop(count),
+      effect: isLater
+        ? "serves its routes until the deployment has converged"
+        : describeStop(count),
     });
   }
 }
@@ -86,12 +91,21 @@ function warnOfRollback({ stack, warnings }: Draft, { Name, UpdateConfig }: Serv
   );
 }
 
-export function planService(draft: Draft, fileSpec: ServiceSpec): void {
+export function planService(
+  draft: Draft,
+  fileSpec: ServiceSpec,
+  image = draft.deployment.images.get(fileSpec.Name),
+): void {
   const { scratch, tools, deployment } = draft;
   const current = scratch.view.serviceByName(fileSpec.Name);
   const before = draft.portDonors.get(fileSpec.Name) ?? current;
   if (before && before.spec.Labels?.[STACK_LABEL] !== draft.stack) throw ownershipConflict(draft);
-  const desired = desiredSpec(draft, withCurrentReplicas(draft, fileSpec, before), before);
+  const desired = desiredSpec(
+    scratch.view,
+    withCurrentReplicas(draft, fileSpec, before),
+    image,
+    before,
+  );
   const auth = deployment.authOf(desired);
   const sealed = before
     ? (sameAuth(tools.vault, before, auth) ??
@@ -180,17 +194,16 @@ function keepService(draft: Draft, { id, spec, version, updateStatus }: Service)
 /**
  * Returns the normalized spec, with names resolved to IDs, the image pinned and the existing ForceUpdate count kept.
  */
-function desiredSpec(
-  draft: Draft,
+export function desiredSpec(
+  view: ClusterView,
   fileSpec: ServiceSpec,
+  image: string | undefined,
   before: Service | undefined,
 ): ServiceSpec {
-  const { view } = draft.scratch;
   const aligned = alignKeys(withoutNulls(structuredClone(fileSpec)), serviceSpecSchema);
   const normalized = normaliseServiceSpec(checkShape(aligned, serviceSpecSchema));
   const spec = withResolvedNames(view, normalized);
   const container = { ...spec.TaskTemplate.ContainerSpec };
-  const image = draft.deployment.images.get(fileSpec.Name);
   if (image !== undefined) container.Image = image;
   const ForceUpdate = before?.spec.TaskTemplate.ForceUpdate;
   return {

@@ -71,6 +71,7 @@ export function planStack(
     changes: [],
     portDonors: new Map(),
     warnings: [],
+    retiring: [],
     // Not the stack's version, which also changes when the leader records an outcome.
     readVersions: [existingStack?.id ?? "", existingStack?.revisions.at(-1)?.number ?? 0],
   };

@@ -3,7 +3,7 @@ import { unreachable } from "../../../core/assert.ts";
 import { isScheduled } from "../../../core/objects/job-schedule.ts";
 import { isJob, type Service } from "../../../core/objects/service.ts";
 import { STACK_LABEL, type Stack } from "../../../core/objects/stack.ts";
-import { isTaskDead, type Task } from "../../../core/objects/task.ts";
+import { hasFinished, isTaskDead, type Task } from "../../../core/objects/task.ts";
 import {
   countsAsAttempt,
   exitedOnItsOwn,
@@ -14,6 +14,7 @@ import {
   hasCompleted,
   serviceStatus,
 } from "../../../core/placement/service-status.ts";
+import { findRouteProblem, type RouteProblem } from "../../../core/placement/route-health.ts";
 import { isDisconnected } from "../../../core/placement/disconnected-tasks.ts";
 import { compareTasks, lastTaskIn, shouldRun, slotsOf } from "../../../core/placement/slot.ts";
 import { isCanaryWaiting } from "../../../core/orchestrator/canary.ts";
@@ -26,7 +27,7 @@ import type { ClusterView } from "../../../core/store/view.ts";
  * - `scheduled`: a cron job, whether or not it is running now.
  * - `completed`: a job that finished, or a service whose tasks exited with 0 and are not restarted.
  * - `canary`: the canary tasks are running, and the update waits for promotion.
- * - `starting`: too few tasks are running. `reason` is the latest error, if any.
+ * - `starting`: too few tasks are running, or a route does not reach them. `reason` is the latest error, if any.
  * - `failed`: a task failed, and its restart policy allows no retry.
  * - `rolled-back`, `paused`: the update failed, and `reason` says why.
  * - `missing`: the service was removed outside of the stack.
@@ -66,6 +67,7 @@ export type StackServiceStatus = {
   completed: number;
   /** True if the service has rolled back by itself, and all tasks of its previous spec are running. */
   hasRecovered?: boolean;
+  route?: RouteProblem;
 };
 
 /** Returns the state of each service. The stack's state is the worst of them, in the order of STACK_STATES. */
@@ -73,20 +75,37 @@ export function stackStatus(
   view: ClusterView,
   stack: Stack,
 ): { state: StackState; services: StackServiceStatus[] } {
-  const specs = stack.revisions.at(-1)?.model.services ?? [];
-  const services = specs.map((spec): StackServiceStatus => {
+  const { model, isAmended } = stack.revisions.at(-1) ?? {};
+  const services = (model?.services ?? []).map((spec): StackServiceStatus => {
     const service = view.serviceByName(spec.Name);
     const image = spec.TaskTemplate.ContainerSpec.Image;
     if (service?.spec.Labels?.[STACK_LABEL] !== stack.spec.Name) {
       return { name: spec.Name, image, state: "missing", running: 0, desired: 0, completed: 0 };
     }
-    return statusOf(view, service);
+    // Rolling back one service's canary is a decision, and not a failure of the others.
+    const { updateStatus, ...rest } = service;
+    const isDecided =
+      isAmended && updateStatus?.isManual && updateStatus.state !== "rollback_paused";
+    return statusOf(view, isDecided ? rest : service);
   });
   const rank = Math.max(0, ...services.map(({ state }) => STACK_STATES.indexOf(state)));
   return { state: STACK_STATES[rank] ?? "running", services };
 }
 
 export function statusOf(view: ClusterView, service: Service): StackServiceStatus {
+  const status = statusOfTasks(view, service);
+  const route = isBroken(status.state) ? undefined : findRouteProblem(view, service);
+  if (!route) return status;
+  const state = isSettled(status.state) ? "starting" : status.state;
+  return {
+    ...status,
+    state,
+    route,
+    reason: route.isCertain ? route.text : (status.reason ?? route.text),
+  };
+}
+
+function statusOfTasks(view: ClusterView, service: Service): StackServiceStatus {
   const tasks = view.tasksByService(service.id);
   const { RunningTasks, DesiredTasks, CompletedTasks } = serviceStatus(service, view);
   const summary = {
@@ -166,8 +185,7 @@ function stoppedSlots(view: ClusterView, service: Service, tasks: readonly Task[
     if (!last || !countsAsAttempt(last) || mayRestart(policy, last, slot.tasks)) return [];
     return isTaskDirty(view, service, last) ? [] : [last];
   });
-  const isFinished = ({ status }: Task) =>
-    status.state === "complete" && (policy?.Condition ?? "any") !== "any";
+  const isFinished = (task: Task) => hasFinished(task) && (policy?.Condition ?? "any") !== "any";
   return {
     finished: stopped.filter(isFinished),
     failed: stopped.find((task) => !isFinished(task)),

@@ -128,6 +128,7 @@ export function rollbackAction(
     state: "rollback_started",
     startedAtMs: options.nowMs,
     message: "manually requested rollback",
+    isManual: true,
   } as const;
   const unset = action.unset?.filter((field) => field !== "updateStatus") ?? [];
   return { ...action, set: { ...action.set, updateStatus }, unset };

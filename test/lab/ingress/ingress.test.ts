@@ -1,6 +1,6 @@
 /** Ingress as its users meet it: with stacks, roles and a remote client. The tests build on each other. */
 import { afterAll, beforeAll, expect, test } from "bun:test";
-import { mkdirSync, writeFileSync } from "node:fs";
+import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { type Pebble, startPebble } from "../../../scripts/lab/pebble.ts";
 import { loadProxyImage, PROXY_IMAGE } from "../../../scripts/lab/proxy-image.ts";
@@ -122,6 +122,43 @@ describeLab("HTTP ingress", { hosts: 2 }, (made) => {
     expect(await succeed("shop", "shoal", "ingress", "ls")).toMatch(
       /shop_web:8080 +2 +valid until/,
     );
+  });
+
+  test("a route to a closed port fails the deployment, and the old tasks keep serving", async () => {
+    const path = join(lab.dir, "shop", "compose.yaml");
+    const good = readFileSync(path, "utf8");
+    const command = ["shoal", "deploy", "-f", path, "--yes", "--stable", "1"];
+    const before = await get(2, `https://${SHOP}/`);
+    expect(before).toEndWith("200");
+    writeFileSync(
+      path,
+      good
+        .replace('"shoal.ingress.port":8080', '"shoal.listen":"3s","shoal.ingress.port":8080')
+        .replace('"PORT":"8080"', '"PORT":"3000"'),
+    );
+    const deployment = as("shop", ...command);
+    const statuses = new Set<string>();
+    await waitFor("the deployment to end", async () => {
+      statuses.add((await get(2, `https://${SHOP}/`)).slice(-3));
+      return Bun.peek.status(deployment) !== "pending";
+    });
+    const { code, text } = await deployment;
+    expect([code, text]).toEqual([1, expect.stringContaining("does not listen on port 8080")]);
+    expect([text, ...statuses]).toEqual([expect.stringContaining("Rolled back"), "200"]);
+
+    const relabel = (port: number) =>
+      succeed(
+        "shop",
+        ..."docker service update -d shop_web --label-add".split(" "),
+        `shoal.ingress.port=${port}`,
+      );
+    await relabel(9090);
+    await waitFor("the alert", async () =>
+      (await as("shop", "shoal", "alerts")).text.includes("does not listen on port 9090"),
+    );
+    expect(await get(2, `https://${SHOP}/`)).toEndWith("200");
+    await relabel(8080);
+    writeFileSync(path, good);
   });
 
   test("another stack can neither take nor see the hostname", async () => {

@@ -1,6 +1,6 @@
 /**
- * A client repeats a request, whatever its method, if the proxy resets its HTTP/2 stream with REFUSED_STREAM or closes a
- * reused connection without a response. So a request that a task may have processed must get a response.
+ * A client repeats a request, whatever its method, if the proxy resets its HTTP/2 stream with REFUSED_STREAM or closes
+ * a reused connection without a response. So a request that a task may have processed must get a response.
  */
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { rmSync } from "node:fs";

@@ -1,8 +1,8 @@
 /** The verdict behind `shoal why --exit-code`. No I/O. */
-import { mayServe } from "../../../../core/objects/node.ts";
 import { isJob, type Service } from "../../../../core/objects/service.ts";
 import { hasSwarmConflict } from "../../../../core/objects/swarm-conflict.ts";
 import { isTaskDead, type Task } from "../../../../core/objects/task.ts";
+import { findRouteProblem, isReady } from "../../../../core/placement/route-health.ts";
 import { lastAttempts, lastRun, serviceStatus } from "../../../../core/placement/service-status.ts";
 import { shouldRun } from "../../../../core/placement/slot.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
@@ -22,7 +22,8 @@ export function isHealthy(
   if (isJob(service.spec)) return isJobHealthy(view, service, lastRun(service, tasks));
   if (tasks.some((task) => hasFailed(task) && nowMs - task.status.atMs < RECENT_FAILURE_MS))
     return false;
-  if (slot) return slot.some((task) => isServing(view, task));
+  if (findRouteProblem(view, service)) return false;
+  if (slot) return slot.some((task) => isReady(view, task));
   const { RunningTasks, DesiredTasks } = serviceStatus(service, view);
   return RunningTasks >= DesiredTasks && service.updateStatus?.state.endsWith("paused") !== true;
 }
@@ -34,16 +35,6 @@ function isJobHealthy(view: ClusterView, job: Service, run: readonly Task[]): bo
   const active = run.filter((task) => shouldRun(task) && !isTaskDead(task.status.state));
   if (active.length > 0 && run.some(hasFailed)) return false;
   return !active.some(({ status }) => status.state === "pending" && status.err !== undefined);
-}
-
-function isServing(view: ClusterView, task: Task): boolean {
-  const { status, nodeId = "" } = task;
-  return (
-    shouldRun(task) &&
-    status.state === "running" &&
-    !status.hasExited &&
-    mayServe(view.node(nodeId))
-  );
 }
 
 function hasFailed({ status }: Task): boolean {

@@ -4,10 +4,10 @@ import type { UnixMs } from "../../../../core/ids.ts";
 import { readCertificateStatuses } from "../../../../core/ingress/certificate-status.ts";
 import { declaredRoutes, ROUTE_LABELS, routeName } from "../../../../core/ingress/labels.ts";
 import type { IngressSettings, Route } from "../../../../core/objects/ingress.ts";
-import { mayServe } from "../../../../core/objects/node.ts";
+import { isListening } from "../../../../core/ingress/ports.ts";
 import type { Service } from "../../../../core/objects/service.ts";
 import type { Task } from "../../../../core/objects/task.ts";
-import { shouldRun } from "../../../../core/placement/slot.ts";
+import { isReady } from "../../../../core/placement/route-health.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import type { RouteInfo } from "../../../specs/ingress.ts";
 
@@ -23,7 +23,7 @@ export function routeInfos(
   return routed
     .flatMap(({ id, spec, routing }) => {
       const { owner = "", routes = [], problems = [] } = routing ?? {};
-      const held = new Set(routes.map(routeName));
+      const held = new Map(routes.map((route) => [routeName(route), route.port]));
       const ready = view.tasksByService(id).filter((task) => isReady(view, task));
       return declaredRoutes(spec).routes.map((route): RouteInfo => {
         const IsActive = held.has(routeName(route));
@@ -49,7 +49,10 @@ export function routeInfos(
             },
           }),
           Problems: IsActive
-            ? [...taskProblems(spec.Name, route, ready), ...(isFine ? [] : [status.message])]
+            ? [
+                ...taskProblems(spec.Name, route, held.get(routeName(route)) ?? route.port, ready),
+                ...(isFine ? [] : [status.message]),
+              ]
             : problems
                 .filter((text) => isAbout(text, route))
                 .map((text) => `Service ${spec.Name} is waiting for a route: ${text}`),
@@ -64,22 +67,19 @@ function isAbout(problem: string, route: Route): boolean {
   return prefixes.some((prefix) => problem.startsWith(prefix));
 }
 
-function isReady(view: ClusterView, task: Task): boolean {
-  const { state, hasExited } = task.status;
-  return (
-    shouldRun(task) && state === "running" && !hasExited && mayServe(view.node(task.nodeId ?? ""))
-  );
-}
-
-function taskProblems(service: string, { port }: Route, ready: readonly Task[]): string[] {
+function taskProblems(
+  service: string,
+  { port }: Route,
+  usedPort: number,
+  ready: readonly Task[],
+): string[] {
   if (ready.length === 0) {
     return [`Service ${service} has no ready task, so its routes return status 503`];
   }
-  const isClosed = ({ status }: Task) =>
-    status.portsSeen?.some((seen) => seen.port === `${port}/tcp` && !seen.isOpen);
-  return ready.some(isClosed)
+  const kept = usedPort === port ? "" : `, so the route stays on port ${usedPort}`;
+  return ready.some((task) => isListening(task, port) === false)
     ? [
-        `Tasks of ${service} do not listen on port ${port}: check the label ${ROUTE_LABELS.port}, and that the application does not listen only on 127.0.0.1`,
+        `Tasks of ${service} do not listen on port ${port}${kept}: check the label ${ROUTE_LABELS.port}, and that the application does not listen only on 127.0.0.1`,
       ]
     : [];
 }

@@ -1,7 +1,8 @@
 /** Checks the services and the deployments that they belong to. */
 import { hadNoMemoryLimit } from "../../../../core/objects/task.ts";
 import { awaitedServiceIn } from "../../../../core/placement/start-order.ts";
-import { roughDuration } from "../../../../core/text.ts";
+import { ROUTE_REMEDY } from "../../../../core/placement/route-health.ts";
+import { capitalize, roughDuration } from "../../../../core/text.ts";
 import type { OverviewFailure, OverviewService, OverviewTask } from "../../../specs/overview.ts";
 import { checkJob } from "./check-jobs.ts";
 import {
@@ -64,11 +65,29 @@ function checkService(context: CheckContext, tasks: ServiceTasks): ServiceProble
   );
   const stuck = checkUpdate(tasks, nowMs);
   const loop = checkCrashLoop(tasks, nowMs);
-  if (stuck) return { ...stuck, severity: loop?.severity ?? stuck.severity };
-  if (loop) return loop;
-  const missing = checkReplicas(context, tasks);
+  const worst = service.closedRoute?.isDown ? { severity: "critical" as const } : {};
+  if (stuck) return { ...stuck, severity: loop?.severity ?? stuck.severity, ...worst };
+  if (loop) return { ...loop, ...worst };
+  const replicas = checkReplicas(context, tasks);
+  const route = checkRoute(service);
+  const isRouteFirst = !replicas || replicas.isExpected || replicas.severity === "warning";
+  const missing =
+    route && (route.severity === "critical" ? isRouteFirst : !replicas) ? route : replicas;
   if (!oom || (missing && (missing.causeIds || !missing.isExpected))) return missing;
   return { ...oomFields(service, oom), severity: "warning", sinceMs: oom.atMs };
+}
+
+function checkRoute({ name, closedRoute }: OverviewService): ServiceProblem | undefined {
+  if (!closedRoute) return undefined;
+  return {
+    kind: "service-unavailable",
+    severity: closedRoute.isDown ? "critical" : "warning",
+    title: closedRoute.isDown
+      ? `A route of ${name} reaches no task`
+      : `${name} does not listen on the port of its route`,
+    reason: capitalize(closedRoute.text),
+    remedy: capitalize(ROUTE_REMEDY),
+  };
 }
 
 function oomFields({ name }: OverviewService, failure: OverviewFailure) {
@@ -87,8 +106,13 @@ function checkCrashLoop(tasks: ServiceTasks, nowMs: number): ServiceProblem | un
   if (!loop) return undefined;
   const { service, failures } = tasks;
   const [last] = failures;
-  // The number of running tasks would make the severity flap.
-  const severity = loop.replicas >= service.wanted ? "critical" : "warning";
+  // A looping replica runs for a moment each time, and counting it would make the severity flap.
+  const looping = new Set(
+    failures.filter(({ atMs }) => atMs >= loop.firstAtMs).map(({ name }) => name),
+  );
+  const briefly = tasks.all.filter(({ name, state }) => state === "running" && looping.has(name));
+  const isDown = service.running <= Math.min(briefly.length, loop.replicas);
+  const severity = isDown || loop.replicas >= service.wanted ? "critical" : "warning";
   const base = { severity, sinceMs: loop.firstAtMs } as const;
   if (last?.isOomKilled)
     return {

@@ -22,10 +22,13 @@ import { closesSharers } from "../../../../core/volumes/shared-storage.ts";
 const CACHE_IDLE_MS = 90_000;
 
 export type OverviewView = TaskView &
-  Pick<ClusterView, "index" | "nodes" | "services" | "standbysByService" | "operations">;
+  Pick<
+    ClusterView,
+    "index" | "cluster" | "nodes" | "services" | "standbysByService" | "operations"
+  >;
 
 export type CachedView = OverviewView &
-  Pick<ClusterView, "cluster" | "certificates" | "images" | "serviceByName"> & {
+  Pick<ClusterView, "certificates" | "images" | "serviceByName"> & {
     /** The same object until the cache is dropped, for use as the key of derived data. */
     identity: object;
     /** Only the volumes that a service has used, or that close shared storage. */

@@ -7,11 +7,17 @@ import {
 import { hasLeft } from "../../../../core/objects/node.ts";
 import { activeSpecsOf, isJob, type Service } from "../../../../core/objects/service.ts";
 import { isSlotStopped } from "../../../../core/objects/stateful.ts";
-import { isTaskDead, isUnschedulable, type Task } from "../../../../core/objects/task.ts";
+import {
+  hasFinished,
+  isTaskDead,
+  isUnschedulable,
+  type Task,
+} from "../../../../core/objects/task.ts";
 import { nextRunAtMs } from "../../../../core/orchestrator/scheduled-runs.ts";
 import { isDisconnected } from "../../../../core/placement/disconnected-tasks.ts";
 import { countsAsAttempt, mayRestart } from "../../../../core/placement/may-restart.ts";
 import { nodeFit } from "../../../../core/placement/node-fit.ts";
+import { findRouteProblem } from "../../../../core/placement/route-health.ts";
 import { hasCompleted, lastAttempts, lastRun } from "../../../../core/placement/service-status.ts";
 import { restartDelayMs, shouldRun, type Slot, slotsOf } from "../../../../core/placement/slot.ts";
 import { isSameTemplate } from "../../../../core/placement/task-dirty.ts";
@@ -24,7 +30,7 @@ import { findRepeatedExits } from "./repeated-exits.ts";
 const PERIODIC_DELAY_MS = 60_000;
 
 export type ServiceState = {
-  fields: Pick<OverviewService, "idle" | "job" | "awaitedNodeId" | "repeatedExits">;
+  fields: Pick<OverviewService, "idle" | "job" | "awaitedNodeId" | "repeatedExits" | "closedRoute">;
   idleTasks: ReadonlySet<Task>;
   hasCurrentSpec: (task: Task) => boolean;
 };
@@ -53,8 +59,10 @@ export function createServiceReader(
       slots.map((slot) => exitTimesOf(service, slot, hasCurrentSpec)),
     );
     const awaitedNodeId = findAwaitedNode(service, tasks);
+    const route = findRouteProblem(view, service);
     return {
       fields: {
+        ...(route?.isCertain && { closedRoute: { text: route.text, isDown: route.isDown } }),
         ...(idle === 0 ? {} : { idle }),
         ...(isJob(service.spec) ? { job: summarizeJob(view, service, nowMs) } : {}),
         ...(awaitedNodeId === undefined ? {} : { awaitedNodeId }),
@@ -93,7 +101,9 @@ function isIdle(service: Service, slot: Slot, isFenced: (task: Task) => boolean)
     return isPeriodic(service) && active.every(({ desiredState }) => desiredState === "ready");
   // A global service does not count a finished slot as desired in the first place.
   return (
-    slot.nodeId === undefined && !mayRestart(service.spec.TaskTemplate.RestartPolicy, last, [])
+    slot.nodeId === undefined &&
+    hasFinished(last) &&
+    !mayRestart(service.spec.TaskTemplate.RestartPolicy, last, [])
   );
 }
 

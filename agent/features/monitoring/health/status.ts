@@ -68,7 +68,9 @@ const ALERT_LABELS: Partial<Record<AlertKind, string>> = {
 export function serviceStatus(service: OverviewService, alert: Alert | undefined): Status {
   const { running, wanted, idle = 0, update } = service;
   if (alert) {
-    const label = ALERT_LABELS[alert.kind] ?? (running === 0 ? "Down" : "Degraded");
+    const label =
+      ALERT_LABELS[alert.kind] ??
+      (running === 0 || service.closedRoute?.isDown ? "Down" : "Degraded");
     return { level: alert.severity, label, detail: alert.reason };
   }
   if (service.mode.endsWith("job")) return jobStatus(service);

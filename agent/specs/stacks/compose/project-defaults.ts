@@ -63,7 +63,7 @@ function withResolvedBinds(task: TaskSpec): TaskSpec {
 }
 
 /** Reports whether the old and the new task can run at the same time. */
-function canOverlap({ Labels = {}, TaskTemplate, EndpointSpec }: ServiceSpec): boolean {
+export function canOverlap({ Labels = {}, TaskTemplate, EndpointSpec }: ServiceSpec): boolean {
   const { Mounts = [], Shoal = {} } = TaskTemplate.ContainerSpec;
   const exclusive = [
     Shoal.Addresses,

@@ -15,13 +15,18 @@ import {
   type Supervision,
 } from "../../../../core/objects/stack.ts";
 import type { Task, TaskStatus } from "../../../../core/objects/task.ts";
+import { OWN_LEVEL } from "../../../../core/store/levels.ts";
+import { listenWait, portsSeen } from "../../../../agent/runtime/reconciler/listening.ts";
+import { aContainer } from "../../runtime/reconciler/wanted.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
 import {
   aCluster,
   anAgent,
+  anIngressNetwork,
   aNode,
   aServiceSpec,
   aState,
+  runningTasks,
   type ServiceOptions,
   START_MS,
 } from "../../../fixtures/cluster.ts";
@@ -33,6 +38,7 @@ const { vault } = createFakePorts("/nowhere");
 /**
  * Builds a service. Images: `crash:N` exits with 3 after N seconds, `done:N` exits with 0 after N seconds, `slow:N`
  * needs N seconds to become healthy, `needs:N` exits until N seconds into the scenario, and `missing` is rejected.
+ * `listens:N` and `checked:N`, which has a health check, listen on port N, and `late:N` on port 80 after N seconds.
  */
 export function service(name: string, image: string, options: ServiceOptions = {}): ServiceSpec {
   const labels = { [STACK_LABEL]: "s", ...options.labels };
@@ -40,7 +46,8 @@ export function service(name: string, image: string, options: ServiceOptions = {
 }
 
 export function createScenario(cluster: Cluster = aCluster()) {
-  const state = aState({ cluster, nodes: [aNode({ id: "n1" }), aNode({ id: "n2" })] });
+  const nodes = ["n1", "n2"].map((id) => ({ ...aNode({ id }), level: OWN_LEVEL }));
+  const state = aState({ cluster, nodes, networks: [anIngressNetwork()] });
   const { view, random } = state;
   let nowMs = START_MS;
   let [plannedIndex, wakeAtMs] = [0, 0];
@@ -79,12 +86,39 @@ export function createScenario(cluster: Cluster = aCluster()) {
     return crashes ? to("failed", "task: non-zero exit (3)") : undefined;
   };
 
+  const openPortOf = ({ id, spec }: Task) => {
+    const [kind, value] = spec.ContainerSpec.Image.split(":");
+    if (kind === "listens" || kind === "checked") return Number(value);
+    const isDue = nowMs - (startedAtMs.get(id) ?? nowMs) >= Number(value) * 1_000;
+    return kind === "late" && isDue ? 80 : undefined;
+  };
+  /** Applies the node's rules about ports to a task that listens, or should. */
+  const withPorts = (task: Task, next: TaskStatus | undefined): TaskStatus | undefined => {
+    const [{ status }, port] = [task, openPortOf(task)];
+    const isUp = (next ?? status).state === "running";
+    if (!isUp || (port === undefined && !view.service(task.serviceId)?.routing)) return next;
+    const container = aContainer({
+      startedAtMs: startedAtMs.get(task.id) ?? nowMs,
+      openPorts: port === undefined ? [] : [`${port}/tcp`],
+      ...(task.spec.ContainerSpec.Image.startsWith("checked") && { health: "healthy" }),
+    });
+    const seen = portsSeen(task, container, nowMs, status.portsSeen);
+    const isWaiting = status.state !== "running" && listenWait(task, container, nowMs);
+    const state = isWaiting ? "starting" : "running";
+    if (state === status.state && Bun.deepEquals(seen, status.portsSeen)) return undefined;
+    const facts = {
+      ...(seen && { portsSeen: seen }),
+      ...(isWaiting && { isAwaitingPorts: true as const }),
+    };
+    return { state, message: state, atMs: nowMs, ...facts };
+  };
+
   const tick = () => {
     nowMs += TICK_MS;
     if (current?.version !== stack().version)
       current = { version: stack().version, sinceMs: nowMs, watch: createWatch(stack()) };
     for (const task of view.tasks()) {
-      const status = report(task);
+      const status = withPorts(task, report(task));
       if (!status) continue;
       apply([{ type: "task-status", id: task.id, nodeId: task.nodeId ?? "", status }]);
       current.watch.notice(view.task(task.id));
@@ -113,6 +147,23 @@ export function createScenario(cluster: Cluster = aCluster()) {
     view,
     tools: () => ({ random, vault, nowMs }),
     started,
+    openPortOf,
+    /** Lets the service's tasks exit with 0, as after `docker restart`. */
+    stopTasks: (name: string) => {
+      for (const { id, nodeId = "", status } of runningTasks(
+        view,
+        view.serviceByName(name)?.id ?? "",
+      ))
+        apply([
+          {
+            type: "task-status",
+            id,
+            nodeId,
+            status: { ...status, state: "complete", atMs: nowMs },
+          },
+        ]);
+      run(1);
+    },
     stack,
     run,
     apply,

@@ -166,3 +166,49 @@ describe("a starting task", () => {
     expect(record.status.portsSeen).toEqual([{ port: "80/tcp", isOpen: true }]);
   });
 });
+
+describe("a task with a route", () => {
+  const routed = (set: Partial<Task>) =>
+    aTask("t1", { serviceLabels: { "shoal.ingress.host": "a.test" }, ...set });
+
+  test("that replaces a serving one waits for its port without a timeout, and reports it as closed meanwhile", () => {
+    const task = routed({ mustListen: true });
+    expect(follow(task, Infinity, 290_000).record.status.portsSeen).toEqual([]);
+    expect(follow(task, Infinity, 310_000).record.status).toMatchObject({
+      state: "starting",
+      isAwaitingPorts: true,
+      err: "not listening on 80/tcp yet",
+      portsSeen: [{ port: "80/tcp", isOpen: false }],
+    });
+    expect(follow(task, 400_000, 403_000).runningAtMs).toBeGreaterThanOrEqual(400_000);
+  });
+
+  test("reports the port of a changed label after a minute if it listens on another", () => {
+    const { record } = follow(routed({ routedPorts: [8080] }), 0, 63_000);
+    expect(record.status.portsSeen).toEqual([{ port: "8080/tcp", isOpen: false }]);
+  });
+});
+
+test.each([
+  ["fails if it was a server", 60_000, true, "failed"],
+  ["is complete if it never listened", 60_000, false, "complete"],
+  ["is complete if it listened only briefly", 3_000, true, "complete"],
+])("a stateful task that exits with 0 %s", (_title, ranMs, isOpen, state) => {
+  const task = aTask("t1", { serviceLabels: { "shoal.stateful": "true" } });
+  task.spec = { ...task.spec, RestartPolicy: { Condition: "on-failure" } };
+  const { step } = stepTask("t1", {
+    task,
+    record: {
+      status: { state: "running", atMs: 1, message: "", portsSeen: [{ port: "any", isOpen }] },
+    },
+    container: aContainer({
+      state: "exited",
+      startedAtMs: START_MS,
+      finishedAtMs: START_MS + ranMs,
+    }),
+    wantedDockerNetworks: [],
+    missingDockerNetworks: [],
+    nowMs: START_MS + ranMs,
+  });
+  expect(step).toMatchObject({ record: { status: { state } } });
+});

@@ -336,3 +336,14 @@ test("a warning is shown as the error of a live task, but not of a dead task", (
   expect(ended?.state).toBe("complete");
   expect(ended).not.toHaveProperty("err");
 });
+
+test("an error that retries do not cure reaches the task's status", () => {
+  const times = { firstAtMs: NOW_MS - 5_000, message: "Pool overlaps" };
+  expect(decide({ state: "preparing", attempt: anAttempt("prepare", times) })).toContain(
+    "Pool overlaps",
+  );
+  const container = { state: "created" as const, dockerNetworks: ["alpha"] };
+  expect(decide({ state: "starting", container, attempt: anAttempt("start", times) })).toContain(
+    "Pool overlaps",
+  );
+});

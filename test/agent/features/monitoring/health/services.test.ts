@@ -327,3 +327,12 @@ test("a service does not wait for the former entry of a host that has joined aga
   expect(reasonWith("h4")).toBe("It is waiting for h3, which is down");
   expect(reasonWith("h3")).toBe("db.1: no suitable node");
 });
+
+test("a crash loop of one replica is critical if no other runs", () => {
+  const severityWith = (others: number) => {
+    const repeatedExits = { ...loop, replicas: 1 };
+    const web = service("web", { running: others + 1, repeatedExits, failures: [failure(1_000)] });
+    return evaluate({ services: [web], tasks: [task("web.1", "running")] }).alerts[0]?.severity;
+  };
+  expect([severityWith(1), severityWith(0)]).toEqual(["warning", "critical"]);
+});

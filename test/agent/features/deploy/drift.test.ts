@@ -1,0 +1,152 @@
+/** Deployments and rollbacks of services that other commands have changed, or that have stopped. */
+import { beforeEach, expect, test } from "bun:test";
+import { refuseLostImages } from "../../../../agent/specs/stacks/plan-recovery.ts";
+import { planPromotion } from "../../../../agent/specs/stacks/plan-canary.ts";
+import { rollbackAction, updateAction } from "../../../../agent/specs/validate/service-change.ts";
+import { replicasOf, type ServiceSpec } from "../../../../core/objects/service.ts";
+import { lastGoodRevision } from "../../../../core/objects/stack.ts";
+import { runningTasks } from "../../../fixtures/cluster.ts";
+import { createScenario, service } from "./scenario.ts";
+
+const ROLLBACK = { onFailure: "rollback" } as const;
+const ON_FAILURE = { restart: { Condition: "on-failure" } } as const;
+const NONE = { networks: [], secrets: [], configs: [] };
+
+let s: ReturnType<typeof createScenario>;
+beforeEach(() => {
+  s = createScenario();
+});
+const deploy = (...args: Parameters<typeof s.deploy>) => {
+  const plan = s.deploy(...args);
+  s.settle();
+  return plan;
+};
+/** Deploys as `shoal deploy` does, from a file without replica counts. */
+const deployProject = (specs: ServiceSpec[], more: object = {}) => {
+  const services = specs.map((spec) => ({ ...spec, Mode: { Replicated: {} } }));
+  const model = { services, ...NONE, externals: NONE, keepsReplicas: true as const };
+  return deploy(services, ROLLBACK, { model, ...more });
+};
+const containerOf = (name: string) => s.live(name).spec.TaskTemplate.ContainerSpec;
+
+function update(name: string, change: (spec: ServiceSpec) => void): void {
+  const live = s.live(name);
+  const spec = structuredClone(live.spec);
+  change(spec);
+  s.apply([updateAction(s.view, live, spec, { version: live.version, nowMs: s.nowMs() })]);
+}
+const scale = (name: string, Replicas: number) =>
+  update(name, (spec) => (spec.Mode = { Replicated: { Replicas } }));
+
+test("a revision that ran only after a repair of its placement is not rolled back to", () => {
+  deploy([service("web", "ok:1")]);
+  s.deploy([service("web", "ok:2", { placement: { Constraints: ["node.labels.typo==1"] } })]);
+  s.run(2);
+  update("web", (spec) => delete spec.TaskTemplate.Placement);
+  s.changeLeader();
+  s.settle();
+  s.run(30);
+  deploy([service("web", "crash:1")], ROLLBACK);
+  expect(s.outcomes()).toBe("converged failed failed converged");
+  expect(runningTasks(s.view, s.live("web").id)).toHaveLength(1);
+  expect(containerOf("web").Image).toBe("ok:2");
+});
+
+test("the Docker CLI's reordering and default tag do not count as a change", () => {
+  const spec = service("web", "ok");
+  spec.TaskTemplate.ContainerSpec.Env = ["B=1", "A=1"];
+  s.deploy([spec]);
+  s.run(2);
+  update("web", ({ TaskTemplate: { ContainerSpec } }) =>
+    Object.assign(ContainerSpec, { Image: "ok:latest", Env: ["A=1", "B=1"], Isolation: "default" }),
+  );
+  s.settle();
+  expect(s.outcomes()).toBe("converged");
+});
+
+test("a rollback restores the manual changes that were running, even if the file is the same", () => {
+  deploy([service("web", "needs:1")]);
+  update("web", (spec) => (spec.TaskTemplate.ContainerSpec.Image = "ok:2"));
+  scale("web", 3);
+  s.run(60);
+  deploy([service("web", "crash:1")], ROLLBACK);
+  expect([containerOf("web").Image, replicasOf(s.live("web").spec)]).toEqual(["ok:2", 3]);
+  expect([s.outcomes(), lastGoodRevision(s.stack())?.number]).toEqual([
+    "converged failed converged",
+    1,
+  ]);
+
+  s = createScenario();
+  deploy([service("web", "crash:20")]);
+  update("web", (spec) => (spec.TaskTemplate.ContainerSpec.Image = "ok:2"));
+  s.run(60);
+  deploy([service("web", "crash:20")], { ...ROLLBACK, stableMs: 30_000 });
+  expect([containerOf("web").Image, s.outcomes()]).toEqual(["ok:2", "failed converged"]);
+});
+
+test("a rollback brings back a removed service with the replicas that it had", () => {
+  deployProject([service("web", "ok:1"), service("worker", "ok:1")]);
+  for (const name of ["web", "worker"]) scale(name, 3);
+  s.run(10);
+  deployProject([service("web", "crash:1")], { canaryTasks: 1 });
+  expect(s.outcomes()).toBe("converged failed converged");
+  expect(["web", "worker"].map((name) => replicasOf(s.live(name).spec))).toEqual([3, 3]);
+});
+
+test("a rollback is refused if no node has its stored image", () => {
+  deploy([service("web", "ok:1")]);
+  const live = s.live("web");
+  const spec = structuredClone(live.spec);
+  spec.TaskTemplate.ContainerSpec.Image = `shoal.internal/amd64/app@sha256:${"0".repeat(64)}`;
+  const action = updateAction(s.view, live, spec, { version: live.version, nowMs: s.nowMs() });
+  expect(() => refuseLostImages(s.view, [action])).toThrow("no node that is up has the image");
+});
+
+function startCanary(image: string): void {
+  const app = (version: string) =>
+    ["web", "api"].map((it) => service(it, version, { replicas: 3 }));
+  deploy(app("ok:1"));
+  s.deploy([...app(image), service("db", "ok:1")], ROLLBACK, { canaryTasks: 1 });
+  s.run(30);
+  expect(s.outcomes()).toBe("converged canary");
+}
+
+test("rolling back one service ends only its own canary", () => {
+  startCanary("ok:2");
+  const live = s.live("web");
+  s.apply([rollbackAction(s.view, live, { version: live.version, nowMs: s.nowMs() })]);
+  s.run(30);
+  expect([s.outcomes(), s.state()]).toEqual(["converged canary", "canary"]);
+  s.apply(planPromotion(s.view, s.stack(), s.nowMs()).actions);
+  s.settle();
+  expect(["web", "api", "db"].map((it) => containerOf(it).Image)).toEqual(["ok:1", "ok:2", "ok:1"]);
+  expect([s.outcomes(), lastGoodRevision(s.stack())?.number]).toEqual(["converged converged", 1]);
+});
+
+test("a canary that a user has changed is still supervised", () => {
+  startCanary("crash:100");
+  update("web", (spec) => (spec.TaskTemplate.ContainerSpec.Env = ["DEBUG=1"]));
+  s.run(30);
+  expect(s.outcomes()).toBe("converged canary");
+  s.settle();
+  expect([s.outcomes(), containerOf("web").Image]).toEqual(["converged failed converged", "ok:1"]);
+});
+
+test("a server that has exited with 0 has failed, and deploying again starts it", () => {
+  const services = [service("db", "listens:5432", ON_FAILURE)];
+  deploy(services);
+  s.run(60);
+  s.stopTasks("db");
+  expect(s.state()).toBe("failed");
+  deploy(services);
+  expect(s.state()).toBe("running");
+});
+
+test("deploying a project again starts a worker that has exited, but a stack file does not", () => {
+  const services = [service("worker", "ok:1", ON_FAILURE)];
+  deploy(services);
+  s.stopTasks("worker");
+  expect([deploy(services).isChange, s.state()]).toEqual([false, "completed"]);
+  deployProject(services);
+  expect(s.state()).toBe("running");
+});

@@ -1,0 +1,113 @@
+/** Deployments of services with HTTP routes. The tasks' ports are judged by the node's own rules. */
+import { expect, test } from "bun:test";
+import fc from "fast-check";
+import { isHealthy } from "../../../../agent/api/routes/monitoring/why-health.ts";
+import { assessHealth } from "../../../../agent/features/monitoring/health/model.ts";
+import { buildOverview } from "../../../../agent/features/monitoring/health/overview.ts";
+import type { IngressSettings } from "../../../../core/objects/ingress.ts";
+import { isReady } from "../../../../core/placement/route-health.ts";
+import { aCluster } from "../../../fixtures/cluster.ts";
+import { createScenario, service } from "./scenario.ts";
+
+const ROLLBACK = { onFailure: "rollback" } as const;
+const INGRESS = { httpPort: 80, httpsPort: 443 } as IngressSettings;
+
+type Version = { name?: string; image?: string; port?: number; labels?: Record<string, string> };
+
+function web({ name = "web", image = "listens:80", port = 80, labels }: Version = {}) {
+  const route = { "shoal.ingress.host": "shop.test", "shoal.ingress.port": `${port}` };
+  const order = { Parallelism: 1, Order: "start-first" } as const;
+  const options = { replicas: 2, update: order, rollback: order, labels: { ...route, ...labels } };
+  return service(name, image, options);
+}
+
+function start() {
+  const s = createScenario({ ...aCluster(), ingress: INGRESS });
+  /** Reports whether a request would reach a task. It does not use what the nodes have reported. */
+  const isServed = () =>
+    s.view.services().some(({ id, routing }) => {
+      const ready = s.view.tasksByService(id).filter((task) => isReady(s.view, task));
+      return routing?.routes.some(({ port }) => ready.some((it) => s.openPortOf(it) === port));
+    });
+  /** Returns the deployment's outcome, and whether the route worked at every moment. */
+  const deploy = (version?: Version, supervision: object = ROLLBACK) => {
+    const { revision } = s.deploy([web(version)], supervision);
+    let wasServed = true;
+    while (s.stack().revisions.at(-1)?.supervision) {
+      s.run(0.2);
+      wasServed &&= isServed();
+    }
+    const { outcome } = s.stack().revisions.find(({ number }) => number === revision) ?? {};
+    return { outcome, wasServed };
+  };
+  const alerts = () => {
+    const overview = buildOverview(s.view, s.nowMs());
+    const { firing } = assessHealth({ overview }, s.nowMs());
+    return [...firing.values()].map(({ alert }) => `${alert.severity}: ${alert.title}`);
+  };
+  return { s, isServed, deploy, alerts };
+}
+
+test.each<[string, Version]>([
+  ["listens on another port", { image: "listens:3000" }],
+  ["does so although it passes its health check", { image: "checked:3000" }],
+  ["listens nowhere", { image: "ok:1" }],
+  ["only has another port in its label", { port: 8080 }],
+  ["has another name and listens on another port", { name: "front", image: "listens:3000" }],
+])("a version that %s fails, twice, while the old tasks keep serving", (_title, version) => {
+  const { s, deploy, alerts } = start();
+  deploy();
+  for (const _attempt of [1, 2]) {
+    expect(deploy(version)).toEqual({ outcome: "failed", wasServed: true });
+    expect(s.cause()?.message).toContain(`does not listen on port ${version.port ?? 80}`);
+    expect(s.outcomes()).toEndWith("failed converged");
+    expect([s.view.services().map(({ spec }) => spec.Name), alerts()]).toEqual([["web"], []]);
+  }
+});
+
+test.each<[string, Version]>([
+  ["changes its port and its label together", { image: "listens:3000", port: 3000 }],
+  ["has another name", { name: "front" }],
+  ["needs two minutes before it listens", { image: "late:120" }],
+])("a version that %s replaces the old one without an outage", (_title, version) => {
+  const { s, deploy, isServed } = start();
+  deploy();
+  expect(deploy(version)).toEqual({ outcome: "converged", wasServed: true });
+  expect([s.view.services().length, isServed()]).toEqual([1, true]);
+});
+
+test("a first deployment whose route is closed fails and raises an alert, until its label is corrected", () => {
+  const { s, deploy, alerts } = start();
+  const isFine = () => isHealthy(s.view, s.live("web"), undefined, s.nowMs());
+  expect(deploy({ port: 8080 }).outcome).toBe("failed");
+  expect([s.state(), isFine()]).toEqual(["starting", false]);
+  expect(alerts()).toEqual(["critical: A route of web reaches no task"]);
+  expect(deploy().outcome).toBe("converged");
+  expect([s.state(), isFine(), alerts(), s.started.length]).toEqual(["running", true, [], 2]);
+});
+
+test("shoal.listen=none turns the check off", () => {
+  const { deploy } = start();
+  expect(deploy({ port: 8080, labels: { "shoal.listen": "none" } }).outcome).toBe("converged");
+});
+
+test("no deployment converges while its route is down, and no route is down without an alert", () => {
+  const version = fc.record({
+    name: fc.constantFrom("web", "web", "front"),
+    image: fc.constantFrom("listens:80", "listens:3000", "checked:80", "checked:3000", "late:20"),
+    port: fc.constantFrom(80, 3000),
+  });
+  const step = fc.tuple(version, fc.constantFrom("keep", "rollback"));
+  const outcomes = new Set<string | undefined>();
+  const property = fc.property(fc.array(step, { minLength: 2, maxLength: 5 }), (steps) => {
+    const { s, deploy, isServed, alerts } = start();
+    for (const [next, onFailure] of steps) {
+      outcomes.add(deploy(next, { onFailure }).outcome);
+      if (s.outcomes().endsWith("converged")) expect(isServed()).toBe(true);
+      s.run(70);
+      if (!isServed()) expect(alerts()).toContainEqual(expect.stringMatching(/^critical/));
+    }
+  });
+  fc.assert(property, { numRuns: 25 });
+  expect(outcomes).toEqual(new Set(["converged", "failed"]));
+});
