@@ -6,6 +6,7 @@
 import { existsSync } from "node:fs";
 import { basename, delimiter, dirname, join, resolve } from "node:path";
 import { invalid } from "../../../core/errors.ts";
+import { decodeLoosely } from "../../platform/host/text-file.ts";
 import { parseEnvFile } from "../../specs/stacks/compose/env-file.ts";
 import { type ComposeFile, type Lookup, lookupIn } from "../../specs/stacks/compose/model.ts";
 import { nameIn } from "../../specs/stacks/compose/project-files.ts";
@@ -56,7 +57,7 @@ export function discover(options: ProjectOptions): Discovered {
     const outer = env;
     const variables = new Map<string, string>();
     for (const path of paths) {
-      const parsed = parseEnvFile(readText(path), {
+      const parsed = parseEnvFile(readText(path, decodeLoosely), {
         path,
         env: outer,
         earlier: (name) => variables.get(name),

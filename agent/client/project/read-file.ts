@@ -50,8 +50,8 @@ export function readBytes(path: string): Buffer {
 }
 
 /** @throws {ClusterError} with code `invalid-argument` if the file cannot be read or is not text. */
-export function readText(path: string): string {
-  const text = decodeText(readBytes(path));
+export function readText(path: string, decode = decodeText): string {
+  const text = decode(readBytes(path));
   if (text !== undefined) return text;
   throw invalid(`Cannot read ${path}: ${INVALID_ENCODING}`);
 }

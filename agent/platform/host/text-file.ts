@@ -19,6 +19,18 @@ export function decodeText(bytes: Uint8Array): string | undefined {
   return text?.includes("\n") ? text : text?.replaceAll("\r", "\n");
 }
 
+/**
+ * Like `decodeText`, for formats whose comments may have any encoding. If the file is not valid UTF-8, each invalid
+ * sequence becomes a lone surrogate, so the caller must reject what it uses of the text unless it `isWellFormed()`.
+ */
+export function decodeLoosely(bytes: Uint8Array): string | undefined {
+  const text = decodeText(bytes);
+  // Only broken UTF-16 and binary files have NUL bytes.
+  if (text !== undefined || bytes.includes(0)) return text;
+  const replaced = Buffer.from(Buffer.from(bytes).toString("utf8"));
+  return decodeText(replaced)?.replaceAll("\uFFFD", "\uDC80");
+}
+
 function decodeCharacters(bytes: Uint8Array): string | undefined {
   const bom = BYTE_ORDER_MARKS.find(({ mark }) =>
     mark.every((byte, index) => bytes[index] === byte),

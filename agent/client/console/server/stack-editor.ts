@@ -5,7 +5,7 @@ import { REPORT_TEXTS } from "../../../../core/frozen.ts";
 import type { InputsResponse } from "../../../api/routes/deploy/stack-edit.ts";
 import type { StackRequestBody } from "../../../api/routes/deploy/stack-request.ts";
 import type { PlanResponse, StackDetails } from "../../../api/routes/deploy/stack-responses.ts";
-import { decodeText, INVALID_ENCODING } from "../../../platform/host/text-file.ts";
+import { decodeLoosely, decodeText, INVALID_ENCODING } from "../../../platform/host/text-file.ts";
 import { parseEnvFile } from "../../../specs/stacks/compose/env-file.ts";
 import { interpolateTree } from "../../../specs/stacks/compose/interpolate.ts";
 import type { StackModel } from "../../../specs/stacks/compose/model.ts";
@@ -182,13 +182,16 @@ function problemOf(line: string): Problem {
 }
 
 /** Decodes a text file as the CLI does. @throws {ClusterError} with code `invalid-argument` if it is not text. */
-export function uploadedText({ name, base64 }: Upload): string {
-  const text = decodeText(Uint8Array.fromBase64(base64));
+export function uploadedText({ name, base64 }: Upload, decode = decodeText): string {
+  const text = decode(Uint8Array.fromBase64(base64));
   if (text !== undefined && !text.includes("\0")) return text;
   throw new ClusterError("invalid-argument", `Cannot read ${name}: ${INVALID_ENCODING}`);
 }
 
 /** Parses a `.env` file. The environment of the console's process is not used. @throws {ClusterError} if invalid. */
 export function uploadedVariables(upload: Upload): EnvUpload {
-  return parseEnvFile(uploadedText(upload), { path: upload.name, env: () => undefined });
+  return parseEnvFile(uploadedText(upload, decodeLoosely), {
+    path: upload.name,
+    env: () => undefined,
+  });
 }

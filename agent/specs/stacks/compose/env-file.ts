@@ -8,6 +8,7 @@
  * Source: compose-go, dotenv.
  */
 import { ClusterError } from "../../../../core/errors.ts";
+import { INVALID_ENCODING } from "../../../platform/host/text-file.ts";
 import { interpolate } from "./interpolate.ts";
 import type { Lookup } from "./model.ts";
 
@@ -23,7 +24,8 @@ const NAME = new RegExp(
 );
 
 /**
- * Parses the text of a `.env` file. `earlier` has the variables of the files that were read before this one.
+ * Parses the text of a `.env` file, which may come from `decodeLoosely`. `earlier` has the variables of the files that
+ * were read before this one.
  * @throws {ClusterError} with code `invalid-argument` if a line is invalid. The message gives the line number but no
  * values, because they may be passwords.
  */
@@ -57,6 +59,7 @@ export function parseEnvFile(
     const match = NAME.exec(rest);
     const [, name = "", separator] = match ?? [];
     if (!match || name === "") {
+      if (/^[^\n=:]*/.exec(rest)?.[0].isWellFormed() === false) return fail(INVALID_ENCODING);
       return fail(
         "expected NAME=value; a name may contain letters, digits, _ . and -, but no spaces",
       );
@@ -77,6 +80,7 @@ export function parseEnvFile(
         next = after.slice(line.length);
       }
     }
+    if (value?.isWellFormed() === false) return fail(INVALID_ENCODING);
     rest = next;
     if (value !== undefined) variables.set(name, value);
   }

@@ -2,7 +2,7 @@
 import { ClusterError } from "../../../../core/errors.ts";
 import { REPORT_TEXTS } from "../../../../core/frozen.ts";
 import { compareText } from "../../../../core/text.ts";
-import { decodeText, INVALID_ENCODING } from "../../../platform/host/text-file.ts";
+import { decodeLoosely, INVALID_ENCODING } from "../../../platform/host/text-file.ts";
 import type { Context } from "./context.ts";
 import { parseEnvFile } from "./env-file.ts";
 import { checkKeys } from "./keys.ts";
@@ -157,7 +157,7 @@ function contentsOf(context: Context, node: Node, isRequired: boolean): string |
     reportInvalidValue(report, node, `${problem}: shrink the files or split the stack`);
     return undefined;
   }
-  const text = decodeText(Buffer.from(base64, "base64"));
+  const text = decodeLoosely(Buffer.from(base64, "base64"));
   if (text === undefined) reportInvalidValue(report, node, INVALID_ENCODING);
   return text;
 }
@@ -178,6 +178,7 @@ function parseLines({ report, env }: Context, node: Node, text: string): Variabl
       reportInvalidValue(report, node, `line ${index + 1} of the file must be NAME=value`);
       continue;
     }
+    if (!line.isWellFormed()) reportInvalidValue(report, node, INVALID_ENCODING);
     if (line.includes(NUL))
       reportInvalidValue(report, node, `line ${index + 1} of the file ${NUL_PROBLEM}`);
     const resolved = value ?? env(name);

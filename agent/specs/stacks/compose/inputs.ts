@@ -8,7 +8,7 @@
 import { ClusterError } from "../../../../core/errors.ts";
 import { REPORT_TEXTS } from "../../../../core/frozen.ts";
 import { compareText } from "../../../../core/text.ts";
-import { decodeText } from "../../../platform/host/text-file.ts";
+import { decodeLoosely } from "../../../platform/host/text-file.ts";
 import { composeToModel } from "./compose.ts";
 import {
   type ComposeInput,
@@ -120,7 +120,7 @@ function selectInputs(
   const envFiles = new Map(
     [...reads.contents.text].map(([path, base64]) => [
       path,
-      splitEnvFile(decodeText(Uint8Array.fromBase64(base64)) ?? "", isVisible),
+      splitEnvFile(decodeLoosely(Uint8Array.fromBase64(base64))?.toWellFormed() ?? "", isVisible),
     ]),
   );
   const textOf = (withheld: ReadonlySet<Value>, values: Value[]) =>

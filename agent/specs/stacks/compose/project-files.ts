@@ -5,7 +5,7 @@
  * Source: Compose specification, Extends, Include and Profiles; compose-go, loader.
  */
 import { posix } from "node:path";
-import { decodeText, INVALID_ENCODING } from "../../../platform/host/text-file.ts";
+import { decodeLoosely, INVALID_ENCODING } from "../../../platform/host/text-file.ts";
 import { canonicalFile } from "./canonical.ts";
 import { parseEnvFile } from "./env-file.ts";
 import { interpolateTree } from "./interpolate.ts";
@@ -157,7 +157,7 @@ function include(loading: Loading, parent: Scope, item: Node): Mapping {
     const base64 =
       path === ".env" && envFiles.length === 0 ? undefined : loading.sources.contents(path);
     if (base64 === undefined && envFiles.length > 0) fail(report, item, `${path} does not exist`);
-    const text = decodeText(Buffer.from(base64 ?? "", "base64"));
+    const text = decodeLoosely(Buffer.from(base64 ?? "", "base64"));
     if (text === undefined) fail(report, item, `${path}: ${INVALID_ENCODING}`);
     loading.length += text.length;
     const parsed = parseEnvFile(text, {

@@ -1,4 +1,5 @@
 import { describe, expect, test } from "bun:test";
+import { writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { expandVariable, sampleTemplateContext } from "../../../../core/objects/template.ts";
 import { createFakePorts } from "../../api/fake-ports.ts";
@@ -339,4 +340,16 @@ describe("on a cluster", () => {
       Object.fromEntries(Object.entries(Labels).filter(([name]) => name.startsWith("shoal."))),
     ).toEqual(labels);
   });
+});
+
+test.each([".env", "web.env"])("only the comments of %s may be Latin-1", (name) => {
+  const settings = name === ".env" ? { environment: ["A"] } : { env_file: name };
+  const directory = write(composeFile({ web: settings }));
+  const loadWith = (text: string) => {
+    writeFileSync(join(directory, name), text, "latin1");
+    return load(directory).container("web").Env;
+  };
+  expect(loadWith("# café\nA=1 # café\n")).toEqual(["A=1"]);
+  for (const text of ["A=café", 'A="1\n# café"', "É=1"])
+    expect(() => loadWith(`B=1\n${text}`)).toThrow("line 2: the file is not valid UTF-8");
 });
