@@ -5,7 +5,6 @@
  * mounted over the cluster's, so only the project's own files count: those that git tracks or, without git, those that
  * belong to the owner of the project.
  */
-import { spawnSync } from "node:child_process";
 import { lstatSync, readdirSync, realpathSync, type Stats, statSync } from "node:fs";
 import { basename, isAbsolute, join, posix, relative, resolve } from "node:path";
 import { ClusterError, invalid } from "../../../core/errors.ts";
@@ -14,6 +13,7 @@ import type { ProjectPath } from "../../specs/stacks/compose/model.ts";
 import { displayPath, PROJECT_FILES_MAX } from "../../specs/stacks/compose/project-binds.ts";
 import type { ProjectSources } from "../../specs/stacks/compose/project-files.ts";
 import { permissionsOf, withSlashes } from "../client-os.ts";
+import { gitFiles } from "./git-files.ts";
 
 /** A deployment is one proposal of at most 4 MiB, in which files are encoded as base64. */
 const TOTAL_BYTES_MAX = 2_500_000;
@@ -148,13 +148,16 @@ function projectFileFilter(
   { directory, composeFile }: Project,
   root: string,
 ): { keeps(name: string): boolean; reason: string } {
-  const lists = (flags: string[]) =>
-    (gitFiles(directory, [...flags, "--", composeFile])?.length ?? 0) > 0;
-  const isCommitted = lists([]);
-  // Before the Compose file is added, its neighbors are not tracked either. If it is ignored, git knows nothing.
+  const lists = (flags: string[], path: string) =>
+    (gitFiles(directory, [...flags, "--", path])?.length ?? 0) > 0;
+  const isCommitted = lists([], composeFile);
+  // Before the Compose file is added, its neighbors are not tracked either. If the whole project is ignored, git knows
+  // nothing.
   const flags = isCommitted ? ["--recurse-submodules"] : ["--others", "--exclude-standard"];
   const names =
-    isCommitted || lists(flags) ? gitFiles(directory, [...flags, "--", root]) : undefined;
+    isCommitted || lists(flags, composeFile) || lists(flags, directory)
+      ? gitFiles(directory, [...flags, "--", root])
+      : undefined;
   if (!names) {
     const { uid } = statSync(directory);
     // Docker creates a missing source as root, so only the entries inside it are tested.
@@ -185,14 +188,4 @@ function isReadable(directory: string): boolean {
 function parentsOf(name: string): string[] {
   const parts = name.split("/");
   return parts.map((_, index) => parts.slice(0, index).join("/"));
-}
-
-/** Runs `git ls-files`. Returns undefined if git is missing or the path is not in the project's repository. */
-function gitFiles(directory: string, args: string[]): string[] | undefined {
-  const { status, stdout } = spawnSync(
-    "git",
-    ["--literal-pathspecs", "-c", "core.fsmonitor=false", "ls-files", "-z", "--cached", ...args],
-    { cwd: directory, encoding: "utf8", maxBuffer: 64 * 1024 * 1024, timeout: 60_000 },
-  );
-  return status === 0 ? stdout.split("\0").filter(Boolean) : undefined;
 }

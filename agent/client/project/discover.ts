@@ -3,7 +3,6 @@
  *
  * Source: compose-go, cli/options.go; the Docker Compose manual, "Pre-defined environment variables".
  */
-import { existsSync } from "node:fs";
 import { basename, delimiter, dirname, join, resolve } from "node:path";
 import { invalid } from "../../../core/errors.ts";
 import { decodeLoosely } from "../../platform/host/text-file.ts";
@@ -11,7 +10,7 @@ import { parseEnvFile } from "../../specs/stacks/compose/env-file.ts";
 import { type ComposeFile, type Lookup, lookupIn } from "../../specs/stacks/compose/model.ts";
 import { nameIn } from "../../specs/stacks/compose/project-files.ts";
 import { newReport, throwProblems } from "../../specs/stacks/compose/report.ts";
-import { isFile, readText } from "./read-file.ts";
+import { isFile, readText, statIfExists } from "./read-file.ts";
 
 const FILE_NAMES = ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
 const OVERRIDE_NAMES = ["compose", "docker-compose"].flatMap((name) => [
@@ -100,7 +99,7 @@ function listIn(text: string | undefined, separator: string): string[] {
 function defaultFiles(start: string, warnings: string[]): string[] {
   for (let directory = start; ; directory = dirname(directory)) {
     const firstOf = (names: string[]) => {
-      const found = names.filter((name) => existsSync(join(directory, name)));
+      const found = names.filter((name) => statIfExists(join(directory, name)));
       if (found.length > 1)
         warnings.push(`Found ${found.join(" and ")} in ${directory}: using ${found[0]}`);
       return found.slice(0, 1).map((name) => join(directory, name));

@@ -1,8 +1,8 @@
 /** Reads the local files that a Compose project or stack refers to. */
-import { closeSync, openSync, readSync, statSync } from "node:fs";
+import { closeSync, openSync, readSync, type Stats, statSync } from "node:fs";
 import { homedir } from "node:os";
 import { resolve } from "node:path";
-import { invalid } from "../../../core/errors.ts";
+import { invalid, reasonOf } from "../../../core/errors.ts";
 import { decodeText, INVALID_ENCODING } from "../../platform/host/text-file.ts";
 import { IS_WINDOWS } from "../client-os.ts";
 
@@ -20,12 +20,20 @@ export function localPath(directory: string, path: string): string {
   );
 }
 
-export function isFile(path: string): boolean {
+/** @throws {ClusterError} with code `invalid-argument` if the path may exist but cannot be examined. */
+export function statIfExists(path: string): Stats | undefined {
   try {
-    return !statSync(path).isDirectory();
-  } catch {
-    return false;
+    return statSync(path);
+  } catch (error) {
+    const { code } = error as NodeJS.ErrnoException;
+    if (code === "ENOENT" || code === "ENOTDIR") return undefined;
+    throw invalid(`Cannot read ${path}: ${reasonOf(error)}`);
   }
+}
+
+/** @throws {ClusterError} like `statIfExists`. */
+export function isFile(path: string): boolean {
+  return statIfExists(path)?.isDirectory() === false;
 }
 
 /** @throws {ClusterError} with code `invalid-argument` if the file cannot be read or is too large. */

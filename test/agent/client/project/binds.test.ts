@@ -132,6 +132,44 @@ describe("in a git repository", () => {
     });
   });
 
+  test.each([
+    [".git/config", "[broken", "bad config line"],
+    [".git/index", "broken", "index file smaller than expected"],
+    [".git/HEAD", "broken", "not a git repository"],
+  ])("a broken %s stops the command with git's message", (name, text, message) => {
+    const directory = mounting(volumes, { ...checkout, "ignored/db": "x" });
+    git(join(directory, ".."), "init");
+    writeFiles(join(directory, ".."), { [name]: text });
+    expect(() => load(directory)).toThrow(message);
+  });
+
+  test("so does a missing git, but only if there is a repository", () => {
+    const [plain, directory] = [mounting(volumes, checkout), mounting(volumes, checkout)];
+    git(directory, "init");
+    const { PATH } = process.env;
+    process.env["PATH"] = plain;
+    try {
+      expect(mountsOf(plain)["/conf/a"]).toBe("config 444");
+      expect(() => load(directory)).toThrow("Install git");
+    } finally {
+      process.env["PATH"] = PATH;
+    }
+  });
+
+  test("a directory outside the repository is not an error", () => {
+    const directory = mounting(["../shared:/shared"], { "../shared/a": "a" });
+    git(directory, "init");
+    expect(mountsOf(directory)["/shared/a"]).toBe("config 444");
+  });
+
+  test("ignored files are also data if the Compose file is ignored", () => {
+    const files = { ...checkout, ".gitignore": "ignored\ncompose.yaml", "ignored/db": "x" };
+    const directory = mounting(volumes, files);
+    git(directory, "init");
+    expect(Object.keys(mountsOf(directory))).toContain("/conf/a");
+    expect(Object.keys(mountsOf(directory))).not.toContain("/ignored/db");
+  });
+
   test("before the Compose file is added, only ignored files are data", () => {
     const directory = mounting(volumes, { ...checkout, "ignored/db": "x" });
     git(directory, "init");

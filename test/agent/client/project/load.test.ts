@@ -1,5 +1,5 @@
 import { describe, expect, test } from "bun:test";
-import { writeFileSync } from "node:fs";
+import { symlinkSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { expandVariable, sampleTemplateContext } from "../../../../core/objects/template.ts";
 import { createFakePorts } from "../../api/fake-ports.ts";
@@ -353,3 +353,14 @@ test.each([".env", "web.env"])("only the comments of %s may be Latin-1", (name) 
   for (const text of ["A=café", 'A="1\n# café"', "É=1"])
     expect(() => loadWith(`B=1\n${text}`)).toThrow("line 2: the file is not valid UTF-8");
 });
+
+test.each([".env", "compose.override.yaml", "optional.env"])(
+  "a %s that cannot be examined does not count as missing",
+  (name) => {
+    const directory = write(
+      composeFile({ web: { env_file: [{ path: "optional.env", required: false }] } }),
+    );
+    symlinkSync(name, join(directory, name));
+    expect(() => load(directory)).toThrow(`Cannot read ${join(directory, name)}: ELOOP`);
+  },
+);
