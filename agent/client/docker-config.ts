@@ -29,7 +29,7 @@ export function goObject<Shape extends z.ZodRawShape>(shape: Shape) {
  * Reads a text file. Returns undefined if it does not exist.
  * @throws {ClusterError} with code `invalid-argument` if the file cannot be read or decoded.
  */
-export function readOptionalFile(path: string): string | undefined {
+export function readOptionalFile(path: string, decode = decodeText): string | undefined {
   let bytes: Buffer;
   try {
     bytes = readFileSync(path);
@@ -40,7 +40,7 @@ export function readOptionalFile(path: string): string | undefined {
       cause,
     });
   }
-  const text = decodeText(bytes);
+  const text = decode(bytes);
   if (text !== undefined) return text;
   throw new ClusterError(
     "invalid-argument",

@@ -5,23 +5,25 @@ import type { BuildSpec } from "../../specs/stacks/compose/build-spec.ts";
 import type { ApiClient } from "../api-client.ts";
 import type { Progress } from "../progress.ts";
 import { pushLocalImage } from "../push/push-image.ts";
-import { type BuildGroup, orderBuilds } from "./build-order.ts";
 import { type BuildOutput, createBuildOutput } from "./build-output.ts";
-import { buildLocally, checkLocalBuild, detectBuildx } from "./local-build.ts";
-import { type LocalDocker, localDocker } from "../local-docker.ts";
+import { type PlannedBuild, planBuilds } from "./build-plan.ts";
+import { buildLocally, checkLocalBuild, detectBuildx, type LocalBuilder } from "./local-build.ts";
+import { localDocker } from "../local-docker.ts";
 import { buildOnNode, prepareNodeBuild } from "./node-build.ts";
-import { choosePlatform, clusterPlatforms } from "./platform.ts";
+import { clusterPlatforms } from "./platform.ts";
 
 export type BuildOptions = {
   stack: string;
   builds: readonly BuildSpec[];
+  /** The builds of services whose profiles are not selected. They only cause warnings. */
+  unselectedBuilds?: readonly BuildSpec[];
   /** See `LocalDockerOptions`. */
   builder?: string | undefined;
   noCache?: boolean | undefined;
   progress: Progress;
 };
 
-type Job = BuildGroup & { platform: string; output: BuildOutput };
+type Job = PlannedBuild & { output: BuildOutput };
 type References = [service: string, reference: string][];
 
 /**
@@ -34,17 +36,14 @@ export async function buildImages(
 ): Promise<Record<string, string>> {
   const { builds, noCache = false, progress } = options;
   if (builds.length === 0) return {};
-  const groups = orderBuilds(builds.map((spec) => ({ ...spec, noCache: spec.noCache || noCache })));
   const [docker, platforms] = await Promise.all([
     localDocker({ builder: options.builder }),
     clusterPlatforms(api),
   ]);
-  const jobs = groups.map(
-    (group): Job => ({
-      ...group,
-      platform: choosePlatform(group.spec, platforms),
-      output: createBuildOutput(group.spec.service, progress),
-    }),
+  const builder = docker && { docker, hasBuildx: await detectBuildx(docker, process.env) };
+  const specs = builds.map((spec) => ({ ...spec, noCache: spec.noCache || noCache }));
+  const jobs = (await planBuilds(specs, { ...options, local: builder, platforms })).map(
+    (build): Job => ({ ...build, output: createBuildOutput(build.spec.service, progress) }),
   );
   for (const { spec, platform } of platforms.length > 1 ? jobs : []) {
     if (spec.platforms.length === 1) continue;
@@ -53,20 +52,23 @@ export async function buildImages(
     );
   }
   return Object.fromEntries(
-    docker ? await withLocalDocker(api, docker, jobs, options) : await withNode(api, jobs, options),
+    builder
+      ? await withLocalDocker(api, builder, jobs, options)
+      : await withNode(api, jobs, options),
   );
 }
 
 async function withLocalDocker(
   api: ApiClient,
-  docker: LocalDocker,
+  builder: LocalBuilder,
   jobs: Job[],
   { stack, progress }: BuildOptions,
 ): Promise<References> {
-  const builder = { docker, hasBuildx: await detectBuildx(docker, process.env) };
-  for (const job of jobs) await reportFailure(job, () => checkLocalBuild(builder, job.spec));
+  const { docker } = builder;
+  for (const job of jobs)
+    await reportFailure(job, () => checkLocalBuild(builder, job.spec, job.needs));
   const images = new Map(
-    jobs.flatMap(({ spec, services }) => services.map(({ service }) => [service, spec.image])),
+    jobs.flatMap(({ services }) => services.map(({ service, image }) => [service, image])),
   );
   const built: { job: Job; id: string }[] = [];
   for (const job of jobs) {
@@ -77,6 +79,9 @@ async function withLocalDocker(
         imageOf: (service) => images.get(service) ?? service,
       }),
     );
+    // Later builds find the image by the name of any of its services.
+    for (const { image } of job.services.filter((each) => each.image !== job.spec.image))
+      await reportFailure(job, () => docker.run(["tag", "--", id, image]));
     job.output.status("built");
     built.push({ job, id });
   }
@@ -94,15 +99,26 @@ async function withNode(api: ApiClient, jobs: Job[], { stack }: BuildOptions): P
   for (const job of jobs)
     prepared.push({
       job,
-      build: await reportFailure(job, () => prepareNodeBuild(job.spec, job.platform)),
+      build: await reportFailure(job, () => prepareNodeBuild(job.spec, job.platform, job.needs)),
     });
   const references: References = [];
+  const built = new Map<string, { Image: string; ID: string }>();
+  // If any build has needs, every request has the field, so that an older manager refuses the first one.
+  const hasNeeds = jobs.some(({ needs }) => needs.length > 0);
   for (const { job, build } of prepared) {
+    if (hasNeeds) {
+      build.options.BuiltImages = Object.fromEntries(
+        job.needs.map(({ name, service }) => [name, built.get(service) ?? { Image: name, ID: "" }]),
+      );
+    }
     job.output.status(`building for ${job.platform} on the cluster`);
-    const { Reference, LayersSent } = await reportFailure(job, () =>
-      buildOnNode(api, { ...build, stack, output: job.output }),
-    );
+    const {
+      Reference,
+      LayersSent,
+      ID = "",
+    } = await reportFailure(job, () => buildOnNode(api, { ...build, stack, output: job.output }));
     job.output.status(`built on the cluster, ${plural(LayersSent, "new layer")}`);
+    for (const { service } of job.services) built.set(service, { Image: job.spec.image, ID });
     references.push(...referencesOf(job, Reference));
   }
   return references;

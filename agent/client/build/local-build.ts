@@ -6,10 +6,10 @@ import { ClusterError } from "../../../core/errors.ts";
 import type { BuildSpec } from "../../specs/stacks/compose/build-spec.ts";
 import type { Env } from "../docker-config.ts";
 import { buildCommand, buildKitOnlyKeys, type CommandOptions } from "./build-command.ts";
-import { servicesNeededBy } from "./build-order.ts";
+import type { Need } from "./build-needs.ts";
 import type { BuildOutput } from "./build-output.ts";
 import { exitCodeOf, type LocalDocker } from "../local-docker.ts";
-import { basePlatform } from "./platform.ts";
+import { basePlatform } from "../../features/images/builds/platform-name.ts";
 
 export type LocalBuilder = { docker: LocalDocker; hasBuildx: boolean };
 
@@ -26,6 +26,7 @@ export async function detectBuildx(docker: LocalDocker, env: Env): Promise<boole
 export async function checkLocalBuild(
   { docker, hasBuildx }: LocalBuilder,
   spec: BuildSpec,
+  [need]: readonly Need[],
 ): Promise<void> {
   const [key] = hasBuildx ? [] : buildKitOnlyKeys(spec);
   if (key !== undefined) {
@@ -34,13 +35,20 @@ export async function checkLocalBuild(
       `"${key}" needs BuildKit. Install Docker's buildx plugin and do not set DOCKER_BUILDKIT=0, or remove the key`,
     );
   }
-  if (servicesNeededBy(spec).length === 0) return;
+  if (!need) return;
+  if (spec.pull) {
+    throw new ClusterError(
+      "failed-precondition",
+      `it uses the image of service ${need.service}, which "build.pull" would replace with the one in a registry. Remove "build.pull"`,
+    );
+  }
+  if (!hasBuildx) return;
   const driver = /^Driver:\s*(\S+)/m.exec(await docker.run(["buildx", "inspect"]))?.[1] ?? "docker";
   // Any other driver would look the image's name up in a registry.
   if (driver === "docker") return;
   throw new ClusterError(
     "failed-precondition",
-    `a "service:" context needs the engine's own builder, but the selected builder has the ${driver} driver. Set BUILDX_BUILDER to a builder that "docker buildx ls" lists with the docker driver`,
+    `it uses the image of service ${need.service}, which needs the engine's own builder, but the selected builder has the ${driver} driver. Set BUILDX_BUILDER to a builder that "docker buildx ls" lists with the docker driver`,
   );
 }
 

@@ -1,29 +1,29 @@
 /** Builds an image on the manager that the client is connected to (agent/features/images/builds). */
 import { existsSync } from "node:fs";
-import { join, resolve } from "node:path";
+import { join } from "node:path";
 import { ClusterError, invalid, reasonOf } from "../../../core/errors.ts";
+import { PEER_ERROR_TEXTS } from "../../../core/frozen.ts";
 import { sizeText } from "../../../core/text.ts";
 import {
   imagesOf,
   NEEDS_BUILDKIT,
   parseDockerfile,
 } from "../../features/images/builds/dockerfile.ts";
-import type {
-  BuildEvent,
-  BuildResult,
-  NodeBuildRequest,
-} from "../../features/images/builds/protocol.ts";
+import type { BuildEvent, NodeBuildRequest } from "../../features/images/builds/protocol.ts";
 import { packTar } from "../../features/images/builds/tar.ts";
 import { jsonLines } from "../../platform/engine/json-lines.ts";
+import { decodeLoosely, INVALID_ENCODING } from "../../platform/host/text-file.ts";
 import type { BuildSpec } from "../../specs/stacks/compose/build-spec.ts";
 import type { ApiClient } from "../api-client.ts";
 import { readOptionalFile } from "../docker-config.ts";
 import { registryAuths } from "../registry-auth.ts";
 import { buildKitOnlyKeys, isRemoteContext } from "./build-command.ts";
+import type { Need } from "./build-needs.ts";
 import type { BuildOutput } from "./build-output.ts";
 import { parseDockerignore } from "./dockerignore.ts";
 import { listContext, requestEntries } from "./pack-context.ts";
-import { basePlatform } from "./platform.ts";
+import { basePlatform } from "../../features/images/builds/platform-name.ts";
+import { readDockerfile } from "./read-dockerfile.ts";
 
 export type NodeBuild = {
   options: NodeBuildRequest;
@@ -34,7 +34,11 @@ export type NodeBuild = {
  * Reads and checks everything that the build needs, without contacting the cluster.
  * @throws {ClusterError} with code `invalid-argument` if a node cannot build the spec.
  */
-export function prepareNodeBuild(spec: BuildSpec, platform: string): NodeBuild {
+export function prepareNodeBuild(
+  spec: BuildSpec,
+  platform: string,
+  needs: readonly Need[] = [],
+): NodeBuild {
   const { context: root, args, target, network = "default" } = spec;
   const [unsupported] = [
     ...buildKitOnlyKeys(spec),
@@ -52,28 +56,36 @@ export function prepareNodeBuild(spec: BuildSpec, platform: string): NodeBuild {
     );
   }
   if (!existsSync(root)) throw invalid(`the build context ${root} does not exist`);
-  const path = resolve(root, spec.dockerfile ?? "Dockerfile");
-  const text =
-    spec.dockerfileInline ??
-    readOptionalFile(path) ??
-    (spec.dockerfile === undefined ? readOptionalFile(join(root, "dockerfile")) : undefined);
+  const { path, text } = readDockerfile(spec);
   if (text === undefined)
     throw invalid(`${path} does not exist. Create it, or set "build.dockerfile"`);
+  const Dockerfile = checkEncoding(path, text);
   // The manager applies the rules of the user's role.
-  const dockerfile = parseDockerfile(text, {
+  const dockerfile = parseDockerfile(Dockerfile, {
     args,
     target,
     platform: basePlatform(platform),
     isAdmin: true,
   });
+  const images = imagesOf(dockerfile);
+  const deferred = needs.find(({ name }) => !images.includes(name));
+  if (deferred) {
+    throw invalid(
+      `a node cannot give the image of service ${deferred.service} to an ONBUILD instruction. Put the instruction in the stage that needs it, or build on a machine with Docker`,
+    );
+  }
+  const readIgnore = (file: string) => {
+    const rules = readOptionalFile(file, decodeLoosely);
+    return rules && checkEncoding(file, rules);
+  };
   const ownIgnore =
-    spec.dockerfileInline === undefined ? readOptionalFile(`${path}.dockerignore`) : undefined;
-  const rules = parseDockerignore(ownIgnore ?? readOptionalFile(join(root, ".dockerignore")) ?? "");
+    spec.dockerfileInline === undefined ? readIgnore(`${path}.dockerignore`) : undefined;
+  const rules = parseDockerignore(ownIgnore ?? readIgnore(join(root, ".dockerignore")) ?? "");
   return {
     context: { root, entries: listContext(root, rules) },
     options: {
       Image: spec.image,
-      Dockerfile: text,
+      Dockerfile,
       Target: target,
       Platform: basePlatform(platform),
       Args: args,
@@ -83,16 +95,25 @@ export function prepareNodeBuild(spec: BuildSpec, platform: string): NodeBuild {
       Network: network,
       ExtraHosts: spec.extraHosts,
       ShmSize: spec.shmSizeBytes,
-      RegistryAuth: registryAuths(imagesOf(dockerfile)),
+      RegistryAuth: registryAuths(
+        images.filter((image) => !needs.some(({ name }) => name === image)),
+      ),
     },
   };
+}
+
+/** Returns a loosely decoded file as valid text, if only its comments have another encoding. */
+function checkEncoding(path: string, text: string): string {
+  const index = text.split("\n").findIndex((line) => !line.isWellFormed() && !/^\s*#/.test(line));
+  if (index < 0) return text.toWellFormed();
+  throw invalid(`Cannot read ${path}: line ${index + 1}: ${INVALID_ENCODING}`);
 }
 
 /** @throws {ClusterError} if the manager refuses the build, the build fails, or the connection breaks. */
 export async function buildOnNode(
   api: Pick<ApiClient, "request">,
   { stack, options, context, output }: NodeBuild & { stack: string; output: BuildOutput },
-): Promise<BuildResult> {
+): Promise<NonNullable<BuildEvent["Result"]>> {
   let sent = 0;
   const onRead = (bytes: number) =>
     output.status("sending the build context", sizeText((sent += bytes)));
@@ -114,6 +135,13 @@ export async function buildOnNode(
     throw new Error("the response ended early");
   } catch (cause) {
     if (abort.signal.aborted) throw abort.signal.reason;
+    if (reasonOf(cause).includes(PEER_ERROR_TEXTS.unknownField("BuiltImages"))) {
+      throw new ClusterError(
+        "failed-precondition",
+        "the manager is too old to build one service from the image of another. Upgrade the cluster (shoal help upgrade), or build on a machine with Docker",
+        { cause },
+      );
+    }
     if (cause instanceof ClusterError) throw cause;
     throw new ClusterError(
       "unavailable",

@@ -1,7 +1,7 @@
 /** Chooses the platform for which an image is built. */
 import { z } from "zod";
 import { ClusterError } from "../../../core/errors.ts";
-import { architectureOf } from "../../../core/placement/constraint.ts";
+import { basePlatform } from "../../features/images/builds/platform-name.ts";
 import { checkShape } from "../../platform/host/shape.ts";
 import type { ClusterApi } from "../api-client.ts";
 
@@ -55,12 +55,4 @@ export function choosePlatform(
       ? `Cannot build service ${service}: no node has reported its platform yet; try again in a few seconds`
       : `Cannot build service ${service}: it asks for ${platforms.join(", ")}, but the cluster's nodes are ${cluster.join(", ")}. Change or remove "platform" and "build.platforms"`,
   );
-}
-
-/** Returns `os/architecture` with Docker's names and without a variant. */
-export function basePlatform(platform: string): string {
-  const [first = "", second] = platform.toLowerCase().split("/");
-  return second === undefined
-    ? `linux/${architectureOf(first)}`
-    : `${first}/${architectureOf(second)}`;
 }

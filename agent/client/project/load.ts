@@ -10,6 +10,7 @@ import { readBuilds } from "../../specs/stacks/compose/build.ts";
 import type { BuildSpec } from "../../specs/stacks/compose/build-spec.ts";
 import { projectToModel } from "../../specs/stacks/compose/compose.ts";
 import type { Lookup, ProjectPath } from "../../specs/stacks/compose/model.ts";
+import { type ProjectSources, readProjectFiles } from "../../specs/stacks/compose/project-files.ts";
 import { isRemote } from "../../specs/stacks/compose/project-paths.ts";
 import { newReport, throwProblems } from "../../specs/stacks/compose/report.ts";
 import { withSlashes } from "../client-os.ts";
@@ -22,6 +23,8 @@ export type Project = {
   directory: string;
   request: Pick<StackRequestBody, "Files" | "Env" | "Contents" | "Project">;
   builds: BuildSpec[];
+  /** The builds of services whose profiles are not selected. */
+  unselectedBuilds: BuildSpec[];
   /** The images that come from registries. */
   images: string[];
   /** Warnings about the client's files. The plan has the warnings about their contents. */
@@ -63,7 +66,7 @@ export function loadProject(options: ProjectOptions): Project {
   const paths = new Map<string, ProjectPath>();
   const describe = bindSources({ directory, composeFile: found.files[0] ?? "", warnings });
   const roots = { files: files.map((file) => file.name), profiles: found.profiles };
-  const { result, merged } = projectToModel({
+  const sources: ProjectSources = {
     ...roots,
     stack: name,
     env: recording(variables, env),
@@ -73,10 +76,17 @@ export function loadProject(options: ProjectOptions): Project {
       ifFile((path) => readBytes(path).toString("base64")),
     ),
     path: (path, use) => paths.getOrInsertComputed(path, () => describe(path, use)),
-  });
+  };
+  const { result, merged } = projectToModel(sources);
   const report = newReport(files);
   const builds = readBuilds({ report, stack: name, env, file: merged });
   throwProblems(report);
+  // The problems of services that are not deployed do not matter.
+  const ignored = newReport(files);
+  const whole = readProjectFiles(ignored, { ...sources, profiles: ["*"] });
+  const unselectedBuilds = readBuilds({ report: ignored, stack: name, env, file: whole }).filter(
+    ({ service }) => !builds.some((build) => build.service === service),
+  );
   const pulled = result.model.services.filter(({ Name }) => !Object.hasOwn(result.builtBy, Name));
   return {
     name,
@@ -88,6 +98,7 @@ export function loadProject(options: ProjectOptions): Project {
       Project: { Files: roots.files, Profiles: roots.profiles, Paths: Object.fromEntries(paths) },
     },
     builds: builds.map((build) => withAbsolutePaths(directory, build)),
+    unselectedBuilds,
     images: [...new Set(pulled.map((spec) => spec.TaskTemplate.ContainerSpec.Image))],
     warnings: [...new Set([...warnings, ...report.warnings])],
   };

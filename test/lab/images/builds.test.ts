@@ -72,7 +72,12 @@ function describeBuilds(title: string, options: LabTestOptions) {
     for (const [name, text] of Object.entries(files)) writeFileSync(join(context, name), text);
     return context;
   };
-  const clientBuild = async (builder: string, fields: Partial<BuildSpec>, log: string[] = []) => {
+  const clientBuild = async (
+    builder: string,
+    fields: Partial<BuildSpec>,
+    log: string[] = [],
+    others: BuildSpec[] = [],
+  ) => {
     const api = createClusterApi({ type: "unix", path: lab.host(1).agentSocket() });
     const progress = {
       update: () => undefined,
@@ -83,7 +88,7 @@ function describeBuilds(title: string, options: LabTestOptions) {
     return (
       await buildImages(api, {
         stack: "shop",
-        builds: [buildSpec(fields)],
+        builds: [buildSpec(fields), ...others],
         builder: address,
         progress,
       })
@@ -136,6 +141,21 @@ function describeBuilds(title: string, options: LabTestOptions) {
         expect(await clientBuild(builder, { ...spec, noCache: true })).not.toBe(first ?? "");
         writeFileSync(join(context, "main"), "2");
         expect(await clientBuild(builder, spec)).not.toBe(first ?? "");
+      },
+    );
+
+    test.each(["local", "cluster"])(
+      "the %s builder uses this deployment's base",
+      async (builder) => {
+        await docker("tag", IMAGE, "localhost/base");
+        const base = buildSpec({
+          service: "base",
+          image: "localhost/base",
+          context: contextWith({ Dockerfile: `FROM ${IMAGE}\nRUN touch /new` }),
+        });
+        const context = contextWith({ Dockerfile: "FROM localhost/base\nRUN test -e /new" });
+        expect(await clientBuild(builder, { context }, [], [base])).toBeString();
+        await docker("rmi", "localhost/base");
       },
     );
 

@@ -33,13 +33,13 @@ export const BUILD_ROUTE = route({
     requestBody: {
       required: true,
       description:
-        "A tar archive. Its first entry is build.json, with Image, Dockerfile (the text), and optionally Target, Platform, Args, Labels, NoCache, Pull, Network, ExtraHosts, ShmSize and RegistryAuth (by registry). The other entries are the build context",
+        "A tar archive. Its first entry is build.json, with Image, Dockerfile (the text), and optionally Target, Platform, Args, Labels, NoCache, Pull, Network, ExtraHosts, ShmSize, RegistryAuth (by registry) and BuiltImages (the Image and ID of the stack's earlier builds, by their name in the Dockerfile). The other entries are the build context",
       content: { "application/x-tar": {} },
     },
     responses: {
       200: {
         description:
-          "One JSON object per line. Output has text from the build. The last line has Error, or Result with Reference, LayersSent and BytesSent",
+          "One JSON object per line. Output has text from the build. The last line has Error, or Result with ID, Reference, LayersSent and BytesSent",
         content: { "application/x-ndjson": {} },
       },
       400: "The archive, the options or the Dockerfile are invalid",

@@ -41,7 +41,7 @@ export async function deployProject(
 ): Promise<void> {
   const settings = { ...rollbackSettings(flags), ...canaryOf(flags), Prune: flags.prune };
   const project = readProject(flags);
-  const { name, builds } = project;
+  const { name, builds, unselectedBuilds } = project;
   result["Name"] = name;
   const auth = flags.withRegistryAuth === true && { RegistryAuth: registryAuths(project.images) };
   const deployment: Deployment = {
@@ -61,7 +61,12 @@ export async function deployProject(
   if (builds.length > 0) {
     await submit(deployment, "plan");
     const options = { builder: flags.builder, noCache: !flags.cache, progress };
-    const BuiltImages = await buildImages(api, { stack: name, builds, ...options });
+    const BuiltImages = await buildImages(api, {
+      stack: name,
+      builds,
+      unselectedBuilds,
+      ...options,
+    });
     deployment.request = { ...deployment.request, BuiltImages };
     result["Images"] = BuiltImages;
     progress.end();

@@ -1,6 +1,7 @@
 /** Resolves the images that a Dockerfile names to image IDs, and decides whether the user may build on them. */
 import { z } from "zod";
 import { ClusterError, reasonOf } from "../../../../core/errors.ts";
+import { parseJson } from "../../../../core/parse-json.ts";
 import type { Engine } from "../../../platform/engine/client.ts";
 import { progressLines } from "../../../platform/engine/json-lines.ts";
 import { checkShape } from "../../../platform/host/shape.ts";
@@ -10,6 +11,7 @@ import {
   registryOfImage,
 } from "../../../specs/images/image-name.ts";
 import { canonicalRegistryAuth } from "../../../specs/request/registry-auth.ts";
+import { stageName } from "./cache.ts";
 import { adminOnly } from "./dockerfile.ts";
 import type { NodeBuildOptions } from "./protocol.ts";
 
@@ -30,6 +32,14 @@ const imageSchema = z.object({
   Config: z.object({ OnBuild: names }).nullish(),
 });
 
+type EngineImage = z.output<typeof imageSchema>;
+type Build = BaseImagePolicy & {
+  stack: string;
+  options: NodeBuildOptions;
+  signal: AbortSignal;
+  log(text: string): Promise<void>;
+};
+
 /**
  * Returns the ID of the image, and pulls it if necessary.
  * @throws {ClusterError} with code `forbidden` if only an admin may use the image, or `docker` if the pull fails.
@@ -37,12 +47,44 @@ const imageSchema = z.object({
 export async function resolveBaseImage(
   engine: Engine,
   reference: string,
-  build: BaseImagePolicy & {
-    options: NodeBuildOptions;
-    signal: AbortSignal;
-    log(text: string): Promise<void>;
-  },
+  build: Build,
 ): Promise<string> {
+  const { BuiltImages } = build.options;
+  const built = Object.hasOwn(BuiltImages, reference) ? BuiltImages[reference] : undefined;
+  const image = built
+    ? await findBuiltImage(engine, build.stack, built)
+    : await findRegistryImage(engine, reference, build);
+  if (!build.isAdmin && (image.Config?.OnBuild ?? []).length > 0) {
+    throw adminOnly(
+      `The image ${reference}, which has ONBUILD instructions,`,
+      "Use another base image",
+    );
+  }
+  return image.Id;
+}
+
+/** The image is looked up by its name in the stack's own cache, so the ID of any other image finds nothing. */
+async function findBuiltImage(
+  engine: Engine,
+  stack: string,
+  { Image, ID }: NodeBuildOptions["BuiltImages"][string],
+): Promise<EngineImage> {
+  const response = await engine.request(`/images/${stageName({ stack, image: Image }, ID)}/json`);
+  const text = await response.text();
+  if (response.ok) return checkShape(parseJson(text), imageSchema);
+  if (response.status !== 404)
+    throw new ClusterError("docker", `Cannot inspect the build of ${Image}: ${text.trim()}`);
+  throw new ClusterError(
+    "unavailable",
+    `This manager does not have this deployment's build of ${Image}. Another build may have replaced it; try again`,
+  );
+}
+
+async function findRegistryImage(
+  engine: Engine,
+  reference: string,
+  build: Build,
+): Promise<EngineImage> {
   const { isAdmin, options, signal } = build;
   const name = parseImageName(reference);
   if (!name) {
@@ -95,13 +137,7 @@ export async function resolveBaseImage(
       "unavailable",
       `The image ${reference} was removed from the node during the build; try again`,
     );
-  if (!isAdmin && (image.Config?.OnBuild ?? []).length > 0) {
-    throw adminOnly(
-      `The image ${reference}, which has ONBUILD instructions,`,
-      "Use another base image",
-    );
-  }
-  return image.Id;
+  return image;
 }
 
 function isSameRepository(a: ImageName | undefined, b: ImageName): boolean {

@@ -91,8 +91,9 @@ export function createBuilder(deps: BuilderDeps): Builder {
       dockerfile,
       platform,
     });
-    await keepStages(engine, `${job.stack} ${options.Image}`, stageIds);
-    return job.store({ id: stageIds.at(-1) ?? "", name: options.Image, signal: hooks.signal });
+    await keepStages(engine, { stack: job.stack, image: options.Image }, stageIds);
+    const id = stageIds.at(-1) ?? "";
+    return { ...(await job.store({ id, name: options.Image, signal: hooks.signal })), ID: id };
   };
 
   return {

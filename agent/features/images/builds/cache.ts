@@ -25,13 +25,25 @@ const tagTimeSchema = z.object({
   Metadata: z.object({ LastTagTime: z.string().optional() }).optional(),
 });
 
+/** What a cache belongs to: an image name in a stack. */
+type CacheKey = { stack: string; image: string };
+
+function tagPrefix({ stack, image }: CacheKey): string {
+  return `${Bun.SHA256.hash(`${stack} ${image}`, "hex").slice(0, 16)}-`;
+}
+
+/** Returns the name that an image has in the engine if it is a stage of the latest build of `key`. */
+export function stageName(key: CacheKey, id: string): string {
+  return `${CACHE_REPOSITORY}:${tagPrefix(key)}${id.replace("sha256:", "")}`;
+}
+
 /** Makes the stages the cache of `key`, in place of its earlier stages. */
 export async function keepStages(
   engine: Engine,
-  key: string,
+  key: CacheKey,
   stageIds: readonly string[],
 ): Promise<void> {
-  const prefix = `${Bun.SHA256.hash(key, "hex").slice(0, 16)}-`;
+  const prefix = tagPrefix(key);
   // A tag contains the image's ID, so that another stack cannot guess it and run the image.
   const tags = stageIds.map((id) => ({ id, tag: prefix + id.replace("sha256:", "") }));
   for (const { id, tag } of tags) {

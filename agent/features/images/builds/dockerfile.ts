@@ -7,6 +7,7 @@
 import { ClusterError, invalid } from "../../../../core/errors.ts";
 import { parseJson } from "../../../../core/parse-json.ts";
 import { expandArguments, parseArgInstruction } from "./dockerfile-args.ts";
+import { basePlatform } from "./platform-name.ts";
 
 /** An image by name, or an earlier stage by index. */
 export type Source = { image: string } | { stage: number };
@@ -39,6 +40,8 @@ const CLASSIC_FLAGS: Record<string, readonly string[]> = {
   FROM: ["platform"],
   RUN: [],
 };
+const SHELL_TOKEN =
+  /\\.|"(?:\\.|[^"\\])*"|'[^']*'|\(\(?|\)|(?<=^|\s)\d?<<-?("[^"]*"|'[^']*'|\\?[A-Za-z_][\w.-]*)/g;
 const STANDARD_SYNTAX = /^(?:docker\.io\/)?docker\/dockerfile(?:-upstream)?(?:[:@]|$)/;
 export const NEEDS_BUILDKIT =
   "needs BuildKit, and builds on a node use the classic builder. Remove it, or build on a machine with Docker and buildx";
@@ -66,7 +69,7 @@ export function parseDockerfile(text: string, options: DockerfileOptions): Docke
       throw invalid("expected FROM IMAGE [AS NAME]");
     }
     const platform = expand(flags.get("platform") ?? "") || options.platform;
-    if (!`${platform}/`.startsWith(`${options.platform}/`)) {
+    if (basePlatform(platform) !== options.platform) {
       throw invalid(
         `FROM asks for ${platform}, but the node is ${options.platform}. Build on a machine with Docker and buildx`,
       );
@@ -175,7 +178,7 @@ export function renderDockerfile(
   ].join("\n");
 }
 
-function platformArgs(platform: string): Record<string, string> {
+export function platformArgs(platform: string): Record<string, string> {
   const [OS = "", ARCH = ""] = platform.split("/");
   const values = Object.entries({ PLATFORM: platform, OS, ARCH, VARIANT: "" });
   return Object.fromEntries(
@@ -200,11 +203,11 @@ function readDirectives(lines: readonly string[]): string {
   return escape;
 }
 
-/** Drops comments and empty lines, and joins continued lines. `number` is the instruction's first line. */
-function* joinLines(
+/** Drops comments and empty lines, and joins continued lines. The numbers are those of the first and last line. */
+export function* joinLines(
   lines: readonly string[],
   escape: string,
-): Generator<{ line: string; number: number }> {
+): Generator<{ line: string; number: number; lastNumber: number }> {
   let parts: string[] = [];
   let number = 0;
   for (const [index, line] of lines.entries()) {
@@ -213,10 +216,10 @@ function* joinLines(
     const isContinued = line.trimEnd().endsWith(escape);
     parts.push(isContinued ? line.trimEnd().slice(0, -1) : line);
     if (isContinued) continue;
-    yield { line: parts.join("").trim(), number };
+    yield { line: parts.join("").trim(), number, lastNumber: index + 1 };
     parts = [];
   }
-  if (parts.length > 0) yield { line: parts.join("").trim(), number };
+  if (parts.length > 0) yield { line: parts.join("").trim(), number, lastNumber: lines.length };
 }
 
 function splitInstruction(line: string, escape: string) {
@@ -249,7 +252,8 @@ function checkArguments(keyword: string, rest: string, isAdmin: boolean): string
   if (keyword !== "RUN" && keyword !== "COPY" && keyword !== "ADD") return rest;
   const list = jsonList(rest);
   // Newer classic builders accept a here-document and silently drop its lines.
-  if (!list && hasHereDocument(rest)) throw invalid(`a here-document (<<) ${NEEDS_BUILDKIT}`);
+  if (!list && hereDocumentsIn(rest).length > 0)
+    throw invalid(`a here-document (<<) ${NEEDS_BUILDKIT}`);
   if (keyword === "RUN") return rest;
   const paths = list ?? rest.split(/[ \t\v\f\r]+/);
   // Every URL has a colon. A variable could supply one.
@@ -262,9 +266,16 @@ function checkArguments(keyword: string, rest: string, isAdmin: boolean): string
   return JSON.stringify(paths);
 }
 
-function hasHereDocument(text: string): boolean {
-  const unquoted = text.replaceAll(/"[^"]*"|'[^']*'/g, "x");
-  return /(?:^|\s)\d?<<-?[A-Za-z_]/.test(unquoted);
+/** Returns the words that end an instruction's here-documents. In quotes and in arithmetic, `<<` starts none. */
+export function hereDocumentsIn(text: string): string[] {
+  const ends: string[] = [];
+  let arithmeticDepth = 0;
+  for (const [token, end] of text.matchAll(SHELL_TOKEN)) {
+    if (token === "((" || (token === "(" && arithmeticDepth > 0)) arithmeticDepth += token.length;
+    else if (token === ")") arithmeticDepth = Math.max(0, arithmeticDepth - 1);
+    else if (end !== undefined && arithmeticDepth === 0) ends.push(end.replaceAll(/["'\\]/g, ""));
+  }
+  return ends;
 }
 
 function jsonList(text: string): string[] | undefined {

@@ -23,6 +23,13 @@ export const buildOptionsSchema = z.strictObject({
   Network: z.enum(["default", "none", "host"]).default("default"),
   ExtraHosts: z.array(z.string()).default([]),
   ShmSize: z.int().positive().optional(),
+  /** Earlier builds of the stack on this manager, by the name that the Dockerfile uses for them. They are not pulled. */
+  BuiltImages: z
+    .record(
+      z.string(),
+      z.strictObject({ Image: z.string(), ID: z.string().regex(/^sha256:[\da-f]{64}$/) }),
+    )
+    .default({}),
   /** X-Registry-Auth values for the base images, keyed by the registry as it appears in image names. */
   RegistryAuth: z.record(z.string(), z.string().regex(/^[\w=+/-]*$/)).default({}),
 });
@@ -31,5 +38,12 @@ export type NodeBuildRequest = z.input<typeof buildOptionsSchema>;
 
 export type BuildResult = { Reference: string; LayersSent: number; BytesSent: number };
 
-/** One line of the response. The last line has `Error` or `Result`. An empty object keeps the connection alive. */
-export type BuildEvent = { Output?: string; Error?: string; Result?: BuildResult };
+/**
+ * One line of the response. The last line has `Error` or `Result`. An empty object keeps the connection alive. `ID` is
+ * for `BuiltImages`; managers before 0.4.0 know neither.
+ */
+export type BuildEvent = {
+  Output?: string;
+  Error?: string;
+  Result?: BuildResult & { ID?: string };
+};

@@ -1,9 +1,11 @@
 /** What the client decides before it builds: the command, the order, the platform and the output that it keeps. */
 import { expect, test } from "bun:test";
 import { buildCommand, buildKitOnlyKeys } from "../../../../agent/client/build/build-command.ts";
+import { findNeeds } from "../../../../agent/client/build/build-needs.ts";
 import { orderBuilds } from "../../../../agent/client/build/build-order.ts";
 import { createBuildOutput } from "../../../../agent/client/build/build-output.ts";
 import { choosePlatform, clusterPlatforms } from "../../../../agent/client/build/platform.ts";
+import type { BuildSpec } from "../../../../agent/specs/stacks/compose/build-spec.ts";
 import { buildSpec } from "./spec.ts";
 
 const OPTIONS = {
@@ -66,14 +68,17 @@ test("an inline Dockerfile is the input, and a remote context keeps its relative
 
 test("equal builds are merged, and a service context is built first", () => {
   const web = buildSpec({ additionalContexts: { base: "service:base" } });
-  const base = buildSpec({ service: "base", context: "/base" });
-  const groups = orderBuilds([web, { ...web, service: "worker", image: "shop-worker" }, base]);
+  const base = buildSpec({ service: "base", image: "shop-base", context: "/base" });
+  const scan = { platform: "linux/amd64", builderPlatform: "linux/amd64", skipsUnusedStages: true };
+  const order = (builds: BuildSpec[]) =>
+    orderBuilds(builds, (spec) => findNeeds(spec, builds, scan));
+  const groups = order([web, { ...web, service: "worker", image: "shop-worker" }, base]);
   expect(groups.map(({ services }) => services.map(({ service }) => service))).toEqual([
     ["base"],
     ["web", "worker"],
   ]);
-  expect(() => orderBuilds([web])).toThrow('service base, which has no "build"');
-  expect(() => orderBuilds([web, { ...base, additionalContexts: { x: "service:web" } }])).toThrow(
+  expect(() => order([web])).toThrow('service base, which has no "build"');
+  expect(() => order([web, { ...base, additionalContexts: { x: "service:web" } }])).toThrow(
     "web -> base -> web",
   );
 });

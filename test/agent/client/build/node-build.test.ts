@@ -87,3 +87,16 @@ test.each<[Partial<BuildSpec>, string]>([
 ])("%j is refused", (fields, message) => {
   expect(() => prepare({ context: contextWith({}), ...fields })).toThrow(message);
 });
+
+test("only the comments of a Dockerfile and its ignore file may be Latin-1", () => {
+  const context = contextWith({ a: "" });
+  const write = (name: string, text: string) => writeFileSync(join(context, name), text, "latin1");
+  write("Dockerfile", "FROM scratch\n  # café\nCOPY . /");
+  write(".dockerignore", "# café\n*\n!a");
+  expect(namesIn({ context })).toEqual(["a"]);
+  expect(prepare({ context }).options.Dockerfile).toBe("FROM scratch\n  # caf\uFFFD\nCOPY . /");
+  write(".dockerignore", "a\ncafé");
+  expect(() => prepare({ context })).toThrow(".dockerignore: line 2: the file is not valid UTF-8");
+  write("Dockerfile", "FROM scratch\nENV A=café");
+  expect(() => prepare({ context })).toThrow("Dockerfile: line 2: the file is not valid UTF-8");
+});

@@ -342,6 +342,13 @@ describe("on a cluster", () => {
   });
 });
 
+test("the builds of services whose profiles are not selected are listed apart", () => {
+  const base = { image: "base", build: "base", profiles: ["tools"] };
+  const { project } = load(write(composeFile({ web: { build: "." }, base })));
+  expect(project.builds).toMatchObject([{ service: "web" }]);
+  expect(project.unselectedBuilds).toMatchObject([{ service: "base", image: "base" }]);
+});
+
 test.each([".env", "web.env"])("only the comments of %s may be Latin-1", (name) => {
   const settings = name === ".env" ? { environment: ["A"] } : { env_file: name };
   const directory = write(composeFile({ web: settings }));

@@ -132,3 +132,21 @@ test("a shift or a quoted << is not a here-document", () => {
     'RUN echo $((1 << 2)) "a <<b"',
   );
 });
+
+test.each(["$((1 <<N))", "$(( (1 + 1) <<N ))", "a; ((b = 1 <<N))", '"a \\" <<b"'])(
+  "RUN echo %s has no here-document, but can be followed by one",
+  (text) => {
+    expect(render(`FROM a\nRUN echo ${text}`).at(-1)).toBe(`RUN echo ${text}`);
+    expect(() => parse(`FROM a\nRUN echo ${text}; cat <<EOF`)).toThrow("here-document");
+  },
+);
+
+test.each([
+  ["linux/x86_64", "linux/amd64"],
+  ["linux/x86-64", "linux/amd64"],
+  ["Linux/AMD64", "linux/amd64"],
+  ["amd64", "linux/amd64"],
+  ["linux/aarch64/v8", "linux/arm64"],
+])("--platform=%s is %s", (written, platform) => {
+  expect(imagesOf(parse(`FROM --platform=${written} a`, { platform }))).toEqual(["a"]);
+});
