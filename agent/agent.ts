@@ -75,8 +75,9 @@ const STOP_TIMEOUT_MS = 10_000;
 /** Delay before stopping for an upgrade, so that the response to the upgrade request is sent first. */
 const UPGRADE_STOP_DELAY_MS = 200;
 
-export async function runAgent(options: AgentOptions): Promise<void> {
+export async function runAgent(options: AgentOptions, warnings: readonly string[]): Promise<void> {
   const log = createLogger(options.logLevel).child({ component: "agent" });
+  for (const warning of warnings) log.warn(warning);
   const fatal = (message: string, details: Record<string, unknown>): never => {
     log.fatal(details, message);
     process.exit(EXIT_BROKEN);

@@ -11,6 +11,7 @@ import { refuseHostCommandsOutsideLinux } from "./client/cli/host-commands.ts";
 import { exitOnOutputError } from "./client/cli/common/print.ts";
 import { withSlashes } from "./client/client-os.ts";
 import { DEFAULT_DATA_DIR, DEFAULT_ENGINE, DEFAULT_SOCKET } from "./platform/host/default-paths.ts";
+import { ignoredVariables, normalizeVariables } from "./platform/host/agent-variables.ts";
 import { forbidCoreDumps } from "./platform/host/core-dumps.ts";
 import { startDnsEarly } from "./node/local/dns-thread.ts";
 import { spawnWorker } from "./spawn-workers.ts";
@@ -39,7 +40,7 @@ program
     process.stdout.write(`${JSON.stringify(ownVersion())}\n`);
   });
 
-program
+const agent: Command = program
   .command("agent")
   .description("run the node agent on this host")
   .option("--data-dir <dir>", "directory for this node's state", DEFAULT_DATA_DIR)
@@ -109,8 +110,11 @@ program
     forbidCoreDumps();
     startDnsEarly(flags.dataDir, spawnWorker);
     const { runAgent } = await import("./agent.ts");
-    await runAgent(flags);
+    await runAgent(flags, ignoredVariables(agent.options, process.env));
   });
+program.hook("preSubcommand", (_program, command) => {
+  if (command === agent) normalizeVariables(agent.options, process.env);
+});
 
 addGlobalEndpointOptions(program);
 refuseHostCommandsOutsideLinux(program);
