@@ -13,7 +13,7 @@ import { isDirectoryRepository } from "../../../../core/objects/backup-labels.ts
 import { decodeText } from "../../../platform/host/text-file.ts";
 
 const REQUIRED_VARIABLES = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"];
-const VARIABLES = [...REQUIRED_VARIABLES, "AWS_SESSION_TOKEN", "AWS_DEFAULT_REGION"];
+const VARIABLES = [...REQUIRED_VARIABLES, "AWS_SESSION_TOKEN", "AWS_DEFAULT_REGION", "AWS_REGION"];
 const VALUE_LENGTH_MAX = 4_096;
 
 /** Text from a secret or a file, and its name for error messages. */
@@ -38,18 +38,28 @@ export function resticEnv(password: NamedText, credentials?: NamedText): Reposit
   }
   const env: RepositoryAccess["env"] = { RESTIC_PASSWORD };
   if (!credentials) return env;
+  const variables = new Map<string, string>();
   for (const [index, line] of credentials.text.split("\n").entries()) {
     if (/^\s*(?:#|$)/.test(line)) continue;
     const [, name = "", , value = ""] =
-      /^\s*(?:export )?(\w+)=(["']?)([!-~]+?)\2\s*$/.exec(line) ?? [];
+      /^\s*(?:export\s+)?(\w+)\s*=\s*?(["']?)([!-~]*?)\2(?:\s+#.*|\s*)$/s.exec(line) ?? [];
     if (!VARIABLES.includes(name) || value.length > VALUE_LENGTH_MAX) {
       throw unusable(
         credentials,
         `is invalid in line ${index + 1}: use NAME=VALUE with the names ${VARIABLES.join(", ")}`,
       );
     }
-    env[name] = value;
+    variables.set(name, value);
   }
+  // restic reads only AWS_DEFAULT_REGION, and AWS's own tools prefer AWS_REGION.
+  const region = variables.get("AWS_REGION");
+  if (region && region !== (variables.get("AWS_DEFAULT_REGION") || region))
+    throw unusable(
+      credentials,
+      "has different values for AWS_REGION and AWS_DEFAULT_REGION: remove one",
+    );
+  for (const [name, value] of variables)
+    if (value !== "") env[name === "AWS_REGION" ? "AWS_DEFAULT_REGION" : name] = value;
   // Without both variables, restic would use the credentials of the host's cloud instance.
   const missing = REQUIRED_VARIABLES.find((name) => env[name] === undefined);
   if (missing !== undefined) throw unusable(credentials, `lacks the line ${missing}=...`);

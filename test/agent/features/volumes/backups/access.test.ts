@@ -19,3 +19,26 @@ test("a binary password is rejected", () => {
     "secret key is not valid UTF-8",
   );
 });
+
+const envWith = (lines: string) =>
+  repositoryEnv("s3:https://s3.invalid/b", "secret", CREDENTIALS + lines);
+
+test.each([
+  ['AWS_SESSION_TOKEN=""', {}],
+  ["AWS_SESSION_TOKEN=''\r", {}],
+  ["AWS_SESSION_TOKEN=", {}],
+  ["AWS_SESSION_TOKEN= #none", {}],
+  ['AWS_SESSION_TOKEN = "a#b=" # from SSO', { AWS_SESSION_TOKEN: "a#b=" }],
+  ["AWS_SESSION_TOKEN = a", { AWS_SESSION_TOKEN: "a" }],
+  ["AWS_REGION=eu\nAWS_DEFAULT_REGION=", { AWS_DEFAULT_REGION: "eu" }],
+  ["AWS_REGION=eu\nAWS_DEFAULT_REGION=eu", { AWS_DEFAULT_REGION: "eu" }],
+])("the credentials %j add %j", (lines, added) => {
+  expect(envWith(lines)).toEqual({ ...envWith(""), ...added });
+});
+
+test.each([
+  ['AWS_SECRET_ACCESS_KEY=""', "lacks the line AWS_SECRET_ACCESS_KEY"],
+  ["AWS_REGION=eu\nAWS_DEFAULT_REGION=us", "different values"],
+])("the credentials %j are refused", (lines, problem) => {
+  expect(() => envWith(lines)).toThrow(problem);
+});
