@@ -84,14 +84,18 @@ function readChain(text: string): [X509Certificate, ...X509Certificate[]] {
     throw invalid(
       `The chain has ${blocks.length} certificates, and the limit is ${CHAIN_LENGTH_MAX}: pass only the server's certificate and its issuers`,
     );
-  const [leaf, ...rest] = blocks.map(({ body }, index) => {
+  const chain = blocks.map(({ body }, index) => {
     try {
       return new X509Certificate(Buffer.from(body, "base64"));
     } catch {
       throw invalid(`Certificate ${index + 1} of the chain is corrupt: download it again`);
     }
   });
-  if (leaf) return [leaf, ...rest.filter((certificate) => !certificate.raw.equals(leaf.raw))];
+  // Joining fullchain.pem with cert.pem or chain.pem repeats certificates.
+  const [leaf, ...rest] = chain.filter(
+    ({ raw }, index) => chain.findIndex((other) => other.raw.equals(raw)) === index,
+  );
+  if (leaf) return [leaf, ...rest];
   if (text.includes("CERTIFICATE REQUEST-----"))
     throw invalid(
       "This is a certificate request: pass the certificate that the CA has issued for it",

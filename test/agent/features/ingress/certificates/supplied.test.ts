@@ -70,6 +70,7 @@ test.each<[string, string, string?]>([
     `Bag Attributes\n  name: x\n${(full + leaf.key).replaceAll("\n", "\n  ")}`,
   ],
   ["a repeated leaf", leaf.chain + full, leaf.key],
+  ["a repeated intermediate", full + middle.chain.replaceAll("\n", "\r\n"), leaf.key],
   [
     "a traditional key after its parameters",
     full,
