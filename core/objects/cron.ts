@@ -86,6 +86,17 @@ export function parseCron(text: string): CronTimes | string {
   };
 }
 
+/** Reports whether a range of weekdays ends with `sun` or 0. Versions before 0.4.0 cannot parse such an expression. */
+export function hasSundayRange(text: string): boolean {
+  const weekdays = text.trim().toLowerCase().split(/\s+/)[4] ?? "";
+  return weekdays.split(",").some(endsWithSunday);
+}
+
+/** A range from Sunday to Sunday is one day. */
+function endsWithSunday(item: string): boolean {
+  return /^(?!(?:sun|00?)-)\w+-(?:sun|00?)(?:\/|$)/.test(item);
+}
+
 function readField(text: string, field: Field): Set<number> | string {
   const values = new Set<number>();
   for (const item of text.split(",")) {
@@ -94,8 +105,9 @@ function readField(text: string, field: Field): Set<number> | string {
     const from = range === "*" ? field.min : readNumber(first, field);
     // A step without an end, such as `5/10`, runs to the field's maximum.
     const defaultEnd = match?.[4] === undefined ? from : field.max;
-    const to =
+    const end =
       range === "*" ? field.max : last === undefined ? defaultEnd : readNumber(last, field);
+    const to = field.names === WEEKDAYS && endsWithSunday(item) ? field.max : end;
     const stepSize = Number(step);
     if (!match || from === undefined || to === undefined || from > to || stepSize === 0) {
       const names = field.names.length > 0 ? ` (or ${field.names.slice(0, 2).join(", ")}, …)` : "";

@@ -6,7 +6,8 @@
  * count towards the number, so another node gets one too.
  */
 import { newId, type NodeId } from "../ids.ts";
-import { isScheduled } from "../objects/job-schedule.ts";
+import { hasSundayRange } from "../objects/cron.ts";
+import { isScheduled, SCHEDULE_LABEL } from "../objects/job-schedule.ts";
 import { localVolumeMounts } from "../objects/local-data.ts";
 import type { NodeObject } from "../objects/node.ts";
 import { completionsOf, type Service } from "../objects/service.ts";
@@ -26,7 +27,12 @@ import {
   wakeAt,
 } from "../placement/plan-draft.ts";
 import { compareTasks, newTaskFields, shouldRun } from "../placement/slot.ts";
-import { clusterLevel, nodeLevel, STANDBY_TASKS_LEVEL } from "../store/levels.ts";
+import {
+  clusterLevel,
+  nodeLevel,
+  STANDBY_TASKS_LEVEL,
+  SUNDAY_RANGE_LEVEL,
+} from "../store/levels.ts";
 import type { Planner } from "../store/plan.ts";
 import type { ClusterView } from "../store/view.ts";
 import { nextTaskOf } from "../volumes/task-volumes.ts";
@@ -83,9 +89,15 @@ function slotsWithStandbys(service: Service): number[] {
   return count === undefined ? [0] : Array.from({ length: count }, (_, index) => index + 1);
 }
 
+/** A node reads the schedule itself while it has no manager. */
+function canRunStandby(node: NodeObject, { spec }: Service): boolean {
+  const isNewSyntax = hasSundayRange(spec.Labels?.[SCHEDULE_LABEL] ?? "");
+  return nodeLevel(node) >= (isNewSyntax ? SUNDAY_RANGE_LEVEL : STANDBY_TASKS_LEVEL);
+}
+
 function isUsable(draft: PlanDraft, service: Service, task: Task): boolean {
   const node = draft.view.node(task.nodeId ?? "");
-  if (!node || nodeLevel(node) < STANDBY_TASKS_LEVEL) return false;
+  if (!node || !canRunStandby(node, service)) return false;
   if (task.specVersion !== service.specVersion || nodeFit(service, node) === "barred") return false;
   if (node.spec.Availability === "pause") return false;
   if (!dataFilter(draft.view, service, task.slot)(node.id)) return false;
@@ -130,7 +142,7 @@ function planSlot(
   const holdsData = dataFilter(view, service, slot);
   const candidates = view
     .nodes()
-    .filter((node) => !holders.has(node.id) && nodeLevel(node) >= STANDBY_TASKS_LEVEL)
+    .filter((node) => !holders.has(node.id) && canRunStandby(node, service))
     .filter((node) => nodeFit(service, node) === "open" && holdsData(node.id));
   const template = {
     ...newTaskFields(draft, service),

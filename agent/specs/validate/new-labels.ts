@@ -3,7 +3,9 @@
  * the features that all managers support. Without this check, an older leader would ignore the label and reject every
  * later update of the service.
  */
-import { BACKUP_LABELS } from "../../../core/objects/backup-labels.ts";
+import { BACKUP_LABELS, BACKUP_SCHEDULE_LABEL } from "../../../core/objects/backup-labels.ts";
+import { hasSundayRange } from "../../../core/objects/cron.ts";
+import { SCHEDULE_LABEL } from "../../../core/objects/job-schedule.ts";
 import { DOWN_AFTER_LABEL, RESTART_HOLD_LABEL } from "../../../core/objects/node-absence.ts";
 import { LISTEN_LABEL } from "../../../core/objects/listen.ts";
 import { MAX_UNAVAILABLE_LABEL } from "../../../core/objects/max-unavailable.ts";
@@ -12,7 +14,7 @@ import type { Labels } from "../../../core/objects/object-meta.ts";
 import { ON_NODE_REMOVAL_LABEL } from "../../../core/objects/stateful.ts";
 import { SUBSET_LABEL } from "../../../core/objects/subset.ts";
 import { WHEN_SILENT_LABEL } from "../../../core/objects/when-silent.ts";
-import { requireLevel, VOLUMES_LEVEL } from "../../../core/store/levels.ts";
+import { requireLevel, SUNDAY_RANGE_LEVEL, VOLUMES_LEVEL } from "../../../core/store/levels.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 
 const LEVELS: Record<string, number> = {
@@ -38,4 +40,16 @@ export function requireLabels(view: ClusterView, labels: Labels = {}, before: La
     const value = labels[label];
     if (value !== undefined && value !== before[label]) requireLevel(view, level, `label ${label}`);
   }
+  for (const label of [SCHEDULE_LABEL, BACKUP_SCHEDULE_LABEL])
+    if (labels[label] !== before[label]) requireSchedule(view, labels[label]);
+}
+
+/** Checks that all managers can parse a cron expression. An older leader would never start its runs. */
+export function requireSchedule(view: ClusterView, cron = ""): void {
+  if (hasSundayRange(cron))
+    requireLevel(
+      view,
+      SUNDAY_RANGE_LEVEL,
+      `"sun" or 0 instead of 7 at the end of a range in "${cron}"`,
+    );
 }

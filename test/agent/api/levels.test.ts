@@ -115,3 +115,20 @@ test("docker info and shoal status report the feature level and the outdated man
   expect(await warning()).not.toContain("feature level");
   expect(await status()).toEqual({ own: OWN_LEVEL, cluster: OWN_LEVEL, heldBackBy: [] });
 });
+
+test("a range that ends with sun waits until every manager can parse it", async () => {
+  const schedule = async (Name: string, cron: string) => {
+    const spec = { Name, Labels: { "shoal.schedule": cron }, Mode: { ReplicatedJob: {} } };
+    const backup = { Repository: "/backups", Password: "secret", Schedule: cron };
+    return [
+      await lab.call("POST", "/services/create", serviceSpec(spec)),
+      await lab.call("PUT", "/shoal/v1/cluster-backup", backup),
+    ];
+  };
+  setLevel(3);
+  const refused = { body: { message: expect.stringMatching(/instead of 7 .* feature level 4/) } };
+  expect(await schedule("a", "0 3 * * mon-sun")).toMatchObject([refused, refused]);
+  expect(await schedule("b", "0 3 * * mon-7")).toMatchObject([{ status: 201 }, { status: 200 }]);
+  setLevel(4);
+  expect(await schedule("c", "0 3 * * mon-sun")).toMatchObject([{ status: 201 }, { status: 200 }]);
+});

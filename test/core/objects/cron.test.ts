@@ -46,6 +46,16 @@ test.each([
   expect(next(text, after, 2)).toEqual(expected);
 });
 
+test.each([
+  ["mon-sun", "1-7"],
+  ["FRI-SUN,tue", "5-7,2"],
+  ["6-0", "6-7"],
+  ["mon-sun/2", "1-7/2"],
+  ["sun-sun", "0"],
+])("the weekdays %s are %s", (written, numbers) => {
+  expect(timesOf(`0 3 * * ${written}`)).toEqual(timesOf(`0 3 * * ${numbers}`));
+});
+
 describe("in a time zone", () => {
   const berlin = (text: string, after: string, count: number) =>
     next(text, after, count, "Europe/Berlin");

@@ -234,3 +234,10 @@ describe("the leader", () => {
     expect(plan(FIRST_MS).actions).toHaveLength(1);
   });
 });
+
+test("a node that cannot parse the schedule gets no standby task", () => {
+  const withDays = (days: string) =>
+    hourly({ labels: { "shoal.schedule": `0 * * * ${days}` } }, { n1: 3 });
+  expect(withDays("mon-7").standbyOn("n1").isStandby).toBe(true);
+  expect(() => withDays("mon-sun").standbyOn("n1")).toThrow("No standby task on n1");
+});

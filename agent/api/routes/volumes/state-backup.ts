@@ -13,6 +13,7 @@ import {
   repositoryEnv,
   sealClusterKeys,
 } from "../../../features/volumes/backups/access.ts";
+import { requireSchedule } from "../../../specs/validate/new-labels.ts";
 import { clusterTags } from "../../../features/volumes/backups/cluster-state.ts";
 import { requireBackupNode } from "../../../features/volumes/backups/steps.ts";
 import { readBody } from "../../../specs/request/body.ts";
@@ -82,6 +83,7 @@ export const CLUSTER_BACKUP_ROUTES = [
       const env = repositoryEnv(settings.repository, body.Password, body.Credentials);
       const id = await deps.read((view) => {
         requireLevel(view, VOLUMES_LEVEL, "scheduled backups");
+        requireSchedule(view, settings.schedule);
         return view.cluster()?.id ?? "";
       });
       const backup: ClusterBackup = { ...settings, sealedKeys: sealClusterKeys(deps.vault, env) };
