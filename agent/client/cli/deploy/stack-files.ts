@@ -1,12 +1,12 @@
 /** Reads the files of `shoal stack deploy` and `shoal stack plan`. */
-import { existsSync } from "node:fs";
 import { basename, dirname, join, resolve } from "node:path";
 import type { StackRequestBody } from "../../../api/routes/deploy/stack-request.ts";
 import { plainText } from "../../../platform/host/plain-text.ts";
+import { decodeLoosely } from "../../../platform/host/text-file.ts";
 import { neededContents, neededImages } from "../../../specs/stacks/compose/compose.ts";
 import { parseEnvFile } from "../../../specs/stacks/compose/env-file.ts";
 import { lookupIn } from "../../../specs/stacks/compose/model.ts";
-import { localPath, readBytes, readText, STDIN_PATH } from "../../project/read-file.ts";
+import { localPath, readBytes, readText, statIfExists, STDIN_PATH } from "../../project/read-file.ts";
 import { registryAuths } from "../../registry-auth.ts";
 
 export type FileFlags = {
@@ -28,9 +28,9 @@ export function buildRequest(flags: FileFlags): StackRequestBody {
     text: readText(path === "-" ? STDIN_PATH : path),
   }));
   const envFile = flags.envFile ?? join(dir, ".env");
-  const isEnvFile = flags.envFile !== undefined || existsSync(envFile);
+  const isEnvFile = flags.envFile !== undefined || statIfExists(envFile) !== undefined;
   const parsedEnv = isEnvFile
-    ? parseEnvFile(readText(envFile), { path: envFile, env: lookupIn(process.env) })
+    ? parseEnvFile(readText(envFile, decodeLoosely), { path: envFile, env: lookupIn(process.env) })
     : { variables: {}, warnings: [] };
   for (const warning of parsedEnv.warnings) process.stderr.write(`${plainText(warning)}\n`);
   const env: Record<string, string> = {};
@@ -43,7 +43,7 @@ export function buildRequest(flags: FileFlags): StackRequestBody {
     const found = localPath(dir, path);
     // Skip a missing file, which may be optional. If it is required, the manager reports the Compose file line that
     // names it.
-    if (existsSync(found)) Contents[path] = readBytes(found).toString("base64");
+    if (statIfExists(found)) Contents[path] = readBytes(found).toString("base64");
   }
   return {
     Files: files.map(({ name: Name, text: Text }) => ({ Name, Text })),
