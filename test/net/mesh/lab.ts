@@ -84,8 +84,12 @@ export type Lab = {
   down(): Promise<void>;
 };
 
+/** A command is killed after 60 s, and ping then prints no summary. */
+const PING_WAIT_S_MAX = 40;
+
 /** Returns ping's timeout option, which takes whole seconds. */
-export const pingTimeoutOption = () => `-W${Math.ceil(scaledForLoad(1_000) / 1_000)}`;
+export const pingTimeoutOption = () =>
+  `-W${Math.min(Math.ceil(scaledForLoad(1_000) / 1_000), PING_WAIT_S_MAX)}`;
 
 export const namespaceOf = (name: string) => `${PREFIX}${name}`;
 const pathOf = (name: string) => `/run/netns/${namespaceOf(name)}`;
