@@ -82,7 +82,7 @@ export function operationController(deps: RunnerDeps): Controller {
   const start = (operation: Operation, { term, log, wake }: ControllerContext) => {
     const entry = { term, stop: new AbortController(), cancel: new AbortController() };
     active.set(operation.id, entry);
-    if (operation.isCancelled) entry.cancel.abort(cancelledError());
+    if (operation.isCancelled) entry.cancel.abort(cancelledError(operation));
     void drive(deps, createRun(deps, operation, entry), log)
       .catch((error: unknown) =>
         log.debug({ id: operation.id, err: reasonOf(error) }, "An operation was interrupted"),
@@ -107,7 +107,7 @@ export function operationController(deps: RunnerDeps): Controller {
           if (table !== "operation") continue;
           const entry = active.get(object.id);
           if (!entry) context.wake(RESTART_AFTER_MS);
-          else if (object.isCancelled) entry.cancel.abort(cancelledError());
+          else if (object.isCancelled) entry.cancel.abort(cancelledError(object));
         }
       });
       return () => {
@@ -119,8 +119,9 @@ export function operationController(deps: RunnerDeps): Controller {
   };
 }
 
-function cancelledError(): ClusterError {
-  return new ClusterError("failed-precondition", "cancelled by a user");
+function cancelledError({ cancelReason }: Operation): ClusterError {
+  const text = cancelReason === undefined ? "by a user" : `because ${cancelReason}`;
+  return new ClusterError("failed-precondition", `cancelled ${text}`);
 }
 
 async function drive({ drivers }: RunnerDeps, run: OperationRun<OperationDetails>, log: Logger) {

@@ -52,7 +52,10 @@ export function planAdoption(view: ClusterView, host: NewHost): Adoption {
   const isSameEngine = host.engineId !== "" && former?.engineId === host.engineId;
   // A task of the new node may have created its volume, which then is not the former node's data.
   const mounted = view.tasksByNode(host.node.id).flatMap((task) => volumesOf(task, host.node));
-  const present = new Set(host.volumes).difference(new Set(mounted.map(({ name }) => name)));
+  const replaced = host.arrival.type === "join" ? volumesBeingReplaced(view, formerId) : [];
+  const present = new Set(host.volumes).difference(
+    new Set([...mounted.map(({ name }) => name), ...replaced]),
+  );
   // A replacement host can have volumes of the same names, but nothing has written to them yet.
   const proven = isSameEngine ? present : present.difference(new Set(host.emptyVolumes));
 
@@ -106,6 +109,20 @@ export function planAdoption(view: ClusterView, host: NewHost): Adoption {
     ({ serviceId, slot }) => `${view.service(serviceId)?.spec.Name}.${slot}`,
   );
   return { formerId, inherited, actions, slots };
+}
+
+/** A restore on another node continues without the former node, and would take the slot away from its newer writes. */
+function volumesBeingReplaced(view: ClusterView, formerId: NodeId): string[] {
+  return view
+    .operations()
+    .flatMap(({ state, details }) =>
+      state === "running" && details.kind === "restore" && details.newVolume === undefined
+        ? details.pending
+        : [],
+    )
+    .flatMap(({ sourceId, nodeId, volumes }) =>
+      sourceId === formerId && nodeId !== formerId ? volumes : [],
+    );
 }
 
 /** Returns the ID of the node that the host was before, unless there is none or several are equally likely. */

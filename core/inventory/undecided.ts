@@ -3,12 +3,13 @@ import { REPOSITORY_LABEL } from "../objects/backup-labels.ts";
 import { volumeLock } from "../objects/operation.ts";
 import { isJob, type Service } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
-import type { Task } from "../objects/task.ts";
+import { isUnschedulable } from "../objects/task.ts";
 import type { Volume, VolumeUser } from "../objects/volume.ts";
 import { userKey } from "../placement/data-places.ts";
-import { shouldRun } from "../placement/slot.ts";
+import { shouldRun, tasksInSlot } from "../placement/slot.ts";
 import { staleObstacle } from "../placement/volume-obstacles.ts";
 import type { ClusterView } from "../store/view.ts";
+import { listText } from "../text.ts";
 import { acceptCommand, describeLoss, restoreCommand } from "../volumes/loss.ts";
 import {
   assumeDevice,
@@ -18,6 +19,8 @@ import {
 } from "../volumes/shared-storage.ts";
 import { activeVolumesOf } from "../volumes/task-volumes.ts";
 import { currentUsers, type UserView } from "./usage.ts";
+
+const SLOTS_SHOWN_MAX = 5;
 
 export type Undecided = {
   /** The same for as long as the problem lasts. */
@@ -53,6 +56,7 @@ export function findUndecided(
     return wanted.getOrInsertComputed(id, () => new Set(keys())).has(slot || nodeId);
   };
   const found = new Map<string, Undecided>();
+  const leavers = new Map<string, Set<number>>();
   for (const copy of affected) {
     const node = view.node(copy.nodeId);
     for (const user of currentUsers(view, copy)) {
@@ -71,12 +75,17 @@ export function findUndecided(
       if (!own || !isWriter || !view.node(own.nodeId)) continue;
       if (mayShareStorage(copy, own) || (own.loss && isWanted(service, user.slot, own))) continue;
       const id = `${service.id}/${own.id}`;
-      found.set(id, {
-        id,
-        service,
-        isWaiting: false,
-        ...describeLeft(service, user, [copy, own], node && !copy.loss && !copy.stale),
-      });
+      const advice = describeLeft(service, user, [copy, own], node && !copy.loss && !copy.stale);
+      // Accepting the copy decides for all of its slots.
+      const slots = leavers.getOrInsert(id, new Set()).add(user.slot).values().toArray();
+      const others = slots
+        .filter((slot) => slot !== user.slot)
+        .map((slot) => `${user.serviceName}.${slot}`);
+      const text =
+        others.length > 0
+          ? `${advice.text}. So did ${listText(others, SLOTS_SHOWN_MAX)}`
+          : advice.text;
+      found.set(id, { id, service, isWaiting: false, ...advice, text });
     }
   }
   for (const [copy, advice] of closedByRestores(view, volumes)) {
@@ -94,7 +103,13 @@ export function findUndecided(
     for (const user of currentUsers(view, copy)) {
       const service = view.serviceByName(user.serviceName);
       const pin = service?.slots?.[user.slot];
-      if (!service || pin?.nodeId !== copy.nodeId || !isWanted(service, user.slot, copy)) continue;
+      const isPinned = pin?.nodeId === copy.nodeId;
+      if (
+        !service ||
+        !(isPinned || (user.hasLeft && !copy.stale)) ||
+        !isWanted(service, user.slot, copy)
+      )
+        continue;
       const own = usable.find(
         (it) =>
           it.name === copy.name &&
@@ -104,10 +119,17 @@ export function findUndecided(
       if (copy.stale) {
         const { text, fix } = staleObstacle(copy, own);
         found.set(id, { id, service, isWaiting: true, text, fix });
-      } else if (own && user.hasLeft && !pin.mayLackData && !mayShareStorage(own, copy)) {
-        const isPending = (it: Task) => it.slot !== user.slot || it.status.state === "pending";
-        if (!view.tasksByService(service.id).filter(shouldRun).every(isPending)) continue;
-        found.set(id, { id, service, isWaiting: true, ...describePin(user, copy, own, view) });
+      } else if (own && user.hasLeft && !pin?.mayLackData && !mayShareStorage(own, copy)) {
+        // Another slot would take this copy if it had not left it, now that the node with its own is down.
+        const isBlocked =
+          !pin &&
+          user.isAccepted &&
+          view.node(copy.nodeId)?.status.state === "ready" &&
+          view.node(own.nodeId)?.status.state === "down";
+        if (!isPinned && !isBlocked) continue;
+        const tasks = tasksInSlot(view, service.id, user.slot).filter(shouldRun);
+        if (!tasks.some(isUnschedulable)) continue;
+        found.set(id, { id, service, isWaiting: true, ...describeOlder(user, copy, own, view) });
       }
     }
   }
@@ -135,10 +157,17 @@ function closedByRestores(
     });
 }
 
-function describePin({ serviceName, slot }: VolumeUser, left: Volume, own: Volume, view: UserView) {
-  const current = view.node(own.nodeId) ? `run it there (${acceptCommand(own)}), or ` : "";
+function describeOlder(
+  { serviceName, slot }: VolumeUser,
+  left: Volume,
+  own: Volume,
+  view: UserView,
+) {
+  const { state } = view.node(own.nodeId)?.status ?? {};
+  const there = state === "down" ? "bring that node back" : `run it there (${acceptCommand(own)})`;
+  const current = state ? `${there}, or ` : "";
   return {
-    text: `${serviceName}.${slot} is pinned to ${left.hostname}, but its newer data is in volume ${own.name} on ${own.hostname}`,
+    text: `${serviceName}.${slot} does not start on ${left.hostname}, because its newer data is in volume ${own.name} on ${own.hostname}`,
     fix: `${current}return to the older data (${acceptCommand(left)})`,
   };
 }

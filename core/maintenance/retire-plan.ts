@@ -222,7 +222,7 @@ function leftBehind(
   const moving = new Set(groups.flatMap(({ volumes }) => volumes));
   const volumes = view
     .volumesByNode(node.id)
-    .filter(({ name }) => !moving.has(name))
+    .filter(({ name, loss }) => !moving.has(name) && loss !== "missing")
     .map(({ name, stale, users: former }) => {
       const global = users.find((user) => user.volumes.includes(name))?.service.spec.Name;
       if (global !== undefined)

@@ -31,6 +31,8 @@ export type Operation<Details extends OperationDetails = OperationDetails> = Obj
   term?: number;
   /** Set by a user. The driver then cleans up and ends the operation as failed. */
   isCancelled?: true;
+  /** Says why, unless a user has cancelled it. */
+  cancelReason?: string;
 };
 
 /** Returns the lock that gives an operation exclusive use of a volume copy. */

@@ -118,9 +118,10 @@ export async function restoreCluster(input: {
   };
   rows.put("node", self);
   // The running operations of the backup have ended in the original cluster, so their drivers must only clean up.
+  const cancelReason = "it was running when the restored state was saved";
   for (const operation of rows.operations()) {
     if (operation.state === "running")
-      rows.put("operation", { ...withoutTerm(operation), isCancelled: true });
+      rows.put("operation", { ...withoutTerm(operation), isCancelled: true, cancelReason });
   }
   const formerManagerIds = managers.map(({ id }) => id);
   const report = input.volumes;

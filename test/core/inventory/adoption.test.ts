@@ -6,6 +6,7 @@ import type { Service } from "../../../core/objects/service.ts";
 import type { Task } from "../../../core/objects/task.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import type { HostIdentity } from "../../../core/objects/volume-report.ts";
+import { aBackedUpService, policyOf } from "../../fixtures/backups.ts";
 import { aNode, aState, aTask, START_MS } from "../../fixtures/cluster.ts";
 import { aHost, aVolumeService, operationOn, record } from "./fixture.ts";
 
@@ -108,10 +109,26 @@ describe("a host takes over", () => {
 describe("a host takes over nothing", () => {
   const connected: Arrival = { type: "join", isConnected: () => true };
   const behindOtherNat = { ...SAME_ADDRESS, status: { ...NEW.status, addr: "203.0.113.7" } };
+  const slot = {
+    slot: 1,
+    key: "1",
+    sourceId: "old",
+    nodeId: "other",
+    volumes: ["data"],
+    snapshotId: "1",
+    snapshotAtMs: 1,
+  };
+  const subject = { serviceId: "db", serviceName: "db", policy: policyOf(aBackedUpService()) };
+  const details = { kind: "restore" as const, ...subject, pending: [slot], results: [] };
+  const restoring = [
+    record("old", "data", { users: USERS }),
+    operationOn({ nodeId: "old", name: "data" }, { details }),
+  ];
   const twins = [record("old", "data", { users: USERS }), record("twin", "data")];
   test.each<[string, Parameters<typeof arrive>[0]]>([
     ["without the volume", { volumes: [] }],
     ["with an empty volume of the same name", { host: { emptyVolumes: ["data"] } }],
+    ["while its slot is being restored on another node", { records: restoring }],
     ["with another hostname", { host: { hostname: "h7" } }],
     ["from an unreachable node of the same name", { nodes: [old()] }],
     [

@@ -41,8 +41,10 @@ export function resticEnv(password: NamedText, credentials?: NamedText): Reposit
   const variables = new Map<string, string>();
   for (const [index, line] of credentials.text.split("\n").entries()) {
     if (/^\s*(?:#|$)/.test(line)) continue;
+    // The pattern's time is quadratic in the length of a run of spaces.
+    const compact = line.replace(/\s+/g, " ");
     const [, name = "", , value = ""] =
-      /^\s*(?:export\s+)?(\w+)\s*=\s*?(["']?)([!-~]*?)\2(?:\s+#.*|\s*)$/s.exec(line) ?? [];
+      /^\s*(?:export\s+)?(\w+)\s*=\s*?(["']?)([!-~]*?)\2(?:\s+#.*|\s*)$/s.exec(compact) ?? [];
     if (!VARIABLES.includes(name) || value.length > VALUE_LENGTH_MAX) {
       throw unusable(
         credentials,

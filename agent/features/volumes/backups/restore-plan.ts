@@ -11,6 +11,7 @@ import { replicasOf, type Service } from "../../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../../core/objects/stack.ts";
 import { isStateful } from "../../../../core/objects/stateful.ts";
 import { type Volume, volumeId, type VolumeUser } from "../../../../core/objects/volume.ts";
+import { findUndecided } from "../../../../core/inventory/undecided.ts";
 import { usersOfVolumes } from "../../../../core/operations/move-users.ts";
 import { matchesConstraints } from "../../../../core/placement/constraint.ts";
 import { findDataPlaces } from "../../../../core/placement/data-places.ts";
@@ -185,6 +186,12 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
       if (!isLostOnly || !(error instanceof ClusterError)) throw error;
       plan.problems.push(error.message);
     }
+  }
+  if (isLostOnly && plan.slots.length + plan.problems.length === 0) {
+    const waits = findUndecided(view, view.volumes()).filter(
+      (it) => it.isWaiting && it.service.id === service.id,
+    );
+    plan.problems.push(...waits.map(({ text, fix }) => `${text}: ${fix}`));
   }
   return { ...plan, slots: orderForSharing(view, plan.slots) };
 }

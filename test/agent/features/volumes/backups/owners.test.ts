@@ -621,3 +621,24 @@ test("--all restores a global service before it starts on a new host, and names 
   expect(await cluster.backUp()).toStartWith("done");
   expect(cluster.repository.slice(2).map(({ rows }) => rows)).toEqual([["a"]]);
 });
+
+test("the alert names every slot for which accepting the copy would decide", () => {
+  const cluster = aBackupCluster({ replicas: 3 });
+  for (const id of ["n1", "n2"]) cluster.setState(id, "down");
+  const [{ text } = expect.unreachable()] = findUndecided(cluster.view, cluster.view.volumes());
+  expect(text.match(/db\.\d/g)).toHaveLength(2);
+});
+
+test("a slot that waits instead of returning to a copy that it has left raises the alert", () => {
+  const cluster = aBackupCluster({}, 2);
+  const [own, other] = cluster.nodeOf(1) === "n1" ? ["n1", "n2"] : ["n2", "n1"];
+  cluster.addCopy(other, [{ serviceName: "db", slot: 1, hasLeft: true, isAccepted: true }]);
+  expect(findUndecided(cluster.view, cluster.view.volumes())).toEqual([]);
+  cluster.setState(own, "down");
+  expect(findUndecided(cluster.view, cluster.view.volumes())).toMatchObject([
+    {
+      isWaiting: true,
+      fix: expect.stringContaining(`shoal volume accept data --node host-${other}`),
+    },
+  ]);
+});
