@@ -65,12 +65,14 @@ function announcePorts(
   if (clusterLevel(view) < READINESS_LEVEL) return;
   const { routes = [], hasFormerPort } = routing ?? {};
   const former = hasFormerPort ? routes.map(({ port }) => port) : [];
-  const routedPorts = [...new Set([...declaredPortsOf(service), ...former])].sort((a, b) => a - b);
+  const ports = [...declaredPortsOf(service), ...former];
   for (const task of view.tasksByService(service.id)) {
     if (task.specVersion === service.specVersion && !task.routedPorts) continue;
     if (!shouldRun(task) || isTaskDead(task.status.state) || task.status.state === "new") continue;
-    const known = task.routedPorts ?? originalPortsOf(task);
-    if (known.join() === routedPorts.join() || isOutdated(service, task)) continue;
+    // The successor of an outdated task needs to know whether that has served its own routes.
+    const own = isOutdated(service, task) ? originalPortsOf(task) : [];
+    const routedPorts = [...new Set([...ports, ...own])].sort((a, b) => a - b);
+    if ((task.routedPorts ?? originalPortsOf(task)).join() === routedPorts.join()) continue;
     if (isFull(draft)) return;
     updateTask(draft, task, { routedPorts });
   }

@@ -1,7 +1,6 @@
 import type { UnixMs } from "../ids.ts";
 import type { Labels, ObjectMeta } from "./object-meta.ts";
 import type { ServiceSpec } from "./service.ts";
-import type { TaskSpec } from "./task.ts";
 
 /** The label that groups a stack's objects, as in `docker stack`. */
 export const STACK_LABEL = "com.docker.stack.namespace";
@@ -75,13 +74,19 @@ export type DeploymentFailure = {
   rollbackError?: string;
 };
 
+/** `changes` is present if another command has changed what the revision sets. */
+export type RanService = {
+  replicas?: number;
+  changes?: Pick<ServiceSpec, "TaskTemplate" | "Labels" | "EndpointSpec">;
+};
+
 /** The settings with which the leader supervises a deployment (agent/features/deploy/DESIGN.md). */
 export type Supervision = {
   onFailure: "keep" | "rollback";
   stableMs?: number;
   timeoutMs?: number;
-  /** By service, what ran before the deployment. `template` is present if it is not that of the last good revision. */
-  ran?: Record<string, { replicas?: number; template?: TaskSpec }>;
+  /** What ran before the deployment: a revision, and by service how it differed from that. */
+  ran?: { revision: number; services: Record<string, RanService> };
   /** The IDs of services that the revision lacks, but that keep serving their routes until it has converged. */
   retiring?: string[];
   /** The user who deployed, unless that is an unrestricted admin. An automatic rollback has this user's permissions. */

@@ -168,6 +168,8 @@ export type TaskStatus = {
   hasExited?: boolean;
   /** True if the task failed and the kernel's OOM killer had killed a process in its container. */
   isOomKilled?: boolean;
+  /** True if the task has exited with 0 after it had listened or been healthy for a while. A server is never done. */
+  wasServer?: true;
   /**
    * True if the task failed because its host or Docker Engine shut down. Such a failure is not the task's fault, so it
    * uses up no restart attempt and fails no update.
@@ -339,15 +341,7 @@ export function memoryLimitText(bytes: number): string {
 /** Decodes the error of an OOM-killed task, whose status stores the limit only as `memoryLimitText`. */
 export const hadNoMemoryLimit = (err: string) => err.includes(STATUS_TEXTS.noMemoryLimit);
 
-/** A program that sets up a volume may start a server for a moment. */
-const SERVER_RUN_MS_MIN = 10_000;
-
-/** Reports whether a task that ran for this long was a server, which is never done, whatever its exit code. */
-export function wasServer({ portsSeen = [] }: TaskStatus, ranMs: number): boolean {
-  return ranMs >= SERVER_RUN_MS_MIN && portsSeen.some(({ isOpen }) => isOpen);
-}
-
 /** Reports whether the task has exited with 0 because its work is done. */
-export function hasFinished({ status, createdAtMs }: Task): boolean {
-  return status.state === "complete" && !wasServer(status, status.atMs - createdAtMs);
+export function hasFinished({ status }: Task): boolean {
+  return status.state === "complete" && !status.wasServer;
 }

@@ -23,6 +23,8 @@
  *
  * Source: SwarmKit manager/orchestrator/update/updater.go (states, messages, defaults).
  */
+import { isListening } from "../ingress/ports.ts";
+import { declaredPortsOf, ROUTE_REMEDY } from "../placement/route-health.ts";
 import { localVolumeMounts } from "../objects/local-data.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import { STATUS_TEXTS } from "../frozen.ts";
@@ -574,6 +576,8 @@ function planFailure(
  * - A task is created or changes state.
  * - A task's node changes state.
  *
+ * A task that has been found not to listen on its route's port fails the update at once.
+ *
  * The deadline does not fire while a stalled task is on a node whose state is unknown.
  */
 function planDeadline(round: Round): boolean {
@@ -600,6 +604,15 @@ function planDeadline(round: Round): boolean {
       stuck.push(task);
       progressAt(movedAtMs(view, task));
     }
+  }
+  for (const task of stuck.filter(
+    ({ mustListen, status }) => mustListen && status.isAwaitingPorts,
+  )) {
+    const port = declaredPortsOf(service).find((it) => isListening(task, it) === false);
+    if (port === undefined) continue;
+    const cause = `because task ${task.id} does not listen on port ${port}, to which its route leads: ${ROUTE_REMEDY}`;
+    failUpdate(draft, service, config, cause);
+    return true;
   }
   const first = stuck.reduce((a, b) => (a && compareTasks(a, b) < 0 ? a : b), stuck[0]);
   const wait = availabilityWait(round);

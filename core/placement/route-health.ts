@@ -50,7 +50,10 @@ export function findRouteProblem(view: RouteView, service: Service): RouteProble
       const task = current.find((it) => isMatch(it, port));
       return task ? { port, taskId: task.id } : [];
     })[0];
-  const closed = find((task, port) => isListening(task, port) === false);
+  // An older node gives up on a port so early that a slow start would count as a failure.
+  const closed = find(
+    (task, port) => isListening(task, port) === false && followsRoutes(view, task),
+  );
   if (closed) {
     const isDown = (service.routing?.routes ?? []).some(({ port }) =>
       ready.every((task) => isListening(task, port) === false),

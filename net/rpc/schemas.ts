@@ -115,6 +115,7 @@ export const taskStatus = z.object({
     .exactOptional(),
   hasExited: z.boolean().exactOptional(),
   isOomKilled: z.boolean().exactOptional(),
+  wasServer: z.literal(true).exactOptional(),
   isInterrupted: z.boolean().exactOptional(),
   ports: z
     .array(

@@ -95,49 +95,67 @@ function record({ id, version, revisions }: Stack, current: StackRevision): Stor
   };
 }
 
-/** Returns the actions that restore the last good revision, or that record why this is impossible. */
+type Failed = StackRevision & { supervision: Supervision; failure: DeploymentFailure };
+type Target = { revision: StackRevision; restoresChanges: boolean };
+
+/** Returns what ran before the deployment, and then the last good revision, in case the first cannot be restored. */
+function targetsOf(stack: Stack, { supervision: { ran } }: Failed): Target[] {
+  const [before, good] = [
+    stack.revisions.find(({ number }) => number === ran?.revision),
+    lastGoodRevision(stack),
+  ];
+  const restoresChanges = Object.values(ran?.services ?? {}).some(({ changes }) => changes);
+  return [
+    ...(before && (restoresChanges || before !== good)
+      ? [{ revision: before, restoresChanges }]
+      : []),
+    ...(good ? [{ revision: good, restoresChanges: false }] : []),
+  ];
+}
+
+/** Returns the actions that restore what worked, or that record why this is impossible. */
 function rollBack(
   view: ClusterView,
   stack: Stack,
-  revision: StackRevision & { supervision: Supervision; failure: DeploymentFailure },
+  failed: Failed,
   { elapsedMs, tools }: { elapsedMs: number; tools: PlanTools },
 ): StoreAction[] {
-  const { supervision, ...ended } = revision;
-  const { failure } = revision;
-  const giveUp = (rollbackError: string) => [
-    record(stack, { ...ended, failure: { ...failure, rollbackError } }),
-  ];
-  const target = lastGoodRevision(stack);
-  if (!target) return giveUp("no earlier revision has converged");
-  const hasOtherTemplates = Object.values(supervision.ran ?? {}).some(({ template }) => template);
-  if (isSameVersion(target, revision) && !hasOtherTemplates) {
-    return giveUp(`the services are the same as when revision ${target.number} converged`);
-  }
-  const restored = target.model.services.find(({ Name }) => Name === failure.service);
-  const deletesTask = failure.taskId !== undefined && (!restored || isJob(restored));
-  if (deletesTask && elapsedMs < LOG_GRACE_MS) return [];
-  // The plan reads the stack from the view, and must not roll back a newer deployment.
-  if (view.stack(stack.id)?.version !== stack.version) return [];
+  const { supervision, ...ended } = failed;
+  const { failure } = failed;
   const { caller, stableMs } = supervision;
-  try {
-    const { actions } = planStack(
-      view,
-      {
-        ...restoring(target),
-        name: stack.spec.Name,
-        rollbackOf: revision.number,
-        prune: false,
-        authOf: () => undefined,
-        // Without the deployment's timeout, which may be too short for the old version.
-        supervision: { onFailure: "keep", ...(stableMs === undefined ? {} : { stableMs }) },
-      },
-      tools,
-    );
-    refuseLostImages(view, actions);
-    if (caller) authorizeActions(view, actions, caller);
-    return actions;
-  } catch (error) {
-    if (!(error instanceof ClusterError)) throw error;
-    return giveUp(`cannot restore revision ${target.number}: ${error.message}`);
+  let rollbackError = "no earlier revision has converged";
+  for (const { revision, restoresChanges } of targetsOf(stack, failed)) {
+    if (isSameVersion(revision, failed) && !restoresChanges) {
+      rollbackError = `the services are the same as when revision ${revision.number} converged`;
+      continue;
+    }
+    const restored = revision.model.services.find(({ Name }) => Name === failure.service);
+    const deletesTask = failure.taskId !== undefined && (!restored || isJob(restored));
+    if (deletesTask && elapsedMs < LOG_GRACE_MS) return [];
+    // The plan reads the stack from the view, and must not roll back a newer deployment.
+    if (view.stack(stack.id)?.version !== stack.version) return [];
+    try {
+      const { actions } = planStack(
+        view,
+        {
+          ...restoring(revision),
+          name: stack.spec.Name,
+          rollbackOf: failed.number,
+          restoresChanges,
+          prune: false,
+          authOf: () => undefined,
+          // Without the deployment's timeout, which may be too short for the old version.
+          supervision: { onFailure: "keep", ...(stableMs === undefined ? {} : { stableMs }) },
+        },
+        tools,
+      );
+      refuseLostImages(view, actions);
+      if (caller) authorizeActions(view, actions, caller);
+      return actions;
+    } catch (error) {
+      if (!(error instanceof ClusterError)) throw error;
+      rollbackError = `cannot restore revision ${revision.number}: ${error.message}`;
+    }
   }
+  return [record(stack, { ...ended, failure: { ...failure, rollbackError } })];
 }

@@ -89,7 +89,14 @@ export function planLocalRestart(
     ...kept
   } = record;
   const { isUnhealthy: _, overAtMs: __, hasEndedWithHost = false, ...rest } = kept;
-  const { err, message: ___, isOomKilled: _isOomKilled, isInterrupted, ...facts } = status;
+  const {
+    err,
+    message: ___,
+    isOomKilled: _isOomKilled,
+    wasServer: _wasServer,
+    isInterrupted,
+    ...facts
+  } = status;
   // A failed status keeps the message of the state in which the task failed.
   const wasRunning =
     record.again?.wasRunning ??

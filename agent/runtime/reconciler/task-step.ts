@@ -27,7 +27,6 @@ import {
   TASK_STATE_ORDER,
   taskName,
   type TaskStatus,
-  wasServer,
 } from "../../../core/objects/task.ts";
 import { STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
 import { reportsHostname } from "../../../core/objects/task-hostnames.ts";
@@ -416,17 +415,16 @@ function stepRunning(task: Task, record: TaskRecord, situation: TaskSituation): 
   return reportStep(task, { ...record, status: { ...base, ...facts } });
 }
 
-/** A database exits with 0 after `docker restart` or an emergency stop, and `on-failure` must then start it again. */
-function isStoppedDatabase(
-  task: Task,
-  { status }: TaskRecord,
-  container: ObservedContainer,
-): boolean {
-  const { startedAtMs = 0, finishedAtMs = 0 } = container;
+/** A program that sets up a volume may start a server for a moment. */
+const SERVER_RUN_MS_MIN = 10_000;
+
+function wasServer(task: Task, { status }: TaskRecord, container: ObservedContainer): boolean {
+  const { startedAtMs = 0, finishedAtMs = 0, health } = container;
+  const wasHealthy = health !== undefined && status.state === "running";
   return (
-    task.serviceLabels[STATEFUL_LABEL] === "true" &&
-    task.spec.RestartPolicy?.Condition === "on-failure" &&
-    wasServer(status, finishedAtMs - startedAtMs)
+    task.jobIteration === undefined &&
+    finishedAtMs - startedAtMs >= SERVER_RUN_MS_MIN &&
+    (wasHealthy || status.portsSeen?.some(({ isOpen }) => isOpen) === true)
   );
 }
 
@@ -445,9 +443,13 @@ function finish(
     return report(task, record, situation, failed);
   }
   if (exitCode === 0 && !record.isUnhealthy) {
-    if (isStoppedDatabase(task, record, container))
-      return fail(task, record, situation, "exited with code 0 while it was serving", atMs);
-    return report(task, record, situation, { state: "complete", message: "finished", atMs });
+    const complete = { state: "complete", message: "finished", atMs } as const;
+    if (!wasServer(task, record, container)) return report(task, record, situation, complete);
+    // A database exits with 0 after `docker restart` or an emergency stop, and `on-failure` must then start it again.
+    const isStateful = task.serviceLabels[STATEFUL_LABEL] === "true";
+    return isStateful && task.spec.RestartPolicy?.Condition === "on-failure"
+      ? fail(task, record, situation, "exited with code 0 while it was serving", atMs)
+      : report(task, record, situation, { ...complete, wasServer: true });
   }
   const { unhealthy } = STATUS_TEXTS;
   const exit = `task: non-zero exit (${exitCode})`;
@@ -524,7 +526,7 @@ function report(
   situation: TaskSituation,
   next: Pick<
     TaskStatus,
-    "state" | "message" | "isAwaitingPorts" | "isOomKilled" | "isInterrupted"
+    "state" | "message" | "isAwaitingPorts" | "isOomKilled" | "isInterrupted" | "wasServer"
   > & {
     err?: string;
     atMs?: UnixMs;

@@ -1,19 +1,28 @@
 /** Compares a stack's services with its revisions, which other commands than a deployment can make differ. */
 import { ClusterError } from "../../../core/errors.ts";
-import { isJob, replicasOf, type Service } from "../../../core/objects/service.ts";
+import {
+  isJob,
+  replicasOf,
+  type Service,
+  type ServiceSpec,
+} from "../../../core/objects/service.ts";
 import {
   lastGoodRevision,
+  type RanService,
   type Stack,
   type StackRevision,
   type Supervision,
 } from "../../../core/objects/stack.ts";
-import type { TaskSpec } from "../../../core/objects/task.ts";
+import type { UnixMs } from "../../../core/ids.ts";
+import { isTaskAlive, type TaskSpec } from "../../../core/objects/task.ts";
 import { isObject } from "../../../core/parse-json.ts";
-import { isSameTemplate } from "../../../core/placement/task-dirty.ts";
+import { hasSamePorts, isSameTemplate } from "../../../core/placement/task-dirty.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { desiredSpec } from "./plan-services.ts";
-import { stackStatus } from "./status.ts";
+import { isSettled, stackStatus } from "./status.ts";
 
+/** A task that keeps crashing also runs for a moment each time. */
+const STEADY_MS = 60_000;
 /** The lists whose order has a meaning. The Docker CLI sorts others even if it only labels a service. */
 const ORDERED = new Set(["Command", "Args", "Test", "Preferences"]);
 
@@ -45,38 +54,79 @@ function comparable(template: TaskSpec): TaskSpec {
   }) as TaskSpec;
 }
 
-/** Reports whether the service's task template is not that of the revision. */
-export function hasDrifted(view: ClusterView, revision: StackRevision, service: Service): boolean {
-  const { Name, TaskTemplate } = service.spec;
-  const declared = revision.model.services.find((spec) => spec.Name === Name);
-  if (!declared) return false;
+/** Returns the spec that the revision gives the service, unless a network, secret or config of it is gone. */
+function specIn(view: ClusterView, { model, images }: StackRevision, service: Service) {
+  const { Name } = service.spec;
+  const declared = model.services.find((spec) => spec.Name === Name);
   try {
-    const desired = desiredSpec(view, declared, revision.images[Name], service);
-    return !isSameTemplate(comparable(desired.TaskTemplate), comparable(TaskTemplate));
+    return declared && desiredSpec(view, declared, images[Name], service);
   } catch (error) {
-    // A network, secret or config of the revision is gone, so the service does not use it.
-    if (error instanceof ClusterError) return true;
+    if (error instanceof ClusterError) return undefined;
     throw error;
   }
 }
 
-/** Records what runs before a deployment, if it works. The record of an unfinished deployment still holds. */
-export function recordRunning(view: ClusterView, stack: Stack | undefined): Supervision["ran"] {
-  const [current, target] = [stack?.revisions.at(-1), stack && lastGoodRevision(stack)];
-  if (!stack || !current || !target) return undefined;
+const hasTemplate = ({ spec }: Service, other: ServiceSpec | undefined) =>
+  other !== undefined &&
+  isSameTemplate(comparable(other.TaskTemplate), comparable(spec.TaskTemplate));
+
+/** Reports whether the service's task template is not that of the revision. */
+export function hasDrifted(view: ClusterView, revision: StackRevision, service: Service): boolean {
+  return !hasTemplate(service, specIn(view, revision, service));
+}
+
+function changesOf(
+  view: ClusterView,
+  revision: StackRevision,
+  service: Service,
+): RanService["changes"] {
+  const { spec } = service;
+  const desired = specIn(view, revision, service);
+  const hasLabels = Object.entries(desired?.Labels ?? {}).every(
+    ([key, value]) => spec.Labels?.[key] === value,
+  );
+  if (desired && hasLabels && hasSamePorts(desired, spec) && hasTemplate(service, desired))
+    return undefined;
+  const { Labels = {}, EndpointSpec = {} } = spec;
+  return { TaskTemplate: ownFields(spec.TaskTemplate), Labels, EndpointSpec };
+}
+
+/**
+ * Records what runs before a deployment. What no deployment has proved counts only if it has been up for a while, and
+ * the record of an unfinished deployment still holds.
+ */
+export function recordRunning(
+  view: ClusterView,
+  stack: Stack | undefined,
+  nowMs: UnixMs,
+): Supervision["ran"] {
+  const current = stack?.revisions.at(-1);
+  if (!stack || !current) return undefined;
   if (current.supervision) return current.supervision.ran;
   const { state } = stackStatus(view, stack);
-  const isWorking = state === "running" || state === "completed" || state === "scheduled";
-  const entries = target.model.services.flatMap(({ Name }) => {
-    const service = view.serviceByName(Name);
-    if (!service || isJob(service.spec)) return [];
+  const isWorking = isSettled(state) && state !== "canary";
+  const isSteady = ({ id }: Service) =>
+    view
+      .tasksByService(id)
+      .filter(isTaskAlive)
+      .every(({ status }) => nowMs - status.atMs >= STEADY_MS);
+  const services = current.model.services
+    .flatMap(({ Name }) => view.serviceByName(Name) ?? [])
+    .filter(({ spec }) => !isJob(spec));
+  const hasConverged = current.outcome === "converged";
+  const isProved =
+    current === lastGoodRevision(stack) ||
+    (isWorking && (hasConverged || services.every(isSteady)));
+  if (!isProved) return undefined;
+  const entries = services.map((service) => {
     const replicas = replicasOf(service.spec);
-    const isChanged = isWorking && hasDrifted(view, target, service);
-    const ran = {
-      ...(replicas !== undefined && (isWorking || current === target) && { replicas }),
-      ...(isChanged && { template: ownFields(service.spec.TaskTemplate) }),
-    };
-    return [[Name, ran] as const];
+    const mayChange =
+      isWorking && ((hasConverged && service.specVersion <= stack.version) || isSteady(service));
+    const changes = mayChange ? changesOf(view, current, service) : undefined;
+    return [
+      service.spec.Name,
+      { ...(replicas !== undefined && { replicas }), ...(changes && { changes }) },
+    ] as const;
   });
-  return Object.fromEntries(entries);
+  return { revision: current.number, services: Object.fromEntries(entries) };
 }

@@ -17,6 +17,7 @@ import {
   rollbackTargetOf,
   startedStatus,
 } from "../../../core/orchestrator/spec-change.ts";
+import { declaredPortsOf } from "../../../core/placement/route-health.ts";
 import { shouldRun, slotsOf } from "../../../core/placement/slot.ts";
 import { isTaskDirty } from "../../../core/placement/task-dirty.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
@@ -59,6 +60,13 @@ export function describeCanary(draft: Draft, { id, spec }: Service): string | un
     );
   }
   if (count === total) warn("the canary covers every task, so no task keeps the old version");
+  if (
+    declaredPortsOf(service).some((port) => !declaredPortsOf(stable).includes(port)) &&
+    stable.routing
+  )
+    warn(
+      "a route has one port for all tasks, so the canary gets no requests on a new port until half of the tasks listen there",
+    );
   const [mounted, former] = [service, stable].map((it) => backedUpVolumes(it, total));
   const dropped = former?.filter((name) => !mounted?.includes(name)) ?? [];
   if (dropped.length > 0)

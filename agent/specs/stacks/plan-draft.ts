@@ -33,6 +33,8 @@ export type StackDeployment = {
   repeats?: number;
   /** For an automatic rollback, the number of the revision that failed. */
   rollbackOf?: number;
+  /** For an automatic rollback, true if it also restores the changes that other commands had made. */
+  restoresChanges?: boolean;
   /** @default the leader records the outcome, and keeps a failed deployment in place */
   supervision?: Supervision;
   /** True if the stack's existing services that are no longer in the Compose files should be removed. */

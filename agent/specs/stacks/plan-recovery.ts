@@ -9,12 +9,7 @@ import {
   type Service,
   type ServiceSpec,
 } from "../../../core/objects/service.ts";
-import {
-  lastGoodRevision,
-  STACK_LABEL,
-  type Stack,
-  type StackRevision,
-} from "../../../core/objects/stack.ts";
+import { STACK_LABEL, type Stack, type StackRevision } from "../../../core/objects/stack.ts";
 import { isTaskAlive, type Task } from "../../../core/objects/task.ts";
 import { hasCompleted, lastRun } from "../../../core/placement/service-status.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
@@ -121,26 +116,21 @@ function planRestoredService(
   restored: ServiceSpec,
 ): void {
   const { model, supervision } = stack.revisions.at(-1) ?? {};
-  const isLastGood = lastGoodRevision(stack)?.number === draft.deployment.repeats;
-  const { replicas, template } = (isLastGood && supervision?.ran?.[restored.Name]) || {};
-  let spec = before ? withManualChanges(stack, before, restored) : restored;
+  const { repeats, restoresChanges } = draft.deployment;
+  const ran =
+    supervision?.ran?.revision === repeats ? supervision?.ran?.services[restored.Name] : undefined;
+  const { replicas } = ran ?? {};
+  const changes = restoresChanges ? ran?.changes : undefined;
+  let spec = { ...restored, ...changes };
+  if (before) spec = withManualChanges(stack, before, spec);
   const declared = model?.services.find(({ Name }) => Name === spec.Name)?.Mode.Replicated;
   const deployed = declared?.Replicas ?? (model?.keepsReplicas ? replicas : 1);
   // A user who has scaled the service since has the last word.
   const isUntouched = !before || replicasOf(before.spec) === deployed;
   if (replicas !== undefined && spec.Mode.Replicated && isUntouched)
     spec = { ...spec, Mode: { Replicated: { Replicas: replicas } } };
-  if (!template) return planService(draft, spec);
-  try {
-    planService(draft, { ...spec, TaskTemplate: template }, template.ContainerSpec.Image);
-    draft.isAmended = true;
-  } catch (error) {
-    if (!(error instanceof ClusterError)) throw error;
-    draft.warnings.push(
-      `service ${spec.Name}: its manual changes cannot be restored: ${error.message}`,
-    );
-    planService(draft, spec);
-  }
+  planService(draft, spec, changes?.TaskTemplate.ContainerSpec.Image);
+  if (changes) draft.isAmended = true;
 }
 
 /** @throws {ClusterError} if the actions would replace a service's tasks with ones whose stored image no node has. */

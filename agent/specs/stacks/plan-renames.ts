@@ -3,6 +3,7 @@ import { refusal } from "../../../core/errors.ts";
 import { declaredRoutes, routeName } from "../../../core/ingress/labels.ts";
 import { grantRoutes } from "../../../core/ingress/ownership.ts";
 import { dataBindPaths } from "../../../core/objects/local-data.ts";
+import { isSameSpec } from "../../../core/placement/task-dirty.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import { clusterLevel, READINESS_LEVEL } from "../../../core/store/levels.ts";
 import { canOverlap } from "./compose/project-defaults.ts";
@@ -59,7 +60,10 @@ export function postponeRemoval(draft: Draft, { id, spec, routing }: Service): b
     clusterLevel(scratch.view) >= READINESS_LEVEL && scratch.view.cluster()?.ingress;
   if (!routing || !isSupported || deployment.canaryTasks !== undefined) return false;
   const isExclusive =
-    spec.EndpointSpec?.Ports?.length || dataBindPaths(spec.TaskTemplate).length > 0;
+    spec.UpdateConfig?.Order !== "start-first" ||
+    // The successor may need its room.
+    !isSameSpec(spec.TaskTemplate.Resources?.Reservations, {}) ||
+    (spec.EndpointSpec?.Ports?.length ?? 0) + dataBindPaths(spec.TaskTemplate).length > 0;
   if (isExclusive || !canOverlap(spec)) return false;
   const held = new Set(routing.routes.map(routeName));
   const hasHeir = deployment.model.services.some((it) =>

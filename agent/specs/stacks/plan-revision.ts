@@ -32,7 +32,7 @@ export function planRevision(draft: Draft, view: ClusterView, stack: Stack | und
   const current = stack?.revisions.at(-1);
   const isSame =
     current && Bun.deepEquals(current.files, files) && isSameVersion(current, { model, images });
-  if (stack && current && isSame && !draft.isAmended) {
+  if (stack && current && isSame && rollbackOf === undefined) {
     if (supervision) planRepetition(draft, stack, current, supervision);
     return current.number;
   }
@@ -110,9 +110,13 @@ function supervisionOf(
 }
 
 /** Returns what the leader needs at the end of the deployment, besides the request's settings. */
-function factsOf({ retiring, deployment }: Draft, view: ClusterView, stack: Stack | undefined) {
+function factsOf(
+  { retiring, deployment, tools }: Draft,
+  view: ClusterView,
+  stack: Stack | undefined,
+) {
   const mayRollBack = clusterLevel(view) >= READINESS_LEVEL && deployment.rollbackOf === undefined;
-  const ran = mayRollBack ? recordRunning(view, stack) : undefined;
+  const ran = mayRollBack ? recordRunning(view, stack, tools.nowMs) : undefined;
   return { ...(ran && { ran }), ...(retiring.length > 0 && { retiring }) };
 }
 

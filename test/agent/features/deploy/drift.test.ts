@@ -38,14 +38,14 @@ function update(name: string, change: (spec: ServiceSpec) => void): void {
 const scale = (name: string, Replicas: number) =>
   update(name, (spec) => (spec.Mode = { Replicated: { Replicas } }));
 
-test("a revision that ran only after a repair of its placement is not rolled back to", () => {
+test("a revision that ran only after a repair of its placement is restored with the repair", () => {
   deploy([service("web", "ok:1")]);
   s.deploy([service("web", "ok:2", { placement: { Constraints: ["node.labels.typo==1"] } })]);
   s.run(2);
   update("web", (spec) => delete spec.TaskTemplate.Placement);
   s.changeLeader();
   s.settle();
-  s.run(30);
+  s.run(120);
   deploy([service("web", "crash:1")], ROLLBACK);
   expect(s.outcomes()).toBe("converged failed failed converged");
   expect(runningTasks(s.view, s.live("web").id)).toHaveLength(1);
@@ -68,7 +68,7 @@ test("a rollback restores the manual changes that were running, even if the file
   deploy([service("web", "needs:1")]);
   update("web", (spec) => (spec.TaskTemplate.ContainerSpec.Image = "ok:2"));
   scale("web", 3);
-  s.run(60);
+  s.run(120);
   deploy([service("web", "crash:1")], ROLLBACK);
   expect([containerOf("web").Image, replicasOf(s.live("web").spec)]).toEqual(["ok:2", 3]);
   expect([s.outcomes(), lastGoodRevision(s.stack())?.number]).toEqual([
@@ -79,7 +79,7 @@ test("a rollback restores the manual changes that were running, even if the file
   s = createScenario();
   deploy([service("web", "crash:20")]);
   update("web", (spec) => (spec.TaskTemplate.ContainerSpec.Image = "ok:2"));
-  s.run(60);
+  s.run(120);
   deploy([service("web", "crash:20")], { ...ROLLBACK, stableMs: 30_000 });
   expect([containerOf("web").Image, s.outcomes()]).toEqual(["ok:2", "failed converged"]);
 });
@@ -149,4 +149,34 @@ test("deploying a project again starts a worker that has exited, but a stack fil
   expect([deploy(services).isChange, s.state()]).toEqual([false, "completed"]);
   deployProject(services);
   expect(s.state()).toBe("running");
+});
+
+test("a rollback keeps the services of a revision that came up only after it had failed", () => {
+  deploy([service("web", "ok:1")]);
+  deploy([service("web", "ok:2"), service("db", "slow:60")], { timeoutMs: 30_000 });
+  s.run(120);
+  deploy([service("web", "crash:1"), service("db", "slow:60")], ROLLBACK);
+  expect(s.outcomes()).toBe("converged failed failed converged");
+  expect(["web", "db"].map((it) => containerOf(it).Image)).toEqual(["ok:2", "slow:60"]);
+});
+
+test("a rollback does not return to a failed revision that is running only for the moment", () => {
+  deploy([service("web", "ok:1")]);
+  deploy([service("web", "crash:20")], { stableMs: 30_000 });
+  while (s.state() !== "running" && s.state() !== "paused") s.run(1);
+  deploy([service("web", "crash:1")], ROLLBACK);
+  expect(containerOf("web").Image).toBe("ok:1");
+});
+
+test("a rollback falls back to the revision if the user may not restore a manual change", () => {
+  deploy([service("web", "ok:1")]);
+  const Mounts = [{ Type: "bind", Source: "/etc", Target: "/host" }];
+  update("web", (spec) => Object.assign(spec.TaskTemplate.ContainerSpec, { Mounts }));
+  s.run(120);
+  const caller = { name: "ci", access: "steer", stacks: ["s"] } as const;
+  deploy([service("web", "crash:1")], { ...ROLLBACK, caller });
+  expect([s.outcomes(), containerOf("web").Mounts]).toEqual([
+    "converged failed converged",
+    undefined,
+  ]);
 });

@@ -4,6 +4,7 @@ import fc from "fast-check";
 import { isHealthy } from "../../../../agent/api/routes/monitoring/why-health.ts";
 import { assessHealth } from "../../../../agent/features/monitoring/health/model.ts";
 import { buildOverview } from "../../../../agent/features/monitoring/health/overview.ts";
+import { updateAction } from "../../../../agent/specs/validate/service-change.ts";
 import type { IngressSettings } from "../../../../core/objects/ingress.ts";
 import { isReady } from "../../../../core/placement/route-health.ts";
 import { aCluster } from "../../../fixtures/cluster.ts";
@@ -84,6 +85,47 @@ test("a first deployment whose route is closed fails and raises an alert, until 
   expect(alerts()).toEqual(["critical: A route of web reaches no task"]);
   expect(deploy().outcome).toBe("converged");
   expect([s.state(), isFine(), alerts(), s.started.length]).toEqual(["running", true, [], 2]);
+});
+
+test("a rollback restores a manual change of the image together with its port label", () => {
+  const { s, deploy, isServed } = start();
+  deploy();
+  const live = s.live("web");
+  const fix = web({ image: "listens:3000", port: 3000 });
+  s.apply([updateAction(s.view, live, fix, { version: live.version, nowMs: s.nowMs() })]);
+  s.run(120);
+  expect(deploy({ image: "ok:1" })).toEqual({ outcome: "failed", wasServed: true });
+  expect([s.outcomes(), isServed()]).toEqual(["converged failed converged", true]);
+});
+
+test("outside a deployment, a closed port takes the update's failure action", () => {
+  const { s, deploy, isServed } = start();
+  deploy();
+  const live = s.live("web");
+  const UpdateConfig = { Order: "stop-first", FailureAction: "rollback" } as const;
+  const spec = { ...web({ image: "listens:3000" }), UpdateConfig };
+  s.apply([updateAction(s.view, live, spec, { version: live.version, nowMs: s.nowMs() })]);
+  s.run(90);
+  expect([s.live("web").updateStatus?.state, isServed()]).toEqual(["rollback_completed", true]);
+});
+
+test.each([
+  ["is stop-first", { UpdateConfig: { Order: "stop-first" } }],
+  [
+    "reserves memory",
+    {
+      TaskTemplate: {
+        ...web().TaskTemplate,
+        Resources: { Reservations: { MemoryBytes: 2 ** 23 } },
+      },
+    },
+  ],
+] as const)("a renamed service that %s is removed at once", (_title, fields) => {
+  const { s } = start();
+  s.deploy([{ ...web(), ...fields }]);
+  s.settle();
+  s.deploy([web({ name: "front" })]);
+  expect(s.view.serviceByName("web")).toBeUndefined();
 });
 
 test("shoal.listen=none turns the check off", () => {

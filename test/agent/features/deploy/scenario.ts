@@ -159,7 +159,12 @@ export function createScenario(cluster: Cluster = aCluster()) {
             type: "task-status",
             id,
             nodeId,
-            status: { ...status, state: "complete", atMs: nowMs },
+            status: {
+              ...status,
+              state: "complete",
+              atMs: nowMs,
+              ...(status.portsSeen && { wasServer: true }),
+            },
           },
         ]);
       run(1);

@@ -191,6 +191,7 @@ describe("a task with a route", () => {
 
 test.each([
   ["fails if it was a server", 60_000, true, "failed"],
+  ["fails if it was healthy", 60_000, undefined, "failed"],
   ["is complete if it never listened", 60_000, false, "complete"],
   ["is complete if it listened only briefly", 3_000, true, "complete"],
 ])("a stateful task that exits with 0 %s", (_title, ranMs, isOpen, state) => {
@@ -199,12 +200,18 @@ test.each([
   const { step } = stepTask("t1", {
     task,
     record: {
-      status: { state: "running", atMs: 1, message: "", portsSeen: [{ port: "any", isOpen }] },
+      status: {
+        state: "running",
+        atMs: 1,
+        message: "",
+        portsSeen: [{ port: "any", isOpen: isOpen === true }],
+      },
     },
     container: aContainer({
       state: "exited",
       startedAtMs: START_MS,
       finishedAtMs: START_MS + ranMs,
+      ...(isOpen === undefined && { health: "unhealthy" }),
     }),
     wantedDockerNetworks: [],
     missingDockerNetworks: [],
