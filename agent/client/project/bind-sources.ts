@@ -149,14 +149,14 @@ function projectFileFilter(
   root: string,
 ): { keeps(name: string): boolean; reason: string } {
   const lists = (flags: string[], path: string) =>
-    (gitFiles(directory, [...flags, "--", path])?.length ?? 0) > 0;
+    (gitFiles(directory, flags, path)?.length ?? 0) > 0;
   const isCommitted = lists([], composeFile);
   // Before the Compose file is added, its neighbors are not tracked either. If the whole project is ignored, git knows
   // nothing.
   const flags = isCommitted ? ["--recurse-submodules"] : ["--others", "--exclude-standard"];
   const names =
     isCommitted || lists(flags, composeFile) || lists(flags, directory)
-      ? gitFiles(directory, [...flags, "--", root])
+      ? gitFiles(directory, flags, root)
       : undefined;
   if (!names) {
     const { uid } = statSync(directory);

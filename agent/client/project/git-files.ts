@@ -1,7 +1,7 @@
 /** Asks git for the files of a project. */
 import { spawnSync } from "node:child_process";
 import { realpathSync, statSync } from "node:fs";
-import { dirname, join } from "node:path";
+import { dirname, join, relative, resolve, sep } from "node:path";
 import { invalid } from "../../../core/errors.ts";
 import { statIfExists } from "./read-file.ts";
 
@@ -10,14 +10,22 @@ import { statIfExists } from "./read-file.ts";
  * @throws {ClusterError} with code `invalid-argument` if git fails otherwise. Without its answer, ignored local data
  * would pass for project files.
  */
-export function gitFiles(directory: string, args: string[]): string[] | undefined {
+export function gitFiles(directory: string, flags: string[], path: string): string[] | undefined {
   const { status, stdout, stderr, error } = spawnSync(
     "git",
-    ["--literal-pathspecs", "-c", "core.fsmonitor=false", "ls-files", "-z", "--cached", ...args],
+    [
+      "--literal-pathspecs",
+      "-c",
+      "core.fsmonitor=false",
+      "ls-files",
+      "-z",
+      "--cached",
+      ...flags,
+      "--",
+      path,
+    ],
     {
       cwd: directory,
-      // The message is matched below.
-      env: { ...process.env, LC_ALL: "C" },
       encoding: "utf8",
       maxBuffer: 64 * 1024 * 1024,
       timeout: 60_000,
@@ -26,7 +34,12 @@ export function gitFiles(directory: string, args: string[]): string[] | undefine
   if (status === 0 && !error) return stdout.split("\0").filter(Boolean);
   const message = error?.message ?? stderr.trim();
   const repository = findRepository(directory);
-  if (repository === undefined || message.includes("is outside repository")) return undefined;
+  if (repository === undefined) return undefined;
+  const absolute = resolve(directory, path);
+  const real = statIfExists(absolute) ? realpathSync(absolute) : repository;
+  const [first = ""] = relative(repository, real).split(sep);
+  // A path on another drive stays absolute.
+  if (first === ".." || first.endsWith(":")) return undefined;
   throw invalid(
     `Cannot tell project files from local data, because git failed in ${repository}. Install git or fix its error, and run the command again:\n${message}`,
   );

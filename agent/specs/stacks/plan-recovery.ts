@@ -1,5 +1,5 @@
 /** Plans what a rollback or a retry does differently from an ordinary deployment. */
-import { ClusterError, refusal } from "../../../core/errors.ts";
+import { refusal } from "../../../core/errors.ts";
 import { parseClusterReference } from "../../../core/objects/image.ts";
 import { hasStarted } from "../../../core/placement/data-places.ts";
 import { isScheduled } from "../../../core/objects/job-schedule.ts";

@@ -20,7 +20,7 @@ async function startTask(protocol: "http" | "h2c", address: string, port: number
   const sockets = new Set<Socket>();
   const posts: Incoming["headers"][] = [];
   const die = (ending: Ending) => {
-    for (const socket of sockets) ending === "reset" ? socket.resetAndDestroy() : socket.destroy();
+    for (const socket of sockets) socket[ending === "reset" ? "resetAndDestroy" : "destroy"]();
     sockets.clear();
   };
   const handle = (incoming: Incoming, response: Writable) => {

@@ -3,6 +3,7 @@
  * tree that the converter reads like any stack file.
  */
 import { BACKUP_SECRET_LABELS } from "../../../../core/objects/backup-labels.ts";
+import { parseImageName } from "../../images/image-name.ts";
 import { checkKeys } from "./keys.ts";
 import { lookupIn } from "./model.ts";
 import { builtImageName, serviceName } from "./names.ts";
@@ -61,11 +62,11 @@ export function imageOf(stack: string, key: string, service: Node): string {
 }
 
 function applyBuilds(report: Report, stack: string, services: Services): Record<string, string> {
-  const withTag = (image: string) => (/[:@][^/]*$/.test(image) ? image : `${image}:latest`);
+  const keyOf = (image: string) => JSON.stringify(parseImageName(image) ?? image);
   const builders = new Map<string, string>();
   const hasBuild = (service: Mapping) => !isNull(child(service, "build"));
   for (const [key, service] of services) {
-    if (hasBuild(service)) builders.getOrInsert(withTag(imageOf(stack, key, service)), key);
+    if (hasBuild(service)) builders.getOrInsert(keyOf(imageOf(stack, key, service)), key);
   }
   const builtBy: Record<string, string> = {};
   for (const [key, service] of services) {
@@ -76,7 +77,7 @@ function applyBuilds(report: Report, stack: string, services: Services): Record<
         "service.build",
         isSet(report, build, "privileged") ? build : withEntries(build, { privileged: undefined }),
       );
-    const builder = hasBuild(service) ? key : builders.get(withTag(textAt(service, "image")));
+    const builder = hasBuild(service) ? key : builders.get(keyOf(textAt(service, "image")));
     if (builder === undefined) {
       services.set(key, withEntries(service, { build: undefined }));
       continue;

@@ -238,18 +238,20 @@ describe("values", () => {
 });
 
 describe("on a cluster", () => {
-  test("a service that uses another service's image is built with it", () => {
-    const { builtBy, project, container } = load(
-      write({
-        "compose.yaml":
-          "services: {web: {build: ., pull_policy: build}, worker: {image: 'shop-web:latest'}, db: {image: pg}}",
-      }),
-    );
-    expect(builtBy).toEqual({ shop_web: "web", shop_worker: "web" });
-    expect(container("web").Image).toBe("shop-web");
-    expect(project.images).toEqual(["pg"]);
-    expect(project.builds).toHaveLength(1);
-  });
+  test.each(["shop-web:latest", "docker.io/library/shop-web"])(
+    "a service that uses another service's image as %s is built with it",
+    (image) => {
+      const { builtBy, project, container } = load(
+        write({
+          "compose.yaml": `services: {web: {build: ., pull_policy: build}, worker: {image: '${image}'}, db: {image: pg}}`,
+        }),
+      );
+      expect(builtBy).toEqual({ shop_web: "web", shop_worker: "web" });
+      expect(container("web").Image).toBe("shop-web");
+      expect(project.images).toEqual(["pg"]);
+      expect(project.builds).toHaveLength(1);
+    },
+  );
 
   test("a port with an address is not published, and the warning says so", () => {
     const ports = [
