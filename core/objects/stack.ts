@@ -77,6 +77,8 @@ export type DeploymentFailure = {
 /** `changes` is present if another command has changed what the revision sets. */
 export type RanService = {
   replicas?: number;
+  /** The writable local volumes. */
+  volumes?: string[];
   changes?: Pick<ServiceSpec, "TaskTemplate" | "Labels" | "EndpointSpec">;
 };
 
@@ -85,8 +87,8 @@ export type Supervision = {
   onFailure: "keep" | "rollback";
   stableMs?: number;
   timeoutMs?: number;
-  /** What ran before the deployment: a revision, and by service how it differed from that. */
-  ran?: { revision: number; services: Record<string, RanService> };
+  /** What ran before the deployment: the revision, unless it did not work, and the state of each service. */
+  ran?: { revision?: number; services: Record<string, RanService> };
   /** The IDs of services that the revision lacks, but that keep serving their routes until it has converged. */
   retiring?: string[];
   /** The user who deployed, unless that is an unrestricted admin. An automatic rollback has this user's permissions. */

@@ -15,7 +15,7 @@ import type { StoreAction } from "../../../core/store/action.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { authorizeActions } from "../../specs/policy/write-policy.ts";
 import type { PlanTools } from "../../specs/stacks/plan-draft.ts";
-import { refuseLostImages, restoring } from "../../specs/stacks/plan-recovery.ts";
+import { refuseLostImages, refuseOtherData, restoring } from "../../specs/stacks/plan-recovery.ts";
 import { retirementActions } from "../../specs/stacks/plan-renames.ts";
 import { planStack } from "../../specs/stacks/plan.ts";
 import { sampleStack } from "./sample.ts";
@@ -150,6 +150,7 @@ function rollBack(
         tools,
       );
       refuseLostImages(view, actions);
+      refuseOtherData(supervision, actions);
       if (caller) authorizeActions(view, actions, caller);
       return actions;
     } catch (error) {

@@ -13,10 +13,12 @@ import {
   type StackRevision,
   type Supervision,
 } from "../../../core/objects/stack.ts";
+import { localVolumeMounts } from "../../../core/objects/local-data.ts";
+import { rollbackTargetOf } from "../../../core/orchestrator/spec-change.ts";
 import type { UnixMs } from "../../../core/ids.ts";
 import { isTaskAlive, type TaskSpec } from "../../../core/objects/task.ts";
 import { isObject } from "../../../core/parse-json.ts";
-import { hasSamePorts, isSameTemplate } from "../../../core/placement/task-dirty.ts";
+import { hasSamePorts, isOutdated, isSameTemplate } from "../../../core/placement/task-dirty.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { desiredSpec } from "./plan-services.ts";
 import { isSettled, stackStatus } from "./status.ts";
@@ -88,13 +90,19 @@ function changesOf(
   if (desired && hasLabels && hasSamePorts(desired, spec) && hasTemplate(service, desired))
     return undefined;
   const { Labels = {}, EndpointSpec = {} } = spec;
-  return { TaskTemplate: ownFields(spec.TaskTemplate), Labels, EndpointSpec };
+  const hasEndpoint = spec.EndpointSpec ?? desired?.EndpointSpec;
+  return {
+    TaskTemplate: ownFields(spec.TaskTemplate),
+    Labels,
+    ...(hasEndpoint && { EndpointSpec }),
+  };
 }
 
-/**
- * Records what runs before a deployment. What no deployment has proved counts only if it has been up for a while, and
- * the record of an unfinished deployment still holds.
- */
+/** Returns the names of the volumes to which the spec's tasks write. Templates are not expanded. */
+export const writableVolumesOf = ({ TaskTemplate }: ServiceSpec) =>
+  localVolumeMounts(TaskTemplate).flatMap(({ name, isWritable }) => (isWritable ? name : []));
+
+/** Records what runs before a deployment. The record of an unfinished deployment still holds. */
 export function recordRunning(
   view: ClusterView,
   stack: Stack | undefined,
@@ -102,31 +110,37 @@ export function recordRunning(
 ): Supervision["ran"] {
   const current = stack?.revisions.at(-1);
   if (!stack || !current) return undefined;
-  if (current.supervision) return current.supervision.ran;
-  const { state } = stackStatus(view, stack);
-  const isWorking = isSettled(state) && state !== "canary";
+  if (current.supervision?.ran) return current.supervision.ran;
+  const services = current.model.services
+    .flatMap(({ Name }) => view.serviceByName(Name) ?? [])
+    .filter(({ spec }) => !isJob(spec));
   const isSteady = ({ id }: Service) =>
     view
       .tasksByService(id)
       .filter(isTaskAlive)
       .every(({ status }) => nowMs - status.atMs >= STEADY_MS);
-  const services = current.model.services
-    .flatMap(({ Name }) => view.serviceByName(Name) ?? [])
-    .filter(({ spec }) => !isJob(spec));
-  const hasConverged = current.outcome === "converged";
+  // A revision may have come up after its deployment had failed.
   const isProved =
+    current.outcome === "converged" ||
     current === lastGoodRevision(stack) ||
-    (isWorking && (hasConverged || services.every(isSteady)));
-  if (!isProved) return undefined;
+    (!current.supervision && isSettled(stackStatus(view, stack).state) && services.every(isSteady));
   const entries = services.map((service) => {
+    // A manual change that has not converged has not run either.
+    const version = rollbackTargetOf(view, service);
+    const ran = version === "none" ? service : { ...service, spec: version.spec };
+    // Its volumes count as soon as a task writes to them.
+    const isWriting = view
+      .tasksByService(service.id)
+      .some((it) => isTaskAlive(it) && !isOutdated(service, it));
+    const volumes = writableVolumesOf((isWriting ? service : ran).spec);
     const replicas = replicasOf(service.spec);
-    const mayChange =
-      isWorking && ((hasConverged && service.specVersion <= stack.version) || isSteady(service));
-    const changes = mayChange ? changesOf(view, current, service) : undefined;
-    return [
-      service.spec.Name,
-      { ...(replicas !== undefined && { replicas }), ...(changes && { changes }) },
-    ] as const;
+    const changes = isProved ? changesOf(view, current, ran) : undefined;
+    const facts: RanService = {
+      ...(replicas !== undefined && { replicas }),
+      ...(volumes.length > 0 && { volumes }),
+      ...(changes && { changes }),
+    };
+    return [service.spec.Name, facts] as const;
   });
-  return { revision: current.number, services: Object.fromEntries(entries) };
+  return { ...(isProved && { revision: current.number }), services: Object.fromEntries(entries) };
 }

@@ -9,12 +9,18 @@ import {
   type Service,
   type ServiceSpec,
 } from "../../../core/objects/service.ts";
-import { STACK_LABEL, type Stack, type StackRevision } from "../../../core/objects/stack.ts";
+import {
+  STACK_LABEL,
+  type Stack,
+  type StackRevision,
+  type Supervision,
+} from "../../../core/objects/stack.ts";
 import { isTaskAlive, type Task } from "../../../core/objects/task.ts";
 import { hasCompleted, lastRun } from "../../../core/placement/service-status.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { updateAction } from "../validate/service-change.ts";
+import { writableVolumesOf } from "./drift.ts";
 import { addChange, type Draft, propose, type StackDeployment } from "./plan-draft.ts";
 import { planService } from "./plan-services.ts";
 import { statusOf } from "./status.ts";
@@ -131,6 +137,20 @@ function planRestoredService(
     spec = { ...spec, Mode: { Replicated: { Replicas: replicas } } };
   planService(draft, spec, changes?.TaskTemplate.ContainerSpec.Image);
   if (changes) draft.isAmended = true;
+}
+
+/** @throws {ClusterError} if the actions would take a service away from a volume that it used before the deployment. */
+export function refuseOtherData({ ran }: Supervision, actions: readonly StoreAction[]): void {
+  for (const action of actions) {
+    if (action.type === "remove" || action.type === "task-status" || action.table !== "service")
+      continue;
+    const { spec } = action.type === "create" ? action.object : action.set;
+    const left =
+      spec &&
+      ran?.services[spec.Name]?.volumes?.find((it) => !writableVolumesOf(spec).includes(it));
+    if (spec && left !== undefined)
+      throw refusal(`service ${spec.Name} would lose sight of its data in volume ${left}`);
+  }
 }
 
 /** @throws {ClusterError} if the actions would replace a service's tasks with ones whose stored image no node has. */

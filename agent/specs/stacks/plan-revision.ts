@@ -128,10 +128,11 @@ function planRepetition(
   supervision: Supervision,
 ): void {
   const { failure, isAmended: _, ...rest } = current;
+  const settingsOf = ({ ran: _ran, ...settings }: Supervision) => settings;
   const hasOtherSettings =
     !draft.deployment.base &&
     current.supervision &&
-    !Bun.deepEquals(current.supervision, supervision);
+    !Bun.deepEquals(settingsOf(current.supervision), settingsOf(supervision));
   const hasRemovals = draft.retiring.length > 0 && !current.supervision;
   if (draft.actions.length === 0 && !failure && !hasOtherSettings && !hasRemovals) return;
   if (failure) {

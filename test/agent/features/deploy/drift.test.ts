@@ -180,3 +180,32 @@ test("a rollback falls back to the revision if the user may not restore a manual
     undefined,
   ]);
 });
+
+function mount(spec: ServiceSpec, Source: string, more: object[] = []): ServiceSpec {
+  const Mounts = [{ Type: "volume", Source, Target: "/data" }, ...more];
+  Object.assign(spec.TaskTemplate.ContainerSpec, { Mounts });
+  return spec;
+}
+
+test("a rollback leaves alone a service that was switched to another volume by hand just before", () => {
+  deploy([service("web", "ok:1"), mount(service("db", "ok:1"), "old")]);
+  update("db", (spec) => mount(spec, "repaired"));
+  s.run(10);
+  const { specVersion } = s.live("db");
+  deploy([service("web", "crash:1"), mount(service("db", "ok:1"), "repaired")], ROLLBACK);
+  expect([s.outcomes(), s.live("db").specVersion]).toEqual([
+    "converged failed converged",
+    specVersion,
+  ]);
+});
+
+test("no rollback returns to a revision's volume if the service has left that", () => {
+  deploy([mount(service("db", "ok:1"), "old")]);
+  update("db", (spec) =>
+    mount(spec, "repaired", [{ Type: "bind", Source: "/etc", Target: "/host" }]),
+  );
+  s.run(10);
+  const caller = { name: "ci", access: "steer", stacks: ["s"] } as const;
+  deploy([mount(service("db", "crash:1"), "repaired")], { ...ROLLBACK, caller });
+  expect(s.cause()?.rollbackError).toContain("would lose sight of its data in volume repaired");
+});
