@@ -8,6 +8,7 @@ import type { Volume, VolumeUser } from "../objects/volume.ts";
 import { userKey } from "../placement/data-places.ts";
 import { shouldRun, tasksInSlot } from "../placement/slot.ts";
 import { staleObstacle } from "../placement/volume-obstacles.ts";
+import { moveCommand } from "../scheduler/home.ts";
 import type { ClusterView } from "../store/view.ts";
 import { listText } from "../text.ts";
 import { acceptCommand, describeLoss, restoreCommand } from "../volumes/loss.ts";
@@ -94,6 +95,26 @@ export function findUndecided(
       if (!service || user.hasLeft || !isWanted(service, user.slot, copy)) continue;
       const id = `${service.id}/${copy.id}`;
       found.set(id, { id, service, isWaiting: true, ...advice });
+    }
+  }
+  for (const copy of usable.filter(({ nodeId }) => !view.node(nodeId))) {
+    for (const { serviceName, slot, hasLeft } of currentUsers(view, copy)) {
+      const service = view.serviceByName(serviceName);
+      if (
+        !service ||
+        hasLeft ||
+        !isStateful(service.spec) ||
+        view.node(service.slots?.[slot]?.nodeId ?? "")
+      )
+        continue;
+      if (!tasksInSlot(view, service.id, slot).filter(shouldRun).some(isUnschedulable)) continue;
+      const id = `${service.id}/${copy.id}`;
+      const restore = copy.lastBackup
+        ? `restore it with "${restoreCommand(service.spec, slot)}", or `
+        : "";
+      const text = `volume ${copy.name} of ${serviceName}.${slot} was on ${copy.hostname}, which has been removed`;
+      const fix = `${restore}start without the data with "${moveCommand(serviceName, slot)}"`;
+      found.set(id, { id, service, isWaiting: true, text, fix });
     }
   }
   // After a restore of the state, a slot can be pinned to a copy that has been replaced, or that it has left.

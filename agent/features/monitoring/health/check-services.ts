@@ -12,6 +12,7 @@ import {
   MINUTE_MS,
   serviceAlertId,
   serviceSubject,
+  wasFiring,
   wasRoot,
 } from "./check.ts";
 import {
@@ -189,7 +190,8 @@ function checkReplicas(context: CheckContext, tasks: ServiceTasks): ServiceProbl
   if (running + idle >= wanted)
     return { ...base, reason: "Its tasks are held back", isExpected: true };
   // An alert ends when the tasks run, not when another attempt to start them begins.
-  const overdue = starting.filter((task) => isFiring || isOverdue(task, nowMs));
+  const isStillDown = running === 0 && wasFiring(context, serviceAlertId(service.id));
+  const overdue = starting.filter((task) => isFiring || isStillDown || isOverdue(task, nowMs));
   if (failedNode && (lost.length > 0 || overdue.length > 0 || starting.some(isPending)))
     return { ...base, ...outageFields(tasks, failedNode) };
   const [last] = failures;

@@ -106,6 +106,13 @@ function keepMemories(
     const { kind, subjectId, sinceMs, quietUntilMs = 0 } = old;
     const isUnknown = unknownKeys.has(`${kind} `) || unknownKeys.has(`${kind} ${subjectId}`);
     if (isUnknown && old.severity !== undefined) history.set(id, old);
-    else if (nowMs < quietUntilMs) history.set(id, { kind, subjectId, sinceMs, quietUntilMs });
+    else if (nowMs < quietUntilMs)
+      history.set(id, {
+        kind,
+        subjectId,
+        sinceMs,
+        quietUntilMs,
+        ...(old.root && { root: old.root }),
+      });
   }
 }

@@ -147,7 +147,7 @@ describe("a dead manager host", () => {
     const poll = createPoller();
     poll(outage({ state: "down" }), MINUTE);
     const nodes = returned.nodes?.filter(({ id }) => id !== "h2") ?? [];
-    const tasks = [task("db.1", "pending")];
+    const tasks = [task("db.1", "pending", { sinceMs: NOW + MINUTE })];
     const report = poll(
       {
         ...returned,

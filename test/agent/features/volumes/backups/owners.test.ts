@@ -642,3 +642,18 @@ test("a slot that waits instead of returning to a copy that it has left raises t
     },
   ]);
 });
+
+test("a stateful slot whose node was removed raises the alert, until it is restored", async () => {
+  const cluster = aBackupCluster({ labels: { "shoal.stateful": "true" } }, 2);
+  const id = cluster.nodeOf(1) ?? "";
+  await cluster.backUp();
+  cluster.setState(id, "down");
+  cluster.apply([{ type: "remove", table: "node", id }]);
+  cluster.settle();
+  const alerts = () => findUndecided(cluster.view, cluster.view.volumes());
+  expect(alerts()).toMatchObject([
+    { isWaiting: true, fix: expect.stringContaining("restore --all") },
+  ]);
+  await cluster.restore(ALL);
+  expect(alerts()).toEqual([]);
+});
