@@ -24,6 +24,8 @@ export type NewHost = HostIdentity & {
   node: NodeObject;
   /** The names of the volumes in the node's first report. */
   volumes: readonly string[];
+  /** The `copy` of each volume's marker, by the volume's name. */
+  markers: ReadonlyMap<string, string>;
   arrival: Arrival;
 };
 
@@ -153,9 +155,17 @@ function findFormerNode(view: ClusterView, host: NewHost): NodeId | undefined {
     const ids = [...new Set(group)];
     // A host that has rejoined before has several former nodes, of which only the last one still holds anything.
     const holders = ids.length > 1 ? ids.filter((id) => holdsAnything(view, id, host)) : ids;
-    if (holders.length > 0) return holders.length === 1 ? holders[0] : undefined;
+    // An earlier machine of the same name has left records too, but with other markers.
+    const proved = holders.length > 1 ? holders.filter((id) => hasMarker(view, id, host)) : holders;
+    if (holders.length > 0) return proved.length === 1 ? proved[0] : undefined;
   }
   return undefined;
+}
+
+function hasMarker(view: ClusterView, nodeId: NodeId, { markers }: NewHost): boolean {
+  return view
+    .volumesByNode(nodeId)
+    .some(({ name, marker }) => marker && marker.copy === markers.get(name));
 }
 
 function holdsAnything(view: ClusterView, nodeId: NodeId, host: NewHost): boolean {

@@ -30,7 +30,10 @@ export function planFirstReport(
   const locks = new Set(arrival.type === "restore" ? [] : view.operations().flatMap(locksOf));
   const volumes = own.flatMap((action) => (isCreation(action) ? action.object.name : []));
   const { host } = report;
-  const adoption = host && planAdoption(view, { ...host, node, volumes, arrival });
+  const markers = new Map(
+    report.volumes.flatMap(({ name, marker }) => (marker ? [[name, marker.copy]] : [])),
+  );
+  const adoption = host && planAdoption(view, { ...host, node, volumes, markers, arrival });
   const actions = own.map((action) => {
     if (!isCreation(action)) return action;
     const inherited = adoption?.inherited.get(action.object.name);

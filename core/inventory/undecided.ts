@@ -18,7 +18,7 @@ import {
   describeDamage,
   mayShareStorage,
 } from "../volumes/shared-storage.ts";
-import { activeVolumesOf } from "../volumes/task-volumes.ts";
+import { activeVolumesOf, isMounting } from "../volumes/task-volumes.ts";
 import { currentUsers, type UserView } from "./usage.ts";
 
 const SLOTS_SHOWN_MAX = 5;
@@ -97,26 +97,7 @@ export function findUndecided(
       found.set(id, { id, service, isWaiting: true, ...advice });
     }
   }
-  for (const copy of usable.filter(({ nodeId }) => !view.node(nodeId))) {
-    for (const { serviceName, slot, hasLeft } of currentUsers(view, copy)) {
-      const service = view.serviceByName(serviceName);
-      if (
-        !service ||
-        hasLeft ||
-        !isStateful(service.spec) ||
-        view.node(service.slots?.[slot]?.nodeId ?? "")
-      )
-        continue;
-      if (!tasksInSlot(view, service.id, slot).filter(shouldRun).some(isUnschedulable)) continue;
-      const id = `${service.id}/${copy.id}`;
-      const restore = copy.lastBackup
-        ? `restore it with "${restoreCommand(service.spec, slot)}", or `
-        : "";
-      const text = `volume ${copy.name} of ${serviceName}.${slot} was on ${copy.hostname}, which has been removed`;
-      const fix = `${restore}start without the data with "${moveCommand(serviceName, slot)}"`;
-      found.set(id, { id, service, isWaiting: true, text, fix });
-    }
-  }
+  for (const it of ofRemovedNodes(view, usable)) found.set(it.id, it);
   // After a restore of the state, a slot can be pinned to a copy that has been replaced, or that it has left.
   const isOutdated = ({ stale, loss, users }: Volume) =>
     stale ? stale.reason === "replaced" : !loss && users.some(({ hasLeft }) => hasLeft);
@@ -155,6 +136,39 @@ export function findUndecided(
     }
   }
   return [...found.values()];
+}
+
+/** Finds the stateful slots that wait because their node has been removed. */
+function ofRemovedNodes(
+  view: UserView & Pick<ClusterView, "tasksByService">,
+  usable: readonly Volume[],
+): Undecided[] {
+  return usable.flatMap((copy) =>
+    copy.users.flatMap((user) => {
+      const { serviceName, slot, hasLeft } = user;
+      const service = hasLeft ? undefined : view.serviceByName(serviceName);
+      const pinnedId = service?.slots?.[slot]?.nodeId;
+      if (
+        !service ||
+        pinnedId === undefined ||
+        view.node(pinnedId) ||
+        !isMounting(view, user, copy)
+      )
+        return [];
+      if (!tasksInSlot(view, service.id, slot).filter(shouldRun).some(isUnschedulable)) return [];
+      // The host may have joined again without being recognized.
+      const present =
+        view.node(copy.nodeId) && !copy.loss
+          ? `use its volume on ${copy.hostname} with "${acceptCommand(copy)}", `
+          : "";
+      const restore = copy.lastBackup
+        ? `restore it with "${restoreCommand(service.spec, slot)}", `
+        : "";
+      const text = `the node of ${serviceName}.${slot}, which had its volume ${copy.name}, has been removed`;
+      const fix = `${present}${restore}${present || restore ? "or " : ""}start without the data with "${moveCommand(serviceName, slot)}"`;
+      return { id: `${service.id}/${copy.id}`, service, isWaiting: true, text, fix };
+    }),
+  );
 }
 
 /** Returns the copies that no task may use because a restore has failed, each with the reason. */

@@ -4,6 +4,7 @@ import { planFirstReport, REMOVED_NODE_RECORDS_MAX } from "../../../core/invento
 import { NODE_LEFT_MESSAGE, type NodeObject } from "../../../core/objects/node.ts";
 import type { Service } from "../../../core/objects/service.ts";
 import type { Task } from "../../../core/objects/task.ts";
+import type { Marker } from "../../../core/objects/volume.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import type { HostIdentity } from "../../../core/objects/volume-report.ts";
 import { aBackedUpService, policyOf } from "../../fixtures/backups.ts";
@@ -27,6 +28,7 @@ function arrive(
     tasks?: Task[];
     records?: StoreAction[];
     volumes?: string[];
+    marker?: Marker;
     host?: Partial<HostIdentity>;
     arrival?: Arrival;
   } = {},
@@ -37,7 +39,11 @@ function arrive(
   const { view } = cluster;
   cluster.apply(scene.records ?? [record("old", "data", { users: USERS })], START_MS);
   const host = { hostname: "h1", engineId: "new-engine", emptyVolumes: [], ...scene.host };
-  const report = { volumes: volumes.map((name) => ({ name })), listedAfter: 0, host };
+  const report = {
+    volumes: volumes.map((name) => ({ name, ...(scene.marker && { marker: scene.marker }) })),
+    listedAfter: 0,
+    host,
+  };
   const { actions, adopted } = planFirstReport(view, NEW, report, arrival);
   expect(cluster.apply(actions, START_MS)).toBe(0);
   return { view, adopted, pinOf: (name = "db") => view.service(name)?.slots?.[1]?.nodeId };
@@ -74,6 +80,22 @@ describe("a host takes over", () => {
     expect(pinOf()).toBe("new");
     expect(view.volumes()).toMatchObject([{ id: "new.data", hostname: "h1", users: USERS }]);
     expect(view.node("old")?.status.state ?? "down").toBe("down");
+  });
+
+  test("from the one of several removed nodes whose marker it has", () => {
+    const withMarker = (copy: string) => ({
+      users: USERS,
+      marker: { copy, generation: 1, epoch: 1 },
+    });
+    const records = [
+      record("first", "data", withMarker("a")),
+      record("old", "data", withMarker("b")),
+    ];
+    const marker = { copy: "b", generation: 1, version: 1, data: { id: "d", epoch: 1 }, users: [] };
+    expect(arrive({ nodes: [], records, marker }).adopted).toEqual({
+      formerNodeId: "old",
+      slots: ["db.1"],
+    });
   });
 
   test("stale marks and the last backup", () => {
