@@ -71,7 +71,7 @@ export function settle(context: CheckContext): {
       const cause = rootOf(causeId);
       fire(wasRoot ? { wasRoot } : { ...recovery, ...(cause && { root: cause }) });
     } else if (wasRoot || isRootGone) fire({ wasRoot: true });
-    else if (root && severity === "critical") {
+    else if (root && wasFiring && severity === "critical") {
       // The root's end would announce that the outage is over.
       fire({ quietUntilMs, root }, root.id);
       outlasting.set(root.id, root);

@@ -181,6 +181,13 @@ describe("a dead manager host", () => {
     ]);
   });
 
+  test("does not come back with a later outage of a service that has recovered", () => {
+    const poll = createPoller();
+    poll(outage({ state: "down" }), MINUTE);
+    expect(outline(poll({ ...returned, services: [], tasks: [] }, MINUTE + 1_000))).toEqual([]);
+    expect(outline(poll(returned, 2 * MINUTE)).join()).not.toContain("h2 is down");
+  });
+
   test("does not hide a problem that began earlier", () => {
     const poll = createPoller();
     const backups = outage({}).backups ?? [];
