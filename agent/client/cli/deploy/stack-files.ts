@@ -6,7 +6,13 @@ import { decodeLoosely } from "../../../platform/host/text-file.ts";
 import { neededContents, neededImages } from "../../../specs/stacks/compose/compose.ts";
 import { parseEnvFile } from "../../../specs/stacks/compose/env-file.ts";
 import { lookupIn } from "../../../specs/stacks/compose/model.ts";
-import { localPath, readBytes, readText, statIfExists, STDIN_PATH } from "../../project/read-file.ts";
+import {
+  localPath,
+  readBytes,
+  readText,
+  statIfExists,
+  STDIN_PATH,
+} from "../../project/read-file.ts";
 import { registryAuths } from "../../registry-auth.ts";
 
 export type FileFlags = {
