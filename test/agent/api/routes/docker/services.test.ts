@@ -381,6 +381,7 @@ describe("POST /services/{id}/update", () => {
       state: "rollback_started",
       startedAtMs: expect.any(Number),
       message: "manually requested rollback",
+      isManual: true,
     });
     await update(id, {}, "&rollback=previous");
     expect(image()).toBe("busybox:2");
