@@ -77,8 +77,6 @@ export type DeploymentFailure = {
 /** `changes` is present if another command has changed what the revision sets. */
 export type RanService = {
   replicas?: number;
-  /** The writable local volumes. */
-  volumes?: string[];
   changes?: Pick<ServiceSpec, "TaskTemplate" | "Labels" | "EndpointSpec">;
 };
 
@@ -88,7 +86,12 @@ export type Supervision = {
   stableMs?: number;
   timeoutMs?: number;
   /** What ran before the deployment: the revision, unless it did not work, and the state of each service. */
-  ran?: { revision?: number; services: Record<string, RanService> };
+  ran?: {
+    revision?: number;
+    services: Record<string, RanService>;
+    /** By service, the volumes and host directories that it wrote to when this deployment began. */
+    data?: Record<string, string[]>;
+  };
   /** The IDs of services that the revision lacks, but that keep serving their routes until it has converged. */
   retiring?: string[];
   /** The user who deployed, unless that is an unrestricted admin. An automatic rollback has this user's permissions. */

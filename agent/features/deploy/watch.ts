@@ -150,7 +150,7 @@ function rollBack(
         tools,
       );
       refuseLostImages(view, actions);
-      refuseOtherData(supervision, actions);
+      refuseOtherData(view, failed, actions);
       if (caller) authorizeActions(view, actions, caller);
       return actions;
     } catch (error) {

@@ -9,11 +9,12 @@ import {
 import {
   lastGoodRevision,
   type RanService,
+  STACK_LABEL,
   type Stack,
   type StackRevision,
   type Supervision,
 } from "../../../core/objects/stack.ts";
-import { localVolumeMounts } from "../../../core/objects/local-data.ts";
+import { dataBindPaths, localVolumeMounts } from "../../../core/objects/local-data.ts";
 import { rollbackTargetOf } from "../../../core/orchestrator/spec-change.ts";
 import type { UnixMs } from "../../../core/ids.ts";
 import { isTaskAlive, type TaskSpec } from "../../../core/objects/task.ts";
@@ -84,9 +85,7 @@ function changesOf(
 ): RanService["changes"] {
   const { spec } = service;
   const desired = specIn(view, revision, service);
-  const hasLabels = Object.entries(desired?.Labels ?? {}).every(
-    ([key, value]) => spec.Labels?.[key] === value,
-  );
+  const hasLabels = Bun.deepEquals(desired?.Labels ?? {}, spec.Labels ?? {});
   if (desired && hasLabels && hasSamePorts(desired, spec) && hasTemplate(service, desired))
     return undefined;
   const { Labels = {}, EndpointSpec = {} } = spec;
@@ -98,11 +97,27 @@ function changesOf(
   };
 }
 
-/** Returns the names of the volumes to which the spec's tasks write. Templates are not expanded. */
-export const writableVolumesOf = ({ TaskTemplate }: ServiceSpec) =>
-  localVolumeMounts(TaskTemplate).flatMap(({ name, isWritable }) => (isWritable ? name : []));
+/** Returns the volumes and host directories to which the spec's tasks write. Templates are not expanded. */
+export const writtenDataOf = ({ TaskTemplate }: ServiceSpec) => [
+  ...localVolumeMounts(TaskTemplate).flatMap(({ name, isWritable }) => (isWritable ? name : [])),
+  ...dataBindPaths(TaskTemplate),
+];
 
-/** Records what runs before a deployment. The record of an unfinished deployment still holds. */
+/** A manual change that has not converged has not run either. */
+function asItRan(view: ClusterView, service: Service): Service {
+  const version = rollbackTargetOf(view, service);
+  return version === "none" ? service : { ...service, spec: version.spec };
+}
+
+/** Returns the service's data. That of a new spec counts as soon as a task writes to it. */
+export function dataInUse(view: ClusterView, service: Service): string[] {
+  const isWriting = view
+    .tasksByService(service.id)
+    .some((it) => isTaskAlive(it) && !isOutdated(service, it));
+  return writtenDataOf((isWriting ? service : asItRan(view, service)).spec);
+}
+
+/** Records what runs before a deployment. The record of an unfinished deployment still holds, except for the data. */
 export function recordRunning(
   view: ClusterView,
   stack: Stack | undefined,
@@ -110,10 +125,15 @@ export function recordRunning(
 ): Supervision["ran"] {
   const current = stack?.revisions.at(-1);
   if (!stack || !current) return undefined;
-  if (current.supervision?.ran) return current.supervision.ran;
   const services = current.model.services
     .flatMap(({ Name }) => view.serviceByName(Name) ?? [])
     .filter(({ spec }) => !isJob(spec));
+  const data = Object.fromEntries(
+    services
+      .map((service) => [service.spec.Name, dataInUse(view, service)] as const)
+      .filter(([, names]) => names.length > 0),
+  );
+  if (current.supervision?.ran) return { ...current.supervision.ran, data };
   const isSteady = ({ id }: Service) =>
     view
       .tasksByService(id)
@@ -125,22 +145,22 @@ export function recordRunning(
     current === lastGoodRevision(stack) ||
     (!current.supervision && isSettled(stackStatus(view, stack).state) && services.every(isSteady));
   const entries = services.map((service) => {
-    // A manual change that has not converged has not run either.
-    const version = rollbackTargetOf(view, service);
-    const ran = version === "none" ? service : { ...service, spec: version.spec };
-    // Its volumes count as soon as a task writes to them.
-    const isWriting = view
-      .tasksByService(service.id)
-      .some((it) => isTaskAlive(it) && !isOutdated(service, it));
-    const volumes = writableVolumesOf((isWriting ? service : ran).spec);
     const replicas = replicasOf(service.spec);
-    const changes = isProved ? changesOf(view, current, ran) : undefined;
+    const changes = isProved ? changesOf(view, current, asItRan(view, service)) : undefined;
     const facts: RanService = {
       ...(replicas !== undefined && { replicas }),
-      ...(volumes.length > 0 && { volumes }),
       ...(changes && { changes }),
     };
     return [service.spec.Name, facts] as const;
   });
-  return { ...(isProved && { revision: current.number }), services: Object.fromEntries(entries) };
+  const undeclared = view
+    .services()
+    .filter(({ spec }) => spec.Labels?.[STACK_LABEL] === stack.spec.Name)
+    .filter(({ spec }) => !current.model.services.some(({ Name }) => Name === spec.Name))
+    .map(({ spec }) => [spec.Name, {}] as const);
+  return {
+    ...(isProved && { revision: current.number }),
+    services: Object.fromEntries([...undeclared, ...entries]),
+    data,
+  };
 }

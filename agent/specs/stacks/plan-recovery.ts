@@ -9,18 +9,13 @@ import {
   type Service,
   type ServiceSpec,
 } from "../../../core/objects/service.ts";
-import {
-  STACK_LABEL,
-  type Stack,
-  type StackRevision,
-  type Supervision,
-} from "../../../core/objects/stack.ts";
+import { STACK_LABEL, type Stack, type StackRevision } from "../../../core/objects/stack.ts";
 import { isTaskAlive, type Task } from "../../../core/objects/task.ts";
 import { hasCompleted, lastRun } from "../../../core/placement/service-status.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { updateAction } from "../validate/service-change.ts";
-import { writableVolumesOf } from "./drift.ts";
+import { dataInUse, writtenDataOf } from "./drift.ts";
 import { addChange, type Draft, propose, type StackDeployment } from "./plan-draft.ts";
 import { planService } from "./plan-services.ts";
 import { statusOf } from "./status.ts";
@@ -52,6 +47,8 @@ export function planRollbackRemovals(draft: Draft, stack: Stack | undefined): vo
     later.flatMap((revision) => revision.model.services.map(({ Name }) => Name)),
   );
   for (const { Name } of model.services) added.delete(Name);
+  const { ran } = stack.revisions.at(-1)?.supervision ?? {};
+  if (ran?.revision === repeats) for (const name of Object.keys(ran.services)) added.delete(name);
   for (const name of added) {
     const service = draft.scratch.view.serviceByName(name);
     if (service?.spec.Labels?.[STACK_LABEL] !== draft.stack) continue;
@@ -139,17 +136,38 @@ function planRestoredService(
   if (changes) draft.isAmended = true;
 }
 
-/** @throws {ClusterError} if the actions would take a service away from a volume that it used before the deployment. */
-export function refuseOtherData({ ran }: Supervision, actions: readonly StoreAction[]): void {
+/**
+ * Checks an automatic rollback. It may leave only the data that the failed deployment itself has brought into use.
+ * @throws {ClusterError} if the actions would leave any other data behind.
+ */
+export function refuseOtherData(
+  view: ClusterView,
+  { model, supervision }: StackRevision,
+  actions: readonly StoreAction[],
+): void {
+  const live = model.services.flatMap(({ Name }) => view.serviceByName(Name) ?? []);
+  const after = new Map(view.services().map(({ id, spec }) => [id, spec]));
   for (const action of actions) {
-    if (action.type === "remove" || action.type === "task-status" || action.table !== "service")
-      continue;
-    const { spec } = action.type === "create" ? action.object : action.set;
-    const left =
-      spec &&
-      ran?.services[spec.Name]?.volumes?.find((it) => !writableVolumesOf(spec).includes(it));
-    if (spec && left !== undefined)
-      throw refusal(`service ${spec.Name} would lose sight of its data in volume ${left}`);
+    if (action.type === "task-status" || action.table !== "service") continue;
+    if (action.type === "remove") after.delete(action.id);
+    else if (action.type === "create") after.set(action.object.id, action.object.spec);
+    else if (action.set.spec) after.set(action.id, action.set.spec);
+  }
+  const declared = new Set(model.services.flatMap(writtenDataOf));
+  const manual = live
+    .filter(({ spec }) => !isJob(spec))
+    .map(
+      (it) => [it.spec.Name, dataInUse(view, it).filter((name) => !declared.has(name))] as const,
+    );
+  const specs = new Map(after.values().map((spec) => [spec.Name, spec]));
+  for (const [service, names] of [...Object.entries(supervision?.ran?.data ?? {}), ...manual]) {
+    // The rollback may undo a rename, after which another service has the data.
+    const own = specs.get(service);
+    const kept = (own ? [own] : [...specs.values()]).flatMap(writtenDataOf);
+    const left = names.find((name) => !kept.includes(name));
+    if (left === undefined) continue;
+    const kind = left.startsWith("/") ? "directory" : "volume";
+    throw refusal(`service ${service} would lose sight of its data in ${kind} ${left}`);
   }
 }
 

@@ -170,7 +170,7 @@ test("a rollback does not return to a failed revision that is running only for t
 
 test("a rollback falls back to the revision if the user may not restore a manual change", () => {
   deploy([service("web", "ok:1")]);
-  const Mounts = [{ Type: "bind", Source: "/etc", Target: "/host" }];
+  const Mounts = [{ Type: "bind", Source: "/etc", Target: "/host", ReadOnly: true }];
   update("web", (spec) => Object.assign(spec.TaskTemplate.ContainerSpec, { Mounts }));
   s.run(120);
   const caller = { name: "ci", access: "steer", stacks: ["s"] } as const;
@@ -208,4 +208,70 @@ test("no rollback returns to a revision's volume if the service has left that", 
   const caller = { name: "ci", access: "steer", stacks: ["s"] } as const;
   deploy([mount(service("db", "crash:1"), "repaired")], { ...ROLLBACK, caller });
   expect(s.cause()?.rollbackError).toContain("would lose sight of its data in volume repaired");
+});
+
+const web = (image: string, options = {}) => service("web", image, options);
+const db = (source: string, name = "db") => {
+  const spec = mount(service(name, "ok:1"), source);
+  const { Mounts: [first] = [] } = spec.TaskTemplate.ContainerSpec;
+  if (first && source.startsWith("/")) first["Type"] = "bind";
+  return spec;
+};
+const sourceOf = (name: string) => containerOf(name).Mounts?.[0]?.["Source"];
+
+test.each([
+  ["a volume", "old", "new", "db"],
+  ["a volume under another service's name", "old", "new", "pg"],
+  ["a host directory", "/srv/old", "/srv/new", "db"],
+])("no rollback leaves %s that a failed revision has brought into use", (_what, from, to, name) => {
+  deploy([web("ok:1"), db(from)]);
+  deploy([web("crash:1"), db(to, name)]);
+  deploy([web("crash:2"), db(to, name)], ROLLBACK);
+  expect([s.outcomes(), sourceOf(name)]).toEqual(["converged failed failed", to]);
+  expect(s.cause()?.rollbackError).toContain(`service ${name} would lose sight of its data`);
+});
+
+test("no rollback leaves a volume that an unfinished deployment has brought into use", () => {
+  deploy([web("ok:1"), db("old")]);
+  s.deploy([web("ok:2", { placement: { Constraints: ["node.labels.typo==1"] } }), db("new")]);
+  s.run(20);
+  deploy([web("crash:1"), db("new")], ROLLBACK);
+  expect([s.outcomes(), sourceOf("db")]).toEqual(["converged superseded failed", "new"]);
+});
+
+test("no rollback leaves a volume that a service was given while a canary waited", () => {
+  deploy([web("ok:1", { replicas: 3 }), db("old")]);
+  s.deploy([web("crash:60", { replicas: 3 }), db("old")], ROLLBACK, { canaryTasks: 1 });
+  s.run(20);
+  update("db", (spec) => mount(spec, "repaired"));
+  s.settle();
+  expect([s.outcomes(), sourceOf("db")]).toEqual(["converged failed", "repaired"]);
+});
+
+test("a rollback keeps a service that ran before, although only the failed file lists it", () => {
+  deploy([web("ok:1"), db("data")]);
+  deploy([web("ok:2")], {}, { prune: false });
+  deploy([web("crash:1"), db("data")], ROLLBACK);
+  expect([s.outcomes(), sourceOf("db")]).toEqual(["converged converged failed converged", "data"]);
+});
+
+test("a rollback restores a label that was added by hand", () => {
+  deploy([web("ok:1")]);
+  update("web", (spec) => (spec.Labels = { ...spec.Labels, team: "shop" }));
+  deploy([web("crash:1")], ROLLBACK);
+  expect(s.live("web").spec.Labels?.["team"]).toBe("shop");
+});
+
+test.each([
+  [{}, "failed"],
+  [{ wasServer: false }, "completed"],
+])("a task that listened and exits with 0 and the status %j is %s", (fact, state) => {
+  deploy([service("db", "listens:5432", ON_FAILURE)]);
+  s.run(20);
+  for (const { id, nodeId = "", status } of runningTasks(s.view, s.live("db").id)) {
+    const exited = { ...status, ...fact, state: "complete", atMs: s.nowMs() } as const;
+    s.apply([{ type: "task-status", id, nodeId, status: exited }]);
+  }
+  s.run(5);
+  expect<string>(s.state()).toBe(state);
 });
