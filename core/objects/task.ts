@@ -168,8 +168,11 @@ export type TaskStatus = {
   hasExited?: boolean;
   /** True if the task failed and the kernel's OOM killer had killed a process in its container. */
   isOomKilled?: boolean;
-  /** True if the task has exited with 0 after it had listened or been healthy for a while. A server is never done. */
-  wasServer?: true;
+  /**
+   * True if the task has exited with 0 after it had listened or been healthy for a while. A server is never done. False
+   * if it has listened only for a moment. Nodes before version 0.4.0 report neither.
+   */
+  wasServer?: boolean;
   /**
    * True if the task failed because its host or Docker Engine shut down. Such a failure is not the task's fault, so it
    * uses up no restart attempt and fails no update.
@@ -342,6 +345,17 @@ export function memoryLimitText(bytes: number): string {
 export const hadNoMemoryLimit = (err: string) => err.includes(STATUS_TEXTS.noMemoryLimit);
 
 /** Reports whether the task has exited with 0 because its work is done. */
-export function hasFinished({ status }: Task): boolean {
-  return status.state === "complete" && !status.wasServer;
+export function hasFinished({ status, createdAtMs, jobIteration }: Task): boolean {
+  const wasServer =
+    status.wasServer ??
+    (jobIteration === undefined &&
+      hasListened(status) &&
+      status.atMs - createdAtMs >= SERVER_RUN_MS_MIN);
+  return status.state === "complete" && !wasServer;
 }
+
+/** A program that sets up a volume may start a server for a moment. */
+export const SERVER_RUN_MS_MIN = 10_000;
+
+export const hasListened = ({ portsSeen = [] }: TaskStatus) =>
+  portsSeen.some(({ isOpen }) => isOpen);

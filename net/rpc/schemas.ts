@@ -115,7 +115,7 @@ export const taskStatus = z.object({
     .exactOptional(),
   hasExited: z.boolean().exactOptional(),
   isOomKilled: z.boolean().exactOptional(),
-  wasServer: z.literal(true).exactOptional(),
+  wasServer: z.boolean().exactOptional(),
   isInterrupted: z.boolean().exactOptional(),
   ports: z
     .array(

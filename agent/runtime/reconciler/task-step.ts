@@ -21,6 +21,8 @@ import type { AssignedTask } from "../../../core/dispatcher/assignment.ts";
 import type { UnixMs } from "../../../core/ids.ts";
 import { unreachable } from "../../../core/assert.ts";
 import {
+  hasListened,
+  SERVER_RUN_MS_MIN,
   isTaskDead,
   memoryLimitText,
   type Task,
@@ -415,16 +417,13 @@ function stepRunning(task: Task, record: TaskRecord, situation: TaskSituation): 
   return reportStep(task, { ...record, status: { ...base, ...facts } });
 }
 
-/** A program that sets up a volume may start a server for a moment. */
-const SERVER_RUN_MS_MIN = 10_000;
-
 function wasServer(task: Task, { status }: TaskRecord, container: ObservedContainer): boolean {
   const { startedAtMs = 0, finishedAtMs = 0, health } = container;
   const wasHealthy = health !== undefined && status.state === "running";
   return (
     task.jobIteration === undefined &&
     finishedAtMs - startedAtMs >= SERVER_RUN_MS_MIN &&
-    (wasHealthy || status.portsSeen?.some(({ isOpen }) => isOpen) === true)
+    (wasHealthy || hasListened(status))
   );
 }
 
@@ -444,7 +443,10 @@ function finish(
   }
   if (exitCode === 0 && !record.isUnhealthy) {
     const complete = { state: "complete", message: "finished", atMs } as const;
-    if (!wasServer(task, record, container)) return report(task, record, situation, complete);
+    if (!wasServer(task, record, container)) {
+      const denial = hasListened(record.status) && { wasServer: false };
+      return report(task, record, situation, { ...complete, ...denial });
+    }
     // A database exits with 0 after `docker restart` or an emergency stop, and `on-failure` must then start it again.
     const isStateful = task.serviceLabels[STATEFUL_LABEL] === "true";
     return isStateful && task.spec.RestartPolicy?.Condition === "on-failure"
