@@ -70,7 +70,7 @@ export function settle(context: CheckContext): {
     if (causeId !== undefined) {
       const cause = rootOf(causeId);
       fire(wasRoot ? { wasRoot } : { ...recovery, ...(cause && { root: cause }) });
-    } else if (wasRoot || isRootGone) fire({ wasRoot: true });
+    } else if (wasRoot || (isRootGone && !isExpected)) fire({ wasRoot: true });
     else if (root && wasFiring && severity === "critical") {
       // The root's end would announce that the outage is over.
       fire({ quietUntilMs, root }, root.id);

@@ -165,6 +165,22 @@ describe("a dead manager host", () => {
     );
   });
 
+  test("that is removed does not make a later pause of a recovered service an outage", () => {
+    const poll = createPoller();
+    const nodes = [node("h1"), node("h3")];
+    const down = [service("db", { running: 0, wanted: 1 })];
+    const dead = node("h2", { state: "down", changedAtMs: NOW });
+    const tasks = [task("db.1", "running", { nodeId: "h2" })];
+    expect(outline(poll({ nodes: [...nodes, dead], services: down, tasks }, MINUTE))).toHaveLength(
+      2,
+    );
+    const services = [service("db", { running: 1, wanted: 1 })];
+    poll({ nodes, services, tasks: [task("db.1", "running", { nodeId: "h1" })] }, 1.5 * MINUTE);
+    const held = task("db.1", "pending", { nodeId: "h1", isIdle: true, sinceMs: NOW + 2 * MINUTE });
+    const paused = [service("db", { running: 0, wanted: 1, idle: 1 })];
+    expect(outline(poll({ nodes, services: paused, tasks: [held] }, 2 * MINUTE))).toEqual([]);
+  });
+
   test("is not resolved while its services are down, and leaves them time to recover, but not forever", () => {
     const poll = createPoller();
     poll(outage({ state: "down" }), MINUTE);
