@@ -54,10 +54,7 @@ export function planAdoption(view: ClusterView, host: NewHost): Adoption {
   const isSameEngine = host.engineId !== "" && former?.engineId === host.engineId;
   // A task of the new node may have created its volume, which then is not the former node's data.
   const mounted = view.tasksByNode(host.node.id).flatMap((task) => volumesOf(task, host.node));
-  const replaced = host.arrival.type === "join" ? volumesBeingReplaced(view, formerId) : [];
-  const present = new Set(host.volumes).difference(
-    new Set([...mounted.map(({ name }) => name), ...replaced]),
-  );
+  const present = new Set(host.volumes).difference(new Set(mounted.map(({ name }) => name)));
   // A replacement host can have volumes of the same names, but nothing has written to them yet.
   const proven = isSameEngine ? present : present.difference(new Set(host.emptyVolumes));
 
@@ -87,6 +84,7 @@ export function planAdoption(view: ClusterView, host: NewHost): Adoption {
     if (!record) continue;
     actions.push({ type: "remove", table: "volume", id: record.id, ifVersion: record.version });
   }
+  if (host.arrival.type === "join") actions.push(...cancelRestores(view, formerId, host, adopted));
   const hasTaskData = [...inherited.values()].some(({ users }) => users.length > 0);
   if (!isSameEngine && !hasTaskData && withData.length === 0) {
     return { ...nothing, inherited, actions };
@@ -114,17 +112,24 @@ export function planAdoption(view: ClusterView, host: NewHost): Adoption {
 }
 
 /** A restore on another node continues without the former node, and would take the slot away from its newer writes. */
-function volumesBeingReplaced(view: ClusterView, formerId: NodeId): string[] {
-  return view
-    .operations()
-    .flatMap(({ state, details }) =>
-      state === "running" && details.kind === "restore" && details.newVolume === undefined
-        ? details.pending
-        : [],
-    )
-    .flatMap(({ sourceId, nodeId, volumes }) =>
-      sourceId === formerId && nodeId !== formerId ? volumes : [],
-    );
+function cancelRestores(
+  view: ClusterView,
+  formerId: NodeId,
+  { hostname }: NewHost,
+  adopted: ReadonlySet<string>,
+): StoreAction[] {
+  return view.operations().flatMap(({ id, version, state, details, isCancelled }) => {
+    if (state !== "running" || isCancelled) return [];
+    if (details.kind !== "restore" || details.newVolume !== undefined) return [];
+    const name = details.pending
+      .filter(({ sourceId, nodeId }) => sourceId === formerId && nodeId !== formerId)
+      .flatMap(({ volumes }) => volumes)
+      .find((it) => adopted.has(it));
+    if (name === undefined) return [];
+    const cancelReason = `host ${hostname} has joined again with volume ${name}: repeat the restore if it is still needed`;
+    const set = { isCancelled: true, cancelReason } as const;
+    return { type: "update", table: "operation", id, ifVersion: version, set } as const;
+  });
 }
 
 /** Returns the ID of the node that the host was before, unless there is none or several are equally likely. */

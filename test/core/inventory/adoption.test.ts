@@ -146,11 +146,19 @@ describe("a host takes over nothing", () => {
     record("old", "data", { users: USERS }),
     operationOn({ nodeId: "old", name: "data" }, { details }),
   ];
+  test("with an empty volume, so that a restore on another node goes on", () => {
+    const { view, pinOf } = arrive({ records: restoring, host: { emptyVolumes: ["data"] } });
+    expect([pinOf(), view.operations()[0]?.isCancelled]).toEqual(["old", undefined]);
+  });
+  test("unless it has the data, which cancels that restore", () => {
+    const { view, pinOf } = arrive({ records: restoring });
+    expect(pinOf()).toBe("new");
+    expect(view.operations()[0]?.cancelReason).toContain("h1 has joined again with volume data");
+  });
   const twins = [record("old", "data", { users: USERS }), record("twin", "data")];
   test.each<[string, Parameters<typeof arrive>[0]]>([
     ["without the volume", { volumes: [] }],
     ["with an empty volume of the same name", { host: { emptyVolumes: ["data"] } }],
-    ["while its slot is being restored on another node", { records: restoring }],
     ["with another hostname", { host: { hostname: "h7" } }],
     ["from an unreachable node of the same name", { nodes: [old()] }],
     [

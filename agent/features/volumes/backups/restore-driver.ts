@@ -317,14 +317,18 @@ async function restoreSlot(deps: DriverDeps, run: Run, planned: RestoreSlot): Pr
   const sharers = newVolume ? "" : run.read((view) => sharersOf(view, details, slot));
   const shared = sharers && `, also for ${sharers}`;
   const result = `${serviceName}.${slot.key}: restored ${step}${file}${shared}${kept}${waits}`;
-  await run.commit((view, { details: stored }) => ({
-    details: {
-      ...stored,
-      pending: stored.pending.filter(({ key }) => key !== slot.key),
-      results: [...stored.results, result],
-    },
-    actions: completeSlot(view, stored, slot, newDataId(run.operation.id, slot)),
-  }));
+  await run.commit((view, { details: stored }) => {
+    // The source's host may have joined again, and serve newer data by now.
+    if (slot.nodeId !== slot.sourceId) run.cancelled.throwIfAborted();
+    return {
+      details: {
+        ...stored,
+        pending: stored.pending.filter(({ key }) => key !== slot.key),
+        results: [...stored.results, result],
+      },
+      actions: completeSlot(view, stored, slot, newDataId(run.operation.id, slot)),
+    };
+  });
 }
 
 /** Names the replicas that still share a volume with the pending slot, except those with a snapshot to come. */
