@@ -222,8 +222,9 @@ function leftBehind(
   const moving = new Set(groups.flatMap(({ volumes }) => volumes));
   const volumes = view
     .volumesByNode(node.id)
-    .filter(({ name, loss }) => !moving.has(name) && loss !== "missing")
-    .map(({ name, stale, users: former }) => {
+    .filter(({ name }) => !moving.has(name))
+    .map(({ name, stale, loss, users: former }) => {
+      if (loss === "missing") return `volume ${name} (pruned, or on a disk that is not mounted)`;
       const global = users.find((user) => user.volumes.includes(name))?.service.spec.Name;
       if (global !== undefined)
         return `volume ${name} (this node's data of the global service ${global})`;
