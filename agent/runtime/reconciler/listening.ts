@@ -13,7 +13,7 @@
  * or disables the wait.
  *
  * The ports of HTTP routes are checked even with a health check, and have no timeout for a task that replaces a serving
- * one (`Task.mustListen`). A slow start is never cut short by stopping the task: the deployment judges the report.
+ * one (`Task.mustListen`). The node only reports a closed port, and the update or deployment then fails.
  */
 import type { UnixMs } from "../../../core/ids.ts";
 import { listenMsOf } from "../../../core/objects/listen.ts";
