@@ -6,6 +6,7 @@ import { within } from "../../net/wait.ts";
 import type { LogDeps } from "../features/monitoring/logs/collect.ts";
 import { openLogLink } from "../features/monitoring/logs/link.ts";
 import { currentReadMark } from "../manager/stale.ts";
+import { createEngine } from "../platform/engine/client.ts";
 import { planRotation } from "../platform/sealing/data-keys.ts";
 import { LOCKED } from "../platform/sealing/lock.ts";
 import { CONNECT_TIMEOUT_MS } from "./host-deps.ts";
@@ -42,6 +43,7 @@ export function createApiDeps(life: Lifecycle, host: NodeHost, steps: LifecycleS
     const { manager, services } = parts;
     return callOnLeader({ member, manager, methods: services.methods }, method, params, limits);
   };
+  let declaredVolumes: ApiDeps["declaredVolumes"] | undefined;
   return {
     ...steps,
     engineSocket: options.engineSocket,
@@ -104,6 +106,16 @@ export function createApiDeps(life: Lifecycle, host: NodeHost, steps: LifecycleS
       await requireManager();
       const images = await host.images.get();
       return { push: images.manager().push, upload: images.store.upload };
+    },
+    declaredVolumes: async (reference, auth) => {
+      const { createDeclaredVolumes } = await import(
+        "../features/images/store/declared-volumes.ts"
+      );
+      declaredVolumes ??= createDeclaredVolumes({
+        engine: createEngine(options.engineSocket),
+        stored: async () => (await host.images.get()).manager().source,
+      });
+      return declaredVolumes(reference, auth);
     },
     netDoctor: async ({ node: ref }) => {
       const { state } = life.now;

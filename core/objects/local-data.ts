@@ -6,8 +6,14 @@ type Mount = {
   Type?: string;
   Source?: string;
   ReadOnly?: boolean;
-  VolumeOptions?: { DriverConfig?: { Name?: string; Options?: Record<string, string> } };
+  VolumeOptions?: {
+    Labels?: Record<string, string>;
+    DriverConfig?: { Name?: string; Options?: Record<string, string> };
+  };
 };
+
+/** The label of a named volume that stands in for an image's `VOLUME`. Its value is the path in the container. */
+export const IMAGE_VOLUME_LABEL = "shoal.image.volume";
 
 /** File systems that the `local` volume driver can mount without storing data on the host. */
 const REMOTE_FILE_SYSTEMS = /^(nfs\d?|cifs|smb\d?|ceph|glusterfs|tmpfs)$/;
@@ -24,7 +30,12 @@ export function hasLocalData(spec: TaskSpec): boolean {
 }
 
 /** A mount of a named volume of the `local` driver. `name` may contain templates. */
-export type VolumeMount = { name: string; isWritable: boolean; device?: string };
+export type VolumeMount = {
+  name: string;
+  isWritable: boolean;
+  device?: string;
+  imagePath?: string;
+};
 
 /** Returns the task's mounts of named volumes whose data is stored on its host. */
 export function localVolumeMounts(spec: TaskSpec): VolumeMount[] {
@@ -34,9 +45,19 @@ export function localVolumeMounts(spec: TaskSpec): VolumeMount[] {
     .filter((mount) => mount.Type === "volume" && isLocalData(mount))
     .map(({ Source = "", ReadOnly, VolumeOptions }) => {
       const device = VolumeOptions?.DriverConfig?.Options?.["device"];
-      return { name: Source, isWritable: !ReadOnly, ...(device && { device }) };
+      const imagePath = VolumeOptions?.Labels?.[IMAGE_VOLUME_LABEL];
+      return {
+        name: Source,
+        isWritable: !ReadOnly,
+        ...(device && { device }),
+        ...(imagePath && { imagePath }),
+      };
     });
 }
+
+/** Returns the paths at which named volumes stand in for those of the image. */
+export const imageVolumePaths = (spec: TaskSpec) =>
+  localVolumeMounts(spec).flatMap(({ imagePath }) => imagePath ?? []);
 
 /** Returns the task's writable bind mounts of host directories, which shoal neither tracks nor moves. */
 export function dataBindPaths(spec: TaskSpec): string[] {

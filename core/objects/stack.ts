@@ -57,6 +57,8 @@ export type StackRevision = {
   hasConverged?: true;
   /** True if the services run other templates than `model`. Their converging then says nothing about the revision. */
   isAmended?: true;
+  /** True if `model` is known to cover the volumes that its images declare (agent/specs/stacks/image-volumes.ts). */
+  hasImageVolumes?: true;
   failure?: DeploymentFailure;
   /** Present while the leader has work left: watching the deployment, or rolling it back after it has failed. */
   supervision?: Supervision;

@@ -153,8 +153,10 @@ export function findDataPlaces(view: ClusterView): DataPlaces {
 
   /** The task history covers nodes that do not report volumes, and the moment before a new volume is reported. */
   const fromHistory = (task: VolumeTask, name: string): Place[] => {
-    const users = tasksInSlot({ tasksByService }, task.serviceId, task.slot).filter((other) =>
-      volumesOf(other).some((mount) => mount.name === name),
+    // An earlier task has the data of an image's `VOLUME` even if it has no such mount.
+    const isOfImage = volumesOf(task).some((mount) => mount.name === name && mount.imagePath);
+    const users = tasksInSlot({ tasksByService }, task.serviceId, task.slot).filter(
+      (other) => isOfImage || volumesOf(other).some((mount) => mount.name === name),
     );
     const nodeId = lastStarted(view, users)?.nodeId;
     if (nodeId === undefined || view.volume(volumeId({ nodeId, name }))?.stale) return [];

@@ -4,7 +4,8 @@
  * Tasks of one service version are scheduled together: each goes to the best remaining node that passes the filters
  * (spread.ts). Tasks that wait for dependencies are skipped (placement/start-order.ts). For a
  * global task or a pinned stateful slot, only its own node is checked. A task with local volumes goes to its data if it
- * can (near-data.ts). An unschedulable task stays pending, with the reason in `status.err`.
+ * can (near-data.ts), or else to that of the services connected to it (connected.ts). An unschedulable task stays
+ * pending, with the reason in `status.err`.
  *
  * Cost: O(groups × nodes) to order the nodes, and O(log nodes) per task and rejected node. Source: SwarmKit
  * manager/scheduler/scheduler.go.
@@ -12,6 +13,7 @@
 import { convergedVersionOf, type Service } from "../objects/service.ts";
 import type { Task } from "../objects/task.ts";
 import { isSlotStopped } from "../objects/stateful.ts";
+import { findConnected, isSingle } from "../placement/connected-volumes.ts";
 import { dataNotice } from "../placement/data-notice.ts";
 import { type DataPlaces, findDataPlaces, type Place } from "../placement/data-places.ts";
 import {
@@ -42,6 +44,7 @@ import {
   explainReturnNode,
   explainStoppedSlot,
 } from "./home.ts";
+import { nodesNearOthers } from "./connected.ts";
 import { chooseNearData } from "./near-data.ts";
 import { observeCapacity, releaseSlotReservation } from "./reserved-capacity.ts";
 import { failureKey, type NodeInfo, occupy, takeGenericResources } from "../placement/node-info.ts";
@@ -96,12 +99,17 @@ export const planSchedule: Planner = (input) => {
     else groups.set(key, [task]);
   }
   const allNodes = [...infos.values()];
+  const connectedTo = findConnected(input.view);
   const unscheduled = [...groups.values()].flatMap((group) => {
     if (isFull(draft)) return [];
     const [first, ...rest] = group.filter(
       (task) => !placeNearData(draft, task, infos, draft.places.of(task)),
     );
-    return first ? [placeGroup(draft, [first, ...rest], allNodes)] : [];
+    if (!first) return [];
+    const service = input.view.service(first.serviceId);
+    const others = service && isSingle(service.spec) ? connectedTo(service) : [];
+    const nodes = others.length > 0 ? nodesNearOthers(draft, first, others, allNodes) : allNodes;
+    return [placeGroup(draft, [first, ...rest], nodes)];
   });
   // Build the failure messages last, so that they account for the capacity taken by all tasks scheduled in this run.
   for (const { requirements, tasks } of unscheduled) {

@@ -27,6 +27,7 @@ import type { ComposeInput, ConvertedStack } from "../../specs/stacks/compose/mo
 import type { Vault } from "../../platform/sealing/vault.ts";
 import type { ClusterEvents } from "../../manager/cluster-events.ts";
 import type { SpecVersions } from "../../manager/spec-versions.ts";
+import type { DeclaredVolumes } from "../../features/images/store/declared-volumes.ts";
 import type { createReceiver } from "../../features/images/store/receive.ts";
 import type { ImageStore } from "../../features/images/store/store.ts";
 
@@ -229,6 +230,7 @@ export type ApiDeps = {
    * @throws {ClusterError} with code `unavailable` if this node is not a manager.
    */
   images(): Promise<{ push: ReturnType<typeof createReceiver>; upload: ImageStore["upload"] }>;
+  declaredVolumes: DeclaredVolumes;
   /** Appends to this manager's event log. Does nothing on a worker. */
   writeEventLog(entry: EventLogEntry): void;
   /**

@@ -26,6 +26,9 @@ export type VolumeLocation = {
   Options?: Record<string, string> | null | undefined;
 };
 
+/** Engines before version 23 do not label anonymous volumes, but all give them such names. */
+export const isAnonymousVolume = (name: string) => /^[0-9a-f]{64}$/.test(name);
+
 /** `use` means that a container has mounted or unmounted the volume. */
 export type VolumeEvent = { name: string; action: "create" | "delete" | "use" };
 

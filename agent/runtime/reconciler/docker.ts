@@ -130,6 +130,8 @@ export type Docker = {
   createVolume(body: VolumeBody): Promise<Record<string, string>>;
   /** Reads a volume's marker. Returns `undefined` if the volume does not exist. */
   findVolume(name: string): Promise<FoundVolume | undefined>;
+  /** Returns the directory that holds a local volume's data. */
+  volumePath(name: string): Promise<string>;
   listNetworks(label: string): Promise<NetworkSummary[]>;
   /** Inspects a network by ID or name. Returns `undefined` if it does not exist. */
   inspectNetwork(ref: string): Promise<NetworkDetails | undefined>;
@@ -250,6 +252,8 @@ export function createDocker(
         nodeDir === undefined ? undefined : await lastWrittenMarker(nodeDir, volume);
       return { lastWritten, marker: await DISK_MARKERS.read(volume) };
     },
+    volumePath: async (name) =>
+      (await call("inspect volume", () => get<VolumeLocation>(`/volumes/${name}`))).Mountpoint,
     listNetworks: async (label) => {
       const filters = encodeURIComponent(JSON.stringify({ label: [label] }));
       const list = await call("list networks", () =>

@@ -26,6 +26,7 @@ import type { ObservedContainer } from "./observed.ts";
 import { type Plugins, preparePlugin } from "./plugins.ts";
 import type { EngineStep } from "./task-step.ts";
 import type { TaskFiles } from "./task-files.ts";
+import { takeOverAnonymousVolumes } from "./volume-takeover.ts";
 
 type StepResult = {
   /** Describes a harmless difference between the task and its spec. */
@@ -204,6 +205,7 @@ async function prepare(deps: ExecuteDeps, input: ExecuteInput): Promise<StepResu
     await requireVolumes(docker, task, input);
     files.write(step.taskId, plan.files);
     for (const volume of plan.volumes) warning = (await createVolume(docker, volume)) ?? warning;
+    await takeOverAnonymousVolumes(docker, task, plan.volumes);
     containerId = await docker.createContainer(plan.name, plan.body);
   }
   const connected = input.container?.dockerNetworks ?? plan.legs.slice(0, 1).map(dockerNetworkOf);

@@ -1,8 +1,9 @@
 /**
- * Warns if an update cuts a service off from data that it wrote to a relative bind mount. What such a mount becomes
- * depends on the client's disk, so it can change although the Compose file has not.
+ * Warns if an update cuts a service off from data that it wrote to a relative bind mount or an image's `VOLUME`.
+ * Those depend on the client's disk and on the image, so they can change although the Compose file has not.
  */
 import { posix } from "node:path";
+import { IMAGE_VOLUME_LABEL } from "../../../core/objects/local-data.ts";
 import type { Labels } from "../../../core/objects/object-meta.ts";
 import type { ServiceSpec } from "../../../core/objects/service.ts";
 import { PROJECT_PATH_LABEL } from "../../../core/objects/stack.ts";
@@ -45,14 +46,14 @@ function replacedBindWarning(
 }
 
 function projectPathOf({ VolumeOptions }: Mount): string | undefined {
-  return VolumeOptions?.Labels?.[PROJECT_PATH_LABEL];
+  return VolumeOptions?.Labels?.[PROJECT_PATH_LABEL] ?? VolumeOptions?.Labels?.[IMAGE_VOLUME_LABEL];
 }
 
 function mountsOf(spec: ServiceSpec): Mount[] {
   return spec.TaskTemplate.ContainerSpec.Mounts ?? [];
 }
 
-function targetsOf(spec: ServiceSpec): string[] {
+export function targetsOf(spec: ServiceSpec): string[] {
   const { Configs = [], Secrets = [] } = spec.TaskTemplate.ContainerSpec;
   // The cast is safe because the request schema has checked the references.
   const nameOf = ({ File }: Record<string, unknown>) =>

@@ -43,6 +43,13 @@ export type StackDeployment = {
   canaryTasks?: number | undefined;
   /** Images pinned to a digest, by service name. Other services use the image as written in the file. */
   images: ReadonlyMap<string, string>;
+  /**
+   * For a project, the paths of the volumes that each service's image declares. A service without an entry keeps the
+   * volumes that it has. Absent if the model is complete.
+   */
+  imageVolumes?: ReadonlyMap<string, readonly string[]> | undefined;
+  /** The names of the services whose file asks for the order start-first. */
+  startsFirst?: readonly string[];
   /** Returns the X-Registry-Auth value for the service's image, if the client sent credentials. */
   authOf(spec: ServiceSpec): string | undefined;
 };

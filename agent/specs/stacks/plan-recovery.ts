@@ -2,6 +2,7 @@
 import { refusal } from "../../../core/errors.ts";
 import { parseClusterReference } from "../../../core/objects/image.ts";
 import { hasStarted } from "../../../core/placement/data-places.ts";
+import { imageVolumePaths } from "../../../core/objects/local-data.ts";
 import { isScheduled } from "../../../core/objects/job-schedule.ts";
 import {
   isJob,
@@ -16,6 +17,7 @@ import type { StoreAction } from "../../../core/store/action.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { updateAction } from "../validate/service-change.ts";
 import { dataInUse, writtenDataOf } from "./drift.ts";
+import { mountingPaths } from "./image-volumes.ts";
 import { addChange, type Draft, propose, type StackDeployment } from "./plan-draft.ts";
 import { planService } from "./plan-services.ts";
 import { statusOf } from "./status.ts";
@@ -27,12 +29,22 @@ export function restoring({
   images,
   number,
   sealedInputs: inputs,
+  hasImageVolumes,
 }: StackRevision): Pick<
   StackDeployment,
-  "files" | "model" | "inputs" | "repeats" | "data" | "images"
+  "files" | "model" | "inputs" | "repeats" | "data" | "images" | "imageVolumes"
 > {
   const data = { secrets: new Map(), configs: new Map() };
-  return { files, model, inputs, repeats: number, data, images: new Map(Object.entries(images)) };
+  const imageVolumes = hasImageVolumes ? undefined : new Map();
+  return {
+    files,
+    model,
+    inputs,
+    repeats: number,
+    data,
+    images: new Map(Object.entries(images)),
+    imageVolumes,
+  };
 }
 
 /**
@@ -124,7 +136,8 @@ function planRestoredService(
     supervision?.ran?.revision === repeats ? supervision?.ran?.services[restored.Name] : undefined;
   const { replicas } = ran ?? {};
   const changes = restoresChanges ? ran?.changes : undefined;
-  let spec = { ...restored, ...changes };
+  const kept = imageVolumePaths(restored.TaskTemplate);
+  let spec = mountingPaths({ ...restored, ...changes }, kept, draft.deployment.model.services);
   if (before) spec = withManualChanges(stack, before, spec);
   const declared = model?.services.find(({ Name }) => Name === spec.Name)?.Mode.Replicated;
   const deployed = declared?.Replicas ?? (model?.keepsReplicas ? replicas : 1);

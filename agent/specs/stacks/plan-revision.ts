@@ -1,5 +1,6 @@
 /** Plans the change to the stack object: a new revision, or another deployment of the current one. */
 import { invalid } from "../../../core/errors.ts";
+import { isJob } from "../../../core/objects/service.ts";
 import {
   isSameVersion,
   STACK_LENGTH_MAX,
@@ -22,7 +23,10 @@ import { openInputs, sealInputs } from "./stored-inputs.ts";
 
 /** Returns the number of the revision that the deployment applies. Must run after the other steps of the plan. */
 export function planRevision(draft: Draft, view: ClusterView, stack: Stack | undefined): number {
-  const { files, model, repeats, rollbackOf, author } = draft.deployment;
+  const { files, model, repeats, rollbackOf, author, imageVolumes } = draft.deployment;
+  const hasImageVolumes =
+    model.keepsReplicas &&
+    model.services.every((spec) => isJob(spec) || (imageVolumes?.has(spec.Name) ?? true));
   // Sort the images, because revisions are compared as JSON.
   const images = Object.fromEntries(
     [...draft.deployment.images].sort(([a], [b]) => (a < b ? -1 : 1)),
@@ -44,6 +48,7 @@ export function planRevision(draft: Draft, view: ClusterView, stack: Stack | und
     ...(repeats === undefined ? {} : { repeats }),
     ...(rollbackOf === undefined ? {} : { rollbackOf }),
     ...(draft.isAmended && { isAmended: true }),
+    ...(hasImageVolumes && { hasImageVolumes }),
     ...(supervision && { outcome: "deploying", supervision }),
     ...(supervision && author !== undefined && { author }),
   };

@@ -16,6 +16,8 @@ import { DATA_KINDS } from "../validate/data-spec.ts";
 import { nodeName } from "../request/lookup.ts";
 import { validateName } from "../validate/validate.ts";
 import type { PathUse } from "./compose/model.ts";
+import { withImageVolumes } from "./image-volumes.ts";
+import { splitVolumeWarnings } from "./split-volumes.ts";
 import { withExistingData } from "./reuse-data.ts";
 import { createScratch } from "./scratch.ts";
 import { requireCurrentRevision } from "./stored-inputs.ts";
@@ -55,7 +57,10 @@ export function planStack(
   requested: StackDeployment,
   tools: PlanTools,
 ): StackPlan {
-  const deployment = withExistingData(view, requested, tools.vault);
+  const { deployment, warnings } = withImageVolumes(
+    view,
+    withExistingData(view, requested, tools.vault),
+  );
   validateName(deployment.name);
   checkManagersSupportStacks(view);
   const existingStack = view.stackByName(deployment.name);
@@ -70,7 +75,7 @@ export function planStack(
     actions: [],
     changes: [],
     portDonors: new Map(),
-    warnings: [],
+    warnings,
     retiring: [],
     // Not the stack's version, which also changes when the leader records an outcome.
     readVersions: [existingStack?.id ?? "", existingStack?.revisions.at(-1)?.number ?? 0],
@@ -92,6 +97,7 @@ export function planStack(
     );
   }
   validateStackRoutes(draft.scratch.view, draft.stack);
+  warnings.push(...splitVolumeWarnings(draft.scratch.view, draft.stack));
   finishCanaryPlan(draft);
   listUnusedNetworks(draft, existingStack?.revisions.at(-1)?.model);
   const revision = planRevision(draft, view, existingStack);

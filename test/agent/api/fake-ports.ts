@@ -215,6 +215,7 @@ export function createFakePorts(engineSocket: string): FakePorts {
       changeListeners.add(handler);
       return () => void changeListeners.delete(handler);
     },
+    declaredVolumes: async () => [],
     images: async () => ({
       push: receiver,
       upload: store.upload,

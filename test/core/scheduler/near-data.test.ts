@@ -3,6 +3,8 @@ import { describe, expect, test } from "bun:test";
 import { whyReport } from "../../../agent/api/routes/monitoring/why.ts";
 import { createEntryBuilder } from "../../../agent/features/monitoring/event-log/entries.ts";
 import { completeSlot } from "../../../agent/features/volumes/backups/restore-result.ts";
+import { mountingPaths } from "../../../agent/specs/stacks/image-volumes.ts";
+import { splitVolumeWarnings } from "../../../agent/specs/stacks/split-volumes.ts";
 import { volumeWarnings } from "../../../agent/specs/validate/volume-warnings.ts";
 import { planAcceptance } from "../../../core/inventory/choose-copy.ts";
 import { IDENTITY_LEVEL, VOLUMES_LEVEL } from "../../../core/store/levels.ts";
@@ -10,6 +12,7 @@ import { PLANNERS } from "../../../core/leader/planners.ts";
 import type { RestoreDetails } from "../../../core/objects/backup.ts";
 import { volumeLock } from "../../../core/objects/operation.ts";
 import type { ServiceSpec } from "../../../core/objects/service.ts";
+import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import { moveSlot } from "../../../core/objects/stateful.ts";
 import { volumeId } from "../../../core/objects/volume.ts";
 import { dataNotice } from "../../../core/placement/data-notice.ts";
@@ -664,4 +667,69 @@ describe("a restored replica that is not stateful", () => {
       expect(nodesUp()).toEqual(["n2"]);
     },
   );
+});
+
+describe("services that are connected through volumes", () => {
+  const reader = (options: ServiceOptions = {}) => {
+    const spec = withVolume("web", "shop", { labels: IN_STACK, ...options });
+    spec.TaskTemplate.ContainerSpec.Mounts?.push({ Type: "volume", Source: "blog", Target: "/b" });
+    return spec;
+  };
+  const IN_STACK = { [STACK_LABEL]: "s" };
+  const on = (id: string) => ({ placement: { Constraints: [`node.id==${id}`] } });
+  const writer = (name: string, options: ServiceOptions = {}) =>
+    withVolume(name, name, { labels: IN_STACK, ...options });
+  const nodesOfAll = (world: ReturnType<typeof aWorld>) =>
+    ["shop", "blog", "web"].flatMap(world.nodesOf);
+
+  test("start on one node", () => {
+    const world = aWorld();
+    world.create(writer("shop"), writer("blog"), reader());
+    expect(nodesOfAll(world)).toEqual(["n1", "n1", "n1"]);
+    expect(splitVolumeWarnings(world.view, "s")).toEqual([]);
+  });
+
+  test("start on the node that the last of them needs", () => {
+    const world = aWorld();
+    world.create(writer("shop"), writer("blog"), reader(on("n3")));
+    expect(nodesOfAll(world)).toEqual(["n3", "n3", "n3"]);
+  });
+
+  test("join the data of one that already runs", () => {
+    const world = aWorld();
+    world.create(writer("shop"));
+    world.crowd("n1");
+    world.create(writer("blog"), reader());
+    expect(nodesOfAll(world)).toEqual(["n1", "n1", "n1"]);
+  });
+
+  test("get a warning if their constraints or their data separate them", () => {
+    const world = aWorld();
+    world.create(writer("shop", on("n1")), writer("blog", on("n2")), reader());
+    expect(splitVolumeWarnings(world.view, "s")).toEqual([
+      expect.stringContaining("services blog, shop, web share volumes, but no node meets"),
+      expect.stringContaining("service shop cannot see all the data that it shares"),
+      expect.stringContaining("service web cannot see all the data that it shares"),
+    ]);
+  });
+
+  test("get a warning if replicas spread", () => {
+    const world = aWorld();
+    world.create(writer("shop"), withVolume("web", "shop", { labels: IN_STACK, replicas: 2 }));
+    expect(splitVolumeWarnings(world.view, "s")).toContainEqual(
+      expect.stringContaining(
+        "service web: replicas on another node than shop do not see its data",
+      ),
+    );
+  });
+});
+
+test("replicas stay on their nodes when an image's volume gets a name", () => {
+  const world = aWorld();
+  world.create(aServiceSpec("cache", { replicas: 2 }));
+  const before = world.nodesOf("cache");
+  world.crowd("n1");
+  world.update("cache", (spec) => mountingPaths(spec, ["/data"], []));
+  expect(world.view.volumes()).toHaveLength(2);
+  expect(world.nodesOf("cache")).toEqual(before);
 });

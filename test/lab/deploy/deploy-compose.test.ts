@@ -116,6 +116,39 @@ describeLab("Compose projects", { hosts: 2, agents: true }, (made) => {
     expect(await db.sh("cat /data/row /conf/own /conf/db.conf")).toBe("kept\nwritten\nchanged");
   });
 
+  test("data in an image's volume survives updates, also from before it had a name", async () => {
+    const manager = lab.host(1);
+    const dir = join(lab.dir, "vault");
+    const compose = (version: number, more = "") =>
+      `services: {db: {image: "keeper", environment: {V: ${version}}, stop_grace_period: 1s${more}}}`;
+    writeFiles(dir, {
+      Dockerfile: "FROM lab:latest\nRUN mkdir /data && chown 1000 /data\nVOLUME /data\n",
+      "compose.yaml": compose(1, ", build: ., volumes: [/data]"),
+    });
+    const deployVault = async () => {
+      const args = ["deploy", "--yes", "--builder", "cluster", "--project-directory", dir];
+      const { code, stdout, stderr } = await manager.tryRun([
+        ...["env", `--chdir=${dir}`, `DOCKER_HOST=unix://${manager.agentSocket()}`],
+        ...[DEFAULT_BINARY, ...args, "--stable", "1"],
+      ]);
+      expect(code, stdout + stderr).toBe(0);
+      return stdout + stderr;
+    };
+    await deployVault();
+    const first = await running("vault_db");
+    await first.sh("echo one > /data/rows");
+    writeFiles(dir, { "compose.yaml": compose(1, ", build: .") });
+    expect(await deployVault()).toContain("its image declares a volume at /data");
+    const second = await running("vault_db");
+    expect(second.id).not.toBe(first.id);
+    await second.sh("echo two >> /data/rows");
+    await first.host.docker("rm", "--volumes", first.id);
+    writeFiles(dir, { "compose.yaml": compose(2, ", build: .") });
+    expect(await deployVault()).not.toContain("warning");
+    const third = await running("vault_db");
+    expect(await third.sh("echo $V; stat -c %u /data; cat /data/rows")).toBe("2\n1000\none\ntwo");
+  });
+
   test("the deployer cannot bind a directory of the node", async () => {
     writeFiles(project(), { "host.yaml": "services: {db: {volumes: ['/srv:/srv']}}" });
     const { code, stderr } = await deploy("-f", "compose.yaml", "-f", "host.yaml");

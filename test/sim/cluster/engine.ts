@@ -263,6 +263,7 @@ export function createSimEngine(options: {
         images.add(reference);
       }),
     createVolume: () => call(process, () => ({})),
+    volumePath: () => Promise.reject(new Error("No simulated image declares a volume")),
     findVolume: (name) =>
       call(process, () => {
         const volume = options.findVolume(name);

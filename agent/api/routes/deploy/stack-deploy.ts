@@ -51,6 +51,7 @@ export async function makePlan(
     prune: options.Prune,
     canaryTasks: options.Canary,
     images: resolved.images,
+    imageVolumes: resolved.volumes ?? desired.imageVolumes,
     authOf,
     supervision: supervisionOf(options),
   };

@@ -1,7 +1,7 @@
 /** Chooses the image of each service of a stack. */
 import { ClusterError, invalid } from "../../../../core/errors.ts";
 import { type ClusterImage, parseClusterReference } from "../../../../core/objects/image.ts";
-import type { ServiceSpec } from "../../../../core/objects/service.ts";
+import { isJob, type ServiceSpec } from "../../../../core/objects/service.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { availableCopies } from "../../../specs/images/retention.ts";
 import { noSuchImage } from "../../../specs/validate/cluster-image.ts";
@@ -23,6 +23,8 @@ export type Images = {
   notes: Map<string, string>;
   /** The services whose image has yet to be built. Such a stack can be planned, but not deployed. */
   unbuilt: string[];
+  /** For a project, the paths of the volumes that each service's image declares, if it could be read. */
+  volumes?: Map<string, string[]>;
 };
 
 /** Returns the image for each service, pinned to a digest if the cluster or a registry provides one. */
@@ -73,7 +75,31 @@ export async function imagesOf(
   for (let i = 0; i < toResolve.length; i += CONCURRENT_LOOKUPS_MAX) {
     await Promise.all(toResolve.slice(i, i + CONCURRENT_LOOKUPS_MAX).map(pin));
   }
+  if (desired.model.keepsReplicas) await readVolumes(context, desired, options, result);
   return { ...result, warnings: [...new Set(result.warnings)] };
+}
+
+async function readVolumes(
+  { deps }: ApiContext,
+  { model }: DesiredStack,
+  options: Options,
+  result: Images,
+): Promise<void> {
+  const volumes = new Map<string, string[]>();
+  result.volumes = volumes;
+  const read = async (spec: ServiceSpec) => {
+    const image = result.images.get(spec.Name) ?? spec.TaskTemplate.ContainerSpec.Image;
+    const paths = await deps.declaredVolumes(image, authsOf(options)(spec));
+    if (paths) volumes.set(spec.Name, paths);
+    else
+      result.warnings.push(
+        `service ${spec.Name}: cannot read the image ${imageLabel(spec)} on this manager or in its registry: if it declares a volume, mount a named one there to keep its data`,
+      );
+  };
+  const specs = model.services.filter((it) => !isJob(it) && !result.unbuilt.includes(it.Name));
+  for (let i = 0; i < specs.length; i += CONCURRENT_LOOKUPS_MAX) {
+    await Promise.all(specs.slice(i, i + CONCURRENT_LOOKUPS_MAX).map(read));
+  }
 }
 
 /** Adds the remarks about cluster images to the effects of the services that change. */

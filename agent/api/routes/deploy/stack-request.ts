@@ -86,7 +86,7 @@ export type RollbackRequestBody = z.input<typeof rollbackSchema>;
 export type StackRequestBody = z.input<typeof requestSchema>;
 export type DesiredStack = Pick<
   StackDeployment,
-  "files" | "model" | "data" | "repeats" | "inputs" | "base"
+  "files" | "model" | "data" | "repeats" | "inputs" | "base" | "imageVolumes" | "startsFirst"
 > & {
   warnings: string[];
   /** By service name, the key of the service whose `build` produces its image: its own, or one with the same `image`. */
@@ -161,7 +161,14 @@ export async function fromFiles(
   const project = Project
     ? { ...Project, Files: Project.Files ?? files.map(({ name }) => name) }
     : base?.inputs.project && editedProject(base.inputs.project, base.inputs, request);
-  const { model, warnings, builtBy, paths, inputs } = await deps.readCompose({
+  const {
+    model,
+    warnings,
+    builtBy,
+    paths,
+    inputs,
+    startsFirst = [],
+  } = await deps.readCompose({
     stack,
     files,
     env: request.Env,
@@ -185,6 +192,7 @@ export async function fromFiles(
     warnings,
     builtBy,
     paths,
+    startsFirst,
     inputs: { ...inputs, ...(project && { project }), built: Object.keys(builtBy) },
     ...(base && { base: base.revision, keptImages: keptImages(base, stored, builtBy) }),
   };

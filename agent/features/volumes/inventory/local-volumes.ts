@@ -6,13 +6,15 @@ import { VOLUMES_PER_NODE_MAX } from "../../../../core/objects/volume.ts";
 import type { ReportedVolume } from "../../../../core/objects/volume-report.ts";
 import { reportedVolume, volumeName } from "../../../../net/rpc/volume-schemas.ts";
 import type { Engine } from "../../../platform/engine/client.ts";
-import { dataPathOf, type VolumeLocation } from "../../../platform/engine/volume-markers.ts";
+import {
+  dataPathOf,
+  isAnonymousVolume,
+  type VolumeLocation,
+} from "../../../platform/engine/volume-markers.ts";
 import { TASK_ID_LABEL } from "../../../platform/host/engine-labels.ts";
 import { checkShape } from "../../../platform/host/shape.ts";
 
 const ANONYMOUS_LABEL = "com.docker.volume.anonymous";
-/** Engines before version 23 do not label anonymous volumes, but give them such names. */
-const ANONYMOUS_NAME = /^[0-9a-f]{64}$/;
 
 const strings = z.record(z.string(), z.string()).nullish();
 const volumesSchema = z.object({
@@ -67,7 +69,7 @@ export async function listNamedVolumes(
   const named = (Volumes ?? []).filter(
     ({ Name, Labels }) =>
       Labels?.[ANONYMOUS_LABEL] === undefined &&
-      !ANONYMOUS_NAME.test(Name) &&
+      !isAnonymousVolume(Name) &&
       volumeName.safeParse(Name).success,
   );
   const { here = [], elsewhere = [] } = Object.groupBy(named, ({ Driver, Options }) =>

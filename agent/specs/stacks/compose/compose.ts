@@ -95,6 +95,9 @@ export function projectToModel(sources: ProjectSources): {
     warnings: [...report.warnings],
     builtBy: adapted.builtBy,
     paths: paths((section, key) => dataName(section, key) ?? key),
+    startsFirst: model.services
+      .filter((it) => [it.UpdateConfig, it.RollbackConfig].some((c) => c?.Order === "start-first"))
+      .map(({ Name }) => Name),
   };
   return { result, merged };
 }

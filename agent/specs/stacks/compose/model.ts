@@ -121,6 +121,8 @@ export type ComposeResult = {
   /** By service name, the key of the service whose `build` produces its image. */
   builtBy: Record<string, string>;
   paths: PathUse[];
+  /** The names of a project's services whose file asks for the order start-first. */
+  startsFirst?: string[];
 };
 
 export type ConvertedStack = ComposeResult & { inputs: StackInputs };

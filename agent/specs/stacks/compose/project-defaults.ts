@@ -54,6 +54,17 @@ export function withClusterDefaults(
   return staysWithData ? pinned(ordered, all) : ordered;
 }
 
+/** Corrects the defaults of a service that has gained a writable volume since its conversion. */
+export function withOwnData(spec: ServiceSpec, all: readonly ServiceSpec[]): ServiceSpec {
+  const { UpdateConfig, RollbackConfig, Mode } = spec;
+  const ordered: ServiceSpec = {
+    ...spec,
+    ...(UpdateConfig && { UpdateConfig: { ...UpdateConfig, Order: "stop-first" } }),
+    ...(RollbackConfig && { RollbackConfig: { ...RollbackConfig, Order: "stop-first" } }),
+  };
+  return Mode.Replicated && (Mode.Replicated.Replicas ?? 1) <= 1 ? pinned(ordered, all) : ordered;
+}
+
 /** The manager copies `Shoal` to `EngineOptions` later, and core reads only the latter. */
 function withResolvedBinds(task: TaskSpec): TaskSpec {
   const { Binds } = task.ContainerSpec.Shoal ?? {};

@@ -59,6 +59,7 @@ const DOCKER_CALLS: Record<keyof Docker, (docker: Docker) => Promise<unknown>> =
   hasImage: (docker) => docker.hasImage("app"),
   pullImage: (docker) => docker.pullImage("app:1", undefined),
   findVolume: (docker) => docker.findVolume("v"),
+  volumePath: (docker) => docker.volumePath("v"),
   createVolume: (docker) => docker.createVolume({ Name: "v" }),
   listNetworks: (docker) => docker.listNetworks("a"),
   inspectNetwork: (docker) => docker.inspectNetwork("n"),

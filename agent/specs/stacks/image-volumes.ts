@@ -1,0 +1,99 @@
+/**
+ * Gives a project's services a named volume for each `VOLUME` of their images. Compose keeps that data across updates,
+ * but every task would get a new anonymous volume. Placement, backups and moves then treat it like any other.
+ */
+import { posix } from "node:path";
+import { refusal } from "../../../core/errors.ts";
+import { IMAGE_VOLUME_LABEL, imageVolumePaths } from "../../../core/objects/local-data.ts";
+import { isJob, type ServiceSpec } from "../../../core/objects/service.ts";
+import { STACK_LABEL } from "../../../core/objects/stack.ts";
+import { isTaskAlive } from "../../../core/objects/task.ts";
+import { clusterLevel, IDENTITY_LEVEL, nodeLevel } from "../../../core/store/levels.ts";
+import type { ClusterView } from "../../../core/store/view.ts";
+import { listText } from "../../../core/text.ts";
+import { nodeName } from "../request/lookup.ts";
+import { pathKey } from "./compose/names.ts";
+import { withOwnData } from "./compose/project-defaults.ts";
+import { targetsOf } from "./hidden-data.ts";
+import type { StackDeployment } from "./plan-draft.ts";
+
+/** Images come from anywhere, and every mount adds to the stored revision. */
+const PATHS_MAX = 64;
+const PATHS_SHOWN_MAX = 3;
+
+/** Returns the deployment with the volumes in its model, so that its revision has them. */
+export function withImageVolumes(
+  view: ClusterView,
+  deployment: StackDeployment,
+): { deployment: StackDeployment; warnings: string[] } {
+  const { model, imageVolumes, startsFirst = [] } = deployment;
+  const warnings: string[] = [];
+  if (!model.keepsReplicas || !imageVolumes) return { deployment, warnings };
+  const services = model.services.map((spec) => {
+    const before = view.serviceByName(spec.Name);
+    const known = before ? imageVolumePaths(before.spec.TaskTemplate) : [];
+    // An image that cannot be read must not cost the service its data.
+    const result = mountingPaths(spec, imageVolumes.get(spec.Name) ?? known, model.services);
+    if (result === spec) return spec;
+    if (startsFirst.includes(spec.Name))
+      warnings.push(
+        `service ${spec.Name}: the order start-first is ignored, because two tasks would write to the volume that its image declares`,
+      );
+    const added = imageVolumePaths(result.TaskTemplate).filter((path) => !known.includes(path));
+    if (added.length === 0) return result;
+    const paths = listText(added, PATHS_SHOWN_MAX);
+    if (before) requireTakeover(view, before.id, `${paths} of service ${spec.Name}`);
+    warnings.push(
+      `service ${spec.Name}: its image declares a volume at ${paths}, whose data is kept on its node across updates: to start empty with every task, list the path alone under volumes`,
+    );
+    return result;
+  });
+  return { deployment: { ...deployment, model: { ...model, services } }, warnings };
+}
+
+/** Adds a volume for each of the paths at which the service mounts nothing. Returns `spec` itself if there is none. */
+export function mountingPaths(
+  spec: ServiceSpec,
+  paths: readonly string[],
+  all: readonly ServiceSpec[],
+): ServiceSpec {
+  if (isJob(spec) || paths.length === 0) return spec;
+  const { ContainerSpec } = spec.TaskTemplate;
+  const { Binds = [], Tmpfs = {} } = ContainerSpec.Shoal ?? {};
+  const normalized = (list: readonly string[]) => new Set(list.map((it) => posix.resolve("/", it)));
+  const taken = normalized([
+    ...targetsOf(spec),
+    ...Object.keys(Tmpfs),
+    ...Binds.map((bind) => bind.split(":")[1] ?? bind),
+  ]);
+  const free = [...normalized(paths).difference(taken)].sort();
+  if (free.length === 0) return spec;
+  const odd = free.find((path) => path.includes("{{"));
+  if (free.length > PATHS_MAX || odd !== undefined)
+    throw refusal(
+      `service ${spec.Name}: cannot keep the data of ${odd ?? `more than ${PATHS_MAX} volumes`} that its image declares: change the image's VOLUME instructions`,
+    );
+  const slot = spec.Mode.Global ? "" : "-{{.Task.Slot}}";
+  const added = free.map((Target) => ({
+    Type: "volume",
+    Source: `${spec.Name}_${pathKey(Target)}${slot}`,
+    Target,
+    VolumeOptions: {
+      Labels: { [STACK_LABEL]: spec.Labels?.[STACK_LABEL] ?? "", [IMAGE_VOLUME_LABEL]: Target },
+    },
+  }));
+  const Mounts = [...(ContainerSpec.Mounts ?? []), ...added];
+  const TaskTemplate = { ...spec.TaskTemplate, ContainerSpec: { ...ContainerSpec, Mounts } };
+  return withOwnData({ ...spec, TaskTemplate }, all);
+}
+
+/** Only a newer node moves the data of a running task's anonymous volume into the named one. */
+function requireTakeover(view: ClusterView, serviceId: string, what: string): void {
+  for (const { nodeId = "" } of view.tasksByService(serviceId).filter(isTaskAlive)) {
+    const node = view.node(nodeId);
+    if (!node || Math.min(clusterLevel(view), nodeLevel(node)) >= IDENTITY_LEVEL) continue;
+    throw refusal(
+      `Cannot keep the data at ${what}, where its image declares a volume: first upgrade node ${nodeName(node)} and all managers, or, to discard that data, list the path alone under volumes`,
+    );
+  }
+}

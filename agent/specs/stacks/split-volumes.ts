@@ -1,0 +1,82 @@
+/** Warns if services that share a local volume will not all see the same copy of it. */
+import { isJob, replicasOf, type Service } from "../../../core/objects/service.ts";
+import { STACK_LABEL } from "../../../core/objects/stack.ts";
+import {
+  connectingMounts,
+  findConnected,
+  isSingle,
+} from "../../../core/placement/connected-volumes.ts";
+import { holderName } from "../../../core/placement/data-notice.ts";
+import { type DataPlaces, findDataPlaces } from "../../../core/placement/data-places.ts";
+import { observeNodes } from "../../../core/placement/node-info.ts";
+import { commonNodes } from "../../../core/scheduler/connected.ts";
+import type { ClusterView } from "../../../core/store/view.ts";
+import { listText } from "../../../core/text.ts";
+import { nextTaskOf } from "../../../core/volumes/task-volumes.ts";
+
+const NAMES_SHOWN_MAX = 5;
+const HELP = "(see shoal help volumes)";
+
+/** `view` has the stack's services as the deployment leaves them. */
+export function splitVolumeWarnings(view: ClusterView, stack: string): string[] {
+  const connectedTo = findConnected(view);
+  const seen = new Set<string>();
+  return view.services().flatMap((first) => {
+    if (first.spec.Labels?.[STACK_LABEL] !== stack || seen.has(first.id)) return [];
+    // Other stacks may be none of this user's business.
+    const others = connectedTo(first).filter(({ spec }) => spec.Labels?.[STACK_LABEL] === stack);
+    const group = [first, ...others].filter(({ spec }) => replicasOf(spec) !== 0);
+    for (const { id } of group) seen.add(id);
+    return group.length > 1 ? groupWarnings(view, group) : [];
+  });
+}
+
+function groupWarnings(view: ClusterView, group: readonly Service[]): string[] {
+  const infos = [...observeNodes(view, 0, () => false).values()];
+  const names = listText(group.map(({ spec }) => spec.Name).sort(), NAMES_SHOWN_MAX);
+  const places = findDataPlaces(view);
+  const each = group.flatMap((service) =>
+    isSingle(service.spec)
+      ? scatteredData(view, places, service)
+      : commonNodes(view, [service], infos).length > 1
+        ? spreadReplicas(service, group)
+        : [],
+  );
+  const hasNode = (services: readonly Service[]) => commonNodes(view, services, infos).length > 0;
+  // A service that suits no node stays pending, and says so itself.
+  if (hasNode(group) || !group.every((it) => hasNode([it]))) return each;
+  return [
+    `services ${names} share volumes, but no node meets the placement constraints of all of them, so some will get a separate, empty copy ${HELP}`,
+    ...each,
+  ];
+}
+
+function spreadReplicas({ id, spec }: Service, group: readonly Service[]): string[] {
+  return connectingMounts(spec).flatMap(({ name }) => {
+    const writer = group.find(
+      (it) =>
+        it.id !== id && connectingMounts(it.spec).some((to) => to.name === name && to.isWritable),
+    );
+    return writer
+      ? `service ${spec.Name}: replicas on another node than ${writer.spec.Name} do not see its data in volume ${name}: constrain both to one node ${HELP}`
+      : [];
+  });
+}
+
+function scatteredData(view: ClusterView, places: DataPlaces, service: Service): string[] {
+  const found = places.of(nextTaskOf(service, 1)).filter(({ kind }) => kind !== "left");
+  const byVolume = connectingMounts(service.spec).flatMap(({ name }) => {
+    const copies = found.filter((it) => it.name === name);
+    const shared = copies.filter(({ kind }) => kind === "shared");
+    return shared.length > 0 ? [shared] : copies.length > 0 ? [copies] : [];
+  });
+  // A job follows the others' data.
+  const own = isJob(service.spec) ? undefined : found.find(({ kind }) => kind === "own");
+  const hasAll = ({ nodeId }: { nodeId: string }) =>
+    byVolume.every((copies) => copies.some((it) => it.nodeId === nodeId));
+  if (byVolume.length === 0 || (own ? hasAll(own) : byVolume.flat().some(hasAll))) return [];
+  const where = byVolume.flatMap(([it]) => (it ? `${it.name} on ${holderName(view, it)}` : []));
+  return [
+    `service ${service.spec.Name} cannot see all the data that it shares with other services, which use ${listText(where, NAMES_SHOWN_MAX)}: bring them together with shoal volume move ${HELP}`,
+  ];
+}

@@ -1,0 +1,46 @@
+/**
+ * Finds the services that have to run on one node, because local volumes connect them. Two services that share no
+ * volume are connected too if a third mounts a volume of each.
+ */
+import { localVolumeMounts } from "../objects/local-data.ts";
+import { replicasOf, type Service, type ServiceSpec } from "../objects/service.ts";
+import type { ClusterView } from "../store/view.ts";
+
+/** Bounds the work for one task. A group this large has outgrown one node anyway. */
+const GROUP_SIZE_MAX = 100;
+
+/** Returns the mounts that can connect services. A device may be shared storage, and a template names many volumes. */
+export function connectingMounts({ Mode, TaskTemplate }: ServiceSpec) {
+  if (Mode.Global ?? Mode.GlobalJob) return [];
+  return localVolumeMounts(TaskTemplate).filter(
+    ({ name, device }) => !device && !name.includes("{{"),
+  );
+}
+
+/** Reports whether all of the service's tasks can be on one node without giving up its spread. */
+export const isSingle = (spec: ServiceSpec) => (replicasOf(spec) ?? 1) <= 1;
+
+/** Returns a lookup of the other services of a service's group. It is valid while the view does not change. */
+export function findConnected(view: Pick<ClusterView, "services">) {
+  let users: Map<string, Service[]> | undefined;
+  const usersOf = (name: string) => {
+    if (!users) {
+      users = new Map();
+      for (const service of view.services())
+        for (const mount of connectingMounts(service.spec))
+          users.getOrInsert(mount.name, []).push(service);
+    }
+    return users.get(name) ?? [];
+  };
+  return (first: Service): Service[] => {
+    const group = new Map([[first.id, first]]);
+    // A map's iteration also visits the entries that are added meanwhile.
+    for (const { spec } of group.values()) {
+      for (const other of connectingMounts(spec).flatMap(({ name }) => usersOf(name))) {
+        if (group.size === GROUP_SIZE_MAX) break;
+        group.set(other.id, other);
+      }
+    }
+    return [...group.values()].slice(1);
+  };
+}

@@ -1,0 +1,96 @@
+import { beforeEach, expect, test } from "bun:test";
+import { composeToModel } from "../../../../agent/specs/stacks/compose/compose.ts";
+import { updateAction } from "../../../../agent/specs/validate/service-change.ts";
+import { imageVolumePaths } from "../../../../core/objects/local-data.ts";
+import { isStateful } from "../../../../core/objects/stateful.ts";
+import { createScenario } from "../../features/deploy/scenario.ts";
+
+let s: ReturnType<typeof createScenario>;
+beforeEach(() => {
+  s = createScenario();
+});
+
+/** Deploys a project with the service `db`. Without `paths`, its image cannot be read. */
+function deploy(fields: string, paths?: string[]): string[] {
+  const files = [{ name: "compose.yaml", text: `services: {db: {network_mode: none, ${fields}}}` }];
+  const project = { Files: ["compose.yaml"], Profiles: [], Paths: {} };
+  const converted = composeToModel({ stack: "s", files, env: {}, contents: {}, project });
+  const { model, startsFirst = [] } = converted;
+  const imageVolumes = new Map(paths && [["s_db", paths]]);
+  const more = { files, model, startsFirst, imageVolumes };
+  const { warnings } = s.deploy(model.services, { onFailure: "rollback" }, more);
+  s.settle();
+  return warnings;
+}
+const spec = () => s.live("s_db").spec;
+const kept = () => imageVolumePaths(spec().TaskTemplate);
+
+test("an image's volume gets a name, and the service stays with it", () => {
+  expect(deploy("image: 'ok:1'", ["/data/"])).toEqual([
+    expect.stringContaining("volume at /data,"),
+  ]);
+  expect(spec().TaskTemplate.ContainerSpec.Mounts).toMatchObject([
+    { Source: "s_db_data-bd4741-{{.Task.Slot}}", Target: "/data" },
+  ]);
+  expect([isStateful(spec()), spec().UpdateConfig?.Order]).toEqual([true, "stop-first"]);
+  expect([deploy("image: 'ok:1'", ["/data"]), s.outcomes()]).toEqual([[], "converged"]);
+});
+
+test.each([
+  ["volumes: [/data]", []],
+  ["tmpfs: /data", []],
+  ["volumes: ['/srv:/data/']", []],
+  ["volumes: ['/srv:/data/sub']", ["/data"]],
+  ["deploy: {mode: replicated-job}", []],
+])("with %s, shoal keeps %j", (fields, paths) => {
+  deploy(`image: 'done:1', ${fields}`, ["/data"]);
+  expect(kept()).toEqual(paths);
+});
+
+test("start-first is not ignored silently", () => {
+  const fields = "image: 'ok:1', deploy: {update_config: {order: start-first}}";
+  deploy(fields, ["/data"]);
+  expect(deploy(fields, ["/data"])).toEqual([expect.stringContaining("start-first is ignored")]);
+  expect(spec().UpdateConfig?.Order).toBe("stop-first");
+});
+
+test("the volume stays if the image cannot be read, and goes with a warning if it has none", () => {
+  deploy("image: 'ok:1'", ["/data"]);
+  deploy("image: 'ok:2'");
+  expect(kept()).toEqual(["/data"]);
+  expect(deploy("image: 'ok:3'", [])).toEqual([expect.stringContaining("holds the data of /data")]);
+  expect(kept()).toEqual([]);
+});
+
+test.each([false, true])(
+  "a rollback to a revision that did not know of the volume keeps it (manual change: %p)",
+  (hasChange) => {
+    deploy("image: 'ok:1'");
+    if (hasChange) {
+      const live = s.live("s_db");
+      const changed = structuredClone(live.spec);
+      changed.TaskTemplate.ContainerSpec.Env = ["A=1"];
+      s.apply([updateAction(s.view, live, changed, { version: live.version, nowMs: s.nowMs() })]);
+      s.run(20);
+    }
+    deploy("image: 'crash:1'", ["/data"]);
+    expect([s.outcomes(), kept(), isStateful(spec())]).toEqual([
+      "converged failed converged",
+      ["/data"],
+      true,
+    ]);
+  },
+);
+
+test("a rollback drops a volume that only the failed image declares", () => {
+  deploy("image: 'ok:1'", []);
+  deploy("image: 'crash:1'", ["/app"]);
+  expect([s.outcomes(), kept()]).toEqual(["converged failed converged", []]);
+});
+
+test("a deployment is refused if the task's node could not take over its data", () => {
+  deploy("image: 'ok:1'");
+  for (const { id } of s.view.nodes())
+    s.apply([{ type: "update", table: "node", id, set: { level: 3 } }]);
+  expect(() => deploy("image: 'ok:2'", ["/data"])).toThrow("first upgrade node");
+});
