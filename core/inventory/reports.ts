@@ -14,7 +14,7 @@ import {
 import type { Volume, VolumeUser } from "../objects/volume.ts";
 import { userKey } from "../placement/data-places.ts";
 import type { StoreAction } from "../store/action.ts";
-import { hasDataIdentity } from "../store/levels.ts";
+import { hasDataIdentity, IDENTITY_LEVEL, nodeLevel } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { editVolumes } from "../volumes/edits.ts";
 import { closesSharers } from "../volumes/shared-storage.ts";
@@ -66,6 +66,8 @@ export function planVolumeReport(
       edits.set(record, isLocked ? storageOf(volume) : fieldsOf(volume));
       if (!hasIdentity) continue;
       if (volume.marker === undefined) {
+        if (record.data && nodeLevel(node) < IDENTITY_LEVEL)
+          edits.set(record, { isUnproven: true });
         if (!isNewer && record.loss === "missing") edits.set(record, { loss: undefined });
         if (!isNewer) edits.set(record, { isAbsent: undefined });
         continue;

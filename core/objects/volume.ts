@@ -83,6 +83,8 @@ export type Volume = ObjectMeta &
     data?: DataRef;
     /** The marker that the node reported last. While `loss` is set, the other fields describe the lost data. */
     marker?: Pick<Marker, "copy" | "generation"> & Pick<DataRef, "epoch">;
+    /** True if `data` has been on a node that keeps no markers, where another volume could have replaced it unnoticed. */
+    isUnproven?: true;
     loss?: Loss;
     /** True if a user has accepted that the volume is missing, until a task creates it. */
     isAbsent?: true;

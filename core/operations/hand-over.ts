@@ -66,7 +66,7 @@ export function handOver(
     }
     const { users, stack = edits.get(copy)?.stack, lastBackup, repository } = old;
     edits.set(old, { stale: { reason: "moved", movedTo } });
-    edits.set(copy, { users, stack, lastBackup, repository });
+    edits.set(copy, { users, stack, lastBackup, repository, isUnproven: old.isUnproven });
     if (hasDataIdentity(view)) edits.setData(copy, (old.data ?? edits.setData(old, newId)).id);
   }
   return [...edits.actions(), ...repinSlots(view, { sourceId, targetId: target.id, names })];

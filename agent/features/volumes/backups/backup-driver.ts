@@ -10,7 +10,6 @@ import { isStateful } from "../../../../core/objects/stateful.ts";
 import { volumeId } from "../../../../core/objects/volume.ts";
 import { unavailabilityWait } from "../../../../core/placement/availability.ts";
 import { shouldRun } from "../../../../core/placement/slot.ts";
-import { hasDataIdentity, IDENTITY_LEVEL, nodeLevel } from "../../../../core/store/levels.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { liveVolumes, replicasWithData, runningTaskOf } from "../../../../core/backups/slots.ts";
 import { sizeText } from "../../../../core/text.ts";
@@ -36,7 +35,13 @@ import {
 } from "./steps.ts";
 import { adoptSnapshots, snapshotQuery } from "./former-names.ts";
 import { slotJobVolumes } from "./job-volumes.ts";
-import { hasRepository, planSnapshot, recordBackup, requireUsable } from "./backup-plan.ts";
+import {
+  hasRepository,
+  isUpToDate,
+  planSnapshot,
+  recordBackup,
+  requireUsable,
+} from "./backup-plan.ts";
 
 /** How long a backup waits for a task to run, before a dump and around a stop. */
 const RUNNING_WAIT_MS = 300_000;
@@ -158,10 +163,6 @@ async function openRepository(deps: DriverDeps, run: Run, slot: BackupSlot): Pro
     const created = isNewRepository ? { isNewRepository } : {};
     return { details: { ...details, current: { ...current, ...created } }, actions };
   });
-}
-
-function isUpToDate(view: ClusterView, { nodeId }: BackupSlot): boolean {
-  return hasDataIdentity(view) && nodeLevel(view.node(nodeId) ?? {}) >= IDENTITY_LEVEL;
 }
 
 /** Saves the snapshot, records it in the volumes and lifts the fence. */

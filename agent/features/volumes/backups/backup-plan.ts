@@ -8,7 +8,7 @@ import {
 } from "../../../../core/objects/backup.ts";
 import { type Volume, volumeId } from "../../../../core/objects/volume.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
-import { hasDataIdentity } from "../../../../core/store/levels.ts";
+import { hasDataIdentity, IDENTITY_LEVEL, nodeLevel } from "../../../../core/store/levels.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { editVolumes } from "../../../../core/volumes/edits.ts";
 import { acceptCommand, lossText, restoreCommand } from "../../../../core/volumes/loss.ts";
@@ -97,15 +97,18 @@ export function planSnapshot(
   const isTaken = found.absent.length > 0 && present.length > 0 && !present.some(named);
   const edits = editVolumes(view);
   const users = forced.map((it) => ({ serviceName, slot: it.slot }));
+  const keepsMarkers = isUpToDate(view, slot);
   let hasForked = false;
   const data = copies.map((copy) => {
     if (users.length > 0) chooseCopy(view, edits, copy, users);
-    const known = edits.set(copy, { repository: policy.repository }).data;
+    const isSuspect = !keepsMarkers || edits.get(copy)?.isUnproven;
+    const isUnproven = keepsMarkers ? undefined : true;
+    const known = edits.set(copy, { repository: policy.repository, isUnproven }).data;
     const isOvertaken = snapshots.some((it) => {
       const saved = dataOf(it, copy.name);
       return saved && saved.id === known?.id && saved.epoch > known.epoch;
     });
-    const isKept = known && !isOvertaken && !isTaken;
+    const isKept = known && !isOvertaken && !isTaken && !isSuspect;
     hasForked ||= !isKept;
     return { name: copy.name, ...(isKept ? known : edits.setData(copy, newId)) };
   });
@@ -113,6 +116,10 @@ export function planSnapshot(
   if (guest && owners.length === 0) throw refusal(guestText(serviceName, guest));
   const afterMs = snapshots.at(-1)?.atMs ?? 0;
   return { current: { ...missing, owners, data, afterMs }, actions: edits.actions() };
+}
+
+export function isUpToDate(view: ClusterView, { nodeId }: BackupSlot): boolean {
+  return hasDataIdentity(view) && nodeLevel(view.node(nodeId) ?? {}) >= IDENTITY_LEVEL;
 }
 
 const sharingHint = (copy: Volume | undefined) =>

@@ -59,3 +59,26 @@ test("the service's next backup ends the wait", async () => {
   expect(await backUp({ isScheduled: true })).toMatch(/^done.*another dump is still running/);
   expect([repository.length, timeouts]).toEqual([4, []]);
 });
+
+test.each([
+  ["before", 3],
+  ["only after", 2],
+])(
+  "a node of 0.3.0 that has lost its disk expires nothing by a backup %s its upgrade",
+  async (_when, count) => {
+    const cluster = aBackupCluster({ labels: { "shoal.backup.keep": "last=1" } }, 1);
+    const setLevel = (level: number) => {
+      cluster.apply([{ type: "update", table: "node", id: "n1", set: { level } }]);
+      cluster.settle();
+    };
+    cluster.write(1, "row");
+    await cluster.backUp();
+    setLevel(3);
+    cluster.rowsOf(1)?.splice(0);
+    if (count === 3) expect(await cluster.backUp()).toMatch(/^done.*old snapshots stay/);
+    setLevel(4);
+    for (const _ of [1, 2]) expect(await cluster.backUp()).toStartWith("done");
+    expect(cluster.repository).toHaveLength(count);
+    expect(cluster.repository[0]?.rows).toEqual(["row"]);
+  },
+);
