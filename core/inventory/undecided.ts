@@ -66,7 +66,8 @@ export function findUndecided(
       if (copy.loss && !copy.stale && !user.hasLeft && node && isWanted(service, user.slot, copy)) {
         const id = `${service.id}/${copy.id}`;
         const advice = describeLoss(copy, restoreCommand(service.spec, user.slot));
-        found.set(id, { id, service, isWaiting: isStateful(service.spec), ...advice });
+        const fix = `${advice.fix}${sourceOfMove(view, volumes, copy)}`;
+        found.set(id, { id, service, isWaiting: isStateful(service.spec), ...advice, fix });
       }
       // A job follows the data of other services.
       if (!user.hasLeft || user.isAccepted || isJob(service.spec)) continue;
@@ -136,6 +137,21 @@ export function findUndecided(
     }
   }
   return [...found.values()];
+}
+
+/** Offers the copy from which a lost one was moved, which may be newer than any snapshot. */
+function sourceOfMove(view: UserView, volumes: readonly Volume[], lost: Volume): string {
+  const source = volumes.find(
+    ({ name, stale, loss, nodeId }) =>
+      name === lost.name &&
+      stale?.reason === "moved" &&
+      stale.movedTo === lost.hostname &&
+      !loss &&
+      view.node(nodeId),
+  );
+  return source
+    ? `. To return to the data from before its move, run "${acceptCommand(source)}"`
+    : "";
 }
 
 /** Finds the stateful slots that wait because their node has been removed. */

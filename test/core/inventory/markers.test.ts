@@ -258,3 +258,21 @@ test("a disk keeps its history on a host that has joined again", () => {
   report("n2");
   expect(record("n2")).toMatchObject({ data: disk().data, users: [USER] });
 });
+
+test("the advice for a lost copy offers the one that it was moved from", () => {
+  const { cluster, view, edit, record } = setUp();
+  const stale = { reason: "moved", movedTo: record().hostname } as const;
+  const object = {
+    id: "n2.data",
+    nodeId: "n2",
+    name: "data",
+    hostname: "h2",
+    users: [USER],
+    stale,
+  };
+  cluster.apply([{ type: "create", table: "volume", object }], START_MS);
+  edit({ loss: "older" });
+  expect(findUndecided(view, view.volumes())[0]?.fix).toEndWith(
+    '"shoal volume accept data --node h2"',
+  );
+});

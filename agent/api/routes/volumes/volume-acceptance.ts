@@ -2,6 +2,7 @@
 import { refusal } from "../../../../core/errors.ts";
 import { newId } from "../../../../core/ids.ts";
 import { planAcceptance } from "../../../../core/inventory/choose-copy.ts";
+import { hasLeft } from "../../../../core/objects/node.ts";
 import type { AcceptedVolume } from "../../../specs/volumes.ts";
 import { scopedView } from "../../authz/stack-scope.ts";
 import { type ApiContext, proposeWithRetry } from "../common/context.ts";
@@ -17,7 +18,11 @@ export async function acceptCopy(
   let Slots: string[] = [];
   await proposeWithRetry(context, () =>
     deps.read((view) => {
-      const copy = findCopy(view, request);
+      // A host that has joined again has the name of its former node.
+      const copy = findCopy(view, request, ({ nodeId }) => {
+        const node = view.node(nodeId);
+        return node !== undefined && !hasLeft(node);
+      });
       const visible = scopedView(view);
       const isAllowed = (serviceName: string) => visible.serviceByName(serviceName) !== undefined;
       const options = { newId: newId(deps.random), isForced: request.isForced, isAllowed };

@@ -60,14 +60,20 @@ export async function startRemoval(context: ApiContext, request: CopyRequest): P
   return id;
 }
 
-export function findCopy(view: ClusterView, { name, node }: CopyRequest): Volume {
+/** `isUsable` decides between the copies of several nodes with one hostname. */
+export function findCopy(
+  view: ClusterView,
+  { name, node }: CopyRequest,
+  isUsable: (copy: Volume) => boolean = () => true,
+): Volume {
   const copies = view.volumesByName(name).filter(({ stack }) => isStackInScope(stack));
   if (copies.length === 0) throw new ClusterError("not-found", `volume ${name} not found`);
   const hostnames = [...new Set(copies.map(({ hostname }) => hostname))].sort().slice(0, 10);
   const hint = `it exists on ${hostnames.join(", ")}`;
   if (!node) throw invalid(`${NO_NODE}; ${hint}`);
   const nodeIds = matchingNodeIds(view, node);
-  const [copy, ...others] = copies.filter(({ nodeId }) => nodeIds.has(nodeId));
+  const matching = copies.filter(({ nodeId }) => nodeIds.has(nodeId));
+  const [copy, ...others] = matching.some(isUsable) ? matching.filter(isUsable) : matching;
   if (!copy) throw new ClusterError("not-found", `volume ${name} not found on ${node}: ${hint}`);
   if (others.length === 0) return copy;
   const choices = [copy, ...others]
