@@ -66,6 +66,12 @@ export function dataBindPaths(spec: TaskSpec): string[] {
     .map(({ Source = "" }) => Source);
 }
 
+/** Returns the volumes and host directories to which the spec's tasks write. Templates are not expanded. */
+export const writtenDataOf = ({ TaskTemplate }: { TaskTemplate: TaskSpec }) => [
+  ...localVolumeMounts(TaskTemplate).flatMap(({ name, isWritable }) => (isWritable ? name : [])),
+  ...dataBindPaths(TaskTemplate),
+];
+
 function mountsOf({ ContainerSpec: container }: TaskSpec): Mount[] {
   const { Binds = [], VolumeDriver } = container.EngineOptions ?? {};
   const fromLabels = Binds.map((bind): Mount => {

@@ -4,6 +4,7 @@
  */
 import { STATUS_TEXTS } from "../frozen.ts";
 import type { RaftIndex, UnixMs } from "../ids.ts";
+import { writtenDataOf } from "../objects/local-data.ts";
 import type { Labels } from "../objects/object-meta.ts";
 import {
   convergedVersionOf,
@@ -15,7 +16,8 @@ import {
   type ServiceSpec,
   type UpdateStatus,
 } from "../objects/service.ts";
-import { hasSameTasks, isSameSpec, isSameVersion } from "../placement/task-dirty.ts";
+import { isTaskAlive } from "../objects/task.ts";
+import { hasSameTasks, isOutdated, isSameSpec, isSameVersion } from "../placement/task-dirty.ts";
 import { clusterLevel, DEPLOYMENTS_LEVEL } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { isAboutToConverge } from "./convergence.ts";
@@ -135,4 +137,18 @@ export function startedStatus(nowMs: UnixMs): UpdateStatus {
 export function resumedStatus(service: Service, status: UpdateStatus, nowMs: UnixMs): UpdateStatus {
   const hasWaited = service.canary?.isWaiting === true && isUpdateActive(service);
   return hasWaited ? { ...status, ...startedStatus(nowMs) } : status;
+}
+
+/** A manual change that has not converged has not run either. */
+export function asItRan(view: ClusterView, service: Service): Service {
+  const version = rollbackTargetOf(view, service);
+  return version === "none" ? service : { ...service, spec: version.spec };
+}
+
+/** Returns the service's data. That of a new spec counts as soon as a task writes to it. */
+export function dataInUse(view: ClusterView, service: Service): string[] {
+  const isWriting = view
+    .tasksByService(service.id)
+    .some((it) => isTaskAlive(it) && !isOutdated(service, it));
+  return writtenDataOf((isWriting ? service : asItRan(view, service)).spec);
 }

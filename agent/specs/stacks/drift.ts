@@ -14,12 +14,11 @@ import {
   type StackRevision,
   type Supervision,
 } from "../../../core/objects/stack.ts";
-import { dataBindPaths, localVolumeMounts } from "../../../core/objects/local-data.ts";
-import { rollbackTargetOf } from "../../../core/orchestrator/spec-change.ts";
+import { asItRan, dataInUse } from "../../../core/orchestrator/spec-change.ts";
 import type { UnixMs } from "../../../core/ids.ts";
 import { isTaskAlive, type TaskSpec } from "../../../core/objects/task.ts";
 import { isObject } from "../../../core/parse-json.ts";
-import { hasSamePorts, isOutdated, isSameTemplate } from "../../../core/placement/task-dirty.ts";
+import { hasSamePorts, isSameTemplate } from "../../../core/placement/task-dirty.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { desiredSpec } from "./plan-services.ts";
 import { isSettled, stackStatus } from "./status.ts";
@@ -95,26 +94,6 @@ function changesOf(
     Labels,
     ...(hasEndpoint && { EndpointSpec }),
   };
-}
-
-/** Returns the volumes and host directories to which the spec's tasks write. Templates are not expanded. */
-export const writtenDataOf = ({ TaskTemplate }: ServiceSpec) => [
-  ...localVolumeMounts(TaskTemplate).flatMap(({ name, isWritable }) => (isWritable ? name : [])),
-  ...dataBindPaths(TaskTemplate),
-];
-
-/** A manual change that has not converged has not run either. */
-function asItRan(view: ClusterView, service: Service): Service {
-  const version = rollbackTargetOf(view, service);
-  return version === "none" ? service : { ...service, spec: version.spec };
-}
-
-/** Returns the service's data. That of a new spec counts as soon as a task writes to it. */
-export function dataInUse(view: ClusterView, service: Service): string[] {
-  const isWriting = view
-    .tasksByService(service.id)
-    .some((it) => isTaskAlive(it) && !isOutdated(service, it));
-  return writtenDataOf((isWriting ? service : asItRan(view, service)).spec);
 }
 
 /** Records what runs before a deployment. The record of an unfinished deployment still holds, except for the data. */

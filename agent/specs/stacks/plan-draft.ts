@@ -31,6 +31,8 @@ export type StackDeployment = {
   data: { secrets: ReadonlyMap<string, string>; configs: ReadonlyMap<string, string> };
   /** For a rollback, the number of the stack revision to restore. */
   repeats?: number;
+  /** For a manual rollback, true if it may switch a service to other data. */
+  mayLeaveData?: boolean;
   /** For an automatic rollback, the number of the revision that failed. */
   rollbackOf?: number;
   /** For an automatic rollback, true if it also restores the changes that other commands had made. */

@@ -16,7 +16,6 @@ import { hasCompleted, lastRun } from "../../../core/placement/service-status.ts
 import type { StoreAction } from "../../../core/store/action.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { updateAction } from "../validate/service-change.ts";
-import { dataInUse, writtenDataOf } from "./drift.ts";
 import { mountingPaths } from "./image-volumes.ts";
 import { addChange, type Draft, propose, type StackDeployment } from "./plan-draft.ts";
 import { planService } from "./plan-services.ts";
@@ -147,41 +146,6 @@ function planRestoredService(
     spec = { ...spec, Mode: { Replicated: { Replicas: replicas } } };
   planService(draft, spec, changes?.TaskTemplate.ContainerSpec.Image);
   if (changes) draft.isAmended = true;
-}
-
-/**
- * Checks an automatic rollback. It may leave only the data that the failed deployment itself has brought into use.
- * @throws {ClusterError} if the actions would leave any other data behind.
- */
-export function refuseOtherData(
-  view: ClusterView,
-  { model, supervision }: StackRevision,
-  actions: readonly StoreAction[],
-): void {
-  const live = model.services.flatMap(({ Name }) => view.serviceByName(Name) ?? []);
-  const after = new Map(view.services().map(({ id, spec }) => [id, spec]));
-  for (const action of actions) {
-    if (action.type === "task-status" || action.table !== "service") continue;
-    if (action.type === "remove") after.delete(action.id);
-    else if (action.type === "create") after.set(action.object.id, action.object.spec);
-    else if (action.set.spec) after.set(action.id, action.set.spec);
-  }
-  const declared = new Set(model.services.flatMap(writtenDataOf));
-  const manual = live
-    .filter(({ spec }) => !isJob(spec))
-    .map(
-      (it) => [it.spec.Name, dataInUse(view, it).filter((name) => !declared.has(name))] as const,
-    );
-  const specs = new Map(after.values().map((spec) => [spec.Name, spec]));
-  for (const [service, names] of [...Object.entries(supervision?.ran?.data ?? {}), ...manual]) {
-    // The rollback may undo a rename, after which another service has the data.
-    const own = specs.get(service);
-    const kept = (own ? [own] : [...specs.values()]).flatMap(writtenDataOf);
-    const left = names.find((name) => !kept.includes(name));
-    if (left === undefined) continue;
-    const kind = left.startsWith("/") ? "directory" : "volume";
-    throw refusal(`service ${service} would lose sight of its data in ${kind} ${left}`);
-  }
 }
 
 /** @throws {ClusterError} if the actions would replace a service's tasks with ones whose stored image no node has. */

@@ -16,6 +16,7 @@ import { DATA_KINDS } from "../validate/data-spec.ts";
 import { nodeName } from "../request/lookup.ts";
 import { validateName } from "../validate/validate.ts";
 import type { PathUse } from "./compose/model.ts";
+import { dataSwitchOf } from "./left-data.ts";
 import { withImageVolumes } from "./image-volumes.ts";
 import { splitVolumeWarnings } from "./split-volumes.ts";
 import { withExistingData } from "./reuse-data.ts";
@@ -99,6 +100,7 @@ export function planStack(
   validateStackRoutes(draft.scratch.view, draft.stack);
   warnings.push(...splitVolumeWarnings(draft.scratch.view, draft.stack));
   finishCanaryPlan(draft);
+  checkManualRollback(draft, view);
   listUnusedNetworks(draft, existingStack?.revisions.at(-1)?.model);
   const revision = planRevision(draft, view, existingStack);
   const isChange = draft.actions.length > 0;
@@ -111,6 +113,18 @@ export function planStack(
     warnings: draft.warnings,
     actions: draft.actions,
   };
+}
+
+function checkManualRollback({ deployment, actions, warnings }: Draft, view: ClusterView): void {
+  const { name, repeats, rollbackOf, mayLeaveData } = deployment;
+  if (repeats === undefined || rollbackOf !== undefined) return;
+  const problem = dataSwitchOf(view, actions);
+  if (problem === undefined) return;
+  if (!mayLeaveData)
+    throw refusal(
+      `Cannot roll back stack ${name} to revision ${repeats}: ${problem}. Deploy the earlier files with the present volumes, or add --force to leave that data behind`,
+    );
+  warnings.push(`${problem}, which is kept on its node`);
 }
 
 function checkManagersSupportStacks(view: ClusterView): void {

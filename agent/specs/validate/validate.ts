@@ -7,6 +7,8 @@
  */
 import { checkFixedAddresses } from "../../../core/allocator/fixed.ts";
 import { ClusterError, invalid, refusal } from "../../../core/errors.ts";
+import { writtenDataOf } from "../../../core/objects/local-data.ts";
+import { dataInUse } from "../../../core/orchestrator/spec-change.ts";
 import { genericReservationProblem } from "../../../core/objects/generic-resource.ts";
 import {
   type EndpointSpec,
@@ -26,6 +28,7 @@ import { balancingProblem } from "../../../core/objects/balancing.ts";
 import { scheduleProblem } from "../../../core/objects/job-schedule.ts";
 import { DEPENDS_ON_LABEL, dependencyProblem } from "../../../core/objects/start-order.ts";
 import {
+  isStateful,
   rollbackProblem,
   slotNameProblem,
   statefulProblem,
@@ -431,6 +434,12 @@ export function validateRollback(view: ClusterView, service: Service, to: Servic
   validateDependencies(view, to, service.id);
   const loss = rollbackProblem(service, to);
   if (loss !== undefined) throw refusal(loss);
+  const used = isStateful(service.spec) ? dataInUse(view, service) : [];
+  const left = used.find((name) => !writtenDataOf(to).includes(name));
+  if (left !== undefined)
+    throw refusal(
+      `service ${to.Name} would lose sight of its data in ${left}; if that is intended, change its mounts with docker service update`,
+    );
   checkFixedAddresses(view, to, service.id);
   validateRoutes(view, to, service);
 }

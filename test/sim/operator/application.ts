@@ -60,7 +60,9 @@ export function createApplication(sim: Sim) {
     const worker = file.worker.length > 0 ? [service("worker", "worker", file.worker, 1)] : [];
     return [service("db", file.name, [volume], file.replicas), ...worker];
   };
-  const submit = (deployment: Pick<StackDeployment, "files" | "model" | "data" | "images">) => {
+  const submit = (
+    deployment: Pick<StackDeployment, "files" | "model" | "data" | "images" | "mayLeaveData">,
+  ) => {
     const request = { name: STACK, prune: true, authOf: () => undefined, ...deployment };
     sim.propose(planStack(view, request, { random, vault: VAULT, nowMs: sim.nowMs() }).actions);
   };
@@ -97,7 +99,10 @@ export function createApplication(sim: Sim) {
     },
     promote: () => sim.propose(planPromotion(view, stack(), sim.nowMs()).actions),
     rollBack: () =>
-      submit(restoring(defaultRollbackTarget(stack()) ?? fail("no earlier revision"))),
+      submit({
+        ...restoring(defaultRollbackTarget(stack()) ?? fail("no earlier revision")),
+        mayLeaveData: true,
+      }),
     remove(): void {
       const stacks = view
         .stacks()

@@ -74,11 +74,13 @@ const requestSchema = z.strictObject({
   /** Update only this many tasks of each changed service, then wait for promotion. */
   Canary: z.int().positive().optional(),
 });
-export const rollbackSchema = requestSchema.pick({
-  RegistryAuth: true,
-  StableSeconds: true,
-  TimeoutSeconds: true,
-});
+export const rollbackSchema = requestSchema
+  .pick({
+    RegistryAuth: true,
+    StableSeconds: true,
+    TimeoutSeconds: true,
+  })
+  .extend({ Force: z.boolean().default(false) });
 type StackRequest = z.output<typeof requestSchema>;
 /** Body of POST /shoal/v1/stacks/{name}/rollback, which may be empty. */
 export type RollbackRequestBody = z.input<typeof rollbackSchema>;
@@ -86,7 +88,15 @@ export type RollbackRequestBody = z.input<typeof rollbackSchema>;
 export type StackRequestBody = z.input<typeof requestSchema>;
 export type DesiredStack = Pick<
   StackDeployment,
-  "files" | "model" | "data" | "repeats" | "inputs" | "base" | "imageVolumes" | "startsFirst"
+  | "files"
+  | "model"
+  | "data"
+  | "repeats"
+  | "mayLeaveData"
+  | "inputs"
+  | "base"
+  | "imageVolumes"
+  | "startsFirst"
 > & {
   warnings: string[];
   /** By service name, the key of the service whose `build` produces its image: its own, or one with the same `image`. */

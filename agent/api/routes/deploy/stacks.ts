@@ -165,13 +165,14 @@ export const STACK_ROUTES = [
       requestBody: {
         required: false,
         ...json(
-          "RegistryAuth: credentials by registry. Revisions store none, so recreated services need them; existing services keep theirs. StableSeconds and TimeoutSeconds: as for a deployment. Other fields are rejected",
+          "RegistryAuth: credentials by registry. Revisions store none, so recreated services need them; existing services keep theirs. StableSeconds and TimeoutSeconds: as for a deployment. Force: allow a service to leave a volume that it uses. Other fields are rejected",
           {
             type: "object",
             properties: {
               RegistryAuth: { type: "object", additionalProperties: { type: "string" } },
               StableSeconds: { type: "number" },
               TimeoutSeconds: { type: "number" },
+              Force: { type: "boolean" },
             },
             additionalProperties: false,
           },
@@ -183,11 +184,12 @@ export const STACK_ROUTES = [
       const { deps } = context;
       const name = c.req.param("name");
       const body = parseBody((await c.req.text()) || "{}", rollbackSchema);
+      const isPlan = parseFlag("plan", c.req.query("plan"));
       const desired = await deps.read((view): DesiredStack => {
         const stack = findStack(view, name);
         const number = c.req.query("revision");
         const revision = number ? findRevision(stack, number) : previousOf(stack);
-        return { ...restoring(revision), warnings: [] };
+        return { ...restoring(revision), mayLeaveData: body.Force || isPlan, warnings: [] };
       });
       const options = {
         ...body,
@@ -196,7 +198,6 @@ export const STACK_ROUTES = [
         Token: c.req.query("token") ?? "",
         OnFailure: "keep",
       } as const;
-      const isPlan = parseFlag("plan", c.req.query("plan"));
       if (isPlan) return c.json(renderPlan(await makePlan(context, name, desired, options)));
       return c.json(await deploy(context, name, desired, options));
     },

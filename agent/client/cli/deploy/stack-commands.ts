@@ -92,6 +92,7 @@ export function addStackCommands(program: Command): void {
       "Stack revision to roll back to (default: the most recent earlier one that converged)",
     )
     .option("--plan", "Show the changes without applying them")
+    .option("--force", "Roll back even if a service leaves a volume that it uses")
     .option(...WITH_REGISTRY_AUTH)
     .action((name: string, flags: SubmitFlags & RollbackFlags, command: Command) =>
       runStackChange(

@@ -18,7 +18,12 @@ import { type SubmitFlags, submitAndFollow } from "./stack-submit.ts";
 import { pathOf, get, send } from "./stack-api.ts";
 import { renderPlan } from "./plan-text.ts";
 
-export type RollbackFlags = { revision?: string; plan?: boolean; withRegistryAuth?: boolean };
+export type RollbackFlags = {
+  revision?: string;
+  plan?: boolean;
+  force?: boolean;
+  withRegistryAuth?: boolean;
+};
 /**
  * Prints the changes that deploying the stack would make.
  * @throws {ClusterError} if a file cannot be read or the agent rejects the request.
@@ -62,7 +67,11 @@ export async function rollBackStack(
       flags.withRegistryAuth === true
         ? { RegistryAuth: registryAuths(await rollbackImages(api, name, flags.revision)) }
         : {};
-    return send<PlanResponse>(api, path, "POST", { ...body, ...settings });
+    return send<PlanResponse>(api, path, "POST", {
+      ...body,
+      ...settings,
+      ...(flags.force === true && { Force: true }),
+    });
   });
 }
 

@@ -275,3 +275,30 @@ test.each([
   s.run(5);
   expect<string>(s.state()).toBe(state);
 });
+
+test.each(["db", "pg"])("a manual rollback from the volume of %s needs force", (name) => {
+  deploy([db("old")]);
+  deploy([db("new", name)]);
+  expect(() => s.rollBack()).toThrow(`service ${name} would lose sight of its data in volume new`);
+  expect(s.rollBack({ mayLeaveData: true }).warnings).toContainEqual(
+    expect.stringContaining("volume new, which is kept"),
+  );
+  expect(sourceOf("db")).toBe("old");
+});
+
+test("a manual rollback needs no force to remove a service, or to undo a rename", () => {
+  deploy([db("data")]);
+  deploy([db("data", "pg"), db("cache", "redis")]);
+  s.rollBack();
+  expect(s.view.services().map(({ spec }) => spec.Name)).toEqual(["db"]);
+});
+
+test("docker service rollback does not take a stateful service back to a volume that it has left", () => {
+  deploy([mount(service("db", "ok:1", { labels: { "shoal.stateful": "true" } }), "old")]);
+  update("db", (spec) => mount(spec, "new"));
+  s.run(20);
+  const live = s.live("db");
+  expect(() => rollbackAction(s.view, live, { version: live.version, nowMs: s.nowMs() })).toThrow(
+    "would lose sight of its data in new",
+  );
+});

@@ -187,7 +187,8 @@ export function createScenario(cluster: Cluster = aCluster()) {
         ...more,
       });
     },
-    rollBack: () => submit(restoring(defaultRollbackTarget(stack()) ?? expect.unreachable())),
+    rollBack: (more: Partial<StackDeployment> = {}) =>
+      submit({ ...restoring(defaultRollbackTarget(stack()) ?? expect.unreachable()), ...more }),
     /** Runs until the leader has no work left, and returns how many seconds that took. */
     settle: () => {
       const startMs = nowMs;
