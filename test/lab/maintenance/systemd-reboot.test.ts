@@ -1,5 +1,6 @@
 /** Reboots three managers one after another under traffic, as a kernel update does. */
 import { beforeAll, expect, test } from "bun:test";
+import { waitFor } from "../support/lab.ts";
 import { describeSystemdLab } from "../support/systemd-lab.ts";
 import {
   createDatabase,
@@ -56,10 +57,12 @@ for (const hasLiveRestore of [false, true]) {
       }
       expect(singleMoves).toBeGreaterThanOrEqual(2);
 
-      await untilRunning(h1, "db", 1, db ? [db] : []);
+      // A host that needs more than 5 s to reach the managers restarts the same task by itself.
+      const home = lab().host(Number(db?.node.slice(1)));
+      await waitFor("db to start again", async () => (await databaseLog(home, "db")).length > 2);
+      await untilRunning(h1, "db", 1);
       const nodes = new Set((await tasksOf(h1, "db")).map(({ node }) => node));
       expect([...nodes]).toEqual([db?.node ?? ""]);
-      const home = lab().host(Number(db?.node.slice(1)));
       expect(await databaseLog(home, "db")).toEqual(["started", "stopped", "started"]);
     });
   });
