@@ -96,7 +96,8 @@ function adoptMarker(input: MarkerInput, stored: Volume, marker: Marker): void {
     return;
   }
   const isNewData = !known || data.epoch > known.epoch;
-  if (stored.stale?.reason === "incomplete" && !(known && isNewData)) return;
+  const isCompleted = known ? isNewData : stored.isUnproven && !isStale;
+  if (stored.stale?.reason === "incomplete" && !isCompleted) return;
   if (isStale && !stored.stale) edits.set(stored, { stale: { reason: "replaced" } });
   // The leader chooses one marker at a time, from a version that the record has had.
   const writeCount = generation - (confirmed?.generation ?? 0);

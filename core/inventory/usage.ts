@@ -2,7 +2,7 @@
 import type { UnixMs } from "../ids.ts";
 import type { Service } from "../objects/service.ts";
 import type { Task } from "../objects/task.ts";
-import type { Volume, VolumeStatus, VolumeUser } from "../objects/volume.ts";
+import { isScrap, type Volume, type VolumeStatus, type VolumeUser } from "../objects/volume.ts";
 import { pinnedNodeOf } from "../placement/stateful.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
@@ -42,10 +42,10 @@ export function isContinuedBy(view: ClusterView, old: Volume, current: Volume): 
 
 /** Returns why deleting the copy may destroy the last copy of some data, or undefined if it cannot. */
 export function removalRisk(view: ClusterView, volume: Volume): string | undefined {
-  const { stale, loss, data } = volume;
+  const { stale, loss } = volume;
   if (closesSharers(volume))
     return "tasks would then start on the partial files of shared storage; add --force to let them";
-  if (stale?.reason === "incomplete" && !data) return undefined;
+  if (isScrap(volume)) return undefined;
   if (!view.node(volume.nodeId) && !stale)
     return "its node was removed, and this record is the only trace of the data; add --force to delete the record";
   const isUp = ({ nodeId }: Volume) => (view.node(nodeId)?.status.state ?? "down") !== "down";

@@ -83,7 +83,10 @@ export type Volume = ObjectMeta &
     data?: DataRef;
     /** The marker that the node reported last. While `loss` is set, the other fields describe the lost data. */
     marker?: Pick<Marker, "copy" | "generation"> & Pick<DataRef, "epoch">;
-    /** True if `data` has been on a node that keeps no markers, where another volume could have replaced it unnoticed. */
+    /**
+     * True if the content may have changed unnoticed: it has been on a node that keeps no markers, or it was incomplete
+     * in a state that has been restored.
+     */
     isUnproven?: true;
     loss?: Loss;
     /** True if a user has accepted that the volume is missing, until a task creates it. */
@@ -102,6 +105,11 @@ export const VOLUME_USERS_MAX = 64;
 
 /** The maximum number of entries in `Marker.users`. */
 export const MARKER_USERS_MAX = 8;
+
+/** Reports whether the copy holds nothing but part of a move or restore. */
+export function isScrap({ stale, data, isUnproven }: Volume): boolean {
+  return stale?.reason === "incomplete" && !data && !isUnproven;
+}
 
 /** Returns the ID of a copy's record. */
 export function volumeId({ nodeId, name }: VolumeCopy): string {

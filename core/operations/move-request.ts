@@ -9,7 +9,7 @@ import { replicasOf } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import type { Task } from "../objects/task.ts";
 import { MOVE_VOLUMES_MAX } from "../objects/volume-move.ts";
-import { type Volume, volumeId } from "../objects/volume.ts";
+import { isScrap, type Volume, volumeId } from "../objects/volume.ts";
 import { FILTERS, requirementsOf } from "../placement/filters.ts";
 import { occupy } from "../placement/node-info.ts";
 import { nameOf } from "../scheduler/home.ts";
@@ -156,7 +156,7 @@ function copyProblem(
   }
   if (current?.loss) return lossText(current);
   const existing = view.volume(volumeId({ nodeId: target.id, name }));
-  if (!existing || (existing.stale?.reason === "incomplete" && !existing.data)) return undefined;
+  if (!existing || isScrap(existing)) return undefined;
   const isSpare = current && isContinuedBy(view, existing, current);
   if (isSpare && (existing.data ?? isEarlierCopy(existing, current))) return undefined;
   return occupiedMessage(name, target);

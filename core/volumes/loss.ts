@@ -59,7 +59,12 @@ export function startProblem(
   const loss = isLater ? undefined : lossOf(expected, found);
   if (loss) return `volume ${name} ${LOSS_TEXTS[loss]}`;
   const { marker } = found ?? {};
-  if (!expected || !marker) return undefined;
+  if (!marker) return undefined;
+  // A state from before feature level 4 knows nothing that could outrank the marker.
+  const isGivenUp =
+    marker.isStale ?? marker.users.some((it) => it.hasLeft && user && isSlot(it, user));
+  if (id === undefined && isGivenUp) return `volume ${name} has been replaced by another copy`;
+  if (!expected) return undefined;
   const { lastWritten: last } = found ?? {};
   if (last?.copy === marker.copy && last.data.epoch >= epoch && last.generation > marker.generation)
     return `volume ${name} ${LOSS_TEXTS.older}`;

@@ -1,11 +1,9 @@
 /** Gives a restored manager the volumes and slots of the node that its host was when the backup was taken. */
-import { assert } from "../../../core/assert.ts";
 import type { NodeId, RaftIndex, UnixMs } from "../../../core/ids.ts";
 import { type AdoptedHost, planFirstReport } from "../../../core/inventory/first-report.ts";
 import type { NodeObject } from "../../../core/objects/node.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import { apply } from "../../../core/store/apply.ts";
-import { clusterLevel, VOLUMES_LEVEL } from "../../../core/store/levels.ts";
 import type { RowStore } from "../../../core/store/rows.ts";
 import type { VolumeReport } from "../../../core/objects/volume-report.ts";
 
@@ -28,19 +26,11 @@ export function adoptHost(
     type: "restore",
     formerManagerIds,
   });
-  const cluster = rows.cluster();
-  assert(cluster, "a restored state has a cluster object");
-  if (clusterLevel(rows) < VOLUMES_LEVEL) {
-    if (!adopted) return undefined;
-    // This node is the only manager, so the level would rise within a minute anyway.
-    rows.put("cluster", { ...cluster, level: VOLUMES_LEVEL });
-  }
   const former = adopted && rows.node(adopted.formerNodeId);
   const { Labels = {} } = former?.spec ?? {};
   const description = former?.description;
   // With these, the node meets its tasks' constraints at once, so the scheduler waits for its first session.
   const set = {
-    level: VOLUMES_LEVEL,
     spec: { ...node.spec, Labels },
     ...(description && {
       description: {

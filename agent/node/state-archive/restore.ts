@@ -27,6 +27,7 @@ import { configurationOf } from "../../../core/raft/configuration.ts";
 import { openSqliteLog } from "../../../core/raft/sqlite-log.ts";
 import type { Random } from "../../../core/random.ts";
 import { createRowSealer } from "../../../core/sqlite-seal.ts";
+import { clusterLevel, IDENTITY_LEVEL } from "../../../core/store/levels.ts";
 import { createMemoryRows } from "../../../core/store/memory-rows.ts";
 import { bodiesOf, decodeSnapshot, encodeSnapshot } from "../../../core/store/sqlite-snapshot.ts";
 import { sealedRows } from "../../../core/store/sqlite-row-form.ts";
@@ -86,7 +87,10 @@ export async function restoreCluster(input: {
       "Cannot restore: the backup was taken before its cluster finished initializing; use another backup",
     );
   }
-  rows.put("cluster", withKnownKeys(cluster, input.backup));
+  // The hosts may have markers from after the backup, which must count before any task starts. This node is the only
+  // manager, so the level would rise within a minute anyway.
+  const level = Math.max(clusterLevel(rows), IDENTITY_LEVEL);
+  rows.put("cluster", { ...withKnownKeys(cluster, input.backup), level });
   const nodes = rows.nodes();
   const managers = nodes.filter((node) => node.role === "manager" || node.spec.Role === "manager");
   // If a node in the backup has this host's address, that node is this machine before the restore. Mark it down, so
@@ -112,6 +116,7 @@ export async function restoreCluster(input: {
     spec: { Labels: {}, Role: "manager", Availability: input.availability ?? "active" },
     status: { state: "unknown", message: "", addr: addresses.advertise.host },
     role: "manager",
+    level: IDENTITY_LEVEL,
     managerAddr: `${addresses.advertise.host}:${addresses.advertise.port}`,
     ...chooseMeshIdentity(rows),
     dataPathAddr: addresses.dataPath,
@@ -123,6 +128,9 @@ export async function restoreCluster(input: {
     if (operation.state === "running")
       rows.put("operation", { ...withoutTerm(operation), isCancelled: true, cancelReason });
   }
+  // The original cluster may have completed such a copy, and then written to it.
+  for (const copy of rows.volumes())
+    if (copy.stale?.reason === "incomplete") rows.put("volume", { ...copy, isUnproven: true });
   const formerManagerIds = managers.map(({ id }) => id);
   const report = input.volumes;
   const adopted = report && adoptHost(rows, { node: self, report, formerManagerIds, index, nowMs });

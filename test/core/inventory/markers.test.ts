@@ -4,6 +4,7 @@ import { planAcceptance } from "../../../core/inventory/choose-copy.ts";
 import { planVolumeReport } from "../../../core/inventory/reports.ts";
 import type { VolumeReport } from "../../../core/objects/volume-report.ts";
 import { findUndecided } from "../../../core/inventory/undecided.ts";
+import { removalRisk } from "../../../core/inventory/usage.ts";
 import type { Marker, Volume } from "../../../core/objects/volume.ts";
 import { VOLUMES_LEVEL } from "../../../core/store/levels.ts";
 import { putVolume } from "../../../core/operations/hand-over.ts";
@@ -275,4 +276,29 @@ test("the advice for a lost copy offers the one that it was moved from", () => {
   expect(findUndecided(view, view.volumes())[0]?.fix).toEndWith(
     '"shoal volume accept data --node h2"',
   );
+});
+
+test("an incomplete copy of a restored state needs force to go, and is current if its marker says so", () => {
+  const { cluster, view, disks, disk, record, report } = setUp();
+  const stale = { reason: "incomplete" } as const;
+  const object = { id: "n2.data", nodeId: "n2", name: "data", hostname: "h2", users: [], stale };
+  cluster.apply(
+    [{ type: "create", table: "volume", object: { ...object, isUnproven: true } }],
+    START_MS,
+  );
+  disks.set("n2", null);
+  report("n2");
+  expect(record("n2").stale).toEqual(stale);
+  expect(removalRisk(view, record("n2"))).toContain("--force");
+  disks.set("n2", { ...disk(), copy: "later", data: { ...disk().data, epoch: 9 } });
+  report("n2");
+  expect([record("n2").stale, record("n2").users]).toEqual([undefined, [USER]]);
+  expect(record().stale).toEqual({ reason: "replaced" });
+});
+
+test("a state from before the markers starts no stateful task on a copy that is stale on its disk", () => {
+  const { disk } = setUp();
+  const expected = { name: "data", epoch: 0 };
+  expect(startProblem(expected, { marker: disk() })).toBeUndefined();
+  expect(startProblem(expected, { marker: { ...disk(), isStale: true } })).toContain("replaced");
 });

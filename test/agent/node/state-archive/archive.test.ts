@@ -215,6 +215,11 @@ describe("restoreCluster()", () => {
       random: seededRandom(2),
     });
 
+  test("enables the identity of data at once, because the hosts may have newer markers", async () => {
+    const { rows } = decodeSnapshot((await restore()).snapshot);
+    expect([...rows].find(({ table }) => table === "cluster")?.object).toMatchObject({ level: 4 });
+  });
+
   test("keeps everything but the managers, whose nodes become workers that are down", async () => {
     const restored = await restore();
     expect(restored).toMatchObject({ clusterId: "c1", workerCount: 1, formerManagerCount: 2 });
