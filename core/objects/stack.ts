@@ -93,6 +93,8 @@ export type Supervision = {
     services: Record<string, RanService>;
     /** By service, the volumes and host directories that it wrote to when this deployment began. */
     data?: Record<string, string[]>;
+    /** For the services that gain volumes from their image, the paths that their running image declares. */
+    imageVolumes?: Record<string, string[]>;
   };
   /** The IDs of services that the revision lacks, but that keep serving their routes until it has converged. */
   retiring?: string[];

@@ -2,6 +2,7 @@
  * Checks whether a rollback is still possible. A network, secret or config that the previous spec used may have been
  * removed, and another service may have taken one of its ports.
  */
+import { imageVolumePaths } from "../objects/local-data.ts";
 import { rollbackSpecOf, type Service, type ServiceSpec } from "../objects/service.ts";
 import { isSameVersion } from "../placement/task-dirty.ts";
 import { claimsOf, referencesOf } from "../store/claims.ts";
@@ -27,6 +28,10 @@ export function rollbackObstacle(
   service: Service,
   spec: ServiceSpec,
 ): string | undefined {
+  // The node has moved the former task's data into that volume, and would give the next task an empty one.
+  const kept = imageVolumePaths(spec.TaskTemplate);
+  const path = imageVolumePaths(service.spec.TaskTemplate).find((it) => !kept.includes(it));
+  if (path !== undefined) return `the previous spec does not keep the data in ${path}`;
   const next = { ...service, spec };
   for (const reference of referencesOf("service", next)) {
     const [kind, id = ""] = reference.split("/");

@@ -34,11 +34,13 @@ export function findConnected(view: Pick<ClusterView, "services">) {
   };
   return (first: Service): Service[] => {
     const group = new Map([[first.id, first]]);
+    const seen = new Set<string>();
     // A map's iteration also visits the entries that are added meanwhile.
     for (const { spec } of group.values()) {
-      for (const other of connectingMounts(spec).flatMap(({ name }) => usersOf(name))) {
-        if (group.size === GROUP_SIZE_MAX) break;
-        group.set(other.id, other);
+      for (const { name } of connectingMounts(spec).filter((it) => !seen.has(it.name))) {
+        seen.add(name);
+        for (const other of usersOf(name).slice(0, GROUP_SIZE_MAX - group.size))
+          group.set(other.id, other);
       }
     }
     return [...group.values()].slice(1);

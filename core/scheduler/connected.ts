@@ -32,6 +32,7 @@ export function nodesNearOthers(
 ): readonly NodeInfo[] {
   const requirements = requirementsOf(task, view);
   const usable = infos.filter((info) => !failedFilter(requirements, info));
+  if (usable.length <= 1) return infos;
   const holderIds = new Set(
     others
       .flatMap((it) => places.of(hypotheticalTask(view, it, 1, nowMs)))
@@ -39,6 +40,7 @@ export function nodesNearOthers(
       .map(({ nodeId }) => nodeId),
   );
   const holders = usable.filter(({ node }) => holderIds.has(node.id));
-  const choices = [commonNodes(view, others, holders), holders, commonNodes(view, others, usable)];
-  return choices.find(({ length }) => length > 0) ?? infos;
+  const near = holders.length > 0 ? holders : usable;
+  const common = commonNodes(view, others, near);
+  return common.length > 0 ? common : near;
 }

@@ -140,6 +140,9 @@ function rollBack(
         view,
         {
           ...restoring(revision),
+          ...(!revision.hasImageVolumes && {
+            imageVolumes: new Map(Object.entries(supervision.ran?.imageVolumes ?? {})),
+          }),
           name: stack.spec.Name,
           rollbackOf: failed.number,
           restoresChanges,

@@ -6,7 +6,7 @@
 import { mkdir, readdir, rename } from "node:fs/promises";
 import { IMAGE_VOLUME_LABEL } from "../../../core/objects/local-data.ts";
 import { type Task, taskName } from "../../../core/objects/task.ts";
-import { isAnonymousVolume } from "../../platform/engine/volume-markers.ts";
+import { DISK_MARKERS, isAnonymousVolume } from "../../platform/engine/volume-markers.ts";
 import { TASK_NAME_LABEL } from "../../platform/host/engine-labels.ts";
 import type { VolumeBody } from "./container-spec.ts";
 import type { Docker } from "./docker.ts";
@@ -25,7 +25,10 @@ export async function takeOverAnonymousVolumes(
     const { Mounts = [] } = (await lastContainer(docker, task)) ?? {};
     const old = Mounts.find(({ Destination }) => Destination === target);
     if (!old?.Name || !isAnonymousVolume(old.Name) || (await isEmpty(old.Source))) continue;
+    // A marker names its directory, and the agent may have written one already.
+    const marker = await DISK_MARKERS.read({ Mountpoint: path });
     await rename(old.Source, path);
+    if (marker) await DISK_MARKERS.write({ Mountpoint: path }, marker);
     // The engine cannot remove a volume that has no directory.
     await mkdir(old.Source);
   }

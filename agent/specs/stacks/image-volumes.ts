@@ -33,8 +33,12 @@ export function withImageVolumes(
     const before = view.serviceByName(spec.Name);
     const known = before ? imageVolumePaths(before.spec.TaskTemplate) : [];
     // An image that cannot be read must not cost the service its data.
-    const result = mountingPaths(spec, imageVolumes.get(spec.Name) ?? known, model.services);
-    if (result === spec) return spec;
+    const declared = mountingPaths(spec, imageVolumes.get(spec.Name) ?? known, model.services);
+    if (declared === spec) return spec;
+    // An image that now declares the parent directory must still find the data, as PostgreSQL 18 expects to.
+    const parents = imageVolumePaths(declared.TaskTemplate);
+    const inside = known.filter((path) => parents.some((it) => path.startsWith(`${it}/`)));
+    const result = mountingPaths(spec, [...parents, ...inside], model.services);
     if (startsFirst.includes(spec.Name))
       warnings.push(
         `service ${spec.Name}: the order start-first is ignored, because two tasks would write to the volume that its image declares`,
@@ -43,8 +47,14 @@ export function withImageVolumes(
     if (added.length === 0) return result;
     const paths = listText(added, PATHS_SHOWN_MAX);
     if (before) requireTakeover(view, before.id, `${paths} of service ${spec.Name}`);
+    for (const { Source, Target } of before?.spec.TaskTemplate.ContainerSpec.Mounts ?? []) {
+      if (typeof Source !== "string" || !Source || !added.includes(String(Target))) continue;
+      warnings.push(
+        `service ${spec.Name} no longer mounts ${Source} at ${String(Target)}, so it starts on empty or older data there`,
+      );
+    }
     warnings.push(
-      `service ${spec.Name}: its image declares a volume at ${paths}, whose data is kept on its node across updates: to start empty with every task, list the path alone under volumes`,
+      `service ${spec.Name}: its image declares a volume at ${paths}, so it gets one that later updates keep: to start empty with every task, list the path alone under volumes`,
     );
     return result;
   });

@@ -50,6 +50,8 @@ export type StackDeployment = {
    * volumes that it has. Absent if the model is complete.
    */
   imageVolumes?: ReadonlyMap<string, readonly string[]> | undefined;
+  /** The same for the running images of the services that gain such a volume. */
+  runningVolumes?: ReadonlyMap<string, string[]> | undefined;
   /** The names of the services whose file asks for the order start-first. */
   startsFirst?: readonly string[];
   /** Returns the X-Registry-Auth value for the service's image, if the client sent credentials. */

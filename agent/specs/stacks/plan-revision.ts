@@ -121,7 +121,13 @@ function factsOf(
   stack: Stack | undefined,
 ) {
   const mayRollBack = clusterLevel(view) >= READINESS_LEVEL && deployment.rollbackOf === undefined;
-  const ran = mayRollBack ? recordRunning(view, stack, tools.nowMs) : undefined;
+  const running = mayRollBack ? recordRunning(view, stack, tools.nowMs) : undefined;
+  const { runningVolumes = [] } = deployment;
+  const imageVolumes = { ...Object.fromEntries(runningVolumes), ...running?.imageVolumes };
+  const ran = running && {
+    ...running,
+    ...(Object.keys(imageVolumes).length > 0 && { imageVolumes }),
+  };
   return { ...(ran && { ran }), ...(retiring.length > 0 && { retiring }) };
 }
 

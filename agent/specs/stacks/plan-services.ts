@@ -2,6 +2,7 @@
 import { ClusterError } from "../../../core/errors.ts";
 import { newId } from "../../../core/ids.ts";
 import { isScheduled, SCHEDULE_LABEL } from "../../../core/objects/job-schedule.ts";
+import { imageVolumePaths } from "../../../core/objects/local-data.ts";
 import type { Secret } from "../../../core/objects/secret.ts";
 import { isJob, type Service, type ServiceSpec } from "../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
@@ -49,6 +50,10 @@ export function planRemovals(draft: Draft): void {
     const { id, spec } = service;
     if (spec.Labels?.[STACK_LABEL] !== draft.stack || desiredNames.has(spec.Name)) continue;
     if (declared && !declared.includes(spec.Name)) continue;
+    for (const path of imageVolumePaths(spec.TaskTemplate))
+      draft.warnings.push(
+        `the data of ${path} in service ${spec.Name} is kept on its node, but a service of another name does not get it`,
+      );
     const isLater = postponeRemoval(draft, service);
     if (!isLater) propose(draft, { type: "remove", table: "service", id });
     const count = draft.scratch.view.tasksByService(id).filter(shouldRun).length;

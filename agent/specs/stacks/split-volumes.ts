@@ -8,7 +8,7 @@ import {
 } from "../../../core/placement/connected-volumes.ts";
 import { holderName } from "../../../core/placement/data-notice.ts";
 import { type DataPlaces, findDataPlaces } from "../../../core/placement/data-places.ts";
-import { observeNodes } from "../../../core/placement/node-info.ts";
+import { type NodeInfo, observeNodes } from "../../../core/placement/node-info.ts";
 import { commonNodes } from "../../../core/scheduler/connected.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { listText } from "../../../core/text.ts";
@@ -21,23 +21,29 @@ const HELP = "(see shoal help volumes)";
 export function splitVolumeWarnings(view: ClusterView, stack: string): string[] {
   const connectedTo = findConnected(view);
   const seen = new Set<string>();
+  const places = findDataPlaces(view);
+  let infos: NodeInfo[] | undefined;
   return view.services().flatMap((first) => {
     if (first.spec.Labels?.[STACK_LABEL] !== stack || seen.has(first.id)) return [];
     // Other stacks may be none of this user's business.
     const others = connectedTo(first).filter(({ spec }) => spec.Labels?.[STACK_LABEL] === stack);
     const group = [first, ...others].filter(({ spec }) => replicasOf(spec) !== 0);
     for (const { id } of group) seen.add(id);
-    return group.length > 1 ? groupWarnings(view, group) : [];
+    if (group.length <= 1) return [];
+    infos ??= [...observeNodes(view, 0, () => false).values()];
+    return groupWarnings(view, group, { infos, places });
   });
 }
 
-function groupWarnings(view: ClusterView, group: readonly Service[]): string[] {
-  const infos = [...observeNodes(view, 0, () => false).values()];
+function groupWarnings(
+  view: ClusterView,
+  group: readonly Service[],
+  { infos, places }: { infos: readonly NodeInfo[]; places: DataPlaces },
+): string[] {
   const names = listText(group.map(({ spec }) => spec.Name).sort(), NAMES_SHOWN_MAX);
-  const places = findDataPlaces(view);
   const each = group.flatMap((service) =>
     isSingle(service.spec)
-      ? scatteredData(view, places, service)
+      ? scatteredData(view, places, service, group)
       : commonNodes(view, [service], infos).length > 1
         ? spreadReplicas(service, group)
         : [],
@@ -51,23 +57,32 @@ function groupWarnings(view: ClusterView, group: readonly Service[]): string[] {
   ];
 }
 
+const otherWriter = (group: readonly Service[], id: string, name: string) =>
+  group.find(
+    (it) =>
+      it.id !== id && connectingMounts(it.spec).some((to) => to.name === name && to.isWritable),
+  );
+
 function spreadReplicas({ id, spec }: Service, group: readonly Service[]): string[] {
   return connectingMounts(spec).flatMap(({ name }) => {
-    const writer = group.find(
-      (it) =>
-        it.id !== id && connectingMounts(it.spec).some((to) => to.name === name && to.isWritable),
-    );
+    const writer = otherWriter(group, id, name);
     return writer
       ? `service ${spec.Name}: replicas on another node than ${writer.spec.Name} do not see its data in volume ${name}: constrain both to one node ${HELP}`
       : [];
   });
 }
 
-function scatteredData(view: ClusterView, places: DataPlaces, service: Service): string[] {
+function scatteredData(
+  view: ClusterView,
+  places: DataPlaces,
+  service: Service,
+  group: readonly Service[],
+): string[] {
   const found = places.of(nextTaskOf(service, 1)).filter(({ kind }) => kind !== "left");
   const byVolume = connectingMounts(service.spec).flatMap(({ name }) => {
     const copies = found.filter((it) => it.name === name);
-    const shared = copies.filter(({ kind }) => kind === "shared");
+    const hasWriter = otherWriter(group, service.id, name) !== undefined;
+    const shared = copies.filter(({ kind }) => hasWriter && kind === "shared");
     return shared.length > 0 ? [shared] : copies.length > 0 ? [copies] : [];
   });
   // A job follows the others' data.

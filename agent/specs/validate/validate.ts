@@ -7,7 +7,7 @@
  */
 import { checkFixedAddresses } from "../../../core/allocator/fixed.ts";
 import { ClusterError, invalid, refusal } from "../../../core/errors.ts";
-import { writtenDataOf } from "../../../core/objects/local-data.ts";
+import { localVolumeMounts, writtenDataOf } from "../../../core/objects/local-data.ts";
 import { dataInUse } from "../../../core/orchestrator/spec-change.ts";
 import { genericReservationProblem } from "../../../core/objects/generic-resource.ts";
 import {
@@ -434,8 +434,11 @@ export function validateRollback(view: ClusterView, service: Service, to: Servic
   validateDependencies(view, to, service.id);
   const loss = rollbackProblem(service, to);
   if (loss !== undefined) throw refusal(loss);
+  const ofImage = localVolumeMounts(service.spec.TaskTemplate).filter((it) => it.imagePath);
   const used = isStateful(service.spec) ? dataInUse(view, service) : [];
-  const left = used.find((name) => !writtenDataOf(to).includes(name));
+  const left = [...used, ...ofImage.map(({ name }) => name)].find(
+    (name) => !writtenDataOf(to).includes(name),
+  );
   if (left !== undefined)
     throw refusal(
       `service ${to.Name} would lose sight of its data in ${left}; if that is intended, change its mounts with docker service update`,

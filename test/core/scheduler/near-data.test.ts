@@ -672,7 +672,13 @@ describe("a restored replica that is not stateful", () => {
 describe("services that are connected through volumes", () => {
   const reader = (options: ServiceOptions = {}) => {
     const spec = withVolume("web", "shop", { labels: IN_STACK, ...options });
-    spec.TaskTemplate.ContainerSpec.Mounts?.push({ Type: "volume", Source: "blog", Target: "/b" });
+    const mountOf = (Source: string) => ({
+      Type: "volume",
+      Source,
+      Target: `/${Source}`,
+      ReadOnly: true,
+    });
+    spec.TaskTemplate.ContainerSpec.Mounts = ["shop", "blog"].map(mountOf);
     return spec;
   };
   const IN_STACK = { [STACK_LABEL]: "s" };
@@ -708,7 +714,6 @@ describe("services that are connected through volumes", () => {
     world.create(writer("shop", on("n1")), writer("blog", on("n2")), reader());
     expect(splitVolumeWarnings(world.view, "s")).toEqual([
       expect.stringContaining("services blog, shop, web share volumes, but no node meets"),
-      expect.stringContaining("service shop cannot see all the data that it shares"),
       expect.stringContaining("service web cannot see all the data that it shares"),
     ]);
   });

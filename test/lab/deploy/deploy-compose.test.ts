@@ -126,11 +126,9 @@ describeLab("Compose projects", { hosts: 2, agents: true }, (made) => {
       "compose.yaml": compose(1, ", build: ., volumes: [/data]"),
     });
     const deployVault = async () => {
-      const args = ["deploy", "--yes", "--builder", "cluster", "--project-directory", dir];
-      const { code, stdout, stderr } = await manager.tryRun([
-        ...["env", `--chdir=${dir}`, `DOCKER_HOST=unix://${manager.agentSocket()}`],
-        ...[DEFAULT_BINARY, ...args, "--stable", "1"],
-      ]);
+      const env = ["env", `--chdir=${dir}`, `DOCKER_HOST=unix://${manager.agentSocket()}`];
+      const args = ["deploy", "--yes", "--builder", "cluster", "--stable", "1"];
+      const { code, stdout, stderr } = await manager.tryRun([...env, DEFAULT_BINARY, ...args]);
       expect(code, stdout + stderr).toBe(0);
       return stdout + stderr;
     };

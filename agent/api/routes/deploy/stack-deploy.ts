@@ -52,6 +52,7 @@ export async function makePlan(
     canaryTasks: options.Canary,
     images: resolved.images,
     imageVolumes: resolved.volumes ?? desired.imageVolumes,
+    runningVolumes: resolved.runningVolumes,
     authOf,
     supervision: supervisionOf(options),
   };

@@ -1,6 +1,7 @@
 /** Chooses the image of each service of a stack. */
 import { ClusterError, invalid } from "../../../../core/errors.ts";
 import { type ClusterImage, parseClusterReference } from "../../../../core/objects/image.ts";
+import { imageVolumePaths } from "../../../../core/objects/local-data.ts";
 import { isJob, type ServiceSpec } from "../../../../core/objects/service.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { availableCopies } from "../../../specs/images/retention.ts";
@@ -25,6 +26,8 @@ export type Images = {
   unbuilt: string[];
   /** For a project, the paths of the volumes that each service's image declares, if it could be read. */
   volumes?: Map<string, string[]>;
+  /** The same for the running images of the services that gain such a volume. */
+  runningVolumes?: Map<string, string[]>;
 };
 
 /** Returns the image for each service, pinned to a digest if the cluster or a registry provides one. */
@@ -40,7 +43,11 @@ export async function imagesOf(
     notes: new Map(),
     unbuilt: [],
   };
-  if (desired.images) return result;
+  if (desired.images) {
+    if (desired.model.keepsReplicas && desired.imageVolumes)
+      await readVolumes(context, desired, options, result);
+    return result;
+  }
   const toResolve = await context.deps.read((view) => {
     const built = builtReferences(view, stack, desired, options);
     const stored = scopedView(view).images();
@@ -86,15 +93,25 @@ async function readVolumes(
   result: Images,
 ): Promise<void> {
   const volumes = new Map<string, string[]>();
-  result.volumes = volumes;
+  const runningVolumes = new Map<string, string[]>();
+  Object.assign(result, { volumes, runningVolumes });
+  const readRunning = async (spec: ServiceSpec, paths: string[]) => {
+    const running = await deps.read((view) => view.serviceByName(spec.Name)?.spec.TaskTemplate);
+    if (!running || paths.every((path) => imageVolumePaths(running).includes(path))) return;
+    const found = await deps.declaredVolumes(running.ContainerSpec.Image, authsOf(options)(spec));
+    if (found) runningVolumes.set(spec.Name, found);
+  };
   const read = async (spec: ServiceSpec) => {
     const image = result.images.get(spec.Name) ?? spec.TaskTemplate.ContainerSpec.Image;
     const paths = await deps.declaredVolumes(image, authsOf(options)(spec));
-    if (paths) volumes.set(spec.Name, paths);
-    else
+    if (!paths) {
       result.warnings.push(
         `service ${spec.Name}: cannot read the image ${imageLabel(spec)} on this manager or in its registry: if it declares a volume, mount a named one there to keep its data`,
       );
+      return;
+    }
+    volumes.set(spec.Name, paths);
+    if (paths.length > 0) await readRunning(spec, paths);
   };
   const specs = model.services.filter((it) => !isJob(it) && !result.unbuilt.includes(it.Name));
   for (let i = 0; i < specs.length; i += CONCURRENT_LOOKUPS_MAX) {

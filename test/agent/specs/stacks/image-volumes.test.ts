@@ -11,13 +11,19 @@ beforeEach(() => {
 });
 
 /** Deploys a project with the service `db`. Without `paths`, its image cannot be read. */
-function deploy(fields: string, paths?: string[]): string[] {
+function deploy(fields: string, paths?: string[], running?: string[]): string[] {
   const files = [{ name: "compose.yaml", text: `services: {db: {network_mode: none, ${fields}}}` }];
   const project = { Files: ["compose.yaml"], Profiles: [], Paths: {} };
   const converted = composeToModel({ stack: "s", files, env: {}, contents: {}, project });
   const { model, startsFirst = [] } = converted;
   const imageVolumes = new Map(paths && [["s_db", paths]]);
-  const more = { files, model, startsFirst, imageVolumes };
+  const more = {
+    files,
+    model,
+    startsFirst,
+    imageVolumes,
+    runningVolumes: new Map(running && [["s_db", running]]),
+  };
   const { warnings } = s.deploy(model.services, { onFailure: "rollback" }, more);
   s.settle();
   return warnings;
@@ -93,4 +99,30 @@ test("a deployment is refused if the task's node could not take over its data", 
   for (const { id } of s.view.nodes())
     s.apply([{ type: "update", table: "node", id, set: { level: 3 } }]);
   expect(() => deploy("image: 'ok:2'", ["/data"])).toThrow("first upgrade node");
+});
+
+test("a rollback to an older revision drops a volume that its image is known not to declare", () => {
+  deploy("image: 'ok:1'");
+  deploy("image: 'crash:1'", ["/app"], []);
+  expect([s.outcomes(), kept()]).toEqual(["converged failed converged", []]);
+});
+
+test.each([1, 2])("failure_action does not take %d replicas back to an empty volume", (count) => {
+  const settings = `deploy: {replicas: ${count}, update_config: {failure_action: rollback}}`;
+  deploy(`image: 'ok:1', ${settings}`);
+  deploy(`image: 'crash:1', ${settings}`, ["/data"], ["/data"]);
+  expect([s.outcomes(), kept()]).toEqual(["converged failed converged", ["/data"]]);
+});
+
+test("the data stays mounted if the image moves its volume to the parent directory", () => {
+  deploy("image: 'ok:1'", ["/pg/data"]);
+  deploy("image: 'ok:2'", ["/pg"]);
+  expect(kept()).toEqual(["/pg", "/pg/data"]);
+});
+
+test("the plan says that a service loses the mount which its image's volume replaces", () => {
+  deploy("image: 'ok:1', volumes: ['/srv:/data']", ["/data"]);
+  expect(deploy("image: 'ok:1'", ["/data"])).toContainEqual(
+    expect.stringContaining("no longer mounts /srv at /data"),
+  );
 });
