@@ -69,6 +69,8 @@ export type Drivers = {
 type RunnerDeps = {
   manager: Pick<Manager, "readLocal" | "propose">;
   drivers: Drivers;
+  /** While this is true, no driver starts. */
+  isHeld?: () => boolean;
 };
 type Active = { term: number; stop: AbortController; cancel: AbortController };
 
@@ -111,9 +113,11 @@ export function operationController(deps: RunnerDeps): Controller {
         }
       });
       return () => {
+        if (deps.isHeld?.()) return RESTART_AFTER_MS;
         for (const operation of deps.manager.readLocal((view) => view.operations())) {
           if (operation.state === "running" && !active.has(operation.id)) start(operation, context);
         }
+        return undefined;
       };
     },
   };

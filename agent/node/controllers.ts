@@ -41,7 +41,12 @@ export function listControllers(
     parts.stateCheck.controller,
     meshKeyController({ manager, vault, random }),
     imageRepairController(manager, host.images),
-    operationController({ manager, drivers: operationDrivers(life, host, member, parts) }),
+    operationController({
+      manager,
+      drivers: operationDrivers(life, host, member, parts),
+      // `--force-new-cluster` first cancels the operations, which may have ended without this manager.
+      isHeld: () => member.identity.isForcePending === true,
+    }),
     deploymentController({ manager, tools: () => ({ random, vault, nowMs: nowMs() }) }),
     certificateController({ manager, vault, askProxy, nowMs, random }),
     notificationController("leader", notifier),

@@ -3,6 +3,7 @@
  * applied, so they are repeated after a crash.
  */
 import { ClusterError } from "../../../core/errors.ts";
+import { distrustActions } from "../../../core/operations/outdated-state.ts";
 import { waitUntil } from "../../../net/wait.ts";
 import type { Manager } from "../../manager/manager.ts";
 import { type Lifecycle, updateIdentity } from "./context.ts";
@@ -45,7 +46,9 @@ export async function finishForce(
   await waitForLeadership(manager);
   const nodes = manager.readLocal((view) => view.nodes());
   const others = nodes.filter((node) => node.id !== nodeId && node.role === "manager");
+  const reason = "the cluster was forced from a manager that may have missed its end";
   await manager.propose([
+    ...(await manager.read((view) => distrustActions(view, reason))),
     ...others.map(({ id, spec }) => ({
       type: "update" as const,
       table: "node" as const,

@@ -22,11 +22,13 @@ import { newId, type NodeId, type RaftIndex, type UnixMs } from "../../../core/i
 import type { AdoptedHost } from "../../../core/inventory/first-report.ts";
 import type { Cluster } from "../../../core/objects/cluster.ts";
 import type { NodeAvailability, NodeObject } from "../../../core/objects/node.ts";
-import type { Operation } from "../../../core/objects/operation.ts";
 import { configurationOf } from "../../../core/raft/configuration.ts";
 import { openSqliteLog } from "../../../core/raft/sqlite-log.ts";
 import type { Random } from "../../../core/random.ts";
 import { createRowSealer } from "../../../core/sqlite-seal.ts";
+import type { Operation } from "../../../core/objects/operation.ts";
+import { distrustActions } from "../../../core/operations/outdated-state.ts";
+import { apply } from "../../../core/store/apply.ts";
 import { clusterLevel, IDENTITY_LEVEL } from "../../../core/store/levels.ts";
 import { createMemoryRows } from "../../../core/store/memory-rows.ts";
 import { bodiesOf, decodeSnapshot, encodeSnapshot } from "../../../core/store/sqlite-snapshot.ts";
@@ -122,15 +124,8 @@ export async function restoreCluster(input: {
     dataPathAddr: addresses.dataPath,
   };
   rows.put("node", self);
-  // The running operations of the backup have ended in the original cluster, so their drivers must only clean up.
-  const cancelReason = "it was running when the restored state was saved";
-  for (const operation of rows.operations()) {
-    if (operation.state === "running")
-      rows.put("operation", { ...withoutTerm(operation), isCancelled: true, cancelReason });
-  }
-  // The original cluster may have completed such a copy, and then written to it.
-  for (const copy of rows.volumes())
-    if (copy.stale?.reason === "incomplete") rows.put("volume", { ...copy, isUnproven: true });
+  const actions = distrustActions(rows, "it was running when the restored state was saved");
+  apply(rows, { id: `${nodeId}/restore`, atMs: nowMs, mode: "each", actions }, index);
   const formerManagerIds = managers.map(({ id }) => id);
   const report = input.volumes;
   const adopted = report && adoptHost(rows, { node: self, report, formerManagerIds, index, nowMs });
