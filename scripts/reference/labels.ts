@@ -309,6 +309,11 @@ export const LABELS: Readonly<Record<`shoal.${string}`, Label>> = {
     setOn: "Volumes",
     description: "The relative bind mount of a Compose project that the volume replaces",
   },
+  "shoal.image.volume": {
+    scope: "internal",
+    setOn: "Volumes",
+    description: "The path of the image's `VOLUME` whose data the volume keeps",
+  },
   "shoal.stack.id": {
     scope: "internal",
     setOn: "Networks, secrets and configs",
