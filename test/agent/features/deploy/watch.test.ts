@@ -172,7 +172,7 @@ describe("repeating a deployment", () => {
     deploy([service("web", "ok:1")]);
     const services = [service("web", "ok:2")];
     deploy(services);
-    update("web", (spec) => (spec.Labels = { ...spec.Labels, by: "hand" }));
+    update("web", (spec) => (spec.Mode = { Replicated: { Replicas: 2 } }));
     s.deploy(services, ROLLBACK);
     s.apply([{ type: "remove", table: "service", id: s.live("web").id }]);
     s.settle();
