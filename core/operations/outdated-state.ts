@@ -1,4 +1,4 @@
-/** Makes a state safe to use that may be older than the hosts: a restored one, or that of a manager that fell behind. */
+/** Makes a state safe to use that may be older than the hosts: a restored one, or that of a lagging manager. */
 import type { StoreAction } from "../store/action.ts";
 import type { ClusterView } from "../store/view.ts";
 
