@@ -11,7 +11,10 @@ services:
     secrets: [db-password]
     configs: [{source: start, target: /start-db.sh}]
     networks: {backend: {aliases: [database]}}
-    deploy: {endpoint_mode: dnsrr}
+    deploy:
+      endpoint_mode: dnsrr
+      # A test kills the agent of h3, and a failover would leave the data behind.
+      placement: {constraints: [node.hostname != h3]}
 networks:
   backend: {external: true}
 volumes:
