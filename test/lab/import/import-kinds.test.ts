@@ -16,7 +16,7 @@ import { newestEngine } from "../support/newest-engine.ts";
 const engine = fullOnlyObstacle === undefined ? await newestEngine() : {};
 const SERVICES = {
   host: "--network host --env PORT=8104 --mode global",
-  local: "--network local --mount type=bind,source=/run/state,target=/state",
+  local: "--network local --mount type=bind,source=/var/lib/state,target=/state",
   rich: "--network name=closed,alias=other --config page --secret token --secret greeting --init --read-only --cap-drop NET_RAW --ulimit nofile=1000 --sysctl net.ipv4.ip_default_ttl=60 --limit-pids 50 --limit-memory 64M --mount type=tmpfs,target=/tmp --host a:10.1.1.1 --log-driver local --health-cmd true --health-interval 1s --placement-pref spread=node.labels.zone --replicas-max-per-node 1",
   idle: "--replicas 0 --mount source=idle,target=/data",
   job: "--mode replicated-job --mount source=results,target=/data --entrypoint true",
@@ -32,7 +32,7 @@ describeLab("shoal import", { hosts: 2, agents: true, isFullOnly: true, ...engin
     const run = (line: string) => host.run(words(`shoal import ${line}`));
     for (const one of lab().hosts) {
       await one.engine("tag", "lab:latest", "localhost/lab:1");
-      await one.run(["mkdir", "/run/state"]);
+      await one.run(["mkdir", "/var/lib/state"]);
     }
     await formStockSwarm(lab());
     await swarm(...words("network create -d overlay --internal closed"));
