@@ -2,10 +2,10 @@
 import { ClusterError } from "../errors.ts";
 import { localVolumeMounts, type VolumeMount } from "../objects/local-data.ts";
 import type { NodeObject } from "../objects/node.ts";
-import { activeSpecsOf, type Service } from "../objects/service.ts";
+import { activeSpecsOf, isJob, type Service } from "../objects/service.ts";
 import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
 import { expandTemplate, type TemplateTask, taskTemplateContext } from "../objects/template.ts";
-import type { VolumeCopy, VolumeUser } from "../objects/volume.ts";
+import type { Volume, VolumeCopy, VolumeUser } from "../objects/volume.ts";
 import type { ClusterView } from "../store/view.ts";
 
 /** The fields that determine a task's volume names. */
@@ -65,6 +65,11 @@ export function isMounting(
   );
 }
 
+/** Reports whether the service is a job that works on another service's data, and goes wherever that is. */
+export function followsOthers({ spec }: Service, { users }: Pick<Volume, "users">): boolean {
+  return isJob(spec) && users.some(({ serviceName }) => serviceName !== spec.Name);
+}
+
 /** Returns the slot's volumes. During a canary, they include those of the spec that the other slots still run. */
 export function activeVolumesOf(service: Service, slot: number, node?: NodeObject): VolumeMount[] {
   return activeSpecsOf(service).flatMap((spec) =>
@@ -89,6 +94,12 @@ export function writersOf(
         !isTaskDead(task.status.state) &&
         volumesOf(task, node).some((mount) => mount.name === name),
     );
+}
+
+/** Identifies what a task runs, to recognize a renamed service. An upgrade may come with that, so tags do not count. */
+export function programOf({ ContainerSpec }: Task["spec"]): string {
+  const { Image, Command = [], Args = [] } = ContainerSpec;
+  return JSON.stringify([Image.replace(/(:[^/@]*)?(@.*)?$/, ""), Command, Args]);
 }
 
 const endingLists = new WeakMap<readonly Task[], { index: number; tasks: Task[] }>();

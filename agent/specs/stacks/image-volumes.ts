@@ -26,19 +26,27 @@ export function withImageVolumes(
   view: ClusterView,
   deployment: StackDeployment,
 ): { deployment: StackDeployment; warnings: string[] } {
-  const { model, imageVolumes, startsFirst = [] } = deployment;
+  const { model, imageVolumes, runningVolumes, repeats, startsFirst = [] } = deployment;
   const warnings: string[] = [];
   if (!model.keepsReplicas || !imageVolumes) return { deployment, warnings };
+  const read = new Map(imageVolumes);
   const services = model.services.map((spec) => {
     const before = view.serviceByName(spec.Name);
     const known = before ? imageVolumePaths(before.spec.TaskTemplate) : [];
     // An image that cannot be read must not cost the service its data.
     const declared = mountingPaths(spec, imageVolumes.get(spec.Name) ?? known, model.services);
-    if (declared === spec) return spec;
+    const running = before ? (runningVolumes?.get(spec.Name) ?? []) : [];
+    const anonymous = before ? freePaths(before.spec, running) : [];
     // An image that now declares the parent directory must still find the data, as PostgreSQL 18 expects to.
     const parents = imageVolumePaths(declared.TaskTemplate);
-    const inside = known.filter((path) => parents.some((it) => path.startsWith(`${it}/`)));
-    const result = mountingPaths(spec, [...parents, ...inside], model.services);
+    const image = deployment.images.get(spec.Name) ?? spec.TaskTemplate.ContainerSpec.Image;
+    const isSameImage = image === before?.spec.TaskTemplate.ContainerSpec.Image;
+    const kept = known.filter(
+      (path) => isSameImage || parents.some((it) => path.startsWith(`${it}/`)),
+    );
+    // An anonymous volume would be deleted with its container, also if the new image declares no such volume.
+    const result = mountingPaths(spec, [...parents, ...kept, ...anonymous], model.services);
+    if (result === spec) return spec;
     if (startsFirst.includes(spec.Name))
       warnings.push(
         `service ${spec.Name}: the order start-first is ignored, because two tasks would write to the volume that its image declares`,
@@ -46,7 +54,18 @@ export function withImageVolumes(
     const added = imageVolumePaths(result.TaskTemplate).filter((path) => !known.includes(path));
     if (added.length === 0) return result;
     const paths = listText(added, PATHS_SHOWN_MAX);
-    if (before) requireTakeover(view, before.id, `${paths} of service ${spec.Name}`);
+    const oldNode = before && nodeWithoutTakeover(view, before.id);
+    if (oldNode && repeats !== undefined && deployment.mayLeaveData) {
+      warnings.push(`service ${spec.Name}: a new task starts empty at ${paths}`);
+      // The revision must not claim to have its image's volumes, or a later rollback to it would drop them.
+      read.delete(spec.Name);
+      return mountingPaths(spec, known, model.services);
+    }
+    const way = repeats === undefined ? "list the path alone under volumes" : "add --force";
+    if (oldNode)
+      throw refusal(
+        `Cannot keep the data at ${paths} of service ${spec.Name}, where its image declares a volume: first upgrade node ${oldNode} and all managers, or, to discard that data, ${way}`,
+      );
     for (const { Source, Target } of before?.spec.TaskTemplate.ContainerSpec.Mounts ?? []) {
       if (typeof Source !== "string" || !Source || !added.includes(String(Target))) continue;
       warnings.push(
@@ -58,7 +77,10 @@ export function withImageVolumes(
     );
     return result;
   });
-  return { deployment: { ...deployment, model: { ...model, services } }, warnings };
+  return {
+    deployment: { ...deployment, model: { ...model, services }, imageVolumes: read },
+    warnings,
+  };
 }
 
 /** Adds a volume for each of the paths at which the service mounts nothing. Returns `spec` itself if there is none. */
@@ -67,17 +89,9 @@ export function mountingPaths(
   paths: readonly string[],
   all: readonly ServiceSpec[],
 ): ServiceSpec {
-  if (isJob(spec) || paths.length === 0) return spec;
-  const { ContainerSpec } = spec.TaskTemplate;
-  const { Binds = [], Tmpfs = {} } = ContainerSpec.Shoal ?? {};
-  const normalized = (list: readonly string[]) => new Set(list.map((it) => posix.resolve("/", it)));
-  const taken = normalized([
-    ...targetsOf(spec),
-    ...Object.keys(Tmpfs),
-    ...Binds.map((bind) => bind.split(":")[1] ?? bind),
-  ]);
-  const free = [...normalized(paths).difference(taken)].sort();
+  const free = freePaths(spec, paths);
   if (free.length === 0) return spec;
+  const { ContainerSpec } = spec.TaskTemplate;
   const odd = free.find((path) => path.includes("{{"));
   if (free.length > PATHS_MAX || odd !== undefined)
     throw refusal(
@@ -97,13 +111,25 @@ export function mountingPaths(
   return withOwnData({ ...spec, TaskTemplate }, all);
 }
 
+/** Returns the paths at which the service mounts nothing. A job keeps no data. */
+function freePaths(spec: ServiceSpec, paths: readonly string[]): string[] {
+  if (isJob(spec) || paths.length === 0) return [];
+  const { Binds = [], Tmpfs = {} } = spec.TaskTemplate.ContainerSpec.Shoal ?? {};
+  const normalized = (list: readonly string[]) => new Set(list.map((it) => posix.resolve("/", it)));
+  const taken = normalized([
+    ...targetsOf(spec),
+    ...Object.keys(Tmpfs),
+    ...Binds.map((bind) => bind.split(":")[1] ?? bind),
+  ]);
+  return [...normalized(paths).difference(taken)].sort();
+}
+
 /** Only a newer node moves the data of a running task's anonymous volume into the named one. */
-function requireTakeover(view: ClusterView, serviceId: string, what: string): void {
-  for (const { nodeId = "" } of view.tasksByService(serviceId).filter(isTaskAlive)) {
-    const node = view.node(nodeId);
-    if (!node || Math.min(clusterLevel(view), nodeLevel(node)) >= IDENTITY_LEVEL) continue;
-    throw refusal(
-      `Cannot keep the data at ${what}, where its image declares a volume: first upgrade node ${nodeName(node)} and all managers, or, to discard that data, list the path alone under volumes`,
-    );
-  }
+function nodeWithoutTakeover(view: ClusterView, serviceId: string): string | undefined {
+  const node = view
+    .tasksByService(serviceId)
+    .filter(isTaskAlive)
+    .flatMap(({ nodeId = "" }) => view.node(nodeId) ?? [])
+    .find((it) => Math.min(clusterLevel(view), nodeLevel(it)) < IDENTITY_LEVEL);
+  return node && nodeName(node);
 }

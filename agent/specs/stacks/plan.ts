@@ -84,7 +84,6 @@ export function planStack(
   checkExternalsExist(view, deployment.model.externals);
   planRemovals(draft);
   planRollbackRemovals(draft, existingStack);
-  refuseKeptTwins(draft, view);
   planPortReleases(draft);
   for (const network of deployment.model.networks)
     withErrorContext("network", network, () => planStackNetwork(draft, network));
@@ -97,6 +96,7 @@ export function planStack(
       planServiceWithRecovery(draft, existingStack, service),
     );
   }
+  refuseKeptTwins(draft, view);
   validateStackRoutes(draft.scratch.view, draft.stack);
   warnings.push(...splitVolumeWarnings(draft.scratch.view, draft.stack));
   finishCanaryPlan(draft);

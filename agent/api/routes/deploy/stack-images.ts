@@ -26,7 +26,7 @@ export type Images = {
   unbuilt: string[];
   /** For a project, the paths of the volumes that each service's image declares, if it could be read. */
   volumes?: Map<string, string[]>;
-  /** The same for the running images of the services that gain such a volume. */
+  /** The same for the running images of the services that may have an anonymous one. */
   runningVolumes?: Map<string, string[]>;
 };
 
@@ -95,10 +95,17 @@ async function readVolumes(
   const volumes = new Map<string, string[]>();
   const runningVolumes = new Map<string, string[]>();
   Object.assign(result, { volumes, runningVolumes });
-  const readRunning = async (spec: ServiceSpec, paths: string[]) => {
+  const readRunning = async (spec: ServiceSpec, image: string, paths: string[]) => {
     const running = await deps.read((view) => view.serviceByName(spec.Name)?.spec.TaskTemplate);
-    if (!running || paths.every((path) => imageVolumePaths(running).includes(path))) return;
-    const found = await deps.declaredVolumes(running.ContainerSpec.Image, authsOf(options)(spec));
+    // A service with such a volume has one for each path that its image declares.
+    if (
+      !running ||
+      (paths.length > 0 && paths.every((it) => imageVolumePaths(running).includes(it)))
+    )
+      return;
+    const { Image } = running.ContainerSpec;
+    const found =
+      Image === image ? paths : await deps.declaredVolumes(Image, authsOf(options)(spec));
     if (found) runningVolumes.set(spec.Name, found);
   };
   const read = async (spec: ServiceSpec) => {
@@ -111,7 +118,7 @@ async function readVolumes(
       return;
     }
     volumes.set(spec.Name, paths);
-    if (paths.length > 0) await readRunning(spec, paths);
+    await readRunning(spec, image, paths);
   };
   const specs = model.services.filter((it) => !isJob(it) && !result.unbuilt.includes(it.Name));
   for (let i = 0; i < specs.length; i += CONCURRENT_LOOKUPS_MAX) {

@@ -231,6 +231,19 @@ test.each([
   expect(s.cause()?.rollbackError).toContain(`service ${name} would lose sight of its data`);
 });
 
+test("no rollback creates a service on a manually mounted volume that its new name uses", () => {
+  deploy([db("old")]);
+  update("db", (spec) => mount(spec, "new"));
+  s.run(20);
+  s.deploy([mount(service("db", "slow:60"), "new")], ROLLBACK);
+  s.apply([
+    { type: "remove", table: "service", id: s.live("db").id },
+    { type: "create", table: "service", object: { id: "renamed", spec: db("new", "pg") } },
+  ]);
+  s.settle();
+  expect(s.view.services().map(({ spec }) => spec.Name)).toEqual(["pg"]);
+});
+
 test("no rollback leaves a volume that an unfinished deployment has brought into use", () => {
   deploy([web("ok:1"), db("old")]);
   s.deploy([web("ok:2", { placement: { Constraints: ["node.labels.typo==1"] } }), db("new")]);

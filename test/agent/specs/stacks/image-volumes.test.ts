@@ -1,5 +1,6 @@
 import { beforeEach, expect, test } from "bun:test";
 import { composeToModel } from "../../../../agent/specs/stacks/compose/compose.ts";
+import { restoring } from "../../../../agent/specs/stacks/plan-recovery.ts";
 import { updateAction } from "../../../../agent/specs/validate/service-change.ts";
 import { imageVolumePaths } from "../../../../core/objects/local-data.ts";
 import { isStateful } from "../../../../core/objects/stateful.ts";
@@ -125,4 +126,27 @@ test("the plan says that a service loses the mount which its image's volume repl
   expect(deploy("image: 'ok:1'", ["/data"])).toContainEqual(
     expect.stringContaining("no longer mounts /srv at /data"),
   );
+});
+
+test.each([
+  [["/pg"], ["/pg", "/pg/data"]],
+  [[], ["/pg/data"]],
+])("a running task's anonymous volume is kept if the new image declares %j", (paths, wanted) => {
+  deploy("image: 'ok:1'");
+  deploy("image: 'ok:2'", paths, ["/pg/data"]);
+  expect(kept()).toEqual(wanted);
+  expect([deploy("image: 'ok:2'", paths, paths), kept()]).toEqual([[], wanted]);
+});
+
+test("a manual rollback during an upgrade needs force if it cannot keep an image's volume", () => {
+  deploy("image: 'ok:1'");
+  deploy("image: 'ok:2'");
+  for (const { id } of s.view.nodes())
+    s.apply([{ type: "update", table: "node", id, set: { level: 3 } }]);
+  const first = s.view.stackByName("s")?.revisions[0] ?? expect.unreachable();
+  const more = { ...restoring(first), imageVolumes: new Map([["s_db", ["/data"]]]) };
+  expect(() => s.deploy(first.model.services, {}, more)).toThrow("add --force");
+  const { warnings } = s.deploy(first.model.services, {}, { ...more, mayLeaveData: true });
+  expect(s.stack().revisions.at(-1)?.hasImageVolumes).toBeUndefined();
+  expect([warnings, kept()]).toEqual([[expect.stringContaining("starts empty at /data")], []]);
 });
