@@ -16,7 +16,12 @@ export function operationDrivers(
 ): Drivers {
   return {
     ...maintenanceDrivers(
-      { random: life.random, nowMs: host.clock.nowMs, imageRefusals: host.images.refusals },
+      {
+        random: life.random,
+        nowMs: host.clock.nowMs,
+        imageRefusals: host.images.refusals,
+        auditImages: async () => (await host.images.get()).manager().audit(),
+      },
       parts.manager,
     ),
     move: async (run) => (await import("./volume-moves.ts")).runMove(host, member, run),

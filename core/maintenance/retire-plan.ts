@@ -230,6 +230,8 @@ function leftBehind(
         return `volume ${name} (this node's data of the global service ${global})`;
       if (stale)
         return `volume ${name} (${stale.reason === "moved" ? `moved to ${stale.movedTo}` : stale.reason})`;
+      const left = former.find(({ hasLeft, isAccepted }) => hasLeft && !isAccepted);
+      if (left) return `volume ${name} (writes that ${left.serviceName} has left behind)`;
       const last = former.at(-1)?.serviceName;
       return `volume ${name} (unused${last === undefined ? "" : `, last used by ${last}`})`;
     });

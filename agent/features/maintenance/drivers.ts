@@ -1,11 +1,10 @@
 /** The drivers of node retirement and rebalancing. Their code is imported when it is first needed. */
-import type { UnixMs } from "../../../core/ids.ts";
-import type { Random } from "../../../core/random.ts";
 import type { Manager } from "../../manager/manager.ts";
 import type { Drivers } from "../../manager/operation-runner.ts";
+import type { RetireDeps } from "./retire.ts";
 
 export function maintenanceDrivers(
-  deps: { random: Random; nowMs: () => UnixMs; imageRefusals: Map<string, string> },
+  deps: Omit<RetireDeps, "raftStatus">,
   manager: Pick<Manager, "freshStatus">,
 ): Drivers {
   const raftStatus = async () => {

@@ -40,6 +40,8 @@ export type RetireDeps = {
   nowMs(): UnixMs;
   /** Why the image repair cannot copy an image, by image ID. */
   imageRefusals: Map<string, string>;
+  /** Drops the recorded copies of images that their nodes no longer have. */
+  auditImages(): Promise<void>;
   /** Returns undefined if this manager is no longer the leader. */
   raftStatus(): Promise<RaftStatus | undefined>;
 };
@@ -99,10 +101,14 @@ async function waitWhile(
 }
 
 /** Waits for the leader's image repair, which does not count the copies on a node that is being retired. */
-async function awaitImageCopies(run: Run, { imageRefusals }: RetireDeps): Promise<void> {
+async function awaitImageCopies(run: Run, deps: RetireDeps): Promise<void> {
+  const { imageRefusals } = deps;
+  const { nodeId } = run.operation.details;
   const planOf = (view: ClusterView) => planEvacuation(view, nodeOf(run, view));
   // The user may have freed space since an earlier attempt.
   imageRefusals.clear();
+  if (run.read((view) => view.images().some(({ copies }) => copies.includes(nodeId))))
+    await deps.auditImages();
   while (run.read(planOf).images.length > 0) {
     await settleNodes(run);
     const { problem } = run.read(planOf);

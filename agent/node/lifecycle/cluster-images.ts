@@ -7,7 +7,11 @@ import { DIGESTS_PER_REQUEST_MAX } from "../../../net/rpc/image-schemas.ts";
 import { remoteHolder, serveBlobs } from "../../features/images/store/link.ts";
 import { type Connection, loadImage } from "../../features/images/store/load.ts";
 import { createReceiver } from "../../features/images/store/receive.ts";
-import { createRepair } from "../../features/images/store/repair.ts";
+import {
+  createRepair,
+  dropLostCopies,
+  type RepairDeps,
+} from "../../features/images/store/repair.ts";
 import { serveImages } from "../../features/images/store/serve.ts";
 import { type BlobHolder, createImageStore } from "../../features/images/store/store.ts";
 import { createEngine } from "../../platform/engine/client.ts";
@@ -119,6 +123,14 @@ function createManagerSide(
     return holder;
   };
   const peers = { selfId, holderOf };
+  const repairDeps: RepairDeps = {
+    ...peers,
+    read: (read) => manager.readLocal(read),
+    propose: (actions) => manager.propose(actions, "each"),
+    refusals,
+    nowMs: clock.nowMs,
+    log,
+  };
   return {
     push: createReceiver({ ...peers, store }),
     source: serveImages({
@@ -126,13 +138,7 @@ function createManagerSide(
       readLocal: (read) => manager.readLocal(read),
       read: (read) => manager.read(read),
     }),
-    repair: createRepair({
-      ...peers,
-      read: (read) => manager.readLocal(read),
-      propose: (actions) => manager.propose(actions, "each"),
-      refusals,
-      nowMs: clock.nowMs,
-      log,
-    }),
+    repair: createRepair(repairDeps),
+    audit: () => dropLostCopies(repairDeps),
   };
 }

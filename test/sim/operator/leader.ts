@@ -39,7 +39,13 @@ export function createLeader(
     restore: (run) => driveRestore(backupDeps, run),
     removal: (run) => driveRemoval(run, () => storage.remove(run.operation.details)),
     retire: (run) =>
-      retireNode(run, { random, nowMs, imageRefusals: new Map(), raftStatus: async () => raft }),
+      retireNode(run, {
+        random,
+        nowMs,
+        imageRefusals: new Map(),
+        auditImages: async () => {},
+        raftStatus: async () => raft,
+      }),
     rebalance: (run) => rebalance(run, { random, nowMs }),
   };
   const operations = operationController({

@@ -29,6 +29,40 @@ export type RepairDeps = CopyDeps & {
   log: Pick<Logger, "info" | "warn">;
 };
 
+type AuditDeps = Pick<RepairDeps, "read" | "holderOf" | "propose">;
+
+/** Returns each image with the recorded copies that are not known to lack a blob. */
+async function audit({ read, holderOf }: AuditDeps) {
+  const images = read((view) => view.images());
+  const nodeIds = read((view) => new Set(images.flatMap((image) => availableCopies(view, image))));
+  const lacking = new Map<NodeId, Set<string>>();
+  for (const nodeId of nodeIds) {
+    const held = images.filter(({ copies }) => copies.includes(nodeId)).flatMap(blobsOf);
+    const blobs = [...new Map(held.map((blob) => [blob.digest, blob])).values()];
+    try {
+      lacking.set(nodeId, new Set(await holderOf(nodeId).lacking(blobs)));
+    } catch (error) {
+      // The copy stays recorded. If the node is dead, it is marked down soon.
+      if (!(error instanceof ClusterError)) throw error;
+    }
+  }
+  return images.map((image) => {
+    const isIntact = (id: NodeId) =>
+      !blobsOf(image).some(({ digest }) => lacking.get(id)?.has(digest));
+    return { image, intact: image.copies.filter(isIntact) };
+  });
+}
+
+/** Drops the recorded copies whose files are gone, without waiting for the next pass. It may overlap with one. */
+export async function dropLostCopies(deps: AuditDeps): Promise<void> {
+  const actions = (await audit(deps))
+    .filter(({ image, intact }) => intact.length < image.copies.length)
+    .map(({ image: { id, version: ifVersion }, intact: copies }): StoreAction => {
+      return { type: "update", table: "image", id, ifVersion, set: { copies } };
+    });
+  if (actions.length > 0) await deps.propose(actions);
+}
+
 /** Returns the function that runs one pass. Its calls must not overlap. */
 export function createRepair(deps: RepairDeps): (signal?: AbortSignal) => Promise<void> {
   const { read, log } = deps;
@@ -42,25 +76,6 @@ export function createRepair(deps: RepairDeps): (signal?: AbortSignal) => Promis
     await deps.propose([
       { type: "update", table: "image", id, ifVersion: version, set: { copies } },
     ]);
-  };
-
-  const audit = async () => {
-    const images = read((view) => view.images());
-    const nodeIds = read(
-      (view) => new Set(images.flatMap((image) => availableCopies(view, image))),
-    );
-    const lacking = new Map<NodeId, Set<string>>();
-    for (const nodeId of nodeIds) {
-      const held = images.filter(({ copies }) => copies.includes(nodeId)).flatMap(blobsOf);
-      const blobs = [...new Map(held.map((blob) => [blob.digest, blob])).values()];
-      try {
-        lacking.set(nodeId, new Set(await deps.holderOf(nodeId).lacking(blobs)));
-      } catch (error) {
-        // The copy stays recorded. If the node is dead, it is marked down soon.
-        if (!(error instanceof ClusterError)) throw error;
-      }
-    }
-    return { images, lacking };
   };
 
   /** Returns the reason if the image is still short of copies. */
@@ -112,15 +127,13 @@ export function createRepair(deps: RepairDeps): (signal?: AbortSignal) => Promis
         })),
       );
     }
-    const { images, lacking } = await audit();
+    const audited = await audit(deps);
     deps.refusals.clear();
     const failed = new Set<string>();
     const retiringId = read(retiringNodeId);
-    for (const image of images) {
+    for (const { image, intact } of audited) {
       if (signal?.aborted) return;
-      const isIntact = (id: NodeId) =>
-        !blobsOf(image).some(({ digest }) => lacking.get(id)?.has(digest));
-      const err = await repair(image, image.copies.filter(isIntact), retiringId);
+      const err = await repair(image, intact, retiringId);
       if (err === undefined) continue;
       failed.add(image.id);
       if (failing.has(image.id)) continue;

@@ -27,7 +27,10 @@ beforeEach(async () => {
     propose: (actions: StoreAction[]) => ports.propose(actions),
     freshStatus: ports.clusterStatus,
   } as unknown as Manager;
-  const drivers = maintenanceDrivers({ ...ports, imageRefusals: state.refusals }, manager);
+  const drivers = maintenanceDrivers(
+    { ...ports, imageRefusals: state.refusals, auditImages: cluster.audit },
+    manager,
+  );
   const context = {
     signal: term.signal,
     term: 1,
@@ -105,6 +108,19 @@ test("both holders of an image are retired, one at a time, after their copies ha
   await cluster.repair();
   expect(cluster.copies()).toEqual([[NODE_ID]]);
   expect((await cluster.blobCounts())[0]).toBe(3);
+});
+
+test("a retirement does not rely on a recorded copy whose files are gone", async () => {
+  await cluster.push(version(1));
+  const [{ id, copies } = expect.unreachable()] = cluster.rows.images();
+  const set = { copies: [...copies, "node3"] };
+  await cluster.ports.propose([{ type: "update", table: "image", id, set }]);
+  expect(cluster.copies()).toEqual([[NODE_ID, "node2", "node3"].toSorted()]);
+  const retirement = await retire("node2");
+  await retirement.shows(WAITING);
+  await cluster.repair();
+  expect((await retirement.end()).state).toBe("done");
+  expect((await cluster.blobCounts())[2]).toBe(3);
 });
 
 test("a retirement fails with the reason if the other nodes have no room, and can be repeated", async () => {

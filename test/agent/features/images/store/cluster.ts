@@ -8,7 +8,7 @@ import {
   createReceiver,
   type PushContext,
 } from "../../../../../agent/features/images/store/receive.ts";
-import { createRepair } from "../../../../../agent/features/images/store/repair.ts";
+import { createRepair, dropLostCopies } from "../../../../../agent/features/images/store/repair.ts";
 import { unneededBlobs } from "../../../../../agent/specs/images/retention.ts";
 import {
   type PushTarget,
@@ -110,6 +110,7 @@ export function startCluster() {
       nowMs,
       log: { info: () => {}, warn: (fields: unknown) => void state.warnings.push(fields) },
     }),
+    audit: () => dropLostCopies({ ...peers, read: (read) => read(rows), propose: ports.propose }),
     collect: async () => {
       state.nowMs += LEASE_MS;
       for (const node of nodes)
