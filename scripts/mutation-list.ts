@@ -6,7 +6,7 @@ export type Mutation = {
   /** The simulator that must detect the bug. */
   simulator: "raft" | "cluster";
   /** Restricts the seeds to one fault profile (test/sim/cluster/faults.ts). */
-  profile?: ProfileName | "operator";
+  profile?: ProfileName | "operator" | "lost-state";
   file: string;
   /** The text to replace. It must occur exactly once in the file. */
   find: string;
@@ -456,6 +456,14 @@ export const MUTATIONS: readonly Mutation[] = [
     replace: "true",
   },
   {
+    name: "data: tasks are placed before the nodes have reported to a restored state",
+    simulator: "cluster",
+    profile: "lost-state",
+    file: "core/scheduler/near-data.ts",
+    find: "const REPORT_WAIT_MS = 120_000;",
+    replace: "const REPORT_WAIT_MS = 0;",
+  },
+  {
     name: "data: a replaced copy counts as spare",
     simulator: "cluster",
     profile: "operator",
@@ -485,7 +493,7 @@ export const MUTATIONS: readonly Mutation[] = [
     simulator: "cluster",
     profile: "operator",
     file: "core/placement/data-places.ts",
-    find: "      .filter(isFormer)",
+    find: ".filter(isFormer)",
     replace: "      .filter(() => false)",
   },
   {

@@ -31,7 +31,7 @@ export type NewHost = HostIdentity & {
 
 export type Inheritance = Pick<
   Volume,
-  "users" | "stale" | "lastBackup" | "repository" | "data" | "marker" | "loss"
+  "users" | "stale" | "lastBackup" | "repository" | "data" | "marker" | "loss" | "isUnproven"
 >;
 
 export type Adoption = {
@@ -72,7 +72,7 @@ export function planAdoption(view: ClusterView, host: NewHost): Adoption {
     if (!adopted.has(name)) continue;
     const users = record?.users.length ? record.users : history.get(name);
     if (!record && !users) continue;
-    const { lastBackup, repository, data, marker, loss } = record ?? {};
+    const { lastBackup, repository, data, marker, loss, isUnproven } = record ?? {};
     const identity = { ...(data && { data }), ...(marker && { marker }), ...(loss && { loss }) };
     inherited.set(name, {
       users: users ?? [],
@@ -80,10 +80,15 @@ export function planAdoption(view: ClusterView, host: NewHost): Adoption {
       ...(lastBackup && { lastBackup }),
       ...(repository === undefined ? {} : { repository }),
       ...identity,
+      ...(isUnproven && { isUnproven }),
     });
     if (!record) continue;
     actions.push({ type: "remove", table: "volume", id: record.id, ifVersion: record.version });
   }
+  // The inherited records are as outdated as the former node's.
+  const { unreportedSinceMs } = former ?? {};
+  if (unreportedSinceMs !== undefined && inherited.size > 0)
+    actions.push({ type: "update", table: "node", id: host.node.id, set: { unreportedSinceMs } });
   if (host.arrival.type === "join") actions.push(...cancelRestores(view, formerId, host, adopted));
   const hasTaskData = [...inherited.values()].some(({ users }) => users.length > 0);
   if (!isSameEngine && !hasTaskData && withData.length === 0) {

@@ -13,7 +13,7 @@ import {
 } from "../objects/volume.ts";
 import { userKey } from "../placement/data-places.ts";
 import type { ClusterView } from "../store/view.ts";
-import type { VolumeEdits, VolumeRecord } from "../volumes/edits.ts";
+import { leaveCopy, type VolumeEdits, type VolumeRecord } from "../volumes/edits.ts";
 import { type FoundVolume, isLaterCopy, lossOf } from "../volumes/loss.ts";
 import { isMounting, activeVolumesOf, writersOf } from "../volumes/task-volumes.ts";
 
@@ -89,7 +89,9 @@ function adoptMarker(input: MarkerInput, stored: Volume, marker: Marker): void {
   const { data: known, marker: confirmed } = stored;
   edits.set(stored, { marker: { copy, generation, epoch: data.epoch } });
   if (known && data.epoch < known.epoch) return;
-  if (known && !confirmed) {
+  // An outdated state may be from before the record got its first marker.
+  const isOutdated = input.view.node(stored.nodeId)?.unreportedSinceMs !== undefined;
+  if (known && !confirmed && !isOutdated) {
     // An operation or a user has given the copy its data, and the marker may still describe the former content.
     if ((isStale && !stored.stale) || data.id !== known.id || data.epoch > known.epoch)
       edits.setData(stored, known.id, data.epoch);
@@ -108,10 +110,29 @@ function adoptMarker(input: MarkerInput, stored: Volume, marker: Marker): void {
     );
     const users = new Map([...stored.users, ...found].map((it) => [userKey(it), it]));
     edits.set(stored, { users: [...users.values()].slice(-VOLUME_USERS_MAX) });
+    if (!isStale) followArrivals(input, stored, found);
   }
   if (!isNewData) return;
   const stale = isStale ? ({ reason: "replaced" } as const) : undefined;
   rankTwins(input, edits.set(stored, { data, stale }), marker);
+}
+
+/** The copy that a slot has left after an outdated state may not say so, because its node was down then. */
+function followArrivals({ view, edits }: MarkerInput, copy: Volume, found: VolumeUser[]): void {
+  const sinceMs = view.node(copy.nodeId)?.unreportedSinceMs;
+  if (sinceMs === undefined) return;
+  const known = new Set(copy.users.filter((it) => !it.hasLeft).map(userKey));
+  const others = edits.copies(copy.name).filter((it) => it.id !== copy.id && !it.stale);
+  for (const user of found.filter((it) => !it.hasLeft && !known.has(userKey(it)))) {
+    const isSlot = (it: VolumeUser) => userKey(it) === userKey(user);
+    // If this node has been down, the slot may have gone on there since.
+    const isResumed = (other: VolumeCopy) =>
+      writersOf(view, other).some((it) => it.slot === user.slot && it.createdAtMs >= sinceMs);
+    for (const other of others) {
+      if (other.users.some((it) => isSlot(it) && !it.hasLeft && !it.isChosen) && !isResumed(other))
+        leaveCopy(view, edits, other, { ...user, hasLeft: true });
+    }
+  }
 }
 
 /** Reports whether the slot has gone on with later data while this disk was away, and its record was dropped. */

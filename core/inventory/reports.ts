@@ -57,6 +57,8 @@ export function planVolumeReport(
     ...storageOf(volume),
   });
   const plan: ReportPlan = { actions: [], kept: [], ...(hasIdentity ? { markers: [] } : {}) };
+  // A first report may still adopt the record of a former node, so its markers are compared in the next one.
+  let isCompared = node.volumeReport !== undefined;
   for (const record of records.values()) {
     const { id, name, version } = record;
     const volume = reported.get(name);
@@ -66,17 +68,21 @@ export function planVolumeReport(
       edits.set(record, isLocked ? storageOf(volume) : fieldsOf(volume));
       if (!hasIdentity) continue;
       if (volume.marker === undefined) {
-        if (record.data && nodeLevel(node) < IDENTITY_LEVEL)
+        if (record.data && !record.stale && nodeLevel(node) < IDENTITY_LEVEL)
           edits.set(record, { isUnproven: true });
         if (!isNewer && record.loss === "missing") edits.set(record, { loss: undefined });
         if (!isNewer) edits.set(record, { isAbsent: undefined });
         continue;
       }
       if (isLocked || isNewer) plan.isUnsettled = true;
+      isCompared &&= !isNewer;
       if (isNewer) continue;
       const input = { view, edits, newId, isDue: report.isDue === true };
       const marker = planMarker(input, record, { marker: volume.marker ?? undefined });
       if (marker) plan.markers?.push({ name, marker });
+      // Only the lost state may have known that this disk has gone back, and that snapshots have later writes.
+      if (node.unreportedSinceMs !== undefined && edits.get(record)?.data && !record.stale)
+        edits.set(record, { isUnproven: true });
     } else if (isLocked || isNewer || absent?.has(name) === false) plan.kept.push(name);
     else if (!hasIdentity || !isMissed(view, record, report, nowMs))
       plan.actions.push({ type: "remove", table: "volume", id, ifVersion: version });
@@ -89,8 +95,9 @@ export function planVolumeReport(
   const added = [...reported.values()].filter(({ name }) => !records.has(name));
   for (const volume of added.slice(0, Math.max(0, room))) {
     edits.set({ nodeId: node.id, name: volume.name }, fieldsOf(volume));
-    // A first report may still adopt the record of a former node, so markers are compared in the next one.
-    if (hasIdentity && volume.marker !== undefined) plan.isUnsettled = true;
+    if (!hasIdentity || volume.marker === undefined) continue;
+    plan.isUnsettled = true;
+    isCompared = false;
   }
   plan.actions.push(...edits.actions());
   const volumeReport = absent ? "truncated" : "complete";
@@ -98,6 +105,10 @@ export function planVolumeReport(
     const set = { volumeReport, ...(host ? { engineId: host.engineId } : {}) } as const;
     plan.actions.push({ type: "update", table: "node", id: node.id, set });
   }
+  if (node.unreportedSinceMs === undefined) return plan;
+  const unset = ["unreportedSinceMs"];
+  if (isCompared) plan.actions.push({ type: "update", table: "node", id: node.id, set: {}, unset });
+  else plan.isUnsettled = true;
   return plan;
 }
 

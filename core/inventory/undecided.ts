@@ -1,7 +1,7 @@
 /** Finds the services that have lost sight of their data, for `shoal why` and the alerts. */
 import { REPOSITORY_LABEL } from "../objects/backup-labels.ts";
 import { volumeLock } from "../objects/operation.ts";
-import { isJob, type Service } from "../objects/service.ts";
+import type { Service } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
 import { isUnschedulable } from "../objects/task.ts";
 import type { Volume, VolumeUser } from "../objects/volume.ts";
@@ -18,7 +18,7 @@ import {
   describeDamage,
   mayShareStorage,
 } from "../volumes/shared-storage.ts";
-import { activeVolumesOf, isMounting } from "../volumes/task-volumes.ts";
+import { activeVolumesOf, followsOthers, isMounting } from "../volumes/task-volumes.ts";
 import { currentUsers, type UserView } from "./usage.ts";
 
 const SLOTS_SHOWN_MAX = 5;
@@ -41,7 +41,7 @@ export function findUndecided(
   const usable = volumes.filter(({ stale }) => !stale);
   // A restore onto the copy that was left may yet fail.
   const affected = volumes
-    .filter(({ stale }) => !stale || stale.reason === "incomplete")
+    .filter(({ stale }) => stale?.reason !== "moved")
     .filter(({ loss, users }) => loss ?? users.some((it) => it.hasLeft && !it.isAccepted));
   const owned = new Map<string, Volume>();
   for (const copy of affected.length > 0 ? usable : [])
@@ -65,19 +65,19 @@ export function findUndecided(
       if (!service) continue;
       if (copy.loss && !copy.stale && !user.hasLeft && node && isWanted(service, user.slot, copy)) {
         const id = `${service.id}/${copy.id}`;
-        const advice = describeLoss(copy, restoreCommand(service.spec, user.slot));
+        const advice = describeLoss(copy, service.spec, user.slot);
         const fix = `${advice.fix}${sourceOfMove(view, volumes, copy)}`;
         found.set(id, { id, service, isWaiting: isStateful(service.spec), ...advice, fix });
       }
-      // A job follows the data of other services.
-      if (!user.hasLeft || user.isAccepted || isJob(service.spec)) continue;
+      if (!user.hasLeft || user.isAccepted || followsOthers(service, copy)) continue;
       const own = owned.get(`${copy.name}/${userKey(user)}`);
       const mounts = activeVolumesOf(service, user.slot, node);
       const isWriter = mounts.some((it) => it.name === copy.name && it.isWritable);
       if (!own || !isWriter || !view.node(own.nodeId)) continue;
       if (mayShareStorage(copy, own) || (own.loss && isWanted(service, user.slot, own))) continue;
       const id = `${service.id}/${own.id}`;
-      const advice = describeLeft(service, user, [copy, own], node && !copy.loss && !copy.stale);
+      const canReturn = node && !copy.loss && copy.stale?.reason !== "incomplete";
+      const advice = describeLeft(service, user, [copy, own], canReturn);
       // Accepting the copy decides for all of its slots.
       const slots = leavers.getOrInsert(id, new Set()).add(user.slot).values().toArray();
       const others = slots

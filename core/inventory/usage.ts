@@ -36,6 +36,10 @@ export function volumeStatus(
 export function isContinuedBy(view: ClusterView, old: Volume, current: Volume): boolean {
   if (!old.stale || old.stale.reason === "replaced" || old.loss || current.stale || current.loss)
     return false;
+  // The records may be from before a move that has ended since.
+  const isUnreported = ({ nodeId }: Volume) => view.node(nodeId)?.unreportedSinceMs !== undefined;
+  const mayBeComplete = old.stale.reason === "incomplete" && old.isUnproven;
+  if (mayBeComplete || isUnreported(old) || isUnreported(current)) return false;
   // Before the data had an identity, a restore marked the copy that it replaced as moved too.
   return !hasDataIdentity(view) || (old.data !== undefined && old.data.id === current.data?.id);
 }

@@ -85,6 +85,8 @@ export type VolumeBackupDetails = {
     /** The data that the snapshot will hold, and the slots that own it. */
     data?: VolumeData[];
     owners?: string[];
+    /** For a dump: identifies the settings that decide which data the command finds. */
+    source?: string;
     /** The time of the service's latest snapshot. */
     afterMs?: UnixMs;
     /** Says which slot uses other data than its snapshots, which fails the backup. */

@@ -175,6 +175,8 @@ export type NodeObject = ObjectMeta & {
   encryption?: NodeEncryption;
   /** Whether the node's last report listed all of its volumes. Absent until its first report. */
   volumeReport?: "complete" | "truncated";
+  /** Since when the records of its volumes may be older than their markers. Its next full report clears this. */
+  unreportedSinceMs?: UnixMs;
   /** The ID of the node's Docker Engine, from its first volume report. It identifies the host if it joins again. */
   engineId?: string;
 };

@@ -22,7 +22,7 @@ export function putVolume(
   const id = volumeId(copy);
   if (view.volume(id)) {
     // The marker on the disk describes the former content.
-    const unset = [...(fields.stale ? [] : ["stale"]), ...(fields.data ? ["marker"] : [])];
+    const unset = [fields.stale ? "isUnproven" : "stale", ...(fields.data ? ["marker"] : [])];
     return { type: "update", table: "volume", id, set: fields, unset };
   }
   const hostname = node.description?.Hostname ?? node.id;

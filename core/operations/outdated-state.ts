@@ -1,22 +1,66 @@
 /** Makes a state safe to use that may be older than the hosts: a restored one, or that of a lagging manager. */
+import type { UnixMs } from "../ids.ts";
+import { localVolumeMounts } from "../objects/local-data.ts";
+import type { Operation } from "../objects/operation.ts";
+import { type Task, taskStateAtLeast } from "../objects/task.ts";
+import { shouldRun } from "../placement/slot.ts";
 import type { StoreAction } from "../store/action.ts";
+import { hasDataIdentity, nodeLevel, VOLUMES_LEVEL } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 
 /**
  * The running operations may have ended since, so their drivers must only clean up. An incomplete copy may have been
- * completed, and then written to. Apply the actions before any driver starts.
+ * completed, and then written to. Any copy may have been moved or left, which only its node's next report can tell.
+ * Apply the actions before any driver starts.
  */
-export function distrustActions(view: ClusterView, cancelReason: string): StoreAction[] {
+export function distrustActions(
+  view: ClusterView,
+  cancelReason: string,
+  nowMs: UnixMs,
+): StoreAction[] {
   const running = view.operations().filter(({ state }) => state === "running");
   const incomplete = view.volumes().filter(({ stale }) => stale?.reason === "incomplete");
+  const hasMarkers = hasDataIdentity(view);
+  const nodes = hasMarkers ? view.nodes().filter((it) => nodeLevel(it) >= VOLUMES_LEVEL) : [];
   return [
-    ...running.map(({ id }): StoreAction => {
-      // A restored state gets a new Raft log, and no driver may write to an operation that names a later term.
-      const set = { isCancelled: true, cancelReason } as const;
-      return { type: "update", table: "operation", id, set, unset: ["term"] };
-    }),
+    ...running.map((operation) => cancel(operation, cancelReason)),
     ...incomplete.map(
       ({ id }): StoreAction => ({ type: "update", table: "volume", id, set: { isUnproven: true } }),
     ),
+    ...nodes.map(
+      ({ id }): StoreAction => ({
+        type: "update",
+        table: "node",
+        id,
+        set: { unreportedSinceMs: nowMs },
+      }),
+    ),
+    ...(hasMarkers ? view.tasks().filter(isAboutToStart) : []).map(
+      ({ id }): StoreAction => ({
+        type: "update",
+        table: "task",
+        id,
+        set: { desiredState: "shutdown", isSuspended: true },
+      }),
+    ),
   ];
+}
+
+function cancel({ id, details }: Operation, cancelReason: string): StoreAction {
+  const set = { isCancelled: true, cancelReason } as const;
+  // A cancelled retirement gives the node its former role, but the former managers are now workers.
+  const before = details.kind === "retire" ? details.before : undefined;
+  const demoted = before && {
+    details: { ...details, before: { ...before, Role: "worker" as const } },
+  };
+  // A restored state gets a new Raft log, and no driver may write to an operation that names a later term.
+  return { type: "update", table: "operation", id, set: { ...set, ...demoted }, unset: ["term"] };
+}
+
+/** Reports whether the task's node would start it on a volume, although its slot may have gone elsewhere since. */
+function isAboutToStart(task: Task): boolean {
+  const { state } = task.status;
+  const isPlaced = taskStateAtLeast(state, "assigned") && !taskStateAtLeast(state, "running");
+  const isReplica = task.slot > 0 && !task.isStandby && task.jobIteration === undefined;
+  return isPlaced && isReplica && shouldRun(task) && localVolumeMounts(task.spec).length > 0;
 }

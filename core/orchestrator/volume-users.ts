@@ -19,6 +19,7 @@ import {
   userKey,
 } from "../placement/data-places.ts";
 import { shouldRun, slotKeyOf } from "../placement/slot.ts";
+import { waitForReports } from "../scheduler/near-data.ts";
 import type { StoreAction } from "../store/action.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { Planner } from "../store/plan.ts";
@@ -27,8 +28,10 @@ import { editVolumes, leaveCopy } from "../volumes/edits.ts";
 import { expectedVolumesOf } from "../volumes/loss.ts";
 import { isMounting, volumesOf } from "../volumes/task-volumes.ts";
 
-export const planVolumeUsers: Planner = ({ view }) => {
-  if (view.volumes().length === 0) return { actions: [], reasons: [] };
+export const planVolumeUsers: Planner = ({ view, nowMs }) => {
+  // In an outdated state, a task that counts as running may have ended long ago.
+  if (view.volumes().length === 0 || waitForReports(view, nowMs))
+    return { actions: [], reasons: [] };
   const places = findDataPlaces(view);
   const edits = editVolumes(view);
   const put = (copy: VolumeCopy, user: VolumeUser) => {
@@ -57,8 +60,11 @@ export const planVolumeUsers: Planner = ({ view }) => {
       const elsewhere = own.filter((copy) => copy.nodeId !== nodeId && !copy.stale);
       // A task that has ended may predate a handover, and one that never served has acknowledged no write.
       const hasLeft = here?.users.some((it) => it.hasLeft && userKey(it) === userKey(task));
-      if (!(isLive && task.status.state === "running") && (elsewhere.length > 0 || hasLeft))
-        continue;
+      // A short job is never seen running.
+      const hasServed =
+        (isLive && task.status.state === "running") ||
+        (task.jobIteration !== undefined && task.status.state === "complete" && !hasLeft);
+      if (!hasServed && (elsewhere.length > 0 || hasLeft)) continue;
       const damaged = (
         slot === 0 || !isLive || task.status.state !== "running"
           ? []
@@ -66,7 +72,12 @@ export const planVolumeUsers: Planner = ({ view }) => {
       )
         .filter(({ copy, user }) => copy.stale && !user.hasLeft && userKey(user) === userKey(task))
         .map(({ copy }) => copy);
-      for (const copy of [...elsewhere, ...damaged]) {
+      // After a restore of the state, the copy that has replaced these may be unknown.
+      const replaced =
+        own.length === 0 && slot > 0 && isLive
+          ? view.volumesByName(name).filter((it) => isReplacedCopyOf(task, it))
+          : [];
+      for (const copy of [...elsewhere, ...damaged, ...replaced]) {
         // A copy that the slot has inherited may not list it yet.
         put(copy, { serviceName, slot });
         leaveCopy(view, edits, copy, { serviceName, slot, hasLeft: true });
@@ -84,6 +95,12 @@ export const planVolumeUsers: Planner = ({ view }) => {
   }
   return { actions: [...edits.actions(), ...taskActions], reasons: [] };
 };
+
+function isReplacedCopyOf(task: Task, { stale, users }: Volume): boolean {
+  return (
+    stale?.reason === "replaced" && users.some((it) => !it.hasLeft && userKey(it) === userKey(task))
+  );
+}
 
 /** Returns the slot's previous copy if its node has failed before it could report the new volume. */
 function unreportedCopy(

@@ -5,7 +5,13 @@ import { isStateful } from "../objects/stateful.ts";
 import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
 import { type Volume, volumeId, type VolumeUser } from "../objects/volume.ts";
 import type { ClusterView } from "../store/view.ts";
-import { endingTasks, isMounting, type VolumeTask, volumesOf } from "../volumes/task-volumes.ts";
+import {
+  endingTasks,
+  isMounting,
+  programOf,
+  type VolumeTask,
+  volumesOf,
+} from "../volumes/task-volumes.ts";
 import { isDisconnected } from "./disconnected-tasks.ts";
 import { shouldRun, tasksInSlot } from "./slot.ts";
 
@@ -99,6 +105,45 @@ function copyLookup(view: Pick<ClusterView, "volumesByName">): (name: string) =>
     });
 }
 
+function isFormerGlobal(view: ClusterView, { serviceName, slot }: VolumeUser): boolean {
+  const { Global, GlobalJob } = view.serviceByName(serviceName)?.spec.Mode ?? {};
+  return slot === 0 && !Global && !GlobalJob;
+}
+
+/** Returns the copy of the same slot of a service that no longer mounts the volume. */
+function findInherited(
+  view: ClusterView,
+  task: VolumeTask,
+  { all, bySlot }: Copies,
+  removedTasks: () => Task[],
+): Volume | undefined {
+  if (task.slot === 0 || task.jobIteration !== undefined) return undefined;
+  const isFormer = ({ copy, user }: { copy: Volume; user: VolumeUser }) =>
+    user.serviceName !== task.serviceName && !user.hasLeft && !isMounting(view, user, copy);
+  // Another service may have stayed on a copy that this slot has left, or have joined that of a higher slot.
+  const rank = ({ users }: Volume) =>
+    users.some((it) => it.hasLeft && it.slot === task.slot)
+      ? 0
+      : users[0]?.slot === task.slot
+        ? 2
+        : 1;
+  const former = (bySlot.get(task.slot) ?? []).filter(isFormer);
+  // A service's mode can be changed only by creating it again.
+  const [only] = all.length === 1 && task.slot === 1 ? all : [];
+  if (only?.users.length && only.users.every((it) => isFormerGlobal(view, it))) return only;
+  const ranSameProgram = ({ serviceName }: VolumeUser) =>
+    removedTasks().some(
+      (it) => it.serviceName === serviceName && programOf(it.spec) === programOf(task.spec),
+    );
+  // If several services have just been removed, the one that ran the same program has been renamed.
+  const twins = former.length > 1 ? former.filter(({ user }) => ranSameProgram(user)) : [];
+  return (twins.length > 0 ? twins : former)
+    .map(({ copy }) => copy)
+    .sort(
+      (a, b) => rank(b) - rank(a) || Number(!b.stale) - Number(!a.stale) || b.version - a.version,
+    )[0];
+}
+
 /** Creates the lookup for one planner run. It reads only what the queried tasks need, and caches it. */
 export function findDataPlaces(view: ClusterView): DataPlaces {
   const copiesOf = copyLookup(view);
@@ -110,8 +155,12 @@ export function findDataPlaces(view: ClusterView): DataPlaces {
   /** For each volume name and service name, the places of the kinds `shared` and `unused`. */
   const foreign = new Map<string, Map<string, Place[]>>();
 
-  /** The tasks of removed services. */
   let removed: Task[] | undefined;
+  /** Returns the tasks of removed services. */
+  const removedTasks = () =>
+    (removed ??= endingTasks(view).filter((it) => !view.service(it.serviceId)));
+  const inheritedCopy = (task: VolumeTask, name: string) =>
+    findInherited(view, task, copiesOf(name), removedTasks);
 
   const note = (task: VolumeTask, nodeId: NodeId) => {
     // A global service has a copy on every node, which says nothing about where the data is.
@@ -144,7 +193,8 @@ export function findDataPlaces(view: ClusterView): DataPlaces {
       for (const { nodeId, users } of copiesOf(name).all) {
         const others = users.filter((user) => user.serviceName !== serviceName && user.slot > 0);
         if (others.some(({ hasLeft }) => !hasLeft)) kinds.set(nodeId, "shared");
-        else if (users.length === 0 && !kinds.has(nodeId)) kinds.set(nodeId, "unused");
+        else if (users.every((it) => isFormerGlobal(view, it)) && !kinds.has(nodeId))
+          kinds.set(nodeId, "unused");
       }
       return [...kinds]
         .filter(([nodeId]) => !view.volume(volumeId({ nodeId, name }))?.stale)
@@ -166,8 +216,7 @@ export function findDataPlaces(view: ClusterView): DataPlaces {
   /** A service can be renamed before its first use of a volume has been recorded. */
   const fromRemoved = (task: VolumeTask, name: string): Place[] => {
     if (task.slot === 0 || task.jobIteration !== undefined) return [];
-    removed ??= endingTasks(view).filter((it) => !view.service(it.serviceId));
-    const former = removed.filter(
+    const former = removedTasks().filter(
       (it) => it.slot === task.slot && volumesOf(it).some((mount) => mount.name === name),
     );
     const nodeId = lastStarted(view, former)?.nodeId;
@@ -203,26 +252,6 @@ export function findDataPlaces(view: ClusterView): DataPlaces {
       .replaced.filter(({ nodeId }) => view.node(nodeId))
       .filter(({ users }) => users.some((it) => !it.hasLeft && userKey(it) === userKey(task)))
       .map(({ nodeId }) => ({ name, nodeId, kind: "own" }));
-  };
-
-  /** Returns the copy of the same slot of a service that no longer mounts the volume. */
-  const inheritedCopy = (task: VolumeTask, name: string): Volume | undefined => {
-    if (task.slot === 0 || task.jobIteration !== undefined) return undefined;
-    const isFormer = ({ copy, user }: { copy: Volume; user: VolumeUser }) =>
-      user.serviceName !== task.serviceName && !user.hasLeft && !isMounting(view, user, copy);
-    // Another service may have stayed on a copy that this slot has left, or have joined that of a higher slot.
-    const rank = ({ users }: Volume) =>
-      users.some((it) => it.hasLeft && it.slot === task.slot)
-        ? 0
-        : users[0]?.slot === task.slot
-          ? 2
-          : 1;
-    return (copiesOf(name).bySlot.get(task.slot) ?? [])
-      .filter(isFormer)
-      .map(({ copy }) => copy)
-      .sort(
-        (a, b) => rank(b) - rank(a) || Number(!b.stale) - Number(!a.stale) || b.version - a.version,
-      )[0];
   };
 
   return {

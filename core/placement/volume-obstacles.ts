@@ -3,13 +3,13 @@ import type { NodeId } from "../ids.ts";
 import { localVolumeMounts } from "../objects/local-data.ts";
 import type { NodeObject } from "../objects/node.ts";
 import type { Operation } from "../objects/operation.ts";
-import { replicasOf, type Service } from "../objects/service.ts";
+import { completionsOf, replicasOf, type Service } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
 import type { Task } from "../objects/task.ts";
 import { type Volume, type VolumeCopy, volumeId, type VolumeUser } from "../objects/volume.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
-import { acceptCommand, describeLoss, restoreCommand } from "../volumes/loss.ts";
+import { acceptCommand, describeLoss } from "../volumes/loss.ts";
 import {
   closingCopies,
   damagedSharer,
@@ -18,6 +18,7 @@ import {
 } from "../volumes/shared-storage.ts";
 import {
   endingTasks,
+  followsOthers,
   isMounting,
   nextTaskOf,
   type VolumeTask,
@@ -71,7 +72,7 @@ export function volumeObstacles(
     }
     if (volume.loss && service && isStateful(service.spec))
       return {
-        ...describeLoss(volume, restoreCommand(service.spec, task.slot)),
+        ...describeLoss(volume, service.spec, task.slot),
         isTemporary: false,
       };
     return service && isWritable
@@ -148,6 +149,7 @@ export function staleObstacle(copy: Volume, own: Volume | undefined): VolumeObst
 /** Reports whether the slot is the only one of its service that mounts this name, or keeps data of its own there. */
 function isOwnVolume(service: Service, { slot }: VolumeTask, name: string): boolean {
   if (isStateful(service.spec) || replicasOf(service.spec) === 1) return true;
+  if (completionsOf(service.spec)?.totalCount === 1) return true;
   return !volumesOf(nextTaskOf(service, slot + 1)).some((mount) => mount.name === name);
 }
 
@@ -164,7 +166,7 @@ function leftObstacle(
   const { name, nodeId, hostname, users } = copy;
   if (!users.some(({ hasLeft }) => hasLeft) || !hasDataIdentity(view)) return undefined;
   const isPinned = service.slots?.[task.slot]?.nodeId === nodeId;
-  if (isPinned || task.jobIteration !== undefined || !isOwnVolume(service, task, name))
+  if (isPinned || followsOthers(service, copy) || !isOwnVolume(service, task, name))
     return undefined;
   const [own, ...others] = places.ofSlot(task, name).filter(({ kind }) => kind === "own");
   const hasLeft = (it: VolumeUser) =>

@@ -7,7 +7,7 @@ import { volumeLock } from "../objects/operation.ts";
 import { replicasOf } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
 import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
-import type { VolumeCopy } from "../objects/volume.ts";
+import { type VolumeCopy, volumeId } from "../objects/volume.ts";
 import { staysOnDisconnect } from "../objects/when-silent.ts";
 import type { Place } from "../placement/data-places.ts";
 import {
@@ -19,6 +19,7 @@ import {
 import { FAILURES_MAX, failureKey, type NodeInfo, withoutTask } from "../placement/node-info.ts";
 import { tasksInSlot } from "../placement/slot.ts";
 import type { ClusterView } from "../store/view.ts";
+import { isMounting } from "../volumes/task-volumes.ts";
 import { moveCommand, nameOf } from "./home.ts";
 
 /** Either the chosen node, or the reason why the task waits for the node `nodeId`. */
@@ -26,6 +27,8 @@ export type DataChoice = { info: NodeInfo } | { wait: string; nodeId: NodeId; un
 
 /** How long a task waits for the Docker Engine on the node with its data. A restart or upgrade takes less time. */
 const ENGINE_WAIT_MS = 60_000;
+/** A node that is up reports within seconds, unless its engine hangs. */
+const REPORT_WAIT_MS = 120_000;
 
 /**
  * Returns the best of `places` that can run the task. If a better place will probably be available soon, the task waits
@@ -57,6 +60,23 @@ export function chooseNearData(
       if (place.kind === "own" && hasOnlyEngineDown(info.node) && nowMs < untilMs)
         return { wait: `${prefix}: its Docker Engine is not working`, nodeId, untilMs };
     }
+  }
+  return undefined;
+}
+
+/**
+ * After a restore of the state, any node's markers may show where a slot has gone since. Returns the wait of the
+ * replicas with volumes for the first node that has yet to report, unless it is down.
+ */
+export function waitForReports(
+  view: ClusterView,
+  nowMs: UnixMs,
+): { wait: string; untilMs: UnixMs } | undefined {
+  for (const node of view.nodes()) {
+    const untilMs = (node.unreportedSinceMs ?? Number.NEGATIVE_INFINITY) + REPORT_WAIT_MS;
+    if (nowMs >= untilMs || !(node.status.state === "ready" || mayReturnSoon(node))) continue;
+    const wait = `waiting for node ${nameOf(node)} to report its volumes, because the cluster's state may be older than they are`;
+    return { wait, untilMs };
   }
   return undefined;
 }
@@ -97,6 +117,10 @@ function temporaryObstacle(
   // Several replicas would spread over other copies anyway.
   if (place.kind === "shared" && spec && isStateful(spec) && replicasOf(spec) === 1)
     return `${absence}; bring it back, or start without the data (${moveCommand(task.serviceName, task.slot)})`;
+  // A migration would otherwise succeed on an empty volume.
+  const owner = task.jobIteration === undefined ? undefined : statefulUserOf(view, place);
+  if (owner !== undefined)
+    return `${absence}, and the volume has the data of ${owner}; bring it back`;
   if (place.kind === "own" && waitsForPausedNode(view, task, node))
     return `${absence}; activate it, or drain it to move the task without its data`;
   if (!isActive) return undefined;
@@ -120,6 +144,13 @@ export function waitsForPausedNode(
     .sort((a, b) => a.createdAtMs - b.createdAtMs)
     .at(-1);
   return last?.isSuspended === true && last.nodeId === node.id;
+}
+
+function statefulUserOf(view: ClusterView, copy: VolumeCopy): string | undefined {
+  return view.volume(volumeId(copy))?.users.find((user) => {
+    const spec = view.serviceByName(user.serviceName)?.spec;
+    return !user.hasLeft && spec && isStateful(spec) && isMounting(view, user, copy);
+  })?.serviceName;
 }
 
 function isBeingMoved(view: ClusterView, copy: VolumeCopy): boolean {

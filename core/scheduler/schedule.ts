@@ -45,7 +45,7 @@ import {
   explainStoppedSlot,
 } from "./home.ts";
 import { nodesNearOthers } from "./connected.ts";
-import { chooseNearData } from "./near-data.ts";
+import { chooseNearData, waitForReports } from "./near-data.ts";
 import { observeCapacity, releaseSlotReservation } from "./reserved-capacity.ts";
 import { failureKey, type NodeInfo, occupy, takeGenericResources } from "../placement/node-info.ts";
 import { buildTree, type Candidate, choose, discard, place } from "./spread.ts";
@@ -62,8 +62,14 @@ export const planSchedule: Planner = (input) => {
   const infos = observeCapacity(input.view, input.nowMs);
   const groups = new Map<string, [Task, ...Task[]]>();
   const waits = new Map<string, string | undefined>();
+  const reports = waitForReports(input.view, input.nowMs);
+  if (reports) wakeAt(draft, reports.untilMs);
   for (const task of pending) {
     if (isFull(draft)) break;
+    if (reports && task.slot > 0 && volumesOf(task).length > 0) {
+      markUnschedulable(draft, task, reports.wait);
+      continue;
+    }
     const service = input.view.service(task.serviceId);
     if (service && !waits.has(service.id)) {
       waits.set(service.id, dependencyWaitOf(input.view, service)?.message);

@@ -113,14 +113,22 @@ export function restoreCommand(spec: ServiceSpec | undefined, slot = 0): string 
 /** Describes a copy whose `loss` is set, and what to do. */
 export function describeLoss(
   copy: Named & Pick<Volume, "loss" | "lastBackup">,
-  command = restoreCommand(undefined),
+  spec?: ServiceSpec,
+  slot = 0,
 ) {
   const { name, hostname, loss = "missing", lastBackup } = copy;
   const disk = loss === "returned" ? "" : "bring its disk back, ";
+  const command = restoreCommand(spec, slot);
+  const text = `volume ${name} on ${hostname} ${LOSS_TEXTS[loss]}`;
+  if (lastBackup && loss !== "returned" && spec?.Labels?.[DUMP_LABEL] !== undefined) {
+    // Once the loss is accepted, the next scheduled dump is of the empty database, and is the latest.
+    const fix = `${disk}or fetch its dump with "${command} --snapshot ${lastBackup.snapshotId}", start the task with "${acceptCommand(copy)}", and load the dump (shoal help backups)`;
+    return { text, fix };
+  }
   const restore = lastBackup && loss !== "returned" ? `restore it with "${command}", ` : "";
   const rest = loss === "missing" ? "start without the data" : "keep it as it is now";
   return {
-    text: `volume ${name} on ${hostname} ${LOSS_TEXTS[loss]}`,
+    text,
     fix: `${disk}${restore}${disk || restore ? "or " : ""}${rest} with "${acceptCommand(copy)}"`,
   };
 }

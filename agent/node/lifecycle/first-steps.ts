@@ -48,7 +48,7 @@ export async function finishForce(
   const others = nodes.filter((node) => node.id !== nodeId && node.role === "manager");
   const reason = "the cluster was forced from a manager that may have missed its end";
   await manager.propose([
-    ...(await manager.read((view) => distrustActions(view, reason))),
+    ...(await manager.read((view) => distrustActions(view, reason, Date.now()))),
     ...others.map(({ id, spec }) => ({
       type: "update" as const,
       table: "node" as const,

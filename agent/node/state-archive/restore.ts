@@ -124,7 +124,7 @@ export async function restoreCluster(input: {
     dataPathAddr: addresses.dataPath,
   };
   rows.put("node", self);
-  const actions = distrustActions(rows, "it was running when the restored state was saved");
+  const actions = distrustActions(rows, "it was running when the restored state was saved", nowMs);
   apply(rows, { id: `${nodeId}/restore`, atMs: nowMs, mode: "each", actions }, index);
   const formerManagerIds = managers.map(({ id }) => id);
   const report = input.volumes;

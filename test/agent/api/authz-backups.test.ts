@@ -90,3 +90,15 @@ test("the list of backups has only the services of the user's stacks", async () 
   expect((await list("look")).map(({ Service }) => Service)).toContain("bank_web");
   expect(new Set((await list("look-shop")).map(({ Stack }) => Stack))).toEqual(new Set(["shop"]));
 });
+
+test("a stack's user cannot restore over a mounted volume that belongs to another stack", async () => {
+  const { rows } = authz.cluster.ports;
+  const [volume = expect.unreachable()] = rows.volumesByName("shop_data");
+  const restore = (user: string) =>
+    ask(user, "POST", "/shoal/v1/backups/shop_web/restore", { Slot: "1", DryRun: true });
+  expect(await restore("steer-shop")).toStartWith("200");
+  rows.put("volume", { ...volume, stack: "bank" });
+  expect(await restore("steer-shop")).toMatch(/^403 .*belongs to a stack outside yours/);
+  expect(await restore("all")).toStartWith("200");
+  rows.put("volume", volume);
+});

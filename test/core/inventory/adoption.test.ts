@@ -199,3 +199,13 @@ test("a first report drops the surplus records of removed nodes, and keeps those
   expect(view.volumes()).toHaveLength(REMOVED_NODE_RECORDS_MAX);
   expect(view.volume("removed.wanted")).toBeDefined();
 });
+
+test("a host that joins a restored cluster inherits the doubts about its records", () => {
+  const fields = { users: USERS, stale: { reason: "incomplete" }, isUnproven: true } as const;
+  const { view } = arrive({
+    nodes: [old({ ...LEFT, unreportedSinceMs: START_MS })],
+    records: [record("old", "data", fields)],
+  });
+  expect(view.volume("new.data")).toMatchObject(fields);
+  expect(view.node("new")?.unreportedSinceMs).toBe(START_MS);
+});

@@ -150,6 +150,8 @@ function step(sim: Sim, ledger: Ledger, host: Host, task: Task): void {
     if (!container.isRunning) report("failed");
     else if (status.state !== "running" && chance(sim, 0.7)) report("running");
   } else if (status.state === "assigned") report("ready");
+  // An earlier state can list a task whose container has been removed since.
+  else if (status.state !== "ready") report("failed");
   else if (desiredState === "running" && start(sim, ledger, host, task)) report("starting");
 }
 
@@ -193,7 +195,8 @@ function end(host: Host, container: Container): void {
 export function writeRows(sim: Sim, ledger: Ledger, host: Host): void {
   for (const container of host.session.isOpen ? host.containers.values() : []) {
     const task = sim.view.task(container.task.id);
-    if (!container.isRunning || task?.status.state !== "running") continue;
+    if (!container.isRunning || task?.status.state !== "running" || task.nodeId !== host.id)
+      continue;
     container.task = task;
     const isZombie =
       task.desiredState !== "running" && host.session.sinceMs > container.startedAtMs;

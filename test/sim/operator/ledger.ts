@@ -8,6 +8,7 @@ import { ROLE_LABEL } from "./types.ts";
 const PROOF_MS = 40_000;
 /** A connected host has reported a new volume, or the loss of one, within this time. */
 export const REPORT_MS = 12_000;
+const MARKER_MS = 3_000;
 
 /** What one slot has written to one volume name. */
 type Line = {
@@ -16,6 +17,10 @@ type Line = {
   tip: Token;
   host: Host;
   writer: Container;
+  /** When the slot began to write to its present copy. */
+  arrivedAtMs: number;
+  /** The time to which a fault has taken the slot's disk back. */
+  backToMs?: number;
   /** The last writes to the copies that the slot has left. */
   left: { host: Host; tip: Token }[];
   /** When the slot started on other data, until a user decides. */
@@ -31,6 +36,7 @@ export function contains(content: Token | undefined, token: Token | undefined): 
   return at === token;
 }
 
+const isLater = ({ arrivedAtMs }: Line, sinceMs: number) => arrivedAtMs > sinceMs - REPORT_MS;
 const mountsOf = (spec: TaskSpec | undefined) => spec?.ContainerSpec.Mounts;
 
 export type Ledger = ReturnType<typeof createLedger>;
@@ -43,6 +49,8 @@ export function createLedger(sim: Sim) {
   let ghosts: { token: Token; host: Host | undefined; atMs: number }[] = [];
   const prunes = new Map<string, number>();
   let nextId = 1;
+  /** When the cluster last went back, and the time of the earliest state to which it did. */
+  const stateLoss = { atMs: 0, sinceMs: Number.POSITIVE_INFINITY };
 
   const disks = () =>
     sim.hosts.flatMap((host) => [...host.volumes.values(), ...(host.unmounted?.values() ?? [])]);
@@ -79,9 +87,11 @@ export function createLedger(sim: Sim) {
     if (mustWait)
       sim.violation("older-data", `${who} starts without token ${line.tip.id} of ${line.name}`);
     const isBack = line.left.some((it) => it.host === host && contains(disk.content, it.tip));
-    if (isBack && line.host !== host && task.serviceLabels["sharing"] === "never")
+    // An earlier state can revive a task whose container its node has yet to stop.
+    const isRevived = next.startedAtMs < stateLoss.atMs;
+    if (isBack && !isRevived && line.host !== host && task.serviceLabels["sharing"] === "never")
       sim.violation("switch-back", `${who} has returned to the ${line.name} that it had left`);
-    line.left.push({ host: line.host, tip: line.tip });
+    line.left = isRevived ? [] : [...line.left, { host: line.host, tip: line.tip }];
     line.switchedAtMs = sim.nowMs();
   };
   const forget = (isMatch: (line: Line) => boolean) => {
@@ -89,6 +99,9 @@ export function createLedger(sim: Sim) {
   };
 
   return {
+    /** Reports whether only a state that has been lost knew of an event at this time. */
+    isForgotten: (atMs: number) =>
+      atMs > stateLoss.sinceMs - REPORT_MS && atMs <= stateLoss.atMs + REPORT_MS,
     /** Appends an acknowledged write to each of the container's volumes. */
     write(host: Host, container: Container): void {
       const { task, names } = container;
@@ -101,11 +114,18 @@ export function createLedger(sim: Sim) {
         // A task that is stopping keeps only the clients that it has.
         if (!disk || (line?.writer !== container && task.desiredState !== "running")) continue;
         if (line && line.writer !== container) checkStart(key, line, host, disk, container);
+        const isSameCopy = line?.host === host && contains(disk.content, line.tip);
+        const arrivedAtMs = isSameCopy ? line.arrivedAtMs : nowMs;
         const tip = { id: nextId++, parent: disk.content, depth: (disk.content?.depth ?? 0) + 1 };
         disk.content = tip;
         lines.set(
           key,
-          Object.assign(line ?? { role, name, left: [] }, { tip, host, writer: container }),
+          Object.assign(line ?? { role, name, left: [] }, {
+            tip,
+            host,
+            writer: container,
+            arrivedAtMs,
+          }),
         );
         const isSteady = disk.streak && nowMs - disk.streak.lastMs <= 1_000;
         disk.streak = {
@@ -160,6 +180,8 @@ export function createLedger(sim: Sim) {
         host: isRecognized ? host : undefined,
         atMs: sim.nowMs(),
       });
+      for (const line of lines.values())
+        if (line.host === host && line.name === name) line.backToMs = sinceMs;
       if (!isRecognized) forget((line) => line.name === name && contains(disk.content, line.tip));
     },
     /** A removed service starts afresh, even if another mounts the name on another node. */
@@ -173,6 +195,26 @@ export function createLedger(sim: Sim) {
       const isRecent = ({ host, name }: Line) =>
         sim.nowMs() - (prunes.get(`${host.id}/${name}`) ?? -Infinity) < REPORT_MS;
       forget((line) => isRecent(line) && !line.host.volumes.has(line.name));
+    },
+    /** Call when the cluster goes back to its state of `sinceMs`. */
+    stateLost(sinceMs: number): void {
+      Object.assign(stateLoss, {
+        atMs: sim.nowMs(),
+        sinceMs: Math.min(sinceMs, stateLoss.sinceMs),
+      });
+      for (const disk of disks()) Object.assign(disk, { streak: undefined, provenMs: undefined });
+      // A marker records an arrival only with the node's next reports.
+      forget(({ arrivedAtMs }) => sim.nowMs() - arrivedAtMs < MARKER_MS);
+      // Only the lost state knew of a disk that had failed, unless the saved one has its marker.
+      const isKept = ({ host, name, tip }: Line) => contains(host.volumes.get(name)?.content, tip);
+      forget(
+        (line) =>
+          !isKept(line) && ((line.backToMs ?? 0) > sinceMs - PROOF_MS || isLater(line, sinceMs)),
+      );
+    },
+    /** Call when a host counts as down before it has told the state of `sinceMs` what its markers say. */
+    unheard(host: Host, sinceMs: number): void {
+      forget((line) => line.host === host && isLater(line, sinceMs));
     },
     /** Call when a user deliberately deletes a copy. */
     givenUp(host: Host, name: string, { content }: Disk, isRecord = false): void {

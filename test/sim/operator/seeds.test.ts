@@ -29,10 +29,26 @@ test(
 
 test.each([
   554, 877, 1551, 2737, 3014, 4881, 4886, 6168, 6981, 7760, 9554, 13133, 13889, 14450, 14812, 15869,
-  16937, 18515, 18904, 20643,
+  16937, 18515, 18904, 20643, 24109,
 ])("seed %d, which has found a fault, passes", (seed) => {
   expect(simulateOperator({ seed }).violations).toEqual([]);
 });
+
+test(
+  "no seed loses data silently when the cluster goes back to an earlier state",
+  () => {
+    const found = [37, 41, 108, 141, 185, 190, 376];
+    const results = [...seeds(IS_FULL ? 200 : 20), ...found].map((seed) =>
+      simulateOperator({ seed, losesState: true }),
+    );
+    expect(
+      results.flatMap(({ seed, violations }) => violations.map((it) => `${seed}: ${it}`)),
+    ).toEqual([]);
+    for (const name of ["restore-state accepted", "force-cluster accepted"])
+      expect(results.some(({ stats }) => stats[name])).toBe(true);
+  },
+  TIMEOUT_MS,
+);
 
 test(
   "without the identity of data, the checkers find lost data",

@@ -18,6 +18,7 @@ import { createFaults } from "./faults.ts";
 import { createHost, runHost, writeRows } from "./hosts.ts";
 import { createLeader, STACK } from "./leader.ts";
 import { createLedger, type Ledger } from "./ledger.ts";
+import { createStateLoss } from "./state-loss.ts";
 import { createStorage } from "./storage.ts";
 import { chance, pick, type Sim } from "./types.ts";
 
@@ -30,12 +31,15 @@ export type OperatorOptions = {
   seed: number;
   /** The cluster's feature level. Level 3 has no identity of data. */
   level?: number;
+  /** Adds the faults that take the cluster back to an earlier state. */
+  losesState?: boolean;
   trace?(line: string): void;
 };
 
 export function simulateOperator({
   seed,
   level = OWN_LEVEL,
+  losesState = false,
   trace,
 }: OperatorOptions): OperatorResult {
   const result: OperatorResult = { seed, violations: [], stats: {} };
@@ -57,7 +61,7 @@ export function simulateOperator({
   };
   try {
     time.post(process, 0, () => {
-      run(seed, level, report, trace !== undefined)
+      run({ seed, level, losesState }, report, trace !== undefined)
         .catch(onThrow)
         .finally(() => (isDone = true));
     });
@@ -69,8 +73,7 @@ export function simulateOperator({
 }
 
 async function run(
-  seed: number,
-  level: number,
+  { seed, level, losesState }: Required<Omit<OperatorOptions, "trace">>,
   report: Pick<Sim, "violation" | "trace" | "count">,
   isTraced: boolean,
 ) {
@@ -104,6 +107,7 @@ async function run(
     if (outcome.type === "refused") throw fromErrorBody(outcome);
     leader.applied(changes);
     for (const change of changes) observe(sim, ledger, change, isTraced);
+    stateLoss?.committed();
   };
   const sim: Sim = {
     ...report,
@@ -120,6 +124,7 @@ async function run(
   const app = createApplication(sim);
   const operator = createOperator(sim, app, ledger, storage);
   const { faults, returnDuringCrash, end } = createFaults(sim, ledger, leader);
+  const stateLoss = losesState ? createStateLoss(sim, rows, ledger, leader) : undefined;
   sim.trace(`stateful: ${app.isStateful}, layout: ${app.layout}`);
   await leader.elect();
   setInterval(() => {
@@ -129,7 +134,7 @@ async function run(
   }, TICK_MS);
 
   // Each seed leaves out some kinds of steps, so that the others meet more often.
-  const steps = Object.entries({ ...operator.commands, ...faults })
+  const steps = Object.entries({ ...operator.commands, ...faults, ...stateLoss?.faults })
     .filter(([name]) => ["back-up", "deploy", "activate"].includes(name) || chance(sim, 0.7))
     .flatMap(([name, [weight, action]]) =>
       Array.from({ length: weight }, () => ({ name, action })),
@@ -180,6 +185,7 @@ function observe(
     );
   } else if (table === "node")
     sim.trace(`    ${kind} ${object.id} ${object.status.state} ${object.spec.Availability}`);
+  else if (table === "service" && kind !== "update") sim.trace(`    ${kind} ${object.spec.Name}`);
   else if (table === "operation" && kind === "create")
     sim.trace(`    ${object.title} ${JSON.stringify({ ...object.details, policy: undefined })}`);
 }

@@ -77,13 +77,15 @@ export function createStorage(sim: Sim, ledger: Ledger) {
     if (job.type === "list" && (!repository.exists || repository.trouble === "missing")) {
       if (job.mustExist || !job.shouldPrepare) throw refusal("there is no repository");
       const service = job.tags.find((tag) => tag.startsWith("service=")) ?? "";
-      const isKnown = select([service]).some(({ contents }) =>
-        contents
-          .entries()
-          .some(
-            ([name, it]) =>
-              it && contains(host.volumes.get(name)?.content, it) && isMounted(host, name),
-          ),
+      const isKnown = select([service]).some(
+        ({ contents, atMs }) =>
+          !ledger.isForgotten(atMs) &&
+          contents
+            .entries()
+            .some(
+              ([name, it]) =>
+                it && contains(host.volumes.get(name)?.content, it) && isMounted(host, name),
+            ),
       );
       const isForced = sim.view
         .operations()

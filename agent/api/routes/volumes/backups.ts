@@ -7,7 +7,7 @@ import {
   readBackupPolicy,
   REPOSITORY_LABEL,
 } from "../../../../core/objects/backup-labels.ts";
-import type { BackupPolicy } from "../../../../core/objects/backup.ts";
+import type { BackupPolicy, RestoreSlot } from "../../../../core/objects/backup.ts";
 import type { NodeObject } from "../../../../core/objects/node.ts";
 import type { Service } from "../../../../core/objects/service.ts";
 import { volumeBackupOperation } from "../../../../core/orchestrator/scheduled-backups.ts";
@@ -199,6 +199,7 @@ export const BACKUP_ROUTES = [
       const slotKey = body.Slot ?? subject.slotKey;
       const request = { ...subject, snapshotRef: body.Snapshot, slotKey, newVolume, isLostOnly };
       const { slots, problems: Problems } = await deps.read((view) => planRestore(view, request));
+      if (newVolume === undefined) await deps.read((view) => requireOwnVolumes(view, slots));
       if (body.DryRun) {
         const Plan = await deps.read((view) => previewRestore(view, subject.service.id, slots));
         return c.json({ Plan, Problems } satisfies RestoreResponse);
@@ -321,6 +322,25 @@ function readersOf(view: ClusterView, { service, policy }: Subject): NodeObject[
   const node = holders[0] ?? usable.find(({ role }) => role === "manager") ?? usable[0];
   if (!node) throw refusal("no node is ready to read the repository");
   return [node];
+}
+
+/** An administrator may have let the service mount another stack's volume, which a restore would replace. */
+function requireOwnVolumes(view: ClusterView, slots: readonly RestoreSlot[]): void {
+  const caller = currentCaller();
+  if (!caller?.stacks) return;
+  for (const { nodeId, sourceId = nodeId, volumes } of slots) {
+    const copies = volumes
+      .flatMap((name) => view.volumesByName(name))
+      .filter((it) => it.nodeId === nodeId || it.nodeId === sourceId);
+    const foreign = copies.find(
+      ({ stack }) => stack !== undefined && !caller.stacks?.includes(stack),
+    );
+    if (!foreign) continue;
+    throw new ClusterError(
+      "forbidden",
+      `cannot restore volume ${foreign.name}: it belongs to a stack outside yours. Ask an administrator to restore it`,
+    );
+  }
 }
 
 /** A restore writes data that a container will use, so it needs the rights to deploy such a container. */

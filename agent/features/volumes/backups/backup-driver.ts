@@ -14,12 +14,13 @@ import type { ClusterView } from "../../../../core/store/view.ts";
 import { liveVolumes, replicasWithData, runningTaskOf } from "../../../../core/backups/slots.ts";
 import { sizeText } from "../../../../core/text.ts";
 import { expectationOf } from "../../../../core/volumes/loss.ts";
+import { volumesOf } from "../../../../core/volumes/task-volumes.ts";
 import { runningServiceOf } from "../../../../core/orchestrator/slot-version.ts";
 import type { BackupJob, JobProgress, JobResult } from "../../../../net/rpc/backup-schemas.ts";
 import type { OperationRun } from "../../../manager/operation-runner.ts";
 import { nodeName } from "../../../specs/request/lookup.ts";
 import { applyRetention, finishRetention, retentionLock } from "./retention.ts";
-import { dumpFileName, replicaSeries } from "./snapshot-tags.ts";
+import { dumpFileName, dumpSourceOf, replicaSeries } from "./snapshot-tags.ts";
 import {
   acquireLocks,
   copiesOf,
@@ -34,6 +35,7 @@ import {
   stopWriters,
 } from "./steps.ts";
 import { adoptSnapshots, snapshotQuery } from "./former-names.ts";
+import { unreadyReplicas } from "./global-replicas.ts";
 import { slotJobVolumes } from "./job-volumes.ts";
 import {
   hasRepository,
@@ -103,7 +105,8 @@ export function slotsToBackUp(
 ): BackupSlot[] {
   const service = requireService(view, serviceId);
   const seen = new Set<string>();
-  return replicasWithData(view, service).flatMap(({ slot, key, nodeId }) => {
+  const replicas = [...replicasWithData(view, service), ...unreadyReplicas(view, service)];
+  return replicas.flatMap(({ slot, key, nodeId }) => {
     if (nodeId === undefined || (only !== undefined && key !== only)) return [];
     const volumes = liveVolumes(view, service, { slot, nodeId });
     const content = [nodeId, ...volumes].join(" ");
@@ -231,6 +234,11 @@ async function saveSlot(deps: DriverDeps, run: Run, slot: BackupSlot): Promise<J
     const containerId = run.read(containerOf);
     if (containerId === undefined)
       throw refusal("the dump needs a running task, but there is none");
+    const task = run.read((view) => runningTaskOf(view, serviceId, slot));
+    const mounted = task ? volumesOf(task, node).map((it) => it.name) : [];
+    const source = task && dumpSourceOf(task.spec, policy.dump);
+    if (slot.volumes.some((it) => !mounted.includes(it)) || (content.source ?? source) !== source)
+      throw refusal("the task's mounts have changed since the backup started: start it again");
     const fileName = dumpFileName(serviceName);
     const job: BackupJob = {
       type: "save-dump",

@@ -7,16 +7,17 @@ import {
   type VolumeBackupDetails,
 } from "../../../../core/objects/backup.ts";
 import { type Volume, volumeId } from "../../../../core/objects/volume.ts";
+import { runningServiceOf } from "../../../../core/orchestrator/slot-version.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
 import { hasDataIdentity, IDENTITY_LEVEL, nodeLevel } from "../../../../core/store/levels.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { editVolumes } from "../../../../core/volumes/edits.ts";
-import { acceptCommand, lossText, restoreCommand } from "../../../../core/volumes/loss.ts";
+import { acceptCommand, lossText } from "../../../../core/volumes/loss.ts";
 import type { Snapshot } from "../../../../net/rpc/backup-schemas.ts";
 import { findOwners, guestText, type Owners } from "./owners.ts";
 import { isDirectoryRepository } from "../../../../core/objects/backup-labels.ts";
 import { damagedSharer, describeDamage } from "../../../../core/volumes/shared-storage.ts";
-import { dataOf, isDump, tagValue, tagValues } from "./snapshot-tags.ts";
+import { dataOf, dumpSourceOf, isDump, tagValue, tagValues } from "./snapshot-tags.ts";
 import { copiesOf, requireBackupNode, requireService } from "./steps.ts";
 
 type Current = NonNullable<VolumeBackupDetails["current"]>;
@@ -26,8 +27,7 @@ export function requireUsable(view: ClusterView, serviceId: string, slot: Backup
   for (const copy of copiesOf(slot).flatMap((it) => view.volume(volumeId(it)) ?? [])) {
     if (copy.stale)
       throw refusal(`volume ${copy.name} is stale or incomplete: see "shoal volume ls"`);
-    if (copy.loss)
-      throw refusal(lossText(copy, restoreCommand(view.service(serviceId)?.spec, slot.slot)));
+    if (copy.loss) throw refusal(lossText(copy, view.service(serviceId)?.spec, slot.slot));
   }
   for (const copy of copiesOf(slot).flatMap((it) => damagedSharer(view, it) ?? [])) {
     const { text, fix } = describeDamage(copy);
@@ -101,7 +101,8 @@ export function planSnapshot(
   let hasForked = false;
   const data = copies.map((copy) => {
     if (users.length > 0) chooseCopy(view, edits, copy, users);
-    const isSuspect = !keepsMarkers || edits.get(copy)?.isUnproven;
+    const isUnreported = view.node(copy.nodeId)?.unreportedSinceMs !== undefined;
+    const isSuspect = !keepsMarkers || isUnreported || edits.get(copy)?.isUnproven;
     const isUnproven = keepsMarkers ? undefined : true;
     const known = edits.set(copy, { repository: policy.repository, isUnproven }).data;
     const isOvertaken = snapshots.some((it) => {
@@ -115,7 +116,9 @@ export function planSnapshot(
   const owners = [...new Set([...present, ...(hasForked ? [] : found.absent)])];
   if (guest && owners.length === 0) throw refusal(guestText(serviceName, guest));
   const afterMs = snapshots.at(-1)?.atMs ?? 0;
-  return { current: { ...missing, owners, data, afterMs }, actions: edits.actions() };
+  const { TaskTemplate } = runningServiceOf(view, service, slot).spec;
+  const dump = policy.dump === undefined ? {} : { source: dumpSourceOf(TaskTemplate, policy.dump) };
+  return { current: { ...missing, ...dump, owners, data, afterMs }, actions: edits.actions() };
 }
 
 export function isUpToDate(view: ClusterView, { nodeId }: BackupSlot): boolean {

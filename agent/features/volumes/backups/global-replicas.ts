@@ -1,5 +1,6 @@
-/** Finds the replicas of a global service whose nodes are gone. No I/O. */
+/** Finds the replicas of a global service whose nodes are away. No I/O. */
 import type { Replica } from "../../../../core/backups/slots.ts";
+import { hasLeft, type NodeObject } from "../../../../core/objects/node.ts";
 import type { Service } from "../../../../core/objects/service.ts";
 import { matchesConstraints } from "../../../../core/placement/constraint.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
@@ -43,4 +44,20 @@ export function absentReplicas(
       );
   }
   return found;
+}
+
+/** Returns the replicas that have data on a node which is not ready, so that a backup does not omit them silently. */
+export function unreadyReplicas(view: ClusterView, { spec }: Service): Replica[] {
+  const { Constraints = [] } = spec.TaskTemplate.Placement ?? {};
+  const hasData = ({ id }: NodeObject) =>
+    view
+      .volumesByNode(id)
+      .some(({ stale, users }) => !stale && users.some((it) => it.serviceName === spec.Name));
+  const nodes = spec.Mode.Global ? view.nodes() : [];
+  // A ready node with the same hostname has taken over the replica.
+  const ready = new Set(nodes.filter(({ status }) => status.state === "ready").map(nodeName));
+  return nodes
+    .filter((node) => !ready.has(nodeName(node)) && node.spec.Availability !== "drain")
+    .filter((node) => !hasLeft(node) && matchesConstraints(Constraints, node) && hasData(node))
+    .map((node) => ({ slot: 0, key: nodeName(node), nodeId: node.id }));
 }

@@ -108,8 +108,9 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
     // Replicas that share their volumes are backed up and restored once.
     const content = [replica.nodeId ?? replica.key, ...volumes].join(" ");
     // The service may have returned to volumes that its latest snapshot lacks.
+    const wanted = request.volume === undefined ? volumes : [request.volume];
     const usable = snapshots.filter((it) =>
-      tagValues(it, "volume").some((name) => volumes.includes(name)),
+      tagValues(it, "volume").some((name) => wanted.includes(name)),
     );
     const snapshot =
       chosen ??
@@ -125,10 +126,15 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
       if (snapshot) seen.add(content);
     }
     const copyOf = (name: string) => view.volume(volumeId({ nodeId: replica.nodeId ?? "", name }));
+    // Only an earlier snapshot has these, because the service did not mount them when the latest was taken.
+    const omitted = (chosen ? [] : wanted)
+      .filter((name) => !saved.includes(name) && latestOfVolume(snapshots, replica.key, name))
+      .filter((name) => !isLostOnly || isLost(view, request, replica, [name]));
     const needsRestore =
       replica.nodeId === undefined
         ? snapshot !== undefined
-        : isLost(view, request, replica, saved) ||
+        : omitted.length > 0 ||
+          isLost(view, request, replica, saved) ||
           (!snapshot && volumes.some((name) => copyOf(name)?.loss));
     if (isLostOnly && !isForeign && !needsRestore) {
       plan.problems.push(
@@ -141,6 +147,8 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
     }
     try {
       if (!snapshot) throw refusal(noSnapshotText(Name, replica.key, snapshots));
+      if (omitted[0] !== undefined)
+        throw refusal(omittedText(request, replica, snapshot, omitted[0]));
       // Such a volume has the saved data, and probably more.
       const returned = volumes.map(copyOf).find((it) => it?.loss === "returned" && !it.stale);
       if (isLostOnly && returned && view.node(returned.nodeId)?.status.state === "ready")
@@ -266,6 +274,17 @@ function mayOutliveNode(view: ClusterView, copy: Volume): boolean {
   const { hasDevice, stale, loss, directory, nodeId } = copy;
   if (!hasDevice || stale || loss || view.node(nodeId)?.status.state === "ready") return false;
   return !directory?.isLocal || storageSharers(view, copy, copy).some((it) => overlaps(copy, it));
+}
+
+function omittedText(
+  { service, snapshots }: RestoreRequest,
+  { key }: Replica,
+  latest: Snapshot,
+  name: string,
+): string {
+  const { Name } = service.spec;
+  const earlier = shortId(latestOfVolume(snapshots, key, name)?.id ?? "");
+  return `the latest snapshot of ${Name}.${key}, ${shortId(latest.id)}, lacks volume ${name}: choose one, such as the latest that has it, with "shoal volume restore ${Name} --slot ${key} --snapshot ${earlier}"`;
 }
 
 function noSnapshotText(serviceName: string, key: string, snapshots: readonly Snapshot[]): string {

@@ -5,6 +5,7 @@
  */
 import { ClusterError, invalid } from "../../../../core/errors.ts";
 import type { VolumeData } from "../../../../core/objects/backup.ts";
+import type { TaskSpec } from "../../../../core/objects/task.ts";
 import type { DataRef } from "../../../../core/objects/volume.ts";
 import type { Series, Snapshot } from "../../../../net/rpc/backup-schemas.ts";
 
@@ -32,12 +33,40 @@ export function serviceTags({ serviceName, stack = "" }: Owner): string[] {
 /** Returns the tags that select the snapshots of a volume, of whichever service. */
 export const volumeTags = (name: string) => ["shoal", tag("volume", name)];
 
-type Content = { key: string; kind: SnapshotKind; volumes: string[]; data?: VolumeData[] };
+type Content = {
+  key: string;
+  kind: SnapshotKind;
+  volumes: string[];
+  data?: VolumeData[];
+  source?: string;
+};
+
+/**
+ * Identifies what a dump reads. After a change of a mount's path, or of a variable such as PGDATA, a database starts
+ * empty although its volume is intact, and those dumps must not expire the earlier ones.
+ */
+export function dumpSourceOf({ ContainerSpec }: TaskSpec, command: string): string {
+  const { Mounts = [], Env = [], EngineOptions } = ContainerSpec;
+  const mounts = Mounts.filter(({ ReadOnly, Type }) => !ReadOnly && Type !== "tmpfs").map(
+    ({ Source, Target, VolumeOptions }) =>
+      JSON.stringify([
+        Source,
+        Target,
+        (VolumeOptions as { Subpath?: string } | undefined)?.Subpath,
+      ]),
+  );
+  const paths = Env.filter((it) => /^[^=]*=\//.test(it));
+  const parts = [command, ...[...mounts, ...(EngineOptions?.Binds ?? []), ...paths].sort()];
+  return Bun.SHA256.hash(JSON.stringify(parts), "hex").slice(0, 16);
+}
 
 /** Returns the tags that select the snapshots to which one retention policy applies. */
-export function retentionTags(owner: Owner, { key, kind, volumes, data }: Content): string[] {
+export function retentionTags(
+  owner: Owner,
+  { key, kind, volumes, data, source }: Content,
+): string[] {
   // restic also selects snapshots with further tags, so one tag stands for all volumes.
-  const ids = data?.map(({ name, id }) => `${name}~${id}`).join();
+  const ids = data?.map(({ name, id }) => `${name}~${id}${source ?? ""}`).join();
   return [
     ...serviceTags(owner),
     // The files of a shared copy are one series, whichever slot they were saved as.

@@ -186,6 +186,8 @@ export function startVolumeReporter({ engine, markers, session, log }: Options):
 
   const advance = () => {
     due.count += 1;
+    // The retries during a move must not delay the marker that makes its target current.
+    retries = 0;
     request();
   };
   // This also lets a node notice that the cluster has begun to use markers.

@@ -41,10 +41,15 @@ export async function driveMove(run: MoveRun, deps: MoveDeps): Promise<void> {
     if (!(error instanceof ClusterError) || !run.operation.details.isPrepared) throw error;
     const { sourceId, targetId, volumes } = run.operation.details;
     const [from, to] = [hostOf(run, sourceId), hostOf(run, targetId)];
-    throw new ClusterError(
-      error.code,
-      `${error.message}. The data stays on ${from}. Run the move again to resume it, or delete the incomplete copy with ${removeCommands(volumes, to)}`,
+    const mayHaveEnded = run.read((view) =>
+      volumes
+        .map((name) => view.volume(volumeId({ nodeId: targetId, name })))
+        .some((copy) => copy?.isUnproven && copy.stale?.reason !== "moved"),
     );
+    const advice = mayHaveEnded
+      ? `The move may have ended after that: "shoal volume ls" shows whether the data is on ${from} or on ${to}`
+      : `The data stays on ${from}. Run the move again to resume it, or delete the incomplete copy with ${removeCommands(volumes, to)}`;
+    throw new ClusterError(error.code, `${error.message}. ${advice}`);
   }
 }
 

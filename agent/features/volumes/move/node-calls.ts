@@ -26,7 +26,10 @@ export function createNodeCalls(deps: NodeCallDeps): CallHandler {
   return async ({ term, request }, pipes, signal) => {
     const isRemembered = running.size > 0 || performance.now() - newest.atMs < TERM_MEMORY_MS;
     if (term < newest.term && isRemembered) {
-      throw new ClusterError("unavailable", "the request comes from a former leader");
+      throw new ClusterError(
+        "unavailable",
+        "the request comes from a former leader; after a restore of the cluster's state, wait 5 minutes or restart this node's agent",
+      );
     }
     newest = { term, atMs: performance.now() };
     const writes = request.type === "receive" ? request.name : undefined;

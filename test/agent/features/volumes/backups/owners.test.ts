@@ -618,7 +618,7 @@ test("--all restores a global service before it starts on a new host, and names 
   });
   expect((await cluster.restore(ALL)).result).toBeUndefined();
   cluster.setAvailability("n3", "active");
-  expect(await cluster.backUp()).toStartWith("done");
+  expect(await cluster.backUp()).toMatch(/^failed: db.host-n2: [^;]* down; db.host-n1: saved/);
   expect(cluster.repository.slice(2).map(({ rows }) => rows)).toEqual([["a"]]);
 });
 

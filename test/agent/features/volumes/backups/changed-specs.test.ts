@@ -1,0 +1,90 @@
+/** Backups and restores of a service whose spec or nodes have changed between two snapshots. */
+import { expect, test } from "bun:test";
+import type { ServiceSpec } from "../../../../../core/objects/service.ts";
+import { specChange } from "../../../../../core/orchestrator/spec-change.ts";
+import { describeLoss } from "../../../../../core/volumes/loss.ts";
+import { aBackupCluster, type BackupCluster } from "../../../../fixtures/backup-cluster.ts";
+import { aBackedUpService } from "../../../../fixtures/backups.ts";
+import { runningTasks } from "../../../../fixtures/cluster.ts";
+
+const DUMPS = { labels: { "shoal.backup.dump": "dump", "shoal.backup.keep": "last=1" } };
+type Container = ServiceSpec["TaskTemplate"]["ContainerSpec"];
+
+function update(cluster: BackupCluster, fields: Partial<Container>): void {
+  const service = cluster.view.service("db") ?? expect.unreachable();
+  const spec = structuredClone(service.spec);
+  Object.assign(spec.TaskTemplate.ContainerSpec, fields);
+  const change = specChange(cluster.view, service, spec, { nowMs: service.updatedAtMs });
+  cluster.apply([{ type: "update", table: "service", id: "db", ...change }]);
+  cluster.settle();
+}
+
+/** The fixture's tasks have no container, which a dump waits for. */
+function aDumpCluster(): BackupCluster {
+  const cluster = aBackupCluster(DUMPS);
+  cluster.hooks.onWait = () => {
+    for (const { id, nodeId = "", status } of runningTasks(cluster.view, "db")) {
+      const container = { id, pid: 1, exitCode: 0 };
+      cluster.apply([{ type: "task-status", id, nodeId, status: { ...status, container } }]);
+    }
+  };
+  return cluster;
+}
+
+const mounting = (...names: string[]) => ({
+  Mounts: names.map((Source) => ({ Type: "volume", Source, Target: `/${Source}` })),
+});
+
+test.each<[Partial<Container>, number]>([
+  [{ Mounts: [{ Type: "volume", Source: "data", Target: "/typo" }] }, 2],
+  [{ Env: ["PGDATA=/elsewhere"] }, 2],
+  [{ Env: ["LOG_LEVEL=debug"], Image: "db:2" }, 1],
+])("after the change %j, %d dumps are kept", async (fields, count) => {
+  const cluster = aDumpCluster();
+  expect(await cluster.backUp()).toStartWith("done");
+  update(cluster, fields);
+  expect(await cluster.backUp()).toStartWith("done");
+  expect(cluster.repository).toHaveLength(count);
+});
+
+test("no dump is saved of a task that has got another volume during the backup", async () => {
+  const cluster = aDumpCluster();
+  await cluster.backUp();
+  const before = [...cluster.repository];
+  cluster.hooks.onJob = ({ type }) => {
+    if (type === "list") update(cluster, mounting("other"));
+  };
+  expect(await cluster.backUp()).toContain("mounts have changed");
+  expect(cluster.repository).toEqual(before);
+});
+
+test("a restore does not skip a volume that only an earlier snapshot has", async () => {
+  const cluster = aBackupCluster({});
+  update(cluster, mounting("data", "logs"));
+  cluster.write(1, "a");
+  await cluster.backUp();
+  const [first = expect.unreachable()] = cluster.repository;
+  const tags = first.tags.filter((it) => !/^(volume=data|data=data)/.test(it));
+  cluster.repository.push({ ...first, id: "f".repeat(64), atMs: first.atMs + 1, tags });
+  const advice = `--snapshot ${first.id.slice(0, 8)}`;
+  expect(await cluster.restore().catch(String)).toContain(advice);
+  expect((await cluster.restore({ volume: "data" })).result).toStartWith("done");
+  cluster.setState("n1", "down");
+  expect((await cluster.restore({ isLostOnly: true })).problems.join()).toContain(advice);
+});
+
+test("the backup of a global service saves the ready nodes, and fails for the others", async () => {
+  const cluster = aBackupCluster({ isGlobal: true }, 2);
+  cluster.setState("n2", "down");
+  expect(await cluster.backUp()).toMatch(/^failed: db.host-n2: .*down.*db.host-n1: saved/);
+  cluster.setAvailability("n2", "drain");
+  expect(await cluster.backUp()).toStartWith("done");
+});
+
+test("the advice about a lost volume names the dump, which later ones would hide", () => {
+  const lastBackup = { atMs: 1, snapshotId: "4f2a91c0" };
+  const copy = { name: "data", hostname: "h1", loss: "missing", lastBackup } as const;
+  expect(describeLoss(copy, aBackedUpService(DUMPS).spec, 1).fix).toMatch(
+    /--as VOLUME --snapshot 4f2a91c0.*shoal volume accept data.*load the dump/,
+  );
+});

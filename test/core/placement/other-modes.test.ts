@@ -1,0 +1,66 @@
+/** The data of jobs, and of a global service that is created again with replicas. */
+import { expect, test } from "bun:test";
+import { findUndecided } from "../../../core/inventory/undecided.ts";
+import type { StoreAction } from "../../../core/store/action.ts";
+import { aBackupCluster, type BackupCluster } from "../../fixtures/backup-cluster.ts";
+import { aServiceSpec, type ServiceOptions } from "../../fixtures/cluster.ts";
+
+const STATEFUL = { labels: { "shoal.stateful": "true" } };
+const JOB = { job: { total: 1, max: 1 } };
+
+function create(cluster: BackupCluster, id: string, options: ServiceOptions): void {
+  const spec = aServiceSpec(id, options);
+  spec.TaskTemplate.ContainerSpec.Mounts = [{ Type: "volume", Source: "data", Target: "/data" }];
+  const job = options.job && { jobStatus: { iteration: 1, lastExecutionAtMs: 0 } };
+  cluster.apply([{ type: "create", table: "service", object: { id, spec, ...job } }]);
+  cluster.settle();
+}
+const remove = (id: string): StoreAction => ({ type: "remove", table: "service", id });
+const newestTask = ({ view }: BackupCluster, id: string) =>
+  view
+    .tasksByService(id)
+    .toSorted((a, b) => a.createdAtMs - b.createdAtMs)
+    .at(-1);
+
+test("a job waits for the node of the stateful service whose volume it shares", () => {
+  const cluster = aBackupCluster(STATEFUL, 2);
+  const home = cluster.nodeOf(1) ?? expect.unreachable();
+  cluster.setAvailability(home, "drain");
+  create(cluster, "migrate", JOB);
+  expect(newestTask(cluster, "migrate")?.status.err).toContain("has the data of db");
+  cluster.setAvailability(home, "active");
+  expect(newestTask(cluster, "migrate")?.nodeId).toBe(home);
+});
+
+test("a job that leaves its own volume raises an alert, and does not return to it", () => {
+  const cluster = aBackupCluster({ replicas: 0 }, 1);
+  const { view } = cluster;
+  const runAgain = () => {
+    cluster.apply([remove("report")]);
+    cluster.settle();
+    create(cluster, "report", JOB);
+    return newestTask(cluster, "report")?.nodeId;
+  };
+  cluster.addCopy("n1", []);
+  create(cluster, "report", JOB);
+  cluster.setAvailability("n1", "drain");
+  cluster.setAvailability("n2", "active");
+  expect(runAgain()).toBe("n2");
+  expect(findUndecided(view, view.volumes())).toMatchObject([
+    { text: expect.stringContaining("left data behind in volume data") },
+  ]);
+  cluster.setAvailability("n2", "drain");
+  cluster.setAvailability("n1", "active");
+  expect(runAgain()).toBeUndefined();
+});
+
+test("a stateful service waits for the only copy of a former global service", () => {
+  const cluster = aBackupCluster({ isGlobal: true }, 1);
+  cluster.apply([remove("db")]);
+  cluster.setAvailability("n1", "pause");
+  cluster.setAvailability("n2", "active");
+  create(cluster, "pg", { ...STATEFUL, replicas: 1 });
+  expect(newestTask(cluster, "pg")?.nodeId).toBeUndefined();
+  cluster.setAvailability("n1", "active");
+  expect(newestTask(cluster, "pg")?.nodeId).toBe("n1");
+});
