@@ -494,7 +494,7 @@ export const MUTATIONS: readonly Mutation[] = [
     profile: "operator",
     file: "core/placement/data-places.ts",
     find: ".filter(isFormer)",
-    replace: "      .filter(() => false)",
+    replace: ".filter(() => false)",
   },
   {
     name: "data: a slot may return to a copy that it has left",

@@ -11,14 +11,14 @@ import {
   type ReportResult,
   type VolumeReport,
 } from "../objects/volume-report.ts";
-import type { Volume, VolumeUser } from "../objects/volume.ts";
+import { type Volume, VOLUME_USERS_MAX, type VolumeUser } from "../objects/volume.ts";
 import { userKey } from "../placement/data-places.ts";
 import type { StoreAction } from "../store/action.ts";
 import { hasDataIdentity, IDENTITY_LEVEL, nodeLevel } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { editVolumes } from "../volumes/edits.ts";
 import { closesSharers } from "../volumes/shared-storage.ts";
-import { isMounting } from "../volumes/task-volumes.ts";
+import { isMounting, writersOf } from "../volumes/task-volumes.ts";
 import { planMarker } from "./markers.ts";
 
 /** A service this young may have been created just after its volume was deleted, but before the node reported that. */
@@ -74,7 +74,7 @@ export function planVolumeReport(
         if (!isNewer) edits.set(record, { isAbsent: undefined });
         continue;
       }
-      if (isLocked || isNewer) plan.isUnsettled = true;
+      if (isLocked || isNewer || awaitsUser(view, record)) plan.isUnsettled = true;
       isCompared &&= !isNewer;
       if (isNewer) continue;
       const input = { view, edits, newId, isDue: report.isDue === true };
@@ -110,6 +110,16 @@ export function planVolumeReport(
   if (isCompared) plan.actions.push({ type: "update", table: "node", id: node.id, set: {}, unset });
   else plan.isUnsettled = true;
   return plan;
+}
+
+/** A slot is recorded once its task runs, which causes no report. Its marker must not wait for the next period. */
+function awaitsUser(view: ClusterView, record: Volume): boolean {
+  if (record.stale || record.users.length >= VOLUME_USERS_MAX) return false;
+  const listed = new Set(record.users.filter(({ hasLeft }) => !hasLeft).map(userKey));
+  return writersOf(view, record).some(
+    (it) =>
+      it.desiredState === "running" && it.slot > 0 && !it.isStandby && !listed.has(userKey(it)),
+  );
 }
 
 /** Reports whether a volume that is gone held data that a slot would miss. Its record then shows the loss. */

@@ -205,6 +205,9 @@ export function createLedger(sim: Sim) {
       for (const disk of disks()) Object.assign(disk, { streak: undefined, provenMs: undefined });
       // A marker records an arrival only with the node's next reports.
       forget(({ arrivedAtMs }) => sim.nowMs() - arrivedAtMs < MARKER_MS);
+      // A host that is away may not know that a slot has left it.
+      for (const line of lines.values())
+        line.left = line.left.filter((it) => it.host.session.isOpen);
       // Only the lost state knew of a disk that had failed, unless the saved one has its marker.
       const isKept = ({ host, name, tip }: Line) => contains(host.volumes.get(name)?.content, tip);
       forget(
