@@ -87,7 +87,7 @@ export function planAdoption(view: ClusterView, host: NewHost): Adoption {
   }
   // The inherited records are as outdated as the former node's.
   const { unreportedSinceMs } = former ?? {};
-  if (unreportedSinceMs !== undefined && inherited.size > 0)
+  if (unreportedSinceMs !== undefined && host.markers.size > 0)
     actions.push({ type: "update", table: "node", id: host.node.id, set: { unreportedSinceMs } });
   if (host.arrival.type === "join") actions.push(...cancelRestores(view, formerId, host, adopted));
   const hasTaskData = [...inherited.values()].some(({ users }) => users.length > 0);

@@ -60,10 +60,14 @@ export const planVolumeUsers: Planner = ({ view, nowMs }) => {
       const elsewhere = own.filter((copy) => copy.nodeId !== nodeId && !copy.stale);
       // A task that has ended may predate a handover, and one that never served has acknowledged no write.
       const hasLeft = here?.users.some((it) => it.hasLeft && userKey(it) === userKey(task));
-      // A short job is never seen running.
-      const hasServed =
-        (isLive && task.status.state === "running") ||
-        (task.jobIteration !== undefined && task.status.state === "complete" && !hasLeft);
+      // A short job is never seen running. Its task is kept for longer than its copy may be.
+      const hasJustRun =
+        task.jobIteration !== undefined &&
+        task.status.state === "complete" &&
+        here !== undefined &&
+        !hasLeft &&
+        elsewhere.every(({ version }) => version < task.version);
+      const hasServed = (isLive && task.status.state === "running") || hasJustRun;
       if (!hasServed && (elsewhere.length > 0 || hasLeft)) continue;
       const damaged = (
         slot === 0 || !isLive || task.status.state !== "running"

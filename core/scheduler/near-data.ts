@@ -9,6 +9,7 @@ import { isStateful } from "../objects/stateful.ts";
 import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
 import { type VolumeCopy, volumeId } from "../objects/volume.ts";
 import { staysOnDisconnect } from "../objects/when-silent.ts";
+import { matchesConstraints } from "../placement/constraint.ts";
 import type { Place } from "../placement/data-places.ts";
 import {
   FILTERS,
@@ -60,6 +61,8 @@ export function chooseNearData(
       if (place.kind === "own" && hasOnlyEngineDown(info.node) && nowMs < untilMs)
         return { wait: `${prefix}: its Docker Engine is not working`, nodeId, untilMs };
     }
+    const wait = task.jobIteration === undefined ? undefined : jobWait(view, task, equals);
+    if (wait) return wait;
   }
   return undefined;
 }
@@ -117,10 +120,6 @@ function temporaryObstacle(
   // Several replicas would spread over other copies anyway.
   if (place.kind === "shared" && spec && isStateful(spec) && replicasOf(spec) === 1)
     return `${absence}; bring it back, or start without the data (${moveCommand(task.serviceName, task.slot)})`;
-  // A migration would otherwise succeed on an empty volume.
-  const owner = task.jobIteration === undefined ? undefined : statefulUserOf(view, place);
-  if (owner !== undefined)
-    return `${absence}, and the volume has the data of ${owner}; bring it back`;
   if (place.kind === "own" && waitsForPausedNode(view, task, node))
     return `${absence}; activate it, or drain it to move the task without its data`;
   if (!isActive) return undefined;
@@ -146,11 +145,20 @@ export function waitsForPausedNode(
   return last?.isSuspended === true && last.nodeId === node.id;
 }
 
-function statefulUserOf(view: ClusterView, copy: VolumeCopy): string | undefined {
-  return view.volume(volumeId(copy))?.users.find((user) => {
-    const spec = view.serviceByName(user.serviceName)?.spec;
-    return !user.hasLeft && spec && isStateful(spec) && isMounting(view, user, copy);
-  })?.serviceName;
+/** A migration would succeed on an empty volume, so a job waits for the node of a stateful service's data. */
+function jobWait(view: ClusterView, task: Task, places: readonly Place[]): DataChoice | undefined {
+  for (const place of places) {
+    const [node, copy] = [view.node(place.nodeId), view.volume(volumeId(place))];
+    const owner = copy?.users.find((user) => {
+      const spec = view.serviceByName(user.serviceName)?.spec;
+      return !user.hasLeft && spec && isStateful(spec) && isMounting(view, user, place);
+    });
+    const isExcluded = node && !matchesConstraints(task.spec.Placement?.Constraints ?? [], node);
+    if (!copy || !owner || isExcluded) continue;
+    const wait = `waiting for node ${copy.hostname}, whose volume ${place.name} has the data of ${owner.serviceName}: make that node ready and active, with room for the job, or move the data (shoal volume move, or shoal volume restore --all)`;
+    return { wait, nodeId: place.nodeId };
+  }
+  return undefined;
 }
 
 function isBeingMoved(view: ClusterView, copy: VolumeCopy): boolean {

@@ -205,6 +205,7 @@ test("a host that joins a restored cluster inherits the doubts about its records
   const { view } = arrive({
     nodes: [old({ ...LEFT, unreportedSinceMs: START_MS })],
     records: [record("old", "data", fields)],
+    marker: { copy: "c", generation: 1, data: { id: "d", epoch: 1 }, users: USERS, version: 1 },
   });
   expect(view.volume("new.data")).toMatchObject(fields);
   expect(view.node("new")?.unreportedSinceMs).toBe(START_MS);

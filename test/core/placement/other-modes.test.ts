@@ -1,6 +1,7 @@
 /** The data of jobs, and of a global service that is created again with replicas. */
 import { expect, test } from "bun:test";
 import { findUndecided } from "../../../core/inventory/undecided.ts";
+import { handOver } from "../../../core/operations/hand-over.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import { aBackupCluster, type BackupCluster } from "../../fixtures/backup-cluster.ts";
 import { aServiceSpec, type ServiceOptions } from "../../fixtures/cluster.ts";
@@ -63,4 +64,21 @@ test("a stateful service waits for the only copy of a former global service", ()
   expect(newestTask(cluster, "pg")?.nodeId).toBeUndefined();
   cluster.setAvailability("n1", "active");
   expect(newestTask(cluster, "pg")?.nodeId).toBe("n1");
+});
+
+test("a completed job does not take its slot back from the node to which its volume has moved", () => {
+  const cluster = aBackupCluster({ replicas: 0 }, 1);
+  const { view } = cluster;
+  cluster.addCopy("n1", []);
+  create(cluster, "report", JOB);
+  const { id, status } = newestTask(cluster, "report") ?? expect.unreachable();
+  cluster.apply([
+    { type: "task-status", id, nodeId: "n1", status: { ...status, state: "complete" } },
+  ]);
+  const target = view.node("n2") ?? expect.unreachable();
+  cluster.addCopy("n2", []);
+  cluster.apply(handOver(view, { sourceId: "n1", target, names: ["data"], newId: "moved" }));
+  cluster.deleteCopy("n1");
+  expect(view.volumes()).toMatchObject([{ nodeId: "n2", users: [{ serviceName: "report" }] }]);
+  expect(findUndecided(view, view.volumes())).toEqual([]);
 });

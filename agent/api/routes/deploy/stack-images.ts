@@ -3,6 +3,7 @@ import { ClusterError, invalid } from "../../../../core/errors.ts";
 import { type ClusterImage, parseClusterReference } from "../../../../core/objects/image.ts";
 import { imageVolumePaths } from "../../../../core/objects/local-data.ts";
 import { isJob, type ServiceSpec } from "../../../../core/objects/service.ts";
+import { STACK_LABEL } from "../../../../core/objects/stack.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { availableCopies } from "../../../specs/images/retention.ts";
 import { noSuchImage } from "../../../specs/validate/cluster-image.ts";
@@ -107,6 +108,10 @@ async function readVolumes(
     const found =
       Image === image ? paths : await deps.declaredVolumes(Image, authsOf(options)(spec));
     if (found) runningVolumes.set(spec.Name, found);
+    else if (!(await deps.read((view) => hasImageVolumes(view, spec))))
+      result.warnings.push(
+        `service ${spec.Name}: cannot read its running image on this manager or in its registry: if that declares a volume which the new image does not, its data is deleted`,
+      );
   };
   const read = async (spec: ServiceSpec) => {
     const image = result.images.get(spec.Name) ?? spec.TaskTemplate.ContainerSpec.Image;
@@ -124,6 +129,11 @@ async function readVolumes(
   for (let i = 0; i < specs.length; i += CONCURRENT_LOOKUPS_MAX) {
     await Promise.all(specs.slice(i, i + CONCURRENT_LOOKUPS_MAX).map(read));
   }
+}
+
+/** Reports whether the stack's current revision has a named volume for each one that its images declare. */
+function hasImageVolumes(view: ClusterView, { Labels }: ServiceSpec): boolean {
+  return view.stackByName(Labels?.[STACK_LABEL] ?? "")?.revisions.at(-1)?.hasImageVolumes === true;
 }
 
 /** Adds the remarks about cluster images to the effects of the services that change. */

@@ -148,7 +148,7 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
     try {
       if (!snapshot) throw refusal(noSnapshotText(Name, replica.key, snapshots));
       if (omitted[0] !== undefined)
-        throw refusal(omittedText(request, replica, snapshot, omitted[0]));
+        throw refusal(omittedText(view, request, replica, snapshot, omitted[0]));
       // Such a volume has the saved data, and probably more.
       const returned = volumes.map(copyOf).find((it) => it?.loss === "returned" && !it.stale);
       if (isLostOnly && returned && view.node(returned.nodeId)?.status.state === "ready")
@@ -277,14 +277,19 @@ function mayOutliveNode(view: ClusterView, copy: Volume): boolean {
 }
 
 function omittedText(
+  view: ClusterView,
   { service, snapshots }: RestoreRequest,
-  { key }: Replica,
+  { key, nodeId = "" }: Replica,
   latest: Snapshot,
   name: string,
 ): string {
   const { Name } = service.spec;
   const earlier = shortId(latestOfVolume(snapshots, key, name)?.id ?? "");
-  return `the latest snapshot of ${Name}.${key}, ${shortId(latest.id)}, lacks volume ${name}: choose one, such as the latest that has it, with "shoal volume restore ${Name} --slot ${key} --snapshot ${earlier}"`;
+  const problem = `the latest snapshot of ${Name}.${key}, ${shortId(latest.id)}, lacks volume ${name}`;
+  if (!isDump(latest) && view.node(nodeId)?.status.state === "ready")
+    return `${problem}: restore each volume by its name, as in "shoal volume restore ${name} --slot ${key}"`;
+  const into = isDump(latest) ? " --as VOLUME" : "";
+  return `${problem}: choose one with "shoal volume restore ${Name} --slot ${key} --snapshot ${earlier}${into}". That one has ${name}, but older data of the other volumes`;
 }
 
 function noSnapshotText(serviceName: string, key: string, snapshots: readonly Snapshot[]): string {

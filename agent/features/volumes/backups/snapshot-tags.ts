@@ -42,12 +42,12 @@ type Content = {
 };
 
 /**
- * Identifies what a dump reads. After a change of a mount's path, or of a variable such as PGDATA, a database starts
- * empty although its volume is intact, and those dumps must not expire the earlier ones.
+ * Identifies what a dump reads. After a change of a mount's path, or of a path in PGDATA or --datadir, a database
+ * starts empty although its volume is intact, and those dumps must not expire the earlier ones.
  */
 export function dumpSourceOf({ ContainerSpec }: TaskSpec, command: string): string {
-  const { Mounts = [], Env = [], EngineOptions } = ContainerSpec;
-  const mounts = Mounts.filter(({ ReadOnly, Type }) => !ReadOnly && Type !== "tmpfs").map(
+  const { Mounts = [], Env = [], Command = [], Args = [], EngineOptions } = ContainerSpec;
+  const mounts = Mounts.filter(({ ReadOnly }) => !ReadOnly).map(
     ({ Source, Target, VolumeOptions }) =>
       JSON.stringify([
         Source,
@@ -55,7 +55,10 @@ export function dumpSourceOf({ ContainerSpec }: TaskSpec, command: string): stri
         (VolumeOptions as { Subpath?: string } | undefined)?.Subpath,
       ]),
   );
-  const paths = Env.filter((it) => /^[^=]*=\//.test(it));
+  const paths = [
+    ...Env.filter((it) => /^[^=]*=\//.test(it)),
+    ...[...Command, ...Args].flatMap((it) => it.match(/(?<=^|[\s="'])\/[^\s"']*/g) ?? []),
+  ];
   const parts = [command, ...[...mounts, ...(EngineOptions?.Binds ?? []), ...paths].sort()];
   return Bun.SHA256.hash(JSON.stringify(parts), "hex").slice(0, 16);
 }

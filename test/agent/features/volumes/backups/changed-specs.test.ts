@@ -38,6 +38,7 @@ const mounting = (...names: string[]) => ({
 test.each<[Partial<Container>, number]>([
   [{ Mounts: [{ Type: "volume", Source: "data", Target: "/typo" }] }, 2],
   [{ Env: ["PGDATA=/elsewhere"] }, 2],
+  [{ Args: ["mysqld", "--datadir=/other"] }, 2],
   [{ Env: ["LOG_LEVEL=debug"], Image: "db:2" }, 1],
 ])("after the change %j, %d dumps are kept", async (fields, count) => {
   const cluster = aDumpCluster();
@@ -67,7 +68,7 @@ test("a restore does not skip a volume that only an earlier snapshot has", async
   const tags = first.tags.filter((it) => !/^(volume=data|data=data)/.test(it));
   cluster.repository.push({ ...first, id: "f".repeat(64), atMs: first.atMs + 1, tags });
   const advice = `--snapshot ${first.id.slice(0, 8)}`;
-  expect(await cluster.restore().catch(String)).toContain(advice);
+  expect(await cluster.restore().catch(String)).toContain('"shoal volume restore data --slot 1"');
   expect((await cluster.restore({ volume: "data" })).result).toStartWith("done");
   cluster.setState("n1", "down");
   expect((await cluster.restore({ isLostOnly: true })).problems.join()).toContain(advice);
