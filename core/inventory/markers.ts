@@ -2,6 +2,7 @@
 import { REPOSITORY_LABEL } from "../objects/backup-labels.ts";
 import { hasLeft } from "../objects/node.ts";
 import { isStateful } from "../objects/stateful.ts";
+import type { Task } from "../objects/task.ts";
 import {
   type Loss,
   type Marker,
@@ -106,33 +107,63 @@ function adoptMarker(input: MarkerInput, stored: Volume, marker: Marker): void {
   const isAhead = writeCount > 1 || (writeCount === 1 && marker.version > stored.version);
   if (isNewData || isAhead) {
     const found = marker.users.map((it) =>
-      isOutrun(input, stored, marker, it) ? { ...it, hasLeft: true as const } : it,
+      isOutrun(input, stored, marker, it) || hasResumed(input, stored, it)
+        ? { ...it, hasLeft: true as const }
+        : it,
     );
     const users = new Map([...stored.users, ...found].map((it) => [userKey(it), it]));
     edits.set(stored, { users: [...users.values()].slice(-VOLUME_USERS_MAX) });
-    if (!isStale) followArrivals(input, stored, found);
+    if (!isStale) followArrivals(input, stored, marker, found);
   }
   if (!isNewData) return;
   const stale = isStale ? ({ reason: "replaced" } as const) : undefined;
   rankTwins(input, edits.set(stored, { data, stale }), marker);
 }
 
-/** The copy that a slot has left after an outdated state may not say so, because its node was down then. */
-function followArrivals({ view, edits }: MarkerInput, copy: Volume, found: VolumeUser[]): void {
+/** Reports whether the slot has gone on elsewhere since the state was restored, because this node was down. */
+function hasResumed({ view, edits }: MarkerInput, copy: Volume, user: VolumeUser): boolean {
   const sinceMs = view.node(copy.nodeId)?.unreportedSinceMs;
-  if (sinceMs === undefined) return;
+  if (sinceMs === undefined || user.hasLeft) return false;
+  return otherCopies(edits, copy).some(({ nodeId, users }) => {
+    const entries = users.filter((it) => !it.hasLeft && mayBeSlot(view, copy, user, it));
+    // A task of the saved state may have been placed since.
+    const hasLeft = copy.users.some((it) => it.hasLeft && userKey(it) === userKey(user));
+    const isResumed = (task: Task) =>
+      (hasLeft ? task.updatedAtMs : task.createdAtMs) >= sinceMs &&
+      entries.some((it) => userKey(it) === userKey(task));
+    return view.tasksByNode(nodeId).some(isResumed);
+  });
+}
+
+/** The copy that a slot has left after an outdated state may not say so, because its node was down then. */
+function followArrivals(
+  { view, edits }: MarkerInput,
+  copy: Volume,
+  { data }: Marker,
+  found: VolumeUser[],
+): void {
+  if (view.node(copy.nodeId)?.unreportedSinceMs === undefined) return;
   const known = new Set(copy.users.filter((it) => !it.hasLeft).map(userKey));
-  const others = edits.copies(copy.name).filter((it) => it.id !== copy.id && !it.stale);
   for (const user of found.filter((it) => !it.hasLeft && !known.has(userKey(it)))) {
-    const isSlot = (it: VolumeUser) => userKey(it) === userKey(user);
-    // If this node has been down, the slot may have gone on there since.
-    const isResumed = (other: VolumeCopy) =>
-      writersOf(view, other).some((it) => it.slot === user.slot && it.createdAtMs >= sinceMs);
-    for (const other of others) {
-      if (other.users.some((it) => isSlot(it) && !it.hasLeft && !it.isChosen) && !isResumed(other))
-        leaveCopy(view, edits, other, { ...user, hasLeft: true });
+    for (const other of otherCopies(edits, copy)) {
+      const isEarlier = (other.data?.epoch ?? 0) < data.epoch;
+      const isSlot = (it: VolumeUser) =>
+        isEarlier ? mayBeSlot(view, copy, user, it) : userKey(it) === userKey(user);
+      for (const { serviceName, slot } of other.users.filter((it) => !it.hasLeft && isSlot(it)))
+        leaveCopy(view, edits, other, { serviceName, slot, hasLeft: true });
     }
   }
+}
+
+const otherCopies = (edits: VolumeEdits, { id, name }: Volume) =>
+  edits.copies(name).filter((it) => it.id !== id && !it.stale);
+
+/** Reports whether the user in a marker is the recorded one, perhaps under a name that the state does not know. */
+function mayBeSlot(view: ClusterView, copy: Volume, found: VolumeUser, recorded: VolumeUser) {
+  return (
+    found.slot === recorded.slot &&
+    (found.serviceName === recorded.serviceName || !isMounting(view, found, copy))
+  );
 }
 
 /** Reports whether the slot has gone on with later data while this disk was away, and its record was dropped. */
@@ -142,10 +173,7 @@ function isOutrun(
   { data }: Marker,
   user: VolumeUser,
 ): boolean {
-  const isSlot = (it: VolumeUser) =>
-    !it.hasLeft &&
-    it.slot === user.slot &&
-    (it.serviceName === user.serviceName || !isMounting(view, user, copy));
+  const isSlot = (it: VolumeUser) => !it.hasLeft && mayBeSlot(view, copy, user, it);
   return (
     !copy.data &&
     edits

@@ -203,6 +203,8 @@ export function createLedger(sim: Sim) {
         sinceMs: Math.min(sinceMs, stateLoss.sinceMs),
       });
       for (const disk of disks()) Object.assign(disk, { streak: undefined, provenMs: undefined });
+      // Nothing marks a copy as partial in the first seconds of a move.
+      for (const disk of disks()) if (disk.isPartial && !disk.marker) disk.isRolledBack = true;
       // A marker records an arrival only with the node's next reports.
       forget(({ arrivedAtMs }) => sim.nowMs() - arrivedAtMs < MARKER_MS);
       // A host that is away may not know that a slot has left it.

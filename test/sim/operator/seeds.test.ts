@@ -37,7 +37,7 @@ test.each([
 test(
   "no seed loses data silently when the cluster goes back to an earlier state",
   () => {
-    const found = [37, 41, 108, 141, 185, 190, 376, 893];
+    const found = [27, 37, 41, 108, 141, 185, 190, 257, 376, 893, 2460, 2474, 2523];
     const results = [...seeds(IS_FULL ? 200 : 20), ...found].map((seed) =>
       simulateOperator({ seed, losesState: true }),
     );
