@@ -135,9 +135,10 @@ describeLab("volume backups", { hosts: 2, agents: true, tools: ["restic"] }, (ma
   fullTest(
     "a failed dump leaves no snapshot, and a good one is restored into a new volume",
     async () => {
-      await deploy({
-        dump: "head -c 3000000 /dev/urandom; test -e /data/ok || { echo broken >&2; exit 7; }",
-      });
+      await deploy({ dump: "sh /data/dump" });
+      await inTask(
+        "echo 'head -c 3000000 /dev/urandom; test -e /data/ok || { echo broken >&2; exit 7; }' > /data/dump",
+      );
       expect(await failure("volume backup app_db")).toContain(
         "exited with code 7, so no snapshot was saved: broken",
       );
@@ -157,10 +158,11 @@ describeLab("volume backups", { hosts: 2, agents: true, tools: ["restic"] }, (ma
   fullTest(
     "a backup survives the death of the node's agent and of the leader, and hides the password",
     async () => {
-      await deploy({
-        dump: "echo start; until [ -e /data/go ]; do sleep 1; done; echo end",
-        keep: "last=1",
-      });
+      // Another command would start a new history, and leave the earlier dump alone.
+      await deploy({ dump: "sh /data/dump", keep: "last=1" });
+      await inTask(
+        "echo 'echo start; until [ -e /data/go ]; do sleep 1; done; echo end' > /data/dump",
+      );
       const id = await shoal("volume backup app_db --detach");
       await untilStep(id, /^Saving a dump/);
       await untilLocked();
