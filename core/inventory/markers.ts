@@ -64,7 +64,7 @@ function describe({ data, isStale, users }: Pick<Marker, "data" | "isStale" | "u
 }
 
 function nextLoss(view: ClusterView, copy: Volume, found: FoundVolume): Loss | undefined {
-  if (isLaterCopy(copy.data, found)) return undefined;
+  if (isLaterCopy(copy.data, found) || isReused(view, copy, found)) return undefined;
   const loss = lossOf(copy.marker, found);
   // Without a marker, a volume that reappears cannot be told from a new one.
   if (!copy.marker && copy.loss) return "other";
@@ -83,6 +83,21 @@ function nextLoss(view: ClusterView, copy: Volume, found: FoundVolume): Loss | u
   return hasWaited && copy.loss !== "returned" ? undefined : "returned";
 }
 
+/** Reports whether a copy that all its slots had left in an outdated state has got other data since. */
+function isReused(view: ClusterView, { nodeId, data, users }: Volume, { marker }: FoundVolume) {
+  return (
+    !hasReported(view, { nodeId }) &&
+    (marker?.data.epoch ?? 0) > (data?.epoch ?? Number.POSITIVE_INFINITY) &&
+    users.every((it) => it.hasLeft)
+  );
+}
+
+const hasReported = (view: ClusterView, { nodeId }: Pick<Volume, "nodeId">) =>
+  view.node(nodeId)?.unreportedSinceMs === undefined;
+
+const entryOf = ({ users }: Pick<Volume, "users">, user: VolumeUser) =>
+  users.find((it) => userKey(it) === userKey(user));
+
 /** Records a marker. It knows more than the record if the cluster is new, or was restored from a backup. */
 function adoptMarker(input: MarkerInput, stored: Volume, marker: Marker): void {
   const { edits } = input;
@@ -91,7 +106,7 @@ function adoptMarker(input: MarkerInput, stored: Volume, marker: Marker): void {
   edits.set(stored, { marker: { copy, generation, epoch: data.epoch } });
   if (known && data.epoch < known.epoch) return;
   // An outdated state may be from before the record got its first marker.
-  const isOutdated = input.view.node(stored.nodeId)?.unreportedSinceMs !== undefined;
+  const isOutdated = !hasReported(input.view, stored);
   if (known && !confirmed && !isOutdated) {
     // An operation or a user has given the copy its data, and the marker may still describe the former content.
     if ((isStale && !stored.stale) || data.id !== known.id || data.epoch > known.epoch)
@@ -113,8 +128,8 @@ function adoptMarker(input: MarkerInput, stored: Volume, marker: Marker): void {
     );
     const users = new Map([...stored.users, ...found].map((it) => [userKey(it), it]));
     edits.set(stored, { users: [...users.values()].slice(-VOLUME_USERS_MAX) });
-    if (!isStale) followArrivals(input, stored, marker, found);
   }
+  if (isOutdated && !isStale) followArrivals(input, stored, marker);
   if (!isNewData) return;
   const stale = isStale ? ({ reason: "replaced" } as const) : undefined;
   rankTwins(input, edits.set(stored, { data, stale }), marker);
@@ -127,7 +142,7 @@ function hasResumed({ view, edits }: MarkerInput, copy: Volume, user: VolumeUser
   return otherCopies(edits, copy).some(({ nodeId, users }) => {
     const entries = users.filter((it) => !it.hasLeft && mayBeSlot(view, copy, user, it));
     // A task of the saved state may have been placed since.
-    const hasLeft = copy.users.some((it) => it.hasLeft && userKey(it) === userKey(user));
+    const hasLeft = entryOf(copy, user)?.hasLeft;
     const isResumed = (task: Task) =>
       (hasLeft ? task.updatedAtMs : task.createdAtMs) >= sinceMs &&
       entries.some((it) => userKey(it) === userKey(task));
@@ -135,20 +150,22 @@ function hasResumed({ view, edits }: MarkerInput, copy: Volume, user: VolumeUser
   });
 }
 
-/** The copy that a slot has left after an outdated state may not say so, because its node was down then. */
-function followArrivals(
-  { view, edits }: MarkerInput,
-  copy: Volume,
-  { data }: Marker,
-  found: VolumeUser[],
-): void {
-  if (view.node(copy.nodeId)?.unreportedSinceMs === undefined) return;
-  const known = new Set(copy.users.filter((it) => !it.hasLeft).map(userKey));
-  for (const user of found.filter((it) => !it.hasLeft && !known.has(userKey(it)))) {
+/**
+ * The copy that a slot has left after an outdated state may not say so, because its node was down then. If the markers
+ * of two copies that the slot is known to have used both claim it, the later data wins.
+ */
+function followArrivals({ view, edits }: MarkerInput, copy: Volume, marker: Marker): void {
+  const record = edits.get(copy) ?? copy;
+  for (const user of marker.users) {
+    const entry = entryOf(record, user);
+    if (user.hasLeft || !entry || entry.hasLeft) continue;
+    const known = entryOf(copy, user);
     for (const other of otherCopies(edits, copy)) {
-      const isEarlier = (other.data?.epoch ?? 0) < data.epoch;
+      const isEarlier = (other.data?.epoch ?? 0) < marker.data.epoch;
+      if (known && !isEarlier) continue;
+      const mayBeRenamed = isEarlier && (known?.hasLeft ?? !known);
       const isSlot = (it: VolumeUser) =>
-        isEarlier ? mayBeSlot(view, copy, user, it) : userKey(it) === userKey(user);
+        mayBeRenamed ? mayBeSlot(view, copy, user, it) : userKey(it) === userKey(user);
       for (const { serviceName, slot } of other.users.filter((it) => !it.hasLeft && isSlot(it)))
         leaveCopy(view, edits, other, { serviceName, slot, hasLeft: true });
     }
@@ -166,7 +183,10 @@ function mayBeSlot(view: ClusterView, copy: Volume, found: VolumeUser, recorded:
   );
 }
 
-/** Reports whether the slot has gone on with later data while this disk was away, and its record was dropped. */
+/**
+ * Reports whether the slot has gone on with later data while this disk was away. Either its record was dropped, or an
+ * outdated state has learned so from the marker of that data.
+ */
 function isOutrun(
   { view, edits }: MarkerInput,
   copy: Volume,
@@ -174,17 +194,12 @@ function isOutrun(
   user: VolumeUser,
 ): boolean {
   const isSlot = (it: VolumeUser) => !it.hasLeft && mayBeSlot(view, copy, user, it);
-  return (
-    !copy.data &&
-    edits
-      .copies(copy.name)
-      .some(
-        (it) =>
-          it.id !== copy.id &&
-          !it.stale &&
-          (it.data?.epoch ?? 0) > data.epoch &&
-          it.users.some(isSlot),
-      )
+  const hasLeft = !hasReported(view, copy) && entryOf(copy, user)?.hasLeft;
+  return otherCopies(edits, copy).some(
+    (it) =>
+      (!copy.data || (hasLeft && hasReported(view, it))) &&
+      (it.data?.epoch ?? 0) > data.epoch &&
+      it.users.some(isSlot),
   );
 }
 

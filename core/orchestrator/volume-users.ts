@@ -137,11 +137,14 @@ function inheritedUsers(view: ClusterView, places: DataPlaces, task: Task): [Vol
   const { serviceName, slot } = task;
   return volumesOf(task).flatMap(({ name }) => {
     const [own] = slot === 0 ? [] : places.recorded(task, name);
-    const isListed = own?.users.some((it) => !it.hasLeft && userKey(it) === userKey(task));
-    if (slot === 0 || task.jobIteration !== undefined || isListed) return [];
+    if (slot === 0 || task.jobIteration !== undefined) return [];
+    const isListed = (user: VolumeUser) =>
+      own?.users.some((it) => !it.hasLeft && userKey(it) === userKey(user));
     return places.ofSlotNumber(name, slot).flatMap(({ copy, user }): [Volume, VolumeUser][] => {
       const isOwn = copy.id === own?.id;
       if (!user.hasLeft !== isOwn || isMounting(view, user, copy)) return [];
+      // After a restore of the state, the slot's copy may list a name that the copies which it has left lack.
+      if (isListed(task) && (isOwn || !isListed(user))) return [];
       const isKnown = !isOwn && copy.users.some((it) => userKey(it) === userKey(task));
       return isKnown ? [] : [[copy, { ...user, serviceName }]];
     });

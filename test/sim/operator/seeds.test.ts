@@ -37,7 +37,10 @@ test.each([
 test(
   "no seed loses data silently when the cluster goes back to an earlier state",
   () => {
-    const found = [27, 37, 41, 108, 141, 185, 190, 257, 376, 893, 2460, 2474, 2523];
+    const found = [
+      27, 37, 41, 108, 141, 185, 190, 257, 376, 893, 2460, 2474, 2523, 3120, 3128, 3256, 3880, 3903,
+      4499,
+    ];
     const results = [...seeds(IS_FULL ? 200 : 20), ...found].map((seed) =>
       simulateOperator({ seed, losesState: true }),
     );
