@@ -54,6 +54,7 @@ export type RunOptions = {
   /** A deadline for a command that only reads metadata. It also makes an unreachable server a permanent error. */
   probeMs?: number;
   stdoutBytesMax?: number;
+  isOutputDropped?: true;
   /** Receives the status lines of `--json`, which are then left out of `stdout`. */
   onProgress?(progress: JobProgress): void;
   /** Writes restic's input. The snapshot is saved only if the function returns. */
@@ -213,7 +214,7 @@ function createRestic(exec: Exec, { access, signal }: ResticOptions): Restic {
   };
   const run: Restic["run"] = async (
     args,
-    { allowed = [], probeMs, onProgress, feed, stdoutBytesMax } = {},
+    { allowed = [], probeMs, onProgress, feed, stdoutBytesMax, isOutputDropped } = {},
   ) => {
     const stop = new AbortController();
     const stopped = AbortSignal.any([signal, stop.signal]);
@@ -230,7 +231,8 @@ function createRestic(exec: Exec, { access, signal }: ResticOptions): Restic {
       await shell(`: > ${RUN_DIR}/complete`);
     };
     try {
-      const outcome = await exec(["sh", "-c", feed ? RESTIC_ON_INPUT : RESTIC, "sh", ...args], {
+      const script = feed ? RESTIC_ON_INPUT : `${RESTIC}${isOutputDropped ? " > /dev/null" : ""}`;
+      const outcome = await exec(["sh", "-c", script, "sh", ...args], {
         signal: stopped,
         stdoutBytesMax,
         ...(feed ? { feed: feedAndConfirm } : {}),
