@@ -57,7 +57,13 @@ const backupJob = z.discriminatedUnion("type", [
     shouldPrepare: z.boolean(),
     mustExist: z.boolean().exactOptional(),
   }),
-  z.object({ type: z.literal("save-files"), series, expected, volumes }),
+  z.object({
+    type: z.literal("save-files"),
+    series,
+    expected,
+    volumes,
+    serviceId: text.exactOptional(),
+  }),
   z.object({
     type: z.literal("save-dump"),
     series,
@@ -101,6 +107,8 @@ const jobResult = z.object({
   isNewRepository: z.boolean().exactOptional(),
   /** Set if the snapshot lacks files that restic could not read. */
   warning: message.exactOptional(),
+  /** A path at which the service's task has data that is in none of the saved volumes. */
+  anonymousPath: text.exactOptional(),
 });
 const progress = z.object({ doneBytes: z.number(), totalBytes: z.number().exactOptional() });
 

@@ -205,8 +205,8 @@ async function prepare(deps: ExecuteDeps, input: ExecuteInput): Promise<StepResu
     await requireVolumes(docker, task, input);
     files.write(step.taskId, plan.files);
     for (const volume of plan.volumes) warning = (await createVolume(docker, volume)) ?? warning;
-    await takeOverAnonymousVolumes(docker, task, plan.volumes);
-    containerId = await docker.createContainer(plan.name, plan.body);
+    const body = await takeOverAnonymousVolumes(docker, task, plan.body);
+    containerId = await docker.createContainer(plan.name, body);
   }
   const connected = input.container?.dockerNetworks ?? plan.legs.slice(0, 1).map(dockerNetworkOf);
   await connectNetworks(docker, plan, { containerId, connected });

@@ -1,37 +1,78 @@
 /**
- * Moves the data of an image's `VOLUME` from the previous task's anonymous volume into the named one that replaces it
- * (agent/specs/stacks/image-volumes.ts). The directory is renamed, which is atomic. A previous task that still runs
- * keeps writing to it, because its mount follows the directory, and the new task starts only after that has stopped.
+ * Hands the data of an image's `VOLUME` from a slot's previous task to its next one.
+ *
+ * If the next task mounts a new named volume there (agent/specs/stacks/image-volumes.ts), the directory is renamed,
+ * which is atomic. A previous task that still runs keeps writing to it, because its mount follows the directory, and
+ * the new task starts only after that has stopped. Otherwise a stateful or backed-up task mounts the same volume.
  */
+import { existsSync } from "node:fs";
 import { mkdir, readdir, rename } from "node:fs/promises";
+import { posix } from "node:path";
+import { REPOSITORY_LABEL } from "../../../core/objects/backup-labels.ts";
 import { IMAGE_VOLUME_LABEL } from "../../../core/objects/local-data.ts";
+import { STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
 import { type Task, taskName } from "../../../core/objects/task.ts";
 import { DISK_MARKERS, isAnonymousVolume } from "../../platform/engine/volume-markers.ts";
 import { TASK_NAME_LABEL } from "../../platform/host/engine-labels.ts";
-import type { VolumeBody } from "./container-spec.ts";
+import type { ContainerBody } from "./container-spec.ts";
 import type { Docker } from "./docker.ts";
 
-/** Call after creating the volumes and before creating the container, which would fill them from the image. */
+type Mount = {
+  Type?: string;
+  Source?: string;
+  Target?: string;
+  ReadOnly?: boolean;
+  VolumeOptions?: { Labels?: Record<string, string>; DriverConfig?: object; Subpath?: string };
+};
+type Engine = Pick<Docker, "listContainers" | "inspectContainer" | "volumePath" | "createVolume">;
+
+/**
+ * Call after creating the volumes and before creating the container, which would fill them from the image. Returns the
+ * request for the container.
+ */
 export async function takeOverAnonymousVolumes(
-  docker: Pick<Docker, "listContainers" | "inspectContainer" | "volumePath">,
+  docker: Engine,
   task: Task,
-  volumes: readonly VolumeBody[],
-): Promise<void> {
-  for (const { Name, Labels } of volumes) {
-    const target = Labels?.[IMAGE_VOLUME_LABEL];
-    if (target === undefined) continue;
-    const path = await docker.volumePath(Name);
-    if (!(await isEmpty(path))) continue;
-    const { Mounts = [] } = (await lastContainer(docker, task)) ?? {};
-    const old = Mounts.find(({ Destination }) => Destination === target);
-    if (!old?.Name || !isAnonymousVolume(old.Name) || (await isEmpty(old.Source))) continue;
-    // A marker names its directory, and the agent may have written one already.
-    const marker = await DISK_MARKERS.read({ Mountpoint: path });
-    await rename(old.Source, path);
-    if (marker) await DISK_MARKERS.write({ Mountpoint: path }, marker);
-    // The engine cannot remove a volume that has no directory.
-    await mkdir(old.Source);
+  body: ContainerBody,
+): Promise<ContainerBody> {
+  const { Mounts, Binds = [] } = body.HostConfig;
+  const mounts: Mount[] = Mounts;
+  const isSlotKept = task.slot > 0 && task.serviceLabels[STATEFUL_LABEL] === "true";
+  const isGuarded = isSlotKept || REPOSITORY_LABEL in task.serviceLabels;
+  const isOfImage = (mount: Mount) =>
+    mount.VolumeOptions?.Labels?.[IMAGE_VOLUME_LABEL] !== undefined;
+  if (task.jobIteration !== undefined || !(isGuarded || mounts.some(isOfImage))) return body;
+  const last = await lastContainer(docker, task);
+  const { Tmpfs = {} } = task.spec.ContainerSpec.EngineOptions ?? {};
+  const others = [...Object.keys(Tmpfs), ...Binds.map((bind) => bind.split(":")[1] ?? bind)];
+  const kept: Mount[] = [];
+  for (const { Name = "", Source, Destination } of last?.Mounts ?? []) {
+    if (!isAnonymousVolume(Name) || !existsSync(Source) || (await isEmpty(Source))) continue;
+    const isHere = (target = "") => posix.resolve("/", target) === Destination;
+    const mount = mounts.find(({ Target }) => isHere(Target));
+    // Only a stateful task is sure to start after its predecessor has stopped.
+    const isAlone = isSlotKept || !last?.State.Running;
+    if (mount && (isOfImage(mount) || isGuarded)) await moveInto(docker, Source, mount);
+    else if (!mount && isGuarded && isAlone && !others.some(isHere))
+      kept.push({ Type: "volume", Source: Name, Target: Destination });
   }
+  return { ...body, HostConfig: { ...body.HostConfig, Mounts: [...Mounts, ...kept] } };
+}
+
+async function moveInto(docker: Engine, from: string, mount: Mount): Promise<void> {
+  const { Type, Source: Name, ReadOnly, VolumeOptions } = mount;
+  if (Type !== "volume" || !Name || ReadOnly || VolumeOptions?.Subpath) return;
+  if (VolumeOptions?.DriverConfig || Object.keys(await docker.createVolume({ Name })).length > 0)
+    return;
+  const path = await docker.volumePath(Name);
+  // Another driver keeps its volumes elsewhere.
+  if (posix.join(path, "../..") !== posix.join(from, "../..") || !(await isEmpty(path))) return;
+  // A marker names its directory, and the agent may have written one already.
+  const marker = await DISK_MARKERS.read({ Mountpoint: path });
+  await rename(from, path);
+  if (marker) await DISK_MARKERS.write({ Mountpoint: path }, marker);
+  // The engine cannot remove a volume that has no directory.
+  await mkdir(from);
 }
 
 const isEmpty = async (path: string) => (await readdir(path)).length === 0;

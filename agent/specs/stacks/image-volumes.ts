@@ -5,12 +5,13 @@
 import { posix } from "node:path";
 import { refusal } from "../../../core/errors.ts";
 import { IMAGE_VOLUME_LABEL, imageVolumePaths } from "../../../core/objects/local-data.ts";
-import { isJob, type ServiceSpec } from "../../../core/objects/service.ts";
+import { isJob, type Service, type ServiceSpec } from "../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import { isTaskAlive } from "../../../core/objects/task.ts";
 import { clusterLevel, IDENTITY_LEVEL, nodeLevel } from "../../../core/store/levels.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { listText } from "../../../core/text.ts";
+import { volumesOf } from "../../../core/volumes/task-volumes.ts";
 import { nodeName } from "../request/lookup.ts";
 import { pathKey } from "./compose/names.ts";
 import { withOwnData } from "./compose/project-defaults.ts";
@@ -28,7 +29,8 @@ export function withImageVolumes(
 ): { deployment: StackDeployment; warnings: string[] } {
   const { model, imageVolumes, runningVolumes, repeats, startsFirst = [] } = deployment;
   const warnings: string[] = [];
-  if (!model.keepsReplicas || !imageVolumes) return { deployment, warnings };
+  if (!model.keepsReplicas) return { deployment: keepingVolumes(view, deployment), warnings };
+  if (!imageVolumes) return { deployment, warnings };
   const read = new Map(imageVolumes);
   const services = model.services.map((spec) => {
     const before = view.serviceByName(spec.Name);
@@ -66,6 +68,7 @@ export function withImageVolumes(
       throw refusal(
         `Cannot keep the data at ${paths} of service ${spec.Name}, where its image declares a volume: first upgrade node ${oldNode} and all managers, or, to discard that data, ${way}`,
       );
+    if (before && !deployment.mayLeaveData) refuseOlderData(view, before, result, added);
     for (const { Source, Target } of before?.spec.TaskTemplate.ContainerSpec.Mounts ?? []) {
       if (typeof Source !== "string" || !Source || !added.includes(String(Target))) continue;
       warnings.push(
@@ -81,6 +84,36 @@ export function withImageVolumes(
     deployment: { ...deployment, model: { ...model, services }, imageVolumes: read },
     warnings,
   };
+}
+
+/** The file of `shoal stack deploy`, or a revision from before `shoal deploy`, cannot name these volumes. */
+function keepingVolumes(view: ClusterView, deployment: StackDeployment): StackDeployment {
+  const { model } = deployment;
+  const services = model.services.map((spec) => {
+    const before = view.serviceByName(spec.Name)?.spec.TaskTemplate;
+    return mountingPaths(spec, before ? imageVolumePaths(before) : [], model.services);
+  });
+  return { ...deployment, model: { ...model, services } };
+}
+
+/** A node moves the data of a task's anonymous volume only into an empty one. */
+function refuseOlderData(
+  view: ClusterView,
+  before: Service,
+  after: ServiceSpec,
+  added: string[],
+): void {
+  const mounts = before.spec.TaskTemplate.ContainerSpec.Mounts ?? [];
+  const isAnonymous = (path: string) => !mounts.some((it) => it["Source"] && it["Target"] === path);
+  for (const task of view.tasksByService(before.id).filter(isTaskAlive)) {
+    for (const { name, imagePath = "" } of volumesOf({ ...task, spec: after.TaskTemplate })) {
+      const [copy] = view.volumesByName(name).filter(({ users }) => users.length > 0);
+      if (!copy || !added.includes(imagePath) || !isAnonymous(imagePath)) continue;
+      throw refusal(
+        `Cannot keep the data at ${imagePath} of service ${after.Name}, because volume ${name} has older data for that path. Delete that with "shoal volume rm ${name} --node ${copy.hostname} --force", or return to it by scaling the service to 0 before you deploy`,
+      );
+    }
+  }
 }
 
 /** Adds a volume for each of the paths at which the service mounts nothing. Returns `spec` itself if there is none. */

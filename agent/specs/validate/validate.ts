@@ -447,6 +447,26 @@ export function validateRollback(view: ClusterView, service: Service, to: Servic
   validateRoutes(view, to, service);
 }
 
+/**
+ * Checks an update from a client that may not know the volumes of the image, such as `docker stack deploy`.
+ * @throws {ClusterError} with code `failed-precondition` if the spec mounts nothing in place of one of them.
+ */
+export function requireImageVolumes(current: ServiceSpec, next: ServiceSpec): void {
+  const { Mounts = [], EngineOptions } = next.TaskTemplate.ContainerSpec;
+  const targets = [
+    ...Mounts.map((mount) => textOf(mount, "Target")),
+    ...Object.keys(EngineOptions?.Tmpfs ?? {}),
+    ...(EngineOptions?.Binds ?? []).map((bind) => bind.split(":")[1] ?? bind),
+  ];
+  const taken = new Set(targets.map((target) => target.replace(/(?<=.)\/+$/, "")));
+  for (const { name, imagePath } of localVolumeMounts(current.TaskTemplate)) {
+    if (imagePath === undefined || taken.has(imagePath)) continue;
+    throw refusal(
+      `service ${next.Name} would start empty at ${imagePath}, whose data is in volume ${name}: deploy with "shoal deploy" or "shoal stack deploy", which keep it, or mount an anonymous volume there to start empty`,
+    );
+  }
+}
+
 function validateCount({ Replicated, ReplicatedJob }: ServiceSpec["Mode"]): void {
   const counts = [Replicated?.Replicas, ReplicatedJob?.TotalCompletions];
   const count = Math.max(...counts.map((value) => value ?? 0));

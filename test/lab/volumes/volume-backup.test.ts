@@ -3,7 +3,7 @@
  * which the stateful service `app_db` starts. The tests build on each other.
  */
 import { beforeAll, expect, test } from "bun:test";
-import { mkdirSync, readdirSync, writeFileSync } from "node:fs";
+import { mkdirSync, readdirSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { fullTest } from "../../fixtures/full.ts";
 import { importResticImage, plainRestic, RESTIC_IMAGE } from "../support/backup/restic.ts";
@@ -114,6 +114,68 @@ describeLab("volume backups", { hosts: 2, agents: true, tools: ["restic"] }, (ma
     );
     expect(await restic("dump", safetyId, "/volumes/app_data/file")).toBe("two");
   });
+
+  fullTest(
+    "a restore keeps the content that a damaged repository could not give back",
+    async () => {
+      const packs = () => [
+        ...new Bun.Glob("data/*/*").scanSync({ cwd: repository(), absolute: true }),
+      ];
+      const sum = await inTask("head -c 300000 /dev/urandom > /data/big; md5sum /data/big");
+      await shoal("volume backup app_db");
+      const pack = packs().find((path) => Bun.file(path).size > 300_000) ?? expect.unreachable();
+      const intact = readFileSync(pack);
+      writeFileSync(pack, Buffer.from(intact).fill(0, 150_000, 150_008));
+      expect(await failure("volume restore app_db")).toContain(
+        "cannot give back the current content",
+      );
+      expect(await inTask("md5sum /data/big")).toBe(sum);
+      writeFileSync(pack, intact);
+      await inTask("rm /data/big");
+      await shoal("volume backup app_db");
+    },
+  );
+
+  fullTest(
+    "a stateful task keeps its image's volume, which no backup or move may omit",
+    async () => {
+      const manager = lab.host(1);
+      await lab
+        .host(2)
+        .engine(
+          "import",
+          "-c",
+          "VOLUME /pg/data",
+          join(lab.dir, "restic-image.tar"),
+          "localhost/pg:1",
+        );
+      await manager.run(["sh", "-c", 'printf %s "$0" | docker secret create pg-key -', PASSWORD]);
+      const labels = [
+        `repository=${repository()}`,
+        "password-secret=pg-key",
+        `image=${RESTIC_IMAGE}`,
+        "stop=true",
+      ];
+      await docker(
+        `service create --name pg --no-resolve-image --stop-grace-period 1s --constraint node.hostname==h2 --mount source=pg,target=/pg -l shoal.stateful=true ${labels.map((it) => `-l shoal.backup.${it}`).join(" ")} localhost/pg:1 sleep 9999`,
+      );
+      const inPg = (script: string) =>
+        waitFor("the task of pg", () => manager.docker("exec", "pg.1", "sh", "-ec", script), POLL);
+      await inPg("echo row > /pg/data/f; echo done");
+      expect(await failure("volume backup pg")).toMatch(
+        /saved snapshot .* also has data at \/pg\/data/,
+      );
+      expect(await inPg("cat /pg/data/f")).toBe("row");
+      await docker("service update --constraint-rm node.hostname==h2 pg");
+      expect(await failure("volume move pg --node h1")).toContain("also has data at /pg/data");
+      await docker("service update --mount-add source=pgdata,target=/pg/data pg");
+      expect(await inPg("cat /pg/data/f")).toBe("row");
+      await shoal("volume backup pg --force");
+      const [saved] = (await restic.snapshots("service=pg")).slice(-1);
+      expect(await restic("dump", saved?.id ?? "", "/volumes/pgdata/f")).toBe("row");
+      await docker("service rm pg");
+    },
+  );
 
   fullTest("a backup does not stop a task on a paused node", async () => {
     const before = await taskId();

@@ -43,6 +43,7 @@ import { type ParsedServiceSpec, serviceSpecSchema } from "../../../specs/reques
 import {
   normaliseServiceSpec,
   resolveNetworks,
+  requireImageVolumes,
   validateServiceSpec,
 } from "../../../specs/validate/validate.ts";
 import { droppedFieldWarnings, specWarnings } from "../../../specs/validate/spec-warnings.ts";
@@ -165,6 +166,7 @@ export const SERVICE_ROUTES = [
             ),
           );
           validateServiceSpec(view, newSpec, service);
+          requireImageVolumes(service.spec, newSpec);
           validateRoutesInStack(view, newSpec, service);
           const action = updateAction(view, service, newSpec, { version, nowMs: deps.nowMs() });
           updateWarnings = [...specWarnings(view, newSpec), ...canaryWarnings(service, action)];

@@ -18,6 +18,7 @@ import { volumesOf } from "../../../../core/volumes/task-volumes.ts";
 import { runningServiceOf } from "../../../../core/orchestrator/slot-version.ts";
 import type { BackupJob, JobProgress, JobResult } from "../../../../net/rpc/backup-schemas.ts";
 import type { OperationRun } from "../../../manager/operation-runner.ts";
+import { anonymousDataText } from "../../../platform/engine/anonymous-data.ts";
 import { nodeName } from "../../../specs/request/lookup.ts";
 import { applyRetention, finishRetention, retentionLock } from "./retention.ts";
 import { dumpFileName, dumpSourceOf, replicaSeries } from "./snapshot-tags.ts";
@@ -170,7 +171,12 @@ async function openRepository(deps: DriverDeps, run: Run, slot: BackupSlot): Pro
 
 /** Saves the snapshot, records it in the volumes and lifts the fence. */
 async function saveAndRecord(deps: DriverDeps, run: Run, slot: BackupSlot): Promise<string> {
-  const { snapshotId = "", addedBytes = 0, warning } = await saveSlot(deps, run, slot);
+  const {
+    snapshotId = "",
+    addedBytes = 0,
+    warning,
+    anonymousPath,
+  } = await saveSlot(deps, run, slot);
   const { details } = run.operation;
   const created = details.current?.isNewRepository
     ? ` in the new repository ${details.policy.repository}`
@@ -184,6 +190,8 @@ async function saveAndRecord(deps: DriverDeps, run: Run, slot: BackupSlot): Prom
     details: { ...details, current: { ...details.current, saved } },
     actions: recordBackup(view, details, slot, lastBackup),
   }));
+  if (anonymousPath !== undefined)
+    throw refusal(`${saved}, but ${anonymousDataText(anonymousPath)}`);
   return saved;
 }
 
@@ -267,7 +275,8 @@ async function saveSlot(deps: DriverDeps, run: Run, slot: BackupSlot): Promise<J
   }
   const volumes = slotJobVolumes(service, slot, node);
   const message = `Saving ${slot.volumes.join(", ")} on ${hostname}`;
-  return runStep(deps, run, slot, { type: "save-files", series, expected, volumes }, message);
+  const job: BackupJob = { type: "save-files", series, expected, volumes, serviceId };
+  return runStep(deps, run, slot, job, message);
 }
 
 /** Reports whether the slot has a task that is running or waiting to run. */

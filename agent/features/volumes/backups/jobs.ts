@@ -11,6 +11,7 @@ import type {
   JobResult,
   JobVolume,
 } from "../../../../net/rpc/backup-schemas.ts";
+import { findAnonymousData } from "../../../platform/engine/anonymous-data.ts";
 import { createEngine } from "../../../platform/engine/client.ts";
 import { requireUnmounted } from "../../../platform/engine/volume-users.ts";
 import { DISK_MARKERS } from "../../../platform/engine/volume-markers.ts";
@@ -84,9 +85,13 @@ export async function runJob(
       await requireExpected(socketPath, job.expected);
       const paths = job.volumes.map(({ name }) => volumePath(name));
       const mounts = job.volumes.map(({ name }) => mountOf(name, volumePath(name), true));
-      return withRestic({ ...options, mounts }, (restic) =>
+      let anonymousPath: string | undefined;
+      for (const { name } of job.serviceId === undefined ? [] : job.volumes)
+        anonymousPath ??= await findAnonymousData(createEngine(socketPath), name, job.serviceId);
+      const saved = await withRestic({ ...options, mounts }, (restic) =>
         saveSnapshot(restic, job.series, { paths }, onProgress),
       );
+      return anonymousPath === undefined ? saved : { ...saved, anonymousPath };
     }
     case "prepare-restore":
       return prepareRestore(context, options, job);
@@ -169,8 +174,13 @@ async function prepareRestore(
       await requireSpace(restic, snapshotId, paths);
       if (!hasContent) return {};
       const saved = await saveSnapshot(restic, safety, { paths }, onProgress);
-      if (saved.warning === undefined) return saved;
-      throw new ClusterError("docker", `cannot save all of the current content: ${saved.warning}`);
+      if (saved.warning !== undefined)
+        throw new ClusterError(
+          "docker",
+          `cannot save all of the current content: ${saved.warning}`,
+        );
+      await requireReadable(restic, saved.snapshotId ?? "");
+      return saved;
     });
   } catch (error) {
     for (const { name } of missing) {
@@ -180,6 +190,16 @@ async function prepareRestore(
     }
     throw error;
   }
+}
+
+/** restic does not store data again that the repository's index lists, even if its file is damaged or gone. */
+async function requireReadable(restic: Restic, snapshotId: string): Promise<void> {
+  const args = ["--no-lock", "--no-cache", "dump", snapshotId, "/"];
+  const outcome = await restic.run(args, { allowed: "any", isOutputDropped: true });
+  if (outcome.code === 0) return;
+  throw refusal(
+    `the repository cannot give back the current content, so check it with "restic check --read-data": ${restic.failure(outcome).message}`,
+  );
 }
 
 async function requireSpace(restic: Restic, snapshotId: string, paths: string[]): Promise<void> {

@@ -2,6 +2,7 @@
 import { once } from "node:events";
 import { unreachable } from "../../../../core/assert.ts";
 import { ClusterError, refusal } from "../../../../core/errors.ts";
+import { findAnonymousData } from "../../../platform/engine/anonymous-data.ts";
 import type { Engine } from "../../../platform/engine/client.ts";
 import { requireUnmounted } from "../../../platform/engine/volume-users.ts";
 import { createVolume, describeStorage, findVolume } from "./engine-volumes.ts";
@@ -114,5 +115,7 @@ async function inspect(
   await requireUnmounted(engine, name, { allowsTasks: true });
   const listing = await listTree(volume.dir, { isLive: true, signal });
   const { usedBytes, largestBytes, apparentBytes } = listing;
-  return { ...storage, volume: { labels: volume.labels, usedBytes, largestBytes, apparentBytes } };
+  const facts = { labels: volume.labels, usedBytes, largestBytes, apparentBytes };
+  const anonymousPath = await findAnonymousData(engine, name);
+  return { ...storage, volume: anonymousPath === undefined ? facts : { ...facts, anonymousPath } };
 }

@@ -17,6 +17,8 @@ export type CopyFacts = {
     largestBytes: number;
     /** The sum of the file sizes, including the holes of sparse files. */
     apparentBytes: number;
+    /** A path at which a task that writes to the volume has data in an anonymous one. */
+    anonymousPath?: string;
   };
 };
 

@@ -3,6 +3,7 @@ import type { NodeObject } from "../../../../core/objects/node.ts";
 import { occupiedMessage } from "../../../../core/operations/move-request.ts";
 import { nameOf } from "../../../../core/scheduler/home.ts";
 import { sizeText } from "../../../../core/text.ts";
+import { anonymousDataText } from "../../../platform/engine/anonymous-data.ts";
 import type { CopyFacts } from "./nodes.ts";
 
 /** The space that a move leaves free on the target, so that the engine and the agent keep working. */
@@ -29,6 +30,7 @@ export function preflightProblem(move: {
   for (const { name, onSource, onTarget, isTargetStale } of volumes) {
     const [current, old] = [onSource.volume, onTarget.volume];
     if (!current) return `${from} has no volume ${name}`;
+    if (current.anonymousPath !== undefined) return anonymousDataText(current.anonymousPath);
     if (onSource.idMapping !== onTarget.idMapping) {
       return `the engines of ${from} and ${to} have different userns-remap settings, so the files would have the wrong owners`;
     }

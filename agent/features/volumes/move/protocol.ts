@@ -39,6 +39,8 @@ export const RESULT_SCHEMAS = {
         usedBytes: z.number(),
         largestBytes: z.number(),
         apparentBytes: z.number(),
+        /** A path at which a task that writes to the volume has other data. */
+        anonymousPath: z.string().exactOptional(),
       })
       .exactOptional(),
   }),

@@ -2,6 +2,7 @@ import { beforeEach, expect, test } from "bun:test";
 import { composeToModel } from "../../../../agent/specs/stacks/compose/compose.ts";
 import { restoring } from "../../../../agent/specs/stacks/plan-recovery.ts";
 import { updateAction } from "../../../../agent/specs/validate/service-change.ts";
+import { requireImageVolumes } from "../../../../agent/specs/validate/validate.ts";
 import { imageVolumePaths } from "../../../../core/objects/local-data.ts";
 import { isStateful } from "../../../../core/objects/stateful.ts";
 import { createScenario } from "../../features/deploy/scenario.ts";
@@ -149,4 +150,38 @@ test("a manual rollback during an upgrade needs force if it cannot keep an image
   const { warnings } = s.deploy(first.model.services, {}, { ...more, mayLeaveData: true });
   expect(s.stack().revisions.at(-1)?.hasImageVolumes).toBeUndefined();
   expect([warnings, kept()]).toEqual([[expect.stringContaining("starts empty at /data")], []]);
+});
+
+/** Deploys as `shoal stack deploy` does, which reads no image. */
+function deployStack(fields: string): void {
+  const files = [{ name: "s.yaml", text: `services: {db: {network_mode: none, ${fields}}}` }];
+  const { model } = composeToModel({ stack: "s", files, env: {}, contents: {} });
+  s.deploy(model.services, {}, { files, model });
+  s.settle();
+}
+
+test("a rollback to a revision of stack deploy keeps the volume, and so does that command", () => {
+  deployStack("image: 'ok:1'");
+  deploy("image: 'crash:1'", ["/data"]);
+  expect([s.outcomes(), kept()]).toEqual(["converged failed converged", ["/data"]]);
+  deployStack("image: 'ok:2'");
+  expect([kept(), spec().UpdateConfig?.Order ?? "stop-first"]).toEqual([["/data"], "stop-first"]);
+});
+
+test("an update through Docker's API cannot drop the volume unnoticed", () => {
+  deploy("image: 'ok:1'", ["/data"]);
+  const next = structuredClone(spec());
+  next.TaskTemplate.ContainerSpec.Mounts = [];
+  expect(() => requireImageVolumes(spec(), next)).toThrow("would start empty at /data");
+  next.TaskTemplate.ContainerSpec.Mounts = [{ Type: "volume", Target: "/data/" }];
+  expect(() => requireImageVolumes(spec(), next)).not.toThrow();
+});
+
+test("a service does not return to the volume while it has newer data in an anonymous one", () => {
+  deploy("image: 'ok:1', volumes: [/data]", ["/data"]);
+  const [nodeId = "", name] = [s.view.nodes()[0]?.id, "s_db_data-bd4741-1"];
+  const users = [{ serviceName: "s_db", slot: 1 }];
+  const object = { id: `${nodeId}.${name}`, nodeId, name, hostname: "h", users };
+  s.apply([{ type: "create", table: "volume", object }]);
+  expect(() => deploy("image: 'ok:1'", ["/data"])).toThrow(`volume ${name} has older data`);
 });

@@ -1,0 +1,67 @@
+/** Finds data that a task keeps in an anonymous volume only because its image declares one. */
+import { readdir } from "node:fs/promises";
+import { z } from "zod";
+import { TASK_ID_LABEL, TASK_NAME_LABEL } from "../host/engine-labels.ts";
+import { checkShape } from "../host/shape.ts";
+import type { Engine } from "./client.ts";
+import { isAnonymousVolume } from "./volume-markers.ts";
+
+const listSchema = z.array(
+  z.object({ Id: z.string(), State: z.string(), Labels: z.record(z.string(), z.string()) }),
+);
+const containerSchema = z.object({
+  HostConfig: z.object({
+    Mounts: z.array(z.object({ Source: z.string().nullish(), Target: z.string() })).nullish(),
+  }),
+  Mounts: z.array(
+    z.object({
+      Name: z.string().nullish(),
+      Source: z.string(),
+      Destination: z.string(),
+      RW: z.boolean(),
+    }),
+  ),
+});
+
+/** Returns a path with such data in a task that writes to the volume, or that was the last of its slot to do so. */
+export async function findAnonymousData(
+  engine: Pick<Engine, "request" | "getJson">,
+  volume: string,
+  serviceId?: string,
+): Promise<string | undefined> {
+  const label = serviceId ? `com.docker.swarm.service.id=${serviceId}` : TASK_ID_LABEL;
+  const filters = encodeURIComponent(JSON.stringify({ volume: [volume], label: [label] }));
+  // The engine lists the newest container first.
+  const all = checkShape(
+    await engine.getJson(`/containers/json?all=1&filters=${filters}`),
+    listSchema,
+  );
+  const bySlot = Map.groupBy(
+    all.filter(({ State }) => State !== "created"),
+    ({ Labels }) => Labels[TASK_NAME_LABEL]?.replace(/\.[^.]+$/, ""),
+  );
+  for (const [last] of bySlot.values()) {
+    const response = await engine.request(`/containers/${last?.Id}/json`);
+    if (response.status === 404) continue;
+    const { HostConfig, Mounts } = checkShape(await response.json(), containerSchema);
+    if (!Mounts.some(({ Name, RW }) => Name === volume && RW)) continue;
+    const disposable = (HostConfig.Mounts ?? []).filter((it) => !it.Source).map((it) => it.Target);
+    for (const { Name, Source, Destination } of Mounts) {
+      if (!isAnonymousVolume(Name ?? "") || disposable.includes(Destination)) continue;
+      if (await hasFiles(Source)) return Destination;
+    }
+  }
+  return undefined;
+}
+
+/** A mount below the volume leaves only directories in it. */
+async function hasFiles(dir: string): Promise<boolean> {
+  const entries = await readdir(dir, { withFileTypes: true }).catch(() => []);
+  if (entries.some((entry) => !entry.isDirectory())) return true;
+  for (const { name } of entries) if (await hasFiles(`${dir}/${name}`)) return true;
+  return false;
+}
+
+export function anonymousDataText(path: string): string {
+  return `the task also has data at ${path}, in an anonymous volume of its image. Mount a named volume there, which takes over that data, or an anonymous one if the data may be lost`;
+}
