@@ -10,7 +10,7 @@
  */
 import { readdirSync } from "node:fs";
 import { join, relative, resolve } from "node:path";
-import { loadProject } from "../agent/client/project/load.ts";
+import { findProject } from "../agent/client/project/load.ts";
 import type { StackModel } from "../agent/specs/stacks/compose/model.ts";
 import { ClusterError } from "../core/errors.ts";
 import { createFakePorts, type FakePorts } from "../test/agent/api/fake-ports.ts";
@@ -62,7 +62,7 @@ async function check(binary: string, cwd: string): Promise<Outcome> {
   // Compose writes every literal dollar sign twice. The cast trusts its output format.
   const config = JSON.parse(run.stdout.toString().replaceAll("$$", () => "$")) as Config;
   try {
-    const project = loadProject({ files: [], envFiles: [], profiles: [], cwd, env });
+    const project = findProject({ files: [], envFiles: [], profiles: [], cwd, env }).load(true);
     const result = convertProject(project);
     const ports = createFakePorts("/nonexistent");
     await createExternals(ports, result.model);

@@ -14,7 +14,8 @@ import { type Amounts, hostPortsOf, type NodeInfo, reservationsOf } from "./node
 import { type VolumeObstacle, volumeObstacles } from "./volume-obstacles.ts";
 import { imageObstacle } from "./image-fit.ts";
 import { PROXY_LABEL } from "../objects/ingress.ts";
-import { INGRESS_LEVEL, nodeLevel } from "../store/levels.ts";
+import { bundlesOf } from "../objects/project-files.ts";
+import { INGRESS_LEVEL, nodeLevel, PROJECT_FILES_LEVEL } from "../store/levels.ts";
 
 /** A task's requirements for a node. */
 export type TaskRequirements = {
@@ -25,6 +26,7 @@ export type TaskRequirements = {
   constraints: readonly Constraint[] | undefined;
   platforms: readonly Platform[];
   image: string;
+  hasBundles: boolean;
   hostPorts: string[];
   /** The maximum number of replicas per node, or 0 for no limit. */
   maxReplicas: number;
@@ -57,6 +59,7 @@ export function requirementsOf(task: Task, view: ClusterView): TaskRequirements 
     constraints: readConstraints(placement?.Constraints ?? []),
     platforms: placement?.Platforms ?? [],
     image: task.spec.ContainerSpec.Image,
+    hasBundles: bundlesOf(task.spec.ContainerSpec).length > 0,
     hostPorts: hostPortsOf(task),
     maxReplicas: placement?.MaxReplicas ?? 0,
     replaces: task.replaces,
@@ -123,7 +126,9 @@ export const FILTERS: readonly Filter[] = [
   },
   {
     name: "version",
-    check: ({ image }, { node }) => imageObstacle(image, node) !== "version",
+    check: ({ image, hasBundles }, { node }) =>
+      imageObstacle(image, node) !== "version" &&
+      (!hasBundles || nodeLevel(node) >= PROJECT_FILES_LEVEL),
     explain: (count) => `shoal is too old for cluster images on ${plural(count, "node")}`,
   },
   {

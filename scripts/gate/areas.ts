@@ -39,6 +39,8 @@ export const AREAS: Readonly<Record<string, readonly string[]>> = {
     "agent/specs/stacks/",
     "agent/client/build/",
     "agent/client/project/",
+    "agent/runtime/project-files/",
+    "test/differential/compose/",
     "core/orchestrator/",
   ],
   edge: [

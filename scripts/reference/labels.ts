@@ -204,6 +204,13 @@ export const LABELS: Readonly<Record<`shoal.${string}`, Label>> = {
     description: "Sets the timeout after which a stalled update pauses or rolls back",
     topic: "services",
   },
+  "shoal.project.on-conflict": {
+    scope: "service",
+    values: "`replace` or `keep`",
+    description:
+      "Tells `shoal deploy` what to do with a mounted file that both the project and a service have changed",
+    topic: "compose",
+  },
   "shoal.when-silent": {
     scope: "service",
     values: "`replace` (default), `stay`, or `stop:<duration>` from `10s` to `24h`",
@@ -308,6 +315,11 @@ export const LABELS: Readonly<Record<`shoal.${string}`, Label>> = {
     scope: "internal",
     setOn: "Volumes",
     description: "The relative bind mount of a Compose project that the volume replaces",
+  },
+  "shoal.project.files": {
+    scope: "internal",
+    setOn: "Mounts",
+    description: "The stored project files that are merged into the volume",
   },
   "shoal.image.volume": {
     scope: "internal",

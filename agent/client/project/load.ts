@@ -14,7 +14,9 @@ import { type ProjectSources, readProjectFiles } from "../../specs/stacks/compos
 import { isRemote } from "../../specs/stacks/compose/project-paths.ts";
 import { newReport, throwProblems } from "../../specs/stacks/compose/report.ts";
 import { withSlashes } from "../client-os.ts";
-import { bindSources, isInside } from "./bind-sources.ts";
+import { bindSources } from "./bind-sources.ts";
+import type { Bundle } from "./pack-bundle.ts";
+import { isInside } from "./walk-directory.ts";
 import { discover, projectName, type ProjectOptions, STANDARD_INPUT } from "./discover.ts";
 import { isFile, localPath, readBytes, readText, STDIN_PATH } from "./read-file.ts";
 
@@ -22,6 +24,8 @@ export type Project = {
   name: string;
   directory: string;
   request: Pick<StackRequestBody, "Files" | "Env" | "Contents" | "Project">;
+  /** The files that must be sent before the request is applied. */
+  bundles: Bundle[];
   builds: BuildSpec[];
   /** The builds of services whose profiles are not selected. */
   unselectedBuilds: BuildSpec[];
@@ -31,10 +35,13 @@ export type Project = {
   warnings: string[];
 };
 
-/** @throws {ClusterError} with code `invalid-argument` if the project cannot be found, read or converted. */
-export function loadProject(options: ProjectOptions): Project {
+/**
+ * Reads the project's Compose files. `load` reads the rest, for a cluster with or without bundles.
+ * @throws {ClusterError} with code `invalid-argument` if the project cannot be found, read or converted.
+ */
+export function findProject(options: ProjectOptions) {
   const found = discover(options);
-  const { directory, warnings } = found;
+  const { directory } = found;
   if (!statSync(directory, { throwIfNoEntry: false })?.isDirectory()) {
     throw invalid(`Cannot read the project: the directory ${directory} does not exist`);
   }
@@ -44,6 +51,18 @@ export function loadProject(options: ProjectOptions): Project {
       : { name: withSlashes(relative(directory, path)), text: readText(path) },
   );
   const name = projectName(options.name, found, files);
+  return { name, load: (hasBundles: boolean) => readProject({ found, files, name, hasBundles }) };
+}
+
+function readProject(input: {
+  found: ReturnType<typeof discover>;
+  files: { name: string; text: string }[];
+  name: string;
+  hasBundles: boolean;
+}): Project {
+  const { found, files, name, hasBundles } = input;
+  const { directory } = found;
+  const warnings = [...found.warnings];
   const builtIn = new Map([
     ["COMPOSE_PROJECT_NAME", name],
     ["PWD", directory],
@@ -64,7 +83,8 @@ export function loadProject(options: ProjectOptions): Project {
   const variables = new Map<string, string>();
   const contents = new Map<string, string>();
   const paths = new Map<string, ProjectPath>();
-  const describe = bindSources({ directory, composeFile: found.files[0] ?? "", warnings });
+  const composeFile = found.files[0] ?? "";
+  const binds = bindSources({ stack: name, directory, composeFile, warnings, hasBundles });
   const roots = { files: files.map((file) => file.name), profiles: found.profiles };
   const sources: ProjectSources = {
     ...roots,
@@ -75,7 +95,7 @@ export function loadProject(options: ProjectOptions): Project {
       contents,
       ifFile((path) => readBytes(path).toString("base64")),
     ),
-    path: (path, use) => paths.getOrInsertComputed(path, () => describe(path, use)),
+    path: (path, use) => paths.getOrInsertComputed(path, () => binds.describe(path, use)),
   };
   const { result, merged } = projectToModel(sources);
   const report = newReport(files);
@@ -97,6 +117,7 @@ export function loadProject(options: ProjectOptions): Project {
       Contents: Object.fromEntries(contents),
       Project: { Files: roots.files, Profiles: roots.profiles, Paths: Object.fromEntries(paths) },
     },
+    bundles: binds.bundles,
     builds: builds.map((build) => withAbsolutePaths(directory, build)),
     unselectedBuilds,
     images: [...new Set(pulled.map((spec) => spec.TaskTemplate.ContainerSpec.Image))],

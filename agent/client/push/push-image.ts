@@ -27,6 +27,8 @@ const inspectSchema = z.tuple([
 export type PushOptions = {
   /** The name in the cluster, such as `shop-web:latest`. */
   name: string;
+  /** What the progress calls the image, if not by its name. */
+  title?: string;
   /** The stack that owns the image. Without it, every stack can use the image. */
   stack?: string;
   /** Keeps the image for as long as it has this name. By default it is removed once no service needs it. */
@@ -42,10 +44,10 @@ export async function pushImage(
   api: Pick<ApiClient, "request">,
   options: PushOptions & Pick<SendOptions, "archive" | "inspected">,
 ): Promise<PushResult> {
-  const { name, stack, keep = false, progress, archive, inspected } = options;
+  const { name, title = name, stack, keep = false, progress, archive, inspected } = options;
   requireTag(name);
   const show = (state: string, detail?: string) =>
-    progress.update(`push ${name}`, `${name}: ${state}`, detail);
+    progress.update(`push ${name}`, `${title}: ${state}`, detail);
   const result = await sendImage(apiTarget(api, stack), {
     Name: name,
     Stack: stack,

@@ -1,5 +1,6 @@
 /** Connects the image store (agent/features/images/store) to this node. It is imported on first use. */
 import type { Socket } from "node:net";
+import { dirname } from "node:path";
 import { ClusterError } from "../../../core/errors.ts";
 import type { NodeId } from "../../../core/ids.ts";
 import type { Random } from "../../../core/random.ts";
@@ -18,6 +19,8 @@ import { createEngine } from "../../platform/engine/client.ts";
 import type { Logger } from "../../platform/host/logger.ts";
 import { createEngineImages } from "../../features/images/site-cache/engine-images.ts";
 import { createLoopbackRegistry } from "../../features/images/site-cache/loopback-registry.ts";
+import { saveBundle } from "../../runtime/project-files/cache.ts";
+import { projectFilesDir } from "../../runtime/project-files/mounts.ts";
 import type { NodeClock } from "../identity/clock.ts";
 import type { LifecycleState } from "./context.ts";
 import { type ManagerComponents, managerOf, type Member } from "./state.ts";
@@ -99,7 +102,8 @@ export function createClusterImages(deps: Deps) {
         const rotated = [...ids.slice(start % ids.length), ...ids];
         return [...new Set([...(managerOf(now.state) ? [identity.nodeId] : []), ...rotated])];
       };
-      return loadImage({ managerIds, connect, loopback, engine }, reference);
+      const save = saveBundle.bind(undefined, projectFilesDir(dirname(deps.dir)));
+      return loadImage({ managerIds, connect, loopback, engine, saveBundle: save }, reference);
     },
     maintain: async () => {
       const digest = await store.scrub();

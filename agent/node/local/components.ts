@@ -5,6 +5,7 @@
  */
 import { rm } from "node:fs/promises";
 import { join } from "node:path";
+import { projectFilesDir } from "../../runtime/project-files/mounts.ts";
 import { MessageChannel } from "node:worker_threads";
 import { assert } from "../../../core/assert.ts";
 import type { AssignmentsMessage } from "../../../core/dispatcher/assignment.ts";
@@ -284,8 +285,8 @@ export async function startLocalComponents(options: LocalOptions): Promise<Local
         await stopBoth();
         return;
       }
-      await rm(layersDir(dataDir), { recursive: true, force: true });
-      await rm(clusterImagesDir(dataDir), { recursive: true, force: true });
+      for (const dirOf of [layersDir, clusterImagesDir, projectFilesDir])
+        await rm(dirOf(dataDir), { recursive: true, force: true });
       // Run every cleanup step even if one fails. For example, removing a network fails if a standalone container still
       // uses it.
       containerDns?.stop();

@@ -42,6 +42,7 @@ import { type EngineIsolation, fileMounts, withHostOwner } from "./file-mounts.t
 import { applyContainerOptions, requireEngine } from "../../specs/options/container-options.ts";
 import type { EngineDns } from "../../platform/host/engine-dns.ts";
 import { RESOLV_CONF } from "../../specs/render/resolv-conf.ts";
+import { planProjectMounts, type ProjectMount } from "../project-files/mounts.ts";
 import { taskDns } from "./task-dns.ts";
 import {
   expandTemplate,
@@ -140,6 +141,7 @@ export type ContainerPlan = {
    * ignores those settings.
    */
   volumes: VolumeBody[];
+  projectMounts: ProjectMount[];
 };
 
 export type ContainerInput = {
@@ -162,6 +164,8 @@ export type ContainerInput = {
   dockerNetworkName(network: Network): string;
   /** The directory that holds this task's files. */
   filesDir: string;
+  /** The directory of this node's project files. */
+  projectFilesDir?: string | undefined;
   /**
    * The socket paths used to redirect bind mounts of the Docker socket to shoal's API socket. If absent, mounts are not
    * redirected.
@@ -186,12 +190,25 @@ export function containerPlan(input: ContainerInput): ContainerPlan {
   const logDriver = logDriverOf(task);
   const dns = dnsSettings(input, legs);
   const files = [...taskFiles(input, context), ...dns.files];
-  const { binds, mounts } = splitMounts(
-    (spec.Mounts ?? []).map((mount) => expandMount(mount, context)),
-    input.platform.engineVersion,
-  );
+  const options = expandAll(spec.EngineOptions, context);
   const { isolation = {} } = input.platform;
-  const mounted = fileMounts(files, input.filesDir, isolation);
+  const project = planProjectMounts({
+    written: spec.Mounts ?? [],
+    expanded: (spec.Mounts ?? []).map((mount) => expandMount(mount, context)),
+    fileTargets: files.map(({ target }) => target),
+    tmpfsTargets: Object.keys(options?.Tmpfs ?? {}),
+    binds: options?.Binds ?? [],
+    dir: input.projectFilesDir ?? "",
+    root: withHostOwner({ uid: 0, gid: 0 }, isolation, options?.UsernsMode),
+  });
+  const { binds, mounts } = splitMounts(project.mounts, input.platform.engineVersion);
+  const mounted = fileMounts(
+    [
+      ...project.trees.map((tree) => ({ ...tree, isShared: true })),
+      ...files.map((file) => ({ source: `${input.filesDir}/${file.name}`, target: file.target })),
+    ],
+    isolation,
+  );
   const hostPorts = (task.ports ?? []).filter((port) => port.PublishMode === "host");
 
   const body: ContainerBody = {
@@ -250,7 +267,6 @@ export function containerPlan(input: ContainerInput): ContainerPlan {
       }),
     },
   };
-  const options = expandAll(spec.EngineOptions, context);
   if (options?.StorageOpt !== undefined && input.platform.hasContainerdStore === true) {
     // The containerd image store would silently ignore the options.
     throw invalid(
@@ -275,6 +291,7 @@ export function containerPlan(input: ContainerInput): ContainerPlan {
       withHostOwner(file, isolation, options?.UsernsMode),
     ),
     volumes: mounts.flatMap(volumeBody),
+    projectMounts: project.projectMounts,
   };
 }
 

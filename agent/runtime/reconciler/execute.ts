@@ -8,6 +8,7 @@ import { ClusterError, hasReason, invalid, refusal } from "../../../core/errors.
 import type { Task } from "../../../core/objects/task.ts";
 import { startProblem } from "../../../core/volumes/loss.ts";
 import { readEngineDns } from "../../platform/host/engine-dns.ts";
+import type { ProjectFiles } from "../project-files/provide.ts";
 import type { ApiSockets } from "./api-socket.ts";
 import {
   type ContainerInput,
@@ -53,6 +54,7 @@ export type ExecuteDeps = {
   images: Images;
   networks: DockerNetworks;
   files: TaskFiles;
+  projectFiles?: ProjectFiles;
   /** The sockets used to redirect bind mounts of the Docker socket (api-socket.ts). */
   sockets?: ApiSockets;
   /** The engine's plugin operations. If absent, plugin tasks are rejected. */
@@ -139,6 +141,7 @@ async function runStep(deps: ExecuteDeps, input: ExecuteInput): Promise<StepResu
       const { plan, task } = planOf(deps, input);
       await requireVolumes(deps.docker, task, input);
       deps.files.write(step.taskId, plan.files);
+      await deps.projectFiles?.apply(plan.projectMounts, step.containerId);
       await deps.docker.startContainer(step.containerId);
       return undefined;
     }
@@ -206,6 +209,12 @@ async function prepare(deps: ExecuteDeps, input: ExecuteInput): Promise<StepResu
     files.write(step.taskId, plan.files);
     for (const volume of plan.volumes) warning = (await createVolume(docker, volume)) ?? warning;
     const body = await takeOverAnonymousVolumes(docker, task, plan.body);
+    if (deps.projectFiles && plan.projectMounts.length > 0) {
+      const prepared = deps.projectFiles.prepare(plan.projectMounts);
+      await untilAborted(prepared, signal);
+      if (signal.aborted) return {};
+      body.HostConfig.Mounts.push(...(await prepared));
+    }
     containerId = await docker.createContainer(plan.name, body);
   }
   const connected = input.container?.dockerNetworks ?? plan.legs.slice(0, 1).map(dockerNetworkOf);
@@ -290,13 +299,14 @@ function planOf(deps: ExecuteDeps, input: ExecuteInput) {
     configs: desired.configs,
     dockerNetworkName,
     filesDir: deps.files.dirOf(task.id),
+    projectFilesDir: deps.projectFiles?.dir,
     ...(sockets ? { sockets } : {}),
     ...(sockets && needsEngineDns ? { engineDns: readEngineDns(sockets.engine) } : {}),
   });
   return { plan, task, clusterId: settings.clusterId };
 }
 
-async function untilAborted(work: Promise<void>, signal: AbortSignal): Promise<void> {
+async function untilAborted(work: Promise<unknown>, signal: AbortSignal): Promise<void> {
   if (signal.aborted) {
     work.catch(() => {});
     return;

@@ -41,19 +41,18 @@ export function withHostOwner<File extends { uid: number; gid: number }>(
   return { ...file, uid: remappedRoot.uid + file.uid, gid: remappedRoot.gid + file.gid };
 }
 
-/** Returns the entries of HostConfig.Mounts and HostConfig.Binds for files in the directory `dir`. */
+/** Returns the entries of HostConfig.Mounts and HostConfig.Binds for read-only paths. Tasks share some of them. */
 export function fileMounts(
-  files: readonly { name: string; target: string }[],
-  dir: string,
+  files: readonly { source: string; target: string; isShared?: boolean }[],
   { hasSelinux = false }: EngineIsolation,
 ): { mounts: Record<string, unknown>[]; binds: string[] } {
   const mounts: Record<string, unknown>[] = [];
   const binds: string[] = [];
-  for (const { name, target } of files) {
-    const source = `${dir}/${name}`;
-    // With SELinux, use HostConfig.Binds, because only that syntax can request a private label (`Z`). It cannot express
+  for (const { source, target, isShared } of files) {
+    // With SELinux, use HostConfig.Binds, because only that syntax can request a label (`z` or `Z`). It cannot express
     // a path that contains a colon.
-    if (hasSelinux && !target.includes(":")) binds.push(`${source}:${target}:ro,Z`);
+    if (hasSelinux && !target.includes(":"))
+      binds.push(`${source}:${target}:ro,${isShared ? "z" : "Z"}`);
     else mounts.push({ Type: "bind", Source: source, Target: target, ReadOnly: true });
   }
   return { mounts, binds };

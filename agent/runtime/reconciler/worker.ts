@@ -29,6 +29,8 @@ import { drainConnections } from "./tcp-drain.ts";
 import { containerCounters, readHierarchies } from "../usage/cgroups.ts";
 import { hostCounters, spaceOf } from "../usage/host-counters.ts";
 import { type Sampler, startSampler } from "../usage/sampler.ts";
+import { projectFilesDir } from "../project-files/mounts.ts";
+import { createProjectFiles } from "../project-files/provide.ts";
 import { createClusterImageLoads } from "./cluster-image-loads.ts";
 
 /** The tmpfs directory for task files. Task IDs are unique, so several agents on one test host can share it. */
@@ -40,6 +42,7 @@ const BOOT_MARK = "/run/shoal/has-run";
  * host reports that to its containers through path MTU discovery, like any router.
  */
 const UNDERLAY_MTU = 1_500;
+const COLLECT_PERIOD_MS = 600_000;
 
 /** Serves the reconciler protocol (protocol.ts) in this worker thread. */
 export function startReconcilerWorker(): void {
@@ -64,7 +67,13 @@ export function startReconcilerWorker(): void {
           images = imageHold.guard(
             createImages(docker, { seed: seeds.seed, loadFromCluster: loads.load }),
           );
+          const dir = projectFilesDir(dirname(input.dir));
+          const projectFiles = createProjectFiles({ dir, engine, download: loads.load });
+          // After a failure, such as an outage of the engine, the next round tries again.
+          const collect = () => void projectFiles.collect(Date.now()).catch(() => undefined);
+          setInterval(collect, COLLECT_PERIOD_MS).unref();
           reconciler = startReconciler({
+            projectFiles,
             docker,
             images,
             plugins: createPlugins(engineSocket),

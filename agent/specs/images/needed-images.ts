@@ -1,4 +1,5 @@
 /** Decides which images the cluster may still need. No I/O. */
+import { referencesOf } from "../../../core/objects/project-files.ts";
 import { DEFAULT_RESTIC_IMAGE, readBackupPolicy } from "../../../core/objects/backup-labels.ts";
 import { engineNameOf, parseClusterReference } from "../../../core/objects/image.ts";
 import { retainedSpecsOf, type ServiceSpec } from "../../../core/objects/service.ts";
@@ -20,7 +21,8 @@ function* imageUses(
     for (const image of retainedSpecsOf(service).flatMap(imagesOf)) yield [image, user];
     // An interrupted update can leave tasks whose spec the service no longer has.
     for (const { spec, status } of view.tasksByService(service.id)) {
-      if (!isTaskDead(status.state)) yield [spec.ContainerSpec.Image, user];
+      if (isTaskDead(status.state)) continue;
+      for (const reference of referencesOf(spec.ContainerSpec)) yield [reference, user];
     }
   }
   for (const { spec, revisions } of view.stacks()) {
@@ -32,7 +34,7 @@ function* imageUses(
   }
 }
 
-const taskImageOf = (spec: ServiceSpec) => [spec.TaskTemplate.ContainerSpec.Image];
+const taskImageOf = (spec: ServiceSpec) => referencesOf(spec.TaskTemplate.ContainerSpec);
 
 /** Returns the images that an engine should keep, which include those that run backups. */
 export function neededReferences(view: ClusterView): Set<string> {

@@ -32,6 +32,7 @@ import { STATEFUL_LABELS } from "../../../core/objects/stateful.ts";
 import { SUBSET_LABEL } from "../../../core/objects/subset.ts";
 import { MAX_UNAVAILABLE_LABEL } from "../../../core/objects/max-unavailable.ts";
 import { PROGRESS_DEADLINE_LABEL } from "../../../core/orchestrator/progress-deadline.ts";
+import { ON_CONFLICT_LABEL } from "../../../core/objects/project-files.ts";
 import { WHEN_SILENT_LABEL } from "../../../core/objects/when-silent.ts";
 import { LISTEN_LABEL } from "../../../core/objects/listen.ts";
 import {
@@ -523,6 +524,7 @@ const SERVICE_LABELS: readonly string[] = [
   AFFINITY_LABEL,
   PUBLISH_LABEL,
   SUBSET_LABEL,
+  ON_CONFLICT_LABEL,
   ...STATEFUL_LABELS,
   DEPENDS_ON_LABEL,
   ...SCHEDULE_LABELS,

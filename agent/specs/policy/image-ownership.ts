@@ -1,4 +1,5 @@
 /** Checks that a user who is restricted to certain stacks runs only their own and shared cluster images. No I/O. */
+import { bundlesOf } from "../../../core/objects/project-files.ts";
 import {
   type ClusterImage,
   isClusterReference,
@@ -21,6 +22,13 @@ export function foreignImageProblem(
 ): string | undefined {
   const { Image } = spec.TaskTemplate.ContainerSpec;
   const earlier = before ? retainedSpecsOf(before) : [];
+  const mounted = earlier.flatMap(({ TaskTemplate }) => bundlesOf(TaskTemplate.ContainerSpec));
+  for (const reference of bundlesOf(spec.TaskTemplate.ContainerSpec)) {
+    // A dry run has not sent its bundles. A proposal fails if one of them is missing.
+    const bundle = view.image(parseClusterReference(reference)?.id ?? "");
+    if (bundle && !isVisibleImage(bundle, stacks) && !mounted.includes(reference))
+      return `the project files ${reference} are not in your stacks`;
+  }
   if (earlier.some(({ TaskTemplate }) => TaskTemplate.ContainerSpec.Image === Image))
     return undefined;
   const problem = `the image ${Image} is not in your stacks`;

@@ -6,6 +6,7 @@
  * local volume (../../runtime/reconciler/volume-owner.ts). An object's name never grants access, but a name can be
  * refused because it has another stack's prefix.
  */
+import { bundleOf } from "../../../core/objects/project-files.ts";
 import type { Labels } from "../../../core/objects/object-meta.ts";
 import { retainedSpecsOf, type ServiceSpec } from "../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
@@ -113,10 +114,13 @@ function volumeMountsOf({ ContainerSpec: { Mounts = [] } }: TaskSpec): VolumeMou
     ReadOnly?: boolean;
     VolumeOptions?: { Labels?: Labels; Subpath?: string };
   };
-  return (Mounts as Mount[]).flatMap(({ Type, Source: name, ReadOnly, VolumeOptions }) => {
+  return (Mounts as Mount[]).flatMap((mount) => {
+    const { Type, Source: name, ReadOnly, VolumeOptions } = mount;
     if (Type !== "volume" || !name) return [];
     const stack = VolumeOptions?.Labels?.[STACK_LABEL];
-    const key = JSON.stringify([name, stack, ReadOnly === true, VolumeOptions?.Subpath ?? ""]);
+    // The node writes a bundle to the whole volume, however it is mounted.
+    const access = bundleOf(mount) ? [] : [ReadOnly === true, VolumeOptions?.Subpath ?? ""];
+    const key = JSON.stringify([name, stack, ...access]);
     return [{ name, stack, key }];
   });
 }

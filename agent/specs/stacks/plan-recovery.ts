@@ -1,4 +1,5 @@
 /** Plans what a rollback or a retry does differently from an ordinary deployment. */
+import { referencesOf } from "../../../core/objects/project-files.ts";
 import { refusal } from "../../../core/errors.ts";
 import { parseClusterReference } from "../../../core/objects/image.ts";
 import { hasStarted } from "../../../core/placement/data-places.ts";
@@ -154,18 +155,18 @@ export function refuseLostImages(view: ClusterView, actions: readonly StoreActio
   for (const action of actions) {
     if (action.type !== "update" || action.table !== "service" || !action.set.spec) continue;
     const { Name, TaskTemplate } = action.set.spec;
-    const { Image } = TaskTemplate.ContainerSpec;
-    const { id } = parseClusterReference(Image) ?? {};
-    if (
-      id === undefined ||
-      Image === view.service(action.id)?.spec.TaskTemplate.ContainerSpec.Image
-    )
-      continue;
-    if (view.image(id)?.copies.some(isPresent)) continue;
-    const hasRun = (task: Task) =>
-      task.spec.ContainerSpec.Image === Image && hasStarted(task) && isPresent(task.nodeId);
-    if (view.tasksByService(action.id).some(hasRun)) continue;
-    throw refusal(`no node that is up has the image ${Image} of service ${Name}`);
+    const current = view.service(action.id)?.spec.TaskTemplate.ContainerSpec;
+    for (const reference of referencesOf(TaskTemplate.ContainerSpec)) {
+      const { id } = parseClusterReference(reference) ?? {};
+      if (id === undefined || (current && referencesOf(current).includes(reference))) continue;
+      if (view.image(id)?.copies.some(isPresent)) continue;
+      const hasRun = (task: Task) =>
+        referencesOf(task.spec.ContainerSpec).includes(reference) &&
+        hasStarted(task) &&
+        isPresent(task.nodeId);
+      if (view.tasksByService(action.id).some(hasRun)) continue;
+      throw refusal(`no node that is up has the image ${reference} of service ${Name}`);
+    }
   }
 }
 

@@ -11,6 +11,7 @@ import { LISTEN_LABEL } from "../../../core/objects/listen.ts";
 import { MAX_UNAVAILABLE_LABEL } from "../../../core/objects/max-unavailable.ts";
 import { SITE_LABEL } from "../../../core/objects/node.ts";
 import type { Labels } from "../../../core/objects/object-meta.ts";
+import { ON_CONFLICT_LABEL } from "../../../core/objects/project-files.ts";
 import { ON_NODE_REMOVAL_LABEL } from "../../../core/objects/stateful.ts";
 import { SUBSET_LABEL } from "../../../core/objects/subset.ts";
 import { WHEN_SILENT_LABEL } from "../../../core/objects/when-silent.ts";
@@ -27,6 +28,7 @@ const LEVELS: Record<string, number> = {
   [ON_NODE_REMOVAL_LABEL]: 3,
   [MAX_UNAVAILABLE_LABEL]: 3,
   [SUBSET_LABEL]: 3,
+  [ON_CONFLICT_LABEL]: 4,
 };
 
 /**

@@ -86,7 +86,7 @@ describeLab("Compose projects", { hosts: 2, agents: true }, (made) => {
   test("containers see the project's files and share its data directory", async () => {
     const { code, stdout, stderr } = await deploy();
     expect(code, stdout + stderr).toBe(0);
-    expect(stdout + stderr).toMatch(/\.\/data → volume shop_data-\w+\n\.\/html → 2 configs/);
+    expect(stdout + stderr).toMatch(/\.\/data → volume shop_data-\w+\n\.\/html → a read-only copy/);
     expect(await page()).toBe("one");
     const web = await running("shop_shop-web");
     // The image's own /www/cgi-bin is hidden.

@@ -1,4 +1,5 @@
 /** Keeps a cluster image from being removed while a request puts it into a service's spec. */
+import { referencesOf } from "../../../../core/objects/project-files.ts";
 import { parseClusterReference } from "../../../../core/objects/image.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
 import type { UnixMs } from "../../../../core/ids.ts";
@@ -12,7 +13,8 @@ export function imageUseActions(actions: readonly StoreAction[], usedAtMs: UnixM
     if (action.type === "task-status" || action.type === "remove" || action.table !== "service")
       return [];
     const spec = action.type === "create" ? action.object.spec : action.set.spec;
-    return parseClusterReference(spec?.TaskTemplate.ContainerSpec.Image ?? "")?.id ?? [];
+    const references = spec ? referencesOf(spec.TaskTemplate.ContainerSpec) : [];
+    return references.flatMap((reference) => parseClusterReference(reference)?.id ?? []);
   });
   return [...new Set(ids)].map((id) => ({ type: "update", table: "image", id, set: { usedAtMs } }));
 }

@@ -49,7 +49,7 @@ export const SCHEMAS = {
       Paths: {
         type: "array",
         description:
-          "For each relative bind mount of a project: its Path, and the Volume, Configs and Secrets that replace it",
+          "For each relative bind mount of a project: its Path, and the Volume, Bundle, Configs and Secrets that replace it",
         items: { type: "object" },
       },
       Changes: {

@@ -8,7 +8,14 @@ import { isLimited } from "../../../specs/access.ts";
 import { currentCaller } from "../../request/caller.ts";
 import { type ApiContext, propose } from "../common/context.ts";
 import type { DesiredStack, Options } from "./stack-request.ts";
-import { type Images, imagesOf, authsOf, requireBuilt, withImageNotes } from "./stack-images.ts";
+import {
+  type Images,
+  imagesOf,
+  authsOf,
+  requireBuilt,
+  requireBundles,
+  withImageNotes,
+} from "./stack-images.ts";
 import { type PlanResponse, renderPlan } from "./stack-responses.ts";
 
 /**
@@ -94,6 +101,7 @@ export async function deploy(
   return planAndPropose(context, async () => {
     const images = await imagesOf(context, name, desired, options);
     requireBuilt(images);
+    await context.deps.read((view) => requireBundles(view, desired));
     return async () => {
       const plan = await makePlan(context, name, desired, options, images);
       if (options.Token !== "" && options.Token !== plan.token) {

@@ -62,12 +62,23 @@ export function readBase(
  */
 export function editedProject(
   { Files, Profiles, Paths }: ProjectInput,
-  { envFiles, secretFiles }: StackInputs,
+  { envFiles, secretFiles, configFiles }: StackInputs,
   request: { Files: { Name: string }[]; Contents: Record<string, string> },
 ): ProjectInput {
   const sent = Object.keys(request.Contents);
   const paths = new Map(Object.entries(Paths));
   for (const [path, source] of paths) {
+    if (source.Bundle !== undefined) {
+      const isInside = (name: string) =>
+        path === "." || name === path || name.startsWith(`${path}/`);
+      const isOwn = (name: string) =>
+        [envFiles, secretFiles, configFiles].some((it) => Object.hasOwn(it, name));
+      const name = sent.find((it) => isInside(it) && !isOwn(it));
+      if (name === undefined) continue;
+      throw refusal(
+        `Cannot change ${name} in an edit, because it is part of the mounted path ${path}: run "shoal deploy"`,
+      );
+    }
     if (source.Type !== "directory" || source.Files.length === 0) continue;
     const known = new Set(source.Files.map(({ Name }) => Name));
     const added = sent

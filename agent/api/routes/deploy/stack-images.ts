@@ -1,4 +1,6 @@
 /** Chooses the image of each service of a stack. */
+import { bundlesOf } from "../../../../core/objects/project-files.ts";
+import { PROJECT_FILES_LEVEL, requireLevel } from "../../../../core/store/levels.ts";
 import { ClusterError, invalid } from "../../../../core/errors.ts";
 import { type ClusterImage, parseClusterReference } from "../../../../core/objects/image.ts";
 import { imageVolumePaths } from "../../../../core/objects/local-data.ts";
@@ -153,6 +155,19 @@ export function requireBuilt({ unbuilt }: Images): void {
   throw invalid(
     `Cannot deploy ${unbuilt.join(", ")}: the Compose file has "build", but the request names no built image in BuiltImages. Deploy with "shoal deploy", which builds it`,
   );
+}
+
+/** @throws {ClusterError} if the model mounts project files that the cluster does not store. */
+export function requireBundles(view: ClusterView, { model }: DesiredStack): void {
+  for (const { Name, TaskTemplate } of model.services) {
+    for (const reference of bundlesOf(TaskTemplate.ContainerSpec)) {
+      requireLevel(view, PROJECT_FILES_LEVEL, "bundles of project files");
+      if (scopedView(view).image(parseClusterReference(reference)?.id ?? "")) continue;
+      throw invalid(
+        `Cannot deploy ${Name}: the cluster does not store its files ${reference}. Deploy with "shoal deploy", which sends them`,
+      );
+    }
+  }
 }
 
 export function authsOf({ RegistryAuth }: Options) {

@@ -1,4 +1,6 @@
 /** Reads a request to plan or deploy a stack, and converts its Compose files. */
+import { isBundleReference } from "../../../../core/objects/project-files.ts";
+import { ownerSchema } from "../../../specs/images/bundle.ts";
 import type { Context } from "hono";
 import { z } from "zod";
 import { invalid } from "../../../../core/errors.ts";
@@ -27,13 +29,25 @@ const projectSchema = z.strictObject({
   /** The names of the files to merge, in order. The default is all of `Files`. */
   Files: z.array(z.string()).min(1).max(FILES_MAX).optional(),
   Profiles: z.array(z.string()).default([]),
-  /** The sources of the relative bind mounts. Their files are in `Contents`. */
+  /** The sources of the relative bind mounts. Their files are in `Contents`, or in a bundle. */
   Paths: z
     .record(
       z.string(),
       z.strictObject({
         Type: z.enum(["file", "directory", "missing"]),
-        Files: z.array(z.strictObject({ Name: z.string(), IsExecutable: z.boolean() })),
+        Files: z.array(
+          z.strictObject({
+            Name: z.string(),
+            IsExecutable: z.boolean(),
+            Mode: z.int().min(0).max(0o777).exactOptional(),
+            UID: ownerSchema.shape.uid.exactOptional(),
+            GID: ownerSchema.shape.gid.exactOptional(),
+          }),
+        ),
+        Bundle: z
+          .string()
+          .refine(isBundleReference, "must be the reference of a bundle")
+          .exactOptional(),
       }),
     )
     .default({}),

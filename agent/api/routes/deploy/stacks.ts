@@ -1,3 +1,5 @@
+import { hasLeft } from "../../../../core/objects/node.ts";
+import { clusterLevel, nodeLevel, PROJECT_FILES_LEVEL } from "../../../../core/store/levels.ts";
 import { ClusterError, refusal } from "../../../../core/errors.ts";
 import {
   defaultRollbackTarget,
@@ -94,6 +96,32 @@ export const STACK_ROUTES = [
             ...(Inputs && { Inputs }),
             Files: filesOf(revision.files),
             Model: revision.model,
+          };
+        }),
+      ),
+  }),
+
+  route({
+    method: "GET",
+    path: "/shoal/v1/stacks/:name/features",
+    role: "steer",
+    scope: "stack",
+    openapi: {
+      operationId: "getStackFeatures",
+      summary: "Report what a deployment of this stack can use",
+      responses: {
+        200: "Bundles: true if every node can mount project files from the image store",
+      },
+    },
+    handler: async (c, { deps }) =>
+      c.json(
+        await deps.read((view) => {
+          const levels = view
+            .nodes()
+            .filter((node) => node.description && !hasLeft(node))
+            .map(nodeLevel);
+          return {
+            Bundles: [clusterLevel(view), ...levels].every((it) => it >= PROJECT_FILES_LEVEL),
           };
         }),
       ),

@@ -5,13 +5,14 @@ import type { StackRequestBody } from "../../../api/routes/deploy/stack-request.
 import type { PlanResponse } from "../../../api/routes/deploy/stack-responses.ts";
 import type { ApiClient } from "../../api-client.ts";
 import { buildImages } from "../../build/build-images.ts";
-import { loadProject, type Project } from "../../project/load.ts";
+import { findProject, type Project } from "../../project/load.ts";
+import { pushImage } from "../../push/push-image.ts";
 import { confirm, requireTerminal } from "../common/confirm.ts";
 import { renderChanges, renderPlan } from "./plan-text.ts";
 import { printError } from "../common/print.ts";
 import type { Progress } from "../../progress.ts";
 import { registryAuths } from "../../registry-auth.ts";
-import { pathOf, rejectsField, send } from "./stack-api.ts";
+import { get, pathOf, rejectsField, send } from "./stack-api.ts";
 import type { StackChange } from "./stack-change.ts";
 import { rollbackSettings } from "./stack-submit.ts";
 import { followDeployment, stableSecondsOf, type WaitFlags, waitSecondsOf } from "./stack-wait.ts";
@@ -40,7 +41,7 @@ export async function deployProject(
   flags: DeployFlags,
 ): Promise<void> {
   const settings = { ...rollbackSettings(flags), ...canaryOf(flags), Prune: flags.prune };
-  const project = readProject(flags);
+  const project = await readProject(api, flags);
   const { name, builds, unselectedBuilds } = project;
   result["Name"] = name;
   const auth = flags.withRegistryAuth === true && { RegistryAuth: registryAuths(project.images) };
@@ -58,8 +59,17 @@ export async function deployProject(
   }
   // Both checks come before the build, which can take minutes.
   if (flags.yes !== true) requireTerminal();
+  if (builds.length + project.bundles.length > 0) await submit(deployment, "plan");
+  for (const { name: image, path, archive } of project.bundles)
+    await pushImage(api, {
+      name: image,
+      title: path,
+      stack: name,
+      progress,
+      archive: () => archive,
+    });
+  if (project.bundles.length > 0) progress.end();
   if (builds.length > 0) {
-    await submit(deployment, "plan");
     const options = { builder: flags.builder, noCache: !flags.cache, progress };
     const BuiltImages = await buildImages(api, {
       stack: name,
@@ -96,16 +106,35 @@ export async function deployProject(
   if (routes.length > 0) result["Routes"] = routes;
 }
 
-function readProject(flags: DeployFlags): Project {
-  const project = loadProject({
+async function readProject(api: ApiClient, flags: DeployFlags): Promise<Project> {
+  const { name, load } = findProject({
     files: flags.file ?? [],
     name: flags.projectName,
     envFiles: flags.envFile ?? [],
     profiles: flags.profile ?? [],
     directory: flags.projectDirectory,
   });
+  let project = load(true);
+  const paths = Object.values(project.request.Project?.Paths ?? {});
+  if (paths.some((it) => it.Bundle ?? it.Files[0]) && !(await hasBundles(api, name))) {
+    printError(
+      "warning: the cluster is not fully upgraded, so mounted files are sent one by one: they are read-only, and lack their owners, links and empty directories",
+    );
+    project = load(false);
+  }
   for (const warning of project.warnings) printError(`warning: ${warning}`);
   return project;
+}
+
+async function hasBundles(api: ApiClient, name: string): Promise<boolean> {
+  try {
+    return (await get<{ Bundles: boolean }>(api, `${pathOf(name)}/features`)).Bundles;
+  } catch (error) {
+    // An older agent has no such route, and refuses it to a user who is limited to some stacks.
+    if (error instanceof ClusterError && [403, 404].includes(Number(error.details["status"])))
+      return false;
+    throw error;
+  }
 }
 
 function canaryOf({ canary }: DeployFlags): { Canary?: number } {

@@ -1,3 +1,4 @@
+import { MERGE_RECORD } from "../../../specs/images/bundle.ts";
 import type { PlanResponse } from "../../../api/routes/deploy/stack-responses.ts";
 import type { PathUse } from "../../../specs/stacks/compose/model.ts";
 
@@ -54,10 +55,17 @@ export function renderChanges(plan: PlanResponse): string[] {
   return lines;
 }
 
-function renderPath({ Path, Volume, Configs, Secrets }: PathUse): string {
+function renderPath({ Path, Volume, Bundle, Configs, Secrets }: PathUse): string {
   const describe = (kind: string, names: string[]) =>
     names.length > 1 ? [`${names.length} ${kind}s`] : names.map((name) => `${kind} ${name}`);
   const files = [...describe("config", Configs), ...describe("secret", Secrets)].join(" and ");
+  if (Bundle !== undefined) {
+    const place =
+      Volume === undefined
+        ? "a read-only copy"
+        : `volume ${Volume}, which gets the project's files and lists them in ${MERGE_RECORD}`;
+    return `${Path} → ${place}${files && `, with ${files} read-only on top`}`;
+  }
   if (Volume === undefined) return `${Path} → ${files || "an empty directory"}`;
   return `${Path} → volume ${Volume}${files && `, with ${files} read-only on top`}`;
 }

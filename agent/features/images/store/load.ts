@@ -2,6 +2,7 @@
  * Loads a cluster image into this node's engine. The engine pulls it from the loopback registry, and so requests only
  * the layers that it lacks. Those are streamed from a manager and not stored here.
  */
+import { BUNDLE_ARCHITECTURE } from "../../../../core/objects/project-files.ts";
 import { backOffMs } from "../../../../core/back-off.ts";
 import { ClusterError } from "../../../../core/errors.ts";
 import type { NodeId } from "../../../../core/ids.ts";
@@ -9,6 +10,7 @@ import {
   blobsOf,
   type ClusterImage,
   engineNameOf,
+  type ImageBlob,
   parseClusterReference,
 } from "../../../../core/objects/image.ts";
 import { CHUNK_BYTES_MAX } from "../../../platform/blobs/store.ts";
@@ -35,6 +37,11 @@ export type LoadDeps = {
   connect(managerId: NodeId): Promise<Connection>;
   loopback: LoopbackRegistry;
   engine: Pick<EngineImages, "pull" | "tag" | "remove">;
+  /** Stores a bundle of project files, which no engine gets. */
+  saveBundle(
+    image: ClusterImage,
+    read: (blob: ImageBlob) => AsyncIterable<Uint8Array>,
+  ): Promise<void>;
 };
 
 export async function loadImage(deps: LoadDeps, reference: string): Promise<void> {
@@ -46,9 +53,13 @@ export async function loadImage(deps: LoadDeps, reference: string): Promise<void
   try {
     const { image } = await managers.call((source) => source["image-record"]({ id }));
     managers.prefer(image.copies);
+    const abort = new AbortController();
+    if (image.architecture === BUNDLE_ARCHITECTURE)
+      return await deps.saveBundle(image, (blob) =>
+        readBlob(managers, image, { ...blob, at: 0 }, abort.signal),
+      );
     const digest = `sha256:${id}`;
     const sizes = new Map(blobsOf(image).map((blob) => [blob.digest, blob.size]));
-    const abort = new AbortController();
     const offer = await deps.loopback.offer({
       manifest: async () => ({ digest, type: MANIFEST_TYPE, bytes: manifestOf(image) }),
       sizeOf: (blob) => sizes.get(blob),

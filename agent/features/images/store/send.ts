@@ -24,7 +24,8 @@ export type PushTarget = {
 };
 
 export type SendOptions = Pick<PushRequest, "Name" | "Stack" | "Keep"> & {
-  archive(): AsyncIterable<Uint8Array>;
+  /** Returns the output of `docker save`, or the image's parts. */
+  archive(): AsyncIterable<Uint8Array> | ImageArchive;
   /** The result of `docker image inspect`. With it, the archive is not read if the cluster has the image. */
   inspected?: Pick<PushRequest, "ID" | "Layers">;
   /** The disk space that the temporary copy of the layers must leave free. */
@@ -53,12 +54,16 @@ export async function sendImage(target: PushTarget, options: SendOptions): Promi
       onProgress("copying to a second node", sizeText(response.CopiedBytes));
     }
   };
-  const read = (skipped: ReadonlySet<string>) =>
-    readArchive(options.archive(), {
-      skipped,
-      reserveBytes,
-      onRead: (bytes) => onProgress("reading the image", sizeText(bytes)),
-    });
+  const read = async (skipped: ReadonlySet<string>) => {
+    const source = options.archive();
+    return "layers" in source
+      ? source
+      : readArchive(source, {
+          skipped,
+          reserveBytes,
+          onRead: (bytes) => onProgress("reading the image", sizeText(bytes)),
+        });
+  };
 
   let response = inspected && (await push(inspected));
   let archive: ImageArchive | undefined;

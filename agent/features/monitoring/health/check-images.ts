@@ -1,4 +1,5 @@
 /** Checks that the images that the cluster stores still have a copy. */
+import { BUNDLE_ARCHITECTURE, referencesOf } from "../../../../core/objects/project-files.ts";
 import { parseClusterReference } from "../../../../core/objects/image.ts";
 import { hasLeft } from "../../../../core/objects/node.ts";
 import { listText } from "../../../../core/text.ts";
@@ -19,8 +20,13 @@ export function observeLostImages(view: CachedView): LostImage[] {
   );
   if (lost.length === 0) return [];
   const users = Map.groupBy(
-    view.services(),
-    ({ spec }) => parseClusterReference(spec.TaskTemplate.ContainerSpec.Image)?.id,
+    view.services().flatMap(({ spec }) =>
+      [...new Set(referencesOf(spec.TaskTemplate.ContainerSpec))].map((reference) => ({
+        spec,
+        reference,
+      })),
+    ),
+    ({ reference }) => parseClusterReference(reference)?.id,
   );
   return lost.flatMap((image) => {
     const services = users.get(image.id)?.map(({ spec }) => spec.Name) ?? [];
@@ -39,9 +45,12 @@ export function checkImages(context: CheckContext): void {
     const { id, stack, tags, repository, isKept } = image;
     const push = `"shoal image push ${stack === undefined ? "" : `--stack ${stack} `}${tags[0] ?? repository}"`;
     const isUsed = services.length > 0;
-    const ifUsed = isKept
-      ? `Run ${push} on a machine that has the image. If it has been rebuilt, also update the services to it`
-      : `Run "shoal deploy" again, or ${push} on a machine that has the same image`;
+    const isBundle = image.architecture === BUNDLE_ARCHITECTURE;
+    const ifUsed = isBundle
+      ? 'Run "shoal deploy" again, which sends these project files'
+      : isKept
+        ? `Run ${push} on a machine that has the image. If it has been rebuilt, also update the services to it`
+        : `Run "shoal deploy" again, or ${push} on a machine that has the same image`;
     addFinding(context, {
       id: `image/${id}`,
       kind: "image-lost",

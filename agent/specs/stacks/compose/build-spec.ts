@@ -4,7 +4,7 @@ export type BuildSpec = {
   service: string;
   /** The service's `image`, or `<project>-<service>`. */
   image: string;
-  /** A URL, an absolute path, or a path relative to the project directory. `loadProject` makes paths absolute. */
+  /** A URL, an absolute path, or a path relative to the project directory. The client makes paths absolute. */
   context: string;
   /** Relative to the context. */
   dockerfile?: string;

@@ -53,8 +53,10 @@ export type StackModel = {
 /** What the client found at the source of a relative bind mount. */
 export type ProjectPath = {
   Type: "file" | "directory" | "missing";
-  /** The files to mount. Names are relative to the directory; a single file has the name "". */
-  Files: { Name: string; IsExecutable: boolean }[];
+  /** The files that become configs or secrets. Names are relative to the directory; a single file has the name "". */
+  Files: { Name: string; IsExecutable: boolean; Mode?: number; UID?: number; GID?: number }[];
+  /** The reference of the bundle that holds everything else. */
+  Bundle?: string;
 };
 
 /** Selects the Compose specification's reading of the files. Paths are relative to the project directory. */
@@ -70,7 +72,8 @@ export type PathUse = {
   Path: string;
   /** The name of the volume that holds the directory, if any. */
   Volume?: string;
-  /** The names of the configs and secrets that hold its files. */
+  Bundle?: string;
+  /** The names of the configs and secrets that hold its other files. */
   Configs: string[];
   Secrets: string[];
 };

@@ -1,7 +1,13 @@
 /**
- * Replaces the relative bind mounts of a project with volumes, configs and secrets, because the project's directory
+ * Replaces the relative bind mounts of a project with bundles, volumes and secrets, because the project's directory
  * does not exist on the nodes. DESIGN.md has the rules.
  */
+import {
+  BUNDLE_LABEL,
+  CONFLICT_POLICIES,
+  ON_CONFLICT_LABEL,
+} from "../../../../core/objects/project-files.ts";
+import { SINGLE_FILE } from "../../images/bundle.ts";
 import { posix } from "node:path";
 import { PROJECT_PATH_LABEL } from "../../../../core/objects/stack.ts";
 import { compareText } from "../../../../core/text.ts";
@@ -35,10 +41,23 @@ const SECRET_NAME =
   /(?:^|\/)\.env(?:\.[^/]*)?$|\.(?:env|key|p12|pfx|jks)$|htpasswd$|(?:^|\/)\.?secrets?[/.]/i;
 const PRIVATE_KEY = "PRIVATE KEY-----";
 
+/** Reports whether a project file must be a secret. `read` returns its contents, unless they are too large. */
+export function isConfidential(path: string, read: () => Buffer | undefined): boolean {
+  return SECRET_NAME.test(path) || read()?.includes(PRIVATE_KEY) === true;
+}
+
 type Section = "configs" | "secrets";
-type Bind = { node: Mapping; path: string; target: string; isReadOnly: boolean };
+/** `saysWritable` is true for an explicit `rw`. */
+type Bind = {
+  node: Mapping;
+  path: string;
+  target: string;
+  isReadOnly: boolean;
+  saysWritable: boolean;
+  service?: string;
+};
 /** A path that some service mounts. */
-type Source = ProjectPath & { isVolume: boolean };
+type Source = ProjectPath & { isVolume: boolean; onConflict?: string };
 type Binding = {
   report: Report;
   sources: Map<string, Source>;
@@ -52,10 +71,14 @@ export function replaceProjectBinds(
   project: ProjectSources,
   file: Mapping,
 ): { file: Mapping; paths(nameOf: (section: Section, key: string) => string): PathUse[] } {
-  const binds = entriesOf(child(file, "services")).flatMap(([, service]) =>
-    itemsOf(child(service, "volumes")).flatMap((mount) => bindOf(report, mount) ?? []),
+  const binds = entriesOf(child(file, "services")).flatMap(([key, service]) =>
+    itemsOf(child(service, "volumes"))
+      .flatMap((mount) => bindOf(report, mount) ?? [])
+      .map((bind) => ({ ...bind, service: key })),
   );
   const sources = describeSources(report, project, binds);
+  for (const [, service] of entriesOf(child(file, "services")))
+    notePolicy(report, sources, service);
   const added = {
     configs: new Map<string, Node>(),
     secrets: new Map<string, Node>(),
@@ -64,9 +87,9 @@ export function replaceProjectBinds(
   const files = new Map<string, { section: Section; key: string }>();
   const declare: Binding["declare"] = (path, origin) =>
     files.getOrInsertComputed(path, () => {
-      const isSecret =
-        SECRET_NAME.test(path) ||
-        Buffer.from(project.contents(path, "secret") ?? "", "base64").includes(PRIVATE_KEY);
+      const isSecret = isConfidential(path, () =>
+        Buffer.from(project.contents(path, "secret") ?? "", "base64"),
+      );
       const declared = { section: isSecret ? "secrets" : "configs", key: pathKey(path) } as const;
       added[declared.section].set(declared.key, textsNode(origin, { file: path }));
       return declared;
@@ -99,7 +122,7 @@ export function replaceProjectBinds(
   const paths = (nameOf: (section: Section, key: string) => string) =>
     [...sources]
       .sort(([a], [b]) => compareText(a, b))
-      .map(([path, { isVolume, Files }]): PathUse => {
+      .map(([path, { isVolume, Files, Bundle }]): PathUse => {
         const declared = Files.flatMap(({ Name }) => files.get(joinPath(path, Name)) ?? []);
         const names = (wanted: Section) =>
           declared
@@ -108,6 +131,7 @@ export function replaceProjectBinds(
         return {
           Path: displayPath(path),
           ...(isVolume ? { Volume: `${project.stack}_${pathKey(path)}` } : {}),
+          ...(Bundle === undefined ? {} : { Bundle }),
           Configs: names("configs"),
           Secrets: names("secrets"),
         };
@@ -130,7 +154,29 @@ function bindOf(report: Report, node: Node): Bind | undefined {
     path: source.text,
     target: posix.resolve("/", target),
     isReadOnly: isSet(report, node, "read_only"),
+    saysWritable: textAt(node, "read_only") === "false",
   };
+}
+
+/** Any service that mounts a directory may be the first to start, so all of them get the label of one. */
+function notePolicy(report: Report, sources: Map<string, Source>, service: Node): void {
+  const label = child(child(child(service, "deploy"), "labels"), ON_CONFLICT_LABEL);
+  if (label?.kind !== "scalar") return;
+  if (!CONFLICT_POLICIES.some((it) => it === label.text))
+    reportInvalidValue(report, label, `must be ${CONFLICT_POLICIES.join(" or ")}`);
+  for (const { path } of itemsOf(child(service, "volumes")).flatMap(
+    (it) => bindOf(report, it) ?? [],
+  )) {
+    for (const [other, source] of sources) {
+      if (other !== path && below(path, other) === undefined) continue;
+      if ((source.onConflict ??= label.text) !== label.text)
+        reportInvalidValue(
+          report,
+          label,
+          `another service that mounts ${displayPath(other)} sets ${source.onConflict}: use one value`,
+        );
+    }
+  }
 }
 
 /** Returns the rest of `path` if it lies below `directory`. */
@@ -161,14 +207,16 @@ function describeSources(
   ];
   const depth = (path: string) => (path === "." ? 0 : path.split("/").length);
   let fileCount = 0;
-  for (const [path, [bind]] of byPath.sort(([a], [b]) => depth(b) - depth(a))) {
+  for (const [path, uses] of byPath.sort(([a], [b]) => depth(b) - depth(a))) {
+    const [bind] = uses;
     if (!bind) continue;
+    const isKept = uses.some(({ saysWritable }) => saysWritable);
     const isWritten = written.includes(path);
     const isWritable = isWritten || written.some((parent) => below(parent, path) !== undefined);
     const excluded = [...sources].flatMap(([other, { isVolume }]) =>
       isVolume ? (below(path, other) ?? []) : [],
     );
-    const found = project.path(path, { isWritable, excluded });
+    const found = project.path(path, { isWritable, isKept, excluded });
     fileCount += found?.Files.length ?? 0;
     if (!found || fileCount > PROJECT_FILES_MAX) {
       const problem = found
@@ -177,13 +225,21 @@ function describeSources(
       reportInvalidValue(report, bind.node, problem);
       continue;
     }
-    const isEmpty = found.Files.length === 0 && excluded.length === 0;
-    sources.set(path, { ...found, isVolume: found.Type !== "file" && (isWritten || isEmpty) });
+    const hasBundle = found.Bundle !== undefined;
+    const isEmpty = found.Files.length === 0 && excluded.length === 0 && !hasBundle;
+    const isVolume = found.Type === "file" ? isKept && hasBundle : isWritten || isEmpty;
+    sources.set(path, { ...found, isVolume });
     if (found.Type === "missing" && /[^/.]\.(?!d$)[a-z]\w*$|(?:^|\/)\.env$|file$/i.test(path)) {
       warn(
         report,
         bind.node,
         `${displayPath(path)} does not exist, so it is mounted as a directory: if it should be a file, create it`,
+      );
+    } else if (found.Type === "directory" && !isVolume && isWrittenElsewhere(path, binds)) {
+      warn(
+        report,
+        bind.node,
+        `${displayPath(path)} has only the project's files, not those that another service writes below it: to share them, mount ${displayPath(path)} without :ro in that service`,
       );
     } else if (isEmpty && !isWritable) {
       warn(
@@ -194,6 +250,14 @@ function describeSources(
     }
   }
   return sources;
+}
+
+/** Reports whether a service writes to a parent of the path, and has no mount of its own for the path. */
+function isWrittenElsewhere(path: string, binds: Bind[]): boolean {
+  const readers = new Set(binds.filter((it) => it.path === path).map(({ service }) => service));
+  return binds.some(
+    (it) => !it.isReadOnly && !readers.has(it.service) && below(it.path, path) !== undefined,
+  );
 }
 
 function bindService({ report, sources, declare }: Binding, service: Mapping): Mapping {
@@ -229,22 +293,27 @@ function bindService({ report, sources, declare }: Binding, service: Mapping): M
       deeper.push(posix.join(target, rest));
     }
     const files = source.Files.filter(({ Name }) => isVisible(posix.join(target, Name)));
-    for (const { Name, IsExecutable } of files) {
+    for (const { Name, IsExecutable, Mode, UID, GID } of files) {
       const { section, key } = declare(joinPath(path, Name), node);
       const fields = {
         source: key,
         target: posix.join(target, Name),
-        mode: IsExecutable ? "555" : "444",
+        mode: Mode?.toString(8) ?? (IsExecutable ? "555" : "444"),
+        uid: UID?.toString(),
+        gid: GID?.toString(),
       };
       references[section].push(textsNode(node, fields));
     }
-    if (source.Type !== "file")
+    if (source.Bundle !== undefined) mounts.push(bundleMount(bind, source, source.Bundle));
+    else if (source.Type !== "file")
       mounts.push(directoryMount(report, bind, source, files.length + deeper.length > 0));
-    else if (!bind.isReadOnly) {
+    if (source.Type === "file" && !source.isVolume && !bind.isReadOnly) {
+      const [{ Mode } = { Mode: 0 }] = source.Files;
+      const other = bind.saysWritable || Mode === undefined ? "mount a directory" : "add :rw";
       warn(
         report,
         node,
-        `${displayPath(path)} is mounted read-only: add :ro to confirm that, or mount a directory if the service writes to the file`,
+        `${displayPath(path)} is mounted read-only: add :ro to confirm that, or ${other} if the service writes to the file`,
       );
     }
   };
@@ -268,6 +337,23 @@ function bindService({ report, sources, declare }: Binding, service: Mapping): M
     volumes: listNode(list, mounts),
     configs: listNode(list, references.configs),
     secrets: listNode(list, references.secrets),
+  });
+}
+
+function bundleMount(bind: Bind, source: Source, reference: string): Mapping {
+  const { node, path, target, isReadOnly } = bind;
+  const subpath = source.Type === "file" ? SINGLE_FILE : undefined;
+  if (!source.isVolume) {
+    const image = textsNode(node, { type: "image", source: reference, target, read_only: "true" });
+    return withEntries(image, { image: textsNode(node, { subpath }) });
+  }
+  const labels = textsNode(node, {
+    [BUNDLE_LABEL]: reference,
+    [ON_CONFLICT_LABEL]: source.onConflict,
+  });
+  const fields = { type: "volume", source: pathKey(path), target, read_only: String(isReadOnly) };
+  return withEntries(textsNode(node, fields), {
+    volume: withEntries(textsNode(node, { nocopy: "true", subpath }), { labels }),
   });
 }
 

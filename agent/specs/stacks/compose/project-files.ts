@@ -44,8 +44,14 @@ export type ProjectSources = {
   text: Lookup;
   /** Returns the base64 contents of any other file. */
   contents: Lookup;
-  /** Describes the source of a relative bind mount. `excluded` lists the paths below it that are volumes. */
-  path(path: string, use: { isWritable: boolean; excluded: string[] }): ProjectPath | undefined;
+  /**
+   * Describes the source of a relative bind mount. `excluded` lists the paths below it that are volumes. `isKept` means
+   * that a mount says `rw`, which gives a single file a volume too.
+   */
+  path(
+    path: string,
+    use: { isWritable: boolean; isKept: boolean; excluded: string[] },
+  ): ProjectPath | undefined;
 };
 
 /** The total size of what was read so far. A file that is included twice counts twice. */

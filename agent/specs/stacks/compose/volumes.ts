@@ -63,7 +63,7 @@ type Field = [string, string | Record<string, string>];
 
 function optionFields(option: string, isBind: boolean): Field[] | undefined {
   if (option === "ro") return [["read_only", "true"]];
-  if (option === "rw") return [];
+  if (option === "rw") return [["read_only", "false"]];
   // Ignore the consistency options (`cached` and so on). They apply only to Docker Desktop, and the Docker CLI drops
   // them too.
   if (CONSISTENCIES.includes(option)) return [];

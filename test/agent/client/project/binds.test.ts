@@ -1,11 +1,19 @@
+/** Relative bind mounts in a cluster that has older nodes. bundles.test.ts covers the others. */
 import { describe, expect, test } from "bun:test";
 import { chmodSync, mkdirSync, symlinkSync, truncateSync } from "node:fs";
 import { join } from "node:path";
 import { renderPlan } from "../../../../agent/client/cli/deploy/plan-text.ts";
 import { createFakePorts } from "../../api/fake-ports.ts";
 import { planModel } from "./plan-project.ts";
-import { composeFile, type Files, load, useProjects, writeFiles } from "./project-dir.ts";
+import {
+  composeFile,
+  type Files,
+  load as loadFor,
+  useProjects,
+  writeFiles,
+} from "./project-dir.ts";
 
+const load = (directory: string) => loadFor(directory, {}, false);
 const write = useProjects();
 const mounting = (volumes: string[], files: Files = {}) =>
   write({ ...composeFile({ web: { volumes } }), ...files });

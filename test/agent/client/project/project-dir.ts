@@ -4,7 +4,7 @@ import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import type { ProjectOptions } from "../../../../agent/client/project/discover.ts";
-import { loadProject } from "../../../../agent/client/project/load.ts";
+import { findProject } from "../../../../agent/client/project/load.ts";
 import { convertProject } from "./plan-project.ts";
 
 /** Strings are written as they are, and other values as JSON, which is valid YAML. */
@@ -36,8 +36,15 @@ export function useProjects(): (files: Files) => string {
 }
 
 /** Loads a project on the client, and converts its request as a manager does. */
-export function load(cwd: string, options: Partial<ProjectOptions> = {}) {
-  const project = loadProject({ files: [], envFiles: [], profiles: [], cwd, env: {}, ...options });
+export function load(cwd: string, options: Partial<ProjectOptions> = {}, hasBundles = true) {
+  const project = findProject({
+    files: [],
+    envFiles: [],
+    profiles: [],
+    cwd,
+    env: {},
+    ...options,
+  }).load(hasBundles);
   const result = convertProject(project);
   const service = (key: string) => {
     const spec = result.model.services.find(({ Name }) => Name === `${project.name}_${key}`);

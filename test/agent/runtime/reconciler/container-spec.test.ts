@@ -49,6 +49,7 @@ describe("containerPlan()", () => {
     delete task.spec.ContainerSpec.StopGracePeriod;
     expect(containerPlan(input(task))).toEqual({
       name: "web.1.t1",
+      projectMounts: [],
       body: {
         Image: "shoal-test:latest",
         Labels: SYSTEM_LABELS,

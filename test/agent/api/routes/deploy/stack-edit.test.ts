@@ -9,7 +9,7 @@ import type {
   StackDetails,
 } from "../../../../../agent/api/routes/deploy/stack-responses.ts";
 import { buildRequest } from "../../../../../agent/client/cli/deploy/stack-files.ts";
-import { loadProject } from "../../../../../agent/client/project/load.ts";
+import { findProject } from "../../../../../agent/client/project/load.ts";
 import { planReseal } from "../../../../../agent/platform/sealing/data-keys.ts";
 import { openRegistryAuth, openSecret } from "../../../../../agent/platform/sealing/vault.ts";
 import { openInputs } from "../../../../../agent/specs/stacks/stored-inputs.ts";
@@ -106,7 +106,7 @@ async function deployStack() {
 async function deployProject() {
   write(PROJECT);
   const options = { files: [], name: "shop", envFiles: [], profiles: ["debug"], cwd: dir, env: {} };
-  const { request } = loadProject(options);
+  const { request } = findProject(options).load(false);
   const BuiltImages = { web: storeImage() };
   expect(await call("PUT", "", { ...request, BuiltImages })).toMatchObject({ status: 200 });
 }

@@ -1,0 +1,205 @@
+/** Brings a directory to the state of a bundle, and keeps what services have written to it. See DESIGN.md. */
+import { z } from "zod";
+import { invalid } from "../../../core/errors.ts";
+import { type ConflictPolicy, ON_CONFLICT_LABEL } from "../../../core/objects/project-files.ts";
+import { parseJson } from "../../../core/parse-json.ts";
+import { listText } from "../../../core/text.ts";
+import {
+  type Entry,
+  entrySchema,
+  type FileEntry,
+  INDEX_BYTES_MAX,
+  MERGE_RECORD,
+  type Owner,
+  ownerSchema,
+  parentOf,
+} from "../../specs/images/bundle.ts";
+import type { Attributes, Present, Tree } from "./tree.ts";
+
+const PATHS_SHOWN_MAX = 3;
+/** A record lists the entries of the last complete merge, and of this many that were interrupted since. */
+const ATTEMPTS_MAX = 2;
+
+const recordSchema = z.object({
+  /** The bundle that the directory has. Absent while a merge runs. */
+  id: z.string().optional(),
+  /** The bundle before that, unless the last merge was a return to it. */
+  previousId: z.string().optional(),
+  /** The owner of the project, and the user who has got its files. */
+  owner: ownerSchema,
+  user: ownerSchema.optional(),
+  /** The entries that a merge has completed. */
+  merged: z.array(entrySchema),
+  attempts: z.array(z.array(entrySchema)).default([]),
+});
+export type MergeRecord = z.output<typeof recordSchema>;
+
+/** `entries` have the owners that the files get on this host. */
+export type Source = { entries: Entry[]; read(file: FileEntry): AsyncIterable<Uint8Array> };
+
+/** A service can change or delete the record. Its files then count as the service's own. */
+export async function readRecord(tree: Tree): Promise<MergeRecord | undefined> {
+  const { type, size = 0 } = (await tree.stat(MERGE_RECORD)) ?? {};
+  if (type !== "file" || size > (1 + ATTEMPTS_MAX) * INDEX_BYTES_MAX) return undefined;
+  return recordSchema.safeParse(parseJson(await tree.text(MERGE_RECORD))).data;
+}
+
+/** Writes all entries into an empty directory. */
+export async function fill(tree: Tree, source: Source): Promise<void> {
+  for (const entry of source.entries) await put(tree, source, entry, await tree.stat(entry.path));
+}
+
+export type Merge = {
+  id: string;
+  owner: Owner;
+  user: Owner | undefined;
+  record: MergeRecord | undefined;
+  onConflict: ConflictPolicy | undefined;
+  /** Waits until the directory's changes are on the disk. */
+  flush(): Promise<void>;
+};
+
+/** @throws {ClusterError} with code `invalid-argument` for a conflict, before anything has changed. */
+export async function merge(tree: Tree, source: Source, input: Merge): Promise<void> {
+  const { id, owner, user, record } = input;
+  const { merged = [], attempts = [] } = record ?? {};
+  const isReturn = record?.previousId === id;
+  // A rollback must not fail, and it does not take data back either.
+  const policy = input.onConflict ?? (isReturn ? "keep" : undefined);
+  const plan = await planMerge(tree, source.entries, [merged, ...attempts], policy);
+  if (policy === undefined && plan.conflicts.length > 0) {
+    throw invalid(
+      `both the project and a service have changed ${listText(plan.conflicts, PATHS_SHOWN_MAX)}. To overwrite the service's version, set ${ON_CONFLICT_LABEL}=replace under deploy.labels. To keep it, set ${ON_CONFLICT_LABEL}=keep, or remove the file from the project`,
+    );
+  }
+  const save = async (next: MergeRecord) => {
+    // The directory's owner may copy or chown everything in it.
+    const { uid = 0, gid = 0 } = (await tree.stat("")) ?? {};
+    const text = Buffer.from(JSON.stringify(next));
+    await tree.write(MERGE_RECORD, { uid, gid, mode: 0o600 }, [text], true);
+  };
+  const before = record?.id ?? record?.previousId;
+  const running = [...attempts, source.entries].slice(-ATTEMPTS_MAX);
+  await save({ previousId: before, owner, user: record?.user, merged, attempts: running });
+  for (const [path, present] of plan.removals.reverse()) await tree.remove(path, present);
+  for (const entry of plan.writes) await put(tree, source, entry, await tree.stat(entry.path));
+  for (const [entry, present] of plan.attributes)
+    await tree.setAttributes(entry.path, present, entry);
+  await input.flush();
+  const previousId = record?.id === id ? record.previousId : isReturn ? undefined : before;
+  await save({ id, previousId, owner, user, merged: source.entries, attempts: [] });
+}
+
+type Plan = {
+  /** A directory precedes its entries. */
+  removals: [string, Present][];
+  writes: Entry[];
+  attributes: [Entry, Present][];
+  conflicts: string[];
+};
+
+/** `versions` are the lists of entries that merges have written, or may have. */
+async function planMerge(
+  tree: Tree,
+  entries: Entry[],
+  versions: Entry[][],
+  policy: ConflictPolicy | undefined,
+): Promise<Plan> {
+  const plan: Plan = { removals: [], writes: [], attributes: [], conflicts: [] };
+  const known = Map.groupBy(versions.flat(), ({ path }) => path);
+  const wanted = new Map(entries.map((entry) => [entry.path, entry]));
+  const isOriginal = async (path: string, present: Present) =>
+    (await matching(tree, path, present, known.get(path) ?? [])) !== undefined;
+  const removed = new Set<string>();
+  for (const path of [...known.keys()].filter((it) => !wanted.has(it)).sort()) {
+    const present = await tree.stat(path);
+    if (!present || !(await isOriginal(path, present))) continue;
+    plan.removals.push([path, present]);
+    removed.add(path);
+  }
+  const becomesEmpty = async (path: string): Promise<boolean> => {
+    for (const inner of (await tree.list(path)).map((name) => `${path}/${name}`)) {
+      const isDirectory = (await tree.stat(inner))?.type === "directory";
+      if (!removed.has(inner) || (isDirectory && !(await becomesEmpty(inner)))) return false;
+    }
+    return true;
+  };
+  const isChanged = ({ path, ...entry }: Entry) => {
+    const earlier = known.get(path) ?? [];
+    return earlier.length < versions.length || !earlier.every((it) => isSame(it, entry));
+  };
+  /** A directory that a service has deleted comes back only if a change needs it. */
+  const needed = new Set<string>();
+  for (const { path } of entries.filter(isChanged))
+    for (let at = path; at !== "" && !needed.has(at); at = parentOf(at)) needed.add(at);
+  const written = new Set<string>();
+  const skipped = new Set<string>();
+  for (const entry of entries) {
+    const { path } = entry;
+    if (path !== "" && skipped.has(parentOf(path))) {
+      skipped.add(path);
+      continue;
+    }
+    const present = written.has(parentOf(path)) ? undefined : await tree.stat(path);
+    const earlier = known.get(path) ?? [];
+    // Docker creates mount points and volumes as root. Any other owner or mode is the choice of a service.
+    const hasOwnAttributes =
+      present &&
+      (earlier.length > 0 ? !earlier.some((it) => hasAttributes(present, it)) : present.uid !== 0);
+    const isDue = needed.has(path);
+    if (!isDue || (present && (await matching(tree, path, present, [entry])))) {
+      if (present?.type === entry.type && !hasOwnAttributes && !hasAttributes(present, entry))
+        plan.attributes.push([entry, present]);
+      continue;
+    }
+    const isFree =
+      !present ||
+      (present.type === "file" && present.size === 0) ||
+      (present.type === "directory" ? await becomesEmpty(path) : await isOriginal(path, present));
+    if (!isFree) plan.conflicts.push(path);
+    if (!isFree && policy !== "replace") {
+      skipped.add(path);
+      continue;
+    }
+    if (!isFree && present.type === "directory")
+      throw invalid(
+        `${path} is a directory with a service's files, but not in the project: delete it in a task, or rename it in the project`,
+      );
+    const isChowned = hasOwnAttributes && present.type === entry.type && earlier.length > 0;
+    const isOwnerKept = isChowned && !earlier.some(({ uid }) => uid === present.uid);
+    plan.writes.push(isOwnerKept ? { ...entry, uid: present.uid, gid: present.gid } : entry);
+    written.add(path);
+  }
+  return plan;
+}
+
+type Content = { type: Entry["type"]; sha256?: string; target?: string };
+
+const isSame = (a: Content, b: Content) =>
+  a.type === b.type && a.sha256 === b.sha256 && a.target === b.target;
+
+const hasAttributes = (a: Attributes, b: Attributes) =>
+  a.uid === b.uid && a.gid === b.gid && a.mode === b.mode;
+
+/** Returns the candidate whose content the path has. */
+async function matching(tree: Tree, path: string, present: Present, candidates: Entry[]) {
+  const { type, target, size } = present;
+  const similar = candidates.filter(
+    (it) => it.type === type && (it.type !== "file" || it.size === size),
+  );
+  const sha256 = type === "file" && similar.length > 0 ? await tree.sha256(path) : undefined;
+  return similar.find((it) =>
+    isSame(it, { type: it.type, ...(sha256 && { sha256 }), ...(target && { target }) }),
+  );
+}
+
+async function put(tree: Tree, source: Source, entry: Entry, present: Present | undefined) {
+  const { path, type } = entry;
+  if (type === "directory" && present?.type === type)
+    return tree.setAttributes(path, present, entry);
+  if (present && (type === "directory" || present.type === "directory"))
+    await tree.remove(path, present);
+  if (type === "directory") await tree.makeDirectory(path, entry);
+  else if (type === "link") await tree.link(path, entry, entry.target);
+  else await tree.write(path, entry, source.read(entry));
+}

@@ -1,0 +1,67 @@
+/**
+ * The format of a bundle. Its first layer is the index. Each further layer has the contents of its files one after
+ * another, in the order of the index. No I/O.
+ */
+import { z } from "zod";
+import { invalid } from "../../../core/errors.ts";
+import { parseJson } from "../../../core/parse-json.ts";
+
+export const BUNDLE_ENTRIES_MAX = 50_000;
+export const BUNDLE_BYTES_MAX = 1024 * 1024 * 1024;
+export const INDEX_BYTES_MAX = 32 * 1024 * 1024;
+/** The name under which a bundle holds a single file. */
+export const SINGLE_FILE = "file";
+/** The file in which a volume records which project files it has received. */
+export const MERGE_RECORD = ".shoal-files";
+
+const isName = (name: string) => name !== "" && name !== "." && name !== "..";
+const id = z
+  .int()
+  .min(0)
+  .max(2 ** 32 - 2);
+export const ownerSchema = z.object({ uid: id, gid: id });
+const common = ownerSchema.extend({
+  /** The root directory has the path "". */
+  path: z
+    .string()
+    .max(2_048)
+    .refine((path) => path === "" || (!path.includes("\0") && path.split("/").every(isName))),
+  mode: z.int().min(0).max(0o7777),
+});
+export const entrySchema = z.discriminatedUnion("type", [
+  common.extend({ type: z.literal("directory") }),
+  common.extend({ type: z.literal("link"), target: z.string().regex(/^[^\0]{1,4095}$/) }),
+  common.extend({
+    type: z.literal("file"),
+    size: z.int().min(0),
+    sha256: z.string().regex(/^[0-9a-f]{64}$/),
+    layer: z.int().min(0),
+  }),
+]);
+const indexSchema = z.object({
+  /** The owner of the project's directory. */
+  owner: ownerSchema,
+  /** A directory precedes its entries. */
+  entries: z.array(entrySchema).min(1).max(BUNDLE_ENTRIES_MAX),
+});
+
+export type Owner = z.output<typeof ownerSchema>;
+export type Entry = z.output<typeof entrySchema>;
+export type FileEntry = Extract<Entry, { type: "file" }>;
+export type BundleIndex = z.output<typeof indexSchema>;
+
+export const parentOf = (path: string) => path.slice(0, Math.max(0, path.lastIndexOf("/")));
+
+/** @throws {ClusterError} with code `invalid-argument` unless the text describes one tree. */
+export function parseIndex(text: string): BundleIndex {
+  const index = indexSchema.safeParse(parseJson(text)).data;
+  const types = new Map<string, Entry["type"]>();
+  const isTree = index?.entries.every(({ path, type }, at) => {
+    const hasParent = at === 0 ? path === "" : types.get(parentOf(path)) === "directory";
+    const isNew = !types.has(path) && path !== MERGE_RECORD;
+    types.set(path, type);
+    return hasParent && isNew;
+  });
+  if (index && isTree && types.get("") === "directory") return index;
+  throw invalid('the list of its files is malformed: run "shoal deploy" again');
+}

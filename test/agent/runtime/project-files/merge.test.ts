@@ -1,0 +1,173 @@
+/** Merges of project files into a real directory. */
+import { afterEach, beforeEach, expect, test } from "bun:test";
+import {
+  existsSync,
+  mkdirSync,
+  mkdtempSync,
+  readdirSync,
+  readFileSync,
+  rmSync,
+  symlinkSync,
+} from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { merge, readRecord } from "../../../../agent/runtime/project-files/merge.ts";
+import { openTree } from "../../../../agent/runtime/project-files/tree.ts";
+import {
+  type Entry,
+  type FileEntry,
+  MERGE_RECORD,
+  parentOf,
+  parseIndex,
+} from "../../../../agent/specs/images/bundle.ts";
+import type { ConflictPolicy } from "../../../../core/objects/project-files.ts";
+import { writeFiles } from "../../client/project/project-dir.ts";
+
+type Texts = Record<string, string>;
+const owner = { uid: process.getuid?.() ?? 0, gid: process.getgid?.() ?? 0 };
+let home: string;
+let dir: string;
+beforeEach(() => {
+  home = mkdtempSync(join(tmpdir(), "shoal-merge-"));
+  dir = join(home, "volume");
+  mkdirSync(dir);
+});
+afterEach(() => rmSync(home, { recursive: true, force: true }));
+
+type Options = { onConflict?: ConflictPolicy; beforeRead?(path: string): void };
+
+async function deploy(texts: Texts, { onConflict, beforeRead }: Options = {}): Promise<void> {
+  const directories = new Set(["", ...Object.keys(texts).map(parentOf)]);
+  const entries: Entry[] = [
+    ...[...directories].map((path): Entry => ({ type: "directory", path, mode: 0o755, ...owner })),
+    ...Object.entries(texts).map(([path, text]): Entry => {
+      const sha256 = Bun.SHA256.hash(text, "hex");
+      return { type: "file", path, mode: 0o644, ...owner, size: text.length, sha256, layer: 1 };
+    }),
+  ];
+  async function* read({ path }: FileEntry) {
+    beforeRead?.(path);
+    yield Buffer.from(texts[path] ?? "");
+  }
+  const tree = openTree(dir);
+  try {
+    const input = { id: JSON.stringify(texts), owner, user: undefined, onConflict };
+    await merge(
+      tree,
+      { entries, read },
+      { ...input, record: await readRecord(tree), flush: async () => {} },
+    );
+  } finally {
+    await tree.close();
+  }
+}
+
+function contents(): Texts {
+  const names = [...new Bun.Glob("**").scanSync({ cwd: dir, dot: true })];
+  const own = names.filter((name) => name !== MERGE_RECORD);
+  return Object.fromEntries(own.map((name) => [name, readFileSync(join(dir, name), "utf8")]));
+}
+
+test("the project's changes arrive, and the service's stay", async () => {
+  await deploy({
+    same: "1",
+    changed: "1",
+    removed: "1",
+    edited: "1",
+    "old/x": "1",
+    "gone/x": "1",
+    given: "1",
+  });
+  writeFiles(dir, { edited: "own", "old/upload": "own", given: "own" });
+  rmSync(join(dir, "gone"), { recursive: true });
+  await deploy({ same: "1", changed: "2", edited: "1", "gone/x": "1", added: "2" });
+  expect(contents()).toEqual({
+    same: "1",
+    changed: "2",
+    edited: "own",
+    "old/upload": "own",
+    given: "own",
+    added: "2",
+  });
+});
+
+test.each([
+  [undefined, { a: "1", db: "rows" }],
+  ["keep", { a: "2", db: "rows" }],
+  ["replace", { a: "2", db: "2" }],
+] as const)("a conflict with the policy %s", async (onConflict, wanted) => {
+  await deploy({ a: "1", db: "1" });
+  writeFiles(dir, { db: "rows" });
+  const result = await deploy({ a: "2", db: "2" }, onConflict ? { onConflict } : {}).catch(String);
+  expect([result?.includes("have changed db"), contents()]).toEqual([
+    onConflict ? undefined : true,
+    wanted,
+  ]);
+});
+
+test("a rollback keeps what the service has written, but the next deployment asks again", async () => {
+  await deploy({ a: "1", b: "1" });
+  await deploy({ a: "2", b: "2" });
+  writeFiles(dir, { a: "own" });
+  await deploy({ a: "1", b: "1" });
+  expect(contents()).toEqual({ a: "own", b: "1" });
+  await expect(deploy({ a: "2", b: "2" })).rejects.toThrow("have changed a");
+});
+
+test("a volume of 0.3.0 has empty mount points, and data that must stay", async () => {
+  writeFiles(dir, { conf: "", rows: "own" });
+  await expect(deploy({ conf: "1", rows: "seed" })).rejects.toThrow("have changed rows");
+  await deploy({ conf: "1" });
+  expect(contents()).toEqual({ conf: "1", rows: "own" });
+});
+
+test.each([
+  ["completed", { a: "2", added: "2", z: "2" }],
+  ["undone", { a: "1", z: "1" }],
+  ["overtaken", { a: "3", z: "3" }],
+])("an interrupted merge is %s", async (_title, next) => {
+  await deploy({ a: "1", z: "1" });
+  const beforeRead = (path: string) => {
+    if (path === "z") throw new Error("power loss");
+  };
+  await expect(deploy({ a: "2", added: "2", z: "2" }, { beforeRead })).rejects.toThrow(
+    "power loss",
+  );
+  await deploy(next);
+  expect(contents()).toEqual(next);
+});
+
+test("a directory with the service's files never gives way to a file", async () => {
+  await deploy({ "x/a": "1" });
+  writeFiles(dir, { "x/own": "own" });
+  await expect(deploy({ x: "file" }, { onConflict: "replace" })).rejects.toThrow("is a directory");
+  expect(contents()).toEqual({ "x/a": "1", "x/own": "own" });
+});
+
+test.each(["before", "during"])("a link that appears %s a merge leads it nowhere", async (when) => {
+  const outside = join(home, "outside");
+  writeFiles(outside, { old: "1" });
+  await deploy({ first: "1", "sub/a": "1", "sub/old": "1" });
+  const swap = () => {
+    rmSync(join(dir, "sub"), { recursive: true });
+    symlinkSync(outside, join(dir, "sub"));
+  };
+  if (when === "before") swap();
+  const beforeRead = (path: string) => void (when === "during" && path === "first" && swap());
+  await expect(deploy({ first: "2", "sub/a": "2" }, { beforeRead })).rejects.toThrow();
+  expect([readdirSync(outside), existsSync(join(outside, "a"))]).toEqual([["old"], false]);
+});
+
+test.each([["../x"], ["a/../../x"], ["/x"], ["link/x"], [MERGE_RECORD], [""]])(
+  "an index with the path %j is refused",
+  (path) => {
+    const common = { mode: 0o755, ...owner };
+    const entries = [
+      { type: "directory", path: "", ...common },
+      { type: "link", path: "link", target: "/etc", ...common },
+    ];
+    const parse = (list: object[]) => parseIndex(JSON.stringify({ owner, entries: list }));
+    expect(parse(entries).entries).toHaveLength(2);
+    expect(() => parse([...entries, { type: "directory", path, ...common }])).toThrow("malformed");
+  },
+);
