@@ -99,6 +99,10 @@ export function planAcceptance(
   }
   const edits = editVolumes(view);
   chooseCopy(view, edits, copy, users);
+  const keys = new Set(users.map(userKey));
+  const isDecided = (it: VolumeUser) => it.unmountedBy && keys.has(userKey(it));
+  for (const other of view.volumes().filter((it) => it.name !== name && it.users.some(isDecided)))
+    edits.set(other, { users: other.users.map((it) => (isDecided(it) ? withoutCause(it) : it)) });
   // Snapshots and stale copies of the former data hold writes that this copy lacks, so it starts a history of its own.
   if (stale ?? (loss && loss !== "returned")) {
     edits.setData(copy, newId);
@@ -111,6 +115,8 @@ export function planAcceptance(
     users,
   };
 }
+
+const withoutCause = ({ unmountedBy: _unmountedBy, ...user }: VolumeUser) => user;
 
 /** Only a stateful slot waits for the copy to which it returns. */
 function wouldStartElsewhere(view: ClusterView, user: VolumeUser, copy: Volume): boolean {

@@ -1,6 +1,7 @@
 /** Compares a marker on a node's disk with its record, and chooses the next marker. See core/volumes/DESIGN.md. */
 import { REPOSITORY_LABEL } from "../objects/backup-labels.ts";
 import { hasLeft } from "../objects/node.ts";
+import { isJob } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
 import type { Task } from "../objects/task.ts";
 import {
@@ -50,7 +51,7 @@ export function planMarker(
   const users = record.users
     .filter(({ slot }) => slot > 0)
     .slice(-MARKER_USERS_MAX)
-    .map(({ isChosen: _isChosen, ...user }) => user);
+    .map(({ isChosen: _isChosen, unmountedBy: _unmountedBy, ...user }) => user);
   const state = { data, users, ...(stale ? { isStale: true as const } : {}) };
   const isCurrent =
     marker && marker.version <= stored.version && describe(state) === describe(marker);
@@ -124,7 +125,9 @@ function adoptMarker(input: MarkerInput, stored: Volume, marker: Marker): void {
     const found = marker.users.map((it) =>
       isOutrun(input, stored, marker, it) || hasResumed(input, stored, it)
         ? { ...it, hasLeft: true as const }
-        : it,
+        : isOutdated && isOfLaterSpec(input.view, stored, marker, it)
+          ? { ...it, unmountedBy: "restore" as const }
+          : it,
     );
     const users = new Map([...stored.users, ...found].map((it) => [userKey(it), it]));
     edits.set(stored, { users: [...users.values()].slice(-VOLUME_USERS_MAX) });
@@ -133,6 +136,15 @@ function adoptMarker(input: MarkerInput, stored: Volume, marker: Marker): void {
   if (!isNewData) return;
   const stale = isStale ? ({ reason: "replaced" } as const) : undefined;
   rankTwins(input, edits.set(stored, { data, stale }), marker);
+}
+
+/** Reports whether an update that an outdated state lacks has given this volume to the slot. */
+function isOfLaterSpec(view: ClusterView, copy: Volume, marker: Marker, user: VolumeUser): boolean {
+  const service = view.serviceByName(user.serviceName);
+  if (!service || isJob(service.spec) || marker.isStale || user.hasLeft) return false;
+  const entry = entryOf(copy, user);
+  if (entry) return entry.unmountedBy === "restore";
+  return marker.version > service.specVersion && !isMounting(view, user, copy);
 }
 
 /** Reports whether the slot has gone on elsewhere since the state was restored, because this node was down. */

@@ -19,6 +19,7 @@ import {
   mayShareStorage,
 } from "../volumes/shared-storage.ts";
 import { activeVolumesOf, followsOthers, isMounting } from "../volumes/task-volumes.ts";
+import { findUnmounted } from "../volumes/unmounted.ts";
 import { currentUsers, type UserView } from "./usage.ts";
 
 const SLOTS_SHOWN_MAX = 5;
@@ -97,6 +98,11 @@ export function findUndecided(
       const id = `${service.id}/${copy.id}`;
       found.set(id, { id, service, isWaiting: true, ...advice });
     }
+  }
+  for (const { copy, user, service, text, fix } of findUnmounted(view, volumes)) {
+    const id = `${service.id}/${copy.id}`;
+    const isWaiting = user.unmountedBy === "restore" && isStateful(service.spec);
+    if (isWanted(service, user.slot, copy)) found.set(id, { id, service, isWaiting, text, fix });
   }
   for (const it of ofRemovedNodes(view, usable)) found.set(it.id, it);
   // After a restore of the state, a slot can be pinned to a copy that has been replaced, or that it has left.

@@ -91,7 +91,7 @@ export type Supervision = {
   ran?: {
     revision?: number;
     services: Record<string, RanService>;
-    /** By service, the volumes and host directories that it wrote to when this deployment began. */
+    /** By service, the volumes and host directories that it wrote to when this deployment or its canary began. */
     data?: Record<string, string[]>;
     /** For the services that gain volumes from their image, the paths that their running image declares. */
     imageVolumes?: Record<string, string[]>;

@@ -16,6 +16,8 @@ export type VolumeUser = {
   isAccepted?: true;
   /** True from a user's decision for this copy until the next backup, whose snapshot then records the decision. */
   isChosen?: true;
+  /** Set if the slot has lost its mount of the volume without a user's decision, until one is made. */
+  unmountedBy?: "rollback" | "restore";
 };
 
 /**
@@ -33,7 +35,7 @@ export type Marker = {
   data: DataRef;
   isStale?: true;
   /** The copy's latest users, for a cluster that has lost its record. */
-  users: Omit<VolumeUser, "isChosen">[];
+  users: Omit<VolumeUser, "isChosen" | "unmountedBy">[];
   /** The version of the record from which the marker was written. */
   version: RaftIndex;
 };

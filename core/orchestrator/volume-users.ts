@@ -35,7 +35,7 @@ export const planVolumeUsers: Planner = ({ view, nowMs }) => {
   const places = findDataPlaces(view);
   const edits = editVolumes(view);
   const put = (copy: VolumeCopy, user: VolumeUser) => {
-    const users = withUser(view, edits.get(copy)?.users ?? [], user);
+    const users = withUser(view, edits.get(copy)?.users ?? [], user, copy);
     if (users) edits.set(copy, { users });
   };
   const taskActions: StoreAction[] = [];
@@ -175,12 +175,16 @@ function withUser(
   view: ClusterView,
   users: readonly VolumeUser[],
   user: VolumeUser,
+  copy: VolumeCopy,
 ): VolumeUser[] | undefined {
   const index = users.findIndex(
     ({ serviceName, slot }) => serviceName === user.serviceName && slot === user.slot,
   );
+  const isMountedAgain = users[index]?.unmountedBy && isMounting(view, user, copy);
   if (index >= 0)
-    return users[index]?.hasLeft === user.hasLeft ? undefined : users.with(index, user);
+    return users[index]?.hasLeft === user.hasLeft && !isMountedAgain
+      ? undefined
+      : users.with(index, user);
   if (users.length < VOLUME_USERS_MAX) return [...users, user];
   const obsolete = users.findIndex(
     ({ serviceName, hasLeft }) => hasLeft || !view.serviceByName(serviceName),

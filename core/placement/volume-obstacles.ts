@@ -25,6 +25,7 @@ import {
   volumesOf,
   writersOf,
 } from "../volumes/task-volumes.ts";
+import { findUnmounted } from "../volumes/unmounted.ts";
 import { holderName } from "./data-notice.ts";
 import {
   type DataPlaces,
@@ -96,7 +97,14 @@ export function volumeObstacles(
       }
     );
   };
+  const later =
+    service && isStateful(service.spec)
+      ? findUnmounted(view, view.volumes()).find(
+          ({ user }) => user.unmountedBy === "restore" && userKey(user) === userKey(task),
+        )
+      : undefined;
   return (node) => {
+    if (later) return { text: later.text, fix: later.fix, isTemporary: false };
     for (const { name, isWritable, device } of volumesOf(task, node)) {
       const copy = { nodeId: node.id, name };
       const [operation, volume] = [fences.get(volumeId(copy)), view.volume(volumeId(copy))];

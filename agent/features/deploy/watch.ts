@@ -15,7 +15,7 @@ import type { StoreAction } from "../../../core/store/action.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { authorizeActions } from "../../specs/policy/write-policy.ts";
 import type { PlanTools } from "../../specs/stacks/plan-draft.ts";
-import { refuseOtherData } from "../../specs/stacks/left-data.ts";
+import { noteUnmounted, refuseOtherData, withCanaryData } from "../../specs/stacks/left-data.ts";
 import { refuseLostImages, restoring } from "../../specs/stacks/plan-recovery.ts";
 import { retirementActions } from "../../specs/stacks/plan-renames.ts";
 import { planStack } from "../../specs/stacks/plan.ts";
@@ -75,7 +75,13 @@ export function createWatch(stack: Stack): Watch {
       const isPromoted = isWaiting && !samples.some(({ isCanary }) => isCanary);
       if (isPromoted) return [record(stack, { ...revision, outcome: "deploying" })];
       if (verdict.outcome === "canary" && !isWaiting)
-        return [record(stack, { ...revision, outcome: "canary" })];
+        return [
+          record(stack, {
+            ...revision,
+            outcome: "canary",
+            supervision: withCanaryData(view, revision, supervision),
+          }),
+        ];
       if (verdict.outcome !== "converged") return [];
       const proof = revision.isAmended ? {} : { hasConverged: true as const };
       return [
@@ -156,7 +162,7 @@ function rollBack(
       refuseLostImages(view, actions);
       refuseOtherData(view, failed, actions);
       if (caller) authorizeActions(view, actions, caller);
-      return actions;
+      return [...actions, ...noteUnmounted(view, actions)];
     } catch (error) {
       if (!(error instanceof ClusterError)) throw error;
       rollbackError = `cannot restore revision ${revision.number}: ${error.message}`;

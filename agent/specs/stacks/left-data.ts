@@ -2,10 +2,14 @@
 import { refusal } from "../../../core/errors.ts";
 import { writtenDataOf } from "../../../core/objects/local-data.ts";
 import { isJob, type ServiceSpec } from "../../../core/objects/service.ts";
-import type { StackRevision } from "../../../core/objects/stack.ts";
+import type { StackRevision, Supervision } from "../../../core/objects/stack.ts";
+import type { Volume, VolumeUser } from "../../../core/objects/volume.ts";
 import { dataInUse } from "../../../core/orchestrator/spec-change.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
+import { hasDataIdentity } from "../../../core/store/levels.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
+import { editVolumes } from "../../../core/volumes/edits.ts";
+import { nextTaskOf, volumesOf } from "../../../core/volumes/task-volumes.ts";
 
 type Use = readonly [service: string, data: readonly string[]];
 
@@ -26,6 +30,51 @@ export function refuseOtherData(
   const uses = [...Object.entries(supervision?.ran?.data ?? {}), ...manual];
   const problem = findLeft(specsAfter(view, actions), uses);
   if (problem !== undefined) throw refusal(problem);
+}
+
+/** A canary that has been found stable serves users, so no automatic rollback may leave what it writes. */
+export function withCanaryData(
+  view: ClusterView,
+  { model }: StackRevision,
+  supervision: Supervision,
+): Supervision {
+  const { ran = { services: {} } } = supervision;
+  const data = { ...ran.data };
+  const mounted = new Set(model.services.flatMap(writtenDataOf));
+  // A new service can simply be removed again, unless it has replaced other data.
+  const isSwitch = Object.values(data)
+    .flat()
+    .some((name) => !mounted.has(name));
+  for (const spec of model.services.filter((it) => !isJob(it) && writtenDataOf(it).length > 0)) {
+    if (isSwitch || spec.Name in ran.services)
+      data[spec.Name] = [...new Set([...(data[spec.Name] ?? []), ...writtenDataOf(spec)])];
+  }
+  return { ...supervision, ran: { ...ran, data } };
+}
+
+/** Returns the actions that raise an alert for each volume that an automatic rollback takes from a service. */
+export function noteUnmounted(view: ClusterView, actions: readonly StoreAction[]): StoreAction[] {
+  const after = specsAfter(view, actions);
+  const edits = editVolumes(view);
+  for (const service of hasDataIdentity(view) ? view.services() : []) {
+    const spec = after.get(service.spec.Name);
+    if (!spec || spec === service.spec || isJob(spec)) continue;
+    const namesIn = (it: ServiceSpec, slot: number, copy: Volume) =>
+      volumesOf({ ...nextTaskOf(service, slot), spec: it.TaskTemplate }, view.node(copy.nodeId));
+    for (const copy of view.volumes().filter(({ stale }) => !stale)) {
+      const isLost = ({ serviceName, slot, hasLeft }: VolumeUser) =>
+        serviceName === spec.Name &&
+        !hasLeft &&
+        namesIn(service.spec, slot, copy).some((it) => it.name === copy.name && it.isWritable) &&
+        !namesIn(spec, slot, copy).some(({ name }) => name === copy.name);
+      const { users } = edits.get(copy) ?? copy;
+      if (users.some(isLost))
+        edits.set(copy, {
+          users: users.map((it) => (isLost(it) ? { ...it, unmountedBy: "rollback" } : it)),
+        });
+    }
+  }
+  return edits.actions();
 }
 
 /** Describes the data that a manual rollback would leave. A removed service counts only if other data replaces it. */

@@ -8,6 +8,8 @@ import { removalRisk } from "../../../core/inventory/usage.ts";
 import type { Marker, Volume } from "../../../core/objects/volume.ts";
 import { VOLUMES_LEVEL } from "../../../core/store/levels.ts";
 import { putVolume } from "../../../core/operations/hand-over.ts";
+import { distrustActions } from "../../../core/operations/outdated-state.ts";
+import { volumeObstacles } from "../../../core/placement/volume-obstacles.ts";
 import { expectationOf, startProblem } from "../../../core/volumes/loss.ts";
 import { aBackedUpService } from "../../fixtures/backups.ts";
 import { aNode, aState, aTask, START_MS } from "../../fixtures/cluster.ts";
@@ -301,4 +303,26 @@ test("a state from before the markers starts no stateful task on a copy that is 
   const expected = { name: "data", epoch: 0 };
   expect(startProblem(expected, { marker: disk() })).toBeUndefined();
   expect(startProblem(expected, { marker: { ...disk(), isStale: true } })).toContain("replaced");
+});
+
+test("a stateful slot waits if an update after the restored state has given it another volume", () => {
+  const { cluster, view, disk, reportOnce, accept, alerts } = setUp();
+  const level = { type: "update", table: "node", id: "n1", set: { level: 4 } } as const;
+  cluster.apply([level], START_MS);
+  cluster.apply(distrustActions(view, "of a test", START_MS), START_MS);
+  const later = { ...disk(), copy: "b", data: { id: "b", epoch: 1 }, version: view.index + 50 };
+  const volumes = [
+    { name: "data", marker: disk() },
+    { name: "new", marker: later },
+  ];
+  for (const _ of [1, 2]) reportOnce("n1", { volumes });
+  const obstacle = () =>
+    volumeObstacles(
+      view,
+      view.tasks()[0] ?? expect.unreachable(),
+    )?.(view.node("n1") ?? expect.unreachable())?.text;
+  const text = expect.stringContaining("has written to volume new");
+  expect([alerts(), obstacle()]).toEqual([[text], text]);
+  accept();
+  expect([alerts(), obstacle()]).toEqual([[], undefined]);
 });

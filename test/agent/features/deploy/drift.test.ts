@@ -1,5 +1,6 @@
 /** Deployments and rollbacks of services that other commands have changed, or that have stopped. */
 import { beforeEach, expect, test } from "bun:test";
+import { findUndecided } from "../../../../core/inventory/undecided.ts";
 import { refuseLostImages } from "../../../../agent/specs/stacks/plan-recovery.ts";
 import { planPromotion } from "../../../../agent/specs/stacks/plan-canary.ts";
 import { rollbackAction, updateAction } from "../../../../agent/specs/validate/service-change.ts";
@@ -259,6 +260,34 @@ test("no rollback leaves a volume that a service was given while a canary waited
   update("db", (spec) => mount(spec, "repaired"));
   s.settle();
   expect([s.outcomes(), sourceOf("db")]).toEqual(["converged failed", "repaired"]);
+});
+
+test("no rollback leaves the volume of a canary that has been found stable", () => {
+  deploy([db("old")]);
+  s.deploy([mount(service("db", "crash:60"), "new")], ROLLBACK, { canaryTasks: 1 });
+  s.settle();
+  expect([s.outcomes(), sourceOf("db")]).toEqual(["converged failed", "new"]);
+});
+
+test("a rollback that takes a new volume away raises an alert, until the service has it again", () => {
+  const alerts = () => findUndecided(s.view, s.view.volumes()).map(({ text }) => text);
+  deploy([web("ok:1"), db("old")]);
+  const copies = ["n1", "n2"].map((nodeId) => ({
+    id: `${nodeId}.new`,
+    nodeId,
+    name: "new",
+    hostname: nodeId,
+    users: [],
+  }));
+  s.apply(copies.map((object) => ({ type: "create", table: "volume", object })));
+  deploy([web("crash:1"), db("new")], ROLLBACK);
+  expect([sourceOf("db"), alerts()]).toEqual([
+    "old",
+    [expect.stringContaining("an automatic rollback")],
+  ]);
+  deploy([web("ok:1"), db("new")]);
+  deploy([web("ok:1"), db("old")]);
+  expect(alerts()).toEqual([]);
 });
 
 test("a rollback keeps a service that ran before, although only the failed file lists it", () => {
