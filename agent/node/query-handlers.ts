@@ -1,4 +1,5 @@
 /** This node's handlers for the queries in net/rpc/node-queries.ts. */
+import { FAILING_ROUTES_MAX } from "../../net/rpc/schemas.ts";
 import { createEngine } from "../platform/engine/client.ts";
 import type { QueryHandlers } from "../manager/ask-nodes.ts";
 import type { NodeHost } from "./lifecycle/node-host.ts";
@@ -6,13 +7,26 @@ import type { Member } from "./lifecycle/state.ts";
 import { backupJobHandler } from "./backup-wiring.ts";
 
 const PROXY_TIMEOUT_MS = 3_500;
+const MESH_TIMEOUT_MS = 2_000;
 
 export function queryHandlers(host: NodeHost, member: Member): QueryHandlers {
   const { engineSocket, log } = host.options;
   const engine = createEngine(engineSocket);
   return {
     "use-here": async ({ past }) => {
-      const usage = await member.local.use(past);
+      const [local, proxy, mesh] = await Promise.all([
+        member.local.use(past),
+        // A proxy or a mesh that hangs must not hide the usage.
+        member.local.askMesh("proxy-metrics", MESH_TIMEOUT_MS).catch(() => undefined),
+        member.local.askMesh("status", MESH_TIMEOUT_MS).catch(() => undefined),
+      ]);
+      const failingRoutes = proxy?.metrics?.failing?.slice(0, FAILING_ROUTES_MAX) ?? [];
+      const meshProblem = mesh?.hasConflicts ? undefined : mesh?.lastError;
+      const usage = {
+        ...local,
+        ...(failingRoutes.length > 0 && { failingRoutes }),
+        ...(meshProblem !== undefined && { meshProblem }),
+      };
       const { notAfterMs, failure } = member.certificates.status() ?? {};
       if (notAfterMs === undefined) return usage;
       return {

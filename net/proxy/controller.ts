@@ -350,7 +350,12 @@ class ProxyReconciler {
       if (await this.#findWorker()) {
         await this.#totals.sample(this.#runtime);
         const { oldWorkers } = await this.#runtime.processes();
-        return { isRunning: true, oldWorkers, routes: this.#totals.read() };
+        return {
+          isRunning: true,
+          oldWorkers,
+          routes: this.#totals.read(),
+          failing: this.#totals.failing(),
+        };
       }
     } catch (error) {
       this.#report([`failed to read HAProxy's counters: ${reasonOf(error)}`]);

@@ -4,7 +4,7 @@
  */
 import type { AssignedRoute } from "./model.ts";
 import type { Runtime } from "./runtime.ts";
-import type { RouteCounter, RouteMetrics } from "./status.ts";
+import type { FailingRoute, RouteCounter, RouteMetrics } from "./status.ts";
 
 /** The columns of `show stat`. */
 const COLUMNS: Record<RouteCounter, string> = {
@@ -20,19 +20,46 @@ const COLUMNS: Record<RouteCounter, string> = {
 const COUNTERS = Object.keys(COLUMNS) as RouteCounter[];
 /** Up to this many backends are read one by one, because reading thousands would delay a change of routes. */
 const SINGLE_SAMPLES_MAX = 20;
+/** A route fails once it has had this many server errors and nothing better, over at least this time. */
+const FAILING = { errorCount: 10, spanMs: 45_000 };
+/** Without requests, nothing is known about a route. */
+const ERRORS_KEPT_MS = 5 * 60_000;
+
+/** The latest errors happened between the samples at `afterMs` and `lastMs`. */
+type Streak = { errorCount: number; firstMs: number; afterMs: number; lastMs: number };
 type Counters = RouteMetrics["counters"];
 
 const countersOf = (read: (name: RouteCounter) => number) =>
   Object.fromEntries(COUNTERS.map((name) => [name, read(name)])) as Counters;
 
 /** Creates the totals, which count from the first sample on. */
-export function createRouteTotals() {
+export function createRouteTotals(nowMs = () => performance.now()) {
   /** The routes by backend. */
   let routes = new Map<string, RouteMetrics>();
   /** The previous sample. It is undefined at first, because a worker's counters may predate this agent. */
   let previous: Map<string, Counters> | undefined;
   const identity = ({ serviceName, host, path }: RouteMetrics | AssignedRoute) =>
     `${serviceName} ${host}${path}`;
+
+  const streaks = new WeakMap<RouteMetrics, Streak>();
+  let sampledAtMs = nowMs();
+
+  const track = (route: RouteMetrics, added: Counters) => {
+    const { "2xx": ok, "3xx": redirects, "4xx": refusals, "5xx": errors } = added;
+    const [before, lastMs] = [streaks.get(route), nowMs()];
+    // A proxy in front of a broken application may still answer a scanner with 404.
+    if (ok + redirects > 0 || refusals > errors) streaks.delete(route);
+    else if (errors > 0) {
+      const { errorCount = 0, firstMs = lastMs } =
+        before && sampledAtMs - before.lastMs < ERRORS_KEPT_MS ? before : {};
+      streaks.set(route, {
+        errorCount: errorCount + errors,
+        firstMs,
+        afterMs: sampledAtMs,
+        lastMs,
+      });
+    }
+  };
 
   /** Reads one backend, or all. */
   const sample = async (runtime: Runtime, only = "-1") => {
@@ -48,13 +75,14 @@ export function createRouteTotals() {
       (previous ??= new Map()).set(backend, counters);
       const route = routes.get(backend);
       if (!route) continue;
-      for (const name of COUNTERS) {
-        route.counters[name] += Math.max(0, counters[name] - (before?.[name] ?? 0));
-      }
+      const added = countersOf((name) => Math.max(0, counters[name] - (before?.[name] ?? 0)));
+      for (const name of COUNTERS) route.counters[name] += added[name];
+      track(route, added);
       route.activeRequests = read("scur");
       route.tasks = read("act");
       route.responseTimeMs = read("rtime");
     }
+    if (only === "-1") sampledAtMs = nowMs();
   };
 
   return {
@@ -86,5 +114,19 @@ export function createRouteTotals() {
       );
     },
     read: () => structuredClone([...routes.values()]),
+    failing: () =>
+      [...routes.values()].flatMap((it): FailingRoute[] => {
+        const { errorCount = 0, firstMs = 0, afterMs = 0, lastMs = 0 } = streaks.get(it) ?? {};
+        const isLong = errorCount >= FAILING.errorCount && lastMs - firstMs >= FAILING.spanMs;
+        if (!isLong || nowMs() - lastMs >= ERRORS_KEPT_MS) return [];
+        return [
+          {
+            serviceName: it.serviceName,
+            route: `${it.host}${it.path}`,
+            errorCount,
+            ageMs: nowMs() - afterMs,
+          },
+        ];
+      }),
   };
 }

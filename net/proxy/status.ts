@@ -32,4 +32,18 @@ export type RouteMetrics = {
   responseTimeMs: number;
 };
 
-export type ProxyMetrics = { isRunning: boolean; oldWorkers: number; routes: RouteMetrics[] };
+export type ProxyMetrics = {
+  isRunning: boolean;
+  oldWorkers: number;
+  routes: RouteMetrics[];
+  failing?: FailingRoute[];
+};
+
+/** A route that has answered only with server errors, over several samples. */
+export type FailingRoute = {
+  serviceName: string;
+  route: string;
+  errorCount: number;
+  /** The latest error is at most this old. */
+  ageMs: number;
+};

@@ -315,6 +315,7 @@ export const usagePoint = z
   .omit({ memoryLimitBytes: true });
 
 /** The resource usage that one node reports (agent/runtime/usage). */
+export const FAILING_ROUTES_MAX = 100;
 export const nodeUsage = z.object({
   host: usage
     .extend({
@@ -326,6 +327,15 @@ export const nodeUsage = z.object({
   /** The expiry of the node's certificate, and the error if its renewal is failing. Version 0.2.0 omits it. */
   certificate: z
     .object({ notAfterMs: z.number(), failure: displayText.exactOptional() })
+    .exactOptional(),
+  /** Why the node cannot configure its overlay networks and published ports. */
+  meshProblem: displayText.exactOptional(),
+  /** The routes to which this node's proxy has got only server errors. The latest is at most `ageMs` old. */
+  failingRoutes: z
+    .array(
+      z.object({ serviceName: displayText, route: displayText, errorCount: amount, ageMs: amount }),
+    )
+    .max(FAILING_ROUTES_MAX)
     .exactOptional(),
   /** The recent history of the host or of one task, if requested. */
   past: z.array(usagePoint).max(USAGE_POINTS_MAX).exactOptional(),

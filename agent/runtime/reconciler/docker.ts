@@ -132,7 +132,7 @@ export type Docker = {
   findVolume(name: string): Promise<FoundVolume | undefined>;
   /** Returns the directory that holds a local volume's data. */
   volumePath(name: string): Promise<string>;
-  listNetworks(label: string): Promise<NetworkSummary[]>;
+  listNetworks(label?: string): Promise<NetworkSummary[]>;
   /** Inspects a network by ID or name. Returns `undefined` if it does not exist. */
   inspectNetwork(ref: string): Promise<NetworkDetails | undefined>;
   createNetwork(body: NetworkBody): Promise<void>;
@@ -255,7 +255,9 @@ export function createDocker(
     volumePath: async (name) =>
       (await call("inspect volume", () => get<VolumeLocation>(`/volumes/${name}`))).Mountpoint,
     listNetworks: async (label) => {
-      const filters = encodeURIComponent(JSON.stringify({ label: [label] }));
+      const filters = encodeURIComponent(
+        JSON.stringify(label === undefined ? {} : { label: [label] }),
+      );
       const list = await call("list networks", () =>
         get<Dockerode.NetworkInspectInfo[]>(`/networks?filters=${filters}`),
       );

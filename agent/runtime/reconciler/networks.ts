@@ -69,7 +69,7 @@ export function createDockerNetworks(
       // is deleted once its last container stops (plan.ts). If the conflict is with a user's own network, the task
       // fails after 30 s of retries.
       if (!(error instanceof ClusterError) || !NETWORK_CONFLICT.test(error.message)) throw error;
-      throw refusal(error.message);
+      throw refusal(await resolveConflict(docker, network, clusterId, error.message));
     }
   };
   return {
@@ -90,6 +90,22 @@ export function createDockerNetworks(
       }
     },
   };
+}
+
+/** Removes the unused bridge of an earlier cluster, which the API hides. Returns the error with the network's name. */
+async function resolveConflict(
+  docker: Docker,
+  network: Network,
+  clusterId: string,
+  message: string,
+): Promise<string> {
+  const other = (await docker.listNetworks()).find((it) => conflictsWithNetwork(it, network));
+  const owner = other?.labels[CLUSTER_ID_LABEL];
+  if (!other || owner === clusterId) return message;
+  if (owner === undefined)
+    return `${message}: remove this node's network ${other.name}, or give ${network.spec.Name} another name or subnet`;
+  await docker.removeNetwork(other.id).catch(() => undefined);
+  return `${message}: remove the containers on this node that use ${other.name}, a network of an earlier cluster`;
 }
 
 async function isPresent(docker: Docker, network: Network, clusterId: string): Promise<boolean> {

@@ -272,7 +272,10 @@ export function createSimEngine(options: {
     listNetworks: (label) =>
       call(
         process,
-        () => [...networks.values()].filter((network) => hasLabel(network.labels, label)),
+        () =>
+          [...networks.values()].filter(
+            (network) => label === undefined || hasLabel(network.labels, label),
+          ),
         true,
       ),
     createNetwork: (body) =>

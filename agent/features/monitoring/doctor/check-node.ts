@@ -72,7 +72,9 @@ export function checkMesh({ mesh, self, devices }: NodeFacts): NetFinding[] {
         `${mesh.backend}: ${mesh.lastError}`,
         mesh.hasConflicts
           ? "correct the listed entries, or remove one of each conflicting pair; all other entries are applied"
-          : "fix the cause of this error; the agent retries every 5 s",
+          : /VXLAN device/.test(mesh.lastError)
+            ? 'another VXLAN device has this ID and port, usually one that Docker Swarm has left behind: remove the network "ingress" from the engine or restart this host, and see "ip -d link show type vxlan"'
+            : "fix the cause of this error; the agent retries every 5 s",
       ),
     );
   } else if (!self) {

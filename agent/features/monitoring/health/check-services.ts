@@ -70,7 +70,7 @@ function checkService(context: CheckContext, tasks: ServiceTasks): ServiceProble
   if (stuck) return { ...stuck, severity: loop?.severity ?? stuck.severity, ...worst };
   if (loop) return { ...loop, ...worst };
   const replicas = checkReplicas(context, tasks);
-  const route = checkRoute(service);
+  const route = checkRoute(service) ?? checkResponses(context, tasks);
   const isRouteFirst = !replicas || replicas.isExpected || replicas.severity === "warning";
   const missing =
     route && (route.severity === "critical" ? isRouteFirst : !replicas) ? route : replicas;
@@ -89,6 +89,32 @@ function checkRoute({ name, closedRoute }: OverviewService): ServiceProblem | un
     reason: capitalize(closedRoute.text),
     remedy: capitalize(ROUTE_REMEDY),
   };
+}
+
+function checkResponses(
+  context: CheckContext,
+  { service, all }: ServiceTasks,
+): ServiceProblem | undefined {
+  const { name } = service;
+  // Errors from before the oldest running task may belong to an outage that has ended.
+  const upSinceMs = all.reduce(
+    (ms, { state, sinceMs }) => (state === "running" ? Math.min(ms, sinceMs) : ms),
+    Infinity,
+  );
+  for (const { nodeId, failingRoutes = [], atMs = 0 } of context.observations.usage ?? []) {
+    const failing = failingRoutes.find(
+      (it) => it.serviceName === name && atMs - it.ageMs >= upSinceMs,
+    );
+    if (!failing) continue;
+    return {
+      kind: "service-unavailable",
+      severity: "critical",
+      title: `A route of ${name} answers only with errors`,
+      reason: `On ${context.nodes.get(nodeId)?.name ?? nodeId}, the last ${failing.errorCount} requests to ${failing.route} got a server error`,
+      remedy: `Run "docker service logs ${name}"`,
+    };
+  }
+  return undefined;
 }
 
 function oomFields({ name }: OverviewService, failure: OverviewFailure) {

@@ -81,7 +81,7 @@ export function createHealthMonitor(
   };
   const raft = createProbe(() => deps.clusterStatus(), probeDeps);
   const managers = createProbe(() => deps.managers(), probeDeps);
-  const usage = createUsageProbe(() => deps.use({}), probeDeps);
+  const usage = createUsageProbe(() => deps.use({}), { ...probeDeps, nowMs: () => deps.nowMs() });
   // The memo is weak, so that it is freed with the cache.
   const memo = new WeakMap<object, StateObservations>();
   let last:

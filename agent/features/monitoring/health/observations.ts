@@ -46,7 +46,13 @@ export type ManagerObservation = {
     | undefined;
 };
 
-export type UsageObservation = Pick<NodeUsage, "nodeId" | "host" | "certificate" | "problem">;
+export type UsageObservation = Pick<
+  NodeUsage,
+  "nodeId" | "host" | "certificate" | "problem" | "failingRoutes" | "meshProblem"
+> & {
+  /** When this manager received the reading. */
+  atMs?: number;
+};
 
 /** The backups of one service's volumes, or of the cluster state. */
 export type BackupObservation = {

@@ -18,7 +18,7 @@ export type UsageProbe = {
 
 export function createUsageProbe(
   request: () => Promise<readonly UsageObservation[]>,
-  deps: ProbeDeps,
+  deps: ProbeDeps & { nowMs?(): number },
 ): UsageProbe {
   let readings = new Map<string, { usage: UsageObservation; atMs: number }>();
   let periodMs = PERIOD_MS;
@@ -32,7 +32,7 @@ export function createUsageProbe(
     const atMs = deps.monotonicMs();
     const before = readings;
     readings = new Map(
-      nodes.map(({ nodeId, host, certificate, problem }) => {
+      nodes.map(({ nodeId, host, certificate, problem, failingRoutes, meshProblem }) => {
         const old = before.get(nodeId);
         if (!host && old?.usage.host && atMs - old.atMs < VALID_PERIODS * periodMs)
           return [nodeId, old];
@@ -40,6 +40,8 @@ export function createUsageProbe(
           nodeId,
           ...(host ? { host } : {}),
           ...(certificate ? { certificate } : {}),
+          ...(failingRoutes ? { failingRoutes, atMs: deps.nowMs?.() ?? Date.now() } : {}),
+          ...(meshProblem === undefined ? {} : { meshProblem }),
           ...(problem === undefined ? {} : { problem }),
         };
         return [nodeId, { usage, atMs }];

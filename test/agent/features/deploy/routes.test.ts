@@ -49,6 +49,23 @@ function start() {
   return { s, isServed, deploy, alerts };
 }
 
+test("a route that answers only with errors is critical, unless those predate its tasks", () => {
+  const { s, deploy } = start();
+  deploy();
+  s.run(120);
+  const alerts = (ageMs: number) => {
+    const failingRoutes = [{ serviceName: "web", route: "shop.test/", errorCount: 12, ageMs }];
+    const usage = [{ nodeId: "n1", failingRoutes, atMs: s.nowMs() }];
+    const { firing } = assessHealth(
+      { overview: buildOverview(s.view, s.nowMs()), usage },
+      s.nowMs(),
+    );
+    return [...firing.values()].map(({ alert }) => `${alert.severity}: ${alert.title}`);
+  };
+  expect(alerts(60_000)).toEqual(["critical: A route of web answers only with errors"]);
+  expect(alerts(180_000)).toEqual([]);
+});
+
 test.each<[string, Version]>([
   ["listens on another port", { image: "listens:3000" }],
   ["does so although it passes its health check", { image: "checked:3000" }],
