@@ -1,5 +1,6 @@
 /** Takes a batch of projects through the phases on both sides, and returns the problems of each. */
 import { reasonOf } from "../../../core/errors.ts";
+import { oneAtATime } from "../../lab/support/one-at-a-time.ts";
 import {
   addToGit,
   command,
@@ -15,6 +16,9 @@ import {
 /** A difference counts once both sides have been ready for this long. */
 const SETTLE_MS = 30_000;
 const READY_MS_MAX = 120_000;
+
+// A user may run only two builds on a node at once.
+const inTurn = oneAtATime();
 
 export type Sides = { compose: Side; shoal: Side };
 type Run = Project & { output: string; problems: string[]; hasDiffered: boolean };
@@ -35,7 +39,9 @@ export async function runBatch(sides: Sides, projects: Project[]): Promise<strin
     await Promise.all(runs.filter(({ problems }) => problems.length === 0).map(each));
   };
   const up = async (run: Run, side: Side, revision: number) => {
-    const output = await command(side, run, side.up(run.spec.args ?? []), revision);
+    const start = () => command(side, run, side.up(run.spec.args ?? []), revision);
+    const hasBuild = Object.values(run.spec.services ?? {}).some((it) => "build" in it);
+    const output = await (hasBuild && side === sides.shoal ? inTurn(start) : start());
     if (side === sides.shoal) run.output += output;
   };
   await phase("start", async (run, side) => {

@@ -6,7 +6,7 @@ const V = { volumes: { vv: {} } };
 const ROW = { app: "echo 1 > /m/v/row" };
 const onV = { volumes: ["vv:/m/v"] };
 const reaches = (...names: string[]) =>
-  `for name in ${names.join(" ")}; do wget -qO /dev/null -T 2 $name || exit 1; echo $name; done`;
+  `for name in ${names.join(" ")}; do timeout 5 wget -qO /dev/null $name || exit 1; echo $name; done`;
 const COUNT = "echo run >> /m/v/runs; n=$(wc -l < /m/v/runs)";
 
 const VOLUMES: ComposeCase[] = [

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Builds one artifact for the application tests, without an image registry. Installs and starts nothing on this machine.
 #   images.sh debian FILE BUN    root file system with Debian's nginx, PostgreSQL, Redis and etcd, and the binary BUN
+#   images.sh web FILE           the same with PHP-FPM, MariaDB and Mosquitto instead of etcd and BUN
 #   images.sh haproxy FILE       root file system with HAProxy from this machine's Debian release
 #   images.sh haproxy-sid FILE   the same from Debian sid
 #   images.sh traefik FILE       root file system with Traefik from conda-forge
@@ -11,7 +12,7 @@
 # An existing FILE is kept. Exit code 3 means that conda-forge is unavailable.
 set -euo pipefail
 if [ $# -lt 2 ]; then
-  echo "Usage: images.sh debian FILE BUN | haproxy[-sid] FILE | traefik FILE | compose FILE" \
+  echo "Usage: images.sh debian FILE BUN | web FILE | haproxy[-sid] FILE | traefik FILE | compose FILE" \
     "| rclone FILE | nomad FILE | etcd-sid DIR" >&2
   exit 2
 fi
@@ -51,7 +52,7 @@ unpack() {
   local packages
   packages=$(apt-get "${apt[@]}" -s install --no-install-recommends busybox libc6 "$@" |
     awk '$1 == "Inst" { print $2 }' |
-    grep -E '^(lib|zlib|busybox|tzdata|haproxy|nginx|redis|etcd|postgresql-(client-)?[0-9])' |
+    grep -E '^(lib|zlib|busybox|tzdata|haproxy|nginx|redis|etcd|php|mariadb|mosquitto|postgresql-(client-)?[0-9])' |
     grep -vE 'perl|llvm|libz3|libpam-|libc-')
   # shellcheck disable=SC2086 # One argument per package.
   (cd "$work/debs" && apt-get -qq "${apt[@]}" download $packages)
@@ -97,6 +98,16 @@ case $1 in
     cp "$3" "$root/usr/local/bin/bun"
     tar -C "$root" -cf "$work/result" .
     ;;
+  web)
+    unpack nginx postgresql redis-server php-fpm php-mysql mariadb-server mosquitto mosquitto-clients
+    for program in "$root"/usr/lib/postgresql/*/bin/*; do ln -s "${program#"$root"}" "$root/usr/local/bin/"; done
+    for program in "$root"/usr/sbin/php-fpm*; do ln -s "${program#"$root"}" "$root/usr/local/bin/php-fpm"; done
+    for account in www-data:33 mysql:998 mosquitto:1883; do
+      echo "${account%:*}:x:${account#*:}:${account#*:}::/tmp:/bin/sh" >> "$root/etc/passwd"
+      echo "${account%:*}:x:${account#*:}:" >> "$root/etc/group"
+    done
+    tar -C "$root" -cf "$work/result" .
+    ;;
   haproxy | haproxy-sid)
     if [ "$1" = haproxy-sid ]; then suite=sid; fi
     unpack haproxy
@@ -123,7 +134,7 @@ case $1 in
     mv "$root" "$work/result"
     ;;
   *)
-    echo "Unknown artifact $1: use debian, haproxy, haproxy-sid, traefik, compose, rclone, nomad or etcd-sid" >&2
+    echo "Unknown artifact $1: use debian, web, haproxy, haproxy-sid, traefik, compose, rclone, nomad or etcd-sid" >&2
     exit 2
     ;;
 esac

@@ -17,6 +17,7 @@ export type Artifact = { path: string; obstacle?: string };
 export async function buildArtifact(
   name:
     | "debian"
+    | "web"
     | "haproxy"
     | "haproxy-sid"
     | "traefik"
