@@ -6,7 +6,9 @@ import { imageVolumePaths } from "../objects/local-data.ts";
 import { rollbackSpecOf, type Service, type ServiceSpec } from "../objects/service.ts";
 import { isSameVersion } from "../placement/task-dirty.ts";
 import { claimsOf, referencesOf } from "../store/claims.ts";
+import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
+import { addedDataMounts } from "../volumes/unmounted.ts";
 
 /** Returns the reason why a failed update cannot be rolled back automatically, if there is one. */
 export function automaticRollbackObstacle(view: ClusterView, service: Service): string | undefined {
@@ -16,6 +18,8 @@ export function automaticRollbackObstacle(view: ClusterView, service: Service): 
   if (service.lastConverged && isSameVersion(spec, service.spec)) {
     return "this is the last version that converged";
   }
+  if (hasDataIdentity(view) && addedDataMounts(service.spec, spec).length > 0)
+    return "the previous spec lacks a new volume, into which the data may have moved";
   return rollbackObstacle(view, service, spec);
 }
 

@@ -1,5 +1,8 @@
 /** Describes the volumes that slots have lost through an automatic rollback, or a restore of the cluster's state. */
-import type { Service } from "../objects/service.ts";
+import { REPOSITORY_LABEL } from "../objects/backup-labels.ts";
+import { localVolumeMounts, writtenDataOf } from "../objects/local-data.ts";
+import type { Service, ServiceSpec } from "../objects/service.ts";
+import { isStateful } from "../objects/stateful.ts";
 import type { Volume, VolumeUser } from "../objects/volume.ts";
 import type { ClusterView } from "../store/view.ts";
 import { acceptCommand } from "./loss.ts";
@@ -14,6 +17,7 @@ export type Unmounted = {
   fix: string;
 };
 
+/** Returns the entries with `unmountedBy` that still matter, each with its problem and remedy. */
 export function findUnmounted(view: View, volumes: readonly Volume[]): Unmounted[] {
   return volumes.flatMap((copy) =>
     copy.users.flatMap((user) => {
@@ -43,4 +47,28 @@ export function findUnmounted(view: View, volumes: readonly Volume[]): Unmounted
       };
     }),
   );
+}
+
+/**
+ * Returns the volume mounts that an update has only added to a stateful or backed-up service. A node may have moved
+ * the files of the image's anonymous volume into one, so no automatic rollback may take them away.
+ */
+export function addedDataMounts(
+  updated: ServiceSpec,
+  former: ServiceSpec,
+): Record<string, unknown>[] {
+  const [now, before] = [writtenDataOf(updated), writtenDataOf(former)];
+  const isGuarded = isStateful(updated) || updated.Labels?.[REPOSITORY_LABEL] !== undefined;
+  if (!isGuarded || before.some((name) => !now.includes(name))) return [];
+  const { Image, Mounts = [] } = updated.TaskTemplate.ContainerSpec;
+  const taken = (former.TaskTemplate.ContainerSpec.Mounts ?? []).map((it) => it["Target"]);
+  return Mounts.filter((mount) => {
+    const [volume] = localVolumeMounts({ ContainerSpec: { Image, Mounts: [mount] } });
+    return (
+      volume?.isWritable &&
+      !volume.device &&
+      !before.includes(volume.name) &&
+      !taken.includes(mount["Target"])
+    );
+  });
 }

@@ -3,7 +3,7 @@ import { readFileSync, type Stats, statSync } from "node:fs";
 import { basename, join, resolve } from "node:path";
 import { ClusterError, invalid } from "../../../core/errors.ts";
 import { sizeText } from "../../../core/text.ts";
-import { BUNDLE_BYTES_MAX, SINGLE_FILE } from "../../specs/images/bundle.ts";
+import { BUNDLE_BYTES_MAX, PLACEHOLDERS, SINGLE_FILE } from "../../specs/images/bundle.ts";
 import { DATA_KINDS } from "../../specs/validate/data-spec.ts";
 import type { ProjectPath } from "../../specs/stacks/compose/model.ts";
 import {
@@ -20,8 +20,6 @@ import { type Found, type Project, REMEDY, type Use, walkDirectory } from "./wal
 const TOTAL_BYTES_MAX = 2_500_000;
 /** Single files go into bundles beyond this total, which leaves room for secrets. */
 const CONFIG_BYTES_MAX = 1_500_000;
-/** Files that only keep an empty directory in version control. */
-const PLACEHOLDERS = new Set([".gitkeep", ".keep", ".gitignore", ".placeholder", ".empty"]);
 
 export type BindSources = {
   /** @throws {ClusterError} with code `invalid-argument` past a limit. */

@@ -5,7 +5,13 @@ import { BUNDLE_ARCHITECTURE } from "../../../core/objects/project-files.ts";
 import type { ImageArchive, SpooledBlob } from "../../features/images/store/archive.ts";
 import { digestOf, imageIdOf } from "../../features/images/store/manifest.ts";
 import { referenceOf } from "../../features/images/store/names.ts";
-import type { BundleIndex, Entry, FileEntry, Owner } from "../../specs/images/bundle.ts";
+import {
+  type BundleIndex,
+  type Entry,
+  type FileEntry,
+  INDEX_BYTES_MAX,
+  type Owner,
+} from "../../specs/images/bundle.ts";
 import { displayPath } from "../../specs/stacks/compose/project-binds.ts";
 import { pathKey } from "../../specs/stacks/compose/names.ts";
 
@@ -48,6 +54,10 @@ export function packBundle(stack: string, path: string, owner: Owner, local: Loc
     return { ...rest, ...(placed.get(entry) ?? empty) };
   });
   const index = Buffer.from(JSON.stringify({ owner, entries } satisfies BundleIndex));
+  if (index.length > INDEX_BYTES_MAX)
+    throw refusal(
+      `Cannot send ${displayPath(path)}: the list of its files exceeds ${INDEX_BYTES_MAX} bytes; mount a smaller directory`,
+    );
   const readIndex = async (at: number, length: number) => index.subarray(at, at + length);
   blobs.unshift([digestOf(index), { size: index.length, read: readIndex }]);
   const layers = blobs.map(([digest]) => digest);

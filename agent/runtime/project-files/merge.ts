@@ -2,17 +2,18 @@
 import { z } from "zod";
 import { invalid } from "../../../core/errors.ts";
 import { type ConflictPolicy, ON_CONFLICT_LABEL } from "../../../core/objects/project-files.ts";
-import { parseJson } from "../../../core/parse-json.ts";
 import { listText } from "../../../core/text.ts";
 import {
   type Entry,
-  entrySchema,
+  entriesSchema,
   type FileEntry,
   INDEX_BYTES_MAX,
   MERGE_RECORD,
   type Owner,
   ownerSchema,
   parentOf,
+  parseLists,
+  PLACEHOLDERS,
 } from "../../specs/images/bundle.ts";
 import type { Attributes, Present, Tree } from "./tree.ts";
 
@@ -29,8 +30,13 @@ const recordSchema = z.object({
   owner: ownerSchema,
   user: ownerSchema.optional(),
   /** The entries that a merge has completed. */
-  merged: z.array(entrySchema),
-  attempts: z.array(z.array(entrySchema)).default([]),
+  merged: entriesSchema,
+  attempts: z.custom<Entry[][]>(
+    (lists) =>
+      Array.isArray(lists) &&
+      lists.length <= ATTEMPTS_MAX &&
+      lists.every((it) => entriesSchema.safeParse(it).success),
+  ),
 });
 export type MergeRecord = z.output<typeof recordSchema>;
 
@@ -41,7 +47,7 @@ export type Source = { entries: Entry[]; read(file: FileEntry): AsyncIterable<Ui
 export async function readRecord(tree: Tree): Promise<MergeRecord | undefined> {
   const { type, size = 0 } = (await tree.stat(MERGE_RECORD)) ?? {};
   if (type !== "file" || size > (1 + ATTEMPTS_MAX) * INDEX_BYTES_MAX) return undefined;
-  return recordSchema.safeParse(parseJson(await tree.text(MERGE_RECORD))).data;
+  return recordSchema.safeParse(parseLists(await tree.text(MERGE_RECORD), 1 + ATTEMPTS_MAX)).data;
 }
 
 /** Writes all entries into an empty directory. */
@@ -55,6 +61,8 @@ export type Merge = {
   user: Owner | undefined;
   record: MergeRecord | undefined;
   onConflict: ConflictPolicy | undefined;
+  /** True for a single file, which running containers would lose if it were replaced. */
+  isInPlace?: boolean;
   /** Waits until the directory's changes are on the disk. */
   flush(): Promise<void>;
 };
@@ -64,12 +72,16 @@ export async function merge(tree: Tree, source: Source, input: Merge): Promise<v
   const { id, owner, user, record } = input;
   const { merged = [], attempts = [] } = record ?? {};
   const isReturn = record?.previousId === id;
-  // A rollback must not fail, and it does not take data back either.
+  // A rollback must not fail.
   const policy = input.onConflict ?? (isReturn ? "keep" : undefined);
   const plan = await planMerge(tree, source.entries, [merged, ...attempts], policy);
   if (policy === undefined && plan.conflicts.length > 0) {
+    const what = input.isInPlace ? "the file" : listText(plan.conflicts, PATHS_SHOWN_MAX);
+    const other = input.isInPlace
+      ? "undo the project's change"
+      : "remove the file from the project";
     throw invalid(
-      `both the project and a service have changed ${listText(plan.conflicts, PATHS_SHOWN_MAX)}. To overwrite the service's version, set ${ON_CONFLICT_LABEL}=replace under deploy.labels. To keep it, set ${ON_CONFLICT_LABEL}=keep, or remove the file from the project`,
+      `both the project and a service have changed ${what}. To overwrite the service's version, set ${ON_CONFLICT_LABEL}=replace under deploy.labels. To keep it, set ${ON_CONFLICT_LABEL}=keep, or ${other}`,
     );
   }
   const save = async (next: MergeRecord) => {
@@ -82,7 +94,12 @@ export async function merge(tree: Tree, source: Source, input: Merge): Promise<v
   const running = [...attempts, source.entries].slice(-ATTEMPTS_MAX);
   await save({ previousId: before, owner, user: record?.user, merged, attempts: running });
   for (const [path, present] of plan.removals.reverse()) await tree.remove(path, present);
-  for (const entry of plan.writes) await put(tree, source, entry, await tree.stat(entry.path));
+  for (const entry of plan.writes) {
+    const present = await tree.stat(entry.path);
+    if (input.isInPlace && entry.type === "file" && present?.type === "file")
+      await tree.overwrite(entry.path, entry, () => source.read(entry));
+    else await put(tree, source, entry, present);
+  }
   for (const [entry, present] of plan.attributes)
     await tree.setAttributes(entry.path, present, entry);
   await input.flush();
@@ -117,13 +134,32 @@ async function planMerge(
     plan.removals.push([path, present]);
     removed.add(path);
   }
-  const becomesEmpty = async (path: string): Promise<boolean> => {
+  const becomesEmpty = async (path: string, ignored?: Map<string, Entry>): Promise<boolean> => {
     for (const inner of (await tree.list(path)).map((name) => `${path}/${name}`)) {
       const isDirectory = (await tree.stat(inner))?.type === "directory";
-      if (!removed.has(inner) || (isDirectory && !(await becomesEmpty(inner)))) return false;
+      if (!removed.has(inner) && !ignored?.has(inner)) return false;
+      if (isDirectory && !(await becomesEmpty(inner, ignored))) return false;
     }
     return true;
   };
+  // A directory that leaves the project after a service has written to it holds data, which must stay whole.
+  const inUse = new Set([""]);
+  for (const { path, type } of entries) {
+    if (type === "directory" || PLACEHOLDERS.has(path.slice(path.lastIndexOf("/") + 1))) continue;
+    for (let at = parentOf(path); !inUse.has(at); at = parentOf(at)) inUse.add(at);
+  }
+  const isData = new Map<string, boolean>();
+  for (const path of removed) {
+    let top = path;
+    while (!inUse.has(parentOf(top))) top = parentOf(top);
+    if (!isData.has(top))
+      isData.set(
+        top,
+        (await tree.stat(top))?.type === "directory" && !(await becomesEmpty(top, wanted)),
+      );
+    if (isData.get(top)) removed.delete(path);
+  }
+  plan.removals = plan.removals.filter(([path]) => removed.has(path));
   const isChanged = ({ path, ...entry }: Entry) => {
     const earlier = known.get(path) ?? [];
     return earlier.length < versions.length || !earlier.every((it) => isSame(it, entry));

@@ -4,7 +4,7 @@ import { appendFile, link, lstat, mkdir, rename, rm, stat } from "node:fs/promis
 import { dirname, join } from "node:path";
 import { unpackTar } from "modern-tar";
 import { z } from "zod";
-import { ClusterError, invalid, isSystemError, refusal } from "../../../core/errors.ts";
+import { ClusterError, invalid, reasonOf, refusal } from "../../../core/errors.ts";
 import { parseClusterReference } from "../../../core/objects/image.ts";
 import type { Engine } from "../../platform/engine/client.ts";
 import { checkShape } from "../../platform/host/shape.ts";
@@ -70,12 +70,12 @@ export function createProjectFiles(deps: Deps): ProjectFiles {
       try {
         await done;
       } catch (error) {
-        if (!(error instanceof ClusterError) && !isSystemError(error)) throw error;
+        // Users write the bundles, the mounts and the volumes, so no error may stop the agent.
         if (error instanceof ClusterError && error.code === "unavailable") throw error;
         const code = error instanceof ClusterError ? error.code : "docker";
         throw new ClusterError(
           code,
-          `Cannot provide the files of ${mount.label}: ${error.message}`,
+          `Cannot provide the files of ${mount.label}: ${reasonOf(error)}`,
         );
       } finally {
         if (queues.get(key) === done) queues.delete(key);
@@ -168,7 +168,7 @@ async function provideTree(deps: Deps, mount: TreeMount): Promise<void> {
 /** `claimant` is the task's user, who gets the files of the project's owner unless another task's user has them. */
 async function mergeVolume(
   deps: Deps,
-  { reference, root, onConflict }: VolumeMount,
+  { reference, root, onConflict, fileTarget }: VolumeMount,
   tree: Tree,
   path: string,
   claimant: Owner | undefined,
@@ -182,7 +182,7 @@ async function mergeVolume(
   const isGiven = ({ uid }: Entry) => user && uid === owner.uid && uid !== user.uid;
   const owned = entries.map((it) => onHost(isGiven(it) ? { ...it, ...user } : it, root));
   const input = { id, owner, user, record, onConflict, flush: () => flush(path) };
-  await merge(tree, { entries: owned, read }, input);
+  await merge(tree, { entries: owned, read }, { ...input, isInPlace: fileTarget !== undefined });
 }
 
 /**

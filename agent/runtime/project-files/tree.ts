@@ -42,6 +42,12 @@ const ignoring =
     return undefined;
   };
 
+async function fillFile(handle: FileHandle, chunks: Chunks): Promise<void> {
+  for await (const chunk of chunks)
+    for (let done = 0; done < chunk.length; )
+      done += (await handle.write(chunk, done)).bytesWritten;
+}
+
 /** Call one method at a time, and `close` at the end. */
 export function openTree(root: string) {
   /** The directories that lead to the last path, because the next one is usually beside it. */
@@ -134,13 +140,21 @@ export function openTree(root: string) {
     write: (path: string, attributes: Attributes, chunks: Chunks, isDurable = false) =>
       replace(path, (temporary) =>
         withFile(temporary, O_WRONLY | O_CREAT | O_EXCL, async (handle) => {
-          for await (const chunk of chunks)
-            for (let done = 0; done < chunk.length; )
-              done += (await handle.write(chunk, done)).bytesWritten;
+          await fillFile(handle, chunks);
           await apply(handle, attributes);
           if (isDurable) await handle.sync();
         }),
       ),
+    /** Writes into the existing file. `read` runs twice, so that a failure of it comes before any change. */
+    async overwrite(path: string, attributes: Attributes, read: () => Chunks) {
+      for await (const _ of read());
+      await withFile(await at(path), O_WRONLY, async (handle) => {
+        if (!(await handle.stat()).isFile()) return;
+        await handle.truncate(0);
+        await fillFile(handle, read());
+        await apply(handle, attributes);
+      });
+    },
     link: (path: string, { uid, gid }: Owner, target: string) =>
       replace(path, async (temporary) => {
         await symlink(target, temporary);

@@ -46,13 +46,14 @@ export async function takeOverAnonymousVolumes(
   const { Tmpfs = {} } = task.spec.ContainerSpec.EngineOptions ?? {};
   const others = [...Object.keys(Tmpfs), ...Binds.map((bind) => bind.split(":")[1] ?? bind)];
   const kept: Mount[] = [];
-  for (const { Name = "", Source, Destination } of last?.Mounts ?? []) {
-    if (!isAnonymousVolume(Name) || !existsSync(Source) || (await isEmpty(Source))) continue;
+  for (const { Name = "", Source, Destination, RW } of last?.Mounts ?? []) {
+    if (!RW || !isAnonymousVolume(Name) || !existsSync(Source) || (await isEmpty(Source))) continue;
     const isHere = (target = "") => posix.resolve("/", target) === Destination;
     const mount = mounts.find(({ Target }) => isHere(Target));
-    // Only a stateful task is sure to start after its predecessor has stopped.
-    const isAlone = isSlotKept || !last?.State.Running;
-    if (mount && (isOfImage(mount) || isGuarded)) await moveInto(docker, Source, mount);
+    // In a start-first update, both tasks would write to the files.
+    const isAlone = isSlotKept || !last?.State.Running || task.desiredState === "ready";
+    if (mount && (isOfImage(mount) || (isGuarded && isAlone)))
+      await moveInto(docker, Source, mount);
     else if (!mount && isGuarded && isAlone && !others.some(isHere))
       kept.push({ Type: "volume", Source: Name, Target: Destination });
   }

@@ -8,11 +8,15 @@ import { parseJson } from "../../../core/parse-json.ts";
 
 export const BUNDLE_ENTRIES_MAX = 50_000;
 export const BUNDLE_BYTES_MAX = 1024 * 1024 * 1024;
-export const INDEX_BYTES_MAX = 32 * 1024 * 1024;
+export const INDEX_BYTES_MAX = 16 * 1024 * 1024;
 /** The name under which a bundle holds a single file. */
 export const SINGLE_FILE = "file";
 /** The file in which a volume records which project files it has received. */
 export const MERGE_RECORD = ".shoal-files";
+
+/** Files that only keep an empty directory in version control. */
+export const PLACEHOLDERS = new Set([".gitkeep", ".keep", ".gitignore", ".placeholder", ".empty"]);
+const VALUES_PER_ENTRY_MAX = 12;
 
 const isName = (name: string) => name !== "" && name !== "." && name !== "..";
 const id = z
@@ -28,21 +32,28 @@ const common = ownerSchema.extend({
     .refine((path) => path === "" || (!path.includes("\0") && path.split("/").every(isName))),
   mode: z.int().min(0).max(0o7777),
 });
-export const entrySchema = z.discriminatedUnion("type", [
+const entrySchema = z.discriminatedUnion("type", [
   common.extend({ type: z.literal("directory") }),
   common.extend({ type: z.literal("link"), target: z.string().regex(/^[^\0]{1,4095}$/) }),
   common.extend({
     type: z.literal("file"),
-    size: z.int().min(0),
+    size: z.int().min(0).max(BUNDLE_BYTES_MAX),
     sha256: z.string().regex(/^[0-9a-f]{64}$/),
     layer: z.int().min(0),
   }),
 ]);
+/** Stops at the first bad entry, because zod would describe each of them. */
+export const entriesSchema = z.custom<Entry[]>(
+  (list) =>
+    Array.isArray(list) &&
+    list.length <= BUNDLE_ENTRIES_MAX &&
+    list.every((entry) => entrySchema.safeParse(entry).success),
+);
 const indexSchema = z.object({
   /** The owner of the project's directory. */
   owner: ownerSchema,
   /** A directory precedes its entries. */
-  entries: z.array(entrySchema).min(1).max(BUNDLE_ENTRIES_MAX),
+  entries: entriesSchema,
 });
 
 export type Owner = z.output<typeof ownerSchema>;
@@ -52,9 +63,16 @@ export type BundleIndex = z.output<typeof indexSchema>;
 
 export const parentOf = (path: string) => path.slice(0, Math.max(0, path.lastIndexOf("/")));
 
+/** Parses JSON that has this many lists of entries. Users can write it, and tiny values would take too much memory. */
+export function parseLists(text: string, listCount: number): unknown {
+  let left = listCount * BUNDLE_ENTRIES_MAX * VALUES_PER_ENTRY_MAX;
+  for (const _ of text.matchAll(/[,[]/g)) if (--left < 0) return undefined;
+  return parseJson(text);
+}
+
 /** @throws {ClusterError} with code `invalid-argument` unless the text describes one tree. */
 export function parseIndex(text: string): BundleIndex {
-  const index = indexSchema.safeParse(parseJson(text)).data;
+  const index = indexSchema.safeParse(parseLists(text, 1)).data;
   const types = new Map<string, Entry["type"]>();
   const isTree = index?.entries.every(({ path, type }, at) => {
     const hasParent = at === 0 ? path === "" : types.get(parentOf(path)) === "directory";

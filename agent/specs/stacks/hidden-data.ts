@@ -5,6 +5,7 @@
 import { posix } from "node:path";
 import { IMAGE_VOLUME_LABEL } from "../../../core/objects/local-data.ts";
 import type { Labels } from "../../../core/objects/object-meta.ts";
+import { bundleOf } from "../../../core/objects/project-files.ts";
 import type { ServiceSpec } from "../../../core/objects/service.ts";
 import { PROJECT_PATH_LABEL } from "../../../core/objects/stack.ts";
 import { listText } from "../../../core/text.ts";
@@ -29,6 +30,8 @@ export function hiddenDataWarnings(before: ServiceSpec, after: ServiceSpec): str
     if (!kept) {
       return `service ${after.Name} no longer mounts volume ${Source}, which holds the data of ${path}: the volume is kept on its node`;
     }
+    if (bundleOf(mount) && !bundleOf(kept))
+      return `service ${after.Name}: the project has no files left in ${path}, so its volume stays as it is, with the former ones`;
     const hiding = added.filter((target) => target.startsWith(`${kept.Target}/`));
     if (hiding.length === 0) return [];
     return `service ${after.Name}: new mounts at ${listText(hiding, TARGETS_SHOWN_MAX)} hide any data that the volume of ${path} has at these paths`;

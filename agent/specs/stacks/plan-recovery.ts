@@ -3,6 +3,7 @@ import { referencesOf } from "../../../core/objects/project-files.ts";
 import { refusal } from "../../../core/errors.ts";
 import { parseClusterReference } from "../../../core/objects/image.ts";
 import { hasStarted } from "../../../core/placement/data-places.ts";
+import { addedDataMounts } from "../../../core/volumes/unmounted.ts";
 import { imageVolumePaths } from "../../../core/objects/local-data.ts";
 import { isScheduled } from "../../../core/objects/job-schedule.ts";
 import {
@@ -20,6 +21,7 @@ import { updateAction } from "../validate/service-change.ts";
 import { mountingPaths } from "./image-volumes.ts";
 import { addChange, type Draft, propose, type StackDeployment } from "./plan-draft.ts";
 import { planService } from "./plan-services.ts";
+import { keepsNewerFiles } from "./shared-files.ts";
 import { statusOf } from "./status.ts";
 
 /** Returns the part of a deployment that restores a stored revision. */
@@ -114,6 +116,9 @@ function rerunReason({ scratch, deployment }: Draft, stack: Stack | undefined, s
   const { state } = statusOf(scratch.view, service);
   // Otherwise no later deployment of the stack could converge.
   if (state === "failed") return "failed";
+  const isRollback = stack !== undefined && deployment.repeats !== undefined;
+  if (isRollback && keepsNewerFiles(scratch.view, stack, service, deployment.model.services))
+    return "newer project files";
   // As with `docker compose up`, because a worker that was stopped by hand exits with 0 too.
   const isProject =
     deployment.model.keepsReplicas && deployment.repeats === undefined && !deployment.base;
@@ -139,6 +144,20 @@ function planRestoredService(
   const kept = imageVolumePaths(restored.TaskTemplate);
   let spec = mountingPaths({ ...restored, ...changes }, kept, draft.deployment.model.services);
   if (before) spec = withManualChanges(stack, before, spec);
+  const added =
+    before && draft.deployment.rollbackOf !== undefined ? addedDataMounts(before.spec, spec) : [];
+  if (added.length > 0) {
+    const { ContainerSpec } = spec.TaskTemplate;
+    const Mounts = [...(ContainerSpec.Mounts ?? []), ...added];
+    spec = {
+      ...spec,
+      TaskTemplate: { ...spec.TaskTemplate, ContainerSpec: { ...ContainerSpec, Mounts } },
+    };
+    draft.isAmended = true;
+    draft.warnings.push(
+      `service ${spec.Name} keeps its new volume, into which its data may have moved`,
+    );
+  }
   const declared = model?.services.find(({ Name }) => Name === spec.Name)?.Mode.Replicated;
   const deployed = declared?.Replicas ?? (model?.keepsReplicas ? replicas : 1);
   // A user who has scaled the service since has the last word.

@@ -18,6 +18,7 @@ import { validateName } from "../validate/validate.ts";
 import type { PathUse } from "./compose/model.ts";
 import { dataSwitchOf } from "./left-data.ts";
 import { withImageVolumes } from "./image-volumes.ts";
+import { checkProjectVolumes } from "./shared-files.ts";
 import { splitVolumeWarnings } from "./split-volumes.ts";
 import { withExistingData } from "./reuse-data.ts";
 import { createScratch } from "./scratch.ts";
@@ -82,6 +83,7 @@ export function planStack(
     readVersions: [existingStack?.id ?? "", existingStack?.revisions.at(-1)?.number ?? 0],
   };
   checkExternalsExist(view, deployment.model.externals);
+  checkProjectVolumes(draft);
   planRemovals(draft);
   planRollbackRemovals(draft, existingStack);
   planPortReleases(draft);

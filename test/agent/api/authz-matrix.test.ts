@@ -112,6 +112,7 @@ const RULES: [Access, Kind, string[]][] = [
       "POST /shoal/v1/stacks/:id/builds",
       "GET,PUT,DELETE /shoal/v1/stacks/:id",
       "GET /shoal/v1/stacks/:id/revisions/:id",
+      "GET /shoal/v1/stacks/:id/features",
       "POST /shoal/v1/stacks/:id/{plan,promote,rollback}",
     ],
   ],

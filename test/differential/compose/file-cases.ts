@@ -242,6 +242,17 @@ export const FILE_CASES: ComposeCase[] = [
     },
   },
   {
+    name: "one service reads a file of another's directory",
+    services: { app: { volumes: ["./d:/m/d"] }, web: { volumes: ["./d/status:/m/status:ro"] } },
+    files: { "d/status": "0" },
+    write: { app: "echo 1 > /m/d/status" },
+    differs: {
+      reason: "As for a subdirectory.",
+      lines: /^web: .*  \/m\/status/,
+      announced: /\.\/d\/status has only the project's files/,
+    },
+  },
+  {
     name: "both services mount that subdirectory",
     services: {
       php: { volumes: ["./d:/m/d", "./d/public:/m/d/public"] },

@@ -1,4 +1,4 @@
-/** Real programs keep their data and serve through an update, a rollback and a reboot. The tests build on each other. */
+/** Real programs keep their data and serve through an update, a rollback and a reboot. */
 import { beforeAll, expect, test } from "bun:test";
 import { join } from "node:path";
 import { writeFiles } from "../../agent/client/project/project-dir.ts";
@@ -46,7 +46,7 @@ describeLab("Compose projects of real programs", LAB, (made) => {
       ...lab.hosts.map((host) => importImage(host, path, ["web"])),
       formSwarm(lab, "worker"),
     ]);
-  }, 900_000);
+  });
 
   test("they start", async () => {
     await eachApp((name, { files }) => {
@@ -54,7 +54,7 @@ describeLab("Compose projects of real programs", LAB, (made) => {
       return deploy(name);
     });
     await expectServing("1111", "a");
-  }, 900_000);
+  });
 
   test("an update brings a changed file", async () => {
     await eachApp((name, { files, setting: [file] }) => {
@@ -64,12 +64,12 @@ describeLab("Compose projects of real programs", LAB, (made) => {
       return deploy(name);
     });
     await expectServing("2222", "b");
-  }, 900_000);
+  });
 
   test("a rollback takes it back", async () => {
     await eachApp((name) => shoal(name, "stack", "rollback", name));
     await expectServing("1111", "c");
-  }, 900_000);
+  });
 
   test("they return after a power failure, without an alert", async () => {
     await Promise.all(lab.hosts.map((host) => host.powerOff()));
@@ -80,5 +80,5 @@ describeLab("Compose projects of real programs", LAB, (made) => {
     }
     await expectServing("1111", "d");
     expect(await shoal("php", "alerts")).toContain("No alerts");
-  }, 900_000);
+  });
 });

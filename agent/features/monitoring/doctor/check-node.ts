@@ -22,6 +22,9 @@ import { error, listNames, ok, warning } from "./report.ts";
 import { checkSwarm } from "./swarm.ts";
 import { PINGS_MAX } from "./targets.ts";
 
+/** The kernel's text. `ip` has no exit code for this error. */
+const VNI_TAKEN = "specified VNI already exists";
+
 const CONNTRACK_WARNING = 0.8;
 const CONNTRACK_ERROR = 0.95;
 
@@ -72,7 +75,7 @@ export function checkMesh({ mesh, self, devices }: NodeFacts): NetFinding[] {
         `${mesh.backend}: ${mesh.lastError}`,
         mesh.hasConflicts
           ? "correct the listed entries, or remove one of each conflicting pair; all other entries are applied"
-          : /VXLAN device/.test(mesh.lastError)
+          : mesh.lastError.includes(VNI_TAKEN)
             ? 'another VXLAN device has this ID and port, usually one that Docker Swarm has left behind: remove the network "ingress" from the engine or restart this host, and see "ip -d link show type vxlan"'
             : "fix the cause of this error; the agent retries every 5 s",
       ),

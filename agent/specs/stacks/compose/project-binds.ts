@@ -235,11 +235,11 @@ function describeSources(
         bind.node,
         `${displayPath(path)} does not exist, so it is mounted as a directory: if it should be a file, create it`,
       );
-    } else if (found.Type === "directory" && !isVolume && isWrittenElsewhere(path, binds)) {
+    } else if (!isVolume && isWrittenElsewhere(path, binds)) {
       warn(
         report,
         bind.node,
-        `${displayPath(path)} has only the project's files, not those that another service writes below it: to share them, mount ${displayPath(path)} without :ro in that service`,
+        `${displayPath(path)} has only the project's files, not what another service writes there: to share that, mount ${displayPath(path)} with :rw in that service`,
       );
     } else if (isEmpty && !isWritable) {
       warn(

@@ -290,6 +290,18 @@ test("a rollback that takes a new volume away raises an alert, until the service
   expect(alerts()).toEqual([]);
 });
 
+test("a rollback keeps a volume that may have taken over a stateful service's data", () => {
+  const stateful = (image: string) =>
+    service("db", image, { labels: { "shoal.stateful": "true" } });
+  deploy([stateful("ok:1")]);
+  deploy([mount(stateful("crash:1"), "named")], ROLLBACK);
+  expect([s.outcomes(), sourceOf("db"), containerOf("db").Image]).toEqual([
+    "converged failed converged",
+    "named",
+    "ok:1",
+  ]);
+});
+
 test("a rollback keeps a service that ran before, although only the failed file lists it", () => {
   deploy([web("ok:1"), db("data")]);
   deploy([web("ok:2")], {}, { prune: false });

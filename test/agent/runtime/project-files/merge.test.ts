@@ -7,6 +7,7 @@ import {
   readdirSync,
   readFileSync,
   rmSync,
+  statSync,
   symlinkSync,
 } from "node:fs";
 import { tmpdir } from "node:os";
@@ -34,9 +35,16 @@ beforeEach(() => {
 });
 afterEach(() => rmSync(home, { recursive: true, force: true }));
 
-type Options = { onConflict?: ConflictPolicy; beforeRead?(path: string): void };
+type Options = {
+  onConflict?: ConflictPolicy;
+  isInPlace?: boolean;
+  beforeRead?(path: string): void;
+};
 
-async function deploy(texts: Texts, { onConflict, beforeRead }: Options = {}): Promise<void> {
+async function deploy(
+  texts: Texts,
+  { onConflict, beforeRead, isInPlace = false }: Options = {},
+): Promise<void> {
   const directories = new Set(["", ...Object.keys(texts).map(parentOf)]);
   const entries: Entry[] = [
     ...[...directories].map((path): Entry => ({ type: "directory", path, mode: 0o755, ...owner })),
@@ -51,7 +59,7 @@ async function deploy(texts: Texts, { onConflict, beforeRead }: Options = {}): P
   }
   const tree = openTree(dir);
   try {
-    const input = { id: JSON.stringify(texts), owner, user: undefined, onConflict };
+    const input = { id: JSON.stringify(texts), owner, user: undefined, onConflict, isInPlace };
     await merge(
       tree,
       { entries, read },
@@ -86,6 +94,7 @@ test("the project's changes arrive, and the service's stay", async () => {
     changed: "2",
     edited: "own",
     "old/upload": "own",
+    "old/x": "1",
     given: "own",
     added: "2",
   });
@@ -112,6 +121,33 @@ test("a rollback keeps what the service has written, but the next deployment ask
   await deploy({ a: "1", b: "1" });
   expect(contents()).toEqual({ a: "own", b: "1" });
   await expect(deploy({ a: "2", b: "2" })).rejects.toThrow("have changed a");
+});
+
+test("a directory with a service's data stays whole when the project ignores it", async () => {
+  await deploy({ app: "1", "db/table": "1", "db/log": "1", "up/seed": "1", "lib/a": "1" });
+  writeFiles(dir, { "db/log": "own", "up/new": "own" });
+  await deploy({ app: "1", "up/.gitkeep": "" });
+  expect(Object.keys(contents()).sort()).toEqual([
+    "app",
+    "db/log",
+    "db/table",
+    "up/.gitkeep",
+    "up/new",
+    "up/seed",
+  ]);
+});
+
+test("a single file keeps its inode, which running containers have mounted", async () => {
+  await deploy({ file: "long text" });
+  const { ino } = statSync(join(dir, "file"));
+  await deploy({ file: "2" }, { isInPlace: true });
+  expect([statSync(join(dir, "file")).ino, contents()]).toEqual([ino, { file: "2" }]);
+});
+
+test("a record that a service has filled with junk counts as none", async () => {
+  writeFiles(dir, { [MERGE_RECORD]: `{"merged":[${"0,".repeat(5e6)}0]}` });
+  await deploy({ a: "1" });
+  expect(contents()).toEqual({ a: "1" });
 });
 
 test("a volume of 0.3.0 has empty mount points, and data that must stay", async () => {

@@ -1,0 +1,68 @@
+/** Keeps the project files in a volume at the stack's revision, although each task merges those of its own spec. */
+import { refusal } from "../../../core/errors.ts";
+import { bundleOf } from "../../../core/objects/project-files.ts";
+import { isJob, type Service, type ServiceSpec } from "../../../core/objects/service.ts";
+import { PROJECT_PATH_LABEL, STACK_LABEL, type Stack } from "../../../core/objects/stack.ts";
+import { isTaskAlive } from "../../../core/objects/task.ts";
+import { isOutdated } from "../../../core/placement/task-dirty.ts";
+import type { ClusterView } from "../../../core/store/view.ts";
+import type { Draft } from "./plan-draft.ts";
+
+type Mount = {
+  Type?: string;
+  Source?: string;
+  VolumeOptions?: { Labels?: Record<string, string>; Subpath?: string };
+};
+
+/** Returns the service's volumes that stand for a path of the project. */
+function projectVolumesOf({ TaskTemplate }: ServiceSpec) {
+  const mounts: Mount[] = TaskTemplate.ContainerSpec.Mounts ?? [];
+  return mounts.flatMap((mount) => {
+    const { Labels, Subpath } = mount.VolumeOptions ?? {};
+    const path = Labels?.[PROJECT_PATH_LABEL];
+    if (path === undefined) return [];
+    return [{ name: mount.Source, path, bundle: bundleOf(mount), isFile: Subpath !== undefined }];
+  });
+}
+
+/**
+ * Call before the services are planned.
+ * @throws {ClusterError} if a volume would change between a file and a directory, or a kept service has other files.
+ */
+export function checkProjectVolumes({ scratch, deployment, stack }: Draft): void {
+  const { model, prune, repeats } = deployment;
+  const wanted = new Map(model.services.flatMap(projectVolumesOf).map((it) => [it.name, it]));
+  if (wanted.size === 0 || repeats !== undefined) return;
+  const listed = new Set(model.services.map(({ Name }) => Name));
+  for (const { spec } of scratch.view.services()) {
+    if (spec.Labels?.[STACK_LABEL] !== stack) continue;
+    for (const { name, path, bundle, isFile } of projectVolumesOf(spec)) {
+      const next = wanted.get(name);
+      if (next && next.isFile !== isFile)
+        throw refusal(
+          `service ${spec.Name} would lose sight of its data in ${path}, which is no longer a ${isFile ? "file" : "directory"}: create it again, or mount another path`,
+        );
+      if (next && bundle && bundle !== next.bundle && !prune && !listed.has(spec.Name))
+        throw refusal(
+          `service ${spec.Name} would be kept with the former files of ${path}, and bring them back at its next start: deploy it too, or remove it`,
+        );
+    }
+  }
+}
+
+/** Reports whether a rollback must restart the service, because no other task would take the volume's files back. */
+export function keepsNewerFiles(
+  view: ClusterView,
+  stack: Stack,
+  service: Service,
+  restored: readonly ServiceSpec[],
+): boolean {
+  const tasks = view.tasksByService(service.id).filter(isTaskAlive);
+  if (isJob(service.spec) || tasks.some((task) => isOutdated(service, task))) return false;
+  const undone = (stack.revisions.at(-1)?.model.services ?? [])
+    .filter((it) => isJob(it) || !restored.some(({ Name }) => Name === it.Name))
+    .flatMap(projectVolumesOf);
+  return projectVolumesOf(service.spec).some(({ name, bundle }) =>
+    undone.some((it) => it.name === name && bundle && it.bundle && it.bundle !== bundle),
+  );
+}

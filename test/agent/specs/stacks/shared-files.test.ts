@@ -1,0 +1,37 @@
+import { expect, test } from "bun:test";
+import type { ServiceSpec } from "../../../../core/objects/service.ts";
+import { createScenario, service } from "../../features/deploy/scenario.ts";
+
+function mounting(spec: ServiceSpec, version: number, more = {}): ServiceSpec {
+  const Labels = {
+    "shoal.project.path": "./code",
+    "shoal.project.files": `shoal.internal/any/files/code@sha256:${`${version}`.repeat(64)}`,
+  };
+  const mount = {
+    Type: "volume",
+    Source: "s_code",
+    Target: "/code",
+    VolumeOptions: { Labels, ...more },
+  };
+  spec.TaskTemplate.ContainerSpec.Mounts = [mount];
+  return spec;
+}
+const web = (version: number, more = {}) => mounting(service("web", "ok:1"), version, more);
+
+test("a service that would be kept with other files is refused, and so is a change of type", () => {
+  const s = createScenario();
+  s.deploy([web(1), mounting(service("worker", "ok:1"), 1)]);
+  s.settle();
+  expect(() => s.deploy([web(2)], {}, { prune: false })).toThrow("worker would be kept");
+  expect(() => s.deploy([web(2, { Subpath: "file" })])).toThrow("no longer a directory");
+  expect(s.deploy([web(2)]).isChange).toBe(true);
+});
+
+test("a rollback restarts a service whose volume only a removed one has changed", () => {
+  const s = createScenario();
+  s.deploy([web(1)]);
+  s.settle();
+  s.deploy([web(1), mounting(service("added", "crash:1"), 2)], { onFailure: "rollback" });
+  s.settle();
+  expect(s.started.filter((image) => image === "ok:1")).toHaveLength(2);
+});
