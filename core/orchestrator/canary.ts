@@ -6,7 +6,8 @@
  * list of slots is stored: a slot is a canary if its newest task is newer than the converged version.
  */
 import { STACK_LABEL } from "../objects/stack.ts";
-import { convergedVersionOf, type Service } from "../objects/service.ts";
+import { bundlesOf } from "../objects/project-files.ts";
+import { convergedVersionOf, replicasOf, type Service } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
 import type { Task } from "../objects/task.ts";
 import { shouldRun, type Slot } from "../placement/slot.ts";
@@ -41,6 +42,11 @@ export function canaryProblem(view: ClusterView, service: Service): string | und
   const { spec } = service;
   if (!hasSamePorts(stable, spec)) return "it changes the published ports, which all tasks share";
   if (isStateful(stable) !== isStateful(spec)) return "it changes whether the service is stateful";
+  const [before, after] = [stable, spec].map(({ TaskTemplate: { ContainerSpec } }) =>
+    bundlesOf({ Mounts: ContainerSpec.Mounts?.filter((it) => it["Type"] === "volume") ?? [] }),
+  );
+  if (replicasOf(spec) !== 1 && !spec.Mode.Global && after?.some((it) => !before?.includes(it)))
+    return "it changes the project's files in a volume, which the tasks on one node share (mount the directory with :ro)";
   const constraints = [stable, spec].map(({ TaskTemplate }) => TaskTemplate.Placement?.Constraints);
   if (spec.Mode.Global && !isSameSpec(constraints[0], constraints[1])) {
     return "it changes the constraints of a global service";

@@ -67,6 +67,7 @@ export function addedDataMounts(
     return (
       volume?.isWritable &&
       !volume.device &&
+      !volume.imagePath &&
       !before.includes(volume.name) &&
       !taken.includes(mount["Target"])
     );

@@ -244,7 +244,10 @@ async function userOf(engine: Engine, containerId: string): Promise<Owner | unde
     const response = await engine.request(`/containers/${containerId}/archive?path=/etc/${file}`);
     const header = response.headers.get("x-docker-container-path-stat") ?? "";
     const size = /"size":(\d+),"mode":\d{1,4},/.exec(Buffer.from(header, "base64").toString())?.[1];
-    if (!(Number(size) <= PASSWD_BYTES_MAX)) return void (await response.body?.cancel());
+    if (!(Number(size) <= PASSWD_BYTES_MAX)) {
+      await response.body?.cancel();
+      return undefined;
+    }
     const [entry] = await unpackTar(await response.arrayBuffer());
     const lines = new TextDecoder().decode(entry?.data).split("\n");
     return lines.map((line) => line.split(":")).find((it) => it[0] === key || it[2] === key);

@@ -27,6 +27,16 @@ test("a service that would be kept with other files is refused, and so is a chan
   expect(s.deploy([web(2)]).isChange).toBe(true);
 });
 
+test("a canary cannot change the files that other replicas use", () => {
+  const s = createScenario();
+  const replicas = (version: number) => [
+    mounting(service("web", "ok:1", { replicas: 2 }), version),
+  ];
+  s.deploy(replicas(1));
+  s.settle();
+  expect(() => s.deploy(replicas(2), {}, { canaryTasks: 1 })).toThrow("files in a volume");
+});
+
 test("a rollback restarts a service whose volume only a removed one has changed", () => {
   const s = createScenario();
   s.deploy([web(1)]);
