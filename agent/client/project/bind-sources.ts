@@ -1,6 +1,6 @@
 /** Decides how the source of each relative bind mount is sent: in a bundle, or as single configs and secrets. */
-import { readFileSync, type Stats, statSync } from "node:fs";
-import { basename, join, resolve } from "node:path";
+import { readFileSync, realpathSync, type Stats, statSync } from "node:fs";
+import { basename, join, relative, resolve } from "node:path";
 import { ClusterError, invalid } from "../../../core/errors.ts";
 import { sizeText } from "../../../core/text.ts";
 import { BUNDLE_BYTES_MAX, PLACEHOLDERS, SINGLE_FILE } from "../../specs/images/bundle.ts";
@@ -12,7 +12,7 @@ import {
   PROJECT_FILES_MAX,
 } from "../../specs/stacks/compose/project-binds.ts";
 import { joinPath } from "../../specs/stacks/compose/project-paths.ts";
-import { IS_LINUX, permissionsOf } from "../client-os.ts";
+import { IS_LINUX, permissionsOf, withSlashes } from "../client-os.ts";
 import { type Bundle, type LocalEntry, packBundle } from "./pack-bundle.ts";
 import { type Found, type Project, REMEDY, type Use, walkDirectory } from "./walk-directory.ts";
 
@@ -33,6 +33,9 @@ export function bindSources(project: Project): BindSources {
   let totalBytes = 0;
   const describe = (path: string, use: Use, refuse: (reason: string) => never): ProjectPath => {
     const root = resolve(project.directory, path);
+    const base = realpathSync(project.directory);
+    const leadsToSecret = (name: string) =>
+      isConfidential(withSlashes(relative(base, realpathSync(join(root, name)))), () => undefined);
     const single = ({ name: Name, stats }: Found): ProjectPath["Files"][number] => {
       const { size } = stats;
       const { dataBytesMax } = DATA_KINDS.configs;
@@ -48,7 +51,12 @@ export function bindSources(project: Project): BindSources {
         );
       }
       const { mode, uid, gid } = attributesOf(stats, use);
-      const exact = project.hasBundles && { Mode: mode & 0o777, UID: uid, GID: gid };
+      const exact = project.hasBundles && {
+        Mode: mode & 0o777,
+        UID: uid,
+        GID: gid,
+        ...(leadsToSecret(Name) && { IsSecret: true as const }),
+      };
       return { Name, IsExecutable: (permissionsOf(stats) & 0o100) !== 0, ...exact };
     };
     const stats = statSync(root, { throwIfNoEntry: false });
@@ -74,10 +82,12 @@ export function bindSources(project: Project): BindSources {
         `it has ${sizeText(bytes)}, and the limit is ${sizeText(BUNDLE_BYTES_MAX)}; ${REMEDY}`,
       );
     const secrets = new Set(
-      files.filter(({ name, stats: { size } }) =>
-        isConfidential(joinPath(path, name), () =>
-          size < DATA_KINDS.secrets.dataBytesMax ? readFileSync(join(root, name)) : undefined,
-        ),
+      files.filter(
+        ({ name, stats: { size } }) =>
+          leadsToSecret(name) ||
+          isConfidential(joinPath(path, name), () =>
+            size < DATA_KINDS.secrets.dataBytesMax ? readFileSync(join(root, name)) : undefined,
+          ),
       ),
     );
     const isSmall =

@@ -63,5 +63,5 @@ async function hasFiles(dir: string): Promise<boolean> {
 }
 
 export function anonymousDataText(path: string): string {
-  return `the task also has data at ${path}, in an anonymous volume of its image. Mount a named volume there, which takes over that data, or an anonymous one if the data may be lost`;
+  return `the task also has data at ${path}, in an anonymous volume of its image. Mount a new named volume there, which takes over that data, or an anonymous one if the data may be lost`;
 }

@@ -29,6 +29,10 @@ const recordSchema = z.object({
   /** The owner of the project, and the user who has got its files. */
   owner: ownerSchema,
   user: ownerSchema.optional(),
+  /** The paths that a service had created before the project got the same content. No merge removes them. */
+  adopted: z.custom<string[]>(
+    (list) => Array.isArray(list) && list.every((it) => typeof it === "string"),
+  ),
   /** The entries that a merge has completed. */
   merged: entriesSchema,
   attempts: z.custom<Entry[][]>(
@@ -71,10 +75,11 @@ export type Merge = {
 export async function merge(tree: Tree, source: Source, input: Merge): Promise<void> {
   const { id, owner, user, record } = input;
   const { merged = [], attempts = [] } = record ?? {};
+  const adopted = new Set(record?.adopted);
   const isReturn = record?.previousId === id;
   // A rollback must not fail.
   const policy = input.onConflict ?? (isReturn ? "keep" : undefined);
-  const plan = await planMerge(tree, source.entries, [merged, ...attempts], policy);
+  const plan = await planMerge(tree, source.entries, [merged, ...attempts], { policy, adopted });
   if (policy === undefined && plan.conflicts.length > 0) {
     const what = input.isInPlace ? "the file" : listText(plan.conflicts, PATHS_SHOWN_MAX);
     const other = input.isInPlace
@@ -84,10 +89,10 @@ export async function merge(tree: Tree, source: Source, input: Merge): Promise<v
       `both the project and a service have changed ${what}. To overwrite the service's version, set ${ON_CONFLICT_LABEL}=replace under deploy.labels. To keep it, set ${ON_CONFLICT_LABEL}=keep, or ${other}`,
     );
   }
-  const save = async (next: MergeRecord) => {
+  const save = async (next: Omit<MergeRecord, "adopted">) => {
     // The directory's owner may copy or chown everything in it.
     const { uid = 0, gid = 0 } = (await tree.stat("")) ?? {};
-    const text = Buffer.from(JSON.stringify(next));
+    const text = Buffer.from(JSON.stringify({ ...next, adopted: [...adopted] }));
     await tree.write(MERGE_RECORD, { uid, gid, mode: 0o600 }, [text], true);
   };
   const before = record?.id ?? record?.previousId;
@@ -103,6 +108,8 @@ export async function merge(tree: Tree, source: Source, input: Merge): Promise<v
   for (const [entry, present] of plan.attributes)
     await tree.setAttributes(entry.path, present, entry);
   await input.flush();
+  const paths = new Set(source.entries.map(({ path }) => path));
+  for (const path of adopted.difference(paths)) adopted.delete(path);
   const previousId = record?.id === id ? record.previousId : isReturn ? undefined : before;
   await save({ id, previousId, owner, user, merged: source.entries, attempts: [] });
 }
@@ -115,12 +122,12 @@ type Plan = {
   conflicts: string[];
 };
 
-/** `versions` are the lists of entries that merges have written, or may have. */
+/** `versions` are the lists of entries that merges have written, or may have. Adds to `adopted`. */
 async function planMerge(
   tree: Tree,
   entries: Entry[],
   versions: Entry[][],
-  policy: ConflictPolicy | undefined,
+  { policy, adopted }: { policy: ConflictPolicy | undefined; adopted: Set<string> },
 ): Promise<Plan> {
   const plan: Plan = { removals: [], writes: [], attributes: [], conflicts: [] };
   const known = Map.groupBy(versions.flat(), ({ path }) => path);
@@ -130,7 +137,7 @@ async function planMerge(
   const removed = new Set<string>();
   for (const path of [...known.keys()].filter((it) => !wanted.has(it)).sort()) {
     const present = await tree.stat(path);
-    if (!present || !(await isOriginal(path, present))) continue;
+    if (!present || adopted.has(path) || !(await isOriginal(path, present))) continue;
     plan.removals.push([path, present]);
     removed.add(path);
   }
@@ -178,6 +185,8 @@ async function planMerge(
     }
     const present = written.has(parentOf(path)) ? undefined : await tree.stat(path);
     const earlier = known.get(path) ?? [];
+    const isMountPoint = present?.type === "file" && present.size === 0;
+    if (present && path !== "" && earlier.length === 0 && !isMountPoint) adopted.add(path);
     // Docker creates mount points and volumes as root. Any other owner or mode is the choice of a service.
     const hasOwnAttributes =
       present &&
@@ -190,7 +199,7 @@ async function planMerge(
     }
     const isFree =
       !present ||
-      (present.type === "file" && present.size === 0) ||
+      isMountPoint ||
       (present.type === "directory" ? await becomesEmpty(path) : await isOriginal(path, present));
     if (!isFree) plan.conflicts.push(path);
     if (!isFree && policy !== "replace") {

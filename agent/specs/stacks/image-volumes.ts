@@ -1,14 +1,20 @@
 /**
- * Gives a project's services a named volume for each `VOLUME` of their images. Compose keeps that data across updates,
- * but every task would get a new anonymous volume. Placement, backups and moves then treat it like any other.
+ * Gives a project's services, and all stateful ones, a named volume for each `VOLUME` of their images. Otherwise every
+ * task would get a new anonymous volume. Placement, backups and moves then treat it like any other.
  */
 import { posix } from "node:path";
 import { refusal } from "../../../core/errors.ts";
 import { IMAGE_VOLUME_LABEL, imageVolumePaths } from "../../../core/objects/local-data.ts";
 import { isJob, type Service, type ServiceSpec } from "../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
+import { isStateful } from "../../../core/objects/stateful.ts";
 import { isTaskAlive } from "../../../core/objects/task.ts";
-import { clusterLevel, IDENTITY_LEVEL, nodeLevel } from "../../../core/store/levels.ts";
+import {
+  clusterLevel,
+  hasDataIdentity,
+  IDENTITY_LEVEL,
+  nodeLevel,
+} from "../../../core/store/levels.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { listText } from "../../../core/text.ts";
 import { volumesOf } from "../../../core/volumes/task-volumes.ts";
@@ -29,7 +35,7 @@ export function withImageVolumes(
 ): { deployment: StackDeployment; warnings: string[] } {
   const { model, imageVolumes, runningVolumes, repeats, startsFirst = [] } = deployment;
   const warnings: string[] = [];
-  if (!model.keepsReplicas) return { deployment: keepingVolumes(view, deployment), warnings };
+  if (!model.keepsReplicas) return keepingVolumes(view, deployment);
   if (!imageVolumes) return { deployment, warnings };
   const read = new Map(imageVolumes);
   const services = model.services.map((spec) => {
@@ -87,13 +93,36 @@ export function withImageVolumes(
 }
 
 /** The file of `shoal stack deploy`, or a revision from before `shoal deploy`, cannot name these volumes. */
-function keepingVolumes(view: ClusterView, deployment: StackDeployment): StackDeployment {
-  const { model } = deployment;
+function keepingVolumes(view: ClusterView, deployment: StackDeployment) {
+  const { model, imageVolumes } = deployment;
+  const warnings: string[] = [];
   const services = model.services.map((spec) => {
     const before = view.serviceByName(spec.Name)?.spec.TaskTemplate;
-    return mountingPaths(spec, before ? imageVolumePaths(before) : [], model.services);
+    const kept = mountingPaths(spec, before ? imageVolumePaths(before) : [], model.services);
+    return withStatefulVolumes(view, kept, imageVolumes?.get(spec.Name) ?? [], warnings);
   });
-  return { ...deployment, model: { ...model, services } };
+  return { deployment: { ...deployment, model: { ...model, services } }, warnings };
+}
+
+/** Adds the volumes for the paths that a stateful service's image declares, if its nodes can move their data in. */
+export function withStatefulVolumes(
+  view: ClusterView,
+  spec: ServiceSpec,
+  declared: readonly string[],
+  warnings: string[],
+): ServiceSpec {
+  const before = view.serviceByName(spec.Name);
+  const isPossible = hasDataIdentity(view) && !(before && nodeWithoutTakeover(view, before.id));
+  const free = isStateful(spec) && isPossible ? freePaths(spec, declared) : [];
+  const result = mountingPaths(spec, free, []);
+  const known = before ? imageVolumePaths(before.spec.TaskTemplate) : [];
+  const added = free.filter((path) => !known.includes(path));
+  if (added.length === 0) return result;
+  if (before) refuseOlderData(view, before, result, added);
+  warnings.push(
+    `service ${spec.Name}: its image declares a volume at ${listText(added, PATHS_SHOWN_MAX)}, so each slot gets a named one there: to start empty with every task, mount an anonymous volume`,
+  );
+  return result;
 }
 
 /** A node moves the data of a task's anonymous volume only into an empty one. */
@@ -130,13 +159,17 @@ export function mountingPaths(
     throw refusal(
       `service ${spec.Name}: cannot keep the data of ${odd ?? `more than ${PATHS_MAX} volumes`} that its image declares: change the image's VOLUME instructions`,
     );
+  const stack = spec.Labels?.[STACK_LABEL];
   const slot = spec.Mode.Global ? "" : "-{{.Task.Slot}}";
   const added = free.map((Target) => ({
     Type: "volume",
     Source: `${spec.Name}_${pathKey(Target)}${slot}`,
     Target,
     VolumeOptions: {
-      Labels: { [STACK_LABEL]: spec.Labels?.[STACK_LABEL] ?? "", [IMAGE_VOLUME_LABEL]: Target },
+      Labels: {
+        ...(stack !== undefined && { [STACK_LABEL]: stack }),
+        [IMAGE_VOLUME_LABEL]: Target,
+      },
     },
   }));
   const Mounts = [...(ContainerSpec.Mounts ?? []), ...added];
@@ -147,7 +180,8 @@ export function mountingPaths(
 /** Returns the paths at which the service mounts nothing. A job keeps no data. */
 function freePaths(spec: ServiceSpec, paths: readonly string[]): string[] {
   if (isJob(spec) || paths.length === 0) return [];
-  const { Binds = [], Tmpfs = {} } = spec.TaskTemplate.ContainerSpec.Shoal ?? {};
+  const { Shoal, EngineOptions } = spec.TaskTemplate.ContainerSpec;
+  const { Binds = [], Tmpfs = {} } = { ...Shoal, ...EngineOptions };
   const normalized = (list: readonly string[]) => new Set(list.map((it) => posix.resolve("/", it)));
   const taken = normalized([
     ...targetsOf(spec),

@@ -131,6 +131,7 @@ describeLab("volume backups", { hosts: 2, agents: true, tools: ["restic"] }, (ma
       );
       expect(await inTask("md5sum /data/big")).toBe(sum);
       writeFileSync(pack, intact);
+      await restic("forget", (await restic.snapshots("kind=before-restore")).at(-1)?.id ?? "");
       await inTask("rm /data/big");
       await shoal("volume backup app_db");
     },
@@ -174,6 +175,43 @@ describeLab("volume backups", { hosts: 2, agents: true, tools: ["restic"] }, (ma
       const [saved] = (await restic.snapshots("service=pg")).slice(-1);
       expect(await restic("dump", saved?.id ?? "", "/volumes/pgdata/f")).toBe("row");
       await docker("service rm pg");
+    },
+  );
+
+  fullTest(
+    "a stateful service gets a named volume for its image's, whoever creates it",
+    async () => {
+      const tar = join(lab.dir, "restic-image.tar");
+      await Promise.all(
+        lab.hosts.map((host) => host.engine("import", "-c", "VOLUME /v", tar, "localhost/kv:1")),
+      );
+      const file = (replicas: number) => {
+        const db = {
+          image: "localhost/kv:1",
+          command: "sleep 9999",
+          stop_grace_period: "1s",
+          deploy: { replicas, labels: { "shoal.stateful": "true" } },
+        };
+        writeFileSync(
+          join(lab.dir, "kv.yaml"),
+          JSON.stringify({ version: "3.8", services: { db } }),
+        );
+        return `stack deploy --resolve-image never -c ${join(lab.dir, "kv.yaml")} kv`;
+      };
+      const inDb = (script: string) =>
+        waitFor(
+          "the task of kv_db",
+          () => lab.host(1).docker("exec", "kv_db.1", "sh", "-ec", script),
+          POLL,
+        );
+      await docker(file(1));
+      await inDb("echo row > /v/f");
+      await docker(file(0));
+      const isGone = async () => (await docker("service ps -q kv_db")) === "";
+      await waitFor("the task's removal", isGone, POLL);
+      await shoal(file(1));
+      expect(await inDb("cat /v/f")).toBe("row");
+      await shoal("stack rm kv");
     },
   );
 

@@ -6,6 +6,7 @@ import { type ClusterImage, parseClusterReference } from "../../../../core/objec
 import { imageVolumePaths } from "../../../../core/objects/local-data.ts";
 import { isJob, type ServiceSpec } from "../../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../../core/objects/stack.ts";
+import { isStateful } from "../../../../core/objects/stateful.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { availableCopies } from "../../../specs/images/retention.ts";
 import { noSuchImage } from "../../../specs/validate/cluster-image.ts";
@@ -27,7 +28,7 @@ export type Images = {
   notes: Map<string, string>;
   /** The services whose image has yet to be built. Such a stack can be planned, but not deployed. */
   unbuilt: string[];
-  /** For a project, the paths of the volumes that each service's image declares, if it could be read. */
+  /** For a project or a stateful service, the paths of the volumes that the image declares, if it could be read. */
   volumes?: Map<string, string[]>;
   /** The same for the running images of the services that may have an anonymous one. */
   runningVolumes?: Map<string, string[]>;
@@ -86,7 +87,24 @@ export async function imagesOf(
     await Promise.all(toResolve.slice(i, i + CONCURRENT_LOOKUPS_MAX).map(pin));
   }
   if (desired.model.keepsReplicas) await readVolumes(context, desired, options, result);
+  else await readStatefulVolumes(context, desired, options, result);
   return { ...result, warnings: [...new Set(result.warnings)] };
+}
+
+async function readStatefulVolumes(
+  { deps }: ApiContext,
+  { model }: DesiredStack,
+  options: Options,
+  result: Images,
+): Promise<void> {
+  const specs = model.services.filter(isStateful);
+  const read = async (spec: ServiceSpec) => {
+    const image = result.images.get(spec.Name) ?? spec.TaskTemplate.ContainerSpec.Image;
+    const paths = await deps.declaredVolumes(image, authsOf(options)(spec));
+    if (paths) (result.volumes ??= new Map()).set(spec.Name, paths);
+  };
+  for (let i = 0; i < specs.length; i += CONCURRENT_LOOKUPS_MAX)
+    await Promise.all(specs.slice(i, i + CONCURRENT_LOOKUPS_MAX).map(read));
 }
 
 async function readVolumes(

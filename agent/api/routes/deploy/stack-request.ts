@@ -42,6 +42,7 @@ const projectSchema = z.strictObject({
             Mode: z.int().min(0).max(0o777).exactOptional(),
             UID: ownerSchema.shape.uid.exactOptional(),
             GID: ownerSchema.shape.gid.exactOptional(),
+            IsSecret: z.literal(true).exactOptional(),
           }),
         ),
         Bundle: z

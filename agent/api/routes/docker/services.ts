@@ -1,5 +1,9 @@
 /** Routes for /services. Source: Docker Engine API, tag Service; moby daemon/cluster/services.go. */
 import type { Context } from "hono";
+import { imageVolumePaths } from "../../../../core/objects/local-data.ts";
+import { isStateful } from "../../../../core/objects/stateful.ts";
+import { isSameTemplate } from "../../../../core/placement/task-dirty.ts";
+import { mountingPaths, withStatefulVolumes } from "../../../specs/stacks/image-volumes.ts";
 import { ClusterError } from "../../../../core/errors.ts";
 import { newId } from "../../../../core/ids.ts";
 import { nextRunAfter, SCHEDULE_LABEL } from "../../../../core/objects/job-schedule.ts";
@@ -87,11 +91,17 @@ export const SERVICE_ROUTES = [
       const { deps } = context;
       const { spec: requestedSpec, warnings } = await readPinnedSpec(context, c);
       const auth = sealedAuth(deps.vault, registryAuth(c));
+      const declared = await statefulVolumesOf(context, requestedSpec, registryAuth(c));
       const id = newId(deps.random);
       const nowMs = deps.nowMs();
       const { resolved, action } = await readSpec(context, requestedSpec, (view, spec) => {
         const name = spec.Name || freshName(view, context);
-        const namedSpec = resolveContainerOptions(withAuth({ ...spec, Name: name }, auth));
+        const namedSpec = withStatefulVolumes(
+          view,
+          resolveContainerOptions(withAuth({ ...spec, Name: name }, auth)),
+          view.serviceByName(name) ? [] : declared,
+          warnings,
+        );
         validateServiceSpec(view, namedSpec);
         validateRoutesInStack(view, namedSpec);
         if (view.serviceByName(name)) {
@@ -153,23 +163,34 @@ export const SERVICE_ROUTES = [
       const requestAuth = registryAuth(c);
       const auth = sealedAuth(deps.vault, requestAuth);
       const authFrom = c.req.query("registryAuthFrom") || "spec";
+      const declared = await statefulVolumesOf(context, requestedSpec, requestAuth);
       let updateWarnings: string[] = [];
       await proposeWithRetry(context, () =>
         readSpec(context, requestedSpec, (view, spec) => {
           const service = findScopedService(view, ref);
           rejectImmutableChanges(service.spec, spec);
           const withOptions = keepShoalFields(spec, service.spec);
-          const newSpec = resolveContainerOptions(
+          const written = resolveContainerOptions(
             withAuth(
               withOptions,
               sameAuth(deps.vault, service, requestAuth) ?? auth ?? keptAuth(service, authFrom),
             ),
           );
+          const added: string[] = [];
+          const known = isStateful(written) ? imageVolumePaths(service.spec.TaskTemplate) : [];
+          const kept = mountingPaths(written, known, []);
+          // Scaling or a new label must not replace the tasks.
+          const isSame = isSameTemplate(kept.TaskTemplate, service.spec.TaskTemplate);
+          const newSpec = withStatefulVolumes(view, kept, isSame ? [] : declared, added);
           validateServiceSpec(view, newSpec, service);
           requireImageVolumes(service.spec, newSpec);
           validateRoutesInStack(view, newSpec, service);
           const action = updateAction(view, service, newSpec, { version, nowMs: deps.nowMs() });
-          updateWarnings = [...specWarnings(view, newSpec), ...canaryWarnings(service, action)];
+          updateWarnings = [
+            ...added,
+            ...specWarnings(view, newSpec),
+            ...canaryWarnings(service, action),
+          ];
           return action;
         }),
       );
@@ -298,4 +319,13 @@ async function readPinnedSpec(context: ApiContext, c: Context, ref?: string) {
     return { spec, warnings };
   const pinned = await pinImage(context.engine, spec, registryAuth(c));
   return { spec: pinned.spec, warnings: [...warnings, ...pinned.warnings] };
+}
+
+async function statefulVolumesOf(
+  { deps }: ApiContext,
+  spec: ServiceSpec,
+  auth: string | undefined,
+): Promise<string[]> {
+  if (!isStateful(spec)) return [];
+  return (await deps.declaredVolumes(spec.TaskTemplate.ContainerSpec.Image, auth)) ?? [];
 }

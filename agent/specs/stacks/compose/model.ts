@@ -54,7 +54,14 @@ export type StackModel = {
 export type ProjectPath = {
   Type: "file" | "directory" | "missing";
   /** The files that become configs or secrets. Names are relative to the directory; a single file has the name "". */
-  Files: { Name: string; IsExecutable: boolean; Mode?: number; UID?: number; GID?: number }[];
+  Files: {
+    Name: string;
+    IsExecutable: boolean;
+    Mode?: number;
+    UID?: number;
+    GID?: number;
+    IsSecret?: true;
+  }[];
   /** The reference of the bundle that holds everything else. */
   Bundle?: string;
 };

@@ -62,7 +62,7 @@ type Binding = {
   report: Report;
   sources: Map<string, Source>;
   /** Returns the section and the key under which a file is declared. */
-  declare(path: string, origin: Node): { section: Section; key: string };
+  declare(path: string, origin: Node, isMarked: boolean): { section: Section; key: string };
 };
 
 /** Returns the rewritten tree, and a function that describes what each path became once the names are known. */
@@ -85,11 +85,11 @@ export function replaceProjectBinds(
     volumes: new Map<string, Node>(),
   };
   const files = new Map<string, { section: Section; key: string }>();
-  const declare: Binding["declare"] = (path, origin) =>
+  const declare: Binding["declare"] = (path, origin, isMarked) =>
     files.getOrInsertComputed(path, () => {
-      const isSecret = isConfidential(path, () =>
-        Buffer.from(project.contents(path, "secret") ?? "", "base64"),
-      );
+      const isSecret =
+        isMarked ||
+        isConfidential(path, () => Buffer.from(project.contents(path, "secret") ?? "", "base64"));
       const declared = { section: isSecret ? "secrets" : "configs", key: pathKey(path) } as const;
       added[declared.section].set(declared.key, textsNode(origin, { file: path }));
       return declared;
@@ -293,8 +293,8 @@ function bindService({ report, sources, declare }: Binding, service: Mapping): M
       deeper.push(posix.join(target, rest));
     }
     const files = source.Files.filter(({ Name }) => isVisible(posix.join(target, Name)));
-    for (const { Name, IsExecutable, Mode, UID, GID } of files) {
-      const { section, key } = declare(joinPath(path, Name), node);
+    for (const { Name, IsExecutable, Mode, UID, GID, IsSecret = false } of files) {
+      const { section, key } = declare(joinPath(path, Name), node, IsSecret);
       const fields = {
         source: key,
         target: posix.join(target, Name),

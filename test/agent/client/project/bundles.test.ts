@@ -45,6 +45,13 @@ test("confidential files are secrets with their own mode, and in no bundle", asy
   ]);
 });
 
+test("a link to a confidential file is a secret too", async () => {
+  const directory = mounting(["./d:/d:ro"], { "d/a": "1", ".env": "A=1" });
+  symlinkSync("../.env", join(directory, "d/settings"));
+  const { Secrets, Configs } = load(directory).container("web");
+  expect([await pathsOf(directory), Secrets?.length, Configs]).toEqual([["", "a"], 1, undefined]);
+});
+
 test("no link sends a file from outside the project", async () => {
   const directory = mounting(["./d:/d:ro"], { "../private/x": "x", inside: "y" });
   mkdirSync(join(directory, "d"));

@@ -137,6 +137,14 @@ test("a directory with a service's data stays whole when the project ignores it"
   ]);
 });
 
+test("a service's file stays although the project has had a copy of it for a while", async () => {
+  await deploy({ app: "1" });
+  writeFiles(dir, { photo: "own", "up/photo": "own" });
+  await deploy({ app: "2", photo: "own", "up/photo": "own" });
+  await deploy({ app: "1" });
+  expect(contents()).toEqual({ app: "1", photo: "own", "up/photo": "own" });
+});
+
 test("a single file keeps its inode, which running containers have mounted", async () => {
   await deploy({ file: "long text" });
   const { ino } = statSync(join(dir, "file"));
