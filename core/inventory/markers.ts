@@ -84,13 +84,9 @@ function nextLoss(view: ClusterView, copy: Volume, found: FoundVolume): Loss | u
   return hasWaited && copy.loss !== "returned" ? undefined : "returned";
 }
 
-/** Reports whether a copy that all its slots had left in an outdated state has got other data since. */
-function isReused(view: ClusterView, { nodeId, data, users }: Volume, { marker }: FoundVolume) {
-  return (
-    !hasReported(view, { nodeId }) &&
-    (marker?.data.epoch ?? 0) > (data?.epoch ?? Number.POSITIVE_INFINITY) &&
-    users.every((it) => it.hasLeft)
-  );
+/** Reports whether the volume has got other data since an outdated state. No marker is written to a lost volume. */
+function isReused(view: ClusterView, { nodeId, data }: Volume, { marker }: FoundVolume) {
+  return !hasReported(view, { nodeId }) && (marker?.data.epoch ?? 0) > (data?.epoch ?? Infinity);
 }
 
 const hasReported = (view: ClusterView, { nodeId }: Pick<Volume, "nodeId">) =>
@@ -135,7 +131,8 @@ function adoptMarker(input: MarkerInput, stored: Volume, marker: Marker): void {
   if (isOutdated && !isStale) followArrivals(input, stored, marker);
   if (!isNewData) return;
   const stale = isStale ? ({ reason: "replaced" } as const) : undefined;
-  rankTwins(input, edits.set(stored, { data, stale }), marker);
+  const lastBackup = known && known.id !== data.id ? undefined : stored.lastBackup;
+  rankTwins(input, edits.set(stored, { data, stale, lastBackup }), marker);
 }
 
 /** Reports whether an update that an outdated state lacks has given this volume to the slot. */

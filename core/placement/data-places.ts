@@ -250,7 +250,14 @@ export function findDataPlaces(view: ClusterView): DataPlaces {
     if (!service || !isStateful(service.spec) || service.slots?.[task.slot]?.nodeId) return [];
     return copiesOf(name)
       .replaced.filter(({ nodeId }) => view.node(nodeId))
-      .filter(({ users }) => users.some((it) => !it.hasLeft && userKey(it) === userKey(task)))
+      .filter((copy) =>
+        copy.users.some(
+          (it) =>
+            !it.hasLeft &&
+            it.slot === task.slot &&
+            (it.serviceName === task.serviceName || !isMounting(view, it, copy)),
+        ),
+      )
       .map(({ nodeId }) => ({ name, nodeId, kind: "own" }));
   };
 

@@ -55,14 +55,21 @@ export function fencesOf(view: Pick<ClusterView, "operations">): Map<string, Ope
   return fences;
 }
 
-/** Returns a function that finds the task's obstacle on a node, or undefined if the task has no local volumes. */
+/** Returns a function that finds the task's obstacle on a node, or undefined if no volume concerns the task. */
 export function volumeObstacles(
   view: ClusterView,
   task: VolumeTask,
 ): ((node: NodeObject) => VolumeObstacle | undefined) | undefined {
+  const service = view.service(task.serviceId);
+  const later =
+    service && isStateful(service.spec)
+      ? findUnmounted(view, view.volumes()).find(
+          ({ user }) => user.unmountedBy === "restore" && userKey(user) === userKey(task),
+        )
+      : undefined;
+  if (later) return () => ({ text: later.text, fix: later.fix, isTemporary: false });
   if (localVolumeMounts(task.spec).length === 0) return undefined;
   const fences = fencesOf(view);
-  const service = view.service(task.serviceId);
   const places = findDataPlaces(view);
   const closing = closingCopies(view);
   let stopping: Task[] | undefined;
@@ -97,14 +104,7 @@ export function volumeObstacles(
       }
     );
   };
-  const later =
-    service && isStateful(service.spec)
-      ? findUnmounted(view, view.volumes()).find(
-          ({ user }) => user.unmountedBy === "restore" && userKey(user) === userKey(task),
-        )
-      : undefined;
   return (node) => {
-    if (later) return { text: later.text, fix: later.fix, isTemporary: false };
     for (const { name, isWritable, device } of volumesOf(task, node)) {
       const copy = { nodeId: node.id, name };
       const [operation, volume] = [fences.get(volumeId(copy)), view.volume(volumeId(copy))];

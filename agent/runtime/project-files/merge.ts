@@ -1,7 +1,11 @@
 /** Brings a directory to the state of a bundle, and keeps what services have written to it. See DESIGN.md. */
 import { z } from "zod";
 import { invalid } from "../../../core/errors.ts";
-import { type ConflictPolicy, ON_CONFLICT_LABEL } from "../../../core/objects/project-files.ts";
+import {
+  CONFLICT_POLICIES,
+  type ConflictPolicy,
+  ON_CONFLICT_LABEL,
+} from "../../../core/objects/project-files.ts";
 import { listText } from "../../../core/text.ts";
 import {
   type Entry,
@@ -29,6 +33,8 @@ const recordSchema = z.object({
   /** The owner of the project, and the user who has got its files. */
   owner: ownerSchema,
   user: ownerSchema.optional(),
+  /** The policy of the last merge. The spec to which a rollback returns may be from before it was set. */
+  onConflict: z.enum(CONFLICT_POLICIES).optional(),
   /** The paths that a service had created before the project got the same content. No merge removes them. */
   adopted: z.custom<string[]>(
     (list) => Array.isArray(list) && list.every((it) => typeof it === "string"),
@@ -78,7 +84,7 @@ export async function merge(tree: Tree, source: Source, input: Merge): Promise<v
   const adopted = new Set(record?.adopted);
   const isReturn = record?.previousId === id;
   // A rollback must not fail.
-  const policy = input.onConflict ?? (isReturn ? "keep" : undefined);
+  const policy = input.onConflict ?? (isReturn ? (record.onConflict ?? "keep") : undefined);
   const plan = await planMerge(tree, source.entries, [merged, ...attempts], { policy, adopted });
   if (policy === undefined && plan.conflicts.length > 0) {
     const what = input.isInPlace ? "the file" : listText(plan.conflicts, PATHS_SHOWN_MAX);
@@ -92,7 +98,9 @@ export async function merge(tree: Tree, source: Source, input: Merge): Promise<v
   const save = async (next: Omit<MergeRecord, "adopted">) => {
     // The directory's owner may copy or chown everything in it.
     const { uid = 0, gid = 0 } = (await tree.stat("")) ?? {};
-    const text = Buffer.from(JSON.stringify({ ...next, adopted: [...adopted] }));
+    const text = Buffer.from(
+      JSON.stringify({ ...next, onConflict: input.onConflict, adopted: [...adopted] }),
+    );
     await tree.write(MERGE_RECORD, { uid, gid, mode: 0o600 }, [text], true);
   };
   const before = record?.id ?? record?.previousId;
@@ -112,6 +120,26 @@ export async function merge(tree: Tree, source: Source, input: Merge): Promise<v
   for (const path of adopted.difference(paths)) adopted.delete(path);
   const previousId = record?.id === id ? record.previousId : isReturn ? undefined : before;
   await save({ id, previousId, owner, user, merged: source.entries, attempts: [] });
+}
+
+/** Removes the project's files and the record, unless a service has changed one: they may then be its data. */
+export async function removeMerged(tree: Tree, flush: () => Promise<void>): Promise<void> {
+  const [record, recordFile] = [await readRecord(tree), await tree.stat(MERGE_RECORD)];
+  if (!record || !recordFile) return;
+  const versions = [record.merged, ...record.attempts];
+  for (const [path, known] of Map.groupBy(versions.flat(), (entry) => entry.path)) {
+    const present = await tree.stat(path);
+    if (present && !(await matching(tree, path, present, known))) return;
+  }
+  const root = record.merged.slice(0, 1);
+  const plan = await planMerge(tree, root, versions, {
+    policy: "keep",
+    adopted: new Set(record.adopted),
+  });
+  for (const [path, present] of plan.removals.reverse())
+    if (path !== "") await tree.remove(path, present);
+  await flush();
+  await tree.remove(MERGE_RECORD, recordFile);
 }
 
 type Plan = {

@@ -39,7 +39,9 @@ export type VolumeMount = Common & {
   /** Where the container gets the volume's only file. */
   fileTarget?: string;
 };
-export type ProjectMount = TreeMount | VolumeMount;
+/** A writable directory without project files. */
+export type EmptyMount = Pick<VolumeMount, "label" | "root" | "volume">;
+export type ProjectMount = TreeMount | VolumeMount | EmptyMount;
 
 export type MountInput = {
   /** The mounts as the spec has them, in which the references were authorized, and with expanded templates. */
@@ -77,8 +79,13 @@ export function planProjectMounts(input: MountInput) {
   const trees: { source: string; target: string }[] = [];
   const mounts = expanded.flatMap((mount, at): Mount[] => {
     const reference = bundleOf(written[at] ?? {});
-    if (reference === undefined) return [mount];
     const { Type, Source: volume = "", Target: target = "", ReadOnly, VolumeOptions } = mount;
+    if (reference === undefined) {
+      const label = VolumeOptions?.Labels?.[PROJECT_PATH_LABEL];
+      if (Type === "volume" && volume && label && !ReadOnly && !VolumeOptions?.Subpath)
+        projectMounts.push({ label, root, volume });
+      return [mount];
+    }
     const mountPoints = pointsBelow(target, points);
     const common = { reference, label: target, root, mountPoints };
     if (Type === "image") {

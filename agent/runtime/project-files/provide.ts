@@ -10,8 +10,9 @@ import type { Engine } from "../../platform/engine/client.ts";
 import { checkShape } from "../../platform/host/shape.ts";
 import { type Entry, type Owner, SINGLE_FILE } from "../../specs/images/bundle.ts";
 import { blobsDir, expire, openBundle, requireSpace, touch } from "./cache.ts";
-import { fill, merge, readRecord } from "./merge.ts";
+import { fill, merge, readRecord, removeMerged } from "./merge.ts";
 import {
+  type EmptyMount,
   type MountPoint,
   type ProjectMount,
   type TreeMount,
@@ -56,7 +57,7 @@ export function createProjectFiles(deps: Deps): ProjectFiles {
   /** Runs the work for each mount, after that of other tasks for the same tree or volume. */
   const each = async (
     mounts: readonly ProjectMount[],
-    work: (mount: VolumeMount, tree: Tree, path: string) => Promise<void>,
+    work: (mount: VolumeMount | EmptyMount, tree: Tree, path: string) => Promise<void>,
   ) => {
     for (const mount of mounts) {
       const run = async () => {
@@ -86,7 +87,9 @@ export function createProjectFiles(deps: Deps): ProjectFiles {
     dir,
     prepare: async (mounts) => {
       const binds: Record<string, unknown>[] = [];
-      await each(mounts, async ({ reference, fileTarget: Target, isWritable }, tree, path) => {
+      await each(mounts, async (mount, tree, path) => {
+        if (!("reference" in mount)) return;
+        const { reference, fileTarget: Target, isWritable } = mount;
         if ((await readRecord(tree))?.id !== idOf(reference)) await bundleOf(deps, reference);
         if (Target === undefined) return;
         await appendFile(fileLinkOf(path), "");
@@ -96,6 +99,8 @@ export function createProjectFiles(deps: Deps): ProjectFiles {
     },
     apply: (mounts, containerId) =>
       each(mounts, async (mount, tree, path) => {
+        if (!("reference" in mount))
+          return provideEmpty(mount, tree, path, () => userOf(engine, containerId));
         await mergeVolume(deps, mount, tree, path, undefined);
         if (mount.fileTarget !== undefined) await linkFile(path);
         if (!mount.isWritable) return addMountPoints(tree, mount);
@@ -165,6 +170,21 @@ async function provideTree(deps: Deps, mount: TreeMount): Promise<void> {
     throw invalid('they are not a single file: run "shoal deploy" again');
 }
 
+/** Removes the files that the project has had, and lets the task's user write to a volume that is still unused. */
+async function provideEmpty(
+  { root }: EmptyMount,
+  tree: Tree,
+  path: string,
+  user: () => Promise<Owner | undefined>,
+): Promise<void> {
+  await removeMerged(tree, () => flush(path));
+  const present = await tree.stat("");
+  if (present?.uid !== root.uid || (await tree.list("")).length > 0) return;
+  const { uid = 0, gid = 0 } = (await user()) ?? {};
+  if (uid > 0)
+    await tree.setAttributes("", present, { ...present, uid: root.uid + uid, gid: root.gid + gid });
+}
+
 /** `claimant` is the task's user, who gets the files of the project's owner unless another task's user has them. */
 async function mergeVolume(
   deps: Deps,
@@ -201,7 +221,10 @@ async function linkFile(volumePath: string): Promise<void> {
   await rm(temporary, { force: true });
 }
 
-async function addMountPoints(tree: Tree, { mountPoints, root }: ProjectMount): Promise<void> {
+async function addMountPoints(
+  tree: Tree,
+  { mountPoints, root }: TreeMount | VolumeMount,
+): Promise<void> {
   for (const point of mountPoints) {
     const names = point.path.split("/");
     for (let depth = 1; depth <= names.length; depth++) {

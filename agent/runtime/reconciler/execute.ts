@@ -200,6 +200,8 @@ async function prepare(deps: ExecuteDeps, input: ExecuteInput): Promise<StepResu
     const network = desired.networks.get(leg.networkId);
     if (network) await networks.ensure(network, clusterId);
   }
+  // If the image is missing, the tasks that fail would soon displace the previous container, along with its volumes.
+  if (!input.container) await takeOverAnonymousVolumes(docker, task, plan.body);
   await untilAborted(images.ensure(task.spec.ContainerSpec, input.onFetch), signal);
   if (signal.aborted) return {};
   let warning: string | undefined;

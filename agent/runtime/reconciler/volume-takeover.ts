@@ -27,8 +27,8 @@ type Mount = {
 type Engine = Pick<Docker, "listContainers" | "inspectContainer" | "volumePath" | "createVolume">;
 
 /**
- * Call after creating the volumes and before creating the container, which would fill them from the image. Returns the
- * request for the container.
+ * Call before creating the container, which would fill its volumes from the image. Returns the request for the
+ * container.
  */
 export async function takeOverAnonymousVolumes(
   docker: Engine,
@@ -63,7 +63,10 @@ export async function takeOverAnonymousVolumes(
 async function moveInto(docker: Engine, from: string, mount: Mount): Promise<void> {
   const { Type, Source: Name, ReadOnly, VolumeOptions } = mount;
   if (Type !== "volume" || !Name || ReadOnly || VolumeOptions?.Subpath) return;
-  if (VolumeOptions?.DriverConfig || Object.keys(await docker.createVolume({ Name })).length > 0)
+  if (
+    VolumeOptions?.DriverConfig ||
+    Object.keys(await docker.createVolume({ Name, Labels: VolumeOptions?.Labels ?? {} })).length > 0
+  )
     return;
   const path = await docker.volumePath(Name);
   // Another driver keeps its volumes elsewhere.

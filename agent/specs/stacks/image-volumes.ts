@@ -104,6 +104,21 @@ function keepingVolumes(view: ClusterView, deployment: StackDeployment) {
   return { deployment: { ...deployment, model: { ...model, services } }, warnings };
 }
 
+/** Returns the paths that a stateful service's image declares. Those of the running image hold its present data. */
+export async function statefulVolumesOf(
+  declaredVolumes: (image: string, auth?: string) => Promise<string[] | undefined>,
+  spec: ServiceSpec,
+  running: ServiceSpec | undefined,
+  auth: string | undefined,
+): Promise<string[]> {
+  const specs = isStateful(spec) ? [spec, running ?? spec] : [];
+  const images = new Set(specs.map((it) => it.TaskTemplate.ContainerSpec.Image));
+  const [wanted = [], present = []] = await Promise.all(
+    [...images].map((it) => declaredVolumes(it, auth)),
+  );
+  return [...wanted, ...(running ? freePaths(running, present) : [])];
+}
+
 /** Adds the volumes for the paths that a stateful service's image declares, if its nodes can move their data in. */
 export function withStatefulVolumes(
   view: ClusterView,

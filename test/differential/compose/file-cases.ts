@@ -159,6 +159,19 @@ export const FILE_CASES: ComposeCase[] = [
     probe: TRY_WRITE,
   },
   {
+    name: "an empty directory of a user other than root",
+    services: { app: { user: "1000:1000", environment: { PORT: "8080" }, volumes: ["./d:/m/d"] } },
+    files: { d: directory },
+    write: { app: "echo 1 > /m/d/upload" },
+  },
+  {
+    name: "a directory loses its last project file",
+    services: { app: { user: "1000:1000", environment: { PORT: "8080" }, volumes: ["./d:/m/d"] } },
+    files: { "d/debug.conf": "1" },
+    write: { app: "echo 1 > /m/d/upload" },
+    update: { files: { "d/debug.conf": null } },
+  },
+  {
     name: "directories that placeholders keep",
     isInGit: true,
     services: app("./storage:/m/d"),

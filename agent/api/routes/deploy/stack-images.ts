@@ -9,6 +9,7 @@ import { STACK_LABEL } from "../../../../core/objects/stack.ts";
 import { isStateful } from "../../../../core/objects/stateful.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { availableCopies } from "../../../specs/images/retention.ts";
+import { statefulVolumesOf } from "../../../specs/stacks/image-volumes.ts";
 import { noSuchImage } from "../../../specs/validate/cluster-image.ts";
 import { scopedView } from "../../authz/stack-scope.ts";
 import { resolveServiceImage } from "../common/image-names.ts";
@@ -100,8 +101,15 @@ async function readStatefulVolumes(
   const specs = model.services.filter(isStateful);
   const read = async (spec: ServiceSpec) => {
     const image = result.images.get(spec.Name) ?? spec.TaskTemplate.ContainerSpec.Image;
-    const paths = await deps.declaredVolumes(image, authsOf(options)(spec));
-    if (paths) (result.volumes ??= new Map()).set(spec.Name, paths);
+    const pinned = { ...spec, TaskTemplate: { ContainerSpec: { Image: image } } };
+    const running = await deps.read((view) => view.serviceByName(spec.Name)?.spec);
+    const paths = await statefulVolumesOf(
+      deps.declaredVolumes,
+      pinned,
+      running,
+      authsOf(options)(spec),
+    );
+    (result.volumes ??= new Map()).set(spec.Name, paths);
   };
   for (let i = 0; i < specs.length; i += CONCURRENT_LOOKUPS_MAX)
     await Promise.all(specs.slice(i, i + CONCURRENT_LOOKUPS_MAX).map(read));

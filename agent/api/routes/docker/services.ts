@@ -3,7 +3,11 @@ import type { Context } from "hono";
 import { imageVolumePaths } from "../../../../core/objects/local-data.ts";
 import { isStateful } from "../../../../core/objects/stateful.ts";
 import { isSameTemplate } from "../../../../core/placement/task-dirty.ts";
-import { mountingPaths, withStatefulVolumes } from "../../../specs/stacks/image-volumes.ts";
+import {
+  mountingPaths,
+  statefulVolumesOf,
+  withStatefulVolumes,
+} from "../../../specs/stacks/image-volumes.ts";
 import { ClusterError } from "../../../../core/errors.ts";
 import { newId } from "../../../../core/ids.ts";
 import { nextRunAfter, SCHEDULE_LABEL } from "../../../../core/objects/job-schedule.ts";
@@ -91,7 +95,12 @@ export const SERVICE_ROUTES = [
       const { deps } = context;
       const { spec: requestedSpec, warnings } = await readPinnedSpec(context, c);
       const auth = sealedAuth(deps.vault, registryAuth(c));
-      const declared = await statefulVolumesOf(context, requestedSpec, registryAuth(c));
+      const declared = await statefulVolumesOf(
+        deps.declaredVolumes,
+        requestedSpec,
+        undefined,
+        registryAuth(c),
+      );
       const id = newId(deps.random);
       const nowMs = deps.nowMs();
       const { resolved, action } = await readSpec(context, requestedSpec, (view, spec) => {
@@ -163,7 +172,15 @@ export const SERVICE_ROUTES = [
       const requestAuth = registryAuth(c);
       const auth = sealedAuth(deps.vault, requestAuth);
       const authFrom = c.req.query("registryAuthFrom") || "spec";
-      const declared = await statefulVolumesOf(context, requestedSpec, requestAuth);
+      const running = isStateful(requestedSpec)
+        ? await deps.read((view) => findScopedService(view, ref).spec)
+        : undefined;
+      const declared = await statefulVolumesOf(
+        deps.declaredVolumes,
+        requestedSpec,
+        running,
+        requestAuth,
+      );
       let updateWarnings: string[] = [];
       await proposeWithRetry(context, () =>
         readSpec(context, requestedSpec, (view, spec) => {
@@ -319,13 +336,4 @@ async function readPinnedSpec(context: ApiContext, c: Context, ref?: string) {
     return { spec, warnings };
   const pinned = await pinImage(context.engine, spec, registryAuth(c));
   return { spec: pinned.spec, warnings: [...warnings, ...pinned.warnings] };
-}
-
-async function statefulVolumesOf(
-  { deps }: ApiContext,
-  spec: ServiceSpec,
-  auth: string | undefined,
-): Promise<string[]> {
-  if (!isStateful(spec)) return [];
-  return (await deps.declaredVolumes(spec.TaskTemplate.ContainerSpec.Image, auth)) ?? [];
 }

@@ -1,5 +1,6 @@
 /** The notes of `shoal why` about tasks that run away from their data. */
 import { findUndecided } from "../../../../core/inventory/undecided.ts";
+import { isStateful } from "../../../../core/objects/stateful.ts";
 import { localVolumeMounts } from "../../../../core/objects/local-data.ts";
 import type { Service } from "../../../../core/objects/service.ts";
 import { type Task, taskName } from "../../../../core/objects/task.ts";
@@ -20,7 +21,8 @@ export function volumeNotes(
   const notices = activeTasks.flatMap((task) =>
     task.dataNotice === undefined ? [] : `${taskName(task)} ${task.dataNotice}`,
   );
-  const hasVolumes = localVolumeMounts(service.spec.TaskTemplate).length > 0;
+  const hasVolumes =
+    localVolumeMounts(service.spec.TaskTemplate).length > 0 || isStateful(service.spec);
   const undecided = findUndecided(view, hasVolumes ? view.volumes() : [])
     .filter((it) => it.service.id === service.id)
     .map(({ text, fix }) => (hasDataIdentity(view) ? `${text}: ${fix}` : text));

@@ -12,7 +12,7 @@ import {
 } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { merge, readRecord } from "../../../../agent/runtime/project-files/merge.ts";
+import { merge, readRecord, removeMerged } from "../../../../agent/runtime/project-files/merge.ts";
 import { openTree } from "../../../../agent/runtime/project-files/tree.ts";
 import {
   type Entry,
@@ -143,6 +143,25 @@ test("a service's file stays although the project has had a copy of it for a whi
   await deploy({ app: "2", photo: "own", "up/photo": "own" });
   await deploy({ app: "1" });
   expect(contents()).toEqual({ app: "1", photo: "own", "up/photo": "own" });
+});
+
+test("a rollback follows the policy of the deployment that it undoes", async () => {
+  await deploy({ conf: "1" });
+  await deploy({ conf: "broken" }, { onConflict: "replace" });
+  writeFiles(dir, { conf: "broken, edited" });
+  await deploy({ conf: "1" });
+  expect(contents()).toEqual({ conf: "1" });
+});
+
+test.each([
+  [{ own: "own" }, ["own"]],
+  [{ a: "own" }, [MERGE_RECORD, "a", "b"]],
+])("the last project files go after a service has written %j", async (written, names) => {
+  await deploy({ a: "1", b: "1" });
+  writeFiles(dir, written);
+  const tree = openTree(dir);
+  await removeMerged(tree, async () => {}).finally(tree.close);
+  expect(readdirSync(dir).sort()).toEqual(names);
 });
 
 test("a single file keeps its inode, which running containers have mounted", async () => {
