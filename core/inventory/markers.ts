@@ -203,10 +203,12 @@ function isOutrun(
   user: VolumeUser,
 ): boolean {
   const isSlot = (it: VolumeUser) => !it.hasLeft && mayBeSlot(view, copy, user, it);
-  const hasLeft = !hasReported(view, copy) && entryOf(copy, user)?.hasLeft;
+  const hasLeft = hasReported(view, copy) ? undefined : entryOf(copy, user)?.hasLeft;
+  const isDecided = ({ users }: VolumeRecord) =>
+    !hasReported(view, copy) && users.some((it) => it.isChosen && isSlot(it));
   return otherCopies(edits, copy).some(
     (it) =>
-      (!copy.data || (hasLeft && hasReported(view, it))) &&
+      (!copy.data || ((hasLeft ?? isDecided(it)) && hasReported(view, it))) &&
       (it.data?.epoch ?? 0) > data.epoch &&
       it.users.some(isSlot),
   );

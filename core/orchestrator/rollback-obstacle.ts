@@ -2,9 +2,11 @@
  * Checks whether a rollback is still possible. A network, secret or config that the previous spec used may have been
  * removed, and another service may have taken one of its ports.
  */
-import { imageVolumePaths } from "../objects/local-data.ts";
+import { imageVolumePaths, writtenDataOf } from "../objects/local-data.ts";
 import { rollbackSpecOf, type Service, type ServiceSpec } from "../objects/service.ts";
-import { isSameVersion } from "../placement/task-dirty.ts";
+import { isStateful } from "../objects/stateful.ts";
+import { hasStarted } from "../placement/data-places.ts";
+import { isOutdated, isSameVersion } from "../placement/task-dirty.ts";
 import { claimsOf, referencesOf } from "../store/claims.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
@@ -18,9 +20,20 @@ export function automaticRollbackObstacle(view: ClusterView, service: Service): 
   if (service.lastConverged && isSameVersion(spec, service.spec)) {
     return "this is the last version that converged";
   }
-  if (hasDataIdentity(view) && addedDataMounts(service.spec, spec).length > 0)
+  return dataObstacle(view, service, spec) ?? rollbackObstacle(view, service, spec);
+}
+
+function dataObstacle(view: ClusterView, service: Service, spec: ServiceSpec): string | undefined {
+  if (!hasDataIdentity(view)) return undefined;
+  if (addedDataMounts(service.spec, spec).length > 0)
     return "the previous spec lacks a new volume, into which the data may have moved";
-  return rollbackObstacle(view, service, spec);
+  const kept = writtenDataOf(spec);
+  const left = view
+    .tasksByService(service.id)
+    .filter((task) => isStateful(service.spec) && hasStarted(task) && !isOutdated(service, task))
+    .flatMap((task) => writtenDataOf({ TaskTemplate: task.spec }))
+    .find((name) => !kept.includes(name));
+  return left && `the previous spec would lose sight of the data in ${left}`;
 }
 
 /**

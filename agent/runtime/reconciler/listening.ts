@@ -105,7 +105,7 @@ function isOpen(port: string, openPorts: readonly string[]): boolean {
 
 /**
  * Returns which of the task's ports have ever been seen open. It merges the container's currently open ports into the
- * earlier result (`before`). Returns `undefined` while nothing is known.
+ * earlier result (`before`). Only a route's port can become closed again. Returns `undefined` while nothing is known.
  *
  * The next task in the same slot uses this history to decide how long to wait for its own ports to open.
  */
@@ -122,9 +122,11 @@ export function portsSeen(
     sinceStartMs(container, nowMs) >=
     (routed.includes(port) ? routeWaitMs(task, container) : CLOSED_AFTER_MS);
   const seen = awaitedPorts(task, container).flatMap((port) => {
-    const wasOpen = before?.some((known) => known.port === port && known.isOpen);
-    if (wasOpen || isOpen(port, openPorts)) return [{ port, isOpen: true }];
-    return isOld(port) ? [{ port, isOpen: false }] : [];
+    const known = before?.find((it) => it.port === port);
+    const isLost =
+      known && container.hasLostRoute && routed.includes(port) && task.desiredState === "running";
+    if ((known?.isOpen && !isLost) || isOpen(port, openPorts)) return [{ port, isOpen: true }];
+    return isLost || isOld(port) ? [{ port, isOpen: false }] : [];
   });
   // An empty list tells the managers that the routes' ports are being checked.
   return seen.length > 0 || routed.length > 0 ? seen : undefined;

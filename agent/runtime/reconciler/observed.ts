@@ -31,6 +31,8 @@ export type ObservedContainer = {
   hostPorts: NonNullable<TaskStatus["ports"]>;
   /** The ports that the container listens on (open-ports.ts). Absent if they were not checked, or could not be read. */
   openPorts?: readonly string[];
+  /** True if a route's port has been closed in every poll for a while. */
+  hasLostRoute?: true;
 };
 
 /** An engine network that implements a cluster network on this node. */

@@ -302,6 +302,17 @@ test("a rollback keeps a volume that may have taken over a stateful service's da
   ]);
 });
 
+test("a stateful service's own rollback does not take it back to a volume that it has left", () => {
+  const options = {
+    labels: { "shoal.stateful": "true" },
+    update: { FailureAction: "rollback", Monitor: 20e9 },
+  } as const;
+  deploy([mount(service("db", "ok:1", options), "old")]);
+  update("db", (spec) => Object.assign(spec, mount(service("db", "crash:5", options), "new")));
+  s.run(30);
+  expect([s.live("db").updateStatus?.state, sourceOf("db")]).toEqual(["paused", "new"]);
+});
+
 test("a rollback keeps a service that ran before, although only the failed file lists it", () => {
   deploy([web("ok:1"), db("data")]);
   deploy([web("ok:2")], {}, { prune: false });
