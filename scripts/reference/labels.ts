@@ -207,8 +207,7 @@ export const LABELS: Readonly<Record<`shoal.${string}`, Label>> = {
   "shoal.project.on-conflict": {
     scope: "service",
     values: "`replace` or `keep`",
-    description:
-      "Tells `shoal deploy` what to do with a mounted file that both the project and a service have changed",
+    description: "Decides about a mounted file that both the project and a service have changed",
     topic: "compose",
   },
   "shoal.when-silent": {

@@ -51,6 +51,8 @@ export type MountInput = {
   /** The targets of the `Tmpfs` option, and the entries of `Binds`. */
   tmpfsTargets: string[];
   binds: string[];
+  /** The label of the service, which an operator can set without the project. */
+  onConflict: string | undefined;
   dir: string;
   root: Owner;
 };
@@ -111,7 +113,7 @@ export function planProjectMounts(input: MountInput) {
       label: Labels[PROJECT_PATH_LABEL] ?? target,
       volume,
       isWritable: !ReadOnly,
-      onConflict: CONFLICT_POLICIES.find((it) => it === policy),
+      onConflict: CONFLICT_POLICIES.find((it) => it === (input.onConflict ?? policy)),
     });
     // Only a volume that is mounted somewhere is safe from pruning.
     if (isFile)

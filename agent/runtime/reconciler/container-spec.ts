@@ -51,6 +51,7 @@ import {
   type TemplateContext,
 } from "../../../core/objects/template.ts";
 import { engineNameOf } from "../../../core/objects/image.ts";
+import { ON_CONFLICT_LABEL } from "../../../core/objects/project-files.ts";
 import { hasRouteLabels } from "../../../core/ingress/labels.ts";
 
 /** Docker's default container stop timeout. */
@@ -198,6 +199,7 @@ export function containerPlan(input: ContainerInput): ContainerPlan {
     fileTargets: files.map(({ target }) => target),
     tmpfsTargets: Object.keys(options?.Tmpfs ?? {}),
     binds: options?.Binds ?? [],
+    onConflict: task.serviceLabels[ON_CONFLICT_LABEL],
     dir: input.projectFilesDir ?? "",
     root: withHostOwner({ uid: 0, gid: 0 }, isolation, options?.UsernsMode),
   });

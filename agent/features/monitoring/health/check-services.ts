@@ -52,6 +52,7 @@ export function checkServices(context: CheckContext): Map<string, ServiceTasks> 
         subject: serviceSubject(service),
         ...problem,
       });
+    checkResponses(context, own);
   }
   linkDependencies(context, sorted);
   return sorted;
@@ -70,7 +71,7 @@ function checkService(context: CheckContext, tasks: ServiceTasks): ServiceProble
   if (stuck) return { ...stuck, severity: loop?.severity ?? stuck.severity, ...worst };
   if (loop) return { ...loop, ...worst };
   const replicas = checkReplicas(context, tasks);
-  const route = checkRoute(service) ?? checkResponses(context, tasks);
+  const route = checkRoute(service);
   const isRouteFirst = !replicas || replicas.isExpected || replicas.severity === "warning";
   const missing =
     route && (route.severity === "critical" ? isRouteFirst : !replicas) ? route : replicas;
@@ -91,30 +92,33 @@ function checkRoute({ name, closedRoute }: OverviewService): ServiceProblem | un
   };
 }
 
-function checkResponses(
-  context: CheckContext,
-  { service, all }: ServiceTasks,
-): ServiceProblem | undefined {
+function checkResponses(context: CheckContext, { service, all }: ServiceTasks): void {
   const { name } = service;
-  // Errors from before the oldest running task may belong to an outage that has ended.
-  const upSinceMs = all.reduce(
-    (ms, { state, sinceMs }) => (state === "running" ? Math.min(ms, sinceMs) : ms),
-    Infinity,
-  );
+  const id = `route/${service.id}`;
+  // Errors from before the oldest running task may belong to an outage that has ended. A restart ends no alert.
+  const upSinceMs = wasRoot(context, id)
+    ? 0
+    : all.reduce(
+        (ms, { state, sinceMs }) => (state === "running" ? Math.min(ms, sinceMs) : ms),
+        Infinity,
+      );
   for (const { nodeId, failingRoutes = [], atMs = 0 } of context.observations.usage ?? []) {
     const failing = failingRoutes.find(
       (it) => it.serviceName === name && atMs - it.ageMs >= upSinceMs,
     );
-    if (!failing) continue;
-    return {
+    if (!failing || service.wanted === 0) continue;
+    addFinding(context, {
+      id,
+      subject: serviceSubject(service),
       kind: "service-unavailable",
       severity: "critical",
       title: `A route of ${name} answers only with errors`,
       reason: `On ${context.nodes.get(nodeId)?.name ?? nodeId}, the last ${failing.errorCount} requests to ${failing.route} got a server error`,
       remedy: `Run "docker service logs ${name}"`,
-    };
+      causeIds: [serviceAlertId(service.id)],
+    });
+    return;
   }
-  return undefined;
 }
 
 function oomFields({ name }: OverviewService, failure: OverviewFailure) {

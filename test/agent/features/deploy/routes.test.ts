@@ -2,6 +2,7 @@
 import { expect, test } from "bun:test";
 import fc from "fast-check";
 import { isHealthy } from "../../../../agent/api/routes/monitoring/why-health.ts";
+import type { HealthHistory } from "../../../../agent/features/monitoring/health/check.ts";
 import { assessHealth } from "../../../../agent/features/monitoring/health/model.ts";
 import { buildOverview } from "../../../../agent/features/monitoring/health/overview.ts";
 import { updateAction } from "../../../../agent/specs/validate/service-change.ts";
@@ -53,17 +54,18 @@ test("a route that answers only with errors is critical, unless those predate it
   const { s, deploy } = start();
   deploy();
   s.run(120);
+  let history: HealthHistory = new Map();
   const alerts = (ageMs: number) => {
     const failingRoutes = [{ serviceName: "web", route: "shop.test/", errorCount: 12, ageMs }];
     const usage = [{ nodeId: "n1", failingRoutes, atMs: s.nowMs() }];
-    const { firing } = assessHealth(
-      { overview: buildOverview(s.view, s.nowMs()), usage },
-      s.nowMs(),
-    );
+    const overview = buildOverview(s.view, s.nowMs());
+    const { firing, history: next } = assessHealth({ overview, usage }, s.nowMs(), history);
+    history = next;
     return [...firing.values()].map(({ alert }) => `${alert.severity}: ${alert.title}`);
   };
-  expect(alerts(60_000)).toEqual(["critical: A route of web answers only with errors"]);
-  expect(alerts(180_000)).toEqual([]);
+  const alert = "critical: A route of web answers only with errors";
+  // The last reading stands for a restart of the tasks while the alert fires.
+  expect([alerts(180_000), alerts(60_000), alerts(180_000)]).toEqual([[], [alert], [alert]]);
 });
 
 test.each<[string, Version]>([

@@ -160,7 +160,8 @@ test.each([
   await deploy({ a: "1", b: "1" });
   writeFiles(dir, written);
   const tree = openTree(dir);
-  await removeMerged(tree, async () => {}).finally(tree.close);
+  await removeMerged(tree, async () => {});
+  await tree.close();
   expect(readdirSync(dir).sort()).toEqual(names);
 });
 
