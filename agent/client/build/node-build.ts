@@ -115,8 +115,12 @@ export async function buildOnNode(
   { stack, options, context, output }: NodeBuild & { stack: string; output: BuildOutput },
 ): Promise<NonNullable<BuildEvent["Result"]>> {
   let sent = 0;
+  // The node needs that name for a file of its own.
+  const omitted = context.entries.some(({ name }) => name === ".dockerignore")
+    ? ", except .dockerignore"
+    : "";
   const onRead = (bytes: number) =>
-    output.status("sending the build context", sizeText((sent += bytes)));
+    output.status(`sending the build context${omitted}`, sizeText((sent += bytes)));
   const abort = new AbortController();
   const onError = (error: unknown) =>
     abort.abort(invalid(`cannot send the build context: ${reasonOf(error)}`));

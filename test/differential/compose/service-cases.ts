@@ -356,6 +356,11 @@ const BUILDS: ComposeCase[] = [
       "src/l": { link: "run" },
     },
     update: { files: { "src/run": { text: "2", mode: 0o755 } } },
+    differs: {
+      reason: "The cluster's builder hides its own Dockerfile with a .dockerignore.",
+      lines: /\/m\/\.dockerignore/,
+      announced: /except \.dockerignore/,
+    },
   },
   {
     name: "a worker runs another service's build",
