@@ -284,7 +284,7 @@ const hostile: (() => Call)[] = [
   () => ({ method: pick(["GET", "DELETE"]), path: `/shoal/v1/stacks/${oddName()}` }),
   () => ({ method: "POST", path: `/shoal/v1/stacks/${oddName()}/rollback` }),
   () => ({ method: "POST", path: `/shoal/v1/stacks/${oddName()}/promote` }),
-  () => ({ method: "GET", path: `/shoal/v1/stacks/${oddName()}/features` }),
+  () => ({ method: "GET", path: `/shoal/v1/stacks/${pick(BAD_NAMES)}/features` }),
   () => ({
     method: "POST",
     path: `${STACK}/rollback?revision=${encodeURIComponent(pick(BAD_NUMBERS))}`,

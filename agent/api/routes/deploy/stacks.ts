@@ -11,6 +11,7 @@ import type { StoreAction } from "../../../../core/store/action.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { parseBody } from "../../../specs/request/body.ts";
 import { restoring } from "../../../specs/stacks/plan-recovery.ts";
+import { validateName } from "../../../specs/validate/validate.ts";
 import { isStackInScope } from "../../request/caller.ts";
 import { parseFlag } from "../../../specs/request/go-values.ts";
 import { authorize } from "../common/context.ts";
@@ -116,6 +117,7 @@ export const STACK_ROUTES = [
     handler: async (c, { deps }) =>
       c.json(
         await deps.read((view) => {
+          validateName(c.req.param("name"));
           const levels = view
             .nodes()
             .filter((node) => node.description && !hasLeft(node))
