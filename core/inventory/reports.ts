@@ -68,8 +68,12 @@ export function planVolumeReport(
       edits.set(record, isLocked ? storageOf(volume) : fieldsOf(volume));
       if (!hasIdentity) continue;
       if (volume.marker === undefined) {
-        if (record.data && !record.stale && nodeLevel(node) < IDENTITY_LEVEL)
+        if (record.data && !record.stale && nodeLevel(node) < IDENTITY_LEVEL) {
           edits.set(record, { isUnproven: true });
+          // This node would not notice the loss of its copy, so the stale ones are no longer spare.
+          for (const twin of edits.copies(name))
+            if (twin.stale && twin.data?.id === record.data.id) edits.setData(twin, newId);
+        }
         if (!isNewer && record.loss === "missing") edits.set(record, { loss: undefined });
         if (!isNewer) edits.set(record, { isAbsent: undefined });
         continue;

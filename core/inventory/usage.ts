@@ -4,7 +4,7 @@ import type { Service } from "../objects/service.ts";
 import type { Task } from "../objects/task.ts";
 import { isScrap, type Volume, type VolumeStatus, type VolumeUser } from "../objects/volume.ts";
 import { pinnedNodeOf } from "../placement/stateful.ts";
-import { hasDataIdentity } from "../store/levels.ts";
+import { hasDataIdentity, IDENTITY_LEVEL, nodeLevel } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { isMounting, writersOf } from "../volumes/task-volumes.ts";
 import { closesSharers } from "../volumes/shared-storage.ts";
@@ -40,6 +40,8 @@ export function isContinuedBy(view: ClusterView, old: Volume, current: Volume): 
   const isUnreported = ({ nodeId }: Volume) => view.node(nodeId)?.unreportedSinceMs !== undefined;
   const mayBeComplete = old.stale.reason === "incomplete" && old.isUnproven;
   if (mayBeComplete || isUnreported(old) || isUnreported(current)) return false;
+  const node = view.node(current.nodeId);
+  if (hasDataIdentity(view) && node && nodeLevel(node) < IDENTITY_LEVEL) return false;
   // Before the data had an identity, a restore marked the copy that it replaced as moved too.
   return !hasDataIdentity(view) || (old.data !== undefined && old.data.id === current.data?.id);
 }

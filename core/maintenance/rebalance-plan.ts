@@ -1,7 +1,7 @@
 /** Decides which tasks `shoal rebalance` may move, and plans their moves. See DESIGN.md. */
 import type { UnixMs } from "../ids.ts";
-import { hasLocalData } from "../objects/local-data.ts";
-import { modeOf, type Service } from "../objects/service.ts";
+import { hasLocalData, remoteVolumeMounts } from "../objects/local-data.ts";
+import { modeOf, replicasOf, type Service } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
 import type { Task } from "../objects/task.ts";
 import { staysOnDisconnect, stopsAfterMs, WHEN_SILENT_LABEL } from "../objects/when-silent.ts";
@@ -58,6 +58,10 @@ export function whyImmovable(
     return spec.Mode.Global ? "it is a global service" : "it is a job";
   if (isStateful(spec)) return "it is stateful";
   if (hasLocalData(template)) return "it has a local volume or a writable host directory";
+  const mayOverlap = spec.UpdateConfig?.Order === "start-first";
+  const isOwn = ({ name }: { name: string }) => replicasOf(spec) === 1 || name.includes("{{");
+  if (!mayOverlap && remoteVolumeMounts(template).some(isOwn))
+    return "two tasks would write to its volume at once";
   if (staysOnDisconnect(labels)) return `its tasks stay on their nodes (${WHEN_SILENT_LABEL})`;
   if (stopsAfterMs(labels) !== undefined)
     return `its tasks must never run twice (${WHEN_SILENT_LABEL})`;

@@ -2,7 +2,7 @@
 import { type BackupPolicy, type BackupSettings, KEEP_PERIODS, type Retention } from "./backup.ts";
 import { nextTime, parseCron, timeZone } from "./cron.ts";
 import { parseGoDurationMs } from "./go-duration.ts";
-import { localVolumeMounts } from "./local-data.ts";
+import { localVolumeMounts, remoteVolumeMounts } from "./local-data.ts";
 import type { Labels } from "./object-meta.ts";
 import { isJob, type ServiceSpec } from "./service.ts";
 import { STACK_LABEL } from "./stack.ts";
@@ -179,6 +179,16 @@ export function backupProblem(spec: ServiceSpec): string | undefined {
   }
   if (localVolumeMounts(spec.TaskTemplate).some(({ isWritable }) => isWritable)) return undefined;
   return `label ${REPOSITORY_LABEL}: the service has nothing to back up: mount a writable named volume of the local driver, or remove the backup labels`;
+}
+
+/** Names the service's writable volumes that no backup of files contains, if it has any. */
+export function skippedVolumesText({
+  TaskTemplate,
+  Labels: labels,
+}: ServiceSpec): string | undefined {
+  const names = remoteVolumeMounts(TaskTemplate).map(({ name }) => name);
+  if (names.length === 0 || labels?.[DUMP_LABEL] !== undefined) return undefined;
+  return `what is on a network file system or has another driver (volume ${names.join(", ")})`;
 }
 
 /** Finds a volume of which the service's stack has been given only one directory. */

@@ -55,6 +55,19 @@ export function localVolumeMounts(spec: TaskSpec): VolumeMount[] {
     });
 }
 
+/** Returns the task's writable named volumes on a network file system or of another driver, each with its storage. */
+export function remoteVolumeMounts(spec: TaskSpec): { name: string; storage: string }[] {
+  const { Mounts, EngineOptions } = spec.ContainerSpec;
+  if (!Mounts && !EngineOptions?.Binds) return [];
+  return mountsOf(spec).flatMap((mount) => {
+    const { Type, Source: name, ReadOnly, VolumeOptions } = mount;
+    const { type, device, o = "" } = VolumeOptions?.DriverConfig?.Options ?? {};
+    if (Type !== "volume" || !name || ReadOnly || type === "tmpfs" || isLocalData(mount)) return [];
+    const address = /(?:^|,)addr=([^,]*)/.exec(o)?.[1] ?? "";
+    return { name, storage: device === undefined ? name : `${address}${device}` };
+  });
+}
+
 /** Returns the paths at which named volumes stand in for those of the image. */
 export const imageVolumePaths = (spec: TaskSpec) =>
   localVolumeMounts(spec).flatMap(({ imagePath }) => imagePath ?? []);

@@ -1,11 +1,10 @@
 /** Decides whether a task may use a node's copies of its volumes. */
 import type { NodeId } from "../ids.ts";
-import { localVolumeMounts } from "../objects/local-data.ts";
+import { dataBindPaths, localVolumeMounts, remoteVolumeMounts } from "../objects/local-data.ts";
 import type { NodeObject } from "../objects/node.ts";
 import type { Operation } from "../objects/operation.ts";
 import { completionsOf, replicasOf, type Service } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
-import type { Task } from "../objects/task.ts";
 import { type Volume, type VolumeCopy, volumeId, type VolumeUser } from "../objects/volume.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
@@ -68,11 +67,12 @@ export function volumeObstacles(
         )
       : undefined;
   if (later) return () => ({ text: later.text, fix: later.fix, isTemporary: false });
+  const busy = storageObstacle(view, task, service);
+  if (busy) return () => busy;
   if (localVolumeMounts(task.spec).length === 0) return undefined;
   const fences = fencesOf(view);
   const places = findDataPlaces(view);
   const closing = closingCopies(view);
-  let stopping: Task[] | undefined;
   const recordObstacle = (volume: Volume, isWritable: boolean): VolumeObstacle | undefined => {
     if (volume.stale) {
       const [own] = places.recorded(task, volume.name).filter(({ stale }) => !stale);
@@ -87,23 +87,6 @@ export function volumeObstacles(
       ? leftObstacle(view, places, { service, task }, volume)
       : undefined;
   };
-  /** A rename can change the volume's name along with the service's, and the device may be shared. */
-  const deviceObstacle = (device: string | undefined): VolumeObstacle | undefined => {
-    if (device === undefined) return undefined;
-    stopping ??= endingTasks(view).filter(
-      (it) => it.serviceId !== task.serviceId && hasStarted(it) && isLiveAndReachable(view, it),
-    );
-    const other = stopping.find((it) =>
-      volumesOf(it).some((m) => m.isWritable && m.device === device),
-    );
-    return (
-      other && {
-        text: `device ${device} is still in use by a task of service ${other.serviceName}`,
-        fix: "wait until that task has stopped",
-        isTemporary: true,
-      }
-    );
-  };
   return (node) => {
     for (const { name, isWritable, device } of volumesOf(task, node)) {
       const copy = { nodeId: node.id, name };
@@ -113,13 +96,38 @@ export function volumeObstacles(
       if (damaged) return { ...describeDamage(damaged), isTemporary: true };
       const obstacle =
         (volume && recordObstacle(volume, isWritable)) ??
-        (isWritable
-          ? (predecessorObstacle(view, task, copy) ?? deviceObstacle(device))
-          : undefined);
+        (isWritable ? predecessorObstacle(view, task, copy) : undefined);
       if (obstacle) return obstacle;
     }
     return undefined;
   };
+}
+
+/** A rename can change a volume's name along with the service's, and other nodes may reach the same storage. */
+function storageObstacle(
+  view: ClusterView,
+  task: VolumeTask,
+  service: Service | undefined,
+): VolumeObstacle | undefined {
+  const hasDirectories = service !== undefined && isStateful(service.spec);
+  const storageOf = (it: VolumeTask) => [
+    ...volumesOf(it).flatMap(({ isWritable, device }) => (isWritable && device) || []),
+    ...remoteVolumeMounts(it.spec).map(({ storage }) => storage),
+    ...(hasDirectories ? dataBindPaths(it.spec) : []),
+  ];
+  const own = storageOf(task);
+  for (const other of own.length > 0 ? endingTasks(view) : []) {
+    const isSibling = other.serviceId === task.serviceId && other.slot !== task.slot;
+    if (isSibling || !hasStarted(other) || !isLiveAndReachable(view, other)) continue;
+    const storage = storageOf(other).find((it) => own.includes(it));
+    if (storage === undefined) continue;
+    return {
+      text: `device ${storage} is still in use by a task of service ${other.serviceName}`,
+      fix: "wait until that task has stopped",
+      isTemporary: true,
+    };
+  }
+  return undefined;
 }
 
 function fenceObstacle(name: string, { id, details }: Operation): VolumeObstacle {

@@ -1,6 +1,11 @@
 /** Finds the named local volumes of a task, and the tasks of a volume. */
 import { ClusterError } from "../errors.ts";
-import { localVolumeMounts, type VolumeMount } from "../objects/local-data.ts";
+import {
+  hasLocalData,
+  localVolumeMounts,
+  remoteVolumeMounts,
+  type VolumeMount,
+} from "../objects/local-data.ts";
 import type { NodeObject } from "../objects/node.ts";
 import { activeSpecsOf, isJob, type Service } from "../objects/service.ts";
 import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
@@ -104,13 +109,15 @@ export function programOf({ ContainerSpec }: Task["spec"]): string {
 
 const endingLists = new WeakMap<readonly Task[], { index: number; tasks: Task[] }>();
 
-/** Returns the tasks with local volumes whose slot or service has been removed. */
+/** Returns the tasks with mounts whose slot or service has been removed. */
 export function endingTasks(view: ClusterView): Task[] {
   const all = view.tasks();
   const known = endingLists.get(all);
   if (known?.index === view.index) return known.tasks;
   const isEnding = (it: Task) => it.desiredState === "remove" || !view.service(it.serviceId);
-  const tasks = all.filter((it) => localVolumeMounts(it.spec).length > 0 && isEnding(it));
+  const tasks = all.filter(
+    (it) => isEnding(it) && (hasLocalData(it.spec) || remoteVolumeMounts(it.spec).length > 0),
+  );
   endingLists.set(all, { index: view.index, tasks });
   return tasks;
 }

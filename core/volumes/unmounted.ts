@@ -50,16 +50,16 @@ export function findUnmounted(view: View, volumes: readonly Volume[]): Unmounted
 }
 
 /**
- * Returns the volume mounts that an update has only added to a stateful or backed-up service. A node may have moved
- * the files of the image's anonymous volume into one, so no automatic rollback may take them away.
+ * Returns the volume mounts that an update has added to a stateful or backed-up service. A node may have moved
+ * the files of the image's anonymous volume into one, even for a task that never started, so a rollback must keep them.
  */
 export function addedDataMounts(
   updated: ServiceSpec,
   former: ServiceSpec,
 ): Record<string, unknown>[] {
-  const [now, before] = [writtenDataOf(updated), writtenDataOf(former)];
+  const before = writtenDataOf(former);
   const isGuarded = isStateful(updated) || updated.Labels?.[REPOSITORY_LABEL] !== undefined;
-  if (!isGuarded || before.some((name) => !now.includes(name))) return [];
+  if (!isGuarded) return [];
   const { Image, Mounts = [] } = updated.TaskTemplate.ContainerSpec;
   const taken = (former.TaskTemplate.ContainerSpec.Mounts ?? []).map((it) => it["Target"]);
   return Mounts.filter((mount) => {
@@ -73,3 +73,7 @@ export function addedDataMounts(
     );
   });
 }
+
+/** Like `addedDataMounts`, with the volumes' names. */
+export const addedDataOf = (updated: ServiceSpec, former: ServiceSpec) =>
+  addedDataMounts(updated, former).map(({ Source }) => String(Source));

@@ -331,6 +331,11 @@ export const LABELS: Readonly<Record<`shoal.${string}`, Label>> = {
     description: "The ID of the stack that owns the object",
   },
   "shoal.task.id": { scope: "internal", setOn: "Task containers", description: "The task's ID" },
+  "shoal.task.volumes": {
+    scope: "internal",
+    setOn: "Task containers",
+    description: "The volumes that the node has added for those of the image",
+  },
 };
 
 export function labelTable(scope: Label["scope"]): string {

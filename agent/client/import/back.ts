@@ -29,7 +29,8 @@ import { restoreInSwarm } from "./restore.ts";
 import { slotPlaces } from "./slots.ts";
 import { nodeName, type Session, type Survey } from "./survey.ts";
 import { constraintsOf, dynamicPorts, shoalSpec } from "./translate.ts";
-import type { OperationInfo } from "../../specs/volumes.ts";
+import { nextTaskOf, volumesOf } from "../../../core/volumes/task-volumes.ts";
+import type { OperationInfo, VolumeInfo, VolumeList } from "../../specs/volumes.ts";
 
 /** `OutageSeconds` is absent if an earlier run had stopped the group. */
 export type MoveResult = { Members: string[]; OutageSeconds?: number };
@@ -42,8 +43,9 @@ export type BackPlan = Findings & {
 };
 
 export async function planBack(session: Session, record: ImportRecord): Promise<BackPlan> {
-  const plan = checkBack(session, record);
-  if (!isInShoal(record)) return plan;
+  if (!isInShoal(record)) return checkBack(session, record);
+  const { Volumes } = await session.callShoal<VolumeList>("/shoal/v1/volumes");
+  const plan = checkBack(session, record, Volumes);
   const operations = await session.callShoal<OperationInfo[]>("/shoal/v1/operations");
   // Backups, restores and moves mount volumes outside of any task.
   for (const { ID, Title } of operations.filter(({ State }) => State === "running")) {
@@ -59,7 +61,11 @@ function isInShoal({ phase }: ImportRecord): boolean {
 }
 
 /** No I/O. */
-export function checkBack(survey: Survey, record: ImportRecord): BackPlan {
+export function checkBack(
+  survey: Survey,
+  record: ImportRecord,
+  copies: readonly VolumeInfo[] = [],
+): BackPlan {
   const { group } = record;
   const plan: BackPlan = { record, problems: [], warnings: [], changes: [], places: record.places };
   plan.problems.push(...foreignUsers(survey, record));
@@ -75,7 +81,11 @@ export function checkBack(survey: Survey, record: ImportRecord): BackPlan {
       else if (!isSameService(spec, shoalSpec(survey, service.Spec)))
         plan.changes.push(`service ${Name} was changed in shoal`);
       if (hasLocalData(service.Spec.TaskTemplate))
-        plan.places = { ...plan.places, [Name]: currentNodes(survey, service, current?.ID) };
+        plan.places = {
+          ...plan.places,
+          [Name]: currentNodes(survey, service, current?.ID, copies),
+        };
+      plan.problems.push(...outdatedCopies(survey, service, plan.places[Name] ?? [], copies));
     }
     checkService(survey, service, plan);
   }
@@ -91,14 +101,49 @@ function isSameService(a: ServiceSpec, b: ServiceSpec): boolean {
   );
 }
 
-/** Returns the Swarm IDs of the nodes on which the slots last ran, in shoal or else in Swarm. */
-function currentNodes(survey: Survey, { Spec, Nodes }: SavedService, id?: string): string[] {
+/** A host outside the Swarm keeps its shoal ID, which checkService() reports. */
+const swarmIdOf = ({ hosts }: Survey, nodeId: string) =>
+  hosts.find((host) => host.id === nodeId)?.swarmNode?.ID ?? nodeId;
+
+const copiesOf = (Spec: ServiceSpec, slot: number, copies: readonly VolumeInfo[]) => {
+  const names = volumesOf(nextTaskOf({ id: "", spec: Spec }, slot)).map(({ name }) => name);
+  return copies.filter(({ Name }) => names.includes(Name));
+};
+
+/** Returns the Swarm IDs of the nodes that have the slots' data, or else on which they last ran. */
+function currentNodes(
+  survey: Survey,
+  { Spec, Nodes }: SavedService,
+  id: string | undefined,
+  copies: readonly VolumeInfo[],
+): string[] {
   const tasks = survey.shoal.tasks.filter(({ ServiceID }) => ServiceID === id);
-  return slotPlaces(Spec, tasks).nodes.map((nodeId, index) => {
-    if (nodeId === "") return Nodes[index] ?? "";
-    // A host outside the Swarm keeps its shoal ID, which checkService() reports.
-    return survey.hosts.find((host) => host.id === nodeId)?.swarmNode?.ID ?? nodeId;
+  return slotPlaces(Spec, tasks).nodes.map((last, index) => {
+    const current = copiesOf(Spec, index + 1, copies).filter(({ Stale }) => !Stale);
+    const isOwn = ({ Service, Slot, HasLeft }: VolumeInfo["Users"][number]) =>
+      Service === Spec.Name && Slot === index + 1 && !HasLeft;
+    // A removed service is no longer listed as a user.
+    const isOnly = id === undefined && new Set(current.map(({ Node }) => Node.ID)).size === 1;
+    const nodeId = current.find(({ Users }) => isOnly || Users.some(isOwn))?.Node.ID ?? last;
+    return nodeId === "" ? (Nodes[index] ?? "") : swarmIdOf(survey, nodeId);
   });
+}
+
+/** Swarm would start on any copy that it finds. */
+function outdatedCopies(
+  survey: Survey,
+  { Spec }: SavedService,
+  nodes: readonly string[],
+  copies: readonly VolumeInfo[],
+): string[] {
+  return nodes.flatMap((nodeId, index) =>
+    copiesOf(Spec, index + 1, copies)
+      .filter(({ Node, Stale, Loss }) => (Stale ?? Loss) && swarmIdOf(survey, Node.ID) === nodeId)
+      .map(
+        ({ Name, Node, Status }) =>
+          `service ${Spec.Name}: volume ${Name} on ${Node.Hostname} is ${Status}: bring the data there, or accept that copy (see shoal volume ls ${Name})`,
+      ),
+  );
 }
 
 /** Finds the services that the way back would cut off, or leave on a volume that Swarm mounts. */

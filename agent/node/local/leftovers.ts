@@ -48,7 +48,8 @@ export async function removeLeftovers(
   await Promise.all(
     leftovers.containers.map(async ({ id, stopGraceSeconds }) => {
       await docker.stopContainer(id, stopGraceSeconds);
-      await docker.removeContainer(id);
+      // Nothing tells any more which tasks were stateful.
+      await docker.removeContainer(id, { keepsVolumes: true });
     }),
   );
   const inUse: string[] = [];

@@ -1,7 +1,7 @@
-/** Finds data that a task keeps in an anonymous volume only because its image declares one. */
+/** Finds data that a task keeps in a volume only because its image declares one, so that its spec does not name it. */
 import { readdir } from "node:fs/promises";
 import { z } from "zod";
-import { TASK_ID_LABEL, TASK_NAME_LABEL } from "../host/engine-labels.ts";
+import { TASK_ID_LABEL, TASK_NAME_LABEL, UNLISTED_VOLUMES_LABEL } from "../host/engine-labels.ts";
 import { checkShape } from "../host/shape.ts";
 import type { Engine } from "./client.ts";
 import { isAnonymousVolume } from "./volume-markers.ts";
@@ -10,6 +10,7 @@ const listSchema = z.array(
   z.object({ Id: z.string(), State: z.string(), Labels: z.record(z.string(), z.string()) }),
 );
 const containerSchema = z.object({
+  Config: z.object({ Labels: z.record(z.string(), z.string()).nullish() }),
   HostConfig: z.object({
     Mounts: z.array(z.object({ Source: z.string().nullish(), Target: z.string() })).nullish(),
   }),
@@ -23,11 +24,28 @@ const containerSchema = z.object({
   ),
 });
 
-/** Returns a path with such data in a task that writes to the volume, or that was the last of its slot to do so. */
+/** Returns the container's writable volumes that its spec does not ask for. */
+export function unlistedMounts({ Config, HostConfig, Mounts }: z.input<typeof containerSchema>) {
+  const disposable = (HostConfig.Mounts ?? []).filter((it) => !it.Source).map((it) => it.Target);
+  const named = Config.Labels?.[UNLISTED_VOLUMES_LABEL]?.split(",") ?? [];
+  return Mounts.flatMap(({ Name, Source, Destination, RW }) =>
+    Name &&
+    RW &&
+    (isAnonymousVolume(Name) || named.includes(Name)) &&
+    !disposable.includes(Destination)
+      ? { Name, Source, Destination }
+      : [],
+  );
+}
+
+/**
+ * Returns a path with such data in a task that writes to the volume, or that was the last of its slot to do so. `known`
+ * are the volumes that the caller handles anyway.
+ */
 export async function findAnonymousData(
   engine: Pick<Engine, "request" | "getJson">,
   volume: string,
-  serviceId?: string,
+  { serviceId, known = [] }: { serviceId?: string | undefined; known?: readonly string[] } = {},
 ): Promise<string | undefined> {
   const label = serviceId ? `com.docker.swarm.service.id=${serviceId}` : TASK_ID_LABEL;
   const filters = encodeURIComponent(JSON.stringify({ volume: [volume], label: [label] }));
@@ -43,19 +61,16 @@ export async function findAnonymousData(
   for (const [last] of bySlot.values()) {
     const response = await engine.request(`/containers/${last?.Id}/json`);
     if (response.status === 404) continue;
-    const { HostConfig, Mounts } = checkShape(await response.json(), containerSchema);
-    if (!Mounts.some(({ Name, RW }) => Name === volume && RW)) continue;
-    const disposable = (HostConfig.Mounts ?? []).filter((it) => !it.Source).map((it) => it.Target);
-    for (const { Name, Source, Destination } of Mounts) {
-      if (!isAnonymousVolume(Name ?? "") || disposable.includes(Destination)) continue;
-      if (await hasFiles(Source)) return Destination;
-    }
+    const container = checkShape(await response.json(), containerSchema);
+    if (!container.Mounts.some(({ Name, RW }) => Name === volume && RW)) continue;
+    for (const { Name, Source, Destination } of unlistedMounts(container))
+      if (Name !== volume && !known.includes(Name) && (await hasFiles(Source))) return Destination;
   }
   return undefined;
 }
 
 /** A mount below the volume leaves only directories in it. */
-async function hasFiles(dir: string): Promise<boolean> {
+export async function hasFiles(dir: string): Promise<boolean> {
   const entries = await readdir(dir, { withFileTypes: true }).catch(() => []);
   if (entries.some((entry) => !entry.isDirectory())) return true;
   for (const { name } of entries) if (await hasFiles(`${dir}/${name}`)) return true;
@@ -63,5 +78,5 @@ async function hasFiles(dir: string): Promise<boolean> {
 }
 
 export function anonymousDataText(path: string): string {
-  return `the task also has data at ${path}, in an anonymous volume of its image. Mount a new named volume there, which takes over that data, or an anonymous one if the data may be lost`;
+  return `the task also has data at ${path}, in a volume that only its image declares. Mount a new named volume there, which takes over that data, or an anonymous one if the data may be lost`;
 }

@@ -16,3 +16,5 @@ export const TASK_NAME_LABEL = "com.docker.swarm.task.name";
  * is a network gateway.
  */
 export const DNS_GATEWAY_LABEL = "shoal.dns.gateway";
+/** The volumes that the node has added to a task's container for those of its image, separated by commas. */
+export const UNLISTED_VOLUMES_LABEL = "shoal.task.volumes";

@@ -39,6 +39,8 @@ const recordSchema = z.object({
   adopted: z.custom<string[]>(
     (list) => Array.isArray(list) && list.every((it) => typeof it === "string"),
   ),
+  /** Set while a file is written in place. Whatever an interruption leaves of it is not a service's. */
+  isWriting: z.literal(true).optional(),
   /** The entries that a merge has completed. */
   merged: entriesSchema,
   attempts: z.custom<Entry[][]>(
@@ -84,7 +86,8 @@ export async function merge(tree: Tree, source: Source, input: Merge): Promise<v
   const adopted = new Set(record?.adopted);
   const isReturn = record?.previousId === id;
   // A rollback must not fail.
-  const policy = input.onConflict ?? (isReturn ? (record.onConflict ?? "keep") : undefined);
+  const chosen = input.onConflict ?? (isReturn ? (record.onConflict ?? "keep") : undefined);
+  const policy = record?.isWriting ? "replace" : chosen;
   const plan = await planMerge(tree, source.entries, [merged, ...attempts], { policy, adopted });
   if (policy === undefined && plan.conflicts.length > 0) {
     const what = input.isInPlace ? "the file" : listText(plan.conflicts, PATHS_SHOWN_MAX);
@@ -105,7 +108,15 @@ export async function merge(tree: Tree, source: Source, input: Merge): Promise<v
   };
   const before = record?.id ?? record?.previousId;
   const running = [...attempts, source.entries].slice(-ATTEMPTS_MAX);
-  await save({ previousId: before, owner, user: record?.user, merged, attempts: running });
+  const isWriting = (input.isInPlace && plan.writes.some(({ path }) => path !== "")) || undefined;
+  await save({
+    previousId: before,
+    owner,
+    user: record?.user,
+    merged,
+    attempts: running,
+    isWriting,
+  });
   for (const [path, present] of plan.removals.reverse()) await tree.remove(path, present);
   for (const entry of plan.writes) {
     const present = await tree.stat(entry.path);
@@ -122,14 +133,22 @@ export async function merge(tree: Tree, source: Source, input: Merge): Promise<v
   await save({ id, previousId, owner, user, merged: source.entries, attempts: [] });
 }
 
-/** Removes the project's files and the record, unless a service has changed one: they may then be its data. */
+/** Removes the project's files and the record, unless a service has changed or added one: they may be its data. */
 export async function removeMerged(tree: Tree, flush: () => Promise<void>): Promise<void> {
   const [record, recordFile] = [await readRecord(tree), await tree.stat(MERGE_RECORD)];
   if (!record || !recordFile) return;
   const versions = [record.merged, ...record.attempts];
-  for (const [path, known] of Map.groupBy(versions.flat(), (entry) => entry.path)) {
+  const listed = Map.groupBy(versions.flat(), (entry) => entry.path);
+  for (const [path, known] of listed) {
     const present = await tree.stat(path);
     if (present && !(await matching(tree, path, present, known))) return;
+    for (const name of present?.type === "directory" ? await tree.list(path) : []) {
+      const inner = path === "" ? name : `${path}/${name}`;
+      if (listed.has(inner) || inner === MERGE_RECORD) continue;
+      // Docker leaves an empty file where it has mounted a secret.
+      const { type, size } = (await tree.stat(inner)) ?? {};
+      if (type !== "file" || size !== 0) return;
+    }
   }
   const root = record.merged.slice(0, 1);
   const plan = await planMerge(tree, root, versions, {

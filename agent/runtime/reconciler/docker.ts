@@ -112,9 +112,11 @@ export type Docker = {
   startContainer(id: string): Promise<void>;
   /** Stops a container with its own stop signal and timeout. Succeeds if it is already stopped or removed. */
   stopContainer(id: string, graceSeconds: number): Promise<void>;
-  /** Removes a container and its anonymous volumes. Succeeds if it is already removed. */
-  removeContainer(id: string): Promise<void>;
+  /** Removes a container, by default with its anonymous volumes. Succeeds if it is already removed. */
+  removeContainer(id: string, options?: { keepsVolumes: boolean }): Promise<void>;
   hasImage(reference: string): Promise<boolean>;
+  /** Returns the paths of the image's `VOLUME` instructions, or none if the engine lacks the image. */
+  imageVolumes(reference: string): Promise<string[]>;
   /**
    * Resolves when the pull has finished. `registryAuth` is an X-Registry-Auth value. `onAnswer` is called once the
    * registry has resolved the reference.
@@ -177,6 +179,12 @@ export function createDocker(
   const { call, change } = createCalls(timeouts);
   const get = <T>(path: string) => fetchJson<T>(socketPath, "GET", path);
   const post = <T>(path: string, body?: object) => fetchJson<T>(socketPath, "POST", path, body);
+  const inspectImage = (reference: string) =>
+    unlessStatus([404], () =>
+      call("inspect image", () =>
+        get<{ Config?: { Volumes?: object | null } | null }>(`/images/${reference}/json`),
+      ),
+    );
   return {
     info: async () => {
       const info: RawInfo = await call("info", () => engine.info());
@@ -217,20 +225,17 @@ export function createDocker(
         ),
       );
     },
-    removeContainer: async (id) => {
+    removeContainer: async (id, options) => {
       // Status 409 means that the removal is already in progress.
       await unlessStatus([404, 409], () =>
         change("remove container", id, () =>
-          engine.getContainer(id).remove({ v: true, force: true }),
+          engine.getContainer(id).remove({ v: !options?.keepsVolumes, force: true }),
         ),
       );
     },
-    hasImage: async (reference) => {
-      const image = await unlessStatus([404], () =>
-        call("inspect image", () => get<object>(`/images/${reference}/json`)),
-      );
-      return image !== undefined;
-    },
+    hasImage: async (reference) => (await inspectImage(reference)) !== undefined,
+    imageVolumes: async (reference) =>
+      Object.keys((await inspectImage(reference))?.Config?.Volumes ?? {}),
     pullImage: (reference, registryAuth, onAnswer) =>
       pullImage(engine, { reference, registryAuth, silenceMsMax: pullSilenceMsMax }, onAnswer),
     createVolume: async (body) => {

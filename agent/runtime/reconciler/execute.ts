@@ -27,7 +27,7 @@ import type { ObservedContainer } from "./observed.ts";
 import { type Plugins, preparePlugin } from "./plugins.ts";
 import type { EngineStep } from "./task-step.ts";
 import type { TaskFiles } from "./task-files.ts";
-import { takeOverAnonymousVolumes } from "./volume-takeover.ts";
+import { removeKeepingData, takeOverAnonymousVolumes } from "./volume-takeover.ts";
 
 type StepResult = {
   /** Describes a harmless difference between the task and its spec. */
@@ -157,7 +157,8 @@ async function runStep(deps: ExecuteDeps, input: ExecuteInput): Promise<StepResu
     }
     case "remove":
       deps.files.remove(step.taskId);
-      await deps.docker.removeContainer(step.containerId);
+      if (step.keepsData) await removeKeepingData(deps.docker, step.containerId);
+      else await deps.docker.removeContainer(step.containerId);
       return undefined;
     default:
       return unreachable(step);

@@ -122,7 +122,9 @@ function isSlotTaken(task: Task, { tasks, observed, busyTaskIds }: PlanInput): b
     if (!other) return name.startsWith(prefix) || volumes?.some((it) => own?.includes(it));
     const isStopping = other.desiredState === "shutdown" || other.desiredState === "remove";
     return (
-      (isStateful || isStopping) && other.serviceId === task.serviceId && other.slot === task.slot
+      (isStateful || isStopping) &&
+      other.serviceName === task.serviceName &&
+      other.slot === task.slot
     );
   });
 }

@@ -32,6 +32,7 @@ import {
 } from "../../../core/objects/task.ts";
 import { STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
 import { reportsHostname } from "../../../core/objects/task-hostnames.ts";
+import { isAnonymousVolume } from "../../platform/engine/volume-markers.ts";
 import { ANY_PORT, listenWait, portsSeen } from "./listening.ts";
 import type { TaskRecord } from "./local-store.ts";
 import type { ObservedContainer } from "./observed.ts";
@@ -47,8 +48,8 @@ export type EngineStep =
   | { type: "start"; taskId: string; containerId: string }
   /** Stops the container with its own signal and grace period, after draining its connections. */
   | { type: "stop"; taskId: string; containerId: string }
-  /** Removes the container, its anonymous volumes and the task's files. */
-  | { type: "remove"; taskId: string; containerId: string };
+  /** Removes the container, the task's files, and its anonymous volumes, except for a stateful task's data. */
+  | { type: "remove"; taskId: string; containerId: string; keepsData?: true };
 
 export type TaskStep =
   | EngineStep
@@ -151,10 +152,14 @@ export function stepTask(taskId: string, situation: TaskSituation): StepDecision
   if (!task) {
     if (!container) return { step: { type: "forget", taskId } };
     const type = container.state === "running" ? "stop" : "remove";
-    return engineStep({ type, taskId, containerId: container.id }, situation);
+    const kept = type === "remove" && situation.record?.keepsData && { keepsData: true as const };
+    return engineStep({ type, taskId, containerId: container.id, ...kept }, situation);
   }
   const record = currentRecord(task, situation.record);
   const { state } = record.status;
+  const isStateful = task.serviceLabels[STATEFUL_LABEL] === "true";
+  if (isStateful && !record.keepsData && container?.volumes?.some(isAnonymousVolume))
+    return reportStep(task, { ...record, keepsData: true });
 
   // A cron job's standby task is reported to the managers as `ready` even after it has run and exited. When it is
   // removed, it must therefore still report `shutdown`.

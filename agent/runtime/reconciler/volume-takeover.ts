@@ -3,32 +3,55 @@
  *
  * If the next task mounts a new named volume there (agent/specs/stacks/image-volumes.ts), the directory is renamed,
  * which is atomic. A previous task that still runs keeps writing to it, because its mount follows the directory, and
- * the new task starts only after that has stopped. Otherwise a stateful or backed-up task mounts the same volume.
+ * the new task starts only after that has stopped. If the spec of a stateful task mounts nothing there, the node adds
+ * the volume that a manager would have added. A backed-up task mounts the same anonymous volume again.
  */
 import { existsSync } from "node:fs";
 import { mkdir, readdir, rename } from "node:fs/promises";
 import { posix } from "node:path";
+import { invalid } from "../../../core/errors.ts";
 import { REPOSITORY_LABEL } from "../../../core/objects/backup-labels.ts";
 import { IMAGE_VOLUME_LABEL } from "../../../core/objects/local-data.ts";
+import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import { STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
 import { type Task, taskName } from "../../../core/objects/task.ts";
+import { hasFiles, unlistedMounts } from "../../platform/engine/anonymous-data.ts";
 import { DISK_MARKERS, isAnonymousVolume } from "../../platform/engine/volume-markers.ts";
-import { TASK_NAME_LABEL } from "../../platform/host/engine-labels.ts";
+import { TASK_NAME_LABEL, UNLISTED_VOLUMES_LABEL } from "../../platform/host/engine-labels.ts";
+import { imageVolumeName } from "../../specs/stacks/compose/names.ts";
 import type { ContainerBody } from "./container-spec.ts";
-import type { Docker } from "./docker.ts";
+import type { ContainerDetails, Docker } from "./docker.ts";
+
+const SERVICE_NAME_LABEL = "com.docker.swarm.service.name";
 
 type Mount = {
   Type?: string;
   Source?: string;
   Target?: string;
   ReadOnly?: boolean;
-  VolumeOptions?: { Labels?: Record<string, string>; DriverConfig?: object; Subpath?: string };
+  VolumeOptions?: {
+    Labels?: Record<string, string>;
+    DriverConfig?: { Name?: string; Options?: Record<string, string> };
+    Subpath?: string;
+  };
 };
-type Engine = Pick<Docker, "listContainers" | "inspectContainer" | "volumePath" | "createVolume">;
+type Engine = Pick<
+  Docker,
+  | "listContainers"
+  | "inspectContainer"
+  | "removeContainer"
+  | "imageVolumes"
+  | "findVolume"
+  | "volumePath"
+  | "createVolume"
+>;
+/** A volume with files that the spec does not name. */
+type Unlisted = { name: string; dir: string };
 
 /**
  * Call before creating the container, which would fill its volumes from the image. Returns the request for the
  * container.
+ * @throws {ClusterError} if the task would start empty, because the data cannot be moved into its volume.
  */
 export async function takeOverAnonymousVolumes(
   docker: Engine,
@@ -37,57 +60,135 @@ export async function takeOverAnonymousVolumes(
 ): Promise<ContainerBody> {
   const { Mounts, Binds = [] } = body.HostConfig;
   const mounts: Mount[] = Mounts;
-  const isSlotKept = task.slot > 0 && task.serviceLabels[STATEFUL_LABEL] === "true";
-  const isGuarded = isSlotKept || REPOSITORY_LABEL in task.serviceLabels;
+  const isStateful = task.serviceLabels[STATEFUL_LABEL] === "true";
+  const isGuarded = isStateful || REPOSITORY_LABEL in task.serviceLabels;
   const isOfImage = (mount: Mount) =>
     mount.VolumeOptions?.Labels?.[IMAGE_VOLUME_LABEL] !== undefined;
   if (task.jobIteration !== undefined || !(isGuarded || mounts.some(isOfImage))) return body;
-  const last = await lastContainer(docker, task);
+  const last = await lastContainer(docker, task.serviceName, taskName({ ...task, id: "" }));
+  const isAlone = isStateful || !last?.State.Running || task.desiredState === "ready";
   const { Tmpfs = {} } = task.spec.ContainerSpec.EngineOptions ?? {};
   const others = [...Object.keys(Tmpfs), ...Binds.map((bind) => bind.split(":")[1] ?? bind)];
-  const kept: Mount[] = [];
-  for (const { Name = "", Source, Destination, RW } of last?.Mounts ?? []) {
-    if (!RW || !isAnonymousVolume(Name) || !existsSync(Source) || (await isEmpty(Source))) continue;
-    const isHere = (target = "") => posix.resolve("/", target) === Destination;
+  const declared = isStateful ? await docker.imageVolumes(body.Image) : [];
+  const found = await unlistedData(last);
+  const unlisted = last ? unlistedMounts(last).map(({ Name }) => Name) : [];
+  const listed = (last?.Mounts ?? []).filter(({ Name = "" }) => !unlisted.includes(Name));
+  const added: Mount[] = [];
+  for (const path of new Set([...found.keys(), ...declared.map((it) => posix.resolve("/", it))])) {
+    const isHere = (target = "") => posix.resolve("/", target) === path;
     const mount = mounts.find(({ Target }) => isHere(Target));
-    // In a start-first update, both tasks would write to the files.
-    const isAlone = isSlotKept || !last?.State.Running || task.desiredState === "ready";
-    if (mount && (isOfImage(mount) || (isGuarded && isAlone)))
-      await moveInto(docker, Source, mount);
-    else if (!mount && isGuarded && isAlone && !others.some(isHere))
-      kept.push({ Type: "volume", Source: Name, Target: Destination });
+    const own = standIn(task.serviceName, task.slot, path, task.serviceLabels);
+    const hadOther = listed.some(({ Destination }) => Destination === path);
+    const data =
+      found.get(path) ?? (isStateful && !hadOther ? await unusedData(docker, own) : undefined);
+    if (mount) {
+      if (!data || data.name === mount.Source || !isWholeVolume(mount)) continue;
+      if (isOfImage(mount)) await moveInto(docker, data.dir, mount);
+      else if (isGuarded) await requireTakeover(docker, data, mount, isAlone);
+    } else if (isGuarded && isAlone && !others.some(isHere)) {
+      const isNamed =
+        isStateful &&
+        (!data || data.name === own.Source || (await moveInto(docker, data.dir, own)));
+      if (isNamed) added.push(own);
+      else if (data) added.push({ Type: "volume", Source: data.name, Target: path });
+    }
   }
-  return { ...body, HostConfig: { ...body.HostConfig, Mounts: [...Mounts, ...kept] } };
+  if (added.length === 0) return body;
+  return {
+    ...body,
+    Labels: { ...body.Labels, [UNLISTED_VOLUMES_LABEL]: added.map((it) => it.Source).join() },
+    HostConfig: { ...body.HostConfig, Mounts: [...Mounts, ...added] },
+  };
 }
 
-async function moveInto(docker: Engine, from: string, mount: Mount): Promise<void> {
-  const { Type, Source: Name, ReadOnly, VolumeOptions } = mount;
-  if (Type !== "volume" || !Name || ReadOnly || VolumeOptions?.Subpath) return;
-  if (
-    VolumeOptions?.DriverConfig ||
-    Object.keys(await docker.createVolume({ Name, Labels: VolumeOptions?.Labels ?? {} })).length > 0
-  )
-    return;
+/** Removes a stateful task's container. The slot's latest data gets a name, and earlier data stays anonymous. */
+export async function removeKeepingData(docker: Engine, id: string): Promise<void> {
+  const container = await docker.inspectContainer(id);
+  const labels = container?.Config.Labels ?? {};
+  const [service = "", name = ""] = [labels[SERVICE_NAME_LABEL], labels[TASK_NAME_LABEL]];
+  const prefix = name.replace(/[^.]+$/, "");
+  const slot = Number(prefix.slice(service.length + 1, -1)) || 0;
+  const isLast = (await lastContainer(docker, service, prefix))?.Id === container?.Id;
+  let keepsVolumes = false;
+  for (const [path, { name: volume, dir }] of await unlistedData(container)) {
+    if (!isAnonymousVolume(volume)) continue;
+    const isMoved = isLast && (await moveInto(docker, dir, standIn(service, slot, path, labels)));
+    keepsVolumes ||= !isMoved;
+  }
+  await docker.removeContainer(id, { keepsVolumes });
+}
+
+function standIn(service: string, slot: number, Target: string, labels: Record<string, string>) {
+  const stack = labels[STACK_LABEL];
+  const Labels = {
+    ...(stack !== undefined && { [STACK_LABEL]: stack }),
+    [IMAGE_VOLUME_LABEL]: Target,
+  };
+  const Source = imageVolumeName(service, Target, slot > 0 ? String(slot) : undefined);
+  return { Type: "volume", Source, Target, VolumeOptions: { Labels } };
+}
+
+async function unlistedData(container: ContainerDetails | undefined) {
+  const found = new Map<string, Unlisted>();
+  for (const { Name, Source, Destination } of container ? unlistedMounts(container) : [])
+    if (existsSync(Source) && !(await isEmpty(Source)))
+      found.set(Destination, { name: Name, dir: Source });
+  return found;
+}
+
+/** Returns the data that a removed container has left. A volume with a marker has been in a spec, and is tracked. */
+async function unusedData(docker: Engine, { Source: name }: { Source: string }) {
+  const volume = await docker.findVolume(name);
+  if (!volume || volume.marker) return undefined;
+  const dir = await docker.volumePath(name);
+  return (await isEmpty(dir)) ? undefined : { name, dir };
+}
+
+const isWholeVolume = ({ Type, Source, ReadOnly, VolumeOptions }: Mount) =>
+  Type === "volume" && Boolean(Source) && !ReadOnly && !VolumeOptions?.Subpath;
+
+/** A volume that has files is the user's choice. Nobody can tell whether one on another file system has any. */
+async function requireTakeover(docker: Engine, data: Unlisted, mount: Mount, isAlone: boolean) {
+  const { Source = "", Target, VolumeOptions } = mount;
+  const problem = `cannot move the data at ${Target} from volume ${data.name} into ${Source}`;
+  const { Name: driver, Options = {} } = VolumeOptions?.DriverConfig ?? {};
+  const device = /\bbind\b/.test(Options["o"] ?? "") ? Options["device"] : undefined;
+  const isPlain = (!driver || driver === "local") && Object.keys(Options).length === 0;
+  if (isPlain && isAlone && (await moveInto(docker, data.dir, mount))) return;
+  if (!isPlain && device === undefined) return;
+  const exists = device !== undefined || (await docker.findVolume(Source)) !== undefined;
+  const isFilled = exists && (await hasFiles(device ?? (await docker.volumePath(Source))));
+  if (isFilled || !(await hasFiles(data.dir))) return;
+  throw invalid(
+    isPlain && !isAlone
+      ? `${problem} while the previous task runs: update the service with the order stop-first`
+      : `${problem}, which has none of it: mount a new volume without driver options there, or copy the files first`,
+  );
+}
+
+/** Returns false if the volume is not empty, or not a plain directory on the same disk. */
+async function moveInto(docker: Engine, from: string, mount: Mount): Promise<boolean> {
+  const { Source: Name = "", VolumeOptions } = mount;
+  const options = await docker.createVolume({ Name, Labels: VolumeOptions?.Labels ?? {} });
+  if (Object.keys(options).length > 0) return false;
   const path = await docker.volumePath(Name);
   // Another driver keeps its volumes elsewhere.
-  if (posix.join(path, "../..") !== posix.join(from, "../..") || !(await isEmpty(path))) return;
+  if (posix.join(path, "../..") !== posix.join(from, "../..") || !(await isEmpty(path)))
+    return false;
   // A marker names its directory, and the agent may have written one already.
   const marker = await DISK_MARKERS.read({ Mountpoint: path });
   await rename(from, path);
   if (marker) await DISK_MARKERS.write({ Mountpoint: path }, marker);
   // The engine cannot remove a volume that has no directory.
   await mkdir(from);
+  return true;
 }
 
 const isEmpty = async (path: string) => (await readdir(path)).length === 0;
 
-/** Returns the slot's container that was started last. */
-async function lastContainer(
-  docker: Pick<Docker, "listContainers" | "inspectContainer">,
-  task: Task,
-) {
-  const prefix = taskName({ ...task, id: "" });
-  const listed = await docker.listContainers(`com.docker.swarm.service.id=${task.serviceId}`);
+/** Returns the slot's container that was started last. It may be of a removed service of that name. */
+async function lastContainer(docker: Engine, service: string, prefix: string) {
+  const listed = await docker.listContainers(`${SERVICE_NAME_LABEL}=${service}`);
   const inSlot = listed.filter(({ labels }) => labels[TASK_NAME_LABEL]?.startsWith(prefix));
   const all = await Promise.all(inSlot.map(({ id }) => docker.inspectContainer(id)));
   return all

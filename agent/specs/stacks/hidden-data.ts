@@ -31,7 +31,7 @@ export function hiddenDataWarnings(before: ServiceSpec, after: ServiceSpec): str
       return `service ${after.Name} no longer mounts volume ${Source}, which holds the data of ${path}: the volume is kept on its node`;
     }
     if (bundleOf(mount) && !bundleOf(kept))
-      return `service ${after.Name}: the project has no files left in ${path}, so its volume loses them too, unless a service has changed one`;
+      return `service ${after.Name}: the project has no files left in ${path}, so its volume loses them too, unless a service has changed or added one`;
     const hiding = added.filter((target) => target.startsWith(`${kept.Target}/`));
     if (hiding.length === 0) return [];
     return `service ${after.Name}: new mounts at ${listText(hiding, TARGETS_SHOWN_MAX)} hide any data that the volume of ${path} has at these paths`;

@@ -19,7 +19,7 @@ import type { ClusterView } from "../../../core/store/view.ts";
 import { listText } from "../../../core/text.ts";
 import { volumesOf } from "../../../core/volumes/task-volumes.ts";
 import { nodeName } from "../request/lookup.ts";
-import { pathKey } from "./compose/names.ts";
+import { imageVolumeName } from "./compose/names.ts";
 import { withOwnData } from "./compose/project-defaults.ts";
 import { targetsOf } from "./hidden-data.ts";
 import type { StackDeployment } from "./plan-draft.ts";
@@ -175,10 +175,10 @@ export function mountingPaths(
       `service ${spec.Name}: cannot keep the data of ${odd ?? `more than ${PATHS_MAX} volumes`} that its image declares: change the image's VOLUME instructions`,
     );
   const stack = spec.Labels?.[STACK_LABEL];
-  const slot = spec.Mode.Global ? "" : "-{{.Task.Slot}}";
+  const slot = spec.Mode.Global ? undefined : "{{.Task.Slot}}";
   const added = free.map((Target) => ({
     Type: "volume",
-    Source: `${spec.Name}_${pathKey(Target)}${slot}`,
+    Source: imageVolumeName(spec.Name, Target, slot),
     Target,
     VolumeOptions: {
       Labels: {

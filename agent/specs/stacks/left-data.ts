@@ -10,6 +10,7 @@ import { hasDataIdentity } from "../../../core/store/levels.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { editVolumes } from "../../../core/volumes/edits.ts";
 import { nextTaskOf, volumesOf } from "../../../core/volumes/task-volumes.ts";
+import { addedDataOf } from "../../../core/volumes/unmounted.ts";
 
 type Use = readonly [service: string, data: readonly string[]];
 
@@ -77,19 +78,25 @@ export function noteUnmounted(view: ClusterView, actions: readonly StoreAction[]
   return edits.actions();
 }
 
-/** Describes the data that a manual rollback would leave. A removed service counts only if other data replaces it. */
+/**
+ * Describes the data that a manual rollback would leave. A removed service counts only if other data replaces it.
+ * `hadAnonymous` says that the restored revision may have kept data in its images' anonymous volumes.
+ */
 export function dataSwitchOf(
   view: ClusterView,
   actions: readonly StoreAction[],
+  hadAnonymous: boolean,
 ): string | undefined {
   const after = specsAfter(view, actions);
+  const addedBy = (spec: ServiceSpec) =>
+    hadAnonymous && hasDataIdentity(view) ? addedDataOf(spec, after.get(spec.Name) ?? spec) : [];
   const live = view.services().filter(({ spec }) => !isJob(spec));
   const known = new Set(view.services().flatMap(({ spec }) => writtenDataOf(spec)));
   const addsData = [...after.values()].flatMap(writtenDataOf).some((name) => !known.has(name));
   const touched = new Set(actions.flatMap((action) => ("id" in action ? action.id : [])));
   const uses = live
     .filter(({ id, spec }) => touched.has(id) && (addsData || after.has(spec.Name)))
-    .map((it): Use => [it.spec.Name, dataInUse(view, it)]);
+    .map((it): Use => [it.spec.Name, [...dataInUse(view, it), ...addedBy(it.spec)]]);
   return findLeft(after, uses);
 }
 

@@ -128,6 +128,14 @@ function rerunReason({ scratch, deployment }: Draft, stack: Stack | undefined, s
     : undefined;
 }
 
+/** Reports whether a revision may lack a named volume for one that its images declare. */
+export function hadAnonymousVolumes(
+  stack: Stack | undefined,
+  revision: number | undefined,
+): boolean {
+  return !stack?.revisions.find(({ number }) => number === revision)?.hasImageVolumes;
+}
+
 /** Restores a service as it ran before the unfinished deployment if that is known, or else as in its revision. */
 function planRestoredService(
   draft: Draft,
@@ -144,8 +152,9 @@ function planRestoredService(
   const kept = imageVolumePaths(restored.TaskTemplate);
   let spec = mountingPaths({ ...restored, ...changes }, kept, draft.deployment.model.services);
   if (before) spec = withManualChanges(stack, before, spec);
-  const added =
-    before && draft.deployment.rollbackOf !== undefined ? addedDataMounts(before.spec, spec) : [];
+  const mayHaveMoved =
+    draft.deployment.rollbackOf !== undefined && hadAnonymousVolumes(stack, repeats);
+  const added = before && mayHaveMoved ? addedDataMounts(before.spec, spec) : [];
   if (added.length > 0) {
     const { ContainerSpec } = spec.TaskTemplate;
     const Mounts = [...(ContainerSpec.Mounts ?? []), ...added];

@@ -2,7 +2,12 @@
 import { refusal } from "../../../core/errors.ts";
 import { declaredRoutes, routeName } from "../../../core/ingress/labels.ts";
 import { grantRoutes } from "../../../core/ingress/ownership.ts";
-import { dataBindPaths } from "../../../core/objects/local-data.ts";
+import { isStateful } from "../../../core/objects/stateful.ts";
+import {
+  dataBindPaths,
+  imageVolumePaths,
+  remoteVolumeMounts,
+} from "../../../core/objects/local-data.ts";
 import { isSameSpec } from "../../../core/placement/task-dirty.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import { clusterLevel, READINESS_LEVEL } from "../../../core/store/levels.ts";
@@ -14,10 +19,12 @@ import { nextTaskOf, programOf, volumesOf } from "../../../core/volumes/task-vol
 import type { Draft } from "./plan-draft.ts";
 
 /** Names with templates are compared as those of the first slot. */
-const writtenBy = (spec: ServiceSpec) =>
-  volumesOf(nextTaskOf({ id: spec.Name, spec }, 1)).flatMap(({ name, isWritable }) =>
+const writtenBy = (spec: ServiceSpec) => [
+  ...volumesOf(nextTaskOf({ id: spec.Name, spec }, 1)).flatMap(({ name, isWritable }) =>
     isWritable ? name : [],
-  );
+  ),
+  ...remoteVolumeMounts(spec.TaskTemplate).flatMap(({ name, storage }) => [name, storage]),
+];
 
 /**
  * Checks the services that the deployment creates against those that it keeps although its files do not have them.
@@ -44,6 +51,47 @@ export function refuseKeptTwins(draft: Draft, before: ClusterView): void {
         `service ${added.Name} would write to volume ${name} at the same time as ${old.Name}, which the Compose files do not have: remove ${old.Name} first, or list both services in the files`,
       );
     }
+  }
+}
+
+/**
+ * Keeps a new stateful service with the data that no volume record would lead it to: that of host directories, and of
+ * the volumes that are named after its former self.
+ * @throws {ClusterError} if it would start without the data of its image's volume.
+ */
+export function followRenames({ actions, deployment, warnings }: Draft, before: ClusterView): void {
+  const removed = actions.flatMap((it) =>
+    it.type === "remove" && it.table === "service" ? (before.service(it.id) ?? []) : [],
+  );
+  for (const action of actions) {
+    if (action.type !== "create" || action.table !== "service") continue;
+    const { spec } = action.object;
+    const formers = isStateful(spec) ? removed.filter((it) => isStateful(it.spec)) : [];
+    for (const former of deployment.repeats === undefined ? formers : [])
+      refuseEmptyTwin(spec, former.spec);
+    const [path] = dataBindPaths(spec.TaskTemplate);
+    if (path === undefined || !isStateful(spec) || writtenBy(spec).length > 0) continue;
+    const { slots } =
+      formers.find((it) => dataBindPaths(it.spec.TaskTemplate).includes(path)) ?? {};
+    const pins = Object.entries(slots ?? {}).flatMap(([slot, { nodeId }]) =>
+      nodeId === undefined ? [] : [[slot, { nodeId }] as const],
+    );
+    if (pins.length > 0) action.object.slots = Object.fromEntries(pins);
+    else if (before.nodes().length > 1 && !spec.TaskTemplate.Placement?.Constraints?.length)
+      warnings.push(
+        `service ${spec.Name} may start on any node: if one already has its data in ${path}, add a placement constraint`,
+      );
+  }
+}
+
+function refuseEmptyTwin(spec: ServiceSpec, former: ServiceSpec): void {
+  if (programOf(spec.TaskTemplate) !== programOf(former.TaskTemplate)) return;
+  const own = imageVolumePaths(spec.TaskTemplate);
+  for (const { name, imagePath } of volumesOf(nextTaskOf({ id: former.Name, spec: former }, 1))) {
+    if (imagePath === undefined || !own.includes(imagePath)) continue;
+    throw refusal(
+      `service ${spec.Name} would start empty at ${imagePath}, where ${former.Name} has its data: mount a volume with the name ${name} there, or remove ${former.Name} first to start empty`,
+    );
   }
 }
 

@@ -31,10 +31,14 @@ import {
 } from "./plan-draft.ts";
 import { finishCanaryPlan } from "./plan-canary.ts";
 import { planRemovals, planPortReleases } from "./plan-services.ts";
-import { planRollbackRemovals, planServiceWithRecovery } from "./plan-recovery.ts";
+import {
+  hadAnonymousVolumes,
+  planRollbackRemovals,
+  planServiceWithRecovery,
+} from "./plan-recovery.ts";
 import { planInputsUpdate, planRevision } from "./plan-revision.ts";
 import { planStackNetwork, planData, listUnusedNetworks } from "./plan-resources.ts";
-import { refuseKeptTwins } from "./plan-renames.ts";
+import { followRenames, refuseKeptTwins } from "./plan-renames.ts";
 import { validateStackRoutes } from "../validate/routes.ts";
 
 export type StackPlan = {
@@ -99,6 +103,7 @@ export function planStack(
     );
   }
   refuseKeptTwins(draft, view);
+  followRenames(draft, view);
   validateStackRoutes(draft.scratch.view, draft.stack);
   warnings.push(...splitVolumeWarnings(draft.scratch.view, draft.stack));
   finishCanaryPlan(draft);
@@ -120,7 +125,7 @@ export function planStack(
 function checkManualRollback({ deployment, actions, warnings }: Draft, view: ClusterView): void {
   const { name, repeats, rollbackOf, mayLeaveData } = deployment;
   if (repeats === undefined || rollbackOf !== undefined) return;
-  const problem = dataSwitchOf(view, actions);
+  const problem = dataSwitchOf(view, actions, hadAnonymousVolumes(view.stackByName(name), repeats));
   if (problem === undefined) return;
   if (!mayLeaveData)
     throw refusal(

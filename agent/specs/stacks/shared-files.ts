@@ -42,7 +42,7 @@ export function checkProjectVolumes({ scratch, deployment, stack }: Draft): void
         throw refusal(
           `service ${spec.Name} would lose sight of its data in ${path}, which is no longer a ${isFile ? "file" : "directory"}: create it again, or mount another path`,
         );
-      if (next && bundle && bundle !== next.bundle && !prune && !listed.has(spec.Name))
+      if (next && bundle !== next.bundle && !prune && !listed.has(spec.Name))
         throw refusal(
           `service ${spec.Name} would be kept with the former files of ${path}, and bring them back at its next start: deploy it too, or remove it`,
         );
@@ -63,6 +63,6 @@ export function keepsNewerFiles(
     .filter((it) => isJob(it) || !restored.some(({ Name }) => Name === it.Name))
     .flatMap(projectVolumesOf);
   return projectVolumesOf(service.spec).some(({ name, bundle }) =>
-    undone.some((it) => it.name === name && bundle && it.bundle && it.bundle !== bundle),
+    undone.some((it) => it.name === name && it.bundle !== bundle),
   );
 }

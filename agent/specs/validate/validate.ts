@@ -5,9 +5,15 @@
  *
  * Source: SwarmKit manager/controlapi/service.go, common.go; moby daemon/cluster/services.go, convert/service.go.
  */
+import { hasDataIdentity } from "../../../core/store/levels.ts";
 import { checkFixedAddresses } from "../../../core/allocator/fixed.ts";
 import { ClusterError, invalid, refusal } from "../../../core/errors.ts";
-import { localVolumeMounts, writtenDataOf } from "../../../core/objects/local-data.ts";
+import {
+  localVolumeMounts,
+  remoteVolumeMounts,
+  writtenDataOf,
+} from "../../../core/objects/local-data.ts";
+import { addedDataOf } from "../../../core/volumes/unmounted.ts";
 import { dataInUse } from "../../../core/orchestrator/spec-change.ts";
 import { genericReservationProblem } from "../../../core/objects/generic-resource.ts";
 import {
@@ -230,6 +236,20 @@ export function validateServiceSpec(view: ClusterView, spec: ServiceSpec, servic
   checkFixedAddresses(view, spec, service?.id);
   validatePortsFree(view, spec, service?.id);
   validateRoutes(view, spec, service);
+  refuseLocalNamesake(view, spec, service);
+}
+
+/** The engine ignores the options of a volume that exists, so the task would find other data on each node. */
+function refuseLocalNamesake(view: ClusterView, spec: ServiceSpec, service?: Service): void {
+  const former = service ? localVolumeMounts(service.spec.TaskTemplate) : [];
+  for (const { name } of remoteVolumeMounts(spec.TaskTemplate)) {
+    if (!former.some((it) => it.name === name)) continue;
+    const copy = view.volumesByName(name).find(({ hasDevice }) => !hasDevice);
+    if (!copy) continue;
+    throw refusal(
+      `volume ${name} exists on the disk of ${copy.hostname}, where its new driver options would have no effect: give the new volume another name, and copy the data`,
+    );
+  }
 }
 
 function validateTaskSpec(template: TaskSpec): void {
@@ -436,7 +456,8 @@ export function validateRollback(view: ClusterView, service: Service, to: Servic
   if (loss !== undefined) throw refusal(loss);
   const ofImage = localVolumeMounts(service.spec.TaskTemplate).filter((it) => it.imagePath);
   const used = isStateful(service.spec) ? dataInUse(view, service) : [];
-  const left = [...used, ...ofImage.map(({ name }) => name)].find(
+  const added = hasDataIdentity(view) ? addedDataOf(service.spec, to) : [];
+  const left = [...used, ...added, ...ofImage.map(({ name }) => name)].find(
     (name) => !writtenDataOf(to).includes(name),
   );
   if (left !== undefined)

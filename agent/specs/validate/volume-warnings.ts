@@ -1,5 +1,6 @@
 /** Warns if the tasks of a new or updated service would miss their data, or share it with a second writer. */
 import type { UnixMs } from "../../../core/ids.ts";
+import { REPOSITORY_LABEL, skippedVolumesText } from "../../../core/objects/backup-labels.ts";
 import { localVolumeMounts } from "../../../core/objects/local-data.ts";
 import { replicasOf, type Service, type ServiceSpec } from "../../../core/objects/service.ts";
 import { isStateful } from "../../../core/objects/stateful.ts";
@@ -30,7 +31,8 @@ export function volumeWarnings(view: ClusterView, spec: ServiceSpec): string[] {
       `with the order start-first, the old and the new task write to volume ${writable.name} at the same time: use stop-first unless the application supports that`,
     );
   }
-  return warnings;
+  const skipped = REPOSITORY_LABEL in (spec.Labels ?? {}) ? skippedVolumesText(spec) : undefined;
+  return skipped === undefined ? warnings : [...warnings, `backups lack ${skipped}`];
 }
 
 function missedData(view: ClusterView, spec: ServiceSpec, replicas: number): string[] {

@@ -3,7 +3,7 @@ import type { NodeObject } from "../../../core/objects/node.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import type { Volume } from "../../../core/objects/volume.ts";
 import { type MoveRequest, newVolumeMove } from "../../../core/operations/move-request.ts";
-import { VOLUMES_LEVEL } from "../../../core/store/levels.ts";
+import { IDENTITY_LEVEL, VOLUMES_LEVEL } from "../../../core/store/levels.ts";
 import { putVolume } from "../../../core/operations/hand-over.ts";
 import {
   aNode,
@@ -38,7 +38,7 @@ function move(world: World, request: Partial<MoveRequest> = {}) {
   );
   const nodes = [world.source, world.target].map((fields, index) => ({
     ...aNode({ id: `n${index + 1}` }),
-    level: VOLUMES_LEVEL,
+    level: IDENTITY_LEVEL,
     ...fields,
   }));
   const cluster = aState({ nodes, services, tasks });
@@ -129,6 +129,9 @@ test.each<Partial<Volume>>([
   const services = { db: { mounts: ["a"] } };
   const volumes = { "n1 a": { ...user(1), ...data("d") }, "n2 a": { ...old, ...data("d") } };
   expect(move({ services, volumes }).state).toBe("running");
+  // A node without markers may have lost its copy unnoticed.
+  const source = { level: VOLUMES_LEVEL };
+  expect(() => move({ services, volumes, source })).toThrow("never overwrites data");
 });
 
 test.each<Partial<Volume>>([

@@ -255,6 +255,7 @@ export function createSimEngine(options: {
         emit(id);
       }),
     hasImage: (reference) => call(process, () => images.has(reference), true),
+    imageVolumes: () => Promise.resolve([]),
     pullImage: (reference) =>
       call(process, () => {
         if (reference.startsWith("missing") && !isHealed) {

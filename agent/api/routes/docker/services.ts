@@ -11,7 +11,12 @@ import {
 import { ClusterError } from "../../../../core/errors.ts";
 import { newId } from "../../../../core/ids.ts";
 import { nextRunAfter, SCHEDULE_LABEL } from "../../../../core/objects/job-schedule.ts";
-import { modeOf, type Service, type ServiceSpec } from "../../../../core/objects/service.ts";
+import {
+  modeOf,
+  replicasOf,
+  type Service,
+  type ServiceSpec,
+} from "../../../../core/objects/service.ts";
 import { serviceStatus } from "../../../../core/placement/service-status.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import {
@@ -175,12 +180,10 @@ export const SERVICE_ROUTES = [
       const running = isStateful(requestedSpec)
         ? await deps.read((view) => findScopedService(view, ref).spec)
         : undefined;
-      const declared = await statefulVolumesOf(
-        deps.declaredVolumes,
-        requestedSpec,
-        running,
-        requestAuth,
-      );
+      const declared =
+        running && !keepsTasks(running, requestedSpec)
+          ? await statefulVolumesOf(deps.declaredVolumes, requestedSpec, running, requestAuth)
+          : [];
       let updateWarnings: string[] = [];
       await proposeWithRetry(context, () =>
         readSpec(context, requestedSpec, (view, spec) => {
@@ -196,9 +199,12 @@ export const SERVICE_ROUTES = [
           const added: string[] = [];
           const known = isStateful(written) ? imageVolumePaths(service.spec.TaskTemplate) : [];
           const kept = mountingPaths(written, known, []);
-          // Scaling or a new label must not replace the tasks.
-          const isSame = isSameTemplate(kept.TaskTemplate, service.spec.TaskTemplate);
-          const newSpec = withStatefulVolumes(view, kept, isSame ? [] : declared, added);
+          if (kept !== written)
+            added.push(
+              `service ${kept.Name} keeps the volumes that stand in for those of its image: to start empty there, mount an anonymous volume`,
+            );
+          const paths = keepsTasks(service.spec, kept) ? [] : declared;
+          const newSpec = withStatefulVolumes(view, kept, paths, added);
           validateServiceSpec(view, newSpec, service);
           requireImageVolumes(service.spec, newSpec);
           validateRoutesInStack(view, newSpec, service);
@@ -336,4 +342,10 @@ async function readPinnedSpec(context: ApiContext, c: Context, ref?: string) {
     return { spec, warnings };
   const pinned = await pinImage(context.engine, spec, registryAuth(c));
   return { spec: pinned.spec, warnings: [...warnings, ...pinned.warnings] };
+}
+
+/** Scaling or a new label must not replace the tasks, unless none is left or they do not know of being stateful. */
+function keepsTasks(current: ServiceSpec, next: ServiceSpec): boolean {
+  const isIdle = replicasOf(current) === 0 || replicasOf(next) === 0;
+  return isStateful(current) && !isIdle && isSameTemplate(next.TaskTemplate, current.TaskTemplate);
 }

@@ -12,6 +12,7 @@ import { unavailabilityWait } from "../../../../core/placement/availability.ts";
 import { shouldRun } from "../../../../core/placement/slot.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { liveVolumes, replicasWithData, runningTaskOf } from "../../../../core/backups/slots.ts";
+import { skippedVolumesText } from "../../../../core/objects/backup-labels.ts";
 import { sizeText } from "../../../../core/text.ts";
 import { expectationOf } from "../../../../core/volumes/loss.ts";
 import { volumesOf } from "../../../../core/volumes/task-volumes.ts";
@@ -181,7 +182,9 @@ async function saveAndRecord(deps: DriverDeps, run: Run, slot: BackupSlot): Prom
   const created = details.current?.isNewRepository
     ? ` in the new repository ${details.policy.repository}`
     : "";
-  const saved = `saved snapshot ${shortId(snapshotId)}${created}, ${sizeText(addedBytes)} added`;
+  const spec = run.read((view) => view.service(details.serviceId)?.spec);
+  const skipped = spec && skippedVolumesText(spec);
+  const saved = `saved snapshot ${shortId(snapshotId)}${created}, ${sizeText(addedBytes)} added${skipped ? `, without ${skipped}` : ""}`;
   if (warning !== undefined)
     throw refusal(`${saved}, but it lacks some files, so old snapshots were kept: ${warning}`);
   const lastBackup = { atMs: deps.nowMs(), snapshotId: shortId(snapshotId) };

@@ -1,10 +1,13 @@
 /** Runs one restic job on this node. */
+import { realpath } from "node:fs/promises";
+import { join } from "node:path";
 import { z } from "zod";
 import { unreachable } from "../../../../core/assert.ts";
 import { ClusterError, refusal } from "../../../../core/errors.ts";
 import type { ExpectedVolume } from "../../../../core/objects/volume.ts";
 import { sizeText } from "../../../../core/text.ts";
 import { startProblem } from "../../../../core/volumes/loss.ts";
+import { isDirectoryRepository } from "../../../../core/objects/backup-labels.ts";
 import type {
   BackupJob,
   JobRequest,
@@ -14,7 +17,7 @@ import type {
 import { findAnonymousData } from "../../../platform/engine/anonymous-data.ts";
 import { createEngine } from "../../../platform/engine/client.ts";
 import { requireUnmounted } from "../../../platform/engine/volume-users.ts";
-import { DISK_MARKERS } from "../../../platform/engine/volume-markers.ts";
+import { dataPathOf, DISK_MARKERS } from "../../../platform/engine/volume-markers.ts";
 import { checkShape } from "../../../platform/host/shape.ts";
 import { checkVolumeOwner } from "../../../runtime/reconciler/volume-owner.ts";
 import { callEngine } from "./container.ts";
@@ -83,11 +86,17 @@ export async function runJob(
     case "save-files": {
       await requireVolumes(socketPath, job.volumes);
       await requireExpected(socketPath, job.expected);
+      await requireApart(options, job.volumes);
       const paths = job.volumes.map(({ name }) => volumePath(name));
       const mounts = job.volumes.map(({ name }) => mountOf(name, volumePath(name), true));
       let anonymousPath: string | undefined;
-      for (const { name } of job.serviceId === undefined ? [] : job.volumes)
-        anonymousPath ??= await findAnonymousData(createEngine(socketPath), name, job.serviceId);
+      const { serviceId } = job;
+      const known = job.volumes.map(({ name }) => name);
+      for (const name of serviceId === undefined ? [] : known)
+        anonymousPath ??= await findAnonymousData(createEngine(socketPath), name, {
+          serviceId,
+          known,
+        });
       const saved = await withRestic({ ...options, mounts }, (restic) =>
         saveSnapshot(restic, job.series, { paths }, onProgress),
       );
@@ -121,6 +130,22 @@ async function requireVolumes(socketPath: string, volumes: readonly JobVolume[])
   for (const volume of volumes) {
     if (await hasVolume(socketPath, volume)) continue;
     throw new ClusterError("not-found", `volume ${volume.name} does not exist on the node`);
+  }
+}
+
+/** A restore would delete a repository inside its volume, and each backup would save the earlier ones again. */
+async function requireApart({ socketPath, access }: ResticOptions, volumes: readonly JobVolume[]) {
+  if (!isDirectoryRepository(access.repository)) return;
+  const real = (path: string) => realpath(path).catch(() => path);
+  const repository = await real(access.repository);
+  for (const { name } of volumes) {
+    const info = await callEngine(socketPath, "GET", `/volumes/${encodeURIComponent(name)}`);
+    const path = dataPathOf(checkShape(info, volumeInfo));
+    if (path === undefined || !join(repository, "/").startsWith(join(await real(path), "/")))
+      continue;
+    throw refusal(
+      `the repository ${access.repository} is inside volume ${name}, whose restore would delete it: move the repository out of ${path}`,
+    );
   }
 }
 
@@ -168,6 +193,7 @@ async function prepareRestore(
         body: { Name, Labels, DriverOpts },
       });
     }
+    await requireApart(options, volumes);
     return await withRestic({ ...options, mounts }, async (restic) => {
       const hasContent = (await restic.shell(FIRST_ENTRY, ...paths)) !== "";
       if (hasContent) await restic.run(["unlock"]);

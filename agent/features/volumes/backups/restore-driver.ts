@@ -1,4 +1,5 @@
 /** Drives a restore: stops the tasks, saves the volumes' current content, replaces it, and hands the volumes over. */
+import { dataBindPaths } from "../../../../core/objects/local-data.ts";
 import { ClusterError, refusal } from "../../../../core/errors.ts";
 import { shortId, type RestoreDetails, type RestoreSlot } from "../../../../core/objects/backup.ts";
 import { volumeLock } from "../../../../core/objects/operation.ts";
@@ -316,7 +317,11 @@ async function restoreSlot(deps: DriverDeps, run: Run, planned: RestoreSlot): Pr
   const waits = isPaused && !newVolume ? ", but no task starts there while it is paused" : "";
   const sharers = newVolume ? "" : run.read((view) => sharersOf(view, details, slot));
   const shared = sharers && `, also for ${sharers}`;
-  const result = `${serviceName}.${slot.key}: restored ${step}${file}${shared}${kept}${waits}`;
+  const template = run.read((view) => view.service(details.serviceId)?.spec.TaskTemplate);
+  const isMoved = template && !newVolume && slot.nodeId !== slot.sourceId;
+  const [directory] = isMoved ? dataBindPaths(template) : [];
+  const without = directory ? `, without the host directory ${directory}` : "";
+  const result = `${serviceName}.${slot.key}: restored ${step}${file}${shared}${without}${kept}${waits}`;
   await run.commit((view, { details: stored }) => {
     // The source's host may have joined again, and serve newer data by now.
     if (slot.nodeId !== slot.sourceId) run.cancelled.throwIfAborted();

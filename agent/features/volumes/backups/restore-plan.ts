@@ -1,4 +1,5 @@
 /** Decides which snapshot each slot gets, and on which node, and builds the operation that restores them. No I/O. */
+import { dataBindPaths } from "../../../../core/objects/local-data.ts";
 import { ClusterError, refusal } from "../../../../core/errors.ts";
 import {
   shortId,
@@ -373,6 +374,12 @@ function planSlot(view: ClusterView, request: RestoreRequest, input: SlotInput):
     if (leftBehind !== undefined && (volume !== undefined || isSourceReady)) {
       throw refusal(
         `the slot would move to ${nodeName(target)} without its volume ${leftBehind}: restore a snapshot of all its volumes`,
+      );
+    }
+    const [directory] = isSourceReady ? dataBindPaths(service.spec.TaskTemplate) : [];
+    if (directory !== undefined && isStateful(service.spec)) {
+      throw refusal(
+        `the slot would move to ${nodeName(target)} without its host directory ${directory}: restore in place, or put that data in a volume`,
       );
     }
     const sharers =

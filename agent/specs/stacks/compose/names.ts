@@ -35,6 +35,11 @@ export function pathKey(path: string): string {
   return `${words.join("-").slice(-24).replace(/^-/, "")}-${digestOf(path).slice(0, 6)}`;
 }
 
+/** Names the volume that stands in for an image's `VOLUME`. A global service has no slot. */
+export function imageVolumeName(service: string, path: string, slot: string | undefined): string {
+  return `${service}_${pathKey(path)}${slot === undefined ? "" : `-${slot}`}`;
+}
+
 /**
  * Appends a digest of the data to the name of a secret or config. If the name must be truncated to fit, the full name
  * is hashed with the data, so that truncated names stay distinct.

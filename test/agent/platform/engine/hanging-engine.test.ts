@@ -57,6 +57,7 @@ const DOCKER_CALLS: Record<keyof Docker, (docker: Docker) => Promise<unknown>> =
   stopContainer: (docker) => docker.stopContainer("c", timeoutMs / 1_000 - 30),
   removeContainer: (docker) => docker.removeContainer("c"),
   hasImage: (docker) => docker.hasImage("app"),
+  imageVolumes: (docker) => docker.imageVolumes("app"),
   pullImage: (docker) => docker.pullImage("app:1", undefined),
   findVolume: (docker) => docker.findVolume("v"),
   volumePath: (docker) => docker.volumePath("v"),

@@ -154,7 +154,9 @@ test("a rollback follows the policy of the deployment that it undoes", async () 
 });
 
 test.each([
-  [{ own: "own" }, ["own"]],
+  [{}, []],
+  [{ secret: "" }, ["secret"]],
+  [{ own: "own" }, [MERGE_RECORD, "a", "b", "own"]],
   [{ a: "own" }, [MERGE_RECORD, "a", "b"]],
 ])("the last project files go after a service has written %j", async (written, names) => {
   await deploy({ a: "1", b: "1" });
@@ -170,6 +172,21 @@ test("a single file keeps its inode, which running containers have mounted", asy
   const { ino } = statSync(join(dir, "file"));
   await deploy({ file: "2" }, { isInPlace: true });
   expect([statSync(join(dir, "file")).ino, contents()]).toEqual([ino, { file: "2" }]);
+});
+
+test.each(["completed", "undone"])("an interrupted write of a single file is %s", async (title) => {
+  await deploy({ file: "version 0" }, { isInPlace: true });
+  await deploy({ file: "version 1" }, { isInPlace: true });
+  let reads = 0;
+  const beforeRead = () => {
+    if (++reads < 2) return;
+    writeFiles(dir, { file: "ver" });
+    throw new Error("disk full");
+  };
+  expect(deploy({ file: "version 2" }, { isInPlace: true, beforeRead })).rejects.toThrow("full");
+  const next = { file: title === "undone" ? "version 1" : "version 2" };
+  await deploy(next, { isInPlace: true });
+  expect(contents()).toEqual(next);
 });
 
 test("a record that a service has filled with junk counts as none", async () => {
