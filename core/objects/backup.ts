@@ -47,7 +47,11 @@ export type BackupTimer = {
  * The backup settings of the cluster state. The password and S3 credentials are encrypted in `sealedKeys`. They are not
  * stored as secrets, because any deployer could mount those and then read the CA key from the repository.
  */
-export type ClusterBackup = BackupSettings & { sealedKeys: string };
+export type ClusterBackup = BackupSettings & {
+  sealedKeys: string;
+  /** The nodes that have saved to the repository, and must therefore find it again. Needs feature level 4. */
+  savedOn?: NodeId[];
+};
 
 /** The named local volumes of one replica, on one node. */
 export type BackupSlot = {

@@ -8,6 +8,7 @@ type Mount = {
   ReadOnly?: boolean;
   VolumeOptions?: {
     Labels?: Record<string, string>;
+    Subpath?: string;
     DriverConfig?: { Name?: string; Options?: Record<string, string> };
   };
 };
@@ -35,6 +36,7 @@ export type VolumeMount = {
   isWritable: boolean;
   device?: string;
   imagePath?: string;
+  subpath?: string;
 };
 
 /** Returns the task's mounts of named volumes whose data is stored on its host. */
@@ -51,6 +53,7 @@ export function localVolumeMounts(spec: TaskSpec): VolumeMount[] {
         isWritable: !ReadOnly,
         ...(device && { device }),
         ...(imagePath && { imagePath }),
+        ...(VolumeOptions?.Subpath && { subpath: VolumeOptions.Subpath }),
       };
     });
 }
@@ -79,9 +82,11 @@ export function dataBindPaths(spec: TaskSpec): string[] {
     .map(({ Source = "" }) => Source);
 }
 
-/** Returns the volumes and host directories to which the spec's tasks write. Templates are not expanded. */
+/** Returns the volumes, with their subpaths, and the host directories to which the spec's tasks write. */
 export const writtenDataOf = ({ TaskTemplate }: { TaskTemplate: TaskSpec }) => [
-  ...localVolumeMounts(TaskTemplate).flatMap(({ name, isWritable }) => (isWritable ? name : [])),
+  ...localVolumeMounts(TaskTemplate).flatMap(({ name, isWritable, subpath }) =>
+    isWritable ? (subpath ? `${name}/${subpath}` : name) : [],
+  ),
   ...dataBindPaths(TaskTemplate),
 ];
 

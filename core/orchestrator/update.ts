@@ -74,6 +74,8 @@ import {
 } from "../placement/slot.ts";
 import { isBlockedByPredecessor } from "../scheduler/blocked-by-predecessor.ts";
 import { isPreparedFor, stopIfSuperseded, servingUntilPrepared } from "./prepared-update.ts";
+import { editVolumes } from "../volumes/edits.ts";
+import { markUnmounted } from "../volumes/unmounted.ts";
 import { automaticRollbackObstacle } from "./rollback-obstacle.ts";
 import { dependencyWaitOf } from "../placement/start-order.ts";
 import type { ClusterView } from "../store/view.ts";
@@ -681,6 +683,9 @@ function failUpdate(draft: PlanDraft, service: Service, config: Settings, cause:
       },
       ["previousSpec", "previousSpecVersion", "lastConverged", "canary"],
     );
+    const edits = editVolumes(draft.view);
+    markUnmounted(draft.view, edits, service, target);
+    draft.actions.push(...edits.actions());
   } else {
     setStatus(draft, service, "paused", `update paused ${cause}`);
   }

@@ -118,7 +118,11 @@ function storageObstacle(
   const own = storageOf(task);
   for (const other of own.length > 0 ? endingTasks(view) : []) {
     const isSibling = other.serviceId === task.serviceId && other.slot !== task.slot;
-    if (isSibling || !hasStarted(other) || !isLiveAndReachable(view, other)) continue;
+    const spec =
+      other.serviceId === task.serviceId ? undefined : view.service(other.serviceId)?.spec;
+    // Services that both go on share the storage on purpose.
+    const isShared = spec !== undefined && replicasOf(spec) !== 0;
+    if (isSibling || isShared || !hasStarted(other) || !isLiveAndReachable(view, other)) continue;
     const storage = storageOf(other).find((it) => own.includes(it));
     if (storage === undefined) continue;
     return {
@@ -220,12 +224,28 @@ export function dataElsewhere(
       return `slot ${task.slot} is pinned to node ${host}, but has left its volume ${name} there for a copy that no node reports: bring that node back, or return to the older data (${acceptCommand(here)})`;
     const own = places.ofSlot(task, name).filter(({ kind }) => kind === "own");
     if (own.some(({ nodeId }) => nodeId === node.id)) continue;
-    const copy = own.map((place) => view.volume(volumeId(place))).find(Boolean);
     const local = view.volume(volumeId({ nodeId: node.id, name }));
+    // The spec may name an existing volume, such as a restored one, which must not be created again here.
+    const isNamed = own.length === 0 && !local && node.volumeReport && isSingle(view, task);
+    const named = isNamed
+      ? places.of(task).filter((it) => it.name === name && it.kind !== "left")
+      : [];
+    if (named.some(({ nodeId }) => nodeId === node.id)) continue;
+    const copy = [...own, ...named]
+      .flatMap((place) => view.volume(volumeId(place)) ?? [])
+      .find(({ loss, nodeId }) => !isNamed || (!loss && view.node(nodeId)));
+    if (copy && isNamed && !copy.hasDevice && !isGivenUp(copy.nodeId))
+      return `slot ${task.slot} is pinned to node ${host}, but volume ${name} is on ${holderName(view, copy)}: bring the data (shoal volume move ${name} --from ${copy.hostname} --node ${host}), or start without it (shoal slots move ${task.serviceName} ${task.slot} --node ${host})`;
+    if (isNamed) continue;
     if (!copy || mayShareStorage(copy, local) || isGivenUp(copy.nodeId)) continue;
     return `slot ${task.slot} is pinned to node ${host}, but its volume ${name} is on ${holderName(view, copy)}: ${view.node(copy.nodeId) && !hasDataHere() ? `run it there (${acceptCommand(copy)}), ` : ""}bring the data (shoal volume move ${name} --from ${copy.hostname} --node ${host}, or shoal volume restore --all), or start without it (shoal slots move ${task.serviceName} ${task.slot} --node ${host})`;
   }
   return undefined;
+}
+
+function isSingle(view: ClusterView, { serviceId }: VolumeTask): boolean {
+  const spec = view.service(serviceId)?.spec;
+  return spec !== undefined && replicasOf(spec) === 1;
 }
 
 /** A task waits for every writer that the specs no longer ask for, such as that of a service that was renamed. */

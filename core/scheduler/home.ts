@@ -1,4 +1,5 @@
 /** Messages for a task that cannot be scheduled on the node to which it is pinned. */
+import { dataBindPaths, hasLocalData } from "../objects/local-data.ts";
 import { engineOutageOf } from "../objects/engine-outage.ts";
 import { mayServe, type NodeObject } from "../objects/node.ts";
 import type { Task } from "../objects/task.ts";
@@ -10,9 +11,19 @@ import type { ClusterView } from "../store/view.ts";
  * rejected the task's pinned node.
  */
 export function explainPinnedNode(task: Task, pinnedNode: NodeObject, failed: Filter): string {
-  const { serviceName, slot } = task;
-  const move = `move the slot to another node (${moveCommand(serviceName, slot)})`;
-  return `slot ${slot} is pinned to node ${nameOf(pinnedNode)}, which ${describeProblem(task, pinnedNode, failed)}, or ${move}`;
+  return `slot ${task.slot} is pinned to node ${nameOf(pinnedNode)}, which ${describeProblem(task, pinnedNode, failed)}, or ${moveAdvice(task, pinnedNode)}`;
+}
+
+/** Says how to move a slot away from its node, and what happens to its data. */
+export function moveAdvice(
+  { serviceName, slot, spec }: Task,
+  pinnedNode: NodeObject | undefined,
+): string {
+  const command = moveCommand(serviceName, slot);
+  if (!hasLocalData(spec)) return `move the slot to another node (${command})`;
+  return pinnedNode?.status.state === "ready" && dataBindPaths(spec).length === 0
+    ? `move the slot to another node (${command} --with-data)`
+    : `move the slot to another node without its data (${command})`;
 }
 
 /** Like `explainPinnedNode`, for a task that must return to the node on which a shutdown stopped its predecessor. */

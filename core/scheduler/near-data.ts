@@ -118,7 +118,12 @@ function temporaryObstacle(
   if (isActive && mayReturnSoon(node)) return absence;
   const spec = view.service(task.serviceId)?.spec;
   // Several replicas would spread over other copies anyway.
-  if (place.kind === "shared" && spec && isStateful(spec) && replicasOf(spec) === 1)
+  if (
+    ["shared", "unused"].includes(place.kind) &&
+    spec &&
+    isStateful(spec) &&
+    replicasOf(spec) === 1
+  )
     return `${absence}; bring it back, or start without the data (${moveCommand(task.serviceName, task.slot)})`;
   if (place.kind === "own" && waitsForPausedNode(view, task, node))
     return `${absence}; activate it, or drain it to move the task without its data`;

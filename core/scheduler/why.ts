@@ -24,7 +24,7 @@ import {
   type TaskRequirements,
   requirementsOf,
 } from "../placement/filters.ts";
-import { moveCommand, nameOf } from "./home.ts";
+import { moveAdvice, nameOf } from "./home.ts";
 import { chooseNearData } from "./near-data.ts";
 import { observeCapacity, releaseSlotReservation } from "./reserved-capacity.ts";
 import {
@@ -70,7 +70,8 @@ export function verdictsOn(view: ClusterView, task: Task, nowMs: UnixMs): NodeVe
     boundId === undefined ? infos : infos.filter(({ node }) => node.id === boundId),
   );
   for (const { nodeId, reasons } of verdicts) {
-    if (reasons.length > 0 && nodeId === pinnedNodeId) reasons.unshift(pinnedNodeReason(task));
+    if (reasons.length > 0 && nodeId === pinnedNodeId)
+      reasons.unshift(pinnedNodeReason(task, view.node(nodeId)));
   }
   return sortByEffort(verdicts);
 }
@@ -143,11 +144,11 @@ function sortByEffort(verdicts: NodeVerdict[]): NodeVerdict[] {
   );
 }
 
-function pinnedNodeReason({ serviceName, slot }: Task): NodeReason {
+function pinnedNodeReason(task: Task, node: NodeObject | undefined): NodeReason {
   return {
     filter: "home",
-    text: `slot ${slot} is pinned to this node`,
-    fix: `move the slot to another node (${moveCommand(serviceName, slot)})`,
+    text: `slot ${task.slot} is pinned to this node`,
+    fix: moveAdvice(task, node),
   };
 }
 

@@ -1,12 +1,14 @@
 /** Describes the volumes that slots have lost through an automatic rollback, or a restore of the cluster's state. */
+import { hasDataIdentity } from "../store/levels.ts";
 import { REPOSITORY_LABEL } from "../objects/backup-labels.ts";
 import { localVolumeMounts, writtenDataOf } from "../objects/local-data.ts";
-import type { Service, ServiceSpec } from "../objects/service.ts";
+import { isJob, type Service, type ServiceSpec } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
 import type { Volume, VolumeUser } from "../objects/volume.ts";
 import type { ClusterView } from "../store/view.ts";
+import type { VolumeEdits } from "./edits.ts";
 import { acceptCommand } from "./loss.ts";
-import { isMounting } from "./task-volumes.ts";
+import { isMounting, nextTaskOf, volumesOf } from "./task-volumes.ts";
 
 type View = Pick<ClusterView, "node" | "serviceByName">;
 export type Unmounted = {
@@ -49,6 +51,30 @@ export function findUnmounted(view: View, volumes: readonly Volume[]): Unmounted
   );
 }
 
+/** Raises an alert for each volume that an automatic rollback to `spec` takes from the service. */
+export function markUnmounted(
+  view: ClusterView,
+  edits: VolumeEdits,
+  service: Service,
+  spec: ServiceSpec,
+): void {
+  if (!hasDataIdentity(view) || isJob(spec) || writtenDataOf(service.spec).length === 0) return;
+  const namesIn = (it: ServiceSpec, slot: number, copy: Volume) =>
+    volumesOf({ ...nextTaskOf(service, slot), spec: it.TaskTemplate }, view.node(copy.nodeId));
+  for (const copy of view.volumes().filter(({ stale }) => !stale)) {
+    const isLost = ({ serviceName, slot, hasLeft }: VolumeUser) =>
+      serviceName === spec.Name &&
+      !hasLeft &&
+      namesIn(service.spec, slot, copy).some((it) => it.name === copy.name && it.isWritable) &&
+      !namesIn(spec, slot, copy).some(({ name }) => name === copy.name);
+    const { users } = edits.get(copy) ?? copy;
+    if (users.some(isLost))
+      edits.set(copy, {
+        users: users.map((it) => (isLost(it) ? { ...it, unmountedBy: "rollback" } : it)),
+      });
+  }
+}
+
 /**
  * Returns the volume mounts that an update has added to a stateful or backed-up service. A node may have moved
  * the files of the image's anonymous volume into one, even for a task that never started, so a rollback must keep them.
@@ -68,6 +94,7 @@ export function addedDataMounts(
       volume?.isWritable &&
       !volume.device &&
       !volume.imagePath &&
+      !volume.subpath &&
       !before.includes(volume.name) &&
       !taken.includes(mount["Target"])
     );

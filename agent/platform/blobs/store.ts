@@ -164,7 +164,8 @@ export function createBlobStore(options: {
       return readChunk(pathOf(id), at);
     },
     verify: async (id) => {
-      const isIntact = (await statOf(id)) !== undefined && (await sha256OfFile(pathOf(id))) === id;
+      const digest = () => sha256OfFile(pathOf(id)).catch(unlessUnreadable);
+      const isIntact = (await statOf(id)) !== undefined && (await digest()) === id;
       if (!isIntact) await remove(id);
       return isIntact;
     },
@@ -176,6 +177,12 @@ export function createBlobStore(options: {
         }
       }),
   };
+}
+
+/** A bad sector, or a file system's failed checksum, is corruption too. */
+function unlessUnreadable(error: unknown): undefined {
+  if (!(error instanceof Error && "code" in error && error.code === "EIO")) throw error;
+  return undefined;
 }
 
 export function sha256(bytes: Uint8Array): string {

@@ -151,9 +151,9 @@ export function stepTask(taskId: string, situation: TaskSituation): StepDecision
   const { task, container } = situation;
   if (!task) {
     if (!container) return { step: { type: "forget", taskId } };
-    const type = container.state === "running" ? "stop" : "remove";
-    const kept = type === "remove" && situation.record?.keepsData && { keepsData: true as const };
-    return engineStep({ type, taskId, containerId: container.id, ...kept }, situation);
+    return container.state === "running"
+      ? engineStep({ type: "stop", taskId, containerId: container.id }, situation)
+      : remove(taskId, situation, container);
   }
   const record = currentRecord(task, situation.record);
   const { state } = record.status;
@@ -174,7 +174,7 @@ export function stepTask(taskId: string, situation: TaskSituation): StepDecision
   if (task.desiredState === "shutdown" || task.desiredState === "remove") {
     if (container?.state === "running") return stop(situation, container);
     if (container && mayStillStart(task, record, container)) {
-      return engineStep({ type: "remove", taskId, containerId: container.id }, situation);
+      return remove(taskId, situation, container);
     }
     return report(task, record, situation, { state: "shutdown", message: "shutdown" });
   }
@@ -555,6 +555,11 @@ function report(
     ...(isTaskDead(next.state) ? jobRunEnded(task, record, nowMs - aheadMs) : {}),
     status: { ...status, atMs: next.atMs ?? nowMs },
   });
+}
+
+function remove(taskId: string, situation: TaskSituation, { id }: ObservedContainer): StepDecision {
+  const kept = situation.record?.keepsData && { keepsData: true as const };
+  return engineStep({ type: "remove", taskId, containerId: id, ...kept }, situation);
 }
 
 function reportStep(task: Task, record: TaskRecord): StepDecision {

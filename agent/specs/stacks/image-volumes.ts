@@ -7,7 +7,7 @@ import { refusal } from "../../../core/errors.ts";
 import { IMAGE_VOLUME_LABEL, imageVolumePaths } from "../../../core/objects/local-data.ts";
 import { isJob, type Service, type ServiceSpec } from "../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
-import { isStateful } from "../../../core/objects/stateful.ts";
+import { isStateful, STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
 import { isTaskAlive } from "../../../core/objects/task.ts";
 import {
   clusterLevel,
@@ -151,7 +151,11 @@ function refuseOlderData(
   const isAnonymous = (path: string) => !mounts.some((it) => it["Source"] && it["Target"] === path);
   for (const task of view.tasksByService(before.id).filter(isTaskAlive)) {
     for (const { name, imagePath = "" } of volumesOf({ ...task, spec: after.TaskTemplate })) {
-      const [copy] = view.volumesByName(name).filter(({ users }) => users.length > 0);
+      // The node mounts that volume by itself only in a stateful task.
+      const isOwn = task.serviceLabels[STATEFUL_LABEL] === "true";
+      const [copy] = view
+        .volumesByName(name)
+        .filter(({ users, nodeId }) => users.length > 0 || (!isOwn && nodeId === task.nodeId));
       if (!copy || !added.includes(imagePath) || !isAnonymous(imagePath)) continue;
       throw refusal(
         `Cannot keep the data at ${imagePath} of service ${after.Name}, because volume ${name} has older data for that path. Delete that with "shoal volume rm ${name} --node ${copy.hostname} --force", or return to it by scaling the service to 0 before you deploy`,

@@ -3,14 +3,12 @@ import { refusal } from "../../../core/errors.ts";
 import { writtenDataOf } from "../../../core/objects/local-data.ts";
 import { isJob, type ServiceSpec } from "../../../core/objects/service.ts";
 import type { StackRevision, Supervision } from "../../../core/objects/stack.ts";
-import type { Volume, VolumeUser } from "../../../core/objects/volume.ts";
 import { dataInUse } from "../../../core/orchestrator/spec-change.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import { hasDataIdentity } from "../../../core/store/levels.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { editVolumes } from "../../../core/volumes/edits.ts";
-import { nextTaskOf, volumesOf } from "../../../core/volumes/task-volumes.ts";
-import { addedDataOf } from "../../../core/volumes/unmounted.ts";
+import { addedDataOf, markUnmounted } from "../../../core/volumes/unmounted.ts";
 
 type Use = readonly [service: string, data: readonly string[]];
 
@@ -57,23 +55,9 @@ export function withCanaryData(
 export function noteUnmounted(view: ClusterView, actions: readonly StoreAction[]): StoreAction[] {
   const after = specsAfter(view, actions);
   const edits = editVolumes(view);
-  for (const service of hasDataIdentity(view) ? view.services() : []) {
+  for (const service of view.services()) {
     const spec = after.get(service.spec.Name);
-    if (!spec || spec === service.spec || isJob(spec)) continue;
-    const namesIn = (it: ServiceSpec, slot: number, copy: Volume) =>
-      volumesOf({ ...nextTaskOf(service, slot), spec: it.TaskTemplate }, view.node(copy.nodeId));
-    for (const copy of view.volumes().filter(({ stale }) => !stale)) {
-      const isLost = ({ serviceName, slot, hasLeft }: VolumeUser) =>
-        serviceName === spec.Name &&
-        !hasLeft &&
-        namesIn(service.spec, slot, copy).some((it) => it.name === copy.name && it.isWritable) &&
-        !namesIn(spec, slot, copy).some(({ name }) => name === copy.name);
-      const { users } = edits.get(copy) ?? copy;
-      if (users.some(isLost))
-        edits.set(copy, {
-          users: users.map((it) => (isLost(it) ? { ...it, unmountedBy: "rollback" } : it)),
-        });
-    }
+    if (spec && spec !== service.spec) markUnmounted(view, edits, service, spec);
   }
   return edits.actions();
 }

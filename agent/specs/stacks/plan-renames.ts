@@ -6,16 +6,18 @@ import { isStateful } from "../../../core/objects/stateful.ts";
 import {
   dataBindPaths,
   imageVolumePaths,
+  localVolumeMounts,
   remoteVolumeMounts,
 } from "../../../core/objects/local-data.ts";
 import { isSameSpec } from "../../../core/placement/task-dirty.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import { clusterLevel, READINESS_LEVEL } from "../../../core/store/levels.ts";
 import { canOverlap } from "./compose/project-defaults.ts";
-import type { Service, ServiceSpec } from "../../../core/objects/service.ts";
+import { replicasOf, type Service, type ServiceSpec } from "../../../core/objects/service.ts";
 import { type Stack, STACK_LABEL, type Supervision } from "../../../core/objects/stack.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { nextTaskOf, programOf, volumesOf } from "../../../core/volumes/task-volumes.ts";
+import { targetsOf } from "./hidden-data.ts";
 import type { Draft } from "./plan-draft.ts";
 
 /** Names with templates are compared as those of the first slot. */
@@ -57,26 +59,33 @@ export function refuseKeptTwins(draft: Draft, before: ClusterView): void {
 /**
  * Keeps a new stateful service with the data that no volume record would lead it to: that of host directories, and of
  * the volumes that are named after its former self.
- * @throws {ClusterError} if it would start without the data of its image's volume.
+ * @throws {ClusterError} if it would start without the data of its image's volume, or beside its former self.
  */
 export function followRenames({ actions, deployment, warnings }: Draft, before: ClusterView): void {
   const removed = actions.flatMap((it) =>
     it.type === "remove" && it.table === "service" ? (before.service(it.id) ?? []) : [],
   );
-  for (const action of actions) {
-    if (action.type !== "create" || action.table !== "service") continue;
-    const { spec } = action.object;
+  const added = actions.flatMap((it) =>
+    it.type === "create" && it.table === "service" ? it.object : [],
+  );
+  for (const service of added) {
+    const { spec } = service;
+    if (isStateful(spec)) refuseOtherStack(before, spec);
     const formers = isStateful(spec) ? removed.filter((it) => isStateful(it.spec)) : [];
     for (const former of deployment.repeats === undefined ? formers : [])
       refuseEmptyTwin(spec, former.spec);
     const [path] = dataBindPaths(spec.TaskTemplate);
     if (path === undefined || !isStateful(spec) || writtenBy(spec).length > 0) continue;
-    const { slots } =
-      formers.find((it) => dataBindPaths(it.spec.TaskTemplate).includes(path)) ?? {};
+    const isTwin = (other: ServiceSpec) =>
+      programOf(other.TaskTemplate) === programOf(spec.TaskTemplate) &&
+      dataBindPaths(other.TaskTemplate).includes(path);
+    const twins = formers.filter((it) => isTwin(it.spec));
+    const isOnly = twins.length === 1 && added.filter((it) => isTwin(it.spec)).length === 1;
+    const slots = isOnly ? twins[0]?.slots : undefined;
     const pins = Object.entries(slots ?? {}).flatMap(([slot, { nodeId }]) =>
       nodeId === undefined ? [] : [[slot, { nodeId }] as const],
     );
-    if (pins.length > 0) action.object.slots = Object.fromEntries(pins);
+    if (pins.length > 0) service.slots = Object.fromEntries(pins);
     else if (before.nodes().length > 1 && !spec.TaskTemplate.Placement?.Constraints?.length)
       warnings.push(
         `service ${spec.Name} may start on any node: if one already has its data in ${path}, add a placement constraint`,
@@ -86,11 +95,31 @@ export function followRenames({ actions, deployment, warnings }: Draft, before: 
 
 function refuseEmptyTwin(spec: ServiceSpec, former: ServiceSpec): void {
   if (programOf(spec.TaskTemplate) !== programOf(former.TaskTemplate)) return;
-  const own = imageVolumePaths(spec.TaskTemplate);
-  for (const { name, imagePath } of volumesOf(nextTaskOf({ id: former.Name, spec: former }, 1))) {
-    if (imagePath === undefined || !own.includes(imagePath)) continue;
+  const taken = targetsOf(former);
+  for (const path of imageVolumePaths(spec.TaskTemplate)) {
+    const { name } =
+      localVolumeMounts(former.TaskTemplate).find((it) => it.imagePath === path) ?? {};
+    if (name === undefined && taken.includes(path)) continue;
+    const keep = name
+      ? `mount a volume with the name ${name} there`
+      : "deploy it once under its former name";
     throw refusal(
-      `service ${spec.Name} would start empty at ${imagePath}, where ${former.Name} has its data: mount a volume with the name ${name} there, or remove ${former.Name} first to start empty`,
+      `service ${spec.Name} would start empty at ${path}, where ${former.Name} has its data: ${keep}, or remove ${former.Name} first to start empty`,
+    );
+  }
+}
+
+/** A project gets another stack's name with its directory, and an external volume stays the same. */
+function refuseOtherStack(view: ClusterView, spec: ServiceSpec): void {
+  const stackOf = ({ Labels }: ServiceSpec) => Labels?.[STACK_LABEL] ?? "";
+  const keyOf = (it: ServiceSpec) =>
+    `${it.Name.slice(stackOf(it).length)} ${programOf(it.TaskTemplate)}`;
+  for (const { spec: other } of view.services()) {
+    if (!isStateful(other) || replicasOf(other) === 0 || keyOf(other) !== keyOf(spec)) continue;
+    const name = writtenBy(spec).find((it) => writtenBy(other).includes(it));
+    if (name === undefined) continue;
+    throw refusal(
+      `service ${spec.Name} would write to volume ${name} at the same time as ${other.Name}: deploy it as stack ${stackOf(other)}, remove that stack first, or rename the service if both should run`,
     );
   }
 }

@@ -1,8 +1,9 @@
 /** Plans the changes to a stack's services. */
+import { isStateful, STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
 import { ClusterError } from "../../../core/errors.ts";
 import { newId } from "../../../core/ids.ts";
 import { isScheduled, SCHEDULE_LABEL } from "../../../core/objects/job-schedule.ts";
-import { imageVolumePaths } from "../../../core/objects/local-data.ts";
+import { imageVolumePaths, writtenDataOf } from "../../../core/objects/local-data.ts";
 import type { Secret } from "../../../core/objects/secret.ts";
 import { isJob, type Service, type ServiceSpec } from "../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
@@ -142,6 +143,10 @@ export function planService(
   }
   warn();
   draft.warnings.push(...hiddenDataWarnings(before.spec, spec));
+  if (isStateful(before.spec) && !isStateful(spec) && writtenDataOf(spec).length > 0)
+    draft.warnings.push(
+      `service ${spec.Name} is no longer stateful, so it starts without its data if its node is drained or down: to prevent that, set ${STATEFUL_LABEL}=true under deploy.labels`,
+    );
   // Base the update on `current` rather than `before`. `current` no longer lists the ports that moved to other
   // services, so a rollback cannot take those ports back.
   propose(

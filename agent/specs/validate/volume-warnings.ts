@@ -1,10 +1,11 @@
 /** Warns if the tasks of a new or updated service would miss their data, or share it with a second writer. */
+import { matchesConstraints } from "../../../core/placement/constraint.ts";
 import type { UnixMs } from "../../../core/ids.ts";
 import { REPOSITORY_LABEL, skippedVolumesText } from "../../../core/objects/backup-labels.ts";
 import { localVolumeMounts } from "../../../core/objects/local-data.ts";
 import { replicasOf, type Service, type ServiceSpec } from "../../../core/objects/service.ts";
 import { isStateful } from "../../../core/objects/stateful.ts";
-import { volumeId } from "../../../core/objects/volume.ts";
+import { type Volume, volumeId } from "../../../core/objects/volume.ts";
 import { holderName } from "../../../core/placement/data-notice.ts";
 import { findDataPlaces, type Place } from "../../../core/placement/data-places.ts";
 import { failedFilter, requirementsOf } from "../../../core/placement/filters.ts";
@@ -31,8 +32,34 @@ export function volumeWarnings(view: ClusterView, spec: ServiceSpec): string[] {
       `with the order start-first, the old and the new task write to volume ${writable.name} at the same time: use stop-first unless the application supports that`,
     );
   }
+  const shared = mounts.find(({ isWritable, name }) => isWritable && !name.includes("{{"));
+  if (shared && isStateful(spec) && (replicas ?? 0) > 1)
+    warnings.push(
+      `slots on one node write to volume ${shared.name} at the same time, and others have a copy of their own: put {{.Task.Slot}} in its name`,
+    );
+  if (writable && spec.Mode.Global) warnings.push(...leftByGlobal(view, spec, writable.name));
   const skipped = REPOSITORY_LABEL in (spec.Labels ?? {}) ? skippedVolumesText(spec) : undefined;
   return skipped === undefined ? warnings : [...warnings, `backups lack ${skipped}`];
+}
+
+/** A global service has separate data on each node, so only a change that excludes all of it is worth a warning. */
+function leftByGlobal(
+  view: ClusterView,
+  { Name, TaskTemplate }: ServiceSpec,
+  name: string,
+): string[] {
+  const copies = view
+    .volumesByName(name)
+    .filter(({ stale, users }) => !stale && users.some((it) => it.serviceName === Name));
+  const isEligible = ({ nodeId }: Volume) => {
+    const node = view.node(nodeId);
+    return node && matchesConstraints(TaskTemplate.Placement?.Constraints ?? [], node);
+  };
+  const [copy] = copies;
+  if (!copy || copies.some(isEligible)) return [];
+  return [
+    `volume ${name} is on ${copy.hostname}, where the service can no longer run, so its tasks will start without that data (see shoal help volumes)`,
+  ];
 }
 
 function missedData(view: ClusterView, spec: ServiceSpec, replicas: number): string[] {
@@ -74,7 +101,7 @@ function missedData(view: ClusterView, spec: ServiceSpec, replicas: number): str
     const holder = view.node(best.nodeId);
     const isAway =
       holder?.status.state === "down" || (holder && holder.spec.Availability !== "active");
-    const isAwaited = best.kind === "shared" && pinnedId === undefined && isAway;
+    const isAwaited = ["shared", "unused"].includes(best.kind) && pinnedId === undefined && isAway;
     const waits = isStateful(spec) && (pinnedId === best.nodeId || isAwaited);
     const { hasDevice, directory } = view.volume(volumeId(best)) ?? {};
     const unless = hasDevice && !directory?.isLocal ? ", unless the nodes share its device" : "";

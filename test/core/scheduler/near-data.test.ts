@@ -252,26 +252,37 @@ describe("a replacement task", () => {
     ]);
   });
 
-  test("waits for a removed service that writes to its device under another volume name", () => {
-    const world = aWorld();
-    const withDevice = (name: string) => {
-      const spec = withVolume(name, name);
-      const VolumeOptions = { DriverConfig: { Options: { device: "/srv/db" } } };
-      spec.TaskTemplate.ContainerSpec.Mounts = [
-        { Type: "volume", Source: name, Target: "/data", VolumeOptions },
-      ];
-      return spec;
-    };
-    world.create(withDevice("db"));
-    const former = world.newest("db");
-    const next = { ...former, serviceId: "postgres", spec: withDevice("postgres").TaskTemplate };
-    const obstacle = (desiredState: "running" | "remove") => {
-      const view = { ...world.view, tasks: () => [{ ...former, desiredState }] };
-      return volumeObstacles(view, next)?.(aNode({ id: "n2" }))?.text;
-    };
-    expect(obstacle("running")).toBeUndefined();
-    expect(obstacle("remove")).toBe("device /srv/db is still in use by a task of service db");
-  });
+  test.each([
+    [{ device: "/srv/db" }, "/srv/db"],
+    [{ type: "nfs", o: "rw,addr=nas", device: ":/db" }, "nas:/db"],
+  ])(
+    "waits for a removed service that writes to %j under another volume name",
+    (Options, storage) => {
+      const world = aWorld();
+      const withDevice = (name: string) => {
+        const spec = withVolume(name, name);
+        const VolumeOptions = { DriverConfig: { Options } };
+        spec.TaskTemplate.ContainerSpec.Mounts = [
+          { Type: "volume", Source: name, Target: "/data", VolumeOptions },
+        ];
+        return spec;
+      };
+      world.create(withDevice("db"));
+      const former = world.newest("db");
+      const next = { ...former, serviceId: "postgres", spec: withDevice("postgres").TaskTemplate };
+      const obstacle = (isRemoved: boolean) => {
+        const view = {
+          ...world.view,
+          tasks: () => [{ ...former, desiredState: "remove" as const }],
+          service: (id: string) => (isRemoved ? undefined : world.view.service(id)),
+        };
+        return volumeObstacles(view, next)?.(aNode({ id: "n2" }))?.text;
+      };
+      // A service that has only been scaled down shares the storage on purpose.
+      expect(obstacle(false)).toBeUndefined();
+      expect(obstacle(true)).toBe(`device ${storage} is still in use by a task of service db`);
+    },
+  );
 
   test("does not take a job's next run for a second writer", () => {
     const world = aWorld();

@@ -22,7 +22,7 @@ import type { OperationRun } from "../../../manager/operation-runner.ts";
 import { anonymousDataText } from "../../../platform/engine/anonymous-data.ts";
 import { nodeName } from "../../../specs/request/lookup.ts";
 import { applyRetention, finishRetention, retentionLock } from "./retention.ts";
-import { dumpFileName, dumpSourceOf, replicaSeries } from "./snapshot-tags.ts";
+import { concurrentSnapshots, dumpFileName, dumpSourceOf, replicaSeries } from "./snapshot-tags.ts";
 import {
   acquireLocks,
   copiesOf,
@@ -159,9 +159,11 @@ async function openRepository(deps: DriverDeps, run: Run, slot: BackupSlot): Pro
   const message = `Opening repository ${policy.repository} for ${nameOf(run, slot)}`;
   const { snapshots = [], isNewRepository } = await runStep(deps, run, slot, list, message);
   await run.commit((view) => {
+    const foreign = concurrentSnapshots(snapshots, view.cluster()?.id);
+    const own = snapshots.filter((it) => !foreign.has(it));
     const input = {
       slot,
-      snapshots: adoptSnapshots(requireService(view, serviceId), snapshots),
+      snapshots: adoptSnapshots(requireService(view, serviceId), own),
       newId: newDataId(id, slot),
     };
     const { current, actions } = planSnapshot(view, details, input);
@@ -224,7 +226,8 @@ async function saveSlot(deps: DriverDeps, run: Run, slot: BackupSlot): Promise<J
   const node = run.read((view) => view.node(slot.nodeId));
   const hostname = node ? nodeName(node) : slot.nodeId;
   const kind = policy.dump === undefined ? "files" : "dump";
-  const content = { ...slot, ...details.current, kind, hostname, operationId } as const;
+  const clusterId = run.read((view) => view.cluster()?.id);
+  const content = { ...slot, ...details.current, kind, hostname, operationId, clusterId } as const;
   const { afterMs } = content;
   const series = {
     ...replicaSeries({ serviceName, stack }, content),

@@ -1,4 +1,8 @@
 /** Saves the cluster state in a restic repository, and fetches it from there. The file is that of `shoal backup`. */
+import type { ClusterView } from "../../../../core/store/view.ts";
+import { hasDataIdentity } from "../../../../core/store/levels.ts";
+import type { StoreAction } from "../../../../core/store/action.ts";
+import { isDirectoryRepository } from "../../../../core/objects/backup-labels.ts";
 import { ClusterError, refusal } from "../../../../core/errors.ts";
 import { shortId, type BackupDetails } from "../../../../core/objects/backup.ts";
 import { sizeText } from "../../../../core/text.ts";
@@ -33,21 +37,30 @@ export async function driveClusterBackup(
 ): Promise<void> {
   const cluster = run.read((view) => view.cluster());
   if (!cluster?.backup) throw refusal("backups of the cluster state have been disabled");
-  const { repository, keep, timeoutMs } = cluster.backup;
+  const { repository, keep, timeoutMs, savedOn = [] } = cluster.backup;
+  // Each manager may have a directory of its own.
+  const mustExist = isDirectoryRepository(repository)
+    ? savedOn.includes(deps.nodeId)
+    : savedOn.length > 0;
   await acquireLocks(run, () => ({
     locks: [repositoryLock(repository)],
     message: `Saving the cluster state in ${repository}`,
   }));
   const tags = clusterTags(cluster.id);
   const save = async (restic: Restic) => {
-    const { snapshots = [], isNewRepository } = await listSnapshots(restic, {
-      tags,
-      shouldPrepare: true,
-    });
+    const { snapshots = [], isNewRepository } = await listSnapshots(
+      restic,
+      { tags, shouldPrepare: true, mustExist },
+      '"shoal cluster-backup enable"',
+    );
     const own = snapshots.find((snapshot) => tagValue(snapshot, "operation") === run.operation.id);
     if (own) return `Saved snapshot ${shortId(own.id)}`;
     const bytes = await deps.encodeState();
-    const series = { host: "cluster", tags: [...tags, `operation=${run.operation.id}`] };
+    const series = {
+      host: "cluster",
+      tags: [...tags, `operation=${run.operation.id}`],
+      afterMs: snapshots.at(-1)?.atMs ?? 0,
+    };
     const saved = await saveSnapshot(
       restic,
       series,
@@ -62,6 +75,8 @@ export async function driveClusterBackup(
     withRestic(resticOptions({ ...deps, signal }, access), async (restic) => {
       const text = await save(restic);
       deps.onSaved();
+      if (!mustExist)
+        await run.commit((view) => ({ actions: noteSaved(view, repository, deps.nodeId) }));
       if (Object.keys(keep).length === 0) return text;
       await forgetSnapshots(restic, { tags, keep }).catch((error: unknown) => {
         if (!(error instanceof ClusterError)) throw error;
@@ -71,6 +86,15 @@ export async function driveClusterBackup(
     }),
   );
   await run.commit({ state: "done", message });
+}
+
+function noteSaved(view: ClusterView, repository: string, nodeId: string): StoreAction[] {
+  const { id = "", version: ifVersion = 0, backup } = view.cluster() ?? {};
+  if (backup?.repository !== repository || !hasDataIdentity(view)) return [];
+  const savedOn = [...(backup.savedOn ?? []).filter((it) => view.node(it)), nodeId];
+  return [
+    { type: "update", table: "cluster", id, ifVersion, set: { backup: { ...backup, savedOn } } },
+  ];
 }
 
 /**

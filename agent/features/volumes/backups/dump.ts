@@ -11,6 +11,9 @@ const STDERR_LENGTH_MAX = 500;
  * The engine cannot stop a command. This script runs `$1`, and ends it when standard input closes, which also happens
  * if the agent dies. Children are ended before their parents, because an orphan passes to the container's main process,
  * and PostgreSQL restarts all its sessions if such a process dies of a signal.
+ *
+ * The engine drops the output that is still unread two seconds after a command has exited. After a successful dump, the
+ * script therefore prints the trailer `$2`, and waits for a line that confirms it.
  */
 export const GUARDED_COMMAND = `
 end() {
@@ -31,7 +34,9 @@ guard=$!
 wait "$dump"
 code=$?
 { kill "$guard"; wait "$guard"; } 2>/dev/null
-exit "$code"
+[ "$code" = 0 ] || exit "$code"
+printf %s "$2"
+read -r _ <&3
 `;
 
 export type DumpContext = {
@@ -41,6 +46,19 @@ export type DumpContext = {
   onDumpWait(isWaiting: boolean): void;
 };
 
+/** Returns a function that passes on the bytes before the trailer, which may be split over several chunks. */
+export function untilTrailer(trailer: string) {
+  let [held, isOver] = [Buffer.alloc(0), false];
+  return (chunk: Uint8Array): { bytes: Uint8Array; isLast: boolean } => {
+    const all = Buffer.concat(isOver ? [] : [held, chunk]);
+    const at = all.indexOf(trailer);
+    const end = at >= 0 ? at : Math.max(0, all.length - trailer.length);
+    held = all.subarray(end);
+    isOver ||= at >= 0;
+    return { bytes: all.subarray(0, end), isLast: at >= 0 };
+  };
+}
+
 export function feedDump(
   { socketPath, onProgress, onDumpWait }: DumpContext,
   { containerId, command }: { containerId: string; command: string },
@@ -49,14 +67,21 @@ export function feedDump(
     let [doneBytes, stderr] = [0, ""];
     onProgress({ doneBytes });
     onDumpWait(true);
+    const trailer = crypto.randomUUID();
+    const split = untilTrailer(trailer);
+    const arrived = Promise.withResolvers<void>();
+    let isComplete = false;
     const dump = await startCommand(socketPath, containerId, {
-      args: ["sh", "-c", GUARDED_COMMAND, "sh", command],
+      args: ["sh", "-c", GUARDED_COMMAND, "sh", command, trailer],
       hasInput: true,
-      onStdout: async (bytes) => {
+      onStdout: async (chunk) => {
+        const { bytes, isLast } = split(chunk);
         doneBytes += bytes.length;
         onProgress({ doneBytes });
         onDumpWait(false);
-        await write(bytes);
+        if (bytes.length > 0) await write(bytes);
+        isComplete ||= isLast;
+        if (isLast) arrived.resolve();
         onDumpWait(true);
       },
       onStderr: (bytes) => {
@@ -65,10 +90,17 @@ export function feedDump(
     });
     signal.addEventListener("abort", dump.close);
     if (signal.aborted) dump.close();
+    await Promise.race([arrived.promise, dump.ended]);
+    if (isComplete) await dump.write(Buffer.from("\n"));
     const code = await dump.exitCode();
     onDumpWait(false);
-    if (code === 0 && doneBytes > 0) return;
-    const problem = code === 0 ? "wrote nothing to standard output" : `exited with code ${code}`;
+    if (code === 0 && isComplete && doneBytes > 0) return;
+    const problem =
+      code !== 0
+        ? `exited with code ${code}`
+        : isComplete
+          ? "wrote nothing to standard output"
+          : "lost some of its output";
     const detail = stderr.trim() === "" ? "" : `: ${plainLine(stderr.trim())}`;
     throw new ClusterError(
       "docker",

@@ -1,6 +1,6 @@
 /** The restic commands that shoal uses. They work with restic 0.14 and later. */
 import { z } from "zod";
-import { ClusterError } from "../../../../core/errors.ts";
+import { ClusterError, refusal } from "../../../../core/errors.ts";
 import { PEER_ERROR_TEXTS } from "../../../../core/frozen.ts";
 import type { Retention } from "../../../../core/objects/backup.ts";
 import { parseJson } from "../../../../core/parse-json.ts";
@@ -18,6 +18,8 @@ import { incompleteTags, isNoteOn, NOTE_TAG, noteTags } from "./snapshot-tags.ts
 /** The deadline for opening the repository. */
 const PROBE_MS = 60_000;
 const NO_REPOSITORY = /Is there a repository at|repository does not exist/;
+
+const CLOCK_SKEW_MS_MAX = 3_600_000;
 
 const listing = z
   .array(z.object({ id: z.string(), time: z.string(), tags: z.array(z.string()).nullish() }))
@@ -49,6 +51,7 @@ export async function listSnapshots(
     shouldPrepare,
     mustExist,
   }: Omit<Extract<BackupJob, { type: "list" }>, "type">,
+  startAnew = "--force",
 ): Promise<JobResult> {
   const probe = shouldPrepare ? ["unlock"] : ["--no-lock", "cat", "config"];
   const opened = await restic.run(probe, { allowed: "any", probeMs: PROBE_MS });
@@ -57,7 +60,7 @@ export async function listSnapshots(
     if (!shouldPrepare || mustExist) {
       const { message } = restic.failure(opened);
       const fix = mustExist
-        ? "earlier backups went there, so mount or repair its storage, or start a new repository with --force"
+        ? `earlier backups went there, so mount or repair its storage, or start a new repository with ${startAnew}`
         : "check its address, or create it with a first backup";
       throw new ClusterError("not-found", `${PEER_ERROR_TEXTS.noRepository}: ${fix} (${message})`);
     }
@@ -150,6 +153,13 @@ export async function forgetSnapshots(
     if (snapshot) await markIncomplete(restic, snapshot);
     await restic.run(["forget", "--quiet", note.id]);
   }
+  // Snapshots that follow one from the future are a second apart, so a rule per period would keep only the latest.
+  const hasPeriods = Object.keys(keep).some((period) => period !== "last");
+  const latest = hasPeriods ? (await findSnapshots(restic, [tags])).at(-1) : undefined;
+  if (latest && latest.atMs > Date.now() + CLOCK_SKEW_MS_MAX)
+    throw refusal(
+      `the latest snapshots are dated in the future (${new Date(latest.atMs).toISOString()}): correct this node's clock, or remove them with "restic forget" and back up again`,
+    );
   const policy = Object.entries(keep).map(([period, count]) => `--keep-${period}=${count}`);
   await restic.run(["forget", "--quiet", "--prune", "--group-by=", tagOption(tags), ...policy]);
   return {};

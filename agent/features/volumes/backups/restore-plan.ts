@@ -37,6 +37,7 @@ import { type GuestQuery, isGuest } from "./guests.ts";
 import { latestOfVolume, latestOwned, missingSnapshot, ownersOf } from "./owners.ts";
 import { orderForSharing } from "./restore-sharing.ts";
 import {
+  concurrentSnapshots,
   dataOf,
   DUMP_SOURCE,
   findSnapshot,
@@ -148,6 +149,7 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
     }
     try {
       if (!snapshot) throw refusal(noSnapshotText(Name, replica.key, snapshots));
+      if (!chosen) refuseOtherCluster(view, snapshots, snapshot);
       if (omitted[0] !== undefined)
         throw refusal(omittedText(view, request, replica, snapshot, omitted[0]));
       // Such a volume has the saved data, and probably more.
@@ -203,6 +205,13 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
     plan.problems.push(...waits.map(({ text, fix }) => `${text}: ${fix}`));
   }
   return { ...plan, slots: orderForSharing(view, plan.slots) };
+}
+
+function refuseOtherCluster(view: ClusterView, snapshots: readonly Snapshot[], latest: Snapshot) {
+  if (!concurrentSnapshots(snapshots, view.cluster()?.id).has(latest)) return;
+  throw refusal(
+    `the latest snapshot, ${shortId(latest.id)}, is of another cluster that uses this repository: choose one from "shoal volume snapshots" with --snapshot`,
+  );
 }
 
 /** In a restored state, a slot can be pinned to a copy from which it has since been moved. */

@@ -86,6 +86,7 @@ export function replicaSeries(
   snapshot: Content & {
     hostname: string;
     operationId: string;
+    clusterId?: string | undefined;
     /** The slots whose data the volumes hold. */
     owners?: string[];
   },
@@ -95,6 +96,7 @@ export function replicaSeries(
     ...(snapshot.data ?? []).map(({ name, id, epoch }) => tag("data", `${name}~${id}~${epoch}`)),
     tag("node", snapshot.hostname),
     tag("operation", snapshot.operationId),
+    ...(snapshot.clusterId ? [tag("cluster", snapshot.clusterId)] : []),
     ...(snapshot.owners ? [tag("owners", snapshot.owners.join("~"))] : []),
   ];
   return { host: `${owner.serviceName}.${snapshot.key}`, tags };
@@ -129,6 +131,13 @@ export const NOTE_TAG = "shoal-note";
 export const noteTags = (snapshotId: string) => [NOTE_TAG, tag(INCOMPLETE_TAG, snapshotId)];
 export const isNoteOn = (note: Snapshot, { id }: Snapshot) =>
   tagValues(note, INCOMPLETE_TAG).some((it) => it !== "" && id.startsWith(it));
+
+/** Returns the snapshots that another cluster has saved since this one began to. Earlier ones may be its past. */
+export function concurrentSnapshots(snapshots: readonly Snapshot[], clusterId = ""): Set<Snapshot> {
+  const first = snapshots.findIndex((it) => tagValue(it, "cluster") === clusterId);
+  const later = first < 0 ? [] : snapshots.slice(first);
+  return new Set(later.filter((it) => ![clusterId, ""].includes(tagValue(it, "cluster"))));
+}
 
 export const isComplete = ({ tags }: Snapshot) => !tags.includes(INCOMPLETE_TAG);
 

@@ -1,5 +1,6 @@
 /** The decisions of `shoal import` that need no I/O. test/lab/import/import.test.ts runs it against Docker Swarm. */
 import { describe, expect, test } from "bun:test";
+import type { VolumeInfo } from "../../../../agent/specs/volumes.ts";
 import { renderPlan } from "../../../../agent/client/cli/import/import-text.ts";
 import { checkBack } from "../../../../agent/client/import/back.ts";
 import { checkGroup } from "../../../../agent/client/import/group-checks.ts";
@@ -247,6 +248,22 @@ describe("the way back", () => {
       changes: [],
       places: { s_db: ["swarm3"] },
     });
+  });
+
+  test("follows data that has moved since the last task, and never starts on a stale copy", () => {
+    const copy = (ID: string, fields: Partial<VolumeInfo>): VolumeInfo => ({
+      Name: "data",
+      Node: { ID, Hostname: ID, State: "ready" },
+      Status: "in-use",
+      Users: [],
+      ...fields,
+    });
+    const stale = copy("shoal3", { Status: "stale", Stale: { Reason: "moved", MovedTo: "h2" } });
+    const current = copy("shoal2", { Users: [{ Service: "s_db", Slot: 1, HasLeft: false }] });
+    const plan = (...copies: VolumeInfo[]) =>
+      checkBack(imported(), recordOf(group, "imported"), copies);
+    expect(plan(stale, current)).toMatchObject({ problems: [], places: { s_db: ["swarm2"] } });
+    expect(plan(stale).problems).toEqual(matching(/data on shoal3 is stale/));
   });
 
   test("is refused before any downtime if Swarm could not run the group", () => {

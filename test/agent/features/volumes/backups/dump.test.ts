@@ -1,10 +1,13 @@
 /** Runs the script that guards a dump command in this host's shell. */
 import { expect, test } from "bun:test";
 import { existsSync } from "node:fs";
-import { GUARDED_COMMAND } from "../../../../../agent/features/volumes/backups/dump.ts";
+import {
+  GUARDED_COMMAND,
+  untilTrailer,
+} from "../../../../../agent/features/volumes/backups/dump.ts";
 
 const start = (command: string) =>
-  Bun.spawn(["sh", "-c", GUARDED_COMMAND, "sh", command], {
+  Bun.spawn(["sh", "-c", GUARDED_COMMAND, "sh", command, "END"], {
     stdin: "pipe",
     stderr: "pipe",
     detached: true,
@@ -29,3 +32,27 @@ test.each(["", "trap '' TERM;"])(
   },
   60_000,
 );
+
+test("a successful command lives on until its output has been confirmed", async () => {
+  const child = start("printf rows");
+  let text = "";
+  for await (const chunk of child.stdout.values({ preventCancel: true })) {
+    text += new TextDecoder().decode(chunk);
+    if (text.endsWith("END")) break;
+  }
+  expect([text, await Promise.race([child.exited, Bun.sleep(200)])]).toEqual([
+    "rowsEND",
+    undefined,
+  ]);
+  await child.stdin.write("\n");
+  await child.stdin.flush();
+  expect(await child.exited).toBe(0);
+});
+
+test.each([1, 2, 5, 100])("the trailer is removed from chunks of %d bytes", (size) => {
+  const split = untilTrailer("END");
+  const chunks = "EN rows EENDlate".match(new RegExp(`.{1,${size}}`, "g")) ?? [];
+  const parts = chunks.map((chunk) => split(Buffer.from(chunk)));
+  expect(Buffer.concat(parts.map(({ bytes }) => bytes)).toString()).toBe("EN rows E");
+  expect(parts.filter(({ isLast }) => isLast)).toHaveLength(1);
+});

@@ -1,0 +1,174 @@
+/** Changes of a project that would put a database on other data, or beside itself. */
+import { beforeEach, expect, test } from "bun:test";
+import { composeToModel } from "../../../../agent/specs/stacks/compose/compose.ts";
+import { planStack } from "../../../../agent/specs/stacks/plan.ts";
+import { updateAction } from "../../../../agent/specs/validate/service-change.ts";
+import { findUndecided } from "../../../../core/inventory/undecided.ts";
+import { whyImmovable } from "../../../../core/maintenance/rebalance-plan.ts";
+import { volumeId } from "../../../../core/objects/volume.ts";
+import { shouldRun } from "../../../../core/placement/slot.ts";
+import { volumesOf } from "../../../../core/volumes/task-volumes.ts";
+import { record } from "../../../core/inventory/fixture.ts";
+import { createScenario } from "./scenario.ts";
+
+let s: ReturnType<typeof createScenario>;
+beforeEach(() => {
+  s = createScenario();
+  const volumeReport = "complete" as const;
+  for (const { id } of s.view.nodes())
+    s.apply([{ type: "update", table: "node", id, set: { volumeReport } }]);
+});
+
+const addCopy = (nodeId: string, name: string) =>
+  s.apply([record(nodeId, name, { hostname: `host-${nodeId}` })]);
+
+/** The nodes report the volumes that their tasks create. */
+function run(seconds: number): void {
+  for (let second = 0; second < seconds; second++) {
+    s.run(1);
+    for (const task of s.view.tasks().filter(({ status }) => status.state === "running")) {
+      const { nodeId = "" } = task;
+      for (const { name } of volumesOf(task))
+        if (!s.view.volume(volumeId({ nodeId, name }))) addCopy(nodeId, name);
+    }
+  }
+}
+
+type Options = { name?: string; volumes?: object; isStackFile?: true; imagePaths?: string[] };
+
+function deploy(services: object, options: Options = {}): string {
+  const { name = "s", volumes = { a: {}, b: {} }, isStackFile, imagePaths = [] } = options;
+  const files = [{ name: "compose.yaml", text: JSON.stringify({ services, volumes }) }];
+  const project = { Files: ["compose.yaml"], Profiles: [], Paths: {} };
+  const input = { stack: name, files, env: {}, contents: {}, ...(!isStackFile && { project }) };
+  const { model } = composeToModel(input);
+  const deployment = {
+    name,
+    files,
+    model,
+    prune: true,
+    authOf: () => undefined,
+    data: { secrets: new Map(), configs: new Map() },
+    images: new Map(),
+    imageVolumes: new Map(model.services.map(({ Name }) => [Name, imagePaths])),
+    supervision: { onFailure: isStackFile ? ("keep" as const) : ("rollback" as const) },
+  };
+  const { actions, warnings } = planStack(s.view, deployment, s.tools());
+  s.apply(actions);
+  run(80);
+  return warnings.join("\n");
+}
+
+const db = (volume: string | object = "a:/data", deploy: object = {}, image = "ok:1") => ({
+  image,
+  volumes: [volume],
+  deploy,
+});
+const on = (nodeId: string) => ({ placement: { constraints: [`node.hostname==host-${nodeId}`] } });
+const tasksOf = (name = "s_db") => s.view.tasksByService(s.live(name).id).filter(shouldRun);
+const NFS = { a: { driver_opts: { type: "nfs", o: "addr=nas", device: ":/db" } } };
+
+function drain(id: string): void {
+  const { spec } = s.view.node(id) ?? expect.unreachable();
+  s.apply([
+    { type: "update", table: "node", id, set: { spec: { ...spec, Availability: "drain" } } },
+  ]);
+}
+
+test("a slot waits for an existing volume on another node, instead of creating it again", () => {
+  deploy({ db: db("a:/data", on("n1")) });
+  addCopy("n2", "s_b");
+  deploy({ db: db("b:/data") });
+  expect(tasksOf()[0]?.status.err).toContain("shoal volume move s_b --from host-n2 --node host-n1");
+  expect(s.view.volumesByName("s_b")).toHaveLength(1);
+});
+
+test("a new database waits for the drained node that has its volume", () => {
+  addCopy("n2", "s_a");
+  drain("n2");
+  expect(deploy({ db: db() })).toContain("will stay pending");
+  expect(tasksOf()[0]?.nodeId).toBeUndefined();
+});
+
+test("the advice for a drained node takes the data along", () => {
+  deploy({ db: db("a:/data", on("n1")) });
+  drain("n1");
+  run(20);
+  expect(tasksOf()[0]?.status.err).toContain("--node NODE --with-data");
+});
+
+test("a renamed project does not run beside itself on an external volume", () => {
+  const volumes = { a: { name: "pgdata", external: true } };
+  deploy({ db: db() }, { volumes });
+  expect(() => deploy({ db: db() }, { volumes, name: "t" })).toThrow("at the same time as s_db");
+});
+
+test("a renamed service does not start without its image's volume", () => {
+  const options = { imagePaths: ["/data"] };
+  deploy({ db: { image: "ok:1" } }, options);
+  expect(() => deploy({ pg: { image: "ok:1" } }, options)).toThrow("would start empty at /data");
+});
+
+test("renamed services stay with their host directories", () => {
+  const [pg, redis] = [db("/srv:/data"), db("/srv:/data", {}, "ok-too:1")];
+  const first = { a: { ...pg, deploy: on("n2") }, b: { ...redis, deploy: on("n1") } };
+  deploy(first);
+  deploy({ c: pg, d: redis });
+  expect(["s_c", "s_d"].map((name) => tasksOf(name)[0]?.nodeId)).toEqual(["n2", "n1"]);
+});
+
+test("a rollback does not return to another subpath", () => {
+  const at = (subpath: string) =>
+    db({ type: "volume", source: "a", target: "/d", volume: { subpath } });
+  deploy({ db: at("16") });
+  deploy({ db: at("17") });
+  expect(() => s.rollBack()).toThrow("would lose sight of its data in volume s_a/17");
+});
+
+test("a service's own rollback to another volume raises an alert", () => {
+  const update = { update_config: { failure_action: "rollback", monitor: "60s" } };
+  deploy({ db: db("a:/data", update) }, { isStackFile: true });
+  deploy({ db: db("b:/data", update, "crash:30") }, { isStackFile: true });
+  expect(findUndecided(s.view, s.view.volumes())[0]?.text).toContain("has written to volume s_b");
+});
+
+test("scaling down to one replica keeps slot 1, even while it restarts", () => {
+  deploy({ db: db("a:/data", { replicas: 2 }) });
+  const { id, nodeId = "" } = tasksOf().find(({ slot }) => slot === 1) ?? expect.unreachable();
+  const status = { state: "failed" as const, atMs: s.nowMs(), message: "started" };
+  s.apply([{ type: "task-status", id, nodeId, status }]);
+  const service = s.live("s_db");
+  const spec = { ...service.spec, Mode: { Replicated: { Replicas: 1 } } };
+  s.apply([updateAction(s.view, service, spec, { version: service.version, nowMs: s.nowMs() })]);
+  run(20);
+  expect(tasksOf().map(({ slot }) => slot)).toEqual([1]);
+});
+
+test.each([
+  ["is no longer stateful", db(), db(), { isStackFile: true as const }],
+  [
+    "at the same time",
+    db(),
+    db("a:/data", { replicas: 2, labels: { "shoal.stateful": "true" } }),
+    {},
+  ],
+  [
+    "can no longer run",
+    db("a:/data", { mode: "global", ...on("n1") }),
+    db("a:/data", { mode: "global", ...on("n2") }),
+    {},
+  ],
+])("the plan warns: %s", (text, first, second, options) => {
+  deploy({ db: first });
+  expect(deploy({ db: second }, options)).toContain(text);
+});
+
+test("a volume on a disk cannot become an NFS share under its name", () => {
+  deploy({ db: db() });
+  expect(() => deploy({ db: db() }, { volumes: NFS })).toThrow("would have no effect");
+});
+
+test("rebalancing does not start a second writer on an NFS share", () => {
+  deploy({ db: db() }, { volumes: NFS });
+  expect(whyImmovable(s.view, s.live("s_db"))).toContain("two tasks would write");
+});

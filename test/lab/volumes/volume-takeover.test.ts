@@ -1,0 +1,114 @@
+/** The data of stateful tasks that 0.3.0 has started with an anonymous volume for their image's `VOLUME`. */
+import { beforeAll, expect, test } from "bun:test";
+import { mkdirSync } from "node:fs";
+import { join } from "node:path";
+import { buildCommit, commitObstacle, releaseCommit } from "../../../scripts/build-commit.ts";
+import { DEFAULT_BINARY } from "../../../scripts/lab/lab.ts";
+import { importResticImage, RESTIC_IMAGE } from "../support/backup/restic.ts";
+import { describeLab, formSwarm, waitFor } from "../support/lab.ts";
+
+const POLL = { intervalMs: 300 };
+const IMAGE = "localhost/pg:1";
+const SERVICES = {
+  scaled: "",
+  removed: "",
+  replaced: " --mount source=outer,target=/pg",
+  mistyped: "",
+};
+const obstacle = await commitObstacle(releaseCommit("0.3.0"));
+const options = { hosts: 2, isFullOnly: true, ...(obstacle && { obstacle }) };
+
+describeLab("anonymous volumes after an upgrade", options, (lab) => {
+  const run = (line: string) => lab().host(1).run(line.split(" "));
+  const failure = async (line: string) => {
+    const { code, stdout, stderr } = await lab().host(1).tryRun(line.split(" "));
+    expect(code).not.toBe(0);
+    return `${stdout}${stderr}`;
+  };
+  const create = (name: string, flags = "") =>
+    run(
+      `docker service create --name ${name} --no-resolve-image --stop-grace-period 1s --constraint node.hostname==h2 -l shoal.stateful=true${flags} ${IMAGE} sleep 9999`,
+    );
+  const inTask = (name: string, script: string) =>
+    waitFor(name, () => lab().host(1).docker("exec", `${name}.1`, "sh", "-ec", script), POLL);
+  const expectRow = async (name: string) =>
+    expect(await inTask(name, "cat /pg/data/f || echo none")).toBe(name);
+  const untilGone = (name: string) => {
+    const list = () => lab().host(2).engine("ps", "-aq", "--filter", `name=${name}.`);
+    return waitFor("the container's removal", async () => (await list()) === "", POLL);
+  };
+
+  beforeAll(async () => {
+    const start = async (binary: string) => {
+      for (const host of lab().hosts) {
+        if (host.isAgentAlive()) await host.killAgent();
+        await host.install(binary);
+        await host.startAgent();
+      }
+    };
+    await start(await buildCommit(releaseCommit("0.3.0")));
+    await formSwarm(lab(), "worker");
+    await importResticImage(lab(), lab().hosts);
+    // The manager cannot read the image, so only the node knows of its volume.
+    const tar = join(lab().dir, "restic-image.tar");
+    await lab().host(2).engine("import", "-c", "VOLUME /pg/data", tar, IMAGE);
+    for (const [name, flags] of Object.entries(SERVICES)) {
+      await create(name, flags);
+      await inTask(name, `echo ${name} > /pg/data/f; echo done`);
+    }
+    await start(DEFAULT_BINARY);
+    await waitFor("markers", () => run("shoal volume accept outer --node h2"), POLL);
+  });
+
+  test("a service that is scaled down and up keeps its data", async () => {
+    for (let round = 0; round < 2; round++) {
+      await run("docker service scale --detach scaled=0");
+      await untilGone("scaled");
+      await run("docker service scale scaled=1");
+      await expectRow("scaled");
+    }
+  });
+
+  test("a service that is created again finds its data, also in a new volume", async () => {
+    for (const flags of ["", " --mount source=fresh,target=/pg/data"]) {
+      await run("docker service rm removed");
+      await untilGone("removed");
+      await create("removed", flags);
+      await expectRow("removed");
+    }
+  });
+
+  test("no move leaves that data behind, and no task starts on a volume that lacks it", async () => {
+    await run("docker service update --force --constraint-rm node.hostname==h2 replaced");
+    await expectRow("replaced");
+    expect(await failure("shoal volume move outer --node h1")).toContain("data at /pg/data");
+    const update = "docker service update --mount-add source=outer,target=/pg/data replaced";
+    await failure(update);
+    expect(await run("docker service ps --no-trunc replaced")).toContain("which has none of it");
+    await run("docker service update --mount-add source=inner,target=/pg/data replaced");
+    await expectRow("replaced");
+  });
+
+  test("no rollback leaves the volume into which a task that never ran has moved the data", async () => {
+    const update = "docker service update --no-resolve-image";
+    await failure(
+      `${update} --mount-add source=new,target=/pg/data --image localhost/no:1 mistyped`,
+    );
+    expect(await failure("docker service rollback mistyped")).toContain("its data in new");
+    await run(`${update} --image ${IMAGE} mistyped`);
+    await expectRow("mistyped");
+  });
+
+  test("a backup is refused if its repository is inside the volume", async () => {
+    const device = join(lab().dir, "device");
+    mkdirSync(join(device, "backups"), { recursive: true });
+    await lab().host(1).run(["sh", "-c", "echo password | docker secret create key -"]);
+    const driver = ["type=none", "o=bind", `device=${device}`].map((it) => `volume-opt=${it}`);
+    const labels = [`repository=${device}/backups`, "password-secret=key", `image=${RESTIC_IMAGE}`];
+    await create(
+      "nested",
+      ` --mount source=nested,target=/pg/data,${driver.join()} -l shoal.backup.${labels.join(" -l shoal.backup.")}`,
+    );
+    expect(await failure("shoal volume backup nested")).toContain("is inside volume nested");
+  });
+});
