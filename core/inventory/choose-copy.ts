@@ -84,6 +84,13 @@ export function planAcceptance(
   const users = usersToAccept(view, copy, isForced);
   if (!users.every(({ serviceName }) => isAllowed(serviceName)))
     throw refuse("a service outside your stacks uses it");
+  // Without a slot to return, the other copy would stay that of a service that is deployed again.
+  const isUsed = (it: Volume) =>
+    it.id !== copy.id && !it.stale && it.users.some(({ hasLeft }) => !hasLeft);
+  if (users.length === 0 && stale && view.volumesByName(name).some(isUsed))
+    throw refuse(
+      "no service would return to it; deploy its service first, with 0 replicas to keep it from starting",
+    );
   const stray = users.find((user) => wouldStartElsewhere(view, user, copy));
   if (stray) {
     throw refuse(

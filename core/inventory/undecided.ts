@@ -169,7 +169,9 @@ function ofRemovedNodes(
     copy.users.flatMap((user) => {
       const { serviceName, slot, hasLeft } = user;
       const service = hasLeft ? undefined : view.serviceByName(serviceName);
-      const pinnedId = service?.slots?.[slot]?.nodeId;
+      // A service that has been created again is pinned by this record.
+      const pin = service && isStateful(service.spec) ? (service.slots?.[slot] ?? copy) : undefined;
+      const pinnedId = pin?.nodeId;
       if (
         !service ||
         pinnedId === undefined ||

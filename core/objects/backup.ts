@@ -49,8 +49,8 @@ export type BackupTimer = {
  */
 export type ClusterBackup = BackupSettings & {
   sealedKeys: string;
-  /** The nodes that have saved to the repository, and must therefore find it again. Needs feature level 4. */
-  savedOn?: NodeId[];
+  /** Set once the repository exists, so that it is never created again. Needs feature level 4. */
+  hasSaved?: true;
 };
 
 /** The named local volumes of one replica, on one node. */

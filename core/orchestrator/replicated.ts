@@ -8,7 +8,7 @@
  *
  * Source: SwarmKit manager/orchestrator/replicated.
  */
-import { writtenDataOf } from "../objects/local-data.ts";
+import { localVolumeMounts } from "../objects/local-data.ts";
 import { maxUnavailableOf } from "../objects/max-unavailable.ts";
 import { mayServe } from "../objects/node.ts";
 import {
@@ -166,8 +166,12 @@ function isServing(draft: PlanDraft, slot: Slot): boolean {
 function inKeepOrder(draft: PlanDraft, service: Service, slots: readonly Slot[]): Slot[] {
   const stable = stableServiceOf(service);
   // A single replica is slot 1 again after each return from 0, so any other slot's data would be left then.
-  const hasOwnData = replicasOf(service.spec) === 1 && writtenDataOf(service.spec).length > 0;
-  if (hasOwnData && !stable) return slots.toSorted((a, b) => a.number - b.number);
+  const hasOwnData =
+    replicasOf(service.spec) === 1 &&
+    localVolumeMounts(service.spec.TaskTemplate).some(({ isWritable }) => isWritable);
+  const inOrder = hasOwnData && !stable ? slots.toSorted((a, b) => a.number - b.number) : [];
+  if (inOrder[0]?.tasks.some(({ nodeId = "" }) => mayServe(draft.view.node(nodeId))))
+    return inOrder;
   const countByNode = new Map<string, number>();
   const rated = slots.map((slot) => {
     const task = bestTask(draft, slot);

@@ -196,9 +196,16 @@ export function findDataPlaces(view: ClusterView): DataPlaces {
         else if (users.every((it) => isFormerGlobal(view, it)) && !kinds.has(nodeId))
           kinds.set(nodeId, "unused");
       }
-      return [...kinds]
-        .filter(([nodeId]) => !view.volume(volumeId({ nodeId, name }))?.stale)
-        .map(([nodeId, kind]) => ({ name, nodeId, kind }));
+      // A restore in place makes another service's only copy incomplete for a while.
+      const restored = copiesOf(name).incomplete.filter(({ users }) =>
+        users.some((it) => it.serviceName !== serviceName && it.slot > 0 && !it.hasLeft),
+      );
+      return [
+        ...[...kinds]
+          .filter(([nodeId]) => !view.volume(volumeId({ nodeId, name }))?.stale)
+          .map(([nodeId, kind]) => ({ name, nodeId, kind })),
+        ...restored.map(({ nodeId }): Place => ({ name, nodeId, kind: "shared" })),
+      ];
     });
 
   /** The task history covers nodes that do not report volumes, and the moment before a new volume is reported. */

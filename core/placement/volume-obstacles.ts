@@ -83,6 +83,9 @@ export function volumeObstacles(
         ...describeLoss(volume, service.spec, task.slot),
         isTemporary: false,
       };
+    // A migration would succeed on the empty volume, and the disk that returns would then count as outdated.
+    const owner = volume.loss && task.jobIteration !== undefined && statefulUserOf(view, volume);
+    if (owner) return { ...describeLoss(volume, owner.spec, owner.slot), isTemporary: false };
     return service && isWritable
       ? leftObstacle(view, places, { service, task }, volume)
       : undefined;
@@ -134,6 +137,15 @@ function storageObstacle(
   return undefined;
 }
 
+/** Returns a stateful slot whose data is in the copy. */
+export function statefulUserOf(view: ClusterView, copy: Volume) {
+  return copy.users.flatMap((user) => {
+    const spec = view.serviceByName(user.serviceName)?.spec;
+    const isUser = !user.hasLeft && spec && isStateful(spec) && isMounting(view, user, copy);
+    return isUser ? { spec, slot: user.slot } : [];
+  })[0];
+}
+
 function fenceObstacle(name: string, { id, details }: Operation): VolumeObstacle {
   return {
     text: `volume ${name} is locked by a ${details.kind} operation`,
@@ -161,7 +173,7 @@ export function staleObstacle(copy: Volume, own: Volume | undefined): VolumeObst
   }
   const user = own ? undefined : copy.users.find(({ hasLeft }) => !hasLeft);
   const fix = user
-    ? `repeat the restore (shoal volume restore ${user.serviceName}), or delete that copy and start without its data (${remove} --force)`
+    ? `repeat the restore (shoal volume restore ${user.serviceName} --slot ${user.slot || hostname}), or delete that copy and start without its data (${remove} --force)`
     : `repeat the restore or move that wrote it, or delete that copy (${remove})`;
   return { ...base, text: `${text} incomplete`, fix };
 }
@@ -226,7 +238,8 @@ export function dataElsewhere(
     if (own.some(({ nodeId }) => nodeId === node.id)) continue;
     const local = view.volume(volumeId({ nodeId: node.id, name }));
     // The spec may name an existing volume, such as a restored one, which must not be created again here.
-    const isNamed = own.length === 0 && !local && node.volumeReport && isSingle(view, task);
+    const isNamed =
+      isWritable && own.length === 0 && !local && node.volumeReport && isSingle(view, task);
     const named = isNamed
       ? places.of(task).filter((it) => it.name === name && it.kind !== "left")
       : [];

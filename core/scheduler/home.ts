@@ -33,7 +33,7 @@ export function explainReturnNode(task: Task, node: NodeObject, failed: Filter):
 
 /** Explains why a slot waits although its node is gone (`shoal.stateful.on-node-removal`). */
 export function explainRemovedNode({ serviceName, slot }: Task): string {
-  return `the node of slot ${slot} was removed: restore its volumes on another node (shoal volume restore), or start the slot without its data (${moveCommand(serviceName, slot)})`;
+  return `the node of slot ${slot} was removed: restore its volumes on another node (shoal volume restore ${serviceName} --slot ${slot}), or start the slot without its data (${moveCommand(serviceName, slot)})`;
 }
 
 export function explainStoppedSlot({ serviceName, slot }: Task): string {

@@ -1,4 +1,5 @@
 /** Chooses a node for a task from the nodes that hold its data. See core/volumes/DESIGN.md. */
+import { statefulUserOf } from "../placement/volume-obstacles.ts";
 import type { NodeId, UnixMs } from "../ids.ts";
 import { engineOutageOf } from "../objects/engine-outage.ts";
 import { shutdownPhaseOf } from "../objects/host-shutdown.ts";
@@ -20,7 +21,6 @@ import {
 import { FAILURES_MAX, failureKey, type NodeInfo, withoutTask } from "../placement/node-info.ts";
 import { tasksInSlot } from "../placement/slot.ts";
 import type { ClusterView } from "../store/view.ts";
-import { isMounting } from "../volumes/task-volumes.ts";
 import { moveCommand, nameOf } from "./home.ts";
 
 /** Either the chosen node, or the reason why the task waits for the node `nodeId`. */
@@ -99,8 +99,11 @@ function temporaryObstacle(
 ): string | undefined {
   const { node } = info;
   const obstacle = requirements.volumeObstacle?.(node);
+  const spec = view.service(task.serviceId)?.spec;
+  // Several replicas would spread over other copies anyway.
+  const isNeeded = place.kind !== "left" && spec && isStateful(spec) && replicasOf(spec) === 1;
   // An operation can end by moving the data, so the state of this node does not matter.
-  const isAwaited = obstacle?.isTemporary || place.kind === "own";
+  const isAwaited = obstacle?.isTemporary || place.kind === "own" || isNeeded;
   if (obstacle) return isAwaited ? `${obstacle.text}; ${obstacle.fix}` : undefined;
   // A failover during a move would leave the task on an empty volume, next to which the moved data would be useless.
   if (isBeingMoved(view, place)) return "the volume is being moved or restored";
@@ -116,14 +119,7 @@ function temporaryObstacle(
     ? `the node's state is ${node.status.state}`
     : `the node's availability is ${node.spec.Availability}`;
   if (isActive && mayReturnSoon(node)) return absence;
-  const spec = view.service(task.serviceId)?.spec;
-  // Several replicas would spread over other copies anyway.
-  if (
-    ["shared", "unused"].includes(place.kind) &&
-    spec &&
-    isStateful(spec) &&
-    replicasOf(spec) === 1
-  )
+  if (place.kind !== "own" && isNeeded)
     return `${absence}; bring it back, or start without the data (${moveCommand(task.serviceName, task.slot)})`;
   if (place.kind === "own" && waitsForPausedNode(view, task, node))
     return `${absence}; activate it, or drain it to move the task without its data`;
@@ -154,13 +150,10 @@ export function waitsForPausedNode(
 function jobWait(view: ClusterView, task: Task, places: readonly Place[]): DataChoice | undefined {
   for (const place of places) {
     const [node, copy] = [view.node(place.nodeId), view.volume(volumeId(place))];
-    const owner = copy?.users.find((user) => {
-      const spec = view.serviceByName(user.serviceName)?.spec;
-      return !user.hasLeft && spec && isStateful(spec) && isMounting(view, user, place);
-    });
+    const owner = copy && statefulUserOf(view, copy);
     const isExcluded = node && !matchesConstraints(task.spec.Placement?.Constraints ?? [], node);
     if (!copy || !owner || isExcluded) continue;
-    const wait = `waiting for node ${copy.hostname}, whose volume ${place.name} has the data of ${owner.serviceName}: make that node ready and active, with room for the job, or move the data (shoal volume move, or shoal volume restore --all)`;
+    const wait = `waiting for node ${copy.hostname}, whose volume ${place.name} has the data of ${owner.spec.Name}: make that node ready and active, with room for the job, or move the data (shoal volume move, or shoal volume restore --all)`;
     return { wait, nodeId: place.nodeId };
   }
   return undefined;

@@ -76,12 +76,7 @@ export function followRenames({ actions, deployment, warnings }: Draft, before: 
       refuseEmptyTwin(spec, former.spec);
     const [path] = dataBindPaths(spec.TaskTemplate);
     if (path === undefined || !isStateful(spec) || writtenBy(spec).length > 0) continue;
-    const isTwin = (other: ServiceSpec) =>
-      programOf(other.TaskTemplate) === programOf(spec.TaskTemplate) &&
-      dataBindPaths(other.TaskTemplate).includes(path);
-    const twins = formers.filter((it) => isTwin(it.spec));
-    const isOnly = twins.length === 1 && added.filter((it) => isTwin(it.spec)).length === 1;
-    const slots = isOnly ? twins[0]?.slots : undefined;
+    const { slots } = formerOf(spec, path, formers, added) ?? {};
     const pins = Object.entries(slots ?? {}).flatMap(([slot, { nodeId }]) =>
       nodeId === undefined ? [] : [[slot, { nodeId }] as const],
     );
@@ -93,6 +88,24 @@ export function followRenames({ actions, deployment, warnings }: Draft, before: 
   }
 }
 
+type Specified = Pick<Service, "spec">;
+
+/** Returns the only removed service with that host directory. If several have it, their programs decide. */
+function formerOf(
+  spec: ServiceSpec,
+  path: string,
+  removed: Service[],
+  added: Specified[],
+): Service | undefined {
+  const hasPath = (it: Specified) => dataBindPaths(it.spec.TaskTemplate).includes(path);
+  const isTwin = (it: Specified) =>
+    hasPath(it) && programOf(it.spec.TaskTemplate) === programOf(spec.TaskTemplate);
+  const isMatch = [hasPath, isTwin].find((test) =>
+    [removed, added].every((list: Specified[]) => list.filter(test).length === 1),
+  );
+  return isMatch && removed.find(isMatch);
+}
+
 function refuseEmptyTwin(spec: ServiceSpec, former: ServiceSpec): void {
   if (programOf(spec.TaskTemplate) !== programOf(former.TaskTemplate)) return;
   const taken = targetsOf(former);
@@ -102,7 +115,7 @@ function refuseEmptyTwin(spec: ServiceSpec, former: ServiceSpec): void {
     if (name === undefined && taken.includes(path)) continue;
     const keep = name
       ? `mount a volume with the name ${name} there`
-      : "deploy it once under its former name";
+      : "deploy it once under its former name, and mount the volume that it then has by name";
     throw refusal(
       `service ${spec.Name} would start empty at ${path}, where ${former.Name} has its data: ${keep}, or remove ${former.Name} first to start empty`,
     );

@@ -1,4 +1,5 @@
 /** Warns if the tasks of a new or updated service would miss their data, or share it with a second writer. */
+import { dataElsewhere } from "../../../core/placement/volume-obstacles.ts";
 import { matchesConstraints } from "../../../core/placement/constraint.ts";
 import type { UnixMs } from "../../../core/ids.ts";
 import { REPOSITORY_LABEL, skippedVolumesText } from "../../../core/objects/backup-labels.ts";
@@ -94,14 +95,22 @@ function missedData(view: ClusterView, spec: ServiceSpec, replicas: number): str
       const failed = failedFilter(requirements, { ...info, node });
       return failed && failed.name !== "volume" ? `fails the ${failed.name} filter` : undefined;
     };
-    if (equals.some((place) => obstacleAt(place) === undefined)) return [];
     const name = `${spec.Name}.${task.slot}`;
-    const cause = `volume ${best.name} is on ${holderName(view, best)}, which ${obstacleAt(best)}`;
     const pinnedId = pinnedNodeOf(view, service, task.slot, nowMs);
+    const pinned = view.node(pinnedId ?? "");
+    const elsewhere =
+      pinned && dataElsewhere(view, dataPlaces, task, pinned, (id) => !view.node(id));
+    if (elsewhere) return [`a new task of ${name} will stay pending: ${elsewhere}`];
+    if (equals.some((place) => obstacleAt(place) === undefined)) return [];
+    const cause = `volume ${best.name} is on ${holderName(view, best)}, which ${obstacleAt(best)}`;
     const holder = view.node(best.nodeId);
     const isAway =
-      holder?.status.state === "down" || (holder && holder.spec.Availability !== "active");
-    const isAwaited = ["shared", "unused"].includes(best.kind) && pinnedId === undefined && isAway;
+      holder && (holder.status.state === "down" || holder.spec.Availability !== "active");
+    const isAwaited =
+      ["shared", "unused"].includes(best.kind) &&
+      pinnedId === undefined &&
+      isAway &&
+      matchesConstraints(spec.TaskTemplate.Placement?.Constraints ?? [], holder);
     const waits = isStateful(spec) && (pinnedId === best.nodeId || isAwaited);
     const { hasDevice, directory } = view.volume(volumeId(best)) ?? {};
     const unless = hasDevice && !directory?.isLocal ? ", unless the nodes share its device" : "";

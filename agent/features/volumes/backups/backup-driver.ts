@@ -22,7 +22,7 @@ import type { OperationRun } from "../../../manager/operation-runner.ts";
 import { anonymousDataText } from "../../../platform/engine/anonymous-data.ts";
 import { nodeName } from "../../../specs/request/lookup.ts";
 import { applyRetention, finishRetention, retentionLock } from "./retention.ts";
-import { concurrentSnapshots, dumpFileName, dumpSourceOf, replicaSeries } from "./snapshot-tags.ts";
+import { dumpFileName, dumpSourceOf, replicaSeries } from "./snapshot-tags.ts";
 import {
   acquireLocks,
   copiesOf,
@@ -159,11 +159,9 @@ async function openRepository(deps: DriverDeps, run: Run, slot: BackupSlot): Pro
   const message = `Opening repository ${policy.repository} for ${nameOf(run, slot)}`;
   const { snapshots = [], isNewRepository } = await runStep(deps, run, slot, list, message);
   await run.commit((view) => {
-    const foreign = concurrentSnapshots(snapshots, view.cluster()?.id);
-    const own = snapshots.filter((it) => !foreign.has(it));
     const input = {
       slot,
-      snapshots: adoptSnapshots(requireService(view, serviceId), own),
+      snapshots: adoptSnapshots(requireService(view, serviceId), snapshots),
       newId: newDataId(id, slot),
     };
     const { current, actions } = planSnapshot(view, details, input);

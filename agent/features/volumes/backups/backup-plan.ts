@@ -17,7 +17,14 @@ import type { Snapshot } from "../../../../net/rpc/backup-schemas.ts";
 import { findOwners, guestText, type Owners } from "./owners.ts";
 import { isDirectoryRepository } from "../../../../core/objects/backup-labels.ts";
 import { damagedSharer, describeDamage } from "../../../../core/volumes/shared-storage.ts";
-import { dataOf, dumpSourceOf, isDump, tagValue, tagValues } from "./snapshot-tags.ts";
+import {
+  concurrentSnapshots,
+  dataOf,
+  dumpSourceOf,
+  isDump,
+  tagValue,
+  tagValues,
+} from "./snapshot-tags.ts";
 import { copiesOf, requireBackupNode, requireService } from "./steps.ts";
 
 type Current = NonNullable<VolumeBackupDetails["current"]>;
@@ -67,7 +74,10 @@ export function planSnapshot(
   const { serviceId, serviceName, policy, isForced, only } = details;
   requireUsable(view, serviceId, slot);
   const service = requireService(view, serviceId);
-  const found = findOwners(view, service, snapshots, slot, policy.dump !== undefined);
+  const clusterId = view.cluster()?.id;
+  const foreign = concurrentSnapshots(snapshots, clusterId);
+  const own = snapshots.filter((it) => !foreign.has(it));
+  const found = findOwners(view, service, own, slot, policy.dump !== undefined);
   const forced = found.guests.filter(({ key }) => isForced && key === (only ?? key));
   const guests = found.guests.filter((it) => !forced.includes(it));
   const present = [...found.present, ...forced.map(({ key }) => key)];
@@ -109,7 +119,10 @@ export function planSnapshot(
       const saved = dataOf(it, copy.name);
       return saved && saved.id === known?.id && saved.epoch > known.epoch;
     });
-    const isKept = known && !isOvertaken && !isTaken && !isSuspect;
+    // The cluster from which this one has restored the data may go on with it.
+    const last = snapshots.findLast((it) => dataOf(it, copy.name)?.id === known?.id);
+    const isForeign = last && ![clusterId, ""].includes(tagValue(last, "cluster"));
+    const isKept = known && !isOvertaken && !isForeign && !isTaken && !isSuspect;
     hasForked ||= !isKept;
     return { name: copy.name, ...(isKept ? known : edits.setData(copy, newId)) };
   });

@@ -2,7 +2,6 @@
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { hasDataIdentity } from "../../../../core/store/levels.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
-import { isDirectoryRepository } from "../../../../core/objects/backup-labels.ts";
 import { ClusterError, refusal } from "../../../../core/errors.ts";
 import { shortId, type BackupDetails } from "../../../../core/objects/backup.ts";
 import { sizeText } from "../../../../core/text.ts";
@@ -37,11 +36,7 @@ export async function driveClusterBackup(
 ): Promise<void> {
   const cluster = run.read((view) => view.cluster());
   if (!cluster?.backup) throw refusal("backups of the cluster state have been disabled");
-  const { repository, keep, timeoutMs, savedOn = [] } = cluster.backup;
-  // Each manager may have a directory of its own.
-  const mustExist = isDirectoryRepository(repository)
-    ? savedOn.includes(deps.nodeId)
-    : savedOn.length > 0;
+  const { repository, keep, timeoutMs, hasSaved: mustExist = false } = cluster.backup;
   await acquireLocks(run, () => ({
     locks: [repositoryLock(repository)],
     message: `Saving the cluster state in ${repository}`,
@@ -75,8 +70,7 @@ export async function driveClusterBackup(
     withRestic(resticOptions({ ...deps, signal }, access), async (restic) => {
       const text = await save(restic);
       deps.onSaved();
-      if (!mustExist)
-        await run.commit((view) => ({ actions: noteSaved(view, repository, deps.nodeId) }));
+      if (!mustExist) await run.commit((view) => ({ actions: noteSaved(view, repository) }));
       if (Object.keys(keep).length === 0) return text;
       await forgetSnapshots(restic, { tags, keep }).catch((error: unknown) => {
         if (!(error instanceof ClusterError)) throw error;
@@ -88,12 +82,17 @@ export async function driveClusterBackup(
   await run.commit({ state: "done", message });
 }
 
-function noteSaved(view: ClusterView, repository: string, nodeId: string): StoreAction[] {
+function noteSaved(view: ClusterView, repository: string): StoreAction[] {
   const { id = "", version: ifVersion = 0, backup } = view.cluster() ?? {};
   if (backup?.repository !== repository || !hasDataIdentity(view)) return [];
-  const savedOn = [...(backup.savedOn ?? []).filter((it) => view.node(it)), nodeId];
   return [
-    { type: "update", table: "cluster", id, ifVersion, set: { backup: { ...backup, savedOn } } },
+    {
+      type: "update",
+      table: "cluster",
+      id,
+      ifVersion,
+      set: { backup: { ...backup, hasSaved: true } },
+    },
   ];
 }
 

@@ -1,11 +1,12 @@
 /** Changes of a project that would put a database on other data, or beside itself. */
 import { beforeEach, expect, test } from "bun:test";
+import { planAcceptance } from "../../../../core/inventory/choose-copy.ts";
 import { composeToModel } from "../../../../agent/specs/stacks/compose/compose.ts";
 import { planStack } from "../../../../agent/specs/stacks/plan.ts";
 import { updateAction } from "../../../../agent/specs/validate/service-change.ts";
 import { findUndecided } from "../../../../core/inventory/undecided.ts";
 import { whyImmovable } from "../../../../core/maintenance/rebalance-plan.ts";
-import { volumeId } from "../../../../core/objects/volume.ts";
+import { type Volume, volumeId } from "../../../../core/objects/volume.ts";
 import { shouldRun } from "../../../../core/placement/slot.ts";
 import { volumesOf } from "../../../../core/volumes/task-volumes.ts";
 import { record } from "../../../core/inventory/fixture.ts";
@@ -78,9 +79,39 @@ function drain(id: string): void {
 test("a slot waits for an existing volume on another node, instead of creating it again", () => {
   deploy({ db: db("a:/data", on("n1")) });
   addCopy("n2", "s_b");
-  deploy({ db: db("b:/data") });
+  expect(deploy({ db: db("b:/data") })).toContain("will stay pending");
   expect(tasksOf()[0]?.status.err).toContain("shoal volume move s_b --from host-n2 --node host-n1");
   expect(s.view.volumesByName("s_b")).toHaveLength(1);
+});
+
+test.each<Partial<Volume>>([{ stale: { reason: "incomplete" } }, { loss: "missing" }])(
+  "a new job or database does not start beside another's data that is %j",
+  (set) => {
+    deploy({ db: db() });
+    const { id } = s.view.volumesByName("s_a")[0] ?? expect.unreachable();
+    s.apply([{ type: "update", table: "volume", id, set }]);
+    const job = db("a:/data", { mode: "replicated-job" }, "done:3");
+    deploy({ db: db(), job, other: db("a:/data", {}, "ok:2") });
+    const nodes = ["s_job", "s_other"].flatMap((name) => tasksOf(name).map(({ nodeId }) => nodeId));
+    expect(nodes).toEqual([undefined, undefined]);
+  },
+);
+
+test("a replaced copy cannot be accepted for a service that is gone", () => {
+  deploy({ db: db("a:/data", on("n1")) });
+  s.apply([record("n2", "s_a", { stale: { reason: "replaced" } })]);
+  deploy({ web: { image: "ok:1" } });
+  const copy = s.view.volume(volumeId({ nodeId: "n2", name: "s_a" })) ?? expect.unreachable();
+  const options = { newId: "new", isForced: true, isAllowed: () => true };
+  expect(() => planAcceptance(s.view, copy, options)).toThrow("deploy its service first");
+});
+
+test("a database that is deployed again after its node's removal raises an alert", () => {
+  deploy({ db: db("a:/data", on("n1")) });
+  deploy({ web: { image: "ok:1" } });
+  s.apply([{ type: "remove", table: "node", id: "n1" }]);
+  deploy({ db: db() });
+  expect(findUndecided(s.view, s.view.volumes())[0]?.text).toContain("has been removed");
 });
 
 test("a new database waits for the drained node that has its volume", () => {
@@ -115,6 +146,12 @@ test("renamed services stay with their host directories", () => {
   deploy(first);
   deploy({ c: pg, d: redis });
   expect(["s_c", "s_d"].map((name) => tasksOf(name)[0]?.nodeId)).toEqual(["n2", "n1"]);
+});
+
+test("a renamed service stays with its host directory if its command changes too", () => {
+  deploy({ a: db("/srv:/data", on("n2")) });
+  deploy({ c: { ...db("/srv:/data"), command: "serve --more" } });
+  expect(tasksOf("s_c")[0]?.nodeId).toBe("n2");
 });
 
 test("a rollback does not return to another subpath", () => {

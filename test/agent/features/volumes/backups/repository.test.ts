@@ -78,3 +78,20 @@ test.skipIf(!Bun.which("restic"))(
     );
   },
 );
+
+test.skipIf(!Bun.which("restic"))(
+  "snapshots from the future do not count as those of one day",
+  async () => {
+    const tags = ["future"];
+    await listSnapshots(restic, { tags, shouldPrepare: true });
+    const series = { host: "db.1", tags, afterMs: Date.now() + 7 * 86_400_000 };
+    await saveSnapshot(
+      restic,
+      series,
+      { fileName: "rows", feed: (write) => write(Buffer.from("a")) },
+      () => {},
+    );
+    expect(forgetSnapshots(restic, { tags, keep: { daily: 7 } })).rejects.toThrow("in the future");
+  },
+  120_000,
+);

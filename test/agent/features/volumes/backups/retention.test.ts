@@ -82,3 +82,15 @@ test.each([
     expect(cluster.repository[0]?.rows).toEqual(["row"]);
   },
 );
+
+test("two clusters that continue the same data neither expire nor restore each other's snapshots", async () => {
+  const cluster = aBackupCluster({ labels: { "shoal.backup.keep": "last=1" } }, 1);
+  const { repository, backUp, restore } = cluster;
+  await backUp();
+  const own = repository[0] ?? expect.unreachable();
+  const tags = own.tags.map((tag) => (tag.startsWith("cluster=") ? "cluster=other" : tag));
+  repository.push({ ...own, id: "f".repeat(64), atMs: own.atMs + 0.5, tags });
+  expect(restore()).rejects.toThrow("is of another cluster");
+  for (const _ of [1, 2]) expect(await backUp()).toStartWith("done");
+  expect(repository).toHaveLength(3);
+});
