@@ -170,6 +170,21 @@ describeLab(
       expect(failure).toContain("earlier backups went there");
     });
 
+    test("so does the vanished repository of the cluster state", async () => {
+      const path = join(lab.dir, "state");
+      mkdirSync(path);
+      await shoal(
+        `cluster-backup enable --repository ${path} --image ${RESTIC_IMAGE} --password-file ${join(lab.dir, "key")}`,
+      );
+      renameSync(path, `${path}.away`);
+      mkdirSync(path);
+      expect(await shoal("cluster-backup run").catch(reasonOf)).toContain(
+        "earlier backups went there",
+      );
+      expect(readdirSync(path)).toEqual([]);
+      await shoal("cluster-backup disable");
+    });
+
     test("a snapshot that lacks files is tagged, and a restore passes over it", async () => {
       const worker = lab.host(2);
       const wrapper =
