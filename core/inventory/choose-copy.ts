@@ -136,7 +136,8 @@ function wouldStartElsewhere(view: ClusterView, user: VolumeUser, copy: Volume):
 
 /** Returns the slots that use the copy. Those that have left return to it if they wait, or if there is no other. */
 function usersToAccept(view: ClusterView, copy: Volume, isForced: boolean): VolumeUser[] {
-  const all = [...currentUsers(view, copy), ...pinnedUsers(view, copy)];
+  const listed = [...currentUsers(view, copy), ...pinnedUsers(view, copy)];
+  const all = listed.length === 0 && copy.stale ? renamedUsers(view, copy) : listed;
   const hasUser = !copy.stale && all.some(({ hasLeft }) => !hasLeft);
   const waiting = all.filter((user) => {
     // The alert about a slot that has left offers --force as the way back.
@@ -149,6 +150,16 @@ function usersToAccept(view: ClusterView, copy: Volume, isForced: boolean): Volu
   const returning = waiting.filter((it) => it.hasLeft ?? tasksElsewhere(view, it, copy).length > 0);
   if (isForced && hasUser && !copy.loss && returning.length > 0) return returning;
   return hasUser || (waiting.length > 0 && !isForced && !copy.stale) ? waiting : all;
+}
+
+/** A stale copy keeps the names that its users had when they left it. */
+function renamedUsers(view: ClusterView, copy: Volume): VolumeUser[] {
+  return view
+    .volumesByName(copy.name)
+    .flatMap((other) => (other.stale ? [] : currentUsers(view, other)))
+    .filter(
+      ({ slot, hasLeft }) => !hasLeft && slot > 0 && copy.users.some((it) => it.slot === slot),
+    );
 }
 
 /** Returns the slots that wait for the copy's node, but have never run there. */

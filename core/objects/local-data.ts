@@ -83,14 +83,12 @@ export function dataBindPaths(spec: TaskSpec): string[] {
 }
 
 /** Returns the volumes, with their subpaths, and the host directories to which the spec's tasks write. */
-export function writtenDataOf({ TaskTemplate }: { TaskTemplate: TaskSpec }): string[] {
-  const mounts = localVolumeMounts(TaskTemplate).filter(({ isWritable }) => isWritable);
-  const isWhole = (name: string) => mounts.some((it) => it.name === name && !it.subpath);
-  return [
-    ...mounts.map(({ name, subpath }) => (isWhole(name) ? name : `${name}/${subpath}`)),
-    ...dataBindPaths(TaskTemplate),
-  ];
-}
+export const writtenDataOf = ({ TaskTemplate }: { TaskTemplate: TaskSpec }) => [
+  ...localVolumeMounts(TaskTemplate).flatMap(({ name, isWritable, subpath }) =>
+    isWritable ? (subpath ? `${name}/${subpath}` : name) : [],
+  ),
+  ...dataBindPaths(TaskTemplate),
+];
 
 function mountsOf({ ContainerSpec: container }: TaskSpec): Mount[] {
   const { Binds = [], VolumeDriver } = container.EngineOptions ?? {};

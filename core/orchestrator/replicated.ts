@@ -8,6 +8,7 @@
  *
  * Source: SwarmKit manager/orchestrator/replicated.
  */
+import { lastStarted } from "../placement/data-places.ts";
 import { localVolumeMounts } from "../objects/local-data.ts";
 import { maxUnavailableOf } from "../objects/max-unavailable.ts";
 import { mayServe } from "../objects/node.ts";
@@ -170,8 +171,11 @@ function inKeepOrder(draft: PlanDraft, service: Service, slots: readonly Slot[])
     replicasOf(service.spec) === 1 &&
     localVolumeMounts(service.spec.TaskTemplate).some(({ isWritable }) => isWritable);
   const inOrder = hasOwnData && !stable ? slots.toSorted((a, b) => a.number - b.number) : [];
-  if (inOrder[0]?.tasks.some(({ nodeId = "" }) => mayServe(draft.view.node(nodeId))))
-    return inOrder;
+  const lowest = inOrder[0] && bestTask(draft, inOrder[0]);
+  // A replacement that is about to start has no node yet.
+  const { nodeId = "" } =
+    (lowest?.nodeId ? lowest : lastStarted(draft.view, inOrder[0]?.tasks ?? [])) ?? {};
+  if (mayServe(draft.view.node(nodeId))) return inOrder;
   const countByNode = new Map<string, number>();
   const rated = slots.map((slot) => {
     const task = bestTask(draft, slot);

@@ -100,10 +100,15 @@ function temporaryObstacle(
   const { node } = info;
   const obstacle = requirements.volumeObstacle?.(node);
   const spec = view.service(task.serviceId)?.spec;
+  const copy = view.volume(volumeId(place));
+  const isEligible = matchesConstraints(task.spec.Placement?.Constraints ?? [], node);
   // Several replicas would spread over other copies anyway.
-  const isNeeded = place.kind !== "left" && spec && isStateful(spec) && replicasOf(spec) === 1;
+  const isNeeded =
+    isEligible && place.kind !== "left" && spec && isStateful(spec) && replicasOf(spec) === 1;
+  const isOfJob =
+    isEligible && task.jobIteration !== undefined && copy && statefulUserOf(view, copy);
   // An operation can end by moving the data, so the state of this node does not matter.
-  const isAwaited = obstacle?.isTemporary || place.kind === "own" || isNeeded;
+  const isAwaited = obstacle?.isTemporary || place.kind === "own" || isNeeded || isOfJob;
   if (obstacle) return isAwaited ? `${obstacle.text}; ${obstacle.fix}` : undefined;
   // A failover during a move would leave the task on an empty volume, next to which the moved data would be useless.
   if (isBeingMoved(view, place)) return "the volume is being moved or restored";

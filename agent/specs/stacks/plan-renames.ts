@@ -1,4 +1,5 @@
 /** Decides whether a renamed service may run beside its former self: never on one volume, but until a route works. */
+import { matchesConstraints } from "../../../core/placement/constraint.ts";
 import { refusal } from "../../../core/errors.ts";
 import { declaredRoutes, routeName } from "../../../core/ingress/labels.ts";
 import { grantRoutes } from "../../../core/ingress/ownership.ts";
@@ -77,11 +78,17 @@ export function followRenames({ actions, deployment, warnings }: Draft, before: 
     const [path] = dataBindPaths(spec.TaskTemplate);
     if (path === undefined || !isStateful(spec) || writtenBy(spec).length > 0) continue;
     const { slots } = formerOf(spec, path, formers, added) ?? {};
-    const pins = Object.entries(slots ?? {}).flatMap(([slot, { nodeId }]) =>
-      nodeId === undefined ? [] : [[slot, { nodeId }] as const],
-    );
+    const { Constraints = [] } = spec.TaskTemplate.Placement ?? {};
+    const pins = Object.entries(slots ?? {}).flatMap(([slot, { nodeId = "" }]) => {
+      const node = before.node(nodeId);
+      return node && matchesConstraints(Constraints, node) ? [[slot, { nodeId }] as const] : [];
+    });
     if (pins.length > 0) service.slots = Object.fromEntries(pins);
-    else if (before.nodes().length > 1 && !spec.TaskTemplate.Placement?.Constraints?.length)
+    else if (slots)
+      warnings.push(
+        `service ${spec.Name} cannot run where ${path} has been written, and will start without that data`,
+      );
+    else if (before.nodes().length > 1 && Constraints.length === 0)
       warnings.push(
         `service ${spec.Name} may start on any node: if one already has its data in ${path}, add a placement constraint`,
       );

@@ -128,7 +128,7 @@ export function planSnapshot(
   });
   const owners = [...new Set([...present, ...(hasForked ? [] : found.absent)])];
   if (guest && owners.length === 0) throw refusal(guestText(serviceName, guest));
-  const afterMs = snapshots.at(-1)?.atMs ?? 0;
+  const afterMs = own.at(-1)?.atMs ?? 0;
   const { TaskTemplate } = runningServiceOf(view, service, slot).spec;
   const dump = policy.dump === undefined ? {} : { source: dumpSourceOf(TaskTemplate, policy.dump) };
   return { current: { ...missing, ...dump, owners, data, afterMs }, actions: edits.actions() };

@@ -94,6 +94,9 @@ test.each<Partial<Volume>>([{ stale: { reason: "incomplete" } }, { loss: "missin
     deploy({ db: db(), job, other: db("a:/data", {}, "ok:2") });
     const nodes = ["s_job", "s_other"].flatMap((name) => tasksOf(name).map(({ nodeId }) => nodeId));
     expect(nodes).toEqual([undefined, undefined]);
+    expect(tasksOf("s_job")[0]?.status.err).toMatch(/shoal volume (accept|restore s_db --slot 1)/);
+    deploy({ db: db(), apart: db("a:/data", on(id.startsWith("n1") ? "n2" : "n1"), "ok:3") });
+    expect(tasksOf("s_apart")[0]?.status.state).toBe("running");
   },
 );
 
@@ -104,6 +107,18 @@ test("a replaced copy cannot be accepted for a service that is gone", () => {
   const copy = s.view.volume(volumeId({ nodeId: "n2", name: "s_a" })) ?? expect.unreachable();
   const options = { newId: "new", isForced: true, isAllowed: () => true };
   expect(() => planAcceptance(s.view, copy, options)).toThrow("deploy its service first");
+});
+
+test("a renamed service can return to the copy that its former self has left", () => {
+  deploy({ db: db("a:/data", on("n1")) });
+  const users = [{ serviceName: "s_db", slot: 1 }];
+  s.apply([record("n2", "s_a", { stale: { reason: "moved", movedTo: "host-n1" }, users })]);
+  deploy({ pg: db() });
+  const copy = s.view.volume(volumeId({ nodeId: "n2", name: "s_a" })) ?? expect.unreachable();
+  const options = { newId: "new", isForced: true, isAllowed: () => true };
+  s.apply(planAcceptance(s.view, copy, options).actions);
+  run(20);
+  expect(tasksOf("s_pg")).toMatchObject([{ nodeId: "n2", status: { state: "running" } }]);
 });
 
 test("a database that is deployed again after its node's removal raises an alert", () => {
