@@ -58,16 +58,27 @@ export function planAdoption(view: ClusterView, host: NewHost): Adoption {
   // A replacement host can have volumes of the same names, but nothing has written to them yet.
   const proven = isSameEngine ? present : present.difference(new Set(host.emptyVolumes));
 
+  const recordOf = (name: string) => view.volume(volumeId({ nodeId: formerId, name }));
+  const isMarked = (name: string) => present.has(name) && hasMarkerOf(recordOf(name), host);
+  const isMissing = (name: string) => recordOf(name)?.marker && !host.volumes.includes(name);
+  // If a marker proves the host, the slot's other volumes are lost there, and can be restored in place.
   const pinned = pinnedSlots(view, formerId, host).filter(({ names }) =>
-    names.every((name) => present.has(name)),
+    names.every((name) => present.has(name) || (isMissing(name) && names.some(isMarked))),
   );
   const withData = pinned.filter(({ names }) => names.some((name) => proven.has(name)));
   const history = usersInHistory(view, formerId);
   const inherited = new Map<string, Inheritance>();
   const actions: StoreAction[] = [];
   const adopted = proven.union(new Set(withData.flatMap(({ names }) => names)));
+  for (const record of [...adopted.difference(present)].flatMap((name) => recordOf(name) ?? [])) {
+    const { version: ifVersion, createdAtMs: _created, updatedAtMs: _updated, ...fields } = record;
+    const copy = { nodeId: host.node.id, name: record.name };
+    const object = { ...fields, ...copy, id: volumeId(copy), loss: "missing" } as const;
+    actions.push({ type: "remove", table: "volume", id: record.id, ifVersion });
+    actions.push({ type: "create", table: "volume", object });
+  }
   for (const name of present) {
-    const record = view.volume(volumeId({ nodeId: formerId, name }));
+    const record = recordOf(name);
     const stale = record?.stale ? { stale: record.stale } : {};
     if (!adopted.has(name)) continue;
     const users = record?.users.length ? record.users : history.get(name);
@@ -172,11 +183,11 @@ function findFormerNode(view: ClusterView, host: NewHost): NodeId | undefined {
   return undefined;
 }
 
-function hasMarker(view: ClusterView, nodeId: NodeId, { markers }: NewHost): boolean {
-  return view
-    .volumesByNode(nodeId)
-    .some(({ name, marker }) => marker && marker.copy === markers.get(name));
-}
+const hasMarkerOf = (record: Volume | undefined, { markers }: NewHost) =>
+  record?.marker !== undefined && record.marker.copy === markers.get(record.name);
+
+const hasMarker = (view: ClusterView, nodeId: NodeId, host: NewHost) =>
+  view.volumesByNode(nodeId).some((record) => hasMarkerOf(record, host));
 
 function holdsAnything(view: ClusterView, nodeId: NodeId, host: NewHost): boolean {
   const names = new Set(host.volumes);

@@ -119,11 +119,9 @@ export function findUndecided(
         !isWanted(service, user.slot, copy)
       )
         continue;
-      const own = usable.find(
-        (it) =>
-          it.name === copy.name &&
-          it.users.some((entry) => !entry.hasLeft && userKey(entry) === userKey(user)),
-      );
+      const isOwn = ({ users }: Volume) =>
+        users.some((it) => !it.hasLeft && userKey(it) === userKey(user));
+      const own = usable.find((it) => it.name === copy.name && isOwn(it));
       const id = `${service.id}/${copy.id}`;
       if (copy.stale) {
         const { text, fix } = staleObstacle(copy, own);
@@ -135,7 +133,11 @@ export function findUndecided(
           user.isAccepted &&
           view.node(copy.nodeId)?.status.state === "ready" &&
           view.node(own.nodeId)?.status.state === "down";
-        if (!isPinned && !isBlocked) continue;
+        // A decision about one of several volumes has put the slot's data on two nodes.
+        const isSplit =
+          !pin &&
+          usable.some((it) => it.nodeId === copy.nodeId && isOwn(it) && isMounting(view, user, it));
+        if (!isPinned && !isBlocked && !isSplit) continue;
         const tasks = tasksInSlot(view, service.id, user.slot).filter(shouldRun);
         if (!tasks.some(isUnschedulable)) continue;
         found.set(id, { id, service, isWaiting: true, ...describeOlder(user, copy, own, view) });

@@ -5,7 +5,7 @@ import type { NodeId, UnixMs } from "../ids.ts";
 import { dataBindPaths } from "../objects/local-data.ts";
 import { MAX_UNAVAILABLE_LABEL, maxUnavailableOf } from "../objects/max-unavailable.ts";
 import type { NodeObject } from "../objects/node.ts";
-import type { Service } from "../objects/service.ts";
+import { activeSpecsOf, type Service } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
 import { isTaskDead } from "../objects/task.ts";
 import { volumeId } from "../objects/volume.ts";
@@ -241,10 +241,12 @@ function leftBehind(
     if (service) services.set(service.id, service);
   }
   for (const { service } of groups.flatMap(({ slots }) => slots)) services.set(service.id, service);
-  const directories = [...services.values()].flatMap(({ spec }) =>
-    dataBindPaths(spec.TaskTemplate).map(
-      (path) => `host directory ${path} (written by ${spec.Name})`,
-    ),
+  const directories = new Set(
+    [...services.values()]
+      .flatMap(activeSpecsOf)
+      .flatMap(({ Name, TaskTemplate }) =>
+        dataBindPaths(TaskTemplate).map((path) => `host directory ${path} (written by ${Name})`),
+      ),
   );
   return [...volumes, ...directories];
 }

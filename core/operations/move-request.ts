@@ -5,7 +5,7 @@ import { isContinuedBy } from "../inventory/usage.ts";
 import { dataBindPaths } from "../objects/local-data.ts";
 import type { NodeObject } from "../objects/node.ts";
 import { volumeLock } from "../objects/operation.ts";
-import { replicasOf } from "../objects/service.ts";
+import { activeSpecsOf, replicasOf } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import type { Task } from "../objects/task.ts";
 import { MOVE_VOLUMES_MAX } from "../objects/volume-move.ts";
@@ -200,7 +200,7 @@ function mountProblem(
   if (slot === 0) {
     return `the global service ${Name} uses the data, and its task cannot leave ${nameOf(source)}. Remove the service or its mount first`;
   }
-  const [path] = dataBindPaths(TaskTemplate);
+  const [path] = activeSpecsOf(service).flatMap((it) => dataBindPaths(it.TaskTemplate));
   if (path !== undefined) {
     return `service ${Name} also writes to the host directory ${path}, which would be left behind. Put that data in a volume, or make the mount read-only`;
   }

@@ -140,7 +140,12 @@ function findInherited(
   return (twins.length > 0 ? twins : former)
     .map(({ copy }) => copy)
     .sort(
-      (a, b) => rank(b) - rank(a) || Number(!b.stale) - Number(!a.stale) || b.version - a.version,
+      (a, b) =>
+        rank(b) - rank(a) ||
+        // A service that was waiting for its lost volume has left no task to recognize it by.
+        Number(Boolean(b.loss)) - Number(Boolean(a.loss)) ||
+        Number(!b.stale) - Number(!a.stale) ||
+        b.version - a.version,
     )[0];
 }
 

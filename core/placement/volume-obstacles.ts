@@ -237,6 +237,10 @@ export function dataElsewhere(
     const own = places.ofSlot(task, name).filter(({ kind }) => kind === "own");
     if (own.some(({ nodeId }) => nodeId === node.id)) continue;
     const local = view.volume(volumeId({ nodeId: node.id, name }));
+    const former =
+      local || isGivenUp(node.id) ? undefined : underFormerHostname(view, task, node, name);
+    if (former)
+      return `slot ${task.slot} has its data in volume ${former.name}, but the name of its node now makes that ${name}: rename the host back, mount that volume by name, or start without it (shoal slots move ${task.serviceName} ${task.slot} --node ${host})`;
     // The spec may name an existing volume, such as a restored one, which must not be created again here.
     const isNamed =
       isWritable && own.length === 0 && !local && node.volumeReport && isSingle(view, task);
@@ -254,6 +258,26 @@ export function dataElsewhere(
     return `slot ${task.slot} is pinned to node ${host}, but its volume ${name} is on ${holderName(view, copy)}: ${view.node(copy.nodeId) && !hasDataHere() ? `run it there (${acceptCommand(copy)}), ` : ""}bring the data (shoal volume move ${name} --from ${copy.hostname} --node ${host}, or shoal volume restore --all), or start without it (shoal slots move ${task.serviceName} ${task.slot} --node ${host})`;
   }
   return undefined;
+}
+
+/** Returns the slot's copy whose name the template of volume `name` has yielded before the host was renamed. */
+function underFormerHostname(view: ClusterView, task: VolumeTask, node: NodeObject, name: string) {
+  const template = localVolumeMounts(task.spec).find(({ name: it }) =>
+    it.includes(".Node.Hostname"),
+  );
+  const [before = "", after] = template ? name.split(node.description?.Hostname ?? node.id) : [];
+  if (after === undefined) return undefined;
+  return view
+    .volumesByNode(node.id)
+    .find(
+      (copy) =>
+        copy.name.startsWith(before) &&
+        copy.name.endsWith(after) &&
+        !copy.stale &&
+        copy.users.some(
+          (it) => !it.hasLeft && userKey(it) === userKey(task) && !isMounting(view, it, copy),
+        ),
+    );
 }
 
 function isSingle(view: ClusterView, { serviceId }: VolumeTask): boolean {

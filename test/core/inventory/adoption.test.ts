@@ -98,6 +98,19 @@ describe("a host takes over", () => {
     });
   });
 
+  test("a slot that has lost one of its volumes, if another's marker proves the host", () => {
+    const fields = { users: USERS, marker: { copy: "a", generation: 1, epoch: 1 } };
+    const { view, pinOf } = arrive({
+      services: [aVolumeService("db", ["data", "log"], "old")],
+      records: [record("old", "data", fields), record("old", "log", fields)],
+      marker: { copy: "a", generation: 1, version: 1, data: { id: "d", epoch: 1 }, users: [] },
+    });
+    expect([pinOf(), view.volumesByName("log")]).toMatchObject([
+      "new",
+      [{ id: "new.log", loss: "missing" }],
+    ]);
+  });
+
   test("stale marks and the last backup", () => {
     const fields = {
       stale: { reason: "moved", movedTo: "h2" },

@@ -29,7 +29,7 @@ test(
 
 test.each([
   554, 877, 1551, 2737, 3014, 4881, 4886, 6168, 6981, 7760, 9554, 13133, 13889, 14450, 14812, 15869,
-  16937, 18515, 18904, 20643, 24109,
+  16937, 18515, 18904, 20643, 24109, 50256,
 ])("seed %d, which has found a fault, passes", (seed) => {
   expect(simulateOperator({ seed }).violations).toEqual([]);
 });

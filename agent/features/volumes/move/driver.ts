@@ -1,11 +1,12 @@
 /** Drives a volume move on the leader. All I/O is behind `MoveNodes`, so the simulator can run it. See DESIGN.md. */
+import { lossText } from "../../../../core/volumes/loss.ts";
 import { ClusterError, refusal } from "../../../../core/errors.ts";
 import type { NodeId, UnixMs } from "../../../../core/ids.ts";
 import type { NodeObject } from "../../../../core/objects/node.ts";
 import { STACK_LABEL } from "../../../../core/objects/stack.ts";
 import { type Task, taskStateAtLeast } from "../../../../core/objects/task.ts";
 import type { MoveDetails } from "../../../../core/objects/volume-move.ts";
-import { volumeId } from "../../../../core/objects/volume.ts";
+import { type Volume, volumeId } from "../../../../core/objects/volume.ts";
 import { describeVolumes, usersProblem } from "../../../../core/operations/move-request.ts";
 import { usersOfVolumes } from "../../../../core/operations/move-users.ts";
 import { unavailabilityWait } from "../../../../core/placement/availability.ts";
@@ -88,7 +89,7 @@ async function copyWhileRunning(move: Move): Promise<Cutover> {
         progress.doneBytes += count;
       };
       if (!isChecksummed) progress.totalBytes = onSource.volume?.apparentBytes ?? 0;
-      const options = { isFinal: false, isChecksummed, onBytes };
+      const options = { isFinal: false, isChecksummed, onBytes, marker: markerOf(run, name) };
       isChecksummed = true;
       return nodes.copy({ sourceId, targetId, name }, options, signal);
     });
@@ -109,6 +110,14 @@ async function copyWhileRunning(move: Move): Promise<Cutover> {
     };
   });
   return cutover;
+}
+
+/** @throws {ClusterError} if the source has lost the data since the move began. */
+function markerOf(run: MoveRun, name: string): Volume["marker"] {
+  const nodeId = run.operation.details.sourceId;
+  const source = run.read((view) => view.volume(volumeId({ nodeId, name })));
+  if (source?.loss) throw refusal(lossText(source));
+  return source?.marker;
 }
 
 async function inspect({ run, nodes }: Move, signal: AbortSignal): Promise<InspectedVolume[]> {
@@ -177,7 +186,8 @@ async function finish(move: Move, cutover: Cutover, isResumed: boolean): Promise
     for (const [index, name] of volumes.entries()) {
       const transfer = { sourceId, targetId, name };
       const pass = async (isChecksummed: boolean) => {
-        await nodes.copy(transfer, { isFinal: true, isChecksummed, onBytes }, signal);
+        const marker = markerOf(run, name);
+        await nodes.copy(transfer, { isFinal: true, isChecksummed, onBytes, marker }, signal);
         return nodes.verify(transfer, copiedAtMs[index] ?? 0, signal);
       };
       const difference = (await pass(wasInterrupted)) === undefined ? undefined : await pass(true);

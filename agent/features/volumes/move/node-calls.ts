@@ -1,5 +1,7 @@
 /** Runs the leader's calls on the source or the target of a move. */
 import { once } from "node:events";
+import { LOSS_TEXTS, lossOf } from "../../../../core/volumes/loss.ts";
+import { DISK_MARKERS } from "../../../platform/engine/volume-markers.ts";
 import { unreachable } from "../../../../core/assert.ts";
 import { ClusterError, refusal } from "../../../../core/errors.ts";
 import { findAnonymousData } from "../../../platform/engine/anonymous-data.ts";
@@ -82,8 +84,13 @@ async function handle(
     case "create":
       await createVolume(engine, request.name, request.labels);
       return {};
-    case "send":
-      return { startedAtMs: await sendTree(await open(request.name, !request.isFinal), request) };
+    case "send": {
+      const source = await open(request.name, !request.isFinal);
+      const marker = await DISK_MARKERS.read({ Mountpoint: source.dir });
+      const loss = lossOf(request.marker, { marker });
+      if (loss) throw refusal(`volume ${request.name} ${LOSS_TEXTS[loss]}`);
+      return { startedAtMs: await sendTree(source, request) };
+    }
     case "receive":
       await receiveTree(await open(request.name), request);
       return {};

@@ -1,7 +1,7 @@
 /** The calls that the move driver makes to the nodes. remote-nodes.ts implements them over streams. */
 import type { NodeId, UnixMs } from "../../../../core/ids.ts";
 import type { Labels } from "../../../../core/objects/object-meta.ts";
-import type { VolumeCopy } from "../../../../core/objects/volume.ts";
+import type { Volume, VolumeCopy } from "../../../../core/objects/volume.ts";
 import type { ImageSpec } from "../../../runtime/reconciler/image.ts";
 
 export type CopyFacts = {
@@ -29,6 +29,8 @@ export type CopyOptions = {
   isFinal: boolean;
   /** True to compare the contents of all files. Otherwise files of equal size and modification time are skipped. */
   isChecksummed: boolean;
+  /** What the source's disk must have. Any other content would overwrite an earlier copy on the target. */
+  marker: Volume["marker"];
   onBytes(count: number): void;
 };
 

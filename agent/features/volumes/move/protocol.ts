@@ -16,7 +16,11 @@ export const requestSchema = z.discriminatedUnion("type", [
     policy: z.string().optional(),
   }),
   z.object({ type: z.literal("create"), name, labels }),
-  z.object({ type: z.literal("send"), ...pass }),
+  z.object({
+    type: z.literal("send"),
+    ...pass,
+    marker: z.object({ copy: z.string(), generation: z.number(), epoch: z.number() }).optional(),
+  }),
   z.object({ type: z.literal("receive"), ...pass }),
   /** These two compare the contents of recently changed files, and write nothing. */
   z.object({ type: z.literal("send-checksums"), name, sinceMs: z.number().int().nonnegative() }),

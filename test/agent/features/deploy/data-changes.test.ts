@@ -29,7 +29,7 @@ function run(seconds: number): void {
     s.run(1);
     for (const task of s.view.tasks().filter(({ status }) => status.state === "running")) {
       const { nodeId = "" } = task;
-      for (const { name } of volumesOf(task))
+      for (const { name } of volumesOf(task, s.view.node(nodeId)))
         if (!s.view.volume(volumeId({ nodeId, name }))) addCopy(nodeId, name);
     }
   }
@@ -69,11 +69,9 @@ const on = (nodeId: string) => ({ placement: { constraints: [`node.hostname==hos
 const tasksOf = (name = "s_db") => s.view.tasksByService(s.live(name).id).filter(shouldRun);
 const NFS = { a: { driver_opts: { type: "nfs", o: "addr=nas", device: ":/db" } } };
 
-function drain(id: string): void {
+function setAvailability(id: string, Availability: "active" | "drain"): void {
   const { spec } = s.view.node(id) ?? expect.unreachable();
-  s.apply([
-    { type: "update", table: "node", id, set: { spec: { ...spec, Availability: "drain" } } },
-  ]);
+  s.apply([{ type: "update", table: "node", id, set: { spec: { ...spec, Availability } } }]);
 }
 
 test("a slot waits for an existing volume on another node, instead of creating it again", () => {
@@ -131,16 +129,50 @@ test("a database that is deployed again after its node's removal raises an alert
 
 test("a new database waits for the drained node that has its volume", () => {
   addCopy("n2", "s_a");
-  drain("n2");
+  setAvailability("n2", "drain");
   expect(deploy({ db: db() })).toContain("will stay pending");
   expect(tasksOf()[0]?.nodeId).toBeUndefined();
 });
 
 test("the advice for a drained node takes the data along", () => {
   deploy({ db: db("a:/data", on("n1")) });
-  drain("n1");
+  setAvailability("n1", "drain");
   run(20);
   expect(tasksOf()[0]?.status.err).toContain("--node NODE --with-data");
+});
+
+test("a slot waits if its volume's name has changed with that of its host", () => {
+  const volumes = { a: { name: "d-{{.Node.Hostname}}" } };
+  deploy({ db: db("a:/data", on("n1")) }, { volumes });
+  const { description = expect.unreachable() } = s.view.node("n1") ?? {};
+  const set = { description: { ...description, Hostname: "renamed" } };
+  s.apply([{ type: "update", table: "node", id: "n1", set }]);
+  deploy({ db: db("a:/data", {}, "ok:2") }, { volumes });
+  expect(tasksOf()[0]?.status.err).toContain("has its data in volume d-host-n1");
+});
+
+test("a slot whose volumes a decision has put on two nodes has an alert", () => {
+  deploy({ db: { image: "ok:1", volumes: ["a:/a", "b:/b"] } }, { isStackFile: true });
+  const { nodeId = "" } = tasksOf()[0] ?? {};
+  const other = nodeId === "n1" ? "n2" : "n1";
+  for (const Availability of ["drain", "active"] as const) {
+    setAvailability(nodeId, Availability);
+    run(20);
+  }
+  for (const [id, name] of [
+    [nodeId, "s_a"],
+    [other, "s_b"],
+  ] as const) {
+    const copy = s.view.volume(volumeId({ nodeId: id, name })) ?? expect.unreachable();
+    s.apply(
+      planAcceptance(s.view, copy, { newId: id, isForced: true, isAllowed: () => true }).actions,
+    );
+    run(20);
+  }
+  expect(findUndecided(s.view, s.view.volumes())).toMatchObject([
+    { isWaiting: true },
+    { isWaiting: true },
+  ]);
 });
 
 test("a renamed project does not run beside itself on an external volume", () => {

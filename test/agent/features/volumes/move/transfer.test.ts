@@ -60,7 +60,7 @@ function leader(term = 1) {
       return callOverStream(connect(port, "127.0.0.1"), call, pipes, signal);
     },
   });
-  const defaults = { isFinal: true, isChecksummed: false, onBytes: () => {} };
+  const defaults = { isFinal: true, isChecksummed: false, marker: undefined, onBytes: () => {} };
   return {
     inspect: (name = "data") => nodes.inspect({ nodeId: "source", name }, NEVER),
     copy: (pass: Partial<CopyOptions> = {}, signal = NEVER) =>
@@ -90,6 +90,13 @@ async function awaitReceiver(isWaiting: boolean): Promise<void> {
 test("an empty volume is copied and verified", async () => {
   await leader().copy();
   expect(await leader().verify()).toBeUndefined();
+});
+
+test("a source that has lost the data overwrites nothing", async () => {
+  await sh("echo row > target/f");
+  const marker = { copy: "first", generation: 1, epoch: 1 };
+  expect(leader().copy({ marker })).rejects.toThrow("is not the one that holds the data");
+  expect(await sh("cat target/f")).toBe("row");
 });
 
 test("the final pass adds, changes and deletes files, and only sends the difference", async () => {
