@@ -55,11 +55,11 @@ export function planAdoption(view: ClusterView, host: NewHost): Adoption {
   // A task of the new node may have created its volume, which then is not the former node's data.
   const mounted = view.tasksByNode(host.node.id).flatMap((task) => volumesOf(task, host.node));
   const present = new Set(host.volumes).difference(new Set(mounted.map(({ name }) => name)));
-  // A replacement host can have volumes of the same names, but nothing has written to them yet.
-  const proven = isSameEngine ? present : present.difference(new Set(host.emptyVolumes));
-
   const recordOf = (name: string) => view.volume(volumeId({ nodeId: formerId, name }));
   const isMarked = (name: string) => present.has(name) && hasMarkerOf(recordOf(name), host);
+  // A replacement host can have volumes of the same names, but nothing has written to them yet.
+  const unproven = new Set(isSameEngine ? [] : host.emptyVolumes.filter((name) => !isMarked(name)));
+  const proven = present.difference(unproven);
   const isMissing = (name: string) => recordOf(name)?.marker && !host.volumes.includes(name);
   // If a marker proves the host, the slot's other volumes are lost there, and can be restored in place.
   const pinned = pinnedSlots(view, formerId, host).filter(({ names }) =>

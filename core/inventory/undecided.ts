@@ -149,13 +149,12 @@ export function findUndecided(
 
 /** Offers the copy from which a lost one was moved, which may be newer than any snapshot. */
 function sourceOfMove(view: UserView, volumes: readonly Volume[], lost: Volume): string {
-  const source = volumes.find(
-    ({ name, stale, loss, nodeId }) =>
-      name === lost.name &&
-      stale?.reason === "moved" &&
-      stale.movedTo === lost.hostname &&
-      !loss &&
-      view.node(nodeId),
+  const newestFirst = volumes
+    .filter(({ name }) => name === lost.name)
+    .sort((a, b) => (b.data?.epoch ?? 0) - (a.data?.epoch ?? 0));
+  const source = newestFirst.find(
+    ({ stale, loss, nodeId }) =>
+      stale?.reason === "moved" && stale.movedTo === lost.hostname && !loss && view.node(nodeId),
   );
   return source
     ? `. To return to the data from before its move, run "${acceptCommand(source)}"`

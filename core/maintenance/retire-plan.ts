@@ -9,7 +9,7 @@ import { activeSpecsOf, type Service } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
 import { isTaskDead } from "../objects/task.ts";
 import { volumeId } from "../objects/volume.ts";
-import { describeVolumes, newVolumeMove } from "../operations/move-request.ts";
+import { describeVolumes, newVolumeMove, unlistedDataProblem } from "../operations/move-request.ts";
 import { type SlotWithData, slotsWithDataOn } from "../operations/move-users.ts";
 import { availabilityOf } from "../placement/availability.ts";
 import { shouldRun } from "../placement/slot.ts";
@@ -187,6 +187,8 @@ function groupProblem(
   if (device !== undefined) {
     return `volume ${device} mounts a device. Copy its data unless the nodes share it, drain the node, and move stateful slots with shoal slots move`;
   }
+  const unlisted = slots.map((slot) => unlistedDataProblem(view, slot)).find(Boolean);
+  if (unlisted !== undefined) return unlisted;
   const byService = Map.groupBy(availableAmong(view, slots), ({ service }) => service.id);
   for (const together of byService.values()) {
     const limit = maxUnavailableOf(together[0]?.service.spec.Labels) ?? together.length;

@@ -190,6 +190,8 @@ export type TaskStatus = {
    * its ports yet.
    */
   isAwaitingPorts?: true;
+  /** The paths at which a stateful task has a volume that its image declares, but that its spec does not name. */
+  unlistedPaths?: string[];
   /** For each port on which the task is expected to listen, whether the node has found it open so far. */
   portsSeen?: PortSeen[];
   /**
@@ -359,3 +361,5 @@ export const SERVER_RUN_MS_MIN = 10_000;
 
 export const hasListened = ({ portsSeen = [] }: TaskStatus) =>
   portsSeen.some(({ isOpen }) => isOpen);
+
+export const UNLISTED_PATHS_MAX = 16;

@@ -1,4 +1,5 @@
 /** Decides whether volumes can move to another node, and builds the operation that moves them. */
+import { unlistedPathsOf } from "../placement/data-places.ts";
 import { ClusterError } from "../errors.ts";
 import type { NodeId, UnixMs } from "../ids.ts";
 import { isContinuedBy } from "../inventory/usage.ts";
@@ -110,6 +111,7 @@ export function usersProblem(
   const users = usersOfVolumes(view, source.id, volumes);
   return (
     firstProblem(users, (user) => mountProblem(user, source, target)) ??
+    firstProblem(users, (user) => unlistedDataProblem(view, user)) ??
     firstProblem(users, (user) => updateProblem(view, user, source)) ??
     placementProblem(view, { users, source, target, nowMs })
   );
@@ -176,6 +178,19 @@ function isEarlierCopy(old: Volume, current: Volume): boolean {
     old.users.some(({ serviceName, slot }) =>
       current.users.some((user) => user.serviceName === serviceName && user.slot === slot),
     )
+  );
+}
+
+/** Returns why the slot cannot leave its node, if it has a volume that only its image declares. */
+export function unlistedDataProblem(
+  view: ClusterView,
+  { service, slot }: Omit<SlotWithData, "volumes">,
+): string | undefined {
+  const [path] = unlistedPathsOf(view, service.id, slot);
+  const { Name } = service.spec;
+  return (
+    path &&
+    `${Name}.${slot} also has data at ${path}, in a volume that only its image declares. Add that volume to its spec first, with "docker service update --force ${Name}"`
   );
 }
 

@@ -68,6 +68,11 @@ export function lastStarted(view: ClusterView, tasks: readonly Task[]): Task | u
     .at(-1);
 }
 
+/** Returns the paths at which a stateful slot has data that no spec names, so that it could not follow the slot. */
+export function unlistedPathsOf(view: ClusterView, serviceId: string, slot: number): string[] {
+  return lastStarted(view, tasksInSlot(view, serviceId, slot))?.status.unlistedPaths ?? [];
+}
+
 export function userKey({ serviceName, slot }: { serviceName: string; slot: number }): string {
   return `${serviceName}/${slot}`;
 }

@@ -262,10 +262,10 @@ export function dataElsewhere(
 
 /** Returns the slot's copy whose name the template of volume `name` has yielded before the host was renamed. */
 function underFormerHostname(view: ClusterView, task: VolumeTask, node: NodeObject, name: string) {
-  const template = localVolumeMounts(task.spec).find(({ name: it }) =>
-    it.includes(".Node.Hostname"),
-  );
-  const [before = "", after] = template ? name.split(node.description?.Hostname ?? node.id) : [];
+  const { description } = node;
+  const index = volumesOf(task, node).findIndex((it) => it.name === name);
+  const marked = description && { ...node, description: { ...description, Hostname: "/" } };
+  const [before = "", after] = volumesOf(task, marked)[index]?.name.split("/") ?? [];
   if (after === undefined) return undefined;
   return view
     .volumesByNode(node.id)

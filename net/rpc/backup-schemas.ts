@@ -63,6 +63,8 @@ const backupJob = z.discriminatedUnion("type", [
     expected,
     volumes,
     serviceId: text.exactOptional(),
+    /** True if the volumes' tasks have been stopped for the backup. */
+    isStopped: z.boolean().exactOptional(),
   }),
   z.object({
     type: z.literal("save-dump"),

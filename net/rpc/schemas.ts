@@ -12,7 +12,12 @@ import {
   type NodeEncryption,
   type PresentedCertificate,
 } from "../../core/objects/node.ts";
-import { TASK_STATE_ORDER, type TaskState, type TaskStatus } from "../../core/objects/task.ts";
+import {
+  TASK_STATE_ORDER,
+  type TaskState,
+  type TaskStatus,
+  UNLISTED_PATHS_MAX,
+} from "../../core/objects/task.ts";
 import { SHUTDOWN_PHASES } from "../../core/objects/host-shutdown.ts";
 import {
   FINDINGS_MAX,
@@ -116,6 +121,7 @@ export const taskStatus = z.object({
   hasExited: z.boolean().exactOptional(),
   isOomKilled: z.boolean().exactOptional(),
   wasServer: z.boolean().exactOptional(),
+  unlistedPaths: z.array(z.string().max(4_096)).max(UNLISTED_PATHS_MAX).exactOptional(),
   isInterrupted: z.boolean().exactOptional(),
   ports: z
     .array(

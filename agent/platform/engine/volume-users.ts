@@ -7,7 +7,11 @@ import type { Engine } from "./client.ts";
 import { isSwarmTask } from "./swarm.ts";
 
 const containersSchema = z.array(
-  z.object({ Names: z.array(z.string()), Labels: z.record(z.string(), z.string()).nullish() }),
+  z.object({
+    Names: z.array(z.string()),
+    Labels: z.record(z.string(), z.string()).nullish(),
+    Mounts: z.array(z.object({ Name: z.string().nullish(), RW: z.boolean() })).nullish(),
+  }),
 );
 
 /**
@@ -17,11 +21,16 @@ const containersSchema = z.array(
 export async function requireUnmounted(
   engine: Engine,
   name: string,
-  { allowsTasks, except }: { allowsTasks: boolean; except?: string },
+  {
+    allowsTasks,
+    allowsReaders,
+    except,
+  }: { allowsTasks: boolean; allowsReaders?: true; except?: string },
 ): Promise<void> {
   const filters = encodeURIComponent(JSON.stringify({ volume: [name] }));
   const list = await engine.getJson(`/containers/json?filters=${filters}`);
   const containers = checkShape(list, containersSchema)
+    .filter(({ Mounts }) => !allowsReaders || Mounts?.some(({ Name, RW }) => Name === name && RW))
     .map(({ Names, Labels }) => ({
       name: Names[0]?.slice(1),
       isTask: Labels?.[TASK_ID_LABEL] !== undefined,

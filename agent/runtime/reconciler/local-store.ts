@@ -64,8 +64,6 @@ export type TaskRecord = {
    * code.
    */
   isStoppedForHost?: true;
-  /** Set for a stateful task with an anonymous volume, because it is no longer assigned when its container goes. */
-  keepsData?: true;
   /** The container's first process, once it was seen running (process-watch.ts). */
   process?: ContainerProcess;
   /**

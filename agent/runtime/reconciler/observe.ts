@@ -9,6 +9,8 @@
  * enough, because an image committed from a task's container carries it too. A known container still belongs to shoal
  * after it is renamed.
  */
+import { unlistedMounts } from "../../platform/engine/anonymous-data.ts";
+import { UNLISTED_PATHS_MAX } from "../../../core/objects/task.ts";
 import { ClusterError } from "../../../core/errors.ts";
 import type { UnixMs } from "../../../core/ids.ts";
 import { NETWORK_ID_LABEL } from "../../../net/mesh/plan/docker-network.ts";
@@ -285,6 +287,7 @@ export function observedContainer(details: ContainerDetails, taskId: string): Ob
   const health = healthOf(details);
   const isRunning = state.Running || state.Restarting;
   const volumes = (details.Mounts ?? []).flatMap(({ Name }) => Name || []);
+  const unlisted = volumes.length > 0 ? unlistedMounts(details).map((it) => it.Destination) : [];
   return {
     id: details.Id,
     taskId,
@@ -304,6 +307,7 @@ export function observedContainer(details: ContainerDetails, taskId: string): Ob
     ...(health ? { health } : {}),
     dockerNetworks: Object.keys(details.NetworkSettings.Networks ?? {}).sort(),
     ...(volumes.length > 0 ? { volumes } : {}),
+    ...(unlisted.length > 0 ? { unlistedPaths: unlisted.sort().slice(0, UNLISTED_PATHS_MAX) } : {}),
     hostPorts: hostPorts(details, config.ExposedPorts),
   };
 }

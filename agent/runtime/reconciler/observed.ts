@@ -27,6 +27,8 @@ export type ObservedContainer = {
   dockerNetworks: string[];
   /** The names of the mounted volumes. Absent if there are none. */
   volumes?: string[];
+  /** The paths of those that the task's spec does not ask for. Absent if there are none. */
+  unlistedPaths?: string[];
   /** The host-mode ports that are currently bound. */
   hostPorts: NonNullable<TaskStatus["ports"]>;
   /** The ports that the container listens on (open-ports.ts). Absent if they were not checked, or could not be read. */

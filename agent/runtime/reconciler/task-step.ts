@@ -32,7 +32,6 @@ import {
 } from "../../../core/objects/task.ts";
 import { STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
 import { reportsHostname } from "../../../core/objects/task-hostnames.ts";
-import { isAnonymousVolume } from "../../platform/engine/volume-markers.ts";
 import { ANY_PORT, listenWait, portsSeen } from "./listening.ts";
 import type { TaskRecord } from "./local-store.ts";
 import type { ObservedContainer } from "./observed.ts";
@@ -157,9 +156,10 @@ export function stepTask(taskId: string, situation: TaskSituation): StepDecision
   }
   const record = currentRecord(task, situation.record);
   const { state } = record.status;
-  const isStateful = task.serviceLabels[STATEFUL_LABEL] === "true";
-  if (isStateful && !record.keepsData && container?.volumes?.some(isAnonymousVolume))
-    return reportStep(task, { ...record, keepsData: true });
+  // The task may have ended, and is no longer assigned when its container goes.
+  const { unlistedPaths } = container ? containerFacts(task, container) : {};
+  if (unlistedPaths && !record.status.unlistedPaths)
+    return reportStep(task, { ...record, status: { ...record.status, unlistedPaths } });
 
   // A cron job's standby task is reported to the managers as `ready` even after it has run and exited. When it is
   // removed, it must therefore still report `shutdown`.
@@ -558,7 +558,7 @@ function report(
 }
 
 function remove(taskId: string, situation: TaskSituation, { id }: ObservedContainer): StepDecision {
-  const kept = situation.record?.keepsData && { keepsData: true as const };
+  const kept = situation.record?.status.unlistedPaths && { keepsData: true as const };
   return engineStep({ type: "remove", taskId, containerId: id, ...kept }, situation);
 }
 
@@ -578,9 +578,11 @@ function portFacts(
 function containerFacts(
   task: Task,
   container: ObservedContainer,
-): Pick<TaskStatus, "container" | "ports" | "hostname"> {
-  const { hostname } = container;
+): Pick<TaskStatus, "container" | "ports" | "hostname" | "unlistedPaths"> {
+  const { hostname, unlistedPaths } = container;
+  const isStateful = task.serviceLabels[STATEFUL_LABEL] === "true";
   return {
+    ...(isStateful && unlistedPaths && { unlistedPaths }),
     ...(hostname !== undefined && reportsHostname(task, hostname) ? { hostname } : {}),
     container: { id: container.id, pid: container.pid, exitCode: container.exitCode },
     ...(container.hostPorts.length > 0 ? { ports: container.hostPorts } : {}),

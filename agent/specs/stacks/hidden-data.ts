@@ -52,11 +52,11 @@ function projectPathOf({ VolumeOptions }: Mount): string | undefined {
   return VolumeOptions?.Labels?.[PROJECT_PATH_LABEL] ?? VolumeOptions?.Labels?.[IMAGE_VOLUME_LABEL];
 }
 
-function mountsOf(spec: ServiceSpec): Mount[] {
+function mountsOf(spec: Pick<ServiceSpec, "TaskTemplate">): Mount[] {
   return spec.TaskTemplate.ContainerSpec.Mounts ?? [];
 }
 
-export function targetsOf(spec: ServiceSpec): string[] {
+export function targetsOf(spec: Pick<ServiceSpec, "TaskTemplate">): string[] {
   const { Configs = [], Secrets = [] } = spec.TaskTemplate.ContainerSpec;
   // The cast is safe because the request schema has checked the references.
   const nameOf = ({ File }: Record<string, unknown>) =>

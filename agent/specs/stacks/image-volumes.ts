@@ -3,6 +3,7 @@
  * task would get a new anonymous volume. Placement, backups and moves then treat it like any other.
  */
 import { posix } from "node:path";
+import { unlistedPathsOf } from "../../../core/placement/data-places.ts";
 import { refusal } from "../../../core/errors.ts";
 import { IMAGE_VOLUME_LABEL, imageVolumePaths } from "../../../core/objects/local-data.ts";
 import { isJob, type Service, type ServiceSpec } from "../../../core/objects/service.ts";
@@ -43,7 +44,7 @@ export function withImageVolumes(
     const known = before ? imageVolumePaths(before.spec.TaskTemplate) : [];
     // An image that cannot be read must not cost the service its data.
     const declared = mountingPaths(spec, imageVolumes.get(spec.Name) ?? known, model.services);
-    const running = before ? (runningVolumes?.get(spec.Name) ?? []) : [];
+    const running = [...(runningVolumes?.get(spec.Name) ?? []), ...reportedPaths(view, before)];
     const anonymous = before ? freePaths(before.spec, running) : [];
     // An image that now declares the parent directory must still find the data, as PostgreSQL 18 expects to.
     const parents = imageVolumePaths(declared.TaskTemplate);
@@ -119,6 +120,12 @@ export async function statefulVolumesOf(
   return [...wanted, ...(running ? freePaths(running, present) : [])];
 }
 
+/** The nodes know the volumes of an image that the manager cannot read. */
+function reportedPaths(view: ClusterView, service: Service | undefined): string[] {
+  const slots = Object.keys(service?.slots ?? {}).map(Number);
+  return slots.flatMap((slot) => unlistedPathsOf(view, service?.id ?? "", slot));
+}
+
 /** Adds the volumes for the paths that a stateful service's image declares, if its nodes can move their data in. */
 export function withStatefulVolumes(
   view: ClusterView,
@@ -128,7 +135,10 @@ export function withStatefulVolumes(
 ): ServiceSpec {
   const before = view.serviceByName(spec.Name);
   const isPossible = hasDataIdentity(view) && !(before && nodeWithoutTakeover(view, before.id));
-  const free = isStateful(spec) && isPossible ? freePaths(spec, declared) : [];
+  const free =
+    isStateful(spec) && isPossible
+      ? freePaths(spec, [...declared, ...reportedPaths(view, before)])
+      : [];
   const result = mountingPaths(spec, free, []);
   const known = before ? imageVolumePaths(before.spec.TaskTemplate) : [];
   const added = free.filter((path) => !known.includes(path));

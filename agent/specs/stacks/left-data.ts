@@ -18,17 +18,40 @@ type Use = readonly [service: string, data: readonly string[]];
  */
 export function refuseOtherData(
   view: ClusterView,
-  { model, supervision }: StackRevision,
+  failed: StackRevision,
   actions: readonly StoreAction[],
 ): void {
+  const { model, supervision } = failed;
   const declared = new Set(model.services.flatMap(writtenDataOf));
   const manual = model.services
     .flatMap(({ Name }) => view.serviceByName(Name) ?? [])
     .filter(({ spec }) => !isJob(spec))
     .map((it): Use => [it.spec.Name, dataInUse(view, it).filter((name) => !declared.has(name))]);
   const uses = [...Object.entries(supervision?.ran?.data ?? {}), ...manual];
-  const problem = findLeft(specsAfter(view, actions), uses);
+  const after = specsAfter(view, actions);
+  const problem = findLeft(after, uses) ?? findRevived(view, failed, after);
   if (problem !== undefined) throw refusal(problem);
+}
+
+/** Docker's commands may have replaced the restored revision's data with other data before the deployment. */
+function findRevived(
+  view: ClusterView,
+  { model, supervision }: StackRevision,
+  after: ReadonlyMap<string, ServiceSpec>,
+): string | undefined {
+  const ran = supervision?.ran?.data;
+  if (!ran) return undefined;
+  const known = new Set([
+    ...Object.values(ran).flat(),
+    ...view.services().flatMap(({ spec }) => writtenDataOf(spec)),
+  ]);
+  const hasOwnData = model.services.some((spec) => !isJob(spec) && writtenDataOf(spec).length > 0);
+  for (const spec of hasOwnData ? after.values() : []) {
+    const name = isJob(spec) ? undefined : writtenDataOf(spec).find((it) => !known.has(it));
+    if (name !== undefined)
+      return `service ${spec.Name} would return to ${name}, which was not in use before this deployment`;
+  }
+  return undefined;
 }
 
 /** A canary that has been found stable serves users, so no automatic rollback may leave what it writes. */

@@ -1,15 +1,17 @@
 /** Decides whether a renamed service may run beside its former self: never on one volume, but until a route works. */
+import { imageVolumeName } from "./compose/names.ts";
 import { matchesConstraints } from "../../../core/placement/constraint.ts";
 import { refusal } from "../../../core/errors.ts";
 import { declaredRoutes, routeName } from "../../../core/ingress/labels.ts";
 import { grantRoutes } from "../../../core/ingress/ownership.ts";
-import { isStateful } from "../../../core/objects/stateful.ts";
+import { isStateful, STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
 import {
   dataBindPaths,
   imageVolumePaths,
   localVolumeMounts,
   remoteVolumeMounts,
 } from "../../../core/objects/local-data.ts";
+import type { Volume, VolumeUser } from "../../../core/objects/volume.ts";
 import { isSameSpec } from "../../../core/placement/task-dirty.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import { clusterLevel, READINESS_LEVEL } from "../../../core/store/levels.ts";
@@ -17,7 +19,12 @@ import { canOverlap } from "./compose/project-defaults.ts";
 import { replicasOf, type Service, type ServiceSpec } from "../../../core/objects/service.ts";
 import { type Stack, STACK_LABEL, type Supervision } from "../../../core/objects/stack.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
-import { nextTaskOf, programOf, volumesOf } from "../../../core/volumes/task-volumes.ts";
+import {
+  endingTasks,
+  nextTaskOf,
+  programOf,
+  volumesOf,
+} from "../../../core/volumes/task-volumes.ts";
 import { targetsOf } from "./hidden-data.ts";
 import type { Draft } from "./plan-draft.ts";
 
@@ -79,15 +86,21 @@ export function followRenames({ actions, deployment, warnings }: Draft, before: 
     if (path === undefined || !isStateful(spec) || writtenBy(spec).length > 0) continue;
     const { slots } = formerOf(spec, path, formers, added) ?? {};
     const { Constraints = [] } = spec.TaskTemplate.Placement ?? {};
-    const pins = Object.entries(slots ?? {}).flatMap(([slot, { nodeId = "" }]) => {
-      const node = before.node(nodeId);
-      return node && matchesConstraints(Constraints, node) ? [[slot, { nodeId }] as const] : [];
-    });
-    if (pins.length > 0) service.slots = Object.fromEntries(pins);
-    else if (slots)
+    const { kept = [], dropped = [] } = Object.groupBy(
+      Object.entries(slots ?? {}),
+      ([, { nodeId = "" }]) => {
+        const node = before.node(nodeId);
+        return node && !matchesConstraints(Constraints, node) ? "dropped" : "kept";
+      },
+    );
+    for (const [slot] of dropped)
       warnings.push(
-        `service ${spec.Name} cannot run where ${path} has been written, and will start without that data`,
+        `${spec.Name}.${slot} cannot run where it has written to ${path}, and will start without that data`,
       );
+    const pins = kept.flatMap(([slot, { nodeId }]) =>
+      nodeId ? [[slot, { nodeId }] as const] : [],
+    );
+    if (pins.length > 0) service.slots = Object.fromEntries(pins);
     else if (before.nodes().length > 1 && Constraints.length === 0)
       warnings.push(
         `service ${spec.Name} may start on any node: if one already has its data in ${path}, add a placement constraint`,
@@ -113,8 +126,40 @@ function formerOf(
   return isMatch && removed.find(isMatch);
 }
 
-function refuseEmptyTwin(spec: ServiceSpec, former: ServiceSpec): void {
-  if (programOf(spec.TaskTemplate) !== programOf(former.TaskTemplate)) return;
+type Named = Pick<ServiceSpec, "Name" | "TaskTemplate">;
+
+/**
+ * Checks a service that `docker stack deploy --prune` may have renamed, just after it has removed the former one.
+ * Returns a warning if only the volume is left of that.
+ * @throws {ClusterError} if its tasks still show that it ran the same image.
+ */
+export function checkFormerVolumes(view: ClusterView, spec: ServiceSpec): string[] {
+  const stack = spec.Labels?.[STACK_LABEL];
+  if (stack === undefined || imageVolumePaths(spec.TaskTemplate).length === 0) return [];
+  for (const { serviceName: Name, serviceLabels, spec: TaskTemplate } of endingTasks(view)) {
+    const isFormer = Name !== spec.Name && !view.serviceByName(Name);
+    if (isFormer && serviceLabels[STACK_LABEL] === stack && serviceLabels[STATEFUL_LABEL])
+      refuseEmptyTwin(spec, { Name, TaskTemplate });
+  }
+  return volumesOf(nextTaskOf({ id: "", spec }, 1)).flatMap(({ name, imagePath }) => {
+    if (imagePath === undefined || view.volumesByName(name).length > 0) return [];
+    const isFormer = (copy: Volume, { serviceName }: VolumeUser) =>
+      !view.serviceByName(serviceName) &&
+      copy.name === imageVolumeName(serviceName, imagePath, "1");
+    const former = view
+      .volumes()
+      .find((copy) => copy.stack === stack && copy.users.some((it) => isFormer(copy, it)));
+    return former
+      ? `service ${spec.Name} starts empty at ${imagePath}: if it replaces a removed service, mount that one's volume ${former.name} by name`
+      : [];
+  });
+}
+
+function refuseEmptyTwin(spec: Named, former: Named): void {
+  // The command may contain the service's name.
+  const imageOf = ({ TaskTemplate }: Named) =>
+    programOf({ ContainerSpec: { Image: TaskTemplate.ContainerSpec.Image } });
+  if (imageOf(spec) !== imageOf(former)) return;
   const taken = targetsOf(former);
   for (const path of imageVolumePaths(spec.TaskTemplate)) {
     const { name } =

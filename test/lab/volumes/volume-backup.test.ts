@@ -167,7 +167,6 @@ describeLab("volume backups", { hosts: 2, agents: true, tools: ["restic"] }, (ma
         /saved snapshot .* also has data at \/pg\/data/,
       );
       expect(await inPg("cat /pg/data/f")).toBe("row");
-      await docker("service update --constraint-rm node.hostname==h2 pg");
       expect(await failure("volume move pg --node h1")).toContain("also has data at /pg/data");
       await docker("service update --mount-add source=pgdata,target=/pg/data pg");
       expect(await inPg("cat /pg/data/f")).toBe("row");

@@ -14,6 +14,7 @@ const SERVICES = {
   removed: "",
   replaced: " --mount source=outer,target=/pg",
   mistyped: "",
+  retired: "",
 };
 const obstacle = await commitObstacle(releaseCommit("0.3.0"));
 const options = { hosts: 2, isFullOnly: true, ...(obstacle && { obstacle }) };
@@ -79,14 +80,25 @@ describeLab("anonymous volumes after an upgrade", options, (lab) => {
   });
 
   test("no move leaves that data behind, and no task starts on a volume that lacks it", async () => {
-    await run("docker service update --force --constraint-rm node.hostname==h2 replaced");
-    await expectRow("replaced");
     expect(await failure("shoal volume move outer --node h1")).toContain("data at /pg/data");
     const update = "docker service update --mount-add source=outer,target=/pg/data replaced";
     await failure(update);
     expect(await run("docker service ps --no-trunc replaced")).toContain("which has none of it");
     await run("docker service update --mount-add source=inner,target=/pg/data replaced");
     await expectRow("replaced");
+  });
+
+  test("a slot leaves its node only after an update has named its volume", async () => {
+    const move = "shoal slots move retired 1 --node h1 --with-data";
+    expect(await failure("shoal node retire h2 --dry-run")).toMatch(/retired.1 also has data/);
+    expect(await failure(move)).toContain("docker service update --force retired");
+    await lab().host(1).engine("import", join(lab().dir, "restic-image.tar"), "localhost/plain:1");
+    await lab().host(2).engine("tag", IMAGE, "localhost/plain:1");
+    await run(
+      "docker service update --no-resolve-image --image localhost/plain:1 --constraint-rm node.hostname==h2 retired",
+    );
+    await waitFor("the move", () => run(move), POLL);
+    await expectRow("retired");
   });
 
   test("no rollback leaves the volume into which a task that never ran has moved the data", async () => {

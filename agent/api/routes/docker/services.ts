@@ -1,5 +1,7 @@
 /** Routes for /services. Source: Docker Engine API, tag Service; moby daemon/cluster/services.go. */
 import type { Context } from "hono";
+import { hiddenDataWarnings } from "../../../specs/stacks/hidden-data.ts";
+import { checkFormerVolumes } from "../../../specs/stacks/plan-renames.ts";
 import { imageVolumePaths } from "../../../../core/objects/local-data.ts";
 import { isStateful } from "../../../../core/objects/stateful.ts";
 import { isSameTemplate } from "../../../../core/placement/task-dirty.ts";
@@ -117,6 +119,7 @@ export const SERVICE_ROUTES = [
           warnings,
         );
         validateServiceSpec(view, namedSpec);
+        warnings.push(...checkFormerVolumes(view, namedSpec));
         validateRoutesInStack(view, namedSpec);
         if (view.serviceByName(name)) {
           throw controlError(
@@ -203,14 +206,16 @@ export const SERVICE_ROUTES = [
             added.push(
               `service ${kept.Name} keeps the volumes that stand in for those of its image: to start empty there, mount an anonymous volume`,
             );
-          const paths = keepsTasks(service.spec, kept) ? [] : declared;
-          const newSpec = withStatefulVolumes(view, kept, paths, added);
+          const newSpec = keepsTasks(service.spec, kept)
+            ? kept
+            : withStatefulVolumes(view, kept, declared, added);
           validateServiceSpec(view, newSpec, service);
           requireImageVolumes(service.spec, newSpec);
           validateRoutesInStack(view, newSpec, service);
           const action = updateAction(view, service, newSpec, { version, nowMs: deps.nowMs() });
           updateWarnings = [
             ...added,
+            ...hiddenDataWarnings(service.spec, newSpec),
             ...specWarnings(view, newSpec),
             ...canaryWarnings(service, action),
           ];

@@ -4,7 +4,7 @@ import { z } from "zod";
 import { ClusterError, invalid, refusal } from "../../../../core/errors.ts";
 import { type NodeId, newId } from "../../../../core/ids.ts";
 import { isStateful, STATEFUL_LABEL } from "../../../../core/objects/stateful.ts";
-import { newVolumeMove } from "../../../../core/operations/move-request.ts";
+import { newVolumeMove, unlistedDataProblem } from "../../../../core/operations/move-request.ts";
 import { slotsWithDataOn, usersOfVolumes } from "../../../../core/operations/move-users.ts";
 import { shouldRun } from "../../../../core/placement/slot.ts";
 import { pinnedNodeOf } from "../../../../core/placement/stateful.ts";
@@ -169,6 +169,8 @@ function findSlotVolumes(
     (user) => user.service.id === service.id && user.slot === slot,
   )?.volumes;
   if (names) return { sourceId, names };
+  const unlisted = unlistedDataProblem(view, { service, slot });
+  if (unlisted !== undefined) throw refusal(unlisted);
   throw refusal(
     `slot ${slot} of ${Name} has no named local volume on its node: move it without --with-data (${moveCommand(Name, slot)})`,
   );

@@ -279,7 +279,14 @@ async function saveSlot(deps: DriverDeps, run: Run, slot: BackupSlot): Promise<J
   }
   const volumes = slotJobVolumes(service, slot, node);
   const message = `Saving ${slot.volumes.join(", ")} on ${hostname}`;
-  const job: BackupJob = { type: "save-files", series, expected, volumes, serviceId };
+  const job: BackupJob = {
+    type: "save-files",
+    series,
+    expected,
+    volumes,
+    serviceId,
+    isStopped: policy.shouldStop,
+  };
   return runStep(deps, run, slot, job, message);
 }
 

@@ -87,6 +87,7 @@ export async function runJob(
       await requireVolumes(socketPath, job.volumes);
       await requireExpected(socketPath, job.expected);
       await requireApart(options, job.volumes);
+      if (job.isStopped) await requireNoWriter(socketPath, job.volumes);
       const paths = job.volumes.map(({ name }) => volumePath(name));
       const mounts = job.volumes.map(({ name }) => mountOf(name, volumePath(name), true));
       let anonymousPath: string | undefined;
@@ -157,6 +158,15 @@ async function requireUnused(
   const engine = createEngine(socketPath);
   for (const { name } of volumes)
     await requireUnmounted(engine, name, { allowsTasks: false, except: containerName });
+}
+
+/** The files of a database that a standalone container runs would not be consistent. */
+async function requireNoWriter(socketPath: string, volumes: readonly JobVolume[]): Promise<void> {
+  for (const { name } of volumes)
+    await requireUnmounted(createEngine(socketPath), name, {
+      allowsTasks: true,
+      allowsReaders: true,
+    });
 }
 
 /** Checks that the volumes are those whose data the snapshot's tags will name. */
@@ -257,6 +267,8 @@ async function restore(
     const args = ["--no-lock", "restore", "--json", `--target=${RESTORE_DIR}`];
     await restic.run([...args, ...includes, snapshotId], { onProgress });
     await restic.shell('sync -f "$@" || sync', ...targets);
+    // A container that has started meanwhile has seen a part of the files, and would run beside the task.
+    await requireUnused(options, volumes);
     return {};
   });
 }

@@ -1,4 +1,5 @@
 /** Drives a restore: stops the tasks, saves the volumes' current content, replaces it, and hands the volumes over. */
+import { usersOfVolumes } from "../../../../core/operations/move-users.ts";
 import { dataBindPaths } from "../../../../core/objects/local-data.ts";
 import { ClusterError, refusal } from "../../../../core/errors.ts";
 import { shortId, type RestoreDetails, type RestoreSlot } from "../../../../core/objects/backup.ts";
@@ -336,7 +337,7 @@ async function restoreSlot(deps: DriverDeps, run: Run, planned: RestoreSlot): Pr
   });
 }
 
-/** Names the replicas that still share a volume with the pending slot, except those with a snapshot to come. */
+/** Names the services and replicas that share a volume with the pending slot, except those with a snapshot to come. */
 export function sharersOf(view: ClusterView, details: RestoreDetails, to: RestoreSlot): string {
   const { serviceId, serviceName, pending } = details;
   const { nodeId, sourceId = "", volumes } = to;
@@ -354,10 +355,13 @@ export function sharersOf(view: ClusterView, details: RestoreDetails, to: Restor
     const left = names.filter((name) => !volumes.includes(name)).join(", ");
     return left && ` (but its volume ${left} was not moved: see "shoal help backups")`;
   };
-  return replicasWithData(view, service)
+  const own = replicasWithData(view, service)
     .filter(({ slot }) => slots.includes(slot) && !pending.some((it) => it.slot === slot))
-    .map(({ key, slot }) => `${serviceName}.${key}${noteFor(slot)}`)
-    .join(", ");
+    .map(({ key, slot }) => `${serviceName}.${key}${noteFor(slot)}`);
+  const others = usersOfVolumes(view, sourceId, volumes)
+    .filter((it) => it.service.id !== serviceId)
+    .map((it) => it.service.spec.Name);
+  return [...own, ...new Set(others)].join(", ");
 }
 
 /** Tells the user in which state a failed restore has left the volumes. */

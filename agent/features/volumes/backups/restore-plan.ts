@@ -8,12 +8,12 @@ import {
   type VolumeData,
 } from "../../../../core/objects/backup.ts";
 import type { NodeObject } from "../../../../core/objects/node.ts";
-import { replicasOf, type Service } from "../../../../core/objects/service.ts";
+import { isJob, replicasOf, type Service } from "../../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../../core/objects/stack.ts";
 import { isStateful } from "../../../../core/objects/stateful.ts";
 import { type Volume, volumeId, type VolumeUser } from "../../../../core/objects/volume.ts";
 import { findUndecided } from "../../../../core/inventory/undecided.ts";
-import { usersOfVolumes } from "../../../../core/operations/move-users.ts";
+import { type SlotWithData, usersOfVolumes } from "../../../../core/operations/move-users.ts";
 import { matchesConstraints } from "../../../../core/placement/constraint.ts";
 import { findDataPlaces } from "../../../../core/placement/data-places.ts";
 import type { Draft } from "../../../../core/store/action.ts";
@@ -29,7 +29,7 @@ import {
   storageSharers,
 } from "../../../../core/volumes/shared-storage.ts";
 import { serviceOfSlot } from "../../../../core/orchestrator/slot-version.ts";
-import { nextTaskOf } from "../../../../core/volumes/task-volumes.ts";
+import { nextTaskOf, volumesOf } from "../../../../core/volumes/task-volumes.ts";
 import type { Snapshot } from "../../../../net/rpc/backup-schemas.ts";
 import { nodeName } from "../../../specs/request/lookup.ts";
 import { absentReplicas } from "./global-replicas.ts";
@@ -150,6 +150,7 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
     try {
       if (!snapshot) throw refusal(noSnapshotText(Name, replica.key, snapshots));
       if (!chosen) refuseOtherCluster(view, snapshots, snapshot);
+      if (isLostOnly) refuseIntactShare(view, request, replica, saved);
       if (omitted[0] !== undefined)
         throw refusal(omittedText(view, request, replica, snapshot, omitted[0]));
       // Such a volume has the saved data, and probably more.
@@ -205,6 +206,49 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
     plan.problems.push(...waits.map(({ text, fix }) => `${text}: ${fix}`));
   }
   return { ...plan, slots: orderForSharing(view, plan.slots) };
+}
+
+/** Checks that a service which shares the restored volumes can follow them to the target. */
+function refuseStranded(
+  { service, slot, volumes: own }: SlotWithData,
+  target: NodeObject,
+  volumes: string[],
+) {
+  const { Name, TaskTemplate } = service.spec;
+  const to = nodeName(target);
+  const name = own.find((it) => !volumes.includes(it));
+  if (slot > 0 && name !== undefined)
+    throw refusal(
+      `service ${Name} shares the data, and would move to ${to} without its volume ${name}: move the volumes with "shoal volume move ${volumes[0]} --node ${to}", and then restore in place`,
+    );
+  const [directory] = isStateful(service.spec) ? dataBindPaths(TaskTemplate) : [];
+  if (directory !== undefined)
+    throw refusal(
+      `service ${Name} shares the data, and would move to ${to} without its host directory ${directory}: restore in place`,
+    );
+  if (slot === 0 || !matchesConstraints(TaskTemplate.Placement?.Constraints ?? [], target))
+    throw refusal(
+      `service ${Name} shares the data, but cannot follow it to ${to}: restore in place`,
+    );
+}
+
+/** `--all` must not take back what another service has written to a volume that is intact. */
+function refuseIntactShare(
+  view: ClusterView,
+  request: RestoreRequest,
+  replica: Replica,
+  saved: string[],
+) {
+  const lost = saved.filter((name) => isLost(view, request, replica, [name]));
+  const intact = saved.filter((name) => !lost.includes(name));
+  const [other] = (
+    lost.length > 0 ? usersOfVolumes(view, replica.nodeId ?? "", intact) : []
+  ).filter(({ service }) => service.id !== request.service.id && !isJob(service.spec));
+  if (!other) return;
+  const commands = lost.map((name) => `"shoal volume restore ${name} --slot ${replica.key}"`);
+  throw refusal(
+    `service ${other.service.spec.Name} shares an intact volume with ${request.service.spec.Name}.${replica.key}: restore only what is lost, with ${commands.join(" and ")}`,
+  );
 }
 
 function refuseOtherCluster(view: ClusterView, snapshots: readonly Snapshot[], latest: Snapshot) {
@@ -379,6 +423,19 @@ function planSlot(view: ClusterView, request: RestoreRequest, input: SlotInput):
     if (request.isLostOnly) refuseRejoinedHost(view, service, input, target, volumes);
     const obstacle = targetProblem(view, service, target, input);
     if (obstacle !== undefined) throw refusal(`cannot restore on ${nodeName(target)}: ${obstacle}`);
+    const readOnly = (isSourceReady ? volumesOf(nextTaskOf(service, slot), source) : [])
+      .map(({ name }) => name)
+      .filter(
+        (name) =>
+          isStateful(service.spec) &&
+          !mounted.includes(name) &&
+          !view.volume(volumeId({ nodeId: target.id, name })),
+      );
+    const [needed] = readOnly;
+    if (needed !== undefined)
+      throw refusal(
+        `the slot would wait on ${nodeName(target)} for its read-only volume ${needed}: move the volumes with "shoal volume move ${needed} --node ${nodeName(target)}", and then restore in place`,
+      );
     const leftBehind = mounted.find((name) => !volumes.includes(name));
     if (leftBehind !== undefined && (volume !== undefined || isSourceReady)) {
       throw refusal(
@@ -393,13 +450,8 @@ function planSlot(view: ClusterView, request: RestoreRequest, input: SlotInput):
     }
     const sharers =
       source && isSourceReady && !isForeign ? usersOfVolumes(view, source.id, volumes) : [];
-    for (const other of sharers.filter((it) => it.service.id !== service.id && it.slot > 0)) {
-      const name = other.volumes.find((it) => !volumes.includes(it));
-      if (name === undefined) continue;
-      throw refusal(
-        `service ${other.service.spec.Name} shares the data, and would move to ${nodeName(target)} without its volume ${name}: move the volumes with "shoal volume move ${volumes[0]} --node ${nodeName(target)}", and then restore in place`,
-      );
-    }
+    for (const other of sharers.filter((it) => it.service.id !== service.id))
+      refuseStranded(other, target, volumes);
   } else if (isForeign) {
     const named = { ...request, slotKey: key, isLostOnly: false };
     const fix = volumes.some((name) => isGuest(view, named, replica, name))

@@ -42,6 +42,10 @@ export async function driveMove(run: MoveRun, deps: MoveDeps): Promise<void> {
     if (!(error instanceof ClusterError) || !run.operation.details.isPrepared) throw error;
     const { sourceId, targetId, volumes } = run.operation.details;
     const [from, to] = [hostOf(run, sourceId), hostOf(run, targetId)];
+    // What the target has may then be all that is left.
+    const isLost = (name: string) =>
+      run.read((view) => view.volume(volumeId({ nodeId: sourceId, name }))?.loss);
+    if (volumes.some(isLost)) throw error;
     const mayHaveEnded = run.read((view) =>
       volumes
         .map((name) => view.volume(volumeId({ nodeId: targetId, name })))
@@ -148,6 +152,7 @@ function claimTarget(
   const stack = onSource.volume?.labels[STACK_LABEL];
   const owner = stack === undefined ? {} : { stack };
   const record = view.volume(volumeId({ nodeId: source.id, name }));
+  if (record?.loss) throw refusal(lossText(record));
   // If the source is lost, the partial copy may be all that is left of this data.
   const data = record?.data && { data: record.data };
   return [

@@ -142,13 +142,13 @@ test("the advice for a drained node takes the data along", () => {
 });
 
 test("a slot waits if its volume's name has changed with that of its host", () => {
-  const volumes = { a: { name: "d-{{.Node.Hostname}}" } };
+  const volumes = { a: { name: "renamed-{{.Node.Hostname}}" } };
   deploy({ db: db("a:/data", on("n1")) }, { volumes });
   const { description = expect.unreachable() } = s.view.node("n1") ?? {};
   const set = { description: { ...description, Hostname: "renamed" } };
   s.apply([{ type: "update", table: "node", id: "n1", set }]);
   deploy({ db: db("a:/data", {}, "ok:2") }, { volumes });
-  expect(tasksOf()[0]?.status.err).toContain("has its data in volume d-host-n1");
+  expect(tasksOf()[0]?.status.err).toContain("has its data in volume renamed-host-n1");
 });
 
 test("a slot whose volumes a decision has put on two nodes has an alert", () => {
@@ -184,7 +184,9 @@ test("a renamed project does not run beside itself on an external volume", () =>
 test("a renamed service does not start without its image's volume", () => {
   const options = { imagePaths: ["/data"] };
   deploy({ db: { image: "ok:1" } }, options);
-  expect(() => deploy({ pg: { image: "ok:1" } }, options)).toThrow("would start empty at /data");
+  expect(() => deploy({ pg: { image: "ok:2", command: "pg" } }, options)).toThrow(
+    "would start empty at /data",
+  );
 });
 
 test("renamed services stay with their host directories", () => {
@@ -207,6 +209,14 @@ test("a rollback does not return to another subpath", () => {
   deploy({ db: at("16") });
   deploy({ db: at("17") });
   expect(() => s.rollBack()).toThrow("would lose sight of its data in volume s_a/17");
+});
+
+test("an automatic rollback does not return to a volume that Docker's commands have left", () => {
+  deploy({ db: db() });
+  s.apply([{ type: "remove", table: "service", id: s.live("s_db").id }]);
+  deploy({ db: db("b:/data", {}, "crash:1") });
+  run(900);
+  expect(s.stack().revisions.at(-1)?.failure?.rollbackError).toContain("would return to s_a");
 });
 
 test("a service's own rollback to another volume raises an alert", () => {
