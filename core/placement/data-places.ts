@@ -1,7 +1,9 @@
 /** Finds the nodes that hold a task's data, from the volume records and the tasks. See core/volumes/DESIGN.md. */
+import { mayShareStorage } from "../volumes/shared-storage.ts";
+import { matchesConstraints } from "./constraint.ts";
 import type { NodeId } from "../ids.ts";
 import { localVolumeMounts } from "../objects/local-data.ts";
-import { isStateful } from "../objects/stateful.ts";
+import { isStateful, STATEFUL_LABEL } from "../objects/stateful.ts";
 import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
 import { type Volume, volumeId, type VolumeUser } from "../objects/volume.ts";
 import type { ClusterView } from "../store/view.ts";
@@ -38,6 +40,8 @@ export type DataPlaces = {
   ofSlot(task: VolumeTask, name: string): Place[];
   /** Returns the records that make a copy the slot's `own`, without regard to the task history. */
   recorded(task: VolumeTask, name: string): Volume[];
+  /** Returns the copies of several former services, if only a user can say which of them a stateful slot continues. */
+  contested(task: VolumeTask, name: string): Volume[];
   /** Returns the entries of this slot number in the copies of a volume, of whichever service. */
   ofSlotNumber(name: string, slot: number): { copy: Volume; user: VolumeUser }[];
   /** Records an assignment that is not in the view yet, so that services which share a volume can follow it. */
@@ -115,14 +119,14 @@ function isFormerGlobal(view: ClusterView, { serviceName, slot }: VolumeUser): b
   return slot === 0 && !Global && !GlobalJob;
 }
 
-/** Returns the copy of the same slot of a service that no longer mounts the volume. */
+/** Returns the copies of the same slot of services that no longer mount the volume, the most likely one first. */
 function findInherited(
   view: ClusterView,
   task: VolumeTask,
   { all, bySlot }: Copies,
   removedTasks: () => Task[],
-): Volume | undefined {
-  if (task.slot === 0 || task.jobIteration !== undefined) return undefined;
+): Volume[] {
+  if (task.slot === 0 || task.jobIteration !== undefined) return [];
   const isFormer = ({ copy, user }: { copy: Volume; user: VolumeUser }) =>
     user.serviceName !== task.serviceName && !user.hasLeft && !isMounting(view, user, copy);
   // Another service may have stayed on a copy that this slot has left, or have joined that of a higher slot.
@@ -135,23 +139,29 @@ function findInherited(
   const former = (bySlot.get(task.slot) ?? []).filter(isFormer);
   // A service's mode can be changed only by creating it again.
   const [only] = all.length === 1 && task.slot === 1 ? all : [];
-  if (only?.users.length && only.users.every((it) => isFormerGlobal(view, it))) return only;
+  if (only?.users.length && only.users.every((it) => isFormerGlobal(view, it))) return [only];
   const ranSameProgram = ({ serviceName }: VolumeUser) =>
     removedTasks().some(
       (it) => it.serviceName === serviceName && programOf(it.spec) === programOf(task.spec),
     );
-  // If several services have just been removed, the one that ran the same program has been renamed.
-  const twins = former.length > 1 ? former.filter(({ user }) => ranSameProgram(user)) : [];
-  return (twins.length > 0 ? twins : former)
-    .map(({ copy }) => copy)
-    .sort(
-      (a, b) =>
-        rank(b) - rank(a) ||
-        // A service that was waiting for its lost volume has left no task to recognize it by.
-        Number(Boolean(b.loss)) - Number(Boolean(a.loss)) ||
-        Number(!b.stale) - Number(!a.stale) ||
-        b.version - a.version,
-    )[0];
+  const pinnedId = view.service(task.serviceId)?.slots?.[task.slot]?.nodeId;
+  const { Constraints = [] } = task.spec.Placement ?? {};
+  const clues: ((it: { copy: Volume; user: VolumeUser }) => boolean)[] = [
+    ({ copy }) => copy.nodeId === pinnedId,
+    ({ copy }) => {
+      const node = view.node(copy.nodeId);
+      return !node || matchesConstraints(Constraints, node);
+    },
+    // If several services have just been removed, the one that ran the same program has been renamed.
+    ({ user }) => ranSameProgram(user),
+  ];
+  const likely = clues.reduce((list, clue) => {
+    const matching = list.length > 1 ? list.filter(clue) : [];
+    return matching.length > 0 ? matching : list;
+  }, former);
+  return [...new Set(likely.map(({ copy }) => copy))].sort(
+    (a, b) => rank(b) - rank(a) || Number(!b.stale) - Number(!a.stale) || b.version - a.version,
+  );
 }
 
 /** Creates the lookup for one planner run. It reads only what the queried tasks need, and caches it. */
@@ -169,8 +179,16 @@ export function findDataPlaces(view: ClusterView): DataPlaces {
   /** Returns the tasks of removed services. */
   const removedTasks = () =>
     (removed ??= endingTasks(view).filter((it) => !view.service(it.serviceId)));
-  const inheritedCopy = (task: VolumeTask, name: string) =>
-    findInherited(view, task, copiesOf(name), removedTasks);
+  const heritage = (task: VolumeTask, name: string) => {
+    const [best, ...others] = findInherited(view, task, copiesOf(name), removedTasks);
+    const { spec, slots } = view.service(task.serviceId) ?? {};
+    const isOpen =
+      (spec?.Labels ?? task.serviceLabels)[STATEFUL_LABEL] === "true" &&
+      !slots?.[task.slot]?.nodeId;
+    const rivals = others.filter((it) => isOpen && best && !it.stale && !mayShareStorage(best, it));
+    return best && rivals.length > 0 ? { contested: [best, ...rivals] } : { best };
+  };
+  const inheritedCopy = (task: VolumeTask, name: string) => heritage(task, name).best;
 
   const note = (task: VolumeTask, nodeId: NodeId) => {
     // A global service has a copy on every node, which says nothing about where the data is.
@@ -283,6 +301,12 @@ export function findDataPlaces(view: ClusterView): DataPlaces {
       if (localVolumeMounts(task.spec).length > 0) note(task, nodeId);
     },
     ofSlot: slotPlaces,
+    contested: (task, name) => {
+      const { contested = [] } = heritage(task, name);
+      return contested.length > 0 && slotPlaces(task, name).some(({ kind }) => kind === "own")
+        ? []
+        : contested;
+    },
     ofSlotNumber: (name, slot) => copiesOf(name).bySlot.get(slot) ?? [],
     recorded: (task, name) => {
       const own = (copiesOf(name).byUser.get(userKey(task)) ?? []).filter((it) => !it.hasLeft);

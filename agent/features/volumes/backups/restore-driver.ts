@@ -200,7 +200,9 @@ function requirePlanHolds(view: ClusterView, { operation: { details } }: Run): v
     const now = replicas.find((replica) => replica.key === key)?.nodeId;
     // A stateful slot without a source may be leaving another's copy.
     const copies = volumes.map((name) => view.volume(volumeId({ nodeId: now ?? "", name })));
-    const mayLeave = !isStateful(service.spec) || copies.some((it) => it && it.users.length > 1);
+    const isUp = view.node(now ?? "")?.status.state === "ready";
+    const mayLeave =
+      !isStateful(service.spec) || !isUp || copies.some((it) => it && it.users.length > 1);
     if (sourceId === undefined && mayLeave) continue;
     if (details.newVolume !== undefined || [sourceId, nodeId, undefined].includes(now)) continue;
     throw refusal(`slot ${key} has moved to another node: start the restore again`);

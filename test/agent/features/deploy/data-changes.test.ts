@@ -175,6 +175,23 @@ test("a slot whose volumes a decision has put on two nodes has an alert", () => 
   ]);
 });
 
+test("renamed services with one volume name follow their constraints", () => {
+  deploy({ a: db("a:/data", on("n1")), b: db("a:/data", on("n2")) });
+  deploy({ c: db("a:/data", on("n1")), d: db("a:/data", on("n2")) });
+  expect(["s_c", "s_d"].map((name) => tasksOf(name)[0]?.nodeId)).toEqual(["n1", "n2"]);
+});
+
+test("a renamed service waits until a user says whose copy it continues", () => {
+  deploy({ a: db("a:/data", on("n1")), b: db("a:/data", on("n2")) });
+  expect(deploy({ c: db() })).toContain("will stay pending");
+  expect(tasksOf("s_c")[0]?.status.err).toContain("shoal slots move s_c 1 --node host-n1");
+  const { id } = s.live("s_c");
+  s.apply([{ type: "update", table: "service", id, set: { slots: { 1: { nodeId: "n1" } } } }]);
+  run(20);
+  expect(tasksOf("s_c")).toMatchObject([{ nodeId: "n1", status: { state: "running" } }]);
+  expect(findUndecided(s.view, s.view.volumes())).toEqual([]);
+});
+
 test("a renamed project does not run beside itself on an external volume", () => {
   const volumes = { a: { name: "pgdata", external: true } };
   deploy({ db: db() }, { volumes });
