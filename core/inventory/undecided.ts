@@ -1,4 +1,5 @@
 /** Finds the services that have lost sight of their data, for `shoal why` and the alerts. */
+import { describeContest } from "../placement/contest.ts";
 import { REPOSITORY_LABEL } from "../objects/backup-labels.ts";
 import { volumeLock } from "../objects/operation.ts";
 import type { Service } from "../objects/service.ts";
@@ -36,7 +37,7 @@ export type Undecided = {
 
 /** `volumes` must include every copy that has users or closes shared storage. */
 export function findUndecided(
-  view: UserView & Pick<ClusterView, "tasksByService" | "operations">,
+  view: UserView & Pick<ClusterView, "tasksByService" | "operations" | "services">,
   volumes: readonly Volume[],
 ): Undecided[] {
   const usable = volumes.filter(({ stale }) => !stale);
@@ -75,6 +76,9 @@ export function findUndecided(
       const mounts = activeVolumesOf(service, user.slot, node);
       const isWriter = mounts.some((it) => it.name === copy.name && it.isWritable);
       if (!own || !isWriter || !view.node(own.nodeId)) continue;
+      // The target of an unfinished move has nothing that its source lacks.
+      if (copy.stale?.reason === "incomplete" && copy.data && copy.data.id === own.data?.id)
+        continue;
       if (mayShareStorage(copy, own) || (own.loss && isWanted(service, user.slot, own))) continue;
       const id = `${service.id}/${own.id}`;
       const canReturn = node && !copy.loss && copy.stale?.reason !== "incomplete";
@@ -104,7 +108,8 @@ export function findUndecided(
     const isWaiting = user.unmountedBy === "restore" && isStateful(service.spec);
     if (isWanted(service, user.slot, copy)) found.set(id, { id, service, isWaiting, text, fix });
   }
-  for (const it of ofRemovedNodes(view, usable)) found.set(it.id, it);
+  for (const it of [...ofRemovedNodes(view, usable), ...ofContests(view, usable)])
+    found.set(it.id, it);
   // After a restore of the state, a slot can be pinned to a copy that has been replaced, or that it has left.
   const isOutdated = ({ stale, loss, users }: Volume) =>
     stale ? stale.reason === "replaced" : !loss && users.some(({ hasLeft }) => hasLeft);
@@ -159,6 +164,38 @@ function sourceOfMove(view: UserView, volumes: readonly Volume[], lost: Volume):
   return source
     ? `. To return to the data from before its move, run "${acceptCommand(source)}"`
     : "";
+}
+
+/** Finds the stateful slots that wait because several former services had copies of their volume. */
+function ofContests(
+  view: UserView & Pick<ClusterView, "tasksByService" | "services">,
+  usable: readonly Volume[],
+): Undecided[] {
+  const groups = [...Map.groupBy(usable, ({ name }) => name).values()].filter(
+    ({ length }) => length > 1,
+  );
+  const services = groups.length > 0 ? view.services().filter(({ spec }) => isStateful(spec)) : [];
+  return services.flatMap((service) =>
+    view.tasksByService(service.id).flatMap((task) => {
+      if (!shouldRun(task) || !isUnschedulable(task) || service.slots?.[task.slot]?.nodeId)
+        return [];
+      const entries = ({ users }: Volume) =>
+        users.filter((it) => it.slot === task.slot && !it.hasLeft);
+      const copies = groups
+        .filter(([first]) => first && isMounting(view, task, first))
+        .filter((all) => !all.flatMap(entries).some((it) => it.serviceName === task.serviceName))
+        .map((all) => all.filter((copy) => entries(copy).some((it) => !isMounting(view, it, copy))))
+        .find(({ length }) => length > 1);
+      return copies
+        ? {
+            id: `${service.id}/${task.slot}`,
+            service,
+            isWaiting: true,
+            ...describeContest(view, task, copies),
+          }
+        : [];
+    }),
+  );
 }
 
 /** Finds the stateful slots that wait because their node has been removed. */

@@ -3,7 +3,7 @@ import { unlistedPathsOf } from "../placement/data-places.ts";
 import { ClusterError } from "../errors.ts";
 import type { NodeId, UnixMs } from "../ids.ts";
 import { isContinuedBy } from "../inventory/usage.ts";
-import { dataBindPaths } from "../objects/local-data.ts";
+import { dataBindPaths, imageVolumePaths } from "../objects/local-data.ts";
 import type { NodeObject } from "../objects/node.ts";
 import { volumeLock } from "../objects/operation.ts";
 import { activeSpecsOf, replicasOf } from "../objects/service.ts";
@@ -17,7 +17,7 @@ import { nameOf } from "../scheduler/home.ts";
 import { observeCapacity } from "../scheduler/reserved-capacity.ts";
 import { hypotheticalTask, moveVerdicts } from "../scheduler/why.ts";
 import type { Draft } from "../store/action.ts";
-import { nodeLevel, requireLevel, VOLUMES_LEVEL } from "../store/levels.ts";
+import { hasDataIdentity, nodeLevel, requireLevel, VOLUMES_LEVEL } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { nounFor } from "../text.ts";
 import { lossText } from "../volumes/loss.ts";
@@ -187,11 +187,13 @@ export function unlistedDataProblem(
   { service, slot }: Omit<SlotWithData, "volumes">,
 ): string | undefined {
   const [path] = unlistedPathsOf(view, service.id, slot);
-  const { Name } = service.spec;
-  return (
-    path &&
-    `${Name}.${slot} also has data at ${path}, in a volume that only its image declares. Add that volume to its spec first, with "docker service update --force ${Name}"`
-  );
+  if (path === undefined) return undefined;
+  const { Name, TaskTemplate } = service.spec;
+  const update = `"docker service update --force ${Name}"`;
+  const fix = imageVolumePaths(TaskTemplate).includes(path)
+    ? "Start the slot once on that node, which moves that data into the volume of its spec"
+    : `Add that volume to its spec first, with ${update}${hasDataIdentity(view) ? "" : ", once all managers are upgraded"}`;
+  return `${Name}.${slot} also has data at ${path}, in a volume that only its image declares. ${fix}`;
 }
 
 /** The move stops the task, and its replacement has the service's new spec. */

@@ -148,12 +148,14 @@ function findInherited(
   const { Constraints = [] } = task.spec.Placement ?? {};
   const clues: ((it: { copy: Volume; user: VolumeUser }) => boolean)[] = [
     ({ copy }) => copy.nodeId === pinnedId,
-    ({ copy }) => {
-      const node = view.node(copy.nodeId);
-      return !node || matchesConstraints(Constraints, node);
-    },
     // If several services have just been removed, the one that ran the same program has been renamed.
     ({ user }) => ranSameProgram(user),
+    // A database may be constrained to the node of a worker's copy.
+    ({ copy, user }) => {
+      const node = view.node(copy.nodeId);
+      const isCredible = !isStatefulTask(view, task) || ranSameProgram(user);
+      return isCredible && (!node || matchesConstraints(Constraints, node));
+    },
   ];
   const likely = clues.reduce((list, clue) => {
     const matching = list.length > 1 ? list.filter(clue) : [];
@@ -162,6 +164,17 @@ function findInherited(
   return [...new Set(likely.map(({ copy }) => copy))].sort(
     (a, b) => rank(b) - rank(a) || Number(!b.stale) - Number(!a.stale) || b.version - a.version,
   );
+}
+
+const isStatefulTask = (view: ClusterView, { serviceId, serviceLabels }: VolumeTask) =>
+  (view.service(serviceId)?.spec.Labels ?? serviceLabels)[STATEFUL_LABEL] === "true";
+
+/** A stateful slot does not guess between different copies. */
+function chooseHeritage(view: ClusterView, task: VolumeTask, [best, ...others]: Volume[]) {
+  const isOpen =
+    isStatefulTask(view, task) && !view.service(task.serviceId)?.slots?.[task.slot]?.nodeId;
+  const rivals = others.filter((it) => isOpen && best && !it.stale && !mayShareStorage(best, it));
+  return best && rivals.length > 0 ? { contested: [best, ...rivals] } : { best };
 }
 
 /** Creates the lookup for one planner run. It reads only what the queried tasks need, and caches it. */
@@ -179,15 +192,8 @@ export function findDataPlaces(view: ClusterView): DataPlaces {
   /** Returns the tasks of removed services. */
   const removedTasks = () =>
     (removed ??= endingTasks(view).filter((it) => !view.service(it.serviceId)));
-  const heritage = (task: VolumeTask, name: string) => {
-    const [best, ...others] = findInherited(view, task, copiesOf(name), removedTasks);
-    const { spec, slots } = view.service(task.serviceId) ?? {};
-    const isOpen =
-      (spec?.Labels ?? task.serviceLabels)[STATEFUL_LABEL] === "true" &&
-      !slots?.[task.slot]?.nodeId;
-    const rivals = others.filter((it) => isOpen && best && !it.stale && !mayShareStorage(best, it));
-    return best && rivals.length > 0 ? { contested: [best, ...rivals] } : { best };
-  };
+  const heritage = (task: VolumeTask, name: string) =>
+    chooseHeritage(view, task, findInherited(view, task, copiesOf(name), removedTasks));
   const inheritedCopy = (task: VolumeTask, name: string) => heritage(task, name).best;
 
   const note = (task: VolumeTask, nodeId: NodeId) => {

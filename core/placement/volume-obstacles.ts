@@ -72,8 +72,6 @@ export function volumeObstacles(
   if (localVolumeMounts(task.spec).length === 0) return undefined;
   const fences = fencesOf(view);
   const places = findDataPlaces(view);
-  const contest = contestObstacle(places, task);
-  if (contest) return () => contest;
   const closing = closingCopies(view);
   const recordObstacle = (volume: Volume, isWritable: boolean): VolumeObstacle | undefined => {
     if (volume.stale) {
@@ -133,26 +131,6 @@ function storageObstacle(
     return {
       text: `device ${storage} is still in use by a task of service ${other.serviceName}`,
       fix: "wait until that task has stopped",
-      isTemporary: true,
-    };
-  }
-  return undefined;
-}
-
-/** Pinning the slot is the decision, and ends this obstacle. */
-export function contestObstacle(places: DataPlaces, task: VolumeTask): VolumeObstacle | undefined {
-  const { serviceName, slot } = task;
-  for (const { name } of volumesOf(task).filter(({ isWritable }) => isWritable)) {
-    const copies = places.contested(task, name);
-    if (copies.length === 0) continue;
-    const describe = ({ hostname, users }: Volume) =>
-      `${users.findLast((it) => it.slot === slot && !it.hasLeft)?.serviceName} on ${hostname}`;
-    const commands = copies.map(
-      ({ hostname }) => `shoal slots move ${serviceName} ${slot} --node ${hostname}`,
-    );
-    return {
-      text: `volume ${name} has the data of ${copies.map(describe).join(" and of ")}`,
-      fix: `choose the one that ${serviceName}.${slot} continues (${commands.join(", or ")})`,
       isTemporary: true,
     };
   }

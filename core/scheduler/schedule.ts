@@ -10,6 +10,7 @@
  * Cost: O(groups × nodes) to order the nodes, and O(log nodes) per task and rejected node. Source: SwarmKit
  * manager/scheduler/scheduler.go.
  */
+import { findContest } from "../placement/contest.ts";
 import { convergedVersionOf, type Service } from "../objects/service.ts";
 import type { Task } from "../objects/task.ts";
 import { isSlotStopped } from "../objects/stateful.ts";
@@ -94,6 +95,11 @@ export const planSchedule: Planner = (input) => {
     const pinnedNodeId = service && pinnedNodeOf(input.view, service, task.slot, input.nowMs);
     if (service && pinnedNodeId !== undefined) {
       placeOnPinnedNode(draft, service, task, infos.get(pinnedNodeId));
+      continue;
+    }
+    const contest = findContest(input.view, draft.places, task);
+    if (contest) {
+      markUnschedulable(draft, task, `${contest.text}: ${contest.fix}`);
       continue;
     }
     // A task that has data of its own goes first, before other tasks take the capacity of its node.

@@ -1,4 +1,5 @@
 /** Describes the volumes that slots have lost through an automatic rollback, or a restore of the cluster's state. */
+import { isTaskDead, type Task } from "../objects/task.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import { REPOSITORY_LABEL } from "../objects/backup-labels.ts";
 import { localVolumeMounts, writtenDataOf } from "../objects/local-data.ts";
@@ -10,7 +11,7 @@ import type { VolumeEdits } from "./edits.ts";
 import { acceptCommand } from "./loss.ts";
 import { isMounting, nextTaskOf, volumesOf } from "./task-volumes.ts";
 
-type View = Pick<ClusterView, "node" | "serviceByName">;
+type View = Pick<ClusterView, "node" | "serviceByName" | "tasksByService">;
 export type Unmounted = {
   copy: Volume;
   user: VolumeUser;
@@ -26,6 +27,7 @@ export function findUnmounted(view: View, volumes: readonly Volume[]): Unmounted
       const { serviceName, slot, unmountedBy, hasLeft } = user;
       const service = unmountedBy && view.serviceByName(serviceName);
       if (!service || hasLeft || copy.stale || isMounting(view, user, copy)) return [];
+      if (isMountedByNode(view, service, slot, copy)) return [];
       const current = volumes.find(
         (it) =>
           !it.stale &&
@@ -49,6 +51,19 @@ export function findUnmounted(view: View, volumes: readonly Volume[]): Unmounted
       };
     }),
   );
+}
+
+/** A node mounts the volume that stands in for an image's even if a restored spec has lost it. */
+function isMountedByNode(view: View, { id, spec }: Service, slot: number, copy: Volume): boolean {
+  const isStandIn = new RegExp(`^${RegExp.escape(spec.Name)}_.+-[\\da-f]{6}-${slot}$`).test(
+    copy.name,
+  );
+  const isUsing = ({ status, ...task }: Task) =>
+    task.slot === slot &&
+    task.nodeId === copy.nodeId &&
+    !isTaskDead(status.state) &&
+    status.unlistedPaths;
+  return isStandIn && view.tasksByService(id).some(isUsing);
 }
 
 /** Raises an alert for each volume that an automatic rollback to `spec` takes from the service. */

@@ -160,7 +160,7 @@ function rollBack(
         tools,
       );
       refuseLostImages(view, actions);
-      refuseOtherData(view, failed, actions);
+      refuseOtherData(view, failed, revision, actions);
       if (caller) authorizeActions(view, actions, caller);
       return [...actions, ...noteUnmounted(view, actions)];
     } catch (error) {

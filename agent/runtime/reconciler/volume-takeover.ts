@@ -9,6 +9,7 @@
 import { existsSync } from "node:fs";
 import { mkdir, readdir, rename } from "node:fs/promises";
 import { posix } from "node:path";
+import { imageVolumeName } from "../../specs/stacks/compose/names.ts";
 import { invalid } from "../../../core/errors.ts";
 import { REPOSITORY_LABEL } from "../../../core/objects/backup-labels.ts";
 import { IMAGE_VOLUME_LABEL } from "../../../core/objects/local-data.ts";
@@ -18,7 +19,6 @@ import { type Task, taskName } from "../../../core/objects/task.ts";
 import { hasFiles, unlistedMounts } from "../../platform/engine/anonymous-data.ts";
 import { DISK_MARKERS, isAnonymousVolume } from "../../platform/engine/volume-markers.ts";
 import { TASK_NAME_LABEL, UNLISTED_VOLUMES_LABEL } from "../../platform/host/engine-labels.ts";
-import { imageVolumeName } from "../../specs/stacks/compose/names.ts";
 import type { ContainerBody } from "./container-spec.ts";
 import type { ContainerDetails, Docker } from "./docker.ts";
 
@@ -83,8 +83,16 @@ export async function takeOverAnonymousVolumes(
       found.get(path) ?? (isStateful && !hadOther ? await unusedData(docker, own) : undefined);
     if (mount) {
       if (!data || data.name === mount.Source || !isWholeVolume(mount)) continue;
-      if (isOfImage(mount)) await moveInto(docker, data.dir, mount);
-      else if (isGuarded) await requireTakeover(docker, data, mount, isAlone);
+      if (!isOfImage(mount)) {
+        if (isGuarded) await requireTakeover(docker, data, mount, isAlone);
+      } else if (
+        !(await moveInto(docker, data.dir, mount)) &&
+        isStateful &&
+        (await hasFiles(data.dir))
+      )
+        throw invalid(
+          `volume ${mount.Source} has older data for ${path} than the previous task: delete it with "shoal volume rm --force", or return to it by scaling the service to 0 and back`,
+        );
     } else if (isGuarded && isAlone && !others.some(isHere)) {
       const isNamed =
         isStateful &&

@@ -3,6 +3,7 @@
  * task would get a new anonymous volume. Placement, backups and moves then treat it like any other.
  */
 import { posix } from "node:path";
+import { imageVolumeName } from "./compose/names.ts";
 import { unlistedPathsOf } from "../../../core/placement/data-places.ts";
 import { refusal } from "../../../core/errors.ts";
 import { IMAGE_VOLUME_LABEL, imageVolumePaths } from "../../../core/objects/local-data.ts";
@@ -20,7 +21,6 @@ import type { ClusterView } from "../../../core/store/view.ts";
 import { listText } from "../../../core/text.ts";
 import { volumesOf } from "../../../core/volumes/task-volumes.ts";
 import { nodeName } from "../request/lookup.ts";
-import { imageVolumeName } from "./compose/names.ts";
 import { withOwnData } from "./compose/project-defaults.ts";
 import { targetsOf } from "./hidden-data.ts";
 import type { StackDeployment } from "./plan-draft.ts";
@@ -163,6 +163,7 @@ function refuseOlderData(
     for (const { name, imagePath = "" } of volumesOf({ ...task, spec: after.TaskTemplate })) {
       // The node mounts that volume by itself only in a stateful task.
       const isOwn = task.serviceLabels[STATEFUL_LABEL] === "true";
+      if (task.status.unlistedPaths?.includes(imagePath)) continue;
       const [copy] = view
         .volumesByName(name)
         .filter(({ users, nodeId }) => users.length > 0 || (!isOwn && nodeId === task.nodeId));

@@ -1,8 +1,13 @@
 /** Keeps a rollback, which names no volume, from switching a service to other data. */
 import { refusal } from "../../../core/errors.ts";
 import { writtenDataOf } from "../../../core/objects/local-data.ts";
-import { isJob, type ServiceSpec } from "../../../core/objects/service.ts";
-import type { StackRevision, Supervision } from "../../../core/objects/stack.ts";
+import {
+  isJob,
+  replicasOf,
+  type Service,
+  type ServiceSpec,
+} from "../../../core/objects/service.ts";
+import type { Stack, StackRevision, Supervision } from "../../../core/objects/stack.ts";
 import { dataInUse } from "../../../core/orchestrator/spec-change.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import { hasDataIdentity } from "../../../core/store/levels.ts";
@@ -19,6 +24,7 @@ type Use = readonly [service: string, data: readonly string[]];
 export function refuseOtherData(
   view: ClusterView,
   failed: StackRevision,
+  restored: StackRevision,
   actions: readonly StoreAction[],
 ): void {
   const { model, supervision } = failed;
@@ -29,7 +35,7 @@ export function refuseOtherData(
     .map((it): Use => [it.spec.Name, dataInUse(view, it).filter((name) => !declared.has(name))]);
   const uses = [...Object.entries(supervision?.ran?.data ?? {}), ...manual];
   const after = specsAfter(view, actions);
-  const problem = findLeft(after, uses) ?? findRevived(view, failed, after);
+  const problem = findLeft(after, uses) ?? findRevived(view, failed, restored.model, after);
   if (problem !== undefined) throw refusal(problem);
 }
 
@@ -37,6 +43,7 @@ export function refuseOtherData(
 function findRevived(
   view: ClusterView,
   { model, supervision }: StackRevision,
+  restored: StackRevision["model"],
   after: ReadonlyMap<string, ServiceSpec>,
 ): string | undefined {
   const ran = supervision?.ran?.data;
@@ -45,8 +52,11 @@ function findRevived(
     ...Object.values(ran).flat(),
     ...view.services().flatMap(({ spec }) => writtenDataOf(spec)),
   ]);
-  const hasOwnData = model.services.some((spec) => !isJob(spec) && writtenDataOf(spec).length > 0);
-  for (const spec of hasOwnData ? after.values() : []) {
+  const mounted = new Set(restored.services.flatMap(writtenDataOf));
+  const isSwitch = model.services.some(
+    (spec) => !isJob(spec) && writtenDataOf(spec).some((name) => !mounted.has(name)),
+  );
+  for (const spec of isSwitch ? after.values() : []) {
     const name = isJob(spec) ? undefined : writtenDataOf(spec).find((it) => !known.has(it));
     if (name !== undefined)
       return `service ${spec.Name} would return to ${name}, which was not in use before this deployment`;
@@ -86,25 +96,46 @@ export function noteUnmounted(view: ClusterView, actions: readonly StoreAction[]
 }
 
 /**
- * Describes the data that a manual rollback would leave. A removed service counts only if other data replaces it.
- * `hadAnonymous` says that the restored revision may have kept data in its images' anonymous volumes.
+ * Describes the data that a manual rollback to revision `number` would leave. A removed service counts only if other
+ * data replaces it.
  */
 export function dataSwitchOf(
   view: ClusterView,
   actions: readonly StoreAction[],
-  hadAnonymous: boolean,
+  stack: Stack | undefined,
+  number: number,
 ): string | undefined {
   const after = specsAfter(view, actions);
-  const addedBy = (spec: ServiceSpec) =>
-    hadAnonymous && hasDataIdentity(view) ? addedDataOf(spec, after.get(spec.Name) ?? spec) : [];
-  const live = view.services().filter(({ spec }) => !isJob(spec));
+  const mayHaveMoved = hadAnonymousVolumes(stack, number) && hasDataIdentity(view);
+  const usedBy = (service: Service) => [
+    // No task shows that the spec of a service without replicas has run.
+    ...(replicasOf(service.spec) === 0 ? writtenDataOf(service.spec) : dataInUse(view, service)),
+    ...(mayHaveMoved
+      ? addedDataOf(service.spec, after.get(service.spec.Name) ?? service.spec)
+      : []),
+  ];
   const known = new Set(view.services().flatMap(({ spec }) => writtenDataOf(spec)));
   const addsData = [...after.values()].flatMap(writtenDataOf).some((name) => !known.has(name));
   const touched = new Set(actions.flatMap((action) => ("id" in action ? action.id : [])));
-  const uses = live
-    .filter(({ id, spec }) => touched.has(id) && (addsData || after.has(spec.Name)))
-    .map((it): Use => [it.spec.Name, [...dataInUse(view, it), ...addedBy(it.spec)]]);
+  const live = view
+    .services()
+    .filter(({ id, spec }) => touched.has(id) && !isJob(spec))
+    .map((it): Use => [it.spec.Name, usedBy(it)]);
+  const gone = (stack?.revisions ?? [])
+    .filter((it) => it.number > number && (it.hasConverged ?? it.outcome === undefined))
+    .flatMap(({ model }) => model.services)
+    .filter((spec) => !isJob(spec) && !view.serviceByName(spec.Name))
+    .map((spec): Use => [spec.Name, writtenDataOf(spec).filter((name) => !known.has(name))]);
+  const uses = [...live, ...new Map(gone)].filter(([name]) => addsData || after.has(name));
   return findLeft(after, uses);
+}
+
+/** Reports whether a revision may lack a named volume for one that its images declare. */
+export function hadAnonymousVolumes(
+  stack: Stack | undefined,
+  revision: number | undefined,
+): boolean {
+  return !stack?.revisions.find(({ number }) => number === revision)?.hasImageVolumes;
 }
 
 function specsAfter(view: ClusterView, actions: readonly StoreAction[]): Map<string, ServiceSpec> {

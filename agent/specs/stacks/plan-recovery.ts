@@ -1,4 +1,5 @@
 /** Plans what a rollback or a retry does differently from an ordinary deployment. */
+import { hadAnonymousVolumes } from "./left-data.ts";
 import { referencesOf } from "../../../core/objects/project-files.ts";
 import { refusal } from "../../../core/errors.ts";
 import { parseClusterReference } from "../../../core/objects/image.ts";
@@ -126,14 +127,6 @@ function rerunReason({ scratch, deployment }: Draft, stack: Stack | undefined, s
   return isProject && !isWatched && state === "completed" && !isJob(service.spec)
     ? "exited"
     : undefined;
-}
-
-/** Reports whether a revision may lack a named volume for one that its images declare. */
-export function hadAnonymousVolumes(
-  stack: Stack | undefined,
-  revision: number | undefined,
-): boolean {
-  return !stack?.revisions.find(({ number }) => number === revision)?.hasImageVolumes;
 }
 
 /** Restores a service as it ran before the unfinished deployment if that is known, or else as in its revision. */

@@ -31,11 +31,7 @@ import {
 } from "./plan-draft.ts";
 import { finishCanaryPlan } from "./plan-canary.ts";
 import { planRemovals, planPortReleases } from "./plan-services.ts";
-import {
-  hadAnonymousVolumes,
-  planRollbackRemovals,
-  planServiceWithRecovery,
-} from "./plan-recovery.ts";
+import { planRollbackRemovals, planServiceWithRecovery } from "./plan-recovery.ts";
 import { planInputsUpdate, planRevision } from "./plan-revision.ts";
 import { planStackNetwork, planData, listUnusedNetworks } from "./plan-resources.ts";
 import { followRenames, refuseKeptTwins } from "./plan-renames.ts";
@@ -125,7 +121,7 @@ export function planStack(
 function checkManualRollback({ deployment, actions, warnings }: Draft, view: ClusterView): void {
   const { name, repeats, rollbackOf, mayLeaveData } = deployment;
   if (repeats === undefined || rollbackOf !== undefined) return;
-  const problem = dataSwitchOf(view, actions, hadAnonymousVolumes(view.stackByName(name), repeats));
+  const problem = dataSwitchOf(view, actions, view.stackByName(name), repeats);
   if (problem === undefined) return;
   if (!mayLeaveData)
     throw refusal(

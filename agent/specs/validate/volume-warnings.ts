@@ -1,5 +1,6 @@
 /** Warns if the tasks of a new or updated service would miss their data, or share it with a second writer. */
-import { contestObstacle, dataElsewhere } from "../../../core/placement/volume-obstacles.ts";
+import { findContest } from "../../../core/placement/contest.ts";
+import { dataElsewhere } from "../../../core/placement/volume-obstacles.ts";
 import { matchesConstraints } from "../../../core/placement/constraint.ts";
 import type { UnixMs } from "../../../core/ids.ts";
 import { REPOSITORY_LABEL, skippedVolumesText } from "../../../core/objects/backup-labels.ts";
@@ -96,7 +97,7 @@ function missedData(view: ClusterView, spec: ServiceSpec, replicas: number): str
       return failed && failed.name !== "volume" ? `fails the ${failed.name} filter` : undefined;
     };
     const name = `${spec.Name}.${task.slot}`;
-    const contest = contestObstacle(dataPlaces, task);
+    const contest = findContest(view, dataPlaces, task);
     if (contest)
       return [`a new task of ${name} will stay pending, because ${contest.text}: ${contest.fix}`];
     const pinnedId = pinnedNodeOf(view, service, task.slot, nowMs);

@@ -1,5 +1,6 @@
 /** Changes of a project that would put a database on other data, or beside itself. */
 import { beforeEach, expect, test } from "bun:test";
+import { volumeObstacles } from "../../../../core/placement/volume-obstacles.ts";
 import { planAcceptance } from "../../../../core/inventory/choose-copy.ts";
 import { composeToModel } from "../../../../agent/specs/stacks/compose/compose.ts";
 import { planStack } from "../../../../agent/specs/stacks/plan.ts";
@@ -181,11 +182,22 @@ test("renamed services with one volume name follow their constraints", () => {
   expect(["s_c", "s_d"].map((name) => tasksOf(name)[0]?.nodeId)).toEqual(["n1", "n2"]);
 });
 
+test("a constraint does not put a renamed database on a worker's copy", () => {
+  deploy({ db: db("a:/data", on("n1")), worker: db("a:/data", on("n2"), "ok-too:1") });
+  deploy({ pg: db("a:/data", on("n2")) });
+  expect(tasksOf("s_pg")[0]?.status.err).toContain("pinned to node host-n1");
+});
+
 test("a renamed service waits until a user says whose copy it continues", () => {
   deploy({ a: db("a:/data", on("n1")), b: db("a:/data", on("n2")) });
   expect(deploy({ c: db() })).toContain("will stay pending");
   expect(tasksOf("s_c")[0]?.status.err).toContain("shoal slots move s_c 1 --node host-n1");
+  expect(findUndecided(s.view, s.view.volumes())).toMatchObject([{ isWaiting: true }]);
   const { id } = s.live("s_c");
+  const [task = expect.unreachable()] = tasksOf("s_c");
+  expect(
+    volumeObstacles(s.view, task)?.(s.view.node("n1") ?? expect.unreachable()),
+  ).toBeUndefined();
   s.apply([{ type: "update", table: "service", id, set: { slots: { 1: { nodeId: "n1" } } } }]);
   run(20);
   expect(tasksOf("s_c")).toMatchObject([{ nodeId: "n1", status: { state: "running" } }]);
@@ -226,6 +238,36 @@ test("a rollback does not return to another subpath", () => {
   deploy({ db: at("16") });
   deploy({ db: at("17") });
   expect(() => s.rollBack()).toThrow("would lose sight of its data in volume s_a/17");
+});
+
+test.each(["removed", "scaled to 0"])(
+  "a rollback does not take a service that was %s back to a volume",
+  (how) => {
+    const web = { image: "ok:1" };
+    deploy({ db: db(), web });
+    deploy({ db: db("b:/data"), web });
+    const service = s.live("s_db");
+    const spec = { ...service.spec, Mode: { Replicated: { Replicas: 0 } } };
+    const options = { version: service.version, nowMs: s.nowMs() };
+    s.apply([
+      how === "removed"
+        ? { type: "remove", table: "service", id: service.id }
+        : updateAction(s.view, service, spec, options),
+    ]);
+    run(20);
+    expect(() => s.rollBack()).toThrow("would lose sight of its data in volume s_b");
+  },
+);
+
+test("the target of a cancelled move is not data that a slot has left", () => {
+  deploy({ db: db("a:/data", on("n1")) });
+  const data = { id: "d", epoch: 1 };
+  const users = [{ serviceName: "s_db", slot: 1, hasLeft: true as const }];
+  s.apply([
+    { type: "update", table: "volume", id: "n1.s_a", set: { data } },
+    record("n2", "s_a", { stale: { reason: "incomplete" }, data, users }),
+  ]);
+  expect(findUndecided(s.view, s.view.volumes())).toEqual([]);
 });
 
 test("an automatic rollback does not return to a volume that Docker's commands have left", () => {
