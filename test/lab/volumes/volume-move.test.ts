@@ -120,11 +120,14 @@ describeLab("volume moves", { agents: true, tools: ["rsync", "setfattr"] }, (mad
       expect(await move()).toContain("a standalone container uses volume extra");
       await lab.host(2).engine("rm", "-f", "own");
 
-      const dir = "/var/lib/docker/volumes/data/_data";
-      await lab.host(3).run(["mount", "-t", "tmpfs", "-o", "size=1m", "small", dir]);
+      // The small disk gets the marker too, or else the stale copy would count as lost.
+      const dir = "/var/lib/docker/volumes/data";
+      const mount = `mkdir /run/small; mount -t tmpfs -o size=1m small /run/small; mkdir /run/small/_data
+        cp ${dir}/*.json /run/small; mount --bind /run/small ${dir}; umount /run/small`;
+      await lab.host(3).run(["sh", "-ec", mount]);
       expect(await move()).toMatch(/h3 has .* of free disk space, but the move needs/);
       // The check of free space does not count inodes, so this disk fills up during the copy.
-      await lab.host(3).run(["mount", "-o", "remount,size=1g,nr_inodes=4", dir]);
+      await lab.host(3).run(["mount", "-o", "remount,size=1g,nr_inodes=6", dir]);
       expect(await move()).toMatch(/node h3: the disk is full.*The data stays on h2/);
       await lab.host(3).run(["umount", dir]);
 

@@ -94,3 +94,25 @@ test("two clusters that continue the same data neither expire nor restore each o
   for (const _ of [1, 2]) expect(await backUp()).toStartWith("done");
   expect(repository).toHaveLength(3);
 });
+
+test("a slot whose node is gone is restored although the state is older than its snapshot's history", async () => {
+  const cluster = aBackupCluster({ labels: { "shoal.stateful": "true" } }, 1);
+  const update = (id: string) =>
+    cluster.apply([
+      { type: "update", table: "volume", id: "n1.data", set: { data: { id, epoch: 1 } } },
+    ]);
+  await cluster.backUp();
+  const { lastBackup } = cluster.view.volume("n1.data") ?? expect.unreachable();
+  const known = cluster.view.volume("n1.data")?.data?.id ?? "";
+  update("later");
+  cluster.write(1, "row");
+  await cluster.backUp({ isForced: true });
+  update(known);
+  cluster.apply([
+    { type: "update", table: "volume", id: "n1.data", set: { ...(lastBackup && { lastBackup }) } },
+  ]);
+  cluster.setState("n1", "down");
+  cluster.setAvailability("n2", "active");
+  expect((await cluster.restore({ isLostOnly: true })).result).toStartWith("done");
+  expect([cluster.nodeOf(1), cluster.rowsOf(1)]).toEqual(["n2", ["row"]]);
+});
