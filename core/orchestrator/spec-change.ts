@@ -2,6 +2,8 @@
  * Computes the fields that change together with a service's spec: the previous spec, the target of an automatic
  * rollback, the update status and the canary. Every user's change to a spec goes through `specChange`.
  */
+import { nextTaskOf, volumesOf } from "../volumes/task-volumes.ts";
+import { hasStarted } from "../placement/data-places.ts";
 import { STATUS_TEXTS } from "../frozen.ts";
 import type { RaftIndex, UnixMs } from "../ids.ts";
 import { writtenDataOf } from "../objects/local-data.ts";
@@ -16,7 +18,6 @@ import {
   type ServiceSpec,
   type UpdateStatus,
 } from "../objects/service.ts";
-import { isTaskAlive } from "../objects/task.ts";
 import { hasSameTasks, isOutdated, isSameSpec, isSameVersion } from "../placement/task-dirty.ts";
 import { clusterLevel, DEPLOYMENTS_LEVEL } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
@@ -145,10 +146,17 @@ export function asItRan(view: ClusterView, service: Service): Service {
   return version === "none" ? service : { ...service, spec: version.spec };
 }
 
-/** Returns the service's data. That of a new spec counts as soon as a task writes to it. */
+/** Returns the service's data. That of a new spec counts once a task has started on it, even if none runs now. */
 export function dataInUse(view: ClusterView, service: Service): string[] {
-  const isWriting = view
-    .tasksByService(service.id)
-    .some((it) => isTaskAlive(it) && !isOutdated(service, it));
-  return writtenDataOf((isWriting ? service : asItRan(view, service)).spec);
+  const former = asItRan(view, service);
+  const namesOf = (it: Service) => volumesOf(nextTaskOf(it, 1)).map(({ name }) => name);
+  const isUsed = (name: string) =>
+    !namesOf(former).includes(name) &&
+    view
+      .volumesByName(name)
+      .some(({ users }) => users.some((it) => it.serviceName === service.spec.Name));
+  const isWriting =
+    view.tasksByService(service.id).some((it) => hasStarted(it) && !isOutdated(service, it)) ||
+    namesOf(service).some(isUsed);
+  return writtenDataOf((isWriting ? service : former).spec);
 }

@@ -4,7 +4,7 @@ import { volumeObstacles } from "../../../../core/placement/volume-obstacles.ts"
 import { planAcceptance } from "../../../../core/inventory/choose-copy.ts";
 import { composeToModel } from "../../../../agent/specs/stacks/compose/compose.ts";
 import { planStack } from "../../../../agent/specs/stacks/plan.ts";
-import { updateAction } from "../../../../agent/specs/validate/service-change.ts";
+import { rollbackAction, updateAction } from "../../../../agent/specs/validate/service-change.ts";
 import { findUndecided } from "../../../../core/inventory/undecided.ts";
 import { whyImmovable } from "../../../../core/maintenance/rebalance-plan.ts";
 import { type Volume, volumeId } from "../../../../core/objects/volume.ts";
@@ -258,6 +258,17 @@ test.each(["removed", "scaled to 0"])(
     expect(() => s.rollBack()).toThrow("would lose sight of its data in volume s_b");
   },
 );
+
+test("a rollback does not take a service on a drained node back to a volume", () => {
+  deploy({ db: db("a:/data", on("n1")) });
+  deploy({ db: db("b:/data", on("n1")) });
+  setAvailability("n1", "drain");
+  run(20);
+  expect(() => s.rollBack()).toThrow("would lose sight of its data in volume s_b");
+  const service = s.live("s_db");
+  const options = { version: service.version, nowMs: s.nowMs() };
+  expect(() => rollbackAction(s.view, service, options)).toThrow("its data in s_b");
+});
 
 test("the target of a cancelled move is not data that a slot has left", () => {
   deploy({ db: db("a:/data", on("n1")) });
