@@ -1,5 +1,4 @@
 /** Finds the services that have lost sight of their data, for `shoal why` and the alerts. */
-import { describeContest } from "../placement/contest.ts";
 import { REPOSITORY_LABEL } from "../objects/backup-labels.ts";
 import { volumeLock } from "../objects/operation.ts";
 import type { Service } from "../objects/service.ts";
@@ -108,8 +107,7 @@ export function findUndecided(
     const isWaiting = user.unmountedBy === "restore" && isStateful(service.spec);
     if (isWanted(service, user.slot, copy)) found.set(id, { id, service, isWaiting, text, fix });
   }
-  for (const it of [...ofRemovedNodes(view, usable), ...ofContests(view, usable)])
-    found.set(it.id, it);
+  for (const it of ofRemovedNodes(view, usable)) found.set(it.id, it);
   // After a restore of the state, a slot can be pinned to a copy that has been replaced, or that it has left.
   const isOutdated = ({ stale, loss, users }: Volume) =>
     stale ? stale.reason === "replaced" : !loss && users.some(({ hasLeft }) => hasLeft);
@@ -149,7 +147,9 @@ export function findUndecided(
       }
     }
   }
-  return [...found.values()];
+  const waiting = new Set([...found.values()].flatMap((it) => (it.isWaiting ? it.service.id : [])));
+  const others = volumes.length > 0 ? ofScheduler(view) : [];
+  return [...found.values(), ...others.filter(({ service }) => !waiting.has(service.id))];
 }
 
 /** Offers the copy from which a lost one was moved, which may be newer than any snapshot. */
@@ -166,36 +166,19 @@ function sourceOfMove(view: UserView, volumes: readonly Volume[], lost: Volume):
     : "";
 }
 
-/** Finds the stateful slots that wait because several former services had copies of their volume. */
-function ofContests(
-  view: UserView & Pick<ClusterView, "tasksByService" | "services">,
-  usable: readonly Volume[],
-): Undecided[] {
-  const groups = [...Map.groupBy(usable, ({ name }) => name).values()].filter(
-    ({ length }) => length > 1,
-  );
-  const services = groups.length > 0 ? view.services().filter(({ spec }) => isStateful(spec)) : [];
-  return services.flatMap((service) =>
-    view.tasksByService(service.id).flatMap((task) => {
-      if (!shouldRun(task) || !isUnschedulable(task) || service.slots?.[task.slot]?.nodeId)
-        return [];
-      const entries = ({ users }: Volume) =>
-        users.filter((it) => it.slot === task.slot && !it.hasLeft);
-      const copies = groups
-        .filter(([first]) => first && isMounting(view, task, first))
-        .filter((all) => !all.flatMap(entries).some((it) => it.serviceName === task.serviceName))
-        .map((all) => all.filter((copy) => entries(copy).some((it) => !isMounting(view, it, copy))))
-        .find(({ length }) => length > 1);
-      return copies
-        ? {
-            id: `${service.id}/${task.slot}`,
-            service,
-            isWaiting: true,
-            ...describeContest(view, task, copies),
-          }
-        : [];
-    }),
-  );
+/** Finds the waits for a decision that the scheduler has recorded, and that no volume record shows by itself. */
+function ofScheduler(view: Pick<ClusterView, "tasksByService" | "services">): Undecided[] {
+  return view
+    .services()
+    .filter(({ spec }) => isStateful(spec))
+    .flatMap((service) =>
+      view.tasksByService(service.id).flatMap((task) => {
+        const { remedy: fix, err = "" } = task.status;
+        if (fix === undefined || !shouldRun(task) || !isUnschedulable(task)) return [];
+        const text = err.slice(0, -`: ${fix}`.length);
+        return { id: `${service.id}/${task.slot}`, service, isWaiting: true, text, fix };
+      }),
+    );
 }
 
 /** Finds the stateful slots that wait because their node has been removed. */

@@ -190,6 +190,8 @@ export type TaskStatus = {
    * its ports yet.
    */
   isAwaitingPorts?: true;
+  /** Set by the scheduler if only a decision about data ends the wait that `err` describes. `err` ends with this. */
+  remedy?: string;
   /** The paths at which a stateful task has a volume that its image declares, but that its spec does not name. */
   unlistedPaths?: string[];
   /** For each port on which the task is expected to listen, whether the node has found it open so far. */

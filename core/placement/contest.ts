@@ -1,26 +1,20 @@
 /** Describes a stateful slot that could continue the data of several former services. Pinning it is the decision. */
-import type { Volume, VolumeUser } from "../objects/volume.ts";
 import type { ClusterView } from "../store/view.ts";
 import { type VolumeTask, volumesOf } from "../volumes/task-volumes.ts";
 import type { DataPlaces } from "./data-places.ts";
-
-type View = Pick<ClusterView, "node">;
-export type Contest = { text: string; fix: string };
+import type { Advice } from "./volume-obstacles.ts";
 
 /** Returns the choice that the task waits for, if there is one. */
-export function findContest(view: View, places: DataPlaces, task: VolumeTask): Contest | undefined {
+export function findContest(
+  view: ClusterView,
+  places: DataPlaces,
+  task: VolumeTask,
+): Advice | undefined {
+  const { serviceName, slot } = task;
   const copies = volumesOf(task)
     .map(({ name, isWritable }) => (isWritable ? places.contested(task, name) : []))
     .find(({ length }) => length > 0);
-  return copies && describeContest(view, task, copies);
-}
-
-/** Names the former owner of each copy, and the command that chooses it. */
-export function describeContest(
-  view: View,
-  { serviceName, slot }: Pick<VolumeUser, "serviceName" | "slot">,
-  copies: readonly Volume[],
-): Contest {
+  if (!copies) return undefined;
   const owners = copies.map(
     ({ hostname, users }) =>
       `${users.findLast((it) => it.slot === slot && !it.hasLeft)?.serviceName} on ${hostname}`,

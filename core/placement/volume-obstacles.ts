@@ -35,9 +35,9 @@ import {
 } from "./data-places.ts";
 import { shouldRun } from "./slot.ts";
 
-export type VolumeObstacle = {
-  text: string;
-  fix: string;
+export type Advice = { text: string; fix: string };
+
+export type VolumeObstacle = Advice & {
   /** True if the obstacle goes away by itself, so that a task should wait instead of leaving its data. */
   isTemporary: boolean;
   /** True if the only obstacle is that the slot has left the copy. */
@@ -223,7 +223,7 @@ export function dataElsewhere(
   task: VolumeTask,
   node: NodeObject,
   isGivenUp: (nodeId: NodeId) => boolean,
-): string | undefined {
+): Advice | undefined {
   // Running the slot on the other node would then only leave this data behind.
   const hasDataHere = () => places.own(task).some(({ nodeId }) => nodeId === node.id);
   for (const { name, isWritable } of hasDataIdentity(view) ? volumesOf(task, node) : []) {
@@ -233,14 +233,20 @@ export function dataElsewhere(
     const isLeft = here?.users.some((it) => it.hasLeft && userKey(it) === userKey(task));
     const isUnreported = isLeft && places.recorded(task, name).length === 0;
     if (here && isUnreported && !here.hasDevice && !isGivenUp(node.id))
-      return `slot ${task.slot} is pinned to node ${host}, but has left its volume ${name} there for a copy that no node reports: bring that node back, or return to the older data (${acceptCommand(here)})`;
+      return {
+        text: `slot ${task.slot} is pinned to node ${host}, but has left its volume ${name} there for a copy that no node reports`,
+        fix: `bring that node back, or return to the older data (${acceptCommand(here)})`,
+      };
     const own = places.ofSlot(task, name).filter(({ kind }) => kind === "own");
     if (own.some(({ nodeId }) => nodeId === node.id)) continue;
     const local = view.volume(volumeId({ nodeId: node.id, name }));
     const former =
       local || isGivenUp(node.id) ? undefined : underFormerHostname(view, task, node, name);
     if (former)
-      return `slot ${task.slot} has its data in volume ${former.name}, but the name of its node now makes that ${name}: rename the host back, mount that volume by name, or start without it (shoal slots move ${task.serviceName} ${task.slot} --node ${host})`;
+      return {
+        text: `slot ${task.slot} has its data in volume ${former.name}, but the name of its node now makes that ${name}`,
+        fix: `rename the host back, mount that volume by name, or start without it (shoal slots move ${task.serviceName} ${task.slot} --node ${host})`,
+      };
     // The spec may name an existing volume, such as a restored one, which must not be created again here.
     const isNamed =
       isWritable && own.length === 0 && !local && node.volumeReport && isSingle(view, task);
@@ -252,10 +258,16 @@ export function dataElsewhere(
       .flatMap((place) => view.volume(volumeId(place)) ?? [])
       .find(({ loss, nodeId }) => !isNamed || (!loss && view.node(nodeId)));
     if (copy && isNamed && !copy.hasDevice && !isGivenUp(copy.nodeId))
-      return `slot ${task.slot} is pinned to node ${host}, but volume ${name} is on ${holderName(view, copy)}: bring the data (shoal volume move ${name} --from ${copy.hostname} --node ${host}), or start without it (shoal slots move ${task.serviceName} ${task.slot} --node ${host})`;
+      return {
+        text: `slot ${task.slot} is pinned to node ${host}, but volume ${name} is on ${holderName(view, copy)}`,
+        fix: `bring the data (shoal volume move ${name} --from ${copy.hostname} --node ${host}), or start without it (shoal slots move ${task.serviceName} ${task.slot} --node ${host})`,
+      };
     if (isNamed) continue;
     if (!copy || mayShareStorage(copy, local) || isGivenUp(copy.nodeId)) continue;
-    return `slot ${task.slot} is pinned to node ${host}, but its volume ${name} is on ${holderName(view, copy)}: ${view.node(copy.nodeId) && !hasDataHere() ? `run it there (${acceptCommand(copy)}), ` : ""}bring the data (shoal volume move ${name} --from ${copy.hostname} --node ${host}, or shoal volume restore --all), or start without it (shoal slots move ${task.serviceName} ${task.slot} --node ${host})`;
+    return {
+      text: `slot ${task.slot} is pinned to node ${host}, but its volume ${name} is on ${holderName(view, copy)}`,
+      fix: `${view.node(copy.nodeId) && !hasDataHere() ? `run it there (${acceptCommand(copy)}), ` : ""}bring the data (shoal volume move ${name} --from ${copy.hostname} --node ${host}, or shoal volume restore --all), or start without it (shoal slots move ${task.serviceName} ${task.slot} --node ${host})`,
+    };
   }
   return undefined;
 }

@@ -28,7 +28,7 @@ import {
 import { waitingTasks } from "../placement/slot.ts";
 import { dependencyWaitOf } from "../placement/start-order.ts";
 import { isUnpinnedFrom, pinnedNodeOf } from "../placement/stateful.ts";
-import { dataElsewhere } from "../placement/volume-obstacles.ts";
+import { type Advice, dataElsewhere } from "../placement/volume-obstacles.ts";
 import type { Planner } from "../store/plan.ts";
 import {
   explain,
@@ -99,7 +99,7 @@ export const planSchedule: Planner = (input) => {
     }
     const contest = findContest(input.view, draft.places, task);
     if (contest) {
-      markUnschedulable(draft, task, `${contest.text}: ${contest.fix}`);
+      awaitDecision(draft, task, contest);
       continue;
     }
     // A task that has data of its own goes first, before other tasks take the capacity of its node.
@@ -191,7 +191,8 @@ function placeOnPinnedNode(
   restoreReservation();
   const obstacle = requirements.volumeObstacle?.(pinnedNode.node);
   const problem = failed && explainPinnedNode(task, pinnedNode.node, failed);
-  const reason = obstacle ? `${obstacle.text}: ${obstacle.fix}` : (problem ?? missing ?? "");
+  if (missing && !failed) return awaitDecision(draft, task, missing);
+  const reason = obstacle ? `${obstacle.text}: ${obstacle.fix}` : (problem ?? "");
   markUnschedulable(draft, task, reason);
 }
 
@@ -277,10 +278,20 @@ function assign(draft: Draft, task: Task, info: NodeInfo, message: string): void
   });
 }
 
-function markUnschedulable(draft: Draft, task: Task, err: string): void {
+function awaitDecision(draft: Draft, task: Task, { text, fix }: Advice): void {
+  markUnschedulable(draft, task, `${text}: ${fix}`, fix);
+}
+
+function markUnschedulable(draft: Draft, task: Task, err: string, remedy?: string): void {
   draft.reasons.push({ objectId: task.id, message: err });
   if (task.status.err === err) return;
   updateTask(draft, task, {
-    status: { state: "pending", atMs: draft.nowMs, message: PENDING_MESSAGE, err },
+    status: {
+      state: "pending",
+      atMs: draft.nowMs,
+      message: PENDING_MESSAGE,
+      err,
+      ...(remedy && { remedy }),
+    },
   });
 }

@@ -57,7 +57,8 @@ export type NodeVerdict = {
 export function verdictsOn(view: ClusterView, task: Task, nowMs: UnixMs): NodeVerdict[] {
   const service = view.service(task.serviceId);
   const pinnedNodeId = service && pinnedNodeOf(view, service, task.slot, nowMs);
-  if (service && isSlotStopped(service, task.slot)) return [];
+  // No node is at fault in these cases, and the task's own message has the remedy.
+  if ((service && isSlotStopped(service, task.slot)) || task.status.remedy) return [];
   const capacity = observeCapacity(view, nowMs);
   const places = task.slot === 0 ? [] : findDataPlaces(view).of(task);
   const nearData = chooseNearData(view, capacity, task, places, nowMs);

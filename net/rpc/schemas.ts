@@ -141,7 +141,7 @@ export const taskStatus = z.object({
     .max(64)
     .exactOptional(),
   startedAgain: z.object({ count, atMs: z.number(), why: displayText }).exactOptional(),
-} satisfies Fields<TaskStatus>);
+} satisfies Fields<Omit<TaskStatus, "remedy">>);
 
 export const sessionOpen = z.object({
   description,

@@ -97,14 +97,12 @@ function missedData(view: ClusterView, spec: ServiceSpec, replicas: number): str
       return failed && failed.name !== "volume" ? `fails the ${failed.name} filter` : undefined;
     };
     const name = `${spec.Name}.${task.slot}`;
-    const contest = findContest(view, dataPlaces, task);
-    if (contest)
-      return [`a new task of ${name} will stay pending, because ${contest.text}: ${contest.fix}`];
     const pinnedId = pinnedNodeOf(view, service, task.slot, nowMs);
     const pinned = view.node(pinnedId ?? "");
-    const elsewhere =
-      pinned && dataElsewhere(view, dataPlaces, task, pinned, (id) => !view.node(id));
-    if (elsewhere) return [`a new task of ${name} will stay pending: ${elsewhere}`];
+    const wait = pinned
+      ? dataElsewhere(view, dataPlaces, task, pinned, (id) => !view.node(id))
+      : findContest(view, dataPlaces, task);
+    if (wait) return [`a new task of ${name} will stay pending, because ${wait.text}: ${wait.fix}`];
     if (equals.some((place) => obstacleAt(place) === undefined)) return [];
     const cause = `volume ${best.name} is on ${holderName(view, best)}, which ${obstacleAt(best)}`;
     const holder = view.node(best.nodeId);

@@ -81,6 +81,9 @@ test("a slot waits for an existing volume on another node, instead of creating i
   expect(deploy({ db: db("b:/data") })).toContain("will stay pending");
   expect(tasksOf()[0]?.status.err).toContain("shoal volume move s_b --from host-n2 --node host-n1");
   expect(s.view.volumesByName("s_b")).toHaveLength(1);
+  expect(findUndecided(s.view, s.view.volumes())).toMatchObject([
+    { isWaiting: true, text: "slot 1 is pinned to node host-n1, but volume s_b is on host-n2" },
+  ]);
 });
 
 test.each<Partial<Volume>>([{ stale: { reason: "incomplete" } }, { loss: "missing" }])(
