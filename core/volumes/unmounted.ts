@@ -1,4 +1,5 @@
 /** Describes the volumes that slots have lost through an automatic rollback, or a restore of the cluster's state. */
+import { hasStarted } from "../placement/data-places.ts";
 import { isTaskDead, type Task } from "../objects/task.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import { REPOSITORY_LABEL } from "../objects/backup-labels.ts";
@@ -76,7 +77,14 @@ export function markUnmounted(
   if (!hasDataIdentity(view) || isJob(spec) || writtenDataOf(service.spec).length === 0) return;
   const namesIn = (it: ServiceSpec, slot: number, copy: Volume) =>
     volumesOf({ ...nextTaskOf(service, slot), spec: it.TaskTemplate }, view.node(copy.nodeId));
-  for (const copy of view.volumes().filter(({ stale }) => !stale)) {
+  // A slot inherits its entry before its task starts.
+  const started = view.tasksByService(service.id).filter(hasStarted);
+  const used = new Set(
+    started.flatMap((task) =>
+      volumesOf(task, view.node(task.nodeId ?? "")).map(({ name }) => name),
+    ),
+  );
+  for (const copy of view.volumes().filter(({ stale, name }) => !stale && used.has(name))) {
     const isLost = ({ serviceName, slot, hasLeft }: VolumeUser) =>
       serviceName === spec.Name &&
       !hasLeft &&

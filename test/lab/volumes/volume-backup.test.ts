@@ -157,9 +157,11 @@ describeLab("volume backups", { hosts: 2, agents: true, tools: ["restic"] }, (ma
         `image=${RESTIC_IMAGE}`,
         "stop=true",
       ];
+      await docker("node update --availability pause h1");
       await docker(
-        `service create --name pg --no-resolve-image --stop-grace-period 1s --constraint node.hostname==h2 --mount source=pg,target=/pg -l shoal.stateful=true ${labels.map((it) => `-l shoal.backup.${it}`).join(" ")} localhost/pg:1 sleep 9999`,
+        `service create --name pg --no-resolve-image --stop-grace-period 1s --mount source=pg,target=/pg -l shoal.stateful=true ${labels.map((it) => `-l shoal.backup.${it}`).join(" ")} localhost/pg:1 sleep 9999`,
       );
+      await docker("node update --availability active h1");
       const inPg = (script: string) =>
         waitFor("the task of pg", () => manager.docker("exec", "pg.1", "sh", "-ec", script), POLL);
       await inPg("echo row > /pg/data/f; echo done");
@@ -167,7 +169,8 @@ describeLab("volume backups", { hosts: 2, agents: true, tools: ["restic"] }, (ma
         /saved snapshot .* also has data at \/pg\/data/,
       );
       expect(await inPg("cat /pg/data/f")).toBe("row");
-      expect(await failure("volume move pg --node h1")).toContain("also has data at /pg/data");
+      for (const command of ["move pg", "restore pg --slot 1"])
+        expect(await failure(`volume ${command} --node h1`)).toContain("also has data at /pg/data");
       await docker("service update --mount-add source=pgdata,target=/pg/data pg");
       expect(await inPg("cat /pg/data/f")).toBe("row");
       await shoal("volume backup pg --force");

@@ -392,6 +392,8 @@ function detailsOf(container: SimContainer | undefined): ContainerDetails | unde
       StopTimeout: container.body.StopTimeout,
       ...(container.body.Healthcheck ? { Healthcheck: container.body.Healthcheck } : {}),
     },
+    HostConfig: container.body.HostConfig,
+    Mounts: [],
     NetworkSettings: {
       Networks: Object.fromEntries([...container.legs.keys()].map((key) => [key, {}])),
       Ports: {},

@@ -17,7 +17,7 @@ import {
   replicasWithData,
   restoredUsers,
 } from "../../../../core/backups/slots.ts";
-import { userKey } from "../../../../core/placement/data-places.ts";
+import { unlistedPathsOf, userKey } from "../../../../core/placement/data-places.ts";
 import { putVolume } from "../../../../core/operations/hand-over.ts";
 import { closesSharers } from "../../../../core/volumes/shared-storage.ts";
 import { serviceOfSlot } from "../../../../core/orchestrator/slot-version.ts";
@@ -323,7 +323,15 @@ async function restoreSlot(deps: DriverDeps, run: Run, planned: RestoreSlot): Pr
   const template = run.read((view) => view.service(details.serviceId)?.spec.TaskTemplate);
   const isMoved = template && !newVolume && slot.nodeId !== slot.sourceId;
   const [directory] = isMoved ? dataBindPaths(template) : [];
-  const without = directory ? `, without the host directory ${directory}` : "";
+  const [path] = isMoved
+    ? run.read((view) => unlistedPathsOf(view, details.serviceId, slot.slot))
+    : [];
+  const without = [
+    directory && `, without the host directory ${directory}`,
+    path && `, without the data at ${path}`,
+  ]
+    .filter(Boolean)
+    .join("");
   const result = `${serviceName}.${slot.key}: restored ${step}${file}${shared}${without}${kept}${waits}`;
   await run.commit((view, { details: stored }) => {
     // The source's host may have joined again, and serve newer data by now.

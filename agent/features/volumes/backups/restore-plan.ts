@@ -1,4 +1,5 @@
 /** Decides which snapshot each slot gets, and on which node, and builds the operation that restores them. No I/O. */
+import { unlistedDataProblem } from "../../../../core/operations/move-request.ts";
 import { dataBindPaths } from "../../../../core/objects/local-data.ts";
 import { ClusterError, refusal } from "../../../../core/errors.ts";
 import {
@@ -450,6 +451,11 @@ function planSlot(view: ClusterView, request: RestoreRequest, input: SlotInput):
     }
     const sharers =
       source && isSourceReady && !isForeign ? usersOfVolumes(view, source.id, volumes) : [];
+    for (const user of isSourceReady ? [{ service, slot }, ...sharers] : []) {
+      const unlisted = unlistedDataProblem(view, user);
+      if (unlisted !== undefined)
+        throw refusal(`cannot restore on ${nodeName(target)}: ${unlisted}`);
+    }
     for (const other of sharers.filter((it) => it.service.id !== service.id))
       refuseStranded(other, target, volumes);
   } else if (isForeign) {

@@ -69,7 +69,8 @@ async function removeVolume(engine: Engine, name: string): Promise<Removal> {
   const isInUse = users.some(({ isTask, state }) => !isTask || !STOPPED_STATES.has(state));
   if (isInUse) return { state: "in-use" };
   // Nothing is forced, so the engine rejects the deletion if a container has started or been created meanwhile.
-  for (const path of [...users.map(({ id }) => `/containers/${id}?v=1`), `/volumes/${name}`]) {
+  // The containers' anonymous volumes stay, because the command does not name them.
+  for (const path of [...users.map(({ id }) => `/containers/${id}`), `/volumes/${name}`]) {
     const response = await engine.request(path, { method: "DELETE", timeoutMs: DELETE_TIMEOUT_MS });
     if (response.ok || response.status === 404) continue;
     const body = errorSchema.safeParse(await response.json().catch(() => undefined));

@@ -273,6 +273,16 @@ test("a rollback does not take a service on a drained node back to a volume", ()
   expect(() => rollbackAction(s.view, service, options)).toThrow("its data in s_b");
 });
 
+test("the rollback of a swap that never started raises no alert", () => {
+  deploy({ x: db("a:/data", on("n1")), y: db("b:/data", on("n2")) });
+  deploy({ x: db("b:/data"), y: db("a:/data") });
+  run(900);
+  expect([s.outcomes(), findUndecided(s.view, s.view.volumes())]).toEqual([
+    expect.stringMatching(/converged$/),
+    [],
+  ]);
+});
+
 test("the target of a cancelled move is not data that a slot has left", () => {
   deploy({ db: db("a:/data", on("n1")) });
   const data = { id: "d", epoch: 1 };
