@@ -121,7 +121,8 @@ function adoptMarker(input: MarkerInput, stored: Volume, marker: Marker): void {
     const found = marker.users.map((it) =>
       isOutrun(input, stored, marker, it) || hasResumed(input, stored, it)
         ? { ...it, hasLeft: true as const }
-        : isOutdated && isOfLaterSpec(input.view, stored, marker, it)
+        : (isOutdated || hasOutdatedNamesake(input.view, stored)) &&
+            isOfLaterSpec(input.view, stored, marker, it)
           ? { ...it, unmountedBy: "restore" as const }
           : it,
     );
@@ -133,6 +134,13 @@ function adoptMarker(input: MarkerInput, stored: Volume, marker: Marker): void {
   const stale = isStale ? ({ reason: "replaced" } as const) : undefined;
   const lastBackup = known && known.id !== data.id ? undefined : stored.lastBackup;
   rankTwins(input, edits.set(stored, { data, stale, lastBackup }), marker);
+}
+
+/** A host that has joined again takes over nothing if the outdated state knows none of its volumes. */
+function hasOutdatedNamesake(view: ClusterView, { hostname }: Volume): boolean {
+  return view
+    .nodes()
+    .some((it) => it.description?.Hostname === hostname && it.unreportedSinceMs !== undefined);
 }
 
 /** Reports whether an update that an outdated state lacks has given this volume to the slot. */

@@ -85,7 +85,8 @@ export function planVolumeReport(
       const marker = planMarker(input, record, { marker: volume.marker ?? undefined });
       if (marker) plan.markers?.push({ name, marker });
       // Only the lost state may have known that this disk has gone back, and that snapshots have later writes.
-      if (node.unreportedSinceMs !== undefined && edits.get(record)?.data && !record.stale)
+      const isNews = node.unreportedSinceMs !== undefined || (!record.data && volume.marker);
+      if (isNews && edits.get(record)?.data && !record.stale)
         edits.set(record, { isUnproven: true });
     } else if (isLocked || isNewer || absent?.has(name) === false) plan.kept.push(name);
     else if (!hasIdentity || !isMissed(view, record, report, nowMs))

@@ -49,8 +49,8 @@ export type BackupTimer = {
  */
 export type ClusterBackup = BackupSettings & {
   sealedKeys: string;
-  /** Set once the repository exists, so that it is never created again. Needs feature level 4. */
-  hasSaved?: true;
+  /** Set until the first backup, which alone may create the repository. */
+  isNew?: true;
 };
 
 /** The named local volumes of one replica, on one node. */

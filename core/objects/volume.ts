@@ -77,7 +77,11 @@ export type Volume = ObjectMeta &
      */
     stale?:
       | { reason: "moved"; movedTo: string }
-      | { reason: "incomplete"; sharedSlot?: Pick<VolumeUser, "serviceName" | "slot"> }
+      | {
+          reason: "incomplete";
+          sharedSlot?: Pick<VolumeUser, "serviceName" | "slot">;
+          restore?: InterruptedRestore;
+        }
       | { reason: "replaced" };
     lastBackup?: { atMs: UnixMs; snapshotId: string };
     /** The address of the last backup. Unlike `lastBackup`, it stays when the data is lost. */
@@ -119,3 +123,11 @@ export function volumeId({ nodeId, name }: VolumeCopy): string {
 }
 
 export type VolumeStatus = "in-use" | "left-behind" | "orphan" | "stale" | "lost" | "unknown";
+
+/** The restore that has made a copy incomplete. `safetyId` is the snapshot of its previous content. */
+export type InterruptedRestore = {
+  serviceName: string;
+  key: string;
+  snapshotId: string;
+  safetyId?: string;
+};

@@ -21,7 +21,8 @@ export function distrustActions(
   const running = view.operations().filter(({ state }) => state === "running");
   const incomplete = view.volumes().filter(({ stale }) => stale?.reason === "incomplete");
   const hasMarkers = hasDataIdentity(view);
-  const nodes = hasMarkers ? view.nodes().filter((it) => nodeLevel(it) >= VOLUMES_LEVEL) : [];
+  // The disks may have got markers after a state of an earlier level was saved.
+  const nodes = view.nodes().filter((it) => nodeLevel(it) >= VOLUMES_LEVEL);
   return [
     ...running.map((operation) => cancel(operation, cancelReason)),
     ...incomplete.map(

@@ -1,4 +1,4 @@
-/** Describes a stateful slot that could continue the data of several former services. Pinning it is the decision. */
+/** Describes a stateful slot that could continue the data of several other services. Pinning it is the decision. */
 import type { ClusterView } from "../store/view.ts";
 import { type VolumeTask, volumesOf } from "../volumes/task-volumes.ts";
 import type { DataPlaces } from "./data-places.ts";
@@ -17,7 +17,7 @@ export function findContest(
   if (!copies) return undefined;
   const owners = copies.map(
     ({ hostname, users }) =>
-      `${users.findLast((it) => it.slot === slot && !it.hasLeft)?.serviceName} on ${hostname}`,
+      `${(users.findLast((it) => it.slot === slot && !it.hasLeft) ?? users.at(-1))?.serviceName} on ${hostname}`,
   );
   const commands = copies.map(({ nodeId, hostname }) =>
     view.node(nodeId)

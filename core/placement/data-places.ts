@@ -1,19 +1,20 @@
 /** Finds the nodes that hold a task's data, from the volume records and the tasks. See core/volumes/DESIGN.md. */
-import { mayShareStorage } from "../volumes/shared-storage.ts";
-import { matchesConstraints } from "./constraint.ts";
+import {
+  afterFailover,
+  chooseHeritage,
+  findInherited,
+  isChoosing,
+  isFormerGlobal,
+  isStatefulTask,
+  withStatefulOwner,
+} from "./heritage.ts";
 import type { NodeId } from "../ids.ts";
 import { localVolumeMounts } from "../objects/local-data.ts";
-import { isStateful, STATEFUL_LABEL } from "../objects/stateful.ts";
+import { isStateful } from "../objects/stateful.ts";
 import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
 import { type Volume, volumeId, type VolumeUser } from "../objects/volume.ts";
 import type { ClusterView } from "../store/view.ts";
-import {
-  endingTasks,
-  isMounting,
-  programOf,
-  type VolumeTask,
-  volumesOf,
-} from "../volumes/task-volumes.ts";
+import { endingTasks, isMounting, type VolumeTask, volumesOf } from "../volumes/task-volumes.ts";
 import { isDisconnected } from "./disconnected-tasks.ts";
 import { shouldRun, tasksInSlot } from "./slot.ts";
 
@@ -112,69 +113,6 @@ function copyLookup(view: Pick<ClusterView, "volumesByName">): (name: string) =>
       const bySlot = Map.groupBy(entries, ({ user }) => user.slot);
       return { all, incomplete, replaced, byUser, bySlot };
     });
-}
-
-function isFormerGlobal(view: ClusterView, { serviceName, slot }: VolumeUser): boolean {
-  const { Global, GlobalJob } = view.serviceByName(serviceName)?.spec.Mode ?? {};
-  return slot === 0 && !Global && !GlobalJob;
-}
-
-/** Returns the copies of the same slot of services that no longer mount the volume, the most likely one first. */
-function findInherited(
-  view: ClusterView,
-  task: VolumeTask,
-  { all, bySlot }: Copies,
-  removedTasks: () => Task[],
-): Volume[] {
-  if (task.slot === 0 || task.jobIteration !== undefined) return [];
-  const isFormer = ({ copy, user }: { copy: Volume; user: VolumeUser }) =>
-    user.serviceName !== task.serviceName && !user.hasLeft && !isMounting(view, user, copy);
-  // Another service may have stayed on a copy that this slot has left, or have joined that of a higher slot.
-  const rank = ({ users }: Volume) =>
-    users.some((it) => it.hasLeft && it.slot === task.slot)
-      ? 0
-      : users[0]?.slot === task.slot
-        ? 2
-        : 1;
-  const former = (bySlot.get(task.slot) ?? []).filter(isFormer);
-  // A service's mode can be changed only by creating it again.
-  const [only] = all.length === 1 && task.slot === 1 ? all : [];
-  if (only?.users.length && only.users.every((it) => isFormerGlobal(view, it))) return [only];
-  const ranSameProgram = ({ serviceName }: VolumeUser) =>
-    removedTasks().some(
-      (it) => it.serviceName === serviceName && programOf(it.spec) === programOf(task.spec),
-    );
-  const pinnedId = view.service(task.serviceId)?.slots?.[task.slot]?.nodeId;
-  const { Constraints = [] } = task.spec.Placement ?? {};
-  const clues: ((it: { copy: Volume; user: VolumeUser }) => boolean)[] = [
-    ({ copy }) => copy.nodeId === pinnedId,
-    // If several services have just been removed, the one that ran the same program has been renamed.
-    ({ user }) => ranSameProgram(user),
-    // A database may be constrained to the node of a worker's copy.
-    ({ copy, user }) => {
-      const node = view.node(copy.nodeId);
-      const isCredible = !isStatefulTask(view, task) || ranSameProgram(user);
-      return isCredible && (!node || matchesConstraints(Constraints, node));
-    },
-  ];
-  const likely = clues.reduce((list, clue) => {
-    const matching = list.length > 1 ? list.filter(clue) : [];
-    return matching.length > 0 ? matching : list;
-  }, former);
-  return [...new Set(likely.map(({ copy }) => copy))].sort(
-    (a, b) => rank(b) - rank(a) || Number(!b.stale) - Number(!a.stale) || b.version - a.version,
-  );
-}
-
-const isStatefulTask = (view: ClusterView, { serviceId, serviceLabels }: VolumeTask) =>
-  (view.service(serviceId)?.spec.Labels ?? serviceLabels)[STATEFUL_LABEL] === "true";
-
-/** A stateful slot does not guess between different copies. */
-function chooseHeritage(view: ClusterView, task: VolumeTask, [best, ...others]: Volume[]) {
-  const isOpen =
-    isStatefulTask(view, task) && !view.service(task.serviceId)?.slots?.[task.slot]?.nodeId;
-  const rivals = others.filter((it) => isOpen && best && !it.stale && !mayShareStorage(best, it));
-  return best && rivals.length > 0 ? { contested: [best, ...rivals] } : { best };
 }
 
 /** Creates the lookup for one planner run. It reads only what the queried tasks need, and caches it. */
@@ -308,10 +246,11 @@ export function findDataPlaces(view: ClusterView): DataPlaces {
     },
     ofSlot: slotPlaces,
     contested: (task, name) => {
-      const { contested = [] } = heritage(task, name);
-      return contested.length > 0 && slotPlaces(task, name).some(({ kind }) => kind === "own")
-        ? []
-        : contested;
+      if (!isStatefulTask(view, task) || slotPlaces(task, name).some(({ kind }) => kind === "own"))
+        return [];
+      const { contested } = heritage(task, name);
+      if (contested ?? !isChoosing(view, task)) return contested ?? [];
+      return afterFailover(view, task, copiesOf(name).all, foreignPlaces(name, task.serviceName));
     },
     ofSlotNumber: (name, slot) => copiesOf(name).bySlot.get(slot) ?? [],
     recorded: (task, name) => {
@@ -328,7 +267,9 @@ export function findDataPlaces(view: ClusterView): DataPlaces {
       return volumesOf(task)
         .flatMap(({ name }) => [
           ...slotPlaces(task, name),
-          ...foreignPlaces(name, task.serviceName),
+          ...(isChoosing(view, task)
+            ? withStatefulOwner(view, foreignPlaces(name, task.serviceName))
+            : foreignPlaces(name, task.serviceName)),
         ])
         .sort((a, b) => order.indexOf(a.kind) - order.indexOf(b.kind));
     },

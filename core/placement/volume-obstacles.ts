@@ -1,4 +1,5 @@
 /** Decides whether a task may use a node's copies of its volumes. */
+import { statefulUserOf } from "./heritage.ts";
 import type { NodeId } from "../ids.ts";
 import { dataBindPaths, localVolumeMounts, remoteVolumeMounts } from "../objects/local-data.ts";
 import type { NodeObject } from "../objects/node.ts";
@@ -14,14 +15,16 @@ import {
   damagedSharer,
   describeDamage,
   mayShareStorage,
+  repeatAdvice,
 } from "../volumes/shared-storage.ts";
 import {
+  activeVolumesOf,
   endingTasks,
   followsOthers,
   isMounting,
   nextTaskOf,
-  type VolumeTask,
   volumesOf,
+  type VolumeTask,
   writersOf,
 } from "../volumes/task-volumes.ts";
 import { findUnmounted } from "../volumes/unmounted.ts";
@@ -113,11 +116,12 @@ function storageObstacle(
   service: Service | undefined,
 ): VolumeObstacle | undefined {
   const hasDirectories = service !== undefined && isStateful(service.spec);
-  const storageOf = (it: VolumeTask) => [
-    ...volumesOf(it).flatMap(({ isWritable, device }) => (isWritable && device) || []),
-    ...remoteVolumeMounts(it.spec).map(({ storage }) => storage),
-    ...(hasDirectories ? dataBindPaths(it.spec) : []),
-  ];
+  const storageOf = (it: VolumeTask) =>
+    [
+      ...volumesOf(it).flatMap(({ isWritable, device }) => (isWritable && device) || []),
+      ...remoteVolumeMounts(it.spec).map(({ storage }) => storage),
+      ...(hasDirectories ? dataBindPaths(it.spec) : []),
+    ].map((path) => path.replaceAll(/\/(\.?\/)+/g, "/").replace(/(?<=.)\/\.?$/, ""));
   const own = storageOf(task);
   for (const other of own.length > 0 ? endingTasks(view) : []) {
     const isSibling = other.serviceId === task.serviceId && other.slot !== task.slot;
@@ -135,15 +139,6 @@ function storageObstacle(
     };
   }
   return undefined;
-}
-
-/** Returns a stateful slot whose data is in the copy. */
-export function statefulUserOf(view: ClusterView, copy: Volume) {
-  return copy.users.flatMap((user) => {
-    const spec = view.serviceByName(user.serviceName)?.spec;
-    const isUser = !user.hasLeft && spec && isStateful(spec) && isMounting(view, user, copy);
-    return isUser ? { spec, slot: user.slot } : [];
-  })[0];
 }
 
 function fenceObstacle(name: string, { id, details }: Operation): VolumeObstacle {
@@ -173,7 +168,7 @@ export function staleObstacle(copy: Volume, own: Volume | undefined): VolumeObst
   }
   const user = own ? undefined : copy.users.find(({ hasLeft }) => !hasLeft);
   const fix = user
-    ? `repeat the restore (shoal volume restore ${user.serviceName} --slot ${user.slot || hostname}), or delete that copy and start without its data (${remove} --force)`
+    ? `${repeatAdvice(copy) ?? `repeat the restore (shoal volume restore ${user.serviceName} --slot ${user.slot || hostname})`}, or delete that copy and start without its data (${remove} --force)`
     : `repeat the restore or move that wrote it, or delete that copy (${remove})`;
   return { ...base, text: `${text} incomplete`, fix };
 }
@@ -306,9 +301,10 @@ function predecessorObstacle(
   const node = view.node(copy.nodeId);
   const other = writersOf(view, copy).find((it) => {
     const isWriting = volumesOf(it, node).some((m) => m.name === copy.name && m.isWritable);
-    const spec = view.service(it.serviceId)?.spec;
-    const isKept = spec && replicasOf(spec) !== 0 && it.desiredState !== "remove";
-    const isWanted = isKept && isMounting(view, it, copy);
+    const service = view.service(it.serviceId);
+    const isKept = service && replicasOf(service.spec) !== 0 && it.desiredState !== "remove";
+    const next = service && isKept ? activeVolumesOf(service, it.slot, node) : [];
+    const isWanted = next.some((m) => m.name === copy.name && m.isWritable);
     return it.serviceId !== serviceId && isWriting && !isWanted;
   });
   if (!other || node?.status.state === "down") return undefined;

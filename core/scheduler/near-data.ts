@@ -1,5 +1,5 @@
 /** Chooses a node for a task from the nodes that hold its data. See core/volumes/DESIGN.md. */
-import { statefulUserOf } from "../placement/volume-obstacles.ts";
+import { statefulUserOf } from "../placement/heritage.ts";
 import type { NodeId, UnixMs } from "../ids.ts";
 import { engineOutageOf } from "../objects/engine-outage.ts";
 import { shutdownPhaseOf } from "../objects/host-shutdown.ts";
@@ -11,7 +11,7 @@ import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
 import { type VolumeCopy, volumeId } from "../objects/volume.ts";
 import { staysOnDisconnect } from "../objects/when-silent.ts";
 import { matchesConstraints } from "../placement/constraint.ts";
-import type { Place } from "../placement/data-places.ts";
+import { type Place } from "../placement/data-places.ts";
 import {
   FILTERS,
   failedFilter,

@@ -13,7 +13,7 @@
 import { findContest } from "../placement/contest.ts";
 import { convergedVersionOf, type Service } from "../objects/service.ts";
 import type { Task } from "../objects/task.ts";
-import { isSlotStopped } from "../objects/stateful.ts";
+import { isSlotStopped, STATEFUL_LABEL } from "../objects/stateful.ts";
 import { findConnected, isSingle } from "../placement/connected-volumes.ts";
 import { dataNotice } from "../placement/data-notice.ts";
 import { type DataPlaces, findDataPlaces, type Place } from "../placement/data-places.ts";
@@ -67,7 +67,9 @@ export const planSchedule: Planner = (input) => {
   if (reports) wakeAt(draft, reports.untilMs);
   for (const task of pending) {
     if (isFull(draft)) break;
-    if (reports && task.slot > 0 && volumesOf(task).length > 0) {
+    // A later update may have given a stateful slot its first volume.
+    const mayHaveData = volumesOf(task).length > 0 || task.serviceLabels[STATEFUL_LABEL] === "true";
+    if (reports && task.slot > 0 && mayHaveData) {
       markUnschedulable(draft, task, reports.wait);
       continue;
     }

@@ -76,6 +76,16 @@ export function describeDamage(copy: Volume) {
     : ["", "start without its data"];
   return {
     text: `a restore has left volume ${name} on ${hostname} incomplete${sharing}`,
-    fix: `repeat the restore (shoal volume restore --all), or ${rest} (shoal volume rm ${name} --node ${hostname} --force)`,
+    fix: `${repeatAdvice(copy) ?? "repeat the restore (shoal volume restore --all)"}, or ${rest} (shoal volume rm ${name} --node ${hostname} --force)`,
   };
+}
+
+/** Names the snapshots of the restore that has left the copy incomplete. A default restore may pick another. */
+export function repeatAdvice({ stale }: Volume): string | undefined {
+  if (stale?.reason !== "incomplete" || !stale.restore) return undefined;
+  const { serviceName, key, snapshotId, safetyId } = stale.restore;
+  const command = `shoal volume restore ${serviceName} --slot ${key} --snapshot`;
+  const undo =
+    safetyId === undefined ? "" : `, return to the previous content (${command} ${safetyId})`;
+  return `repeat the restore (${command} ${snapshotId})${undo}`;
 }

@@ -1,12 +1,11 @@
 /** Describes the volumes that slots have lost through an automatic rollback, or a restore of the cluster's state. */
-import { hasStarted } from "../placement/data-places.ts";
 import { isTaskDead, type Task } from "../objects/task.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import { REPOSITORY_LABEL } from "../objects/backup-labels.ts";
 import { localVolumeMounts, writtenDataOf } from "../objects/local-data.ts";
 import { isJob, type Service, type ServiceSpec } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
-import type { Volume, VolumeUser } from "../objects/volume.ts";
+import { type Volume, VOLUME_USERS_MAX, type VolumeUser } from "../objects/volume.ts";
 import type { ClusterView } from "../store/view.ts";
 import type { VolumeEdits } from "./edits.ts";
 import { acceptCommand } from "./loss.ts";
@@ -78,7 +77,7 @@ export function markUnmounted(
   const namesIn = (it: ServiceSpec, slot: number, copy: Volume) =>
     volumesOf({ ...nextTaskOf(service, slot), spec: it.TaskTemplate }, view.node(copy.nodeId));
   // A slot inherits its entry before its task starts.
-  const started = view.tasksByService(service.id).filter(hasStarted);
+  const started = view.tasksByService(service.id).filter(({ status }) => status.container);
   const used = new Set(
     started.flatMap((task) =>
       volumesOf(task, view.node(task.nodeId ?? "")).map(({ name }) => name),
@@ -86,15 +85,16 @@ export function markUnmounted(
   );
   for (const copy of view.volumes().filter(({ stale, name }) => !stale && used.has(name))) {
     const isLost = ({ serviceName, slot, hasLeft }: VolumeUser) =>
-      serviceName === spec.Name &&
+      serviceName === service.spec.Name &&
       !hasLeft &&
       namesIn(service.spec, slot, copy).some((it) => it.name === copy.name && it.isWritable) &&
       !namesIn(spec, slot, copy).some(({ name }) => name === copy.name);
     const { users } = edits.get(copy) ?? copy;
-    if (users.some(isLost))
-      edits.set(copy, {
-        users: users.map((it) => (isLost(it) ? { ...it, unmountedBy: "rollback" } : it)),
-      });
+    const lost = users
+      .filter(isLost)
+      .map((it) => ({ ...it, serviceName: spec.Name, unmountedBy: "rollback" as const }));
+    const all = new Map([...users, ...lost].map((it) => [`${it.serviceName}/${it.slot}`, it]));
+    if (lost.length > 0) edits.set(copy, { users: [...all.values()].slice(-VOLUME_USERS_MAX) });
   }
 }
 

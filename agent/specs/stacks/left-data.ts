@@ -1,4 +1,5 @@
 /** Keeps a rollback, which names no volume, from switching a service to other data. */
+import { programOf } from "../../../core/volumes/task-volumes.ts";
 import { refusal } from "../../../core/errors.ts";
 import { writtenDataOf } from "../../../core/objects/local-data.ts";
 import {
@@ -88,9 +89,14 @@ export function withCanaryData(
 export function noteUnmounted(view: ClusterView, actions: readonly StoreAction[]): StoreAction[] {
   const after = specsAfter(view, actions);
   const edits = editVolumes(view);
+  const created = [...after.values()].filter(
+    (it) => !view.serviceByName(it.Name) && !isJob(it) && writtenDataOf(it).length > 0,
+  );
   for (const service of view.services()) {
     const spec = after.get(service.spec.Name);
-    if (spec && spec !== service.spec) markUnmounted(view, edits, service, spec);
+    // If the rollback undoes a rename, the service that returns has the alert.
+    const heir = spec ?? heirOf(service.spec, created);
+    if (heir && heir !== service.spec) markUnmounted(view, edits, service, heir);
   }
   return edits.actions();
 }
@@ -136,6 +142,13 @@ export function hadAnonymousVolumes(
   revision: number | undefined,
 ): boolean {
   return !stack?.revisions.find(({ number }) => number === revision)?.hasImageVolumes;
+}
+
+function heirOf(
+  { TaskTemplate }: ServiceSpec,
+  created: readonly ServiceSpec[],
+): ServiceSpec | undefined {
+  return created.find((it) => programOf(it.TaskTemplate) === programOf(TaskTemplate)) ?? created[0];
 }
 
 function specsAfter(view: ClusterView, actions: readonly StoreAction[]): Map<string, ServiceSpec> {

@@ -326,3 +326,31 @@ test("a stateful slot waits if an update after the restored state has given it a
   accept();
   expect([alerts(), obstacle()]).toEqual([[], undefined]);
 });
+
+test("a host that joins an outdated state again holds back the slot that has got a volume since", () => {
+  const { view, cluster, disks, report } = setUp();
+  const spec = view.service("db")?.spec ?? expect.unreachable();
+  const TaskTemplate = { ContainerSpec: { Image: spec.TaskTemplate.ContainerSpec.Image } };
+  const { description = expect.unreachable() } = view.node("n2") ?? {};
+  cluster.apply(
+    [
+      { type: "update", table: "service", id: "db", set: { spec: { ...spec, TaskTemplate } } },
+      {
+        type: "update",
+        table: "node",
+        id: "n1",
+        set: { description, unreportedSinceMs: START_MS },
+      },
+    ],
+    START_MS,
+  );
+  disks.set("n2", {
+    copy: "c",
+    generation: 3,
+    version: 1e6,
+    data: { id: "d", epoch: 1 },
+    users: [USER],
+  });
+  report("n2");
+  expect(view.volume("n2.data")?.users).toEqual([{ ...USER, unmountedBy: "restore" }]);
+});

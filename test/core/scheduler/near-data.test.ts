@@ -253,7 +253,7 @@ describe("a replacement task", () => {
   });
 
   test.each([
-    [{ device: "/srv/db" }, "/srv/db"],
+    [{ device: "/srv//db/" }, "/srv/db"],
     [{ type: "nfs", o: "rw,addr=nas", device: ":/db" }, "nas:/db"],
   ])(
     "waits for a removed service that writes to %j under another volume name",

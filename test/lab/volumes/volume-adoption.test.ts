@@ -111,6 +111,41 @@ describeLab("adoption of volumes and slots", { hosts: 2, agents: true }, (lab) =
   });
 });
 
+describeLab(
+  "a restored state that lacks a volume",
+  { hosts: 2, agents: true, isFullOnly: true },
+  (lab) => {
+    test("the slot waits when its host joins again", async () => {
+      const [h1, h2] = [lab().host(1), lab().host(2)];
+      await formSwarm(lab(), "worker");
+      const flags = [...STATEFUL, "--constraint=node.hostname==h2", "--stop-grace-period=1s"];
+      await h1.docker(
+        "service",
+        "create",
+        "--name=db",
+        "--no-resolve-image",
+        ...flags,
+        "lab:latest",
+      );
+      await h1.run(["shoal", "backup", "--output", BACKUP]);
+      await h1.docker("service", "update", "--mount-add=source=later,target=/data", "db");
+      await waitFor("the marker", () =>
+        h2.run(["grep", "serviceName", "/var/lib/docker/volumes/later/shoal-marker.json"]),
+      );
+      for (const host of [h2, h1]) await host.docker("swarm", "leave", "--force");
+      await h1.run(["shoal", "restore", BACKUP]);
+      const token = await h1.docker("swarm", "join-token", "-q", "worker");
+      await h2.docker("swarm", "join", "--token", token, `${h1.address}:2377`);
+      await waitFor("the wait", async () =>
+        (await h1.docker("service", "ps", "--no-trunc", "db")).includes(
+          "has written to volume later",
+        ),
+      );
+      expect(await h2.engine("ps", "--quiet")).toBe("");
+    });
+  },
+);
+
 const obstacle = await commitObstacle(releaseCommit("0.2.0"));
 describeLab(
   "adoption from a backup of 0.2.0",

@@ -86,7 +86,11 @@ export const CLUSTER_BACKUP_ROUTES = [
         requireSchedule(view, settings.schedule);
         return view.cluster()?.id ?? "";
       });
-      const backup: ClusterBackup = { ...settings, sealedKeys: sealClusterKeys(deps.vault, env) };
+      const backup: ClusterBackup = {
+        ...settings,
+        sealedKeys: sealClusterKeys(deps.vault, env),
+        isNew: true,
+      };
       await propose(context, [{ type: "update", table: "cluster", id, set: { backup } }]);
       return c.body(null, 200);
     },

@@ -36,7 +36,9 @@ export async function driveClusterBackup(
 ): Promise<void> {
   const cluster = run.read((view) => view.cluster());
   if (!cluster?.backup) throw refusal("backups of the cluster state have been disabled");
-  const { repository, keep, timeoutMs, hasSaved: mustExist = false } = cluster.backup;
+  const { repository, keep, timeoutMs, isNew } = cluster.backup;
+  // An older manager may have enabled the backups just now.
+  const mustExist = !isNew && run.read(hasDataIdentity);
   await acquireLocks(run, () => ({
     locks: [repositoryLock(repository)],
     message: `Saving the cluster state in ${repository}`,
@@ -70,7 +72,7 @@ export async function driveClusterBackup(
     withRestic(resticOptions({ ...deps, signal }, access), async (restic) => {
       const text = await save(restic);
       deps.onSaved();
-      if (!mustExist) await run.commit((view) => ({ actions: noteSaved(view, repository) }));
+      if (isNew) await run.commit((view) => ({ actions: noteSaved(view, repository) }));
       if (Object.keys(keep).length === 0) return text;
       await forgetSnapshots(restic, { tags, keep }).catch((error: unknown) => {
         if (!(error instanceof ClusterError)) throw error;
@@ -84,16 +86,9 @@ export async function driveClusterBackup(
 
 function noteSaved(view: ClusterView, repository: string): StoreAction[] {
   const { id = "", version: ifVersion = 0, backup } = view.cluster() ?? {};
-  if (backup?.repository !== repository || !hasDataIdentity(view)) return [];
-  return [
-    {
-      type: "update",
-      table: "cluster",
-      id,
-      ifVersion,
-      set: { backup: { ...backup, hasSaved: true } },
-    },
-  ];
+  if (backup?.repository !== repository) return [];
+  const { isNew: _isNew, ...saved } = backup;
+  return [{ type: "update", table: "cluster", id, ifVersion, set: { backup: saved } }];
 }
 
 /**

@@ -263,7 +263,7 @@ async function prepareSlot(deps: DriverDeps, run: Run, slot: RestoreSlot): Promi
 
 function markIncomplete(
   view: ClusterView,
-  { stack, details: { serviceName } }: Run["operation"],
+  { stack, details: { serviceName, newVolume } }: Run["operation"],
   slot: RestoreSlot,
   shared: readonly string[] = [],
 ): StoreAction[] {
@@ -276,6 +276,14 @@ function markIncomplete(
     const stale = {
       ...(before?.reason === "incomplete" && before),
       reason: "incomplete",
+      ...(newVolume === undefined && {
+        restore: {
+          serviceName,
+          key: slot.key,
+          snapshotId: shortId(slot.snapshotId),
+          ...(slot.safetySnapshotId && { safetyId: shortId(slot.safetySnapshotId) }),
+        },
+      }),
       ...(isShared && { sharedSlot: { serviceName, slot: slot.slot } }),
     } as const;
     return putVolume(view, node, copy.name, { stale, ...owner });

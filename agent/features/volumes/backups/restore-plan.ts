@@ -158,17 +158,8 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
       const returned = volumes.map(copyOf).find((it) => it?.loss === "returned" && !it.stale);
       if (isLostOnly && returned && view.node(returned.nodeId)?.status.state === "ready")
         throw refusal(lossText(returned));
-      const isPinned = service.slots?.[replica.slot]?.nodeId === replica.nodeId;
-      const hasLeft = (it: VolumeUser) =>
-        isPinned && it.hasLeft && it.serviceName === Name && it.slot === replica.slot;
       const current = volumes
-        .map(copyOf)
-        .map(
-          (it) =>
-            it &&
-            (it.stale ?? it.users.some(hasLeft)) &&
-            currentCopy(view, service, replica, it.name),
-        )
+        .map((name) => currentCopy(view, service, replica, name))
         .find(Boolean);
       if (isLostOnly && current)
         throw refusal(
@@ -263,13 +254,16 @@ function refuseOtherCluster(view: ClusterView, snapshots: readonly Snapshot[], l
 function currentCopy(
   view: ClusterView,
   service: Service,
-  { slot }: Replica,
+  { slot, nodeId: pinnedId }: Replica,
   name: string,
 ): Volume | undefined {
   const copies = slot > 0 ? findDataPlaces(view).recorded(nextTaskOf(service, slot), name) : [];
   return copies.find(
     ({ stale, loss, nodeId }) =>
-      !stale && !loss && (view.node(nodeId)?.status.state ?? "down") !== "down",
+      !stale &&
+      !loss &&
+      nodeId !== pinnedId &&
+      (view.node(nodeId)?.status.state ?? "down") !== "down",
   );
 }
 

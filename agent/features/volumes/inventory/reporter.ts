@@ -11,6 +11,7 @@ import type {
 import type { Engine } from "../../../platform/engine/client.ts";
 import {
   boundDirectory,
+  DISK_MARKERS,
   type MarkerStore,
   type VolumeEvent,
 } from "../../../platform/engine/volume-markers.ts";
@@ -219,8 +220,16 @@ export function startVolumeReporter({ engine, markers, session, log }: Options):
 export async function firstReport(engine: Options["engine"]): Promise<VolumeReport> {
   const all = await listLocalVolumes(engine);
   const selected = await selectVolumes(engine, all);
+  const volumes: ReportedVolume[] = [];
+  for (const volume of selected) {
+    // The markers prove the host. A device may hang, and the session's reports deal with errors.
+    const marker = volume.hasDevice
+      ? undefined
+      : await DISK_MARKERS.read(volume.location).catch(() => undefined);
+    volumes.push({ ...withoutPath(volume), ...(marker && { marker }) });
+  }
   return {
-    volumes: selected.map(withoutPath),
+    volumes,
     listedAfter: 0,
     ...(selected.length < all.length ? { truncated: { absent: [] } } : {}),
     host: await identifyHost(engine, selected),

@@ -283,6 +283,42 @@ test("the rollback of a swap that never started raises no alert", () => {
   ]);
 });
 
+test("an automatic rollback that undoes a rename raises an alert for the new volume", () => {
+  deploy({ db: db(), web: { image: "ok:1" } });
+  deploy({ pg: db("b:/data"), web: { image: "crash:3" } });
+  run(900);
+  expect(findUndecided(s.view, s.view.volumes())).toMatchObject([
+    { text: expect.stringContaining("s_db.1 has written to volume s_b") },
+  ]);
+});
+
+test("a new writer waits for one that keeps the volume only to read it", () => {
+  deploy({ db: db() });
+  const [task = expect.unreachable()] = tasksOf();
+  const service = s.live("s_db");
+  const spec = structuredClone(service.spec);
+  for (const mount of spec.TaskTemplate.ContainerSpec.Mounts ?? []) mount["ReadOnly"] = true;
+  s.apply([{ type: "update", table: "service", id: service.id, set: { spec } }]);
+  const next = { ...task, serviceId: "other", serviceName: "s_other" };
+  const node = s.view.node(task.nodeId ?? "") ?? expect.unreachable();
+  expect(volumeObstacles(s.view, next)?.(node)?.text).toContain("still in use by a task");
+});
+
+test.each([
+  ["stateful", db()],
+  ["read-only", db("a:/data:ro")],
+])(
+  "a new database avoids the copy to which a reader has failed over, beside a %s service",
+  (_title, former) => {
+    const reader = db("a:/data:ro", {}, "ok-too:1");
+    deploy({ db: db(), reader });
+    setAvailability(tasksOf()[0]?.nodeId ?? "", "drain");
+    deploy({ db: former, reader, pg: db("a:/data", {}, "ok:3") });
+    expect(tasksOf("s_reader")[0]?.status.state).toBe("running");
+    expect(tasksOf("s_pg")[0]?.status.err).toContain("shoal slots move s_pg 1");
+  },
+);
+
 test("the target of a cancelled move is not data that a slot has left", () => {
   deploy({ db: db("a:/data", on("n1")) });
   const data = { id: "d", epoch: 1 };

@@ -86,7 +86,10 @@ test("a stateful task does not return to shared storage that a restore damaged i
   cluster.setState(home, "ready");
   expect(runningSlots(cluster)).toEqual([]);
   expect(findUndecided(cluster.view, cluster.view.volumes())).toMatchObject([
-    { isWaiting: true, fix: expect.stringContaining("restore --all") },
+    {
+      isWaiting: true,
+      fix: expect.stringMatching(/repeat .* --snapshot 0+2\), return .* --snapshot 0+4/),
+    },
   ]);
   repair();
   expect((await cluster.restore({ isLostOnly: true })).result).toStartWith("done");

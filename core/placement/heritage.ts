@@ -1,0 +1,127 @@
+/** Finds the copy that a slot continues if it has none of its own. See core/volumes/DESIGN.md. */
+import { replicasOf } from "../objects/service.ts";
+import { isStateful, STATEFUL_LABEL } from "../objects/stateful.ts";
+import type { Task } from "../objects/task.ts";
+import { type Volume, type VolumeCopy, volumeId, type VolumeUser } from "../objects/volume.ts";
+import type { ClusterView } from "../store/view.ts";
+import { mayShareStorage } from "../volumes/shared-storage.ts";
+import { isMounting, programOf, type VolumeTask } from "../volumes/task-volumes.ts";
+import { matchesConstraints } from "./constraint.ts";
+
+export function isFormerGlobal(view: ClusterView, { serviceName, slot }: VolumeUser): boolean {
+  const { Global, GlobalJob } = view.serviceByName(serviceName)?.spec.Mode ?? {};
+  return slot === 0 && !Global && !GlobalJob;
+}
+
+/** Returns the copies of the same slot of services that no longer mount the volume, the most likely one first. */
+export function findInherited(
+  view: ClusterView,
+  task: VolumeTask,
+  { all, bySlot }: { all: Volume[]; bySlot: Map<number, { copy: Volume; user: VolumeUser }[]> },
+  removedTasks: () => Task[],
+): Volume[] {
+  if (task.slot === 0 || task.jobIteration !== undefined) return [];
+  const isFormer = ({ copy, user }: { copy: Volume; user: VolumeUser }) =>
+    user.serviceName !== task.serviceName && !user.hasLeft && !isMounting(view, user, copy);
+  // Another service may have stayed on a copy that this slot has left, or have joined that of a higher slot.
+  const rank = ({ users }: Volume) =>
+    users.some((it) => it.hasLeft && it.slot === task.slot)
+      ? 0
+      : users[0]?.slot === task.slot
+        ? 2
+        : 1;
+  const former = (bySlot.get(task.slot) ?? []).filter(isFormer);
+  // A service's mode can be changed only by creating it again.
+  const [only] = all.length === 1 && task.slot === 1 ? all : [];
+  if (only?.users.length && only.users.every((it) => isFormerGlobal(view, it))) return [only];
+  const ranSameProgram = ({ serviceName }: VolumeUser) =>
+    removedTasks().some(
+      (it) => it.serviceName === serviceName && programOf(it.spec) === programOf(task.spec),
+    );
+  const pinnedId = view.service(task.serviceId)?.slots?.[task.slot]?.nodeId;
+  const { Constraints = [] } = task.spec.Placement ?? {};
+  const clues: ((it: { copy: Volume; user: VolumeUser }) => boolean)[] = [
+    ({ copy }) => copy.nodeId === pinnedId,
+    // If several services have just been removed, the one that ran the same program has been renamed.
+    ({ user }) => ranSameProgram(user),
+    // A database may be constrained to the node of a worker's copy.
+    ({ copy, user }) => {
+      const node = view.node(copy.nodeId);
+      const isCredible = !isStatefulTask(view, task) || ranSameProgram(user);
+      return isCredible && (!node || matchesConstraints(Constraints, node));
+    },
+  ];
+  const likely = clues.reduce((list, clue) => {
+    const matching = list.length > 1 ? list.filter(clue) : [];
+    return matching.length > 0 ? matching : list;
+  }, former);
+  return [...new Set(likely.map(({ copy }) => copy))].sort(
+    (a, b) => rank(b) - rank(a) || Number(!b.stale) - Number(!a.stale) || b.version - a.version,
+  );
+}
+
+export const isStatefulTask = (view: ClusterView, { serviceId, serviceLabels }: VolumeTask) =>
+  (view.service(serviceId)?.spec.Labels ?? serviceLabels)[STATEFUL_LABEL] === "true";
+
+/** A stateful slot does not guess between different copies. */
+export function chooseHeritage(view: ClusterView, task: VolumeTask, [best, ...others]: Volume[]) {
+  const isOpen =
+    isStatefulTask(view, task) && !view.service(task.serviceId)?.slots?.[task.slot]?.nodeId;
+  const rivals = others.filter((it) => isOpen && best && !it.stale && !mayShareStorage(best, it));
+  return best && rivals.length > 0 ? { contested: [best, ...rivals] } : { best };
+}
+
+/** Returns a stateful slot whose data is in the copy. */
+export function statefulUserOf(view: ClusterView, copy: Volume) {
+  return copy.users.flatMap((user) => {
+    const spec = view.serviceByName(user.serviceName)?.spec;
+    const isUser = !user.hasLeft && spec && isStateful(spec) && isMounting(view, user, copy);
+    return isUser ? { spec, slot: user.slot } : [];
+  })[0];
+}
+
+/** Reports whether the task is the only slot of a stateful service, and is about to choose its data for good. */
+export function isChoosing(view: ClusterView, task: VolumeTask): boolean {
+  const { spec, slots } = view.service(task.serviceId) ?? {};
+  const isSingle = spec === undefined || replicasOf(spec) === 1;
+  return isSingle && isStatefulTask(view, task) && !slots?.[task.slot]?.nodeId;
+}
+
+/** Prefers another stateful service's copy. Any other may be an empty one that a service has failed over to. */
+export function withStatefulOwner<Place extends VolumeCopy>(
+  view: ClusterView,
+  places: Place[],
+): Place[] {
+  const owned = places.filter((place) => {
+    const copy = view.volume(volumeId(place));
+    return copy && statefulUserOf(view, copy);
+  });
+  return owned.length > 0 ? owned : places;
+}
+
+/** Returns the copies of a volume if one of them may only be the result of a failover from another. */
+export function afterFailover(
+  view: ClusterView,
+  task: VolumeTask,
+  all: Volume[],
+  places: VolumeCopy[],
+): Volume[] {
+  const { Constraints = [] } = task.spec.Placement ?? {};
+  const copies = all.filter(({ nodeId, users }) => {
+    const node = view.node(nodeId);
+    return (
+      node &&
+      matchesConstraints(Constraints, node) &&
+      users.some((it) => it.slot > 0 && !it.isAccepted)
+    );
+  });
+  const isLeft = (copy: Volume) => {
+    const { status, spec } = view.node(copy.nodeId) ?? {};
+    const isAway = status?.state === "down" || spec?.Availability === "drain";
+    const hasRival = places.some(
+      (it) => it.nodeId !== copy.nodeId && !mayShareStorage(copy, view.volume(volumeId(it))),
+    );
+    return hasRival && (isAway || copy.users.every(({ hasLeft }) => hasLeft));
+  };
+  return copies.some(isLeft) && !copies.some((it) => statefulUserOf(view, it)) ? copies : [];
+}
