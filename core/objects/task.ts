@@ -365,3 +365,9 @@ export const hasListened = ({ portsSeen = [] }: TaskStatus) =>
   portsSeen.some(({ isOpen }) => isOpen);
 
 export const UNLISTED_PATHS_MAX = 16;
+
+/** Reports whether the task's container has been started. A stopped task does not show this, so it counts. */
+export function hasStarted({ status: { state, container } }: Task): boolean {
+  if (state === "shutdown" || state === "orphaned") return container !== undefined;
+  return taskStateAtLeast(state, "starting") && state !== "rejected";
+}

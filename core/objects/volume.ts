@@ -124,10 +124,5 @@ export function volumeId({ nodeId, name }: VolumeCopy): string {
 
 export type VolumeStatus = "in-use" | "left-behind" | "orphan" | "stale" | "lost" | "unknown";
 
-/** The restore that has made a copy incomplete. `safetyId` is the snapshot of its previous content. */
-export type InterruptedRestore = {
-  serviceName: string;
-  key: string;
-  snapshotId: string;
-  safetyId?: string;
-};
+/** The restore that has made a copy incomplete: its arguments, and the snapshot of the previous content. */
+export type InterruptedRestore = { args: string; snapshotId: string; safetyId?: string };

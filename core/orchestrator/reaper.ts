@@ -21,7 +21,7 @@
 import { mayServe } from "../objects/node.ts";
 import { isUpdateActive, type Service } from "../objects/service.ts";
 import { dependenciesOf } from "../objects/start-order.ts";
-import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
+import { hasStarted, isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
 import type { Planner } from "../store/plan.ts";
 import { staysOnDisconnect } from "../objects/when-silent.ts";
 import type { ClusterView } from "../store/view.ts";
@@ -158,11 +158,14 @@ function reapHistory(draft: PlanDraft, tasks: Task[], orphans: Map<Task, string>
   const service = draft.view.service(first.serviceId);
   const startToKeep = startOf(service, tasks);
   const attemptToKeep = attemptOf(service, tasks);
+  // Only its container leads the next task to the data of the image's volume.
+  const last = tasks.findLast(hasStarted);
+  const holderToKeep = last?.status.unlistedPaths && last;
   for (const task of inPruningOrder(service, tasks)) {
     if (excess === 0) return;
     const isReapable = isOver(task) || orphans.has(task);
     const isCompletion = task.jobIteration !== undefined && task.status.state === "complete";
-    const isMemory = [newestToKeep, startToKeep, attemptToKeep].includes(task);
+    const isMemory = [newestToKeep, startToKeep, attemptToKeep, holderToKeep].includes(task);
     if (shouldRun(task) || isCompletion || !isReapable || isMemory) continue;
     orphans.delete(task);
     remove(draft, task);

@@ -2,10 +2,10 @@
  * Checks whether a rollback is still possible. A network, secret or config that the previous spec used may have been
  * removed, and another service may have taken one of its ports.
  */
+import { hasStarted } from "../objects/task.ts";
 import { imageVolumePaths, writtenDataOf } from "../objects/local-data.ts";
 import { rollbackSpecOf, type Service, type ServiceSpec } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
-import { hasStarted } from "../placement/data-places.ts";
 import { isOutdated, isSameVersion } from "../placement/task-dirty.ts";
 import { claimsOf, referencesOf } from "../store/claims.ts";
 import { hasDataIdentity } from "../store/levels.ts";

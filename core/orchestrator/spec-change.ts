@@ -2,8 +2,8 @@
  * Computes the fields that change together with a service's spec: the previous spec, the target of an automatic
  * rollback, the update status and the canary. Every user's change to a spec goes through `specChange`.
  */
+import { hasStarted } from "../objects/task.ts";
 import { nextTaskOf, volumesOf } from "../volumes/task-volumes.ts";
-import { hasStarted } from "../placement/data-places.ts";
 import { STATUS_TEXTS } from "../frozen.ts";
 import type { RaftIndex, UnixMs } from "../ids.ts";
 import { writtenDataOf } from "../objects/local-data.ts";
@@ -155,8 +155,10 @@ export function dataInUse(view: ClusterView, service: Service): string[] {
     view
       .volumesByName(name)
       .some(({ users }) => users.some((it) => it.serviceName === service.spec.Name));
+  const started = view.tasksByService(service.id).filter(hasStarted);
   const isWriting =
-    view.tasksByService(service.id).some((it) => hasStarted(it) && !isOutdated(service, it)) ||
-    namesOf(service).some(isUsed);
+    started.length > 0
+      ? started.some((it) => !isOutdated(service, it))
+      : namesOf(service).some(isUsed);
   return writtenDataOf((isWriting ? service : former).spec);
 }

@@ -1,7 +1,7 @@
 /** Records in each volume which slots have run on it. Unlike the task history, this record outlives the service. */
 import { localVolumeMounts } from "../objects/local-data.ts";
 import { activeSpecsOf } from "../objects/service.ts";
-import type { Task } from "../objects/task.ts";
+import { hasStarted, type Task } from "../objects/task.ts";
 import {
   type ExpectedVolume,
   type Volume,
@@ -13,7 +13,6 @@ import {
 import {
   type DataPlaces,
   findDataPlaces,
-  hasStarted,
   isLiveAndReachable,
   lastStarted,
   userKey,

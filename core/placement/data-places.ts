@@ -11,7 +11,7 @@ import {
 import type { NodeId } from "../ids.ts";
 import { localVolumeMounts } from "../objects/local-data.ts";
 import { isStateful } from "../objects/stateful.ts";
-import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
+import { hasStarted, isTaskDead, type Task } from "../objects/task.ts";
 import { type Volume, volumeId, type VolumeUser } from "../objects/volume.ts";
 import type { ClusterView } from "../store/view.ts";
 import { endingTasks, isMounting, type VolumeTask, volumesOf } from "../volumes/task-volumes.ts";
@@ -48,12 +48,6 @@ export type DataPlaces = {
   /** Records an assignment that is not in the view yet, so that services which share a volume can follow it. */
   add(task: VolumeTask, nodeId: NodeId): void;
 };
-
-/** Reports whether the task's container has been started. A stopped task does not show this, so it counts. */
-export function hasStarted({ status: { state, container } }: Task): boolean {
-  if (state === "shutdown" || state === "orphaned") return container !== undefined;
-  return taskStateAtLeast(state, "starting") && state !== "rejected";
-}
 
 /** The last status from a node that is down or removed may be outdated, even for a stateful task. */
 export function isLiveAndReachable(view: ClusterView, { status, nodeId = "" }: Task): boolean {

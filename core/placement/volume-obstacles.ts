@@ -1,4 +1,5 @@
 /** Decides whether a task may use a node's copies of its volumes. */
+import { hasStarted } from "../objects/task.ts";
 import { statefulUserOf } from "./heritage.ts";
 import type { NodeId } from "../ids.ts";
 import { dataBindPaths, localVolumeMounts, remoteVolumeMounts } from "../objects/local-data.ts";
@@ -29,13 +30,7 @@ import {
 } from "../volumes/task-volumes.ts";
 import { findUnmounted } from "../volumes/unmounted.ts";
 import { holderName } from "./data-notice.ts";
-import {
-  type DataPlaces,
-  findDataPlaces,
-  hasStarted,
-  isLiveAndReachable,
-  userKey,
-} from "./data-places.ts";
+import { type DataPlaces, findDataPlaces, isLiveAndReachable, userKey } from "./data-places.ts";
 import { shouldRun } from "./slot.ts";
 
 export type Advice = { text: string; fix: string };
@@ -130,7 +125,7 @@ function storageObstacle(
     // Services that both go on share the storage on purpose.
     const isShared = spec !== undefined && replicasOf(spec) !== 0;
     if (isSibling || isShared || !hasStarted(other) || !isLiveAndReachable(view, other)) continue;
-    const storage = storageOf(other).find((it) => own.includes(it));
+    const storage = storageOf(other).find((a) => own.some((b) => isWithin(a, b) || isWithin(b, a)));
     if (storage === undefined) continue;
     return {
       text: `device ${storage} is still in use by a task of service ${other.serviceName}`,
@@ -140,6 +135,8 @@ function storageObstacle(
   }
   return undefined;
 }
+
+const isWithin = (inner: string, outer: string) => `${inner}/`.startsWith(`${outer}/`);
 
 function fenceObstacle(name: string, { id, details }: Operation): VolumeObstacle {
   return {

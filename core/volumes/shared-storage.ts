@@ -83,8 +83,8 @@ export function describeDamage(copy: Volume) {
 /** Names the snapshots of the restore that has left the copy incomplete. A default restore may pick another. */
 export function repeatAdvice({ stale }: Volume): string | undefined {
   if (stale?.reason !== "incomplete" || !stale.restore) return undefined;
-  const { serviceName, key, snapshotId, safetyId } = stale.restore;
-  const command = `shoal volume restore ${serviceName} --slot ${key} --snapshot`;
+  const { args, snapshotId, safetyId } = stale.restore;
+  const command = `shoal volume restore ${args} --snapshot`;
   const undo =
     safetyId === undefined ? "" : `, return to the previous content (${command} ${safetyId})`;
   return `repeat the restore (${command} ${snapshotId})${undo}`;

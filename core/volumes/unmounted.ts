@@ -1,5 +1,5 @@
 /** Describes the volumes that slots have lost through an automatic rollback, or a restore of the cluster's state. */
-import { isTaskDead, type Task } from "../objects/task.ts";
+import { hasStarted, isTaskDead, type Task } from "../objects/task.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import { REPOSITORY_LABEL } from "../objects/backup-labels.ts";
 import { localVolumeMounts, writtenDataOf } from "../objects/local-data.ts";
@@ -77,7 +77,7 @@ export function markUnmounted(
   const namesIn = (it: ServiceSpec, slot: number, copy: Volume) =>
     volumesOf({ ...nextTaskOf(service, slot), spec: it.TaskTemplate }, view.node(copy.nodeId));
   // A slot inherits its entry before its task starts.
-  const started = view.tasksByService(service.id).filter(({ status }) => status.container);
+  const started = view.tasksByService(service.id).filter(hasStarted);
   const used = new Set(
     started.flatMap((task) =>
       volumesOf(task, view.node(task.nodeId ?? "")).map(({ name }) => name),

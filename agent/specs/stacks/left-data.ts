@@ -1,5 +1,5 @@
 /** Keeps a rollback, which names no volume, from switching a service to other data. */
-import { programOf } from "../../../core/volumes/task-volumes.ts";
+import { nextTaskOf, programOf, volumesOf } from "../../../core/volumes/task-volumes.ts";
 import { refusal } from "../../../core/errors.ts";
 import { writtenDataOf } from "../../../core/objects/local-data.ts";
 import {
@@ -128,12 +128,21 @@ export function dataSwitchOf(
     .filter(({ id, spec }) => touched.has(id) && !isJob(spec))
     .map((it): Use => [it.spec.Name, usedBy(it)]);
   const gone = (stack?.revisions ?? [])
-    .filter((it) => it.number > number && (it.hasConverged ?? it.outcome === undefined))
-    .flatMap(({ model }) => model.services)
+    .filter((it) => it.number > number)
+    .flatMap(({ model, hasConverged }) =>
+      model.services.filter((spec) => hasConverged ?? hasRun(view, spec)),
+    )
     .filter((spec) => !isJob(spec) && !view.serviceByName(spec.Name))
     .map((spec): Use => [spec.Name, writtenDataOf(spec).filter((name) => !known.has(name))]);
   const uses = [...live, ...new Map(gone)].filter(([name]) => addsData || after.has(name));
   return findLeft(after, uses);
+}
+
+/** A service can run for long in a revision that has failed because of another. */
+function hasRun(view: ClusterView, spec: ServiceSpec): boolean {
+  return volumesOf(nextTaskOf({ id: "", spec }, 1)).every(({ name }) =>
+    view.volumesByName(name).some(({ users }) => users.some((it) => it.serviceName === spec.Name)),
+  );
 }
 
 /** Reports whether a revision may lack a named volume for one that its images declare. */

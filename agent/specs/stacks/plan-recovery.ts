@@ -3,7 +3,6 @@ import { hadAnonymousVolumes } from "./left-data.ts";
 import { referencesOf } from "../../../core/objects/project-files.ts";
 import { refusal } from "../../../core/errors.ts";
 import { parseClusterReference } from "../../../core/objects/image.ts";
-import { hasStarted } from "../../../core/placement/data-places.ts";
 import { addedDataMounts } from "../../../core/volumes/unmounted.ts";
 import { imageVolumePaths } from "../../../core/objects/local-data.ts";
 import { isScheduled } from "../../../core/objects/job-schedule.ts";
@@ -14,7 +13,7 @@ import {
   type ServiceSpec,
 } from "../../../core/objects/service.ts";
 import { STACK_LABEL, type Stack, type StackRevision } from "../../../core/objects/stack.ts";
-import { isTaskAlive, type Task } from "../../../core/objects/task.ts";
+import { hasStarted, isTaskAlive, type Task } from "../../../core/objects/task.ts";
 import { hasCompleted, lastRun } from "../../../core/placement/service-status.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import type { ClusterView } from "../../../core/store/view.ts";

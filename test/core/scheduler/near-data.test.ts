@@ -261,7 +261,11 @@ describe("a replacement task", () => {
       const world = aWorld();
       const withDevice = (name: string) => {
         const spec = withVolume(name, name);
-        const VolumeOptions = { DriverConfig: { Options } };
+        const VolumeOptions = {
+          DriverConfig: {
+            Options: { ...Options, device: `${Options.device}${name === "db" ? "" : "/pg"}` },
+          },
+        };
         spec.TaskTemplate.ContainerSpec.Mounts = [
           { Type: "volume", Source: name, Target: "/data", VolumeOptions },
         ];

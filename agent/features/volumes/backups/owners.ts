@@ -57,8 +57,8 @@ export function missingSnapshot(
     const saved = dataOf(own, name);
     const isSame = saved
       ? saved.id === copy.data?.id && saved.epoch <= copy.data.epoch
-      : mayHold(snapshots, copy, own, key) || hasAccepted(view, name, { serviceName, slot });
-    if (!isSame) return own;
+      : mayHold(snapshots, copy, own, key);
+    if (!isSame && !hasAccepted(view, name, { serviceName, slot })) return own;
   }
   return undefined;
 }

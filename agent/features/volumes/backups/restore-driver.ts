@@ -263,12 +263,17 @@ async function prepareSlot(deps: DriverDeps, run: Run, slot: RestoreSlot): Promi
 
 function markIncomplete(
   view: ClusterView,
-  { stack, details: { serviceName, newVolume } }: Run["operation"],
+  { stack, details: { serviceId, serviceName, newVolume } }: Run["operation"],
   slot: RestoreSlot,
   shared: readonly string[] = [],
 ): StoreAction[] {
   const node = view.node(slot.nodeId);
   if (!node) throw refusal("the node has been removed");
+  const service = view.service(serviceId);
+  const isPart = service && backedUpVolumes(service, slot.slot, node).length > slot.volumes.length;
+  const subject = isPart && slot.volumes.length === 1 ? slot.volumes.join() : serviceName;
+  const elsewhere = slot.nodeId === slot.sourceId ? "" : ` --node ${hostnameOf(view, slot.nodeId)}`;
+  const args = `${subject} --slot ${slot.key}${elsewhere}`;
   return copiesOf(slot).map((copy) => {
     const owner = stack === undefined || view.volume(volumeId(copy)) ? {} : { stack };
     const { stale: before } = view.volume(volumeId(copy)) ?? {};
@@ -278,8 +283,8 @@ function markIncomplete(
       reason: "incomplete",
       ...(newVolume === undefined && {
         restore: {
-          serviceName,
-          key: slot.key,
+          ...(before?.reason === "incomplete" && before.restore),
+          args,
           snapshotId: shortId(slot.snapshotId),
           ...(slot.safetySnapshotId && { safetyId: shortId(slot.safetySnapshotId) }),
         },

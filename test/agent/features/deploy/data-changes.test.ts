@@ -319,6 +319,31 @@ test.each([
   },
 );
 
+test("a rollback does not leave the volume on which a removed service ran in a failed revision", () => {
+  const options = { isStackFile: true as const };
+  deploy({ db: db(), web: { image: "ok:1" } }, options);
+  deploy({ db: db("b:/data"), web: { image: "crash:1" } }, options);
+  s.apply([{ type: "remove", table: "service", id: s.live("s_db").id }]);
+  expect(() => s.rollBack()).toThrow("would lose sight of its data in volume s_b");
+});
+
+test("rejected tasks do not displace the last one that has an image's volume", () => {
+  deploy({ db: { ...db(), restart: "always" } });
+  const [{ id, nodeId = "", status } = expect.unreachable()] = tasksOf();
+  const ended = { ...status, state: "failed" as const, unlistedPaths: ["/v"] };
+  s.apply([{ type: "task-status", id, nodeId, status: ended }]);
+  const { spec, id: serviceId } = s.live("s_db");
+  const TaskTemplate = {
+    ...spec.TaskTemplate,
+    ContainerSpec: { ...spec.TaskTemplate.ContainerSpec, Image: "missing:1" },
+  };
+  s.apply([
+    { type: "update", table: "service", id: serviceId, set: { spec: { ...spec, TaskTemplate } } },
+  ]);
+  run(600);
+  expect(s.view.task(id)?.desiredState).toBe("shutdown");
+});
+
 test("the target of a cancelled move is not data that a slot has left", () => {
   deploy({ db: db("a:/data", on("n1")) });
   const data = { id: "d", epoch: 1 };
