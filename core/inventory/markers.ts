@@ -16,7 +16,7 @@ import {
 import { userKey } from "../placement/data-places.ts";
 import type { ClusterView } from "../store/view.ts";
 import { leaveCopy, type VolumeEdits, type VolumeRecord } from "../volumes/edits.ts";
-import { type FoundVolume, isLaterCopy, lossOf } from "../volumes/loss.ts";
+import { type FoundVolume, hasOwnData, isLaterCopy, lossOf } from "../volumes/loss.ts";
 import { isMounting, activeVolumesOf, writersOf } from "../volumes/task-volumes.ts";
 
 export type MarkerInput = {
@@ -39,7 +39,8 @@ export function planMarker(
   if (!isTracked) return undefined;
   // An operation may create an incomplete copy again, and its content counts for nothing.
   const isIncomplete = stored.stale?.reason === "incomplete";
-  const loss = isIncomplete ? undefined : nextLoss(view, stored, { marker });
+  const isSwapped = isMoveTarget(view, stored) && hasOwnData(stored.marker, marker);
+  const loss = isSwapped ? "other" : isIncomplete ? undefined : nextLoss(view, stored, { marker });
   edits.set(stored, { loss, isAbsent: undefined });
   if (loss) return undefined;
   if (marker) adoptMarker(input, stored, marker);
@@ -57,6 +58,13 @@ export function planMarker(
     marker && marker.version <= stored.version && describe(state) === describe(marker);
   if (isCurrent && !(input.isDue && isWatched(view, stored))) return undefined;
   return { copy, generation: generation + 1, version: stored.version, ...state };
+}
+
+/** Unlike a restore, a move saves nothing first. In an outdated state, it may have ended since. */
+function isMoveTarget(view: ClusterView, copy: Volume): boolean {
+  const { stale, marker, isUnproven } = copy;
+  const isOfMove = stale?.reason === "incomplete" && !stale.restore && !stale.sharedSlot;
+  return isOfMove && marker !== undefined && !isUnproven && hasReported(view, copy);
 }
 
 function describe({ data, isStale, users }: Pick<Marker, "data" | "isStale" | "users">): string {

@@ -44,6 +44,11 @@ export function lossOf(
   return generation < expected.generation || data.epoch < expected.epoch ? "older" : undefined;
 }
 
+/** Reports whether the target of a move has come back with another disk, whose volume has data of its own. */
+export function hasOwnData(expected: Volume["marker"], marker: Marker | undefined): boolean {
+  return marker !== undefined && !marker.isStale && marker.copy !== expected?.copy;
+}
+
 /** Reports whether a move has brought later data of the same history since the state that was restored. */
 export function isLaterCopy(known: DataRef | undefined, found: FoundVolume | undefined): boolean {
   const { data, isStale } = found?.marker ?? {};

@@ -39,7 +39,7 @@ test(
   () => {
     const found = [
       27, 37, 41, 108, 141, 185, 190, 257, 376, 893, 2460, 2474, 2523, 3120, 3128, 3256, 3880, 3903,
-      4499, 5047, 5278, 5454, 5530,
+      4499, 5047, 5278, 5454, 5530, 6145,
     ];
     const results = [...seeds(IS_FULL ? 200 : 20), ...found].map((seed) =>
       simulateOperator({ seed, losesState: true }),

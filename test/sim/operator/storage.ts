@@ -6,7 +6,7 @@ import type { AskToRemove } from "../../../agent/features/volumes/inventory/remo
 import type { MoveNodes } from "../../../agent/features/volumes/move/nodes.ts";
 import { ClusterError, refusal } from "../../../core/errors.ts";
 import type { VolumeCopy } from "../../../core/objects/volume.ts";
-import { startProblem } from "../../../core/volumes/loss.ts";
+import { hasOwnData, lossOf, startProblem } from "../../../core/volumes/loss.ts";
 import type { BackupJob, JobResult, JobStatus, Series } from "../../../net/rpc/backup-schemas.ts";
 import { deleteDisk, ensureDisk, isMounted } from "./hosts.ts";
 import { contains, type Ledger } from "./ledger.ts";
@@ -177,12 +177,17 @@ export function createStorage(sim: Sim, ledger: Ledger) {
       await work([nodeId], 50, signal);
       ensureDisk(reach(nodeId), name);
     },
-    copy: async ({ sourceId, targetId, name }, { isFinal }, signal) => {
+    copy: async ({ sourceId, targetId, name }, { isFinal, marker, targetMarker }, signal) => {
       await work([sourceId, targetId], 50, signal);
       const [from, to] = [reach(sourceId), reach(targetId)];
-      const { content } = isFinal ? unmounted(from, name) : existing(from, name);
+      const source = isFinal ? unmounted(from, name) : existing(from, name);
       const target = unmounted(to, name);
-      overwrite(target, content, true, `a move to ${to.name}`);
+      if (
+        lossOf(marker, { marker: source.marker }) ??
+        (targetMarker && hasOwnData(targetMarker, target.marker))
+      )
+        throw refusal(`volume ${name} is on another disk than when the move began`);
+      overwrite(target, source.content, true, `a move to ${to.name}`);
       await work([sourceId, targetId], 4_000, signal);
       target.isPartial = false;
       ledger.moved(from, to, name);

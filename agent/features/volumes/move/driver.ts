@@ -6,7 +6,7 @@ import type { NodeObject } from "../../../../core/objects/node.ts";
 import { STACK_LABEL } from "../../../../core/objects/stack.ts";
 import { type Task, taskStateAtLeast } from "../../../../core/objects/task.ts";
 import type { MoveDetails } from "../../../../core/objects/volume-move.ts";
-import { type Volume, volumeId } from "../../../../core/objects/volume.ts";
+import { volumeId } from "../../../../core/objects/volume.ts";
 import { describeVolumes, usersProblem } from "../../../../core/operations/move-request.ts";
 import { usersOfVolumes } from "../../../../core/operations/move-users.ts";
 import { unavailabilityWait } from "../../../../core/placement/availability.ts";
@@ -17,7 +17,7 @@ import type { ClusterView } from "../../../../core/store/view.ts";
 import { handOver, putVolume } from "../../../../core/operations/hand-over.ts";
 import { volumesOf, writersOf } from "../../../../core/volumes/task-volumes.ts";
 import { type MoveRun, overdueError, runStep } from "./attempts.ts";
-import type { MoveNodes } from "./nodes.ts";
+import type { CopyOptions, MoveNodes } from "./nodes.ts";
 import { type InspectedVolume, preflightProblem } from "./preflight.ts";
 
 /** How long a failing step is retried while the tasks still run. It allows for the reboot of a host. */
@@ -93,7 +93,7 @@ async function copyWhileRunning(move: Move): Promise<Cutover> {
         progress.doneBytes += count;
       };
       if (!isChecksummed) progress.totalBytes = onSource.volume?.apparentBytes ?? 0;
-      const options = { isFinal: false, isChecksummed, onBytes, marker: markerOf(run, name) };
+      const options = { isFinal: false, isChecksummed, onBytes, ...markersOf(run, name) };
       isChecksummed = true;
       return nodes.copy({ sourceId, targetId, name }, options, signal);
     });
@@ -116,12 +116,18 @@ async function copyWhileRunning(move: Move): Promise<Cutover> {
   return cutover;
 }
 
-/** @throws {ClusterError} if the source has lost the data since the move began. */
-function markerOf(run: MoveRun, name: string): Volume["marker"] {
-  const nodeId = run.operation.details.sourceId;
-  const source = run.read((view) => view.volume(volumeId({ nodeId, name })));
+/** @throws {ClusterError} if either node has another disk than when the move began. */
+function markersOf(run: MoveRun, name: string): Pick<CopyOptions, "marker" | "targetMarker"> {
+  const { sourceId, targetId } = run.operation.details;
+  const [source, target] = [sourceId, targetId].map((nodeId) =>
+    run.read((view) => view.volume(volumeId({ nodeId, name }))),
+  );
   if (source?.loss) throw refusal(lossText(source));
-  return source?.marker;
+  if (target?.loss === "other")
+    throw refusal(
+      `volume ${name} on ${target.hostname} now has other data, which a move never overwrites`,
+    );
+  return { marker: source?.marker, targetMarker: target?.marker };
 }
 
 async function inspect({ run, nodes }: Move, signal: AbortSignal): Promise<InspectedVolume[]> {
@@ -191,8 +197,8 @@ async function finish(move: Move, cutover: Cutover, isResumed: boolean): Promise
     for (const [index, name] of volumes.entries()) {
       const transfer = { sourceId, targetId, name };
       const pass = async (isChecksummed: boolean) => {
-        const marker = markerOf(run, name);
-        await nodes.copy(transfer, { isFinal: true, isChecksummed, onBytes, marker }, signal);
+        const markers = markersOf(run, name);
+        await nodes.copy(transfer, { isFinal: true, isChecksummed, onBytes, ...markers }, signal);
         return nodes.verify(transfer, copiedAtMs[index] ?? 0, signal);
       };
       const difference = (await pass(wasInterrupted)) === undefined ? undefined : await pass(true);

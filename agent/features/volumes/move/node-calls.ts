@@ -1,6 +1,6 @@
 /** Runs the leader's calls on the source or the target of a move. */
 import { once } from "node:events";
-import { LOSS_TEXTS, lossOf } from "../../../../core/volumes/loss.ts";
+import { hasOwnData, LOSS_TEXTS, lossOf } from "../../../../core/volumes/loss.ts";
 import { DISK_MARKERS } from "../../../platform/engine/volume-markers.ts";
 import { unreachable } from "../../../../core/assert.ts";
 import { ClusterError, refusal } from "../../../../core/errors.ts";
@@ -91,9 +91,17 @@ async function handle(
       if (loss) throw refusal(`volume ${request.name} ${LOSS_TEXTS[loss]}`);
       return { startedAtMs: await sendTree(source, request) };
     }
-    case "receive":
-      await receiveTree(await open(request.name), request);
+    case "receive": {
+      const target = await open(request.name);
+      // A leader of 0.3.0 sends no marker.
+      if (
+        request.marker &&
+        hasOwnData(request.marker, await DISK_MARKERS.read({ Mountpoint: target.dir }))
+      )
+        throw refusal(`volume ${request.name} now has other data, which a move never overwrites`);
+      await receiveTree(target, request);
       return {};
+    }
     case "send-checksums":
       return { differingCount: await sendChecksums(await open(request.name), request.sinceMs) };
     case "receive-checksums":

@@ -31,6 +31,8 @@ export type CopyOptions = {
   isChecksummed: boolean;
   /** What the source's disk must have. Any other content would overwrite an earlier copy on the target. */
   marker: Volume["marker"];
+  /** The marker of that earlier copy, if there is one. */
+  targetMarker?: Volume["marker"];
   onBytes(count: number): void;
 };
 

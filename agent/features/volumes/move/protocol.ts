@@ -5,6 +5,7 @@ import { z } from "zod";
 /** Docker's rule for the names of local volumes. */
 const name = z.string().regex(/^[a-zA-Z0-9][a-zA-Z0-9_.-]{0,254}$/);
 const labels = z.record(z.string(), z.string());
+const marker = z.object({ copy: z.string(), generation: z.number(), epoch: z.number() }).optional();
 const pass = { name, isFinal: z.boolean(), isChecksummed: z.boolean() };
 
 export const requestSchema = z.discriminatedUnion("type", [
@@ -16,12 +17,8 @@ export const requestSchema = z.discriminatedUnion("type", [
     policy: z.string().optional(),
   }),
   z.object({ type: z.literal("create"), name, labels }),
-  z.object({
-    type: z.literal("send"),
-    ...pass,
-    marker: z.object({ copy: z.string(), generation: z.number(), epoch: z.number() }).optional(),
-  }),
-  z.object({ type: z.literal("receive"), ...pass }),
+  z.object({ type: z.literal("send"), ...pass, marker }),
+  z.object({ type: z.literal("receive"), ...pass, marker }),
   /** These two compare the contents of recently changed files, and write nothing. */
   z.object({ type: z.literal("send-checksums"), name, sinceMs: z.number().int().nonnegative() }),
   z.object({ type: z.literal("receive-checksums"), name }),

@@ -92,10 +92,10 @@ export function createRemoteNodes(deps: RemoteDeps): MoveNodes {
     create: async ({ nodeId, name }, labels, signal) => {
       await call(nodeId, { type: "create", name, labels }, signal);
     },
-    copy: async (transfer, { onBytes, marker, ...options }, signal) => {
+    copy: async (transfer, { onBytes, marker, targetMarker, ...options }, signal) => {
       const pass = { name: transfer.name, ...options };
       const send = { type: "send", ...pass, marker } as const;
-      const receive = { type: "receive", ...pass } as const;
+      const receive = { type: "receive", ...pass, marker: targetMarker } as const;
       return (await relay(transfer, { send, receive }, signal, onBytes)).startedAtMs;
     },
     verify: async (transfer, sinceMs, signal) => {

@@ -5,6 +5,7 @@ import { mkdirSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { type AddressInfo, connect, createServer, type Server } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { DISK_MARKERS } from "../../../../../agent/platform/engine/volume-markers.ts";
 import type { Engine } from "../../../../../agent/platform/engine/client.ts";
 import { TASK_ID_LABEL } from "../../../../../agent/platform/host/engine-labels.ts";
 import { createNodeCalls } from "../../../../../agent/features/volumes/move/node-calls.ts";
@@ -96,6 +97,15 @@ test("a source that has lost the data overwrites nothing", async () => {
   await sh("echo row > target/f");
   const marker = { copy: "first", generation: 1, epoch: 1 };
   expect(leader().copy({ marker })).rejects.toThrow("is not the one that holds the data");
+  expect(await sh("cat target/f")).toBe("row");
+});
+
+test("a target that has come back with another disk is not overwritten", async () => {
+  await sh("echo row > target/f");
+  const own = { copy: "own", generation: 1, version: 1, data: { id: "d", epoch: 1 }, users: [] };
+  await DISK_MARKERS.write({ Mountpoint: join(dir, "target") }, own);
+  const targetMarker = { copy: "first", generation: 1, epoch: 1 };
+  expect(leader().copy({ targetMarker })).rejects.toThrow("now has other data");
   expect(await sh("cat target/f")).toBe("row");
 });
 
