@@ -43,7 +43,11 @@ export function findUndecided(
   // A restore onto the copy that was left may yet fail.
   const affected = volumes
     .filter(({ stale }) => stale?.reason !== "moved")
-    .filter(({ loss, users }) => loss ?? users.some((it) => it.hasLeft && !it.isAccepted));
+    .filter(({ loss, users }) => loss ?? users.some((it) => it.hasLeft && !it.isAccepted))
+    // A slot has one alert, which names the last of these: its newest copy.
+    .sort(
+      (a, b) => Number(!a.stale) - Number(!b.stale) || (a.data?.epoch ?? 0) - (b.data?.epoch ?? 0),
+    );
   const owned = new Map<string, Volume>();
   for (const copy of affected.length > 0 ? usable : [])
     for (const user of copy.users)

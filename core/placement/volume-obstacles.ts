@@ -1,4 +1,5 @@
 /** Decides whether a task may use a node's copies of its volumes. */
+import { STACK_LABEL } from "../objects/stack.ts";
 import { hasStarted } from "../objects/task.ts";
 import { statefulUserOf } from "./heritage.ts";
 import type { NodeId } from "../ids.ts";
@@ -125,7 +126,12 @@ function storageObstacle(
     // Services that both go on share the storage on purpose.
     const isShared = spec !== undefined && replicasOf(spec) !== 0;
     if (isSibling || isShared || !hasStarted(other) || !isLiveAndReachable(view, other)) continue;
-    const storage = storageOf(other).find((a) => own.some((b) => isWithin(a, b) || isWithin(b, a)));
+    // Only the node could tell whether a link leads to the same directory, so a stack's former service always counts.
+    const stack = task.serviceLabels[STACK_LABEL];
+    const isFormer = stack !== undefined && other.serviceLabels[STACK_LABEL] === stack;
+    const storage = storageOf(other).find(
+      (a) => isFormer || own.some((b) => isWithin(a, b) || isWithin(b, a)),
+    );
     if (storage === undefined) continue;
     return {
       text: `device ${storage} is still in use by a task of service ${other.serviceName}`,

@@ -344,6 +344,28 @@ test("rejected tasks do not displace the last one that has an image's volume", (
   expect(s.view.task(id)?.desiredState).toBe("shutdown");
 });
 
+test("the alert offers the newest of the copies that a slot has left", () => {
+  deploy({ db: db("a:/data", on("n1")) }, { isStackFile: true });
+  const users = [{ serviceName: "s_db", slot: 1, hasLeft: true as const }];
+  s.apply([
+    record("n2", "s_a", { users, hostname: "newer", data: { id: "d", epoch: 2 } }),
+    record("n3", "s_a", { users, hostname: "older", stale: { reason: "replaced" } }),
+  ]);
+  expect(findUndecided(s.view, s.view.volumes())).toMatchObject([
+    { text: expect.stringContaining("on newer") },
+  ]);
+});
+
+test("a renamed service waits for its former self, whatever path leads to their directory", () => {
+  deploy({ a: db("/srv/db:/data") });
+  const [task = expect.unreachable()] = tasksOf("s_a");
+  deploy({ b: db("/srv/link:/data") });
+  const view = { ...s.view, tasks: () => [{ ...task, desiredState: "remove" as const }] };
+  const [next = expect.unreachable()] = tasksOf("s_b");
+  const node = s.view.node("n1") ?? expect.unreachable();
+  expect(volumeObstacles(view, next)?.(node)?.text).toContain("/srv/db is still in use");
+});
+
 test("the target of a cancelled move is not data that a slot has left", () => {
   deploy({ db: db("a:/data", on("n1")) });
   const data = { id: "d", epoch: 1 };
