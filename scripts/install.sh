@@ -708,7 +708,8 @@ clean_host() {
     case $said in *"unknown command"*) continue ;; esac
     if [ -n "$said" ]; then printf '%s\n' "$said" >&2; fi
     if [ $wiped = 0 ] || [ $force = 1 ]; then return 0; fi
-    fail "failed to clean up the host; the agent is stopped, but shoal is still installed"
+    fail "failed to clean up the host; the agent is stopped, but shoal is still installed.
+With --force, this script uninstalls shoal even if the cleanup fails."
   done
   show_leftovers
 }

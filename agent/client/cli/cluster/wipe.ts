@@ -18,7 +18,7 @@ const NOTHING: Leftovers = { containers: [], networks: [] };
 /**
  * Wipes the host, and prints the objects that could not be removed to standard error.
  * @throws {ClusterError} with code `failed-precondition` if something may still be in use. Nothing has been changed in
- * that case.
+ * that case. The code is `unavailable` if the engine has not removed the containers and networks.
  */
 export async function wipeHost(flags: WipeFlags, spawn: SpawnWorker): Promise<void> {
   const { dataDir, socket, engine } = flags;
@@ -55,13 +55,17 @@ export async function wipeHost(flags: WipeFlags, spawn: SpawnWorker): Promise<vo
   const attempt = async (act: () => Promise<void>) => {
     try {
       await act();
+      return true;
     } catch (error) {
       if (!(error instanceof ClusterError)) throw error;
       problems.push(error.message);
+      return false;
     }
   };
-  await attempt(() => sweepNode({ spawn, dataDir, engineSocket: engine, log, fatal }));
-  await attempt(async () => {
+  const isSwept = await attempt(() =>
+    sweepNode({ spawn, dataDir, engineSocket: engine, log, fatal }),
+  );
+  const isEngineClean = await attempt(async () => {
     const kept = await removeLeftovers(engine, await findLeftovers(engine));
     if (kept.length === 0) return;
     problems.push(
@@ -69,6 +73,12 @@ export async function wipeHost(flags: WipeFlags, spawn: SpawnWorker): Promise<vo
     );
   });
   for (const problem of problems) process.stderr.write(`${problem}\n`);
+  if (isEngineClean) return;
+  // The sweep has deleted the record of the containers, so the next run needs --force.
+  throw new ClusterError(
+    "unavailable",
+    `Cannot remove this host's task containers and cluster networks${isSwept ? "" : ", and its firewall rules may remain too"}. Start or repair the Docker Engine on ${engine}, then repeat the command with --force`,
+  );
 }
 
 function refuse(message: string): never {
