@@ -5,6 +5,7 @@ import type { TaskSpec } from "./task.ts";
 type Mount = {
   Type?: string;
   Source?: string;
+  Target?: string;
   ReadOnly?: boolean;
   VolumeOptions?: {
     Labels?: Record<string, string>;
@@ -90,13 +91,27 @@ export const writtenDataOf = ({ TaskTemplate }: { TaskTemplate: TaskSpec }) => [
   ...dataBindPaths(TaskTemplate),
 ];
 
+/** Describes the first path at which `from` writes to local data, and `to` mounts something else. */
+export function findSwappedData(from: TaskSpec, to: TaskSpec): string | undefined {
+  const pathOf = ({ Target = "" }: Mount) => Target.replace(/(?<=.)\/+$/, "");
+  const dataOf = ({ Source = "", VolumeOptions }: Mount) =>
+    VolumeOptions?.Subpath ? `${Source}/${VolumeOptions.Subpath}` : Source;
+  for (const mount of mountsOf(from).filter((it) => isLocalData(it) && !it.ReadOnly)) {
+    const next = mountsOf(to).find((it) => pathOf(it) === pathOf(mount));
+    if (next && dataOf(next) !== dataOf(mount))
+      return `other data at ${pathOf(mount)}, where it now has ${dataOf(mount)}`;
+  }
+  return undefined;
+}
+
 function mountsOf({ ContainerSpec: container }: TaskSpec): Mount[] {
   const { Binds = [], VolumeDriver } = container.EngineOptions ?? {};
   const fromLabels = Binds.map((bind): Mount => {
-    const [Source = "", , options = ""] = bind.split(":");
+    const [Source = "", Target = "", options = ""] = bind.split(":");
     return {
       Type: Source.startsWith("/") ? "bind" : "volume",
       Source,
+      Target,
       ReadOnly: options.split(",").includes("ro"),
       ...(VolumeDriver ? { VolumeOptions: { DriverConfig: { Name: VolumeDriver } } } : {}),
     };

@@ -146,8 +146,12 @@ export function asItRan(view: ClusterView, service: Service): Service {
   return version === "none" ? service : { ...service, spec: version.spec };
 }
 
-/** Returns the service's data. That of a new spec counts once a task has started on it, even if none runs now. */
 export function dataInUse(view: ClusterView, service: Service): string[] {
+  return writtenDataOf(specInUse(view, service));
+}
+
+/** Returns the spec that has the service's data. A new one counts once a task has started, even if none runs now. */
+export function specInUse(view: ClusterView, service: Service): ServiceSpec {
   const former = asItRan(view, service);
   const namesOf = (it: Service) => volumesOf(nextTaskOf(it, 1)).map(({ name }) => name);
   const isUsed = (name: string) =>
@@ -160,5 +164,5 @@ export function dataInUse(view: ClusterView, service: Service): string[] {
     started.length > 0
       ? started.some((it) => !isOutdated(service, it))
       : namesOf(service).some(isUsed);
-  return writtenDataOf((isWriting ? service : former).spec);
+  return (isWriting ? service : former).spec;
 }

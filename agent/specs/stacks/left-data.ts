@@ -1,7 +1,7 @@
 /** Keeps a rollback, which names no volume, from switching a service to other data. */
 import { nextTaskOf, programOf, volumesOf } from "../../../core/volumes/task-volumes.ts";
 import { refusal } from "../../../core/errors.ts";
-import { writtenDataOf } from "../../../core/objects/local-data.ts";
+import { findSwappedData, writtenDataOf } from "../../../core/objects/local-data.ts";
 import {
   isJob,
   replicasOf,
@@ -9,7 +9,7 @@ import {
   type ServiceSpec,
 } from "../../../core/objects/service.ts";
 import type { Stack, StackRevision, Supervision } from "../../../core/objects/stack.ts";
-import { dataInUse } from "../../../core/orchestrator/spec-change.ts";
+import { dataInUse, specInUse } from "../../../core/orchestrator/spec-change.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import { hasDataIdentity } from "../../../core/store/levels.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
@@ -102,8 +102,8 @@ export function noteUnmounted(view: ClusterView, actions: readonly StoreAction[]
 }
 
 /**
- * Describes the data that a manual rollback to revision `number` would leave. A removed service counts only if other
- * data replaces it.
+ * Describes the data that a manual rollback to revision `number` would leave, or replace at its path. A removed service
+ * counts only if other data replaces it.
  */
 export function dataSwitchOf(
   view: ClusterView,
@@ -113,9 +113,10 @@ export function dataSwitchOf(
 ): string | undefined {
   const after = specsAfter(view, actions);
   const mayHaveMoved = hadAnonymousVolumes(stack, number) && hasDataIdentity(view);
+  // No task shows that the spec of a service without replicas has run.
+  const specOf = (it: Service) => (replicasOf(it.spec) === 0 ? it.spec : specInUse(view, it));
   const usedBy = (service: Service) => [
-    // No task shows that the spec of a service without replicas has run.
-    ...(replicasOf(service.spec) === 0 ? writtenDataOf(service.spec) : dataInUse(view, service)),
+    ...writtenDataOf(specOf(service)),
     ...(mayHaveMoved
       ? addedDataOf(service.spec, after.get(service.spec.Name) ?? service.spec)
       : []),
@@ -123,19 +124,40 @@ export function dataSwitchOf(
   const known = new Set(view.services().flatMap(({ spec }) => writtenDataOf(spec)));
   const addsData = [...after.values()].flatMap(writtenDataOf).some((name) => !known.has(name));
   const touched = new Set(actions.flatMap((action) => ("id" in action ? action.id : [])));
-  const live = view
-    .services()
-    .filter(({ id, spec }) => touched.has(id) && !isJob(spec))
-    .map((it): Use => [it.spec.Name, usedBy(it)]);
-  const gone = (stack?.revisions ?? [])
+  const changed = view.services().filter(({ id, spec }) => touched.has(id) && !isJob(spec));
+  const live = changed.map((it): Use => [it.spec.Name, usedBy(it)]);
+  const removed = (stack?.revisions ?? [])
     .filter((it) => it.number > number)
     .flatMap(({ model, hasConverged }) =>
       model.services.filter((spec) => hasConverged ?? hasRun(view, spec)),
     )
-    .filter((spec) => !isJob(spec) && !view.serviceByName(spec.Name))
-    .map((spec): Use => [spec.Name, writtenDataOf(spec).filter((name) => !known.has(name))]);
+    .filter((spec) => !isJob(spec) && !view.serviceByName(spec.Name));
+  const gone = removed.map(
+    (spec): Use => [spec.Name, writtenDataOf(spec).filter((name) => !known.has(name))],
+  );
   const uses = [...live, ...new Map(gone)].filter(([name]) => addsData || after.has(name));
-  return findLeft(after, uses);
+  const lastRemoved = new Map(removed.map((spec) => [spec.Name, spec])).values();
+  return (
+    findLeft(after, uses) ?? findSwapped(view, after, [...changed.map(specOf), ...lastRemoved])
+  );
+}
+
+function findSwapped(
+  view: ClusterView,
+  after: ReadonlyMap<string, ServiceSpec>,
+  used: readonly ServiceSpec[],
+): string | undefined {
+  for (const spec of used) {
+    // The rollback may undo a rename, after which another service has the data.
+    const isHeir = (it: ServiceSpec) =>
+      !view.serviceByName(it.Name) &&
+      !isJob(it) &&
+      writtenDataOf(it).some((name) => writtenDataOf(spec).includes(name));
+    const next = after.get(spec.Name) ?? heirOf(spec, [...after.values()].filter(isHeir));
+    const swapped = next && findSwappedData(spec.TaskTemplate, next.TaskTemplate);
+    if (swapped !== undefined) return `service ${spec.Name} would see ${swapped}`;
+  }
+  return undefined;
 }
 
 /** A service can run for long in a revision that has failed because of another. */

@@ -9,12 +9,13 @@ import { hasDataIdentity } from "../../../core/store/levels.ts";
 import { checkFixedAddresses } from "../../../core/allocator/fixed.ts";
 import { ClusterError, invalid, refusal } from "../../../core/errors.ts";
 import {
+  findSwappedData,
   localVolumeMounts,
   remoteVolumeMounts,
   writtenDataOf,
 } from "../../../core/objects/local-data.ts";
 import { addedDataOf } from "../../../core/volumes/unmounted.ts";
-import { dataInUse } from "../../../core/orchestrator/spec-change.ts";
+import { dataInUse, specInUse } from "../../../core/orchestrator/spec-change.ts";
 import { genericReservationProblem } from "../../../core/objects/generic-resource.ts";
 import {
   type EndpointSpec,
@@ -463,6 +464,11 @@ export function validateRollback(view: ClusterView, service: Service, to: Servic
   if (left !== undefined)
     throw refusal(
       `service ${to.Name} would lose sight of its data in ${left}; if that is intended, change its mounts with docker service update`,
+    );
+  const swapped = findSwappedData(specInUse(view, service).TaskTemplate, to.TaskTemplate);
+  if (swapped !== undefined && isStateful(service.spec))
+    throw refusal(
+      `service ${to.Name} would see ${swapped}; if that is intended, change its mounts with docker service update`,
     );
   checkFixedAddresses(view, to, service.id);
   validateRoutes(view, to, service);

@@ -273,6 +273,28 @@ test("a rollback does not take a service on a drained node back to a volume", ()
   expect(() => rollbackAction(s.view, service, options)).toThrow("its data in s_b");
 });
 
+const withVolumes = (...volumes: string[]) => ({ image: "ok:1", volumes });
+
+test.each(["db", "pg"])("a rollback that swaps two volumes of %s needs force", (name) => {
+  deploy({ db: withVolumes("a:/x", "b:/y") });
+  deploy({ [name]: withVolumes("a:/y", "b:/x") });
+  expect(() => s.rollBack()).toThrow(`service s_${name} would see other data at /`);
+  expect(s.rollBack({ mayLeaveData: true }).warnings.join()).toContain("would see other data");
+});
+
+test("a service's rollback does not swap two volumes, but may change the path of one", () => {
+  const rollBack = () => {
+    const service = s.live("s_db");
+    return rollbackAction(s.view, service, { version: service.version, nowMs: s.nowMs() });
+  };
+  deploy({ db: withVolumes("a:/x", "b:/y") });
+  deploy({ db: withVolumes("a:/y", "b:/x") });
+  expect(rollBack).toThrow("would see other data at /");
+  deploy({ db: withVolumes("a:/z", "b:/x") });
+  expect(rollBack).not.toThrow();
+  expect(() => s.rollBack()).not.toThrow();
+});
+
 test("the rollback of a swap that never started raises no alert", () => {
   deploy({ x: db("a:/data", on("n1")), y: db("b:/data", on("n2")) });
   deploy({ x: db("b:/data"), y: db("a:/data") });
