@@ -10,7 +10,7 @@ import { IMAGE_VOLUME_LABEL, imageVolumePaths } from "../../../core/objects/loca
 import { isJob, type Service, type ServiceSpec } from "../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import { isStateful, STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
-import { isTaskAlive } from "../../../core/objects/task.ts";
+import { isTaskAlive, isTaskDead, type Task } from "../../../core/objects/task.ts";
 import {
   clusterLevel,
   hasDataIdentity,
@@ -229,4 +229,12 @@ function nodeWithoutTakeover(view: ClusterView, serviceId: string): string | und
     .flatMap(({ nodeId = "" }) => view.node(nodeId) ?? [])
     .find((it) => Math.min(clusterLevel(view), nodeLevel(it)) < IDENTITY_LEVEL);
   return node && nodeName(node);
+}
+
+/** Returns the volumes that the task's node mounts in place of its image's, although the spec does not name them. */
+export function standInsOf({ serviceName, slot, status }: Task): string[] {
+  const paths = isTaskDead(status.state) ? [] : (status.unlistedPaths ?? []);
+  return paths.map((path) =>
+    imageVolumeName(serviceName, path, slot > 0 ? String(slot) : undefined),
+  );
 }

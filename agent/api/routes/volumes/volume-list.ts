@@ -1,7 +1,6 @@
 /** Builds the list of all nodes' volumes from the cluster's records and the nodes' measurements. */
 import { ClusterError, invalid } from "../../../../core/errors.ts";
 import type { NodeId } from "../../../../core/ids.ts";
-import { localVolumeMounts } from "../../../../core/objects/local-data.ts";
 import type { NodeObject } from "../../../../core/objects/node.ts";
 import { isTaskDead, taskStateAtLeast } from "../../../../core/objects/task.ts";
 import {
@@ -19,6 +18,7 @@ import type { NodeResult } from "../../../../net/rpc/node-queries.ts";
 import { volumeName } from "../../../../net/rpc/volume-schemas.ts";
 import { isLimited } from "../../../specs/access.ts";
 import { findNode, nodeName } from "../../../specs/request/lookup.ts";
+import { standInsOf } from "../../../specs/stacks/image-volumes.ts";
 import { scopedView } from "../../authz/stack-scope.ts";
 import { currentCaller, isStackInScope } from "../../request/caller.ts";
 import type { ApiContext } from "../common/context.ts";
@@ -112,10 +112,10 @@ function liveUsers(view: ClusterView, nodeIds: ReadonlySet<NodeId>): Map<string,
     const node = view.node(nodeId);
     if (!node || node.status.state === "down") continue;
     for (const task of view.tasksByNode(nodeId)) {
-      const { serviceName, slot, status, spec } = task;
+      const { serviceName, slot, status } = task;
       const isLive = taskStateAtLeast(status.state, "assigned") && !isTaskDead(status.state);
-      if (!isLive || localVolumeMounts(spec).length === 0) continue;
-      for (const { name } of volumesOf(task, node)) {
+      if (!isLive) continue;
+      for (const name of [...volumesOf(task, node).map((it) => it.name), ...standInsOf(task)]) {
         users.getOrInsert(volumeId({ nodeId, name }), []).push({ serviceName, slot });
       }
     }

@@ -9,6 +9,7 @@ import { nodeLevel, requireLevel, VOLUMES_LEVEL } from "../../../../core/store/l
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { locksOf } from "../../../../core/inventory/reports.ts";
 import { currentUsers, removalObstacle, removalRisk } from "../../../../core/inventory/usage.ts";
+import { standInsOf } from "../../../specs/stacks/image-volumes.ts";
 import { isServiceInScope, isTaskInScope, scopedView } from "../../authz/stack-scope.ts";
 import { currentCaller, isStackInScope, requireAdmin } from "../../request/caller.ts";
 import { type ApiContext, proposeWithRetry } from "../common/context.ts";
@@ -91,7 +92,9 @@ function useProblem(view: ClusterView, volume: Volume, nowMs: number): string | 
       ? `an operation uses it (${operation.title}); wait for it, or cancel it with "shoal operation cancel ${operation.id}"`
       : "an operation uses it; try again later";
   }
-  const obstacle = removalObstacle(view, volume, nowMs);
+  const tasks = view.node(volume.nodeId) ? view.tasksByNode(volume.nodeId) : [];
+  const holder = tasks.find((it) => standInsOf(it).includes(volume.name));
+  const obstacle = holder ? { task: holder } : removalObstacle(view, volume, nowMs);
   if (obstacle && "task" in obstacle) {
     const { task } = obstacle;
     if (!isTaskInScope(task)) return foreign;

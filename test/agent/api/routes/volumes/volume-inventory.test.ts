@@ -1,5 +1,7 @@
 import { expect, test } from "bun:test";
+import { imageVolumeName } from "../../../../../agent/specs/stacks/compose/names.ts";
 import { type Volume, volumeId } from "../../../../../core/objects/volume.ts";
+import { aService, aTask } from "../../../../fixtures/cluster.ts";
 import { NODE_ID } from "../../fake-ports.ts";
 import { createLab } from "../../lab.ts";
 
@@ -45,4 +47,28 @@ test("a hostname that two nodes have had is rejected, and an ID prefix selects o
   const remove = setUp({ nodeId: "first" }, { nodeId: "second" });
   expect((await remove("node=h9&force=true")).text).toContain("first (removed), second (removed)");
   expect((await remove("node=seco&force=true")).status).toBe(202);
+});
+
+test("the volume that a node mounts in place of an image's is in use", async () => {
+  const lab = createLab();
+  const meta = { version: 1, createdAtMs: 1, updatedAtMs: 1 };
+  const task = aTask(aService("db", { replicas: 1 }), { nodeId: NODE_ID, state: "running" });
+  lab.ports.rows.put("task", {
+    ...task,
+    ...meta,
+    status: { ...task.status, unlistedPaths: ["/data"] },
+  });
+  const copy = { nodeId: NODE_ID, name: imageVolumeName("db", "/data", "1") };
+  lab.ports.rows.put("volume", {
+    ...meta,
+    ...copy,
+    id: volumeId(copy),
+    hostname: "alpha",
+    users: [],
+  });
+  expect(JSON.parse((await lab.call("GET", "/shoal/v1/volumes")).text)).toMatchObject({
+    Volumes: [{ Status: "in-use", Users: [{ Service: "db", Slot: 1 }] }],
+  });
+  const { text } = await lab.call("DELETE", `/shoal/v1/volumes/${copy.name}?node=alpha`);
+  expect(text).toMatch(/task db\.1\S* uses it/);
 });
