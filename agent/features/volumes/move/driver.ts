@@ -51,9 +51,10 @@ export async function driveMove(run: MoveRun, deps: MoveDeps): Promise<void> {
         .map((name) => view.volume(volumeId({ nodeId: targetId, name })))
         .some((copy) => copy?.isUnproven && copy.stale?.reason !== "moved"),
     );
+    // The source may have been pruned without having reported that yet.
     const advice = mayHaveEnded
       ? `The move may have ended after that: "shoal volume ls" shows whether the data is on ${from} or on ${to}`
-      : `The data stays on ${from}. Run the move again to resume it, or delete the incomplete copy with ${removeCommands(volumes, to)}`;
+      : `The data stays on ${from}, unless its volume was removed or replaced there: then keep the incomplete copy on ${to}, which may be all that is left. Otherwise run the move again to resume it, or delete that copy with ${removeCommands(volumes, to)}`;
     throw new ClusterError(error.code, `${error.message}. ${advice}`);
   }
 }

@@ -190,3 +190,12 @@ test.each(["first", "final"])(
     expect(move.writers()).toEqual(["n1"]);
   },
 );
+
+test("the advice after a failure holds for a source whose loss is not recorded yet", async () => {
+  const move = aMove();
+  const pruned = new ClusterError("failed-precondition", "volume a was removed during the move");
+  move.onPass = (pass) => pass === "final" && Promise.reject(pruned);
+  expect(await move.drive()).toContain(
+    "unless its volume was removed or replaced there: then keep the incomplete copy on host-n2",
+  );
+});
