@@ -59,9 +59,11 @@ export async function listSnapshots(
     if (!NO_REPOSITORY.test(opened.stderr)) throw restic.failure(opened);
     if (!shouldPrepare || mustExist) {
       const { message } = restic.failure(opened);
+      // The cluster records an address before the first snapshot, and the records of 0.3.0 name none.
+      const repair = "if earlier backups went there, mount or repair its storage";
       const fix = mustExist
-        ? `earlier backups went there, so mount or repair its storage, or start a new repository with ${startAnew}`
-        : "check its address, or create it with a first backup";
+        ? `${repair}; if not, or if they are lost, start a new repository with ${startAnew}`
+        : `${repair}; if not, check its address, or take the first backup`;
       throw new ClusterError("not-found", `${PEER_ERROR_TEXTS.noRepository}: ${fix} (${message})`);
     }
     await restic.run(["init"], { probeMs: PROBE_MS });

@@ -10,7 +10,7 @@ import {
 } from "../../../../../agent/features/volumes/backups/repository.ts";
 import { type Restic } from "../../../../../agent/features/volumes/backups/restic.ts";
 import { isComplete } from "../../../../../agent/features/volumes/backups/snapshot-tags.ts";
-import { ClusterError } from "../../../../../core/errors.ts";
+import { ClusterError, reasonOf } from "../../../../../core/errors.ts";
 import { waitFor } from "../../../../../scripts/lab/command.ts";
 
 const dir = mkdtempSync(join(tmpdir(), "shoal-repository-"));
@@ -94,4 +94,18 @@ test.skipIf(!Bun.which("restic"))(
     expect(forgetSnapshots(restic, { tags, keep: { daily: 7 } })).rejects.toThrow("in the future");
   },
   120_000,
+);
+
+test.each([
+  [{ shouldPrepare: true, mustExist: true }, "start a new repository with --force"],
+  [{ shouldPrepare: false }, "take the first backup"],
+])(
+  "the advice for a missing repository holds with and without earlier backups: %j",
+  async (job, fix) => {
+    const outcome = { code: 1, stdout: Buffer.alloc(0), stderr: "repository does not exist" };
+    const missing = { ...restic, run: async () => outcome };
+    expect(await listSnapshots(missing, { tags: [], ...job }).catch(reasonOf)).toMatch(
+      new RegExp(`if earlier backups went there, mount or repair its storage; if not, .*${fix}`),
+    );
+  },
 );
