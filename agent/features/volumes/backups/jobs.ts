@@ -229,9 +229,15 @@ async function prepareRestore(
 }
 
 /** restic does not store data again that the repository's index lists, even if its file is damaged or gone. */
-async function requireReadable(restic: Restic, snapshotId: string): Promise<void> {
-  const args = ["--no-lock", "--no-cache", "dump", snapshotId, "/"];
-  const outcome = await restic.run(args, { allowed: "any", isOutputDropped: true });
+export async function requireReadable(restic: Restic, snapshotId: string): Promise<void> {
+  const dump = (format: string) =>
+    restic.run(["--no-lock", "--no-cache", "dump", `--archive=${format}`, snapshotId, "/"], {
+      allowed: "any",
+      isOutputDropped: true,
+    });
+  if ((await dump("tar")).code === 0) return;
+  // tar cannot hold an extended attribute with "=" in its name. zip omits attributes, but can be slower.
+  const outcome = await dump("zip");
   if (outcome.code === 0) return;
   throw refusal(
     `the repository cannot give back the current content, so check it with "restic check --read-data": ${restic.failure(outcome).message}`,

@@ -3,6 +3,7 @@ import { afterAll, expect, test } from "bun:test";
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { requireReadable } from "../../../../../agent/features/volumes/backups/jobs.ts";
 import {
   forgetSnapshots,
   listSnapshots,
@@ -106,6 +107,22 @@ test.each([
     const missing = { ...restic, run: async () => outcome };
     expect(await listSnapshots(missing, { tags: [], ...job }).catch(reasonOf)).toMatch(
       new RegExp(`if earlier backups went there, mount or repair its storage; if not, .*${fix}`),
+    );
+  },
+);
+
+test.skipIf(!Bun.which("restic") || !Bun.which("setfattr"))(
+  "a snapshot is read back although tar cannot hold one of its attributes",
+  async () => {
+    const path = join(dir, "attributed");
+    writeFileSync(path, "a");
+    await Bun.$`setfattr -n user.a=b -v c ${path}`;
+    const series = { host: "db.1", tags: ["attributed"] };
+    await listSnapshots(restic, { tags: series.tags, shouldPrepare: true });
+    const { snapshotId = "" } = await saveSnapshot(restic, series, { paths: [path] }, () => {});
+    await requireReadable(restic, snapshotId);
+    expect(await requireReadable(restic, "0".repeat(8)).catch(reasonOf)).toContain(
+      "cannot give back",
     );
   },
 );
