@@ -1,6 +1,6 @@
 /** Pushes, repairs and collects images between real stores, which a manager reaches over real links. */
 import { afterEach, beforeEach, expect, test } from "bun:test";
-import { readdirSync, rmSync, writeFileSync } from "node:fs";
+import { readdirSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { digestOf } from "../../../../../agent/features/images/store/manifest.ts";
 import type { PushTarget } from "../../../../../agent/features/images/store/send.ts";
@@ -175,6 +175,20 @@ test("copies are restored after a node is removed, loses its disk, or finds a co
   cluster.state.nowMs += 24 * UNUSED_KEPT_MS;
   const { store } = cluster.nodeOf("node3");
   expect([await store.scrub(), await store.scrub(), await store.scrub()]).toContain(digestOf(base));
+  await cluster.repair();
+  expect(digestOf(await Bun.file(path).bytes())).toBe(digestOf(base));
+});
+
+test("a layer that cannot be read is removed, and copied again", async () => {
+  await cluster.push(version(1));
+  const path = join(cluster.dir, "node2", "blobs", digestOf(base).slice("sha256:".length));
+  rmSync(path);
+  // Reading this file fails with EIO, even for root.
+  symlinkSync("/proc/self/mem", path);
+  cluster.state.nowMs += 24 * UNUSED_KEPT_MS;
+  const { store } = cluster.nodeOf("node2");
+  expect([await store.scrub(), await store.scrub(), await store.scrub()]).toContain(digestOf(base));
+  expect(await store.lacking([{ digest: digestOf(base), size: 0 }])).toEqual([digestOf(base)]);
   await cluster.repair();
   expect(digestOf(await Bun.file(path).bytes())).toBe(digestOf(base));
 });

@@ -1,18 +1,22 @@
 /** The protocol between the leader and a node's jobs, and the handling of restic's input and output. */
 import { describe, expect, test } from "bun:test";
+import { mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
 import { resticEnv } from "../../../../../agent/features/volumes/backups/access.ts";
 import {
   runJobOn,
   type SendJob,
 } from "../../../../../agent/features/volumes/backups/job-client.ts";
 import { createJobTable } from "../../../../../agent/features/volumes/backups/job-table.ts";
+import { runJob } from "../../../../../agent/features/volumes/backups/jobs.ts";
 import { describeFailure } from "../../../../../agent/features/volumes/backups/restic.ts";
 import {
   serviceTags,
   tagValue,
 } from "../../../../../agent/features/volumes/backups/snapshot-tags.ts";
 import { createDemultiplexer, STDOUT } from "../../../../../agent/platform/engine/frames.ts";
-import type { JobRequest, JobResult } from "../../../../../net/rpc/backup-schemas.ts";
+import type { BackupJob, JobRequest, JobResult } from "../../../../../net/rpc/backup-schemas.ts";
 import { reasonOf } from "../../../../../core/errors.ts";
 
 const REQUEST: JobRequest = {
@@ -87,6 +91,45 @@ describe("jobs", () => {
       (await Promise.all(statuses)).map(({ error }) => error !== undefined).indexOf(true),
     ).toBe(8);
     expect(runs).toHaveLength(9);
+  });
+});
+
+describe("while a standalone container mounts the volume", () => {
+  const volumes = [{ name: "data", labels: {}, options: {}, source: "data" }];
+  const series = { host: "db.1", tags: [] };
+  const save = { type: "save-files", volumes, series } as const;
+  const restore = { snapshotId: "1", volumes };
+  const [REFUSED, STARTED] = ["a standalone container uses volume data", "restic starts"];
+
+  test.each<[string, BackupJob, boolean, string]>([
+    [
+      "a restore is not prepared",
+      { type: "prepare-restore", ...restore, mustBeNew: false, safety: series },
+      false,
+      REFUSED,
+    ],
+    ["a restore does not begin", { type: "restore", ...restore }, false, REFUSED],
+    ["a stop-backup is refused", { ...save, isStopped: true }, true, REFUSED],
+    ["a stop-backup allows a reader", { ...save, isStopped: true }, false, STARTED],
+    ["a live backup allows a writer", save, true, STARTED],
+  ])("%s", async (_title, job, RW, expected) => {
+    const dir = mkdtempSync(join(tmpdir(), "shoal-jobs-"));
+    const socketPath = join(dir, "engine.sock");
+    const engine = Bun.serve({
+      unix: socketPath,
+      fetch: ({ url }) => {
+        if (url.includes("/volumes/data")) return Response.json({ Mountpoint: join(dir, "_data") });
+        if (url.includes("/containers/json"))
+          return Response.json([{ Names: ["/manual"], Mounts: [{ Name: "data", RW }] }]);
+        return Response.json({ message: STARTED }, { status: 500 });
+      },
+    });
+    const { signal } = new AbortController();
+    const context = { socketPath, nodeId: "n1", signal, onProgress() {}, onDumpWait() {} };
+    const failure = await runJob(context, { ...REQUEST, job }).catch(reasonOf);
+    await engine.stop(true);
+    rmSync(dir, { recursive: true });
+    expect(failure).toContain(expected);
   });
 });
 
