@@ -30,6 +30,7 @@ const requestSchema = z.discriminatedUnion("type", [
   z.object({
     type: z.literal("lacking"),
     blobs: z.array(z.object({ digest: blobDigest, size: count })),
+    shouldVerify: z.boolean().optional(),
   }),
   z.object({ type: z.literal("read"), digest: blobDigest, at: count }),
   z.object({ type: z.literal("write"), digest: blobDigest, size: count, at: count }),
@@ -63,7 +64,8 @@ export function serveBlobs(socket: Socket, holder: BlobHolder): void {
     try {
       const request = checkShape(head, requestSchema);
       if (request.type === "read") send({}, await holder.read(request.digest, request.at));
-      else if (request.type === "lacking") send({ result: await holder.lacking(request.blobs) });
+      else if (request.type === "lacking")
+        send({ result: await holder.lacking(request.blobs, request.shouldVerify) });
       else send({ result: await holder.write({ ...request, bytes }) });
     } catch (error) {
       send({ error: toErrorBody(error) });
@@ -96,11 +98,11 @@ export function remoteHolder(open: () => Promise<Socket>): BlobHolder {
     return { result, bytes };
   };
   return {
-    lacking: async (all) => {
+    lacking: async (all, shouldVerify) => {
       const lacking: string[] = [];
       for (let at = 0; at < all.length; at += BLOBS_PER_REQUEST) {
         const blobs = all.slice(at, at + BLOBS_PER_REQUEST);
-        const { result } = await call({ type: "lacking", blobs });
+        const { result } = await call({ type: "lacking", blobs, shouldVerify });
         lacking.push(...checkShape(result, z.array(blobDigest)));
       }
       return lacking;

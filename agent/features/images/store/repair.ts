@@ -1,7 +1,7 @@
 /** The leader's periodic pass: removes expired images, checks the recorded copies and replaces lost ones. */
 import { ClusterError } from "../../../../core/errors.ts";
 import type { NodeId, UnixMs } from "../../../../core/ids.ts";
-import { blobsOf, type ClusterImage } from "../../../../core/objects/image.ts";
+import { blobsOf, type ClusterImage, type ImageBlob } from "../../../../core/objects/image.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import type { Logger } from "../../../platform/host/logger.ts";
@@ -53,8 +53,34 @@ async function audit({ read, holderOf }: AuditDeps) {
   });
 }
 
+/** Has the other holders of a retiring node's images remove their corrupt blobs, while its copies can replace them. */
+async function verifyRemainingCopies({ read, holderOf }: AuditDeps): Promise<void> {
+  const byNode = new Map<NodeId, Map<string, ImageBlob>>();
+  read((view) => {
+    const retiringId = retiringNodeId(view);
+    for (const image of view
+      .images()
+      .filter(({ copies }) => copies.some((id) => id === retiringId)))
+      for (const nodeId of availableCopies(view, image).filter((id) => id !== retiringId))
+        for (const blob of blobsOf(image))
+          byNode.getOrInsert(nodeId, new Map()).set(blob.digest, blob);
+  });
+  await Promise.all(
+    [...byNode].map(async ([nodeId, blobs]) => {
+      try {
+        // A request has the time to hash one blob, and holds up the others on its link.
+        for (const blob of blobs.values()) await holderOf(nodeId).lacking([blob], true);
+      } catch (error) {
+        // As in `audit`, the copy stays recorded.
+        if (!(error instanceof ClusterError)) throw error;
+      }
+    }),
+  );
+}
+
 /** Drops the recorded copies whose files are gone, without waiting for the next pass. It may overlap with one. */
 export async function dropLostCopies(deps: AuditDeps): Promise<void> {
+  await verifyRemainingCopies(deps);
   const actions = (await audit(deps))
     .filter(({ image, intact }) => intact.length < image.copies.length)
     .map(({ image: { id, version: ifVersion }, intact: copies }): StoreAction => {

@@ -23,8 +23,11 @@ const SCRUB_PERIOD_MS = 24 * 3_600_000;
 
 /** A node's blobs, as a manager uses them to make copies. */
 export type BlobHolder = {
-  /** Returns the digests of the blobs that the node lacks, and leases the others. */
-  lacking(blobs: readonly ImageBlob[]): Promise<string[]>;
+  /**
+   * Returns the digests of the blobs that the node lacks, and leases the others. With `shouldVerify`, the node first
+   * hashes them and removes the corrupt ones. A node of 0.3.0 ignores that, and compares only the sizes.
+   */
+  lacking(blobs: readonly ImageBlob[], shouldVerify?: boolean): Promise<string[]>;
   /** @throws {ClusterError} with code `not-found` if the node has no byte of the blob at that offset. */
   read(digest: string, at: number): Promise<Uint8Array>;
   /** Receives a chunk from another node. The complete blob becomes part of the store. */
@@ -134,11 +137,12 @@ export function createImageStore(options: {
     adopt,
     discard,
     uploaded: (owner, digest) => stateOf(keyOf(owner, digest)),
-    lacking: async (list) => {
+    lacking: async (list, shouldVerify) => {
       const lacking: string[] = [];
       for (const { digest, size } of list) {
         const id = blobIdOf(digest);
         leasedAtMs.set(id, nowMs());
+        if (shouldVerify) await inTurn(id, () => blobs.verify(id)).catch(diskError(options.dir));
         if ((await inTurn(id, () => sizeOf(blobs.pathOf(id)))) !== size) lacking.push(digest);
       }
       return lacking;

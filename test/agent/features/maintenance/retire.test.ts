@@ -2,6 +2,7 @@
 import { afterEach, beforeEach, expect, test } from "bun:test";
 import { createApp } from "../../../../agent/api/app.ts";
 import type { RetireResponse } from "../../../../agent/api/routes/maintenance/maintenance.ts";
+import { digestOf } from "../../../../agent/features/images/store/manifest.ts";
 import { maintenanceDrivers } from "../../../../agent/features/maintenance/drivers.ts";
 import type { ControllerContext } from "../../../../agent/manager/controller.ts";
 import type { Manager } from "../../../../agent/manager/manager.ts";
@@ -11,7 +12,7 @@ import type { StoreAction } from "../../../../core/store/action.ts";
 import { waitUntil } from "../../../../net/wait.ts";
 import { aService } from "../../../fixtures/cluster.ts";
 import { makeTask, NODE_ID } from "../../api/fake-ports.ts";
-import { startCluster, version } from "../images/store/cluster.ts";
+import { base, startCluster, version } from "../images/store/cluster.ts";
 
 const WAITING = "Waiting for other nodes to get copies of the stored image web:latest";
 
@@ -121,6 +122,17 @@ test("a retirement does not rely on a recorded copy whose files are gone", async
   await cluster.repair();
   expect((await retirement.end()).state).toBe("done");
   expect((await cluster.blobCounts())[2]).toBe(3);
+});
+
+test("a retirement replaces a corrupt layer of the right size on a remaining node", async () => {
+  await storeOn("node2", "node3");
+  const path = `${cluster.dir}/node3/blobs/${digestOf(base).slice("sha256:".length)}`;
+  await Bun.write(path, base.toReversed());
+  const retirement = await retire("node2");
+  await retirement.shows(WAITING);
+  await cluster.repair();
+  expect((await retirement.end()).state).toBe("done");
+  expect(digestOf(await Bun.file(path).bytes())).toBe(digestOf(base));
 });
 
 test("a retirement fails with the reason if the other nodes have no room, and can be repeated", async () => {
