@@ -1,4 +1,5 @@
 /** The driver of `shoal node retire`: moves data, drains, demotes and removes. See core/maintenance/DESIGN.md. */
+import { once } from "node:events";
 import { ClusterError } from "../../../core/errors.ts";
 import { newId, type UnixMs } from "../../../core/ids.ts";
 import {
@@ -31,6 +32,8 @@ import { settleNodes } from "./settle.ts";
 
 /** How long a step may wait without any change. It is longer than the default progress deadline, which ends a drain. */
 const STALL_MS = 30 * 60_000;
+/** Long enough for a node that has stopped responding to be marked as such. */
+const AUDIT_RETRY_MS = 15_000;
 /** How long a cancelled move gets to clean up before the retirement ends without it. */
 const CLEANUP_WAIT = { periodMs: 250, timeoutMs: 60_000 };
 
@@ -40,7 +43,7 @@ export type RetireDeps = {
   nowMs(): UnixMs;
   /** Why the image repair cannot copy an image, by image ID. */
   imageRefusals: Map<string, string>;
-  /** Drops the recorded copies of images that their nodes no longer have. */
+  /** Drops the recorded copies of images that their nodes no longer have. Fails if a node cannot check them. */
   auditImages(): Promise<void>;
   /** Returns undefined if this manager is no longer the leader. */
   raftStatus(): Promise<RaftStatus | undefined>;
@@ -108,7 +111,7 @@ async function awaitImageCopies(run: Run, deps: RetireDeps): Promise<void> {
   // The user may have freed space since an earlier attempt.
   imageRefusals.clear();
   if (run.read((view) => view.images().some(({ copies }) => copies.includes(nodeId))))
-    await deps.auditImages();
+    await auditImages(run, deps);
   while (run.read(planOf).images.length > 0) {
     await settleNodes(run);
     const { problem } = run.read(planOf);
@@ -125,6 +128,21 @@ async function awaitImageCopies(run: Run, deps: RetireDeps): Promise<void> {
       return `Waiting for other nodes to get copies of ${describeImages(plan.images.map(labelOf))}`;
     });
   }
+}
+
+/** Hashing can take minutes, and a node may be reconnecting after a change of the leader. */
+async function auditImages(run: Run, deps: RetireDeps): Promise<void> {
+  await run.commit({ message: "Checking the other nodes' copies of the stored images" });
+  const attempt = async () => {
+    await settleNodes(run);
+    run.cancelled.throwIfAborted();
+    await Promise.race([deps.auditImages(), once(run.cancelled, "abort")]);
+    run.cancelled.throwIfAborted();
+  };
+  await attempt().catch(async () => {
+    await run.until(() => false, AUDIT_RETRY_MS);
+    await attempt();
+  });
 }
 
 function nextMove(view: ClusterView, node: NodeObject, deps: RetireDeps): RetireMove | undefined {

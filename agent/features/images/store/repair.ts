@@ -2,6 +2,7 @@
 import { ClusterError } from "../../../../core/errors.ts";
 import type { NodeId, UnixMs } from "../../../../core/ids.ts";
 import { blobsOf, type ClusterImage, type ImageBlob } from "../../../../core/objects/image.ts";
+import { hostnameOf } from "../../../../core/scheduler/home.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import type { Logger } from "../../../platform/host/logger.ts";
@@ -71,8 +72,12 @@ async function verifyRemainingCopies({ read, holderOf }: AuditDeps): Promise<voi
         // A request has the time to hash one blob, and holds up the others on its link.
         for (const blob of blobs.values()) await holderOf(nodeId).lacking([blob], true);
       } catch (error) {
-        // As in `audit`, the copy stays recorded.
         if (!(error instanceof ClusterError)) throw error;
+        const hostname = read((view) => hostnameOf(view, nodeId));
+        throw new ClusterError(
+          error.code,
+          `cannot check the stored images on ${hostname}: ${error.message}`,
+        );
       }
     }),
   );
