@@ -146,7 +146,7 @@ function superseded({ supervision, ...revision }: StackRevision): StackRevision 
 }
 
 /** Reports whether a rollback may choose the revision. Older versions recorded no outcome, so theirs all qualify. */
-function isGood({ hasConverged, outcome }: StackRevision): boolean {
+export function isGood({ hasConverged, outcome }: StackRevision): boolean {
   return hasConverged === true || outcome === undefined;
 }
 

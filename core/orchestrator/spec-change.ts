@@ -2,6 +2,7 @@
  * Computes the fields that change together with a service's spec: the previous spec, the target of an automatic
  * rollback, the update status and the canary. Every user's change to a spec goes through `specChange`.
  */
+import { lastStarted } from "../placement/data-places.ts";
 import { hasStarted } from "../objects/task.ts";
 import { nextTaskOf, volumesOf } from "../volumes/task-volumes.ts";
 import { STATUS_TEXTS } from "../frozen.ts";
@@ -154,15 +155,18 @@ export function dataInUse(view: ClusterView, service: Service): string[] {
 export function specInUse(view: ClusterView, service: Service): ServiceSpec {
   const former = asItRan(view, service);
   const namesOf = (it: Service) => volumesOf(nextTaskOf(it, 1)).map(({ name }) => name);
+  const isAdded = (name: string) =>
+    namesOf(service).includes(name) && !namesOf(former).includes(name);
   const isUsed = (name: string) =>
-    !namesOf(former).includes(name) &&
+    isAdded(name) &&
     view
       .volumesByName(name)
       .some(({ users }) => users.some((it) => it.serviceName === service.spec.Name));
   const started = view.tasksByService(service.id).filter(hasStarted);
-  const isWriting =
-    started.length > 0
-      ? started.some((it) => !isOutdated(service, it))
-      : namesOf(service).some(isUsed);
+  const last = lastStarted(view, started);
+  const isWriting = last
+    ? started.some((it) => !isOutdated(service, it)) ||
+      volumesOf({ ...last, slot: 1 }).some(({ name }) => isAdded(name))
+    : namesOf(service).some(isUsed);
   return (isWriting ? service : former).spec;
 }

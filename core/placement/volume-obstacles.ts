@@ -128,7 +128,7 @@ function storageObstacle(
     if (isSibling || isShared || !hasStarted(other) || !isLiveAndReachable(view, other)) continue;
     // Only the node could tell whether a link leads to the same directory, so a stack's former service always counts.
     const stack = task.serviceLabels[STACK_LABEL];
-    const isFormer = stack !== undefined && other.serviceLabels[STACK_LABEL] === stack;
+    const isFormer = !spec && stack !== undefined && other.serviceLabels[STACK_LABEL] === stack;
     const storage = storageOf(other).find(
       (a) => isFormer || own.some((b) => isWithin(a, b) || isWithin(b, a)),
     );
@@ -166,7 +166,11 @@ export function staleObstacle(copy: Volume, own: Volume | undefined): VolumeObst
     const current = own
       ? `use the current copy (${acceptCommand(own)})`
       : "restore a backup (shoal volume restore --all)";
-    const fix = `${current}, return to this one (${acceptCommand(copy)}), or delete it (${remove} --force)`;
+    // The other commands would name the node that has taken over the hostname.
+    const fix =
+      own?.hostname === hostname
+        ? current
+        : `${current}, return to this one (${acceptCommand(copy)}), or delete it (${remove} --force)`;
     return { ...base, text: `${text} stale (replaced)`, fix };
   }
   const user = own ? undefined : copy.users.find(({ hasLeft }) => !hasLeft);

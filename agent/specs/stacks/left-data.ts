@@ -8,7 +8,12 @@ import {
   type Service,
   type ServiceSpec,
 } from "../../../core/objects/service.ts";
-import type { Stack, StackRevision, Supervision } from "../../../core/objects/stack.ts";
+import {
+  isGood,
+  type Stack,
+  type StackRevision,
+  type Supervision,
+} from "../../../core/objects/stack.ts";
 import { dataInUse, specInUse } from "../../../core/orchestrator/spec-change.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import { hasDataIdentity } from "../../../core/store/levels.ts";
@@ -126,17 +131,20 @@ export function dataSwitchOf(
   const touched = new Set(actions.flatMap((action) => ("id" in action ? action.id : [])));
   const changed = view.services().filter(({ id, spec }) => touched.has(id) && !isJob(spec));
   const live = changed.map((it): Use => [it.spec.Name, usedBy(it)]);
-  const removed = (stack?.revisions ?? [])
-    .filter((it) => it.number > number)
-    .flatMap(({ model, hasConverged }) =>
-      model.services.filter((spec) => hasConverged ?? hasRun(view, spec)),
-    )
-    .filter((spec) => !isJob(spec) && !view.serviceByName(spec.Name));
-  const gone = removed.map(
-    (spec): Use => [spec.Name, writtenDataOf(spec).filter((name) => !known.has(name))],
+  const removed = new Map<string, ServiceSpec[]>();
+  for (const revision of stack?.revisions.filter((it) => it.number > number) ?? []) {
+    for (const spec of revision.model.services) {
+      if (isJob(spec) || view.serviceByName(spec.Name)) continue;
+      if (isGood(revision)) removed.set(spec.Name, [spec]);
+      // A revision that has not converged may never have replaced the tasks of the one before it.
+      else if (hasRun(view, spec)) removed.getOrInsert(spec.Name, []).push(spec);
+    }
+  }
+  const gone = [...removed].map(
+    ([name, specs]): Use => [name, specs.flatMap(writtenDataOf).filter((it) => !known.has(it))],
   );
-  const uses = [...live, ...new Map(gone)].filter(([name]) => addsData || after.has(name));
-  const lastRemoved = new Map(removed.map((spec) => [spec.Name, spec])).values();
+  const uses = [...live, ...gone].filter(([name]) => addsData || after.has(name));
+  const lastRemoved = [...removed.values()].flat();
   return (
     findLeft(after, uses) ?? findSwapped(view, after, [...changed.map(specOf), ...lastRemoved])
   );

@@ -1,4 +1,5 @@
 /** Changes of a project that would put a database on other data, or beside itself. */
+import { dataInUse } from "../../../../core/orchestrator/spec-change.ts";
 import { beforeEach, expect, test } from "bun:test";
 import { volumeObstacles } from "../../../../core/placement/volume-obstacles.ts";
 import { planAcceptance } from "../../../../core/inventory/choose-copy.ts";
@@ -453,4 +454,13 @@ test("a volume on a disk cannot become an NFS share under its name", () => {
 test("rebalancing does not start a second writer on an NFS share", () => {
   deploy({ db: db() }, { volumes: NFS });
   expect(whyImmovable(s.view, s.live("s_db"))).toContain("two tasks would write");
+});
+
+test("a rollback does not leave a volume that an update has used before a later one failed", () => {
+  const options = { isStackFile: true as const };
+  deploy({ db: db() }, options);
+  deploy({ db: db("b:/data", {}, "crash:30") }, options);
+  setAvailability("n1", "drain");
+  deploy({ db: db("b:/data", on("n1"), "ok:2") }, options);
+  expect(dataInUse(s.view, s.live("s_db"))).toEqual(["s_b"]);
 });
