@@ -558,8 +558,8 @@ export const MUTATIONS: readonly Mutation[] = [
     simulator: "cluster",
     profile: "operator",
     file: "agent/features/volumes/backups/owners.ts",
-    find: "if (!isSame && !hasAccepted(",
-    replace: "if (!isSame && !copy.lastBackup && !hasAccepted(",
+    find: "if (!isSame) return own;",
+    replace: "if (!isSame && !copy.lastBackup) return own;",
   },
   {
     name: "data: an unknown node counts as lost",
@@ -568,6 +568,14 @@ export const MUTATIONS: readonly Mutation[] = [
     file: "agent/features/volumes/backups/restore-plan.ts",
     find: 'source.status.state !== "down" &&',
     replace: "false &&",
+  },
+  {
+    name: "data: a retirement does not wait for copies of images",
+    simulator: "cluster",
+    profile: "operator",
+    file: "agent/specs/images/retirement.ts",
+    find: "countOf(image) < wanted",
+    replace: "countOf(image) < wanted - 2",
   },
   {
     name: "data: a wait names no command",

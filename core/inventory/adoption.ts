@@ -6,7 +6,13 @@ import type { NodeId } from "../ids.ts";
 import { hasLeft, type NodeObject } from "../objects/node.ts";
 import { isStateful, moveSlot } from "../objects/stateful.ts";
 import { isTaskDead } from "../objects/task.ts";
-import { type Volume, VOLUME_USERS_MAX, type VolumeUser, volumeId } from "../objects/volume.ts";
+import {
+  type Marker,
+  type Volume,
+  VOLUME_USERS_MAX,
+  type VolumeUser,
+  volumeId,
+} from "../objects/volume.ts";
 import { lastStarted } from "../placement/data-places.ts";
 import { slotKeyOf } from "../placement/slot.ts";
 import type { StoreAction } from "../store/action.ts";
@@ -24,8 +30,8 @@ export type NewHost = HostIdentity & {
   node: NodeObject;
   /** The names of the volumes in the node's first report. */
   volumes: readonly string[];
-  /** The `copy` of each volume's marker, by the volume's name. */
-  markers: ReadonlyMap<string, string>;
+  /** The marker of each volume, by the volume's name. */
+  markers: ReadonlyMap<string, Marker>;
   arrival: Arrival;
 };
 
@@ -61,15 +67,27 @@ export function planAdoption(view: ClusterView, host: NewHost): Adoption {
   const unproven = new Set(isSameEngine ? [] : host.emptyVolumes.filter((name) => !isMarked(name)));
   const proven = present.difference(unproven);
   const isMissing = (name: string) => recordOf(name)?.marker && !host.volumes.includes(name);
-  // If a marker proves the host, the slot's other volumes are lost there, and can be restored in place.
+  // If its engine or a marker proves the host, the slot's other volumes are lost there, and can be restored in place.
   const pinned = pinnedSlots(view, formerId, host).filter(({ names }) =>
-    names.every((name) => present.has(name) || (isMissing(name) && names.some(isMarked))),
+    names.every(
+      (name) => present.has(name) || (isMissing(name) && (isSameEngine || names.some(isMarked))),
+    ),
   );
-  const withData = pinned.filter(({ names }) => names.some((name) => proven.has(name)));
+  const withData = pinned.filter(({ names }) =>
+    names.some((name) => isSameEngine || proven.has(name)),
+  );
   const history = usersInHistory(view, formerId);
   const inherited = new Map<string, Inheritance>();
   const actions: StoreAction[] = [];
-  const adopted = proven.union(new Set(withData.flatMap(({ names }) => names)));
+  // A record that stayed with the former node would have the same hostname, which no command could tell apart.
+  const lost = (isSameEngine ? view.volumesByNode(formerId) : []).filter(
+    ({ name, stale }) => !stale && isMissing(name),
+  );
+  const adopted = new Set([
+    ...proven,
+    ...withData.flatMap(({ names }) => names),
+    ...lost.map(({ name }) => name),
+  ]);
   for (const record of [...adopted.difference(present)].flatMap((name) => recordOf(name) ?? [])) {
     const { version: ifVersion, createdAtMs: _created, updatedAtMs: _updated, ...fields } = record;
     const copy = { nodeId: host.node.id, name: record.name };
@@ -79,15 +97,18 @@ export function planAdoption(view: ClusterView, host: NewHost): Adoption {
   }
   for (const name of present) {
     const record = recordOf(name);
-    const stale = record?.stale ? { stale: record.stale } : {};
     if (!adopted.has(name)) continue;
     const users = record?.users.length ? record.users : history.get(name);
     if (!record && !users) continue;
-    const { lastBackup, repository, data, marker, loss, isUnproven } = record ?? {};
+    // Nothing shows any more that the state of a removed node was outdated.
+    const isOvertaken =
+      !former && (host.markers.get(name)?.data.epoch ?? 0) > (record?.data?.epoch ?? Infinity);
+    const { stale, lastBackup, repository, data, marker, loss, isUnproven } =
+      (isOvertaken ? undefined : record) ?? {};
     const identity = { ...(data && { data }), ...(marker && { marker }), ...(loss && { loss }) };
     inherited.set(name, {
       users: users ?? [],
-      ...stale,
+      ...(stale && { stale }),
       ...(lastBackup && { lastBackup }),
       ...(repository === undefined ? {} : { repository }),
       ...identity,
@@ -161,10 +182,12 @@ function findFormerNode(view: ClusterView, host: NewHost): NodeId | undefined {
       (arrival.type === "restore" ||
         (status.addr === node.status.addr && !arrival.isConnected(id))),
   );
-  const departed = namesakes.filter(
-    (other) =>
-      hasLeft(other) || (arrival.type === "restore" && arrival.formerManagerIds.includes(other.id)),
-  );
+  // An outdated state cannot know that a node has left.
+  const mayHaveLeft = ({ id, unreportedSinceMs }: NodeObject) =>
+    arrival.type === "restore"
+      ? arrival.formerManagerIds.includes(id)
+      : unreportedSinceMs !== undefined && !arrival.isConnected(id) && hasMarker(view, id, host);
+  const departed = namesakes.filter((other) => hasLeft(other) || mayHaveLeft(other));
   const removedIds = view
     .volumes()
     .filter((volume) => volume.hostname === hostname && !view.node(volume.nodeId))
@@ -184,7 +207,7 @@ function findFormerNode(view: ClusterView, host: NewHost): NodeId | undefined {
 }
 
 const hasMarkerOf = (record: Volume | undefined, { markers }: NewHost) =>
-  record?.marker !== undefined && record.marker.copy === markers.get(record.name);
+  record?.marker !== undefined && record.marker.copy === markers.get(record.name)?.copy;
 
 const hasMarker = (view: ClusterView, nodeId: NodeId, host: NewHost) =>
   view.volumesByNode(nodeId).some((record) => hasMarkerOf(record, host));

@@ -16,6 +16,7 @@ import { IDENTITY_LEVEL, requireLevel } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { editVolumes, leaveCopy, type VolumeEdits } from "../volumes/edits.ts";
 import { damagedSharer, describeDamage } from "../volumes/shared-storage.ts";
+import { findUnmounted } from "../volumes/unmounted.ts";
 import { locksOf } from "./reports.ts";
 import { isMounting } from "../volumes/task-volumes.ts";
 
@@ -53,7 +54,8 @@ export function chooseCopy(
   }
 }
 
-export type Acceptance = { actions: StoreAction[]; users: VolumeUser[] };
+/** `givenUp` names the volumes that the slots no longer mount, and now continue without. */
+export type Acceptance = { actions: StoreAction[]; users: VolumeUser[]; givenUp: string[] };
 
 /**
  * Plans `shoal volume accept`. It deletes nothing.
@@ -107,9 +109,18 @@ export function planAcceptance(
   const edits = editVolumes(view);
   chooseCopy(view, edits, copy, users);
   const keys = new Set(users.map(userKey));
-  const isDecided = (it: VolumeUser) => it.unmountedBy && keys.has(userKey(it));
-  for (const other of view.volumes().filter((it) => it.name !== name && it.users.some(isDecided)))
-    edits.set(other, { users: other.users.map((it) => (isDecided(it) ? withoutCause(it) : it)) });
+  const isOwn = (it: VolumeUser) => keys.has(userKey(it));
+  const isOpen = (it: VolumeUser) => isOwn(it) && it.hasLeft && !it.isAccepted;
+  const isAway = ({ serviceName, slot, hasLeft }: VolumeUser) =>
+    hasLeft ?? (view.serviceByName(serviceName)?.slots?.[slot]?.nodeId ?? nodeId) !== nodeId;
+  // One command answers one question, so a choice between copies gives up no other volume.
+  const isChoice =
+    (stale ?? loss ?? tasks[0] ?? users.find(isAway)) !== undefined ||
+    view.volumesByName(name).some((it) => it.stale?.reason !== "moved" && it.users.some(isOpen));
+  const unmounted = isChoice ? [] : findUnmounted(view, view.volumes());
+  const givenUp = [...new Set(unmounted.flatMap((it) => (isOwn(it.user) ? it.copy : [])))];
+  for (const other of givenUp)
+    edits.set(other, { users: other.users.map((it) => (isOwn(it) ? withoutCause(it) : it)) });
   // Snapshots and stale copies of the former data hold writes that this copy lacks, so it starts a history of its own.
   if (stale ?? (loss && loss !== "returned")) {
     edits.setData(copy, newId);
@@ -120,6 +131,7 @@ export function planAcceptance(
   return {
     actions: [...edits.actions(), ...tasks.map(suspend), ...pin(view, users, nodeId)],
     users,
+    givenUp: [...new Set(givenUp.map((it) => it.name))],
   };
 }
 

@@ -31,7 +31,7 @@ export function planFirstReport(
   const volumes = own.flatMap((action) => (isCreation(action) ? action.object.name : []));
   const { host } = report;
   const markers = new Map(
-    report.volumes.flatMap(({ name, marker }) => (marker ? [[name, marker.copy]] : [])),
+    report.volumes.flatMap(({ name, marker }) => (marker ? [[name, marker]] : [])),
   );
   const adoption = host && planAdoption(view, { ...host, node, volumes, markers, arrival });
   const actions = own.map((action) => {

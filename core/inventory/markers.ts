@@ -16,7 +16,14 @@ import {
 import { userKey } from "../placement/data-places.ts";
 import type { ClusterView } from "../store/view.ts";
 import { leaveCopy, type VolumeEdits, type VolumeRecord } from "../volumes/edits.ts";
-import { type FoundVolume, hasOwnData, isLaterCopy, lossOf } from "../volumes/loss.ts";
+import {
+  continues,
+  type FoundVolume,
+  hasOwnData,
+  isLaterCopy,
+  lossOf,
+  refOf,
+} from "../volumes/loss.ts";
 import { isMounting, activeVolumesOf, writersOf } from "../volumes/task-volumes.ts";
 
 export type MarkerInput = {
@@ -32,14 +39,19 @@ export type MarkerInput = {
 export function planMarker(
   input: MarkerInput,
   stored: Volume,
-  { marker }: FoundVolume,
+  { marker, lastWritten }: FoundVolume,
 ): Marker | undefined {
   const { view, edits, newId } = input;
+  if (lastWritten && isForgottenLoss(view, stored, lastWritten, marker)) {
+    adoptMarker(input, stored, lastWritten);
+    edits.set(stored, { loss: lossOf(refOf(lastWritten), { marker }), isAbsent: undefined });
+    return undefined;
+  }
   const isTracked = stored.data ?? marker ?? stored.users[0] ?? writersOf(view, stored)[0];
   if (!isTracked) return undefined;
   // An operation may create an incomplete copy again, and its content counts for nothing.
   const isIncomplete = stored.stale?.reason === "incomplete";
-  const isSwapped = isMoveTarget(view, stored) && hasOwnData(stored.marker, marker);
+  const isSwapped = isMoveTarget(view, stored) && hasOwnData(stored, marker);
   const loss = isSwapped ? "other" : isIncomplete ? undefined : nextLoss(view, stored, { marker });
   edits.set(stored, { loss, isAbsent: undefined });
   if (loss) return undefined;
@@ -52,7 +64,7 @@ export function planMarker(
   const users = record.users
     .filter(({ slot }) => slot > 0)
     .slice(-MARKER_USERS_MAX)
-    .map(({ isChosen: _isChosen, unmountedBy: _unmountedBy, ...user }) => user);
+    .map(({ unmountedBy: _unmountedBy, ...user }) => user);
   const state = { data, users, ...(stale ? { isStale: true as const } : {}) };
   const isCurrent =
     marker && marker.version <= stored.version && describe(state) === describe(marker);
@@ -60,15 +72,30 @@ export function planMarker(
   return { copy, generation: generation + 1, version: stored.version, ...state };
 }
 
+/** Only the node remembers that it has lost a marker which it wrote after an outdated state was saved. */
+function isForgottenLoss(
+  view: ClusterView,
+  copy: Volume,
+  lost: Marker,
+  found: Marker | undefined,
+): boolean {
+  // Without data in the record, the marker may be that of a volume which a user has deleted.
+  if (!copy.data || hasReported(view, copy) || copy.stale || copy.loss || lost.isStale)
+    return false;
+  // A later epoch comes from a decision or an operation.
+  const epoch = Math.max(copy.data.epoch, found?.data.epoch ?? 0);
+  return lost.data.epoch >= epoch && !lossOf(copy.marker, { marker: lost });
+}
+
 /** Unlike a restore, a move saves nothing first. In an outdated state, it may have ended since. */
 function isMoveTarget(view: ClusterView, copy: Volume): boolean {
-  const { stale, marker, isUnproven } = copy;
+  const { stale, isUnproven } = copy;
   const isOfMove = stale?.reason === "incomplete" && !stale.restore && !stale.sharedSlot;
-  return isOfMove && marker !== undefined && !isUnproven && hasReported(view, copy);
+  return isOfMove && !isUnproven && hasReported(view, copy);
 }
 
 function describe({ data, isStale, users }: Pick<Marker, "data" | "isStale" | "users">): string {
-  const entries = users.map((it) => [userKey(it), it.hasLeft, it.isAccepted]);
+  const entries = users.map((it) => [userKey(it), it.hasLeft, it.isAccepted, it.isChosen]);
   return JSON.stringify([data.id, data.epoch, isStale, entries]);
 }
 
@@ -106,9 +133,9 @@ const entryOf = ({ users }: Pick<Volume, "users">, user: VolumeUser) =>
 /** Records a marker. It knows more than the record if the cluster is new, or was restored from a backup. */
 function adoptMarker(input: MarkerInput, stored: Volume, marker: Marker): void {
   const { edits } = input;
-  const { copy, generation, data, isStale } = marker;
+  const { generation, data, isStale } = marker;
   const { data: known, marker: confirmed } = stored;
-  edits.set(stored, { marker: { copy, generation, epoch: data.epoch } });
+  edits.set(stored, { marker: refOf(marker) });
   if (known && data.epoch < known.epoch) return;
   // An outdated state may be from before the record got its first marker.
   const isOutdated = !hasReported(input.view, stored);
@@ -126,23 +153,41 @@ function adoptMarker(input: MarkerInput, stored: Volume, marker: Marker): void {
   const writeCount = generation - (confirmed?.generation ?? 0);
   const isAhead = writeCount > 1 || (writeCount === 1 && marker.version > stored.version);
   if (isNewData || isAhead) {
-    const found = marker.users.map((it) =>
-      isOutrun(input, stored, marker, it) || hasResumed(input, stored, it)
-        ? { ...it, hasLeft: true as const }
-        : (isOutdated || hasOutdatedNamesake(input.view, stored)) &&
-            isOfLaterSpec(input.view, stored, marker, it)
-          ? { ...it, unmountedBy: "restore" as const }
-          : it,
-    );
+    const found = marker.users.map((it) => userOfMarker(input, stored, marker, it));
     const users = new Map([...stored.users, ...found].map((it) => [userKey(it), it]));
     edits.set(stored, { users: [...users.values()].slice(-VOLUME_USERS_MAX) });
   }
-  if (isOutdated && !isStale) followArrivals(input, stored, marker);
+  // The node may have joined after the state was saved.
+  const isNews = !known && otherCopies(edits, stored).some((it) => !hasReported(input.view, it));
+  if ((isOutdated || isNews) && !isStale) followArrivals(input, stored, marker);
   if (!isNewData) return;
   const stale = isStale ? ({ reason: "replaced" } as const) : undefined;
   const lastBackup = known && known.id !== data.id ? undefined : stored.lastBackup;
   rankTwins(input, edits.set(stored, { data, stale, lastBackup }), marker);
 }
+
+/** Returns the entry for a user in a marker that is ahead of its record. */
+function userOfMarker(
+  input: MarkerInput,
+  copy: Volume,
+  marker: Marker,
+  user: VolumeUser,
+): VolumeUser {
+  const { view, edits } = input;
+  // A slot that is still listed on a stale copy, or on an earlier one of its data, has been moved with all its writes.
+  const isMoved =
+    !user.hasLeft &&
+    (marker.isStale ?? otherCopies(edits, copy).some(({ data }) => continues(data, marker.data)));
+  if (isOutrun(input, copy, marker, user) || hasResumed(input, copy, user))
+    return leftEntry(user, isMoved || user.isAccepted);
+  const isOutdated = !hasReported(view, copy) || hasOutdatedNamesake(view, copy);
+  return isOutdated && isOfLaterSpec(view, copy, marker, user)
+    ? { ...user, unmountedBy: "restore" }
+    : user;
+}
+
+const leftEntry = ({ serviceName, slot }: VolumeUser, isAccepted: boolean | undefined) =>
+  ({ serviceName, slot, hasLeft: true, ...(isAccepted && { isAccepted }) }) as const;
 
 /** A host that has joined again takes over nothing if the outdated state knows none of its volumes. */
 function hasOutdatedNamesake(view: ClusterView, { hostname }: Volume): boolean {
@@ -191,8 +236,8 @@ function followArrivals({ view, edits }: MarkerInput, copy: Volume, marker: Mark
       const mayBeRenamed = isEarlier && (known?.hasLeft ?? !known);
       const isSlot = (it: VolumeUser) =>
         mayBeRenamed ? mayBeSlot(view, copy, user, it) : userKey(it) === userKey(user);
-      for (const { serviceName, slot } of other.users.filter((it) => !it.hasLeft && isSlot(it)))
-        leaveCopy(view, edits, other, { serviceName, slot, hasLeft: true });
+      for (const left of other.users.filter((it) => !it.hasLeft && isSlot(it)))
+        leaveCopy(view, edits, other, leftEntry(left, continues(marker.data, other.data)));
     }
   }
 }
@@ -240,12 +285,16 @@ function rankTwins({ view, edits, newId }: MarkerInput, copy: VolumeRecord, mark
     if (order < 0) return void replace(copy);
     // The disk was cloned, so the two go separate ways.
     const node = view.node(twin.nodeId);
-    const hasRejoined = (!node || hasLeft(node)) && !lossOf(twin.marker, { marker });
+    const isNamesake = node?.status.state === "down" && twin.hostname === copy.hostname;
+    const hasRejoined = (!node || hasLeft(node) || isNamesake) && !lossOf(twin.marker, { marker });
     if (order === 0 && !twin.stale && !hasRejoined) {
       edits.set(copy, { users: [] });
       return void edits.setData(copy, newId);
     }
     if (!twin.stale) replace(twin);
+    // It is the same disk, so no slot has left data there.
+    if (hasRejoined)
+      edits.set(twin, { users: twin.users.map((it) => (it.hasLeft ? leftEntry(it, true) : it)) });
   }
 }
 

@@ -82,7 +82,10 @@ export function planVolumeReport(
       isCompared &&= !isNewer;
       if (isNewer) continue;
       const input = { view, edits, newId, isDue: report.isDue === true };
-      const marker = planMarker(input, record, { marker: volume.marker ?? undefined });
+      const marker = planMarker(input, record, {
+        marker: volume.marker ?? undefined,
+        lastWritten: volume.lostMarker,
+      });
       if (marker) plan.markers?.push({ name, marker });
       // Only the lost state may have known that this disk has gone back, and that snapshots have later writes.
       const isNews = node.unreportedSinceMs !== undefined || (!record.data && volume.marker);

@@ -1,5 +1,6 @@
 /** Finds the services that have lost sight of their data, for `shoal why` and the alerts. */
 import { REPOSITORY_LABEL } from "../objects/backup-labels.ts";
+import { hasLeft as hasLeftCluster } from "../objects/node.ts";
 import { volumeLock } from "../objects/operation.ts";
 import type { Service } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
@@ -84,7 +85,11 @@ export function findUndecided(
         continue;
       if (mayShareStorage(copy, own) || (own.loss && isWanted(service, user.slot, own))) continue;
       const id = `${service.id}/${own.id}`;
-      const canReturn = node && !copy.loss && copy.stale?.reason !== "incomplete";
+      // The command would name the node that has taken over the hostname.
+      const isReplaced =
+        node &&
+        (hasLeftCluster(node) || (node.status.state === "down" && copy.hostname === own.hostname));
+      const canReturn = node && !isReplaced && !copy.loss && copy.stale?.reason !== "incomplete";
       const advice = describeLeft(service, user, [copy, own], canReturn);
       // Accepting the copy decides for all of its slots.
       const slots = leavers.getOrInsert(id, new Set()).add(user.slot).values().toArray();

@@ -91,6 +91,8 @@ export type VolumeBackupDetails = {
     owners?: string[];
     /** For a dump: identifies the settings that decide which data the command finds. */
     source?: string;
+    /** For a dump that has been saved: identifies the host directories that its container writes to. */
+    directories?: string;
     /** The time of the service's latest snapshot. */
     afterMs?: UnixMs;
     /** Says which slot uses other data than its snapshots, which fails the backup. */

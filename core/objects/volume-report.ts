@@ -12,6 +12,8 @@ export type ReportedVolume = {
   directory?: BoundDirectory;
   /** Null if the volume has no marker. Absent if the node cannot read it, or is too old. */
   marker?: Marker | null;
+  /** The marker that the node wrote last, if the volume has an earlier one, another one or none. */
+  lostMarker?: Marker;
 };
 
 /** The facts that identify a host across memberships. */

@@ -35,13 +35,16 @@ export type Marker = {
   data: DataRef;
   isStale?: true;
   /** The copy's latest users, for a cluster that has lost its record. */
-  users: Omit<VolumeUser, "isChosen" | "unmountedBy">[];
+  users: Omit<VolumeUser, "unmountedBy">[];
   /** The version of the record from which the marker was written. */
   version: RaftIndex;
 };
 
 /** How the volume on a node differs from its record. `returned` means that a task may have run on another meanwhile. */
 export type Loss = "missing" | "other" | "older" | "returned";
+
+/** The part of a marker that tells one state of a disk from the others. */
+export type MarkerRef = Pick<Marker, "copy" | "generation"> & Pick<DataRef, "epoch">;
 
 /** What a node must find before it starts a stateful task. Without `marker`, the volume only has to exist. */
 export type ExpectedVolume = {
@@ -50,7 +53,7 @@ export type ExpectedVolume = {
   epoch: number;
   /** The slot, if it was a user of the copy in this version of the record. */
   user?: Pick<VolumeUser, "serviceName" | "slot"> & { version: RaftIndex };
-  marker?: NonNullable<Volume["marker"]>;
+  marker?: MarkerRef;
 };
 
 /** The host directory that a volume mounts. */
@@ -88,7 +91,7 @@ export type Volume = ObjectMeta &
     repository?: string;
     data?: DataRef;
     /** The marker that the node reported last. While `loss` is set, the other fields describe the lost data. */
-    marker?: Pick<Marker, "copy" | "generation"> & Pick<DataRef, "epoch">;
+    marker?: MarkerRef;
     /**
      * True if the content may have changed unnoticed: it has been on a node that keeps no markers, or it was incomplete
      * in a state that has been restored.

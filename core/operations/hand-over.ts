@@ -3,7 +3,7 @@ import { refusal } from "../errors.ts";
 import type { NodeId } from "../ids.ts";
 import type { NodeObject } from "../objects/node.ts";
 import { isStateful, moveSlot } from "../objects/stateful.ts";
-import { type Volume, type VolumeCopy, volumeId } from "../objects/volume.ts";
+import { type MarkerRef, type Volume, type VolumeCopy, volumeId } from "../objects/volume.ts";
 import type { StoreAction } from "../store/action.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
@@ -33,7 +33,14 @@ export function putVolume(
   };
 }
 
-type Move = { sourceId: NodeId; target: NodeObject; names: readonly string[]; newId: string };
+type Move = {
+  sourceId: NodeId;
+  target: NodeObject;
+  names: readonly string[];
+  newId: string;
+  /** The markers that the target has written since the last pass, by volume name. */
+  stamps?: ReadonlyMap<string, MarkerRef>;
+};
 
 /**
  * Returns the actions that end a move: they mark the source's copies as stale, transfer their users and data to the
@@ -43,16 +50,17 @@ type Move = { sourceId: NodeId; target: NodeObject; names: readonly string[]; ne
  */
 export function handOver(
   view: ClusterView,
-  { sourceId, target, names, newId }: Move,
+  { sourceId, target, names, newId, stamps }: Move,
 ): StoreAction[] {
   const movedTo = target.description?.Hostname ?? target.id;
   const edits = editVolumes(view);
   for (const name of names) {
     const copy = { nodeId: target.id, name };
     const old = edits.get({ nodeId: sourceId, name });
+    const marker = old && stamps?.get(name);
     edits.set(copy, {
       stale: undefined,
-      marker: undefined,
+      marker,
       loss: undefined,
       isAbsent: undefined,
       isUnlisted: undefined,

@@ -15,6 +15,7 @@
  *
  * RPC features depend on the level that the peer announces in its hello, not on the cluster's level.
  */
+import { type NodeId } from "../ids.ts";
 import { ClusterError } from "../errors.ts";
 import type { NodeObject } from "../objects/node.ts";
 import type { ClusterView } from "./view.ts";
@@ -130,4 +131,9 @@ export function requireLevel(view: ClusterView, level: number, feature: string):
     "failed-precondition",
     `Cannot use ${feature} yet, because the cluster has not enabled this feature (it needs feature level ${level}, the cluster has level ${currentLevel}): ${hint}`,
   );
+}
+
+/** Reports whether the node writes and checks the markers of its volumes. */
+export function keepsMarkers(view: ClusterView, nodeId: NodeId): boolean {
+  return hasDataIdentity(view) && nodeLevel(view.node(nodeId) ?? {}) >= IDENTITY_LEVEL;
 }

@@ -25,7 +25,7 @@ export type VolumeEdits = {
   copies(name: string): VolumeRecord[];
   /** Changes a record, or creates it. */
   set(copy: VolumeCopy, change: VolumeChange): VolumeRecord;
-  /** Gives the copy an epoch above that of every other copy of its name, and above `floor`. */
+  /** Gives the copy an epoch above that of every other copy of its name, that of its marker, and `floor`. */
   setData(copy: VolumeCopy, id: string, floor?: number): DataRef;
   /** Each update names the record's version, so propose the actions in mode `all`. */
   actions(): StoreAction[];
@@ -64,7 +64,7 @@ export function editVolumes(view: ClusterView): VolumeEdits {
     set,
     setData: (copy, id, floor = 0) => {
       const epochs = copies(copy.name).map(({ data }) => data?.epoch ?? 0);
-      const data = { id, epoch: Math.max(floor, ...epochs) + 1 };
+      const data = { id, epoch: Math.max(floor, get(copy)?.marker?.epoch ?? 0, ...epochs) + 1 };
       set(copy, { data });
       return data;
     },

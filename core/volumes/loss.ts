@@ -9,6 +9,7 @@ import {
   type ExpectedVolume,
   type Loss,
   type Marker,
+  type MarkerRef,
   type Volume,
   volumeId,
   type VolumeUser,
@@ -31,6 +32,12 @@ export const LOSS_TEXTS: Record<Loss, string> = {
   returned: "is back, but a task has written to another volume in its absence",
 };
 
+export const refOf = ({ copy, generation, data }: Marker): MarkerRef => ({
+  copy,
+  generation,
+  epoch: data.epoch,
+});
+
 /** Returns how the volume that a node has found differs from the expected one, if it does. */
 export function lossOf(
   expected: Volume["marker"],
@@ -44,16 +51,27 @@ export function lossOf(
   return generation < expected.generation || data.epoch < expected.epoch ? "older" : undefined;
 }
 
+export type MoveTarget = { marker?: MarkerRef | undefined; data?: DataRef | undefined };
+
 /** Reports whether the target of a move has come back with another disk, whose volume has data of its own. */
-export function hasOwnData(expected: Volume["marker"], marker: Marker | undefined): boolean {
-  return marker !== undefined && !marker.isStale && marker.copy !== expected?.copy;
+export function hasOwnData(
+  { marker: expected, data }: MoveTarget,
+  marker: Marker | undefined,
+): boolean {
+  // Only an operation's own stamp has the epoch 0.
+  if (!marker || marker.copy === expected?.copy || marker.data.epoch === 0) return false;
+  if (marker.data.id !== data?.id) return true;
+  return expected ? !marker.isStale : marker.data.epoch > data.epoch;
 }
 
 /** Reports whether a move has brought later data of the same history since the state that was restored. */
 export function isLaterCopy(known: DataRef | undefined, found: FoundVolume | undefined): boolean {
   const { data, isStale } = found?.marker ?? {};
-  return known !== undefined && !isStale && data?.id === known.id && data.epoch > known.epoch;
+  return !isStale && continues(data, known);
 }
+
+export const continues = (later: DataRef | undefined, earlier: DataRef | undefined) =>
+  later !== undefined && later.id === earlier?.id && later.epoch > earlier.epoch;
 
 /** Returns why a task must not start on the volume that its node has found, or undefined if it may. */
 export function startProblem(

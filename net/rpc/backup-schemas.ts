@@ -1,6 +1,7 @@
 /** The restic jobs that a node runs for the leader, and their results. See agent/features/volumes/backups/DESIGN.md. */
 import { z } from "zod";
 import { KEEP_PERIODS } from "../../core/objects/backup.ts";
+import { markerRef } from "./marker-schema.ts";
 
 /** The maximum number of snapshots in a listing. Older ones are left out. */
 export const SNAPSHOTS_MAX = 2_000;
@@ -30,7 +31,7 @@ const expected = z
       name: text,
       dataId: text.exactOptional(),
       epoch: z.number(),
-      marker: z.object({ copy: text, generation: z.number(), epoch: z.number() }).exactOptional(),
+      marker: markerRef.exactOptional(),
     }),
   )
   .max(1_000)
@@ -87,8 +88,13 @@ const backupJob = z.discriminatedUnion("type", [
     mustBeNew: z.boolean(),
     safety: series,
   }),
-  /** Replaces the content of the volumes. */
-  z.object({ type: z.literal("restore"), snapshotId, volumes }),
+  /** Replaces the content of the volumes. `shouldStamp` then advances the markers of the plain local ones. */
+  z.object({
+    type: z.literal("restore"),
+    snapshotId,
+    volumes,
+    shouldStamp: z.boolean().exactOptional(),
+  }),
 ]);
 
 export const backupJobRequest = z.object({
@@ -111,6 +117,12 @@ const jobResult = z.object({
   warning: message.exactOptional(),
   /** A path at which the service's task has data that is in none of the saved volumes. */
   anonymousPath: text.exactOptional(),
+  stamps: z
+    .array(z.object({ name: text, marker: markerRef }))
+    .max(1_000)
+    .exactOptional(),
+  /** Identifies the host directories that a dump's container writes to. The snapshot has it as a tag. */
+  directories: text.exactOptional(),
 });
 const progress = z.object({ doneBytes: z.number(), totalBytes: z.number().exactOptional() });
 

@@ -10,6 +10,7 @@ const user = z.object({
   slot: count,
   hasLeft: flag,
   isAccepted: flag,
+  isChosen: flag,
 });
 
 export const volumeMarker = z.object({
@@ -20,3 +21,5 @@ export const volumeMarker = z.object({
   users: z.array(user).max(MARKER_USERS_MAX),
   version: count,
 });
+
+export const markerRef = z.object({ copy: id, generation: count, epoch: count });

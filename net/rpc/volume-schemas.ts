@@ -22,6 +22,7 @@ export const reportedVolume = z.object({
     })
     .exactOptional(),
   marker: volumeMarker.nullable().exactOptional(),
+  lostMarker: volumeMarker.exactOptional(),
   stack: z
     .string()
     .regex(/^[\w.-]{1,255}$/)

@@ -9,8 +9,10 @@ import {
   type BoundDirectory,
   DIRECTORY_PARENTS_MAX,
   type Marker,
+  type MarkerRef,
 } from "../../../core/objects/volume.ts";
 import { parseJson } from "../../../core/parse-json.ts";
+import { refOf } from "../../../core/volumes/loss.ts";
 import { volumeMarker } from "../../../net/rpc/marker-schema.ts";
 
 const FILE_NAME = "shoal-marker.json";
@@ -36,6 +38,8 @@ export type MarkerStore = {
   /** Returns undefined if the volume has no valid marker. */
   read(volume: VolumeLocation): Promise<Marker | undefined>;
   write(volume: VolumeLocation, marker: Marker): Promise<void>;
+  /** Returns the marker that the agent remembers writing, even if the volume's disk no longer has it. */
+  lastWritten?(volume: VolumeLocation): Promise<Marker | undefined>;
 };
 
 /** Returns the directory with the data, or undefined for a block device, which is mounted only while it is in use. */
@@ -49,8 +53,9 @@ export function dataPathOf({ Mountpoint, Options }: VolumeLocation): string | un
 const UNSTABLE_TYPES = new Set([0x65735546, 0xff534d42, 0xfe534d42, 0x01021997, 0x794c7630]);
 
 const EXT4 = 0xef53;
+const TMPFS = 0x01021994;
 /** The types of ext2 to ext4, XFS, Btrfs, ZFS, F2FS and tmpfs. Source: statfs(2), OpenZFS. */
-const LOCAL_TYPES = new Set([EXT4, 0x58465342, 0x9123683e, 0x2fc12fc1, 0xf2f52010, 0x01021994]);
+const LOCAL_TYPES = new Set([EXT4, 0x58465342, 0x9123683e, 0x2fc12fc1, 0xf2f52010, TMPFS]);
 
 /** An I/O error says nothing about which disk is there. */
 function unlessMissing(error: unknown): undefined {
@@ -76,6 +81,12 @@ async function diskSuffix(id: string, path: string): Promise<string> {
   if ((await child.exited) !== 0)
     throw new Error(`Cannot read the ID of the file system at ${path}`);
   return suffix;
+}
+
+/** Identifies a directory on a disk. Files are often replaced, and a tmpfs is new after each boot. */
+export async function lastingDirectoryId(path: string): Promise<string | undefined> {
+  const id = (await stat(path).catch(unlessMissing))?.isDirectory() && (await directoryId(path));
+  return id && !id.startsWith(`${TMPFS}/`) ? `${id}${await diskSuffix(id, path)}` : undefined;
 }
 
 /** Identifies the host directory that a volume mounts, if it exists. */
@@ -121,3 +132,42 @@ export const DISK_MARKERS: MarkerStore = {
     await directory.sync();
   },
 };
+
+const changes = new Map<string, Promise<unknown>>();
+
+/** Writes what `change` returns, if anything, and returns it. Changes of one volume's marker run in turn. */
+export function changeMarker<Next extends Marker | undefined>(
+  store: MarkerStore,
+  volume: VolumeLocation,
+  change: (found: Marker | undefined) => Next,
+): Promise<Next> {
+  const key = volume.Mountpoint;
+  const run = async () => {
+    const next = change(await store.read(volume));
+    if (next) await store.write(volume, next);
+    return next;
+  };
+  const result = (changes.get(key)?.then(run, run) ?? run()).finally(() => {
+    if (changes.get(key) === result) changes.delete(key);
+  });
+  changes.set(key, result);
+  return result;
+}
+
+/** Advances the marker of a volume that an operation has just filled, so that no earlier state of its disk passes. */
+export async function stampVolume(
+  volume: VolumeLocation,
+  store = DISK_MARKERS,
+  id: string = crypto.randomUUID(),
+): Promise<MarkerRef> {
+  const first: Marker = {
+    copy: id,
+    generation: 1,
+    data: { id, epoch: 0 },
+    isStale: true,
+    users: [],
+    version: 0,
+  };
+  const next = (found?: Marker) => (found ? { ...found, generation: found.generation + 1 } : first);
+  return refOf(await changeMarker(store, volume, next));
+}

@@ -34,6 +34,7 @@ export function rememberedMarkers(nodeDir: string): MarkerStore {
   };
   return {
     read: (volume) => DISK_MARKERS.read(volume),
+    lastWritten: (volume) => lastWrittenMarker(nodeDir, volume),
     write: async (volume, marker) => {
       await DISK_MARKERS.write(volume, marker);
       await mkdir(dir, { recursive: true, mode: 0o700 });

@@ -223,3 +223,28 @@ test("a host that joins a restored cluster inherits the doubts about its records
   expect(view.volume("new.data")).toMatchObject(fields);
   expect(view.node("new")?.unreportedSinceMs).toBe(START_MS);
 });
+
+describe("in a restored state", () => {
+  const data = { id: "d", epoch: 1 };
+  const marker = { copy: "c", generation: 1, data, users: USERS, version: 1 };
+  const records = [
+    record("old", "data", { users: USERS, data, marker: { copy: "c", generation: 1, epoch: 1 } }),
+  ];
+
+  test("a marker proves a host that has another address", () => {
+    const nodes = [old({ unreportedSinceMs: START_MS })];
+    expect(arrive({ nodes, records, marker }).pinOf()).toBe("new");
+    expect(arrive({ nodes, records, marker: { ...marker, copy: "other" } }).pinOf()).toBe("old");
+  });
+
+  test("later data is not compared with the marker of a removed node", () => {
+    const later = { ...marker, copy: "rebuilt", data: { id: "e", epoch: 2 } };
+    const { view, pinOf } = arrive({ nodes: [], records, marker: later });
+    expect([pinOf(), view.volume("new.data")?.marker]).toEqual(["new", undefined]);
+  });
+
+  test("a volume that the same engine lacks is lost on the new node", () => {
+    const { view, pinOf } = arrive({ records, volumes: [], host: { engineId: "old-engine" } });
+    expect([pinOf(), view.volume("new.data")?.loss]).toEqual(["new", "missing"]);
+  });
+});

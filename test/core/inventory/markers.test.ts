@@ -354,3 +354,103 @@ test("a host that joins an outdated state again holds back the slot that has got
   report("n2");
   expect(view.volume("n2.data")?.users).toEqual([{ ...USER, unmountedBy: "restore" }]);
 });
+
+/** Makes the state one from before whatever the test then puts on the disks. */
+function outdate({ cluster, view }: ReturnType<typeof setUp>): void {
+  for (const { id } of view.nodes())
+    cluster.apply([{ type: "update", table: "node", id, set: { level: 4 } }], START_MS);
+  cluster.apply(distrustActions(view, "of a test", START_MS), START_MS);
+}
+
+test.each([
+  ["n1", "n2"],
+  ["n2", "n1"],
+])(
+  "a move since the restored state leaves no data behind if %s reports before %s",
+  (first, second) => {
+    const world = setUp();
+    const { disks, disk, report, view, alerts } = world;
+    outdate(world);
+    const later = { ...disk(), generation: 9, version: view.index + 50 };
+    disks.set("n2", { ...later, copy: "target", data: { ...later.data, epoch: 2 } });
+    disks.set("n1", { ...later, isStale: true });
+    for (const id of [first, second]) {
+      report(id);
+      expect(alerts().filter((text) => text.includes("left data behind"))).toEqual([]);
+    }
+    expect([world.record("n1").stale, world.record("n2").stale]).toEqual([
+      { reason: "replaced" },
+      undefined,
+    ]);
+  },
+);
+
+test("a decision about a lost copy does not give up a volume that the restored state lacks", () => {
+  const world = setUp();
+  const { view, disk, reportOnce, accept, alerts, record } = world;
+  outdate(world);
+  const later = { ...disk(), copy: "b", data: { id: "b", epoch: 1 }, version: view.index + 50 };
+  const volumes = [
+    { name: "data", marker: null },
+    { name: "new", marker: later },
+  ];
+  for (const _ of [1, 2]) reportOnce("n1", { volumes });
+  expect(alerts()).toHaveLength(2);
+  accept();
+  expect(alerts()).toEqual([expect.stringContaining("has written to volume new")]);
+  const options = { newId: "again", isForced: false, isAllowed: () => true };
+  expect(planAcceptance(view, record(), options).givenUp).toEqual(["new"]);
+});
+
+test("a node tells a restored state that its disk has gone back to a time after that state", () => {
+  const world = setUp();
+  const { disks, disk, report, reportOnce, record } = world;
+  outdate(world);
+  const lostMarker = { ...disk(), generation: 9 };
+  reportOnce("n1", {
+    volumes: [{ name: "data", marker: { ...disk(), generation: 5 }, lostMarker }],
+  });
+  expect(record().loss).toBe("older");
+  disks.set("n1", lostMarker);
+  report();
+  expect(record().loss).toBeUndefined();
+});
+
+test.each([
+  ["its own stale copy", { isStale: true }, undefined],
+  ["a replaced copy of other data", { isStale: true, data: { id: "other", epoch: 1 } }, "other"],
+  ["a later copy of the same data", { data: { id: "moved", epoch: 7 } }, "other"],
+] as const)(
+  "the record of a move's target shows whether %s is other data",
+  (_name, fields, loss) => {
+    const { cluster, view, disks, disk, record, reportOnce } = setUp();
+    const claim = { data: { id: "moved", epoch: 1 }, stale: { reason: "incomplete" } } as const;
+    cluster.apply(
+      [putVolume(view, view.node("n2") ?? expect.unreachable(), "data", claim)],
+      START_MS,
+    );
+    disks.set("n2", { ...disk(), copy: "found", data: claim.data, ...fields });
+    reportOnce("n2");
+    expect(record("n2").loss).toBe(loss);
+  },
+);
+
+test("a node that the restored state does not know tells it where a slot has gone, and that a user chose so", () => {
+  const world = setUp();
+  const { cluster, view, disks, disk, report, record } = world;
+  outdate(world);
+  cluster.apply(
+    [{ type: "update", table: "node", id: "n2", set: {}, unset: ["unreportedSinceMs"] }],
+    START_MS,
+  );
+  const users = [{ ...USER, isChosen: true as const }];
+  disks.set("n2", {
+    ...disk(),
+    copy: "b",
+    data: { id: "b", epoch: 2 },
+    users,
+    version: view.index + 50,
+  });
+  report("n2");
+  expect([record("n1").users, record("n2").users]).toEqual([[{ ...USER, hasLeft: true }], users]);
+});

@@ -3,8 +3,13 @@
  * keeps appending. The reporter, the operation runner and the move driver are the real code.
  */
 import type { MoveNodes } from "../../../agent/features/volumes/move/nodes.ts";
-import type { MarkerStore, VolumeLocation } from "../../../agent/platform/engine/volume-markers.ts";
+import {
+  type MarkerStore,
+  stampVolume,
+  type VolumeLocation,
+} from "../../../agent/platform/engine/volume-markers.ts";
 import { ClusterError } from "../../../core/errors.ts";
+import { newId } from "../../../core/ids.ts";
 import type { Marker, VolumeCopy } from "../../../core/objects/volume.ts";
 import type { SimContainer } from "./engine.ts";
 import type { HostContext, SimHost, SimVolume } from "./host.ts";
@@ -44,6 +49,9 @@ export function simMarkers(host: {
     },
   };
 }
+
+export const simStamp = (host: Parameters<typeof simMarkers>[0], Name: string, id: string) =>
+  stampVolume({ Mountpoint: "", Options: { Name } }, simMarkers(host), id);
 
 /** Returns the calls that the leader `self` makes to other nodes in `term`, with the guards of the real nodes. */
 export function simMoveNodes(self: SimHost, context: HostContext, term: number): MoveNodes {
@@ -100,6 +108,11 @@ export function simMoveNodes(self: SimHost, context: HostContext, term: number):
       await work([sourceId, targetId], PASS_MS_MAX, signal);
       target.rows = rows;
       return startedAtMs;
+    },
+    stamp: async ({ nodeId, name }, signal) => {
+      await work([nodeId], CALL_MS_MAX, signal);
+      unmounted({ nodeId, name });
+      return simStamp(reach(nodeId), name, newId(random));
     },
     verify: async ({ sourceId, targetId, name }, _sinceMs, signal) => {
       await work([sourceId, targetId], CALL_MS_MAX, signal);

@@ -65,9 +65,10 @@ function startReporter(sim: Sim, host: Host) {
   const delay = () => Bun.sleep(sim.random.next() * (chance(sim, 0.1) ? 1_500 : 30));
   const markers = simMarkers(host);
   return startVolumeReporter({
-    engine: { getJson: async () => volumeListing(host) },
+    engine: { getJson: async () => ({ ...volumeListing(host), ID: host.name }) },
     markers: {
       read: (volume) => markers.read(volume),
+      lastWritten: async (volume) => host.written.get(volume.Options?.["Name"] ?? ""),
       write: async (volume, marker) => {
         await markers.write(volume, marker);
         host.written.set(volume.Options?.["Name"] ?? "", marker);

@@ -8,6 +8,7 @@ import { ClusterError, refusal } from "../../../core/errors.ts";
 import type { VolumeCopy } from "../../../core/objects/volume.ts";
 import { hasOwnData, lossOf, startProblem } from "../../../core/volumes/loss.ts";
 import type { BackupJob, JobResult, JobStatus, Series } from "../../../net/rpc/backup-schemas.ts";
+import { simStamp } from "../cluster/volumes.ts";
 import { deleteDisk, ensureDisk, isMounted } from "./hosts.ts";
 import { contains, type Ledger } from "./ledger.ts";
 import { chance, fail, type Disk, type Host, ROLE_LABEL, type Sim, type Token } from "./types.ts";
@@ -38,6 +39,8 @@ export function createStorage(sim: Sim, ledger: Ledger) {
     if (isMounted(host, name)) throw new ClusterError("busy", `a container mounts ${name}`);
     return existing(host, name);
   };
+  let stampCount = 0;
+  const stamp = (host: Host, name: string) => simStamp(host, name, `stamp-${++stampCount}`);
   const overwrite = (disk: Disk, content: Token | undefined, isPartial: boolean, how: string) => {
     const before = disk.isPartial ? undefined : disk.content;
     Object.assign(disk, {
@@ -149,7 +152,10 @@ export function createStorage(sim: Sim, ledger: Ledger) {
     if (shouldAbort) entry.status ??= { error: "the job was aborted" };
     if (!entry.status && sim.nowMs() >= entry.endsAtMs) {
       try {
-        entry.status = { result: runJob(host, job) };
+        const result = runJob(host, job);
+        entry.status = { result };
+        for (const { name } of job.type === "restore" && job.shouldStamp ? job.volumes : [])
+          (result.stamps ??= []).push({ name, marker: await stamp(host, name) });
       } catch (error) {
         if (!(error instanceof ClusterError)) throw error;
         entry.status = { error: error.message };
@@ -177,21 +183,22 @@ export function createStorage(sim: Sim, ledger: Ledger) {
       await work([nodeId], 50, signal);
       ensureDisk(reach(nodeId), name);
     },
-    copy: async ({ sourceId, targetId, name }, { isFinal, marker, targetMarker }, signal) => {
+    copy: async ({ sourceId, targetId, name }, { isFinal, marker, target: known }, signal) => {
       await work([sourceId, targetId], 50, signal);
       const [from, to] = [reach(sourceId), reach(targetId)];
       const source = isFinal ? unmounted(from, name) : existing(from, name);
       const target = unmounted(to, name);
-      if (
-        lossOf(marker, { marker: source.marker }) ??
-        (targetMarker && hasOwnData(targetMarker, target.marker))
-      )
+      if (lossOf(marker, { marker: source.marker }) ?? (known && hasOwnData(known, target.marker)))
         throw refusal(`volume ${name} is on another disk than when the move began`);
       overwrite(target, source.content, true, `a move to ${to.name}`);
       await work([sourceId, targetId], 4_000, signal);
       target.isPartial = false;
       ledger.moved(from, to, name);
       return Date.now();
+    },
+    stamp: async ({ nodeId, name }) => {
+      unmounted(reach(nodeId), name);
+      return stamp(reach(nodeId), name);
     },
     verify: async ({ sourceId, targetId, name }, _sinceMs, signal) => {
       await work([sourceId, targetId], 50, signal);

@@ -46,10 +46,11 @@ export async function listVolumes(
 }
 
 export async function acceptVolume(api: ApiClient, name: string, flags: CopyFlags): Promise<void> {
-  const { Slots } = await requestAcceptance(api, name, flags);
+  const { Slots, Without } = await requestAcceptance(api, name, flags);
   const users = Slots.length > 0 ? ` for ${Slots.join(", ")}` : "";
+  const without = Without ? `, without volume ${Without.join(", ")}` : "";
   print(
-    `Accepted volume ${name} on ${flags.node}${users}. Other copies and all snapshots were kept.`,
+    `Accepted volume ${name} on ${flags.node}${users}${without}. Other copies and all snapshots were kept.`,
   );
 }
 

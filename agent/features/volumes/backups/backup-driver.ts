@@ -1,4 +1,5 @@
 /** Drives a backup of a service's volumes, one slot at a time. */
+import { hasDataIdentity, keepsMarkers } from "../../../../core/store/levels.ts";
 import { ClusterError, refusal } from "../../../../core/errors.ts";
 import {
   shortId,
@@ -39,13 +40,7 @@ import {
 import { adoptSnapshots, snapshotQuery } from "./former-names.ts";
 import { unreadyReplicas } from "./global-replicas.ts";
 import { slotJobVolumes } from "./job-volumes.ts";
-import {
-  hasRepository,
-  isUpToDate,
-  planSnapshot,
-  recordBackup,
-  requireUsable,
-} from "./backup-plan.ts";
+import { hasRepository, planSnapshot, recordBackup, requireUsable } from "./backup-plan.ts";
 
 /** How long a backup waits for a task to run, before a dump and around a stop. */
 const RUNNING_WAIT_MS = 300_000;
@@ -153,7 +148,7 @@ async function openRepository(deps: DriverDeps, run: Run, slot: BackupSlot): Pro
     type: "list",
     ...run.read((view) => snapshotQuery(view, requireService(view, serviceId))),
     // An older node would ignore `mustExist`.
-    shouldPrepare: !mustExist || run.read((view) => isUpToDate(view, slot)),
+    shouldPrepare: !mustExist || run.read((view) => keepsMarkers(view, slot.nodeId)),
     ...(mustExist ? { mustExist } : {}),
   };
   const message = `Opening repository ${policy.repository} for ${nameOf(run, slot)}`;
@@ -177,6 +172,7 @@ async function saveAndRecord(deps: DriverDeps, run: Run, slot: BackupSlot): Prom
     addedBytes = 0,
     warning,
     anonymousPath,
+    directories,
   } = await saveSlot(deps, run, slot);
   const { details } = run.operation;
   const created = details.current?.isNewRepository
@@ -190,7 +186,14 @@ async function saveAndRecord(deps: DriverDeps, run: Run, slot: BackupSlot): Prom
   const lastBackup = { atMs: deps.nowMs(), snapshotId: shortId(snapshotId) };
   await run.commit((view) => ({
     fenced: [],
-    details: { ...details, current: { ...details.current, saved } },
+    details: {
+      ...details,
+      current: {
+        ...details.current,
+        saved,
+        ...(directories && hasDataIdentity(view) && { directories }),
+      },
+    },
     actions: recordBackup(view, details, slot, lastBackup),
   }));
   if (anonymousPath !== undefined)
@@ -211,7 +214,7 @@ function dumpWatcher(run: Run, slot: BackupSlot): (progress: JobProgress) => Pro
     }
     const { locks } = run.operation;
     const isSilent = performance.now() - last.atMs >= DUMP_SILENCE_MS;
-    if (isSilent && locks.includes(lock) && run.read((view) => isUpToDate(view, slot)))
+    if (isSilent && locks.includes(lock) && run.read((view) => keepsMarkers(view, slot.nodeId)))
       await run.commit({ locks: locks.filter((it) => it !== lock) });
   };
 }

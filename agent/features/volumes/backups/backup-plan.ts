@@ -9,7 +9,7 @@ import {
 import { type Volume, volumeId } from "../../../../core/objects/volume.ts";
 import { runningServiceOf } from "../../../../core/orchestrator/slot-version.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
-import { hasDataIdentity, IDENTITY_LEVEL, nodeLevel } from "../../../../core/store/levels.ts";
+import { hasDataIdentity, keepsMarkers } from "../../../../core/store/levels.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { editVolumes } from "../../../../core/volumes/edits.ts";
 import { acceptCommand, lossText } from "../../../../core/volumes/loss.ts";
@@ -107,13 +107,13 @@ export function planSnapshot(
   const isTaken = found.absent.length > 0 && present.length > 0 && !present.some(named);
   const edits = editVolumes(view);
   const users = forced.map((it) => ({ serviceName, slot: it.slot }));
-  const keepsMarkers = isUpToDate(view, slot);
+  const isUpToDate = keepsMarkers(view, slot.nodeId);
   let hasForked = false;
   const data = copies.map((copy) => {
     if (users.length > 0) chooseCopy(view, edits, copy, users);
     const isUnreported = view.node(copy.nodeId)?.unreportedSinceMs !== undefined;
-    const isSuspect = !keepsMarkers || isUnreported || edits.get(copy)?.isUnproven;
-    const isUnproven = keepsMarkers ? undefined : true;
+    const isSuspect = !isUpToDate || isUnreported || edits.get(copy)?.isUnproven;
+    const isUnproven = isUpToDate ? undefined : true;
     const known = edits.set(copy, { repository: policy.repository, isUnproven }).data;
     const isOvertaken = snapshots.some((it) => {
       const saved = dataOf(it, copy.name);
@@ -132,10 +132,6 @@ export function planSnapshot(
   const { TaskTemplate } = runningServiceOf(view, service, slot).spec;
   const dump = policy.dump === undefined ? {} : { source: dumpSourceOf(TaskTemplate, policy.dump) };
   return { current: { ...missing, ...dump, owners, data, afterMs }, actions: edits.actions() };
-}
-
-export function isUpToDate(view: ClusterView, { nodeId }: BackupSlot): boolean {
-  return hasDataIdentity(view) && nodeLevel(view.node(nodeId) ?? {}) >= IDENTITY_LEVEL;
 }
 
 const sharingHint = (copy: Volume | undefined) =>

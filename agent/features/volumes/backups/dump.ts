@@ -1,8 +1,12 @@
 /** Runs a service's dump command in its task's container, and feeds the output to restic. */
+import { z } from "zod";
 import { ClusterError } from "../../../../core/errors.ts";
 import type { JobProgress } from "../../../../net/rpc/backup-schemas.ts";
+import { lastingDirectoryId } from "../../../platform/engine/volume-markers.ts";
+import { createBoundedReads } from "../../../platform/host/bounded-reads.ts";
 import { plainLine } from "../../../platform/host/plain-text.ts";
-import { startCommand } from "./container.ts";
+import { checkShape } from "../../../platform/host/shape.ts";
+import { callEngine, startCommand } from "./container.ts";
 import type { RunOptions } from "./restic.ts";
 
 const STDERR_LENGTH_MAX = 500;
@@ -45,6 +49,39 @@ export type DumpContext = {
   /** Says whether the job is waiting for the dump command, so that a timeout names the right cause. */
   onDumpWait(isWaiting: boolean): void;
 };
+
+const reads = createBoundedReads();
+
+const mountsSchema = z.object({
+  Mounts: z
+    .array(z.object({ Type: z.string(), Source: z.string().default(""), RW: z.boolean() }))
+    .nullish(),
+});
+
+/**
+ * Identifies the host directories that the container writes to, if there are any. They have no markers, and a database
+ * starts empty in one whose disk is not mounted.
+ */
+export async function identifyDirectories(
+  socketPath: string,
+  containerId: string,
+): Promise<string | undefined> {
+  const { Mounts } = checkShape(
+    await callEngine(socketPath, "GET", `/containers/${containerId}/json`),
+    mountsSchema,
+  );
+  const paths = (Mounts ?? [])
+    .filter(({ Type, RW }) => Type === "bind" && RW)
+    .map(({ Source }) => Source);
+  if (paths.length === 0) return undefined;
+  const identify = (path: string) =>
+    reads.read(`${containerId} ${path}`, () => lastingDirectoryId(path));
+  // The database may not need a directory that does not respond, but then its dump replaces no other.
+  const ids = await Promise.all([...new Set(paths)].sort().map(identify)).catch(() => [
+    crypto.randomUUID(),
+  ]);
+  return Bun.SHA256.hash(ids.join(), "hex").slice(0, 16);
+}
 
 /** Returns a function that passes on the bytes before the trailer, which may be split over several chunks. */
 export function untilTrailer(trailer: string) {

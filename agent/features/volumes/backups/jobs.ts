@@ -17,14 +17,14 @@ import type {
 import { findAnonymousData } from "../../../platform/engine/anonymous-data.ts";
 import { createEngine } from "../../../platform/engine/client.ts";
 import { requireUnmounted } from "../../../platform/engine/volume-users.ts";
-import { dataPathOf, DISK_MARKERS } from "../../../platform/engine/volume-markers.ts";
+import { dataPathOf, DISK_MARKERS, stampVolume } from "../../../platform/engine/volume-markers.ts";
 import { checkShape } from "../../../platform/host/shape.ts";
 import { checkVolumeOwner } from "../../../runtime/reconciler/volume-owner.ts";
 import { callEngine } from "./container.ts";
-import { type DumpContext, feedDump } from "./dump.ts";
+import { type DumpContext, feedDump, identifyDirectories } from "./dump.ts";
 import { forgetSnapshots, listSnapshots, restoreSize, saveSnapshot } from "./repository.ts";
 import { type Restic, type ResticOptions, withRestic } from "./restic.ts";
-import { DUMP_SOURCE, volumePath } from "./snapshot-tags.ts";
+import { directoryTags, DUMP_SOURCE, volumePath } from "./snapshot-tags.ts";
 
 const RESTORE_DIR = "/restore";
 /** Prints the free and the used KiB of the directories, which are assumed to share a file system. */
@@ -33,7 +33,12 @@ const FIRST_ENTRY = `find "$@" -mindepth 1 -maxdepth 1 | head -n 1`;
 const EMPTY = `find "$@" -mindepth 1 -maxdepth 1 -exec rm -rf {} +`;
 
 const textMap = z.record(z.string(), z.string()).nullish();
-const volumeInfo = z.object({ Labels: textMap, Options: textMap, Mountpoint: z.string() });
+const volumeInfo = z.object({
+  Driver: z.string().optional(),
+  Labels: textMap,
+  Options: textMap,
+  Mountpoint: z.string(),
+});
 
 export type JobContext = DumpContext & { nodeId: string; signal: AbortSignal };
 type Job<Type extends BackupJob["type"]> = Extract<BackupJob, { type: Type }>;
@@ -78,10 +83,13 @@ export async function runJob(
       // Other jobs may use the repository during a silent dump, and must neither replace its container nor its lock.
       const own = resticOptions(context, access, `${access.repository} ${job.series.host}`);
       const hostname = `${own.hostname}-${own.containerName.slice(-12)}`;
-      return withRestic({ ...own, hostname }, async (restic) => {
+      const directories = await identifyDirectories(socketPath, job.containerId);
+      const series = { ...job.series, tags: [...job.series.tags, ...directoryTags(directories)] };
+      const saved = await withRestic({ ...own, hostname }, async (restic) => {
         await restic.run(["unlock"]);
-        return saveSnapshot(restic, job.series, source, onProgress);
+        return saveSnapshot(restic, series, source, onProgress);
       });
+      return directories === undefined ? saved : { ...saved, directories };
     }
     case "save-files": {
       await requireVolumes(socketPath, job.volumes);
@@ -259,7 +267,7 @@ async function requireSpace(restic: Restic, snapshotId: string, paths: string[])
 async function restore(
   { socketPath, onProgress }: JobContext,
   options: ResticOptions,
-  { snapshotId, volumes }: Job<"restore">,
+  { snapshotId, volumes, shouldStamp }: Job<"restore">,
 ): Promise<JobResult> {
   await requireVolumes(socketPath, volumes);
   await requireUnused(options, volumes);
@@ -275,6 +283,17 @@ async function restore(
     await restic.shell('sync -f "$@" || sync', ...targets);
     // A container that has started meanwhile has seen a part of the files, and would run beside the task.
     await requireUnused(options, volumes);
-    return {};
+    return shouldStamp ? { stamps: await stampVolumes(socketPath, volumes) } : {};
   });
+}
+
+async function stampVolumes(socketPath: string, volumes: readonly JobVolume[]) {
+  const stamps: NonNullable<JobResult["stamps"]> = [];
+  for (const { name } of volumes) {
+    const info = await callEngine(socketPath, "GET", `/volumes/${encodeURIComponent(name)}`);
+    const volume = checkShape(info, volumeInfo);
+    if (volume.Driver === "local" && volume.Options?.["device"] === undefined)
+      stamps.push({ name, marker: await stampVolume(volume) });
+  }
+  return stamps;
 }

@@ -2,7 +2,7 @@
 import { liveVolumes, replicasWithData } from "../../../../core/backups/slots.ts";
 import { shortId, type BackupSlot } from "../../../../core/objects/backup.ts";
 import type { Service } from "../../../../core/objects/service.ts";
-import { type Volume, volumeId, type VolumeUser } from "../../../../core/objects/volume.ts";
+import { type Volume, volumeId } from "../../../../core/objects/volume.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import type { Snapshot } from "../../../../net/rpc/backup-schemas.ts";
 import { dataOf, isComplete, isDump, tagValue, tagValues } from "./snapshot-tags.ts";
@@ -58,18 +58,9 @@ export function missingSnapshot(
     const isSame = saved
       ? saved.id === copy.data?.id && saved.epoch <= copy.data.epoch
       : mayHold(snapshots, copy, own, key);
-    if (!isSame && !hasAccepted(view, name, { serviceName, slot })) return own;
+    if (!isSame) return own;
   }
   return undefined;
-}
-
-/** A restored state lacks `isChosen` and the last backup, but the markers of the copies that were left have this. */
-function hasAccepted(view: ClusterView, name: string, { serviceName, slot }: VolumeUser): boolean {
-  const left = view
-    .volumesByName(name)
-    .flatMap(({ users }) => users)
-    .filter((it) => it.hasLeft && it.serviceName === serviceName && it.slot === slot);
-  return left.length > 0 && left.every(({ isAccepted }) => isAccepted);
 }
 
 /** Judges a copy by a snapshot of 0.3.0, which does not say what data it holds. */

@@ -271,8 +271,10 @@ function markIncomplete(
   if (!node) throw refusal("the node has been removed");
   const service = view.service(serviceId);
   const isPart = service && backedUpVolumes(service, slot.slot, node).length > slot.volumes.length;
-  const subject = isPart && slot.volumes.length === 1 ? slot.volumes.join() : serviceName;
-  const elsewhere = slot.nodeId === slot.sourceId ? "" : ` --node ${hostnameOf(view, slot.nodeId)}`;
+  const isInPlace = slot.nodeId === slot.sourceId;
+  const subject =
+    isPart && isInPlace && slot.volumes.length === 1 ? slot.volumes.join() : serviceName;
+  const elsewhere = isInPlace ? "" : ` --node ${hostnameOf(view, slot.nodeId)}`;
   const args = `${subject} --slot ${slot.key}${elsewhere}`;
   return copiesOf(slot).map((copy) => {
     const owner = stack === undefined || view.volume(volumeId(copy)) ? {} : { stack };
@@ -315,11 +317,12 @@ async function restoreSlot(deps: DriverDeps, run: Run, planned: RestoreSlot): Pr
   const volumes = run.read((view) => jobVolumes(view, details, slot));
   const target = `${slot.volumes.join(", ")} on ${run.read((view) => hostnameOf(view, slot.nodeId))}`;
   const step = `snapshot ${shortId(slot.snapshotId)} into ${target}`;
-  await runStep(
+  const shouldStamp = newVolume === undefined && run.read(hasDataIdentity);
+  const { stamps } = await runStep(
     deps,
     run,
     slot,
-    { type: "restore", snapshotId: slot.snapshotId, volumes },
+    { type: "restore", snapshotId: slot.snapshotId, volumes, shouldStamp },
     `Restoring ${step}`,
   );
   const file =
@@ -355,7 +358,7 @@ async function restoreSlot(deps: DriverDeps, run: Run, planned: RestoreSlot): Pr
         pending: stored.pending.filter(({ key }) => key !== slot.key),
         results: [...stored.results, result],
       },
-      actions: completeSlot(view, stored, slot, newDataId(run.operation.id, slot)),
+      actions: completeSlot(view, stored, slot, newDataId(run.operation.id, slot), stamps),
     };
   });
 }

@@ -280,7 +280,8 @@ function leftBehindText(
   const left = view
     .volumesByName(name)
     .find((it) => !it.stale && it.lastBackup && it.users.some(isOpen) && !mayShareStorage(it, own));
-  if (!own || !left?.lastBackup) return undefined;
+  // In a restored state, the slot can still be pinned to the copy that it has left.
+  if (!own || !left?.lastBackup || left.id === own.id) return undefined;
   return `${serviceName}.${slot} left data behind in volume ${name} on ${left.hostname}, but its latest snapshot is of the new copy: restore an earlier one with --snapshot, or continue without it with "${acceptCommand(own)}"`;
 }
 

@@ -19,6 +19,7 @@ import {
   type Storage,
   storageSharers,
 } from "../../../../core/volumes/shared-storage.ts";
+import type { JobResult } from "../../../../net/rpc/backup-schemas.ts";
 import { requireService } from "./steps.ts";
 
 /** `newId` names data that starts a history of its own. */
@@ -27,6 +28,7 @@ export function completeSlot(
   details: RestoreDetails,
   slot: RestoreSlot,
   newId: string,
+  stamps: JobResult["stamps"] = [],
 ): StoreAction[] {
   const { nodeId, sourceId = nodeId, volumes: names } = slot;
   const target = view.node(nodeId);
@@ -52,7 +54,8 @@ export function completeSlot(
       });
     }
     const users = usersOf(name);
-    const cleared = { stale: undefined, loss: undefined, marker: undefined, isAbsent: undefined };
+    const { marker } = stamps.find((it) => it.name === name) ?? {};
+    const cleared = { stale: undefined, loss: undefined, marker, isAbsent: undefined };
     edits.set(copy, {
       ...cleared,
       lastBackup,

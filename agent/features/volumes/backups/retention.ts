@@ -5,10 +5,9 @@ import type {
   PostponedRetention,
   VolumeBackupDetails,
 } from "../../../../core/objects/backup.ts";
-import { hasDataIdentity } from "../../../../core/store/levels.ts";
+import { hasDataIdentity, keepsMarkers } from "../../../../core/store/levels.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import type { OperationRun } from "../../../manager/operation-runner.ts";
-import { isUpToDate } from "./backup-plan.ts";
 import { retentionTags } from "./snapshot-tags.ts";
 import { type DriverDeps, LOCK_WAIT_MS, lockRepository, repositoryLock, runStep } from "./steps.ts";
 
@@ -50,7 +49,7 @@ export async function applyRetention(
   const { stack, details } = run.operation;
   const { policy, serviceName, current, postponed = [] } = details;
   if (Object.keys(policy.keep).length === 0 || current?.shouldKeep) return "";
-  if (run.read((view) => hasDataIdentity(view) && !isUpToDate(view, slot)))
+  if (run.read((view) => hasDataIdentity(view) && !keepsMarkers(view, slot.nodeId)))
     return " (old snapshots stay, because the node cannot prove that this is the same data: upgrade it)";
   await lockRepository(run);
   const kind = policy.dump === undefined ? "files" : "dump";

@@ -39,6 +39,7 @@ type Content = {
   volumes: string[];
   data?: VolumeData[];
   source?: string;
+  directories?: string;
 };
 
 /**
@@ -63,10 +64,12 @@ export function dumpSourceOf({ ContainerSpec }: TaskSpec, command: string): stri
   return Bun.SHA256.hash(JSON.stringify(parts), "hex").slice(0, 16);
 }
 
+export const directoryTags = (id: string | undefined) => (id ? [tag("directories", id)] : []);
+
 /** Returns the tags that select the snapshots to which one retention policy applies. */
 export function retentionTags(
   owner: Owner,
-  { key, kind, volumes, data, source }: Content,
+  { key, kind, volumes, data, source, directories }: Content,
 ): string[] {
   // restic also selects snapshots with further tags, so one tag stands for all volumes.
   const ids = data?.map(({ name, id }) => `${name}~${id}${source ?? ""}`).join();
@@ -77,6 +80,7 @@ export function retentionTags(
     tag("kind", kind),
     ...volumes.map((name) => tag("volume", name)),
     ...(ids === undefined ? [] : [tag("series", Bun.SHA256.hash(ids, "hex").slice(0, 16))]),
+    ...directoryTags(directories),
   ];
 }
 

@@ -8,13 +8,16 @@ import type {
   ReportResult,
   VolumeReport,
 } from "../../../../core/objects/volume-report.ts";
+import { lossOf, refOf } from "../../../../core/volumes/loss.ts";
 import type { Engine } from "../../../platform/engine/client.ts";
 import {
   boundDirectory,
+  changeMarker,
   DISK_MARKERS,
   type MarkerStore,
   type VolumeEvent,
 } from "../../../platform/engine/volume-markers.ts";
+import { createBoundedReads } from "../../../platform/host/bounded-reads.ts";
 import type { Logger } from "../../../platform/host/logger.ts";
 import { identifyHost } from "./host-identity.ts";
 import {
@@ -27,7 +30,6 @@ import {
 /** The minimum time between two listings, because every task with an anonymous volume causes engine events. */
 const INTERVAL_MS = 250;
 const DEBOUNCE_MS = 20;
-const READ_MS = 5_000;
 const RETRY_MS_MAX = 10_000;
 /** How often the markers advance. A disk that goes back by less than this may not be recognized as older. */
 export const MARKER_PERIOD_MS = 30_000;
@@ -52,6 +54,46 @@ type Options = {
 /** The leader's last response. `settled` is the report that left the records equal to the node's volumes. */
 type Known = { nodeId: NodeId; index: RaftIndex; kept: string[]; settled?: string };
 
+function createMarkerAccess(markers: MarkerStore, log: Logger) {
+  const { hung, read } = createBoundedReads();
+  const readDevice = ({ name, location }: LocalVolume) =>
+    read(name, async () => ({
+      marker: await markers.read(location),
+      directory: await boundDirectory(location),
+    }));
+  const describe = async (volume: LocalVolume): Promise<ReportedVolume> => {
+    try {
+      const { marker = null, directory } = volume.hasDevice
+        ? await readDevice(volume)
+        : { marker: await markers.read(volume.location), directory: undefined };
+      const last = await markers.lastWritten?.(volume.location);
+      const isLost = last && lossOf(refOf(last), { marker: marker ?? undefined });
+      return {
+        ...withoutPath(volume),
+        marker,
+        ...(directory && { directory }),
+        ...(isLost && { lostMarker: last }),
+      };
+    } catch (error) {
+      log.warn({ volume: volume.name, err: reasonOf(error) }, "Failed to read a volume's marker");
+      return withoutPath(volume);
+    }
+  };
+  /** Returns true if the marker was written. The volume may have been replaced since the listing. */
+  const write = async ({ name, location }: LocalVolume, seen: ReportedVolume, next: Marker) => {
+    try {
+      await changeMarker(markers, location, (found) =>
+        Bun.deepEquals(found ?? null, seen.marker) ? next : undefined,
+      );
+      return true;
+    } catch (error) {
+      log.warn({ volume: name, err: reasonOf(error) }, "Failed to write a volume's marker");
+      return false;
+    }
+  };
+  return { describe, write, hung };
+}
+
 export function startVolumeReporter({ engine, markers, session, log }: Options): VolumeReporter {
   let known: Known | undefined;
   let timer: Timer | undefined;
@@ -65,48 +107,7 @@ export function startVolumeReporter({ engine, markers, session, log }: Options):
   /** Counts the reasons to advance the markers, and those that the leader has handled. */
   const due = { count: 0, handled: 0 };
 
-  /** The volumes with a read that has not returned. Each holds a thread, so no second one is started. */
-  const hung = new Set<string>();
-  /** A directory on a network file system blocks for as long as its server is away. */
-  const readDevice = async ({ name, location }: LocalVolume) => {
-    if (hung.has(name)) throw new Error("its directory still does not respond");
-    hung.add(name);
-    const read = async () => ({
-      marker: await markers.read(location),
-      directory: await boundDirectory(location),
-    });
-    const result = Promise.withResolvers<Awaited<ReturnType<typeof read>>>();
-    const deadline = setTimeout(
-      () => result.reject(new Error("its directory does not respond")),
-      READ_MS,
-    ).unref();
-    void read()
-      .then(result.resolve, result.reject)
-      .finally(() => hung.delete(name));
-    return result.promise.finally(() => clearTimeout(deadline));
-  };
-  const describe = async (volume: LocalVolume): Promise<ReportedVolume> => {
-    try {
-      const { marker = null, directory } = volume.hasDevice
-        ? await readDevice(volume)
-        : { marker: await markers.read(volume.location), directory: undefined };
-      return { ...withoutPath(volume), marker, ...(directory && { directory }) };
-    } catch (error) {
-      log.warn({ volume: volume.name, err: reasonOf(error) }, "Failed to read a volume's marker");
-      return withoutPath(volume);
-    }
-  };
-  /** Returns true if the marker was written. The volume may have been replaced since the listing. */
-  const write = async ({ name, location }: LocalVolume, seen: ReportedVolume, next: Marker) => {
-    try {
-      if (!Bun.deepEquals((await markers.read(location)) ?? null, seen.marker)) return true;
-      await markers.write(location, next);
-      return true;
-    } catch (error) {
-      log.warn({ volume: name, err: reasonOf(error) }, "Failed to write a volume's marker");
-      return false;
-    }
-  };
+  const { describe, write, hung } = createMarkerAccess(markers, log);
 
   /** Returns false if the records do not match the volumes yet. */
   const report = async (): Promise<boolean> => {

@@ -6,13 +6,14 @@ import type { NodeObject } from "../../../../core/objects/node.ts";
 import { STACK_LABEL } from "../../../../core/objects/stack.ts";
 import { type Task, taskStateAtLeast } from "../../../../core/objects/task.ts";
 import type { MoveDetails } from "../../../../core/objects/volume-move.ts";
-import { volumeId } from "../../../../core/objects/volume.ts";
+import { type MarkerRef, type Volume, volumeId } from "../../../../core/objects/volume.ts";
 import { describeVolumes, usersProblem } from "../../../../core/operations/move-request.ts";
 import { usersOfVolumes } from "../../../../core/operations/move-users.ts";
 import { unavailabilityWait } from "../../../../core/placement/availability.ts";
 import { stopWaitMs } from "../../../../core/placement/slot.ts";
 import { hostnameOf } from "../../../../core/scheduler/home.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
+import { hasDataIdentity, keepsMarkers } from "../../../../core/store/levels.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { handOver, putVolume } from "../../../../core/operations/hand-over.ts";
 import { volumesOf, writersOf } from "../../../../core/volumes/task-volumes.ts";
@@ -42,10 +43,12 @@ export async function driveMove(run: MoveRun, deps: MoveDeps): Promise<void> {
     if (!(error instanceof ClusterError) || !run.operation.details.isPrepared) throw error;
     const { sourceId, targetId, volumes } = run.operation.details;
     const [from, to] = [hostOf(run, sourceId), hostOf(run, targetId)];
-    // What the target has may then be all that is left.
+    // What the target has may then be all that is left, of this data or of other data.
     const isLost = (name: string) =>
       run.read((view) => view.volume(volumeId({ nodeId: sourceId, name }))?.loss);
-    if (volumes.some(isLost)) throw error;
+    const isOthers = (name: string) =>
+      run.read((view) => view.volume(volumeId({ nodeId: targetId, name }))?.loss === "other");
+    if (volumes.some((name) => isLost(name) ?? isOthers(name))) throw error;
     const mayHaveEnded = run.read((view) =>
       volumes
         .map((name) => view.volume(volumeId({ nodeId: targetId, name })))
@@ -118,18 +121,19 @@ async function copyWhileRunning(move: Move): Promise<Cutover> {
 }
 
 /** @throws {ClusterError} if either node has another disk than when the move began. */
-function markersOf(run: MoveRun, name: string): Pick<CopyOptions, "marker" | "targetMarker"> {
+function markersOf(run: MoveRun, name: string): Pick<CopyOptions, "marker" | "target"> {
   const { sourceId, targetId } = run.operation.details;
   const [source, target] = [sourceId, targetId].map((nodeId) =>
     run.read((view) => view.volume(volumeId({ nodeId, name }))),
   );
   if (source?.loss) throw refusal(lossText(source));
-  if (target?.loss === "other")
-    throw refusal(
-      `volume ${name} on ${target.hostname} now has other data, which a move never overwrites`,
-    );
-  return { marker: source?.marker, targetMarker: target?.marker };
+  if (target?.loss === "other") throw otherDataError(target);
+  const known = run.read(hasDataIdentity) && { marker: target?.marker, data: target?.data };
+  return { marker: source?.marker, ...(known && { target: known }) };
 }
+
+const otherDataError = ({ name, hostname }: Volume) =>
+  refusal(`volume ${name} on ${hostname} now has other data, which a move never overwrites`);
 
 async function inspect({ run, nodes }: Move, signal: AbortSignal): Promise<InspectedVolume[]> {
   const { details } = run.operation;
@@ -160,6 +164,13 @@ function claimTarget(
   const owner = stack === undefined ? {} : { stack };
   const record = view.volume(volumeId({ nodeId: source.id, name }));
   if (record?.loss) throw refusal(lossText(record));
+  // The target may have come back with another disk while an earlier volume was copied.
+  const existing = view.volume(volumeId({ nodeId: target.id, name }));
+  if (
+    existing &&
+    (!existing.stale || existing.stale.reason === "replaced" || existing.loss === "other")
+  )
+    throw otherDataError(existing);
   // If the source is lost, the partial copy may be all that is left of this data.
   const data = record?.data && { data: record.data };
   return [
@@ -195,11 +206,14 @@ async function finish(move: Move, cutover: Cutover, isResumed: boolean): Promise
     const onBytes = (count: number) => {
       progress.doneBytes += count;
     };
+    const stamps = new Map<string, MarkerRef>();
     for (const [index, name] of volumes.entries()) {
       const transfer = { sourceId, targetId, name };
       const pass = async (isChecksummed: boolean) => {
         const markers = markersOf(run, name);
         await nodes.copy(transfer, { isFinal: true, isChecksummed, onBytes, ...markers }, signal);
+        if (run.read((view) => keepsMarkers(view, targetId)))
+          stamps.set(name, await nodes.stamp({ nodeId: targetId, name }, signal));
         return nodes.verify(transfer, copiedAtMs[index] ?? 0, signal);
       };
       const difference = (await pass(wasInterrupted)) === undefined ? undefined : await pass(true);
@@ -222,6 +236,7 @@ async function finish(move: Move, cutover: Cutover, isResumed: boolean): Promise
           target: nodesOf(view, details).target,
           names: volumes,
           newId: run.operation.id,
+          stamps,
         }),
       };
     });

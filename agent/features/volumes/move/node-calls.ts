@@ -1,7 +1,7 @@
 /** Runs the leader's calls on the source or the target of a move. */
 import { once } from "node:events";
 import { hasOwnData, LOSS_TEXTS, lossOf } from "../../../../core/volumes/loss.ts";
-import { DISK_MARKERS } from "../../../platform/engine/volume-markers.ts";
+import { DISK_MARKERS, stampVolume } from "../../../platform/engine/volume-markers.ts";
 import { unreachable } from "../../../../core/assert.ts";
 import { ClusterError, refusal } from "../../../../core/errors.ts";
 import { findAnonymousData } from "../../../platform/engine/anonymous-data.ts";
@@ -93,15 +93,16 @@ async function handle(
     }
     case "receive": {
       const target = await open(request.name);
-      // A leader of 0.3.0 sends no marker.
       if (
-        request.marker &&
-        hasOwnData(request.marker, await DISK_MARKERS.read({ Mountpoint: target.dir }))
+        request.target &&
+        hasOwnData(request.target, await DISK_MARKERS.read({ Mountpoint: target.dir }))
       )
         throw refusal(`volume ${request.name} now has other data, which a move never overwrites`);
       await receiveTree(target, request);
       return {};
     }
+    case "stamp":
+      return stampVolume({ Mountpoint: (await open(request.name)).dir });
     case "send-checksums":
       return { differingCount: await sendChecksums(await open(request.name), request.sinceMs) };
     case "receive-checksums":

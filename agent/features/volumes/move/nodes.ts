@@ -1,7 +1,8 @@
 /** The calls that the move driver makes to the nodes. remote-nodes.ts implements them over streams. */
+import type { MoveTarget } from "../../../../core/volumes/loss.ts";
 import type { NodeId, UnixMs } from "../../../../core/ids.ts";
 import type { Labels } from "../../../../core/objects/object-meta.ts";
-import type { Volume, VolumeCopy } from "../../../../core/objects/volume.ts";
+import type { MarkerRef, Volume, VolumeCopy } from "../../../../core/objects/volume.ts";
 import type { ImageSpec } from "../../../runtime/reconciler/image.ts";
 
 export type CopyFacts = {
@@ -31,8 +32,8 @@ export type CopyOptions = {
   isChecksummed: boolean;
   /** What the source's disk must have. Any other content would overwrite an earlier copy on the target. */
   marker: Volume["marker"];
-  /** The marker of that earlier copy, if there is one. */
-  targetMarker?: Volume["marker"];
+  /** What the target's record says about that earlier copy. Absent before feature level 4. */
+  target?: MoveTarget | undefined;
   onBytes(count: number): void;
 };
 
@@ -52,6 +53,8 @@ export type MoveNodes = {
    * Returns the time on the source's clock at which the pass began.
    */
   copy(transfer: Transfer, options: CopyOptions, signal: AbortSignal): Promise<UnixMs>;
+  /** Advances the copy's marker, and returns it. The node needs feature level 4. */
+  stamp(copy: VolumeCopy, signal: AbortSignal): Promise<MarkerRef>;
   /**
    * Compares the two copies: all names and attributes, and the contents of the files that changed on the source since
    * `sinceMs`. Returns a description of a difference, if there is one. Fails if a container mounts either copy.

@@ -1,11 +1,13 @@
 /** The requests of the `volume-move` stream protocol. They name a volume, and never a path or an rsync option. */
 import type { Readable, Writable } from "node:stream";
 import { z } from "zod";
+import { markerRef, volumeMarker } from "../../../../net/rpc/marker-schema.ts";
 
 /** Docker's rule for the names of local volumes. */
 const name = z.string().regex(/^[a-zA-Z0-9][a-zA-Z0-9_.-]{0,254}$/);
 const labels = z.record(z.string(), z.string());
-const marker = z.object({ copy: z.string(), generation: z.number(), epoch: z.number() }).optional();
+const marker = markerRef.optional();
+const target = z.object({ marker, data: volumeMarker.shape.data.optional() }).optional();
 const pass = { name, isFinal: z.boolean(), isChecksummed: z.boolean() };
 
 export const requestSchema = z.discriminatedUnion("type", [
@@ -18,7 +20,8 @@ export const requestSchema = z.discriminatedUnion("type", [
   }),
   z.object({ type: z.literal("create"), name, labels }),
   z.object({ type: z.literal("send"), ...pass, marker }),
-  z.object({ type: z.literal("receive"), ...pass, marker }),
+  z.object({ type: z.literal("receive"), ...pass, target }),
+  z.object({ type: z.literal("stamp"), name }),
   /** These two compare the contents of recently changed files, and write nothing. */
   z.object({ type: z.literal("send-checksums"), name, sinceMs: z.number().int().nonnegative() }),
   z.object({ type: z.literal("receive-checksums"), name }),
@@ -49,6 +52,7 @@ export const RESULT_SCHEMAS = {
   create: z.object({}),
   send: z.object({ startedAtMs: z.number() }),
   receive: z.object({}),
+  stamp: markerRef,
   "send-checksums": z.object({ differingCount: z.number() }),
   "receive-checksums": z.object({}),
   digest: z.object({ entryCount: z.number(), digest: z.string() }),

@@ -92,12 +92,13 @@ export function createRemoteNodes(deps: RemoteDeps): MoveNodes {
     create: async ({ nodeId, name }, labels, signal) => {
       await call(nodeId, { type: "create", name, labels }, signal);
     },
-    copy: async (transfer, { onBytes, marker, targetMarker, ...options }, signal) => {
+    copy: async (transfer, { onBytes, marker, target, ...options }, signal) => {
       const pass = { name: transfer.name, ...options };
       const send = { type: "send", ...pass, marker } as const;
-      const receive = { type: "receive", ...pass, marker: targetMarker } as const;
+      const receive = { type: "receive", ...pass, target } as const;
       return (await relay(transfer, { send, receive }, signal, onBytes)).startedAtMs;
     },
+    stamp: ({ nodeId, name }, signal) => call(nodeId, { type: "stamp", name }, signal),
     verify: async (transfer, sinceMs, signal) => {
       const { sourceId, targetId, name } = transfer;
       const send = { type: "send-checksums", name, sinceMs } as const;

@@ -11,7 +11,13 @@ import {
 } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { boundDirectory, DISK_MARKERS } from "../../../../agent/platform/engine/volume-markers.ts";
+import {
+  boundDirectory,
+  changeMarker,
+  DISK_MARKERS,
+  lastingDirectoryId,
+  stampVolume,
+} from "../../../../agent/platform/engine/volume-markers.ts";
 import {
   lastWrittenMarker,
   rememberedMarkers,
@@ -104,4 +110,41 @@ test("two volumes have the same directory only if they mount the same one", asyn
   expect(await bind(join(root, "none"))).toBeUndefined();
   expect(await bind("/proc")).toMatchObject({ isLocal: false });
   expect(await bind("/dev/shm")).toMatchObject({ isLocal: true });
+});
+
+test("no state of a volume from before its stamp passes", async () => {
+  const first = await stampVolume(volume);
+  const early = await DISK_MARKERS.read(volume);
+  const expected = { name: "data", dataId: "moved", epoch: 1, marker: await stampVolume(volume) };
+  expect(expected.marker).toEqual({ ...first, generation: 2 });
+  expect(startProblem(expected, { marker: await DISK_MARKERS.read(volume) })).toBeUndefined();
+  expect(startProblem(expected, { marker: early })).toContain("older");
+  expect(startProblem(expected, { marker: undefined })).toContain("not the one");
+});
+
+test("a marker that the leader chose before a stamp does not replace it", async () => {
+  const [stamp] = await Promise.all([
+    stampVolume(volume),
+    changeMarker(DISK_MARKERS, volume, (found) => (found ? undefined : marker)),
+  ]);
+  expect((await DISK_MARKERS.read(volume))?.copy).toBe(stamp.copy);
+});
+
+test("a host directory keeps its ID until another takes its place, and a file has none", async () => {
+  const dir = mkdtempSync("/var/tmp/shoal-directory-");
+  try {
+    const path = join(dir, "db");
+    mkdirSync(path);
+    const id = await lastingDirectoryId(path);
+    writeFileSync(join(path, "row"), "");
+    expect([await lastingDirectoryId(path), await lastingDirectoryId(join(path, "row"))]).toEqual([
+      id ?? expect.unreachable(),
+      undefined,
+    ]);
+    renameSync(path, join(dir, "unmounted"));
+    mkdirSync(path);
+    expect(await lastingDirectoryId(path)).not.toBe(id);
+  } finally {
+    rmSync(dir, { recursive: true });
+  }
 });

@@ -657,3 +657,16 @@ test("a stateful slot whose node was removed raises the alert, until it is resto
   await cluster.restore(ALL);
   expect(alerts()).toEqual([]);
 });
+
+test("an earlier restore on another node does not hide a later loss", async () => {
+  const cluster = aBackupCluster({});
+  cluster.write(1, "a");
+  await cluster.backUp();
+  await restoreElsewhere(cluster, 1);
+  cluster.write(1, "b");
+  await cluster.backUp();
+  failOver(cluster, 1, "n3");
+  cluster.deleteCopy("n4");
+  expect((await cluster.restore(ALL)).result).toStartWith("done");
+  expect(cluster.rowsOf(1)).toEqual(["a", "b"]);
+});

@@ -116,3 +116,18 @@ test("a slot whose node is gone is restored although the state is older than its
   expect((await cluster.restore({ isLostOnly: true })).result).toStartWith("done");
   expect([cluster.nodeOf(1), cluster.rowsOf(1)]).toEqual(["n2", ["row"]]);
 });
+
+test("a dump from another host directory expires none from the former one", async () => {
+  const labels = { "shoal.backup.keep": "last=1", "shoal.backup.dump": "pg_dumpall" };
+  const { backUp, repository, hooks, view, apply } = aBackupCluster({ labels });
+  const [{ id, nodeId = "", status } = expect.unreachable()] = view.tasks();
+  const container = { id: "c".repeat(12), pid: 1, exitCode: 0 };
+  apply([{ type: "task-status", id, nodeId, status: { ...status, container } }]);
+  const counts: number[] = [];
+  for (const directories of ["disk", "disk", "mount-point", "mount-point"]) {
+    hooks.directories = () => directories;
+    expect(await backUp()).toStartWith("done");
+    counts.push(repository.length);
+  }
+  expect(counts).toEqual([1, 1, 2, 2]);
+});

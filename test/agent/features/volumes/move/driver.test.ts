@@ -105,6 +105,7 @@ function aMove() {
       await world.onPass(pass, signal);
       return nowMs;
     },
+    stamp: async () => ({ copy: "stamped", generation: passes.length, epoch: 0 }),
     verify: async () => world.differences.shift(),
   };
   return world;

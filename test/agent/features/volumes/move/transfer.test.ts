@@ -104,8 +104,8 @@ test("a target that has come back with another disk is not overwritten", async (
   await sh("echo row > target/f");
   const own = { copy: "own", generation: 1, version: 1, data: { id: "d", epoch: 1 }, users: [] };
   await DISK_MARKERS.write({ Mountpoint: join(dir, "target") }, own);
-  const targetMarker = { copy: "first", generation: 1, epoch: 1 };
-  expect(leader().copy({ targetMarker })).rejects.toThrow("now has other data");
+  const known = { marker: { copy: "first", generation: 1, epoch: 1 } };
+  expect(leader().copy({ target: known })).rejects.toThrow("now has other data");
   expect(await sh("cat target/f")).toBe("row");
 });
 
