@@ -27,7 +27,7 @@ import { powerOff } from "./faults.ts";
 import { CRASHING_IMAGE } from "./hosts.ts";
 import { contains, type Ledger } from "./ledger.ts";
 import type { Storage } from "./storage.ts";
-import { chance, fail, pick, ROLE_LABEL, type Sim } from "./types.ts";
+import { chance, fail, pick, ROLE_LABEL, type Sim, type Steps } from "./types.ts";
 
 export type Operator = ReturnType<typeof createOperator>;
 
@@ -124,8 +124,7 @@ export function createOperator(sim: Sim, app: Application, ledger: Ledger, stora
       ledger.givenUp(host, name, disk, true);
   };
 
-  /** Each command's weight and action. */
-  const commands: Record<string, [number, () => Promise<void> | void]> = {
+  const commands: Steps = {
     deploy: [3, () => ((file.image = any(["db:1", "db:2", "db:3"])), deploy())],
     "deploy-crashing": [
       1,

@@ -2,7 +2,7 @@
 import { closeSession, deleteDisk, isMounted, stopAgent } from "./hosts.ts";
 import type { Leader } from "./leader.ts";
 import type { Ledger } from "./ledger.ts";
-import { chance, type Disk, fail, type Host, pick, type Sim } from "./types.ts";
+import { chance, type Disk, fail, type Host, pick, type Sim, type Steps } from "./types.ts";
 
 const copyOf = (volumes: Map<string, Disk>) =>
   new Map(
@@ -48,7 +48,7 @@ export function createFaults(sim: Sim, ledger: Ledger, leader: Leader) {
     later(30_000, () => (sim.repository.trouble = undefined));
   };
 
-  const faults: Record<string, [number, () => Promise<void> | void]> = {
+  const faults: Steps = {
     "power-loss": [4, () => reboot(victim())],
     "host-dies": [1, () => powerOff(sim, victim())],
     partition: [4, () => cutOff(victim())],

@@ -14,6 +14,7 @@ import { ClusterError } from "../../../core/errors.ts";
 import { planAll } from "../../../core/leader/merge-plans.ts";
 import { PLANNERS } from "../../../core/leader/planners.ts";
 import type { Change, StoreAction } from "../../../core/store/action.ts";
+import type { Images } from "./images.ts";
 import type { Storage } from "./storage.ts";
 import type { Sim } from "./types.ts";
 
@@ -27,6 +28,7 @@ export type Leader = ReturnType<typeof createLeader>;
 export function createLeader(
   sim: Sim,
   storage: Storage,
+  images: Images,
   applyEach: (actions: StoreAction[]) => void,
 ) {
   const { view, random } = sim;
@@ -42,8 +44,8 @@ export function createLeader(
       retireNode(run, {
         random,
         nowMs,
-        imageRefusals: new Map(),
-        auditImages: async () => {},
+        imageRefusals: images.refusals,
+        auditImages: images.audit,
         raftStatus: async () => raft,
       }),
     rebalance: (run) => rebalance(run, { random, nowMs }),

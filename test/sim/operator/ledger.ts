@@ -237,6 +237,11 @@ export function createLedger(sim: Sim) {
       for (const line of lines.values())
         if (line.name === name) Object.assign(line, { switchedAtMs: undefined, saved: undefined });
     },
+    /** Call when a host gets a new node ID. */
+    rejoined(formerId: string, host: Host): void {
+      for (const [key, decisions] of chosen)
+        if (key.startsWith(`${formerId}/`)) chosen.set(key.replace(formerId, host.id), decisions);
+    },
     /** A move takes a decision along. */
     moved(from: Host, to: Host, name: string): void {
       const decisions = chosen.get(`${from.id}/${name}`);

@@ -21,7 +21,9 @@ test(
       ...steps.map((it) => `${it} accepted`),
       ...operations.map((it) => `${it} done`),
     ];
-    expect([...wanted, "expired"].filter((name) => !counted.has(name))).toEqual([]);
+    expect([...wanted, "expired", "image repaired"].filter((name) => !counted.has(name))).toEqual(
+      [],
+    );
     expect(steps.length).toBeGreaterThan(35);
   },
   TIMEOUT_MS,
@@ -29,9 +31,9 @@ test(
 
 test.each([
   554, 877, 1551, 2737, 3014, 4881, 4886, 6168, 6981, 7760, 9554, 13133, 13889, 14450, 14812, 15869,
-  16937, 18515, 18904, 20643, 24109, 50256,
+  16937, 18515, 18904, 20643, 24109, 50256, 53229,
 ])("seed %d, which has found a fault, passes", (seed) => {
-  expect(simulateOperator({ seed }).violations).toEqual([]);
+  expect(simulateOperator({ seed, isBasic: true }).violations).toEqual([]);
 });
 
 test(
@@ -39,15 +41,20 @@ test(
   () => {
     const found = [
       27, 37, 41, 108, 141, 185, 190, 257, 376, 893, 2460, 2474, 2523, 3120, 3128, 3256, 3880, 3903,
-      4499, 5047, 5278, 5454, 5530, 6145,
+      4499, 5047, 5278, 5415, 5454, 5530, 5596, 6145,
     ];
-    const results = [...seeds(IS_FULL ? 200 : 20), ...found].map((seed) =>
-      simulateOperator({ seed, losesState: true }),
-    );
+    const results = [
+      ...[...seeds(IS_FULL ? 100 : 20), 59, 185, 294, 501].map((seed) =>
+        simulateOperator({ seed, losesState: true }),
+      ),
+      ...[...seeds(IS_FULL ? 200 : 0), ...found].map((seed) =>
+        simulateOperator({ seed, losesState: true, isBasic: true }),
+      ),
+    ];
     expect(
       results.flatMap(({ seed, violations }) => violations.map((it) => `${seed}: ${it}`)),
     ).toEqual([]);
-    for (const name of ["restore-state accepted", "force-cluster accepted"])
+    for (const name of ["restore-state accepted", "force-cluster accepted", "rejoin accepted"])
       expect(results.some(({ stats }) => stats[name])).toBe(true);
   },
   TIMEOUT_MS,

@@ -16,6 +16,7 @@ import { createApplication } from "./application.ts";
 import { createOperator, type Operator } from "./commands.ts";
 import { createFaults } from "./faults.ts";
 import { createHost, runHost, writeRows } from "./hosts.ts";
+import { createImages, type Images } from "./images.ts";
 import { createLeader, STACK } from "./leader.ts";
 import { createLedger, type Ledger } from "./ledger.ts";
 import { createStateLoss } from "./state-loss.ts";
@@ -33,6 +34,8 @@ export type OperatorOptions = {
   level?: number;
   /** Adds the faults that take the cluster back to an earlier state. */
   losesState?: boolean;
+  /** Leaves out stored images and hosts that join again. Each seed then takes other steps. */
+  isBasic?: boolean;
   trace?(line: string): void;
 };
 
@@ -40,6 +43,7 @@ export function simulateOperator({
   seed,
   level = OWN_LEVEL,
   losesState = false,
+  isBasic = false,
   trace,
 }: OperatorOptions): OperatorResult {
   const result: OperatorResult = { seed, violations: [], stats: {} };
@@ -61,7 +65,7 @@ export function simulateOperator({
   };
   try {
     time.post(process, 0, () => {
-      run({ seed, level, losesState }, report, trace !== undefined)
+      run({ seed, level, losesState, isBasic }, report, trace !== undefined)
         .catch(onThrow)
         .finally(() => (isDone = true));
     });
@@ -73,7 +77,7 @@ export function simulateOperator({
 }
 
 async function run(
-  { seed, level, losesState }: Required<Omit<OperatorOptions, "trace">>,
+  { seed, level, losesState, isBasic }: Required<Omit<OperatorOptions, "trace">>,
   report: Pick<Sim, "violation" | "trace" | "count">,
   isTraced: boolean,
 ) {
@@ -90,7 +94,12 @@ async function run(
   rows.replaceAll(
     [
       { table: "cluster", object: aCluster({ level }) },
-      ...hosts.map(({ id }): Row => ({ table: "node", object: { ...aNode({ id }), level } })),
+      ...hosts.map(
+        ({ id }): Row => ({
+          table: "node",
+          object: { ...aNode({ id }), level },
+        }),
+      ),
       secret("password", "secret"),
       secret("credentials", "AWS_ACCESS_KEY_ID=a\nAWS_SECRET_ACCESS_KEY=b"),
     ],
@@ -106,7 +115,7 @@ async function run(
     );
     if (outcome.type === "refused") throw fromErrorBody(outcome);
     leader.applied(changes);
-    for (const change of changes) observe(sim, ledger, change, isTraced);
+    for (const change of changes) observe(sim, ledger, images, change, isTraced);
     stateLoss?.committed();
   };
   const sim: Sim = {
@@ -120,7 +129,9 @@ async function run(
   };
   const ledger = createLedger(sim);
   const storage = createStorage(sim, ledger);
-  const leader = createLeader(sim, storage, (actions) => commit(actions, "each"));
+  const applyEach = (actions: StoreAction[]) => commit(actions, "each");
+  const images = createImages(sim, applyEach);
+  const leader = createLeader(sim, storage, images, applyEach);
   const app = createApplication(sim);
   const operator = createOperator(sim, app, ledger, storage);
   const { faults, returnDuringCrash, end } = createFaults(sim, ledger, leader);
@@ -132,9 +143,11 @@ async function run(
     leader.run();
     for (const host of hosts) writeRows(sim, ledger, host);
   }, TICK_MS);
+  void images.maintain().catch((error: unknown) => sim.violation("bug", String(error)));
 
   // Each seed leaves out some kinds of steps, so that the others meet more often.
-  const steps = Object.entries({ ...operator.commands, ...faults, ...stateLoss?.faults })
+  const extras = isBasic ? {} : { ...images.steps, ...stateLoss?.rejoins };
+  const steps = Object.entries({ ...operator.commands, ...faults, ...stateLoss?.faults, ...extras })
     .filter(([name]) => ["back-up", "deploy", "activate"].includes(name) || chance(sim, 0.7))
     .flatMap(([name, [weight, action]]) =>
       Array.from({ length: weight }, () => ({ name, action })),
@@ -161,6 +174,7 @@ async function run(
 function observe(
   sim: Sim,
   ledger: Ledger,
+  images: Images,
   { table, kind, object }: Change,
   isTraced: boolean,
 ): void {
@@ -169,6 +183,7 @@ function observe(
     const [slot] = details.kind === "backup" && details.isForced ? (details.pending ?? []) : [];
     if (slot) for (const name of slot.volumes) ledger.decided({ id: slot.nodeId }, name);
     if (state === "running") return;
+    if (details.kind === "retire" && state === "done") images.retired(details.nodeId);
     sim.count(`${details.kind} ${state}`);
     sim.trace(`${title}: ${state}: ${message}`);
   }

@@ -1,10 +1,14 @@
 /** The loss of the managers: the cluster goes on from an earlier state, while the hosts keep their disks. */
+import { planFirstReport } from "../../../core/inventory/first-report.ts";
+import { NODE_LEFT_MESSAGE } from "../../../core/objects/node.ts";
 import { distrustActions } from "../../../core/operations/outdated-state.ts";
 import type { MemoryRows } from "../../../core/store/memory-rows.ts";
 import { bodiesOf, decodeSnapshot, encodeSnapshot } from "../../../core/store/sqlite-snapshot.ts";
+import { aNode } from "../../fixtures/cluster.ts";
+import { stopAgent } from "./hosts.ts";
 import type { Leader } from "./leader.ts";
 import { type Ledger, REPORT_MS } from "./ledger.ts";
-import { chance, fail, type Host, pick, type Sim } from "./types.ts";
+import { chance, fail, type Host, pick, type Sim, type Steps } from "./types.ts";
 
 const STATES_KEPT = 4;
 /** As in `shoal restore`. A forced cluster continues its log instead, and so reuses versions. */
@@ -16,6 +20,7 @@ type Saved = { atMs: number; snapshot: Uint8Array };
 export function createStateLoss(sim: Sim, rows: MemoryRows, ledger: Ledger, leader: Leader) {
   const saved: Saved[] = [];
   let highestIndex = 0;
+  let nodeCount = sim.hosts.length;
   /** The hosts that may not have reported since, with the time of the state. */
   const unheard = new Map<Host, number>();
 
@@ -50,12 +55,78 @@ export function createStateLoss(sim: Sim, rows: MemoryRows, ledger: Ledger, lead
     await election;
   };
 
-  const faults: Record<string, [number, () => Promise<void>]> = {
+  const faults: Steps = {
     "restore-state": [2, () => goBack(pick(sim, saved), true)],
     "force-cluster": [2, () => goBack(saved.at(-1), false)],
   };
+  /** Like `docker swarm leave --force` and `docker swarm join`, after which the first report precedes the session. */
+  const rejoin = (host: Host) => {
+    const former = rows.node(host.id) ?? fail("the node has been removed");
+    if (!host.isOn || host.isCutOff) fail("the host is away");
+    // No state knows a node that has joined since it was saved.
+    saved.length = 0;
+    const formerId = host.id;
+    const message = host.session.isOpen ? NODE_LEFT_MESSAGE : "";
+    stopAgent(sim, host, 1_000);
+    for (const container of host.containers.values()) container.isRunning = false;
+    host.containers.clear();
+    host.written.clear();
+    host.id = `${host.name.slice(-2)}r${rows.index}`;
+    ledger.rejoined(formerId, host);
+    const fresh = aNode({ id: host.id, index: ++nodeCount, state: "unknown" });
+    const { description = fail("no description"), level = 0 } = former;
+    const { dataPathAddr, status: place } = chance(sim, 0.3) ? fresh : former;
+    const object = {
+      ...fresh,
+      status: { ...fresh.status, addr: place.addr },
+      description,
+      dataPathAddr,
+      level,
+    };
+    sim.propose([
+      {
+        type: "update",
+        table: "node",
+        id: formerId,
+        set: { status: { ...former.status, state: "down", message } },
+      },
+      { type: "create", table: "node", object },
+    ]);
+    const disks = [...host.volumes];
+    const volumes = disks.map(([name, { marker }]) => ({ name, ...(marker && { marker }) }));
+    const emptyVolumes = disks.flatMap(([name, { content }]) => (content ? [] : name));
+    // The engine gets a new ID if it loses its directory.
+    const engineId = disks.length === 0 && chance(sim, 0.5) ? host.id : host.name;
+    const identity = { hostname: host.name, engineId, emptyVolumes };
+    const node = rows.node(host.id) ?? fail("the node was not created");
+    const arrival = { type: "join", isConnected: () => false } as const;
+    sim.propose(
+      planFirstReport(rows, node, { volumes, listedAfter: 0, host: identity }, arrival).actions,
+    );
+    sim.trace(`  ${host.name} is now ${host.id}`);
+  };
+  const rejoins: Steps = {
+    rejoin: [1, () => rejoin(pick(sim, sim.hosts) ?? fail("no host"))],
+    // The former managers of a restored state must join again.
+    "restore-and-rejoin": [
+      2,
+      async () => {
+        await goBack(pick(sim, saved), true);
+        const hosts = sim.hosts.filter(
+          (it) => it.isOn && !it.isCutOff && rows.node(it.id) && chance(sim, 0.7),
+        );
+        for (const host of hosts) host.agentAtMs = Number.POSITIVE_INFINITY;
+        for (const host of hosts) {
+          await Bun.sleep(sim.random.next() * RECONNECT_MS_MAX);
+          host.agentAtMs = 0;
+          if (host.isOn && !host.isCutOff && rows.node(host.id)) rejoin(host);
+        }
+      },
+    ],
+  };
   return {
     faults,
+    rejoins,
     committed(): void {
       for (const [host, atMs] of unheard) {
         const { isOpen, sinceMs } = host.session;

@@ -77,6 +77,9 @@ export type Sim = {
   count(name: string): void;
 };
 
+/** The weight and the action of each kind of step. */
+export type Steps = Record<string, [number, () => Promise<void> | void]>;
+
 export const pick = <T>({ random }: Pick<Sim, "random">, items: readonly T[]): T | undefined =>
   items[Math.floor(random.next() * items.length)];
 
