@@ -34,6 +34,31 @@ export function latestOwned(
   return owned.findLast((it) => it === own || isAlike("node", it, own));
 }
 
+/**
+ * Like `latestOwned`, but skips the snapshots of the data that a user has given up for the slot's copy since its last
+ * backup.
+ */
+export function latestOfChoice(
+  view: ClusterView,
+  snapshots: readonly Snapshot[],
+  { slot, key, nodeId = "", volumes }: Omit<BackupSlot, "nodeId"> & { nodeId?: string | undefined },
+  serviceName: string,
+): Snapshot | undefined {
+  const copies = volumes
+    .flatMap((name) => view.volume(volumeId({ nodeId, name })) ?? [])
+    .filter(({ users }) =>
+      users.some((it) => it.isChosen && it.serviceName === serviceName && it.slot === slot),
+    );
+  const isGone = (view.node(nodeId)?.status.state ?? "down") === "down";
+  // While a copy that was restored from an older snapshot is intact, a default restore undoes that.
+  const isOf = (it: Snapshot, { name, data, loss, lastBackup }: Volume) =>
+    (data !== undefined && dataOf(it, name)?.id === data.id) ||
+    ((loss !== undefined || isGone) && lastBackup?.snapshotId === shortId(it.id));
+  const fits = (it: Snapshot) =>
+    copies.every((copy) => !tagValues(it, "volume").includes(copy.name) || isOf(it, copy));
+  return latestOwned(snapshots.filter(fits), key, volumes);
+}
+
 /** Returns the latest snapshot of one volume of the slot. */
 export function latestOfVolume(snapshots: readonly Snapshot[], key: string, name: string) {
   const saved = snapshots.filter((it) => tagValues(it, "volume").includes(name));

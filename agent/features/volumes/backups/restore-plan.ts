@@ -35,7 +35,13 @@ import type { Snapshot } from "../../../../net/rpc/backup-schemas.ts";
 import { nodeName } from "../../../specs/request/lookup.ts";
 import { absentReplicas } from "./global-replicas.ts";
 import { type GuestQuery, isGuest } from "./guests.ts";
-import { latestOfVolume, latestOwned, missingSnapshot, ownersOf } from "./owners.ts";
+import {
+  latestOfChoice,
+  latestOfVolume,
+  latestOwned,
+  missingSnapshot,
+  ownersOf,
+} from "./owners.ts";
 import { orderForSharing } from "./restore-sharing.ts";
 import {
   concurrentSnapshots,
@@ -117,6 +123,7 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
     );
     const snapshot =
       chosen ??
+      latestOfChoice(view, usable, { ...replica, volumes }, Name) ??
       latestOwned(usable, replica.key, volumes) ??
       latestOwned(snapshots, replica.key, volumes);
     // planSlot judges the same volumes, so it refuses a foreign slot that is not lost.

@@ -670,3 +670,31 @@ test("an earlier restore on another node does not hide a later loss", async () =
   expect((await cluster.restore(ALL)).result).toStartWith("done");
   expect(cluster.rowsOf(1)).toEqual(["a", "b"]);
 });
+
+test("a slot that has returned to its data gets a snapshot of that, and not of the copy that it has left", async () => {
+  const cluster = aBackupCluster({});
+  cluster.write(1, "real");
+  await cluster.backUp();
+  failOver(cluster, 1, "n2");
+  cluster.write(1, "stand-in");
+  expect(await cluster.backUp({ isForced: true })).toStartWith("done");
+  cluster.setState("n1", "ready");
+  const copy = cluster.view.volume("n1.data") ?? expect.unreachable();
+  const options = { newId: "accepted", isForced: true, isAllowed: () => true };
+  cluster.apply(planAcceptance(cluster.view, copy, options).actions);
+  cluster.settle();
+  expect((await cluster.restore()).result).toStartWith("done");
+  expect([cluster.nodeOf(1), cluster.rowsOf(1)]).toEqual(["n1", ["real"]]);
+});
+
+test("a volume that is lost after the restore of an older snapshot gets that one again", async () => {
+  const cluster = aBackupCluster({ labels: { "shoal.stateful": "true" } });
+  for (const row of ["good", "bad"]) {
+    cluster.write(1, row);
+    await cluster.backUp();
+  }
+  await cluster.restore({ snapshotRef: cluster.repository[0]?.id ?? "" });
+  failOver(cluster, 1, "n2");
+  expect((await cluster.restore(ALL)).result).toStartWith("done");
+  expect(cluster.rowsOf(1)).toEqual(["good"]);
+});
