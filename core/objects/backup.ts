@@ -93,6 +93,8 @@ export type VolumeBackupDetails = {
     source?: string;
     /** For a dump that has been saved: identifies the host directories that its container writes to. */
     directories?: string;
+    /** A snapshot of this data that the cluster did not know, and which has therefore ended the history. */
+    unknownId?: string;
     /** The time of the service's latest snapshot. */
     afterMs?: UnixMs;
     /** Says which slot uses other data than its snapshots, which fails the backup. */

@@ -165,12 +165,12 @@ export function staleObstacle(copy: Volume, own: Volume | undefined): VolumeObst
   if (stale?.reason === "replaced") {
     const current = own
       ? `use the current copy (${acceptCommand(own)})`
-      : "restore a backup (shoal volume restore --all)";
+      : "bring back the node that has its newer data, restore a backup (shoal volume restore --all)";
     // The other commands would name the node that has taken over the hostname.
     const fix =
       own?.hostname === hostname
         ? current
-        : `${current}, return to this one (${acceptCommand(copy)}), or delete it (${remove} --force)`;
+        : `${current}, return to this older one (${acceptCommand(copy)}), or delete it (${remove} --force)`;
     return { ...base, text: `${text} stale (replaced)`, fix };
   }
   const user = own ? undefined : copy.users.find(({ hasLeft }) => !hasLeft);

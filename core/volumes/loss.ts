@@ -135,7 +135,7 @@ export function restoreCommand(spec: ServiceSpec | undefined, slot = 0): string 
 
 /** Describes a copy whose `loss` is set, and what to do. */
 export function describeLoss(
-  copy: Named & Pick<Volume, "loss" | "lastBackup">,
+  copy: Named & Pick<Volume, "loss" | "lastBackup" | "repository">,
   spec?: ServiceSpec,
   slot = 0,
 ) {
@@ -148,7 +148,11 @@ export function describeLoss(
     const fix = `${disk}or fetch its dump with "${command} --snapshot ${lastBackup.snapshotId}", start the task with "${acceptCommand(copy)}", and load the dump (shoal help backups)`;
     return { text, fix };
   }
-  const restore = lastBackup && loss !== "returned" ? `restore it with "${command}", ` : "";
+  // The snapshots from before an acceptance are of other data.
+  const earlier =
+    copy.repository && spec ? `choose a snapshot from "shoal volume snapshots ${spec.Name}", ` : "";
+  const restore =
+    loss === "returned" ? "" : lastBackup ? `restore it with "${command}", ` : earlier;
   const rest = loss === "missing" ? "start without the data" : "keep it as it is now";
   return {
     text,

@@ -67,6 +67,19 @@ function outageOf(context: CheckContext, node: OverviewNode): Finding | undefine
   }
   if (isUnreachable(node)) {
     const isDown = state === "down";
+    const namesakes = [...context.nodes.values()].filter(
+      (it) => it.name === name && it.id !== node.id,
+    );
+    const removal = `run "docker node rm ${namesakes.length > 0 ? node.id : name}"${node.role === "manager" ? " after demoting it" : ""}`;
+    if (isDown && namesakes.some((it) => it.addr === node.addr && it.state === "ready"))
+      return {
+        ...base,
+        kind: "node-down",
+        severity: "warning",
+        title: `The former entry of ${name} is down`,
+        reason: "A host with its name and address has joined as another node",
+        remedy: `Once no slot waits for it, ${removal}`,
+      };
     return {
       ...base,
       kind: "node-down",
@@ -75,7 +88,7 @@ function outageOf(context: CheckContext, node: OverviewNode): Finding | undefine
       reason: isDown
         ? "The node does not respond to the managers. Its tasks are rescheduled where possible"
         : `The node does not respond to the managers, and its tasks get no requests. ${whyNotRescheduled(message)}`,
-      remedy: `${node.role === "manager" ? unlockHint(context) : ""}Check the host, its network and its agent. If it is gone for good, run "docker node rm ${name}"${node.role === "manager" ? " after demoting it" : ""}`,
+      remedy: `${node.role === "manager" ? unlockHint(context) : ""}Check the host, its network and its agent. If it is gone for good, ${removal}`,
     };
   }
   if (!node.isEngineDown) return undefined;

@@ -120,9 +120,11 @@ async function backUpSlot(deps: DriverDeps, run: Run, slot: BackupSlot): Promise
   const { policy, serviceName, serviceId, current } = run.operation.details;
   const name = nameOf(run, slot);
   if (!current) await openRepository(deps, run, slot);
-  const { saved, missing } = run.operation.details.current ?? {};
+  const { saved, missing, unknownId } = run.operation.details.current ?? {};
   let text = saved ?? (await saveAndRecord(deps, run, slot));
   if (missing) throw refusal(`${text}, but old snapshots were kept, because ${missing}`);
+  if (unknownId)
+    text += ` (the earlier snapshots stay, because this cluster has no record of ${unknownId}: if the hosts have gone back to an earlier state, restore that with --snapshot)`;
   text += await applyRetention(deps, run, slot).catch((error: unknown) => {
     if (!(error instanceof ClusterError)) throw error;
     throw refusal(`${text}, but old snapshots were not removed: ${error.message}`);

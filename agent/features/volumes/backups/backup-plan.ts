@@ -21,6 +21,7 @@ import {
   concurrentSnapshots,
   dataOf,
   dumpSourceOf,
+  isComplete,
   isDump,
   tagValue,
   tagValues,
@@ -109,6 +110,7 @@ export function planSnapshot(
   const users = forced.map((it) => ({ serviceName, slot: it.slot }));
   const isUpToDate = keepsMarkers(view, slot.nodeId);
   let hasForked = false;
+  let unknownId: string | undefined;
   const data = copies.map((copy) => {
     if (users.length > 0) chooseCopy(view, edits, copy, users);
     const isUnreported = view.node(copy.nodeId)?.unreportedSinceMs !== undefined;
@@ -122,7 +124,10 @@ export function planSnapshot(
     // The cluster from which this one has restored the data may go on with it.
     const last = snapshots.findLast((it) => dataOf(it, copy.name)?.id === known?.id);
     const isForeign = last && ![clusterId, ""].includes(tagValue(last, "cluster"));
-    const isKept = known && !isOvertaken && !isForeign && !isTaken && !isSuspect;
+    const isTrusted = known && !isOvertaken && !isForeign && !isTaken && !isSuspect;
+    const unknown = isTrusted ? unknownSnapshot(view, edits.get(copy), snapshots) : undefined;
+    unknownId ??= unknown && shortId(unknown.id);
+    const isKept = isTrusted && !unknown;
     hasForked ||= !isKept;
     return { name: copy.name, ...(isKept ? known : edits.setData(copy, newId)) };
   });
@@ -131,7 +136,26 @@ export function planSnapshot(
   const afterMs = own.at(-1)?.atMs ?? 0;
   const { TaskTemplate } = runningServiceOf(view, service, slot).spec;
   const dump = policy.dump === undefined ? {} : { source: dumpSourceOf(TaskTemplate, policy.dump) };
-  return { current: { ...missing, ...dump, owners, data, afterMs }, actions: edits.actions() };
+  const current = { ...missing, ...dump, ...(unknownId && { unknownId }), owners, data, afterMs };
+  return { current, actions: edits.actions() };
+}
+
+/**
+ * Returns a snapshot of the copy's data of which the cluster knows nothing. If the managers have gone back in time
+ * together with the disk, as in a virtual machine's snapshot, that is the only trace of the later writes.
+ */
+function unknownSnapshot(
+  view: ClusterView,
+  copy: Pick<Volume, "name" | "data" | "lastBackup"> | undefined,
+  snapshots: readonly Snapshot[],
+): Snapshot | undefined {
+  const { name = "", data, lastBackup } = copy ?? {};
+  const last = snapshots.findLast((it) => isComplete(it) && dataOf(it, name)?.id === data?.id);
+  if (!last || view.operation(tagValue(last, "operation"))) return undefined;
+  // Another service may have saved the copy since.
+  const isKnown =
+    lastBackup?.snapshotId === shortId(last.id) || (lastBackup?.atMs ?? 0) > last.atMs;
+  return isKnown ? undefined : last;
 }
 
 const sharingHint = (copy: Volume | undefined) =>

@@ -131,3 +131,20 @@ test("a dump from another host directory expires none from the former one", asyn
   }
   expect(counts).toEqual([1, 1, 2, 2]);
 });
+
+test("a cluster that has gone back together with its disk expires none of the later snapshots", async () => {
+  const { backUp, repository, view, apply } = aBackupCluster({
+    labels: { "shoal.backup.keep": "last=1" },
+  });
+  await backUp();
+  const { lastBackup = expect.unreachable() } = view.volume("n1.data") ?? {};
+  await backUp();
+  const later = repository.map(({ id }) => id);
+  apply([
+    { type: "update", table: "volume", id: "n1.data", set: { lastBackup } },
+    ...view.operations().map(({ id }): StoreAction => ({ type: "remove", table: "operation", id })),
+  ]);
+  expect(await backUp()).toMatch(/^done.*has no record of 00000004/);
+  expect(await backUp()).not.toContain("no record");
+  expect(repository.map(({ id }) => id)).toEqual([...later, expect.any(String)]);
+});
