@@ -32,7 +32,11 @@ export function operationDrivers(
       const local = queryHandlers(host, member);
       const nodes = { selfId: member.identity.nodeId, local, sessionOf: parts.rpc.sessionOf };
       const params = { name: details.name, operationId };
-      await driveRemoval(run, () => askNode(nodes, details.nodeId, "volume-remove", params));
+      await driveRemoval(
+        run,
+        () => askNode(nodes, details.nodeId, "volume-remove", params),
+        (nodeId) => askNode(nodes, nodeId, "volumes-here", { name: details.name, hasMarker: true }),
+      );
     },
   };
 }

@@ -46,6 +46,17 @@ export function isContinuedBy(view: ClusterView, old: Volume, current: Volume): 
   return !hasDataIdentity(view) || (old.data !== undefined && old.data.id === current.data?.id);
 }
 
+const currentCopies = (view: ClusterView, { name }: Volume) =>
+  view
+    .volumesByName(name)
+    .filter(
+      ({ stale, nodeId }) => !stale && (view.node(nodeId)?.status.state ?? "down") !== "down",
+    );
+
+/** Returns the copy that makes this one spare. */
+export const successorOf = (view: ClusterView, old: Volume) =>
+  currentCopies(view, old).find((it) => isContinuedBy(view, old, it));
+
 /** Returns why deleting the copy may destroy the last copy of some data, or undefined if it cannot. */
 export function removalRisk(view: ClusterView, volume: Volume): string | undefined {
   const { stale, loss } = volume;
@@ -54,9 +65,8 @@ export function removalRisk(view: ClusterView, volume: Volume): string | undefin
   if (isScrap(volume)) return undefined;
   if (!view.node(volume.nodeId) && !stale)
     return "its node was removed, and this record is the only trace of the data; add --force to delete the record";
-  const isUp = ({ nodeId }: Volume) => (view.node(nodeId)?.status.state ?? "down") !== "down";
-  const current = view.volumesByName(volume.name).filter((it) => !it.stale && isUp(it));
-  if (current.some((it) => isContinuedBy(view, volume, it))) return undefined;
+  if (successorOf(view, volume)) return undefined;
+  const current = currentCopies(view, volume);
   const user = currentUsers(view, volume).find(({ hasLeft }) => !hasLeft);
   let risk = "it is not a stale copy, so its data may exist nowhere else";
   if (stale && current.length === 0) risk = "it is stale, but no node has a current copy";

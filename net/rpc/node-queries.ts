@@ -27,9 +27,12 @@ export const NODE_QUERIES = {
     timeoutMs: 4_000,
     fanOut: { method: "use", emptyResult: { tasks: [] }, cacheMs: 2_000 },
   },
-  /** Returns the sizes and standalone containers of the node's named volumes, or only of the volume `name`. */
+  /**
+   * Returns the sizes and standalone containers of the node's named volumes, or only of the volume `name`. `hasMarker`
+   * adds the marker.
+   */
   "volumes-here": {
-    params: z.object({ name: volumeName.exactOptional() }),
+    params: z.object({ name: volumeName.exactOptional(), hasMarker: z.boolean().exactOptional() }),
     result: volumeDetails,
     timeoutMs: 4_000,
     fanOut: { method: "volumes", emptyResult: { volumes: [] } },

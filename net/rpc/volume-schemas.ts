@@ -57,6 +57,7 @@ export const volumeDetails = z.object({
         name: volumeName,
         sizeBytes: count.exactOptional(),
         isMeasuring: z.literal(true).exactOptional(),
+        marker: volumeMarker.exactOptional(),
         containers: z.array(detail).max(CONTAINER_NAMES_MAX),
       }),
     )

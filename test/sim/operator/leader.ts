@@ -39,7 +39,8 @@ export function createLeader(
     move: (run) => driveMove(run, { nodes: storage.nodes, nowMs }),
     backup: (run) => driveBackup(backupDeps, run),
     restore: (run) => driveRestore(backupDeps, run),
-    removal: (run) => driveRemoval(run, () => storage.remove(run.operation.details)),
+    removal: (run) =>
+      driveRemoval(run, () => storage.remove(run.operation.details), storage.inspect),
     retire: (run) =>
       retireNode(run, {
         random,

@@ -2,7 +2,10 @@
 import type { SnapshotQuery } from "../../../agent/features/volumes/backups/former-names.ts";
 import type { SendJob } from "../../../agent/features/volumes/backups/job-client.ts";
 import { incompleteTags, tagValue } from "../../../agent/features/volumes/backups/snapshot-tags.ts";
-import type { AskToRemove } from "../../../agent/features/volumes/inventory/removal-driver.ts";
+import type {
+  AskToInspect,
+  AskToRemove,
+} from "../../../agent/features/volumes/inventory/removal-driver.ts";
 import type { MoveNodes } from "../../../agent/features/volumes/move/nodes.ts";
 import { ClusterError, refusal } from "../../../core/errors.ts";
 import type { VolumeCopy } from "../../../core/objects/volume.ts";
@@ -221,9 +224,20 @@ export function createStorage(sim: Sim, ledger: Ledger) {
     return { result: { state: "removed" } };
   };
 
+  const inspect: AskToInspect = async (nodeId) => {
+    const host = sim.hosts.find(({ id }) => id === nodeId);
+    if (!host?.session.isOpen) return { problem: "it is not connected" };
+    const volumes = [...host.volumes].map(([name, { marker }]) => ({
+      name,
+      containers: [],
+      ...(marker && { marker }),
+    }));
+    return { result: { volumes } };
+  };
+
   const list = (query: SnapshotQuery) =>
     runJob(sim.hosts[0] ?? fail("no host"), { type: "list", ...query, shouldPrepare: false })
       .snapshots ?? [];
 
-  return { send, nodes, remove, list, forced };
+  return { send, nodes, remove, inspect, list, forced };
 }

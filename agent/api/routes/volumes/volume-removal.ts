@@ -5,10 +5,20 @@ import { volumeLock } from "../../../../core/objects/operation.ts";
 import { taskName } from "../../../../core/objects/task.ts";
 import type { Volume } from "../../../../core/objects/volume.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
-import { nodeLevel, requireLevel, VOLUMES_LEVEL } from "../../../../core/store/levels.ts";
+import {
+  hasDataIdentity,
+  nodeLevel,
+  requireLevel,
+  VOLUMES_LEVEL,
+} from "../../../../core/store/levels.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { locksOf } from "../../../../core/inventory/reports.ts";
-import { currentUsers, removalObstacle, removalRisk } from "../../../../core/inventory/usage.ts";
+import {
+  currentUsers,
+  removalObstacle,
+  removalRisk,
+  successorOf,
+} from "../../../../core/inventory/usage.ts";
 import { standInsOf } from "../../../specs/stacks/image-volumes.ts";
 import { isServiceInScope, isTaskInScope, scopedView } from "../../authz/stack-scope.ts";
 import { currentCaller, isStackInScope, requireAdmin } from "../../request/caller.ts";
@@ -40,9 +50,16 @@ export async function startRemoval(context: ApiContext, request: CopyRequest): P
         throw refusal(message);
       }
       const by = currentCaller()?.name;
+      const isSpare = !request.isForced && hasDataIdentity(view);
+      const successor = isSpare ? successorOf(view, volume) : undefined;
       const object = {
         id,
-        details: { kind: "removal", nodeId, name } as const,
+        details: {
+          kind: "removal",
+          nodeId,
+          name,
+          ...(successor && { successorId: successor.nodeId }),
+        } as const,
         title: `delete volume ${name} on ${hostname}`,
         state: "running" as const,
         message: `Deleting volume ${name} on ${hostname}`,

@@ -1,9 +1,12 @@
 /** Drives the operation that deletes one copy of a volume. Its lock and fence keep operations and tasks away. */
 import { refusal } from "../../../../core/errors.ts";
+import type { NodeId } from "../../../../core/ids.ts";
 import type { RemovalDetails } from "../../../../core/objects/volume-removal.ts";
 import { volumeId } from "../../../../core/objects/volume.ts";
 import { removalObstacle } from "../../../../core/inventory/usage.ts";
+import { LOSS_TEXTS, lossOf } from "../../../../core/volumes/loss.ts";
 import type { QueryResult } from "../../../../net/rpc/node-queries.ts";
+import { waitUntil } from "../../../../net/wait.ts";
 import type { OperationRun } from "../../../manager/operation-runner.ts";
 
 /** How long the node may be unreachable, as during an election or a restart of its agent. */
@@ -14,9 +17,14 @@ export type AskToRemove = () => Promise<
   { result: QueryResult<"volume-remove"> } | { problem: string }
 >;
 
+export type AskToInspect = (
+  nodeId: NodeId,
+) => Promise<{ result: QueryResult<"volumes-here"> } | { problem: string }>;
+
 export async function driveRemoval(
   run: OperationRun<RemovalDetails>,
   ask: AskToRemove,
+  inspect: AskToInspect,
 ): Promise<void> {
   const { name, nodeId } = run.operation.details;
   const id = volumeId({ nodeId, name });
@@ -30,6 +38,7 @@ export async function driveRemoval(
   });
   // The API has checked this too, but before the fence was in place.
   if (obstacle) throw refusal("a task or slot has just been assigned to it");
+  if (!isNodeRemoved) await requireSuccessor(run, inspect);
   run.cancelled.throwIfAborted();
   if (!isNodeRemoved) await deleteOnNode(run, ask);
   await run.commit((view) => ({
@@ -39,6 +48,31 @@ export async function driveRemoval(
       : `Deleted volume ${name} on ${hostname}`,
     actions: view.volume(id) ? [{ type: "remove", table: "volume", id }] : [],
   }));
+}
+
+/** The current copy may have been pruned or replaced since its node last reported. */
+async function requireSuccessor(
+  run: OperationRun<RemovalDetails>,
+  inspect: AskToInspect,
+): Promise<void> {
+  const { name, successorId: nodeId } = run.operation.details;
+  if (nodeId === undefined) return;
+  const { marker: expected, hostname = nodeId } =
+    run.read((view) => view.volume(volumeId({ nodeId, name }))) ?? {};
+  const wait = { periodMs: RETRY_MS, timeoutMs: UNREACHABLE_MS_MAX, signal: run.cancelled };
+  const response = await waitUntil(
+    wait,
+    () => inspect(nodeId),
+    (it) => "result" in it,
+  );
+  const advice = "add --force to delete this one anyway";
+  if ("problem" in response)
+    throw refusal(
+      `cannot check the current copy on ${hostname}: ${response.problem}; try again, or ${advice}`,
+    );
+  const found = response.result.volumes.find((it) => it.name === name);
+  const loss = lossOf(expected, found && { marker: found.marker });
+  if (loss) throw refusal(`its current copy on ${hostname} ${LOSS_TEXTS[loss]}; ${advice}`);
 }
 
 /** A deletion cannot be undone, so a cancellation is ignored from here on. */

@@ -5,6 +5,7 @@ import type { QueryParams, QueryResult } from "../../../../net/rpc/node-queries.
 import { CONTAINER_NAMES_MAX, DETAIL_LENGTH_MAX } from "../../../../net/rpc/volume-schemas.ts";
 import { within } from "../../../../net/wait.ts";
 import type { Engine } from "../../../platform/engine/client.ts";
+import { DISK_MARKERS } from "../../../platform/engine/volume-markers.ts";
 import type { Logger } from "../../../platform/host/logger.ts";
 import { listLocalVolumes, listVolumeContainers, selectVolumes } from "./local-volumes.ts";
 import { createSizes } from "./sizes.ts";
@@ -27,7 +28,7 @@ export function createVolumeQueries(engine: Engine, log: Logger): VolumeQueries 
   /** The deletion of each operation. Its result is kept for a while, because the leader polls for it. */
   const removals = new Map<string, Promise<Removal>>();
   return {
-    inspect: async ({ name }) => {
+    inspect: async ({ name, hasMarker }) => {
       const [all, containers] = await Promise.all([
         listLocalVolumes(engine),
         listVolumeContainers(engine),
@@ -37,11 +38,13 @@ export function createVolumeQueries(engine: Engine, log: Logger): VolumeQueries 
       const volumes = await selectVolumes(engine, matching);
       const paths = volumes.flatMap(({ path }) => path ?? []);
       const measured = await sizes.of(paths, WAIT_MS);
+      const marker = hasMarker && volumes[0] && (await DISK_MARKERS.read(volumes[0].location));
       const standalone = containers.filter(({ isTask }) => !isTask);
       return {
         volumes: volumes.map((volume) => ({
           name: volume.name,
           ...measured.get(volume.path ?? ""),
+          ...(marker && { marker }),
           containers: standalone
             .filter((container) => container.volumes.includes(volume.name))
             .slice(0, CONTAINER_NAMES_MAX)
