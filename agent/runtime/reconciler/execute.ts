@@ -3,6 +3,8 @@
  * it can be repeated after an interruption. The reconciler learns a step's effect by inspecting the container
  * afterwards; the returned outcome only explains a failure.
  */
+import { STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
+import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import { unreachable } from "../../../core/assert.ts";
 import { ClusterError, hasReason, invalid, refusal } from "../../../core/errors.ts";
 import type { Task } from "../../../core/objects/task.ts";
@@ -210,7 +212,8 @@ async function prepare(deps: ExecuteDeps, input: ExecuteInput): Promise<StepResu
   if (containerId === undefined) {
     await requireVolumes(docker, task, input);
     files.write(step.taskId, plan.files);
-    for (const volume of plan.volumes) warning = (await createVolume(docker, volume)) ?? warning;
+    for (const volume of plan.volumes)
+      warning = (await createVolume(docker, task, volume)) ?? warning;
     const body = await takeOverAnonymousVolumes(docker, task, plan.body);
     if (deps.projectFiles && plan.projectMounts.length > 0) {
       const prepared = deps.projectFiles.prepare(plan.projectMounts);
@@ -244,9 +247,13 @@ async function requireVolumes(
  * volume, and shoal never deletes data to fix the difference. The warning omits the options' values, which may contain
  * passwords.
  */
-async function createVolume(docker: Docker, volume: VolumeBody): Promise<string | undefined> {
+async function createVolume(
+  docker: Docker,
+  task: Task,
+  volume: VolumeBody,
+): Promise<string | undefined> {
   const { Name, DriverOpts: requested = {} } = volume;
-  const hint = `to get a new volume, use another name or run "docker volume rm ${Name}" on this node`;
+  const hint = `to get a new volume, use another name, or delete this one with "docker volume rm ${Name}" on this node`;
   let actual: Record<string, string>;
   try {
     actual = await docker.createVolume(volume);
@@ -255,7 +262,16 @@ async function createVolume(docker: Docker, volume: VolumeBody): Promise<string 
     if (!(error instanceof ClusterError) || error.details["status"] !== 409) throw error;
     throw new ClusterError("docker", `${error.message}: ${hint}`);
   }
-  if (Object.keys(requested).length === 0) return undefined;
+  // Without the stack's label, the volume is external, and its options are its owner's choice.
+  const isStillInMemory =
+    actual["type"] === "tmpfs" &&
+    requested["type"] !== "tmpfs" &&
+    (volume.Labels?.[STACK_LABEL] ?? requested["device"]) !== undefined;
+  if (isStillInMemory && task.serviceLabels[STATEFUL_LABEL] === "true")
+    throw invalid(
+      `existing volume ${Name} is a tmpfs, which loses its data when the task stops: ${hint}`,
+    );
+  if (Object.keys(requested).length === 0 && !isStillInMemory) return undefined;
   const keys = new Set([...Object.keys(requested), ...Object.keys(actual)]);
   const differing = [...keys].filter((key) => requested[key] !== actual[key]).sort();
   if (differing.length === 0) return undefined;

@@ -135,7 +135,8 @@ type Named = Pick<ServiceSpec, "Name" | "TaskTemplate">;
  */
 export function checkFormerVolumes(view: ClusterView, spec: ServiceSpec): string[] {
   const stack = spec.Labels?.[STACK_LABEL];
-  if (stack === undefined || imageVolumePaths(spec.TaskTemplate).length === 0) return [];
+  if (stack === undefined || imageVolumePaths(spec.TaskTemplate).length + namesOf(spec).size === 0)
+    return [];
   for (const { serviceName: Name, serviceLabels, spec: TaskTemplate } of endingTasks(view)) {
     const isFormer = Name !== spec.Name && !view.serviceByName(Name);
     if (isFormer && serviceLabels[STACK_LABEL] === stack && serviceLabels[STATEFUL_LABEL])
@@ -155,11 +156,38 @@ export function checkFormerVolumes(view: ClusterView, spec: ServiceSpec): string
   });
 }
 
+/** Maps the names of the writable volumes that contain the service's own to what they are in its first slot. */
+function namesOf({ Name, TaskTemplate }: Named): Map<string, string> {
+  const task = {
+    id: "",
+    serviceId: "",
+    serviceName: Name,
+    serviceLabels: {},
+    slot: 1,
+    spec: TaskTemplate,
+  };
+  const expanded = volumesOf(task);
+  return new Map(
+    localVolumeMounts(TaskTemplate).flatMap(({ name, isWritable }, at) =>
+      isWritable && name.includes(".Service.Name")
+        ? [[name, expanded[at]?.name ?? name] as const]
+        : [],
+    ),
+  );
+}
+
 function refuseEmptyTwin(spec: Named, former: Named): void {
   // The command may contain the service's name.
   const imageOf = ({ TaskTemplate }: Named) =>
     programOf({ ContainerSpec: { Image: TaskTemplate.ContainerSpec.Image } });
   if (imageOf(spec) !== imageOf(former)) return;
+  const [wanted, had] = [namesOf(spec), namesOf(former)];
+  for (const [template, name] of had) {
+    if ((wanted.get(template) ?? name) === name) continue;
+    throw refusal(
+      `service ${spec.Name} would start empty, because the name of its volume ${template} changes with its own: mount ${name} by name, or remove ${former.Name} first to start empty`,
+    );
+  }
   const taken = targetsOf(former);
   for (const path of imageVolumePaths(spec.TaskTemplate)) {
     const { name } =

@@ -251,6 +251,23 @@ function refuseLocalNamesake(view: ClusterView, spec: ServiceSpec, service?: Ser
       `volume ${name} exists on the disk of ${copy.hostname}, where its new driver options would have no effect: give the new volume another name, and copy the data`,
     );
   }
+  for (const { name, device } of localVolumeMounts(spec.TaskTemplate)) {
+    const before = former.find((it) => it.name === name);
+    if (device === undefined || before?.device === device || !(before ?? isStateful(spec)))
+      continue;
+    const copy = view
+      .volumesByName(name)
+      .find(
+        ({ nodeId, hasDevice, directory }) =>
+          view.node(nodeId) &&
+          hasDataIdentity(view) &&
+          (!hasDevice || (directory?.path ?? before?.device ?? device) !== device),
+      );
+    if (copy)
+      throw refusal(
+        `volume ${name} exists on ${copy.hostname} with other storage than ${device}, and would keep that: give the new volume another name, and copy the data`,
+      );
+  }
 }
 
 function validateTaskSpec(template: TaskSpec): void {

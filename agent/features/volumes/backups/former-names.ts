@@ -25,13 +25,13 @@ export function snapshotQuery(view: ClusterView, { spec }: Service): SnapshotQue
   return { tags: tagsOf(spec.Name), ...(former.length > 0 ? { alternatives } : {}) };
 }
 
-/** Gives the service those snapshots of its former names that have exactly a slot's volumes, and drops the others. */
+/** Gives the service those snapshots of its former names that have only a slot's volumes, and drops the others. */
 export function adoptSnapshots(service: Service, listed: readonly Snapshot[]): Snapshot[] {
   const { Name } = service.spec;
   return listed.flatMap((snapshot) => {
     if (tagValue(snapshot, "service") === Name) return snapshot;
     const volumes = backedUpVolumes(service, Number(tagValue(snapshot, "slot")));
-    if (tagValues(snapshot, "volume").join() !== volumes.join()) return [];
+    if (!tagValues(snapshot, "volume").every((name) => volumes.includes(name))) return [];
     const tags = snapshot.tags.map((tag) => (tag.startsWith("service=") ? `service=${Name}` : tag));
     return { ...snapshot, tags };
   });

@@ -464,3 +464,22 @@ test("a rollback does not leave a volume that an update has used before a later 
   deploy({ db: db("b:/data", on("n1"), "ok:2") }, options);
   expect(dataInUse(s.view, s.live("s_db"))).toEqual(["s_b"]);
 });
+
+test("a renamed service does not start on a new volume that is named after it", () => {
+  const volumes = { a: { name: "{{.Service.Name}}-{{.Task.Slot}}" } };
+  deploy({ db: db() }, { volumes });
+  expect(() => deploy({ pg: db() }, { volumes })).toThrow("mount s_db-1 by name");
+});
+
+test("a volume that exists cannot get another device under its name", () => {
+  const at = (device: string) => ({
+    volumes: { a: { driver_opts: { type: "none", o: "bind", device } } },
+  });
+  deploy({ db: db() }, at("/mnt/a"));
+  const directory = { path: "/mnt/a", id: "a", parents: [], isLocal: true };
+  for (const { id } of s.view.volumes())
+    s.apply([{ type: "update", table: "volume", id, set: { hasDevice: true, directory } }]);
+  expect(() => deploy({ db: db() }, at("/mnt/b"))).toThrow("other storage than /mnt/b");
+  deploy({ db: db() });
+  deploy({ db: db() }, at("/mnt/a"));
+});

@@ -34,6 +34,7 @@ function setUp(task: Task, failure?: Error) {
     removeContainer: (id) => call(`remove ${id}`),
     createVolume: async (body) => {
       await call(`volume ${body.Name}`);
+      if (body.Name === "memory") return { type: "tmpfs", device: "tmpfs" };
       return { type: "nfs", device: ":/a", o: "password=hunter2" };
     },
   };
@@ -109,6 +110,19 @@ describe("executeStep()", () => {
     const mount = { Type: "volume", Source: "data", Target: "/data", VolumeOptions };
     return aTask("t1", { container: { Mounts: [mount] } });
   };
+
+  test("a stateful task does not start on a tmpfs that its stack no longer asks for", async () => {
+    const VolumeOptions = { Labels: { "com.docker.stack.namespace": "s" } };
+    const mount = { Type: "volume", Source: "memory", Target: "/data", VolumeOptions };
+    const task = aTask("t1", {
+      container: { Mounts: [mount] },
+      serviceLabels: { "shoal.stateful": "true" },
+    });
+    expect(await setUp(task).run(prepare)).toMatchObject({
+      isFatal: true,
+      message: expect.stringContaining("is a tmpfs"),
+    });
+  });
 
   test("an existing volume with other options is used, with a warning that names them", async () => {
     const outcome = await setUp(withVolume({ type: "nfs", device: ":/b" })).run(prepare);
