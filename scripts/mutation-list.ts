@@ -6,7 +6,7 @@ export type Mutation = {
   /** The simulator that must detect the bug. */
   simulator: "raft" | "cluster";
   /** Restricts the seeds to one fault profile (test/sim/cluster/faults.ts). */
-  profile?: ProfileName | "operator" | "lost-state";
+  profile?: ProfileName | "operator" | "lost-state" | "verdicts";
   file: string;
   /** The text to replace. It must occur exactly once in the file. */
   find: string;

@@ -6,6 +6,7 @@
  * --profile: inject only one kind of fault, such as `silences` (test/sim/cluster/faults.ts)
  *   or, with `operator`, run the simulator of commands and accidents (test/sim/operator)
  *   or, with `lost-state`, the same with restored states and forced clusters
+ *   or, with `verdicts`, the same with routes, to check deployments and alerts
  * --first: stop at the first violation
  * --processes: the number of processes that share the seeds (default 2)
  *
@@ -35,7 +36,7 @@ const { values } = parseArgs({
   },
 });
 
-const PROFILES = [...PROFILE_NAMES, "operator", "lost-state"] as const;
+const PROFILES = [...PROFILE_NAMES, "operator", "lost-state", "verdicts"] as const;
 const profile = PROFILES.find((name) => name === values.profile);
 if (values.profile !== undefined && !profile) {
   console.error(`Unknown --profile "${values.profile}": choose from ${PROFILES.join(", ")}`);
@@ -45,6 +46,7 @@ if (values.profile !== undefined && !profile) {
 function simulate(options: { seed: number; trace?: (line: string) => void }): Result {
   if (profile === "operator") return simulateOperator(options);
   if (profile === "lost-state") return simulateOperator({ ...options, losesState: true });
+  if (profile === "verdicts") return simulateOperator({ ...options, hasRoutes: true });
   return simulateCluster({ ...options, ...(profile ? { profile } : {}) });
 }
 

@@ -14,19 +14,13 @@ export function queryHandlers(host: NodeHost, member: Member): QueryHandlers {
   const engine = createEngine(engineSocket);
   return {
     "use-here": async ({ past }) => {
-      const [local, proxy, mesh] = await Promise.all([
+      const [local, proxy] = await Promise.all([
         member.local.use(past),
-        // A proxy or a mesh that hangs must not hide the usage.
+        // A proxy that hangs must not hide the usage.
         member.local.askMesh("proxy-metrics", MESH_TIMEOUT_MS).catch(() => undefined),
-        member.local.askMesh("status", MESH_TIMEOUT_MS).catch(() => undefined),
       ]);
       const failingRoutes = proxy?.metrics?.failing?.slice(0, FAILING_ROUTES_MAX) ?? [];
-      const meshProblem = mesh?.hasConflicts ? undefined : mesh?.lastError;
-      const usage = {
-        ...local,
-        ...(failingRoutes.length > 0 && { failingRoutes }),
-        ...(meshProblem !== undefined && { meshProblem }),
-      };
+      const usage = { ...local, ...(failingRoutes.length > 0 && { failingRoutes }) };
       const { notAfterMs, failure } = member.certificates.status() ?? {};
       if (notAfterMs === undefined) return usage;
       return {

@@ -22,6 +22,8 @@ export type OverviewNode = {
   engine: string;
   /** True if the node is connected but its Docker Engine is down. Otherwise absent. */
   isEngineDown?: true;
+  /** Why the node cannot configure its overlay networks and published ports. */
+  meshProblem?: string;
   /** True from the start of a host shutdown until the host is back. Otherwise absent. */
   isShutDown?: true;
   /** When the node's state, spec or description last changed. Absent in version 0.2.0. */
@@ -69,8 +71,10 @@ export type OverviewService = {
   /** A node that is not ready, and that a task or the next scheduled run is waiting for. */
   awaitedNodeId?: string;
   repeatedExits?: RepeatedExits;
-  /** Present if a task does not listen on a route's port. `isDown` means that a route reaches no task at all. */
-  closedRoute?: { text: string; isDown: boolean };
+  /** Present if a task does not serve a route. `isDown` means that none does, and `isUncertain` that it may yet. */
+  closedRoute?: { text: string; remedy: string; isDown: boolean; isUncertain?: true };
+  /** Present unless the tasks run as desired and get their traffic. It is the reason, if one is known. */
+  notServing?: string;
   /** True if the service has a previous spec to roll back to. */
   canUndo: boolean;
   /** The failed tasks in the task history, newest first. */

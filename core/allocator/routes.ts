@@ -1,12 +1,18 @@
 /** Stores the HTTP routes that each service holds (agent/features/ingress/routes/DESIGN.md). */
 import { routeName } from "../ingress/labels.ts";
 import { grantRoutes } from "../ingress/ownership.ts";
-import { isListening, originalPortsOf } from "../ingress/ports.ts";
+import {
+  distinctTargets,
+  originalTargetsOf,
+  servesTarget,
+  targetKey,
+  targetsOf,
+} from "../ingress/ports.ts";
 import type { ServiceRouting } from "../objects/ingress.ts";
 import type { Service } from "../objects/service.ts";
 import { isTaskDead } from "../objects/task.ts";
 import { isFull, type PlanDraft, updateService, updateTask } from "../placement/plan-draft.ts";
-import { declaredPortsOf, followsRoutes, isReady } from "../placement/route-health.ts";
+import { declaredTargetsOf, followsRoutes, isReady } from "../placement/route-health.ts";
 import { shouldRun } from "../placement/slot.ts";
 import { isOutdated } from "../placement/task-dirty.ts";
 import { clusterLevel, READINESS_LEVEL } from "../store/levels.ts";
@@ -32,22 +38,24 @@ export function allocateRoutes(draft: PlanDraft): void {
   }
 }
 
-/** Keeps a route on its former port while more tasks listen only there than listen on the new one. */
+/** Keeps a route on its former port and protocol while more tasks serve only those than serve the new ones. */
 function withWorkingPorts(
   view: ClusterView,
   service: Service,
   wanted: ServiceRouting,
 ): ServiceRouting {
   const held = new Map(service.routing?.routes.map((route) => [routeName(route), route]));
-  const isChanged = wanted.routes.some((it) => it.port !== (held.get(routeName(it)) ?? it).port);
-  if (!isChanged || declaredPortsOf(service).length === 0) return wanted;
+  const isChanged = wanted.routes.some(
+    (it) => targetKey(it) !== targetKey(held.get(routeName(it)) ?? it),
+  );
+  if (!isChanged || declaredTargetsOf(service).length === 0) return wanted;
   const ready = view.tasksByService(service.id).filter((task) => isReady(view, task));
   if (!ready.every((task) => followsRoutes(view, task))) return wanted;
   const routes = wanted.routes.map((route) => {
     const { port, protocol } = held.get(routeName(route)) ?? route;
-    const moved = ready.filter((task) => isListening(task, route.port));
+    const moved = ready.filter((task) => servesTarget(task, route));
     const behind = ready.filter(
-      (task) => isListening(task, port) && !isListening(task, route.port),
+      (task) => servesTarget(task, { port, protocol }) && !servesTarget(task, route),
     );
     return behind.length > moved.length ? { ...route, port, protocol } : route;
   });
@@ -64,16 +72,15 @@ function announcePorts(
   const { view } = draft;
   if (clusterLevel(view) < READINESS_LEVEL) return;
   const { routes = [], hasFormerPort } = routing ?? {};
-  const former = hasFormerPort ? routes.map(({ port }) => port) : [];
-  const ports = [...declaredPortsOf(service), ...former];
+  const targets = [...declaredTargetsOf(service), ...(hasFormerPort ? routes : [])];
   for (const task of view.tasksByService(service.id)) {
-    if (task.specVersion === service.specVersion && !task.routedPorts) continue;
+    if (task.specVersion === service.specVersion && !task.routeTargets) continue;
     if (!shouldRun(task) || isTaskDead(task.status.state) || task.status.state === "new") continue;
     // The successor of an outdated task needs to know whether that has served its own routes.
-    const own = isOutdated(service, task) ? originalPortsOf(task) : [];
-    const routedPorts = [...new Set([...ports, ...own])].sort((a, b) => a - b);
-    if ((task.routedPorts ?? originalPortsOf(task)).join() === routedPorts.join()) continue;
+    const own = isOutdated(service, task) ? originalTargetsOf(task) : [];
+    const routeTargets = distinctTargets([...targets, ...own]);
+    if (JSON.stringify(targetsOf(task)) === JSON.stringify(routeTargets)) continue;
     if (isFull(draft)) return;
-    updateTask(draft, task, { routedPorts });
+    updateTask(draft, task, { routeTargets });
   }
 }

@@ -390,5 +390,5 @@ const TASK_DECIDED = [
   "serviceLabels",
   "specVersion",
   "expectedVolumes",
-  "routedPorts",
+  "routeTargets",
 ] as const satisfies readonly (keyof AssignedTask)[];

@@ -1,4 +1,5 @@
 /** Finds the ports to which routes lead, and what a task's node has reported about them. */
+import type { Route, RouteTarget } from "../objects/ingress.ts";
 import { listenMsOf } from "../objects/listen.ts";
 import type { Labels } from "../objects/object-meta.ts";
 import type { Task } from "../objects/task.ts";
@@ -7,31 +8,65 @@ import { declaredRoutes, hasRouteLabels } from "./labels.ts";
 type Published = { Protocol?: string; TargetPort: number }[];
 
 /** Tasks share their labels (store/shared-values.ts), and are checked in every round. */
-const parsed = new WeakMap<Labels, Map<string, number[]>>();
+const parsed = new WeakMap<Labels, Map<string, RouteTarget[]>>();
+/** A node checks at most this many targets of a task. */
+const TARGETS_MAX = 16;
 
-/** Returns the ports that must be open, in ascending order. With `shoal.listen=none`, nothing is checked. */
-export function routePortsOf(Labels: Labels | undefined, Ports: Published = []): number[] {
-  if (!Labels || !hasRouteLabels(Labels) || listenMsOf(Labels) === 0) return [];
-  const key = Ports.map(({ Protocol = "tcp", TargetPort }) => `${TargetPort}/${Protocol}`).join();
-  return parsed.getOrInsert(Labels, new Map()).getOrInsertComputed(key, () => {
-    const { routes } = declaredRoutes({ Labels, EndpointSpec: { Ports } });
-    return [...new Set(routes.map(({ port }) => port))].sort((a, b) => a - b);
-  });
+/** Names a target in `TaskStatus.portsSeen`. */
+export const targetKey = ({ port, protocol }: Pick<Route, "port" | "protocol">) =>
+  `${port}/${protocol}`;
+
+/** Returns one route for each port and protocol, in the order of the ports. */
+export function distinctTargets(routes: readonly RouteTarget[]): RouteTarget[] {
+  return [...Map.groupBy(routes, targetKey).values()]
+    .flatMap(([first]) =>
+      first
+        ? { host: first.host, path: first.path, port: first.port, protocol: first.protocol }
+        : [],
+    )
+    .sort((a, b) => a.port - b.port)
+    .slice(0, TARGETS_MAX);
 }
 
-/** Returns the ports of the routes that the service had when the task was created. */
-export const originalPortsOf = ({ serviceLabels, ports }: Task) =>
-  routePortsOf(serviceLabels, ports);
+/** Returns the targets that must work. With `shoal.listen=none`, nothing is checked. */
+export function routeTargetsOf(Labels: Labels | undefined, Ports: Published = []): RouteTarget[] {
+  if (!Labels || !hasRouteLabels(Labels) || listenMsOf(Labels) === 0) return [];
+  const key = Ports.map(({ Protocol = "tcp", TargetPort }) => `${TargetPort}/${Protocol}`).join();
+  return parsed
+    .getOrInsert(Labels, new Map())
+    .getOrInsertComputed(key, () =>
+      distinctTargets(declaredRoutes({ Labels, EndpointSpec: { Ports } }).routes),
+    );
+}
+
+/** Returns the targets of the routes that the service had when the task was created. */
+export const originalTargetsOf = ({ serviceLabels, ports }: Task) =>
+  routeTargetsOf(serviceLabels, ports);
+
+/** Returns the targets that the task's node checks. */
+export const targetsOf = (task: Task) => task.routeTargets ?? originalTargetsOf(task);
 
 /** Returns whether the task listens on the TCP port, or undefined if its node has not said so. */
 export function isListening({ status }: Task, port: number): boolean | undefined {
   return status.portsSeen?.find((seen) => seen.port === `${port}/tcp`)?.isOpen;
 }
 
-/** Reports whether the task is known to listen, and not to miss a port of its own routes. */
+/** Returns what the task's node has found when it probed the target. */
+export const answerOf = ({ status }: Task, target: Pick<Route, "port" | "protocol">) =>
+  status.portsSeen?.find(({ port }) => port === targetKey(target));
+
+/** Returns whether requests to the target reach the task and succeed, or undefined if its node has not said so. */
+export function servesTarget(
+  task: Task,
+  target: Pick<Route, "port" | "protocol">,
+): boolean | undefined {
+  return isListening(task, target.port) && answerOf(task, target)?.isOpen;
+}
+
+/** Reports whether the task is known to listen, and not to fail one of its own routes. */
 export function servesRoutes(task: Task): boolean {
   return (
     task.status.portsSeen?.some(({ isOpen }) => isOpen) === true &&
-    originalPortsOf(task).every((port) => isListening(task, port) !== false)
+    originalTargetsOf(task).every((target) => servesTarget(task, target) !== false)
   );
 }

@@ -82,6 +82,8 @@ export type NodeDescription = {
    * other nodes. It is shown as the node's status message.
    */
   firewall?: string;
+  /** Why the node cannot configure its overlay networks and published ports. Not in the Docker API. */
+  meshProblem?: string;
   /**
    * Present while the node's Docker Engine is down. The other fields then hold the last known values. Not in the Docker
    * API.

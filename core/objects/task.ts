@@ -1,3 +1,4 @@
+import type { RouteTarget } from "./ingress.ts";
 import { STATUS_TEXTS } from "../frozen.ts";
 import type { NetworkId, NodeId, RaftIndex, ServiceId, TaskId, UnixMs } from "../ids.ts";
 import type { ContainerOptions } from "./container-options.ts";
@@ -169,8 +170,8 @@ export type TaskStatus = {
   /** True if the task failed and the kernel's OOM killer had killed a process in its container. */
   isOomKilled?: boolean;
   /**
-   * True if the task has exited with 0 after it had listened or been healthy for a while. A server is never done. False
-   * if it has listened only for a moment. Nodes before version 0.4.0 report neither.
+   * True if the task has exited with 0 after it had listened or been healthy for a while, or on a user's signal. A
+   * server is never done. False if it has listened only for a moment. Nodes before version 0.4.0 report neither.
    */
   wasServer?: boolean;
   /**
@@ -210,9 +211,10 @@ export type TaskStatus = {
 
 /**
  * Whether a task was found listening on a port. `port` is a value such as `80/tcp`, or `any` for any port. A port is
- * recorded as closed only after it has stayed closed for a while.
+ * recorded as closed only after it has stayed closed for a while. `80/http` and `80/h2c` say whether the task answers
+ * on that port as its route needs. If not, `status` is its server error, and is absent if it speaks another protocol.
  */
-export type PortSeen = { port: string; isOpen: boolean };
+export type PortSeen = { port: string; isOpen: boolean; status?: number };
 
 export type TaskNetwork = {
   networkId: NetworkId;
@@ -295,8 +297,8 @@ export type Task = ObjectMeta & {
    * uses them to decide how long to wait for this task to listen.
    */
   portsSeenBefore?: PortSeen[];
-  /** The ports of the service's routes, if they have changed since `serviceLabels` was copied. */
-  routedPorts?: number[];
+  /** The targets of the service's routes, if they have changed since `serviceLabels` was copied. */
+  routeTargets?: RouteTarget[];
   /** Set if the task replaces one that serves. It is then not ready until it listens on its routes' ports. */
   mustListen?: true;
   /**

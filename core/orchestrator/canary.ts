@@ -19,7 +19,7 @@ import { rollbackObstacle } from "./rollback-obstacle.ts";
  * Reports whether the service's canary tasks have been updated and the update waits for promotion. The update's state
  * is `updating` meanwhile. If a canary task fails, the update takes its failure action, and this returns false.
  */
-export function isCanaryWaiting(_view: ClusterView, { canary, updateStatus }: Service): boolean {
+export function isCanaryWaiting({ canary, updateStatus }: Service): boolean {
   return canary?.isWaiting === true && updateStatus?.state === "updating";
 }
 

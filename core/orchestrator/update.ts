@@ -23,8 +23,7 @@
  *
  * Source: SwarmKit manager/orchestrator/update/updater.go (states, messages, defaults).
  */
-import { isListening } from "../ingress/ports.ts";
-import { declaredPortsOf, ROUTE_REMEDY } from "../placement/route-health.ts";
+import { declaredTargetsOf, faultOf } from "../placement/route-health.ts";
 import { localVolumeMounts } from "../objects/local-data.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import { STATUS_TEXTS } from "../frozen.ts";
@@ -143,7 +142,7 @@ export function planUpdate(
       touched.has(slot.key) && attemptedAtMs === undefined && hasOutdated;
     if (!progress.some(isJustMade) && planCompletion(draft, service, progress, config)) return;
   }
-  const isHolding = isCanaryWaiting(draft.view, service);
+  const isHolding = isCanaryWaiting(service);
   if (!isHolding && planWait(draft, service, config)) return;
   if ((isActive || isBegun) && config.order === "start-first")
     fallBackToStopFirst(draft, service, progress, availability);
@@ -610,9 +609,9 @@ function planDeadline(round: Round): boolean {
   for (const task of stuck.filter(
     ({ mustListen, status }) => mustListen && status.isAwaitingPorts,
   )) {
-    const port = declaredPortsOf(service).find((it) => isListening(task, it) === false);
-    if (port === undefined) continue;
-    const cause = `because task ${task.id} does not listen on port ${port}, to which its route leads: ${ROUTE_REMEDY}`;
+    const [fault] = declaredTargetsOf(service).flatMap((it) => faultOf(task, it) ?? []);
+    if (!fault) continue;
+    const cause = `because task ${task.id} ${fault.text}: ${fault.remedy}`;
     failUpdate(draft, service, config, cause);
     return true;
   }

@@ -1,6 +1,14 @@
 /** Judges whether a service's routes reach its tasks. Deployments, alerts and `shoal why` all use this verdict. */
 import { ROUTE_LABELS } from "../ingress/labels.ts";
-import { isListening, originalPortsOf, routePortsOf } from "../ingress/ports.ts";
+import {
+  answerOf,
+  distinctTargets,
+  isListening,
+  originalTargetsOf,
+  routeTargetsOf,
+  servesTarget,
+} from "../ingress/ports.ts";
+import type { RouteTarget } from "../objects/ingress.ts";
 import { LISTEN_LABEL } from "../objects/listen.ts";
 import { mayServe } from "../objects/node.ts";
 import type { Service } from "../objects/service.ts";
@@ -12,63 +20,93 @@ import { isOutdated } from "./task-dirty.ts";
 
 export type RouteView = TaskView & Pick<ClusterView, "cluster">;
 
-export type RouteProblem = {
+/** `text` continues "a task". */
+export type RouteFault = {
   text: string;
+  remedy: string;
+  /** True for server errors, which another service may cause. */
+  mayRecover?: true;
+};
+
+export type RouteProblem = RouteFault & {
   taskId: string;
   /** False while the task may yet open the port. */
   isCertain: boolean;
-  /** True if some route reaches no task at all. */
+  /** True if no task is known to serve one of the routes. */
   isDown: boolean;
 };
 
-export const ROUTE_REMEDY = `check the label ${ROUTE_LABELS.port}, and that the application does not listen only on 127.0.0.1. If it needs more time, set ${LISTEN_LABEL}`;
+const MORE_TIME = `If it needs more time, set ${LISTEN_LABEL}`;
+const ROUTE_REMEDY = `check the label ${ROUTE_LABELS.port}, and that the application does not listen only on 127.0.0.1. ${MORE_TIME}`;
+
+/** Describes why the task's node has found that the target does not work, if it has. */
+export function faultOf(task: Task, target: RouteTarget): RouteFault | undefined {
+  const { host, path, port, protocol } = target;
+  const where = `on port ${port}, to which its route leads`;
+  if (isListening(task, port) === false)
+    return { text: `does not listen ${where}`, remedy: ROUTE_REMEDY };
+  const { isOpen = true, status } = answerOf(task, target) ?? {};
+  if (isOpen) return undefined;
+  if (status === undefined)
+    return {
+      text: `does not speak ${protocol === "h2c" ? "h2c" : "HTTP/1.1"} ${where}`,
+      remedy: `check the labels ${ROUTE_LABELS.protocol} and ${ROUTE_LABELS.port}. The task must not use TLS`,
+    };
+  return {
+    text: `answers GET ${host}${path} only with status ${status}`,
+    remedy: `see the service's log. If that status is expected, add a health check. ${MORE_TIME}`,
+    mayRecover: true,
+  };
+}
 
 /** Reports whether the proxies send requests to the task. */
 export function isReady(view: TaskView, task: Task): boolean {
   return shouldRun(task) && isTaskAlive(task) && mayServe(view.node(task.nodeId ?? ""));
 }
 
-export const declaredPortsOf = ({ spec }: Service) =>
-  routePortsOf(spec.Labels, spec.EndpointSpec?.Ports);
+export const declaredTargetsOf = ({ spec }: Service) =>
+  routeTargetsOf(spec.Labels, spec.EndpointSpec?.Ports);
 
 /** Reports whether the task's node checks the ports of routes that the service has gained since. */
 export function followsRoutes(view: RouteView, { nodeId = "" }: Task): boolean {
   return Math.min(clusterLevel(view), nodeLevel(view.node(nodeId) ?? {})) >= READINESS_LEVEL;
 }
 
-/** Returns the first port of a route on which an up-to-date task is not known to listen. */
+/** Returns the first route that an up-to-date task is not known to serve. */
 export function findRouteProblem(view: RouteView, service: Service): RouteProblem | undefined {
-  const ports = declaredPortsOf(service);
-  if (ports.length === 0 || !view.cluster()?.ingress) return undefined;
+  const targets = declaredTargetsOf(service);
+  if (targets.length === 0 || !view.cluster()?.ingress) return undefined;
   const tasks = view.tasksByService(service.id);
   const ready = tasks.filter((task) => isReady(view, task));
   const held = tasks.filter((task) => shouldRun(task) && task.status.isAwaitingPorts);
-  // An update replaces the others, and they may listen on the route's former port.
-  const current = [...ready, ...held].filter((task) => !isOutdated(service, task));
-  const find = (isMatch: (task: Task, port: number) => boolean) =>
-    ports.flatMap((port) => {
-      const task = current.find((it) => isMatch(it, port));
-      return task ? { port, taskId: task.id } : [];
-    })[0];
-  // An older node gives up on a port so early that a slow start would count as a failure.
-  const closed = find(
-    (task, port) => isListening(task, port) === false && followsRoutes(view, task),
+  // An update replaces the outdated tasks, which may listen on the route's former port. An older node gives up on a
+  // port so early that a slow start would count as a failure.
+  const current = [...ready, ...held].filter(
+    (task) => !isOutdated(service, task) && followsRoutes(view, task),
   );
-  if (closed) {
-    const isDown = (service.routing?.routes ?? []).some(({ port }) =>
-      ready.every((task) => isListening(task, port) === false),
-    );
-    const text = `a task does not listen on port ${closed.port}, to which its route leads`;
-    return { text, taskId: closed.taskId, isCertain: true, isDown };
-  }
+  const pairs = targets.flatMap((target) => current.map((task) => ({ task, target })));
   // A node that cannot read a task's ports reports none of them.
-  const unknown = find(
-    (task, port) =>
-      isListening(task, port) === undefined &&
-      followsRoutes(view, task) &&
-      (task.status.portsSeen !== undefined || !originalPortsOf(task).includes(port)),
+  const isChecked = (task: Task) =>
+    followsRoutes(view, task) && task.status.portsSeen !== undefined;
+  const unserved = distinctTargets(service.routing?.routes ?? []).find((route) =>
+    ready.every((task) => isChecked(task) && servesTarget(task, route) !== true),
   );
-  if (!unknown) return undefined;
-  const text = `not listening on ${unknown.port}/tcp yet`;
-  return { text, taskId: unknown.taskId, isCertain: false, isDown: false };
+  const isDown = unserved !== undefined;
+  for (const { task, target } of pairs) {
+    const fault = faultOf(task, target);
+    if (fault)
+      return { ...fault, text: `a task ${fault.text}`, taskId: task.id, isCertain: true, isDown };
+  }
+  const isUnknown = ({ task, target }: (typeof pairs)[number]) =>
+    servesTarget(task, target) === undefined &&
+    (isChecked(task) || !originalTargetsOf(task).some(({ port }) => port === target.port));
+  const { task = ready[0], target = unserved } = pairs.find(isUnknown) ?? {};
+  if (!task || !target) return undefined;
+  // Without a ready task, the lack of tasks is the better explanation.
+  const isOnlyCause = isDown && ready.length > 0;
+  const text = isListening(task, target.port)
+    ? `not answering on port ${target.port} as its route needs yet`
+    : `not listening on ${target.port}/tcp yet`;
+  const remedy = isListening(task, target.port) ? "see the service's log" : ROUTE_REMEDY;
+  return { text, remedy, taskId: task.id, isCertain: false, isDown: isOnlyCause };
 }

@@ -36,7 +36,7 @@ const STOP_MARGIN_MS = 50_000;
  * The maximum number of entries in a task's `portsSeenBefore` (the ports on which earlier tasks listened). It is enough
  * for the service's current ports and some earlier ones.
  */
-const PORTS_SEEN_MAX = 32;
+const PORTS_SEEN_MAX = 48;
 /** The default delay before a task is restarted. Source: SwarmKit api/defaults/service.go. */
 const RESTART_DELAY_DEFAULT_MS = 5_000;
 

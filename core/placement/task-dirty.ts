@@ -7,6 +7,8 @@ import type { ClusterView } from "../store/view.ts";
 import { hasRouteLabels } from "../ingress/labels.ts";
 import { isOverlay, type Network } from "../objects/network.ts";
 
+type DirtyView = Pick<ClusterView, "node" | "network" | "networks">;
+
 /**
  * Reports whether the task differs from its service's spec, so that an update must replace it. These changes do not
  * replace a task:
@@ -16,7 +18,7 @@ import { isOverlay, type Network } from "../objects/network.ts";
  * - a change to the endpoint mode alone (unlike in SwarmKit), because DNS names and VIPs are served outside the task
  * Source: SwarmKit manager/orchestrator/task.go, IsTaskDirty.
  */
-export function isTaskDirty(view: ClusterView, service: Service, task: Task): boolean {
+export function isTaskDirty(view: DirtyView, service: Service, task: Task): boolean {
   if (task.specVersion === service.specVersion) return false;
   if (isOutdated(service, task) || lacksIngressNetwork(view, service, task)) return true;
   const desired = service.spec.TaskTemplate;
@@ -32,7 +34,7 @@ export function isTaskDirty(view: ClusterView, service: Service, task: Task): bo
 }
 
 /** Reports whether the service has gained an HTTP route, and the task has no address that the proxies can reach. */
-function lacksIngressNetwork(view: ClusterView, { spec }: Service, { networks }: Task): boolean {
+function lacksIngressNetwork(view: DirtyView, { spec }: Service, { networks }: Task): boolean {
   if (networks === undefined || !hasRouteLabels(spec.Labels)) return false;
   const isExternal = (network?: Network) => network && isOverlay(network) && !network.spec.Internal;
   if (networks.some(({ networkId }) => isExternal(view.network(networkId)))) return false;

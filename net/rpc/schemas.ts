@@ -91,6 +91,7 @@ const description = z
     addresses6: z.array(shortText).max(ADDRESSES_MAX).exactOptional(),
     knows: z.array(shortText).max(KINDS_MAX).exactOptional(),
     firewall: text.exactOptional(),
+    meshProblem: text.exactOptional(),
     engineOutage: z.object({ reason: shortText, detail: text }).exactOptional(),
     shutdown: z.enum(SHUTDOWN_PHASES).exactOptional(),
     cut: shortText.exactOptional(),
@@ -137,7 +138,7 @@ export const taskStatus = z.object({
   hostname: shortText.exactOptional(),
   isAwaitingPorts: z.literal(true).exactOptional(),
   portsSeen: z
-    .array(z.object({ port: shortText, isOpen: z.boolean() }))
+    .array(z.object({ port: shortText, isOpen: z.boolean(), status: count.exactOptional() }))
     .max(64)
     .exactOptional(),
   startedAgain: z.object({ count, atMs: z.number(), why: displayText }).exactOptional(),
@@ -334,8 +335,6 @@ export const nodeUsage = z.object({
   certificate: z
     .object({ notAfterMs: z.number(), failure: displayText.exactOptional() })
     .exactOptional(),
-  /** Why the node cannot configure its overlay networks and published ports. */
-  meshProblem: displayText.exactOptional(),
   /** The routes to which this node's proxy has got only server errors. The latest is at most `ageMs` old. */
   failingRoutes: z
     .array(

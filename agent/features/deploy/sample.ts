@@ -18,7 +18,8 @@ import { dependencyWaitOf } from "../../../core/placement/start-order.ts";
 import { isTaskDirty } from "../../../core/placement/task-dirty.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { hasDrifted } from "../../specs/stacks/drift.ts";
-import { exitText, isSettled, stackStatus } from "../../specs/stacks/status.ts";
+import { stackStatus } from "../../specs/stacks/status.ts";
+import { exitText, isSettled } from "../../specs/service-verdict.ts";
 import type { ServiceSample } from "./verdict.ts";
 
 /**

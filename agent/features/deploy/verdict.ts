@@ -4,8 +4,7 @@
  */
 import { STATUS_TEXTS } from "../../../core/frozen.ts";
 import type { DeploymentFailure } from "../../../core/objects/stack.ts";
-import { ROUTE_REMEDY } from "../../../core/placement/route-health.ts";
-import { isBroken, isSettled, type StackState } from "../../specs/stacks/status.ts";
+import { isBroken, isSettled, type StackState } from "../../specs/service-verdict.ts";
 
 export const STABLE_DEFAULT_MS = 5_000;
 /** Without an explicit timeout, a deployment fails after this time without progress. */
@@ -17,6 +16,8 @@ export const PROGRESS_TIMEOUT_MS = 600_000;
 const CRASH_LOOP = { exits: 3, spanMs: 20_000 };
 /** Longer than a node's interval between two checks, so that a port which has just opened does not count. */
 const CLOSED_ROUTE_MS = 5_000;
+/** Server errors may outlast the update of a database, so they count only this long after the other services are up. */
+const FAILING_ROUTE_MS = 60_000;
 /** Task errors come from containers and registries, and the message is stored in Raft. */
 const MESSAGE_LENGTH_MAX = 1_000;
 
@@ -30,8 +31,8 @@ export type ServiceSample = {
   desired: number;
   /** True if another command has changed the service's tasks. */
   isOverridden?: true;
-  /** Present if a node has found that an up-to-date task does not listen on a route's port. */
-  closedRoute?: { text: string; taskId: string };
+  /** Present if a node has found that an up-to-date task does not serve a route. */
+  closedRoute?: { text: string; remedy: string; taskId: string; mayRecover?: true };
   /** Identifies the up-to-date tasks that run or have finished. A restart changes it, even between two samples. */
   upTasks: string[];
   /** The service's own monitor period if this deployment has started tasks of it, otherwise 0. */
@@ -91,10 +92,16 @@ export function judge(
     ({ name, isLaunching, exits }) =>
       isLaunching && exits.length === 0 && !before.services.get(name)?.lastExit,
   );
+  const isChanging = samples.some(({ state, closedRoute }) => !isSettled(state) && !closedRoute);
   for (const sample of samples) {
     const previous = before.services.get(sample.name);
     const isExcused = launching.length > 0 && settings.isWaiting !== true;
-    const { history, loop } = track(previous, sample, elapsedMs, isExcused);
+    const closedRoute =
+      sample.closedRoute?.mayRecover && isChanging ? undefined : sample.closedRoute;
+    const { history, loop } = track(previous, sample, elapsedMs, {
+      isExcused,
+      isClosed: closedRoute !== undefined,
+    });
     if (history.upCountMax > (previous?.upCountMax ?? 0)) progressAtMs = elapsedMs;
     if (loop)
       failure ??= failed(
@@ -102,11 +109,11 @@ export function judge(
         `keeps exiting (${loop.count} times): ${loop.reason}`,
         loop.taskId,
       );
-    const { closedRoute } = sample;
-    if (closedRoute && elapsedMs - (history.closedSinceMs ?? 0) >= CLOSED_ROUTE_MS)
+    const closedMsMax = closedRoute?.mayRecover ? FAILING_ROUTE_MS : CLOSED_ROUTE_MS;
+    if (closedRoute && elapsedMs - (history.closedSinceMs ?? 0) >= closedMsMax)
       failure ??= failed(
         sample,
-        `is unreachable: ${closedRoute.text}: ${ROUTE_REMEDY}`,
+        `${closedRoute.mayRecover ? "does not work" : "is unreachable"}: ${closedRoute.text}: ${closedRoute.remedy}`,
         closedRoute.taskId,
       );
     const [exit] = sample.exits;
@@ -143,7 +150,7 @@ function track(
   previous: ServiceHistory | undefined,
   sample: ServiceSample,
   elapsedMs: number,
-  isExcused: boolean,
+  { isExcused, isClosed }: { isExcused: boolean; isClosed: boolean },
 ) {
   const upKey = sample.upTasks.toSorted().join();
   const fresh = sample.exits.filter(({ taskId }) => previous?.exitIds.has(taskId) !== true);
@@ -156,7 +163,7 @@ function track(
       loop = { ...exit, count: count + 1 };
   }
   const history: ServiceHistory = {
-    closedSinceMs: sample.closedRoute && (previous?.closedSinceMs ?? elapsedMs),
+    closedSinceMs: isClosed ? (previous?.closedSinceMs ?? elapsedMs) : undefined,
     upKey,
     upSinceMs: previous?.upKey === upKey && fresh.length === 0 ? previous.upSinceMs : elapsedMs,
     upCountMax: Math.max(previous?.upCountMax ?? 0, sample.upTasks.length),

@@ -3,6 +3,7 @@
  * reconciler, the network mesh and DNS, each in its own thread. They start from their own data on disk, whether or not
  * a manager is reachable.
  */
+import { watchMeshProblem } from "./mesh-problem.ts";
 import { rm } from "node:fs/promises";
 import { join } from "node:path";
 import { projectFilesDir } from "../../runtime/project-files/mounts.ts";
@@ -206,7 +207,13 @@ export async function startLocalComponents(options: LocalOptions): Promise<Local
       options.onDescriptionChanged();
     }
   });
+  const queries = workerQueries({ reconciler, mesh });
+  const meshProblem = watchMeshProblem(
+    () => queries.askMesh("status", DESCRIBE_TIMEOUT_MS),
+    options.onDescriptionChanged,
+  );
   mesh.onOutput((output) => {
+    if (output.type === "apply-failed") meshProblem.failed();
     if (output.type === "applied") acks.applied(output.mark);
     else if (output.type === "encryption") options.onEncryption(output.encryption);
     else if (output.type === "passage") natTunnel.follow(output.plan);
@@ -264,7 +271,8 @@ export async function startLocalComponents(options: LocalOptions): Promise<Local
       const mark = isAckWanted ? { mark: acks.expect(applied) } : {};
       mesh.notify({ ...change, put: filterForMesh(put), ...mark });
     },
-    ...workerQueries({ reconciler, mesh }),
+    ...queries,
+    describe: async () => ({ ...(await queries.describe()), ...meshProblem.describe() }),
     refreshContainerDns: async (isAttached) => containerDns?.refresh(isAttached),
     reportAll: () => {
       reconciler.notify({ type: "report-all" });
@@ -278,6 +286,7 @@ export async function startLocalComponents(options: LocalOptions): Promise<Local
       mesh.notify({ type: "proxy-certificates", certificates }),
     stop: async (wipe) => {
       offline.stop();
+      meshProblem.stop();
       await site?.end();
       await certificates.stop(wipe);
       if (!wipe) {

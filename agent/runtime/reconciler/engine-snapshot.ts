@@ -20,7 +20,9 @@ import {
   pluginName,
   takenOverPlugins,
 } from "./plugins.ts";
+import { createAnswerWatch } from "./answer-watch.ts";
 import { createPortWatch } from "./port-watch.ts";
+import type { ProbeRoute } from "./probe-route.ts";
 import type { FinishedStep, StepRunner } from "./step-runner.ts";
 import type { SwarmWatch } from "./swarm-watch.ts";
 import type { TaskRecords } from "./task-records.ts";
@@ -52,8 +54,10 @@ export type EngineSnapshot = {
 export function createEngineSnapshot(options: {
   io: Pick<ExecuteDeps, "plugins"> & {
     readOpenPorts(pid: number): string[] | undefined;
+    probeRoute?: ProbeRoute;
     nowMs(): UnixMs;
   };
+  wake(): void;
   set: DesiredSet;
   engine: EngineLink;
   observer: Observer;
@@ -64,6 +68,9 @@ export function createEngineSnapshot(options: {
 }): EngineSnapshot {
   const { io, set, engine, observer, steps, records, networks, swarmWatch } = options;
   const portWatch = createPortWatch(io.readOpenPorts);
+  const { probeRoute, nowMs: now } = io;
+  const addAnswers =
+    probeRoute && createAnswerWatch({ probeRoute, nowMs: now, wake: options.wake });
   let resyncedAtMs = 0;
   let last: Observed = { containers: new Map(), networks: new Map() };
   let plugins: EnginePlugin[] = [];
@@ -136,6 +143,7 @@ export function createEngineSnapshot(options: {
       if ([...last.networks.keys()].some(isGone)) steps.resetPrepareBackoff();
       const containers = withPlugins(observation.containers);
       const polled = portWatch.poll(containers, set.now().tasks, records.all, io.nowMs());
+      addAnswers?.(polled.containers, set.now());
       last = { networks: observation.networks, containers: polled.containers, swarm: swarm?.usage };
       const wakeAtMs = swarm
         ? Math.min(swarm.wakeAtMs, polled.wakeAtMs ?? Infinity)

@@ -13,13 +13,14 @@
  * or disables the wait.
  *
  * The ports of HTTP routes are checked even with a health check, and have no timeout for a task that replaces a serving
- * one (`Task.mustListen`). The node only reports a closed port, and the update or deployment then fails.
+ * one (`Task.mustListen`). They must also pass a probe (answer-watch.ts). The node only reports a closed port,
+ * and the update or deployment then fails.
  */
 import type { UnixMs } from "../../../core/ids.ts";
 import { listenMsOf } from "../../../core/objects/listen.ts";
 import type { PortSeen, Task } from "../../../core/objects/task.ts";
 import type { ObservedContainer } from "./observed.ts";
-import { originalPortsOf } from "../../../core/ingress/ports.ts";
+import { targetKey, targetsOf } from "../../../core/ingress/ports.ts";
 
 const EXPECTED_PORT_WAIT_MS = 60_000;
 const UNKNOWN_PORT_WAIT_MS = 5_000;
@@ -30,6 +31,10 @@ const ANY_PORT_WAIT_MS = 1_000;
 const CLOSED_AFTER_MS = 30_000;
 /** The same for a route's port, if the task listens on no port at all and so may still be starting. */
 const SILENT_MS_MAX = 300_000;
+/** The same if the task speaks another protocol. Server errors get as long as silence, since both are usual at a start. */
+const OTHER_PROTOCOL_MS = 20_000;
+/** A task that has passed a probe fails once the later ones have for this long, which outlasts a backend's restart. */
+const FAILING_MS = 45_000;
 /** The maximum number of ports checked for a service that publishes a large range, such as for VoIP or FTP. */
 const PORTS_MAX = 16;
 /** A placeholder that matches any listening TCP port. */
@@ -61,9 +66,7 @@ export function awaitedPorts(task: Task, container: ObservedContainer): string[]
 
 /** Returns the ports to which the task's HTTP routes lead. */
 export function routedPorts(task: Task): string[] {
-  return (task.routedPorts ?? originalPortsOf(task))
-    .slice(0, PORTS_MAX)
-    .map((port) => `${port}/tcp`);
+  return [...new Set(targetsOf(task).map(({ port }) => `${port}/tcp`))];
 }
 
 /**
@@ -78,10 +81,21 @@ export function listenWait(
   const { startedAtMs, openPorts } = container;
   if (startedAtMs === undefined || !openPorts) return undefined;
   const elapsedMs = sinceStartMs(container, nowMs);
-  const ports = awaitedPorts(task, container).filter((port) => !isOpen(port, openPorts));
+  const closed = awaitedPorts(task, container).filter((port) => !isOpen(port, openPorts));
+  const unanswered = probedTargets(task, container).filter((key) => !passes(container, key));
+  const ports = [...closed, ...unanswered];
   const remainingMs = Math.max(0, ...ports.map((port) => waitMs(task, port) - elapsedMs));
   return remainingMs > 0 ? { ports, untilMs: nowMs + remainingMs } : undefined;
 }
+
+/** Returns the keys of the routes' targets on whose ports the container listens. */
+function probedTargets(task: Task, container: ObservedContainer): string[] {
+  const open = awaitedPorts(task, container).filter((it) => container.openPorts?.includes(it));
+  return targetsOf(task).flatMap((it) => (open.includes(`${it.port}/tcp`) ? targetKey(it) : []));
+}
+
+const passes = ({ answers }: ObservedContainer, key: string) =>
+  !answers || (answers[key] !== undefined && !answers[key].fault);
 
 /** Returns the time since the container started. The absolute value avoids a long wait if the clock was set back. */
 export function sinceStartMs({ startedAtMs = 0 }: ObservedContainer, nowMs: UnixMs): number {
@@ -89,7 +103,8 @@ export function sinceStartMs({ startedAtMs = 0 }: ObservedContainer, nowMs: Unix
 }
 
 function waitMs(task: Task, port: string): number {
-  if (task.mustListen && routedPorts(task).includes(port)) return Number.POSITIVE_INFINITY;
+  const isRouted = [...routedPorts(task), ...targetsOf(task).map(targetKey)].includes(port);
+  if (task.mustListen && isRouted) return Number.POSITIVE_INFINITY;
   const configuredMs = listenMsOf(task.serviceLabels);
   if (configuredMs !== undefined) return configuredMs;
   const before = task.portsSeenBefore?.find((seen) => seen.port === port);
@@ -121,15 +136,39 @@ export function portsSeen(
   const isOld = (port: string) =>
     sinceStartMs(container, nowMs) >=
     (routed.includes(port) ? routeWaitMs(task, container) : CLOSED_AFTER_MS);
-  const seen = awaitedPorts(task, container).flatMap((port) => {
+  const seen = awaitedPorts(task, container).flatMap((port): PortSeen[] => {
     const known = before?.find((it) => it.port === port);
     const isLost =
       known && container.hasLostRoute && routed.includes(port) && task.desiredState === "running";
     if ((known?.isOpen && !isLost) || isOpen(port, openPorts)) return [{ port, isOpen: true }];
     return isLost || isOld(port) ? [{ port, isOpen: false }] : [];
   });
+  for (const target of targetsOf(task)) {
+    if (!seen.some((it) => it.port === `${target.port}/tcp` && it.isOpen)) continue;
+    const port = targetKey(target);
+    const known = before?.find((it) => it.port === port);
+    const answer = passes(container, port)
+      ? { port, isOpen: true }
+      : (faultSeen(task, container, port, known) ?? known);
+    if (answer) seen.push(answer);
+  }
   // An empty list tells the managers that the routes' ports are being checked.
   return seen.length > 0 || routed.length > 0 ? seen : undefined;
+}
+
+/** Returns the entry for a probe that has failed for long enough. */
+function faultSeen(
+  task: Task,
+  { answers }: ObservedContainer,
+  port: string,
+  known: PortSeen | undefined,
+) {
+  const { status, forMs } = answers?.[port]?.fault ?? {};
+  if (forMs === undefined || known?.isOpen === false || task.desiredState !== "running")
+    return undefined;
+  const startMs = status === undefined ? OTHER_PROTOCOL_MS : SILENT_MS_MAX;
+  const waitMs = known ? FAILING_MS : (listenMsOf(task.serviceLabels) ?? startMs);
+  return forMs < waitMs ? undefined : { port, isOpen: false, ...(status && { status }) };
 }
 
 /** Returns the time after which a route's port counts as closed, which fails a deployment. */

@@ -75,8 +75,22 @@ export function createObserver({ docker, isKnown, onLateAnswer }: ObserverDeps):
   /** The last known state of each container, by container ID. */
   const cache = new Map<string, ObservedContainer>();
   const exits = new Map<string, ContainerExit>();
-  /** The start time of each container when the engine last sent it a signal. */
-  const signalled = new Map<string, number | undefined>();
+  /** The start time of each container when the engine last sent it a signal, and the time of that signal. */
+  const signalled = new Map<string, { startedAtMs: number | undefined; atMs: number }>();
+  /** A signal long before the exit may only have made the program reload. */
+  const wasJustSignalled = ({
+    id,
+    startedAtMs,
+    finishedAtMs = 0,
+    stopGraceSeconds,
+  }: ObservedContainer) => {
+    const signal = signalled.get(id);
+    return (
+      signal !== undefined &&
+      signal.startedAtMs === startedAtMs &&
+      finishedAtMs - signal.atMs <= stopGraceSeconds * 1_000
+    );
+  };
   let networks = new Map<string, ObservedNetwork>();
   /** The containers to inspect in the next `observe` call. */
   const stale: References = new Map();
@@ -118,7 +132,8 @@ export function createObserver({ docker, isKnown, onLateAnswer }: ObserverDeps):
       return;
     }
     const container = observedContainer(details, taskId);
-    cache.set(id, container);
+    const isStopped = container.state === "exited" && wasJustSignalled(container);
+    cache.set(id, isStopped ? { ...container, wasSignalled: true } : container);
     const end = exits.get(id);
     // Discard the exit event if the container has been started again since.
     if (end && (container.startedAtMs ?? 0) > end.finishedAtMs) exits.delete(id);
@@ -185,8 +200,13 @@ export function createObserver({ docker, isKnown, onLateAnswer }: ObserverDeps):
     noteEnd: (containerId, end) => {
       if (cache.has(containerId)) exits.set(containerId, end);
     },
-    noteSignal: (id) => void (cache.has(id) && signalled.set(id, cache.get(id)?.startedAtMs)),
-    wasSignalled: (id) => signalled.has(id) && signalled.get(id) === cache.get(id)?.startedAtMs,
+    noteSignal: (id) =>
+      void (
+        cache.has(id) &&
+        signalled.set(id, { startedAtMs: cache.get(id)?.startedAtMs, atMs: Date.now() })
+      ),
+    wasSignalled: (id) =>
+      signalled.has(id) && signalled.get(id)?.startedAtMs === cache.get(id)?.startedAtMs,
     markNetworksStale: () => {
       areNetworksStale = true;
     },

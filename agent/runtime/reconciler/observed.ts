@@ -35,7 +35,14 @@ export type ObservedContainer = {
   openPorts?: readonly string[];
   /** True if a route's port has been closed in every poll for a while. */
   hasLostRoute?: true;
+  /** The answers so far to the probes of its routes, by `targetKey`. Absent if the container cannot be probed. */
+  answers?: Record<string, RouteAnswer>;
+  /** True if a user has sent it a signal through the engine, as `docker restart` does. */
+  wasSignalled?: true;
 };
+
+/** `status` is absent if the task speaks another protocol. Each probe has had the fault for `forMs`. */
+export type RouteAnswer = { fault?: { status: number | undefined; forMs: number } };
 
 /** An engine network that implements a cluster network on this node. */
 export type ObservedNetwork = {

@@ -56,7 +56,7 @@ export function createPortWatch(readOpenPorts: (pid: number) => string[] | undef
       !last ||
       last.pid !== container.pid ||
       nowMs >= last.nextAtMs ||
-      last.task.routedPorts?.join() !== task.routedPorts?.join();
+      routedPorts(last.task).join() !== routedPorts(task).join();
     // If the clock was set back, poll now instead of waiting.
     if (!isDue && nowMs >= last.atMs) return last;
     const periodMs = Math.max(PERIOD_MS_MIN, PERIOD_SHARE * sinceStartMs(container, nowMs));

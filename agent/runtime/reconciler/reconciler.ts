@@ -33,6 +33,7 @@ import { createObserver } from "./observe.ts";
 import type { Observed } from "./observed.ts";
 import { createOfflineReports } from "./offline-reports.ts";
 import { createPass, type PassInputs } from "./pass.ts";
+import type { ProbeRoute } from "./probe-route.ts";
 import { startProcessWatch } from "./process-watch.ts";
 import type { ReconcilerOutput } from "./protocol.ts";
 import type { RemoteTask } from "./start-order.ts";
@@ -45,6 +46,8 @@ import { stopForShutdown } from "./host-shutdown.ts";
 export type ReconcilerDeps = ExecuteDeps & {
   /** Returns the listening ports in the process's network namespace, or `undefined` if they cannot be read. */
   readOpenPorts(pid: number): string[] | undefined;
+  /** Without it, a route counts as working once its port is open. */
+  probeRoute?: ProbeRoute;
   probes: LivenessProbes;
   /** Reads the state of the engine's own Swarm mode. If absent, Swarm is ignored. */
   swarm?: SwarmReader;
@@ -145,7 +148,7 @@ export function startReconciler(deps: ReconcilerDeps): Reconciler {
     },
   });
   const shared = { set, records, engine, steps, networks };
-  const snapshot = createEngineSnapshot({ ...shared, io: deps, observer, swarmWatch });
+  const snapshot = createEngineSnapshot({ ...shared, io: deps, observer, swarmWatch, wake });
   const offlineMode = createOfflineMode(nowMs);
   const offline = createOfflineReports({
     set,

@@ -395,7 +395,11 @@ function stepListening(
     return Number.isFinite(wait.untilMs) ? { wakeAtMs: wait.untilMs } : {};
   if (nowMs < noticeAtMs) return { wakeAtMs: Math.min(noticeAtMs, wait.untilMs) };
   const ports = wait.ports.includes(ANY_PORT) ? "any port" : wait.ports.join(", ");
-  return report(task, record, situation, { ...waiting, err: `not listening on ${ports} yet` });
+  const { status } = container.answers?.[wait.ports[0] ?? ""]?.fault ?? {};
+  const notice = status
+    ? `answering with status ${status} on ${ports}`
+    : `not listening on ${ports} yet`;
+  return report(task, record, situation, { ...waiting, err: notice });
 }
 
 function stepRunning(task: Task, record: TaskRecord, situation: TaskSituation): StepDecision {
@@ -422,13 +426,14 @@ function stepRunning(task: Task, record: TaskRecord, situation: TaskSituation): 
   return reportStep(task, { ...record, status: { ...base, ...facts } });
 }
 
+/** A program that a user has stopped has not finished either, whatever its exit code. */
 function wasServer(task: Task, { status }: TaskRecord, container: ObservedContainer): boolean {
   const { startedAtMs = 0, finishedAtMs = 0, health } = container;
   const wasHealthy = health !== undefined && status.state === "running";
   return (
     task.jobIteration === undefined &&
-    finishedAtMs - startedAtMs >= SERVER_RUN_MS_MIN &&
-    (wasHealthy || hasListened(status))
+    (container.wasSignalled ??
+      (finishedAtMs - startedAtMs >= SERVER_RUN_MS_MIN && (wasHealthy || hasListened(status))))
   );
 }
 

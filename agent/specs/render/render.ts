@@ -75,6 +75,7 @@ export function renderNode(node: NodeObject, raft: RaftStatus | undefined): Json
     publicAddr: _publicAddr,
     isMapped: _isMapped,
     firewall: _firewall,
+    meshProblem: _meshProblem,
     engineOutage: _engineOutage,
     shutdown: _shutdown,
     cut,

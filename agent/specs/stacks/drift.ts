@@ -21,7 +21,8 @@ import { isObject } from "../../../core/parse-json.ts";
 import { hasSamePorts, isSameTemplate } from "../../../core/placement/task-dirty.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { desiredSpec } from "./plan-services.ts";
-import { isSettled, stackStatus } from "./status.ts";
+import { stackStatus } from "./status.ts";
+import { isSettled } from "../service-verdict.ts";
 
 /** A task that keeps crashing also runs for a moment each time. */
 const STEADY_MS = 60_000;

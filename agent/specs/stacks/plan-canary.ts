@@ -17,7 +17,7 @@ import {
   rollbackTargetOf,
   startedStatus,
 } from "../../../core/orchestrator/spec-change.ts";
-import { declaredPortsOf } from "../../../core/placement/route-health.ts";
+import { declaredTargetsOf } from "../../../core/placement/route-health.ts";
 import { shouldRun, slotsOf } from "../../../core/placement/slot.ts";
 import { isTaskDirty } from "../../../core/placement/task-dirty.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
@@ -61,7 +61,9 @@ export function describeCanary(draft: Draft, { id, spec }: Service): string | un
   }
   if (count === total) warn("the canary covers every task, so no task keeps the old version");
   if (
-    declaredPortsOf(service).some((port) => !declaredPortsOf(stable).includes(port)) &&
+    declaredTargetsOf(service).some(
+      ({ port }) => !declaredTargetsOf(stable).some((it) => it.port === port),
+    ) &&
     stable.routing
   )
     warn(

@@ -22,7 +22,7 @@ import { mountingPaths } from "./image-volumes.ts";
 import { addChange, type Draft, propose, type StackDeployment } from "./plan-draft.ts";
 import { planService } from "./plan-services.ts";
 import { keepsNewerFiles } from "./shared-files.ts";
-import { statusOf } from "./status.ts";
+import { judgeService } from "../service-verdict.ts";
 
 /** Returns the part of a deployment that restores a stored revision. */
 export function restoring({
@@ -113,7 +113,7 @@ export function planServiceWithRecovery(
 
 /** Says why a deployment starts the service's stopped tasks again, if it does. */
 function rerunReason({ scratch, deployment }: Draft, stack: Stack | undefined, service: Service) {
-  const { state } = statusOf(scratch.view, service);
+  const { state } = judgeService(scratch.view, service);
   // Otherwise no later deployment of the stack could converge.
   if (state === "failed") return "failed";
   const isRollback = stack !== undefined && deployment.repeats !== undefined;

@@ -66,3 +66,24 @@ export function keepsNewerFiles(
     undone.some((it) => it.name === name && it.bundle !== bundle),
   );
 }
+
+/** @throws {ClusterError} if the rollback of one service would take back the files that another one uses. */
+export function refuseSharedFiles(view: ClusterView, service: Service, to: ServiceSpec): void {
+  const current = projectVolumesOf(service.spec);
+  for (const { name, path, bundle } of projectVolumesOf(to)) {
+    if (bundle === undefined || current.some((it) => it.name === name && it.bundle === bundle))
+      continue;
+    const other = view
+      .services()
+      .find(
+        ({ id, spec }) =>
+          id !== service.id &&
+          !isJob(spec) &&
+          projectVolumesOf(spec).some((it) => it.name === name && it.bundle !== bundle),
+      );
+    if (other)
+      throw refusal(
+        `service ${to.Name} would bring back the former files of ${path}, which service ${other.spec.Name} also uses: roll back both with "shoal stack rollback ${to.Labels?.[STACK_LABEL]}"`,
+      );
+  }
+}

@@ -67,7 +67,7 @@ function start(services: Record<string, ServiceOptions>) {
       Object.fromEntries(
         [...Map.groupBy(tasks(), imageOf)].map(([image, all]) => [image, all.length]),
       ),
-    isWaiting: (name = "web") => isCanaryWaiting(cluster.view, service(name)),
+    isWaiting: (name = "web") => isCanaryWaiting(service(name)),
     crash: (victims: readonly Task[]) => {
       for (const { id } of victims) doomed.add(id);
       run();

@@ -161,6 +161,21 @@ describeLab("HTTP ingress", { hosts: 2 }, (made) => {
     writeFileSync(path, good);
   });
 
+  fullTest(
+    "a label with the wrong protocol raises an alert, and the route keeps the right one",
+    async () => {
+      const update = (...flags: string[]) =>
+        succeed("shop", "docker", "service", "update", "-d", ...flags, "shop_web");
+      const hasAlert = async () =>
+        (await as("shop", "shoal", "alerts")).text.includes("does not speak h2c");
+      await update("--label-add", "shoal.ingress.protocol=h2c");
+      await waitFor("the alert", hasAlert, { timeoutMs: 90_000 });
+      expect(await get(2, `https://${SHOP}/`)).toEndWith("200");
+      await update("--label-rm", "shoal.ingress.protocol");
+      await waitFor("the alert to end", async () => !(await hasAlert()));
+    },
+  );
+
   test("another stack can neither take nor see the hostname", async () => {
     const { code, text } = await as("bank", ...deploy("bank", "v1"));
     expect([code, text]).toEqual([1, expect.stringContaining("belongs to another stack")]);

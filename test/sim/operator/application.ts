@@ -22,7 +22,14 @@ export function createApplication(sim: Sim) {
   /** Whether replicas mount one name, have a name each, or the service never has more than one. */
   const layout = pick(sim, ["single", "single", "per-slot", "common"] as const);
   const isStopping = chance(sim, 0.5);
-  const file = { name: "db", volume: "data", replicas: 1, image: "db:1", worker: [] as string[] };
+  const file = {
+    name: "db",
+    volume: "data",
+    replicas: 1,
+    image: "db:1",
+    worker: [] as string[],
+    route: { port: 80, protocol: "http" },
+  };
 
   const service = (
     role: string,
@@ -36,6 +43,12 @@ export function createApplication(sim: Sim) {
       [ROLE_LABEL]: role,
       sharing: layout === "common" && role === "db" ? "may" : "never",
       ...(isStateful ? { "shoal.stateful": "true" } : {}),
+      ...(sim.hasRoutes &&
+        role === "db" && {
+          "shoal.ingress.host": "app.test",
+          "shoal.ingress.port": String(file.route.port),
+          "shoal.ingress.protocol": file.route.protocol,
+        }),
       "shoal.backup.repository": REPOSITORY,
       "shoal.backup.password-secret": "password",
       "shoal.backup.credentials-secret": "credentials",

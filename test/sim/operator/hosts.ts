@@ -9,12 +9,14 @@ import {
   isTaskDead,
   type Task,
   type TaskState,
+  type TaskStatus,
   taskStateAtLeast,
 } from "../../../core/objects/task.ts";
 import { startProblem } from "../../../core/volumes/loss.ts";
 import { volumesOf } from "../../../core/volumes/task-volumes.ts";
 import { simMarkers, volumeListing } from "../cluster/volumes.ts";
 import type { Ledger } from "./ledger.ts";
+import { readinessOf } from "./traffic.ts";
 import { chance, type Container, type Disk, type Host, type Sim } from "./types.ts";
 
 const LOG = pino({ level: "silent" });
@@ -138,9 +140,9 @@ export function runHost(sim: Sim, ledger: Ledger, host: Host): void {
 function step(sim: Sim, ledger: Ledger, host: Host, task: Task): void {
   const { id, desiredState, status } = task;
   const container = host.containers.get(id);
-  const report = (state: TaskState) => {
+  const report = (state: TaskState, ports: Partial<TaskStatus> = {}) => {
     const facts = host.containers.has(id) ? { container: { id, pid: 1, exitCode: 0 } } : {};
-    const next = { state, atMs: sim.nowMs(), message: state, ...facts };
+    const next = { state, atMs: sim.nowMs(), message: state, ...facts, ...ports };
     sim.propose([{ type: "task-status", id, nodeId: host.id, status: next }]);
   };
   if (isTaskDead(status.state)) return;
@@ -149,7 +151,17 @@ function step(sim: Sim, ledger: Ledger, host: Host, task: Task): void {
     else report("shutdown");
   } else if (container) {
     if (!container.isRunning) report("failed");
-    else if (status.state !== "running" && chance(sim, 0.7)) report("running");
+    else if (sim.hasRoutes) {
+      const { seen, isWaiting } = readinessOf({ ...container, task }, sim.nowMs());
+      const state = isWaiting ? "starting" : "running";
+      const ports = {
+        ...(seen && { portsSeen: seen }),
+        ...(isWaiting && { isAwaitingPorts: true as const }),
+      };
+      if (state !== status.state) report(state, ports);
+      else if (!Bun.deepEquals(seen, status.portsSeen))
+        report(state, { ...ports, atMs: status.atMs });
+    } else if (status.state !== "running" && chance(sim, 0.7)) report("running");
   } else if (status.state === "assigned") report("ready");
   // An earlier state can list a task whose container has been removed since.
   else if (status.state !== "ready") report("failed");

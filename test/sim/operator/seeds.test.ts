@@ -85,3 +85,18 @@ test(
   },
   TIMEOUT_MS,
 );
+
+test(
+  "no service or deployment counts as healthy during an outage, and each long one has an alert",
+  () => {
+    const results = [...seeds(IS_FULL ? 60 : 4), 6, 27, 28].map((seed) =>
+      simulateOperator({ seed, hasRoutes: true }),
+    );
+    expect(
+      results.flatMap(({ seed, violations }) => violations.map((it) => `${seed}: ${it}`)),
+    ).toEqual([]);
+    for (const name of ["converged", "long outage"])
+      expect(results.some(({ stats }) => stats[name])).toBe(true);
+  },
+  TIMEOUT_MS,
+);

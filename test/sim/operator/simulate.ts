@@ -2,13 +2,14 @@
 import { whyReport } from "../../../agent/api/routes/monitoring/why.ts";
 import { fromErrorBody } from "../../../core/errors.ts";
 import { findUndecided } from "../../../core/inventory/undecided.ts";
+import type { IngressSettings } from "../../../core/objects/ingress.ts";
 import { replicasOf } from "../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import type { Change, StoreAction } from "../../../core/store/action.ts";
 import { apply } from "../../../core/store/apply.ts";
 import { OWN_LEVEL } from "../../../core/store/levels.ts";
 import { createMemoryRows, type Row } from "../../../core/store/memory-rows.ts";
-import { aCluster, aNode, runningTasks } from "../../fixtures/cluster.ts";
+import { aCluster, anIngressNetwork, aNode, runningTasks } from "../../fixtures/cluster.ts";
 import { seededRandom } from "../../fixtures/random.ts";
 import { EPOCH_MS, installVirtualTime } from "../cluster/virtual-time.ts";
 import { createWorld } from "../world.ts";
@@ -21,11 +22,13 @@ import { createLeader, STACK } from "./leader.ts";
 import { createLedger, type Ledger } from "./ledger.ts";
 import { createStateLoss } from "./state-loss.ts";
 import { createStorage } from "./storage.ts";
+import { createTraffic } from "./traffic.ts";
 import { chance, pick, type Sim } from "./types.ts";
 
 const TICK_MS = 500;
 const STEP_COUNT = 40;
 const ADVICE_ROUNDS_MAX = 25;
+const INGRESS = { httpPort: 80, httpsPort: 443 } as IngressSettings;
 
 export type OperatorResult = { seed: number; violations: string[]; stats: Record<string, number> };
 export type OperatorOptions = {
@@ -36,6 +39,8 @@ export type OperatorOptions = {
   losesState?: boolean;
   /** Leaves out stored images and hosts that join again. Each seed then takes other steps. */
   isBasic?: boolean;
+  /** Gives the database a route, and checks the verdicts on services and deployments. */
+  hasRoutes?: boolean;
   trace?(line: string): void;
 };
 
@@ -44,6 +49,7 @@ export function simulateOperator({
   level = OWN_LEVEL,
   losesState = false,
   isBasic = false,
+  hasRoutes = false,
   trace,
 }: OperatorOptions): OperatorResult {
   const result: OperatorResult = { seed, violations: [], stats: {} };
@@ -65,7 +71,7 @@ export function simulateOperator({
   };
   try {
     time.post(process, 0, () => {
-      run({ seed, level, losesState, isBasic }, report, trace !== undefined)
+      run({ seed, level, losesState, isBasic, hasRoutes }, report, trace !== undefined)
         .catch(onThrow)
         .finally(() => (isDone = true));
     });
@@ -77,7 +83,7 @@ export function simulateOperator({
 }
 
 async function run(
-  { seed, level, losesState, isBasic }: Required<Omit<OperatorOptions, "trace">>,
+  { seed, level, losesState, isBasic, hasRoutes }: Required<Omit<OperatorOptions, "trace">>,
   report: Pick<Sim, "violation" | "trace" | "count">,
   isTraced: boolean,
 ) {
@@ -93,7 +99,11 @@ async function run(
   };
   rows.replaceAll(
     [
-      { table: "cluster", object: aCluster({ level }) },
+      {
+        table: "cluster",
+        object: { ...aCluster({ level }), ...(hasRoutes && { ingress: INGRESS }) },
+      },
+      ...(hasRoutes ? [{ table: "network", object: anIngressNetwork() } as const] : []),
       ...hosts.map(
         ({ id }): Row => ({
           table: "node",
@@ -116,6 +126,7 @@ async function run(
     if (outcome.type === "refused") throw fromErrorBody(outcome);
     leader.applied(changes);
     for (const change of changes) observe(sim, ledger, images, change, isTraced);
+    for (const change of changes) traffic?.observe(change);
     stateLoss?.committed();
   };
   const sim: Sim = {
@@ -123,6 +134,7 @@ async function run(
     view: rows,
     random,
     hosts,
+    hasRoutes,
     repository: { exists: false, snapshots: [] },
     nowMs: () => Date.now(),
     propose: (actions) => commit(actions, "all"),
@@ -136,17 +148,19 @@ async function run(
   const operator = createOperator(sim, app, ledger, storage);
   const { faults, returnDuringCrash, end } = createFaults(sim, ledger, leader);
   const stateLoss = losesState ? createStateLoss(sim, rows, ledger, leader) : undefined;
+  const traffic = hasRoutes ? createTraffic(sim, app, operator.deploy) : undefined;
   sim.trace(`stateful: ${app.isStateful}, layout: ${app.layout}`);
   await leader.elect();
   setInterval(() => {
     for (const host of hosts) runHost(sim, ledger, host);
+    traffic?.sample();
     leader.run();
     for (const host of hosts) writeRows(sim, ledger, host);
   }, TICK_MS);
   void images.maintain().catch((error: unknown) => sim.violation("bug", String(error)));
 
   // Each seed leaves out some kinds of steps, so that the others meet more often.
-  const extras = isBasic ? {} : { ...images.steps, ...stateLoss?.rejoins };
+  const extras = isBasic ? {} : { ...images.steps, ...stateLoss?.rejoins, ...traffic?.steps };
   const steps = Object.entries({ ...operator.commands, ...faults, ...stateLoss?.faults, ...extras })
     .filter(([name]) => ["back-up", "deploy", "activate"].includes(name) || chance(sim, 0.7))
     .flatMap(([name, [weight, action]]) =>
@@ -167,6 +181,7 @@ async function run(
   if (chance(sim, 0.25)) await operator.attempt("return-during-crash", returnDuringCrash);
   await Bun.sleep(30_000);
   end();
+  if (traffic) return;
   await recover(sim, operator);
 }
 

@@ -31,6 +31,8 @@ export type Container = {
   startedAtMs: number;
   /** When the container exits after a stop signal or a crash. */
   endsAtMs?: number;
+  /** Since when the application answers only with errors. */
+  failsAtMs?: number;
 };
 
 export type Host = {
@@ -69,6 +71,8 @@ export type Sim = {
   random: Random;
   hosts: Host[];
   repository: Repository;
+  /** True if the database has an HTTP route. */
+  hasRoutes: boolean;
   nowMs(): number;
   /** @throws {ClusterError} if the store refuses an action. */
   propose(actions: StoreAction[]): void;

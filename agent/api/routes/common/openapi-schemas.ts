@@ -1,6 +1,6 @@
 /** Named schemas of the OpenAPI document. A route can also declare its schema inline. */
 import { OUTCOMES } from "../../../../core/objects/stack.ts";
-import { STACK_STATES } from "../../../specs/stacks/status.ts";
+import { STACK_STATES } from "../../../specs/service-verdict.ts";
 
 const NULLABLE_OBJECT = { type: ["object", "null"] };
 

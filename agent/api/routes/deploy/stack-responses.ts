@@ -1,7 +1,8 @@
 import type { Outcome, Stack, StackRevision } from "../../../../core/objects/stack.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import type { StackPlan } from "../../../specs/stacks/plan.ts";
-import { isSettled, type StackState, stackStatus } from "../../../specs/stacks/status.ts";
+import { stackStatus } from "../../../specs/stacks/status.ts";
+import { isSettled, type StackState } from "../../../specs/service-verdict.ts";
 import { goTime } from "../../../specs/request/go-values.ts";
 
 export type StackSummary = {
@@ -22,9 +23,8 @@ export type StackSummary = {
 };
 
 export function summary(
-  view: ClusterView,
   stack: Stack,
-  { state, services } = stackStatus(view, stack),
+  { state, services }: ReturnType<typeof stackStatus>,
 ): StackSummary {
   const { outcome, rollbackOf } = stack.revisions.at(-1) ?? {};
   return {
@@ -61,12 +61,12 @@ export type StackDetails = StackSummary & {
   Revisions: RevisionSummary[];
 };
 
-export function details(view: ClusterView, stack: Stack): StackDetails {
+export function details(view: ClusterView, stack: Stack, nowMs: number): StackDetails {
   const newest = stack.revisions.at(-1);
   const names = (list: readonly { Name: string }[] = []) => list.map(({ Name }) => Name);
-  const status = stackStatus(view, stack);
+  const status = stackStatus(view, stack, nowMs);
   return {
-    ...summary(view, stack, status),
+    ...summary(stack, status),
     Services: status.services.map((service) => ({
       Name: service.name,
       ...(service.id === undefined ? {} : { ID: service.id }),

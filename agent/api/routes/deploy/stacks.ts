@@ -1,3 +1,4 @@
+import { stackStatus } from "../../../specs/stacks/status.ts";
 import { hasLeft } from "../../../../core/objects/node.ts";
 import { clusterLevel, nodeLevel, PROJECT_FILES_LEVEL } from "../../../../core/store/levels.ts";
 import { ClusterError, refusal } from "../../../../core/errors.ts";
@@ -50,7 +51,7 @@ export const STACK_ROUTES = [
           view
             .stacks()
             .filter(({ spec }) => isStackInScope(spec.Name))
-            .map((stack) => summary(view, stack)),
+            .map((stack) => summary(stack, stackStatus(view, stack, deps.nowMs()))),
         ),
       ),
   }),
@@ -66,7 +67,11 @@ export const STACK_ROUTES = [
       responses: { 200: json("The stack", schemaRef("Stack")), 404: "No such stack" },
     },
     handler: async (c, { deps }) =>
-      c.json(await deps.read((view) => details(view, findStack(view, c.req.param("name"))))),
+      c.json(
+        await deps.read((view) =>
+          details(view, findStack(view, c.req.param("name")), deps.nowMs()),
+        ),
+      ),
   }),
 
   route({

@@ -1,4 +1,5 @@
 /** Routes for /services. Source: Docker Engine API, tag Service; moby daemon/cluster/services.go. */
+import { refuseSharedFiles } from "../../../specs/stacks/shared-files.ts";
 import type { Context } from "hono";
 import { hiddenDataWarnings } from "../../../specs/stacks/hidden-data.ts";
 import { checkFormerVolumes } from "../../../specs/stacks/plan-renames.ts";
@@ -170,9 +171,11 @@ export const SERVICE_ROUTES = [
       const ref = c.req.param("id");
       if (rollback === "previous") {
         await proposeWithRetry(context, () =>
-          deps.read((view) =>
-            rollbackAction(view, findScopedService(view, ref), { version, nowMs: deps.nowMs() }),
-          ),
+          deps.read((view) => {
+            const service = findScopedService(view, ref);
+            refuseSharedFiles(view, service, service.previousSpec ?? service.spec);
+            return rollbackAction(view, service, { version, nowMs: deps.nowMs() });
+          }),
         );
         return c.json({ Warnings: null });
       }

@@ -103,6 +103,6 @@ function isUpToDate(view: ClusterView, task: Task): boolean {
   const service = view.service(task.serviceId);
   if (service === undefined || task.jobIteration !== service.jobStatus?.iteration) return false;
   // The Docker CLI waits until all tasks are up to date, which would otherwise last until the canary is promoted.
-  const stable = isCanaryWaiting(view, service) ? stableServiceOf(service) : undefined;
+  const stable = isCanaryWaiting(service) ? stableServiceOf(service) : undefined;
   return [service, stable ?? service].some((version) => !isTaskDirty(view, version, task));
 }

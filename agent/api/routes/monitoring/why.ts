@@ -21,14 +21,14 @@ import { shouldRun } from "../../../../core/placement/slot.ts";
 import { dependencyWaitOf } from "../../../../core/placement/start-order.ts";
 import { hypotheticalTask, type NodeVerdict, verdictsOn } from "../../../../core/scheduler/why.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
-import { plural } from "../../../../core/text.ts";
-import { ANY_PORT } from "../../../runtime/reconciler/listening.ts";
+import { capitalize, plural } from "../../../../core/text.ts";
 import { goTime } from "../../../specs/request/go-values.ts";
 import { nodeName } from "../../../specs/request/lookup.ts";
 import { partitionedNetworks } from "../../../specs/validate/partitioned-networks.ts";
 import { heldTaskNotes } from "../docker/held-tasks.ts";
 import { cronNotes, idleSummary } from "./why-cron.ts";
-import { isHealthy } from "./why-health.ts";
+import { isHealthy, judgeService } from "../../../specs/service-verdict.ts";
+import { isSlotHealthy } from "./why-health.ts";
 import { volumeNotes } from "./why-volumes.ts";
 import { findTaskBySlotName } from "../../remote/find-container.ts";
 import { hasSwarmConflict } from "../../../../core/objects/swarm-conflict.ts";
@@ -47,7 +47,7 @@ export type WhyReport = {
   id: string;
   name: string;
   summary: string;
-  /** Whether the tasks run as desired (why-health.ts). Absent in the responses of 0.2.0 and older. */
+  /** Whether the tasks run as desired (specs/service-verdict.ts). Absent in the responses of 0.2.0 and older. */
   isHealthy?: boolean;
   /**
    * Reasons other than scheduling that keep tasks from running, such as a paused update, a restart delay or zero
@@ -93,12 +93,16 @@ export function whyReport(view: ClusterView, ref: string, nowMs: UnixMs): WhyRep
     (candidate) => shouldRun(candidate) && !isTaskDead(candidate.status.state),
   );
   const activeTasks = alive.filter((candidate) => !isDisconnected(view, candidate));
+  const verdict = service && judgeService(view, service);
   const report: WhyReport = {
     kind: task ? "task" : "service",
     id: task?.id ?? service?.id ?? "",
     name: task ? taskName(task) : (service?.spec.Name ?? ""),
     summary: "",
-    isHealthy: service !== undefined && isHealthy(view, service, task && tasks, nowMs),
+    isHealthy:
+      service !== undefined &&
+      verdict !== undefined &&
+      (task ? isSlotHealthy(view, service, verdict, { tasks, nowMs }) : isHealthy(verdict, nowMs)),
     notes: [
       ...notesOf(view, service, activeTasks, nowMs),
       ...(service ? unreachableNodeNotes(view, service, alive, nowMs) : []),
@@ -106,6 +110,7 @@ export function whyReport(view: ClusterView, ref: string, nowMs: UnixMs): WhyRep
       ...(service ? heldTaskNotes(view, service, tasks) : []),
       ...(service ? oomNotes(service, tasks) : []),
       ...(service ? volumeNotes(view, service, activeTasks) : []),
+      ...(verdict?.networkProblem ? [capitalize(verdict.networkProblem)] : []),
       ...partitionNotes(view, activeTasks),
     ],
     pending: [
@@ -279,7 +284,7 @@ function closedPorts(activeTasks: readonly Task[]): Map<string, string[]> {
   const closed = new Map<string, string[]>();
   for (const task of activeTasks.filter(isRunning)) {
     for (const { port, isOpen } of task.status.portsSeen ?? []) {
-      if (isOpen || port === ANY_PORT) continue;
+      if (isOpen || !/\/(tcp|udp)$/.test(port)) continue;
       // The ports of HTTP routes get their own note.
       const isPublished = task.ports?.some((one) => `${one.TargetPort}/${one.Protocol}` === port);
       if (!isPublished && hasRouteLabels(task.serviceLabels)) continue;

@@ -8,7 +8,7 @@ import {
   type ServiceSample,
   type Verdict,
 } from "../../../features/deploy/verdict.ts";
-import { isSettled } from "../../../specs/stacks/status.ts";
+import { isSettled } from "../../../specs/service-verdict.ts";
 
 /** The fields of the Docker API's Task that the check reads. */
 type ApiTask = {

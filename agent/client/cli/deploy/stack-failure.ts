@@ -1,7 +1,7 @@
 /** Explains a failed deployment: its cause, the failed task's last log lines, and the state that it left. */
 import { ClusterError } from "../../../../core/errors.ts";
 import type { RevisionSummary, StackDetails } from "../../../api/routes/deploy/stack-responses.ts";
-import { isSettled } from "../../../specs/stacks/status.ts";
+import { isSettled } from "../../../specs/service-verdict.ts";
 import type { ApiClient } from "../../api-client.ts";
 import { readLog } from "../../console/server/log-stream.ts";
 

@@ -2,7 +2,7 @@
 import { ClusterError, invalid, refusal } from "../../../../core/errors.ts";
 import type { RevisionSummary, StackDetails } from "../../../api/routes/deploy/stack-responses.ts";
 import { PROGRESS_TIMEOUT_MS, STABLE_DEFAULT_MS } from "../../../features/deploy/verdict.ts";
-import { isSettled } from "../../../specs/stacks/status.ts";
+import { isSettled } from "../../../specs/service-verdict.ts";
 import type { ApiClient } from "../../api-client.ts";
 import type { Progress } from "../../progress.ts";
 import { readWithRetry, UNREACHABLE_MS_MAX } from "../common/reconnect.ts";

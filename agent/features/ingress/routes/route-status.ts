@@ -7,7 +7,7 @@ import type { IngressSettings, Route } from "../../../../core/objects/ingress.ts
 import { isListening } from "../../../../core/ingress/ports.ts";
 import type { Service } from "../../../../core/objects/service.ts";
 import type { Task } from "../../../../core/objects/task.ts";
-import { isReady } from "../../../../core/placement/route-health.ts";
+import { faultOf, isReady } from "../../../../core/placement/route-health.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import type { RouteInfo } from "../../../specs/ingress.ts";
 
@@ -69,19 +69,21 @@ function isAbout(problem: string, route: Route): boolean {
 
 function taskProblems(
   service: string,
-  { port }: Route,
+  route: Route,
   usedPort: number,
   ready: readonly Task[],
 ): string[] {
   if (ready.length === 0) {
     return [`Service ${service} has no ready task, so its routes return status 503`];
   }
+  const { port } = route;
   const kept = usedPort === port ? "" : `, so the route stays on port ${usedPort}`;
-  return ready.some((task) => isListening(task, port) === false)
-    ? [
-        `Tasks of ${service} do not listen on port ${port}${kept}: check the label ${ROUTE_LABELS.port}, and that the application does not listen only on 127.0.0.1`,
-      ]
-    : [];
+  if (ready.some((task) => isListening(task, port) === false))
+    return [
+      `Tasks of ${service} do not listen on port ${port}${kept}: check the label ${ROUTE_LABELS.port}, and that the application does not listen only on 127.0.0.1`,
+    ];
+  const [fault] = ready.flatMap((task) => faultOf(task, route) ?? []);
+  return fault ? [`A task of ${service} ${fault.text}: ${fault.remedy}`] : [];
 }
 
 function urlOf({ host, path, tls }: Route, settings: IngressSettings | undefined): string {

@@ -21,19 +21,18 @@ import { hasLeft, isShutDown, isUnreachable } from "./status.ts";
 const ENGINE_DOWN_MS = 10_000;
 /** Longer than the leader needs to mark a dead manager's node down, even after an election. */
 const MANAGER_CONFIRM_MS = 20_000;
-/** Longer than the period of the readings, because the next attempt to configure the kernel usually succeeds. */
-const MESH_CONFIRM_MS = 75_000;
+/** A later attempt to configure the kernel often succeeds. */
+const MESH_CONFIRM_MS = 60_000;
 const QUORUM_ID = "quorum";
 const OUTAGE_KINDS: AlertKind[] = ["node-down", "node-shut-down", "engine-down"];
 
 export function checkNodes(context: CheckContext): void {
-  const usage = new Map(context.observations.usage?.map((it) => [it.nodeId, it]));
   for (const node of context.nodes.values()) {
     if (hasLeft(node)) continue;
     const outage = outageOf(context, node);
     if (outage) addFinding(context, outage);
     if (node.state === "ready") {
-      checkMesh(context, node, usage.get(node.id)?.meshProblem);
+      checkMesh(context, node);
       checkMessage(context, node);
       continue;
     }
@@ -116,15 +115,15 @@ function whyNotRescheduled(message: string): string {
     : "They are rescheduled once the node is marked down";
 }
 
-function checkMesh(context: CheckContext, node: OverviewNode, problem: string | undefined): void {
-  if (problem === undefined) return;
+function checkMesh(context: CheckContext, node: OverviewNode): void {
+  if (node.meshProblem === undefined) return;
   addFinding(context, {
     id: `node-network/${node.id}`,
     kind: "node-network",
     severity: "critical",
     subject: nodeSubject(node),
     title: `Overlay networks and published ports may not work on ${node.name}`,
-    reason: problem,
+    reason: node.meshProblem,
     remedy: `Run "shoal net doctor" on ${node.name}`,
     confirmMs: MESH_CONFIRM_MS,
   });

@@ -1,7 +1,6 @@
 /** Checks the services and the deployments that they belong to. */
 import { hadNoMemoryLimit } from "../../../../core/objects/task.ts";
 import { awaitedServiceIn } from "../../../../core/placement/start-order.ts";
-import { ROUTE_REMEDY } from "../../../../core/placement/route-health.ts";
 import { capitalize, roughDuration } from "../../../../core/text.ts";
 import type { OverviewFailure, OverviewService, OverviewTask } from "../../../specs/overview.ts";
 import { checkJob } from "./check-jobs.ts";
@@ -71,7 +70,7 @@ function checkService(context: CheckContext, tasks: ServiceTasks): ServiceProble
   if (stuck) return { ...stuck, severity: loop?.severity ?? stuck.severity, ...worst };
   if (loop) return { ...loop, ...worst };
   const replicas = checkReplicas(context, tasks);
-  const route = checkRoute(service);
+  const route = checkRoute(service, wasFiring(context, serviceAlertId(service.id)));
   const isRouteFirst = !replicas || replicas.isExpected || replicas.severity === "warning";
   const missing =
     route && (route.severity === "critical" ? isRouteFirst : !replicas) ? route : replicas;
@@ -79,16 +78,21 @@ function checkService(context: CheckContext, tasks: ServiceTasks): ServiceProble
   return { ...oomFields(service, oom), severity: "warning", sinceMs: oom.atMs };
 }
 
-function checkRoute({ name, closedRoute }: OverviewService): ServiceProblem | undefined {
+function checkRoute(
+  { name, closedRoute }: OverviewService,
+  wasDown: boolean,
+): ServiceProblem | undefined {
   if (!closedRoute) return undefined;
   return {
     kind: "service-unavailable",
     severity: closedRoute.isDown ? "critical" : "warning",
     title: closedRoute.isDown
-      ? `A route of ${name} reaches no task`
-      : `${name} does not listen on the port of its route`,
+      ? `No task of ${name} serves its route`
+      : `A task of ${name} does not serve its route`,
     reason: capitalize(closedRoute.text),
-    remedy: capitalize(ROUTE_REMEDY),
+    remedy: capitalize(closedRoute.remedy),
+    // Tasks that keep being replaced never live long enough for their nodes to be certain.
+    ...(closedRoute.isUncertain && !wasDown && { confirmMs: STARTING_MS }),
   };
 }
 

@@ -7,6 +7,7 @@ import type { ServiceId, TaskId } from "../../../../core/ids.ts";
 import type { Certificate } from "../../../../core/objects/certificate.ts";
 import type { Cluster } from "../../../../core/objects/cluster.ts";
 import type { ClusterImage } from "../../../../core/objects/image.ts";
+import type { Network } from "../../../../core/objects/network.ts";
 import type { NodeObject } from "../../../../core/objects/node.ts";
 import type { Operation } from "../../../../core/objects/operation.ts";
 import type { Service } from "../../../../core/objects/service.ts";
@@ -24,7 +25,14 @@ const CACHE_IDLE_MS = 90_000;
 export type OverviewView = TaskView &
   Pick<
     ClusterView,
-    "index" | "cluster" | "nodes" | "services" | "standbysByService" | "operations"
+    | "index"
+    | "cluster"
+    | "nodes"
+    | "services"
+    | "network"
+    | "networks"
+    | "standbysByService"
+    | "operations"
   >;
 
 export type CachedView = OverviewView &
@@ -55,6 +63,7 @@ type Cache = {
   index: number;
   nodes: Map<string, NodeObject>;
   services: Map<string, Service>;
+  networks: Map<string, Network>;
   tasks: Map<ServiceId, TaskList>;
   standbys: Map<ServiceId, TaskList>;
   /** The tasks that have changed since the last read, with their services. The next read loads them again. */
@@ -107,6 +116,7 @@ function buildCache(view: ClusterView): Cache {
     index: view.index,
     nodes: byId(view.nodes()),
     services: byId(view.services()),
+    networks: byId(view.networks()),
     tasks: new Map(),
     standbys: new Map(),
     staleTasks: new Map(),
@@ -140,6 +150,7 @@ function applyChanges(
     const isRemoved = change.kind === "remove";
     if (table === "node") put(cache.nodes, object, isRemoved);
     else if (table === "service") put(cache.services, object, isRemoved);
+    else if (table === "network") put(cache.networks, object, isRemoved);
     else if (table === "task") putTask(cache, object, isRemoved);
     else if (table === "cluster") cache.cluster = object;
     else if (table === "certificate") put(cache.certificates, object, isRemoved);
@@ -218,6 +229,8 @@ function viewOf(cache: Cache): CachedView {
     service: (id) => cache.services.get(id),
     serviceByName: (name) => cache.services.values().find(({ spec }) => spec.Name === name),
     services: () => [...cache.services.values()],
+    network: (id) => cache.networks.get(id),
+    networks: () => [...cache.networks.values()],
     tasksByService: (id) => sortedTasks(cache.tasks.get(id)),
     standbysByService: (id) => sortedTasks(cache.standbys.get(id)),
     certificates: () => [...cache.certificates.values()],

@@ -48,7 +48,7 @@ export type ManagerObservation = {
 
 export type UsageObservation = Pick<
   NodeUsage,
-  "nodeId" | "host" | "certificate" | "problem" | "failingRoutes" | "meshProblem"
+  "nodeId" | "host" | "certificate" | "problem" | "failingRoutes"
 > & {
   /** When this manager received the reading. */
   atMs?: number;

@@ -5,7 +5,7 @@ import {
   TIME_ZONE_LABEL,
 } from "../../../../core/objects/job-schedule.ts";
 import { hasLeft } from "../../../../core/objects/node.ts";
-import { activeSpecsOf, isJob, type Service } from "../../../../core/objects/service.ts";
+import { isJob, type Service } from "../../../../core/objects/service.ts";
 import { isSlotStopped } from "../../../../core/objects/stateful.ts";
 import {
   hasFinished,
@@ -15,22 +15,22 @@ import {
 } from "../../../../core/objects/task.ts";
 import { nextRunAtMs } from "../../../../core/orchestrator/scheduled-runs.ts";
 import { isDisconnected } from "../../../../core/placement/disconnected-tasks.ts";
-import { countsAsAttempt, mayRestart } from "../../../../core/placement/may-restart.ts";
+import { mayRestart } from "../../../../core/placement/may-restart.ts";
 import { nodeFit } from "../../../../core/placement/node-fit.ts";
-import { findRouteProblem } from "../../../../core/placement/route-health.ts";
+import type { RouteProblem } from "../../../../core/placement/route-health.ts";
 import { hasCompleted, lastAttempts, lastRun } from "../../../../core/placement/service-status.ts";
-import { restartDelayMs, shouldRun, type Slot, slotsOf } from "../../../../core/placement/slot.ts";
-import { isSameTemplate } from "../../../../core/placement/task-dirty.ts";
+import { shouldRun, type Slot, slotsOf } from "../../../../core/placement/slot.ts";
 import { volumesOf } from "../../../../core/volumes/task-volumes.ts";
 import type { OverviewJob, OverviewService } from "../../../specs/overview.ts";
+import { createSpecMatcher, isPeriodic } from "../../../specs/repeated-exits.ts";
+import { judgeService } from "../../../specs/service-verdict.ts";
 import type { OverviewView } from "./cluster-cache.ts";
-import { findRepeatedExits } from "./repeated-exits.ts";
-
-/** A service that exits with 0 and restarts after at least this delay is a periodic task, as is common on Swarm. */
-const PERIODIC_DELAY_MS = 60_000;
 
 export type ServiceState = {
-  fields: Pick<OverviewService, "idle" | "job" | "awaitedNodeId" | "repeatedExits" | "closedRoute">;
+  fields: Pick<
+    OverviewService,
+    "idle" | "job" | "awaitedNodeId" | "repeatedExits" | "closedRoute" | "notServing"
+  >;
   idleTasks: ReadonlySet<Task>;
   hasCurrentSpec: (task: Task) => boolean;
 };
@@ -49,20 +49,15 @@ export function createServiceReader(
     const tasks = view.tasksByService(service.id);
     const hasCurrentSpec = createSpecMatcher(service);
     // Most services have only running tasks, so skip sorting them into slots.
-    const isSettled = tasks.every(
-      (task) => task.status.state === "running" && !task.recentFailures,
-    );
-    const slots = isSettled ? [] : slotsOf(tasks);
+    const slots = tasks.every(({ status }) => status.state === "running") ? [] : slotsOf(tasks);
     const idleSlots = slots.filter((slot) => isIdle(service, slot, isFenced));
     const idle = isJob(service.spec) ? 0 : idleSlots.length;
-    const repeatedExits = findRepeatedExits(
-      slots.map((slot) => exitTimesOf(service, slot, hasCurrentSpec)),
-    );
+    const { route, repeatedExits, isServing, reason } = judgeService(view, service);
     const awaitedNodeId = findAwaitedNode(service, tasks);
-    const route = findRouteProblem(view, service);
     return {
       fields: {
-        ...(route?.isCertain && { closedRoute: { text: route.text, isDown: route.isDown } }),
+        ...(route && (route.isCertain || route.isDown) && { closedRoute: summarizeRoute(route) }),
+        ...(!isServing && { notServing: reason ?? "" }),
         ...(idle === 0 ? {} : { idle }),
         ...(isJob(service.spec) ? { job: summarizeJob(view, service, nowMs) } : {}),
         ...(awaitedNodeId === undefined ? {} : { awaitedNodeId }),
@@ -74,22 +69,12 @@ export function createServiceReader(
   };
 }
 
-/** Compares templates instead of spec versions, because scaling changes the version and a rollback gets a new one. */
-function createSpecMatcher(service: Service): (task: Task) => boolean {
-  const byVersion = new Map([[service.specVersion, true]]);
-  return ({ spec, specVersion, jobIteration }) => {
-    if (jobIteration !== undefined) return jobIteration === service.jobStatus?.iteration;
-    const isCurrent =
-      byVersion.get(specVersion) ??
-      activeSpecsOf(service).some(({ TaskTemplate }) => isSameTemplate(spec, TaskTemplate));
-    byVersion.set(specVersion, isCurrent);
-    return isCurrent;
-  };
-}
-
-function isPeriodic({ spec }: Service): boolean {
-  return restartDelayMs(spec.TaskTemplate.RestartPolicy) >= PERIODIC_DELAY_MS;
-}
+const summarizeRoute = ({ text, remedy, isDown, isCertain }: RouteProblem) => ({
+  text,
+  remedy,
+  isDown,
+  ...(!isCertain && { isUncertain: true as const }),
+});
 
 function isIdle(service: Service, slot: Slot, isFenced: (task: Task) => boolean): boolean {
   const active = slot.tasks.filter((task) => shouldRun(task) && !isTaskDead(task.status.state));
@@ -105,26 +90,6 @@ function isIdle(service: Service, slot: Slot, isFenced: (task: Task) => boolean)
     hasFinished(last) &&
     !mayRestart(service.spec.TaskTemplate.RestartPolicy, last, [])
   );
-}
-
-function exitTimesOf(
-  service: Service,
-  slot: Slot,
-  hasCurrentSpec: (task: Task) => boolean,
-): number[] {
-  const tasks = slot.tasks.filter(hasCurrentSpec);
-  const isSuccess = ({ status }: Task) => status.state === "complete";
-  if (isJob(service.spec) && tasks.some(isSuccess)) return [];
-  const exits = tasks.filter(
-    (task) => countsAsAttempt(task) && !(isSuccess(task) && isPeriodic(service)),
-  );
-  // The newest task remembers the failures that a short task history has already dropped.
-  const inherited = tasks.at(-1)?.recentFailures ?? [];
-  const byTask = new Map(inherited.map(({ taskId, atMs }) => [taskId, atMs]));
-  for (const { id, status } of exits) byTask.set(id, status.atMs);
-  // After a rollback, an earlier task with the same template may have failed only because of the other changes.
-  const { state = "", startedAtMs = 0 } = service.updateStatus ?? {};
-  return [...byTask.values()].filter((atMs) => !state.startsWith("rollback") || atMs > startedAtMs);
 }
 
 function summarizeJob(view: OverviewView, service: Service, nowMs: number): OverviewJob {

@@ -6,16 +6,14 @@ import type {
   OverviewTask,
   RepeatedExits,
 } from "../../../specs/overview.ts";
+import { findRepeatedExits, isLooping } from "../../../specs/repeated-exits.ts";
 import { type CheckContext, type Finding, MINUTE_MS, nodeAlertId } from "./check.ts";
-import { findRepeatedExits } from "./repeated-exits.ts";
 import { hasLeft, isOutOfService, isUnreachable, nodeStatus } from "./status.ts";
 
 /** How long a task may wait for a node. */
 export const PENDING_MS = 30_000;
 /** How long a task may stay in one step of its start, such as pulling its image or passing its health check. */
 export const STARTING_MS = 5 * MINUTE_MS;
-/** A crash loop ends once no task has exited for this long, or for the length of its last three exits. */
-const STABLE_MS = 2 * MINUTE_MS;
 
 export type ServiceProblem = Omit<Finding, "id" | "subject">;
 
@@ -89,9 +87,7 @@ export function crashLoopOf(
   { repeatedExits }: ServiceTasks,
   nowMs: number,
 ): RepeatedExits | undefined {
-  if (!repeatedExits) return undefined;
-  const { firstAtMs, lastAtMs } = repeatedExits;
-  return nowMs - lastAtMs < Math.max(STABLE_MS, lastAtMs - firstAtMs) ? repeatedExits : undefined;
+  return isLooping(repeatedExits, nowMs) ? repeatedExits : undefined;
 }
 
 /** Returns the fields of an alert whose reason is a failed task. */

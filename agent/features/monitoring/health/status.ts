@@ -85,6 +85,8 @@ export function serviceStatus(service: OverviewService, alert: Alert | undefined
   if (running + idle < wanted) return { level: "progress", label: "Starting" };
   if (running === 0)
     return { level: "inactive", label: service.completed > 0 ? "Completed" : "Stopped" };
+  if (service.notServing !== undefined && idle === 0)
+    return { level: "progress", label: "Not ready", detail: service.notServing };
   if (update?.state === "rollback_completed")
     return { level: "healthy", label: "Rolled back", ...detail };
   return { level: "healthy", label: "Running" };

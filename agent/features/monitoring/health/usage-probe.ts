@@ -32,7 +32,7 @@ export function createUsageProbe(
     const atMs = deps.monotonicMs();
     const before = readings;
     readings = new Map(
-      nodes.map(({ nodeId, host, certificate, problem, failingRoutes, meshProblem }) => {
+      nodes.map(({ nodeId, host, certificate, problem, failingRoutes }) => {
         const old = before.get(nodeId);
         if (!host && old?.usage.host && atMs - old.atMs < VALID_PERIODS * periodMs)
           return [nodeId, old];
@@ -41,7 +41,6 @@ export function createUsageProbe(
           ...(host ? { host } : {}),
           ...(certificate ? { certificate } : {}),
           ...(failingRoutes ? { failingRoutes, atMs: deps.nowMs?.() ?? Date.now() } : {}),
-          ...(meshProblem === undefined ? {} : { meshProblem }),
           ...(problem === undefined ? {} : { problem }),
         };
         return [nodeId, { usage, atMs }];

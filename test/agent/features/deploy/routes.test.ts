@@ -1,7 +1,10 @@
 /** Deployments of services with HTTP routes. The tasks' ports are judged by the node's own rules. */
+import { stackStatus } from "../../../../agent/specs/stacks/status.ts";
+import { serviceStatus } from "../../../../agent/features/monitoring/health/status.ts";
+import { whyReport } from "../../../../agent/api/routes/monitoring/why.ts";
 import { expect, test } from "bun:test";
 import fc from "fast-check";
-import { isHealthy } from "../../../../agent/api/routes/monitoring/why-health.ts";
+import { isHealthy, judgeService } from "../../../../agent/specs/service-verdict.ts";
 import type { HealthHistory } from "../../../../agent/features/monitoring/health/check.ts";
 import { assessHealth } from "../../../../agent/features/monitoring/health/model.ts";
 import { buildOverview } from "../../../../agent/features/monitoring/health/overview.ts";
@@ -29,7 +32,10 @@ function start() {
   const isServed = () =>
     s.view.services().some(({ id, routing }) => {
       const ready = s.view.tasksByService(id).filter((task) => isReady(s.view, task));
-      return routing?.routes.some(({ port }) => ready.some((it) => s.openPortOf(it) === port));
+      const working = ready.flatMap((it) => s.programOf(it) ?? []).filter(({ status }) => !status);
+      return routing?.routes.some(({ port, protocol }) =>
+        working.some((it) => it.port === port && (it.protocol ?? "http") === protocol),
+      );
     });
   /** Returns the deployment's outcome, and whether the route worked at every moment. */
   const deploy = (version?: Version, supervision: object = ROLLBACK) => {
@@ -96,12 +102,76 @@ test.each<[string, Version]>([
   expect([s.view.services().length, isServed()]).toEqual([1, true]);
 });
 
+const H2C = { "shoal.ingress.protocol": "h2c" };
+
+test.each<[string, Version]>([
+  ["does not speak HTTP/1.1", { image: "grpc:80" }],
+  ["does not speak h2c", { labels: H2C }],
+  ["only with status 502", { image: "errors:80" }],
+])("a version fails with %j, while the old tasks keep serving", (text, version) => {
+  const { s, deploy, alerts } = start();
+  deploy();
+  expect(deploy(version)).toEqual({ outcome: "failed", wasServed: true });
+  expect(s.cause()?.message).toContain(text);
+  expect([s.outcomes(), alerts()]).toEqual(["converged failed converged", []]);
+});
+
+test("a version changes its protocol and its label together without an outage", () => {
+  const { deploy } = start();
+  deploy();
+  expect(deploy({ image: "grpc:80", labels: H2C })).toEqual({
+    outcome: "converged",
+    wasServed: true,
+  });
+});
+
+test("every view agrees on a service that answers only with errors, for as long as it does", () => {
+  const { s, deploy, alerts } = start();
+  expect(deploy({ image: "errors:80" }).outcome).toBe("failed");
+  s.run(1_200);
+  const [shown = expect.unreachable()] = buildOverview(s.view, s.nowMs()).services;
+  expect([s.state(), alerts(), serviceStatus(shown, undefined).label]).toEqual([
+    "starting",
+    ["critical: No task of web serves its route"],
+    "Not ready",
+  ]);
+  expect(whyReport(s.view, "web", s.nowMs()).isHealthy).toBe(false);
+});
+
+test("a stack whose service goes on crashing after its deployment is not running", () => {
+  const { s, alerts } = start();
+  s.deploy([service("worker", "crash:30")]);
+  s.settle();
+  s.run(125);
+  expect([s.state(), alerts()]).toEqual(["running", ["critical: worker is in a crash loop"]]);
+  expect(stackStatus(s.view, s.stack(), s.nowMs()).services[0]?.reason).toStartWith(
+    "keeps exiting",
+  );
+  expect(whyReport(s.view, "worker", s.nowMs()).isHealthy).toBe(false);
+});
+
+test("a deployment does not converge on nodes that cannot configure their networks", () => {
+  const { s, deploy } = start();
+  for (const { id, description = expect.unreachable() } of s.view.nodes())
+    s.apply([
+      {
+        type: "update",
+        table: "node",
+        id,
+        set: { description: { ...description, meshProblem: "VNI in use" } },
+      },
+    ]);
+  expect(deploy(undefined, { timeoutMs: 20_000 }).outcome).toBe("failed");
+  expect(s.cause()?.message).toContain("cannot configure its overlay networks: VNI in use");
+  expect(whyReport(s.view, "web", s.nowMs()).notes.join()).toContain("VNI in use");
+});
+
 test("a first deployment whose route is closed fails and raises an alert, until its label is corrected", () => {
   const { s, deploy, alerts } = start();
-  const isFine = () => isHealthy(s.view, s.live("web"), undefined, s.nowMs());
+  const isFine = () => isHealthy(judgeService(s.view, s.live("web")), s.nowMs());
   expect(deploy({ port: 8080 }).outcome).toBe("failed");
   expect([s.state(), isFine()]).toEqual(["starting", false]);
-  expect(alerts()).toEqual(["critical: A route of web reaches no task"]);
+  expect(alerts()).toEqual(["critical: No task of web serves its route"]);
   expect(deploy().outcome).toBe("converged");
   expect([s.state(), isFine(), alerts(), s.started.length]).toEqual(["running", true, [], 2]);
 });

@@ -30,6 +30,7 @@ import {
   type ServiceOptions,
   START_MS,
 } from "../../../fixtures/cluster.ts";
+import { answersOf, type Program } from "../../../fixtures/programs.ts";
 import { createFakePorts } from "../../api/fake-ports.ts";
 
 const TICK_MS = 200;
@@ -39,6 +40,7 @@ const { vault } = createFakePorts("/nowhere");
  * Builds a service. Images: `crash:N` exits with 3 after N seconds, `done:N` exits with 0 after N seconds, `slow:N`
  * needs N seconds to become healthy, `needs:N` exits until N seconds into the scenario, and `missing` is rejected.
  * `listens:N` and `checked:N`, which has a health check, listen on port N, and `late:N` on port 80 after N seconds.
+ * On port N, `grpc:N` speaks h2c, and `errors:N` answers with 502.
  */
 export function service(name: string, image: string, options: ServiceOptions = {}): ServiceSpec {
   const labels = { [STACK_LABEL]: "s", ...options.labels };
@@ -86,19 +88,24 @@ export function createScenario(cluster: Cluster = aCluster()) {
     return crashes ? to("failed", "task: non-zero exit (3)") : undefined;
   };
 
-  const openPortOf = ({ id, spec }: Task) => {
+  const programOf = ({ id, spec }: Task): Program | undefined => {
     const [kind, value] = spec.ContainerSpec.Image.split(":");
-    if (kind === "listens" || kind === "checked") return Number(value);
+    const port = Number(value);
+    if (kind === "listens" || kind === "checked") return { port };
+    if (kind === "grpc") return { port, protocol: "h2c" };
+    if (kind === "errors") return { port, status: 502 };
     const isDue = nowMs - (startedAtMs.get(id) ?? nowMs) >= Number(value) * 1_000;
-    return kind === "late" && isDue ? 80 : undefined;
+    return kind === "late" && isDue ? { port: 80 } : undefined;
   };
   /** Applies the node's rules about ports to a task that listens, or should. */
   const withPorts = (task: Task, next: TaskStatus | undefined): TaskStatus | undefined => {
-    const [{ status }, port] = [task, openPortOf(task)];
+    const [{ status }, program] = [task, programOf(task)];
+    const port = program?.port;
     const isUp = (next ?? status).state === "running";
     if (!isUp || (port === undefined && !view.service(task.serviceId)?.routing)) return next;
     const container = aContainer({
       startedAtMs: startedAtMs.get(task.id) ?? nowMs,
+      answers: program ? answersOf(task, program, nowMs - (startedAtMs.get(task.id) ?? nowMs)) : {},
       openPorts: port === undefined ? [] : [`${port}/tcp`],
       ...(task.spec.ContainerSpec.Image.startsWith("checked") && { health: "healthy" }),
     });
@@ -147,7 +154,7 @@ export function createScenario(cluster: Cluster = aCluster()) {
     view,
     tools: () => ({ random, vault, nowMs }),
     started,
-    openPortOf,
+    programOf,
     /** Lets the service's tasks exit with 0, as after `docker restart`. */
     stopTasks: (name: string) => {
       for (const { id, nodeId = "", status } of runningTasks(

@@ -1,3 +1,4 @@
+import { stackStatus } from "../../../../agent/specs/stacks/status.ts";
 import { beforeEach, describe, expect, test } from "bun:test";
 import { summary } from "../../../../agent/api/routes/deploy/stack-responses.ts";
 import { updateAction } from "../../../../agent/specs/validate/service-change.ts";
@@ -354,7 +355,7 @@ test("a service that has rolled back by itself counts as recovered", () => {
   deploy([service("web", "ok:1", options)]);
   deploy([service("web", "missing:1", options)]);
   s.run(20);
-  expect(summary(s.view, s.stack())).toMatchObject({
+  expect(summary(s.stack(), stackStatus(s.view, s.stack()))).toMatchObject({
     State: "rolled-back",
     Outcome: "failed",
     SettledCount: 1,

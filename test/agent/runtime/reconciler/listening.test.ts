@@ -184,7 +184,13 @@ describe("a task with a route", () => {
   });
 
   test("reports the port of a changed label after a minute if it listens on another", () => {
-    const { record } = follow(routed({ routedPorts: [8080] }), 0, 63_000);
+    const { record } = follow(
+      routed({
+        routeTargets: [{ host: "a.test", path: "/", port: 8080, protocol: "http" as const }],
+      }),
+      0,
+      63_000,
+    );
     expect(record.status.portsSeen).toEqual([{ port: "8080/tcp", isOpen: false }]);
   });
 });
@@ -218,4 +224,21 @@ test.each([
     nowMs: START_MS + ranMs,
   });
   expect(step).toMatchObject({ record: { status: { state } } });
+});
+
+test("a task that exits with 0 on a user's signal has not finished", () => {
+  const { step } = stepTask("t1", {
+    task: aTask("t1"),
+    record: { status: { state: "running", atMs: 1, message: "" } },
+    container: aContainer({
+      state: "exited",
+      startedAtMs: START_MS,
+      finishedAtMs: START_MS + 1_000,
+      wasSignalled: true,
+    }),
+    wantedDockerNetworks: [],
+    missingDockerNetworks: [],
+    nowMs: START_MS + 1_000,
+  });
+  expect(step).toMatchObject({ record: { status: { state: "complete", wasServer: true } } });
 });

@@ -5,7 +5,10 @@ import type { PortSeen } from "../../../../core/objects/task.ts";
 import { aContainer, aTask } from "./wanted.ts";
 
 test("a route's port that closes later counts as closed, unless that is brief", () => {
-  const task = { ...aTask("t1"), routedPorts: [80] };
+  const task = {
+    ...aTask("t1"),
+    routeTargets: [{ host: "a.test", path: "/", port: 80, protocol: "http" as const }],
+  };
   const containers = new Map([[task.id, aContainer({ startedAtMs: 0 })]]);
   let [nowMs, open] = [0, ["80/tcp"]];
   let seen: PortSeen[] | undefined;

@@ -71,7 +71,7 @@ test("a canary is shown in the plan, can be repeated and extended, and is promot
   expect(images()).toBe("new old old old");
   expect((await deploy({ web: web("new") }, 1)).IsChange).toBe(false);
   await deploy({ web: web("new") }, 2);
-  expect([images(), isCanaryWaiting(lab.ports.rows, service())]).toEqual(["new new old old", true]);
+  expect([images(), isCanaryWaiting(service())]).toEqual(["new new old old", true]);
   expect((await deploy({ web: web("new") }, 1)).Warnings.join()).toContain("keeps its 2 tasks");
   expect((await lab.call("POST", `${STACK}/promote`)).body).toEqual({
     Revision: 2,
@@ -113,7 +113,7 @@ test("docker service scale keeps the canary, and so does the rollback of that ch
   expect(text).toContain("has a canary");
   expect(images()).toBe("new old old old old");
   await updateService({}, "&rollback=previous");
-  expect([images(), isCanaryWaiting(lab.ports.rows, service())]).toEqual(["new old old old", true]);
+  expect([images(), isCanaryWaiting(service())]).toEqual(["new old old old", true]);
 });
 
 test("docker service rollback ends the canary", async () => {

@@ -1,3 +1,4 @@
+import { refuseSharedFiles } from "../../../../agent/specs/stacks/shared-files.ts";
 import { expect, test } from "bun:test";
 import type { ServiceSpec } from "../../../../core/objects/service.ts";
 import { createScenario, service } from "../../features/deploy/scenario.ts";
@@ -44,4 +45,13 @@ test("a rollback restarts a service whose volume only a removed one has changed"
   s.deploy([web(1), mounting(service("added", "crash:1"), 2)], { onFailure: "rollback" });
   s.settle();
   expect(s.started.filter((image) => image === "ok:1")).toHaveLength(2);
+});
+
+test("one service is not rolled back to other files than those that another shares", () => {
+  const s = createScenario();
+  const rollBack = () => refuseSharedFiles(s.view, s.live("web"), web(1));
+  s.deploy([web(2)]);
+  rollBack();
+  s.deploy([web(2), mounting(service("worker", "ok:1"), 2)]);
+  expect(rollBack).toThrow("which service worker also uses");
 });

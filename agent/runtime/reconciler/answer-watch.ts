@@ -1,0 +1,93 @@
+/**
+ * Probes the routes of the tasks that listen on their ports. A task with a health check is only asked whether it speaks
+ * the route's protocol. Any other is asked again every minute, because nothing else would notice its server errors.
+ */
+import type { UnixMs } from "../../../core/ids.ts";
+import { targetKey, targetsOf } from "../../../core/ingress/ports.ts";
+import type { RouteTarget } from "../../../core/objects/ingress.ts";
+import { compareDefaultRoutePriority, type Network } from "../../../core/objects/network.ts";
+import type { Task } from "../../../core/objects/task.ts";
+import { shouldRun } from "../../../core/placement/slot.ts";
+import type { ObservedContainer, RouteAnswer } from "./observed.ts";
+import type { ProbeRoute, RouteFault } from "./probe-route.ts";
+
+const PERIOD_MS = 60_000;
+/** A fault is checked again after this share of its duration. */
+const RETRY = { share: 0.15, msMin: 200, msMax: 10_000 };
+
+type Probe = {
+  /** Absent until the first probe has ended. */
+  last?: { atMs: UnixMs; fault?: RouteFault & { sinceMs: UnixMs } };
+  isRunning?: boolean;
+};
+
+type AnswerDeps = { probeRoute: ProbeRoute; nowMs(): UnixMs; wake(): void };
+
+export function createAnswerWatch({ probeRoute, nowMs, wake }: AnswerDeps) {
+  let probes = new Map<string, Probe>();
+  const run = async (probe: Probe, address: string, target: RouteTarget, hasCheck: boolean) => {
+    probe.isRunning = true;
+    const found = await probeRoute(address, target);
+    const atMs = nowMs();
+    const { sinceMs = atMs } = probe.last?.fault ?? {};
+    const isFault = found !== undefined && !(hasCheck && found.status !== undefined);
+    probe.last = { atMs, ...(isFault && { fault: { ...found, sinceMs } }) };
+    probe.isRunning = false;
+    wake();
+  };
+
+  /** Adds `answers` to the containers, and starts the probes that are due. */
+  return (
+    containers: Map<string, ObservedContainer>,
+    {
+      tasks,
+      networks,
+    }: { tasks: ReadonlyMap<string, Task>; networks: ReadonlyMap<string, Network> },
+  ): void => {
+    const next: typeof probes = new Map();
+    for (const [taskId, container] of containers) {
+      const task = tasks.get(taskId);
+      const targets = task && container.openPorts ? targetsOf(task) : [];
+      const address = task && targets.length > 0 ? addressOf(task, networks) : undefined;
+      if (address === undefined) continue;
+      const answers: Record<string, RouteAnswer> = {};
+      for (const target of targets) {
+        const isUp =
+          container.openPorts?.includes(`${target.port}/tcp`) && container.health !== "starting";
+        if (!isUp) continue;
+        const id = `${container.id} ${container.pid} ${JSON.stringify(target)}`;
+        const probe = next.getOrInsert(id, probes.get(id) ?? {});
+        const hasCheck = container.health !== undefined;
+        if (task && shouldRun(task) && isDue(probe, nowMs(), hasCheck || target.protocol === "h2c"))
+          void run(probe, address, target, hasCheck);
+        if (!probe.last) continue;
+        const { atMs, fault } = probe.last;
+        answers[targetKey(target)] = fault
+          ? { fault: { status: fault.status, forMs: atMs - fault.sinceMs } }
+          : {};
+      }
+      containers.set(taskId, { ...container, answers });
+    }
+    probes = next;
+  };
+}
+
+/** The port watch wakes the reconciler often enough. */
+function isDue({ last, isRunning }: Probe, nowMs: UnixMs, isOnce: boolean): boolean {
+  if (isRunning || !last) return !isRunning;
+  const { atMs, fault } = last;
+  const waitedMs = Math.abs(nowMs - atMs);
+  if (!fault) return !isOnce && waitedMs >= PERIOD_MS;
+  const retryMs = Math.max(RETRY.msMin, RETRY.share * (atMs - fault.sinceMs));
+  return waitedMs >= Math.min(retryMs, RETRY.msMax);
+}
+
+/** Returns the address that the proxies use. */
+function addressOf(task: Task, networks: ReadonlyMap<string, Network>): string | undefined {
+  return (task.networks ?? [])
+    .flatMap(({ networkId, address }) => {
+      const network = networks.get(networkId);
+      return network && address && !network.spec.Internal ? { network, address } : [];
+    })
+    .sort((a, b) => compareDefaultRoutePriority(a.network, b.network))[0]?.address;
+}

@@ -1,0 +1,100 @@
+/** Probes real servers on loopback, and follows a task through their answers. */
+import { afterEach, expect, test } from "bun:test";
+import { createServer as createH2Server } from "node:http2";
+import { type AddressInfo, createServer, type Server } from "node:net";
+import { createAnswerWatch } from "../../../../agent/runtime/reconciler/answer-watch.ts";
+import { portsSeen } from "../../../../agent/runtime/reconciler/listening.ts";
+import type { ObservedContainer } from "../../../../agent/runtime/reconciler/observed.ts";
+import { probeRoute, type RouteFault } from "../../../../agent/runtime/reconciler/probe-route.ts";
+import type { PortSeen } from "../../../../core/objects/task.ts";
+import { anIngressNetwork } from "../../../fixtures/cluster.ts";
+import { aContainer, aTask } from "./wanted.ts";
+
+let server: Server | undefined;
+afterEach(() => void server?.close());
+
+const replying = (reply: (request: string) => string) =>
+  createServer((socket) => {
+    socket.on("error", () => {}).once("data", (data) => socket.end(reply(data.toString())));
+  });
+const withStatus = (code: number) => () => replying(() => `HTTP/1.1 ${code} Text\r\n\r\n`);
+
+test.each<[string, "http" | "h2c", () => Server, RouteFault | undefined]>([
+  ["answers with 404", "http", withStatus(404), undefined],
+  ["does not implement the method", "http", withStatus(501), undefined],
+  ["answers with 502", "http", withStatus(502), { status: 502 }],
+  [
+    "fails only HEAD",
+    "http",
+    () => replying((it) => `HTTP/1.0 ${it.startsWith("HEAD") ? 500 : 200} X\r\n\r\n`),
+    undefined,
+  ],
+  [
+    "needs its hostname and path",
+    "http",
+    () =>
+      replying((it) => `HTTP/1.1 ${/^HEAD \/api .*Host: www\.a\.test/s.test(it) ? 200 : 503} X`),
+    undefined,
+  ],
+  ["hangs up", "http", () => replying(() => ""), undefined],
+  ["is Redis", "http", () => replying(() => "-ERR unknown command\r\n"), {}],
+  ["speaks h2c", "http", () => createH2Server().on("sessionError", () => {}), {}],
+  ["speaks h2c", "h2c", () => createH2Server().on("sessionError", () => {}), undefined],
+  ["speaks HTTP/1.1", "h2c", withStatus(400), {}],
+  ["hangs up", "h2c", () => replying(() => ""), {}],
+])("a task that %s, on a route for %s", async (_title, protocol, create, fault) => {
+  const made = (server = create());
+  await new Promise<void>((resolve) => void made.listen(0, "127.0.0.1", resolve));
+  const { port } = made.address() as AddressInfo;
+  expect(await probeRoute("127.0.0.1", { host: "*.a.test", path: "/api", port, protocol })).toEqual(
+    fault,
+  );
+});
+
+function follow(fields: Partial<ObservedContainer> = {}) {
+  const network = anIngressNetwork();
+  const task = aTask("t1", {
+    serviceLabels: { "shoal.ingress.host": "a.test" },
+    networks: [{ networkId: network.id, address: "10.0.0.2", aliases: [] }],
+  });
+  const desired = { tasks: new Map([["t1", task]]), networks: new Map([[network.id, network]]) };
+  const state = { nowMs: 0, probeCount: 0, fault: undefined as RouteFault | undefined };
+  const watch = createAnswerWatch({
+    probeRoute: async () => (state.probeCount++, state.fault),
+    nowMs: () => state.nowMs,
+    wake: () => {},
+  });
+  let seen: PortSeen[] | undefined;
+  const run = async (seconds: number, fault?: RouteFault) => {
+    state.fault = fault;
+    for (let second = 0; second < seconds; second++, state.nowMs += 1_000) {
+      const containers = new Map([
+        ["t1", aContainer({ startedAtMs: 0, openPorts: ["80/tcp"], ...fields })],
+      ]);
+      watch(containers, desired);
+      seen = portsSeen(task, containers.get("t1") ?? expect.unreachable(), state.nowMs, seen);
+      await Promise.resolve();
+    }
+    return seen?.find(({ port }) => port === "80/http");
+  };
+  return { run, state };
+}
+
+const [OPEN, CLOSED] = [true, false].map((isOpen) => ({ port: "80/http", isOpen }));
+
+test("server errors count after a start's time, and later after a backend's restart", async () => {
+  const { run } = follow();
+  const fault = { status: 502 };
+  expect([await run(290, fault), await run(30, fault)]).toEqual([
+    undefined,
+    { port: "80/http", isOpen: false, status: 502 },
+  ]);
+  expect([await run(15), await run(85, fault)]).toEqual([OPEN, OPEN]);
+  expect((await run(30, fault))?.isOpen).toBe(false);
+});
+
+test("a task with a health check is asked once, and only its protocol counts", async () => {
+  const { run, state } = follow({ health: "healthy" });
+  expect([await run(600, { status: 500 }), state.probeCount]).toEqual([OPEN, 1]);
+  expect(await follow({ health: "healthy" }).run(30, {})).toEqual(CLOSED);
+});
