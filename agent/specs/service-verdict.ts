@@ -100,7 +100,8 @@ export function judgeService(view: VerdictView, service: Service): ServiceVerdic
   const hasConflict = tasks.some((task) => shouldRun(task) && hasSwarmConflict(task.status));
   const isUp = isJob(service.spec)
     ? isJobOnCourse(view, service, lastRun(service, tasks))
-    : status.state === "completed" || (isFull === true && status.state !== "paused");
+    : status.state === "completed" ||
+      (isFull === true && status.state !== "paused" && status.state !== "failed");
   const verdict = {
     ...status,
     ...exitHistoryOf(service, tasks),
@@ -131,8 +132,8 @@ export const isRecent = (failedAtMs: UnixMs | undefined, nowMs: UnixMs) =>
 function findNetworkProblem(view: VerdictView, tasks: readonly Task[]): string | undefined {
   for (const task of tasks) {
     const { Hostname, meshProblem } = view.node(task.nodeId ?? "")?.description ?? {};
-    if (meshProblem !== undefined && isReady(view, task) && task.networks?.some((it) => it.address))
-      return `node ${Hostname} cannot configure its overlay networks: ${meshProblem}`;
+    if (meshProblem?.isStalled && isReady(view, task) && task.networks?.some((it) => it.address))
+      return `node ${Hostname} cannot configure its overlay networks: ${meshProblem.text}`;
   }
   return undefined;
 }

@@ -8,7 +8,7 @@ import {
   targetKey,
   targetsOf,
 } from "../ingress/ports.ts";
-import type { ServiceRouting } from "../objects/ingress.ts";
+import type { Route, ServiceRouting } from "../objects/ingress.ts";
 import type { Service } from "../objects/service.ts";
 import { isTaskDead } from "../objects/task.ts";
 import { isFull, type PlanDraft, updateService, updateTask } from "../placement/plan-draft.ts";
@@ -72,15 +72,29 @@ function announcePorts(
   const { view } = draft;
   if (clusterLevel(view) < READINESS_LEVEL) return;
   const { routes = [], hasFormerPort } = routing ?? {};
-  const targets = [...declaredTargetsOf(service), ...(hasFormerPort ? routes : [])];
+  const declared = declaredTargetsOf(service);
+  const targets = hasFormerPort ? distinctTargets([...declared, ...routes]) : declared;
   for (const task of view.tasksByService(service.id)) {
     if (task.specVersion === service.specVersion && !task.routeTargets) continue;
     if (!shouldRun(task) || isTaskDead(task.status.state) || task.status.state === "new") continue;
     // The successor of an outdated task needs to know whether that has served its own routes.
     const own = isOutdated(service, task) ? originalTargetsOf(task) : [];
-    const routeTargets = distinctTargets([...targets, ...own]);
-    if (JSON.stringify(targetsOf(task)) === JSON.stringify(routeTargets)) continue;
+    const routeTargets = own.length > 0 ? distinctTargets([...targets, ...own]) : targets;
+    if (isSameList(targetsOf(task), routeTargets)) continue;
     if (isFull(draft)) return;
     updateTask(draft, task, { routeTargets });
   }
 }
+
+const isSameList = (a: readonly Route[], b: readonly Route[]) =>
+  a.length === b.length &&
+  a.every(({ host, path, port, protocol, tls }, at) => {
+    const other = b[at];
+    return (
+      port === other?.port &&
+      protocol === other.protocol &&
+      host === other.host &&
+      path === other.path &&
+      tls === other.tls
+    );
+  });

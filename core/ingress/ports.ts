@@ -1,5 +1,5 @@
 /** Finds the ports to which routes lead, and what a task's node has reported about them. */
-import type { Route, RouteTarget } from "../objects/ingress.ts";
+import { type Route, ROUTE_PROTOCOLS } from "../objects/ingress.ts";
 import { listenMsOf } from "../objects/listen.ts";
 import type { Labels } from "../objects/object-meta.ts";
 import type { Task } from "../objects/task.ts";
@@ -8,7 +8,7 @@ import { declaredRoutes, hasRouteLabels } from "./labels.ts";
 type Published = { Protocol?: string; TargetPort: number }[];
 
 /** Tasks share their labels (store/shared-values.ts), and are checked in every round. */
-const parsed = new WeakMap<Labels, Map<string, RouteTarget[]>>();
+const parsed = new WeakMap<Labels, Map<string, Route[]>>();
 /** A node checks at most this many targets of a task. */
 const TARGETS_MAX = 16;
 
@@ -16,20 +16,18 @@ const TARGETS_MAX = 16;
 export const targetKey = ({ port, protocol }: Pick<Route, "port" | "protocol">) =>
   `${port}/${protocol}`;
 
+export const isTargetKey = (key: string) => ROUTE_PROTOCOLS.some((it) => key.endsWith(`/${it}`));
+
 /** Returns one route for each port and protocol, in the order of the ports. */
-export function distinctTargets(routes: readonly RouteTarget[]): RouteTarget[] {
+export function distinctTargets(routes: readonly Route[]): Route[] {
   return [...Map.groupBy(routes, targetKey).values()]
-    .flatMap(([first]) =>
-      first
-        ? { host: first.host, path: first.path, port: first.port, protocol: first.protocol }
-        : [],
-    )
+    .flatMap((group) => group.slice(0, 1))
     .sort((a, b) => a.port - b.port)
     .slice(0, TARGETS_MAX);
 }
 
 /** Returns the targets that must work. With `shoal.listen=none`, nothing is checked. */
-export function routeTargetsOf(Labels: Labels | undefined, Ports: Published = []): RouteTarget[] {
+export function routeTargetsOf(Labels: Labels | undefined, Ports: Published = []): Route[] {
   if (!Labels || !hasRouteLabels(Labels) || listenMsOf(Labels) === 0) return [];
   const key = Ports.map(({ Protocol = "tcp", TargetPort }) => `${TargetPort}/${Protocol}`).join();
   return parsed

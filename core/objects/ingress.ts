@@ -79,6 +79,3 @@ export function coversHost(name: string, host: string): boolean {
   if (name === host) return true;
   return name.startsWith("*.") && host.slice(host.indexOf(".")) === name.slice(1);
 }
-
-/** What a node needs to check that a route reaches a task. */
-export type RouteTarget = Pick<Route, "host" | "path" | "port" | "protocol">;

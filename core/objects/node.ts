@@ -82,8 +82,11 @@ export type NodeDescription = {
    * other nodes. It is shown as the node's status message.
    */
   firewall?: string;
-  /** Why the node cannot configure its overlay networks and published ports. Not in the Docker API. */
-  meshProblem?: string;
+  /**
+   * Why the node cannot configure its overlay networks and published ports. Without `isStalled`, only a part is affected,
+   * such as IPv6. Not in the Docker API.
+   */
+  meshProblem?: { text: string; isStalled: boolean };
   /**
    * Present while the node's Docker Engine is down. The other fields then hold the last known values. Not in the Docker
    * API.

@@ -1,4 +1,4 @@
-import type { RouteTarget } from "./ingress.ts";
+import type { Route } from "./ingress.ts";
 import { STATUS_TEXTS } from "../frozen.ts";
 import type { NetworkId, NodeId, RaftIndex, ServiceId, TaskId, UnixMs } from "../ids.ts";
 import type { ContainerOptions } from "./container-options.ts";
@@ -298,7 +298,7 @@ export type Task = ObjectMeta & {
    */
   portsSeenBefore?: PortSeen[];
   /** The targets of the service's routes, if they have changed since `serviceLabels` was copied. */
-  routeTargets?: RouteTarget[];
+  routeTargets?: Route[];
   /** Set if the task replaces one that serves. It is then not ready until it listens on its routes' ports. */
   mustListen?: true;
   /**

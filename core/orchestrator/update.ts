@@ -610,7 +610,8 @@ function planDeadline(round: Round): boolean {
     ({ mustListen, status }) => mustListen && status.isAwaitingPorts,
   )) {
     const [fault] = declaredTargetsOf(service).flatMap((it) => faultOf(task, it) ?? []);
-    if (!fault) continue;
+    // Another service may cause server errors, so they are left to the deployment and the progress deadline.
+    if (!fault || fault.mayRecover) continue;
     const cause = `because task ${task.id} ${fault.text}: ${fault.remedy}`;
     failUpdate(draft, service, config, cause);
     return true;

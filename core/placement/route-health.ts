@@ -8,7 +8,7 @@ import {
   routeTargetsOf,
   servesTarget,
 } from "../ingress/ports.ts";
-import type { RouteTarget } from "../objects/ingress.ts";
+import type { Route } from "../objects/ingress.ts";
 import { LISTEN_LABEL } from "../objects/listen.ts";
 import { mayServe } from "../objects/node.ts";
 import type { Service } from "../objects/service.ts";
@@ -40,7 +40,7 @@ const MORE_TIME = `If it needs more time, set ${LISTEN_LABEL}`;
 const ROUTE_REMEDY = `check the label ${ROUTE_LABELS.port}, and that the application does not listen only on 127.0.0.1. ${MORE_TIME}`;
 
 /** Describes why the task's node has found that the target does not work, if it has. */
-export function faultOf(task: Task, target: RouteTarget): RouteFault | undefined {
+export function faultOf(task: Task, target: Route): RouteFault | undefined {
   const { host, path, port, protocol } = target;
   const where = `on port ${port}, to which its route leads`;
   if (isListening(task, port) === false)

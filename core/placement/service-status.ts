@@ -1,7 +1,7 @@
 /** A service's task counts. */
 import { mayServe } from "../objects/node.ts";
 import { completionsOf, isJob, type Service } from "../objects/service.ts";
-import type { Task } from "../objects/task.ts";
+import { hasFinished, type Task } from "../objects/task.ts";
 import type { TaskView } from "../store/view.ts";
 import { isDisconnected } from "./disconnected-tasks.ts";
 import { exitedOnItsOwn, mayRestart } from "./may-restart.ts";
@@ -40,7 +40,7 @@ function countExhaustedNodes(service: Service, view: TaskView, tasks: readonly T
   return slotsOf(tasks).filter((slot) => {
     const node = view.node(slot.nodeId ?? "");
     const last = lastTaskIn(view, slot);
-    const hasFailed = last?.status.state === "failed" || last?.status.state === "rejected";
+    const hasFailed = last !== undefined && exitedOnItsOwn(last) && !hasFinished(last);
     const hasGivenUp =
       hasFailed && !slot.tasks.some((task) => shouldRun(task) && !isDisconnected(view, task));
     return hasGivenUp && node !== undefined && nodeFit(service, node) === "open";

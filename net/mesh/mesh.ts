@@ -137,7 +137,7 @@ export async function startMesh(options: MeshOptions): Promise<Mesh> {
   const encryption = await startEncryption(run, table, () => backend.current().name);
 
   const report = createReport(notify);
-  const rounds = createRounds((): Promise<void> => reconciler.apply(), report.fail);
+  const rounds = createRounds((): Promise<void> => reconciler.apply(), report.roundFailed);
   // Wait for the DNS thread before each save of the endpoint table. That thread loads the saved file at startup, and
   // then receives only changes relative to it. The file must therefore not be overwritten until the thread has read it.
   const file = createTableSaver(options.dir, table, () => dns?.settled(), report.fail);

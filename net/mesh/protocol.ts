@@ -20,6 +20,8 @@ export type MeshStatus = {
    * applied.
    */
   hasConflicts?: true;
+  /** True if `lastError` keeps the endpoint table from being applied at all. */
+  isStalled?: true;
   /** Limitations caused by missing kernel features. */
   notes?: string[];
 };

@@ -12,15 +12,18 @@ export type Report = {
    * Records a completed reconciliation. `problem` is its IPv6 error, if any, and `conflicts` describes the entries that
    * it skipped.
    */
+  /** Like `fail`, for an error that has ended a round before it had applied the endpoint table. */
+  roundFailed: (error: unknown) => void;
   roundCompleted(problem: string | undefined, conflicts: readonly string[]): void;
   repaired(counts: DriftCounts): void;
-  status(): Pick<MeshStatus, "repairs" | "lastError" | "hasConflicts">;
+  status(): Pick<MeshStatus, "repairs" | "lastError" | "hasConflicts" | "isStalled">;
 };
 
 /** Creates the overlay networking status, initially without errors or repairs. */
 export function createReport(notify: (output: MeshOutput) => void): Report {
   let lastError: string | undefined;
   let hasConflicts = false;
+  let isStalled = false;
   const repairs: Record<string, number> = {};
   const fail = (error: unknown) => {
     const message = reasonOf(error);
@@ -30,7 +33,12 @@ export function createReport(notify: (output: MeshOutput) => void): Report {
   };
   return {
     fail,
+    roundFailed: (error) => {
+      isStalled = true;
+      fail(error);
+    },
     roundCompleted: (problem, conflicts) => {
+      isStalled = false;
       if (problem !== undefined) fail(new Error(problem));
       else {
         hasConflicts = conflicts.length > 0;
@@ -52,6 +60,7 @@ export function createReport(notify: (output: MeshOutput) => void): Report {
       repairs: { ...repairs },
       ...(lastError === undefined ? {} : { lastError }),
       ...(hasConflicts ? { hasConflicts } : {}),
+      ...(isStalled ? { isStalled } : {}),
     }),
   };
 }

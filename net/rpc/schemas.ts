@@ -91,7 +91,7 @@ const description = z
     addresses6: z.array(shortText).max(ADDRESSES_MAX).exactOptional(),
     knows: z.array(shortText).max(KINDS_MAX).exactOptional(),
     firewall: text.exactOptional(),
-    meshProblem: text.exactOptional(),
+    meshProblem: z.object({ text, isStalled: z.boolean() }).exactOptional(),
     engineOutage: z.object({ reason: shortText, detail: text }).exactOptional(),
     shutdown: z.enum(SHUTDOWN_PHASES).exactOptional(),
     cut: shortText.exactOptional(),

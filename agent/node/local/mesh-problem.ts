@@ -1,4 +1,5 @@
 /** Follows a failure of the mesh to configure the kernel, so that the node's description can report a lasting one. */
+import type { NodeDescription } from "../../../core/objects/node.ts";
 import type { MeshStatus } from "../../../net/mesh/protocol.ts";
 
 /** Shorter than a deployment's stability period, and long enough for the mesh to have tried again. */
@@ -9,16 +10,17 @@ export function watchMeshProblem(
   readStatus: () => Promise<MeshStatus | undefined>,
   onChange: () => void,
 ) {
-  let problem: string | undefined;
+  let problem: NodeDescription["meshProblem"];
   let timer: Timer | undefined;
   let isStopped = false;
   const check = async () => {
     const status = await readStatus().catch(() => undefined);
     timer = undefined;
     // Each change is a Raft entry, so the first text stays although the later errors may differ.
-    const found = status?.hasConflicts ? undefined : status?.lastError?.slice(0, TEXT_LENGTH_MAX);
-    if (!status || found !== undefined) failed();
-    if (isStopped || !status || (found === undefined) === (problem === undefined)) return;
+    const text = status?.hasConflicts ? undefined : status?.lastError?.slice(0, TEXT_LENGTH_MAX);
+    const found = text === undefined ? undefined : { text, isStalled: status?.isStalled === true };
+    if (!status || found) failed();
+    if (isStopped || !status || found?.isStalled === problem?.isStalled) return;
     problem = found;
     onChange();
   };

@@ -3,8 +3,9 @@
  * the route's protocol. Any other is asked again every minute, because nothing else would notice its server errors.
  */
 import type { UnixMs } from "../../../core/ids.ts";
+import { routeName } from "../../../core/ingress/labels.ts";
 import { targetKey, targetsOf } from "../../../core/ingress/ports.ts";
-import type { RouteTarget } from "../../../core/objects/ingress.ts";
+import type { Route } from "../../../core/objects/ingress.ts";
 import { compareDefaultRoutePriority, type Network } from "../../../core/objects/network.ts";
 import type { Task } from "../../../core/objects/task.ts";
 import { shouldRun } from "../../../core/placement/slot.ts";
@@ -12,10 +13,15 @@ import type { ObservedContainer, RouteAnswer } from "./observed.ts";
 import type { ProbeRoute, RouteFault } from "./probe-route.ts";
 
 const PERIOD_MS = 60_000;
+/** With a health check, silence is no fault, and must not delay the task for long. */
+const TIMEOUT_MS = { unchecked: 20_000, checked: 1_500 };
 /** A fault is checked again after this share of its duration. */
 const RETRY = { share: 0.15, msMin: 200, msMax: 10_000 };
 
 type Probe = {
+  route: string;
+  /** True until a route that has replaced another on the same port has passed. */
+  isNew: boolean;
   /** Absent until the first probe has ended. */
   last?: { atMs: UnixMs; fault?: RouteFault & { sinceMs: UnixMs } };
   isRunning?: boolean;
@@ -25,14 +31,19 @@ type AnswerDeps = { probeRoute: ProbeRoute; nowMs(): UnixMs; wake(): void };
 
 export function createAnswerWatch({ probeRoute, nowMs, wake }: AnswerDeps) {
   let probes = new Map<string, Probe>();
-  const run = async (probe: Probe, address: string, target: RouteTarget, hasCheck: boolean) => {
+  const run = async (probe: Probe, address: string, target: Route, hasCheck: boolean) => {
     probe.isRunning = true;
-    const found = await probeRoute(address, target);
+    const found = await probeRoute(
+      address,
+      target,
+      hasCheck ? TIMEOUT_MS.checked : TIMEOUT_MS.unchecked,
+    );
     const atMs = nowMs();
     const { sinceMs = atMs } = probe.last?.fault ?? {};
     const isFault = found !== undefined && !(hasCheck && found.status !== undefined);
     probe.last = { atMs, ...(isFault && { fault: { ...found, sinceMs } }) };
     probe.isRunning = false;
+    probe.isNew &&= isFault;
     wake();
   };
 
@@ -55,16 +66,21 @@ export function createAnswerWatch({ probeRoute, nowMs, wake }: AnswerDeps) {
         const isUp =
           container.openPorts?.includes(`${target.port}/tcp`) && container.health !== "starting";
         if (!isUp) continue;
-        const id = `${container.id} ${container.pid} ${JSON.stringify(target)}`;
-        const probe = next.getOrInsert(id, probes.get(id) ?? {});
+        const id = `${container.id} ${container.pid} ${targetKey(target)}`;
+        const [known, route] = [probes.get(id), routeName(target)];
+        const probe = next.getOrInsert(
+          id,
+          known?.route === route ? known : { route, isNew: known !== undefined },
+        );
         const hasCheck = container.health !== undefined;
-        if (task && shouldRun(task) && isDue(probe, nowMs(), hasCheck || target.protocol === "h2c"))
+        if (task && shouldRun(task) && isDue(probe, nowMs(), hasCheck))
           void run(probe, address, target, hasCheck);
-        if (!probe.last) continue;
-        const { atMs, fault } = probe.last;
-        answers[targetKey(target)] = fault
-          ? { fault: { status: fault.status, forMs: atMs - fault.sinceMs } }
-          : {};
+        const { isNew, last } = probe;
+        const fault = last?.fault && {
+          status: last.fault.status,
+          forMs: last.atMs - last.fault.sinceMs,
+        };
+        answers[targetKey(target)] = { isPassed: last !== undefined && !fault, isNew, fault };
       }
       containers.set(taskId, { ...container, answers });
     }

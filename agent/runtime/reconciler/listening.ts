@@ -95,7 +95,7 @@ function probedTargets(task: Task, container: ObservedContainer): string[] {
 }
 
 const passes = ({ answers }: ObservedContainer, key: string) =>
-  !answers || (answers[key] !== undefined && !answers[key].fault);
+  !answers || answers[key]?.isPassed === true;
 
 /** Returns the time since the container started. The absolute value avoids a long wait if the clock was set back. */
 export function sinceStartMs({ startedAtMs = 0 }: ObservedContainer, nowMs: UnixMs): number {
@@ -146,7 +146,9 @@ export function portsSeen(
   for (const target of targetsOf(task)) {
     if (!seen.some((it) => it.port === `${target.port}/tcp` && it.isOpen)) continue;
     const port = targetKey(target);
-    const known = before?.find((it) => it.port === port);
+    const known = before?.find(
+      (it) => it.port === port && !(it.isOpen && container.answers?.[port]?.isNew),
+    );
     const answer = passes(container, port)
       ? { port, isOpen: true }
       : (faultSeen(task, container, port, known) ?? known);

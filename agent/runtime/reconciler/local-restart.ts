@@ -10,6 +10,7 @@
  * connection broke before their confirmation arrived, the restarted task and its replacement may both run until the
  * node reconnects. A service that must never run twice needs restart condition `none`.
  */
+import { isTargetKey } from "../../../core/ingress/ports.ts";
 import { STATUS_TEXTS } from "../../../core/frozen.ts";
 import type { AssignedTask } from "../../../core/dispatcher/assignment.ts";
 import type { UnixMs } from "../../../core/ids.ts";
@@ -95,8 +96,14 @@ export function planLocalRestart(
     isOomKilled: _isOomKilled,
     wasServer: _wasServer,
     isInterrupted,
-    ...facts
+    portsSeen,
+    ...others
   } = status;
+  // The new process gets a start's time to pass the probes of its routes.
+  const facts = {
+    ...others,
+    ...(portsSeen && { portsSeen: portsSeen.filter(({ port }) => !isTargetKey(port)) }),
+  };
   // A failed status keeps the message of the state in which the task failed.
   const wasRunning =
     record.again?.wasRunning ??

@@ -60,6 +60,9 @@ export type Observer = {
   markAllStale(): void;
 };
 
+/** `docker stop --timeout` can wait for longer than the container's own grace period. */
+const STOP_MS_MIN = 120_000;
+
 export type ObserverDeps = {
   docker: Docker;
   /** Returns true if the task's last reported status names this container. */
@@ -88,7 +91,7 @@ export function createObserver({ docker, isKnown, onLateAnswer }: ObserverDeps):
     return (
       signal !== undefined &&
       signal.startedAtMs === startedAtMs &&
-      finishedAtMs - signal.atMs <= stopGraceSeconds * 1_000
+      finishedAtMs - signal.atMs <= Math.max(stopGraceSeconds * 1_000, STOP_MS_MIN)
     );
   };
   let networks = new Map<string, ObservedNetwork>();

@@ -41,8 +41,13 @@ export type ObservedContainer = {
   wasSignalled?: true;
 };
 
-/** `status` is absent if the task speaks another protocol. Each probe has had the fault for `forMs`. */
-export type RouteAnswer = { fault?: { status: number | undefined; forMs: number } };
+export type RouteAnswer = {
+  isPassed: boolean;
+  /** True if the task's earlier results for this port were for another hostname or path. */
+  isNew?: boolean;
+  /** `status` is absent if the task speaks another protocol. Each probe has had a fault for `forMs`. */
+  fault?: { status: number | undefined; forMs: number } | undefined;
+};
 
 /** An engine network that implements a cluster network on this node. */
 export type ObservedNetwork = {

@@ -379,7 +379,9 @@ function stepListening(
   container: ObservedContainer,
 ): StepDecision {
   const { nowMs } = situation;
-  const wait = listenWait(task, container, nowMs);
+  // After a restart without managers, no update is left to give up on the task.
+  const { mustListen: _, ...restarted } = task;
+  const wait = listenWait(record.again?.wasRunning ? restarted : task, container, nowMs);
   if (!wait)
     return report(task, record, situation, { state: "running", message: STATUS_TEXTS.taskStarted });
   const { message, err, atMs } = record.status;

@@ -1,4 +1,5 @@
 /** Plans the start, growth and promotion of a stack's canaries, which core/orchestrator/canary.ts runs. */
+import { targetKey } from "../../../core/ingress/ports.ts";
 import { assert } from "../../../core/assert.ts";
 import { backedUpVolumes } from "../../../core/backups/slots.ts";
 import { ClusterError } from "../../../core/errors.ts";
@@ -62,12 +63,12 @@ export function describeCanary(draft: Draft, { id, spec }: Service): string | un
   if (count === total) warn("the canary covers every task, so no task keeps the old version");
   if (
     declaredTargetsOf(service).some(
-      ({ port }) => !declaredTargetsOf(stable).some((it) => it.port === port),
+      (it) => !declaredTargetsOf(stable).map(targetKey).includes(targetKey(it)),
     ) &&
     stable.routing
   )
     warn(
-      "a route has one port for all tasks, so the canary gets no requests on a new port until half of the tasks listen there",
+      "a route has one port for all tasks, and one protocol, so the canary gets no requests on a new one until half of the tasks serve it",
     );
   const [mounted, former] = [service, stable].map((it) => backedUpVolumes(it, total));
   const dropped = former?.filter((name) => !mounted?.includes(name)) ?? [];

@@ -169,7 +169,7 @@ describeLab("HTTP ingress", { hosts: 2 }, (made) => {
       const hasAlert = async () =>
         (await as("shop", "shoal", "alerts")).text.includes("does not speak h2c");
       await update("--label-add", "shoal.ingress.protocol=h2c");
-      await waitFor("the alert", hasAlert, { timeoutMs: 90_000 });
+      await waitFor("the alert", hasAlert);
       expect(await get(2, `https://${SHOP}/`)).toEndWith("200");
       await update("--label-rm", "shoal.ingress.protocol");
       await waitFor("the alert to end", async () => !(await hasAlert()));

@@ -113,7 +113,7 @@ function summarizeNode(node: NodeObject): OverviewNode {
     engine: description?.Engine.EngineVersion ?? "",
     ...(status.state === "unknown" && engineOutageOf(node) ? { isEngineDown: true } : {}),
     ...(shutdownPhaseOf(node) ? { isShutDown: true } : {}),
-    ...(description?.meshProblem && { meshProblem: description.meshProblem }),
+    ...(description?.meshProblem && { meshProblem: description.meshProblem.text }),
     changedAtMs: node.updatedAtMs,
     cpus: (description?.Resources.NanoCPUs ?? 0) / 1e9,
     memoryBytes: description?.Resources.MemoryBytes ?? 0,

@@ -158,7 +158,9 @@ test("a deployment does not converge on nodes that cannot configure their networ
         type: "update",
         table: "node",
         id,
-        set: { description: { ...description, meshProblem: "VNI in use" } },
+        set: {
+          description: { ...description, meshProblem: { text: "VNI in use", isStalled: true } },
+        },
       },
     ]);
   expect(deploy(undefined, { timeoutMs: 20_000 }).outcome).toBe("failed");
@@ -241,4 +243,18 @@ test("no deployment converges while its route is down, and no route is down with
   });
   fc.assert(property, { numRuns: 25 });
   expect(outcomes).toEqual(new Set(["converged", "failed"]));
+});
+
+test("a global server that has exited with 0 is not healthy", () => {
+  const { s, alerts } = start();
+  const spec = { ...web(), Mode: { Global: {} } };
+  spec.TaskTemplate.RestartPolicy = { Condition: "none" };
+  s.deploy([spec]);
+  s.settle();
+  s.stopTasks("web");
+  s.run(60);
+  expect([whyReport(s.view, "web", s.nowMs()).isHealthy, alerts()]).toEqual([
+    false,
+    ["critical: web is not running"],
+  ]);
 });

@@ -186,7 +186,9 @@ describe("a task with a route", () => {
   test("reports the port of a changed label after a minute if it listens on another", () => {
     const { record } = follow(
       routed({
-        routeTargets: [{ host: "a.test", path: "/", port: 8080, protocol: "http" as const }],
+        routeTargets: [
+          { host: "a.test", path: "/", port: 8080, protocol: "http" as const, tls: "off" as const },
+        ],
       }),
       0,
       63_000,

@@ -7,7 +7,9 @@ import { aContainer, aTask } from "./wanted.ts";
 test("a route's port that closes later counts as closed, unless that is brief", () => {
   const task = {
     ...aTask("t1"),
-    routeTargets: [{ host: "a.test", path: "/", port: 80, protocol: "http" as const }],
+    routeTargets: [
+      { host: "a.test", path: "/", port: 80, protocol: "http" as const, tls: "off" as const },
+    ],
   };
   const containers = new Map([[task.id, aContainer({ startedAtMs: 0 })]]);
   let [nowMs, open] = [0, ["80/tcp"]];

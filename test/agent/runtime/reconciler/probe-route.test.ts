@@ -36,7 +36,13 @@ test.each<[string, "http" | "h2c", () => Server, RouteFault | undefined]>([
       replying((it) => `HTTP/1.1 ${/^HEAD \/api .*Host: www\.a\.test/s.test(it) ? 200 : 503} X`),
     undefined,
   ],
-  ["hangs up", "http", () => replying(() => ""), undefined],
+  ["hangs up", "http", () => replying(() => ""), { status: 502 }],
+  [
+    "insists on HTTPS and is broken",
+    "http",
+    () => replying((it) => `HTTP/1.1 ${it.includes("Proto: https") ? 500 : 301} X`),
+    { status: 500 },
+  ],
   ["is Redis", "http", () => replying(() => "-ERR unknown command\r\n"), {}],
   ["speaks h2c", "http", () => createH2Server().on("sessionError", () => {}), {}],
   ["speaks h2c", "h2c", () => createH2Server().on("sessionError", () => {}), undefined],
@@ -46,9 +52,16 @@ test.each<[string, "http" | "h2c", () => Server, RouteFault | undefined]>([
   const made = (server = create());
   await new Promise<void>((resolve) => void made.listen(0, "127.0.0.1", resolve));
   const { port } = made.address() as AddressInfo;
-  expect(await probeRoute("127.0.0.1", { host: "*.a.test", path: "/api", port, protocol })).toEqual(
-    fault,
-  );
+  const route = { host: "*.a.test", path: "/api", port, protocol, tls: "redirect" } as const;
+  expect(await probeRoute("127.0.0.1", route, 60_000)).toEqual(fault);
+});
+
+test("a task that never answers counts as a gateway timeout", async () => {
+  const made = (server = createServer((socket) => socket.on("error", () => {}).resume()));
+  await new Promise<void>((resolve) => void made.listen(0, "127.0.0.1", resolve));
+  const { port } = made.address() as AddressInfo;
+  const route = { host: "a.test", path: "/", port, protocol: "http", tls: "off" } as const;
+  expect((await probeRoute("127.0.0.1", route, 200))?.status).toBeGreaterThan(502);
 });
 
 function follow(fields: Partial<ObservedContainer> = {}) {
@@ -77,7 +90,7 @@ function follow(fields: Partial<ObservedContainer> = {}) {
     }
     return seen?.find(({ port }) => port === "80/http");
   };
-  return { run, state };
+  return { run, state, task };
 }
 
 const [OPEN, CLOSED] = [true, false].map((isOpen) => ({ port: "80/http", isOpen }));
@@ -97,4 +110,11 @@ test("a task with a health check is asked once, and only its protocol counts", a
   const { run, state } = follow({ health: "healthy" });
   expect([await run(600, { status: 500 }), state.probeCount]).toEqual([OPEN, 1]);
   expect(await follow({ health: "healthy" }).run(30, {})).toEqual(CLOSED);
+});
+
+test("a pass does not count for another path", async () => {
+  const { run, task } = follow();
+  expect(await run(5)).toEqual(OPEN);
+  task.routeTargets = [{ host: "a.test", path: "/new", port: 80, protocol: "http", tls: "off" }];
+  expect([await run(5, { status: 500 }), await run(5)]).toEqual([undefined, OPEN]);
 });
