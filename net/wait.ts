@@ -61,3 +61,15 @@ export function oneAtATime(): <T>(action: () => Promise<T>) => Promise<T> {
     return result;
   };
 }
+
+/** Like `oneAtATime`, but actions with different keys do not wait for each other. */
+export function oneAtATimeByKey(): <T>(key: string, action: () => Promise<T>) => Promise<T> {
+  const queues = new Map<string, Promise<unknown>>();
+  return (key, action) => {
+    const result = (queues.get(key) ?? Promise.resolve()).then(action);
+    const settled = result.catch(() => undefined);
+    queues.set(key, settled);
+    void settled.then(() => queues.get(key) === settled && queues.delete(key));
+    return result;
+  };
+}

@@ -14,6 +14,7 @@ import {
 import { parseJson } from "../../../core/parse-json.ts";
 import { refOf } from "../../../core/volumes/loss.ts";
 import { volumeMarker } from "../../../net/rpc/marker-schema.ts";
+import { oneAtATimeByKey } from "../../../net/wait.ts";
 
 const FILE_NAME = "shoal-marker.json";
 const stored = z.object({
@@ -133,7 +134,7 @@ export const DISK_MARKERS: MarkerStore = {
   },
 };
 
-const changes = new Map<string, Promise<unknown>>();
+const inTurn = oneAtATimeByKey();
 
 /** Writes what `change` returns, if anything, and returns it. Changes of one volume's marker run in turn. */
 export function changeMarker<Next extends Marker | undefined>(
@@ -141,17 +142,11 @@ export function changeMarker<Next extends Marker | undefined>(
   volume: VolumeLocation,
   change: (found: Marker | undefined) => Next,
 ): Promise<Next> {
-  const key = volume.Mountpoint;
-  const run = async () => {
+  return inTurn(volume.Mountpoint, async () => {
     const next = change(await store.read(volume));
     if (next) await store.write(volume, next);
     return next;
-  };
-  const result = (changes.get(key)?.then(run, run) ?? run()).finally(() => {
-    if (changes.get(key) === result) changes.delete(key);
   });
-  changes.set(key, result);
-  return result;
 }
 
 /** Advances the marker of a volume that an operation has just filled, so that no earlier state of its disk passes. */

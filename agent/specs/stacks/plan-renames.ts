@@ -135,7 +135,10 @@ type Named = Pick<ServiceSpec, "Name" | "TaskTemplate">;
  */
 export function checkFormerVolumes(view: ClusterView, spec: ServiceSpec): string[] {
   const stack = spec.Labels?.[STACK_LABEL];
-  if (stack === undefined || imageVolumePaths(spec.TaskTemplate).length + namesOf(spec).size === 0)
+  if (
+    stack === undefined ||
+    imageVolumePaths(spec.TaskTemplate).length + ownNamesOf(spec).length === 0
+  )
     return [];
   for (const { serviceName: Name, serviceLabels, spec: TaskTemplate } of endingTasks(view)) {
     const isFormer = Name !== spec.Name && !view.serviceByName(Name);
@@ -156,38 +159,24 @@ export function checkFormerVolumes(view: ClusterView, spec: ServiceSpec): string
   });
 }
 
-/** Maps the names of the writable volumes that contain the service's own to what they are in its first slot. */
-function namesOf({ Name, TaskTemplate }: Named): Map<string, string> {
-  const task = {
-    id: "",
-    serviceId: "",
-    serviceName: Name,
-    serviceLabels: {},
-    slot: 1,
-    spec: TaskTemplate,
-  };
-  const expanded = volumesOf(task);
-  return new Map(
-    localVolumeMounts(TaskTemplate).flatMap(({ name, isWritable }, at) =>
-      isWritable && name.includes(".Service.Name")
-        ? [[name, expanded[at]?.name ?? name] as const]
-        : [],
-    ),
+const SERVICE_NAME = /\{\{-?\s*\.Service\.Name\s*-?\}\}/g;
+
+/** Returns the templates of the writable volumes that are named after the service. */
+const ownNamesOf = ({ TaskTemplate }: Named) =>
+  localVolumeMounts(TaskTemplate).flatMap(({ name, isWritable }) =>
+    isWritable && name.search(SERVICE_NAME) >= 0 ? name : [],
   );
-}
 
 function refuseEmptyTwin(spec: Named, former: Named): void {
   // The command may contain the service's name.
   const imageOf = ({ TaskTemplate }: Named) =>
     programOf({ ContainerSpec: { Image: TaskTemplate.ContainerSpec.Image } });
   if (imageOf(spec) !== imageOf(former)) return;
-  const [wanted, had] = [namesOf(spec), namesOf(former)];
-  for (const [template, name] of had) {
-    if ((wanted.get(template) ?? name) === name) continue;
+  const template = ownNamesOf(former).find((it) => ownNamesOf(spec).includes(it));
+  if (template !== undefined)
     throw refusal(
-      `service ${spec.Name} would start empty, because the name of its volume ${template} changes with its own: mount ${name} by name, or remove ${former.Name} first to start empty`,
+      `service ${spec.Name} would start empty, because the name of its volume ${template} changes with its own: name the volume ${template.replaceAll(SERVICE_NAME, former.Name)}, or remove ${former.Name} first to start empty`,
     );
-  }
   const taken = targetsOf(former);
   for (const path of imageVolumePaths(spec.TaskTemplate)) {
     const { name } =

@@ -5,7 +5,8 @@
  *
  * Source: SwarmKit manager/controlapi/service.go, common.go; moby daemon/cluster/services.go, convert/service.go.
  */
-import { hasDataIdentity } from "../../../core/store/levels.ts";
+import { posix } from "node:path";
+import { hasDataIdentity, keepsMarkers } from "../../../core/store/levels.ts";
 import { checkFixedAddresses } from "../../../core/allocator/fixed.ts";
 import { ClusterError, invalid, refusal } from "../../../core/errors.ts";
 import {
@@ -255,14 +256,15 @@ function refuseLocalNamesake(view: ClusterView, spec: ServiceSpec, service?: Ser
     const before = former.find((it) => it.name === name);
     if (device === undefined || before?.device === device || !(before ?? isStateful(spec)))
       continue;
+    const differs = (path = device) =>
+      !device.includes("{{") && posix.resolve("/", path) !== posix.resolve("/", device);
     const copy = view
       .volumesByName(name)
-      .find(
-        ({ nodeId, hasDevice, directory }) =>
-          view.node(nodeId) &&
-          hasDataIdentity(view) &&
-          (!hasDevice || (directory?.path ?? before?.device ?? device) !== device),
-      );
+      .filter(
+        (it) =>
+          keepsMarkers(view, it.nodeId) && it.loss !== "missing" && !(it.isAbsent ?? it.isUnlisted),
+      )
+      .find(({ hasDevice, directory }) => !hasDevice || differs(directory?.path ?? before?.device));
     if (copy)
       throw refusal(
         `volume ${name} exists on ${copy.hostname} with other storage than ${device}, and would keep that: give the new volume another name, and copy the data`,

@@ -2,6 +2,7 @@
  * The blobs of cluster images on this node's disk. A blob arrives as an upload that belongs to one owner, and becomes
  * part of the store only after its digest has been verified.
  */
+import { oneAtATimeByKey } from "../../../../net/wait.ts";
 import { link, mkdir, open, rename, rm, stat } from "node:fs/promises";
 import { join } from "node:path";
 import { ClusterError, reasonOf } from "../../../../core/errors.ts";
@@ -63,20 +64,13 @@ export function createImageStore(options: {
   const complete = createBlobStore({ dir: uploadsDir, suffix: ".done", quota });
   const leasedAtMs = new Map<string, number>();
   const verifiedAtMs = new Map<string, number>();
-  const queues = new Map<string, Promise<unknown>>();
   // The previous agent process may have granted leases.
   const startedAtMs = nowMs();
 
   const keyOf = (owner: string, digest: string) => sha256(Buffer.from(`${owner} ${digest}`));
   const isLeased = (id: string) => nowMs() - (leasedAtMs.get(id) ?? startedAtMs) < LEASE_MS;
   /** Runs the actions on one file in turn. A repeated chunk can arrive while the original is still being written. */
-  const inTurn = <T>(key: string, action: () => Promise<T>): Promise<T> => {
-    const result = (queues.get(key) ?? Promise.resolve()).then(action);
-    const settled = result.catch(() => undefined);
-    queues.set(key, settled);
-    void settled.then(() => queues.get(key) === settled && queues.delete(key));
-    return result;
-  };
+  const inTurn = oneAtATimeByKey();
   const stateOf = async (key: string): Promise<UploadState> => {
     const size = await sizeOf(complete.pathOf(key));
     return { offset: size ?? (await partial.length(key)), isComplete: size !== undefined };

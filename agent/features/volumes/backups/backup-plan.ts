@@ -151,7 +151,9 @@ function unknownSnapshot(
 ): Snapshot | undefined {
   const { name = "", data, lastBackup } = copy ?? {};
   const last = snapshots.findLast((it) => isComplete(it) && dataOf(it, name)?.id === data?.id);
-  if (!last || view.operation(tagValue(last, "operation"))) return undefined;
+  // A scheduled backup that runs again after such a return gets the same ID.
+  const { state = "running" } = (last && view.operation(tagValue(last, "operation"))) ?? {};
+  if (!last || state !== "running") return undefined;
   // Another service may have saved the copy since.
   const isKnown =
     lastBackup?.snapshotId === shortId(last.id) || (lastBackup?.atMs ?? 0) > last.atMs;

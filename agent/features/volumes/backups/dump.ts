@@ -53,8 +53,9 @@ export type DumpContext = {
 const reads = createBoundedReads();
 
 const mountsSchema = z.object({
+  State: z.object({ Pid: z.number() }),
   Mounts: z
-    .array(z.object({ Type: z.string(), Source: z.string().default(""), RW: z.boolean() }))
+    .array(z.object({ Type: z.string(), Destination: z.string(), RW: z.boolean() }))
     .nullish(),
 });
 
@@ -66,16 +67,16 @@ export async function identifyDirectories(
   socketPath: string,
   containerId: string,
 ): Promise<string | undefined> {
-  const { Mounts } = checkShape(
+  const { Mounts, State } = checkShape(
     await callEngine(socketPath, "GET", `/containers/${containerId}/json`),
     mountsSchema,
   );
+  // A container keeps the directory that it started with, even if a disk has been mounted there since.
   const paths = (Mounts ?? [])
     .filter(({ Type, RW }) => Type === "bind" && RW)
-    .map(({ Source }) => Source);
+    .map(({ Destination }) => `/proc/${State.Pid}/root${Destination}`);
   if (paths.length === 0) return undefined;
-  const identify = (path: string) =>
-    reads.read(`${containerId} ${path}`, () => lastingDirectoryId(path));
+  const identify = (path: string) => reads.read(path, () => lastingDirectoryId(path));
   // The database may not need a directory that does not respond, but then its dump replaces no other.
   const ids = await Promise.all([...new Set(paths)].sort().map(identify)).catch(() => [
     crypto.randomUUID(),

@@ -2,7 +2,7 @@
 import { liveVolumes, replicasWithData } from "../../../../core/backups/slots.ts";
 import { shortId, type BackupSlot } from "../../../../core/objects/backup.ts";
 import type { Service } from "../../../../core/objects/service.ts";
-import { type Volume, volumeId } from "../../../../core/objects/volume.ts";
+import { type Volume, volumeId, type VolumeUser } from "../../../../core/objects/volume.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import type { Snapshot } from "../../../../net/rpc/backup-schemas.ts";
 import { dataOf, isComplete, isDump, tagValue, tagValues } from "./snapshot-tags.ts";
@@ -35,28 +35,30 @@ export function latestOwned(
 }
 
 /**
- * Like `latestOwned`, but skips the snapshots of the data that a user has given up for the slot's copy since its last
- * backup.
+ * Returns the snapshot to restore instead of `latest`, if that has data which a user has given up for the slot's copy
+ * since. `older` names a volume that has later data in `latest`.
  */
-export function latestOfChoice(
+export function snapshotOfChoice(
   view: ClusterView,
-  snapshots: readonly Snapshot[],
-  { slot, key, nodeId = "", volumes }: Omit<BackupSlot, "nodeId"> & { nodeId?: string | undefined },
-  serviceName: string,
-): Snapshot | undefined {
-  const copies = volumes
-    .flatMap((name) => view.volume(volumeId({ nodeId, name })) ?? [])
-    .filter(({ users }) =>
-      users.some((it) => it.isChosen && it.serviceName === serviceName && it.slot === slot),
-    );
+  { latest, snapshots }: { latest: Snapshot; snapshots: readonly Snapshot[] },
+  { slot, key, nodeId, volumes }: BackupSlot,
+): { snapshot: Snapshot; older: string | undefined } | undefined {
   const isGone = (view.node(nodeId)?.status.state ?? "down") === "down";
   // While a copy that was restored from an older snapshot is intact, a default restore undoes that.
   const isOf = (it: Snapshot, { name, data, loss, lastBackup }: Volume) =>
     (data !== undefined && dataOf(it, name)?.id === data.id) ||
     ((loss !== undefined || isGone) && lastBackup?.snapshotId === shortId(it.id));
-  const fits = (it: Snapshot) =>
-    copies.every((copy) => !tagValues(it, "volume").includes(copy.name) || isOf(it, copy));
-  return latestOwned(snapshots.filter(fits), key, volumes);
+  const isChosen = (it: VolumeUser) =>
+    it.isChosen && it.serviceName === tagValue(latest, "service") && it.slot === slot;
+  const saved = tagValues(latest, "volume").filter((name) => volumes.includes(name));
+  const copies = saved
+    .flatMap((name) => view.volume(volumeId({ nodeId, name })) ?? [])
+    .filter((copy) => copy.users.some(isChosen) && !isOf(latest, copy));
+  const fitting = snapshots.filter((it) => copies.every((copy) => isOf(it, copy)));
+  const snapshot = copies.length > 0 ? latestOwned(fitting, key, saved) : undefined;
+  return (
+    snapshot && { snapshot, older: saved.find((name) => !copies.some((it) => it.name === name)) }
+  );
 }
 
 /** Returns the latest snapshot of one volume of the slot. */

@@ -36,7 +36,7 @@ import { nodeName } from "../../../specs/request/lookup.ts";
 import { absentReplicas } from "./global-replicas.ts";
 import { type GuestQuery, isGuest } from "./guests.ts";
 import {
-  latestOfChoice,
+  snapshotOfChoice,
   latestOfVolume,
   latestOwned,
   missingSnapshot,
@@ -121,11 +121,13 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
     const usable = snapshots.filter((it) =>
       tagValues(it, "volume").some((name) => wanted.includes(name)),
     );
-    const snapshot =
-      chosen ??
-      latestOfChoice(view, usable, { ...replica, volumes }, Name) ??
-      latestOwned(usable, replica.key, volumes) ??
-      latestOwned(snapshots, replica.key, volumes);
+    const latest =
+      latestOwned(usable, replica.key, volumes) ?? latestOwned(snapshots, replica.key, volumes);
+    const place = { ...replica, nodeId: replica.nodeId ?? "", volumes: wanted };
+    const choice = chosen
+      ? undefined
+      : latest && snapshotOfChoice(view, { latest, snapshots }, place);
+    const snapshot = chosen ?? choice?.snapshot ?? latest;
     // planSlot judges the same volumes, so it refuses a foreign slot that is not lost.
     const saved = snapshot
       ? tagValues(snapshot, "volume").filter((it) => volumes.includes(it))
@@ -157,6 +159,10 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
     }
     try {
       if (!snapshot) throw refusal(noSnapshotText(Name, replica.key, snapshots));
+      if (latest && choice?.older)
+        throw refusal(
+          `snapshot ${shortId(snapshot.id)} has the data that was last chosen for ${Name}.${replica.key}, but ${shortId(latest.id)} has later data of volume ${choice.older}: choose one with --snapshot, and then restore the other volume by name`,
+        );
       if (!chosen) refuseOtherCluster(view, snapshots, snapshot);
       if (isLostOnly) refuseIntactShare(view, request, replica, saved);
       if (omitted[0] !== undefined)

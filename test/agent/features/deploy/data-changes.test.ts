@@ -468,7 +468,7 @@ test("a rollback does not leave a volume that an update has used before a later 
 test("a renamed service does not start on a new volume that is named after it", () => {
   const volumes = { a: { name: "{{.Service.Name}}-{{.Task.Slot}}" } };
   deploy({ db: db() }, { volumes });
-  expect(() => deploy({ pg: db() }, { volumes })).toThrow("mount s_db-1 by name");
+  expect(() => deploy({ pg: db() }, { volumes })).toThrow("name the volume s_db-{{.Task.Slot}},");
 });
 
 test("a volume that exists cannot get another device under its name", () => {
