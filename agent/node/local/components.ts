@@ -208,17 +208,7 @@ export async function startLocalComponents(options: LocalOptions): Promise<Local
     }
   });
   const queries = workerQueries({ reconciler, mesh });
-  const meshProblem = watchMeshProblem(
-    () => queries.askMesh("status", DESCRIBE_TIMEOUT_MS),
-    options.onDescriptionChanged,
-  );
-  mesh.onOutput((output) => {
-    if (output.type === "apply-failed") meshProblem.failed();
-    if (output.type === "applied") acks.applied(output.mark);
-    else if (output.type === "encryption") options.onEncryption(output.encryption);
-    else if (output.type === "passage") natTunnel.follow(output.plan);
-    else logMeshProblem(log, output);
-  });
+  const meshProblem = followMesh(mesh, queries, { ...options, acks, natTunnel });
   forwardTaskLookups(dns.client, options.leaderConnection);
   const stopBoth = () =>
     Promise.all([reconciler.stop({ type: "stop" }), mesh.stop({ type: "stop" }), natTunnel.stop()]);
@@ -312,6 +302,26 @@ export async function startLocalComponents(options: LocalOptions): Promise<Local
     },
   };
   return components;
+}
+
+function followMesh(
+  mesh: LocalWorkers["mesh"],
+  queries: Pick<LocalComponents, "askMesh">,
+  to: LocalOptions & {
+    acks: ReturnType<typeof createAcks>;
+    natTunnel: ReturnType<typeof createNatTunnelThread>;
+  },
+) {
+  const readStatus = () => queries.askMesh("status", DESCRIBE_TIMEOUT_MS);
+  const problem = watchMeshProblem(readStatus, to.onDescriptionChanged);
+  mesh.onOutput((output) => {
+    if (output.type === "apply-failed") problem.failed();
+    if (output.type === "applied") to.acks.applied(output.mark);
+    else if (output.type === "encryption") to.onEncryption(output.encryption);
+    else if (output.type === "passage") to.natTunnel.follow(output.plan);
+    else logMeshProblem(to.log, output);
+  });
+  return problem;
 }
 
 /** Ends the process if one of the threads dies. */

@@ -31,7 +31,7 @@ const ANY_PORT_WAIT_MS = 1_000;
 const CLOSED_AFTER_MS = 30_000;
 /** The same for a route's port, if the task listens on no port at all and so may still be starting. */
 const SILENT_MS_MAX = 300_000;
-/** The same if the task speaks another protocol. Server errors get as long as silence, since both are usual at a start. */
+/** The same if the task speaks another protocol. Server errors are as usual at a start as silence. */
 const OTHER_PROTOCOL_MS = 20_000;
 /** A task that has passed a probe fails once the later ones have for this long, which outlasts a backend's restart. */
 const FAILING_MS = 45_000;

@@ -9,6 +9,7 @@
  * enough, because an image committed from a task's container carries it too. A known container still belongs to shoal
  * after it is renamed.
  */
+import { createSignals } from "./signals.ts";
 import { unlistedMounts } from "../../platform/engine/anonymous-data.ts";
 import { UNLISTED_PATHS_MAX } from "../../../core/objects/task.ts";
 import { ClusterError } from "../../../core/errors.ts";
@@ -60,9 +61,6 @@ export type Observer = {
   markAllStale(): void;
 };
 
-/** `docker stop --timeout` can wait for longer than the container's own grace period. */
-const STOP_MS_MIN = 120_000;
-
 export type ObserverDeps = {
   docker: Docker;
   /** Returns true if the task's last reported status names this container. */
@@ -78,22 +76,7 @@ export function createObserver({ docker, isKnown, onLateAnswer }: ObserverDeps):
   /** The last known state of each container, by container ID. */
   const cache = new Map<string, ObservedContainer>();
   const exits = new Map<string, ContainerExit>();
-  /** The start time of each container when the engine last sent it a signal, and the time of that signal. */
-  const signalled = new Map<string, { startedAtMs: number | undefined; atMs: number }>();
-  /** A signal long before the exit may only have made the program reload. */
-  const wasJustSignalled = ({
-    id,
-    startedAtMs,
-    finishedAtMs = 0,
-    stopGraceSeconds,
-  }: ObservedContainer) => {
-    const signal = signalled.get(id);
-    return (
-      signal !== undefined &&
-      signal.startedAtMs === startedAtMs &&
-      finishedAtMs - signal.atMs <= Math.max(stopGraceSeconds * 1_000, STOP_MS_MIN)
-    );
-  };
+  const signals = createSignals();
   let networks = new Map<string, ObservedNetwork>();
   /** The containers to inspect in the next `observe` call. */
   const stale: References = new Map();
@@ -107,7 +90,7 @@ export function createObserver({ docker, isKnown, onLateAnswer }: ObserverDeps):
   let areNetworksStale = true;
 
   const drop = (id: string) => {
-    signalled.delete(id);
+    signals.forget(id);
     cache.delete(id);
     exits.delete(id);
   };
@@ -135,8 +118,7 @@ export function createObserver({ docker, isKnown, onLateAnswer }: ObserverDeps):
       return;
     }
     const container = observedContainer(details, taskId);
-    const isStopped = container.state === "exited" && wasJustSignalled(container);
-    cache.set(id, isStopped ? { ...container, wasSignalled: true } : container);
+    cache.set(id, signals.hasEnded(container) ? { ...container, wasSignalled: true } : container);
     const end = exits.get(id);
     // Discard the exit event if the container has been started again since.
     if (end && (container.startedAtMs ?? 0) > end.finishedAtMs) exits.delete(id);
@@ -203,13 +185,8 @@ export function createObserver({ docker, isKnown, onLateAnswer }: ObserverDeps):
     noteEnd: (containerId, end) => {
       if (cache.has(containerId)) exits.set(containerId, end);
     },
-    noteSignal: (id) =>
-      void (
-        cache.has(id) &&
-        signalled.set(id, { startedAtMs: cache.get(id)?.startedAtMs, atMs: Date.now() })
-      ),
-    wasSignalled: (id) =>
-      signalled.has(id) && signalled.get(id)?.startedAtMs === cache.get(id)?.startedAtMs,
+    noteSignal: (id) => signals.note(cache.get(id)),
+    wasSignalled: (id) => signals.has(cache.get(id)),
     markNetworksStale: () => {
       areNetworksStale = true;
     },

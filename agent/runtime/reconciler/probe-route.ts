@@ -47,7 +47,7 @@ export const probeRoute: ProbeRoute = async (address, route, timeoutMs) => {
   return fault && ask("GET");
 };
 
-/** Returns the first bytes of the answer, which are none if the task hangs up, or the status that the proxy would send. */
+/** Returns the first bytes of the answer, which are none after a hang-up, or the proxy's status without one. */
 function exchange(
   to: { host: string; port: number },
   request: string,

@@ -11,8 +11,8 @@ import {
 } from "../service-verdict.ts";
 
 /**
- * Returns the state of each service. The stack's state is the worst of them, in the order of STACK_STATES. With `nowMs`,
- * a service that has gone on crashing since its deployment was judged counts as starting, even while its tasks run.
+ * Returns the state of each service. The stack's state is the worst of them, in the order of STACK_STATES. With
+ * `nowMs`, a service that has kept crashing since its deployment was judged is starting, even while its tasks run.
  */
 export function stackStatus(
   view: ClusterView,

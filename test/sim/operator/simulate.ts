@@ -148,7 +148,7 @@ async function run(
   const operator = createOperator(sim, app, ledger, storage);
   const { faults, returnDuringCrash, end } = createFaults(sim, ledger, leader);
   const stateLoss = losesState ? createStateLoss(sim, rows, ledger, leader) : undefined;
-  const traffic = hasRoutes ? createTraffic(sim, app, operator.deploy) : undefined;
+  const traffic = hasRoutes ? createTraffic(sim, app.file, operator.deploy) : undefined;
   sim.trace(`stateful: ${app.isStateful}, layout: ${app.layout}`);
   await leader.elect();
   setInterval(() => {

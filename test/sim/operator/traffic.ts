@@ -8,7 +8,6 @@ import { replicasOf, type Service } from "../../../core/objects/service.ts";
 import type { Change } from "../../../core/store/action.ts";
 import { aContainer } from "../../agent/runtime/reconciler/wanted.ts";
 import { answersOf, type Program } from "../../fixtures/programs.ts";
-import type { Application } from "./application.ts";
 import { type Container, fail, pick, type Sim, type Steps } from "./types.ts";
 
 const PERIOD_MS = 5_000;
@@ -42,7 +41,11 @@ export function readinessOf(container: Container, nowMs: number) {
   };
 }
 
-export function createTraffic(sim: Sim, app: Application, deploy: () => void) {
+export function createTraffic(
+  sim: Sim,
+  file: { image: string; route: { port: number; protocol: string } },
+  deploy: () => void,
+) {
   const { view } = sim;
   const downSinceMs = new Map<string, number>();
   let history: HealthHistory = new Map();
@@ -82,11 +85,11 @@ export function createTraffic(sim: Sim, app: Application, deploy: () => void) {
 
   const any = <T>(items: readonly T[]) => pick(sim, items) ?? fail("nothing to choose");
   const steps: Steps = {
-    "deploy-other-program": [4, () => ((app.file.image = any(Object.keys(PROGRAMS))), deploy())],
+    "deploy-other-program": [4, () => ((file.image = any(Object.keys(PROGRAMS))), deploy())],
     "change-route": [
       3,
       () => {
-        app.file.route = { port: any([80, 80, 3000]), protocol: any(["http", "http", "h2c"]) };
+        file.route = { port: any([80, 80, 3000]), protocol: any(["http", "http", "h2c"]) };
         deploy();
       },
     ],
