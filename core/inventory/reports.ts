@@ -97,7 +97,11 @@ export function planVolumeReport(
     // A backup or restore has recorded a volume that is on a network file system, or has another driver.
     else if (record.isUnlisted ?? (!record.marker && remote.has(name)))
       edits.set(record, { isUnlisted: true, hasDevice: true, loss: undefined });
-    else if (!record.isAbsent) edits.set(record, { loss: "missing" });
+    else if (!record.isAbsent)
+      edits.set(record, {
+        loss: "missing",
+        ...(node.unreportedSinceMs !== undefined && { isUnproven: true }),
+      });
   }
   const room = RECORDS_PER_NODE_MAX - records.size + plan.actions.length;
   const added = [...reported.values()].filter(({ name }) => !records.has(name));

@@ -146,13 +146,18 @@ export function findUndecided(
           view.node(copy.nodeId)?.status.state === "ready" &&
           view.node(own.nodeId)?.status.state === "down";
         // A decision about one of several volumes has put the slot's data on two nodes.
-        const isSplit =
-          !pin &&
-          usable.some((it) => it.nodeId === copy.nodeId && isOwn(it) && isMounting(view, user, it));
-        if (!isPinned && !isBlocked && !isSplit) continue;
+        const hasDataHere = usable.some(
+          (it) => it.nodeId === copy.nodeId && isOwn(it) && isMounting(view, user, it),
+        );
+        if (!isPinned && !isBlocked && (pin !== undefined || !hasDataHere)) continue;
         const tasks = tasksInSlot(view, service.id, user.slot).filter(shouldRun);
         if (!tasks.some(isUnschedulable)) continue;
-        found.set(id, { id, service, isWaiting: true, ...describeOlder(user, copy, own, view) });
+        found.set(id, {
+          id,
+          service,
+          isWaiting: true,
+          ...describeOlder(user, [copy, own], view, hasDataHere),
+        });
       }
     }
   }
@@ -248,13 +253,17 @@ function closedByRestores(
 
 function describeOlder(
   { serviceName, slot }: VolumeUser,
-  left: Volume,
-  own: Volume,
+  [left, own]: [Volume, Volume],
   view: UserView,
+  isSplit: boolean,
 ) {
   const { state } = view.node(own.nodeId)?.status ?? {};
   const there = state === "down" ? "bring that node back" : `run it there (${acceptCommand(own)})`;
-  const current = state ? `${there}, or ` : "";
+  const current = isSplit
+    ? `its volumes are on two nodes, so accept each of them on ${own.hostname}, or `
+    : state
+      ? `${there}, or `
+      : "";
   return {
     text: `${serviceName}.${slot} does not start on ${left.hostname}, because its newer data is in volume ${own.name} on ${own.hostname}`,
     fix: `${current}return to the older data (${acceptCommand(left)})`,

@@ -1,4 +1,5 @@
 /** Messages for a task that cannot be scheduled on the node to which it is pinned. */
+import { DUMP_LABEL } from "../objects/backup-labels.ts";
 import { dataBindPaths, hasLocalData } from "../objects/local-data.ts";
 import { engineOutageOf } from "../objects/engine-outage.ts";
 import { mayServe, type NodeObject } from "../objects/node.ts";
@@ -32,8 +33,9 @@ export function explainReturnNode(task: Task, node: NodeObject, failed: Filter):
 }
 
 /** Explains why a slot waits although its node is gone (`shoal.stateful.on-node-removal`). */
-export function explainRemovedNode({ serviceName, slot }: Task): string {
-  return `the node of slot ${slot} was removed: restore its volumes on another node (shoal volume restore ${serviceName} --slot ${slot}), or start the slot without its data (${moveCommand(serviceName, slot)})`;
+export function explainRemovedNode({ serviceName, serviceLabels, slot }: Task): string {
+  const into = DUMP_LABEL in serviceLabels ? " --as VOLUME" : "";
+  return `the node of slot ${slot} was removed: restore its volumes on another node (shoal volume restore ${serviceName} --slot ${slot}${into}), or start the slot without its data (${moveCommand(serviceName, slot)})`;
 }
 
 export function explainStoppedSlot({ serviceName, slot }: Task): string {

@@ -135,7 +135,7 @@ export function restoreCommand(spec: ServiceSpec | undefined, slot = 0): string 
 
 /** Describes a copy whose `loss` is set, and what to do. */
 export function describeLoss(
-  copy: Named & Pick<Volume, "loss" | "lastBackup" | "repository">,
+  copy: Named & Pick<Volume, "loss" | "lastBackup" | "repository" | "isUnproven">,
   spec?: ServiceSpec,
   slot = 0,
 ) {
@@ -144,8 +144,10 @@ export function describeLoss(
   const command = restoreCommand(spec, slot);
   const text = `volume ${name} on ${hostname} ${LOSS_TEXTS[loss]}`;
   if (lastBackup && loss !== "returned" && spec?.Labels?.[DUMP_LABEL] !== undefined) {
-    // Once the loss is accepted, the next scheduled dump is of the empty database, and is the latest.
-    const fix = `${disk}or fetch its dump with "${command} --snapshot ${lastBackup.snapshotId}", start the task with "${acceptCommand(copy)}", and load the dump (shoal help backups)`;
+    // Once the loss is accepted, the next scheduled dump is of the empty database. A restored state may not
+    // know the latest one, however.
+    const id = copy.isUnproven ? "" : ` --snapshot ${lastBackup.snapshotId}`;
+    const fix = `${disk}or first fetch its dump with "${command}${id}", then start the task with "${acceptCommand(copy)}", and load the dump (shoal help backups)`;
     return { text, fix };
   }
   // The snapshots from before an acceptance are of other data.

@@ -5,6 +5,8 @@
  *
  * Source: SwarmKit manager/controlapi/service.go, common.go; moby daemon/cluster/services.go, convert/service.go.
  */
+import { type Labels } from "../../../core/objects/object-meta.ts";
+import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import { posix } from "node:path";
 import { hasDataIdentity, keepsMarkers } from "../../../core/store/levels.ts";
 import { checkFixedAddresses } from "../../../core/allocator/fixed.ts";
@@ -252,8 +254,24 @@ function refuseLocalNamesake(view: ClusterView, spec: ServiceSpec, service?: Ser
       `volume ${name} exists on the disk of ${copy.hostname}, where its new driver options would have no effect: give the new volume another name, and copy the data`,
     );
   }
+  // Only a volume that the stack declares itself gets the stack's label.
+  const isOfStack = (name: string) =>
+    (spec.TaskTemplate.ContainerSpec.Mounts ?? []).some(
+      (it) =>
+        it["Source"] === name &&
+        (it["VolumeOptions"] as { Labels?: Labels } | undefined)?.Labels?.[STACK_LABEL],
+    );
   for (const { name, device } of localVolumeMounts(spec.TaskTemplate)) {
     const before = former.find((it) => it.name === name);
+    if (
+      device === undefined &&
+      before?.device !== undefined &&
+      isOfStack(name) &&
+      view.volumesByName(name).some(({ hasDevice, loss }) => hasDevice && !loss)
+    )
+      throw refusal(
+        `volume ${name} would stay in ${before.device} although it no longer has driver options: declare it as external to keep that, or give the new volume another name`,
+      );
     if (device === undefined || before?.device === device || !(before ?? isStateful(spec)))
       continue;
     const differs = (path = device) =>

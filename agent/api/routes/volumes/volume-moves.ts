@@ -131,7 +131,7 @@ function findVolume(view: ClusterView, name: string, from: string | undefined): 
   const copies = view.volumesByName(name).filter(({ stack }) => isStackInScope(stack));
   const sourceId = from === undefined ? undefined : findNode(view, from).id;
   const candidates = copies.filter((copy) => (sourceId ?? copy.nodeId) === copy.nodeId);
-  const current = candidates.filter(({ stale }) => !stale);
+  const current = candidates.filter(({ stale, nodeId }) => !stale && view.node(nodeId));
   if (current.length > 1) {
     const hosts = current.map(({ hostname }) => hostname).sort();
     throw invalid(

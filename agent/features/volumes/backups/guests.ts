@@ -1,4 +1,5 @@
 /** Finds the replicas that a failover has put on the data of another replica, which a restore must leave alone. */
+import { namedSnapshot } from "./later-backups.ts";
 import { shortId } from "../../../../core/objects/backup.ts";
 import { isOnOthersCopy, type Replica, replicasWithData } from "../../../../core/backups/slots.ts";
 import type { NodeObject } from "../../../../core/objects/node.ts";
@@ -7,7 +8,7 @@ import { type Volume, volumeId } from "../../../../core/objects/volume.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import type { Snapshot } from "../../../../net/rpc/backup-schemas.ts";
 import { isAlike, latestOfVolume, missingSnapshot } from "./owners.ts";
-import { dataOf, findSnapshot, latestSnapshot, tagValue, tagValues } from "./snapshot-tags.ts";
+import { dataOf, latestSnapshot, tagValue, tagValues } from "./snapshot-tags.ts";
 
 export type GuestQuery = {
   service: Service;
@@ -36,7 +37,7 @@ export function isGuest(
   // A copy that was never saved is no slot's backed-up data, so the user may choose a slot for it.
   if (isInPlace && isNamed && !copy.lastBackup) return false;
   const latest = latestOfVolume(snapshots, key, name);
-  const own = snapshotRef ? findSnapshot(snapshots, snapshotRef) : latest;
+  const own = namedSnapshot(query) ?? latest;
   const isUndo = own && tagValue(own, "kind") === "before-restore";
   if (isInPlace && isUndo && tagValue(own, "node") === copy.hostname) return false;
   const id = latest && dataOf(latest, name)?.id;

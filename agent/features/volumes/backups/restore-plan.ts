@@ -1,4 +1,5 @@
 /** Decides which snapshot each slot gets, and on which node, and builds the operation that restores them. No I/O. */
+import { laterBackup, namedSnapshot } from "./later-backups.ts";
 import { unlistedDataProblem } from "../../../../core/operations/move-request.ts";
 import { dataBindPaths } from "../../../../core/objects/local-data.ts";
 import { ClusterError, refusal } from "../../../../core/errors.ts";
@@ -47,7 +48,6 @@ import {
   concurrentSnapshots,
   dataOf,
   DUMP_SOURCE,
-  findSnapshot,
   isComplete,
   isDump,
   tagValue,
@@ -71,9 +71,9 @@ export type RestorePlan = {
 
 /** @throws {ClusterError} if the request is invalid or impossible. */
 export function planRestore(view: ClusterView, request: RestoreRequest): RestorePlan {
-  const { service, snapshots, snapshotRef, isLostOnly, node, newVolume } = request;
+  const { service, snapshots, isLostOnly, node, newVolume } = request;
   const { Name } = service.spec;
-  const chosen = snapshotRef === undefined ? undefined : findSnapshot(snapshots, snapshotRef);
+  const chosen = namedSnapshot(request);
   const placed = replicasWithData(view, service);
   const absent = absentReplicas(view, service, snapshots, placed);
   const all = [...placed, ...absent.replicas];
@@ -164,6 +164,13 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
           `snapshot ${shortId(snapshot.id)} has the data that was last chosen for ${Name}.${replica.key}, but ${shortId(latest.id)} has later data of volume ${choice.older}: choose one with --snapshot, and then restore the other volume by name`,
         );
       if (!chosen) refuseOtherCluster(view, snapshots, snapshot);
+      const later = isLostOnly && laterBackup(view, request, snapshot, saved);
+      // The service that has saved it restores the volumes for all their users.
+      if (later && later.isRestoredByOwner) continue;
+      if (later)
+        throw refusal(
+          `${later.text}, which is later than ${shortId(snapshot.id)} of ${Name}.${replica.key}: choose one with "shoal volume restore ${Name} --slot ${replica.key} --snapshot ID"`,
+        );
       if (isLostOnly) refuseIntactShare(view, request, replica, saved);
       if (omitted[0] !== undefined)
         throw refusal(omittedText(view, request, replica, snapshot, omitted[0]));

@@ -480,6 +480,7 @@ test("a volume that exists cannot get another device under its name", () => {
   for (const { id } of s.view.volumes())
     s.apply([{ type: "update", table: "volume", id, set: { hasDevice: true, directory } }]);
   expect(() => deploy({ db: db() }, at("/mnt/b"))).toThrow("other storage than /mnt/b");
-  deploy({ db: db() });
-  deploy({ db: db() }, at("/mnt/a"));
+  expect(() => deploy({ db: db() })).toThrow("would stay in /mnt/a");
+  deploy({ db: db() }, { volumes: { a: { external: true, name: "s_a" } } });
+  deploy({ db: db() }, at("/mnt/a/"));
 });

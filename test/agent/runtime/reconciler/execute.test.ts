@@ -28,6 +28,8 @@ function setUp(task: Task, failure?: Error) {
       await call(`create ${name}`);
       return "c1";
     },
+    listContainers: async () => [],
+    imageVolumes: async () => [],
     connectNetwork: (network, container) => call(`connect ${container} ${network}`),
     startContainer: (id) => call(`start ${id}`),
     stopContainer: (id, graceSeconds) => call(`stop ${id} ${graceSeconds}`),

@@ -698,3 +698,28 @@ test("a volume that is lost after the restore of an older snapshot gets that one
   expect((await cluster.restore(ALL)).result).toStartWith("done");
   expect(cluster.rowsOf(1)).toEqual(["good"]);
 });
+
+test("--all does not pass over a later snapshot of another stack, or in another repository", async () => {
+  const cluster = aBackupCluster({ labels: { "shoal.stateful": "true" } });
+  for (const row of ["a", "b"]) {
+    cluster.write(1, row);
+    await cluster.backUp();
+  }
+  failOver(cluster, 1, "n2");
+  const later = cluster.repository.pop() ?? expect.unreachable();
+  cluster.apply([
+    { type: "update", table: "volume", id: "n1.data", set: { repository: "/other" } },
+  ]);
+  expect((await cluster.restore(ALL)).problems.join()).toContain("in /other");
+  cluster.repository.push({
+    ...later,
+    tags: later.tags.map((it) =>
+      it.replace("service=db", "service=gone").replace(/^stack=.*/, "stack=old"),
+    ),
+  });
+  expect((await cluster.restore(ALL)).problems.join()).toContain(
+    "service gone has saved volume data",
+  );
+  expect((await cluster.restore({ snapshotRef: later.id })).result).toStartWith("done");
+  expect(cluster.rowsOf(1)).toEqual(["a", "b"]);
+});
