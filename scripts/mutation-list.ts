@@ -585,4 +585,22 @@ export const MUTATIONS: readonly Mutation[] = [
     find: "`shoal volume accept ${name} --node ${hostname}`",
     replace: "`a command for ${name} on ${hostname}`",
   },
+
+  // ---- the verdicts on services and deployments: test/sim/operator -------------------------------
+  {
+    name: "verdict: a deployment ignores routes",
+    simulator: "cluster",
+    profile: "verdicts",
+    file: "agent/specs/service-verdict.ts",
+    find: 'isSettled(status.state) ? "starting" : status.state',
+    replace: "status.state",
+  },
+  {
+    name: "verdict: a route that no task serves raises no alert",
+    simulator: "cluster",
+    profile: "verdicts",
+    file: "agent/features/monitoring/health/check-services.ts",
+    find: "if (!closedRoute) return undefined;",
+    replace: "if (!closedRoute?.isUncertain) return undefined;",
+  },
 ];
