@@ -292,9 +292,12 @@ function rankTwins({ view, edits, newId }: MarkerInput, copy: VolumeRecord, mark
       return void edits.setData(copy, newId);
     }
     if (!twin.stale) replace(twin);
-    // It is the same disk, so no slot has left data there.
-    if (hasRejoined)
-      edits.set(twin, { users: twin.users.map((it) => (it.hasLeft ? leftEntry(it, true) : it)) });
+    if (!hasRejoined) continue;
+    // It is the same disk, so no slot has left data there. Its marker may not list them all yet.
+    const own = edits.get(copy) ?? copy;
+    const unlisted = twin.stale ? [] : twin.users.filter((it) => !it.hasLeft && !entryOf(own, it));
+    edits.set(copy, { users: [...own.users, ...unlisted].slice(-VOLUME_USERS_MAX) });
+    edits.set(twin, { users: twin.users.map((it) => (it.hasLeft ? leftEntry(it, true) : it)) });
   }
 }
 

@@ -48,6 +48,8 @@ export function createTraffic(
 ) {
   const { view } = sim;
   const downSinceMs = new Map<string, number>();
+  /** The outages that began with errors of the application, which take longer to find. */
+  const failing = new Set<string>();
   let history: HealthHistory = new Map();
   const running = () =>
     sim.hosts.flatMap((host) =>
@@ -63,8 +65,9 @@ export function createTraffic(
   };
   /** Returns for how long the service has been down beyond the time that shoal needs to find out. */
   const overdueMs = ({ id }: Service) => {
-    const hasFailed = running().some((it) => it.task.serviceId === id && it.failsAtMs);
-    return sim.nowMs() - (downSinceMs.get(id) ?? Infinity) - (hasFailed ? PROBE_MS : NOTICE_MS);
+    return (
+      sim.nowMs() - (downSinceMs.get(id) ?? Infinity) - (failing.has(id) ? PROBE_MS : NOTICE_MS)
+    );
   };
   const checkAlerts = () => {
     const nowMs = sim.nowMs();
@@ -108,8 +111,13 @@ export function createTraffic(
       // An operation stops tasks on purpose.
       const isFenced = view.operations().some((it) => it.state === "running" && it.fenced[0]);
       for (const service of view.services()) {
-        if (isFenced || works(service)) downSinceMs.delete(service.id);
-        else downSinceMs.getOrInsert(service.id, sim.nowMs());
+        const { id } = service;
+        if (isFenced || works(service)) downSinceMs.delete(id);
+        else if (!downSinceMs.has(id)) {
+          downSinceMs.set(id, sim.nowMs());
+          const hasFailed = running().some((it) => it.task.serviceId === id && it.failsAtMs);
+          failing[hasFailed ? "add" : "delete"](id);
+        }
       }
     },
     observe({ table, object }: Change): void {

@@ -30,7 +30,7 @@ import { findNode } from "../../../specs/request/lookup.ts";
 import { findHostPrivilege } from "../../../specs/validate/host-privileges.ts";
 import { foreignUseProblem } from "../../../specs/policy/stack-ownership.ts";
 import { findScopedService, scopedView } from "../../authz/stack-scope.ts";
-import { currentCaller, requireAdmin } from "../../request/caller.ts";
+import { currentCaller, isStackInScope, requireAdmin } from "../../request/caller.ts";
 import { listBackups, previewRestore } from "./backup-reports.ts";
 import { describeSnapshot, readSnapshots } from "./backup-snapshots.ts";
 import { type ApiContext, propose } from "../common/context.ts";
@@ -270,9 +270,18 @@ function findNamedService(view: ClusterView, ref: string): Service {
     return findScopedService(view, ref);
   } catch (error) {
     if (!(error instanceof ClusterError) || error.code !== "not-found") throw error;
+    // The advice about a failed restore keeps the name that the service had then.
+    const former = view
+      .volumes()
+      .find(
+        ({ stack, users }) => isStackInScope(stack) && users.some((it) => it.serviceName === ref),
+      );
+    const hint = former
+      ? `if it has been renamed, use the name of the service that now mounts ${former.name}. Otherwise `
+      : "";
     throw new ClusterError(
       "not-found",
-      `service or volume ${ref} not found: name a service with the label ${REPOSITORY_LABEL}, or one of its volumes`,
+      `service or volume ${ref} not found: ${hint}name a service with the label ${REPOSITORY_LABEL}, or one of its volumes`,
     );
   }
 }

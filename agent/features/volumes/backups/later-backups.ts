@@ -1,5 +1,4 @@
 /** Finds the snapshots of a service's volumes that were saved by another service, or elsewhere. No I/O. */
-import { liveVolumes, replicasWithData } from "../../../../core/backups/slots.ts";
 import { REPOSITORY_LABEL } from "../../../../core/objects/backup-labels.ts";
 import { shortId } from "../../../../core/objects/backup.ts";
 import type { Service } from "../../../../core/objects/service.ts";
@@ -28,14 +27,16 @@ export function namedSnapshot({
   return findSnapshot(isOwn ? snapshots : adoptSnapshots(service, files), snapshotRef);
 }
 
-/** Describes a backup that has later writes to one of the volumes than `snapshot`, if there is one. */
+/**
+ * Describes a backup that has later writes to one of the volumes than `snapshot`, if there is one. It is a `substitute`
+ * if a service of the same stack has saved the same volumes.
+ */
 export function laterBackup(
   view: ClusterView,
   { service, snapshots, others = [] }: Listing,
   snapshot: Snapshot,
   volumes: readonly string[],
-): { text: string; isRestoredByOwner?: boolean } | undefined {
-  const repositoryOf = (it: Service | undefined) => it?.spec.Labels?.[REPOSITORY_LABEL];
+): { text: string; substitute?: Snapshot | undefined } | undefined {
   for (const name of volumes) {
     const { id } = dataOf(snapshot, name) ?? {};
     if (id === undefined) continue;
@@ -44,22 +45,19 @@ export function laterBackup(
         it.atMs > snapshot.atMs && isComplete(it) && !isDump(it) && dataOf(it, name)?.id === id,
     );
     if (later) {
-      const owner = view.serviceByName(tagValue(later, "service"));
-      const mounted = owner
-        ? replicasWithData(view, owner).flatMap((it) => liveVolumes(view, owner, it))
-        : [];
+      const isTwin = ["stack", "slot", "volume"].every(
+        (tag) => tagValues(later, tag).join() === tagValues(snapshot, tag).join(),
+      );
       return {
         text: `service ${tagValue(later, "service")} has saved volume ${name} as snapshot ${shortId(later.id)}`,
-        isRestoredByOwner:
-          repositoryOf(owner) === repositoryOf(service) &&
-          volumes.every((it) => mounted.includes(it) && tagValues(later, "volume").includes(it)),
+        substitute: isTwin ? adoptSnapshots(service, [later])[0] : undefined,
       };
     }
     const isListed = (ref: string) => [...snapshots, ...others].some((it) => it.id.startsWith(ref));
     for (const { data, lastBackup, repository } of view.volumesByName(name))
       if (
         repository !== undefined &&
-        repository !== repositoryOf(service) &&
+        repository !== service.spec.Labels?.[REPOSITORY_LABEL] &&
         data?.id === id &&
         lastBackup &&
         lastBackup.atMs > snapshot.atMs &&

@@ -164,10 +164,8 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
           `snapshot ${shortId(snapshot.id)} has the data that was last chosen for ${Name}.${replica.key}, but ${shortId(latest.id)} has later data of volume ${choice.older}: choose one with --snapshot, and then restore the other volume by name`,
         );
       if (!chosen) refuseOtherCluster(view, snapshots, snapshot);
-      const later = isLostOnly && laterBackup(view, request, snapshot, saved);
-      // The service that has saved it restores the volumes for all their users.
-      if (later && later.isRestoredByOwner) continue;
-      if (later)
+      const later = isLostOnly ? laterBackup(view, request, snapshot, saved) : undefined;
+      if (later && !later.substitute)
         throw refusal(
           `${later.text}, which is later than ${shortId(snapshot.id)} of ${Name}.${replica.key}: choose one with "shoal volume restore ${Name} --slot ${replica.key} --snapshot ID"`,
         );
@@ -203,7 +201,7 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
         planSlot(
           view,
           { ...request, service: running },
-          { replica, snapshot, planned: plan.slots },
+          { replica, snapshot: later?.substitute ?? snapshot, planned: plan.slots },
         ),
       );
     } catch (error) {

@@ -723,3 +723,23 @@ test("--all does not pass over a later snapshot of another stack, or in another 
   expect((await cluster.restore({ snapshotRef: later.id })).result).toStartWith("done");
   expect(cluster.rowsOf(1)).toEqual(["a", "b"]);
 });
+
+test("--all takes the later snapshot of another service that saves the same volume", async () => {
+  const cluster = aBackupCluster({ labels: { "shoal.stateful": "true" } });
+  for (const row of ["a", "b"]) {
+    cluster.write(1, row);
+    await cluster.backUp();
+  }
+  const { spec } = cluster.view.service("db") ?? expect.unreachable();
+  const worker = {
+    Name: "worker",
+    Mode: { Replicated: { Replicas: 0 } },
+    TaskTemplate: spec.TaskTemplate,
+  };
+  cluster.apply([{ type: "create", table: "service", object: { id: "worker", spec: worker } }]);
+  const later = cluster.repository.at(-1) ?? expect.unreachable();
+  later.tags = later.tags.map((it) => it.replace("service=db", "service=worker"));
+  failOver(cluster, 1, "n2");
+  expect((await cluster.restore(ALL)).result).toStartWith("done");
+  expect(cluster.rowsOf(1)).toEqual(["a", "b"]);
+});
