@@ -53,7 +53,9 @@ export function planMarker(
   const isIncomplete = stored.stale?.reason === "incomplete";
   const isSwapped = isMoveTarget(view, stored) && hasOwnData(stored, marker);
   const loss = isSwapped ? "other" : isIncomplete ? undefined : nextLoss(view, stored, { marker });
-  edits.set(stored, { loss, isAbsent: undefined });
+  const isAfterBackup =
+    (loss === "older" && marker && isAfterLastBackup(stored, marker)) || undefined;
+  edits.set(stored, { loss, isAbsent: undefined, isAfterBackup });
   if (loss) return undefined;
   if (marker) adoptMarker(input, stored, marker);
   else edits.set(stored, { marker: undefined });
@@ -70,6 +72,12 @@ export function planMarker(
     marker && marker.version <= stored.version && describe(state) === describe(marker);
   if (isCurrent && !(input.isDue && isWatched(view, stored))) return undefined;
   return { copy, generation: generation + 1, version: stored.version, ...state };
+}
+
+/** A snapshot that was saved from another copy precedes the move or restore that has filled this one. */
+function isAfterLastBackup({ data, lastBackup }: Volume, found: Marker): boolean {
+  if (!lastBackup || found.isStale || found.data.epoch !== data?.epoch) return false;
+  return lastBackup.marker?.copy !== found.copy || found.generation > lastBackup.marker.generation;
 }
 
 /** Only the node remembers that it has lost a marker which it wrote after an outdated state was saved. */

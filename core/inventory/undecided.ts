@@ -277,10 +277,12 @@ function describeLeft(
   canReturn: boolean | undefined,
 ) {
   const isSaved = left.lastBackup && spec.Labels?.[REPOSITORY_LABEL] !== undefined;
-  const restore = isSaved ? `restore it with "${restoreCommand(spec, user.slot)}", ` : "";
+  const restore = isSaved
+    ? `restore its last snapshot with "${restoreCommand(spec, user.slot)}", `
+    : "";
   const back = canReturn ? `return to it with "${acceptCommand(left)} --force", ` : "";
   return {
     text: `${user.serviceName}.${user.slot} left data behind in volume ${left.name} on ${left.hostname}, and now uses another copy on ${own.hostname}`,
-    fix: `${restore}${back}${restore || back ? "or " : ""}continue without it with "${acceptCommand(own)}"`,
+    fix: `${back}${restore}${restore || back ? "or " : ""}continue without it with "${acceptCommand(own)}"`,
   };
 }

@@ -86,7 +86,10 @@ export type Volume = ObjectMeta &
           restore?: InterruptedRestore;
         }
       | { reason: "replaced" };
-    lastBackup?: { atMs: UnixMs; snapshotId: string };
+    /** `marker` is the one that the copy had once the snapshot was saved. */
+    lastBackup?: { atMs: UnixMs; snapshotId: string; marker?: MarkerRef };
+    /** True if the disk has gone back, but only to a time after `lastBackup`. */
+    isAfterBackup?: true;
     /** The address of the last backup. Unlike `lastBackup`, it stays when the data is lost. */
     repository?: string;
     data?: DataRef;

@@ -135,7 +135,7 @@ export function restoreCommand(spec: ServiceSpec | undefined, slot = 0): string 
 
 /** Describes a copy whose `loss` is set, and what to do. */
 export function describeLoss(
-  copy: Named & Pick<Volume, "loss" | "lastBackup" | "repository" | "isUnproven">,
+  copy: Named & Pick<Volume, "loss" | "lastBackup" | "repository" | "isUnproven" | "isAfterBackup">,
   spec?: ServiceSpec,
   slot = 0,
 ) {
@@ -143,6 +143,11 @@ export function describeLoss(
   const disk = loss === "returned" ? "" : "bring its disk back, ";
   const command = restoreCommand(spec, slot);
   const text = `volume ${name} on ${hostname} ${LOSS_TEXTS[loss]}`;
+  if (loss === "older" && copy.isAfterBackup)
+    return {
+      text: `${text}, which is later than its last snapshot`,
+      fix: `${disk}or keep it as it is now with "${acceptCommand(copy)}"`,
+    };
   if (lastBackup && loss !== "returned" && spec?.Labels?.[DUMP_LABEL] !== undefined) {
     // Once the loss is accepted, the next scheduled dump is of the empty database. A restored state may not
     // know the latest one, however.

@@ -91,7 +91,7 @@ export async function takeOverAnonymousVolumes(
         (await hasFiles(data.dir))
       )
         throw invalid(
-          `volume ${mount.Source} has older data for ${path} than the previous task: delete it with "shoal volume rm --force", or return to it by scaling the service to 0 and back`,
+          `volume ${mount.Source} has older data for ${path} than the previous task: delete it with "shoal volume rm --force", or give up the previous task's data and return to the older one by scaling the service to 0 and back`,
         );
     } else if (isGuarded && isAlone && !others.some(isHere)) {
       const isNamed =

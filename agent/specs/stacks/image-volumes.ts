@@ -169,7 +169,7 @@ function refuseOlderData(
         .filter(({ users, nodeId }) => users.length > 0 || (!isOwn && nodeId === task.nodeId));
       if (!copy || !added.includes(imagePath) || !isAnonymous(imagePath)) continue;
       throw refusal(
-        `Cannot keep the data at ${imagePath} of service ${after.Name}, because volume ${name} has older data for that path. Delete that with "shoal volume rm ${name} --node ${copy.hostname} --force", or return to it by scaling the service to 0 before you deploy`,
+        `Cannot keep the data at ${imagePath} of service ${after.Name}, because volume ${name} has older data for that path. Delete that with "shoal volume rm ${name} --node ${copy.hostname} --force", or return to it by scaling the service to 0 before you deploy, which deletes the data that the running task has there`,
       );
     }
   }

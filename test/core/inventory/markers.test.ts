@@ -463,3 +463,26 @@ test("a restored state does not advise the last dump that it happens to know", (
   world.report();
   expect(findUndecided(world.view, world.view.volumes())[0]?.fix).toContain('--as VOLUME", then');
 });
+
+test.each([
+  [1, true as const],
+  [0, undefined],
+])(
+  "a disk that has gone back to %d markers after its backup is later than that: %p",
+  (count, isLater) => {
+    const { disks, disk, record, report, edit } = setUp();
+    edit({
+      lastBackup: {
+        atMs: START_MS,
+        snapshotId: "1",
+        marker: record().marker ?? expect.unreachable(),
+      },
+    });
+    if (count > 0) report("n1", { isDue: true });
+    const image = disk();
+    report("n1", { isDue: true });
+    disks.set("n1", image);
+    report();
+    expect([record().loss, record().isAfterBackup]).toEqual(["older", isLater]);
+  },
+);

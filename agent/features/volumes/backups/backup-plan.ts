@@ -187,7 +187,8 @@ export function recordBackup(
       const { isChosen: _, ...recorded } = user;
       return user.serviceName === serviceName && current?.owners?.includes(key) ? recorded : user;
     });
-    edits.set(copy, { lastBackup, users });
+    const { marker } = record ?? {};
+    edits.set(copy, { lastBackup: { ...lastBackup, ...(marker && { marker }) }, users });
   }
   return edits.actions();
 }

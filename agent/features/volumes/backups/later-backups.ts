@@ -1,8 +1,11 @@
-/** Finds the snapshots of a service's volumes that were saved by another service, or elsewhere. No I/O. */
-import { REPOSITORY_LABEL } from "../../../../core/objects/backup-labels.ts";
-import { shortId } from "../../../../core/objects/backup.ts";
-import type { Service } from "../../../../core/objects/service.ts";
+/** Finds data that is later than the snapshot which a restore would take by default. No I/O. */
+import { backedUpVolumes } from "../../../../core/backups/slots.ts";
+import { refusal } from "../../../../core/errors.ts";
+import { type BackupSlot, shortId } from "../../../../core/objects/backup.ts";
+import { replicasOf, type Service } from "../../../../core/objects/service.ts";
+import { isStateful } from "../../../../core/objects/stateful.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
+import { acceptCommand } from "../../../../core/volumes/loss.ts";
 import type { Snapshot } from "../../../../net/rpc/backup-schemas.ts";
 import { adoptSnapshots } from "./former-names.ts";
 import { dataOf, findSnapshot, isComplete, isDump, tagValue, tagValues } from "./snapshot-tags.ts";
@@ -33,7 +36,7 @@ export function namedSnapshot({
  */
 export function laterBackup(
   view: ClusterView,
-  { service, snapshots, others = [] }: Listing,
+  { service, others = [] }: Listing,
   snapshot: Snapshot,
   volumes: readonly string[],
 ): { text: string; substitute?: Snapshot | undefined } | undefined {
@@ -53,19 +56,60 @@ export function laterBackup(
         substitute: isTwin ? adoptSnapshots(service, [later])[0] : undefined,
       };
     }
-    const isListed = (ref: string) => [...snapshots, ...others].some((it) => it.id.startsWith(ref));
-    for (const { data, lastBackup, repository } of view.volumesByName(name))
-      if (
-        repository !== undefined &&
-        repository !== service.spec.Labels?.[REPOSITORY_LABEL] &&
-        data?.id === id &&
-        lastBackup &&
-        lastBackup.atMs > snapshot.atMs &&
-        !isListed(lastBackup.snapshotId)
-      )
-        return {
-          text: `volume ${name} was last saved as snapshot ${lastBackup.snapshotId} in ${repository} (see the label ${REPOSITORY_LABEL})`,
-        };
   }
   return undefined;
+}
+
+/** @throws {ClusterError} if the cluster has recorded a later backup, which this listing of the repository lacks. */
+export function refuseUnlistedBackup(
+  view: ClusterView,
+  { service, snapshots, others = [] }: Listing,
+  snapshot: Snapshot,
+  { nodeId, volumes }: Pick<BackupSlot, "nodeId" | "volumes">,
+): void {
+  const isListed = (ref: string) => [...snapshots, ...others].some(({ id }) => id.startsWith(ref));
+  for (const copy of volumes.flatMap((name) => view.volumesByName(name))) {
+    const { name, hostname, data, lastBackup, repository } = copy;
+    // Records of 0.3.0 do not name the repository.
+    const isRelated =
+      repository !== undefined &&
+      (copy.nodeId === nodeId || (data && data.id === dataOf(snapshot, name)?.id));
+    if (
+      !isRelated ||
+      !lastBackup ||
+      lastBackup.atMs <= snapshot.atMs ||
+      isListed(lastBackup.snapshotId)
+    )
+      continue;
+    throw refusal(
+      `volume ${name} on ${hostname} was last saved as snapshot ${lastBackup.snapshotId} in ${repository}, but the latest one that can be found is ${shortId(snapshot.id)}: make that repository available to ${service.spec.Name}, or choose a snapshot with --snapshot`,
+    );
+  }
+}
+
+/** @throws {ClusterError} if a copy that the slot has used is still there, and has all of the snapshot and more. */
+export function refuseLaterCopy(
+  view: ClusterView,
+  service: Service,
+  snapshot: Snapshot,
+  { slot, key, nodeId, volumes }: BackupSlot,
+): void {
+  const { spec } = service;
+  for (const copy of volumes.flatMap((name) => view.volumesByName(name))) {
+    const { name, hostname, data, stale, loss, users, isAfterBackup } = copy;
+    // Replicas that mount one name may take each other's copies, so no command returns one of them for good.
+    const isCommon =
+      backedUpVolumes(service, slot + 1).includes(name) && (replicasOf(spec) ?? 1) > 1;
+    if (isCommon && !isStateful(spec)) continue;
+    const saved = dataOf(snapshot, name);
+    const entry = users.find((it) => it.serviceName === spec.Name && it.slot === slot);
+    if (!saved || !entry || data?.id !== saved.id || data.epoch < saved.epoch) continue;
+    if (view.node(copy.nodeId)?.status.state !== "ready" || copy.hasDevice) continue;
+    const isLeft = stale ? stale.reason === "moved" : entry.hasLeft && !entry.isAccepted;
+    if (copy.nodeId === nodeId ? !(loss === "older" && isAfterBackup) : !isLeft || loss) continue;
+    const force = copy.nodeId === nodeId ? "" : " --force";
+    throw refusal(
+      `volume ${name} on ${hostname} has later writes than snapshot ${shortId(snapshot.id)}: use it with "${acceptCommand(copy)}${force}", or go back to the snapshot with "shoal volume restore ${spec.Name} --slot ${key}"`,
+    );
+  }
 }

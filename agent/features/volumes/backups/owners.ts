@@ -54,8 +54,10 @@ export function snapshotOfChoice(
   const copies = saved
     .flatMap((name) => view.volume(volumeId({ nodeId, name })) ?? [])
     .filter((copy) => copy.users.some(isChosen) && !isOf(latest, copy));
+  const isUndo = (it: Snapshot) => tagValue(it, "kind") === "before-restore";
   const fitting = snapshots.filter((it) => copies.every((copy) => isOf(it, copy)));
-  const snapshot = copies.length > 0 ? latestOwned(fitting, key, saved) : undefined;
+  const snapshot =
+    copies.length > 0 ? (latestOwned(fitting, key, saved) ?? fitting.findLast(isUndo)) : undefined;
   return (
     snapshot && { snapshot, older: saved.find((name) => !copies.some((it) => it.name === name)) }
   );

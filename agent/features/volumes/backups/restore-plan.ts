@@ -1,5 +1,10 @@
 /** Decides which snapshot each slot gets, and on which node, and builds the operation that restores them. No I/O. */
-import { laterBackup, namedSnapshot } from "./later-backups.ts";
+import {
+  laterBackup,
+  namedSnapshot,
+  refuseLaterCopy,
+  refuseUnlistedBackup,
+} from "./later-backups.ts";
 import { unlistedDataProblem } from "../../../../core/operations/move-request.ts";
 import { dataBindPaths } from "../../../../core/objects/local-data.ts";
 import { ClusterError, refusal } from "../../../../core/errors.ts";
@@ -169,6 +174,8 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
         throw refusal(
           `${later.text}, which is later than ${shortId(snapshot.id)} of ${Name}.${replica.key}: choose one with "shoal volume restore ${Name} --slot ${replica.key} --snapshot ID"`,
         );
+      const best = later?.substitute ?? snapshot;
+      if (!chosen) refuseUnlistedBackup(view, request, best, { ...place, volumes: saved });
       if (isLostOnly) refuseIntactShare(view, request, replica, saved);
       if (omitted[0] !== undefined)
         throw refusal(omittedText(view, request, replica, snapshot, omitted[0]));
@@ -183,6 +190,7 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
         throw refusal(
           `${Name}.${replica.key} has a current copy of volume ${current.name} on ${current.hostname}: use it with "${acceptCommand(current)}", or replace it with "shoal volume restore ${Name} --slot ${replica.key}"`,
         );
+      if (isLostOnly) refuseLaterCopy(view, service, best, { ...place, volumes: saved });
       const device = volumes.map(copyOf).find((it) => it && mayHoldSavedData(view, it, snapshot));
       const plain = volumes.map(copyOf).find((it) => it && !it.hasDevice);
       const rest = plain
@@ -201,7 +209,7 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
         planSlot(
           view,
           { ...request, service: running },
-          { replica, snapshot: later?.substitute ?? snapshot, planned: plan.slots },
+          { replica, snapshot: best, planned: plan.slots },
         ),
       );
     } catch (error) {

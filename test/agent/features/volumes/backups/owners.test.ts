@@ -743,3 +743,25 @@ test("--all takes the later snapshot of another service that saves the same volu
   expect((await cluster.restore(ALL)).result).toStartWith("done");
   expect(cluster.rowsOf(1)).toEqual(["a", "b"]);
 });
+
+test("--all does not replace data that is back on a ready node with its snapshot", async () => {
+  const cluster = aBackupCluster({});
+  await cluster.backUp();
+  cluster.write(1, "later");
+  failOver(cluster, 1, "n2");
+  cluster.setState("n1", "ready");
+  expect(await cluster.restore(ALL)).toEqual({
+    problems: [expect.stringContaining('accept data --node host-n1 --force"')],
+  });
+});
+
+test("a volume that is lost after a restore was undone gets the content from before that restore", async () => {
+  const cluster = aBackupCluster({ labels: { "shoal.stateful": "true" } });
+  await cluster.backUp();
+  cluster.write(1, "later");
+  await cluster.restore();
+  await cluster.restore({ snapshotRef: cluster.repository.at(-1)?.id ?? "" });
+  failOver(cluster, 1, "n2");
+  await cluster.restore(ALL);
+  expect(cluster.rowsOf(1)).toEqual(["later"]);
+});
