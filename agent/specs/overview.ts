@@ -72,7 +72,13 @@ export type OverviewService = {
   awaitedNodeId?: string;
   repeatedExits?: RepeatedExits;
   /** Present if a task does not serve a route. `isDown` means that none does, and `isUncertain` that it may yet. */
-  closedRoute?: { text: string; remedy: string; isDown: boolean; isUncertain?: true };
+  closedRoute?: {
+    text: string;
+    remedy: string;
+    isDown: boolean;
+    isUncertain?: true;
+    isPublished?: true;
+  };
   /** Present unless the tasks run as desired and get their traffic. It is the reason, if one is known. */
   notServing?: string;
   /** True if the service has a previous spec to roll back to. */

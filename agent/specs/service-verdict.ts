@@ -7,7 +7,7 @@ import type { UnixMs } from "../../core/ids.ts";
 import { hasSwarmConflict } from "../../core/objects/swarm-conflict.ts";
 import { isScheduled } from "../../core/objects/job-schedule.ts";
 import { isJob, type Service } from "../../core/objects/service.ts";
-import { hasFinished, isTaskDead, type Task } from "../../core/objects/task.ts";
+import { hasFinished, hasListened, isTaskDead, type Task } from "../../core/objects/task.ts";
 import { countsAsAttempt, exitedOnItsOwn, mayRestart } from "../../core/placement/may-restart.ts";
 import {
   permanentlyFailedTask,
@@ -17,6 +17,7 @@ import {
   serviceStatus,
 } from "../../core/placement/service-status.ts";
 import {
+  findPortProblem,
   findRouteProblem,
   isReady,
   type RouteProblem,
@@ -94,7 +95,7 @@ const RECENT_FAILURE_MS = 30_000;
 export function judgeService(view: VerdictView, service: Service): ServiceVerdict {
   const tasks = view.tasksByService(service.id);
   const { isFull, ...status } = statusOfTasks(view, service);
-  const route = findRouteProblem(view, service);
+  const route = findRouteProblem(view, service) ?? findPortProblem(view, service);
   const networkProblem = findNetworkProblem(view, tasks);
   const obstacle = route?.isCertain ? route.text : (networkProblem ?? route?.text);
   const hasConflict = tasks.some((task) => shouldRun(task) && hasSwarmConflict(task.status));
@@ -202,7 +203,10 @@ function statusOfTasks(view: VerdictView, service: Service): TaskVerdict {
   const isFinished = finished.length > 0 && !failed && isFull && RunningTasks === 0;
   const updateState = updateStatus?.state;
   // As in Swarm, a new task that exits at once pauses the update, even if its exit code is 0.
-  if (updateState === "paused" && isFinished) return { ...summary, state: "completed" };
+  // That is no failure, unless it has replaced a server.
+  const wasServing = tasks.some(({ status }) => status.state === "shutdown" && hasListened(status));
+  if (updateState === "paused" && isFinished && !wasServing)
+    return { ...summary, state: "completed" };
   switch (updateState) {
     case "paused":
     case "rollback_paused":

@@ -391,4 +391,5 @@ const TASK_DECIDED = [
   "specVersion",
   "expectedVolumes",
   "routeTargets",
+  "probeId",
 ] as const satisfies readonly (keyof AssignedTask)[];

@@ -170,8 +170,9 @@ export type TaskStatus = {
   /** True if the task failed and the kernel's OOM killer had killed a process in its container. */
   isOomKilled?: boolean;
   /**
-   * True if the task has exited with 0 after it had listened or been healthy for a while, or on a user's signal. A
-   * server is never done. False if it has listened only for a moment. Nodes before version 0.4.0 report neither.
+   * True if the task has exited with 0 after it had listened or been healthy for a while, or on a user's signal, or
+   * if it has a route. A server is never done. False if it has listened only for a moment. Nodes before version 0.4.0
+   * report neither.
    */
   wasServer?: boolean;
   /**
@@ -214,7 +215,7 @@ export type TaskStatus = {
  * recorded as closed only after it has stayed closed for a while. `80/http` and `80/h2c` say whether the task answers
  * on that port as its route needs. If not, `status` is its server error, and is absent if it speaks another protocol.
  */
-export type PortSeen = { port: string; isOpen: boolean; status?: number };
+export type PortSeen = { port: string; isOpen: boolean; status?: number; probeId?: string };
 
 export type TaskNetwork = {
   networkId: NetworkId;
@@ -299,6 +300,8 @@ export type Task = ObjectMeta & {
   portsSeenBefore?: PortSeen[];
   /** The targets of the service's routes, if they have changed since `serviceLabels` was copied. */
   routeTargets?: Route[];
+  /** A new value makes the node probe the routes again. A probe that passes repeats it in `portsSeen`. */
+  probeId?: string;
   /** Set if the task replaces one that serves. It is then not ready until it listens on its routes' ports. */
   mustListen?: true;
   /**

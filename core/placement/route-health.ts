@@ -9,7 +9,7 @@ import {
   servesTarget,
 } from "../ingress/ports.ts";
 import type { Route } from "../objects/ingress.ts";
-import { LISTEN_LABEL } from "../objects/listen.ts";
+import { LISTEN_LABEL, listenMsOf } from "../objects/listen.ts";
 import { mayServe } from "../objects/node.ts";
 import type { Service } from "../objects/service.ts";
 import { isTaskAlive, type Task } from "../objects/task.ts";
@@ -34,6 +34,8 @@ export type RouteProblem = RouteFault & {
   isCertain: boolean;
   /** True if no task is known to serve one of the routes. */
   isDown: boolean;
+  /** True if the problem is that of a published port instead of a route. */
+  isPublished?: true;
 };
 
 const MORE_TIME = `If it needs more time, set ${LISTEN_LABEL}`;
@@ -109,4 +111,31 @@ export function findRouteProblem(view: RouteView, service: Service): RouteProble
     : `not listening on ${target.port}/tcp yet`;
   const remedy = isListening(task, target.port) ? "see the service's log" : ROUTE_REMEDY;
   return { text, remedy, taskId: task.id, isCertain: false, isDown: isOnlyCause };
+}
+
+/** Finds a task that listens on none of its published ports, although the one before it did. */
+export function findPortProblem(view: RouteView, service: Service): RouteProblem | undefined {
+  if (!service.spec.EndpointSpec?.Ports?.length || listenMsOf(service.spec.Labels ?? {}) === 0)
+    return undefined;
+  const lostPortOf = (task: Task) => {
+    const ports = (task.ports ?? []).flatMap((it) => (it.Protocol === "tcp" ? it.TargetPort : []));
+    const wasOpen = (port: number) =>
+      task.portsSeenBefore?.some((it) => it.isOpen && it.port === `${port}/tcp`);
+    return ports.every((port) => isListening(task, port) === false)
+      ? ports.find(wasOpen)
+      : undefined;
+  };
+  const ready = view.tasksByService(service.id).filter((task) => isReady(view, task));
+  const task = ready.find((it) => it.portsSeenBefore && lostPortOf(it) && !isOutdated(service, it));
+  return (
+    task && {
+      text: `a task does not listen on its published port ${lostPortOf(task)}, as the one before it did`,
+      remedy: `check that the application does not listen only on 127.0.0.1. If the port is no longer used, stop publishing it`,
+      taskId: task.id,
+      // Such a task has no deadline for opening its port.
+      isCertain: false,
+      isDown: ready.every(lostPortOf),
+      isPublished: true,
+    }
+  );
 }

@@ -138,7 +138,14 @@ export const taskStatus = z.object({
   hostname: shortText.exactOptional(),
   isAwaitingPorts: z.literal(true).exactOptional(),
   portsSeen: z
-    .array(z.object({ port: shortText, isOpen: z.boolean(), status: count.exactOptional() }))
+    .array(
+      z.object({
+        port: shortText,
+        isOpen: z.boolean(),
+        status: count.exactOptional(),
+        probeId: shortText.exactOptional(),
+      }),
+    )
     .max(64)
     .exactOptional(),
   startedAgain: z.object({ count, atMs: z.number(), why: displayText }).exactOptional(),

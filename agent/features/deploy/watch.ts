@@ -19,6 +19,7 @@ import { noteUnmounted, refuseOtherData, withCanaryData } from "../../specs/stac
 import { refuseLostImages, restoring } from "../../specs/stacks/plan-recovery.ts";
 import { retirementActions } from "../../specs/stacks/plan-renames.ts";
 import { planStack } from "../../specs/stacks/plan.ts";
+import { requestProbes } from "./probes.ts";
 import { sampleStack } from "./sample.ts";
 import { judge, NO_HISTORY, type ServiceSample, type Verdict } from "./verdict.ts";
 
@@ -34,7 +35,7 @@ export type Watch = {
   step(view: ClusterView, elapsedMs: number, tools: PlanTools): StoreAction[];
 };
 
-/** Every action that a watch returns requires `stack.version`, so it has no effect once the stack has changed. */
+/** Every decision that a watch returns requires `stack.version`, so it has no effect once the stack has changed. */
 export function createWatch(stack: Stack): Watch {
   let history = NO_HISTORY;
   let samples: ServiceSample[] | undefined;
@@ -63,7 +64,9 @@ export function createWatch(stack: Stack): Watch {
       // A user may adjust a canary that is waiting.
       if (isWaiting && !failed && samples.some(({ isOverridden }) => isOverridden))
         return [record(stack, { ...revision, isAmended: true })];
-      const result = judge(history, samples, elapsedMs, { ...supervision, isWaiting });
+      const probes = isWaiting || failed ? { actions: [], samples } : requestProbes(view, samples);
+      if (probes.actions.length > 0) return probes.actions;
+      const result = judge(history, probes.samples, elapsedMs, { ...supervision, isWaiting });
       const { verdict } = result;
       history = result.history;
       if (verdict.outcome === "failed") failed ??= verdict;

@@ -20,6 +20,7 @@ const RETRY = { share: 0.15, msMin: 200, msMax: 10_000 };
 
 type Probe = {
   route: string;
+  probeId: string | undefined;
   /** True until a route that has replaced another on the same port has passed. */
   isNew: boolean;
   /** Absent until the first probe has ended. */
@@ -67,10 +68,9 @@ export function createAnswerWatch({ probeRoute, nowMs, wake }: AnswerDeps) {
           container.openPorts?.includes(`${target.port}/tcp`) && container.health !== "starting";
         if (!isUp) continue;
         const id = `${container.id} ${container.pid} ${targetKey(target)}`;
-        const [known, route] = [probes.get(id), routeName(target)];
         const probe = next.getOrInsert(
           id,
-          known?.route === route ? known : { route, isNew: known !== undefined },
+          probeFor(probes.get(id), routeName(target), task?.probeId),
         );
         const hasCheck = container.health !== undefined;
         if (task && shouldRun(task) && isDue(probe, nowMs(), hasCheck))
@@ -86,6 +86,11 @@ export function createAnswerWatch({ probeRoute, nowMs, wake }: AnswerDeps) {
     }
     probes = next;
   };
+}
+
+function probeFor(known: Probe | undefined, route: string, probeId: string | undefined): Probe {
+  if (known?.route !== route) return { route, probeId, isNew: known !== undefined };
+  return known.probeId === probeId ? known : { route, probeId, isNew: known.isNew };
 }
 
 /** The port watch wakes the reconciler often enough. */

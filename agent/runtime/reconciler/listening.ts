@@ -150,7 +150,7 @@ export function portsSeen(
       (it) => it.port === port && !(it.isOpen && container.answers?.[port]?.isNew),
     );
     const answer = passes(container, port)
-      ? { port, isOpen: true }
+      ? { port, isOpen: true, ...(task.probeId && { probeId: task.probeId }) }
       : (faultSeen(task, container, port, known) ?? known);
     if (answer) seen.push(answer);
   }

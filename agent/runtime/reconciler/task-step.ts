@@ -15,6 +15,7 @@
  * Source of the states and messages: SwarmKit agent/exec/controller.go Do, moby
  * daemon/cluster/executor/container/{controller,errors}.go.
  */
+import { targetsOf } from "../../../core/ingress/ports.ts";
 import { STATUS_TEXTS } from "../../../core/frozen.ts";
 import { backOffMs } from "../../../core/back-off.ts";
 import type { AssignedTask } from "../../../core/dispatcher/assignment.ts";
@@ -428,14 +429,17 @@ function stepRunning(task: Task, record: TaskRecord, situation: TaskSituation): 
   return reportStep(task, { ...record, status: { ...base, ...facts } });
 }
 
-/** A program that a user has stopped has not finished either, whatever its exit code. */
+/** A program that a user has stopped, or that has a route, has not finished, however briefly it has run. */
+const isStillWanted = (task: Task, { wasSignalled }: ObservedContainer) =>
+  task.jobIteration === undefined && (wasSignalled ?? targetsOf(task).length > 0);
+
 function wasServer(task: Task, { status }: TaskRecord, container: ObservedContainer): boolean {
   const { startedAtMs = 0, finishedAtMs = 0, health } = container;
   const wasHealthy = health !== undefined && status.state === "running";
   return (
     task.jobIteration === undefined &&
-    (container.wasSignalled ??
-      (finishedAtMs - startedAtMs >= SERVER_RUN_MS_MIN && (wasHealthy || hasListened(status))))
+    finishedAtMs - startedAtMs >= SERVER_RUN_MS_MIN &&
+    (wasHealthy || hasListened(status))
   );
 }
 
@@ -455,13 +459,14 @@ function finish(
   }
   if (exitCode === 0 && !record.isUnhealthy) {
     const complete = { state: "complete", message: "finished", atMs } as const;
-    if (!wasServer(task, record, container)) {
+    const isWanted = isStillWanted(task, container);
+    if (!isWanted && !wasServer(task, record, container)) {
       const denial = hasListened(record.status) && { wasServer: false };
       return report(task, record, situation, { ...complete, ...denial });
     }
     // A database exits with 0 after `docker restart` or an emergency stop, and `on-failure` must then start it again.
     const isStateful = task.serviceLabels[STATEFUL_LABEL] === "true";
-    return isStateful && task.spec.RestartPolicy?.Condition === "on-failure"
+    return (isStateful || isWanted) && task.spec.RestartPolicy?.Condition === "on-failure"
       ? fail(task, record, situation, "exited with code 0 while it was serving", atMs)
       : report(task, record, situation, { ...complete, wasServer: true });
   }

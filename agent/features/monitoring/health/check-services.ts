@@ -87,7 +87,7 @@ function checkRoute(
     kind: "service-unavailable",
     severity: closedRoute.isDown ? "critical" : "warning",
     title: closedRoute.isDown
-      ? `No task of ${name} serves its route`
+      ? `No task of ${name} serves its ${closedRoute.isPublished ? "published ports" : "route"}`
       : `A task of ${name} does not serve its route`,
     reason: capitalize(closedRoute.text),
     remedy: capitalize(closedRoute.remedy),

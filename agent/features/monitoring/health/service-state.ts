@@ -69,7 +69,8 @@ export function createServiceReader(
   };
 }
 
-const summarizeRoute = ({ text, remedy, isDown, isCertain }: RouteProblem) => ({
+const summarizeRoute = ({ text, remedy, isDown, isCertain, isPublished }: RouteProblem) => ({
+  ...(isPublished && { isPublished }),
   text,
   remedy,
   isDown,

@@ -258,3 +258,35 @@ test("a global server that has exited with 0 is not healthy", () => {
     ["critical: web is not running"],
   ]);
 });
+
+test("a change of the backend alone that breaks the route is rolled back", () => {
+  const { s, isServed } = start();
+  for (const image of ["listens:9", "errors:9"]) {
+    s.deploy([web({ image: "proxy:80" }), service("api", image)], ROLLBACK);
+    s.settle();
+  }
+  expect([s.outcomes(), isServed()]).toEqual(["converged failed converged", true]);
+  expect(s.cause()?.message).toContain("only with status 502");
+});
+
+test("a version that no longer listens on its published port fails, and has an alert", () => {
+  const { s, alerts } = start();
+  const EndpointSpec = {
+    Ports: [{ Protocol: "tcp", TargetPort: 3000, PublishedPort: 8080, PublishMode: "ingress" }],
+  } as const;
+  for (const image of ["listens:3000", "listens:4000"]) {
+    s.deploy([{ ...service("web", image), EndpointSpec: { Ports: [...EndpointSpec.Ports] } }]);
+    s.settle();
+  }
+  expect([s.outcomes(), s.cause()?.message]).toEqual([
+    "converged failed",
+    expect.stringContaining("published port 3000"),
+  ]);
+  const overview = buildOverview(s.view, s.nowMs());
+  const { history } = assessHealth({ overview }, s.nowMs());
+  const { firing } = assessHealth({ overview }, s.nowMs() + 300_000, history);
+  expect([alerts(), [...firing.values()][0]?.alert.title]).toEqual([
+    [],
+    "No task of web serves its published ports",
+  ]);
+});

@@ -40,7 +40,7 @@ const { vault } = createFakePorts("/nowhere");
  * Builds a service. Images: `crash:N` exits with 3 after N seconds, `done:N` exits with 0 after N seconds, `slow:N`
  * needs N seconds to become healthy, `needs:N` exits until N seconds into the scenario, and `missing` is rejected.
  * `listens:N` and `checked:N`, which has a health check, listen on port N, and `late:N` on port 80 after N seconds.
- * On port N, `grpc:N` speaks h2c, and `errors:N` answers with 502.
+ * On port N, `grpc:N` speaks h2c, and `errors:N` answers with 502. So does `proxy:N` while `errors:9` runs.
  */
 export function service(name: string, image: string, options: ServiceOptions = {}): ServiceSpec {
   const labels = { [STACK_LABEL]: "s", ...options.labels };
@@ -57,6 +57,7 @@ export function createScenario(cluster: Cluster = aCluster()) {
   /** The image of every task that has started, in order. */
   const started: string[] = [];
   const startedAtMs = new Map<string, number>();
+  const passedAtMs = new Map<string, number>();
   const stack = () => view.stackByName("s") ?? expect.unreachable();
   const apply = (actions: StoreAction[]) => {
     if (actions.length > 0) expect(state.apply(actions, nowMs)).toBe(0);
@@ -93,6 +94,11 @@ export function createScenario(cluster: Cluster = aCluster()) {
     const port = Number(value);
     if (kind === "listens" || kind === "checked") return { port };
     if (kind === "grpc") return { port, protocol: "h2c" };
+    const isBackendBroken = () =>
+      view
+        .tasks()
+        .some((it) => it.status.state === "running" && it.spec.ContainerSpec.Image === "errors:9");
+    if (kind === "proxy") return isBackendBroken() ? { port, status: 502 } : { port };
     if (kind === "errors") return { port, status: 502 };
     const isDue = nowMs - (startedAtMs.get(id) ?? nowMs) >= Number(value) * 1_000;
     return kind === "late" && isDue ? { port: 80 } : undefined;
@@ -105,10 +111,18 @@ export function createScenario(cluster: Cluster = aCluster()) {
     if (!isUp || (port === undefined && !view.service(task.serviceId)?.routing)) return next;
     const container = aContainer({
       startedAtMs: startedAtMs.get(task.id) ?? nowMs,
-      answers: program ? answersOf(task, program, nowMs - (startedAtMs.get(task.id) ?? nowMs)) : {},
+      answers: program
+        ? answersOf(
+            task,
+            program,
+            nowMs - (passedAtMs.get(task.id) ?? startedAtMs.get(task.id) ?? nowMs),
+          )
+        : {},
       openPorts: port === undefined ? [] : [`${port}/tcp`],
       ...(task.spec.ContainerSpec.Image.startsWith("checked") && { health: "healthy" }),
     });
+    if (task.spec.ContainerSpec.Image.startsWith("proxy") && !program?.status)
+      passedAtMs.set(task.id, nowMs);
     const seen = portsSeen(task, container, nowMs, status.portsSeen);
     const isWaiting = status.state !== "running" && listenWait(task, container, nowMs);
     const state = isWaiting ? "starting" : "running";

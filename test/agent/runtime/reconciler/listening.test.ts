@@ -244,3 +244,28 @@ test("a task that exits with 0 on a user's signal has not finished", () => {
   });
   expect(step).toMatchObject({ record: { status: { state: "complete", wasServer: true } } });
 });
+
+test.each<[string, Partial<Task>, Partial<ObservedContainer>]>([
+  ["has a route", { serviceLabels: { "shoal.ingress.host": "a.test" } }, {}],
+  ["was restarted by a user", {}, { wasSignalled: true }],
+])(
+  "a task that %s and exits with 0 at once is restarted after failures",
+  (_title, fields, facts) => {
+    const task = aTask("t1", fields);
+    task.spec = { ...task.spec, RestartPolicy: { Condition: "on-failure" } };
+    const { step } = stepTask("t1", {
+      task,
+      record: { status: { state: "running", atMs: 1, message: "" } },
+      container: aContainer({
+        state: "exited",
+        startedAtMs: START_MS,
+        finishedAtMs: START_MS + 1,
+        ...facts,
+      }),
+      wantedDockerNetworks: [],
+      missingDockerNetworks: [],
+      nowMs: START_MS + 1,
+    });
+    expect(step).toMatchObject({ record: { status: { state: "failed" } } });
+  },
+);
