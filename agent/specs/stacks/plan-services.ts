@@ -3,7 +3,7 @@ import { isStateful, STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
 import { ClusterError } from "../../../core/errors.ts";
 import { newId } from "../../../core/ids.ts";
 import { isScheduled, SCHEDULE_LABEL } from "../../../core/objects/job-schedule.ts";
-import { imageVolumePaths, writtenDataOf } from "../../../core/objects/local-data.ts";
+import { localVolumeMounts, writtenDataOf } from "../../../core/objects/local-data.ts";
 import type { Secret } from "../../../core/objects/secret.ts";
 import { isJob, type Service, type ServiceSpec } from "../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
@@ -51,7 +51,12 @@ export function planRemovals(draft: Draft): void {
     const { id, spec } = service;
     if (spec.Labels?.[STACK_LABEL] !== draft.stack || desiredNames.has(spec.Name)) continue;
     if (declared && !declared.includes(spec.Name)) continue;
-    for (const path of imageVolumePaths(spec.TaskTemplate))
+    const isMounted = (name: string) =>
+      draft.deployment.model.services.some((it) =>
+        localVolumeMounts(it.TaskTemplate).some((mount) => mount.name === name),
+      );
+    const left = localVolumeMounts(spec.TaskTemplate).filter(({ name }) => !isMounted(name));
+    for (const path of left.flatMap(({ imagePath }) => imagePath ?? []))
       draft.warnings.push(
         `the data of ${path} in service ${spec.Name} is kept on its node, but a service of another name does not get it`,
       );

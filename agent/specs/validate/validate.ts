@@ -5,16 +5,13 @@
  *
  * Source: SwarmKit manager/controlapi/service.go, common.go; moby daemon/cluster/services.go, convert/service.go.
  */
-import { type Labels } from "../../../core/objects/object-meta.ts";
-import { STACK_LABEL } from "../../../core/objects/stack.ts";
-import { posix } from "node:path";
-import { hasDataIdentity, keepsMarkers } from "../../../core/store/levels.ts";
+import { refuseLocalNamesake, refuseUnwrittenCopy } from "./existing-volumes.ts";
+import { hasDataIdentity } from "../../../core/store/levels.ts";
 import { checkFixedAddresses } from "../../../core/allocator/fixed.ts";
 import { ClusterError, invalid, refusal } from "../../../core/errors.ts";
 import {
   findSwappedData,
   localVolumeMounts,
-  remoteVolumeMounts,
   writtenDataOf,
 } from "../../../core/objects/local-data.ts";
 import { addedDataOf } from "../../../core/volumes/unmounted.ts";
@@ -241,53 +238,7 @@ export function validateServiceSpec(view: ClusterView, spec: ServiceSpec, servic
   validatePortsFree(view, spec, service?.id);
   validateRoutes(view, spec, service);
   refuseLocalNamesake(view, spec, service);
-}
-
-/** The engine ignores the options of a volume that exists, so the task would find other data on each node. */
-function refuseLocalNamesake(view: ClusterView, spec: ServiceSpec, service?: Service): void {
-  const former = service ? localVolumeMounts(service.spec.TaskTemplate) : [];
-  for (const { name } of remoteVolumeMounts(spec.TaskTemplate)) {
-    if (!former.some((it) => it.name === name)) continue;
-    const copy = view.volumesByName(name).find(({ hasDevice }) => !hasDevice);
-    if (!copy) continue;
-    throw refusal(
-      `volume ${name} exists on the disk of ${copy.hostname}, where its new driver options would have no effect: give the new volume another name, and copy the data`,
-    );
-  }
-  // Only a volume that the stack declares itself gets the stack's label.
-  const isOfStack = (name: string) =>
-    (spec.TaskTemplate.ContainerSpec.Mounts ?? []).some(
-      (it) =>
-        it["Source"] === name &&
-        (it["VolumeOptions"] as { Labels?: Labels } | undefined)?.Labels?.[STACK_LABEL],
-    );
-  for (const { name, device } of localVolumeMounts(spec.TaskTemplate)) {
-    const before = former.find((it) => it.name === name);
-    if (
-      device === undefined &&
-      before?.device !== undefined &&
-      isOfStack(name) &&
-      view.volumesByName(name).some(({ hasDevice, loss }) => hasDevice && !loss)
-    )
-      throw refusal(
-        `volume ${name} would stay in ${before.device} although it no longer has driver options: declare it as external to keep that, or give the new volume another name`,
-      );
-    if (device === undefined || before?.device === device || !(before ?? isStateful(spec)))
-      continue;
-    const differs = (path = device) =>
-      !device.includes("{{") && posix.resolve("/", path) !== posix.resolve("/", device);
-    const copy = view
-      .volumesByName(name)
-      .filter(
-        (it) =>
-          keepsMarkers(view, it.nodeId) && it.loss !== "missing" && !(it.isAbsent ?? it.isUnlisted),
-      )
-      .find(({ hasDevice, directory }) => !hasDevice || differs(directory?.path ?? before?.device));
-    if (copy)
-      throw refusal(
-        `volume ${name} exists on ${copy.hostname} with other storage than ${device}, and would keep that: give the new volume another name, and copy the data`,
-      );
-  }
+  refuseUnwrittenCopy(view, spec, service);
 }
 
 function validateTaskSpec(template: TaskSpec): void {

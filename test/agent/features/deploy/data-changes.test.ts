@@ -484,3 +484,18 @@ test("a volume that exists cannot get another device under its name", () => {
   deploy({ db: db() }, { volumes: { a: { external: true, name: "s_a" } } });
   deploy({ db: db() }, at("/mnt/a/"));
 });
+
+test("a reader does not become the writer of the empty copy that its mount has created", () => {
+  const up = db("b:/up", on("n2"));
+  const reader = (mode: string) => ({
+    ...withVolumes("a:/data", `b:/up${mode}`),
+    deploy: on("n1"),
+  });
+  deploy({ db: reader(":ro"), up });
+  expect(() => deploy({ db: reader("") })).toThrow("while s_up has its data on host-n2");
+  const copy = s.view.volume("n1.s_b") ?? expect.unreachable();
+  s.apply(
+    planAcceptance(s.view, copy, { newId: "new", isForced: false, isAllowed: () => true }).actions,
+  );
+  deploy({ db: reader("") });
+});
