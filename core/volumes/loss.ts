@@ -146,7 +146,7 @@ export function describeLoss(
   if (loss === "older" && copy.isAfterBackup)
     return {
       text: `${text}, which is later than its last snapshot`,
-      fix: `${disk}or keep it as it is now with "${acceptCommand(copy)}"`,
+      fix: `${disk}or keep it as it is now with "${acceptCommand(copy)}". To go back to a snapshot, see "shoal volume snapshots ${spec?.Name ?? "SERVICE"}"`,
     };
   if (lastBackup && loss !== "returned" && spec?.Labels?.[DUMP_LABEL] !== undefined) {
     // Once the loss is accepted, the next scheduled dump is of the empty database. A restored state may not

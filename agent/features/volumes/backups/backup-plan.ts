@@ -1,4 +1,5 @@
 /** Decides whether a slot may be backed up, and which data and owners its snapshot names. No I/O. */
+import { currentCopy, laterCopyText } from "./later-backups.ts";
 import { refusal } from "../../../../core/errors.ts";
 import { chooseCopy } from "../../../../core/inventory/choose-copy.ts";
 import {
@@ -85,10 +86,14 @@ export function planSnapshot(
   const copies = copiesOf(slot);
   const [guest] = guests;
   const isNew = copies.find((it) => !view.volume(volumeId(it))?.lastBackup);
-  if (guest?.key === slot.key && isNew)
-    throw refusal(
-      `${sharingHint(view.volume(volumeId(isNew)))}${newVolumeText(serviceName, isNew.name, guest)}`,
-    );
+  if (guest?.key === slot.key && isNew) {
+    const later = laterCopyText(view, service, guest.snapshot, slot);
+    const hint =
+      sharingHint(view.volume(volumeId(isNew))) ||
+      currentHint(currentCopy(view, service, slot, isNew.name)) ||
+      (later ? `${later}. Otherwise ` : "");
+    throw refusal(`${hint}${newVolumeText(serviceName, isNew.name, guest)}`);
+  }
   if (guest && present.length + found.absent.length === 0)
     throw refusal(guestText(serviceName, guest));
   const missing = guest ? { missing: guestText(serviceName, guest) } : {};
@@ -163,6 +168,11 @@ function unknownSnapshot(
 const sharingHint = (copy: Volume | undefined) =>
   copy?.hasDevice
     ? `if the nodes share its device, the data is intact: run "${acceptCommand(copy)}". Otherwise `
+    : "";
+
+const currentHint = (copy: Volume | undefined) =>
+  copy
+    ? `${copy.hostname} has a current copy, which may be later than every snapshot: use it with "${acceptCommand(copy)}". Otherwise `
     : "";
 
 function newVolumeText(service: string, name: string, guest: Owners["guests"][number]): string {

@@ -1,5 +1,8 @@
 /** Finds data that is later than the snapshot which a restore would take by default. No I/O. */
-import { backedUpVolumes } from "../../../../core/backups/slots.ts";
+import { type Volume } from "../../../../core/objects/volume.ts";
+import { nextTaskOf } from "../../../../core/volumes/task-volumes.ts";
+import { findDataPlaces } from "../../../../core/placement/data-places.ts";
+import { backedUpVolumes, type Replica } from "../../../../core/backups/slots.ts";
 import { refusal } from "../../../../core/errors.ts";
 import { type BackupSlot, shortId } from "../../../../core/objects/backup.ts";
 import { replicasOf, type Service } from "../../../../core/objects/service.ts";
@@ -87,13 +90,13 @@ export function refuseUnlistedBackup(
   }
 }
 
-/** @throws {ClusterError} if a copy that the slot has used is still there, and has all of the snapshot and more. */
-export function refuseLaterCopy(
+/** Describes a copy that the slot has used, and that is still there with all of the snapshot and more. */
+export function laterCopyText(
   view: ClusterView,
   service: Service,
   snapshot: Snapshot,
-  { slot, key, nodeId, volumes }: BackupSlot,
-): void {
+  { slot, nodeId, volumes }: BackupSlot,
+): string | undefined {
   const { spec } = service;
   for (const copy of volumes.flatMap((name) => view.volumesByName(name))) {
     const { name, hostname, data, stale, loss, users, isAfterBackup } = copy;
@@ -106,10 +109,29 @@ export function refuseLaterCopy(
     if (!saved || !entry || data?.id !== saved.id || data.epoch < saved.epoch) continue;
     if (view.node(copy.nodeId)?.status.state !== "ready" || copy.hasDevice) continue;
     const isLeft = stale ? stale.reason === "moved" : entry.hasLeft && !entry.isAccepted;
-    if (copy.nodeId === nodeId ? !(loss === "older" && isAfterBackup) : !isLeft || loss) continue;
+    // The copy is known to be later only than its own last snapshot.
+    const { snapshotId, atMs = 0 } = copy.lastBackup ?? {};
+    const isLater = isAfterBackup && (shortId(snapshot.id) === snapshotId || snapshot.atMs <= atMs);
+    if (copy.nodeId === nodeId ? !(loss === "older" && isLater) : !isLeft || loss) continue;
     const force = copy.nodeId === nodeId ? "" : " --force";
-    throw refusal(
-      `volume ${name} on ${hostname} has later writes than snapshot ${shortId(snapshot.id)}: use it with "${acceptCommand(copy)}${force}", or go back to the snapshot with "shoal volume restore ${spec.Name} --slot ${key}"`,
-    );
+    return `volume ${name} on ${hostname} has later writes than snapshot ${shortId(snapshot.id)}: use it with "${acceptCommand(copy)}${force}"`;
   }
+  return undefined;
+}
+
+/** In a restored state, a slot can be pinned to a copy from which it has since been moved. */
+export function currentCopy(
+  view: ClusterView,
+  service: Service,
+  { slot, nodeId: pinnedId }: Pick<Replica, "slot" | "nodeId">,
+  name: string,
+): Volume | undefined {
+  const copies = slot > 0 ? findDataPlaces(view).recorded(nextTaskOf(service, slot), name) : [];
+  return copies.find(
+    ({ stale, loss, nodeId }) =>
+      !stale &&
+      !loss &&
+      nodeId !== pinnedId &&
+      (view.node(nodeId)?.status.state ?? "down") !== "down",
+  );
 }

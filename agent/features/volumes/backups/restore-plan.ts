@@ -1,8 +1,9 @@
 /** Decides which snapshot each slot gets, and on which node, and builds the operation that restores them. No I/O. */
 import {
+  currentCopy,
   laterBackup,
   namedSnapshot,
-  refuseLaterCopy,
+  laterCopyText,
   refuseUnlistedBackup,
 } from "./later-backups.ts";
 import { unlistedDataProblem } from "../../../../core/operations/move-request.ts";
@@ -22,7 +23,6 @@ import { type Volume, volumeId, type VolumeUser } from "../../../../core/objects
 import { findUndecided } from "../../../../core/inventory/undecided.ts";
 import { type SlotWithData, usersOfVolumes } from "../../../../core/operations/move-users.ts";
 import { matchesConstraints } from "../../../../core/placement/constraint.ts";
-import { findDataPlaces } from "../../../../core/placement/data-places.ts";
 import type { Draft } from "../../../../core/store/action.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { backedUpVolumes, type Replica, replicasWithData } from "../../../../core/backups/slots.ts";
@@ -169,14 +169,15 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
           `snapshot ${shortId(snapshot.id)} has the data that was last chosen for ${Name}.${replica.key}, but ${shortId(latest.id)} has later data of volume ${choice.older}: choose one with --snapshot, and then restore the other volume by name`,
         );
       if (!chosen) refuseOtherCluster(view, snapshots, snapshot);
+      if (isLostOnly) refuseIntactShare(view, request, replica, saved);
       const later = isLostOnly ? laterBackup(view, request, snapshot, saved) : undefined;
       if (later && !later.substitute)
         throw refusal(
-          `${later.text}, which is later than ${shortId(snapshot.id)} of ${Name}.${replica.key}: choose one with "shoal volume restore ${Name} --slot ${replica.key} --snapshot ID"`,
+          `${later.text}, which is later than ${shortId(snapshot.id)} of ${Name}.${replica.key}: choose one with "shoal volume restore ${Name} --slot ${replica.key} --snapshot ID", or restore that service first`,
         );
       const best = later?.substitute ?? snapshot;
-      if (!chosen) refuseUnlistedBackup(view, request, best, { ...place, volumes: saved });
-      if (isLostOnly) refuseIntactShare(view, request, replica, saved);
+      const restored = saved.filter((name) => wanted.includes(name));
+      if (!chosen) refuseUnlistedBackup(view, request, best, { ...place, volumes: restored });
       if (omitted[0] !== undefined)
         throw refusal(omittedText(view, request, replica, snapshot, omitted[0]));
       // Such a volume has the saved data, and probably more.
@@ -190,7 +191,12 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
         throw refusal(
           `${Name}.${replica.key} has a current copy of volume ${current.name} on ${current.hostname}: use it with "${acceptCommand(current)}", or replace it with "shoal volume restore ${Name} --slot ${replica.key}"`,
         );
-      if (isLostOnly) refuseLaterCopy(view, service, best, { ...place, volumes: saved });
+      const laterCopy =
+        isLostOnly && laterCopyText(view, service, best, { ...place, volumes: saved });
+      if (laterCopy)
+        throw refusal(
+          `${laterCopy}, or go back to the snapshot with "shoal volume restore ${Name} --slot ${replica.key}"`,
+        );
       const device = volumes.map(copyOf).find((it) => it && mayHoldSavedData(view, it, snapshot));
       const plain = volumes.map(copyOf).find((it) => it && !it.hasDevice);
       const rest = plain
@@ -273,23 +279,6 @@ function refuseOtherCluster(view: ClusterView, snapshots: readonly Snapshot[], l
   if (!concurrentSnapshots(snapshots, view.cluster()?.id).has(latest)) return;
   throw refusal(
     `the latest snapshot, ${shortId(latest.id)}, is of another cluster that uses this repository: choose one from "shoal volume snapshots" with --snapshot`,
-  );
-}
-
-/** In a restored state, a slot can be pinned to a copy from which it has since been moved. */
-function currentCopy(
-  view: ClusterView,
-  service: Service,
-  { slot, nodeId: pinnedId }: Replica,
-  name: string,
-): Volume | undefined {
-  const copies = slot > 0 ? findDataPlaces(view).recorded(nextTaskOf(service, slot), name) : [];
-  return copies.find(
-    ({ stale, loss, nodeId }) =>
-      !stale &&
-      !loss &&
-      nodeId !== pinnedId &&
-      (view.node(nodeId)?.status.state ?? "down") !== "down",
   );
 }
 

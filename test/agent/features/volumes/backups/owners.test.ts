@@ -765,3 +765,26 @@ test("a volume that is lost after a restore was undone gets the content from bef
   await cluster.restore(ALL);
   expect(cluster.rowsOf(1)).toEqual(["later"]);
 });
+
+test("a refused backup and --all name the copy that has later writes than the snapshot", async () => {
+  const cluster = aBackupCluster({ replicas: 1 });
+  cluster.write(1, "a");
+  await cluster.backUp();
+  cluster.write(1, "b");
+  const home = failOver(cluster, 1, "n3");
+  cluster.setState(home, "ready");
+  const accept = `shoal volume accept data --node host-${home} --force`;
+  expect(await cluster.backUp()).toContain(accept);
+  expect((await cluster.restore(ALL)).problems).toEqual([expect.stringContaining(accept)]);
+});
+
+test("a refused backup names the slot's current copy on another node", async () => {
+  const cluster = aBackupCluster({ replicas: 1 });
+  await cluster.backUp();
+  const home = failOver(cluster, 1, "n3");
+  cluster.setState(home, "ready");
+  // A restored state can have the slot on one node, and its latest use of the volume on another.
+  const users = cluster.view.volume(`${cluster.nodeOf(1)}.data`)?.users ?? [];
+  cluster.apply([{ type: "update", table: "volume", id: `${home}.data`, set: { users } }]);
+  expect(await cluster.backUp()).toContain(`host-${home} has a current copy`);
+});
