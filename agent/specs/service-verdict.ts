@@ -2,12 +2,19 @@
  * The one verdict on a service. Deployments, rollbacks, alerts, `shoal why`, `shoal stack ls` and the console all use
  * it, and differ only in how long they let a problem last. No I/O and no clock.
  */
+import { isStateful } from "../../core/objects/stateful.ts";
 import { unreachable } from "../../core/assert.ts";
 import type { UnixMs } from "../../core/ids.ts";
 import { hasSwarmConflict } from "../../core/objects/swarm-conflict.ts";
 import { isScheduled } from "../../core/objects/job-schedule.ts";
 import { isJob, type Service } from "../../core/objects/service.ts";
-import { hasFinished, hasListened, isTaskDead, type Task } from "../../core/objects/task.ts";
+import {
+  hasFinished,
+  hasListened,
+  isTaskDead,
+  SERVER_RUN_MS_MIN,
+  type Task,
+} from "../../core/objects/task.ts";
 import { countsAsAttempt, exitedOnItsOwn, mayRestart } from "../../core/placement/may-restart.ts";
 import {
   permanentlyFailedTask,
@@ -204,8 +211,7 @@ function statusOfTasks(view: VerdictView, service: Service): TaskVerdict {
   const updateState = updateStatus?.state;
   // As in Swarm, a new task that exits at once pauses the update, even if its exit code is 0.
   // That is no failure, unless it has replaced a server.
-  const wasServing = tasks.some(({ status }) => status.state === "shutdown" && hasListened(status));
-  if (updateState === "paused" && isFinished && !wasServing)
+  if (updateState === "paused" && isFinished && !tasks.some((it) => wasServer(service, it)))
     return { ...summary, state: "completed" };
   switch (updateState) {
     case "paused":
@@ -245,6 +251,13 @@ function statusOfTasks(view: VerdictView, service: Service): TaskVerdict {
   const isNew = service.spec.Mode.Global !== undefined && tasks.length === 0;
   if (isNew || !isFull) return { ...summary, state: "starting", ...withReason };
   return { ...summary, state: "running" };
+}
+
+/** Nodes look only at published and routed ports, which a database often lacks. */
+function wasServer({ spec }: Service, { status, createdAtMs }: Task): boolean {
+  const hasLasted =
+    status.container !== undefined && status.atMs - createdAtMs >= SERVER_RUN_MS_MIN;
+  return status.state === "shutdown" && (hasListened(status) || (hasLasted && isStateful(spec)));
 }
 
 /** Finds the slots with the current spec that the restart policy has stopped for good, and returns their last tasks. */

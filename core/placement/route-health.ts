@@ -127,10 +127,15 @@ export function findPortProblem(view: RouteView, service: Service): RouteProblem
   };
   const ready = view.tasksByService(service.id).filter((task) => isReady(view, task));
   const task = ready.find((it) => it.portsSeenBefore && lostPortOf(it) && !isOutdated(service, it));
+  // Of several replicas, only the elected one may listen.
+  const isServed = ready.some((it) =>
+    it.ports?.some(({ TargetPort = 0 }) => isListening(it, TargetPort)),
+  );
+  if (isServed) return undefined;
   return (
     task && {
       text: `a task does not listen on its published port ${lostPortOf(task)}, as the one before it did`,
-      remedy: `check that the application does not listen only on 127.0.0.1. If the port is no longer used, stop publishing it`,
+      remedy: `check that the application does not listen only on 127.0.0.1. If the port is no longer used, stop publishing it, or set ${LISTEN_LABEL}=none`,
       taskId: task.id,
       // Such a task has no deadline for opening its port.
       isCertain: false,

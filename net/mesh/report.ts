@@ -8,12 +8,12 @@ import type { MeshOutput, MeshStatus } from "./protocol.ts";
 
 export type Report = {
   fail(error: unknown): void;
+  /** Like `fail`, for an error that has ended a round before it had applied the endpoint table. */
+  roundFailed: (error: unknown) => void;
   /**
    * Records a completed reconciliation. `problem` is its IPv6 error, if any, and `conflicts` describes the entries that
    * it skipped.
    */
-  /** Like `fail`, for an error that has ended a round before it had applied the endpoint table. */
-  roundFailed: (error: unknown) => void;
   roundCompleted(problem: string | undefined, conflicts: readonly string[]): void;
   repaired(counts: DriftCounts): void;
   status(): Pick<MeshStatus, "repairs" | "lastError" | "hasConflicts" | "isStalled">;

@@ -48,7 +48,7 @@ export function sampleStack(
       if (!service || isScheduled(service.spec)) return { ...status, ...NO_TASKS };
       const all = [...(exitedOf.get(id) ?? []), ...view.tasksByService(id)];
       const tasks = [...new Map(all.map((task) => [task.id, task])).values()];
-      const { unreported, ...facts } = taskFacts(view, service, tasks, stack.version);
+      const { unreported, ...facts } = taskFacts(view, service, tasks, stack);
       if (!unreported || !isSettled(state)) return { ...status, ...facts };
       const node = view.node(unreported.nodeId ?? "")?.description?.Hostname;
       return {
@@ -77,7 +77,7 @@ function taskFacts(
   view: ClusterView,
   service: Service,
   tasks: readonly Task[],
-  sinceIndex: number,
+  { version: sinceIndex, updatedAtMs: sinceMs }: Stack,
 ) {
   const { spec, jobStatus } = service;
   const isCurrent = (task: Task) =>
@@ -98,7 +98,11 @@ function taskFacts(
     .filter((task) => task.version > sinceIndex && countsAsAttempt(task) && !isFinished(task))
     .sort((a, b) => a.status.atMs - b.status.atMs);
   const exits = failures.filter(isCurrent);
-  const hasNewTasks = running.some(({ version }) => version > sinceIndex);
+  // A request for a probe also raises the version of an unchanged task.
+  const hasNewTasks = running.some(
+    ({ version, probeId, createdAtMs }) =>
+      version > sinceIndex && (probeId === undefined || createdAtMs >= sinceMs),
+  );
   const wait = dependencyWaitOf(view, service);
   return {
     upTasks: [...running, ...current.filter(isFinished)].map(

@@ -76,6 +76,8 @@ export function createScenario(cluster: Cluster = aCluster()) {
       ...(err && { err }),
     });
     if (kind === "missing" && next?.state === "ready") return to("rejected", "No such image");
+    if (next?.state === "shutdown" && startedAtMs.has(task.id))
+      return { ...next, container: { id: task.id, pid: 0, exitCode: 0 } };
     if (next?.state === "running") {
       if (!startedAtMs.has(task.id)) started.push(Image);
       startedAtMs.set(task.id, startedAtMs.get(task.id) ?? nowMs);

@@ -97,6 +97,17 @@ describe("the outcome", () => {
     },
   );
 
+  test("a database without ports whose new version exits with 0 at once fails", () => {
+    const options = {
+      restart: { Condition: "none" },
+      labels: { "shoal.stateful": "true" },
+    } as const;
+    deploy([service("db", "ok:1", options)]);
+    s.run(20);
+    deploy([service("db", "done:0", options)]);
+    expect([s.outcomes(), s.state()]).toEqual(["converged failed", "paused"]);
+  });
+
   test("an unschedulable task fails at the timeout, with the scheduler's reason", () => {
     const db = service("db", "ok:1", { placement: { Constraints: ["node.labels.disk==ssd"] } });
     const web = service("app", "ok:1", { labels: { "shoal.depends-on": "db" } });
