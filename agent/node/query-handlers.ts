@@ -8,6 +8,8 @@ import { backupJobHandler } from "./backup-wiring.ts";
 
 const PROXY_TIMEOUT_MS = 3_500;
 const MESH_TIMEOUT_MS = 2_000;
+/** A new agent needs three readings, a minute apart, to find a route failing. */
+const RECOUNT_SECONDS = 200;
 
 export function queryHandlers(host: NodeHost, member: Member): QueryHandlers {
   const { engineSocket, log } = host.options;
@@ -20,7 +22,11 @@ export function queryHandlers(host: NodeHost, member: Member): QueryHandlers {
         member.local.askMesh("proxy-metrics", MESH_TIMEOUT_MS).catch(() => undefined),
       ]);
       const failingRoutes = proxy?.metrics?.failing?.slice(0, FAILING_ROUTES_MAX) ?? [];
-      const usage = { ...local, ...(failingRoutes.length > 0 && { failingRoutes }) };
+      const usage = {
+        ...local,
+        ...(failingRoutes.length > 0 && { failingRoutes }),
+        ...(process.uptime() < RECOUNT_SECONDS && { isRecounting: true }),
+      };
       const { notAfterMs, failure } = member.certificates.status() ?? {};
       if (notAfterMs === undefined) return usage;
       return {

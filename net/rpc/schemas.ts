@@ -349,6 +349,8 @@ export const nodeUsage = z.object({
     )
     .max(FAILING_ROUTES_MAX)
     .exactOptional(),
+  /** True if the agent has started too recently to know its `failingRoutes`. */
+  isRecounting: z.boolean().exactOptional(),
   /** The recent history of the host or of one task, if requested. */
   past: z.array(usagePoint).max(USAGE_POINTS_MAX).exactOptional(),
 });

@@ -9,7 +9,7 @@ import { within } from "../../../../net/wait.ts";
 import { nodeName } from "../../../specs/request/lookup.ts";
 import { vaultStatus } from "../../../platform/sealing/data-keys.ts";
 import { currentCaller } from "../../request/caller.ts";
-import { alertMetrics } from "../monitoring/alerts.ts";
+import { alertMetrics, routeAlertOf } from "../monitoring/alerts.ts";
 import { whyReport } from "../monitoring/why.ts";
 import {
   foreignNames,
@@ -279,7 +279,12 @@ export const SHOAL_ROUTES = [
       });
       if (usesIngress) {
         const { ingressNotes } = await import("../ingress/ingress-handlers.ts");
-        report.notes.push(...(await ingressNotes(deps, report.id)));
+        const [notes, alert] = await Promise.all([
+          ingressNotes(deps, report.id),
+          routeAlertOf(deps, report.id),
+        ]);
+        report.notes.push(...notes, ...(alert ? [`${alert.title}. ${alert.reason}.`] : []));
+        if (alert) report.isHealthy = false;
       }
       if (published.length > 0) {
         // If the network check fails or times out, return the report without port conflicts.

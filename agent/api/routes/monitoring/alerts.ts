@@ -1,4 +1,5 @@
 /** Serves the alerts of the health model (agent/features/monitoring/health). */
+import { routeAlertId } from "../../../features/monitoring/health/check.ts";
 import { ClusterError } from "../../../../core/errors.ts";
 import type { Alert, HealthReport } from "../../../features/monitoring/health/alert.ts";
 import { renderAlertMetrics } from "../../../features/monitoring/health/metrics.ts";
@@ -43,6 +44,17 @@ export const ALERT_ROUTES = [
     },
   }),
 ];
+
+/** Only the proxies know how clients' requests have fared, so the service's verdict lacks this. */
+export async function routeAlertOf(
+  deps: ApiContext["deps"],
+  serviceId: string,
+): Promise<Alert | undefined> {
+  const { alerts } = await (await deps.health()).report({ shouldWait: true });
+  return alerts
+    .flatMap((root) => [root, ...root.consequences])
+    .find(({ id }) => id === routeAlertId(serviceId));
+}
 
 /** Uses the local state, which the report has just brought up to date, so that this also works without a leader. */
 async function withSilences(deps: ApiContext["deps"], report: HealthReport): Promise<HealthReport> {

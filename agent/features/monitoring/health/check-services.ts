@@ -9,6 +9,7 @@ import {
   addMissing,
   type CheckContext,
   MINUTE_MS,
+  routeAlertId,
   serviceAlertId,
   serviceSubject,
   wasFiring,
@@ -98,7 +99,21 @@ function checkRoute(
 
 function checkResponses(context: CheckContext, { service, all }: ServiceTasks): void {
   const { name } = service;
-  const id = `route/${service.id}`;
+  const id = routeAlertId(service.id);
+  if (service.wanted === 0) return;
+  const { usage = [] } = context.observations;
+  const nameOf = (nodeId: string) => context.nodes.get(nodeId)?.name ?? nodeId;
+  const fire = (reason: string) =>
+    addFinding(context, {
+      id,
+      subject: serviceSubject(service),
+      kind: "service-unavailable",
+      severity: "critical",
+      title: `A route of ${name} answers only with errors`,
+      reason,
+      remedy: `Run "docker service logs ${name}"`,
+      causeIds: [serviceAlertId(service.id)],
+    });
   // Errors from before the oldest running task may belong to an outage that has ended. A restart ends no alert.
   const upSinceMs = wasRoot(context, id)
     ? 0
@@ -106,23 +121,19 @@ function checkResponses(context: CheckContext, { service, all }: ServiceTasks): 
         (ms, { state, sinceMs }) => (state === "running" ? Math.min(ms, sinceMs) : ms),
         Infinity,
       );
-  for (const { nodeId, failingRoutes = [], atMs = 0 } of context.observations.usage ?? []) {
+  for (const { nodeId, failingRoutes = [], atMs = 0 } of usage) {
     const failing = failingRoutes.find(
       (it) => it.serviceName === name && atMs - it.ageMs >= upSinceMs,
     );
-    if (!failing || service.wanted === 0) continue;
-    addFinding(context, {
-      id,
-      subject: serviceSubject(service),
-      kind: "service-unavailable",
-      severity: "critical",
-      title: `A route of ${name} answers only with errors`,
-      reason: `On ${context.nodes.get(nodeId)?.name ?? nodeId}, the last ${failing.errorCount} requests to ${failing.route} got a server error`,
-      remedy: `Run "docker service logs ${name}"`,
-      causeIds: [serviceAlertId(service.id)],
-    });
+    if (!failing) continue;
+    fire(
+      `On ${nameOf(nodeId)}, the last ${failing.errorCount} requests to ${failing.route} got a server error`,
+    );
     return;
   }
+  const restarted = wasRoot(context, id) && usage.find(({ isRecounting }) => isRecounting);
+  if (restarted)
+    fire(`The agent on ${nameOf(restarted.nodeId)} has restarted, and is counting responses again`);
 }
 
 function oomFields({ name }: OverviewService, failure: OverviewFailure) {

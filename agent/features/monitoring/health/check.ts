@@ -61,6 +61,7 @@ export function serviceSubject({
 export const nodeAlertId = (nodeId: string) => `node/${nodeId}`;
 /** A service has one alert for its tasks, because a crash loop, an OOM kill and a paused update follow each other. */
 export const serviceAlertId = (serviceId: string) => `service/${serviceId}`;
+export const routeAlertId = (serviceId: string) => `route/${serviceId}`;
 
 export function addFinding({ findings }: CheckContext, finding: Finding): void {
   findings.set(finding.id, finding);

@@ -32,7 +32,7 @@ export function createUsageProbe(
     const atMs = deps.monotonicMs();
     const before = readings;
     readings = new Map(
-      nodes.map(({ nodeId, host, certificate, problem, failingRoutes }) => {
+      nodes.map(({ nodeId, host, certificate, problem, failingRoutes, isRecounting }) => {
         const old = before.get(nodeId);
         if (!host && old?.usage.host && atMs - old.atMs < VALID_PERIODS * periodMs)
           return [nodeId, old];
@@ -41,6 +41,7 @@ export function createUsageProbe(
           ...(host ? { host } : {}),
           ...(certificate ? { certificate } : {}),
           ...(failingRoutes ? { failingRoutes, atMs: deps.nowMs?.() ?? Date.now() } : {}),
+          ...(isRecounting ? { isRecounting } : {}),
           ...(problem === undefined ? {} : { problem }),
         };
         return [nodeId, { usage, atMs }];

@@ -72,6 +72,15 @@ test("a route that answers only with errors is critical, unless those predate it
   const alert = "critical: A route of web answers only with errors";
   // The last reading stands for a restart of the tasks while the alert fires.
   expect([alerts(180_000), alerts(60_000), alerts(180_000)]).toEqual([[], [alert], [alert]]);
+
+  const afterRestart = (isRecounting: boolean) => {
+    const overview = buildOverview(s.view, s.nowMs());
+    const usage = [{ nodeId: "n1", isRecounting }];
+    const { firing, history: next } = assessHealth({ overview, usage }, s.nowMs(), history);
+    history = next;
+    return firing.size;
+  };
+  expect([true, true, false, true].map(afterRestart)).toEqual([1, 1, 0, 0]);
 });
 
 test.each<[string, Version]>([

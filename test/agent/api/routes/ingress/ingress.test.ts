@@ -233,3 +233,20 @@ test("the status explains each proxy and each route that does not work", async (
     expect(why).toContain(text);
   }
 });
+
+test.each([true, false])("why agrees with the alert on clients' errors: %p", async (isFailing) => {
+  await enable();
+  const labels = { ...host("a.example"), "shoal.ingress.port": "81" };
+  await create("web", labels, { Mode: { Replicated: { Replicas: 1 } } });
+  const task = makeTask(lab.ports.rows.serviceByName("web") ?? expect.unreachable(), "web1", {
+    nodeId: NODE_ID,
+  });
+  lab.ports.put("task", { ...task, status: { ...task.status, state: "running" } });
+  const failing = { serviceName: "web", route: "a.example/", errorCount: 12, ageMs: 0 };
+  lab.ports.use = async () => [
+    { nodeId: NODE_ID, tasks: [], failingRoutes: isFailing ? [failing] : [] },
+  ];
+  const { body, text } = await lab.call("GET", "/shoal/v1/why/web");
+  expect(body).toMatchObject({ isHealthy: !isFailing });
+  expect(text.includes("answers only with errors")).toBe(isFailing);
+});
