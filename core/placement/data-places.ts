@@ -201,7 +201,19 @@ export function findDataPlaces(view: ClusterView): DataPlaces {
   const restoredCopy = (task: VolumeTask, name: string) =>
     copiesOf(name).incomplete.find(({ users }) =>
       users.some((user) => !user.hasLeft && userKey(user) === userKey(task)),
+    ) ?? forgottenRestore(task, name);
+
+  /** To an outdated state, such a copy looks replaced. The slot must not go back to earlier data that it has left. */
+  const forgottenRestore = (task: VolumeTask, name: string) => {
+    const { replaced, all, byUser } = copiesOf(name);
+    if (!byUser.has(userKey(task))) return undefined;
+    return replaced.find(
+      ({ nodeId, data, users }) =>
+        view.node(nodeId) &&
+        users.some((user) => !user.hasLeft && userKey(user) === userKey(task)) &&
+        all.every((it) => (it.data?.epoch ?? 0) < (data?.epoch ?? 0)),
     );
+  };
 
   const slotPlaces = (task: VolumeTask, name: string): Place[] => {
     const places = (copiesOf(name).byUser.get(userKey(task)) ?? []).map(
