@@ -109,6 +109,22 @@ function copyLookup(view: Pick<ClusterView, "volumesByName">): (name: string) =>
     });
 }
 
+/** A restore in place leaves the slot's only copy incomplete until it succeeds. The slot has to wait for that copy. */
+function restoredCopy(
+  view: ClusterView,
+  task: VolumeTask,
+  { incomplete, replaced, all, byUser }: ReturnType<ReturnType<typeof copyLookup>>,
+): Volume | undefined {
+  const isOwn = ({ users }: Volume) =>
+    users.some((user) => !user.hasLeft && userKey(user) === userKey(task));
+  // To an outdated state, such a copy looks replaced. The slot must not go back to earlier data that it has left.
+  const isForgotten = (copy: Volume) =>
+    byUser.has(userKey(task)) &&
+    view.node(copy.nodeId) !== undefined &&
+    all.every(({ data }) => (data?.epoch ?? 0) < (copy.data?.epoch ?? 0));
+  return incomplete.find(isOwn) ?? replaced.find((copy) => isOwn(copy) && isForgotten(copy));
+}
+
 /** Creates the lookup for one planner run. It reads only what the queried tasks need, and caches it. */
 export function findDataPlaces(view: ClusterView): DataPlaces {
   const copiesOf = copyLookup(view);
@@ -197,30 +213,12 @@ export function findDataPlaces(view: ClusterView): DataPlaces {
     return nodeId === undefined || stale || users.length > 0 ? [] : [{ name, nodeId, kind: "own" }];
   };
 
-  /** A restore in place leaves the slot's only copy incomplete until it succeeds. The slot has to wait for that copy. */
-  const restoredCopy = (task: VolumeTask, name: string) =>
-    copiesOf(name).incomplete.find(({ users }) =>
-      users.some((user) => !user.hasLeft && userKey(user) === userKey(task)),
-    ) ?? forgottenRestore(task, name);
-
-  /** To an outdated state, such a copy looks replaced. The slot must not go back to earlier data that it has left. */
-  const forgottenRestore = (task: VolumeTask, name: string) => {
-    const { replaced, all, byUser } = copiesOf(name);
-    if (!byUser.has(userKey(task))) return undefined;
-    return replaced.find(
-      ({ nodeId, data, users }) =>
-        view.node(nodeId) &&
-        users.some((user) => !user.hasLeft && userKey(user) === userKey(task)) &&
-        all.every((it) => (it.data?.epoch ?? 0) < (data?.epoch ?? 0)),
-    );
-  };
-
   const slotPlaces = (task: VolumeTask, name: string): Place[] => {
     const places = (copiesOf(name).byUser.get(userKey(task)) ?? []).map(
       ({ copy, hasLeft }): Place => ({ name, nodeId: copy.nodeId, kind: hasLeft ? "left" : "own" }),
     );
     if (places.some(({ kind }) => kind === "own")) return places;
-    const restored = restoredCopy(task, name);
+    const restored = restoredCopy(view, task, copiesOf(name));
     if (restored) return [{ name, nodeId: restored.nodeId, kind: "own" }, ...places];
     const inherited = inheritedCopy(task, name);
     if (inherited) return [{ name, nodeId: inherited.nodeId, kind: "own" }, ...places];
@@ -262,7 +260,9 @@ export function findDataPlaces(view: ClusterView): DataPlaces {
     recorded: (task, name) => {
       const own = (copiesOf(name).byUser.get(userKey(task)) ?? []).filter((it) => !it.hasLeft);
       if (own.length > 0) return own.map(({ copy }) => copy);
-      return restoredCopy(task, name) ? [] : [inheritedCopy(task, name) ?? []].flat();
+      return restoredCopy(view, task, copiesOf(name))
+        ? []
+        : [inheritedCopy(task, name) ?? []].flat();
     },
     own: (task) =>
       volumesOf(task)

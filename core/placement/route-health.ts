@@ -129,7 +129,7 @@ export function findPortProblem(view: RouteView, service: Service): RouteProblem
   const task = ready.find((it) => it.portsSeenBefore && lostPortOf(it) && !isOutdated(service, it));
   // Of several replicas, only the elected one may listen.
   const isServed = ready.some((it) =>
-    it.ports?.some(({ TargetPort = 0 }) => isListening(it, TargetPort)),
+    it.ports?.some(({ TargetPort }) => isListening(it, TargetPort)),
   );
   if (isServed) return undefined;
   return (

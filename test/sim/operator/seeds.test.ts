@@ -36,6 +36,10 @@ test.each([
   expect(simulateOperator({ seed, isBasic: true }).violations).toEqual([]);
 });
 
+test.each([100151, 100927])("seed %d, which has found a fault in --all, passes", (seed) => {
+  expect(simulateOperator({ seed }).violations).toEqual([]);
+});
+
 test(
   "no seed loses data silently when the cluster goes back to an earlier state",
   () => {
