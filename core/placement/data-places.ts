@@ -231,12 +231,14 @@ export function findDataPlaces(view: ClusterView): DataPlaces {
   const fromReplaced = (task: VolumeTask, name: string): Place[] => {
     const service = view.service(task.serviceId);
     if (!service || !isStateful(service.spec) || service.slots?.[task.slot]?.nodeId) return [];
+    // A slot that has left such a copy may have gone to a node that has not reported to an outdated state.
+    const isOpen = () => view.nodes().some((it) => it.unreportedSinceMs !== undefined);
     return copiesOf(name)
       .replaced.filter(({ nodeId }) => view.node(nodeId))
       .filter((copy) =>
         copy.users.some(
           (it) =>
-            !it.hasLeft &&
+            (!it.hasLeft || isOpen()) &&
             it.slot === task.slot &&
             (it.serviceName === task.serviceName || !isMounting(view, it, copy)),
         ),

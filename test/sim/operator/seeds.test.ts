@@ -48,7 +48,7 @@ test(
       4499, 5047, 5278, 5415, 5454, 5530, 5596, 6145,
     ];
     const results = [
-      ...[...seeds(IS_FULL ? 100 : 20), 59, 185, 294, 501].map((seed) =>
+      ...[...seeds(IS_FULL ? 100 : 20), 59, 185, 294, 296, 501].map((seed) =>
         simulateOperator({ seed, losesState: true }),
       ),
       ...[...seeds(IS_FULL ? 200 : 0), ...found].map((seed) =>
