@@ -297,7 +297,7 @@ export type Task = ObjectMeta & {
    * The results of port checks on this replica's earlier tasks: which ports were listening and which were not. The node
    * uses them to decide how long to wait for this task to listen.
    */
-  portsSeenBefore?: PortSeen[];
+  portsSeenBefore?: (PortSeen & { wasOpen?: true })[];
   /** The targets of the service's routes, if they have changed since `serviceLabels` was copied. */
   routeTargets?: Route[];
   /** A new value makes the node probe the routes again. A probe that passes repeats it in `portsSeen`. */

@@ -38,6 +38,8 @@ export type RouteProblem = RouteFault & {
   isPublished?: true;
 };
 
+/** The proxy itself sends these if a task hangs up, accepts no connection or hangs. */
+const SILENT_STATUSES = [502, 503, 504];
 const MORE_TIME = `If it needs more time, set ${LISTEN_LABEL}`;
 const ROUTE_REMEDY = `check the label ${ROUTE_LABELS.port}, and that the application does not listen only on 127.0.0.1. ${MORE_TIME}`;
 
@@ -55,7 +57,7 @@ export function faultOf(task: Task, target: Route): RouteFault | undefined {
       remedy: `check the labels ${ROUTE_LABELS.protocol} and ${ROUTE_LABELS.port}. The task must not use TLS`,
     };
   return {
-    text: `answers GET ${host}${path} only with status ${status}`,
+    text: `answers GET ${host}${path} only with status ${status}${SILENT_STATUSES.includes(status) ? ", or not at all" : ""}`,
     remedy: `see the service's log. If that status is expected, add a health check. ${MORE_TIME}`,
     mayRecover: true,
   };
@@ -113,14 +115,14 @@ export function findRouteProblem(view: RouteView, service: Service): RouteProble
   return { text, remedy, taskId: task.id, isCertain: false, isDown: isOnlyCause };
 }
 
-/** Finds a task that listens on none of its published ports, although the one before it did. */
+/** Finds a task that listens on none of its published ports, although an earlier one did. */
 export function findPortProblem(view: RouteView, service: Service): RouteProblem | undefined {
   if (!service.spec.EndpointSpec?.Ports?.length || listenMsOf(service.spec.Labels ?? {}) === 0)
     return undefined;
   const lostPortOf = (task: Task) => {
     const ports = (task.ports ?? []).flatMap((it) => (it.Protocol === "tcp" ? it.TargetPort : []));
     const wasOpen = (port: number) =>
-      task.portsSeenBefore?.some((it) => it.isOpen && it.port === `${port}/tcp`);
+      task.portsSeenBefore?.some((it) => (it.isOpen || it.wasOpen) && it.port === `${port}/tcp`);
     return ports.every((port) => isListening(task, port) === false)
       ? ports.find(wasOpen)
       : undefined;
@@ -134,7 +136,7 @@ export function findPortProblem(view: RouteView, service: Service): RouteProblem
   if (isServed) return undefined;
   return (
     task && {
-      text: `a task does not listen on its published port ${lostPortOf(task)}, as the one before it did`,
+      text: `a task does not listen on its published port ${lostPortOf(task)}, as an earlier one did`,
       remedy: `check that the application does not listen only on 127.0.0.1. If the port is no longer used, stop publishing it, or set ${LISTEN_LABEL}=none`,
       taskId: task.id,
       // Such a task has no deadline for opening its port.

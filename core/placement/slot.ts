@@ -283,9 +283,16 @@ function failuresIn(slot: Slot, service: Service, nowMs: UnixMs) {
  * Returns the ports on which the slot's tasks were found listening, for the next task to inherit. It merges the last
  * task's results with those of earlier tasks, because the last task may have run too briefly to open its ports.
  */
-function portsSeenIn(last: Task | undefined): PortSeen[] {
-  const results = [...(last?.portsSeenBefore ?? []), ...(last?.status.portsSeen ?? [])];
-  return [...new Map(results.map((seen) => [seen.port, seen])).values()].slice(-PORTS_SEEN_MAX);
+function portsSeenIn(last: Task | undefined): NonNullable<Task["portsSeenBefore"]> {
+  const merged = new Map(last?.portsSeenBefore?.map((seen) => [seen.port, seen]));
+  const published = last?.ports?.map(({ TargetPort }) => `${TargetPort}/tcp`) ?? [];
+  for (const seen of last?.status.portsSeen ?? []) {
+    const { isOpen, wasOpen } = merged.get(seen.port) ?? {};
+    // Otherwise a second task that leaves a published port closed would end the outage's alert.
+    const isLost = !seen.isOpen && (isOpen === true || wasOpen) && published.includes(seen.port);
+    merged.set(seen.port, isLost ? { ...seen, wasOpen: true } : seen);
+  }
+  return [...merged.values()].slice(-PORTS_SEEN_MAX);
 }
 
 /**

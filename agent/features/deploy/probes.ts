@@ -1,9 +1,11 @@
-/** Has a stack's routes probed again once its services are up, because a backend can break an unchanged proxy. */
+/**
+ * Has a stack's routes probed again at the end of the stability period, because a backend can break an unchanged proxy,
+ * and a new task can break after its first answer.
+ */
 import { answerOf } from "../../../core/ingress/ports.ts";
 import { declaredTargetsOf, isReady } from "../../../core/placement/route-health.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
-import { isSettled } from "../../specs/service-verdict.ts";
 import type { ServiceSample } from "./verdict.ts";
 
 /** The replicas of a service share their backends, and each request is a write. */
@@ -12,14 +14,13 @@ const TASKS_MAX = 3;
 /** Returns the requests that are due, and the samples with the services that still have to answer one as starting. */
 export function requestProbes(
   view: ClusterView,
+  stackVersion: number,
   samples: ServiceSample[],
 ): { actions: StoreAction[]; samples: ServiceSample[] } {
   const actions: StoreAction[] = [];
-  const isUp = samples.length > 1 && samples.every(({ state }) => isSettled(state));
-  if (!isUp || !view.cluster()?.ingress) return { actions, samples };
-  const probeId = Bun.hash(samples.flatMap(({ upTasks }) => upTasks.toSorted()).join()).toString(
-    36,
-  );
+  if (!view.cluster()?.ingress) return { actions, samples };
+  const upTasks = samples.flatMap((sample) => sample.upTasks.toSorted());
+  const probeId = Bun.hash([stackVersion, ...upTasks].join()).toString(36);
   const judged = samples.map((sample): ServiceSample => {
     const service = view.serviceByName(sample.name);
     const targets = service ? declaredTargetsOf(service) : [];
@@ -33,7 +34,7 @@ export function requestProbes(
       tasks.some((task) => answerOf(task, it)?.probeId !== probeId),
     );
     if (!open) return sample;
-    const reason = `its route ${open.host}${open.path} has not worked since the other services are up`;
+    const reason = `its route ${open.host}${open.path} has not answered its last probe`;
     return { ...sample, state: "starting", reason };
   });
   return { actions, samples: judged };

@@ -27,6 +27,8 @@ import { judge, NO_HISTORY, type ServiceSample, type Verdict } from "./verdict.t
 export const LOG_GRACE_MS = 3_000;
 /** The limit on exits remembered between two samples. A sample also finds those that have not been reaped. */
 const EXITED_MAX = 1_000;
+/** A deployment that was up in time gets this long past its timeout for the last probe. */
+const PROBE_GRACE_MS = 25_000;
 
 export type Watch = {
   /** Call when a service or node has changed, or with the task that has changed. */
@@ -40,6 +42,7 @@ export function createWatch(stack: Stack): Watch {
   let history = NO_HISTORY;
   let samples: ServiceSample[] | undefined;
   let exited: Task[] = [];
+  let stableSinceMs: number | undefined;
   /** A failure stays decided while its proposal is retried, although the exit that proved it is no longer new. */
   let failed: Extract<Verdict, { outcome: "failed" }> | undefined;
   return {
@@ -64,9 +67,17 @@ export function createWatch(stack: Stack): Watch {
       // A user may adjust a canary that is waiting.
       if (isWaiting && !failed && samples.some(({ isOverridden }) => isOverridden))
         return [record(stack, { ...revision, isAmended: true })];
-      const probes = isWaiting || failed ? { actions: [], samples } : requestProbes(view, samples);
-      if (probes.actions.length > 0) return probes.actions;
-      const result = judge(history, probes.samples, elapsedMs, { ...supervision, isWaiting });
+      const settings = { ...supervision, isWaiting };
+      let result = judge(history, samples, elapsedMs, settings);
+      const isStable = ["converged", "canary"].includes(result.verdict.outcome);
+      stableSinceMs = isStable ? (stableSinceMs ?? elapsedMs) : undefined;
+      if (stableSinceMs !== undefined && !isWaiting && !failed) {
+        const probes = requestProbes(view, stack.version, samples);
+        if (probes.actions.length > 0) return probes.actions;
+        result = judge(history, probes.samples, elapsedMs, settings);
+        if (result.verdict.outcome === "failed" && elapsedMs - stableSinceMs < PROBE_GRACE_MS)
+          return [];
+      }
       const { verdict } = result;
       history = result.history;
       if (verdict.outcome === "failed") failed ??= verdict;

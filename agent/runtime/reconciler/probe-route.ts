@@ -1,5 +1,6 @@
 /** Asks a task what the proxy would ask it, to learn whether its route can work. */
 import { connect } from "node:net";
+import { connect as connectTls } from "node:tls";
 import type { Route } from "../../../core/objects/ingress.ts";
 
 /** The client's preface and an empty SETTINGS frame. Source: RFC 9113, section 3.4. */
@@ -7,7 +8,8 @@ const H2_PREFACE = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 const H2_SETTINGS_TYPE = 4;
 /** As long as `HTTP/1.1 200`, which is longer than a frame's type is deep. */
 const HEAD_LENGTH = 12;
-const [BAD_GATEWAY, UNAVAILABLE, GATEWAY_TIMEOUT] = [502, 503, 504];
+const [BAD_REQUEST, BAD_GATEWAY, UNAVAILABLE, GATEWAY_TIMEOUT] = [400, 502, 503, 504];
+const HANDSHAKE_MS = 1_500;
 /** These blame the application, and not the request as 501 and 505 do. */
 const SERVER_ERRORS = [500, BAD_GATEWAY, UNAVAILABLE, GATEWAY_TIMEOUT];
 
@@ -40,12 +42,29 @@ export const probeRoute: ProbeRoute = async (address, route, timeoutMs) => {
     const head = await exchange({ host: address, port }, request, timeoutMs);
     if (typeof head === "number" || head === "") return { status: head || BAD_GATEWAY };
     const status = Number(/^HTTP\/\d\.\d (\d{3})/.exec(head)?.[1]);
+    // nginx, Apache and Go answer plain HTTP on a TLS port in this way.
+    if (status === BAD_REQUEST && (await speaksTls(address, port, host))) return {};
     return Number.isNaN(status) ? {} : SERVER_ERRORS.includes(status) ? { status } : undefined;
   };
   const fault = await ask("HEAD");
   // Some servers mishandle HEAD.
   return fault && ask("GET");
 };
+
+/** Sends nothing after the handshake, so the certificate does not matter. */
+function speaksTls(host: string, port: number, servername: string): Promise<boolean> {
+  const { promise, resolve } = Promise.withResolvers<boolean>();
+  const socket = connectTls({ host, port, servername, rejectUnauthorized: false }, () =>
+    resolve(true),
+  );
+  const refuse = () => resolve(false);
+  const timer = setTimeout(refuse, HANDSHAKE_MS);
+  socket.on("error", refuse).on("close", refuse);
+  return promise.finally(() => {
+    clearTimeout(timer);
+    socket.destroy();
+  });
+}
 
 /** Returns the first bytes of the answer, which are none after a hang-up, or the proxy's status without one. */
 function exchange(

@@ -81,6 +81,9 @@ test("a route that answers only with errors is critical, unless those predate it
     return firing.size;
   };
   expect([true, true, false, true].map(afterRestart)).toEqual([1, 1, 0, 0]);
+
+  s.run(3_600);
+  expect([alerts(3_000_000), alerts(4_000_000)]).toEqual([[alert], []]);
 });
 
 test.each<[string, Version]>([
@@ -298,4 +301,21 @@ test("a version that no longer listens on its published port fails, and has an a
     [],
     "No task of web serves its published ports",
   ]);
+  for (const _replacement of [1, 2]) {
+    s.stopTasks("web");
+    s.run(120);
+    expect(judgeService(s.view, s.live("web")).route).toMatchObject({ isDown: true });
+  }
+});
+
+test("a version that breaks within the stability period fails", () => {
+  const { s, deploy, isServed } = start();
+  deploy();
+  expect(deploy({ image: "breaks:3" }).outcome).toBe("failed");
+  expect([s.outcomes(), isServed()]).toEqual(["converged failed converged", true]);
+});
+
+test("a deployment that is up in time gets its last probe after the timeout", () => {
+  const { deploy } = start();
+  expect(deploy(undefined, { timeoutMs: 3_000 }).outcome).toBe("converged");
 });

@@ -41,6 +41,7 @@ const { vault } = createFakePorts("/nowhere");
  * needs N seconds to become healthy, `needs:N` exits until N seconds into the scenario, and `missing` is rejected.
  * `listens:N` and `checked:N`, which has a health check, listen on port N, and `late:N` on port 80 after N seconds.
  * On port N, `grpc:N` speaks h2c, and `errors:N` answers with 502. So does `proxy:N` while `errors:9` runs.
+ * `breaks:N` answers with 500 on port 80 after N seconds.
  */
 export function service(name: string, image: string, options: ServiceOptions = {}): ServiceSpec {
   const labels = { [STACK_LABEL]: "s", ...options.labels };
@@ -103,6 +104,7 @@ export function createScenario(cluster: Cluster = aCluster()) {
     if (kind === "proxy") return isBackendBroken() ? { port, status: 502 } : { port };
     if (kind === "errors") return { port, status: 502 };
     const isDue = nowMs - (startedAtMs.get(id) ?? nowMs) >= Number(value) * 1_000;
+    if (kind === "breaks") return isDue ? { port: 80, status: 500 } : { port: 80 };
     return kind === "late" && isDue ? { port: 80 } : undefined;
   };
   /** Applies the node's rules about ports to a task that listens, or should. */
@@ -123,7 +125,7 @@ export function createScenario(cluster: Cluster = aCluster()) {
       openPorts: port === undefined ? [] : [`${port}/tcp`],
       ...(task.spec.ContainerSpec.Image.startsWith("checked") && { health: "healthy" }),
     });
-    if (task.spec.ContainerSpec.Image.startsWith("proxy") && !program?.status)
+    if (/^(proxy|breaks)/.test(task.spec.ContainerSpec.Image) && !program?.status)
       passedAtMs.set(task.id, nowMs);
     const seen = portsSeen(task, container, nowMs, status.portsSeen);
     const isWaiting = status.state !== "running" && listenWait(task, container, nowMs);

@@ -1,13 +1,15 @@
 /** Probes real servers on loopback, and follows a task through their answers. */
 import { afterEach, expect, test } from "bun:test";
 import { createServer as createH2Server } from "node:http2";
-import { type AddressInfo, createServer, type Server } from "node:net";
+import { type AddressInfo, connect, createServer, type Server } from "node:net";
+import { createServer as createTlsServer } from "node:tls";
 import { createAnswerWatch } from "../../../../agent/runtime/reconciler/answer-watch.ts";
 import { portsSeen } from "../../../../agent/runtime/reconciler/listening.ts";
 import type { ObservedContainer } from "../../../../agent/runtime/reconciler/observed.ts";
 import { probeRoute, type RouteFault } from "../../../../agent/runtime/reconciler/probe-route.ts";
 import type { PortSeen } from "../../../../core/objects/task.ts";
 import { anIngressNetwork } from "../../../fixtures/cluster.ts";
+import { makeCluster, makeNode } from "../../../net/rpc/identities.ts";
 import { aContainer, aTask } from "./wanted.ts";
 
 let server: Server | undefined;
@@ -21,6 +23,7 @@ const withStatus = (code: number) => () => replying(() => `HTTP/1.1 ${code} Text
 
 test.each<[string, "http" | "h2c", () => Server, RouteFault | undefined]>([
   ["answers with 404", "http", withStatus(404), undefined],
+  ["answers with 400", "http", withStatus(400), undefined],
   ["does not implement the method", "http", withStatus(501), undefined],
   ["answers with 502", "http", withStatus(502), { status: 502 }],
   [
@@ -54,6 +57,33 @@ test.each<[string, "http" | "h2c", () => Server, RouteFault | undefined]>([
   const { port } = made.address() as AddressInfo;
   const route = { host: "*.a.test", path: "/api", port, protocol, tls: "redirect" } as const;
   expect(await probeRoute("127.0.0.1", route, 60_000)).toEqual(fault);
+});
+
+test("a TLS server that answers plain HTTP with 400 speaks another protocol", async () => {
+  const { certificatePem: cert, keyPem: key } = await makeNode(
+    await makeCluster("c"),
+    "worker",
+    "n",
+  );
+  const listen = async (made: Server) => {
+    await new Promise<void>((resolve) => void made.listen(0, "127.0.0.1", resolve));
+    return (made.address() as AddressInfo).port;
+  };
+  const secure = createTlsServer({ cert, key }, (socket) => socket.on("error", () => {}));
+  const securePort = await listen(secure.on("tlsClientError", () => {}));
+  server = createServer((socket) => {
+    socket
+      .on("error", () => {})
+      .once("data", (data) => {
+        if (data.toString().includes("HTTP/1.1")) return void socket.end("HTTP/1.1 400 X\r\n\r\n");
+        const inner = connect(securePort, "127.0.0.1").on("error", () => {});
+        inner.write(data);
+        socket.pipe(inner).pipe(socket);
+      });
+  });
+  const port = await listen(server);
+  const route = { host: "a.test", path: "/", port, protocol: "http", tls: "off" } as const;
+  expect(await probeRoute("127.0.0.1", route, 60_000).finally(() => secure.close())).toEqual({});
 });
 
 test("a task that never answers counts as a gateway timeout", async () => {
