@@ -22,13 +22,15 @@ const COUNTERS = Object.keys(COLUMNS) as RouteCounter[];
 const SINGLE_SAMPLES_MAX = 20;
 /** A route fails once it has had this many server errors and nothing better, over at least this time. */
 const FAILING = { errorCount: 10, spanMs: 45_000 };
-/** Without requests, nothing is known about a route. */
+/** Errors that are this far apart do not add up to a failure. */
 const ERRORS_KEPT_MS = 5 * 60_000;
 
 /** The latest errors happened between the samples at `afterMs` and `lastMs`. */
 type Streak = { errorCount: number; firstMs: number; afterMs: number; lastMs: number };
 type Counters = RouteMetrics["counters"];
 
+const isFailing = ({ errorCount, firstMs, lastMs }: Streak) =>
+  errorCount >= FAILING.errorCount && lastMs - firstMs >= FAILING.spanMs;
 const countersOf = (read: (name: RouteCounter) => number) =>
   Object.fromEntries(COUNTERS.map((name) => [name, read(name)])) as Counters;
 
@@ -51,7 +53,7 @@ export function createRouteTotals(nowMs = () => performance.now()) {
     if (ok + redirects > 0 || refusals > errors) streaks.delete(route);
     else if (errors > 0) {
       const { errorCount = 0, firstMs = lastMs } =
-        before && sampledAtMs - before.lastMs < ERRORS_KEPT_MS ? before : {};
+        before && (isFailing(before) || sampledAtMs - before.lastMs < ERRORS_KEPT_MS) ? before : {};
       streaks.set(route, {
         errorCount: errorCount + errors,
         firstMs,
@@ -116,9 +118,9 @@ export function createRouteTotals(nowMs = () => performance.now()) {
     read: () => structuredClone([...routes.values()]),
     failing: () =>
       [...routes.values()].flatMap((it): FailingRoute[] => {
-        const { errorCount = 0, firstMs = 0, afterMs = 0, lastMs = 0 } = streaks.get(it) ?? {};
-        const isLong = errorCount >= FAILING.errorCount && lastMs - firstMs >= FAILING.spanMs;
-        if (!isLong || nowMs() - lastMs >= ERRORS_KEPT_MS) return [];
+        const streak = streaks.get(it);
+        if (!streak || !isFailing(streak)) return [];
+        const { errorCount, afterMs } = streak;
         return [
           {
             serviceName: it.serviceName,

@@ -4,6 +4,7 @@ import type { UnixMs } from "../../../core/ids.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { isLooping } from "../repeated-exits.ts";
 import {
+  isSettled,
   judgeService,
   type ServiceVerdict,
   STACK_STATES,
@@ -12,12 +13,14 @@ import {
 
 /**
  * Returns the state of each service. The stack's state is the worst of them, in the order of STACK_STATES. With
- * `nowMs`, a service that has kept crashing since its deployment was judged is starting, even while its tasks run.
+ * `nowMs`, a service that has kept crashing since its deployment was judged is starting, even while its tasks run. So is
+ * one with an entry in `routeAlerts`.
  */
 export function stackStatus(
   view: ClusterView,
   stack: Stack,
   nowMs?: UnixMs,
+  routeAlerts?: ReadonlyMap<string, string>,
 ): { state: StackState; services: ServiceVerdict[] } {
   const { model, isAmended } = stack.revisions.at(-1) ?? {};
   const services = (model?.services ?? []).map((spec): ServiceVerdict => {
@@ -40,6 +43,9 @@ export function stackStatus(
       isAmended && updateStatus?.isManual && updateStatus.state !== "rollback_paused";
     const verdict = judgeService(view, isDecided ? rest : service);
     const { state, repeatedExits: exits, lastFailure } = verdict;
+    const alert = routeAlerts?.get(service.id);
+    if (alert !== undefined && isSettled(state))
+      return { ...verdict, state: "starting", reason: alert };
     const isCrashing =
       nowMs !== undefined && isLooping(exits, nowMs) && exits.lastAtMs > stack.updatedAtMs;
     if (!isCrashing || state !== "running") return verdict;

@@ -6,6 +6,7 @@ import type { Runtime } from "../../../net/proxy/runtime.ts";
 type Minute = [ok: number, refused: number, errors: number];
 const FAILS: Minute = [0, 0, 6];
 const IDLE: Minute = [0, 0, 0];
+const PAUSE = Array.from({ length: 7 }, () => IDLE);
 
 test.each<[string, Minute[], number]>([
   ["errors in two readings", [FAILS, FAILS], 1],
@@ -21,7 +22,10 @@ test.each<[string, Minute[], number]>([
   ],
   ["errors among successes", [FAILS, [1, 0, 500]], 0],
   ["errors among refusals", [FAILS, [0, 50, 6]], 0],
-  ["errors long ago", [FAILS, FAILS, IDLE, IDLE, IDLE, IDLE, IDLE], 0],
+  ["errors, and no request since", [FAILS, FAILS, ...PAUSE], 1],
+  ["the same, and then another error", [FAILS, FAILS, ...PAUSE, [0, 0, 1]], 1],
+  ["the same, and then a success", [FAILS, FAILS, ...PAUSE, [1, 0, 0]], 0],
+  ["errors far apart", [FAILS, ...PAUSE, FAILS], 0],
 ])("%s", async (_title, minutes, count) => {
   let [nowMs, totals] = [0, IDLE];
   const ask = async () => `# pxname,hrsp_2xx,hrsp_4xx,hrsp_5xx\nb1,${totals.join()}\n`;

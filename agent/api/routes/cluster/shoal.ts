@@ -9,7 +9,7 @@ import { within } from "../../../../net/wait.ts";
 import { nodeName } from "../../../specs/request/lookup.ts";
 import { vaultStatus } from "../../../platform/sealing/data-keys.ts";
 import { currentCaller } from "../../request/caller.ts";
-import { alertMetrics, routeAlertOf } from "../monitoring/alerts.ts";
+import { alertMetrics, routeAlertsOf } from "../monitoring/alerts.ts";
 import { whyReport } from "../monitoring/why.ts";
 import {
   foreignNames,
@@ -279,12 +279,12 @@ export const SHOAL_ROUTES = [
       });
       if (usesIngress) {
         const { ingressNotes } = await import("../ingress/ingress-handlers.ts");
-        const [notes, alert] = await Promise.all([
+        const [notes, alerts] = await Promise.all([
           ingressNotes(deps, report.id),
-          routeAlertOf(deps, report.id),
+          routeAlertsOf(deps, [report.id]),
         ]);
-        report.notes.push(...notes, ...(alert ? [`${alert.title}. ${alert.reason}.`] : []));
-        if (alert) report.isHealthy = false;
+        report.notes.push(...notes, ...alerts.values().map((text) => `${text}.`));
+        if (alerts.size > 0) report.isHealthy = false;
       }
       if (published.length > 0) {
         // If the network check fails or times out, return the report without port conflicts.

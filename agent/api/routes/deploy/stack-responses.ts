@@ -50,6 +50,8 @@ export type StackDetails = StackSummary & {
     Image: string;
     State: StackState;
     Reason?: string;
+    /** True if clients get only errors from one of its routes. Set only on request. */
+    HasFailingRoute?: true;
     Running: number;
     Desired: number;
     Completed: number;
@@ -61,10 +63,15 @@ export type StackDetails = StackSummary & {
   Revisions: RevisionSummary[];
 };
 
-export function details(view: ClusterView, stack: Stack, nowMs: number): StackDetails {
+export function details(
+  view: ClusterView,
+  stack: Stack,
+  nowMs: number,
+  routeAlerts?: ReadonlyMap<string, string>,
+): StackDetails {
   const newest = stack.revisions.at(-1);
   const names = (list: readonly { Name: string }[] = []) => list.map(({ Name }) => Name);
-  const status = stackStatus(view, stack, nowMs);
+  const status = stackStatus(view, stack, nowMs, routeAlerts);
   return {
     ...summary(stack, status),
     Services: status.services.map((service) => ({
@@ -73,6 +80,7 @@ export function details(view: ClusterView, stack: Stack, nowMs: number): StackDe
       Image: service.image,
       State: service.state,
       ...(service.reason === undefined ? {} : { Reason: service.reason }),
+      ...(routeAlerts?.has(service.id ?? "") && { HasFailingRoute: true as const }),
       Running: service.running,
       Desired: service.desired,
       Completed: service.completed,

@@ -1,3 +1,4 @@
+import { routeAlertsOf } from "../monitoring/alerts.ts";
 import { stackStatus } from "../../../specs/stacks/status.ts";
 import { hasLeft } from "../../../../core/objects/node.ts";
 import { clusterLevel, nodeLevel, PROJECT_FILES_LEVEL } from "../../../../core/store/levels.ts";
@@ -8,6 +9,7 @@ import {
   type Stack,
   type StackRevision,
 } from "../../../../core/objects/stack.ts";
+import type { Service } from "../../../../core/objects/service.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { parseBody } from "../../../specs/request/body.ts";
@@ -15,7 +17,7 @@ import { restoring } from "../../../specs/stacks/plan-recovery.ts";
 import { validateName } from "../../../specs/validate/validate.ts";
 import { isStackInScope } from "../../request/caller.ts";
 import { parseFlag } from "../../../specs/request/go-values.ts";
-import { authorize } from "../common/context.ts";
+import { type ApiContext, authorize } from "../common/context.ts";
 import { json, schemaRef } from "../common/openapi.ts";
 import { route } from "../common/route.ts";
 import {
@@ -45,15 +47,17 @@ export const STACK_ROUTES = [
         200: json("The stacks and their states", { type: "array", items: schemaRef("Stack") }),
       },
     },
-    handler: async (c, { deps }) =>
-      c.json(
+    handler: async (c, { deps }) => {
+      const alerts = await routeAlertsIn(deps, isStackInScope);
+      return c.json(
         await deps.read((view) =>
           view
             .stacks()
             .filter(({ spec }) => isStackInScope(spec.Name))
-            .map((stack) => summary(stack, stackStatus(view, stack, deps.nowMs()))),
+            .map((stack) => summary(stack, stackStatus(view, stack, deps.nowMs(), alerts))),
         ),
-      ),
+      );
+    },
   }),
 
   route({
@@ -64,14 +68,20 @@ export const STACK_ROUTES = [
     openapi: {
       operationId: "getStack",
       summary: "Get a stack with its services, Compose files and revisions",
+      query: {
+        alerts: "1: count a service as starting while clients get only errors from its route",
+      },
       responses: { 200: json("The stack", schemaRef("Stack")), 404: "No such stack" },
     },
-    handler: async (c, { deps }) =>
-      c.json(
-        await deps.read((view) =>
-          details(view, findStack(view, c.req.param("name")), deps.nowMs()),
-        ),
-      ),
+    handler: async (c, { deps }) => {
+      const name = c.req.param("name");
+      const alerts = parseFlag("alerts", c.req.query("alerts"))
+        ? await routeAlertsIn(deps, (stack) => stack === name)
+        : undefined;
+      return c.json(
+        await deps.read((view) => details(view, findStack(view, name), deps.nowMs(), alerts)),
+      );
+    },
   }),
 
   route({
@@ -307,4 +317,16 @@ function removalActions(view: ClusterView, stack: Stack): StoreAction[] {
     .filter(({ spec }) => spec.Labels?.[STACK_LABEL] === stack.spec.Name)
     .map(({ id }): StoreAction => ({ type: "remove", table: "service", id }));
   return [...services, { type: "remove", table: "stack", id: stack.id, ifVersion: stack.version }];
+}
+
+async function routeAlertsIn(deps: ApiContext["deps"], isAsked: (stack: string) => boolean) {
+  const isRouted = ({ routing, spec }: Service) => {
+    const stack = spec.Labels?.[STACK_LABEL];
+    return routing !== undefined && stack !== undefined && isAsked(stack);
+  };
+  const routed = await deps.read((view) => view.services().filter(isRouted));
+  return routeAlertsOf(
+    deps,
+    routed.map(({ id }) => id),
+  );
 }

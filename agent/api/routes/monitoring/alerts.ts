@@ -45,15 +45,23 @@ export const ALERT_ROUTES = [
   }),
 ];
 
-/** Only the proxies know how clients' requests have fared, so the service's verdict lacks this. */
-export async function routeAlertOf(
+/**
+ * Describes the alerts on those of the services whose routes answer only with errors, by service ID. Only the proxies
+ * know how clients' requests have fared, so a service's verdict lacks this.
+ */
+export async function routeAlertsOf(
   deps: ApiContext["deps"],
-  serviceId: string,
-): Promise<Alert | undefined> {
+  serviceIds: readonly string[],
+): Promise<Map<string, string>> {
+  if (serviceIds.length === 0) return new Map();
   const { alerts } = await (await deps.health()).report({ shouldWait: true });
-  return alerts
-    .flatMap((root) => [root, ...root.consequences])
-    .find(({ id }) => id === routeAlertId(serviceId));
+  const asked = new Set(serviceIds.map(routeAlertId));
+  return new Map(
+    alerts
+      .flatMap((root) => [root, ...root.consequences])
+      .filter(({ id }) => asked.has(id))
+      .map(({ subject, title, reason }) => [subject.id, `${title}. ${reason}`]),
+  );
 }
 
 /** Uses the local state, which the report has just brought up to date, so that this also works without a leader. */

@@ -92,6 +92,7 @@ export async function deployProject(
   const revision = plan.Revision;
   const stack = await followDeployment(api, name, {
     revision,
+    isUnchanged: !plan.IsChange,
     timeoutSeconds: waitSecondsOf(flags),
     stableSeconds: stableSecondsOf(flags),
     progress,

@@ -32,7 +32,13 @@ export async function submitAndFollow(
   result["Plan"] = plan;
   progress.log(renderPlan(plan, flags.plan !== true));
   if (flags.detach === true || flags.plan === true) return;
-  const options = { revision: plan.Revision, timeoutSeconds, stableSeconds, progress };
+  const options = {
+    revision: plan.Revision,
+    isUnchanged: !plan.IsChange,
+    timeoutSeconds,
+    stableSeconds,
+    progress,
+  };
   result["Stack"] = await followDeployment(api, name, options);
 }
 

@@ -52,6 +52,7 @@ export function stableSecondsOf({ stable }: WaitFlags): number | undefined {
 export type FollowOptions = {
   /** The revision from the response to the deployment. */
   revision: number;
+  isUnchanged?: boolean;
   timeoutSeconds: number;
   /** The stability period, if the client has to check the stack itself. */
   stableSeconds?: number | undefined;
@@ -84,7 +85,10 @@ export async function followDeployment(
   const follower = { ...options, read, poll };
   try {
     const { stack, failure } = await waitForOutcome(follower);
-    if (!failure) return stack;
+    if (!failure) {
+      await checkRoutes(follower, name);
+      return stack;
+    }
     // Read the log first, because the rollback may delete the task.
     const log = await taskLog(api, failure.TaskID);
     throw failureError({
@@ -95,6 +99,18 @@ export async function followDeployment(
     });
   } finally {
     progress.end();
+  }
+}
+
+/** Health checks can pass while clients get only errors. Whether a change has ended that shows only later. */
+async function checkRoutes({ read, progress, isUnchanged }: Follower, name: string): Promise<void> {
+  const { Services } = await read<StackDetails>(`${pathOf(name)}?alerts=1`);
+  for (const { Name, Reason } of Services.filter((it) => it.HasFailingRoute)) {
+    if (isUnchanged)
+      throw refusal(
+        `Stack ${name} is up to date, but not healthy. ${Reason}. Run "docker service logs ${Name}"`,
+      );
+    progress.log(`warning: ${Reason}. Send it a request, and check "shoal alerts" in a minute`);
   }
 }
 

@@ -106,7 +106,7 @@ export async function showStack(
     process.stdout.write(Files.map(({ Text }) => Text).join("\n---\n"));
     return;
   }
-  const stack = await get<StackDetails>(api, pathOf(name));
+  const stack = await get<StackDetails>(api, `${pathOf(name)}?alerts=1`);
   if (flags.json === true) printJson(stack);
   else print(renderStack(stack, Date.now()));
 }

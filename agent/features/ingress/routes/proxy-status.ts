@@ -49,6 +49,9 @@ export function proxyInfos(view: ClusterView, reports: readonly ProxyReport[]): 
 function whyUnavailable(node: NodeObject, tasks: readonly Task[]): string | undefined {
   const { Availability } = node.spec;
   if (node.status.state !== "ready") return `the node's state is ${node.status.state}`;
+  const { meshProblem } = node.description ?? {};
+  if (meshProblem?.isStalled)
+    return `the node cannot configure its overlay networks: ${meshProblem.text}`;
   if (nodeLevel(node) < INGRESS_LEVEL) return "the node's shoal is too old for ingress: upgrade it";
   const isKept = Availability === "active" || (Availability === "pause" && tasks.some(isActive));
   return isKept ? undefined : `the node's availability is ${Availability}`;

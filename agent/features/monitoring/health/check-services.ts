@@ -30,6 +30,8 @@ import {
   whyRemedy,
 } from "./service-tasks.ts";
 
+/** A route's errors outlast a restart by this long, in which new requests can show that it has not helped. */
+const ERRORS_FRESH_MS = 6 * MINUTE_MS;
 const OOM_SHOWN_MS = 10 * MINUTE_MS;
 /** Gives the orchestrator time to pause or roll back an update at its progress deadline. */
 const STUCK_MARGIN_MS = 5 * MINUTE_MS;
@@ -111,7 +113,7 @@ function checkResponses(context: CheckContext, { service, all }: ServiceTasks): 
       severity: "critical",
       title: `A route of ${name} answers only with errors`,
       reason,
-      remedy: `Run "docker service logs ${name}"`,
+      remedy: `Run "docker service logs ${name}". The alert ends once a request succeeds`,
       causeIds: [serviceAlertId(service.id)],
     });
   // Errors from before the oldest running task may belong to an outage that has ended. A restart ends no alert.
@@ -123,7 +125,9 @@ function checkResponses(context: CheckContext, { service, all }: ServiceTasks): 
       );
   for (const { nodeId, failingRoutes = [], atMs = 0 } of usage) {
     const failing = failingRoutes.find(
-      (it) => it.serviceName === name && atMs - it.ageMs >= upSinceMs,
+      ({ serviceName, ageMs }) =>
+        serviceName === name &&
+        atMs - ageMs >= (ageMs < ERRORS_FRESH_MS ? upSinceMs : lastStartMs(context, service)),
     );
     if (!failing) continue;
     fire(
@@ -134,6 +138,18 @@ function checkResponses(context: CheckContext, { service, all }: ServiceTasks): 
   const restarted = wasRoot(context, id) && usage.find(({ isRecounting }) => isRecounting);
   if (restarted)
     fire(`The agent on ${nameOf(restarted.nodeId)} has restarted, and is counting responses again`);
+}
+
+/** Returns when the service, or a possible backend in its stack, last got a new task. */
+function lastStartMs(context: CheckContext, { id, stack }: OverviewService): number {
+  const { services = [], tasks = [] } = context.observations.overview ?? {};
+  const isBackend = (it: OverviewService) => stack !== undefined && it.stack === stack && !it.job;
+  const ids = new Set([id, ...services.filter(isBackend).map((it) => it.id)]);
+  return tasks.reduce(
+    (ms, { serviceId, state, sinceMs }) =>
+      state === "running" && ids.has(serviceId) ? Math.max(ms, sinceMs) : ms,
+    0,
+  );
 }
 
 function oomFields({ name }: OverviewService, failure: OverviewFailure) {

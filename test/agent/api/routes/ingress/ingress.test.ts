@@ -250,3 +250,25 @@ test.each([true, false])("why agrees with the alert on clients' errors: %p", asy
   expect(body).toMatchObject({ isHealthy: !isFailing });
   expect(text.includes("answers only with errors")).toBe(isFailing);
 });
+
+test("a stack's state agrees with the alert on clients' errors", async () => {
+  await enable();
+  const web = {
+    image: "app",
+    deploy: { labels: { ...host("a.example"), "shoal.ingress.port": "81" } },
+  };
+  const Files = [{ Name: "c.yaml", Text: JSON.stringify({ services: { web } }) }];
+  await lab.call("PUT", "/shoal/v1/stacks/shop", { Files, ResolveImage: "never" });
+  allocate();
+  const service = lab.ports.rows.serviceByName("shop_web") ?? expect.unreachable();
+  const task = makeTask(service, "web1", { nodeId: NODE_ID });
+  lab.ports.put("task", { ...task, status: { ...task.status, state: "running" } });
+  const failing = { serviceName: "shop_web", route: "a.example/", errorCount: 12, ageMs: 0 };
+  lab.ports.use = async () => [{ nodeId: NODE_ID, tasks: [], failingRoutes: [failing] }];
+  const read = async (path: string) => (await lab.call("GET", `/shoal/v1/stacks${path}`)).body;
+  expect([await read(""), await read("/shop?alerts=1"), await read("/shop")]).toMatchObject([
+    [{ State: "starting" }],
+    { State: "starting", Services: [{ HasFailingRoute: true }] },
+    { State: "running" },
+  ]);
+});

@@ -31,10 +31,17 @@ const task = (ID: string, State = "running", more: object = {}) => ({
 /** Follows revision 1. Each poll of the stack gets the next step, and the last step repeats. */
 function follow(
   steps: Step[],
-  options: { stableSeconds?: number; timeoutSeconds?: number; log?: Buffer } = {},
+  options: {
+    stableSeconds?: number;
+    timeoutSeconds?: number;
+    log?: Buffer;
+    isUnchanged?: boolean;
+    failing?: object[];
+  } = {},
 ) {
   let polls = 0;
   const json = async (path: string) => {
+    if (path.endsWith("?alerts=1")) return { Services: options.failing ?? [] };
     const isTasks = path.startsWith("/tasks");
     if (!isTasks) polls += 1;
     const step = steps[Math.min(polls, steps.length) - 1] ?? expect.unreachable();
@@ -148,4 +155,11 @@ test.concurrent("another deployment, a removal or a denied request ends the wait
 
 test.each(["", "-1", "5s", "3601"])("--stable %p is rejected", (stable) => {
   expect(() => stableSecondsOf({ stable })).toThrow("Invalid --stable");
+});
+
+test.concurrent("a route that answers only with errors fails a command that has changed nothing", async () => {
+  const steps = [{ revisions: [{ Outcome: "converged" as const }], tasks: [task("t1")] }];
+  const failing = [{ Name: "s_web", Reason: "Only errors", HasFailingRoute: true }];
+  expect(await follow(steps, { failing, isUnchanged: true })).toContain("not healthy. Only errors");
+  expect(await follow(steps, { failing })).toStartWith("succeeded");
 });
