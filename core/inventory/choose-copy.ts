@@ -44,7 +44,9 @@ export function chooseCopy(
     users.some((user) => user.slot === it.slot && !isApart(it, user)) &&
     !isMounting(view, it, copy);
   const kept = others.map((it) =>
-    it.hasLeft && isFormer(it) ? { serviceName: it.serviceName, slot: it.slot } : it,
+    (it.hasLeft ?? it.lacksData) && isFormer(it)
+      ? { serviceName: it.serviceName, slot: it.slot }
+      : it,
   );
   edits.set(copy, { users: [...kept, ...chosen] });
   for (const other of edits.copies(copy.name).filter(({ nodeId }) => nodeId !== copy.nodeId)) {
@@ -110,7 +112,7 @@ export function planAcceptance(
   chooseCopy(view, edits, copy, users);
   const keys = new Set(users.map(userKey));
   const isOwn = (it: VolumeUser) => keys.has(userKey(it));
-  const isOpen = (it: VolumeUser) => isOwn(it) && it.hasLeft && !it.isAccepted;
+  const isOpen = (it: VolumeUser) => isOwn(it) && (it.lacksData ?? (it.hasLeft && !it.isAccepted));
   const isAway = ({ serviceName, slot, hasLeft }: VolumeUser) =>
     hasLeft ?? (view.serviceByName(serviceName)?.slots?.[slot]?.nodeId ?? nodeId) !== nodeId;
   // One command answers one question, so a choice between copies gives up no other volume.

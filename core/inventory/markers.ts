@@ -25,6 +25,7 @@ import {
   refOf,
 } from "../volumes/loss.ts";
 import { isMounting, activeVolumesOf, writersOf } from "../volumes/task-volumes.ts";
+import { hasLeftData } from "./usage.ts";
 
 export type MarkerInput = {
   view: ClusterView;
@@ -66,12 +67,23 @@ export function planMarker(
   const users = record.users
     .filter(({ slot }) => slot > 0)
     .slice(-MARKER_USERS_MAX)
-    .map(({ unmountedBy: _unmountedBy, ...user }) => user);
+    .map(({ unmountedBy: _unmountedBy, ...user }) =>
+      lacksData(input, record, user) ? { ...user, lacksData: true as const } : user,
+    );
   const state = { data, users, ...(stale ? { isStale: true as const } : {}) };
   const isCurrent =
     marker && marker.version <= stored.version && describe(state) === describe(marker);
   if (isCurrent && !(input.isDue && isWatched(view, stored))) return undefined;
   return { copy, generation: generation + 1, version: stored.version, ...state };
+}
+
+/** The copy that was left may be on a node that is down, or be deleted, when its own marker is needed. */
+function lacksData({ view, edits }: MarkerInput, own: VolumeRecord, user: VolumeUser): boolean {
+  if (user.hasLeft ?? own.stale) return false;
+  return edits.copies(own.name).some((left) => {
+    const entry = entryOf(left, user);
+    return entry !== undefined && hasLeftData(view, entry, left, own);
+  });
 }
 
 /** A snapshot that was saved from another copy precedes the move or restore that has filled this one. */
@@ -87,11 +99,12 @@ function isForgottenLoss(
   lost: Marker,
   found: Marker | undefined,
 ): boolean {
+  if (hasReported(view, copy) || copy.stale || copy.loss || lost.isStale) return false;
   // Without data in the record, the marker may be that of a volume which a user has deleted.
-  if (!copy.data || hasReported(view, copy) || copy.stale || copy.loss || lost.isStale)
+  if (!copy.data && (found || !lost.users.some((it) => !it.hasLeft && isMounting(view, it, copy))))
     return false;
   // A later epoch comes from a decision or an operation.
-  const epoch = Math.max(copy.data.epoch, found?.data.epoch ?? 0);
+  const epoch = Math.max(copy.data?.epoch ?? 0, found?.data.epoch ?? 0);
   return lost.data.epoch >= epoch && !lossOf(copy.marker, { marker: lost });
 }
 
@@ -103,7 +116,13 @@ function isMoveTarget(view: ClusterView, copy: Volume): boolean {
 }
 
 function describe({ data, isStale, users }: Pick<Marker, "data" | "isStale" | "users">): string {
-  const entries = users.map((it) => [userKey(it), it.hasLeft, it.isAccepted, it.isChosen]);
+  const entries = users.map((it) => [
+    userKey(it),
+    it.hasLeft,
+    it.isAccepted,
+    it.isChosen,
+    it.lacksData,
+  ]);
   return JSON.stringify([data.id, data.epoch, isStale, entries]);
 }
 
@@ -274,7 +293,8 @@ function isOutrun(
   const isSlot = (it: VolumeUser) => !it.hasLeft && mayBeSlot(view, copy, user, it);
   const hasLeft = hasReported(view, copy) ? undefined : entryOf(copy, user)?.hasLeft;
   const isDecided = ({ users }: VolumeRecord) =>
-    !hasReported(view, copy) && users.some((it) => it.isChosen && isSlot(it));
+    !hasReported(view, copy) &&
+    users.some((it) => isSlot(it) && (it.isChosen ?? (it.lacksData && !user.isChosen)));
   return otherCopies(edits, copy).some(
     (it) =>
       (!copy.data || ((hasLeft ?? isDecided(it)) && hasReported(view, it))) &&

@@ -19,9 +19,9 @@ import {
   describeDamage,
   mayShareStorage,
 } from "../volumes/shared-storage.ts";
-import { activeVolumesOf, followsOthers, isMounting } from "../volumes/task-volumes.ts";
+import { isMounting } from "../volumes/task-volumes.ts";
 import { findUnmounted } from "../volumes/unmounted.ts";
-import { currentUsers, type UserView } from "./usage.ts";
+import { currentUsers, hasLeftData, type UserView } from "./usage.ts";
 
 const SLOTS_SHOWN_MAX = 5;
 
@@ -75,15 +75,9 @@ export function findUndecided(
         const fix = `${advice.fix}${sourceOfMove(view, volumes, copy)}`;
         found.set(id, { id, service, isWaiting: isStateful(service.spec), ...advice, fix });
       }
-      if (!user.hasLeft || user.isAccepted || followsOthers(service, copy)) continue;
       const own = owned.get(`${copy.name}/${userKey(user)}`);
-      const mounts = activeVolumesOf(service, user.slot, node);
-      const isWriter = mounts.some((it) => it.name === copy.name && it.isWritable);
-      if (!own || !isWriter || !view.node(own.nodeId)) continue;
-      // The target of an unfinished move has nothing that its source lacks.
-      if (copy.stale?.reason === "incomplete" && copy.data && copy.data.id === own.data?.id)
-        continue;
-      if (mayShareStorage(copy, own) || (own.loss && isWanted(service, user.slot, own))) continue;
+      if (!own || !hasLeftData(view, user, copy, own)) continue;
+      if (own.loss && isWanted(service, user.slot, own)) continue;
       const id = `${service.id}/${own.id}`;
       // The command would name the node that has taken over the hostname.
       const isReplaced =
@@ -103,6 +97,7 @@ export function findUndecided(
       found.set(id, { id, service, isWaiting: false, ...advice, text });
     }
   }
+  for (const it of ofLostState(view, usable)) found.getOrInsert(it.id, it);
   for (const [copy, advice] of closedByRestores(view, volumes)) {
     for (const user of currentUsers(view, copy)) {
       const service = view.serviceByName(user.serviceName);
@@ -164,6 +159,21 @@ export function findUndecided(
   const waiting = new Set([...found.values()].flatMap((it) => (it.isWaiting ? it.service.id : [])));
   const others = volumes.length > 0 ? ofScheduler(view) : [];
   return [...found.values(), ...others.filter(({ service }) => !waiting.has(service.id))];
+}
+
+/** Finds the slots of which only a marker still says that they have left data behind. */
+function ofLostState(view: UserView, usable: readonly Volume[]): Undecided[] {
+  return usable.flatMap((copy) =>
+    copy.users.flatMap((user) => {
+      const { serviceName, slot, lacksData } = user;
+      const service = lacksData && !copy.loss && view.serviceByName(serviceName);
+      if (!service || !view.node(copy.nodeId) || !isMounting(view, user, copy)) return [];
+      const text = `${serviceName}.${slot} had left data behind on another node, and now uses volume ${copy.name} on ${copy.hostname}`;
+      const isSaved = service.spec.Labels?.[REPOSITORY_LABEL] !== undefined;
+      const fix = `look for that data in "shoal volume ls"${isSaved ? ` and "shoal volume snapshots ${serviceName}"` : ""}, or continue without it with "${acceptCommand(copy)}"`;
+      return { id: `${service.id}/${copy.id}`, service, isWaiting: false, text, fix };
+    }),
+  );
 }
 
 /** Offers the copy from which a lost one was moved, which may be newer than any snapshot. */

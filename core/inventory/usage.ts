@@ -1,19 +1,33 @@
 /** Determines whether a copy of a volume is still needed. */
 import type { UnixMs } from "../ids.ts";
+import type { ObjectMeta } from "../objects/object-meta.ts";
 import type { Service } from "../objects/service.ts";
 import type { Task } from "../objects/task.ts";
 import { isScrap, type Volume, type VolumeStatus, type VolumeUser } from "../objects/volume.ts";
 import { pinnedNodeOf } from "../placement/stateful.ts";
 import { hasDataIdentity, IDENTITY_LEVEL, nodeLevel } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
-import { isMounting, writersOf } from "../volumes/task-volumes.ts";
-import { closesSharers } from "../volumes/shared-storage.ts";
+import { activeVolumesOf, followsOthers, isMounting, writersOf } from "../volumes/task-volumes.ts";
+import { closesSharers, mayShareStorage } from "../volumes/shared-storage.ts";
 
 export type UserView = Pick<ClusterView, "node" | "serviceByName">;
 
 /** Returns the recorded users whose service still exists and still mounts the volume. */
 export function currentUsers(view: UserView, volume: Volume): VolumeUser[] {
   return volume.users.filter((user) => isMounting(view, user, volume));
+}
+
+type Copy = Omit<Volume, keyof ObjectMeta>;
+
+/** Reports whether `user`, an entry of `left`, now writes to `own` without the data in `left`, and without a decision. */
+export function hasLeftData(view: UserView, user: VolumeUser, left: Copy, own: Copy): boolean {
+  const service = user.hasLeft && !user.isAccepted && view.serviceByName(user.serviceName);
+  if (!service || left.stale?.reason === "moved" || followsOthers(service, left)) return false;
+  const mounts = activeVolumesOf(service, user.slot, view.node(left.nodeId));
+  const isWriter = mounts.some((it) => it.name === left.name && it.isWritable);
+  // The target of an unfinished move has nothing that its source lacks.
+  const isPart = left.stale?.reason === "incomplete" && left.data && left.data.id === own.data?.id;
+  return isWriter && view.node(own.nodeId) !== undefined && !isPart && !mayShareStorage(left, own);
 }
 
 /**

@@ -16,6 +16,11 @@ export type VolumeUser = {
   isAccepted?: true;
   /** True from a user's decision for this copy until the next backup, whose snapshot then records the decision. */
   isChosen?: true;
+  /**
+   * True in a marker while the slot has left another copy without a decision. A record has it only from such a marker,
+   * because the state that knew the other copy is lost.
+   */
+  lacksData?: true;
   /** Set if the slot has lost its mount of the volume without a user's decision, until one is made. */
   unmountedBy?: "rollback" | "restore";
 };
