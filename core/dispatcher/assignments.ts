@@ -390,6 +390,7 @@ const TASK_DECIDED = [
   "serviceLabels",
   "specVersion",
   "expectedVolumes",
+  "expectedPaths",
   "routeTargets",
   "probeId",
 ] as const satisfies readonly (keyof AssignedTask)[];

@@ -277,6 +277,8 @@ export type Task = ObjectMeta & {
   dataNotice?: string;
   /** The volumes that a stateful task's node must find before it starts the task, with or without the managers. */
   expectedVolumes?: ExpectedVolume[];
+  /** The `unlistedPaths` of the slot's previous task on this node, whose data the node must find too. */
+  expectedPaths?: string[];
   /**
    * The cluster's default log driver when the task was created. Set only if the service specifies no log driver.
    * Source: SwarmKit, NewTask.

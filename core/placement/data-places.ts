@@ -1,4 +1,5 @@
 /** Finds the nodes that hold a task's data, from the volume records and the tasks. See core/volumes/DESIGN.md. */
+import { hasDataIdentity } from "../store/levels.ts";
 import {
   afterFailover,
   chooseHeritage,
@@ -10,7 +11,7 @@ import {
 } from "./heritage.ts";
 import type { NodeId } from "../ids.ts";
 import { localVolumeMounts } from "../objects/local-data.ts";
-import { isStateful } from "../objects/stateful.ts";
+import { isStateful, STATEFUL_LABEL } from "../objects/stateful.ts";
 import { hasStarted, isTaskDead, type Task } from "../objects/task.ts";
 import { type Volume, volumeId, type VolumeUser } from "../objects/volume.ts";
 import type { ClusterView } from "../store/view.ts";
@@ -70,6 +71,17 @@ export function lastStarted(view: ClusterView, tasks: readonly Task[]): Task | u
 /** Returns the paths at which a stateful slot has data that no spec names, so that it could not follow the slot. */
 export function unlistedPathsOf(view: ClusterView, serviceId: string, slot: number): string[] {
   return lastStarted(view, tasksInSlot(view, serviceId, slot))?.status.unlistedPaths ?? [];
+}
+
+/** Returns `Task.expectedPaths`. A slot gets to another node only by a user's decision. */
+export function expectedPathsOf(
+  view: ClusterView,
+  task: Task,
+  nodeId: NodeId,
+): string[] | undefined {
+  if (task.serviceLabels[STATEFUL_LABEL] !== "true" || !hasDataIdentity(view)) return undefined;
+  const last = lastStarted(view, tasksInSlot(view, task.serviceId, task.slot));
+  return last?.nodeId === nodeId ? last.status.unlistedPaths : undefined;
 }
 
 export function userKey({ serviceName, slot }: { serviceName: string; slot: number }): string {

@@ -16,7 +16,12 @@ import type { Task } from "../objects/task.ts";
 import { isSlotStopped, STATEFUL_LABEL } from "../objects/stateful.ts";
 import { findConnected, isSingle } from "../placement/connected-volumes.ts";
 import { dataNotice } from "../placement/data-notice.ts";
-import { type DataPlaces, findDataPlaces, type Place } from "../placement/data-places.ts";
+import {
+  type DataPlaces,
+  expectedPathsOf,
+  findDataPlaces,
+  type Place,
+} from "../placement/data-places.ts";
 import {
   closeDraft,
   isFull,
@@ -270,12 +275,14 @@ function assign(draft: Draft, task: Task, info: NodeInfo, message: string): void
   if (!task.isStandby) occupy(draft.view, info, { ...task, ...resourceField });
   const notice = dataNotice(draft.view, draft.places, task, info.node);
   const expectedVolumes = expectedVolumesOf(draft.view, task, info.node.id);
+  const expectedPaths = expectedPathsOf(draft.view, task, info.node.id);
   if (!task.isStandby) draft.places.add(task, info.node.id);
   updateTask(draft, task, {
     nodeId: info.node.id,
     ...resourceField,
     ...(notice === undefined ? {} : { dataNotice: notice }),
     ...(expectedVolumes.length > 0 ? { expectedVolumes } : {}),
+    ...(expectedPaths && { expectedPaths }),
     status: { state: "assigned", atMs: draft.nowMs, message },
   });
 }

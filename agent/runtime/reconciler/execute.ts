@@ -29,7 +29,11 @@ import type { ObservedContainer } from "./observed.ts";
 import { type Plugins, preparePlugin } from "./plugins.ts";
 import type { EngineStep } from "./task-step.ts";
 import type { TaskFiles } from "./task-files.ts";
-import { removeKeepingData, takeOverAnonymousVolumes } from "./volume-takeover.ts";
+import {
+  removeKeepingData,
+  requireUnlistedData,
+  takeOverAnonymousVolumes,
+} from "./volume-takeover.ts";
 
 type StepResult = {
   /** Describes a harmless difference between the task and its spec. */
@@ -72,6 +76,8 @@ export type ExecuteInput = {
   container: ObservedContainer | undefined;
   /** For a plugin task: the plugin's name, and whether shoal may modify a plugin that is installed under that name. */
   plugin?: { name: string; isOwn: boolean } | undefined;
+  /** From the task's status, if it has had a container before. */
+  unlistedPaths?: string[] | undefined;
   /** Aborted when the task should stop, which ends the wait for an image pull. */
   signal: AbortSignal;
   /** Called when the task's image must be pulled first, which can take a long time. */
@@ -211,6 +217,7 @@ async function prepare(deps: ExecuteDeps, input: ExecuteInput): Promise<StepResu
   let containerId = input.container?.id;
   if (containerId === undefined) {
     await requireVolumes(docker, task, input);
+    await requireUnlistedData(docker, task, plan.body, input.unlistedPaths ?? task.expectedPaths);
     files.write(step.taskId, plan.files);
     for (const volume of plan.volumes)
       warning = (await createVolume(docker, task, volume)) ?? warning;

@@ -197,6 +197,7 @@ export function createPass(deps: PassDeps): () => Promise<UnixMs | undefined> {
         desired: desiredState(),
         platform: engine.platform(),
         container: snapshot.seen().containers.get(step.taskId),
+        unlistedPaths: records.all.get(step.taskId)?.status.unlistedPaths,
         signal,
         onFetch: notice.begin,
         onWrongVolume: (problem) => {

@@ -551,10 +551,11 @@ function report(
     atMs?: UnixMs;
   },
 ): StepDecision {
+  const { unlistedPaths } = record.status;
   const facts = situation.container
     ? containerFacts(task, situation.container)
     : record.status.container
-      ? { container: record.status.container }
+      ? { container: record.status.container, ...(unlistedPaths && { unlistedPaths }) }
       : {};
   const { warning } = record;
   const { startedAgain } = record.status;

@@ -10,7 +10,7 @@ import { existsSync } from "node:fs";
 import { mkdir, readdir, rename } from "node:fs/promises";
 import { posix } from "node:path";
 import { imageVolumeName } from "../../specs/stacks/compose/names.ts";
-import { invalid } from "../../../core/errors.ts";
+import { invalid, refusal } from "../../../core/errors.ts";
 import { REPOSITORY_LABEL } from "../../../core/objects/backup-labels.ts";
 import { IMAGE_VOLUME_LABEL } from "../../../core/objects/local-data.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
@@ -58,17 +58,14 @@ export async function takeOverAnonymousVolumes(
   task: Task,
   body: ContainerBody,
 ): Promise<ContainerBody> {
-  const { Mounts, Binds = [] } = body.HostConfig;
+  const { Mounts } = body.HostConfig;
   const mounts: Mount[] = Mounts;
   const isStateful = task.serviceLabels[STATEFUL_LABEL] === "true";
   const isGuarded = isStateful || REPOSITORY_LABEL in task.serviceLabels;
-  const isOfImage = (mount: Mount) =>
-    mount.VolumeOptions?.Labels?.[IMAGE_VOLUME_LABEL] !== undefined;
   if (task.jobIteration !== undefined || !(isGuarded || mounts.some(isOfImage))) return body;
   const last = await lastContainer(docker, task.serviceName, taskName({ ...task, id: "" }));
   const isAlone = isStateful || !last?.State.Running || task.desiredState === "ready";
-  const { Tmpfs = {} } = task.spec.ContainerSpec.EngineOptions ?? {};
-  const others = [...Object.keys(Tmpfs), ...Binds.map((bind) => bind.split(":")[1] ?? bind)];
+  const others = otherTargets(task, body);
   const declared = isStateful ? await docker.imageVolumes(body.Image) : [];
   const found = await unlistedData(last);
   const unlisted = last ? unlistedMounts(last).map(({ Name }) => Name) : [];
@@ -107,6 +104,44 @@ export async function takeOverAnonymousVolumes(
     Labels: { ...body.Labels, [UNLISTED_VOLUMES_LABEL]: added.map((it) => it.Source).join() },
     HostConfig: { ...body.HostConfig, Mounts: [...Mounts, ...added] },
   };
+}
+
+/**
+ * Call after a takeover, with the paths at which the slot has had unlisted data on this node.
+ * @throws {ClusterError} if that data is gone, and the spec mounts nothing of the user's choice in its place.
+ */
+export async function requireUnlistedData(
+  docker: Engine,
+  task: Task,
+  body: ContainerBody,
+  paths: readonly string[] = [],
+): Promise<void> {
+  if (paths.length === 0) return;
+  const { serviceName, slot, serviceLabels } = task;
+  const last = await lastContainer(docker, serviceName, taskName({ ...task, id: "" }));
+  const kept = (last ? unlistedMounts(last) : []).filter(({ Source }) => existsSync(Source));
+  const declared = await docker.imageVolumes(body.Image);
+  const mounts: Mount[] = body.HostConfig.Mounts;
+  for (const path of paths) {
+    const isHere = (target = "") => posix.resolve("/", target) === path;
+    const mount = mounts.find(({ Target }) => isHere(Target));
+    const isNeeded = mount
+      ? isOfImage(mount)
+      : declared.some(isHere) && !otherTargets(task, body).some(isHere);
+    if (!isNeeded || kept.some(({ Destination }) => Destination === path)) continue;
+    const { Source = "" } = mount ?? standIn(serviceName, slot, path, serviceLabels);
+    if (!(await docker.findVolume(Source)))
+      throw refusal(
+        `the data at ${path}, in a volume that only the image declares, is missing: bring its disk back, or start without it with "docker service update --mount-add source=NEW_VOLUME,target=${path} ${serviceName}"`,
+      );
+  }
+}
+
+const isOfImage = (mount: Mount) => mount.VolumeOptions?.Labels?.[IMAGE_VOLUME_LABEL] !== undefined;
+
+function otherTargets({ spec }: Task, { HostConfig: { Binds = [] } }: ContainerBody): string[] {
+  const { Tmpfs = {} } = spec.ContainerSpec.EngineOptions ?? {};
+  return [...Object.keys(Tmpfs), ...Binds.map((bind) => bind.split(":")[1] ?? bind)];
 }
 
 /** Removes a stateful task's container. The slot's latest data gets a name, and earlier data stays anonymous. */

@@ -15,6 +15,7 @@ const SERVICES = {
   replaced: " --mount source=outer,target=/pg",
   mistyped: "",
   retired: "",
+  pruned: "",
 };
 const obstacle = await commitObstacle(releaseCommit("0.3.0"));
 const options = { hosts: 2, isFullOnly: true, ...(obstacle && { obstacle }) };
@@ -77,6 +78,21 @@ describeLab("anonymous volumes after an upgrade", options, (lab) => {
       await create("removed", flags);
       await expectRow("removed");
     }
+  });
+
+  test("no task starts empty once that data is gone, until the user mounts another volume", async () => {
+    const id = await lab().host(2).engine("ps", "-q", "--filter", "name=pruned.");
+    await lab().host(2).killAgent();
+    await lab().host(2).engine("rm", "--force", "--volumes", id);
+    await lab().host(2).startAgent();
+    const isRefused = async () =>
+      (await run("docker service ps --no-trunc pruned")).includes(
+        "is missing: bring its disk back",
+      );
+    await waitFor("the refusal", isRefused, POLL);
+    expect(await lab().host(2).engine("ps", "-aq", "--filter", "name=pruned.")).toBe("");
+    await run("docker service update --mount-add source=anew,target=/pg/data pruned");
+    expect(await inTask("pruned", "cat /pg/data/f || echo none")).toBe("none");
   });
 
   test("no move leaves that data behind, and no task starts on a volume that lacks it", async () => {
