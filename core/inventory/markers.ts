@@ -56,7 +56,8 @@ export function planMarker(
   const loss = isSwapped ? "other" : isIncomplete ? undefined : nextLoss(view, stored, { marker });
   const isAfterBackup =
     (loss === "older" && marker && isAfterLastBackup(stored, marker)) || undefined;
-  edits.set(stored, { loss, isAbsent: undefined, isAfterBackup });
+  const foundData = loss === "other" && !marker?.isStale ? marker?.data : undefined;
+  edits.set(stored, { loss, isAbsent: undefined, isAfterBackup, foundData });
   if (loss) return undefined;
   if (marker) adoptMarker(input, stored, marker);
   else edits.set(stored, { marker: undefined });

@@ -95,6 +95,8 @@ export type Volume = ObjectMeta &
     lastBackup?: { atMs: UnixMs; snapshotId: string; marker?: MarkerRef };
     /** True if the disk has gone back, but only to a time after `lastBackup`. */
     isAfterBackup?: true;
+    /** The data that the disk has instead, if `loss` is `other` and it has the marker of a current copy. */
+    foundData?: DataRef;
     /** The address of the last backup. Unlike `lastBackup`, it stays when the data is lost. */
     repository?: string;
     data?: DataRef;

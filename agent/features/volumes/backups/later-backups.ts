@@ -1,6 +1,6 @@
 /** Finds data that is later than the snapshot which a restore would take by default. No I/O. */
-import { type Volume } from "../../../../core/objects/volume.ts";
-import { nextTaskOf } from "../../../../core/volumes/task-volumes.ts";
+import { type Volume, volumeId } from "../../../../core/objects/volume.ts";
+import { isMounting, nextTaskOf } from "../../../../core/volumes/task-volumes.ts";
 import { findDataPlaces } from "../../../../core/placement/data-places.ts";
 import { backedUpVolumes, type Replica } from "../../../../core/backups/slots.ts";
 import { refusal } from "../../../../core/errors.ts";
@@ -8,7 +8,7 @@ import { type BackupSlot, shortId } from "../../../../core/objects/backup.ts";
 import { replicasOf, type Service } from "../../../../core/objects/service.ts";
 import { isStateful } from "../../../../core/objects/stateful.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
-import { acceptCommand } from "../../../../core/volumes/loss.ts";
+import { acceptCommand, continues } from "../../../../core/volumes/loss.ts";
 import type { Snapshot } from "../../../../net/rpc/backup-schemas.ts";
 import { adoptSnapshots } from "./former-names.ts";
 import { dataOf, findSnapshot, isComplete, isDump, tagValue, tagValues } from "./snapshot-tags.ts";
@@ -90,7 +90,7 @@ export function refuseUnlistedBackup(
   }
 }
 
-/** Describes a copy that the slot has used, and that is still there with all of the snapshot and more. */
+/** Describes the newest copy that the slot has used, and that is still there with all of the snapshot and more. */
 export function laterCopyText(
   view: ClusterView,
   service: Service,
@@ -98,25 +98,61 @@ export function laterCopyText(
   { slot, nodeId, volumes }: BackupSlot,
 ): string | undefined {
   const { spec } = service;
-  for (const copy of volumes.flatMap((name) => view.volumesByName(name))) {
-    const { name, hostname, data, stale, loss, users, isAfterBackup } = copy;
+  const isLater = (copy: Volume) => {
+    const { name, stale, loss, users, foundData } = copy;
     // Replicas that mount one name may take each other's copies, so no command returns one of them for good.
     const isCommon =
       backedUpVolumes(service, slot + 1).includes(name) && (replicasOf(spec) ?? 1) > 1;
-    if (isCommon && !isStateful(spec)) continue;
-    const saved = dataOf(snapshot, name);
-    const entry = users.find((it) => it.serviceName === spec.Name && it.slot === slot);
-    if (!saved || !entry || data?.id !== saved.id || data.epoch < saved.epoch) continue;
-    if (view.node(copy.nodeId)?.status.state !== "ready" || copy.hasDevice) continue;
-    const isLeft = stale ? stale.reason === "moved" : entry.hasLeft && !entry.isAccepted;
+    if (isCommon && !isStateful(spec)) return false;
+    // A stale copy keeps the names that its users had when they left it.
+    const entries = users.filter((it) => it.slot === slot);
+    const entry =
+      entries.find((it) => it.serviceName === spec.Name) ??
+      entries.find((it) => !isMounting(view, it, copy));
+    if (!entry || view.node(copy.nodeId)?.status.state !== "ready" || copy.hasDevice) return false;
+    if (copy.nodeId !== nodeId) {
+      const isLeft = stale ? stale.reason === "moved" : entry.hasLeft && !entry.isAccepted;
+      // A move's source also outranks a snapshot from before its history began.
+      const own = view.volume(volumeId({ nodeId, name }));
+      const isSource =
+        stale &&
+        continues(own?.data, copy.data) &&
+        !own?.lastBackup &&
+        dataOf(snapshot, name)?.id !== copy.data?.id;
+      return isLeft && !loss && (isSource || holds(copy, snapshot));
+    }
+    if (loss === "other")
+      return (
+        foundData &&
+        dataOf(snapshot, name)?.id === foundData.id &&
+        holds({ ...copy, data: foundData }, snapshot)
+      );
     // The copy is known to be later only than its own last snapshot.
-    const { snapshotId, atMs = 0 } = copy.lastBackup ?? {};
-    const isLater = isAfterBackup && (shortId(snapshot.id) === snapshotId || snapshot.atMs <= atMs);
-    if (copy.nodeId === nodeId ? !(loss === "older" && isLater) : !isLeft || loss) continue;
-    const force = copy.nodeId === nodeId ? "" : " --force";
-    return `volume ${name} on ${hostname} has later writes than snapshot ${shortId(snapshot.id)}: use it with "${acceptCommand(copy)}${force}"`;
-  }
-  return undefined;
+    return (
+      loss === "older" && copy.isAfterBackup && wasSaved(copy, snapshot) && holds(copy, snapshot)
+    );
+  };
+  const epochOf = ({ loss, foundData, data }: Volume) =>
+    (loss === "other" ? foundData : data)?.epoch ?? 0;
+  const [copy] = volumes
+    .flatMap((name) => view.volumesByName(name).toSorted((a, b) => epochOf(b) - epochOf(a)))
+    .filter(isLater);
+  if (!copy) return undefined;
+  const force = copy.nodeId === nodeId ? "" : " --force";
+  const verb = copy.loss === "other" ? "may have" : "has";
+  return `volume ${copy.name} on ${copy.hostname} ${verb} later writes than snapshot ${shortId(snapshot.id)}: use it with "${acceptCommand(copy)}${force}"`;
+}
+
+const wasSaved = ({ lastBackup }: Volume, { id, atMs }: Snapshot) =>
+  lastBackup !== undefined && (lastBackup.snapshotId === shortId(id) || atMs <= lastBackup.atMs);
+
+/** Reports whether the copy descends from the snapshot's data. A snapshot of 0.3.0 does not name that. */
+function holds(copy: Volume, snapshot: Snapshot): boolean {
+  const saved = dataOf(snapshot, copy.name);
+  if (!saved) return wasSaved(copy, snapshot);
+  // The restore of an older snapshot starts another history.
+  if (copy.data?.id !== saved.id) return copy.lastBackup?.snapshotId === shortId(snapshot.id);
+  return copy.data.epoch >= saved.epoch;
 }
 
 /** In a restored state, a slot can be pinned to a copy from which it has since been moved. */

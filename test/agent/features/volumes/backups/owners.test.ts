@@ -788,3 +788,38 @@ test("a refused backup names the slot's current copy on another node", async () 
   cluster.apply([{ type: "update", table: "volume", id: `${home}.data`, set: { users } }]);
   expect(await cluster.backUp()).toContain(`host-${home} has a current copy`);
 });
+
+test.each<[string, { isOld?: true; user?: string; own?: object }, string]>([
+  ["the source of a move", {}, "n2 --force"],
+  ["the same after a snapshot of 0.3.0", { isOld: true }, "n2 --force"],
+  ["the same after a rename", { user: "former" }, "n2 --force"],
+  ["a disk that is later still", { own: { loss: "older", isAfterBackup: true } }, 'n1"'],
+])("--all names %s instead of restoring", async (_title, { isOld, user = "db", own }, where) => {
+  const cluster = aBackupCluster({ replicas: 1, labels: { "shoal.stateful": "true" } });
+  await cluster.backUp();
+  if (isOld) dropOwners(cluster);
+  const { data = expect.unreachable(), lastBackup = expect.unreachable() } =
+    cluster.view.volume("n1.data") ?? {};
+  cluster.addCopy("n2", []);
+  const stale = { reason: "moved", movedTo: "host-n1" } as const;
+  const source = { users: [{ serviceName: user, slot: 1 }], stale, data, lastBackup };
+  const lost = { loss: "missing", data: { ...data, epoch: data.epoch + 1 }, ...own } as const;
+  cluster.apply([
+    { type: "update", table: "volume", id: "n2.data", set: source },
+    { type: "update", table: "volume", id: "n1.data", set: lost },
+  ]);
+  expect((await cluster.restore(ALL)).problems).toEqual([
+    expect.stringContaining(`accept data --node host-${where}`),
+  ]);
+});
+
+test("--all does not overwrite a disk that has come back with the saved data", async () => {
+  const cluster = aBackupCluster({ replicas: 1, labels: { "shoal.stateful": "true" } });
+  await cluster.backUp();
+  const { data = expect.unreachable() } = cluster.view.volume("n1.data") ?? {};
+  const set = { loss: "other", foundData: data, data: { ...data, epoch: data.epoch + 1 } } as const;
+  cluster.apply([{ type: "update", table: "volume", id: "n1.data", set }]);
+  expect((await cluster.restore(ALL)).problems).toEqual([
+    expect.stringContaining("may have later"),
+  ]);
+});
