@@ -24,6 +24,9 @@ import type { Attributes, Present, Tree } from "./tree.ts";
 const PATHS_SHOWN_MAX = 3;
 /** A record lists the entries of the last complete merge, and of this many that were interrupted since. */
 const ATTEMPTS_MAX = 2;
+const LEFT_MAX = 1_000;
+/** Python compiles a directory's modules into this one, and ignores them once their source is gone. */
+const CACHE_DIRECTORY = "__pycache__";
 
 const recordSchema = z.object({
   /** The bundle that the directory has. Absent while a merge runs. */
@@ -43,6 +46,8 @@ const recordSchema = z.object({
   isWriting: z.literal(true).optional(),
   /** The entries that a merge has completed. */
   merged: entriesSchema,
+  /** The project's former files that have stayed in a directory with a service's data. */
+  left: entriesSchema.optional(),
   attempts: z.custom<Entry[][]>(
     (lists) =>
       Array.isArray(lists) &&
@@ -82,13 +87,17 @@ export type Merge = {
 /** @throws {ClusterError} with code `invalid-argument` for a conflict, before anything has changed. */
 export async function merge(tree: Tree, source: Source, input: Merge): Promise<void> {
   const { id, owner, user, record } = input;
-  const { merged = [], attempts = [] } = record ?? {};
+  const { merged = [], attempts = [], left = [] } = record ?? {};
   const adopted = new Set(record?.adopted);
   const isReturn = record?.previousId === id;
   // A rollback must not fail.
   const chosen = input.onConflict ?? (isReturn ? (record.onConflict ?? "keep") : undefined);
   const policy = record?.isWriting ? "replace" : chosen;
-  const plan = await planMerge(tree, source.entries, [merged, ...attempts], { policy, adopted });
+  const plan = await planMerge(tree, source.entries, [merged, ...attempts], {
+    policy,
+    adopted,
+    left,
+  });
   if (policy === undefined && plan.conflicts.length > 0) {
     const what = input.isInPlace ? "the file" : listText(plan.conflicts, PATHS_SHOWN_MAX);
     const other = input.isInPlace
@@ -98,11 +107,20 @@ export async function merge(tree: Tree, source: Source, input: Merge): Promise<v
       `both the project and a service have changed ${what}. To overwrite the service's version, set ${ON_CONFLICT_LABEL}=replace under deploy.labels. To keep it, set ${ON_CONFLICT_LABEL}=keep, or ${other}`,
     );
   }
+  const paths = new Set(source.entries.map(({ path }) => path));
   const save = async (next: Omit<MergeRecord, "adopted">) => {
     // The directory's owner may copy or chown everything in it.
     const { uid = 0, gid = 0 } = (await tree.stat("")) ?? {};
     const text = Buffer.from(
-      JSON.stringify({ ...next, onConflict: input.onConflict, adopted: [...adopted] }),
+      JSON.stringify({
+        ...next,
+        onConflict: input.onConflict,
+        adopted: [...adopted],
+        left: [
+          ...left.filter((it) => !(next.id && paths.has(it.path))),
+          ...(next.id ? plan.left : []),
+        ].slice(-LEFT_MAX),
+      }),
     );
     await tree.write(MERGE_RECORD, { uid, gid, mode: 0o600 }, [text], true);
   };
@@ -127,7 +145,6 @@ export async function merge(tree: Tree, source: Source, input: Merge): Promise<v
   for (const [entry, present] of plan.attributes)
     await tree.setAttributes(entry.path, present, entry);
   await input.flush();
-  const paths = new Set(source.entries.map(({ path }) => path));
   for (const path of adopted.difference(paths)) adopted.delete(path);
   const previousId = record?.id === id ? record.previousId : isReturn ? undefined : before;
   await save({ id, previousId, owner, user, merged: source.entries, attempts: [] });
@@ -154,6 +171,7 @@ export async function removeMerged(tree: Tree, flush: () => Promise<void>): Prom
   const plan = await planMerge(tree, root, versions, {
     policy: "keep",
     adopted: new Set(record.adopted),
+    left: [],
   });
   for (const [path, present] of plan.removals.reverse())
     if (path !== "") await tree.remove(path, present);
@@ -167,6 +185,7 @@ type Plan = {
   writes: Entry[];
   attributes: [Entry, Present][];
   conflicts: string[];
+  left: Entry[];
 };
 
 /** `versions` are the lists of entries that merges have written, or may have. Adds to `adopted`. */
@@ -174,13 +193,18 @@ async function planMerge(
   tree: Tree,
   entries: Entry[],
   versions: Entry[][],
-  { policy, adopted }: { policy: ConflictPolicy | undefined; adopted: Set<string> },
+  {
+    policy,
+    adopted,
+    left,
+  }: { policy: ConflictPolicy | undefined; adopted: Set<string>; left: Entry[] },
 ): Promise<Plan> {
-  const plan: Plan = { removals: [], writes: [], attributes: [], conflicts: [] };
+  const plan: Plan = { removals: [], writes: [], attributes: [], conflicts: [], left: [] };
   const known = Map.groupBy(versions.flat(), ({ path }) => path);
   const wanted = new Map(entries.map((entry) => [entry.path, entry]));
+  const former = Map.groupBy(left, ({ path }) => path);
   const isOriginal = async (path: string, present: Present) =>
-    (await matching(tree, path, present, known.get(path) ?? [])) !== undefined;
+    (await matching(tree, path, present, known.get(path) ?? former.get(path) ?? [])) !== undefined;
   const removed = new Set<string>();
   for (const path of [...known.keys()].filter((it) => !wanted.has(it)).sort()) {
     const present = await tree.stat(path);
@@ -191,6 +215,7 @@ async function planMerge(
   const becomesEmpty = async (path: string, ignored?: Map<string, Entry>): Promise<boolean> => {
     for (const inner of (await tree.list(path)).map((name) => `${path}/${name}`)) {
       const isDirectory = (await tree.stat(inner))?.type === "directory";
+      if (ignored && isDirectory && inner.endsWith(`/${CACHE_DIRECTORY}`)) continue;
       if (!removed.has(inner) && !ignored?.has(inner)) return false;
       if (isDirectory && !(await becomesEmpty(inner, ignored))) return false;
     }
@@ -211,7 +236,9 @@ async function planMerge(
         top,
         (await tree.stat(top))?.type === "directory" && !(await becomesEmpty(top, wanted)),
       );
-    if (isData.get(top)) removed.delete(path);
+    if (!isData.get(top)) continue;
+    removed.delete(path);
+    plan.left.push(...(known.get(path) ?? []));
   }
   plan.removals = plan.removals.filter(([path]) => removed.has(path));
   const isChanged = ({ path, ...entry }: Entry) => {
@@ -233,7 +260,14 @@ async function planMerge(
     const present = written.has(parentOf(path)) ? undefined : await tree.stat(path);
     const earlier = known.get(path) ?? [];
     const isMountPoint = present?.type === "file" && present.size === 0;
-    if (present && path !== "" && earlier.length === 0 && !isMountPoint) adopted.add(path);
+    if (
+      present &&
+      path !== "" &&
+      earlier.length === 0 &&
+      !isMountPoint &&
+      !(await isOriginal(path, present))
+    )
+      adopted.add(path);
     // Docker creates mount points and volumes as root. Any other owner or mode is the choice of a service.
     const hasOwnAttributes =
       present &&

@@ -250,3 +250,20 @@ test.each([["../x"], ["a/../../x"], ["/x"], ["link/x"], [MERGE_RECORD], [""]])(
     expect(() => parse([...entries, { type: "directory", path, ...common }])).toThrow("malformed");
   },
 );
+
+test("Python's cache does not keep a directory that has left the project", async () => {
+  await deploy({ a: "1", "plugin/m.py": "bad" });
+  writeFiles(dir, { "plugin/__pycache__/m.pyc": "compiled" });
+  await deploy({ a: "1" });
+  expect(contents()).toEqual({ a: "1", "plugin/__pycache__/m.pyc": "compiled" });
+});
+
+test("a file that has stayed beside a service's data is still the project's", async () => {
+  await deploy({ a: "1", "old/x": "1", "old/y": "1" });
+  writeFiles(dir, { "old/upload": "own" });
+  await deploy({ a: "1" });
+  await deploy({ a: "2" });
+  await deploy({ a: "2", "old/x": "2", "old/y": "1" });
+  await deploy({ a: "2", "old/x": "2" });
+  expect(contents()).toEqual({ a: "2", "old/x": "2", "old/upload": "own" });
+});
