@@ -516,9 +516,9 @@ export const MUTATIONS: readonly Mutation[] = [
     name: "data: leaving data behind raises no alert",
     simulator: "cluster",
     profile: "operator",
-    file: "core/inventory/undecided.ts",
-    find: "if (!own || !isWriter ||",
-    replace: "if (!own || isWriter ||",
+    file: "core/inventory/usage.ts",
+    find: "return isWriter && ",
+    replace: "return !isWriter && ",
   },
   {
     name: "data: retention ignores the data",

@@ -19,7 +19,7 @@ export function currentUsers(view: UserView, volume: Volume): VolumeUser[] {
 
 type Copy = Omit<Volume, keyof ObjectMeta>;
 
-/** Reports whether `user`, an entry of `left`, now writes to `own` without the data in `left`, and without a decision. */
+/** Reports whether `user`, an entry of `left`, now writes to `own` instead, without a user's decision. */
 export function hasLeftData(view: UserView, user: VolumeUser, left: Copy, own: Copy): boolean {
   const service = user.hasLeft && !user.isAccepted && view.serviceByName(user.serviceName);
   if (!service || left.stale?.reason === "moved" || followsOthers(service, left)) return false;

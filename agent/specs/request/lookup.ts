@@ -50,6 +50,14 @@ export function findNode(view: ClusterView, ref: string): NodeObject {
   );
 }
 
+/** Like `findNode`, but a host that has joined again takes precedence over its former entries. */
+export function findPresentNode(view: ClusterView, ref: string): NodeObject {
+  const [node, other] = view
+    .nodes()
+    .filter((it) => it.status.state !== "down" && namesOf(it).includes(ref));
+  return node && !other && !view.node(ref) ? node : findNode(view, ref);
+}
+
 export function findService(view: ClusterView, ref: string): Service {
   return find(
     "service",

@@ -13,8 +13,8 @@ import {
 
 /**
  * Returns the state of each service. The stack's state is the worst of them, in the order of STACK_STATES. With
- * `nowMs`, a service that has kept crashing since its deployment was judged is starting, even while its tasks run. So is
- * one with an entry in `routeAlerts`.
+ * `nowMs`, a service that has kept crashing since its deployment was judged is starting, even while its tasks run. So
+ * is one with an entry in `routeAlerts`.
  */
 export function stackStatus(
   view: ClusterView,

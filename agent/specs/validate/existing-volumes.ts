@@ -75,6 +75,13 @@ export function refuseUnwrittenCopy(view: ClusterView, spec: ServiceSpec, servic
       ({ users }) => users.length > 0 && users.every((it) => isOwn(it) && !it.isChosen),
     );
     const written = copies.find(({ users }) => users.some((it) => !isOwn(it)));
+    const left = copies.find(({ copy }) =>
+      copy.users.some((it) => isOwn(it) && it.hasLeft && !it.isAccepted),
+    );
+    if (read && left)
+      throw refusal(
+        `service ${spec.Name} would write to the copy of volume ${name} on ${read.copy.hostname}, which it has only read, although it has used the one on ${left.copy.hostname} before: return to that with "${acceptCommand(left.copy)} --force", or continue without it with "${acceptCommand(read.copy)}"`,
+      );
     if (!read || !written) continue;
     throw refusal(
       `service ${spec.Name} would write to the copy of volume ${name} on ${read.copy.hostname}, which it has only read, while ${written.users.find((it) => !isOwn(it))?.serviceName} has its data on ${written.copy.hostname}: first deploy it without that mount and delete that copy, or keep it with "${acceptCommand(read.copy)}"`,

@@ -1,4 +1,5 @@
 /** Placement of tasks with local volumes, with all planners running together as on the leader. */
+import { refuseUnwrittenCopy } from "../../../agent/specs/validate/existing-volumes.ts";
 import { describe, expect, test } from "bun:test";
 import { whyReport } from "../../../agent/api/routes/monitoring/why.ts";
 import { createEntryBuilder } from "../../../agent/features/monitoring/event-log/entries.ts";
@@ -333,6 +334,43 @@ describe("a replacement task", () => {
     world.setAvailability("n1", "active");
     world.accept("n1.data");
     expect([world.nodesOf("db"), world.notes("db")]).toEqual([["n1"], []]);
+  });
+
+  test("returns to its volume if it becomes stateful after a time without one", () => {
+    const world = aWorld();
+    world.create(withVolume("db", "data"));
+    world.crowd("n1");
+    world.update("db", () => aServiceSpec("db", { replicas: 1 }));
+    expect(world.nodesOf("db")).not.toEqual(["n1"]);
+    world.update("db", () => withVolume("db", "data", { labels: STATEFUL }));
+    expect(world.nodesOf("db")).toEqual(["n1"]);
+  });
+
+  test("does not become the writer of a copy that it has got while it only read", () => {
+    const world = aWorld();
+    world.apply({
+      type: "update",
+      table: "cluster",
+      id: "cluster",
+      set: { level: IDENTITY_LEVEL },
+    });
+    const reader = withVolume("db", "data");
+    reader.TaskTemplate.ContainerSpec.Mounts = [
+      { Type: "volume", Source: "data", Target: "/data", ReadOnly: true },
+    ];
+    world.create(withVolume("db", "data"));
+    world.update("db", () => reader);
+    world.setAvailability("n1", "drain");
+    world.setAvailability("n1", "active");
+    const check = () =>
+      refuseUnwrittenCopy(
+        world.view,
+        withVolume("db", "data", { labels: STATEFUL }),
+        world.service("db"),
+      );
+    expect(check).toThrow("although it has used the one on");
+    world.accept(`${world.nodesOf("db")[0]}.data`);
+    expect(check).not.toThrow();
   });
 
   test("may return to a volume that it only reads", () => {

@@ -1,4 +1,6 @@
 /** Routes that back up and restore the volumes of a service with `shoal.backup.*` labels. */
+import { type Volume } from "../../../../core/objects/volume.ts";
+import { isMounting } from "../../../../core/volumes/task-volumes.ts";
 import { z } from "zod";
 import { ClusterError, invalid, refusal } from "../../../../core/errors.ts";
 import { newId } from "../../../../core/ids.ts";
@@ -26,11 +28,11 @@ import { tagValue } from "../../../features/volumes/backups/snapshot-tags.ts";
 import { nodeProblem, requireBackupNode } from "../../../features/volumes/backups/steps.ts";
 import { isAtLeast, roleDeniedMessage, scopeDeniedMessage } from "../../../specs/access.ts";
 import { readBody } from "../../../specs/request/body.ts";
-import { findNode } from "../../../specs/request/lookup.ts";
+import { findPresentNode } from "../../../specs/request/lookup.ts";
 import { findHostPrivilege } from "../../../specs/validate/host-privileges.ts";
 import { foreignUseProblem } from "../../../specs/policy/stack-ownership.ts";
 import { findScopedService, scopedView } from "../../authz/stack-scope.ts";
-import { currentCaller, isStackInScope, requireAdmin } from "../../request/caller.ts";
+import { currentCaller, requireAdmin } from "../../request/caller.ts";
 import { listBackups, previewRestore } from "./backup-reports.ts";
 import { describeSnapshot, readSnapshots } from "./backup-snapshots.ts";
 import { type ApiContext, propose } from "../common/context.ts";
@@ -270,20 +272,36 @@ function findNamedService(view: ClusterView, ref: string): Service {
     return findScopedService(view, ref);
   } catch (error) {
     if (!(error instanceof ClusterError) || error.code !== "not-found") throw error;
-    // The advice about a failed restore keeps the name that the service had then.
-    const former = view
-      .volumes()
-      .find(
-        ({ stack, users }) => isStackInScope(stack) && users.some((it) => it.serviceName === ref),
-      );
-    const hint = former
-      ? `if it has been renamed, use the name of the service that now mounts ${former.name}. Otherwise `
-      : "";
+    const heir = heirOf(scopedView(view), view.volumes(), ref);
+    if (heir) return heir;
     throw new ClusterError(
       "not-found",
-      `service or volume ${ref} not found: ${hint}name a service with the label ${REPOSITORY_LABEL}, or one of its volumes`,
+      `service or volume ${ref} not found: name a service with the label ${REPOSITORY_LABEL}, or one of its volumes`,
     );
   }
+}
+
+/** Returns the service that has replaced the one which the advice about a failed restore names. */
+function heirOf(
+  view: Pick<ClusterView, "services" | "node" | "serviceByName">,
+  volumes: readonly Volume[],
+  name: string,
+): Service | undefined {
+  const damaged = volumes.filter(
+    ({ stale }) => stale?.reason === "incomplete" && stale.restore?.args.startsWith(`${name} `),
+  );
+  const [heir, other] = view
+    .services()
+    .filter(
+      ({ spec: { Name: serviceName, Labels } }) =>
+        Labels?.[REPOSITORY_LABEL] !== undefined &&
+        damaged.some((copy) =>
+          [1, ...copy.users.map((it) => it.slot)].some((slot) =>
+            isMounting(view, { serviceName, slot }, copy),
+          ),
+        ),
+    );
+  return other ? undefined : heir;
 }
 
 /** Finds the service, and lists its snapshots. */
@@ -294,7 +312,7 @@ async function readSubject(
 ): Promise<Subject & { node: NodeObject | undefined; snapshots: Snapshot[]; others: Snapshot[] }> {
   const { subject, node, nodes, access, query, ownQuery } = await deps.read((view) => {
     const subject = findSubject(view, ref);
-    const node = nodeRef ? requireBackupNode(view, findNode(view, nodeRef).id) : undefined;
+    const node = nodeRef ? requireBackupNode(view, findPresentNode(view, nodeRef).id) : undefined;
     const access = serviceAccess(view, deps.vault, subject.service, subject.policy);
     const [query, ownQuery] = [
       restoreQuery(view, subject.service),

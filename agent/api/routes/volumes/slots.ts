@@ -25,7 +25,7 @@ import { nextVolumesOf, serviceOfSlot } from "../../../../core/orchestrator/slot
 import { activeVolumesOf, nextTaskOf } from "../../../../core/volumes/task-volumes.ts";
 import { readBody } from "../../../specs/request/body.ts";
 import { proposeWithRetry } from "../common/context.ts";
-import { findNode, nodeName } from "../../../specs/request/lookup.ts";
+import { findPresentNode, nodeName } from "../../../specs/request/lookup.ts";
 import { findScopedService } from "../../authz/stack-scope.ts";
 import { json } from "../common/openapi.ts";
 import { route } from "../common/route.ts";
@@ -111,7 +111,7 @@ export const SLOT_ROUTES = [
       await proposeWithRetry(context, () =>
         deps.read((view) => {
           const service = findStateful(view, c.req.param("id"));
-          const node = Node === "" ? undefined : findNode(view, Node);
+          const node = Node === "" ? undefined : findPresentNode(view, Node);
           // A slot can be pinned ahead of its first start. Next to running slots, an unknown number is probably a typo.
           const mayBeNew = node !== undefined && (Force || replicasOf(service.spec) === 0);
           const slot = parseSlot(service, c.req.param("slot"), mayBeNew);

@@ -12,7 +12,7 @@ import { moveCommand } from "../../../../core/scheduler/home.ts";
 import { requireLevel, VOLUMES_LEVEL } from "../../../../core/store/levels.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { readBody } from "../../../specs/request/body.ts";
-import { findNode } from "../../../specs/request/lookup.ts";
+import { findPresentNode } from "../../../specs/request/lookup.ts";
 import { findScopedService } from "../../authz/stack-scope.ts";
 import { currentCaller, isStackInScope } from "../../request/caller.ts";
 import { type ApiContext, propose } from "../common/context.ts";
@@ -101,7 +101,7 @@ async function startMove(
   const caller = currentCaller();
   const { object, started } = await deps.read((view) => {
     const subject = findSubject(view);
-    const targetId = findNode(view, targetRef).id;
+    const targetId = findPresentNode(view, targetRef).id;
     const object = newVolumeMove(view, {
       ...subject,
       id: newId(deps.random),
@@ -129,7 +129,7 @@ function isRunning(view: ClusterView, serviceId: string, slot: number): boolean 
 
 function findVolume(view: ClusterView, name: string, from: string | undefined): Subject {
   const copies = view.volumesByName(name).filter(({ stack }) => isStackInScope(stack));
-  const sourceId = from === undefined ? undefined : findNode(view, from).id;
+  const sourceId = from === undefined ? undefined : findPresentNode(view, from).id;
   const candidates = copies.filter((copy) => (sourceId ?? copy.nodeId) === copy.nodeId);
   const current = candidates.filter(({ stale, nodeId }) => !stale && view.node(nodeId));
   if (current.length > 1) {

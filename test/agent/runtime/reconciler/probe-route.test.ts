@@ -75,7 +75,10 @@ test("a TLS server that answers plain HTTP with 400 speaks another protocol", as
     socket
       .on("error", () => {})
       .once("data", (data) => {
-        if (data.toString().includes("HTTP/1.1")) return void socket.end("HTTP/1.1 400 X\r\n\r\n");
+        if (data.toString().includes("HTTP/1.1")) {
+          socket.end("HTTP/1.1 400 X\r\n\r\n");
+          return;
+        }
         const inner = connect(securePort, "127.0.0.1").on("error", () => {});
         inner.write(data);
         socket.pipe(inner).pipe(socket);

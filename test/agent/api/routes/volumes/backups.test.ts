@@ -4,7 +4,7 @@ import type { RestoreResponse, ServiceBackupInfo } from "../../../../../agent/sp
 import { assert } from "../../../../../core/assert.ts";
 import { volumeId } from "../../../../../core/objects/volume.ts";
 import { type AuthzCluster, startAuthzCluster } from "../../authz-cluster.ts";
-import { NODE_ID } from "../../fake-ports.ts";
+import { makeNode, NODE_ID } from "../../fake-ports.ts";
 
 let authz: AuthzCluster;
 beforeAll(async () => {
@@ -64,4 +64,23 @@ test("a dry run changes nothing, and names every task of the user's stacks that 
     Tasks: [],
   });
   expect(authz.effects).toEqual([]);
+});
+
+test("the advice about an interrupted restore works after a rename, and after its host has joined again", async () => {
+  const { rows } = authz.cluster.ports;
+  const [volume, node] = [
+    rows.volume(volumeId({ nodeId: NODE_ID, name: "shop_data" })),
+    rows.node(NODE_ID),
+  ];
+  assert(volume !== undefined && node !== undefined, "The fixture has the volume and the node");
+  const restore = { args: "shop_former --slot 1", snapshotId: "aaaaaaaa" };
+  rows.put("volume", { ...volume, stale: { reason: "incomplete", restore } });
+  const status = { ...node.status, state: "down" } as const;
+  rows.put("node", makeNode("former", "alpha", { status, index: 99, meshAddress: "100.64.0.99" }));
+  const body = { Slot: "1", DryRun: true, Node: "alpha" };
+  const ask = async (user: string) =>
+    (await authz.call(user, "POST", "/shoal/v1/backups/shop_former/restore", body)).text;
+  expect(JSON.parse(await ask("steer-shop"))).toMatchObject({
+    Plan: { Slots: [{ Volumes: ["shop_data"], NodeID: NODE_ID }] },
+  });
 });
