@@ -14,6 +14,8 @@
  * See scheduler/schedule.ts for placement, allocator/slot-addresses.ts for address allocation, and the orchestrator for
  * the order in which slots are created, updated and removed.
  */
+import { matchesConstraints } from "./constraint.ts";
+import { hasLocalData } from "../objects/local-data.ts";
 import type { NetworkId, NodeId, UnixMs } from "../ids.ts";
 import { engineOutageOf } from "../objects/engine-outage.ts";
 import { mayServe, type NodeObject } from "../objects/node.ts";
@@ -46,7 +48,7 @@ export function pinnedNodeOf(
   const record = service.slots?.[slotNumber];
   const nodeId = record
     ? record.nodeId
-    : (lastNodeOf(view, tasksOf(view, service, slotNumber)) ??
+    : (firstPinOf(view, service, tasksOf(view, service, slotNumber)) ??
       findDataPlaces(view).own(nextTaskOf(service, slotNumber))[0]?.nodeId);
   if (nodeId === undefined || isUnpinnedFrom(view, service, nodeId, nowMs)) return undefined;
   return nodeId;
@@ -176,7 +178,7 @@ function slotRecordOf(
   const activeTasks = tasks.filter(shouldRun);
   let nodeId = record?.nodeId;
   if (record === undefined) {
-    nodeId = lastNodeOf(view, tasks);
+    nodeId = firstPinOf(view, service, tasks);
     if (nodeId === undefined || isUnpinned(nodeId)) return undefined;
   } else if (nodeId === undefined) {
     // The user unpinned the slot. Do not pin it again to a node that is down or drained.
@@ -261,11 +263,23 @@ function isUsableNode(view: ClusterView, nodeId: NodeId | undefined): boolean {
 
 /**
  * Returns the node that last ran one of the slot's `tasks`, which are in creation order. If the service became stateful
- * later, the tasks may be on several nodes. The running task's node is then preferred, because it has the data.
+ * later, the tasks may be on several nodes. The running task's node is then preferred, because it has the data. If it
+ * has none, the slot returns to a copy that it has used before.
  */
-function lastNodeOf(view: ClusterView, tasks: readonly Task[]): NodeId | undefined {
-  return (runningTaskOf(view, tasks) ?? tasks.findLast((task) => task.nodeId !== undefined))
-    ?.nodeId;
+function firstPinOf(
+  view: ClusterView,
+  service: Service,
+  tasks: readonly Task[],
+): NodeId | undefined {
+  const last = runningTaskOf(view, tasks) ?? tasks.findLast((task) => task.nodeId !== undefined);
+  if (!last || hasLocalData(last.spec) || !hasLocalData(service.spec.TaskTemplate))
+    return last?.nodeId;
+  const { Constraints = [] } = service.spec.TaskTemplate.Placement ?? {};
+  const homes = findDataPlaces(view)
+    .own(nextTaskOf(service, last.slot))
+    .flatMap(({ nodeId }) => view.node(nodeId) ?? [])
+    .filter((node) => matchesConstraints(Constraints, node));
+  return (homes.find(({ id }) => id === last.nodeId) ?? homes[0])?.id ?? last.nodeId;
 }
 
 function runningTaskOf(view: ClusterView, tasks: readonly Task[]): Task | undefined {
