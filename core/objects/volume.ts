@@ -12,6 +12,8 @@ export type VolumeUser = {
   slot: number;
   /** True if the slot has since run on another node's copy. */
   hasLeft?: true;
+  /** True if the slot has only ever mounted the copy read-only. */
+  isReader?: true;
   /** True if a user has acknowledged that the slot has left. */
   isAccepted?: true;
   /** True from a user's decision for this copy until the next backup, whose snapshot then records the decision. */

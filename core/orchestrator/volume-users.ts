@@ -51,7 +51,8 @@ export const planVolumeUsers: Planner = ({ view, nowMs }) => {
     // A stateful slot that has just been pinned elsewhere is about to stop this task.
     const pinnedId = view.service(task.serviceId)?.slots?.[slot]?.nodeId ?? nodeId;
     const isLive = shouldRun(task) && isLiveAndReachable(view, task) && pinnedId === nodeId;
-    for (const { name } of volumesOf(task, view.node(nodeId))) {
+    const mounts = volumesOf(task, view.node(nodeId));
+    for (const { name } of mounts) {
       const here = view.volume(volumeId({ nodeId, name }));
       if (here?.stale) continue;
       // A global service uses every node's copy at once.
@@ -82,7 +83,8 @@ export const planVolumeUsers: Planner = ({ view, nowMs }) => {
           : [];
       for (const copy of [...elsewhere, ...damaged, ...replaced]) {
         // A copy that the slot has inherited may not list it yet.
-        put(copy, { serviceName, slot });
+        if (!edits.get(copy)?.users.some((it) => userKey(it) === userKey(task)))
+          put(copy, { serviceName, slot });
         leaveCopy(view, edits, copy, { serviceName, slot, hasLeft: true });
       }
       const unreported =
@@ -91,8 +93,10 @@ export const planVolumeUsers: Planner = ({ view, nowMs }) => {
           : undefined;
       if (unreported && slot > 0) put(unreported, { serviceName, slot, hasLeft: true });
       // A slot that has left a copy must have another, even if its node has yet to report it.
+      const isReader =
+        hasDataIdentity(view) && !mounts.some((it) => it.name === name && it.isWritable);
       if (here ?? (elsewhere.length > 0 && hasDataIdentity(view)))
-        put({ nodeId, name }, { serviceName, slot });
+        put({ nodeId, name }, { serviceName, slot, ...(isReader && { isReader }) });
     }
     if (isLive) taskActions.push(...refreshExpectation(view, task));
   }
@@ -180,10 +184,13 @@ function withUser(
     ({ serviceName, slot }) => serviceName === user.serviceName && slot === user.slot,
   );
   const isMountedAgain = users[index]?.unmountedBy && isMounting(view, user, copy);
-  if (index >= 0)
-    return users[index]?.hasLeft === user.hasLeft && !isMountedAgain
-      ? undefined
-      : users.with(index, user);
+  const known = users[index];
+  if (known) {
+    const hasWritten = known.isReader && !user.isReader;
+    if (known.hasLeft === user.hasLeft && !isMountedAgain && !hasWritten) return undefined;
+    const { isReader: _isReader, ...writer } = user;
+    return users.with(index, known.isReader ? user : writer);
+  }
   if (users.length < VOLUME_USERS_MAX) return [...users, user];
   const obsolete = users.findIndex(
     ({ serviceName, hasLeft }) => hasLeft || !view.serviceByName(serviceName),

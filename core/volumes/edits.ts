@@ -96,6 +96,8 @@ export function leaveCopy(
   if (!users.some(isSelf)) return;
   const isFormer = (it: VolumeUser) => it.slot === left.slot && !isMounting(view, it, copy);
   const leave = (it: VolumeUser) =>
-    isSelf(it) || isFormer(it) ? { ...left, serviceName: it.serviceName } : it;
+    isSelf(it) || isFormer(it)
+      ? { ...left, serviceName: it.serviceName, ...(it.isReader && { isReader: it.isReader }) }
+      : it;
   edits.set(copy, { users: users.map(leave) });
 }

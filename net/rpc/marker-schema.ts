@@ -11,6 +11,7 @@ const user = z.object({
   hasLeft: flag,
   isAccepted: flag,
   isChosen: flag,
+  isReader: flag,
   lacksData: flag,
 });
 

@@ -132,7 +132,7 @@ export async function requireUnlistedData(
     const { Source = "" } = mount ?? standIn(serviceName, slot, path, serviceLabels);
     if (!(await docker.findVolume(Source)))
       throw refusal(
-        `the data at ${path}, in a volume that only the image declares, is missing: bring its disk back, or start without it with "docker service update --mount-add source=NEW_VOLUME,target=${path} ${serviceName}"`,
+        `the data at ${path}, in a volume that only the image declares, is missing: bring its disk back, or run "docker service update --mount-add source=VOLUME,target=${path} ${serviceName}" with a new volume. If only the container was removed, name its anonymous volume instead ("docker volume ls --filter dangling=true" on its node)`,
       );
   }
 }
@@ -157,6 +157,12 @@ export async function removeKeepingData(docker: Engine, id: string): Promise<voi
     if (!isAnonymousVolume(volume)) continue;
     const isMoved = isLast && (await moveInto(docker, dir, standIn(service, slot, path, labels)));
     keepsVolumes ||= !isMoved;
+  }
+  // The next task would take the absence of an empty volume for a loss.
+  for (const { Source, Destination } of isLast && container ? unlistedMounts(container) : []) {
+    const { Source: Name, VolumeOptions } = standIn(service, slot, Destination, labels);
+    if (existsSync(Source) && !keepsVolumes)
+      await docker.createVolume({ Name, Labels: VolumeOptions.Labels });
   }
   await docker.removeContainer(id, { keepsVolumes });
 }

@@ -1,4 +1,5 @@
 /** Refuses the specs that would not give a service the data that they ask for, because of volumes that exist. */
+import { type Volume, type VolumeUser } from "../../../core/objects/volume.ts";
 import { posix } from "node:path";
 import { refusal } from "../../../core/errors.ts";
 import { localVolumeMounts, remoteVolumeMounts } from "../../../core/objects/local-data.ts";
@@ -68,23 +69,22 @@ export function refuseUnwrittenCopy(view: ClusterView, spec: ServiceSpec, servic
       .volumesByName(name)
       .filter(
         ({ stale, loss, hasDevice, nodeId }) => !stale && !loss && !hasDevice && view.node(nodeId),
-      )
-      .map((copy) => ({ copy, users: copy.users.filter(({ hasLeft }) => !hasLeft) }));
-    const isOwn = ({ serviceName }: { serviceName: string }) => serviceName === spec.Name;
-    const read = copies.find(
-      ({ users }) => users.length > 0 && users.every((it) => isOwn(it) && !it.isChosen),
-    );
-    const written = copies.find(({ users }) => users.some((it) => !isOwn(it)));
-    const left = copies.find(({ copy }) =>
-      copy.users.some((it) => isOwn(it) && it.hasLeft && !it.isAccepted),
-    );
-    if (read && left)
-      throw refusal(
-        `service ${spec.Name} would write to the copy of volume ${name} on ${read.copy.hostname}, which it has only read, although it has used the one on ${left.copy.hostname} before: return to that with "${acceptCommand(left.copy)} --force", or continue without it with "${acceptCommand(read.copy)}"`,
       );
-    if (!read || !written) continue;
+    const isOwn = ({ serviceName }: VolumeUser) => serviceName === spec.Name;
+    const read = copies.find(
+      ({ users }) =>
+        users.some((it) => isOwn(it) && !it.hasLeft) && users.every((it) => it.isReader),
+    );
+    const writerOf = ({ users }: Volume) => users.find((it) => !it.isReader && !it.isAccepted);
+    const written = copies.find(writerOf);
+    const writer = written && writerOf(written);
+    if (!read || !written || !writer) continue;
+    const fix =
+      isOwn(writer) && writer.hasLeft
+        ? `return to that with "${acceptCommand(written)} --force"`
+        : `first deploy it without that mount and delete the copy on ${read.hostname}`;
     throw refusal(
-      `service ${spec.Name} would write to the copy of volume ${name} on ${read.copy.hostname}, which it has only read, while ${written.users.find((it) => !isOwn(it))?.serviceName} has its data on ${written.copy.hostname}: first deploy it without that mount and delete that copy, or keep it with "${acceptCommand(read.copy)}"`,
+      `service ${spec.Name} would write to the copy of volume ${name} on ${read.hostname}, which tasks have only read, while ${writer.serviceName} has its data on ${written.hostname}: ${fix}, or continue without that data with "${acceptCommand(read)}"`,
     );
   }
 }

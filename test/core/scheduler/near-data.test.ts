@@ -368,7 +368,7 @@ describe("a replacement task", () => {
         withVolume("db", "data", { labels: STATEFUL }),
         world.service("db"),
       );
-    expect(check).toThrow("although it has used the one on");
+    expect(check).toThrow("while db has its data on");
     world.accept(`${world.nodesOf("db")[0]}.data`);
     expect(check).not.toThrow();
   });

@@ -499,3 +499,20 @@ test("a reader does not become the writer of the empty copy that its mount has c
   );
   deploy({ db: reader("") });
 });
+
+const upOn = (nodeId: string, mode = "") => ({
+  ...withVolumes(`b:/up${mode}`),
+  deploy: on(nodeId),
+});
+const dbOnN1 = (mode: string) => ({ ...withVolumes("a:/data", `b:/up${mode}`), deploy: on("n1") });
+
+test("a writer returns to its own copy after a time as a reader", () => {
+  for (const mode of ["", ":ro", ""]) deploy({ db: dbOnN1(mode), reader: upOn("n2", ":ro") });
+  expect(s.outcomes()).toBe("converged converged converged");
+});
+
+test("a second reader does not make an empty copy count as data", () => {
+  const reader = upOn("n1", ":ro");
+  deploy({ db: dbOnN1(":ro"), up: upOn("n2"), reader });
+  expect(() => deploy({ db: dbOnN1(""), reader })).toThrow("while s_up has its data on host-n2");
+});
