@@ -11,6 +11,9 @@ const MESH_TIMEOUT_MS = 2_000;
 /** A new agent needs three readings, a minute apart, to find a route failing. */
 const RECOUNT_SECONDS = 200;
 
+const latest = <Route extends { ageMs: number }>(routes: Route[] = []) =>
+  routes.toSorted((a, b) => a.ageMs - b.ageMs).slice(0, FAILING_ROUTES_MAX);
+
 export function queryHandlers(host: NodeHost, member: Member): QueryHandlers {
   const { engineSocket, log } = host.options;
   const engine = createEngine(engineSocket);
@@ -21,10 +24,12 @@ export function queryHandlers(host: NodeHost, member: Member): QueryHandlers {
         // A proxy that hangs must not hide the usage.
         member.local.askMesh("proxy-metrics", MESH_TIMEOUT_MS).catch(() => undefined),
       ]);
-      const failingRoutes = proxy?.metrics?.failing?.slice(0, FAILING_ROUTES_MAX) ?? [];
+      const failingRoutes = latest(proxy?.metrics?.failing);
+      const servedRoutes = latest(proxy?.metrics?.served);
       const usage = {
         ...local,
         ...(failingRoutes.length > 0 && { failingRoutes }),
+        ...(servedRoutes.length > 0 && { servedRoutes }),
         ...(process.uptime() < RECOUNT_SECONDS && { isRecounting: true }),
       };
       const { notAfterMs, failure } = member.certificates.status() ?? {};

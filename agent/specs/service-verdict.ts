@@ -211,7 +211,7 @@ function statusOfTasks(view: VerdictView, service: Service): TaskVerdict {
   const updateState = updateStatus?.state;
   // As in Swarm, a new task that exits at once pauses the update, even if its exit code is 0.
   // That is no failure, unless it has replaced a server.
-  if (updateState === "paused" && isFinished && !tasks.some((it) => wasServer(service, it)))
+  if (updateState === "paused" && isFinished && !hasReplacedServer(service, tasks))
     return { ...summary, state: "completed" };
   switch (updateState) {
     case "paused":
@@ -253,11 +253,17 @@ function statusOfTasks(view: VerdictView, service: Service): TaskVerdict {
   return { ...summary, state: "running" };
 }
 
-/** Nodes look only at published and routed ports, which a database often lacks. */
-function wasServer({ spec }: Service, { status, createdAtMs }: Task): boolean {
-  const hasLasted =
-    status.container !== undefined && status.atMs - createdAtMs >= SERVER_RUN_MS_MIN;
-  return status.state === "shutdown" && (hasListened(status) || (hasLasted && isStateful(spec)));
+function hasReplacedServer({ spec, specVersion }: Service, tasks: readonly Task[]): boolean {
+  const replaced = tasks.filter(({ status }) => status.state === "shutdown" && status.container);
+  if (tasks.some(({ status }) => status.state === "shutdown" && hasListened(status))) return true;
+  // Nodes look only at published and routed ports, which a database often lacks. A one-off task may have hung once,
+  // however, so only the latest version before this one counts.
+  const before = Math.max(
+    ...tasks.map((it) => (it.specVersion < specVersion ? it.specVersion : 0)),
+  );
+  const hasLasted = (it: Task) =>
+    it.specVersion === before && it.status.atMs - it.createdAtMs >= SERVER_RUN_MS_MIN;
+  return isStateful(spec) && replaced.some(hasLasted);
 }
 
 /** Finds the slots with the current spec that the restart policy has stopped for good, and returns their last tasks. */

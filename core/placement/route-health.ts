@@ -129,9 +129,10 @@ export function findPortProblem(view: RouteView, service: Service): RouteProblem
   };
   const ready = view.tasksByService(service.id).filter((task) => isReady(view, task));
   const task = ready.find((it) => it.portsSeenBefore && lostPortOf(it) && !isOutdated(service, it));
-  // Of several replicas, only the elected one may listen.
-  const isServed = ready.some((it) =>
-    it.ports?.some(({ TargetPort }) => isListening(it, TargetPort)),
+  // Of several replicas, only the elected one may listen. Those of the old version prove nothing for a canary.
+  const isServed = ready.some(
+    (it) =>
+      !isOutdated(service, it) && it.ports?.some(({ TargetPort }) => isListening(it, TargetPort)),
   );
   if (isServed) return undefined;
   return (

@@ -355,6 +355,7 @@ class ProxyReconciler {
           oldWorkers,
           routes: this.#totals.read(),
           failing: this.#totals.failing(),
+          served: this.#totals.served(),
         };
       }
     } catch (error) {

@@ -4,7 +4,7 @@
  */
 import type { AssignedRoute } from "./model.ts";
 import type { Runtime } from "./runtime.ts";
-import type { FailingRoute, RouteCounter, RouteMetrics } from "./status.ts";
+import type { FailingRoute, RouteCounter, RouteMetrics, ServedRoute } from "./status.ts";
 
 /** The columns of `show stat`. */
 const COLUMNS: Record<RouteCounter, string> = {
@@ -44,11 +44,13 @@ export function createRouteTotals(nowMs = () => performance.now()) {
     `${serviceName} ${host}${path}`;
 
   const streaks = new WeakMap<RouteMetrics, Streak>();
+  const servedAtMs = new WeakMap<RouteMetrics, number>();
   let sampledAtMs = nowMs();
 
   const track = (route: RouteMetrics, added: Counters) => {
     const { "2xx": ok, "3xx": redirects, "4xx": refusals, "5xx": errors } = added;
     const [before, lastMs] = [streaks.get(route), nowMs()];
+    if (ok + redirects > 0) servedAtMs.set(route, sampledAtMs);
     // A proxy in front of a broken application may still answer a scanner with 404.
     if (ok + redirects > 0 || refusals > errors) streaks.delete(route);
     else if (errors > 0) {
@@ -116,6 +118,11 @@ export function createRouteTotals(nowMs = () => performance.now()) {
       );
     },
     read: () => structuredClone([...routes.values()]),
+    served: (): ServedRoute[] =>
+      [...routes.values()].flatMap((it) => {
+        const atMs = servedAtMs.get(it);
+        return atMs === undefined ? [] : { route: `${it.host}${it.path}`, ageMs: nowMs() - atMs };
+      }),
     failing: () =>
       [...routes.values()].flatMap((it): FailingRoute[] => {
         const streak = streaks.get(it);

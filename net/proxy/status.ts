@@ -37,7 +37,11 @@ export type ProxyMetrics = {
   oldWorkers: number;
   routes: RouteMetrics[];
   failing?: FailingRoute[];
+  served?: ServedRoute[];
 };
+
+/** A route whose latest success is at most `ageMs` old. */
+export type ServedRoute = { route: string; ageMs: number };
 
 /** A route that has answered only with server errors, over several samples. */
 export type FailingRoute = {

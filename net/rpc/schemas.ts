@@ -349,6 +349,11 @@ export const nodeUsage = z.object({
     )
     .max(FAILING_ROUTES_MAX)
     .exactOptional(),
+  /** The routes on which it has had a success most recently. */
+  servedRoutes: z
+    .array(z.object({ route: displayText, ageMs: amount }))
+    .max(FAILING_ROUTES_MAX)
+    .exactOptional(),
   /** True if the agent has started too recently to know its `failingRoutes`. */
   isRecounting: z.boolean().exactOptional(),
   /** The recent history of the host or of one task, if requested. */

@@ -8,7 +8,7 @@ import type { StoreAction } from "../../../core/store/action.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import type { ServiceSample } from "./verdict.ts";
 
-/** The replicas of a service share their backends, and each request is a write. */
+/** The replicas of a service share their backends, and each request is a write. Canaries come first. */
 const TASKS_MAX = 3;
 
 /** Returns the requests that are due, and the samples with the services that still have to answer one as starting. */
@@ -27,6 +27,7 @@ export function requestProbes(
     // An older node, or one that cannot read a task's ports, has reported no answer.
     const tasks = (service && targets.length > 0 ? view.tasksByService(service.id) : [])
       .filter((task) => isReady(view, task) && targets.every((it) => answerOf(task, it)))
+      .sort((a, b) => b.specVersion - a.specVersion)
       .slice(0, TASKS_MAX);
     for (const { id } of tasks.filter((task) => task.probeId !== probeId))
       actions.push({ type: "update", table: "task", id, set: { probeId } });

@@ -1,5 +1,5 @@
 /** Asks a task what the proxy would ask it, to learn whether its route can work. */
-import { connect } from "node:net";
+import { connect, isIP } from "node:net";
 import { connect as connectTls } from "node:tls";
 import type { Route } from "../../../core/objects/ingress.ts";
 
@@ -43,7 +43,8 @@ export const probeRoute: ProbeRoute = async (address, route, timeoutMs) => {
     if (typeof head === "number" || head === "") return { status: head || BAD_GATEWAY };
     const status = Number(/^HTTP\/\d\.\d (\d{3})/.exec(head)?.[1]);
     // nginx, Apache and Go answer plain HTTP on a TLS port in this way.
-    if (status === BAD_REQUEST && (await speaksTls(address, port, host))) return {};
+    if (status === BAD_REQUEST && (await speaksTls(address, port, host).catch(() => false)))
+      return {};
     return Number.isNaN(status) ? {} : SERVER_ERRORS.includes(status) ? { status } : undefined;
   };
   const fault = await ask("HEAD");
@@ -52,10 +53,11 @@ export const probeRoute: ProbeRoute = async (address, route, timeoutMs) => {
 };
 
 /** Sends nothing after the handshake, so the certificate does not matter. */
-function speaksTls(host: string, port: number, servername: string): Promise<boolean> {
+async function speaksTls(host: string, port: number, name: string): Promise<boolean> {
   const { promise, resolve } = Promise.withResolvers<boolean>();
-  const socket = connectTls({ host, port, servername, rejectUnauthorized: false }, () =>
-    resolve(true),
+  const socket = connectTls(
+    { host, port, ...(!isIP(name) && { servername: name }), rejectUnauthorized: false },
+    () => resolve(true),
   );
   const refuse = () => resolve(false);
   const timer = setTimeout(refuse, HANDSHAKE_MS);

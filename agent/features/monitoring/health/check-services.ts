@@ -4,12 +4,12 @@ import { awaitedServiceIn } from "../../../../core/placement/start-order.ts";
 import { capitalize, roughDuration } from "../../../../core/text.ts";
 import type { OverviewFailure, OverviewService, OverviewTask } from "../../../specs/overview.ts";
 import { checkJob } from "./check-jobs.ts";
+import { checkResponses } from "./check-responses.ts";
 import {
   addFinding,
   addMissing,
   type CheckContext,
   MINUTE_MS,
-  routeAlertId,
   serviceAlertId,
   serviceSubject,
   wasFiring,
@@ -30,8 +30,6 @@ import {
   whyRemedy,
 } from "./service-tasks.ts";
 
-/** A route's errors outlast a restart by this long, in which new requests can show that it has not helped. */
-const ERRORS_FRESH_MS = 6 * MINUTE_MS;
 const OOM_SHOWN_MS = 10 * MINUTE_MS;
 /** Gives the orchestrator time to pause or roll back an update at its progress deadline. */
 const STUCK_MARGIN_MS = 5 * MINUTE_MS;
@@ -54,8 +52,8 @@ export function checkServices(context: CheckContext): Map<string, ServiceTasks> 
         subject: serviceSubject(service),
         ...problem,
       });
-    checkResponses(context, own);
   }
+  checkResponses(context, sorted);
   linkDependencies(context, sorted);
   return sorted;
 }
@@ -97,59 +95,6 @@ function checkRoute(
     // Tasks that keep being replaced never live long enough for their nodes to be certain.
     ...(closedRoute.isUncertain && !wasDown && { confirmMs: STARTING_MS }),
   };
-}
-
-function checkResponses(context: CheckContext, { service, all }: ServiceTasks): void {
-  const { name } = service;
-  const id = routeAlertId(service.id);
-  if (service.wanted === 0) return;
-  const { usage = [] } = context.observations;
-  const nameOf = (nodeId: string) => context.nodes.get(nodeId)?.name ?? nodeId;
-  const fire = (reason: string) =>
-    addFinding(context, {
-      id,
-      subject: serviceSubject(service),
-      kind: "service-unavailable",
-      severity: "critical",
-      title: `A route of ${name} answers only with errors`,
-      reason,
-      remedy: `Run "docker service logs ${name}". The alert ends once a request succeeds`,
-      causeIds: [serviceAlertId(service.id)],
-    });
-  // Errors from before the oldest running task may belong to an outage that has ended. A restart ends no alert.
-  const upSinceMs = wasRoot(context, id)
-    ? 0
-    : all.reduce(
-        (ms, { state, sinceMs }) => (state === "running" ? Math.min(ms, sinceMs) : ms),
-        Infinity,
-      );
-  for (const { nodeId, failingRoutes = [], atMs = 0 } of usage) {
-    const failing = failingRoutes.find(
-      ({ serviceName, ageMs }) =>
-        serviceName === name &&
-        atMs - ageMs >= (ageMs < ERRORS_FRESH_MS ? upSinceMs : lastStartMs(context, service)),
-    );
-    if (!failing) continue;
-    fire(
-      `On ${nameOf(nodeId)}, the last ${failing.errorCount} requests to ${failing.route} got a server error`,
-    );
-    return;
-  }
-  const restarted = wasRoot(context, id) && usage.find(({ isRecounting }) => isRecounting);
-  if (restarted)
-    fire(`The agent on ${nameOf(restarted.nodeId)} has restarted, and is counting responses again`);
-}
-
-/** Returns when the service, or a possible backend in its stack, last got a new task. */
-function lastStartMs(context: CheckContext, { id, stack }: OverviewService): number {
-  const { services = [], tasks = [] } = context.observations.overview ?? {};
-  const isBackend = (it: OverviewService) => stack !== undefined && it.stack === stack && !it.job;
-  const ids = new Set([id, ...services.filter(isBackend).map((it) => it.id)]);
-  return tasks.reduce(
-    (ms, { serviceId, state, sinceMs }) =>
-      state === "running" && ids.has(serviceId) ? Math.max(ms, sinceMs) : ms,
-    0,
-  );
 }
 
 function oomFields({ name }: OverviewService, failure: OverviewFailure) {

@@ -48,7 +48,7 @@ export type ManagerObservation = {
 
 export type UsageObservation = Pick<
   NodeUsage,
-  "nodeId" | "host" | "certificate" | "problem" | "failingRoutes" | "isRecounting"
+  "nodeId" | "host" | "certificate" | "problem" | "failingRoutes" | "servedRoutes" | "isRecounting"
 > & {
   /** When this manager received the reading. */
   atMs?: number;

@@ -32,20 +32,24 @@ export function createUsageProbe(
     const atMs = deps.monotonicMs();
     const before = readings;
     readings = new Map(
-      nodes.map(({ nodeId, host, certificate, problem, failingRoutes, isRecounting }) => {
-        const old = before.get(nodeId);
-        if (!host && old?.usage.host && atMs - old.atMs < VALID_PERIODS * periodMs)
-          return [nodeId, old];
-        const usage = {
-          nodeId,
-          ...(host ? { host } : {}),
-          ...(certificate ? { certificate } : {}),
-          ...(failingRoutes ? { failingRoutes, atMs: deps.nowMs?.() ?? Date.now() } : {}),
-          ...(isRecounting ? { isRecounting } : {}),
-          ...(problem === undefined ? {} : { problem }),
-        };
-        return [nodeId, { usage, atMs }];
-      }),
+      nodes.map(
+        ({ nodeId, host, certificate, problem, failingRoutes, servedRoutes, isRecounting }) => {
+          const old = before.get(nodeId);
+          if (!host && old?.usage.host && atMs - old.atMs < VALID_PERIODS * periodMs)
+            return [nodeId, old];
+          const usage = {
+            nodeId,
+            ...(host ? { host } : {}),
+            ...(certificate ? { certificate } : {}),
+            ...(failingRoutes && { failingRoutes }),
+            ...(servedRoutes && { servedRoutes }),
+            ...((failingRoutes ?? servedRoutes) && { atMs: deps.nowMs?.() ?? Date.now() }),
+            ...(isRecounting ? { isRecounting } : {}),
+            ...(problem === undefined ? {} : { problem }),
+          };
+          return [nodeId, { usage, atMs }];
+        },
+      ),
     );
     respondedCount = nodes.filter(({ host }) => host).length;
     retriesLeft -= 1;

@@ -61,9 +61,13 @@ test("a route that answers only with errors is critical, unless those predate it
   deploy();
   s.run(120);
   let history: HealthHistory = new Map();
-  const alerts = (ageMs: number) => {
+  const alerts = (ageMs: number, servedAgeMs = Infinity) => {
     const failingRoutes = [{ serviceName: "web", route: "shop.test/", errorCount: 12, ageMs }];
-    const usage = [{ nodeId: "n1", failingRoutes, atMs: s.nowMs() }];
+    const servedRoutes = [{ route: "shop.test/", ageMs: servedAgeMs }];
+    const usage = [
+      { nodeId: "n1", failingRoutes, atMs: s.nowMs() },
+      { nodeId: "n2", servedRoutes, atMs: s.nowMs() },
+    ];
     const overview = buildOverview(s.view, s.nowMs());
     const { firing, history: next } = assessHealth({ overview, usage }, s.nowMs(), history);
     history = next;
@@ -84,6 +88,7 @@ test("a route that answers only with errors is critical, unless those predate it
 
   s.run(3_600);
   expect([alerts(3_000_000), alerts(4_000_000)]).toEqual([[alert], []]);
+  expect([alerts(3_000_000, 3_100_000), alerts(3_000_000, 1_000)]).toEqual([[alert], []]);
 });
 
 test.each<[string, Version]>([
@@ -318,4 +323,43 @@ test("a version that breaks within the stability period fails", () => {
 test("a deployment that is up in time gets its last probe after the timeout", () => {
   const { deploy } = start();
   expect(deploy(undefined, { timeoutMs: 3_000 }).outcome).toBe("converged");
+});
+
+test("a canary that breaks is found among many replicas", () => {
+  const { s } = start();
+  const many = (image: string) => [{ ...web({ image }), Mode: { Replicated: { Replicas: 6 } } }];
+  s.deploy(many("listens:80"));
+  s.settle();
+  s.deploy(many("breaks:3"), {}, { canaryTasks: 1 });
+  s.run(200);
+  expect(s.outcomes()).toBe("converged failed");
+});
+
+test("the old replicas do not vouch for a canary's published port", () => {
+  const { s } = start();
+  const port = {
+    Protocol: "tcp",
+    TargetPort: 3000,
+    PublishedPort: 8080,
+    PublishMode: "ingress",
+  } as const;
+  const version = (image: string) => [
+    { ...service("web", image, { replicas: 3 }), EndpointSpec: { Ports: [port] } },
+  ];
+  s.deploy(version("listens:3000"));
+  s.settle();
+  s.deploy(version("listens:4000"), { timeoutMs: 120_000 }, { canaryTasks: 1 });
+  s.run(200);
+  expect(s.outcomes()).toBe("converged failed");
+});
+
+test("one run that hung does not fail all later versions of a stateful one-off service", () => {
+  const { s } = start();
+  const options = { restart: { Condition: "none" }, labels: { "shoal.stateful": "true" } } as const;
+  for (const image of ["ok:1", "done:0", "done:0.1"]) {
+    s.deploy([service("init", image, options)]);
+    s.settle();
+    s.run(30);
+  }
+  expect(s.outcomes()).toBe("converged failed converged");
 });

@@ -59,35 +59,38 @@ test.each<[string, "http" | "h2c", () => Server, RouteFault | undefined]>([
   expect(await probeRoute("127.0.0.1", route, 60_000)).toEqual(fault);
 });
 
-test("a TLS server that answers plain HTTP with 400 speaks another protocol", async () => {
-  const { certificatePem: cert, keyPem: key } = await makeNode(
-    await makeCluster("c"),
-    "worker",
-    "n",
-  );
-  const listen = async (made: Server) => {
-    await new Promise<void>((resolve) => void made.listen(0, "127.0.0.1", resolve));
-    return (made.address() as AddressInfo).port;
-  };
-  const secure = createTlsServer({ cert, key }, (socket) => socket.on("error", () => {}));
-  const securePort = await listen(secure.on("tlsClientError", () => {}));
-  server = createServer((socket) => {
-    socket
-      .on("error", () => {})
-      .once("data", (data) => {
-        if (data.toString().includes("HTTP/1.1")) {
-          socket.end("HTTP/1.1 400 X\r\n\r\n");
-          return;
-        }
-        const inner = connect(securePort, "127.0.0.1").on("error", () => {});
-        inner.write(data);
-        socket.pipe(inner).pipe(socket);
-      });
-  });
-  const port = await listen(server);
-  const route = { host: "a.test", path: "/", port, protocol: "http", tls: "off" } as const;
-  expect(await probeRoute("127.0.0.1", route, 60_000).finally(() => secure.close())).toEqual({});
-});
+test.each(["a.test", "192.0.2.1"])(
+  "a TLS server that answers plain HTTP for %s with 400 speaks another protocol",
+  async (host) => {
+    const { certificatePem: cert, keyPem: key } = await makeNode(
+      await makeCluster("c"),
+      "worker",
+      "n",
+    );
+    const listen = async (made: Server) => {
+      await new Promise<void>((resolve) => void made.listen(0, "127.0.0.1", resolve));
+      return (made.address() as AddressInfo).port;
+    };
+    const secure = createTlsServer({ cert, key }, (socket) => socket.on("error", () => {}));
+    const securePort = await listen(secure.on("tlsClientError", () => {}));
+    server = createServer((socket) => {
+      socket
+        .on("error", () => {})
+        .once("data", (data) => {
+          if (data.toString().includes("HTTP/1.1")) {
+            socket.end("HTTP/1.1 400 X\r\n\r\n");
+            return;
+          }
+          const inner = connect(securePort, "127.0.0.1").on("error", () => {});
+          inner.write(data);
+          socket.pipe(inner).pipe(socket);
+        });
+    });
+    const port = await listen(server);
+    const route = { host, path: "/", port, protocol: "http", tls: "off" } as const;
+    expect(await probeRoute("127.0.0.1", route, 60_000).finally(() => secure.close())).toEqual({});
+  },
+);
 
 test("a task that never answers counts as a gateway timeout", async () => {
   const made = (server = createServer((socket) => socket.on("error", () => {}).resume()));

@@ -1,0 +1,71 @@
+/** Checks what clients have got from the routes, as the proxies have counted it. */
+import {
+  addFinding,
+  type CheckContext,
+  MINUTE_MS,
+  routeAlertId,
+  serviceAlertId,
+  serviceSubject,
+  wasRoot,
+} from "./check.ts";
+import type { ServiceTasks } from "./service-tasks.ts";
+
+/** Errors that no request has followed for this long count only if nothing suggests that the route works again. */
+const ERRORS_FRESH_MS = 6 * MINUTE_MS;
+
+const startsOf = ({ all }: ServiceTasks) =>
+  all.flatMap(({ state, sinceMs }) => (state === "running" ? sinceMs : []));
+
+export function checkResponses(
+  context: CheckContext,
+  sorted: ReadonlyMap<string, ServiceTasks>,
+): void {
+  const { usage = [] } = context.observations;
+  const nameOf = (nodeId: string) => context.nodes.get(nodeId)?.name ?? nodeId;
+  const errors = Map.groupBy(
+    usage.flatMap(({ nodeId, failingRoutes = [], atMs = 0 }) =>
+      failingRoutes.map((it) => ({ ...it, nodeId, atMs: atMs - it.ageMs })),
+    ),
+    ({ serviceName }) => serviceName,
+  );
+  const restarted = usage.find(({ isRecounting }) => isRecounting);
+  const [servedAtMs, startedAtMs] = [new Map<string, number>(), new Map<string, number>()];
+  const raise = (times: Map<string, number>, key: string, atMs: number) =>
+    times.set(key, Math.max(times.get(key) ?? 0, atMs));
+  // Any service of the stack may be the route's backend.
+  const groupOf = ({ service }: ServiceTasks) => service.stack ?? service.id;
+  if (errors.size > 0) {
+    for (const { servedRoutes = [], atMs = 0 } of usage)
+      for (const { route, ageMs } of servedRoutes) raise(servedAtMs, route, atMs - ageMs);
+    for (const tasks of sorted.values().filter(({ service }) => !service.job))
+      for (const atMs of startsOf(tasks)) raise(startedAtMs, groupOf(tasks), atMs);
+  }
+  for (const tasks of sorted.values()) {
+    const { service } = tasks;
+    const id = routeAlertId(service.id);
+    const isFiring = wasRoot(context, id);
+    if (service.wanted === 0 || !(isFiring || errors.has(service.name))) continue;
+    // Errors from before the oldest running task may belong to an outage that has ended. A restart ends no alert.
+    const upSinceMs = isFiring ? 0 : startsOf(tasks).reduce((a, b) => Math.min(a, b), Infinity);
+    const failing = errors.get(service.name)?.find(({ route, atMs, ageMs }) => {
+      const hopeAtMs = Math.max(servedAtMs.get(route) ?? 0, startedAtMs.get(groupOf(tasks)) ?? 0);
+      return atMs >= upSinceMs && (ageMs < ERRORS_FRESH_MS || atMs >= hopeAtMs);
+    });
+    const reason = failing
+      ? `On ${nameOf(failing.nodeId)}, the last ${failing.errorCount} requests to ${failing.route} got a server error`
+      : isFiring &&
+        restarted &&
+        `The agent on ${nameOf(restarted.nodeId)} has restarted, and is counting responses again`;
+    if (!reason) continue;
+    addFinding(context, {
+      id,
+      subject: serviceSubject(service),
+      kind: "service-unavailable",
+      severity: "critical",
+      title: `A route of ${service.name} answers only with errors`,
+      reason,
+      remedy: `Run "docker service logs ${service.name}". The alert ends once a request succeeds`,
+      causeIds: [serviceAlertId(service.id)],
+    });
+  }
+}
