@@ -114,11 +114,11 @@ export function laterCopyText(
       const isLeft = stale ? stale.reason === "moved" : entry.hasLeft && !entry.isAccepted;
       // A move's source also outranks a snapshot from before its history began.
       const own = view.volume(volumeId({ nodeId, name }));
+      const saved = dataOf(snapshot, name);
       const isSource =
         stale &&
         continues(own?.data, copy.data) &&
-        !own?.lastBackup &&
-        dataOf(snapshot, name)?.id !== copy.data?.id;
+        (saved ? saved.id !== copy.data?.id : !own?.lastBackup);
       return isLeft && !loss && (isSource || holds(copy, snapshot));
     }
     if (loss === "other")

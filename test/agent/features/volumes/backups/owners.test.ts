@@ -813,6 +813,32 @@ test.each<[string, { isOld?: true; user?: string; own?: object }, string]>([
   ]);
 });
 
+test("--all names the source of a move whose history began after the snapshot", async () => {
+  const cluster = aBackupCluster({ replicas: 1, labels: { "shoal.stateful": "true" } });
+  await cluster.backUp();
+  cluster.addCopy("n2", []);
+  const stale = { reason: "moved", movedTo: "host-n1" } as const;
+  const source = {
+    users: [{ serviceName: "db", slot: 1 }],
+    stale,
+    data: { id: "accepted", epoch: 8 },
+  };
+  cluster.apply([
+    { type: "update", table: "volume", id: "n2.data", set: source },
+    {
+      type: "update",
+      table: "volume",
+      id: "n1.data",
+      set: { data: { id: "accepted", epoch: 9 } },
+      unset: ["lastBackup"],
+    },
+  ]);
+  cluster.setState("n1", "down");
+  expect((await cluster.restore(ALL)).problems).toEqual([
+    expect.stringContaining("host-n2 --force"),
+  ]);
+});
+
 test("--all does not overwrite a disk that has come back with the saved data", async () => {
   const cluster = aBackupCluster({ replicas: 1, labels: { "shoal.stateful": "true" } });
   await cluster.backUp();
