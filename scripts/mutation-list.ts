@@ -517,8 +517,8 @@ export const MUTATIONS: readonly Mutation[] = [
     simulator: "cluster",
     profile: "operator",
     file: "core/inventory/usage.ts",
-    find: "return isWriter && ",
-    replace: "return !isWriter && ",
+    find: "(isWriter || missesWriter)",
+    replace: "(!isWriter || missesWriter)",
   },
   {
     name: "data: retention ignores the data",

@@ -80,7 +80,7 @@ export function planMarker(
 
 /** The copy that was left may be on a node that is down, or be deleted, when its own marker is needed. */
 function lacksData({ view, edits }: MarkerInput, own: VolumeRecord, user: VolumeUser): boolean {
-  if (user.hasLeft ?? own.stale) return false;
+  if (user.hasLeft ?? user.isReader ?? own.stale) return false;
   return edits.copies(own.name).some((left) => {
     const entry = entryOf(left, user);
     return entry !== undefined && hasLeftData(view, entry, left, own);

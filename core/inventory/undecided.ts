@@ -120,17 +120,16 @@ export function findUndecided(
       const service = view.serviceByName(user.serviceName);
       const pin = service?.slots?.[user.slot];
       const isPinned = pin?.nodeId === copy.nodeId;
-      if (
-        !service ||
-        !(isPinned || (user.hasLeft && !copy.stale)) ||
-        !isWanted(service, user.slot, copy)
-      )
-        continue;
+      if (!service || !isWanted(service, user.slot, copy)) continue;
       const isOwn = ({ users }: Volume) =>
         users.some((it) => !it.hasLeft && userKey(it) === userKey(user));
       const own = usable.find((it) => it.name === copy.name && isOwn(it));
       const id = `${service.id}/${copy.id}`;
+      const isHeld = () =>
+        tasksInSlot(view, service.id, user.slot).filter(shouldRun).some(isUnschedulable);
       if (copy.stale) {
+        // A slot without a pin waits too, if this copy may be its newest.
+        if (!isPinned && (pin !== undefined || own || user.hasLeft || !isHeld())) continue;
         const { text, fix } = staleObstacle(copy, own);
         found.set(id, { id, service, isWaiting: true, text, fix });
       } else if (own && user.hasLeft && !pin?.mayLackData && !mayShareStorage(own, copy)) {
@@ -145,8 +144,7 @@ export function findUndecided(
           (it) => it.nodeId === copy.nodeId && isOwn(it) && isMounting(view, user, it),
         );
         if (!isPinned && !isBlocked && (pin !== undefined || !hasDataHere)) continue;
-        const tasks = tasksInSlot(view, service.id, user.slot).filter(shouldRun);
-        if (!tasks.some(isUnschedulable)) continue;
+        if (!isHeld()) continue;
         found.set(id, {
           id,
           service,

@@ -1,4 +1,5 @@
 /** Determines whether a copy of a volume is still needed. */
+import { hasWriter, isUnwritten } from "../volumes/readers.ts";
 import type { UnixMs } from "../ids.ts";
 import type { ObjectMeta } from "../objects/object-meta.ts";
 import type { Service } from "../objects/service.ts";
@@ -19,7 +20,7 @@ export function currentUsers(view: UserView, volume: Volume): VolumeUser[] {
 
 type Copy = Omit<Volume, keyof ObjectMeta>;
 
-/** Reports whether `user`, an entry of `left`, now writes to `own` instead, without a user's decision. */
+/** Reports whether `user`, an entry of `left`, now uses `own` instead, without a user's decision. */
 export function hasLeftData(view: UserView, user: VolumeUser, left: Copy, own: Copy): boolean {
   const service = user.hasLeft && !user.isAccepted && view.serviceByName(user.serviceName);
   if (!service || left.stale?.reason === "moved" || followsOthers(service, left)) return false;
@@ -27,7 +28,14 @@ export function hasLeftData(view: UserView, user: VolumeUser, left: Copy, own: C
   const isWriter = mounts.some((it) => it.name === left.name && it.isWritable);
   // The target of an unfinished move has nothing that its source lacks.
   const isPart = left.stale?.reason === "incomplete" && left.data && left.data.id === own.data?.id;
-  return isWriter && view.node(own.nodeId) !== undefined && !isPart && !mayShareStorage(left, own);
+  const missesWriter =
+    mounts.some((it) => it.name === left.name) && isUnwritten(own) && hasWriter(view, left);
+  return (
+    (isWriter || missesWriter) &&
+    view.node(own.nodeId) !== undefined &&
+    !isPart &&
+    !mayShareStorage(left, own)
+  );
 }
 
 /**

@@ -216,6 +216,8 @@ export type TaskStatus = {
  * on that port as its route needs. If not, `status` is its server error, and is absent if it speaks another protocol.
  */
 export type PortSeen = { port: string; isOpen: boolean; status?: number; probeId?: string };
+/** A placeholder that matches any listening TCP port. */
+export const ANY_PORT = "any";
 
 export type TaskNetwork = {
   networkId: NetworkId;
@@ -273,6 +275,8 @@ export type Task = ObjectMeta & {
   isPinned?: true;
   /** True if an operation or `shoal slots stop` stopped the task. It is replaced whatever the restart policy says. */
   isSuspended?: true;
+  /** The node with the volume that the task only reads, if it was unavailable. The task moves once it is back. */
+  returnsTo?: NodeId;
   /** The scheduler's warning that the task starts away from its data, or next to another writer. */
   dataNotice?: string;
   /** The volumes that a stateful task's node must find before it starts the task, with or without the managers. */

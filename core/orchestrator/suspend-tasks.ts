@@ -3,6 +3,7 @@
  * is lost, and the tasks of a stopped slot. The orchestrators replace them whatever the restart policy says, and the
  * scheduler keeps the replacements pending for as long as the reason lasts.
  */
+import { returningReaders } from "../volumes/readers.ts";
 import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
 import type { VolumeMount } from "../objects/local-data.ts";
 import { volumeId } from "../objects/volume.ts";
@@ -53,6 +54,7 @@ export const planSuspension: Planner = (input) => {
     }
   }
   for (const task of outrunTasks(view)) suspend(task);
+  for (const task of returningReaders(view)) suspend(task);
   for (const service of view.services()) {
     if (!service.slots) continue;
     for (const task of view.tasksByService(service.id)) {

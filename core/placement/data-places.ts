@@ -1,4 +1,5 @@
 /** Finds the nodes that hold a task's data, from the volume records and the tasks. See core/volumes/DESIGN.md. */
+import { copiesToRejoin } from "../volumes/readers.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import {
   afterFailover,
@@ -284,7 +285,7 @@ export function findDataPlaces(view: ClusterView): DataPlaces {
         .filter(({ kind }) => kind === "own"),
     of: (task) => {
       const order = task.jobIteration === undefined ? SERVICE_ORDER : JOB_ORDER;
-      return volumesOf(task)
+      const ranked = volumesOf(task)
         .flatMap(({ name }) => [
           ...slotPlaces(task, name),
           ...(isChoosing(view, task)
@@ -292,6 +293,17 @@ export function findDataPlaces(view: ClusterView): DataPlaces {
             : foreignPlaces(name, task.serviceName)),
         ])
         .sort((a, b) => order.indexOf(a.kind) - order.indexOf(b.kind));
+      return withWrittenFirst(copiesToRejoin(view, task), ranked);
     },
   };
+}
+
+function withWrittenFirst(written: readonly Volume[], ranked: Place[]): Place[] {
+  const isOwn = (copy: Volume) =>
+    ranked.some((it) => it.kind === "own" && it.nodeId === copy.nodeId);
+  if (written.length === 0 || written.some(isOwn)) return ranked;
+  return [
+    ...written.map(({ name, nodeId }): Place => ({ name, nodeId, kind: "shared" })),
+    ...ranked,
+  ];
 }

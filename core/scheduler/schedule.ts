@@ -10,6 +10,8 @@
  * Cost: O(groups × nodes) to order the nodes, and O(log nodes) per task and rejected node. Source: SwarmKit
  * manager/scheduler/scheduler.go.
  */
+import { hasDataIdentity } from "../store/levels.ts";
+import { nodeToReturnTo } from "../volumes/readers.ts";
 import { findContest } from "../placement/contest.ts";
 import { convergedVersionOf, type Service } from "../objects/service.ts";
 import type { Task } from "../objects/task.ts";
@@ -276,6 +278,7 @@ function assign(draft: Draft, task: Task, info: NodeInfo, message: string): void
   const notice = dataNotice(draft.view, draft.places, task, info.node);
   const expectedVolumes = expectedVolumesOf(draft.view, task, info.node.id);
   const expectedPaths = expectedPathsOf(draft.view, task, info.node.id);
+  const returnsTo = hasDataIdentity(draft.view) && nodeToReturnTo(draft.view, task, info.node.id);
   if (!task.isStandby) draft.places.add(task, info.node.id);
   updateTask(draft, task, {
     nodeId: info.node.id,
@@ -283,6 +286,7 @@ function assign(draft: Draft, task: Task, info: NodeInfo, message: string): void
     ...(notice === undefined ? {} : { dataNotice: notice }),
     ...(expectedVolumes.length > 0 ? { expectedVolumes } : {}),
     ...(expectedPaths && { expectedPaths }),
+    ...(returnsTo && { returnsTo }),
     status: { state: "assigned", atMs: draft.nowMs, message },
   });
 }

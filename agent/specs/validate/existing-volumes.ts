@@ -73,7 +73,7 @@ export function refuseUnwrittenCopy(view: ClusterView, spec: ServiceSpec, servic
     const isOwn = ({ serviceName }: VolumeUser) => serviceName === spec.Name;
     const read = copies.find(
       ({ users }) =>
-        users.some((it) => isOwn(it) && !it.hasLeft) && users.every((it) => it.isReader),
+        users.some((it) => isOwn(it) && !it.hasLeft) && users.every(({ isReader }) => isReader),
     );
     const writerOf = ({ users }: Volume) => users.find((it) => !it.isReader && !it.isAccepted);
     const written = copies.find(writerOf);

@@ -1,4 +1,5 @@
 /** Placement of tasks with local volumes, with all planners running together as on the leader. */
+import { findUndecided } from "../../../core/inventory/undecided.ts";
 import { refuseUnwrittenCopy } from "../../../agent/specs/validate/existing-volumes.ts";
 import { describe, expect, test } from "bun:test";
 import { whyReport } from "../../../agent/api/routes/monitoring/why.ts";
@@ -371,6 +372,30 @@ describe("a replacement task", () => {
     expect(check).toThrow("while db has its data on");
     world.accept(`${world.nodesOf("db")[0]}.data`);
     expect(check).not.toThrow();
+  });
+
+  test("that only reads has an alert while it lacks the writer's data, and returns to that", () => {
+    const world = aWorld();
+    world.apply({
+      type: "update",
+      table: "cluster",
+      id: "cluster",
+      set: { level: IDENTITY_LEVEL },
+    });
+    const reader = withVolume("web", "data");
+    reader.TaskTemplate.ContainerSpec.Mounts = [
+      { Type: "volume", Source: "data", Target: "/data", ReadOnly: true },
+    ];
+    world.create(withVolume("db", "data", { labels: STATEFUL }));
+    world.create(reader);
+    const alerts = () =>
+      findUndecided(world.view, world.view.volumes()).map(({ service }) => service.spec.Name);
+    for (const _outage of [1, 2]) {
+      world.setState("n1", "down");
+      expect([world.nodesOf("web").includes("n2"), alerts()]).toEqual([true, ["web"]]);
+      world.setState("n1", "ready");
+      expect([world.nodesOf("web"), alerts()]).toEqual([["n1"], []]);
+    }
   });
 
   test("may return to a volume that it only reads", () => {

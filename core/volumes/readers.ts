@@ -1,0 +1,68 @@
+/** Keeps a service that only reads a volume with the service that writes to it. See DESIGN.md. */
+import type { NodeId } from "../ids.ts";
+import type { NodeObject } from "../objects/node.ts";
+import type { Task } from "../objects/task.ts";
+import type { Volume } from "../objects/volume.ts";
+import type { ClusterView } from "../store/view.ts";
+import { activeVolumesOf, type VolumeTask, volumesOf, writersOf } from "./task-volumes.ts";
+
+type UserView = Pick<ClusterView, "node" | "serviceByName">;
+type Copy = Pick<Volume, "name" | "nodeId" | "users" | "stale" | "loss" | "hasDevice">;
+
+/** Reports whether the copy exists only because read-only mounts have created it. */
+export const isUnwritten = ({ users, hasDevice }: Copy) =>
+  !hasDevice && users.length > 0 && users.every(({ isReader }) => isReader);
+
+/** Reports whether a replica writes to the copy, or will once it runs again. */
+export function hasWriter(view: UserView, { name, nodeId, users, stale, loss }: Copy): boolean {
+  const node = view.node(nodeId);
+  if (!node || stale || loss) return false;
+  return users.some(({ serviceName, slot, hasLeft }) => {
+    const service = slot > 0 && !hasLeft ? view.serviceByName(serviceName) : undefined;
+    return (
+      service &&
+      activeVolumesOf(service, slot, node).some((it) => it.name === name && it.isWritable)
+    );
+  });
+}
+
+/**
+ * Returns the copies that other services write, and that a task without writable volumes has read before. It has
+ * nothing to lose by returning to them, unless its present copy has data too.
+ */
+export function copiesToRejoin(view: ClusterView, task: VolumeTask): Volume[] {
+  const mounts = volumesOf(task);
+  if (task.slot === 0 || mounts.some(({ isWritable }) => isWritable)) return [];
+  const entryOf = ({ users }: Volume) =>
+    users.find((it) => it.serviceName === task.serviceName && it.slot === task.slot);
+  return mounts.flatMap(({ name }) => {
+    const copies = view
+      .volumesByName(name)
+      .filter((it) => !it.stale && entryOf(it) && !entryOf(it)?.isAccepted);
+    const own = copies.find((it) => !entryOf(it)?.hasLeft);
+    const candidates = own && !isUnwritten(own) ? [own] : copies;
+    return candidates.filter((it) => hasWriter(view, it));
+  });
+}
+
+const isOpen = (node: NodeObject | undefined) =>
+  node?.status.state === "ready" && node.spec.Availability === "active";
+
+/** Returns `Task.returnsTo`. If that node is open but lacks room, returning would restart the task endlessly. */
+export function nodeToReturnTo(view: ClusterView, task: Task, nodeId: NodeId): NodeId | undefined {
+  const nodeIds = copiesToRejoin(view, task).map((it) => it.nodeId);
+  return nodeIds.includes(nodeId) ? undefined : nodeIds.find((id) => !isOpen(view.node(id)));
+}
+
+/** Returns the tasks that can now leave an empty copy for the one that they should read. */
+export function returningReaders(view: ClusterView): Task[] {
+  return view
+    .volumes()
+    .filter(isUnwritten)
+    .flatMap((copy) => writersOf(view, copy))
+    .filter(
+      (task) =>
+        isOpen(view.node(task.returnsTo ?? "")) &&
+        copiesToRejoin(view, task).some(({ nodeId }) => nodeId === task.returnsTo),
+    );
+}
