@@ -77,7 +77,7 @@ export type OverviewService = {
     remedy: string;
     isDown: boolean;
     isUncertain?: true;
-    isPublished?: true;
+    isUnrouted?: true;
   };
   /** Present unless the tasks run as desired and get their traffic. It is the reason, if one is known. */
   notServing?: string;

@@ -1,6 +1,6 @@
 /** The definition of a crash loop, which the manager applies to the task history and a client to a list of failures. */
 import { activeSpecsOf, isJob, type Service } from "../../core/objects/service.ts";
-import type { Task } from "../../core/objects/task.ts";
+import { hasFinished, SERVER_RUN_MS_MIN, type Task } from "../../core/objects/task.ts";
 import { countsAsAttempt } from "../../core/placement/may-restart.ts";
 import { restartDelayMs, type Slot } from "../../core/placement/slot.ts";
 import { isSameTemplate } from "../../core/placement/task-dirty.ts";
@@ -55,6 +55,11 @@ export function isPeriodic({ spec }: Service): boolean {
   return restartDelayMs(spec.TaskTemplate.RestartPolicy) >= PERIODIC_DELAY_MS;
 }
 
+/** Queue workers commonly exit with 0 after a number of jobs, and rely on being restarted. */
+const hasRecycled = (task: Task) =>
+  hasFinished(task) &&
+  task.status.atMs - (task.startAfterMs ?? task.createdAtMs) >= SERVER_RUN_MS_MIN;
+
 export function exitTimesOf(
   service: Service,
   slot: Slot,
@@ -64,7 +69,8 @@ export function exitTimesOf(
   const isSuccess = ({ status }: Task) => status.state === "complete";
   if (isJob(service.spec) && tasks.some(isSuccess)) return [];
   const exits = tasks.filter(
-    (task) => countsAsAttempt(task) && !(isSuccess(task) && isPeriodic(service)),
+    (task) =>
+      countsAsAttempt(task) && !(isSuccess(task) && isPeriodic(service)) && !hasRecycled(task),
   );
   // The newest task remembers the failures that a short task history has already dropped.
   const inherited = tasks.at(-1)?.recentFailures ?? [];

@@ -24,6 +24,7 @@ import {
   serviceStatus,
 } from "../../core/placement/service-status.ts";
 import {
+  findBackendProblem,
   findPortProblem,
   findRouteProblem,
   isReady,
@@ -93,7 +94,7 @@ export type ServiceVerdict = {
   lastFailure?: { text: string; atMs: UnixMs };
 };
 
-export type VerdictView = RouteView & Pick<ClusterView, "network" | "networks">;
+export type VerdictView = RouteView & Pick<ClusterView, "network" | "networks" | "services">;
 type TaskVerdict = Omit<ServiceVerdict, "isServing"> & { isFull?: boolean };
 
 /** A failure counts for this long, because a task that keeps crashing also runs for a moment each time. */
@@ -102,7 +103,10 @@ const RECENT_FAILURE_MS = 30_000;
 export function judgeService(view: VerdictView, service: Service): ServiceVerdict {
   const tasks = view.tasksByService(service.id);
   const { isFull, ...status } = statusOfTasks(view, service);
-  const route = findRouteProblem(view, service) ?? findPortProblem(view, service);
+  const route =
+    findRouteProblem(view, service) ??
+    findPortProblem(view, service) ??
+    findBackendProblem(view, service);
   const networkProblem = findNetworkProblem(view, tasks);
   const obstacle = route?.isCertain ? route.text : (networkProblem ?? route?.text);
   const hasConflict = tasks.some((task) => shouldRun(task) && hasSwarmConflict(task.status));

@@ -1,4 +1,5 @@
 /** Judges whether a service's routes reach its tasks. Deployments, alerts and `shoal why` all use this verdict. */
+import { dependenciesOf } from "../objects/start-order.ts";
 import { ROUTE_LABELS } from "../ingress/labels.ts";
 import {
   answerOf,
@@ -12,7 +13,7 @@ import type { Route } from "../objects/ingress.ts";
 import { LISTEN_LABEL, listenMsOf } from "../objects/listen.ts";
 import { mayServe } from "../objects/node.ts";
 import type { Service } from "../objects/service.ts";
-import { isTaskAlive, type Task } from "../objects/task.ts";
+import { ANY_PORT, isTaskAlive, type Task } from "../objects/task.ts";
 import { clusterLevel, nodeLevel, READINESS_LEVEL } from "../store/levels.ts";
 import type { ClusterView, TaskView } from "../store/view.ts";
 import { shouldRun } from "./slot.ts";
@@ -34,8 +35,8 @@ export type RouteProblem = RouteFault & {
   isCertain: boolean;
   /** True if no task is known to serve one of the routes. */
   isDown: boolean;
-  /** True if the problem is that of a published port instead of a route. */
-  isPublished?: true;
+  /** True if the problem is that of a port without a route. */
+  isUnrouted?: true;
 };
 
 /** The proxy itself sends these if a task hangs up, accepts no connection or hangs. */
@@ -58,7 +59,7 @@ export function faultOf(task: Task, target: Route): RouteFault | undefined {
     };
   return {
     text: `answers GET ${host}${path} only with status ${status}${SILENT_STATUSES.includes(status) ? ", or not at all" : ""}`,
-    remedy: `see the service's log. If that status is expected, add a health check. ${MORE_TIME}`,
+    remedy: `see the service's log. If that is expected, set ${LISTEN_LABEL}=none. ${MORE_TIME}`,
     mayRecover: true,
   };
 }
@@ -115,35 +116,79 @@ export function findRouteProblem(view: RouteView, service: Service): RouteProble
   return { text, remedy, taskId: task.id, isCertain: false, isDown: isOnlyCause };
 }
 
-/** Finds a task that listens on none of its published ports, although an earlier one did. */
+/** Returns the published ports on which the task does not listen, although earlier tasks did. */
+function lostPortsOf(task: Task): number[] {
+  const ports = (task.ports ?? []).flatMap((it) => (it.Protocol === "tcp" ? it.TargetPort : []));
+  const before = (task.portsSeenBefore ?? []).flatMap((it) =>
+    it.isOpen || it.wasOpen ? it.port : [],
+  );
+  const closed = ports.filter((port) => isListening(task, port) === false);
+  const isSilent = !task.status.portsSeen?.some(({ isOpen }) => isOpen);
+  if (isSilent && closed.length === ports.length && before.some((it) => it.endsWith("/tcp")))
+    return closed;
+  // A range, such as that of FTP, has ports that are open only on demand.
+  const has = (...list: number[]) => list.every((port) => ports.includes(port));
+  const isInRange = (port: number) =>
+    has(port - 2, port - 1) || has(port - 1, port + 1) || has(port + 1, port + 2);
+  return closed.filter((port) => before.includes(`${port}/tcp`) && !isInRange(port));
+}
+
+/** Finds a published port that worked before, and on which no up-to-date task listens. */
 export function findPortProblem(view: RouteView, service: Service): RouteProblem | undefined {
   if (!service.spec.EndpointSpec?.Ports?.length || listenMsOf(service.spec.Labels ?? {}) === 0)
     return undefined;
-  const lostPortOf = (task: Task) => {
-    const ports = (task.ports ?? []).flatMap((it) => (it.Protocol === "tcp" ? it.TargetPort : []));
-    const wasOpen = (port: number) =>
-      task.portsSeenBefore?.some((it) => (it.isOpen || it.wasOpen) && it.port === `${port}/tcp`);
-    return ports.every((port) => isListening(task, port) === false)
-      ? ports.find(wasOpen)
-      : undefined;
-  };
   const ready = view.tasksByService(service.id).filter((task) => isReady(view, task));
-  const task = ready.find((it) => it.portsSeenBefore && lostPortOf(it) && !isOutdated(service, it));
+  const current = ready.filter((it) => !isOutdated(service, it));
   // Of several replicas, only the elected one may listen. Those of the old version prove nothing for a canary.
-  const isServed = ready.some(
-    (it) =>
-      !isOutdated(service, it) && it.ports?.some(({ TargetPort }) => isListening(it, TargetPort)),
+  const open = new Set(
+    current.flatMap(
+      ({ status }) => status.portsSeen?.flatMap((it) => (it.isOpen ? it.port : [])) ?? [],
+    ),
   );
-  if (isServed) return undefined;
-  return (
-    task && {
-      text: `a task does not listen on its published port ${lostPortOf(task)}, as an earlier one did`,
-      remedy: `check that the application does not listen only on 127.0.0.1. If the port is no longer used, stop publishing it, or set ${LISTEN_LABEL}=none`,
+  for (const task of current.filter(({ portsSeenBefore }) => portsSeenBefore)) {
+    const lost = lostPortsOf(task);
+    const [port] = lost;
+    if (port === undefined || lost.some((it) => open.has(`${it}/tcp`))) continue;
+    return {
+      text: `a task does not listen on its published port ${port}, although an earlier one served`,
+      remedy: `check the port's number, and that the application does not listen only on 127.0.0.1. If the port is no longer used, stop publishing it, or set ${LISTEN_LABEL}=none`,
       taskId: task.id,
       // Such a task has no deadline for opening its port.
       isCertain: false,
-      isDown: ready.every(lostPortOf),
-      isPublished: true,
+      isDown: ready.every((it) => isListening(it, port) === false),
+      isUnrouted: true,
+    };
+  }
+  return undefined;
+}
+
+/** Finds a backend that no longer listens on any port. Only a dependent service shows that it has to. */
+export function findBackendProblem(
+  view: RouteView & Pick<ClusterView, "services">,
+  service: Service,
+): RouteProblem | undefined {
+  const { Name, Labels = {} } = service.spec;
+  const anyOf = (list: Task["portsSeenBefore"]) => list?.find(({ port }) => port === ANY_PORT);
+  const isSilent = ({ status }: Task) => anyOf(status.portsSeen)?.isOpen === false;
+  const tasks = view.tasksByService(service.id);
+  if (!tasks.some(isSilent) || listenMsOf(Labels) === 0) return undefined;
+  const ready = tasks.filter((task) => isReady(view, task));
+  const current = ready.filter((it) => !isOutdated(service, it));
+  const task = current.find(
+    (it) => anyOf(it.portsSeenBefore)?.isOpen === true || anyOf(it.portsSeenBefore)?.wasOpen,
+  );
+  if (!task || !current.every(isSilent)) return undefined;
+  const client = view
+    .services()
+    .find(({ spec }) => dependenciesOf(spec.Labels).some((it) => it.serviceName === Name));
+  return (
+    client && {
+      text: `a task listens on no port, although an earlier one did and another service depends on it`,
+      remedy: `check that the application does not listen only on 127.0.0.1. If it needs no port, set ${LISTEN_LABEL}=none`,
+      taskId: task.id,
+      isCertain: false,
+      isDown: ready.every(isSilent),
+      isUnrouted: true,
     }
   );
 }

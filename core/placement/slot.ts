@@ -14,7 +14,13 @@ import { engineOutageOf } from "../objects/engine-outage.ts";
 import { replacedAfterMs, stopsAfterMs } from "../objects/when-silent.ts";
 import { NS_PER_MS } from "../objects/object-meta.ts";
 import type { Service } from "../objects/service.ts";
-import { isTaskDead, type RestartPolicy, type Task, taskStateAtLeast } from "../objects/task.ts";
+import {
+  ANY_PORT,
+  isTaskDead,
+  type RestartPolicy,
+  type Task,
+  taskStateAtLeast,
+} from "../objects/task.ts";
 import { failuresUpTo } from "./node-info.ts";
 import type { PlanInput } from "../store/plan.ts";
 import type { ClusterView, TaskView } from "../store/view.ts";
@@ -279,11 +285,11 @@ function failuresIn(slot: Slot, service: Service, nowMs: UnixMs) {
  */
 function portsSeenIn(last: Task | undefined): NonNullable<Task["portsSeenBefore"]> {
   const merged = new Map(last?.portsSeenBefore?.map((seen) => [seen.port, seen]));
-  const published = last?.ports?.map(({ TargetPort }) => `${TargetPort}/tcp`) ?? [];
+  const watched = [ANY_PORT, ...(last?.ports ?? []).map(({ TargetPort }) => `${TargetPort}/tcp`)];
   for (const seen of last?.status.portsSeen ?? []) {
     const { isOpen, wasOpen } = merged.get(seen.port) ?? {};
-    // Otherwise a second task that leaves a published port closed would end the outage's alert.
-    const isLost = !seen.isOpen && (isOpen === true || wasOpen) && published.includes(seen.port);
+    // Otherwise a second task that leaves such a port closed would end the outage's alert.
+    const isLost = !seen.isOpen && (isOpen === true || wasOpen) && watched.includes(seen.port);
     merged.set(seen.port, isLost ? { ...seen, wasOpen: true } : seen);
   }
   return [...merged.values()].slice(-PORTS_SEEN_MAX);

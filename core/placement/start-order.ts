@@ -48,7 +48,8 @@ export function dependencyWaitOf(view: ClusterView, service: Service): Wait | un
   for (const dependency of dependencies) {
     const required = view.serviceByName(dependency.serviceName);
     const unmet = required
-      ? unmetCondition(view, dependency, required, isFirst)
+      ? (unmetCondition(view, dependency, required, isFirst) ??
+        failedUpdateOf(view, required, service))
       : missingDependency(dependency, isFirst);
     if (unmet) return { isFirstStart: isFirst, needsUserAction: false, ...unmet };
   }
@@ -71,6 +72,23 @@ function hasCurrentSpec(view: ClusterView, service: Service, task: Task): boolea
 }
 
 type UnmetCondition = Pick<Wait, "message" | "isUnsatisfiable"> & { needsUserAction?: boolean };
+
+/** The new version of a service may need that of its dependency, if one deployment has brought both. */
+function failedUpdateOf(
+  view: ClusterView,
+  required: Service,
+  { specVersion }: Service,
+): UnmetCondition | undefined {
+  if (required.specVersion !== specVersion || required.updateStatus?.state !== "paused")
+    return undefined;
+  const hasFailed = view
+    .tasksByService(required.id)
+    .some(
+      (task) =>
+        task.specVersion === specVersion && ["failed", "rejected"].includes(task.status.state),
+    );
+  return hasFailed ? { message: waitsForUpdate(required.spec.Name) } : undefined;
+}
 
 function missingDependency(
   { serviceName }: Dependency,

@@ -1,6 +1,6 @@
 /**
- * Probes the routes of the tasks that listen on their ports. A task with a health check is only asked whether it speaks
- * the route's protocol. Any other is asked again every minute, because nothing else would notice its server errors.
+ * Probes the routes of the tasks that listen on their ports, at first and then every minute. A task with a health check
+ * may answer with any status, but has to speak the route's protocol and must not hang.
  */
 import type { UnixMs } from "../../../core/ids.ts";
 import { routeName } from "../../../core/ingress/labels.ts";
@@ -13,8 +13,8 @@ import type { ObservedContainer, RouteAnswer } from "./observed.ts";
 import type { ProbeRoute, RouteFault } from "./probe-route.ts";
 
 const PERIOD_MS = 60_000;
-/** With a health check, silence is no fault, and must not delay the task for long. */
-const TIMEOUT_MS = { unchecked: 20_000, checked: 1_500 };
+/** With a health check, silence in the first probe is no fault, and must not delay the task for long. */
+const TIMEOUT_MS = { full: 20_000, brief: 1_500 };
 /** A fault is checked again after this share of its duration. */
 const RETRY = { share: 0.15, msMin: 200, msMax: 10_000 };
 
@@ -26,6 +26,8 @@ type Probe = {
   /** Absent until the first probe has ended. */
   last?: { atMs: UnixMs; fault?: RouteFault & { sinceMs: UnixMs } };
   isRunning?: boolean;
+  /** True once any probe of this process has ended. */
+  isRepeat?: boolean;
 };
 
 type AnswerDeps = { probeRoute: ProbeRoute; nowMs(): UnixMs; wake(): void };
@@ -34,16 +36,15 @@ export function createAnswerWatch({ probeRoute, nowMs, wake }: AnswerDeps) {
   let probes = new Map<string, Probe>();
   const run = async (probe: Probe, address: string, target: Route, hasCheck: boolean) => {
     probe.isRunning = true;
-    const found = await probeRoute(
-      address,
-      target,
-      hasCheck ? TIMEOUT_MS.checked : TIMEOUT_MS.unchecked,
-    );
+    const isBrief = hasCheck && !probe.isRepeat;
+    const found = await probeRoute(address, target, isBrief ? TIMEOUT_MS.brief : TIMEOUT_MS.full);
     const atMs = nowMs();
     const { sinceMs = atMs } = probe.last?.fault ?? {};
-    const isFault = found !== undefined && !(hasCheck && found.status !== undefined);
+    const isExcused = hasCheck && found?.status !== undefined && (isBrief || !found.isHung);
+    const isFault = found !== undefined && !isExcused;
     probe.last = { atMs, ...(isFault && { fault: { ...found, sinceMs } }) };
     probe.isRunning = false;
+    probe.isRepeat = true;
     probe.isNew &&= isFault;
     wake();
   };
@@ -73,7 +74,7 @@ export function createAnswerWatch({ probeRoute, nowMs, wake }: AnswerDeps) {
           probeFor(probes.get(id), routeName(target), task?.probeId),
         );
         const hasCheck = container.health !== undefined;
-        if (task && shouldRun(task) && isDue(probe, nowMs(), hasCheck))
+        if (task && shouldRun(task) && isDue(probe, nowMs()))
           void run(probe, address, target, hasCheck);
         const { isNew, last } = probe;
         const fault = last?.fault && {
@@ -90,15 +91,15 @@ export function createAnswerWatch({ probeRoute, nowMs, wake }: AnswerDeps) {
 
 function probeFor(known: Probe | undefined, route: string, probeId: string | undefined): Probe {
   if (known?.route !== route) return { route, probeId, isNew: known !== undefined };
-  return known.probeId === probeId ? known : { route, probeId, isNew: known.isNew };
+  return known.probeId === probeId ? known : { route, probeId, isNew: known.isNew, isRepeat: true };
 }
 
 /** The port watch wakes the reconciler often enough. */
-function isDue({ last, isRunning }: Probe, nowMs: UnixMs, isOnce: boolean): boolean {
+function isDue({ last, isRunning }: Probe, nowMs: UnixMs): boolean {
   if (isRunning || !last) return !isRunning;
   const { atMs, fault } = last;
   const waitedMs = Math.abs(nowMs - atMs);
-  if (!fault) return !isOnce && waitedMs >= PERIOD_MS;
+  if (!fault) return waitedMs >= PERIOD_MS;
   const retryMs = Math.max(RETRY.msMin, RETRY.share * (atMs - fault.sinceMs));
   return waitedMs >= Math.min(retryMs, RETRY.msMax);
 }

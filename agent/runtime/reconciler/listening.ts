@@ -18,7 +18,7 @@
  */
 import type { UnixMs } from "../../../core/ids.ts";
 import { listenMsOf } from "../../../core/objects/listen.ts";
-import type { PortSeen, Task } from "../../../core/objects/task.ts";
+import { ANY_PORT, type PortSeen, type Task } from "../../../core/objects/task.ts";
 import type { ObservedContainer } from "./observed.ts";
 import { targetKey, targetsOf } from "../../../core/ingress/ports.ts";
 
@@ -37,20 +37,18 @@ const OTHER_PROTOCOL_MS = 20_000;
 const FAILING_MS = 45_000;
 /** The maximum number of ports checked for a service that publishes a large range, such as for VoIP or FTP. */
 const PORTS_MAX = 16;
-/** A placeholder that matches any listening TCP port. */
-export const ANY_PORT = "any";
 /** Networks without service discovery. A task that is only on these networks is not expected to listen. */
 const PLAIN_NETWORKS = ["bridge", "none"];
 
-/** Returns the ports that the task should listen on. A health check leaves only those of its routes. */
+/** Returns the ports that the task should listen on. */
 export function awaitedPorts(task: Task, container: ObservedContainer): string[] {
   const isJob = task.jobIteration !== undefined;
   if (isJob || container.pid === 0) return [];
   // With host networking, the task's sockets cannot be told apart from those of other processes.
   if (container.dockerNetworks.includes("host")) return [];
   const [served, routed] = [task.ports ?? [], routedPorts(task)];
-  if (container.health !== undefined) return routed;
   if (served.length + routed.length === 0) {
+    if (container.health !== undefined) return [];
     const isDiscoverable = container.dockerNetworks.some((name) => !PLAIN_NETWORKS.includes(name));
     return isDiscoverable ? [ANY_PORT] : [];
   }
@@ -84,7 +82,10 @@ export function listenWait(
   const closed = awaitedPorts(task, container).filter((port) => !isOpen(port, openPorts));
   const unanswered = probedTargets(task, container).filter((key) => !passes(container, key));
   const ports = [...closed, ...unanswered];
-  const remainingMs = Math.max(0, ...ports.map((port) => waitMs(task, port) - elapsedMs));
+  const remainingMs = Math.max(
+    0,
+    ...ports.map((port) => waitMs(task, container, port) - elapsedMs),
+  );
   return remainingMs > 0 ? { ports, untilMs: nowMs + remainingMs } : undefined;
 }
 
@@ -102,14 +103,25 @@ export function sinceStartMs({ startedAtMs = 0 }: ObservedContainer, nowMs: Unix
   return Math.abs(nowMs - startedAtMs);
 }
 
-function waitMs(task: Task, port: string): number {
+function waitMs(task: Task, container: ObservedContainer, port: string): number {
   const isRouted = [...routedPorts(task), ...targetsOf(task).map(targetKey)].includes(port);
   if (task.mustListen && isRouted) return Number.POSITIVE_INFINITY;
   const configuredMs = listenMsOf(task.serviceLabels);
-  if (configuredMs !== undefined) return configuredMs;
   const before = task.portsSeenBefore?.find((seen) => seen.port === port);
+  const isOpenTcp = (it: PortSeen) => it.isOpen && it.port.endsWith("/tcp");
+  // A mistyped target port replaces one that worked.
+  const isReplacement =
+    !before &&
+    port.endsWith("/tcp") &&
+    !isRouted &&
+    task.portsSeenBefore?.some(isOpenTcp) &&
+    !awaitedPorts(task, container).some((it) => container.openPorts?.includes(it));
+  const isExpected = isReplacement === true || (before?.isOpen && !port.endsWith("/udp"));
+  // A health check may ask on loopback, but says enough about a port that has never worked.
+  if (container.health !== undefined && !isRouted && !isExpected) return 0;
+  if (configuredMs !== undefined) return configuredMs;
   if (before?.isOpen === false) return 0;
-  if (before?.isOpen && !port.endsWith("/udp")) return EXPECTED_PORT_WAIT_MS;
+  if (isExpected) return EXPECTED_PORT_WAIT_MS;
   return port === ANY_PORT ? ANY_PORT_WAIT_MS : UNKNOWN_PORT_WAIT_MS;
 }
 

@@ -14,18 +14,21 @@ const HANDSHAKE_MS = 1_500;
 const SERVER_ERRORS = [500, BAD_GATEWAY, UNAVAILABLE, GATEWAY_TIMEOUT];
 
 /** `status` is what a client would get, and is absent if the task speaks another protocol. */
-export type RouteFault = { status?: number };
+export type RouteFault = { status?: number; isHung?: true };
 export type ProbeRoute = (
   address: string,
   route: Route,
   timeoutMs: number,
 ) => Promise<RouteFault | undefined>;
 
+const silence = (status: number): RouteFault =>
+  status === GATEWAY_TIMEOUT ? { status, isHung: true } : { status };
+
 export const probeRoute: ProbeRoute = async (address, route, timeoutMs) => {
   const { path, port, protocol, tls } = route;
   if (protocol === "h2c") {
     const head = await exchange({ host: address, port }, H2_PREFACE, timeoutMs);
-    if (typeof head === "number") return { status: head };
+    if (typeof head === "number") return silence(head);
     return head.charCodeAt(3) === H2_SETTINGS_TYPE ? undefined : {};
   }
   const host = route.host.replace("*", "www");
@@ -40,7 +43,7 @@ export const probeRoute: ProbeRoute = async (address, route, timeoutMs) => {
   const ask = async (method: string): Promise<RouteFault | undefined> => {
     const request = `${method} ${path} HTTP/1.1\r\n${fields}\r\n\r\n`;
     const head = await exchange({ host: address, port }, request, timeoutMs);
-    if (typeof head === "number" || head === "") return { status: head || BAD_GATEWAY };
+    if (typeof head === "number" || head === "") return silence(head || BAD_GATEWAY);
     const status = Number(/^HTTP\/\d\.\d (\d{3})/.exec(head)?.[1]);
     // nginx, Apache and Go answer plain HTTP on a TLS port in this way.
     if (status === BAD_REQUEST && (await speaksTls(address, port, host).catch(() => false)))

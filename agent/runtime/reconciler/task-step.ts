@@ -22,10 +22,11 @@ import type { AssignedTask } from "../../../core/dispatcher/assignment.ts";
 import type { UnixMs } from "../../../core/ids.ts";
 import { unreachable } from "../../../core/assert.ts";
 import {
+  ANY_PORT,
   hasListened,
-  SERVER_RUN_MS_MIN,
   isTaskDead,
   memoryLimitText,
+  SERVER_RUN_MS_MIN,
   type Task,
   TASK_STATE_ORDER,
   taskName,
@@ -33,7 +34,7 @@ import {
 } from "../../../core/objects/task.ts";
 import { STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
 import { reportsHostname } from "../../../core/objects/task-hostnames.ts";
-import { ANY_PORT, listenWait, portsSeen } from "./listening.ts";
+import { listenWait, portsSeen } from "./listening.ts";
 import type { TaskRecord } from "./local-store.ts";
 import type { ObservedContainer } from "./observed.ts";
 import { isRestartPending, jobRunEnded, planLocalRestart } from "./local-restart.ts";

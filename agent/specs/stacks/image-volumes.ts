@@ -73,7 +73,7 @@ export function withImageVolumes(
     const way = repeats === undefined ? "list the path alone under volumes" : "add --force";
     if (oldNode)
       throw refusal(
-        `Cannot keep the data at ${paths} of service ${spec.Name}, where its image declares a volume: first upgrade node ${oldNode} and all managers, or, to discard that data, ${way}`,
+        `Cannot keep the data at ${paths} of service ${spec.Name}, where its image declares a volume: first upgrade node ${oldNode} and all managers and wait for feature level 4, or, to discard that data, ${way}`,
       );
     if (before && !deployment.mayLeaveData) refuseOlderData(view, before, result, added);
     for (const { Source, Target } of before?.spec.TaskTemplate.ContainerSpec.Mounts ?? []) {

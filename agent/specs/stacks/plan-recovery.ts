@@ -1,4 +1,5 @@
 /** Plans what a rollback or a retry does differently from an ordinary deployment. */
+import { isOutdated } from "../../../core/placement/task-dirty.ts";
 import { hadAnonymousVolumes } from "./left-data.ts";
 import { referencesOf } from "../../../core/objects/project-files.ts";
 import { refusal } from "../../../core/errors.ts";
@@ -123,9 +124,11 @@ function rerunReason({ scratch, deployment }: Draft, stack: Stack | undefined, s
   const isProject =
     deployment.model.keepsReplicas && deployment.repeats === undefined && !deployment.base;
   const isWatched = stack?.revisions.at(-1)?.outcome === "deploying";
-  return isProject && !isWatched && state === "completed" && !isJob(service.spec)
-    ? "exited"
-    : undefined;
+  if (!isProject || isWatched || state !== "completed") return undefined;
+  if (!isJob(service.spec)) return "exited";
+  // A rollback restores a job's definition without running it.
+  const run = lastRun(service, scratch.view.tasksByService(service.id));
+  return run.some((task) => isOutdated(service, task)) ? "last run as another version" : undefined;
 }
 
 /** Restores a service as it ran before the unfinished deployment if that is known, or else as in its revision. */

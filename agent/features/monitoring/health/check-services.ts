@@ -88,7 +88,7 @@ function checkRoute(
     kind: "service-unavailable",
     severity: closedRoute.isDown ? "critical" : "warning",
     title: closedRoute.isDown
-      ? `No task of ${name} serves its ${closedRoute.isPublished ? "published ports" : "route"}`
+      ? `No task of ${name} serves its ${closedRoute.isUnrouted ? "ports" : "route"}`
       : `A task of ${name} does not serve its route`,
     reason: capitalize(closedRoute.text),
     remedy: capitalize(closedRoute.remedy),
@@ -140,6 +140,8 @@ function checkUpdate(tasks: ServiceTasks, nowMs: number): ServiceProblem | undef
   const { service, all, failures, starting, failedNode } = tasks;
   const { name, update, running, stack } = service;
   if (!update || update.state.endsWith("completed") || update.isAwaitingPromotion) return undefined;
+  // The exit of a one-off service pauses its update, although it has completed.
+  if (running === 0 && service.idle && service.notServing === undefined) return undefined;
   const noun = update.state.startsWith("rollback") ? "rollback" : "update";
   const rollback =
     stack === undefined ? `docker service rollback ${name}` : `shoal stack rollback ${stack}`;

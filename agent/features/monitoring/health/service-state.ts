@@ -69,8 +69,8 @@ export function createServiceReader(
   };
 }
 
-const summarizeRoute = ({ text, remedy, isDown, isCertain, isPublished }: RouteProblem) => ({
-  ...(isPublished && { isPublished }),
+const summarizeRoute = ({ text, remedy, isDown, isCertain, isUnrouted }: RouteProblem) => ({
+  ...(isUnrouted && { isUnrouted }),
   text,
   remedy,
   isDown,

@@ -516,3 +516,19 @@ test("a second reader does not make an empty copy count as data", () => {
   deploy({ db: dbOnN1(":ro"), up: upOn("n2"), reader });
   expect(() => deploy({ db: dbOnN1(""), reader })).toThrow("while s_up has its data on host-n2");
 });
+
+test("a job whose definition a rollback has restored runs with the next deployment, and only then", () => {
+  const version = (job: string, image: string) => ({
+    assets: { image: job },
+    web: { image, depends_on: { assets: { condition: "service_completed_successfully" } } },
+  });
+  const runCount = () => s.started.filter((it) => it === "done:1").length;
+  deploy(version("done:1", "ok:1"));
+  deploy(version("done:2", "crash:1"));
+  const counts = [runCount()];
+  for (const _attempt of [1, 2]) {
+    deploy(version("done:1", "ok:1"));
+    counts.push(runCount());
+  }
+  expect(counts).toEqual([1, 2, 2]);
+});

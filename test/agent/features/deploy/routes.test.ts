@@ -304,7 +304,7 @@ test("a version that no longer listens on its published port fails, and has an a
   const { firing } = assessHealth({ overview }, s.nowMs() + 300_000, history);
   expect([alerts(), [...firing.values()][0]?.alert.title]).toEqual([
     [],
-    "No task of web serves its published ports",
+    "No task of web serves its ports",
   ]);
   for (const _replacement of [1, 2]) {
     s.stopTasks("web");
@@ -362,4 +362,86 @@ test("one run that hung does not fail all later versions of a stateful one-off s
     s.run(30);
   }
   expect(s.outcomes()).toBe("converged failed converged");
+});
+
+test.each<[string, [string, number[]], [string, number[]], string]>([
+  ["a mistyped target port", ["listens:3000", [3000]], ["listens:3000", [300]], "failed"],
+  ["one of two ports", ["listens:3000", [3000, 9000]], ["listens:9000", [3000, 9000]], "failed"],
+  ["a health check", ["checked:3000", [3000]], ["checked:4000", [3000]], "failed"],
+  [
+    "a range",
+    ["listens:3000", [3000, 3001, 3002]],
+    ["listens:3001", [3000, 3001, 3002]],
+    "converged",
+  ],
+  [
+    "a port that changes with the program",
+    ["checked:3000", [3000]],
+    ["checked:4000", [4000]],
+    "converged",
+  ],
+  ["a port that has never worked", ["checked:1", [3000]], ["checked:2", [3000]], "converged"],
+])("the verdict on published ports with %s", (_title, first, second, outcome) => {
+  const { s } = start();
+  for (const [image, ports] of [first, second]) {
+    const Ports = ports.map(
+      (TargetPort, at) =>
+        ({
+          Protocol: "tcp",
+          TargetPort,
+          PublishedPort: 8080 + at,
+          PublishMode: "ingress",
+        }) as const,
+    );
+    s.deploy([{ ...service("web", image), EndpointSpec: { Ports } }], { timeoutMs: 100_000 });
+    s.settle();
+    s.run(40);
+  }
+  expect(s.outcomes()).toBe(`converged ${outcome}`);
+});
+
+test("the update of a one-off service raises no alert", () => {
+  const { s, alerts } = start();
+  for (const image of ["done:0", "done:1"]) {
+    s.deploy([service("init", image, { restart: { Condition: "none" } })]);
+    s.settle();
+    s.run(60);
+  }
+  expect([s.live("init").updateStatus?.state, alerts()]).toEqual(["paused", []]);
+});
+
+test("a service is not updated after the update of its dependency has failed", () => {
+  const { s } = start();
+  const labels = { "shoal.depends-on": "api:healthy" };
+  for (const [api, image] of [
+    ["ok:1", "ok:1"],
+    ["crash:1", "ok:2"],
+  ] as const) {
+    s.deploy([service("api", api), service("web", image, { labels })]);
+    s.settle();
+    s.run(30);
+  }
+  expect([s.outcomes(), s.started.includes("ok:2")]).toEqual(["converged failed", false]);
+});
+
+test.each([
+  [{ "shoal.depends-on": "api:started" }, "failed"],
+  [{}, "converged"],
+])(
+  "a backend that stops listening, beside a service with the labels %j, has %s",
+  (labels, outcome) => {
+    const { s } = start();
+    for (const image of ["listens:3000", "loopback"]) {
+      s.deploy([service("api", image), service("web", "ok:1", { labels })], { timeoutMs: 100_000 });
+      s.settle();
+    }
+    expect(s.outcomes()).toBe(`converged ${outcome}`);
+  },
+);
+
+test("a worker that keeps exiting with 0 after its work is in no crash loop", () => {
+  const { s, alerts } = start();
+  s.deploy([service("worker", "done:30"), service("daemon", "done:0")]);
+  s.run(125);
+  expect(alerts()).toEqual(["critical: daemon is in a crash loop"]);
 });

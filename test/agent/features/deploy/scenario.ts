@@ -41,7 +41,7 @@ const { vault } = createFakePorts("/nowhere");
  * needs N seconds to become healthy, `needs:N` exits until N seconds into the scenario, and `missing` is rejected.
  * `listens:N` and `checked:N`, which has a health check, listen on port N, and `late:N` on port 80 after N seconds.
  * On port N, `grpc:N` speaks h2c, and `errors:N` answers with 502. So does `proxy:N` while `errors:9` runs.
- * `breaks:N` answers with 500 on port 80 after N seconds.
+ * `breaks:N` answers with 500 on port 80 after N seconds. `loopback` has no port that others can reach.
  */
 export function service(name: string, image: string, options: ServiceOptions = {}): ServiceSpec {
   const labels = { [STACK_LABEL]: "s", ...options.labels };
@@ -112,7 +112,8 @@ export function createScenario(cluster: Cluster = aCluster()) {
     const [{ status }, program] = [task, programOf(task)];
     const port = program?.port;
     const isUp = (next ?? status).state === "running";
-    if (!isUp || (port === undefined && !view.service(task.serviceId)?.routing)) return next;
+    const isWatched = port !== undefined || task.spec.ContainerSpec.Image === "loopback";
+    if (!isUp || (!isWatched && !view.service(task.serviceId)?.routing)) return next;
     const container = aContainer({
       startedAtMs: startedAtMs.get(task.id) ?? nowMs,
       answers: program

@@ -38,7 +38,7 @@ describe("awaitedPorts()", () => {
     ["any port of a container that others can call", aTask("t1"), {}, ["any"]],
     ["none on the default bridge", aTask("t1"), { dockerNetworks: ["bridge"] }, []],
     ["none on the host's network", web(), { dockerNetworks: ["host"] }, []],
-    ["none with a healthcheck", web(), { health: "healthy" }, []],
+    ["the published ones with a healthcheck too", web(), { health: "healthy" }, ["80/tcp"]],
     ["none for a job", web({ jobIteration: 1 }), {}, []],
     ["none for a plugin", web(), { pid: 0 }, []],
     [

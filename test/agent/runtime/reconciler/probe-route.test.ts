@@ -142,9 +142,16 @@ test("server errors count after a start's time, and later after a backend's rest
   expect((await run(30, fault))?.isOpen).toBe(false);
 });
 
-test("a task with a health check is asked once, and only its protocol counts", async () => {
+test("a task with a health check may answer with any status, but must speak the protocol and not hang", async () => {
   const { run, state } = follow({ health: "healthy" });
-  expect([await run(600, { status: 500 }), state.probeCount]).toEqual([OPEN, 1]);
+  expect([await run(600, { status: 500 }), state.probeCount]).toEqual([OPEN, 10]);
+  const hang = { status: 504, isHung: true } as const;
+  const hung = follow({ health: "healthy" });
+  expect([await hung.run(5, hang), await hung.run(120, hang), await hung.run(15)]).toEqual([
+    OPEN,
+    { port: "80/http", isOpen: false, status: 504 },
+    OPEN,
+  ]);
   expect(await follow({ health: "healthy" }).run(30, {})).toEqual(CLOSED);
 });
 

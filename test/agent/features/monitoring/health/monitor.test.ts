@@ -69,7 +69,11 @@ function addCrashes(
   set: Partial<Task> = {},
 ): void {
   for (const agoMs of [15_000, 10_000, 5_000])
-    addTask(service, { state: "failed", err: "exit 1", atMs: clockMs - agoMs, ...status }, set);
+    addTask(
+      service,
+      { state: "failed", err: "exit 1", atMs: clockMs - agoMs, ...status },
+      { startAfterMs: clockMs - agoMs - 1_000, ...set },
+    );
 }
 
 const addDownNode = () =>
