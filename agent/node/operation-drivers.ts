@@ -1,4 +1,5 @@
 /** Connects each kind of operation to its driver. A driver's code is imported when it is first needed. */
+import { volumeId } from "../../core/objects/volume.ts";
 import { maintenanceDrivers } from "../features/maintenance/drivers.ts";
 import { askNode } from "../manager/ask-nodes.ts";
 import type { Drivers } from "../manager/operation-runner.ts";
@@ -31,7 +32,12 @@ export function operationDrivers(
       const { id: operationId, details } = run.operation;
       const local = queryHandlers(host, member);
       const nodes = { selfId: member.identity.nodeId, local, sessionOf: parts.rpc.sessionOf };
-      const params = { name: details.name, operationId };
+      const isMoved = run.read((view) => view.volume(volumeId(details))?.stale?.reason === "moved");
+      const params = {
+        name: details.name,
+        operationId,
+        isSpare: isMoved && details.successorId !== undefined,
+      };
       await driveRemoval(
         run,
         () => askNode(nodes, details.nodeId, "volume-remove", params),

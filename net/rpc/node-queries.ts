@@ -39,7 +39,12 @@ export const NODE_QUERIES = {
   },
   /** Starts deleting a volume, or returns the state of the deletion that this operation has started. */
   "volume-remove": {
-    params: z.object({ name: volumeName, operationId: shortText }),
+    /** `isSpare` is set for a moved copy that may be deleted only if it has not changed since. */
+    params: z.object({
+      name: volumeName,
+      operationId: shortText,
+      isSpare: z.boolean().exactOptional(),
+    }),
     result: volumeRemoval,
     timeoutMs: 10_000,
   },

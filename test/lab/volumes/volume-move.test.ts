@@ -100,6 +100,15 @@ describeLab("volume moves", { agents: true, tools: ["rsync", "setfattr"] }, (mad
     expect(await sh(2, "data", DESCRIBE)).toBe(before);
   });
 
+  test("a stale copy to which something has written is neither overwritten nor deleted without --force", async () => {
+    await sh(3, "extra", "echo import >> log");
+    const advice = await refusal("volume", "move", "data", "--node", "h3");
+    expect(advice).toContain("volume extra on h3 has been written to since");
+    expect(await refusal("volume", "rm", "extra", "--node", "h3")).toContain("add --force");
+    expect(await sh(3, "extra", "tail -n 1 log")).toBe("import");
+    await shoal("volume", "rm", "extra", "--node", "h3", "--force");
+  });
+
   test("a wrong target is refused", async () => {
     const move = (node: string) => refusal("volume", "move", "data", "--node", node);
     expect(await move("h9")).toContain("h9 not found");

@@ -1,4 +1,5 @@
 /** This node's handlers for the leader's requests to inspect and delete volumes. */
+import { hasLateWrites, LATE_WRITES_TEXT } from "../../../platform/engine/late-writes.ts";
 import { z } from "zod";
 import { reasonOf } from "../../../../core/errors.ts";
 import type { QueryParams, QueryResult } from "../../../../net/rpc/node-queries.ts";
@@ -52,9 +53,9 @@ export function createVolumeQueries(engine: Engine, log: Logger): VolumeQueries 
         })),
       };
     },
-    remove: async ({ name, operationId }) => {
+    remove: async ({ name, operationId, isSpare = false }) => {
       const removal = removals.getOrInsertComputed(operationId, async () => {
-        const result = await removeVolume(engine, name).catch((error: unknown) =>
+        const result = await removeVolume(engine, name, isSpare).catch((error: unknown) =>
           failure(reasonOf(error)),
         );
         if (result.state === "removed") log.info({ volume: name }, "Deleted a volume");
@@ -66,11 +67,15 @@ export function createVolumeQueries(engine: Engine, log: Logger): VolumeQueries 
   };
 }
 
-async function removeVolume(engine: Engine, name: string): Promise<Removal> {
+async function removeVolume(engine: Engine, name: string, isSpare: boolean): Promise<Removal> {
   const containers = await listVolumeContainers(engine);
   const users = containers.filter(({ volumes }) => volumes.includes(name));
   const isInUse = users.some(({ isTask, state }) => !isTask || !STOPPED_STATES.has(state));
   if (isInUse) return { state: "in-use" };
+  const { path: dir } =
+    (isSpare ? await listLocalVolumes(engine) : []).find((it) => it.name === name) ?? {};
+  if (dir !== undefined && (await hasLateWrites(dir)))
+    return failure(`it ${LATE_WRITES_TEXT}; add --force to delete it permanently`);
   // Nothing is forced, so the engine rejects the deletion if a container has started or been created meanwhile.
   // The containers' anonymous volumes stay, because the command does not name them.
   for (const path of [...users.map(({ id }) => `/containers/${id}`), `/volumes/${name}`]) {

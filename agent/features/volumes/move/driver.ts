@@ -1,4 +1,5 @@
 /** Drives a volume move on the leader. All I/O is behind `MoveNodes`, so the simulator can run it. See DESIGN.md. */
+import { LATE_WRITES_TEXT } from "../../../platform/engine/late-writes.ts";
 import { lossText } from "../../../../core/volumes/loss.ts";
 import { ClusterError, refusal } from "../../../../core/errors.ts";
 import type { NodeId, UnixMs } from "../../../../core/ids.ts";
@@ -140,11 +141,18 @@ async function inspect({ run, nodes }: Move, signal: AbortSignal): Promise<Inspe
   const { source, target } = run.read((view) => nodesOf(view, details));
   const volumes: InspectedVolume[] = [];
   for (const name of details.volumes) {
+    const record = run.read((view) => view.volume(volumeId({ nodeId: target.id, name })));
+    const isMoved = record?.stale?.reason === "moved";
     const [onSource, onTarget] = await Promise.all([
       nodes.inspect({ nodeId: source.id, name }, signal),
-      nodes.inspect({ nodeId: target.id, name }, signal),
+      nodes.inspect({ nodeId: target.id, name, ...(isMoved && { isMoved }) }, signal),
     ]);
-    const record = run.read((view) => view.volume(volumeId({ nodeId: target.id, name })));
+    if (onTarget.volume?.hasLateWrites) {
+      const host = record?.hostname;
+      throw refusal(
+        `volume ${name} on ${host} ${LATE_WRITES_TEXT}: save what you need, and delete it with "shoal volume rm ${name} --node ${host} --force"`,
+      );
+    }
     volumes.push({ name, onSource, onTarget, isTargetStale: record?.stale !== undefined });
   }
   const hasWriters = run.read((view) => writersOn(view, details).length > 0);

@@ -1,4 +1,5 @@
 /** Runs the leader's calls on the source or the target of a move. */
+import { hasLateWrites, markSent } from "../../../platform/engine/late-writes.ts";
 import { once } from "node:events";
 import { hasOwnData, LOSS_TEXTS, lossOf } from "../../../../core/volumes/loss.ts";
 import { DISK_MARKERS, stampVolume } from "../../../platform/engine/volume-markers.ts";
@@ -68,7 +69,7 @@ async function handle(
   };
   switch (request.type) {
     case "inspect":
-      return inspect(engine, request.name, signal);
+      return inspect(engine, request, signal);
     case "pull": {
       const { image: Image, registryAuth, policy } = request;
       const pulled = ensureImage({
@@ -89,6 +90,7 @@ async function handle(
       const marker = await DISK_MARKERS.read({ Mountpoint: source.dir });
       const loss = lossOf(request.marker, { marker });
       if (loss) throw refusal(`volume ${request.name} ${LOSS_TEXTS[loss]}`);
+      if (request.isFinal) await markSent(source.dir);
       return { startedAtMs: await sendTree(source, request) };
     }
     case "receive": {
@@ -121,7 +123,7 @@ async function handle(
 
 async function inspect(
   engine: Engine,
-  name: string,
+  { name, isMoved }: { name: string; isMoved?: boolean | undefined },
   signal: AbortSignal,
 ): Promise<ResultOf<"inspect">> {
   await requireRsync(signal);
@@ -131,7 +133,14 @@ async function inspect(
   await requireUnmounted(engine, name, { allowsTasks: true });
   const listing = await listTree(volume.dir, { isLive: true, signal });
   const { usedBytes, largestBytes, apparentBytes } = listing;
-  const facts = { labels: volume.labels, usedBytes, largestBytes, apparentBytes };
+  const late = isMoved && (await hasLateWrites(volume.dir, signal));
+  const facts = {
+    labels: volume.labels,
+    usedBytes,
+    largestBytes,
+    apparentBytes,
+    ...(late && { hasLateWrites: true }),
+  };
   const anonymousPath = await findAnonymousData(engine, name);
   return { ...storage, volume: anonymousPath === undefined ? facts : { ...facts, anonymousPath } };
 }

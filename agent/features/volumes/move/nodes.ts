@@ -20,6 +20,8 @@ export type CopyFacts = {
     apparentBytes: number;
     /** A path at which a task that writes to the volume has data in an anonymous one. */
     anonymousPath?: string;
+    /** Checked only with `isMoved`. */
+    hasLateWrites?: boolean;
   };
 };
 
@@ -43,7 +45,7 @@ export type CopyOptions = {
  */
 export type MoveNodes = {
   /** Fails if the node lacks rsync, or if the volume has driver options or is mounted by a standalone container. */
-  inspect(copy: VolumeCopy, signal: AbortSignal): Promise<CopyFacts>;
+  inspect(copy: VolumeCopy & { isMoved?: boolean }, signal: AbortSignal): Promise<CopyFacts>;
   /** Makes sure that the node has the image. */
   pull(nodeId: NodeId, image: ImageSpec, signal: AbortSignal): Promise<void>;
   /** Creates the volume unless it exists. */

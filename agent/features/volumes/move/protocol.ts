@@ -11,7 +11,7 @@ const target = z.object({ marker, data: volumeMarker.shape.data.optional() }).op
 const pass = { name, isFinal: z.boolean(), isChecksummed: z.boolean() };
 
 export const requestSchema = z.discriminatedUnion("type", [
-  z.object({ type: z.literal("inspect"), name }),
+  z.object({ type: z.literal("inspect"), name, isMoved: z.boolean().optional() }),
   z.object({
     type: z.literal("pull"),
     image: z.string(),
@@ -45,6 +45,7 @@ export const RESULT_SCHEMAS = {
         apparentBytes: z.number(),
         /** A path at which a task that writes to the volume has other data. */
         anonymousPath: z.string().exactOptional(),
+        hasLateWrites: z.boolean().exactOptional(),
       })
       .exactOptional(),
   }),

@@ -83,7 +83,7 @@ export function createRemoteNodes(deps: RemoteDeps): MoveNodes {
   };
 
   return {
-    inspect: ({ nodeId, name }, signal) => call(nodeId, { type: "inspect", name }, signal),
+    inspect: ({ nodeId, ...copy }, signal) => call(nodeId, { type: "inspect", ...copy }, signal),
     pull: async (nodeId, { Image: image, PullOptions, EngineOptions }, signal) => {
       const registryAuth = PullOptions && deps.openAuth(PullOptions.RegistryAuth);
       const policy = EngineOptions?.PullPolicy;
