@@ -391,6 +391,7 @@ const TASK_DECIDED = [
   "specVersion",
   "expectedVolumes",
   "expectedPaths",
+  "keepsVolumes",
   "routeTargets",
   "probeId",
 ] as const satisfies readonly (keyof AssignedTask)[];

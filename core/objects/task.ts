@@ -196,6 +196,8 @@ export type TaskStatus = {
   remedy?: string;
   /** The paths at which a stateful task has a volume that its image declares, but that its spec does not name. */
   unlistedPaths?: string[];
+  /** True if a stack's task that is not stateful has such a volume. */
+  hasUnlistedData?: boolean;
   /** For each port on which the task is expected to listen, whether the node has found it open so far. */
   portsSeen?: PortSeen[];
   /**
@@ -277,6 +279,8 @@ export type Task = ObjectMeta & {
   isSuspended?: true;
   /** The node with the volume that the task only reads, if it was unavailable. The task moves once it is back. */
   returnsTo?: NodeId;
+  /** Set if the slot's tasks pass on their anonymous volumes. With `always`, it waits for a node that is down. */
+  keepsVolumes?: "on-restart" | "always";
   /** The scheduler's warning that the task starts away from its data, or next to another writer. */
   dataNotice?: string;
   /** The volumes that a stateful task's node must find before it starts the task, with or without the managers. */

@@ -8,6 +8,7 @@
  * Source: SwarmKit manager/orchestrator/restart. Unlike in SwarmKit, only a task's own exits (failed, rejected,
  * complete) count as attempts, and there is no delay after a node is lost.
  */
+import { anonymousHome } from "./project-data.ts";
 import type { TaskId, UnixMs } from "../ids.ts";
 import { engineOutageOf } from "../objects/engine-outage.ts";
 import { hasLeft } from "../objects/node.ts";
@@ -176,6 +177,7 @@ export function planSlotRestart(
     startAfterMs: startAfterMs(draft, service, slot, last),
     ...(from ? { movedFrom: from } : {}),
     pinnedTo: lossOf(view, last) === "node-lost" ? undefined : successorNode(view, service, last),
+    ...(lossOf(view, last) === "dead" && anonymousHome(view, service, last)),
   });
   return true;
 }

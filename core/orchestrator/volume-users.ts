@@ -1,4 +1,6 @@
 /** Records in each volume which slots have run on it. Unlike the task history, this record outlives the service. */
+import { markProjectData } from "./project-data.ts";
+import type { UnixMs } from "../ids.ts";
 import { localVolumeMounts } from "../objects/local-data.ts";
 import { activeSpecsOf } from "../objects/service.ts";
 import { hasStarted, type Task } from "../objects/task.ts";
@@ -25,19 +27,21 @@ import type { Planner } from "../store/plan.ts";
 import type { ClusterView } from "../store/view.ts";
 import { editVolumes, leaveCopy } from "../volumes/edits.ts";
 import { expectedVolumesOf } from "../volumes/loss.ts";
-import { isMounting, volumesOf } from "../volumes/task-volumes.ts";
+import { isMounting, volumesOf, writersOf } from "../volumes/task-volumes.ts";
+
+const NEW_COPY_MS = 60_000;
 
 export const planVolumeUsers: Planner = ({ view, nowMs }) => {
   // In an outdated state, a task that counts as running may have ended long ago.
   if (view.volumes().length === 0 || waitForReports(view, nowMs))
-    return { actions: [], reasons: [] };
+    return { actions: markProjectData(view), reasons: [] };
   const places = findDataPlaces(view);
   const edits = editVolumes(view);
   const put = (copy: VolumeCopy, user: VolumeUser) => {
     const users = withUser(view, edits.get(copy)?.users ?? [], user, copy);
     if (users) edits.set(copy, { users });
   };
-  const taskActions: StoreAction[] = [];
+  const taskActions = markProjectData(view);
 
   for (const tasks of slotsWithVolumes(view)) {
     const next = tasks.findLast(shouldRun);
@@ -100,8 +104,29 @@ export const planVolumeUsers: Planner = ({ view, nowMs }) => {
     }
     if (isLive) taskActions.push(...refreshExpectation(view, task));
   }
+  for (const [copy, user] of unrecordedUsers(view, nowMs))
+    if (!edits.copies(copy.name).some(({ users }) => users.some((it) => it.slot === user.slot)))
+      put(copy, user);
   return { actions: [...edits.actions(), ...taskActions], reasons: [] };
 };
+
+/** A service can be removed or renamed before the node has reported its new volume. */
+function unrecordedUsers(view: ClusterView, nowMs: UnixMs): [Volume, VolumeUser][] {
+  const isNew = ({ users, stale, createdAtMs }: Volume) =>
+    users.length === 0 && !stale && nowMs - createdAtMs < NEW_COPY_MS;
+  return (hasDataIdentity(view) ? view.volumes().filter(isNew) : []).flatMap((copy) =>
+    writersOf(view, copy)
+      .filter(
+        (task) =>
+          task.slot > 0 &&
+          task.jobIteration === undefined &&
+          !view.service(task.serviceId) &&
+          hasStarted(task),
+      )
+      .filter((task) => volumesOf(task).some((it) => it.name === copy.name && it.isWritable))
+      .map(({ serviceName, slot }): [Volume, VolumeUser] => [copy, { serviceName, slot }]),
+  );
+}
 
 function isReplacedCopyOf(task: Task, { stale, users }: Volume): boolean {
   return (

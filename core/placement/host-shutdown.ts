@@ -16,6 +16,7 @@ export function movesBeforeShutdown(view: TaskView, task: Task): boolean {
   if (task.slot === 0 || task.jobIteration !== undefined || isTaskDead(task.status.state)) {
     return false;
   }
+  if (task.keepsVolumes) return false;
   const spec = view.service(task.serviceId)?.spec;
   if (!spec || isStateful(spec) || staysOnDisconnect(spec.Labels)) return false;
   return spec.TaskTemplate.RestartPolicy?.Condition !== "none" && !hasLocalData(task.spec);
@@ -27,7 +28,11 @@ export function movesBeforeShutdown(view: TaskView, task: Task): boolean {
  */
 export function waitsForHost(node: NodeObject, task: Task): boolean {
   if (task.slot === 0 || task.serviceLabels[STATEFUL_LABEL] === "true") return false;
-  return shutdownPhaseOf(node) !== undefined && hasLocalData(task.spec);
+  if (task.keepsVolumes === "always") return true;
+  return (
+    shutdownPhaseOf(node) !== undefined &&
+    (hasLocalData(task.spec) || task.keepsVolumes !== undefined)
+  );
 }
 
 /** Reports whether the task should run, but gets no more traffic because its host is shutting down. */

@@ -207,6 +207,7 @@ export function createTask(
     movedFrom?: Task["movedFrom"];
     /** The only node on which the task may run. */
     pinnedTo?: NodeId | undefined;
+    keepsVolumes?: Task["keepsVolumes"];
   },
 ): void {
   const { service, slot, beside = [], startAfterMs, replaces, movedFrom, pinnedTo } = options;
@@ -240,6 +241,7 @@ export function createTask(
       ...(recentFailures.length > 0 ? { recentFailures } : {}),
       ...(portsSeenBefore.length > 0 ? { portsSeenBefore } : {}),
       ...(mustListen ? { mustListen } : {}),
+      ...(options.keepsVolumes && { keepsVolumes: options.keepsVolumes }),
       desiredState: isDelayed || isBlocked ? "ready" : runningState(job),
       ...(orderMs > nowMs ? { orderMs } : {}),
       ...(isDelayed ? { startAfterMs } : {}),

@@ -202,7 +202,13 @@ function leftObstacle(
   const isPinned = service.slots?.[task.slot]?.nodeId === nodeId;
   if (isPinned || followsOthers(service, copy) || !isOwnVolume(service, task, name))
     return undefined;
-  const [own, ...others] = places.ofSlot(task, name).filter(({ kind }) => kind === "own");
+  const all = places.ofSlot(task, name);
+  const epochOf = (place: VolumeCopy) => view.volume(volumeId(place))?.data?.epoch ?? 0;
+  // While a service is removed, it counts as leaving the copy that it shared together with the other users.
+  const latest = all
+    .filter((it) => view.node(it.nodeId) && epochOf(it) > epochOf(copy))
+    .sort((a, b) => epochOf(b) - epochOf(a));
+  const [own = latest[0], ...others] = all.filter(({ kind }) => kind === "own");
   const hasLeft = (it: VolumeUser) =>
     it.hasLeft &&
     it.slot === task.slot &&

@@ -123,6 +123,7 @@ export const taskStatus = z.object({
   isOomKilled: z.boolean().exactOptional(),
   wasServer: z.boolean().exactOptional(),
   unlistedPaths: z.array(z.string().max(4_096)).max(UNLISTED_PATHS_MAX).exactOptional(),
+  hasUnlistedData: z.boolean().exactOptional(),
   isInterrupted: z.boolean().exactOptional(),
   ports: z
     .array(

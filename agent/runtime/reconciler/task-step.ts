@@ -15,6 +15,7 @@
  * Source of the states and messages: SwarmKit agent/exec/controller.go Do, moby
  * daemon/cluster/executor/container/{controller,errors}.go.
  */
+import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import { targetsOf } from "../../../core/ingress/ports.ts";
 import { STATUS_TEXTS } from "../../../core/frozen.ts";
 import { backOffMs } from "../../../core/back-off.ts";
@@ -159,9 +160,11 @@ export function stepTask(taskId: string, situation: TaskSituation): StepDecision
   const record = currentRecord(task, situation.record);
   const { state } = record.status;
   // The task may have ended, and is no longer assigned when its container goes.
-  const { unlistedPaths } = container ? containerFacts(task, container) : {};
+  const { unlistedPaths, hasUnlistedData } = container ? containerFacts(task, container) : {};
   if (unlistedPaths && !record.status.unlistedPaths)
     return reportStep(task, { ...record, status: { ...record.status, unlistedPaths } });
+  if (hasUnlistedData && state === "running" && !record.status.hasUnlistedData)
+    return reportStep(task, { ...record, status: { ...record.status, hasUnlistedData } });
 
   // A cron job's standby task is reported to the managers as `ready` even after it has run and exited. When it is
   // removed, it must therefore still report `shutdown`.
@@ -592,11 +595,14 @@ function portFacts(
 function containerFacts(
   task: Task,
   container: ObservedContainer,
-): Pick<TaskStatus, "container" | "ports" | "hostname" | "unlistedPaths"> {
+): Pick<TaskStatus, "container" | "ports" | "hostname" | "unlistedPaths" | "hasUnlistedData"> {
   const { hostname, unlistedPaths } = container;
   const isStateful = task.serviceLabels[STATEFUL_LABEL] === "true";
   return {
     ...(isStateful && unlistedPaths && { unlistedPaths }),
+    ...(!isStateful &&
+      unlistedPaths &&
+      STACK_LABEL in task.serviceLabels && { hasUnlistedData: true }),
     ...(hostname !== undefined && reportsHostname(task, hostname) ? { hostname } : {}),
     container: { id: container.id, pid: container.pid, exitCode: container.exitCode },
     ...(container.hostPorts.length > 0 ? { ports: container.hostPorts } : {}),

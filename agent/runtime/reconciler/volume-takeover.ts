@@ -61,7 +61,8 @@ export async function takeOverAnonymousVolumes(
   const { Mounts } = body.HostConfig;
   const mounts: Mount[] = Mounts;
   const isStateful = task.serviceLabels[STATEFUL_LABEL] === "true";
-  const isGuarded = isStateful || REPOSITORY_LABEL in task.serviceLabels;
+  const isGuarded =
+    isStateful || task.keepsVolumes !== undefined || REPOSITORY_LABEL in task.serviceLabels;
   if (task.jobIteration !== undefined || !(isGuarded || mounts.some(isOfImage))) return body;
   const last = await lastContainer(docker, task.serviceName, taskName({ ...task, id: "" }));
   const isAlone = isStateful || !last?.State.Running || task.desiredState === "ready";

@@ -58,6 +58,18 @@ describeLab("anonymous volumes after an upgrade", options, (lab) => {
       await create(name, flags);
       await inTask(name, `echo ${name} > /pg/data/f; echo done`);
     }
+    const project = join(lab().dir, "project");
+    mkdirSync(project);
+    const app = {
+      image: IMAGE,
+      command: ["sleep", "9999"],
+      restart: "always",
+      stop_grace_period: "1s",
+      deploy: { placement: { constraints: ["node.hostname==h2"] } },
+    };
+    await Bun.write(join(project, "compose.yaml"), JSON.stringify({ services: { app } }));
+    await run(`shoal deploy --yes --resolve-image never -f ${project}/compose.yaml`);
+    await inTask("project_app", "echo project_app > /pg/data/f; echo done");
     await start(DEFAULT_BINARY);
     await waitFor("markers", () => run("shoal volume accept outer --node h2"), POLL);
   });
@@ -68,6 +80,16 @@ describeLab("anonymous volumes after an upgrade", options, (lab) => {
       await untilGone("scaled");
       await run("docker service scale scaled=1");
       await expectRow("scaled");
+    }
+  });
+
+  test("a project that has not been deployed again keeps its data through restarts", async () => {
+    const running = () => lab().host(2).engine("ps", "-q", "--filter", "name=project_app.");
+    for (const _round of [1, 2]) {
+      const id = await running();
+      await lab().host(2).engine("kill", id);
+      await waitFor("the next task", async () => ![id, ""].includes(await running()), POLL);
+      await expectRow("project_app");
     }
   });
 

@@ -36,7 +36,7 @@ test.each([
   expect(simulateOperator({ seed, isBasic: true }).violations).toEqual([]);
 });
 
-test.each([100151, 100927])("seed %d, which has found a fault in --all, passes", (seed) => {
+test.each([100151, 100927, 200260, 202232])("seed %d, which has found a fault, passes", (seed) => {
   expect(simulateOperator({ seed }).violations).toEqual([]);
 });
 

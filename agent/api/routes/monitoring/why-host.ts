@@ -68,7 +68,7 @@ export function unreachableNodeNotes(
     const host = nameOf(node);
     const rule =
       !isPinnedHere && waitsForHost(node, first)
-        ? `tasks with local data wait for a host that was shut down. Start ${host}, or move them without their data: docker node update --availability drain ${host}`
+        ? `tasks with local data wait for ${shutdownPhaseOf(node) ? "a host that was shut down" : "their host"}. Start ${host}, or move them without their data: docker node update --availability drain ${host}`
         : node.status.state === "down" || shutdownPhaseOf(node) !== undefined
           ? describeReschedulingRule(service, node, isPinnedHere && first)
           : describeDownTimeout(node);

@@ -532,3 +532,37 @@ test("a job whose definition a rollback has restored runs with the next deployme
   }
   expect(counts).toEqual([1, 2, 2]);
 });
+
+test.each([
+  [{}, true],
+  [{ isStackFile: true } as const, false],
+])(
+  "with %j, a task whose image's volume is anonymous waits for its node: %p",
+  (options, isKept) => {
+    deploy({ db: { image: "ok:1", restart: "always" } }, options);
+    const [{ id, nodeId = "", status } = expect.unreachable()] = tasksOf();
+    s.apply([{ type: "task-status", id, nodeId, status: { ...status, hasUnlistedData: true } }]);
+    // Version 0.3.0 does not look for the volumes that images declare.
+    const revisions = s.stack().revisions.map(({ hasImageVolumes: _has, ...rest }) => rest);
+    s.apply([{ type: "update", table: "stack", id: s.stack().id, set: { revisions } }]);
+    run(1);
+    const { status: nodeStatus } = s.view.node(nodeId) ?? expect.unreachable();
+    s.apply([
+      {
+        type: "update",
+        table: "node",
+        id: nodeId,
+        set: { status: { ...nodeStatus, state: "down" } },
+      },
+    ]);
+    run(60);
+    expect(tasksOf().every((it) => it.nodeId === nodeId)).toBe(isKept);
+    s.apply([{ type: "update", table: "node", id: nodeId, set: { status: nodeStatus } }]);
+    const failed = { ...status, state: "failed", hasUnlistedData: true } as const;
+    s.apply([{ type: "task-status", id, nodeId, status: failed }]);
+    run(30);
+    expect(tasksOf().map((it) => it.nodeId === nodeId && it.keepsVolumes === "always")).toEqual([
+      isKept,
+    ]);
+  },
+);

@@ -1,0 +1,48 @@
+/**
+ * A Compose project that 0.3.0 has deployed has the data of its images' volumes in anonymous ones, until its next
+ * deployment names them. Meanwhile its tasks restart where they are, and a single replica waits for its node.
+ */
+import { isJob, replicasOf, type Service } from "../objects/service.ts";
+import { isStateful, STATEFUL_LABEL } from "../objects/stateful.ts";
+import type { Task } from "../objects/task.ts";
+import { nodeFit } from "../placement/node-fit.ts";
+import { shouldRun } from "../placement/slot.ts";
+import type { StoreAction } from "../store/action.ts";
+import { hasDataIdentity } from "../store/levels.ts";
+import type { ClusterView } from "../store/view.ts";
+
+/** Returns the actions that set `Task.keepsVolumes`. */
+export function markProjectData(view: ClusterView): StoreAction[] {
+  const services = (hasDataIdentity(view) ? view.stacks() : []).flatMap(({ revisions }) => {
+    const { model, hasImageVolumes } = revisions.at(-1) ?? {};
+    return model?.keepsReplicas && !hasImageVolumes ? model.services : [];
+  });
+  return services.flatMap(({ Name }) => {
+    const service = view.serviceByName(Name);
+    if (!service || isJob(service.spec) || isStateful(service.spec)) return [];
+    const { id: serviceId, spec } = service;
+    const mayWait = replicasOf(spec) === 1 && spec.Labels?.[STATEFUL_LABEL] !== "false";
+    const keepsVolumes = mayWait ? "always" : "on-restart";
+    return view
+      .tasksByService(serviceId)
+      .filter(
+        (it) => it.status.hasUnlistedData && shouldRun(it) && it.keepsVolumes !== keepsVolumes,
+      )
+      .map(({ id }): StoreAction => ({ type: "update", table: "task", id, set: { keepsVolumes } }));
+  });
+}
+
+/** Returns the fields with which the successor of a task that has exited finds such data. */
+export function anonymousHome(view: ClusterView, service: Service, last: Task) {
+  const { keepsVolumes, isSuspended, slot, nodeId = "" } = last;
+  const node = view.node(nodeId);
+  if (
+    !keepsVolumes ||
+    !node ||
+    isSuspended ||
+    isStateful(service.spec) ||
+    nodeFit(service, node) === "barred"
+  )
+    return undefined;
+  return { keepsVolumes, ...(slot > 0 && { pinnedTo: nodeId }) };
+}
