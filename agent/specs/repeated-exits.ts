@@ -56,7 +56,7 @@ export function isPeriodic({ spec }: Service): boolean {
 }
 
 /** Queue workers commonly exit with 0 after a number of jobs, and rely on being restarted. */
-const hasRecycled = (task: Task) =>
+export const hasRecycled = (task: Task) =>
   hasFinished(task) &&
   task.status.atMs - (task.startAfterMs ?? task.createdAtMs) >= SERVER_RUN_MS_MIN;
 
@@ -68,10 +68,13 @@ export function exitTimesOf(
   const tasks = slot.tasks.filter(hasCurrentSpec);
   const isSuccess = ({ status }: Task) => status.state === "complete";
   if (isJob(service.spec) && tasks.some(isSuccess)) return [];
-  const exits = tasks.filter(
-    (task) =>
-      countsAsAttempt(task) && !(isSuccess(task) && isPeriodic(service)) && !hasRecycled(task),
-  );
+  // Only a deployment runs such a task again.
+  const mayFinish = (service.spec.TaskTemplate.RestartPolicy?.Condition ?? "any") !== "any";
+  const isExpected = (task: Task) =>
+    (isSuccess(task) && isPeriodic(service)) ||
+    hasRecycled(task) ||
+    (mayFinish && hasFinished(task));
+  const exits = tasks.filter((task) => countsAsAttempt(task) && !isExpected(task));
   // The newest task remembers the failures that a short task history has already dropped.
   const inherited = tasks.at(-1)?.recentFailures ?? [];
   const byTask = new Map(inherited.map(({ taskId, atMs }) => [taskId, atMs]));

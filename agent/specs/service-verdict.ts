@@ -2,6 +2,7 @@
  * The one verdict on a service. Deployments, rollbacks, alerts, `shoal why`, `shoal stack ls` and the console all use
  * it, and differ only in how long they let a problem last. No I/O and no clock.
  */
+import { nodeFit } from "../../core/placement/node-fit.ts";
 import { isStateful } from "../../core/objects/stateful.ts";
 import { unreachable } from "../../core/assert.ts";
 import type { UnixMs } from "../../core/ids.ts";
@@ -87,6 +88,8 @@ export type ServiceVerdict = {
   hasRecovered?: boolean;
   route?: RouteProblem;
   networkProblem?: string;
+  /** True for a global service that no node may run. */
+  lacksNode?: true;
   /** True if the tasks run as desired at this moment, whichever spec they have, and their traffic reaches them. */
   isServing: boolean;
   repeatedExits?: RepeatedExits;
@@ -94,7 +97,8 @@ export type ServiceVerdict = {
   lastFailure?: { text: string; atMs: UnixMs };
 };
 
-export type VerdictView = RouteView & Pick<ClusterView, "network" | "networks" | "services">;
+export type VerdictView = RouteView &
+  Pick<ClusterView, "network" | "networks" | "services" | "nodes">;
 type TaskVerdict = Omit<ServiceVerdict, "isServing"> & { isFull?: boolean };
 
 /** A failure counts for this long, because a task that keeps crashing also runs for a moment each time. */
@@ -253,6 +257,17 @@ function statusOfTasks(view: VerdictView, service: Service): TaskVerdict {
   if (isFinished) return { ...summary, state: "completed" };
   // A new global service has no desired tasks until the orchestrator has processed it.
   const isNew = service.spec.Mode.Global !== undefined && tasks.length === 0;
+  if (
+    service.spec.Mode.Global &&
+    DesiredTasks === 0 &&
+    view.nodes().every((it) => nodeFit(service, it) === "barred")
+  )
+    return {
+      ...counts,
+      state: "starting",
+      reason: "no node is eligible: each is drained, or fails its constraints",
+      lacksNode: true,
+    };
   if (isNew || !isFull) return { ...summary, state: "starting", ...withReason };
   return { ...summary, state: "running" };
 }

@@ -217,7 +217,13 @@ export type TaskStatus = {
  * recorded as closed only after it has stayed closed for a while. `80/http` and `80/h2c` say whether the task answers
  * on that port as its route needs. If not, `status` is its server error, and is absent if it speaks another protocol.
  */
-export type PortSeen = { port: string; isOpen: boolean; status?: number; probeId?: string };
+export type PortSeen = {
+  port: string;
+  isOpen: boolean;
+  status?: number;
+  probeId?: string /** True if a published port is open, but only to the container itself. */;
+  isLoopback?: boolean;
+};
 /** A placeholder that matches any listening TCP port. */
 export const ANY_PORT = "any";
 

@@ -116,7 +116,7 @@ export function findRouteProblem(view: RouteView, service: Service): RouteProble
   return { text, remedy, taskId: task.id, isCertain: false, isDown: isOnlyCause };
 }
 
-/** Returns the published ports on which the task does not listen, although earlier tasks did. */
+/** Returns the published ports on which the task does not listen, although earlier tasks did, or only on loopback. */
 function lostPortsOf(task: Task): number[] {
   const ports = (task.ports ?? []).flatMap((it) => (it.Protocol === "tcp" ? it.TargetPort : []));
   const before = (task.portsSeenBefore ?? []).flatMap((it) =>
@@ -124,6 +124,10 @@ function lostPortsOf(task: Task): number[] {
   );
   const closed = ports.filter((port) => isListening(task, port) === false);
   const isSilent = !task.status.portsSeen?.some(({ isOpen }) => isOpen);
+  const local = closed.filter((port) =>
+    task.status.portsSeen?.some((it) => it.isLoopback && it.port === `${port}/tcp`),
+  );
+  if (isSilent && local.length > 0) return local;
   if (isSilent && closed.length === ports.length && before.some((it) => it.endsWith("/tcp")))
     return closed;
   // A range, such as that of FTP, has ports that are open only on demand.
@@ -145,12 +149,14 @@ export function findPortProblem(view: RouteView, service: Service): RouteProblem
       ({ status }) => status.portsSeen?.flatMap((it) => (it.isOpen ? it.port : [])) ?? [],
     ),
   );
-  for (const task of current.filter(({ portsSeenBefore }) => portsSeenBefore)) {
+  for (const task of current.filter(({ status }) =>
+    status.portsSeen?.some(({ isOpen }) => !isOpen),
+  )) {
     const lost = lostPortsOf(task);
     const [port] = lost;
     if (port === undefined || lost.some((it) => open.has(`${it}/tcp`))) continue;
     return {
-      text: `a task does not listen on its published port ${port}, although an earlier one served`,
+      text: `a task does not listen on its published port ${port}, ${task.status.portsSeen?.some((it) => it.isLoopback) ? "except on 127.0.0.1" : "although an earlier one served"}`,
       remedy: `check the port's number, and that the application does not listen only on 127.0.0.1. If the port is no longer used, stop publishing it, or set ${LISTEN_LABEL}=none`,
       taskId: task.id,
       // Such a task has no deadline for opening its port.

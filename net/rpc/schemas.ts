@@ -145,6 +145,7 @@ export const taskStatus = z.object({
         isOpen: z.boolean(),
         status: count.exactOptional(),
         probeId: shortText.exactOptional(),
+        isLoopback: z.boolean().exactOptional(),
       }),
     )
     .max(64)

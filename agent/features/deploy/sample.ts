@@ -1,4 +1,5 @@
 /** Reads the facts that verdict.ts needs from the cluster state. No I/O. */
+import { hasRecycled } from "../../specs/repeated-exits.ts";
 import { engineOutageOf } from "../../../core/objects/engine-outage.ts";
 import { isScheduled } from "../../../core/objects/job-schedule.ts";
 import { NS_PER_MS } from "../../../core/objects/object-meta.ts";
@@ -95,7 +96,13 @@ function taskFacts(
   );
   // Includes outdated tasks, because a service that has rolled back by itself no longer has the spec that failed.
   const failures = tasks
-    .filter((task) => task.version > sinceIndex && countsAsAttempt(task) && !isFinished(task))
+    .filter(
+      (task) =>
+        task.version > sinceIndex &&
+        countsAsAttempt(task) &&
+        !isFinished(task) &&
+        !hasRecycled(task),
+    )
     .sort((a, b) => a.status.atMs - b.status.atMs);
   const exits = failures.filter(isCurrent);
   // A request for a probe also raises the version of an unchanged task.

@@ -18,6 +18,7 @@ const CRASH_LOOP = { exits: 3, spanMs: 20_000 };
 const CLOSED_ROUTE_MS = 5_000;
 /** Server errors may outlast the update of a database, so they count only this long after the other services are up. */
 const FAILING_ROUTE_MS = 60_000;
+const REPROVE_MS_MAX = 60_000;
 /** Task errors come from containers and registries, and the message is stored in Raft. */
 const MESSAGE_LENGTH_MAX = 1_000;
 
@@ -60,6 +61,8 @@ type ServiceHistory = {
   upKey: string;
   upSinceMs: number;
   upCountMax: number;
+  /** The longest time for which the tasks were up before one exited. The next have to outlast that. */
+  failedAfterMs: number;
   /** The tasks in the previous sample's `exits`. */
   exitIds: ReadonlySet<string>;
   /** The exits of each slot since the service was last stable. */
@@ -121,7 +124,8 @@ export function judge(
       failure ??= failed(sample, `lost a canary task: ${exit.reason}`, exit.taskId);
     }
     const isUp =
-      isSettled(sample.state) && elapsedMs - history.upSinceMs >= stablePeriodMs(sample, settings);
+      isSettled(sample.state) &&
+      elapsedMs - history.upSinceMs >= stablePeriodMs(sample, settings, history);
     services.set(sample.name, isUp ? { ...history, slots: new Map() } : history);
     isStable &&= isUp;
   }
@@ -141,8 +145,11 @@ export function judge(
 function stablePeriodMs(
   { state, monitorMs }: ServiceSample,
   { stableMs = STABLE_DEFAULT_MS }: Settings,
+  { failedAfterMs }: ServiceHistory,
 ): number {
-  return state === "completed" || state === "scheduled" ? 0 : Math.max(stableMs, monitorMs);
+  return state === "completed" || state === "scheduled"
+    ? 0
+    : Math.max(stableMs + Math.min(failedAfterMs, REPROVE_MS_MAX), monitorMs);
 }
 
 /** Adds a sample to a service's history. Returns `loop` if a new exit shows that the service is in a crash loop. */
@@ -166,6 +173,10 @@ function track(
     closedSinceMs: isClosed ? (previous?.closedSinceMs ?? elapsedMs) : undefined,
     upKey,
     upSinceMs: previous?.upKey === upKey && fresh.length === 0 ? previous.upSinceMs : elapsedMs,
+    failedAfterMs: Math.max(
+      previous?.failedAfterMs ?? 0,
+      fresh.length > 0 && previous?.upKey ? elapsedMs - previous.upSinceMs : 0,
+    ),
     upCountMax: Math.max(previous?.upCountMax ?? 0, sample.upTasks.length),
     exitIds: new Set(sample.exits.map(({ taskId }) => taskId)),
     slots,

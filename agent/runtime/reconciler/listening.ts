@@ -120,7 +120,7 @@ function waitMs(task: Task, container: ObservedContainer, port: string): number 
   // A health check may ask on loopback, but says enough about a port that has never worked.
   if (container.health !== undefined && !isRouted && !isExpected) return 0;
   if (configuredMs !== undefined) return configuredMs;
-  if (before?.isOpen === false) return 0;
+  if (before?.isOpen === false && !before.isLoopback) return 0;
   if (isExpected) return EXPECTED_PORT_WAIT_MS;
   return port === ANY_PORT ? ANY_PORT_WAIT_MS : UNKNOWN_PORT_WAIT_MS;
 }
@@ -153,6 +153,8 @@ export function portsSeen(
     const isLost =
       known && container.hasLostRoute && routed.includes(port) && task.desiredState === "running";
     if ((known?.isOpen && !isLost) || isOpen(port, openPorts)) return [{ port, isOpen: true }];
+    const isLoopback = port.endsWith("/tcp") && openPorts.includes(port.replace("tcp", "loopback"));
+    if (isLoopback && !routed.includes(port)) return [{ port, isOpen: false, isLoopback }];
     return isLost || isOld(port) ? [{ port, isOpen: false }] : [];
   });
   for (const target of targetsOf(task)) {

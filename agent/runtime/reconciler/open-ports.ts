@@ -47,8 +47,8 @@ const KINDS = [
 const DATAGRAMS_MAX = 1_000;
 
 /**
- * Returns the sorted open ports, such as `80/tcp` and `53/udp`. Loopback sockets, including the engine's embedded DNS
- * server, are excluded. Returns `undefined` if the kernel lacks sock_diag.
+ * Returns the sorted open ports, such as `80/tcp` and `53/udp`. A TCP socket that only the container can reach is
+ * `80/loopback`. Returns `undefined` if the kernel lacks sock_diag.
  */
 export function readOpenPorts(pid: number): string[] | undefined {
   const open = withSockDiag(pid, (socket) => {
@@ -56,7 +56,10 @@ export function readOpenPorts(pid: number): string[] | undefined {
     for (const kind of KINDS) {
       const found = dumpSockets(socket, kind);
       if (!found) return undefined;
-      for (const message of found) ports.add(`${localPort(message)}/${kind.name}`);
+      for (const message of found) {
+        if (!isLoopback(message)) ports.add(`${localPort(message)}/${kind.name}`);
+        else if (kind.name === "tcp") ports.add(`${localPort(message)}/loopback`);
+      }
     }
     return [...ports].sort();
   });
@@ -72,12 +75,12 @@ export function readOpenPorts(pid: number): string[] | undefined {
  */
 export function readConnectionIdleMs(pid: number): number | undefined {
   return withSockDiag(pid, (socket) => {
-    const listeners = dumpSockets(socket, KINDS[0]);
+    const listeners = dumpSockets(socket, KINDS[0])?.filter((it) => !isLoopback(it));
     if (!listeners) return undefined;
     const ports = new Set(listeners.map(localPort));
     if (ports.size === 0) return Infinity;
     return dumpSockets(socket, CONNECTIONS)
-      ?.filter((message) => ports.has(localPort(message)))
+      ?.filter((message) => ports.has(localPort(message)) && !isLoopback(message))
       .reduce((least, message) => Math.min(least, idleMs(message)), Infinity);
   });
 }
@@ -95,7 +98,7 @@ function withSockDiag<T>(pid: number, read: (socket: NetlinkSocket) => T): T | u
   }
 }
 
-/** Returns the inet_diag_msg of each matching IPv4 and IPv6 socket that is not on loopback. */
+/** Returns the inet_diag_msg of each matching IPv4 and IPv6 socket. */
 function dumpSockets(socket: NetlinkSocket, query: Query): Buffer[] | undefined {
   const ipv4 = dumpFamily(socket, ADDRESS_FAMILY.ipv4, query);
   const ipv6 = ipv4 && dumpFamily(socket, ADDRESS_FAMILY.ipv6, query);
@@ -120,8 +123,7 @@ function dumpFamily(
       if (type === NLMSG_ERROR) return undefined;
       // The dump ends with an errno if the kernel lacks the diag module for this protocol.
       if (type === NLMSG_DONE) return payload.readInt32LE(0) < 0 ? undefined : messages;
-      // Bytes 8 to 23 of inet_diag_msg hold the local address.
-      if (!isLoopback(family, payload.subarray(8, 24))) messages.push(Buffer.from(payload));
+      messages.push(Buffer.from(payload));
     }
   }
   return undefined;
@@ -138,7 +140,9 @@ function idleMs(message: Buffer): number {
   return Math.min(info.readUInt32LE(TCPI_LAST_DATA_SENT), info.readUInt32LE(TCPI_LAST_DATA_RECV));
 }
 
-function isLoopback(family: number, address: Buffer): boolean {
+function isLoopback(message: Buffer): boolean {
+  // Byte 0 of inet_diag_msg holds the family, and bytes 8 to 23 the local address.
+  const [family, address] = [message[0], message.subarray(8, 24)];
   if (family === ADDRESS_FAMILY.ipv4) return address[0] === 127;
   const text = address.toString("hex");
   return text === "1".padStart(32, "0") || text.startsWith("ffff7f".padStart(26, "0"));

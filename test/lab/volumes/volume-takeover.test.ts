@@ -68,7 +68,7 @@ describeLab("anonymous volumes after an upgrade", options, (lab) => {
       deploy: { placement: { constraints: ["node.hostname==h2"] } },
     };
     await Bun.write(join(project, "compose.yaml"), JSON.stringify({ services: { app } }));
-    await run(`shoal deploy --yes --resolve-image never -f ${project}/compose.yaml`);
+    await run(`shoal deploy --yes -f ${project}/compose.yaml`);
     await inTask("project_app", "echo project_app > /pg/data/f; echo done");
     await start(DEFAULT_BINARY);
     await waitFor("markers", () => run("shoal volume accept outer --node h2"), POLL);

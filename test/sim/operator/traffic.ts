@@ -1,4 +1,5 @@
 /** Routes, and the checkers that compare shoal's verdicts with whether a request would really succeed. */
+import { observeVolumes } from "../../../agent/features/monitoring/health/observe-state.ts";
 import type { HealthHistory } from "../../../agent/features/monitoring/health/check.ts";
 import { assessHealth } from "../../../agent/features/monitoring/health/model.ts";
 import { buildOverview } from "../../../agent/features/monitoring/health/overview.ts";
@@ -69,9 +70,36 @@ export function createTraffic(
       sim.nowMs() - (downSinceMs.get(id) ?? Infinity) - (failing.has(id) ? PROBE_MS : NOTICE_MS)
     );
   };
+  const sample = () => {
+    // An operation stops tasks on purpose.
+    const isFenced = view.operations().some((it) => it.state === "running" && it.fenced[0]);
+    for (const service of view.services()) {
+      const { id } = service;
+      if (isFenced || works(service)) downSinceMs.delete(id);
+      else if (!downSinceMs.has(id)) {
+        downSinceMs.set(id, sim.nowMs());
+        const hasFailed = running().some((it) => it.task.serviceId === id && it.failsAtMs);
+        failing[hasFailed ? "add" : "delete"](id);
+      }
+    }
+  };
   const checkAlerts = () => {
+    // A command since the last tick may have scaled a service to 0, or begun an operation.
+    sample();
     const nowMs = sim.nowMs();
-    const assessed = assessHealth({ overview: buildOverview(view, nowMs) }, nowMs, history);
+    const assessed = assessHealth(
+      {
+        overview: buildOverview(view, nowMs),
+        volumes: observeVolumes({
+          ...view,
+          identity: view,
+          failedStacks: () => [],
+          usedVolumes: () => [...view.volumes()],
+        }),
+      },
+      nowMs,
+      history,
+    );
     history = assessed.history;
     const alerts = [...assessed.firing.values()].map(({ alert }) => alert);
     for (const service of view.services()) {
@@ -107,19 +135,7 @@ export function createTraffic(
   return {
     steps,
     /** Call after each tick of the hosts. */
-    sample(): void {
-      // An operation stops tasks on purpose.
-      const isFenced = view.operations().some((it) => it.state === "running" && it.fenced[0]);
-      for (const service of view.services()) {
-        const { id } = service;
-        if (isFenced || works(service)) downSinceMs.delete(id);
-        else if (!downSinceMs.has(id)) {
-          downSinceMs.set(id, sim.nowMs());
-          const hasFailed = running().some((it) => it.task.serviceId === id && it.failsAtMs);
-          failing[hasFailed ? "add" : "delete"](id);
-        }
-      }
-    },
+    sample,
     observe({ table, object }: Change): void {
       const { outcome, model } = (table === "stack" && object.revisions.at(-1)) || {};
       if (outcome !== "converged" || sim.view.stack(object.id)?.version !== object.version) return;

@@ -100,6 +100,8 @@ export type RevisionSummary = {
   Author?: string;
   Services: number;
   Repeats?: number;
+  /** True if some services run with other settings than the revision's. */
+  IsAmended?: true;
   RollbackOf?: number;
   Outcome?: Outcome;
   Failure?: { Message: string; Service: string; TaskID?: string; RollbackError?: string };
@@ -116,6 +118,7 @@ export function summarizeRevision(revision: StackRevision): RevisionSummary {
     ...(revision.author === undefined ? {} : { Author: revision.author }),
     Services: model.services.length,
     ...(repeats === undefined ? {} : { Repeats: repeats }),
+    ...(revision.isAmended && { IsAmended: true }),
     ...(rollbackOf === undefined ? {} : { RollbackOf: rollbackOf }),
     ...(outcome === undefined ? {} : { Outcome: outcome }),
     ...(failure && {

@@ -1,5 +1,6 @@
 /** Serves the alerts of the health model (agent/features/monitoring/health). */
-import { routeAlertId } from "../../../features/monitoring/health/check.ts";
+import { proxyServiceOf } from "../../../../core/ingress/proxy-service.ts";
+import { routeAlertId, serviceAlertId } from "../../../features/monitoring/health/check.ts";
 import { ClusterError } from "../../../../core/errors.ts";
 import type { Alert, HealthReport } from "../../../features/monitoring/health/alert.ts";
 import { renderAlertMetrics } from "../../../features/monitoring/health/metrics.ts";
@@ -46,8 +47,8 @@ export const ALERT_ROUTES = [
 ];
 
 /**
- * Describes the alerts on those of the services whose routes answer only with errors, by service ID. Only the proxies
- * know how clients' requests have fared, so a service's verdict lacks this.
+ * Describes the alerts on those of the services whose routes answer only with errors or have no proxy, by service ID.
+ * Only the proxies know how clients' requests have fared, so a service's verdict lacks this.
  */
 export async function routeAlertsOf(
   deps: ApiContext["deps"],
@@ -55,12 +56,18 @@ export async function routeAlertsOf(
 ): Promise<Map<string, string>> {
   if (serviceIds.length === 0) return new Map();
   const { alerts } = await (await deps.health()).report({ shouldWait: true });
-  const asked = new Set(serviceIds.map(routeAlertId));
+  const byId = new Map(
+    alerts.flatMap((root) => [root, ...root.consequences]).map((it) => [it.id, it]),
+  );
+  const proxyId = deps.logs.readLocal((view) => proxyServiceOf(view)?.id);
+  const outage = [byId.get(serviceAlertId(proxyId ?? ""))].find(
+    (it) => it?.severity === "critical",
+  );
   return new Map(
-    alerts
-      .flatMap((root) => [root, ...root.consequences])
-      .filter(({ id }) => asked.has(id))
-      .map(({ subject, title, reason }) => [subject.id, `${title}. ${reason}`]),
+    serviceIds.flatMap((id) => {
+      const alert = byId.get(routeAlertId(id)) ?? outage;
+      return alert ? [[id, `${alert.title}. ${alert.reason}`] as const] : [];
+    }),
   );
 }
 

@@ -17,6 +17,8 @@ import {
 } from "./stack-failure.ts";
 
 const POLL_MS = 500;
+const AMENDED_NOTE =
+  ' Some services have the settings that last worked instead of that revision\'s, which may be manual changes or an older version: see "docker service inspect".';
 /** How much longer than the leader the client waits, so that it can report the leader's verdict. */
 const VERDICT_MARGIN_MS = 60_000;
 const WAIT_S_DEFAULT = 600;
@@ -186,8 +188,11 @@ async function waitForRollback(
         rollback: `Not rolled back: ${error}. Revision ${revision} stays in place.`,
       };
     }
-    const { Number: number, Repeats: restored } =
-      stack.Revisions.find(({ RollbackOf }) => RollbackOf === revision) ?? {};
+    const {
+      Number: number,
+      Repeats: restored,
+      IsAmended,
+    } = stack.Revisions.find(({ RollbackOf }) => RollbackOf === revision) ?? {};
     if (number === undefined || restored === undefined) return { final: stack };
     progress.log(
       `Revision ${revision} failed: ${failure.Message}\nRolling back to revision ${restored}.`,
@@ -203,7 +208,7 @@ async function waitForRollback(
     return {
       final: result.stack,
       restored,
-      rollback: `Rolled back to revision ${restored}, which is serving again as revision ${number}.`,
+      rollback: `Rolled back to revision ${restored}, which is serving again as revision ${number}.${IsAmended ? AMENDED_NOTE : ""}`,
     };
   } catch (error) {
     if (!(error instanceof ClusterError)) throw error;

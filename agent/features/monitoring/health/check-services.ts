@@ -61,6 +61,14 @@ export function checkServices(context: CheckContext): Map<string, ServiceTasks> 
 function checkService(context: CheckContext, tasks: ServiceTasks): ServiceProblem | undefined {
   const { service, failures } = tasks;
   const { nowMs } = context;
+  if (service.lacksNode)
+    return {
+      kind: "service-unavailable",
+      severity: "critical",
+      title: `${service.name} is not running`,
+      reason: capitalize(service.notServing ?? ""),
+      remedy: "Activate a node, or change the constraints or the nodes' labels",
+    };
   if (service.wanted === 0) return undefined;
   const oom = failures.find(
     (failure) => failure.isOomKilled && nowMs - failure.atMs < OOM_SHOWN_MS,
@@ -75,8 +83,23 @@ function checkService(context: CheckContext, tasks: ServiceTasks): ServiceProble
   const isRouteFirst = !replicas || replicas.isExpected || replicas.severity === "warning";
   const missing =
     route && (route.severity === "critical" ? isRouteFirst : !replicas) ? route : replicas;
-  if (!oom || (missing && (missing.causeIds || !missing.isExpected))) return missing;
+  if (!oom || (missing && (missing.causeIds || !missing.isExpected)))
+    return missing ?? checkStart(tasks);
   return { ...oomFields(service, oom), severity: "warning", sinceMs: oom.atMs };
+}
+
+/** Tasks that keep being replaced are never overdue. */
+function checkStart({ service, starting: [task] }: ServiceTasks): ServiceProblem | undefined {
+  if (service.running > 0 || !task) return undefined;
+  return {
+    kind: "service-unavailable",
+    severity: "critical",
+    title: `${service.name} is not running`,
+    reason: waitReason(task),
+    remedy: whyRemedy(service),
+    confirmMs: STARTING_MS,
+    isUsual: true,
+  };
 }
 
 function checkRoute(
@@ -261,7 +284,7 @@ function linkDependencies(context: CheckContext, sorted: ReadonlyMap<string, Ser
   }
   for (const { service, starting } of sorted.values()) {
     const finding = findings.get(serviceAlertId(service.id));
-    if (!finding || finding.causeIds) continue;
+    if (!finding || finding.causeIds || finding.isUsual) continue;
     const dependencies = (service.dependsOn ?? []).flatMap((name) => byName.get(name) ?? []);
     const awaitedName = awaitedServiceIn(starting.find(isPending)?.message);
     const awaited = dependencies.find(({ name }) => name === awaitedName);
@@ -291,7 +314,7 @@ export function checkDeployments(context: CheckContext): void {
   for (const { stack, revision, atMs, message, failedTaskId, serviceIds } of deployments) {
     const broken = serviceIds
       .flatMap((serviceId) => context.findings.get(serviceAlertId(serviceId)) ?? [])
-      .filter(({ isExpected }) => !isExpected);
+      .filter(({ isExpected, isUsual }) => !isExpected && !isUsual);
     const [first] = broken;
     if (!first) continue;
     const id = `deployment/${stack}`;

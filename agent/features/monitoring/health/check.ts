@@ -11,6 +11,8 @@ export type Finding = Alert & {
   isExpected?: true;
   /** The check is unknown until the problem has lasted this long. */
   confirmMs?: number;
+  /** True if the problem is normal until it is confirmed, so that the check is not unknown meanwhile. */
+  isUsual?: true;
 };
 
 /** What the model remembers about one alert between evaluations. */

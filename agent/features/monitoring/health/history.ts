@@ -42,7 +42,7 @@ export function settle(context: CheckContext): {
   };
 
   const settleOne = (finding: Finding, causeId: string | undefined) => {
-    const { causeIds: _, isExpected, confirmMs = 0, ...alert } = finding;
+    const { causeIds: _, isExpected, isUsual, confirmMs = 0, ...alert } = finding;
     const { id, kind, subject, severity } = alert;
     const old = before.get(id);
     const wasFiring = old?.severity !== undefined;
@@ -79,7 +79,12 @@ export function settle(context: CheckContext): {
     else if (nowMs < quietUntilMs) hold(quietUntilMs);
     else if (confirmMs > 0 && nowMs - sinceMs < confirmMs) {
       hold(0);
-      context.unknown.push({ kinds: [kind], subject, reason: `Not confirmed yet: ${alert.title}` });
+      if (!isUsual)
+        context.unknown.push({
+          kinds: [kind],
+          subject,
+          reason: `Not confirmed yet: ${alert.title}`,
+        });
     } else fire({ wasRoot: true });
   };
 

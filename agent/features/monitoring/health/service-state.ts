@@ -1,4 +1,5 @@
 /** Derives the parts of a service's overview that need its task history, its spec or other objects. */
+import { PROXY_LABEL } from "../../../../core/objects/ingress.ts";
 import {
   isScheduled,
   SCHEDULE_LABEL,
@@ -52,12 +53,13 @@ export function createServiceReader(
     const slots = tasks.every(({ status }) => status.state === "running") ? [] : slotsOf(tasks);
     const idleSlots = slots.filter((slot) => isIdle(service, slot, isFenced));
     const idle = isJob(service.spec) ? 0 : idleSlots.length;
-    const { route, repeatedExits, isServing, reason } = judgeService(view, service);
+    const { route, repeatedExits, isServing, reason, lacksNode } = judgeService(view, service);
     const awaitedNodeId = findAwaitedNode(service, tasks);
     return {
       fields: {
         ...(route && (route.isCertain || route.isDown) && { closedRoute: summarizeRoute(route) }),
         ...(!isServing && { notServing: reason ?? "" }),
+        ...(lacksNode && hasClients(service) && { lacksNode }),
         ...(idle === 0 ? {} : { idle }),
         ...(isJob(service.spec) ? { job: summarizeJob(view, service, nowMs) } : {}),
         ...(awaitedNodeId === undefined ? {} : { awaitedNodeId }),
@@ -68,6 +70,12 @@ export function createServiceReader(
     };
   };
 }
+
+/** Any other global service may be meant only for nodes that do not exist yet. */
+const hasClients = ({ spec, routing }: Service) =>
+  routing !== undefined ||
+  Boolean(spec.EndpointSpec?.Ports?.length) ||
+  spec.Labels?.[PROXY_LABEL] !== undefined;
 
 const summarizeRoute = ({ text, remedy, isDown, isCertain, isUnrouted }: RouteProblem) => ({
   ...(isUnrouted && { isUnrouted }),

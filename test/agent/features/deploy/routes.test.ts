@@ -445,3 +445,44 @@ test("a worker that keeps exiting with 0 after its work is in no crash loop", ()
   s.run(125);
   expect(alerts()).toEqual(["critical: daemon is in a crash loop"]);
 });
+
+test("an update that leaves a global service without a node fails, and is critical", () => {
+  const { s, alerts } = start();
+  for (const Constraints of [[], ["node.labels.edge==true"]]) {
+    const { TaskTemplate, ...rest } = web();
+    const spec = {
+      ...rest,
+      Mode: { Global: {} },
+      TaskTemplate: { ...TaskTemplate, Placement: { Constraints } },
+    };
+    s.deploy([spec], { timeoutMs: 60_000 });
+    s.settle();
+  }
+  expect([s.outcomes(), alerts()]).toEqual(["converged failed", ["critical: web is not running"]]);
+  expect(whyReport(s.view, "web", s.nowMs()).isHealthy).toBe(false);
+});
+
+test("a service that was seen crashing has to outlast that run", () => {
+  const { s } = start();
+  s.deploy([service("web", "crash:9"), service("slow", "slow:15")]);
+  s.settle();
+  expect([s.outcomes(), s.cause()?.message]).toEqual([
+    "failed",
+    expect.stringContaining("keeps exiting"),
+  ]);
+});
+
+test("a first deployment whose published port is open only on loopback fails", () => {
+  const { s } = start();
+  const port = {
+    Protocol: "tcp",
+    TargetPort: 3000,
+    PublishedPort: 8080,
+    PublishMode: "ingress",
+  } as const;
+  s.deploy([{ ...service("web", "loopback"), EndpointSpec: { Ports: [port] } }], {
+    timeoutMs: 60_000,
+  });
+  s.settle();
+  expect(s.cause()?.message).toContain("published port 3000, except on 127.0.0.1");
+});

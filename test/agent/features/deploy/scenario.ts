@@ -123,7 +123,7 @@ export function createScenario(cluster: Cluster = aCluster()) {
             nowMs - (passedAtMs.get(task.id) ?? startedAtMs.get(task.id) ?? nowMs),
           )
         : {},
-      openPorts: port === undefined ? [] : [`${port}/tcp`],
+      openPorts: port === undefined ? ["3000/loopback"] : [`${port}/tcp`],
       ...(task.spec.ContainerSpec.Image.startsWith("checked") && { health: "healthy" }),
     });
     if (/^(proxy|breaks)/.test(task.spec.ContainerSpec.Image) && !program?.status)
