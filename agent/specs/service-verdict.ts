@@ -219,7 +219,7 @@ function statusOfTasks(view: VerdictView, service: Service): TaskVerdict {
   const updateState = updateStatus?.state;
   // As in Swarm, a new task that exits at once pauses the update, even if its exit code is 0.
   // That is no failure, unless it has replaced a server.
-  if (updateState === "paused" && isFinished && !hasReplacedServer(service, tasks))
+  if (updateState === "paused" && isFinished && !tasks.some((it) => wasServer(service, it)))
     return { ...summary, state: "completed" };
   switch (updateState) {
     case "paused":
@@ -257,32 +257,25 @@ function statusOfTasks(view: VerdictView, service: Service): TaskVerdict {
   if (isFinished) return { ...summary, state: "completed" };
   // A new global service has no desired tasks until the orchestrator has processed it.
   const isNew = service.spec.Mode.Global !== undefined && tasks.length === 0;
-  if (
+  const eligible =
     service.spec.Mode.Global &&
     DesiredTasks === 0 &&
-    view.nodes().every((it) => nodeFit(service, it) === "barred")
-  )
-    return {
-      ...counts,
-      state: "starting",
-      reason: "no node is eligible: each is drained, or fails its constraints",
-      lacksNode: true,
-    };
+    view.nodes().filter((it) => nodeFit(service, it) !== "barred");
+  if (eligible && !eligible.some((it) => nodeFit(service, it) === "open")) {
+    // A node that is down has an alert of its own, and a reboot needs none.
+    const lacksNode = eligible.every(({ spec }) => spec.Availability === "pause");
+    const reason = "no node may run it: each is unavailable, or fails its constraints";
+    return { ...counts, state: "starting", reason, ...(lacksNode && { lacksNode }) };
+  }
   if (isNew || !isFull) return { ...summary, state: "starting", ...withReason };
   return { ...summary, state: "running" };
 }
 
-function hasReplacedServer({ spec, specVersion }: Service, tasks: readonly Task[]): boolean {
-  const replaced = tasks.filter(({ status }) => status.state === "shutdown" && status.container);
-  if (tasks.some(({ status }) => status.state === "shutdown" && hasListened(status))) return true;
-  // Nodes look only at published and routed ports, which a database often lacks. A one-off task may have hung once,
-  // however, so only the latest version before this one counts.
-  const before = Math.max(
-    ...tasks.map((it) => (it.specVersion < specVersion ? it.specVersion : 0)),
-  );
-  const hasLasted = (it: Task) =>
-    it.specVersion === before && it.status.atMs - it.createdAtMs >= SERVER_RUN_MS_MIN;
-  return isStateful(spec) && replaced.some(hasLasted);
+/** Nodes look only at published and routed ports, which a database often lacks. */
+function wasServer({ spec }: Service, { status, createdAtMs }: Task): boolean {
+  const hasLasted =
+    status.container !== undefined && status.atMs - createdAtMs >= SERVER_RUN_MS_MIN;
+  return status.state === "shutdown" && (hasListened(status) || (hasLasted && isStateful(spec)));
 }
 
 /** Finds the slots with the current spec that the restart policy has stopped for good, and returns their last tasks. */

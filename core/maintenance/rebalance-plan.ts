@@ -51,13 +51,15 @@ export function planRebalance(
 /** Returns why the service's tasks cannot move without risk to data or requests, or undefined if they can. */
 export function whyImmovable(
   view: ClusterView,
-  { spec, updateStatus }: Service,
+  { id, spec, updateStatus }: Service,
 ): string | undefined {
   const { TaskTemplate: template, Labels: labels } = spec;
   if (modeOf(spec) !== "replicated")
     return spec.Mode.Global ? "it is a global service" : "it is a job";
   if (isStateful(spec)) return "it is stateful";
   if (hasLocalData(template)) return "it has a local volume or a writable host directory";
+  if (view.tasksByService(id).some((task) => task.keepsVolumes && task.desiredState === "running"))
+    return "it has data in its image's volume";
   const mayOverlap = spec.UpdateConfig?.Order === "start-first";
   const isOwn = ({ name }: { name: string }) => replicasOf(spec) === 1 || name.includes("{{");
   if (!mayOverlap && remoteVolumeMounts(template).some(isOwn))

@@ -100,6 +100,11 @@ export function findSwappedData(from: TaskSpec, to: TaskSpec): string | undefine
     const next = mountsOf(to).find((it) => pathOf(it) === pathOf(mount));
     if (next && dataOf(next) !== dataOf(mount))
       return `other data at ${pathOf(mount)}, where it now has ${dataOf(mount)}`;
+    const isNew = (it: Mount) => !mountsOf(from).some((other) => pathOf(other) === pathOf(it));
+    const inner = mountsOf(to).find(
+      (it) => isLocalData(it) && isNew(it) && pathOf(it).startsWith(`${pathOf(mount)}/`),
+    );
+    if (inner) return `other data at ${pathOf(inner)}, where it now has a part of ${dataOf(mount)}`;
   }
   return undefined;
 }

@@ -2,6 +2,7 @@
  * A Compose project that 0.3.0 has deployed has the data of its images' volumes in anonymous ones, until its next
  * deployment names them. Meanwhile its tasks restart where they are, and a single replica waits for its node.
  */
+import { isSameSpec } from "../placement/task-dirty.ts";
 import { isJob, replicasOf, type Service } from "../objects/service.ts";
 import { isStateful, STATEFUL_LABEL } from "../objects/stateful.ts";
 import type { Task } from "../objects/task.ts";
@@ -32,10 +33,13 @@ export function markProjectData(view: ClusterView): StoreAction[] {
   });
 }
 
-/** Returns the fields with which the successor of a task that has exited finds such data. */
+/** Returns the fields with which a task's successor finds such data, unless it has other mounts. */
 export function anonymousHome(view: ClusterView, service: Service, last: Task) {
   const { keepsVolumes, isSuspended, slot, nodeId = "" } = last;
   const node = view.node(nodeId);
+  const mountsOf = ({ ContainerSpec }: Task["spec"]) => ContainerSpec.Mounts ?? [];
+  if (keepsVolumes && !isSameSpec(mountsOf(last.spec), mountsOf(service.spec.TaskTemplate)))
+    return undefined;
   if (
     !keepsVolumes ||
     !node ||

@@ -160,7 +160,7 @@ function reapHistory(draft: PlanDraft, tasks: Task[], orphans: Map<Task, string>
   const attemptToKeep = attemptOf(service, tasks);
   // Only its container leads the next task to the data of the image's volume.
   const last = tasks.findLast(hasStarted);
-  const holderToKeep = last?.status.unlistedPaths && last;
+  const holderToKeep = (last?.status.unlistedPaths ?? last?.keepsVolumes) && last;
   for (const task of inPruningOrder(service, tasks)) {
     if (excess === 0) return;
     const isReapable = isOver(task) || orphans.has(task);

@@ -23,6 +23,7 @@
  *
  * Source: SwarmKit manager/orchestrator/update/updater.go (states, messages, defaults).
  */
+import { anonymousHome } from "./project-data.ts";
 import { declaredTargetsOf, faultOf } from "../placement/route-health.ts";
 import { localVolumeMounts } from "../objects/local-data.ts";
 import { hasDataIdentity } from "../store/levels.ts";
@@ -505,6 +506,7 @@ function startSlot({ draft, service, config, availability }: Round, item: Progre
     service,
     slot: item.slot,
     pinnedTo,
+    ...item.dirty.map((task) => anonymousHome(draft.view, service, task)).find(Boolean),
     ...(serving ? { replaces: serving } : {}),
   });
   return true;

@@ -117,7 +117,7 @@ export function findRouteProblem(view: RouteView, service: Service): RouteProble
 }
 
 /** Returns the published ports on which the task does not listen, although earlier tasks did, or only on loopback. */
-function lostPortsOf(task: Task): number[] {
+function lostPortsOf({ updateStatus }: Service, task: Task): number[] {
   const ports = (task.ports ?? []).flatMap((it) => (it.Protocol === "tcp" ? it.TargetPort : []));
   const before = (task.portsSeenBefore ?? []).flatMap((it) =>
     it.isOpen || it.wasOpen ? it.port : [],
@@ -130,6 +130,8 @@ function lostPortsOf(task: Task): number[] {
   if (isSilent && local.length > 0) return local;
   if (isSilent && closed.length === ports.length && before.some((it) => it.endsWith("/tcp")))
     return closed;
+  // After a mere restart, a port that has been open only on demand says nothing.
+  if (!updateStatus || task.createdAtMs > (updateStatus.completedAtMs ?? Infinity)) return [];
   // A range, such as that of FTP, has ports that are open only on demand.
   const has = (...list: number[]) => list.every((port) => ports.includes(port));
   const isInRange = (port: number) =>
@@ -152,7 +154,7 @@ export function findPortProblem(view: RouteView, service: Service): RouteProblem
   for (const task of current.filter(({ status }) =>
     status.portsSeen?.some(({ isOpen }) => !isOpen),
   )) {
-    const lost = lostPortsOf(task);
+    const lost = lostPortsOf(service, task);
     const [port] = lost;
     if (port === undefined || lost.some((it) => open.has(`${it}/tcp`))) continue;
     return {

@@ -81,12 +81,11 @@ function failedUpdateOf(
 ): UnmetCondition | undefined {
   if (required.specVersion !== specVersion || required.updateStatus?.state !== "paused")
     return undefined;
-  const hasFailed = view
+  const states = view
     .tasksByService(required.id)
-    .some(
-      (task) =>
-        task.specVersion === specVersion && ["failed", "rejected"].includes(task.status.state),
-    );
+    .flatMap((task) => (task.specVersion === specVersion ? task.status.state : []));
+  const hasFailed =
+    (states.includes("failed") || states.includes("rejected")) && !states.includes("complete");
   return hasFailed ? { message: waitsForUpdate(required.spec.Name) } : undefined;
 }
 

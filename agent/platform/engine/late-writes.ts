@@ -8,17 +8,24 @@ export const LATE_WRITES_TEXT = "has been written to since its data was moved aw
 const sentPathOf = (dir: string) => join(dirname(dir), "shoal-sent");
 
 /** Call when the volume's tasks have stopped, before its files are read for the last time. */
-export const markSent = (dir: string) => writeFile(sentPathOf(dir), "\n", { flush: true });
+export async function markSent(dir: string): Promise<void> {
+  try {
+    await writeFile(sentPathOf(dir), "", { flush: true });
+  } catch (error) {
+    // A full disk is a common reason for a move.
+    if (!(error instanceof Error && "code" in error && error.code === "ENOSPC")) throw error;
+  }
+}
 
 export async function hasLateWrites(dir: string, signal?: AbortSignal): Promise<boolean> {
   const path = sentPathOf(dir);
   if (!(await Bun.file(path).exists())) return false;
   const { mtimeMs: sentAtMs } = await lstat(path);
-  // An application can set any modification time, and a copy of the whole disk renews every change time.
+  // A program can set any modification time. After a copy of the whole disk, everything counts as changed.
   const isLate = async (at: Buffer): Promise<boolean> => {
     signal?.throwIfAborted();
     const stats = await lstat(at);
-    if (Math.min(stats.mtimeMs, stats.ctimeMs) > sentAtMs) return true;
+    if (stats.ctimeMs > sentAtMs) return true;
     for (const name of stats.isDirectory() ? await readdir(at, { encoding: "buffer" }) : [])
       if (await isLate(Buffer.concat([at, Buffer.from("/"), name]))) return true;
     return false;

@@ -433,10 +433,9 @@ function stepRunning(task: Task, record: TaskRecord, situation: TaskSituation): 
   return reportStep(task, { ...record, status: { ...base, ...facts } });
 }
 
-/** A program that a user has stopped, or that has a route or a published port, has not finished at any time. */
+/** A program that a user has stopped, or that has a route, has not finished, however briefly it has run. */
 const isStillWanted = (task: Task, { wasSignalled }: ObservedContainer) =>
-  task.jobIteration === undefined &&
-  (wasSignalled ?? targetsOf(task).length + (task.ports?.length ?? 0) > 0);
+  task.jobIteration === undefined && (wasSignalled ?? targetsOf(task).length > 0);
 
 function wasServer(task: Task, { status }: TaskRecord, container: ObservedContainer): boolean {
   const { startedAtMs = 0, finishedAtMs = 0, health } = container;

@@ -6,7 +6,11 @@ import { posix } from "node:path";
 import { imageVolumeName } from "./compose/names.ts";
 import { unlistedPathsOf } from "../../../core/placement/data-places.ts";
 import { refusal } from "../../../core/errors.ts";
-import { IMAGE_VOLUME_LABEL, imageVolumePaths } from "../../../core/objects/local-data.ts";
+import {
+  hasLocalData,
+  IMAGE_VOLUME_LABEL,
+  imageVolumePaths,
+} from "../../../core/objects/local-data.ts";
 import { isJob, type Service, type ServiceSpec } from "../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import { isStateful, STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
@@ -50,8 +54,10 @@ export function withImageVolumes(
     const parents = imageVolumePaths(declared.TaskTemplate);
     const image = deployment.images.get(spec.Name) ?? spec.TaskTemplate.ContainerSpec.Image;
     const isSameImage = image === before?.spec.TaskTemplate.ContainerSpec.Image;
+    // A program can write to a path that its image no longer declares.
+    const keepsAll = before !== undefined && isStateful(before.spec) && repeats === undefined;
     const kept = known.filter(
-      (path) => isSameImage || parents.some((it) => path.startsWith(`${it}/`)),
+      (path) => isSameImage || keepsAll || parents.some((it) => path.startsWith(`${it}/`)),
     );
     // An anonymous volume would be deleted with its container, also if the new image declares no such volume.
     const result = mountingPaths(spec, [...parents, ...kept, ...anonymous], model.services);
@@ -75,7 +81,16 @@ export function withImageVolumes(
       throw refusal(
         `Cannot keep the data at ${paths} of service ${spec.Name}, where its image declares a volume: first upgrade node ${oldNode} and all managers and wait for feature level 4, or, to discard that data, ${way}`,
       );
-    if (before && !deployment.mayLeaveData) refuseOlderData(view, before, result, added);
+    // A task whose image is known to declare no volume at a path has no data there that could be kept.
+    const held = added.filter(
+      (path) => anonymous.includes(path) || !runningVolumes?.has(spec.Name),
+    );
+    if (before && !deployment.mayLeaveData) refuseOlderData(view, before, result, held);
+    if (before && !isSameImage && repeats === undefined)
+      refuseHiddenData(
+        before.spec,
+        added.filter((path) => !anonymous.includes(path)),
+      );
     for (const { Source, Target } of before?.spec.TaskTemplate.ContainerSpec.Mounts ?? []) {
       if (typeof Source !== "string" || !Source || !added.includes(String(Target))) continue;
       warnings.push(
@@ -144,10 +159,34 @@ export function withStatefulVolumes(
   const added = free.filter((path) => !known.includes(path));
   if (added.length === 0) return result;
   if (before) refuseOlderData(view, before, result, added);
+  if (
+    before &&
+    before.spec.TaskTemplate.ContainerSpec.Image !== spec.TaskTemplate.ContainerSpec.Image &&
+    view
+      .tasksByService(before.id)
+      .some((it) => isTaskAlive(it) && it.serviceLabels[STATEFUL_LABEL] === "true")
+  )
+    refuseHiddenData(
+      before.spec,
+      added.filter((path) => !reportedPaths(view, before).includes(path)),
+    );
   warnings.push(
     `service ${spec.Name}: its image declares a volume at ${listText(added, PATHS_SHOWN_MAX)}, so each slot gets a named one there: to start empty with every task, mount an anonymous volume`,
   );
   return result;
+}
+
+/** @throws {ClusterError} if a new image's volume would cover a part of the data that a stateful service has. */
+function refuseHiddenData(before: ServiceSpec, added: readonly string[]): void {
+  const { Image, Mounts = [] } = before.TaskTemplate.ContainerSpec;
+  for (const mount of isStateful(before) ? Mounts : []) {
+    const parent = posix.resolve("/", String(mount["Target"]));
+    const path = freePaths(before, added).find((it) => it.startsWith(`${parent}/`));
+    if (path !== undefined && hasLocalData({ ContainerSpec: { Image, Mounts: [mount] } }))
+      throw refusal(
+        `service ${before.Name} would start empty at ${path}, because its new image declares a volume there, inside its data at ${parent}: copy those files to a new volume and mount that at ${path}, or mount an empty one to start without them`,
+      );
+  }
 }
 
 /** A node moves the data of a task's anonymous volume only into an empty one. */

@@ -168,10 +168,12 @@ const ownNamesOf = ({ TaskTemplate }: Named) =>
   );
 
 function refuseEmptyTwin(spec: Named, former: Named): void {
-  // The command may contain the service's name.
+  // The command may contain the service's name, and a built image is named after it.
   const imageOf = ({ TaskTemplate }: Named) =>
     programOf({ ContainerSpec: { Image: TaskTemplate.ContainerSpec.Image } });
-  if (imageOf(spec) !== imageOf(former)) return;
+  const plain = (text: string) => text.toLowerCase().replaceAll("_", "-");
+  const isBuilt = (it: Named) => plain(imageOf(it)).includes(plain(it.Name));
+  if (imageOf(spec) !== imageOf(former) && !(isBuilt(spec) && isBuilt(former))) return;
   const template = ownNamesOf(former).find((it) => ownNamesOf(spec).includes(it));
   if (template !== undefined)
     throw refusal(

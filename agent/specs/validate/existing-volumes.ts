@@ -1,4 +1,5 @@
 /** Refuses the specs that would not give a service the data that they ask for, because of volumes that exist. */
+import { isUnwritten } from "../../../core/volumes/readers.ts";
 import { type Volume, type VolumeUser } from "../../../core/objects/volume.ts";
 import { posix } from "node:path";
 import { refusal } from "../../../core/errors.ts";
@@ -71,20 +72,27 @@ export function refuseUnwrittenCopy(view: ClusterView, spec: ServiceSpec, servic
         ({ stale, loss, hasDevice, nodeId }) => !stale && !loss && !hasDevice && view.node(nodeId),
       );
     const isOwn = ({ serviceName }: VolumeUser) => serviceName === spec.Name;
+    // Entries from before feature level 4 do not say whether their slots have written.
+    const onlyReads = ({ serviceName, isReader, isChosen }: VolumeUser) => {
+      const template = view.serviceByName(serviceName)?.spec.TaskTemplate;
+      const mounts = template ? localVolumeMounts(template).filter((it) => it.name === name) : [];
+      return isReader ?? (!isChosen && mounts.length > 0 && !mounts.some((it) => it.isWritable));
+    };
     const read = copies.find(
-      ({ users }) =>
-        users.some((it) => isOwn(it) && !it.hasLeft) && users.every(({ isReader }) => isReader),
+      ({ users }) => users.some((it) => isOwn(it) && !it.hasLeft) && users.every(onlyReads),
     );
-    const writerOf = ({ users }: Volume) => users.find((it) => !it.isReader && !it.isAccepted);
-    const written = copies.find(writerOf);
+    const writerOf = ({ users }: Volume) =>
+      users.find((it) => !it.isAccepted && (isOwn(it) ? !it.isReader : !onlyReads(it)));
+    const written = copies.find((it) => it !== read && writerOf(it));
     const writer = written && writerOf(written);
     if (!read || !written || !writer) continue;
+    const unless = isUnwritten(read) ? "" : " if that is empty";
     const fix =
       isOwn(writer) && writer.hasLeft
         ? `return to that with "${acceptCommand(written)} --force"`
-        : `first deploy it without that mount and delete the copy on ${read.hostname}`;
+        : `first deploy it without that mount and delete the copy on ${read.hostname}${unless}`;
     throw refusal(
-      `service ${spec.Name} would write to the copy of volume ${name} on ${read.hostname}, which tasks have only read, while ${writer.serviceName} has its data on ${written.hostname}: ${fix}, or continue without that data with "${acceptCommand(read)}"`,
+      `service ${spec.Name} would write to the copy of volume ${name} on ${read.hostname}, which it only reads so far, while ${writer.serviceName} has its data on ${written.hostname}: ${fix}, or continue without that data with "${acceptCommand(read)}"`,
     );
   }
 }

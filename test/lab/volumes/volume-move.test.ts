@@ -101,7 +101,7 @@ describeLab("volume moves", { agents: true, tools: ["rsync", "setfattr"] }, (mad
   });
 
   test("a stale copy to which something has written is neither overwritten nor deleted without --force", async () => {
-    await sh(3, "extra", "echo import >> log");
+    await sh(3, "extra", "echo import >> log; touch -d 2001-01-01 log");
     const advice = await refusal("volume", "move", "data", "--node", "h3");
     expect(advice).toContain("volume extra on h3 has been written to since");
     expect(await refusal("volume", "rm", "extra", "--node", "h3")).toContain("add --force");

@@ -566,3 +566,49 @@ test.each([
     ]);
   },
 );
+
+test("a reader's entry from before feature level 4 does not make an empty copy count as data", () => {
+  deploy({ db: dbOnN1(":ro"), up: upOn("n2") });
+  const users = [{ serviceName: "s_db", slot: 1 }];
+  s.apply([{ type: "update", table: "volume", id: "n1.s_b", set: { users } }]);
+  expect(() => deploy({ db: dbOnN1("") })).toThrow("if that is empty");
+});
+
+test("a task with a project's anonymous data is neither rebalanced, reaped nor moved by an update", () => {
+  deploy({
+    db: { image: "ok:1", restart: "always", deploy: { update_config: { order: "stop-first" } } },
+  });
+  const [{ id, nodeId } = expect.unreachable()] = tasksOf();
+  s.apply([{ type: "update", table: "task", id, set: { keepsVolumes: "always" } }]);
+  expect(whyImmovable(s.view, s.live("s_db"))).toContain("its image's volume");
+  const { spec, id: serviceId } = s.live("s_db");
+  const ContainerSpec = { ...spec.TaskTemplate.ContainerSpec, Image: "missing:1" };
+  const UpdateConfig = { Order: "stop-first", FailureAction: "continue" } as const;
+  const next = { ...spec, UpdateConfig, TaskTemplate: { ...spec.TaskTemplate, ContainerSpec } };
+  s.apply([{ type: "update", table: "service", id: serviceId, set: { spec: next } }]);
+  run(300);
+  expect(s.view.task(id)).toBeDefined();
+  expect(
+    s.view.tasksByService(serviceId).every((it) => it.nodeId === nodeId && it.keepsVolumes),
+  ).toBe(true);
+});
+
+test("a renamed service that is built does not start without its image's volume", () => {
+  const options = { imagePaths: ["/data"] };
+  deploy({ db: { image: "s-db:1" } }, options);
+  expect(() => deploy({ pg: { image: "s-pg:1" } }, options)).toThrow("would start empty at /data");
+});
+
+test("a stateful service's data does not change with the volumes that its image declares", () => {
+  deploy({ db: db(), own: { image: "ok:1" } }, { imagePaths: ["/own"] });
+  const next = { db: db("a:/data", {}, "ok:2"), own: { image: "ok:2" } };
+  expect(() => deploy(next, { imagePaths: ["/data/db"] })).toThrow("inside its data at /data");
+  deploy(next);
+  expect(dataInUse(s.view, s.live("s_own"))).toHaveLength(1);
+});
+
+test("a rollback does not cover a part of a volume with one that the service has left", () => {
+  deploy({ db: withVolumes("a:/data", "b:/data/db") });
+  deploy({ db: withVolumes("a:/data") });
+  expect(() => s.rollBack()).toThrow("other data at /data/db");
+});

@@ -353,7 +353,7 @@ test("the old replicas do not vouch for a canary's published port", () => {
   expect(s.outcomes()).toBe("converged failed");
 });
 
-test("one run that hung does not fail all later versions of a stateful one-off service", () => {
+test("a stateful server's second broken version fails like its first", () => {
   const { s } = start();
   const options = { restart: { Condition: "none" }, labels: { "shoal.stateful": "true" } } as const;
   for (const image of ["ok:1", "done:0", "done:0.1"]) {
@@ -361,7 +361,7 @@ test("one run that hung does not fail all later versions of a stateful one-off s
     s.settle();
     s.run(30);
   }
-  expect(s.outcomes()).toBe("converged failed converged");
+  expect(s.outcomes()).toBe("converged failed failed");
 });
 
 test.each<[string, [string, number[]], [string, number[]], string]>([

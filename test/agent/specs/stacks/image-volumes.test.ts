@@ -62,11 +62,13 @@ test("start-first is not ignored silently", () => {
   expect(spec().UpdateConfig?.Order).toBe("stop-first");
 });
 
-test("the volume stays if the image cannot be read, and goes with a warning if it has none", () => {
-  deploy("image: 'ok:1'", ["/data"]);
-  deploy("image: 'ok:2'");
+test("the volume of several replicas stays if the image cannot be read, and goes with a warning if it has none", () => {
+  deploy("image: 'ok:1', deploy: {replicas: 2}", ["/data"]);
+  deploy("image: 'ok:2', deploy: {replicas: 2}");
   expect(kept()).toEqual(["/data"]);
-  expect(deploy("image: 'ok:3'", [])).toEqual([expect.stringContaining("holds the data of /data")]);
+  expect(deploy("image: 'ok:3', deploy: {replicas: 2}", [])).toEqual([
+    expect.stringContaining("holds the data of /data"),
+  ]);
   expect(kept()).toEqual([]);
 });
 
