@@ -1,4 +1,5 @@
 /** Plans the removal of a node: where its data and its stateful slots go, and what stays behind. See DESIGN.md. */
+import { currentUsers } from "../inventory/usage.ts";
 import { ClusterError } from "../errors.ts";
 import { REPORT_TEXTS } from "../frozen.ts";
 import type { NodeId, UnixMs } from "../ids.ts";
@@ -80,6 +81,7 @@ export function planRetirement(view: ClusterView, node: NodeObject, nowMs: UnixM
       plan.problems.push(`${slots}${REPORT_TEXTS.cannotMove}${found}`);
     }
   }
+  plan.problems.push(...neededVolumes(view, node, groups));
   const moving = new Set(groups.flatMap(({ slots }) => slots.map(keyOf)));
   for (const task of view.tasksByNode(node.id)) {
     const service = view.service(task.serviceId);
@@ -213,6 +215,23 @@ function moveProblem(
     if (error instanceof ClusterError) return error.message.replace(/^cannot move .*?: /, "");
     throw error;
   }
+}
+
+/** Describes the volumes that no slot takes along, although a stateful one waits for them or may return to them. */
+function neededVolumes(view: ClusterView, node: NodeObject, groups: readonly Group[]): string[] {
+  const moving = new Set(groups.flatMap(({ volumes }) => volumes));
+  return view.volumesByNode(node.id).flatMap((copy) => {
+    if (moving.has(copy.name) || copy.stale || copy.loss || copy.hasDevice) return [];
+    return currentUsers(view, copy).flatMap(({ serviceName, slot, hasLeft, isReader }) => {
+      const service = hasLeft || isReader ? undefined : view.serviceByName(serviceName);
+      if (!service || !isStateful(service.spec) || service.slots?.[slot]?.mayLackData) return [];
+      if (!desiredSlots(service, view.tasksByService(service.id)).has(slot)) return [];
+      const fix = service.canary
+        ? "Promote its canary or roll it back first"
+        : `See shoal why ${serviceName}`;
+      return `${serviceName}.${slot} still needs volume ${copy.name}, which would stay behind. ${fix}`;
+    });
+  });
 }
 
 function leftBehind(

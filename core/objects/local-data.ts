@@ -136,3 +136,9 @@ function isLocalData({ Type, Source = "", ReadOnly, VolumeOptions }: Mount): boo
 export function isRemoteFileSystem(type: string | undefined): boolean {
   return REMOTE_FILE_SYSTEMS.test(type ?? "");
 }
+
+/** Reports whether a node would give this name to the volume that an image declares for the slot. */
+export function isStandInName(name: string, serviceName: string, slot: number): boolean {
+  const key = name.startsWith(`${serviceName}_`) ? name.slice(serviceName.length + 1) : "";
+  return /^.+-[\da-f]{6}-(\d+)$/.exec(key)?.[1] === `${slot}`;
+}

@@ -15,7 +15,7 @@
  * the order in which slots are created, updated and removed.
  */
 import { matchesConstraints } from "./constraint.ts";
-import { hasLocalData } from "../objects/local-data.ts";
+import { hasLocalData, isStandInName } from "../objects/local-data.ts";
 import type { NetworkId, NodeId, UnixMs } from "../ids.ts";
 import { engineOutageOf } from "../objects/engine-outage.ts";
 import { mayServe, type NodeObject } from "../objects/node.ts";
@@ -28,6 +28,7 @@ import {
 } from "../objects/service.ts";
 import { isStateful, replaceAfterMs, waitsForRemovedNode } from "../objects/stateful.ts";
 import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
+import type { Volume } from "../objects/volume.ts";
 import { holdsAddresses } from "../store/claims.ts";
 import type { ClusterView } from "../store/view.ts";
 import { nextTaskOf } from "../volumes/task-volumes.ts";
@@ -49,9 +50,27 @@ export function pinnedNodeOf(
   const nodeId = record
     ? record.nodeId
     : (firstPinOf(view, service, tasksOf(view, service, slotNumber)) ??
-      findDataPlaces(view).own(nextTaskOf(service, slotNumber))[0]?.nodeId);
+      findDataPlaces(view).own(nextTaskOf(service, slotNumber))[0]?.nodeId ??
+      standInNodeOf(view, service, slotNumber));
   if (nodeId === undefined || isUnpinnedFrom(view, service, nodeId, nowMs)) return undefined;
   return nodeId;
+}
+
+/** Returns the only node that keeps the data of an image's volume for this slot, if no spec has named it. */
+function standInNodeOf(view: ClusterView, service: Service, slot: number): NodeId | undefined {
+  const { Name, TaskTemplate } = service.spec;
+  const isOwn = ({ name, users, stale }: Volume) =>
+    users.length === 0 && !stale && isStandInName(name, Name, slot);
+  const [nodeId, other] = new Set(
+    view
+      .volumes()
+      .filter(isOwn)
+      .map((it) => it.nodeId),
+  );
+  const node = other === undefined ? view.node(nodeId ?? "") : undefined;
+  return node && matchesConstraints(TaskTemplate.Placement?.Constraints ?? [], node)
+    ? node.id
+    : undefined;
 }
 
 /** Returns the addresses that the slot's next task should inherit. */

@@ -274,7 +274,7 @@ export function dataElsewhere(
     if (!copy || mayShareStorage(copy, local) || isGivenUp(copy.nodeId)) continue;
     return {
       text: `slot ${task.slot} is pinned to node ${host}, but its volume ${name} is on ${holderName(view, copy)}`,
-      fix: `${view.node(copy.nodeId) && !hasDataHere() ? `run it there (${acceptCommand(copy)}), ` : ""}bring the data (shoal volume move ${name} --from ${copy.hostname} --node ${host}, or shoal volume restore --all), or start without it (shoal slots move ${task.serviceName} ${task.slot} --node ${host})`,
+      fix: `${view.node(copy.nodeId) && !hasDataHere() ? `run it there (${acceptCommand(copy)}), ` : ""}bring the data (${view.node(copy.nodeId) ? `shoal volume move ${name} --from ${copy.hostname} --node ${host}` : `join ${copy.hostname} to the cluster again`}, or shoal volume restore --all), or start without it (shoal slots move ${task.serviceName} ${task.slot} --node ${host})`,
     };
   }
   return undefined;

@@ -2,7 +2,7 @@
 import { hasStarted, isTaskDead, type Task } from "../objects/task.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import { REPOSITORY_LABEL } from "../objects/backup-labels.ts";
-import { localVolumeMounts, writtenDataOf } from "../objects/local-data.ts";
+import { isStandInName, localVolumeMounts, writtenDataOf } from "../objects/local-data.ts";
 import { isJob, type Service, type ServiceSpec } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
 import { type Volume, VOLUME_USERS_MAX, type VolumeUser } from "../objects/volume.ts";
@@ -55,9 +55,7 @@ export function findUnmounted(view: View, volumes: readonly Volume[]): Unmounted
 
 /** A node mounts the volume that stands in for an image's even if a restored spec has lost it. */
 function isMountedByNode(view: View, { id, spec }: Service, slot: number, copy: Volume): boolean {
-  const isStandIn = new RegExp(`^${RegExp.escape(spec.Name)}_.+-[\\da-f]{6}-${slot}$`).test(
-    copy.name,
-  );
+  const isStandIn = isStandInName(copy.name, spec.Name, slot);
   const isUsing = ({ status, ...task }: Task) =>
     task.slot === slot &&
     task.nodeId === copy.nodeId &&

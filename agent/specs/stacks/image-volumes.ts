@@ -136,7 +136,7 @@ export async function statefulVolumesOf(
 }
 
 /** The nodes know the volumes of an image that the manager cannot read. */
-function reportedPaths(view: ClusterView, service: Service | undefined): string[] {
+export function reportedPaths(view: ClusterView, service: Service | undefined): string[] {
   const slots = Object.keys(service?.slots ?? {}).map(Number);
   return slots.flatMap((slot) => unlistedPathsOf(view, service?.id ?? "", slot));
 }
@@ -247,7 +247,7 @@ export function mountingPaths(
 }
 
 /** Returns the paths at which the service mounts nothing. A job keeps no data. */
-function freePaths(spec: ServiceSpec, paths: readonly string[]): string[] {
+export function freePaths(spec: ServiceSpec, paths: readonly string[]): string[] {
   if (isJob(spec) || paths.length === 0) return [];
   const { Shoal, EngineOptions } = spec.TaskTemplate.ContainerSpec;
   const { Binds = [], Tmpfs = {} } = { ...Shoal, ...EngineOptions };

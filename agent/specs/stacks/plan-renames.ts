@@ -1,4 +1,5 @@
 /** Decides whether a renamed service may run beside its former self: never on one volume, but until a route works. */
+import { freePaths, reportedPaths } from "./image-volumes.ts";
 import { imageVolumeName } from "./compose/names.ts";
 import { matchesConstraints } from "../../../core/placement/constraint.ts";
 import { refusal } from "../../../core/errors.ts";
@@ -79,9 +80,16 @@ export function followRenames({ actions, deployment, warnings }: Draft, before: 
   for (const service of added) {
     const { spec } = service;
     if (isStateful(spec)) refuseOtherStack(before, spec);
-    const formers = isStateful(spec) ? removed.filter((it) => isStateful(it.spec)) : [];
-    for (const former of deployment.repeats === undefined ? formers : [])
-      refuseEmptyTwin(spec, former.spec);
+    const formers = removed.filter((it) => isStateful(it.spec));
+    // If the image cannot be read, only the former service knows of its volumes, and the new one is not stateful.
+    for (const former of deployment.repeats === undefined ? formers : []) {
+      const known = [
+        ...imageVolumePaths(former.spec.TaskTemplate),
+        ...reportedPaths(before, former),
+      ];
+      const unread = deployment.imageVolumes?.has(spec.Name) ? [] : freePaths(spec, known);
+      if (isStateful(spec) || unread.length > 0) refuseEmptyTwin(spec, former.spec, unread);
+    }
     const [path] = dataBindPaths(spec.TaskTemplate);
     if (path === undefined || !isStateful(spec) || writtenBy(spec).length > 0) continue;
     const { slots } = formerOf(spec, path, formers, added) ?? {};
@@ -167,7 +175,7 @@ const ownNamesOf = ({ TaskTemplate }: Named) =>
     isWritable && name.search(SERVICE_NAME) >= 0 ? name : [],
   );
 
-function refuseEmptyTwin(spec: Named, former: Named): void {
+function refuseEmptyTwin(spec: Named, former: Named, unread: readonly string[] = []): void {
   // The command may contain the service's name, and a built image is named after it.
   const imageOf = ({ TaskTemplate }: Named) =>
     programOf({ ContainerSpec: { Image: TaskTemplate.ContainerSpec.Image } });
@@ -180,13 +188,15 @@ function refuseEmptyTwin(spec: Named, former: Named): void {
       `service ${spec.Name} would start empty, because the name of its volume ${template} changes with its own: name the volume ${template.replaceAll(SERVICE_NAME, former.Name)}, or remove ${former.Name} first to start empty`,
     );
   const taken = targetsOf(former);
-  for (const path of imageVolumePaths(spec.TaskTemplate)) {
+  for (const path of [...imageVolumePaths(spec.TaskTemplate), ...unread]) {
     const { name } =
       localVolumeMounts(former.TaskTemplate).find((it) => it.imagePath === path) ?? {};
     if (name === undefined && taken.includes(path)) continue;
     const keep = name
       ? `mount a volume with the name ${name} there`
-      : "deploy it once under its former name, and mount the volume that it then has by name";
+      : unread.includes(path)
+        ? `mount a volume with the name ${imageVolumeName(former.Name, path, "{{.Task.Slot}}")} there`
+        : "deploy it once under its former name, and mount the volume that it then has by name";
     throw refusal(
       `service ${spec.Name} would start empty at ${path}, where ${former.Name} has its data: ${keep}, or remove ${former.Name} first to start empty`,
     );

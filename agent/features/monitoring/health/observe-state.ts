@@ -10,7 +10,7 @@ import {
 import { nextTime, parseCron, timeZone } from "../../../../core/objects/cron.ts";
 import { CLOCK_SKEW_MS_MAX } from "../../../../core/objects/job-schedule.ts";
 import type { Operation } from "../../../../core/objects/operation.ts";
-import { isJob, type Service } from "../../../../core/objects/service.ts";
+import { isJob, replicasOf, type Service } from "../../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../../core/objects/stack.ts";
 import { FINISHED_OPERATIONS_MAX } from "../../../../core/orchestrator/operation-reaper.ts";
 import { hasDataIdentity } from "../../../../core/store/levels.ts";
@@ -51,7 +51,7 @@ export function observeBackups(view: CachedView): BackupObservation[] {
       {
         subject: serviceSubject({ id, name: spec.Name, stack: spec.Labels[STACK_LABEL] }),
         ...(backupTimer ? { dueAtMs: backupTimer.dueAtMs } : {}),
-        ...summarizeRuns(operations),
+        ...summarizeRuns(operations, replicasOf(spec) === 1),
         ...(failure ? { failure } : {}),
       },
     ];
@@ -65,11 +65,20 @@ export function observeBackups(view: CachedView): BackupObservation[] {
 
 function summarizeRuns(
   operations: readonly Operation[],
+  hasOneSlot = true,
 ): Pick<BackupObservation, "isRunning" | "failure"> {
   const isRunning = operations.some(({ state }) => state === "running");
-  const [last] = operations
+  const newestFirst = operations
     .filter(({ state, isCancelled }) => state !== "running" && !isCancelled)
     .sort((a, b) => b.version - a.version);
+  // The backup of one slot says nothing about the others.
+  const saved = new Set<string>();
+  const last = newestFirst.find(({ state, details }) => {
+    const only = details.kind === "backup" && !hasOneSlot ? details.only : undefined;
+    if (only === undefined) return true;
+    if (state !== "failed") saved.add(only);
+    return !saved.has(only);
+  });
   if (last?.state !== "failed") return { isRunning };
   return { isRunning, failure: { atMs: last.updatedAtMs, message: last.message } };
 }

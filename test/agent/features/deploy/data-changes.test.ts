@@ -1,4 +1,6 @@
 /** Changes of a project that would put a database on other data, or beside itself. */
+import { handOver } from "../../../../core/operations/hand-over.ts";
+import { planRetirement } from "../../../../core/maintenance/retire-plan.ts";
 import { dataInUse } from "../../../../core/orchestrator/spec-change.ts";
 import { beforeEach, expect, test } from "bun:test";
 import { volumeObstacles } from "../../../../core/placement/volume-obstacles.ts";
@@ -37,7 +39,13 @@ function run(seconds: number): void {
   }
 }
 
-type Options = { name?: string; volumes?: object; isStackFile?: true; imagePaths?: string[] };
+type Options = {
+  name?: string;
+  volumes?: object;
+  isStackFile?: true;
+  imagePaths?: string[];
+  isUnreadable?: true;
+};
 
 function deploy(services: object, options: Options = {}): string {
   const { name = "s", volumes = { a: {}, b: {} }, isStackFile, imagePaths = [] } = options;
@@ -53,7 +61,9 @@ function deploy(services: object, options: Options = {}): string {
     authOf: () => undefined,
     data: { secrets: new Map(), configs: new Map() },
     images: new Map(),
-    imageVolumes: new Map(model.services.map(({ Name }) => [Name, imagePaths])),
+    imageVolumes: new Map(
+      options.isUnreadable ? [] : model.services.map(({ Name }) => [Name, imagePaths]),
+    ),
     supervision: { onFailure: isStackFile ? ("keep" as const) : ("rollback" as const) },
   };
   const { actions, warnings } = planStack(s.view, deployment, s.tools());
@@ -611,4 +621,39 @@ test("a rollback does not cover a part of a volume with one that the service has
   deploy({ db: withVolumes("a:/data", "b:/data/db") });
   deploy({ db: withVolumes("a:/data") });
   expect(() => s.rollBack()).toThrow("other data at /data/db");
+});
+
+test("a node is not retired with a volume for which a stateful slot on another node waits", () => {
+  deploy({ db: db() });
+  const home = s.view.node(tasksOf()[0]?.nodeId ?? "") ?? expect.unreachable();
+  const service = s.live("s_db");
+  deploy({ db: db("b:/data") });
+  const elsewhere = s.view.nodes().find(({ id }) => id !== home.id) ?? expect.unreachable();
+  s.apply(handOver(s.view, { sourceId: home.id, target: elsewhere, names: ["s_b"], newId: "b" }));
+  run(30);
+  const problems = () => planRetirement(s.view, home, s.nowMs()).problems;
+  expect(problems()).toEqual([]);
+  s.apply([{ type: "update", table: "service", id: service.id, set: { spec: service.spec } }]);
+  run(30);
+  expect(problems()).toEqual([expect.stringContaining("volume s_a")]);
+});
+
+test("a rename is refused even if the manager can no longer read the image", () => {
+  deploy({ db: { image: "ok:1" } }, { imagePaths: ["/data"] });
+  expect(() => deploy({ pg: { image: "ok:1" } }, { isUnreadable: true })).toThrow(
+    "would start empty at /data",
+  );
+});
+
+test("a new stateful slot waits for the node that keeps its image's volume", () => {
+  addCopy("n2", "s_db_data-bd4741-1");
+  setAvailability("n2", "drain");
+  deploy(
+    { db: { image: "ok:1", deploy: { labels: { "shoal.stateful": "true" } } } },
+    { isUnreadable: true },
+  );
+  expect(tasksOf().map(({ status }) => status.state)).toEqual(["pending"]);
+  setAvailability("n2", "active");
+  run(10);
+  expect(tasksOf().map(({ nodeId }) => nodeId)).toEqual(["n2"]);
 });

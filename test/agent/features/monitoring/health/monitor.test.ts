@@ -240,11 +240,12 @@ describe("backups", () => {
     id: string,
     state: "done" | "failed",
     isCancelled = false,
+    only?: string,
   ) {
     const policy = readBackupPolicy(Labels);
     if (typeof policy !== "object") throw new Error(policy);
     const object = {
-      ...volumeBackupOperation(id, service, policy),
+      ...volumeBackupOperation(id, service, policy, only === undefined ? {} : { only }),
       state,
       ...(isCancelled ? { isCancelled } : {}),
     };
@@ -261,6 +262,19 @@ describe("backups", () => {
     await finish(db, "second", "done");
     await finish(db, "third", "failed", true);
     expect(await now()).toEqual([]);
+  });
+
+  test("the backup of one slot does not end the alert about all", async () => {
+    const db = await addBackedUp("db");
+    lab.ports.put("service", {
+      ...db,
+      spec: { ...db.spec, Mode: { Replicated: { Replicas: 2 } } },
+    });
+    await finish(db, "all", "failed");
+    await finish(db, "one", "done", false, "1");
+    expect(await titles()).toContain("warning: The backup of db failed");
+    await finish(db, "again", "done");
+    expect(await titles()).not.toContain("warning: The backup of db failed");
   });
 
   test("a failure is not forgotten when other backups displace its operation", async () => {
