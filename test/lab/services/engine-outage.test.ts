@@ -144,6 +144,10 @@ describeLab("a node whose engine is down", { hosts: 2, agents: true }, (made) =>
     await create("web", `${grace} --replicas 4 --publish ${PORT}:80`);
     await untilRunning("everywhere", 2, 1);
     await untilRunning("web", 4, 2);
+    // A node's load balancer learns of a task shortly after the API lists it as running.
+    const bodies = new Set<string>();
+    const ask = () => lab.client.curl(`http://${lab.host(1).address}:${PORT}/`, "--max-time", "2");
+    await waitFor("an answer from each task", async () => bodies.add(await ask()).size === 4);
   });
 
   test("with live-restore, containers keep their traffic, also across a restart of the agent", async () => {
