@@ -1,5 +1,5 @@
 /** The definition of a crash loop, which the manager applies to the task history and a client to a list of failures. */
-import { STATEFUL_LABEL } from "../../core/objects/stateful.ts";
+import { REPOSITORY_LABEL } from "../../core/objects/backup-labels.ts";
 import { activeSpecsOf, isJob, type Service } from "../../core/objects/service.ts";
 import { hasFinished, SERVER_RUN_MS_MIN, type Task } from "../../core/objects/task.ts";
 import { countsAsAttempt } from "../../core/placement/may-restart.ts";
@@ -56,10 +56,10 @@ export function isPeriodic({ spec }: Service): boolean {
   return restartDelayMs(spec.TaskTemplate.RestartPolicy) >= PERIODIC_DELAY_MS;
 }
 
-/** Queue workers commonly exit with 0 after a number of jobs, and rely on being restarted. */
+/** Queue workers commonly exit with 0 after a number of jobs, and rely on being restarted. Databases do not. */
 export const hasRecycled = (task: Task) =>
   hasFinished(task) &&
-  task.serviceLabels[STATEFUL_LABEL] !== "true" &&
+  !(REPOSITORY_LABEL in task.serviceLabels) &&
   task.status.atMs - (task.startAfterMs ?? task.createdAtMs) >= SERVER_RUN_MS_MIN;
 
 export function exitTimesOf(

@@ -271,11 +271,17 @@ function statusOfTasks(view: VerdictView, service: Service): TaskVerdict {
   return { ...summary, state: "running" };
 }
 
-/** Nodes look only at published and routed ports, which a database often lacks. */
-function wasServer({ spec }: Service, { status, createdAtMs }: Task): boolean {
+/** A database may have no port that its node can see, such as one with host networking or only a Unix socket. */
+function wasServer({ spec }: Service, task: Task): boolean {
+  const { status, createdAtMs } = task;
   const hasLasted =
     status.container !== undefined && status.atMs - createdAtMs >= SERVER_RUN_MS_MIN;
-  return status.state === "shutdown" && (hasListened(status) || (hasLasted && isStateful(spec)));
+  // That is a one-off service which has hung.
+  const wasSilent = status.portsSeen !== undefined && !task.spec.ContainerSpec.Healthcheck;
+  return (
+    status.state === "shutdown" &&
+    (hasListened(status) || (hasLasted && isStateful(spec) && !wasSilent))
+  );
 }
 
 /** Finds the slots with the current spec that the restart policy has stopped for good, and returns their last tasks. */

@@ -221,8 +221,13 @@ export type PortSeen = {
   port: string;
   isOpen: boolean;
   status?: number;
-  probeId?: string /** True if a published port is open, but only to the container itself. */;
+  probeId?: string;
+  /** True if the port is open, but only to the container itself. */
   isLoopback?: boolean;
+  /** True if a port without a route has closed after it was open. */
+  wasOpen?: true;
+  /** True if it has opened long after the task's other ports, so that it may close again. */
+  isOnDemand?: true;
 };
 /** A placeholder that matches any listening TCP port. */
 export const ANY_PORT = "any";
@@ -313,7 +318,7 @@ export type Task = ObjectMeta & {
    * The results of port checks on this replica's earlier tasks: which ports were listening and which were not. The node
    * uses them to decide how long to wait for this task to listen.
    */
-  portsSeenBefore?: (PortSeen & { wasOpen?: true })[];
+  portsSeenBefore?: PortSeen[];
   /** The targets of the service's routes, if they have changed since `serviceLabels` was copied. */
   routeTargets?: Route[];
   /** A new value makes the node probe the routes again. A probe that passes repeats it in `portsSeen`. */
@@ -383,7 +388,7 @@ export function hasFinished({ status, createdAtMs, jobIteration }: Task): boolea
 export const SERVER_RUN_MS_MIN = 10_000;
 
 export const hasListened = ({ portsSeen = [] }: TaskStatus) =>
-  portsSeen.some(({ isOpen }) => isOpen);
+  portsSeen.some(({ isOpen, wasOpen }) => isOpen || wasOpen);
 
 export const UNLISTED_PATHS_MAX = 16;
 

@@ -117,10 +117,10 @@ export function findRouteProblem(view: RouteView, service: Service): RouteProble
 }
 
 /** Returns the published ports on which the task does not listen, although earlier tasks did, or only on loopback. */
-function lostPortsOf({ updateStatus }: Service, task: Task): number[] {
+function lostPortsOf(task: Task): number[] {
   const ports = (task.ports ?? []).flatMap((it) => (it.Protocol === "tcp" ? it.TargetPort : []));
-  const before = (task.portsSeenBefore ?? []).flatMap((it) =>
-    it.isOpen || it.wasOpen ? it.port : [],
+  const served = [...(task.portsSeenBefore ?? []), ...(task.status.portsSeen ?? [])].filter(
+    (it) => (it.isOpen || it.wasOpen) && it.port.endsWith("/tcp"),
   );
   const closed = ports.filter((port) => isListening(task, port) === false);
   const isSilent = !task.status.portsSeen?.some(({ isOpen }) => isOpen);
@@ -128,15 +128,21 @@ function lostPortsOf({ updateStatus }: Service, task: Task): number[] {
     task.status.portsSeen?.some((it) => it.isLoopback && it.port === `${port}/tcp`),
   );
   if (isSilent && local.length > 0) return local;
-  if (isSilent && closed.length === ports.length && before.some((it) => it.endsWith("/tcp")))
-    return closed;
-  // After a mere restart, a port that has been open only on demand says nothing.
-  if (!updateStatus || task.createdAtMs > (updateStatus.completedAtMs ?? Infinity)) return [];
+  if (isSilent && closed.length === ports.length && served.length > 0) return closed;
   // A range, such as that of FTP, has ports that are open only on demand.
   const has = (...list: number[]) => list.every((port) => ports.includes(port));
   const isInRange = (port: number) =>
     has(port - 2, port - 1) || has(port - 1, port + 1) || has(port + 1, port + 2);
-  return closed.filter((port) => before.includes(`${port}/tcp`) && !isInRange(port));
+  const isNeeded = (port: number) => {
+    const last = served.findLast((it) => it.port === `${port}/tcp`);
+    return last !== undefined && !last.isOnDemand;
+  };
+  return closed.filter((port) => isNeeded(port) && !isInRange(port));
+}
+
+function historyText({ status: { portsSeen = [] } }: Task): string {
+  if (portsSeen.some((it) => it.isLoopback)) return "except on 127.0.0.1";
+  return `although ${portsSeen.some((it) => it.wasOpen) ? "it has served before" : "an earlier one served"}`;
 }
 
 /** Finds a published port that worked before, and on which no up-to-date task listens. */
@@ -154,15 +160,16 @@ export function findPortProblem(view: RouteView, service: Service): RouteProblem
   for (const task of current.filter(({ status }) =>
     status.portsSeen?.some(({ isOpen }) => !isOpen),
   )) {
-    const lost = lostPortsOf(service, task);
+    const lost = lostPortsOf(task);
     const [port] = lost;
     if (port === undefined || lost.some((it) => open.has(`${it}/tcp`))) continue;
     return {
-      text: `a task does not listen on its published port ${port}, ${task.status.portsSeen?.some((it) => it.isLoopback) ? "except on 127.0.0.1" : "although an earlier one served"}`,
+      text: `a task does not listen on its published port ${port}, ${historyText(task)}`,
       remedy: `check the port's number, and that the application does not listen only on 127.0.0.1. If the port is no longer used, stop publishing it, or set ${LISTEN_LABEL}=none`,
       taskId: task.id,
-      // Such a task has no deadline for opening its port.
-      isCertain: false,
+      // A task has no deadline for opening such a port.
+      isCertain:
+        task.status.portsSeen?.some((it) => it.wasOpen && it.port === `${port}/tcp`) === true,
       isDown: ready.every((it) => isListening(it, port) === false),
       isUnrouted: true,
     };
@@ -170,7 +177,7 @@ export function findPortProblem(view: RouteView, service: Service): RouteProblem
   return undefined;
 }
 
-/** Finds a backend that no longer listens on any port. Only a dependent service shows that it has to. */
+/** Finds a backend that no longer listens, although another service needs it or it has moved to loopback. */
 export function findBackendProblem(
   view: RouteView & Pick<ClusterView, "services">,
   service: Service,
@@ -182,21 +189,21 @@ export function findBackendProblem(
   if (!tasks.some(isSilent) || listenMsOf(Labels) === 0) return undefined;
   const ready = tasks.filter((task) => isReady(view, task));
   const current = ready.filter((it) => !isOutdated(service, it));
-  const task = current.find(
-    (it) => anyOf(it.portsSeenBefore)?.isOpen === true || anyOf(it.portsSeenBefore)?.wasOpen,
+  const task = current.find(({ status, portsSeenBefore }) =>
+    [anyOf(status.portsSeen), anyOf(portsSeenBefore)].some((it) => it?.isOpen || it?.wasOpen),
   );
   if (!task || !current.every(isSilent)) return undefined;
-  const client = view
+  const { isLoopback, wasOpen } = anyOf(task.status.portsSeen) ?? {};
+  const hasClient = view
     .services()
-    .find(({ spec }) => dependenciesOf(spec.Labels).some((it) => it.serviceName === Name));
-  return (
-    client && {
-      text: `a task listens on no port, although an earlier one did and another service depends on it`,
-      remedy: `check that the application does not listen only on 127.0.0.1. If it needs no port, set ${LISTEN_LABEL}=none`,
-      taskId: task.id,
-      isCertain: false,
-      isDown: ready.every(isSilent),
-      isUnrouted: true,
-    }
-  );
+    .some(({ spec }) => dependenciesOf(spec.Labels).some((it) => it.serviceName === Name));
+  if (!hasClient && (!isLoopback || wasOpen)) return undefined;
+  return {
+    text: `a task listens on no port, ${historyText(task)}${hasClient ? ", and another service depends on it" : ""}`,
+    remedy: `check that the application does not listen only on 127.0.0.1. If it needs no port, set ${LISTEN_LABEL}=none`,
+    taskId: task.id,
+    isCertain: wasOpen === true,
+    isDown: ready.every(isSilent),
+    isUnrouted: true,
+  };
 }

@@ -286,13 +286,15 @@ function failuresIn(slot: Slot, service: Service, nowMs: UnixMs) {
  * task's results with those of earlier tasks, because the last task may have run too briefly to open its ports.
  */
 function portsSeenIn(last: Task | undefined): NonNullable<Task["portsSeenBefore"]> {
+  // A program that has set up a volume may not need its temporary server again.
+  if (last?.status.wasServer === false) return [];
   const merged = new Map(last?.portsSeenBefore?.map((seen) => [seen.port, seen]));
   const watched = [ANY_PORT, ...(last?.ports ?? []).map(({ TargetPort }) => `${TargetPort}/tcp`)];
   for (const seen of last?.status.portsSeen ?? []) {
-    const { isOpen, wasOpen } = merged.get(seen.port) ?? {};
+    const { isOpen, wasOpen, isOnDemand } = merged.get(seen.port) ?? {};
     // Otherwise a second task that leaves such a port closed would end the outage's alert.
     const isLost = !seen.isOpen && (isOpen === true || wasOpen) && watched.includes(seen.port);
-    merged.set(seen.port, isLost ? { ...seen, wasOpen: true } : seen);
+    merged.set(seen.port, isLost && !isOnDemand ? { ...seen, wasOpen: true } : seen);
   }
   return [...merged.values()].slice(-PORTS_SEEN_MAX);
 }

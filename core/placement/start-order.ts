@@ -10,16 +10,17 @@
  * update, the old tasks keep running until the wait ends. Once any task with the current spec has been scheduled, the
  * service no longer waits.
  */
+import { countsAsAttempt } from "./may-restart.ts";
 import { STATUS_TEXTS } from "../frozen.ts";
 import type { NodeObject } from "../objects/node.ts";
 import { isUpdateActive, isJob, replicasOf, type Service } from "../objects/service.ts";
 import { type Dependency, dependenciesOf, whyUnsatisfiable } from "../objects/start-order.ts";
-import { isTaskDead, type Task, taskName, taskStateAtLeast } from "../objects/task.ts";
+import { hasFinished, isTaskDead, type Task, taskName, taskStateAtLeast } from "../objects/task.ts";
 import type { ClusterView } from "../store/view.ts";
 import { isDisconnected } from "./disconnected-tasks.ts";
 import { nodeFit } from "./node-fit.ts";
 import { permanentlyFailedTask, hasCompleted, serviceStatus } from "./service-status.ts";
-import { shouldRun } from "./slot.ts";
+import { shouldRun, slotsOf } from "./slot.ts";
 import { isTaskDirty } from "./task-dirty.ts";
 
 const { waitsFor, waitsForUpdate } = STATUS_TEXTS;
@@ -81,11 +82,12 @@ function failedUpdateOf(
 ): UnmetCondition | undefined {
   if (required.specVersion !== specVersion || required.updateStatus?.state !== "paused")
     return undefined;
-  const states = view
+  const ended = view
     .tasksByService(required.id)
-    .flatMap((task) => (task.specVersion === specVersion ? task.status.state : []));
-  const hasFailed =
-    (states.includes("failed") || states.includes("rejected")) && !states.includes("complete");
+    .filter((task) => task.specVersion === specVersion && countsAsAttempt(task));
+  const hasFailed = slotsOf(ended).some(({ tasks }) =>
+    tasks.slice(-1).some((it) => !hasFinished(it)),
+  );
   return hasFailed ? { message: waitsForUpdate(required.spec.Name) } : undefined;
 }
 

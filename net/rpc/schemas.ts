@@ -146,6 +146,8 @@ export const taskStatus = z.object({
         status: count.exactOptional(),
         probeId: shortText.exactOptional(),
         isLoopback: z.boolean().exactOptional(),
+        isOnDemand: z.literal(true).exactOptional(),
+        wasOpen: z.literal(true).exactOptional(),
       }),
     )
     .max(64)

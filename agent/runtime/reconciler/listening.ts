@@ -48,7 +48,6 @@ export function awaitedPorts(task: Task, container: ObservedContainer): string[]
   if (container.dockerNetworks.includes("host")) return [];
   const [served, routed] = [task.ports ?? [], routedPorts(task)];
   if (served.length + routed.length === 0) {
-    if (container.health !== undefined) return [];
     const isDiscoverable = container.dockerNetworks.some((name) => !PLAIN_NETWORKS.includes(name));
     return isDiscoverable ? [ANY_PORT] : [];
   }
@@ -116,7 +115,8 @@ function waitMs(task: Task, container: ObservedContainer, port: string): number 
     !isRouted &&
     task.portsSeenBefore?.some(isOpenTcp) &&
     !awaitedPorts(task, container).some((it) => container.openPorts?.includes(it));
-  const isExpected = isReplacement === true || (before?.isOpen && !port.endsWith("/udp"));
+  const isExpected =
+    isReplacement === true || (before?.isOpen && !before.isOnDemand && !port.endsWith("/udp"));
   // A health check may ask on loopback, but says enough about a port that has never worked.
   if (container.health !== undefined && !isRouted && !isExpected) return 0;
   if (configuredMs !== undefined) return configuredMs;
@@ -125,14 +125,14 @@ function waitMs(task: Task, container: ObservedContainer, port: string): number 
   return port === ANY_PORT ? ANY_PORT_WAIT_MS : UNKNOWN_PORT_WAIT_MS;
 }
 
-function isOpen(port: string, openPorts: readonly string[]): boolean {
+export function isOpen(port: string, openPorts: readonly string[]): boolean {
   if (port === ANY_PORT) return openPorts.some((open) => open.endsWith("/tcp"));
   return openPorts.includes(port);
 }
 
 /**
  * Returns which of the task's ports have ever been seen open. It merges the container's currently open ports into the
- * earlier result (`before`). Only a route's port can become closed again. Returns `undefined` while nothing is known.
+ * earlier result (`before`). An open port closes only once the port watch finds it lost. Returns `undefined` while nothing is known.
  *
  * The next task in the same slot uses this history to decide how long to wait for its own ports to open.
  */
@@ -148,14 +148,29 @@ export function portsSeen(
   const isOld = (port: string) =>
     sinceStartMs(container, nowMs) >=
     (routed.includes(port) ? routeWaitMs(task, container) : CLOSED_AFTER_MS);
+  // Such a port is not awaited, so the lack of a report would end the outage for a while.
+  const isStillLost = (port: string) =>
+    task.portsSeenBefore?.some((it) => it.port === port && it.wasOpen && !it.isOnDemand) === true;
   const seen = awaitedPorts(task, container).flatMap((port): PortSeen[] => {
     const known = before?.find((it) => it.port === port);
-    const isLost =
-      known && container.hasLostRoute && routed.includes(port) && task.desiredState === "running";
-    if ((known?.isOpen && !isLost) || isOpen(port, openPorts)) return [{ port, isOpen: true }];
-    const isLoopback = port.endsWith("/tcp") && openPorts.includes(port.replace("tcp", "loopback"));
-    if (isLoopback && !routed.includes(port)) return [{ port, isOpen: false, isLoopback }];
-    return isLost || isOld(port) ? [{ port, isOpen: false }] : [];
+    const isLost = known && container.lostPorts?.includes(port) && task.desiredState === "running";
+    const isLate =
+      known?.isOpen === false &&
+      !(known.wasOpen ?? isStillLost(port)) &&
+      !routed.includes(port) &&
+      before?.some((it) => it.isOpen && it.port.endsWith("/tcp"));
+    const demand = (known?.isOnDemand ?? isLate) && { isOnDemand: true as const };
+    if ((known?.isOpen && !isLost) || isOpen(port, openPorts))
+      return [{ port, isOpen: true, ...demand }];
+    if (routed.includes(port)) return isLost || isOld(port) ? [{ port, isOpen: false }] : [];
+    const wasOpen = known?.isOpen === true || known?.wasOpen;
+    const isLoopback = openPorts.some(
+      (it) => it.endsWith("/loopback") && [ANY_PORT, it.replace("loopback", "tcp")].includes(port),
+    );
+    const facts = { ...(isLoopback && { isLoopback }), ...(wasOpen && { wasOpen, ...demand }) };
+    return wasOpen || isLoopback || isStillLost(port) || isOld(port)
+      ? [{ port, isOpen: false, ...facts }]
+      : [];
   });
   for (const target of targetsOf(task)) {
     if (!seen.some((it) => it.port === `${target.port}/tcp` && it.isOpen)) continue;

@@ -33,8 +33,8 @@ export type ObservedContainer = {
   hostPorts: NonNullable<TaskStatus["ports"]>;
   /** The ports that the container listens on (open-ports.ts). Absent if they were not checked, or could not be read. */
   openPorts?: readonly string[];
-  /** True if a route's port has been closed in every poll for a while. */
-  hasLostRoute?: true;
+  /** The awaited ports that have been closed in every poll for a while. */
+  lostPorts?: string[];
   /** The answers so far to the probes of its routes, by `targetKey`. Absent if the container cannot be probed. */
   answers?: Record<string, RouteAnswer>;
   /** True if a user has sent it a signal through the engine, as `docker restart` does. */

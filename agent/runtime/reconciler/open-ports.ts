@@ -5,6 +5,7 @@
  *
  * Source: the kernel's linux/sock_diag.h, linux/inet_diag.h, linux/tcp.h.
  */
+import { ENGINE_RESOLVER } from "../../../net/dns/resolv-conf-redirect.ts";
 import { existsSync } from "node:fs";
 import { ClusterError } from "../../../core/errors.ts";
 import {
@@ -58,7 +59,8 @@ export function readOpenPorts(pid: number): string[] | undefined {
       if (!found) return undefined;
       for (const message of found) {
         if (!isLoopback(message)) ports.add(`${localPort(message)}/${kind.name}`);
-        else if (kind.name === "tcp") ports.add(`${localPort(message)}/loopback`);
+        else if (kind.name === "tcp" && message.subarray(8, 12).join(".") !== ENGINE_RESOLVER)
+          ports.add(`${localPort(message)}/loopback`);
       }
     }
     return [...ports].sort();

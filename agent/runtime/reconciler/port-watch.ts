@@ -1,11 +1,11 @@
 /**
  * Polls each starting container until it listens on its ports. The interval grows with the container's age, so polling
  * adds at most a fifth to the startup time. A container that never listens is polled about 40 times in the first 30 s,
- * and about 40 more times over the next day. The ports of routes are polled for as long as the task runs.
+ * and about 40 more times over the next day. One that listens, or has routes, is polled for as long as it runs.
  */
 import type { UnixMs } from "../../../core/ids.ts";
-import { isTaskDead, type Task } from "../../../core/objects/task.ts";
-import { awaitedPorts, listenWait, routedPorts, sinceStartMs } from "./listening.ts";
+import { hasListened, isTaskDead, type Task } from "../../../core/objects/task.ts";
+import { awaitedPorts, isOpen, listenWait, routedPorts, sinceStartMs } from "./listening.ts";
 import type { TaskRecord } from "./local-store.ts";
 import type { ObservedContainer } from "./observed.ts";
 import { currentRecord } from "./task-step.ts";
@@ -20,9 +20,11 @@ const ROUTED_PERIOD_MS_MAX = 2_000;
 const OPEN_PERIOD_MS_MAX = 10_000;
 /** A route's port counts as lost once it has been closed for this long, which a reload of the server does not take. */
 const LOST_AFTER_MS = 10_000;
+/** The same two for other ports. Nothing else can take their traffic, so there is less hurry. */
+const UNROUTED = { periodMsMax: 30_000, lostAfterMs: 45_000 };
 /**
  * For this long after a container starts, its ports are polled promptly, even if its task already counts as running.
- * This applies only if nothing is known about the previous task's ports. If the service is updated soon, the results
+ * This applies only if the previous task's ports are unknown or lost. If the service is updated soon, the results
  * tell the replacement task which ports to wait for.
  */
 const YOUNG_MS = 30_000;
@@ -42,8 +44,9 @@ type PortPoll = {
   atMs: UnixMs;
   nextAtMs: UnixMs;
   openPorts: string[] | undefined;
-  /** Since when each poll has found a route's port closed. */
-  missedSinceMs: UnixMs | undefined;
+  /** Since when each poll has found a TCP port closed. */
+  missedSinceMs: Map<string, UnixMs>;
+  hasServed: boolean;
   task: Task;
 };
 
@@ -61,13 +64,23 @@ export function createPortWatch(readOpenPorts: (pid: number) => string[] | undef
     if (!isDue && nowMs >= last.atMs) return last;
     const periodMs = Math.max(PERIOD_MS_MIN, PERIOD_SHARE * sinceStartMs(container, nowMs));
     const openPorts = readOpenPorts(container.pid);
-    const isMissed = missesRoute(task, openPorts);
-    const openMsMax = routedPorts(task).length > 0 ? OPEN_PERIOD_MS_MAX : periodMs;
-    const periodMsMax = isMissed ? ROUTED_PERIOD_MS_MAX : openMsMax;
-    const sinceMs = last?.pid === container.pid ? last.missedSinceMs : undefined;
-    const missedSinceMs = isMissed ? Math.min(sinceMs ?? nowMs, nowMs) : undefined;
+    const previous = last?.pid === container.pid ? last : undefined;
+    const [routed, watched] = [routedPorts(task), awaitedPorts(task, container).filter(isTcp)];
+    const missed = watched.filter((port) => openPorts && !isOpen(port, openPorts));
+    const missedSinceMs = new Map(
+      missed.map((port) => [port, Math.min(previous?.missedSinceMs.get(port) ?? nowMs, nowMs)]),
+    );
+    const hasServed = previous?.hasServed === true || missed.length < watched.length;
+    const periodMsMax = missed.some((port) => routed.includes(port))
+      ? ROUTED_PERIOD_MS_MAX
+      : routed.length > 0
+        ? OPEN_PERIOD_MS_MAX
+        : hasServed || hasListened(task.status)
+          ? UNROUTED.periodMsMax
+          : periodMs;
     const nextAtMs = nowMs + Math.min(periodMs, periodMsMax);
-    return { pid: container.pid, atMs: nowMs, nextAtMs, openPorts, missedSinceMs, task };
+    const { pid } = container;
+    return { pid, atMs: nowMs, nextAtMs, openPorts, missedSinceMs, hasServed, task };
   };
   return {
     poll: (containers, tasks, records, nowMs) => {
@@ -80,14 +93,20 @@ export function createPortWatch(readOpenPorts: (pid: number) => string[] | undef
         const result = pollContainer(task, container, nowMs);
         next.set(container.id, result);
         if (!result.openPorts) continue;
-        const isLost = result.atMs - (result.missedSinceMs ?? result.atMs) >= LOST_AFTER_MS;
+        const lostPorts = [...result.missedSinceMs].flatMap(([port, sinceMs]) => {
+          const afterMs = routedPorts(task).includes(port) ? LOST_AFTER_MS : UNROUTED.lostAfterMs;
+          return result.atMs - sinceMs >= afterMs ? port : [];
+        });
         const withPorts = {
           ...container,
           openPorts: result.openPorts,
-          ...(isLost && { hasLostRoute: true as const }),
+          ...(lostPorts.length > 0 && { lostPorts }),
         };
         seen.set(taskId, withPorts);
-        const isYoung = !task.portsSeenBefore && sinceStartMs(container, nowMs) < YOUNG_MS;
+        const isYoung =
+          (task.portsSeenBefore?.some(({ wasOpen }) => wasOpen) ?? true) &&
+          sinceStartMs(container, nowMs) < YOUNG_MS &&
+          awaitedPorts(task, container).some((port) => !isOpen(port, withPorts.openPorts));
         // Wake the reconciler for the next poll only if the task is new, waits for a port or has routes. Otherwise
         // the poll can wait until the reconciler runs anyway.
         if (isYoung || listenWait(task, withPorts, nowMs) || routedPorts(task).length > 0)
@@ -99,10 +118,9 @@ export function createPortWatch(readOpenPorts: (pid: number) => string[] | undef
   };
 }
 
-const missesRoute = (task: Task, openPorts: readonly string[] | undefined) =>
-  openPorts !== undefined && routedPorts(task).some((port) => !openPorts.includes(port));
+const isTcp = (port: string) => !port.endsWith("/udp");
 
-/** Returns true if the task is running, and has routes or has not yet been seen listening on an expected port. */
+/** Returns true if the task is running, and has a TCP port or has not yet been seen listening on an expected port. */
 function needsPolling(
   task: Task,
   record: TaskRecord | undefined,
@@ -111,8 +129,9 @@ function needsPolling(
   if (container.state !== "running") return false;
   const { state, portsSeen = [] } = currentRecord(task, record).status;
   if (isTaskDead(state)) return false;
-  const routed = task.desiredState === "running" ? routedPorts(task) : [];
   return awaitedPorts(task, container).some(
-    (port) => routed.includes(port) || !portsSeen.some((seen) => seen.port === port && seen.isOpen),
+    (port) =>
+      (isTcp(port) && task.desiredState === "running") ||
+      !portsSeen.some((seen) => seen.port === port && seen.isOpen),
   );
 }

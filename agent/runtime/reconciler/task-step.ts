@@ -15,6 +15,7 @@
  * Source of the states and messages: SwarmKit agent/exec/controller.go Do, moby
  * daemon/cluster/executor/container/{controller,errors}.go.
  */
+import { LISTEN_LABEL, listenMsOf } from "../../../core/objects/listen.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import { targetsOf } from "../../../core/ingress/ports.ts";
 import { STATUS_TEXTS } from "../../../core/frozen.ts";
@@ -447,6 +448,18 @@ function wasServer(task: Task, { status }: TaskRecord, container: ObservedContai
   );
 }
 
+/** A server that detaches, or that gives up on its settings, exits with 0 before it listens. */
+function shouldHaveListened(task: Task, { status }: TaskRecord): boolean {
+  const { jobIteration, spec, serviceLabels, ports = [], portsSeenBefore = [] } = task;
+  return (
+    jobIteration === undefined &&
+    (spec.RestartPolicy?.Condition ?? "any") !== "any" &&
+    listenMsOf(serviceLabels) !== 0 &&
+    !hasListened(status) &&
+    (ports.length > 0 || portsSeenBefore.some(({ isOpen }) => isOpen))
+  );
+}
+
 function finish(
   task: Task,
   record: TaskRecord,
@@ -465,6 +478,10 @@ function finish(
     const complete = { state: "complete", message: "finished", atMs } as const;
     const isWanted = isStillWanted(task, container);
     if (!isWanted && !wasServer(task, record, container)) {
+      if (shouldHaveListened(task, record)) {
+        const err = `exited with code 0 before it listened: run the server in the foreground, or set ${LISTEN_LABEL}=none if it is meant to finish`;
+        return report(task, record, situation, { ...complete, err, wasServer: true });
+      }
       const denial = hasListened(record.status) && { wasServer: false };
       return report(task, record, situation, { ...complete, ...denial });
     }

@@ -425,19 +425,51 @@ test("a service is not updated after the update of its dependency has failed", (
 });
 
 test.each([
-  [{ "shoal.depends-on": "api:started" }, "failed"],
-  [{}, "converged"],
+  ["listens:3000", "silent", { "shoal.depends-on": "api:started" }, "failed"],
+  ["listens:3000", "silent", {}, "converged"],
+  ["listens:3000", "loopback", {}, "failed"],
+  ["checked:3000", "loopback", {}, "failed"],
+  ["silent", "loopback", {}, "converged"],
 ])(
-  "a backend that stops listening, beside a service with the labels %j, has %s",
-  (labels, outcome) => {
+  "a backend that goes from %s to %s, beside a service with the labels %j, has %s twice",
+  (first, second, labels, outcome) => {
     const { s } = start();
-    for (const image of ["listens:3000", "loopback"]) {
+    for (const image of [first, second, `${second}:2`]) {
       s.deploy([service("api", image), service("web", "ok:1", { labels })], { timeoutMs: 100_000 });
       s.settle();
     }
-    expect(s.outcomes()).toBe(`converged ${outcome}`);
+    expect(s.outcomes()).toBe(`converged ${outcome} ${outcome}`);
   },
 );
+
+test("a published port that closes at run time is an outage", () => {
+  const { s, alerts } = start();
+  const port = {
+    Protocol: "tcp",
+    TargetPort: 80,
+    PublishedPort: 80,
+    PublishMode: "ingress",
+  } as const;
+  s.deploy([{ ...service("web", "closes:60"), EndpointSpec: { Ports: [port] } }]);
+  s.settle();
+  s.run(70);
+  expect([s.outcomes(), s.state(), alerts()]).toEqual([
+    "converged",
+    "starting",
+    ["critical: No task of web serves its ports"],
+  ]);
+});
+
+test("a stateful one-off service that has hung can be corrected", () => {
+  const { s } = start();
+  const options = { restart: { Condition: "none" }, labels: { "shoal.stateful": "true" } } as const;
+  for (const image of ["silent", "done:0"]) {
+    s.deploy([service("init", image, options)]);
+    s.settle();
+    s.run(40);
+  }
+  expect([s.outcomes(), s.state()]).toEqual(["converged converged", "completed"]);
+});
 
 test("a worker that keeps exiting with 0 after its work is in no crash loop", () => {
   const { s, alerts } = start();
@@ -485,4 +517,24 @@ test("a first deployment whose published port is open only on loopback fails", (
   });
   s.settle();
   expect(s.cause()?.message).toContain("published port 3000, except on 127.0.0.1");
+});
+
+test("a lost port stays lost after a change of labels and a restart", () => {
+  const { s } = start();
+  const Ports = [3000, 9000].map(
+    (it) =>
+      ({ Protocol: "tcp", TargetPort: it, PublishedPort: it, PublishMode: "ingress" }) as const,
+  );
+  for (const [image, team] of [
+    ["listens:3000", "a"],
+    ["listens:9000", "a"],
+    ["listens:9000", "b"],
+  ] as const) {
+    const spec = service("web", image, { labels: { team } });
+    s.deploy([{ ...spec, EndpointSpec: { Ports } }], { timeoutMs: 100_000 });
+    s.settle();
+  }
+  s.stopTasks("web");
+  s.run(10);
+  expect([s.outcomes(), s.state()]).toEqual(["converged failed failed", "starting"]);
 });

@@ -41,7 +41,8 @@ const { vault } = createFakePorts("/nowhere");
  * needs N seconds to become healthy, `needs:N` exits until N seconds into the scenario, and `missing` is rejected.
  * `listens:N` and `checked:N`, which has a health check, listen on port N, and `late:N` on port 80 after N seconds.
  * On port N, `grpc:N` speaks h2c, and `errors:N` answers with 502. So does `proxy:N` while `errors:9` runs.
- * `breaks:N` answers with 500 on port 80 after N seconds. `loopback` has no port that others can reach.
+ * `breaks:N` answers with 500 on port 80 after N seconds. `loopback` has no port that others can reach, `silent`
+ * has none at all, and `closes:N` closes port 80 after N seconds.
  */
 export function service(name: string, image: string, options: ServiceOptions = {}): ServiceSpec {
   const labels = { [STACK_LABEL]: "s", ...options.labels };
@@ -78,7 +79,7 @@ export function createScenario(cluster: Cluster = aCluster()) {
     });
     if (kind === "missing" && next?.state === "ready") return to("rejected", "No such image");
     if (next?.state === "shutdown" && startedAtMs.has(task.id))
-      return { ...next, container: { id: task.id, pid: 0, exitCode: 0 } };
+      return { ...task.status, ...next, container: { id: task.id, pid: 0, exitCode: 0 } };
     if (next?.state === "running") {
       if (!startedAtMs.has(task.id)) started.push(Image);
       startedAtMs.set(task.id, startedAtMs.get(task.id) ?? nowMs);
@@ -105,6 +106,7 @@ export function createScenario(cluster: Cluster = aCluster()) {
     if (kind === "errors") return { port, status: 502 };
     const isDue = nowMs - (startedAtMs.get(id) ?? nowMs) >= Number(value) * 1_000;
     if (kind === "breaks") return isDue ? { port: 80, status: 500 } : { port: 80 };
+    if (kind === "closes") return isDue ? undefined : { port: 80 };
     return kind === "late" && isDue ? { port: 80 } : undefined;
   };
   /** Applies the node's rules about ports to a task that listens, or should. */
@@ -112,7 +114,9 @@ export function createScenario(cluster: Cluster = aCluster()) {
     const [{ status }, program] = [task, programOf(task)];
     const port = program?.port;
     const isUp = (next ?? status).state === "running";
-    const isWatched = port !== undefined || task.spec.ContainerSpec.Image === "loopback";
+    const isMute = /^(silent|closes)/.test(task.spec.ContainerSpec.Image);
+    const isWatched =
+      port !== undefined || isMute || task.spec.ContainerSpec.Image.startsWith("loopback");
     if (!isUp || (!isWatched && !view.service(task.serviceId)?.routing)) return next;
     const container = aContainer({
       startedAtMs: startedAtMs.get(task.id) ?? nowMs,
@@ -123,7 +127,8 @@ export function createScenario(cluster: Cluster = aCluster()) {
             nowMs - (passedAtMs.get(task.id) ?? startedAtMs.get(task.id) ?? nowMs),
           )
         : {},
-      openPorts: port === undefined ? ["3000/loopback"] : [`${port}/tcp`],
+      openPorts: port === undefined ? (isMute ? [] : ["3000/loopback"]) : [`${port}/tcp`],
+      ...(isMute && { lostPorts: ["80/tcp"] }),
       ...(task.spec.ContainerSpec.Image.startsWith("checked") && { health: "healthy" }),
     });
     if (/^(proxy|breaks)/.test(task.spec.ContainerSpec.Image) && !program?.status)

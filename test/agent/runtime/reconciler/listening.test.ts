@@ -131,11 +131,12 @@ function follow(task: Task, opensAtMs: number, durationMs: number) {
 }
 
 describe("a starting task", () => {
-  test("becomes running soon after it listens, and polling stops", () => {
+  test("becomes running soon after it listens, and is then polled twice a minute", () => {
     const { runningAtMs, lookCount, record, errors } = follow(web(), 3_000, DAY_MS);
     expect(runningAtMs).toBeGreaterThanOrEqual(3_000);
     expect(runningAtMs).toBeLessThan(3_700);
-    expect(lookCount).toBeLessThan(40);
+    expect(follow(web(), 3_000, 4_000).lookCount).toBeLessThan(40);
+    expect(lookCount).toBeLessThan(60 + DAY_MS / 30_000);
     expect(record.status).toMatchObject({ portsSeen: [{ port: "80/tcp", isOpen: true }] });
     expect(errors).toEqual([]);
   });
@@ -269,3 +270,26 @@ test.each<[string, Partial<Task>, Partial<ObservedContainer>]>([
     expect(step).toMatchObject({ record: { status: { state: "failed" } } });
   },
 );
+
+const LISTENED = { portsSeenBefore: [{ port: "any", isOpen: true }] };
+
+test.each<[string, Partial<Task>, PortSeen[], boolean | undefined]>([
+  ["publishes a port", { ports: published("80") }, [], true],
+  ["follows a server", LISTENED, [], true],
+  ["has listened for a moment", LISTENED, [{ port: "any", isOpen: true }], false],
+  ["opts out", { ...LISTENED, serviceLabels: { "shoal.listen": "none" } }, [], undefined],
+  ["has no ports", {}, [], undefined],
+])("whether a task that %s and exits with 0 at once was a server", (_title, fields, seen, was) => {
+  const task = aTask("t1", fields);
+  task.spec = { ...task.spec, RestartPolicy: { Condition: "none" } };
+  const { step } = stepTask("t1", {
+    task,
+    record: { status: { state: "running", atMs: 1, message: "", portsSeen: seen } },
+    container: aContainer({ state: "exited", startedAtMs: START_MS, finishedAtMs: START_MS + 1 }),
+    wantedDockerNetworks: [],
+    missingDockerNetworks: [],
+    nowMs: START_MS + 1,
+  });
+  const { status } = step?.type === "report" ? step.record : expect.unreachable();
+  expect([status.state, status.wasServer]).toEqual(["complete", was]);
+});
