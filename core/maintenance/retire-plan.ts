@@ -1,4 +1,5 @@
 /** Plans the removal of a node: where its data and its stateful slots go, and what stays behind. See DESIGN.md. */
+import { anonymousDataProblem } from "../orchestrator/project-data.ts";
 import { currentUsers } from "../inventory/usage.ts";
 import { ClusterError } from "../errors.ts";
 import { REPORT_TEXTS } from "../frozen.ts";
@@ -81,6 +82,8 @@ export function planRetirement(view: ClusterView, node: NodeObject, nowMs: UnixM
       plan.problems.push(`${slots}${REPORT_TEXTS.cannotMove}${found}`);
     }
   }
+  const anonymous = anonymousDataProblem(view.tasksByNode(node.id));
+  if (anonymous !== undefined && node.status.state !== "down") plan.problems.push(anonymous);
   plan.problems.push(...neededVolumes(view, node, groups));
   const moving = new Set(groups.flatMap(({ slots }) => slots.map(keyOf)));
   for (const task of view.tasksByNode(node.id)) {

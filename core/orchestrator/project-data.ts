@@ -2,8 +2,10 @@
  * A Compose project that 0.3.0 has deployed has the data of its images' volumes in anonymous ones, until its next
  * deployment names them. Meanwhile its tasks restart where they are, and a single replica waits for its node.
  */
+import { imageVolumePaths } from "../objects/local-data.ts";
+import { refusal } from "../errors.ts";
 import { isSameSpec } from "../placement/task-dirty.ts";
-import { isJob, replicasOf, type Service } from "../objects/service.ts";
+import { isJob, replicasOf, type Service, type ServiceSpec } from "../objects/service.ts";
 import { isStateful, STATEFUL_LABEL } from "../objects/stateful.ts";
 import type { Task } from "../objects/task.ts";
 import { nodeFit } from "../placement/node-fit.ts";
@@ -33,11 +35,18 @@ export function markProjectData(view: ClusterView): StoreAction[] {
   });
 }
 
+/** The volumes that take such data over do not count. */
+function mountsOf(template: Task["spec"]) {
+  const paths = imageVolumePaths(template);
+  return (template.ContainerSpec.Mounts ?? []).filter(
+    (it) => !paths.includes(String(it["Target"])),
+  );
+}
+
 /** Returns the fields with which a task's successor finds such data, unless it has other mounts. */
 export function anonymousHome(view: ClusterView, service: Service, last: Task) {
   const { keepsVolumes, isSuspended, slot, nodeId = "" } = last;
   const node = view.node(nodeId);
-  const mountsOf = ({ ContainerSpec }: Task["spec"]) => ContainerSpec.Mounts ?? [];
   if (keepsVolumes && !isSameSpec(mountsOf(last.spec), mountsOf(service.spec.TaskTemplate)))
     return undefined;
   if (
@@ -49,4 +58,25 @@ export function anonymousHome(view: ClusterView, service: Service, last: Task) {
   )
     return undefined;
   return { keepsVolumes, ...(slot > 0 && { pinnedTo: nodeId }) };
+}
+
+/** Describes the data that would be left behind if these tasks were replaced elsewhere or with other mounts. */
+export function anonymousDataProblem(tasks: readonly Task[]): string | undefined {
+  const task = tasks.find((it) => it.keepsVolumes === "always" && shouldRun(it));
+  return (
+    task &&
+    `service ${task.serviceName} would start empty, because its image's data is in an anonymous volume: first run "shoal deploy" in its project, which keeps that data, or give it up with "docker service update --label-add ${STATEFUL_LABEL}=false ${task.serviceName}"`
+  );
+}
+
+/** @throws {ClusterError} if the update would keep the next task from finding such data. */
+export function refuseLeavingData(view: ClusterView, service: Service, spec: ServiceSpec): void {
+  if (spec.Labels?.[STATEFUL_LABEL] === "false") return;
+  const left = view.tasksByService(service.id).filter((task) => {
+    const node = view.node(task.nodeId ?? "");
+    const isBarred = node && nodeFit({ ...service, spec }, node) === "barred";
+    return isBarred === true || !isSameSpec(mountsOf(task.spec), mountsOf(spec.TaskTemplate));
+  });
+  const problem = anonymousDataProblem(left);
+  if (problem !== undefined) throw refusal(problem);
 }

@@ -59,8 +59,8 @@ export function pinnedNodeOf(
 /** Returns the only node that keeps the data of an image's volume for this slot, if no spec has named it. */
 function standInNodeOf(view: ClusterView, service: Service, slot: number): NodeId | undefined {
   const { Name, TaskTemplate } = service.spec;
-  const isOwn = ({ name, users, stale }: Volume) =>
-    users.length === 0 && !stale && isStandInName(name, Name, slot);
+  const isOwn = ({ name, users, stale, loss }: Volume) =>
+    users.length === 0 && !stale && !loss && isStandInName(name, Name, slot);
   const [nodeId, other] = new Set(
     view
       .volumes()

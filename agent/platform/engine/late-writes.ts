@@ -1,5 +1,5 @@
 /** Notices writes to a copy after a move has sent it away. Standalone containers ignore stale marks. */
-import { lstat, readdir, writeFile } from "node:fs/promises";
+import { lstat, readdir, utimes, writeFile } from "node:fs/promises";
 import { dirname, join } from "node:path";
 
 export const LATE_WRITES_TEXT = "has been written to since its data was moved away";
@@ -12,15 +12,15 @@ export async function markSent(dir: string): Promise<void> {
   try {
     await writeFile(sentPathOf(dir), "", { flush: true });
   } catch (error) {
-    // A full disk is a common reason for a move.
+    // A full disk is a common reason for a move. A time needs no space.
     if (!(error instanceof Error && "code" in error && error.code === "ENOSPC")) throw error;
+    await utimes(dirname(dir), new Date(), new Date());
   }
 }
 
 export async function hasLateWrites(dir: string, signal?: AbortSignal): Promise<boolean> {
   const path = sentPathOf(dir);
-  if (!(await Bun.file(path).exists())) return false;
-  const { mtimeMs: sentAtMs } = await lstat(path);
+  const { mtimeMs: sentAtMs } = await lstat((await Bun.file(path).exists()) ? path : dirname(dir));
   // A program can set any modification time. After a copy of the whole disk, everything counts as changed.
   const isLate = async (at: Buffer): Promise<boolean> => {
     signal?.throwIfAborted();

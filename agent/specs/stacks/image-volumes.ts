@@ -56,8 +56,12 @@ export function withImageVolumes(
     const isSameImage = image === before?.spec.TaskTemplate.ContainerSpec.Image;
     // A program can write to a path that its image no longer declares.
     const keepsAll = before !== undefined && isStateful(before.spec) && repeats === undefined;
+    const newTargets = targetsOf(spec).filter(
+      (it) => before && !targetsOf(before.spec).includes(it),
+    );
+    const isBelow = (path: string, all: string[]) => all.some((it) => path.startsWith(`${it}/`));
     const kept = known.filter(
-      (path) => isSameImage || keepsAll || parents.some((it) => path.startsWith(`${it}/`)),
+      (path) => isSameImage || (keepsAll && !isBelow(path, newTargets)) || isBelow(path, parents),
     );
     // An anonymous volume would be deleted with its container, also if the new image declares no such volume.
     const result = mountingPaths(spec, [...parents, ...kept, ...anonymous], model.services);
@@ -159,12 +163,13 @@ export function withStatefulVolumes(
   const added = free.filter((path) => !known.includes(path));
   if (added.length === 0) return result;
   if (before) refuseOlderData(view, before, result, added);
+  // Other tasks do not report which volumes the former image declares.
+  const isKnown = (it: Task) => !isTaskAlive(it) || it.serviceLabels[STATEFUL_LABEL] === "true";
   if (
     before &&
     before.spec.TaskTemplate.ContainerSpec.Image !== spec.TaskTemplate.ContainerSpec.Image &&
-    view
-      .tasksByService(before.id)
-      .some((it) => isTaskAlive(it) && it.serviceLabels[STATEFUL_LABEL] === "true")
+    Object.keys(before.slots ?? {}).length > 0 &&
+    view.tasksByService(before.id).every(isKnown)
   )
     refuseHiddenData(
       before.spec,

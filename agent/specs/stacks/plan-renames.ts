@@ -192,6 +192,9 @@ function refuseEmptyTwin(spec: Named, former: Named, unread: readonly string[] =
     const { name } =
       localVolumeMounts(former.TaskTemplate).find((it) => it.imagePath === path) ?? {};
     if (name === undefined && taken.includes(path)) continue;
+    // Two built services may have nothing to do with each other.
+    const isUnrelated = imageOf(spec) !== imageOf(former) && !unread.includes(path);
+    if (name === undefined && isUnrelated) continue;
     const keep = name
       ? `mount a volume with the name ${name} there`
       : unread.includes(path)

@@ -1,4 +1,5 @@
 /** Routes for /nodes. Source: Docker Engine API, tag Node; SwarmKit manager/controlapi/node.go. */
+import { anonymousDataProblem } from "../../../../core/orchestrator/project-data.ts";
 import { clusterLevel, nodeLevel } from "../../../../core/store/levels.ts";
 import { engineOutageOf } from "../../../../core/objects/engine-outage.ts";
 import { absenceProblem } from "../../../../core/objects/node-absence.ts";
@@ -6,7 +7,7 @@ import { majority } from "../../../../core/raft/quorum.ts";
 import type { NodeObject, NodeSpec } from "../../../../core/objects/node.ts";
 import type { RaftStatus } from "../../../../core/threads/protocol.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
-import { ClusterError } from "../../../../core/errors.ts";
+import { ClusterError, refusal } from "../../../../core/errors.ts";
 import { readBody } from "../../../specs/request/body.ts";
 import { type ApiContext, proposeWithRetry } from "../common/context.ts";
 import {
@@ -94,6 +95,9 @@ export const NODE_ROUTES = [
             refuseOldManager(view, found);
             refuseManagerBehindNat(found);
           }
+          const isDrained = spec.Availability === "drain" && found.status.state !== "down";
+          const loss = isDrained && anonymousDataProblem(view.tasksByNode(found.id));
+          if (loss) throw refusal(loss);
           requireLabels(view, spec.Labels, found.spec.Labels);
           checkImageCleanup(view, found, spec.Labels);
           return found;

@@ -1,4 +1,5 @@
 /** Routes for /services. Source: Docker Engine API, tag Service; moby daemon/cluster/services.go. */
+import { refuseLeavingData } from "../../../../core/orchestrator/project-data.ts";
 import { refuseSharedFiles } from "../../../specs/stacks/shared-files.ts";
 import type { Context } from "hono";
 import { hiddenDataWarnings } from "../../../specs/stacks/hidden-data.ts";
@@ -214,6 +215,7 @@ export const SERVICE_ROUTES = [
             : withStatefulVolumes(view, kept, declared, added);
           validateServiceSpec(view, newSpec, service);
           requireImageVolumes(service.spec, newSpec);
+          refuseLeavingData(view, service, newSpec);
           validateRoutesInStack(view, newSpec, service);
           const action = updateAction(view, service, newSpec, { version, nowMs: deps.nowMs() });
           updateWarnings = [

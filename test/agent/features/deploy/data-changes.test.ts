@@ -1,4 +1,5 @@
 /** Changes of a project that would put a database on other data, or beside itself. */
+import { refuseLeavingData } from "../../../../core/orchestrator/project-data.ts";
 import { handOver } from "../../../../core/operations/hand-over.ts";
 import { planRetirement } from "../../../../core/maintenance/retire-plan.ts";
 import { dataInUse } from "../../../../core/orchestrator/spec-change.ts";
@@ -585,15 +586,23 @@ test("a reader's entry from before feature level 4 does not make an empty copy c
 });
 
 test("a task with a project's anonymous data is neither rebalanced, reaped nor moved by an update", () => {
-  deploy({
-    db: { image: "ok:1", restart: "always", deploy: { update_config: { order: "stop-first" } } },
-  });
-  const [{ id, nodeId } = expect.unreachable()] = tasksOf();
+  deploy({ db: { image: "ok:1", restart: "always" } });
+  const [{ id, nodeId = "" } = expect.unreachable()] = tasksOf();
   s.apply([{ type: "update", table: "task", id, set: { keepsVolumes: "always" } }]);
   expect(whyImmovable(s.view, s.live("s_db"))).toContain("its image's volume");
   const { spec, id: serviceId } = s.live("s_db");
+  const node = s.view.node(nodeId) ?? expect.unreachable();
+  expect(planRetirement(s.view, node, s.nowMs()).problems.join()).toContain("would start empty");
+  const Mounts = [{ Type: "tmpfs", Target: "/tmp" }];
+  for (const change of [
+    { ContainerSpec: { ...spec.TaskTemplate.ContainerSpec, Mounts } },
+    { Placement: { Constraints: [`node.id!=${nodeId}`] } },
+  ]) {
+    const changed = { ...spec, TaskTemplate: { ...spec.TaskTemplate, ...change } };
+    expect(() => refuseLeavingData(s.view, s.live("s_db"), changed)).toThrow("would start empty");
+  }
   const ContainerSpec = { ...spec.TaskTemplate.ContainerSpec, Image: "missing:1" };
-  const UpdateConfig = { Order: "stop-first", FailureAction: "continue" } as const;
+  const UpdateConfig = { Order: "start-first", FailureAction: "continue" } as const;
   const next = { ...spec, UpdateConfig, TaskTemplate: { ...spec.TaskTemplate, ContainerSpec } };
   s.apply([{ type: "update", table: "service", id: serviceId, set: { spec: next } }]);
   run(300);
