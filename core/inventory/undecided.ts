@@ -4,7 +4,7 @@ import { hasLeft as hasLeftCluster } from "../objects/node.ts";
 import { volumeLock } from "../objects/operation.ts";
 import type { Service } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
-import { isUnschedulable } from "../objects/task.ts";
+import { isTaskAlive, isUnschedulable, type Task } from "../objects/task.ts";
 import type { Volume, VolumeUser } from "../objects/volume.ts";
 import { userKey } from "../placement/data-places.ts";
 import { shouldRun, tasksInSlot } from "../placement/slot.ts";
@@ -19,7 +19,7 @@ import {
   describeDamage,
   mayShareStorage,
 } from "../volumes/shared-storage.ts";
-import { isMounting } from "../volumes/task-volumes.ts";
+import { isMounting, volumesOf } from "../volumes/task-volumes.ts";
 import { findUnmounted } from "../volumes/unmounted.ts";
 import { currentUsers, hasLeftData, type UserView } from "./usage.ts";
 
@@ -73,7 +73,15 @@ export function findUndecided(
         const id = `${service.id}/${copy.id}`;
         const advice = describeLoss(copy, service.spec, user.slot);
         const fix = `${advice.fix}${sourceOfMove(view, volumes, copy)}`;
-        found.set(id, { id, service, isWaiting: isStateful(service.spec), ...advice, fix });
+        // A canary may run on another volume.
+        const isElsewhere = (task: Task) =>
+          shouldRun(task) &&
+          isTaskAlive(task) &&
+          task.nodeId === copy.nodeId &&
+          !volumesOf(task, node).some(({ name }) => name === copy.name);
+        const isWaiting =
+          isStateful(service.spec) && !tasksInSlot(view, service.id, user.slot).some(isElsewhere);
+        found.set(id, { id, service, isWaiting, ...advice, fix });
       }
       const own = owned.get(`${copy.name}/${userKey(user)}`);
       if (!own || !hasLeftData(view, user, copy, own)) continue;

@@ -66,9 +66,12 @@ export function createTraffic(
   };
   /** Returns for how long the service has been down beyond the time that shoal needs to find out. */
   const overdueMs = ({ id }: Service) => {
-    return (
-      sim.nowMs() - (downSinceMs.get(id) ?? Infinity) - (failing.has(id) ? PROBE_MS : NOTICE_MS)
+    const noticedMs = (downSinceMs.get(id) ?? Infinity) + (failing.has(id) ? PROBE_MS : NOTICE_MS);
+    // Errors that begin during another outage take as long to find as any.
+    const probedMs = running().flatMap(({ task, failsAtMs }) =>
+      task.serviceId === id && failsAtMs !== undefined ? failsAtMs + PROBE_MS : [],
     );
+    return sim.nowMs() - Math.max(noticedMs, ...probedMs);
   };
   const sample = () => {
     // An operation stops tasks on purpose.

@@ -666,3 +666,14 @@ test("a new stateful slot waits for the node that keeps its image's volume", () 
   run(10);
   expect(tasksOf().map(({ nodeId }) => nodeId)).toEqual(["n2"]);
 });
+
+test("an automatic rollback claims no writes by a task that never started", () => {
+  deploy({ db: db() });
+  deploy({ db: db("b:/data") });
+  deploy({ db: db("a:/data", {}, "missing:1") });
+  run(900);
+  expect([s.outcomes(), findUndecided(s.view, s.view.volumes())]).toEqual([
+    "converged converged failed converged",
+    [],
+  ]);
+});
