@@ -1,4 +1,5 @@
 /** The verdict behind `shoal why --exit-code`. No I/O. */
+import { capitalize } from "../../../../core/text.ts";
 import { isJob, type Service } from "../../../../core/objects/service.ts";
 import { hasSwarmConflict } from "../../../../core/objects/swarm-conflict.ts";
 import type { Task } from "../../../../core/objects/task.ts";
@@ -25,4 +26,16 @@ export function isSlotHealthy(
   if (route || tasks.some((task) => hasFailed(task) && isRecent(task.status.atMs, nowMs)))
     return false;
   return tasks.some((task) => isReady(view, task));
+}
+
+/** Says why a service is not healthy, if nothing else in its report does. The ingress explains its routes itself. */
+export function verdictNote({
+  route,
+  reason,
+  lastFailure,
+  repeatedExits,
+}: ServiceVerdict): string[] {
+  if (route) return route.isUnrouted ? [`${capitalize(route.text)}: ${route.remedy}`] : [];
+  const text = reason ?? lastFailure?.text ?? (repeatedExits && "its tasks keep exiting");
+  return text === undefined ? [] : [`It is not healthy: ${text}`];
 }

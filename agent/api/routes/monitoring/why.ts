@@ -28,7 +28,7 @@ import { partitionedNetworks } from "../../../specs/validate/partitioned-network
 import { heldTaskNotes } from "../docker/held-tasks.ts";
 import { cronNotes, idleSummary } from "./why-cron.ts";
 import { isHealthy, judgeService } from "../../../specs/service-verdict.ts";
-import { isSlotHealthy } from "./why-health.ts";
+import { isSlotHealthy, verdictNote } from "./why-health.ts";
 import { volumeNotes } from "./why-volumes.ts";
 import { findTaskBySlotName } from "../../remote/find-container.ts";
 import { hasSwarmConflict } from "../../../../core/objects/swarm-conflict.ts";
@@ -132,6 +132,9 @@ export function whyReport(view: ClusterView, ref: string, nowMs: UnixMs): WhyRep
       })),
     failures: failuresOf(view, tasks),
   };
+  const isExplained = report.notes.length + report.pending.length + report.underWay.length > 0;
+  if (verdict && !task && !report.isHealthy && !isExplained)
+    report.notes.push(...verdictNote(verdict));
   report.summary = task
     ? taskSummary(view, task, activeTasks)
     : serviceSummary(view, service, activeTasks, report);

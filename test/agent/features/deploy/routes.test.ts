@@ -442,6 +442,18 @@ test.each([
   },
 );
 
+test("why names a backend that has moved to loopback", () => {
+  const { s } = start();
+  for (const image of ["listens:3000", "loopback"]) {
+    s.deploy([service("api", image)], { timeoutMs: 100_000 });
+    s.settle();
+  }
+  expect(whyReport(s.view, "api", s.nowMs())).toMatchObject({
+    isHealthy: false,
+    notes: [expect.stringContaining("except on 127.0.0.1")],
+  });
+});
+
 test("a published port that closes at run time is an outage", () => {
   const { s, alerts } = start();
   const port = {
