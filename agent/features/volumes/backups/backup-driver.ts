@@ -1,4 +1,5 @@
 /** Drives a backup of a service's volumes, one slot at a time. */
+import { awaitJobs } from "../running-jobs.ts";
 import { hasDataIdentity, keepsMarkers } from "../../../../core/store/levels.ts";
 import { ClusterError, refusal } from "../../../../core/errors.ts";
 import {
@@ -275,7 +276,10 @@ async function saveSlot(deps: DriverDeps, run: Run, slot: BackupSlot): Promise<J
     );
   }
   if (policy.shouldStop) {
-    if (run.operation.fenced.length === 0) await waitForOtherSlots(run, slot, name);
+    if (run.operation.fenced.length === 0) {
+      await awaitJobs(run, copiesOf(slot));
+      await waitForOtherSlots(run, slot, name);
+    }
     const isPaused = (view: ClusterView) =>
       view.node(slot.nodeId)?.spec.Availability === "pause" && runningTaskOf(view, serviceId, slot);
     if (run.operation.fenced.length === 0 && run.read(isPaused))

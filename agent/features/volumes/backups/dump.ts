@@ -10,10 +10,14 @@ import { callEngine, startCommand } from "./container.ts";
 import type { RunOptions } from "./restic.ts";
 
 const STDERR_LENGTH_MAX = 500;
+/** The job's own timeout comes first, because it names the cause. */
+const LATE_S = 10;
 
 /**
  * The engine cannot stop a command. This script runs `$1`, and ends it when standard input closes, which also happens
- * if the agent dies. Children are ended before their parents, because an orphan passes to the container's main process,
+ * if the agent dies, or after `$3` seconds, because a restart of the engine leaves standard input open.
+ *
+ * Children are ended before their parents, because an orphan passes to the container's main process,
  * and PostgreSQL restarts all its sessions if such a process dies of a signal.
  *
  * The engine drops the output that is still unread two seconds after a command has exited. After a successful dump, the
@@ -29,15 +33,17 @@ end() {
 exec 3<&0
 sh -c "$1" </dev/null 3<&- &
 dump=$!
-{
-  read -r _ <&3
+stop() {
   for signal in TERM TERM TERM TERM KILL KILL KILL KILL; do end "$dump" "$signal"; sleep 1; done
   kill -KILL "-$$" "$dump"
-} >/dev/null 2>&1 &
+}
+{ read -r _ <&3; stop; } >/dev/null 2>&1 &
 guard=$!
+{ left=$3; while [ "$left" -gt 0 ]; do sleep 1; left=$((left - 1)); done; stop; } >/dev/null 2>&1 3<&- &
+timer=$!
 wait "$dump"
 code=$?
-{ kill "$guard"; wait "$guard"; } 2>/dev/null
+{ kill "$guard" "$timer"; wait "$guard" "$timer"; } 2>/dev/null
 [ "$code" = 0 ] || exit "$code"
 printf %s "$2"
 read -r _ <&3
@@ -100,6 +106,7 @@ export function untilTrailer(trailer: string) {
 export function feedDump(
   { socketPath, onProgress, onDumpWait }: DumpContext,
   { containerId, command }: { containerId: string; command: string },
+  timeoutMs: number,
 ): NonNullable<RunOptions["feed"]> {
   return async (write, signal) => {
     let [doneBytes, stderr] = [0, ""];
@@ -110,7 +117,15 @@ export function feedDump(
     const arrived = Promise.withResolvers<void>();
     let isComplete = false;
     const dump = await startCommand(socketPath, containerId, {
-      args: ["sh", "-c", GUARDED_COMMAND, "sh", command, trailer],
+      args: [
+        "sh",
+        "-c",
+        GUARDED_COMMAND,
+        "sh",
+        command,
+        trailer,
+        `${Math.ceil(timeoutMs / 1_000) + LATE_S}`,
+      ],
       hasInput: true,
       onStdout: async (chunk) => {
         const { bytes, isLast } = split(chunk);

@@ -64,7 +64,7 @@ export function resticOptions(
 
 export async function runJob(
   context: JobContext,
-  { id, access, job }: JobRequest,
+  { id, access, job, timeoutMs }: JobRequest,
 ): Promise<JobResult> {
   const { socketPath, onProgress } = context;
   const options = resticOptions(context, access, isListing(job) ? id : undefined);
@@ -78,7 +78,7 @@ export async function runJob(
         restic.run(["unlock"]).then(() => forgetSnapshots(restic, job)),
       );
     case "save-dump": {
-      const source = { fileName: job.fileName, feed: feedDump(context, job) };
+      const source = { fileName: job.fileName, feed: feedDump(context, job, timeoutMs) };
       await requireExpected(socketPath, job.expected);
       // Other jobs may use the repository during a silent dump, and must neither replace its container nor its lock.
       const own = resticOptions(context, access, `${access.repository} ${job.series.host}`);

@@ -1,4 +1,5 @@
 /** Drives a volume move on the leader. All I/O is behind `MoveNodes`, so the simulator can run it. See DESIGN.md. */
+import { awaitJobs } from "../running-jobs.ts";
 import { LATE_WRITES_TEXT } from "../../../platform/engine/late-writes.ts";
 import { lossText } from "../../../../core/volumes/loss.ts";
 import { ClusterError, refusal } from "../../../../core/errors.ts";
@@ -105,6 +106,10 @@ async function copyWhileRunning(move: Move): Promise<Cutover> {
     copiedAtMs.push(atMs);
   }
   const finalPassMs = Math.max(FINAL_PASS_MS, 2 * (nowMs() - startedAtMs));
+  await awaitJobs(
+    run,
+    volumes.map((name) => ({ nodeId: sourceId, name })),
+  );
   await awaitAvailability(run);
   const stopMs = run.read((view) => stopWaitMs(writersOn(view, run.operation.details)));
   const cutover = { copiedAtMs, deadlineMs: nowMs() + stopMs + finalPassMs };

@@ -6,8 +6,8 @@ import {
   untilTrailer,
 } from "../../../../../agent/features/volumes/backups/dump.ts";
 
-const start = (command: string) =>
-  Bun.spawn(["sh", "-c", GUARDED_COMMAND, "sh", command, "END"], {
+const start = (command: string, seconds = 600) =>
+  Bun.spawn(["sh", "-c", GUARDED_COMMAND, "sh", command, "END", `${seconds}`], {
     stdin: "pipe",
     stderr: "pipe",
     detached: true,
@@ -56,3 +56,7 @@ test.each([1, 2, 5, 100])("the trailer is removed from chunks of %d bytes", (siz
   expect(Buffer.concat(parts.map(({ bytes }) => bytes)).toString()).toBe("EN rows E");
   expect(parts.filter(({ isLast }) => isLast)).toHaveLength(1);
 });
+
+test("a command that hangs ends after its time, although the input stays open", async () => {
+  expect(await start("sleep 300", 1).exited).not.toBe(0);
+}, 60_000);
