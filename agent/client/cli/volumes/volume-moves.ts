@@ -54,26 +54,29 @@ async function move(
   for (const slot of started.Slots) {
     const name = `${slot.Name}.${slot.Slot}`;
     const wait = { periodMs: POLL_MS, timeoutMs: deadlineMs - performance.now() };
-    if (!(await waitUntil(wait, () => runsOn(api, slot, started.TargetID)))) {
+    const outcome = await waitUntil(wait, () => outcomeOf(api, slot, started.TargetID));
+    if (!outcome) {
       throw new ClusterError(
         "deadline",
         `The data has moved, but ${name} is not running after ${START_MS_MAX / 1_000} s. Run "shoal why ${name}" for the reason`,
       );
     }
-    print(`${name} is running again.`);
+    print(`${name} ${outcome}.`);
   }
 }
 
-async function runsOn(
+async function outcomeOf(
   api: ApiClient,
   { ServiceID, Slot }: StartedMove["Slots"][number],
   nodeId: string,
-): Promise<boolean> {
+): Promise<string | undefined> {
   const filters = encodeURIComponent(JSON.stringify({ service: [ServiceID] }));
   // The managers may be electing a leader, so a failed request counts as "not yet".
   const response = await api.call(`/tasks?filters=${filters}`).catch(() => undefined);
+  if (response?.status === 404) return "has been renamed or removed meanwhile";
   const tasks = response?.ok ? ((await response.json()) as TaskInfo[]) : [];
-  return tasks.some(
+  const isRunning = tasks.some(
     (task) => task.Slot === Slot && task.NodeID === nodeId && task.Status.State === "running",
   );
+  return isRunning ? "is running again" : undefined;
 }
