@@ -390,6 +390,10 @@ export const SERVER_RUN_MS_MIN = 10_000;
 export const hasListened = ({ portsSeen = [] }: TaskStatus) =>
   portsSeen.some(({ isOpen, wasOpen }) => isOpen || wasOpen);
 
+/** After a mere restart, a closed port beside an open one may be one that an earlier task has opened on demand. */
+export const mustKeepPorts = ({ runningAtMs, status }: Task) =>
+  runningAtMs !== undefined || !hasListened(status);
+
 export const UNLISTED_PATHS_MAX = 16;
 
 /** Reports whether the task's container has been started. A stopped task does not show this, so it counts. */

@@ -24,8 +24,7 @@ export function markProjectData(view: ClusterView): StoreAction[] {
     const service = view.serviceByName(Name);
     if (!service || isJob(service.spec) || isStateful(service.spec)) return [];
     const { id: serviceId, spec } = service;
-    const mayWait = replicasOf(spec) === 1 && spec.Labels?.[STATEFUL_LABEL] !== "false";
-    const keepsVolumes = mayWait ? "always" : "on-restart";
+    const keepsVolumes = replicasOf(spec) === 1 ? "always" : "on-restart";
     return view
       .tasksByService(serviceId)
       .filter(
@@ -57,7 +56,8 @@ export function anonymousHome(view: ClusterView, service: Service, last: Task) {
     nodeFit(service, node) === "barred"
   )
     return undefined;
-  return { keepsVolumes, ...(slot > 0 && { pinnedTo: nodeId }) };
+  const isNamed = imageVolumePaths(service.spec.TaskTemplate).length > 0;
+  return { ...(!isNamed && { keepsVolumes }), ...(slot > 0 && { pinnedTo: nodeId }) };
 }
 
 /** Describes the data that would be left behind if these tasks were replaced elsewhere or with other mounts. */
@@ -65,17 +65,21 @@ export function anonymousDataProblem(tasks: readonly Task[]): string | undefined
   const task = tasks.find((it) => it.keepsVolumes === "always" && shouldRun(it));
   return (
     task &&
-    `service ${task.serviceName} would start empty, because its image's data is in an anonymous volume: first run "shoal deploy" in its project, which keeps that data, or give it up with "docker service update --label-add ${STATEFUL_LABEL}=false ${task.serviceName}"`
+    `service ${task.serviceName} would start empty, because its image's data is in an anonymous volume: to keep that, first run "shoal deploy" in its project, or "docker service update --label-add ${STATEFUL_LABEL}=true ${task.serviceName}"`
   );
 }
 
 /** @throws {ClusterError} if the update would keep the next task from finding such data. */
 export function refuseLeavingData(view: ClusterView, service: Service, spec: ServiceSpec): void {
-  if (spec.Labels?.[STATEFUL_LABEL] === "false") return;
+  if (isStateful(spec) && replicasOf(spec) !== 0) return;
   const left = view.tasksByService(service.id).filter((task) => {
     const node = view.node(task.nodeId ?? "");
     const isBarred = node && nodeFit({ ...service, spec }, node) === "barred";
-    return isBarred === true || !isSameSpec(mountsOf(task.spec), mountsOf(spec.TaskTemplate));
+    return (
+      replicasOf(spec) === 0 ||
+      isBarred === true ||
+      !isSameSpec(mountsOf(task.spec), mountsOf(spec.TaskTemplate))
+    );
   });
   const problem = anonymousDataProblem(left);
   if (problem !== undefined) throw refusal(problem);

@@ -13,7 +13,7 @@ import type { Route } from "../objects/ingress.ts";
 import { LISTEN_LABEL, listenMsOf } from "../objects/listen.ts";
 import { mayServe } from "../objects/node.ts";
 import type { Service } from "../objects/service.ts";
-import { ANY_PORT, isTaskAlive, type Task } from "../objects/task.ts";
+import { ANY_PORT, isTaskAlive, mustKeepPorts, type Task } from "../objects/task.ts";
 import { clusterLevel, nodeLevel, READINESS_LEVEL } from "../store/levels.ts";
 import type { ClusterView, TaskView } from "../store/view.ts";
 import { shouldRun } from "./slot.ts";
@@ -135,7 +135,7 @@ function lostPortsOf(task: Task): number[] {
     has(port - 2, port - 1) || has(port - 1, port + 1) || has(port + 1, port + 2);
   const isNeeded = (port: number) => {
     const last = served.findLast((it) => it.port === `${port}/tcp`);
-    return last !== undefined && !last.isOnDemand;
+    return last !== undefined && !last.isOnDemand && (last.wasOpen ?? mustKeepPorts(task));
   };
   return closed.filter((port) => isNeeded(port) && !isInRange(port));
 }

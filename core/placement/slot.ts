@@ -17,6 +17,7 @@ import type { Service } from "../objects/service.ts";
 import {
   ANY_PORT,
   isTaskDead,
+  mustKeepPorts,
   type RestartPolicy,
   type Task,
   taskStateAtLeast,
@@ -293,8 +294,9 @@ function portsSeenIn(last: Task | undefined): NonNullable<Task["portsSeenBefore"
   for (const seen of last?.status.portsSeen ?? []) {
     const { isOpen, wasOpen, isOnDemand } = merged.get(seen.port) ?? {};
     // Otherwise a second task that leaves such a port closed would end the outage's alert.
-    const isLost = !seen.isOpen && (isOpen === true || wasOpen) && watched.includes(seen.port);
-    merged.set(seen.port, isLost && !isOnDemand ? { ...seen, wasOpen: true } : seen);
+    const isNeeded = wasOpen ?? (isOpen && last && mustKeepPorts(last));
+    const isLost = !seen.isOpen && isNeeded && !isOnDemand && watched.includes(seen.port);
+    merged.set(seen.port, isLost ? { ...seen, wasOpen: true } : seen);
   }
   return [...merged.values()].slice(-PORTS_SEEN_MAX);
 }

@@ -1,4 +1,5 @@
 /** A fence stops a job's task like any other, and the job then starts over, on the files that it has half written. */
+import { isStandbyRunning } from "../../../core/objects/standby.ts";
 import { refusal } from "../../../core/errors.ts";
 import type { OperationDetails } from "../../../core/objects/operation.ts";
 import type { VolumeCopy } from "../../../core/objects/volume.ts";
@@ -20,7 +21,8 @@ export async function awaitJobs<Details extends OperationDetails>(
   const jobsOf = (view: ClusterView) =>
     copies
       .flatMap((copy) => writersOf(view, copy))
-      .filter((task) => task.jobIteration !== undefined && shouldRun(task));
+      .filter((task) => task.jobIteration !== undefined && shouldRun(task))
+      .filter((task) => !task.isStandby || isStandbyRunning(task));
   const [first] = run.read(jobsOf);
   if (!first) return;
   await run.commit({ message: `Waiting for the job ${first.serviceName} to finish` });

@@ -1,6 +1,7 @@
 /** Notices writes to a copy after a move has sent it away. Standalone containers ignore stale marks. */
 import { lstat, readdir, utimes, writeFile } from "node:fs/promises";
 import { dirname, join } from "node:path";
+import { DISK_MARKERS } from "./volume-markers.ts";
 
 export const LATE_WRITES_TEXT = "has been written to since its data was moved away";
 
@@ -20,7 +21,10 @@ export async function markSent(dir: string): Promise<void> {
 
 export async function hasLateWrites(dir: string, signal?: AbortSignal): Promise<boolean> {
   const path = sentPathOf(dir);
-  const { mtimeMs: sentAtMs } = await lstat((await Bun.file(path).exists()) ? path : dirname(dir));
+  const isSent = await Bun.file(path).exists();
+  // The directory's time is that of its marker, unless a node of 0.3.0 has sent the copy.
+  if (!isSent && !(await DISK_MARKERS.read({ Mountpoint: dir }))) return false;
+  const { mtimeMs: sentAtMs } = await lstat(isSent ? path : dirname(dir));
   // A program can set any modification time. After a copy of the whole disk, everything counts as changed.
   const isLate = async (at: Buffer): Promise<boolean> => {
     signal?.throwIfAborted();

@@ -29,7 +29,9 @@ const ANY_PORT_WAIT_MS = 1_000;
  * If a port is still closed this long after the container started, shoal concludes that the task does not listen on it.
  */
 const CLOSED_AFTER_MS = 30_000;
-/** The same for a route's port, if the task listens on no port at all and so may still be starting. */
+/** A port that first opens this late, while others have long been open, may close again. */
+const ON_DEMAND_AFTER_MS = 120_000;
+/** Like CLOSED_AFTER_MS for a route's port, if the task listens on no port at all and so may still be starting. */
 const SILENT_MS_MAX = 300_000;
 /** The same if the task speaks another protocol. Server errors are as usual at a start as silence. */
 const OTHER_PROTOCOL_MS = 20_000;
@@ -156,6 +158,7 @@ export function portsSeen(
     const isLost = known && container.lostPorts?.includes(port) && task.desiredState === "running";
     const isLate =
       known?.isOpen === false &&
+      sinceStartMs(container, nowMs) >= ON_DEMAND_AFTER_MS &&
       !(known.wasOpen ?? isStillLost(port)) &&
       !routed.includes(port) &&
       before?.some((it) => it.isOpen && it.port.endsWith("/tcp"));

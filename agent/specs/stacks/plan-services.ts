@@ -1,4 +1,5 @@
 /** Plans the changes to a stack's services. */
+import { refuseLeavingData } from "../../../core/orchestrator/project-data.ts";
 import { isStateful, STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
 import { ClusterError } from "../../../core/errors.ts";
 import { newId } from "../../../core/ids.ts";
@@ -147,6 +148,9 @@ export function planService(
     return;
   }
   warn();
+  // A project's deployment names the data of its images' volumes itself.
+  if (!draft.deployment.model.keepsReplicas && !draft.deployment.mayLeaveData)
+    refuseLeavingData(scratch.view, before, spec);
   draft.warnings.push(...hiddenDataWarnings(before.spec, spec));
   if (isStateful(before.spec) && !isStateful(spec) && writtenDataOf(spec).length > 0)
     draft.warnings.push(

@@ -175,6 +175,7 @@ export const SERVICE_ROUTES = [
           deps.read((view) => {
             const service = findScopedService(view, ref);
             refuseSharedFiles(view, service, service.previousSpec ?? service.spec);
+            refuseLeavingData(view, service, service.previousSpec ?? service.spec);
             return rollbackAction(view, service, { version, nowMs: deps.nowMs() });
           }),
         );

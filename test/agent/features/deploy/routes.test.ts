@@ -550,3 +550,21 @@ test("a lost port stays lost after a change of labels and a restart", () => {
   s.run(10);
   expect([s.outcomes(), s.state()]).toEqual(["converged failed failed", "starting"]);
 });
+
+test("a port that an earlier task has opened on demand is not missed after restarts", () => {
+  const { s } = start();
+  const Ports = [80, 9229].map(
+    (it) =>
+      ({ Protocol: "tcp", TargetPort: it, PublishedPort: it, PublishMode: "ingress" }) as const,
+  );
+  s.deploy([{ ...service("web", "listens:80"), EndpointSpec: { Ports } }]);
+  s.settle();
+  const [{ id, nodeId = "", status } = expect.unreachable()] = s.view.tasks();
+  const portsSeen = ["80/tcp", "9229/tcp"].map((port) => ({ port, isOpen: true }));
+  s.apply([{ type: "task-status", id, nodeId, status: { ...status, portsSeen } }]);
+  for (const _restart of [1, 2]) {
+    s.stopTasks("web");
+    s.run(200);
+    expect(s.state()).toBe("running");
+  }
+});
