@@ -135,12 +135,17 @@ export function restoreCommand(spec: ServiceSpec | undefined, slot = 0): string 
 
 /** Describes a copy whose `loss` is set, and what to do. */
 export function describeLoss(
-  copy: Named & Pick<Volume, "loss" | "lastBackup" | "repository" | "isUnproven" | "isAfterBackup">,
+  copy: Named &
+    Pick<
+      Volume,
+      "loss" | "lastBackup" | "repository" | "isUnproven" | "isAfterBackup" | "hasDevice"
+    >,
   spec?: ServiceSpec,
   slot = 0,
 ) {
   const { name, hostname, loss = "missing", lastBackup } = copy;
-  const disk = loss === "returned" ? "" : "bring its disk back, ";
+  const restart = copy.hasDevice && spec && !isStateful(spec) ? " and restart its tasks" : "";
+  const disk = loss === "returned" ? "" : `bring its disk back${restart}, `;
   const command = restoreCommand(spec, slot);
   const text = `volume ${name} on ${hostname} ${LOSS_TEXTS[loss]}`;
   if (loss === "older" && copy.isAfterBackup)

@@ -50,6 +50,20 @@ export function dataPathOf({ Mountpoint, Options }: VolumeLocation): string | un
   return device === undefined ? Mountpoint : isBind ? device : undefined;
 }
 
+/** The engine keeps a `device` mounted while any container uses it, even if another disk has been mounted there since. */
+async function usedPathOf(volume: VolumeLocation): Promise<string | undefined> {
+  const path = dataPathOf(volume);
+  if (path === undefined || path === volume.Mountpoint) return path;
+  const real = (await realpath(volume.Mountpoint).catch(unlessMissing)) ?? "";
+  // Source: proc_pid_mountinfo(5).
+  const field = real.replaceAll(
+    /[ \t\n\\]/g,
+    (it) => `\\${it.charCodeAt(0).toString(8).padStart(3, "0")}`,
+  );
+  const mounts = (await readFile("/proc/self/mountinfo", "utf8")).split("\n");
+  return mounts.some((line) => line.split(" ")[4] === field) ? volume.Mountpoint : path;
+}
+
 /** The types of FUSE, CIFS, SMB2, 9p and overlayfs, whose inode numbers can change at any time. Source: statfs(2). */
 const UNSTABLE_TYPES = new Set([0x65735546, 0xff534d42, 0xfe534d42, 0x01021997, 0x794c7630]);
 
@@ -72,6 +86,14 @@ async function directoryId(path: string | undefined): Promise<string | undefined
   if (!found) return "";
   const [{ type }, { ino, birthtimeMs }] = found;
   return UNSTABLE_TYPES.has(type >>> 0) ? `${type}` : `${type}/${ino}/${Math.floor(birthtimeMs)}`;
+}
+
+async function usedDirectoryId(volume: VolumeLocation): Promise<string | undefined> {
+  const path = await usedPathOf(volume);
+  const id = await directoryId(path);
+  // The last container may have stopped meanwhile.
+  const later = await usedPathOf(volume);
+  return later === path ? id : directoryId(later);
 }
 
 /** The root directories of ext4 file systems that were made in the same second differ only in the file system's ID. */
@@ -114,7 +136,8 @@ export const DISK_MARKERS: MarkerStore = {
     const text = await readFile(join(parent, FILE_NAME), "utf8").catch(unlessMissing);
     const { marker, dir, parent: parentId } = stored.safeParse(parseJson(text ?? "")).data ?? {};
     const path = dataPathOf(volume);
-    if (!marker || path === undefined || dir === (await directoryId(path))) return marker;
+    if (!marker || path === undefined) return marker;
+    if (dir === (await usedDirectoryId(volume))) return marker;
     // Unless the marker was copied along with the data, the data has a disk of its own, which is not mounted.
     const isCopied = path === volume.Mountpoint && parentId !== (await directoryId(parent));
     return isCopied ? marker : undefined;
@@ -122,7 +145,7 @@ export const DISK_MARKERS: MarkerStore = {
   write: async (volume, marker) => {
     const parent = dirname(volume.Mountpoint);
     const path = join(parent, FILE_NAME);
-    const [dir, parentId] = await Promise.all([dataPathOf(volume), parent].map(directoryId));
+    const [dir, parentId] = await Promise.all([usedDirectoryId(volume), directoryId(parent)]);
     const text = JSON.stringify({ marker, dir, parent: parentId });
     await using file = await open(`${path}.tmp`, "w", 0o600);
     await file.writeFile(text);

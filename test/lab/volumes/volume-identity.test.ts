@@ -1,4 +1,5 @@
 /** Accidents that change which data a volume holds, or which repository an address has. */
+import { waitUntil } from "../../../net/wait.ts";
 import { beforeAll, expect, test } from "bun:test";
 import { mkdirSync, readdirSync, renameSync, writeFileSync } from "node:fs";
 import { dirname, join } from "node:path";
@@ -6,6 +7,8 @@ import { reasonOf } from "../../../core/errors.ts";
 import type { Host } from "../../../scripts/lab/host.ts";
 import { importResticImage, RESTIC_IMAGE } from "../support/backup/restic.ts";
 import { describeLab, formSwarm, type Lab, waitFor } from "../support/lab.ts";
+
+const MARKERS_MODULE = join(import.meta.dir, "../../../agent/platform/engine/volume-markers.ts");
 
 const WAIT = { intervalMs: 300 };
 let lab: Lab;
@@ -238,6 +241,27 @@ describeLab(
       await lab.host(1).docker("service", "scale", "nfs=2");
       await shoal("volume restore nfs --slot 1");
       expect(readdirSync(shared)).toEqual(["rows"]);
+    });
+
+    test("a disk that is mounted under a running task is not taken for that task's data", async () => {
+      const host = lab.host(1);
+      const device = "/var/lib/shoal/late";
+      await host.run(["mkdir", device]);
+      const options = ["type=none", "o=bind", `device=${device}`].map((it) => `volume-opt=${it}`);
+      const mount = `--mount=source=late,target=/data,${options.join()}`;
+      const create = ["service", "create", "--name=late", "--no-resolve-image", mount];
+      await host.docker(...create, "--constraint=node.hostname==h1", "lab:latest", "sleep", "9999");
+      const dir = "/var/lib/docker/volumes/late";
+      const read = `import { DISK_MARKERS } from ${JSON.stringify(MARKERS_MODULE)};
+        const Options = { o: "bind", device: "${device}" };
+        console.log(await DISK_MARKERS.read({ Mountpoint: "${dir}/_data", Options }) !== undefined);`;
+      const hasMarker = () => host.run([process.execPath, "-e", read]);
+      await waitUntil({ periodMs: 500, timeoutMs: 60_000 }, hasMarker, (it) => it === "true");
+      await host.run(["mount", "-t", "tmpfs", "disk", device]);
+      expect(await hasMarker()).toBe("true");
+      await host.docker("service", "update", "--force", "late");
+      expect(await hasMarker()).toBe("false");
+      await host.docker("service", "rm", "late");
     });
 
     test("a dump that hangs blocks no other service, and is ended", async () => {

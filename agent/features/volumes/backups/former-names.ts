@@ -30,7 +30,7 @@ export function adoptSnapshots(service: Service, listed: readonly Snapshot[]): S
   const { Name } = service.spec;
   return listed.flatMap((snapshot) => {
     if (tagValue(snapshot, "service") === Name) return snapshot;
-    const volumes = backedUpVolumes(service, Number(tagValue(snapshot, "slot")));
+    const volumes = backedUpVolumes(service, Number(tagValue(snapshot, "slot")) || 0);
     if (!tagValues(snapshot, "volume").every((name) => volumes.includes(name))) return [];
     const tags = snapshot.tags.map((tag) => (tag.startsWith("service=") ? `service=${Name}` : tag));
     return { ...snapshot, tags };
@@ -46,6 +46,9 @@ export function restoreQuery(view: ClusterView, service: Service): SnapshotQuery
   const names = new Set(
     replicasWithData(view, service).flatMap((it) => liveVolumes(view, service, it)),
   );
+  // During a recovery, a global service has no replica yet.
+  for (const node of service.spec.Mode.Global ? view.nodes() : [])
+    for (const name of backedUpVolumes(service, 0, node)) names.add(name);
   const all = [...alternatives, ...[...names].map(volumeTags)];
   const stack = tags.filter((it) => !it.startsWith("service="));
   return { tags, alternatives: all.length <= FORMER_NAMES_MAX ? all : [stack] };

@@ -1,4 +1,5 @@
 /** Finds data that is later than the snapshot which a restore would take by default. No I/O. */
+import { isAlike } from "./owners.ts";
 import { type Volume, volumeId } from "../../../../core/objects/volume.ts";
 import { isMounting, nextTaskOf } from "../../../../core/volumes/task-volumes.ts";
 import { findDataPlaces } from "../../../../core/placement/data-places.ts";
@@ -170,4 +171,28 @@ export function currentCopy(
       nodeId !== pinnedId &&
       (view.node(nodeId)?.status.state ?? "down") !== "down",
   );
+}
+
+/**
+ * Describes the snapshots of the latest backup that have volumes which the cluster does not know. Its state is then from
+ * before an update. `isOnly` means that the slot had no other volumes by then.
+ */
+export function unknownData(view: ClusterView, { service, snapshots }: Listing) {
+  const saved = snapshots.filter((it) => tagValue(it, "kind") !== "before-restore");
+  const latest = saved.at(-1);
+  const isUnknown = (snapshot: Snapshot, name: string) =>
+    view.volumesByName(name).length === 0 &&
+    !backedUpVolumes(service, Number(tagValue(snapshot, "slot")) || 0).includes(name);
+  return saved
+    .filter((it) => it.atMs > service.updatedAtMs && isAlike("operation", it, latest))
+    .flatMap((snapshot) => {
+      const [key, all] = [tagValue(snapshot, "slot"), tagValues(snapshot, "volume")];
+      const isScaledAway = Number(key) > (replicasOf(service.spec) ?? Infinity);
+      const names = all.filter(
+        (name) => isUnknown(snapshot, name) || (isScaledAway && !view.volumesByName(name)[0]),
+      );
+      if (names.length === 0) return [];
+      const text = `a later version of ${service.spec.Name}.${key} has saved volume ${names.join(", ")} as snapshot ${shortId(snapshot.id)}: deploy that version with --detach, and restore again`;
+      return { key, text, isOnly: names.length === all.length };
+    });
 }

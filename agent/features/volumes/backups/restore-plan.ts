@@ -2,9 +2,10 @@
 import {
   currentCopy,
   laterBackup,
-  namedSnapshot,
   laterCopyText,
+  namedSnapshot,
   refuseUnlistedBackup,
+  unknownData,
 } from "./later-backups.ts";
 import { unlistedDataProblem } from "../../../../core/operations/move-request.ts";
 import { dataBindPaths } from "../../../../core/objects/local-data.ts";
@@ -115,8 +116,13 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
     slots: [],
     problems: isLostOnly && key === undefined ? absent.problems : [],
   };
+  const unknown = (isLostOnly ? unknownData(view, request) : []).filter(
+    (it) => key === undefined || it.key === key,
+  );
+  plan.problems.push(...unknown.map(({ text }) => text));
   const seen = new Set<string>();
   for (const replica of replicas) {
+    if (unknown.some((it) => it.isOnly && it.key === replica.key)) continue;
     const running = serviceOfSlot(view, service, replica);
     const volumes = backedUpVolumes(running, replica.slot, view.node(replica.nodeId ?? ""));
     // Replicas that share their volumes are backed up and restored once.

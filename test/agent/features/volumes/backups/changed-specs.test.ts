@@ -1,4 +1,5 @@
 /** Backups and restores of a service whose spec or nodes have changed between two snapshots. */
+import { restoreQuery } from "../../../../../agent/features/volumes/backups/former-names.ts";
 import { expect, test } from "bun:test";
 import type { ServiceSpec } from "../../../../../core/objects/service.ts";
 import { specChange } from "../../../../../core/orchestrator/spec-change.ts";
@@ -88,4 +89,37 @@ test("the advice about a lost volume names the dump, which later ones would hide
   expect(describeLoss(copy, aBackedUpService(DUMPS).spec, 1).fix).toMatch(
     /--as VOLUME --snapshot 4f2a91c0.*shoal volume accept data.*load the dump/,
   );
+});
+
+test.each([
+  ["another volume", "1", ["data2"], false],
+  ["a second volume", "1", ["data", "extra"], true],
+  ["a further slot", "2", ["data-2"], true],
+])(
+  "--all names %s that only a later version has saved",
+  async (_title, slot, names, isRestored) => {
+    const cluster = aBackupCluster({});
+    cluster.write(1, "a");
+    await cluster.backUp();
+    const [first = expect.unreachable()] = cluster.repository;
+    const tags = [
+      ...first.tags.filter((it) => !/^(volume|slot|owners|operation)=/.test(it)),
+      ...["operation=later", `slot=${slot}`, ...names.map((it) => `volume=${it}`)],
+    ];
+    cluster.repository.push({ ...first, id: "f".repeat(64), atMs: first.atMs + 3_600_000, tags });
+    cluster.setState("n1", "down");
+    cluster.setAvailability("n2", "active");
+    const { problems, result } = await cluster.restore({ isLostOnly: true });
+    expect([problems, result !== undefined]).toEqual([
+      [expect.stringContaining(`volume ${names.at(-1)} as snapshot ffffffff`)],
+      isRestored,
+    ]);
+  },
+);
+
+test("a recovery lists the snapshots of a global service's volumes before it has a task", () => {
+  const cluster = aBackupCluster({ isGlobal: true }, 1);
+  cluster.setState("n1", "down");
+  const query = restoreQuery(cluster.view, cluster.view.service("db") ?? expect.unreachable());
+  expect(query.alternatives).toEqual([["shoal", "volume=data"]]);
 });
