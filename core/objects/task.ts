@@ -390,9 +390,9 @@ export const SERVER_RUN_MS_MIN = 10_000;
 export const hasListened = ({ portsSeen = [] }: TaskStatus) =>
   portsSeen.some(({ isOpen, wasOpen }) => isOpen || wasOpen);
 
-/** After a mere restart, a closed port beside an open one may be one that an earlier task has opened on demand. */
-export const mustKeepPorts = ({ runningAtMs, status }: Task) =>
-  runningAtMs !== undefined || !hasListened(status);
+/** After a mere restart, a closed UDP port, or one beside an open port, may have been open only on demand. */
+export const mustKeepPorts = ({ runningAtMs, status }: Task, port: string) =>
+  runningAtMs !== undefined || (!port.endsWith("/udp") && !hasListened(status));
 
 export const UNLISTED_PATHS_MAX = 16;
 

@@ -1,4 +1,5 @@
 /** Judges whether a service's routes reach its tasks. Deployments, alerts and `shoal why` all use this verdict. */
+import { targetNameOf } from "./port-history.ts";
 import { dependenciesOf } from "../objects/start-order.ts";
 import { ROUTE_LABELS } from "../ingress/labels.ts";
 import {
@@ -117,27 +118,31 @@ export function findRouteProblem(view: RouteView, service: Service): RouteProble
 }
 
 /** Returns the published ports on which the task does not listen, although earlier tasks did, or only on loopback. */
-function lostPortsOf(task: Task): number[] {
-  const ports = (task.ports ?? []).flatMap((it) => (it.Protocol === "tcp" ? it.TargetPort : []));
-  const served = [...(task.portsSeenBefore ?? []), ...(task.status.portsSeen ?? [])].filter(
-    (it) => (it.isOpen || it.wasOpen) && it.port.endsWith("/tcp"),
-  );
-  const closed = ports.filter((port) => isListening(task, port) === false);
-  const isSilent = !task.status.portsSeen?.some(({ isOpen }) => isOpen);
-  const local = closed.filter((port) =>
-    task.status.portsSeen?.some((it) => it.isLoopback && it.port === `${port}/tcp`),
-  );
-  if (isSilent && local.length > 0) return local;
-  if (isSilent && closed.length === ports.length && served.length > 0) return closed;
+function lostPortsOf(task: Task): string[] {
+  const { ports = [], portsSeenBefore = [], status } = task;
+  const { portsSeen = [] } = status;
+  const names = ports.map(targetNameOf);
+  const served = [...portsSeenBefore, ...portsSeen].filter((it) => it.isOpen || it.wasOpen);
+  const closed = portsSeen.filter((it) => !it.isOpen && names.includes(it.port));
+  const isTcp = (port: string) => port.endsWith("/tcp");
+  if (!portsSeen.some(({ isOpen }) => isOpen)) {
+    const local = closed.flatMap((it) => (it.isLoopback ? it.port : []));
+    if (local.length > 0) return local;
+    const tcp = closed.map(({ port }) => port).filter(isTcp);
+    const isAll = tcp.length > 0 && tcp.length === new Set(names.filter(isTcp)).size;
+    if (isAll && served.some(({ port }) => isTcp(port))) return tcp;
+  }
   // A range, such as that of FTP, has ports that are open only on demand.
-  const has = (...list: number[]) => list.every((port) => ports.includes(port));
-  const isInRange = (port: number) =>
-    has(port - 2, port - 1) || has(port - 1, port + 1) || has(port + 1, port + 2);
-  const isNeeded = (port: number) => {
-    const last = served.findLast((it) => it.port === `${port}/tcp`);
-    return last !== undefined && !last.isOnDemand && (last.wasOpen ?? mustKeepPorts(task));
+  const isInRange = (name: string) => {
+    const has = (...steps: number[]) =>
+      steps.every((step) => names.includes(name.replace(/^\d+/, (it) => `${Number(it) + step}`)));
+    return has(-2, -1) || has(-1, 1) || has(1, 2);
   };
-  return closed.filter((port) => isNeeded(port) && !isInRange(port));
+  const isNeeded = (port: string) => {
+    const last = served.findLast((it) => it.port === port);
+    return last !== undefined && !last.isOnDemand && (last.wasOpen ?? mustKeepPorts(task, port));
+  };
+  return closed.map(({ port }) => port).filter((port) => isNeeded(port) && !isInRange(port));
 }
 
 function historyText({ status: { portsSeen = [] } }: Task): string {
@@ -162,15 +167,16 @@ export function findPortProblem(view: RouteView, service: Service): RouteProblem
   )) {
     const lost = lostPortsOf(task);
     const [port] = lost;
-    if (port === undefined || lost.some((it) => open.has(`${it}/tcp`))) continue;
+    if (port === undefined || lost.some((it) => open.has(it))) continue;
     return {
-      text: `a task does not listen on its published port ${port}, ${historyText(task)}`,
+      text: `a task does not listen on its published port ${port.replace("/tcp", "")}, ${historyText(task)}`,
       remedy: `check the port's number, and that the application does not listen only on 127.0.0.1. If the port is no longer used, stop publishing it, or set ${LISTEN_LABEL}=none`,
       taskId: task.id,
       // A task has no deadline for opening such a port.
-      isCertain:
-        task.status.portsSeen?.some((it) => it.wasOpen && it.port === `${port}/tcp`) === true,
-      isDown: ready.every((it) => isListening(it, port) === false),
+      isCertain: task.status.portsSeen?.some((it) => it.wasOpen && it.port === port) === true,
+      isDown: ready.every(({ status }) =>
+        status.portsSeen?.some((it) => it.port === port && !it.isOpen),
+      ),
       isUnrouted: true,
     };
   }

@@ -6,6 +6,7 @@
  * Invariant: a new task is held back (desired state `ready`) while an old task of its slot may still be running. Two
  * tasks of a slot therefore run at the same time only in a start-first update.
  */
+import { portHistoryOf } from "./port-history.ts";
 import { hasRouteLabels } from "../ingress/labels.ts";
 import { servesRoutes } from "../ingress/ports.ts";
 import { clusterLevel, READINESS_LEVEL } from "../store/levels.ts";
@@ -33,11 +34,6 @@ const STOP_GRACE_DEFAULT_MS = 10_000;
 /** How long a killed container may take to disappear after its grace period. */
 const STOP_MARGIN_MS = 50_000;
 
-/**
- * The maximum number of entries in a task's `portsSeenBefore` (the ports on which earlier tasks listened). It is enough
- * for the service's current ports and some earlier ones.
- */
-const PORTS_SEEN_MAX = 48;
 /** The default delay before a task is restarted. Source: SwarmKit api/defaults/service.go. */
 const RESTART_DELAY_DEFAULT_MS = 5_000;
 
@@ -219,7 +215,7 @@ export function createTask(
   );
   const orderMs = 1 + Math.max(0, ...[...slot.tasks, ...slot.removedTasks].map(orderMsOf));
   const recentFailures = failuresIn(slot, service, nowMs);
-  const portsSeenBefore = portsSeenIn(slot.tasks.at(-1) ?? view.tasksByService(service.id).at(-1));
+  const portsSeenBefore = portHistoryOf(view, service, slot.tasks.at(-1));
   const serving = slot.tasks.findLast(({ status }) => status.state === "running");
   const mustListen =
     serving !== undefined &&
@@ -280,25 +276,6 @@ function failuresIn(slot: Slot, service: Service, nowMs: UnixMs) {
   if (slot.nodeId !== undefined) return [];
   const last = slot.tasks.findLast((task) => task.specVersion === service.specVersion);
   return last === undefined ? [] : failuresUpTo(last, nowMs);
-}
-
-/**
- * Returns the ports on which the slot's tasks were found listening, for the next task to inherit. It merges the last
- * task's results with those of earlier tasks, because the last task may have run too briefly to open its ports.
- */
-function portsSeenIn(last: Task | undefined): NonNullable<Task["portsSeenBefore"]> {
-  // A program that has set up a volume may not need its temporary server again.
-  if (last?.status.wasServer === false) return [];
-  const merged = new Map(last?.portsSeenBefore?.map((seen) => [seen.port, seen]));
-  const watched = [ANY_PORT, ...(last?.ports ?? []).map(({ TargetPort }) => `${TargetPort}/tcp`)];
-  for (const seen of last?.status.portsSeen ?? []) {
-    const { isOpen, wasOpen, isOnDemand } = merged.get(seen.port) ?? {};
-    // Otherwise a second task that leaves such a port closed would end the outage's alert.
-    const isNeeded = wasOpen ?? (isOpen && last && mustKeepPorts(last));
-    const isLost = !seen.isOpen && isNeeded && !isOnDemand && watched.includes(seen.port);
-    merged.set(seen.port, isLost ? { ...seen, wasOpen: true } : seen);
-  }
-  return [...merged.values()].slice(-PORTS_SEEN_MAX);
 }
 
 /**

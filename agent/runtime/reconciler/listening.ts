@@ -150,16 +150,13 @@ export function portsSeen(
   const isOld = (port: string) =>
     sinceStartMs(container, nowMs) >=
     (routed.includes(port) ? routeWaitMs(task, container) : CLOSED_AFTER_MS);
-  // Such a port is not awaited, so the lack of a report would end the outage for a while.
-  const isStillLost = (port: string) =>
-    task.portsSeenBefore?.some((it) => it.port === port && it.wasOpen && !it.isOnDemand) === true;
   const seen = awaitedPorts(task, container).flatMap((port): PortSeen[] => {
     const known = before?.find((it) => it.port === port);
     const isLost = known && container.lostPorts?.includes(port) && task.desiredState === "running";
     const isLate =
       known?.isOpen === false &&
       sinceStartMs(container, nowMs) >= ON_DEMAND_AFTER_MS &&
-      !(known.wasOpen ?? isStillLost(port)) &&
+      !(known.wasOpen ?? isMissed(task, port)) &&
       !routed.includes(port) &&
       before?.some((it) => it.isOpen && it.port.endsWith("/tcp"));
     const demand = (known?.isOnDemand ?? isLate) && { isOnDemand: true as const };
@@ -171,7 +168,7 @@ export function portsSeen(
       (it) => it.endsWith("/loopback") && [ANY_PORT, it.replace("loopback", "tcp")].includes(port),
     );
     const facts = { ...(isLoopback && { isLoopback }), ...(wasOpen && { wasOpen, ...demand }) };
-    return wasOpen || isLoopback || isStillLost(port) || isOld(port)
+    return wasOpen || isLoopback || isMissed(task, port) || isOld(port)
       ? [{ port, isOpen: false, ...facts }]
       : [];
   });
@@ -189,6 +186,13 @@ export function portsSeen(
   // An empty list tells the managers that the routes' ports are being checked.
   return seen.length > 0 || routed.length > 0 ? seen : undefined;
 }
+
+/** Such a port is awaited briefly or not at all, so the lack of a report would make the task look healthy. */
+export const isMissed = ({ portsSeenBefore = [] }: Task, port: string) =>
+  portsSeenBefore.some(
+    (it) =>
+      it.port === port && !it.isOnDemand && (it.wasOpen ?? (it.isOpen && port.endsWith("/udp"))),
+  );
 
 /** Returns the entry for a probe that has failed for long enough. */
 function faultSeen(

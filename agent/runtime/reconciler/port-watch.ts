@@ -5,7 +5,14 @@
  */
 import type { UnixMs } from "../../../core/ids.ts";
 import { hasListened, isTaskDead, type Task } from "../../../core/objects/task.ts";
-import { awaitedPorts, isOpen, listenWait, routedPorts, sinceStartMs } from "./listening.ts";
+import {
+  awaitedPorts,
+  isMissed,
+  isOpen,
+  listenWait,
+  routedPorts,
+  sinceStartMs,
+} from "./listening.ts";
 import type { TaskRecord } from "./local-store.ts";
 import type { ObservedContainer } from "./observed.ts";
 import { currentRecord } from "./task-step.ts";
@@ -104,9 +111,11 @@ export function createPortWatch(readOpenPorts: (pid: number) => string[] | undef
         };
         seen.set(taskId, withPorts);
         const isYoung =
-          (task.portsSeenBefore?.some(({ wasOpen }) => wasOpen) ?? true) &&
           sinceStartMs(container, nowMs) < YOUNG_MS &&
-          awaitedPorts(task, container).some((port) => !isOpen(port, withPorts.openPorts));
+          awaitedPorts(task, container).some(
+            (port) =>
+              !isOpen(port, withPorts.openPorts) && (!task.portsSeenBefore || isMissed(task, port)),
+          );
         // Wake the reconciler for the next poll only if the task is new, waits for a port or has routes. Otherwise
         // the poll can wait until the reconciler runs anyway.
         if (isYoung || listenWait(task, withPorts, nowMs) || routedPorts(task).length > 0)

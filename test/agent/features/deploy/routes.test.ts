@@ -568,3 +568,32 @@ test("a port that an earlier task has opened on demand is not missed after resta
     expect(s.state()).toBe("running");
   }
 });
+
+type Published = [name: string, image: string, targets: string[]];
+
+test.each<[string, Published, Published, string]>([
+  ["a rename", ["web", "listens:3000", ["3000"]], ["app", "listens:3001", ["3000"]], "failed"],
+  ["a good rename", ["web", "listens:80", ["80"]], ["app", "listens:81", ["81"]], "converged"],
+  [
+    "a mistyped target beside one that works",
+    ["web", "listens:3000", ["3000", "9000"]],
+    ["web", "listens:9000", ["300", "9000"]],
+    "failed",
+  ],
+  ["another UDP port", ["dns", "udp:53", ["53/udp"]], ["dns", "udp:54", ["53/udp"]], "failed"],
+  ["the same UDP port", ["dns", "udp:53", ["53/udp"]], ["dns", "udp:053", ["53/udp"]], "converged"],
+])("a published port that has served, after %s", (_title, first, second, outcome) => {
+  const { s } = start();
+  for (const [name, image, targets] of [first, second]) {
+    const Ports = targets.map((it, at) => ({
+      Protocol: it.endsWith("udp") ? ("udp" as const) : ("tcp" as const),
+      TargetPort: Number.parseInt(it, 10),
+      PublishedPort: 8080 + at,
+      PublishMode: "ingress" as const,
+    }));
+    s.deploy([{ ...service(name, image), EndpointSpec: { Ports } }], { timeoutMs: 100_000 });
+    s.settle();
+    s.run(40);
+  }
+  expect(s.outcomes()).toBe(`converged ${outcome}`);
+});

@@ -42,7 +42,7 @@ const { vault } = createFakePorts("/nowhere");
  * `listens:N` and `checked:N`, which has a health check, listen on port N, and `late:N` on port 80 after N seconds.
  * On port N, `grpc:N` speaks h2c, and `errors:N` answers with 502. So does `proxy:N` while `errors:9` runs.
  * `breaks:N` answers with 500 on port 80 after N seconds. `loopback` has no port that others can reach, `silent`
- * has none at all, and `closes:N` closes port 80 after N seconds.
+ * has none at all, and `closes:N` closes port 80 after N seconds. `udp:N` listens on UDP port N.
  */
 export function service(name: string, image: string, options: ServiceOptions = {}): ServiceSpec {
   const labels = { [STACK_LABEL]: "s", ...options.labels };
@@ -96,7 +96,7 @@ export function createScenario(cluster: Cluster = aCluster()) {
   const programOf = ({ id, spec }: Task): Program | undefined => {
     const [kind, value] = spec.ContainerSpec.Image.split(":");
     const port = Number(value);
-    if (kind === "listens" || kind === "checked") return { port };
+    if (kind === "listens" || kind === "checked" || kind === "udp") return { port };
     if (kind === "grpc") return { port, protocol: "h2c" };
     const isBackendBroken = () =>
       view
@@ -127,7 +127,12 @@ export function createScenario(cluster: Cluster = aCluster()) {
             nowMs - (passedAtMs.get(task.id) ?? startedAtMs.get(task.id) ?? nowMs),
           )
         : {},
-      openPorts: port === undefined ? (isMute ? [] : ["3000/loopback"]) : [`${port}/tcp`],
+      openPorts:
+        port === undefined
+          ? isMute
+            ? []
+            : ["3000/loopback"]
+          : [`${port}/${task.spec.ContainerSpec.Image.startsWith("udp") ? "udp" : "tcp"}`],
       ...(isMute && { lostPorts: ["80/tcp"] }),
       ...(task.spec.ContainerSpec.Image.startsWith("checked") && { health: "healthy" }),
     });
