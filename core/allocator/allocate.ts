@@ -10,6 +10,8 @@
  *
  * An allocation failure is reported in the task's `status.err` and retried whenever the allocator runs.
  */
+import { parseIpv4 } from "../ipv4.ts";
+import { STACK_LABEL } from "../objects/stack.ts";
 import { isOverlay, type Network } from "../objects/network.ts";
 import { activeSpecsOf, type Service, type ServiceEndpoint } from "../objects/service.ts";
 import { slotNameOf } from "../objects/stateful.ts";
@@ -97,7 +99,9 @@ function allocateService(
   for (const network of networks) {
     const existingVip = service.endpoint?.virtualIps.find((vip) => vip.networkId === network.id);
     const pool = pools.get(network.id);
-    const address = existingVip?.address ?? (pool && takeAddress(pool));
+    const address =
+      existingVip?.address ??
+      (pool && (takeFormerVip(draft.view, service, pool) ?? takeAddress(pool)));
     if (address === undefined) {
       for (const item of taken) releaseAddress(item.pool, item.address);
       return reportServiceError(
@@ -115,6 +119,19 @@ function allocateService(
   }
   updateService(draft, service, { endpoint });
   return endpoint;
+}
+
+/** A service that a rollback brings back gets its address again, if that is free. */
+function takeFormerVip(view: ClusterView, { spec }: Service, pool: AddressPool) {
+  const { address = "" } =
+    view
+      .stackByName(spec.Labels?.[STACK_LABEL] ?? "")
+      ?.revisions.flatMap(({ formerVips = [] }) => formerVips)
+      .findLast((it) => it.service === spec.Name && it.networkId === pool.network.id) ?? {};
+  const value = parseIpv4(address);
+  if (value === undefined || pool.used.has(value)) return undefined;
+  pool.used.add(value);
+  return address;
 }
 
 /**

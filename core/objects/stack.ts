@@ -59,6 +59,8 @@ export type StackRevision = {
   isAmended?: true;
   /** True if `model` is known to cover the volumes that its images declare (agent/specs/stacks/image-volumes.ts). */
   hasImageVolumes?: true;
+  /** The VIPs of the services that this revision has removed. Programs such as nginx resolve a name only once. */
+  formerVips?: { service: string; networkId: string; address: string }[];
   failure?: DeploymentFailure;
   /** Present while the leader has work left: watching the deployment, or rolling it back after it has failed. */
   supervision?: Supervision;

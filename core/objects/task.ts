@@ -228,6 +228,8 @@ export type PortSeen = {
   wasOpen?: true;
   /** True if it has opened long after the task's other ports, so that it may close again. */
   isOnDemand?: true;
+  /** In `portsSeenBefore`: the task that is replaced serves this published port until the new one does. */
+  isRequired?: true;
 };
 /** A placeholder that matches any listening TCP port. */
 export const ANY_PORT = "any";

@@ -1,7 +1,8 @@
 /** Tells a new task on which ports its predecessors have listened (`Task.portsSeenBefore`). */
+import { clusterLevel, READINESS_LEVEL } from "../store/levels.ts";
 import type { PortConfig, Service } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
-import { ANY_PORT, mustKeepPorts, type PortSeen, type Task } from "../objects/task.ts";
+import { ANY_PORT, isTaskAlive, mustKeepPorts, type PortSeen, type Task } from "../objects/task.ts";
 import type { ClusterView } from "../store/view.ts";
 
 /**
@@ -9,6 +10,7 @@ import type { ClusterView } from "../store/view.ts";
  * for the service's current ports and some earlier ones.
  */
 const PORTS_SEEN_MAX = 48;
+const REPLICAS_CHECKED_MAX = 3;
 
 type Port = Pick<PortConfig, "TargetPort" | "PublishedPort"> & { Protocol?: string };
 export const targetNameOf = ({ TargetPort, Protocol = "tcp" }: Port) => `${TargetPort}/${Protocol}`;
@@ -18,9 +20,11 @@ const publishedNameOf = ({ PublishedPort, Protocol = "tcp" }: Port) =>
 /** A published port that has served must go on doing so, whichever target or service of the stack it now leads to. */
 export function portHistoryOf(
   view: ClusterView,
-  { id, spec }: Service,
+  service: Service,
   inSlot: Task | undefined,
+  beside: readonly Task[],
 ): PortSeen[] {
+  const { id, spec } = service;
   const last = inSlot ?? view.tasksByService(id).at(-1);
   const history = merged(last);
   const stack = spec.Labels?.[STACK_LABEL];
@@ -33,7 +37,49 @@ export function portHistoryOf(
       (stack !== undefined && servedInStacks(view).has(`${stack} ${name}`));
     if (hasServed) history.set(target, { port: target, isOpen: true, wasOpen: true });
   }
-  return [...history.values()].slice(-PORTS_SEEN_MAX);
+  const required = requiredPortsOf(view, service, beside);
+  return [...history.values()]
+    .slice(-PORTS_SEEN_MAX)
+    .map(({ isRequired: _, ...seen }) =>
+      required.includes(seen.port) ? { ...seen, isRequired: true } : seen,
+    );
+}
+
+/** Returns the targets of the published TCP ports that a start-first update must not leave without a task. */
+function requiredPortsOf(view: ClusterView, service: Service, beside: readonly Task[]): string[] {
+  const isServing = (task: Task) => task.desiredState === "running" && isTaskAlive(task);
+  const serving = beside.findLast(isServing);
+  if (!serving?.ports?.length || serving.specVersion === service.specVersion) return [];
+  if (clusterLevel(view) < READINESS_LEVEL) return [];
+  const openOn = ({ ports = [], status }: Task) =>
+    ports
+      .filter(
+        (port) =>
+          port.Protocol === "tcp" && !isInRange(ports.map(targetNameOf), targetNameOf(port)),
+      )
+      .filter((port) =>
+        status.portsSeen?.some(
+          (it) => it.port === targetNameOf(port) && it.isOpen && !it.isOnDemand,
+        ),
+      )
+      .map(publishedNameOf);
+  // Of several replicas, only the elected one may listen.
+  const others = view
+    .tasksByService(service.id)
+    .filter(isServing)
+    .slice(0, REPLICAS_CHECKED_MAX)
+    .map(openOn);
+  const common = openOn(serving).filter((name) => others.every((open) => open.includes(name)));
+  return (service.spec.EndpointSpec?.Ports ?? [])
+    .filter((port) => common.includes(publishedNameOf(port)))
+    .map(targetNameOf);
+}
+
+/** A range, such as that of FTP, has ports that are open only on demand. */
+export function isInRange(names: readonly string[], name: string): boolean {
+  const has = (...steps: number[]) =>
+    steps.every((step) => names.includes(name.replace(/^\d+/, (it) => `${Number(it) + step}`)));
+  return has(-2, -1) || has(-1, 1) || has(1, 2);
 }
 
 /** Merges a task's results with earlier ones, because it may have run too briefly to open its ports. */

@@ -1,5 +1,5 @@
 /** Judges whether a service's routes reach its tasks. Deployments, alerts and `shoal why` all use this verdict. */
-import { targetNameOf } from "./port-history.ts";
+import { isInRange, targetNameOf } from "./port-history.ts";
 import { dependenciesOf } from "../objects/start-order.ts";
 import { ROUTE_LABELS } from "../ingress/labels.ts";
 import {
@@ -132,17 +132,11 @@ function lostPortsOf(task: Task): string[] {
     const isAll = tcp.length > 0 && tcp.length === new Set(names.filter(isTcp)).size;
     if (isAll && served.some(({ port }) => isTcp(port))) return tcp;
   }
-  // A range, such as that of FTP, has ports that are open only on demand.
-  const isInRange = (name: string) => {
-    const has = (...steps: number[]) =>
-      steps.every((step) => names.includes(name.replace(/^\d+/, (it) => `${Number(it) + step}`)));
-    return has(-2, -1) || has(-1, 1) || has(1, 2);
-  };
   const isNeeded = (port: string) => {
     const last = served.findLast((it) => it.port === port);
     return last !== undefined && !last.isOnDemand && (last.wasOpen ?? mustKeepPorts(task, port));
   };
-  return closed.map(({ port }) => port).filter((port) => isNeeded(port) && !isInRange(port));
+  return closed.map(({ port }) => port).filter((port) => isNeeded(port) && !isInRange(names, port));
 }
 
 function historyText({ status: { portsSeen = [] } }: Task): string {

@@ -215,7 +215,7 @@ export function createTask(
   );
   const orderMs = 1 + Math.max(0, ...[...slot.tasks, ...slot.removedTasks].map(orderMsOf));
   const recentFailures = failuresIn(slot, service, nowMs);
-  const portsSeenBefore = portHistoryOf(view, service, slot.tasks.at(-1));
+  const portsSeenBefore = portHistoryOf(view, service, slot.tasks.at(-1), beside);
   const serving = slot.tasks.findLast(({ status }) => status.state === "running");
   const mustListen =
     serving !== undefined &&

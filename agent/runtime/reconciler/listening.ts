@@ -122,6 +122,7 @@ function waitMs(task: Task, container: ObservedContainer, port: string): number 
   // A health check may ask on loopback, but says enough about a port that has never worked.
   if (container.health !== undefined && !isRouted && !isExpected) return 0;
   if (configuredMs !== undefined) return configuredMs;
+  if (before?.isRequired) return Number.POSITIVE_INFINITY;
   if (before?.isOpen === false && !before.isLoopback) return 0;
   if (isExpected) return EXPECTED_PORT_WAIT_MS;
   return port === ANY_PORT ? ANY_PORT_WAIT_MS : UNKNOWN_PORT_WAIT_MS;

@@ -386,7 +386,9 @@ function stepListening(
 ): StepDecision {
   const { nowMs } = situation;
   // After a restart without managers, no update is left to give up on the task.
-  const { mustListen: _, ...restarted } = task;
+  const { mustListen: _, portsSeenBefore: before, ...rest } = task;
+  const portsSeenBefore = before?.map(({ isRequired: _isRequired, ...seen }) => seen);
+  const restarted = { ...rest, ...(portsSeenBefore && { portsSeenBefore }) };
   const wait = listenWait(record.again?.wasRunning ? restarted : task, container, nowMs);
   if (!wait)
     return report(task, record, situation, { state: "running", message: STATUS_TEXTS.taskStarted });

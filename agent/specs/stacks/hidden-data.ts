@@ -30,7 +30,9 @@ export function hiddenDataWarnings(before: ServiceSpec, after: ServiceSpec): str
     if (!kept) {
       return `service ${after.Name} no longer mounts volume ${Source}, which holds the data of ${path}: the volume is kept on its node`;
     }
-    if (bundleOf(mount) && !bundleOf(kept))
+    // Version 0.3.0 sent each file as a config.
+    const hasConfigs = added.some((target) => target.startsWith(`${kept.Target}/`));
+    if (bundleOf(mount) && !bundleOf(kept) && !hasConfigs)
       return `service ${after.Name}: the project has no files left in ${path}, so its volume loses them too, unless a service has changed or added one`;
     const hiding = added.filter((target) => target.startsWith(`${kept.Target}/`));
     if (hiding.length === 0) return [];

@@ -3,8 +3,9 @@ import { invalid } from "../../../core/errors.ts";
 import { isJob } from "../../../core/objects/service.ts";
 import {
   isSameVersion,
-  STACK_LENGTH_MAX,
   type Stack,
+  STACK_LABEL,
+  STACK_LENGTH_MAX,
   type StackRevision,
   type Supervision,
   withinLimits,
@@ -49,6 +50,7 @@ export function planRevision(draft: Draft, view: ClusterView, stack: Stack | und
     ...(rollbackOf === undefined ? {} : { rollbackOf }),
     ...(draft.isAmended && { isAmended: true }),
     ...(hasImageVolumes && { hasImageVolumes }),
+    ...formerVipsOf(view, draft),
     ...(supervision && { outcome: "deploying", supervision }),
     ...(supervision && author !== undefined && { author }),
   };
@@ -98,6 +100,20 @@ function withInputs<R extends Omit<StackRevision, "number">>(
     "the variables and env files are too large to store with the revision: an edit in the console will need them again",
   );
   return revision;
+}
+
+function formerVipsOf(view: ClusterView, { stack, deployment }: Draft) {
+  const kept = new Set(deployment.model.services.map(({ Name }) => Name));
+  const formerVips = (clusterLevel(view) >= READINESS_LEVEL ? view.services() : [])
+    .filter(({ spec }) => spec.Labels?.[STACK_LABEL] === stack && !kept.has(spec.Name))
+    .flatMap(({ spec: { Name: service }, endpoint }) =>
+      (endpoint?.virtualIps ?? []).map(({ networkId, address }) => ({
+        service,
+        networkId,
+        address,
+      })),
+    );
+  return formerVips.length > 0 && { formerVips };
 }
 
 /** Returns undefined below the feature level from which every possible leader supervises deployments. */

@@ -253,7 +253,7 @@ function checkReplicas(context: CheckContext, tasks: ServiceTasks): ServiceProbl
     (ms, task) => Math.max(ms, task.sinceMs),
     Math.max(changedAtMs, exit?.atMs ?? 0),
   );
-  if (!isFiring && nowMs - sinceMs < PENDING_MS) return undefined;
+  if (!isFiring && !isStillDown && nowMs - sinceMs < PENDING_MS) return undefined;
   if (!exit) return { ...base, reason: "Its missing tasks have not been created" };
   // Version 0.2.0 does not count the replicas that have finished as idle.
   if (service.changedAtMs === undefined && exit.exitCode === 0 && exit.error === "finished")
@@ -265,6 +265,7 @@ function checkReplicas(context: CheckContext, tasks: ServiceTasks): ServiceProbl
     reason: `${fields.reason}. The restart policy allows no further attempt`,
     remedy: `Fix the cause, and run "docker service update --force ${name}"`,
     sinceMs: exit.atMs,
+    isFinal: true,
   };
 }
 

@@ -13,6 +13,8 @@ export type Finding = Alert & {
   confirmMs?: number;
   /** True if the problem is normal until it is confirmed, so that the check is not unknown meanwhile. */
   isUsual?: true;
+  /** True if the problem cannot end by itself, so that it gets no time to recover. */
+  isFinal?: true;
 };
 
 /** What the model remembers about one alert between evaluations. */

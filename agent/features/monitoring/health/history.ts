@@ -42,7 +42,7 @@ export function settle(context: CheckContext): {
   };
 
   const settleOne = (finding: Finding, causeId: string | undefined) => {
-    const { causeIds: _, isExpected, isUsual, confirmMs = 0, ...alert } = finding;
+    const { causeIds: _, isExpected, isUsual, isFinal, confirmMs = 0, ...alert } = finding;
     const { id, kind, subject, severity } = alert;
     const old = before.get(id);
     const wasFiring = old?.severity !== undefined;
@@ -76,7 +76,7 @@ export function settle(context: CheckContext): {
       fire({ quietUntilMs, root }, root.id);
       outlasting.set(root.id, root);
     } else if (isExpected) hold(Math.max(quietUntilMs, nowMs + TRANSITION_MS));
-    else if (nowMs < quietUntilMs) hold(quietUntilMs);
+    else if (nowMs < quietUntilMs && !isFinal) hold(quietUntilMs);
     else if (confirmMs > 0 && nowMs - sinceMs < confirmMs) {
       hold(0);
       if (!isUsual)

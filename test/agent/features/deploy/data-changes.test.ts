@@ -677,3 +677,16 @@ test("an automatic rollback claims no writes by a task that never started", () =
     [],
   ]);
 });
+
+test("a rollback gives a removed service its address back", () => {
+  const vipsOf = () => s.live("s_api").endpoint?.virtualIps;
+  deploy({ api: { image: "ok:1" }, web: { image: "ok:2" } });
+  const before = vipsOf();
+  deploy({ backend: { image: "crash:1" }, web: { image: "ok:2" } });
+  run(100);
+  expect([s.outcomes(), vipsOf()?.length, vipsOf()]).toEqual([
+    "converged failed converged",
+    1,
+    before,
+  ]);
+});

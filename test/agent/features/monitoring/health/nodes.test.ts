@@ -197,6 +197,18 @@ describe("a dead manager host", () => {
     ]);
   });
 
+  test("gives no time to recover to a service that its restart policy has given up", () => {
+    const poll = createPoller();
+    poll(outage({ state: "down" }), MINUTE);
+    const up = [service("db", { running: 1, wanted: 1 })];
+    poll({ ...returned, services: up, tasks: [task("db.1", "running")] }, MINUTE + 1_000);
+    const failures = [failure(0, { name: "db.1" })];
+    const services = [service("db", { running: 0, wanted: 1, failures })];
+    expect(outline(poll({ ...returned, services, tasks: [] }, MINUTE + 40_000))).toEqual([
+      "critical: db is not running",
+    ]);
+  });
+
   test("does not come back with a later outage of a service that has recovered", () => {
     const poll = createPoller();
     poll(outage({ state: "down" }), MINUTE);
