@@ -1,6 +1,6 @@
 /** Decides which tasks `shoal rebalance` may move, and plans their moves. See DESIGN.md. */
 import type { UnixMs } from "../ids.ts";
-import { hasLocalData, remoteVolumeMounts } from "../objects/local-data.ts";
+import { hasLocalData, remoteVolumeMounts, tmpfsVolumeMounts } from "../objects/local-data.ts";
 import { modeOf, replicasOf, type Service } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
 import type { Task } from "../objects/task.ts";
@@ -57,7 +57,8 @@ export function whyImmovable(
   if (modeOf(spec) !== "replicated")
     return spec.Mode.Global ? "it is a global service" : "it is a job";
   if (isStateful(spec)) return "it is stateful";
-  if (hasLocalData(template)) return "it has a local volume or a writable host directory";
+  if (hasLocalData(template) || tmpfsVolumeMounts(template).length > 0)
+    return "it has a local volume or a writable host directory";
   if (view.tasksByService(id).some((task) => task.keepsVolumes && task.desiredState === "running"))
     return "it has data in its image's volume";
   const mayOverlap = spec.UpdateConfig?.Order === "start-first";

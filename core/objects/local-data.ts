@@ -72,6 +72,16 @@ export function remoteVolumeMounts(spec: TaskSpec): { name: string; storage: str
   });
 }
 
+/** Returns the task's named volumes in memory, through which services share files such as sockets. */
+export function tmpfsVolumeMounts(spec: TaskSpec): VolumeMount[] {
+  return (spec.ContainerSpec.Mounts ? mountsOf(spec) : []).flatMap(
+    ({ Type, Source: name, ReadOnly, VolumeOptions }) =>
+      Type === "volume" && name && VolumeOptions?.DriverConfig?.Options?.["type"] === "tmpfs"
+        ? { name, isWritable: !ReadOnly }
+        : [],
+  );
+}
+
 /** Returns the paths at which named volumes stand in for those of the image. */
 export const imageVolumePaths = (spec: TaskSpec) =>
   localVolumeMounts(spec).flatMap(({ imagePath }) => imagePath ?? []);

@@ -2,7 +2,7 @@
  * Finds the services that have to run on one node, because local volumes connect them. Two services that share no
  * volume are connected too if a third mounts a volume of each.
  */
-import { localVolumeMounts } from "../objects/local-data.ts";
+import { localVolumeMounts, tmpfsVolumeMounts } from "../objects/local-data.ts";
 import { replicasOf, type Service, type ServiceSpec } from "../objects/service.ts";
 import type { ClusterView } from "../store/view.ts";
 
@@ -10,9 +10,14 @@ import type { ClusterView } from "../store/view.ts";
 const GROUP_SIZE_MAX = 100;
 
 /** Returns the mounts that can connect services. A device may be shared storage, and a template names many volumes. */
-export function connectingMounts({ Mode, TaskTemplate }: ServiceSpec) {
-  if (Mode.Global ?? Mode.GlobalJob) return [];
-  return localVolumeMounts(TaskTemplate).filter(
+export const connectingMounts = (spec: ServiceSpec) =>
+  isOnEachNode(spec) ? [] : ownNodeMounts(spec);
+
+export const isOnEachNode = ({ Mode }: ServiceSpec) =>
+  (Mode.Global ?? Mode.GlobalJob) !== undefined;
+
+export function ownNodeMounts({ TaskTemplate }: ServiceSpec) {
+  return [...localVolumeMounts(TaskTemplate), ...tmpfsVolumeMounts(TaskTemplate)].filter(
     ({ name, device }) => !device && !name.includes("{{"),
   );
 }

@@ -1,4 +1,5 @@
 /** Chooses the nodes for a task without data of its own, so that the services connected to it can join it there. */
+import { tmpfsVolumeMounts } from "../objects/local-data.ts";
 import type { UnixMs } from "../ids.ts";
 import type { Service } from "../objects/service.ts";
 import type { Task } from "../objects/task.ts";
@@ -39,7 +40,12 @@ export function nodesNearOthers(
       .filter(({ kind }) => kind === "own" || kind === "shared")
       .map(({ nodeId }) => nodeId),
   );
-  const holders = usable.filter(({ node }) => holderIds.has(node.id));
+  // A volume in memory has no record, and exists only where a task uses it.
+  const users = others.filter(({ spec }) => tmpfsVolumeMounts(spec.TaskTemplate).length > 0);
+  const holders = usable.filter(
+    ({ node, countByService }) =>
+      holderIds.has(node.id) || users.some(({ id }) => countByService.get(id)),
+  );
   const near = holders.length > 0 ? holders : usable;
   const common = commonNodes(view, others, near);
   return common.length > 0 ? common : near;

@@ -1,4 +1,5 @@
 /** Provides the project files that a task mounts. See DESIGN.md. */
+import { readSpareRecord, saveSpareRecord } from "./spare-record.ts";
 import { existsSync } from "node:fs";
 import { appendFile, link, lstat, mkdir, rename, rm, stat } from "node:fs/promises";
 import { dirname, join } from "node:path";
@@ -194,7 +195,7 @@ async function mergeVolume(
   claimant: Owner | undefined,
 ): Promise<void> {
   const id = idOf(reference);
-  const record = await readRecord(tree);
+  const record = (await readRecord(tree)) ?? (await readSpareRecord(tree, path));
   const isOwner = claimant !== undefined && claimant.uid === record?.owner.uid;
   const user = isOwner ? claimant : (record?.user ?? claimant);
   if (record?.id === id && record.user?.uid === user?.uid) return;
@@ -203,6 +204,7 @@ async function mergeVolume(
   const owned = entries.map((it) => onHost(isGiven(it) ? { ...it, ...user } : it, root));
   const input = { id, owner, user, record, onConflict, flush: () => flush(path) };
   await merge(tree, { entries: owned, read }, { ...input, isInPlace: fileTarget !== undefined });
+  await saveSpareRecord(tree, path);
 }
 
 /**

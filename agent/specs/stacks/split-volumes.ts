@@ -4,7 +4,9 @@ import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import {
   connectingMounts,
   findConnected,
+  isOnEachNode,
   isSingle,
+  ownNodeMounts,
 } from "../../../core/placement/connected-volumes.ts";
 import { holderName } from "../../../core/placement/data-notice.ts";
 import { type DataPlaces, findDataPlaces } from "../../../core/placement/data-places.ts";
@@ -25,6 +27,10 @@ export function splitVolumeWarnings(view: ClusterView, stack: string): string[] 
   let infos: NodeInfo[] | undefined;
   return view.services().flatMap((first) => {
     if (first.spec.Labels?.[STACK_LABEL] !== stack || seen.has(first.id)) return [];
+    if (isOnEachNode(first.spec)) {
+      infos ??= [...observeNodes(view, 0, () => false).values()];
+      return commonNodes(view, [first], infos).length > 1 ? globalWarnings(view, first) : [];
+    }
     // Other stacks may be none of this user's business.
     const others = connectedTo(first).filter(({ spec }) => spec.Labels?.[STACK_LABEL] === stack);
     const group = [first, ...others].filter(({ spec }) => replicasOf(spec) !== 0);
@@ -32,6 +38,21 @@ export function splitVolumeWarnings(view: ClusterView, stack: string): string[] 
     if (group.length <= 1) return [];
     infos ??= [...observeNodes(view, 0, () => false).values()];
     return groupWarnings(view, group, { infos, places });
+  });
+}
+
+function globalWarnings(view: ClusterView, { spec }: Service): string[] {
+  const stack = spec.Labels?.[STACK_LABEL];
+  return ownNodeMounts(spec).flatMap(({ name, isWritable }) => {
+    const other = view
+      .services()
+      .filter((it) => it.spec.Labels?.[STACK_LABEL] === stack)
+      .find((it) =>
+        connectingMounts(it.spec).some((to) => to.name === name && (to.isWritable || isWritable)),
+      );
+    return other
+      ? `service ${spec.Name} runs on several nodes, and shares volume ${name} with ${other.spec.Name} only on that service's node: constrain both to one node ${HELP}`
+      : [];
   });
 }
 

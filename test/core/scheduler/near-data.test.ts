@@ -796,6 +796,28 @@ describe("services that are connected through volumes", () => {
     ]);
   });
 
+  test("start on one node if the volume is in memory", () => {
+    const world = aWorld();
+    const specs = ["php", "web"].map((name) => {
+      const spec = withVolume(name, "sock", { labels: IN_STACK });
+      const VolumeOptions = { DriverConfig: { Options: { type: "tmpfs", device: "tmpfs" } } };
+      for (const mount of spec.TaskTemplate.ContainerSpec.Mounts ?? [])
+        Object.assign(mount, { VolumeOptions });
+      return spec;
+    });
+    world.create(...specs);
+    expect(["php", "web"].flatMap(world.nodesOf)).toEqual(["n1", "n1"]);
+  });
+
+  test("get a warning if one is global", () => {
+    const world = aWorld();
+    const web = withVolume("web", "shop", { labels: IN_STACK });
+    world.create(writer("shop"), { ...web, Mode: { Global: {} } });
+    expect(splitVolumeWarnings(world.view, "s")).toEqual([
+      expect.stringContaining("service web runs on several nodes"),
+    ]);
+  });
+
   test("get a warning if replicas spread", () => {
     const world = aWorld();
     world.create(writer("shop"), withVolume("web", "shop", { labels: IN_STACK, replicas: 2 }));
