@@ -8,7 +8,7 @@ import { unreachable } from "../../core/assert.ts";
 import type { UnixMs } from "../../core/ids.ts";
 import { hasSwarmConflict } from "../../core/objects/swarm-conflict.ts";
 import { isScheduled } from "../../core/objects/job-schedule.ts";
-import { isJob, type Service } from "../../core/objects/service.ts";
+import { isJob, replicasOf, type Service } from "../../core/objects/service.ts";
 import {
   hasFinished,
   hasListened,
@@ -253,7 +253,12 @@ function statusOfTasks(view: VerdictView, service: Service): TaskVerdict {
       unreachable(updateState);
   }
   if (isOutdated) return { ...summary, state: "updating", ...withReason };
-  if (failed) return { ...summary, state: "failed", reason: exitText(failed) };
+  if (failed) {
+    const reason = exitedOnItsOwn(failed)
+      ? exitText(failed)
+      : "it was stopped, and is not restarted";
+    return { ...summary, state: "failed", reason };
+  }
   if (isFinished) return { ...summary, state: "completed" };
   // A new global service has no desired tasks until the orchestrator has processed it.
   const isNew = service.spec.Mode.Global !== undefined && tasks.length === 0;
@@ -288,10 +293,14 @@ function wasServer({ spec }: Service, task: Task): boolean {
 function stoppedSlots(view: VerdictView, service: Service, tasks: readonly Task[]) {
   const policy = service.spec.TaskTemplate.RestartPolicy;
   const hasDead = tasks.some(({ status }) => isTaskDead(status.state));
+  const isShort = hasDead && slotsOf(tasks).length <= (replicasOf(service.spec) ?? 0);
   const stopped = (hasDead ? slotsOf(tasks) : []).flatMap((slot) => {
     if (slot.tasks.some((task) => shouldRun(task) && !isTaskDead(task.status.state))) return [];
     const last = lastTaskIn(view, slot);
-    if (!last || !countsAsAttempt(last) || mayRestart(policy, last, slot.tasks)) return [];
+    if (!last || mayRestart(policy, last, slot.tasks)) return [];
+    // With the condition `none`, a task that a drain or its node's failure has ended is not replaced either.
+    const isMissed = last.status.isInterrupted ?? (slot.number > 0 && isShort);
+    if (!countsAsAttempt(last) && !isMissed) return [];
     return isTaskDirty(view, service, last) ? [] : [last];
   });
   const isFinished = (task: Task) => hasFinished(task) && (policy?.Condition ?? "any") !== "any";

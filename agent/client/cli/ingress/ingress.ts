@@ -37,7 +37,7 @@ export type EnableFlags = {
 const PORT_MAX = 65_535;
 const POLL_MS = 300;
 /** A proxy that has just started can report a problem that ends by itself, so a failure must last this long. */
-const FAILED_AFTER_MS = 10_000;
+const FAILED_AFTER_MS = 25_000;
 const CA_FILE_BYTES_MAX = 32 * 1024;
 
 export async function runEnable(api: ApiClient, flags: EnableFlags): Promise<void> {

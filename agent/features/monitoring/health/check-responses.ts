@@ -1,4 +1,5 @@
 /** Checks what clients have got from the routes, as the proxies have counted it. */
+import type { OverviewNode } from "../../../specs/overview.ts";
 import {
   addFinding,
   type CheckContext,
@@ -12,6 +13,7 @@ import type { ServiceTasks } from "./service-tasks.ts";
 
 /** Errors that no request has followed for this long count only if nothing suggests that the route works again. */
 const ERRORS_FRESH_MS = 6 * MINUTE_MS;
+const UNREAD_MS = 3 * MINUTE_MS;
 
 const startsOf = ({ all }: ServiceTasks) =>
   all.flatMap(({ state, sinceMs }) => (state === "running" ? sinceMs : []));
@@ -29,6 +31,12 @@ export function checkResponses(
     ({ serviceName }) => serviceName,
   );
   const restarted = usage.find(({ isRecounting }) => isRecounting);
+  // A new leader has no earlier reading of the node whose agent has just stopped.
+  const silent = new Set(usage.flatMap(({ nodeId, problem }) => (problem ? nodeId : [])));
+  const isUnread = ({ id, state, changedAtMs = 0 }: OverviewNode) =>
+    !context.observations.usage ||
+    (silent.has(id) && (state === "ready" || context.nowMs - changedAtMs < UNREAD_MS));
+  const unread = context.nodes.values().find(isUnread);
   const [servedAtMs, startedAtMs] = [new Map<string, number>(), new Map<string, number>()];
   const raise = (times: Map<string, number>, key: string, atMs: number) =>
     times.set(key, Math.max(times.get(key) ?? 0, atMs));
@@ -54,8 +62,9 @@ export function checkResponses(
     const reason = failing
       ? `On ${nameOf(failing.nodeId)}, the last ${failing.errorCount} requests to ${failing.route} got a server error`
       : isFiring &&
-        restarted &&
-        `The agent on ${nameOf(restarted.nodeId)} has restarted, and is counting responses again`;
+        (restarted
+          ? `The agent on ${nameOf(restarted.nodeId)} has restarted, and is counting responses again`
+          : unread && `${unread.name} has not reported its responses yet`);
     if (!reason) continue;
     addFinding(context, {
       id,

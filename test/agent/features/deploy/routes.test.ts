@@ -84,6 +84,10 @@ test("a route that answers only with errors is critical, unless those predate it
     history = next;
     return firing.size;
   };
+  for (const usage of [undefined, [{ nodeId: "n1", problem: "no response" }]]) {
+    const overview = buildOverview(s.view, s.nowMs());
+    expect(assessHealth({ overview, usage }, s.nowMs(), history).firing.size).toBe(1);
+  }
   expect([true, true, false, true].map(afterRestart)).toEqual([1, 1, 0, 0]);
 
   s.run(3_600);
@@ -615,3 +619,21 @@ test("a start-first update keeps the old task while the new one lacks its publis
   const first = deploy("listens:80");
   expect([deploy("listens:81"), s.outcomes()]).toEqual([first, "converged failed converged"]);
 });
+
+test.each([{ state: "failed", isInterrupted: true }, { state: "shutdown" }] as const)(
+  "deploying again starts a service that is never restarted after %j",
+  (end) => {
+    const { s } = start();
+    const deploy = () => {
+      s.deploy([service("db", "ok:1", { restart: { Condition: "none" } })]);
+      s.settle();
+    };
+    deploy();
+    const [{ id, nodeId = "", status } = expect.unreachable()] = s.view.tasks();
+    s.apply([{ type: "task-status", id, nodeId, status: { ...status, ...end } }]);
+    s.run(10);
+    const before = s.state();
+    deploy();
+    expect([before, s.state()]).toEqual(["failed", "running"]);
+  },
+);
