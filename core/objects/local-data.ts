@@ -93,6 +93,15 @@ export function dataBindPaths(spec: TaskSpec): string[] {
     .map(({ Source = "" }) => Source);
 }
 
+/** Returns the task's bind mounts, except those of devices, kernel interfaces and single sockets. */
+export function hostDirectoryMounts(spec: TaskSpec): VolumeMount[] {
+  return mountsOf(spec).flatMap(({ Type = "bind", Source: name = "", ReadOnly }) =>
+    Type === "bind" && (!SYSTEM_PATHS.test(name) || /^(\/var)?\/run\/[^.]+$/.test(name))
+      ? { name, isWritable: !ReadOnly }
+      : [],
+  );
+}
+
 /** Returns the volumes, with their subpaths, and the host directories to which the spec's tasks write. */
 export const writtenDataOf = ({ TaskTemplate }: { TaskTemplate: TaskSpec }) => [
   ...localVolumeMounts(TaskTemplate).flatMap(({ name, isWritable, subpath }) =>

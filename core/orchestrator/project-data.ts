@@ -71,16 +71,21 @@ export function anonymousDataProblem(tasks: readonly Task[]): string | undefined
 
 /** @throws {ClusterError} if the update would keep the next task from finding such data. */
 export function refuseLeavingData(view: ClusterView, service: Service, spec: ServiceSpec): void {
-  if (isStateful(spec) && replicasOf(spec) !== 0) return;
+  if (replicasOf(spec) === 0) refuseDeletingData(view, service);
+  if (isStateful(spec)) return;
   const left = view.tasksByService(service.id).filter((task) => {
     const node = view.node(task.nodeId ?? "");
     const isBarred = node && nodeFit({ ...service, spec }, node) === "barred";
-    return (
-      replicasOf(spec) === 0 ||
-      isBarred === true ||
-      !isSameSpec(mountsOf(task.spec), mountsOf(spec.TaskTemplate))
-    );
+    return isBarred === true || !isSameSpec(mountsOf(task.spec), mountsOf(spec.TaskTemplate));
   });
   const problem = anonymousDataProblem(left);
   if (problem !== undefined) throw refusal(problem);
+}
+
+/** @throws {ClusterError} if the service has such data, which goes with its last task. */
+export function refuseDeletingData(view: ClusterView, { id, spec: { Name } }: Service): void {
+  if (view.tasksByService(id).some((task) => task.keepsVolumes && shouldRun(task)))
+    throw refusal(
+      `service ${Name} has its image's data in an anonymous volume, which would be deleted with its tasks: to keep that, first run "shoal deploy" with this service unchanged. To delete it, run "docker service rm ${Name}"`,
+    );
 }

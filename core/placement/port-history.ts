@@ -40,7 +40,7 @@ export function portHistoryOf(
   const required = requiredPortsOf(view, service, beside);
   return [...history.values()]
     .slice(-PORTS_SEEN_MAX)
-    .map(({ isRequired: _, ...seen }) =>
+    .map(({ isRequired: _isRequired, ...seen }) =>
       required.includes(seen.port) ? { ...seen, isRequired: true } : seen,
     );
 }

@@ -15,14 +15,7 @@ import { engineOutageOf } from "../objects/engine-outage.ts";
 import { replacedAfterMs, stopsAfterMs } from "../objects/when-silent.ts";
 import { NS_PER_MS } from "../objects/object-meta.ts";
 import type { Service } from "../objects/service.ts";
-import {
-  ANY_PORT,
-  isTaskDead,
-  mustKeepPorts,
-  type RestartPolicy,
-  type Task,
-  taskStateAtLeast,
-} from "../objects/task.ts";
+import { isTaskDead, type RestartPolicy, type Task, taskStateAtLeast } from "../objects/task.ts";
 import { failuresUpTo } from "./node-info.ts";
 import type { PlanInput } from "../store/plan.ts";
 import type { ClusterView, TaskView } from "../store/view.ts";

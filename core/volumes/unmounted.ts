@@ -1,5 +1,4 @@
 /** Describes the volumes that slots have lost through an automatic rollback, or a restore of the cluster's state. */
-import { slotsOf } from "../placement/slot.ts";
 import { hasStarted, isTaskDead, type Task } from "../objects/task.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import { REPOSITORY_LABEL } from "../objects/backup-labels.ts";
@@ -76,9 +75,11 @@ export function markUnmounted(
   const namesIn = (it: ServiceSpec, slot: number, copy: Volume) =>
     volumesOf({ ...nextTaskOf(service, slot), spec: it.TaskTemplate }, view.node(copy.nodeId));
   // A slot inherits its entry before its task starts, and its history can have earlier tasks with that volume.
-  const started = slotsOf(view.tasksByService(service.id).filter(hasStarted)).flatMap(({ tasks }) =>
-    tasks.slice(-1),
-  );
+  const oldestFirst = view
+    .tasksByService(service.id)
+    .filter(hasStarted)
+    .sort((a, b) => (a.orderMs ?? a.createdAtMs) - (b.orderMs ?? b.createdAtMs));
+  const started = [...new Map(oldestFirst.map((it) => [it.slot || it.nodeId, it])).values()];
   const used = new Set(
     started.flatMap((task) =>
       volumesOf(task, view.node(task.nodeId ?? "")).map(({ name }) => name),

@@ -50,7 +50,7 @@ export function dataPathOf({ Mountpoint, Options }: VolumeLocation): string | un
   return device === undefined ? Mountpoint : isBind ? device : undefined;
 }
 
-/** The engine keeps a `device` mounted while any container uses it, even if another disk has been mounted there since. */
+/** The engine keeps a `device` mounted while a container uses it, even if another disk is at that path by now. */
 async function usedPathOf(volume: VolumeLocation): Promise<string | undefined> {
   const path = dataPathOf(volume);
   if (path === undefined || path === volume.Mountpoint) return path;

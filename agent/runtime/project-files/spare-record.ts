@@ -1,4 +1,4 @@
-/** Keeps a copy of a merge's record beside the volume's directory, for a service that deletes files it does not know. */
+/** Keeps a copy of a merge's record beside the volume's directory, where no service can delete it. */
 import { dirname } from "node:path";
 import { MERGE_RECORD } from "../../specs/images/bundle.ts";
 import { type MergeRecord, readRecord } from "./merge.ts";
@@ -10,15 +10,22 @@ export async function saveSpareRecord(tree: Tree, path: string): Promise<void> {
   const { uid = 0, gid = 0 } = (await tree.stat("")) ?? {};
   const parent = openTree(dirname(path));
   const text = Buffer.from(JSON.stringify(record));
-  await parent
-    .write(MERGE_RECORD, { uid, gid, mode: 0o600 }, [text], true)
-    .finally(() => parent.close());
+  try {
+    await parent.write(MERGE_RECORD, { uid, gid, mode: 0o600 }, [text], true);
+  } finally {
+    await parent.close();
+  }
 }
 
 /** The copy does not count if the volume has none of its files, as after a restore from before the first merge. */
 export async function readSpareRecord(tree: Tree, path: string): Promise<MergeRecord | undefined> {
   const parent = openTree(dirname(path));
-  const record = await readRecord(parent).finally(() => parent.close());
+  let record: MergeRecord | undefined;
+  try {
+    record = await readRecord(parent);
+  } finally {
+    await parent.close();
+  }
   for (const entry of record?.merged ?? []) {
     const present = entry.type === "file" ? await tree.stat(entry.path) : undefined;
     if (present?.type === "file" && present.size > 0) return record;

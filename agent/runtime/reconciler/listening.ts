@@ -135,7 +135,8 @@ export function isOpen(port: string, openPorts: readonly string[]): boolean {
 
 /**
  * Returns which of the task's ports have ever been seen open. It merges the container's currently open ports into the
- * earlier result (`before`). An open port closes only once the port watch finds it lost. Returns `undefined` while nothing is known.
+ * earlier result (`before`). An open port closes only once the port watch finds it lost. Returns `undefined`
+ * while nothing is known.
  *
  * The next task in the same slot uses this history to decide how long to wait for its own ports to open.
  */

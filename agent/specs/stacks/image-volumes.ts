@@ -10,6 +10,7 @@ import {
   hasLocalData,
   IMAGE_VOLUME_LABEL,
   imageVolumePaths,
+  localVolumeMounts,
 } from "../../../core/objects/local-data.ts";
 import { isJob, type Service, type ServiceSpec } from "../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
@@ -40,6 +41,7 @@ export function withImageVolumes(
 ): { deployment: StackDeployment; warnings: string[] } {
   const { model, imageVolumes, runningVolumes, repeats, startsFirst = [] } = deployment;
   const warnings: string[] = [];
+  if (repeats === undefined) refuseSharedTakeover(view, deployment);
   if (!model.keepsReplicas) return keepingVolumes(view, deployment);
   if (!imageVolumes) return { deployment, warnings };
   const read = new Map(imageVolumes);
@@ -110,6 +112,28 @@ export function withImageVolumes(
     deployment: { ...deployment, model: { ...model, services }, imageVolumes: read },
     warnings,
   };
+}
+
+/** A node moves an anonymous volume's data only into a volume that no other task has created or mounted first. */
+function refuseSharedTakeover(view: ClusterView, { model, runningVolumes }: StackDeployment): void {
+  for (const spec of model.services) {
+    const before = view.serviceByName(spec.Name);
+    if (!before) continue;
+    const running = [...(runningVolumes?.get(spec.Name) ?? []), ...reportedPaths(view, before)];
+    const anonymous = freePaths(before.spec, running);
+    if (anonymous.length === 0 || !view.tasksByService(before.id).some(isTaskAlive)) continue;
+    for (const { Source, Target } of spec.TaskTemplate.ContainerSpec.Mounts ?? []) {
+      const [name, path] = [String(Source), posix.resolve("/", String(Target))];
+      if (!anonymous.includes(path) || view.volumesByName(name).length > 0) continue;
+      const other = model.services.find(
+        (it) => it !== spec && localVolumeMounts(it.TaskTemplate).some((to) => to.name === name),
+      );
+      if (other)
+        throw refusal(
+          `Cannot move the data at ${path} of service ${spec.Name} into volume ${name} while service ${other.Name} mounts that too: first deploy without that mount of ${other.Name}, and then add it`,
+        );
+    }
+  }
 }
 
 /** The file of `shoal stack deploy`, or a revision from before `shoal deploy`, cannot name these volumes. */

@@ -1,12 +1,17 @@
 /** Plans the changes to a stack's services. */
-import { refuseLeavingData } from "../../../core/orchestrator/project-data.ts";
+import { refuseDeletingData, refuseLeavingData } from "../../../core/orchestrator/project-data.ts";
 import { isStateful, STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
 import { ClusterError } from "../../../core/errors.ts";
 import { newId } from "../../../core/ids.ts";
 import { isScheduled, SCHEDULE_LABEL } from "../../../core/objects/job-schedule.ts";
 import { localVolumeMounts, writtenDataOf } from "../../../core/objects/local-data.ts";
 import type { Secret } from "../../../core/objects/secret.ts";
-import { isJob, type Service, type ServiceSpec } from "../../../core/objects/service.ts";
+import {
+  isJob,
+  replicasOf,
+  type Service,
+  type ServiceSpec,
+} from "../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import { isSameSpec, isTaskDirty } from "../../../core/placement/task-dirty.ts";
 import { shouldRun } from "../../../core/placement/slot.ts";
@@ -52,6 +57,7 @@ export function planRemovals(draft: Draft): void {
     const { id, spec } = service;
     if (spec.Labels?.[STACK_LABEL] !== draft.stack || desiredNames.has(spec.Name)) continue;
     if (declared && !declared.includes(spec.Name)) continue;
+    if (!draft.deployment.mayLeaveData) refuseDeletingData(draft.scratch.view, service);
     const isMounted = (name: string) =>
       draft.deployment.model.services.some((it) =>
         localVolumeMounts(it.TaskTemplate).some((mount) => mount.name === name),
@@ -148,9 +154,11 @@ export function planService(
     return;
   }
   warn();
-  // A project's deployment names the data of its images' volumes itself.
-  if (!draft.deployment.model.keepsReplicas && !draft.deployment.mayLeaveData)
-    refuseLeavingData(scratch.view, before, spec);
+  if (!deployment.mayLeaveData) {
+    // A project's deployment names the data of its images' volumes itself, unless no task is left to take it over.
+    if (!deployment.model.keepsReplicas) refuseLeavingData(scratch.view, before, spec);
+    else if (replicasOf(spec) === 0) refuseDeletingData(scratch.view, before);
+  }
   draft.warnings.push(...hiddenDataWarnings(before.spec, spec));
   if (isStateful(before.spec) && !isStateful(spec) && writtenDataOf(spec).length > 0)
     draft.warnings.push(

@@ -1,4 +1,5 @@
 /** Warns if services that share a local volume will not all see the same copy of it. */
+import { hostDirectoryMounts } from "../../../core/objects/local-data.ts";
 import { isJob, replicasOf, type Service } from "../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import {
@@ -25,19 +26,37 @@ export function splitVolumeWarnings(view: ClusterView, stack: string): string[] 
   const seen = new Set<string>();
   const places = findDataPlaces(view);
   let infos: NodeInfo[] | undefined;
-  return view.services().flatMap((first) => {
+  const allNodes = () => (infos ??= [...observeNodes(view, 0, () => false).values()]);
+  const ofVolumes = view.services().flatMap((first) => {
     if (first.spec.Labels?.[STACK_LABEL] !== stack || seen.has(first.id)) return [];
-    if (isOnEachNode(first.spec)) {
-      infos ??= [...observeNodes(view, 0, () => false).values()];
-      return commonNodes(view, [first], infos).length > 1 ? globalWarnings(view, first) : [];
-    }
+    if (isOnEachNode(first.spec))
+      return commonNodes(view, [first], allNodes()).length > 1 ? globalWarnings(view, first) : [];
     // Other stacks may be none of this user's business.
     const others = connectedTo(first).filter(({ spec }) => spec.Labels?.[STACK_LABEL] === stack);
     const group = [first, ...others].filter(({ spec }) => replicasOf(spec) !== 0);
     for (const { id } of group) seen.add(id);
     if (group.length <= 1) return [];
-    infos ??= [...observeNodes(view, 0, () => false).values()];
-    return groupWarnings(view, group, { infos, places });
+    return groupWarnings(view, group, { infos: allNodes(), places });
+  });
+  return [...ofVolumes, ...directoryWarnings(view, stack, allNodes)];
+}
+
+/** The scheduler does not keep such services together, because the directory may be shared storage. */
+function directoryWarnings(view: ClusterView, stack: string, allNodes: () => NodeInfo[]): string[] {
+  const mounts = view
+    .services()
+    .filter(({ spec }) => spec.Labels?.[STACK_LABEL] === stack && !isOnEachNode(spec))
+    .flatMap((service) =>
+      hostDirectoryMounts(service.spec.TaskTemplate).map((it) => ({ ...it, service })),
+    );
+  return [...Map.groupBy(mounts, ({ name }) => name)].flatMap(([path, group]) => {
+    const services = [...new Set(group.map(({ service }) => service))];
+    if (services.length <= 1 || !group.some(({ isWritable }) => isWritable)) return [];
+    const nodes = new Set(services.flatMap((it) => commonNodes(view, [it], allNodes())));
+    const names = listText(services.map(({ spec }) => spec.Name).sort(), NAMES_SHOWN_MAX);
+    return nodes.size > 1
+      ? `services ${names} share the host directory ${path}, but can start on different nodes, where they do not see each other's files: constrain them to one node, or use a named volume ${HELP}`
+      : [];
   });
 }
 

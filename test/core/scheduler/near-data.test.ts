@@ -809,6 +809,20 @@ describe("services that are connected through volumes", () => {
     expect(["php", "web"].flatMap(world.nodesOf)).toEqual(["n1", "n1"]);
   });
 
+  test.each([
+    [{}, 1],
+    [on("n1"), 0],
+  ])("that share a host directory, with %j, get %d warnings", (options, count) => {
+    const world = aWorld();
+    const specs = ["app", "web"].map((name) => {
+      const spec = writer(name, options);
+      spec.TaskTemplate.ContainerSpec.Mounts = [{ Type: "bind", Source: "/srv/d", Target: "/d" }];
+      return spec;
+    });
+    world.create(...specs);
+    expect(splitVolumeWarnings(world.view, "s")).toHaveLength(count);
+  });
+
   test("get a warning if one is global", () => {
     const world = aWorld();
     const web = withVolume("web", "shop", { labels: IN_STACK });

@@ -174,10 +174,10 @@ export function currentCopy(
 }
 
 /**
- * Describes the snapshots of the latest backup that have volumes which the cluster does not know. Its state is then from
- * before an update. `isOnly` means that the slot had no other volumes by then.
+ * Describes the snapshots of the latest backup that have volumes which the cluster does not know. Its state is then
+ * from before an update. `isOnly` means that the slot had no other volumes by then.
  */
-export function unknownData(view: ClusterView, { service, snapshots }: Listing) {
+export function unknownData(view: ClusterView, { service, snapshots }: Listing, onlyKey?: string) {
   const saved = snapshots.filter((it) => tagValue(it, "kind") !== "before-restore");
   const latest = saved.at(-1);
   const isUnknown = (snapshot: Snapshot, name: string) =>
@@ -191,7 +191,7 @@ export function unknownData(view: ClusterView, { service, snapshots }: Listing) 
       const names = all.filter(
         (name) => isUnknown(snapshot, name) || (isScaledAway && !view.volumesByName(name)[0]),
       );
-      if (names.length === 0) return [];
+      if (names.length === 0 || (onlyKey ?? key) !== key) return [];
       const text = `a later version of ${service.spec.Name}.${key} has saved volume ${names.join(", ")} as snapshot ${shortId(snapshot.id)}: deploy that version with --detach, and restore again`;
       return { key, text, isOnly: names.length === all.length };
     });

@@ -116,9 +116,7 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
     slots: [],
     problems: isLostOnly && key === undefined ? absent.problems : [],
   };
-  const unknown = (isLostOnly ? unknownData(view, request) : []).filter(
-    (it) => key === undefined || it.key === key,
-  );
+  const unknown = isLostOnly ? unknownData(view, request, key) : [];
   plan.problems.push(...unknown.map(({ text }) => text));
   const seen = new Set<string>();
   for (const replica of replicas) {

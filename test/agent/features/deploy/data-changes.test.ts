@@ -690,3 +690,29 @@ test("a rollback gives a removed service its address back", () => {
     before,
   ]);
 });
+
+test.each<[string, object, string]>([
+  ["removes", { web: { image: "ok:2" } }, "would be deleted"],
+  ["renames", { pg: { image: "ok:1" } }, "would be deleted"],
+  ["stops", { db: { image: "ok:1", deploy: { replicas: 0 } } }, "would be deleted"],
+])(
+  "a deployment that %s a service with a project's anonymous data is refused",
+  (_title, next, text) => {
+    deploy({ db: { image: "ok:1", restart: "always" } });
+    const [{ id } = expect.unreachable()] = tasksOf();
+    s.apply([{ type: "update", table: "task", id, set: { keepsVolumes: "always" } }]);
+    expect(() => deploy(next, { imagePaths: ["/data"] })).toThrow(text);
+  },
+);
+
+test("an image's data moves only into a volume that no other service mounts yet", () => {
+  deploy({ db: db("b:/other") });
+  const [{ id, nodeId = "", status } = expect.unreachable()] = tasksOf();
+  s.apply([{ type: "task-status", id, nodeId, status: { ...status, unlistedPaths: ["/data"] } }]);
+  const named = withVolumes("b:/other", "a:/data");
+  const app = { image: "ok:2", volumes: ["a:/data:ro"] };
+  expect(() => deploy({ db: named, app })).toThrow("first deploy without that mount of s_app");
+  deploy({ db: named });
+  deploy({ db: named, app });
+  expect(s.outcomes()).toBe("converged converged converged");
+});

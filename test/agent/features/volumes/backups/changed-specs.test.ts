@@ -104,7 +104,9 @@ test.each([
     const [first = expect.unreachable()] = cluster.repository;
     const tags = [
       ...first.tags.filter((it) => !/^(volume|slot|owners|operation)=/.test(it)),
-      ...["operation=later", `slot=${slot}`, ...names.map((it) => `volume=${it}`)],
+      "operation=later",
+      `slot=${slot}`,
+      ...names.map((it) => `volume=${it}`),
     ];
     cluster.repository.push({ ...first, id: "f".repeat(64), atMs: first.atMs + 3_600_000, tags });
     cluster.setState("n1", "down");

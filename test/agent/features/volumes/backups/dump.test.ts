@@ -59,4 +59,4 @@ test.each([1, 2, 5, 100])("the trailer is removed from chunks of %d bytes", (siz
 
 test("a command that hangs ends after its time, although the input stays open", async () => {
   expect(await start("sleep 300", 1).exited).not.toBe(0);
-}, 60_000);
+});
