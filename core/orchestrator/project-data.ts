@@ -65,7 +65,7 @@ export function anonymousDataProblem(tasks: readonly Task[]): string | undefined
   const task = tasks.find((it) => it.keepsVolumes === "always" && shouldRun(it));
   return (
     task &&
-    `service ${task.serviceName} would start empty, because its image's data is in an anonymous volume: to keep that, first run "shoal deploy" in its project, or "docker service update --label-add ${STATEFUL_LABEL}=true ${task.serviceName}"`
+    `service ${task.serviceName} would start empty, because its image's data is in an anonymous volume: to keep that, first run "shoal deploy" in its project, or "docker service update --force --label-add ${STATEFUL_LABEL}=true ${task.serviceName}"`
   );
 }
 

@@ -71,7 +71,10 @@ function requiredPortsOf(view: ClusterView, service: Service, beside: readonly T
     .map(openOn);
   const common = openOn(serving).filter((name) => others.every((open) => open.includes(name)));
   return (service.spec.EndpointSpec?.Ports ?? [])
-    .filter((port) => common.includes(publishedNameOf(port)))
+    .filter((port) => {
+      const assigned = serving.ports?.find((it) => targetNameOf(it) === targetNameOf(port));
+      return common.includes(publishedNameOf(port.PublishedPort ? port : (assigned ?? port)));
+    })
     .map(targetNameOf);
 }
 

@@ -1,5 +1,5 @@
 /** Provides the project files that a task mounts. See DESIGN.md. */
-import { readSpareRecord, saveSpareRecord } from "./spare-record.ts";
+import { readSpareRecord, removeSpareRecord, saveSpareRecord } from "./spare-record.ts";
 import { existsSync } from "node:fs";
 import { appendFile, link, lstat, mkdir, rename, rm, stat } from "node:fs/promises";
 import { dirname, join } from "node:path";
@@ -179,6 +179,7 @@ async function provideEmpty(
   user: () => Promise<Owner | undefined>,
 ): Promise<void> {
   await removeMerged(tree, () => flush(path));
+  await removeSpareRecord(path);
   const present = await tree.stat("");
   if (present?.uid !== root.uid || (await tree.list("")).length > 0) return;
   const { uid = 0, gid = 0 } = (await user()) ?? {};

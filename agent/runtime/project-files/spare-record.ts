@@ -1,5 +1,6 @@
 /** Keeps a copy of a merge's record beside the volume's directory, where no service can delete it. */
-import { dirname } from "node:path";
+import { rm } from "node:fs/promises";
+import { dirname, join } from "node:path";
 import { MERGE_RECORD } from "../../specs/images/bundle.ts";
 import { type MergeRecord, readRecord } from "./merge.ts";
 import { openTree, type Tree } from "./tree.ts";
@@ -32,3 +33,7 @@ export async function readSpareRecord(tree: Tree, path: string): Promise<MergeRe
   }
   return undefined;
 }
+
+/** Call when the volume has got other content, which the copy does not describe. */
+export const removeSpareRecord = (path: string) =>
+  rm(join(dirname(path), MERGE_RECORD), { force: true });

@@ -1,4 +1,5 @@
 /** Runs one restic job on this node. */
+import { removeSpareRecord } from "../../../runtime/project-files/spare-record.ts";
 import { realpath } from "node:fs/promises";
 import { join } from "node:path";
 import { z } from "zod";
@@ -292,8 +293,9 @@ async function stampVolumes(socketPath: string, volumes: readonly JobVolume[]) {
   for (const { name } of volumes) {
     const info = await callEngine(socketPath, "GET", `/volumes/${encodeURIComponent(name)}`);
     const volume = checkShape(info, volumeInfo);
-    if (volume.Driver === "local" && volume.Options?.["device"] === undefined)
-      stamps.push({ name, marker: await stampVolume(volume) });
+    if (volume.Driver !== "local" || volume.Options?.["device"] !== undefined) continue;
+    await removeSpareRecord(volume.Mountpoint);
+    stamps.push({ name, marker: await stampVolume(volume) });
   }
   return stamps;
 }

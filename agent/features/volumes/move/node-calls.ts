@@ -1,4 +1,5 @@
 /** Runs the leader's calls on the source or the target of a move. */
+import { removeSpareRecord } from "../../../runtime/project-files/spare-record.ts";
 import { hasLateWrites, markSent } from "../../../platform/engine/late-writes.ts";
 import { once } from "node:events";
 import { hasOwnData, LOSS_TEXTS, lossOf } from "../../../../core/volumes/loss.ts";
@@ -100,6 +101,7 @@ async function handle(
         hasOwnData(request.target, await DISK_MARKERS.read({ Mountpoint: target.dir }))
       )
         throw refusal(`volume ${request.name} now has other data, which a move never overwrites`);
+      await removeSpareRecord(target.dir);
       await receiveTree(target, request);
       return {};
     }

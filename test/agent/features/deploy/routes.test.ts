@@ -602,23 +602,21 @@ test.each<[string, Published, Published, string]>([
   expect(s.outcomes()).toBe(`converged ${outcome}`);
 });
 
-test("a start-first update keeps the old task while the new one lacks its published port", () => {
-  const { s } = start();
-  const port = {
-    Protocol: "tcp",
-    TargetPort: 80,
-    PublishedPort: 80,
-    PublishMode: "ingress",
-  } as const;
-  const deploy = (image: string) => {
-    const spec = service("web", image, { update: { Parallelism: 1, Order: "start-first" } });
-    s.deploy([{ ...spec, EndpointSpec: { Ports: [port] } }], ROLLBACK);
-    s.settle();
-    return s.view.tasks().flatMap((it) => (isReady(s.view, it) ? it.id : []));
-  };
-  const first = deploy("listens:80");
-  expect([deploy("listens:81"), s.outcomes()]).toEqual([first, "converged failed converged"]);
-});
+test.each([{ PublishedPort: 80 }, {}])(
+  "a start-first update keeps the old task while the new one lacks its port %j",
+  (published) => {
+    const { s } = start();
+    const port = { Protocol: "tcp", TargetPort: 80, ...published, PublishMode: "ingress" } as const;
+    const deploy = (image: string) => {
+      const spec = service("web", image, { update: { Parallelism: 1, Order: "start-first" } });
+      s.deploy([{ ...spec, EndpointSpec: { Ports: [port] } }], ROLLBACK);
+      s.settle();
+      return s.view.tasks().flatMap((it) => (isReady(s.view, it) ? it.id : []));
+    };
+    const first = deploy("listens:80");
+    expect([deploy("listens:81"), s.outcomes()]).toEqual([first, "converged failed converged"]);
+  },
+);
 
 test.each([{ state: "failed", isInterrupted: true }, { state: "shutdown" }] as const)(
   "deploying again starts a service that is never restarted after %j",

@@ -5,6 +5,7 @@ import { join } from "node:path";
 import { merge } from "../../../../agent/runtime/project-files/merge.ts";
 import {
   readSpareRecord,
+  removeSpareRecord,
   saveSpareRecord,
 } from "../../../../agent/runtime/project-files/spare-record.ts";
 import { openTree } from "../../../../agent/runtime/project-files/tree.ts";
@@ -33,6 +34,9 @@ test("a record that a service has deleted counts while the volume has project fi
   writeFileSync(join(path, "m"), "changed");
   expect((await readSpareRecord(tree, path))?.id).toBe("one");
   writeFileSync(join(path, "m"), "");
+  expect(await readSpareRecord(tree, path)).toBeUndefined();
+  writeFileSync(join(path, "m"), "restored");
+  await removeSpareRecord(path);
   expect(await readSpareRecord(tree, path)).toBeUndefined();
   await tree.close();
 });
