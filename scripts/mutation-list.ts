@@ -11,6 +11,8 @@ export type Mutation = {
   /** The text to replace. It must occur exactly once in the file. */
   find: string;
   replace: string;
+  /** A second guard, which would hide the bug. */
+  also?: Pick<Mutation, "file" | "find" | "replace">;
 };
 
 export const MUTATIONS: readonly Mutation[] = [
@@ -560,6 +562,11 @@ export const MUTATIONS: readonly Mutation[] = [
     file: "agent/features/volumes/backups/owners.ts",
     find: "if (!isSame) return own;",
     replace: "if (!isSame && !copy.lastBackup) return own;",
+    also: {
+      file: "agent/features/volumes/backups/restore-plan.ts",
+      find: "leftBehindText(view, Name, replica, name) ?? []",
+      replace: "[]",
+    },
   },
   {
     name: "data: an unknown node counts as lost",

@@ -57,12 +57,17 @@ try {
 }
 
 async function hunt(mutation: Mutation): Promise<{ isCaught: boolean; text: string }> {
-  const path = join(copy, mutation.file);
-  const source = readFileSync(path, "utf8");
-  if (source.split(mutation.find).length !== 2) {
-    return { isCaught: false, text: `NOT FOUND in ${mutation.file}: the code has changed` };
-  }
-  const mutated = source.replace(mutation.find, () => mutation.replace);
+  const edits = [mutation, ...(mutation.also ? [mutation.also] : [])].map((edit) => ({
+    ...edit,
+    source: readFileSync(join(copy, edit.file), "utf8"),
+  }));
+  const outdated = edits.find(({ source, find }) => source.split(find).length !== 2);
+  if (outdated)
+    return { isCaught: false, text: `NOT FOUND in ${outdated.file}: the code has changed` };
+  const write = (isMutated: boolean) => {
+    for (const { file, source, find, replace } of edits)
+      writeFileSync(join(copy, file), isMutated ? source.replace(find, () => replace) : source);
+  };
   const endsAtMs = performance.now() + SECONDS_MAX * 1_000;
   let from = 1;
   let count = SEEDS_FIRST;
@@ -72,9 +77,9 @@ async function hunt(mutation: Mutation): Promise<{ isCaught: boolean; text: stri
       const to = Math.min(from + count - 1, SEEDS_MAX);
       const leftMs = endsAtMs - performance.now();
       if (leftMs <= 0) break;
-      writeFileSync(path, mutated);
+      write(true);
       const output = await runScript(mutation, `${from}..${to}`, leftMs);
-      writeFileSync(path, source);
+      write(false);
       if (!/^\d+ seeds, /m.test(output) && performance.now() < endsAtMs) {
         return { isCaught: false, text: `NO RESULT of seeds ${from}..${to}: the simulator failed` };
       }
@@ -93,7 +98,7 @@ async function hunt(mutation: Mutation): Promise<{ isCaught: boolean; text: stri
       count = Math.min(2 * count, SEEDS_STEP_MAX);
     }
   } finally {
-    writeFileSync(path, source);
+    write(false);
   }
   return { isCaught: false, text: `NOT CAUGHT in ${from - 1} seeds` };
 }
