@@ -32,14 +32,20 @@ export function findInherited(
         : 1;
   const former = (bySlot.get(task.slot) ?? []).filter(isFormer);
   // A service's mode can be changed only by creating it again.
-  const [only] = all.length === 1 && task.slot === 1 ? all : [];
-  if (only?.users.length && only.users.every((it) => isFormerGlobal(view, it))) return [only];
+  const { Constraints = [] } = task.spec.Placement ?? {};
+  const isOfGlobal = ({ users }: Volume) =>
+    users.length > 0 && users.every((it) => isFormerGlobal(view, it));
+  if (all.length === 1 && task.slot === 1 && all.every(isOfGlobal)) return all;
+  if (all.every(isOfGlobal) && all.length > 1 && isChoosing(view, task))
+    return all.filter(({ nodeId }) => {
+      const node = view.node(nodeId);
+      return node && matchesConstraints(Constraints, node);
+    });
   const ranSameProgram = ({ serviceName }: VolumeUser) =>
     removedTasks().some(
       (it) => it.serviceName === serviceName && programOf(it.spec) === programOf(task.spec),
     );
   const pinnedId = view.service(task.serviceId)?.slots?.[task.slot]?.nodeId;
-  const { Constraints = [] } = task.spec.Placement ?? {};
   const clues: ((it: { copy: Volume; user: VolumeUser }) => boolean)[] = [
     ({ copy }) => copy.nodeId === pinnedId,
     // If several services have just been removed, the one that ran the same program has been renamed.

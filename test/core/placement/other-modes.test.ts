@@ -1,4 +1,5 @@
 /** The data of jobs, and of a global service that is created again with replicas. */
+import { moveSlot } from "../../../core/objects/stateful.ts";
 import { expect, test } from "bun:test";
 import { findUndecided } from "../../../core/inventory/undecided.ts";
 import { handOver } from "../../../core/operations/hand-over.ts";
@@ -64,6 +65,17 @@ test("a stateful service waits for the only copy of a former global service", ()
   expect(newestTask(cluster, "pg")?.nodeId).toBeUndefined();
   cluster.setAvailability("n1", "active");
   expect(newestTask(cluster, "pg")?.nodeId).toBe("n1");
+});
+
+test("a stateful service does not guess between the copies of a former global service", () => {
+  const cluster = aBackupCluster({ isGlobal: true }, 2);
+  cluster.apply([remove("db")]);
+  create(cluster, "pg", { ...STATEFUL, replicas: 1 });
+  expect(newestTask(cluster, "pg")?.status.err).toContain("shoal slots move pg 1 --node");
+  const slots = moveSlot(cluster.view.service("pg") ?? expect.unreachable(), 1, "n2");
+  cluster.apply([{ type: "update", table: "service", id: "pg", set: { slots } }]);
+  cluster.settle();
+  expect(newestTask(cluster, "pg")?.nodeId).toBe("n2");
 });
 
 test("a completed job does not take its slot back from the node to which its volume has moved", () => {
