@@ -224,6 +224,8 @@ export type PortSeen = {
   probeId?: string;
   /** True if the port is open, but only to the container itself. */
   isLoopback?: boolean;
+  /** A TCP port that is open instead, if none of the published ones is. */
+  otherPort?: number;
   /** True if a port without a route has closed after it was open. */
   wasOpen?: true;
   /** True if it has opened long after the task's other ports, so that it may close again. */

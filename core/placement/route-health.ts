@@ -117,8 +117,11 @@ export function findRouteProblem(view: RouteView, service: Service): RouteProble
   return { text, remedy, taskId: task.id, isCertain: false, isDown: isOnlyCause };
 }
 
-/** Returns the published ports on which the task does not listen, although earlier tasks did, or only on loopback. */
-function lostPortsOf(task: Task): string[] {
+/**
+ * Returns the published ports on which the task does not listen, although earlier tasks did, or only on loopback. If
+ * nothing else leads to it, so are those of a task that listens only on other ports.
+ */
+function lostPortsOf(task: Task, hasOtherClients: () => boolean): string[] {
   const { ports = [], portsSeenBefore = [], status } = task;
   const { portsSeen = [] } = status;
   const names = ports.map(targetNameOf);
@@ -131,6 +134,7 @@ function lostPortsOf(task: Task): string[] {
     const tcp = closed.map(({ port }) => port).filter(isTcp);
     const isAll = tcp.length > 0 && tcp.length === new Set(names.filter(isTcp)).size;
     if (isAll && served.some(({ port }) => isTcp(port))) return tcp;
+    if (isAll && closed.some((it) => it.otherPort) && !hasOtherClients()) return tcp;
   }
   const isNeeded = (port: string) => {
     const last = served.findLast((it) => it.port === port);
@@ -141,11 +145,20 @@ function lostPortsOf(task: Task): string[] {
 
 function historyText({ status: { portsSeen = [] } }: Task): string {
   if (portsSeen.some((it) => it.isLoopback)) return "except on 127.0.0.1";
+  const { otherPort } = portsSeen.find((it) => it.otherPort) ?? {};
+  if (otherPort !== undefined) return `but on port ${otherPort}`;
   return `although ${portsSeen.some((it) => it.wasOpen) ? "it has served before" : "an earlier one served"}`;
 }
 
-/** Finds a published port that worked before, and on which no up-to-date task listens. */
-export function findPortProblem(view: RouteView, service: Service): RouteProblem | undefined {
+type ServicesView = RouteView & Pick<ClusterView, "services">;
+
+const hasDependent = (view: ServicesView, { spec: { Name } }: Service) =>
+  view
+    .services()
+    .some(({ spec }) => dependenciesOf(spec.Labels).some((it) => it.serviceName === Name));
+
+/** Finds a published port that should work, and on which no up-to-date task listens. */
+export function findPortProblem(view: ServicesView, service: Service): RouteProblem | undefined {
   if (!service.spec.EndpointSpec?.Ports?.length || listenMsOf(service.spec.Labels ?? {}) === 0)
     return undefined;
   const ready = view.tasksByService(service.id).filter((task) => isReady(view, task));
@@ -159,7 +172,10 @@ export function findPortProblem(view: RouteView, service: Service): RouteProblem
   for (const task of current.filter(({ status }) =>
     status.portsSeen?.some(({ isOpen }) => !isOpen),
   )) {
-    const lost = lostPortsOf(task);
+    const lost = lostPortsOf(
+      task,
+      () => declaredTargetsOf(service).length > 0 || hasDependent(view, service),
+    );
     const [port] = lost;
     if (port === undefined || lost.some((it) => open.has(it))) continue;
     return {
@@ -178,11 +194,8 @@ export function findPortProblem(view: RouteView, service: Service): RouteProblem
 }
 
 /** Finds a backend that no longer listens, although another service needs it or it has moved to loopback. */
-export function findBackendProblem(
-  view: RouteView & Pick<ClusterView, "services">,
-  service: Service,
-): RouteProblem | undefined {
-  const { Name, Labels = {} } = service.spec;
+export function findBackendProblem(view: ServicesView, service: Service): RouteProblem | undefined {
+  const { Labels = {} } = service.spec;
   const anyOf = (list: Task["portsSeenBefore"]) => list?.find(({ port }) => port === ANY_PORT);
   const isSilent = ({ status }: Task) => anyOf(status.portsSeen)?.isOpen === false;
   const tasks = view.tasksByService(service.id);
@@ -194,9 +207,7 @@ export function findBackendProblem(
   );
   if (!task || !current.every(isSilent)) return undefined;
   const { isLoopback, wasOpen } = anyOf(task.status.portsSeen) ?? {};
-  const hasClient = view
-    .services()
-    .some(({ spec }) => dependenciesOf(spec.Labels).some((it) => it.serviceName === Name));
+  const hasClient = hasDependent(view, service);
   if (!hasClient && (!isLoopback || wasOpen)) return undefined;
   return {
     text: `a task listens on no port, ${historyText(task)}${hasClient ? ", and another service depends on it" : ""}`,

@@ -123,7 +123,7 @@ function waitMs(task: Task, container: ObservedContainer, port: string): number 
   if (container.health !== undefined && !isRouted && !isExpected) return 0;
   if (configuredMs !== undefined) return configuredMs;
   if (before?.isRequired) return Number.POSITIVE_INFINITY;
-  if (before?.isOpen === false && !before.isLoopback) return 0;
+  if (before?.isOpen === false && !before.isLoopback && !before.otherPort) return 0;
   if (isExpected) return EXPECTED_PORT_WAIT_MS;
   return port === ANY_PORT ? ANY_PORT_WAIT_MS : UNKNOWN_PORT_WAIT_MS;
 }
@@ -152,7 +152,12 @@ export function portsSeen(
   const isOld = (port: string) =>
     sinceStartMs(container, nowMs) >=
     (routed.includes(port) ? routeWaitMs(task, container) : CLOSED_AFTER_MS);
-  const seen = awaitedPorts(task, container).flatMap((port): PortSeen[] => {
+  const awaited = awaitedPorts(task, container);
+  const others = awaited.some((port) => isOpen(port, openPorts)) ? [] : openPorts;
+  const [otherPort] = others
+    .flatMap((it) => (it.endsWith("/tcp") ? Number.parseInt(it, 10) : []))
+    .sort((a, b) => a - b);
+  const seen = awaited.flatMap((port): PortSeen[] => {
     const known = before?.find((it) => it.port === port);
     const isLost = known && container.lostPorts?.includes(port) && task.desiredState === "running";
     const isLate =
@@ -169,8 +174,16 @@ export function portsSeen(
     const isLoopback = openPorts.some(
       (it) => it.endsWith("/loopback") && [ANY_PORT, it.replace("loopback", "tcp")].includes(port),
     );
-    const facts = { ...(isLoopback && { isLoopback }), ...(wasOpen && { wasOpen, ...demand }) };
-    return wasOpen || isLoopback || isMissed(task, port) || isOld(port)
+    const isElsewhere =
+      otherPort !== undefined &&
+      port.endsWith("/tcp") &&
+      !task.portsSeenBefore?.some((it) => it.isOpen);
+    const facts = {
+      ...(isLoopback && { isLoopback }),
+      ...(isElsewhere && { otherPort }),
+      ...(wasOpen && { wasOpen, ...demand }),
+    };
+    return wasOpen || isLoopback || isElsewhere || isMissed(task, port) || isOld(port)
       ? [{ port, isOpen: false, ...facts }]
       : [];
   });

@@ -384,7 +384,7 @@ test.each<[string, [string, number[]], [string, number[]], string]>([
     ["checked:4000", [4000]],
     "converged",
   ],
-  ["a port that has never worked", ["checked:1", [3000]], ["checked:2", [3000]], "converged"],
+  ["a task that has never listened", ["silent:1", [3000]], ["silent:2", [3000]], "converged"],
 ])("the verdict on published ports with %s", (_title, first, second, outcome) => {
   const { s } = start();
   for (const [image, ports] of [first, second]) {
@@ -533,6 +533,21 @@ test("a first deployment whose published port is open only on loopback fails", (
   });
   s.settle();
   expect(s.cause()?.message).toContain("published port 3000, except on 127.0.0.1");
+});
+
+test.each([
+  [{}, [], "published port 80, but on port 3000"],
+  [{ "shoal.listen": "none" }, [], undefined],
+  [{}, [service("proxy", "app", { labels: { "shoal.depends-on": "web" } })], undefined],
+])("a first deployment with a wrong target port and the labels %j", (labels, others, cause) => {
+  const { s } = start();
+  const Ports = [
+    { Protocol: "tcp", TargetPort: 80, PublishedPort: 8080, PublishMode: "ingress" } as const,
+  ];
+  const web = { ...service("web", "listens:3000", { labels }), EndpointSpec: { Ports } };
+  s.deploy([web, ...others], { timeoutMs: 60_000 });
+  s.settle();
+  expect(s.cause()?.message).toEqual(cause && expect.stringContaining(cause));
 });
 
 test("a lost port stays lost after a change of labels and a restart", () => {
