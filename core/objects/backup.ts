@@ -122,6 +122,8 @@ export type RestoreSlot = BackupSlot & {
   isDataChecked?: true;
   /** The service's other slots on the replaced copy that have snapshots of other data. */
   guests?: number[];
+  /** The IDs of the host directories that the slot has used. `--all` keeps them if the target has them too. */
+  directoryIds?: string[];
   safetySnapshotId?: string;
 };
 

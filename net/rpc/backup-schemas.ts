@@ -87,6 +87,8 @@ const backupJob = z.discriminatedUnion("type", [
     volumes,
     mustBeNew: z.boolean(),
     safety: series,
+    /** Refuses a volume that mounts one of these directories and has files. `fix` says what to do instead. */
+    intact: z.object({ directoryIds: texts, fix: text }).exactOptional(),
   }),
   /** Replaces the content of the volumes. `shouldStamp` then advances the markers of the plain local ones. */
   z.object({

@@ -66,6 +66,20 @@ async function deploy(backup: Record<string, string> = {}, volume = "data") {
   await shoal(`stack deploy --resolve-image never -c ${join(lab.dir, "app.yaml")} app`);
 }
 
+async function createOnDevice(name: string, device: string) {
+  const labels = [
+    "stateful=true",
+    `backup.repository=${join(lab.dir, "repository")}`,
+    "backup.password-secret=key",
+    `backup.image=${RESTIC_IMAGE}`,
+  ].map((it) => `--label=shoal.${it}`);
+  const options = ["type=none", "o=bind", `device=${device}`].map((it) => `volume-opt=${it}`);
+  const mount = `--mount=source=${name},target=/data,${options.join()}`;
+  const script = "trap 'echo end > /data/end; exit' TERM; touch /data/rows; sleep 9999 & wait";
+  const create = ["service", "create", `--name=${name}`, "--no-resolve-image", mount, ...labels];
+  await lab.host(1).docker(...create, "lab:latest", "sh", "-c", script);
+}
+
 async function volumeDir(host: Host): Promise<string> {
   return dirname(await host.engine("volume", "inspect", "-f", "{{.Mountpoint}}", "app_data"));
 }
@@ -222,17 +236,7 @@ describeLab(
       const shared = join(lab.dir, "shared");
       mkdirSync(shared);
       await lab.host(1).docker("secret", "create", "key", join(lab.dir, "key"));
-      const labels = [
-        "stateful=true",
-        `backup.repository=${join(lab.dir, "repository")}`,
-        "backup.password-secret=key",
-        `backup.image=${RESTIC_IMAGE}`,
-      ].map((it) => `--label=shoal.${it}`);
-      const options = ["type=none", "o=bind", `device=${shared}`].map((it) => `volume-opt=${it}`);
-      const mount = `--mount=source=nfs,target=/data,${options.join()}`;
-      const script = "trap 'echo end > /data/end; exit' TERM; touch /data/rows; sleep 9999 & wait";
-      const create = ["service", "create", "--name=nfs", "--no-resolve-image", mount, ...labels];
-      await lab.host(1).docker(...create, "lab:latest", "sh", "-c", script);
+      await createOnDevice("nfs", shared);
       await shoal("volume backup nfs");
       const home = await lab.host(1).docker("service", "ps", "--format={{.Node}}", "nfs");
       await shoal(`volume restore nfs --slot 1 --node ${home === "h1" ? "h2" : "h1"}`);
@@ -279,6 +283,41 @@ describeLab(
         "the dump command did not finish within 20 s",
       );
       await inTask("if ps | grep -q 'sleep 300[0]'; then exit 1; fi; echo ended");
+    });
+
+    test("the lock of a dump that was killed does not fail another service's retention", async () => {
+      await deploy({ dump: "echo x; sleep 3000" }, "pgdata");
+      const id = await shoal("volume backup app_postgres --detach");
+      await inTask("ps | grep 'sleep 300[0]'");
+      const locks = () => readdirSync(join(lab.dir, "repository", "locks"));
+      await waitFor("the dump's lock", () => locks().length > 0, WAIT);
+      const worker = lab.host(2);
+      await worker.engine("rm", "-f", await worker.engine("ps", "-q", "-f", "name=shoal-backup-"));
+      await shoal(`operation wait ${id}`).catch(reasonOf);
+      expect(locks()).toHaveLength(1);
+      await shoal("volume backup app_other");
+      expect(locks()).toEqual([]);
+    });
+
+    test("--all keeps a disk that has outlived its host", async () => {
+      const disk = join(lab.dir, "disk");
+      mkdirSync(disk);
+      await lab.host(1).docker("service", "rm", "nfs");
+      await shoal("stack rm app");
+      await lab.host(1).docker("node", "update", "--availability=pause", "h1");
+      await createOnDevice("attached", disk);
+      await lab.host(1).docker("node", "update", "--availability=active", "h1");
+      await shoal("volume backup attached");
+      writeFileSync(join(disk, "later"), "");
+      await lab.host(2).powerOff();
+      const state = () => lab.host(1).docker("node", "inspect", "-f", "{{.Status.State}}", "h2");
+      await waitFor("h2 to be down", async () => (await state()) === "down", WAIT);
+      const { stdout, stderr } = await lab.host(1).tryRun(["shoal", "volume", "restore", "--all"]);
+      const advice = "slots move attached 1 --node h1";
+      expect(stdout + stderr).toContain(advice);
+      await shoal(advice);
+      const list = () => lab.host(1).docker("exec", "attached.1", "ls", "/data");
+      expect(await waitFor("the task", list, WAIT)).toContain("later");
     });
   },
 );

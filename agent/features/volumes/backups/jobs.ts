@@ -18,11 +18,17 @@ import type {
 import { findAnonymousData } from "../../../platform/engine/anonymous-data.ts";
 import { createEngine } from "../../../platform/engine/client.ts";
 import { requireUnmounted } from "../../../platform/engine/volume-users.ts";
-import { dataPathOf, DISK_MARKERS, stampVolume } from "../../../platform/engine/volume-markers.ts";
+import {
+  boundDirectory,
+  dataPathOf,
+  DISK_MARKERS,
+  stampVolume,
+} from "../../../platform/engine/volume-markers.ts";
 import { checkShape } from "../../../platform/host/shape.ts";
 import { checkVolumeOwner } from "../../../runtime/reconciler/volume-owner.ts";
 import { callEngine } from "./container.ts";
 import { type DumpContext, feedDump, identifyDirectories } from "./dump.ts";
+import { despiteDumpLocks, withDumpRestic } from "./dump-locks.ts";
 import { forgetSnapshots, listSnapshots, restoreSize, saveSnapshot } from "./repository.ts";
 import { type Restic, type ResticOptions, withRestic } from "./restic.ts";
 import { directoryTags, DUMP_SOURCE, volumePath } from "./snapshot-tags.ts";
@@ -75,21 +81,19 @@ export async function runJob(
         listSnapshots(restic, job),
       );
     case "forget":
-      return withRestic(options, (restic) =>
-        restic.run(["unlock"]).then(() => forgetSnapshots(restic, job)),
-      );
+      return withRestic(options, async (restic) => {
+        await restic.run(["unlock"]);
+        return despiteDumpLocks(options, restic, () => forgetSnapshots(restic, job));
+      });
     case "save-dump": {
       const source = { fileName: job.fileName, feed: feedDump(context, job, timeoutMs) };
       await requireExpected(socketPath, job.expected);
-      // Other jobs may use the repository during a silent dump, and must neither replace its container nor its lock.
-      const own = resticOptions(context, access, `${access.repository} ${job.series.host}`);
-      const hostname = `${own.hostname}-${own.containerName.slice(-12)}`;
       const directories = await identifyDirectories(socketPath, job.containerId);
       const series = { ...job.series, tags: [...job.series.tags, ...directoryTags(directories)] };
-      const saved = await withRestic({ ...own, hostname }, async (restic) => {
-        await restic.run(["unlock"]);
-        return saveSnapshot(restic, series, source, onProgress);
-      });
+      const saved = await withDumpRestic(
+        resticOptions(context, access, `${access.repository} ${job.series.host}`),
+        (restic) => saveSnapshot(restic, series, source, onProgress),
+      );
       return directories === undefined ? saved : { ...saved, directories };
     }
     case "save-files": {
@@ -192,7 +196,7 @@ async function requireExpected(socketPath: string, volumes: readonly ExpectedVol
 async function prepareRestore(
   { socketPath, onProgress }: JobContext,
   options: ResticOptions,
-  { snapshotId, volumes, mustBeNew, safety }: Job<"prepare-restore">,
+  { snapshotId, volumes, mustBeNew, safety, intact }: Job<"prepare-restore">,
 ): Promise<JobResult> {
   const missing: JobVolume[] = [];
   for (const volume of volumes) if (!(await hasVolume(socketPath, volume))) missing.push(volume);
@@ -215,6 +219,7 @@ async function prepareRestore(
     await requireApart(options, volumes);
     return await withRestic({ ...options, mounts }, async (restic) => {
       const hasContent = (await restic.shell(FIRST_ENTRY, ...paths)) !== "";
+      if (hasContent && intact) await refuseIntact(socketPath, restic, volumes, intact);
       if (hasContent) await restic.run(["unlock"]);
       await requireSpace(restic, snapshotId, paths);
       if (!hasContent) return {};
@@ -234,6 +239,24 @@ async function prepareRestore(
       });
     }
     throw error;
+  }
+}
+
+/** A disk can outlive its host, and be attached to another. */
+async function refuseIntact(
+  socketPath: string,
+  restic: Restic,
+  volumes: readonly JobVolume[],
+  { directoryIds, fix }: NonNullable<Job<"prepare-restore">["intact"]>,
+): Promise<void> {
+  for (const { name } of volumes) {
+    const info = await callEngine(socketPath, "GET", `/volumes/${encodeURIComponent(name)}`);
+    const directory = await boundDirectory(checkShape(info, volumeInfo));
+    if (!directory || !directoryIds.includes(directory.id)) continue;
+    if ((await restic.shell(FIRST_ENTRY, volumePath(name))) === "") continue;
+    throw refusal(
+      `volume ${name} mounts ${directory.path}, which is the directory that the slot has last used, and may have newer data: ${fix}`,
+    );
   }
 }
 

@@ -224,12 +224,15 @@ async function prepareSlot(deps: DriverDeps, run: Run, slot: RestoreSlot): Promi
     { serviceName, stack },
     { key: slot.key, volumes: slot.volumes, kind: "before-restore", hostname, operationId },
   );
+  const { directoryIds, key } = slot;
+  const fix = `use it with "shoal slots move ${serviceName} ${key} --node ${hostname}", or replace it with "shoal volume restore ${serviceName} --slot ${key}"`;
   const job: BackupJob = {
     type: "prepare-restore",
     snapshotId: slot.snapshotId,
     volumes: run.read((view) => jobVolumes(view, details, slot)),
     mustBeNew: newVolume !== undefined,
     safety,
+    ...(directoryIds && { intact: { directoryIds, fix } }),
   };
   const action = newVolume === undefined ? "Saving the current content of" : "Creating";
   const { snapshotId } = await runStep(

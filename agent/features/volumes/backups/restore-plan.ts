@@ -489,12 +489,21 @@ function planSlot(view: ClusterView, request: RestoreRequest, input: SlotInput):
   const hasSource = sourceId !== undefined && !isForeign;
   const data = continuedData(request, snapshot, volumes);
   const guests = hasSource ? guestsBeside(view, request, replica, volumes) : [];
+  const isRecovery = request.isLostOnly && hasSource && target.id !== sourceId;
+  const directoryIds = (isRecovery ? volumes : []).flatMap((name) => {
+    const { stale, loss, directory } =
+      view.volume(volumeId({ nodeId: sourceId ?? "", name })) ?? {};
+    const isBegun =
+      view.volume(volumeId({ nodeId: target.id, name }))?.stale?.reason === "incomplete";
+    return stale || loss || isBegun ? [] : (directory?.id ?? []);
+  });
   return {
     ...base,
     volumes,
     ...(hasSource ? { sourceId } : {}),
     ...(data.length > 0 ? { data } : {}),
     ...(guests.length > 0 ? { guests } : {}),
+    ...(directoryIds.length > 0 ? { directoryIds } : {}),
   };
 }
 
