@@ -10,7 +10,7 @@ import type { NodeObject } from "../objects/node.ts";
 import { activeSpecsOf, type Service } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
 import { isTaskDead } from "../objects/task.ts";
-import { volumeId } from "../objects/volume.ts";
+import { type Volume, volumeId } from "../objects/volume.ts";
 import { describeVolumes, newVolumeMove, unlistedDataProblem } from "../operations/move-request.ts";
 import { type SlotWithData, slotsWithDataOn } from "../operations/move-users.ts";
 import { availabilityOf } from "../placement/availability.ts";
@@ -107,6 +107,11 @@ export function planRetirement(view: ClusterView, node: NodeObject, nowMs: UnixM
     );
   }
   return plan;
+}
+
+export function stayingVolumes(view: ClusterView, node: NodeObject, plan: RetirePlan): Volume[] {
+  const moving = new Set(plan.moves.flatMap(({ volumes }) => volumes));
+  return view.volumesByNode(node.id).filter(({ name }) => !moving.has(name));
 }
 
 /** Returns why the node cannot be demoted, or undefined if it can or is a worker. `raft` is the leader's status. */

@@ -9,6 +9,8 @@ export type SlotRef = { serviceId: ServiceId; slot: number };
 export type RetireDetails = {
   kind: "retire";
   nodeId: NodeId;
+  /** The volumes that the plan left behind when the retirement began. No other may stay. */
+  staying?: string[];
   /** The current move: its operation, unless it has no volumes, and the slots that must run again before the next. */
   move?: { operationId?: string; slots: SlotRef[] };
   /**

@@ -8,19 +8,21 @@ import {
   planRetirement,
   type RetireMove,
   slotNames,
+  stayingVolumes,
 } from "../../../core/maintenance/retire-plan.ts";
 import { type RetireDetails, retiredMessage } from "../../../core/objects/maintenance.ts";
 import type { NodeObject, NodeSpec } from "../../../core/objects/node.ts";
 import { volumeLock } from "../../../core/objects/operation.ts";
 import { isSlotStopped, moveSlot } from "../../../core/objects/stateful.ts";
 import { isTaskDead, taskStateAtLeast } from "../../../core/objects/task.ts";
-import { newVolumeMove } from "../../../core/operations/move-request.ts";
+import { describeVolumes, newVolumeMove } from "../../../core/operations/move-request.ts";
 import { heldTasksOf } from "../../../core/orchestrator/held-tasks.ts";
 import { isServing, unavailabilityWait } from "../../../core/placement/availability.ts";
 import { desiredSlots } from "../../../core/placement/stateful.ts";
 import type { Random } from "../../../core/random.ts";
 import { nameOf } from "../../../core/scheduler/home.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
+import { hasDataIdentity } from "../../../core/store/levels.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { plural, showDuration } from "../../../core/text.ts";
 import type { RaftStatus } from "../../../core/threads/protocol.ts";
@@ -52,6 +54,12 @@ export type RetireDeps = {
 export async function retireNode(run: Run, deps: RetireDeps): Promise<void> {
   try {
     if (!run.operation.details.before) {
+      if (!run.operation.details.staying && run.read(hasDataIdentity))
+        await run.commit((view, { details }) => {
+          const node = nodeOf(run, view);
+          const staying = stayingVolumes(view, node, planRetirement(view, node, deps.nowMs()));
+          return { details: { ...details, staying: staying.map(({ name }) => name) } };
+        });
       // Images go first, because a failure to copy them then interrupts no task.
       await awaitImageCopies(run, deps);
       await moveData(run, deps);
@@ -63,7 +71,7 @@ export async function retireNode(run: Run, deps: RetireDeps): Promise<void> {
     while (run.operation.state === "running") {
       await awaitImageCopies(run, deps);
       run.cancelled.throwIfAborted();
-      await run.commit((view) => removal(view, nodeOf(run, view), deps));
+      await run.commit((view) => removal(run, view, deps));
     }
   } catch (error) {
     // Other errors interrupt the driver, and the next one resumes the operation.
@@ -145,9 +153,22 @@ async function auditImages(run: Run, deps: RetireDeps): Promise<void> {
   });
 }
 
-function nextMove(view: ClusterView, node: NodeObject, deps: RetireDeps): RetireMove | undefined {
-  const { moves, problems } = planRetirement(view, node, deps.nowMs());
-  return problems.length > 0 ? fail(problems.join("; ")) : moves[0];
+function nextMove(run: Run, view: ClusterView, deps: RetireDeps): RetireMove | undefined {
+  const node = nodeOf(run, view);
+  const plan = planRetirement(view, node, deps.nowMs());
+  if (plan.problems.length > 0) fail(plan.problems.join("; "));
+  // A failover or a deployment can take a slot away from its volume, whose move would then be skipped.
+  const { staying } = run.operation.details;
+  const dropped = stayingVolumes(view, node, plan)
+    .filter(
+      ({ name, stale, users }) => staying?.includes(name) === false && !stale && users.length > 0,
+    )
+    .map(({ name }) => name);
+  if (dropped.length > 0)
+    fail(
+      `${describeVolumes(dropped)} would now stay behind on ${nameOf(node)}, which the plan did not say: see "shoal volume ls" and "shoal alerts"`,
+    );
+  return plan.moves[0];
 }
 
 /**
@@ -159,14 +180,14 @@ async function moveData(run: Run, deps: RetireDeps): Promise<void> {
   while (!run.operation.details.before) {
     await finishMove(run);
     await settleNodes(run);
-    const move = run.read((view) => nextMove(view, nodeOf(run, view), deps));
+    const move = run.read((view) => nextMove(run, view, deps));
     if (move) await waitWhile(run, (view) => obstacleOf(view, nodeOf(run, view), move));
     await settleNodes(run);
     let name: string | undefined;
     // The wait may have been long, so plan again.
-    await run.commit((view, { details: { kind, nodeId } }) => {
+    await run.commit((view, { details: { move: _move, ...details } }) => {
       const node = nodeOf(run, view);
-      const next = nextMove(view, node, deps);
+      const next = nextMove(run, view, deps);
       name = undefined;
       if (next && obstacleOf(view, node, next) !== undefined) return {};
       if (next) {
@@ -177,7 +198,7 @@ async function moveData(run: Run, deps: RetireDeps): Promise<void> {
       }
       const { Availability } = node.spec;
       return {
-        details: { kind, nodeId, before: { Availability, Role: "worker" } },
+        details: { ...details, before: { Availability, Role: "worker" } },
         actions: [setSpec(node, { Availability: "drain" })],
       };
     });
@@ -309,14 +330,11 @@ async function demote(run: Run, raft: RaftStatus): Promise<void> {
   });
 }
 
-function removal(
-  view: ClusterView,
-  node: NodeObject,
-  deps: RetireDeps,
-): OperationUpdate<RetireDetails> {
+function removal(run: Run, view: ClusterView, deps: RetireDeps): OperationUpdate<RetireDetails> {
+  const node = nodeOf(run, view);
   if (node.spec.Role === "manager" || node.spec.Availability !== "drain")
     fail("a user promoted or activated the node");
-  const late = nextMove(view, node, deps);
+  const late = nextMove(run, view, deps);
   if (late) fail(`${slotNames(late.slots)} was placed on the node during its retirement`);
   if (planEvacuation(view, node).images.length > 0) return {};
   return {

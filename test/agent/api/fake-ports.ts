@@ -15,6 +15,7 @@ import {
   type HealthMonitor,
 } from "../../../agent/features/monitoring/health/monitor.ts";
 import { createSpecVersions } from "../../../agent/manager/spec-versions.ts";
+import type { Volume } from "../../../core/objects/volume.ts";
 import { convertStack } from "../../../agent/specs/stacks/compose/inputs.ts";
 import type { EventLogEntry } from "../../../agent/features/monitoring/event-log/entry.ts";
 import { createResolvConfs } from "../../../agent/node/local/resolv-confs.ts";
@@ -90,6 +91,7 @@ export type FakePorts = ApiDeps & {
   put(table: "network", object: Network): void;
   put(table: "service", object: Service): void;
   put(table: "task", object: Task): void;
+  put(table: "volume", object: Volume): void;
   put(table: "cluster", object: Cluster): void;
 };
 
@@ -304,7 +306,7 @@ export function createFakePorts(engineSocket: string): FakePorts {
     clusterEvents: createClusterEvents(() => nowMs),
     specVersions,
     nowMs: () => nowMs,
-    put: (table: "node" | "network" | "service" | "task" | "cluster", object: Row) => {
+    put: (table: "node" | "network" | "service" | "task" | "volume" | "cluster", object: Row) => {
       index += 1;
       rows.put(table, { ...object, version: index });
       if (table === "node") specVersions.seed(rows);
@@ -317,7 +319,7 @@ export function createFakePorts(engineSocket: string): FakePorts {
   return ports;
 }
 
-type Row = NodeObject | Network | Service | Task | Cluster;
+type Row = NodeObject | Network | Service | Task | Cluster | Volume;
 
 const META = { version: 1, createdAtMs: START_MS, updatedAtMs: START_MS };
 

@@ -1,4 +1,5 @@
 /** Retires nodes through the API, with the real driver, image repair and image stores. */
+import { volumeId } from "../../../../core/objects/volume.ts";
 import { afterEach, beforeEach, expect, test } from "bun:test";
 import { createApp } from "../../../../agent/api/app.ts";
 import type { RetireResponse } from "../../../../agent/api/routes/maintenance/maintenance.ts";
@@ -215,4 +216,26 @@ test.each([
   ]);
   expect((await retirement.end()).message).toStartWith("cancelled by a user");
   expect(specOf("node2")).toMatchObject({ Role: role, Availability: "active" });
+});
+
+test("a retirement fails instead of leaving a volume behind that its plan did not list", async () => {
+  const putLeft = (name: string) =>
+    cluster.ports.put("volume", {
+      id: volumeId({ nodeId: "node2", name }),
+      version: 1,
+      createdAtMs: 0,
+      updatedAtMs: 0,
+      nodeId: "node2",
+      hostname: "node2",
+      name,
+      users: [{ serviceName: "web", slot: 1, hasLeft: true }],
+    });
+  putLeft("listed");
+  await update("node2", { role: "manager", spec: { ...specOf("node2"), Role: "manager" } });
+  const retirement = await retire("node2");
+  await retirement.shows("Demoting");
+  putLeft("later");
+  await update("node2", { role: "worker" });
+  expect((await retirement.end()).message).toStartWith("volume later would now stay behind");
+  expect(specOf("node2").Availability).toBe("active");
 });
