@@ -14,7 +14,7 @@ import type { NodeEncryption, NodeRole } from "../objects/node.ts";
 import type { Revocation } from "../objects/revocation.ts";
 import type { Config, Secret } from "../objects/secret.ts";
 import type { StandbyPlan } from "../objects/standby.ts";
-import type { Task } from "../objects/task.ts";
+import type { ContainerSpec, Task } from "../objects/task.ts";
 
 /**
  * The details of a node that other nodes need in order to send it overlay traffic. Each node also receives its own
@@ -175,6 +175,13 @@ export type NodeSettings = {
 export const MESH_KEYS_KEY = "mesh-keys/cluster";
 export type MeshKeys = { keys: { id: string; secret: string }[] };
 
+/** The image of a service that mounts one of a task's volumes at `target`. */
+export type VolumeFiller = Pick<ContainerSpec, "Image" | "PullOptions" | "EngineOptions"> & {
+  volume: string;
+  target: string;
+  serviceName: string;
+};
+
 /** A task as it is sent to its node. */
 export type AssignedTask = Task & {
   /** True if the task will be removed once its traffic has drained. Its node must then not restart it. */
@@ -189,6 +196,12 @@ export type AssignedTask = Task & {
   standby?: StandbyPlan;
   /** True if standby tasks perform this cron job's runs while no manager is reachable, instead of this task. */
   hasStandby?: true;
+  /** The images from which the node fills a volume that is new, in order. */
+  volumeFillers?: VolumeFiller[];
+  /** The volumes that the node must not create. */
+  externalVolumes?: string[];
+  /** True if the service's names lead the task to its own address, which works before it is healthy. */
+  isOnlyReplica?: true;
 };
 
 export type AssignmentBodies = {

@@ -38,6 +38,7 @@ import {
 } from "./assignment.ts";
 import { heartbeatPeriodMs, isHeartbeatScaled } from "./heartbeat-period.ts";
 import { withStandbyPlan } from "./standby-plans.ts";
+import { withProjectFacts } from "./project-tasks.ts";
 import { isPeer } from "./task-endpoint.ts";
 import { connectionDrainMs } from "./withdrawal.ts";
 
@@ -97,7 +98,7 @@ export function taskItem(
     view,
     isHeld(task.id) ? heldTask(task) : withConnectionDrain(view, task),
   );
-  return { key: `task/${task.id}`, kind: "task", body };
+  return { key: `task/${task.id}`, kind: "task", body: withProjectFacts(view, body) };
 }
 
 /** Returns the secrets and configs that the task needs. A dead task needs none. */

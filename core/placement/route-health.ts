@@ -14,7 +14,7 @@ import type { Route } from "../objects/ingress.ts";
 import { LISTEN_LABEL, listenMsOf } from "../objects/listen.ts";
 import { mayServe } from "../objects/node.ts";
 import type { Service } from "../objects/service.ts";
-import { ANY_PORT, isTaskAlive, mustKeepPorts, type Task } from "../objects/task.ts";
+import { ANY_PORT, isTaskAlive, mustKeepPorts, type Task, type TaskSpec } from "../objects/task.ts";
 import { clusterLevel, nodeLevel, READINESS_LEVEL } from "../store/levels.ts";
 import type { ClusterView, TaskView } from "../store/view.ts";
 import { shouldRun } from "./slot.ts";
@@ -152,10 +152,18 @@ function historyText({ status: { portsSeen = [] } }: Task): string {
 
 type ServicesView = RouteView & Pick<ClusterView, "services">;
 
-const hasDependent = (view: ServicesView, { spec: { Name } }: Service) =>
+const dependentsOf = (view: ServicesView, { spec: { Name } }: Service) =>
   view
     .services()
-    .some(({ spec }) => dependenciesOf(spec.Labels).some((it) => it.serviceName === Name));
+    .filter(({ spec }) => dependenciesOf(spec.Labels).some((it) => it.serviceName === Name));
+
+function sharesMount(a: TaskSpec, b: TaskSpec): boolean {
+  const sourcesOf = ({ ContainerSpec: { Mounts = [], EngineOptions } }: TaskSpec) => [
+    ...Mounts.map((mount) => mount["Source"]),
+    ...(EngineOptions?.Binds ?? []).map((bind) => bind.split(":")[0]),
+  ];
+  return sourcesOf(a).some((source) => source && sourcesOf(b).includes(source));
+}
 
 /** Finds a published port that should work, and on which no up-to-date task listens. */
 export function findPortProblem(view: ServicesView, service: Service): RouteProblem | undefined {
@@ -174,7 +182,7 @@ export function findPortProblem(view: ServicesView, service: Service): RouteProb
   )) {
     const lost = lostPortsOf(
       task,
-      () => declaredTargetsOf(service).length > 0 || hasDependent(view, service),
+      () => declaredTargetsOf(service).length > 0 || dependentsOf(view, service).length > 0,
     );
     const [port] = lost;
     if (port === undefined || lost.some((it) => open.has(it))) continue;
@@ -202,12 +210,16 @@ export function findBackendProblem(view: ServicesView, service: Service): RouteP
   if (!tasks.some(isSilent) || listenMsOf(Labels) === 0) return undefined;
   const ready = tasks.filter((task) => isReady(view, task));
   const current = ready.filter((it) => !isOutdated(service, it));
-  const task = current.find(({ status, portsSeenBefore }) =>
-    [anyOf(status.portsSeen), anyOf(portsSeenBefore)].some((it) => it?.isOpen || it?.wasOpen),
-  );
+  const hasServed = ({ status, portsSeenBefore }: Task) =>
+    [anyOf(status.portsSeen), anyOf(portsSeenBefore)].some((it) => it?.isOpen || it?.wasOpen);
+  // A client that shares a volume may use a Unix socket in it.
+  const isOutOfReach = ({ status, spec }: Task) =>
+    anyOf(status.portsSeen)?.isLoopback &&
+    dependentsOf(view, service).some((it) => !sharesMount(spec, it.spec.TaskTemplate));
+  const task = current.find(hasServed) ?? current.find(isOutOfReach);
   if (!task || !current.every(isSilent)) return undefined;
   const { isLoopback, wasOpen } = anyOf(task.status.portsSeen) ?? {};
-  const hasClient = hasDependent(view, service);
+  const hasClient = dependentsOf(view, service).length > 0;
   if (!hasClient && (!isLoopback || wasOpen)) return undefined;
   return {
     text: `a task listens on no port, ${historyText(task)}${hasClient ? ", and another service depends on it" : ""}`,

@@ -12,6 +12,7 @@
  *
  * The file itself is encrypted with the manager's lock key (lock.ts).
  */
+import type { ContainerSpec } from "../../../core/objects/task.ts";
 import { randomBytes } from "node:crypto";
 import { mkdirSync, rmSync } from "node:fs";
 import { dirname, join } from "node:path";
@@ -304,7 +305,7 @@ export function openAssignments(
     } catch (error) {
       if (!(error instanceof ClusterError)) throw error;
       onFailure(error);
-      return item.kind === "task" ? [withoutAuth(item)] : [];
+      return item.kind === "task" ? [mapAuth(item, () => undefined)] : [];
     }
   });
   return { ...message, put };
@@ -314,7 +315,10 @@ function isSealed(item: AssignmentItem): boolean {
   if (item.kind === "mesh-keys") return true;
   if (item.kind === "secret") return item.body.spec.Sealed !== undefined;
   if (item.kind !== "task") return false;
-  return item.body.spec.ContainerSpec.PullOptions?.RegistryAuth.startsWith(AUTH_PREFIX) === true;
+  const { spec, volumeFillers = [] } = item.body;
+  return [spec.ContainerSpec, ...volumeFillers].some(({ PullOptions }) =>
+    PullOptions?.RegistryAuth.startsWith(AUTH_PREFIX),
+  );
 }
 
 function decryptItem(vault: Vault, item: AssignmentItem): AssignmentItem {
@@ -332,15 +336,24 @@ function decryptItem(vault: Vault, item: AssignmentItem): AssignmentItem {
     return { ...item, body: { keys } };
   }
   if (item.kind !== "task") return item;
-  const { spec } = item.body;
-  const auth = openRegistryAuth(vault, spec.ContainerSpec.PullOptions?.RegistryAuth ?? "");
-  const ContainerSpec = { ...spec.ContainerSpec, PullOptions: { RegistryAuth: auth } };
-  return { ...item, body: { ...item.body, spec: { ...spec, ContainerSpec } } };
+  return mapAuth(item, (stored) => openRegistryAuth(vault, stored));
 }
 
 type TaskItem = Extract<AssignmentItem, { kind: "task" }>;
 
-function withoutAuth(item: TaskItem): TaskItem {
-  const { PullOptions: _, ...ContainerSpec } = item.body.spec.ContainerSpec;
-  return { ...item, body: { ...item.body, spec: { ...item.body.spec, ContainerSpec } } };
+/** Replaces or drops all registry credentials of a task. */
+function mapAuth(item: TaskItem, map: (stored: string) => string | undefined): TaskItem {
+  const mapped = <T extends Pick<ContainerSpec, "PullOptions">>(image: T): T => {
+    const { PullOptions: _, ...rest } = image;
+    const RegistryAuth = image.PullOptions && map(image.PullOptions.RegistryAuth);
+    // The field is optional in every `T`.
+    return (RegistryAuth === undefined ? rest : { ...rest, PullOptions: { RegistryAuth } }) as T;
+  };
+  const { spec, volumeFillers } = item.body;
+  const body = {
+    ...item.body,
+    spec: { ...spec, ContainerSpec: mapped(spec.ContainerSpec) },
+    ...(volumeFillers && { volumeFillers: volumeFillers.map(mapped) }),
+  };
+  return { ...item, body };
 }

@@ -15,6 +15,7 @@
  *
  * Source of the mapping: moby daemon/cluster/executor/container/container.go.
  */
+import type { AssignedTask } from "../../../core/dispatcher/assignment.ts";
 import { invalid, refusal } from "../../../core/errors.ts";
 import type { NodeSettings } from "../../../core/dispatcher/assignment.ts";
 import { resourceEnvironment } from "../../../core/objects/generic-resource.ts";
@@ -43,7 +44,7 @@ import { applyContainerOptions, requireEngine } from "../../specs/options/contai
 import type { EngineDns } from "../../platform/host/engine-dns.ts";
 import { RESOLV_CONF } from "../../specs/render/resolv-conf.ts";
 import { planProjectMounts, type ProjectMount } from "../project-files/mounts.ts";
-import { taskDns } from "./task-dns.ts";
+import { hostEntries, taskDns } from "./task-dns.ts";
 import {
   expandTemplate,
   expandVariable,
@@ -146,7 +147,7 @@ export type ContainerPlan = {
 };
 
 export type ContainerInput = {
-  task: Task;
+  task: AssignedTask;
   settings: Pick<NodeSettings, "nodeId" | "clusterId" | "hostname">;
   /**
    * Describes this node and its engine. If `engineVersion` is absent, the engine is assumed to support every option.
@@ -247,7 +248,7 @@ export function containerPlan(input: ContainerInput): ContainerPlan {
         Dns: nonEmpty(dns.servers),
         DnsSearch: nonEmpty(spec.DNSConfig?.Search),
         DnsOptions: nonEmpty(dns.options),
-        ExtraHosts: nonEmpty(spec.Hosts?.flatMap(extraHosts)),
+        ExtraHosts: nonEmpty(hostEntries(task, legs)),
         GroupAdd: nonEmpty(spec.Groups),
         SecurityOpt: nonEmpty(securityOptions(spec.Privileges)),
         Init: spec.Init,
@@ -471,12 +472,6 @@ function groupBindings(pairs: [string, number][]): Record<string, { HostPort: st
     (bindings[key] ??= []).push({ HostPort: published ? String(published) : "" });
   }
   return bindings;
-}
-
-/** Converts `IP name [alias…]` to `name:IP` entries. Unlike Swarm, it keeps the aliases. */
-function extraHosts(line: string): string[] {
-  const [address, ...names] = line.trim().split(/\s+/);
-  return address ? names.map((name) => `${name}:${address}`) : [];
 }
 
 function expandMount(

@@ -23,12 +23,13 @@ import {
 import { isEngineUnavailable } from "../../platform/engine/errors.ts";
 import type { DesiredNodeState } from "./desired-set.ts";
 import type { Docker } from "./docker.ts";
-import type { Images } from "./image.ts";
+import type { Images, ImageSpec } from "./image.ts";
 import { dockerNetworkName, type DockerNetworks } from "./networks.ts";
 import type { ObservedContainer } from "./observed.ts";
 import { type Plugins, preparePlugin } from "./plugins.ts";
 import type { EngineStep } from "./task-step.ts";
 import type { TaskFiles } from "./task-files.ts";
+import { fillVolumes } from "./volume-fill.ts";
 import {
   removeKeepingData,
   requireUnlistedData,
@@ -217,6 +218,11 @@ async function prepare(deps: ExecuteDeps, input: ExecuteInput): Promise<StepResu
   let containerId = input.container?.id;
   if (containerId === undefined) {
     await requireVolumes(docker, task, input);
+    for (const name of task.externalVolumes ?? [])
+      if (!(await docker.findVolume(name)))
+        throw invalid(
+          `external volume ${name} does not exist on this node: correct its name, or create it on the node that is to run the service`,
+        );
     await requireUnlistedData(docker, task, plan.body, input.unlistedPaths ?? task.expectedPaths);
     files.write(step.taskId, plan.files);
     for (const volume of plan.volumes)
@@ -228,7 +234,13 @@ async function prepare(deps: ExecuteDeps, input: ExecuteInput): Promise<StepResu
       if (signal.aborted) return {};
       body.HostConfig.Mounts.push(...(await prepared));
     }
+    const fillers = task.volumeFillers ?? [];
+    const ensureImage = (image: ImageSpec) => images.ensure(image, input.onFetch);
+    const repair = fillVolumes({ docker, fillers, ensureImage }, body.Image);
+    await untilAborted(repair, signal);
+    if (signal.aborted) return {};
     containerId = await docker.createContainer(plan.name, body);
+    await (await repair)();
   }
   const connected = input.container?.dockerNetworks ?? plan.legs.slice(0, 1).map(dockerNetworkOf);
   await connectNetworks(docker, plan, { containerId, connected });

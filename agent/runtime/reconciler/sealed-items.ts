@@ -51,7 +51,9 @@ export function openItemSealer(keyPath: string): ItemSealer {
 
 function isSecret(item: AssignmentItem): boolean {
   if (item.kind === "secret" || item.kind === "mesh-keys") return true;
-  return item.kind === "task" && item.body.spec.ContainerSpec.PullOptions !== undefined;
+  if (item.kind !== "task") return false;
+  const { spec, volumeFillers = [] } = item.body;
+  return [spec.ContainerSpec, ...volumeFillers].some((it) => it.PullOptions !== undefined);
 }
 
 /**

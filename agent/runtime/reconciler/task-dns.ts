@@ -1,4 +1,5 @@
 /** Computes the DNS resolver settings of a task's container. */
+import type { AssignedTask } from "../../../core/dispatcher/assignment.ts";
 import type { EngineDns } from "../../platform/host/engine-dns.ts";
 import { ENGINE_RESOLVER } from "../../../net/dns/resolv-conf-redirect.ts";
 import { isNdotsOption, resolvConf } from "../../specs/render/resolv-conf.ts";
@@ -8,6 +9,7 @@ import { isNdotsOption, resolvConf } from "../../specs/render/resolv-conf.ts";
  * because the engine would fill an empty list with the host's options.
  */
 const NEUTRAL_OPTION = "attempts:2";
+const HOST_NAME = /^[\w.-]+$/;
 
 export type TaskDns = {
   servers: readonly string[];
@@ -47,4 +49,23 @@ export function taskDns(input: {
   return hasNdots
     ? { ...settings, resolvConf: resolvConf([ENGINE_RESOLVER], { search, options }) }
     : settings;
+}
+
+/** Returns the container's `ExtraHosts`. Unlike Swarm, it keeps the aliases of a line `IP name [alias…]`. */
+export function hostEntries(
+  task: AssignedTask,
+  legs: readonly { network: { id: string } }[],
+): string[] {
+  const entries = (task.spec.ContainerSpec.Hosts ?? []).flatMap((line) => {
+    const [address, ...names] = line.trim().split(/\s+/);
+    return address ? names.map((name) => ({ name, address })) : [];
+  });
+  for (const { network } of task.isOnlyReplica ? legs : []) {
+    const { address, aliases = [] } =
+      task.networks?.find((it) => it.networkId === network.id) ?? {};
+    for (const name of aliases)
+      if (address && HOST_NAME.test(name) && !entries.some((it) => it.name === name))
+        entries.push({ name, address });
+  }
+  return entries.map(({ name, address }) => `${name}:${address}`);
 }

@@ -442,7 +442,8 @@ const isStillWanted = (task: Task, { wasSignalled }: ObservedContainer) =>
 
 function wasServer(task: Task, { status }: TaskRecord, container: ObservedContainer): boolean {
   const { startedAtMs = 0, finishedAtMs = 0, health } = container;
-  const wasHealthy = health !== undefined && status.state === "running";
+  const wasHealthy =
+    health !== undefined && status.state === "running" && listenMsOf(task.serviceLabels) !== 0;
   return (
     task.jobIteration === undefined &&
     finishedAtMs - startedAtMs >= SERVER_RUN_MS_MIN &&

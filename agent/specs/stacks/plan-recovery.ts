@@ -1,5 +1,5 @@
 /** Plans what a rollback or a retry does differently from an ordinary deployment. */
-import { isOutdated } from "../../../core/placement/task-dirty.ts";
+import { isOutdated, isSameSpec } from "../../../core/placement/task-dirty.ts";
 import { hadAnonymousVolumes } from "./left-data.ts";
 import { referencesOf } from "../../../core/objects/project-files.ts";
 import { refusal } from "../../../core/errors.ts";
@@ -14,6 +14,7 @@ import {
   type ServiceSpec,
 } from "../../../core/objects/service.ts";
 import { STACK_LABEL, type Stack, type StackRevision } from "../../../core/objects/stack.ts";
+import { dependenciesOf } from "../../../core/objects/start-order.ts";
 import { hasStarted, isTaskAlive, type Task } from "../../../core/objects/task.ts";
 import { hasCompleted, lastRun } from "../../../core/placement/service-status.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
@@ -94,11 +95,7 @@ export function planServiceWithRecovery(
     delete update.set.jobStatus;
     change.effect = "the job does not run again";
   } else if (rerun !== undefined && !draft.portDonors.has(spec.Name)) {
-    // As `docker service update --force` does.
-    const { TaskTemplate } = after.spec;
-    const ForceUpdate = (TaskTemplate.ForceUpdate ?? 0) + 1;
-    const forced = { ...after.spec, TaskTemplate: { ...TaskTemplate, ForceUpdate } };
-    draft.actions[actionCount] = updateAction(view, before, forced, {
+    draft.actions[actionCount] = updateAction(view, before, forced(after.spec), {
       version: before.specVersion,
       nowMs: draft.tools.nowMs,
       canaryTasks: after.canary?.tasks ?? "all",
@@ -110,6 +107,42 @@ export function planServiceWithRecovery(
     delete update.set.updateStatus;
     update.unset = [...(update.unset ?? []), "updateStatus"];
   }
+}
+
+/** As `docker service update --force` does. */
+function forced({ TaskTemplate, ...spec }: ServiceSpec): ServiceSpec {
+  const ForceUpdate = (TaskTemplate.ForceUpdate ?? 0) + 1;
+  return { ...spec, TaskTemplate: { ...TaskTemplate, ForceUpdate } };
+}
+
+/** Runs a project's awaited jobs again after the services whose results they work on, as `docker compose up` does. */
+export function planJobChains(draft: Draft, view: ClusterView): void {
+  const { model, repeats, base } = draft.deployment;
+  if (!model.keepsReplicas || repeats !== undefined || base) return;
+  const renewed = draft.actions.flatMap((action) => {
+    if (action.type !== "update" || action.table !== "service" || !action.set.spec) return [];
+    const { Name, TaskTemplate } = action.set.spec;
+    const isSame = isSameSpec(TaskTemplate, view.service(action.id)?.spec.TaskTemplate);
+    return isSame ? [] : Name;
+  });
+  const edges = model.services.flatMap(({ Name, Labels }) =>
+    dependenciesOf(Labels).map((it) => ({ ...it, dependent: Name })),
+  );
+  const awaited = new Set(
+    edges.flatMap((it) => (it.condition === "completed" ? it.serviceName : [])),
+  );
+  const dependents = Map.groupBy(edges, ({ serviceName }) => serviceName);
+  for (const cause of renewed)
+    for (const { dependent } of dependents.get(cause) ?? []) {
+      const job = awaited.has(dependent) ? draft.scratch.view.serviceByName(dependent) : undefined;
+      const change =
+        job && draft.changes.find((it) => it.kind === "service" && it.name === dependent);
+      if (!job || change?.action !== "keep" || isScheduled(job.spec)) continue;
+      const options = { version: job.specVersion, nowMs: draft.tools.nowMs };
+      propose(draft, updateAction(draft.scratch.view, job, forced(job.spec), options));
+      Object.assign(change, { action: "update", effect: `runs again after ${cause}` });
+      renewed.push(dependent);
+    }
 }
 
 /** Says why a deployment starts the service's stopped tasks again, if it does. */

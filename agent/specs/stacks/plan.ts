@@ -31,7 +31,7 @@ import {
 } from "./plan-draft.ts";
 import { finishCanaryPlan } from "./plan-canary.ts";
 import { planRemovals, planPortReleases } from "./plan-services.ts";
-import { planRollbackRemovals, planServiceWithRecovery } from "./plan-recovery.ts";
+import { planJobChains, planRollbackRemovals, planServiceWithRecovery } from "./plan-recovery.ts";
 import { planInputsUpdate, planRevision } from "./plan-revision.ts";
 import { planStackNetwork, planData, listUnusedNetworks } from "./plan-resources.ts";
 import { followRenames, refuseKeptTwins } from "./plan-renames.ts";
@@ -98,6 +98,7 @@ export function planStack(
       planServiceWithRecovery(draft, existingStack, service),
     );
   }
+  planJobChains(draft, view);
   refuseKeptTwins(draft, view);
   followRenames(draft, view);
   validateStackRoutes(draft.scratch.view, draft.stack);

@@ -5,6 +5,7 @@ const app = (service: Record<string, unknown>) => ({ app: service });
 const V = { volumes: { vv: {} } };
 const ROW = { app: "echo 1 > /m/v/row" };
 const onV = { volumes: ["vv:/m/v"] };
+const afterInit = { depends_on: { init: { condition: "service_completed_successfully" } } };
 const reaches = (...names: string[]) =>
   `for name in ${names.join(" ")}; do timeout 5 wget -qO /dev/null $name || exit 1; echo $name; done`;
 const COUNT = "echo run >> /m/v/runs; n=$(wc -l < /m/v/runs)";
@@ -283,6 +284,44 @@ const LIFECYCLE: ComposeCase[] = [
     },
     top: V,
     probe: "cat /m/v/log",
+  },
+  {
+    name: "a new volume gets the image's files before a job writes to it",
+    isShort: true,
+    services: {
+      init: { ...once("echo settings > /m/v/config"), ...onV },
+      app: { ...built(), ...afterInit, ...onV },
+    },
+    top: V,
+    files: { Dockerfile: dockerfile("RUN mkdir -p /m/v && echo page > /m/v/index") },
+  },
+  ...["vv", "./data"].map(
+    (source): ComposeCase => ({
+      name: `a new volume keeps the owner that a job gives it: ${source}`,
+      services: {
+        init: { ...once("chown 1000:1000 /m/v"), volumes: [`${source}:/m/v`] },
+        app: { ...built(), ...afterInit, volumes: [`${source}:/m/v`] },
+      },
+      top: V,
+      files: { Dockerfile: dockerfile("RUN mkdir -p /m/v") },
+      probe: "stat -c %u:%g /m/v",
+    }),
+  ),
+  {
+    name: "a health check that uses the service's own name",
+    isShort: true,
+    services: app({ healthcheck: { test: "wget -qO /dev/null -T 2 app", interval: "1s" } }),
+    probe: reaches("app"),
+  },
+  {
+    name: "files outside volumes",
+    services: app({}),
+    write: { app: "mkdir -p /m && echo 1 > /m/row" },
+    differs: {
+      reason: "As in Swarm, a task is never started again, but replaced.",
+      lines: /\/m/,
+      announced: /files outside volumes/,
+    },
   },
   {
     name: "an optional dependency",

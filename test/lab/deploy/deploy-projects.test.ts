@@ -1,4 +1,5 @@
 /** Real programs keep their data and serve through an update, a rollback and a reboot. */
+import { reasonOf } from "../../../core/errors.ts";
 import { beforeAll, expect, test } from "bun:test";
 import { join } from "node:path";
 import { writeFiles } from "../../agent/client/project/project-dir.ts";
@@ -69,6 +70,18 @@ describeLab("Compose projects of real programs", LAB, (made) => {
   test("a rollback takes it back", async () => {
     await eachApp((name) => shoal(name, "stack", "rollback", name));
     await expectServing("1111", "c");
+  });
+
+  test("an external volume is not created", async () => {
+    const app = { image: "lab:latest", restart: "no", volumes: ["data:/data"] };
+    const project = { services: { app }, volumes: { data: { external: true, name: "typo" } } };
+    writeFiles(join(lab.dir, "external"), { "compose.yaml": JSON.stringify(project) });
+    expect(await deploy("external").catch(reasonOf)).toContain(
+      "external volume typo does not exist",
+    );
+    await Promise.all(lab.hosts.map((host) => host.engine("volume", "create", "typo")));
+    await deploy("external");
+    await shoal("external", "stack", "rm", "external");
   });
 
   test("they return after a power failure, without an alert", async () => {

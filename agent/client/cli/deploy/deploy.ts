@@ -144,9 +144,15 @@ function canaryOf({ canary }: DeployFlags): { Canary?: number } {
   throw invalid(`Invalid --canary ${JSON.stringify(canary)}: expected a positive number of tasks`);
 }
 
+const notesOf = ({ Revision, IsChange }: PlanResponse) =>
+  Revision === 1 && IsChange
+    ? ["Unlike with Compose, every restart makes a new container: files outside volumes are lost."]
+    : [];
+
 function renderDryRun(plan: PlanResponse, { builds }: Project): string {
   const built = builds.map(({ service }) => service).join(", ");
   return [
+    ...notesOf(plan),
     ...renderChanges(plan),
     ...(built === ""
       ? []
@@ -157,14 +163,16 @@ function renderDryRun(plan: PlanResponse, { builds }: Project): string {
 
 async function apply(deployment: Deployment): Promise<PlanResponse> {
   const plan = await submit(deployment, "apply");
-  deployment.progress.log(renderPlan(plan, true));
+  deployment.progress.log([...notesOf(plan), renderPlan(plan, true)].join("\n"));
   return plan;
 }
 
 async function confirmAndApply(deployment: Deployment): Promise<PlanResponse> {
   const { api, name, request, progress } = deployment;
   const shown = await submit(deployment, "plan");
-  progress.log(shown.IsChange ? renderChanges(shown).join("\n") : renderPlan(shown));
+  progress.log(
+    shown.IsChange ? [...notesOf(shown), ...renderChanges(shown)].join("\n") : renderPlan(shown),
+  );
   if (!shown.IsChange) return shown;
   await confirm(`Deploy revision ${shown.Revision} of ${name} to ${api.name}?`);
   try {

@@ -30,6 +30,7 @@ import {
   whyRemedy,
 } from "./service-tasks.ts";
 
+const RUN_ONCE = '. If it should run only once, set restart: "no" and the label shoal.listen=none';
 const OOM_SHOWN_MS = 10 * MINUTE_MS;
 /** Gives the orchestrator time to pause or roll back an update at its progress deadline. */
 const STUCK_MARGIN_MS = 5 * MINUTE_MS;
@@ -155,7 +156,7 @@ function checkCrashLoop(tasks: ServiceTasks, nowMs: number): ServiceProblem | un
     kind: "crash-loop",
     title: `${service.name} is in a crash loop`,
     ...(last ? failureFields(last) : { reason: "Its tasks keep exiting" }),
-    remedy: whyRemedy(service),
+    remedy: `${whyRemedy(service)}${last?.exitCode === 0 ? RUN_ONCE : ""}`,
   };
 }
 

@@ -1,4 +1,5 @@
 /** Changes of a project that would put a database on other data, or beside itself. */
+import { withProjectFacts } from "../../../../core/dispatcher/project-tasks.ts";
 import { refuseLeavingData } from "../../../../core/orchestrator/project-data.ts";
 import { handOver } from "../../../../core/operations/hand-over.ts";
 import { planRetirement } from "../../../../core/maintenance/retire-plan.ts";
@@ -715,4 +716,46 @@ test("an image's data moves only into a volume that no other service mounts yet"
   deploy({ db: named });
   deploy({ db: named, app });
   expect(s.outcomes()).toBe("converged converged converged");
+});
+
+const after = (name: string) => ({
+  depends_on: { [name]: { condition: "service_completed_successfully" } },
+});
+
+test("a job runs again after the job whose result it works on", () => {
+  const chain = (image: string, web: string) => ({
+    gen: { image },
+    pub: { image: "done:1", ...after("gen") },
+    web: { image: web, ...after("pub") },
+  });
+  const runs = () => s.started.filter((it) => it.startsWith("done")).join(" ");
+  deploy(chain("done:2", "ok:1"));
+  deploy(chain("done:2", "ok:2"));
+  expect(runs()).toBe("done:2 done:1");
+  deploy(chain("done:3", "ok:2"));
+  expect(runs()).toBe("done:2 done:1 done:3 done:1");
+  expect(s.outcomes()).toBe("converged converged converged");
+});
+
+test("only a project's task is told about the images of its volume, and about external volumes", () => {
+  const services = {
+    app: { image: "ok:1", volumes: ["a:/site", "b:/old"], depends_on: ["init"] },
+    init: { image: "ok:2", volumes: ["a:/out"] },
+  };
+  const volumes = { a: {}, b: { external: true, name: "old" } };
+  const assigned = (name: string) =>
+    withProjectFacts(s.view, tasksOf(name)[0] ?? expect.unreachable());
+  deploy(services, { volumes });
+  expect(assigned("s_init").volumeFillers).toMatchObject([
+    { Image: "ok:2", target: "/out" },
+    { Image: "ok:1", target: "/site" },
+  ]);
+  expect(assigned("s_app").externalVolumes).toBeUndefined();
+  const { nodeId = "" } = assigned("s_app");
+  s.apply([{ type: "remove", table: "volume", id: volumeId({ nodeId, name: "old" }) }]);
+  expect(assigned("s_app")).toMatchObject({ externalVolumes: ["old"], isOnlyReplica: true });
+  addCopy(nodeId === "n1" ? "n2" : "n1", "s_a");
+  expect(assigned("s_init").volumeFillers).toBeUndefined();
+  deploy(services, { name: "t", volumes, isStackFile: true });
+  expect(assigned("t_init")).toEqual(tasksOf("t_init")[0] ?? expect.unreachable());
 });

@@ -434,6 +434,7 @@ test.each([
   ["listens:3000", "loopback", {}, "failed"],
   ["checked:3000", "loopback", {}, "failed"],
   ["silent", "loopback", {}, "converged"],
+  ["silent", "loopback", { "shoal.depends-on": "api:started" }, "failed"],
 ])(
   "a backend that goes from %s to %s, beside a service with the labels %j, has %s twice",
   (first, second, labels, outcome) => {

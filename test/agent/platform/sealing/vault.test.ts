@@ -128,3 +128,15 @@ test("a value that cannot be decrypted is omitted and reported without its conte
   expect(failures).toHaveLength(2);
   expect(failures.join()).toContain("does not have encryption key");
 });
+
+test("the credentials of the images that fill a task's volume are decrypted too", () => {
+  const vault = openVault(tempDir());
+  vault.createKey(1);
+  const withAuth = (RegistryAuth: string) => {
+    const filler = { volume: "v", target: "/v", serviceName: "app", Image: "app" };
+    const task = { ...aTask("t1"), volumeFillers: [{ ...filler, PullOptions: { RegistryAuth } }] };
+    return message([items.task(task)]);
+  };
+  const sent = openAssignments(vault, withAuth(sealRegistryAuth(vault, "auth")), () => {});
+  expect(sent).toEqual(withAuth("auth"));
+});
