@@ -200,6 +200,8 @@ export type TaskStatus = {
   hasUnlistedData?: boolean;
   /** For each port on which the task is expected to listen, whether the node has found it open so far. */
   portsSeen?: PortSeen[];
+  /** For a stack's task with a health check: the last `Task.probeId` after which it has passed, at first "". */
+  checkedFor?: string;
   /**
    * Set if the node restarted the task by itself while no manager was reachable. `count` is the number of such
    * restarts, and `atMs` is the time of the last one.
@@ -325,7 +327,7 @@ export type Task = ObjectMeta & {
   portsSeenBefore?: PortSeen[];
   /** The targets of the service's routes, if they have changed since `serviceLabels` was copied. */
   routeTargets?: Route[];
-  /** A new value makes the node probe the routes again. A probe that passes repeats it in `portsSeen`. */
+  /** A new value makes the node probe the routes and run the health check again. The status then repeats it. */
   probeId?: string;
   /** Set if the task replaces one that serves. It is then not ready until it listens on its routes' ports. */
   mustListen?: true;

@@ -1,8 +1,9 @@
 /**
- * Has a stack's routes probed again at the end of the stability period, because a backend can break an unchanged proxy,
- * and a new task can break after its first answer.
+ * Has a stack's routes probed and its health checks run again at the end of the stability period, because a backend can
+ * break an unchanged service, and a new task can break after its first answer.
  */
 import { answerOf } from "../../../core/ingress/ports.ts";
+import type { Task } from "../../../core/objects/task.ts";
 import { declaredTargetsOf, isReady } from "../../../core/placement/route-health.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
@@ -18,24 +19,30 @@ export function requestProbes(
   samples: ServiceSample[],
 ): { actions: StoreAction[]; samples: ServiceSample[] } {
   const actions: StoreAction[] = [];
-  if (!view.cluster()?.ingress) return { actions, samples };
   const upTasks = samples.flatMap((sample) => sample.upTasks.toSorted());
   const probeId = Bun.hash([stackVersion, ...upTasks].join()).toString(36);
   const judged = samples.map((sample): ServiceSample => {
     const service = view.serviceByName(sample.name);
-    const targets = service ? declaredTargetsOf(service) : [];
+    const targets = service && view.cluster()?.ingress ? declaredTargetsOf(service) : [];
     // An older node, or one that cannot read a task's ports, has reported no answer.
-    const tasks = (service && targets.length > 0 ? view.tasksByService(service.id) : [])
-      .filter((task) => isReady(view, task) && targets.every((it) => answerOf(task, it)))
+    const hasAnswers = (task: Task) =>
+      targets.length > 0 && targets.every((it) => answerOf(task, it));
+    const hasCheck = ({ status, jobIteration }: Task) =>
+      status.checkedFor !== undefined && jobIteration === undefined;
+    const tasks = (service ? view.tasksByService(service.id) : [])
+      .filter((task) => isReady(view, task) && (hasAnswers(task) || hasCheck(task)))
       .sort((a, b) => b.specVersion - a.specVersion)
       .slice(0, TASKS_MAX);
     for (const { id } of tasks.filter((task) => task.probeId !== probeId))
       actions.push({ type: "update", table: "task", id, set: { probeId } });
     const open = targets.find((it) =>
-      tasks.some((task) => answerOf(task, it)?.probeId !== probeId),
+      tasks.some((task) => hasAnswers(task) && answerOf(task, it)?.probeId !== probeId),
     );
-    if (!open) return sample;
-    const reason = `its route ${open.host}${open.path} has not answered its last probe`;
+    if (!open && !tasks.some((it) => hasCheck(it) && it.status.checkedFor !== probeId))
+      return sample;
+    const reason = open
+      ? `its route ${open.host}${open.path} has not answered its last probe`
+      : "its health check has not passed again";
     return { ...sample, state: "starting", reason };
   });
   return { actions, samples: judged };

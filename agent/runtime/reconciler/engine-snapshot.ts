@@ -21,6 +21,7 @@ import {
   takenOverPlugins,
 } from "./plugins.ts";
 import { createAnswerWatch } from "./answer-watch.ts";
+import { createCheckWatch, type RunCheck } from "./check-watch.ts";
 import { createPortWatch } from "./port-watch.ts";
 import type { ProbeRoute } from "./probe-route.ts";
 import type { FinishedStep, StepRunner } from "./step-runner.ts";
@@ -55,6 +56,7 @@ export function createEngineSnapshot(options: {
   io: Pick<ExecuteDeps, "plugins"> & {
     readOpenPorts(pid: number): string[] | undefined;
     probeRoute?: ProbeRoute;
+    runCheck?: RunCheck;
     nowMs(): UnixMs;
   };
   wake(): void;
@@ -71,6 +73,7 @@ export function createEngineSnapshot(options: {
   const { probeRoute, nowMs: now } = io;
   const addAnswers =
     probeRoute && createAnswerWatch({ probeRoute, nowMs: now, wake: options.wake });
+  const addChecks = createCheckWatch(io.runCheck ?? (async () => true), options.wake);
   let resyncedAtMs = 0;
   let last: Observed = { containers: new Map(), networks: new Map() };
   let plugins: EnginePlugin[] = [];
@@ -144,6 +147,7 @@ export function createEngineSnapshot(options: {
       const containers = withPlugins(observation.containers);
       const polled = portWatch.poll(containers, set.now().tasks, records.all, io.nowMs());
       addAnswers?.(polled.containers, set.now());
+      addChecks(polled.containers, set.now().tasks, records.all);
       last = { networks: observation.networks, containers: polled.containers, swarm: swarm?.usage };
       const wakeAtMs = swarm
         ? Math.min(swarm.wakeAtMs, polled.wakeAtMs ?? Infinity)

@@ -35,6 +35,8 @@ export type ObservedContainer = {
   openPorts?: readonly string[];
   /** The awaited ports that have been closed in every poll for a while. */
   lostPorts?: string[];
+  /** The `Task.probeId` for which its health check has just passed. */
+  checkedFor?: string;
   /** The answers so far to the probes of its routes, by `targetKey`. Absent if the container cannot be probed. */
   answers?: Record<string, RouteAnswer>;
   /** True if a user has sent it a signal through the engine, as `docker restart` does. */

@@ -40,6 +40,7 @@ import type { RemoteTask } from "./start-order.ts";
 import { createStepRunner } from "./step-runner.ts";
 import { createSwarmWatch, type SwarmReader } from "./swarm-watch.ts";
 import { createTaskRecords } from "./task-records.ts";
+import type { RunCheck } from "./check-watch.ts";
 import { createDesiredSet } from "./desired-set.ts";
 import { stopForShutdown } from "./host-shutdown.ts";
 
@@ -48,6 +49,8 @@ export type ReconcilerDeps = ExecuteDeps & {
   readOpenPorts(pid: number): string[] | undefined;
   /** Without it, a route counts as working once its port is open. */
   probeRoute?: ProbeRoute;
+  /** Without it, a healthy container passes every probe. */
+  runCheck?: RunCheck;
   probes: LivenessProbes;
   /** Reads the state of the engine's own Swarm mode. If absent, Swarm is ignored. */
   swarm?: SwarmReader;

@@ -398,7 +398,7 @@ function stepListening(
   const waiting = { state: "starting", message, atMs, isAwaitingPorts: true } as const;
   if (!record.status.isAwaitingPorts) return report(task, record, situation, waiting);
   const noticeAtMs = atMs + PORT_NOTICE_DELAY_MS;
-  const { portsSeen: seen } = portFacts(task, record, situation);
+  const { portsSeen: seen } = probeFacts(task, record, situation);
   if (task.mustListen && JSON.stringify(seen) !== JSON.stringify(record.status.portsSeen))
     return report(task, record, situation, { ...waiting, ...(err === undefined ? {} : { err }) });
   if (err !== record.warning)
@@ -421,13 +421,14 @@ function stepRunning(task: Task, record: TaskRecord, situation: TaskSituation): 
   if (record.isUnhealthy) return stop(situation, container);
   if (container.health === "unhealthy") return markUnhealthy(task, record);
   const { status } = record;
-  const facts = { ...containerFacts(task, container), ...portFacts(task, record, situation) };
+  const facts = { ...containerFacts(task, container), ...probeFacts(task, record, situation) };
   const isChanged =
     status.container?.id !== container.id ||
     status.container.pid !== container.pid ||
     (facts.hostname !== undefined && status.hostname !== facts.hostname) ||
     JSON.stringify(status.ports ?? []) !== JSON.stringify(container.hostPorts) ||
-    JSON.stringify(status.portsSeen) !== JSON.stringify(facts.portsSeen);
+    JSON.stringify(status.portsSeen) !== JSON.stringify(facts.portsSeen) ||
+    (facts.checkedFor !== undefined && status.checkedFor !== facts.checkedFor);
   if (!isChanged) return {};
   // The task is still running, but its details have changed, for example after a manual container restart or because a
   // port has opened. Report them.
@@ -586,7 +587,7 @@ function report(
   const warned = warning === undefined || isTaskDead(next.state) ? {} : { err: warning };
   const fields = { ...(startedAgain ? { startedAgain } : {}), ...warned, ...next };
   const { nowMs, aheadMs = 0 } = situation;
-  const status = { ...facts, ...portFacts(task, record, situation), ...fields };
+  const status = { ...facts, ...probeFacts(task, record, situation), ...fields };
   return reportStep(task, {
     ...record,
     ...(isTaskDead(next.state) ? jobRunEnded(task, record, nowMs - aheadMs) : {}),
@@ -603,13 +604,17 @@ function reportStep(task: Task, record: TaskRecord): StepDecision {
   return { step: { type: "report", taskId: task.id, record } };
 }
 
-function portFacts(
+function probeFacts(
   task: Task,
-  { status: { portsSeen: before } }: TaskRecord,
+  { status }: TaskRecord,
   { container, nowMs }: TaskSituation,
-): Pick<TaskStatus, "portsSeen"> {
-  const seen = container ? portsSeen(task, container, nowMs, before) : before;
-  return seen ? { portsSeen: seen } : {};
+): Pick<TaskStatus, "portsSeen" | "checkedFor"> {
+  const seen = container ? portsSeen(task, container, nowMs, status.portsSeen) : status.portsSeen;
+  const isChecked = container?.health === "healthy" && STACK_LABEL in task.serviceLabels;
+  return {
+    ...(seen && { portsSeen: seen }),
+    ...(isChecked && { checkedFor: container.checkedFor ?? status.checkedFor ?? "" }),
+  };
 }
 
 function containerFacts(

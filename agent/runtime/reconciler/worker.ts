@@ -21,6 +21,7 @@ import { openLocalStore } from "./local-store.ts";
 import { createLivenessProbes } from "./liveness-probes.ts";
 import { createDockerNetworks } from "./networks.ts";
 import { readOpenPorts } from "./open-ports.ts";
+import { createCheckRunner } from "./check-watch.ts";
 import { probeRoute } from "./probe-route.ts";
 import type { ReconcilerResponse, ReconcilerInput, ReconcilerOutput } from "./protocol.ts";
 import { type Reconciler, startReconciler } from "./reconciler.ts";
@@ -93,6 +94,7 @@ export function startReconcilerWorker(): void {
             },
             readOpenPorts,
             probeRoute,
+            runCheck: createCheckRunner(engine),
             drainConnections,
             nowMs: () => Date.now(),
             output: (output) => server.notify(output),

@@ -84,6 +84,25 @@ describeLab("Compose projects of real programs", LAB, (made) => {
     await shoal("external", "stack", "rm", "external");
   });
 
+  test("an update that breaks another service's health check is rolled back", async () => {
+    const write = (page: string) => {
+      const command = ["sh", "-c", `mkdir /w; touch /w/${page}; exec httpd -f -h /w`];
+      const healthcheck = { test: "wget -qO- -T 2 db/ok", interval: "5s", retries: 4 };
+      const base = { image: "lab:latest", init: true };
+      const services = {
+        db: { ...base, command },
+        app: { ...base, healthcheck, depends_on: ["db"] },
+      };
+      writeFiles(join(lab.dir, "checked"), { "compose.yaml": JSON.stringify({ services }) });
+    };
+    write("ok");
+    await deploy("checked");
+    write("other");
+    await expect(deploy("checked")).rejects.toThrow();
+    expect(await shoal("checked", "stack", "show", "checked")).toMatch(/checked_app.*health check/);
+    await shoal("checked", "stack", "rm", "checked");
+  });
+
   test("they return after a power failure, without an alert", async () => {
     await Promise.all(lab.hosts.map((host) => host.powerOff()));
     for (const host of lab.hosts) {
