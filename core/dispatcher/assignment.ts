@@ -180,6 +180,8 @@ export type VolumeFiller = Pick<ContainerSpec, "Image" | "PullOptions" | "Engine
   volume: string;
   target: string;
   serviceName: string;
+  /** True for a directory of the project, which Compose would not fill. */
+  isDirectory?: true;
 };
 
 /** A task as it is sent to its node. */
@@ -200,8 +202,8 @@ export type AssignedTask = Task & {
   volumeFillers?: VolumeFiller[];
   /** The volumes that the node must not create. */
   externalVolumes?: string[];
-  /** True if the service's names lead the task to its own address, which works before it is healthy. */
-  isOnlyReplica?: true;
+  /** The aliases that lead the task to its own address, which works before it is healthy. */
+  ownNames?: string[];
 };
 
 export type AssignmentBodies = {

@@ -2,7 +2,7 @@
 import { IMAGE_VOLUME_LABEL, localVolumeMounts } from "../objects/local-data.ts";
 import type { NodeObject } from "../objects/node.ts";
 import { replicasOf, type Service } from "../objects/service.ts";
-import { STACK_LABEL, type StackModel } from "../objects/stack.ts";
+import { PROJECT_PATH_LABEL, STACK_LABEL, type StackModel } from "../objects/stack.ts";
 import { dependenciesOf } from "../objects/start-order.ts";
 import { isTaskDead, type Task } from "../objects/task.ts";
 import { nodeFit } from "../placement/node-fit.ts";
@@ -12,7 +12,7 @@ import type { AssignedTask, VolumeFiller } from "./assignment.ts";
 
 const FILLERS_MAX = 16;
 
-type User = { service: Service; target: string };
+type User = { service: Service; target: string; isDirectory: boolean };
 type Mount = {
   Type?: string;
   Source?: string;
@@ -32,7 +32,9 @@ function indexUsers(services: readonly Service[]): Map<string, User[]> {
     seen.add(service);
     const { spec } = service;
     for (const { serviceName } of dependenciesOf(spec.Labels)) visit(byName.get(serviceName));
-    const whole = localVolumeMounts(spec.TaskTemplate).filter(({ subpath }) => !subpath);
+    const whole = localVolumeMounts(spec.TaskTemplate).filter(
+      ({ name, subpath }) => !subpath && !name.includes("{{"),
+    );
     const mounts: Mount[] = spec.TaskTemplate.ContainerSpec.Mounts ?? [];
     for (const { Source = "", Target: target = "", VolumeOptions } of mounts)
       if (
@@ -40,7 +42,13 @@ function indexUsers(services: readonly Service[]): Map<string, User[]> {
         replicasOf(spec) !== 0 &&
         whole.some((it) => it.name === Source)
       )
-        index.getOrInsert(Source, []).push({ service, target });
+        index
+          .getOrInsert(Source, [])
+          .push({
+            service,
+            target,
+            isDirectory: PROJECT_PATH_LABEL in (VolumeOptions?.Labels ?? {}),
+          });
   };
   for (const name of [...byName.keys()].sort()) visit(byName.get(name));
   return index;
@@ -60,8 +68,24 @@ export function withProjectFacts(view: ClusterView, task: AssignedTask): Assigne
     ...task,
     ...(volumeFillers.length > 0 && { volumeFillers }),
     ...(externalVolumes.length > 0 && { externalVolumes }),
-    ...(replicasOf(service.spec) === 1 && { isOnlyReplica: true }),
+    ...(replicasOf(service.spec) === 1 && { ownNames: unsharedAliases(task, model) }),
   };
+}
+
+const aliasUsers = new WeakMap<StackModel, Map<string, Set<string>>>();
+
+/** Services that have the same alias find each other through it. */
+function unsharedAliases({ networks = [], serviceName }: Task, model: StackModel): string[] {
+  const users = aliasUsers.getOrInsertComputed(model, ({ services }) => {
+    const found = new Map<string, Set<string>>();
+    for (const { Name, TaskTemplate } of services)
+      for (const alias of TaskTemplate.Networks?.flatMap((it) => it.Aliases ?? []) ?? [])
+        found.getOrInsert(alias, new Set()).add(Name);
+    return found;
+  });
+  return [...new Set(networks.flatMap(({ aliases }) => aliases))].filter(
+    (alias) => users.get(alias)?.size === 1 && users.get(alias)?.has(serviceName),
+  );
 }
 
 /** Nodes report only local volumes, so the task's node has the last word. A failover keeps Swarm's behaviour. */
@@ -97,7 +121,7 @@ function fillersOf(view: ClusterView, task: Task, node: NodeObject): VolumeFille
         service.spec.Labels?.[STACK_LABEL] === stack && nodeFit(service, node) !== "barred",
     );
     if (users.every(({ service }) => service.id === serviceId)) return [];
-    return users.slice(0, FILLERS_MAX).map(({ service, target }) => {
+    return users.slice(0, FILLERS_MAX).map(({ service, target, isDirectory }) => {
       const { Image, PullOptions, EngineOptions } = service.spec.TaskTemplate.ContainerSpec;
       const { PullPolicy } = EngineOptions ?? {};
       return {
@@ -105,6 +129,7 @@ function fillersOf(view: ClusterView, task: Task, node: NodeObject): VolumeFille
         target,
         serviceName: service.spec.Name,
         Image,
+        ...(isDirectory && { isDirectory }),
         ...(PullOptions && { PullOptions }),
         ...(PullPolicy && { EngineOptions: { PullPolicy } }),
       };

@@ -109,8 +109,10 @@ export function planRetirement(view: ClusterView, node: NodeObject, nowMs: UnixM
   return plan;
 }
 
-export function stayingVolumes(view: ClusterView, node: NodeObject, plan: RetirePlan): Volume[] {
-  const moving = new Set(plan.moves.flatMap(({ volumes }) => volumes));
+/** Returns the volumes that no slot takes along, even once another node has room for it. */
+export function stayingVolumes(view: ClusterView, node: NodeObject): Volume[] {
+  const groups = groupsOf(view, node, slotsWithDataOn(view, node.id));
+  const moving = new Set(groups.flatMap(({ volumes }) => volumes));
   return view.volumesByNode(node.id).filter(({ name }) => !moving.has(name));
 }
 

@@ -56,8 +56,7 @@ export async function retireNode(run: Run, deps: RetireDeps): Promise<void> {
     if (!run.operation.details.before) {
       if (!run.operation.details.staying && run.read(hasDataIdentity))
         await run.commit((view, { details }) => {
-          const node = nodeOf(run, view);
-          const staying = stayingVolumes(view, node, planRetirement(view, node, deps.nowMs()));
+          const staying = stayingVolumes(view, nodeOf(run, view));
           return { details: { ...details, staying: staying.map(({ name }) => name) } };
         });
       // Images go first, because a failure to copy them then interrupts no task.
@@ -159,7 +158,7 @@ function nextMove(run: Run, view: ClusterView, deps: RetireDeps): RetireMove | u
   if (plan.problems.length > 0) fail(plan.problems.join("; "));
   // A failover or a deployment can take a slot away from its volume, whose move would then be skipped.
   const { staying } = run.operation.details;
-  const dropped = stayingVolumes(view, node, plan)
+  const dropped = stayingVolumes(view, node)
     .filter(
       ({ name, stale, users }) => staying?.includes(name) === false && !stale && users.length > 0,
     )

@@ -3,6 +3,7 @@
  * retries to notice that the update of another service has broken the task.
  */
 import { z } from "zod";
+import { NS_PER_MS } from "../../../core/objects/object-meta.ts";
 import type { Task } from "../../../core/objects/task.ts";
 import { shouldRun } from "../../../core/placement/slot.ts";
 import { waitUntil } from "../../../net/wait.ts";
@@ -14,14 +15,21 @@ import type { ObservedContainer } from "./observed.ts";
 const RETRY_MS = 2_000;
 /** As long as a deployment waits without progress. */
 const ATTEMPTS_MAX = 300;
-const EXIT_WAIT = { periodMs: 100, timeoutMs: 60_000 };
+const TIMEOUT_DEFAULT_MS = 30_000;
+/** Allows for the polls, and for the time that the engine takes to start a command. */
+const SLACK_MS = 1_000;
+/** The engine cannot stop a command, so a check that hangs holds back the next. */
+const HUNG_WAIT = { periodMs: RETRY_MS, timeoutMs: ATTEMPTS_MAX * RETRY_MS };
 
 /** Resolves to true if the container's health check passes. */
 export type RunCheck = (containerId: string) => Promise<boolean>;
 
 const words = z.array(z.string()).nullish();
 const containerSchema = z.object({
-  Config: z.object({ Shell: words, Healthcheck: z.object({ Test: words }).nullish() }),
+  Config: z.object({
+    Shell: words,
+    Healthcheck: z.object({ Test: words, Timeout: z.number().nullish() }).nullish(),
+  }),
 });
 const execSchema = z.object({ Running: z.boolean(), ExitCode: z.number().nullable() });
 
@@ -54,8 +62,11 @@ export function createCheckRunner(engine: Engine): RunCheck {
       );
       return Running ? null : ExitCode;
     };
-    await waitUntil(EXIT_WAIT, async () => (await exitCode()) !== null);
-    return (await exitCode()) === 0;
+    const timeoutMs =
+      ((Config.Healthcheck?.Timeout ?? 0) / NS_PER_MS || TIMEOUT_DEFAULT_MS) + SLACK_MS;
+    const code = await waitUntil({ periodMs: 100, timeoutMs }, exitCode, (it) => it !== null);
+    if (code === null) await waitUntil(HUNG_WAIT, exitCode, (it) => it !== null);
+    return code === 0;
   };
 }
 

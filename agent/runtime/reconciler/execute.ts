@@ -29,7 +29,7 @@ import type { ObservedContainer } from "./observed.ts";
 import { type Plugins, preparePlugin } from "./plugins.ts";
 import type { EngineStep } from "./task-step.ts";
 import type { TaskFiles } from "./task-files.ts";
-import { fillVolumes } from "./volume-fill.ts";
+import { createUnfilled, fillVolumes } from "./volume-fill.ts";
 import {
   removeKeepingData,
   requireUnlistedData,
@@ -225,8 +225,12 @@ async function prepare(deps: ExecuteDeps, input: ExecuteInput): Promise<StepResu
         );
     await requireUnlistedData(docker, task, plan.body, input.unlistedPaths ?? task.expectedPaths);
     files.write(step.taskId, plan.files);
+    const ensureImage = (image: ImageSpec) => images.ensure(image, input.onFetch);
+    const fill = { docker, fillers: task.volumeFillers ?? [], ensureImage };
     for (const volume of plan.volumes)
-      warning = (await createVolume(docker, task, volume)) ?? warning;
+      warning =
+        (await createUnfilled(fill, volume.Name, () => createVolume(docker, task, volume))) ??
+        warning;
     const body = await takeOverAnonymousVolumes(docker, task, plan.body);
     if (deps.projectFiles && plan.projectMounts.length > 0) {
       const prepared = deps.projectFiles.prepare(plan.projectMounts);
@@ -234,13 +238,9 @@ async function prepare(deps: ExecuteDeps, input: ExecuteInput): Promise<StepResu
       if (signal.aborted) return {};
       body.HostConfig.Mounts.push(...(await prepared));
     }
-    const fillers = task.volumeFillers ?? [];
-    const ensureImage = (image: ImageSpec) => images.ensure(image, input.onFetch);
-    const repair = fillVolumes({ docker, fillers, ensureImage }, body.Image);
-    await untilAborted(repair, signal);
+    await untilAborted(fillVolumes(fill, body), signal);
     if (signal.aborted) return {};
     containerId = await docker.createContainer(plan.name, body);
-    await (await repair)();
   }
   const connected = input.container?.dockerNetworks ?? plan.legs.slice(0, 1).map(dockerNetworkOf);
   await connectNetworks(docker, plan, { containerId, connected });

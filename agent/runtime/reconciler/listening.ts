@@ -171,9 +171,13 @@ export function portsSeen(
       return [{ port, isOpen: true, ...demand }];
     if (routed.includes(port)) return isLost || isOld(port) ? [{ port, isOpen: false }] : [];
     const wasOpen = known?.isOpen === true || known?.wasOpen;
-    const isLoopback = openPorts.some(
-      (it) => it.endsWith("/loopback") && [ANY_PORT, it.replace("loopback", "tcp")].includes(port),
-    );
+    // A UDP server may have a local port for its administration.
+    const isLoopback =
+      !(port === ANY_PORT && openPorts.some((it) => it.endsWith("/udp"))) &&
+      openPorts.some(
+        (it) =>
+          it.endsWith("/loopback") && [ANY_PORT, it.replace("loopback", "tcp")].includes(port),
+      );
     const isElsewhere =
       otherPort !== undefined &&
       port.endsWith("/tcp") &&

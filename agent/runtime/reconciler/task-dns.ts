@@ -60,10 +60,10 @@ export function hostEntries(
     const [address, ...names] = line.trim().split(/\s+/);
     return address ? names.map((name) => ({ name, address })) : [];
   });
-  for (const { network } of task.isOnlyReplica ? legs : []) {
+  for (const { network } of legs) {
     const { address, aliases = [] } =
       task.networks?.find((it) => it.networkId === network.id) ?? {};
-    for (const name of aliases)
+    for (const name of aliases.filter((it) => task.ownNames?.includes(it)))
       if (address && HOST_NAME.test(name) && !entries.some((it) => it.name === name))
         entries.push({ name, address });
   }

@@ -2,77 +2,94 @@
  * Fills a project's new volume from the images of all services that share it (core/dispatcher/project-tasks.ts).
  *
  * The engine copies an image's files, owner and mode whenever a container is created on an empty volume. With Compose,
- * that never follows the start of a job that prepares the volume, so the job's owner and mode are put back here.
+ * that never follows the start of a job that prepares the volume, so later containers here get no such copy.
  */
-import { chmod, chown, readdir, readFile, stat, writeFile } from "node:fs/promises";
+import { readdir, readFile, stat, writeFile } from "node:fs/promises";
 import { dirname, join } from "node:path";
 import { z } from "zod";
 import type { VolumeFiller } from "../../../core/dispatcher/assignment.ts";
 import { ClusterError } from "../../../core/errors.ts";
 import { parseJson } from "../../../core/parse-json.ts";
 import { dataPathOf } from "../../platform/engine/volume-markers.ts";
-import { imageReference } from "./container-spec.ts";
+import { type ContainerBody, imageReference } from "./container-spec.ts";
 import type { Docker } from "./docker.ts";
 
-/** Beside the volume's directory: the images that have been copied, and the attributes that they have left. */
+/** Beside the volume's directory: the images that were copied, and the attributes that they left. Empty until then. */
 const RECORD_FILE = "shoal-filled.json";
 const recordSchema = z.object({ images: z.array(z.string()), attributes: z.string() });
 
-type Engine = Pick<Docker, "createContainer" | "removeContainer" | "volumePath" | "createVolume">;
-type Fill = {
-  docker: Engine;
+export type Fill = {
+  docker: Pick<
+    Docker,
+    "createContainer" | "removeContainer" | "findVolume" | "volumePath" | "createVolume"
+  >;
   fillers: readonly VolumeFiller[];
   ensureImage(filler: VolumeFiller): Promise<void>;
 };
 
 const queues = new Map<string, Promise<unknown>>();
 
-/** Call once the volumes exist, and call the result once the task's container has been created. */
-export async function fillVolumes(fill: Fill, ownImage: string): Promise<() => Promise<void>> {
-  const repairs: (() => Promise<void>)[] = [];
+function inTurn<T>(volume: string, work: () => Promise<T>): Promise<T> {
+  const done = (queues.get(volume) ?? Promise.resolve()).then(work, work);
+  queues.set(volume, done);
+  return done.finally(() => queues.get(volume) === done && queues.delete(volume));
+}
+
+const recordPathOf = (mountpoint: string) => join(dirname(mountpoint), RECORD_FILE);
+
+/** Runs `create`, and notes that the volume is yet to be filled if no task has used it. */
+export function createUnfilled<T>(
+  { docker, fillers }: Fill,
+  volume: string,
+  create: () => Promise<T>,
+): Promise<T> {
+  if (!fillers.some((it) => it.volume === volume)) return create();
+  return inTurn(volume, async () => {
+    const isNew = !(await docker.findVolume(volume))?.marker;
+    const result = await create();
+    if (isNew) await writeFile(recordPathOf(await docker.volumePath(volume)), "", { flag: "a" });
+    return result;
+  });
+}
+
+/** Fills the new volumes, and turns off the copy from the task's own image where it would undo something. */
+export async function fillVolumes(fill: Fill, body: ContainerBody): Promise<void> {
   for (const [volume, fillers] of Map.groupBy(fill.fillers, (it) => it.volume)) {
-    const run = () => fillVolume({ ...fill, fillers }, volume, ownImage);
-    const done = (queues.get(volume) ?? Promise.resolve()).then(run, run);
-    queues.set(volume, done);
-    const repair = await done.finally(() => queues.get(volume) === done && queues.delete(volume));
-    if (repair) repairs.push(repair);
+    if (!(await inTurn(volume, () => fillVolume({ ...fill, fillers }, volume, body.Image))))
+      continue;
+    body.HostConfig.Mounts = body.HostConfig.Mounts.map((mount) =>
+      mount["Type"] === "volume" && mount["Source"] === volume
+        ? { ...mount, VolumeOptions: Object.assign({}, mount["VolumeOptions"], { NoCopy: true }) }
+        : mount,
+    );
   }
-  return async () => {
-    for (const repair of repairs) await repair();
-  };
 }
 
-async function attributesOf(path: string) {
+async function attributesOf(path: string): Promise<string> {
   const { uid, gid, mode } = await stat(path);
-  return { uid, gid, mode, text: `${uid}:${gid}:${mode}` };
+  return `${uid}:${gid}:${mode}`;
 }
 
-/** Returns a function that undoes the copy of attributes by the task's own container, if that must not count. */
-async function fillVolume(fill: Fill, volume: string, ownImage: string) {
-  const { docker, fillers } = fill;
-  const Options = await docker.createVolume({ Name: volume });
+/** Returns true if the volume must stay as it is. */
+async function fillVolume(fill: Fill, volume: string, ownImage: string): Promise<boolean> {
+  const { docker } = fill;
   const Mountpoint = await docker.volumePath(volume);
-  const path = dataPathOf({ Mountpoint, Options });
+  const text = await readFile(recordPathOf(Mountpoint), "utf8").catch(() => undefined);
+  if (text === undefined) return false;
+  const path = dataPathOf({ Mountpoint, Options: await docker.createVolume({ Name: volume }) });
   // The engine reports a directory that is missing.
   const isEmpty = async () => (await readdir(path ?? "").catch(() => undefined))?.length === 0;
-  if (path === undefined || !(await isEmpty())) return undefined;
-  const recordPath = join(dirname(Mountpoint), RECORD_FILE);
-  let record = recordSchema.safeParse(
-    parseJson(await readFile(recordPath, "utf8").catch(() => "")),
-  ).data;
+  if (path === undefined || !(await isEmpty())) return false;
+  let record = recordSchema.safeParse(parseJson(text)).data;
   if (!record) {
+    const fillers = fill.fillers.filter(({ isDirectory }) => !isDirectory);
     for (const filler of fillers) if (await isEmpty()) await copyFrom(fill, filler);
     const images = fillers.map(({ Image }) => imageReference(Image));
-    record = { images, attributes: (await attributesOf(path)).text };
-    await writeFile(recordPath, JSON.stringify(record));
+    record = { images, attributes: await attributesOf(path) };
+    await writeFile(recordPathOf(Mountpoint), JSON.stringify(record));
   }
-  const { uid, gid, mode, text } = await attributesOf(path);
   // A new image may bring another user, unless a task has chosen one.
-  if (text === record.attributes && !record.images.includes(ownImage)) return undefined;
-  return async () => {
-    await chown(path, uid, gid);
-    await chmod(path, mode);
-  };
+  return record.images.includes(ownImage) || record.attributes !== (await attributesOf(path));
 }
 
 async function copyFrom({ docker, ensureImage }: Fill, filler: VolumeFiller): Promise<void> {

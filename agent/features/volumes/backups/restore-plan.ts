@@ -25,6 +25,7 @@ import { findUndecided } from "../../../../core/inventory/undecided.ts";
 import { type SlotWithData, usersOfVolumes } from "../../../../core/operations/move-users.ts";
 import { matchesConstraints } from "../../../../core/placement/constraint.ts";
 import type { Draft } from "../../../../core/store/action.ts";
+import { keepsMarkers } from "../../../../core/store/levels.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { backedUpVolumes, type Replica, replicasWithData } from "../../../../core/backups/slots.ts";
 import { acceptCommand, lossText } from "../../../../core/volumes/loss.ts";
@@ -497,6 +498,10 @@ function planSlot(view: ClusterView, request: RestoreRequest, input: SlotInput):
       view.volume(volumeId({ nodeId: target.id, name }))?.stale?.reason === "incomplete";
     return stale || loss || isBegun ? [] : (directory?.id ?? []);
   });
+  if (directoryIds.length > 0 && !keepsMarkers(view, target.id))
+    throw refusal(
+      `${nodeName(target)} runs shoal 0.3.0, which cannot tell whether it has the slot's own disk: upgrade it, or restore with "shoal volume restore ${service.spec.Name} --slot ${key}"`,
+    );
   return {
     ...base,
     volumes,

@@ -738,9 +738,10 @@ test("a job runs again after the job whose result it works on", () => {
 });
 
 test("only a project's task is told about the images of its volume, and about external volumes", () => {
+  const networks = { default: { aliases: ["peers"] } };
   const services = {
-    app: { image: "ok:1", volumes: ["a:/site", "b:/old"], depends_on: ["init"] },
-    init: { image: "ok:2", volumes: ["a:/out"] },
+    app: { image: "ok:1", volumes: ["a:/site", "b:/old"], depends_on: ["init"], networks },
+    init: { image: "ok:2", volumes: ["a:/out"], networks },
   };
   const volumes = { a: {}, b: { external: true, name: "old" } };
   const assigned = (name: string) =>
@@ -753,7 +754,7 @@ test("only a project's task is told about the images of its volume, and about ex
   expect(assigned("s_app").externalVolumes).toBeUndefined();
   const { nodeId = "" } = assigned("s_app");
   s.apply([{ type: "remove", table: "volume", id: volumeId({ nodeId, name: "old" }) }]);
-  expect(assigned("s_app")).toMatchObject({ externalVolumes: ["old"], isOnlyReplica: true });
+  expect(assigned("s_app")).toMatchObject({ externalVolumes: ["old"], ownNames: ["app"] });
   addCopy(nodeId === "n1" ? "n2" : "n1", "s_a");
   expect(assigned("s_init").volumeFillers).toBeUndefined();
   deploy(services, { name: "t", volumes, isStackFile: true });
