@@ -1,6 +1,6 @@
 /** Plans the removal of a node: where its data and its stateful slots go, and what stays behind. See DESIGN.md. */
 import { anonymousDataProblem } from "../orchestrator/project-data.ts";
-import { currentUsers } from "../inventory/usage.ts";
+import { currentUsers, successorOf } from "../inventory/usage.ts";
 import { ClusterError } from "../errors.ts";
 import { REPORT_TEXTS } from "../frozen.ts";
 import type { NodeId, UnixMs } from "../ids.ts";
@@ -84,7 +84,7 @@ export function planRetirement(view: ClusterView, node: NodeObject, nowMs: UnixM
   }
   const anonymous = anonymousDataProblem(view.tasksByNode(node.id));
   if (anonymous !== undefined && node.status.state !== "down") plan.problems.push(anonymous);
-  plan.problems.push(...neededVolumes(view, node, groups));
+  plan.problems.push(...neededVolumes(view, node, groups), ...lastCopies(view, node));
   const moving = new Set(groups.flatMap(({ slots }) => slots.map(keyOf)));
   for (const task of view.tasksByNode(node.id)) {
     const service = view.service(task.serviceId);
@@ -241,6 +241,25 @@ function neededVolumes(view: ClusterView, node: NodeObject, groups: readonly Gro
         : `See shoal why ${serviceName}`;
       return `${serviceName}.${slot} still needs volume ${copy.name}, which would stay behind. ${fix}`;
     });
+  });
+}
+
+/** Describes the moved volumes whose new copy has been lost since, and that a user may want back. */
+function lastCopies(view: ClusterView, node: NodeObject): string[] {
+  if (node.status.state === "down") return [];
+  return view.volumesByNode(node.id).flatMap((copy) => {
+    if (copy.stale?.reason !== "moved" || copy.loss || successorOf(view, copy)) return [];
+    const lost = view
+      .volumesByName(copy.name)
+      .find(
+        (it) =>
+          it.loss &&
+          !it.stale &&
+          it.data?.id === copy.data?.id &&
+          currentUsers(view, it).some(({ hasLeft }) => !hasLeft),
+      );
+    if (!lost) return [];
+    return `volume ${copy.name} is lost on ${lost.hostname}, so its older copy on ${nameOf(node)} may be the last. See shoal alerts, or delete that copy with "shoal volume rm ${copy.name} --node ${nameOf(node)} --force"`;
   });
 }
 

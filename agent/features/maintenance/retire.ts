@@ -2,6 +2,7 @@
 import { once } from "node:events";
 import { ClusterError } from "../../../core/errors.ts";
 import { newId, type UnixMs } from "../../../core/ids.ts";
+import { successorOf } from "../../../core/inventory/usage.ts";
 import {
   availableAmong,
   demotionProblem,
@@ -335,6 +336,19 @@ function removal(run: Run, view: ClusterView, deps: RetireDeps): OperationUpdate
     fail("a user promoted or activated the node");
   const late = nextMove(run, view, deps);
   if (late) fail(`${slotNames(late.slots)} was placed on the node during its retirement`);
+  const { staying } = run.operation.details;
+  const last = view
+    .volumesByNode(node.id)
+    .find(
+      (it) =>
+        staying?.includes(it.name) === false &&
+        it.stale?.reason === "moved" &&
+        !successorOf(view, it),
+    );
+  if (last && node.status.state !== "down")
+    fail(
+      `the new copy of volume ${last.name} is no longer available: see "shoal volume ls ${last.name}"`,
+    );
   if (planEvacuation(view, node).images.length > 0) return {};
   return {
     state: "done",

@@ -1,4 +1,5 @@
 /** Warns if the tasks of a new or updated service would miss their data, or share it with a second writer. */
+import { waitsForHost } from "../../../core/placement/host-shutdown.ts";
 import { findContest } from "../../../core/placement/contest.ts";
 import { dataElsewhere } from "../../../core/placement/volume-obstacles.ts";
 import { matchesConstraints } from "../../../core/placement/constraint.ts";
@@ -113,7 +114,9 @@ function missedData(view: ClusterView, spec: ServiceSpec, replicas: number): str
       pinnedId === undefined &&
       isAway &&
       matchesConstraints(spec.TaskTemplate.Placement?.Constraints ?? [], holder);
-    const waits = isStateful(spec) && (pinnedId === best.nodeId || isAwaited);
+    const waits = isStateful(spec)
+      ? pinnedId === best.nodeId || isAwaited
+      : best.kind === "own" && holder?.status.state === "down" && waitsForHost(holder, task);
     const { hasDevice, directory } = view.volume(volumeId(best)) ?? {};
     const unless = hasDevice && !directory?.isLocal ? ", unless the nodes share its device" : "";
     const outcome = waits ? "stay pending" : `start without that data${unless}`;

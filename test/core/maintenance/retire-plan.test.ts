@@ -1,3 +1,4 @@
+import { volumeId } from "../../../core/objects/volume.ts";
 import { describe, expect, test } from "bun:test";
 import { PLANNERS } from "../../../core/leader/planners.ts";
 import {
@@ -6,7 +7,7 @@ import {
   slotNames,
 } from "../../../core/maintenance/retire-plan.ts";
 import type { Service } from "../../../core/objects/service.ts";
-import { putVolume } from "../../../core/operations/hand-over.ts";
+import { handOver, putVolume } from "../../../core/operations/hand-over.ts";
 import {
   aNode,
   aService,
@@ -138,6 +139,20 @@ describe("a retirement plan", () => {
       ["data"],
     );
     expect(plan().problems).toEqual([expect.stringContaining("would stop together")]);
+  });
+
+  test("refuses to leave the last copy of a volume that has been lost since its move", () => {
+    const { plan, cluster } = running([mounting("db", ["data"], { labels: STATEFUL })], ["data"]);
+    const target = cluster.view.node("n2") ?? expect.unreachable();
+    const move = { sourceId: "n1", target, names: ["data"], newId: "moved" };
+    const stopped = cluster.view
+      .tasks()
+      .map(({ id }) => ({ type: "remove", table: "task", id }) as const);
+    cluster.apply([...stopped, ...handOver(cluster.view, move)], START_MS);
+    expect(plan().problems).toEqual([]);
+    const id = volumeId({ nodeId: "n2", name: "data" });
+    cluster.apply([{ type: "update", table: "volume", id, set: { loss: "missing" } }], START_MS);
+    expect(plan().problems).toEqual([expect.stringContaining("may be the last")]);
   });
 
   test("warns about stateless tasks that fit nowhere else", () => {

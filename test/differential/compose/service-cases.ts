@@ -310,16 +310,15 @@ const LIFECYCLE: ComposeCase[] = [
   {
     name: "a health check that uses the service's own name",
     isShort: true,
-    services: app({ healthcheck: { test: "wget -qO /dev/null -T 2 app", interval: "1s" } }),
+    services: app({ healthcheck: { test: "timeout 2 wget -qO /dev/null app", interval: "1s" } }),
     probe: reaches("app"),
   },
   {
     name: "files outside volumes",
-    services: app({}),
-    write: { app: "mkdir -p /m && echo 1 > /m/row" },
+    services: app({ command: thenServe("mkdir -p /m; echo start >> /m/starts") }),
     differs: {
       reason: "As in Swarm, a task is never started again, but replaced.",
-      lines: /\/m/,
+      lines: /\/m\/starts/,
       announced: /files outside volumes/,
     },
   },

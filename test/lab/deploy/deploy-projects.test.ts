@@ -87,7 +87,7 @@ describeLab("Compose projects of real programs", LAB, (made) => {
   test("an update that breaks another service's health check is rolled back", async () => {
     const write = (page: string) => {
       const command = ["sh", "-c", `mkdir /w; touch /w/${page}; exec httpd -f -h /w`];
-      const healthcheck = { test: "wget -qO- -T 2 db/ok", interval: "5s", retries: 4 };
+      const healthcheck = { test: "timeout 2 wget -qO- db/ok", interval: "5s", retries: 4 };
       const base = { image: "lab:latest", init: true };
       const services = {
         db: { ...base, command },

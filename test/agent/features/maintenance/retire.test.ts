@@ -218,24 +218,31 @@ test.each([
   expect(specOf("node2")).toMatchObject({ Role: role, Availability: "active" });
 });
 
-test("a retirement fails instead of leaving a volume behind that its plan did not list", async () => {
-  const putLeft = (name: string) =>
-    cluster.ports.put("volume", {
-      id: volumeId({ nodeId: "node2", name }),
-      version: 1,
-      createdAtMs: 0,
-      updatedAtMs: 0,
-      nodeId: "node2",
-      hostname: "node2",
-      name,
-      users: [{ serviceName: "web", slot: 1, hasLeft: true }],
-    });
-  putLeft("listed");
-  await update("node2", { role: "manager", spec: { ...specOf("node2"), Role: "manager" } });
-  const retirement = await retire("node2");
-  await retirement.shows("Demoting");
-  putLeft("later");
-  await update("node2", { role: "worker" });
-  expect((await retirement.end()).message).toStartWith("volume later would now stay behind");
-  expect(specOf("node2").Availability).toBe("active");
-});
+test.each([
+  [{}, "volume later would now stay behind"],
+  [{ stale: { reason: "moved", movedTo: "node3" } } as const, "the new copy of volume later is no"],
+])(
+  "a retirement does not leave a volume with %j that its plan did not list",
+  async (fields, text) => {
+    const putLeft = (name: string) =>
+      cluster.ports.put("volume", {
+        id: volumeId({ nodeId: "node2", name }),
+        version: 1,
+        createdAtMs: 0,
+        updatedAtMs: 0,
+        nodeId: "node2",
+        hostname: "node2",
+        name,
+        users: [{ serviceName: "web", slot: 1, hasLeft: true }],
+        ...fields,
+      });
+    putLeft("listed");
+    await update("node2", { role: "manager", spec: { ...specOf("node2"), Role: "manager" } });
+    const retirement = await retire("node2");
+    await retirement.shows("Demoting");
+    putLeft("later");
+    await update("node2", { role: "worker" });
+    expect((await retirement.end()).message).toStartWith(text);
+    expect(specOf("node2").Availability).toBe("active");
+  },
+);
