@@ -6,8 +6,14 @@
  * list of slots is stored: a slot is a canary if its newest task is newer than the converged version.
  */
 import { STACK_LABEL } from "../objects/stack.ts";
+import { writtenDataOf } from "../objects/local-data.ts";
 import { bundlesOf } from "../objects/project-files.ts";
-import { convergedVersionOf, replicasOf, type Service } from "../objects/service.ts";
+import {
+  convergedVersionOf,
+  replicasOf,
+  type Service,
+  type ServiceSpec,
+} from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
 import type { Task } from "../objects/task.ts";
 import { shouldRun, type Slot } from "../placement/slot.ts";
@@ -52,6 +58,16 @@ export function canaryProblem(view: ClusterView, service: Service): string | und
     return "it changes the constraints of a global service";
   }
   return rollbackObstacle(view, service, stable);
+}
+
+/** Returns why a service that keeps its canary cannot get this spec: its slots would change between two volumes. */
+export function scaleDownProblem(service: Service, spec: ServiceSpec): string | undefined {
+  const stable = stableServiceOf(service)?.spec;
+  if (!stable || (replicasOf(spec) ?? 0) >= (replicasOf(service.spec) ?? 0)) return undefined;
+  const [before, after] = [new Set(writtenDataOf(stable)), new Set(writtenDataOf(service.spec))];
+  return before.symmetricDifference(after).size > 0
+    ? "its canary writes to other volumes than its old tasks, and would pass to another replica"
+    : undefined;
 }
 
 /** Reports whether the task runs a newer version than the stable slots. */

@@ -2,7 +2,7 @@
 import { targetKey } from "../../../core/ingress/ports.ts";
 import { assert } from "../../../core/assert.ts";
 import { backedUpVolumes } from "../../../core/backups/slots.ts";
-import { ClusterError } from "../../../core/errors.ts";
+import { ClusterError, refusal } from "../../../core/errors.ts";
 import type { UnixMs } from "../../../core/ids.ts";
 import {
   isJob,
@@ -10,6 +10,7 @@ import {
   type Service,
   type ServiceSpec,
 } from "../../../core/objects/service.ts";
+import { writtenDataOf } from "../../../core/objects/local-data.ts";
 import { STACK_LABEL, type Stack } from "../../../core/objects/stack.ts";
 import { isStateful } from "../../../core/objects/stateful.ts";
 import { isCanarySlot, stableServiceOf } from "../../../core/orchestrator/canary.ts";
@@ -70,7 +71,8 @@ export function describeCanary(draft: Draft, { id, spec }: Service): string | un
     warn(
       "a route has one port for all tasks, and one protocol, so the canary gets no requests on a new one until half of the tasks serve it",
     );
-  const [mounted, former] = [service, stable].map((it) => backedUpVolumes(it, total));
+  const first = isStateful(service.spec) ? total : 1;
+  const [mounted, former] = [service, stable].map((it) => backedUpVolumes(it, first));
   const dropped = former?.filter((name) => !mounted?.includes(name)) ?? [];
   if (dropped.length > 0)
     warn(`the canary starts without the data of ${dropped.join(", ")}, which the old tasks keep`);
@@ -119,7 +121,7 @@ export function planExistingCanary(draft: Draft, service: Service): void {
  * in full before the promotion.
  * @throws {ClusterError} with code `failed-precondition` if the cluster does not support canaries yet.
  */
-export function finishCanaryPlan(draft: Draft): void {
+export function finishCanaryPlan(draft: Draft, before: ClusterView): void {
   const { canaryTasks } = draft.deployment;
   if (canaryTasks === undefined) return;
   const { view } = draft.scratch;
@@ -133,6 +135,7 @@ export function finishCanaryPlan(draft: Draft): void {
     draft.warnings.push("no service gets a canary, so this deployment does not wait for promotion");
     return;
   }
+  refuseMixedWriters(servicesOf(view, draft.stack), servicesOf(before, draft.stack));
   for (const { name, action } of changes) {
     const warn = (text: string) => draft.warnings.push(`service ${name}: ${text}`);
     const spec = view.serviceByName(name)?.spec;
@@ -141,6 +144,40 @@ export function finishCanaryPlan(draft: Draft): void {
       warn("a job has no canary, so old tasks must work with the results of its new version");
     } else if (action === "create") warn("a new service has no canary, so all its tasks start now");
   }
+}
+
+/** Returns the services that write to each volume or directory. */
+function writersOf(services: readonly Service[]): Map<string, Set<string>> {
+  const writers = new Map<string, Set<string>>();
+  for (const service of services) {
+    const { spec } = service;
+    const slots = Array.from({ length: replicasOf(spec) ?? 1 }, (_, index) => index + 1);
+    const ofSlots = slots.flatMap((slot) => backedUpVolumes(service, slot));
+    for (const name of [...writtenDataOf(spec).filter((it) => !it.includes("{{")), ...ofSlots])
+      writers.getOrInsert(name, new Set()).add(spec.Name);
+  }
+  return writers;
+}
+
+/** Old tasks keep writing to data that the new revision gives to another service, although neither shares it. */
+function refuseMixedWriters(services: readonly Service[], former: readonly Service[]): void {
+  const stable = services.flatMap((it) => {
+    const { spec } = stableServiceOf(it) ?? {};
+    return spec ? { ...it, spec: { ...spec, Mode: it.spec.Mode } } : [];
+  });
+  const next = writersOf(services);
+  const old = writersOf(former.map((it) => stableServiceOf(it) ?? it));
+  for (const [data, names] of writersOf(stable))
+    for (const name of names) {
+      const takers = next.get(data) ?? new Set();
+      const taker = takers.has(name)
+        ? undefined
+        : [...takers].find((it) => !old.get(data)?.has(it));
+      if (taker !== undefined)
+        throw refusal(
+          `Cannot limit the update to a canary: the old tasks of ${name} would write to ${data} beside service ${taker}; deploy that change without --canary first`,
+        );
+    }
 }
 
 /**
@@ -155,19 +192,19 @@ export function planPromotion(
 ): { actions: StoreAction[]; revision: number; services: { name: string; effect: string }[] } {
   const current = revisions.at(-1);
   assert(current !== undefined, `Stack ${stack} has no revision`);
-  const refusal = (text: string) =>
+  const rejection = (text: string) =>
     new ClusterError("failed-precondition", `Cannot promote stack ${stack}: ${text}`);
   const canaries = servicesOf(view, stack).filter(({ canary }) => canary);
   const paused = canaries.find(({ updateStatus }) => updateStatus?.state === "paused");
   const failure =
     current.failure?.message ?? (paused && `${paused.spec.Name}: ${paused.updateStatus?.message}`);
   if (failure !== undefined) {
-    throw refusal(
+    throw rejection(
       `revision ${current.number} has failed (${failure}). Deploy again, or run "shoal stack rollback ${stack}"`,
     );
   }
   if (canaries.length === 0 && current.repeats !== undefined) {
-    throw refusal(`it has no canary, because it was rolled back to revision ${current.repeats}`);
+    throw rejection(`it has no canary, because it was rolled back to revision ${current.repeats}`);
   }
   const actions: StoreAction[] = canaries.map((service) => promoteAction(service, nowMs));
   if (actions.length > 0 && current.supervision) {

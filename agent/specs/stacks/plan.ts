@@ -103,7 +103,7 @@ export function planStack(
   followRenames(draft, view);
   validateStackRoutes(draft.scratch.view, draft.stack);
   warnings.push(...splitVolumeWarnings(draft.scratch.view, draft.stack));
-  finishCanaryPlan(draft);
+  finishCanaryPlan(draft, view);
   checkManualRollback(draft, view);
   listUnusedNetworks(draft, existingStack?.revisions.at(-1)?.model);
   const revision = planRevision(draft, view, existingStack);

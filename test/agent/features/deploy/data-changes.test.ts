@@ -47,6 +47,7 @@ type Options = {
   isStackFile?: true;
   imagePaths?: string[];
   isUnreadable?: true;
+  canaryTasks?: number;
 };
 
 function deploy(services: object, options: Options = {}): string {
@@ -60,6 +61,7 @@ function deploy(services: object, options: Options = {}): string {
     files,
     model,
     prune: true,
+    ...(options.canaryTasks && { canaryTasks: options.canaryTasks }),
     authOf: () => undefined,
     data: { secrets: new Map(), configs: new Map() },
     images: new Map(),
@@ -760,3 +762,36 @@ test("only a project's task is told about the images of its volume, and about ex
   deploy(services, { name: "t", volumes, isStackFile: true });
   expect(assigned("t_init")).toEqual(tasksOf("t_init")[0] ?? expect.unreachable());
 });
+
+const PER_SLOT = {
+  a: { name: "old-{{.Task.Slot}}" },
+  b: { name: "new-{{.Task.Slot}}" },
+  c: { name: "old-1" },
+};
+const members = (volume: string, image = "ok:1", replicas = 2) =>
+  db(`${volume}:/data`, { replicas, labels: { "shoal.stateful": "true" } }, image);
+
+test("a canary on other volumes is not passed on by scaling down", () => {
+  const options = { volumes: PER_SLOT, canaryTasks: 1 };
+  deploy({ db: members("a") }, { volumes: PER_SLOT });
+  deploy({ db: members("a", "ok:2", 3) }, options);
+  deploy({ db: members("a", "ok:2") }, options);
+  deploy({ db: members("b", "ok:2") }, options);
+  expect(() => deploy({ db: members("b", "ok:2", 1) }, options)).toThrow("Cannot scale down s_db");
+  deploy({ db: members("b", "ok:2", 1) }, { volumes: PER_SLOT });
+  expect(tasksOf()).toHaveLength(1);
+});
+
+test.each(["a", "c"])(
+  "a canary does not give the old tasks' volume %s to another service",
+  (volume) => {
+    const options = { volumes: PER_SLOT, canaryTasks: 1 };
+    deploy({ db: members("a") }, { volumes: PER_SLOT });
+    const heir = members(volume, "ok:3", 1);
+    expect(() => deploy({ db: members("b"), heir }, options)).toThrow(
+      "would write to old-1 beside service s_heir",
+    );
+    deploy({ db: members("a", "ok:2"), heir }, options);
+    expect(s.live("s_db").canary).toBeDefined();
+  },
+);
