@@ -23,6 +23,7 @@ import { nodeLevel, VOLUMES_LEVEL } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { plural } from "../text.ts";
 import type { RaftStatus } from "../threads/protocol.ts";
+import { acceptCommand } from "../volumes/loss.ts";
 import { placeTogether, type ServiceSlot } from "./place-together.ts";
 
 /** Slots that move together with their volumes. A stateful slot may have no volumes. */
@@ -244,7 +245,7 @@ function neededVolumes(view: ClusterView, node: NodeObject, groups: readonly Gro
   });
 }
 
-/** Describes the moved volumes whose new copy has been lost since, and that a user may want back. */
+/** Describes the moved volumes whose new copy is lost or on a node that is gone. A user may want the old one back. */
 function lastCopies(view: ClusterView, node: NodeObject): string[] {
   if (node.status.state === "down") return [];
   return view.volumesByNode(node.id).flatMap((copy) => {
@@ -253,13 +254,13 @@ function lastCopies(view: ClusterView, node: NodeObject): string[] {
       .volumesByName(copy.name)
       .find(
         (it) =>
-          it.loss &&
+          (it.loss || (view.node(it.nodeId)?.status.state ?? "down") === "down") &&
           !it.stale &&
           it.data?.id === copy.data?.id &&
           currentUsers(view, it).some(({ hasLeft }) => !hasLeft),
       );
     if (!lost) return [];
-    return `volume ${copy.name} is lost on ${lost.hostname}, so its older copy on ${nameOf(node)} may be the last. See shoal alerts, or delete that copy with "shoal volume rm ${copy.name} --node ${nameOf(node)} --force"`;
+    return `volume ${copy.name} is ${lost.loss ? "lost" : "out of reach"} on ${lost.hostname}, so its older copy on ${nameOf(node)} may be the last. Bring the newer one back, use the older one with "${acceptCommand(copy)}", or delete it with "shoal volume rm ${copy.name} --node ${nameOf(node)} --force"`;
   });
 }
 

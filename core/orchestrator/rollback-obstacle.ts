@@ -10,6 +10,7 @@ import { isOutdated, isSameVersion } from "../placement/task-dirty.ts";
 import { claimsOf, referencesOf } from "../store/claims.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
+import { writtenBySlots } from "../volumes/task-volumes.ts";
 import { addedDataMounts } from "../volumes/unmounted.ts";
 
 /** Returns the reason why a failed update cannot be rolled back automatically, if there is one. */
@@ -27,6 +28,13 @@ function dataObstacle(view: ClusterView, service: Service, spec: ServiceSpec): s
   if (!hasDataIdentity(view)) return undefined;
   if (addedDataMounts(service.spec, spec).length > 0)
     return "the previous spec lacks a new volume, into which the data may have moved";
+  const given = writtenBySlots({ ...service, spec }).difference(writtenBySlots(service));
+  for (const other of given.size > 0 ? view.services() : []) {
+    if (other.id === service.id || other.specVersion < service.specVersion) continue;
+    const before = writtenBySlots({ ...other, spec: other.previousSpec ?? service.spec });
+    const [name] = writtenBySlots(other).intersection(given).difference(before);
+    if (name !== undefined) return `service ${other.spec.Name} has taken over ${name}`;
+  }
   const kept = writtenDataOf(spec);
   const left = view
     .tasksByService(service.id)

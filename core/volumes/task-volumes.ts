@@ -5,9 +5,10 @@ import {
   localVolumeMounts,
   remoteVolumeMounts,
   type VolumeMount,
+  writtenDataOf,
 } from "../objects/local-data.ts";
 import type { NodeObject } from "../objects/node.ts";
-import { activeSpecsOf, isJob, type Service } from "../objects/service.ts";
+import { activeSpecsOf, isJob, replicasOf, type Service } from "../objects/service.ts";
 import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
 import { expandTemplate, type TemplateTask, taskTemplateContext } from "../objects/template.ts";
 import type { Volume, VolumeCopy, VolumeUser } from "../objects/volume.ts";
@@ -120,4 +121,18 @@ export function endingTasks(view: ClusterView): Task[] {
   );
   endingLists.set(all, { index: view.index, tasks });
   return tasks;
+}
+
+/** Returns the volumes and host directories that the service's replicas write to, with their slots filled in. */
+export function writtenBySlots(service: Pick<Service, "id" | "spec">): Set<string> {
+  const names = writtenDataOf(service.spec);
+  const count = names.some((it) => it.includes("{{")) ? (replicasOf(service.spec) ?? 1) : 0;
+  const ofSlots = Array.from({ length: count }, (_, index) =>
+    volumesOf(nextTaskOf(service, index + 1)),
+  )
+    .flat()
+    .flatMap(({ name, isWritable, subpath }) =>
+      isWritable ? [name, subpath].filter(Boolean).join("/") : [],
+    );
+  return new Set([...names.filter((it) => !it.includes("{{")), ...ofSlots]);
 }

@@ -16,6 +16,7 @@ import type { NodeObject, NodeSpec } from "../../../core/objects/node.ts";
 import { volumeLock } from "../../../core/objects/operation.ts";
 import { isSlotStopped, moveSlot } from "../../../core/objects/stateful.ts";
 import { isTaskDead, taskStateAtLeast } from "../../../core/objects/task.ts";
+import type { Volume } from "../../../core/objects/volume.ts";
 import { describeVolumes, newVolumeMove } from "../../../core/operations/move-request.ts";
 import { heldTasksOf } from "../../../core/orchestrator/held-tasks.ts";
 import { isServing, unavailabilityWait } from "../../../core/placement/availability.ts";
@@ -55,7 +56,8 @@ export type RetireDeps = {
 export async function retireNode(run: Run, deps: RetireDeps): Promise<void> {
   try {
     if (!run.operation.details.before) {
-      if (!run.operation.details.staying && run.read(hasDataIdentity))
+      const { staying: known, move } = run.operation.details;
+      if (!known && !move && run.read(hasDataIdentity))
         await run.commit((view, { details }) => {
           const staying = stayingVolumes(view, nodeOf(run, view));
           return { details: { ...details, staying: staying.map(({ name }) => name) } };
@@ -159,11 +161,14 @@ function nextMove(run: Run, view: ClusterView, deps: RetireDeps): RetireMove | u
   if (plan.problems.length > 0) fail(plan.problems.join("; "));
   // A failover or a deployment can take a slot away from its volume, whose move would then be skipped.
   const { staying } = run.operation.details;
-  const dropped = stayingVolumes(view, node)
-    .filter(
-      ({ name, stale, users }) => staying?.includes(name) === false && !stale && users.length > 0,
-    )
-    .map(({ name }) => name);
+  // A retirement that began before feature level 4 has no such list.
+  const isUnplanned = ({ name, users }: Volume) =>
+    staying
+      ? !staying.includes(name) && users.length > 0
+      : users.some((it) => it.hasLeft && !it.isAccepted);
+  const dropped = stayingVolumes(view, node).flatMap((it) =>
+    !it.stale && isUnplanned(it) ? it.name : [],
+  );
   if (dropped.length > 0)
     fail(
       `${describeVolumes(dropped)} would now stay behind on ${nameOf(node)}, which the plan did not say: see "shoal volume ls" and "shoal alerts"`,

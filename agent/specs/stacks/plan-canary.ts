@@ -10,7 +10,6 @@ import {
   type Service,
   type ServiceSpec,
 } from "../../../core/objects/service.ts";
-import { writtenDataOf } from "../../../core/objects/local-data.ts";
 import { STACK_LABEL, type Stack } from "../../../core/objects/stack.ts";
 import { isStateful } from "../../../core/objects/stateful.ts";
 import { isCanarySlot, stableServiceOf } from "../../../core/orchestrator/canary.ts";
@@ -26,6 +25,7 @@ import type { StoreAction } from "../../../core/store/action.ts";
 import { DEPLOYMENTS_LEVEL, requireLevel } from "../../../core/store/levels.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { plural } from "../../../core/text.ts";
+import { writtenBySlots } from "../../../core/volumes/task-volumes.ts";
 import type { ServiceUpdate } from "../validate/service-change.ts";
 import { addChange, type Draft, propose } from "./plan-draft.ts";
 
@@ -149,13 +149,9 @@ export function finishCanaryPlan(draft: Draft, before: ClusterView): void {
 /** Returns the services that write to each volume or directory. */
 function writersOf(services: readonly Service[]): Map<string, Set<string>> {
   const writers = new Map<string, Set<string>>();
-  for (const service of services) {
-    const { spec } = service;
-    const slots = Array.from({ length: replicasOf(spec) ?? 1 }, (_, index) => index + 1);
-    const ofSlots = slots.flatMap((slot) => backedUpVolumes(service, slot));
-    for (const name of [...writtenDataOf(spec).filter((it) => !it.includes("{{")), ...ofSlots])
-      writers.getOrInsert(name, new Set()).add(spec.Name);
-  }
+  for (const service of services)
+    for (const name of writtenBySlots(service))
+      writers.getOrInsert(name, new Set()).add(service.spec.Name);
   return writers;
 }
 

@@ -150,6 +150,9 @@ describe("a retirement plan", () => {
       .map(({ id }) => ({ type: "remove", table: "task", id }) as const);
     cluster.apply([...stopped, ...handOver(cluster.view, move)], START_MS);
     expect(plan().problems).toEqual([]);
+    setNodeState(cluster, "n2", "down", START_MS);
+    expect(plan().problems).toEqual([expect.stringContaining("out of reach")]);
+    setNodeState(cluster, "n2", "ready", START_MS);
     const id = volumeId({ nodeId: "n2", name: "data" });
     cluster.apply([{ type: "update", table: "volume", id, set: { loss: "missing" } }], START_MS);
     expect(plan().problems).toEqual([expect.stringContaining("may be the last")]);

@@ -98,7 +98,7 @@ describeLab("Compose projects of real programs", LAB, (made) => {
     write("ok");
     await deploy("checked");
     write("other");
-    await expect(deploy("checked")).rejects.toThrow();
+    expect(await deploy("checked").catch(reasonOf)).toContain("exit code 1");
     expect(await shoal("checked", "stack", "show", "checked")).toMatch(/checked_app.*health check/);
     await shoal("checked", "stack", "rm", "checked");
   });

@@ -795,3 +795,12 @@ test.each(["a", "c"])(
     expect(s.live("s_db").canary).toBeDefined();
   },
 );
+
+test("a service does not roll back by itself to a volume that another has taken over", () => {
+  const options = { volumes: PER_SLOT, isStackFile: true } as const;
+  const rolling = (volume: string, image: string) =>
+    db(`${volume}:/data`, { update_config: { failure_action: "rollback" } }, image);
+  deploy({ db: rolling("a", "ok:1") }, options);
+  deploy({ db: rolling("b", "missing"), heir: members("a", "ok:3", 1) }, options);
+  expect(s.live("s_db").updateStatus?.message).toContain("service s_heir has taken over old-1");
+});

@@ -1,5 +1,5 @@
 /** Retires nodes through the API, with the real driver, image repair and image stores. */
-import { volumeId } from "../../../../core/objects/volume.ts";
+import { type Volume, volumeId } from "../../../../core/objects/volume.ts";
 import { afterEach, beforeEach, expect, test } from "bun:test";
 import { createApp } from "../../../../agent/api/app.ts";
 import type { RetireResponse } from "../../../../agent/api/routes/maintenance/maintenance.ts";
@@ -81,6 +81,19 @@ const update = (id: string, set: Partial<NodeObject>) =>
 const setState = (id: string, state: NodeObject["status"]["state"]) =>
   update(id, { status: { state, message: "", addr: "" } });
 const specOf = (id: string) => cluster.rows.node(id)?.spec ?? expect.unreachable();
+
+const putLeft = (name: string, fields: Partial<Volume> = {}) =>
+  cluster.ports.put("volume", {
+    id: volumeId({ nodeId: "node2", name }),
+    version: 1,
+    createdAtMs: 0,
+    updatedAtMs: 0,
+    nodeId: "node2",
+    hostname: "node2",
+    name,
+    users: [{ serviceName: "web", slot: 1, hasLeft: true }],
+    ...fields,
+  });
 
 /** Stores an image whose only recorded copies are on these nodes. */
 async function storeOn(...copies: string[]) {
@@ -224,25 +237,30 @@ test.each([
 ])(
   "a retirement does not leave a volume with %j that its plan did not list",
   async (fields, text) => {
-    const putLeft = (name: string) =>
-      cluster.ports.put("volume", {
-        id: volumeId({ nodeId: "node2", name }),
-        version: 1,
-        createdAtMs: 0,
-        updatedAtMs: 0,
-        nodeId: "node2",
-        hostname: "node2",
-        name,
-        users: [{ serviceName: "web", slot: 1, hasLeft: true }],
-        ...fields,
-      });
-    putLeft("listed");
+    putLeft("listed", fields);
     await update("node2", { role: "manager", spec: { ...specOf("node2"), Role: "manager" } });
     const retirement = await retire("node2");
     await retirement.shows("Demoting");
-    putLeft("later");
+    putLeft("later", fields);
     await update("node2", { role: "worker" });
     expect((await retirement.end()).message).toStartWith(text);
     expect(specOf("node2").Availability).toBe("active");
   },
 );
+
+test("a retirement that 0.3.0 has begun does not leave data that a slot has left meanwhile", async () => {
+  await update("node2", { role: "manager", spec: { ...specOf("node2"), Role: "manager" } });
+  const retirement = await retire("node2");
+  await retirement.shows("Demoting");
+  const details = {
+    kind: "retire",
+    nodeId: "node2",
+    before: { Availability: "active", Role: "manager" },
+  } as const;
+  await cluster.ports.propose([
+    { type: "update", table: "operation", id: retirement.id, set: { details } },
+  ]);
+  putLeft("later");
+  await update("node2", { role: "worker" });
+  expect((await retirement.end()).message).toStartWith("volume later would now stay behind");
+});
