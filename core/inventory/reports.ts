@@ -149,6 +149,8 @@ function isMissed(
     .flatMap(({ id, stale, users }) => (id === record.id || stale ? [] : users));
   const current = new Set(currentUsers(view, record).map(userKey));
   const isDeleted = !record.loss && (deleted?.includes(record.name) ?? true);
+  // Its disk may return, and a restore has left no marker on the partial files.
+  if (record.stale?.restore && !isDeleted) return true;
   return record.users.some((user) => {
     const entries = elsewhere.filter((it) => user.slot > 0 && userKey(it) === userKey(user));
     // The record of a copy that was left keeps up the alert, and keeps the slot away if the disk returns.

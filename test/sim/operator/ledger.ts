@@ -17,6 +17,8 @@ type Line = {
   tip: Token;
   host: Host;
   writer: Container;
+  /** The host to which a move has last brought the data. */
+  movedTo?: Host | undefined;
   /** When the slot began to write to its present copy. */
   arrivedAtMs: number;
   /** The time to which a fault has taken the slot's disk back. */
@@ -125,6 +127,7 @@ export function createLedger(sim: Sim) {
             host,
             writer: container,
             arrivedAtMs,
+            movedTo: undefined,
           }),
         );
         const isSteady = disk.streak && nowMs - disk.streak.lastMs <= 1_000;
@@ -227,7 +230,8 @@ export function createLedger(sim: Sim) {
       const wasChosen = isRecord || chosen.has(`${host.id}/${name}`);
       forget(
         (line) =>
-          line.name === name && (wasChosen || line.host === host || contains(content, line.tip)),
+          line.name === name &&
+          (wasChosen || line.host === host || line.movedTo === host || contains(content, line.tip)),
       );
       for (const line of lines.values()) if (line.name === name) line.switchedAtMs = undefined;
     },
@@ -245,7 +249,10 @@ export function createLedger(sim: Sim) {
     /** A move takes a decision along. */
     moved(from: Host, to: Host, name: string): void {
       const decisions = chosen.get(`${from.id}/${name}`);
-      if (decisions) chosen.set(`${to.id}/${name}`, decisions);
+      const open = chosen.get(`${to.id}/${name}`);
+      if (decisions) chosen.set(`${to.id}/${name}`, open?.intersection(decisions) ?? decisions);
+      for (const line of lines.values())
+        if (line.name === name && (line.movedTo ?? line.host) === from) line.movedTo = to;
     },
     /** The slots that have been writing for a while. */
     steadyLines: () =>

@@ -36,9 +36,12 @@ test.each([
   expect(simulateOperator({ seed, isBasic: true }).violations).toEqual([]);
 });
 
-test.each([100151, 100927, 200260, 202232])("seed %d, which has found a fault, passes", (seed) => {
-  expect(simulateOperator({ seed }).violations).toEqual([]);
-});
+test.each([100151, 100927, 200260, 202232, 405053, 408554, 408963])(
+  "seed %d, which has found a fault, passes",
+  (seed) => {
+    expect(simulateOperator({ seed }).violations).toEqual([]);
+  },
+);
 
 test(
   "no seed loses data silently when the cluster goes back to an earlier state",
