@@ -42,13 +42,11 @@ function indexUsers(services: readonly Service[]): Map<string, User[]> {
         replicasOf(spec) !== 0 &&
         whole.some((it) => it.name === Source)
       )
-        index
-          .getOrInsert(Source, [])
-          .push({
-            service,
-            target,
-            isDirectory: PROJECT_PATH_LABEL in (VolumeOptions?.Labels ?? {}),
-          });
+        index.getOrInsert(Source, []).push({
+          service,
+          target,
+          isDirectory: PROJECT_PATH_LABEL in (VolumeOptions?.Labels ?? {}),
+        });
   };
   for (const name of [...byName.keys()].sort()) visit(byName.get(name));
   return index;

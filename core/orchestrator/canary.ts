@@ -63,10 +63,12 @@ export function canaryProblem(view: ClusterView, service: Service): string | und
 /** Returns why a service that keeps its canary cannot get this spec: its slots would change between two volumes. */
 export function scaleDownProblem(service: Service, spec: ServiceSpec): string | undefined {
   const stable = stableServiceOf(service)?.spec;
-  if (!stable || (replicasOf(spec) ?? 0) >= (replicasOf(service.spec) ?? 0)) return undefined;
+  // Any other service loses its old tasks first.
+  if (!stable || !isStateful(spec)) return undefined;
+  if ((replicasOf(spec) ?? 0) >= (replicasOf(service.spec) ?? 0)) return undefined;
   const [before, after] = [new Set(writtenDataOf(stable)), new Set(writtenDataOf(service.spec))];
   return before.symmetricDifference(after).size > 0
-    ? "its canary writes to other volumes than its old tasks, and would pass to another replica"
+    ? "its canary writes to other volumes than its old tasks, and could pass to another slot"
     : undefined;
 }
 

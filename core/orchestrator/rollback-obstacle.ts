@@ -30,10 +30,10 @@ function dataObstacle(view: ClusterView, service: Service, spec: ServiceSpec): s
     return "the previous spec lacks a new volume, into which the data may have moved";
   const given = writtenBySlots({ ...service, spec }).difference(writtenBySlots(service));
   for (const other of given.size > 0 ? view.services() : []) {
-    if (other.id === service.id || other.specVersion < service.specVersion) continue;
-    const before = writtenBySlots({ ...other, spec: other.previousSpec ?? service.spec });
-    const [name] = writtenBySlots(other).intersection(given).difference(before);
-    if (name !== undefined) return `service ${other.spec.Name} has taken over ${name}`;
+    if (other.id === service.id || !(isStateful(other.spec) || isStateful(spec))) continue;
+    const [name] = writtenBySlots(other).intersection(given);
+    if (name !== undefined)
+      return `service ${other.spec.Name} writes to ${name}, to which the previous spec would return`;
   }
   const kept = writtenDataOf(spec);
   const left = view

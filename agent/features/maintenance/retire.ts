@@ -165,7 +165,7 @@ function nextMove(run: Run, view: ClusterView, deps: RetireDeps): RetireMove | u
   const isUnplanned = ({ name, users }: Volume) =>
     staying
       ? !staying.includes(name) && users.length > 0
-      : users.some((it) => it.hasLeft && !it.isAccepted);
+      : hasDataIdentity(view) && users.some((it) => it.hasLeft && !it.isAccepted);
   const dropped = stayingVolumes(view, node).flatMap((it) =>
     !it.stale && isUnplanned(it) ? it.name : [],
   );

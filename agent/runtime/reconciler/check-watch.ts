@@ -18,8 +18,8 @@ const ATTEMPTS_MAX = 300;
 const TIMEOUT_DEFAULT_MS = 30_000;
 /** Allows for the polls, and for the time that the engine takes to start a command. */
 const SLACK_MS = 1_000;
-/** The engine cannot stop a command, so a check that hangs holds back the next. */
-const HUNG_WAIT = { periodMs: RETRY_MS, timeoutMs: ATTEMPTS_MAX * RETRY_MS };
+/** The engine cannot stop a command, so a check that hangs delays the next. */
+const HUNG_WAIT = { periodMs: RETRY_MS, timeoutMs: 60_000 };
 
 /** Resolves to true if the container's health check passes. */
 export type RunCheck = (containerId: string) => Promise<boolean>;

@@ -14,9 +14,9 @@ import { dataPathOf } from "../../platform/engine/volume-markers.ts";
 import { type ContainerBody, imageReference } from "./container-spec.ts";
 import type { Docker } from "./docker.ts";
 
-/** Beside the volume's directory: the images that were copied, and the attributes that they left. Empty until then. */
+/** Beside the volume's directory: the copies that brought no files, and the attributes they left. Empty at first. */
 const RECORD_FILE = "shoal-filled.json";
-const recordSchema = z.object({ images: z.array(z.string()), attributes: z.string() });
+const recordSchema = z.object({ copies: z.array(z.string()), attributes: z.string() });
 
 export type Fill = {
   docker: Pick<
@@ -55,8 +55,9 @@ export function createUnfilled<T>(
 /** Fills the new volumes, and turns off the copy from the task's own image where it would undo something. */
 export async function fillVolumes(fill: Fill, body: ContainerBody): Promise<void> {
   for (const [volume, fillers] of Map.groupBy(fill.fillers, (it) => it.volume)) {
-    if (!(await inTurn(volume, () => fillVolume({ ...fill, fillers }, volume, body.Image))))
-      continue;
+    const own = body.HostConfig.Mounts.find((mount) => mount["Source"] === volume);
+    const ownCopy = `${body.Image} ${String(own?.["Target"])}`;
+    if (!(await inTurn(volume, () => fillVolume({ ...fill, fillers }, volume, ownCopy)))) continue;
     body.HostConfig.Mounts = body.HostConfig.Mounts.map((mount) =>
       mount["Type"] === "volume" && mount["Source"] === volume
         ? { ...mount, VolumeOptions: Object.assign({}, mount["VolumeOptions"], { NoCopy: true }) }
@@ -71,7 +72,7 @@ async function attributesOf(path: string): Promise<string> {
 }
 
 /** Returns true if the volume must stay as it is. */
-async function fillVolume(fill: Fill, volume: string, ownImage: string): Promise<boolean> {
+async function fillVolume(fill: Fill, volume: string, ownCopy: string): Promise<boolean> {
   const { docker } = fill;
   const Mountpoint = await docker.volumePath(volume);
   const text = await readFile(recordPathOf(Mountpoint), "utf8").catch(() => undefined);
@@ -84,12 +85,14 @@ async function fillVolume(fill: Fill, volume: string, ownImage: string): Promise
   if (!record) {
     const fillers = fill.fillers.filter(({ isDirectory }) => !isDirectory);
     for (const filler of fillers) if (await isEmpty()) await copyFrom(fill, filler);
-    const images = fillers.map(({ Image }) => imageReference(Image));
-    record = { images, attributes: await attributesOf(path) };
+    const copies = (await isEmpty())
+      ? fillers.map((it) => `${imageReference(it.Image)} ${it.target}`)
+      : [];
+    record = { copies, attributes: await attributesOf(path) };
     await writeFile(recordPathOf(Mountpoint), JSON.stringify(record));
   }
   // A new image may bring another user, unless a task has chosen one.
-  return record.images.includes(ownImage) || record.attributes !== (await attributesOf(path));
+  return record.copies.includes(ownCopy) || record.attributes !== (await attributesOf(path));
 }
 
 async function copyFrom({ docker, ensureImage }: Fill, filler: VolumeFiller): Promise<void> {

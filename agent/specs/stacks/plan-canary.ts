@@ -171,7 +171,7 @@ function refuseMixedWriters(services: readonly Service[], former: readonly Servi
         : [...takers].find((it) => !old.get(data)?.has(it));
       if (taker !== undefined)
         throw refusal(
-          `Cannot limit the update to a canary: the old tasks of ${name} would write to ${data} beside service ${taker}; deploy that change without --canary first`,
+          `Cannot limit the update to a canary: the old tasks of ${name} could write to ${data} beside service ${taker}; deploy that change without --canary first`,
         );
     }
 }

@@ -789,7 +789,7 @@ test.each(["a", "c"])(
     deploy({ db: members("a") }, { volumes: PER_SLOT });
     const heir = members(volume, "ok:3", 1);
     expect(() => deploy({ db: members("b"), heir }, options)).toThrow(
-      "would write to old-1 beside service s_heir",
+      "could write to old-1 beside service s_heir",
     );
     deploy({ db: members("a", "ok:2"), heir }, options);
     expect(s.live("s_db").canary).toBeDefined();
@@ -802,5 +802,5 @@ test("a service does not roll back by itself to a volume that another has taken 
     db(`${volume}:/data`, { update_config: { failure_action: "rollback" } }, image);
   deploy({ db: rolling("a", "ok:1") }, options);
   deploy({ db: rolling("b", "missing"), heir: members("a", "ok:3", 1) }, options);
-  expect(s.live("s_db").updateStatus?.message).toContain("service s_heir has taken over old-1");
+  expect(s.live("s_db").updateStatus?.message).toContain("service s_heir writes to old-1");
 });
