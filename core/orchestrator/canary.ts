@@ -57,6 +57,8 @@ export function canaryProblem(view: ClusterView, service: Service): string | und
   if (spec.Mode.Global && !isSameSpec(constraints[0], constraints[1])) {
     return "it changes the constraints of a global service";
   }
+  if (spec.Mode.Global && writtenDataOf(stable).some((it) => !writtenDataOf(spec).includes(it)))
+    return "it changes the volumes of a global service, whose canary passes between nodes";
   return rollbackObstacle(view, service, stable);
 }
 

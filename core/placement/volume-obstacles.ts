@@ -3,7 +3,12 @@ import { STACK_LABEL } from "../objects/stack.ts";
 import { hasStarted } from "../objects/task.ts";
 import { statefulUserOf } from "./heritage.ts";
 import type { NodeId } from "../ids.ts";
-import { dataBindPaths, localVolumeMounts, remoteVolumeMounts } from "../objects/local-data.ts";
+import {
+  dataBindPaths,
+  localVolumeMounts,
+  remoteVolumeMounts,
+  type VolumeMount,
+} from "../objects/local-data.ts";
 import type { NodeObject } from "../objects/node.ts";
 import type { Operation } from "../objects/operation.ts";
 import { completionsOf, replicasOf, type Service } from "../objects/service.ts";
@@ -98,6 +103,7 @@ export function volumeObstacles(
       if (damaged) return { ...describeDamage(damaged), isTemporary: true };
       const obstacle =
         (volume && recordObstacle(volume, isWritable)) ??
+        (volume && isWritable ? canaryObstacle(view, task, volume) : undefined) ??
         (isWritable ? predecessorObstacle(view, task, copy) : undefined);
       if (obstacle) return obstacle;
     }
@@ -330,4 +336,29 @@ function predecessorObstacle(
         : `wait until the update of ${other.serviceName} has replaced that task (shoal why ${other.serviceName})`,
     isTemporary: true,
   };
+}
+
+/** A canary that leaves a volume does not free it: the old tasks run on, restart, and return in a rollback. */
+function canaryObstacle(
+  view: ClusterView,
+  task: VolumeTask,
+  copy: Volume,
+): VolumeObstacle | undefined {
+  const users = copy.users.filter(({ hasLeft }) => !hasLeft);
+  if (users.some(({ serviceName }) => serviceName === task.serviceName)) return undefined;
+  const node = view.node(copy.nodeId);
+  const isWritten = (mounts: VolumeMount[]) =>
+    mounts.some((it) => it.name === copy.name && it.isWritable);
+  for (const { serviceName, slot } of users) {
+    const service = view.serviceByName(serviceName);
+    if (!service?.canary || !isWritten(activeVolumesOf(service, slot, node))) continue;
+    if (isWritten(volumesOf(nextTaskOf(service, slot), node))) continue;
+    const stack = service.spec.Labels?.[STACK_LABEL] ?? "STACK";
+    return {
+      text: `volume ${copy.name} belongs to the old version of service ${serviceName} until its canary ends`,
+      fix: `run "shoal stack promote ${stack}"`,
+      isTemporary: true,
+    };
+  }
+  return undefined;
 }

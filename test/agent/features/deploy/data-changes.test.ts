@@ -804,3 +804,26 @@ test("a service does not roll back by itself to a volume that another has taken 
   deploy({ db: rolling("b", "missing"), heir: members("a", "ok:3", 1) }, options);
   expect(s.live("s_db").updateStatus?.message).toContain("service s_heir writes to old-1");
 });
+
+test("a service that starts during a canary waits for the volumes that the canary's service is leaving", () => {
+  const next = { db: members("b"), heir: members("a", "ok:3", 0) };
+  deploy({ db: members("a") }, { volumes: PER_SLOT });
+  deploy(next, { volumes: PER_SLOT, canaryTasks: 1 });
+  const heir = s.live("s_heir");
+  const spec = { ...heir.spec, Mode: { Replicated: { Replicas: 1 } } };
+  s.apply([updateAction(s.view, heir, spec, { version: heir.specVersion, nowMs: s.nowMs() })]);
+  run(20);
+  s.stopTasks("s_db");
+  run(1);
+  expect(tasksOf("s_heir")[0]?.status.err).toContain("until its canary ends");
+  deploy(next, { volumes: PER_SLOT });
+  deploy({ ...next, heir: members("a", "ok:3", 1) }, { volumes: PER_SLOT });
+  expect(tasksOf("s_heir")[0]?.status.state).toBe("running");
+});
+
+test("a global service has no canary on other volumes", () => {
+  deploy({ db: db("a:/data", { mode: "global" }) });
+  expect(() => deploy({ db: db("b:/data", { mode: "global" }) }, { canaryTasks: 1 })).toThrow(
+    "volumes of a global service",
+  );
+});
