@@ -32,7 +32,7 @@ const snapshotCount = async () =>
   (JSON.parse(await shoal(`volume snapshots app_${service} --json`)) as unknown[]).length;
 
 /** The task takes a second to stop, and logs its start and end in the volume. */
-async function deploy(backup: Record<string, string> = {}, volume = "data") {
+async function deploy(backup: Record<string, string> = {}, volume = "data", files = "files") {
   const settings = {
     repository: join(lab.dir, "repository"),
     "password-secret": "key",
@@ -54,7 +54,7 @@ async function deploy(backup: Record<string, string> = {}, volume = "data") {
   };
   const other = {
     image: "lab:latest",
-    volumes: ["files:/files"],
+    volumes: [`${files}:/files`],
     deploy: { labels: { ...labels, "shoal.backup.dump": undefined }, placement },
   };
   const stack = {
@@ -283,6 +283,16 @@ describeLab(
         "the dump command did not finish within 20 s",
       );
       await inTask("if ps | grep -q 'sleep 300[0]'; then exit 1; fi; echo ended");
+    });
+
+    test("a silent dump lets another service save the same volume, and still completes", async () => {
+      await deploy({ dump: "echo x; until [ -e /tmp/go ]; do sleep 1; done" }, "pgdata", "pgdata");
+      await shoal("volume backup app_other --force");
+      const id = await shoal("volume backup app_postgres --detach");
+      await inTask("ps | grep '/tmp/g[o]'");
+      expect(await shoal("volume backup app_other")).toContain("another dump is still running");
+      await inTask("touch /tmp/go; echo done");
+      expect(await shoal(`operation wait ${id}`)).toContain("saved snapshot");
     });
 
     test("the lock of a dump that was killed does not fail another service's retention", async () => {

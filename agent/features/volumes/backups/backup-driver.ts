@@ -23,7 +23,7 @@ import type { BackupJob, JobProgress, JobResult } from "../../../../net/rpc/back
 import type { OperationRun } from "../../../manager/operation-runner.ts";
 import { anonymousDataText } from "../../../platform/engine/anonymous-data.ts";
 import { nodeName } from "../../../specs/request/lookup.ts";
-import { applyRetention, finishRetention, retentionLock } from "./retention.ts";
+import { applyRetention, finishRetention, otherBackups, retentionLock } from "./retention.ts";
 import { dumpFileName, dumpSourceOf, replicaSeries } from "./snapshot-tags.ts";
 import {
   acquireLocks,
@@ -55,13 +55,12 @@ export async function driveBackup(deps: DriverDeps, run: Run): Promise<void> {
     await acquireLocks(run, (view) => {
       const { details } = run.operation;
       const pending = slotsToBackUp(view, details);
-      const volumeLocks = pending.flatMap(copiesOf).map(volumeLock);
       return {
         details: { ...details, pending },
         locks: [
           repositoryLock(details.policy.repository),
           retentionLock(details.serviceId),
-          ...volumeLocks,
+          ...volumeLocksOf(pending),
         ],
       };
     });
@@ -144,6 +143,7 @@ async function backUpSlot(deps: DriverDeps, run: Run, slot: BackupSlot): Promise
 async function openRepository(deps: DriverDeps, run: Run, slot: BackupSlot): Promise<void> {
   const { id, details } = run.operation;
   const { policy, serviceId, isForced } = details;
+  await lockVolumes(run);
   run.read((view) => requireUsable(view, serviceId, slot));
   await lockRepository(run);
   const mustExist = !isForced && run.read((view) => hasRepository(view, details, slot));
@@ -187,6 +187,15 @@ async function saveAndRecord(deps: DriverDeps, run: Run, slot: BackupSlot): Prom
   if (warning !== undefined)
     throw refusal(`${saved}, but it lacks some files, so old snapshots were kept: ${warning}`);
   const lastBackup = { atMs: deps.nowMs(), snapshotId: shortId(snapshotId) };
+  const isReleased = volumeLocksOf([slot]).some((it) => !run.operation.locks.includes(it));
+  await lockVolumes(run);
+  const hasChanged = (view: ClusterView) =>
+    details.current?.data?.some(({ name, id, epoch }) => {
+      const { data, stale } = view.volume(volumeId({ nodeId: slot.nodeId, name })) ?? {};
+      return stale !== undefined || data?.id !== id || data.epoch !== epoch;
+    });
+  if (isReleased && run.read(hasChanged))
+    throw refusal(`${saved}, but the volume was moved or replaced meanwhile: back it up again`);
   await run.commit((view) => ({
     fenced: [],
     details: {
@@ -204,7 +213,7 @@ async function saveAndRecord(deps: DriverDeps, run: Run, slot: BackupSlot): Prom
   return saved;
 }
 
-/** Reports progress, and releases the repository while the dump is silent, so that it holds up no other service. */
+/** Reports progress, and releases locks while the dump is silent, so that it holds up no other service. */
 function dumpWatcher(run: Run, slot: BackupSlot): (progress: JobProgress) => Promise<void> {
   const report = progressReporter(run);
   const lock = repositoryLock(run.operation.details.policy.repository);
@@ -215,11 +224,29 @@ function dumpWatcher(run: Run, slot: BackupSlot): (progress: JobProgress) => Pro
       last = { doneBytes, atMs: performance.now() };
       return report(progress);
     }
-    const { locks } = run.operation;
     const isSilent = performance.now() - last.atMs >= DUMP_SILENCE_MS;
-    if (isSilent && locks.includes(lock) && run.read((view) => keepsMarkers(view, slot.nodeId)))
-      await run.commit({ locks: locks.filter((it) => it !== lock) });
+    if (!isSilent || !run.read((view) => keepsMarkers(view, slot.nodeId))) return;
+    const released = [lock, ...run.read((view) => locksOfOtherBackups(view, run))];
+    const locks = run.operation.locks.filter((it) => !released.includes(it));
+    if (locks.length < run.operation.locks.length) await run.commit({ locks });
   };
+}
+
+/** Returns the volume locks that other services' backups need. One that stops tasks would end a merely slow dump. */
+function locksOfOtherBackups(view: ClusterView, run: Run): string[] {
+  return otherBackups(view, run)
+    .filter(({ serviceId }) => serviceId !== run.operation.details.serviceId)
+    .filter(({ serviceId, policy }) => !policy.shouldStop && view.service(serviceId))
+    .flatMap((it) => volumeLocksOf(it.pending ?? slotsToBackUp(view, it)));
+}
+
+const volumeLocksOf = (slots: readonly BackupSlot[]) => slots.flatMap(copiesOf).map(volumeLock);
+
+/** Takes back the volumes that a silent dump has released. It holds no repository then, so this cannot deadlock. */
+async function lockVolumes(run: Run): Promise<void> {
+  const locks = volumeLocksOf(run.operation.details.pending ?? []);
+  if (locks.some((it) => !run.operation.locks.includes(it)))
+    await acquireLocks(run, () => ({ locks }));
 }
 
 async function saveSlot(deps: DriverDeps, run: Run, slot: BackupSlot): Promise<JobResult> {
