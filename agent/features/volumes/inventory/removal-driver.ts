@@ -2,8 +2,13 @@
 import { refusal } from "../../../../core/errors.ts";
 import type { NodeId } from "../../../../core/ids.ts";
 import type { RemovalDetails } from "../../../../core/objects/volume-removal.ts";
-import { volumeId } from "../../../../core/objects/volume.ts";
-import { removalObstacle } from "../../../../core/inventory/usage.ts";
+import { VOLUME_USERS_MAX, volumeId, type VolumeUser } from "../../../../core/objects/volume.ts";
+import { currentUsers, removalObstacle } from "../../../../core/inventory/usage.ts";
+import { userKey } from "../../../../core/placement/data-places.ts";
+import type { StoreAction } from "../../../../core/store/action.ts";
+import { hasDataIdentity } from "../../../../core/store/levels.ts";
+import type { ClusterView } from "../../../../core/store/view.ts";
+import { editVolumes } from "../../../../core/volumes/edits.ts";
 import { LOSS_TEXTS, lossOf } from "../../../../core/volumes/loss.ts";
 import type { QueryResult } from "../../../../net/rpc/node-queries.ts";
 import { waitUntil } from "../../../../net/wait.ts";
@@ -46,9 +51,33 @@ export async function driveRemoval(
     message: isNodeRemoved
       ? `Removed the record of volume ${name}. No data was deleted, because node ${hostname} is no longer in the cluster`
       : `Deleted volume ${name} on ${hostname}`,
-    actions: view.volume(id) ? [{ type: "remove", table: "volume", id }] : [],
+    actions: dropRecord(view, id),
   }));
 }
+
+/** The slots' present copies take over their former names, under which they may still have snapshots. */
+function dropRecord(view: ClusterView, id: string): StoreAction[] {
+  const gone = view.volume(id);
+  if (!gone) return [];
+  const former = gone.users.filter(({ serviceName }) => !view.serviceByName(serviceName));
+  const copies = view.volumesByName(gone.name).filter((it) => it.id !== id && !it.stale);
+  const edits = editVolumes(view);
+  for (const copy of hasDataIdentity(view) ? copies : []) {
+    const hasHeir = ({ slot }: VolumeUser) =>
+      currentUsers(view, copy).some(
+        (it) => it.slot === slot && !it.hasLeft && gone.users.some((was) => isSame(was, it)),
+      );
+    const added = former
+      .filter((it) => it.slot > 0 && hasHeir(it))
+      .filter((it) => !copies.some(({ users }) => users.some((other) => isSame(other, it))))
+      .map(({ serviceName, slot }) => ({ serviceName, slot }));
+    if (added.length > 0)
+      edits.set(copy, { users: [...added, ...copy.users].slice(-VOLUME_USERS_MAX) });
+  }
+  return [...edits.actions(), { type: "remove", table: "volume", id }];
+}
+
+const isSame = (a: VolumeUser, b: VolumeUser) => userKey(a) === userKey(b);
 
 /** The current copy may have been pruned or replaced since its node last reported. */
 async function requireSuccessor(
