@@ -24,7 +24,7 @@ import {
   lossOf,
   refOf,
 } from "../volumes/loss.ts";
-import { isMounting, activeVolumesOf, writersOf } from "../volumes/task-volumes.ts";
+import { activeVolumesOf, isMounting, willMount, writersOf } from "../volumes/task-volumes.ts";
 import { hasLeftData } from "./usage.ts";
 
 export type MarkerInput = {
@@ -230,7 +230,7 @@ function isOfLaterSpec(view: ClusterView, copy: Volume, marker: Marker, user: Vo
   if (!service || isJob(service.spec) || marker.isStale || user.hasLeft) return false;
   const entry = entryOf(copy, user);
   if (entry) return entry.unmountedBy === "restore";
-  return marker.version > service.specVersion && !isMounting(view, user, copy);
+  return marker.version > service.specVersion && !willMount(view, service, user.slot, copy);
 }
 
 /** Reports whether the slot has gone on elsewhere since the state was restored, because this node was down. */

@@ -93,6 +93,9 @@ export function findUndecided(
         (hasLeftCluster(node) || (node.status.state === "down" && copy.hostname === own.hostname));
       const canReturn = node && !isReplaced && !copy.loss && copy.stale?.reason !== "incomplete";
       const advice = describeLeft(service, user, [copy, own], canReturn);
+      const older = canReturn ? undefined : olderCopy(view, usable, own, user);
+      if (older)
+        advice.fix += `. To return to the older copy on ${older.hostname}, run "${acceptCommand(older)} --force"`;
       // Accepting the copy decides for all of its slots.
       const slots = leavers.getOrInsert(id, new Set()).add(user.slot).values().toArray();
       const others = slots
@@ -119,7 +122,7 @@ export function findUndecided(
     const isWaiting = user.unmountedBy === "restore" && isStateful(service.spec);
     if (isWanted(service, user.slot, copy)) found.set(id, { id, service, isWaiting, text, fix });
   }
-  for (const it of ofRemovedNodes(view, usable)) found.set(it.id, it);
+  for (const it of ofRemovedNodes(view, volumes)) found.set(it.id, it);
   // After a restore of the state, a slot can be pinned to a copy that has been replaced, or that it has left.
   const isOutdated = ({ stale, loss, users }: Volume) =>
     stale ? stale.reason === "replaced" : !loss && users.some(({ hasLeft }) => hasLeft);
@@ -182,6 +185,16 @@ function ofLostState(view: UserView, usable: readonly Volume[]): Undecided[] {
   );
 }
 
+/** Returns the slot's newest other copy that it could return to. */
+function olderCopy(view: UserView, volumes: readonly Volume[], own: Volume, user: VolumeUser) {
+  const isIntact = ({ nodeId, loss, stale }: Volume) =>
+    view.node(nodeId)?.status.state === "ready" && !loss && stale?.reason !== "incomplete";
+  return volumes
+    .filter((it) => it.name === own.name && it.id !== own.id && isIntact(it))
+    .filter(({ users }) => users.some((it) => userKey(it) === userKey(user)))
+    .sort((a, b) => (b.data?.epoch ?? 0) - (a.data?.epoch ?? 0))[0];
+}
+
 /** Offers the copy from which a lost one was moved, which may be newer than any snapshot. */
 function sourceOfMove(view: UserView, volumes: readonly Volume[], lost: Volume): string {
   const newestFirst = volumes
@@ -214,8 +227,9 @@ function ofScheduler(view: Pick<ClusterView, "tasksByService" | "services">): Un
 /** Finds the stateful slots that wait because their node has been removed. */
 function ofRemovedNodes(
   view: UserView & Pick<ClusterView, "tasksByService">,
-  usable: readonly Volume[],
+  volumes: readonly Volume[],
 ): Undecided[] {
+  const usable = volumes.filter(({ stale }) => !stale);
   return usable.flatMap((copy) =>
     copy.users.flatMap((user) => {
       const { serviceName, slot, hasLeft } = user;
@@ -240,7 +254,11 @@ function ofRemovedNodes(
         ? `restore it with "${restoreCommand(service.spec, slot)}", `
         : "";
       const text = `the node of ${serviceName}.${slot}, which had its volume ${copy.name}, has been removed`;
-      const fix = `${present}${restore}${present || restore ? "or " : ""}start without the data with "${moveCommand(serviceName, slot)}"`;
+      const older = present ? undefined : olderCopy(view, volumes, copy, user);
+      const back = older
+        ? `return to its older copy on ${older.hostname} with "${acceptCommand(older)}", `
+        : "";
+      const fix = `${present}${restore}${back}${present || restore || back ? "or " : ""}start without the data with "${moveCommand(serviceName, slot)}"`;
       return { id: `${service.id}/${copy.id}`, service, isWaiting: true, text, fix };
     }),
   );

@@ -7,7 +7,7 @@ import type { NodeId, UnixMs } from "../ids.ts";
 import { dataBindPaths } from "../objects/local-data.ts";
 import { MAX_UNAVAILABLE_LABEL, maxUnavailableOf } from "../objects/max-unavailable.ts";
 import type { NodeObject } from "../objects/node.ts";
-import { activeSpecsOf, type Service } from "../objects/service.ts";
+import { activeSpecsOf, convergedVersionOf, type Service } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
 import { isTaskDead } from "../objects/task.ts";
 import { type Volume, volumeId } from "../objects/volume.ts";
@@ -24,6 +24,7 @@ import type { ClusterView } from "../store/view.ts";
 import { plural } from "../text.ts";
 import type { RaftStatus } from "../threads/protocol.ts";
 import { acceptCommand } from "../volumes/loss.ts";
+import { isMounting, nextTaskOf, volumesOf } from "../volumes/task-volumes.ts";
 import { placeTogether, type ServiceSlot } from "./place-together.ts";
 
 /** Slots that move together with their volumes. A stateful slot may have no volumes. */
@@ -233,16 +234,28 @@ function neededVolumes(view: ClusterView, node: NodeObject, groups: readonly Gro
   const moving = new Set(groups.flatMap(({ volumes }) => volumes));
   return view.volumesByNode(node.id).flatMap((copy) => {
     if (moving.has(copy.name) || copy.stale || copy.loss || copy.hasDevice) return [];
-    return currentUsers(view, copy).flatMap(({ serviceName, slot, hasLeft, isReader }) => {
+    return copy.users.flatMap((user) => {
+      const { serviceName, slot, hasLeft, isReader } = user;
       const service = hasLeft || isReader ? undefined : view.serviceByName(serviceName);
+      const isCurrent = isMounting(view, user, copy);
+      if (!isCurrent && !(service && mayReturn(service, slot, node, copy))) return [];
       if (!service || !isStateful(service.spec) || service.slots?.[slot]?.mayLackData) return [];
       if (!desiredSlots(service, view.tasksByService(service.id)).has(slot)) return [];
       const fix = service.canary
         ? "Promote its canary or roll it back first"
-        : `See shoal why ${serviceName}`;
+        : isCurrent
+          ? `See shoal why ${serviceName}`
+          : "Complete its update or roll it back first";
       return `${serviceName}.${slot} still needs volume ${copy.name}, which would stay behind. ${fix}`;
     });
   });
+}
+
+/** Reports whether the rollback of an unfinished update would give the volume back to the slot. */
+function mayReturn(service: Service, slot: number, node: NodeObject, { name }: Volume): boolean {
+  const isUnfinished = service.updateStatus?.state.endsWith("completed") === false;
+  const { spec } = (isUnfinished && convergedVersionOf(service)) || service;
+  return volumesOf(nextTaskOf({ ...service, spec }, slot), node).some((it) => it.name === name);
 }
 
 /** Describes the moved volumes whose new copy is lost or on a node that is gone. A user may want the old one back. */

@@ -6,7 +6,7 @@
  * list of slots is stored: a slot is a canary if its newest task is newer than the converged version.
  */
 import { STACK_LABEL } from "../objects/stack.ts";
-import { writtenDataOf } from "../objects/local-data.ts";
+import { dataBindPaths, remoteVolumeMounts, writtenDataOf } from "../objects/local-data.ts";
 import { bundlesOf } from "../objects/project-files.ts";
 import {
   convergedVersionOf,
@@ -57,21 +57,20 @@ export function canaryProblem(view: ClusterView, service: Service): string | und
   if (spec.Mode.Global && !isSameSpec(constraints[0], constraints[1])) {
     return "it changes the constraints of a global service";
   }
-  if (spec.Mode.Global && writtenDataOf(stable).some((it) => !writtenDataOf(spec).includes(it)))
-    return "it changes the volumes of a global service, whose canary passes between nodes";
+  const [changed] = trackedDataOf(stable).symmetricDifference(trackedDataOf(spec));
+  if (changed !== undefined)
+    return `only one version of ${spec.Name} writes to ${changed}, so its tasks could switch between different data`;
   return rollbackObstacle(view, service, stable);
 }
 
-/** Returns why a service that keeps its canary cannot get this spec: its slots would change between two volumes. */
-export function scaleDownProblem(service: Service, spec: ServiceSpec): string | undefined {
-  const stable = stableServiceOf(service)?.spec;
-  // Any other service loses its old tasks first.
-  if (!stable || !isStateful(spec)) return undefined;
-  if ((replicasOf(spec) ?? 0) >= (replicasOf(service.spec) ?? 0)) return undefined;
-  const [before, after] = [new Set(writtenDataOf(stable)), new Set(writtenDataOf(service.spec))];
-  return before.symmetricDifference(after).size > 0
-    ? "its canary writes to other volumes than its old tasks, and could pass to another slot"
-    : undefined;
+/** Any other service may keep its code in a host directory, and try another one as a canary. */
+function trackedDataOf(spec: ServiceSpec): Set<string> {
+  const { TaskTemplate, Mode } = spec;
+  const directories = isStateful(spec) || Mode.Global ? [] : dataBindPaths(TaskTemplate);
+  return new Set([
+    ...writtenDataOf(spec).filter((it) => !directories.includes(it)),
+    ...remoteVolumeMounts(TaskTemplate).map(({ name }) => name),
+  ]);
 }
 
 /** Reports whether the task runs a newer version than the stable slots. */

@@ -338,7 +338,7 @@ function predecessorObstacle(
   };
 }
 
-/** A canary that leaves a volume does not free it: the old tasks run on, restart, and return in a rollback. */
+/** A canary of 0.3.0 may leave a volume. That does not free it: the old tasks run on, and return in a rollback. */
 function canaryObstacle(
   view: ClusterView,
   task: VolumeTask,

@@ -71,6 +71,21 @@ export function isMounting(
   );
 }
 
+/** Like `isMounting`, but during a canary only the version of the slot's newest task counts. */
+export function willMount(
+  view: Pick<ClusterView, "node" | "tasksByService">,
+  service: Service,
+  slot: number,
+  { nodeId, name }: VolumeCopy,
+): boolean {
+  const [newest = nextTaskOf(service, slot)] = (
+    service.canary ? view.tasksByService(service.id) : []
+  )
+    .filter((task) => task.slot === slot && (slot > 0 || task.nodeId === nodeId))
+    .sort((a, b) => b.createdAtMs - a.createdAtMs);
+  return volumesOf(newest, view.node(nodeId)).some((mount) => mount.name === name);
+}
+
 /** Reports whether the service is a job that works on another service's data, and goes wherever that is. */
 export function followsOthers({ spec }: Service, { users }: Pick<Volume, "users">): boolean {
   return isJob(spec) && users.some(({ serviceName }) => serviceName !== spec.Name);

@@ -9,7 +9,7 @@ import { type Volume, VOLUME_USERS_MAX, type VolumeUser } from "../objects/volum
 import type { ClusterView } from "../store/view.ts";
 import type { VolumeEdits } from "./edits.ts";
 import { acceptCommand } from "./loss.ts";
-import { isMounting, nextTaskOf, volumesOf } from "./task-volumes.ts";
+import { isMounting, nextTaskOf, volumesOf, willMount } from "./task-volumes.ts";
 
 type View = Pick<ClusterView, "node" | "serviceByName" | "tasksByService">;
 export type Unmounted = {
@@ -26,7 +26,7 @@ export function findUnmounted(view: View, volumes: readonly Volume[]): Unmounted
     copy.users.flatMap((user) => {
       const { serviceName, slot, unmountedBy, hasLeft } = user;
       const service = unmountedBy && view.serviceByName(serviceName);
-      if (!service || hasLeft || copy.stale || isMounting(view, user, copy)) return [];
+      if (!service || hasLeft || copy.stale || willMount(view, service, slot, copy)) return [];
       if (isMountedByNode(view, service, slot, copy)) return [];
       const current = volumes.find(
         (it) =>

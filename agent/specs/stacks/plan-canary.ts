@@ -1,7 +1,6 @@
 /** Plans the start, growth and promotion of a stack's canaries, which core/orchestrator/canary.ts runs. */
 import { targetKey } from "../../../core/ingress/ports.ts";
 import { assert } from "../../../core/assert.ts";
-import { backedUpVolumes } from "../../../core/backups/slots.ts";
 import { ClusterError, refusal } from "../../../core/errors.ts";
 import type { UnixMs } from "../../../core/ids.ts";
 import {
@@ -71,15 +70,7 @@ export function describeCanary(draft: Draft, { id, spec }: Service): string | un
     warn(
       "a route has one port for all tasks, and one protocol, so the canary gets no requests on a new one until half of the tasks serve it",
     );
-  const first = isStateful(service.spec) ? total : 1;
-  const [mounted, former] = [service, stable].map((it) => backedUpVolumes(it, first));
-  const dropped = former?.filter((name) => !mounted?.includes(name)) ?? [];
-  if (dropped.length > 0)
-    warn(`the canary starts without the data of ${dropped.join(", ")}, which the old tasks keep`);
-  if (
-    isStateful(service.spec) &&
-    (dropped.length === 0 || dropped.length < (former?.length ?? 0))
-  ) {
+  if (isStateful(service.spec)) {
     warn("the canary uses the data of the highest slots, and a rollback does not undo its writes");
   }
   const before = replicasOf(spec) ?? total;
@@ -155,7 +146,7 @@ function writersOf(services: readonly Service[]): Map<string, Set<string>> {
   return writers;
 }
 
-/** Old tasks keep writing to data that the new revision gives to another service, although neither shares it. */
+/** Old tasks keep writing to a host directory that the new revision gives to another service. */
 function refuseMixedWriters(services: readonly Service[], former: readonly Service[]): void {
   const stable = services.flatMap((it) => {
     const { spec } = stableServiceOf(it) ?? {};

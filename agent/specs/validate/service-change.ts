@@ -7,7 +7,7 @@ import type { ServiceId, UnixMs } from "../../../core/ids.ts";
 import { isSameSchedule, isScheduled } from "../../../core/objects/job-schedule.ts";
 import { isJob, modeOf, type Service, type ServiceSpec } from "../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
-import { canaryProblem, scaleDownProblem } from "../../../core/orchestrator/canary.ts";
+import { canaryProblem } from "../../../core/orchestrator/canary.ts";
 import { specChange, tracksConvergence } from "../../../core/orchestrator/spec-change.ts";
 import { archiveLatestRun } from "../../../core/placement/job-runs.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
@@ -83,11 +83,6 @@ export function updateAction(
       : "deploy that change without --canary first";
     throw refusal(`Cannot limit the update to a canary: ${problem}; ${remedy}`);
   }
-  const obstacle = set.canary && scaleDownProblem(service, spec);
-  if (obstacle !== undefined)
-    throw refusal(
-      `Cannot scale down ${spec.Name}: ${obstacle}; promote or roll back the canary first`,
-    );
   const run = nextRun(service, spec, options.nowMs);
   const isNewRun = run.jobStatus && run.jobStatus.iteration !== service.jobStatus?.iteration;
   return {

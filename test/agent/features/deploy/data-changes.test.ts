@@ -3,7 +3,7 @@ import { withProjectFacts } from "../../../../core/dispatcher/project-tasks.ts";
 import { refuseLeavingData } from "../../../../core/orchestrator/project-data.ts";
 import { handOver } from "../../../../core/operations/hand-over.ts";
 import { planRetirement } from "../../../../core/maintenance/retire-plan.ts";
-import { dataInUse } from "../../../../core/orchestrator/spec-change.ts";
+import { dataInUse, specChange } from "../../../../core/orchestrator/spec-change.ts";
 import { beforeEach, expect, test } from "bun:test";
 import { volumeObstacles } from "../../../../core/placement/volume-obstacles.ts";
 import { planAcceptance } from "../../../../core/inventory/choose-copy.ts";
@@ -12,6 +12,7 @@ import { planStack } from "../../../../agent/specs/stacks/plan.ts";
 import { rollbackAction, updateAction } from "../../../../agent/specs/validate/service-change.ts";
 import { findUndecided } from "../../../../core/inventory/undecided.ts";
 import { whyImmovable } from "../../../../core/maintenance/rebalance-plan.ts";
+import type { ServiceSpec } from "../../../../core/objects/service.ts";
 import { type Volume, volumeId } from "../../../../core/objects/volume.ts";
 import { shouldRun } from "../../../../core/placement/slot.ts";
 import { volumesOf } from "../../../../core/volumes/task-volumes.ts";
@@ -771,30 +772,64 @@ const PER_SLOT = {
 const members = (volume: string, image = "ok:1", replicas = 2) =>
   db(`${volume}:/data`, { replicas, labels: { "shoal.stateful": "true" } }, image);
 
-test("a canary on other volumes is not passed on by scaling down", () => {
-  const options = { volumes: PER_SLOT, canaryTasks: 1 };
-  deploy({ db: members("a") }, { volumes: PER_SLOT });
-  deploy({ db: members("a", "ok:2", 3) }, options);
-  deploy({ db: members("a", "ok:2") }, options);
-  deploy({ db: members("b", "ok:2") }, options);
-  expect(() => deploy({ db: members("b", "ok:2", 1) }, options)).toThrow("Cannot scale down s_db");
-  deploy({ db: members("b", "ok:2", 1) }, { volumes: PER_SLOT });
-  expect(tasksOf()).toHaveLength(1);
+const mounting = (volumes: string[], deploy: object) => ({ image: "ok:1", volumes, deploy });
+const STATEFUL_PAIR = { replicas: 2, labels: { "shoal.stateful": "true" } };
+
+test.each([
+  ["another volume", ["a:/data"], ["b:/data"], STATEFUL_PAIR],
+  ["an added volume", ["a:/data"], ["a:/data", "b:/more"], { replicas: 2 }],
+  ["a volume that becomes read-only", ["a:/data"], ["a:/data:ro"], { replicas: 1 }],
+  ["another volume in a global service", ["a:/data"], ["b:/data"], { mode: "global" }],
+  ["another directory in a stateful service", ["/a:/data"], ["/b:/data"], STATEFUL_PAIR],
+])("a canary is refused with %s", (_title, before, after, settings) => {
+  deploy({ db: mounting(before, settings) }, { isStackFile: true });
+  const next = { db: mounting(after, settings) };
+  expect(() => deploy(next, { isStackFile: true, canaryTasks: 1 })).toThrow(
+    "only one version of s_db writes to",
+  );
+  deploy(next, { isStackFile: true });
+  expect(s.live("s_db").updateStatus?.state).toBe("completed");
 });
 
-test.each(["a", "c"])(
-  "a canary does not give the old tasks' volume %s to another service",
-  (volume) => {
-    const options = { volumes: PER_SLOT, canaryTasks: 1 };
-    deploy({ db: members("a") }, { volumes: PER_SLOT });
-    const heir = members(volume, "ok:3", 1);
-    expect(() => deploy({ db: members("b"), heir }, options)).toThrow(
-      "could write to old-1 beside service s_heir",
-    );
-    deploy({ db: members("a", "ok:2"), heir }, options);
-    expect(s.live("s_db").canary).toBeDefined();
-  },
-);
+test("a canary may try another host directory, but not give the old one to another service", () => {
+  const options = { isStackFile: true, canaryTasks: 1 } as const;
+  const [before, after] = ["/a", "/b"].map((it) => mounting([`${it}:/site`], { replicas: 2 }));
+  deploy({ db: before }, { isStackFile: true });
+  expect(() => deploy({ db: after, heir: before }, options)).toThrow(
+    "could write to /a beside service s_heir",
+  );
+  deploy({ db: after }, options);
+  expect(s.live("s_db").canary).toBeDefined();
+});
+
+test("a retirement does not leave the volume to which a failed update would roll back", () => {
+  const options = { volumes: PER_SLOT, isStackFile: true } as const;
+  deploy({ db: members("a", "ok:1", 1) }, options);
+  const home = s.view.node(tasksOf()[0]?.nodeId ?? "") ?? expect.unreachable();
+  const problems = () => planRetirement(s.view, home, s.nowMs()).problems.join();
+  deploy({ db: members("b", "missing", 1) }, options);
+  expect(problems()).toMatch(/still needs volume old-1.*roll it back first/);
+  deploy({ db: members("b", "ok:2", 1) }, options);
+  expect(problems()).not.toContain("old-1");
+});
+
+test("a slot whose node has been removed is offered the copy from which it was moved", () => {
+  deploy({ db: members("a", "ok:1", 1) });
+  const source = s.view.volumesByName("s_a")[0] ?? expect.unreachable();
+  const target = s.view.nodes().find(({ id }) => id !== source.nodeId) ?? expect.unreachable();
+  s.apply(handOver(s.view, { sourceId: source.nodeId, target, names: ["s_a"], newId: "b" }));
+  run(30);
+  s.apply([{ type: "remove", table: "node", id: target.id }]);
+  run(30);
+  expect(findUndecided(s.view, s.view.volumes())[0]?.fix).toContain(
+    `shoal volume accept s_a --node ${source.hostname}"`,
+  );
+  const copy = s.view.volume(source.id) ?? expect.unreachable();
+  const options = { newId: "c", isForced: false, isAllowed: () => true };
+  s.apply(planAcceptance(s.view, copy, options).actions);
+  run(30);
+  expect(tasksOf()).toMatchObject([{ nodeId: source.nodeId, status: { state: "running" } }]);
+});
 
 test("a service does not roll back by itself to a volume that another has taken over", () => {
   const options = { volumes: PER_SLOT, isStackFile: true } as const;
@@ -805,10 +840,40 @@ test("a service does not roll back by itself to a volume that another has taken 
   expect(s.live("s_db").updateStatus?.message).toContain("service s_heir writes to old-1");
 });
 
-test("a service that starts during a canary waits for the volumes that the canary's service is leaving", () => {
-  const next = { db: members("b"), heir: members("a", "ok:3", 0) };
+/** Version 0.3.0 has allowed a canary on other volumes. */
+function startOldCanary(): void {
+  const service = s.live("s_db");
+  const spec = JSON.parse(JSON.stringify(service.spec).replaceAll("old-", "new-")) as ServiceSpec;
+  const change = specChange(s.view, service, spec, { nowMs: s.nowMs(), canaryTasks: 1 });
+  s.apply([{ type: "update", table: "service", id: service.id, ...change }]);
+  run(80);
+}
+
+test("a canary of 0.3.0 on other volumes is not passed on by scaling down", () => {
   deploy({ db: members("a") }, { volumes: PER_SLOT });
-  deploy(next, { volumes: PER_SLOT, canaryTasks: 1 });
+  startOldCanary();
+  expect(() =>
+    deploy({ db: members("b", "ok:1", 1) }, { volumes: PER_SLOT, canaryTasks: 1 }),
+  ).toThrow("promote or roll back the current canary first");
+});
+
+test("a state from during a canary of 0.3.0 holds back a slot that has been promoted since", () => {
+  deploy({ db: { ...members("a"), restart: "always" } }, { volumes: PER_SLOT });
+  startOldCanary();
+  const { nodeId = "" } = tasksOf().find(({ slot }) => slot === 1) ?? {};
+  const users = [{ serviceName: "s_db", slot: 1, unmountedBy: "restore" as const }];
+  s.apply([record(nodeId, "new-1", { users })]);
+  s.stopTasks("s_db");
+  run(30);
+  expect(tasksOf().find(({ slot }) => slot === 1)?.status.err).toContain("written to volume new-1");
+  deploy({ db: members("b") }, { volumes: PER_SLOT });
+  expect(tasksOf().map(({ status }) => status.state)).toEqual(["running", "running"]);
+});
+
+test("a service that starts during a canary of 0.3.0 waits for the volumes that it is leaving", () => {
+  const next = { db: members("b"), heir: members("a", "ok:3", 0) };
+  deploy({ ...next, db: members("a") }, { volumes: PER_SLOT });
+  startOldCanary();
   const heir = s.live("s_heir");
   const spec = { ...heir.spec, Mode: { Replicated: { Replicas: 1 } } };
   s.apply([updateAction(s.view, heir, spec, { version: heir.specVersion, nowMs: s.nowMs() })]);
@@ -819,11 +884,4 @@ test("a service that starts during a canary waits for the volumes that the canar
   deploy(next, { volumes: PER_SLOT });
   deploy({ ...next, heir: members("a", "ok:3", 1) }, { volumes: PER_SLOT });
   expect(tasksOf("s_heir")[0]?.status.state).toBe("running");
-});
-
-test("a global service has no canary on other volumes", () => {
-  deploy({ db: db("a:/data", { mode: "global" }) });
-  expect(() => deploy({ db: db("b:/data", { mode: "global" }) }, { canaryTasks: 1 })).toThrow(
-    "volumes of a global service",
-  );
 });

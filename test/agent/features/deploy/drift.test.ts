@@ -262,13 +262,6 @@ test("no rollback leaves a volume that a service was given while a canary waited
   expect([s.outcomes(), sourceOf("db")]).toEqual(["converged failed", "repaired"]);
 });
 
-test("no rollback leaves the volume of a canary that has been found stable", () => {
-  deploy([db("old")]);
-  s.deploy([mount(service("db", "crash:60"), "new")], ROLLBACK, { canaryTasks: 1 });
-  s.settle();
-  expect([s.outcomes(), sourceOf("db")]).toEqual(["converged failed", "new"]);
-});
-
 test("a rollback that takes a new volume away raises an alert, until the service has it again", () => {
   const alerts = () => findUndecided(s.view, s.view.volumes()).map(({ text }) => text);
   deploy([web("ok:1"), db("old")]);

@@ -200,19 +200,3 @@ test("a canary needs feature level 3", async () => {
   const { text } = await lab.call("PUT", STACK, request({ web: web("old") }, 1));
   expect(text).toContain("Cannot use canary deployments yet");
 });
-
-test("the plan says that a canary with another volume starts without the data", async () => {
-  const send = async (name: string, canary?: number) => {
-    const services = { web: web("old", { volumes: [`${name}:/data`] }) };
-    const Files = [
-      { Name: "compose.yaml", Text: JSON.stringify({ services, volumes: { [name]: {} } }) },
-    ];
-    const { body } = await lab.call("PUT", STACK, { ...request(services, canary), Files });
-    settle();
-    return (body as PlanResponse).Warnings;
-  };
-  await send("before");
-  expect(await send("after", 1)).toContainEqual(
-    expect.stringContaining("the canary starts without the data of shop_before"),
-  );
-});
