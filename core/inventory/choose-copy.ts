@@ -50,8 +50,15 @@ export function chooseCopy(
   );
   edits.set(copy, { users: [...kept, ...chosen] });
   for (const other of edits.copies(copy.name).filter(({ nodeId }) => nodeId !== copy.nodeId)) {
+    // In a state from before a rename, a slot's later name has the copy to which it had failed over.
+    const renamed = other.users.filter(
+      (it) =>
+        it.lacksData &&
+        !view.serviceByName(it.serviceName) &&
+        users.some(({ slot }) => slot === it.slot),
+    );
     // A global service keeps the copies of its other nodes.
-    for (const { serviceName, slot } of users.filter((it) => it.slot > 0))
+    for (const { serviceName, slot } of [...users, ...renamed].filter((it) => it.slot > 0))
       leaveCopy(view, edits, other, { serviceName, slot, hasLeft: true, isAccepted: true });
   }
 }

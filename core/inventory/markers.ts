@@ -100,7 +100,9 @@ function isForgottenLoss(
   lost: Marker,
   found: Marker | undefined,
 ): boolean {
-  if (hasReported(view, copy) || copy.stale || copy.loss || lost.isStale) return false;
+  const isCompleted = copy.stale?.reason === "incomplete" && continues(lost.data, copy.data);
+  if (hasReported(view, copy) || (copy.stale && !isCompleted) || copy.loss || lost.isStale)
+    return false;
   // Without data in the record, the marker may be that of a volume which a user has deleted.
   if (!copy.data && (found || !lost.users.some((it) => !it.hasLeft && isMounting(view, it, copy))))
     return false;

@@ -3,6 +3,7 @@
  */
 import type { UnixMs } from "../ids.ts";
 import { currentUsers } from "./usage.ts";
+import { STACK_LABEL } from "../objects/stack.ts";
 import type { NodeObject } from "../objects/node.ts";
 import { type Operation, volumeLock } from "../objects/operation.ts";
 import {
@@ -162,8 +163,20 @@ function isMissed(
     // Deleting the volumes of a removed service is the usual way to start afresh.
     const createdAtMs = view.serviceByName(user.serviceName)?.createdAtMs ?? 0;
     const isNew = createdAtMs > record.updatedAtMs && nowMs - createdAtMs < NEW_SERVICE_MS;
-    return current.has(userKey(user)) ? !isNew : hasHeir(view, record, user, { elsewhere, nowMs });
+    if (!current.has(userKey(user))) return hasHeir(view, record, user, { elsewhere, nowMs });
+    return !isNew || mayBeRenamedBack(view, record, user);
   });
+}
+
+/** A service that gets its former name back is new, although its stack has never stopped using the volume. */
+function mayBeRenamedBack(view: ClusterView, copy: Volume, user: VolumeUser): boolean {
+  const name = view.serviceByName(user.serviceName)?.spec.Labels?.[STACK_LABEL];
+  const stack = name === undefined ? undefined : view.stackByName(name);
+  return (
+    stack !== undefined &&
+    stack.createdAtMs <= copy.updatedAtMs &&
+    copy.users.some((it) => it.slot === user.slot && !view.serviceByName(it.serviceName))
+  );
 }
 
 /** Reports whether a renamed service would find the user's data here, although none of its tasks has done so yet. */

@@ -51,9 +51,21 @@ test(
       4499, 5047, 5278, 5415, 5454, 5530, 5596, 5635, 5670, 5713, 6145,
     ];
     const results = [
-      ...[...seeds(IS_FULL ? 100 : 20), 59, 160, 185, 294, 296, 501, 716, 847, 966].map((seed) =>
-        simulateOperator({ seed, losesState: true }),
-      ),
+      ...[
+        ...seeds(IS_FULL ? 100 : 20),
+        59,
+        160,
+        185,
+        294,
+        296,
+        501,
+        716,
+        847,
+        966,
+        600259,
+        600306,
+        600485,
+      ].map((seed) => simulateOperator({ seed, losesState: true })),
       ...[...seeds(IS_FULL ? 200 : 0), ...found].map((seed) =>
         simulateOperator({ seed, losesState: true, isBasic: true }),
       ),
