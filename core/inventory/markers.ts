@@ -266,7 +266,9 @@ function followArrivals({ view, edits }: MarkerInput, copy: Volume, marker: Mark
       const mayBeRenamed = isEarlier && (known?.hasLeft ?? !known);
       const isSlot = (it: VolumeUser) =>
         mayBeRenamed ? mayBeSlot(view, copy, user, it) : userKey(it) === userKey(user);
-      for (const left of other.users.filter((it) => !it.hasLeft && isSlot(it)))
+      // A service that the state does not know may merely share the copy that the slot has left.
+      const isAway = (it: VolumeUser) => entryOf(marker, it)?.hasLeft;
+      for (const left of other.users.filter((it) => !it.hasLeft && isSlot(it) && !isAway(it)))
         leaveCopy(view, edits, other, leftEntry(left, continues(marker.data, other.data)));
     }
   }

@@ -189,9 +189,13 @@ function ofLostState(view: UserView, usable: readonly Volume[]): Undecided[] {
 function olderCopy(view: UserView, volumes: readonly Volume[], own: Volume, user: VolumeUser) {
   const isIntact = ({ nodeId, loss, stale }: Volume) =>
     view.node(nodeId)?.status.state === "ready" && !loss && stale?.reason !== "incomplete";
+  // Accepting such a copy would decide only for them.
+  const isUsedByOthers = (copy: Volume) =>
+    !copy.stale && currentUsers(view, copy).some(({ hasLeft }) => !hasLeft);
   return volumes
     .filter((it) => it.name === own.name && it.id !== own.id && isIntact(it))
     .filter(({ users }) => users.some((it) => userKey(it) === userKey(user)))
+    .filter((copy) => !isUsedByOthers(copy))
     .sort((a, b) => (b.data?.epoch ?? 0) - (a.data?.epoch ?? 0))[0];
 }
 

@@ -60,7 +60,9 @@ export function localVolumeMounts(spec: TaskSpec): VolumeMount[] {
 }
 
 /** Returns the task's writable named volumes on a network file system or of another driver, each with its storage. */
-export function remoteVolumeMounts(spec: TaskSpec): { name: string; storage: string }[] {
+export function remoteVolumeMounts(
+  spec: TaskSpec,
+): { name: string; storage: string; subpath?: string }[] {
   const { Mounts, EngineOptions } = spec.ContainerSpec;
   if (!Mounts && !EngineOptions?.Binds) return [];
   return mountsOf(spec).flatMap((mount) => {
@@ -68,7 +70,8 @@ export function remoteVolumeMounts(spec: TaskSpec): { name: string; storage: str
     const { type, device, o = "" } = VolumeOptions?.DriverConfig?.Options ?? {};
     if (Type !== "volume" || !name || ReadOnly || type === "tmpfs" || isLocalData(mount)) return [];
     const address = /(?:^|,)addr=([^,]*)/.exec(o)?.[1] ?? "";
-    return { name, storage: device === undefined ? name : `${address}${device}` };
+    const storage = device === undefined ? name : `${address}${device}`;
+    return { name, storage, ...(VolumeOptions?.Subpath && { subpath: VolumeOptions.Subpath }) };
   });
 }
 

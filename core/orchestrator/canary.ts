@@ -69,7 +69,9 @@ function trackedDataOf(spec: ServiceSpec): Set<string> {
   const directories = isStateful(spec) || Mode.Global ? [] : dataBindPaths(TaskTemplate);
   return new Set([
     ...writtenDataOf(spec).filter((it) => !directories.includes(it)),
-    ...remoteVolumeMounts(TaskTemplate).map(({ name }) => name),
+    ...remoteVolumeMounts(TaskTemplate).map(({ name, subpath }) =>
+      subpath ? `${name}/${subpath}` : name,
+    ),
   ]);
 }
 

@@ -2,9 +2,15 @@
  * Checks whether a rollback is still possible. A network, secret or config that the previous spec used may have been
  * removed, and another service may have taken one of its ports.
  */
-import { hasStarted } from "../objects/task.ts";
+import { hasStarted, isTaskDead } from "../objects/task.ts";
 import { imageVolumePaths, writtenDataOf } from "../objects/local-data.ts";
-import { rollbackSpecOf, type Service, type ServiceSpec } from "../objects/service.ts";
+import {
+  isJob,
+  replicasOf,
+  rollbackSpecOf,
+  type Service,
+  type ServiceSpec,
+} from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
 import { isOutdated, isSameVersion } from "../placement/task-dirty.ts";
 import { claimsOf, referencesOf } from "../store/claims.ts";
@@ -31,6 +37,8 @@ function dataObstacle(view: ClusterView, service: Service, spec: ServiceSpec): s
   const given = writtenBySlots({ ...service, spec }).difference(writtenBySlots(service));
   for (const other of given.size > 0 ? view.services() : []) {
     if (other.id === service.id || !(isStateful(other.spec) || isStateful(spec))) continue;
+    const isIdle = view.tasksByService(other.id).every(({ status }) => isTaskDead(status.state));
+    if (isIdle && (isJob(other.spec) || replicasOf(other.spec) === 0)) continue;
     const [name] = writtenBySlots(other).intersection(given);
     if (name !== undefined)
       return `service ${other.spec.Name} writes to ${name}, to which the previous spec would return`;

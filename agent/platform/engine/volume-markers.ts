@@ -189,3 +189,9 @@ export async function stampVolume(
   const next = (found?: Marker) => (found ? { ...found, generation: found.generation + 1 } : first);
   return refOf(await changeMarker(store, volume, next));
 }
+
+/** Marks a volume before a restore overwrites it, because the managers may be lost before they get to that. */
+export const asOverwritten = (found: Marker | undefined): Marker | undefined =>
+  found && !found.isStale
+    ? { ...found, generation: found.generation + 1, isStale: true }
+    : undefined;

@@ -6,7 +6,7 @@ import { planStack } from "../../../agent/specs/stacks/plan.ts";
 import { newId } from "../../../core/ids.ts";
 import type { ServiceSpec } from "../../../core/objects/service.ts";
 import { defaultRollbackTarget, STACK_LABEL } from "../../../core/objects/stack.ts";
-import { specChange } from "../../../core/orchestrator/spec-change.ts";
+import { updateAction } from "../../../agent/specs/validate/service-change.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import { STACK, VAULT } from "./leader.ts";
 import { chance, fail, pick, ROLE_LABEL, type Sim } from "./types.ts";
@@ -104,8 +104,8 @@ export function createApplication(sim: Sim) {
       for (const action of removals(specs)) sim.propose([action]);
       for (const spec of specs) {
         const old = view.serviceByName(spec.Name);
-        const change = old && specChange(view, old, spec, { nowMs: sim.nowMs() });
-        if (change) sim.propose([{ type: "update", table: "service", id: old.id, ...change }]);
+        const nowMs = sim.nowMs();
+        if (old) sim.propose([updateAction(view, old, spec, { version: old.version, nowMs })]);
         else
           sim.propose([{ type: "create", table: "service", object: { id: newId(random), spec } }]);
       }

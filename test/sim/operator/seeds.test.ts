@@ -65,6 +65,8 @@ test(
         600259,
         600306,
         600485,
+        600874,
+        601193,
       ].map((seed) => simulateOperator({ seed, losesState: true })),
       ...[...seeds(IS_FULL ? 200 : 0), ...found].map((seed) =>
         simulateOperator({ seed, losesState: true, isBasic: true }),

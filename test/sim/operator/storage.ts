@@ -7,6 +7,7 @@ import type {
   AskToRemove,
 } from "../../../agent/features/volumes/inventory/removal-driver.ts";
 import type { MoveNodes } from "../../../agent/features/volumes/move/nodes.ts";
+import { asOverwritten } from "../../../agent/platform/engine/volume-markers.ts";
 import { ClusterError, refusal } from "../../../core/errors.ts";
 import type { VolumeCopy } from "../../../core/objects/volume.ts";
 import { hasOwnData, lossOf, startProblem } from "../../../core/volumes/loss.ts";
@@ -134,7 +135,10 @@ export function createStorage(sim: Sim, ledger: Ledger) {
     }
     const isBroken = chance(sim, 0.05);
     for (const { name, source } of job.volumes) {
-      overwrite(unmounted(host, name), contents.get(source), isBroken, `a restore on ${host.name}`);
+      const disk = unmounted(host, name);
+      const marker = job.shouldStamp ? asOverwritten(disk.marker) : undefined;
+      if (marker) disk.marker = marker;
+      overwrite(disk, contents.get(source), isBroken, `a restore on ${host.name}`);
       if (!isBroken) ledger.decided(host, name);
     }
     if (isBroken) throw refusal("restic failed");

@@ -7,7 +7,6 @@ import {
   type BackupSlot,
   type VolumeBackupDetails,
 } from "../../../../core/objects/backup.ts";
-import { volumeLock } from "../../../../core/objects/operation.ts";
 import { isStateful } from "../../../../core/objects/stateful.ts";
 import { volumeId } from "../../../../core/objects/volume.ts";
 import { unavailabilityWait } from "../../../../core/placement/availability.ts";
@@ -37,6 +36,7 @@ import {
   resultsText,
   runStep,
   stopWriters,
+  volumeLocksOf,
 } from "./steps.ts";
 import { adoptSnapshots, snapshotQuery } from "./former-names.ts";
 import { unreadyReplicas } from "./global-replicas.ts";
@@ -187,14 +187,13 @@ async function saveAndRecord(deps: DriverDeps, run: Run, slot: BackupSlot): Prom
   if (warning !== undefined)
     throw refusal(`${saved}, but it lacks some files, so old snapshots were kept: ${warning}`);
   const lastBackup = { atMs: deps.nowMs(), snapshotId: shortId(snapshotId) };
-  const isReleased = volumeLocksOf([slot]).some((it) => !run.operation.locks.includes(it));
   await lockVolumes(run);
   const hasChanged = (view: ClusterView) =>
-    details.current?.data?.some(({ name, id, epoch }) => {
+    details.current?.data?.some(({ name, id }) => {
       const { data, stale } = view.volume(volumeId({ nodeId: slot.nodeId, name })) ?? {};
-      return stale !== undefined || data?.id !== id || data.epoch !== epoch;
+      return stale !== undefined || data?.id !== id;
     });
-  if (isReleased && run.read(hasChanged))
+  if (details.policy.dump !== undefined && run.read(hasChanged))
     throw refusal(`${saved}, but the volume was moved or replaced meanwhile: back it up again`);
   await run.commit((view) => ({
     fenced: [],
@@ -239,8 +238,6 @@ function locksOfOtherBackups(view: ClusterView, run: Run): string[] {
     .filter(({ serviceId, policy }) => !policy.shouldStop && view.service(serviceId))
     .flatMap((it) => volumeLocksOf(it.pending ?? slotsToBackUp(view, it)));
 }
-
-const volumeLocksOf = (slots: readonly BackupSlot[]) => slots.flatMap(copiesOf).map(volumeLock);
 
 /** Takes back the volumes that a silent dump has released. It holds no repository then, so this cannot deadlock. */
 async function lockVolumes(run: Run): Promise<void> {

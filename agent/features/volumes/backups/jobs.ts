@@ -19,7 +19,9 @@ import { findAnonymousData } from "../../../platform/engine/anonymous-data.ts";
 import { createEngine } from "../../../platform/engine/client.ts";
 import { requireUnmounted } from "../../../platform/engine/volume-users.ts";
 import {
+  asOverwritten,
   boundDirectory,
+  changeMarker,
   dataPathOf,
   DISK_MARKERS,
   stampVolume,
@@ -301,6 +303,8 @@ async function restore(
   const mounts = volumes.map(({ name }, index) => mountOf(name, targets[index] ?? "", false));
   const includes = paths.filter((path) => path !== "").map((path) => `--include=${path}`);
   return withRestic({ ...options, mounts, canWrite: false }, async (restic) => {
+    for (const { volume } of shouldStamp ? await localVolumes(socketPath, volumes) : [])
+      await changeMarker(DISK_MARKERS, volume, asOverwritten);
     await restic.shell(EMPTY, ...targets);
     const args = ["--no-lock", "restore", "--json", `--target=${RESTORE_DIR}`];
     await restic.run([...args, ...includes, snapshotId], { onProgress });
@@ -311,12 +315,20 @@ async function restore(
   });
 }
 
-async function stampVolumes(socketPath: string, volumes: readonly JobVolume[]) {
-  const stamps: NonNullable<JobResult["stamps"]> = [];
+async function localVolumes(socketPath: string, volumes: readonly JobVolume[]) {
+  const found = [];
   for (const { name } of volumes) {
     const info = await callEngine(socketPath, "GET", `/volumes/${encodeURIComponent(name)}`);
-    const volume = checkShape(info, volumeInfo);
-    if (volume.Driver !== "local" || volume.Options?.["device"] !== undefined) continue;
+    found.push({ name, volume: checkShape(info, volumeInfo) });
+  }
+  return found.filter(
+    ({ volume }) => volume.Driver === "local" && volume.Options?.["device"] === undefined,
+  );
+}
+
+async function stampVolumes(socketPath: string, volumes: readonly JobVolume[]) {
+  const stamps: NonNullable<JobResult["stamps"]> = [];
+  for (const { name, volume } of await localVolumes(socketPath, volumes)) {
     await removeSpareRecord(volume.Mountpoint);
     stamps.push({ name, marker: await stampVolume(volume) });
   }

@@ -9,7 +9,7 @@ import type {
   VolumeBackupDetails,
 } from "../../../../core/objects/backup.ts";
 import type { NodeObject } from "../../../../core/objects/node.ts";
-import type { Operation } from "../../../../core/objects/operation.ts";
+import { type Operation, volumeLock } from "../../../../core/objects/operation.ts";
 import type { Service } from "../../../../core/objects/service.ts";
 import type { VolumeCopy } from "../../../../core/objects/volume.ts";
 import { nodeLevel, VOLUMES_LEVEL } from "../../../../core/store/levels.ts";
@@ -48,6 +48,9 @@ export function copiesOf(slot: Pick<BackupSlot, "nodeId" | "volumes">): VolumeCo
   return slot.volumes.map((name) => ({ nodeId: slot.nodeId, name }));
 }
 
+export const volumeLocksOf = (slots: readonly BackupSlot[]) =>
+  slots.flatMap(copiesOf).map(volumeLock);
+
 /** Returns why the node cannot run a restic job, or undefined if it can. */
 export function nodeProblem(node: NodeObject | undefined): string | undefined {
   if (!node) return "the node has been removed";
@@ -80,10 +83,17 @@ export async function acquireLocks<Details extends BackupDetails>(
 ): Promise<void> {
   const holderOf = (view: ClusterView): Operation | undefined => {
     const { locks } = plan(view);
+    const { details: own } = run.operation;
+    // A silent dump that has lent its volume to another backup still needs its task.
+    const isStopping = own.kind === "backup" && own.policy.shouldStop && !own.pending;
+    const locksOf = ({ locks: held, details }: Operation) =>
+      isStopping && details.kind === "backup"
+        ? [...held, ...volumeLocksOf(details.pending ?? [])]
+        : held;
     return view
       .operations()
       .filter(({ id, state }) => state === "running" && id !== run.operation.id)
-      .find((other) => other.locks.some((lock) => locks.includes(lock)));
+      .find((other) => locksOf(other).some((lock) => locks.includes(lock)));
   };
   const deadlineMs = performance.now() + LOCK_WAIT_MS;
   while (performance.now() < deadlineMs) {

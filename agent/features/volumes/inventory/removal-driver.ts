@@ -70,7 +70,11 @@ function dropRecord(view: ClusterView, id: string): StoreAction[] {
     const added = former
       .filter((it) => it.slot > 0 && hasHeir(it))
       .filter((it) => !copies.some(({ users }) => users.some((other) => isSame(other, it))))
-      .map(({ serviceName, slot }) => ({ serviceName, slot }));
+      .map(({ serviceName, slot, isReader }) => ({
+        serviceName,
+        slot,
+        ...(isReader && { isReader }),
+      }));
     if (added.length > 0)
       edits.set(copy, { users: [...added, ...copy.users].slice(-VOLUME_USERS_MAX) });
   }

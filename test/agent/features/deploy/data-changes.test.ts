@@ -840,6 +840,29 @@ test("a service does not roll back by itself to a volume that another has taken 
   expect(s.live("s_db").updateStatus?.message).toContain("service s_heir writes to old-1");
 });
 
+test.each([{ mode: "replicated-job" }, { replicas: 0 }])(
+  "a service that writes nothing does not prevent a rollback to its volume: %j",
+  (settings) => {
+    const options = { isStackFile: true } as const;
+    const own = {
+      labels: { "shoal.stateful": "true" },
+      update_config: { failure_action: "rollback" },
+    };
+    const tool = db("a:/data", settings, "done:3");
+    deploy({ db: db("a:/data", own), tool }, options);
+    deploy({ db: db("b:/data", own, "missing"), tool }, options);
+    expect(s.live("s_db").updateStatus?.state).toBe("rollback_completed");
+  },
+);
+
+test("a canary is refused with another subpath of a volume on NFS", () => {
+  const at = (subpath: string) => ({
+    db: db({ type: "volume", source: "a", target: "/data", volume: { subpath } }, STATEFUL_PAIR),
+  });
+  deploy(at("v1"), { volumes: NFS });
+  expect(() => deploy(at("v2"), { volumes: NFS, canaryTasks: 1 })).toThrow("writes to s_a/v1");
+});
+
 /** Version 0.3.0 has allowed a canary on other volumes. */
 function startOldCanary(): void {
   const service = s.live("s_db");

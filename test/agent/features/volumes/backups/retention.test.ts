@@ -53,6 +53,24 @@ test("a scheduled backup saves all slots at once, and removes old snapshots afte
   expect([...seen, repository.length]).toEqual([4, ["retention/db"], 2]);
 });
 
+test("a backup that stops its task waits for a dump that has lent out the volume", async () => {
+  const cluster = aBackupCluster({ labels: { "shoal.backup.stop": "true" } });
+  const policy = policyOf(cluster.view.service("db") ?? expect.unreachable());
+  const pending = [{ slot: 1, key: "1", nodeId: "n1", volumes: ["data"] }];
+  const subject = { serviceId: "other", serviceName: "other", policy };
+  const details = { kind: "backup" as const, ...subject, pending, results: [] };
+  const rest = { title: "dump", state: "running" as const, message: "", locks: [], fenced: [] };
+  cluster.apply([{ type: "create", table: "operation", object: { id: "dump", details, ...rest } }]);
+  const seen: unknown[] = [];
+  cluster.hooks.onWait = () => {
+    if (cluster.view.operation("dump")?.state !== "running") return;
+    seen.push(cluster.nodeOf(1), cluster.repository.length);
+    cluster.apply([END_DUMP]);
+  };
+  expect(await cluster.backUp()).toStartWith("done");
+  expect(seen).toEqual(["n1", 0]);
+});
+
 test("the service's next backup ends the wait", async () => {
   const { backUp, repository, hooks, timeouts, start } = await duringDump();
   hooks.onWait = () => start("next", "db", {}, ["backup/db"]);
