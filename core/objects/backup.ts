@@ -80,6 +80,8 @@ export type VolumeBackupDetails = {
   /** Nobody waits for the result, so retention may wait for other services' dumps. */
   isScheduled?: true;
   postponed?: PostponedRetention[];
+  /** Set for a dump that has been silent, and for the backups that pass it. Their volume locks exclude only others. */
+  sharesVolumes?: true;
   /** The slots that remain. They are determined when the operation gets its locks. */
   pending?: BackupSlot[];
   /** The progress of the first pending slot: present once its repository is open, with `saved` once it has a snapshot. */

@@ -39,3 +39,6 @@ export type Operation<Details extends OperationDetails = OperationDetails> = Obj
 export function volumeLock(copy: VolumeCopy): string {
   return `volume/${volumeId(copy)}`;
 }
+
+/** Reports whether `volumeLock` has returned this lock. */
+export const isVolumeLock = (lock: string) => lock.startsWith("volume/");

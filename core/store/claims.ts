@@ -6,6 +6,7 @@
  * 1. A value that one object claims exclusively cannot be claimed by another object, not even as a shared claim.
  * 2. A network, secret or config must exist when a reference to it is created, and cannot be removed while referenced.
  */
+import { isVolumeLock } from "../objects/operation.ts";
 import { unreachable } from "../assert.ts";
 import type { NetworkId } from "../ids.ts";
 import { activeSpecsOf, type Service, type ServiceSpec } from "../objects/service.ts";
@@ -99,8 +100,14 @@ export function claimsOf<T extends TableName>(table: T, object: Tables[T]): Clai
       return { exclusive: tags.map((tag) => `image-tag/${stack}/${tag}`), shared: [] };
     }
     case "operation": {
-      const locks = row.object.state === "running" ? row.object.locks : [];
-      return { exclusive: locks.map((lock) => `lock/${lock}`), shared: [] };
+      const { state, details } = row.object;
+      const locks = state === "running" ? row.object.locks : [];
+      const isSharing = details.kind === "backup" && details.sharesVolumes === true;
+      const { exclusive = [], shared = [] } = Object.groupBy(locks, (lock) =>
+        isSharing && isVolumeLock(lock) ? "shared" : "exclusive",
+      );
+      const claimOf = (lock: string) => `lock/${lock}`;
+      return { exclusive: exclusive.map(claimOf), shared: shared.map(claimOf) };
     }
     default:
       return unreachable(row);

@@ -7,6 +7,7 @@ import {
   type BackupSlot,
   type VolumeBackupDetails,
 } from "../../../../core/objects/backup.ts";
+import { volumeLock } from "../../../../core/objects/operation.ts";
 import { isStateful } from "../../../../core/objects/stateful.ts";
 import { volumeId } from "../../../../core/objects/volume.ts";
 import { unavailabilityWait } from "../../../../core/placement/availability.ts";
@@ -22,12 +23,13 @@ import type { BackupJob, JobProgress, JobResult } from "../../../../net/rpc/back
 import type { OperationRun } from "../../../manager/operation-runner.ts";
 import { anonymousDataText } from "../../../platform/engine/anonymous-data.ts";
 import { nodeName } from "../../../specs/request/lookup.ts";
-import { applyRetention, finishRetention, otherBackups, retentionLock } from "./retention.ts";
+import { applyRetention, finishRetention, retentionLock } from "./retention.ts";
 import { dumpFileName, dumpSourceOf, replicaSeries } from "./snapshot-tags.ts";
 import {
   acquireLocks,
   copiesOf,
   type DriverDeps,
+  isSilentDump,
   lockRepository,
   newDataId,
   progressReporter,
@@ -36,7 +38,6 @@ import {
   resultsText,
   runStep,
   stopWriters,
-  volumeLocksOf,
 } from "./steps.ts";
 import { adoptSnapshots, snapshotQuery } from "./former-names.ts";
 import { unreadyReplicas } from "./global-replicas.ts";
@@ -55,12 +56,18 @@ export async function driveBackup(deps: DriverDeps, run: Run): Promise<void> {
     await acquireLocks(run, (view) => {
       const { details } = run.operation;
       const pending = slotsToBackUp(view, details);
+      const volumeLocks = pending.flatMap(copiesOf).map(volumeLock);
+      const isPassing =
+        !details.policy.shouldStop &&
+        view
+          .operations()
+          .some((it) => isSilentDump(it) && it.locks.some((lock) => volumeLocks.includes(lock)));
       return {
-        details: { ...details, pending },
+        details: { ...details, pending, ...(isPassing && { sharesVolumes: true as const }) },
         locks: [
           repositoryLock(details.policy.repository),
           retentionLock(details.serviceId),
-          ...volumeLocksOf(pending),
+          ...volumeLocks,
         ],
       };
     });
@@ -143,7 +150,6 @@ async function backUpSlot(deps: DriverDeps, run: Run, slot: BackupSlot): Promise
 async function openRepository(deps: DriverDeps, run: Run, slot: BackupSlot): Promise<void> {
   const { id, details } = run.operation;
   const { policy, serviceId, isForced } = details;
-  await lockVolumes(run);
   run.read((view) => requireUsable(view, serviceId, slot));
   await lockRepository(run);
   const mustExist = !isForced && run.read((view) => hasRepository(view, details, slot));
@@ -187,14 +193,6 @@ async function saveAndRecord(deps: DriverDeps, run: Run, slot: BackupSlot): Prom
   if (warning !== undefined)
     throw refusal(`${saved}, but it lacks some files, so old snapshots were kept: ${warning}`);
   const lastBackup = { atMs: deps.nowMs(), snapshotId: shortId(snapshotId) };
-  await lockVolumes(run);
-  const hasChanged = (view: ClusterView) =>
-    details.current?.data?.some(({ name, id }) => {
-      const { data, stale } = view.volume(volumeId({ nodeId: slot.nodeId, name })) ?? {};
-      return stale !== undefined || data?.id !== id;
-    });
-  if (details.policy.dump !== undefined && run.read(hasChanged))
-    throw refusal(`${saved}, but the volume was moved or replaced meanwhile: back it up again`);
   await run.commit((view) => ({
     fenced: [],
     details: {
@@ -212,7 +210,7 @@ async function saveAndRecord(deps: DriverDeps, run: Run, slot: BackupSlot): Prom
   return saved;
 }
 
-/** Reports progress, and releases locks while the dump is silent, so that it holds up no other service. */
+/** Reports progress, and lets other services use the repository and save the volumes while the dump is silent. */
 function dumpWatcher(run: Run, slot: BackupSlot): (progress: JobProgress) => Promise<void> {
   const report = progressReporter(run);
   const lock = repositoryLock(run.operation.details.policy.repository);
@@ -223,27 +221,15 @@ function dumpWatcher(run: Run, slot: BackupSlot): (progress: JobProgress) => Pro
       last = { doneBytes, atMs: performance.now() };
       return report(progress);
     }
+    const { locks, details } = run.operation;
     const isSilent = performance.now() - last.atMs >= DUMP_SILENCE_MS;
-    if (!isSilent || !run.read((view) => keepsMarkers(view, slot.nodeId))) return;
-    const released = [lock, ...run.read((view) => locksOfOtherBackups(view, run))];
-    const locks = run.operation.locks.filter((it) => !released.includes(it));
-    if (locks.length < run.operation.locks.length) await run.commit({ locks });
+    if (!isSilent || !locks.includes(lock) || !run.read((view) => keepsMarkers(view, slot.nodeId)))
+      return;
+    await run.commit({
+      locks: locks.filter((it) => it !== lock),
+      details: { ...details, sharesVolumes: true },
+    });
   };
-}
-
-/** Returns the volume locks that other services' backups need. One that stops tasks would end a merely slow dump. */
-function locksOfOtherBackups(view: ClusterView, run: Run): string[] {
-  return otherBackups(view, run)
-    .filter(({ serviceId }) => serviceId !== run.operation.details.serviceId)
-    .filter(({ serviceId, policy }) => !policy.shouldStop && view.service(serviceId))
-    .flatMap((it) => volumeLocksOf(it.pending ?? slotsToBackUp(view, it)));
-}
-
-/** Takes back the volumes that a silent dump has released. It holds no repository then, so this cannot deadlock. */
-async function lockVolumes(run: Run): Promise<void> {
-  const locks = volumeLocksOf(run.operation.details.pending ?? []);
-  if (locks.some((it) => !run.operation.locks.includes(it)))
-    await acquireLocks(run, () => ({ locks }));
 }
 
 async function saveSlot(deps: DriverDeps, run: Run, slot: BackupSlot): Promise<JobResult> {

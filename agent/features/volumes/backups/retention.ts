@@ -18,8 +18,7 @@ const SKIPPED = "old snapshots stay until the next backup, because another dump 
 /** Keeps a service's backups in order, because the alerts judge by the one that has ended last. */
 export const retentionLock = (serviceId: string) => `retention/${serviceId}`;
 
-/** Returns the other backups of volumes that are running or waiting. */
-export function otherBackups(view: ClusterView, run: Run): VolumeBackupDetails[] {
+function otherBackups(view: ClusterView, run: Run): VolumeBackupDetails[] {
   return view
     .operations()
     .flatMap(({ id, state, details }) =>

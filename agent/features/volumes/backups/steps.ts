@@ -9,7 +9,7 @@ import type {
   VolumeBackupDetails,
 } from "../../../../core/objects/backup.ts";
 import type { NodeObject } from "../../../../core/objects/node.ts";
-import { type Operation, volumeLock } from "../../../../core/objects/operation.ts";
+import { isVolumeLock, type Operation } from "../../../../core/objects/operation.ts";
 import type { Service } from "../../../../core/objects/service.ts";
 import type { VolumeCopy } from "../../../../core/objects/volume.ts";
 import { nodeLevel, VOLUMES_LEVEL } from "../../../../core/store/levels.ts";
@@ -39,6 +39,13 @@ export function repositoryLock(repository: string): string {
   return `repository/${isDirectoryRepository(repository) ? "directory" : "s3/"}${address}`;
 }
 
+/** Reports whether other backups may save the operation's volumes, provided that they stop no task. */
+export const isSilentDump = ({ state, locks, details }: Operation) =>
+  state === "running" &&
+  details.kind === "backup" &&
+  details.sharesVolumes === true &&
+  !locks.includes(repositoryLock(details.policy.repository));
+
 /** Returns an ID for the data of one slot, which is as unique as that of the operation. */
 export function newDataId(operationId: string, { key }: Pick<BackupSlot, "key">): string {
   return Bun.SHA256.hash(`${operationId}/${key}`, "hex").slice(0, 25);
@@ -47,9 +54,6 @@ export function newDataId(operationId: string, { key }: Pick<BackupSlot, "key">)
 export function copiesOf(slot: Pick<BackupSlot, "nodeId" | "volumes">): VolumeCopy[] {
   return slot.volumes.map((name) => ({ nodeId: slot.nodeId, name }));
 }
-
-export const volumeLocksOf = (slots: readonly BackupSlot[]) =>
-  slots.flatMap(copiesOf).map(volumeLock);
 
 /** Returns why the node cannot run a restic job, or undefined if it can. */
 export function nodeProblem(node: NodeObject | undefined): string | undefined {
@@ -82,14 +86,10 @@ export async function acquireLocks<Details extends BackupDetails>(
   plan: (view: ClusterView) => OperationUpdate<Details> & { locks: string[] },
 ): Promise<void> {
   const holderOf = (view: ClusterView): Operation | undefined => {
-    const { locks } = plan(view);
-    const { details: own } = run.operation;
-    // A silent dump that has lent its volume to another backup still needs its task.
-    const isStopping = own.kind === "backup" && own.policy.shouldStop && !own.pending;
-    const locksOf = ({ locks: held, details }: Operation) =>
-      isStopping && details.kind === "backup"
-        ? [...held, ...volumeLocksOf(details.pending ?? [])]
-        : held;
+    const { locks, details = run.operation.details } = plan(view);
+    const mayPass = details.kind === "backup" && details.sharesVolumes === true;
+    const locksOf = (other: Operation) =>
+      mayPass && isSilentDump(other) ? other.locks.filter((it) => !isVolumeLock(it)) : other.locks;
     return view
       .operations()
       .filter(({ id, state }) => state === "running" && id !== run.operation.id)

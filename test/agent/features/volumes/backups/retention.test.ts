@@ -1,5 +1,6 @@
 /** Retention while another service's dump writes to the same repository. */
 import { expect, test } from "bun:test";
+import { volumeLock } from "../../../../../core/objects/operation.ts";
 import type { StoreAction } from "../../../../../core/store/action.ts";
 import { aBackupCluster } from "../../../../fixtures/backup-cluster.ts";
 import { policyOf } from "../../../../fixtures/backups.ts";
@@ -53,13 +54,14 @@ test("a scheduled backup saves all slots at once, and removes old snapshots afte
   expect([...seen, repository.length]).toEqual([4, ["retention/db"], 2]);
 });
 
-test("a backup that stops its task waits for a dump that has lent out the volume", async () => {
-  const cluster = aBackupCluster({ labels: { "shoal.backup.stop": "true" } });
+/** Another service's dump of the same volume has fallen silent. */
+function withSilentDump(labels: Record<string, string>) {
+  const cluster = aBackupCluster({ labels });
   const policy = policyOf(cluster.view.service("db") ?? expect.unreachable());
-  const pending = [{ slot: 1, key: "1", nodeId: "n1", volumes: ["data"] }];
-  const subject = { serviceId: "other", serviceName: "other", policy };
-  const details = { kind: "backup" as const, ...subject, pending, results: [] };
-  const rest = { title: "dump", state: "running" as const, message: "", locks: [], fenced: [] };
+  const subject = { serviceId: "other", serviceName: "other", policy, results: [] };
+  const details = { kind: "backup" as const, ...subject, sharesVolumes: true as const };
+  const locks = [volumeLock({ nodeId: "n1", name: "data" })];
+  const rest = { title: "dump", state: "running" as const, message: "", locks, fenced: [] };
   cluster.apply([{ type: "create", table: "operation", object: { id: "dump", details, ...rest } }]);
   const seen: unknown[] = [];
   cluster.hooks.onWait = () => {
@@ -67,8 +69,22 @@ test("a backup that stops its task waits for a dump that has lent out the volume
     seen.push(cluster.nodeOf(1), cluster.repository.length);
     cluster.apply([END_DUMP]);
   };
-  expect(await cluster.backUp()).toStartWith("done");
+  return { ...cluster, seen, rest };
+}
+
+test("a backup that stops its task waits for a silent dump of the volume", async () => {
+  const { backUp, seen } = withSilentDump({ "shoal.backup.stop": "true" });
+  expect(await backUp()).toStartWith("done");
   expect(seen).toEqual(["n1", 0]);
+});
+
+test("another backup passes a silent dump, but no other operation gets the volume", async () => {
+  const { backUp, seen, apply, rest } = withSilentDump({});
+  expect(await backUp()).toStartWith("done");
+  expect(seen).toEqual([]);
+  const details = { kind: "removal" as const, nodeId: "n1", name: "data" };
+  const object = { id: "removal", details, ...rest };
+  expect(() => apply([{ type: "create", table: "operation", object }])).toThrow("Refused");
 });
 
 test("the service's next backup ends the wait", async () => {
