@@ -60,9 +60,7 @@ export function localVolumeMounts(spec: TaskSpec): VolumeMount[] {
 }
 
 /** Returns the task's writable named volumes on a network file system or of another driver, each with its storage. */
-export function remoteVolumeMounts(
-  spec: TaskSpec,
-): { name: string; storage: string; subpath?: string }[] {
+export function remoteVolumeMounts(spec: TaskSpec): { name: string; storage: string }[] {
   const { Mounts, EngineOptions } = spec.ContainerSpec;
   if (!Mounts && !EngineOptions?.Binds) return [];
   return mountsOf(spec).flatMap((mount) => {
@@ -70,8 +68,7 @@ export function remoteVolumeMounts(
     const { type, device, o = "" } = VolumeOptions?.DriverConfig?.Options ?? {};
     if (Type !== "volume" || !name || ReadOnly || type === "tmpfs" || isLocalData(mount)) return [];
     const address = /(?:^|,)addr=([^,]*)/.exec(o)?.[1] ?? "";
-    const storage = device === undefined ? name : `${address}${device}`;
-    return { name, storage, ...(VolumeOptions?.Subpath && { subpath: VolumeOptions.Subpath }) };
+    return { name, storage: device === undefined ? name : `${address}${device}` };
   });
 }
 
@@ -112,6 +109,18 @@ export const writtenDataOf = ({ TaskTemplate }: { TaskTemplate: TaskSpec }) => [
   ),
   ...dataBindPaths(TaskTemplate),
 ];
+
+/** Describes each writable mount of a named volume, and optionally of a host directory, together with its path. */
+export function writtenMountsOf(spec: TaskSpec, hasDirectories: boolean): string[] {
+  return mountsOf(spec).flatMap((mount) => {
+    const { Type, Source, Target = "", ReadOnly, VolumeOptions } = mount;
+    const { type, device } = VolumeOptions?.DriverConfig?.Options ?? {};
+    const isData = Type === "volume" ? type !== "tmpfs" : hasDirectories && isLocalData(mount);
+    if (!isData || !Source || ReadOnly) return [];
+    const data = [Source, VolumeOptions?.Subpath].filter(Boolean).join("/");
+    return `${data}${device ? ` (${device})` : ""} at ${Target.replace(/(?<=.)\/+$/, "")}`;
+  });
+}
 
 /** Describes the first path at which `from` writes to local data, and `to` mounts something else. */
 export function findSwappedData(from: TaskSpec, to: TaskSpec): string | undefined {

@@ -6,7 +6,7 @@
  * list of slots is stored: a slot is a canary if its newest task is newer than the converged version.
  */
 import { STACK_LABEL } from "../objects/stack.ts";
-import { dataBindPaths, remoteVolumeMounts, writtenDataOf } from "../objects/local-data.ts";
+import { writtenMountsOf } from "../objects/local-data.ts";
 import { bundlesOf } from "../objects/project-files.ts";
 import {
   convergedVersionOf,
@@ -64,16 +64,8 @@ export function canaryProblem(view: ClusterView, service: Service): string | und
 }
 
 /** Any other service may keep its code in a host directory, and try another one as a canary. */
-function trackedDataOf(spec: ServiceSpec): Set<string> {
-  const { TaskTemplate, Mode } = spec;
-  const directories = isStateful(spec) || Mode.Global ? [] : dataBindPaths(TaskTemplate);
-  return new Set([
-    ...writtenDataOf(spec).filter((it) => !directories.includes(it)),
-    ...remoteVolumeMounts(TaskTemplate).map(({ name, subpath }) =>
-      subpath ? `${name}/${subpath}` : name,
-    ),
-  ]);
-}
+const trackedDataOf = (spec: ServiceSpec) =>
+  new Set(writtenMountsOf(spec.TaskTemplate, isStateful(spec) || spec.Mode.Global !== undefined));
 
 /** Reports whether the task runs a newer version than the stable slots. */
 export function isCanaryTask(stable: Service, task: Task): boolean {

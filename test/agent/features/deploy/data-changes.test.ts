@@ -777,6 +777,7 @@ const STATEFUL_PAIR = { replicas: 2, labels: { "shoal.stateful": "true" } };
 
 test.each([
   ["another volume", ["a:/data"], ["b:/data"], STATEFUL_PAIR],
+  ["swapped paths", ["a:/d", "b:/e"], ["b:/d", "a:/e"], STATEFUL_PAIR],
   ["an added volume", ["a:/data"], ["a:/data", "b:/more"], { replicas: 2 }],
   ["a volume that becomes read-only", ["a:/data"], ["a:/data:ro"], { replicas: 1 }],
   ["another volume in a global service", ["a:/data"], ["b:/data"], { mode: "global" }],
