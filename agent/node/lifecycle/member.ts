@@ -1,6 +1,7 @@
 /**
  * A node's membership: its connection pool, its certificate, and the session over which it receives its tasks and role.
  */
+import type { Rejection } from "../session/session-end.ts";
 import type { AssignmentsMessage } from "../../../core/dispatcher/assignment.ts";
 import type { NodeRole } from "../../../core/objects/node.ts";
 import { FIRST_LEVEL, outdatedBinaryError } from "../../../core/store/levels.ts";
@@ -104,8 +105,8 @@ export function startMemberSession(lifecycle: Lifecycle, member: Member): Sessio
     onLevel: (level) => {
       if (level > deps.levels.max) managerOf(member)?.manager.withdraw(outdatedBinaryError(level));
     },
-    onState: (state, reason, isRejected) =>
-      sessionChanged(lifecycle, member, { state, reason, isRejected }),
+    onState: (state, reason, rejection) =>
+      sessionChanged(lifecycle, member, { state, reason, rejection }),
     random,
   });
   member.session = session;
@@ -172,8 +173,8 @@ function sessionChanged(
   {
     state,
     reason,
-    isRejected,
-  }: { state: SessionState; reason: string | undefined; isRejected: boolean },
+    rejection,
+  }: { state: SessionState; reason: string | undefined; rejection: Rejection | undefined },
 ): void {
   const { now, log } = lifecycle;
   log.info({ state, reason }, "Session");
@@ -182,9 +183,10 @@ function sessionChanged(
     now.blockingError = undefined;
     markAddressReported(lifecycle, member);
     member.local.reportAll();
-  } else if (isRejected) {
+  } else if (rejection) {
     // The managers are reachable but reject this node. Report the reason and keep the containers running, but do not
     // switch to the offline mode that is used when no manager is reachable.
     now.blockingError = reason;
+    if (rejection === "removed") member.local.nodeRemoved();
   } else member.local.managersLost();
 }

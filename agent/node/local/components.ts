@@ -93,6 +93,8 @@ export type LocalComponents = {
   reportAll(): void;
   /** Call when no manager is reachable, to switch to offline mode. */
   managersLost(): void;
+  /** Call when a manager says that this node has been removed from the cluster. */
+  nodeRemoved(): void;
   /** Passes the offset of this host's clock to the reconciler. */
   followClock(error: ClockError | undefined): void;
   /** Tells the mesh (networking) thread that this host's address has changed. */
@@ -270,6 +272,7 @@ export async function startLocalComponents(options: LocalOptions): Promise<Local
       natTunnel.tryAgain();
     },
     managersLost: offline.managersLost,
+    nodeRemoved: () => reconciler.notify({ type: "node-removed" }),
     followClock: (error) => reconciler.notify({ type: "clock", error }),
     moved: (move) => mesh.notify({ type: "moved", ...move }),
     setProxyCertificates: (certificates) =>

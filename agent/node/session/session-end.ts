@@ -28,16 +28,17 @@ export function causeOf(error: ClusterError): EndCause {
   return { reason: error.message, error, leader: redirectTarget(error) };
 }
 
-/**
- * Returns true if the managers are reachable but refuse this node. Older managers send no reason code, so the message
- * text is checked too.
- */
-export function isRejection({ reason, error }: EndCause): boolean {
-  return (
-    hasReason(error, "node-rejected") ||
-    reason.includes(PEER_ERROR_TEXTS.nodeRemoved) ||
-    reason.startsWith(PEER_ERROR_TEXTS.nodeRefusedPrefix)
-  );
+/** The managers are reachable, but have removed this node, or refuse it for another reason. */
+export type Rejection = "removed" | "refused";
+
+/** Older managers send no reason code, so the message text is checked too. */
+export function rejectionOf({ reason, error }: EndCause): Rejection | undefined {
+  // An outdated manager gets the same text, for the sake of version 0.1.0.
+  if (reason.includes(PEER_ERROR_TEXTS.nodeRemoved))
+    return error?.details["neededLevel"] === undefined ? "removed" : "refused";
+  const isRefused =
+    hasReason(error, "node-rejected") || reason.startsWith(PEER_ERROR_TEXTS.nodeRefusedPrefix);
+  return isRefused ? "refused" : undefined;
 }
 
 /** Whether a failed request means that the session is gone. Other failures are retried within the session. */

@@ -25,7 +25,13 @@ import { createAssignmentCache } from "./assignment-cache.ts";
 import { type OpenSession, startAttempt } from "./attempt.ts";
 import { createKnownManagers } from "./known-managers.ts";
 import { createLeaderSearch } from "./leader-search.ts";
-import { causeOf, isRejection, isSessionLost, type SessionEnd } from "./session-end.ts";
+import {
+  causeOf,
+  type Rejection,
+  rejectionOf,
+  isSessionLost,
+  type SessionEnd,
+} from "./session-end.ts";
 import { createStatusReports, type StatusReport } from "./status-report.ts";
 
 const LEADER_CHANGED = "the leader has changed";
@@ -66,10 +72,10 @@ export type SessionDeps = {
   /** Called with the cluster's feature level when a session opens. */
   onLevel?(level: number): void;
   /**
-   * Called when the connection state or the disconnect reason changes. `isRejected` is true if the managers refuse this
+   * Called when the connection state or the disconnect reason changes. `rejection` is set if the managers refuse this
    * node.
    */
-  onState(state: SessionState, reason: string | undefined, isRejected: boolean): void;
+  onState(state: SessionState, reason: string | undefined, rejection: Rejection | undefined): void;
   /** Called when the leader rejects a status as malformed. The status is dropped. */
   onStatusRefused?(taskId: string, reason: string): void;
   random: Random;
@@ -186,7 +192,7 @@ export function startSession(deps: SessionDeps): Session {
         ? runSession(target).catch(failedAttempt)
         : Promise.resolve(NO_MANAGER));
       if (isClosed) return;
-      state.notify("disconnected", end.reason, isRejection(end));
+      state.notify("disconnected", end.reason, rejectionOf(end));
       const delayMs = search.record(target, end);
       if (delayMs !== undefined && !hinted)
         await backOff.sleep(withJitterMs(delayMs, deps.random.next()));
@@ -281,11 +287,11 @@ function createStateNotifier(deps: Pick<SessionDeps, "onState">) {
   };
   const waiters = new Set<() => void>();
   return {
-    notify: (state: SessionState, reason?: string, isRejected = false) => {
+    notify: (state: SessionState, reason?: string, rejection?: Rejection) => {
       if (lastState.state === state && lastState.reason === reason) return;
       lastState = { state, reason };
       if (state === "connected") for (const resolve of waiters) resolve();
-      deps.onState(state, reason, isRejected);
+      deps.onState(state, reason, rejection);
     },
     /**
      * Records why the session was closed, for callers that are still waiting for it to open. Does not call `onState`.

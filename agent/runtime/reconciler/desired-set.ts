@@ -29,6 +29,8 @@ export type DesiredSet = {
    * affect this node.
    */
   applyChange(change: AssignmentsChange): boolean;
+  /** Shuts down the matching tasks for good, without the managers. */
+  shutDown(isMatch: (task: AssignedTask) => boolean): void;
   /** Drops every assignment except the node's settings. Returns false if the node has never received settings. */
   unassignAll(): boolean;
   forget(): void;
@@ -55,6 +57,17 @@ export function createDesiredSet(store: LocalStore): DesiredSet {
       store.putAssignments({ isComplete, put, removed });
       change({ isComplete, put, removed });
       return true;
+    },
+    shutDown: (isMatch) => {
+      const put = [...items.values()].flatMap((item) =>
+        item.kind === "task" && isMatch(item.body)
+          ? withMonotonicState(item, { ...item, body: { ...item.body, desiredState: "shutdown" } })
+          : [],
+      );
+      if (put.length === 0) return;
+      const update = { isComplete: false, put, removed: [] };
+      store.putAssignments(update);
+      change(update);
     },
     unassignAll: () => {
       const put = [...items.values()].filter((item) => item.kind === "settings");

@@ -50,6 +50,8 @@ export type ReconcilerInput =
    * Sent when the connection to the manager has closed. At startup the reconciler also assumes that it is disconnected.
    */
   | { type: "managers-lost" }
+  /** Sent when a manager says that this node has been removed from the cluster. */
+  | { type: "node-removed" }
   /** Reports how far this host's clock differs from the cluster's time, which cron schedules are based on. */
   | { type: "clock"; error: ClockError | undefined }
   /**

@@ -14,6 +14,9 @@
  * R5. While no manager is reachable, exited tasks are restarted locally (local-restart.ts), so that disconnected nodes
  * keep their services running, even after a power failure.
  */
+import type { Task } from "../../../core/objects/task.ts";
+import { localVolumeMounts, remoteVolumeMounts } from "../../../core/objects/local-data.ts";
+import { STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
 import type { AssignmentItem } from "../../../core/dispatcher/assignment.ts";
 import { ClusterError } from "../../../core/errors.ts";
 import type { JobReport } from "../../../core/objects/standby.ts";
@@ -83,6 +86,8 @@ export type Reconciler = {
   reportAll(): void;
   /** Records that no manager is reachable. */
   managersLost(): void;
+  /** Restarts no more tasks, because their slots may run elsewhere, and stops those that could share their storage. */
+  nodeRemoved(): void;
   /**
    * Updates the known state of tasks on other nodes. After a reboot, a local task uses this state to wait for its
    * dependencies before it restarts.
@@ -175,9 +180,9 @@ export function startReconciler(deps: ReconcilerDeps): Reconciler {
   const parts = { ...shared, snapshot, offlineMode, offline, processes };
   const pass = createPass({ io: deps, ...parts, inputs, output, isStopped: loop.isStopped });
   const managerReached = () => {
-    if (offlineMode.lostAtMs() === undefined) return;
+    const wasLost = offlineMode.lostAtMs() !== undefined;
     offlineMode.managerReached();
-    offline.storeLossTime();
+    if (wasLost) offline.storeLossTime();
   };
   const running = () =>
     [...snapshot.seen().containers.values()].filter(({ state }) => state === "running");
@@ -211,6 +216,12 @@ export function startReconciler(deps: ReconcilerDeps): Reconciler {
       offline.storeLossTime();
       if (wasConnected) wake();
     },
+    nodeRemoved: () => {
+      offlineMode.nodeRemoved();
+      set.shutDown(mayShareData);
+      steps.abortUnwanted(set.now());
+      wake();
+    },
     runsElsewhere: (tasks) => {
       inputs.elsewhere = tasks;
       wake();
@@ -229,15 +240,9 @@ export function startReconciler(deps: ReconcilerDeps): Reconciler {
     },
     wipe: async () => {
       if (set.unassignAll()) {
-        const { promise: wiped, resolve } = Promise.withResolvers<boolean>();
-        const timer = setTimeout(() => resolve(false), WIPE_TIMEOUT_MS);
-        inputs.onWiped = () => resolve(true);
         networks.resetBackoff();
         wake();
-        const isDone = await wiped;
-        clearTimeout(timer);
-        inputs.onWiped = undefined;
-        if (!isDone) throw wipeTimeoutError(snapshot.seen());
+        if (!(await untilWiped(inputs))) throw wipeTimeoutError(snapshot.seen());
       }
       set.forget();
       records.clear();
@@ -271,6 +276,22 @@ export function startReconciler(deps: ReconcilerDeps): Reconciler {
     },
   };
 }
+
+/** Resolves with false if the containers and networks are not gone in time. */
+async function untilWiped(inputs: PassInputs): Promise<boolean> {
+  const { promise: wiped, resolve } = Promise.withResolvers<boolean>();
+  const timer = setTimeout(() => resolve(false), WIPE_TIMEOUT_MS);
+  inputs.onWiped = () => resolve(true);
+  const isDone = await wiped;
+  clearTimeout(timer);
+  inputs.onWiped = undefined;
+  return isDone;
+}
+
+const mayShareData = ({ serviceLabels, spec }: Task) =>
+  serviceLabels[STATEFUL_LABEL] === "true" &&
+  (remoteVolumeMounts(spec).length > 0 ||
+    localVolumeMounts(spec).some(({ isWritable, device }) => isWritable && device));
 
 function lastKnownRunMs(records: ReadonlyMap<string, TaskRecord>): UnixMs {
   const times = [...records.values()].map(({ overAtMs, again }) => overAtMs ?? again?.runAtMs ?? 0);

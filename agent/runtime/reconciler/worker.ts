@@ -122,6 +122,9 @@ export function startReconcilerWorker(): void {
         case "managers-lost":
           running().managersLost();
           return undefined;
+        case "node-removed":
+          running().nodeRemoved();
+          return undefined;
         case "elsewhere":
           running().runsElsewhere(input.tasks);
           return undefined;

@@ -428,6 +428,7 @@ function startLocal({ host, process, context, crashes }: Agent): LocalComponents
     holdImages: (work) => work(reconciler.taskImages()),
     reportAll: () => toReconciler(() => reconciler.reportAll()),
     managersLost: () => toReconciler(() => reconciler.managersLost()),
+    nodeRemoved: () => toReconciler(() => reconciler.nodeRemoved()),
     followClock: () => undefined,
     moved: () => undefined,
     setProxyCertificates: () => undefined,

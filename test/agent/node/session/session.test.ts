@@ -168,15 +168,26 @@ const generations = (agent: Agent) => agent.assignments.map((message) => message
 
 describe("startSession()", () => {
   test.each([
-    ["a reason code", "go away", reasonDetails("node-rejected"), true],
-    ["a release's removal message", "Node w1 is not part of this cluster any more: ...", {}, true],
-    ["a release's address conflict", "Cannot take this node into the cluster: ...", {}, true],
-    ["any other refusal", "go away", {}, false],
+    ["a reason code", "go away", reasonDetails("node-rejected"), "refused"],
+    [
+      "a release's removal message",
+      "Node w1 is not part of this cluster any more: ...",
+      {},
+      "removed",
+    ],
+    [
+      "an outdated version",
+      "... is not part of this cluster any more",
+      { neededLevel: 5 },
+      "refused",
+    ],
+    ["a release's address conflict", "Cannot take this node into the cluster: ...", {}, "refused"],
+    ["any other refusal", "go away", {}, undefined],
   ])("reports whether the node is rejected, given %s", async (_, message, details, expected) => {
     const leader = await startManager();
     leader.onOpen = () => Promise.reject(new ClusterError("forbidden", message, { details }));
-    const seen: boolean[] = [];
-    startAgent([leader], { onState: (_state, _reason, isRejected) => void seen.push(isRejected) });
+    const seen: unknown[] = [];
+    startAgent([leader], { onState: (_state, _reason, rejection) => void seen.push(rejection) });
     await until("the attempt has failed", () => seen.length > 0);
     expect(seen).toEqual([expected]);
   });

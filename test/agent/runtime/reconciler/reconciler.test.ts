@@ -1,6 +1,7 @@
 /** Tests the reconciler against a real dockerd, started by engine.ts. */
 import { afterAll, afterEach, beforeAll, describe, expect, test } from "bun:test";
-import { existsSync, statSync } from "node:fs";
+import { existsSync, mkdtempSync, rmSync, statSync } from "node:fs";
+import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { Worker } from "node:worker_threads";
 import type { AssignmentItem } from "../../../../core/dispatcher/assignment.ts";
@@ -386,6 +387,34 @@ describe.skipIf(reason !== undefined)("reconciler", () => {
     clock.aheadMs = 70_000;
     expect((await node.untilState("lost", "running")).startedAgain?.count).toBe(3);
     expect(isRunning(limited)).toBe(false);
+  });
+
+  test("a removed node restarts no task, and stops a stateful one on storage that others may reach", async () => {
+    const Options = {
+      type: "none",
+      o: "bind",
+      device: mkdtempSync(join(tmpdir(), "shoal-device-")),
+    };
+    const VolumeOptions = { DriverConfig: { Name: "local", Options } };
+    const shared = aTask("shared", {
+      serviceLabels: { "shoal.stateful": "true" },
+      container: { Mounts: [{ Type: "volume", Source: "nas", Target: "/data", VolumeOptions }] },
+    });
+    const [kept, ended] = [aTask("kept", { slot: 2 }), aTask("ended", { slot: 3 })];
+    const tasks = [shared, kept, ended];
+    node.assign(tasks.map((task) => items.task(task)));
+    for (const { id } of tasks) await node.untilState(id, "running");
+    await node.reconciler.stop();
+    engine.docker("stop", "-t", "0", taskName(ended));
+    const clock = { aheadMs: 0 };
+    node = startNode(engine, node.sent, clock);
+    await node.untilState("ended", "failed");
+    node.reconciler.nodeRemoved();
+    clock.aheadMs = 60_000;
+    await node.untilState("shared", "shutdown");
+    rmSync(Options.device, { recursive: true });
+    expect(node.last("ended")?.startedAgain).toBeUndefined();
+    expect(engine.docker("ps", "--format={{.Names}}")).toBe(taskName(kept));
   });
 
   test("after a power failure, tasks restart without delay and in dependency order", async () => {
