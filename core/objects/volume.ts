@@ -61,6 +61,8 @@ export type ExpectedVolume = {
   /** The slot, if it was a user of the copy in this version of the record. */
   user?: Pick<VolumeUser, "serviceName" | "slot"> & { version: RaftIndex };
   marker?: MarkerRef;
+  /** True if the volume's `device` is not on a local disk, so that other nodes may reach it. */
+  isRemote?: true;
 };
 
 /** The host directory that a volume mounts. */

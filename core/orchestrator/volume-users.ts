@@ -183,7 +183,11 @@ function inheritedUsers(view: ClusterView, places: DataPlaces, task: Task): [Vol
 function refreshExpectation(view: ClusterView, task: Task): StoreAction[] {
   const expectedVolumes = expectedVolumesOf(view, task, task.nodeId ?? "");
   const copies = (list: readonly ExpectedVolume[] = []) =>
-    list.map(({ name, marker, user }) => `${name}/${marker?.copy}/${user?.slot}`).join();
+    list
+      .map(
+        ({ name, marker, user, isRemote }) => `${name}/${marker?.copy}/${user?.slot}/${isRemote}`,
+      )
+      .join();
   if (copies(expectedVolumes) === copies(task.expectedVolumes)) return [];
   const { id, version: ifVersion } = task;
   return [{ type: "update", table: "task", id, ifVersion, set: { expectedVolumes } }];

@@ -108,7 +108,8 @@ export function expectationOf(copy: Volume | undefined, slot?: Slot): ExpectedVo
   const isUser = slot && copy.users.some((it) => !it.hasLeft && isSlot(it, slot));
   const user = isUser ? { user: { serviceName: slot.serviceName, slot: slot.slot, version } } : {};
   const history = data ? { dataId: data.id, epoch: data.epoch } : { epoch: 0 };
-  return { name, ...history, ...user, ...(marker && { marker }) };
+  const place = copy.directory?.isLocal === false ? { isRemote: true as const } : {};
+  return { name, ...history, ...user, ...place, ...(marker && { marker }) };
 }
 
 /** Returns `Task.expectedVolumes` for a task on this node. Other tasks than stateful ones start on any volume. */

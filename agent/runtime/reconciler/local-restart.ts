@@ -19,6 +19,8 @@ import {
   nextTimeOf,
   SCHEDULE_LABEL,
 } from "../../../core/objects/job-schedule.ts";
+import { remoteVolumeMounts } from "../../../core/objects/local-data.ts";
+import { STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
 import { isTaskDead, type Task, type TaskStatus } from "../../../core/objects/task.ts";
 import { stopsAfterMs } from "../../../core/objects/when-silent.ts";
 import { exitedOnItsOwn, hasAttemptLeft, mayRestart } from "../../../core/placement/may-restart.ts";
@@ -67,6 +69,8 @@ export function planLocalRestart(
   // Never restart a task with the label `shoal.when-silent=stop`. The managers assume that a disconnected node stops
   // such a task, and start a replacement elsewhere.
   if (stopsAfterMs(task.serviceLabels) !== undefined) return undefined;
+  // A user may have moved the slot while this host was off.
+  if (record.hasEndedWithHost && isOnNetworkStorage(task)) return undefined;
   const retryAtMs = nextAttemptAtMs(task, record, nowMs);
   const clusterMs = nowMs - aheadMs;
   const lastRunMs = retryAtMs === undefined ? lastRunAtMs(task, record, clusterMs) : undefined;
@@ -141,6 +145,10 @@ export function planLocalRestart(
     },
   };
 }
+
+const isOnNetworkStorage = ({ serviceLabels, spec, expectedVolumes = [] }: AssignedTask) =>
+  serviceLabels[STATEFUL_LABEL] === "true" &&
+  (remoteVolumeMounts(spec).length > 0 || expectedVolumes.some(({ isRemote }) => isRemote));
 
 function mayStartLocally(task: AssignedTask, { status, again }: TaskRecord): boolean {
   const { desiredState } = task;

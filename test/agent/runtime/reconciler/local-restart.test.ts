@@ -76,6 +76,23 @@ describe("planLocalRestart()", () => {
     expect(planLocalRestart(never, withHost, now)).toBeUndefined();
   });
 
+  test("after a boot, a stateful task on network storage waits for the managers", () => {
+    const status = { state: "failed", atMs: MADE_MS, message: "started" } as const;
+    const serviceLabels = { "shoal.stateful": "true" };
+    const VolumeOptions = { DriverConfig: { Options: { type: "nfs", device: ":/db" } } };
+    const container = { Mounts: [{ Type: "volume", Source: "data", VolumeOptions }] };
+    const tasks = [
+      aTask("nfs", { serviceLabels, container }),
+      aTask("bound", { serviceLabels, expectedVolumes: [{ name: "d", epoch: 1, isRemote: true }] }),
+      aTask("local", { serviceLabels, expectedVolumes: [{ name: "d", epoch: 1 }] }),
+      aTask("stateless", { container }),
+    ];
+    const restarted = (record: TaskRecord) =>
+      tasks.filter((it) => planLocalRestart(it, record, at(MADE_MS, 0))).map(({ id }) => id);
+    expect(restarted({ status, hasEndedWithHost: true })).toEqual(["local", "stateless"]);
+    expect(restarted({ status })).toHaveLength(4);
+  });
+
   test("a task that the managers have started to withdraw is not restarted", () => {
     const web = aTask("web");
     const record = {
