@@ -8,7 +8,7 @@ import {
   targetKey,
   targetsOf,
 } from "../ingress/ports.ts";
-import type { Route, ServiceRouting } from "../objects/ingress.ts";
+import type { RouteTarget, ServiceRouting } from "../objects/ingress.ts";
 import type { Service } from "../objects/service.ts";
 import { isTaskDead } from "../objects/task.ts";
 import { isFull, type PlanDraft, updateService, updateTask } from "../placement/plan-draft.ts";
@@ -86,15 +86,16 @@ function announcePorts(
   }
 }
 
-const isSameList = (a: readonly Route[], b: readonly Route[]) =>
+const isSameList = (a: readonly RouteTarget[], b: readonly RouteTarget[]): boolean =>
   a.length === b.length &&
-  a.every(({ host, path, port, protocol, tls }, at) => {
+  a.every(({ host, path, port, protocol, tls, others = [] }, at) => {
     const other = b[at];
     return (
       port === other?.port &&
       protocol === other.protocol &&
       host === other.host &&
       path === other.path &&
-      tls === other.tls
+      tls === other.tls &&
+      isSameList(others, other.others ?? [])
     );
   });

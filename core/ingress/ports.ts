@@ -1,5 +1,5 @@
 /** Finds the ports to which routes lead, and what a task's node has reported about them. */
-import { type Route, ROUTE_PROTOCOLS } from "../objects/ingress.ts";
+import { type Route, ROUTE_PROTOCOLS, type RouteTarget } from "../objects/ingress.ts";
 import { listenMsOf } from "../objects/listen.ts";
 import type { Labels } from "../objects/object-meta.ts";
 import type { Task } from "../objects/task.ts";
@@ -8,8 +8,8 @@ import { declaredRoutes, hasRouteLabels } from "./labels.ts";
 type Published = { Protocol?: string; TargetPort: number }[];
 
 /** Tasks share their labels (store/shared-values.ts), and are checked in every round. */
-const parsed = new WeakMap<Labels, Map<string, Route[]>>();
-/** A node checks at most this many targets of a task. */
+const parsed = new WeakMap<Labels, Map<string, RouteTarget[]>>();
+/** A node checks at most this many targets of a task, and routes of a target. */
 const TARGETS_MAX = 16;
 
 /** Names a target in `TaskStatus.portsSeen`. */
@@ -27,14 +27,23 @@ export function distinctTargets(routes: readonly Route[]): Route[] {
 }
 
 /** Returns the targets that must work. With `shoal.listen=none`, nothing is checked. */
-export function routeTargetsOf(Labels: Labels | undefined, Ports: Published = []): Route[] {
+export function routeTargetsOf(Labels: Labels | undefined, Ports: Published = []): RouteTarget[] {
   if (!Labels || !hasRouteLabels(Labels) || listenMsOf(Labels) === 0) return [];
   const key = Ports.map(({ Protocol = "tcp", TargetPort }) => `${TargetPort}/${Protocol}`).join();
   return parsed
     .getOrInsert(Labels, new Map())
     .getOrInsertComputed(key, () =>
-      distinctTargets(declaredRoutes({ Labels, EndpointSpec: { Ports } }).routes),
+      withOtherRoutes(declaredRoutes({ Labels, EndpointSpec: { Ports } }).routes),
     );
+}
+
+function withOtherRoutes(routes: readonly Route[]): RouteTarget[] {
+  return distinctTargets(routes).map((first) => {
+    const others = routes.filter((it) => it !== first && targetKey(it) === targetKey(first));
+    // The probe of h2c sends no request.
+    const isAsked = others.length > 0 && first.protocol !== "h2c";
+    return isAsked ? { ...first, others: others.slice(0, TARGETS_MAX - 1) } : first;
+  });
 }
 
 /** Returns the targets of the routes that the service had when the task was created. */

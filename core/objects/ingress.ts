@@ -79,3 +79,6 @@ export function coversHost(name: string, host: string): boolean {
   if (name === host) return true;
   return name.startsWith("*.") && host.slice(host.indexOf(".")) === name.slice(1);
 }
+
+/** The first route to a port and protocol, with the others that a node must probe there. */
+export type RouteTarget = Route & { others?: Route[] };

@@ -1,4 +1,4 @@
-import type { Route } from "./ingress.ts";
+import type { RouteTarget } from "./ingress.ts";
 import { STATUS_TEXTS } from "../frozen.ts";
 import type { NetworkId, NodeId, RaftIndex, ServiceId, TaskId, UnixMs } from "../ids.ts";
 import type { ContainerOptions } from "./container-options.ts";
@@ -223,6 +223,8 @@ export type PortSeen = {
   port: string;
   isOpen: boolean;
   status?: number;
+  /** The route that has failed, unless it is the first one of its port. */
+  route?: string;
   probeId?: string;
   /** True if the port is open, but only to the container itself. */
   isLoopback?: boolean;
@@ -326,7 +328,7 @@ export type Task = ObjectMeta & {
    */
   portsSeenBefore?: PortSeen[];
   /** The targets of the service's routes, if they have changed since `serviceLabels` was copied. */
-  routeTargets?: Route[];
+  routeTargets?: RouteTarget[];
   /** A new value makes the node probe the routes and run the health check again. The status then repeats it. */
   probeId?: string;
   /** Set if the task replaces one that serves. It is then not ready until it listens on its routes' ports. */

@@ -51,7 +51,7 @@ export function faultOf(task: Task, target: Route): RouteFault | undefined {
   const where = `on port ${port}, to which its route leads`;
   if (isListening(task, port) === false)
     return { text: `does not listen ${where}`, remedy: ROUTE_REMEDY };
-  const { isOpen = true, status } = answerOf(task, target) ?? {};
+  const { isOpen = true, status, route = `${host}${path}` } = answerOf(task, target) ?? {};
   if (isOpen) return undefined;
   if (status === undefined)
     return {
@@ -59,7 +59,7 @@ export function faultOf(task: Task, target: Route): RouteFault | undefined {
       remedy: `check the labels ${ROUTE_LABELS.protocol} and ${ROUTE_LABELS.port}. The task must not use TLS`,
     };
   return {
-    text: `answers GET ${host}${path} only with status ${status}${SILENT_STATUSES.includes(status) ? ", or not at all" : ""}`,
+    text: `answers GET ${route} only with status ${status}${SILENT_STATUSES.includes(status) ? ", or not at all" : ""}`,
     remedy: `see the service's log. If that is expected, set ${LISTEN_LABEL}=none. ${MORE_TIME}`,
     mayRecover: true,
   };

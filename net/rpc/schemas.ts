@@ -147,6 +147,7 @@ export const taskStatus = z.object({
         status: count.exactOptional(),
         probeId: shortText.exactOptional(),
         isLoopback: z.boolean().exactOptional(),
+        route: displayText.exactOptional(),
         otherPort: count.exactOptional(),
         isOnDemand: z.literal(true).exactOptional(),
         wasOpen: z.literal(true).exactOptional(),

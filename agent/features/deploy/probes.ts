@@ -41,7 +41,7 @@ export function requestProbes(
     if (!open && !tasks.some((it) => hasCheck(it) && it.status.checkedFor !== probeId))
       return sample;
     const reason = open
-      ? `its route ${open.host}${open.path} has not answered its last probe`
+      ? `its route ${open.host}${open.path}${open.others ? ", or another one to that port," : ""} has not answered its last probe`
       : "its health check has not passed again";
     return { ...sample, state: "starting", reason };
   });

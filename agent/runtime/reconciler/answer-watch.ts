@@ -5,7 +5,7 @@
 import type { UnixMs } from "../../../core/ids.ts";
 import { routeName } from "../../../core/ingress/labels.ts";
 import { targetKey, targetsOf } from "../../../core/ingress/ports.ts";
-import type { Route } from "../../../core/objects/ingress.ts";
+import type { RouteTarget } from "../../../core/objects/ingress.ts";
 import { compareDefaultRoutePriority, type Network } from "../../../core/objects/network.ts";
 import type { Task } from "../../../core/objects/task.ts";
 import { shouldRun } from "../../../core/placement/slot.ts";
@@ -18,13 +18,15 @@ const TIMEOUT_MS = { full: 20_000, brief: 1_500 };
 /** A fault is checked again after this share of its duration. */
 const RETRY = { share: 0.15, msMin: 200, msMax: 10_000 };
 
+type Fault = RouteFault & { route?: string };
+
 type Probe = {
   route: string;
   probeId: string | undefined;
   /** True until a route that has replaced another on the same port has passed. */
   isNew: boolean;
   /** Absent until the first probe has ended. */
-  last?: { atMs: UnixMs; fault?: RouteFault & { sinceMs: UnixMs } };
+  last?: { atMs: UnixMs; fault?: Fault & { sinceMs: UnixMs } };
   isRunning?: boolean;
   /** True once any probe of this process has ended. */
   isRepeat?: boolean;
@@ -34,10 +36,17 @@ type AnswerDeps = { probeRoute: ProbeRoute; nowMs(): UnixMs; wake(): void };
 
 export function createAnswerWatch({ probeRoute, nowMs, wake }: AnswerDeps) {
   let probes = new Map<string, Probe>();
-  const run = async (probe: Probe, address: string, target: Route, hasCheck: boolean) => {
+  const run = async (probe: Probe, address: string, target: RouteTarget, hasCheck: boolean) => {
     probe.isRunning = true;
     const isBrief = hasCheck && !probe.isRepeat;
-    const found = await probeRoute(address, target, isBrief ? TIMEOUT_MS.brief : TIMEOUT_MS.full);
+    const timeoutMs = isBrief ? TIMEOUT_MS.brief : TIMEOUT_MS.full;
+    let found: Fault | undefined = await probeRoute(address, target, timeoutMs);
+    // With a health check, only the protocol and a hang count, which one route shows.
+    for (const other of (!hasCheck && target.others) || []) {
+      if (found) break;
+      const fault = await probeRoute(address, other, timeoutMs);
+      found = fault && { ...fault, route: `${other.host}${other.path}` };
+    }
     const atMs = nowMs();
     const { sinceMs = atMs } = probe.last?.fault ?? {};
     const isExcused = hasCheck && found?.status !== undefined && (isBrief || !found.isHung);
@@ -71,7 +80,11 @@ export function createAnswerWatch({ probeRoute, nowMs, wake }: AnswerDeps) {
         const id = `${container.id} ${container.pid} ${targetKey(target)}`;
         const probe = next.getOrInsert(
           id,
-          probeFor(probes.get(id), routeName(target), task?.probeId),
+          probeFor(
+            probes.get(id),
+            [target, ...(target.others ?? [])].map(routeName).join(),
+            task?.probeId,
+          ),
         );
         const hasCheck = container.health !== undefined;
         if (task && shouldRun(task) && isDue(probe, nowMs()))
@@ -79,6 +92,7 @@ export function createAnswerWatch({ probeRoute, nowMs, wake }: AnswerDeps) {
         const { isNew, last } = probe;
         const fault = last?.fault && {
           status: last.fault.status,
+          route: last.fault.route,
           forMs: last.atMs - last.fault.sinceMs,
         };
         answers[targetKey(target)] = { isPassed: last !== undefined && !fault, isNew, fault };

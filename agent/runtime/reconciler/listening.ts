@@ -220,12 +220,14 @@ function faultSeen(
   port: string,
   known: PortSeen | undefined,
 ) {
-  const { status, forMs } = answers?.[port]?.fault ?? {};
+  const { status, route, forMs } = answers?.[port]?.fault ?? {};
   if (forMs === undefined || known?.isOpen === false || task.desiredState !== "running")
     return undefined;
   const startMs = status === undefined ? OTHER_PROTOCOL_MS : SILENT_MS_MAX;
   const waitMs = known ? FAILING_MS : (listenMsOf(task.serviceLabels) ?? startMs);
-  return forMs < waitMs ? undefined : { port, isOpen: false, ...(status && { status }) };
+  return forMs < waitMs
+    ? undefined
+    : { port, isOpen: false, ...(status && { status }), ...(route && { route }) };
 }
 
 /** Returns the time after which a route's port counts as closed, which fails a deployment. */

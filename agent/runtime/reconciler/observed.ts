@@ -48,7 +48,7 @@ export type RouteAnswer = {
   /** True if the task's earlier results for this port were for another hostname or path. */
   isNew?: boolean;
   /** `status` is absent if the task speaks another protocol. Each probe has had a fault for `forMs`. */
-  fault?: { status: number | undefined; forMs: number } | undefined;
+  fault?: { status: number | undefined; route?: string | undefined; forMs: number } | undefined;
 };
 
 /** An engine network that implements a cluster network on this node. */

@@ -100,16 +100,19 @@ test("a task that never answers counts as a gateway timeout", async () => {
   expect((await probeRoute("127.0.0.1", route, 200))?.status).toBeGreaterThan(502);
 });
 
-function follow(fields: Partial<ObservedContainer> = {}) {
+/** Only the last of the hostnames gets the fault. */
+function follow(fields: Partial<ObservedContainer> = {}, hosts = ["a.test"]) {
   const network = anIngressNetwork();
   const task = aTask("t1", {
-    serviceLabels: { "shoal.ingress.host": "a.test" },
+    serviceLabels: { "shoal.ingress.host": hosts.join() },
     networks: [{ networkId: network.id, address: "10.0.0.2", aliases: [] }],
   });
   const desired = { tasks: new Map([["t1", task]]), networks: new Map([[network.id, network]]) };
   const state = { nowMs: 0, probeCount: 0, fault: undefined as RouteFault | undefined };
   const watch = createAnswerWatch({
-    probeRoute: async () => (state.probeCount++, state.fault),
+    probeRoute: async (_address, { host }) => (
+      state.probeCount++, host === hosts.at(-1) ? state.fault : undefined
+    ),
     nowMs: () => state.nowMs,
     wake: () => {},
   });
@@ -129,7 +132,8 @@ function follow(fields: Partial<ObservedContainer> = {}) {
   return { run, state, task };
 }
 
-const [OPEN, CLOSED] = [true, false].map((isOpen) => ({ port: "80/http", isOpen }));
+const OPEN = { port: "80/http", isOpen: true };
+const CLOSED = { ...OPEN, isOpen: false };
 
 test("server errors count after a start's time, and later after a backend's restart", async () => {
   const { run } = follow();
@@ -140,6 +144,12 @@ test("server errors count after a start's time, and later after a backend's rest
   ]);
   expect([await run(15), await run(85, fault)]).toEqual([OPEN, OPEN]);
   expect((await run(30, fault))?.isOpen).toBe(false);
+});
+
+test("errors on a port's second hostname count, and name it", async () => {
+  const { run } = follow({}, ["a.test", "b.test"]);
+  expect(await run(5)).toEqual(OPEN);
+  expect(await run(150, { status: 500 })).toEqual({ ...CLOSED, status: 500, route: "b.test/" });
 });
 
 test("a task with a health check may answer with any status, but must speak the protocol and not hang", async () => {
