@@ -71,7 +71,14 @@ export function planMarker(
     .map(({ unmountedBy: _unmountedBy, ...user }) =>
       lacksData(input, record, user) ? { ...user, lacksData: true as const } : user,
     );
-  const state = { data, users, ...(stale ? { isStale: true as const } : {}) };
+  // A stamp has ended that state, although the record says so only after the handover.
+  const isPartial = stale?.reason === "incomplete" && (!marker?.isStale || marker.isIncomplete);
+  const state = {
+    data,
+    users,
+    ...(stale && { isStale: true as const }),
+    ...(isPartial && { isIncomplete: true as const }),
+  };
   const isCurrent =
     marker && marker.version <= stored.version && describe(state) === describe(marker);
   if (isCurrent && !(input.isDue && isWatched(view, stored))) return undefined;
@@ -118,7 +125,12 @@ function isMoveTarget(view: ClusterView, copy: Volume): boolean {
   return isOfMove && !isUnproven && hasReported(view, copy);
 }
 
-function describe({ data, isStale, users }: Pick<Marker, "data" | "isStale" | "users">): string {
+function describe({
+  data,
+  isStale,
+  isIncomplete,
+  users,
+}: Omit<Marker, "copy" | "generation" | "version">): string {
   const entries = users.map((it) => [
     userKey(it),
     it.hasLeft,
@@ -126,7 +138,7 @@ function describe({ data, isStale, users }: Pick<Marker, "data" | "isStale" | "u
     it.isChosen,
     it.lacksData,
   ]);
-  return JSON.stringify([data.id, data.epoch, isStale, entries]);
+  return JSON.stringify([data.id, data.epoch, isStale, isIncomplete, entries]);
 }
 
 function nextLoss(view: ClusterView, copy: Volume, found: FoundVolume): Loss | undefined {
@@ -178,7 +190,9 @@ function adoptMarker(input: MarkerInput, stored: Volume, marker: Marker): void {
   const isNewData = !known || data.epoch > known.epoch;
   const isCompleted = known ? isNewData : stored.isUnproven && !isStale;
   if (stored.stale?.reason === "incomplete" && !isCompleted) return;
-  if (isStale && !stored.stale) edits.set(stored, { stale: { reason: "replaced" } });
+  const reason = marker.isIncomplete ? "incomplete" : "replaced";
+  const stale = isStale ? ({ reason } as const) : undefined;
+  if (stale && (!stored.stale || (marker.isIncomplete && isOutdated))) edits.set(stored, { stale });
   // The leader chooses one marker at a time, from a version that the record has had.
   const writeCount = generation - (confirmed?.generation ?? 0);
   const isAhead = writeCount > 1 || (writeCount === 1 && marker.version > stored.version);
@@ -191,7 +205,6 @@ function adoptMarker(input: MarkerInput, stored: Volume, marker: Marker): void {
   const isNews = !known && otherCopies(edits, stored).some((it) => !hasReported(input.view, it));
   if ((isOutdated || isNews) && !isStale) followArrivals(input, stored, marker);
   if (!isNewData) return;
-  const stale = isStale ? ({ reason: "replaced" } as const) : undefined;
   const lastBackup = known && known.id !== data.id ? undefined : stored.lastBackup;
   rankTwins(input, edits.set(stored, { data, stale, lastBackup }), marker);
 }
@@ -239,12 +252,13 @@ function isOfLaterSpec(view: ClusterView, copy: Volume, marker: Marker, user: Vo
 function hasResumed({ view, edits }: MarkerInput, copy: Volume, user: VolumeUser): boolean {
   const sinceMs = view.node(copy.nodeId)?.unreportedSinceMs;
   if (sinceMs === undefined || user.hasLeft) return false;
-  return otherCopies(edits, copy).some(({ nodeId, users }) => {
+  return otherCopies(edits, copy).some(({ nodeId, users, loss }) => {
     const entries = users.filter((it) => !it.hasLeft && mayBeSlot(view, copy, user, it));
     // A task of the saved state may have been placed since.
     const hasLeft = entryOf(copy, user)?.hasLeft;
+    const mayBePlaced = hasLeft && !loss && hasReported(view, { nodeId });
     const isResumed = (task: Task) =>
-      (hasLeft ? task.updatedAtMs : task.createdAtMs) >= sinceMs &&
+      (mayBePlaced ? task.updatedAtMs : task.createdAtMs) >= sinceMs &&
       entries.some((it) => userKey(it) === userKey(task));
     return view.tasksByNode(nodeId).some(isResumed);
   });

@@ -41,6 +41,8 @@ export type Marker = {
   generation: number;
   data: DataRef;
   isStale?: true;
+  /** Set together with `isStale` while a restore or move has written only some of the files. */
+  isIncomplete?: true;
   /** The copy's latest users, for a cluster that has lost its record. */
   users: Omit<VolumeUser, "unmountedBy">[];
   /** The version of the record from which the marker was written. */

@@ -210,9 +210,15 @@ export function findDataPlaces(view: ClusterView): DataPlaces {
     const users = tasksInSlot({ tasksByService }, task.serviceId, task.slot).filter(
       (other) => isOfImage || volumesOf(other).some((mount) => mount.name === name),
     );
-    const nodeId = lastStarted(view, users)?.nodeId;
-    if (nodeId === undefined || view.volume(volumeId({ nodeId, name }))?.stale) return [];
-    return [{ name, nodeId, kind: "own" }];
+    const last = lastStarted(view, users);
+    if (last?.nodeId === undefined) return [];
+    const copy = view.volume(volumeId({ nodeId: last.nodeId, name }));
+    // A task on a node that was down can outlast its successors in the history.
+    const hasLeft =
+      isTaskDead(last.status.state) &&
+      hasDataIdentity(view) &&
+      copy?.users.some((it) => it.hasLeft && userKey(it) === userKey(task));
+    return copy?.stale || hasLeft ? [] : [{ name, nodeId: last.nodeId, kind: "own" }];
   };
 
   /** A service can be renamed before its first use of a volume has been recorded. */

@@ -20,6 +20,7 @@ export const volumeMarker = z.object({
   generation: count,
   data: z.object({ id, epoch: count }),
   isStale: flag,
+  isIncomplete: flag,
   users: z.array(user).max(MARKER_USERS_MAX),
   version: count,
 });

@@ -186,12 +186,16 @@ export async function stampVolume(
     users: [],
     version: 0,
   };
-  const next = (found?: Marker) => (found ? { ...found, generation: found.generation + 1 } : first);
+  const next = (found?: Marker) => {
+    if (!found) return first;
+    const { isIncomplete: _isIncomplete, ...complete } = found;
+    return { ...complete, generation: found.generation + 1 };
+  };
   return refOf(await changeMarker(store, volume, next));
 }
 
 /** Marks a volume before a restore overwrites it, because the managers may be lost before they get to that. */
 export const asOverwritten = (found: Marker | undefined): Marker | undefined =>
-  found && !found.isStale
-    ? { ...found, generation: found.generation + 1, isStale: true }
+  found && !found.isIncomplete
+    ? { ...found, generation: found.generation + 1, isStale: true, isIncomplete: true }
     : undefined;

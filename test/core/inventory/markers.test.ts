@@ -12,6 +12,7 @@ import { distrustActions } from "../../../core/operations/outdated-state.ts";
 import { volumeObstacles } from "../../../core/placement/volume-obstacles.ts";
 import { expectationOf, startProblem } from "../../../core/volumes/loss.ts";
 import { aBackedUpService } from "../../fixtures/backups.ts";
+import { asOverwritten } from "../../../agent/platform/engine/volume-markers.ts";
 import { aNode, aState, aTask, START_MS } from "../../fixtures/cluster.ts";
 
 const USER = { serviceName: "db", slot: 1 };
@@ -241,7 +242,7 @@ test("the target of a cancelled move does not outrank its source in a new cluste
   for (const { id } of view.volumes())
     cluster.apply([{ type: "remove", table: "volume", id }], START_MS);
   for (const id of ["n2", "n1"]) report(id);
-  expect([record("n1").stale, record("n2").stale]).toEqual([undefined, { reason: "replaced" }]);
+  expect([record("n1").stale, record("n2").stale]).toEqual([undefined, { reason: "incomplete" }]);
 });
 
 test("a record of version 0.3.0 for a volume on NFS is not lost", () => {
@@ -382,6 +383,53 @@ test.each([
       { reason: "replaced" },
       undefined,
     ]);
+  },
+);
+
+test("a copy that a restore has begun to overwrite since the restored state cannot be accepted", () => {
+  const world = setUp();
+  const { disks, disk, report, record, accept } = world;
+  outdate(world);
+  disks.set("n1", asOverwritten(disk()) ?? null);
+  report();
+  expect([record().stale, disk().isIncomplete]).toEqual([{ reason: "incomplete" }, true]);
+  expect(accept).toThrow("it is incomplete");
+});
+
+test.each([
+  ["n1", "n2"],
+  ["n2", "n1"],
+])(
+  "a slot that was moved back to a copy that it had left is found there if %s reports first",
+  (first, second) => {
+    const world = setUp();
+    const { cluster, view, disks, disk, report, record } = world;
+    const [task = expect.unreachable()] = view.tasks();
+    const left = {
+      users: [{ ...USER, hasLeft: true as const }],
+      stale: { reason: "replaced" as const },
+    };
+    const n2 = view.node("n2") ?? expect.unreachable();
+    const status = { ...task.status, state: "running" as const };
+    cluster.apply(
+      [putVolume(view, n2, "data", { ...left, data: { id: "old", epoch: 1 } })],
+      START_MS,
+    );
+    outdate(world);
+    cluster.apply(
+      [{ type: "update", table: "task", id: task.id, set: { nodeId: "n1", status } }],
+      START_MS + 1,
+    );
+    const data = { ...disk().data, epoch: 3 };
+    for (const { id, unreportedSinceMs } of view.nodes()) {
+      expect(unreportedSinceMs).toBeDefined();
+      const set = { unreportedSinceMs: task.createdAtMs + 1 };
+      cluster.apply([{ type: "update", table: "node", id, set }], START_MS);
+    }
+    disks.set("n2", { ...disk(), copy: "back", data, version: view.index + 50 });
+    disks.delete("n1");
+    for (const id of [first, second]) report(id);
+    expect([record("n2").stale, record("n2").users]).toEqual([undefined, [USER]]);
   },
 );
 

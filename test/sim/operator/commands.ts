@@ -128,7 +128,14 @@ export function createOperator(sim: Sim, app: Application, ledger: Ledger, stora
     deploy: [3, () => ((file.image = any(["db:1", "db:2", "db:3"])), deploy())],
     "deploy-crashing": [
       1,
-      () => ((file.image = CRASHING_IMAGE), deploy(), void (file.image = "db:1")),
+      () => {
+        file.image = CRASHING_IMAGE;
+        try {
+          deploy();
+        } finally {
+          file.image = "db:1";
+        }
+      },
     ],
     canary: [1, () => ((file.image = any(["db:4", "db:5"])), app.deploy({ canaryTasks: 1 }))],
     promote: [1, app.promote],
