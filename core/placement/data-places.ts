@@ -212,13 +212,7 @@ export function findDataPlaces(view: ClusterView): DataPlaces {
     );
     const last = lastStarted(view, users);
     if (last?.nodeId === undefined) return [];
-    const copy = view.volume(volumeId({ nodeId: last.nodeId, name }));
-    // A task on a node that was down can outlast its successors in the history.
-    const hasLeft =
-      isTaskDead(last.status.state) &&
-      hasDataIdentity(view) &&
-      copy?.users.some((it) => it.hasLeft && userKey(it) === userKey(task));
-    return copy?.stale || hasLeft ? [] : [{ name, nodeId: last.nodeId, kind: "own" }];
+    return isGivenUp(view, last, name) ? [] : [{ name, nodeId: last.nodeId, kind: "own" }];
   };
 
   /** A service can be renamed before its first use of a volume has been recorded. */
@@ -312,4 +306,13 @@ function withWrittenFirst(written: readonly Volume[], ranked: Place[]): Place[] 
     ...written.map(({ name, nodeId }): Place => ({ name, nodeId, kind: "shared" })),
     ...ranked,
   ];
+}
+
+/** A task on a node that was down can outlast its successors in the history, although its slot has left the copy. */
+function isGivenUp(view: ClusterView, task: Task, name: string): boolean {
+  const copy = view.volume(volumeId({ nodeId: task.nodeId ?? "", name }));
+  const hasLeft = copy?.users.some((it) => it.hasLeft && userKey(it) === userKey(task)) ?? false;
+  return (
+    copy?.stale !== undefined || (hasLeft && isTaskDead(task.status.state) && hasDataIdentity(view))
+  );
 }

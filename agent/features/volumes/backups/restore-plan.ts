@@ -216,13 +216,10 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
         throw refusal(
           `volume ${outliving.name} on ${outliving.hostname} may be shared storage that still has the data of ${Name}.${replica.key}: use it from another node with "shoal slots move ${Name} ${replica.key} --node NODE", or replace it with "shoal volume restore ${Name} --slot ${replica.key}"`,
         );
-      plan.slots.push(
-        planSlot(
-          view,
-          { ...request, service: running },
-          { replica, snapshot: best, planned: plan.slots },
-        ),
-      );
+      const input = { replica, snapshot: best, planned: plan.slots };
+      const planned = planSlot(view, { ...request, service: running }, input);
+      plan.slots.push(planned);
+      if (isLostOnly) plan.problems.push(...unsavedTexts(Name, planned, volumes.map(copyOf)));
     } catch (error) {
       if (!isLostOnly || !(error instanceof ClusterError)) throw error;
       plan.problems.push(error.message);
@@ -362,6 +359,22 @@ function omittedText(
   return `${problem}: choose one with "shoal volume restore ${Name} --slot ${key} --snapshot ${earlier}${into}". That one has ${name}, but older data of the other volumes`;
 }
 
+/** Describes the slot's volumes that it has got since its last backup, and that it will lack after the restore. */
+function unsavedTexts(
+  name: string,
+  planned: RestoreSlot,
+  copies: (Volume | undefined)[],
+): string[] {
+  return copies.flatMap((copy) =>
+    copy &&
+    !copy.hasDevice &&
+    !planned.volumes.includes(copy.name) &&
+    (copy.loss ?? copy.nodeId !== planned.nodeId)
+      ? `no snapshot of ${name}.${planned.key} has volume ${copy.name} on ${copy.hostname}: once the others are restored, see "shoal why ${name}"`
+      : [],
+  );
+}
+
 function noSnapshotText(serviceName: string, key: string, snapshots: readonly Snapshot[]): string {
   const partial = snapshots.findLast((it) => !isComplete(it) && tagValue(it, "slot") === key);
   if (!partial) return `the repository has no snapshot of ${serviceName}.${key}`;
@@ -430,8 +443,10 @@ function planSlot(view: ClusterView, request: RestoreRequest, input: SlotInput):
   const mounted = backedUpVolumes(service, slot, target);
   const volumes = selected.filter((name) => mounted.includes(name));
   if (volumes.length === 0) {
+    const back =
+      service.updateStatus?.state === "paused" ? "roll back its paused update first, or " : "";
     throw refusal(
-      `the service does not mount ${selected.join(", ")} on ${nodeName(target)}: restore into a new volume with --as`,
+      `the service does not mount ${selected.join(", ")} on ${nodeName(target)}: ${back}restore into a new volume with --as`,
     );
   }
   const isForeign = volumes.some((name) => isGuest(view, request, replica, name));

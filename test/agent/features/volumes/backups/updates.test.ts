@@ -100,3 +100,37 @@ test("while an update is paused, a backup saves what the task mounts, and a move
   const move = { source: nodeOf(cluster.nodeOf(1)), target: nodeOf("n3"), volumes: ["data"] };
   expect(usersProblem(view, { ...move, nowMs: 0 })).toContain("finish or roll back");
 });
+
+test("a backup does not stop a task that a paused update would replace", async () => {
+  const labels = { ...STATEFUL.labels, "shoal.backup.stop": "true" };
+  const cluster = aBackupCluster({ ...STATEFUL, labels }, 3);
+  startCanary(cluster, ["other"]);
+  const status = serviceOf(cluster).updateStatus ?? expect.unreachable();
+  const set = { updateStatus: { ...status, state: "paused" as const } };
+  cluster.apply([{ type: "update", table: "service", id: "db", set }]);
+  expect(await cluster.backUp({ only: "1" })).toStartWith("done");
+  cluster.apply([{ type: "update", table: "service", id: "db", set, unset: ["canary"] }]);
+  const serving = stableTasks(cluster);
+  expect(await cluster.backUp({ only: "1" })).toMatch(/^failed.*update of db is paused/);
+  expect(stableTasks(cluster)).toEqual(serving);
+});
+
+test("--all says that it cannot restore a volume that was added since the last backup", async () => {
+  const cluster = aBackupCluster({ ...STATEFUL, replicas: 1 }, 2);
+  await cluster.backUp();
+  const nodeId = cluster.nodeOf(1) ?? expect.unreachable();
+  const spec = structuredClone(serviceOf(cluster).spec);
+  spec.TaskTemplate.ContainerSpec.Mounts?.push({
+    Type: "volume",
+    Source: "added",
+    Target: "/added",
+  });
+  cluster.apply([{ type: "update", table: "service", id: "db", set: { spec } }]);
+  cluster.setState(nodeId, "down");
+  const users = [{ serviceName: "db", slot: 1 }];
+  const object = { id: `${nodeId}.added`, nodeId, name: "added", hostname: nodeId, users };
+  cluster.apply([{ type: "create", table: "volume", object }]);
+  const { problems, result } = await cluster.restore({ isLostOnly: true });
+  expect(result).toStartWith("done");
+  expect(problems).toEqual([expect.stringContaining("no snapshot of db.1 has volume added")]);
+});
