@@ -65,12 +65,13 @@ export function planLocalRestart(
 ): RestartDecision {
   const { status } = record;
   const { nowMs, aheadMs, container } = situation;
-  if (!mayStartLocally(task, record)) return undefined;
+  if (record.isNodeRemoved || !mayStartLocally(task, record)) return undefined;
   // Never restart a task with the label `shoal.when-silent=stop`. The managers assume that a disconnected node stops
   // such a task, and start a replacement elsewhere.
   if (stopsAfterMs(task.serviceLabels) !== undefined) return undefined;
   // A user may have moved the slot while this host was off.
-  if (record.hasEndedWithHost && isOnNetworkStorage(task)) return undefined;
+  if ((record.hasEndedWithHost ?? record.hasEndedBeforeBoot) && isOnNetworkStorage(task))
+    return undefined;
   const retryAtMs = nextAttemptAtMs(task, record, nowMs);
   const clusterMs = nowMs - aheadMs;
   const lastRunMs = retryAtMs === undefined ? lastRunAtMs(task, record, clusterMs) : undefined;

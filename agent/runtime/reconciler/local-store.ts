@@ -59,6 +59,10 @@ export type TaskRecord = {
   again?: LocalRestarts;
   /** Set if the container stopped because the host went down. */
   hasEndedWithHost?: true;
+  /** Set if the task had already exited when the host went down. */
+  hasEndedBeforeBoot?: true;
+  /** Set while the managers say that this node has been removed. The task's slot may then run elsewhere. */
+  isNodeRemoved?: true;
   /**
    * Set before this node stops the container for a host shutdown. The task is then marked as failed, whatever its exit
    * code.

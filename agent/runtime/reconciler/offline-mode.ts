@@ -23,8 +23,6 @@ export type OfflineMode = {
   managerReached(): void;
   /** Records the loss of contact. Returns true if a manager was reachable until now. */
   managersLost(): boolean;
-  /** Keeps a node that has been removed out of offline mode, until a manager accepts it. */
-  nodeRemoved(): void;
 };
 
 /**
@@ -33,7 +31,6 @@ export type OfflineMode = {
 export function createOfflineMode(nowMs: () => UnixMs): OfflineMode {
   let lostAtMs: UnixMs | undefined = nowMs();
   let endedAtMs = Number.NEGATIVE_INFINITY;
-  let isRemoved = false;
   const since = () => {
     // If the clock was set back, count from now instead of waiting for the old time.
     if (lostAtMs !== undefined) lostAtMs = Math.min(lostAtMs, nowMs());
@@ -43,16 +40,12 @@ export function createOfflineMode(nowMs: () => UnixMs): OfflineMode {
     lostAtMs: since,
     fromMs: () => {
       const lostMs = since();
-      return lostMs === undefined || isRemoved ? undefined : lostMs + OFFLINE_AFTER_MS;
+      return lostMs === undefined ? undefined : lostMs + OFFLINE_AFTER_MS;
     },
     isHandingOver: () => lostAtMs === undefined && Math.abs(nowMs() - endedAtMs) < HANDOVER_MS,
     managerReached: () => {
       if (lostAtMs !== undefined && nowMs() >= lostAtMs + OFFLINE_AFTER_MS) endedAtMs = nowMs();
       lostAtMs = undefined;
-      isRemoved = false;
-    },
-    nodeRemoved: () => {
-      isRemoved = true;
     },
     managersLost: () => {
       const wasConnected = lostAtMs === undefined;

@@ -32,6 +32,9 @@ export function createRebootDetector(
   const uninspected = new Set(
     [...records.all].flatMap(([taskId, { status }]) => (isTaskDead(status.state) ? [] : [taskId])),
   );
+  for (const [taskId, record] of records.all)
+    if (!uninspected.has(taskId) && !record.hasEndedBeforeBoot)
+      records.put(taskId, { ...record, hasEndedBeforeBoot: true });
   return (containers) => {
     for (const taskId of uninspected) {
       const container = containers.get(taskId);

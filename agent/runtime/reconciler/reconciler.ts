@@ -42,7 +42,7 @@ import type { ReconcilerOutput } from "./protocol.ts";
 import type { RemoteTask } from "./start-order.ts";
 import { createStepRunner } from "./step-runner.ts";
 import { createSwarmWatch, type SwarmReader } from "./swarm-watch.ts";
-import { createTaskRecords } from "./task-records.ts";
+import { createTaskRecords, type TaskRecords } from "./task-records.ts";
 import type { RunCheck } from "./check-watch.ts";
 import { createDesiredSet } from "./desired-set.ts";
 import { stopForShutdown } from "./host-shutdown.ts";
@@ -180,9 +180,9 @@ export function startReconciler(deps: ReconcilerDeps): Reconciler {
   const parts = { ...shared, snapshot, offlineMode, offline, processes };
   const pass = createPass({ io: deps, ...parts, inputs, output, isStopped: loop.isStopped });
   const managerReached = () => {
-    const wasLost = offlineMode.lostAtMs() !== undefined;
+    if (offlineMode.lostAtMs() === undefined) return;
     offlineMode.managerReached();
-    if (wasLost) offline.storeLossTime();
+    offline.storeLossTime();
   };
   const running = () =>
     [...snapshot.seen().containers.values()].filter(({ state }) => state === "running");
@@ -208,6 +208,7 @@ export function startReconciler(deps: ReconcilerDeps): Reconciler {
     },
     reportAll: () => {
       managerReached();
+      markRemoval(records, false);
       records.requestFullReport();
       wake();
     },
@@ -217,7 +218,7 @@ export function startReconciler(deps: ReconcilerDeps): Reconciler {
       if (wasConnected) wake();
     },
     nodeRemoved: () => {
-      offlineMode.nodeRemoved();
+      markRemoval(records, true);
       set.shutDown(mayShareData);
       steps.abortUnwanted(set.now());
       wake();
@@ -286,6 +287,13 @@ async function untilWiped(inputs: PassInputs): Promise<boolean> {
   clearTimeout(timer);
   inputs.onWiped = undefined;
   return isDone;
+}
+
+/** The mark is stored, because the host may reach no manager after its next boot. */
+function markRemoval(records: TaskRecords, isRemoved: boolean): void {
+  for (const [taskId, { isNodeRemoved = false, ...rest }] of records.all)
+    if (isNodeRemoved !== isRemoved)
+      records.put(taskId, isRemoved ? { ...rest, isNodeRemoved: true } : rest);
 }
 
 const mayShareData = ({ serviceLabels, spec }: Task) =>

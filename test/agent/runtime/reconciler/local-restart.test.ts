@@ -4,6 +4,7 @@ import {
   reportedStatus,
 } from "../../../../agent/runtime/reconciler/local-restart.ts";
 import type { TaskRecord } from "../../../../agent/runtime/reconciler/local-store.ts";
+import { createRebootDetector } from "../../../../agent/runtime/reconciler/reboot-detection.ts";
 import { aContainer, aTask } from "./wanted.ts";
 
 const HOUR_MS = 3_600_000;
@@ -91,6 +92,9 @@ describe("planLocalRestart()", () => {
       tasks.filter((it) => planLocalRestart(it, record, at(MADE_MS, 0))).map(({ id }) => id);
     expect(restarted({ status, hasEndedWithHost: true })).toEqual(["local", "stateless"]);
     expect(restarted({ status })).toHaveLength(4);
+    const all = new Map<string, TaskRecord>([["crashed", { status }]]);
+    createRebootDetector({ all, put: (id, record) => void all.set(id, record) });
+    expect(restarted(all.get("crashed") ?? expect.unreachable())).toEqual(["local", "stateless"]);
   });
 
   test("a task that the managers have started to withdraw is not restarted", () => {

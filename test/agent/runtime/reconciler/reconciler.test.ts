@@ -410,11 +410,19 @@ describe.skipIf(reason !== undefined)("reconciler", () => {
     node = startNode(engine, node.sent, clock);
     await node.untilState("ended", "failed");
     node.reconciler.nodeRemoved();
+    await node.reconciler.stop();
+    node = startNode(engine, node.sent, clock);
     clock.aheadMs = 60_000;
     await node.untilState("shared", "shutdown");
     rmSync(Options.device, { recursive: true });
-    expect(node.last("ended")?.startedAgain).toBeUndefined();
+    node.reconciler.managersLost();
+    await Bun.sleep(1_000);
     expect(engine.docker("ps", "--format={{.Names}}")).toBe(taskName(kept));
+    // A manager accepts the node again, and is lost later.
+    node.reconciler.reportAll();
+    node.reconciler.managersLost();
+    clock.aheadMs = 120_000;
+    await node.untilState("ended", "running");
   });
 
   test("after a power failure, tasks restart without delay and in dependency order", async () => {
