@@ -194,7 +194,7 @@ export async function stampVolume(
   return refOf(await changeMarker(store, volume, next));
 }
 
-/** Marks a volume before a restore overwrites it, because the managers may be lost before they get to that. */
+/** Marks a volume before a restore or move overwrites it, because the managers may be lost before they get to that. */
 export const asOverwritten = (found: Marker | undefined): Marker | undefined =>
   found && !found.isIncomplete
     ? { ...found, generation: found.generation + 1, isStale: true, isIncomplete: true }

@@ -197,6 +197,8 @@ export function createStorage(sim: Sim, ledger: Ledger) {
       const target = unmounted(to, name);
       if (lossOf(marker, { marker: source.marker }) ?? (known && hasOwnData(known, target.marker)))
         throw refusal(`volume ${name} is on another disk than when the move began`);
+      const marked = known && asOverwritten(target.marker);
+      if (marked) target.marker = marked;
       overwrite(target, source.content, true, `a move to ${to.name}`);
       await work([sourceId, targetId], 4_000, signal);
       target.isPartial = false;

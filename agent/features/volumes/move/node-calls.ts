@@ -3,7 +3,12 @@ import { removeSpareRecord } from "../../../runtime/project-files/spare-record.t
 import { hasLateWrites, markSent } from "../../../platform/engine/late-writes.ts";
 import { once } from "node:events";
 import { hasOwnData, LOSS_TEXTS, lossOf } from "../../../../core/volumes/loss.ts";
-import { DISK_MARKERS, stampVolume } from "../../../platform/engine/volume-markers.ts";
+import {
+  asOverwritten,
+  changeMarker,
+  DISK_MARKERS,
+  stampVolume,
+} from "../../../platform/engine/volume-markers.ts";
 import { unreachable } from "../../../../core/assert.ts";
 import { ClusterError, refusal } from "../../../../core/errors.ts";
 import { findAnonymousData } from "../../../platform/engine/anonymous-data.ts";
@@ -101,6 +106,8 @@ async function handle(
         hasOwnData(request.target, await DISK_MARKERS.read({ Mountpoint: target.dir }))
       )
         throw refusal(`volume ${request.name} now has other data, which a move never overwrites`);
+      if (request.target)
+        await changeMarker(DISK_MARKERS, { Mountpoint: target.dir }, asOverwritten);
       await removeSpareRecord(target.dir);
       await receiveTree(target, request);
       return {};
