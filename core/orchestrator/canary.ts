@@ -6,7 +6,7 @@
  * list of slots is stored: a slot is a canary if its newest task is newer than the converged version.
  */
 import { STACK_LABEL } from "../objects/stack.ts";
-import { writtenMountsOf } from "../objects/local-data.ts";
+import { imageVolumePaths, writtenMountsOf } from "../objects/local-data.ts";
 import { bundlesOf } from "../objects/project-files.ts";
 import {
   convergedVersionOf,
@@ -57,6 +57,10 @@ export function canaryProblem(view: ClusterView, service: Service): string | und
   if (spec.Mode.Global && !isSameSpec(constraints[0], constraints[1])) {
     return "it changes the constraints of a global service";
   }
+  const known = imageVolumePaths(stable.TaskTemplate);
+  const path = imageVolumePaths(spec.TaskTemplate).find((it) => !known.includes(it));
+  if (path !== undefined)
+    return `the image's VOLUME ${path} would get a named volume, which the old tasks lack (if its files may be lost, list that path alone under volumes)`;
   const [changed] = trackedDataOf(stable).symmetricDifference(trackedDataOf(spec));
   if (changed !== undefined)
     return `only one version of ${spec.Name} writes to ${changed}, so its tasks could switch between different data`;

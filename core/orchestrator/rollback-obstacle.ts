@@ -38,7 +38,9 @@ function dataObstacle(view: ClusterView, service: Service, spec: ServiceSpec): s
   for (const other of given.size > 0 ? view.services() : []) {
     if (other.id === service.id || !(isStateful(other.spec) || isStateful(spec))) continue;
     const isIdle = view.tasksByService(other.id).every(({ status }) => isTaskDead(status.state));
-    if (isIdle && (isJob(other.spec) || replicasOf(other.spec) === 0)) continue;
+    // A stateful service without replicas may be the heir of that volume.
+    const isTool = isJob(other.spec) || (replicasOf(other.spec) === 0 && !isStateful(other.spec));
+    if (isIdle && isTool) continue;
     const [name] = writtenBySlots(other).intersection(given);
     if (name !== undefined)
       return `service ${other.spec.Name} writes to ${name}, to which the previous spec would return`;

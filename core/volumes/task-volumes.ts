@@ -141,7 +141,9 @@ export function endingTasks(view: ClusterView): Task[] {
 /** Returns the volumes and host directories that the service's replicas write to, with their slots filled in. */
 export function writtenBySlots(service: Pick<Service, "id" | "spec">): Set<string> {
   const names = writtenDataOf(service.spec);
-  const count = names.some((it) => it.includes("{{")) ? (replicasOf(service.spec) ?? 1) : 0;
+  const count = names.some((it) => it.includes("{{"))
+    ? Math.max(replicasOf(service.spec) ?? 1, 1)
+    : 0;
   const ofSlots = Array.from({ length: count }, (_, index) =>
     volumesOf(nextTaskOf(service, index + 1)),
   )

@@ -832,14 +832,26 @@ test("a slot whose node has been removed is offered the copy from which it was m
   expect(tasksOf()).toMatchObject([{ nodeId: source.nodeId, status: { state: "running" } }]);
 });
 
-test("a service does not roll back by itself to a volume that another has taken over", () => {
-  const options = { volumes: PER_SLOT, isStackFile: true } as const;
-  const rolling = (volume: string, image: string) =>
-    db(`${volume}:/data`, { update_config: { failure_action: "rollback" } }, image);
-  deploy({ db: rolling("a", "ok:1") }, options);
-  deploy({ db: rolling("b", "missing"), heir: members("a", "ok:3", 1) }, options);
-  expect(s.live("s_db").updateStatus?.message).toContain("service s_heir writes to old-1");
+test("a canary names the VOLUME of its image that would get a volume", () => {
+  deploy({ db: { image: "ok:1", deploy: { replicas: 2 } } });
+  const options = { imagePaths: ["/cache"], canaryTasks: 1 };
+  const next = { image: "ok:2", deploy: { replicas: 2 } };
+  expect(() => deploy({ db: next }, options)).toThrow("the image's VOLUME /cache");
+  deploy({ db: { ...next, volumes: ["/cache"] } }, options);
+  expect(s.live("s_db").canary).toBeDefined();
 });
+
+test.each([1, 0])(
+  "a service does not roll back by itself to a volume that a service of %d replicas has taken over",
+  (count) => {
+    const options = { volumes: PER_SLOT, isStackFile: true } as const;
+    const rolling = (volume: string, image: string) =>
+      db(`${volume}:/data`, { update_config: { failure_action: "rollback" } }, image);
+    deploy({ db: rolling("a", "ok:1") }, options);
+    deploy({ db: rolling("b", "missing"), heir: members("a", "ok:3", count) }, options);
+    expect(s.live("s_db").updateStatus?.message).toContain("service s_heir writes to old-1");
+  },
+);
 
 test.each([{ mode: "replicated-job" }, { replicas: 0 }])(
   "a service that writes nothing does not prevent a rollback to its volume: %j",
