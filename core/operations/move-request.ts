@@ -21,7 +21,7 @@ import { hasDataIdentity, nodeLevel, requireLevel, VOLUMES_LEVEL } from "../stor
 import type { ClusterView } from "../store/view.ts";
 import { nounFor } from "../text.ts";
 import { lossText } from "../volumes/loss.ts";
-import { nextVolumesOf } from "../orchestrator/slot-version.ts";
+import { nextVolumesOf, pausedUpdateProblem } from "../orchestrator/slot-version.ts";
 import { nextTaskOf, volumesOf } from "../volumes/task-volumes.ts";
 import { type SlotWithData, usersOfVolumes, volumesMovingWith } from "./move-users.ts";
 
@@ -113,6 +113,10 @@ export function usersProblem(
     firstProblem(users, (user) => mountProblem(user, source, target)) ??
     firstProblem(users, (user) => unlistedDataProblem(view, user)) ??
     firstProblem(users, (user) => updateProblem(view, user, source)) ??
+    pausedUpdateProblem(
+      view,
+      volumes.map((name) => ({ nodeId: source.id, name })),
+    ) ??
     placementProblem(view, { users, source, target, nowMs })
   );
 }

@@ -3,10 +3,12 @@ import type { NodeId } from "../ids.ts";
 import type { NodeObject } from "../objects/node.ts";
 import type { Service } from "../objects/service.ts";
 import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
+import type { VolumeCopy } from "../objects/volume.ts";
+import { isSameTemplate } from "../placement/task-dirty.ts";
 import { isCanaryTask, stableServiceOf } from "./canary.ts";
 import { shouldRun, tasksInSlot } from "../placement/slot.ts";
 import type { ClusterView } from "../store/view.ts";
-import { nextTaskOf, volumesOf } from "../volumes/task-volumes.ts";
+import { nextTaskOf, volumesOf, writersOf } from "../volumes/task-volumes.ts";
 
 type TaskView = Pick<ClusterView, "tasksByService">;
 /** The node identifies the replica of a global service, whose slot is 0. */
@@ -51,4 +53,22 @@ export function nextVolumesOf(view: TaskView, service: Service, slot: number, no
     nextTaskOf(serviceOfSlot(view, service, { slot, nodeId: node?.id }), slot),
     node,
   );
+}
+
+/**
+ * Returns why an operation must not stop the tasks on these copies. One that still serves during a paused update would
+ * come back as the version that has failed.
+ */
+export function pausedUpdateProblem(
+  view: ClusterView,
+  copies: readonly VolumeCopy[],
+): string | undefined {
+  for (const task of copies.flatMap((copy) => writersOf(view, copy))) {
+    const service = view.service(task.serviceId);
+    if (!service?.updateStatus?.state.endsWith("paused") || !shouldRun(task)) continue;
+    if ((view.node(task.nodeId ?? "")?.status.state ?? "down") === "down") continue;
+    if (isSameTemplate(task.spec, serviceOfSlot(view, service, task).spec.TaskTemplate)) continue;
+    return `the update of ${service.spec.Name} is paused, and a stopped task would come back as the failed version: finish or roll back that update first`;
+  }
+  return undefined;
 }

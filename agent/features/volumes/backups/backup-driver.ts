@@ -11,15 +11,17 @@ import { volumeLock } from "../../../../core/objects/operation.ts";
 import { isStateful } from "../../../../core/objects/stateful.ts";
 import { volumeId } from "../../../../core/objects/volume.ts";
 import { unavailabilityWait } from "../../../../core/placement/availability.ts";
-import { isSameTemplate } from "../../../../core/placement/task-dirty.ts";
 import { shouldRun } from "../../../../core/placement/slot.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { liveVolumes, replicasWithData, runningTaskOf } from "../../../../core/backups/slots.ts";
 import { skippedVolumesText } from "../../../../core/objects/backup-labels.ts";
 import { sizeText } from "../../../../core/text.ts";
 import { expectationOf } from "../../../../core/volumes/loss.ts";
-import { volumesOf, writersOf } from "../../../../core/volumes/task-volumes.ts";
-import { runningServiceOf, serviceOfSlot } from "../../../../core/orchestrator/slot-version.ts";
+import { volumesOf } from "../../../../core/volumes/task-volumes.ts";
+import {
+  pausedUpdateProblem,
+  runningServiceOf,
+} from "../../../../core/orchestrator/slot-version.ts";
 import type { BackupJob, JobProgress, JobResult } from "../../../../net/rpc/backup-schemas.ts";
 import type { OperationRun } from "../../../manager/operation-runner.ts";
 import { anonymousDataText } from "../../../platform/engine/anonymous-data.ts";
@@ -312,16 +314,9 @@ async function saveSlot(deps: DriverDeps, run: Run, slot: BackupSlot): Promise<J
   return runStep(deps, run, slot, job, message);
 }
 
-/** A task that still serves during a paused update would come back as the version that has failed. */
 function refuseFailedUpdate(view: ClusterView, slot: BackupSlot): void {
-  for (const task of copiesOf(slot).flatMap((copy) => writersOf(view, copy))) {
-    const service = view.service(task.serviceId);
-    if (!service?.updateStatus?.state.endsWith("paused") || !shouldRun(task)) continue;
-    if (isSameTemplate(task.spec, serviceOfSlot(view, service, task).spec.TaskTemplate)) continue;
-    throw refusal(
-      `the task was not stopped for a backup, because the update of ${service.spec.Name} is paused, and would replace it: finish or roll back that update first`,
-    );
-  }
+  const problem = pausedUpdateProblem(view, copiesOf(slot));
+  if (problem) throw refusal(`the task was not stopped for a backup, because ${problem}`);
 }
 
 /** Reports whether the slot has a task that is running or waiting to run. */

@@ -20,7 +20,7 @@ import {
 import { unlistedPathsOf, userKey } from "../../../../core/placement/data-places.ts";
 import { putVolume } from "../../../../core/operations/hand-over.ts";
 import { closesSharers } from "../../../../core/volumes/shared-storage.ts";
-import { serviceOfSlot } from "../../../../core/orchestrator/slot-version.ts";
+import { pausedUpdateProblem, serviceOfSlot } from "../../../../core/orchestrator/slot-version.ts";
 import { writersOf } from "../../../../core/volumes/task-volumes.ts";
 import type { BackupJob, JobVolume } from "../../../../net/rpc/backup-schemas.ts";
 import type { OperationRun } from "../../../manager/operation-runner.ts";
@@ -194,6 +194,12 @@ function formerWriters(view: ClusterView, { operation }: Run): Task[] {
 /** Checks that no slot has moved while the operation was waiting for its locks. */
 function requirePlanHolds(view: ClusterView, { operation: { details } }: Run): void {
   const service = requireService(view, details.serviceId);
+  const stopped = details.pending.flatMap((slot) => [
+    ...copiesToFence(view, details, slot),
+    ...copiesOf({ ...slot, nodeId: slot.sourceId ?? slot.nodeId }),
+  ]);
+  const problem = pausedUpdateProblem(view, stopped);
+  if (problem) throw refusal(problem);
   const replicas = replicasWithData(view, service);
   for (const { key, nodeId, sourceId, volumes } of details.pending) {
     requireBackupNode(view, nodeId);

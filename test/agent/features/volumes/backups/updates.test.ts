@@ -14,13 +14,13 @@ const OTHER_VOLUMES = [[["other"]], [[]]];
 const serviceOf = ({ view }: BackupCluster) => view.service("db") ?? expect.unreachable();
 
 /** Starts a canary of one task that mounts `names` instead of the volume `data`. */
-function startCanary(cluster: BackupCluster, names: string[]): void {
+function startCanary(cluster: BackupCluster, names: string[], Target = "/data"): void {
   const service = serviceOf(cluster);
   const spec = structuredClone(service.spec);
   spec.TaskTemplate.ContainerSpec.Mounts = names.map((Source) => ({
     Type: "volume",
     Source,
-    Target: "/data",
+    Target,
   }));
   const options = { nowMs: service.updatedAtMs, canaryTasks: 1 };
   const change = specChange(cluster.view, service, spec, options);
@@ -113,6 +113,22 @@ test("a backup does not stop a task that a paused update would replace", async (
   const serving = stableTasks(cluster);
   expect(await cluster.backUp({ only: "1" })).toMatch(/^failed.*update of db is paused/);
   expect(stableTasks(cluster)).toEqual(serving);
+});
+
+test("neither a restore nor a move stops a task that a paused update would replace", async () => {
+  const cluster = aBackupCluster(STATEFUL, 3);
+  await cluster.backUp();
+  startCanary(cluster, ["data"], "/elsewhere");
+  const status = serviceOf(cluster).updateStatus ?? expect.unreachable();
+  const set = { updateStatus: { ...status, state: "paused" as const } };
+  cluster.apply([{ type: "update", table: "service", id: "db", set, unset: ["canary"] }]);
+  expect((await cluster.restore({ slotKey: "1" })).result).toMatch(
+    /^failed.*update of db is paused/,
+  );
+  expect((await cluster.restore({ slotKey: "2" })).result).toStartWith("done");
+  const nodeOf = (id = "") => cluster.view.node(id) ?? expect.unreachable();
+  const move = { source: nodeOf(cluster.nodeOf(1)), target: nodeOf("n3"), volumes: ["data"] };
+  expect(usersProblem(cluster.view, { ...move, nowMs: 0 })).toContain("update of db is paused");
 });
 
 test("--all says that it cannot restore a volume that was added since the last backup", async () => {
