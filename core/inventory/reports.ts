@@ -8,6 +8,7 @@ import type { NodeObject } from "../objects/node.ts";
 import { type Operation, volumeLock } from "../objects/operation.ts";
 import {
   RECORDS_PER_NODE_MAX,
+  REPORT_WAIT_MS,
   type ReportedVolume,
   type ReportResult,
   type VolumeReport,
@@ -120,7 +121,12 @@ export function planVolumeReport(
   }
   if (node.unreportedSinceMs === undefined) return plan;
   const unset = ["unreportedSinceMs"];
-  if (isCompared) plan.actions.push({ type: "update", table: "node", id: node.id, set: {}, unset });
+  // The node is about to stop the tasks that an outdated state lacks. Until then, they may write to shared storage.
+  const isStopping =
+    nowMs < node.unreportedSinceMs + REPORT_WAIT_MS &&
+    report.writers?.some((id) => view.task(id)?.nodeId !== node.id);
+  if (isCompared && !isStopping)
+    plan.actions.push({ type: "update", table: "node", id: node.id, set: {}, unset });
   else plan.isUnsettled = true;
   return plan;
 }

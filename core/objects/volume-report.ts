@@ -5,6 +5,9 @@ import { type BoundDirectory, type Marker, VOLUMES_PER_NODE_MAX } from "./volume
 /** Truncated reports can list different volumes each time, so a node can have more records than one report holds. */
 export const RECORDS_PER_NODE_MAX = 2 * VOLUMES_PER_NODE_MAX;
 
+/** How long an outdated state waits for a node. One that is up reports within seconds, unless its engine hangs. */
+export const REPORT_WAIT_MS = 120_000;
+
 export type ReportedVolume = {
   name: string;
   stack?: string;
@@ -38,6 +41,8 @@ export type VolumeReport = {
   deleted?: string[];
   /** The named volumes that are on a network file system or have another driver. Older nodes omit it. */
   remote?: string[];
+  /** The tasks that run with a writable mount. Sent only until a report of the session has settled. */
+  writers?: string[];
   /** Asks the leader to advance the markers. */
   isDue?: true;
 };

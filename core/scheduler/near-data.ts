@@ -9,6 +9,7 @@ import { replicasOf } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
 import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
 import { type VolumeCopy, volumeId } from "../objects/volume.ts";
+import { REPORT_WAIT_MS } from "../objects/volume-report.ts";
 import { staysOnDisconnect } from "../objects/when-silent.ts";
 import { matchesConstraints } from "../placement/constraint.ts";
 import { type Place } from "../placement/data-places.ts";
@@ -28,8 +29,6 @@ export type DataChoice = { info: NodeInfo } | { wait: string; nodeId: NodeId; un
 
 /** How long a task waits for the Docker Engine on the node with its data. A restart or upgrade takes less time. */
 const ENGINE_WAIT_MS = 60_000;
-/** A node that is up reports within seconds, unless its engine hangs. */
-const REPORT_WAIT_MS = 120_000;
 
 /**
  * Returns the best of `places` that can run the task. If a better place will probably be available soon, the task waits

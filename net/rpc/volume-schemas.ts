@@ -34,6 +34,7 @@ export const volumeReport = z.object({
   listedAfter: count,
   deleted: z.array(volumeName).max(VOLUMES_PER_NODE_MAX).exactOptional(),
   remote: z.array(volumeName).max(VOLUMES_PER_NODE_MAX).exactOptional(),
+  writers: z.array(z.string().max(255)).max(VOLUMES_PER_NODE_MAX).exactOptional(),
   isDue: z.literal(true).exactOptional(),
   truncated: z.object({ absent: z.array(volumeName).max(RECORDS_PER_NODE_MAX) }).exactOptional(),
   host: z

@@ -2,6 +2,7 @@
  * Components that live as long as the agent, whether or not the node is in a cluster. These are the autolock state, the
  * keys that encrypt secrets, the Docker Engine clients and the API's caches.
  */
+import { listWritingTasks } from "../../platform/engine/volume-users.ts";
 import { existsSync } from "node:fs";
 import type { Socket } from "node:net";
 import { join, resolve } from "node:path";
@@ -169,6 +170,7 @@ export function createNodeHost(options: NodeOptions, { now, ask }: LifecycleCore
   const volumes = startVolumeReporter({
     engine: createEngine(engineSocket),
     markers: rememberedMarkers(join(dataDir, "node")),
+    writingTasks: () => listWritingTasks(createEngine(engineSocket)),
     session: () => {
       const [id, connection] = [nodeId(), sessionOf(now)?.connection()];
       if (id === undefined || !connection) return undefined;

@@ -53,3 +53,12 @@ export async function requireUnmounted(
   const [task] = allowsTasks ? [] : containers;
   if (task) throw new ClusterError("busy", `task ${task.name} still uses volume ${name}`);
 }
+
+/** Returns the IDs of the tasks whose containers are running with a writable mount. */
+export async function listWritingTasks(engine: Pick<Engine, "getJson">): Promise<string[]> {
+  const filters = encodeURIComponent(JSON.stringify({ label: [TASK_ID_LABEL] }));
+  const list = await engine.getJson(`/containers/json?filters=${filters}`);
+  return checkShape(list, containersSchema).flatMap(({ Labels, Mounts }) =>
+    Mounts?.some(({ RW }) => RW) ? (Labels?.[TASK_ID_LABEL] ?? []) : [],
+  );
+}

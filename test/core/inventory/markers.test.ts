@@ -433,6 +433,17 @@ test.each([
   },
 );
 
+test("a node counts as reported only once it has stopped the tasks that the restored state lacks", () => {
+  const world = setUp();
+  const { view, reportOnce } = world;
+  outdate(world);
+  for (const _ of [1, 2, 3]) reportOnce("n1", { writers: ["later"] });
+  expect(reportOnce("n1", { writers: ["later"] }).isUnsettled).toBe(true);
+  expect(view.node("n1")?.unreportedSinceMs).toBeDefined();
+  reportOnce("n1", { writers: [] });
+  expect(view.node("n1")?.unreportedSinceMs).toBeUndefined();
+});
+
 test("a decision about a lost copy does not give up a volume that the restored state lacks", () => {
   const world = setUp();
   const { view, disk, reportOnce, accept, alerts, record } = world;

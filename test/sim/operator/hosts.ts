@@ -68,6 +68,10 @@ function startReporter(sim: Sim, host: Host) {
   const markers = simMarkers(host);
   return startVolumeReporter({
     engine: { getJson: async () => ({ ...volumeListing(host), ID: host.name }) },
+    writingTasks: async () =>
+      [...host.containers.values()].flatMap((it) =>
+        it.isRunning && it.names.length > 0 ? it.task.id : [],
+      ),
     markers: {
       read: (volume) => markers.read(volume),
       lastWritten: async (volume) => host.written.get(volume.Options?.["Name"] ?? ""),

@@ -46,6 +46,7 @@ export type VolumeReporter = {
 type Options = {
   engine: Pick<Engine, "getJson">;
   markers: MarkerStore;
+  writingTasks?(): Promise<string[]>;
   /** Returns the open session with the leader, if there is one. */
   session(): { nodeId: NodeId; send: SendReport } | undefined;
   log: Logger;
@@ -94,12 +95,14 @@ function createMarkerAccess(markers: MarkerStore, log: Logger) {
   return { describe, write, hung };
 }
 
-export function startVolumeReporter({ engine, markers, session, log }: Options): VolumeReporter {
+export function startVolumeReporter(options: Options): VolumeReporter {
+  const { engine, markers, session, log } = options;
   let known: Known | undefined;
   let timer: Timer | undefined;
   let startedAtMs = Number.NEGATIVE_INFINITY;
   let retries = 0;
   let sessionCount = 0;
+  let settledPrefix = "";
   let state: "idle" | "reporting" | "due-again" | "stopped" = "idle";
 
   /** The volumes of the last listing. True for those that the engine has deleted since. */
@@ -136,7 +139,9 @@ export function startVolumeReporter({ engine, markers, session, log }: Options):
     const host = previous ? {} : { host: await identifyHost(engine, selected, hung) };
     const listedAfter = previous?.index ?? 0;
     const extras = { deleted, ...(remote.length > 0 && { remote }), ...(isDue ? { isDue } : {}) };
-    const result = await current.send({ ...content, ...host, ...extras, listedAfter });
+    const tasks = settledPrefix === prefix ? undefined : await options.writingTasks?.();
+    const writers = tasks && { writers: tasks.slice(0, VOLUMES_PER_NODE_MAX) };
+    const result = await current.send({ ...content, ...host, ...extras, ...writers, listedAfter });
     const { index, kept, markers: wanted, isUnsettled } = result;
     listed = new Map([...listed].filter(([name]) => names.has(name) || kept.includes(name)));
     if (isDue && (!isUnsettled || wanted?.length)) due.handled = dueCount;
@@ -149,6 +154,7 @@ export function startVolumeReporter({ engine, markers, session, log }: Options):
       isSettled = false;
       retries = 0;
     }
+    if (isSettled) settledPrefix = prefix;
     known = { nodeId, index, kept, ...(isSettled ? { settled: digest } : {}) };
     return isSettled;
   };

@@ -1,0 +1,55 @@
+/** Accidents after which two hosts could run one stateful slot on storage that they share. */
+import { expect, test } from "bun:test";
+import { mkdirSync, readFileSync } from "node:fs";
+import { join } from "node:path";
+import { describeLab, formSwarm, waitFor } from "../support/lab.ts";
+
+const WAIT = { intervalMs: 300 };
+/** The task takes a while to stop, and logs its start and end in the volume. */
+const SCRIPT =
+  "trap 'sleep 12; echo end >> /data/log; exit' TERM; echo start >> /data/log; sleep 9999 & wait";
+
+describeLab("a slot on shared storage", { hosts: 3, agents: true, isFullOnly: true }, (made) => {
+  const run = (line: string) => made().host(1).run(line.split(" "));
+  const device = () => join(made().dir, "device");
+  const log = () => readFileSync(join(device(), "log"), "utf8").trim().split("\n");
+  const untilStarts = (count: number) =>
+    waitFor(`start ${count}`, () => log().filter((it) => it === "start").length === count, WAIT);
+
+  test("waits for the task that a restored state does not know", async () => {
+    const lab = made();
+    await formSwarm(lab, "worker", "worker");
+    mkdirSync(device());
+    const options = ["type=none", "o=bind", `device=${device()}`].map((it) => `volume-opt=${it}`);
+    const create = [
+      ..."service create --name=db --no-resolve-image --label=shoal.stateful=true".split(" "),
+      ..."--stop-grace-period=60s --constraint=node.role==worker".split(" "),
+      `--mount=source=data,target=/data,${options.join()}`,
+    ];
+    await run("docker node update --availability=pause h3");
+    await lab.host(1).docker(...create, "lab:latest", "sh", "-c", SCRIPT);
+    await run("docker node update --availability=active h3");
+    const state = join(lab.dir, "state");
+    await run(`shoal backup --output ${state}`);
+    await run("shoal slots move db 1 --node h3");
+    await untilStarts(2);
+    await run("docker swarm leave --force");
+    await run(`shoal restore ${state} --advertise-addr ${lab.host(1).address}`);
+    await untilStarts(3);
+    expect(log()).toEqual(["start", "end", "start", "end", "start"]);
+  });
+
+  test("is not started by its removed node after a boot", async () => {
+    const former = made().host(2);
+    await former.powerOff();
+    await run("docker node rm --force h2");
+    await run("shoal slots move db 1 --node h3");
+    await untilStarts(4);
+    await former.powerOn();
+    await former.startDockerd();
+    await former.startAgent();
+    // A node restarts its tasks after 5 s without a manager.
+    await Bun.sleep(15_000);
+    expect([await former.engine("ps", "-q"), log().length]).toEqual(["", 6]);
+  });
+});
