@@ -157,12 +157,16 @@ function isMissed(
   const current = new Set(currentUsers(view, record).map(userKey));
   const isDeleted = !record.loss && (deleted?.includes(record.name) ?? true);
   // Its disk may return, and a restore has left no marker on the partial files.
-  if (record.stale?.restore && !isDeleted) return true;
+  const isRestored = record.stale?.restore !== undefined;
+  if (isRestored && !isDeleted) return true;
   return record.users.some((user) => {
     const entries = elsewhere.filter((it) => user.slot > 0 && userKey(it) === userKey(user));
     // The record of a copy that was left keeps up the alert, and keeps the slot away if the disk returns.
     if (user.hasLeft)
-      return !record.stale && (!isDeleted || (current.has(userKey(user)) && !user.isAccepted));
+      return (
+        (!record.stale || isRestored) &&
+        (!isDeleted || (current.has(userKey(user)) && !user.isAccepted))
+      );
     if (record.stale && entries.some(({ hasLeft }) => !hasLeft)) return false;
     // Without the record, the slot would return to a copy that it has left.
     if (!isDeleted || entries.length > 0) return true;
