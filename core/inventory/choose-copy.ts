@@ -1,4 +1,5 @@
 /** Records a user's decision that slots continue on a copy as it is now. See core/volumes/DESIGN.md. */
+import { hasLeft as hasLeftCluster } from "../objects/node.ts";
 import { refusal } from "../errors.ts";
 import type { NodeId } from "../ids.ts";
 import { currentUsers } from "./usage.ts";
@@ -83,7 +84,12 @@ export function planAcceptance(
   const { name, nodeId, hostname, stale, loss } = copy;
   const refuse = (problem: string) =>
     refusal(`cannot accept volume ${name} on ${hostname}: ${problem}`);
-  if (!view.node(nodeId)) throw refuse("the node has been removed; choose a copy on another node");
+  const node = view.node(nodeId);
+  if (!node) throw refuse("the node has been removed; choose a copy on another node");
+  if (hasLeftCluster(node))
+    throw refuse(
+      "the node has left the cluster, and may no longer have it; join it again, or choose a copy on another node",
+    );
   if (stale?.reason === "incomplete")
     throw refuse("it is incomplete; repeat the restore or move that wrote it");
   const damaged = damagedSharer(view, copy);

@@ -1,6 +1,6 @@
 /** Messages for a task that cannot be scheduled on the node to which it is pinned. */
 import { DUMP_LABEL } from "../objects/backup-labels.ts";
-import { dataBindPaths, hasLocalData } from "../objects/local-data.ts";
+import { dataBindPaths, hasLocalData, localVolumeMounts } from "../objects/local-data.ts";
 import { engineOutageOf } from "../objects/engine-outage.ts";
 import { mayServe, type NodeObject } from "../objects/node.ts";
 import type { Task } from "../objects/task.ts";
@@ -22,6 +22,8 @@ export function moveAdvice(
 ): string {
   const command = moveCommand(serviceName, slot);
   if (!hasLocalData(spec)) return `move the slot to another node (${command})`;
+  if (localVolumeMounts(spec).some(({ device }) => device))
+    return `move the slot to another node, which has its data only if it reaches the same device (${command})`;
   return pinnedNode?.status.state === "ready" && dataBindPaths(spec).length === 0
     ? `move the slot to another node (${command} --with-data)`
     : `move the slot to another node without its data (${command})`;

@@ -1,4 +1,5 @@
 /** Reports with markers, including those of a cluster whose state is older than its disks. */
+import { NODE_LEFT_MESSAGE } from "../../../core/objects/node.ts";
 import { expect, test } from "bun:test";
 import { planAcceptance } from "../../../core/inventory/choose-copy.ts";
 import { planVolumeReport } from "../../../core/inventory/reports.ts";
@@ -442,6 +443,14 @@ test("a node counts as reported only once it has stopped the tasks that the rest
   expect(view.node("n1")?.unreportedSinceMs).toBeDefined();
   reportOnce("n1", { writers: [] });
   expect(view.node("n1")?.unreportedSinceMs).toBeUndefined();
+});
+
+test("a copy on a node that has left the cluster cannot be accepted", () => {
+  const { cluster, view, accept } = setUp();
+  const { status } = view.node("n1") ?? expect.unreachable();
+  const set = { status: { ...status, state: "down" as const, message: NODE_LEFT_MESSAGE } };
+  cluster.apply([{ type: "update", table: "node", id: "n1", set }], START_MS);
+  expect(accept).toThrow("has left the cluster");
 });
 
 test("a decision about a lost copy does not give up a volume that the restored state lacks", () => {
