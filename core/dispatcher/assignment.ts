@@ -196,7 +196,7 @@ export type AssignedTask = Task & {
   connectionDrainMs?: number;
   /** Present for a cron job's standby task. */
   standby?: StandbyPlan;
-  /** True if standby tasks perform this cron job's runs while no manager is reachable, instead of this task. */
+  /** True if the node must not repeat this cron job's task offline: it has standby tasks, or its volume is unusable. */
   hasStandby?: true;
   /** The images from which the node fills a volume that is new, in order. */
   volumeFillers?: VolumeFiller[];

@@ -1,11 +1,15 @@
 /** Adds to a cron job's tasks the information that their nodes need to run the job offline (objects/standby.ts). */
 import type { NodeId } from "../ids.ts";
 import { isScheduled } from "../objects/job-schedule.ts";
+import { localVolumeMounts } from "../objects/local-data.ts";
 import type { Service } from "../objects/service.ts";
 import type { Task } from "../objects/task.ts";
+import { volumeId } from "../objects/volume.ts";
 import { shouldRun } from "../placement/slot.ts";
+import { fencesOf } from "../placement/volume-obstacles.ts";
 import type { Change } from "../store/action.ts";
 import type { ClusterView } from "../store/view.ts";
+import { volumesOf } from "../volumes/task-volumes.ts";
 import type { AssignedTask } from "./assignment.ts";
 
 /** Returns the task with the field `standby` or `hasStandby` added, if one applies. */
@@ -15,7 +19,7 @@ export function withStandbyPlan(view: ClusterView, task: AssignedTask): Assigned
   const others = tasksOfSlot(view, task);
   if (!task.isStandby) {
     const hasStandby = others.some((other) => other.isStandby && other.status.state === "ready");
-    return hasStandby ? { ...task, hasStandby } : task;
+    return hasStandby || hasUnusableVolume(view, task) ? { ...task, hasStandby: true } : task;
   }
   const nodeIds = new Set(others.flatMap(({ nodeId }) => nodeId ?? []));
   nodeIds.delete(task.nodeId ?? "");
@@ -29,10 +33,28 @@ export function nodesWithStandbyPlans(view: ClusterView, change: Change): NodeId
     const standbys = view.standbysByService(change.id);
     return standbys.length === 0 ? [] : nodesOf([...standbys, ...view.tasksByService(change.id)]);
   }
+  if (change.table === "volume" || change.table === "operation") {
+    // An operation that has ended may no longer list the copies that it has fenced.
+    const jobs = view
+      .services()
+      .filter(({ spec }) => isScheduled(spec) && localVolumeMounts(spec.TaskTemplate).length > 0);
+    const nodeIds = nodesOf(jobs.flatMap(({ id }) => view.tasksByService(id).filter(shouldRun)));
+    return change.table === "volume"
+      ? nodeIds.filter((id) => id === change.object.nodeId)
+      : nodeIds;
+  }
   if (change.table !== "task" || change.object.jobIteration === undefined) return [];
   const { object: task } = change;
   const isAffected = task.isStandby || view.standbysByService(task.serviceId).length > 0;
   return isAffected ? nodesOf(tasksOfSlot(view, task)) : [];
+}
+
+/** The standby tasks on such a copy are removed, and the node must not repeat the last run instead. */
+function hasUnusableVolume(view: ClusterView, task: Task): boolean {
+  const { nodeId = "" } = task;
+  const ids = volumesOf(task, view.node(nodeId)).map(({ name }) => volumeId({ nodeId, name }));
+  const fences = ids.length > 0 ? fencesOf(view) : undefined;
+  return ids.some((id) => fences?.has(id) || view.volume(id)?.stale);
 }
 
 function lastRunAtMs({ jobStatus, createdAtMs }: Service) {

@@ -1,8 +1,10 @@
 import { describe, expect, test } from "bun:test";
 import { whyReport } from "../../../agent/api/routes/monitoring/why.ts";
 import { ownAssignments } from "../../../core/dispatcher/assignments.ts";
+import { nodesWithStandbyPlans } from "../../../core/dispatcher/standby-plans.ts";
 import { PLANNERS } from "../../../core/leader/planners.ts";
 import type { NodeState } from "../../../core/objects/node.ts";
+import type { ServiceSpec } from "../../../core/objects/service.ts";
 import type { TaskStatus } from "../../../core/objects/task.ts";
 import { planScheduledRuns } from "../../../core/orchestrator/scheduled-runs.ts";
 import { OWN_LEVEL } from "../../../core/store/levels.ts";
@@ -164,6 +166,34 @@ describe("standby tasks", () => {
     expect(sent(job.standbyOn("n3"))).toMatchObject({
       standby: { lastRunAtMs: FIRST_MS, nodeIds },
     });
+  });
+
+  test("leave no task that repeats the job on a copy which a restore has left incomplete", () => {
+    const job = hourly();
+    const Mounts = [{ Type: "volume", Source: "data", Target: "/data" }];
+    const mount = (spec: ServiceSpec) => {
+      const ContainerSpec = { ...spec.TaskTemplate.ContainerSpec, Mounts };
+      return { ...spec, TaskTemplate: { ...spec.TaskTemplate, ContainerSpec } };
+    };
+    updateSpec(job.cluster, "job", mount, START_MS);
+    job.settle(FIRST_MS);
+    const { id, nodeId = "" } = job.view.tasksByService("job")[0] ?? expect.unreachable();
+    const copy = { id: `${nodeId}.data`, nodeId, name: "data", hostname: nodeId, users: [] };
+    const object = { ...copy, stale: { reason: "incomplete" as const } };
+    job.cluster.apply([{ type: "create", table: "volume", object }], FIRST_MS);
+    job.settle(FIRST_MS + 2_000);
+    expect(job.holders()).not.toContain(nodeId);
+    const sent = ownAssignments(job.view, nodeId).get(`task/${id}`)?.body;
+    expect(sent).toMatchObject({ hasStandby: true });
+    const stored = job.view.volume(copy.id) ?? expect.unreachable();
+    const change = {
+      index: 1,
+      kind: "update",
+      table: "volume",
+      id: copy.id,
+      object: stored,
+    } as const;
+    expect(nodesWithStandbyPlans(job.view, change)).toEqual([nodeId]);
   });
 });
 
