@@ -82,6 +82,7 @@ export function planVolumeReport(
       }
       if (isLocked || isNewer || awaitsUser(view, record)) plan.isUnsettled = true;
       isCompared &&= !isNewer;
+      if (isNewer && report.isDue) plan.isStillDue = true;
       if (isNewer) continue;
       const input = { view, edits, newId, isDue: report.isDue === true };
       const marker = planMarker(input, record, {

@@ -56,4 +56,6 @@ export type ReportResult = {
   markers?: { name: string; marker: Marker }[];
   /** Set if a record is newer than the listing, or is about to change. The node then reports again. */
   isUnsettled?: true;
+  /** Set if a marker was due, but could not advance yet. */
+  isStillDue?: true;
 };

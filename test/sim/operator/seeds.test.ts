@@ -36,7 +36,7 @@ test.each([
   expect(simulateOperator({ seed, isBasic: true }).violations).toEqual([]);
 });
 
-test.each([100151, 100927, 200260, 202232, 405053, 408450, 408554, 408963, 701300, 711609])(
+test.each([100151, 100927, 200260, 202232, 405053, 408450, 408554, 408963, 701300, 711609, 720232])(
   "seed %d, which has found a fault, passes",
   (seed) => {
     expect(simulateOperator({ seed }).violations).toEqual([]);

@@ -142,9 +142,9 @@ export function startVolumeReporter(options: Options): VolumeReporter {
     const tasks = settledPrefix === prefix ? undefined : await options.writingTasks?.();
     const writers = tasks && { writers: tasks.slice(0, VOLUMES_PER_NODE_MAX) };
     const result = await current.send({ ...content, ...host, ...extras, ...writers, listedAfter });
-    const { index, kept, markers: wanted, isUnsettled } = result;
+    const { index, kept, markers: wanted, isUnsettled, isStillDue } = result;
     listed = new Map([...listed].filter(([name]) => names.has(name) || kept.includes(name)));
-    if (isDue && (!isUnsettled || wanted?.length)) due.handled = dueCount;
+    if (isDue && !isStillDue && (!isUnsettled || wanted?.length)) due.handled = dueCount;
     let isSettled = !isUnsettled && kept.every((name) => names.has(name));
     for (const { name, marker } of wanted ?? []) {
       const at = selected.findIndex((it) => it.name === name);

@@ -423,6 +423,9 @@ describe.skipIf(reason !== undefined)("reconciler", () => {
     node.reconciler.managersLost();
     clock.aheadMs = 120_000;
     await node.untilState("ended", "running");
+    node.assign([], { isComplete: true });
+    await waitFor("all containers are gone", () => engine.docker("ps", "-aq") === "");
+    engine.docker("volume", "rm", "nas");
   });
 
   test("after a power failure, tasks restart without delay and in dependency order", async () => {
