@@ -37,7 +37,15 @@ export type NewHost = HostIdentity & {
 
 export type Inheritance = Pick<
   Volume,
-  "users" | "stale" | "lastBackup" | "repository" | "data" | "marker" | "loss" | "isUnproven"
+  | "users"
+  | "stale"
+  | "lastBackup"
+  | "repository"
+  | "repositoryId"
+  | "data"
+  | "marker"
+  | "loss"
+  | "isUnproven"
 >;
 
 export type Adoption = {
@@ -103,7 +111,7 @@ export function planAdoption(view: ClusterView, host: NewHost): Adoption {
     // Nothing shows any more that the state of a removed node was outdated.
     const isOvertaken =
       !former && (host.markers.get(name)?.data.epoch ?? 0) > (record?.data?.epoch ?? Infinity);
-    const { stale, lastBackup, repository, data, marker, loss, isUnproven } =
+    const { stale, lastBackup, repository, repositoryId, data, marker, loss, isUnproven } =
       (isOvertaken ? undefined : record) ?? {};
     const identity = { ...(data && { data }), ...(marker && { marker }), ...(loss && { loss }) };
     inherited.set(name, {
@@ -111,6 +119,7 @@ export function planAdoption(view: ClusterView, host: NewHost): Adoption {
       ...(stale && { stale }),
       ...(lastBackup && { lastBackup }),
       ...(repository === undefined ? {} : { repository }),
+      ...(repositoryId && { repositoryId }),
       ...identity,
       ...(isUnproven && { isUnproven }),
     });

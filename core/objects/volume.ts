@@ -105,6 +105,8 @@ export type Volume = ObjectMeta &
     foundData?: DataRef;
     /** The address of the last backup. Unlike `lastBackup`, it stays when the data is lost. */
     repository?: string;
+    /** restic's ID of the repository that was at that address. */
+    repositoryId?: string;
     data?: DataRef;
     /** The marker that the node reported last. While `loss` is set, the other fields describe the lost data. */
     marker?: MarkerRef;

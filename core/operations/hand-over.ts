@@ -72,9 +72,16 @@ export function handOver(
         `the copy of ${name} on ${old.hostname} has become stale; find the current copy with "shoal volume ls ${name}"`,
       );
     }
-    const { users, stack = edits.get(copy)?.stack, lastBackup, repository } = old;
+    const { users, stack = edits.get(copy)?.stack, lastBackup, repository, repositoryId } = old;
     edits.set(old, { stale: { reason: "moved", movedTo } });
-    edits.set(copy, { users, stack, lastBackup, repository, isUnproven: old.isUnproven });
+    edits.set(copy, {
+      users,
+      stack,
+      lastBackup,
+      repository,
+      repositoryId,
+      isUnproven: old.isUnproven,
+    });
     if (hasDataIdentity(view)) edits.setData(copy, (old.data ?? edits.setData(old, newId)).id);
   }
   return [...edits.actions(), ...repinSlots(view, { sourceId, targetId: target.id, names })];

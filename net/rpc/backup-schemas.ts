@@ -115,6 +115,8 @@ const jobResult = z.object({
   snapshotId: snapshotId.exactOptional(),
   addedBytes: z.number().exactOptional(),
   isNewRepository: z.boolean().exactOptional(),
+  /** restic's ID of the repository, in a listing that prepares a backup. */
+  repositoryId: text.exactOptional(),
   /** Set if the snapshot lacks files that restic could not read. */
   warning: message.exactOptional(),
   /** A path at which the service's task has data that is in none of the saved volumes. */

@@ -44,7 +44,7 @@ async function deploy(backup: Record<string, string> = {}, volume = "data", file
     Object.entries(settings).map(([name, value]) => [`shoal.backup.${name}`, value]),
   );
   const script =
-    "trap 'sleep 2; echo end >> /data/log; exit' TERM; echo start >> /data/log; sleep 9999 & wait";
+    "trap 'touch /tmp/stopping; sleep 2; echo end >> /data/log; exit' TERM; echo start >> /data/log; sleep 9999 & wait";
   const placement = { constraints: ["node.role==worker"] };
   const db = {
     image: "lab:latest",
@@ -187,7 +187,21 @@ describeLab(
       expect(failure).toContain("earlier backups went there");
     });
 
-    test("so does the vanished repository of the cluster state", async () => {
+    test("another service neither creates that repository again, nor makes the failure go away", async () => {
+      const path = join(lab.dir, "repository");
+      renameSync(path, `${path}.away`);
+      mkdirSync(path);
+      const first = await shoal("volume backup app_other").catch(reasonOf);
+      await shoal("volume backup app_other --force");
+      const failure = await shoal("volume backup app_postgres").catch(reasonOf);
+      renameSync(path, `${path}.other`);
+      renameSync(`${path}.away`, path);
+      expect(first).toContain("earlier backups went there");
+      expect(failure).toContain("is not the one to which volume");
+      await shoal("volume backup app_other --force");
+    });
+
+    test("a vanished repository also fails the backup of the cluster state", async () => {
       const path = join(lab.dir, "state");
       mkdirSync(path);
       await shoal(
@@ -293,6 +307,17 @@ describeLab(
       expect(await shoal("volume backup app_other")).toContain("another dump is still running");
       await inTask("touch /tmp/go; echo done");
       expect(await shoal(`operation wait ${id}`)).toContain("saved snapshot");
+    });
+
+    test("a dump that succeeds while its task is being stopped saves nothing", async () => {
+      const dump = "echo x; until [ -e /tmp/stopping ]; do sleep 0.1; done";
+      await deploy({ dump }, "pgdata");
+      const count = await snapshotCount();
+      const id = await shoal("volume backup app_postgres --detach");
+      await inTask("ps | grep '/tmp/stoppin[g]'");
+      await lab.host(1).docker("service", "update", "--force", "app_postgres");
+      expect(await shoal(`operation wait ${id}`).catch(reasonOf)).toContain("was stopped during");
+      expect(await snapshotCount()).toBe(count);
     });
 
     test("the lock of a dump that was killed does not fail another service's retention", async () => {

@@ -164,12 +164,17 @@ async function openRepository(deps: DriverDeps, run: Run, slot: BackupSlot): Pro
     ...(mustExist ? { mustExist } : {}),
   };
   const message = `Opening repository ${policy.repository} for ${nameOf(run, slot)}`;
-  const { snapshots = [], isNewRepository } = await runStep(deps, run, slot, list, message);
+  const {
+    snapshots = [],
+    isNewRepository,
+    repositoryId,
+  } = await runStep(deps, run, slot, list, message);
   await run.commit((view) => {
     const input = {
       slot,
       snapshots: adoptSnapshots(requireService(view, serviceId), snapshots),
       newId: newDataId(id, slot),
+      repositoryId,
     };
     const { current, actions } = planSnapshot(view, details, input);
     const created = isNewRepository ? { isNewRepository } : {};

@@ -1,4 +1,5 @@
 /** Decides whether a slot may be backed up, and which data and owners its snapshot names. No I/O. */
+import { currentUsers } from "../../../../core/inventory/usage.ts";
 import { currentCopy, laterCopyText } from "./later-backups.ts";
 import { refusal } from "../../../../core/errors.ts";
 import { chooseCopy } from "../../../../core/inventory/choose-copy.ts";
@@ -44,7 +45,7 @@ export function requireUsable(view: ClusterView, serviceId: string, slot: Backup
   }
 }
 
-/** Reports whether the service has been saved to the policy's address, which must then have a repository. */
+/** Reports whether any service has been saved to the policy's address, which must then have a repository. */
 export function hasRepository(
   view: ClusterView,
   { serviceName, policy }: VolumeBackupDetails,
@@ -55,6 +56,7 @@ export function hasRepository(
     copy.nodeId === nodeId || !isDirectoryRepository(policy.repository);
   const isRelated = (copy: Volume) =>
     (copy.nodeId === nodeId && volumes.includes(copy.name)) ||
+    (copy.repositoryId !== undefined && isNear(copy) && currentUsers(view, copy).length > 0) ||
     copy.users.some(
       (it) => it.serviceName === serviceName && (isNear(copy) || (slot > 0 && it.slot === slot)),
     );
@@ -64,6 +66,22 @@ export function hasRepository(
   return view.volumes().some((copy) => isRelated(copy) && addressOf(copy) === policy.repository);
 }
 
+/** Another slot's first backup may have created a repository on the mount point of the one that has vanished. */
+function requireSameRepository(
+  view: ClusterView,
+  slot: BackupSlot,
+  address: string,
+  id: string,
+): void {
+  for (const copy of copiesOf(slot)) {
+    const { repository, repositoryId = id } = view.volume(volumeId(copy)) ?? {};
+    if (repository === address && repositoryId !== id)
+      throw refusal(
+        `the repository at ${address} is not the one to which volume ${copy.name} was last saved: mount or repair its storage, or go on with this one with --force`,
+      );
+  }
+}
+
 /**
  * Plans the snapshot of one slot. Propose the actions together with `current`. `newId` names data that needs an ID.
  * @throws {ClusterError} if the volumes hold none of the data that the service's snapshots hold.
@@ -71,10 +89,21 @@ export function hasRepository(
 export function planSnapshot(
   view: ClusterView,
   details: VolumeBackupDetails,
-  { slot, snapshots, newId }: { slot: BackupSlot; snapshots: readonly Snapshot[]; newId: string },
+  {
+    slot,
+    snapshots,
+    newId,
+    repositoryId,
+  }: {
+    slot: BackupSlot;
+    snapshots: readonly Snapshot[];
+    newId: string;
+    repositoryId?: string | undefined;
+  },
 ): { current: Current; actions: StoreAction[] } {
   const { serviceId, serviceName, policy, isForced, only } = details;
   requireUsable(view, serviceId, slot);
+  if (!isForced && repositoryId) requireSameRepository(view, slot, policy.repository, repositoryId);
   const service = requireService(view, serviceId);
   const clusterId = view.cluster()?.id;
   const foreign = concurrentSnapshots(snapshots, clusterId);
@@ -121,7 +150,7 @@ export function planSnapshot(
     const isUnreported = view.node(copy.nodeId)?.unreportedSinceMs !== undefined;
     const isSuspect = !isUpToDate || isUnreported || edits.get(copy)?.isUnproven;
     const isUnproven = isUpToDate ? undefined : true;
-    const known = edits.set(copy, { repository: policy.repository, isUnproven }).data;
+    const known = edits.set(copy, { repository: policy.repository, repositoryId, isUnproven }).data;
     const isOvertaken = snapshots.some((it) => {
       const saved = dataOf(it, copy.name);
       return saved && saved.id === known?.id && saved.epoch > known.epoch;

@@ -1,6 +1,9 @@
 /** Runs a service's dump command in its task's container, and feeds the output to restic. */
+import { engineRejected } from "../../../platform/engine/errors.ts";
+import { createEngine } from "../../../platform/engine/client.ts";
 import { z } from "zod";
 import { ClusterError } from "../../../../core/errors.ts";
+import { parseJson } from "../../../../core/parse-json.ts";
 import type { JobProgress } from "../../../../net/rpc/backup-schemas.ts";
 import { lastingDirectoryId } from "../../../platform/engine/volume-markers.ts";
 import { createBoundedReads } from "../../../platform/host/bounded-reads.ts";
@@ -12,6 +15,7 @@ import type { RunOptions } from "./restic.ts";
 const STDERR_LENGTH_MAX = 500;
 /** The job's own timeout comes first, because it names the cause. */
 const LATE_S = 10;
+const EVENTS_TIMEOUT_MS = 30_000;
 
 /**
  * The engine cannot stop a command. This script runs `$1`, and ends it when standard input closes, which also happens
@@ -103,6 +107,32 @@ export function untilTrailer(trailer: string) {
   };
 }
 
+const eventSchema = z.object({ Actor: z.object({ Attributes: z.record(z.string(), z.string()) }) });
+/** SIGHUP, SIGUSR1 and SIGUSR2 ask a program to reload something. */
+const RELOAD_SIGNALS = ["1", "10", "12"];
+
+/** The engine shows only in its events that a container has been asked to stop. */
+async function wasStopped(
+  socketPath: string,
+  containerId: string,
+  sinceMs: number,
+): Promise<boolean> {
+  const query = new URLSearchParams({
+    since: (sinceMs / 1_000).toFixed(3),
+    until: (Math.max(sinceMs, Date.now() + 1) / 1_000).toFixed(3),
+    filters: JSON.stringify({ container: [containerId], event: ["kill", "die"] }),
+  });
+  const response = await createEngine(socketPath).request(`/events?${query.toString()}`, {
+    timeoutMs: EVENTS_TIMEOUT_MS,
+  });
+  const text = await response.text();
+  if (!response.ok) throw engineRejected(response.status, text);
+  return text
+    .split("\n")
+    .flatMap((line) => eventSchema.safeParse(parseJson(line)).data ?? [])
+    .some(({ Actor }) => !RELOAD_SIGNALS.includes(Actor.Attributes["signal"] ?? ""));
+}
+
 export function feedDump(
   { socketPath, onProgress, onDumpWait }: DumpContext,
   { containerId, command }: { containerId: string; command: string },
@@ -110,6 +140,7 @@ export function feedDump(
 ): NonNullable<RunOptions["feed"]> {
   return async (write, signal) => {
     let [doneBytes, stderr] = [0, ""];
+    const startedAtMs = Date.now();
     onProgress({ doneBytes });
     onDumpWait(true);
     const trailer = crypto.randomUUID();
@@ -147,6 +178,12 @@ export function feedDump(
     if (isComplete) await dump.write(Buffer.from("\n"));
     const code = await dump.exitCode();
     onDumpWait(false);
+    // A pipeline exits with 0 even if the database has shut down under it.
+    if (await wasStopped(socketPath, containerId, startedAtMs))
+      throw new ClusterError(
+        "docker",
+        "the task was stopped during the dump, so no snapshot was saved: take the backup again",
+      );
     if (code === 0 && isComplete && doneBytes > 0) return;
     const problem =
       code !== 0

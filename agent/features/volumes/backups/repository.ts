@@ -24,6 +24,7 @@ const CLOCK_SKEW_MS_MAX = 3_600_000;
 const listing = z
   .array(z.object({ id: z.string(), time: z.string(), tags: z.array(z.string()).nullish() }))
   .nullable();
+const config = z.object({ id: z.string().max(64) });
 const summary = z.object({
   message_type: z.literal("summary"),
   snapshot_id: z.string(),
@@ -67,7 +68,7 @@ export async function listSnapshots(
       throw new ClusterError("not-found", `${PEER_ERROR_TEXTS.noRepository}: ${fix} (${message})`);
     }
     await restic.run(["init"], { probeMs: PROBE_MS });
-    return { snapshots: [], isNewRepository: true };
+    return { snapshots: [], isNewRepository: true, ...(await identify(restic)) };
   }
   const all = await findSnapshots(restic, [tags, ...alternatives, [NOTE_TAG]]);
   const { notes = [], others = [] } = Object.groupBy(all, (it) =>
@@ -76,7 +77,17 @@ export async function listSnapshots(
   const snapshots = others.map((it) =>
     notes.some((note) => isNoteOn(note, it)) ? { ...it, tags: incompleteTags(it.tags) } : it,
   );
-  return { snapshots: snapshots.slice(-SNAPSHOTS_MAX) };
+  return {
+    snapshots: snapshots.slice(-SNAPSHOTS_MAX),
+    ...(shouldPrepare && (await identify(restic))),
+  };
+}
+
+async function identify(restic: Restic): Promise<{ repositoryId: string }> {
+  const { stdout } = await restic.run(["--no-lock", "cat", "config"], { probeMs: PROBE_MS });
+  const parsed = config.safeParse(parseJson(stdout.toString()));
+  if (!parsed.success) throw new ClusterError("docker", "restic printed an invalid configuration");
+  return { repositoryId: parsed.data.id };
 }
 
 /** Returns the snapshots that have all the tags of one of the sets, oldest first. */

@@ -63,7 +63,7 @@ export function completeSlot(
       stack: source?.stack ?? edits.get(copy)?.stack,
     });
     if (!hasIdentity) continue;
-    edits.set(copy, { repository: details.policy.repository });
+    edits.set(copy, { repository: details.policy.repository, repositoryId: undefined });
     const isOwner = (it: VolumeUser) => !it.hasLeft && !isGuestOf(view, it, user, slot, name);
     chooseCopy(view, edits, copy, users.filter(isOwner));
     continueData(
