@@ -461,7 +461,7 @@ export const MUTATIONS: readonly Mutation[] = [
     name: "data: tasks are placed before the nodes have reported to a restored state",
     simulator: "cluster",
     profile: "lost-state",
-    file: "core/objects/volume-report.ts",
+    file: "core/scheduler/near-data.ts",
     find: "const REPORT_WAIT_MS = 120_000;",
     replace: "const REPORT_WAIT_MS = 0;",
   },

@@ -8,7 +8,6 @@ import type { NodeObject } from "../objects/node.ts";
 import { type Operation, volumeLock } from "../objects/operation.ts";
 import {
   RECORDS_PER_NODE_MAX,
-  REPORT_WAIT_MS,
   type ReportedVolume,
   type ReportResult,
   type VolumeReport,
@@ -120,14 +119,19 @@ export function planVolumeReport(
     const set = { volumeReport, ...(host ? { engineId: host.engineId } : {}) } as const;
     plan.actions.push({ type: "update", table: "node", id: node.id, set });
   }
+  const isStopping =
+    (node.unreportedSinceMs !== undefined || node.hasUnknownWriters === true) &&
+    (report.writers ?? []).some((id) => view.task(id)?.nodeId !== node.id);
+  if (isStopping) plan.isUnsettled = true;
+  if (isStopping !== (node.hasUnknownWriters ?? false)) {
+    const change = isStopping
+      ? { set: { hasUnknownWriters: true as const } }
+      : { set: {}, unset: ["hasUnknownWriters"] };
+    plan.actions.push({ type: "update", table: "node", id: node.id, ...change });
+  }
   if (node.unreportedSinceMs === undefined) return plan;
   const unset = ["unreportedSinceMs"];
-  // The node is about to stop the tasks that an outdated state lacks. Until then, they may write to shared storage.
-  const isStopping =
-    nowMs < node.unreportedSinceMs + REPORT_WAIT_MS &&
-    report.writers?.some((id) => view.task(id)?.nodeId !== node.id);
-  if (isCompared && !isStopping)
-    plan.actions.push({ type: "update", table: "node", id: node.id, set: {}, unset });
+  if (isCompared) plan.actions.push({ type: "update", table: "node", id: node.id, set: {}, unset });
   else plan.isUnsettled = true;
   return plan;
 }

@@ -5,9 +5,6 @@ import { type BoundDirectory, type Marker, VOLUMES_PER_NODE_MAX } from "./volume
 /** Truncated reports can list different volumes each time, so a node can have more records than one report holds. */
 export const RECORDS_PER_NODE_MAX = 2 * VOLUMES_PER_NODE_MAX;
 
-/** How long an outdated state waits for a node. One that is up reports within seconds, unless its engine hangs. */
-export const REPORT_WAIT_MS = 120_000;
-
 export type ReportedVolume = {
   name: string;
   stack?: string;

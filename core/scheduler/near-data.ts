@@ -9,7 +9,6 @@ import { replicasOf } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
 import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
 import { type VolumeCopy, volumeId } from "../objects/volume.ts";
-import { REPORT_WAIT_MS } from "../objects/volume-report.ts";
 import { staysOnDisconnect } from "../objects/when-silent.ts";
 import { matchesConstraints } from "../placement/constraint.ts";
 import { type Place } from "../placement/data-places.ts";
@@ -29,6 +28,8 @@ export type DataChoice = { info: NodeInfo } | { wait: string; nodeId: NodeId; un
 
 /** How long a task waits for the Docker Engine on the node with its data. A restart or upgrade takes less time. */
 const ENGINE_WAIT_MS = 60_000;
+/** A node that is up reports within seconds, unless its engine hangs. */
+const REPORT_WAIT_MS = 120_000;
 
 /**
  * Returns the best of `places` that can run the task. If a better place will probably be available soon, the task waits
@@ -73,8 +74,12 @@ export function chooseNearData(
 export function waitForReports(
   view: ClusterView,
   nowMs: UnixMs,
-): { wait: string; untilMs: UnixMs } | undefined {
+): { wait: string; untilMs?: UnixMs } | undefined {
   for (const node of view.nodes()) {
+    if (node.hasUnknownWriters && (node.status.state === "ready" || mayReturnSoon(node)))
+      return {
+        wait: `waiting for node ${nameOf(node)} to stop the tasks that the cluster's state does not know`,
+      };
     const untilMs = (node.unreportedSinceMs ?? Number.NEGATIVE_INFINITY) + REPORT_WAIT_MS;
     if (nowMs >= untilMs || !(node.status.state === "ready" || mayReturnSoon(node))) continue;
     const wait = `waiting for node ${nameOf(node)} to report its volumes, because the cluster's state may be older than they are`;

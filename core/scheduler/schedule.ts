@@ -71,7 +71,7 @@ export const planSchedule: Planner = (input) => {
   const groups = new Map<string, [Task, ...Task[]]>();
   const waits = new Map<string, string | undefined>();
   const reports = waitForReports(input.view, input.nowMs);
-  if (reports) wakeAt(draft, reports.untilMs);
+  if (reports?.untilMs !== undefined) wakeAt(draft, reports.untilMs);
   for (const task of pending) {
     if (isFull(draft)) break;
     // A later update may have given a stateful slot its first volume.

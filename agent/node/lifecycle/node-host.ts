@@ -170,7 +170,8 @@ export function createNodeHost(options: NodeOptions, { now, ask }: LifecycleCore
   const volumes = startVolumeReporter({
     engine: createEngine(engineSocket),
     markers: rememberedMarkers(join(dataDir, "node")),
-    writingTasks: () => listWritingTasks(createEngine(engineSocket)),
+    writingTasks: () =>
+      listWritingTasks(createEngine(engineSocket), identityOf(now.state)?.clusterId ?? ""),
     session: () => {
       const [id, connection] = [nodeId(), sessionOf(now)?.connection()];
       if (id === undefined || !connection) return undefined;

@@ -1,7 +1,7 @@
 /** Checks that no container uses a volume, before its content is copied or replaced. */
 import { z } from "zod";
 import { ClusterError } from "../../../core/errors.ts";
-import { TASK_ID_LABEL } from "../host/engine-labels.ts";
+import { CLUSTER_ID_LABEL, TASK_ID_LABEL } from "../host/engine-labels.ts";
 import { checkShape } from "../host/shape.ts";
 import type { Engine } from "./client.ts";
 import { isSwarmTask } from "./swarm.ts";
@@ -54,9 +54,14 @@ export async function requireUnmounted(
   if (task) throw new ClusterError("busy", `task ${task.name} still uses volume ${name}`);
 }
 
-/** Returns the IDs of the tasks whose containers are running with a writable mount. */
-export async function listWritingTasks(engine: Pick<Engine, "getJson">): Promise<string[]> {
-  const filters = encodeURIComponent(JSON.stringify({ label: [TASK_ID_LABEL] }));
+/** Returns the IDs of the cluster's tasks whose containers are running with a writable mount. */
+export async function listWritingTasks(
+  engine: Pick<Engine, "getJson">,
+  clusterId: string,
+): Promise<string[]> {
+  const filters = encodeURIComponent(
+    JSON.stringify({ label: [`${CLUSTER_ID_LABEL}=${clusterId}`] }),
+  );
   const list = await engine.getJson(`/containers/json?filters=${filters}`);
   return checkShape(list, containersSchema).flatMap(({ Labels, Mounts }) =>
     Mounts?.some(({ RW }) => RW) ? (Labels?.[TASK_ID_LABEL] ?? []) : [],

@@ -1,4 +1,5 @@
 /** Reports with markers, including those of a cluster whose state is older than its disks. */
+import { waitForReports } from "../../../core/scheduler/near-data.ts";
 import { NODE_LEFT_MESSAGE } from "../../../core/objects/node.ts";
 import { expect, test } from "bun:test";
 import { planAcceptance } from "../../../core/inventory/choose-copy.ts";
@@ -434,15 +435,18 @@ test.each([
   },
 );
 
-test("a node counts as reported only once it has stopped the tasks that the restored state lacks", () => {
+test("a restored state waits for as long as a node is stopping a task that it lacks", () => {
   const world = setUp();
   const { view, reportOnce } = world;
   outdate(world);
   for (const _ of [1, 2, 3]) reportOnce("n1", { writers: ["later"] });
   expect(reportOnce("n1", { writers: ["later"] }).isUnsettled).toBe(true);
-  expect(view.node("n1")?.unreportedSinceMs).toBeDefined();
+  const wait = () => waitForReports(view, START_MS + 3_600_000)?.wait;
+  expect(wait()).toContain("to stop the tasks");
   reportOnce("n1", { writers: [] });
-  expect(view.node("n1")?.unreportedSinceMs).toBeUndefined();
+  expect(wait()).toBeUndefined();
+  reportOnce("n1", { writers: ["later"] });
+  expect(wait()).toBeUndefined();
 });
 
 test("a copy on a node that has left the cluster cannot be accepted", () => {
