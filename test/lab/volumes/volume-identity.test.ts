@@ -314,7 +314,7 @@ describeLab(
       await deploy({ dump }, "pgdata");
       const count = await snapshotCount();
       const id = await shoal("volume backup app_postgres --detach");
-      await inTask("ps | grep '/tmp/stoppin[g]'");
+      await inTask("ps | grep 'unti[l] '");
       await lab.host(1).docker("service", "update", "--force", "app_postgres");
       expect(await shoal(`operation wait ${id}`).catch(reasonOf)).toContain("was stopped during");
       expect(await snapshotCount()).toBe(count);
