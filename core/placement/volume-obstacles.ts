@@ -9,7 +9,7 @@ import {
   remoteVolumeMounts,
   type VolumeMount,
 } from "../objects/local-data.ts";
-import type { NodeObject } from "../objects/node.ts";
+import { hasLeft as hasLeftCluster, type NodeObject } from "../objects/node.ts";
 import type { Operation } from "../objects/operation.ts";
 import { completionsOf, replicasOf, type Service } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
@@ -278,9 +278,11 @@ export function dataElsewhere(
       };
     if (isNamed) continue;
     if (!copy || mayShareStorage(copy, local) || isGivenUp(copy.nodeId)) continue;
+    const holder = view.node(copy.nodeId);
+    const isMember = holder !== undefined && !hasLeftCluster(holder);
     return {
       text: `slot ${task.slot} is pinned to node ${host}, but its volume ${name} is on ${holderName(view, copy)}`,
-      fix: `${view.node(copy.nodeId) && !hasDataHere() ? `run it there (${acceptCommand(copy)}), ` : ""}bring the data (${view.node(copy.nodeId) ? `shoal volume move ${name} --from ${copy.hostname} --node ${host}` : `join ${copy.hostname} to the cluster again`}, or shoal volume restore --all), or start without it (shoal slots move ${task.serviceName} ${task.slot} --node ${host})`,
+      fix: `${isMember && !hasDataHere() ? `run it there (${acceptCommand(copy)}), ` : ""}bring the data (${isMember ? `shoal volume move ${name} --from ${copy.hostname} --node ${host}` : `join ${copy.hostname} to the cluster again`}, or shoal volume restore --all), or start without it (shoal slots move ${task.serviceName} ${task.slot} --node ${host})`,
     };
   }
   return undefined;

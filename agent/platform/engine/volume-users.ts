@@ -1,7 +1,7 @@
 /** Checks that no container uses a volume, before its content is copied or replaced. */
 import { z } from "zod";
 import { ClusterError } from "../../../core/errors.ts";
-import { CLUSTER_ID_LABEL, TASK_ID_LABEL } from "../host/engine-labels.ts";
+import { CLUSTER_ID_LABEL, TASK_ID_LABEL, TASK_NAME_LABEL } from "../host/engine-labels.ts";
 import { checkShape } from "../host/shape.ts";
 import type { Engine } from "./client.ts";
 import { isSwarmTask } from "./swarm.ts";
@@ -63,7 +63,10 @@ export async function listWritingTasks(
     JSON.stringify({ label: [`${CLUSTER_ID_LABEL}=${clusterId}`] }),
   );
   const list = await engine.getJson(`/containers/json?filters=${filters}`);
-  return checkShape(list, containersSchema).flatMap(({ Labels, Mounts }) =>
-    Mounts?.some(({ RW }) => RW) ? (Labels?.[TASK_ID_LABEL] ?? []) : [],
-  );
+  return checkShape(list, containersSchema).flatMap(({ Names, Labels, Mounts }) => {
+    const id = Labels?.[TASK_ID_LABEL];
+    // An image that was committed from a task's container has its labels too, and no node stops such a container.
+    const isTask = id !== undefined && Names.includes(`/${Labels?.[TASK_NAME_LABEL]}`);
+    return isTask && Mounts?.some(({ RW }) => RW) ? id : [];
+  });
 }

@@ -65,7 +65,7 @@ export function planLocalRestart(
 ): RestartDecision {
   const { status } = record;
   const { nowMs, aheadMs, container } = situation;
-  if (record.isNodeRemoved || !mayStartLocally(task, record)) return undefined;
+  if (!mayStartLocally(task, record)) return undefined;
   // Never restart a task with the label `shoal.when-silent=stop`. The managers assume that a disconnected node stops
   // such a task, and start a replacement elsewhere.
   if (stopsAfterMs(task.serviceLabels) !== undefined) return undefined;

@@ -27,8 +27,9 @@ export type OfflineMode = {
 
 /**
  * Creates the tracker for offline mode. It starts as disconnected, because a new agent has not reached a manager yet.
+ * A node that has been removed never enters offline mode.
  */
-export function createOfflineMode(nowMs: () => UnixMs): OfflineMode {
+export function createOfflineMode(nowMs: () => UnixMs, isRemoved: () => boolean): OfflineMode {
   let lostAtMs: UnixMs | undefined = nowMs();
   let endedAtMs = Number.NEGATIVE_INFINITY;
   const since = () => {
@@ -40,7 +41,7 @@ export function createOfflineMode(nowMs: () => UnixMs): OfflineMode {
     lostAtMs: since,
     fromMs: () => {
       const lostMs = since();
-      return lostMs === undefined ? undefined : lostMs + OFFLINE_AFTER_MS;
+      return lostMs === undefined || isRemoved() ? undefined : lostMs + OFFLINE_AFTER_MS;
     },
     isHandingOver: () => lostAtMs === undefined && Math.abs(nowMs() - endedAtMs) < HANDOVER_MS,
     managerReached: () => {

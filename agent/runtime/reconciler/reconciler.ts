@@ -157,7 +157,7 @@ export function startReconciler(deps: ReconcilerDeps): Reconciler {
   });
   const shared = { set, records, engine, steps, networks };
   const snapshot = createEngineSnapshot({ ...shared, io: deps, observer, swarmWatch, wake });
-  const offlineMode = createOfflineMode(nowMs);
+  const offlineMode = createOfflineMode(nowMs, () => isRemoved(records));
   const offline = createOfflineReports({
     set,
     records,
@@ -289,11 +289,13 @@ async function untilWiped(inputs: PassInputs): Promise<boolean> {
   return isDone;
 }
 
+const isRemoved = ({ all }: TaskRecords) => all.values().some((it) => it.isNodeRemoved);
+
 /** The mark is stored, because the host may reach no manager after its next boot. */
-function markRemoval(records: TaskRecords, isRemoved: boolean): void {
+function markRemoval(records: TaskRecords, isMarked: boolean): void {
   for (const [taskId, { isNodeRemoved = false, ...rest }] of records.all)
-    if (isNodeRemoved !== isRemoved)
-      records.put(taskId, isRemoved ? { ...rest, isNodeRemoved: true } : rest);
+    if (isNodeRemoved !== isMarked)
+      records.put(taskId, isMarked ? { ...rest, isNodeRemoved: true } : rest);
 }
 
 const mayShareData = ({ serviceLabels, spec }: Task) =>

@@ -16,6 +16,7 @@ const STDERR_LENGTH_MAX = 500;
 /** The job's own timeout comes first, because it names the cause. */
 const LATE_S = 10;
 const EVENTS_TIMEOUT_MS = 30_000;
+const SHUTDOWN_MS_MAX = 600_000;
 
 /**
  * The engine cannot stop a command. This script runs `$1`, and ends it when standard input closes, which also happens
@@ -107,6 +108,7 @@ export function untilTrailer(trailer: string) {
   };
 }
 
+const runSchema = z.object({ State: z.object({ StartedAt: z.string() }) });
 const eventSchema = z.object({ Actor: z.object({ Attributes: z.record(z.string(), z.string()) }) });
 /** SIGHUP, SIGUSR1 and SIGUSR2 ask a program to reload something. */
 const RELOAD_SIGNALS = ["1", "10", "12"];
@@ -115,8 +117,12 @@ const RELOAD_SIGNALS = ["1", "10", "12"];
 async function wasStopped(
   socketPath: string,
   containerId: string,
-  sinceMs: number,
+  dumpAtMs: number,
 ): Promise<boolean> {
+  const found = await callEngine(socketPath, "GET", `/containers/${containerId}/json`);
+  const runAtMs = Date.parse(checkShape(found, runSchema).State.StartedAt);
+  // A database that was asked to stop before the dump may still be shutting down.
+  const sinceMs = Math.min(dumpAtMs, Math.max(runAtMs, dumpAtMs - SHUTDOWN_MS_MAX));
   const query = new URLSearchParams({
     since: (sinceMs / 1_000).toFixed(3),
     until: (Math.max(sinceMs, Date.now() + 1) / 1_000).toFixed(3),
