@@ -72,6 +72,11 @@ export function remoteVolumeMounts(spec: TaskSpec): { name: string; storage: str
   });
 }
 
+/** Reports whether the task writes to a volume whose storage other nodes may reach. */
+export const mayShareData = (spec: TaskSpec) =>
+  remoteVolumeMounts(spec).length > 0 ||
+  localVolumeMounts(spec).some(({ isWritable, device }) => isWritable && device);
+
 /** Returns the task's named volumes in memory, through which services share files such as sockets. */
 export function tmpfsVolumeMounts(spec: TaskSpec): VolumeMount[] {
   return (spec.ContainerSpec.Mounts ? mountsOf(spec) : []).flatMap(

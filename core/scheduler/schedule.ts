@@ -10,6 +10,7 @@
  * Cost: O(groups × nodes) to order the nodes, and O(log nodes) per task and rejected node. Source: SwarmKit
  * manager/scheduler/scheduler.go.
  */
+import { silentNodeWait } from "./silent-nodes.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import { nodeToReturnTo } from "../volumes/readers.ts";
 import { findContest } from "../placement/contest.ts";
@@ -78,6 +79,11 @@ export const planSchedule: Planner = (input) => {
     const mayHaveData = volumesOf(task).length > 0 || task.serviceLabels[STATEFUL_LABEL] === "true";
     if (reports && task.slot > 0 && mayHaveData) {
       markUnschedulable(draft, task, reports.wait);
+      continue;
+    }
+    const silent = silentNodeWait(input.view, task);
+    if (silent) {
+      awaitDecision(draft, task, silent);
       continue;
     }
     const service = input.view.service(task.serviceId);

@@ -15,7 +15,7 @@
  * keep their services running, even after a power failure.
  */
 import type { Task } from "../../../core/objects/task.ts";
-import { localVolumeMounts, remoteVolumeMounts } from "../../../core/objects/local-data.ts";
+import { mayShareData } from "../../../core/objects/local-data.ts";
 import { STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
 import type { AssignmentItem } from "../../../core/dispatcher/assignment.ts";
 import { ClusterError } from "../../../core/errors.ts";
@@ -219,7 +219,7 @@ export function startReconciler(deps: ReconcilerDeps): Reconciler {
     },
     nodeRemoved: () => {
       markRemoval(records, true);
-      set.shutDown(mayShareData);
+      set.shutDown(isSharingSlot);
       steps.abortUnwanted(set.now());
       wake();
     },
@@ -298,10 +298,8 @@ function markRemoval(records: TaskRecords, isMarked: boolean): void {
       records.put(taskId, isMarked ? { ...rest, isNodeRemoved: true } : rest);
 }
 
-const mayShareData = ({ serviceLabels, spec }: Task) =>
-  serviceLabels[STATEFUL_LABEL] === "true" &&
-  (remoteVolumeMounts(spec).length > 0 ||
-    localVolumeMounts(spec).some(({ isWritable, device }) => isWritable && device));
+const isSharingSlot = ({ serviceLabels, spec }: Task) =>
+  serviceLabels[STATEFUL_LABEL] === "true" && mayShareData(spec);
 
 function lastKnownRunMs(records: ReadonlyMap<string, TaskRecord>): UnixMs {
   const times = [...records.values()].map(({ overAtMs, again }) => overAtMs ?? again?.runAtMs ?? 0);

@@ -39,17 +39,32 @@ describeLab("a slot on shared storage", { hosts: 3, agents: true, isFullOnly: tr
     expect(log()).toEqual(["start", "end", "start", "end", "start"]);
   });
 
+  test("waits for a decision while a node that may run it cannot reach the restored manager", async () => {
+    const state = join(made().dir, "later-state");
+    await run(`shoal backup --output ${state}`);
+    await run("shoal slots move db 1 --node h3");
+    await untilStarts(4);
+    await made().host(3).cutOff();
+    await run("docker swarm leave --force");
+    await run(`shoal restore ${state} --advertise-addr ${made().host(1).address}`);
+    const alerts = async () => (await made().host(1).tryRun(["shoal", "alerts"])).stdout;
+    await waitFor("the alert", async () => (await alerts()).includes("may still run on h3"), WAIT);
+    await made().host(3).reconnect();
+    await untilStarts(5);
+    expect(log().join()).not.toContain("start,start");
+  });
+
   test("is not started by its removed node after a boot", async () => {
     const former = made().host(2);
     await former.powerOff();
     await run("docker node rm --force h2");
     await run("shoal slots move db 1 --node h3");
-    await untilStarts(4);
+    await untilStarts(6);
     await former.powerOn();
     await former.startDockerd();
     await former.startAgent();
     // A node restarts its tasks after 5 s without a manager.
     await Bun.sleep(15_000);
-    expect([await former.engine("ps", "-q"), log().length]).toEqual(["", 6]);
+    expect([await former.engine("ps", "-q"), log().length]).toEqual(["", 10]);
   });
 });
