@@ -8,6 +8,7 @@ import {
   type VolumeBackupDetails,
 } from "../../../../core/objects/backup.ts";
 import { volumeLock } from "../../../../core/objects/operation.ts";
+import { waitForReports } from "../../../../core/scheduler/near-data.ts";
 import { isStateful } from "../../../../core/objects/stateful.ts";
 import { volumeId } from "../../../../core/objects/volume.ts";
 import { unavailabilityWait } from "../../../../core/placement/availability.ts";
@@ -295,6 +296,7 @@ async function saveSlot(deps: DriverDeps, run: Run, slot: BackupSlot): Promise<J
   }
   if (policy.shouldStop) {
     if (run.operation.fenced.length === 0) {
+      await waitForPlacement(deps, run);
       await awaitJobs(run, copiesOf(slot));
       run.read((view) => refuseFailedUpdate(view, slot));
       await waitForOtherSlots(run, slot, name);
@@ -317,6 +319,15 @@ async function saveSlot(deps: DriverDeps, run: Run, slot: BackupSlot): Promise<J
     isStopped: policy.shouldStop,
   };
   return runStep(deps, run, slot, job, message);
+}
+
+/** After a restore of the cluster's state, a task that is stopped cannot start until the nodes have reported. */
+async function waitForPlacement(deps: DriverDeps, run: Run): Promise<void> {
+  const waitOf = (view: ClusterView) => waitForReports(view, deps.nowMs())?.wait;
+  if (run.read(waitOf) === undefined) return;
+  await run.until((view) => waitOf(view) === undefined, RUNNING_WAIT_MS);
+  const wait = run.read(waitOf);
+  if (wait) throw refusal(`the task was not stopped for a backup: timed out ${wait}`);
 }
 
 function refuseFailedUpdate(view: ClusterView, slot: BackupSlot): void {

@@ -150,3 +150,12 @@ test("--all says that it cannot restore a volume that was added since the last b
   expect(result).toStartWith("done");
   expect(problems).toEqual([expect.stringContaining("no snapshot of db.1 has volume added")]);
 });
+
+test("a backup stops no task while a restored state would not start it again", async () => {
+  const cluster = aBackupCluster({ labels: { "shoal.backup.stop": "true" } });
+  const serving = runningTasks(cluster.view, "db");
+  const set = { hasUnknownWriters: true as const };
+  cluster.apply([{ type: "update", table: "node", id: "n2", set }]);
+  expect(await cluster.backUp()).toMatch(/^failed.*not stopped.*waiting for node/);
+  expect(runningTasks(cluster.view, "db")).toEqual(serving);
+});
