@@ -1,6 +1,6 @@
 /** Makes a state safe to use that may be older than the hosts: a restored one, or that of a lagging manager. */
 import type { UnixMs } from "../ids.ts";
-import { localVolumeMounts } from "../objects/local-data.ts";
+import { localVolumeMounts, mayShareData } from "../objects/local-data.ts";
 import type { Operation } from "../objects/operation.ts";
 import { type Task, taskStateAtLeast } from "../objects/task.ts";
 import { shouldRun } from "../placement/slot.ts";
@@ -63,5 +63,6 @@ function isAboutToStart(task: Task): boolean {
   const { state } = task.status;
   const isPlaced = taskStateAtLeast(state, "assigned") && !taskStateAtLeast(state, "running");
   const isReplica = task.slot > 0 && !task.isStandby && task.jobIteration === undefined;
-  return isPlaced && isReplica && shouldRun(task) && localVolumeMounts(task.spec).length > 0;
+  const hasData = localVolumeMounts(task.spec).length > 0 || mayShareData(task.spec);
+  return isPlaced && isReplica && shouldRun(task) && hasData;
 }

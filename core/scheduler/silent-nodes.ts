@@ -8,6 +8,9 @@ import type { Advice } from "../placement/volume-obstacles.ts";
 import type { ClusterView } from "../store/view.ts";
 import { nameOf } from "./home.ts";
 
+/** A task that had ended earlier, or with its host, is reported within this time after its node has reconnected. */
+const FIRST_STATUS_MS = 30_000;
+
 /** Returns why the task has to wait for a user. Only a node's own report could show that its slot has moved there. */
 export function silentNodeWait(view: ClusterView, task: Task): Advice | undefined {
   if (task.serviceLabels[STATEFUL_LABEL] !== "true" || !mayShareData(task.spec)) return undefined;
@@ -25,7 +28,10 @@ function isSilent(view: ClusterView, node: NodeObject): boolean {
   if (node.unreportedSinceMs === undefined || node.status.state !== "down" || hasLeft(node))
     return false;
   const isSuccessor = (it: NodeObject) =>
-    it.unreportedSinceMs === undefined && nameOf(it) === nameOf(node);
+    it.unreportedSinceMs === undefined &&
+    it.engineId !== undefined &&
+    it.engineId === node.engineId &&
+    nameOf(it) === nameOf(node);
   return !view.nodes().some(isSuccessor);
 }
 
@@ -33,10 +39,12 @@ function isSilent(view: ClusterView, node: NodeObject): boolean {
 function hasRunSince(view: ClusterView, { serviceId, slot }: Task, node: NodeObject): boolean {
   const { unreportedSinceMs: sinceMs = 0 } = node;
   return tasksInSlot(view, serviceId, slot).some((task) => {
-    const { status, unreportedSinceMs } = view.node(task.nodeId ?? "") ?? {};
-    if (isTaskAlive(task)) return status?.state === "ready" && unreportedSinceMs === undefined;
-    // A task whose container is gone fails only now, but keeps its process ID.
-    const hasExited = task.status.container?.pid === 0 && task.status.atMs > sinceMs;
-    return hasStarted(task) && (task.createdAtMs >= sinceMs || hasExited);
+    if (hasStarted(task) && task.createdAtMs >= sinceMs) return true;
+    const own = view.node(task.nodeId ?? "");
+    if (own?.status.state !== "ready" || own.unreportedSinceMs !== undefined) return false;
+    return (
+      isTaskAlive(task) ||
+      (hasStarted(task) && task.status.atMs > own.updatedAtMs + FIRST_STATUS_MS)
+    );
   });
 }

@@ -4,6 +4,7 @@ import { silentNodeWait } from "../../../core/scheduler/silent-nodes.ts";
 import { aNode, aService, aState, aTask, START_MS } from "../../fixtures/cluster.ts";
 
 const SINCE_MS = START_MS + 3_600_000;
+const BACK_MS = SINCE_MS + 600_000;
 
 /** Returns the wait of a slot on NFS whose earlier task has this status, while n2 is down and has not reported. */
 function waitAfter(
@@ -18,28 +19,22 @@ function waitAfter(
   const earlier = { ...base, status: { ...base.status, ...status } };
   const down = aNode({ id: "n2", state: "down" });
   const nodes = [
-    aNode({ id: "n1" }),
+    { ...aNode({ id: "n1" }), updatedAtMs: BACK_MS },
     { ...down, ...(unreportedSinceMs !== "never" && { unreportedSinceMs }) },
   ];
   const { view } = aState({ nodes, services: [service], tasks: [earlier] });
   return silentNodeWait(view, earlier)?.fix;
 }
 
-const failed = (pid: number, atMs: number) =>
-  ({
-    state: "failed",
-    message: "started",
-    atMs,
-    container: { id: "c", pid, exitCode: 1 },
-  }) as const;
+const failed = (atMs: number) => ({ state: "failed", message: "started", atMs }) as const;
 
-test("a slot on shared storage waits for a silent node if its task had ended before the restore, or is gone", () => {
-  expect(waitAfter(failed(0, SINCE_MS - 1))).toContain("docker node rm n2");
-  expect(waitAfter(failed(7, SINCE_MS + 1))).toContain("docker node rm n2");
+test("a slot on shared storage waits for a silent node if its task had ended before its own node was back", () => {
+  expect(waitAfter(failed(SINCE_MS - 1))).toContain("docker node rm n2");
+  expect(waitAfter(failed(BACK_MS + 1_000))).toContain("docker node rm n2");
 });
 
 test("it does not wait if its task has kept running, or the state is current", () => {
   expect(waitAfter({})).toBeUndefined();
-  expect(waitAfter(failed(0, SINCE_MS + 1))).toBeUndefined();
-  expect(waitAfter(failed(0, SINCE_MS - 1), "never")).toBeUndefined();
+  expect(waitAfter(failed(BACK_MS + 60_000))).toBeUndefined();
+  expect(waitAfter(failed(SINCE_MS - 1), "never")).toBeUndefined();
 });
