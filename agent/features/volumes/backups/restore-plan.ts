@@ -169,6 +169,7 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
     }
     try {
       if (!snapshot) throw refusal(noSnapshotText(Name, replica.key, snapshots));
+      refuseUnknownNode(view, request, replica);
       if (latest && choice?.older)
         throw refusal(
           `snapshot ${shortId(snapshot.id)} has the data that was last chosen for ${Name}.${replica.key}, but ${shortId(latest.id)} has later data of volume ${choice.older}: choose one with --snapshot, and then restore the other volume by name`,
@@ -402,6 +403,19 @@ function isLost(
   return missingSnapshot(view, snapshots, { slot, key, nodeId, volumes }) !== undefined;
 }
 
+/** A node that is merely unknown is not lost, so neither a snapshot nor an older copy may replace its data. */
+function refuseUnknownNode(
+  view: ClusterView,
+  { service, node, newVolume }: RestoreRequest,
+  { key, nodeId = "" }: Replica,
+): void {
+  const source = view.node(nodeId);
+  if (!source || ["ready", "down"].includes(source.status.state) || node || newVolume) return;
+  throw refusal(
+    `the state of ${nodeName(source)}, which holds ${service.spec.Name}.${key}, is ${source.status.state}, so its data may be intact: wait until the node is ready or down, or restore the slot elsewhere with --slot ${key} and --node`,
+  );
+}
+
 type SlotInput = { replica: Replica; snapshot: Snapshot; planned: readonly RestoreSlot[] };
 
 function planSlot(view: ClusterView, request: RestoreRequest, input: SlotInput): RestoreSlot {
@@ -417,11 +431,7 @@ function planSlot(view: ClusterView, request: RestoreRequest, input: SlotInput):
   const selected = volume === undefined ? saved : [volume];
   const source = view.node(sourceId ?? "");
   const isSourceReady = source?.status.state === "ready";
-  if (source && !isSourceReady && source.status.state !== "down" && !request.node && !newVolume) {
-    throw refusal(
-      `the state of ${nodeName(source)}, which holds ${service.spec.Name}.${key}, is ${source.status.state}, so its data may be intact: wait until the node is ready or down, or restore the slot elsewhere with --slot ${key} and --node`,
-    );
-  }
+  refuseUnknownNode(view, request, replica);
   const target = request.node ?? (isSourceReady ? source : chooseNode(view, request, input));
   const problem = nodeProblem(target);
   if (problem !== undefined) throw refusal(problem);

@@ -3,7 +3,7 @@ import { expect, test } from "bun:test";
 import { findUndecided } from "../../../../../core/inventory/undecided.ts";
 import { usersProblem } from "../../../../../core/operations/move-request.ts";
 import { specChange } from "../../../../../core/orchestrator/spec-change.ts";
-import { repinSlots } from "../../../../../core/operations/hand-over.ts";
+import { handOver, repinSlots } from "../../../../../core/operations/hand-over.ts";
 import { runningServiceOf, serviceOfSlot } from "../../../../../core/orchestrator/slot-version.ts";
 import { aBackupCluster, type BackupCluster } from "../../../../fixtures/backup-cluster.ts";
 import { runningTasks } from "../../../../fixtures/cluster.ts";
@@ -158,4 +158,16 @@ test("a backup stops no task while a restored state would not start it again", a
   cluster.apply([{ type: "update", table: "node", id: "n2", set }]);
   expect(await cluster.backUp()).toMatch(/^failed.*not stopped.*waiting for node/);
   expect(runningTasks(cluster.view, "db")).toEqual(serving);
+});
+
+test("--all does not advise the old copy of a move while the node of the new one is only unknown", async () => {
+  const cluster = aBackupCluster({ ...STATEFUL, replicas: 1 }, 2);
+  await cluster.backUp();
+  const sourceId = cluster.nodeOf(1) ?? expect.unreachable();
+  const target = cluster.view.node(sourceId === "n1" ? "n2" : "n1") ?? expect.unreachable();
+  cluster.apply(handOver(cluster.view, { sourceId, target, names: ["data"], newId: "moved" }));
+  cluster.settle();
+  cluster.setState(target.id, "unknown");
+  const { problems } = await cluster.restore({ isLostOnly: true });
+  expect(problems).toEqual([expect.stringContaining("so its data may be intact")]);
 });
