@@ -573,8 +573,8 @@ export const MUTATIONS: readonly Mutation[] = [
     simulator: "cluster",
     profile: "operator",
     file: "agent/features/volumes/backups/restore-plan.ts",
-    find: 'source.status.state !== "down" &&',
-    replace: "false &&",
+    find: '["ready", "down"].includes(source.status.state)',
+    replace: "true",
   },
   {
     name: "data: a retirement does not wait for copies of images",
