@@ -121,11 +121,16 @@ describeLab(
 
     test("shows a connection's entry host and the task that serves it", async () => {
       const command = lab.client.enter(["busybox", "nc", lab.host(2).address, "8080"]);
-      const talk = Bun.spawn(command, { stdin: "pipe", stdout: "pipe", stderr: "ignore" });
-      await talk.stdin.write("hello\n");
-      await talk.stdin.flush();
-      const { value } = await talk.stdout.getReader().read();
-      expect(new TextDecoder().decode(value)).toBe("hello\n");
+      // Host 2 refuses connections until it has learned of the task that has just been deployed.
+      const talk = await waitFor("the echo", async () => {
+        const child = Bun.spawn(command, { stdin: "pipe", stdout: "pipe", stderr: "ignore" });
+        await child.stdin.write("hello\n");
+        await child.stdin.flush();
+        const { value } = await child.stdout.getReader().read();
+        if (new TextDecoder().decode(value) === "hello\n") return child;
+        child.kill();
+        return undefined;
+      });
       await page.keyboard.press("6");
       await page.getByText("h2 → echo_cat.1 (1)").waitFor();
       await page
