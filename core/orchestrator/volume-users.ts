@@ -62,7 +62,7 @@ export const planVolumeUsers: Planner = ({ view, nowMs }) => {
       // A global service uses every node's copy at once.
       const own = slot === 0 ? [] : places.recorded(task, name);
       const elsewhere = own.filter((copy) => copy.nodeId !== nodeId && !copy.stale);
-      // A task that has ended may predate a handover, and one that never served has acknowledged no write.
+      // A task that has ended may predate a handover, and one that is still starting may yet fail.
       const hasLeft = here?.users.some((it) => it.hasLeft && userKey(it) === userKey(task));
       // A short job is never seen running. Its task is kept for longer than its copy may be.
       const hasJustRun =
@@ -91,6 +91,8 @@ export const planVolumeUsers: Planner = ({ view, nowMs }) => {
           put(copy, { serviceName, slot });
         leaveCopy(view, edits, copy, { serviceName, slot, hasLeft: true });
       }
+      for (const copy of hasServed && slot > 0 ? abandonedCopies(view, tasks, task, name) : [])
+        put(copy, { serviceName, slot, hasLeft: true });
       const unreported =
         own.length === 0 && isLive && here && !here.hasDevice
           ? unreportedCopy(view, tasks, here)
@@ -126,6 +128,21 @@ function unrecordedUsers(view: ClusterView, nowMs: UnixMs): [Volume, VolumeUser]
       .filter((task) => volumesOf(task).some((it) => it.name === copy.name && it.isWritable))
       .map(({ serviceName, slot }): [Volume, VolumeUser] => [copy, { serviceName, slot }]),
   );
+}
+
+/**
+ * Returns the copies on which only a task of the slot has run that never became healthy. Such a task gets no traffic
+ * from the mesh, but it can take that of a host port, or work off a queue.
+ */
+function abandonedCopies(view: ClusterView, tasks: Task[], serving: Task, name: string): Volume[] {
+  if (!hasDataIdentity(view) || serving.jobIteration !== undefined) return [];
+  return tasks.flatMap((task) => {
+    const copy = view.volume(volumeId({ nodeId: task.nodeId ?? "", name }));
+    if (!copy || copy.nodeId === serving.nodeId || copy.users.length > 0 || copy.stale) return [];
+    // The volume may have been deleted and created again since.
+    const isOwn = hasStarted(task) && task.status.atMs + NEW_COPY_MS > copy.createdAtMs;
+    return isOwn && volumesOf(task).some((it) => it.name === name && it.isWritable) ? copy : [];
+  });
 }
 
 function isReplacedCopyOf(task: Task, { stale, users }: Volume): boolean {
