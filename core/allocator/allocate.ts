@@ -121,13 +121,17 @@ function allocateService(
   return endpoint;
 }
 
-/** A service that a rollback brings back gets its address again, if that is free. */
+/** A service that a rollback brings back, or that has a removed one's name as an alias, gets that address if free. */
 function takeFormerVip(view: ClusterView, { spec }: Service, pool: AddressPool) {
+  const stack = spec.Labels?.[STACK_LABEL] ?? "";
+  const { Aliases = [] } =
+    spec.TaskTemplate.Networks?.find(({ Target }) => Target === pool.network.id) ?? {};
+  const names = [spec.Name, ...Aliases.flatMap((alias) => [alias, `${stack}_${alias}`])];
   const { address = "" } =
     view
-      .stackByName(spec.Labels?.[STACK_LABEL] ?? "")
+      .stackByName(stack)
       ?.revisions.flatMap(({ formerVips = [] }) => formerVips)
-      .findLast((it) => it.service === spec.Name && it.networkId === pool.network.id) ?? {};
+      .findLast((it) => names.includes(it.service) && it.networkId === pool.network.id) ?? {};
   const value = parseIpv4(address);
   if (value === undefined || pool.used.has(value)) return undefined;
   pool.used.add(value);

@@ -2,6 +2,7 @@
  * Loads a Compose project from the client's disk. It runs the manager's converter and records every file and variable
  * that the converter asks for, so the request holds exactly those.
  */
+import type { StackModel } from "../../../core/objects/stack.ts";
 import { realpathSync, statSync } from "node:fs";
 import { relative } from "node:path";
 import { invalid } from "../../../core/errors.ts";
@@ -13,7 +14,7 @@ import type { Lookup, ProjectPath } from "../../specs/stacks/compose/model.ts";
 import { type ProjectSources, readProjectFiles } from "../../specs/stacks/compose/project-files.ts";
 import { isRemote } from "../../specs/stacks/compose/project-paths.ts";
 import { newReport, throwProblems } from "../../specs/stacks/compose/report.ts";
-import { withSlashes } from "../client-os.ts";
+import { IS_WINDOWS, withSlashes } from "../client-os.ts";
 import { bindSources } from "./bind-sources.ts";
 import type { Bundle } from "./pack-bundle.ts";
 import { isInside } from "./walk-directory.ts";
@@ -107,6 +108,7 @@ function readProject(input: {
   const unselectedBuilds = readBuilds({ report: ignored, stack: name, env, file: whole }).filter(
     ({ service }) => !builds.some((build) => build.service === service),
   );
+  warnings.push(...modeWarnings(result.model, directory, contents));
   const pulled = result.model.services.filter(({ Name }) => !Object.hasOwn(result.builtBy, Name));
   return {
     name,
@@ -123,6 +125,41 @@ function readProject(input: {
     images: [...new Set(pulled.map((spec) => spec.TaskTemplate.ContainerSpec.Image))],
     warnings: [...new Set([...warnings, ...report.warnings])],
   };
+}
+
+/** Programs such as ssh and psql refuse these files if others can read them. */
+const CHECKED_FILE = /pgpass|\.key$|(^|\/)id_\w+$|keyfile|netrc|ssh/i;
+
+/** Compose mounts the file of a secret or config itself, so it keeps its mode. */
+function modeWarnings(
+  model: StackModel,
+  directory: string,
+  contents: Map<string, string>,
+): string[] {
+  type Reference = {
+    SecretName?: string;
+    ConfigName?: string;
+    File?: { Name?: string; Mode?: number };
+  };
+  const references = model.services.flatMap(({ TaskTemplate: { ContainerSpec } }): Reference[] => [
+    ...(ContainerSpec.Secrets ?? []),
+    ...(ContainerSpec.Configs ?? []),
+  ]);
+  return (IS_WINDOWS ? [] : [...contents]).flatMap(([path, data]) => {
+    const names = [...model.secrets, ...model.configs].flatMap((it) =>
+      it.Data === data ? it.Name : [],
+    );
+    const { File } =
+      references.find(
+        (it) => it.File?.Mode === 0o444 && names.includes(it.SecretName ?? it.ConfigName ?? ""),
+      ) ?? {};
+    const mode = File ? statSync(localPath(directory, path)).mode & 0o777 : 0o444;
+    const isChecked =
+      (mode & 0o077) === 0 && [path, File?.Name ?? ""].some((it) => CHECKED_FILE.test(it));
+    return isChecked || mode & 0o100
+      ? `${path} has mode ${mode.toString(8)}, but its secret or config gets 444: if that matters, set mode and uid where the service lists it`
+      : [];
+  });
 }
 
 /** Wraps a lookup so that it stores its results in `record`, and answers from there if it can. */

@@ -51,13 +51,29 @@ function directoryWarnings(view: ClusterView, stack: string, allNodes: () => Nod
     );
   return [...Map.groupBy(mounts, ({ name }) => name)].flatMap(([path, group]) => {
     const services = [...new Set(group.map(({ service }) => service))];
-    if (services.length <= 1 || !group.some(({ isWritable }) => isWritable)) return [];
+    if (!group.some(({ isWritable }) => isWritable))
+      return services.flatMap((it) =>
+        createsDirectory(it.spec, path) && commonNodes(view, [it], allNodes()).length > 1
+          ? `service ${it.spec.Name} can start on any of several nodes, and gets an empty directory on those that lack ${path}: add a placement constraint, or put the files in the project`
+          : [],
+      );
+    if (services.length <= 1) return [];
     const nodes = new Set(services.flatMap((it) => commonNodes(view, [it], allNodes())));
     const names = listText(services.map(({ spec }) => spec.Name).sort(), NAMES_SHOWN_MAX);
     return nodes.size > 1
       ? `services ${names} share the host directory ${path}, but can start on different nodes, where they do not see each other's files: constrain them to one node, or use a named volume ${HELP}`
       : [];
   });
+}
+
+/** Without that option, the task fails on such a node. Every host has the system's own directories. */
+function createsDirectory({ TaskTemplate }: Service["spec"], path: string): boolean {
+  type Bind = { Source?: string; BindOptions?: { CreateMountpoint?: boolean } };
+  const mounts: Bind[] = TaskTemplate.ContainerSpec.Mounts ?? [];
+  return (
+    !/^\/($|(etc\/ssl|lib|usr|var\/lib\/docker|var\/log)(\/|$))/.test(path) &&
+    mounts.some((it) => it.Source === path && it.BindOptions?.CreateMountpoint)
+  );
 }
 
 function globalWarnings(view: ClusterView, { spec }: Service): string[] {

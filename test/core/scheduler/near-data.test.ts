@@ -823,6 +823,25 @@ describe("services that are connected through volumes", () => {
     expect(splitVolumeWarnings(world.view, "s")).toHaveLength(count);
   });
 
+  test.each([
+    ["/srv/www", {}, 1],
+    ["/srv/www", on("n1"), 0],
+    ["/var/log", {}, 0],
+  ])("that only read %s, with %j, get %d warnings", (Source, options, count) => {
+    const [world, spec] = [aWorld(), writer("web", options)];
+    spec.TaskTemplate.ContainerSpec.Mounts = [
+      {
+        Type: "bind",
+        Source,
+        Target: "/d",
+        ReadOnly: true,
+        BindOptions: { CreateMountpoint: true },
+      },
+    ];
+    world.create(spec);
+    expect(splitVolumeWarnings(world.view, "s")).toHaveLength(count);
+  });
+
   test("get a warning if one is global", () => {
     const world = aWorld();
     const web = withVolume("web", "shop", { labels: IN_STACK });

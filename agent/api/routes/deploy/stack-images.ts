@@ -82,7 +82,11 @@ export async function imagesOf(
   const pin = async (spec: ServiceSpec) => {
     const pinned = await pinImage(context.engine, spec, authsOf(options)(spec));
     result.images.set(spec.Name, pinned.spec.TaskTemplate.ContainerSpec.Image);
-    result.warnings.push(...pinned.warnings.map((text) => text.replaceAll("\n", " ").trim()));
+    // Compose would notice that the tag has another image on the host.
+    const hint = desired.model.keepsReplicas
+      ? ' A new image that the nodes get under the same tag replaces no task: use "build" or "shoal image push" for that.'
+      : "";
+    result.warnings.push(...pinned.warnings.map((it) => it.replaceAll("\n", " ").trim() + hint));
   };
   for (let i = 0; i < toResolve.length; i += CONCURRENT_LOOKUPS_MAX) {
     await Promise.all(toResolve.slice(i, i + CONCURRENT_LOOKUPS_MAX).map(pin));

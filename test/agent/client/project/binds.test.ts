@@ -186,6 +186,24 @@ describe("in a git repository", () => {
   });
 });
 
+test("a secret or config that loses a mode which programs check is named", () => {
+  const modes = { hook: 0o755, pgpass: 0o600, password: 0o600, tool: 0o755 };
+  const secrets = Object.fromEntries(Object.keys(modes).map((name) => [name, { file: name }]));
+  const web = {
+    image: "a",
+    secrets: ["hook", "pgpass", "password", { source: "tool", mode: 0o555 }],
+  };
+  const directory = write({
+    "compose.yaml": JSON.stringify({ services: { web }, secrets }),
+    ...Object.fromEntries(Object.keys(modes).map((name) => [name, name])),
+  });
+  for (const [name, mode] of Object.entries(modes)) chmodSync(join(directory, name), mode);
+  expect(load(directory).warnings.match(/\w+ has mode \d+/g)).toEqual([
+    "hook has mode 755",
+    "pgpass has mode 600",
+  ]);
+});
+
 test("a symbolic link cannot send a file from outside the project unnoticed", () => {
   const directory = mounting(["./conf:/conf:ro"], { "../private": "x", inside: "y" });
   mkdirSync(join(directory, "conf"));

@@ -682,6 +682,15 @@ test("an automatic rollback claims no writes by a task that never started", () =
   ]);
 });
 
+test("a renamed service keeps the address of the name that it has as an alias", () => {
+  deploy({ web: { image: "ok:2" } });
+  deploy({ api: { image: "ok:1" }, web: { image: "ok:2" } });
+  const before = s.live("s_api").endpoint?.virtualIps;
+  const backend = { image: "ok:1", networks: { default: { aliases: ["api"] } } };
+  deploy({ aaa: { image: "ok:3" }, backend, web: { image: "ok:2" } });
+  expect(s.live("s_backend").endpoint?.virtualIps).toEqual(before ?? []);
+});
+
 test("a rollback gives a removed service its address back", () => {
   const vipsOf = () => s.live("s_api").endpoint?.virtualIps;
   deploy({ api: { image: "ok:1" }, web: { image: "ok:2" } });
