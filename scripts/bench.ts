@@ -13,6 +13,7 @@ import { measureIngress } from "./bench/ingress.ts";
 import { measureOrchestrate } from "./bench/orchestrate.ts";
 import { measureMesh } from "./bench/mesh.ts";
 import { measureRaft } from "./bench/raft.ts";
+import { measureRecover } from "./bench/recover.ts";
 import { type BenchRow, formatRow, notes, type Report } from "./bench/rows.ts";
 import { measureScale } from "./bench/scale.ts";
 import { measureVolume } from "./bench/volume.ts";
@@ -28,6 +29,7 @@ const BENCHES = new Map<string, Bench>([
   ["orchestrate", measureOrchestrate],
   ["mesh", measureMesh],
   ["raft", measureRaft],
+  ["recover", measureRecover],
   ["scale", measureScale],
   ["volume", measureVolume],
 ]);

@@ -4,8 +4,12 @@
  * It builds a release archive, unpacks it on a client without Docker, and runs `shoal cluster create` and `shoal
  * deploy` against three lab hosts with systemd, Docker and sshd. Pebble is the ACME server. It prints the duration of
  * each step, and always removes the lab. `--binary` packs an existing binary instead of compiling one.
+ *
+ * `--disaster` instead loses all hosts of a shop with a database, and recovers it on three others. `--kill command`,
+ * `leader` or `target` kills that in each phase of the recovery.
  */
 import { parseArgs } from "node:util";
+import { prepareBackups, recover, runAndDestroy, VICTIMS } from "./journey/disaster.ts";
 import {
   buildArchive,
   createArguments,
@@ -13,13 +17,21 @@ import {
   HOSTNAME,
   prepareScene,
   runShoal,
+  type Scene,
   verifyHttps,
   verifyOneOrder,
 } from "./journey/steps.ts";
 import { removeLab } from "./lab/lab.ts";
 import { createSystemdLab, type SystemdLab } from "./lab/systemd-lab.ts";
 
-const { values: flags } = parseArgs({ options: { binary: { type: "string" } } });
+const { values: flags } = parseArgs({
+  options: { binary: { type: "string" }, disaster: { type: "boolean" }, kill: { type: "string" } },
+});
+const victim = VICTIMS.find((it) => it === flags.kill);
+if (flags.kill !== undefined && !(victim && flags.disaster))
+  throw new Error(
+    `Cannot use --kill ${flags.kill}: give --disaster and one of ${VICTIMS.join(", ")}`,
+  );
 const labName = `j${process.pid.toString(36)}`;
 const durations: string[] = [];
 
@@ -36,12 +48,23 @@ async function journey(lab: SystemdLab): Promise<void> {
   const scene = await step("start sshd and Pebble, and unpack the client", () =>
     prepareScene(lab, archive),
   );
+  if (flags.disaster) return disaster(scene);
   const create = createArguments(scene);
   console.log(await step(`shoal ${create.slice(0, 7).join(" ")}`, () => runShoal(scene, create)));
   console.log(await step("shoal deploy --yes", () => deploy(scene)));
   for (const host of lab.hosts)
     await step(`curl https://${HOSTNAME}/ through ${host.name}`, () => verifyHttps(scene, host));
   console.log(await runShoal(scene, ["ingress", "ls"]));
+  verifyOneOrder(scene);
+}
+
+async function disaster(scene: Scene): Promise<void> {
+  const [old, hosts] = [scene.lab.hosts.slice(0, 3), scene.lab.hosts.slice(3)];
+  await step("start the S3 server", () => prepareBackups(scene));
+  const saved = await step("run the shop, and destroy its hosts", () => runAndDestroy(scene, old));
+  const title = "shoal cluster create --restore";
+  console.log(await step(title, () => recover(scene, { hosts, saved, victim })));
+  console.log(`All ${saved.length} orders from before the snapshots are back, with their files.`);
   verifyOneOrder(scene);
 }
 
@@ -62,8 +85,8 @@ for (const signal of ["SIGINT", "SIGTERM", "SIGHUP"] as const) {
   });
 }
 
-const lab = await step("boot three hosts with Docker", () =>
-  createSystemdLab({ name: labName, hosts: 3 }),
+const lab = await step("boot the hosts with Docker", () =>
+  createSystemdLab({ name: labName, hosts: flags.disaster ? 6 : 3 }),
 );
 try {
   await journey(lab);

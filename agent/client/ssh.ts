@@ -199,10 +199,10 @@ const NEXT_STATE = { open: "responding", done: "idle", raw: "raw", "endless-head
 /**
  * Opens a local socket that tunnels to the target over SSH, and returns its path. The socket and its ssh processes do
  * not keep this process alive, and are removed when it exits. If a connection fails, the client gets an HTTP 503
- * response with the reason.
+ * response with the reason. With `isShared`, the connections use one login, except on Windows, whose ssh cannot.
  * @throws {ClusterError} with code `unavailable` if ssh is not installed, or the socket cannot be created.
  */
-export function openSshSocket(target: SshTarget): string {
+export function openSshSocket(target: SshTarget, { isShared = false } = {}): string {
   findSsh(`Cannot reach the cluster at ${sshName(target)}`);
   const noSocket = () =>
     new ClusterError(
@@ -216,6 +216,10 @@ export function openSshSocket(target: SshTarget): string {
     throw noSocket();
   }
   const path = join(dir, "docker.sock");
+  const sharing =
+    isShared && process.platform !== "win32"
+      ? ["ControlMaster=auto", `ControlPath="${join(dir, "s")}"`, "ControlPersist=5"]
+      : [];
   const connections = new Set<SshConnection>();
   const serve = (client: net.Socket) => {
     client.on("error", () => client.destroy());
@@ -233,7 +237,7 @@ export function openSshSocket(target: SshTarget): string {
       connections.delete(idle);
       idle.client.destroy();
     }
-    const ssh = spawnSsh(target, `docker --host unix://${target.path} system dial-stdio`);
+    const ssh = spawnSsh(target, `docker --host unix://${target.path} system dial-stdio`, sharing);
     const connection = openSshConnection(client, ssh, (reason) =>
       refuse(client, `Cannot reach the cluster at ${sshName(target)}: ${reason}`),
     );

@@ -7,7 +7,7 @@ import { volumeName } from "../../net/rpc/volume-schemas.ts";
 import type { AcceptedVolume, RestoreResponse, SnapshotInfo } from "../specs/volumes.ts";
 import type { ClusterApi } from "./api-client.ts";
 
-const backupPath = (ref: string) => `/shoal/v1/backups/${encodeURIComponent(ref)}`;
+export const backupPath = (ref: string) => `/shoal/v1/backups/${encodeURIComponent(ref)}`;
 export const operationPath = (ref: string) => `/shoal/v1/operations/${encodeURIComponent(ref)}`;
 
 /** Starts a backup of a service, or of the slot that has a volume. Returns the operation's ID. */

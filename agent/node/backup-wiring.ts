@@ -16,6 +16,7 @@ export function backupJobHandler(host: NodeHost, member: Member): JobTable {
     return createJobTable({
       socketPath: host.options.engineSocket,
       nodeId: member.identity.nodeId,
+      sandboxStep: (step) => member.local.sandboxStep(step),
     });
   };
   return async (request) => {
@@ -59,6 +60,8 @@ export function backupDrivers(
       (await import("../features/volumes/backups/backup-driver.ts")).driveBackup(deps, run),
     restore: async (run) =>
       (await import("../features/volumes/backups/restore-driver.ts")).driveRestore(deps, run),
+    verify: async (run) =>
+      (await import("../features/volumes/backups/verify.ts")).driveVerify(deps, run),
     "cluster-backup": async (run) => {
       const { driveClusterBackup } = await import("../features/volumes/backups/cluster-state.ts");
       const onSaved = () => recordBackupTime(dataDir, clock.nowMs());

@@ -108,3 +108,13 @@ export type ClusterBackupInfo = {
   Image: string;
   NextRun?: string;
 };
+
+/** Lets a client tell a whole dump from one whose transfer has failed. */
+export const DUMP_SIZE_HEADER = "Shoal-Dump-Size";
+
+export type RecoveryInfo = {
+  SnapshotID: string;
+  IsRehearsal: boolean;
+  HasClusterBackup: boolean;
+  Held: { Service: string; HasBackup: boolean; Missing: string[] }[];
+};

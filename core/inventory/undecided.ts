@@ -217,7 +217,7 @@ function sourceOfMove(view: UserView, volumes: readonly Volume[], lost: Volume):
 function ofScheduler(view: Pick<ClusterView, "tasksByService" | "services">): Undecided[] {
   return view
     .services()
-    .filter(({ spec }) => isStateful(spec))
+    .filter(({ spec, isHeld }) => isHeld ?? isStateful(spec))
     .flatMap((service) =>
       view.tasksByService(service.id).flatMap((task) => {
         const { remedy: fix, err = "" } = task.status;

@@ -13,6 +13,7 @@ export const CREDENTIALS_LABEL = "shoal.backup.credentials-secret";
 export const BACKUP_SCHEDULE_LABEL = "shoal.backup.schedule";
 export const BACKUP_TIMEZONE_LABEL = "shoal.backup.timezone";
 export const DUMP_LABEL = "shoal.backup.dump";
+export const LOAD_LABEL = "shoal.backup.load";
 const STOP_LABEL = "shoal.backup.stop";
 
 /** The label of each setting that `parseBackupSettings` reads. */
@@ -33,6 +34,7 @@ export const BACKUP_LABELS: readonly string[] = [
   ...Object.values(SETTING_LABELS),
   ...BACKUP_SECRET_LABELS,
   DUMP_LABEL,
+  LOAD_LABEL,
   STOP_LABEL,
 ];
 
@@ -41,7 +43,8 @@ const DEFAULT_TIMEOUT = "6h";
 const TIMEOUT_MS_MIN = 1_000;
 const TIMEOUT_MS_MAX = 7 * 86_400_000;
 const TEXT_LENGTH_MAX = 512;
-const DUMP_LENGTH_MAX = 4_096;
+/** The maximum length of a dump or load command. */
+export const COMMAND_LENGTH_MAX = 4_096;
 /** Excludes `@`, so that credentials cannot be part of the address, which appears in messages. */
 const S3_REPOSITORY =
   /^s3:(?:https?:\/\/)?(?:\w[\w.-]*|\[[\da-fA-F:]+\])(?::\d{1,5})?(?:\/[\w.=+-]+)+\/?$/;
@@ -137,7 +140,7 @@ export function readBackupPolicy(labels: Labels = {}): BackupPolicy | string | u
   );
   if (typeof settings === "string") return settings;
   const { [PASSWORD_LABEL]: passwordSecret, [CREDENTIALS_LABEL]: credentialsSecret } = labels;
-  const { [DUMP_LABEL]: dump, [STOP_LABEL]: stop = "false" } = labels;
+  const { [DUMP_LABEL]: dump, [LOAD_LABEL]: load, [STOP_LABEL]: stop = "false" } = labels;
   if (!passwordSecret) {
     return `label ${PASSWORD_LABEL} is missing: set it to the name of a secret that contains the repository's password`;
   }
@@ -151,9 +154,14 @@ export function readBackupPolicy(labels: Labels = {}): BackupPolicy | string | u
   if (stop !== "true" && stop !== "false") {
     return `label ${STOP_LABEL}: "${stop}" is not valid: use true or false`;
   }
-  if (dump !== undefined && (dump.trim() === "" || dump.length > DUMP_LENGTH_MAX)) {
-    return `label ${DUMP_LABEL}: use a shell command of 1 to ${DUMP_LENGTH_MAX} characters that writes the dump to standard output`;
+  if (dump !== undefined && (dump.trim() === "" || dump.length > COMMAND_LENGTH_MAX)) {
+    return `label ${DUMP_LABEL}: use a shell command of 1 to ${COMMAND_LENGTH_MAX} characters that writes the dump to standard output`;
   }
+  if (load !== undefined && (load.trim() === "" || load.length > COMMAND_LENGTH_MAX)) {
+    return `label ${LOAD_LABEL}: use a shell command of 1 to ${COMMAND_LENGTH_MAX} characters that reads the dump from standard input`;
+  }
+  if (load !== undefined && dump === undefined)
+    return `label ${LOAD_LABEL} needs a dump: add ${DUMP_LABEL}, or remove the label`;
   if (dump !== undefined && stop === "true") {
     return `label ${DUMP_LABEL} needs a running task, so it cannot be combined with ${STOP_LABEL}=true: remove one of them`;
   }
@@ -162,6 +170,7 @@ export function readBackupPolicy(labels: Labels = {}): BackupPolicy | string | u
     passwordSecret,
     ...(credentialsSecret === undefined ? {} : { credentialsSecret }),
     ...(dump === undefined ? {} : { dump }),
+    ...(load === undefined ? {} : { load }),
     shouldStop: stop === "true",
   };
 }

@@ -32,6 +32,8 @@ export type BackupPolicy = BackupSettings & {
   credentialsSecret?: string;
   /** A shell command that runs in the task's container. Its output is backed up instead of the volumes' files. */
   dump?: string;
+  /** A shell command that reads a dump from its input, in a sandbox that has started on empty volumes. */
+  load?: string;
   shouldStop: boolean;
 };
 
@@ -112,6 +114,8 @@ export type VolumeBackupDetails = {
 export type RestoreSlot = BackupSlot & {
   snapshotId: string;
   snapshotAtMs: UnixMs;
+  /** Set if the snapshot is a dump that has to be loaded. */
+  isDump?: true;
   /** For a new volume: the volume of the snapshot that it receives, or "" for a dump. */
   content?: string;
   /** The node that held the slot's volumes when the restore was planned, unless another slot keeps them. */
@@ -146,4 +150,18 @@ export type RestoreDetails = {
   results: string[];
 };
 
-export type BackupDetails = VolumeBackupDetails | RestoreDetails | { kind: "cluster-backup" };
+export type VerifyDetails = Pick<
+  RestoreDetails,
+  "serviceId" | "serviceName" | "policy" | "results"
+> & {
+  kind: "verify";
+  /** A shell command that has to succeed in the sandbox. */
+  check?: string;
+  pending: (BackupSlot & Pick<RestoreSlot, "snapshotId" | "isDump">)[];
+};
+
+export type BackupDetails =
+  | VolumeBackupDetails
+  | RestoreDetails
+  | VerifyDetails
+  | { kind: "cluster-backup" };

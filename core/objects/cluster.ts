@@ -4,6 +4,7 @@ import type { LogDriver } from "./task.ts";
 import type { BackupTimer, ClusterBackup } from "./backup.ts";
 import type { AcmeAccount } from "./certificate.ts";
 import type { IngressSettings } from "./ingress.ts";
+import type { Recovery } from "./recovery.ts";
 import type { RevocationList } from "./revocation.ts";
 
 /**
@@ -100,6 +101,7 @@ export type Cluster = ObjectMeta & {
   /** The settings for backups of the cluster state, and the position of their schedule. */
   backup?: ClusterBackup;
   backupTimer?: BackupTimer;
+  recovery?: Recovery;
   revocations?: RevocationList;
   ingress?: IngressSettings;
   acmeAccount?: AcmeAccount;

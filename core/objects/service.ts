@@ -119,6 +119,8 @@ export type Service = ObjectMeta & {
   slots?: Record<number, SlotRecord>;
   /** The position of the backup schedule, if the service has one. */
   backupTimer?: BackupTimer;
+  /** Set by a recovery of the cluster until the service's data is back. No task is placed meanwhile. */
+  isHeld?: true;
 };
 
 export type Canary = {

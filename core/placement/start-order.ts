@@ -4,12 +4,13 @@
  * - A service's first start waits until every dependency meets its condition and none is being updated. So does each
  *   run of a job.
  * - An update waits until all job dependencies have completed and no other dependency is being updated.
- * - Restarts and rollbacks never wait.
+ * - Restarts and rollbacks never wait. The first start after a recovery of the cluster does.
  *
  * On a first start, the tasks are created but not scheduled, so their status shows what they are waiting for. On an
  * update, the old tasks keep running until the wait ends. Once any task with the current spec has been scheduled, the
  * service no longer waits.
  */
+import { formerNodeOf } from "../objects/recovery.ts";
 import { countsAsAttempt } from "./may-restart.ts";
 import { STATUS_TEXTS } from "../frozen.ts";
 import type { NodeObject } from "../objects/node.ts";
@@ -43,9 +44,20 @@ export type Wait = {
 export function dependencyWaitOf(view: ClusterView, service: Service): Wait | undefined {
   const dependencies = dependenciesOf(service.spec.Labels);
   if (dependencies.length === 0) return undefined;
-  const placed = view.tasksByService(service.id).filter(isPlaced);
+  const isFormer = ({ nodeId = "" }: Task) =>
+    !view.node(nodeId) && formerNodeOf(view.cluster(), nodeId) !== undefined;
+  const all = view.tasksByService(service.id).filter(isPlaced);
+  const placed = all.filter((task) => !isFormer(task));
   if (placed.some((task) => hasCurrentSpec(view, service, task))) return undefined;
+  if (isJob(service.spec) && all.length > placed.length && hasCompleted(service, view))
+    return undefined;
   const isFirst = isJob(service.spec) || placed.length === 0;
+  // After a recovery, a job that has completed no longer shows that its own dependencies run.
+  for (const { serviceName } of placed.length === 0 && all.length > 0 ? dependencies : []) {
+    const { spec } = view.serviceByName(serviceName) ?? {};
+    for (const next of spec && isJob(spec) ? dependenciesOf(spec.Labels) : [])
+      if (!dependencies.some((it) => it.serviceName === next.serviceName)) dependencies.push(next);
+  }
   for (const dependency of dependencies) {
     const required = view.serviceByName(dependency.serviceName);
     const unmet = required

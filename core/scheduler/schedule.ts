@@ -10,6 +10,7 @@
  * Cost: O(groups × nodes) to order the nodes, and O(log nodes) per task and rejected node. Source: SwarmKit
  * manager/scheduler/scheduler.go.
  */
+import { recoveryWait } from "./held.ts";
 import { silentNodeWait } from "./silent-nodes.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import { nodeToReturnTo } from "../volumes/readers.ts";
@@ -81,12 +82,12 @@ export const planSchedule: Planner = (input) => {
       markUnschedulable(draft, task, reports.wait);
       continue;
     }
-    const silent = silentNodeWait(input.view, task);
-    if (silent) {
-      awaitDecision(draft, task, silent);
+    const service = input.view.service(task.serviceId);
+    const advice = recoveryWait(input.view, service) ?? silentNodeWait(input.view, task);
+    if (advice) {
+      awaitDecision(draft, task, advice);
       continue;
     }
-    const service = input.view.service(task.serviceId);
     if (service && !waits.has(service.id)) {
       waits.set(service.id, dependencyWaitOf(input.view, service)?.message);
     }

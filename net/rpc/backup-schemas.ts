@@ -1,6 +1,8 @@
 /** The restic jobs that a node runs for the leader, and their results. See agent/features/volumes/backups/DESIGN.md. */
 import { z } from "zod";
 import { KEEP_PERIODS } from "../../core/objects/backup.ts";
+import type { Config, Secret } from "../../core/objects/secret.ts";
+import type { Task } from "../../core/objects/task.ts";
 import { markerRef } from "./marker-schema.ts";
 
 /** The maximum number of snapshots in a listing. Older ones are left out. */
@@ -46,6 +48,14 @@ const jobVolume = z.object({
 });
 const volumes = z.array(jobVolume).max(1_000);
 
+/** A slot's container with its decrypted secrets. Like assignments, these objects come from the leader's store. */
+const sandbox = z.object({
+  name: z.string().regex(/^[\w-]{1,100}$/),
+  task: z.custom<Task>((it) => typeof it === "object"),
+  secrets: z.array(z.custom<Secret>()),
+  configs: z.array(z.custom<Config>()),
+});
+
 const backupJob = z.discriminatedUnion("type", [
   /**
    * Lists the snapshots that have all the tags, or all of one of the `alternatives`. `shouldPrepare` also removes stale
@@ -87,6 +97,8 @@ const backupJob = z.discriminatedUnion("type", [
     volumes,
     mustBeNew: z.boolean(),
     safety: series,
+    /** For a rehearsal, which cannot save existing content. */
+    unsaved: z.enum(["refuse", "discard"]).exactOptional(),
     /** Refuses a volume that mounts one of these directories and has files. `fix` says what to do instead. */
     intact: z.object({ directoryIds: texts, fix: text }).exactOptional(),
   }),
@@ -96,6 +108,17 @@ const backupJob = z.discriminatedUnion("type", [
     snapshotId,
     volumes,
     shouldStamp: z.boolean().exactOptional(),
+  }),
+  /** Like `restore`, for a dump: empties the volumes, starts the sandbox on them, and feeds the dump to `load`. */
+  z.object({ type: z.literal("load"), snapshotId, volumes, sandbox, load: text }),
+  /** Restores into temporary volumes, starts the sandbox on them, and runs `check` there. */
+  z.object({
+    type: z.literal("verify"),
+    snapshotId,
+    volumes: texts,
+    sandbox,
+    load: text.exactOptional(),
+    check: text.exactOptional(),
   }),
 ]);
 
@@ -127,6 +150,10 @@ const jobResult = z.object({
     .exactOptional(),
   /** Identifies the host directories that a dump's container writes to. The snapshot has it as a tag. */
   directories: text.exactOptional(),
+  /** The end of what a check has printed. */
+  output: message.exactOptional(),
+  /** The volumes that a load has left empty. */
+  emptyVolumes: texts.exactOptional(),
 });
 const progress = z.object({ doneBytes: z.number(), totalBytes: z.number().exactOptional() });
 
@@ -140,6 +167,7 @@ export const backupJobStatus = z.object({
 export type RepositoryAccess = z.output<typeof repositoryAccess>;
 export type Series = z.output<typeof series>;
 export type JobVolume = z.output<typeof jobVolume>;
+export type Sandbox = z.output<typeof sandbox>;
 export type BackupJob = z.output<typeof backupJob>;
 export type JobRequest = z.output<typeof backupJobRequest>;
 export type JobResult = z.output<typeof jobResult>;

@@ -6,6 +6,8 @@ import { ALERT_ROUTES } from "./monitoring/alerts.ts";
 import { ATTACH_ROUTES } from "./docker/attach.ts";
 import { BACKUP_ROUTES } from "./volumes/backups.ts";
 import { BUILD_ROUTE } from "./images/builds.ts";
+import { RECOVERY_ROUTES } from "./cluster/recovery.ts";
+import { BACKUP_PROOF_ROUTES } from "./volumes/backup-proofs.ts";
 import { CLUSTER_BACKUP_ROUTES } from "./volumes/state-backup.ts";
 import { CONTAINER_LIST_ROUTES } from "./docker/container-list.ts";
 import { SECRET_AND_CONFIG_ROUTES } from "./docker/data-objects.ts";
@@ -46,7 +48,9 @@ export const ALL_ROUTES: readonly ServedRoute[] = [
   ...ATTACH_ROUTES,
   ...BACKUP_ROUTES,
   BUILD_ROUTE,
+  ...BACKUP_PROOF_ROUTES,
   ...CLUSTER_BACKUP_ROUTES,
+  ...RECOVERY_ROUTES,
   ...CONTAINER_LIST_ROUTES,
   ...SECRET_AND_CONFIG_ROUTES,
   ...EVENT_LOG_ROUTES,

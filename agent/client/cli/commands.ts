@@ -291,7 +291,11 @@ function addAdministrationCommands(program: Command): void {
       "--repository <repository>",
       'Instead of a file: the restic repository of "shoal cluster-backup"',
     )
-    .option("--snapshot <id>", "Snapshot in the repository (default: the latest)");
+    .option("--snapshot <id>", "Snapshot in the repository (default: the latest)")
+    .option(
+      "--recover",
+      'The former hosts are lost: remove their nodes, and start no service until "shoal cluster recover"',
+    );
   withRepositoryKeys(restore).action(
     (file: string | undefined, flags: RestoreFlags, command: Command) =>
       runLocally(command, async (socket) => {

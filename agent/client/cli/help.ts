@@ -16,6 +16,7 @@ import concepts from "../../manual/concepts.md" with { type: "text" };
 import configuration from "../../manual/configuration.md" with { type: "text" };
 import containerOptions from "../../manual/container-options.md" with { type: "text" };
 import deploy from "../../manual/deploy.md" with { type: "text" };
+import recovery from "../../manual/recovery.md" with { type: "text" };
 import dataSafety from "../../manual/data-safety.md" with { type: "text" };
 import failures from "../../manual/failures.md" with { type: "text" };
 import files from "../../manual/files.md" with { type: "text" };
@@ -78,6 +79,7 @@ export const PAGES: Record<Topic, string> = {
   "ingress-proxy": ingressProxy,
   failures,
   "data-safety": dataSafety,
+  recovery,
   limits,
   hosts,
   ports,

@@ -93,7 +93,17 @@ async function enterCluster(
     AdvertiseAddr: node.address,
     DataPathAddr: node.dataPathAddress,
   };
-  if (node.action === "init" && plan.request.type === "create") {
+  if (node.action === "init" && plan.request.type === "create" && plan.recovery) {
+    const { snapshotId, bytes } = plan.recovery.state;
+    const query = new URLSearchParams({
+      "listen-addr": addresses.ListenAddr,
+      "advertise-addr": node.address ?? "",
+      "data-path-addr": node.dataPathAddress ?? "",
+      recovery: plan.request.restore?.isRehearsal ? "rehearsal" : "live",
+      snapshot: snapshotId,
+    });
+    await api.json(`/shoal/v1/restore?${query.toString()}`, { method: "POST", body: bytes });
+  } else if (node.action === "init" && plan.request.type === "create") {
     const { dataPathPort, addressPools, subnetSize } = plan.request.settings;
     const body = {
       ...addresses,

@@ -2,6 +2,7 @@
 import { ClusterError } from "../../../core/errors.ts";
 import { DEFAULT_RPC_PORT } from "../../platform/host/address.ts";
 import { VERSION } from "../../platform/host/version.ts";
+import type { RecoveryInfo } from "../../specs/volumes.ts";
 import { type ApiClient, createClusterApi } from "../api-client.ts";
 import type { Env } from "../docker-config.ts";
 import { chooseNodeAddresses, probe, probeTargets, selectedAddress } from "./addresses.ts";
@@ -11,7 +12,8 @@ import { type Cluster, managerAddresses, readCluster } from "./cluster.ts";
 import { contextAddress, contextManager, type ContextPlan } from "./context.ts";
 import { type Host, inspectHost } from "./facts.ts";
 import { createLogins, onEachHost, type Problem } from "./remote.ts";
-import type { Request, Role } from "./request.ts";
+import type { RecoveryPlan } from "./recovery-plan.ts";
+import type { Request, RestoreSource, Role } from "./request.ts";
 
 export type NodePlan = Host & {
   role: Role;
@@ -30,6 +32,8 @@ export type Plan = {
   controlPort: number;
   nodes: NodePlan[];
   context?: ContextPlan & { host: Host };
+  /** Absent if the state has already been restored. */
+  recovery?: RecoveryPlan;
   /** The plan may be applied only if there are none. */
   problems: Problem[];
   notes: Problem[];
@@ -85,10 +89,37 @@ export async function makePlan(
   const version = cluster?.version ?? VERSION.version;
   const plan: Plan = { request, cluster, version, controlPort, nodes, problems, notes: [] };
   await planAddresses(plan);
-  await planBinaries(plan);
+  await Promise.all([planBinaries(plan), planRestore(plan)]);
   planContext(plan, options.env);
   addNotes(plan);
   return plan;
+}
+
+async function planRestore(plan: Plan): Promise<void> {
+  const { request, cluster, nodes, problems } = plan;
+  const [first, ...rest] = nodes;
+  if (request.type !== "create" || !request.restore || !first) return;
+  if (cluster) problems.push(...(await resumeRestoreProblems(cluster, request.restore)));
+  if (cluster || problems.length > 0) return;
+  const { planRecovery } = await import("./recovery-plan.ts");
+  const recovery = await planRecovery(request.restore, [first, ...rest], problems);
+  if (recovery) plan.recovery = recovery;
+}
+
+async function resumeRestoreProblems({ api }: Cluster, source: RestoreSource): Promise<Problem[]> {
+  const response = await api.call("/shoal/v1/recovery");
+  if (response.status >= 500)
+    return [{ message: "The cluster has no leader at the moment: try again" }];
+  const fix =
+    'To start over, run "docker -H unix:///run/shoal/docker.sock swarm leave --force" on each host';
+  if (!response.ok)
+    return [{ message: `The hosts already form a cluster that was not restored. ${fix}` }];
+  const { SnapshotID, IsRehearsal } = (await response.json()) as RecoveryInfo;
+  const { snapshot = SnapshotID, isRehearsal } = source;
+  if (snapshot.startsWith(SnapshotID.slice(0, snapshot.length)) && isRehearsal === IsRehearsal)
+    return [];
+  const kind = IsRehearsal ? "a rehearsal of" : "a cluster recovered from";
+  return [{ message: `The hosts already form ${kind} snapshot ${SnapshotID}. ${fix}` }];
 }
 
 export const isNew = ({ action }: NodePlan) => action === "init" || action === "join";

@@ -5,6 +5,7 @@ import {
   validatePools,
 } from "../../../core/allocator/ipam.ts";
 import { cannotUse } from "../../../core/errors.ts";
+import type { RepositoryAccess } from "../../../net/rpc/backup-schemas.ts";
 import { BESIDE_SWARM } from "../../platform/host/beside-swarm.ts";
 import { DEFAULT_SOCKET } from "../../platform/host/default-paths.ts";
 import { parseSshTarget } from "../ssh.ts";
@@ -50,6 +51,13 @@ type Common = {
   advertise: AddressSelectors;
   dataPath: AddressSelectors;
 };
+/** The backup from which `--restore` creates the cluster. */
+export type RestoreSource = {
+  access: RepositoryAccess;
+  snapshot: string | undefined;
+  isRehearsal: boolean;
+  withoutData: string[];
+};
 export type CreateRequest = Common & {
   type: "create";
   /** Undefined means the default for the number of hosts. */
@@ -57,6 +65,7 @@ export type CreateRequest = Common & {
   settings: InitSettings;
   context: { name: string | undefined } | undefined;
   enablesIngress: boolean;
+  restore?: RestoreSource;
 };
 export type AddRequest = Common & { type: "add"; role: Role | undefined };
 export type Request = CreateRequest | AddRequest;

@@ -92,6 +92,7 @@ export async function restoreFromBackup(
     addresses,
     volumes: await firstReport(createEngine(host.options.engineSocket)),
     ...(request.Availability ? { availability: request.Availability } : {}),
+    ...(request.recovery && { recovery: request.recovery }),
     nowMs: Date.now(),
     random,
   });

@@ -5,6 +5,7 @@ import type { NodeAvailability } from "../../../core/objects/node.ts";
 import type { ClusterSpec } from "../../../core/objects/cluster.ts";
 import type { RaftIndex, UnixMs } from "../../../core/ids.ts";
 import type { ChangedTasks, RaftStatus } from "../../../core/threads/protocol.ts";
+import type { RecoveryRequest } from "../../../core/backups/recovery.ts";
 import type { AdoptedHost } from "../../../core/inventory/first-report.ts";
 import type { Random } from "../../../core/random.ts";
 import type { Change, StoreAction } from "../../../core/store/action.ts";
@@ -79,6 +80,7 @@ export type InitRequest = {
 export type RestoreRequest = {
   /** An unencrypted backup file. */
   backup: Uint8Array;
+  recovery?: RecoveryRequest;
   ListenAddr?: string;
   AdvertiseAddr?: string;
   DataPathAddr?: string;

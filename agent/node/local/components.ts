@@ -3,6 +3,7 @@
  * reconciler, the network mesh and DNS, each in its own thread. They start from their own data on disk, whether or not
  * a manager is reachable.
  */
+import type { SandboxStep } from "../../runtime/reconciler/sandbox.ts";
 import { watchMeshProblem } from "./mesh-problem.ts";
 import { rm } from "node:fs/promises";
 import { join } from "node:path";
@@ -82,6 +83,7 @@ export type LocalComponents = {
   keepsNetworkOf(attachmentId: string): Promise<boolean>;
   /** Pulls the image unless the engine has it, with the rules and the site cache that tasks use. */
   ensureImage(image: ImageSpec): Promise<void>;
+  sandboxStep(step: SandboxStep): Promise<void>;
   /** Call after a standalone container was created, connected or disconnected. */
   refreshContainerDns: ContainerDns["refresh"];
   /**
@@ -348,7 +350,14 @@ function workerQueries({
   mesh,
 }: LocalWorkers): Pick<
   LocalComponents,
-  "describe" | "keepsNetworkOf" | "ensureImage" | "use" | "askMesh" | "stopTasks" | "holdImages"
+  | "describe"
+  | "keepsNetworkOf"
+  | "ensureImage"
+  | "sandboxStep"
+  | "use"
+  | "askMesh"
+  | "stopTasks"
+  | "holdImages"
 > {
   return {
     stopTasks: async () => {
@@ -389,6 +398,9 @@ function workerQueries({
     },
     ensureImage: async (image) => {
       await reconciler.request({ type: "ensure-image", image }, { timeoutMs: PULL_TIMEOUT_MS });
+    },
+    sandboxStep: async (step) => {
+      await reconciler.request({ type: "sandbox", step }, { timeoutMs: PULL_TIMEOUT_MS });
     },
     use: async (past) => {
       const historyOption = past === undefined ? {} : { past };

@@ -13,6 +13,7 @@
  *
  * Nothing takes effect until node.json is written (lifecycle/enter.ts).
  */
+import { beginRecovery, type RecoveryRequest } from "../../../core/backups/recovery.ts";
 import { rmSync } from "node:fs";
 import { join } from "node:path";
 import { chooseMeshIdentity } from "../../../core/allocator/node-index.ts";
@@ -75,6 +76,7 @@ export async function restoreCluster(input: {
   availability?: NodeAvailability;
   /** This host's volumes. */
   volumes?: VolumeReport;
+  recovery?: RecoveryRequest;
   nowMs: UnixMs;
   random: Random;
 }): Promise<Restored> {
@@ -129,6 +131,11 @@ export async function restoreCluster(input: {
   const formerManagerIds = managers.map(({ id }) => id);
   const report = input.volumes;
   const adopted = report && adoptHost(rows, { node: self, report, formerManagerIds, index, nowMs });
+  if (input.recovery) {
+    const place = { selfId: nodeId, managerIds: formerManagerIds, nowMs };
+    const actions = beginRecovery(rows, input.recovery, place);
+    apply(rows, { id: `${nodeId}/recover`, atMs: nowMs, mode: "each", actions }, index);
+  }
   return {
     nodeId,
     clusterId: cluster.id,

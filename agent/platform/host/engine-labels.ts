@@ -18,3 +18,5 @@ export const TASK_NAME_LABEL = "com.docker.swarm.task.name";
 export const DNS_GATEWAY_LABEL = "shoal.dns.gateway";
 /** The volumes that the node has added to a task's container for those of its image, separated by commas. */
 export const UNLISTED_VOLUMES_LABEL = "shoal.task.volumes";
+/** Names the sandbox (agent/runtime/reconciler/sandbox.ts) that a container is, or that a volume belongs to. */
+export const SANDBOX_LABEL = "shoal.sandbox";

@@ -228,7 +228,7 @@ export function sealSecret(vault: Vault, id: string, spec: SecretSpec): SecretSp
  * Returns the spec with its data decrypted.
  * @throws {ClusterError} if `Vault.open` fails.
  */
-export function openSecret(vault: Vault, id: string, spec: SecretSpec): SecretSpec {
+export function openSecret(vault: Pick<Vault, "open">, id: string, spec: SecretSpec): SecretSpec {
   const { Sealed, ...rest } = spec;
   if (Sealed === undefined) return spec;
   return {
@@ -280,7 +280,7 @@ export function resealRegistryAuth(vault: Vault, stored: string): string | undef
  * Decrypts a stored X-Registry-Auth header.
  * @throws {ClusterError} in the same cases as `Vault.open`.
  */
-export function openRegistryAuth(vault: Vault, stored: string): string {
+export function openRegistryAuth(vault: Pick<Vault, "open">, stored: string): string {
   if (!stored.startsWith(AUTH_PREFIX)) return stored;
   return Buffer.from(
     vault.open(SEAL_CONTEXTS.registryAuth, stored.slice(AUTH_PREFIX.length)),

@@ -9,6 +9,7 @@ import type { ClockError } from "../../../net/pki/identity.ts";
 import type { LocalUsage } from "../../../net/rpc/methods.ts";
 import type { VolumeEvent } from "../../platform/engine/volume-markers.ts";
 import type { ImageSpec } from "./image.ts";
+import type { SandboxStep } from "./sandbox.ts";
 import type { RemoteTask } from "./start-order.ts";
 
 export type ReconcilerInput =
@@ -41,6 +42,8 @@ export type ReconcilerInput =
   | { type: "is-kept"; attachmentId: string }
   /** Pulls an image as for a task, before a volume move stops anything. The response is `done`. */
   | { type: "ensure-image"; image: ImageSpec }
+  /** The response is `done`. */
+  | { type: "sandbox"; step: SandboxStep }
   /**
    * Sent when the agent has connected to a manager. The reconciler then inspects the containers and reports every
    * task's status again.

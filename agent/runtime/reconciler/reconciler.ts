@@ -39,6 +39,7 @@ import { createPass, type PassInputs } from "./pass.ts";
 import type { ProbeRoute } from "./probe-route.ts";
 import { startProcessWatch } from "./process-watch.ts";
 import type { ReconcilerOutput } from "./protocol.ts";
+import { runSandboxStep, type SandboxStep } from "./sandbox.ts";
 import type { RemoteTask } from "./start-order.ts";
 import { createStepRunner } from "./step-runner.ts";
 import { createSwarmWatch, type SwarmReader } from "./swarm-watch.ts";
@@ -82,6 +83,7 @@ export type Reconciler = {
    * remove the attachment's network as unused.
    */
   keepsNetworkOf(attachmentId: string): boolean;
+  sandbox(step: SandboxStep): Promise<void>;
   /** Reports every task's status again. Called after the agent has connected to a manager. */
   reportAll(): void;
   /** Records that no manager is reachable. */
@@ -200,6 +202,8 @@ export function startReconciler(deps: ReconcilerDeps): Reconciler {
     running,
     taskImages: () => [...set.now().tasks.values()].map(({ spec }) => spec.ContainerSpec.Image),
     engineDataDir: engine.dataDir,
+    sandbox: (step) =>
+      runSandboxStep(deps, { settings: set.now().settings, platform: engine.platform() }, step),
     keepsNetworkOf: (attachmentId) => {
       const networkId = set.attachedNetworks().get(attachmentId);
       // Return false while an operation on the network is in progress. That operation may be removing the network, if

@@ -116,6 +116,9 @@ export function startReconcilerWorker(): void {
           assert(images, "init must be the reconciler's first message");
           await images.ensure(input.image);
           return { type: "done" };
+        case "sandbox":
+          await running().sandbox(input.step);
+          return { type: "done" };
         case "report-all":
           running().reportAll();
           return undefined;

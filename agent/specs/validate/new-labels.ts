@@ -3,7 +3,11 @@
  * the features that all managers support. Without this check, an older leader would ignore the label and reject every
  * later update of the service.
  */
-import { BACKUP_LABELS, BACKUP_SCHEDULE_LABEL } from "../../../core/objects/backup-labels.ts";
+import {
+  BACKUP_LABELS,
+  BACKUP_SCHEDULE_LABEL,
+  LOAD_LABEL,
+} from "../../../core/objects/backup-labels.ts";
 import { hasSundayRange } from "../../../core/objects/cron.ts";
 import { SCHEDULE_LABEL } from "../../../core/objects/job-schedule.ts";
 import { DOWN_AFTER_LABEL, RESTART_HOLD_LABEL } from "../../../core/objects/node-absence.ts";
@@ -29,6 +33,7 @@ const LEVELS: Record<string, number> = {
   [MAX_UNAVAILABLE_LABEL]: 3,
   [SUBSET_LABEL]: 3,
   [ON_CONFLICT_LABEL]: 4,
+  [LOAD_LABEL]: 4,
 };
 
 /**

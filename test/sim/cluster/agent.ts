@@ -424,6 +424,7 @@ function startLocal({ host, process, context, crashes }: Agent): LocalComponents
     refreshContainerDns: async () => undefined,
     keepsNetworkOf: async (attachmentId) => reconciler.keepsNetworkOf(attachmentId),
     ensureImage: async () => undefined,
+    sandboxStep: () => Promise.reject(new Error("the simulator runs backup jobs itself")),
     use: async () => ({ tasks: [] }),
     holdImages: (work) => work(reconciler.taskImages()),
     reportAll: () => toReconciler(() => reconciler.reportAll()),

@@ -118,7 +118,8 @@ export function createStorage(sim: Sim, ledger: Ledger) {
       if (old.length > 0) sim.count("expired");
       return {};
     }
-    if (job.type === "save-dump") throw refusal("dumps are not simulated");
+    if (job.type === "save-dump" || job.type === "load" || job.type === "verify")
+      throw refusal("dumps are not simulated");
     const names = job.volumes.map(({ name }) => name);
     if (job.type === "save-files") {
       for (const expected of job.expected ?? []) {

@@ -1,6 +1,6 @@
 /** Routes under /shoal/v1 for status, backups, key rotation, port forwarding and diagnostics. */
 import { freeCount, openAddressPools, poolSize } from "../../../../core/allocator/ipam.ts";
-import { ClusterError } from "../../../../core/errors.ts";
+import { ClusterError, invalid } from "../../../../core/errors.ts";
 import { clusterLevel, oldManagers, OWN_LEVEL } from "../../../../core/store/levels.ts";
 import type { NodeAvailability } from "../../../../core/objects/node.ts";
 import type { RaftStatus } from "../../../../core/threads/protocol.ts";
@@ -170,6 +170,9 @@ export const SHOAL_ROUTES = [
         "advertise-addr": "Same as in docker swarm init",
         "data-path-addr": "Same as in docker swarm init",
         availability: "active (default), pause or drain",
+        recovery:
+          "live or rehearsal: remove the former nodes, and hold the services back until their data is restored",
+        snapshot: "For a recovery: the ID of the snapshot that the backup was read from",
       },
       requestBody: { required: true, content: { "application/octet-stream": {} } },
       responses: {
@@ -198,7 +201,12 @@ export const SHOAL_ROUTES = [
           `invalid availability "${availability}": use active, pause or drain`,
         );
       }
+      const [mode, snapshotId = ""] = [query("recovery"), query("snapshot")];
+      if (![undefined, "live", "rehearsal"].includes(mode) || !/^[\da-f]{0,64}$/.test(snapshotId))
+        throw invalid("invalid recovery: use live or rehearsal, and the ID of a snapshot");
+      const recovery = { snapshotId, ...(mode === "rehearsal" && { isRehearsal: true as const }) };
       const result = await deps.restore({
+        ...(mode && { recovery }),
         backup: new Uint8Array(await c.req.arrayBuffer()),
         ...(ListenAddr ? { ListenAddr } : {}),
         ...(AdvertiseAddr ? { AdvertiseAddr } : {}),

@@ -1,5 +1,6 @@
 /** The handlers of the destination routes in notifications.ts. */
-import { ClusterError } from "../../../../core/errors.ts";
+import { isRehearsal } from "../../../../core/objects/recovery.ts";
+import { ClusterError, refusal } from "../../../../core/errors.ts";
 import { newId } from "../../../../core/ids.ts";
 import { NOTIFICATIONS_LEVEL, requireLevel } from "../../../../core/store/levels.ts";
 import { deliver } from "../../../features/monitoring/notifications/deliver.ts";
@@ -53,6 +54,8 @@ export async function testDestination(
     cluster: clusterNameOf(view),
     self: view.node(deps.localNode().nodeId ?? ""),
   }));
+  if (await deps.read((view) => isRehearsal(view.cluster())))
+    throw refusal("this cluster is a rehearsal, which sends no notifications");
   const message = testMessage(newId(deps.random), cluster, deps.nowMs());
   const error = await deliver(deps, destination, message);
   // Proposed without a user, because the event log would otherwise report a change of the settings.

@@ -5,6 +5,7 @@ import { z } from "zod";
 import { ClusterError, invalid, refusal } from "../../../../core/errors.ts";
 import { newId } from "../../../../core/ids.ts";
 import {
+  COMMAND_LENGTH_MAX,
   isDirectoryRepository,
   readBackupPolicy,
   REPOSITORY_LABEL,
@@ -23,8 +24,12 @@ import {
   snapshotQuery,
   sortSnapshots,
 } from "../../../features/volumes/backups/former-names.ts";
-import { planRestore, restoreOperation } from "../../../features/volumes/backups/restore-plan.ts";
-import { tagValue } from "../../../features/volumes/backups/snapshot-tags.ts";
+import {
+  planRestore,
+  restoreOperation,
+  type RestoreRequest,
+} from "../../../features/volumes/backups/restore-plan.ts";
+import { tagValue, withoutSuperseded } from "../../../features/volumes/backups/snapshot-tags.ts";
 import { nodeProblem, requireBackupNode } from "../../../features/volumes/backups/steps.ts";
 import { isAtLeast, roleDeniedMessage, scopeDeniedMessage } from "../../../specs/access.ts";
 import { readBody } from "../../../specs/request/body.ts";
@@ -45,10 +50,11 @@ const VOLUME_NAME = /^[a-zA-Z0-9][\w.-]{1,254}$/;
 
 const text = z.string().min(1).max(255).optional();
 const backupSchema = z.strictObject({ Slot: text, Force: z.boolean().default(false) });
-const restoreSchema = z.strictObject({
-  Snapshot: text,
-  Slot: text,
-  Node: text,
+const command = z.string().trim().min(1).max(COMMAND_LENGTH_MAX).optional();
+const snapshotChoice = z.strictObject({ Snapshot: text, Slot: text, Node: text, Load: command });
+export const verifySchema = snapshotChoice.extend({ Check: command });
+const restoreSchema = snapshotChoice.extend({
+  Force: z.boolean().default(false),
   As: text,
   LostOnly: z.boolean().default(false),
   DryRun: z.boolean().default(false),
@@ -164,7 +170,7 @@ export const BACKUP_ROUTES = [
       requestBody: {
         required: true,
         ...json(
-          "Snapshot: ID or prefix (default: each slot's latest). Slot: restore only this slot. Node: restore on this node. As: restore into a new volume with this name. LostOnly: restore only the slots whose data is lost. DryRun: change nothing, and return the plan",
+          "Snapshot: ID or prefix (default: each slot's latest). Slot: restore only this slot. Node: restore on this node. As: restore into a new volume with this name. LostOnly: restore only the slots whose data is lost. DryRun: change nothing, and return the plan. Load: the command that loads a dump (default: the label shoal.backup.load). Force: let a dump replace several intact volumes",
           {
             type: "object",
             properties: {
@@ -172,6 +178,8 @@ export const BACKUP_ROUTES = [
               Slot: { type: "string" },
               Node: { type: "string" },
               As: { type: "string" },
+              Load: { type: "string" },
+              Force: { type: "boolean", default: false },
               LostOnly: { type: "boolean", default: false },
               DryRun: { type: "boolean", default: false },
             },
@@ -194,16 +202,18 @@ export const BACKUP_ROUTES = [
       ) {
         throw invalid("LostOnly cannot be combined with Snapshot, Node or As");
       }
-      await deps.read((view) =>
-        authorizeRestore(view, findSubject(view, c.req.param("id")).service, newVolume),
-      );
-      const subject = await readSubject(context, c.req.param("id"), body.Node);
-      const slotKey = body.Slot ?? subject.slotKey;
-      const request = { ...subject, snapshotRef: body.Snapshot, slotKey, newVolume, isLostOnly };
+      const request = {
+        ...(await readRequest(context, c.req.param("id"), body)),
+        newVolume,
+        isLostOnly,
+        isForced: body.Force,
+      };
       const { slots, problems: Problems } = await deps.read((view) => planRestore(view, request));
+      if (!isLostOnly && (body.Load ?? (body.Force || undefined)) && !slots.some((it) => it.isDump))
+        throw invalid("--load and --force apply only if a dump is loaded: remove them");
       if (newVolume === undefined) await deps.read((view) => requireOwnVolumes(view, slots));
       if (body.DryRun) {
-        const Plan = await deps.read((view) => previewRestore(view, subject.service.id, slots));
+        const Plan = await deps.read((view) => previewRestore(view, request.service.id, slots));
         return c.json({ Plan, Problems } satisfies RestoreResponse);
       }
       if (slots.length === 0) return c.json({ Problems } satisfies RestoreResponse);
@@ -215,6 +225,29 @@ export const BACKUP_ROUTES = [
     },
   }),
 ];
+
+/** Checks that the caller may use the service's data, and lists its snapshots. */
+export async function readRequest(
+  context: ApiContext,
+  ref: string,
+  body: z.output<typeof snapshotChoice> & { As?: string | undefined },
+): Promise<RestoreRequest> {
+  await context.deps.read((view) =>
+    authorizeRestore(view, findSubject(view, ref).service, body.As),
+  );
+  const subject = await readSubject(context, ref, body.Node);
+  const all = [...subject.snapshots, ...subject.others].sort((a, b) => a.atMs - b.atMs);
+  const valid = new Set(body.Snapshot === undefined ? withoutSuperseded(all) : all);
+  return {
+    ...subject,
+    snapshots: subject.snapshots.filter((it) => valid.has(it)),
+    others: subject.others.filter((it) => valid.has(it)),
+    policy: { ...subject.policy, ...(body.Load && { load: body.Load }) },
+    isLostOnly: false,
+    snapshotRef: body.Snapshot,
+    slotKey: body.Slot ?? subject.slotKey,
+  };
+}
 
 /** Creates the operation, unless one of the same kind is running for the same service. Returns its ID. */
 export async function startOperation(

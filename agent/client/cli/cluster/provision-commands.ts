@@ -1,11 +1,17 @@
-/** Defines `shoal cluster create` and `shoal node add`. */
+/** Defines `shoal cluster create`, `shoal cluster recover` and `shoal node add`. */
 import { type Command, Option } from "commander";
 import { requireDryRunForJson } from "../common/dry-run-json.ts";
-import { runWithClient, withEndpoint } from "../common/endpoint-options.ts";
+import { clientAction, runWithClient, withEndpoint } from "../common/endpoint-options.ts";
 import { orExit } from "../common/or-exit.ts";
+import { withRepositoryKeys } from "../volumes/backup-commands.ts";
 import type { ClusterCreateFlags, NodeAddFlags } from "./provision.ts";
 
 const collect = (value: string, values: string[] = []) => [...values, value];
+
+const WITHOUT_DATA = [
+  "--without-data <service>",
+  "Start this service even if no backup has some of its data; repeatable",
+] as const;
 
 function withHosts(command: Command): Command {
   return command
@@ -37,8 +43,10 @@ function withHosts(command: Command): Command {
 }
 
 export function addClusterCreateCommand(program: Command): void {
-  const cluster = program.command("cluster").description("Create a cluster over SSH");
-  withHosts(cluster.command("create"))
+  const cluster = program
+    .command("cluster")
+    .description("Create a cluster over SSH, or recover one");
+  const create = withHosts(cluster.command("create"))
     .description(
       "Install shoal on Docker hosts over SSH, form a cluster, and select it as the Docker context",
     )
@@ -73,12 +81,29 @@ export function addClusterCreateCommand(program: Command): void {
         "contextName",
       ),
     )
-    .action((hosts: string[], flags: ClusterCreateFlags) =>
-      orExit(async () => {
-        const { createCluster } = await import("./provision.ts");
-        await createCluster(hosts, flags);
-      }),
-    );
+    .addOption(
+      new Option(
+        "--restore <repository>",
+        'Recover the cluster that "shoal cluster-backup" has saved in this repository, with its images and volumes',
+      ).conflicts(["acmeEmail", "dataPathPort", "defaultAddrPool", "defaultAddrPoolMaskLength"]),
+    )
+    .option("--snapshot <id>", "Snapshot of the cluster state (default: the latest)")
+    .option(
+      "--rehearse",
+      "Recover a copy that writes to no repository, runs no schedules, sends no notifications and orders no certificates",
+    )
+    .option(...WITHOUT_DATA, collect);
+  withRepositoryKeys(create).action((hosts: string[], flags: ClusterCreateFlags) =>
+    orExit(async () => {
+      const { createCluster } = await import("./provision.ts");
+      await createCluster(hosts, flags);
+    }),
+  );
+  withEndpoint(cluster.command("recover"))
+    .description("Continue a recovery: restore the images and volumes, and start the services")
+    .option(...WITHOUT_DATA, collect)
+    .option("--image <image>", "Image with restic, if the cluster's own is stored in the backup")
+    .action(clientAction("changes", async () => (await import("./recover.ts")).recoverCluster));
 }
 
 export function addNodeAddCommand(node: Command): void {

@@ -1,5 +1,9 @@
 /** Formats the plan of `shoal cluster create` and `shoal node add`. */
+import { shortId } from "../../../../core/objects/backup.ts";
+import { plural, roughDuration } from "../../../../core/text.ts";
+import { plainLine } from "../../../platform/host/plain-text.ts";
 import type { NodePlan, Plan } from "../../provision/plan.ts";
+import type { RecoveryPlan } from "../../provision/recovery-plan.ts";
 import type { Problem } from "../../provision/remote.ts";
 import { table } from "../common/table.ts";
 
@@ -11,7 +15,7 @@ function changesOf({ binary, facts, action }: NodePlan): string {
   return changes.filter((change) => change !== undefined).join(", ") || "none";
 }
 
-export function planText({ request, nodes, context, notes, cluster }: Plan): string {
+export function planText({ request, nodes, context, notes, cluster, recovery }: Plan): string {
   const rows = nodes.map((node) => [
     node.name,
     node.facts.hostname,
@@ -35,7 +39,55 @@ export function planText({ request, nodes, context, notes, cluster }: Plan): str
     lines.push(`Ingress: ${cluster?.ingress ? "keep enabled" : "enable"}`);
   for (const [message, hosts] of byMessage(notes))
     lines.push(`Note${hosts && ` (${hosts})`}: ${message}`);
+  if (recovery) lines.push("", ...recoveryLines(recovery));
   return lines.join("\n").trimEnd();
+}
+
+const ageOf = (atMs: number) => `${roughDuration(Math.max(0, Date.now() - atMs))} old`;
+
+function recoveryLines(plan: RecoveryPlan): string[] {
+  const { state, serviceCount, imageCount, nodes, slots, warnings } = plan;
+  const labelsText = (labels: object) =>
+    plainLine(
+      Object.entries(labels)
+        .map((it) => it.join("="))
+        .join(", "),
+    );
+  const nodeRows = nodes.map((it) => [it.former, it.hostname, labelsText(it.labels)]);
+  const slotRows = slots.map((it) => [
+    `${it.serviceName}.${it.key}`,
+    `${shortId(it.snapshotId)} (${it.isDump ? "dump" : "files"})`,
+    ageOf(it.snapshotAtMs),
+    it.hostname,
+    it.volumes.join(", "),
+  ]);
+  return [
+    `Cluster state: snapshot ${state.snapshotId}, ${ageOf(state.atMs)}, with ${plural(serviceCount, "service")} and ${plural(imageCount, "stored image")}`,
+    `\n${table(["FORMER NODE", "NEW NODE", "LABELS"], nodeRows)}\n`,
+    ...(slots.length > 0
+      ? [`${table(["SLOT", "SNAPSHOT", "AGE", "NODE", "VOLUMES"], slotRows)}\n`]
+      : []),
+    ...warnings.map((it) => `Warning: ${it}`),
+  ];
+}
+
+function recoveryJson({ state, nodes, slots, warnings }: RecoveryPlan): object {
+  const timeOf = (atMs: number) => new Date(atMs).toISOString();
+  return {
+    ClusterID: state.clusterId,
+    SnapshotID: state.snapshotId,
+    Time: timeOf(state.atMs),
+    Nodes: nodes.map((it) => ({ Former: it.former, Hostname: it.hostname, Labels: it.labels })),
+    Slots: slots.map((it) => ({
+      Service: it.serviceName,
+      Slot: it.key,
+      SnapshotID: it.snapshotId,
+      Time: timeOf(it.snapshotAtMs),
+      Node: it.hostname,
+      Volumes: it.volumes,
+    })),
+    Warnings: warnings,
+  };
 }
 
 /** Lists each message once, with the hosts that it applies to. */
@@ -64,6 +116,7 @@ export function planJson({
   context,
   problems,
   notes,
+  recovery,
 }: Plan): object {
   const render = ({ host, message }: Problem) => ({ Host: host ?? null, Message: message });
   return {
@@ -87,6 +140,7 @@ export function planJson({
         }
       : null,
     EnablesIngress: request.type === "create" && request.enablesIngress,
+    ...(recovery && { Recovery: recoveryJson(recovery) }),
     Problems: problems.map(render),
     Notes: notes.map(render),
   };

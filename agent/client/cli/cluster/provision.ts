@@ -15,17 +15,26 @@ import {
   parseAdd,
   parseCreate,
   type Request,
+  type RestoreSource,
 } from "../../provision/request.ts";
 import { EXIT_CODES } from "../common/exit-codes.ts";
 import { type EnableFlags, enableIngress, ingressRequestOf } from "../ingress/ingress.ts";
 import { print, printError, printJson } from "../common/print.ts";
+import { accessOf, readKeys, type RepositoryFlags } from "../volumes/state-backups.ts";
+import { recoverCluster } from "./recover.ts";
 import { planJson, planText, problemsText } from "./provision-text.ts";
 
 type OutputFlags = { dryRun?: boolean; json?: boolean };
 type IngressFlags = Pick<EnableFlags, "acmeEmail" | "acmeDirectory" | "acmeCa"> & {
   ingressImage?: string;
 };
-export type ClusterCreateFlags = CreateFlags & IngressFlags & OutputFlags;
+type RestoreFlags = Omit<RepositoryFlags, "repository"> & {
+  restore?: string;
+  snapshot?: string;
+  rehearse?: boolean;
+  withoutData?: string[];
+};
+export type ClusterCreateFlags = CreateFlags & IngressFlags & RestoreFlags & OutputFlags;
 export type NodeAddFlags = AddFlags & OutputFlags;
 
 const REPEAT = "Fix the cause and run the same command again; it continues where it stopped.";
@@ -34,9 +43,20 @@ const INGRESS_TIMEOUT_S = "300";
 /** @throws {ClusterError} if a check or a step fails. */
 export async function createCluster(hosts: string[], flags: ClusterCreateFlags): Promise<void> {
   const ingress = parseIngressFlags(flags);
-  const plan = await showPlan(parseCreate(hosts, flags, ingress !== undefined), flags);
+  const restore = parseRestoreFlags(flags);
+  const request = parseCreate(hosts, flags, ingress !== undefined);
+  const plan = await showPlan({ ...request, ...(restore && { restore }) }, flags);
   if (flags.dryRun) return;
   const manager = await formCluster(plan);
+  if (restore) {
+    await resumable(async () => {
+      await selectContext(plan);
+      await requireHealthyNetwork(manager);
+    });
+    const { repository: Repository } = restore.access;
+    const repository = { Repository, ...readKeys({ ...flags, repository: Repository }) };
+    return recoverCluster(manager, { ...flags, repository });
+  }
   await resumable(async () => {
     // The context comes first, because the user needs it to investigate a failure of the later steps.
     const isSelected = await selectContext(plan);
@@ -57,6 +77,23 @@ export async function addNodes(
   if (flags.dryRun) return;
   const manager = await formCluster(plan);
   await resumable(() => requireHealthyNetwork(manager));
+}
+
+function parseRestoreFlags(flags: RestoreFlags): RestoreSource | undefined {
+  const { restore: repository, snapshot, rehearse, withoutData, image } = flags;
+  if (repository !== undefined) {
+    const access = accessOf({ ...flags, repository }, "restore");
+    return { access, snapshot, isRehearsal: rehearse === true, withoutData: withoutData ?? [] };
+  }
+  const { passwordFile, credentialsFile } = flags;
+  if (
+    (snapshot ?? rehearse ?? withoutData ?? image ?? passwordFile ?? credentialsFile) === undefined
+  )
+    return undefined;
+  throw new ClusterError(
+    "invalid-argument",
+    "--snapshot, --rehearse, --without-data, --password-file, --credentials-file and --image require --restore",
+  );
 }
 
 /** Validates the options now, because the cluster would reject them only after every host has been changed. */

@@ -12,6 +12,7 @@ import type { RepositoryFlags } from "../volumes/state-backups.ts";
 
 export type RestoreFlags = Partial<RepositoryFlags> & {
   snapshot?: string;
+  recover?: boolean;
   passphraseFile?: string;
   advertiseAddr?: string;
   listenAddr?: string;
@@ -35,14 +36,19 @@ export async function runRestore(
   if (flags.advertiseAddr) query.set("advertise-addr", flags.advertiseAddr);
   if (flags.listenAddr) query.set("listen-addr", flags.listenAddr);
   if (flags.dataPathAddr) query.set("data-path-addr", flags.dataPathAddr);
+  if (flags.recover) query.set("recovery", "live");
   const response = await api.request(`/shoal/v1/restore?${query.toString()}`, {
     method: "POST",
     body: plain,
   });
   const result = (await response.json()) as RestoreResult;
   const { header } = backup;
+  const summary = `Restored cluster ${result.clusterId} as of ${header.createdAt} (index ${header.index}): ${result.services} services. This node, ${result.nodeId}, is its only manager.`;
+  const next =
+    'Join the other hosts, and then run "shoal cluster recover". No service starts before.';
+  if (flags.recover) return void process.stdout.write(`${summary}\n${next}\n`);
   process.stdout.write(
-    `Restored cluster ${result.clusterId} as of ${header.createdAt} (index ${header.index}): ${result.services} services. This node, ${result.nodeId}, is its only manager.
+    `${summary}
 Workers (${result.workers}) reconnect automatically if this host has the address of a former manager. Otherwise they must leave and join again.
 Former managers (${result.formerManagers}) are listed as down workers. Keep them off the network, run "docker swarm leave --force" on each and join it again.
 ${adoptionText(result)}Remove an old entry with "docker node rm" only after its host has joined again or its volumes have been restored. Removing it earlier can let its slots start on other nodes without their data.

@@ -1,10 +1,14 @@
-/** Defines the commands that use restic repositories: `shoal cluster-backup`, and three `shoal volume` subcommands. */
+/** Defines the commands that use restic repositories: `shoal cluster-backup`, and some `shoal volume` subcommands. */
 import { type Command, Option } from "commander";
 import { DEFAULT_RESTIC_IMAGE } from "../../../../core/objects/backup-labels.ts";
 import { clientAction, withEndpoint } from "../common/endpoint-options.ts";
 
 const SUBJECT = "A service with shoal.backup labels, or one of its volumes";
 const DETACH = ["-d, --detach", "Print the operation's ID instead of waiting for it"] as const;
+const LOAD = [
+  "--load <command>",
+  "Command that loads a dump (default: the label shoal.backup.load)",
+] as const;
 const loadVolume = () => import("./volume-backups.ts");
 const loadState = () => import("./state-backups.ts");
 
@@ -43,14 +47,32 @@ export function addVolumeBackupCommands(volume: Command): void {
     .option("--slot <slot>", "Restore only this slot (for a global service: this hostname)")
     .option("--node <node>", "Restore on this node, and move the slot there")
     .option("--as <volume>", "Restore into a new volume, and leave the service unchanged")
+    .option(...LOAD)
+    .option("--force", "Let a dump replace several volumes that are intact")
     .addOption(
       new Option(
         "--all",
         "Restore every backed-up volume that is lost: its node is down or removed, or a new volume has replaced it",
-      ).conflicts(["snapshot", "slot", "node", "as", "detach"]),
+      ).conflicts(["snapshot", "slot", "node", "as", "load", "force", "detach"]),
     )
     .option(...DETACH)
     .action(clientAction("changes", async () => (await loadVolume()).restoreVolumes));
+  withEndpoint(volume.command("verify"))
+    .description("Prove a snapshot, by starting a temporary, isolated copy of the service from it")
+    .argument("<service or volume>", SUBJECT)
+    .option("--snapshot <id>", "Snapshot to verify (default: the latest of each slot)")
+    .option("--slot <slot>", "Verify only this slot (for a global service: this hostname)")
+    .option("--node <node>", "Run the copy on this node (default: that of the slot)")
+    .option("--check <command>", "Shell command that has to succeed in the copy")
+    .option(...LOAD)
+    .option(...DETACH)
+    .action(clientAction("changes", async () => (await loadVolume()).verifySnapshots));
+  withEndpoint(volume.command("dump"))
+    .description("Write a service's saved dump to standard output")
+    .argument("<service or volume>", SUBJECT)
+    .option("--snapshot <id>", "Snapshot to read (default: the latest)")
+    .option("--slot <slot>", "The slot, if the service has several")
+    .action(clientAction("reads", async () => (await loadVolume()).writeDump));
 }
 
 export function addClusterBackupCommands(program: Command): void {

@@ -3,6 +3,7 @@ import { readFileSync } from "node:fs";
 import { shortId } from "../../../../core/objects/backup.ts";
 import { ClusterError, invalid, reasonOf } from "../../../../core/errors.ts";
 import { parseBackupSettings } from "../../../../core/objects/backup-labels.ts";
+import type { RepositoryAccess } from "../../../../net/rpc/backup-schemas.ts";
 import { decodeKeys, repositoryEnv } from "../../../features/volumes/backups/access.ts";
 import { fetchClusterState } from "../../../features/volumes/backups/cluster-state.ts";
 import type { ApiClient } from "../../api-client.ts";
@@ -82,19 +83,25 @@ export async function showClusterBackup(api: ApiClient, flags: { json?: boolean 
     );
 }
 
+/** @throws {ClusterError} with code `invalid-argument`. `flag` is the one that gave the repository. */
+export function accessOf(flags: RepositoryFlags, flag = "repository"): RepositoryAccess {
+  const settings = parseBackupSettings(
+    (name) => (name === "repository" || name === "image" ? flags[name] : undefined),
+    (name) => `--${name === "repository" ? flag : name}`,
+  );
+  if (typeof settings === "string") throw invalid(settings);
+  const { repository, image } = settings;
+  const { Password, Credentials } = readKeys(flags);
+  return { repository, image, env: repositoryEnv(repository, Password, Credentials) };
+}
+
 /** Reads a backup file from a repository. restic runs in a container on this host, through the agent's socket. */
 export async function readClusterBackup(
   socketPath: string,
   flags: RepositoryFlags & { snapshot?: string },
 ): Promise<Uint8Array<ArrayBuffer>> {
-  const settings = parseBackupSettings(
-    (name) => (name === "repository" || name === "image" ? flags[name] : undefined),
-    (name) => `--${name}`,
-  );
-  if (typeof settings === "string") throw invalid(settings);
-  const { repository, image } = settings;
-  const { Password, Credentials } = readKeys(flags);
-  const access = { repository, image, env: repositoryEnv(repository, Password, Credentials) };
+  const access = accessOf(flags);
+  const { repository } = access;
   try {
     const { snapshotId, bytes } = await fetchClusterState(socketPath, access, flags.snapshot);
     print(`Read snapshot ${snapshotId} from ${repository}`);
@@ -107,7 +114,7 @@ export async function readClusterBackup(
   }
 }
 
-function readKeys({ passwordFile, credentialsFile }: RepositoryFlags): {
+export function readKeys({ passwordFile, credentialsFile }: RepositoryFlags): {
   Password: string;
   Credentials?: string;
 } {

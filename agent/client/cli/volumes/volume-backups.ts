@@ -1,9 +1,10 @@
-/** `shoal volume backup`, `snapshots` and `restore`. */
+/** `shoal volume backup`, `snapshots`, `restore`, `verify` and `dump`. */
+import { DUMP_SIZE_HEADER } from "../../../specs/volumes.ts";
 import { shortId } from "../../../../core/objects/backup.ts";
-import { ClusterError } from "../../../../core/errors.ts";
+import { ClusterError, reasonOf } from "../../../../core/errors.ts";
 import { REPOSITORY_LABEL } from "../../../../core/objects/backup-labels.ts";
 import type { ApiClient } from "../../api-client.ts";
-import { fetchSnapshots, requestBackup, requestRestore } from "../../volume-api.ts";
+import { backupPath, fetchSnapshots, requestBackup, requestRestore } from "../../volume-api.ts";
 import { followOperation } from "../common/operations.ts";
 import { print, printJson } from "../common/print.ts";
 import { table, timeText } from "../common/table.ts";
@@ -14,6 +15,9 @@ export type VolumeRestoreFlags = {
   slot?: string;
   node?: string;
   as?: string;
+  load?: string;
+  check?: string;
+  force?: boolean;
   all?: boolean;
   detach?: boolean;
 };
@@ -54,9 +58,47 @@ export async function restoreVolumes(
     throw new ClusterError("invalid-argument", "Specify either a service or volume, or --all");
   }
   if (ref === undefined) return restoreLostVolumes(api);
-  const body = { Snapshot: flags.snapshot, Slot: flags.slot, Node: flags.node, As: flags.as };
+  const body = { ...choiceOf(flags), As: flags.as, Force: flags.force };
   const { ID = "" } = await requestRestore(api, ref, body);
   await followOperation(api, ID, flags);
+}
+
+const choiceOf = ({ snapshot, slot, node, load }: VolumeRestoreFlags) => ({
+  Snapshot: snapshot,
+  Slot: slot,
+  Node: node,
+  Load: load,
+});
+
+export async function verifySnapshots(api: ApiClient, ref: string, flags: VolumeRestoreFlags) {
+  const body = { ...choiceOf(flags), Check: flags.check };
+  const response = await api.request(`${backupPath(ref)}/verify`, { method: "POST", body });
+  await followOperation(api, ((await response.json()) as { ID: string }).ID, flags);
+}
+
+export async function writeDump(api: ApiClient, ref: string, flags: VolumeRestoreFlags) {
+  const request = { method: "POST", body: choiceOf(flags) } as const;
+  const { body, headers } = await api.request(`${backupPath(ref)}/dump`, request);
+  const size = Number(headers.get(DUMP_SIZE_HEADER));
+  let [doneBytes, reason] = [
+    0,
+    "the manager could not read the rest. Try again, and check the repository",
+  ];
+  try {
+    for await (const chunk of body ?? []) {
+      await new Promise<void>((resolve, reject) => {
+        process.stdout.write(chunk, (error) => (error ? reject(error) : resolve()));
+      });
+      doneBytes += chunk.length;
+    }
+  } catch (error) {
+    reason = reasonOf(error);
+  }
+  if (doneBytes !== size)
+    throw new ClusterError(
+      "docker",
+      `The dump ends after ${doneBytes} of ${size} bytes: ${reason}`,
+    );
 }
 
 /** Restores one service after the other, and continues after a failure. */

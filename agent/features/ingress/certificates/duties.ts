@@ -1,4 +1,5 @@
 /** Starts the distribution of certificates, and the ACME rounds once the settings name a CA. */
+import { isRehearsal } from "../../../../core/objects/recovery.ts";
 import type { Pass } from "../../../manager/controller.ts";
 import { loadCatalog } from "./catalog.ts";
 import { createDistributor } from "./distributor.ts";
@@ -11,7 +12,8 @@ export async function startDuties(
   wake: () => void,
 ): Promise<{ serve: CertificatesHandler; pass: Pass }> {
   const catalog = await loadCatalog(deps);
-  const settingsOf = () => catalog.cluster()?.ingress?.acme;
+  const settingsOf = () =>
+    isRehearsal(catalog.cluster()) ? undefined : catalog.cluster()?.ingress?.acme;
   let acme: { json: string; abort: AbortController; pass: Pass } | undefined;
   catalog.onChange(() => {
     // A change of the settings cancels the requests to the previous CA.

@@ -2,6 +2,7 @@
  * Evaluates the cluster's health and passes it to one sender per destination. The leader does this with the replicated
  * ledgers. While there is no leader, one of the remaining managers reports the loss of quorum from memory.
  */
+import { isRehearsal } from "../../../../core/objects/recovery.ts";
 import { ClusterError, reasonOf } from "../../../../core/errors.ts";
 import type { Destination } from "../../../../core/objects/notification.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
@@ -105,7 +106,7 @@ export function createNotifier(
 
 function readState(view: ClusterView) {
   return {
-    destinations: view.destinations(),
+    destinations: isRehearsal(view.cluster()) ? [] : view.destinations(),
     silences: view.silences(),
     cluster: clusterNameOf(view),
   };

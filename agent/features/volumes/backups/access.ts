@@ -100,7 +100,7 @@ export function repositoryEnv(
 /** @throws {ClusterError} if one of the policy's secrets is missing or invalid. */
 export function serviceAccess(
   view: ClusterView,
-  vault: Vault,
+  vault: Pick<Vault, "open">,
   { spec }: Service,
   { repository, image, passwordSecret, credentialsSecret }: BackupPolicy,
 ): RepositoryAccess {

@@ -1,4 +1,5 @@
 /** Drives a backup of a service's volumes, one slot at a time. */
+import { backupIdOf } from "../../../../core/objects/recovery.ts";
 import { awaitJobs } from "../running-jobs.ts";
 import { hasDataIdentity, keepsMarkers } from "../../../../core/store/levels.ts";
 import { ClusterError, refusal } from "../../../../core/errors.ts";
@@ -249,7 +250,7 @@ async function saveSlot(deps: DriverDeps, run: Run, slot: BackupSlot): Promise<J
   const node = run.read((view) => view.node(slot.nodeId));
   const hostname = node ? nodeName(node) : slot.nodeId;
   const kind = policy.dump === undefined ? "files" : "dump";
-  const clusterId = run.read((view) => view.cluster()?.id);
+  const clusterId = run.read((view) => backupIdOf(view.cluster()));
   const content = { ...slot, ...details.current, kind, hostname, operationId, clusterId } as const;
   const { afterMs } = content;
   const series = {

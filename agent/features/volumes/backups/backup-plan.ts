@@ -1,4 +1,5 @@
 /** Decides whether a slot may be backed up, and which data and owners its snapshot names. No I/O. */
+import { backupIdOf } from "../../../../core/objects/recovery.ts";
 import { currentUsers } from "../../../../core/inventory/usage.ts";
 import { currentCopy, laterCopyText } from "./later-backups.ts";
 import { refusal } from "../../../../core/errors.ts";
@@ -24,7 +25,6 @@ import {
   dataOf,
   dumpSourceOf,
   isComplete,
-  isDump,
   tagValue,
   tagValues,
 } from "./snapshot-tags.ts";
@@ -105,7 +105,7 @@ export function planSnapshot(
   requireUsable(view, serviceId, slot);
   if (!isForced && repositoryId) requireSameRepository(view, slot, policy.repository, repositoryId);
   const service = requireService(view, serviceId);
-  const clusterId = view.cluster()?.id;
+  const clusterId = backupIdOf(view.cluster());
   const foreign = concurrentSnapshots(snapshots, clusterId);
   const own = snapshots.filter((it) => !foreign.has(it));
   const found = findOwners(view, service, own, slot, policy.dump !== undefined);
@@ -206,8 +206,7 @@ const currentHint = (copy: Volume | undefined) =>
 
 function newVolumeText(service: string, name: string, guest: Owners["guests"][number]): string {
   const { key, snapshot } = guest;
-  const into = isDump(snapshot) ? " --as VOLUME" : "";
-  return `volume ${name} may be new and empty: it has never been backed up, but the repository has snapshot ${shortId(snapshot.id)} of an earlier volume on ${tagValue(snapshot, "node")}. Restore that with "shoal volume restore ${service} --slot ${key}${into}", or keep the new content with "shoal volume backup ${service} --slot ${key} --force"`;
+  return `volume ${name} may be new and empty: it has never been backed up, but the repository has snapshot ${shortId(snapshot.id)} of an earlier volume on ${tagValue(snapshot, "node")}. Restore that with "shoal volume restore ${service} --slot ${key}", or keep the new content with "shoal volume backup ${service} --slot ${key} --force"`;
 }
 
 /** Returns the actions that record a complete snapshot in the slot's volumes. */

@@ -1,4 +1,6 @@
 /** Finds the replicas of a global service whose nodes are away. No I/O. */
+import { volumeId } from "../../../../core/objects/volume.ts";
+import { formerNodeOf } from "../../../../core/objects/recovery.ts";
 import type { Replica } from "../../../../core/backups/slots.ts";
 import { hasLeft, type NodeObject } from "../../../../core/objects/node.ts";
 import type { Service } from "../../../../core/objects/service.ts";
@@ -27,16 +29,21 @@ export function absentReplicas(
   );
   const { Constraints = [] } = spec.TaskTemplate.Placement ?? {};
   const found: ReturnType<typeof absentReplicas> = { replicas: [], problems: [] };
-  for (const [key, { name }] of new Map(copies.map((it) => [it.hostname, it]))) {
+  for (const [key, { name, nodeId }] of new Map(copies.map((it) => [it.hostname, it]))) {
     if (!latestOwned(snapshots, key, [name])) continue;
+    const former = formerNodeOf(view.cluster(), nodeId);
+    const successorId = former?.isMerged ? undefined : former?.successorId;
     const heir = view
       .nodes()
       .find(
         (it) =>
-          nodeName(it) === key &&
+          (nodeName(it) === key || it.id === successorId) &&
           it.status.state === "ready" &&
           matchesConstraints(Constraints, it),
       );
+    // A successor with another hostname has its own snapshots from the first restore on.
+    const own = heir && view.volume(volumeId({ nodeId: heir.id, name }));
+    if (heir && nodeName(heir) !== key && own?.lastBackup && !own.stale) continue;
     if (heir) found.replicas.push({ slot: 0, key, nodeId: heir.id });
     else
       found.problems.push(

@@ -32,7 +32,7 @@ type Entry = {
 export type JobTable = (request: JobRequest) => Promise<JobStatus>;
 
 export function createJobTable(
-  node: Pick<JobContext, "socketPath" | "nodeId">,
+  node: Pick<JobContext, "socketPath" | "nodeId" | "sandboxStep">,
   { run = runJob, leaseMs = JOB_LEASE_MS } = {},
 ): JobTable {
   const entries = new Map<string, Entry>();

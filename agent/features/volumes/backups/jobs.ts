@@ -28,11 +28,15 @@ import {
 } from "../../../platform/engine/volume-markers.ts";
 import { checkShape } from "../../../platform/host/shape.ts";
 import { checkVolumeOwner } from "../../../runtime/reconciler/volume-owner.ts";
+import { SANDBOX_LABEL } from "../../../platform/host/engine-labels.ts";
+import { temporaryVolume } from "../../../runtime/reconciler/sandbox.ts";
 import { callEngine } from "./container.ts";
 import { type DumpContext, feedDump, identifyDirectories } from "./dump.ts";
 import { despiteDumpLocks, withDumpRestic } from "./dump-locks.ts";
 import { forgetSnapshots, listSnapshots, restoreSize, saveSnapshot } from "./repository.ts";
 import { type Restic, type ResticOptions, withRestic } from "./restic.ts";
+import { findDump, loadDump } from "./load.ts";
+import { quoted, removeSandbox, type SandboxContext, withSandbox } from "./sandbox.ts";
 import { directoryTags, DUMP_SOURCE, volumePath } from "./snapshot-tags.ts";
 
 const RESTORE_DIR = "/restore";
@@ -49,7 +53,7 @@ const volumeInfo = z.object({
   Mountpoint: z.string(),
 });
 
-export type JobContext = DumpContext & { nodeId: string; signal: AbortSignal };
+export type JobContext = DumpContext & SandboxContext & { nodeId: string };
 type Job<Type extends BackupJob["type"]> = Extract<BackupJob, { type: Type }>;
 
 /** Reports whether the job only reads the repository's list of snapshots, and so needs no lock. */
@@ -122,6 +126,12 @@ export async function runJob(
       return prepareRestore(context, options, job);
     case "restore":
       return restore(context, options, job);
+    case "load":
+    case "verify":
+      await removeSandbox(context, job.sandbox);
+      return (
+        job.type === "load" ? load(context, options, job) : verify(context, options, job)
+      ).finally(() => removeSandbox(context, job.sandbox));
     default:
       return unreachable(job);
   }
@@ -198,7 +208,7 @@ async function requireExpected(socketPath: string, volumes: readonly ExpectedVol
 async function prepareRestore(
   { socketPath, onProgress }: JobContext,
   options: ResticOptions,
-  { snapshotId, volumes, mustBeNew, safety, intact }: Job<"prepare-restore">,
+  { snapshotId, volumes, mustBeNew, safety, intact, unsaved }: Job<"prepare-restore">,
 ): Promise<JobResult> {
   const missing: JobVolume[] = [];
   for (const volume of volumes) if (!(await hasVolume(socketPath, volume))) missing.push(volume);
@@ -219,8 +229,13 @@ async function prepareRestore(
       });
     }
     await requireApart(options, volumes);
-    return await withRestic({ ...options, mounts }, async (restic) => {
-      const hasContent = (await restic.shell(FIRST_ENTRY, ...paths)) !== "";
+    return await withRestic({ ...options, mounts, canWrite: !unsaved }, async (restic) => {
+      const hasContent =
+        unsaved !== "discard" && (await restic.shell(FIRST_ENTRY, ...paths)) !== "";
+      if (hasContent && unsaved)
+        throw refusal(
+          "a rehearsal writes to no repository, so it cannot save the volume's present content: restore with --as or --node",
+        );
       if (hasContent && intact) await refuseIntact(socketPath, restic, volumes, intact);
       if (hasContent) await restic.run(["unlock"]);
       await requireSpace(restic, snapshotId, paths);
@@ -312,6 +327,75 @@ async function restore(
     // A container that has started meanwhile has seen a part of the files, and would run beside the task.
     await requireUnused(options, volumes);
     return shouldStamp ? { stamps: await stampVolumes(socketPath, volumes) } : {};
+  });
+}
+
+async function load(
+  context: JobContext,
+  options: ResticOptions,
+  { snapshotId, volumes, sandbox, load: command }: Job<"load">,
+): Promise<JobResult> {
+  const { socketPath, onProgress } = context;
+  await requireVolumes(socketPath, volumes);
+  await requireUnused(options, volumes);
+  const mounts = volumes.map(({ name }) => mountOf(name, volumePath(name), false));
+  const paths = volumes.map(({ name }) => volumePath(name));
+  return withRestic({ ...options, mounts, canWrite: false }, async (restic) => {
+    const dump = await findDump(restic, snapshotId);
+    for (const { volume } of await localVolumes(socketPath, volumes)) {
+      await changeMarker(DISK_MARKERS, volume, asOverwritten);
+      await removeSpareRecord(volume.Mountpoint);
+    }
+    await restic.shell(EMPTY, ...paths);
+    const given = Object.fromEntries(volumes.map(({ name, source }) => [source, name]));
+    await withSandbox(context, { sandbox, volumes: given }, async (running) => {
+      const input = { dump, command, volumes: Object.values(given) };
+      await loadDump({ restic, sandbox: running }, input, onProgress);
+      await running.stop();
+    });
+    const emptyVolumes: string[] = [];
+    for (const { name, source } of volumes)
+      if ((await restic.shell(FIRST_ENTRY, volumePath(name))) === "") emptyVolumes.push(source);
+    if (emptyVolumes.length === volumes.length)
+      throw refusal(
+        `the service has written nothing to ${emptyVolumes.join(", ")}: check the load command, and the path at which the volume is mounted`,
+      );
+    await restic.shell('sync -f "$@" || sync', ...paths);
+    await requireUnused(options, volumes);
+    return { stamps: await stampVolumes(socketPath, volumes), emptyVolumes };
+  });
+}
+
+async function verify(
+  context: JobContext,
+  options: ResticOptions,
+  { snapshotId, sandbox, check, ...job }: Job<"verify">,
+): Promise<JobResult> {
+  const labels = { [SANDBOX_LABEL]: sandbox.name };
+  const volumes = job.volumes.map((source) => {
+    return { name: temporaryVolume(sandbox.name, source), source, labels, options: {} };
+  });
+  for (const { name: Name } of volumes)
+    await callEngine(context.socketPath, "POST", "/volumes/create", {
+      body: { Name, Labels: labels },
+    });
+  const mounts = volumes.map(({ name }) => mountOf(name, volumePath(name), true));
+  const paths = volumes.map(({ name }) => volumePath(name));
+  // The live service may need the same disk.
+  await withRestic({ ...options, mounts, canWrite: false }, (restic) =>
+    requireSpace(restic, snapshotId, paths),
+  );
+  await (job.load === undefined
+    ? restore(context, options, { type: "restore", snapshotId, volumes })
+    : load(context, options, { type: "load", snapshotId, volumes, sandbox, load: job.load }));
+  const given = Object.fromEntries(volumes.map(({ name, source }) => [source, name]));
+  return withSandbox(context, { sandbox, volumes: given }, async (running) => {
+    const lack = await running.untilReady();
+    if (lack !== undefined) throw refusal(`without a network, the service ${lack}`);
+    if (check === undefined) return {};
+    const { code, output } = await running.shell([check]);
+    if (code !== 0) throw refusal(`the check exited with code ${code}${quoted(output)}`);
+    return { output };
   });
 }
 

@@ -150,8 +150,6 @@ export function guestText(
   serviceName: string,
   { key, snapshot }: Owners["guests"][number],
 ): string {
-  const [where, flag] = isDump(snapshot)
-    ? ["into a new volume", "--as VOLUME"]
-    : ["on a node of its own", "--node NODE"];
-  return `slot ${key} uses other data than its snapshot ${shortId(snapshot.id)} from ${tagValue(snapshot, "node")}: restore that ${where} with "shoal volume restore ${serviceName} --slot ${key} ${flag}", or keep the present content with "shoal volume backup ${serviceName} --slot ${key} --force"`;
+  const [where, flag] = isDump(snapshot) ? ["", ""] : [" on a node of its own", " --node NODE"];
+  return `slot ${key} uses other data than its snapshot ${shortId(snapshot.id)} from ${tagValue(snapshot, "node")}: restore that${where} with "shoal volume restore ${serviceName} --slot ${key}${flag}", or keep the present content with "shoal volume backup ${serviceName} --slot ${key} --force"`;
 }

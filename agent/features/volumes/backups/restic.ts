@@ -23,6 +23,8 @@ const RESTIC = `set -a; . ${RUN_DIR}/env; echo $$ > ${RUN_DIR}/pid; exec restic 
  * the wait ends too.
  */
 const RESTIC_ON_INPUT = `{ cat; until [ -e ${RUN_DIR}/complete ]; do sleep 0.1; done; } | { sh -c '${RESTIC}' sh "$@"; code=$?; : > ${RUN_DIR}/complete; exit $code; }`;
+/** Exits with restic's code, but after a success only once the agent has closed standard input. */
+const RESTIC_UNTIL_READ = `sh -c '${RESTIC}' sh "$@" </dev/null || exit; read -r _; exit 0`;
 const INTERRUPT = `pid=$(cat ${RUN_DIR}/pid) && kill -INT "$pid" && for _ in $(seq ${INTERRUPT_SECONDS}0); do kill -0 "$pid" || break; sleep 0.1; done`;
 
 /** Errors that restic would retry for minutes although they are permanent, and how to fix them. */
@@ -55,6 +57,9 @@ export type RunOptions = {
   probeMs?: number;
   stdoutBytesMax?: number;
   isOutputDropped?: true;
+  /** Receives standard output instead of `stdout`. `untilRead` resolves once it has all of it. */
+  onOutput?(bytes: Uint8Array): Promise<void>;
+  untilRead?: Promise<void>;
   /** Receives the status lines of `--json`, which are then left out of `stdout`. */
   onProgress?(progress: JobProgress): void;
   /** Writes restic's input. The snapshot is saved only if the function returns. */
@@ -153,6 +158,7 @@ type ExecOptions = {
   /** Receives each line of standard output. Lines for which it returns true are dropped. */
   consumeLine?(line: string): boolean;
   onStderr?(tail: string): void;
+  onOutput?: RunOptions["onOutput"];
   stdoutBytesMax?: number | undefined;
 };
 type Exec = (args: string[], options: ExecOptions) => Promise<Outcome>;
@@ -161,7 +167,7 @@ async function execute(
   socketPath: string,
   containerId: string,
   args: string[],
-  { signal, feed, consumeLine, onStderr, stdoutBytesMax = STDOUT_BYTES_MAX }: ExecOptions,
+  { signal, feed, consumeLine, onStderr, onOutput, stdoutBytesMax = STDOUT_BYTES_MAX }: ExecOptions,
 ): Promise<Outcome> {
   signal.throwIfAborted();
   const failed = Promise.withResolvers<never>();
@@ -178,13 +184,13 @@ async function execute(
     args,
     hasInput: feed !== undefined,
     onStdout: (bytes) => {
-      if (!consumeLine) {
-        keep(bytes);
-        return;
-      }
+      if (onOutput) return onOutput(bytes).catch(failed.reject);
+      if (!consumeLine) return keep(bytes);
       const lines = (partialLine + Buffer.from(bytes).toString()).split("\n");
       partialLine = lines.pop() ?? "";
-      keep(Buffer.from(lines.map((line) => (consumeLine(line) ? "" : `${line}\n`)).join("")));
+      return keep(
+        Buffer.from(lines.map((line) => (consumeLine(line) ? "" : `${line}\n`)).join("")),
+      );
     },
     onStderr: (bytes) => {
       stderr = (stderr + Buffer.from(bytes).toString()).slice(-STDERR_LENGTH_MAX);
@@ -214,7 +220,16 @@ function createRestic(exec: Exec, { access, signal }: ResticOptions): Restic {
   };
   const run: Restic["run"] = async (
     args,
-    { allowed = [], probeMs, onProgress, feed, stdoutBytesMax, isOutputDropped } = {},
+    {
+      allowed = [],
+      probeMs,
+      onProgress,
+      feed,
+      stdoutBytesMax,
+      isOutputDropped,
+      onOutput,
+      untilRead,
+    } = {},
   ) => {
     const stop = new AbortController();
     const stopped = AbortSignal.any([signal, stop.signal]);
@@ -231,10 +246,13 @@ function createRestic(exec: Exec, { access, signal }: ResticOptions): Restic {
       await shell(`: > ${RUN_DIR}/complete`);
     };
     try {
-      const script = feed ? RESTIC_ON_INPUT : `${RESTIC}${isOutputDropped ? " > /dev/null" : ""}`;
+      const plain = untilRead ? RESTIC_UNTIL_READ : RESTIC;
+      const script = feed ? RESTIC_ON_INPUT : `${plain}${isOutputDropped ? " > /dev/null" : ""}`;
       const outcome = await exec(["sh", "-c", script, "sh", ...args], {
         signal: stopped,
         stdoutBytesMax,
+        onOutput,
+        ...(untilRead && { feed: (command) => untilRead.then(command.endInput) }),
         ...(feed ? { feed: feedAndConfirm } : {}),
         ...(onProgress ? { consumeLine: (line) => reportProgress(line, onProgress) } : {}),
         onStderr: (stderr) => {

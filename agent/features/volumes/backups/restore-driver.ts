@@ -1,4 +1,5 @@
 /** Drives a restore: stops the tasks, saves the volumes' current content, replaces it, and hands the volumes over. */
+import { isRehearsal } from "../../../../core/objects/recovery.ts";
 import { usersOfVolumes } from "../../../../core/operations/move-users.ts";
 import { dataBindPaths } from "../../../../core/objects/local-data.ts";
 import { ClusterError, refusal } from "../../../../core/errors.ts";
@@ -34,6 +35,7 @@ import {
   slotName,
 } from "./restore-sharing.ts";
 import { completeSlot, forkSharers, withLastSavedData } from "./restore-result.ts";
+import { sandboxOf } from "./sandbox-jobs.ts";
 import { DUMP_SOURCE, dumpFileName, replicaSeries } from "./snapshot-tags.ts";
 import {
   acquireLocks,
@@ -238,6 +240,9 @@ async function prepareSlot(deps: DriverDeps, run: Run, slot: RestoreSlot): Promi
     volumes: run.read((view) => jobVolumes(view, details, slot)),
     mustBeNew: newVolume !== undefined,
     safety,
+    ...(run.read((view) => isRehearsal(view.cluster())) && {
+      unsaved: run.read((view) => isIncomplete(view, slot)) ? "discard" : "refuse",
+    }),
     ...(directoryIds && { intact: { directoryIds, fix } }),
   };
   const action = newVolume === undefined ? "Saving the current content of" : "Creating";
@@ -269,6 +274,11 @@ async function prepareSlot(deps: DriverDeps, run: Run, slot: RestoreSlot): Promi
     actions: slot.nodeId === slot.sourceId ? [] : markIncomplete(view, run.operation, slot),
   }));
 }
+
+const isIncomplete = (view: ClusterView, slot: RestoreSlot) =>
+  copiesOf(slot)
+    .map((it) => view.volume(volumeId(it)))
+    .every((it) => it?.stale?.reason === "incomplete" && !it.hasDevice);
 
 function markIncomplete(
   view: ClusterView,
@@ -327,13 +337,15 @@ async function restoreSlot(deps: DriverDeps, run: Run, planned: RestoreSlot): Pr
   const target = `${slot.volumes.join(", ")} on ${run.read((view) => hostnameOf(view, slot.nodeId))}`;
   const step = `snapshot ${shortId(slot.snapshotId)} into ${target}`;
   const shouldStamp = newVolume === undefined && run.read(hasDataIdentity);
-  const { stamps } = await runStep(
-    deps,
-    run,
-    slot,
-    { type: "restore", snapshotId: slot.snapshotId, volumes, shouldStamp },
-    `Restoring ${step}`,
-  );
+  const { snapshotId } = slot;
+  const job = run.read((view): BackupJob => {
+    if (!slot.isDump) return { type: "restore", snapshotId, volumes, shouldStamp };
+    const service = serviceOfSlot(view, requireService(view, details.serviceId), slot);
+    const sandbox = sandboxOf(view, deps.vault, service, slot);
+    return { type: "load", snapshotId, volumes, sandbox, load: details.policy.load ?? "" };
+  });
+  const action = slot.isDump ? "Loading" : "Restoring";
+  const { stamps, emptyVolumes = [] } = await runStep(deps, run, slot, job, `${action} ${step}`);
   const file =
     newVolume !== undefined && slot.content === DUMP_SOURCE
       ? ` as the file ${dumpFileName(serviceName)}`
@@ -354,6 +366,7 @@ async function restoreSlot(deps: DriverDeps, run: Run, planned: RestoreSlot): Pr
   const without = [
     directory && `, without the host directory ${directory}`,
     path && `, without the data at ${path}`,
+    emptyVolumes.length > 0 && `, but the dump has nothing for ${emptyVolumes.join(", ")}`,
   ]
     .filter(Boolean)
     .join("");

@@ -1,4 +1,5 @@
 /** Decides which snapshot each slot gets, and on which node, and builds the operation that restores them. No I/O. */
+import { backupIdOf, formerNodeOf } from "../../../../core/objects/recovery.ts";
 import {
   currentCopy,
   laterBackup,
@@ -40,6 +41,7 @@ import {
 import { serviceOfSlot } from "../../../../core/orchestrator/slot-version.ts";
 import { nextTaskOf, volumesOf } from "../../../../core/volumes/task-volumes.ts";
 import type { Snapshot } from "../../../../net/rpc/backup-schemas.ts";
+import { SINGLE_FILE } from "../../../specs/images/bundle.ts";
 import { nodeName } from "../../../specs/request/lookup.ts";
 import { absentReplicas } from "./global-replicas.ts";
 import { type GuestQuery, isGuest } from "./guests.ts";
@@ -51,6 +53,7 @@ import {
   ownersOf,
 } from "./owners.ts";
 import { orderForSharing } from "./restore-sharing.ts";
+import { requireLoadCommand, requireSandbox } from "./sandbox-jobs.ts";
 import {
   concurrentSnapshots,
   dataOf,
@@ -68,6 +71,8 @@ export type RestoreRequest = GuestQuery & {
   others?: readonly Snapshot[];
   volume?: string | undefined;
   newVolume?: string | undefined;
+  /** Lets a dump replace several volumes that are intact. */
+  isForced?: boolean;
 };
 
 export type RestorePlan = {
@@ -226,7 +231,7 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
       plan.problems.push(error.message);
     }
   }
-  if (isLostOnly && plan.slots.length + plan.problems.length === 0) {
+  if (isLostOnly && !service.isHeld && plan.slots.length + plan.problems.length === 0) {
     const waits = findUndecided(view, view.volumes()).filter(
       (it) => it.isWaiting && it.service.id === service.id,
     );
@@ -279,7 +284,7 @@ function refuseIntactShare(
 }
 
 function refuseOtherCluster(view: ClusterView, snapshots: readonly Snapshot[], latest: Snapshot) {
-  if (!concurrentSnapshots(snapshots, view.cluster()?.id).has(latest)) return;
+  if (!concurrentSnapshots(snapshots, backupIdOf(view.cluster())).has(latest)) return;
   throw refusal(
     `the latest snapshot, ${shortId(latest.id)}, is of another cluster that uses this repository: choose one from "shoal volume snapshots" with --snapshot`,
   );
@@ -356,8 +361,7 @@ function omittedText(
   const problem = `the latest snapshot of ${Name}.${key}, ${shortId(latest.id)}, lacks volume ${name}`;
   if (!isDump(latest) && view.node(nodeId)?.status.state === "ready")
     return `${problem}: restore each volume by its name, as in "shoal volume restore ${name} --slot ${key}"`;
-  const into = isDump(latest) ? " --as VOLUME" : "";
-  return `${problem}: choose one with "shoal volume restore ${Name} --slot ${key} --snapshot ${earlier}${into}". That one has ${name}, but older data of the other volumes`;
+  return `${problem}: choose one with "shoal volume restore ${Name} --slot ${key} --snapshot ${earlier}". That one has ${name}, but older data of the other volumes`;
 }
 
 /** Describes the slot's volumes that it has got since its last backup, and that it will lack after the restore. */
@@ -445,13 +449,11 @@ function planSlot(view: ClusterView, request: RestoreRequest, input: SlotInput):
     }
     return { ...base, volumes: [newVolume], content };
   }
-  if (isDump(snapshot)) {
-    throw refusal(
-      `snapshot ${id} of ${service.spec.Name}.${key} is a dump, which only the application can load: restore it into a new volume with --as (see "shoal help backups")`,
-    );
-  }
   const mounted = backedUpVolumes(service, slot, target);
-  const volumes = selected.filter((name) => mounted.includes(name));
+  const wanted = selected.filter((name) => mounted.includes(name));
+  const volumes = isDump(snapshot)
+    ? volumesToLoad(view, request, { ...input, target, volumes: wanted })
+    : wanted;
   if (volumes.length === 0) {
     const back =
       service.updateStatus?.state === "paused" ? "roll back its paused update first, or " : "";
@@ -530,11 +532,44 @@ function planSlot(view: ClusterView, request: RestoreRequest, input: SlotInput):
   return {
     ...base,
     volumes,
+    ...(isDump(snapshot) && { isDump: true }),
     ...(hasSource ? { sourceId } : {}),
     ...(data.length > 0 ? { data } : {}),
     ...(guests.length > 0 ? { guests } : {}),
     ...(directoryIds.length > 0 ? { directoryIds } : {}),
   };
+}
+
+/** Returns the volumes that a load empties first. Nothing shows which of them the dump has the data of. */
+function volumesToLoad(
+  view: ClusterView,
+  request: RestoreRequest,
+  { replica, snapshot, target, volumes }: SlotInput & { target: NodeObject; volumes: string[] },
+): string[] {
+  const { service, policy, others = [], volume, isForced } = request;
+  requireLoadCommand(service, policy, snapshot);
+  requireSandbox(view, target.id, "loading a dump");
+  const mounts = volumesOf(nextTaskOf(service, replica.slot), target);
+  const subpathOf = (name: string) => mounts.find((it) => it.name === name && it.subpath)?.subpath;
+  const isIntact = (name: string) => !isLost(view, request, replica, [name]);
+  const isSavedElsewhere = (name: string) =>
+    others.some((it) => tagValue(it, "kind") === "files" && tagValues(it, "volume").includes(name));
+  const isKept = (name: string) =>
+    isIntact(name)
+      ? (request.isLostOnly || subpathOf(name) === SINGLE_FILE) && target.id === replica.nodeId
+      : isSavedElsewhere(name);
+  const own = volumes.every(isKept) ? volumes : volumes.filter((name) => !isKept(name));
+  const { Name } = service.spec;
+  const partial = own.find((name) => (subpathOf(name) ?? SINGLE_FILE) !== SINGLE_FILE);
+  if (partial !== undefined)
+    throw refusal(
+      `${Name} mounts only a subpath of volume ${partial}, all of which a load would empty: write the dump out with "shoal volume dump ${Name}", and load it yourself`,
+    );
+  if (own.length > 1 && own.some(isIntact) && volume === undefined && !isForced)
+    throw refusal(
+      `loading a dump would empty all of ${own.join(", ")}: restore the one that has the database with "shoal volume restore VOLUME --slot ${replica.key}", or all of them with "shoal volume restore ${Name} --slot ${replica.key} --force"`,
+    );
+  return own;
 }
 
 /** A host that has joined again at another address is not recognized, but its volume has more than the snapshot. */
@@ -656,8 +691,11 @@ function chooseNode(
   // A new volume can be anywhere, but the service may have to mount it.
   const { Constraints = [] } = service.spec.TaskTemplate.Placement ?? {};
   const isEligible = (node: NodeObject) => Number(matchesConstraints(Constraints, node));
+  const { successorId } = formerNodeOf(view.cluster(), input.replica.nodeId) ?? {};
   const isNamesake = (node: NodeObject) =>
-    Number(nodeName(node) === tagValue(input.snapshot, "node"));
+    Number(
+      successorId ? node.id === successorId : nodeName(node) === tagValue(input.snapshot, "node"),
+    );
   const neighbours = (node: NodeObject) => neighboursOn(view, service, node, input.planned);
   const volumeCount = (node: NodeObject) => view.volumesByNode(node.id).length;
   const [best] = verdicts

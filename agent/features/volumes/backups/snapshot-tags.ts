@@ -143,6 +143,17 @@ export function concurrentSnapshots(snapshots: readonly Snapshot[], clusterId = 
   return new Set(later.filter((it) => ![clusterId, ""].includes(tagValue(it, "cluster"))));
 }
 
+/** Drops what former hosts have saved after the cluster that replaces them began to. `snapshots` is in order of time. */
+export function withoutSuperseded(snapshots: readonly Snapshot[]): Snapshot[] {
+  const latest = new Map<string, number>();
+  return snapshots.filter((it) => {
+    const [id = "", recoveredAtMs = 0] = tagValue(it, "cluster").split("~");
+    if (Number(recoveredAtMs) < (latest.get(id) ?? 0)) return false;
+    latest.set(id, Number(recoveredAtMs));
+    return true;
+  });
+}
+
 export const isComplete = ({ tags }: Snapshot) => !tags.includes(INCOMPLETE_TAG);
 
 /** Returns the data that one volume of the snapshot holds. Snapshots of 0.3.0 do not name it. */

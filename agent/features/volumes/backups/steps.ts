@@ -1,4 +1,5 @@
 /** The steps that the drivers of backups and restores share. */
+import { isRehearsal } from "../../../../core/objects/recovery.ts";
 import { ClusterError, refusal } from "../../../../core/errors.ts";
 import type { NodeId } from "../../../../core/ids.ts";
 import { isDirectoryRepository } from "../../../../core/objects/backup-labels.ts";
@@ -6,6 +7,7 @@ import type {
   BackupDetails,
   BackupSlot,
   RestoreDetails,
+  VerifyDetails,
   VolumeBackupDetails,
 } from "../../../../core/objects/backup.ts";
 import type { NodeObject } from "../../../../core/objects/node.ts";
@@ -30,6 +32,9 @@ export const LOCK_WAIT_MS = 24 * 3_600_000;
 const STOP_WAIT_MS = 120_000;
 /** Each progress report is a Raft entry, so they are limited to one in this period. */
 const PROGRESS_MS = 5_000;
+
+/** The operations that can do without writing to their repository. */
+const READING_KINDS: readonly BackupDetails["kind"][] = ["restore", "verify"];
 
 export type DriverDeps = { vault: Vault; send: SendJob; nowMs(): number };
 
@@ -85,6 +90,11 @@ export async function acquireLocks<Details extends BackupDetails>(
   run: OperationRun<Details>,
   plan: (view: ClusterView) => OperationUpdate<Details> & { locks: string[] },
 ): Promise<void> {
+  if (
+    !READING_KINDS.includes(run.operation.details.kind) &&
+    run.read((it) => isRehearsal(it.cluster()))
+  )
+    throw refusal("this cluster is a rehearsal, which writes to no repository");
   const holderOf = (view: ClusterView): Operation | undefined => {
     const { locks, details = run.operation.details } = plan(view);
     const mayPass = details.kind === "backup" && details.sharesVolumes === true;
@@ -171,7 +181,7 @@ export function progressReporter<Details extends BackupDetails>(
 }
 
 /** Runs a job on the slot's node, as the operation's current step. */
-export async function runStep<Details extends VolumeBackupDetails | RestoreDetails>(
+export async function runStep<Details extends VolumeBackupDetails | RestoreDetails | VerifyDetails>(
   { vault, send }: DriverDeps,
   run: OperationRun<Details>,
   { nodeId, key }: BackupSlot,

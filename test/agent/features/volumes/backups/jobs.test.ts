@@ -27,11 +27,13 @@ const REQUEST: JobRequest = {
   shouldAbort: false,
 };
 
+const sandboxStep = () => Promise.reject(new Error("these jobs have no sandbox"));
+
 /** A node whose jobs run until the test ends them, or until they are aborted. */
 function aNodeWithJobs(leaseMs = 60_000) {
   const runs: PromiseWithResolvers<JobResult>[] = [];
   const table = createJobTable(
-    { socketPath: "", nodeId: "n1" },
+    { socketPath: "", nodeId: "n1", sandboxStep },
     {
       leaseMs,
       run: ({ signal }) => {
@@ -125,7 +127,14 @@ describe("while a standalone container mounts the volume", () => {
       },
     });
     const { signal } = new AbortController();
-    const context = { socketPath, nodeId: "n1", signal, onProgress() {}, onDumpWait() {} };
+    const context = {
+      socketPath,
+      nodeId: "n1",
+      signal,
+      sandboxStep,
+      onProgress() {},
+      onDumpWait() {},
+    };
     const failure = await runJob(context, { ...REQUEST, job }).catch(reasonOf);
     await engine.stop(true);
     rmSync(dir, { recursive: true });

@@ -1,0 +1,189 @@
+/**
+ * `shoal cluster recover`, which is also the last step of `shoal cluster create --restore`: restores the images and
+ * volumes, lets the services start, and reports what serves. All progress is in the cluster, so it can be repeated.
+ */
+import { ClusterError } from "../../../../core/errors.ts";
+import { plainLine } from "../../../platform/host/plain-text.ts";
+import type { Overview, OverviewService } from "../../../specs/overview.ts";
+import type { OperationInfo, RecoveryInfo } from "../../../specs/volumes.ts";
+import type { ApiClient } from "../../api-client.ts";
+import { readIngress } from "../../ingress-api.ts";
+import { createProgress } from "../../progress.ts";
+import { requestRestore } from "../../volume-api.ts";
+import { followOperation } from "../common/operations.ts";
+import { print } from "../common/print.ts";
+import { readWithRetry } from "../common/reconnect.ts";
+import { table } from "../common/table.ts";
+import { renderIngress } from "../ingress/ingress-list.ts";
+
+const PATH = "/shoal/v1/recovery";
+const ATTEMPTS_MAX = 3;
+/** Long enough for an election, and for the cluster to notice a node that has failed. */
+const RETRY_MS = 10_000;
+const POLL_MS = 250;
+/** How long the services may take without any of them making progress. */
+const STALL_MS = 300_000;
+
+export type RecoverFlags = {
+  withoutData?: string[];
+  image?: string;
+  /** Where the cluster's backups are now. */
+  repository?: { Repository: string; Password: string; Credentials?: string };
+};
+
+/** @throws {ClusterError} unless every service serves at the end. */
+export async function recoverCluster(api: ApiClient, flags: RecoverFlags): Promise<void> {
+  const { withoutData = [] } = flags;
+  const post = (step: string, body: object) =>
+    retry(() => api.json(`${PATH}/${step}`, { method: "POST", body }) as Promise<RecoveryInfo>);
+  const { Held, HasClusterBackup, IsRehearsal } = await post("prepare", flags.repository ?? {});
+  const problems: string[] = [];
+  const failed: string[] = [];
+  const attempt = (subject: string, step: () => Promise<void>) =>
+    retry(() => awaitRestores(api).then(step)).then(
+      () => true,
+      (error: unknown) => {
+        if (!(error instanceof ClusterError)) throw error;
+        problems.push(`${subject}: ${error.message}`);
+        return false;
+      },
+    );
+  if (HasClusterBackup) await attempt("Images", () => restoreImages(api, flags.image));
+  for (const { Service: name } of Held.filter(({ HasBackup }) => HasBackup)) {
+    let [gaps, hasBegun] = [[] as string[], false];
+    const isDone = await attempt(name, async () => {
+      const { ID, Problems } = await requestRestore(api, name, { LostOnly: true });
+      gaps = Problems;
+      hasBegun ||= ID !== undefined;
+      if (ID !== undefined) await followOperation(api, ID);
+    });
+    // The user has accepted what no snapshot has, but not a snapshot that failed to restore.
+    if (withoutData.includes(name) && (isDone || !hasBegun)) {
+      if (!isDone) print(`${problems.pop()}`);
+    } else if (!isDone || gaps.length > 0) {
+      failed.push(name);
+      problems.push(...gaps.map((it) => `${name}: ${it}`));
+    }
+  }
+  const after = await post("start", { WithoutData: withoutData, Failed: failed });
+  for (const { Service: name, Missing } of after.Held.filter((it) => it.Missing.length > 0))
+    problems.push(
+      `${name} stays stopped, because it lacks ${Missing.join(", ")}. To start it anyway, add --without-data ${name}`,
+    );
+  const isServing = await reportServices(api, new Set(after.Held.map((it) => it.Service)));
+  // This makes the new cluster the one that a further recovery continues, even if the former hosts return.
+  if (HasClusterBackup && !IsRehearsal && after.Held.length < Held.length)
+    await api.call("/shoal/v1/cluster-backup/run", { method: "POST" });
+  if (problems.length > 0 || !isServing) {
+    const list = problems.map((it) => `\n- ${it}`).join("");
+    throw new ClusterError(
+      "failed-precondition",
+      `\nThe recovery is not complete${list ? `:${list}` : '. See "shoal why SERVICE".'}\nFix the cause, and continue with "shoal cluster recover".`,
+    );
+  }
+  const note =
+    " This is a rehearsal: it writes to no repository, runs no schedules, sends no notifications and orders no certificates. Discard these hosts afterwards.";
+  print(`\nThe cluster is recovered.${IsRehearsal ? note : ""}`);
+}
+
+/** A refusal would only be repeated, but a node or the leader may have failed during an operation. */
+async function retry<T>(step: () => Promise<T>): Promise<T> {
+  for (let count = 1; ; count += 1) {
+    try {
+      return await step();
+    } catch (error) {
+      if (!(error instanceof ClusterError) || count === ATTEMPTS_MAX) throw error;
+      const status = Number(error.details["status"] ?? 500);
+      if (status < 500 && !/unreachable|is (down|unknown|disconnected)/.test(error.message))
+        throw error;
+      print(`${error.message}\nTrying again`);
+      await Bun.sleep(RETRY_MS);
+    }
+  }
+}
+
+const read = async <T>(api: ApiClient, path: string) =>
+  (
+    await readWithRetry(api, () => path, {
+      failure: (reason) =>
+        `Cannot reach the cluster: ${reason}. Continue with "shoal cluster recover"`,
+    })
+  ).body as T;
+
+/** An interrupted run leaves its operation running. The next plan shows whether that has succeeded. */
+async function awaitRestores(api: ApiClient): Promise<void> {
+  for (const { ID, State, Kind } of await read<OperationInfo[]>(api, "/shoal/v1/operations"))
+    if (State === "running" && Kind.endsWith("restore"))
+      await followOperation(api, ID).catch((error: unknown) =>
+        error instanceof ClusterError ? print(error.message) : Promise.reject(error),
+      );
+}
+
+async function restoreImages(api: ApiClient, Image: string | undefined): Promise<void> {
+  const request = { method: "POST", body: { Image } } as const;
+  const response = await api.request("/shoal/v1/cluster-backup/restore-images", request);
+  const { ID } = (await response.json()) as { ID?: string };
+  if (ID !== undefined) await followOperation(api, ID);
+}
+
+/** Returns why the service does not serve, or undefined if it does. */
+function lackOf({
+  job,
+  notServing,
+  running,
+  wanted,
+  idle = 0,
+}: OverviewService): string | undefined {
+  if (job?.schedule !== undefined) return undefined;
+  if (job)
+    return { succeeded: undefined, failed: "failed", running: "running" }[
+      job.lastRun?.result ?? "running"
+    ];
+  if (notServing !== undefined) return notServing || "starting";
+  return running + idle < wanted ? "starting" : undefined;
+}
+
+/** Waits for the services that can start, prints all of them, and returns true if they all serve. */
+async function reportServices(api: ApiClient, held: ReadonlySet<string>): Promise<boolean> {
+  const progress = createProgress();
+  let [least, deadlineMs, wasOver] = [Infinity, 0, false];
+  for (; ; await Bun.sleep(POLL_MS)) {
+    const { services } = await read<Overview>(api, "/shoal/v1/overview");
+    const stuck = new Set([
+      ...held,
+      ...services.filter((it) => lackOf(it) === "failed").map((it) => it.name),
+    ]);
+    for (const name of stuck)
+      for (const it of services) if (it.dependsOn?.includes(name)) stuck.add(it.name);
+    const starting = services.filter((it) => !stuck.has(it.name) && lackOf(it) !== undefined);
+    if (starting.length < least)
+      [least, deadlineMs] = [starting.length, performance.now() + STALL_MS];
+    const ingress = starting.length === 0 ? await retry(() => readIngress(api)) : undefined;
+    const isRouted =
+      !ingress?.Enabled ||
+      stuck.size > 0 ||
+      ingress.Proxies.every(({ State }) => State === "serving");
+    progress.update(
+      "",
+      `Waiting for ${starting.map(({ name }) => name).join(", ") || "the routes"}`,
+    );
+    // The tasks of a service that has just been released may not exist yet.
+    const isOver = starting.length === 0 && isRouted;
+    if (!(isOver && wasOver) && performance.now() < deadlineMs) {
+      wasOver = isOver;
+      continue;
+    }
+    progress.end();
+    const rows = services.map((it) => [
+      it.name,
+      it.job ? "job" : `${it.running}/${it.wanted}`,
+      held.has(it.name) ? "stopped: its data is missing" : plainLine(lackOf(it) ?? stateOf(it)),
+    ]);
+    print(`\n${table(["SERVICE", "TASKS", "STATE"], rows.sort())}`);
+    if (ingress?.Enabled) print(`\n${renderIngress(ingress)}`);
+    return isOver && stuck.size === 0;
+  }
+}
+
+const stateOf = ({ job, running }: OverviewService) =>
+  job ? (job.schedule === undefined ? "completed" : "scheduled") : running > 0 ? "serving" : "idle";

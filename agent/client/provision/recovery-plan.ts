@@ -1,0 +1,210 @@
+/**
+ * Plans `shoal cluster create --restore`. restic runs in a temporary container on the first host, before shoal is
+ * installed there, and the cluster's own planners run here on a copy of the saved state.
+ */
+import { beginRecovery, mapNodes, missingData } from "../../../core/backups/recovery.ts";
+import { ClusterError, invalid } from "../../../core/errors.ts";
+import { PEER_ERROR_TEXTS } from "../../../core/frozen.ts";
+import { readBackupPolicy } from "../../../core/objects/backup-labels.ts";
+import type { RestoreSlot } from "../../../core/objects/backup.ts";
+import type { NodeObject } from "../../../core/objects/node.ts";
+import type { Service } from "../../../core/objects/service.ts";
+import type { Volume } from "../../../core/objects/volume.ts";
+import { matchesConstraints } from "../../../core/placement/constraint.ts";
+import { hostnameOf } from "../../../core/scheduler/home.ts";
+import type { StoreAction } from "../../../core/store/action.ts";
+import { apply } from "../../../core/store/apply.ts";
+import { IDENTITY_LEVEL } from "../../../core/store/levels.ts";
+import { createMemoryRows } from "../../../core/store/memory-rows.ts";
+import { decodeSnapshot } from "../../../core/store/sqlite-snapshot.ts";
+import type { ClusterView } from "../../../core/store/view.ts";
+import { type RepositoryAccess, type Snapshot } from "../../../net/rpc/backup-schemas.ts";
+import { serviceAccess } from "../../features/volumes/backups/access.ts";
+import { fetchClusterState } from "../../features/volumes/backups/cluster-state.ts";
+import { restoreQuery, sortSnapshots } from "../../features/volumes/backups/former-names.ts";
+import { resticOptions } from "../../features/volumes/backups/jobs.ts";
+import { listSnapshots } from "../../features/volumes/backups/repository.ts";
+import { withRestic } from "../../features/volumes/backups/restic.ts";
+import { planRestore } from "../../features/volumes/backups/restore-plan.ts";
+import { tagValue, withoutSuperseded } from "../../features/volumes/backups/snapshot-tags.ts";
+import { type Backup, decodeBackup } from "../../node/state-archive/archive.ts";
+import { openByKeys } from "../../platform/sealing/vault.ts";
+import { openSshSocket } from "../ssh.ts";
+import type { NodePlan } from "./plan.ts";
+import type { Problem } from "./remote.ts";
+import type { RestoreSource } from "./request.ts";
+
+const ENGINE_SOCKET = "/var/run/docker.sock";
+const LIST_TIMEOUT_MS = 600_000;
+
+export type RecoveryPlan = {
+  state: { snapshotId: string; atMs: number; clusterId: string; bytes: Uint8Array };
+  serviceCount: number;
+  nodes: { former: string; hostname: string; labels: Record<string, string> }[];
+  slots: (RestoreSlot & { serviceName: string; hostname: string })[];
+  imageCount: number;
+  /** What will not come back. */
+  warnings: string[];
+};
+
+/** Returns undefined if the state cannot be read. The reason is then in `problems`. */
+export async function planRecovery(
+  source: RestoreSource,
+  hosts: readonly [NodePlan, ...NodePlan[]],
+  problems: Problem[],
+): Promise<RecoveryPlan | undefined> {
+  const [{ name: host, root }] = hosts;
+  const socketPath = openSshSocket({ ...root, path: ENGINE_SOCKET }, { isShared: true });
+  const unreadable = (repository: string, error: unknown, hint = ""): undefined => {
+    if (!(error instanceof ClusterError)) throw error;
+    problems.push({
+      host,
+      message: `Cannot read repository ${repository}: ${error.message}${hint}`,
+    });
+    return undefined;
+  };
+  const fetched = await fetchClusterState(socketPath, source.access, source.snapshot).catch(
+    (error: unknown) => unreadable(source.access.repository, error),
+  );
+  if (!fetched) return undefined;
+  const backup = decodeBackup(fetched.bytes);
+  const view = recoveredView(backup, hosts);
+  for (const name of source.withoutData.filter((it) => !view.serviceByName(it)))
+    problems.push({ message: `--without-data ${name}: the saved state has no such service` });
+
+  const plan: RecoveryPlan = {
+    state: { ...fetched, clusterId: backup.header.clusterId },
+    serviceCount: view.services().length,
+    nodes: (view.cluster()?.recovery?.formerNodes ?? []).map((it) => ({
+      former: it.hostname,
+      hostname: hostnameOf(view, it.successorId),
+      labels: it.labels,
+    })),
+    slots: [],
+    imageCount: view.images().length,
+    warnings: [],
+  };
+  const vault = {
+    open: (context: string, text: string) => openByKeys(backup.dataKeys, context, text),
+  };
+  const listings = new Map<string, Promise<Snapshot[]>>();
+  const services = view.services().toSorted((a, b) => a.spec.Name.localeCompare(b.spec.Name));
+  for (const service of services) {
+    const { Name: serviceName, Labels } = service.spec;
+    const policy = readBackupPolicy(Labels);
+    if (typeof policy !== "object") continue;
+    try {
+      const access = { ...serviceAccess(view, vault, service, policy), image: source.access.image };
+      const key = JSON.stringify([access.repository, access.env]);
+      const listed = await listings
+        .getOrInsertComputed(key, () => listAll(socketPath, access))
+        .catch((error: unknown) => (isUnused(view, service, error) ? [] : Promise.reject(error)));
+      const { tags, alternatives = [] } = restoreQuery(view, service);
+      const matching = listed.filter(
+        (it) =>
+          tagValue(it, "slot") !== "" &&
+          [tags, ...alternatives].some((set) => set.every((tag) => it.tags.includes(tag))),
+      );
+      const request = {
+        service,
+        policy,
+        isLostOnly: true,
+        ...sortSnapshots(view, service, matching),
+      };
+      const { slots, problems: gaps } = planRestore(view, request);
+      plan.slots.push(
+        ...slots.map((it) => ({ ...it, serviceName, hostname: hostnameOf(view, it.nodeId) })),
+      );
+      plan.warnings.push(...gaps.map((it) => `${serviceName}: ${it}`));
+    } catch (error) {
+      if (source.withoutData.includes(serviceName) && error instanceof ClusterError) continue;
+      unreadable(
+        policy.repository,
+        error,
+        `. To recover without it, add --without-data ${serviceName}`,
+      );
+    }
+  }
+  plan.warnings.push(...services.flatMap((it) => warningsFor(view, it, plan, source)));
+  return plan;
+}
+
+/** Returns the state as it will be once all hosts have joined. */
+function recoveredView({ snapshot }: Backup, hosts: readonly NodePlan[]): ClusterView {
+  const { index, rows: saved } = decodeSnapshot(snapshot);
+  const rows = createMemoryRows();
+  rows.replaceAll(saved, index);
+  const [cluster, [model]] = [rows.cluster(), rows.nodes()];
+  if (!cluster || !model)
+    throw invalid("The snapshot has no cluster: choose another with --snapshot");
+  rows.put("cluster", { ...cluster, level: IDENTITY_LEVEL });
+  let count = 0;
+  const run = (actions: StoreAction[]) =>
+    apply(rows, { id: `plan/${++count}`, atMs: Date.now(), mode: "each", actions }, index + count);
+  const managerIds = rows.nodes().flatMap(({ id, role }) => (role === "manager" ? id : []));
+  run(beginRecovery(rows, { snapshotId: "" }, { selfId: "", managerIds, nowMs: Date.now() }));
+  for (const [at, { role, facts }] of hosts.entries()) {
+    const node: NodeObject = {
+      id: `new${at}`,
+      index: at + 1,
+      meshAddress: `new${at}`,
+      dataPathAddr: `new${at}`,
+      version: index,
+      createdAtMs: 0,
+      updatedAtMs: 0,
+      role,
+      level: IDENTITY_LEVEL,
+      spec: { Labels: {}, Role: role, Availability: "active" },
+      status: { state: "ready", message: "", addr: "" },
+      ...(model.description && { description: { ...model.description, Hostname: facts.hostname } }),
+    };
+    rows.put("node", node);
+  }
+  run(mapNodes(rows));
+  return rows;
+}
+
+async function listAll(socketPath: string, access: RepositoryAccess): Promise<Snapshot[]> {
+  const node = { socketPath, nodeId: "restore", signal: AbortSignal.timeout(LIST_TIMEOUT_MS) };
+  const { snapshots = [] } = await withRestic(
+    { ...resticOptions(node, access, "restore"), canWrite: false },
+    (restic) => listSnapshots(restic, { tags: ["shoal"], shouldPrepare: false }),
+  );
+  return withoutSuperseded(snapshots);
+}
+
+/** The first backup creates a repository. */
+function isUnused(view: ClusterView, { spec }: Service, error: unknown): boolean {
+  const isSaved = ({ users, lastBackup }: Volume) =>
+    lastBackup && users.some(({ serviceName }) => serviceName === spec.Name);
+  return (
+    error instanceof ClusterError &&
+    error.message.startsWith(PEER_ERROR_TEXTS.noRepository) &&
+    !view.volumes().some(isSaved)
+  );
+}
+
+function warningsFor(
+  view: ClusterView,
+  service: Service,
+  { slots }: RecoveryPlan,
+  { withoutData }: RestoreSource,
+): string[] {
+  const { Name, TaskTemplate, Mode } = service.spec;
+  const isComing = ({ name, nodeId, hostname }: Volume) =>
+    slots.some(
+      (it) => it.volumes.includes(name) && (it.sourceId === nodeId || it.key === hostname),
+    );
+  const missing = missingData(view, service, isComing).join(", ");
+  const { Constraints = [] } = TaskTemplate.Placement ?? {};
+  const hasNode = Mode.Global ?? view.nodes().some((it) => matchesConstraints(Constraints, it));
+  return [
+    missing &&
+      (withoutData.includes(Name)
+        ? `${Name} will start without ${missing}`
+        : `${Name} will stay stopped, because nothing restores ${missing}. To start it anyway, add --without-data ${Name}`),
+    hasNode
+      ? ""
+      : `no new host meets the constraints of ${Name} (${Constraints.join(", ")}): rename a host, or change them afterwards and run "shoal cluster recover"`,
+  ].filter((it) => it !== "");
+}

@@ -1,0 +1,245 @@
+/** The steps of a recovery on new hosts, as store actions. See DESIGN.md. */
+import { refusal } from "../errors.ts";
+import type { NodeId, UnixMs } from "../ids.ts";
+import { isScheduled } from "../objects/job-schedule.ts";
+import { dataBindPaths, localVolumeMounts } from "../objects/local-data.ts";
+import type { NodeObject } from "../objects/node.ts";
+import { type FormerNode, formerNodeOf, type Recovery } from "../objects/recovery.ts";
+import { isJob, replicasOf, type Service } from "../objects/service.ts";
+import { STACK_LABEL } from "../objects/stack.ts";
+import { dependenciesOf } from "../objects/start-order.ts";
+import { moveSlot } from "../objects/stateful.ts";
+import { isTaskDead, taskStateAtLeast } from "../objects/task.ts";
+import type { Volume, VolumeUser } from "../objects/volume.ts";
+import { userKey } from "../placement/data-places.ts";
+import { archiveLatestRun, latestRunOf } from "../placement/job-runs.ts";
+import { shouldRun } from "../placement/slot.ts";
+import { nameOf } from "../scheduler/home.ts";
+import type { StoreAction } from "../store/action.ts";
+import type { ClusterView } from "../store/view.ts";
+import { activeVolumesOf } from "../volumes/task-volumes.ts";
+import { replicasWithData } from "./slots.ts";
+
+export type RecoveryRequest = Pick<Recovery, "snapshotId" | "isRehearsal">;
+
+/** Removes all nodes but `selfId` from a restored state, and holds every service back. */
+export function beginRecovery(
+  view: ClusterView,
+  request: RecoveryRequest,
+  { selfId, managerIds, nowMs }: { selfId: NodeId; managerIds: readonly NodeId[]; nowMs: UnixMs },
+): StoreAction[] {
+  const { id = "", recovery: earlier } = view.cluster() ?? {};
+  const former = view.nodes().filter((node) => node.id !== selfId);
+  const formerNodes = former.map(
+    (node): FormerNode => ({
+      id: node.id,
+      hostname: nameOf(node),
+      role: managerIds.includes(node.id) ? "manager" : "worker",
+      labels: node.spec.Labels,
+    }),
+  );
+  const atMs = Math.max(nowMs, (earlier?.atMs ?? 0) + 1);
+  const recovery: Recovery = { ...request, atMs, isRestoring: true, formerNodes };
+  const running = view
+    .tasks()
+    .filter(
+      ({ status }) => taskStateAtLeast(status.state, "assigned") && !isTaskDead(status.state),
+    );
+  return [
+    // The backups that are overdue would stop tasks that have only just started.
+    { type: "update", table: "cluster", id, set: { recovery }, unset: ["backupTimer"] },
+    ...view.services().map(
+      ({ id }): StoreAction => ({
+        type: "update",
+        table: "service",
+        id,
+        set: { isHeld: true },
+        unset: ["backupTimer"],
+      }),
+    ),
+    ...running.map((task): StoreAction => {
+      const status = {
+        ...task.status,
+        state: "orphaned",
+        atMs: nowMs,
+        message: "orphaned",
+      } as const;
+      // Such a task is replaced whatever the restart policy says.
+      const stop = task.isStandby
+        ? ({ desiredState: "remove" } as const)
+        : ({ desiredState: "shutdown", isSuspended: true } as const);
+      return {
+        type: "update",
+        table: "task",
+        id: task.id,
+        set: { status, ...(shouldRun(task) && stop) },
+      };
+    }),
+    ...former.map(({ id }): StoreAction => ({ type: "remove", table: "node", id })),
+  ];
+}
+
+/** @throws {ClusterError} if the cluster was not recovered. */
+export function requireRecovery(view: ClusterView): Recovery & { clusterId: string } {
+  const { id: clusterId = "", recovery } = view.cluster() ?? {};
+  if (recovery) return { ...recovery, clusterId };
+  throw refusal('this cluster is not being recovered: see "shoal help recovery"');
+}
+
+/**
+ * Gives each former node that has no successor the node with its hostname, else a free one, preferably of its role,
+ * else the one with the fewest predecessors. A successor gets the labels that it does not have yet.
+ */
+export function mapNodes(view: ClusterView): StoreAction[] {
+  const { clusterId: id, ...recovery } = requireRecovery(view);
+  const nodes = view.nodes().toSorted((a, b) => nameOf(a).localeCompare(nameOf(b)));
+  const formerNodes = recovery.formerNodes.map((it) => ({ ...it }));
+  const counts = new Map(nodes.map((it) => [it.id, 0]));
+  const labels = new Map<NodeObject, NodeObject["spec"]["Labels"]>();
+  for (const { successorId = "" } of formerNodes)
+    if (counts.has(successorId)) counts.set(successorId, (counts.get(successorId) ?? 0) + 1);
+  const free = () => nodes.filter((it) => counts.get(it.id) === 0);
+  const choices: ((former: FormerNode) => NodeObject | undefined)[] = [
+    ({ hostname }) => nodes.find((it) => nameOf(it) === hostname),
+    ({ role }) => free().find((it) => it.spec.Role === role),
+    () => free()[0],
+    () => nodes.toSorted((a, b) => (counts.get(a.id) ?? 0) - (counts.get(b.id) ?? 0))[0],
+  ];
+  for (const choose of choices) {
+    for (const former of formerNodes.toSorted((a, b) => a.hostname.localeCompare(b.hostname))) {
+      const node = counts.has(former.successorId ?? "") ? undefined : choose(former);
+      if (!node) continue;
+      const count = counts.get(node.id) ?? 0;
+      counts.set(node.id, count + 1);
+      former.successorId = node.id;
+      if (count > 0) former.isMerged = true;
+      else delete former.isMerged;
+      labels.set(node, { ...former.labels, ...(labels.get(node) ?? node.spec.Labels) });
+    }
+  }
+  return [
+    { type: "update", table: "cluster", id, set: { recovery: { ...recovery, formerNodes } } },
+    ...[...labels].map(
+      ([{ id, version: ifVersion, spec }, Labels]): StoreAction => ({
+        type: "update",
+        table: "node",
+        id,
+        ifVersion,
+        set: { spec: { ...spec, Labels } },
+      }),
+    ),
+  ];
+}
+
+/** Returns the copies on removed nodes that hold data of the service's replicas, unless it has been restored. */
+export function lostCopies(view: ClusterView, service: Service): [Volume, VolumeUser][] {
+  const { spec, slots } = service;
+  const wanted = replicasWithData(view, service).map(({ slot }) => slot);
+  const isWanted = ({ slot }: VolumeUser) =>
+    replicasOf(spec) === undefined || wanted.includes(slot);
+  const isBack = (copy: Volume, user: VolumeUser) => {
+    const pin = slots?.[user.slot];
+    if (pin?.mayLackData && view.node(pin.nodeId ?? "")) return true;
+    const former = formerNodeOf(view.cluster(), copy.nodeId);
+    // Each node has its own data of a global service.
+    const isHeir = ({ nodeId }: Volume) =>
+      spec.Mode.Global ? nodeId === former?.successorId && !former.isMerged : view.node(nodeId);
+    return view
+      .volumesByName(copy.name)
+      .filter((it) => isHeir(it) && !it.stale && !it.loss)
+      .some(({ users }) => users.some((it) => !it.hasLeft && userKey(it) === userKey(user)));
+  };
+  const isMounted = (copy: Volume, { slot }: VolumeUser) =>
+    activeVolumesOf(service, slot).some(({ name }) => name === copy.name) ||
+    localVolumeMounts(spec.TaskTemplate).some(({ name }) => name.includes(".Node."));
+  return view
+    .volumes()
+    .filter(
+      ({ nodeId, stale }) => !view.node(nodeId) && (stale?.reason ?? "incomplete") === "incomplete",
+    )
+    .flatMap((copy) =>
+      copy.users
+        .filter((it) => it.serviceName === spec.Name && !it.hasLeft && isWanted(it))
+        .filter((it) => isMounted(copy, it) && !isBack(copy, it))
+        .map((user): [Volume, VolumeUser] => [copy, user]),
+    );
+}
+
+/** Describes the data that the service had and would start without. `isComing` excuses a copy. */
+export function missingData(
+  view: ClusterView,
+  service: Service,
+  isComing: (copy: Volume) => boolean = () => false,
+): string[] {
+  const tasks = view.tasksByService(service.id);
+  const paths = tasks.flatMap(({ status }) => status.unlistedPaths ?? []);
+  const texts = [
+    ...lostCopies(view, service).flatMap(([it]) =>
+      isComing(it) ? [] : `volume ${it.name} of ${it.hostname}`,
+    ),
+    ...dataBindPaths(service.spec.TaskTemplate).map((path) => `the host directory ${path}`),
+    ...paths.map((path) => `the data at ${path}`),
+    ...(tasks.some(({ status }) => status.hasUnlistedData) ? ["a volume of its image"] : []),
+  ];
+  return [...new Set(texts)];
+}
+
+/** Releases the held services that have their data, except `failed` ones, and those named in `withoutData`. */
+export function releaseServices(
+  view: ClusterView,
+  { withoutData, failed }: { withoutData: readonly string[]; failed: readonly string[] },
+  nowMs: UnixMs,
+): StoreAction[] {
+  const { clusterId: id, isRestoring: _isRestoring, ...recovery } = requireRecovery(view);
+  const released = view
+    .services()
+    .filter(({ isHeld, spec }) => isHeld && !failed.includes(spec.Name))
+    .filter((it) => withoutData.includes(it.spec.Name) || missingData(view, it).length === 0);
+  const givenUp = Map.groupBy(
+    released.flatMap((it) => lostCopies(view, it)),
+    ([copy]) => copy,
+  );
+  return [
+    { type: "update", table: "cluster", id, set: { recovery } },
+    ...released.map((service): StoreAction => {
+      const { id, version: ifVersion } = service;
+      const set = { ...unpin(view, service), ...runAgain(view, service, nowMs) };
+      return { type: "update", table: "service", id, ifVersion, set, unset: ["isHeld"] };
+    }),
+    ...[...givenUp].map(([{ id, version: ifVersion, users: before }, pairs]): StoreAction => {
+      const users = before.map(
+        (it): VolumeUser =>
+          pairs.some(([, user]) => user === it) ? { ...it, hasLeft: true, isAccepted: true } : it,
+      );
+      return { type: "update", table: "volume", id, ifVersion, set: { users } };
+    }),
+  ];
+}
+
+function unpin(view: ClusterView, service: Service): Pick<Service, "slots"> {
+  let { slots } = service;
+  for (const [slot, { nodeId }] of Object.entries(service.slots ?? {}))
+    if (nodeId !== undefined && !view.node(nodeId))
+      slots = moveSlot({ ...service, ...(slots && { slots }) }, Number(slot), undefined);
+  return slots ? { slots } : {};
+}
+
+/** A migration has to run again on data that is older than its last run. */
+function runAgain(view: ClusterView, job: Service, nowMs: UnixMs): Partial<Service> {
+  const { spec, jobStatus } = job;
+  const isAwaited = ({ spec: other }: Service) =>
+    dependenciesOf(other.Labels).some(({ serviceName }) => serviceName === spec.Name);
+  if (!isJob(spec) || !jobStatus || isScheduled(spec) || !view.services().some(isAwaited))
+    return {};
+  const ranAtMs = latestRunOf(view, job)?.endedAtMs ?? jobStatus.lastExecutionAtMs;
+  const isOlder = ({ nodeId, stack, stale, users, lastBackup }: Volume) =>
+    stack === spec.Labels?.[STACK_LABEL] &&
+    !stale &&
+    users.some(({ hasLeft }) => !hasLeft) &&
+    (!view.node(nodeId) || (lastBackup?.atMs ?? 0) < ranAtMs);
+  if (!view.volumes().some(isOlder)) return {};
+  return {
+    jobStatus: { iteration: jobStatus.iteration + 1, lastExecutionAtMs: nowMs },
+    ...archiveLatestRun(view, job, nowMs),
+  };
+}

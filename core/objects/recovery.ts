@@ -1,0 +1,40 @@
+/** The state of a cluster that was recovered on new hosts. See core/backups/DESIGN.md. */
+import type { NodeId, UnixMs } from "../ids.ts";
+import type { NodeRole } from "./node.ts";
+import type { Labels } from "./object-meta.ts";
+
+export type FormerNode = {
+  id: NodeId;
+  hostname: string;
+  role: NodeRole;
+  labels: Labels;
+  successorId?: NodeId;
+  /** True if there are fewer hosts, and the successor stands for another node in the first place. */
+  isMerged?: true;
+};
+
+export type Recovery = {
+  /** Rises with each recovery of a cluster. */
+  atMs: UnixMs;
+  /** The snapshot of the cluster state, or "" for a file. */
+  snapshotId: string;
+  /** The cluster writes to no repository, runs no schedule, sends no notification and orders no certificate. */
+  isRehearsal?: true;
+  /** Set until the first services are released. */
+  isRestoring?: true;
+  formerNodes: FormerNode[];
+};
+
+type Recovered = { id: string; recovery?: Recovery };
+
+/** Reports whether the cluster is a rehearsal, which must have no effect on the one that it was copied from. */
+export const isRehearsal = (cluster: Recovered | undefined) =>
+  cluster?.recovery?.isRehearsal === true;
+
+/** Names the cluster in snapshots. Hosts that return after a recovery have the same cluster ID, but not this one. */
+export const backupIdOf = (cluster: Recovered | undefined) =>
+  cluster?.recovery ? `${cluster.id}~${cluster.recovery.atMs}` : (cluster?.id ?? "");
+
+/** Returns the node's entry if the latest recovery has replaced it. */
+export const formerNodeOf = (cluster: Recovered | undefined, nodeId: NodeId | undefined) =>
+  cluster?.recovery?.formerNodes.find(({ id }) => id === nodeId);

@@ -1,0 +1,133 @@
+/** A recovery on new hosts, with all planners running together as on the leader. */
+import { expect, test } from "bun:test";
+import { withoutSuperseded } from "../../../agent/features/volumes/backups/snapshot-tags.ts";
+import {
+  beginRecovery,
+  mapNodes,
+  missingData,
+  releaseServices,
+} from "../../../core/backups/recovery.ts";
+import { findUndecided } from "../../../core/inventory/undecided.ts";
+import { PLANNERS } from "../../../core/leader/planners.ts";
+import type { NodeObject } from "../../../core/objects/node.ts";
+import type { ServiceSpec } from "../../../core/objects/service.ts";
+import { putVolume } from "../../../core/operations/hand-over.ts";
+import { nameOf } from "../../../core/scheduler/home.ts";
+import type { StoreAction } from "../../../core/store/action.ts";
+import {
+  anAgent,
+  aNode,
+  aServiceSpec,
+  aState,
+  runToQuiet,
+  START_MS,
+} from "../../fixtures/cluster.ts";
+
+function withMount(spec: ServiceSpec, Type: string, Source: string): ServiceSpec {
+  spec.TaskTemplate.ContainerSpec.Mounts = [{ Type, Source, Target: "/data" }];
+  return spec;
+}
+const service = (name: string, labels: Record<string, string> = {}) =>
+  aServiceSpec(name, { replicas: 1, labels });
+const labelled = (node: NodeObject, Labels: Record<string, string>) => ({
+  ...node,
+  spec: { ...node.spec, Labels },
+});
+
+/** Runs the services on `old`, and begins their recovery on the nodes `fresh`. */
+function aRecovery(
+  specs: ServiceSpec[],
+  { old = [aNode({ id: "o1" })], fresh = ["n1"], isRehearsal = false } = {},
+) {
+  const cluster = aState({ nodes: old });
+  const { view } = cluster;
+  let nowMs = START_MS;
+  const apply = (actions: StoreAction[]) => {
+    expect(cluster.apply(actions, nowMs)).toBe(0);
+    const options = { planners: PLANNERS, agent: anAgent(), isTogether: true };
+    nowMs = runToQuiet(cluster, { ...options, nowMs, untilMs: nowMs + 60_000 });
+  };
+  apply(
+    specs.map((spec) => ({ type: "create", table: "service", object: { id: spec.Name, spec } })),
+  );
+  const [first = expect.unreachable()] = old;
+  apply([putVolume(view, first, "data", {})]);
+  const request = { snapshotId: "", ...(isRehearsal && { isRehearsal: true as const }) };
+  apply(beginRecovery(view, request, { selfId: "", managerIds: [], nowMs }));
+  apply(fresh.map((id) => ({ type: "create", table: "node", object: aNode({ id }) })));
+  apply(mapNodes(view));
+  return {
+    view,
+    release: (withoutData: string[] = [], failed: string[] = []) =>
+      apply(releaseServices(view, { withoutData, failed }, nowMs)),
+    running: () =>
+      view
+        .tasks()
+        .flatMap((it) => (it.status.state === "running" ? it.serviceName : []))
+        .sort(),
+  };
+}
+
+test.each([{}, { "shoal.stateful": "true" }])(
+  "with %j, a service starts without its volume only on request",
+  (labels) => {
+    const { view, release, running } = aRecovery([
+      withMount(service("db", labels), "volume", "data"),
+      service("web", { "shoal.depends-on": "db:healthy" }),
+      service("other"),
+    ]);
+    expect(running()).toEqual([]);
+    release();
+    expect(running()).toEqual(["other"]);
+    expect(missingData(view, view.service("db") ?? expect.unreachable())).toEqual([
+      "volume data of host-o1",
+    ]);
+    expect(findUndecided(view, view.volumes()).map((it) => it.service.id)).toEqual(["db"]);
+    release(["db"], ["db"]);
+    expect(running()).toEqual(["other"]);
+    release(["db"]);
+    expect([running(), findUndecided(view, view.volumes())]).toEqual([["db", "other", "web"], []]);
+  },
+);
+
+test("a host directory counts as data, and a task that is never restarted still comes back", () => {
+  const once = service("once");
+  once.TaskTemplate.RestartPolicy = { Condition: "none" };
+  const { release, running } = aRecovery([withMount(service("db"), "bind", "/srv/db"), once]);
+  release();
+  expect(running()).toEqual(["once"]);
+});
+
+test("former nodes pass their labels to their namesakes, and share the other hosts", () => {
+  const old = ["a", "b", "c"].map((id, at) =>
+    labelled(aNode({ id: `o${at + 1}` }), { zone: id, [id]: "1" }),
+  );
+  const [, b = expect.unreachable()] = old;
+  old[1] = { ...b, description: aNode({ id: "n1" }).description ?? expect.unreachable() };
+  const { view } = aRecovery([], { old, fresh: ["n1", "n2"] });
+  expect(view.nodes().map((it) => [nameOf(it), it.spec.Labels])).toEqual([
+    ["host-n1", { zone: "b", b: "1", c: "1" }],
+    ["host-n2", { zone: "a", a: "1" }],
+  ]);
+});
+
+test.each([false, true])("a cron job runs unless it is a rehearsal (%p)", (isRehearsal) => {
+  const cron: ServiceSpec = {
+    ...service("cron", { "shoal.schedule": "* * * * *" }),
+    Mode: { ReplicatedJob: {} },
+  };
+  const { view, release } = aRecovery([cron], { isRehearsal });
+  release();
+  expect(
+    [
+      ...view.tasksByNode("n1"),
+      ...view.standbysByService("cron").filter((it) => it.nodeId === "n1"),
+    ].length > 0,
+  ).toBe(!isRehearsal);
+});
+
+test("what former hosts save after their successors is no default", () => {
+  const clusters = ["c", "c~5", "c", "other", "c~5", "c~9", "c~5"];
+  const snapshots = clusters.map((id, atMs) => ({ id: `${atMs}`, atMs, tags: [`cluster=${id}`] }));
+  expect(withoutSuperseded(snapshots).map(({ atMs }) => atMs)).toEqual([0, 1, 3, 4, 5]);
+});
