@@ -1,4 +1,5 @@
 /** Finds the services that have lost sight of their data, for `shoal why` and the alerts. */
+import type { UnixMs } from "../ids.ts";
 import { REPOSITORY_LABEL } from "../objects/backup-labels.ts";
 import { hasLeft as hasLeftCluster } from "../objects/node.ts";
 import { volumeLock } from "../objects/operation.ts";
@@ -12,7 +13,8 @@ import { staleObstacle } from "../placement/volume-obstacles.ts";
 import { moveCommand } from "../scheduler/home.ts";
 import type { ClusterView } from "../store/view.ts";
 import { listText } from "../text.ts";
-import { acceptCommand, describeLoss, restoreCommand } from "../volumes/loss.ts";
+import { acceptCommand, describeLoss } from "../volumes/loss.ts";
+import { restoreAdvice } from "../volumes/restore-advice.ts";
 import {
   assumeDevice,
   closesSharers,
@@ -35,10 +37,11 @@ export type Undecided = {
   fix: string;
 };
 
-/** `volumes` must include every copy that has users or closes shared storage. */
+/** `volumes` must include every copy that has users or closes shared storage. `nowMs` adds snapshots' ages. */
 export function findUndecided(
   view: UserView & Pick<ClusterView, "tasksByService" | "operations" | "services">,
   volumes: readonly Volume[],
+  nowMs?: UnixMs,
 ): Undecided[] {
   const usable = volumes.filter(({ stale }) => !stale);
   // A restore onto the copy that was left may yet fail.
@@ -71,7 +74,7 @@ export function findUndecided(
       if (!service) continue;
       if (copy.loss && !copy.stale && !user.hasLeft && node && isWanted(service, user.slot, copy)) {
         const id = `${service.id}/${copy.id}`;
-        const advice = describeLoss(copy, service.spec, user.slot);
+        const advice = describeLoss(copy, service.spec, user.slot, nowMs);
         const fix = `${advice.fix}${sourceOfMove(view, volumes, copy)}`;
         // A canary may run on another volume.
         const isElsewhere = (task: Task) =>
@@ -92,7 +95,7 @@ export function findUndecided(
         node &&
         (hasLeftCluster(node) || (node.status.state === "down" && copy.hostname === own.hostname));
       const canReturn = node && !isReplaced && !copy.loss && copy.stale?.reason !== "incomplete";
-      const advice = describeLeft(service, user, [copy, own], canReturn);
+      const advice = describeLeft(service, user, [copy, own], canReturn, nowMs);
       const older = canReturn ? undefined : olderCopy(view, usable, own, user);
       if (older)
         advice.fix += `. To return to the older copy on ${older.hostname}, run "${acceptCommand(older)} --force"`;
@@ -122,7 +125,7 @@ export function findUndecided(
     const isWaiting = user.unmountedBy === "restore" && isStateful(service.spec);
     if (isWanted(service, user.slot, copy)) found.set(id, { id, service, isWaiting, text, fix });
   }
-  for (const it of ofRemovedNodes(view, volumes)) found.set(it.id, it);
+  for (const it of ofRemovedNodes(view, volumes, nowMs)) found.set(it.id, it);
   // After a restore of the state, a slot can be pinned to a copy that has been replaced, or that it has left.
   const isOutdated = ({ stale, loss, users }: Volume) =>
     stale ? stale.reason === "replaced" : !loss && users.some(({ hasLeft }) => hasLeft);
@@ -232,6 +235,7 @@ function ofScheduler(view: Pick<ClusterView, "tasksByService" | "services">): Un
 function ofRemovedNodes(
   view: UserView & Pick<ClusterView, "tasksByService">,
   volumes: readonly Volume[],
+  nowMs: UnixMs | undefined,
 ): Undecided[] {
   const usable = volumes.filter(({ stale }) => !stale);
   return usable.flatMap((copy) =>
@@ -254,9 +258,8 @@ function ofRemovedNodes(
         view.node(copy.nodeId) && !copy.loss
           ? `use its volume on ${copy.hostname} with "${acceptCommand(copy)}", `
           : "";
-      const restore = copy.lastBackup
-        ? `restore it with "${restoreCommand(service.spec, slot)}", `
-        : "";
+      const saved = restoreAdvice(copy, service.spec, slot, nowMs);
+      const restore = saved ? `${saved}, ` : "";
       const text = `the node of ${serviceName}.${slot}, which had its volume ${copy.name}, has been removed`;
       const older = present ? undefined : olderCopy(view, volumes, copy, user);
       const back = older
@@ -313,11 +316,10 @@ function describeLeft(
   user: VolumeUser,
   [left, own]: [Volume, Volume],
   canReturn: boolean | undefined,
+  nowMs: UnixMs | undefined,
 ) {
-  const isSaved = left.lastBackup && spec.Labels?.[REPOSITORY_LABEL] !== undefined;
-  const restore = isSaved
-    ? `restore its last snapshot with "${restoreCommand(spec, user.slot)}", `
-    : "";
+  const saved = spec.Labels?.[REPOSITORY_LABEL] && restoreAdvice(left, spec, user.slot, nowMs);
+  const restore = saved ? `${saved}, ` : "";
   const back = canReturn ? `return to it with "${acceptCommand(left)} --force", ` : "";
   return {
     text: `${user.serviceName}.${user.slot} left data behind in volume ${left.name} on ${left.hostname}, and now uses another copy on ${own.hostname}`,

@@ -1,11 +1,11 @@
 /** Messages for a task that cannot be scheduled on the node to which it is pinned. */
-import { DUMP_LABEL } from "../objects/backup-labels.ts";
 import { dataBindPaths, hasLocalData, localVolumeMounts } from "../objects/local-data.ts";
 import { engineOutageOf } from "../objects/engine-outage.ts";
 import { mayServe, type NodeObject } from "../objects/node.ts";
 import type { Task } from "../objects/task.ts";
 import type { Filter } from "../placement/filters.ts";
 import type { ClusterView } from "../store/view.ts";
+import { restoreCommand } from "../volumes/restore-advice.ts";
 
 /**
  * Returns a message that explains why a stateful task is pending and what to do. `failed` is the scheduler filter that
@@ -36,8 +36,8 @@ export function explainReturnNode(task: Task, node: NodeObject, failed: Filter):
 
 /** Explains why a slot waits although its node is gone (`shoal.stateful.on-node-removal`). */
 export function explainRemovedNode({ serviceName, serviceLabels, slot }: Task): string {
-  const into = DUMP_LABEL in serviceLabels ? " --as VOLUME" : "";
-  return `the node of slot ${slot} was removed: restore its volumes on another node (shoal volume restore ${serviceName} --slot ${slot}${into}), or start the slot without its data (${moveCommand(serviceName, slot)})`;
+  const restore = restoreCommand({ Name: serviceName, Labels: serviceLabels }, slot);
+  return `the node of slot ${slot} was removed: restore its volumes on another node with ${restore}, or start the slot without its data (${moveCommand(serviceName, slot)})`;
 }
 
 export function explainStoppedSlot({ serviceName, slot }: Task): string {

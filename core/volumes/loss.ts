@@ -1,6 +1,5 @@
 /** Compares the volume that a node finds with the one that the cluster expects there. */
-import type { NodeId } from "../ids.ts";
-import { DUMP_LABEL } from "../objects/backup-labels.ts";
+import type { NodeId, UnixMs } from "../ids.ts";
 import type { ServiceSpec } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
 import type { Task } from "../objects/task.ts";
@@ -16,6 +15,7 @@ import {
 } from "../objects/volume.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
+import { restoreAdvice } from "./restore-advice.ts";
 import { volumesOf } from "./task-volumes.ts";
 
 /** A volume that exists on a node. `lastWritten` is the marker that the node remembers writing to it. */
@@ -128,12 +128,6 @@ export function acceptCommand({ name, hostname }: Named): string {
   return `shoal volume accept ${name} --node ${hostname}`;
 }
 
-/** Returns the command that brings back a slot's data. Only the application can load a dump. */
-export function restoreCommand(spec: ServiceSpec | undefined, slot = 0): string {
-  if (spec?.Labels?.[DUMP_LABEL] === undefined) return "shoal volume restore --all";
-  return `shoal volume restore ${spec.Name}${slot > 0 ? ` --slot ${slot}` : ""} --as VOLUME`;
-}
-
 /** Describes a copy whose `loss` is set, and what to do. */
 export function describeLoss(
   copy: Named &
@@ -143,29 +137,22 @@ export function describeLoss(
     >,
   spec?: ServiceSpec,
   slot = 0,
+  nowMs?: UnixMs,
 ) {
-  const { name, hostname, loss = "missing", lastBackup } = copy;
+  const { name, hostname, loss = "missing" } = copy;
   const restart = copy.hasDevice && spec && !isStateful(spec) ? " and restart its tasks" : "";
   const disk = loss === "returned" ? "" : `bring its disk back${restart}, `;
-  const command = restoreCommand(spec, slot);
+  const saved = restoreAdvice(copy, spec, slot, nowMs);
   const text = `volume ${name} on ${hostname} ${LOSS_TEXTS[loss]}`;
   if (loss === "older" && copy.isAfterBackup)
     return {
       text: `${text}, which is later than its last snapshot`,
       fix: `${disk}or keep it as it is now with "${acceptCommand(copy)}". To go back to a snapshot, see "shoal volume snapshots ${spec?.Name ?? "SERVICE"}"`,
     };
-  if (lastBackup && loss !== "returned" && spec?.Labels?.[DUMP_LABEL] !== undefined) {
-    // Once the loss is accepted, the next scheduled dump is of the empty database. A restored state may not
-    // know the latest one, however.
-    const id = copy.isUnproven ? "" : ` --snapshot ${lastBackup.snapshotId}`;
-    const fix = `${disk}or first fetch its dump with "${command}${id}", then start the task with "${acceptCommand(copy)}", and load the dump (shoal help backups)`;
-    return { text, fix };
-  }
   // The snapshots from before an acceptance are of other data.
   const earlier =
     copy.repository && spec ? `choose a snapshot from "shoal volume snapshots ${spec.Name}", ` : "";
-  const restore =
-    loss === "returned" ? "" : lastBackup ? `restore it with "${command}", ` : earlier;
+  const restore = loss === "returned" ? "" : saved ? `${saved}, ` : earlier;
   const rest = loss === "missing" ? "start without the data" : "keep it as it is now";
   return {
     text,

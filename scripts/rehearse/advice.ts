@@ -19,10 +19,12 @@ const ALERT_TIMEOUT_MS = 90_000;
 
 const REMEDIES: Remedy[] = [
   {
-    name: "restore --all",
+    name: "restore",
     needsDamage: true,
-    advice: /shoal volume restore --all/,
-    follow: (site) => restore(site, "--all"),
+    // The advice for a host that is down applies only if it does not return.
+    advice:
+      /(?<!for good, restore its latest snapshot \([^)]*\) with ")shoal volume restore (--all|\S+ --slot \d+(?="))/,
+    follow: (site, [, target = ""]) => restore(site, target),
   },
   {
     name: "accept",

@@ -527,13 +527,15 @@ test("a node that the restored state does not know tells it where a slot has gon
   expect([record("n1").users, record("n2").users]).toEqual([[{ ...USER, hasLeft: true }], users]);
 });
 
-test("a restored state does not advise the last dump that it happens to know", () => {
+test("a restored state does not take the last snapshot that it knows for the latest", () => {
   const world = setUp({ ...STATEFUL, "shoal.backup.dump": "pg_dumpall" });
   world.edit({ lastBackup: { atMs: START_MS, snapshotId: "59e40021" } });
   outdate(world);
   world.disks.delete("n1");
   world.report();
-  expect(findUndecided(world.view, world.view.volumes())[0]?.fix).toContain('--as VOLUME", then');
+  expect(findUndecided(world.view, world.view.volumes())[0]?.fix).toContain(
+    "(59e40021, or a later one)",
+  );
 });
 
 test.each([

@@ -93,12 +93,15 @@ export function createTraffic(
     const assessed = assessHealth(
       {
         overview: buildOverview(view, nowMs),
-        volumes: observeVolumes({
-          ...view,
-          identity: view,
-          failedStacks: () => [],
-          usedVolumes: () => [...view.volumes()],
-        }),
+        ...observeVolumes(
+          {
+            ...view,
+            identity: view,
+            failedStacks: () => [],
+            usedVolumes: () => [...view.volumes()],
+          },
+          nowMs,
+        ),
       },
       nowMs,
       history,

@@ -26,7 +26,7 @@ export const ALERT_ROUTES = [
       },
       responses: {
         200: json(
-          "alerts, most urgent first: id, kind, severity (critical or warning), subject (type, id, name, stack), title, reason, remedy, sinceMs, failedTaskId, silencedUntilMs, and consequences (alerts). unknown: kinds, subject and reason.",
+          "alerts, most urgent first: id, kind, severity (critical or warning), subject (type, id, name, stack), title, reason, remedy, restores (how to restore the slots whose node is down), sinceMs, failedTaskId, silencedUntilMs, and consequences (alerts). unknown: kinds, subject and reason.",
         ),
         400: "wait is neither true nor false",
       },

@@ -1,4 +1,6 @@
 /** The notes of `shoal why` about tasks that run away from their data. */
+import { findStranded } from "../../../../core/backups/stranded.ts";
+import type { UnixMs } from "../../../../core/ids.ts";
 import { findUndecided } from "../../../../core/inventory/undecided.ts";
 import { isStateful } from "../../../../core/objects/stateful.ts";
 import { localVolumeMounts } from "../../../../core/objects/local-data.ts";
@@ -6,8 +8,19 @@ import type { Service } from "../../../../core/objects/service.ts";
 import { type Task, taskName } from "../../../../core/objects/task.ts";
 import { hasDataIdentity } from "../../../../core/store/levels.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
+import { scopedView } from "../../authz/stack-scope.ts";
 
 const NOTES_MAX = 10;
+
+/** These notes come first, because the others offer to continue without the data. */
+export function restoreNotes(view: ClusterView, { spec }: Service, nowMs: UnixMs): string[] {
+  const volumes = localVolumeMounts(spec.TaskTemplate).length > 0 ? view.volumes() : [];
+  const visible = scopedView(view);
+  return findStranded(view, volumes, nowMs)
+    .filter((it) => it.userNames.includes(spec.Name) && visible.service(it.serviceId))
+    .slice(0, NOTES_MAX)
+    .map(({ advice }) => advice);
+}
 
 /**
  * A task's own notice disappears when the task is replaced. The volume records then still show the copy that the slot
@@ -17,13 +30,14 @@ export function volumeNotes(
   view: ClusterView,
   service: Service,
   activeTasks: readonly Task[],
+  nowMs: UnixMs,
 ): string[] {
   const notices = activeTasks.flatMap((task) =>
     task.dataNotice === undefined ? [] : `${taskName(task)} ${task.dataNotice}`,
   );
   const hasVolumes =
     localVolumeMounts(service.spec.TaskTemplate).length > 0 || isStateful(service.spec);
-  const undecided = findUndecided(view, hasVolumes ? view.volumes() : [])
+  const undecided = findUndecided(view, hasVolumes ? view.volumes() : [], nowMs)
     .filter((it) => it.service.id === service.id)
     .map(({ text, fix }) => (hasDataIdentity(view) ? `${text}: ${fix}` : text));
   const notes = [...notices, ...undecided];

@@ -29,7 +29,7 @@ import { heldTaskNotes } from "../docker/held-tasks.ts";
 import { cronNotes, idleSummary } from "./why-cron.ts";
 import { isHealthy, judgeService } from "../../../specs/service-verdict.ts";
 import { isSlotHealthy, verdictNote } from "./why-health.ts";
-import { volumeNotes } from "./why-volumes.ts";
+import { restoreNotes, volumeNotes } from "./why-volumes.ts";
 import { findTaskBySlotName } from "../../remote/find-container.ts";
 import { hasSwarmConflict } from "../../../../core/objects/swarm-conflict.ts";
 import { findScopedService, findScopedTask, scopedView } from "../../authz/stack-scope.ts";
@@ -104,12 +104,13 @@ export function whyReport(view: ClusterView, ref: string, nowMs: UnixMs): WhyRep
       verdict !== undefined &&
       (task ? isSlotHealthy(view, service, verdict, { tasks, nowMs }) : isHealthy(verdict, nowMs)),
     notes: [
+      ...(service ? restoreNotes(view, service, nowMs) : []),
       ...notesOf(view, service, activeTasks, nowMs),
       ...(service ? unreachableNodeNotes(view, service, alive, nowMs) : []),
       ...engineOutageNotes(view, tasks),
       ...(service ? heldTaskNotes(view, service, tasks) : []),
       ...(service ? oomNotes(service, tasks) : []),
-      ...(service ? volumeNotes(view, service, activeTasks) : []),
+      ...(service ? volumeNotes(view, service, activeTasks, nowMs) : []),
       ...(verdict?.networkProblem ? [capitalize(verdict.networkProblem)] : []),
       ...partitionNotes(view, activeTasks),
     ],

@@ -4,7 +4,7 @@ import type {
   HealthReport,
   UnknownCheck,
 } from "../../../features/monitoring/health/alert.ts";
-import { ALERT_KINDS } from "../../../features/monitoring/health/alert.ts";
+import { ALERT_KINDS, remedyOf } from "../../../features/monitoring/health/alert.ts";
 import { plainLine } from "../../../platform/host/plain-text.ts";
 import type { ApiClient } from "../../api-client.ts";
 import { createHealthReader } from "../../health-reader.ts";
@@ -39,8 +39,8 @@ export function renderAlerts({ alerts, unknown }: HealthReport, nowMs: number): 
     ...root.consequences.map((alert) => row(alert, "  └ ")),
   ]);
   const none = unknown.length === 0 ? "No alerts." : "No alerts, but some checks could not run.";
-  const remedies = alerts.flatMap(({ title, remedy }) =>
-    remedy === undefined ? [] : [`${title}: ${remedy}`],
+  const remedies = alerts.flatMap((root) =>
+    remedyOf(root) ? `${root.title}: ${remedyOf(root)}` : [],
   );
   const more = unknown.length - UNKNOWN_MAX;
   const unknowns = [

@@ -3,6 +3,7 @@ import { sizeText } from "../../../../core/text.ts";
 import type { NodeUsage, ResourceUsage } from "../../../../net/rpc/methods.ts";
 import {
   type Alert,
+  remedyOf,
   type Status,
   type StatusLevel,
   type UnknownCheck,
@@ -80,7 +81,8 @@ function current({ failure }: ClusterCopyState, status: Status): Status {
 
 function alertRows({ cluster: { health } }: Source): Group[] {
   const rowOf = (alert: Alert, indent: string): Row => {
-    const { id, severity, subject, title, reason, remedy, failedTaskId } = alert;
+    const { id, severity, subject, title, reason, failedTaskId } = alert;
+    const remedy = remedyOf(alert);
     const silenced = alert.silencedUntilMs === undefined ? "" : " (silenced)";
     return {
       id,

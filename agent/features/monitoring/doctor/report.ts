@@ -86,6 +86,31 @@ export function makeReport(
   };
 }
 
+/**
+ * Turns the errors that say nothing about a new host's network into warnings: services without tasks, and the nodes
+ * that were down before. Replacing such a node is a reason to add a host.
+ */
+export function excuseOutages(report: NetReport, downIds: readonly string[]): NetReport {
+  const isDown = ({ nodeId }: { nodeId: string }) => downIds.includes(nodeId);
+  const isOfDownNode = ({ about }: NetFinding) => {
+    const named = report.nodes.filter(({ hostname }) => hostname === about);
+    return named.length > 0 && named.every(isDown);
+  };
+  const soften = (findings: NetFinding[], isExcused: (finding: NetFinding) => boolean) =>
+    findings.map(
+      (it): NetFinding =>
+        it.severity === "error" && isExcused(it) ? { ...it, severity: "warning" } : it,
+    );
+  return makeReport({
+    ...report,
+    cluster: soften(report.cluster, ({ check }) => check === "services"),
+    nodes: report.nodes.map((node) => ({
+      ...node,
+      findings: soften(node.findings, (it) => isDown(node) || isOfDownNode(it)),
+    })),
+  });
+}
+
 function worst(findings: readonly NetFinding[]): number {
   return Math.min(2, ...findings.map(({ severity }) => SEVERITIES[severity]));
 }

@@ -20,6 +20,7 @@ export const ALERT_KINDS = [
   "update-stuck",
   "job-failed",
   "backup-overdue",
+  "repository-check",
   "certificate",
   "image-lost",
 ] as const;
@@ -43,6 +44,8 @@ export type Alert = {
   title: string;
   reason: string;
   remedy?: string;
+  /** For each slot of the service whose node is down: its latest snapshot, and how to restore it. */
+  restores?: string[];
   /** When the problem began, if the cluster state records it. */
   sinceMs?: number;
   /** A failed task whose log has the details. */
@@ -53,6 +56,16 @@ export type Alert = {
 
 /** An alert that no other alert explains, with the alerts that it explains. */
 export type RootAlert = Alert & { consequences: Alert[] };
+
+const RESTORES_SHOWN_MAX = 2;
+
+/** Returns what to do, starting with the backups. A node's own remedy cannot name them, since every stack sees it. */
+export function remedyOf(alert: Alert & { consequences?: Alert[] }): string | undefined {
+  const restores = [alert, ...(alert.consequences ?? [])].flatMap((it) => it.restores ?? []);
+  const more = restores.splice(RESTORES_SHOWN_MAX).length;
+  if (more > 0) restores.push(`For ${more} more, see "shoal why SERVICE"`);
+  return [...restores, alert.remedy ?? []].flat().join(". ") || undefined;
+}
 
 /**
  * A check that could not run. The alerts of these kinds are neither firing nor resolved. With a subject, this applies

@@ -1,5 +1,5 @@
 /** Checks the backups of volumes and of the cluster state. */
-import { roughDuration } from "../../../../core/text.ts";
+import { compareText, roughDuration } from "../../../../core/text.ts";
 import { addFinding, addMissing, type CheckContext, MINUTE_MS, nodeAlertId } from "./check.ts";
 import type { ServiceTasks } from "./service-tasks.ts";
 
@@ -11,8 +11,27 @@ export function checkBackups(
 ): void {
   const { backups } = context.observations;
   if (!backups) {
-    addMissing(context, "backups", ["backup-overdue"]);
+    addMissing(context, "backups", ["backup-overdue", "repository-check"]);
     return;
+  }
+  // The services of a stack that share a repository get one alert, under the first of their names.
+  for (const { subject, failedCheck } of backups.toSorted((a, b) =>
+    compareText(b.subject.name, a.subject.name),
+  )) {
+    if (!failedCheck) continue;
+    const { repository, atMs, message } = failedCheck;
+    const command =
+      subject.type === "cluster" ? "cluster-backup check" : `volume check ${subject.name}`;
+    addFinding(context, {
+      id: `repository/${subject.stack ?? ""}/${repository}`,
+      kind: "repository-check",
+      severity: "warning",
+      subject,
+      title: `The check of repository ${repository} failed`,
+      reason: message,
+      remedy: `Its snapshots may not be restorable. Fix the cause (see "shoal help backups"), and run "shoal ${command}"`,
+      sinceMs: atMs,
+    });
   }
   for (const { subject, dueAtMs = Infinity, isRunning, failure } of backups) {
     const lateMs = context.nowMs - dueAtMs;

@@ -3,7 +3,11 @@ import { capitalize } from "../../../../core/text.ts";
 import { addFinding, addMissing, type CheckContext, serviceAlertId } from "./check.ts";
 
 export function checkVolumes(context: CheckContext): void {
-  const { volumes } = context.observations;
+  const { volumes, stranded = [] } = context.observations;
+  for (const { serviceId, advice } of stranded) {
+    const outage = context.findings.get(serviceAlertId(serviceId));
+    if (outage) outage.restores = [...(outage.restores ?? []), advice];
+  }
   if (!volumes) {
     addMissing(context, "volumes", ["volume-data"]);
     return;

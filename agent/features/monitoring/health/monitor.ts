@@ -61,11 +61,15 @@ export type HealthMonitor = {
   resume(alerts: Iterable<Pick<Alert, "id" | "kind" | "severity" | "subject">>): void;
 };
 
+/** The advice about volumes has the ages of snapshots, which grow while the state stays the same. */
+const AGES_PERIOD_MS = 10_000;
+
 /** The observations that depend only on the cluster state. */
 type StateObservations = Pick<
   Observations,
-  "backups" | "deployments" | "lostImages" | "volumes"
+  "backups" | "deployments" | "lostImages" | "volumes" | "stranded"
 > & {
+  volumesAtMs: number;
   overview: Overview;
   usageHints: { readyCount: number; isMetered: boolean };
 };
@@ -91,13 +95,17 @@ export function createHealthMonitor(
 
   const observeState = (view: CachedView): StateObservations => {
     const known = memo.get(view.identity);
-    if (known?.overview.index === view.index) return known;
+    const volumes = () => ({ ...observeVolumes(view, deps.nowMs()), volumesAtMs: monotonicMs() });
+    if (known?.overview.index === view.index)
+      return monotonicMs() - known.volumesAtMs < AGES_PERIOD_MS
+        ? known
+        : Object.assign(known, volumes());
     const nodes = view.nodes();
     const state = {
       overview: buildOverview(view, deps.nowMs()),
       backups: observeBackups(view),
       deployments: observeDeployments(view),
-      volumes: observeVolumes(view),
+      ...volumes(),
       lostImages: observeLostImages(view),
       usageHints: {
         readyCount: nodes.filter(({ status }) => status.state === "ready").length,

@@ -1,4 +1,5 @@
 /** The inputs of the health model. */
+import type { StrandedSlot } from "../../../../core/backups/stranded.ts";
 import type { ClusterImage } from "../../../../core/objects/image.ts";
 import type { NodeUsage } from "../../../../net/rpc/methods.ts";
 import type { Overview } from "../../../specs/overview.ts";
@@ -17,6 +18,7 @@ export type Observations = {
   deployments?: readonly DeploymentObservation[] | undefined;
   certificates?: CertificateObservations | undefined;
   volumes?: readonly VolumeObservation[] | undefined;
+  stranded?: readonly StrandedSlot[] | undefined;
   lostImages?: readonly LostImage[] | undefined;
   /** Why observations are missing. */
   problems?: Partial<Record<ObservationName, string>>;
@@ -62,6 +64,8 @@ export type BackupObservation = {
   isRunning: boolean;
   /** Present if the latest finished run has failed. */
   failure?: { atMs: number; message: string };
+  /** Present until a check of the repository passes. */
+  failedCheck?: { repository: string; atMs: number; message: string };
 };
 
 /** A failed deployment that has been neither rolled back nor replaced. */

@@ -1,4 +1,5 @@
 /** Reads the observations that the cluster state holds in addition to the overview. */
+import { findStranded } from "../../../../core/backups/stranded.ts";
 import { ClusterError } from "../../../../core/errors.ts";
 import { readCertificateStatuses } from "../../../../core/ingress/certificate-status.ts";
 import { findUndecided } from "../../../../core/inventory/undecided.ts";
@@ -6,6 +7,7 @@ import {
   BACKUP_SCHEDULE_LABEL,
   BACKUP_TIMEZONE_LABEL,
   REPOSITORY_LABEL,
+  repositoryOf,
 } from "../../../../core/objects/backup-labels.ts";
 import { nextTime, parseCron, timeZone } from "../../../../core/objects/cron.ts";
 import { CLOCK_SKEW_MS_MAX } from "../../../../core/objects/job-schedule.ts";
@@ -22,7 +24,7 @@ import type {
   BackupObservation,
   CertificateObservations,
   DeploymentObservation,
-  VolumeObservation,
+  Observations,
 } from "./observations.ts";
 
 export function observeBackups(view: CachedView): BackupObservation[] {
@@ -39,6 +41,11 @@ export function observeBackups(view: CachedView): BackupObservation[] {
     for (const { serviceName } of users)
       savedAtMs.set(serviceName, Math.max(savedAtMs.get(serviceName) ?? 0, lastBackup?.atMs ?? 0));
   }
+  const checkOf = (repository = "") => {
+    const { failure } =
+      view.cluster()?.repositoryChecks?.find((it) => it.repository === repository) ?? {};
+    return failure ? { failedCheck: { repository, ...failure } } : {};
+  };
   const observations = view.services().flatMap((service): BackupObservation[] => {
     const { id, spec, backupTimer } = service;
     if (spec.Labels?.[REPOSITORY_LABEL] === undefined) return [];
@@ -53,6 +60,7 @@ export function observeBackups(view: CachedView): BackupObservation[] {
         ...(backupTimer ? { dueAtMs: backupTimer.dueAtMs } : {}),
         ...summarizeRuns(operations, replicasOf(spec) === 1),
         ...(failure ? { failure } : {}),
+        ...checkOf(repositoryOf(spec.Labels)),
       },
     ];
   });
@@ -60,7 +68,10 @@ export function observeBackups(view: CachedView): BackupObservation[] {
   if (!backup) return observations;
   const runs = summarizeRuns(byOwner.get(CLUSTER_SUBJECT.id) ?? []);
   const due = backupTimer ? { dueAtMs: backupTimer.dueAtMs } : {};
-  return [...observations, { subject: CLUSTER_SUBJECT, ...due, ...runs }];
+  return [
+    ...observations,
+    { subject: CLUSTER_SUBJECT, ...due, ...runs, ...checkOf(backup.repository) },
+  ];
 }
 
 function summarizeRuns(
@@ -101,13 +112,18 @@ function reapedFailure(
   return { atMs: setAtMs, message: "The last scheduled backup saved no snapshot" };
 }
 
-export function observeVolumes(view: CachedView): VolumeObservation[] {
+export function observeVolumes(
+  view: CachedView,
+  nowMs: number,
+): Pick<Observations, "volumes" | "stranded"> {
+  const used = view.usedVolumes();
   // Below that feature level, nothing could acknowledge the alert.
-  if (!hasDataIdentity(view)) return [];
-  return findUndecided(view, view.usedVolumes()).map(({ service: { id, spec }, ...rest }) => ({
+  const undecided = hasDataIdentity(view) ? findUndecided(view, used, nowMs) : [];
+  const volumes = undecided.map(({ service: { id, spec }, ...rest }) => ({
     ...rest,
     subject: serviceSubject({ id, name: spec.Name, stack: spec.Labels?.[STACK_LABEL] }),
   }));
+  return { volumes, stranded: findStranded(view, used, nowMs) };
 }
 
 export function observeDeployments(view: CachedView): DeploymentObservation[] {

@@ -18,6 +18,7 @@ const STACK_KINDS: ReadonlySet<AlertKind> = new Set([
   "update-stuck",
   "job-failed",
   "backup-overdue",
+  "repository-check",
   "certificate",
   "image-lost",
   "volume-data",

@@ -62,6 +62,7 @@ const ALERT_LABELS: Partial<Record<AlertKind, string>> = {
   "update-stuck": "Update stuck",
   "job-failed": "Failed",
   "backup-overdue": "Backup overdue",
+  "repository-check": "Backup check failed",
 };
 
 /** `alert` is the most urgent alert whose subject is the service, so that a badge never contradicts the alerts. */

@@ -1,7 +1,7 @@
 /** @jsxImportSource hono/jsx/dom */
 /** The backups of all services and of the cluster state, and the page of one service's backups. */
 import type { Child } from "hono/jsx/dom";
-import type { Status } from "../../../../features/monitoring/health/alert.ts";
+import type { Alert, Status } from "../../../../features/monitoring/health/alert.ts";
 import type {
   ClusterBackupInfo,
   OperationInfo,
@@ -57,6 +57,10 @@ function backupStatus(backup: ServiceBackupInfo, overdue: ReadonlySet<string>): 
   const { ServiceID, LastFailure, LastSuccess } = backup;
   if (hasFailed(backup))
     return { level: "warning", label: "Failed", detail: LastFailure?.Message ?? "" };
+  const isOfRepository = ({ kind, id }: Alert) =>
+    kind === "repository-check" && id.endsWith(`/${backup.Repository}`);
+  const check = store.health?.alerts.find(isOfRepository);
+  if (check) return { level: "warning", label: "Check failed", detail: check.reason };
   if (overdue.has(ServiceID)) return { level: "warning", label: "Overdue" };
   return LastSuccess === undefined
     ? { level: "warning", label: "No backup yet" }

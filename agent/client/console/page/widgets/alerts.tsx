@@ -2,10 +2,11 @@
 /** Shows alerts: each root cause with its consequences, the log of the failed task, and the remedy. */
 import { useState } from "hono/jsx/dom";
 import { plural } from "../../../../../core/text.ts";
-import type {
-  Alert,
-  AlertSubject,
-  RootAlert,
+import {
+  type Alert,
+  type AlertSubject,
+  remedyOf,
+  type RootAlert,
 } from "../../../../features/monitoring/health/alert.ts";
 import { ActionButton, Badge, Button, href, LinkButton, store, Time } from "../ui/index.ts";
 import { Log } from "./log.tsx";
@@ -114,7 +115,8 @@ function Consequences({ alerts }: { alerts: readonly Alert[] }) {
 }
 
 function Details({ alert }: { alert: Alert }) {
-  const { kind, subject, reason, remedy, failedTaskId } = alert;
+  const { kind, subject, reason, failedTaskId } = alert;
+  const remedy = remedyOf(alert);
   const service = subject.type === "service" ? store.services.get(subject.id) : undefined;
   const to = subjectHref(subject);
   // The subject's own page has the diagnosis and the actions already.

@@ -26,7 +26,15 @@ const IDLE_POLL_MS = 5_000;
 const BUSY_POLL_MS = 1_000;
 const OUTCOME_SHOWN_MS = 10 * 60_000;
 const RUNNING_SHOWN_MAX = 5;
-const VOLUME_KINDS = new Set(["backup", "cluster-backup", "restore", "verify", "move", "removal"]);
+const VOLUME_KINDS = new Set([
+  "backup",
+  "cluster-backup",
+  "restore",
+  "verify",
+  "move",
+  "removal",
+  "repository-check",
+]);
 
 export type Operations = Result<OperationInfo[]> & {
   /** Changes when an operation ends, so that a page can reload the data that the operation has changed. */

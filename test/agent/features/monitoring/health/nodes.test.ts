@@ -399,6 +399,7 @@ test("missing observations are unknown checks", () => {
     "manager-problem",
     "memory-full",
     "quorum-at-risk",
+    "repository-check",
     "volume-data",
   ]);
 });

@@ -544,11 +544,11 @@ test("a stateful slot that is pinned to a copy that it has left raises the alert
   expect(await cluster.restore(ALL)).toEqual({ problems: [command] });
 });
 
-test("the advice for a lost volume whose backups are dumps restores into a new volume", async () => {
+test("the advice for a lost volume whose backups are dumps asks for a load command", async () => {
   const cluster = aBackupCluster({ labels: { "shoal.backup.dump": "pg_dumpall" } });
   const set = { loss: "missing", lastBackup: { atMs: 1, snapshotId: "1" } } as const;
   cluster.apply([{ type: "update", table: "volume", id: "n1.data", set }]);
-  const command = "shoal volume restore db --slot 1 --as VOLUME";
+  const command = "shoal volume restore db --slot 1 --load COMMAND";
   expect(findUndecided(cluster.view, cluster.view.volumes())[0]?.fix).toContain(command);
   expect(await cluster.backUp()).toContain(command);
 
@@ -652,7 +652,7 @@ test("a stateful slot whose node was removed raises the alert, until it is resto
   cluster.settle();
   const alerts = () => findUndecided(cluster.view, cluster.view.volumes());
   expect(alerts()).toMatchObject([
-    { isWaiting: true, fix: expect.stringContaining("restore --all") },
+    { isWaiting: true, fix: expect.stringContaining("restore db --slot 1") },
   ]);
   await cluster.restore(ALL);
   expect(alerts()).toEqual([]);

@@ -1,0 +1,33 @@
+/** The advice to restore a slot's backup, which the alerts, `shoal why` and the console all give. */
+import type { UnixMs } from "../ids.ts";
+import { DUMP_LABEL, LOAD_LABEL, REPOSITORY_LABEL } from "../objects/backup-labels.ts";
+import type { ServiceSpec } from "../objects/service.ts";
+import type { Volume } from "../objects/volume.ts";
+import { roughDuration } from "../text.ts";
+
+type Subject = Pick<ServiceSpec, "Name" | "Labels">;
+
+/**
+ * Names the copy's latest snapshot and the command that restores it. Returns undefined if there is no snapshot. The age
+ * needs `nowMs`, which a message that is stored must leave out, or it would be written again and again.
+ */
+export function restoreAdvice(
+  { lastBackup, hostname, isUnproven }: Pick<Volume, "lastBackup" | "hostname" | "isUnproven">,
+  spec: Subject | undefined,
+  slot: number,
+  nowMs?: UnixMs,
+): string | undefined {
+  if (!lastBackup) return undefined;
+  const age = nowMs === undefined ? "" : `, ${roughDuration(nowMs - lastBackup.atMs)} old`;
+  // A restored state may not know the latest snapshot.
+  const facts = `${lastBackup.snapshotId}${age}${isUnproven ? ", or a later one" : ""}`;
+  return `restore its latest snapshot (${facts}) with ${restoreCommand(spec, slot || hostname)}`;
+}
+
+/** Returns the quoted command that brings back a slot's data. Without backup labels, another service has saved it. */
+export function restoreCommand(spec: Subject | undefined, slot: number | string): string {
+  const { Name, Labels = {} } = spec ?? {};
+  if (!(REPOSITORY_LABEL in Labels)) return '"shoal volume restore --all"';
+  const lacksLoad = DUMP_LABEL in Labels && !(LOAD_LABEL in Labels);
+  return `"shoal volume restore ${Name} --slot ${slot}${lacksLoad ? ' --load COMMAND" (see "shoal help backups")' : '"'}`;
+}
