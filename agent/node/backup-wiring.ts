@@ -62,6 +62,10 @@ export function backupDrivers(
       (await import("../features/volumes/backups/restore-driver.ts")).driveRestore(deps, run),
     verify: async (run) =>
       (await import("../features/volumes/backups/verify.ts")).driveVerify(deps, run),
+    "repository-check": async (run) => {
+      const { driveCheck } = await import("../features/volumes/backups/check-driver.ts");
+      return driveCheck({ ...deps, leaderId: nodeId }, run);
+    },
     "cluster-backup": async (run) => {
       const { driveClusterBackup } = await import("../features/volumes/backups/cluster-state.ts");
       const onSaved = () => recordBackupTime(dataDir, clock.nowMs());

@@ -2,7 +2,7 @@
 import { type BackupPolicy, type BackupSettings, KEEP_PERIODS, type Retention } from "./backup.ts";
 import { nextTime, parseCron, timeZone } from "./cron.ts";
 import { parseGoDurationMs } from "./go-duration.ts";
-import { localVolumeMounts, remoteVolumeMounts } from "./local-data.ts";
+import { localVolumeMounts } from "./local-data.ts";
 import type { Labels } from "./object-meta.ts";
 import { isJob, type ServiceSpec } from "./service.ts";
 import { STACK_LABEL } from "./stack.ts";
@@ -14,6 +14,7 @@ export const BACKUP_SCHEDULE_LABEL = "shoal.backup.schedule";
 export const BACKUP_TIMEZONE_LABEL = "shoal.backup.timezone";
 export const DUMP_LABEL = "shoal.backup.dump";
 export const LOAD_LABEL = "shoal.backup.load";
+export const CHECK_INTERVAL_LABEL = "shoal.backup.check-interval";
 const STOP_LABEL = "shoal.backup.stop";
 
 /** The label of each setting that `parseBackupSettings` reads. */
@@ -24,6 +25,7 @@ const SETTING_LABELS = {
   keep: "shoal.backup.keep",
   image: "shoal.backup.image",
   timeout: "shoal.backup.timeout",
+  "check-interval": CHECK_INTERVAL_LABEL,
 } as const;
 export type SettingName = keyof typeof SETTING_LABELS;
 
@@ -105,7 +107,20 @@ export function parseBackupSettings(
   if (timeoutMs < TIMEOUT_MS_MIN || timeoutMs > TIMEOUT_MS_MAX) {
     return invalid("timeout", `"${read("timeout")}" is not valid: use a duration from 1s to 168h`);
   }
+  const interval = read("check-interval");
+  const checkIntervalMs = parseCheckInterval(interval);
+  if (interval !== undefined && checkIntervalMs === undefined)
+    return invalid(
+      "check-interval",
+      `"${interval}" is not valid: use a duration of at least 1m, or off`,
+    );
+  if (interval !== undefined && schedule === undefined)
+    return invalid(
+      "check-interval",
+      `it applies only to scheduled backups: add ${nameOf("schedule")}`,
+    );
   return {
+    ...(checkIntervalMs === undefined ? {} : { checkIntervalMs }),
     repository: repository.replace(/\/$/, ""),
     ...(schedule === undefined ? {} : { schedule }),
     timezone,
@@ -114,6 +129,15 @@ export function parseBackupSettings(
     timeoutMs,
   };
 }
+
+/** Returns 0 for `off`, and undefined if the text is missing or invalid. */
+export function parseCheckInterval(text = ""): number | undefined {
+  const intervalMs = parseGoDurationMs(text) ?? 0;
+  return text === "off" || intervalMs >= 60_000 ? Math.round(intervalMs) : undefined;
+}
+
+/** Returns the `repository` of a service's policy, without the cost of parsing its other labels. */
+export const repositoryOf = (labels: Labels = {}) => labels[REPOSITORY_LABEL]?.replace(/\/$/, "");
 
 function parseRetention(text: string | undefined): Retention | undefined {
   const keep: Retention = {};
@@ -188,16 +212,6 @@ export function backupProblem(spec: ServiceSpec): string | undefined {
   }
   if (localVolumeMounts(spec.TaskTemplate).some(({ isWritable }) => isWritable)) return undefined;
   return `label ${REPOSITORY_LABEL}: the service has nothing to back up: mount a writable named volume of the local driver, or remove the backup labels`;
-}
-
-/** Names the service's writable volumes that no backup of files contains, if it has any. */
-export function skippedVolumesText({
-  TaskTemplate,
-  Labels: labels,
-}: ServiceSpec): string | undefined {
-  const names = remoteVolumeMounts(TaskTemplate).map(({ name }) => name);
-  if (names.length === 0 || labels?.[DUMP_LABEL] !== undefined) return undefined;
-  return `what is on a network file system or has another driver (volume ${names.join(", ")})`;
 }
 
 /** Finds a volume of which the service's stack has been given only one directory. */

@@ -2,7 +2,7 @@
  * Backup settings, and the state of operations that back up or restore data. See
  * agent/features/volumes/backups/DESIGN.md.
  */
-import type { NodeId, UnixMs } from "../ids.ts";
+import type { NodeId, RaftIndex, UnixMs } from "../ids.ts";
 import type { DataRef } from "./volume.ts";
 
 export const KEEP_PERIODS = ["last", "hourly", "daily", "weekly", "monthly", "yearly"] as const;
@@ -24,6 +24,8 @@ export type BackupSettings = {
   image: string;
   /** The deadline for writing or restoring one snapshot. */
   timeoutMs: number;
+  /** How often the repository is checked, or 0 for never. The default is a week. */
+  checkIntervalMs?: number;
 };
 
 /** A service's backup settings, from its labels. Secrets are referred to by name. */
@@ -43,7 +45,23 @@ export type BackupTimer = {
   schedule: string;
   setAtMs: UnixMs;
   dueAtMs: UnixMs;
+  /** The latest operation that the schedule has started, and which retry of its run that is. */
+  run?: { id: string; retries: number };
 };
+
+/** The checks of one repository. */
+export type RepositoryCheck = {
+  repository: string;
+  /** When the latest scheduled check started, or the repository was first used. */
+  startedAtMs: UnixMs;
+  /** The number of checks that have passed, which selects the part of the data that the next one reads. */
+  passes: number;
+  /** Present until a check passes. */
+  failure?: { atMs: UnixMs; message: string };
+};
+
+/** A backup of the cluster state contains all changes up to this time and Raft index. */
+export type SavedState = { atMs: UnixMs; index: RaftIndex };
 
 /**
  * The backup settings of the cluster state. The password and S3 credentials are encrypted in `sealedKeys`. They are not
@@ -53,6 +71,8 @@ export type ClusterBackup = BackupSettings & {
   sealedKeys: string;
   /** Set until the first backup, which alone may create the repository. */
   isNew?: true;
+  /** The start of the latest backup that has succeeded. */
+  saved?: SavedState;
 };
 
 /** The named local volumes of one replica, on one node. */
@@ -81,6 +101,10 @@ export type VolumeBackupDetails = {
   isForced?: true;
   /** Nobody waits for the result, so retention may wait for other services' dumps. */
   isScheduled?: true;
+  /** The slots of a scheduled backup that are worth a retry, and the results of those that have failed for good. */
+  failures?: { slots: string[]; lasting: string[] };
+  /** Limits a retry to the replicas with these keys. */
+  retried?: string[];
   postponed?: PostponedRetention[];
   /** Set for a dump that has been silent, and for the backups that pass it. Their volume locks exclude only others. */
   sharesVolumes?: true;
@@ -159,9 +183,15 @@ export type VerifyDetails = Pick<
   check?: string;
   pending: (BackupSlot & Pick<RestoreSlot, "snapshotId" | "isDump">)[];
 };
+export type StateBackupDetails = {
+  kind: "cluster-backup";
+  start?: SavedState & { repository: string };
+};
+export type CheckDetails = { kind: "repository-check"; repository: string };
 
 export type BackupDetails =
   | VolumeBackupDetails
   | RestoreDetails
   | VerifyDetails
-  | { kind: "cluster-backup" };
+  | StateBackupDetails
+  | CheckDetails;

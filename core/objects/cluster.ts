@@ -1,7 +1,7 @@
 import type { UnixMs } from "../ids.ts";
 import type { Labels, Nanoseconds, ObjectMeta } from "./object-meta.ts";
 import type { LogDriver } from "./task.ts";
-import type { BackupTimer, ClusterBackup } from "./backup.ts";
+import type { BackupTimer, ClusterBackup, RepositoryCheck } from "./backup.ts";
 import type { AcmeAccount } from "./certificate.ts";
 import type { IngressSettings } from "./ingress.ts";
 import type { Recovery } from "./recovery.ts";
@@ -102,6 +102,7 @@ export type Cluster = ObjectMeta & {
   backup?: ClusterBackup;
   backupTimer?: BackupTimer;
   recovery?: Recovery;
+  repositoryChecks?: RepositoryCheck[];
   revocations?: RevocationList;
   ingress?: IngressSettings;
   acmeAccount?: AcmeAccount;

@@ -1,4 +1,5 @@
 /** Determines whether a task's mounts hold data that exists only on its host. */
+import { bundleOf } from "./project-files.ts";
 import type { TaskSpec } from "./task.ts";
 
 /** The fields of the Docker API's Mount that matter here. */
@@ -125,6 +126,38 @@ export function writtenMountsOf(spec: TaskSpec, hasDirectories: boolean): string
     const data = [Source, VolumeOptions?.Subpath].filter(Boolean).join("/");
     return `${data}${device ? ` (${device})` : ""} at ${Target.replace(/(?<=.)\/+$/, "")}`;
   });
+}
+
+export type MountKind =
+  | "volume"
+  | "image-volume"
+  | "project-files"
+  | "bind"
+  | "anonymous"
+  | "remote"
+  | "volumes-from";
+export type WritableMount = { kind: MountKind; source: string; target: string };
+
+/** Returns every mount to which the task can write data that is not in memory. */
+export function writableMountsOf(spec: TaskSpec): WritableMount[] {
+  const kindOf = (mount: Mount): MountKind | undefined => {
+    const { Type, Source, ReadOnly, VolumeOptions } = mount;
+    if (Type !== "volume") return isLocalData(mount) ? "bind" : undefined;
+    if (ReadOnly || VolumeOptions?.DriverConfig?.Options?.["type"] === "tmpfs") return undefined;
+    if (!isLocalData(mount)) return Source ? "remote" : "anonymous";
+    if (bundleOf(mount)) return "project-files";
+    return VolumeOptions?.Labels?.[IMAGE_VOLUME_LABEL] ? "image-volume" : "volume";
+  };
+  const own = mountsOf(spec).flatMap((mount) => {
+    const kind = kindOf(mount);
+    return kind ? { kind, source: mount.Source ?? "", target: mount.Target ?? "" } : [];
+  });
+  const { VolumesFrom = [] } = spec.ContainerSpec.EngineOptions ?? {};
+  const borrowed = VolumesFrom.filter((it) => !it.endsWith(":ro"));
+  return [
+    ...own,
+    ...borrowed.map((source) => ({ kind: "volumes-from" as const, source, target: "" })),
+  ];
 }
 
 /** Describes the first path at which `from` writes to local data, and `to` mounts something else. */

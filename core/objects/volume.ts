@@ -97,8 +97,14 @@ export type Volume = ObjectMeta &
           restore?: InterruptedRestore;
         }
       | { reason: "replaced" };
-    /** `marker` is the one that the copy had once the snapshot was saved. */
-    lastBackup?: { atMs: UnixMs; snapshotId: string; marker?: MarkerRef };
+    /** `marker` is the one that the copy had once the snapshot was saved. A restore or 0.3.0 sets no optional field. */
+    lastBackup?: {
+      atMs: UnixMs;
+      snapshotId: string;
+      marker?: MarkerRef;
+      repository?: string;
+      isDump?: boolean;
+    };
     /** True if the disk has gone back, but only to a time after `lastBackup`. */
     isAfterBackup?: true;
     /** The data that the disk has instead, if `loss` is `other` and it has the marker of a current copy. */

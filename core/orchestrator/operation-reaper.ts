@@ -8,10 +8,14 @@ export const FINISHED_OPERATIONS_MAX = 100;
 export const planOperationReaping: Planner = ({ view }) => {
   const finished = view.operations().filter(({ state }) => state !== "running");
   const byKind = Map.groupBy(finished, ({ details }) => details.kind);
+  // A schedule needs its failed run to retry it.
+  const isLatestRun = (id: string) =>
+    [view.cluster(), ...view.services()].some((owner) => owner?.backupTimer?.run?.id === id);
   const actions = [...byKind.values()].flatMap((operations) =>
     operations
       .sort((a, b) => b.version - a.version)
       .slice(FINISHED_OPERATIONS_MAX)
+      .filter(({ id, state }) => state !== "failed" || !isLatestRun(id))
       .map(({ id }): StoreAction => ({ type: "remove", table: "operation", id })),
   );
   return { actions, reasons: [] };

@@ -1,10 +1,12 @@
 /**
- * Starts the scheduled backups of volumes and of the cluster state.
+ * Starts the scheduled backups of volumes and of the cluster state, their retries, and the checks of repositories.
  *
  * A run's operation is created in the same proposal that advances the schedule's timer, and its ID is derived from the
  * scheduled time, so a run starts once even if the leader changes. A run that is due while the previous one is still
  * running waits for it, and several missed runs are made up by one.
  */
+import { planChecks } from "./repository-checks.ts";
+import { type Retry, retryOf } from "./backup-retries.ts";
 import type { UnixMs } from "../ids.ts";
 import {
   BACKUP_SCHEDULE_LABEL,
@@ -27,7 +29,7 @@ export function volumeBackupOperation(
   id: string,
   { id: serviceId, spec }: Service,
   policy: BackupPolicy,
-  options: Pick<VolumeBackupDetails, "only" | "isForced" | "isScheduled"> = {},
+  options: Partial<VolumeBackupDetails> = {},
 ): Draft<"operation"> {
   const stack = spec.Labels?.[STACK_LABEL];
   return {
@@ -60,14 +62,16 @@ type Schedule = {
   owner: { id: string; backupTimer?: BackupTimer };
   cron: string | undefined;
   timezone: string;
-  operation(id: string): Draft<"operation"> | undefined;
+  operation(id: string, failures?: Retry["failures"]): Draft<"operation"> | undefined;
 };
 
 export const planScheduledBackups: Planner = (input) => {
   const { view } = input;
-  const plan: Plan = { actions: [], reasons: [] };
+  const none: Plan = { actions: [], reasons: [] };
   const cluster = view.cluster();
-  if (!cluster || clusterLevel(view) < VOLUMES_LEVEL) return plan;
+  if (!cluster || clusterLevel(view) < VOLUMES_LEVEL) return none;
+  // These actions come first, because they require the cluster's version, which the timer would change.
+  const plan = hasDataIdentity(view) ? planChecks(input, cluster) : none;
   planSchedule(input, plan, {
     table: "cluster",
     owner: cluster,
@@ -84,15 +88,17 @@ export const planScheduledBackups: Planner = (input) => {
       owner: service,
       cron,
       timezone: Labels?.[BACKUP_TIMEZONE_LABEL] ?? "UTC",
-      operation: (id) => {
+      operation: (id, failures) => {
         const policy = readBackupPolicy(Labels);
         if (typeof policy !== "object") return undefined;
-        return volumeBackupOperation(
-          id,
-          service,
-          policy,
-          hasDataIdentity(view) ? { isScheduled: true } : {},
-        );
+        if (!hasDataIdentity(view)) return volumeBackupOperation(id, service, policy);
+        // A retry repeats the failures that it leaves alone, or its success would end their alert.
+        const { slots, lasting = [] } = failures ?? {};
+        return volumeBackupOperation(id, service, policy, {
+          isScheduled: true,
+          ...(slots && { retried: slots, results: lasting, failures: { slots: [], lasting } }),
+          ...(lasting.length > 0 && { hasFailed: true }),
+        });
       },
     });
   }
@@ -110,12 +116,18 @@ function planSchedule({ view, nowMs }: PlanInput, plan: Plan, schedule: Schedule
     return;
   }
   const text = `${cron} ${timezone}`;
+  let started: Pick<BackupTimer, "run"> = {};
   // A timer that was set by a clock far in the future would suspend backups until then.
   if (timer?.schedule === text && timer.setAtMs <= nowMs + CLOCK_SKEW_MS_MAX) {
-    if (nowMs < timer.dueAtMs) return wakeAt(timer.dueAtMs);
+    const retry = nowMs < timer.dueAtMs ? retryOf(view, timer) : undefined;
+    const startAtMs = retry?.atMs ?? timer.dueAtMs;
+    if (nowMs < startAtMs) return wakeAt(startAtMs);
     // Both the owner and the time are in the first 12 characters, to which the CLI abbreviates IDs.
-    const time = timer.dueAtMs.toString(36);
-    const object = schedule.operation(`${id.slice(0, 4)}${time}${id.slice(4)}`.slice(0, ID_LENGTH));
+    const time = startAtMs.toString(36);
+    const object = schedule.operation(
+      `${id.slice(0, 4)}${time}${id.slice(4)}`.slice(0, ID_LENGTH),
+      retry?.failures,
+    );
     if (!object) return;
     const isRunning = view
       .operations()
@@ -126,11 +138,22 @@ function planSchedule({ view, nowMs }: PlanInput, plan: Plan, schedule: Schedule
     if (isRunning) return;
     if (!view.operation(object.id))
       plan.actions.push({ type: "create", table: "operation", object });
+    const retries = retry ? (timer.run?.retries ?? 0) + 1 : 0;
+    if (hasDataIdentity(view)) started = { run: { id: object.id, retries } };
+    if (retry) {
+      plan.actions.push({
+        type: "update",
+        table,
+        id,
+        set: { backupTimer: { ...timer, ...started } },
+      });
+      return wakeAt(timer.dueAtMs);
+    }
   }
   const [times, zone] = [parseCron(cron), timeZone(timezone)];
   const dueAtMs = typeof times === "string" || !zone ? undefined : nextTime(times, zone, nowMs);
   if (dueAtMs === undefined) return;
-  const backupTimer = { schedule: text, setAtMs: nowMs, dueAtMs };
+  const backupTimer = { schedule: text, setAtMs: nowMs, dueAtMs, ...started };
   plan.actions.push({ type: "update", table, id, set: { backupTimer } });
   wakeAt(dueAtMs);
 }

@@ -90,6 +90,8 @@ const backupJob = z.discriminatedUnion("type", [
     tags: texts,
     keep: z.partialRecord(z.enum(KEEP_PERIODS), z.number().int().positive()),
   }),
+  /** Checks the repository, and reads one of `parts` parts of its data. */
+  z.object({ type: z.literal("check"), part: z.int().positive(), parts: z.int().positive() }),
   /** Creates missing volumes, checks the free space, and saves any existing content as a snapshot of `safety`. */
   z.object({
     type: z.literal("prepare-restore"),

@@ -11,6 +11,12 @@ type InternalLabel = { scope: "internal"; setOn: string; description: string };
 export type Label = UserLabel | InternalLabel;
 
 export const LABELS: Readonly<Record<`shoal.${string}`, Label>> = {
+  "shoal.backup.check-interval": {
+    scope: "service",
+    values: "A duration of at least `1m`, or `off`. Default: `168h`",
+    description: "Sets how often the repository of scheduled backups is checked",
+    topic: "backups",
+  },
   "shoal.backup.credentials-secret": {
     scope: "service",
     values: "A secret's name",

@@ -4,6 +4,7 @@
  */
 import { ALERT_ROUTES } from "./monitoring/alerts.ts";
 import { ATTACH_ROUTES } from "./docker/attach.ts";
+import { BACKUP_CHECK_ROUTES } from "./volumes/backup-checks.ts";
 import { BACKUP_ROUTES } from "./volumes/backups.ts";
 import { BUILD_ROUTE } from "./images/builds.ts";
 import { RECOVERY_ROUTES } from "./cluster/recovery.ts";
@@ -46,6 +47,7 @@ export const ALL_ROUTES: readonly ServedRoute[] = [
   ...STARTUP_ROUTES,
   ...ALERT_ROUTES,
   ...ATTACH_ROUTES,
+  ...BACKUP_CHECK_ROUTES,
   ...BACKUP_ROUTES,
   BUILD_ROUTE,
   ...BACKUP_PROOF_ROUTES,

@@ -1,6 +1,7 @@
 /** Installs shoal and forms the cluster. Join tokens travel only in API requests, inside the SSH connections. */
 import { ClusterError } from "../../../core/errors.ts";
 import type { NetReport } from "../../../net/rpc/methods.ts";
+import { excuseOutages } from "../../features/monitoring/doctor/report.ts";
 import { checkShape } from "../../platform/host/shape.ts";
 import { type ApiClient, createClusterApi } from "../api-client.ts";
 import type { Progress } from "../progress.ts";
@@ -165,10 +166,14 @@ async function poll<T>(what: string, read: () => Promise<T | undefined>): Promis
 }
 
 /** Runs `shoal net doctor` until it finds nothing or the time is up, and returns the last report. */
-export async function checkNetwork(manager: ApiClient): Promise<NetReport> {
+export async function checkNetwork(
+  manager: ApiClient,
+  downIds: readonly string[] = [],
+): Promise<NetReport> {
   const startedMs = performance.now();
   for (;;) {
-    const report = (await (await manager.request("/shoal/v1/net/doctor")).json()) as NetReport;
+    const response = await manager.request("/shoal/v1/net/doctor");
+    const report = excuseOutages((await response.json()) as NetReport, downIds);
     const settleMs = report.errors > 0 ? SETTLE_MS.errors : SETTLE_MS.warnings;
     if (report.errors + report.warnings === 0 || performance.now() - startedMs > settleMs)
       return report;

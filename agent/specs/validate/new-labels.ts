@@ -7,6 +7,7 @@ import {
   BACKUP_LABELS,
   BACKUP_SCHEDULE_LABEL,
   LOAD_LABEL,
+  CHECK_INTERVAL_LABEL,
 } from "../../../core/objects/backup-labels.ts";
 import { hasSundayRange } from "../../../core/objects/cron.ts";
 import { SCHEDULE_LABEL } from "../../../core/objects/job-schedule.ts";
@@ -34,6 +35,7 @@ const LEVELS: Record<string, number> = {
   [SUBSET_LABEL]: 3,
   [ON_CONFLICT_LABEL]: 4,
   [LOAD_LABEL]: 4,
+  [CHECK_INTERVAL_LABEL]: 4,
 };
 
 /**

@@ -4,7 +4,7 @@ import { findContest } from "../../../core/placement/contest.ts";
 import { dataElsewhere } from "../../../core/placement/volume-obstacles.ts";
 import { matchesConstraints } from "../../../core/placement/constraint.ts";
 import type { UnixMs } from "../../../core/ids.ts";
-import { REPOSITORY_LABEL, skippedVolumesText } from "../../../core/objects/backup-labels.ts";
+import { backupWarnings } from "../../../core/backups/mounts.ts";
 import { localVolumeMounts } from "../../../core/objects/local-data.ts";
 import { replicasOf, type Service, type ServiceSpec } from "../../../core/objects/service.ts";
 import { isStateful } from "../../../core/objects/stateful.ts";
@@ -41,8 +41,7 @@ export function volumeWarnings(view: ClusterView, spec: ServiceSpec): string[] {
       `slots on one node write to volume ${shared.name} at the same time, and others have a copy of their own: put {{.Task.Slot}} in its name`,
     );
   if (writable && spec.Mode.Global) warnings.push(...leftByGlobal(view, spec, writable.name));
-  const skipped = REPOSITORY_LABEL in (spec.Labels ?? {}) ? skippedVolumesText(spec) : undefined;
-  return skipped === undefined ? warnings : [...warnings, `backups lack ${skipped}`];
+  return [...warnings, ...backupWarnings(spec)];
 }
 
 /** A global service has separate data on each node, so only a change that excludes all of it is worth a warning. */

@@ -91,6 +91,15 @@ test("the list of backups has only the services of the user's stacks", async () 
   expect(new Set((await list("look-shop")).map(({ Stack }) => Stack))).toEqual(new Set(["shop"]));
 });
 
+test("the coverage report shows a stack's user neither other stacks nor the cluster state", async () => {
+  expect((await authz.call("look", "GET", "/shoal/v1/backup-coverage")).text).toMatch(
+    /cluster-state.*bank_data/,
+  );
+  const { text } = await authz.call("look-shop", "GET", "/shoal/v1/backup-coverage");
+  expect(text).toContain("shop_data");
+  expect(text).not.toMatch(/cluster-state|bank/);
+});
+
 test("a stack's user cannot restore over a mounted volume that belongs to another stack", async () => {
   const { rows } = authz.cluster.ports;
   const [volume = expect.unreachable()] = rows.volumesByName("shop_data");

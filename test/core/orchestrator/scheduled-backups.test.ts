@@ -1,5 +1,14 @@
 import { expect, test } from "bun:test";
-import { planScheduledBackups } from "../../../core/orchestrator/scheduled-backups.ts";
+import { readBackupPolicy } from "../../../core/objects/backup-labels.ts";
+import type { Operation } from "../../../core/objects/operation.ts";
+import {
+  FINISHED_OPERATIONS_MAX,
+  planOperationReaping,
+} from "../../../core/orchestrator/operation-reaper.ts";
+import {
+  planScheduledBackups,
+  volumeBackupOperation,
+} from "../../../core/orchestrator/scheduled-backups.ts";
 import { aBackedUpService, policyOf } from "../../fixtures/backups.ts";
 import { aCluster, aState, set, START_MS, updateSpec } from "../../fixtures/cluster.ts";
 
@@ -15,7 +24,7 @@ function scheduled(objects: Parameters<typeof aState>[0] = { services: [hourlySe
   const runAt = (nowMs: number) => {
     cluster.apply(plan(nowMs).actions, nowMs);
     expect(plan(nowMs).actions).toEqual([]);
-    return view.operations().length;
+    return view.operations().filter(({ details }) => details.kind !== "repository-check").length;
   };
   const finish = () => {
     for (const { id } of view.operations())
@@ -82,4 +91,141 @@ test("the cluster state has its own schedule", () => {
   const { cluster, runAt } = scheduled({ cluster: aCluster({ backup }) });
   runAt(FIRST_MS);
   expect(cluster.view.operations().map(({ details }) => details.kind)).toEqual(["cluster-backup"]);
+});
+
+const MINUTE_MS = 60_000;
+const DAY_MS = 24 * HOUR_MS;
+
+/** The first run of the schedule has started at FIRST_MS. `end` ends whatever is running. */
+function started(schedule = "0 23 * * *", labels: Record<string, string> = {}) {
+  const service = aBackedUpService({ labels: { "shoal.backup.schedule": schedule, ...labels } });
+  const world = scheduled({ services: [service] });
+  const { view } = world.cluster;
+  const running = () => view.operations().filter(({ state }) => state === "running");
+  const end = (
+    atMs: number,
+    fields: Partial<Operation> = {},
+    lasting: string[] = [],
+    slots = ["1"],
+  ) => {
+    for (const { id, details } of running()) {
+      const failed =
+        details.kind === "backup" ? { ...details, failures: { slots, lasting } } : details;
+      set(world.cluster, "operation", id, { state: "failed", details: failed, ...fields }, atMs);
+    }
+  };
+  world.runAt(FIRST_MS);
+  return { ...world, service, view, running, end };
+}
+
+test("a failed backup is retried three times, after growing delays", () => {
+  const { end, plan, runAt } = started();
+  let nowMs = FIRST_MS;
+  for (const [index, minutes] of [1, 10, 60].entries()) {
+    end(nowMs);
+    nowMs += minutes * MINUTE_MS;
+    expect(plan(nowMs - 1).wakeAtMs).toBe(nowMs);
+    expect([runAt(nowMs - 1), runAt(nowMs)]).toEqual([index + 1, index + 2]);
+  }
+  end(nowMs);
+  expect(runAt(FIRST_MS + DAY_MS - 1)).toBe(4);
+  expect(runAt(FIRST_MS + DAY_MS)).toBe(5);
+  end(FIRST_MS + DAY_MS);
+  expect(runAt(FIRST_MS + DAY_MS + MINUTE_MS)).toBe(6);
+});
+
+test("the cluster state's backup is retried too", () => {
+  const backup = { ...policyOf(hourlyService()), sealedKeys: "" };
+  const { cluster, runAt } = scheduled({ cluster: aCluster({ backup }) });
+  runAt(FIRST_MS);
+  set(cluster, "operation", cluster.view.operations()[0]?.id ?? "", { state: "failed" }, FIRST_MS);
+  expect(runAt(FIRST_MS + MINUTE_MS)).toBe(2);
+});
+
+test("there is no retry after a cancellation, a lasting failure or a user's backup", () => {
+  const [cancelled, lasting, repeated] = [started(), started(), started()];
+  cancelled.end(FIRST_MS, { isCancelled: true });
+  lasting.end(FIRST_MS, {}, ["db.1: saved, but"], []);
+  repeated.end(FIRST_MS);
+  const manual = volumeBackupOperation("manual", repeated.service, policyOf(repeated.service));
+  repeated.cluster.apply(
+    [{ type: "create", table: "operation", object: { ...manual, state: "done" } }],
+    FIRST_MS,
+  );
+  expect([cancelled, lasting, repeated].map(({ runAt }) => runAt(FIRST_MS + HOUR_MS))).toEqual([
+    1, 1, 2,
+  ]);
+});
+
+test("the next scheduled run replaces a retry, and saves all slots", () => {
+  const { end, runAt, running } = started("@hourly");
+  end(FIRST_MS + HOUR_MS - 30_000);
+  expect(runAt(FIRST_MS + HOUR_MS + MINUTE_MS)).toBe(2);
+  expect(running()[0]?.details).not.toHaveProperty("retried");
+});
+
+test("a retry saves only the failed slots, and cannot hide the lasting failures", () => {
+  const { end, runAt, running } = started();
+  end(FIRST_MS, {}, ["db.2: saved, but"]);
+  runAt(FIRST_MS + MINUTE_MS);
+  expect(running()).toMatchObject([
+    { details: { retried: ["1"], results: ["db.2: saved, but"], hasFailed: true } },
+  ]);
+});
+
+test("other backups do not displace a run that awaits its retry", () => {
+  const { cluster, service, view, end, runAt } = started();
+  end(FIRST_MS);
+  for (let index = 0; index < FINISHED_OPERATIONS_MAX; index += 1) {
+    const other = volumeBackupOperation(
+      `other${index}`,
+      { ...service, id: "other" },
+      policyOf(service),
+    );
+    cluster.apply(
+      [{ type: "create", table: "operation", object: { ...other, state: "done" } }],
+      FIRST_MS,
+    );
+  }
+  cluster.apply(planOperationReaping({ ...cluster, nowMs: FIRST_MS }).actions, FIRST_MS);
+  runAt(FIRST_MS + MINUTE_MS);
+  expect(view.operations().filter(({ state }) => state === "running")).toHaveLength(1);
+});
+
+test.each([
+  [{}, 7 * DAY_MS],
+  [{ "shoal.backup.check-interval": "48h" }, 2 * DAY_MS],
+])(
+  "with the labels %j, the repository is checked at its interval, and daily after a failure",
+  (labels, intervalMs) => {
+    const { cluster, view, runAt, finish } = started("@yearly", labels);
+    const checksAt = (nowMs: number) => {
+      runAt(nowMs);
+      return view.operations().length;
+    };
+    expect([checksAt(START_MS + intervalMs - 1), checksAt(START_MS + intervalMs)]).toEqual([0, 1]);
+    finish();
+    const { id = "", repositoryChecks: before = [] } = view.cluster() ?? {};
+    const repositoryChecks = before.map((it) => ({ ...it, failure: { atMs: 0, message: "" } }));
+    set(cluster, "cluster", id, { repositoryChecks }, START_MS);
+    expect(checksAt(START_MS + intervalMs + DAY_MS)).toBe(2);
+    updateSpec(cluster, "db", (spec) => ({ ...spec, Labels: {} }), START_MS);
+    runAt(START_MS + intervalMs + DAY_MS);
+    expect(view.cluster()?.repositoryChecks).toEqual([]);
+  },
+);
+
+test("checks can be turned off, and need a schedule", () => {
+  const off = started("@yearly", { "shoal.backup.check-interval": "off" });
+  const unscheduled = scheduled({ services: [aBackedUpService()] });
+  for (const { cluster, runAt } of [off, unscheduled]) {
+    runAt(START_MS + 30 * DAY_MS);
+    expect(cluster.view.operations()).toEqual([]);
+  }
+  const problemOf = (labels: object) =>
+    readBackupPolicy({ ...aBackedUpService().spec.Labels, ...labels });
+  expect(problemOf({ "shoal.backup.check-interval": "1h" })).toContain(
+    "add label shoal.backup.schedule",
+  );
+  expect(problemOf({ "shoal.backup.check-interval": "1s" })).toContain("at least 1m, or off");
 });

@@ -118,6 +118,7 @@ export function createStorage(sim: Sim, ledger: Ledger) {
       if (old.length > 0) sim.count("expired");
       return {};
     }
+    if (job.type === "check") return {};
     if (job.type === "save-dump" || job.type === "load" || job.type === "verify")
       throw refusal("dumps are not simulated");
     const names = job.volumes.map(({ name }) => name);

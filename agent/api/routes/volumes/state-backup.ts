@@ -6,7 +6,7 @@ import { parseBackupSettings } from "../../../../core/objects/backup-labels.ts";
 import type { ClusterBackup } from "../../../../core/objects/backup.ts";
 import type { Cluster } from "../../../../core/objects/cluster.ts";
 import { clusterBackupOperation } from "../../../../core/orchestrator/scheduled-backups.ts";
-import { requireLevel, VOLUMES_LEVEL } from "../../../../core/store/levels.ts";
+import { IDENTITY_LEVEL, requireLevel, VOLUMES_LEVEL } from "../../../../core/store/levels.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import {
   clusterAccess,
@@ -37,6 +37,7 @@ const settingsSchema = z.strictObject({
   Keep: optional,
   Image: optional,
   Timeout: optional,
+  CheckInterval: optional,
 });
 
 export const CLUSTER_BACKUP_ROUTES = [
@@ -74,6 +75,7 @@ export const CLUSTER_BACKUP_ROUTES = [
         keep: body.Keep,
         image: body.Image,
         timeout: body.Timeout,
+        "check-interval": body.CheckInterval,
       };
       const settings = parseBackupSettings(
         (name) => values[name],
@@ -83,6 +85,7 @@ export const CLUSTER_BACKUP_ROUTES = [
       const env = repositoryEnv(settings.repository, body.Password, body.Credentials);
       const id = await deps.read((view) => {
         requireLevel(view, VOLUMES_LEVEL, "scheduled backups");
+        if (body.CheckInterval) requireLevel(view, IDENTITY_LEVEL, "--check-interval");
         requireSchedule(view, settings.schedule);
         return view.cluster()?.id ?? "";
       });

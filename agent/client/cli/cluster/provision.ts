@@ -7,6 +7,7 @@ import { ingressRequestSchema, mergeSettings } from "../../../features/ingress/r
 import type { ApiClient } from "../../api-client.ts";
 import { createProgress } from "../../progress.ts";
 import { applyPlan, checkNetwork, grantSocketAccess } from "../../provision/apply.ts";
+import { readNodes } from "../../provision/cluster.ts";
 import { useContext } from "../../provision/context.ts";
 import { makePlan, type Plan } from "../../provision/plan.ts";
 import {
@@ -75,8 +76,9 @@ export async function addNodes(
 ): Promise<void> {
   const plan = await showPlan(parseAdd(hosts, flags), flags, api);
   if (flags.dryRun) return;
+  const downIds = (await readNodes(api)).flatMap((it) => (it.Status.State === "down" ? it.ID : []));
   const manager = await formCluster(plan);
-  await resumable(() => requireHealthyNetwork(manager));
+  await resumable(() => requireHealthyNetwork(manager, downIds));
 }
 
 function parseRestoreFlags(flags: RestoreFlags): RestoreSource | undefined {
@@ -185,8 +187,8 @@ async function selectContext({ context }: Plan): Promise<boolean> {
   return overriding === undefined;
 }
 
-async function requireHealthyNetwork(manager: ApiClient): Promise<void> {
-  const report = await checkNetwork(manager);
+async function requireHealthyNetwork(manager: ApiClient, downIds: string[] = []): Promise<void> {
+  const report = await checkNetwork(manager, downIds);
   const notOk = (findings: typeof report.cluster) =>
     findings.filter(({ severity }) => severity !== "ok");
   const nodes = report.nodes

@@ -10,6 +10,7 @@ const LOAD = [
   "Command that loads a dump (default: the label shoal.backup.load)",
 ] as const;
 const loadVolume = () => import("./volume-backups.ts");
+const loadChecks = () => import("./backup-checks.ts");
 const loadState = () => import("./state-backups.ts");
 
 /** Adds the options that open a repository, except for `--repository`. */
@@ -40,6 +41,18 @@ export function addVolumeBackupCommands(volume: Command): void {
     .option("--node <node>", "Read the repository on this node")
     .option("--json", "Print JSON")
     .action(clientAction("reads", async () => (await loadVolume()).listVolumeSnapshots));
+  withEndpoint(volume.command("coverage"))
+    .description(
+      "List the mounts, the stored images and the cluster state, and whether backups cover them",
+    )
+    .option("--check", "Exit with 1 if something is not covered")
+    .option("--json", "Print JSON")
+    .action(clientAction("reads", async () => (await loadChecks()).printCoverage));
+  withEndpoint(volume.command("check"))
+    .description("Check a service's repository for damage now")
+    .argument("<service>", "A service with shoal.backup labels")
+    .option(...DETACH)
+    .action(clientAction("changes", async () => (await loadChecks()).checkVolumeRepository));
   withEndpoint(volume.command("restore"))
     .description("Restore a service's volumes from a snapshot, after saving their current content")
     .argument("[service or volume]", SUBJECT)
@@ -90,11 +103,19 @@ export function addClusterBackupCommands(program: Command): void {
     .option("--timezone <name>", "Time zone of the schedule (default: UTC)")
     .option("--keep <policy>", "Snapshots to keep, such as hourly=24,daily=30 (default: all)")
     .option("--timeout <duration>", "Deadline of each backup (default: 6h)")
+    .option(
+      "--check-interval <duration>",
+      "How often to check the repository, or off (default: 168h)",
+    )
     .action(clientAction("changes", async () => (await loadState()).enableClusterBackup));
   withEndpoint(group.command("run"))
     .description("Back up the cluster state now")
     .option(...DETACH)
     .action(clientAction("changes", async () => (await loadState()).runClusterBackup));
+  withEndpoint(group.command("check"))
+    .description("Check the repository for damage now")
+    .option(...DETACH)
+    .action(clientAction("changes", async () => (await loadChecks()).checkClusterRepository));
   withEndpoint(group.command("show"))
     .description("Show the settings and the snapshots")
     .option("--json", "Print JSON")

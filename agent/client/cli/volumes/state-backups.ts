@@ -26,6 +26,7 @@ export type EnableFlags = RepositoryFlags & {
   timezone?: string;
   keep?: string;
   timeout?: string;
+  checkInterval?: string;
 };
 
 export async function enableClusterBackup(api: ApiClient, flags: EnableFlags): Promise<void> {
@@ -37,6 +38,7 @@ export async function enableClusterBackup(api: ApiClient, flags: EnableFlags): P
     Keep: flags.keep,
     Image: flags.image,
     Timeout: flags.timeout,
+    CheckInterval: flags.checkInterval,
   };
   await api.request(PATH, { method: "PUT", body });
   try {

@@ -1,7 +1,7 @@
 /** A notification before it is formatted for a receiver. Every text in it is one line of bounded length. */
 import type { NotifiedAlert } from "../../../../core/objects/notification.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
-import type { Alert, AlertSubject } from "../health/alert.ts";
+import { type Alert, type AlertSubject, remedyOf, type RootAlert } from "../health/alert.ts";
 import { plainLine } from "../../../platform/host/plain-text.ts";
 
 const NAME_LENGTH_MAX = 255;
@@ -57,9 +57,10 @@ function shortSubject({ type, id, name, stack }: AlertSubject): Summary["subject
   return { type, id, name: shorten(name, NAME_LENGTH_MAX), ...inStack };
 }
 
-export function detailsOf({ reason, remedy }: Alert): Pick<MessageAlert, "reason" | "remedy"> {
+export function detailsOf(alert: Alert | RootAlert): Pick<MessageAlert, "reason" | "remedy"> {
+  const remedy = remedyOf(alert);
   return {
-    reason: shorten(reason, DETAIL_LENGTH_MAX),
+    reason: shorten(alert.reason, DETAIL_LENGTH_MAX),
     ...(remedy === undefined ? {} : { remedy: shorten(remedy, DETAIL_LENGTH_MAX) }),
   };
 }

@@ -80,7 +80,7 @@ export function withDetails(
     const consequences = root.consequences.filter((one) => isWanted(one, settings));
     return {
       ...alert,
-      ...detailsOf(root),
+      ...detailsOf({ ...root, consequences }),
       consequences: consequences.slice(0, shownMax).map(summarize),
       consequenceCount: consequences.length,
     };

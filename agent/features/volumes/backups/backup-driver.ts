@@ -16,7 +16,7 @@ import { unavailabilityWait } from "../../../../core/placement/availability.ts";
 import { shouldRun } from "../../../../core/placement/slot.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { liveVolumes, replicasWithData, runningTaskOf } from "../../../../core/backups/slots.ts";
-import { skippedVolumesText } from "../../../../core/objects/backup-labels.ts";
+import { unsavedMountsText } from "../../../../core/backups/mounts.ts";
 import { sizeText } from "../../../../core/text.ts";
 import { expectationOf } from "../../../../core/volumes/loss.ts";
 import { volumesOf } from "../../../../core/volumes/task-volumes.ts";
@@ -95,10 +95,14 @@ export async function driveBackup(deps: DriverDeps, run: Run): Promise<void> {
       // Failures come first, because a long list is cut off.
       const line = `${name}: ${text}`;
       const results = outcome.hasFailed ? [line, ...details.results] : [...details.results, line];
-      return { fenced: [], details: { ...details, pending, results, ...failure } };
+      const retry =
+        outcome.hasFailed && details.isScheduled ? noteFailure(operation, slot, line) : {};
+      return { fenced: [], details: { ...details, pending, results, ...failure, ...retry } };
     });
   }
-  const { results, hasFailed } = run.operation.details;
+  const { results, hasFailed, retried } = run.operation.details;
+  if (results.length === 0 && retried)
+    return run.commit({ state: "done", message: "The slots that failed no longer exist" });
   if (results.length === 0) throw refusal("the service has no volume on any node yet");
   const rest = await finishRetention(deps, run);
   await run.commit({
@@ -107,16 +111,33 @@ export async function driveBackup(deps: DriverDeps, run: Run): Promise<void> {
   });
 }
 
+/** A slot is not retried once it has its snapshot, nor if a retry has stopped its task in vain. */
+function noteFailure({ details, fenced }: Run["operation"], { key }: BackupSlot, line: string) {
+  const { slots, lasting } = details.failures ?? { slots: [], lasting: [] };
+  const isFinal = details.current?.saved !== undefined || (details.retried && fenced.length > 0);
+  return {
+    failures: isFinal
+      ? { slots, lasting: [...lasting, line] }
+      : { slots: [...slots, key], lasting },
+  };
+}
+
 /** Lists the slots that have data. Replicas on one node that share all their volumes are backed up once. */
 export function slotsToBackUp(
   view: ClusterView,
-  { serviceId, only, policy }: Pick<VolumeBackupDetails, "serviceId" | "only" | "policy">,
+  {
+    serviceId,
+    only,
+    retried,
+    policy,
+  }: Pick<VolumeBackupDetails, "serviceId" | "only" | "retried" | "policy">,
 ): BackupSlot[] {
   const service = requireService(view, serviceId);
   const seen = new Set<string>();
   const replicas = [...replicasWithData(view, service), ...unreadyReplicas(view, service)];
   return replicas.flatMap(({ slot, key, nodeId }) => {
     if (nodeId === undefined || (only !== undefined && key !== only)) return [];
+    if (retried?.includes(key) === false) return [];
     const volumes = liveVolumes(view, service, { slot, nodeId });
     const content = [nodeId, ...volumes].join(" ");
     if (volumes.length === 0 || (seen.has(content) && policy.dump === undefined)) return [];
@@ -198,7 +219,7 @@ async function saveAndRecord(deps: DriverDeps, run: Run, slot: BackupSlot): Prom
     ? ` in the new repository ${details.policy.repository}`
     : "";
   const spec = run.read((view) => view.service(details.serviceId)?.spec);
-  const skipped = spec && skippedVolumesText(spec);
+  const skipped = spec && unsavedMountsText(spec);
   const saved = `saved snapshot ${shortId(snapshotId)}${created}, ${sizeText(addedBytes)} added${skipped ? `, without ${skipped}` : ""}`;
   if (warning !== undefined)
     throw refusal(`${saved}, but it lacks some files, so old snapshots were kept: ${warning}`);

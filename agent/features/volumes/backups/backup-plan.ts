@@ -9,6 +9,7 @@ import {
   type BackupSlot,
   type VolumeBackupDetails,
 } from "../../../../core/objects/backup.ts";
+import type { ServiceSpec } from "../../../../core/objects/service.ts";
 import { type Volume, volumeId } from "../../../../core/objects/volume.ts";
 import { runningServiceOf } from "../../../../core/orchestrator/slot-version.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
@@ -16,6 +17,7 @@ import { hasDataIdentity, keepsMarkers } from "../../../../core/store/levels.ts"
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { editVolumes } from "../../../../core/volumes/edits.ts";
 import { acceptCommand, lossText } from "../../../../core/volumes/loss.ts";
+import { restoreCommand } from "../../../../core/volumes/restore-advice.ts";
 import type { Snapshot } from "../../../../net/rpc/backup-schemas.ts";
 import { findOwners, guestText, type Owners } from "./owners.ts";
 import { isDirectoryRepository } from "../../../../core/objects/backup-labels.ts";
@@ -121,7 +123,7 @@ export function planSnapshot(
       sharingHint(view.volume(volumeId(isNew))) ||
       currentHint(currentCopy(view, service, slot, isNew.name)) ||
       (later ? `${later}. Otherwise ` : "");
-    throw refusal(`${hint}${newVolumeText(serviceName, isNew.name, guest)}`);
+    throw refusal(`${hint}${newVolumeText(service.spec, isNew.name, guest)}`);
   }
   if (guest && present.length + found.absent.length === 0)
     throw refusal(guestText(serviceName, guest));
@@ -204,15 +206,15 @@ const currentHint = (copy: Volume | undefined) =>
     ? `${copy.hostname} has a current copy, which may be later than every snapshot: use it with "${acceptCommand(copy)}". Otherwise `
     : "";
 
-function newVolumeText(service: string, name: string, guest: Owners["guests"][number]): string {
+function newVolumeText(spec: ServiceSpec, name: string, guest: Owners["guests"][number]): string {
   const { key, snapshot } = guest;
-  return `volume ${name} may be new and empty: it has never been backed up, but the repository has snapshot ${shortId(snapshot.id)} of an earlier volume on ${tagValue(snapshot, "node")}. Restore that with "shoal volume restore ${service} --slot ${key}", or keep the new content with "shoal volume backup ${service} --slot ${key} --force"`;
+  return `volume ${name} may be new and empty: it has never been backed up, but the repository has snapshot ${shortId(snapshot.id)} of an earlier volume on ${tagValue(snapshot, "node")}. Restore that with ${restoreCommand(spec, key)}, or keep the new content with "shoal volume backup ${spec.Name} --slot ${key} --force"`;
 }
 
 /** Returns the actions that record a complete snapshot in the slot's volumes. */
 export function recordBackup(
   view: ClusterView,
-  { serviceName, current }: VolumeBackupDetails,
+  { serviceName, current, policy }: VolumeBackupDetails,
   slot: BackupSlot,
   lastBackup: { atMs: number; snapshotId: string },
 ): StoreAction[] {
@@ -226,7 +228,11 @@ export function recordBackup(
       return user.serviceName === serviceName && current?.owners?.includes(key) ? recorded : user;
     });
     const { marker } = record ?? {};
-    edits.set(copy, { lastBackup: { ...lastBackup, ...(marker && { marker }) }, users });
+    const settings = { repository: policy.repository, isDump: policy.dump !== undefined };
+    edits.set(copy, {
+      lastBackup: { ...lastBackup, ...settings, ...(marker && { marker }) },
+      users,
+    });
   }
   return edits.actions();
 }

@@ -13,6 +13,7 @@ import { resticOptions } from "./jobs.ts";
 import { forgetSnapshots, listSnapshots, saveSnapshot } from "./repository.ts";
 import { type Restic, withRestic } from "./restic.ts";
 import { findSnapshot, CLUSTER_FILE, CLUSTER_TAGS, tagValue } from "./snapshot-tags.ts";
+import { recordStart, recordSuccess } from "./state-record.ts";
 import { acquireLocks, repositoryLock } from "./steps.ts";
 
 const FETCH_TIMEOUT_MS = 600_000;
@@ -43,6 +44,7 @@ export async function driveClusterBackup(
     locks: [repositoryLock(repository)],
     message: `Saving the cluster state in ${repository}`,
   }));
+  await recordStart(run, repository);
   const tags = clusterTags(cluster.id);
   const save = async (restic: Restic) => {
     const { snapshots = [], isNewRepository } = await listSnapshots(
@@ -81,7 +83,11 @@ export async function driveClusterBackup(
       return text;
     }),
   );
-  await run.commit({ state: "done", message });
+  await run.commit((view, operation) => ({
+    state: "done",
+    message,
+    actions: recordSuccess(view, operation),
+  }));
 }
 
 function noteSaved(view: ClusterView, repository: string): StoreAction[] {

@@ -30,6 +30,7 @@ import { checkShape } from "../../../platform/host/shape.ts";
 import { checkVolumeOwner } from "../../../runtime/reconciler/volume-owner.ts";
 import { SANDBOX_LABEL } from "../../../platform/host/engine-labels.ts";
 import { temporaryVolume } from "../../../runtime/reconciler/sandbox.ts";
+import { checkRepository } from "./check-repository.ts";
 import { callEngine } from "./container.ts";
 import { type DumpContext, feedDump, identifyDirectories } from "./dump.ts";
 import { despiteDumpLocks, withDumpRestic } from "./dump-locks.ts";
@@ -86,6 +87,8 @@ export async function runJob(
       return withRestic({ ...options, canWrite: job.shouldPrepare }, (restic) =>
         listSnapshots(restic, job),
       );
+    case "check":
+      return withRestic({ ...options, canWrite: false }, (restic) => checkRepository(restic, job));
     case "forget":
       return withRestic(options, async (restic) => {
         await restic.run(["unlock"]);

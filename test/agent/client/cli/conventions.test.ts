@@ -29,9 +29,11 @@ const WITHOUT_JSON = {
     "operation cancel",
   ],
   "starts an operation, whose result operation wait --json prints": [
+    "cluster-backup check",
     "cluster-backup run",
     "slots move",
     "volume backup",
+    "volume check",
     "volume move",
     "volume restore",
   ],

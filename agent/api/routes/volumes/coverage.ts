@@ -1,0 +1,210 @@
+/** Lists what a recovery from the loss of all hosts would need, and whether the backups have it. No I/O. */
+import { loadProblem, UNSAVED_KINDS } from "../../../../core/backups/mounts.ts";
+import { backupSecretIds, backupSecretProblem } from "../../../../core/backups/secrets.ts";
+import { liveVolumes, type Replica, replicasWithData } from "../../../../core/backups/slots.ts";
+import { isDirectoryRepository, readBackupPolicy } from "../../../../core/objects/backup-labels.ts";
+import { writableMountsOf } from "../../../../core/objects/local-data.ts";
+import {
+  activeSpecsOf,
+  isJob,
+  replicasOf,
+  type Service,
+} from "../../../../core/objects/service.ts";
+import { type Volume, volumeId } from "../../../../core/objects/volume.ts";
+import { shouldRun } from "../../../../core/placement/slot.ts";
+import { hostnameOf } from "../../../../core/scheduler/home.ts";
+import { hasDataIdentity } from "../../../../core/store/levels.ts";
+import type { ClusterView } from "../../../../core/store/view.ts";
+import { compareText } from "../../../../core/text.ts";
+import { nextTaskOf, volumesOf } from "../../../../core/volumes/task-volumes.ts";
+import type { CoverageItem } from "../../../specs/coverage.ts";
+import { labelOf } from "../../../specs/images/image-name.ts";
+import { isServiceInScope, scopedView } from "../../authz/stack-scope.ts";
+import { isStackInScope } from "../../request/caller.ts";
+
+type Verdict = Pick<CoverageItem, "IsCovered" | "LastBackup" | "Notes">;
+type Texts = (string | false | undefined)[];
+
+const RUN = 'run "shoal cluster-backup run"';
+const LATER = "the last backup of the cluster state";
+
+/** An item is covered if it has none of the `gaps`. */
+function verdict(atMs: number | undefined, gaps: Texts, notes: Texts = []): Verdict {
+  return {
+    IsCovered: !gaps.some(Boolean),
+    ...(atMs === undefined ? {} : { LastBackup: new Date(atMs).toISOString() }),
+    Notes: [...gaps, ...notes].filter((text) => typeof text === "string"),
+  };
+}
+
+export function listCoverage(view: ClusterView): CoverageItem[] {
+  const visible = scopedView(view);
+  const { backup } = view.cluster() ?? {};
+  const { saved } = backup ?? {};
+  const state = verdict(saved?.atMs, [stateGap(view)], backup ? settingsNotes(backup) : []);
+  const images = visible.images().map((image): CoverageItem => {
+    const isNew = image.createdAtMs >= (saved?.atMs ?? 0);
+    const gap = stateGap(view) ?? (isNew && `stored after ${LATER}: ${RUN}`);
+    return {
+      Kind: "image",
+      Name: labelOf(image),
+      ...verdict(isNew ? undefined : saved?.atMs, [gap]),
+    };
+  });
+  const services = visible.services().toSorted((a, b) => compareText(a.spec.Name, b.spec.Name));
+  return [
+    ...(isStackInScope(undefined)
+      ? [{ Kind: "cluster-state" as const, Name: "cluster", ...state }]
+      : []),
+    ...services.flatMap((service) => mountItems(view, service)),
+    ...images.sort((a, b) => compareText(a.Name, b.Name)),
+  ];
+}
+
+function stateGap(view: ClusterView): string | undefined {
+  const { backup } = view.cluster() ?? {};
+  if (!backup) return 'the cluster state is not backed up: run "shoal cluster-backup enable"';
+  if (!hasDataIdentity(view))
+    return "backups of the cluster state are complete only from feature level 4 on: finish the upgrade";
+  if (!backup.saved) return `the cluster state has no complete backup yet: ${RUN}`;
+  if (hasFailedSince(view, backup.saved.atMs))
+    return 'a later backup of the cluster state has failed: see "shoal operation ls"';
+  return hasFailedCheck(view, backup.repository)
+    ? "the repository of the cluster state has failed its check"
+    : undefined;
+}
+
+const hasFailedCheck = (view: ClusterView, repository: string) =>
+  view.cluster()?.repositoryChecks?.some((it) => it.repository === repository && it.failure) ===
+  true;
+
+/** The reason may be that the repository has vanished. A retry says nothing about the slots that it leaves out. */
+const hasFailedSince = (view: ClusterView, atMs: number, serviceId?: string) =>
+  view.operations().some(({ details, state, isCancelled, createdAtMs }) => {
+    const isOwn =
+      details.kind === "backup"
+        ? details.serviceId === serviceId && !details.retried
+        : details.kind === "cluster-backup" && serviceId === undefined;
+    return isOwn && state === "failed" && !isCancelled && createdAtMs > atMs;
+  });
+
+const settingsNotes = ({
+  schedule,
+  repository,
+}: {
+  schedule?: string;
+  repository: string;
+}): Texts => [
+  schedule === undefined && "no schedule",
+  isDirectoryRepository(repository) &&
+    "the repository is a directory, which must outlive the hosts",
+];
+
+/** A recovery restores only the slots, mounts and backup settings that the saved state has, with its secrets. */
+function serviceGap(
+  view: ClusterView,
+  { spec, specVersion, createdAtMs }: Service,
+): string | undefined {
+  const { atMs = 0, index = 0 } = view.cluster()?.backup?.saved ?? {};
+  const hasNewKey = backupSecretIds(view, spec).some(
+    (id) => (view.secret(id)?.createdAtMs ?? 0) > atMs,
+  );
+  const change = `the service was ${createdAtMs > atMs ? "created" : "changed"} after ${LATER}: ${RUN}`;
+  return stateGap(view) ?? (specVersion > index || hasNewKey ? change : undefined);
+}
+
+function mountItems(view: ClusterView, service: Service): CoverageItem[] {
+  const Service = service.spec.Name;
+  const items = new Map<string, CoverageItem>();
+  const add = (item: CoverageItem) => items.set(`${item.Kind} ${item.Name} ${item.Slot}`, item);
+  for (const spec of activeSpecsOf(service)) {
+    const mounts = writableMountsOf(spec.TaskTemplate);
+    const places = mounts.some(({ kind }) => !UNSAVED_KINDS[kind]) ? placesOf(view, service) : [];
+    for (const { kind: Kind, source, target } of mounts) {
+      const unsaved = UNSAVED_KINDS[Kind] && "only named local volumes are saved";
+      if (unsaved) add({ Kind, Name: source || target, Service, ...verdict(undefined, [unsaved]) });
+      for (const { slot, key, nodeId } of unsaved ? [] : places) {
+        const ContainerSpec = { Image: "", Mounts: [{ Type: "volume", Source: source }] };
+        const task = { ...nextTaskOf(service, slot), spec: { ContainerSpec } };
+        const Name = volumesOf(task, view.node(nodeId ?? ""))[0]?.name ?? source;
+        // A job follows the data, so before its first run any copy is the one that it will use.
+        const copy =
+          nodeId === undefined && isJob(spec)
+            ? view.volumesByName(Name).find((it) => !it.stale)
+            : view.volume(volumeId({ nodeId: nodeId ?? "", name: Name }));
+        add({ Kind, Name, Service, ...(key && { Slot: key }), ...judgeCopy(view, service, copy) });
+      }
+    }
+  }
+  for (const { status } of view.tasksByService(service.id).filter(shouldRun)) {
+    const gap = "its image declares this volume, but the service mounts no named volume there";
+    for (const Name of status.unlistedPaths ??
+      (status.hasUnlistedData ? ["(VOLUME of its image)"] : []))
+      add({ Kind: "anonymous", Name, Service, ...verdict(undefined, [gap]) });
+  }
+  return [...items.values()];
+}
+
+/** Unlike a backup, this includes the copies of jobs and global services on nodes that are not ready. */
+function placesOf(view: ClusterView, service: Service): Replica[] {
+  const held = view
+    .volumes()
+    .flatMap(({ users, nodeId, stale }) =>
+      users
+        .filter(
+          (it) =>
+            it.serviceName === service.spec.Name && !it.hasLeft && !stale && view.node(nodeId),
+        )
+        .map(({ slot }) => ({ slot, nodeId })),
+    );
+  const places =
+    replicasOf(service.spec) === undefined
+      ? [...held, ...view.tasksByService(service.id).filter(shouldRun)].flatMap(
+          ({ slot, nodeId }) =>
+            nodeId === undefined ? [] : { slot, nodeId, key: hostnameOf(view, nodeId) },
+        )
+      : replicasWithData(view, service);
+  return places.length > 0 ? places : [{ slot: 1, key: "" }];
+}
+
+/** Any service that writes to the copy may save it. The best of their backups counts. */
+function judgeCopy(view: ClusterView, service: Service, copy: Volume | undefined): Verdict {
+  const others = (copy?.users ?? []).flatMap(({ serviceName, slot, hasLeft }) => {
+    const other = hasLeft ? undefined : view.serviceByName(serviceName);
+    const isWriter =
+      copy && other && liveVolumes(view, other, { slot, nodeId: copy.nodeId }).includes(copy.name);
+    return isWriter && other.id !== service.id ? other : [];
+  });
+  const verdicts = [service, ...others].flatMap((saver) => {
+    const policy = readBackupPolicy(saver.spec.Labels);
+    if (typeof policy !== "object") return [];
+    const isDump = policy.dump !== undefined;
+    const { lastBackup: last, loss, stale } = copy ?? {};
+    const name = isServiceInScope(saver) ? saver.spec.Name : "SERVICE";
+    const run = `run "shoal volume backup ${name}"`;
+    if (!last) return verdict(undefined, [`never backed up: ${run}`, loadProblem(saver.spec)]);
+    const isCurrent =
+      (last.repository ?? copy?.repository ?? policy.repository) === policy.repository &&
+      (last.isDump ?? isDump) === isDump;
+    const gaps = [
+      !isCurrent && `last saved with other backup settings: ${run}`,
+      (loss ?? stale) && `the volume is lost, stale or incomplete: see "shoal volume ls"`,
+      backupSecretProblem(view, saver.spec) && "a secret of the backup labels is missing",
+      hasFailedSince(view, last.atMs, saver.id) &&
+        'a later backup has failed: see "shoal operation ls"',
+      hasFailedCheck(view, policy.repository) && "the repository has failed its check",
+      loadProblem(saver.spec),
+      serviceGap(view, service) ?? serviceGap(view, saver),
+    ];
+    const by = saver !== service && `saved by ${isServiceInScope(saver) ? name : "another stack"}`;
+    return verdict(last.atMs, gaps, [
+      by,
+      isDump && "only the dump is saved, not the files",
+      ...settingsNotes(policy),
+    ]);
+  });
+  const none = isJob(service.spec)
+    ? "a job has no backups, and no service saves this volume"
+    : "the service has no backup labels: see shoal help backups";
+  return verdicts.find(({ IsCovered }) => IsCovered) ?? verdicts[0] ?? verdict(undefined, [none]);
+}

@@ -1,0 +1,85 @@
+/** Schedules the checks of repositories. Their results are stored with the cluster, because operations are reaped. */
+import {
+  BACKUP_SCHEDULE_LABEL,
+  CHECK_INTERVAL_LABEL,
+  parseCheckInterval,
+  repositoryOf,
+} from "../objects/backup-labels.ts";
+import type { RepositoryCheck } from "../objects/backup.ts";
+import type { Cluster } from "../objects/cluster.ts";
+import { CLOCK_SKEW_MS_MAX } from "../objects/job-schedule.ts";
+import { STACK_LABEL } from "../objects/stack.ts";
+import type { Draft, StoreAction } from "../store/action.ts";
+import type { Plan, PlanInput } from "../store/plan.ts";
+
+const DAY_MS = 86_400_000;
+const DEFAULT_INTERVAL_MS = 7 * DAY_MS;
+
+/** Returns a new operation that checks a repository. The users of `stack` may see it. */
+export function checkOperation(id: string, repository: string, stack?: string): Draft<"operation"> {
+  return {
+    id,
+    details: { kind: "repository-check", repository },
+    title: `check repository ${repository}`,
+    state: "running",
+    message: "Starting",
+    ...(stack === undefined ? {} : { stack }),
+    locks: [`check/${repository}`],
+    fenced: [],
+  };
+}
+
+/** Returns the action that replaces the records. Both the planner and the driver write them. */
+export function setChecks(
+  { id, version }: Cluster,
+  repositoryChecks: RepositoryCheck[],
+): StoreAction {
+  return { type: "update", table: "cluster", id, ifVersion: version, set: { repositoryChecks } };
+}
+
+/** Starts the checks that are due, and keeps a record for each repository in use. */
+export function planChecks({ view, nowMs }: PlanInput, cluster: Cluster): Plan {
+  const plan: Plan = { actions: [], reasons: [] };
+  const { backup, repositoryChecks: before = [] } = cluster;
+  const users = view.services().flatMap(({ spec: { Labels = {} } }) => {
+    const repository = repositoryOf(Labels);
+    if (repository === undefined) return [];
+    const checkIntervalMs = parseCheckInterval(Labels[CHECK_INTERVAL_LABEL]);
+    const schedule = Labels[BACKUP_SCHEDULE_LABEL];
+    return { repository, schedule, checkIntervalMs, stack: Labels[STACK_LABEL] };
+  });
+  const all = backup ? [...users, { ...backup, stack: undefined }] : users;
+  const known = new Map(before.map((it) => [it.repository, it]));
+  const after = [...Map.groupBy(all, (it) => it.repository)].map(([repository, uses]) => {
+    const check = known.get(repository) ?? { repository, startedAtMs: nowMs, passes: 0 };
+    if (check.startedAtMs > nowMs + CLOCK_SKEW_MS_MAX) return { ...check, startedAtMs: nowMs };
+    const intervals = uses.map(({ schedule, checkIntervalMs = DEFAULT_INTERVAL_MS }) =>
+      schedule !== undefined && checkIntervalMs > 0 ? checkIntervalMs : Infinity,
+    );
+    const intervalMs = Math.min(...intervals);
+    if (intervalMs === Infinity) return check;
+    // An outage of the storage should not leave its alert for a week.
+    const waitMs = Math.min(intervalMs, check.failure ? DAY_MS : Infinity);
+    const dueAtMs = check.startedAtMs + waitMs;
+    const wakeAtMs = nowMs < dueAtMs ? dueAtMs : nowMs + waitMs;
+    plan.wakeAtMs = Math.min(plan.wakeAtMs ?? wakeAtMs, wakeAtMs);
+    if (nowMs < dueAtMs) return check;
+    const [stack, ...others] = new Set(uses.map((it) => it.stack));
+    const sum = repository
+      .split("")
+      .reduce((it, char) => (it * 31 + char.charCodeAt(0)) % 36 ** 8, 0);
+    const hash = sum.toString(36);
+    // Both the repository and the time are in the first 12 characters, to which the CLI abbreviates IDs.
+    const id = `${hash.slice(-4)}${dueAtMs.toString(36)}${hash}${cluster.id}`.slice(0, 25);
+    const object = checkOperation(id, repository, others.length === 0 ? stack : undefined);
+    const isRunning = view
+      .operations()
+      .some(({ state, locks }) => state === "running" && locks[0] === object.locks[0]);
+    if (!isRunning && !view.operation(id))
+      plan.actions.push({ type: "create", table: "operation", object });
+    return { ...check, startedAtMs: nowMs };
+  });
+  if (after.length !== before.length || after.some((it) => it !== known.get(it.repository)))
+    plan.actions.push(setChecks(cluster, after));
+  return plan;
+}

@@ -1,0 +1,284 @@
+/** What users learn about their backups: the coverage report, warnings, checks, retries and the advice to restore. */
+import { expect, test } from "bun:test";
+import { whyReport } from "../../../../../agent/api/routes/monitoring/why.ts";
+import { listCoverage } from "../../../../../agent/api/routes/volumes/coverage.ts";
+import { driveCheck } from "../../../../../agent/features/volumes/backups/check-driver.ts";
+import { checkOperation } from "../../../../../core/orchestrator/repository-checks.ts";
+import { backupWarnings } from "../../../../../core/backups/mounts.ts";
+import { refusal } from "../../../../../core/errors.ts";
+import type { CheckDetails } from "../../../../../core/objects/backup.ts";
+import type { ServiceSpec } from "../../../../../core/objects/service.ts";
+import { aBackupCluster } from "../../../../fixtures/backup-cluster.ts";
+import { aBackedUpService, policyOf } from "../../../../fixtures/backups.ts";
+import { aService, START_MS } from "../../../../fixtures/cluster.ts";
+
+const STATEFUL = { "shoal.stateful": "true" };
+const DUMP = { "shoal.backup.dump": "dump" };
+const volume = (Source: string, VolumeOptions = {}) => ({
+  Type: "volume",
+  Source,
+  Target: `/${Source}`,
+  VolumeOptions,
+});
+const ODD_MOUNTS = [
+  volume("data"),
+  { Type: "bind", Source: "/srv/files", Target: "/files" },
+  { Type: "volume", Target: "/cache" },
+  volume("nas", { DriverConfig: { Options: { type: "nfs" } } }),
+  volume("plugin", { DriverConfig: { Name: "rexray" } }),
+  volume("memory", { DriverConfig: { Options: { type: "tmpfs" } } }),
+  { ...volume("static"), ReadOnly: true },
+  { Type: "tmpfs", Target: "/tmp" },
+  { Type: "bind", Source: "/var/run/docker.sock", Target: "/var/run/docker.sock" },
+];
+const mounting = (spec: ServiceSpec, Mounts: Record<string, unknown>[]): ServiceSpec => ({
+  ...spec,
+  TaskTemplate: { ...spec.TaskTemplate, ContainerSpec: { Image: "busybox:1", Mounts } },
+});
+
+function setUp(labels: Record<string, string> = {}, replicas = 1) {
+  const cluster = aBackupCluster({ labels: { ...STATEFUL, ...labels }, replicas }, 2);
+  const { view, apply } = cluster;
+  const db = () => view.service("db") ?? expect.unreachable();
+  const update = (spec: ServiceSpec) =>
+    apply([{ type: "update", table: "service", id: "db", set: { spec } }]);
+  const saveState = () => {
+    const atMs =
+      Math.max(
+        ...view.services().map((it) => it.updatedAtMs),
+        ...view.images().map((it) => it.createdAtMs),
+      ) + 1;
+    const backup = {
+      ...policyOf(db()),
+      repository: "s3:host/state",
+      sealedKeys: "",
+      saved: { atMs, index: view.index },
+    };
+    apply([{ type: "update", table: "cluster", id: view.cluster()?.id ?? "", set: { backup } }]);
+  };
+  const gaps = () =>
+    listCoverage(view).flatMap((it) =>
+      it.IsCovered ? [] : `${it.Name} ${it.Slot ?? "-"}: ${it.Notes[0]}`,
+    );
+  const check = (id: string) =>
+    cluster.drive<CheckDetails>(checkOperation(id, "/backups"), (deps, run) =>
+      driveCheck({ ...deps, leaderId: "n1" }, run),
+    );
+  const covered = async () => {
+    await cluster.backUp();
+    saveState();
+    expect(gaps()).toEqual([]);
+  };
+  return { ...cluster, db, update, saveState, gaps, check, covered };
+}
+
+test("a volume is covered only with both its own backup and one of the cluster state", async () => {
+  const { gaps, backUp, saveState } = setUp();
+  expect(gaps()).toEqual([
+    expect.stringMatching(/^cluster .*enable/),
+    expect.stringMatching(/^data 1: never backed up/),
+  ]);
+  await backUp();
+  expect(gaps()[1]).toStartWith("data 1: the cluster state is not backed up");
+  saveState();
+  expect(gaps()).toEqual([]);
+});
+
+test("a new slot needs both backups again", async () => {
+  const { covered, gaps, scale, backUp, saveState } = setUp();
+  await covered();
+  scale(2);
+  expect(gaps()[1]).toStartWith("data 2: never backed up");
+  await backUp();
+  expect(gaps()[1]).toStartWith("data 2: the service was changed after");
+  saveState();
+  expect(gaps()).toEqual([]);
+});
+
+test.each([{ "shoal.backup.repository": "/other" }, { ...DUMP, "shoal.backup.load": "load" }])(
+  "a backup with the labels %j that fails after it has opened the repository covers nothing",
+  async (labels) => {
+    const { covered, gaps, update, db, saveState, hooks, backUp } = setUp();
+    await covered();
+    update({ ...db().spec, Labels: { ...db().spec.Labels, ...labels } });
+    saveState();
+    hooks.onJob = ({ type }) => {
+      if (type !== "list") throw refusal("the disk is full");
+    };
+    expect(await backUp()).toStartWith("failed");
+    expect(gaps()).toEqual([expect.stringContaining("last saved with other backup settings")]);
+  },
+);
+
+test("a snapshot does not count after a later backup has failed, as for a vanished repository", async () => {
+  const { covered, gaps, hooks, backUp } = setUp();
+  await covered();
+  hooks.onJob = () => {
+    throw refusal("there is no repository");
+  };
+  await backUp();
+  expect(gaps()).toEqual([expect.stringContaining("a later backup has failed")]);
+  hooks.onJob = () => {};
+  await covered();
+});
+
+test("a dump says that it is one, and is not covered without a load command", () => {
+  const { apply, view, gaps, saveState, update, db, nodeOf } = setUp(DUMP);
+  const lastBackup = { atMs: START_MS, snapshotId: "1", isDump: true };
+  apply([{ type: "update", table: "volume", id: `${nodeOf(1)}.data`, set: { lastBackup } }]);
+  saveState();
+  expect(gaps()).toEqual([expect.stringContaining("add the label shoal.backup.load")]);
+  update({ ...db().spec, Labels: { ...db().spec.Labels, "shoal.backup.load": "load" } });
+  saveState();
+  expect(listCoverage(view)[1]).toMatchObject({
+    IsCovered: true,
+    Notes: expect.arrayContaining(["only the dump is saved, not the files"]),
+  });
+});
+
+test("every writable mount is listed, and a job's volume is covered by the service that saves it", async () => {
+  const { covered, apply, view, gaps, saveState } = setUp();
+  await covered();
+  const spec = {
+    ...mounting(aService("job").spec, [...ODD_MOUNTS, volume("own")]),
+    Mode: { ReplicatedJob: {} },
+  };
+  apply([{ type: "create", table: "service", object: { id: "job", spec } }]);
+  expect(gaps()[0]).toStartWith("data -: the service was created after");
+  saveState();
+  const items = listCoverage(view).filter(({ Service }) => Service === "job");
+  expect(
+    items.map(({ Kind, Name, IsCovered, Notes }) => [
+      Kind,
+      Name,
+      IsCovered,
+      Notes[0]?.slice(0, 11),
+    ]),
+  ).toEqual([
+    ["volume", "data", true, "saved by db"],
+    ["bind", "/srv/files", false, "only named "],
+    ["anonymous", "/cache", false, "only named "],
+    ["remote", "nas", false, "only named "],
+    ["remote", "plugin", false, "only named "],
+    ["volume", "own", false, "a job has n"],
+  ]);
+});
+
+test("an image is covered by the next backup of the cluster state", async () => {
+  const { covered, apply, gaps, saveState } = setUp();
+  await covered();
+  const image = {
+    id: "a",
+    tags: ["web:1"],
+    repository: "web",
+    isKept: true,
+    architecture: "amd64",
+  };
+  const object = { ...image, config: { digest: "", size: 0 }, layers: [], copies: [], usedAtMs: 0 };
+  apply([{ type: "create", table: "image", object }]);
+  expect(gaps()).toEqual([expect.stringMatching(/^web:1 -: stored after/)]);
+  saveState();
+  expect(gaps()).toEqual([]);
+});
+
+test("the warnings name what a backup leaves out", () => {
+  const warnings = (labels: Record<string, string>, mounts: Record<string, unknown>[]) =>
+    backupWarnings(mounting(aBackedUpService({ labels }).spec, mounts));
+  expect(warnings({}, [volume("data"), volume("more")])).toEqual([]);
+  expect(warnings({}, ODD_MOUNTS)).toEqual([
+    expect.stringMatching(/\/srv\/files, .* at \/cache, .* nas, .* plugin: only/),
+  ]);
+  expect(warnings(DUMP, [volume("data"), volume("uploads")])).toEqual([
+    expect.stringContaining("not the files of the volumes data, uploads"),
+    expect.stringContaining("shoal.backup.load"),
+  ]);
+  expect(backupWarnings(mounting(aService("web").spec, ODD_MOUNTS))).toEqual([]);
+});
+
+test("a failed check repeats its part until it passes, and nothing counts as covered meanwhile", async () => {
+  const { covered, check, hooks, gaps } = setUp();
+  expect(await check("early")).toBe("done: Nothing has been saved there yet");
+  await covered();
+  expect(await check("first")).toMatch(/^done: .*part 1 of 10/);
+  hooks.onJob = () => {
+    throw refusal("repository contains errors");
+  };
+  expect(await check("second")).toBe("failed: repository contains errors");
+  expect(gaps()).toEqual(["data 1: the repository has failed its check"]);
+  hooks.onJob = () => {};
+  expect(await check("third")).toMatch(/^done: .*part 2 of 10/);
+  expect(gaps()).toEqual([]);
+});
+
+test("a check gives way to a restore, without a verdict", async () => {
+  const { covered, drive, apply, db, view, gaps } = setUp();
+  await covered();
+  const details = {
+    kind: "restore" as const,
+    serviceId: "db",
+    serviceName: "db",
+    policy: policyOf(db()),
+    pending: [],
+    results: [],
+  };
+  apply([
+    { type: "create", table: "operation", object: { ...checkOperation("restore", ""), details } },
+  ]);
+  const outcome = await drive<CheckDetails>(checkOperation("check", "/backups"), (deps, run) =>
+    driveCheck(
+      {
+        ...deps,
+        leaderId: "n1",
+        send: async (_node, { shouldAbort }) => ({
+          result: shouldAbort ? { error: "aborted" } : {},
+        }),
+      },
+      run,
+    ),
+  );
+  expect(outcome).toBe("failed: stopped, because a restore needs the repository");
+  expect([gaps(), view.cluster()?.repositoryChecks?.[0]?.passes]).toEqual([[], 0]);
+});
+
+test.each([
+  ["list", undefined, true],
+  ["list", ["1"], true],
+  ["save-files", undefined, true],
+  ["save-files", ["1"], false],
+  ["forget", undefined, false],
+])(
+  "if the job %s fails in the retry of %j, another retry is %p",
+  async (type, retried, isRetried) => {
+    const { hooks, backUp, view } = setUp({
+      "shoal.backup.stop": "true",
+      "shoal.backup.keep": "last=1",
+    });
+    hooks.onJob = (job) => {
+      if (job.type === type) throw refusal("failure");
+    };
+    await backUp({ isScheduled: true, ...(retried && { retried }) });
+    const failures = isRetried
+      ? { slots: ["1"], lasting: [] }
+      : { slots: [], lasting: [expect.stringContaining("failure")] };
+    expect(view.operations()).toMatchObject([{ details: { failures } }]);
+  },
+);
+
+test("a retry leaves the other slots alone", async () => {
+  expect(await setUp({}, 2).backUp({ retried: ["2"] })).toMatch(/^done: db\.2: [^;]*$/);
+});
+
+test("once the slot's host is down, shoal why starts with a restore that works", async () => {
+  const { view, backUp, write, rowsOf, nodeOf, setState, restore } = setUp();
+  const host = nodeOf(1) ?? "";
+  const notes = () => whyReport(view, "db", START_MS + 3.5 * 3_600_000).notes;
+  write(1, "saved");
+  await backUp();
+  expect(notes()).toEqual([]);
+  setState(host, "down");
+  expect(notes()[0]).toBe(
+    `db.1 has a backup: if host-${host} is gone for good, restore its latest snapshot (00000002, 3 hours old) with "shoal volume restore db --slot 1"`,
+  );
+  await restore({ slotKey: "1" });
+  expect([rowsOf(1), notes().filter((it) => it.includes("has a backup"))]).toEqual([["saved"], []]);
+});
