@@ -25,7 +25,7 @@ export function findStranded(
     for (const { serviceName, slot } of users) {
       const service = view.serviceByName(serviceName);
       if (!service?.spec.Labels?.[REPOSITORY_LABEL] || slot === 0) continue;
-      const restore = restoreAdvice(copy, service.spec, slot, nowMs);
+      const restore = restoreAdvice(copy, service.spec, nowMs);
       const tasks = view.tasksByService(service.id);
       if (!restore || !tasks.some((task) => task.slot === slot && shouldRun(task))) continue;
       found.set(`${service.id}/${slot}`, {

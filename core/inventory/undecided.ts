@@ -74,7 +74,7 @@ export function findUndecided(
       if (!service) continue;
       if (copy.loss && !copy.stale && !user.hasLeft && node && isWanted(service, user.slot, copy)) {
         const id = `${service.id}/${copy.id}`;
-        const advice = describeLoss(copy, service.spec, user.slot, nowMs);
+        const advice = describeLoss(copy, service.spec, nowMs);
         const fix = `${advice.fix}${sourceOfMove(view, volumes, copy)}`;
         // A canary may run on another volume.
         const isElsewhere = (task: Task) =>
@@ -247,6 +247,7 @@ function ofRemovedNodes(
       const pinnedId = pin?.nodeId;
       if (
         !service ||
+        service.isHeld ||
         pinnedId === undefined ||
         view.node(pinnedId) ||
         !isMounting(view, user, copy)
@@ -258,7 +259,7 @@ function ofRemovedNodes(
         view.node(copy.nodeId) && !copy.loss
           ? `use its volume on ${copy.hostname} with "${acceptCommand(copy)}", `
           : "";
-      const saved = restoreAdvice(copy, service.spec, slot, nowMs);
+      const saved = restoreAdvice(copy, service.spec, nowMs);
       const restore = saved ? `${saved}, ` : "";
       const text = `the node of ${serviceName}.${slot}, which had its volume ${copy.name}, has been removed`;
       const older = present ? undefined : olderCopy(view, volumes, copy, user);
@@ -318,7 +319,7 @@ function describeLeft(
   canReturn: boolean | undefined,
   nowMs: UnixMs | undefined,
 ) {
-  const saved = spec.Labels?.[REPOSITORY_LABEL] && restoreAdvice(left, spec, user.slot, nowMs);
+  const saved = spec.Labels?.[REPOSITORY_LABEL] && restoreAdvice(left, spec, nowMs);
   const restore = saved ? `${saved}, ` : "";
   const back = canReturn ? `return to it with "${acceptCommand(left)} --force", ` : "";
   return {

@@ -70,6 +70,7 @@ export const planScheduledBackups: Planner = (input) => {
   const none: Plan = { actions: [], reasons: [] };
   const cluster = view.cluster();
   if (!cluster || clusterLevel(view) < VOLUMES_LEVEL) return none;
+  if (cluster.recovery?.isRehearsal ?? cluster.recovery?.isRestoring) return none;
   // These actions come first, because they require the cluster's version, which the timer would change.
   const plan = hasDataIdentity(view) ? planChecks(input, cluster) : none;
   planSchedule(input, plan, {
@@ -82,7 +83,7 @@ export const planScheduledBackups: Planner = (input) => {
   for (const service of view.services()) {
     const { Labels } = service.spec;
     const cron = Labels?.[BACKUP_SCHEDULE_LABEL];
-    if (cron === undefined && !service.backupTimer) continue;
+    if (service.isHeld || (cron === undefined && !service.backupTimer)) continue;
     planSchedule(input, plan, {
       table: "service",
       owner: service,

@@ -84,12 +84,12 @@ export function volumeObstacles(
     }
     if (volume.loss && service && isStateful(service.spec))
       return {
-        ...describeLoss(volume, service.spec, task.slot),
+        ...describeLoss(volume, service.spec),
         isTemporary: false,
       };
     // A migration would succeed on the empty volume, and the disk that returns would then count as outdated.
     const owner = volume.loss && task.jobIteration !== undefined && statefulUserOf(view, volume);
-    if (owner) return { ...describeLoss(volume, owner.spec, owner.slot), isTemporary: false };
+    if (owner) return { ...describeLoss(volume, owner.spec), isTemporary: false };
     return service && isWritable
       ? leftObstacle(view, places, { service, task }, volume)
       : undefined;

@@ -136,13 +136,12 @@ export function describeLoss(
       "loss" | "lastBackup" | "repository" | "isUnproven" | "isAfterBackup" | "hasDevice"
     >,
   spec?: ServiceSpec,
-  slot = 0,
   nowMs?: UnixMs,
 ) {
   const { name, hostname, loss = "missing" } = copy;
   const restart = copy.hasDevice && spec && !isStateful(spec) ? " and restart its tasks" : "";
   const disk = loss === "returned" ? "" : `bring its disk back${restart}, `;
-  const saved = restoreAdvice(copy, spec, slot, nowMs);
+  const saved = restoreAdvice(copy, spec, nowMs);
   const text = `volume ${name} on ${hostname} ${LOSS_TEXTS[loss]}`;
   if (loss === "older" && copy.isAfterBackup)
     return {

@@ -12,22 +12,24 @@ type Subject = Pick<ServiceSpec, "Name" | "Labels">;
  * needs `nowMs`, which a message that is stored must leave out, or it would be written again and again.
  */
 export function restoreAdvice(
-  { lastBackup, hostname, isUnproven }: Pick<Volume, "lastBackup" | "hostname" | "isUnproven">,
+  { lastBackup, isUnproven }: Pick<Volume, "lastBackup" | "isUnproven">,
   spec: Subject | undefined,
-  slot: number,
   nowMs?: UnixMs,
 ): string | undefined {
   if (!lastBackup) return undefined;
   const age = nowMs === undefined ? "" : `, ${roughDuration(nowMs - lastBackup.atMs)} old`;
   // A restored state may not know the latest snapshot.
   const facts = `${lastBackup.snapshotId}${age}${isUnproven ? ", or a later one" : ""}`;
-  return `restore its latest snapshot (${facts}) with ${restoreCommand(spec, slot || hostname)}`;
+  return `restore its latest snapshot (${facts}) with ${restoreCommand(spec)}`;
 }
 
-/** Returns the quoted command that brings back a slot's data. Without backup labels, another service has saved it. */
-export function restoreCommand(spec: Subject | undefined, slot: number | string): string {
+/**
+ * Returns the quoted command that brings back a slot's data. Without `slot`, it is the one that first checks for later
+ * copies. Without backup labels, another service has saved the data.
+ */
+export function restoreCommand(spec: Subject | undefined, slot?: number | string): string {
   const { Name, Labels = {} } = spec ?? {};
   if (!(REPOSITORY_LABEL in Labels)) return '"shoal volume restore --all"';
   const lacksLoad = DUMP_LABEL in Labels && !(LOAD_LABEL in Labels);
-  return `"shoal volume restore ${Name} --slot ${slot}${lacksLoad ? ' --load COMMAND" (see "shoal help backups")' : '"'}`;
+  return `"shoal volume restore ${Name} ${slot === undefined ? "--all" : `--slot ${slot}`}${lacksLoad ? ' --load COMMAND" (see "shoal help backups")' : '"'}`;
 }

@@ -126,7 +126,7 @@ describeLab("backup coverage", { hosts: 2, agents: true, tools: ["restic"] }, (m
   test("when the host dies, the alert and shoal why name the command that brings the data back", async () => {
     await lab.host(2).powerOff();
     const advice =
-      /app_db\.1 has a backup: if h2 is gone for good, restore its latest snapshot \(\w{8}, \d+ \w+ old\) with "shoal (volume restore app_db --slot 1)"/;
+      /app_db\.1 has a backup: if h2 is gone for good, restore its latest snapshot \(\w{8}, \d+ \w+ old\) with "shoal (volume restore app_db --all)"/;
     const [, command = ""] = await waitFor(
       "the advice",
       async () => advice.exec(await shoal("alerts")) ?? undefined,

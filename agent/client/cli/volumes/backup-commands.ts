@@ -65,8 +65,8 @@ export function addVolumeBackupCommands(volume: Command): void {
     .addOption(
       new Option(
         "--all",
-        "Restore every backed-up volume that is lost: its node is down or removed, or a new volume has replaced it",
-      ).conflicts(["snapshot", "slot", "node", "as", "load", "force", "detach"]),
+        "Restore every lost volume, of the service or of all: its node is down or removed, or a new volume has replaced it",
+      ).conflicts(["snapshot", "slot", "node", "as", "force", "detach"]),
     )
     .option(...DETACH)
     .action(clientAction("changes", async () => (await loadVolume()).restoreVolumes));

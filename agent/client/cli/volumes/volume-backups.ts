@@ -54,10 +54,11 @@ export async function restoreVolumes(
   ref: string | undefined,
   flags: VolumeRestoreFlags,
 ): Promise<void> {
-  if ((ref === undefined) !== (flags.all === true)) {
-    throw new ClusterError("invalid-argument", "Specify either a service or volume, or --all");
+  if (ref === undefined && (!flags.all || flags.load !== undefined)) {
+    const fix = flags.all ? "--load needs a service" : "Specify a service or volume, or --all";
+    throw new ClusterError("invalid-argument", fix);
   }
-  if (ref === undefined) return restoreLostVolumes(api);
+  if (ref === undefined || flags.all) return restoreLostVolumes(api, ref, flags.load);
   const body = { ...choiceOf(flags), As: flags.as, Force: flags.force };
   const { ID = "" } = await requestRestore(api, ref, body);
   await followOperation(api, ID, flags);
@@ -102,18 +103,18 @@ export async function writeDump(api: ApiClient, ref: string, flags: VolumeRestor
 }
 
 /** Restores one service after the other, and continues after a failure. */
-async function restoreLostVolumes(api: ApiClient): Promise<void> {
+async function restoreLostVolumes(api: ApiClient, only?: string, Load?: string): Promise<void> {
   const filters = encodeURIComponent(JSON.stringify({ label: [REPOSITORY_LABEL] }));
   const services = (await api.json(`/services?filters=${filters}`)) as { Spec: { Name: string } }[];
-  if (services.length === 0) return print(`No service has the label ${REPOSITORY_LABEL}`);
+  if (services.length === 0 && only === undefined) return print(`No service has the label ${REPOSITORY_LABEL}`);
   const failed = new Set<string>();
-  for (const name of services.map(({ Spec }) => Spec.Name).sort()) {
+  for (const name of only === undefined ? services.map(({ Spec }) => Spec.Name).sort() : [only]) {
     const report = (problem: string) => {
       failed.add(name);
       print(`${name}: not restored: ${problem}`);
     };
     try {
-      const { ID, Problems } = await requestRestore(api, name, { LostOnly: true });
+      const { ID, Problems } = await requestRestore(api, name, { LostOnly: true, Load });
       for (const problem of Problems) report(problem);
       if (ID !== undefined) await followOperation(api, ID);
       else if (Problems.length === 0) print(`${name}: no volume is lost`);

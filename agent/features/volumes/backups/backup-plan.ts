@@ -39,7 +39,7 @@ export function requireUsable(view: ClusterView, serviceId: string, slot: Backup
   for (const copy of copiesOf(slot).flatMap((it) => view.volume(volumeId(it)) ?? [])) {
     if (copy.stale)
       throw refusal(`volume ${copy.name} is stale or incomplete: see "shoal volume ls"`);
-    if (copy.loss) throw refusal(lossText(copy, view.service(serviceId)?.spec, slot.slot));
+    if (copy.loss) throw refusal(lossText(copy, view.service(serviceId)?.spec));
   }
   for (const copy of copiesOf(slot).flatMap((it) => damagedSharer(view, it) ?? [])) {
     const { text, fix } = describeDamage(copy);

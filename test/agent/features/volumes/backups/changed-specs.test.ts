@@ -86,8 +86,8 @@ test("the backup of a global service saves the ready nodes, and fails for the ot
 test("the advice about a lost volume names the dump and its age before it gives up the data", () => {
   const lastBackup = { atMs: 1, snapshotId: "4f2a91c0" };
   const copy = { name: "data", hostname: "h1", loss: "missing", lastBackup } as const;
-  expect(describeLoss(copy, aBackedUpService(DUMPS).spec, 1, 7_200_001).fix).toMatch(
-    /4f2a91c0, 2 hours old.*restore db --slot 1 --load COMMAND.*shoal volume accept data/,
+  expect(describeLoss(copy, aBackedUpService(DUMPS).spec, 7_200_001).fix).toMatch(
+    /4f2a91c0, 2 hours old.*restore db --all --load COMMAND.*shoal volume accept data/,
   );
 });
 

@@ -277,7 +277,7 @@ test("once the slot's host is down, shoal why starts with a restore that works",
   expect(notes()).toEqual([]);
   setState(host, "down");
   expect(notes()[0]).toBe(
-    `db.1 has a backup: if host-${host} is gone for good, restore its latest snapshot (00000002, 3 hours old) with "shoal volume restore db --slot 1"`,
+    `db.1 has a backup: if host-${host} is gone for good, restore its latest snapshot (00000002, 3 hours old) with "shoal volume restore db --all"`,
   );
   await restore({ slotKey: "1" });
   expect([rowsOf(1), notes().filter((it) => it.includes("has a backup"))]).toEqual([["saved"], []]);
