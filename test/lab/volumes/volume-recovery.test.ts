@@ -10,7 +10,7 @@ import type { Host } from "../../../scripts/lab/host.ts";
 import { IS_FULL } from "../../fixtures/full.ts";
 import { type Artifact, buildArtifact, importImage } from "../support/apps/images.ts";
 import { importResticImage, plainRestic, RESTIC_IMAGE } from "../support/backup/restic.ts";
-import { S3_CREDENTIALS, S3_URL, startS3 } from "../support/backup/s3.ts";
+import { S3_CREDENTIALS, S3_URL, s3CaPath, startS3 } from "../support/backup/s3.ts";
 import { describeLab, formSwarm, type Lab, labSkipReason, waitFor } from "../support/lab.ts";
 import type { OperationInfo } from "../../../agent/specs/volumes.ts";
 
@@ -195,7 +195,7 @@ describeLab("disaster recovery", { ...LAB, ...skip }, (made) => {
     const output = await lab.client.run([
       "sh",
       "-ec",
-      `cd ${lab.dir}; export RESTIC_CACHE_DIR=$PWD/cache\n${commands}`,
+      `cd ${lab.dir}; export RESTIC_CACHE_DIR=$PWD/cache SSL_CERT_FILE=${s3CaPath(lab)}\n${commands}`,
     ]);
     expect(output).toContain("no errors were found");
     expect(readFileSync(join(lab.dir, "restored/volumes/shop_data/pg/PG_VERSION"), "utf8")).toMatch(

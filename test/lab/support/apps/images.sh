@@ -4,6 +4,8 @@
 #   images.sh web FILE           the same with PHP-FPM, MariaDB and Mosquitto instead of etcd and BUN
 #   images.sh haproxy FILE       root file system with HAProxy from this machine's Debian release
 #   images.sh haproxy-sid FILE   the same from Debian sid
+#   images.sh restic FILE        root file system like that of the official restic image, with 0.18 from Debian 13
+#   images.sh restic-0.14 FILE   the same with the oldest supported version, from Debian 12
 #   images.sh traefik FILE       root file system with Traefik from conda-forge
 #   images.sh compose FILE       the Docker Compose binary from conda-forge
 #   images.sh rclone FILE        the rclone binary from conda-forge, which serves S3
@@ -13,7 +15,7 @@
 set -euo pipefail
 if [ $# -lt 2 ]; then
   echo "Usage: images.sh debian FILE BUN | web FILE | haproxy[-sid] FILE | traefik FILE | compose FILE" \
-    "| rclone FILE | nomad FILE | etcd-sid DIR" >&2
+    "| restic[-0.14] FILE | rclone FILE | nomad FILE | etcd-sid DIR" >&2
   exit 2
 fi
 file=$(realpath -m -- "$2")
@@ -52,7 +54,7 @@ unpack() {
   local packages
   packages=$(apt-get "${apt[@]}" -s install --no-install-recommends busybox libc6 "$@" |
     awk '$1 == "Inst" { print $2 }' |
-    grep -E '^(lib|zlib|busybox|tzdata|haproxy|nginx|redis|etcd|php|mariadb|mosquitto|postgresql-(client-)?[0-9])' |
+    grep -E '^(lib|zlib|busybox|tzdata|haproxy|restic|nginx|redis|etcd|php|mariadb|mosquitto|postgresql-(client-)?[0-9])' |
     grep -vE 'perl|llvm|libz3|libpam-|libc-')
   # shellcheck disable=SC2086 # One argument per package.
   (cd "$work/debs" && apt-get -qq "${apt[@]}" download $packages)
@@ -113,6 +115,15 @@ case $1 in
     unpack haproxy
     tar -C "$root" -cf "$work/result" .
     ;;
+  restic | restic-0.14)
+    if [ "$1" = restic ]; then suite=trixie; else suite=bookworm; fi
+    unpack restic
+    # The official image has Alpine's CA bundle. Debian's is generated during installation, so this machine's is used.
+    install -D -m 644 /etc/ssl/certs/ca-certificates.crt "$root/etc/ssl/certs/ca-certificates.crt"
+    ln -s certs/ca-certificates.crt "$root/etc/ssl/cert.pem"
+    rm -r "$root"/usr/lib/*/gconv "$root/data"
+    tar -C "$root" -cf "$work/result" .
+    ;;
   traefik)
     conda traefik
     unpack
@@ -134,7 +145,7 @@ case $1 in
     mv "$root" "$work/result"
     ;;
   *)
-    echo "Unknown artifact $1: use debian, web, haproxy, haproxy-sid, traefik, compose, rclone, nomad or etcd-sid" >&2
+    echo "Unknown artifact $1: use debian, web, haproxy[-sid], restic[-0.14], traefik, compose, rclone, nomad or etcd-sid" >&2
     exit 2
     ;;
 esac

@@ -20,6 +20,8 @@ export async function buildArtifact(
     | "web"
     | "haproxy"
     | "haproxy-sid"
+    | "restic"
+    | "restic-0.14"
     | "traefik"
     | "compose"
     | "rclone"

@@ -1,40 +1,43 @@
-/** A restic image built from this machine's Debian package, and plain restic for checking repositories. */
-import { copyFileSync, mkdirSync, symlinkSync } from "node:fs";
-import { dirname, join } from "node:path";
+/** A restic image that is laid out like the official one, and plain restic for checking repositories. */
+import { copyFileSync } from "node:fs";
+import { basename, dirname, join } from "node:path";
 import { run } from "../../../../scripts/lab/command.ts";
 import type { Host } from "../../../../scripts/lab/host.ts";
 import type { Lab } from "../../../../scripts/lab/lab.ts";
-import { importImage } from "../apps/images.ts";
+import { buildArtifact } from "../apps/images.ts";
+import { s3CaPath } from "./s3.ts";
 
 export const RESTIC_IMAGE = "localhost/restic:1";
 
 export type ResticSnapshot = { id: string; short_id: string; tags: string[] };
 
-/** SHOAL_TEST_RESTIC selects another restic binary for the image, to test other versions. */
+/** Imports RESTIC_IMAGE. It trusts the lab's S3 server, as the official image trusts a public one. */
 export async function importResticImage(lab: Lab, hosts: readonly Host[]): Promise<void> {
-  const root = join(lab.dir, "restic-image");
-  const binary = process.env["SHOAL_TEST_RESTIC"] ?? Bun.which("restic") ?? "restic";
-  const copy = (from: string, to: string) => {
-    mkdirSync(dirname(join(root, to)), { recursive: true });
-    copyFileSync(from, join(root, to));
-  };
-  copy(binary, "bin/restic");
-  copy("/bin/busybox", "bin/busybox");
-  mkdirSync(join(root, "tmp"));
-  // ldd omits the loader of a binary without libraries, so the shell's are added.
-  const listing = Bun.spawnSync(["ldd", binary, "/bin/sh"]).stdout.toString();
-  const libraries = listing.match(/\/\S+(?= \()/g) ?? [];
-  for (const library of libraries) copy(library, library);
-  for (const applet of (await run(["/bin/busybox", "--list"])).split("\n")) {
-    if (applet !== "busybox") symlinkSync("busybox", join(root, "bin", applet));
-  }
-  await run(["tar", "-C", root, "-cf", `${root}.tar`, "."]);
-  await Promise.all(hosts.map((host) => importImage(host, `${root}.tar`, ["restic"])));
+  const [tar, ca] = [join(lab.dir, "restic-image.tar"), s3CaPath(lab)];
+  copyFileSync((await buildArtifact("restic")).path, tar);
+  await run(["tar", "-rf", tar, "-C", dirname(ca), "--xform=s,^,etc/ssl/certs/,", basename(ca)]);
+  await importRoot(hosts, tar, RESTIC_IMAGE);
+}
+
+/** Imports an image that trusts only public CAs, under the given name. */
+export async function importStockRestic(
+  hosts: readonly Host[],
+  artifact: "restic" | "restic-0.14",
+  name: string,
+): Promise<void> {
+  await importRoot(hosts, (await buildArtifact(artifact)).path, name);
+}
+
+async function importRoot(hosts: readonly Host[], tar: string, name: string): Promise<void> {
+  const entrypoint = 'ENTRYPOINT ["/usr/bin/restic"]';
+  await Promise.all(hosts.map((host) => host.engine("import", "-c", entrypoint, tar, name)));
 }
 
 /** Returns a function that runs this machine's restic in the lab's client namespace. */
 export function plainRestic(lab: Lab, env: Record<string, string>) {
-  const variables = Object.entries(env).map(([name, value]) => `${name}=${value}`);
+  const variables = Object.entries({ SSL_CERT_FILE: s3CaPath(lab), ...env }).map(
+    ([name, value]) => `${name}=${value}`,
+  );
   const restic = (...args: string[]) =>
     lab.client.run(["env", ...variables, "restic", "--no-cache", ...args]);
   const snapshots = async (tags: string) =>
