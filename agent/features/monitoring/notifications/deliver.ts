@@ -11,6 +11,15 @@ import { formatMessage } from "./formats.ts";
 import type { Message } from "./message.ts";
 
 const REQUEST_TIMEOUT_MS = 10_000;
+const HEARTBEAT_BYTES_MAX = 64;
+/** healthchecks.io sends these bodies with status 200. */
+const IGNORED_HEARTBEATS = new Map([
+  ["OK (not found)", "The monitor has no check with this URL: check the URL"],
+  [
+    "OK (rate limited)",
+    "The monitor ignored the heartbeat because of its rate limit: raise the interval",
+  ],
+]);
 
 export type DeliveryDeps = { vault: Pick<Vault, "open">; requestTimeoutMs?: number };
 
@@ -31,7 +40,7 @@ export async function deliver(
   const timeout = AbortSignal.timeout(requestTimeoutMs);
   const done = new AbortController();
   try {
-    const { status } = await fetch(url, {
+    const response = await fetch(url, {
       method: body === undefined ? "GET" : "POST",
       headers: {
         "user-agent": "shoal",
@@ -46,16 +55,32 @@ export async function deliver(
       signal: AbortSignal.any([timeout, done.signal]),
       tls: { rejectUnauthorized: true, ca: endpoint.ca ?? trustedRoots() },
     });
-    return status >= 200 && status < 300 ? undefined : `HTTP status ${status}${hintFor(status)}`;
+    const { ok, status } = response;
+    if (!ok) return `HTTP status ${status}${hintFor(status, url)}`;
+    return destination.type === "heartbeat" ? await heartbeatFailure(response) : undefined;
   } catch (error) {
     return timeout.aborted ? `No response within ${requestTimeoutMs / 1_000} s` : failureOf(error);
   } finally {
-    // Closes the connection without reading the response's body.
+    // Closes the connection without reading the rest of the response.
     done.abort();
   }
 }
 
-function hintFor(status: number): string {
+async function heartbeatFailure({ body }: Response): Promise<string | undefined> {
+  let text = "";
+  for await (const chunk of body ?? []) {
+    text += Buffer.from(chunk).toString("latin1", 0, HEARTBEAT_BYTES_MAX);
+    if (text.length >= HEARTBEAT_BYTES_MAX) break;
+  }
+  return IGNORED_HEARTBEATS.get(text.trim());
+}
+
+function hintFor(status: number, url: string): string {
+  // Without a tunnel, a proxy's response looks like the receiver's.
+  const hasProxy = ["HTTP_PROXY", "http_proxy", "ALL_PROXY", "all_proxy"].some((it) => Bun.env[it]);
+  if (status === 403 && hasProxy && url.startsWith("http:"))
+    return ": check the outbound proxy's rules, and the credentials";
+  if (status === 407) return ": check the outbound proxy's user and password";
   if (status >= 300 && status < 400) return ": redirects are not followed, so use the final URL";
   if (status === 401 || status === 403) return ": check the credentials";
   if (status === 404 || status === 410) return ": check the URL";
@@ -66,6 +91,10 @@ function hintFor(status: number): string {
 function failureOf(error: unknown): string {
   const given = error instanceof Error && "code" in error ? String(error.code) : "";
   const code = /^\w{1,64}$/.test(given) ? given : "unknown error";
+  if (code === "ERR_PROXY_TUNNEL" && error instanceof Error && "status" in error) {
+    const check = error.status === 407 ? "its user and password" : "its rules, or NO_PROXY";
+    return `The outbound proxy responded with HTTP status ${Number(error.status)}: check ${check}`;
+  }
   if (/ALTNAME/.test(code)) return `The receiver's certificate is for another hostname (${code})`;
   if (/EXPIRED/.test(code)) return `The receiver's certificate has expired (${code})`;
   if (/CERT|SIGNATURE/.test(code))

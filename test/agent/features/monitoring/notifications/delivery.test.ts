@@ -142,6 +142,39 @@ describe("requests", () => {
     expect((await sendTest("hook")).error).toStartWith("Cannot connect to the receiver");
   });
 
+  test("fail if the monitor says that it has ignored the heartbeat", async () => {
+    const monitor = await h.add("beat", { type: "heartbeat", intervalSeconds: 60 });
+    const errorFor = async (body: string | ReadableStream) => {
+      monitor.respond = () => new Response(body);
+      return (await sendTest("beat")).error;
+    };
+    expect(await errorFor("OK")).toBeUndefined();
+    expect(await errorFor("OK (not found)")).toContain("no check with this URL");
+    expect(await errorFor("OK (rate limited)\n")).toContain("rate limit");
+    const endless = new ReadableStream({ start: (stream) => stream.enqueue(new Uint8Array(100)) });
+    expect(await errorFor(endless)).toBeUndefined();
+    expect(monitor.requests[0]?.headers.get("accept-encoding")).toBeNull();
+  });
+
+  test.each([
+    ["HTTPS_PROXY", "https", 403, "The outbound proxy responded with HTTP status 403"],
+    ["HTTPS_PROXY", "https", 407, "407: check its user and password"],
+    ["HTTP_PROXY", "http", 403, "check the outbound proxy's rules"],
+    ["HTTP_PROXY", "http", 407, "check the outbound proxy's user and password"],
+  ])("name the proxy in %s if it answers for %s with %d", async (name, scheme, status, text) => {
+    using proxy = Bun.listen({
+      hostname: "127.0.0.1",
+      port: 0,
+      socket: { data: (it) => void it.end(`HTTP/1.1 ${status} No\r\nContent-Length: 0\r\n\r\n`) },
+    });
+    await h.put("hook", { type: "webhook", url: `${scheme}://receiver.invalid/` });
+    const before = process.env[name] ?? "";
+    process.env[name] = `http://user:s3cret@127.0.0.1:${proxy.port}`;
+    const { error } = await sendTest("hook").finally(() => (process.env[name] = before));
+    expect(error).toContain(text);
+    expect(error).not.toContain("s3cret");
+  });
+
   test("verify the receiver's certificate", async () => {
     const nowMs = Date.now();
     const [ca, other] = [await createRootCa({ nowMs }), await createRootCa({ nowMs })];
