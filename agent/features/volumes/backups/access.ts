@@ -11,10 +11,26 @@ import type { RepositoryAccess } from "../../../../net/rpc/backup-schemas.ts";
 import { openRegistryAuth, openSecret, type Vault } from "../../../platform/sealing/vault.ts";
 import { isDirectoryRepository } from "../../../../core/objects/backup-labels.ts";
 import { decodeText } from "../../../platform/host/text-file.ts";
+import { isClusterReference } from "../../../../core/objects/image.ts";
+import type { NodeObject } from "../../../../core/objects/node.ts";
+import { imageArchitectureOf, imageObstacle } from "../../../../core/placement/image-fit.ts";
+import { nodeLevel } from "../../../../core/store/levels.ts";
+import { resolveBackupImage } from "../../../specs/images/backup-image.ts";
+import { nodeName } from "../../../specs/request/lookup.ts";
+import { noSuchImage } from "../../../specs/validate/cluster-image.ts";
+import {
+  checkProxy,
+  hasConnectionSettings,
+  PROXY_VARIABLES,
+  takeCertificates,
+} from "./connection.ts";
 
 const REQUIRED_VARIABLES = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"];
-const VARIABLES = [...REQUIRED_VARIABLES, "AWS_SESSION_TOKEN", "AWS_DEFAULT_REGION", "AWS_REGION"];
+const OPTIONAL_VARIABLES = ["AWS_SESSION_TOKEN", "AWS_DEFAULT_REGION", "AWS_REGION"];
+const VARIABLES = [...REQUIRED_VARIABLES, ...OPTIONAL_VARIABLES, ...PROXY_VARIABLES];
 const VALUE_LENGTH_MAX = 4_096;
+/** From this feature level on, restic can use a proxy, private CAs and an image that the cluster stores. */
+export const ACCESS_LEVEL = 4;
 
 /** Text from a secret or a file, and its name for error messages. */
 export type NamedText = { name: string; text: string };
@@ -36,10 +52,11 @@ export function resticEnv(password: NamedText, credentials?: NamedText): Reposit
       `must contain the repository's password: one line of 1 to ${VALUE_LENGTH_MAX} printable characters`,
     );
   }
-  const env: RepositoryAccess["env"] = { RESTIC_PASSWORD };
-  if (!credentials) return env;
+  if (!credentials) return { RESTIC_PASSWORD };
+  const { rest, env: certificates } = takeCertificates(credentials.name, credentials.text);
+  const env: RepositoryAccess["env"] = { RESTIC_PASSWORD, ...certificates };
   const variables = new Map<string, string>();
-  for (const [index, line] of credentials.text.split("\n").entries()) {
+  for (const [index, line] of rest.split("\n").entries()) {
     if (/^\s*(?:#|$)/.test(line)) continue;
     // The pattern's time is quadratic in the length of a run of spaces.
     const compact = line.replace(/\s+/g, " ");
@@ -48,7 +65,7 @@ export function resticEnv(password: NamedText, credentials?: NamedText): Reposit
     if (!VARIABLES.includes(name) || value.length > VALUE_LENGTH_MAX) {
       throw unusable(
         credentials,
-        `is invalid in line ${index + 1}: use NAME=VALUE with the names ${VARIABLES.join(", ")}`,
+        `is invalid in line ${index + 1}: use NAME=VALUE with the names ${VARIABLES.join(", ")}, or a certificate in PEM format`,
       );
     }
     variables.set(name, value);
@@ -91,10 +108,13 @@ export function repositoryEnv(
         : "a directory needs no credentials: remove";
     throw invalid(`${problem} --credentials-file`);
   }
-  return resticEnv(
+  const name = "the credentials file";
+  const env = resticEnv(
     { name: "the password file", text: password },
-    credentials === undefined ? undefined : { name: "the credentials file", text: credentials },
+    credentials === undefined ? undefined : { name, text: credentials },
   );
+  checkProxy(name, repository, env);
+  return env;
 }
 
 /** @throws {ClusterError} if one of the policy's secrets is missing or invalid. */
@@ -102,8 +122,9 @@ export function serviceAccess(
   view: ClusterView,
   vault: Pick<Vault, "open">,
   { spec }: Service,
-  { repository, image, passwordSecret, credentialsSecret }: BackupPolicy,
+  { repository, image: imageName, passwordSecret, credentialsSecret }: BackupPolicy,
 ): RepositoryAccess {
+  const image = requireBackupImage(view, imageName, spec.Labels?.[STACK_LABEL]);
   const read = (name: string): NamedText => {
     const secret = findBackupSecret(view, spec.Labels?.[STACK_LABEL], name);
     if (!secret) {
@@ -119,6 +140,7 @@ export function serviceAccess(
     read(passwordSecret),
     credentialsSecret ? read(credentialsSecret) : undefined,
   );
+  checkProxy(`secret ${credentialsSecret}`, repository, env);
   const { Image, PullOptions } = spec.TaskTemplate.ContainerSpec;
   // The service's registry credentials must not be sent to another registry.
   if (!PullOptions || registryOf(Image) !== registryOf(image)) return { repository, image, env };
@@ -128,6 +150,30 @@ export function serviceAccess(
     env,
     registryAuth: openRegistryAuth(vault, PullOptions.RegistryAuth),
   };
+}
+
+/** Like `resolveBackupImage`, but refuses a reference to a stored image that is gone or belongs to another stack. */
+export function requireBackupImage(view: ClusterView, name: string, stack?: string): string {
+  const reference = resolveBackupImage(view, name, stack);
+  if (reference === undefined && isClusterReference(name)) throw noSuchImage(name);
+  return reference ?? name;
+}
+
+/** Names the part of the settings that needs ACCESS_LEVEL, if there is one. */
+export function newAccessFeature({ image, env }: RepositoryAccess): string | undefined {
+  if (hasConnectionSettings(env)) return "a proxy or a CA in a backup's credentials";
+  return isClusterReference(image) ? "a stored image for backups" : undefined;
+}
+
+/** @throws {ClusterError} if the node would ignore a part of the settings, or cannot run their image. */
+export function requireAccessOn(node: NodeObject, access: RepositoryAccess): void {
+  const feature = newAccessFeature(access);
+  if (feature !== undefined && nodeLevel(node) < ACCESS_LEVEL)
+    throw refusal(`node ${nodeName(node)} runs a shoal version without ${feature}: upgrade it`);
+  if (imageObstacle(access.image, node) !== "architecture") return;
+  throw refusal(
+    `node ${nodeName(node)} cannot run the restic image ${access.image}: push one for linux/${imageArchitectureOf(node)}, or use an image from a registry`,
+  );
 }
 
 /** Returns the registry in an image name, or "" for the default registry. */

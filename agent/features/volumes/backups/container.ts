@@ -1,6 +1,7 @@
 /** Runs commands in containers of the local Docker Engine, and creates the container in which a restic job runs. */
 import { z } from "zod";
-import { ClusterError } from "../../../../core/errors.ts";
+import { ClusterError, reasonOf } from "../../../../core/errors.ts";
+import { engineNameOf, isClusterReference } from "../../../../core/objects/image.ts";
 import { parseJson } from "../../../../core/parse-json.ts";
 import { waitUntil } from "../../../../net/wait.ts";
 import { createEngine } from "../../../platform/engine/client.ts";
@@ -98,7 +99,7 @@ export async function startJobContainer(
   await pullIfMissing(socketPath, spec, signal);
   await removeContainer(socketPath, spec.name);
   const body = {
-    Image: spec.image,
+    Image: engineNameOf(spec.image) ?? spec.image,
     Hostname: spec.hostname,
     User: "0:0",
     Entrypoint: ["sh", "-c", "read -r _"],
@@ -146,15 +147,35 @@ async function removeContainer(socketPath: string, ref: string): Promise<void> {
   throw new ClusterError("docker", `the Docker Engine did not remove container ${ref}`);
 }
 
+async function hasImage(socketPath: string, image: string): Promise<boolean> {
+  const path = `/images/${engineNameOf(image) ?? image}/json`;
+  return (await callEngine(socketPath, "GET", path, { allowed: [404] })) !== undefined;
+}
+
+/** Loads the image into the engine if the cluster stores it. A job's container pulls only other images. */
+export async function provideStoredImage(
+  socketPath: string,
+  image: string,
+  load: (reference: string) => Promise<void>,
+): Promise<void> {
+  if (!isClusterReference(image) || (await hasImage(socketPath, image))) return;
+  await load(image).catch((error: unknown) => {
+    throw new ClusterError("docker", `cannot load the restic image ${image}: ${reasonOf(error)}`);
+  });
+}
+
 async function pullIfMissing(
   socketPath: string,
   { image, registryAuth }: JobContainerSpec,
   signal: AbortSignal,
 ): Promise<void> {
-  const isPresent = async () =>
-    (await callEngine(socketPath, "GET", `/images/${image}/json`, { allowed: [404] })) !==
-    undefined;
-  if (await isPresent()) return;
+  if (await hasImage(socketPath, image)) return;
+  if (isClusterReference(image)) {
+    throw new ClusterError(
+      "docker",
+      `the restic image ${image} is not on this host, and only a running cluster can provide it: try again, or use another image`,
+    );
+  }
   // Without a tag, the engine would pull every tag of the image.
   const fromImage = /[:@][^/]*$/.test(image) ? image : `${image}:latest`;
   const response = await createEngine(socketPath).request(
@@ -166,11 +187,11 @@ async function pullIfMissing(
     },
   );
   const lastLine = (await response.text()).trim().split("\n").at(-1) ?? "";
-  if (await isPresent()) return;
+  if (await hasImage(socketPath, image)) return;
   const failure = z.object({ message: z.string().optional(), error: z.string().optional() });
   const { message, error } = failure.safeParse(parseJson(lastLine)).data ?? {};
   throw new ClusterError(
     "docker",
-    `cannot pull the restic image ${image}: ${message ?? error ?? lastLine}. Pull it on the node, or configure another image`,
+    `cannot pull the restic image ${image}: ${message ?? error ?? lastLine}. Pull it on the node, store it with "shoal image push", or configure another image`,
   );
 }

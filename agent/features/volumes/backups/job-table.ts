@@ -9,6 +9,7 @@ import {
   type JobStatus,
 } from "../../../../net/rpc/backup-schemas.ts";
 import { within } from "../../../../net/wait.ts";
+import { provideStoredImage } from "./container.ts";
 import { isListing, type JobContext, runJob } from "./jobs.ts";
 
 /** A job is aborted if no manager has polled it for this long. */
@@ -32,7 +33,12 @@ type Entry = {
 export type JobTable = (request: JobRequest) => Promise<JobStatus>;
 
 export function createJobTable(
-  node: Pick<JobContext, "socketPath" | "nodeId" | "sandboxStep">,
+  {
+    loadImage,
+    ...node
+  }: Pick<JobContext, "socketPath" | "nodeId" | "sandboxStep"> & {
+    loadImage?: (reference: string) => Promise<void>;
+  },
   { run = runJob, leaseMs = JOB_LEASE_MS } = {},
 ): JobTable {
   const entries = new Map<string, Entry>();
@@ -52,7 +58,12 @@ export function createJobTable(
     const onProgress: JobContext["onProgress"] = (progress) => {
       if (entry.isRunning) entry.status = { progress };
     };
-    const ended = run({ ...node, signal: abort.signal, onProgress, onDumpWait }, request)
+    const loadAndRun = async () => {
+      if (loadImage) await provideStoredImage(node.socketPath, request.access.image, loadImage);
+      abort.signal.throwIfAborted();
+      return run({ ...node, signal: abort.signal, onProgress, onDumpWait }, request);
+    };
+    const ended = loadAndRun()
       .then(
         (result): JobStatus => ({ result }),
         (error: unknown): JobStatus => ({

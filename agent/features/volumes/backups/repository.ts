@@ -12,11 +12,15 @@ import {
   type Snapshot,
   SNAPSHOTS_MAX,
 } from "../../../../net/rpc/backup-schemas.ts";
-import { INCOMPLETE_SNAPSHOT, type Restic, type RunOptions } from "./restic.ts";
+import { INCOMPLETE_SNAPSHOT, NO_BUCKET, type Restic, type RunOptions } from "./restic.ts";
 import { incompleteTags, isNoteOn, NOTE_TAG, noteTags } from "./snapshot-tags.ts";
 
 /** The deadline for opening the repository. */
 const PROBE_MS = 60_000;
+/** The deadline for the first response to a listing, for which a user waits. It outlasts one DNS timeout. */
+const REACH_MS = 8_000;
+/** Without a password, restic exits once it has found the repository, so the deadline excludes deriving the key. */
+const REACH = ["--no-lock", "--password-file=/dev/null", "cat", "config"];
 const NO_REPOSITORY = /Is there a repository at|repository does not exist/;
 
 const CLOCK_SKEW_MS_MAX = 3_600_000;
@@ -54,10 +58,12 @@ export async function listSnapshots(
   }: Omit<Extract<BackupJob, { type: "list" }>, "type">,
   startAnew = "--force",
 ): Promise<JobResult> {
+  if (!shouldPrepare) await restic.run(REACH, { allowed: "any", probeMs: REACH_MS });
   const probe = shouldPrepare ? ["unlock"] : ["--no-lock", "cat", "config"];
   const opened = await restic.run(probe, { allowed: "any", probeMs: PROBE_MS });
   if (opened.code !== 0) {
-    if (!NO_REPOSITORY.test(opened.stderr)) throw restic.failure(opened);
+    if (![NO_REPOSITORY, NO_BUCKET].some((it) => it.test(opened.stderr)))
+      throw restic.failure(opened);
     if (!shouldPrepare || mustExist) {
       const { message } = restic.failure(opened);
       // The cluster records an address before the first snapshot, and the records of 0.3.0 name none.

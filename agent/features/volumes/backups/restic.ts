@@ -4,10 +4,12 @@ import { ClusterError, reasonOf } from "../../../../core/errors.ts";
 import { isDirectoryRepository } from "../../../../core/objects/backup-labels.ts";
 import { parseJson } from "../../../../core/parse-json.ts";
 import type { JobProgress, RepositoryAccess } from "../../../../net/rpc/backup-schemas.ts";
+import { CA_VARIABLE, proxyVariable, secretsOf } from "./connection.ts";
 import { type Command, RUN_DIR, startCommand, startJobContainer } from "./container.ts";
 
 const REPOSITORY_DIR = "/repository";
 const STDERR_LENGTH_MAX = 4_000;
+const LINE_LENGTH_MAX = 1024 * 1024;
 const REASON_LENGTH_MAX = 600;
 const STDOUT_BYTES_MAX = 64 * 1024 * 1024;
 /** How long restic gets to remove its lock after SIGINT. */
@@ -25,19 +27,32 @@ const RESTIC = `set -a; . ${RUN_DIR}/env; echo $$ > ${RUN_DIR}/pid; exec restic 
 const RESTIC_ON_INPUT = `{ cat; until [ -e ${RUN_DIR}/complete ]; do sleep 0.1; done; } | { sh -c '${RESTIC}' sh "$@"; code=$?; : > ${RUN_DIR}/complete; exit $code; }`;
 /** Exits with restic's code, but after a success only once the agent has closed standard input. */
 const RESTIC_UNTIL_READ = `sh -c '${RESTIC}' sh "$@" </dev/null || exit; read -r _; exit 0`;
+const CA_DIR = `${RUN_DIR}/certificates`;
+/** Stores the variables, and the private CAs. restic's `--cacert` would replace the image's CAs instead of adding to them. */
+const CONFIGURE = `cat > ${RUN_DIR}/env && . ${RUN_DIR}/env && mkdir ${CA_DIR} && printf %s "$${CA_VARIABLE}" > ${CA_DIR}/ca.pem`;
 const INTERRUPT = `pid=$(cat ${RUN_DIR}/pid) && kill -INT "$pid" && for _ in $(seq ${INTERRUPT_SECONDS}0); do kill -0 "$pid" || break; sleep 0.1; done`;
 
+export const DISK_FULL = "the disk is full";
+export const NO_BUCKET = /bucket does not exist|bucket not found|NoSuchBucket/i;
+const REJECTED = "the S3 server rejected the credentials";
 /** Errors that restic would retry for minutes although they are permanent, and how to fix them. */
 const PERMANENT_ERRORS: readonly [pattern: RegExp, hint: string][] = [
-  [/no space left on device|disk quota exceeded|storage backend has reached/i, "the disk is full"],
+  [/no space left on device|disk quota exceeded|storage backend has reached/i, DISK_FULL],
   [/wrong password/i, "the repository's password is wrong"],
   [
-    /access denied|access key id|signature we calculated|SignatureDoesNotMatch/i,
-    "the S3 server rejected the credentials",
+    /Proxy Authentication Required|password authentication failed/,
+    "the proxy rejected its user or password",
   ],
+  // Only the failure of a tunnel has a status text after the URL.
+  [/": Forbidden$/m, "the proxy refused the connection: check its rules, or NO_PROXY"],
+  [/access denied|access key id|signature we calculated|SignatureDoesNotMatch/i, REJECTED],
+  [NO_BUCKET, "the bucket does not exist"],
   [/bucket name|bucket is not valid/i, "the bucket name is invalid"],
   [/exec: .*restic: not found/, "the image does not contain restic"],
-  [/x509: /, "the S3 server's certificate is not trusted"],
+  [
+    /x509: /,
+    "the S3 server's certificate is not trusted: for a private CA, add its certificate to the credentials",
+  ],
   [/read-only file system/i, "the file system is read-only"],
 ];
 const UNREACHABLE = /connection refused|no such host|network is unreachable|no route to host/i;
@@ -49,6 +64,7 @@ const statusLine = z.object({
   bytes_restored: z.number().optional(),
 });
 
+type LineConsumer = (line: string) => boolean;
 export type Outcome = { code: number; stdout: Buffer; stderr: string };
 export type RunOptions = {
   /** Exit codes other than 0 that are not errors. `any` accepts all. */
@@ -62,6 +78,8 @@ export type RunOptions = {
   untilRead?: Promise<void>;
   /** Receives the status lines of `--json`, which are then left out of `stdout`. */
   onProgress?(progress: JobProgress): void;
+  /** Receives each line of standard error. Lines for which it returns true are dropped. */
+  consumeErrorLine?: LineConsumer;
   /** Writes restic's input. The snapshot is saved only if the function returns. */
   feed?(write: Command["write"], signal: AbortSignal): Promise<void>;
 };
@@ -131,12 +149,13 @@ export async function withRestic<T>(
       RESTIC_CACHE_DIR: "/tmp/restic-cache",
       RESTIC_PROGRESS_FPS: "1",
       TZ: "UTC",
+      ...(CA_VARIABLE in access.env && { SSL_CERT_DIR: `${CA_DIR}:/etc/ssl/certs` }),
     };
     const lines = Object.entries(env).map(
       ([name, value]) => `${name}='${value.replaceAll("'", "'\\''")}'\n`,
     );
     const restic = createRestic(exec, options);
-    const written = await exec(["sh", "-c", `cat > ${RUN_DIR}/env`], {
+    const written = await exec(["sh", "-c", CONFIGURE], {
       signal,
       feed: (command) => command.write(Buffer.from(lines.join(""))).then(command.endInput),
     });
@@ -156,44 +175,58 @@ type ExecOptions = {
   signal: AbortSignal;
   feed?(command: Command): Promise<void>;
   /** Receives each line of standard output. Lines for which it returns true are dropped. */
-  consumeLine?(line: string): boolean;
+  consumeLine?: LineConsumer;
+  consumeErrorLine?: LineConsumer | undefined;
   onStderr?(tail: string): void;
   onOutput?: RunOptions["onOutput"];
   stdoutBytesMax?: number | undefined;
 };
 type Exec = (args: string[], options: ExecOptions) => Promise<Outcome>;
 
+/** Returns a function that takes chunks of output, and returns the complete lines that `consume` leaves. */
+function lineFilter(consume: LineConsumer | undefined): (bytes: Uint8Array) => Uint8Array {
+  if (!consume) return (bytes) => bytes;
+  let partialLine = "";
+  return (bytes) => {
+    const lines = (partialLine + Buffer.from(bytes).toString()).split("\n");
+    partialLine = (lines.pop() ?? "").slice(0, LINE_LENGTH_MAX);
+    return Buffer.from(lines.map((line) => (consume(line) ? "" : `${line}\n`)).join(""));
+  };
+}
+
 async function execute(
   socketPath: string,
   containerId: string,
   args: string[],
-  { signal, feed, consumeLine, onStderr, onOutput, stdoutBytesMax = STDOUT_BYTES_MAX }: ExecOptions,
+  {
+    signal,
+    feed,
+    consumeLine,
+    consumeErrorLine,
+    onStderr,
+    onOutput,
+    stdoutBytesMax = STDOUT_BYTES_MAX,
+  }: ExecOptions,
 ): Promise<Outcome> {
   signal.throwIfAborted();
   const failed = Promise.withResolvers<never>();
   failed.promise.catch(() => {});
   const chunks: Uint8Array[] = [];
-  let [sizeBytes, partialLine, stderr] = [0, "", ""];
+  let [sizeBytes, stderr] = [0, ""];
+  const [filterOutput, filterErrors] = [lineFilter(consumeLine), lineFilter(consumeErrorLine)];
   const keep = (bytes: Uint8Array) => {
     sizeBytes += bytes.length;
-    if (sizeBytes + partialLine.length <= stdoutBytesMax) chunks.push(bytes);
+    if (sizeBytes <= stdoutBytesMax) chunks.push(bytes);
     else
       failed.reject(new ClusterError("docker", `restic printed more than ${stdoutBytesMax} bytes`));
   };
   const command = await startCommand(socketPath, containerId, {
     args,
     hasInput: feed !== undefined,
-    onStdout: (bytes) => {
-      if (onOutput) return onOutput(bytes).catch(failed.reject);
-      if (!consumeLine) return keep(bytes);
-      const lines = (partialLine + Buffer.from(bytes).toString()).split("\n");
-      partialLine = lines.pop() ?? "";
-      return keep(
-        Buffer.from(lines.map((line) => (consumeLine(line) ? "" : `${line}\n`)).join("")),
-      );
-    },
+    onStdout: (bytes) =>
+      onOutput ? onOutput(bytes).catch(failed.reject) : keep(filterOutput(bytes)),
     onStderr: (bytes) => {
-      stderr = (stderr + Buffer.from(bytes).toString()).slice(-STDERR_LENGTH_MAX);
+      stderr = (stderr + Buffer.from(filterErrors(bytes)).toString()).slice(-STDERR_LENGTH_MAX);
       onStderr?.(stderr);
     },
   });
@@ -229,11 +262,13 @@ function createRestic(exec: Exec, { access, signal }: ResticOptions): Restic {
       isOutputDropped,
       onOutput,
       untilRead,
+      consumeErrorLine,
     } = {},
   ) => {
     const stop = new AbortController();
     const stopped = AbortSignal.any([signal, stop.signal]);
     let lastStderr = "";
+    let interrupted: Promise<unknown> | undefined;
     const onDeadline = () => {
       const reason = lastStderr === "" ? "" : `: ${describeFailure(lastStderr, access)}`;
       const message = `repository ${access.repository} did not respond within ${(probeMs ?? 0) / 1_000} s${reason}`;
@@ -253,10 +288,16 @@ function createRestic(exec: Exec, { access, signal }: ResticOptions): Restic {
         stdoutBytesMax,
         onOutput,
         ...(untilRead && { feed: (command) => untilRead.then(command.endInput) }),
+        consumeErrorLine,
         ...(feed ? { feed: feedAndConfirm } : {}),
         ...(onProgress ? { consumeLine: (line) => reportProgress(line, onProgress) } : {}),
         onStderr: (stderr) => {
           lastStderr = stderr;
+          if (probeMs !== undefined && NO_BUCKET.test(stderr)) {
+            // restic 0.18 would retry for 15 minutes. It has to exit, because the caller may create the bucket next.
+            interrupted ??= exec(["sh", "-c", INTERRUPT], { signal }).catch(() => {});
+            return;
+          }
           const isPermanent =
             PERMANENT_ERRORS.some(([pattern]) => pattern.test(stderr)) ||
             (probeMs !== undefined && UNREACHABLE.test(stderr));
@@ -268,6 +309,7 @@ function createRestic(exec: Exec, { access, signal }: ResticOptions): Restic {
     } finally {
       clearTimeout(timer);
       stop.abort(new ClusterError("docker", "restic has exited"));
+      await interrupted;
     }
   };
   return { run, shell, failure };
@@ -295,12 +337,14 @@ export function describeFailure(
     )
     .map((line) => line.trim())
     .filter((line) => line !== "");
-  const [pattern, hint] = PERMANENT_ERRORS.find(([candidate]) => candidate.test(stderr)) ?? [];
+  const [pattern, cause] = PERMANENT_ERRORS.find(([candidate]) => candidate.test(stderr)) ?? [];
+  // Without a tunnel, restic cannot tell a proxy's status 403 from the server's.
+  const isRelayed = proxyVariable(repository) === "HTTP_PROXY" && "HTTP_PROXY" in env;
+  const hint =
+    cause === REJECTED && isRelayed ? `the proxy refused the request, or ${cause}` : cause;
   const relevant = lines.find((line) => pattern?.test(line)) ?? lines.slice(-4).join("; ");
   let reason = relevant.replaceAll(REPOSITORY_DIR, () => repository);
-  for (const [name, value] of Object.entries(env)) {
-    if (/PASSWORD|SECRET|TOKEN/.test(name)) reason = reason.replaceAll(value, "***");
-  }
+  for (const secret of secretsOf(env)) reason = reason.replaceAll(secret, "***");
   reason = reason.slice(0, REASON_LENGTH_MAX) || "it exited without a message";
   return hint === undefined ? `restic failed: ${reason}` : `${hint} (restic: ${reason})`;
 }

@@ -116,7 +116,10 @@ case $1 in
     tar -C "$root" -cf "$work/result" .
     ;;
   restic | restic-0.14)
-    if [ "$1" = restic ]; then suite=trixie; else suite=bookworm; fi
+    # Ubuntu's mirrors lack these suites, so there the tests get Ubuntu's own restic.
+    if grep -qx ID=debian /etc/os-release; then
+      if [ "$1" = restic ]; then suite=trixie; else suite=bookworm; fi
+    fi
     unpack restic
     # The official image has Alpine's CA bundle. Debian's is generated during installation, so this machine's is used.
     install -D -m 644 /etc/ssl/certs/ca-certificates.crt "$root/etc/ssl/certs/ca-certificates.crt"

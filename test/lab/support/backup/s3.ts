@@ -11,6 +11,8 @@ import { launch, makeControlGroup, untilReady } from "../../../../scripts/lab/pr
 
 const PORT = 9_000;
 export const S3_URL = `https://${ROUTER_ADDRESS}:${PORT}`;
+/** The certificate also has this name, which no host can resolve. */
+export const S3_HOSTNAME = "s3.lab.test";
 export const S3_CREDENTIALS = {
   AWS_ACCESS_KEY_ID: "lab-key",
   AWS_SECRET_ACCESS_KEY: "lab-s3-secret-77",
@@ -39,7 +41,12 @@ export async function startS3(lab: Lab, rclone: string): Promise<void> {
   createCertificate(
     join(dir, "server"),
     ...["-CA", s3CaPath(lab), "-CAkey", join(lab.dir, "s3-ca.key")],
-    ...["-addext", `subjectAltName=IP:${ROUTER_ADDRESS}`, "-addext", "basicConstraints=CA:FALSE"],
+    ...[
+      "-addext",
+      `subjectAltName=IP:${ROUTER_ADDRESS},DNS:${S3_HOSTNAME}`,
+      "-addext",
+      "basicConstraints=CA:FALSE",
+    ],
   );
   const inRouter = ["nsenter", `--net=${namespacePath(lab.name, "rtr")}`];
   const options = [
