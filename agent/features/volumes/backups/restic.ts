@@ -28,7 +28,7 @@ const RESTIC_ON_INPUT = `{ cat; until [ -e ${RUN_DIR}/complete ]; do sleep 0.1; 
 /** Exits with restic's code, but after a success only once the agent has closed standard input. */
 const RESTIC_UNTIL_READ = `sh -c '${RESTIC}' sh "$@" </dev/null || exit; read -r _; exit 0`;
 const CA_DIR = `${RUN_DIR}/certificates`;
-/** Stores the variables, and the private CAs. restic's `--cacert` would replace the image's CAs instead of adding to them. */
+/** Stores the variables and the private CAs. restic's `--cacert` would replace the image's own CAs. */
 const CONFIGURE = `cat > ${RUN_DIR}/env && . ${RUN_DIR}/env && mkdir ${CA_DIR} && printf %s "$${CA_VARIABLE}" > ${CA_DIR}/ca.pem`;
 const INTERRUPT = `pid=$(cat ${RUN_DIR}/pid) && kill -INT "$pid" && for _ in $(seq ${INTERRUPT_SECONDS}0); do kill -0 "$pid" || break; sleep 0.1; done`;
 

@@ -38,16 +38,10 @@ function createCertificate(stem: string, ...options: string[]): void {
 export async function startS3(lab: Lab, rclone: string): Promise<void> {
   const dir = join(lab.dir, "s3");
   mkdirSync(join(dir, "data/backups"), { recursive: true });
-  createCertificate(
-    join(dir, "server"),
-    ...["-CA", s3CaPath(lab), "-CAkey", join(lab.dir, "s3-ca.key")],
-    ...[
-      "-addext",
-      `subjectAltName=IP:${ROUTER_ADDRESS},DNS:${S3_HOSTNAME}`,
-      "-addext",
-      "basicConstraints=CA:FALSE",
-    ],
-  );
+  const issuer = ["-CA", s3CaPath(lab), "-CAkey", join(lab.dir, "s3-ca.key")];
+  const names = `subjectAltName=IP:${ROUTER_ADDRESS},DNS:${S3_HOSTNAME}`;
+  const extensions = ["-addext", names, "-addext", "basicConstraints=CA:FALSE"];
+  createCertificate(join(dir, "server"), ...issuer, ...extensions);
   const inRouter = ["nsenter", `--net=${namespacePath(lab.name, "rtr")}`];
   const options = [
     `--addr=${ROUTER_ADDRESS}:${PORT}`,
