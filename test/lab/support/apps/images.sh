@@ -54,7 +54,8 @@ unpack() {
   local packages
   packages=$(apt-get "${apt[@]}" -s install --no-install-recommends busybox libc6 "$@" |
     awk '$1 == "Inst" { print $2 }' |
-    grep -E '^(lib|zlib|busybox|tzdata|haproxy|restic|nginx|redis|etcd|php|mariadb|mosquitto|postgresql-(client-)?[0-9])' |
+    grep -E -e '^(lib|zlib|busybox|tzdata|haproxy|restic|nginx|redis|etcd|php|mariadb|mosquitto)' \
+      -e '^postgresql-(client-)?[0-9]' |
     grep -vE 'perl|llvm|libz3|libpam-|libc-')
   # shellcheck disable=SC2086 # One argument per package.
   (cd "$work/debs" && apt-get -qq "${apt[@]}" download $packages)
@@ -148,7 +149,8 @@ case $1 in
     mv "$root" "$work/result"
     ;;
   *)
-    echo "Unknown artifact $1: use debian, web, haproxy[-sid], restic[-0.14], traefik, compose, rclone, nomad or etcd-sid" >&2
+    echo "Unknown artifact $1: use debian, web, haproxy[-sid], restic[-0.14], traefik, compose," \
+      "rclone, nomad or etcd-sid" >&2
     exit 2
     ;;
 esac
