@@ -10,6 +10,9 @@ import type { ManagerComponents, Member } from "./lifecycle/state.ts";
 /** A node has one table of jobs, whether the leader polls it locally or through a session. */
 const jobTables = new WeakMap<Member, Promise<JobTable>>();
 
+const imageLoader = (host: NodeHost) => async (reference: string) =>
+  (await host.images.get()).load(reference);
+
 export function backupJobHandler(host: NodeHost, member: Member): JobTable {
   const load = async () => {
     const { createJobTable } = await import("../features/volumes/backups/job-table.ts");
@@ -17,6 +20,7 @@ export function backupJobHandler(host: NodeHost, member: Member): JobTable {
       socketPath: host.options.engineSocket,
       nodeId: member.identity.nodeId,
       sandboxStep: (step) => member.local.sandboxStep(step),
+      loadImage: imageLoader(host),
     });
   };
   return async (request) => {
@@ -68,6 +72,9 @@ export function backupDrivers(
     },
     "cluster-backup": async (run) => {
       const { driveClusterBackup } = await import("../features/volumes/backups/cluster-state.ts");
+      const { provideStoredImage } = await import("../features/volumes/backups/container.ts");
+      const image = run.read((view) => view.cluster()?.backup?.image ?? "");
+      await provideStoredImage(options.engineSocket, image, imageLoader(host));
       const onSaved = () => recordBackupTime(dataDir, clock.nowMs());
       return driveClusterBackup(
         { vault, socketPath: options.engineSocket, nodeId, encodeState, onSaved },

@@ -19,8 +19,8 @@ const repositoryAccess = z.object({
   repository: text,
   image: text,
   registryAuth: z.string().exactOptional(),
-  /** restic's environment variables, which contain the password and the S3 credentials. */
-  env: z.record(z.string().regex(/^[A-Z_]+$/), text),
+  /** restic's environment variables, which contain the password, the S3 credentials and private CAs. */
+  env: z.record(z.string().regex(/^[A-Z_]+$/), z.string().max(65_536)),
 });
 
 /** The snapshots of one replica, or of the cluster state. The next one is dated after `afterMs` in any case. */
@@ -142,7 +142,7 @@ const jobResult = z.object({
   isNewRepository: z.boolean().exactOptional(),
   /** restic's ID of the repository, in a listing that prepares a backup. */
   repositoryId: text.exactOptional(),
-  /** Set if the snapshot lacks files that restic could not read. */
+  /** Set if the snapshot lacks files that restic could not read, or the restored files lack attributes. */
   warning: message.exactOptional(),
   /** A path at which the service's task has data that is in none of the saved volumes. */
   anonymousPath: text.exactOptional(),

@@ -22,7 +22,7 @@ const ALLOWED_SKIPS: readonly AllowedSkip[] = [
     why: "Traefik and Docker Compose come from conda-forge, which is optional",
   },
   {
-    file: /^test\/lab\/volumes\/volume-recovery\.test\.ts$/,
+    file: /^test\/lab\/volumes\/(?:volume-recovery|backup-access)\.test\.ts$/,
     title: /micromamba/,
     why: "the S3 server comes from conda-forge, which is optional",
   },

@@ -1,11 +1,12 @@
 /** Decides which images the cluster may still need. No I/O. */
 import { referencesOf } from "../../../core/objects/project-files.ts";
-import { DEFAULT_RESTIC_IMAGE, readBackupPolicy } from "../../../core/objects/backup-labels.ts";
+import { DEFAULT_RESTIC_IMAGE } from "../../../core/objects/backup-labels.ts";
 import { engineNameOf, parseClusterReference } from "../../../core/objects/image.ts";
 import { retainedSpecsOf, type ServiceSpec } from "../../../core/objects/service.ts";
 import { isTaskDead } from "../../../core/objects/task.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import type { LocalImage } from "../../../net/rpc/image-schemas.ts";
+import { backupImageOf } from "./backup-image.ts";
 import { parseImageName } from "./image-name.ts";
 
 /**
@@ -34,22 +35,39 @@ function* imageUses(
   }
 }
 
-const taskImageOf = (spec: ServiceSpec) => referencesOf(spec.TaskTemplate.ContainerSpec);
-
-/** Returns the images that an engine should keep, which include those that run backups. */
-export function neededReferences(view: ClusterView): Set<string> {
-  const uses = imageUses(view, (spec) => {
-    const policy = readBackupPolicy(spec.Labels);
-    return [...taskImageOf(spec), ...(typeof policy === "object" ? [policy.image] : [])];
+/** Like `imageUses`, with the images that run backups. */
+function* allUses(view: ClusterView): Generator<[reference: string, user: string]> {
+  yield* imageUses(view, (spec) => {
+    const backup = backupImageOf(view, spec);
+    return [
+      ...referencesOf(spec.TaskTemplate.ContainerSpec),
+      ...(backup ? [backup.reference] : []),
+    ];
   });
-  const restic = [DEFAULT_RESTIC_IMAGE, view.cluster()?.backup?.image ?? DEFAULT_RESTIC_IMAGE];
-  return new Set([...restic, ...uses.map(([reference]) => reference)]);
+  const image = view.cluster()?.backup?.image;
+  if (image !== undefined) yield [image, "the backup of the cluster state"];
 }
 
-/** Returns what needs each of the images that the cluster stores, by image ID. A backup cannot run such an image. */
+/** Returns the images that an engine should keep. */
+export function neededReferences(view: ClusterView): Set<string> {
+  return new Set([DEFAULT_RESTIC_IMAGE, ...allUses(view).map(([reference]) => reference)]);
+}
+
+/** Returns the names by which backup labels refer to a stored image. Without its tag, a name would be pulled. */
+export function backupNamesOf(view: ClusterView, id: string): string[] {
+  const specs = [
+    ...view.services().flatMap(retainedSpecsOf),
+    ...view.stacks().flatMap(({ revisions }) => revisions.flatMap(({ model }) => model.services)),
+  ];
+  return specs
+    .flatMap((spec) => backupImageOf(view, spec) ?? [])
+    .flatMap(({ name, reference }) => (parseClusterReference(reference)?.id === id ? name : []));
+}
+
+/** Returns what needs each of the images that the cluster stores, by image ID. */
 export function usersOf(view: ClusterView): Map<string, Set<string>> {
   const users = new Map<string, Set<string>>();
-  for (const [reference, user] of imageUses(view, taskImageOf)) {
+  for (const [reference, user] of allUses(view)) {
     const id = parseClusterReference(reference)?.id;
     if (id !== undefined) users.set(id, (users.get(id) ?? new Set<string>()).add(user));
   }

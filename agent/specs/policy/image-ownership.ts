@@ -1,4 +1,5 @@
 /** Checks that a user who is restricted to certain stacks runs only their own and shared cluster images. No I/O. */
+import { readBackupPolicy } from "../../../core/objects/backup-labels.ts";
 import { bundlesOf } from "../../../core/objects/project-files.ts";
 import {
   type ClusterImage,
@@ -20,7 +21,6 @@ export function foreignImageProblem(
   spec: ServiceSpec,
   before: Service | undefined,
 ): string | undefined {
-  const { Image } = spec.TaskTemplate.ContainerSpec;
   const earlier = before ? retainedSpecsOf(before) : [];
   const mounted = earlier.flatMap(({ TaskTemplate }) => bundlesOf(TaskTemplate.ContainerSpec));
   for (const reference of bundlesOf(spec.TaskTemplate.ContainerSpec)) {
@@ -29,8 +29,22 @@ export function foreignImageProblem(
     if (bundle && !isVisibleImage(bundle, stacks) && !mounted.includes(reference))
       return `the project files ${reference} are not in your stacks`;
   }
-  if (earlier.some(({ TaskTemplate }) => TaskTemplate.ContainerSpec.Image === Image))
-    return undefined;
+  const known = earlier.flatMap(imagesOf);
+  return imagesOf(spec)
+    .map((image) => (known.includes(image) ? undefined : scopeProblem(view, stacks, image)))
+    .find(Boolean);
+}
+
+function imagesOf({ TaskTemplate, Labels }: ServiceSpec): string[] {
+  const policy = readBackupPolicy(Labels);
+  return [TaskTemplate.ContainerSpec.Image, ...(typeof policy === "object" ? [policy.image] : [])];
+}
+
+function scopeProblem(
+  view: ClusterView,
+  stacks: readonly string[],
+  Image: string,
+): string | undefined {
   const problem = `the image ${Image} is not in your stacks`;
   if (isClusterReference(Image)) {
     const image = view.image(parseClusterReference(Image)?.id ?? "");

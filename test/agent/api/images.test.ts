@@ -17,6 +17,7 @@ import {
   type TestImage,
 } from "../features/images/store/archives.ts";
 import { type AuthzCluster, labelsOf, stackBody, startAuthzCluster } from "./authz-cluster.ts";
+import { requireBackupImage } from "../../../agent/features/volumes/backups/access.ts";
 import { makeNode } from "./fake-ports.ts";
 import { serviceSpec } from "./lab.ts";
 import { failureOf } from "../../net/rpc/identities.ts";
@@ -151,6 +152,44 @@ test("a scoped user cannot push, list, run or remove outside the stack", async (
     404,
   );
   expect((await call(SHOP, "DELETE", "/shoal/v1/images?name=shared")).status).toBe(403);
+});
+
+test("a backup runs its stack's image or a shared one, and keeps that image's name", async () => {
+  const image = newImage();
+  const [shared, own, foreign] = [
+    await push("all", "restic"),
+    await push(SHOP, "restic", "shop", image),
+    await push("all", "tools", "bank"),
+  ];
+  await push(SHOP, "alias", "shop", image);
+  const resolve = (name: string, stack?: string) => requireBackupImage(rows(), name, stack);
+  expect(digestIn(resolve("docker.io/library/restic", "shop"))).toBe(digestIn(own.reference));
+  expect(digestIn(resolve("restic:latest", "bank"))).toBe(digestIn(shared.reference));
+  expect(digestIn(resolve(shared.reference))).toBe(digestIn(shared.reference));
+  expect(resolve("tools", "shop")).toBe("tools");
+  expect(() => resolve(foreign.reference, "shop")).toThrow("does not store");
+
+  const file = (name: string) => `
+services:
+  db:
+    image: db
+    volumes: ["data:/data"]
+    deploy:
+      labels:
+        shoal.backup.repository: s3:https://s3.invalid/b
+        shoal.backup.password-secret: shop_password
+        shoal.backup.credentials-secret: shop_s3
+        shoal.backup.image: ${name}
+volumes: {data: {}}`;
+  const options = { ResolveImage: "never" };
+  expect((await deploy(SHOP, file(foreign.reference), options)).text).toContain(
+    "not in your stacks",
+  );
+  expect(await deploy(SHOP, file("restic"), options)).toMatchObject({ status: 200 });
+  const remove = async (name: string) =>
+    (await call(SHOP, "DELETE", `/shoal/v1/images?name=${name}`)).text;
+  expect(await remove("restic")).toContain("service shop_db");
+  expect(await remove("alias")).toContain("Untagged");
 });
 
 test("a scoped user must upload a layer that only other stacks have", async () => {

@@ -15,7 +15,7 @@ import {
   stackName,
 } from "../../../features/images/store/protocol.ts";
 import { untagAction } from "../../../features/images/store/receive.ts";
-import { usersOf } from "../../../specs/images/needed-images.ts";
+import { backupNamesOf, usersOf } from "../../../specs/images/needed-images.ts";
 import { isAvailable } from "../../../specs/images/retention.ts";
 import { checkShape } from "../../../platform/host/shape.ts";
 import { parseBody } from "../../../specs/request/body.ts";
@@ -190,7 +190,8 @@ function planRemoval(
 ): ImageRemoval & { action: StoreAction } {
   const image = findImage(view, name, stack);
   const tag = matchingTag(image, name);
-  if (tag !== undefined && image.tags.length > 1) {
+  const isNamed = backupNamesOf(view, image.id).some((it) => matchingTag(image, it) === tag);
+  if (tag !== undefined && image.tags.length > 1 && !isNamed) {
     return { Untagged: [tag], Deleted: [], action: untagAction(image, tag) };
   }
   const action = {

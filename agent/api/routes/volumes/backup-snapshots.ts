@@ -4,6 +4,7 @@ import { PEER_ERROR_TEXTS } from "../../../../core/frozen.ts";
 import { newId } from "../../../../core/ids.ts";
 import type { NodeObject } from "../../../../core/objects/node.ts";
 import type { RepositoryAccess, Snapshot } from "../../../../net/rpc/backup-schemas.ts";
+import { requireAccessOn } from "../../../features/volumes/backups/access.ts";
 import type { SnapshotQuery } from "../../../features/volumes/backups/former-names.ts";
 import { runJobOn, type SendJob } from "../../../features/volumes/backups/job-client.ts";
 import {
@@ -34,6 +35,7 @@ export async function readSnapshots(
   const byId = new Map<string, Snapshot>();
   const errors: ClusterError[] = [];
   for (const node of nodes) {
+    requireAccessOn(node, access);
     const job = { type: "list", ...query, shouldPrepare: false } as const;
     const request = { id: newId(deps.random), access, job, timeoutMs: LIST_TIMEOUT_MS };
     try {

@@ -9,8 +9,11 @@ import { clusterBackupOperation } from "../../../../core/orchestrator/scheduled-
 import { IDENTITY_LEVEL, requireLevel, VOLUMES_LEVEL } from "../../../../core/store/levels.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import {
+  ACCESS_LEVEL,
   clusterAccess,
+  newAccessFeature,
   repositoryEnv,
+  requireBackupImage,
   sealClusterKeys,
 } from "../../../features/volumes/backups/access.ts";
 import { requireSchedule } from "../../../specs/validate/new-labels.ts";
@@ -83,14 +86,21 @@ export const CLUSTER_BACKUP_ROUTES = [
       );
       if (typeof settings === "string") throw new ClusterError("invalid-argument", settings);
       const env = repositoryEnv(settings.repository, body.Password, body.Credentials);
-      const id = await deps.read((view) => {
+      const { id, image } = await deps.read((view) => {
         requireLevel(view, VOLUMES_LEVEL, "scheduled backups");
         if (body.CheckInterval) requireLevel(view, IDENTITY_LEVEL, "--check-interval");
         requireSchedule(view, settings.schedule);
-        return view.cluster()?.id ?? "";
+        // The image receives the CA key, and a deployer could move its tag or push one with the default's name.
+        const pinned =
+          body.Image === undefined ? {} : { image: requireBackupImage(view, body.Image) };
+        const access = { ...settings, env, ...pinned };
+        const feature = newAccessFeature(access);
+        if (feature !== undefined) requireLevel(view, ACCESS_LEVEL, feature);
+        return { id: view.cluster()?.id ?? "", image: access.image };
       });
       const backup: ClusterBackup = {
         ...settings,
+        image,
         sealedKeys: sealClusterKeys(deps.vault, env),
         isNew: true,
       };

@@ -38,6 +38,7 @@ import { forgetSnapshots, listSnapshots, restoreSize, saveSnapshot } from "./rep
 import { type Restic, type ResticOptions, withRestic } from "./restic.ts";
 import { findDump, loadDump } from "./load.ts";
 import { quoted, removeSandbox, type SandboxContext, withSandbox } from "./sandbox.ts";
+import { restoreFiles } from "./restore-files.ts";
 import { directoryTags, DUMP_SOURCE, volumePath } from "./snapshot-tags.ts";
 
 const RESTORE_DIR = "/restore";
@@ -324,12 +325,12 @@ async function restore(
     for (const { volume } of shouldStamp ? await localVolumes(socketPath, volumes) : [])
       await changeMarker(DISK_MARKERS, volume, asOverwritten);
     await restic.shell(EMPTY, ...targets);
-    const args = ["--no-lock", "restore", "--json", `--target=${RESTORE_DIR}`];
-    await restic.run([...args, ...includes, snapshotId], { onProgress });
+    const args = [`--target=${RESTORE_DIR}`, ...includes, snapshotId];
+    const result = await restoreFiles(restic, args, onProgress);
     await restic.shell('sync -f "$@" || sync', ...targets);
     // A container that has started meanwhile has seen a part of the files, and would run beside the task.
     await requireUnused(options, volumes);
-    return shouldStamp ? { stamps: await stampVolumes(socketPath, volumes) } : {};
+    return shouldStamp ? { ...result, stamps: await stampVolumes(socketPath, volumes) } : result;
   });
 }
 

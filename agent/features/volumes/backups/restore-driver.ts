@@ -26,6 +26,7 @@ import { writersOf } from "../../../../core/volumes/task-volumes.ts";
 import type { BackupJob, JobVolume } from "../../../../net/rpc/backup-schemas.ts";
 import type { OperationRun } from "../../../manager/operation-runner.ts";
 import { newJobVolume, slotJobVolumes } from "./job-volumes.ts";
+import { DISK_FULL } from "./restic.ts";
 import { couldStartElsewhere } from "./restore-plan.ts";
 import {
   copiesToFence,
@@ -252,7 +253,13 @@ async function prepareSlot(deps: DriverDeps, run: Run, slot: RestoreSlot): Promi
     slot,
     job,
     `${action} ${slot.volumes.join(", ")} on ${hostname}`,
-  );
+  ).catch((error: unknown) => {
+    if (!(error instanceof ClusterError) || !error.message.startsWith(DISK_FULL) || newVolume)
+      throw error;
+    throw refusal(
+      `${error.message}. The current content must be saved first: free some space, or restore into a new volume with --as, or on another node with --node`,
+    );
+  });
   // The content that a user would want back was saved by the restore that left the copy incomplete, unless another
   // node has written to the same storage since.
   const isLeftover = run.read((view) =>
@@ -345,7 +352,7 @@ async function restoreSlot(deps: DriverDeps, run: Run, planned: RestoreSlot): Pr
     return { type: "load", snapshotId, volumes, sandbox, load: details.policy.load ?? "" };
   });
   const action = slot.isDump ? "Loading" : "Restoring";
-  const { stamps, emptyVolumes = [] } = await runStep(deps, run, slot, job, `${action} ${step}`);
+  const { stamps, warning, emptyVolumes = [] } = await runStep(deps, run, slot, job, `${action} ${step}`);
   const file =
     newVolume !== undefined && slot.content === DUMP_SOURCE
       ? ` as the file ${dumpFileName(serviceName)}`
@@ -370,7 +377,7 @@ async function restoreSlot(deps: DriverDeps, run: Run, planned: RestoreSlot): Pr
   ]
     .filter(Boolean)
     .join("");
-  const result = `${serviceName}.${slot.key}: restored ${step}${file}${shared}${without}${kept}${waits}`;
+  const result = `${serviceName}.${slot.key}: restored ${step}${file}${shared}${without}${kept}${waits}${warning ? `. Warning: ${warning}` : ""}`;
   await run.commit((view, { details: stored }) => {
     // The source's host may have joined again, and serve newer data by now.
     if (slot.nodeId !== slot.sourceId) run.cancelled.throwIfAborted();

@@ -23,7 +23,7 @@ import type { BackupJob, JobProgress, JobResult } from "../../../../net/rpc/back
 import type { OperationRun, OperationUpdate } from "../../../manager/operation-runner.ts";
 import type { Vault } from "../../../platform/sealing/vault.ts";
 import { nodeName } from "../../../specs/request/lookup.ts";
-import { serviceAccess } from "./access.ts";
+import { requireAccessOn, serviceAccess } from "./access.ts";
 import { runJobOn, type SendJob } from "./job-client.ts";
 
 /** How long an operation waits for other operations that use its repository or its volumes. */
@@ -195,6 +195,8 @@ export async function runStep<Details extends VolumeBackupDetails | RestoreDetai
   const access = run.read((view) =>
     serviceAccess(view, vault, requireService(view, serviceId), policy),
   );
+  const node = run.read((view) => view.node(nodeId));
+  if (node) requireAccessOn(node, access);
   const request = { id: `${id}/${key}/${job.type}`, access, job, timeoutMs: policy.timeoutMs };
   const { signal, cancelled } = run;
   return runJobOn(send, nodeId, request, { signal, cancelled, onProgress });

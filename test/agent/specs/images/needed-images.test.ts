@@ -21,7 +21,7 @@ test.each([
   },
 );
 
-test("engines keep the image of a service's backups, but the label cannot hold a stored image", () => {
+test("engines and the store keep the image of a service's backups", () => {
   const labels = {
     "shoal.backup.repository": "/backups",
     "shoal.backup.password-secret": "password",
@@ -29,11 +29,12 @@ test("engines keep the image of a service's backups, but the label cannot hold a
   };
   const { view } = aState({ services: [aService("db", { image: "db:1", labels })] });
   expect(neededReferences(view)).toContain(STORED);
-  expect(usersOf(view).size).toBe(0);
+  expect(usersOf(view).get(ID)).toEqual(new Set(["service db"]));
 });
 
-test("engines keep the image of the cluster backup", () => {
+test("engines and the store keep the image of the cluster backup", () => {
   const backup = { image: STORED } as ClusterBackup;
   const { view } = aState({ cluster: { ...aCluster(), backup } });
   expect(neededReferences(view)).toContain(STORED);
+  expect(usersOf(view).has(ID)).toBe(true);
 });
