@@ -32,12 +32,23 @@ export type LoopbackRegistry = {
 
 export function createLoopbackRegistry(random: Random): LoopbackRegistry {
   const offers = new Map<string, Content>();
+  /**
+   * An engine downloads a layer once for all pulls that need it, under the name of the first. If that pull has ended,
+   * another one supplies the layer.
+   */
+  const ended = new Set<string>();
+  const contentOf = (request: IncomingMessage) => {
+    const path = pathOf(request);
+    if (!ended.has(path)) return offers.get(path);
+    const [, digest = ""] = /\/blobs\/(sha256:\w+)/.exec(request.url ?? "") ?? [];
+    return offers.values().find((content) => content.sizeOf(digest) !== undefined);
+  };
   let server: ReturnType<typeof createServer> | undefined;
   let listening: Promise<number> | undefined;
 
   const listen = (): Promise<number> => {
     const started = createServer((request, response) => {
-      const content = offers.get(pathOf(request));
+      const content = contentOf(request);
       serve(content, request, response).catch((error: unknown) => {
         response.destroy();
         content?.failed(error);
@@ -68,7 +79,9 @@ export function createLoopbackRegistry(random: Random): LoopbackRegistry {
       offers.set(path, content);
       const end = () => {
         offers.delete(path);
+        ended.add(path);
         if (offers.size > 0) return;
+        ended.clear();
         server?.close();
         server?.closeAllConnections();
         server = undefined;

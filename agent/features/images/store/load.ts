@@ -58,6 +58,8 @@ export async function loadImage(deps: LoadDeps, reference: string): Promise<void
       return await deps.saveBundle(image, (blob) =>
         readBlob(managers, image, { ...blob, at: 0 }, abort.signal),
       );
+    // The pull of a lost image would hold up the pulls that share its layers, and occupy the engine's download slots.
+    await readBlob(managers, image, { ...image.config, at: 0 }, abort.signal).next();
     const digest = `sha256:${id}`;
     const sizes = new Map(blobsOf(image).map((blob) => [blob.digest, blob.size]));
     const offer = await deps.loopback.offer({
