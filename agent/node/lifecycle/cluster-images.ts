@@ -5,6 +5,7 @@ import { ClusterError } from "../../../core/errors.ts";
 import type { NodeId } from "../../../core/ids.ts";
 import type { Random } from "../../../core/random.ts";
 import { DIGESTS_PER_REQUEST_MAX } from "../../../net/rpc/image-schemas.ts";
+import { oneAtATime } from "../../../net/wait.ts";
 import { remoteHolder, serveBlobs } from "../../features/images/store/link.ts";
 import { type Connection, loadImage } from "../../features/images/store/load.ts";
 import { createReceiver } from "../../features/images/store/receive.ts";
@@ -14,6 +15,7 @@ import {
   type RepairDeps,
 } from "../../features/images/store/repair.ts";
 import { serveImages } from "../../features/images/store/serve.ts";
+import { createStaging } from "../../features/images/store/staging.ts";
 import { type BlobHolder, createImageStore } from "../../features/images/store/store.ts";
 import { createEngine } from "../../platform/engine/client.ts";
 import type { Logger } from "../../platform/host/logger.ts";
@@ -90,6 +92,7 @@ export function createClusterImages(deps: Deps) {
 
   return {
     store,
+    withStaging: createStaging(deps.dir, store),
     /** @throws {ClusterError} with code `unavailable` if this node is not a manager. */
     manager,
     serveStream: (socket: Socket) => serveBlobs(socket, store),
@@ -135,14 +138,16 @@ function createManagerSide(
     nowMs: clock.nowMs,
     log,
   };
+  const [repair, inTurn] = [createRepair(repairDeps), oneAtATime()];
   return {
+    ...peers,
     push: createReceiver({ ...peers, store }),
     source: serveImages({
       ...peers,
       readLocal: (read) => manager.readLocal(read),
       read: (read) => manager.read(read),
     }),
-    repair: createRepair(repairDeps),
+    repair: (signal: AbortSignal) => inTurn(() => repair(signal)),
     audit: () => dropLostCopies(repairDeps),
   };
 }

@@ -32,6 +32,9 @@ export function retiringNodeId(view: ClusterView): NodeId | undefined {
   return undefined;
 }
 
+export const isRestoringImages = (view: ClusterView) =>
+  view.operations().some((it) => it.state === "running" && it.details.kind === "image-restore");
+
 export function availableCopies(view: ClusterView, { copies }: ClusterImage): NodeId[] {
   return copies.filter((id) => isAvailable(view.node(id)));
 }

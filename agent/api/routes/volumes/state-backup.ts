@@ -16,6 +16,7 @@ import {
   requireBackupImage,
   sealClusterKeys,
 } from "../../../features/volumes/backups/access.ts";
+import { availableCopies } from "../../../specs/images/retention.ts";
 import { requireSchedule } from "../../../specs/validate/new-labels.ts";
 import { clusterTags } from "../../../features/volumes/backups/cluster-state.ts";
 import { requireBackupNode } from "../../../features/volumes/backups/steps.ts";
@@ -174,6 +175,50 @@ export const CLUSTER_BACKUP_ROUTES = [
   }),
 
   route({
+    method: "POST",
+    path: `${PATH}/restore-images`,
+    role: "all",
+    scope: "cluster",
+    openapi: {
+      operationId: "restoreImages",
+      summary: "Start to restore the stored images that no available node has from the repository",
+      requestBody: {
+        required: true,
+        ...json("Image is the restic image to use instead of the configured one", {
+          type: "object",
+          properties: { Image: { type: "string" } },
+        }),
+      },
+      responses: { 200: "ID: the operation's ID, unless no image is lost", ...NOT_ENABLED },
+    },
+    handler: async (c, context) => {
+      const { Image: image } = await readBody(c, z.strictObject({ Image: optional }));
+      const isNeeded = await context.deps.read((view) => {
+        const { repository } = requireEnabled(view).backup;
+        const values: Record<string, string | undefined> = { repository, image };
+        const settings = parseBackupSettings(
+          (name) => values[name],
+          (name) => `--${name}`,
+        );
+        if (typeof settings === "string") throw new ClusterError("invalid-argument", settings);
+        requireLevel(view, IDENTITY_LEVEL, "the restore of images");
+        return view.images().some((it) => availableCopies(view, it).length === 0);
+      });
+      if (!isNeeded) return c.json({});
+      const ID = await startOperation(context, {
+        id: newId(context.deps.random),
+        details: { kind: "image-restore", ...(image === undefined ? {} : { image }) },
+        title: "restore the lost images",
+        state: "running",
+        message: "Starting",
+        locks: ["image-restore"],
+        fenced: [],
+      });
+      return c.json({ ID });
+    },
+  }),
+
+  route({
     method: "GET",
     path: `${PATH}/snapshots`,
     role: "all",
@@ -184,13 +229,18 @@ export const CLUSTER_BACKUP_ROUTES = [
       responses: { 200: "Each snapshot's ID and time", ...NOT_ENABLED },
     },
     handler: async (c, { deps }) => {
-      const { id, backup } = await deps.read(requireEnabled);
+      const cluster = await deps.read(requireEnabled);
       // The leader writes the snapshots, and the repository's password must not reach a worker.
       const { leaderId = "" } = await deps.clusterStatus();
       const leader = await deps.read((view) => requireBackupNode(view, leaderId));
-      const snapshots = await readSnapshots(deps, [leader], clusterAccess(deps.vault, backup), {
-        tags: clusterTags(id),
-      });
+      const snapshots = await readSnapshots(
+        deps,
+        [leader],
+        clusterAccess(deps.vault, cluster.backup),
+        {
+          tags: clusterTags(cluster),
+        },
+      );
       return c.json(snapshots.map(describeSnapshot));
     },
   }),

@@ -18,6 +18,11 @@ export function addImageCommands(program: Command): void {
     .description("List the stored images and the nodes that have a copy")
     .option("--json", "Print JSON")
     .action(clientAction("reads", async () => (await import("./images.ts")).listImages));
+  withEndpoint(image.command("restore"))
+    .description("Restore the images that no available node has from the cluster's backups")
+    .option("--image <image>", "The restic image (default: that of the cluster's backups)")
+    .option("-d, --detach", "Print the operation's ID instead of waiting for it")
+    .action(clientAction("changes", async () => (await import("./images.ts")).restoreImages));
   withEndpoint(image.command("rm"))
     .description("Remove a stored image that no service or stack revision needs")
     .argument("<image>", "A name, ID or ID prefix")

@@ -3,6 +3,7 @@ import { sizeText } from "../../../../core/text.ts";
 import type { ImageInfo, ImageRemoval } from "../../../api/routes/images/images.ts";
 import type { ApiClient } from "../../api-client.ts";
 import { pushLocalImage } from "../../push/push-image.ts";
+import { followOperation } from "../common/operations.ts";
 import { print, printJson } from "../common/print.ts";
 import { createProgress } from "../../progress.ts";
 import { ago, table } from "../common/table.ts";
@@ -52,6 +53,18 @@ export async function listImages(api: ApiClient, flags: ImageFlags): Promise<voi
     ]),
   );
   print(table(["NAME", "STACK", "ID", "PLATFORM", "SIZE", "PUSHED", "IN USE", "COPIES"], rows));
+}
+
+export async function restoreImages(
+  api: ApiClient,
+  flags: { image?: string; detach?: boolean },
+): Promise<void> {
+  const { ID } = (await api.json("/shoal/v1/cluster-backup/restore-images", {
+    method: "POST",
+    body: { Image: flags.image },
+  })) as { ID?: string };
+  if (ID !== undefined) await followOperation(api, ID, flags);
+  else if (!flags.detach) print("No image is lost.");
 }
 
 export async function removeImage(

@@ -143,7 +143,7 @@ async function findBlobs(
 }
 
 /** Returns the digests of the blobs that a node really has. A record may be outdated, as after a restore. */
-async function confirmStored(
+export async function confirmStored(
   { selfId, holderOf }: CopyDeps,
   blobs: ImageBlob[],
   holders: ReadonlyMap<string, ReadonlySet<NodeId>>,

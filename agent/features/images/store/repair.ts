@@ -13,6 +13,7 @@ import {
   COPIES,
   expiredImages,
   isAvailable,
+  isRestoringImages,
   retiringNodeId,
   trimCopies,
 } from "../../../specs/images/retention.ts";
@@ -122,6 +123,8 @@ export function createRepair(deps: RepairDeps): (signal?: AbortSignal) => Promis
       ).length;
       if (count >= COPIES || count >= view.nodes().filter(isAvailable).filter(isStaying).length)
         return undefined;
+      // The layers that have arrived so far would be copied to one node after another.
+      if (count === 0 && isRestoringImages(view)) return undefined;
       // This manager may have blobs that no record mentions, for example after a restore on the same host.
       const blobs = blobsOf(image);
       const all = planCopies(view, deps.selfId, blobs, new Set(blobs.map(({ digest }) => digest)));

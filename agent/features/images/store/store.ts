@@ -44,6 +44,9 @@ export type ImageStore = BlobHolder & {
   uploaded(owner: string, digest: string): Promise<UploadState>;
   /** Adds a complete upload to the store. The upload remains until `discard`, so that a failed push can be repeated. */
   adopt(owner: string, digest: string): Promise<void>;
+  /** Like `adopt`, for a file on the same file system that the caller has verified and synced. */
+  adoptFile(path: string, digest: string): Promise<void>;
+  pathOf(digest: string): string;
   discard(owner: string, digest: string): Promise<void>;
   /** Removes abandoned uploads, and the blobs without a lease that `unneeded` selects. */
   collect(unneeded: (digests: string[]) => Promise<string[]>): Promise<void>;
@@ -108,15 +111,15 @@ export function createImageStore(options: {
     const key = keyOf(owner, chunk.digest);
     return inTurn(key, () => append(key, chunk)).catch(diskError(options.dir));
   };
-  const adopt: ImageStore["adopt"] = (owner, digest) => {
+  const adoptFile: ImageStore["adoptFile"] = (path, digest) => {
     const id = blobIdOf(digest);
     leasedAtMs.set(id, nowMs());
     return inTurn(id, async () => {
-      await mkdir(blobsDir, { recursive: true, mode: 0o700 });
+      for (const dir of [blobsDir, uploadsDir]) await mkdir(dir, { recursive: true, mode: 0o700 });
       // Replace an existing file, which may be corrupt, without a moment in which readers find none.
       const temporary = join(uploadsDir, `${id}.link`);
       await rm(temporary, { force: true });
-      await link(complete.pathOf(keyOf(owner, digest)), temporary);
+      await link(path, temporary);
       await rename(temporary, blobs.pathOf(id));
       // Renaming does nothing if both names are links to the same file.
       await rm(temporary, { force: true });
@@ -124,11 +127,15 @@ export function createImageStore(options: {
       verifiedAtMs.set(id, nowMs());
     }).catch(diskError(options.dir));
   };
+  const adopt: ImageStore["adopt"] = (owner, digest) =>
+    adoptFile(complete.pathOf(keyOf(owner, digest)), digest);
   const discard: ImageStore["discard"] = (owner, digest) => complete.remove(keyOf(owner, digest));
 
   return {
     upload,
     adopt,
+    adoptFile,
+    pathOf: (digest) => blobs.pathOf(blobIdOf(digest)),
     discard,
     uploaded: (owner, digest) => stateOf(keyOf(owner, digest)),
     lacking: async (list, shouldVerify) => {
@@ -193,7 +200,7 @@ async function sizeOf(path: string): Promise<number | undefined> {
   return (await stat(path).catch(() => undefined))?.size;
 }
 
-async function sync(path: string): Promise<void> {
+export async function sync(path: string): Promise<void> {
   const file = await open(path);
   try {
     await file.sync();
@@ -202,14 +209,14 @@ async function sync(path: string): Promise<void> {
   }
 }
 
-function diskFull(dir: string, size: number, free: number): ClusterError {
+export function diskFull(dir: string, size: number, free: number): ClusterError {
   return new ClusterError(
     "failed-precondition",
     `Not enough disk space for a layer of ${sizeText(size)}: ${dir} has ${sizeText(free)} free, and ${sizeText(RESERVE_BYTES)} must stay free. Free some space, or remove images with "shoal image rm"`,
   );
 }
 
-function diskError(dir: string): (cause: unknown) => never {
+export function diskError(dir: string): (cause: unknown) => never {
   return (cause) => {
     if (cause instanceof ClusterError) throw cause;
     const message = `Cannot access the image layers in ${dir}: ${reasonOf(cause)}`;

@@ -1,14 +1,17 @@
 /** Saves the cluster state in a restic repository, and fetches it from there. The file is that of `shoal backup`. */
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { hasDataIdentity } from "../../../../core/store/levels.ts";
+import type { Cluster } from "../../../../core/objects/cluster.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
 import { ClusterError, refusal } from "../../../../core/errors.ts";
 import { shortId, type BackupDetails } from "../../../../core/objects/backup.ts";
 import { sizeText } from "../../../../core/text.ts";
 import type { RepositoryAccess } from "../../../../net/rpc/backup-schemas.ts";
 import type { OperationRun } from "../../../manager/operation-runner.ts";
-import type { Vault } from "../../../platform/sealing/vault.ts";
 import { clusterAccess } from "./access.ts";
+import { withDeadline } from "./deadline.ts";
+import { createImageSaver, type ImageBackupDeps } from "./image-backup.ts";
+import { blobsIn, forgetLayers, imageTagSets, isState, LAYERS_TAGS } from "./image-snapshots.ts";
 import { resticOptions } from "./jobs.ts";
 import { forgetSnapshots, listSnapshots, saveSnapshot } from "./repository.ts";
 import { type Restic, withRestic } from "./restic.ts";
@@ -19,16 +22,14 @@ import { acquireLocks, repositoryLock } from "./steps.ts";
 const FETCH_TIMEOUT_MS = 600_000;
 const STATE_BYTES_MAX = 1024 * 1024 * 1024;
 
-export type ClusterBackupDeps = {
-  vault: Vault;
-  socketPath: string;
-  nodeId: string;
+export type ClusterBackupDeps = ImageBackupDeps & {
   /** Returns an unencrypted backup file. */
   encodeState(): Promise<Uint8Array>;
   onSaved(): void;
 };
 
-export const clusterTags = (clusterId: string) => [...CLUSTER_TAGS, `cluster=${clusterId}`];
+/** Returns the tags of this cluster's state snapshots. Those of its images derive from them. */
+export const clusterTags = (cluster: Cluster) => [...CLUSTER_TAGS, `cluster=${cluster.id}`];
 
 /** Runs restic on the leader's own node, so that the state with its keys is never sent to a worker. */
 export async function driveClusterBackup(
@@ -45,19 +46,28 @@ export async function driveClusterBackup(
     message: `Saving the cluster state in ${repository}`,
   }));
   await recordStart(run, repository);
-  const tags = clusterTags(cluster.id);
-  const save = async (restic: Restic) => {
-    const { snapshots = [], isNewRepository } = await listSnapshots(
+  const tags = clusterTags(cluster);
+  const access = clusterAccess(deps.vault, cluster.backup);
+  const save = async (restic: Restic, signal: AbortSignal) => {
+    const alternatives = imageTagSets(tags);
+    const { snapshots: all = [], isNewRepository } = await listSnapshots(
       restic,
-      { tags, shouldPrepare: true, mustExist },
+      { tags, alternatives, shouldPrepare: true, mustExist, countMax: Infinity },
       '"shoal cluster-backup enable"',
     );
+    const snapshots = all.filter(isState);
+    // The other half of the time is left for the state.
+    const limits = { signal, timeoutMs: timeoutMs / 2 };
+    const images = createImageSaver(deps, run, { access, stateTags: tags, listed: all, ...limits });
+    await images.save();
     const own = snapshots.find((snapshot) => tagValue(snapshot, "operation") === run.operation.id);
-    if (own) return `Saved snapshot ${shortId(own.id)}`;
+    if (own) return { text: `Saved snapshot ${shortId(own.id)}`, images };
     const bytes = await deps.encodeState();
+    // Saving layers can take long, and the state may have gained an image meanwhile.
+    await images.save();
     const series = {
       host: "cluster",
-      tags: [...tags, `operation=${run.operation.id}`],
+      tags: [...tags, `operation=${run.operation.id}`, await images.saveIndex(restic)],
       afterMs: snapshots.at(-1)?.atMs ?? 0,
     };
     const saved = await saveSnapshot(
@@ -67,20 +77,28 @@ export async function driveClusterBackup(
       () => {},
     );
     const created = isNewRepository ? ` in the new repository ${repository}` : "";
-    return `Saved snapshot ${shortId(saved.snapshotId ?? "")}${created} (${sizeText(bytes.length)})`;
+    const text = `Saved snapshot ${shortId(saved.snapshotId ?? "")}${created} (${sizeText(bytes.length)})`;
+    return { text, images };
   };
-  const access = clusterAccess(deps.vault, cluster.backup);
   const message = await withDeadline(timeoutMs, [run.signal, run.cancelled], (signal) =>
     withRestic(resticOptions({ ...deps, signal }, access), async (restic) => {
-      const text = await save(restic);
+      const { text, images } = await save(restic, signal);
       deps.onSaved();
       if (isNew) await run.commit((view) => ({ actions: noteSaved(view, repository) }));
-      if (Object.keys(keep).length === 0) return text;
-      await forgetSnapshots(restic, { tags, keep }).catch((error: unknown) => {
+      // Retention could remove the last snapshots from which everything can be recovered.
+      const problem = images.problem();
+      if (problem !== undefined)
+        throw refusal(`${text}, but ${problem}. Until then, no old snapshots are removed`);
+      const summary = `${text}${images.summary()}`;
+      if (Object.keys(keep).length === 0) return summary;
+      try {
+        await forgetSnapshots(restic, { tags, keep });
+        if (images.hasSnapshots()) await forgetLayers(restic, tags);
+      } catch (error) {
         if (!(error instanceof ClusterError)) throw error;
-        throw refusal(`${text}, but old snapshots were not removed: ${error.message}`);
-      });
-      return text;
+        throw refusal(`${summary}, but old snapshots were not removed: ${error.message}`);
+      }
+      return summary;
     }),
   );
   await run.commit((view, operation) => ({
@@ -97,6 +115,14 @@ function noteSaved(view: ClusterView, repository: string): StoreAction[] {
   return [{ type: "update", table: "cluster", id, ifVersion, set: { backup: saved } }];
 }
 
+export type FetchedState = {
+  snapshotId: string;
+  atMs: number;
+  bytes: Uint8Array<ArrayBuffer>;
+  /** The digests of the repository's blobs. An image can be restored if `isSaved` finds all of its own here. */
+  blobs: Set<string>;
+};
+
 /**
  * Reads the cluster state from a repository, without needing a cluster. The default is the latest snapshot.
  * @throws {ClusterError} if the repository cannot be read or has no such snapshot.
@@ -105,12 +131,15 @@ export function fetchClusterState(
   socketPath: string,
   access: RepositoryAccess,
   snapshotRef: string | undefined,
-): Promise<{ snapshotId: string; bytes: Uint8Array<ArrayBuffer> }> {
+): Promise<FetchedState> {
   const fetchState = async (restic: Restic) => {
-    const { snapshots = [] } = await listSnapshots(restic, {
+    const { snapshots: all = [] } = await listSnapshots(restic, {
       tags: CLUSTER_TAGS,
+      alternatives: [LAYERS_TAGS],
       shouldPrepare: false,
+      countMax: Infinity,
     });
+    const snapshots = all.filter(isState);
     const latest = [...new Map(snapshots.map((each) => [tagValue(each, "cluster"), each]))];
     if (snapshotRef === undefined && latest.length > 1) {
       const choices = latest.map(
@@ -129,27 +158,11 @@ export function fetchClusterState(
     }
     const args = ["--no-lock", "dump", snapshot.id, `/${CLUSTER_FILE}`];
     const { stdout } = await restic.run(args, { stdoutBytesMax: STATE_BYTES_MAX });
-    return { snapshotId: shortId(snapshot.id), bytes: new Uint8Array(stdout) };
+    const [bytes, blobs] = [new Uint8Array(stdout), new Set(all.flatMap(blobsIn))];
+    return { snapshotId: shortId(snapshot.id), atMs: snapshot.atMs, bytes, blobs };
   };
   return withDeadline(FETCH_TIMEOUT_MS, [], (signal) => {
     const options = resticOptions({ socketPath, nodeId: "restore", signal }, access, "restore");
     return withRestic({ ...options, canWrite: false }, fetchState);
   });
-}
-
-async function withDeadline<T>(
-  timeoutMs: number,
-  signals: AbortSignal[],
-  work: (signal: AbortSignal) => Promise<T>,
-): Promise<T> {
-  const deadline = new AbortController();
-  const error = refusal(
-    `restic did not finish within ${timeoutMs / 1_000} s: check the repository`,
-  );
-  const timer = setTimeout(() => deadline.abort(error), timeoutMs);
-  try {
-    return await work(AbortSignal.any([deadline.signal, ...signals]));
-  } finally {
-    clearTimeout(timer);
-  }
 }
