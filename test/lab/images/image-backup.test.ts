@@ -6,12 +6,14 @@ import { beforeAll, expect, test } from "bun:test";
 import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import type { ImageInfo } from "../../../agent/api/routes/images/images.ts";
+import { fetchClusterState } from "../../../agent/features/volumes/backups/cluster-state.ts";
 import { importResticImage, plainRestic, RESTIC_IMAGE } from "../support/backup/restic.ts";
 import { describeLab, formSwarm, type Lab, waitFor } from "../support/lab.ts";
 
 const LARGE_MIB = Number(process.env["SHOAL_TEST_IMAGE_MIB"] ?? 40);
 const LAB = { agents: true, hosts: 4, isFullOnly: true, tools: ["restic"] };
 const BLOBS = "/var/lib/shoal/images/blobs";
+const PASSWORD = "password of the cluster";
 const LONG = { timeoutMs: 300_000 };
 
 let lab: Lab;
@@ -91,7 +93,7 @@ describeLab("backups of stored images", LAB, (made) => {
     await importResticImage(lab, lab.hosts);
     await formSwarm(lab, "manager", "manager");
     mkdirSync(repository());
-    writeFileSync(join(lab.dir, "password"), "password of the cluster\n");
+    writeFileSync(join(lab.dir, "password"), PASSWORD);
     restic = plainRestic(lab, {
       RESTIC_REPOSITORY: repository(),
       RESTIC_PASSWORD_FILE: join(lab.dir, "password"),
@@ -110,10 +112,8 @@ describeLab("backups of stored images", LAB, (made) => {
     await waitFor("the first load", async () => (await states("lost")).startsWith("Preparing"));
     await Bun.sleep(3_000);
     await docker(`${create} --name=found found`);
-    await waitFor(
-      "the second load",
-      async () => /^(Running|Rejected|Failed)/.test(await states("found")),
-      LONG,
+    await waitFor("the second load", async () =>
+      /^(Running|Rejected|Failed)/.test(await states("found")),
     );
     expect(await states("found")).toMatch(/^Running[^\n]*$/);
     await docker("service rm lost found");
@@ -133,7 +133,7 @@ describeLab("backups of stored images", LAB, (made) => {
   test("each layer is saved once, also if the leader has no copy", async () => {
     const [large = ""] = await push("app:1", "large", "one");
     await push("app:2", "large", "two");
-    // The leader's repair pass brings the layer back within 10 s, unless a backup has read it before.
+    // The leader's next repair pass could bring the layer back, but usually comes after the backup has read it.
     await lose(large, [await leader()]);
     expect(await withBoundedMemory([1, 2, 3], () => shoal("cluster-backup run"))).toContain(
       "with 3 images",
@@ -165,7 +165,6 @@ describeLab("backups of stored images", LAB, (made) => {
     manager = (deadHost % 3) + 1;
     const id = await shoal("image restore --detach");
     await waitFor("the first copy", async () => Object.values(await copies()).flat().length > 0, {
-      ...LONG,
       intervalMs: 50,
     });
     await lab.host(deadHost).powerOff();
@@ -174,11 +173,20 @@ describeLab("backups of stored images", LAB, (made) => {
     expect(await fingerprint()).toBe(before);
   });
 
-  test("a new host gets the images from the repository alone", async () => {
+  test("a new host gets the images from the repository alone, whichever cluster has saved them", async () => {
     await docker("service create -d --name=app app:2");
-    await enable("--keep last=2");
+    const startedAtMs = Date.now();
+    const ownTag = `cluster=${await docker("info --format {{.Swarm.Cluster.ID}}")}`;
+    await shoal("cluster-backup run");
     for (const host of [1, 2, 3]) if (host !== deadHost) await lab.host(host).powerOff();
     manager = 4;
+    await restic("tag", "--tag=kind=layers", "--add=cluster=other", `--remove=${ownTag}`);
+    const foreign = await restic.snapshots("kind=layers");
+    const env = { RESTIC_PASSWORD: PASSWORD };
+    const access = { repository: repository(), image: RESTIC_IMAGE, env };
+    const { atMs, blobs } = await fetchClusterState(lab.host(4).engineSocket(), access, undefined);
+    expect(atMs).toBeGreaterThan(startedAtMs);
+    expect(blobs.size).toBe(new Set(await savedBlobs()).size);
     await shoal(`restore ${keys()} --image ${RESTIC_IMAGE}`);
     expect(await failure("image restore --image localhost/absent:1")).toContain(
       "localhost/absent:1",
@@ -186,8 +194,11 @@ describeLab("backups of stored images", LAB, (made) => {
     expect(await withBoundedMemory([4], () => shoal("image restore"))).toContain(
       "Restored 3 images",
     );
-    const size = await waitFor("the task", () => docker("exec app.1 stat -c %s /large"), LONG);
+    const size = await waitFor("the task", () => docker("exec app.1 stat -c %s /large"));
     expect(Number(size)).toBe(LARGE_MIB * 1024 * 1024);
     expect(await shoal("image restore")).toBe("No image is lost.");
+    await shoal("cluster-backup run");
+    expect(await restic.snapshots("kind=layers,cluster=other")).toEqual(foreign);
+    expect(await restic.snapshots(`kind=layers,${ownTag}`)).toHaveLength(1);
   });
 });
