@@ -59,7 +59,14 @@ export function backupDrivers(
     const header = { createdAt, shoalVersion: options.version, clusterId, nodeId, index, isStale };
     return encodeBackup({ header, snapshot: data, dataKeys: vault.keys() });
   };
+  const images = async () => {
+    const { withStaging, manager: side } = await host.images.get();
+    return { ...side(), withStaging };
+  };
+  const leader = { vault, socketPath: options.engineSocket, nodeId, images };
   return {
+    "image-restore": async (run) =>
+      (await import("../features/volumes/backups/image-restore.ts")).driveImageRestore(leader, run),
     backup: async (run) =>
       (await import("../features/volumes/backups/backup-driver.ts")).driveBackup(deps, run),
     restore: async (run) =>
@@ -76,10 +83,7 @@ export function backupDrivers(
       const image = run.read((view) => view.cluster()?.backup?.image ?? "");
       await provideStoredImage(options.engineSocket, image, imageLoader(host));
       const onSaved = () => recordBackupTime(dataDir, clock.nowMs());
-      return driveClusterBackup(
-        { vault, socketPath: options.engineSocket, nodeId, encodeState, onSaved },
-        run,
-      );
+      return driveClusterBackup({ ...leader, encodeState, onSaved }, run);
     },
   };
 }

@@ -188,10 +188,13 @@ export type StateBackupDetails = {
   start?: SavedState & { repository: string };
 };
 export type CheckDetails = { kind: "repository-check"; repository: string };
+/** `image` replaces the restic image of the cluster's backups. */
+export type ImageRestoreDetails = { kind: "image-restore"; image?: string };
 
 export type BackupDetails =
   | VolumeBackupDetails
   | RestoreDetails
   | VerifyDetails
   | StateBackupDetails
-  | CheckDetails;
+  | CheckDetails
+  | ImageRestoreDetails;

@@ -63,7 +63,13 @@ export function createClusterImages(deps: Deps) {
   };
   const connect = async (managerId: NodeId): Promise<Connection> => {
     const { identity, tls } = member();
-    if (managerId === identity.nodeId) return { ...manager().source, close: () => {} };
+    if (managerId === identity.nodeId) {
+      const { source } = manager();
+      // A busy host looks like a slow link, and compression would make it busier.
+      const read: Connection["image-chunk"] = (params) =>
+        source["image-chunk"]({ ...params, compress: false });
+      return { ...source, "image-chunk": read, close: () => {} };
+    }
     const addr = identity.managers.find(({ nodeId }) => nodeId === managerId)?.addr;
     if (addr === undefined) throw new ClusterError("unavailable", "the manager was demoted");
     const connection = await deps.clock.connect({

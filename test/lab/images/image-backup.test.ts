@@ -101,20 +101,26 @@ describeLab("backups of stored images", LAB, (made) => {
   });
 
   test("the failed load of a lost image does not fail a load that shares a layer", async () => {
-    // The lost layers occupy the engine's three download slots, so the shared one starts after its pull has ended.
-    const layers = await push("lost", "a", "b", "c", "shared");
-    expect(await push("found", "shared")).toEqual(layers.slice(3));
-    for (const layer of layers.slice(0, 3)) await lose(layer);
+    const [shared, own = ""] = await push("lost", "shared", "a");
+    await push("found", "shared", "b");
+    const rename = async (from: string, to: string) => {
+      for (const host of lab.hosts.slice(0, 3)) await host.tryRun(["mv", from, to]);
+    };
+    // The second pull joins the first one's download of the shared layer, which is still waiting when that one fails.
+    await rename(`${BLOBS}/${shared}`, `${BLOBS}/hidden`);
+    await lose(own);
     const create = "service create -d --restart-condition=none --constraint=node.hostname==h3";
     const states = (name: string) =>
-      docker(`service ps --format {{.CurrentState}}:{{.Error}} ${name}`);
+      docker(`service ps --no-trunc --format {{.CurrentState}}:{{.Error}} ${name}`);
+    const reaches = (name: string, state: RegExp) =>
+      waitFor(`${name} to be ${state.source}`, async () => state.test(await states(name)));
     await docker(`${create} --name=lost lost`);
-    await waitFor("the first load", async () => (await states("lost")).startsWith("Preparing"));
+    await reaches("lost", /^Preparing/);
     await Bun.sleep(3_000);
     await docker(`${create} --name=found found`);
-    await waitFor("the second load", async () =>
-      /^(Running|Rejected|Failed)/.test(await states("found")),
-    );
+    await reaches("lost", /^Rejected/m);
+    await rename(`${BLOBS}/hidden`, `${BLOBS}/${shared}`);
+    await reaches("found", /^(Running|Rejected|Failed)/m);
     expect(await states("found")).toMatch(/^Running[^\n]*$/);
     await docker("service rm lost found");
   });

@@ -28,10 +28,11 @@ export function observeLostImages(view: CachedView): LostImage[] {
     ),
     ({ reference }) => parseClusterReference(reference)?.id,
   );
+  const hasBackups = view.cluster()?.backup !== undefined;
   return lost.flatMap((image) => {
     const services = users.get(image.id)?.map(({ spec }) => spec.Name) ?? [];
     const isKept = image.isKept && image.tags.length > 0;
-    return isKept || services.length > 0 ? { image, services } : [];
+    return isKept || services.length > 0 ? { image, services, hasBackups } : [];
   });
 }
 
@@ -41,7 +42,7 @@ export function checkImages(context: CheckContext): void {
     addMissing(context, "lostImages", ["image-lost"]);
     return;
   }
-  for (const { image, services } of lostImages) {
+  for (const { image, services, hasBackups } of lostImages) {
     const { id, stack, tags, repository, isKept } = image;
     const push = `"shoal image push ${stack === undefined ? "" : `--stack ${stack} `}${tags[0] ?? repository}"`;
     const isUsed = services.length > 0;
@@ -51,6 +52,9 @@ export function checkImages(context: CheckContext): void {
       : isKept
         ? `Run ${push} on a machine that has the image. If it has been rebuilt, also update the services to it`
         : `Run "shoal deploy" again, or ${push} on a machine that has the same image`;
+    const remedy = isUsed
+      ? ifUsed
+      : `Run ${push} on a machine that has the image, or "shoal image rm ${id.slice(0, 12)}"`;
     addFinding(context, {
       id: `image/${id}`,
       kind: "image-lost",
@@ -65,9 +69,9 @@ export function checkImages(context: CheckContext): void {
       reason: isUsed
         ? `The tasks of ${listText(services, USERS_SHOWN_MAX)} start only on nodes that have run the image before`
         : "No service uses it now, but a new one could not start",
-      remedy: isUsed
-        ? ifUsed
-        : `Run ${push} on a machine that has the image, or "shoal image rm ${id.slice(0, 12)}"`,
+      remedy: hasBackups
+        ? `Run "shoal image restore". If the cluster's backups lack it: ${remedy}`
+        : remedy,
     });
   }
 }

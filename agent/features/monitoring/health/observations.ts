@@ -96,4 +96,4 @@ export type VolumeObservation = {
 };
 
 /** A stored image without a copy, and the names of the services that use it. */
-export type LostImage = { image: ClusterImage; services: string[] };
+export type LostImage = { image: ClusterImage; services: string[]; hasBackups: boolean };

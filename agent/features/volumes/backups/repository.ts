@@ -55,7 +55,8 @@ export async function listSnapshots(
     alternatives = [],
     shouldPrepare,
     mustExist,
-  }: Omit<Extract<BackupJob, { type: "list" }>, "type">,
+    countMax = SNAPSHOTS_MAX,
+  }: Omit<Extract<BackupJob, { type: "list" }>, "type"> & { countMax?: number },
   startAnew = "--force",
 ): Promise<JobResult> {
   if (!shouldPrepare) await restic.run(REACH, { allowed: "any", probeMs: REACH_MS });
@@ -84,7 +85,7 @@ export async function listSnapshots(
     notes.some((note) => isNoteOn(note, it)) ? { ...it, tags: incompleteTags(it.tags) } : it,
   );
   return {
-    snapshots: snapshots.slice(-SNAPSHOTS_MAX),
+    snapshots: snapshots.slice(-countMax),
     ...(shouldPrepare && (await identify(restic))),
   };
 }
