@@ -2,7 +2,7 @@
  * Loads a Compose project from the client's disk. It runs the manager's converter and records every file and variable
  * that the converter asks for, so the request holds exactly those.
  */
-import type { StackModel } from "../../../core/objects/stack.ts";
+import type { StackModel } from "../../specs/stacks/compose/model.ts";
 import { realpathSync, statSync } from "node:fs";
 import { relative } from "node:path";
 import { invalid } from "../../../core/errors.ts";

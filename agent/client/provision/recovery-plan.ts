@@ -2,6 +2,7 @@
  * Plans `shoal cluster create --restore`. restic runs in a temporary container on the first host, before shoal is
  * installed there, and the cluster's own planners run here on a copy of the saved state.
  */
+import { isSaved } from "../../features/volumes/backups/image-snapshots.ts";
 import { beginRecovery, mapNodes, missingData } from "../../../core/backups/recovery.ts";
 import { ClusterError, invalid } from "../../../core/errors.ts";
 import { PEER_ERROR_TEXTS } from "../../../core/frozen.ts";
@@ -82,7 +83,13 @@ export async function planRecovery(
     })),
     slots: [],
     imageCount: view.images().length,
-    warnings: [],
+    warnings: view
+      .images()
+      .filter((it) => !isSaved(it, fetched.blobs))
+      .map(
+        (it) =>
+          `the repository lacks the stored image ${it.repository} (${it.id.slice(0, 12)}): push or deploy it again`,
+      ),
   };
   const vault = {
     open: (context: string, text: string) => openByKeys(backup.dataKeys, context, text),
@@ -94,8 +101,9 @@ export async function planRecovery(
     const policy = readBackupPolicy(Labels);
     if (typeof policy !== "object") continue;
     try {
-      const access = { ...serviceAccess(view, vault, service, policy), image: source.access.image };
-      const key = JSON.stringify([access.repository, access.env]);
+      const { repository, env } = serviceAccess(view, vault, service, policy);
+      const access = { repository, env, image: source.access.image };
+      const key = JSON.stringify(access);
       const listed = await listings
         .getOrInsertComputed(key, () => listAll(socketPath, access))
         .catch((error: unknown) => (isUnused(view, service, error) ? [] : Promise.reject(error)));
@@ -168,19 +176,20 @@ async function listAll(socketPath: string, access: RepositoryAccess): Promise<Sn
   const node = { socketPath, nodeId: "restore", signal: AbortSignal.timeout(LIST_TIMEOUT_MS) };
   const { snapshots = [] } = await withRestic(
     { ...resticOptions(node, access, "restore"), canWrite: false },
-    (restic) => listSnapshots(restic, { tags: ["shoal"], shouldPrepare: false }),
+    (restic) =>
+      listSnapshots(restic, { tags: ["shoal"], shouldPrepare: false, countMax: Infinity }),
   );
   return withoutSuperseded(snapshots);
 }
 
 /** The first backup creates a repository. */
 function isUnused(view: ClusterView, { spec }: Service, error: unknown): boolean {
-  const isSaved = ({ users, lastBackup }: Volume) =>
+  const hasSnapshot = ({ users, lastBackup }: Volume) =>
     lastBackup && users.some(({ serviceName }) => serviceName === spec.Name);
   return (
     error instanceof ClusterError &&
     error.message.startsWith(PEER_ERROR_TEXTS.noRepository) &&
-    !view.volumes().some(isSaved)
+    !view.volumes().some(hasSnapshot)
   );
 }
 

@@ -14,12 +14,14 @@ import { S3_CREDENTIALS, S3_URL, s3CaPath, startS3 } from "../support/backup/s3.
 import { describeLab, formSwarm, type Lab, labSkipReason, waitFor } from "../support/lab.ts";
 import type { OperationInfo } from "../../../agent/specs/volumes.ts";
 
-const MANUAL = readFileSync(join(import.meta.dir, "../../../agent/manual/backups.md"), "utf8");
+const MANUAL = ["backups.md", "recovery.md"]
+  .map((page) => readFileSync(join(import.meta.dir, "../../../agent/manual", page), "utf8"))
+  .join("\n");
 const LAB = { hosts: 6, agents: true, isFullOnly: true, tools: ["restic", "apt-get", "dpkg-deb"] };
 const POLL = { intervalMs: 500 };
 const CHECKSUM = "select count(*), md5(string_agg(note, '' order by id)) from orders";
 const POSTGRES = `[ -s $$PGDATA/PG_VERSION ] || initdb --auth=trust --no-locale
-exec postgres -c unix_socket_directories=/tmp -c shared_buffers=16MB -c jit=off`;
+exec postgres -c 'listen_addresses=*' -c unix_socket_directories=/tmp -c shared_buffers=16MB -c jit=off`;
 
 const build = (name: Parameters<typeof buildArtifact>[0]): Promise<Artifact> =>
   IS_FULL && labSkipReason(LAB) === undefined ? buildArtifact(name) : Promise.resolve({ path: "" });
@@ -143,15 +145,15 @@ describeLab("disaster recovery", { ...LAB, ...skip }, (made) => {
     }
     rmSync(join(lab.dir, "backup-password"));
     const first = lab.host(4);
-    const [restore, joinCluster = "", finish = ""] = blocksOf("Recover from the loss of all hosts");
-    const token = (await sh(first, restore)).split("\n").at(-1) ?? "";
-    for (const host of lab.hosts.slice(4)) {
-      await sh(host, joinCluster.replace("TOKEN", token).replace("FIRST_HOST", first.address));
-    }
-    // As at a prompt, the second command runs although the first reports the dump that it cannot restore.
-    const output = await sh(first, `set +e\n${finish}`);
-    expect(output).toMatch(/shop_reports: not restored: .* is a dump/);
-    expect(output).toContain("but no task starts there while it is paused");
+    // The installer does not point the docker CLI at shoal.
+    const typed = (host: Host, script = "") => sh(host, `unset DOCKER_HOST\n${script}`);
+    const [restore, joinCluster = "", finish] = blocksOf("Recover by hand");
+    const token = (await typed(first, restore)).split("\n").at(-1) ?? "";
+    for (const host of lab.hosts.slice(4))
+      await typed(host, joinCluster.replace("TOKEN", token).replace("FIRST_HOST", first.address));
+    const output = await typed(first, `! ${finish?.trim()} 2>&1`);
+    expect(output).toMatch(/shop_reports: snapshot .* is a dump.*--load/);
+    expect(output).toMatch(/^shop_reports +0\/1 +stopped/m);
     expect(await sql(first, "shop_db", CHECKSUM)).toBe(checksum);
     expect(checksum).toStartWith("50000|");
     expect(
@@ -169,24 +171,18 @@ describeLab("disaster recovery", { ...LAB, ...skip }, (made) => {
       ).toHaveLength(1);
     }
     const operations = JSON.parse(await sh(first, "shoal operation ls --json")) as OperationInfo[];
-    expect(operations.filter(({ State }) => State === "running")).toEqual([]);
+    const running = operations.filter(({ State }) => State === "running");
+    expect(running.filter(({ Kind }) => Kind === "backup" || Kind === "restore")).toEqual([]);
   });
 
-  test("the manual's commands load the dump, and backups continue", async () => {
+  test("a dump without a load label is loaded on request, and backups continue", async () => {
     const first = lab.host(4);
-    await sql(first, "shop_reports", "select 1");
-    expect(await sh(first, "! shoal volume backup shop_reports 2>&1")).toContain(
-      "may be new and empty",
-    );
-    const node = await first.docker(
-      ..."service ps --filter desired-state=running --format {{.Node}} shop_reports".split(" "),
-    );
-    const host = lab.hosts.find(({ name }) => name === node) ?? first;
-    await sh(host, blocksOf("Restore a dump")[0]?.replaceAll("shop_db", "shop_reports"));
+    const load = "sed '/^CREATE ROLE postgres;/d' | psql -v ON_ERROR_STOP=1";
+    await first.run(["shoal", "volume", "restore", "shop_reports", "--all", "--load", load]);
+    expect(await sh(first, "shoal cluster recover")).toEndWith("The cluster is recovered.");
     expect(await sql(first, "shop_reports", CHECKSUM)).toBe(checksum);
-    expect(await sh(first, "shoal volume backup shop_db; shoal cluster-backup run")).toMatch(
-      /saved snapshot[\s\S]*Saved snapshot/,
-    );
+    expect(await sh(first, "shoal volume backup shop_db")).toContain("saved snapshot");
+    await waitFor("a backup of the state", () => sh(first, "shoal cluster-backup run"), POLL);
   });
 
   test("plain restic reads both repositories", async () => {

@@ -56,7 +56,7 @@ export async function createCluster(hosts: string[], flags: ClusterCreateFlags):
     });
     const { repository: Repository } = restore.access;
     const repository = { Repository, ...readKeys({ ...flags, repository: Repository }) };
-    return recoverCluster(manager, { ...flags, repository });
+    return recoverCluster(manager, { ...flags, repository, image: restore.access.image });
   }
   await resumable(async () => {
     // The context comes first, because the user needs it to investigate a failure of the later steps.

@@ -1,4 +1,5 @@
 /** Saves the cluster state in a restic repository, and fetches it from there. The file is that of `shoal backup`. */
+import { backupIdOf } from "../../../../core/objects/recovery.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { hasDataIdentity } from "../../../../core/store/levels.ts";
 import type { Cluster } from "../../../../core/objects/cluster.ts";
@@ -15,7 +16,13 @@ import { blobsIn, forgetLayers, imageTagSets, isState, LAYERS_TAGS } from "./ima
 import { resticOptions } from "./jobs.ts";
 import { forgetSnapshots, listSnapshots, saveSnapshot } from "./repository.ts";
 import { type Restic, withRestic } from "./restic.ts";
-import { findSnapshot, CLUSTER_FILE, CLUSTER_TAGS, tagValue } from "./snapshot-tags.ts";
+import {
+  CLUSTER_FILE,
+  CLUSTER_TAGS,
+  findSnapshot,
+  tagValue,
+  withoutSuperseded,
+} from "./snapshot-tags.ts";
 import { recordStart, recordSuccess } from "./state-record.ts";
 import { acquireLocks, repositoryLock } from "./steps.ts";
 
@@ -29,7 +36,10 @@ export type ClusterBackupDeps = ImageBackupDeps & {
 };
 
 /** Returns the tags of this cluster's state snapshots. Those of its images derive from them. */
-export const clusterTags = (cluster: Cluster) => [...CLUSTER_TAGS, `cluster=${cluster.id}`];
+export const clusterTags = (cluster: Cluster) => [
+  ...CLUSTER_TAGS,
+  `cluster=${backupIdOf(cluster)}`,
+];
 
 /** Runs restic on the leader's own node, so that the state with its keys is never sent to a worker. */
 export async function driveClusterBackup(
@@ -140,7 +150,10 @@ export function fetchClusterState(
       countMax: Infinity,
     });
     const snapshots = all.filter(isState);
-    const latest = [...new Map(snapshots.map((each) => [tagValue(each, "cluster"), each]))];
+    const valid = withoutSuperseded(snapshots);
+    const latest = [
+      ...new Map(valid.map((each) => [tagValue(each, "cluster").split("~")[0], each])),
+    ];
     if (snapshotRef === undefined && latest.length > 1) {
       const choices = latest.map(
         ([id, each]) => `${shortId(each.id)} (cluster ${id}, ${new Date(each.atMs).toISOString()})`,
@@ -150,7 +163,7 @@ export function fetchClusterState(
       );
     }
     const snapshot =
-      snapshotRef === undefined ? snapshots.at(-1) : findSnapshot(snapshots, snapshotRef);
+      snapshotRef === undefined ? valid.at(-1) : findSnapshot(snapshots, snapshotRef);
     if (!snapshot) {
       throw refusal(
         'the repository has no snapshot of a cluster state: use the repository that was given to "shoal cluster-backup enable"',

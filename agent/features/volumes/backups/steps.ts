@@ -34,7 +34,7 @@ const STOP_WAIT_MS = 120_000;
 const PROGRESS_MS = 5_000;
 
 /** The operations that can do without writing to their repository. */
-const READING_KINDS: readonly BackupDetails["kind"][] = ["restore", "verify"];
+const READING_KINDS: readonly BackupDetails["kind"][] = ["restore", "verify", "image-restore"];
 
 export type DriverDeps = { vault: Vault; send: SendJob; nowMs(): number };
 

@@ -12,7 +12,10 @@ export const RESTIC_IMAGE = "localhost/restic:1";
 export type ResticSnapshot = { id: string; short_id: string; tags: string[] };
 
 /** Imports RESTIC_IMAGE. It trusts the lab's S3 server, as the official image trusts a public one. */
-export async function importResticImage(lab: Lab, hosts: readonly Host[]): Promise<void> {
+export async function importResticImage(
+  lab: Pick<Lab, "dir">,
+  hosts: readonly Pick<Host, "engine">[],
+): Promise<void> {
   const [tar, ca] = [join(lab.dir, "restic-image.tar"), s3CaPath(lab)];
   copyFileSync((await buildArtifact("restic")).path, tar);
   await run(["tar", "-rf", tar, "-C", dirname(ca), "--xform=s,^,etc/ssl/certs/,", basename(ca)]);
@@ -28,7 +31,11 @@ export async function importStockRestic(
   await importRoot(hosts, (await buildArtifact(artifact)).path, name);
 }
 
-async function importRoot(hosts: readonly Host[], tar: string, name: string): Promise<void> {
+async function importRoot(
+  hosts: readonly Pick<Host, "engine">[],
+  tar: string,
+  name: string,
+): Promise<void> {
   const entrypoint = 'ENTRYPOINT ["/usr/bin/restic"]';
   await Promise.all(hosts.map((host) => host.engine("import", "-c", entrypoint, tar, name)));
 }

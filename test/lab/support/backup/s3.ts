@@ -19,7 +19,7 @@ export const S3_CREDENTIALS = {
 };
 
 /** Returns the path of the certificate of the server's CA, which is created on first use. */
-export function s3CaPath(lab: Lab): string {
+export function s3CaPath(lab: Pick<Lab, "dir">): string {
   const path = join(lab.dir, "s3-ca.pem");
   if (!existsSync(path)) createCertificate(join(lab.dir, "s3-ca"));
   return path;
@@ -35,7 +35,7 @@ function createCertificate(stem: string, ...options: string[]): void {
   });
 }
 
-export async function startS3(lab: Lab, rclone: string): Promise<void> {
+export async function startS3(lab: Pick<Lab, "dir" | "name">, rclone: string): Promise<void> {
   const dir = join(lab.dir, "s3");
   mkdirSync(join(dir, "data/backups"), { recursive: true });
   const issuer = ["-CA", s3CaPath(lab), "-CAkey", join(lab.dir, "s3-ca.key")];
