@@ -105,7 +105,11 @@ export function createApiDeps(life: Lifecycle, host: NodeHost, steps: LifecycleS
     images: async () => {
       await requireManager();
       const images = await host.images.get();
-      return { push: images.manager().push, upload: images.store.upload };
+      return {
+        push: images.manager().push,
+        upload: images.store.upload,
+        load: (it) => images.load(it),
+      };
     },
     declaredVolumes: async (reference, auth) => {
       const { createDeclaredVolumes } = await import(

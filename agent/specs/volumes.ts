@@ -116,5 +116,7 @@ export type RecoveryInfo = {
   SnapshotID: string;
   IsRehearsal: boolean;
   HasClusterBackup: boolean;
+  /** The problems with data of the services that are no longer held. */
+  Undecided: string[];
   Held: { Service: string; HasBackup: boolean; Missing: string[] }[];
 };

@@ -17,7 +17,7 @@ import { shouldRun } from "../placement/slot.ts";
 import { nameOf } from "../scheduler/home.ts";
 import type { StoreAction } from "../store/action.ts";
 import type { ClusterView } from "../store/view.ts";
-import { activeVolumesOf } from "../volumes/task-volumes.ts";
+import { activeVolumesOf, isMounting } from "../volumes/task-volumes.ts";
 import { replicasWithData } from "./slots.ts";
 
 export type RecoveryRequest = Pick<Recovery, "snapshotId" | "isRehearsal">;
@@ -206,10 +206,15 @@ export function releaseServices(
       const set = { ...unpin(view, service), ...runAgain(view, service, nowMs) };
       return { type: "update", table: "service", id, ifVersion, set, unset: ["isHeld"] };
     }),
-    ...[...givenUp].map(([{ id, version: ifVersion, users: before }, pairs]): StoreAction => {
+    ...[...givenUp].map(([copy, pairs]): StoreAction => {
+      const { id, version: ifVersion, users: before } = copy;
+      // The slot would inherit the copy again from its former name.
+      const isGivenUp = (it: VolumeUser) =>
+        pairs.some(
+          ([, user]) => user === it || (user.slot === it.slot && !isMounting(view, it, copy)),
+        );
       const users = before.map(
-        (it): VolumeUser =>
-          pairs.some(([, user]) => user === it) ? { ...it, hasLeft: true, isAccepted: true } : it,
+        (it): VolumeUser => (isGivenUp(it) ? { ...it, hasLeft: true, isAccepted: true } : it),
       );
       return { type: "update", table: "volume", id, ifVersion, set: { users } };
     }),

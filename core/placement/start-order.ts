@@ -44,8 +44,9 @@ export type Wait = {
 export function dependencyWaitOf(view: ClusterView, service: Service): Wait | undefined {
   const dependencies = dependenciesOf(service.spec.Labels);
   if (dependencies.length === 0) return undefined;
-  const isFormer = ({ nodeId = "" }: Task) =>
-    !view.node(nodeId) && formerNodeOf(view.cluster(), nodeId) !== undefined;
+  const { atMs: recoveredAtMs = Number.NEGATIVE_INFINITY } = view.cluster()?.recovery ?? {};
+  const isFormer = ({ nodeId = "", createdAtMs }: Task) =>
+    !view.node(nodeId) && (createdAtMs <= recoveredAtMs || formerNodeOf(view.cluster(), nodeId));
   const all = view.tasksByService(service.id).filter(isPlaced);
   const placed = all.filter((task) => !isFormer(task));
   if (placed.some((task) => hasCurrentSpec(view, service, task))) return undefined;

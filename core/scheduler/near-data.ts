@@ -1,4 +1,5 @@
 /** Chooses a node for a task from the nodes that hold its data. See core/volumes/DESIGN.md. */
+import { formerNodeOf } from "../objects/recovery.ts";
 import { statefulUserOf } from "../placement/heritage.ts";
 import type { NodeId, UnixMs } from "../ids.ts";
 import { engineOutageOf } from "../objects/engine-outage.ts";
@@ -7,7 +8,7 @@ import { hasLeft, type NodeObject } from "../objects/node.ts";
 import { volumeLock } from "../objects/operation.ts";
 import { replicasOf } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
-import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
+import { hasStarted, isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
 import { type VolumeCopy, volumeId } from "../objects/volume.ts";
 import { staysOnDisconnect } from "../objects/when-silent.ts";
 import { matchesConstraints } from "../placement/constraint.ts";
@@ -134,11 +135,23 @@ function temporaryObstacle(
     return `${absence}; activate it, or drain it to move the task without its data`;
   if (!isActive) return undefined;
   // These tasks also wait for their node when they are not replaced for another reason (restart.ts).
-  const mustStay = shutdownPhaseOf(node) !== undefined || staysOnDisconnect(task.serviceLabels);
+  const mustStay =
+    shutdownPhaseOf(node) !== undefined ||
+    staysOnDisconnect(task.serviceLabels) ||
+    isRecovering(view, task);
   // A stateful slot gets here only after it has been unpinned from that node.
   if (place.kind !== "own" || !mustStay || hasLeft(node) || (spec && isStateful(spec)))
     return undefined;
   return `${absence}; bring it back, or drain it to move the task without its data`;
+}
+
+/** Reports whether the slot has yet to start after a recovery, which starts nothing on an empty volume. */
+function isRecovering(view: ClusterView, { serviceId, slot }: Task): boolean {
+  const tasks = view.cluster()?.recovery ? tasksInSlot(view, serviceId, slot) : [];
+  return (
+    tasks.some(({ nodeId }) => formerNodeOf(view.cluster(), nodeId)) &&
+    !tasks.some((it) => view.node(it.nodeId ?? "") && hasStarted(it))
+  );
 }
 
 /** Pausing a node leaves its tasks running, so the one that an operation has stopped was meant to stay. */

@@ -14,7 +14,11 @@ export const STORIES: Readonly<Record<string, readonly string[]>> = {
     "upgrade/site-upgrade",
     "upgrade/released-data",
   ],
-  "Data stays with its service": ["volumes/volume-move", "volumes/volume-backup"],
+  "Data stays with its service": [
+    "volumes/volume-move",
+    "volumes/volume-backup",
+    "volumes/volume-dump-load",
+  ],
   "Built for edge sites": ["edge/site"],
   "join from behind NAT": ["edge/site-nat"],
   "A console and alerts, built in": ["monitoring/console", "monitoring/notifications"],

@@ -2,7 +2,6 @@
  * Loads a Compose project from the client's disk. It runs the manager's converter and records every file and variable
  * that the converter asks for, so the request holds exactly those.
  */
-import type { StackModel } from "../../specs/stacks/compose/model.ts";
 import { realpathSync, statSync } from "node:fs";
 import { relative } from "node:path";
 import { invalid } from "../../../core/errors.ts";
@@ -10,7 +9,7 @@ import type { StackRequestBody } from "../../api/routes/deploy/stack-request.ts"
 import { readBuilds } from "../../specs/stacks/compose/build.ts";
 import type { BuildSpec } from "../../specs/stacks/compose/build-spec.ts";
 import { projectToModel } from "../../specs/stacks/compose/compose.ts";
-import type { Lookup, ProjectPath } from "../../specs/stacks/compose/model.ts";
+import type { Lookup, ProjectPath, StackModel } from "../../specs/stacks/compose/model.ts";
 import { type ProjectSources, readProjectFiles } from "../../specs/stacks/compose/project-files.ts";
 import { isRemote } from "../../specs/stacks/compose/project-paths.ts";
 import { newReport, throwProblems } from "../../specs/stacks/compose/report.ts";

@@ -228,10 +228,14 @@ export type ApiDeps = {
     handler: (changes?: readonly Change[], tasks?: readonly ChangedTasks[]) => void,
   ): () => void;
   /**
-   * Returns the receiving side of image pushes (agent/features/images/store).
+   * Returns the receiving side of image pushes (agent/features/images/store), and the loader of stored images.
    * @throws {ClusterError} with code `unavailable` if this node is not a manager.
    */
-  images(): Promise<{ push: ReturnType<typeof createReceiver>; upload: ImageStore["upload"] }>;
+  images(): Promise<{
+    push: ReturnType<typeof createReceiver>;
+    upload: ImageStore["upload"];
+    load(reference: string): Promise<void>;
+  }>;
   declaredVolumes: DeclaredVolumes;
   /** Appends to this manager's event log. Does nothing on a worker. */
   writeEventLog(entry: EventLogEntry): void;

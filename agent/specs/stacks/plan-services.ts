@@ -191,7 +191,10 @@ function withCurrentReplicas(
   const Replicas = before?.spec.Mode.Replicated?.Replicas ?? 1;
   const { Replicated } = spec.Mode;
   if (!Replicated || Replicated.Replicas !== undefined || Replicas === 1) return spec;
-  if (draft.deployment.model.keepsReplicas) return { ...spec, Mode: { Replicated: { Replicas } } };
+  const { model, repeats, base } = draft.deployment;
+  // As `docker compose up` does after `docker compose stop`. The deployment could not be healthy otherwise.
+  if (model.keepsReplicas && Replicas === 0 && repeats === undefined && !base) return spec;
+  if (model.keepsReplicas) return { ...spec, Mode: { Replicated: { Replicas } } };
   draft.warnings.push(
     `service ${spec.Name} goes from ${Replicas} replicas to 1, because the file sets none: set deploy.replicas, or use shoal deploy, which keeps the current count`,
   );

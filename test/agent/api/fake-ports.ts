@@ -221,6 +221,7 @@ export function createFakePorts(engineSocket: string): FakePorts {
     images: async () => ({
       push: receiver,
       upload: store.upload,
+      load: () => Promise.reject(new Error("this fake has no engine")),
     }),
     openLine: async () => {
       throw new ClusterError("unavailable", "it is not connected to the managers");

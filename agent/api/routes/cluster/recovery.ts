@@ -1,4 +1,5 @@
 /** Routes for the steps of a recovery on new hosts (core/backups/DESIGN.md). They are for admins only. */
+import { findUndecided } from "../../../../core/inventory/undecided.ts";
 import { z } from "zod";
 import {
   mapNodes,
@@ -38,6 +39,9 @@ function describe(view: ClusterView): RecoveryInfo {
     SnapshotID,
     IsRehearsal: isRehearsal,
     HasClusterBackup: view.cluster()?.backup !== undefined,
+    Undecided: findUndecided(view, view.volumes()).flatMap(({ service, text, fix }) =>
+      service.isHeld ? [] : `${text}: ${fix}`,
+    ),
     Held: held
       .map((service) => ({
         Service: service.spec.Name,

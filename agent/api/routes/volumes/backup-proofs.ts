@@ -83,6 +83,10 @@ export const BACKUP_PROOF_ROUTES = [
       const { resticOptions } = await import("../../../features/volumes/backups/jobs.ts");
       const { findDump, readDump } = await import("../../../features/volumes/backups/load.ts");
       const { withRestic } = await import("../../../features/volumes/backups/restic.ts");
+      const { provideStoredImage } = await import("../../../features/volumes/backups/container.ts");
+      await provideStoredImage(deps.engineSocket, access.image, async (it) =>
+        (await deps.images()).load(it),
+      );
       if (dumpCount >= DUMPS_MAX)
         throw new ClusterError(
           "busy",

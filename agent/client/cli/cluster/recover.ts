@@ -71,6 +71,7 @@ export async function recoverCluster(api: ApiClient, flags: RecoverFlags): Promi
       `${name} stays stopped, because it lacks ${Missing.join(", ")}. To start it anyway, add --without-data ${name}`,
     );
   const isServing = await reportServices(api, new Set(after.Held.map((it) => it.Service)));
+  problems.push(...(await read<RecoveryInfo>(api, PATH)).Undecided);
   // This makes the new cluster the one that a further recovery continues, even if the former hosts return.
   if (HasClusterBackup && !IsRehearsal && after.Held.length < Held.length)
     await api.call("/shoal/v1/cluster-backup/run", { method: "POST" });

@@ -173,7 +173,7 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
       continue;
     }
     try {
-      if (!snapshot) throw refusal(noSnapshotText(Name, replica.key, snapshots));
+      if (!snapshot) throw refusal(noSnapshotText(request, replica.key, volumes));
       refuseUnknownNode(view, request, replica);
       if (latest && choice?.older)
         throw refusal(
@@ -380,9 +380,15 @@ function unsavedTexts(
   );
 }
 
-function noSnapshotText(serviceName: string, key: string, snapshots: readonly Snapshot[]): string {
+function noSnapshotText(request: RestoreRequest, key: string, volumes: string[]): string {
+  const { snapshots, others = [] } = request;
+  const serviceName = request.service.spec.Name;
   const partial = snapshots.findLast((it) => !isComplete(it) && tagValue(it, "slot") === key);
-  if (!partial) return `the repository has no snapshot of ${serviceName}.${key}`;
+  const other = volumes.map((name) => latestOfVolume(others, key, name)).find(Boolean);
+  const hint = other
+    ? `, but ${tagValue(other, "service")} has saved its volume: use "shoal volume restore ${serviceName} --slot ${key} --snapshot ${shortId(other.id)}"`
+    : "";
+  if (!partial) return `the repository has no snapshot of ${serviceName}.${key}${hint}`;
   return `the snapshots of ${serviceName}.${key} lack some files: to restore the latest anyway, add --snapshot ${shortId(partial.id)}`;
 }
 

@@ -691,6 +691,12 @@ test("a renamed service keeps the address of the name that it has as an alias", 
   expect(s.live("s_backend").endpoint?.virtualIps).toEqual(before ?? []);
 });
 
+test("a service at 0 replicas starts once its file no longer says so", () => {
+  deploy({ web: { image: "ok:1", deploy: { replicas: 0 } } });
+  deploy({ web: { image: "ok:1" } });
+  expect(tasksOf("s_web").map(({ status }) => status.state)).toEqual(["running"]);
+});
+
 test("a rollback gives a removed service its address back", () => {
   const vipsOf = () => s.live("s_api").endpoint?.virtualIps;
   deploy({ api: { image: "ok:1" }, web: { image: "ok:2" } });
