@@ -1,4 +1,5 @@
 /** The steps of a recovery on new hosts, as store actions. See DESIGN.md. */
+import { compareText } from "../text.ts";
 import { refusal } from "../errors.ts";
 import type { NodeId, UnixMs } from "../ids.ts";
 import { isScheduled } from "../objects/job-schedule.ts";
@@ -29,7 +30,10 @@ export function beginRecovery(
   { selfId, managerIds, nowMs }: { selfId: NodeId; managerIds: readonly NodeId[]; nowMs: UnixMs },
 ): StoreAction[] {
   const { id = "", recovery: earlier } = view.cluster() ?? {};
-  const former = view.nodes().filter((node) => node.id !== selfId);
+  const former = view
+    .nodes()
+    .filter((node) => node.id !== selfId)
+    .sort((a, b) => compareText(nameOf(a), nameOf(b)));
   const formerNodes = former.map(
     (node): FormerNode => ({
       id: node.id,
@@ -92,7 +96,7 @@ export function requireRecovery(view: ClusterView): Recovery & { clusterId: stri
  */
 export function mapNodes(view: ClusterView): StoreAction[] {
   const { clusterId: id, ...recovery } = requireRecovery(view);
-  const nodes = view.nodes().toSorted((a, b) => nameOf(a).localeCompare(nameOf(b)));
+  const nodes = view.nodes().toSorted((a, b) => compareText(nameOf(a), nameOf(b)));
   const formerNodes = recovery.formerNodes.map((it) => ({ ...it }));
   const counts = new Map(nodes.map((it) => [it.id, 0]));
   const labels = new Map<NodeObject, NodeObject["spec"]["Labels"]>();
@@ -106,7 +110,7 @@ export function mapNodes(view: ClusterView): StoreAction[] {
     () => nodes.toSorted((a, b) => (counts.get(a.id) ?? 0) - (counts.get(b.id) ?? 0))[0],
   ];
   for (const choose of choices) {
-    for (const former of formerNodes.toSorted((a, b) => a.hostname.localeCompare(b.hostname))) {
+    for (const former of formerNodes) {
       const node = counts.has(former.successorId ?? "") ? undefined : choose(former);
       if (!node) continue;
       const count = counts.get(node.id) ?? 0;

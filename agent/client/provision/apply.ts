@@ -168,12 +168,15 @@ async function poll<T>(what: string, read: () => Promise<T | undefined>): Promis
 /** Runs `shoal net doctor` until it finds nothing or the time is up, and returns the last report. */
 export async function checkNetwork(
   manager: ApiClient,
-  downIds: readonly string[] = [],
+  { downIds = [], isRecovery = false }: { downIds?: readonly string[]; isRecovery?: boolean },
 ): Promise<NetReport> {
   const startedMs = performance.now();
   for (;;) {
     const response = await manager.request("/shoal/v1/net/doctor");
-    const report = excuseOutages((await response.json()) as NetReport, downIds);
+    const found = (await response.json()) as NetReport;
+    // The services of a recovered cluster start later.
+    const cluster = found.cluster.filter(({ check }) => !isRecovery || check !== "services");
+    const report = excuseOutages({ ...found, cluster }, downIds);
     const settleMs = report.errors > 0 ? SETTLE_MS.errors : SETTLE_MS.warnings;
     if (report.errors + report.warnings === 0 || performance.now() - startedMs > settleMs)
       return report;

@@ -31,12 +31,14 @@ import { tagValue, withoutSuperseded } from "../../features/volumes/backups/snap
 import { type Backup, decodeBackup } from "../../node/state-archive/archive.ts";
 import { openByKeys } from "../../platform/sealing/vault.ts";
 import { openSshSocket } from "../ssh.ts";
-import type { NodePlan } from "./plan.ts";
+import type { Host } from "./facts.ts";
 import type { Problem } from "./remote.ts";
-import type { RestoreSource } from "./request.ts";
+import type { RestoreSource, Role } from "./request.ts";
 
 const ENGINE_SOCKET = "/var/run/docker.sock";
 const LIST_TIMEOUT_MS = 600_000;
+
+type NewNode = Host & { role: Role };
 
 export type RecoveryPlan = {
   state: { snapshotId: string; atMs: number; clusterId: string; bytes: Uint8Array };
@@ -51,7 +53,7 @@ export type RecoveryPlan = {
 /** Returns undefined if the state cannot be read. The reason is then in `problems`. */
 export async function planRecovery(
   source: RestoreSource,
-  hosts: readonly [NodePlan, ...NodePlan[]],
+  hosts: readonly [NewNode, ...NewNode[]],
   problems: Problem[],
 ): Promise<RecoveryPlan | undefined> {
   const [{ name: host, root }] = hosts;
@@ -138,7 +140,7 @@ export async function planRecovery(
 }
 
 /** Returns the state as it will be once all hosts have joined. */
-function recoveredView({ snapshot }: Backup, hosts: readonly NodePlan[]): ClusterView {
+function recoveredView({ snapshot }: Backup, hosts: readonly NewNode[]): ClusterView {
   const { index, rows: saved } = decodeSnapshot(snapshot);
   const rows = createMemoryRows();
   rows.replaceAll(saved, index);

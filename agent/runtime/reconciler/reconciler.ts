@@ -118,6 +118,12 @@ export type Reconciler = {
 const WAKE_DELAY_MS = 5;
 const WIPE_TIMEOUT_MS = 60_000;
 
+/** Caps an offset that is only a guess. The cluster's time must not precede the last known run of a cron job. */
+function clockOffsetMs(error: ClockError | undefined, sinceLastRunMs: () => number): number {
+  const aheadMs = Math.round(error?.aheadMs ?? 0);
+  return error?.isGuess ? Math.min(aheadMs, sinceLastRunMs()) : aheadMs;
+}
+
 /** Starts the loop from the state in node.db, without waiting for a manager or for the engine. */
 export function startReconciler(deps: ReconcilerDeps): Reconciler {
   const { docker, probes, store, nowMs, output } = deps;
@@ -236,11 +242,7 @@ export function startReconciler(deps: ReconcilerDeps): Reconciler {
       wake();
     },
     followClock: (error) => {
-      inputs.aheadMs = Math.round(error?.aheadMs ?? 0);
-      // If the clock offset is only a guess, cap it. The estimated cluster time must not be earlier than the last known
-      // run of a cron job.
-      if (error?.isGuess)
-        inputs.aheadMs = Math.min(inputs.aheadMs, nowMs() - lastKnownRunMs(records.all));
+      inputs.aheadMs = clockOffsetMs(error, () => nowMs() - lastKnownRunMs(records.all));
       wake();
     },
     wipe: async () => {

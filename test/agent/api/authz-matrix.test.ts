@@ -304,6 +304,8 @@ async function check(user: User, route: string, rule: Rule, owner: string): Prom
 function allowedProblems(user: User, { role }: Rule, { status, text }: Reply): string[] {
   // A build needs a real engine. Reaching the check of its archive shows that the user was admitted.
   if (text.includes("Invalid build request")) return [];
+  // Reading a dump needs one too. The kind of the snapshot is checked after the user.
+  if (text.includes("has files, not a dump")) return [];
   // Admin-only requests are sent without a valid body, so they may fail for other reasons.
   const isAllowed = role === "all" && user.role === "all" ? status !== 403 : status < 400;
   return isAllowed ? [] : ["should be allowed"];

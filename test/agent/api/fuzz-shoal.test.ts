@@ -359,11 +359,26 @@ const hostile: (() => Call)[] = [
     path: `/shoal/v1/backups/${pick([oddName(), "db", "db/restore", `x${oddName()}/restore`])}`,
     body: pick([badText(), "{}", input.wrongField({ Slot: "1" })]),
   }),
+  () => ({
+    method: "POST",
+    path: `/shoal/v1/backups/x${oddName()}/${pick(["check", "verify", "dump"])}`,
+    body: pick([badText(), "{}", input.wrongField({ Slot: "1" })]),
+  }),
+  () => ({
+    method: "POST",
+    path: `/shoal/v1/recovery/${pick(["prepare", "start"])}`,
+    body: pick([badText(), "{}", input.wrongField({ Repository: "/b", WithoutData: ["db"] })]),
+  }),
   () => ({ method: "GET", path: `/shoal/v1/backups/${pick(["db", oddName()])}/snapshots` }),
   () => ({
     method: "PUT",
     path: "/shoal/v1/cluster-backup",
     body: input.wrongField({ Repository: "/backups", Password: "secret", Keep: "last=1" }),
+  }),
+  () => ({
+    method: "POST",
+    path: "/shoal/v1/cluster-backup/restore-images",
+    body: pick([badText(), input.wrongField({ Image: "restic/restic" })]),
   }),
   () => ({ method: "POST", path: `/shoal/v1/nodes/x${oddName()}/retire`, body: "{}" }),
   () => ({

@@ -52,7 +52,7 @@ export async function createCluster(hosts: string[], flags: ClusterCreateFlags):
   if (restore) {
     await resumable(async () => {
       await selectContext(plan);
-      await requireHealthyNetwork(manager);
+      await requireHealthyNetwork(manager, { isRecovery: true });
     });
     const { repository: Repository } = restore.access;
     const repository = { Repository, ...readKeys({ ...flags, repository: Repository }) };
@@ -78,7 +78,7 @@ export async function addNodes(
   if (flags.dryRun) return;
   const downIds = (await readNodes(api)).flatMap((it) => (it.Status.State === "down" ? it.ID : []));
   const manager = await formCluster(plan);
-  await resumable(() => requireHealthyNetwork(manager, downIds));
+  await resumable(() => requireHealthyNetwork(manager, { downIds }));
 }
 
 function parseRestoreFlags(flags: RestoreFlags): RestoreSource | undefined {
@@ -187,8 +187,11 @@ async function selectContext({ context }: Plan): Promise<boolean> {
   return overriding === undefined;
 }
 
-async function requireHealthyNetwork(manager: ApiClient, downIds: string[] = []): Promise<void> {
-  const report = await checkNetwork(manager, downIds);
+async function requireHealthyNetwork(
+  manager: ApiClient,
+  options: Parameters<typeof checkNetwork>[1] = {},
+): Promise<void> {
+  const report = await checkNetwork(manager, options);
   const notOk = (findings: typeof report.cluster) =>
     findings.filter(({ severity }) => severity !== "ok");
   const nodes = report.nodes

@@ -149,7 +149,7 @@ async function reportServices(api: ApiClient, held: ReadonlySet<string>): Promis
   const progress = createProgress();
   let [least, deadlineMs, wasOver] = [Infinity, 0, false];
   for (; ; await Bun.sleep(POLL_MS)) {
-    const { services } = await read<Overview>(api, "/shoal/v1/overview");
+    const { services } = await read<Overview>(api, "/shoal/v1/picture");
     const stuck = new Set([
       ...held,
       ...services.filter((it) => lackOf(it) === "failed").map((it) => it.name),

@@ -1,4 +1,5 @@
 /** Finds data that is later than the snapshot which a restore would take by default. No I/O. */
+import { DUMP_LABEL } from "../../../../core/objects/backup-labels.ts";
 import { isAlike } from "./owners.ts";
 import { type Volume, volumeId } from "../../../../core/objects/volume.ts";
 import { isMounting, nextTaskOf } from "../../../../core/volumes/task-volumes.ts";
@@ -30,8 +31,8 @@ export function namedSnapshot({
 }: Listing): Snapshot | undefined {
   if (snapshotRef === undefined) return undefined;
   const isOwn = snapshots.some(({ id }) => id.startsWith(snapshotRef));
-  const files = others.filter((it) => !isDump(it));
-  return findSnapshot(isOwn ? snapshots : adoptSnapshots(service, files), snapshotRef);
+  const usable = others.filter((it) => !isDump(it) || service.spec.Labels?.[DUMP_LABEL]);
+  return findSnapshot(isOwn ? snapshots : adoptSnapshots(service, usable), snapshotRef);
 }
 
 /**
@@ -45,11 +46,16 @@ export function laterBackup(
   volumes: readonly string[],
 ): { text: string; substitute?: Snapshot | undefined } | undefined {
   for (const name of volumes) {
-    const { id } = dataOf(snapshot, name) ?? {};
+    const { id, epoch = 0 } = dataOf(snapshot, name) ?? {};
     if (id === undefined) continue;
+    const isSame = (it: Snapshot) => !isDump(it) && dataOf(it, name)?.id === id;
+    // In a state from before a rename, the slot's later name may have begun another history since.
+    const isSuccessor = (it: Snapshot) =>
+      (dataOf(it, name)?.epoch ?? 0) > epoch &&
+      !view.serviceByName(tagValue(it, "service")) &&
+      ["stack", "slot"].every((tag) => tagValue(it, tag) === tagValue(snapshot, tag));
     const later = others.findLast(
-      (it) =>
-        it.atMs > snapshot.atMs && isComplete(it) && !isDump(it) && dataOf(it, name)?.id === id,
+      (it) => it.atMs > snapshot.atMs && isComplete(it) && (isSame(it) || isSuccessor(it)),
     );
     if (later) {
       const isTwin = ["stack", "slot", "volume"].every(
@@ -57,7 +63,7 @@ export function laterBackup(
       );
       return {
         text: `service ${tagValue(later, "service")} has saved volume ${name} as snapshot ${shortId(later.id)}`,
-        substitute: isTwin ? adoptSnapshots(service, [later])[0] : undefined,
+        substitute: isTwin && isSame(later) ? adoptSnapshots(service, [later])[0] : undefined,
       };
     }
   }

@@ -143,7 +143,7 @@ export function concurrentSnapshots(snapshots: readonly Snapshot[], clusterId = 
   return new Set(later.filter((it) => ![clusterId, ""].includes(tagValue(it, "cluster"))));
 }
 
-/** Drops what former hosts have saved after the cluster that replaces them began to. `snapshots` is in order of time. */
+/** Drops what former hosts have saved after the cluster that replaces them began to. The oldest comes first. */
 export function withoutSuperseded(snapshots: readonly Snapshot[]): Snapshot[] {
   const latest = new Map<string, number>();
   return snapshots.filter((it) => {

@@ -12,7 +12,7 @@ afterAll(() => cluster.stop());
 /** The commands without --json, by reason. */
 const WITHOUT_JSON = {
   "is interactive or runs until it is stopped": ["agent", "forward", "top", "ui"],
-  "prints a document or a file": ["backup", "completion", "help"],
+  "prints a document or a file": ["backup", "completion", "help", "volume dump"],
   "only confirms a change": [
     "cluster-backup disable",
     "cluster-backup enable",
@@ -36,7 +36,10 @@ const WITHOUT_JSON = {
     "volume check",
     "volume move",
     "volume restore",
+    "volume verify",
+    "image restore",
   ],
+  "reports its steps, whose result the exit code gives": ["cluster recover"],
 };
 
 describe("--json", () => {

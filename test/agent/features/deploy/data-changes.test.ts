@@ -112,7 +112,7 @@ test.each<Partial<Volume>>([{ stale: { reason: "incomplete" } }, { loss: "missin
     deploy({ db: db(), job, other: db("a:/data", {}, "ok:2") });
     const nodes = ["s_job", "s_other"].flatMap((name) => tasksOf(name).map(({ nodeId }) => nodeId));
     expect(nodes).toEqual([undefined, undefined]);
-    expect(tasksOf("s_job")[0]?.status.err).toMatch(/shoal volume (accept|restore s_db --all)/);
+    expect(tasksOf("s_job")[0]?.status.err).toMatch(/shoal volume (accept|restore s_db --slot 1)/);
     deploy({ db: db(), apart: db("a:/data", on(id.startsWith("n1") ? "n2" : "n1"), "ok:3") });
     expect(tasksOf("s_apart")[0]?.status.state).toBe("running");
   },

@@ -548,7 +548,7 @@ test("the advice for a lost volume whose backups are dumps asks for a load comma
   const cluster = aBackupCluster({ labels: { "shoal.backup.dump": "pg_dumpall" } });
   const set = { loss: "missing", lastBackup: { atMs: 1, snapshotId: "1" } } as const;
   cluster.apply([{ type: "update", table: "volume", id: "n1.data", set }]);
-  const command = "shoal volume restore db --slot 1 --load COMMAND";
+  const command = "shoal volume restore db --all --load COMMAND";
   expect(findUndecided(cluster.view, cluster.view.volumes())[0]?.fix).toContain(command);
   expect(await cluster.backUp()).toContain(command);
 
@@ -557,7 +557,7 @@ test("the advice for a lost volume whose backups are dumps asks for a load comma
   ]);
   const tags = ["service=db", "slot=1", "kind=dump", "volume=data", "node=n2"];
   cluster.repository.push({ id: "1".repeat(64), atMs: 1, tags, rows: [] });
-  expect(await cluster.backUp()).toContain(command);
+  expect(await cluster.backUp()).toContain("shoal volume restore db --slot 1 --load COMMAND");
 });
 
 test("--all does not overwrite the volume of a host that has joined again without being recognized", async () => {
@@ -594,6 +594,16 @@ test("a restore takes the later snapshot of a name that the restored state does 
   const { restore, rowsOf } = await savedLaterAs("renamed");
   expect((await restore()).result).toStartWith("done");
   expect(rowsOf(1)).toEqual(["old", "new"]);
+});
+
+test("--all asks before it passes over a later history of a name that the restored state does not know", async () => {
+  const { restore, setState, later } = await savedLaterAs("renamed");
+  later.tags = later.tags.map((it) => it.replace(/^data=.*/, "data=data~other~9"));
+  setState("n1", "down");
+  expect(await restore(ALL)).toEqual({
+    problems: [expect.stringContaining("as snapshot 99999999")],
+  });
+  expect((await restore({ snapshotRef: "99999999" })).result).toContain("restored snapshot 99999999");
 });
 
 test("a restore starts a new history if another stack has saved the same data later", async () => {
@@ -652,7 +662,7 @@ test("a stateful slot whose node was removed raises the alert, until it is resto
   cluster.settle();
   const alerts = () => findUndecided(cluster.view, cluster.view.volumes());
   expect(alerts()).toMatchObject([
-    { isWaiting: true, fix: expect.stringContaining("restore db --slot 1") },
+    { isWaiting: true, fix: expect.stringContaining("restore db --all") },
   ]);
   await cluster.restore(ALL);
   expect(alerts()).toEqual([]);
