@@ -1,4 +1,6 @@
 /** Connects backups (agent/features/volumes/backups) to this node. Their code is imported when it is first needed. */
+import { reasonOf, refusal } from "../../core/errors.ts";
+import type { ClusterView } from "../../core/store/view.ts";
 import type { DriverDeps } from "../features/volumes/backups/steps.ts";
 import type { JobTable } from "../features/volumes/backups/job-table.ts";
 import { askNode } from "../manager/ask-nodes.ts";
@@ -63,10 +65,21 @@ export function backupDrivers(
     const { withStaging, manager: side } = await host.images.get();
     return { ...side(), withStaging };
   };
+  const resticImageOf = (view: ClusterView) => view.cluster()?.backup?.image ?? "";
+  const provideImage = async (image: string) => {
+    const { provideStoredImage } = await import("../features/volumes/backups/container.ts");
+    await provideStoredImage(options.engineSocket, image, imageLoader(host));
+  };
   const leader = { vault, socketPath: options.engineSocket, nodeId, images };
   return {
-    "image-restore": async (run) =>
-      (await import("../features/volumes/backups/image-restore.ts")).driveImageRestore(leader, run),
+    "image-restore": async (run) => {
+      const { driveImageRestore } = await import("../features/volumes/backups/image-restore.ts");
+      const image = run.operation.details.image ?? run.read(resticImageOf);
+      await provideImage(image).catch((error: unknown) => {
+        throw refusal(`${reasonOf(error)}: if that image is lost too, name another with --image`);
+      });
+      return driveImageRestore(leader, run);
+    },
     backup: async (run) =>
       (await import("../features/volumes/backups/backup-driver.ts")).driveBackup(deps, run),
     restore: async (run) =>
@@ -79,9 +92,7 @@ export function backupDrivers(
     },
     "cluster-backup": async (run) => {
       const { driveClusterBackup } = await import("../features/volumes/backups/cluster-state.ts");
-      const { provideStoredImage } = await import("../features/volumes/backups/container.ts");
-      const image = run.read((view) => view.cluster()?.backup?.image ?? "");
-      await provideStoredImage(options.engineSocket, image, imageLoader(host));
+      await provideImage(run.read(resticImageOf));
       const onSaved = () => recordBackupTime(dataDir, clock.nowMs());
       return driveClusterBackup({ ...leader, encodeState, onSaved }, run);
     },

@@ -64,7 +64,12 @@ export type SnapshotInfo = {
 };
 
 /** `ID` is absent if `LostOnly` found nothing to restore. A dry run returns `Plan` instead. */
-export type RestoreResponse = { ID?: string; Plan?: RestorePreview; Problems: string[] };
+export type RestoreResponse = {
+  ID?: string;
+  Plan?: RestorePreview;
+  Problems: string[];
+  Unsaved?: string[];
+};
 
 export type RestorePreview = {
   /** The volumes that would be written. `From` is the slot's present node, if the slot would move. */

@@ -1,7 +1,8 @@
 /** Says which of a service's mounts its own backups leave out, for the coverage report, plans and a backup's result. */
 import { DUMP_LABEL, LOAD_LABEL, REPOSITORY_LABEL } from "../objects/backup-labels.ts";
-import { type MountKind, writableMountsOf } from "../objects/local-data.ts";
-import type { ServiceSpec } from "../objects/service.ts";
+import { localVolumeMounts, type MountKind, writableMountsOf } from "../objects/local-data.ts";
+import type { Service, ServiceSpec } from "../objects/service.ts";
+import type { ClusterView } from "../store/view.ts";
 import { listText } from "../text.ts";
 
 const MOUNTS_SHOWN_MAX = 5;
@@ -26,6 +27,22 @@ export function unsavedMountsText({ TaskTemplate }: ServiceSpec): string | undef
 export function loadProblem({ Labels = {} }: ServiceSpec): string | undefined {
   if (!(DUMP_LABEL in Labels) || LOAD_LABEL in Labels) return undefined;
   return `a recovery cannot load the dump: add the label ${LOAD_LABEL} (see shoal help backups)`;
+}
+
+/** Names the volumes that only the service's dump stands for, if there are several. It may cover just one. */
+export function partlyDumped(
+  view: Pick<ClusterView, "services">,
+  { spec }: Service,
+): string | undefined {
+  if (!spec.Labels?.[DUMP_LABEL]) return undefined;
+  const writtenBy = ({ TaskTemplate }: ServiceSpec) =>
+    localVolumeMounts(TaskTemplate).flatMap(({ name, isWritable }) => (isWritable ? name : []));
+  const saved = view
+    .services()
+    .filter(({ spec: { Labels = {} } }) => REPOSITORY_LABEL in Labels && !(DUMP_LABEL in Labels))
+    .flatMap((it) => writtenBy(it.spec));
+  const names = [...new Set(writtenBy(spec))].filter((name) => !saved.includes(name));
+  return names.length > 1 ? listText(names, MOUNTS_SHOWN_MAX) : undefined;
 }
 
 /** Warns about what the backups of a service with backup labels would not bring back. */

@@ -1,11 +1,12 @@
 /** The steps of a recovery on new hosts, as store actions. See DESIGN.md. */
+import { partlyDumped } from "./mounts.ts";
 import { compareText } from "../text.ts";
 import { refusal } from "../errors.ts";
 import type { NodeId, UnixMs } from "../ids.ts";
 import { isScheduled } from "../objects/job-schedule.ts";
 import { dataBindPaths, localVolumeMounts } from "../objects/local-data.ts";
 import type { NodeObject } from "../objects/node.ts";
-import { type FormerNode, formerNodeOf, type Recovery } from "../objects/recovery.ts";
+import { type FormerNode, formerNodeOf, lineageOf, type Recovery } from "../objects/recovery.ts";
 import { isJob, replicasOf, type Service } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import { dependenciesOf } from "../objects/start-order.ts";
@@ -29,7 +30,7 @@ export function beginRecovery(
   request: RecoveryRequest,
   { selfId, managerIds, nowMs }: { selfId: NodeId; managerIds: readonly NodeId[]; nowMs: UnixMs },
 ): StoreAction[] {
-  const { id = "", recovery: earlier } = view.cluster() ?? {};
+  const { id = "", recovery: earlier, repositoryChecks: checks = [] } = view.cluster() ?? {};
   const former = view
     .nodes()
     .filter((node) => node.id !== selfId)
@@ -43,7 +44,14 @@ export function beginRecovery(
     }),
   );
   const atMs = Math.max(nowMs, (earlier?.atMs ?? 0) + 1);
-  const recovery: Recovery = { ...request, atMs, isRestoring: true, formerNodes };
+  const recovery: Recovery = {
+    ...request,
+    atMs,
+    isRestoring: true,
+    formerNodes,
+    ancestorIds: lineageOf(view.cluster()),
+  };
+  const repositoryChecks = checks.map((it) => ({ ...it, startedAtMs: nowMs }));
   const running = view
     .tasks()
     .filter(
@@ -51,7 +59,13 @@ export function beginRecovery(
     );
   return [
     // The backups that are overdue would stop tasks that have only just started.
-    { type: "update", table: "cluster", id, set: { recovery }, unset: ["backupTimer"] },
+    {
+      type: "update",
+      table: "cluster",
+      id,
+      set: { recovery, repositoryChecks },
+      unset: ["backupTimer"],
+    },
     ...view.services().map(
       ({ id }): StoreAction => ({
         type: "update",
@@ -141,6 +155,9 @@ export function lostCopies(view: ClusterView, service: Service): [Volume, Volume
   const wanted = replicasWithData(view, service).map(({ slot }) => slot);
   const isWanted = ({ slot }: VolumeUser) =>
     replicasOf(spec) === undefined || wanted.includes(slot);
+  // A slot inherits the copy of its former name.
+  const isOwn = ({ serviceName, slot }: VolumeUser) =>
+    serviceName === spec.Name || (slot > 0 && !isJob(spec) && !view.serviceByName(serviceName));
   const isBack = (copy: Volume, user: VolumeUser) => {
     const pin = slots?.[user.slot];
     if (pin?.mayLackData && view.node(pin.nodeId ?? "")) return true;
@@ -151,11 +168,16 @@ export function lostCopies(view: ClusterView, service: Service): [Volume, Volume
     return view
       .volumesByName(copy.name)
       .filter((it) => isHeir(it) && !it.stale && !it.loss)
-      .some(({ users }) => users.some((it) => !it.hasLeft && userKey(it) === userKey(user)));
+      .some(({ users }) =>
+        users.some(
+          (it) => !it.hasLeft && userKey(it) === userKey({ ...user, serviceName: spec.Name }),
+        ),
+      );
   };
-  const isMounted = (copy: Volume, { slot }: VolumeUser) =>
+  const isMounted = (copy: Volume, { slot, serviceName }: VolumeUser) =>
     activeVolumesOf(service, slot).some(({ name }) => name === copy.name) ||
-    localVolumeMounts(spec.TaskTemplate).some(({ name }) => name.includes(".Node."));
+    (serviceName === spec.Name &&
+      localVolumeMounts(spec.TaskTemplate).some(({ name }) => name.includes(".Node.")));
   return view
     .volumes()
     .filter(
@@ -163,7 +185,7 @@ export function lostCopies(view: ClusterView, service: Service): [Volume, Volume
     )
     .flatMap((copy) =>
       copy.users
-        .filter((it) => it.serviceName === spec.Name && !it.hasLeft && isWanted(it))
+        .filter((it) => isOwn(it) && !it.hasLeft && isWanted(it))
         .filter((it) => isMounted(copy, it) && !isBack(copy, it))
         .map((user): [Volume, VolumeUser] => [copy, user]),
     );
@@ -180,6 +202,9 @@ export function missingData(
   const texts = [
     ...lostCopies(view, service).flatMap(([it]) =>
       isComing(it) ? [] : `volume ${it.name} of ${it.hostname}`,
+    ),
+    ...[partlyDumped(view, service)].flatMap((it) =>
+      it ? `any files in ${it} that its dump lacks` : [],
     ),
     ...dataBindPaths(service.spec.TaskTemplate).map((path) => `the host directory ${path}`),
     ...paths.map((path) => `the data at ${path}`),

@@ -23,6 +23,8 @@ export type Recovery = {
   /** Set until the first services are released. */
   isRestoring?: true;
   formerNodes: FormerNode[];
+  /** The `backupIdOf` the clusters that this one continues, oldest first. */
+  ancestorIds: string[];
 };
 
 type Recovered = { id: string; recovery?: Recovery };
@@ -34,6 +36,14 @@ export const isRehearsal = (cluster: Recovered | undefined) =>
 /** Names the cluster in snapshots. Hosts that return after a recovery have the same cluster ID, but not this one. */
 export const backupIdOf = (cluster: Recovered | undefined) =>
   cluster?.recovery ? `${cluster.id}~${cluster.recovery.atMs}` : (cluster?.id ?? "");
+
+const ANCESTORS_MAX = 32;
+
+/** Returns the names in the snapshots of this cluster and of those that it continues, oldest first. */
+export const lineageOf = (cluster: Recovered | undefined) => [
+  ...(cluster?.recovery?.ancestorIds ?? []).slice(-ANCESTORS_MAX),
+  backupIdOf(cluster),
+];
 
 /** Returns the node's entry if the latest recovery has replaced it. */
 export const formerNodeOf = (cluster: Recovered | undefined, nodeId: NodeId | undefined) =>

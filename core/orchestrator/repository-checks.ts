@@ -8,7 +8,10 @@ import {
 import type { RepositoryCheck } from "../objects/backup.ts";
 import type { Cluster } from "../objects/cluster.ts";
 import { CLOCK_SKEW_MS_MAX } from "../objects/job-schedule.ts";
+import type { Service } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
+import type { Volume } from "../objects/volume.ts";
+import type { ClusterView } from "../store/view.ts";
 import type { Draft, StoreAction } from "../store/action.ts";
 import type { Plan, PlanInput } from "../store/plan.ts";
 
@@ -37,15 +40,30 @@ export function setChecks(
   return { type: "update", table: "cluster", id, ifVersion: version, set: { repositoryChecks } };
 }
 
+/** Reports whether the service names the repository of others, but has not shown by a backup that it has the keys. */
+export function isGuestIn(view: ClusterView, { spec }: Service): boolean {
+  const repository = repositoryOf(spec.Labels);
+  const isOther = ({ spec: { Labels } }: Service) =>
+    repositoryOf(Labels) === repository && Labels?.[STACK_LABEL] !== spec.Labels?.[STACK_LABEL];
+  const isOwn = ({ lastBackup, users, repository: recorded = repository }: Volume) =>
+    lastBackup &&
+    (lastBackup.repository ?? recorded) === repository &&
+    users.some(({ serviceName }) => serviceName === spec.Name);
+  const isShared =
+    view.cluster()?.backup?.repository === repository || view.services().some(isOther);
+  return isShared && !view.volumes().some(isOwn);
+}
+
 /** Starts the checks that are due, and keeps a record for each repository in use. */
 export function planChecks({ view, nowMs }: PlanInput, cluster: Cluster): Plan {
   const plan: Plan = { actions: [], reasons: [] };
   const { backup, repositoryChecks: before = [] } = cluster;
-  const users = view.services().flatMap(({ spec: { Labels = {} } }) => {
+  const users = view.services().flatMap((service) => {
+    const { Labels = {} } = service.spec;
     const repository = repositoryOf(Labels);
     if (repository === undefined) return [];
     const checkIntervalMs = parseCheckInterval(Labels[CHECK_INTERVAL_LABEL]);
-    const schedule = Labels[BACKUP_SCHEDULE_LABEL];
+    const schedule = isGuestIn(view, service) ? undefined : Labels[BACKUP_SCHEDULE_LABEL];
     return { repository, schedule, checkIntervalMs, stack: Labels[STACK_LABEL] };
   });
   const all = backup ? [...users, { ...backup, stack: undefined }] : users;

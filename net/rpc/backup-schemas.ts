@@ -133,7 +133,13 @@ export const backupJobRequest = z.object({
   shouldAbort: z.boolean(),
 });
 
-const snapshot = z.object({ id: snapshotId, atMs: z.number(), tags: texts });
+const snapshot = z.object({
+  id: snapshotId,
+  atMs: z.number(),
+  tags: texts,
+  /** True if restic has made it from another snapshot, as a repair does, which may have emptied some files. */
+  isRewritten: z.boolean().exactOptional(),
+});
 const message = z.string().max(JOB_MESSAGE_LENGTH_MAX);
 const jobResult = z.object({
   snapshots: z.array(snapshot).max(SNAPSHOTS_MAX).exactOptional(),

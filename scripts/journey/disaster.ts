@@ -52,7 +52,9 @@ export async function prepareBackups({ lab, workstation }: Scene): Promise<void>
   await startS3(lab, (await buildArtifact("rclone")).path);
   const engines = lab.hosts.map((host) => ({
     engine: (...args: string[]) =>
-      host.run(["docker", ...args.with(-2, "-")], { stdin: Bun.file(args.at(-2) ?? "") }),
+      host.run(["docker", ...args.with(args.length - 2, "-")], {
+        stdin: Bun.file(args.at(-2) ?? ""),
+      }),
   }));
   await importResticImage(lab, engines);
   const credentials = Object.entries(S3_CREDENTIALS).map((it) => `${it.join("=")}\n`);

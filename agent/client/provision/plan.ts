@@ -99,14 +99,18 @@ async function planRestore(plan: Plan): Promise<void> {
   const { request, cluster, nodes, problems } = plan;
   const [first, ...rest] = nodes;
   if (request.type !== "create" || !request.restore || !first) return;
-  if (cluster) problems.push(...(await resumeRestoreProblems(cluster, request.restore)));
+  if (cluster) problems.push(...(await resumeRestoreProblems(cluster, request.restore, first)));
   if (cluster || problems.length > 0) return;
   const { planRecovery } = await import("./recovery-plan.ts");
   const recovery = await planRecovery(request.restore, [first, ...rest], problems);
   if (recovery) plan.recovery = recovery;
 }
 
-async function resumeRestoreProblems({ api }: Cluster, source: RestoreSource): Promise<Problem[]> {
+async function resumeRestoreProblems(
+  { api }: Cluster,
+  source: RestoreSource,
+  first: Host,
+): Promise<Problem[]> {
   const response = await api.call("/shoal/v1/recovery");
   if (response.status >= 500)
     return [{ message: "The cluster has no leader at the moment: try again" }];
@@ -116,8 +120,14 @@ async function resumeRestoreProblems({ api }: Cluster, source: RestoreSource): P
     return [{ message: `The hosts already form a cluster that was not restored. ${fix}` }];
   const { SnapshotID, IsRehearsal } = (await response.json()) as RecoveryInfo;
   const { snapshot = SnapshotID, isRehearsal } = source;
-  if (snapshot.startsWith(SnapshotID.slice(0, snapshot.length)) && isRehearsal === IsRehearsal)
-    return [];
+  if (snapshot.startsWith(SnapshotID.slice(0, snapshot.length)) && isRehearsal === IsRehearsal) {
+    const { requireState } = await import("./recovery-plan.ts");
+    const problems: Problem[] = [];
+    await onEachHost([first], problems, (host) =>
+      requireState(source, host, SnapshotID || undefined),
+    );
+    return problems;
+  }
   const kind = IsRehearsal ? "a rehearsal of" : "a cluster recovered from";
   return [{ message: `The hosts already form ${kind} snapshot ${SnapshotID}. ${fix}` }];
 }

@@ -2,6 +2,7 @@
  * Plans `shoal cluster create --restore`. restic runs in a temporary container on the first host, before shoal is
  * installed there, and the cluster's own planners run here on a copy of the saved state.
  */
+import { lineageOf } from "../../../core/objects/recovery.ts";
 import { isSaved } from "../../features/volumes/backups/image-snapshots.ts";
 import { beginRecovery, mapNodes, missingData } from "../../../core/backups/recovery.ts";
 import { ClusterError, invalid } from "../../../core/errors.ts";
@@ -50,14 +51,25 @@ export type RecoveryPlan = {
   warnings: string[];
 };
 
+const engineOf = ({ root }: Host) =>
+  openSshSocket({ ...root, path: ENGINE_SOCKET }, { isShared: true });
+
+/** A repeated command gives the cluster these keys too. @throws {ClusterError} unless they open the snapshot. */
+export async function requireState(
+  { access }: RestoreSource,
+  host: Host,
+  snapshot: string | undefined,
+) {
+  await fetchClusterState(engineOf(host), access, snapshot);
+}
+
 /** Returns undefined if the state cannot be read. The reason is then in `problems`. */
 export async function planRecovery(
   source: RestoreSource,
   hosts: readonly [NewNode, ...NewNode[]],
   problems: Problem[],
 ): Promise<RecoveryPlan | undefined> {
-  const [{ name: host, root }] = hosts;
-  const socketPath = openSshSocket({ ...root, path: ENGINE_SOCKET }, { isShared: true });
+  const [host, socketPath] = [hosts[0].name, engineOf(hosts[0])];
   const unreadable = (repository: string, error: unknown, hint = ""): undefined => {
     if (!(error instanceof ClusterError)) throw error;
     problems.push({
@@ -110,7 +122,7 @@ export async function planRecovery(
         .getOrInsertComputed(key, () => listAll(socketPath, access))
         .catch((error: unknown) => (isUnused(view, service, error) ? [] : Promise.reject(error)));
       const { tags, alternatives = [] } = restoreQuery(view, service);
-      const matching = listed.filter(
+      const matching = withoutSuperseded(listed, lineageOf(view.cluster())).filter(
         (it) =>
           tagValue(it, "slot") !== "" &&
           [tags, ...alternatives].some((set) => set.every((tag) => it.tags.includes(tag))),
@@ -127,11 +139,14 @@ export async function planRecovery(
       );
       plan.warnings.push(...gaps.map((it) => `${serviceName}: ${it}`));
     } catch (error) {
-      if (source.withoutData.includes(serviceName) && error instanceof ClusterError) continue;
+      if (source.withoutData.includes(serviceName) && error instanceof ClusterError) {
+        plan.warnings.push(`${serviceName}: cannot read its repository: ${error.message}`);
+        continue;
+      }
       unreadable(
         policy.repository,
         error,
-        `. To recover without it, add --without-data ${serviceName}`,
+        `. To recover the rest, add --without-data ${serviceName}`,
       );
     }
   }
@@ -181,7 +196,7 @@ async function listAll(socketPath: string, access: RepositoryAccess): Promise<Sn
     (restic) =>
       listSnapshots(restic, { tags: ["shoal"], shouldPrepare: false, countMax: Infinity }),
   );
-  return withoutSuperseded(snapshots);
+  return snapshots;
 }
 
 /** The first backup creates a repository. */

@@ -3,7 +3,7 @@
  * without write access to any data except the volumes that it is given. It is no task, so the loop ignores it, and
  * agent/features/volumes/backups/sandbox.ts ends it.
  */
-import { stat } from "node:fs/promises";
+import { readdir, stat } from "node:fs/promises";
 import type { AssignedTask, NodeSettings } from "../../../core/dispatcher/assignment.ts";
 import { refusal } from "../../../core/errors.ts";
 import { bundleOf } from "../../../core/objects/project-files.ts";
@@ -47,15 +47,19 @@ export async function runSandboxStep(
   for (const mount of mountsOf(task)) {
     const Source = expandTemplate(mount.Source ?? "", context);
     if (mount.Type === "volume" && Source !== "") {
-      const isReadable = mount.ReadOnly && !bundleOf(mount) && (await docker.findVolume(Source));
-      mounts.push(isReadable ? mount : replaceVolume({ ...mount, Source }, input));
+      const isShared = mount.ReadOnly && !bundleOf(mount) && (await docker.findVolume(Source));
+      const isKept = isShared && !(await hasSocket(await docker.volumePath(Source)));
+      mounts.push(isKept ? mount : replaceVolume({ ...mount, Source }, input));
     } else if ((mount.Type ?? "bind") !== "bind") mounts.push(mount);
-    // A socket is a way out, even if it is read-only.
-    else if (!(await stat(Source).catch(() => undefined))?.isSocket())
-      mounts.push({ ...mount, ReadOnly: true });
+    else if (!(await hasSocket(Source))) mounts.push({ ...mount, ReadOnly: true });
   }
   const { ContainerSpec } = task.spec;
-  const { Binds: _binds, VolumesFrom: _from, ...EngineOptions } = ContainerSpec.EngineOptions ?? {};
+  const {
+    Binds: _binds,
+    VolumesFrom: _from,
+    Devices: _devices,
+    ...EngineOptions
+  } = ContainerSpec.EngineOptions ?? {};
   const plan = containerPlan({
     task: {
       ...task,
@@ -89,6 +93,13 @@ export async function runSandboxStep(
     HostConfig,
   });
   await projectFiles?.apply(plan.projectMounts, id);
+}
+
+/** A socket is a way out, even in a read-only mount. */
+async function hasSocket(path: string): Promise<boolean> {
+  if (/^(\/var)?\/run(\/|$)/.test(path) || (await stat(path).catch(() => undefined))?.isSocket())
+    return true;
+  return (await readdir(path, { withFileTypes: true }).catch(() => [])).some((it) => it.isSocket());
 }
 
 function mountsOf({ spec: { ContainerSpec } }: AssignedTask): Mount[] {

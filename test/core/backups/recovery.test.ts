@@ -1,4 +1,5 @@
 /** A recovery on new hosts, with all planners running together as on the leader. */
+import { refuseOtherCluster } from "../../../agent/features/volumes/backups/restore-plan.ts";
 import { expect, test } from "bun:test";
 import { withoutSuperseded } from "../../../agent/features/volumes/backups/snapshot-tags.ts";
 import {
@@ -129,5 +130,33 @@ test.each([false, true])("a cron job runs unless it is a rehearsal (%p)", (isReh
 test("what former hosts save after their successors is no default", () => {
   const clusters = ["c", "c~5", "c", "other", "c~5", "c~9", "c~5"];
   const snapshots = clusters.map((id, atMs) => ({ id: `${atMs}`, atMs, tags: [`cluster=${id}`] }));
-  expect(withoutSuperseded(snapshots).map(({ atMs }) => atMs)).toEqual([0, 1, 3, 4, 5]);
+  expect(withoutSuperseded(snapshots, ["c", "c~5", "c~9"]).map(({ atMs }) => atMs)).toEqual([
+    0, 1, 3, 4, 5,
+  ]);
+  expect(withoutSuperseded(snapshots, ["c"]), "an abandoned recovery hides nothing").toEqual(
+    snapshots,
+  );
+});
+
+test("one dump does not stand for two volumes", () => {
+  const spec = withMount(service("db", { "shoal.backup.dump": "dump" }), "volume", "a");
+  spec.TaskTemplate.ContainerSpec.Mounts?.push({ Type: "volume", Source: "b", Target: "/uploads" });
+  const { release, running } = aRecovery([spec]);
+  release();
+  expect(running()).toEqual([]);
+  release(["db"]);
+  expect(running()).toEqual(["db"]);
+});
+
+test("another cluster's later snapshot is no default during a recovery", () => {
+  const { view } = aRecovery([]);
+  const [own = expect.unreachable(), other = expect.unreachable()] = [
+    view.cluster()?.id,
+    "staging",
+  ].map((id, atMs) => ({
+    id: `${atMs}`,
+    atMs,
+    tags: [`cluster=${id}`],
+  }));
+  expect(() => refuseOtherCluster(view, [own, other], other)).toThrow("is of another cluster");
 });

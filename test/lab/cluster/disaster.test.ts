@@ -52,7 +52,7 @@ describeSystemdLab("recovery from the loss of all hosts", LAB, (lab) => {
     const args = recoveryArguments(hosts());
     for (const [wrong, text] of [
       [[...args, "--password-file", "wrong"], "password is wrong"],
-      [args.map((it) => it.replace("/backups/", "/bakups/")), "no repository"],
+      [args.map((it) => it.replace("/backups/", "/bakups/")), "the repository does not exist"],
       [[...args, "--snapshot", "0123abcd"], "snapshot 0123abcd not found"],
     ] as const) {
       const { code, stderr } = await scene.workstation.shoal(wrong);

@@ -1,5 +1,5 @@
 /** Routes that tell whether the backups would serve a recovery. */
-import { checkOperation } from "../../../../core/orchestrator/repository-checks.ts";
+import { checkOperation, isGuestIn } from "../../../../core/orchestrator/repository-checks.ts";
 import { refusal } from "../../../../core/errors.ts";
 import { newId } from "../../../../core/ids.ts";
 import { REPOSITORY_LABEL, repositoryOf } from "../../../../core/objects/backup-labels.ts";
@@ -47,9 +47,13 @@ export const BACKUP_CHECK_ROUTES = [
       responses: { ...responses, 404: "No such service" },
     },
     handler: async (c, context) => {
-      const { spec } = await context.deps.read((view) =>
-        findScopedService(view, c.req.param("id")),
-      );
+      const { spec } = await context.deps.read((view) => {
+        const service = findScopedService(view, c.req.param("id"));
+        if (!repositoryOf(service.spec.Labels) || !isGuestIn(view, service)) return service;
+        throw refusal(
+          `service ${service.spec.Name} has saved nothing in its repository yet: back it up first`,
+        );
+      });
       const repository = repositoryOf(spec.Labels);
       if (repository === undefined)
         throw refusal(

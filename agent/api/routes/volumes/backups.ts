@@ -1,4 +1,5 @@
 /** Routes that back up and restore the volumes of a service with `shoal.backup.*` labels. */
+import { lineageOf } from "../../../../core/objects/recovery.ts";
 import { type Volume } from "../../../../core/objects/volume.ts";
 import { isMounting } from "../../../../core/volumes/task-volumes.ts";
 import { z } from "zod";
@@ -187,7 +188,7 @@ export const BACKUP_ROUTES = [
         ),
       },
       responses: {
-        200: "ID: the operation's ID, unless there is nothing to restore. Problems: the lost slots that cannot be restored. Plan, for a dry run: the volumes that would be written, and the tasks that would stop",
+        200: "ID: the operation's ID, unless there is nothing to restore. Problems: the lost slots that cannot be restored. Unsaved: those of them that mean that no snapshot has the data. Plan, for a dry run: the volumes that would be written, and the tasks that would stop",
         400: "The restore is impossible; the message says why",
         404: "No such service, volume, node or snapshot",
       },
@@ -208,7 +209,11 @@ export const BACKUP_ROUTES = [
         isLostOnly,
         isForced: body.Force,
       };
-      const { slots, problems: Problems } = await deps.read((view) => planRestore(view, request));
+      const {
+        slots,
+        problems: Problems,
+        unsaved,
+      } = await deps.read((view) => planRestore(view, request));
       if (!isLostOnly && (body.Load ?? (body.Force || undefined)) && !slots.some((it) => it.isDump))
         throw invalid("--load and --force apply only if a dump is loaded: remove them");
       if (newVolume === undefined) await deps.read((view) => requireOwnVolumes(view, slots));
@@ -216,12 +221,13 @@ export const BACKUP_ROUTES = [
         const Plan = await deps.read((view) => previewRestore(view, request.service.id, slots));
         return c.json({ Plan, Problems } satisfies RestoreResponse);
       }
-      if (slots.length === 0) return c.json({ Problems } satisfies RestoreResponse);
+      const gaps = { Problems, ...(unsaved && { Unsaved: unsaved }) };
+      if (slots.length === 0) return c.json(gaps satisfies RestoreResponse);
       const ID = await startOperation(
         context,
         restoreOperation(newId(deps.random), request, slots),
       );
-      return c.json({ ID, Problems } satisfies RestoreResponse);
+      return c.json({ ID, ...gaps } satisfies RestoreResponse);
     },
   }),
 ];
@@ -237,7 +243,8 @@ export async function readRequest(
   );
   const subject = await readSubject(context, ref, body.Node);
   const all = [...subject.snapshots, ...subject.others].sort((a, b) => a.atMs - b.atMs);
-  const valid = new Set(body.Snapshot === undefined ? withoutSuperseded(all) : all);
+  const lineage = await context.deps.read((view) => lineageOf(view.cluster()));
+  const valid = new Set(body.Snapshot === undefined ? withoutSuperseded(all, lineage) : all);
   return {
     ...subject,
     snapshots: subject.snapshots.filter((it) => valid.has(it)),

@@ -1,5 +1,5 @@
 /** Lists what a recovery from the loss of all hosts would need, and whether the backups have it. No I/O. */
-import { loadProblem, UNSAVED_KINDS } from "../../../../core/backups/mounts.ts";
+import { loadProblem, partlyDumped, UNSAVED_KINDS } from "../../../../core/backups/mounts.ts";
 import { backupSecretIds, backupSecretProblem } from "../../../../core/backups/secrets.ts";
 import { liveVolumes, type Replica, replicasWithData } from "../../../../core/backups/slots.ts";
 import { isDirectoryRepository, readBackupPolicy } from "../../../../core/objects/backup-labels.ts";
@@ -79,11 +79,13 @@ const hasFailedCheck = (view: ClusterView, repository: string) =>
   true;
 
 /** The reason may be that the repository has vanished. A retry says nothing about the slots that it leaves out. */
-const hasFailedSince = (view: ClusterView, atMs: number, serviceId?: string) =>
+const hasFailedSince = (view: ClusterView, atMs: number, serviceId?: string, copy?: Volume) =>
   view.operations().some(({ details, state, isCancelled, createdAtMs }) => {
+    const isOfCopy = (key: string) =>
+      key === copy?.hostname || copy?.users.some(({ slot }) => `${slot}` === key);
     const isOwn =
       details.kind === "backup"
-        ? details.serviceId === serviceId && !details.retried
+        ? details.serviceId === serviceId && (details.retried?.some(isOfCopy) ?? true)
         : details.kind === "cluster-backup" && serviceId === undefined;
     return isOwn && state === "failed" && !isCancelled && createdAtMs > atMs;
   });
@@ -190,10 +192,12 @@ function judgeCopy(view: ClusterView, service: Service, copy: Volume | undefined
       !isCurrent && `last saved with other backup settings: ${run}`,
       (loss ?? stale) && `the volume is lost, stale or incomplete: see "shoal volume ls"`,
       backupSecretProblem(view, saver.spec) && "a secret of the backup labels is missing",
-      hasFailedSince(view, last.atMs, saver.id) &&
+      hasFailedSince(view, last.atMs, saver.id, copy) &&
         'a later backup has failed: see "shoal operation ls"',
       hasFailedCheck(view, policy.repository) && "the repository has failed its check",
       loadProblem(saver.spec),
+      partlyDumped(view, saver) &&
+        "one dump stands for several volumes: make the others read-only, or let another service save their files",
       serviceGap(view, service) ?? serviceGap(view, saver),
     ];
     const by = saver !== service && `saved by ${isServiceInScope(saver) ? name : "another stack"}`;

@@ -2,10 +2,12 @@
  * `shoal cluster recover`, which is also the last step of `shoal cluster create --restore`: restores the images and
  * volumes, lets the services start, and reports what serves. All progress is in the cluster, so it can be repeated.
  */
+import { compareText } from "../../../../core/text.ts";
+import { PEER_ERROR_TEXTS } from "../../../../core/frozen.ts";
 import { ClusterError } from "../../../../core/errors.ts";
 import { plainLine } from "../../../platform/host/plain-text.ts";
 import type { Overview, OverviewService } from "../../../specs/overview.ts";
-import type { OperationInfo, RecoveryInfo } from "../../../specs/volumes.ts";
+import type { OperationInfo, RecoveryInfo, RestoreResponse } from "../../../specs/volumes.ts";
 import type { ApiClient } from "../../api-client.ts";
 import { readIngress } from "../../ingress-api.ts";
 import { createProgress } from "../../progress.ts";
@@ -37,34 +39,26 @@ export async function recoverCluster(api: ApiClient, flags: RecoverFlags): Promi
   const post = (step: string, body: object) =>
     retry(() => api.json(`${PATH}/${step}`, { method: "POST", body }) as Promise<RecoveryInfo>);
   const { Held, HasClusterBackup, IsRehearsal } = await post("prepare", flags.repository ?? {});
-  const problems: string[] = [];
-  const failed: string[] = [];
-  const attempt = (subject: string, step: () => Promise<void>) =>
-    retry(() => awaitRestores(api).then(step)).then(
-      () => true,
-      (error: unknown) => {
-        if (!(error instanceof ClusterError)) throw error;
-        problems.push(`${subject}: ${error.message}`);
-        return false;
-      },
+  const attempt = (step: () => Promise<string[]>) =>
+    retry(() => awaitRestores(api).then(step)).catch((error: unknown) =>
+      error instanceof ClusterError ? [error.message] : Promise.reject(error),
     );
-  if (HasClusterBackup) await attempt("Images", () => restoreImages(api, flags.image));
-  for (const { Service: name } of Held.filter(({ HasBackup }) => HasBackup)) {
-    let [gaps, hasBegun] = [[] as string[], false];
-    const isDone = await attempt(name, async () => {
-      const { ID, Problems } = await requestRestore(api, name, { LostOnly: true });
-      gaps = Problems;
-      hasBegun ||= ID !== undefined;
-      if (ID !== undefined) await followOperation(api, ID);
-    });
-    // The user has accepted what no snapshot has, but not a snapshot that failed to restore.
-    if (withoutData.includes(name) && (isDone || !hasBegun)) {
-      if (!isDone) print(`${problems.pop()}`);
-    } else if (!isDone || gaps.length > 0) {
-      failed.push(name);
-      problems.push(...gaps.map((it) => `${name}: ${it}`));
-    }
-  }
+  const problems = HasClusterBackup ? await attempt(() => restoreImages(api, flags.image)) : [];
+  const gaps = new Map<string, string[]>();
+  const refused: string[] = [];
+  const restore = async (name: string) => {
+    const step = async () => {
+      const left = await restoreService(api, name, withoutData.includes(name));
+      if (left.length > 0) refused.push(name);
+      return left;
+    };
+    gaps.set(name, await attempt(step));
+  };
+  for (const { Service, HasBackup } of Held) if (HasBackup) await restore(Service);
+  // A service may have had to wait for another one's later snapshot of a volume that they share.
+  for (const name of refused.splice(0)) await restore(name);
+  const failed = [...gaps].flatMap(([name, list]) => (list.length > 0 ? name : []));
+  problems.push(...[...gaps].flatMap(([name, list]) => list.map((it) => `${name}: ${it}`)));
   const after = await post("start", { WithoutData: withoutData, Failed: failed });
   for (const { Service: name, Missing } of after.Held.filter((it) => it.Missing.length > 0))
     problems.push(
@@ -120,11 +114,28 @@ async function awaitRestores(api: ApiClient): Promise<void> {
       );
 }
 
-async function restoreImages(api: ApiClient, Image: string | undefined): Promise<void> {
+async function restoreImages(api: ApiClient, Image: string | undefined): Promise<string[]> {
   const request = { method: "POST", body: { Image } } as const;
   const response = await api.request("/shoal/v1/cluster-backup/restore-images", request);
   const { ID } = (await response.json()) as { ID?: string };
   if (ID !== undefined) await followOperation(api, ID);
+  return [];
+}
+
+/** Returns what could not be restored. `isWaived` excuses only the data that no snapshot has. */
+async function restoreService(api: ApiClient, name: string, isWaived: boolean): Promise<string[]> {
+  const response = await requestRestore(api, name, { LostOnly: true }).catch((error: unknown) => {
+    if (!(error instanceof ClusterError) || !isWaived) throw error;
+    if (error.message.includes(PEER_ERROR_TEXTS.noRepository))
+      return { Problems: [error.message], Unsaved: [error.message] };
+    const fix = `If its repository is gone for good, remove its shoal.backup labels with "docker service update"`;
+    throw new ClusterError(error.code, `${error.message}. ${fix}`, { details: error.details });
+  });
+  const { ID, Problems, Unsaved = [] }: RestoreResponse = response;
+  if (ID !== undefined) await followOperation(api, ID);
+  const waived = isWaived ? Unsaved : [];
+  for (const text of waived) print(`${name} starts although ${text}`);
+  return Problems.filter((it) => !waived.includes(it));
 }
 
 /** Returns why the service does not serve, or undefined if it does. */
@@ -175,12 +186,14 @@ async function reportServices(api: ApiClient, held: ReadonlySet<string>): Promis
       continue;
     }
     progress.end();
-    const rows = services.map((it) => [
-      it.name,
-      it.job ? "job" : `${it.running}/${it.wanted}`,
-      held.has(it.name) ? "stopped: its data is missing" : plainLine(lackOf(it) ?? stateOf(it)),
-    ]);
-    print(`\n${table(["SERVICE", "TASKS", "STATE"], rows.sort())}`);
+    const rows = services
+      .toSorted((a, b) => compareText(a.name, b.name))
+      .map((it) => [
+        it.name,
+        it.job ? "job" : `${it.running}/${it.wanted}`,
+        held.has(it.name) ? "stopped: its data is missing" : plainLine(lackOf(it) ?? stateOf(it)),
+      ]);
+    print(`\n${table(["SERVICE", "TASKS", "STATE"], rows)}`);
     if (ingress?.Enabled) print(`\n${renderIngress(ingress)}`);
     return isOver && stuck.size === 0;
   }

@@ -29,6 +29,9 @@ export async function runRestore(
   source: { file: string | undefined; socket: string },
   flags: RestoreFlags,
 ): Promise<void> {
+  // An older agent would ignore the request, and start the services.
+  if (flags.recover && (await api.call("/shoal/v1/recovery")).status === 404)
+    throw invalid('The running agent is too old for --recover: run "systemctl restart shoal"');
   const bytes = await readSource(source, flags);
   const backup = decodeBackup(bytes, readPassphrase(flags.passphraseFile));
   const plain = backup.header.encryption ? encodeBackup(backup) : bytes;

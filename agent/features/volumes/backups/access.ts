@@ -13,7 +13,7 @@ import { isDirectoryRepository } from "../../../../core/objects/backup-labels.ts
 import { decodeText } from "../../../platform/host/text-file.ts";
 import { isClusterReference } from "../../../../core/objects/image.ts";
 import type { NodeObject } from "../../../../core/objects/node.ts";
-import { imageArchitectureOf, imageObstacle } from "../../../../core/placement/image-fit.ts";
+import { imageObstacle } from "../../../../core/placement/image-fit.ts";
 import { nodeLevel } from "../../../../core/store/levels.ts";
 import { resolveBackupImage } from "../../../specs/images/backup-image.ts";
 import { nodeName } from "../../../specs/request/lookup.ts";
@@ -172,7 +172,7 @@ export function requireAccessOn(node: NodeObject, access: RepositoryAccess): voi
     throw refusal(`node ${nodeName(node)} runs a shoal version without ${feature}: upgrade it`);
   if (imageObstacle(access.image, node) !== "architecture") return;
   throw refusal(
-    `node ${nodeName(node)} cannot run the restic image ${access.image}: push one for linux/${imageArchitectureOf(node)}, or use an image from a registry`,
+    `node ${nodeName(node)} cannot run the restic image ${access.image}: use an image from a registry`,
   );
 }
 

@@ -41,8 +41,9 @@ export async function driveCheck(deps: Deps, run: OperationRun<CheckDetails>): P
       .some(
         ({ state, details: other }) =>
           state === "running" &&
-          other.kind === "restore" &&
-          repositoryLock(other.policy.repository) === lock,
+          (other.kind === "restore"
+            ? repositoryLock(other.policy.repository) === lock
+            : other.kind === "image-restore" && view.cluster()?.backup?.repository === repository),
       );
   run.until(hasRestore).then(
     (isNeeded) =>

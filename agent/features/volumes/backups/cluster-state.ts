@@ -16,13 +16,7 @@ import { blobsIn, forgetLayers, imageTagSets, isState, LAYERS_TAGS } from "./ima
 import { resticOptions } from "./jobs.ts";
 import { forgetSnapshots, listSnapshots, saveSnapshot } from "./repository.ts";
 import { type Restic, withRestic } from "./restic.ts";
-import {
-  CLUSTER_FILE,
-  CLUSTER_TAGS,
-  findSnapshot,
-  tagValue,
-  withoutSuperseded,
-} from "./snapshot-tags.ts";
+import { CLUSTER_FILE, CLUSTER_TAGS, findSnapshot, tagValue } from "./snapshot-tags.ts";
 import { recordStart, recordSuccess } from "./state-record.ts";
 import { acquireLocks, repositoryLock } from "./steps.ts";
 
@@ -150,11 +144,14 @@ export function fetchClusterState(
       countMax: Infinity,
     });
     const snapshots = all.filter(isState);
-    const valid = withoutSuperseded(snapshots);
-    const latest = [
-      ...new Map(valid.map((each) => [tagValue(each, "cluster").split("~")[0], each])),
-    ];
-    if (snapshotRef === undefined && latest.length > 1) {
+    const latest = [...new Map(snapshots.map((each) => [tagValue(each, "cluster"), each]))];
+    // Only a user can tell former hosts that have returned from a recovery that was abandoned.
+    const [base, recoveredAtMs = 0] = tagValue(snapshots.at(-1) ?? { tags: [] }, "cluster").split(
+      "~",
+    );
+    const isPast = ([id]: [string, unknown]) =>
+      id.split("~")[0] === base && Number(id.split("~")[1] ?? 0) <= Number(recoveredAtMs);
+    if (snapshotRef === undefined && !latest.every(isPast)) {
       const choices = latest.map(
         ([id, each]) => `${shortId(each.id)} (cluster ${id}, ${new Date(each.atMs).toISOString()})`,
       );
@@ -163,7 +160,7 @@ export function fetchClusterState(
       );
     }
     const snapshot =
-      snapshotRef === undefined ? valid.at(-1) : findSnapshot(snapshots, snapshotRef);
+      snapshotRef === undefined ? snapshots.at(-1) : findSnapshot(snapshots, snapshotRef);
     if (!snapshot) {
       throw refusal(
         'the repository has no snapshot of a cluster state: use the repository that was given to "shoal cluster-backup enable"',

@@ -73,7 +73,7 @@ export async function withStagedRestic(
  * retention can remove it. restic reads these again, but does not transfer them.
  */
 export function blobsToSave(blobs: ImageBlob[], snapshots: readonly Snapshot[]): ImageBlob[] {
-  const located = locateBlobs(snapshots);
+  const located = locateBlobs(snapshots.filter(({ isRewritten }) => !isRewritten));
   const groups = Map.groupBy(blobs, ({ digest }) => located.get(digest));
   const strays = [...groups].flatMap(([snapshot, group]) =>
     snapshot && 2 * bytesOf(group) < Number(tagValue(snapshot, "bytes")) ? group : [],

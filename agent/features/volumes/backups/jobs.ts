@@ -133,9 +133,13 @@ export async function runJob(
     case "load":
     case "verify":
       await removeSandbox(context, job.sandbox);
-      return (
-        job.type === "load" ? load(context, options, job) : verify(context, options, job)
-      ).finally(() => removeSandbox(context, job.sandbox));
+      try {
+        return await (job.type === "load"
+          ? load(context, options, job)
+          : verify(context, options, job));
+      } finally {
+        await removeSandbox(context, job.sandbox);
+      }
     default:
       return unreachable(job);
   }

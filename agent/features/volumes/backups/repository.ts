@@ -26,7 +26,14 @@ const NO_REPOSITORY = /Is there a repository at|repository does not exist/;
 const CLOCK_SKEW_MS_MAX = 3_600_000;
 
 const listing = z
-  .array(z.object({ id: z.string(), time: z.string(), tags: z.array(z.string()).nullish() }))
+  .array(
+    z.object({
+      id: z.string(),
+      time: z.string(),
+      tags: z.array(z.string()).nullish(),
+      original: z.string().nullish(),
+    }),
+  )
   .nullable();
 const config = z.object({ id: z.string().max(64) });
 const summary = z.object({
@@ -104,7 +111,14 @@ async function findSnapshots(restic: Restic, sets: (readonly string[])[]): Promi
   if (!parsed.success)
     throw new ClusterError("docker", "restic printed an invalid list of snapshots");
   return (parsed.data ?? [])
-    .map(({ id, time, tags }): Snapshot => ({ id, atMs: Date.parse(time), tags: tags ?? [] }))
+    .map(
+      ({ id, time, tags, original }): Snapshot => ({
+        id,
+        atMs: Date.parse(time),
+        tags: tags ?? [],
+        ...(original && { isRewritten: true }),
+      }),
+    )
     .sort((a, b) => a.atMs - b.atMs);
 }
 

@@ -1,5 +1,5 @@
 /** Decides which snapshot each slot gets, and on which node, and builds the operation that restores them. No I/O. */
-import { backupIdOf, formerNodeOf } from "../../../../core/objects/recovery.ts";
+import { formerNodeOf, lineageOf } from "../../../../core/objects/recovery.ts";
 import {
   currentCopy,
   laterBackup,
@@ -79,6 +79,8 @@ export type RestorePlan = {
   slots: RestoreSlot[];
   /** Explains each slot that `isLostOnly` could not restore. */
   problems: string[];
+  /** Those of the problems that mean that no snapshot has the data. */
+  unsaved?: string[];
 };
 
 /** @throws {ClusterError} if the request is invalid or impossible. */
@@ -125,10 +127,15 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
   const unknown = isLostOnly ? unknownData(view, request, key) : [];
   plan.problems.push(...unknown.map(({ text }) => text));
   const seen = new Set<string>();
-  for (const replica of replicas) {
-    if (unknown.some((it) => it.isOnly && it.key === replica.key)) continue;
-    const running = serviceOfSlot(view, service, replica);
-    const volumes = backedUpVolumes(running, replica.slot, view.node(replica.nodeId ?? ""));
+  const addUnsaved = (texts: string[]) => {
+    plan.problems.push(...texts);
+    if (service.isHeld && texts.length > 0) (plan.unsaved ??= []).push(...texts);
+  };
+  for (const whole of replicas) {
+    if (unknown.some((it) => it.isOnly && it.key === whole.key)) continue;
+    const running = serviceOfSlot(view, service, whole);
+    const { replica, volumes, kept, home } = remainderOf(view, running, whole, isLostOnly);
+    if (home && volumes.length === 0) continue;
     // Replicas that share their volumes are backed up and restored once.
     const content = [replica.nodeId ?? replica.key, ...volumes].join(" ");
     // The service may have returned to volumes that its latest snapshot lacks.
@@ -172,6 +179,10 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
       );
       continue;
     }
+    if (!snapshot && isLostOnly) {
+      addUnsaved([noSnapshotText(request, replica.key, volumes)]);
+      continue;
+    }
     try {
       if (!snapshot) throw refusal(noSnapshotText(request, replica.key, volumes));
       refuseUnknownNode(view, request, replica);
@@ -191,41 +202,12 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
       if (!chosen) refuseUnlistedBackup(view, request, best, { ...place, volumes: restored });
       if (omitted[0] !== undefined)
         throw refusal(omittedText(view, request, replica, snapshot, omitted[0]));
-      // Such a volume has the saved data, and probably more.
-      const returned = volumes.map(copyOf).find((it) => it?.loss === "returned" && !it.stale);
-      if (isLostOnly && returned && view.node(returned.nodeId)?.status.state === "ready")
-        throw refusal(lossText(returned));
-      const current = volumes
-        .map((name) => currentCopy(view, service, replica, name))
-        .find(Boolean);
-      if (isLostOnly && current)
-        throw refusal(
-          `${Name}.${replica.key} has a current copy of volume ${current.name} on ${current.hostname}: use it with "${acceptCommand(current)}", or replace it with "shoal volume restore ${Name} --slot ${replica.key}"`,
-        );
-      const laterCopy =
-        isLostOnly && laterCopyText(view, service, best, { ...place, volumes: saved });
-      if (laterCopy)
-        throw refusal(
-          `${laterCopy}, or go back to the snapshot with "shoal volume restore ${Name} --slot ${replica.key}"`,
-        );
-      const device = volumes.map(copyOf).find((it) => it && mayHoldSavedData(view, it, snapshot));
-      const plain = volumes.map(copyOf).find((it) => it && !it.hasDevice);
-      const rest = plain
-        ? ` and restore only another volume with "shoal volume restore ${plain.name} --slot ${replica.key}"`
-        : "";
-      if (isLostOnly && device && view.node(device.nodeId)?.status.state === "ready")
-        throw refusal(
-          `volume ${device.name} on ${device.hostname} may be shared storage that still has the data of ${Name}.${replica.key}: keep it with "${acceptCommand(device)}"${rest}, or replace it with "shoal volume restore ${Name} --slot ${replica.key}"`,
-        );
-      const outliving = volumes.map(copyOf).find((it) => it && mayOutliveNode(view, it));
-      if (isLostOnly && outliving)
-        throw refusal(
-          `volume ${outliving.name} on ${outliving.hostname} may be shared storage that still has the data of ${Name}.${replica.key}: use it from another node with "shoal slots move ${Name} ${replica.key} --node NODE", or replace it with "shoal volume restore ${Name} --slot ${replica.key}"`,
-        );
-      const input = { replica, snapshot: best, planned: plan.slots };
-      const planned = planSlot(view, { ...request, service: running }, input);
+      if (isLostOnly)
+        refuseBetterCopy(view, service, { replica, volumes, saved }, [snapshot, best]);
+      const input = { replica, snapshot: best, planned: plan.slots, kept };
+      const planned = planSlot(view, { ...request, service: running, node: home ?? node }, input);
       plan.slots.push(planned);
-      if (isLostOnly) plan.problems.push(...unsavedTexts(Name, planned, volumes.map(copyOf)));
+      if (isLostOnly) addUnsaved(unsavedTexts(Name, planned, volumes.map(copyOf)));
     } catch (error) {
       if (!isLostOnly || !(error instanceof ClusterError)) throw error;
       plan.problems.push(error.message);
@@ -238,6 +220,69 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
     plan.problems.push(...waits.map(({ text, fix }) => `${text}: ${fix}`));
   }
   return { ...plan, slots: orderForSharing(view, plan.slots) };
+}
+
+/** `--all` restores no snapshot while a copy may have more. `best` is `snapshot`, or a later one of another name. */
+function refuseBetterCopy(
+  view: ClusterView,
+  service: Service,
+  { replica, volumes, saved }: { replica: Replica; volumes: string[]; saved: string[] },
+  [snapshot, best]: [Snapshot, Snapshot],
+): void {
+  const { Name } = service.spec;
+  const place = { ...replica, nodeId: replica.nodeId ?? "" };
+  const copyOf = (name: string) => view.volume(volumeId({ nodeId: place.nodeId, name }));
+  // Such a volume has the saved data, and probably more.
+  const returned = volumes.map(copyOf).find((it) => it?.loss === "returned" && !it.stale);
+  if (returned && view.node(returned.nodeId)?.status.state === "ready")
+    throw refusal(lossText(returned));
+  const current = volumes.map((name) => currentCopy(view, service, replica, name)).find(Boolean);
+  if (current)
+    throw refusal(
+      `${Name}.${replica.key} has a current copy of volume ${current.name} on ${current.hostname}: use it with "${acceptCommand(current)}", or replace it with "shoal volume restore ${Name} --slot ${replica.key}"`,
+    );
+  const laterCopy = laterCopyText(view, service, best, { ...place, volumes: saved });
+  if (laterCopy)
+    throw refusal(
+      `${laterCopy}, or go back to the snapshot with "shoal volume restore ${Name} --slot ${replica.key}"`,
+    );
+  const device = volumes.map(copyOf).find((it) => it && mayHoldSavedData(view, it, snapshot));
+  const plain = volumes.map(copyOf).find((it) => it && !it.hasDevice);
+  const rest = plain
+    ? ` and restore only another volume with "shoal volume restore ${plain.name} --slot ${replica.key}"`
+    : "";
+  if (device && view.node(device.nodeId)?.status.state === "ready")
+    throw refusal(
+      `volume ${device.name} on ${device.hostname} may be shared storage that still has the data of ${Name}.${replica.key}: keep it with "${acceptCommand(device)}"${rest}, or replace it with "shoal volume restore ${Name} --slot ${replica.key}"`,
+    );
+  const outliving = volumes.map(copyOf).find((it) => it && mayOutliveNode(view, it));
+  if (outliving)
+    throw refusal(
+      `volume ${outliving.name} on ${outliving.hostname} may be shared storage that still has the data of ${Name}.${replica.key}: use it from another node with "shoal slots move ${Name} ${replica.key} --node NODE", or replace it with "shoal volume restore ${Name} --slot ${replica.key}"`,
+    );
+}
+
+/**
+ * Returns the slot's volumes. In a recovery, it leaves out those that another service has brought back, and `home` is
+ * their node.
+ */
+function remainderOf(view: ClusterView, service: Service, whole: Replica, isLostOnly: boolean) {
+  const all = backedUpVolumes(service, whole.slot, view.node(whole.nodeId ?? ""));
+  const isOwn = (it: VolumeUser) =>
+    !it.hasLeft && it.serviceName === service.spec.Name && it.slot === whole.slot;
+  const copies = (isLostOnly && service.isHeld && whole.slot > 0 ? all : [])
+    .flatMap((name) => view.volumesByName(name))
+    .filter(({ stale, loss, users }) => !stale && !loss && users.some(isOwn));
+  const home = copies
+    .map(({ nodeId }) => view.node(nodeId))
+    .find((it) => it?.status.state === "ready");
+  const kept = copies.flatMap(({ nodeId, name }) => (nodeId === home?.id ? name : []));
+  const volumes = all.filter((name) => !kept.includes(name));
+  const source = copies.find(({ nodeId, name }) => !view.node(nodeId) && volumes.includes(name));
+  const replica: Replica = home
+    ? { slot: whole.slot, key: whole.key, ...(source && { nodeId: source.nodeId }) }
+    : whole;
+  return { replica, volumes, kept, home };
 }
 
 /** Checks that a service which shares the restored volumes can follow them to the target. */
@@ -283,8 +328,12 @@ function refuseIntactShare(
   );
 }
 
-function refuseOtherCluster(view: ClusterView, snapshots: readonly Snapshot[], latest: Snapshot) {
-  if (!concurrentSnapshots(snapshots, backupIdOf(view.cluster())).has(latest)) return;
+export function refuseOtherCluster(
+  view: ClusterView,
+  snapshots: readonly Snapshot[],
+  latest: Snapshot,
+) {
+  if (!concurrentSnapshots(snapshots, ...lineageOf(view.cluster())).has(latest)) return;
   throw refusal(
     `the latest snapshot, ${shortId(latest.id)}, is of another cluster that uses this repository: choose one from "shoal volume snapshots" with --snapshot`,
   );
@@ -426,7 +475,12 @@ function refuseUnknownNode(
   );
 }
 
-type SlotInput = { replica: Replica; snapshot: Snapshot; planned: readonly RestoreSlot[] };
+type SlotInput = {
+  replica: Replica;
+  snapshot: Snapshot;
+  planned: readonly RestoreSlot[];
+  kept: string[];
+};
 
 function planSlot(view: ClusterView, request: RestoreRequest, input: SlotInput): RestoreSlot {
   const { service, newVolume, volume } = request;
@@ -456,7 +510,7 @@ function planSlot(view: ClusterView, request: RestoreRequest, input: SlotInput):
     return { ...base, volumes: [newVolume], content };
   }
   const mounted = backedUpVolumes(service, slot, target);
-  const wanted = selected.filter((name) => mounted.includes(name));
+  const wanted = selected.filter((name) => mounted.includes(name) && !input.kept.includes(name));
   const volumes = isDump(snapshot)
     ? volumesToLoad(view, request, { ...input, target, volumes: wanted })
     : wanted;
@@ -647,7 +701,7 @@ function targetProblem(
   view: ClusterView,
   service: Service,
   node: NodeObject,
-  { replica, planned }: SlotInput,
+  { replica, planned, kept }: SlotInput,
 ): string | undefined {
   if (replica.slot === 0) return "a task of a global service cannot move to another node";
   if (node.spec.Availability === "drain") return "the node is drained";
@@ -657,12 +711,17 @@ function targetProblem(
     return "the node is paused, so the task would start on an active node without its data";
   if (!matchesConstraints(Constraints, node))
     return "the node does not satisfy the service's placement constraints";
-  if (MaxReplicas && neighboursOn(view, service, node, planned) >= MaxReplicas) {
+  if (
+    MaxReplicas &&
+    kept.length === 0 &&
+    neighboursOn(view, service, node, planned) >= MaxReplicas
+  ) {
     return "the node already has the service's maximum number of replicas";
   }
   const taken = backedUpVolumes(service, replica.slot, node).find((name) => {
     const copy = view.volume(volumeId({ nodeId: node.id, name }));
-    const isInUse = copy && !copy.stale && copy.users.some(({ hasLeft }) => !hasLeft);
+    const isInUse =
+      copy && !copy.stale && !kept.includes(name) && copy.users.some(({ hasLeft }) => !hasLeft);
     return isInUse || planned.some((it) => it.nodeId === node.id && it.volumes.includes(name));
   });
   return (

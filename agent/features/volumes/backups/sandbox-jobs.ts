@@ -23,7 +23,12 @@ export function sandboxOf(
   const { version, createdAtMs, updatedAtMs, specVersion } = service;
   const body: Task = {
     ...nextTaskOf(service, slot),
-    ...{ id: "sandbox", version, createdAtMs, updatedAtMs, specVersion, nodeId },
+    id: "sandbox",
+    version,
+    createdAtMs,
+    updatedAtMs,
+    specVersion,
+    nodeId,
     desiredState: "running",
     status: { state: "assigned", atMs: updatedAtMs, message: "" },
   };

@@ -137,20 +137,22 @@ export const isNoteOn = (note: Snapshot, { id }: Snapshot) =>
   tagValues(note, INCOMPLETE_TAG).some((it) => it !== "" && id.startsWith(it));
 
 /** Returns the snapshots that another cluster has saved since this one began to. Earlier ones may be its past. */
-export function concurrentSnapshots(snapshots: readonly Snapshot[], clusterId = ""): Set<Snapshot> {
-  const first = snapshots.findIndex((it) => tagValue(it, "cluster") === clusterId);
+export function concurrentSnapshots(
+  snapshots: readonly Snapshot[],
+  ...ids: string[]
+): Set<Snapshot> {
+  const first = snapshots.findIndex((it) => ids.includes(tagValue(it, "cluster")));
   const later = first < 0 ? [] : snapshots.slice(first);
-  return new Set(later.filter((it) => ![clusterId, ""].includes(tagValue(it, "cluster"))));
+  return new Set(later.filter((it) => ![...ids, ""].includes(tagValue(it, "cluster"))));
 }
 
-/** Drops what former hosts have saved after the cluster that replaces them began to. The oldest comes first. */
-export function withoutSuperseded(snapshots: readonly Snapshot[]): Snapshot[] {
-  const latest = new Map<string, number>();
+/** Drops what a cluster of the lineage has saved after its successor began to. Both lists are in order of time. */
+export function withoutSuperseded(snapshots: readonly Snapshot[], lineage: string[]): Snapshot[] {
+  let latest = 0;
   return snapshots.filter((it) => {
-    const [id = "", recoveredAtMs = 0] = tagValue(it, "cluster").split("~");
-    if (Number(recoveredAtMs) < (latest.get(id) ?? 0)) return false;
-    latest.set(id, Number(recoveredAtMs));
-    return true;
+    const rank = lineage.indexOf(tagValue(it, "cluster"));
+    latest = Math.max(latest, rank);
+    return rank < 0 || rank === latest;
   });
 }
 

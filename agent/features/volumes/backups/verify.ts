@@ -10,7 +10,7 @@ import type { ClusterView } from "../../../../core/store/view.ts";
 import type { BackupJob } from "../../../../net/rpc/backup-schemas.ts";
 import type { OperationRun } from "../../../manager/operation-runner.ts";
 import { latestOwned } from "./owners.ts";
-import type { RestoreRequest } from "./restore-plan.ts";
+import { refuseOtherCluster, type RestoreRequest } from "./restore-plan.ts";
 import { requireLoadCommand, requireSandbox, sandboxOf } from "./sandbox-jobs.ts";
 import { findSnapshot, isDump, tagValue, tagValues } from "./snapshot-tags.ts";
 import {
@@ -40,6 +40,7 @@ export function chooseSnapshots(
     const replica = replicas.find((it) => it.key === key) ?? { key, slot: Number(key) || 0 };
     const volumes = backedUpVolumes(service, replica.slot, view.node(replica.nodeId ?? ""));
     const snapshot = named ?? latestOwned(snapshots, key, volumes);
+    if (snapshot && !named) refuseOtherCluster(view, snapshots, snapshot);
     if (snapshot) return { ...replica, snapshot };
     throw refusal(`the repository has no complete snapshot of ${service.spec.Name}.${key}`);
   });

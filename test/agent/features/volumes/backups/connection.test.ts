@@ -68,5 +68,5 @@ test.each([
 test("a stored image must fit the node's CPU", () => {
   const node = { ...aNode({ id: "n1", arch: "aarch64" }), level: 4 };
   const access = { repository: REPOSITORY, image: STORED, env: {} };
-  expect(() => requireAccessOn(node, access)).toThrow("push one for linux/arm64");
+  expect(() => requireAccessOn(node, access)).toThrow("cannot run the restic image");
 });

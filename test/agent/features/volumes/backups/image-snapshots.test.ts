@@ -44,6 +44,8 @@ test("neither an incomplete snapshot nor a similar digest replaces a blob", () =
     1,
   ]);
   expect(blobsToSave([blob("a")], listing(layers("a", "incomplete")))).toEqual([blob("a")]);
+  const repaired = listing(layers("a")).map((it) => ({ ...it, isRewritten: true }));
+  expect(blobsToSave([blob("a")], repaired)).toEqual([blob("a")]);
 });
 
 test("a mostly unneeded snapshot is replaced, but only together with a new blob", () => {
