@@ -6,7 +6,7 @@ export type Mutation = {
   /** The simulator that must detect the bug. */
   simulator: "raft" | "cluster";
   /** Restricts the seeds to one fault profile (test/sim/cluster/faults.ts). */
-  profile?: ProfileName | "operator" | "lost-state" | "verdicts";
+  profile?: ProfileName | "operator" | "lost-state" | "verdicts" | "dumps" | "disaster";
   file: string;
   /** The text to replace. It must occur exactly once in the file. */
   find: string;
@@ -609,5 +609,55 @@ export const MUTATIONS: readonly Mutation[] = [
     file: "agent/features/monitoring/health/check-services.ts",
     find: "if (!closedRoute) return undefined;",
     replace: "if (!closedRoute?.isUncertain) return undefined;",
+  },
+
+  // ---- dumps, and the promises of agent/manual/recovery.md: test/sim/operator --------------------
+  {
+    name: "recovery: a held service starts",
+    simulator: "cluster",
+    profile: "disaster",
+    file: "core/scheduler/held.ts",
+    find: "if (service?.isHeld) {",
+    replace: "if (service?.isHeld && !view.cluster()) {",
+  },
+  {
+    name: "recovery: a service is released without its data",
+    simulator: "cluster",
+    profile: "disaster",
+    file: "core/backups/recovery.ts",
+    find: "missingData(view, it).length === 0",
+    replace: "missingData(view, it).length >= 0",
+  },
+  {
+    name: "recovery: a start on the former hosts counts",
+    simulator: "cluster",
+    profile: "disaster",
+    file: "core/placement/start-order.ts",
+    find: "all.filter((task) => !isFormer(task))",
+    replace: "all.filter((task) => task || isFormer(task))",
+  },
+  {
+    name: "recovery: a migration does not run again",
+    simulator: "cluster",
+    profile: "disaster",
+    file: "core/backups/recovery.ts",
+    find: "if (!view.volumes().some(isOlder)) return {};",
+    replace: "if (view.volumes().some(isOlder) || job) return {};",
+  },
+  {
+    name: "recovery: a rehearsal takes backups",
+    simulator: "cluster",
+    profile: "disaster",
+    file: "agent/features/volumes/backups/steps.ts",
+    find: '= ["restore", "verify"',
+    replace: '= ["backup", "restore", "verify"',
+  },
+  {
+    name: "dumps: a verification does not load the dump",
+    simulator: "cluster",
+    profile: "dumps",
+    file: "agent/features/volumes/backups/verify.ts",
+    find: '...(slot.isDump && { load: policy.load ?? "" }),',
+    replace: "",
   },
 ];

@@ -6,10 +6,11 @@ import { planStack } from "../../../agent/specs/stacks/plan.ts";
 import { newId } from "../../../core/ids.ts";
 import type { ServiceSpec } from "../../../core/objects/service.ts";
 import { defaultRollbackTarget, STACK_LABEL } from "../../../core/objects/stack.ts";
+import { DEPENDS_ON_LABEL } from "../../../core/objects/start-order.ts";
 import { updateAction } from "../../../agent/specs/validate/service-change.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
-import { STACK, VAULT } from "./leader.ts";
-import { chance, fail, pick, ROLE_LABEL, type Sim } from "./types.ts";
+import { VAULT } from "./leader.ts";
+import { chance, fail, pick, ROLE_LABEL, type Sim, STACK } from "./types.ts";
 
 export const REPOSITORY = "s3:https://s3.test/backups";
 
@@ -22,6 +23,11 @@ export function createApplication(sim: Sim) {
   /** Whether replicas mount one name, have a name each, or the service never has more than one. */
   const layout = pick(sim, ["single", "single", "per-slot", "common"] as const);
   const isStopping = chance(sim, 0.5);
+  const extras = sim.hasDisaster && {
+    hasMigration: chance(sim, 0.6),
+    hasCache: chance(sim, 0.3),
+    hasSchedule: chance(sim, 0.3),
+  };
   const file = {
     name: "db",
     volume: "data",
@@ -29,7 +35,13 @@ export function createApplication(sim: Sim) {
     image: "db:1",
     worker: [] as string[],
     route: { port: 80, protocol: "http" },
+    ...(extras && { schema: 1 }),
+    ...(sim.hasDumps && { isDumped: chance(sim, sim.hasDisaster ? 0.5 : 0.9) }),
   };
+  // A short run would rarely get to these by its own steps.
+  if (extras && layout !== "single") file.replicas = pick(sim, [1, 2, 3]) ?? 1;
+  if (extras && chance(sim, 0.3))
+    file.worker = [layout === "per-slot" ? "data-1" : "data", "queue"].slice(pick(sim, [0, 1]));
 
   const service = (
     role: string,
@@ -54,11 +66,18 @@ export function createApplication(sim: Sim) {
       "shoal.backup.credentials-secret": "credentials",
       "shoal.backup.keep": "last=1",
       "shoal.backup.stop": String(isStopping),
+      ...(extras && extras.hasSchedule && { "shoal.backup.schedule": "* * * * *" }),
+      ...(file.isDumped &&
+        role === "db" && {
+          "shoal.backup.dump": "dump",
+          "shoal.backup.load": "load",
+          "shoal.backup.stop": "false",
+        }),
     },
     Mode: { Replicated: { Replicas } },
     TaskTemplate: {
       ContainerSpec: {
-        Image: role === "db" ? file.image : "worker:1",
+        Image: role === "db" ? file.image : `worker:${role === "migrate" ? file.schema : 1}`,
         Mounts: volumes.map((Source) => ({
           Type: "volume",
           Source,
@@ -68,10 +87,29 @@ export function createApplication(sim: Sim) {
       RestartPolicy: { Delay: 1e9 },
     },
   });
+  /** The services that have no backup. */
+  const clients = (): ServiceSpec[] => {
+    if (!extras) return [];
+    const client = (role: string, volumes: string[], needs: string[]): ServiceSpec => {
+      const spec = service(role, role, volumes, 1);
+      const labels = Object.entries(spec.Labels ?? {}).filter(
+        ([name]) => !name.startsWith(volumes.length > 0 ? "shoal.backup." : "shoal."),
+      );
+      const order = needs.map((it) => `${STACK}_${it}`).join();
+      const Labels = { ...Object.fromEntries(labels), ...(order && { [DEPENDS_ON_LABEL]: order }) };
+      return { ...spec, Labels };
+    };
+    const db = `${file.name}:${file.replicas > 0 ? "healthy" : "started"}`;
+    const Mode = { ReplicatedJob: { MaxConcurrent: 1, TotalCompletions: 1 } };
+    const migration = extras.hasMigration ? [{ ...client("migrate", [], [db]), Mode }] : [];
+    const cache = extras.hasCache ? [client("cache", ["cache"], [])] : [];
+    const needs = [extras.hasMigration ? "migrate:completed" : db, ...cache.map(() => "cache")];
+    return [...migration, ...cache, client("web", [], needs)];
+  };
   const services = () => {
     const volume = layout === "per-slot" ? `${file.volume}-{{.Task.Slot}}` : file.volume;
     const worker = file.worker.length > 0 ? [service("worker", "worker", file.worker, 1)] : [];
-    return [service("db", file.name, [volume], file.replicas), ...worker];
+    return [service("db", file.name, [volume], file.replicas), ...worker, ...clients()];
   };
   const submit = (
     deployment: Pick<StackDeployment, "files" | "model" | "data" | "images" | "mayLeaveData">,

@@ -12,7 +12,9 @@ import {
   snapshotQuery,
   sortSnapshots,
 } from "../../../agent/features/volumes/backups/former-names.ts";
+import { verifyOperation } from "../../../agent/features/volumes/backups/verify.ts";
 import { newId } from "../../../core/ids.ts";
+import { REPOSITORY_LABEL } from "../../../core/objects/backup-labels.ts";
 import { MAINTENANCE_LOCK } from "../../../core/objects/maintenance.ts";
 import type { NodeAvailability } from "../../../core/objects/node.ts";
 import type { Service } from "../../../core/objects/service.ts";
@@ -55,7 +57,8 @@ export function createOperator(sim: Sim, app: Application, ledger: Ledger, stora
       locks: [MAINTENANCE_LOCK],
       fenced: [],
     });
-  const deploy = () => (app.isStateful || chance(sim, 0.5) ? app.deploy() : app.deployWithDocker());
+  const deploy = () =>
+    app.isStateful || sim.hasDisaster || chance(sim, 0.5) ? app.deploy() : app.deployWithDocker();
   const setAvailability = (id: string, Availability: NodeAvailability) => {
     const { spec } = view.node(id) ?? fail("no such node");
     sim.propose([{ type: "update", table: "node", id, set: { spec: { ...spec, Availability } } }]);
@@ -66,9 +69,31 @@ export function createOperator(sim: Sim, app: Application, ledger: Ledger, stora
       if (view.node(host.id)?.status.state === "down" && host.isOn) powerOff(sim, host);
   };
 
-  const plan = (service: Service, wish: Partial<RestoreRequest>) => {
+  const backedUp = () => view.services().filter(({ spec }) => spec.Labels?.[REPOSITORY_LABEL]);
+  const backUp = (service: Service, options: { isForced?: true } = {}) =>
+    start(volumeBackupOperation(newId(random), service, policyOf(service), options));
+  const requestOf = (service: Service, wish: Partial<RestoreRequest>) => {
     const listed = sortSnapshots(view, service, storage.list(restoreQuery(view, service)));
-    const request = { service, policy: policyOf(service), ...listed, isLostOnly: false, ...wish };
+    // `--load` is needed for the dumps of a service that is no longer saved as one.
+    const policy = { ...policyOf(service), ...(sim.hasDumps && { load: "load" }) };
+    return { service, policy, ...listed, isLostOnly: false, ...wish };
+  };
+  const migrate = () => ((file.schema = (file.schema ?? 0) + 1), deploy());
+  const verify = (wish: Partial<RestoreRequest>) => {
+    const request = { ...requestOf(any(backedUp()), wish), check: "check" };
+    const operation = verifyOperation(view, newId(random), request);
+    for (const { snapshotId } of operation.details.kind === "verify"
+      ? operation.details.pending
+      : [])
+      if (
+        !wish.snapshotRef &&
+        sim.repository.snapshots.some((it) => it.id === snapshotId && it.isPartial)
+      )
+        sim.violation("partial-snapshot", `a verification picks ${snapshotId.slice(0, 8)}`);
+    start(operation);
+  };
+  const plan = (service: Service, wish: Partial<RestoreRequest>) => {
+    const request = requestOf(service, wish);
     const { slots, problems } = planRestore(view, request);
     for (const { snapshotId, sourceId = "", nodeId } of slots) {
       if (
@@ -85,7 +110,7 @@ export function createOperator(sim: Sim, app: Application, ledger: Ledger, stora
   /** Checks what `restore --all` would do now, because the command is rarely drawn at the moment that matters. */
   const checkPlans = () => {
     if (!sim.repository.exists || sim.repository.trouble === "missing") return;
-    for (const service of view.services()) plan(service, { isLostOnly: true });
+    for (const service of backedUp()) plan(service, { isLostOnly: true });
   };
   const restore = (service: Service, wish: Partial<RestoreRequest>) => {
     const { request, slots, problems } = plan(service, wish);
@@ -110,7 +135,7 @@ export function createOperator(sim: Sim, app: Application, ledger: Ledger, stora
     const set = { slots: { ...slots, [slot]: { ...slots[slot], mayLackData: true as const } } };
     sim.propose([{ type: "update", table: "service", id: service.id, set }]);
     // The decision is about the slot, whichever volumes its spec names when it starts.
-    for (const name of ["queue", "data", "pgdata"].flatMap((it) => [it, `${it}-${slot}`]))
+    for (const name of ["queue", "cache", "data", "pgdata"].flatMap((it) => [it, `${it}-${slot}`]))
       ledger.decided({ id: nodeId }, name);
   };
   const removeCopy = async (name: string, node: string, isForced: boolean) => {
@@ -160,30 +185,17 @@ export function createOperator(sim: Sim, app: Application, ledger: Ledger, stora
       ),
     ],
     "remove-stack": [1, () => (app.remove(), ledger.stackRemoved())],
-    "back-up": [
-      8,
-      () => {
-        const service = any(view.services());
-        start(volumeBackupOperation(newId(random), service, policyOf(service)));
-      },
-    ],
-    "back-up-forced": [
-      1,
-      () => {
-        const service = any(view.services());
-        start(volumeBackupOperation(newId(random), service, policyOf(service), { isForced: true }));
-      },
-    ],
-    restore: [1, () => restore(any(view.services()), {})],
-    "restore-all": [5, () => restore(any(view.services()), { isLostOnly: true })],
+    "back-up": [8, () => backUp(any(backedUp()))],
+    "back-up-forced": [1, () => backUp(any(backedUp()), { isForced: true })],
+    restore: [1, () => restore(any(backedUp()), {})],
+    "restore-all": [5, () => restore(any(backedUp()), { isLostOnly: true })],
     "restore-elsewhere": [
       3,
-      () =>
-        restore(any(view.services()), { slotKey: any(["1", "1", "2"]), node: any(view.nodes()) }),
+      () => restore(any(backedUp()), { slotKey: any(["1", "1", "2"]), node: any(view.nodes()) }),
     ],
     "restore-snapshot": [
       2,
-      () => restore(any(view.services()), { snapshotRef: any(sim.repository.snapshots).id }),
+      () => restore(any(backedUp()), { snapshotRef: any(sim.repository.snapshots).id }),
     ],
     move: [
       6,
@@ -250,24 +262,34 @@ export function createOperator(sim: Sim, app: Application, ledger: Ledger, stora
         sim.propose([{ type: "remove", table: "node", id }]);
       },
     ],
+    ...(sim.hasDumps && {
+      verify: [4, () => verify({})],
+      "verify-snapshot": [
+        2,
+        () => verify({ snapshotRef: any(sim.repository.snapshots).id, node: any(view.nodes()) }),
+      ],
+      "change-method": [1, () => ((file.isDumped = !file.isDumped), deploy())],
+    }),
   };
 
   /** Goes back to the oldest snapshot between two backups, of which the second may expire the first. */
   const undo = async () => {
-    const service = any(view.services());
-    const backUp = () => start(volumeBackupOperation(newId(random), service, policyOf(service)));
-    backUp();
+    const service = any(backedUp());
+    backUp(service);
     await Bun.sleep(20_000);
     const [oldest] = storage.list(snapshotQuery(view, service));
     restore(view.service(service.id) ?? fail("no service"), { snapshotRef: oldest?.id ?? "" });
     await Bun.sleep(20_000);
-    backUp();
+    backUp(service);
   };
 
   /** Runs the first command of the advice that shoal accepts. Returns false if there is none. */
   const follow = async (service: Service, advice: string): Promise<boolean> => {
     const ways: (() => Promise<void> | void)[] = [];
-    if (/shoal volume restore|repeat the restore/.test(advice))
+    if (
+      /shoal volume restore|repeat the restore/.test(advice) &&
+      service.spec.Labels?.[REPOSITORY_LABEL]
+    )
       ways.push(() => restore(service, { isLostOnly: true }));
     for (const [, name = "", node = "", flag] of advice.matchAll(
       /shoal volume accept (\S+) --node ([\w-]+)( --force)?/g,
@@ -306,5 +328,16 @@ export function createOperator(sim: Sim, app: Application, ledger: Ledger, stora
     return true;
   };
 
-  return { commands, undo, checkPlans, attempt, follow, deploy, setAvailability };
+  return {
+    commands,
+    backedUp,
+    backUp,
+    migrate,
+    undo,
+    checkPlans,
+    attempt,
+    follow,
+    deploy,
+    setAvailability,
+  };
 }

@@ -5,6 +5,7 @@ import { ClusterError } from "../../../core/errors.ts";
 import { newId } from "../../../core/ids.ts";
 import { planVolumeReport } from "../../../core/inventory/reports.ts";
 import type { NodeState } from "../../../core/objects/node.ts";
+import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import {
   isTaskDead,
   type Task,
@@ -17,17 +18,19 @@ import { volumesOf } from "../../../core/volumes/task-volumes.ts";
 import { simMarkers, volumeListing } from "../cluster/volumes.ts";
 import type { Ledger } from "./ledger.ts";
 import { readinessOf } from "./traffic.ts";
-import { chance, type Container, type Disk, type Host, type Sim } from "./types.ts";
+import { chance, type Container, type Disk, type Host, type Sim, STACK } from "./types.ts";
 
 const LOG = pino({ level: "silent" });
 const DOWN_AFTER_MS = 5_000;
 const STOP_MS_MAX = 4_000;
+const JOB_MS = 2_000;
 export const CRASHING_IMAGE = "crash:1";
 
 export function createHost(index: number): Host {
   return {
     id: `n${index}`,
     name: `host-n${index}`,
+    engineId: `host-n${index}`,
     isOn: true,
     isCutOff: false,
     agentAtMs: 0,
@@ -66,8 +69,15 @@ export function closeSession(sim: Sim, host: Host): void {
 function startReporter(sim: Sim, host: Host) {
   const delay = () => Bun.sleep(sim.random.next() * (chance(sim, 0.1) ? 1_500 : 30));
   const markers = simMarkers(host);
+  // A recovery finds the data of a migration by its stack.
+  const Labels = sim.hasDisaster ? { [STACK_LABEL]: STACK } : {};
   return startVolumeReporter({
-    engine: { getJson: async () => ({ ...volumeListing(host), ID: host.name }) },
+    engine: {
+      getJson: async () => ({
+        Volumes: volumeListing(host).Volumes.map((it) => ({ ...it, Labels })),
+        ID: host.engineId,
+      }),
+    },
     writingTasks: async () =>
       [...host.containers.values()].flatMap((it) =>
         it.isRunning && it.names.length > 0 ? it.task.id : [],
@@ -154,7 +164,7 @@ function step(sim: Sim, ledger: Ledger, host: Host, task: Task): void {
     if (container?.isRunning) stop(sim, container);
     else report("shutdown");
   } else if (container) {
-    if (!container.isRunning) report("failed");
+    if (!container.isRunning) report(container.isComplete ? "complete" : "failed");
     else if (sim.hasRoutes) {
       const { seen, isWaiting } = readinessOf({ ...container, task }, sim.nowMs());
       const state = isWaiting ? "starting" : "running";
@@ -169,7 +179,7 @@ function step(sim: Sim, ledger: Ledger, host: Host, task: Task): void {
   } else if (status.state === "assigned") report("ready");
   // An earlier state can list a task whose container has been removed since.
   else if (status.state !== "ready") report("failed");
-  else if (desiredState === "running" && start(sim, ledger, host, task)) report("starting");
+  else if (desiredState !== "ready" && start(sim, ledger, host, task)) report("starting");
 }
 
 function start(sim: Sim, ledger: Ledger, host: Host, task: Task): boolean {
@@ -190,6 +200,8 @@ function start(sim: Sim, ledger: Ledger, host: Host, task: Task): boolean {
   if (isHeld || isRefused) return false;
   const container: Container = { task, names, isRunning: true, startedAtMs: sim.nowMs() };
   if (task.spec.ContainerSpec.Image === CRASHING_IMAGE) container.endsAtMs = sim.nowMs() + 1_500;
+  if (task.jobIteration !== undefined) container.endsAtMs = sim.nowMs() + JOB_MS;
+  sim.onStart?.(host, container);
   ledger.started(host, container);
   host.containers.set(task.id, container);
   for (const name of names) {
@@ -205,6 +217,7 @@ function stop(sim: Sim, container: Container): void {
 
 function end(host: Host, container: Container): void {
   container.isRunning = false;
+  container.isComplete = container.task.jobIteration !== undefined;
   for (const name of container.names) host.reporter?.volumesChanged({ name, action: "use" });
 }
 

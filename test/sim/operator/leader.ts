@@ -5,6 +5,7 @@ import { rebalance } from "../../../agent/features/maintenance/rebalance.ts";
 import { retireNode } from "../../../agent/features/maintenance/retire.ts";
 import { driveBackup } from "../../../agent/features/volumes/backups/backup-driver.ts";
 import { driveRestore } from "../../../agent/features/volumes/backups/restore-driver.ts";
+import { driveVerify } from "../../../agent/features/volumes/backups/verify.ts";
 import { driveRemoval } from "../../../agent/features/volumes/inventory/removal-driver.ts";
 import { driveMove } from "../../../agent/features/volumes/move/driver.ts";
 import type { ControllerContext, Pass } from "../../../agent/manager/controller.ts";
@@ -16,9 +17,8 @@ import { PLANNERS } from "../../../core/leader/planners.ts";
 import type { Change, StoreAction } from "../../../core/store/action.ts";
 import type { Images } from "./images.ts";
 import type { Storage } from "./storage.ts";
-import type { Sim } from "./types.ts";
+import { type Sim, STACK } from "./types.ts";
 
-export const STACK = "app";
 /** The simulated stack has no secrets of its own, and the repository's keys are stored unsealed. */
 export const VAULT = {} as Vault;
 const ROUNDS_MAX = 50;
@@ -39,6 +39,7 @@ export function createLeader(
     move: (run) => driveMove(run, { nodes: storage.nodes, nowMs }),
     backup: (run) => driveBackup(backupDeps, run),
     restore: (run) => driveRestore(backupDeps, run),
+    verify: (run) => driveVerify(backupDeps, run),
     removal: (run) =>
       driveRemoval(run, () => storage.remove(run.operation.details), storage.inspect),
     retire: (run) =>

@@ -1,6 +1,6 @@
 /** The checker. It follows tokens on disks and in snapshots, and reads none of shoal's records of volumes. */
 import { isStateful } from "../../../core/objects/stateful.ts";
-import type { TaskSpec } from "../../../core/objects/task.ts";
+import type { Task, TaskSpec } from "../../../core/objects/task.ts";
 import type { Container, Disk, Host, SavedSnapshot, Sim, Token } from "./types.ts";
 import { ROLE_LABEL } from "./types.ts";
 
@@ -40,6 +40,9 @@ export function contains(content: Token | undefined, token: Token | undefined): 
 
 const isLater = ({ arrivedAtMs }: Line, sinceMs: number) => arrivedAtMs > sinceMs - REPORT_MS;
 const mountsOf = (spec: TaskSpec | undefined) => spec?.ContainerSpec.Mounts;
+
+export const lineKey = ({ serviceLabels, slot }: Task, name: string) =>
+  `${serviceLabels[ROLE_LABEL] ?? ""}.${slot}/${name}`;
 
 export type Ledger = ReturnType<typeof createLedger>;
 
@@ -111,7 +114,7 @@ export function createLedger(sim: Sim) {
       const nowMs = sim.nowMs();
       for (const name of names) {
         const disk = host.volumes.get(name);
-        const key = `${role}.${task.slot}/${name}`;
+        const key = lineKey(task, name);
         const line = lines.get(key);
         // A task that is stopping keeps only the clients that it has.
         if (!disk || (line?.writer !== container && task.desiredState !== "running")) continue;
@@ -253,6 +256,17 @@ export function createLedger(sim: Sim) {
       if (decisions) chosen.set(`${to.id}/${name}`, open?.intersection(decisions) ?? decisions);
       for (const line of lines.values())
         if (line.name === name && (line.movedTo ?? line.host) === from) line.movedTo = to;
+    },
+    /** The ID of the latest token. */
+    lastId: () => nextId - 1,
+    /** The keys of the slots and volumes that have been written. */
+    written: () => new Set(lines.keys()),
+    /** Call when all hosts are lost. Returns the content of each slot's latest snapshot, if it has one. */
+    allLost(): Map<string, Token | undefined> {
+      const saved = new Map([...lines].map(([key, line]) => [key, line.saved]));
+      lines.clear();
+      chosen.clear();
+      return saved;
     },
     /** The slots that have been writing for a while. */
     steadyLines: () =>

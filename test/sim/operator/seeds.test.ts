@@ -93,6 +93,49 @@ test(
 );
 
 test(
+  "no seed loses data silently with dumps, and loads and verifications succeed in some",
+  () => {
+    const results = (IS_FULL ? seeds(100) : [20, 22, 23]).map((seed) =>
+      simulateOperator({ seed, hasDumps: true }),
+    );
+    expect(
+      results.flatMap(({ seed, violations }) => violations.map((it) => `${seed}: ${it}`)),
+    ).toEqual([]);
+    const wanted = ["dump saved", "load done", "verify done"];
+    expect(wanted.filter((name) => !results.some(({ stats }) => stats[name]))).toEqual([]);
+  },
+  TIMEOUT_MS,
+);
+
+test(
+  "a recovery on new hosts brings back the latest snapshots, whatever interrupts it",
+  () => {
+    const found = [143];
+    const results = [...seeds(IS_FULL ? 200 : 10), ...found].map((seed) =>
+      simulateOperator({ seed, hasDisaster: true }),
+    );
+    expect(
+      results.flatMap(({ seed, violations }) => violations.map((it) => `${seed}: ${it}`)),
+    ).toEqual([]);
+    const wanted = [
+      "recovered",
+      "recover interrupted",
+      "recover incomplete",
+      "slot checked",
+      "load done",
+      "migrated again",
+      "rehearsal",
+      "fewer hosts",
+      "without-data",
+      "power-loss in a recovery accepted",
+      "leader-change in a recovery accepted",
+    ];
+    expect(wanted.filter((name) => !results.some(({ stats }) => stats[name]))).toEqual([]);
+  },
+  TIMEOUT_MS,
+);
+
+test(
   "the same seed produces the same trace",
   () => {
     const tell = () => {

@@ -15,15 +15,17 @@ import { EPOCH_MS, installVirtualTime } from "../cluster/virtual-time.ts";
 import { createWorld } from "../world.ts";
 import { createApplication } from "./application.ts";
 import { createOperator, type Operator } from "./commands.ts";
+import { createDisaster } from "./disaster.ts";
 import { createFaults } from "./faults.ts";
 import { createHost, runHost, writeRows } from "./hosts.ts";
 import { createImages, type Images } from "./images.ts";
-import { createLeader, STACK } from "./leader.ts";
+import { createLeader } from "./leader.ts";
 import { createLedger, type Ledger } from "./ledger.ts";
+import { captureOutput } from "./recover.ts";
 import { createStateLoss } from "./state-loss.ts";
 import { createStorage } from "./storage.ts";
 import { createTraffic } from "./traffic.ts";
-import { chance, pick, type Sim } from "./types.ts";
+import { chance, pick, type Sim, STACK } from "./types.ts";
 
 const TICK_MS = 500;
 const STEP_COUNT = 40;
@@ -41,6 +43,10 @@ export type OperatorOptions = {
   isBasic?: boolean;
   /** Gives the database a route, and checks the verdicts on services and deployments. */
   hasRoutes?: boolean;
+  /** Adds dumps and verifications. */
+  hasDumps?: boolean;
+  /** Ends a shorter run, which has dumps, with the loss of all hosts and a recovery. */
+  hasDisaster?: boolean;
   trace?(line: string): void;
 };
 
@@ -50,6 +56,8 @@ export function simulateOperator({
   losesState = false,
   isBasic = false,
   hasRoutes = false,
+  hasDisaster = false,
+  hasDumps = hasDisaster,
   trace,
 }: OperatorOptions): OperatorResult {
   const result: OperatorResult = { seed, violations: [], stats: {} };
@@ -69,21 +77,35 @@ export function simulateOperator({
     trace: (text: string) => trace?.(`${(world.nowMs / 1_000).toFixed(1).padStart(6)} ${text}`),
     count: (name: string) => void (result.stats[name] = (result.stats[name] ?? 0) + 1),
   };
+  const endCapture = captureOutput(report.trace);
   try {
     time.post(process, 0, () => {
-      run({ seed, level, losesState, isBasic, hasRoutes }, report, trace !== undefined)
+      run(
+        { seed, level, losesState, isBasic, hasRoutes, hasDumps, hasDisaster },
+        report,
+        trace !== undefined,
+      )
         .catch(onThrow)
         .finally(() => (isDone = true));
     });
     while (!isDone && result.violations.length === 0 && world.runNext());
   } finally {
+    endCapture();
     time.uninstall();
   }
   return result;
 }
 
 async function run(
-  { seed, level, losesState, isBasic, hasRoutes }: Required<Omit<OperatorOptions, "trace">>,
+  {
+    seed,
+    level,
+    losesState,
+    isBasic,
+    hasRoutes,
+    hasDumps,
+    hasDisaster,
+  }: Required<Omit<OperatorOptions, "trace">>,
   report: Pick<Sim, "violation" | "trace" | "count">,
   isTraced: boolean,
 ) {
@@ -135,6 +157,8 @@ async function run(
     random,
     hosts,
     hasRoutes,
+    hasDumps,
+    hasDisaster,
     repository: { exists: false, snapshots: [] },
     nowMs: () => Date.now(),
     propose: (actions) => commit(actions, "all"),
@@ -149,6 +173,9 @@ async function run(
   const { faults, returnDuringCrash, end } = createFaults(sim, ledger, leader);
   const stateLoss = losesState ? createStateLoss(sim, rows, ledger, leader) : undefined;
   const traffic = hasRoutes ? createTraffic(sim, app.file, operator.deploy) : undefined;
+  const disaster = hasDisaster
+    ? createDisaster(sim, { rows, ledger, leader, operator, storage, faults, endFaults: end })
+    : undefined;
   sim.trace(`stateful: ${app.isStateful}, layout: ${app.layout}`);
   await leader.elect();
   setInterval(() => {
@@ -157,25 +184,31 @@ async function run(
     leader.run();
     for (const host of hosts) writeRows(sim, ledger, host);
   }, TICK_MS);
-  void images.maintain().catch((error: unknown) => sim.violation("bug", String(error)));
+  if (!disaster)
+    void images.maintain().catch((error: unknown) => sim.violation("bug", String(error)));
 
   // Each seed leaves out some kinds of steps, so that the others meet more often.
-  const extras = isBasic ? {} : { ...images.steps, ...stateLoss?.rejoins, ...traffic?.steps };
+  const extras =
+    isBasic || disaster ? {} : { ...images.steps, ...stateLoss?.rejoins, ...traffic?.steps };
   const steps = Object.entries({ ...operator.commands, ...faults, ...stateLoss?.faults, ...extras })
+    // A recovery can only succeed with a stack whose programs work.
+    .filter(([name]) => !disaster || !["deploy-crashing", "remove-stack"].includes(name))
     .filter(([name]) => ["back-up", "deploy", "activate"].includes(name) || chance(sim, 0.7))
     .flatMap(([name, [weight, action]]) =>
       Array.from({ length: weight }, () => ({ name, action })),
     );
   await operator.attempt("deploy", operator.deploy);
   await Bun.sleep(15_000);
-  for (let count = 0; count < STEP_COUNT; count += 1) {
+  const takeStep = async () => {
     const step = pick(sim, steps);
     const isDone = step && (await operator.attempt(step.name, step.action));
     if (isDone) await Bun.sleep(random.next() * (pick(sim, [1_000, 5_000, 20_000, 50_000]) ?? 0));
     checkAlerts(sim, ledger);
     operator.checkPlans();
     if (chance(sim, 0.15)) await followAdvice(sim, operator);
-  }
+  };
+  if (disaster) return disaster.run(takeStep);
+  for (let count = 0; count < STEP_COUNT; count += 1) await takeStep();
   // Single steps rarely form these sequences.
   if (chance(sim, 0.25)) await operator.attempt("undo", operator.undo);
   if (chance(sim, 0.25)) await operator.attempt("return-during-crash", returnDuringCrash);
@@ -197,6 +230,8 @@ function observe(
     const { state, details, title, message } = object;
     const [slot] = details.kind === "backup" && details.isForced ? (details.pending ?? []) : [];
     if (slot) for (const name of slot.volumes) ledger.decided({ id: slot.nodeId }, name);
+    if (details.kind === "verify" && object.fenced.length > 0)
+      sim.violation("live-volume", `the operation to ${title} stops tasks`);
     if (state === "running") return;
     if (details.kind === "retire" && state === "done") images.retired(details.nodeId);
     sim.count(`${details.kind} ${state}`);

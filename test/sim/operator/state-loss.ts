@@ -12,7 +12,7 @@ import { chance, fail, type Host, pick, type Sim, type Steps } from "./types.ts"
 
 const STATES_KEPT = 4;
 /** As in `shoal restore`. A forced cluster continues its log instead, and so reuses versions. */
-const INDEX_GAP = 1_000_000;
+export const INDEX_GAP = 1_000_000;
 const RECONNECT_MS_MAX = 4_000;
 
 type Saved = { atMs: number; snapshot: Uint8Array };

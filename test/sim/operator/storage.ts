@@ -1,7 +1,11 @@
 /** What the drivers ask of the hosts: restic jobs, transfers and deletions, with the guards of the real nodes. */
 import type { SnapshotQuery } from "../../../agent/features/volumes/backups/former-names.ts";
 import type { SendJob } from "../../../agent/features/volumes/backups/job-client.ts";
-import { incompleteTags, tagValue } from "../../../agent/features/volumes/backups/snapshot-tags.ts";
+import {
+  incompleteTags,
+  isDump,
+  tagValue,
+} from "../../../agent/features/volumes/backups/snapshot-tags.ts";
 import type {
   AskToInspect,
   AskToRemove,
@@ -9,13 +13,36 @@ import type {
 import type { MoveNodes } from "../../../agent/features/volumes/move/nodes.ts";
 import { asOverwritten } from "../../../agent/platform/engine/volume-markers.ts";
 import { ClusterError, refusal } from "../../../core/errors.ts";
-import type { VolumeCopy } from "../../../core/objects/volume.ts";
+import { PEER_ERROR_TEXTS } from "../../../core/frozen.ts";
+import type { ExpectedVolume, VolumeCopy } from "../../../core/objects/volume.ts";
 import { hasOwnData, lossOf, startProblem } from "../../../core/volumes/loss.ts";
-import type { BackupJob, JobResult, JobStatus, Series } from "../../../net/rpc/backup-schemas.ts";
+import { volumesOf } from "../../../core/volumes/task-volumes.ts";
+import type {
+  BackupJob,
+  JobResult,
+  JobStatus,
+  Sandbox,
+  Series,
+} from "../../../net/rpc/backup-schemas.ts";
 import { simStamp } from "../cluster/volumes.ts";
 import { deleteDisk, ensureDisk, isMounted } from "./hosts.ts";
 import { contains, type Ledger } from "./ledger.ts";
-import { chance, fail, type Disk, type Host, ROLE_LABEL, type Sim, type Token } from "./types.ts";
+import {
+  chance,
+  fail,
+  type Disk,
+  type Host,
+  ROLE_LABEL,
+  type SavedSnapshot,
+  type Sim,
+  type Token,
+} from "./types.ts";
+
+const GRADUAL_MS = 2_000;
+
+type Replacement = Extract<BackupJob, { type: "restore" | "load" }>;
+const isReplacement = (job: BackupJob) => job.type === "restore" || job.type === "load";
+const isStamping = (job: Replacement) => job.type === "load" || job.shouldStamp === true;
 
 export type Storage = ReturnType<typeof createStorage>;
 
@@ -57,9 +84,14 @@ export function createStorage(sim: Sim, ledger: Ledger) {
     if (!contains(content, before)) ledger.destroyed(before, how);
   };
 
-  const save = (host: Host, { tags }: Series, names: string[], mayFail: boolean): JobResult => {
+  const save = (
+    host: Host,
+    { tags }: Series,
+    names: string[],
+    kind: "files" | "dump" | "safety",
+  ): JobResult => {
     if (repository.trouble === "full") throw refusal("the disk is full");
-    const isPartial = mayFail && chance(sim, 0.05);
+    const isPartial = kind === "files" && chance(sim, 0.05);
     const id = String(nextId++).padStart(8, "0").padEnd(64, "0");
     const contents = new Map(names.map((name) => [name, existing(host, name).content]));
     const all = isPartial ? incompleteTags(tags) : tags;
@@ -69,7 +101,7 @@ export function createStorage(sim: Sim, ledger: Ledger) {
       `saved ${id.slice(0, 8)} ${[...contents].map(([name, it]) => `${name}=${it?.id}`).join(" ")}: ${tags.join(" ")}`,
     );
     const labels = sim.view.serviceByName(tagValue(snapshot, "service"))?.spec.Labels;
-    if (mayFail && !isPartial) ledger.saved(host, snapshot, labels?.[ROLE_LABEL] ?? "");
+    if (kind !== "safety" && !isPartial) ledger.saved(host, snapshot, labels?.[ROLE_LABEL] ?? "");
     return isPartial ? { snapshotId: id, warning: "a file is unreadable" } : { snapshotId: id };
   };
   const select = (tags: readonly string[]) =>
@@ -80,9 +112,36 @@ export function createStorage(sim: Sim, ledger: Ledger) {
     return snapshot;
   };
 
+  const requireExpected = (host: Host, volumes: readonly ExpectedVolume[] = []) => {
+    for (const expected of volumes) {
+      const problem = startProblem(expected, { marker: existing(host, expected.name).marker });
+      if (problem !== undefined) throw refusal(problem);
+    }
+  };
+  /** Returns the volumes' contents. restic finds no files of a volume in a dump, and a load no dump among files. */
+  const read = (snapshotId: string, sandbox: Sandbox | undefined): SavedSnapshot["contents"] => {
+    const snapshot = snapshotOf(snapshotId);
+    if (!sandbox) return isDump(snapshot) ? new Map() : snapshot.contents;
+    if (!isDump(snapshot)) throw refusal("the snapshot has no dump");
+    const mounted = volumesOf(sandbox.task).map(({ name }) => name);
+    if (!snapshot.contents.keys().some((name) => mounted.includes(name)))
+      throw refusal("the service has written nothing to the volume");
+    return snapshot.contents;
+  };
+  const replace = (host: Host, job: Replacement, isBroken: boolean) => {
+    const contents = read(job.snapshotId, job.type === "load" ? job.sandbox : undefined);
+    for (const { name, source } of job.volumes) {
+      const disk = unmounted(host, name);
+      const marker = isStamping(job) ? asOverwritten(disk.marker) : undefined;
+      if (marker) disk.marker = marker;
+      overwrite(disk, contents.get(source), isBroken, `a restore on ${host.name}`);
+      if (!isBroken) ledger.decided(host, name);
+    }
+  };
+
   const runJob = (host: Host, job: BackupJob): JobResult => {
     if (job.type === "list" && (!repository.exists || repository.trouble === "missing")) {
-      if (job.mustExist || !job.shouldPrepare) throw refusal("there is no repository");
+      if (job.mustExist || !job.shouldPrepare) throw refusal(PEER_ERROR_TEXTS.noRepository);
       const service = job.tags.find((tag) => tag.startsWith("service=")) ?? "";
       const isKnown = select([service]).some(
         ({ contents, atMs }) =>
@@ -106,7 +165,7 @@ export function createStorage(sim: Sim, ledger: Ledger) {
       repository.exists = true;
       return { snapshots: [], isNewRepository: true };
     }
-    if (repository.trouble === "missing") throw refusal("there is no repository");
+    if (repository.trouble === "missing") throw refusal(PEER_ERROR_TEXTS.noRepository);
     if (job.type === "list") {
       const found = [job.tags, ...(job.alternatives ?? [])].flatMap(select);
       return { snapshots: repository.snapshots.filter((it) => found.includes(it)) };
@@ -119,31 +178,37 @@ export function createStorage(sim: Sim, ledger: Ledger) {
       return {};
     }
     if (job.type === "check") return {};
-    if (job.type === "save-dump" || job.type === "load" || job.type === "verify")
-      throw refusal("dumps are not simulated");
+    if (job.type === "save-dump") {
+      requireExpected(host, job.expected);
+      const container = host.containers.get(job.containerId);
+      if (!container?.isRunning || chance(sim, 0.05)) throw refusal("the dump command failed");
+      sim.count("dump saved");
+      return save(host, job.series, container.names, "dump");
+    }
+    if (job.type === "verify") {
+      const contents = read(job.snapshotId, job.load === undefined ? undefined : job.sandbox);
+      if (chance(sim, 0.1)) throw refusal("the check failed");
+      const missing = job.volumes.find((name) => !contents.has(name));
+      if (missing !== undefined)
+        sim.violation("false-proof", `a sandbox starts without ${missing}`);
+      return {};
+    }
     const names = job.volumes.map(({ name }) => name);
     if (job.type === "save-files") {
-      for (const expected of job.expected ?? []) {
-        const problem = startProblem(expected, { marker: existing(host, expected.name).marker });
-        if (problem !== undefined) throw refusal(problem);
-      }
-      return save(host, job.series, names, true);
+      requireExpected(host, job.expected);
+      return save(host, job.series, names, "files");
     }
-    const { contents } = snapshotOf(job.snapshotId);
+    snapshotOf(job.snapshotId);
     if (job.type === "prepare-restore") {
       for (const name of names) ensureDisk(host, name);
       const hasContent = names.map((name) => unmounted(host, name)).some((it) => it.content);
-      return hasContent ? save(host, job.safety, names, false) : {};
+      if (hasContent && job.unsaved === "refuse") throw refusal("the volume has content");
+      return hasContent && !job.unsaved ? save(host, job.safety, names, "safety") : {};
     }
-    const isBroken = chance(sim, 0.05);
-    for (const { name, source } of job.volumes) {
-      const disk = unmounted(host, name);
-      const marker = job.shouldStamp ? asOverwritten(disk.marker) : undefined;
-      if (marker) disk.marker = marker;
-      overwrite(disk, contents.get(source), isBroken, `a restore on ${host.name}`);
-      if (!isBroken) ledger.decided(host, name);
-    }
-    if (isBroken) throw refusal("restic failed");
+    const isBroken = chance(sim, job.type === "load" ? 0.15 : 0.05);
+    replace(host, job, isBroken);
+    if (job.type === "load") sim.count(isBroken ? "load broken" : "load done");
+    if (isBroken) throw refusal(`the ${job.type} failed midway`);
     return {};
   };
 
@@ -153,22 +218,31 @@ export function createStorage(sim: Sim, ledger: Ledger) {
     if (!host?.session.isOpen) return { problem: "it is not connected" };
     if (jobs.get(id)?.agentAtMs !== host.agentAtMs) jobs.delete(id);
     const durationMs = sim.random.next() * (repository.trouble === "slow" ? 20_000 : 1_500);
+    const isNew = !jobs.has(id);
+    // Such a job leaves a partial copy from its start, so that any fault can interrupt it.
+    const isGradual = sim.hasDumps && isReplacement(job);
     const entry = jobs.getOrInsert(id, {
       host,
-      endsAtMs: sim.nowMs() + durationMs,
+      endsAtMs: sim.nowMs() + durationMs + (isGradual ? GRADUAL_MS : 0),
       agentAtMs: host.agentAtMs,
     });
     if (shouldAbort) entry.status ??= { error: "the job was aborted" };
-    if (!entry.status && sim.nowMs() >= entry.endsAtMs) {
-      try {
+    if (
+      sim.view.operation(id.split("/")[0] ?? "")?.details.kind === "verify" &&
+      job.type !== "verify"
+    )
+      sim.violation("live-volume", `a verification sends ${host.name} the job ${job.type}`);
+    try {
+      if (!entry.status && isNew && isGradual) replace(host, job, true);
+      if (!entry.status && sim.nowMs() >= entry.endsAtMs) {
         const result = runJob(host, job);
         entry.status = { result };
-        for (const { name } of job.type === "restore" && job.shouldStamp ? job.volumes : [])
+        for (const { name } of isReplacement(job) && isStamping(job) ? job.volumes : [])
           (result.stamps ??= []).push({ name, marker: await stamp(host, name) });
-      } catch (error) {
-        if (!(error instanceof ClusterError)) throw error;
-        entry.status = { error: error.message };
       }
+    } catch (error) {
+      if (!(error instanceof ClusterError)) throw error;
+      entry.status = { error: error.message };
     }
     return { result: entry.status ?? {} };
   };

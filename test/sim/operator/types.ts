@@ -33,11 +33,14 @@ export type Container = {
   endsAtMs?: number;
   /** Since when the application answers only with errors. */
   failsAtMs?: number;
+  /** True if a job's program has run to its end. */
+  isComplete?: boolean;
 };
 
 export type Host = {
   id: string;
   name: string;
+  engineId: string;
   isOn: boolean;
   isCutOff: boolean;
   /** The agent is not running before this time. */
@@ -73,6 +76,12 @@ export type Sim = {
   repository: Repository;
   /** True if the database has an HTTP route. */
   hasRoutes: boolean;
+  /** True if the database may be saved as a dump, and the operator verifies snapshots. */
+  hasDumps: boolean;
+  /** True if all hosts will be lost. The stack then has dependencies, and a service without a backup. */
+  hasDisaster: boolean;
+  /** Called before a container starts. */
+  onStart?(host: Host, container: Container): void;
   nowMs(): number;
   /** @throws {ClusterError} if the store refuses an action. */
   propose(actions: StoreAction[]): void;
@@ -88,6 +97,8 @@ export const pick = <T>({ random }: Pick<Sim, "random">, items: readonly T[]): T
   items[Math.floor(random.next() * items.length)];
 
 export const chance = ({ random }: Pick<Sim, "random">, share: number) => random.next() < share;
+
+export const STACK = "app";
 
 /** The label that names a service's part in the application, which a rename keeps. */
 export const ROLE_LABEL = "role";
