@@ -7,6 +7,8 @@
  *   or, with `operator`, run the simulator of commands and accidents (test/sim/operator)
  *   or, with `lost-state`, the same with restored states and forced clusters
  *   or, with `verdicts`, the same with routes, to check deployments and alerts
+ *   or, with `dumps`, the same with dumps and verifications
+ *   or, with `disaster`, the loss of all hosts and the recovery on new ones
  * --first: stop at the first violation
  * --processes: the number of processes that share the seeds (default 2)
  *
@@ -36,7 +38,14 @@ const { values } = parseArgs({
   },
 });
 
-const PROFILES = [...PROFILE_NAMES, "operator", "lost-state", "verdicts"] as const;
+const PROFILES = [
+  ...PROFILE_NAMES,
+  "operator",
+  "lost-state",
+  "verdicts",
+  "dumps",
+  "disaster",
+] as const;
 const profile = PROFILES.find((name) => name === values.profile);
 if (values.profile !== undefined && !profile) {
   console.error(`Unknown --profile "${values.profile}": choose from ${PROFILES.join(", ")}`);
@@ -47,6 +56,8 @@ function simulate(options: { seed: number; trace?: (line: string) => void }): Re
   if (profile === "operator") return simulateOperator(options);
   if (profile === "lost-state") return simulateOperator({ ...options, losesState: true });
   if (profile === "verdicts") return simulateOperator({ ...options, hasRoutes: true });
+  if (profile === "dumps") return simulateOperator({ ...options, hasDumps: true });
+  if (profile === "disaster") return simulateOperator({ ...options, hasDisaster: true });
   return simulateCluster({ ...options, ...(profile ? { profile } : {}) });
 }
 

@@ -217,10 +217,15 @@ function warningsFor(
   { withoutData }: RestoreSource,
 ): string[] {
   const { Name, TaskTemplate, Mode } = service.spec;
-  const isComing = ({ name, nodeId, hostname }: Volume) =>
-    slots.some(
-      (it) => it.volumes.includes(name) && (it.sourceId === nodeId || it.key === hostname),
-    );
+  const isComing = ({ name, nodeId, hostname, users }: Volume) =>
+    slots
+      .filter(({ volumes }) => volumes.includes(name))
+      .some(({ sourceId, key, slot, serviceName }) =>
+        slot === 0
+          ? key === hostname
+          : sourceId === nodeId ||
+            users.some((it) => it.serviceName === serviceName && it.slot === slot),
+      );
   const missing = missingData(view, service, isComing).join(", ");
   const { Constraints = [] } = TaskTemplate.Placement ?? {};
   const hasNode = Mode.Global ?? view.nodes().some((it) => matchesConstraints(Constraints, it));

@@ -106,7 +106,8 @@ export async function writeDump(api: ApiClient, ref: string, flags: VolumeRestor
 async function restoreLostVolumes(api: ApiClient, only?: string, Load?: string): Promise<void> {
   const filters = encodeURIComponent(JSON.stringify({ label: [REPOSITORY_LABEL] }));
   const services = (await api.json(`/services?filters=${filters}`)) as { Spec: { Name: string } }[];
-  if (services.length === 0 && only === undefined) return print(`No service has the label ${REPOSITORY_LABEL}`);
+  if (services.length === 0 && only === undefined)
+    return print(`No service has the label ${REPOSITORY_LABEL}`);
   const failed = new Set<string>();
   for (const name of only === undefined ? services.map(({ Spec }) => Spec.Name).sort() : [only]) {
     const report = (problem: string) => {

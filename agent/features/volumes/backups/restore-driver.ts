@@ -352,7 +352,11 @@ async function restoreSlot(deps: DriverDeps, run: Run, planned: RestoreSlot): Pr
     return { type: "load", snapshotId, volumes, sandbox, load: details.policy.load ?? "" };
   });
   const action = slot.isDump ? "Loading" : "Restoring";
-  const { stamps, warning, emptyVolumes = [] } = await runStep(deps, run, slot, job, `${action} ${step}`);
+  const {
+    stamps,
+    warning,
+    emptyVolumes = [],
+  } = await runStep(deps, run, slot, job, `${action} ${step}`);
   const file =
     newVolume !== undefined && slot.content === DUMP_SOURCE
       ? ` as the file ${dumpFileName(serviceName)}`

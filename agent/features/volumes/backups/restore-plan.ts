@@ -179,7 +179,7 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
       );
       continue;
     }
-    if (!snapshot && isLostOnly) {
+    if (isLostOnly && (!snapshot || (service.isHeld && saved.length + omitted.length === 0))) {
       addUnsaved([noSnapshotText(request, replica.key, volumes)]);
       continue;
     }

@@ -603,7 +603,9 @@ test("--all asks before it passes over a later history of a name that the restor
   expect(await restore(ALL)).toEqual({
     problems: [expect.stringContaining("as snapshot 99999999")],
   });
-  expect((await restore({ snapshotRef: "99999999" })).result).toContain("restored snapshot 99999999");
+  expect((await restore({ snapshotRef: "99999999" })).result).toContain(
+    "restored snapshot 99999999",
+  );
 });
 
 test("a restore starts a new history if another stack has saved the same data later", async () => {
