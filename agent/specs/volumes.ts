@@ -123,5 +123,6 @@ export type RecoveryInfo = {
   HasClusterBackup: boolean;
   /** The problems with data of the services that are no longer held. */
   Undecided: string[];
-  Held: { Service: string; HasBackup: boolean; Missing: string[] }[];
+  /** `NeedsImages` says that a stored image is needed to restore the service's data. */
+  Held: { Service: string; HasBackup: boolean; NeedsImages: boolean; Missing: string[] }[];
 };

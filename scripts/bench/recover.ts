@@ -18,7 +18,7 @@ import { IMAGE } from "../lab/image.ts";
 import type { SystemdHost } from "../lab/systemd-host.ts";
 import { createSystemdLab } from "../lab/systemd-lab.ts";
 import { checkoutBinary } from "./checkout.ts";
-import { parseFlags } from "./flags.ts";
+import { parseFlags, UsageError } from "./flags.ts";
 import { progress, rateRow, type Report } from "./rows.ts";
 import { inWorkDir } from "./workplace.ts";
 
@@ -45,7 +45,10 @@ async function peakMiB(host: SystemdHost): Promise<number> {
 }
 
 export async function measureRecover(flags: readonly string[], report: Report): Promise<void> {
-  const mib = parseFlags(flags, {}).quick ? 256 : 2_048;
+  const { quick, rounds } = parseFlags(flags, {});
+  if (rounds !== undefined)
+    throw new UsageError("Cannot use --rounds: this benchmark measures once, so repeat it");
+  const mib = quick ? 256 : 2_048;
   const binary = await checkoutBinary();
   await inWorkDir(async (_dir, onEnd) => {
     const lab = await createSystemdLab({ hosts: 6, binary });

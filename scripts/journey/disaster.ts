@@ -32,7 +32,7 @@ const PHASES = [
   /installing shoal/,
   /creating the cluster/,
   /joining/,
-  /Restoring .*(image|layer)/,
+  /Restor(ing|ed) .*image/,
   /Loading snapshot/,
   /Restoring snapshot/,
   /Waiting for shop_/,

@@ -1,4 +1,7 @@
 /** Routes for the steps of a recovery on new hosts (core/backups/DESIGN.md). They are for admins only. */
+import { backupImageOf } from "../../../specs/images/backup-image.ts";
+import { referencesOf } from "../../../../core/objects/project-files.ts";
+import { isClusterReference } from "../../../../core/objects/image.ts";
 import { findUndecided } from "../../../../core/inventory/undecided.ts";
 import { z } from "zod";
 import {
@@ -8,7 +11,12 @@ import {
   requireRecovery,
 } from "../../../../core/backups/recovery.ts";
 import { ClusterError, invalid } from "../../../../core/errors.ts";
-import { parseBackupSettings, REPOSITORY_LABEL } from "../../../../core/objects/backup-labels.ts";
+import {
+  DUMP_LABEL,
+  parseBackupSettings,
+  REPOSITORY_LABEL,
+} from "../../../../core/objects/backup-labels.ts";
+import type { ServiceSpec } from "../../../../core/objects/service.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { repositoryEnv, sealClusterKeys } from "../../../features/volumes/backups/access.ts";
@@ -32,6 +40,11 @@ const prepareSchema = z.strictObject({
 const names = z.array(z.string().max(255)).max(10_000).default([]);
 const startSchema = z.strictObject({ WithoutData: names, Failed: names });
 
+const needsImages = (view: ClusterView, spec: ServiceSpec) =>
+  isClusterReference(backupImageOf(view, spec)?.reference ?? "") ||
+  (spec.Labels?.[DUMP_LABEL] !== undefined &&
+    referencesOf(spec.TaskTemplate.ContainerSpec).some(isClusterReference));
+
 function describe(view: ClusterView): RecoveryInfo {
   const { snapshotId: SnapshotID, isRehearsal = false } = requireRecovery(view);
   const held = view.services().filter(({ isHeld }) => isHeld);
@@ -46,6 +59,7 @@ function describe(view: ClusterView): RecoveryInfo {
       .map((service) => ({
         Service: service.spec.Name,
         HasBackup: service.spec.Labels?.[REPOSITORY_LABEL] !== undefined,
+        NeedsImages: needsImages(view, service.spec),
         Missing: missingData(view, service),
       }))
       .sort((a, b) => a.Service.localeCompare(b.Service)),

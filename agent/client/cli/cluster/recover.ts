@@ -40,10 +40,13 @@ export async function recoverCluster(api: ApiClient, flags: RecoverFlags): Promi
     retry(() => api.json(`${PATH}/${step}`, { method: "POST", body }) as Promise<RecoveryInfo>);
   const { Held, HasClusterBackup, IsRehearsal } = await post("prepare", flags.repository ?? {});
   const attempt = (step: () => Promise<string[]>) =>
-    retry(() => awaitRestores(api).then(step)).catch((error: unknown) =>
+    retry(step).catch((error: unknown) =>
       error instanceof ClusterError ? [error.message] : Promise.reject(error),
     );
-  const problems = HasClusterBackup ? await attempt(() => restoreImages(api, flags.image)) : [];
+  // The images are restored while the first volumes are. A failure to start shows when it is repeated.
+  const begun = HasClusterBackup
+    ? [await startImages(api, flags.image).catch(() => undefined)]
+    : [];
   const gaps = new Map<string, string[]>();
   const refused: string[] = [];
   const restore = async (name: string) => {
@@ -54,7 +57,12 @@ export async function recoverCluster(api: ApiClient, flags: RecoverFlags): Promi
     };
     gaps.set(name, await attempt(step));
   };
-  for (const { Service, HasBackup } of Held) if (HasBackup) await restore(Service);
+  const saved = Held.filter(({ HasBackup }) => HasBackup);
+  for (const { Service, NeedsImages } of saved) if (!NeedsImages) await restore(Service);
+  const problems = HasClusterBackup
+    ? await attempt(() => restoreImages(api, flags.image, begun.pop()))
+    : [];
+  for (const { Service, NeedsImages } of saved) if (NeedsImages) await restore(Service);
   // A service may have had to wait for another one's later snapshot of a volume that they share.
   for (const name of refused.splice(0)) await restore(name);
   const failed = [...gaps].flatMap(([name, list]) => (list.length > 0 ? name : []));
@@ -106,24 +114,30 @@ const read = async <T>(api: ApiClient, path: string) =>
   ).body as T;
 
 /** An interrupted run leaves its operation running. The next plan shows whether that has succeeded. */
-async function awaitRestores(api: ApiClient): Promise<void> {
+async function awaitOperations(api: ApiClient, kind: OperationInfo["Kind"]): Promise<void> {
   for (const { ID, State, Kind } of await read<OperationInfo[]>(api, "/shoal/v1/operations"))
-    if (State === "running" && Kind.endsWith("restore"))
+    if (State === "running" && Kind === kind)
       await followOperation(api, ID).catch((error: unknown) =>
         error instanceof ClusterError ? print(error.message) : Promise.reject(error),
       );
 }
 
-async function restoreImages(api: ApiClient, Image: string | undefined): Promise<string[]> {
+async function startImages(api: ApiClient, Image: string | undefined): Promise<string | undefined> {
   const request = { method: "POST", body: { Image } } as const;
   const response = await api.request("/shoal/v1/cluster-backup/restore-images", request);
-  const { ID } = (await response.json()) as { ID?: string };
-  if (ID !== undefined) await followOperation(api, ID);
+  return ((await response.json()) as { ID?: string }).ID;
+}
+
+async function restoreImages(api: ApiClient, image?: string, begunId?: string): Promise<string[]> {
+  if (begunId === undefined) await awaitOperations(api, "image-restore");
+  const id = begunId ?? (await startImages(api, image));
+  if (id !== undefined) await followOperation(api, id);
   return [];
 }
 
 /** Returns what could not be restored. `isWaived` excuses only the data that no snapshot has. */
 async function restoreService(api: ApiClient, name: string, isWaived: boolean): Promise<string[]> {
+  await awaitOperations(api, "restore");
   const response = await requestRestore(api, name, { LostOnly: true }).catch((error: unknown) => {
     if (!(error instanceof ClusterError) || !isWaived) throw error;
     if (error.message.includes(PEER_ERROR_TEXTS.noRepository))
