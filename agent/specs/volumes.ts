@@ -122,7 +122,7 @@ export type RecoveryInfo = {
   IsRehearsal: boolean;
   HasClusterBackup: boolean;
   /** The problems with data of the services that are no longer held. */
-  Undecided: string[];
+  Undecided: { Service: string; IsWaiting: boolean; Text: string }[];
   /** `NeedsImages` says that a stored image is needed to restore the service's data. */
   Held: { Service: string; HasBackup: boolean; NeedsImages: boolean; Missing: string[] }[];
 };

@@ -1,4 +1,5 @@
 /** The steps of a recovery on new hosts, as store actions. See DESIGN.md. */
+import { planAcceptance } from "../inventory/choose-copy.ts";
 import { partlyDumped } from "./mounts.ts";
 import { compareText } from "../text.ts";
 import { refusal } from "../errors.ts";
@@ -149,7 +150,7 @@ export function mapNodes(view: ClusterView): StoreAction[] {
   ];
 }
 
-/** Returns the copies on removed nodes that hold data of the service's replicas, unless it has been restored. */
+/** Returns the copies of the service's replicas that are lost or on removed nodes, unless they have been restored. */
 export function lostCopies(view: ClusterView, service: Service): [Volume, VolumeUser][] {
   const { spec, slots } = service;
   const wanted = replicasWithData(view, service).map(({ slot }) => slot);
@@ -181,7 +182,8 @@ export function lostCopies(view: ClusterView, service: Service): [Volume, Volume
   return view
     .volumes()
     .filter(
-      ({ nodeId, stale }) => !view.node(nodeId) && (stale?.reason ?? "incomplete") === "incomplete",
+      ({ nodeId, stale, loss }) =>
+        (loss ?? !view.node(nodeId)) && (stale?.reason ?? "incomplete") === "incomplete",
     )
     .flatMap((copy) =>
       copy.users
@@ -235,7 +237,10 @@ export function releaseServices(
       const set = { ...unpin(view, service), ...runAgain(view, service, nowMs) };
       return { type: "update", table: "service", id, ifVersion, set, unset: ["isHeld"] };
     }),
-    ...[...givenUp].map(([copy, pairs]): StoreAction => {
+    ...[...givenUp].flatMap(([copy, pairs]): StoreAction | StoreAction[] => {
+      // A new host can be a former one without its disk.
+      const options = { newId: `without-${nowMs}`, isForced: false, isAllowed: () => true };
+      if (view.node(copy.nodeId)) return planAcceptance(view, copy, options).actions;
       const { id, version: ifVersion, users: before } = copy;
       // The slot would inherit the copy again from its former name.
       const isGivenUp = (it: VolumeUser) =>

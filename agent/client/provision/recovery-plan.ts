@@ -122,7 +122,7 @@ export async function planRecovery(
         .getOrInsertComputed(key, () => listAll(socketPath, access))
         .catch((error: unknown) => (isUnused(view, service, error) ? [] : Promise.reject(error)));
       const { tags, alternatives = [] } = restoreQuery(view, service);
-      const matching = withoutSuperseded(listed, lineageOf(view.cluster())).filter(
+      const matching = withoutSuperseded(listed, lineageOf(view.cluster()).slice(0, -1)).filter(
         (it) =>
           tagValue(it, "slot") !== "" &&
           [tags, ...alternatives].some((set) => set.every((tag) => it.tags.includes(tag))),

@@ -59,6 +59,7 @@ function aRecovery(
   apply(mapNodes(view));
   return {
     view,
+    apply,
     release: (withoutData: string[] = [], failed: string[] = []) =>
       apply(releaseServices(view, { withoutData, failed }, nowMs)),
     running: () =>
@@ -128,10 +129,10 @@ test.each([false, true])("a cron job runs unless it is a rehearsal (%p)", (isReh
 });
 
 test("what former hosts save after their successors is no default", () => {
-  const clusters = ["c", "c~5", "c", "other", "c~5", "c~9", "c~5"];
+  const clusters = ["c", "c", "c~1", "c", "other", "c~5", "c~1"];
   const snapshots = clusters.map((id, atMs) => ({ id: `${atMs}`, atMs, tags: [`cluster=${id}`] }));
-  expect(withoutSuperseded(snapshots, ["c", "c~5", "c~9"]).map(({ atMs }) => atMs)).toEqual([
-    0, 1, 3, 4, 5,
+  expect(withoutSuperseded(snapshots, ["c", "c~1", "c~5"]).map(({ atMs }) => atMs)).toEqual([
+    0, 1, 2, 4, 5,
   ]);
   expect(withoutSuperseded(snapshots, ["c"]), "an abandoned recovery hides nothing").toEqual(
     snapshots,
@@ -159,4 +160,18 @@ test("another cluster's later snapshot is no default during a recovery", () => {
     tags: [`cluster=${id}`],
   }));
   expect(() => refuseOtherCluster(view, [own, other], other)).toThrow("is of another cluster");
+});
+
+test("a volume that a reused host no longer has counts as missing", () => {
+  const { view, apply, release, running } = aRecovery([withMount(service("db"), "volume", "data")]);
+  const users = [{ serviceName: "db", slot: 1 }];
+  apply([
+    { type: "remove", table: "volume", id: "o1.data" },
+    putVolume(view, view.node("n1") ?? expect.unreachable(), "data", { users }),
+  ]);
+  apply([{ type: "update", table: "volume", id: "n1.data", set: { loss: "missing" } }]);
+  release();
+  expect(running()).toEqual([]);
+  release(["db"]);
+  expect([running(), findUndecided(view, view.volumes())]).toEqual([["db"], []]);
 });

@@ -52,8 +52,9 @@ function describe(view: ClusterView): RecoveryInfo {
     SnapshotID,
     IsRehearsal: isRehearsal,
     HasClusterBackup: view.cluster()?.backup !== undefined,
-    Undecided: findUndecided(view, view.volumes()).flatMap(({ service, text, fix }) =>
-      service.isHeld ? [] : `${text}: ${fix}`,
+    Undecided: findUndecided(view, view.volumes()).flatMap(
+      ({ service, isWaiting: IsWaiting, text, fix }) =>
+        service.isHeld ? [] : { Service: service.spec.Name, IsWaiting, Text: `${text}: ${fix}` },
     ),
     Held: held
       .map((service) => ({

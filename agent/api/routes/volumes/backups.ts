@@ -242,13 +242,16 @@ export async function readRequest(
     authorizeRestore(view, findSubject(view, ref).service, body.As),
   );
   const subject = await readSubject(context, ref, body.Node);
-  const all = [...subject.snapshots, ...subject.others].sort((a, b) => a.atMs - b.atMs);
   const lineage = await context.deps.read((view) => lineageOf(view.cluster()));
-  const valid = new Set(body.Snapshot === undefined ? withoutSuperseded(all, lineage) : all);
+  // A held service takes the latest snapshot even if the new hosts' clocks are behind those of the former ones.
+  const valid = (snapshots: Snapshot[]) =>
+    body.Snapshot === undefined
+      ? withoutSuperseded(snapshots, subject.service.isHeld ? lineage.slice(0, -1) : lineage)
+      : snapshots;
   return {
     ...subject,
-    snapshots: subject.snapshots.filter((it) => valid.has(it)),
-    others: subject.others.filter((it) => valid.has(it)),
+    snapshots: valid(subject.snapshots),
+    others: valid(subject.others),
     policy: { ...subject.policy, ...(body.Load && { load: body.Load }) },
     isLostOnly: false,
     snapshotRef: body.Snapshot,

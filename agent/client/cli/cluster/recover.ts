@@ -73,7 +73,7 @@ export async function recoverCluster(api: ApiClient, flags: RecoverFlags): Promi
       `${name} stays stopped, because it lacks ${Missing.join(", ")}. To start it anyway, add --without-data ${name}`,
     );
   const isServing = await reportServices(api, new Set(after.Held.map((it) => it.Service)));
-  problems.push(...(await read<RecoveryInfo>(api, PATH)).Undecided);
+  problems.push(...(await read<RecoveryInfo>(api, PATH)).Undecided.map(({ Text }) => Text));
   // This makes the new cluster the one that a further recovery continues, even if the former hosts return.
   if (HasClusterBackup && !IsRehearsal && after.Held.length < Held.length)
     await api.call("/shoal/v1/cluster-backup/run", { method: "POST" });
@@ -175,8 +175,10 @@ async function reportServices(api: ApiClient, held: ReadonlySet<string>): Promis
   let [least, deadlineMs, wasOver] = [Infinity, 0, false];
   for (; ; await Bun.sleep(POLL_MS)) {
     const { services } = await read<Overview>(api, "/shoal/v1/picture");
+    const { Undecided } = await read<RecoveryInfo>(api, PATH);
     const stuck = new Set([
       ...held,
+      ...Undecided.flatMap(({ Service, IsWaiting }) => (IsWaiting ? Service : [])),
       ...services.filter((it) => lackOf(it) === "failed").map((it) => it.name),
     ]);
     for (const name of stuck)

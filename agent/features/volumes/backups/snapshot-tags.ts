@@ -146,13 +146,12 @@ export function concurrentSnapshots(
   return new Set(later.filter((it) => ![...ids, ""].includes(tagValue(it, "cluster"))));
 }
 
-/** Drops what a cluster of the lineage has saved after its successor began to. Both lists are in order of time. */
+/** Drops what a cluster has saved after it was recovered elsewhere. `lineage` is from `lineageOf`. */
 export function withoutSuperseded(snapshots: readonly Snapshot[], lineage: string[]): Snapshot[] {
-  let latest = 0;
   return snapshots.filter((it) => {
     const rank = lineage.indexOf(tagValue(it, "cluster"));
-    latest = Math.max(latest, rank);
-    return rank < 0 || rank === latest;
+    const recoveredAtMs = rank < 0 ? undefined : lineage[rank + 1]?.split("~")[1];
+    return recoveredAtMs === undefined || it.atMs <= Number(recoveredAtMs);
   });
 }
 
