@@ -45,14 +45,20 @@ export function createWatch(stack: Stack): Watch {
   let stableSinceMs: number | undefined;
   /** A failure stays decided while its proposal is retried, although the exit that proved it is no longer new. */
   let failed: Extract<Verdict, { outcome: "failed" }> | undefined;
+  let heldMs = 0;
   return {
     notice: (task) => {
       samples = undefined;
       if (task && countsAsAttempt(task) && exited.length < EXITED_MAX) exited.push(task);
     },
-    step: (view, elapsedMs, tools) => {
+    step: (view, ageMs, tools) => {
       const revision = stack.revisions.at(-1);
       if (!revision?.supervision) return [];
+      if (awaitsRecovery(view, revision)) {
+        heldMs = ageMs;
+        return [];
+      }
+      const elapsedMs = ageMs - heldMs;
       const { supervision, ...ended } = revision;
       if (revision.failure)
         return rollBack(
@@ -104,6 +110,16 @@ export function createWatch(stack: Stack): Watch {
       ];
     },
   };
+}
+
+/** The time that a restore takes must not fail a deployment that the saved state caught in progress. */
+function awaitsRecovery(view: ClusterView, { atMs, model }: StackRevision): boolean {
+  const recovery = view.cluster()?.recovery;
+  return (
+    recovery !== undefined &&
+    atMs <= recovery.atMs &&
+    model.services.some(({ Name }) => view.serviceByName(Name)?.isHeld)
+  );
 }
 
 function record({ id, version, revisions }: Stack, current: StackRevision): StoreAction {

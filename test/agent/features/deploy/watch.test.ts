@@ -117,6 +117,22 @@ describe("the outcome", () => {
     );
   });
 
+  test("a deployment that a recovery interrupts gets its time once its services are released", () => {
+    deploy([service("web", "ok:1")]);
+    s.deploy([service("web", "slow:10")], { ...ROLLBACK, timeoutMs: 30_000 });
+    const [{ id }, clusterId] = [s.live("web"), s.view.cluster()?.id ?? ""];
+    const recovery = { snapshotId: "a", atMs: s.nowMs(), formerNodes: [], ancestorIds: [] };
+    s.apply([
+      { type: "update", table: "cluster", id: clusterId, set: { recovery } },
+      { type: "update", table: "service", id, set: { isHeld: true } },
+    ]);
+    s.run(120);
+    expect(s.outcomes()).toBe("converged deploying");
+    s.apply([{ type: "update", table: "service", id, set: {}, unset: ["isHeld"] }]);
+    s.settle();
+    expect([s.outcomes(), imageOf("web")]).toEqual(["converged converged", "slow:10"]);
+  });
+
   test("a timeout names the service whose dependency can never be met, and not one that waits for it", () => {
     const web = service("app", "ok:1", { labels: { "shoal.depends-on": "db" } });
     const db = service("db", "ok:1", AFTER_JOB);
