@@ -41,6 +41,12 @@ export const LABELS: Readonly<Record<`shoal.${string}`, Label>> = {
     description: "Sets how many snapshots of each slot are kept",
     topic: "backups",
   },
+  "shoal.backup.load": {
+    scope: "service",
+    values: "A shell command",
+    description: "Loads a dump from its standard input when it is restored",
+    topic: "backups",
+  },
   "shoal.backup.password-secret": {
     scope: "service",
     values: "A secret's name",
@@ -330,6 +336,11 @@ export const LABELS: Readonly<Record<`shoal.${string}`, Label>> = {
     scope: "internal",
     setOn: "Volumes",
     description: "The path of the image's `VOLUME` whose data the volume keeps",
+  },
+  "shoal.sandbox": {
+    scope: "internal",
+    setOn: "Containers and volumes",
+    description: "Marks those that load a dump or verify a backup",
   },
   "shoal.stack.id": {
     scope: "internal",

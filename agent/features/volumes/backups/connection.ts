@@ -8,7 +8,7 @@ type Env = RepositoryAccess["env"];
 
 export const PROXY_VARIABLES = ["HTTPS_PROXY", "HTTP_PROXY", "NO_PROXY"];
 /** Carries the certificates in PEM format to the node, which writes them to a file for restic. */
-export const CA_VARIABLE = "SHOAL_CA_CERTIFICATES";
+export const CA_VARIABLE = "CA_CERTIFICATES";
 const CA_LENGTH_MAX = 65_536;
 const CERTIFICATE = /^-----BEGIN CERTIFICATE-----[\s\w+/=]*-----END CERTIFICATE-----/gm;
 /** restic would connect directly if it could not parse the URL. */
