@@ -1,6 +1,7 @@
 /** Compares a marker on a node's disk with its record, and chooses the next marker. See core/volumes/DESIGN.md. */
 import { REPOSITORY_LABEL } from "../objects/backup-labels.ts";
 import { hasLeft } from "../objects/node.ts";
+import { isRehearsal } from "../objects/recovery.ts";
 import { isJob } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
 import type { Task } from "../objects/task.ts";
@@ -63,7 +64,8 @@ export function planMarker(
   else edits.set(stored, { marker: undefined });
   const record = edits.get(stored) ?? stored;
   const { data = isIncomplete ? undefined : edits.setData(stored, newId), stale } = record;
-  if (!data) return undefined;
+  // With a marker, a rehearsal's copy would outrank the real data once its host joins the real cluster.
+  if (!data || isRehearsal(view.cluster())) return undefined;
   const { copy = newId, generation = 0 } = marker ?? {};
   const users = record.users
     .filter(({ slot }) => slot > 0)

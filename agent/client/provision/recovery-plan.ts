@@ -5,7 +5,7 @@
 import { lineageOf } from "../../../core/objects/recovery.ts";
 import { isSaved } from "../../features/volumes/backups/image-snapshots.ts";
 import { beginRecovery, mapNodes, missingData } from "../../../core/backups/recovery.ts";
-import { ClusterError, invalid } from "../../../core/errors.ts";
+import { ClusterError, invalid, refusal } from "../../../core/errors.ts";
 import { PEER_ERROR_TEXTS } from "../../../core/frozen.ts";
 import { readBackupPolicy } from "../../../core/objects/backup-labels.ts";
 import type { RestoreSlot } from "../../../core/objects/backup.ts";
@@ -29,11 +29,13 @@ import { listSnapshots } from "../../features/volumes/backups/repository.ts";
 import { withRestic } from "../../features/volumes/backups/restic.ts";
 import { planRestore } from "../../features/volumes/backups/restore-plan.ts";
 import { tagValue, withoutSuperseded } from "../../features/volumes/backups/snapshot-tags.ts";
+import { listLocalVolumes } from "../../features/volumes/inventory/local-volumes.ts";
 import { type Backup, decodeBackup } from "../../node/state-archive/archive.ts";
+import { createEngine } from "../../platform/engine/client.ts";
 import { openByKeys } from "../../platform/sealing/vault.ts";
 import { openSshSocket } from "../ssh.ts";
 import type { Host } from "./facts.ts";
-import type { Problem } from "./remote.ts";
+import { onEachHost, type Problem } from "./remote.ts";
 import type { RestoreSource, Role } from "./request.ts";
 
 const ENGINE_SOCKET = "/var/run/docker.sock";
@@ -86,6 +88,8 @@ export async function planRecovery(
   const view = recoveredView(backup, hosts);
   for (const name of source.withoutData.filter((it) => !view.serviceByName(it)))
     problems.push({ message: `--without-data ${name}: the saved state has no such service` });
+
+  await onEachHost(hosts, problems, (it) => refuseLeftovers(view, it));
 
   const plan: RecoveryPlan = {
     state: { ...fetched, clusterId: backup.header.clusterId },
@@ -152,6 +156,17 @@ export async function planRecovery(
   }
   plan.warnings.push(...services.flatMap((it) => warningsFor(view, it, plan, source)));
   return plan;
+}
+
+/** A service would start on such a volume instead of its snapshot. */
+async function refuseLeftovers(view: ClusterView, host: Host): Promise<void> {
+  const names = (await listLocalVolumes(createEngine(engineOf(host))))
+    .map(({ name }) => name)
+    .filter((name) => view.volumesByName(name).some(({ users }) => users.length > 0));
+  if (names.length > 0)
+    throw refusal(
+      `This host already has volumes of the cluster's services. If they are left from a rehearsal or are otherwise outdated, run "docker volume rm ${names.join(" ")}" there. If they may hold later data than the backups, use another host`,
+    );
 }
 
 /** Returns the state as it will be once all hosts have joined. */

@@ -81,6 +81,33 @@ test("a volume that no task has used is left alone, and so is every volume below
   expect(reportOnce("n1")).toEqual({ actions: [], kept: [] });
 });
 
+test("a rehearsal writes no marker, so that no other cluster takes its copy for the later one", () => {
+  const { cluster, disks, disk, record, edit, report } = setUp();
+  const recovery = {
+    snapshotId: "",
+    atMs: 1,
+    formerNodes: [],
+    ancestorIds: [],
+    isRehearsal: true as const,
+  };
+  cluster.apply([{ type: "update", table: "cluster", id: "cluster", set: { recovery } }], START_MS);
+  const data = { id: "stamp", epoch: 0 };
+  const stamp: Marker = {
+    copy: "stamp",
+    generation: 1,
+    data,
+    isStale: true,
+    users: [],
+    version: 0,
+  };
+  disks.set("n1", stamp);
+  edit({ marker: { copy: "stamp", generation: 1, epoch: 0 } });
+  report("n1", { isDue: true });
+  expect([disk(), record().loss, record().stale]).toEqual([stamp, undefined, undefined]);
+  const expected = expectationOf(record(), USER) ?? expect.unreachable();
+  expect(startProblem(expected, { marker: stamp })).toBeUndefined();
+});
+
 test.each(["missing", "other", "older"] as const)(
   "a volume that is %s is lost until its disk is back",
   (loss) => {

@@ -86,6 +86,13 @@ describeSystemdLab("recovery from the loss of all hosts", LAB, (lab) => {
     LONG_HANG_MS,
   );
 
+  test("a host that still has the rehearsal's volumes is refused", async () => {
+    rmSync(join(scene.workstation.home, ".docker"), { recursive: true, force: true });
+    await uninstall(hosts()[0] ?? expect.unreachable());
+    const { code, stderr } = await scene.workstation.shoal(recoveryArguments(hosts()));
+    expect([code, stderr]).toEqual([1, expect.stringMatching(/docker volume rm .*shop_data/)]);
+  });
+
   for (const victim of [undefined, ...VICTIMS]) {
     test(
       `every order comes back${victim ? ` if the ${victim} is killed in each phase` : ""}`,
