@@ -89,7 +89,7 @@ export async function recoverCluster(api: ApiClient, flags: RecoverFlags): Promi
   print(`\nThe cluster is recovered.${IsRehearsal ? note : ""}`);
 }
 
-/** A refusal would only be repeated, but a node or the leader may have failed during an operation. */
+/** A refusal would only be repeated, but a node may have failed, or a second command may be at work. */
 async function retry<T>(step: () => Promise<T>): Promise<T> {
   for (let count = 1; ; count += 1) {
     try {
@@ -97,7 +97,10 @@ async function retry<T>(step: () => Promise<T>): Promise<T> {
     } catch (error) {
       if (!(error instanceof ClusterError) || count === ATTEMPTS_MAX) throw error;
       const status = Number(error.details["status"] ?? 500);
-      if (status < 500 && !/unreachable|is (down|unknown|disconnected)/.test(error.message))
+      if (
+        status < 500 &&
+        !/unreachable|is (down|unknown|disconnected|already running)/.test(error.message)
+      )
         throw error;
       print(`${error.message}\nTrying again`);
       await Bun.sleep(RETRY_MS);
