@@ -165,7 +165,7 @@ async function refuseLeftovers(view: ClusterView, host: Host): Promise<void> {
     .filter((name) => view.volumesByName(name).some(({ users }) => users.length > 0));
   if (names.length > 0)
     throw refusal(
-      `This host already has volumes of the cluster's services. If they are left from a rehearsal or are otherwise outdated, run "docker volume rm ${names.join(" ")}" there. If they may hold later data than the backups, use another host`,
+      `This host already has volumes of the cluster's services. If they are left from a rehearsal or are otherwise outdated, run "docker volume rm ${names.join(" ")}" there. To go on with their data instead, see "Recover by hand" in "shoal help recovery"`,
     );
 }
 
