@@ -122,6 +122,27 @@ test("a snapshot does not count after a later backup has failed, as for a vanish
   await covered();
 });
 
+test("a snapshot that has failed its verification counts only once it has passed one", async () => {
+  const { covered, gaps, apply, view, db, nodeOf } = setUp();
+  await covered();
+  const { snapshotId } = view.volume(`${nodeOf(1)}.data`)?.lastBackup ?? expect.unreachable();
+  const verify = (id: string, state: "failed" | "done") => {
+    const slot = { slot: 1, key: "1", nodeId: "n1", volumes: ["data"], snapshotId };
+    const progress =
+      state === "failed"
+        ? { pending: [slot], results: [] }
+        : { pending: [], results: [`db.1: the service started from snapshot ${snapshotId} on n1`] };
+    const subject = { serviceId: "db", serviceName: "db", policy: policyOf(db()) };
+    const details = { kind: "verify", ...subject, ...progress } as const;
+    const object = { id, details, title: "", state, message: "", locks: [], fenced: [] };
+    apply([{ type: "create", table: "operation", object }]);
+  };
+  verify("first", "failed");
+  expect(gaps()).toEqual([expect.stringContaining("has failed its verification")]);
+  verify("second", "done");
+  expect(gaps()).toEqual([]);
+});
+
 test("a dump says that it is one, and is not covered without a load command", () => {
   const { apply, view, gaps, saveState, update, db, nodeOf } = setUp(DUMP);
   const lastBackup = { atMs: START_MS, snapshotId: "1", isDump: true };
