@@ -23,7 +23,7 @@ const MARIADB = `mkdir -p /run/mysqld; chown -R mysql: /run/mysqld /data
 options="--no-defaults --user=mysql --datadir=/data/db --innodb-log-file-size=8M --innodb-buffer-pool-size=16M"
 if [ ! -d /data/db/mysql ]; then
   mariadb-install-db $$options --skip-test-db --force
-  echo "FLUSH PRIVILEGES; CREATE DATABASE shop; CREATE TABLE shop.notes (id int PRIMARY KEY);" | mariadbd $$options --bootstrap
+  printf '%s;\\n' "CREATE DATABASE shop" "CREATE TABLE shop.notes (id int PRIMARY KEY)" | mariadbd $$options --bootstrap
 fi
 exec mariadbd $$options`;
 const POLL = { intervalMs: 300 };
