@@ -68,10 +68,14 @@ export async function recoverCluster(api: ApiClient, flags: RecoverFlags): Promi
   const failed = [...gaps].flatMap(([name, list]) => (list.length > 0 ? name : []));
   problems.push(...[...gaps].flatMap(([name, list]) => list.map((it) => `${name}: ${it}`)));
   const after = await post("start", { WithoutData: withoutData, Failed: failed });
-  for (const { Service: name, Missing } of after.Held.filter((it) => it.Missing.length > 0))
+  for (const { Service: name, Missing } of after.Held.filter((it) => it.Missing.length > 0)) {
+    const fix = failed.includes(name)
+      ? `To use another of "shoal volume snapshots ${name}", run "shoal volume restore ${name} --snapshot ID". To start it anyway`
+      : "To start it anyway";
     problems.push(
-      `${name} stays stopped, because it lacks ${Missing.join(", ")}. To start it anyway, add --without-data ${name}`,
+      `${name} stays stopped, because it lacks ${Missing.join(", ")}. ${fix}, add --without-data ${name}`,
     );
+  }
   const isServing = await reportServices(api, new Set(after.Held.map((it) => it.Service)));
   problems.push(...(await read<RecoveryInfo>(api, PATH)).Undecided.map(({ Text }) => Text));
   // This makes the new cluster the one that a further recovery continues, even if the former hosts return.
