@@ -90,7 +90,9 @@ export async function recoverCluster(api: ApiClient, flags: RecoverFlags): Promi
   }
   const note =
     " This is a rehearsal: it writes to no repository, runs no schedules, sends no notifications and orders no certificates. Discard these hosts afterwards.";
-  print(`\nThe cluster is recovered.${IsRehearsal ? note : ""}`);
+  const repeat =
+    " This run has restored no volume, because an earlier one has started all services.";
+  print(`\nThe cluster is recovered.${Held.length === 0 ? repeat : ""}${IsRehearsal ? note : ""}`);
 }
 
 /** A refusal would only be repeated, but a node may have failed, or a second command may be at work. */
