@@ -205,7 +205,10 @@ describeLab("loading dumps", { hosts: 2, agents: true, tools: ["restic"] }, (mad
         expect(await inTask(db, count)).toBe("50000");
         await deploy(name, spec, { ...labels, "shoal.backup.dump": broken });
         await shoal("volume", "backup", db);
-        expect(await failure("volume", "verify", db)).toMatch(/load command exited .*duplicate/i);
+        // MariaDB reports a duplicate in a bulk insert only as a failed commit.
+        expect(await failure("volume", "verify", db)).toMatch(
+          /load command exited .*(duplicate|during COMMIT)/i,
+        );
       },
     );
   }
