@@ -1,4 +1,5 @@
 /** Judges whether a service's routes reach its tasks. Deployments, alerts and `shoal why` all use this verdict. */
+import { STACK_LABEL } from "../objects/stack.ts";
 import { isInRange, targetNameOf } from "./port-history.ts";
 import { dependenciesOf } from "../objects/start-order.ts";
 import { ROUTE_LABELS } from "../ingress/labels.ts";
@@ -118,8 +119,8 @@ export function findRouteProblem(view: RouteView, service: Service): RouteProble
 }
 
 /**
- * Returns the published ports on which the task does not listen, although earlier tasks did, or only on loopback. If
- * nothing else leads to it, so are those of a task that listens only on other ports.
+ * Returns the published ports on which the task does not listen, although earlier tasks did, or only on loopback. So
+ * are all those of a task that listens nowhere and, if nothing else leads to it, those of a task that listens only on other ports.
  */
 function lostPortsOf(task: Task, hasOtherClients: () => boolean): string[] {
   const { ports = [], portsSeenBefore = [], status } = task;
@@ -134,6 +135,7 @@ function lostPortsOf(task: Task, hasOtherClients: () => boolean): string[] {
     const tcp = closed.map(({ port }) => port).filter(isTcp);
     const isAll = tcp.length > 0 && tcp.length === new Set(names.filter(isTcp)).size;
     if (isAll && served.some(({ port }) => isTcp(port))) return tcp;
+    if (isAll && closed.some((it) => it.isSilent)) return tcp;
     if (isAll && closed.some((it) => it.otherPort) && !hasOtherClients()) return tcp;
   }
   const isNeeded = (port: string) => {
@@ -143,11 +145,13 @@ function lostPortsOf(task: Task, hasOtherClients: () => boolean): string[] {
   return closed.map(({ port }) => port).filter((port) => isNeeded(port) && !isInRange(names, port));
 }
 
-function historyText({ status: { portsSeen = [] } }: Task): string {
+function historyText({ status: { portsSeen = [] }, portsSeenBefore = [] }: Task): string {
   if (portsSeen.some((it) => it.isLoopback)) return "except on 127.0.0.1";
   const { otherPort } = portsSeen.find((it) => it.otherPort) ?? {};
   if (otherPort !== undefined) return `but on port ${otherPort}`;
-  return `although ${portsSeen.some((it) => it.wasOpen) ? "it has served before" : "an earlier one served"}`;
+  if (portsSeen.some((it) => it.wasOpen)) return "although it has served before";
+  const hasServed = portsSeenBefore.some((it) => it.isOpen || it.wasOpen);
+  return hasServed ? "although an earlier one served" : "or on any other";
 }
 
 type ServicesView = RouteView & Pick<ClusterView, "services">;
@@ -201,7 +205,14 @@ export function findPortProblem(view: ServicesView, service: Service): RouteProb
   return undefined;
 }
 
-/** Finds a backend that no longer listens, although another service needs it or it has moved to loopback. */
+/** A client need not declare its dependency. */
+const hasNeighbor = (view: ServicesView, { id, spec: { Labels = {} } }: Service) =>
+  STACK_LABEL in Labels &&
+  view
+    .services()
+    .some((it) => it.id !== id && it.spec.Labels?.[STACK_LABEL] === Labels[STACK_LABEL]);
+
+/** Finds a backend that no longer listens, although another service may need it or it has moved to loopback. */
 export function findBackendProblem(view: ServicesView, service: Service): RouteProblem | undefined {
   const { Labels = {} } = service.spec;
   const anyOf = (list: Task["portsSeenBefore"]) => list?.find(({ port }) => port === ANY_PORT);
@@ -220,7 +231,7 @@ export function findBackendProblem(view: ServicesView, service: Service): RouteP
   if (!task || !current.every(isSilent)) return undefined;
   const { isLoopback, wasOpen } = anyOf(task.status.portsSeen) ?? {};
   const hasClient = dependentsOf(view, service).length > 0;
-  if (!hasClient && (!isLoopback || wasOpen)) return undefined;
+  if (!hasClient && (wasOpen ?? !(isLoopback ?? hasNeighbor(view, service)))) return undefined;
   return {
     text: `a task listens on no port, ${historyText(task)}${hasClient ? ", and another service depends on it" : ""}`,
     remedy: `check that the application does not listen only on 127.0.0.1. If it needs no port, set ${LISTEN_LABEL}=none`,

@@ -236,7 +236,9 @@ function failed(
   taskId = suspectId,
 ): Extract<Verdict, { outcome: "failed" }> {
   // Docker's text for this case does not mention the health check.
-  const hint = text.includes(STATUS_TEXTS.unhealthy) ? " (its health check failed)" : "";
+  const hint = text.includes(STATUS_TEXTS.unhealthy)
+    ? ' (its health check failed: "docker inspect" of its container shows the output; if it needs more time, set start_period)'
+    : "";
   const message = `service ${name} ${text}${hint}`.slice(0, MESSAGE_LENGTH_MAX);
   return {
     outcome: "failed",

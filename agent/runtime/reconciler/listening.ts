@@ -16,6 +16,7 @@
  * one (`Task.mustListen`). They must also pass a probe (answer-watch.ts). The node only reports a closed port,
  * and the update or deployment then fails.
  */
+import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import type { UnixMs } from "../../../core/ids.ts";
 import { listenMsOf } from "../../../core/objects/listen.ts";
 import { ANY_PORT, type PortSeen, type Task } from "../../../core/objects/task.ts";
@@ -123,7 +124,8 @@ function waitMs(task: Task, container: ObservedContainer, port: string): number 
   if (container.health !== undefined && !isRouted && !isExpected) return 0;
   if (configuredMs !== undefined) return configuredMs;
   if (before?.isRequired) return Number.POSITIVE_INFINITY;
-  if (before?.isOpen === false && !before.isLoopback && !before.otherPort) return 0;
+  if (before?.isOpen === false && !(before.isLoopback ?? before.otherPort ?? before.isSilent))
+    return 0;
   if (isExpected) return EXPECTED_PORT_WAIT_MS;
   return port === ANY_PORT ? ANY_PORT_WAIT_MS : UNKNOWN_PORT_WAIT_MS;
 }
@@ -182,12 +184,16 @@ export function portsSeen(
       otherPort !== undefined &&
       port.endsWith("/tcp") &&
       !task.portsSeenBefore?.some((it) => it.isOpen);
+    // This is reported at once, because a deployment would otherwise converge before the port counts as closed.
+    const isSilent =
+      STACK_LABEL in task.serviceLabels && port.endsWith("/tcp") && !isOpen(ANY_PORT, openPorts);
     const facts = {
+      ...(isSilent && { isSilent }),
       ...(isLoopback && { isLoopback }),
       ...(isElsewhere && { otherPort }),
       ...(wasOpen && { wasOpen, ...demand }),
     };
-    return wasOpen || isLoopback || isElsewhere || isMissed(task, port) || isOld(port)
+    return Object.keys(facts).length > 0 || isMissed(task, port) || isOld(port)
       ? [{ port, isOpen: false, ...facts }]
       : [];
   });

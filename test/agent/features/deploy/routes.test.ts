@@ -384,7 +384,6 @@ test.each<[string, [string, number[]], [string, number[]], string]>([
     ["checked:4000", [4000]],
     "converged",
   ],
-  ["a task that has never listened", ["silent:1", [3000]], ["silent:2", [3000]], "converged"],
 ])("the verdict on published ports with %s", (_title, first, second, outcome) => {
   const { s } = start();
   for (const [image, ports] of [first, second]) {
@@ -430,7 +429,7 @@ test("a service is not updated after the update of its dependency has failed", (
 
 test.each([
   ["listens:3000", "silent", { "shoal.depends-on": "api:started" }, "failed"],
-  ["listens:3000", "silent", {}, "converged"],
+  ["listens:3000", "silent", {}, "failed"],
   ["listens:3000", "loopback", {}, "failed"],
   ["checked:3000", "loopback", {}, "failed"],
   ["silent", "loopback", {}, "converged"],
@@ -649,5 +648,30 @@ test.each([{ state: "failed", isInterrupted: true }, { state: "shutdown" }] as c
     const before = s.state();
     deploy();
     expect([before, s.state()]).toEqual(["failed", "running"]);
+  },
+);
+
+test.each<[string, Record<string, string>, string]>([
+  ["silent:1", {}, "failed"],
+  ["late:40", {}, "converged"],
+  ["silent:1", { "shoal.listen": "none" }, "converged"],
+])(
+  "a first deployment of %s with a published port and the labels %j has %s",
+  (image, labels, outcome) => {
+    const { s } = start();
+    const port = {
+      Protocol: "tcp",
+      TargetPort: 80,
+      PublishedPort: 8080,
+      PublishMode: "ingress",
+    } as const;
+    s.deploy([{ ...service("web", image, { labels }), EndpointSpec: { Ports: [port] } }], {
+      timeoutMs: 100_000,
+    });
+    const seconds = s.settle();
+    expect(s.outcomes()).toBe(outcome);
+    if (outcome === "failed")
+      expect(s.cause()?.message).toContain("published port 80, or on any other");
+    if (image.startsWith("late")) expect(seconds).toBeGreaterThan(40);
   },
 );

@@ -114,7 +114,7 @@ export function createScenario(cluster: Cluster = aCluster()) {
     const [{ status }, program] = [task, programOf(task)];
     const port = program?.port;
     const isUp = (next ?? status).state === "running";
-    const isMute = /^(silent|closes)/.test(task.spec.ContainerSpec.Image);
+    const isMute = /^(silent|closes|late)/.test(task.spec.ContainerSpec.Image);
     const isWatched =
       port !== undefined || isMute || task.spec.ContainerSpec.Image.startsWith("loopback");
     if (!isUp || (!isWatched && !view.service(task.serviceId)?.routing)) return next;
