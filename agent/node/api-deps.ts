@@ -2,6 +2,7 @@
 import { ClusterError } from "../../core/errors.ts";
 import { signExternally } from "../../net/pki/external-ca.ts";
 import { createKeyAndCsr } from "../../net/pki/issue.ts";
+import { readListeners } from "../../net/sockets/listeners.ts";
 import { within } from "../../net/wait.ts";
 import type { LogDeps } from "../features/monitoring/logs/collect.ts";
 import { openLogLink } from "../features/monitoring/logs/link.ts";
@@ -121,6 +122,7 @@ export function createApiDeps(life: Lifecycle, host: NodeHost, steps: LifecycleS
       });
       return declaredVolumes(reference, auth);
     },
+    hostPorts: async () => (await readListeners()).map(({ port }) => port),
     netDoctor: async ({ node: ref }) => {
       const { state } = life.now;
       if (state.type === "out") throw new ClusterError("unavailable", NOT_IN_SWARM);

@@ -19,6 +19,13 @@ export function parseListeners(text: string): { port: number; inode: string }[] 
   });
 }
 
+export async function readListeners(): Promise<{ port: number; inode: string }[]> {
+  const texts = await Promise.all(
+    ["/proc/net/tcp", "/proc/net/tcp6"].map((path) => readFile(path, "utf8").catch(() => "")),
+  );
+  return texts.flatMap(parseListeners);
+}
+
 /** Returns the name and PID of the process that owns each socket, by inode. */
 export async function findProcesses(inodes: readonly string[]): Promise<Map<string, string>> {
   const found = new Map<string, string>();

@@ -237,6 +237,8 @@ export type ApiDeps = {
     load(reference: string): Promise<void>;
   }>;
   declaredVolumes: DeclaredVolumes;
+  /** Returns the TCP ports on which programs of this host listen. */
+  hostPorts(): Promise<number[]>;
   /** Appends to this manager's event log. Does nothing on a worker. */
   writeEventLog(entry: EventLogEntry): void;
   /**

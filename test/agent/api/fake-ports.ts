@@ -218,6 +218,7 @@ export function createFakePorts(engineSocket: string): FakePorts {
       return () => void changeListeners.delete(handler);
     },
     declaredVolumes: async () => [],
+    hostPorts: async () => [],
     images: async () => ({
       push: receiver,
       upload: store.upload,

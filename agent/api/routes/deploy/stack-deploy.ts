@@ -1,7 +1,9 @@
 import { ClusterError, reasonDetails } from "../../../../core/errors.ts";
 import { PEER_ERROR_TEXTS } from "../../../../core/frozen.ts";
+import type { ServiceSpec } from "../../../../core/objects/service.ts";
 import type { Supervision } from "../../../../core/objects/stack.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
+import { listText } from "../../../../core/text.ts";
 import { planStack, type StackPlan } from "../../../specs/stacks/plan.ts";
 import type { StackDeployment } from "../../../specs/stacks/plan-draft.ts";
 import { isLimited } from "../../../specs/access.ts";
@@ -23,6 +25,7 @@ import { type PlanResponse, renderPlan } from "./stack-responses.ts";
  * of the services, or because another new network took the same subnet.
  */
 const DEPLOY_ATTEMPTS_MAX = 10;
+const PORTS_NAMED_MAX = 5;
 /**
  * A deployment is retried after these error codes, because a concurrent change can cause them. A permanent error does
  * not loop: the next attempt fails while it plans the deployment, and planning errors are not retried.
@@ -66,12 +69,36 @@ export async function makePlan(
   const plan = await deps.read((view) =>
     planStack(view, deployment, { random: deps.random, nowMs: deps.nowMs(), vault: deps.vault }),
   );
+  const taken = await takenPorts(context, desired);
   return {
     ...plan,
     changes: withImageNotes(plan.changes, resolved),
-    warnings: [...desired.warnings, ...resolved.warnings, ...plan.warnings],
+    warnings: [...desired.warnings, ...resolved.warnings, ...plan.warnings, ...taken],
     paths: desired.paths ?? [],
   };
+}
+
+const meshPortsOf = ({ EndpointSpec }: ServiceSpec) =>
+  (EndpointSpec?.Ports ?? []).flatMap(({ Protocol = "tcp", PublishMode, PublishedPort }) =>
+    Protocol === "tcp" && PublishMode !== "host" ? (PublishedPort ?? []) : [],
+  );
+
+/** The routing mesh binds no socket, so nothing else would notice, such as the same project under Compose. */
+async function takenPorts({ deps }: ApiContext, { model }: DesiredStack): Promise<string[]> {
+  const wanted = model.services.flatMap(meshPortsOf);
+  if (wanted.length === 0) return [];
+  const used = new Set(await deps.hostPorts());
+  if (!wanted.some((port) => used.has(port))) return [];
+  const published = await deps.read((view) =>
+    view.services().flatMap(({ spec }) => meshPortsOf(spec)),
+  );
+  for (const port of published) used.delete(port);
+  return model.services.flatMap((spec) => {
+    const ports = meshPortsOf(spec).flatMap((port) => (used.has(port) ? `${port}` : []));
+    return ports.length === 0
+      ? []
+      : `${spec.Name} publishes ${listText(ports, PORTS_NAMED_MAX)}, on which another program of this manager's host listens, and would take its connections: stop that program, or publish another port. "shoal net doctor" checks all nodes afterwards`;
+  });
 }
 
 function supervisionOf({ OnFailure, StableSeconds, TimeoutSeconds }: Options): Supervision {

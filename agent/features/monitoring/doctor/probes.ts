@@ -10,7 +10,7 @@ import { ClusterError } from "../../../../core/errors.ts";
 import type { MeshTable } from "../../../../net/endpoints/table.ts";
 import { commandRunner, type RunCommand } from "../../../../net/mesh/backends/backend.ts";
 import { type Interface, parseInterfaces } from "../../../../net/mesh/kernel/observe.ts";
-import { findProcesses, parseListeners } from "../../../../net/sockets/listeners.ts";
+import { findProcesses, readListeners } from "../../../../net/sockets/listeners.ts";
 import { engineUsesIptables } from "../../../platform/host/engine-config.ts";
 import { hasEngineTable } from "../../../platform/engine/firewall.ts";
 import { createEngine } from "../../../platform/engine/client.ts";
@@ -102,12 +102,7 @@ export function hostProbes(options: { engineSocket: string; askCommand: string[]
     engineRules: () => readEngineRules(options.engineSocket, run),
     firewalld: () => readFirewalld(run),
     policyRouting: (table) => readPolicyRouting(run, table),
-    listeners: async () => {
-      const texts = await Promise.all(
-        ["/proc/net/tcp", "/proc/net/tcp6"].map((path) => readFile(path, "utf8").catch(() => "")),
-      );
-      return texts.flatMap(parseListeners);
-    },
+    listeners: readListeners,
     processes: findProcesses,
   };
 }

@@ -32,6 +32,14 @@ const stack = (method: string, path = "", body?: unknown, type = "application/js
 const services = () => lab.ports.rows.services().map(({ spec }) => spec);
 
 describe("stacks", () => {
+  test("warn once about a published port that a program of the host holds", async () => {
+    lab.ports.hostPorts = async () => [22, 8120];
+    const Text = 'services: { web: { image: "busybox:1", ports: ["8120:80", "8121:81"] } }';
+    const body = { Files: [{ Name: "compose.yaml", Text }] };
+    expect((await stack("PUT", "", body)).text).toContain("shop_web publishes 8120, on which");
+    expect((await stack("POST", "/plan", body)).text).not.toContain("another program");
+  });
+
   test("are planned, deployed, shown, rolled back and removed", async () => {
     const plan = await stack("POST", "/plan", request());
     expect(plan).toMatchObject({ status: 200, body: { Revision: 1, IsChange: true } });
