@@ -101,6 +101,8 @@ const backupJob = z.discriminatedUnion("type", [
     safety: series,
     /** For a rehearsal, which cannot save existing content. */
     unsaved: z.enum(["refuse", "discard"]).exactOptional(),
+    /** No task has started yet, so empty volumes need no preparation: a failure of the restore would lose nothing. */
+    isHeld: z.boolean().exactOptional(),
     /** Refuses a volume that mounts one of these directories and has files. `fix` says what to do instead. */
     intact: z.object({ directoryIds: texts, fix: text }).exactOptional(),
   }),

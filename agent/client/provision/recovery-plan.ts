@@ -89,7 +89,9 @@ export async function planRecovery(
   for (const name of source.withoutData.filter((it) => !view.serviceByName(it)))
     problems.push({ message: `--without-data ${name}: the saved state has no such service` });
 
-  await onEachHost(hosts, problems, (it) => refuseLeftovers(view, it));
+  const leftovers = onEachHost(hosts, problems, (it) => refuseLeftovers(view, it));
+  // It is awaited below, after the listings.
+  leftovers.catch(() => {});
 
   const plan: RecoveryPlan = {
     state: { ...fetched, clusterId: backup.header.clusterId },
@@ -154,6 +156,7 @@ export async function planRecovery(
       );
     }
   }
+  await leftovers;
   plan.warnings.push(...services.flatMap((it) => warningsFor(view, it, plan, source)));
   return plan;
 }

@@ -50,13 +50,13 @@ export async function createCluster(hosts: string[], flags: ClusterCreateFlags):
   if (flags.dryRun) return;
   const manager = await formCluster(plan);
   if (restore) {
-    await resumable(async () => {
-      await selectContext(plan);
-      await requireHealthyNetwork(manager, { isRecovery: true });
-    });
-    const { repository: Repository } = restore.access;
+    await resumable(async () => void (await selectContext(plan)));
+    const { repository: Repository, image } = restore.access;
     const repository = { Repository, ...readKeys({ ...flags, repository: Repository }) };
-    return recoverCluster(manager, { ...flags, repository, image: restore.access.image });
+    // Only the services need the overlay networks, so the restores begin during the check.
+    const checked = resumable(() => requireHealthyNetwork(manager, { isRecovery: true }));
+    checked.catch(() => {});
+    return recoverCluster(manager, { ...flags, repository, image }, checked);
   }
   await resumable(async () => {
     // The context comes first, because the user needs it to investigate a failure of the later steps.

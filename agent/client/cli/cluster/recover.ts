@@ -33,8 +33,12 @@ export type RecoverFlags = {
   repository?: { Repository: string; Password: string; Credentials?: string };
 };
 
-/** @throws {ClusterError} unless every service serves at the end. */
-export async function recoverCluster(api: ApiClient, flags: RecoverFlags): Promise<void> {
+/** No service starts before `checked` resolves. @throws {ClusterError} unless every service serves at the end. */
+export async function recoverCluster(
+  api: ApiClient,
+  flags: RecoverFlags,
+  checked?: Promise<void>,
+): Promise<void> {
   const { withoutData = [] } = flags;
   const post = (step: string, body: object) =>
     retry(() => api.json(`${PATH}/${step}`, { method: "POST", body }) as Promise<RecoveryInfo>);
@@ -67,6 +71,7 @@ export async function recoverCluster(api: ApiClient, flags: RecoverFlags): Promi
   for (const name of refused.splice(0)) await restore(name);
   const failed = [...gaps].flatMap(([name, list]) => (list.length > 0 ? name : []));
   problems.push(...[...gaps].flatMap(([name, list]) => list.map((it) => `${name}: ${it}`)));
+  await checked;
   const after = await post("start", { WithoutData: withoutData, Failed: failed });
   for (const { Service: name, Missing } of after.Held.filter((it) => it.Missing.length > 0)) {
     const fix = failed.includes(name)

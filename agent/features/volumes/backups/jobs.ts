@@ -1,6 +1,6 @@
 /** Runs one restic job on this node. */
 import { removeSpareRecord } from "../../../runtime/project-files/spare-record.ts";
-import { realpath } from "node:fs/promises";
+import { readdir, realpath } from "node:fs/promises";
 import { join } from "node:path";
 import { z } from "zod";
 import { unreachable } from "../../../../core/assert.ts";
@@ -216,7 +216,7 @@ async function requireExpected(socketPath: string, volumes: readonly ExpectedVol
 async function prepareRestore(
   { socketPath, onProgress }: JobContext,
   options: ResticOptions,
-  { snapshotId, volumes, mustBeNew, safety, intact, unsaved }: Job<"prepare-restore">,
+  { snapshotId, volumes, mustBeNew, safety, intact, unsaved, isHeld }: Job<"prepare-restore">,
 ): Promise<JobResult> {
   const missing: JobVolume[] = [];
   for (const volume of volumes) if (!(await hasVolume(socketPath, volume))) missing.push(volume);
@@ -237,6 +237,7 @@ async function prepareRestore(
       });
     }
     await requireApart(options, volumes);
+    if (isHeld && (await areEmpty(socketPath, volumes))) return {};
     return await withRestic({ ...options, mounts, canWrite: !unsaved }, async (restic) => {
       const hasContent =
         unsaved !== "discard" && (await restic.shell(FIRST_ENTRY, ...paths)) !== "";
@@ -265,6 +266,14 @@ async function prepareRestore(
     }
     throw error;
   }
+}
+
+async function areEmpty(socketPath: string, volumes: readonly JobVolume[]): Promise<boolean> {
+  const local = await localVolumes(socketPath, volumes);
+  const lists = await Promise.all(
+    local.map(({ volume }) => readdir(volume.Mountpoint).catch(() => undefined)),
+  );
+  return local.length === volumes.length && lists.every((names) => names?.length === 0);
 }
 
 /** A disk can outlive its host, and be attached to another. */
@@ -301,16 +310,22 @@ export async function requireReadable(restic: Restic, snapshotId: string): Promi
   );
 }
 
-async function requireSpace(restic: Restic, snapshotId: string, paths: string[]): Promise<void> {
-  const neededBytes = await restoreSize(restic, snapshotId);
+async function availableBytes(restic: Restic, paths: string[]): Promise<number> {
   const [freeKib = 0, usedKib = 0] = (await restic.shell(MEASURE, ...paths))
     .split("\n")
     .map(Number);
-  const availableBytes = (freeKib + usedKib) * 1024;
-  if (neededBytes <= availableBytes) return;
-  throw refusal(
-    `the snapshot needs ${sizeText(neededBytes)}, but the node has space for ${sizeText(availableBytes)}: free some space, or choose another node`,
+  return (freeKib + usedKib) * 1024;
+}
+
+const tooLarge = (neededBytes: number, roomBytes: number) =>
+  refusal(
+    `the snapshot needs ${sizeText(neededBytes)}, but the node has space for ${sizeText(roomBytes)}: free some space, or choose another node`,
   );
+
+async function requireSpace(restic: Restic, snapshotId: string, paths: string[]): Promise<void> {
+  const neededBytes = await restoreSize(restic, snapshotId);
+  const roomBytes = await availableBytes(restic, paths);
+  if (neededBytes > roomBytes) throw tooLarge(neededBytes, roomBytes);
 }
 
 async function restore(
@@ -325,12 +340,20 @@ async function restore(
   const targets = paths.map((path) => `${RESTORE_DIR}${path}`);
   const mounts = volumes.map(({ name }, index) => mountOf(name, targets[index] ?? "", false));
   const includes = paths.filter((path) => path !== "").map((path) => `--include=${path}`);
-  return withRestic({ ...options, mounts, canWrite: false }, async (restic) => {
+  const full = new AbortController();
+  const signal = AbortSignal.any([options.signal, full.signal]);
+  return withRestic({ ...options, signal, mounts, canWrite: false }, async (restic) => {
+    const roomBytes = await availableBytes(restic, targets);
     for (const { volume } of shouldStamp ? await localVolumes(socketPath, volumes) : [])
       await changeMarker(DISK_MARKERS, volume, asOverwritten);
     await restic.shell(EMPTY, ...targets);
     const args = [`--target=${RESTORE_DIR}`, ...includes, snapshotId];
-    const result = await restoreFiles(restic, args, onProgress);
+    // The preparation may have been skipped, or the space taken since.
+    const result = await restoreFiles(restic, args, (progress) => {
+      const { totalBytes = 0 } = progress;
+      if (totalBytes > roomBytes) full.abort(tooLarge(totalBytes, roomBytes));
+      onProgress(progress);
+    });
     await restic.shell('sync -f "$@" || sync', ...targets);
     // A container that has started meanwhile has seen a part of the files, and would run beside the task.
     await requireUnused(options, volumes);

@@ -21,6 +21,7 @@ const PROBE_MS = 60_000;
 const REACH_MS = 8_000;
 /** Without a password, restic exits once it has found the repository, so the deadline excludes deriving the key. */
 const REACH = ["--no-lock", "--password-file=/dev/null", "cat", "config"];
+const REACHED = /an empty password is not/;
 const NO_REPOSITORY = /Is there a repository at|repository does not exist/;
 
 const CLOCK_SKEW_MS_MAX = 3_600_000;
@@ -66,10 +67,13 @@ export async function listSnapshots(
   }: Omit<Extract<BackupJob, { type: "list" }>, "type"> & { countMax?: number },
   startAnew = "--force",
 ): Promise<JobResult> {
-  if (!shouldPrepare) await restic.run(REACH, { allowed: "any", probeMs: REACH_MS });
+  // Each command with the password spends half a second on deriving the key.
+  const isFound =
+    !shouldPrepare &&
+    REACHED.test((await restic.run(REACH, { allowed: "any", probeMs: REACH_MS })).stderr);
   const probe = shouldPrepare ? ["unlock"] : ["--no-lock", "cat", "config"];
-  const opened = await restic.run(probe, { allowed: "any", probeMs: PROBE_MS });
-  if (opened.code !== 0) {
+  const opened = !isFound && (await restic.run(probe, { allowed: "any", probeMs: PROBE_MS }));
+  if (opened && opened.code !== 0) {
     if (![NO_REPOSITORY, NO_BUCKET].some((it) => it.test(opened.stderr)))
       throw restic.failure(opened);
     if (!shouldPrepare || mustExist) {

@@ -244,6 +244,8 @@ async function prepareSlot(deps: DriverDeps, run: Run, slot: RestoreSlot): Promi
     ...(run.read((view) => isRehearsal(view.cluster())) && {
       unsaved: run.read((view) => isIncomplete(view, slot)) ? "discard" : "refuse",
     }),
+    ...(!slot.isDump &&
+      run.read((view) => view.service(details.serviceId)?.isHeld) && { isHeld: true }),
     ...(directoryIds && { intact: { directoryIds, fix } }),
   };
   const action = newVolume === undefined ? "Saving the current content of" : "Creating";
