@@ -121,7 +121,11 @@ export function createDisaster(sim: Sim, parts: Parts) {
   const followAdvice = async (problem: string) => {
     const restore = (name: string, body: object) =>
       operator.attempt("restore-by-hand", async () => {
-        await serve(sim, storage, `/shoal/v1/backups/${name}/restore`, { method: "POST", body });
+        const path = `/shoal/v1/backups/${name}/restore`;
+        await serve(sim, storage, path, { method: "POST", body }).catch(async (error: unknown) => {
+          if (String(error).includes("no node can take")) await join();
+          throw error;
+        });
       });
     // A scheduled backup can hold the volumes for minutes.
     const isBusy = () => rows.operations().some(({ state }) => state === "running");
@@ -133,11 +137,11 @@ export function createDisaster(sim: Sim, parts: Parts) {
       /only what is lost, with "shoal volume restore (\S+) --slot (\d+)"/g,
     ))
       await restore(name, { Slot });
-    // Only a user can decide about the snapshot of a service that was deployed after the state was saved.
+    // Only a user can decide about the later snapshot of a service that is unknown, or has been restored already.
     for (const [, other = "", Snapshot, name = "", Slot] of problem.matchAll(
       /service (\S+) has saved [^,]*, which is later than (\w+) of (\S+)\.(\d+):/g,
     ))
-      if (!rows.serviceByName(other)) await restore(name, { Slot, Snapshot });
+      if (!rows.serviceByName(other)?.isHeld) await restore(name, { Slot, Snapshot });
     // The first choice keeps the most data, and the checker still expects that of the snapshots.
     for (const [, name = "", command = ""] of problem.matchAll(
       /- (\S+)\.\d+ left data behind[^"]*"([^"]*)"/g,

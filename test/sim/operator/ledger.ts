@@ -198,9 +198,14 @@ export function createLedger(sim: Sim) {
     },
     /** A pruning that the host has had no time to report cannot be told from one after the stack's removal. */
     stackRemoved(): void {
-      const isRecent = ({ host, name }: Line) =>
-        sim.nowMs() - (prunes.get(`${host.id}/${name}`) ?? -Infinity) < REPORT_MS;
-      forget((line) => isRecent(line) && !line.host.volumes.has(line.name));
+      const isPruned = (host: Host, name: string) =>
+        sim.nowMs() - (prunes.get(`${host.id}/${name}`) ?? -Infinity) < REPORT_MS &&
+        !host.volumes.has(name);
+      // A restore has chosen a copy on which the slot has not started yet.
+      const isNext = (host: Host, name: string) => chosen.get(`${host.id}/${name}`)?.size === 0;
+      forget(({ host, name }) =>
+        sim.hosts.some((it) => (it === host || isNext(it, name)) && isPruned(it, name)),
+      );
     },
     /** Call when the cluster goes back to its state of `sinceMs`. */
     stateLost(sinceMs: number): void {

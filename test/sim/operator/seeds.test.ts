@@ -36,12 +36,11 @@ test.each([
   expect(simulateOperator({ seed, isBasic: true }).violations).toEqual([]);
 });
 
-test.each([100151, 100927, 200260, 202232, 405053, 408450, 408554, 408963, 701300, 711609, 720232])(
-  "seed %d, which has found a fault, passes",
-  (seed) => {
-    expect(simulateOperator({ seed }).violations).toEqual([]);
-  },
-);
+test.each([
+  100151, 100927, 200260, 202232, 405053, 408450, 408554, 408963, 701300, 711609, 720232, 722243,
+])("seed %d, which has found a fault, passes", (seed) => {
+  expect(simulateOperator({ seed }).violations).toEqual([]);
+});
 
 test(
   "no seed loses data silently when the cluster goes back to an earlier state",
@@ -110,7 +109,7 @@ test(
 test(
   "a recovery on new hosts brings back the latest snapshots, whatever interrupts it",
   () => {
-    const found = [143];
+    const found = [143, 1109, 1263];
     const results = [...seeds(IS_FULL ? 200 : 10), ...found].map((seed) =>
       simulateOperator({ seed, hasDisaster: true }),
     );

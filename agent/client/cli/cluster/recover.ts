@@ -74,11 +74,14 @@ export async function recoverCluster(
   await checked;
   const after = await post("start", { WithoutData: withoutData, Failed: failed });
   for (const { Service: name, Missing } of after.Held.filter((it) => it.Missing.length > 0)) {
-    const fix = failed.includes(name)
-      ? `To use another of "shoal volume snapshots ${name}", run "shoal volume restore ${name} --snapshot ID". To start it anyway`
-      : "To start it anyway";
+    const other = failed.includes(name)
+      ? ` To use another of "shoal volume snapshots ${name}", run "shoal volume restore ${name} --snapshot ID".`
+      : "";
+    const anyway = withoutData.includes(name)
+      ? "--without-data excuses only the data that no snapshot has"
+      : `To start it anyway, add --without-data ${name}`;
     problems.push(
-      `${name} stays stopped, because it lacks ${Missing.join(", ")}. ${fix}, add --without-data ${name}`,
+      `${name} stays stopped, because it lacks ${Missing.join(", ")}.${other} ${anyway}`,
     );
   }
   const isServing = await reportServices(api, new Set(after.Held.map((it) => it.Service)));

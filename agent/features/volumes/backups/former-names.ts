@@ -1,12 +1,13 @@
 /** Finds the snapshots that were saved under another name of a service. No I/O. */
 import { backedUpVolumes, liveVolumes, replicasWithData } from "../../../../core/backups/slots.ts";
+import { DUMP_LABEL } from "../../../../core/objects/backup-labels.ts";
 import type { Service } from "../../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../../core/objects/stack.ts";
 import type { VolumeUser } from "../../../../core/objects/volume.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { isMounting } from "../../../../core/volumes/task-volumes.ts";
 import { FORMER_NAMES_MAX, type Snapshot } from "../../../../net/rpc/backup-schemas.ts";
-import { dataOf, serviceTags, tagValue, tagValues, volumeTags } from "./snapshot-tags.ts";
+import { dataOf, isDump, serviceTags, tagValue, tagValues, volumeTags } from "./snapshot-tags.ts";
 
 export type SnapshotQuery = { tags: string[]; alternatives?: string[][] };
 
@@ -54,6 +55,21 @@ export function restoreQuery(view: ClusterView, service: Service): SnapshotQuery
   return { tags, alternatives: all.length <= FORMER_NAMES_MAX ? all : [stack] };
 }
 
+/** Reports whether the snapshot has the data that the service's slot of the same number was using. */
+function hasSlotData(view: ClusterView, { spec }: Service, snapshot: Snapshot): boolean {
+  const slot = Number(tagValue(snapshot, "slot"));
+  const isUser = (it: VolumeUser) =>
+    it.serviceName === spec.Name && it.slot === slot && !it.hasLeft;
+  const isUsed = (name: string) =>
+    view
+      .volumesByName(name)
+      .some(
+        ({ data, users }) => data && data.id === dataOf(snapshot, name)?.id && users.some(isUser),
+      );
+  const isUsable = !isDump(snapshot) || spec.Labels?.[DUMP_LABEL] !== undefined;
+  return isUsable && tagValues(snapshot, "volume").every(isUsed);
+}
+
 /** Splits the result of `restoreQuery` into the service's own snapshots, under whichever name, and those of others. */
 export function sortSnapshots(
   view: ClusterView,
@@ -69,8 +85,12 @@ export function sortSnapshots(
       .map((name) => ` ${name}~${dataOf(it, name)?.id ?? it.id}`)
       .join();
   const known = new Set(listed.filter(isKnown).map(contentOf));
+  // The first backup may have followed a rename that the recovered state does not know.
+  const isOnlyOne = (it: Snapshot) =>
+    service.isHeld && known.size === 0 && hasSlotData(view, service, it);
   const isOwn = (it: Snapshot) =>
-    isKnown(it) || (known.has(contentOf(it)) && !view.serviceByName(tagValue(it, "service")));
+    isKnown(it) ||
+    (!view.serviceByName(tagValue(it, "service")) && (known.has(contentOf(it)) || isOnlyOne(it)));
   const snapshots = adoptSnapshots(service, listed.filter(isOwn));
   const ids = new Set(snapshots.map(({ id }) => id));
   return { snapshots, others: listed.filter(({ id }) => !ids.has(id)) };
