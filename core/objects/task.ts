@@ -230,8 +230,10 @@ export type PortSeen = {
   isLoopback?: boolean;
   /** A TCP port that is open instead, if none of the published ones is. */
   otherPort?: number;
-  /** True if a stack's task has no TCP port open at all. */
+  /** True if a stack's task has no TCP port open at all, and no earlier one had. */
   isSilent?: true;
+  /** In `portsSeenBefore`: a task has closed the port while it ran, as a worker may after a job. */
+  hasLapsed?: true;
   /** True if a port without a route has closed after it was open. */
   wasOpen?: true;
   /** True if it has opened long after the task's other ports, so that it may close again. */

@@ -92,11 +92,14 @@ function merged(last: Task | undefined): Map<string, PortSeen> {
   const history = new Map(last.portsSeenBefore?.map((seen) => [seen.port, seen]));
   const watched = [ANY_PORT, ...(last.ports ?? []).map(targetNameOf)];
   for (const seen of last.status.portsSeen ?? []) {
-    const { isOpen, wasOpen, isOnDemand } = history.get(seen.port) ?? {};
+    const { isOpen, wasOpen, isOnDemand, hasLapsed } = history.get(seen.port) ?? {};
     // Otherwise a second task that leaves such a port closed would end the outage's alert.
     const isNeeded = wasOpen ?? (isOpen && mustKeepPorts(last, seen.port));
     const isLost = !seen.isOpen && isNeeded && !isOnDemand && watched.includes(seen.port);
-    history.set(seen.port, isLost ? { ...seen, wasOpen: true } : seen);
+    const lapse = seen.port === ANY_PORT &&
+      !seen.isOpen &&
+      (seen.wasOpen ?? hasLapsed) && { hasLapsed: true as const };
+    history.set(seen.port, { ...seen, ...(isLost && { wasOpen: true }), ...lapse });
   }
   return history;
 }

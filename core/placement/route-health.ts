@@ -231,7 +231,8 @@ export function findBackendProblem(view: ServicesView, service: Service): RouteP
   if (!task || !current.every(isSilent)) return undefined;
   const { isLoopback, wasOpen } = anyOf(task.status.portsSeen) ?? {};
   const hasClient = dependentsOf(view, service).length > 0;
-  if (!hasClient && (wasOpen ?? !(isLoopback ?? hasNeighbor(view, service)))) return undefined;
+  const mayHaveClient = () => !anyOf(task.portsSeenBefore)?.hasLapsed && hasNeighbor(view, service);
+  if (!hasClient && (wasOpen ?? !(isLoopback ?? mayHaveClient()))) return undefined;
   return {
     text: `a task listens on no port, ${historyText(task)}${hasClient ? ", and another service depends on it" : ""}`,
     remedy: `check that the application does not listen only on 127.0.0.1. If it needs no port, set ${LISTEN_LABEL}=none`,

@@ -13,6 +13,7 @@ import {
   type PresentedCertificate,
 } from "../../core/objects/node.ts";
 import {
+  type PortSeen,
   TASK_STATE_ORDER,
   type TaskState,
   type TaskStatus,
@@ -151,7 +152,8 @@ export const taskStatus = z.object({
         otherPort: count.exactOptional(),
         isOnDemand: z.literal(true).exactOptional(),
         wasOpen: z.literal(true).exactOptional(),
-      }),
+        isSilent: z.literal(true).exactOptional(),
+      } satisfies Fields<Omit<PortSeen, "isRequired" | "hasLapsed">>),
     )
     .max(64)
     .exactOptional(),

@@ -186,7 +186,11 @@ export function portsSeen(
       !task.portsSeenBefore?.some((it) => it.isOpen);
     // This is reported at once, because a deployment would otherwise converge before the port counts as closed.
     const isSilent =
-      STACK_LABEL in task.serviceLabels && port.endsWith("/tcp") && !isOpen(ANY_PORT, openPorts);
+      STACK_LABEL in task.serviceLabels &&
+      port.endsWith("/tcp") &&
+      !isOpen(ANY_PORT, openPorts) &&
+      !wasOpen &&
+      !task.portsSeenBefore?.some((it) => it.port.endsWith("/tcp") && (it.isOpen || it.wasOpen));
     const facts = {
       ...(isSilent && { isSilent }),
       ...(isLoopback && { isLoopback }),

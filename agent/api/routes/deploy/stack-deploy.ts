@@ -90,14 +90,14 @@ async function takenPorts({ deps }: ApiContext, { model }: DesiredStack): Promis
   const used = new Set(await deps.hostPorts());
   if (!wanted.some((port) => used.has(port))) return [];
   const published = await deps.read((view) =>
-    view.services().flatMap(({ spec }) => meshPortsOf(spec)),
+    view.services().flatMap(({ spec }) => spec.EndpointSpec?.Ports ?? []),
   );
-  for (const port of published) used.delete(port);
+  for (const { PublishedPort = 0 } of published) used.delete(PublishedPort);
   return model.services.flatMap((spec) => {
     const ports = meshPortsOf(spec).flatMap((port) => (used.has(port) ? `${port}` : []));
     return ports.length === 0
       ? []
-      : `${spec.Name} publishes ${listText(ports, PORTS_NAMED_MAX)}, on which another program of this manager's host listens, and would take its connections: stop that program, or publish another port. "shoal net doctor" checks all nodes afterwards`;
+      : `${spec.Name} publishes ${listText(ports, PORTS_NAMED_MAX)}, on which another program of this manager's host listens, and only one of them will get the connections: stop that program, or publish another port. "shoal net doctor" checks all nodes afterwards`;
   });
 }
 

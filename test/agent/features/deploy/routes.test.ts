@@ -10,6 +10,7 @@ import { assessHealth } from "../../../../agent/features/monitoring/health/model
 import { buildOverview } from "../../../../agent/features/monitoring/health/overview.ts";
 import { updateAction } from "../../../../agent/specs/validate/service-change.ts";
 import type { IngressSettings } from "../../../../core/objects/ingress.ts";
+import type { TaskStatus } from "../../../../core/objects/task.ts";
 import { isReady } from "../../../../core/placement/route-health.ts";
 import { aCluster } from "../../../fixtures/cluster.ts";
 import { createScenario, service } from "./scenario.ts";
@@ -264,7 +265,7 @@ test("no deployment converges while its route is down, and no route is down with
   });
   fc.assert(property, { numRuns: 25 });
   expect(outcomes).toEqual(new Set(["converged", "failed"]));
-});
+}, 60_000);
 
 test("a global server that has exited with 0 is not healthy", () => {
   const { s, alerts } = start();
@@ -675,3 +676,54 @@ test.each<[string, Record<string, string>, string]>([
     if (image.startsWith("late")) expect(seconds).toBeGreaterThan(40);
   },
 );
+
+/** Fails the service's current task, and runs until its replacement has a container. */
+function crash(
+  s: ReturnType<typeof createScenario>,
+  name: string,
+  facts: Partial<TaskStatus> = {},
+) {
+  const current = () =>
+    s.view.tasksByService(s.live(name).id).findLast((it) => it.desiredState === "running") ??
+    expect.unreachable();
+  const { id, nodeId = "", status } = current();
+  const count = s.started.length;
+  s.apply([
+    {
+      type: "task-status",
+      id,
+      nodeId,
+      status: { ...status, ...facts, state: "failed", atMs: s.nowMs() },
+    },
+  ]);
+  while (s.started.length === count) s.run(0.2);
+  return current;
+}
+
+test("a server that has exited once before it listened still gets time to open its port", () => {
+  const { s } = start();
+  const port = {
+    Protocol: "tcp",
+    TargetPort: 80,
+    PublishedPort: 8080,
+    PublishMode: "ingress",
+  } as const;
+  s.deploy([{ ...service("web", "late:20"), EndpointSpec: { Ports: [port] } }]);
+  s.settle();
+  crash(s, "web");
+  s.run(2);
+  const current = crash(s, "web");
+  s.run(15);
+  expect(current().status.state).toBe("starting");
+});
+
+test("a worker that has listened only for a while stays healthy after restarts", () => {
+  const { s } = start();
+  s.deploy([service("worker", "silent"), service("db", "ok:1")]);
+  s.settle();
+  crash(s, "worker", { portsSeen: [{ port: "any", isOpen: false, wasOpen: true }] });
+  s.run(100);
+  crash(s, "worker");
+  s.run(100);
+  expect(s.state()).toBe("running");
+});

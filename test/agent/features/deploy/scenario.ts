@@ -30,6 +30,7 @@ import {
   type ServiceOptions,
   START_MS,
 } from "../../../fixtures/cluster.ts";
+import { taskStatus } from "../../../../net/rpc/schemas.ts";
 import { answersOf, type Program } from "../../../fixtures/programs.ts";
 import { createFakePorts } from "../../api/fake-ports.ts";
 
@@ -156,7 +157,14 @@ export function createScenario(cluster: Cluster = aCluster()) {
     for (const task of view.tasks()) {
       const status = withPorts(task, report(task));
       if (!status) continue;
-      apply([{ type: "task-status", id: task.id, nodeId: task.nodeId ?? "", status }]);
+      apply([
+        {
+          type: "task-status",
+          id: task.id,
+          nodeId: task.nodeId ?? "",
+          status: taskStatus.parse(status),
+        },
+      ]);
       current.watch.notice(view.task(task.id));
     }
     while (plannedIndex !== view.index || nowMs >= wakeAtMs) {
