@@ -222,10 +222,19 @@ export function releaseServices(
   nowMs: UnixMs,
 ): StoreAction[] {
   const { clusterId: id, isRestoring: _isRestoring, ...recovery } = requireRecovery(view);
-  const released = view
+  const waived = view
     .services()
     .filter(({ isHeld, spec }) => isHeld && !failed.includes(spec.Name))
     .filter((it) => withoutData.includes(it.spec.Name) || missingData(view, it).length === 0);
+  // The loss of a copy on a present node is accepted for all its users, so each of them has to do without it.
+  const isWaiting = ({ serviceName, hasLeft }: VolumeUser) =>
+    !hasLeft &&
+    view.serviceByName(serviceName)?.isHeld &&
+    !waived.some(({ spec }) => spec.Name === serviceName);
+  const released = waived.filter(
+    (it) =>
+      !lostCopies(view, it).some(([copy]) => view.node(copy.nodeId) && copy.users.some(isWaiting)),
+  );
   const givenUp = Map.groupBy(
     released.flatMap((it) => lostCopies(view, it)),
     ([copy]) => copy,
@@ -240,7 +249,10 @@ export function releaseServices(
     ...[...givenUp].flatMap(([copy, pairs]): StoreAction | StoreAction[] => {
       // A new host can be a former one without its disk.
       const options = { newId: `without-${nowMs}`, isForced: false, isAllowed: () => true };
-      if (view.node(copy.nodeId)) return planAcceptance(view, copy, options).actions;
+      // A second change of a released service would conflict, and its slot finds the accepted copy without a pin.
+      const isOther = (it: StoreAction) => !("id" in it && released.some(({ id }) => id === it.id));
+      if (view.node(copy.nodeId))
+        return planAcceptance(view, copy, options).actions.filter(isOther);
       const { id, version: ifVersion, users: before } = copy;
       // The slot would inherit the copy again from its former name.
       const isGivenUp = (it: VolumeUser) =>

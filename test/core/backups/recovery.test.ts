@@ -1,7 +1,15 @@
 /** A recovery on new hosts, with all planners running together as on the leader. */
-import { refuseOtherCluster } from "../../../agent/features/volumes/backups/restore-plan.ts";
+import { OWN_LEVEL } from "../../../core/store/levels.ts";
+import { policyOf } from "../../fixtures/backups.ts";
+import {
+  planRestore,
+  refuseOtherCluster,
+} from "../../../agent/features/volumes/backups/restore-plan.ts";
 import { expect, test } from "bun:test";
-import { withoutSuperseded } from "../../../agent/features/volumes/backups/snapshot-tags.ts";
+import {
+  replicaSeries,
+  withoutSuperseded,
+} from "../../../agent/features/volumes/backups/snapshot-tags.ts";
 import {
   beginRecovery,
   mapNodes,
@@ -38,7 +46,7 @@ const labelled = (node: NodeObject, Labels: Record<string, string>) => ({
 /** Runs the services on `old`, and begins their recovery on the nodes `fresh`. */
 function aRecovery(
   specs: ServiceSpec[],
-  { old = [aNode({ id: "o1" })], fresh = ["n1"], isRehearsal = false } = {},
+  { old = [aNode({ id: "o1" })], fresh = ["n1"], isRehearsal = false, volume = "data" } = {},
 ) {
   const cluster = aState({ nodes: old });
   const { view } = cluster;
@@ -52,7 +60,7 @@ function aRecovery(
     specs.map((spec) => ({ type: "create", table: "service", object: { id: spec.Name, spec } })),
   );
   const [first = expect.unreachable()] = old;
-  apply([putVolume(view, first, "data", {})]);
+  apply([putVolume(view, first, volume, {})]);
   const request = { snapshotId: "", ...(isRehearsal && { isRehearsal: true as const }) };
   apply(beginRecovery(view, request, { selfId: "", managerIds: [], nowMs }));
   apply(fresh.map((id) => ({ type: "create", table: "node", object: aNode({ id }) })));
@@ -174,4 +182,49 @@ test("a volume that a reused host no longer has counts as missing", () => {
   expect(running()).toEqual([]);
   release(["db"]);
   expect([running(), findUndecided(view, view.volumes())]).toEqual([["db"], []]);
+});
+
+const BACKUP = {
+  "shoal.backup.repository": "/b",
+  "shoal.backup.password-secret": "key",
+  "shoal.stateful": "true",
+};
+
+test("a service that does without a shared volume does not give it up for another", () => {
+  const { view, apply, release, running } = aRecovery(
+    [service("db", BACKUP), service("app")].map((it) => withMount(it, "volume", "data")),
+  );
+  const users = ["db", "app"].map((serviceName) => ({ serviceName, slot: 1 }));
+  const node = view.node("n1") ?? expect.unreachable();
+  apply([
+    { type: "remove", table: "volume", id: "o1.data" },
+    putVolume(view, node, "data", { users }),
+  ]);
+  apply([{ type: "update", table: "volume", id: "n1.data", set: { loss: "missing" } }]);
+  release(["app"], ["db"]);
+  release();
+  expect([running(), view.volume("n1.data")?.loss]).toEqual([[], "missing"]);
+  release(["app", "db"]);
+  expect(running()).toEqual(["app", "db"]);
+});
+
+test("a volume whose name has the node's in it is restored on a host of that name", () => {
+  const spec = withMount(service("db", BACKUP), "volume", "data-{{.Node.Hostname}}");
+  const { view, apply } = aRecovery([spec], { fresh: [], volume: "data-host-o1" });
+  const { description = expect.unreachable() } = aNode({ id: "o1" });
+  const object = { ...aNode({ id: "n1" }), level: OWN_LEVEL, description };
+  apply([{ type: "create", table: "node", object }]);
+  apply(mapNodes(view));
+  const db = view.service("db") ?? expect.unreachable();
+  const { tags } = replicaSeries(
+    { serviceName: "db", stack: undefined },
+    { key: "1", kind: "files", volumes: ["data-host-o1"], hostname: "host-o1", operationId: "b" },
+  );
+  const snapshots = [{ id: "1".repeat(64), atMs: 1, tags }];
+  expect(
+    planRestore(view, { service: db, policy: policyOf(db), snapshots, isLostOnly: true }),
+  ).toMatchObject({
+    slots: [{ nodeId: "n1", volumes: ["data-host-o1"] }],
+    problems: [],
+  });
 });

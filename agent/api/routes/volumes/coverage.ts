@@ -90,16 +90,12 @@ const hasFailedSince = (view: ClusterView, atMs: number, serviceId?: string, cop
     return isOwn && state === "failed" && !isCancelled && createdAtMs > atMs;
   });
 
-/** Only a later verification that passes clears a failed one. */
-function hasFailedProof(view: ClusterView, serviceId: string, snapshotId: string): boolean {
+/** Only a verification that passes clears a failed one, because a new snapshot reuses the files of a damaged one. */
+function hasFailedProof(view: ClusterView, serviceId: string): boolean {
   const latest = view
     .operations()
-    .filter(({ details, state, isCancelled }) => {
-      if (details.kind !== "verify" || details.serviceId !== serviceId || isCancelled) return false;
-      return state === "failed"
-        ? details.pending[0]?.snapshotId.startsWith(snapshotId)
-        : details.results.some((it) => it.includes(`snapshot ${snapshotId}`));
-    })
+    .filter(({ details }) => details.kind === "verify" && details.serviceId === serviceId)
+    .filter(({ state, isCancelled }) => state !== "running" && !isCancelled)
     .sort((a, b) => b.version - a.version)[0];
   return latest?.state === "failed";
 }
@@ -208,8 +204,8 @@ function judgeCopy(view: ClusterView, service: Service, copy: Volume | undefined
       backupSecretProblem(view, saver.spec) && "a secret of the backup labels is missing",
       hasFailedSince(view, last.atMs, saver.id, copy) &&
         'a later backup has failed: see "shoal operation ls"',
-      hasFailedProof(view, saver.id, last.snapshotId) &&
-        'the snapshot has failed its verification: see "shoal operation ls", and verify it again or take a new backup',
+      hasFailedProof(view, saver.id) &&
+        'the last verification has failed: see "shoal operation ls", fix the cause, and verify again',
       hasFailedCheck(view, policy.repository) && "the repository has failed its check",
       loadProblem(saver.spec),
       partlyDumped(view, saver) &&

@@ -1,4 +1,7 @@
 /** Decides whether a slot may be backed up, and which data and owners its snapshot names. No I/O. */
+import { runningTaskOf } from "../../../../core/backups/slots.ts";
+import { findUnmounted } from "../../../../core/volumes/unmounted.ts";
+import { isStateful } from "../../../../core/objects/stateful.ts";
 import { backupIdOf } from "../../../../core/objects/recovery.ts";
 import { currentUsers } from "../../../../core/inventory/usage.ts";
 import { currentCopy, laterCopyText } from "./later-backups.ts";
@@ -41,6 +44,18 @@ export function requireUsable(view: ClusterView, serviceId: string, slot: Backup
       throw refusal(`volume ${copy.name} is stale or incomplete: see "shoal volume ls"`);
     if (copy.loss) throw refusal(lossText(copy, view.service(serviceId)?.spec));
   }
+  // The slot waits because it has gone on with another volume, so this one would become its latest snapshot.
+  const { spec } = view.service(serviceId) ?? {};
+  for (const { service, user, text, fix } of spec && isStateful(spec)
+    ? findUnmounted(view, view.volumes())
+    : [])
+    if (
+      service.id === serviceId &&
+      user.slot === slot.slot &&
+      user.unmountedBy === "restore" &&
+      !runningTaskOf(view, serviceId, slot)
+    )
+      throw refusal(`${text}: ${fix}`);
   for (const copy of copiesOf(slot).flatMap((it) => damagedSharer(view, it) ?? [])) {
     const { text, fix } = describeDamage(copy);
     throw refusal(`${text}: ${fix}`);

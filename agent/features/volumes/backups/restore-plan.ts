@@ -9,7 +9,7 @@ import {
   unknownData,
 } from "./later-backups.ts";
 import { unlistedDataProblem } from "../../../../core/operations/move-request.ts";
-import { dataBindPaths } from "../../../../core/objects/local-data.ts";
+import { dataBindPaths, localVolumeMounts } from "../../../../core/objects/local-data.ts";
 import { ClusterError, refusal } from "../../../../core/errors.ts";
 import {
   shortId,
@@ -179,7 +179,11 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
       );
       continue;
     }
-    if (isLostOnly && (!snapshot || (service.isHeld && saved.length + omitted.length === 0))) {
+    // Without the former node, names that depend on it are not known until the target is.
+    const isUnrelated =
+      saved.length + omitted.length === 0 &&
+      !localVolumeMounts(running.spec.TaskTemplate).some(({ name }) => name.includes(".Node."));
+    if (isLostOnly && (!snapshot || (service.isHeld && isUnrelated))) {
       addUnsaved([noSnapshotText(request, replica.key, volumes)]);
       continue;
     }

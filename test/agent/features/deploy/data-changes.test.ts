@@ -1,4 +1,5 @@
 /** Changes of a project that would put a database on other data, or beside itself. */
+import { requireUsable } from "../../../../agent/features/volumes/backups/backup-plan.ts";
 import { withProjectFacts } from "../../../../core/dispatcher/project-tasks.ts";
 import { refuseLeavingData } from "../../../../core/orchestrator/project-data.ts";
 import { handOver } from "../../../../core/operations/hand-over.ts";
@@ -917,6 +918,8 @@ test("a state from during a canary of 0.3.0 holds back a slot that has been prom
   s.stopTasks("s_db");
   run(30);
   expect(tasksOf().find(({ slot }) => slot === 1)?.status.err).toContain("written to volume new-1");
+  const slot = { slot: 1, key: "1", nodeId, volumes: [] };
+  expect(() => requireUsable(s.view, s.live("s_db").id, slot)).toThrow("written to volume new-1");
   deploy({ db: members("b") }, { volumes: PER_SLOT });
   expect(tasksOf().map(({ status }) => status.state)).toEqual(["running", "running"]);
 });

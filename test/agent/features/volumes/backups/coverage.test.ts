@@ -122,7 +122,7 @@ test("a snapshot does not count after a later backup has failed, as for a vanish
   await covered();
 });
 
-test("a snapshot that has failed its verification counts only once it has passed one", async () => {
+test("a service whose verification has failed is covered only once it has passed one", async () => {
   const { covered, gaps, apply, view, db, nodeOf } = setUp();
   await covered();
   const { snapshotId } = view.volume(`${nodeOf(1)}.data`)?.lastBackup ?? expect.unreachable();
@@ -138,7 +138,7 @@ test("a snapshot that has failed its verification counts only once it has passed
     apply([{ type: "create", table: "operation", object }]);
   };
   verify("first", "failed");
-  expect(gaps()).toEqual([expect.stringContaining("has failed its verification")]);
+  expect(gaps()).toEqual([expect.stringContaining("the last verification has failed")]);
   verify("second", "done");
   expect(gaps()).toEqual([]);
 });
