@@ -121,6 +121,16 @@ export type Service = ObjectMeta & {
   backupTimer?: BackupTimer;
   /** Set by a recovery of the cluster until the service's data is back. No task is placed meanwhile. */
   isHeld?: true;
+  /** Set for the job of a one-off command, which lasts only while its client renews it. */
+  oneOff?: OneOff;
+};
+
+export type OneOff = {
+  /** The only task that may start. The client names it once it is attached to its container. */
+  taskId?: string;
+  /** True if the user has asked for data that a stateful task may be using. */
+  sharesData?: true;
+  isOverdue?: true;
 };
 
 export type Canary = {

@@ -36,6 +36,7 @@ import {
   updateTask,
   wakeAt,
 } from "../placement/plan-draft.ts";
+import { planOneOff } from "./one-off.ts";
 import { planSlotRestart } from "./restart.ts";
 import {
   activeTasksIn,
@@ -59,6 +60,7 @@ export const planJobs: Planner = (input) => {
 };
 
 function planJob(draft: PlanDraft, service: Service): void {
+  if (service.oneOff) return planOneOff(draft, service, service.oneOff);
   if (isBeforeFirstRun(draft.view, service)) return;
   const completions = completionsOf(service.spec);
   if (completions) planReplicatedJob(draft, service, completions);

@@ -213,6 +213,7 @@ function refreshExpectation(view: ClusterView, task: Task): StoreAction[] {
 /** Returns the tasks of each slot of the services that mount local volumes. */
 function slotsWithVolumes(view: ClusterView): Task[][] {
   return view.services().flatMap((service) => {
+    if (service.oneOff) return [];
     if (activeSpecsOf(service).every((it) => localVolumeMounts(it.TaskTemplate).length === 0))
       return [];
     return [...Map.groupBy(view.tasksByService(service.id), slotKeyOf).values()];

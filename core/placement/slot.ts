@@ -198,6 +198,7 @@ export function createTask(
     /** The only node on which the task may run. */
     pinnedTo?: NodeId | undefined;
     keepsVolumes?: Task["keepsVolumes"];
+    isHeld?: true;
   },
 ): void {
   const { service, slot, beside = [], startAfterMs, replaces, movedFrom, pinnedTo } = options;
@@ -232,7 +233,7 @@ export function createTask(
       ...(portsSeenBefore.length > 0 ? { portsSeenBefore } : {}),
       ...(mustListen ? { mustListen } : {}),
       ...(options.keepsVolumes && { keepsVolumes: options.keepsVolumes }),
-      desiredState: isDelayed || isBlocked ? "ready" : runningState(job),
+      desiredState: isDelayed || isBlocked || options.isHeld ? "ready" : runningState(job),
       ...(orderMs > nowMs ? { orderMs } : {}),
       ...(isDelayed ? { startAfterMs } : {}),
       ...(replaces ? { replaces: replaces.id } : {}),

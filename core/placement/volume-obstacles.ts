@@ -1,6 +1,7 @@
 /** Decides whether a task may use a node's copies of its volumes. */
 import { STACK_LABEL } from "../objects/stack.ts";
 import { hasStarted } from "../objects/task.ts";
+import { oneOffWriter } from "../volumes/one-off-writers.ts";
 import { statefulUserOf } from "./heritage.ts";
 import type { NodeId } from "../ids.ts";
 import {
@@ -71,6 +72,13 @@ export function volumeObstacles(
         )
       : undefined;
   if (later) return () => ({ text: later.text, fix: later.fix, isTemporary: false });
+  const command = service && isStateful(service.spec) ? oneOffWriter(view, task) : undefined;
+  if (command)
+    return () => ({
+      text: `${command.source} is in use by a one-off command`,
+      fix: `wait for it, or end it (docker service rm ${command.job.spec.Name})`,
+      isTemporary: true,
+    });
   const busy = storageObstacle(view, task, service);
   if (busy) return () => busy;
   if (localVolumeMounts(task.spec).length === 0) return undefined;

@@ -24,6 +24,7 @@ import { MAINTENANCE_ROUTES } from "./maintenance/maintenance.ts";
 import { NETWORK_ROUTES } from "./docker/networks.ts";
 import { NODE_ROUTES } from "./docker/nodes.ts";
 import { NOTIFICATION_ROUTES } from "./monitoring/notifications.ts";
+import { ONE_OFF_ROUTES } from "./deploy/one-off.ts";
 import { OPERATION_ROUTES } from "./cluster/operations.ts";
 import { OVERVIEW_ROUTES } from "./monitoring/overview.ts";
 import { RESUME_NODES_ROUTE } from "./maintenance/resume-nodes.ts";
@@ -67,6 +68,7 @@ export const ALL_ROUTES: readonly ServedRoute[] = [
   ...NETWORK_ROUTES,
   ...NODE_ROUTES,
   ...NOTIFICATION_ROUTES,
+  ...ONE_OFF_ROUTES,
   ...OPERATION_ROUTES,
   ...OVERVIEW_ROUTES,
   RESUME_NODES_ROUTE,

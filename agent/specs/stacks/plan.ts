@@ -55,10 +55,14 @@ export type StackPlan = {
  * @throws {ClusterError} when the deployment would be rejected, for example because of a name, subnet or port conflict.
  */
 export function planStack(
-  view: ClusterView,
+  whole: ClusterView,
   requested: StackDeployment,
   tools: PlanTools,
 ): StackPlan {
+  // A one-off command has the stack's label, but a deployment must not prune it.
+  const lasting = whole.services().filter(({ oneOff }) => !oneOff);
+  const view =
+    lasting.length < whole.services().length ? { ...whole, services: () => lasting } : whole;
   const { deployment, warnings } = withImageVolumes(
     view,
     withExistingData(view, requested, tools.vault),

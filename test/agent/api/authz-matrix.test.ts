@@ -84,6 +84,7 @@ const RULES: [Access, Kind, string[]][] = [
       "GET,DELETE /{secrets,configs}/:id",
       "POST /{secrets,configs}/:id/update",
       "POST,DELETE /shoal/v1/services/:id/slots/:id",
+      "POST /shoal/v1/services/:id/{run,renew}",
       "POST /shoal/v1/operations/:id/cancel",
       "POST /shoal/v1/backups/:id{,/restore,/check,/verify,/dump}",
       "DELETE /shoal/v1/{volumes/:id,images}",
@@ -306,6 +307,8 @@ function allowedProblems(user: User, { role }: Rule, { status, text }: Reply): s
   if (text.includes("Invalid build request")) return [];
   // Reading a dump needs one too. The kind of the snapshot is checked after the user.
   if (text.includes("has files, not a dump")) return [];
+  // The matrix has no one-off command. test/agent/api/routes/deploy/one-off.test.ts renews one.
+  if (text.includes("is not a one-off command")) return [];
   // Admin-only requests are sent without a valid body, so they may fail for other reasons.
   const isAllowed = role === "all" && user.role === "all" ? status !== 403 : status < 400;
   return isAllowed ? [] : ["should be allowed"];

@@ -366,6 +366,11 @@ const hostile: (() => Call)[] = [
   }),
   () => ({
     method: "POST",
+    path: `/shoal/v1/services/${pick(["db", oddName()])}/${pick(["run", "renew"])}`,
+    body: pick([badText(), "{}", input.wrongField({ Args: ["true"], Env: ["A=1"], Slot: 1 })]),
+  }),
+  () => ({
+    method: "POST",
     path: `/shoal/v1/recovery/${pick(["prepare", "start"])}`,
     body: pick([badText(), "{}", input.wrongField({ Repository: "/b", WithoutData: ["db"] })]),
   }),

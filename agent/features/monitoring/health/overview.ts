@@ -55,6 +55,8 @@ export function buildOverview(view: OverviewView, nowMs: number): Overview {
     tasks: [],
   };
   for (const service of view.services()) {
+    // Its client reports the result, which must raise no alert.
+    if (service.oneOff) continue;
     const tasks = view.tasksByService(service.id);
     const state = readService(service);
     const failures = tasks

@@ -1,0 +1,156 @@
+/** Derives the job of a one-off command from a service (core/orchestrator/DESIGN.md). No I/O. */
+import { replicasWithData } from "../../core/backups/slots.ts";
+import { invalid } from "../../core/errors.ts";
+import { writableMountsOf } from "../../core/objects/local-data.ts";
+import { ON_CONFLICT_LABEL } from "../../core/objects/project-files.ts";
+import type { Service, ServiceSpec } from "../../core/objects/service.ts";
+import { STACK_LABEL } from "../../core/objects/stack.ts";
+import type { ContainerSpec, TaskSpec } from "../../core/objects/task.ts";
+import { expandTemplate, taskTemplateContext } from "../../core/objects/template.ts";
+import type { ClusterView } from "../../core/store/view.ts";
+import { statefulWriters } from "../../core/volumes/one-off-writers.ts";
+import { nextTaskOf } from "../../core/volumes/task-volumes.ts";
+
+const NAME_LENGTH_MAX = 63;
+const ID_LENGTH = 6;
+
+export type OneOffRequest = {
+  /** Replaces the service's command. */
+  Args?: string[] | undefined;
+  Entrypoint?: string[] | undefined;
+  Env: string[];
+  User?: string | undefined;
+  Dir?: string | undefined;
+  TTY: boolean;
+  /** The replica whose volumes the command gets. */
+  Slot?: number | undefined;
+  /** Mounts even the data that a stateful task is using. */
+  WithVolumes: boolean;
+};
+export type WithheldMount = { Source: string; Target: string; Service: string };
+
+export function oneOffSpec(
+  view: ClusterView,
+  service: Service,
+  id: string,
+  request: OneOffRequest,
+): { spec: ServiceSpec; withheld: WithheldMount[] } {
+  const { Name, Labels = {}, TaskTemplate: template } = service.spec;
+  if (template.PluginSpec || service.oneOff)
+    throw invalid(`Cannot run a command of ${Name}: it is a plugin or a one-off command`);
+  const replicas = replicasWithData(view, service);
+  const replica = replicas.find(({ slot }) => slot === (request.Slot ?? slot));
+  if (!replica && request.Slot !== undefined)
+    throw invalid(`Service ${Name} has no replica ${request.Slot}: see "shoal ps"`);
+  const { slot = 1, nodeId } = replica ?? {};
+  const whole = { ...template, ContainerSpec: withOwnSources(view, service, slot, nodeId) };
+  const writers = request.WithVolumes ? undefined : statefulWriters(view);
+  const withheld = writableMountsOf(whole).flatMap(({ source: Source, target: Target }) => {
+    const Service = writers?.get(Source);
+    return Service === undefined ? [] : { Source, Target, Service };
+  });
+  const ContainerSpec = commandOf(without(whole.ContainerSpec, withheld), request);
+  const { Constraints = [], Platforms } = template.Placement ?? {};
+  const { Mounts = [], EngineOptions: { Binds = [] } = {} } = ContainerSpec;
+  // Without data, a node that is down must not keep the command from running.
+  const hasData = Binds.length > 0 || Mounts.some(({ Type, Source }) => Source && Type !== "image");
+  const isPinned = hasData && nodeId !== undefined;
+  const { Reservations: _reservations, ...Resources } = template.Resources ?? {};
+  const TaskTemplate: TaskSpec = {
+    ContainerSpec,
+    Resources,
+    Networks: (template.Networks ?? []).map(({ Aliases: _aliases, ...network }) => network),
+    Placement: {
+      Constraints: [...Constraints, ...(isPinned ? [`node.id==${nodeId}`] : [])],
+      ...(Platforms && { Platforms }),
+    },
+    RestartPolicy: { Condition: "none" },
+    // The output may be a whole database, or a password.
+    LogDriver: { Name: "none" },
+  };
+  const suffix = `-run-${id.slice(0, ID_LENGTH)}`;
+  const spec: ServiceSpec = {
+    Name: `${Name.slice(0, NAME_LENGTH_MAX - suffix.length)}${suffix}`,
+    Labels: Object.fromEntries(
+      Object.entries(Labels).filter(([key]) => key === STACK_LABEL || key === ON_CONFLICT_LABEL),
+    ),
+    TaskTemplate,
+    Mode: { ReplicatedJob: { MaxConcurrent: 1, TotalCompletions: 1 } },
+  };
+  return { spec, withheld };
+}
+
+/** Fills in the names of the replica's volumes, which would otherwise be derived from the job's name and slot. */
+function withOwnSources(view: ClusterView, service: Service, slot: number, nodeId = "") {
+  const { Hostname: hostname = "", Platform } = view.node(nodeId)?.description ?? {};
+  const { Architecture: architecture = "", OS: os = "" } = Platform ?? {};
+  const node = { nodeId, hostname, architecture, os };
+  const context = taskTemplateContext(nextTaskOf(service, slot), node);
+  const expand = (text: string) => {
+    if (nodeId !== "" || !/\{\{.*\.Node\b/.test(text)) return expandTemplate(text, context);
+    throw invalid(`Cannot mount ${text}: it depends on the node, and no replica has one yet`);
+  };
+  const { ContainerSpec: container } = service.spec.TaskTemplate;
+  const { Mounts, EngineOptions } = container;
+  const withSource = (it: Record<string, unknown>) =>
+    typeof it["Source"] === "string" ? { ...it, Source: expand(it["Source"]) } : it;
+  return {
+    ...container,
+    ...(Mounts && { Mounts: Mounts.map(withSource) }),
+    ...(EngineOptions?.Binds && {
+      EngineOptions: { ...EngineOptions, Binds: EngineOptions.Binds.map(expand) },
+    }),
+  };
+}
+
+/** A withheld path is read-only, so that the command fails instead of writing files that would be lost. */
+function without(container: ContainerSpec, withheld: WithheldMount[]): ContainerSpec {
+  const isKept = (target: unknown) => !withheld.some(({ Target }) => Target === target);
+  const { Mounts = [], EngineOptions: { Binds, VolumesFrom, ...options } = {} } = container;
+  const empty = withheld.flatMap(({ Target }) =>
+    Target === "" ? [] : { Type: "tmpfs", Target, ReadOnly: true },
+  );
+  return {
+    ...container,
+    Mounts: [...Mounts.filter(({ Target }) => isKept(Target)), ...empty],
+    EngineOptions: {
+      ...options,
+      ...(Binds && { Binds: Binds.filter((it) => isKept(it.split(":")[1])) }),
+      ...(VolumesFrom && isKept("") && { VolumesFrom }),
+    },
+  };
+}
+
+/** Leaves out whatever identifies a replica to its clients, including the labels that proxies discover. */
+function commandOf(container: ContainerSpec, request: OneOffRequest): ContainerSpec {
+  const {
+    Labels: _labels,
+    Shoal: _shoal,
+    Args: own,
+    Env = [],
+    EngineOptions = {},
+    ...rest
+  } = container;
+  const { Addresses: _ip, MacAddress: _mac, PublishAllPorts: _ports, ...options } = EngineOptions;
+  const { Entrypoint: Command, User, Dir, TTY } = request;
+  // As with Docker, another entrypoint does not get the default command.
+  const Args = request.Args ?? (Command ? undefined : own);
+  const variables = new Map(
+    [...Env, ...request.Env.map(literal)].map((it) => [it.split("=", 1)[0], it]),
+  );
+  return {
+    ...rest,
+    ...(Command && { Command }),
+    ...(Args && { Args }),
+    ...(User !== undefined && { User }),
+    ...(Dir !== undefined && { Dir }),
+    Env: [...variables.values()],
+    TTY,
+    OpenStdin: true,
+    Healthcheck: { Test: ["NONE"] },
+    EngineOptions: { ...options, OpenStdin: true, StdinOnce: true },
+  };
+}
+
+/** A node expands templates in the values of variables. */
+const literal = (text: string) => text.replaceAll("{{", '{{"{{"}}');

@@ -1,0 +1,41 @@
+/** Keeps a one-off command and a stateful task from writing to the same data, unless the user has asked for that. */
+import { writableMountsOf } from "../objects/local-data.ts";
+import type { Service } from "../objects/service.ts";
+import { isStateful } from "../objects/stateful.ts";
+import { isTaskDead, type Task } from "../objects/task.ts";
+import type { ClusterView } from "../store/view.ts";
+import { type VolumeTask, volumesOf } from "./task-volumes.ts";
+
+/** Returns the volumes and host directories to which the task can write, on whichever node. */
+function sourcesOf(view: ClusterView, task: VolumeTask & Pick<Task, "nodeId">): string[] {
+  const expanded = volumesOf(task, view.node(task.nodeId ?? "")).filter((it) => it.isWritable);
+  const written = writableMountsOf(task.spec).map(({ source }) => source);
+  return [...expanded.map(({ name }) => name), ...written].filter((it) => it !== "");
+}
+
+/** Returns the name of the stateful service that is using each volume or host directory, or is about to. */
+export function statefulWriters(view: ClusterView): Map<string, string> {
+  const entries = view.services().flatMap(({ id, spec, slots }) =>
+    (isStateful(spec) ? view.tasksByService(id) : [])
+      .filter(({ status }) => !isTaskDead(status.state))
+      .filter(({ slot, status }) => !(slots?.[slot]?.isStopped && status.state === "pending"))
+      .flatMap((task) => sourcesOf(view, task).map((it) => [it, spec.Name] as const)),
+  );
+  return new Map(entries);
+}
+
+/** Returns the sources of the job's data that a stateful task must not write to meanwhile. */
+export const exclusiveSourcesOf = ({ oneOff, spec }: Service): string[] =>
+  oneOff && !oneOff.sharesData
+    ? writableMountsOf(spec.TaskTemplate).flatMap(({ source }) => source || [])
+    : [];
+
+/** Finds the one-off command for which a stateful task has to wait. */
+export function oneOffWriter(view: ClusterView, task: VolumeTask) {
+  for (const job of view.services()) {
+    const source = exclusiveSourcesOf(job).find((it) => sourcesOf(view, task).includes(it));
+    const isLive = ({ status }: Task) => !isTaskDead(status.state);
+    if (source !== undefined && view.tasksByService(job.id).some(isLive)) return { job, source };
+  }
+  return undefined;
+}

@@ -1,0 +1,108 @@
+/** The routes of one-off commands, with the leader's planners on the same state. */
+import { afterEach, beforeEach, expect, test } from "bun:test";
+import { ONE_OFF_LEASE_MS } from "../../../../../core/orchestrator/one-off.ts";
+import { planJobs } from "../../../../../core/orchestrator/jobs.ts";
+import { planReplicated } from "../../../../../core/orchestrator/replicated.ts";
+import { volumeObstacles } from "../../../../../core/placement/volume-obstacles.ts";
+import { aNode } from "../../../../fixtures/cluster.ts";
+import { seededRandom } from "../../../../fixtures/random.ts";
+import { type ApiLab, createLab } from "../../lab.ts";
+
+let lab: ApiLab;
+let nowMs = 0;
+const random = seededRandom(1);
+beforeEach(() => {
+  lab = createLab();
+  nowMs = lab.ports.nowMs();
+  lab.ports.nowMs = () => nowMs;
+});
+afterEach(() => lab.engine.stop());
+
+async function plan(afterMs = 0) {
+  nowMs += afterMs;
+  for (const planner of [planReplicated, planJobs]) {
+    const { actions } = planner({ view: lab.ports.rows, nowMs, random });
+    if (actions.length > 0) await lab.ports.propose(actions);
+  }
+}
+const post = (ref: string, verb: string, body: object = {}) =>
+  lab.call("POST", `/shoal/v1/services/${ref}/${verb}`, body);
+async function run(body: object = {}) {
+  const { ID, Withheld } = (await post("db", "run", body)).body as {
+    ID: string;
+    Withheld: object[];
+  };
+  await plan();
+  return {
+    id: ID,
+    Withheld,
+    task: () => lab.ports.rows.tasksByService(ID)[0] ?? expect.unreachable(),
+  };
+}
+const createDb = (Replicas: number) =>
+  lab.createService({
+    Name: "db",
+    Labels: { "shoal.stateful": "true" },
+    Mode: { Replicated: { Replicas } },
+    container: {
+      Mounts: [{ Type: "volume", Source: "{{.Service.Name}}-{{.Task.Slot}}", Target: "/data" }],
+    },
+  });
+async function scaleUp() {
+  const { spec, version } = lab.ports.rows.serviceByName("db") ?? expect.unreachable();
+  await lab.call("POST", `/services/db/update?version=${version}`, {
+    ...spec,
+    Mode: { Replicated: { Replicas: 1 } },
+  });
+  await plan();
+}
+
+test("the command starts only when its client says so, and never again", async () => {
+  await createDb(0);
+  const { id, task } = await run();
+  await plan(1_000);
+  expect(task().desiredState).toBe("ready");
+  expect((await post(id, "renew", { TaskID: "other" })).status).toBe(400);
+  await post(id, "renew", { TaskID: task().id });
+  await plan();
+  expect(task().desiredState).toBe("complete");
+  await lab.ports.propose([{ type: "remove", table: "task", id: task().id }]);
+  await plan();
+  expect(lab.ports.rows.tasksByService(id)).toEqual([]);
+});
+
+test("the job outlasts a time without a leader, but not its client", async () => {
+  await createDb(0);
+  const { id } = await run();
+  await plan(3_600_000);
+  expect((await post(id, "renew")).status).toBe(200);
+  await plan(ONE_OFF_LEASE_MS);
+  expect(lab.ports.rows.service(id)).toBeDefined();
+  await plan(ONE_OFF_LEASE_MS);
+  expect(lab.ports.rows.service(id)).toBeUndefined();
+});
+
+test("a replica's volume is mounted only on request while its task may use it", async () => {
+  await createDb(2);
+  await plan();
+  expect((await run({ Slot: 1 })).Withheld).toEqual([
+    { Source: "db-1", Target: "/data", Service: "db" },
+  ]);
+  const { task } = await run({ Slot: 2, WithVolumes: true });
+  expect(task().spec.ContainerSpec.Mounts).toMatchObject([{ Source: "db-2" }]);
+  expect((await post("db", "run", { Slot: 3 })).text).toContain("no replica 3");
+});
+
+test("a command that has the data alone never runs beside the service's task", async () => {
+  const serviceId = await createDb(0);
+  const { id, task, Withheld } = await run();
+  expect(Withheld).toEqual([]);
+  await scaleUp();
+  const [waiting = expect.unreachable()] = lab.ports.rows.tasksByService(serviceId);
+  expect(volumeObstacles(lab.ports.rows, waiting)?.(aNode({ id: "n" }))?.text).toBe(
+    "db-1 is in use by a one-off command",
+  );
+  expect((await post(id, "renew", { TaskID: task().id })).text).toContain(
+    "db has begun to use db-1",
+  );
+});
