@@ -5,7 +5,11 @@ export const STORIES: Readonly<Record<string, readonly string[]>> = {
   "start a three-node cluster on this machine": ["install/quickstart"],
   "the stack files that you already have": ["deploy/stack"],
   "From three servers to HTTPS in two commands": ["cluster/journey"],
-  "One command from source to production": ["deploy/deploy", "deploy/compose-differential"],
+  "One command from source to production": [
+    "deploy/deploy",
+    "deploy/daily",
+    "deploy/compose-differential",
+  ],
   "Real client addresses": ["network/mesh"],
   "Zero-downtime updates": ["network/lossless"],
   "Routine reboots": ["maintenance/systemd-shutdown"],

@@ -38,12 +38,13 @@ import { addVolumeMoveCommand } from "./volumes/volume-move-commands.ts";
 import { addSlotCommands } from "./volumes/slot-commands.ts";
 import { addVolumeInventoryCommands } from "./volumes/volume-inventory-commands.ts";
 import { addSystemdCommands } from "./cluster/systemd.ts";
-import { topicIndex } from "./topics.ts";
+import { usage } from "./topics.ts";
 import type { ApiCertificateFlags } from "./cluster/credentials.ts";
 import type { RestoreFlags } from "./cluster/restore-state.ts";
 import type { UiFlags } from "./monitoring/ui.ts";
 import type { UpgradeFlags } from "./cluster/upgrade.ts";
 import type { WipeFlags } from "./cluster/wipe.ts";
+import { addProjectCommands } from "./project/project-commands.ts";
 import { addStackCommands } from "./deploy/stack-commands.ts";
 import { addIngressCommands } from "./ingress/ingress-commands.ts";
 
@@ -59,10 +60,11 @@ export function addClientCommands(program: Command, spawn: SpawnWorker): void {
         printHelp(program, words);
       }),
     );
-  program.addHelpText("after", `\n${topicIndex()}`);
+  program.helpInformation = usage;
 
   addClusterCreateCommand(program);
   addDeployCommand(program);
+  addProjectCommands(program);
   addInspectionCommands(program);
   addAlertCommands(program);
   addSocketAndNetworkCommands(program);
@@ -118,7 +120,7 @@ function addInspectionCommands(program: Command): void {
     .description(
       "Show the cluster's event log: spec changes, task failures, node and leader changes",
     )
-    .argument("[name]", "Show only events of this service, node, stack or other object")
+    .argument("[service or name]", "Show only events of this service, node, stack or other object")
     .option(
       "--since <time>",
       "Show events since this time: a time of day (14:00), a date, or a duration before now (90m)",

@@ -96,6 +96,7 @@ const SUMMARY = `Usage: shoal [options] <command>
 Common commands:
   cluster create  Install shoal on hosts over SSH, and form a cluster
   deploy          Build and deploy the Compose project in this directory
+  ps              List the project's tasks; see also logs, exec and run
   why             Explain why a service or task is not running
   ui              Open the web console
 

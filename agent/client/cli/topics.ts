@@ -1,4 +1,4 @@
-/** The manual's help topics. The pages themselves are in help.ts, so that only `shoal help` loads them. */
+/** The manual's help topics, and the index of commands. The pages themselves are in help.ts, so that only `shoal help` loads them. */
 
 /** The groups and their topics, in reading order. All groups but the reference make up the guide. */
 export const TOPIC_GROUPS = {
@@ -62,10 +62,29 @@ export const TOPIC_ALIASES: ReadonlyMap<string, ManualPart> = new Map([
 const SCREEN_COLUMNS = 80;
 const GROUP_COLUMNS = 13;
 
-/** Returns the list of groups and topics that ends `shoal help` and `shoal --help`. */
-export function topicIndex(): string {
-  const lines = ["Manual: shoal help <topic>"];
-  for (const [group, topics] of Object.entries(TOPIC_GROUPS)) {
+/** The visible commands, by task. */
+const COMMAND_GROUPS = {
+  Project: ["deploy", "ps", "logs", "exec", "run", "restart", "scale", "rollback"],
+  Inspect: ["why", "alerts", "events", "top", "ui", "status", "net", "forward"],
+  Deploy: ["stack", "image", "ingress", "import"],
+  Data: ["volume", "slots", "cluster-backup", "backup", "restore", "operation"],
+  Cluster: ["cluster", "node", "rebalance", "upgrade", "api-certs", "cert", "vault"],
+  "This host": ["agent", "host-socket", "completion", "version", "help"],
+};
+
+/** Returns the output of `shoal --help`, which must fit a terminal of 24 lines. */
+export const usage = () => `Usage: shoal [-H, --host <address>] [-c, --context <name>] <command>
+
+${index("Commands: shoal help <command>", COMMAND_GROUPS)}
+
+${topicIndex()}
+`;
+
+export const topicIndex = () => index("Manual: shoal help <topic>", TOPIC_GROUPS);
+
+function index(title: string, groups: Record<string, readonly string[]>): string {
+  const lines = [title];
+  for (const [group, topics] of Object.entries(groups)) {
     let line = `  ${group}`.padEnd(GROUP_COLUMNS - 1);
     for (const word of topics.join(", ").split(" ")) {
       if (line.length + 1 + word.length > SCREEN_COLUMNS) {

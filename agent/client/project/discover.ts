@@ -119,7 +119,7 @@ function defaultFiles(start: string, warnings: string[]): string[] {
  */
 export function projectName(
   given: string | undefined,
-  { directory, env }: Discovered,
+  { directory, env }: Pick<Discovered, "directory" | "env">,
   files: ComposeFile[],
 ): string {
   const explicit = given || env("COMPOSE_PROJECT_NAME") || undefined;

@@ -65,16 +65,27 @@ export function runWithClient(
 
 /**
  * Returns a command's action, which calls the function that `load` imports with an API client, then the command's
- * arguments in their order, then its options.
+ * arguments in their order, then its options. An argument that names a service or task gets its full name.
  */
 export function clientAction<Args extends unknown[]>(
   effect: "reads" | "changes",
   load: () => Promise<(api: ApiClient, ...args: Args) => Promise<void>>,
 ): (this: Command, ...args: Args) => Promise<void> {
   return function (...args) {
-    return runWithClient(this, effect, async (api) => (await load())(api, ...args));
+    return runWithClient(this, effect, async (api) => {
+      for (const [at, argument] of this.registeredArguments.entries()) {
+        const [name, ref] = [argument.name(), args[at]];
+        if (/^(service|task)\b/.test(name) && typeof ref === "string")
+          args[at] = await fullNameOf(api, ref, name.includes("volume"));
+      }
+      await (await load())(api, ...args);
+    });
   };
 }
+
+/** Accepts a service's name in the Compose file of the current directory. */
+export const fullNameOf = async (api: ApiClient, ref: string, mayBeVolume = false) =>
+  (await import("../project/names.ts")).qualify(api, ref, mayBeVolume);
 
 /** Runs the action of a command that acts only on this host, and fails if another endpoint is selected. */
 export function runLocally(

@@ -1,34 +1,14 @@
 /** Defines `shoal deploy`. */
 import type { Command } from "commander";
 import type { DeployFlags } from "./deploy.ts";
-import { withEndpoint } from "../common/endpoint-options.ts";
+import { collect, withProject } from "../project/project-commands.ts";
 import { runStackChange } from "./stack-change.ts";
 import { WITH_REGISTRY_AUTH, withWait } from "./stack-commands.ts";
 
-const collect = (value: string, earlier: string[] = []) => [...earlier, value];
-
 export function addDeployCommand(program: Command): void {
-  const deploy = withEndpoint(program.command("deploy"))
+  const deploy = withProject(program.command("deploy"))
     .description(
       "Build and deploy the Compose project in this directory, and roll back if it does not become healthy",
-    )
-    .option(
-      "-f, --file <path>",
-      "Compose file, or - for standard input; can be repeated (default: compose.yaml and its override file)",
-      collect,
-    )
-    .option(
-      "-p, --project-name <name>",
-      'Name of the stack (default: "name" in the file, else the name of the project directory)',
-    )
-    .option(
-      "--project-directory <dir>",
-      "Base directory of relative paths (default: the directory of the first Compose file)",
-    )
-    .option(
-      "--env-file <path>",
-      "File with variables for interpolation; can be repeated (default: .env in the project directory)",
-      collect,
     )
     .option(
       "--profile <name>",

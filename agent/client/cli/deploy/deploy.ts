@@ -8,6 +8,7 @@ import { buildImages } from "../../build/build-images.ts";
 import { findProject, type Project } from "../../project/load.ts";
 import { pushImage } from "../../push/push-image.ts";
 import { confirm, requireTerminal } from "../common/confirm.ts";
+import { type ProjectFlags, projectOptionsOf } from "../project/names.ts";
 import { renderChanges, renderPlan } from "./plan-text.ts";
 import { printError } from "../common/print.ts";
 import type { Progress } from "../../progress.ts";
@@ -18,21 +19,18 @@ import { rollbackSettings } from "./stack-submit.ts";
 import { followDeployment, stableSecondsOf, type WaitFlags, waitSecondsOf } from "./stack-wait.ts";
 import { reportRoutes } from "./deploy-routes.ts";
 
-export type DeployFlags = WaitFlags & {
-  file?: string[];
-  projectName?: string;
-  projectDirectory?: string;
-  envFile?: string[];
-  profile?: string[];
-  yes?: boolean;
-  dryRun?: boolean;
-  canary?: string;
-  prune: boolean;
-  builder?: string;
-  cache: boolean;
-  withRegistryAuth?: boolean;
-  json?: boolean;
-};
+export type DeployFlags = WaitFlags &
+  ProjectFlags & {
+    profile?: string[];
+    yes?: boolean;
+    dryRun?: boolean;
+    canary?: string;
+    prune: boolean;
+    builder?: string;
+    cache: boolean;
+    withRegistryAuth?: boolean;
+    json?: boolean;
+  };
 
 type Deployment = { api: ApiClient; name: string; request: StackRequestBody; progress: Progress };
 
@@ -108,13 +106,7 @@ export async function deployProject(
 }
 
 async function readProject(api: ApiClient, flags: DeployFlags): Promise<Project> {
-  const { name, load } = findProject({
-    files: flags.file ?? [],
-    name: flags.projectName,
-    envFiles: flags.envFile ?? [],
-    profiles: flags.profile ?? [],
-    directory: flags.projectDirectory,
-  });
+  const { name, load } = findProject(projectOptionsOf(flags));
   let project = load(true);
   const paths = Object.values(project.request.Project?.Paths ?? {});
   if (paths.some((it) => it.Bundle ?? it.Files[0]) && !(await hasBundles(api, name))) {

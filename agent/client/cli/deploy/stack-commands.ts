@@ -25,6 +25,16 @@ export function withWait(command: Command): Command {
     .option("--json", "Print the result as JSON, and the progress on standard error");
 }
 
+export const withRollback = (command: Command) =>
+  withWait(command)
+    .option(
+      "--revision <number>",
+      "Stack revision to roll back to (default: the most recent earlier one that converged)",
+    )
+    .option("--plan", "Show the changes without applying them")
+    .option("--force", "Roll back even if a service leaves a volume that it uses")
+    .option(...WITH_REGISTRY_AUTH);
+
 export function addStackCommands(program: Command): void {
   const stack = program
     .command("stack")
@@ -81,19 +91,9 @@ export function addStackCommands(program: Command): void {
           await deployStack(change, name, flags);
         }),
     );
-  withWait(
-    withEndpoint(stack.command("rollback")).description(
-      "Roll back a stack by redeploying an earlier revision as a new one",
-    ),
-  )
+  withRollback(withEndpoint(stack.command("rollback")))
+    .description("Roll back a stack by redeploying an earlier revision as a new one")
     .argument("<name>")
-    .option(
-      "--revision <number>",
-      "Stack revision to roll back to (default: the most recent earlier one that converged)",
-    )
-    .option("--plan", "Show the changes without applying them")
-    .option("--force", "Roll back even if a service leaves a volume that it uses")
-    .option(...WITH_REGISTRY_AUTH)
     .action((name: string, flags: SubmitFlags & RollbackFlags, command: Command) =>
       runStackChange(
         command,

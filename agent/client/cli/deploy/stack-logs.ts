@@ -6,7 +6,11 @@ import type { StackLogLine, StackLogRecord } from "../../../features/monitoring/
 import { resolveTimeOfDay } from "../../../specs/parse-time.ts";
 import type { ApiClient } from "../../api-client.ts";
 import { jsonText, printError } from "../common/print.ts";
+import { UNREACHABLE_MS_MAX } from "../common/reconnect.ts";
+import { createLogPosition } from "./log-position.ts";
 import { pathOf } from "./stack-api.ts";
+
+const RECONNECT_MS = 1_000;
 
 export type LogFlags = {
   follow?: boolean;
@@ -29,18 +33,43 @@ export async function printStackLogs(
   if (flags.follow) query.set("follow", "1");
   if (flags.tail !== undefined) query.set("tail", flags.tail);
   if (flags.since !== undefined) query.set("since", resolveTimeOfDay(flags.since, new Date()));
-  const response = await api.request(`${pathOf(stack)}/logs?${query.toString()}`);
   const format = flags.json ? (line: StackLogLine) => jsonText(line) : createLineFormat(flags);
-  for await (const records of readRecords(response)) {
-    const lines = records.filter((record) => "Text" in record);
-    const isFlushed = process.stdout.write(lines.map((line) => `${format(line)}\n`).join(""));
-    if (!isFlushed) await once(process.stdout, "drain");
-    for (const record of records) {
-      if ("Error" in record) throw new ClusterError("unavailable", record.Error);
-      if ("Warning" in record) printError(record.Warning);
+  const position = createLogPosition();
+  let lostAtMs: number | undefined;
+  const read = async () => {
+    const response = await api.request(`${pathOf(stack)}/logs?${query.toString()}`);
+    lostAtMs = undefined;
+    const isNew = position.connect(Date.parse(response.headers.get("date") ?? "") || Date.now());
+    for await (const records of readRecords(response)) {
+      const lines = records.filter((record) => "Text" in record).filter(isNew);
+      const isFlushed = process.stdout.write(lines.map((line) => `${format(line)}\n`).join(""));
+      if (!isFlushed) await once(process.stdout, "drain");
+      for (const record of records) {
+        if ("Error" in record) throw new ClusterError("unavailable", record.Error);
+        if ("Warning" in record) printError(record.Warning);
+      }
     }
+  };
+  for (; ; await Bun.sleep(RECONNECT_MS)) {
+    const error = await read().catch((it: unknown) =>
+      it instanceof ClusterError ? it : Promise.reject(it),
+    );
+    const since = flags.follow ? position.since() : undefined;
+    const status = Number(error?.details["status"] ?? 500);
+    if (since !== undefined && status === 404)
+      return printError("The log ended: the services were removed");
+    if (
+      since === undefined ||
+      status < 500 ||
+      performance.now() - (lostAtMs ?? Infinity) > UNREACHABLE_MS_MAX
+    )
+      return error && Promise.reject(error);
+    if (lostAtMs === undefined)
+      printError(`${error?.message ?? "The log was interrupted"}. Reconnecting`);
+    lostAtMs ??= performance.now();
+    query.delete("tail");
+    query.set("since", since);
   }
-  if (flags.follow) printError("The log ended: the services were removed, or the manager stopped");
 }
 
 /** Returns a formatter that pads each prefix to the longest one so far. */

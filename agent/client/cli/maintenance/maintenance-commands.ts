@@ -1,7 +1,12 @@
 /** Defines `shoal node` and `shoal rebalance`. */
 import { type Command, Option } from "commander";
 import { requireDryRunForJson } from "../common/dry-run-json.ts";
-import { clientAction, runWithClient, withEndpoint } from "../common/endpoint-options.ts";
+import {
+  clientAction,
+  fullNameOf,
+  runWithClient,
+  withEndpoint,
+} from "../common/endpoint-options.ts";
 import { addNodeAddCommand } from "../cluster/provision-commands.ts";
 import type { PlanFlags } from "./maintenance.ts";
 
@@ -41,7 +46,7 @@ export function addMaintenanceCommands(program: Command): void {
     .action((services: string[], flags: PlanFlags, command: Command) =>
       runWithClient(command, effectOf(flags), async (api) => {
         const { rebalance } = await import("./maintenance.ts");
-        await rebalance(api, services, flags);
+        await rebalance(api, await Promise.all(services.map((it) => fullNameOf(api, it))), flags);
       }),
     );
 }

@@ -1,4 +1,5 @@
 /** `shoal alerts silence`, `silences` and `unsilence`. */
+import { fullNameOf } from "../common/endpoint-options.ts";
 import { ClusterError } from "../../../../core/errors.ts";
 import { describeMatch } from "../../../../core/objects/notification.ts";
 import { type SilenceInfo, SILENCES_PATH } from "../../../specs/notifications.ts";
@@ -24,9 +25,10 @@ export type SilenceFlags = JsonFlag & {
 export async function addSilence(
   api: ApiClient,
   alertId: string | undefined,
-  { kind, node, service, stack, duration, comment, json }: SilenceFlags,
+  { kind, node, service: ref, stack, duration, comment, json }: SilenceFlags,
 ): Promise<void> {
   const durationSeconds = parseSeconds("--duration", duration);
+  const service = ref === undefined ? ref : await fullNameOf(api, ref);
   const body = { alertId, kind, node, service, stack, durationSeconds, comment };
   const silence = (await api.json(SILENCES_PATH, { method: "POST", body })) as SilenceInfo;
   if (json) return printJson(silence);

@@ -1,6 +1,11 @@
 /** Defines `shoal slots`. */
 import type { Command } from "commander";
-import { clientAction, runWithClient, withEndpoint } from "../common/endpoint-options.ts";
+import {
+  clientAction,
+  fullNameOf,
+  runWithClient,
+  withEndpoint,
+} from "../common/endpoint-options.ts";
 
 export function addSlotCommands(program: Command): void {
   const slots = program
@@ -30,12 +35,13 @@ export function addSlotCommands(program: Command): void {
     .option("--detach", "With --with-data, print the operation's ID instead of waiting for it")
     .action(
       (
-        service: string,
+        ref: string,
         slot: string,
         flags: { node?: string; force?: boolean; withData?: boolean; detach?: boolean },
         command: Command,
       ) =>
         runWithClient(command, "changes", async (api) => {
+          const service = await fullNameOf(api, ref);
           if (flags.withData || flags.detach) {
             const { moveSlotWithData } = await import("./volume-moves.ts");
             return moveSlotWithData(api, service, slot, flags);

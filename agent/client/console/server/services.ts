@@ -1,16 +1,13 @@
 /** The server's part of the service, task and job pages. */
 import { z } from "zod";
-import { ClusterError } from "../../../../core/errors.ts";
-import type { ServiceSpec } from "../../../../core/objects/service.ts";
 import type { NodeUsage } from "../../../../net/rpc/methods.ts";
-import { OUT_OF_SEQUENCE } from "../../../specs/request/problem.ts";
 import type { ClusterApi } from "../../api-client.ts";
-import type { ServiceAction, UpdateResult } from "../messages/services.ts";
+import { forceUpdate, scaleTo, updateService } from "../../service-api.ts";
+import type { ServiceAction } from "../messages/services.ts";
 import { action, type Area, nameField, parseBody } from "./area.ts";
 import {
   readEndedTasks,
   readJobRuns,
-  readService,
   readServiceDetails,
   readServiceRoutes,
   readTask,
@@ -21,34 +18,6 @@ import { resolveImage } from "./service-image.ts";
 const HISTORIES_MAX = 16;
 const versionField = z.number().int().min(0);
 const imageField = z.string().trim().min(1).max(512);
-
-/**
- * Changes a service's spec. The API keeps the stored registry credentials. With `version`, the update fails if the spec
- * has changed since that version.
- */
-async function updateService(
-  api: ClusterApi,
-  { service, version }: { service: string; version?: number | undefined },
-  change: (spec: ServiceSpec) => void,
-  query = "",
-): Promise<UpdateResult> {
-  const { Version, Spec } = await readService(api, service);
-  change(Spec);
-  const path = `/services/${encodeURIComponent(service)}/update?version=${version ?? Version.Index}${query}`;
-  try {
-    const response = await api.json(path, { method: "POST", body: Spec });
-    const { Warnings } = response as { Warnings?: string[] | null };
-    return Warnings?.length ? { warnings: Warnings } : {};
-  } catch (error) {
-    if (!(error instanceof ClusterError)) throw error;
-    // Swarm's wording is for programs that match on it.
-    const message =
-      error.message === OUT_OF_SEQUENCE
-        ? `Nothing was changed, because someone else has updated ${Spec.Name} in the meantime. Review its current configuration and try again`
-        : error.message.replace(/^rpc error: code = \w+ desc = /, "");
-    throw new ClusterError(error.code, message, { cause: error });
-  }
-}
 
 export const SERVICES: Area<ServiceAction> = {
   routes: (pages, api) => {
@@ -74,19 +43,9 @@ export const SERVICES: Area<ServiceAction> = {
   },
   actions: {
     scale: action({ service: nameField, replicas: z.number().int().min(0) }, (api, input) =>
-      updateService(api, input, ({ Mode }) => {
-        if (!Mode.Replicated) {
-          throw new ClusterError("invalid-argument", "Only replicated services can be scaled");
-        }
-        Mode.Replicated.Replicas = input.replicas;
-      }),
+      updateService(api, input, scaleTo(input.replicas)),
     ),
-    // This also starts a run of a job.
-    restart: action({ service: nameField }, (api, input) =>
-      updateService(api, input, ({ TaskTemplate }) => {
-        TaskTemplate.ForceUpdate = (TaskTemplate.ForceUpdate ?? 0) + 1;
-      }),
-    ),
+    restart: action({ service: nameField }, (api, input) => updateService(api, input, forceUpdate)),
     image: action({ service: nameField, image: imageField }, async (api, input) => {
       const image = await resolveImage(api, input.image);
       const result = await updateService(api, input, (spec) => image.apply(spec));

@@ -11,7 +11,7 @@ afterAll(() => cluster.stop());
 
 /** The commands without --json, by reason. */
 const WITHOUT_JSON = {
-  "is interactive or runs until it is stopped": ["agent", "forward", "top", "ui"],
+  "is interactive or runs until it is stopped": ["agent", "exec", "forward", "run", "top", "ui"],
   "prints a document or a file": ["backup", "completion", "help", "volume dump"],
   "only confirms a change": [
     "cluster-backup disable",
@@ -39,7 +39,7 @@ const WITHOUT_JSON = {
     "volume verify",
     "image restore",
   ],
-  "reports its steps, whose result the exit code gives": ["cluster recover"],
+  "reports its steps, whose result the exit code gives": ["cluster recover", "restart", "scale"],
 };
 
 describe("--json", () => {

@@ -56,7 +56,9 @@ describe("shoal help", () => {
       .createHelp()
       .visibleCommands(program)
       .map((it) => it.name());
-    const words = outputOf(() => program.outputHelp()).split(/[\s,]+/);
+    const text = outputOf(() => program.outputHelp());
+    expect(text.split("\n").length).toBeLessThanOrEqual(24);
+    const words = text.split(/[\s,]+/);
     expect(words).toEqual(expect.arrayContaining(["rebalance", ...names, ...TOPICS]));
   });
   test("prints an embedded page", () => {

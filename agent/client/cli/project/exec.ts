@@ -1,0 +1,58 @@
+/** `shoal exec`. */
+import { refusal } from "../../../../core/errors.ts";
+import type { ApiClient } from "../../api-client.ts";
+import { findServices } from "./names.ts";
+import {
+  exitCodeOf,
+  type ProcessFlags,
+  processOf,
+  type ProcessState,
+  relay,
+  resize,
+} from "./relay.ts";
+import { readTasks } from "./tasks.ts";
+
+export async function execInTask(
+  api: ApiClient,
+  stack: string,
+  ref: string,
+  words: string[],
+  flags: ProcessFlags,
+): Promise<void> {
+  const { isTty: Tty, Env, slot } = processOf(flags);
+  const [{ ID = "" } = {}] = await findServices(api, stack, [ref]);
+  const tasks = (
+    await readTasks(api, { service: [ID], "desired-state": ["running", "complete"] })
+  ).filter(({ Slot }) => slot === undefined || Slot === slot);
+  // A task that is not healthy yet has a running container too, and is often the one to look into.
+  const { Status } =
+    tasks.find((it) => it.Status.State === "running") ??
+    tasks.find((it) => it.Status.State === "starting") ??
+    {};
+  if (!Status?.ContainerStatus) {
+    const which = slot === undefined ? "" : ` in replica ${slot}`;
+    throw refusal(
+      `Service ${ref} has no running task${which}: see "shoal why ${ref}", or use "shoal run ${ref}"`,
+    );
+  }
+  const body = {
+    Cmd: words[0] === "--" ? words.slice(1) : words,
+    Env,
+    Tty,
+    User: flags.user,
+    WorkingDir: flags.workdir,
+    AttachStdin: true,
+    AttachStdout: true,
+    AttachStderr: true,
+  };
+  const container = `/containers/${Status.ContainerStatus.ContainerID}`;
+  const { Id } = (await api.json(`${container}/exec`, { method: "POST", body })) as { Id: string };
+  const socket = await api.hijack(`/exec/${Id}/start`, { Detach: false, Tty });
+  const onResize = Tty ? () => resize(api, `/exec/${Id}`) : undefined;
+  onResize?.();
+  const isWhole = await relay(socket, onResize);
+  process.exitCode = await exitCodeOf(
+    isWhole,
+    () => api.json(`/exec/${Id}/json`) as Promise<ProcessState>,
+  );
+}

@@ -1,0 +1,115 @@
+/** Defines the commands that act on the deployed project of the current directory, as those of Docker Compose do. */
+import { type Command, Option } from "commander";
+import { runWithClient, withEndpoint } from "../common/endpoint-options.ts";
+import type { ApiClient } from "../../api-client.ts";
+import { runStackChange } from "../deploy/stack-change.ts";
+import { withRollback } from "../deploy/stack-commands.ts";
+import { withLogOptions } from "../deploy/stack-logs-command.ts";
+import type { SubmitFlags } from "../deploy/stack-submit.ts";
+import type { RollbackFlags } from "../deploy/stack.ts";
+import type { ProjectFlags } from "./names.ts";
+
+export const collect = (value: string, earlier: string[] = []) => [...earlier, value];
+
+/** Adds the options that select a project. */
+export function withProject(command: Command): Command {
+  const short = command.options.some((it) => it.short === "-f") ? "" : "-f, ";
+  return withEndpoint(command)
+    .option(
+      `${short}--file <path>`,
+      "Compose file, or - for standard input; can be repeated (default: compose.yaml and its override file)",
+      collect,
+    )
+    .option(
+      "-p, --project-name <name>",
+      'Name of the stack (default: "name" in the file, else the name of the project directory)',
+    )
+    .option(
+      "--project-directory <dir>",
+      "Base directory of relative paths (default: the directory of the first Compose file)",
+    )
+    .option(
+      "--env-file <path>",
+      "File with variables for interpolation; can be repeated (default: .env in the project directory)",
+      collect,
+    );
+}
+
+/** Like `clientAction`, with the stack's name as the second argument. */
+function projectAction<Args extends unknown[]>(
+  effect: "reads" | "changes",
+  load: () => Promise<(api: ApiClient, stack: string, ...args: Args) => Promise<void>>,
+): (this: Command, ...args: Args) => Promise<void> {
+  return function (...args) {
+    return runWithClient(this, effect, async (api) => {
+      const { stackOf } = await import("./names.ts");
+      await (await load())(api, stackOf(this.opts<ProjectFlags>()), ...args);
+    });
+  };
+}
+
+const withWait = (command: Command) =>
+  withProject(command)
+    .option("-d, --detach", "Do not wait for the services")
+    .option("--timeout <seconds>", "Maximum time to wait for the services", "600");
+
+const withProcess = (command: Command) =>
+  withProject(command)
+    .passThroughOptions()
+    .argument("<service>")
+    .option("-e, --env <variable>", "Set NAME=VALUE, or pass on NAME; can be repeated", collect)
+    .option("-T, --no-tty", "Use no terminal, even if standard input and output are one")
+    .option("-u, --user <user>", "Run as this user")
+    .option("-w, --workdir <directory>", "Run in this directory")
+    .addOption(new Option("-i, --interactive").hideHelp())
+    .addOption(new Option("-t").hideHelp())
+    .addOption(new Option("--no-TTY").hideHelp().implies({ tty: false }));
+
+export function addProjectCommands(program: Command): void {
+  withProject(program.command("ps"))
+    .description("List the project's tasks with their nodes, versions and states, and its URLs")
+    .argument("[service...]")
+    .option("-a, --all", "Also list the tasks that have ended")
+    .option("--json", "Print JSON")
+    .action(projectAction("reads", async () => (await import("./ps.ts")).listTasks));
+  withProject(withLogOptions(program.command("logs")))
+    .description("Show the logs of the project's services, merged by time")
+    .argument("[service...]")
+    .action(
+      projectAction("reads", async () => (await import("../deploy/stack-logs.ts")).printStackLogs),
+    );
+  withProcess(program.command("exec"))
+    .description("Run a command in a running task of a service, on any node")
+    .argument("<command...>")
+    .option("--index <number>", "Replica to use (default: the first that runs)")
+    .action(projectAction("changes", async () => (await import("./exec.ts")).execInTask));
+  withProcess(program.command("run"))
+    .description("Run a one-off command in a new container with a service's image and settings")
+    .argument("[command...]", "Replaces the service's command")
+    .option("--entrypoint <command>", "Replaces the service's entrypoint")
+    .option("--index <number>", "Replica whose volumes the command gets (default: the first)")
+    .option("--with-volumes", "Also mount the volumes that a stateful task is using")
+    // These are always in effect.
+    .addOption(new Option("--rm").hideHelp())
+    .addOption(new Option("--no-deps").hideHelp())
+    .action(projectAction("changes", async () => (await import("./run.ts")).runOneOff));
+  withWait(program.command("restart"))
+    .description(
+      "Replace the tasks of services in a rolling update, and wait until they are healthy",
+    )
+    .argument("[service...]", "The default is all services but jobs")
+    .action(projectAction("changes", async () => (await import("./change.ts")).restartServices));
+  withWait(program.command("scale"))
+    .description("Set the number of replicas of services, and wait until they are healthy")
+    .argument("<service=replicas...>")
+    .action(projectAction("changes", async () => (await import("./change.ts")).scaleServices));
+  withRollback(withProject(program.command("rollback")))
+    .description("Roll back the project by redeploying an earlier revision as a new one")
+    .action((flags: ProjectFlags & SubmitFlags & RollbackFlags, command: Command) =>
+      runStackChange(command, { effect: flags.plan ? "reads" : "changes" }, async (change) => {
+        const name = (await import("./names.ts")).stackOf(flags);
+        change.result["Name"] = name;
+        await (await import("../deploy/stack.ts")).rollBackStack(change, name, flags);
+      }),
+    );
+}

@@ -1,0 +1,90 @@
+/** Connects this process's standard streams to a command in a container. */
+import type { Socket } from "node:net";
+import { ClusterError, invalid } from "../../../../core/errors.ts";
+import { waitUntil } from "../../../../net/wait.ts";
+import { createDemultiplexer, STDOUT } from "../../../platform/engine/frames.ts";
+import type { ClusterApi } from "../../api-client.ts";
+
+/** The engine reports an exit shortly after it has closed the streams. */
+const EXIT_WAIT = { periodMs: 20, timeoutMs: 10_000 };
+
+export type ProcessFlags = {
+  env?: string[];
+  tty: boolean;
+  user?: string;
+  workdir?: string;
+  index?: string;
+};
+export type ProcessState = { Running: boolean; ExitCode: number | null };
+
+export function processOf({ env = [], tty, index }: ProcessFlags) {
+  if (index !== undefined && !/^[1-9]\d{0,8}$/.test(index))
+    throw invalid(`Invalid --index ${JSON.stringify(index)}: expected a replica's number, from 1`);
+  const isTty = tty && process.stdin.isTTY === true && process.stdout.isTTY === true;
+  const Env = env.map((text) => {
+    const value = process.env[text];
+    if (/^[^=]+=/.test(text)) return text;
+    if (value !== undefined) return `${text}=${value}`;
+    throw invalid(`Cannot pass on the variable ${JSON.stringify(text)}: set it, or use NAME=VALUE`);
+  });
+  return { isTty, Env, slot: index === undefined ? undefined : Number(index) };
+}
+
+/** Tells the engine the terminal's size. `path` names a container or an exec instance. */
+export function resize(api: ClusterApi, path: string): void {
+  const { rows, columns } = process.stdout;
+  // The command may have ended, and a wrong size does no harm.
+  api.call(`${path}/resize?h=${rows}&w=${columns}`, { method: "POST" }).catch(() => {});
+}
+
+/** Relays until the socket closes. Returns false if it has broken. `onResize` is given only for a terminal. */
+export async function relay(socket: Socket, onResize: (() => void) | undefined): Promise<boolean> {
+  const { stdin, stdout, stderr } = process;
+  const { promise, resolve } = Promise.withResolvers<boolean>();
+  const demultiplex = createDemultiplexer();
+  let missingBytes = 0;
+  socket.on("data", (bytes: Buffer) => {
+    const whole = { stream: STDOUT, payload: bytes, missingBytes };
+    for (const part of onResize ? [whole] : demultiplex(bytes)) {
+      ({ missingBytes } = part);
+      const output = part.stream === STDOUT ? stdout : stderr;
+      if (output.write(part.payload) || socket.isPaused()) continue;
+      socket.pause();
+      output.once("drain", () => socket.resume());
+    }
+  });
+  socket.on("end", () => resolve(missingBytes === 0));
+  // A command may exit without reading its input.
+  socket.on("error", (error: NodeJS.ErrnoException) =>
+    resolve(error.code === "EPIPE" && missingBytes === 0),
+  );
+  socket.on("close", () => resolve(false));
+  if (onResize) {
+    stdin.setRawMode(true);
+    stdout.on("resize", onResize);
+  }
+  stdin.pipe(socket);
+  socket.resume();
+  const isWhole = await promise;
+  if (onResize) {
+    stdin.setRawMode(false);
+    stdout.off("resize", onResize);
+  }
+  stdin.unpipe(socket).destroy();
+  socket.destroy();
+  return isWhole;
+}
+
+/** Returns the command's exit code. @throws {ClusterError} if the connection has ended before the command. */
+export async function exitCodeOf(
+  isWhole: boolean,
+  read: () => Promise<ProcessState>,
+): Promise<number> {
+  const hasExited = (it: ProcessState) => !it.Running && it.ExitCode !== null;
+  const state = isWhole ? await waitUntil(EXIT_WAIT, read, hasExited) : undefined;
+  if (state && hasExited(state)) return state.ExitCode ?? 0;
+  throw new ClusterError(
+    "unavailable",
+    "The connection to the container was interrupted, so the command's output and result are unknown",
+  );
+}

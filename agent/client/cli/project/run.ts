@@ -1,0 +1,128 @@
+/** `shoal run`. The cluster runs the command as a job, whose task starts once this client is attached to it. */
+import { constants } from "node:os";
+import { invalid, refusal } from "../../../../core/errors.ts";
+import { isTaskDead } from "../../../../core/objects/task.ts";
+import type { OneOffResponse } from "../../../api/routes/deploy/one-off.ts";
+import { splitWords } from "../../../specs/stacks/compose/shell-words.ts";
+import type { ApiClient } from "../../api-client.ts";
+import { printError } from "../common/print.ts";
+import { findServices } from "./names.ts";
+import {
+  exitCodeOf,
+  type ProcessFlags,
+  processOf,
+  type ProcessState,
+  relay,
+  resize,
+} from "./relay.ts";
+import { type ListedTask, readTasks } from "./tasks.ts";
+
+/** A third of the lease (core/orchestrator/one-off.ts). */
+const RENEW_MS = 10_000;
+/** Polls begin quickly, and slow down during a pull or a long command. */
+const POLL_MS = { min: 20, max: 2_000 };
+const NOTICE_MS = 2_000;
+const PENDING_MS_MAX = 30_000;
+const SIGNALS = ["SIGINT", "SIGTERM", "SIGHUP"] as const;
+
+type RunFlags = ProcessFlags & { entrypoint?: string; withVolumes?: boolean };
+
+export async function runOneOff(
+  api: ApiClient,
+  stack: string,
+  ref: string,
+  words: string[],
+  flags: RunFlags,
+): Promise<void> {
+  const { isTty: TTY, Env, slot: Slot } = processOf(flags);
+  const Args = words[0] === "--" ? words.slice(1) : words;
+  const body = {
+    ...(Args.length > 0 && { Args }),
+    Entrypoint: entrypointOf(flags),
+    Env,
+    User: flags.user,
+    Dir: flags.workdir,
+    TTY,
+    Slot,
+    WithVolumes: flags.withVolumes,
+  };
+  const [{ ID: serviceId = "" } = {}] = await findServices(api, stack, [ref]);
+  const path = `/shoal/v1/services/${serviceId}/run`;
+  const { ID, Withheld } = (await api.json(path, { method: "POST", body })) as OneOffResponse;
+  for (const { Source, Target, Service } of Withheld)
+    printError(
+      `note: ${Target || Source} is empty and read-only, because ${Service} is using ${Source}. To mount it too, add --with-volumes`,
+    );
+  const renew = (TaskID?: string) =>
+    api.json(`/shoal/v1/services/${ID}/renew`, { method: "POST", body: { TaskID } });
+  // The cluster removes a job that is not renewed, so neither request has to succeed.
+  const timer = setInterval(() => void renew().catch(() => {}), RENEW_MS);
+  const remove = () => api.call(`/services/${ID}`, { method: "DELETE" }).catch(() => {});
+  const onSignal = (signal: (typeof SIGNALS)[number]) =>
+    void remove().then(() => process.exit(128 + constants.signals[signal]));
+  for (const signal of SIGNALS) process.once(signal, () => onSignal(signal));
+  try {
+    process.exitCode = await attachAndStart(api, await untilPrepared(api, ID), TTY, renew);
+  } finally {
+    clearInterval(timer);
+    await remove();
+  }
+}
+
+function entrypointOf({ entrypoint }: RunFlags): string[] | undefined {
+  if (entrypoint === undefined) return undefined;
+  const words = splitWords(entrypoint);
+  if (!words) throw invalid(`Invalid --entrypoint ${JSON.stringify(entrypoint)}: close its quotes`);
+  return words.length > 0 ? words : [""];
+}
+
+const pauseMs = (sinceMs: number) =>
+  Math.min(POLL_MS.max, POLL_MS.min + (performance.now() - sinceMs) / 20);
+const notStarted = ({ Status }: ListedTask) =>
+  refusal(`Cannot start the command: ${Status.Err ?? Status.Message}`);
+
+async function untilPrepared(api: ApiClient, jobId: string): Promise<ListedTask> {
+  let shown = "";
+  for (const sinceMs = performance.now(); ; await Bun.sleep(pauseMs(sinceMs))) {
+    const [task] = await readTasks(api, { service: [jobId] });
+    const { State = "new", Err, ContainerStatus } = task?.Status ?? {};
+    if (task && State === "ready" && ContainerStatus) return task;
+    const elapsedMs = performance.now() - sinceMs;
+    const isStuck = ["new", "pending", "assigned"].includes(State) && elapsedMs > PENDING_MS_MAX;
+    if (task && (isTaskDead(State) || isStuck)) throw notStarted(task);
+    if (isStuck) throw refusal("Cannot start the command: the leader has created no task for it");
+    const text = `Waiting for the container: ${Err ?? State}`;
+    if (elapsedMs < NOTICE_MS || text === shown) continue;
+    shown = text;
+    printError(text);
+  }
+}
+
+async function attachAndStart(
+  api: ApiClient,
+  task: ListedTask,
+  isTty: boolean,
+  start: (taskId: string) => Promise<unknown>,
+): Promise<number> {
+  const container = `/containers/${task.Status.ContainerStatus?.ContainerID}`;
+  const inspect = async () =>
+    ((await api.json(`${container}/json`)) as { State: ProcessState & { Status: string } }).State;
+  const socket = await api.hijack(`${container}/attach?stream=1&stdin=1&stdout=1&stderr=1`);
+  const onResize = isTty ? () => resize(api, container) : undefined;
+  const relayed = relay(socket, onResize);
+  try {
+    await start(task.ID);
+    // The stream does not tell whether the container has started.
+    for (const sinceMs = performance.now(); (await inspect()).Status === "created"; ) {
+      const now = (await api.json(`/tasks/${task.ID}`)) as ListedTask;
+      if (isTaskDead(now.Status.State) && (await inspect()).Status === "created")
+        throw notStarted(now);
+      await Bun.sleep(pauseMs(sinceMs));
+    }
+    onResize?.();
+    return await exitCodeOf(await relayed, inspect);
+  } finally {
+    socket.destroy();
+    await relayed;
+  }
+}

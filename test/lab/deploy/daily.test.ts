@@ -1,0 +1,214 @@
+/** The commands of a day's work, in a project's directory. Host 1 is the manager, host 2 has the tasks, and host 3 is the client. */
+import { afterAll, beforeAll, expect, test } from "bun:test";
+import { mkdirSync, writeFileSync } from "node:fs";
+import { join } from "node:path";
+import { tryRun } from "../../../scripts/lab/command.ts";
+import { IMAGE } from "../../../scripts/lab/image.ts";
+import { type SshServer, startSshServer } from "../../../scripts/lab/ssh.ts";
+import { fullTest } from "../../fixtures/full.ts";
+import { listenWithTls } from "../support/api-listener.ts";
+import { describeLab, formSwarm, type Lab, waitFor } from "../support/lab.ts";
+
+let lab: Lab;
+let sshServer: SshServer | undefined;
+let dir = "";
+let overSsh: string[] = [];
+let asDeployer: string[] = [];
+let asOperator: string[] = [];
+
+function writeProject(version: string) {
+  const common = {
+    image: IMAGE,
+    init: true,
+    deploy: { placement: { constraints: ["node.hostname==h2"] } },
+  };
+  const services = {
+    web: {
+      ...common,
+      entrypoint: ["env", "FROM_ENTRYPOINT=yes"],
+      command: ["sh", "-c", "echo started $$VERSION; exec httpd -f"],
+      environment: { VERSION: version },
+      secrets: ["key"],
+      ports: ["8080:80"],
+    },
+    db: {
+      ...common,
+      command: ["sh", "-c", "echo rows > /data/index.html; exec httpd -f -h /data"],
+      volumes: ["data:/data"],
+    },
+  };
+  const file = { services, volumes: { data: {} }, secrets: { key: { file: "./key" } } };
+  writeFileSync(join(dir, "compose.yaml"), JSON.stringify(file));
+}
+
+/** Returns the command line that runs a script on the client. */
+const lineOf = (script: string, env = asDeployer) =>
+  lab
+    .host(3)
+    .enter([
+      "env",
+      "-C",
+      dir,
+      ...env,
+      "bash",
+      "-o",
+      "pipefail",
+      "-c",
+      `PATH=${lab.dir}/bin:$PATH; ${script}`,
+    ]);
+const attempt = (script: string, env?: string[]) => tryRun(lineOf(script, env));
+async function output(script: string, env?: string[]): Promise<string> {
+  const { code, stdout, stderr } = await attempt(script, env);
+  expect(code, stderr).toBe(0);
+  return stdout.trim();
+}
+const jobs = async () =>
+  (await lab.host(1).docker("service", "ls", "--format={{.Name}}"))
+    .split("\n")
+    .filter((it) => it.includes("-run-"));
+
+/** Starts a script, and returns once it has printed `text`. */
+async function begin(script: string, text: string, env?: string[]) {
+  const child = Bun.spawn(lineOf(`exec ${script}`, env), {
+    stdin: "pipe",
+    stdout: "pipe",
+    stderr: "ignore",
+  });
+  let printed = "";
+  void (async () => {
+    for await (const bytes of child.stdout) printed += Buffer.from(bytes).toString();
+  })();
+  const until = (wanted: string) =>
+    waitFor(`the output ${wanted}`, async () => printed.includes(wanted));
+  await until(text);
+  return { child, until, printed: () => printed, [Symbol.dispose]: () => child.kill("SIGKILL") };
+}
+
+describeLab("a day's work", { hosts: 3, tools: ["ssh", "sshd"] }, (made) => {
+  beforeAll(async () => {
+    lab = made();
+    const manager = lab.host(1);
+    const [credentials] = await Promise.all([
+      listenWithTls(manager, join(lab.dir, "api")),
+      lab.host(2).startAgent(),
+    ]);
+    await formSwarm(lab, "worker");
+    asDeployer = await credentials("ci", "--role=deployer", "--stack=shop");
+    asOperator = await credentials("oncall", "--role=operator");
+    sshServer = await startSshServer(join(lab.dir, "ssh"), {
+      client: lab.host(3),
+      server: manager,
+    });
+    overSsh = [
+      `PATH=${sshServer.binDir}:${process.env["PATH"]}`,
+      `DOCKER_HOST=ssh://${manager.address}`,
+    ];
+    dir = join(lab.dir, "shop");
+    mkdirSync(dir);
+    writeFileSync(join(dir, "key"), "hush");
+    writeProject("v1");
+    await output("shoal deploy --yes --stable 0");
+  });
+  afterAll(() => sshServer?.stop());
+
+  test("commands accept the names of the Compose file", async () => {
+    const listed = await output("shoal ps");
+    expect(listed).toMatch(/^shop_web\.1 +h2 .* running/m);
+    expect(listed).toContain("8080:80/tcp -> shop_web");
+    expect(await output("shoal logs web")).toEndWith("| started v1");
+    expect(await output("shoal why web.1; shoal slots ls db")).toContain("shop_db-1");
+  });
+
+  test.each(["exec", "run"])(
+    "%s passes input, output and the exit code, over SSH and TLS",
+    async (command) => {
+      for (const env of [overSsh, asDeployer]) {
+        const script = `head -c 3000000 /dev/urandom > in; shoal ${command} web sh -c 'cat; echo $VERSION >&2; exit 7' < in > out; echo $?; cmp in out`;
+        expect(await attempt(script, env)).toMatchObject({
+          code: 0,
+          stdout: "7\n",
+          stderr: expect.stringMatching(/^v1$/m),
+        });
+      }
+    },
+  );
+
+  test("run has the service's entrypoint, secrets and networks, and leaves nothing behind", async () => {
+    const script = "echo $FROM_ENTRYPOINT $A $(cat /run/secrets/key) $(wget -qO- db)";
+    expect(await output(`shoal run --rm -e 'A={{x}}' web sh -c '${script}'`)).toBe(
+      "yes {{x}} hush rows",
+    );
+    expect(await jobs()).toEqual([]);
+    expect(await output("shoal events")).toMatch(/shop_web-run-\w+ .*created.*ci/);
+    expect((await attempt("shoal run web true", asOperator)).stderr).toContain("deployer");
+  });
+
+  test("run mounts a volume that is in use only on request", async () => {
+    const { code, stderr } = await attempt("shoal run db touch /data/new");
+    expect([code, stderr]).toEqual([1, expect.stringMatching(/--with-volumes.*Read-only/s)]);
+    expect(await output("shoal run --with-volumes db cat /data/index.html")).toBe("rows");
+  });
+
+  fullTest("exec and run have a terminal", async () => {
+    for (const command of ["exec", "run"]) {
+      const inner = `stty rows 31 cols 91; shoal ${command} web sh -c 'until [ \\"\\$(stty size)\\" = \\"31 91\\" ]; do sleep 0.1; done; tty'`;
+      using terminal = await begin(`script -qec "${inner}" /dev/null`, "/dev/pts/");
+      expect(await terminal.child.exited).toBe(0);
+    }
+  });
+
+  fullTest("run reports a command that cannot start", async () => {
+    const { code, stderr } = await attempt("shoal run -u nobody-here web true");
+    expect([code, stderr, await jobs()]).toEqual([1, expect.stringContaining("nobody-here"), []]);
+  });
+
+  fullTest(
+    "a command survives a deployment, keeps a stateful task waiting, and ends with its client",
+    async () => {
+      await output("shoal scale db=0");
+      await waitFor(
+        "the task to stop",
+        async () => !(await output("shoal ps db")).includes("shop_db.1"),
+      );
+      using run = await begin("shoal run db sh -c 'cat /data/index.html; exec sleep 1000'", "rows");
+      await output("shoal deploy --yes --detach");
+      await waitFor("the reason", async () =>
+        (await output("shoal ps db")).includes("in use by a one-off command"),
+      );
+      await Bun.sleep(65_000);
+      expect(await jobs()).toHaveLength(1);
+      run.child.kill("SIGKILL");
+      await waitFor("the job's removal", async () => (await jobs()).length === 0);
+      await waitFor("the task", async () =>
+        /^shop_db\.1 .* running/m.test(await output("shoal ps db")),
+      );
+    },
+  );
+
+  fullTest("a signal ends the command", async () => {
+    using run = await begin("shoal run web sh -c 'echo up; exec sleep 1000'", "up");
+    run.child.kill("SIGTERM");
+    expect([await run.child.exited, await jobs()]).toEqual([143, []]);
+  });
+
+  fullTest("scale, restart and rollback wait until the services are healthy", async () => {
+    await output("shoal scale web=2 && shoal restart web", asOperator);
+    expect(await output("shoal logs web")).toMatch(/(started v1.*){4}/s);
+    writeProject("v2");
+    await output("shoal deploy --yes && shoal rollback");
+    expect(await output("shoal exec --index 2 web printenv VERSION")).toBe("v1");
+  });
+
+  // The agent returns without its TLS listener.
+  fullTest("logs continue through a restart of the manager's agent, without repeats", async () => {
+    using logs = await begin("shoal logs -f web", "started v1", overSsh);
+    await lab.host(1).killAgent();
+    const [id = ""] = (await lab.host(2).engine("ps", "-q", "--filter=name=shop_web.1")).split(
+      "\n",
+    );
+    await lab.host(2).engine("exec", id, "sh", "-c", "echo meanwhile > /proc/1/fd/1");
+    await lab.host(1).startAgent();
+    await logs.until("meanwhile");
+    expect(logs.printed().trim()).toBe(await output("shoal logs web", overSsh));
+  });
+});
