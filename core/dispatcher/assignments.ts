@@ -38,7 +38,7 @@ import {
 } from "./assignment.ts";
 import { heartbeatPeriodMs, isHeartbeatScaled } from "./heartbeat-period.ts";
 import { withStandbyPlan } from "./standby-plans.ts";
-import { withProjectFacts } from "./project-tasks.ts";
+import { withContainerName, withProjectFacts } from "./project-tasks.ts";
 import { isPeer } from "./task-endpoint.ts";
 import { connectionDrainMs } from "./withdrawal.ts";
 
@@ -54,7 +54,7 @@ export function sharedItems(view: ClusterView): Map<string, AssignmentItem> {
   for (const network of view.networks()) {
     add({ key: `network/${network.id}`, kind: "network", body: network });
   }
-  for (const service of view.services()) add(serviceItem(service));
+  for (const service of view.services()) add(serviceItem(view, service));
   for (const attachment of view.attachments()) add(attachmentItem(attachment));
   return items;
 }
@@ -225,7 +225,7 @@ export function sharedItem(view: ClusterView, key: string): AssignmentItem | und
     }
     case "service": {
       const service = view.service(id);
-      return service && serviceItem(service);
+      return service && serviceItem(view, service);
     }
     case "endpoint": {
       const attachment = view.attachment(id);
@@ -275,7 +275,7 @@ function peerItem(node: NodeObject): AssignmentItem | undefined {
   };
 }
 
-function serviceItem(service: Service): AssignmentItem | undefined {
+function serviceItem(view: ClusterView, service: Service): AssignmentItem | undefined {
   const { endpoint, spec } = service;
   if (!endpoint) return undefined;
   const ports: ServiceEntry["ports"] = [];
@@ -293,8 +293,9 @@ function serviceItem(service: Service): AssignmentItem | undefined {
     for (const { Target: networkId, Aliases } of TaskTemplate.Networks ?? Networks ?? []) {
       if (!Aliases?.length) continue;
       const known = aliases.find((entry) => entry.networkId === networkId);
-      if (known) known.names = [...new Set([...known.names, ...Aliases])];
-      else aliases.push({ networkId, names: Aliases });
+      const names = withContainerName(view, spec, Aliases);
+      if (known) known.names = [...new Set([...known.names, ...names])];
+      else aliases.push({ networkId, names });
     }
   }
   const stack = spec.Labels?.[STACK_LABEL];

@@ -62,12 +62,30 @@ export function withProjectFacts(view: ClusterView, task: AssignedTask): Assigne
   if (!model?.keepsReplicas) return task;
   const volumeFillers = fillersOf(view, task, node);
   const externalVolumes = unknownExternals(view, task, model);
+  const { ContainerSpec } = task.spec;
+  // The image's check is meant for its server, and would kill a migration halfway.
+  const hasNoCheck = task.jobIteration !== undefined && !ContainerSpec.Healthcheck;
+  const unchecked = { ...ContainerSpec, Healthcheck: { Test: ["NONE"] } };
   return {
     ...task,
+    ...(hasNoCheck && { spec: { ...task.spec, ContainerSpec: unchecked } }),
     ...(volumeFillers.length > 0 && { volumeFillers }),
     ...(externalVolumes.length > 0 && { externalVolumes }),
     ...(replicasOf(service.spec) === 1 && { ownNames: unsharedAliases(task, model) }),
   };
+}
+
+/** Adds the name of Compose's first container, which users copy from `docker ps` into their settings. */
+export function withContainerName(
+  view: ClusterView,
+  { Name, Labels }: Service["spec"],
+  aliases: string[],
+): string[] {
+  const stack = Labels?.[STACK_LABEL];
+  const key = aliases.find((it) => Name === `${stack}_${it}`);
+  const isProject =
+    stack !== undefined && view.stackByName(stack)?.revisions.at(-1)?.model.keepsReplicas;
+  return isProject && key !== undefined ? [...aliases, `${stack}-${key}-1`] : aliases;
 }
 
 const aliasUsers = new WeakMap<StackModel, Map<string, Set<string>>>();

@@ -1,4 +1,5 @@
 /** Reads the facts that verdict.ts needs from the cluster state. No I/O. */
+import { dependenciesOf } from "../../../core/objects/start-order.ts";
 import { hasRecycled } from "../../specs/repeated-exits.ts";
 import { engineOutageOf } from "../../../core/objects/engine-outage.ts";
 import { isScheduled } from "../../../core/objects/job-schedule.ts";
@@ -7,6 +8,7 @@ import { isJob, type Service } from "../../../core/objects/service.ts";
 import type { Stack } from "../../../core/objects/stack.ts";
 import {
   hasFinished,
+  hasListened,
   isTaskAlive,
   isTaskDead,
   type Task,
@@ -122,6 +124,13 @@ function taskFacts(
       reason: exitText(task),
     })),
     isLaunching: launching.length > 0,
+    hasSilentDependency:
+      exits.length > 0 &&
+      dependenciesOf(spec.Labels)
+        .flatMap(({ serviceName }) =>
+          view.tasksByService(view.serviceByName(serviceName)?.id ?? ""),
+        )
+        .some((it) => it.version > sinceIndex && isTaskAlive(it) && !hasListened(it.status)),
     isCanary: service.canary !== undefined,
     awaitsDependency: wait !== undefined && !wait.isUnsatisfiable,
     suspectId: (exits.at(-1) ?? failures.at(-1) ?? launching[0])?.id,

@@ -18,6 +18,8 @@ const CRASH_LOOP = { exits: 3, spanMs: 20_000 };
 const CLOSED_ROUTE_MS = 5_000;
 /** Server errors may outlast the update of a database, so they count only this long after the other services are up. */
 const FAILING_ROUTE_MS = 60_000;
+/** A dependency that has not listened by then may need no port. */
+const SETUP_MS_MAX = 120_000;
 const REPROVE_MS_MAX = 60_000;
 /** Task errors come from containers and registries, and the message is stored in Raft. */
 const MESSAGE_LENGTH_MAX = 1_000;
@@ -42,6 +44,8 @@ export type ServiceSample = {
   exits: TaskExit[];
   /** True if a task is on a node but not up yet: it pulls its image, waits for its health check, or is a running job. */
   isLaunching: boolean;
+  /** True if a service that it depends on has new tasks that do not listen yet, like a database that is being set up. */
+  hasSilentDependency?: boolean;
   isCanary: boolean;
   /** True if its start or update waits for another service, which is then the better explanation of a timeout. */
   awaitsDependency?: boolean;
@@ -98,7 +102,8 @@ export function judge(
   const isChanging = samples.some(({ state, closedRoute }) => !isSettled(state) && !closedRoute);
   for (const sample of samples) {
     const previous = before.services.get(sample.name);
-    const isExcused = launching.length > 0 && settings.isWaiting !== true;
+    const isEarly = sample.hasSilentDependency === true && elapsedMs < SETUP_MS_MAX;
+    const isExcused = (launching.length > 0 || isEarly) && settings.isWaiting !== true;
     const closedRoute =
       sample.closedRoute?.mayRecover && isChanging ? undefined : sample.closedRoute;
     const { history, loop } = track(previous, sample, elapsedMs, {
@@ -237,7 +242,7 @@ function failed(
 ): Extract<Verdict, { outcome: "failed" }> {
   // Docker's text for this case does not mention the health check.
   const hint = text.includes(STATUS_TEXTS.unhealthy)
-    ? ' (its health check failed: "docker inspect" of its container shows the output; if it needs more time, set start_period)'
+    ? ' (its health check failed: "docker inspect" of its container shows the output; if it needs more time, set start_period, and if the check is for another program of its image, disable it)'
     : "";
   const message = `service ${name} ${text}${hint}`.slice(0, MESSAGE_LENGTH_MAX);
   return {

@@ -1,4 +1,4 @@
-/** Warns if services that share a local volume will not all see the same copy of it. */
+/** Warns if services that share a volume, a host directory or the host network may not run on the same node. */
 import { hostDirectoryMounts } from "../../../core/objects/local-data.ts";
 import { isJob, replicasOf, type Service } from "../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
@@ -38,7 +38,29 @@ export function splitVolumeWarnings(view: ClusterView, stack: string): string[] 
     if (group.length <= 1) return [];
     return groupWarnings(view, group, { infos: allNodes(), places });
   });
-  return [...ofVolumes, ...directoryWarnings(view, stack, allNodes)];
+  return [
+    ...ofVolumes,
+    ...directoryWarnings(view, stack, allNodes),
+    ...localhostWarnings(view, stack, allNodes),
+  ];
+}
+
+function localhostWarnings(view: ClusterView, stack: string, allNodes: () => NodeInfo[]): string[] {
+  const isOnHost = ({ ContainerSpec, Networks = [] }: Service["spec"]["TaskTemplate"]) =>
+    ContainerSpec.EngineOptions?.NetworkMode === "host" ||
+    Networks.some(({ Target }) => view.network(Target)?.spec.Name === "host");
+  const services = view
+    .services()
+    .filter(({ spec }) => spec.Labels?.[STACK_LABEL] === stack && !isOnEachNode(spec))
+    .filter(({ spec }) => replicasOf(spec) !== 0 && isOnHost(spec.TaskTemplate));
+  if (services.length <= 1) return [];
+  const nodes = new Set(services.flatMap((it) => commonNodes(view, [it], allNodes())));
+  const names = listText(services.map(({ spec }) => spec.Name).sort(), NAMES_SHOWN_MAX);
+  return nodes.size > 1
+    ? [
+        `services ${names} use the host network, but can start on different nodes, where they do not reach each other as localhost: constrain them to one node`,
+      ]
+    : [];
 }
 
 /** The scheduler does not keep such services together, because the directory may be shared storage. */

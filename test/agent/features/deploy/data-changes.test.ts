@@ -1,6 +1,6 @@
 /** Changes of a project that would put a database on other data, or beside itself. */
 import { requireUsable } from "../../../../agent/features/volumes/backups/backup-plan.ts";
-import { withProjectFacts } from "../../../../core/dispatcher/project-tasks.ts";
+import { withContainerName, withProjectFacts } from "../../../../core/dispatcher/project-tasks.ts";
 import { refuseLeavingData } from "../../../../core/orchestrator/project-data.ts";
 import { handOver } from "../../../../core/operations/hand-over.ts";
 import { planRetirement } from "../../../../core/maintenance/retire-plan.ts";
@@ -938,4 +938,28 @@ test("a service that starts during a canary of 0.3.0 waits for the volumes that 
   deploy(next, { volumes: PER_SLOT });
   deploy({ ...next, heir: members("a", "ok:3", 1) }, { volumes: PER_SLOT });
   expect(tasksOf("s_heir")[0]?.status.state).toBe("running");
+});
+
+test("services on the host network get a warning unless they run on one node", () => {
+  const pair = (deploy: object) => {
+    const service = { image: "ok:1", network_mode: "host", deploy };
+    return { broker: service, home: service };
+  };
+  expect(deploy(pair({}))).toContain("s_broker, s_home use the host network");
+  expect(deploy(pair(on("n1")))).not.toContain("host network");
+});
+
+test("a project's service has its container's name, and its job skips the image's health check", () => {
+  const needs = { migrate: { condition: "service_completed_successfully" } };
+  const services = { migrate: { image: "done:1" }, web: { image: "ok:1", depends_on: needs } };
+  deploy(services);
+  deploy({ web: { image: "ok:1" } }, { name: "t", isStackFile: true });
+  const namesOf = (name: string) => withContainerName(s.view, s.live(name).spec, ["web"]);
+  expect([namesOf("s_web"), namesOf("t_web")]).toEqual([["web", "s-web-1"], ["web"]]);
+  const checkOf = (name: string) => {
+    const [task = expect.unreachable()] = tasksOf(name);
+    const status = { ...task.status, state: "assigned" as const };
+    return withProjectFacts(s.view, { ...task, status }).spec.ContainerSpec.Healthcheck;
+  };
+  expect([checkOf("s_migrate"), checkOf("s_web")]).toEqual([{ Test: ["NONE"] }, undefined]);
 });

@@ -81,6 +81,13 @@ describe("the outcome", () => {
   test.each([
     ["for a few seconds", [service("web", "needs:12", { restart: { Delay: 2e8 } })]],
     ["while its database starts", [service("web", "needs:90"), service("db", "slow:88")]],
+    [
+      "while its database, which has no health check, is set up",
+      [
+        service("web", "needs:62", { labels: { "shoal.depends-on": "db:started" } }),
+        service("db", "late:60"),
+      ],
+    ],
   ])("an application may keep exiting %s", (_title, services) => {
     deploy(services);
     expect(s.outcomes()).toBe("converged");
