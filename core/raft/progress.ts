@@ -6,7 +6,7 @@
  *   unreachable member leads back to probe.
  * - snapshot: keeps a window of snapshot chunks in flight, because the needed entries have been compacted.
  *
- * Invariants: matchIndex < nextIndex, and matchIndex never decreases within a term.
+ * Invariants: matchIndex < nextIndex, and matchIndex decreases only if the member rejects a probe at that index.
  */
 import { unreachable } from "../assert.ts";
 import type { RaftIndex } from "../ids.ts";
@@ -180,6 +180,8 @@ export function decreaseNextIndex(
     return true;
   }
   if (progress.state !== "probe" || progress.nextIndex - 1 !== rejectedIndex) return false;
+  // The member's disk has gone back in time. If the rejection is only late, this costs a probe, and undoes no commit.
+  if (rejectedIndex === progress.matchIndex) progress.matchIndex = 0;
   progress.nextIndex = Math.max(Math.min(rejectedIndex, hintIndex + 1), progress.matchIndex + 1);
   progress.isProbing = false;
   return true;

@@ -65,3 +65,10 @@ describe("progress", () => {
     expect([progress.nextIndex, progress.snapshot]).toEqual([8, undefined]);
   });
 });
+
+test("a member whose disk has gone back gets its missing entries again", () => {
+  const progress = replicating(9);
+  becomeProbe(progress);
+  expect(decreaseNextIndex(progress, 9, 4)).toBe(true);
+  expect([progress.matchIndex, progress.nextIndex]).toEqual([0, 5]);
+});
