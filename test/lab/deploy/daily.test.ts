@@ -112,7 +112,7 @@ describeLab("a day's work", { hosts: 3, tools: ["ssh", "sshd"] }, (made) => {
   afterAll(() => sshServer?.stop());
 
   test("commands accept the names of the Compose file", async () => {
-    const listed = await output("shoal ps");
+    const listed = await output("shoal ps", asOperator);
     expect(listed).toMatch(/^shop_web\.1 +h2 .* running/m);
     expect(listed).toContain("8080:80/tcp -> shop_web");
     expect(await output("shoal logs web")).toEndWith("| started v1");

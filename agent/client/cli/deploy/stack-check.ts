@@ -23,13 +23,14 @@ type ApiTask = {
   Spec: { RestartPolicy?: { Condition?: string } };
   Status: { State: string; Err?: string };
 };
+type CheckedStack = Pick<StackDetails, "Name" | "State" | "Outcome" | "UpdatedAt" | "Services">;
 const LAUNCHING = new Set(["assigned", "accepted", "preparing", "ready", "starting"]);
 
 /** Returns a function to call with each new state of the stack. */
 export function createStackCheck(
   read: <T>(path: string) => Promise<T>,
   { timeoutSeconds, stableSeconds }: { timeoutSeconds: number; stableSeconds: number | undefined },
-): (stack: StackDetails) => Promise<Verdict> {
+): (stack: CheckedStack) => Promise<Verdict> {
   const settings = {
     timeoutMs: timeoutSeconds * 1_000,
     stableMs: stableSeconds === undefined ? undefined : stableSeconds * 1_000,
@@ -58,7 +59,7 @@ export function createStackCheck(
 }
 
 /** Reports whether the running tasks are the same ones that passed the leader's stability period. */
-function isUnchangedSinceConvergence(stack: StackDetails, tasks: readonly ApiTask[]): boolean {
+function isUnchangedSinceConvergence(stack: CheckedStack, tasks: readonly ApiTask[]): boolean {
   if (stack.Outcome !== "converged" || !isSettled(stack.State)) return false;
   return tasks.every(
     (task) =>

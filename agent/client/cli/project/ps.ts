@@ -1,13 +1,12 @@
 /** `shoal ps`. */
 import { ClusterError } from "../../../../core/errors.ts";
 import { isTaskDead } from "../../../../core/objects/task.ts";
-import type { StackDetails } from "../../../api/routes/deploy/stack-responses.ts";
+import type { StackSummary } from "../../../api/routes/deploy/stack-responses.ts";
 import type { Overview } from "../../../specs/overview.ts";
 import type { ApiClient } from "../../api-client.ts";
 import { readIngress } from "../../ingress-api.ts";
 import { print, printJson } from "../common/print.ts";
 import { ago, table } from "../common/table.ts";
-import { pathOf } from "../deploy/stack-api.ts";
 import { findServices, inStack } from "./names.ts";
 import { type ListedTask, readTasks } from "./tasks.ts";
 
@@ -23,17 +22,16 @@ export async function listTasks(
   refs: string[],
   flags: { all?: boolean; json?: boolean },
 ): Promise<void> {
-  // A stack of `docker stack deploy` has no revisions, and an older agent has no routes.
+  // An older agent has no routes.
   const ifPresent = (error: unknown) =>
-    error instanceof ClusterError &&
-    (error.details["status"] === 404 || error.code === "failed-precondition")
+    error instanceof ClusterError && error.code === "failed-precondition"
       ? undefined
       : Promise.reject(error);
-  const [services, tasks, overview, details, ingress] = await Promise.all([
+  const [services, tasks, overview, stacks, ingress] = await Promise.all([
     findServices(api, stack, refs),
     readTasks(api, inStack(stack)),
     api.json("/shoal/v1/picture") as Promise<Overview>,
-    (api.json(`${pathOf(stack)}?alerts=1`) as Promise<StackDetails>).catch(ifPresent),
+    api.json("/shoal/v1/stacks") as Promise<StackSummary[]>,
     readIngress(api, stack).catch(ifPresent),
   ]);
   const nodes = new Map(overview.nodes.map((it) => [it.id, it]));
@@ -66,9 +64,17 @@ export async function listTasks(
       ports.map((Address) => ({ Address, Service: name })),
     ),
   ].filter(({ Service }) => names.has(Service));
-  const Services = details?.Services.filter(({ Name }) => names.has(Name)) ?? [];
-  const { Revision } = details ?? {};
-  if (flags.json) return printJson({ Name: stack, Revision, Services, Tasks, Endpoints });
+  const Services = overview.services
+    .filter(({ name }) => names.has(name))
+    .map(({ name, running, wanted, notServing }) => ({
+      Name: name,
+      Running: running,
+      Desired: wanted,
+      ...(notServing !== undefined && { Problem: notServing || "it is starting" }),
+    }));
+  // A stack of `docker stack deploy` has no revisions.
+  const { Revision, State } = stacks.find(({ Name }) => Name === stack) ?? {};
+  if (flags.json) return printJson({ Name: stack, Revision, State, Services, Tasks, Endpoints });
   const rows = Tasks.map((it) => [
     it.Name,
     it.Node,
@@ -77,13 +83,15 @@ export async function listTasks(
     ago(it.Since, Date.now()),
     it.Error ?? "",
   ]);
-  const notes = Services.filter(
-    ({ Reason, Desired, State }) => Reason ?? (Desired === 0 && State === "running"),
-  ).map(({ Name, State, Reason }) =>
-    Reason ? `${Name} is ${State}: ${Reason}` : `${Name} has no replicas`,
+  const notes = Services.flatMap(({ Name, Desired, Problem }) =>
+    Problem
+      ? `${Name} does not serve: ${Problem}`
+      : Desired === 0 && !Tasks.some((it) => it.Service === Name)
+        ? `${Name} has no tasks`
+        : [],
   );
   const blocks = [
-    details ? `${stack}, revision ${Revision}: ${details.State}` : "",
+    State ? `${stack}, revision ${Revision}: ${State}` : "",
     table(["TASK", "NODE", "IMAGE", "STATE", "SINCE", "ERROR"], rows),
     notes.join("\n"),
     Endpoints.map(({ Address, Service }) => `${Address} -> ${Service}`).join("\n"),
