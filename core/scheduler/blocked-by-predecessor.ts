@@ -2,6 +2,7 @@
  * Detects that a task is unschedulable only because of the old task that it replaces. The old task may hold a host
  * port, reserve memory, or count towards `--replicas-max-per-node`.
  */
+import { addressPlaces } from "./host-address.ts";
 import type { NodeId } from "../ids.ts";
 import type { Task } from "../objects/task.ts";
 import { findDataPlaces } from "../placement/data-places.ts";
@@ -32,12 +33,12 @@ export function isBlockedByPredecessor(plan: PlanInput, replacement: Task, oldTa
   const oldNode = infos.get(oldTask.nodeId ?? "");
   if (!oldNode || (replacement.nodeId ?? oldTask.nodeId) !== oldTask.nodeId) return false;
   const requirements = requirementsOf(replacement, plan.view);
-  // The scheduler waits for the node that holds the slot's data, even if other nodes have room.
+  // The scheduler waits for the node that holds the slot's data or address, even if other nodes have room.
   const isBound =
     replacement.nodeId !== undefined ||
-    findDataPlaces(plan.view)
-      .own(replacement)
-      .some(({ nodeId }) => nodeId === oldTask.nodeId);
+    [...findDataPlaces(plan.view).own(replacement), ...addressPlaces(plan.view, replacement)].some(
+      ({ nodeId }) => nodeId === oldTask.nodeId,
+    );
   const candidates = isBound ? [oldNode] : [...infos.values()];
   if (candidates.some((info) => !failedFilter(requirements, info))) return false;
   return failedFilter(requirements, withoutTask(oldNode, oldTask)) === undefined;

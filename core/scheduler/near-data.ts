@@ -55,7 +55,8 @@ export function chooseNearData(
     for (const { place, info } of candidates) {
       const reason = temporaryObstacle(view, task, requirements, { info, place });
       const { nodeId } = place;
-      const prefix = `waiting for node ${nameOf(info.node)}, which holds volume ${place.name}`;
+      const held = place.name === "" ? "its address" : `volume ${place.name}`;
+      const prefix = `waiting for node ${nameOf(info.node)}, which holds ${held}`;
       if (reason !== undefined) return { wait: `${prefix}: ${reason}`, nodeId };
       // The start of the outage is not stored, but is never later than the node's last change.
       const untilMs = info.node.updatedAtMs + ENGINE_WAIT_MS;

@@ -10,10 +10,11 @@
  * Cost: O(groups × nodes) to order the nodes, and O(log nodes) per task and rejected node. Source: SwarmKit
  * manager/scheduler/scheduler.go.
  */
+import { addressPlaces } from "./host-address.ts";
 import { recoveryWait } from "./held.ts";
 import { silentNodeWait } from "./silent-nodes.ts";
 import { hasDataIdentity } from "../store/levels.ts";
-import { nodeToReturnTo } from "../volumes/readers.ts";
+import { copiesToRejoin, nodeToReturnTo } from "../volumes/readers.ts";
 import { findContest } from "../placement/contest.ts";
 import { convergedVersionOf, type Service } from "../objects/service.ts";
 import type { Task } from "../objects/task.ts";
@@ -120,7 +121,14 @@ export const planSchedule: Planner = (input) => {
     }
     // A task that has data of its own goes first, before other tasks take the capacity of its node.
     const isJob = task.jobIteration !== undefined;
-    if (!isJob && placeNearData(draft, task, infos, draft.places.own(task))) continue;
+    const own = isJob ? [] : draft.places.own(task);
+    // A reader's own copy may be an empty one, which it should leave.
+    const isReturning =
+      own.length > 0 &&
+      copiesToRejoin(input.view, task).some(
+        (it) => !own.some(({ nodeId }) => nodeId === it.nodeId),
+      );
+    if (!isReturning && placeNearData(draft, task, infos, own)) continue;
     const key = groupKey(draft, task);
     const group = groups.get(key);
     if (group) group.push(task);
@@ -131,7 +139,9 @@ export const planSchedule: Planner = (input) => {
   const unscheduled = [...groups.values()].flatMap((group) => {
     if (isFull(draft)) return [];
     const [first, ...rest] = group.filter(
-      (task) => !placeNearData(draft, task, infos, draft.places.of(task)),
+      (task) =>
+        !placeNearData(draft, task, infos, draft.places.of(task)) &&
+        !placeNearData(draft, task, infos, addressPlaces(input.view, task)),
     );
     if (!first) return [];
     const service = input.view.service(first.serviceId);
@@ -170,7 +180,13 @@ function placeNearData(
   if (!choice) return false;
   if ("wait" in choice && choice.untilMs !== undefined) wakeAt(draft, choice.untilMs);
   if ("wait" in choice) markUnschedulable(draft, task, choice.wait);
-  else assign(draft, task, choice.info, "scheduler assigned task to the node of its volume");
+  else
+    assign(
+      draft,
+      task,
+      choice.info,
+      `scheduler assigned task to the node of its ${places[0]?.name === "" ? "address" : "volume"}`,
+    );
   return true;
 }
 

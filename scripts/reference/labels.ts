@@ -327,6 +327,11 @@ export const LABELS: Readonly<Record<`shoal.${string}`, Label>> = {
     setOn: "Volumes",
     description: "The relative bind mount of a Compose project that the volume replaces",
   },
+  "shoal.project.access": {
+    scope: "internal",
+    setOn: "Volumes",
+    description: "The mode and owner of the project's empty directory that the volume replaces",
+  },
   "shoal.project.files": {
     scope: "internal",
     setOn: "Mounts",

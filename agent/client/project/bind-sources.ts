@@ -75,7 +75,7 @@ export function bindSources(project: Project): BindSources {
     }
     // PostgreSQL refuses a directory that is not empty.
     if (Type === "directory" && found.every(({ name }) => name === "" || PLACEHOLDERS.has(name)))
-      return { Type, Files: [] };
+      return { Type, Files: [], ...accessOf(stats, statSync(project.directory)) };
     const bytes = files.reduce((sum, it) => sum + it.stats.size, 0);
     if (bytes > BUNDLE_BYTES_MAX)
       refuse(
@@ -122,6 +122,13 @@ export function bindSources(project: Project): BindSources {
       }
     },
   };
+}
+
+/** READMEs ask for `chmod 777` or `chown` on the directory for a server's uploads. Docker creates missing ones as root. */
+function accessOf({ mode, uid, gid }: Stats, project: Stats): { Access?: string } {
+  const owner = uid === project.uid || uid === 0 ? "" : `:${uid}:${gid}`;
+  const isPrepared = IS_LINUX && (owner !== "" || (mode & 0o002) !== 0);
+  return isPrepared ? { Access: `${(mode & 0o777).toString(8).padStart(3, "0")}${owner}` } : {};
 }
 
 function entryOf(root: string, { name, stats, link }: Found, use: Use): LocalEntry {

@@ -8,7 +8,7 @@ import {
   type ConflictPolicy,
   ON_CONFLICT_LABEL,
 } from "../../../core/objects/project-files.ts";
-import { PROJECT_PATH_LABEL } from "../../../core/objects/stack.ts";
+import { PROJECT_ACCESS_LABEL, PROJECT_PATH_LABEL } from "../../../core/objects/stack.ts";
 import { type Owner, SINGLE_FILE } from "../../specs/images/bundle.ts";
 
 type Mount = {
@@ -40,7 +40,7 @@ export type VolumeMount = Common & {
   fileTarget?: string;
 };
 /** A writable directory without project files. */
-export type EmptyMount = Pick<VolumeMount, "label" | "root" | "volume">;
+export type EmptyMount = Pick<VolumeMount, "label" | "root" | "volume"> & { access?: string };
 export type ProjectMount = TreeMount | VolumeMount | EmptyMount;
 
 export type MountInput = {
@@ -84,8 +84,9 @@ export function planProjectMounts(input: MountInput) {
     const { Type, Source: volume = "", Target: target = "", ReadOnly, VolumeOptions } = mount;
     if (reference === undefined) {
       const label = VolumeOptions?.Labels?.[PROJECT_PATH_LABEL];
+      const access = VolumeOptions?.Labels?.[PROJECT_ACCESS_LABEL];
       if (Type === "volume" && volume && label && !ReadOnly && !VolumeOptions?.Subpath)
-        projectMounts.push({ label, root, volume });
+        projectMounts.push({ label, root, volume, ...(access && { access }) });
       return [mount];
     }
     const mountPoints = pointsBelow(target, points);

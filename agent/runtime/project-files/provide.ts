@@ -1,4 +1,5 @@
 /** Provides the project files that a task mounts. See DESIGN.md. */
+import { PROJECT_ACCESS } from "../../../core/objects/stack.ts";
 import { readSpareRecord, removeSpareRecord, saveSpareRecord } from "./spare-record.ts";
 import { existsSync } from "node:fs";
 import { appendFile, link, lstat, mkdir, rename, rm, stat } from "node:fs/promises";
@@ -173,7 +174,7 @@ async function provideTree(deps: Deps, mount: TreeMount): Promise<void> {
 
 /** Removes the files that the project has had, and lets the task's user write to a volume that is still unused. */
 async function provideEmpty(
-  { root }: EmptyMount,
+  { root, access = "" }: EmptyMount,
   tree: Tree,
   path: string,
   user: () => Promise<Owner | undefined>,
@@ -182,9 +183,12 @@ async function provideEmpty(
   await removeSpareRecord(path);
   const present = await tree.stat("");
   if (present?.uid !== root.uid || (await tree.list("")).length > 0) return;
-  const { uid = 0, gid = 0 } = (await user()) ?? {};
-  if (uid > 0)
-    await tree.setAttributes("", present, { ...present, uid: root.uid + uid, gid: root.gid + gid });
+  const [, octal, ...ids] = PROJECT_ACCESS.exec(access) ?? [];
+  const given = ids[0] === undefined ? undefined : { uid: Number(ids[0]), gid: Number(ids[1]) };
+  const { uid = 0, gid = 0 } = given ?? (await user()) ?? {};
+  const mode = octal === undefined ? present.mode : Number.parseInt(octal, 8);
+  if (uid > 0 || mode !== present.mode)
+    await tree.setAttributes("", present, { mode, uid: root.uid + uid, gid: root.gid + gid });
 }
 
 /** `claimant` is the task's user, who gets the files of the project's owner unless another task's user has them. */

@@ -122,6 +122,12 @@ function checkNetworkUnchanged({ spec }: Network, desired: NetworkCreate): void 
   });
   const [first] = diffFields(compared(spec), compared(desired));
   if (!first) return;
+  if (first.path.startsWith("Subnets")) {
+    const [from, to] = [spec, desired].map((it) =>
+      it.IPAM?.Config?.map(({ Subnet }) => Subnet).join(),
+    );
+    Object.assign(first, { from, to });
+  }
   throw refusal(
     `cannot change ${first.path} of an existing network from ${JSON.stringify(first.from ?? null)} to ${JSON.stringify(first.to ?? null)}: to create a new network instead, give it another "name:" in the Compose file`,
   );

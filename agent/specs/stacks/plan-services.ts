@@ -160,6 +160,10 @@ export function planService(
     else if (replicasOf(spec) === 0) refuseDeletingData(scratch.view, before);
   }
   draft.warnings.push(...hiddenDataWarnings(before.spec, spec));
+  if (spec.EndpointSpec?.Mode === "dnsrr" && before.endpoint?.mode === "vip")
+    draft.warnings.push(
+      `service ${spec.Name} loses its virtual IP, and each new task has another address: restart the programs that resolve its name only once, such as nginx, after this and every later update`,
+    );
   if (isStateful(before.spec) && !isStateful(spec) && writtenDataOf(spec).length > 0)
     draft.warnings.push(
       `service ${spec.Name} is no longer stateful, so it starts without its data if its node is drained or down: to prevent that, set ${STATEFUL_LABEL}=true under deploy.labels`,

@@ -1,4 +1,5 @@
 /** Warns if services that share a volume, a host directory or the host network may not run on the same node. */
+import { isOnHostNetwork } from "../../../core/scheduler/host-address.ts";
 import { hostDirectoryMounts } from "../../../core/objects/local-data.ts";
 import { isJob, replicasOf, type Service } from "../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
@@ -42,17 +43,34 @@ export function splitVolumeWarnings(view: ClusterView, stack: string): string[] 
     ...ofVolumes,
     ...directoryWarnings(view, stack, allNodes),
     ...localhostWarnings(view, stack, allNodes),
+    ...externalWarnings(view, stack, allNodes),
   ];
 }
 
+/** A single replica goes to the data. It names no node or service, which may be another stack's. */
+function externalWarnings(view: ClusterView, stack: string, allNodes: () => NodeInfo[]): string[] {
+  return view.services().flatMap((service) => {
+    const { spec } = service;
+    if (spec.Labels?.[STACK_LABEL] !== stack || isSingle(spec) || replicasOf(spec) === 0) return [];
+    return ownNodeMounts(spec).flatMap(({ name }) => {
+      const holderIds = view
+        .volumesByName(name)
+        .flatMap((it) => (it.stack === stack || it.hasDevice ? [] : it.nodeId));
+      const isMissing =
+        holderIds.length > 0 &&
+        commonNodes(view, [service], allNodes()).some(({ node }) => !holderIds.includes(node.id));
+      return isMissing
+        ? `service ${spec.Name} has several replicas, and those on a node without volume ${name} get an empty one: constrain it to the nodes that have the data ${HELP}`
+        : [];
+    });
+  });
+}
+
 function localhostWarnings(view: ClusterView, stack: string, allNodes: () => NodeInfo[]): string[] {
-  const isOnHost = ({ ContainerSpec, Networks = [] }: Service["spec"]["TaskTemplate"]) =>
-    ContainerSpec.EngineOptions?.NetworkMode === "host" ||
-    Networks.some(({ Target }) => view.network(Target)?.spec.Name === "host");
   const services = view
     .services()
     .filter(({ spec }) => spec.Labels?.[STACK_LABEL] === stack && !isOnEachNode(spec))
-    .filter(({ spec }) => replicasOf(spec) !== 0 && isOnHost(spec.TaskTemplate));
+    .filter(({ spec }) => replicasOf(spec) !== 0 && isOnHostNetwork(view, spec.TaskTemplate));
   if (services.length <= 1) return [];
   const nodes = new Set(services.flatMap((it) => commonNodes(view, [it], allNodes())));
   const names = listText(services.map(({ spec }) => spec.Name).sort(), NAMES_SHOWN_MAX);

@@ -165,6 +165,11 @@ export const FILE_CASES: ComposeCase[] = [
     write: { app: "echo 1 > /m/d/upload" },
   },
   {
+    name: "empty directories that were prepared for a server's workers",
+    services: app("./open:/m/open", "./owned:/m/owned"),
+    files: { open: { ...directory, mode: 0o777 }, owned: { ...directory, uid: 33 } },
+  },
+  {
     name: "a directory loses its last project file",
     services: { app: { user: "1000:1000", environment: { PORT: "8080" }, volumes: ["./d:/m/d"] } },
     files: { "d/debug.conf": "1" },

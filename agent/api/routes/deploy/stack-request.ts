@@ -1,4 +1,5 @@
 /** Reads a request to plan or deploy a stack, and converts its Compose files. */
+import { PROJECT_ACCESS } from "../../../../core/objects/stack.ts";
 import { isBundleReference } from "../../../../core/objects/project-files.ts";
 import { ownerSchema } from "../../../specs/images/bundle.ts";
 import type { Context } from "hono";
@@ -35,6 +36,7 @@ const projectSchema = z.strictObject({
       z.string(),
       z.strictObject({
         Type: z.enum(["file", "directory", "missing"]),
+        Access: z.string().regex(PROJECT_ACCESS).exactOptional(),
         Files: z.array(
           z.strictObject({
             Name: z.string(),

@@ -64,6 +64,8 @@ export type ProjectPath = {
   }[];
   /** The reference of the bundle that holds everything else. */
   Bundle?: string;
+  /** The value of PROJECT_ACCESS_LABEL, for an empty directory that was prepared for another user. */
+  Access?: string;
 };
 
 /** Selects the Compose specification's reading of the files. Paths are relative to the project directory. */

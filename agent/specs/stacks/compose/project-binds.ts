@@ -9,7 +9,7 @@ import {
 } from "../../../../core/objects/project-files.ts";
 import { SINGLE_FILE } from "../../images/bundle.ts";
 import { posix } from "node:path";
-import { PROJECT_PATH_LABEL } from "../../../../core/objects/stack.ts";
+import { PROJECT_ACCESS_LABEL, PROJECT_PATH_LABEL } from "../../../../core/objects/stack.ts";
 import { compareText } from "../../../../core/text.ts";
 import { checkKeys } from "./keys.ts";
 import type { PathUse, ProjectPath } from "./model.ts";
@@ -96,7 +96,11 @@ export function replaceProjectBinds(
     });
   for (const { node, path } of binds) {
     if (!sources.get(path)?.isVolume) continue;
-    const labels = textsNode(node, { [PROJECT_PATH_LABEL]: displayPath(path) });
+    const { Access } = sources.get(path) ?? {};
+    const labels = textsNode(node, {
+      [PROJECT_PATH_LABEL]: displayPath(path),
+      ...(Access && { [PROJECT_ACCESS_LABEL]: Access }),
+    });
     added.volumes.set(pathKey(path), mapNode(node, [["labels", labels]]));
   }
   const mountCount = binds.reduce(

@@ -34,6 +34,18 @@ test.each([
   expect(kindsOf(mounting([volume], files))).toEqual(kinds);
 });
 
+test.each([
+  [0o755, undefined],
+  [0o777, "777"],
+])("an empty directory with the mode %d passes on %j", (mode, access) => {
+  const directory = mounting(["./d:/d"], { "d/.gitkeep": "" });
+  chmodSync(join(directory, "d"), mode);
+  const [{ VolumeOptions } = {}] = load(directory).container("web").Mounts ?? [];
+  expect((VolumeOptions as { Labels: Record<string, string> }).Labels["shoal.project.access"]).toBe(
+    access,
+  );
+});
+
 test("confidential files are secrets with their own mode, and in no bundle", async () => {
   const files = { "d/a": "1", "d/.env": "A=1", "d/tls/a.pem": "-----BEGIN PRIVATE KEY-----" };
   const directory = mounting(["./d:/d:ro"], files);

@@ -963,3 +963,60 @@ test("a project's service has its container's name, and its job skips the image'
   };
   expect([checkOf("s_migrate"), checkOf("s_web")]).toEqual([{ Test: ["NONE"] }, undefined]);
 });
+
+test("a reader returns to the volume that a job has filled, once its node is back", () => {
+  const needs = { assets: { condition: "service_completed_successfully" } };
+  deploy({
+    assets: { image: "done:0", volumes: ["a:/out"] },
+    web: { image: "ok:1", restart: "always", volumes: ["a:/w:ro"], depends_on: needs },
+  });
+  const { nodeId: id = "" } = tasksOf("s_web")[0] ?? {};
+  const setState = (state: "down" | "ready") => {
+    s.apply([
+      { type: "update", table: "node", id, set: { status: { state, message: "", addr: "" } } },
+    ]);
+    run(60);
+  };
+  setState("down");
+  expect(tasksOf("s_web").map(({ returnsTo }) => returnsTo)).toContain(id);
+  for (const { id: taskId, status } of s.view
+    .tasksByNode(id)
+    .filter((it) => it.status.state === "running"))
+    s.apply([
+      {
+        type: "task-status",
+        id: taskId,
+        nodeId: id,
+        status: { ...status, state: "failed", isInterrupted: true },
+      },
+    ]);
+  setState("ready");
+  expect(tasksOf("s_web").map(({ nodeId }) => nodeId)).toEqual([id]);
+});
+
+test.each([{ network_mode: "host" }, { ports: [{ target: 80, published: 80, mode: "host" }] }])(
+  "a service with %j keeps its node through updates",
+  (address) => {
+    deploy({ web: { image: "ok:1", ...address } });
+    const { nodeId: home = "" } = tasksOf("s_web")[0] ?? {};
+    const nodes = ["ok:2", "ok:3"].map((image) => {
+      // The other service makes that node the busier one.
+      const other = { image: "ok:1", deploy: { replicas: 3, ...on(home) } };
+      deploy({ web: { image, ...address }, other });
+      return tasksOf("s_web")
+        .map(({ nodeId, spec }) => `${nodeId} ${spec.ContainerSpec.Image}`)
+        .join();
+    });
+    expect(nodes).toEqual([`${home} ok:2`, `${home} ok:3`]);
+  },
+);
+
+test("the plan warns about replicas without an external volume, and about a lost virtual IP", () => {
+  addCopy("n1", "shared");
+  const volumes = { shared: { external: true } };
+  const web = (deploy: object) => ({ web: { image: "ok:1", volumes: ["shared:/w:ro"], deploy } });
+  expect(deploy(web({ replicas: 2, ...on("n1") }), { volumes })).toBe("");
+  expect(deploy(web({ replicas: 2, endpoint_mode: "dnsrr" }), { volumes })).toMatch(
+    /loses its virtual IP.*without volume shared get an empty one/s,
+  );
+});

@@ -1,0 +1,22 @@
+/** Keeps a project's task on its node while clients connect to that node's own address, as they do with Compose. */
+import { STACK_LABEL } from "../objects/stack.ts";
+import { hasStarted, type Task, type TaskSpec } from "../objects/task.ts";
+import type { Place } from "../placement/data-places.ts";
+import { compareTasks, tasksInSlot } from "../placement/slot.ts";
+import type { ClusterView } from "../store/view.ts";
+
+export const isOnHostNetwork = (view: ClusterView, { ContainerSpec, Networks = [] }: TaskSpec) =>
+  ContainerSpec.EngineOptions?.NetworkMode === "host" ||
+  Networks.some(({ Target }) => view.network(Target)?.spec.Name === "host");
+
+/** Returns the node of the slot's previous task, as a place without a volume. */
+export function addressPlaces(view: ClusterView, task: Task): Place[] {
+  const { serviceId, slot, serviceLabels, spec, ports = [], jobIteration } = task;
+  const isAtAddress = ports.some((it) => it.PublishMode === "host") || isOnHostNetwork(view, spec);
+  if (!isAtAddress || jobIteration !== undefined) return [];
+  if (!view.stackByName(serviceLabels[STACK_LABEL] ?? "")?.revisions.at(-1)?.model.keepsReplicas)
+    return [];
+  const { nodeId } =
+    tasksInSlot(view, serviceId, slot).filter(hasStarted).sort(compareTasks).at(-1) ?? {};
+  return nodeId === undefined ? [] : [{ name: "", nodeId, kind: "own" }];
+}
