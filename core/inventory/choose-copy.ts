@@ -140,7 +140,15 @@ export function planAcceptance(
   if (stale ?? (loss && loss !== "returned")) {
     edits.setData(copy, newId);
     const isAbsent = loss === "missing" || undefined;
-    edits.set(copy, { stale: undefined, marker: undefined, lastBackup: undefined, isAbsent });
+    const { marker } = copy;
+    const givenUp = marker && !stale && !isAbsent ? { marker, dataId: newId } : undefined;
+    edits.set(copy, {
+      stale: undefined,
+      marker: undefined,
+      lastBackup: undefined,
+      isAbsent,
+      givenUp,
+    });
   }
   edits.set(copy, { loss: undefined });
   return {

@@ -147,7 +147,7 @@ function nextLoss(view: ClusterView, copy: Volume, found: FoundVolume): Loss | u
   if (isLaterCopy(copy.data, found) || isReused(view, copy, found)) return undefined;
   const loss = lossOf(copy.marker, found);
   // Without a marker, a volume that reappears cannot be told from a new one.
-  if (!copy.marker && copy.loss) return "other";
+  if (!copy.marker && (copy.loss ?? isGivenUp(copy, found))) return "other";
   if (loss || copy.loss === undefined || copy.loss === "missing") return loss;
   // A service that no longer mounts the volume may have written while it did. Of a removed one, nothing is known.
   const users = copy.users.filter(({ serviceName }) => view.serviceByName(serviceName));
@@ -162,6 +162,13 @@ function nextLoss(view: ClusterView, copy: Volume, found: FoundVolume): Loss | u
     });
   return hasWaited && copy.loss !== "returned" ? undefined : "returned";
 }
+
+/** The node may have gone down before it marked the disk that a user has chosen, and come back with the former one. */
+const isGivenUp = ({ givenUp, data }: Volume, found: FoundVolume) =>
+  givenUp !== undefined &&
+  givenUp.dataId === data?.id &&
+  found.marker?.data.epoch === givenUp.marker.epoch &&
+  !lossOf(givenUp.marker, found);
 
 /** Reports whether the volume has got other data since an outdated state. No marker is written to a lost volume. */
 function isReused(view: ClusterView, { nodeId, data }: Volume, { marker }: FoundVolume) {

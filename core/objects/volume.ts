@@ -124,6 +124,8 @@ export type Volume = ObjectMeta &
     loss?: Loss;
     /** True if a user has accepted that the volume is missing, until a task creates it. */
     isAbsent?: true;
+    /** The disk that a user has given up for another, which has the data `dataId` but may have no marker of it yet. */
+    givenUp?: { marker: MarkerRef; dataId: string };
     /** True if an operation has made the record, and the node has not listed the volume since. */
     isUnlisted?: true;
     /** True if the volume mounts a device or a host directory, which other nodes may share. */

@@ -225,7 +225,9 @@ function obstacleOf(
     const service = view.service(id);
     return service && unavailabilityWait(view, service, slot);
   });
-  const wait = other ? `waiting for the operation to ${other.title}` : waits.find(Boolean);
+  const wait = other
+    ? `waiting for the operation to ${other.title} (to end it: shoal operation cancel ${other.id})`
+    : waits.find(Boolean);
   return wait && `Cannot move ${slotNames(slots)} yet: ${wait}`;
 }
 

@@ -207,6 +207,22 @@ test("the original disk is older once an older one has been accepted", () => {
   expect(record().loss).toBe("older");
 });
 
+test("the original disk does not pass for an accepted one that has no new marker yet", () => {
+  const { disks, disk, record, report, accept } = setUp();
+  const early = disk();
+  report("n1", { isDue: true });
+  const original = disk();
+  disks.set("n1", early);
+  report();
+  accept();
+  disks.set("n1", original);
+  report();
+  expect(record().loss).toBe("other");
+  accept();
+  report();
+  expect(record().loss).toBeUndefined();
+});
+
 test("a volume that its node never lists, such as one on NFS, is not lost", () => {
   const { cluster, view, record, report } = setUp();
   const node = view.node("n2") ?? expect.unreachable();

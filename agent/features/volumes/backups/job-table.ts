@@ -53,7 +53,9 @@ export function createJobTable(
     const deadline = abortAfter(request.timeoutMs, () =>
       isWaitingForDump
         ? `the dump command did not finish ${limit}, and was ended: check the command, or raise the backup timeout`
-        : `restic did not finish ${limit}: check the repository, or raise the backup timeout`,
+        : request.job.type === "load" || request.job.type === "verify"
+          ? `restic or the service did not finish ${limit}: check the repository and the load or check command, or raise the backup timeout`
+          : `restic did not finish ${limit}: check the repository, or raise the backup timeout`,
     );
     const onProgress: JobContext["onProgress"] = (progress) => {
       if (entry.isRunning) entry.status = { progress };

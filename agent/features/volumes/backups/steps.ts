@@ -111,12 +111,15 @@ export async function acquireLocks<Details extends BackupDetails>(
     const holder = run.read(holderOf);
     if (holder) {
       // The title could reveal another stack's service.
-      const name =
+      const [name, fix] =
         holder.stack === run.operation.stack
-          ? `the operation to ${holder.title}`
-          : "another operation";
+          ? [
+              `the operation to ${holder.title}`,
+              ` (to end it: shoal operation cancel ${holder.id})`,
+            ]
+          : ["another operation", ""];
       await run.commit({
-        message: `Waiting for ${name}, which uses the same repository or volume`,
+        message: `Waiting for ${name}, which uses the same repository or volume${fix}`,
       });
       const hasReleased = (view: ClusterView) => {
         const { state, locks } = view.operation(holder.id) ?? {};
