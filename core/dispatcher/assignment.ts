@@ -204,6 +204,8 @@ export type AssignedTask = Task & {
   externalVolumes?: string[];
   /** The aliases that lead the task to its own address, which works before it is healthy. */
   ownNames?: string[];
+  /** True if the node limits the task's log, unless the task or the engine has a policy. */
+  limitsLog?: true;
 };
 
 export type AssignmentBodies = {

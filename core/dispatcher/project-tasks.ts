@@ -68,6 +68,7 @@ export function withProjectFacts(view: ClusterView, task: AssignedTask): Assigne
   const unchecked = { ...ContainerSpec, Healthcheck: { Test: ["NONE"] } };
   return {
     ...task,
+    limitsLog: true,
     ...(hasNoCheck && { spec: { ...task.spec, ContainerSpec: unchecked } }),
     ...(volumeFillers.length > 0 && { volumeFillers }),
     ...(externalVolumes.length > 0 && { externalVolumes }),

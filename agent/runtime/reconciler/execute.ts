@@ -3,6 +3,7 @@
  * it can be repeated after an interruption. The reconciler learns a step's effect by inspecting the container
  * afterwards; the returned outcome only explains a failure.
  */
+import { limitLog } from "./log-limit.ts";
 import { STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import { unreachable } from "../../../core/assert.ts";
@@ -238,6 +239,7 @@ async function prepare(deps: ExecuteDeps, input: ExecuteInput): Promise<StepResu
       if (signal.aborted) return {};
       body.HostConfig.Mounts.push(...(await prepared));
     }
+    if (task.limitsLog) await limitLog(docker, body);
     await untilAborted(fillVolumes(fill, body), signal);
     if (signal.aborted) return {};
     containerId = await docker.createContainer(plan.name, body);
