@@ -42,6 +42,14 @@ export function maskSpec<T>(value: T, field = ""): T {
   return mask(value, field) as T;
 }
 
+/** Like `maskSpec`, for the value at a path such as `Labels.token`. */
+export function maskField(path: string, value: unknown): unknown {
+  const key = /(?:^|\.)(?:Env|Labels|Options|DriverOpts)\.(.*)/s.exec(path)?.[1];
+  return key !== undefined && typeof value === "string"
+    ? maskValue(key, value)
+    : mask(value, path.split(".").at(-1) ?? "");
+}
+
 function mask(value: unknown, field: string): unknown {
   if (typeof value === "string") {
     if (field.toLowerCase() !== "env") return field === "Image" ? value : maskText(value);

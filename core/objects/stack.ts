@@ -35,12 +35,21 @@ export type StackModel = {
   keepsReplicas?: true;
 };
 
+/** What the client says about the files that it deploys. Unlike a revision's author, the user is not authenticated. */
+export type RevisionSource = { Commit?: string; IsModified?: true; User?: string };
+
+/** Returns a version's name, such as `1a2b3c4 (modified)`, or "" if it has none. */
+export const versionText = ({ Commit = "", IsModified }: RevisionSource = {}) =>
+  `${Commit.slice(0, 7)}${IsModified ? " (modified)" : ""}`;
+
 export type StackRevision = {
   /** Revisions are numbered from 1, and numbers are never reused. */
   number: number;
   atMs: UnixMs;
   /** The user who deployed the revision. Absent for an automatic rollback, and below feature level 3. */
   author?: string;
+  /** A rollback has that of the revision which it restores. */
+  source?: RevisionSource;
   /** The original Compose files. */
   files: { name: string; text: string }[];
   /**

@@ -22,6 +22,7 @@ export type StackDeployment = {
   /** The inputs to store with the revision. For a rollback, they are those of the restored revision, still sealed. */
   inputs?: RevisionInputs | string | undefined;
   author?: string | undefined;
+  source?: StackRevision["source"];
   /** For an edit, the revision that it is based on. Only services that this revision declares are pruned. */
   base?: StackRevision | undefined;
   /**

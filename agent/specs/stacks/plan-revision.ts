@@ -41,11 +41,13 @@ export function planRevision(draft: Draft, view: ClusterView, stack: Stack | und
     if (supervision) planRepetition(draft, stack, current, supervision);
     return current.number;
   }
+  const { source } = stack?.revisions.find(({ number }) => number === repeats) ?? draft.deployment;
   const next: Omit<StackRevision, "number"> = {
     atMs: draft.tools.nowMs,
     files,
     model,
     images,
+    ...(source && { source }),
     ...(repeats === undefined ? {} : { repeats }),
     ...(rollbackOf === undefined ? {} : { rollbackOf }),
     ...(draft.isAmended && { isAmended: true }),

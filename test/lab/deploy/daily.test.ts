@@ -84,7 +84,7 @@ async function begin(script: string, text: string, env?: string[]) {
   return { child, until, printed: () => printed, [Symbol.dispose]: () => child.kill("SIGKILL") };
 }
 
-describeLab("a day's work", { hosts: 3, tools: ["ssh", "sshd"] }, (made) => {
+describeLab("a day's work", { hosts: 3, tools: ["ssh", "sshd", "git"] }, (made) => {
   beforeAll(async () => {
     lab = made();
     const manager = lab.host(1);
@@ -107,6 +107,9 @@ describeLab("a day's work", { hosts: 3, tools: ["ssh", "sshd"] }, (made) => {
     mkdirSync(dir);
     writeFileSync(join(dir, "key"), "hush");
     writeProject("v1");
+    await output(
+      `git init -q && git add . && git -c user.name=a -c user.email=a@example.com commit -qm first`,
+    );
     await output("shoal deploy --yes --stable 0");
   });
   afterAll(() => sshServer?.stop());
@@ -114,6 +117,9 @@ describeLab("a day's work", { hosts: 3, tools: ["ssh", "sshd"] }, (made) => {
   test("commands accept the names of the Compose file", async () => {
     const listed = await output("shoal ps", asOperator);
     expect(listed).toMatch(/^shop_web\.1 +h2 .* running/m);
+    expect(listed).toStartWith(
+      `shop, revision 1, commit ${await output("git rev-parse --short=7 HEAD")}: `,
+    );
     expect(listed).toContain("8080:80/tcp -> shop_web");
     expect(await output("shoal logs web")).toEndWith("| started v1");
     expect(await output("shoal why web.1; shoal slots ls db")).toContain("shop_db-1");
@@ -185,6 +191,14 @@ describeLab("a day's work", { hosts: 3, tools: ["ssh", "sshd"] }, (made) => {
     },
   );
 
+  fullTest("a task that prints without end leaves a log of limited size", async () => {
+    await output(`shoal exec db sh -c 'yes $(seq -s, 2000) | head -c 150000000 > /proc/1/fd/1'`);
+    const id = await lab.host(2).engine("ps", "-q", "--filter=name=shop_db.1");
+    const path = await lab.host(2).engine("inspect", "--format={{.LogPath}}", id);
+    const total = await lab.host(2).run(["sh", "-c", `cat ${path}* | wc -c`]);
+    expect(Number(total) / 1e6).toBeWithin(60, 85);
+  });
+
   fullTest("a signal ends the command", async () => {
     using run = await begin("shoal run web sh -c 'echo up; exec sleep 1000'", "up");
     run.child.kill("SIGTERM");
@@ -197,6 +211,9 @@ describeLab("a day's work", { hosts: 3, tools: ["ssh", "sshd"] }, (made) => {
     writeProject("v2");
     await output("shoal deploy --yes && shoal rollback");
     expect(await output("shoal exec --index 2 web printenv VERSION")).toBe("v1");
+    expect(await output("shoal stack show shop")).toMatch(
+      /^3 .* ([\da-f]{7})  .*\n2 .* \1 \(modified\)/m,
+    );
   });
 
   // The agent returns without its TLS listener.

@@ -72,6 +72,16 @@ const requestSchema = z.strictObject({
   Project: projectSchema.optional(),
   /** The pinned references of the images that were built for this deployment, by service key. */
   BuiltImages: z.record(z.string(), z.string()).default({}),
+  Source: z
+    .strictObject({
+      Commit: z
+        .string()
+        .regex(/^[\da-f]{7,64}$/)
+        .exactOptional(),
+      IsModified: z.literal(true).exactOptional(),
+      User: z.string().max(64).exactOptional(),
+    })
+    .optional(),
 
   /**
    * Makes the request an edit of this revision, which must be the current one. The revision supplies the variables and
@@ -146,7 +156,7 @@ export const DEPLOY_REQUEST = {
   requestBody: {
     required: true,
     description:
-      "A Compose file (application/yaml), or JSON with Files, Env, Contents (base64 contents of referenced files), Prune, ResolveImage, Token, RegistryAuth (by registry), OnFailure (keep or rollback), StableSeconds, TimeoutSeconds, Canary (number of tasks), Project (read the files as a Compose project), BuiltImages (by service key) and Base ({Revision, Unset}: edit the current revision, reusing its variables, referenced files and images). Other fields are rejected",
+      "A Compose file (application/yaml), or JSON with Files, Env, Contents (base64 contents of referenced files), Prune, ResolveImage, Token, RegistryAuth (by registry), OnFailure (keep or rollback), StableSeconds, TimeoutSeconds, Canary (number of tasks), Project (read the files as a Compose project), BuiltImages (by service key), Source ({Commit, IsModified, User}) and Base ({Revision, Unset}: edit the current revision, reusing its variables, referenced files and images). Other fields are rejected",
     content: { "application/yaml": {}, "application/json": { schema: { type: "object" } } },
   },
 };
@@ -228,6 +238,7 @@ export async function fromFiles(
 export type Options = Pick<
   StackRequest,
   | "Prune"
+  | "Source"
   | "ResolveImage"
   | "Token"
   | "RegistryAuth"

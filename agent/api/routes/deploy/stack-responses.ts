@@ -1,4 +1,9 @@
-import type { Outcome, Stack, StackRevision } from "../../../../core/objects/stack.ts";
+import type {
+  Outcome,
+  RevisionSource,
+  Stack,
+  StackRevision,
+} from "../../../../core/objects/stack.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import type { StackPlan } from "../../../specs/stacks/plan.ts";
 import { stackStatus } from "../../../specs/stacks/status.ts";
@@ -17,6 +22,7 @@ export type StackSummary = {
   Outcome?: Outcome;
   /** Set if the current revision is the automatic rollback of this failed revision. */
   RollbackOf?: number;
+  Source?: RevisionSource;
   ServiceCount: number;
   /** Number of services that are running, completed or waiting for their schedule. */
   SettledCount: number;
@@ -26,7 +32,7 @@ export function summary(
   stack: Stack,
   { state, services }: ReturnType<typeof stackStatus>,
 ): StackSummary {
-  const { outcome, rollbackOf } = stack.revisions.at(-1) ?? {};
+  const { outcome, rollbackOf, source } = stack.revisions.at(-1) ?? {};
   return {
     ID: stack.id,
     Name: stack.spec.Name,
@@ -36,6 +42,7 @@ export function summary(
     State: state,
     ...(outcome === undefined ? {} : { Outcome: outcome }),
     ...(rollbackOf === undefined ? {} : { RollbackOf: rollbackOf }),
+    ...(source && { Source: source }),
     ServiceCount: services.length,
     SettledCount: services.filter(
       (service) => isSettled(service.state) || service.hasRecovered === true,
@@ -98,6 +105,7 @@ export type RevisionSummary = {
   At: string;
   /** Absent for an automatic rollback, and for revisions of older versions. */
   Author?: string;
+  Source?: RevisionSource;
   Services: number;
   Repeats?: number;
   /** True if some services run with other settings than the revision's. */
@@ -116,6 +124,7 @@ export function summarizeRevision(revision: StackRevision): RevisionSummary {
     Number: number,
     At: goTime(atMs),
     ...(revision.author === undefined ? {} : { Author: revision.author }),
+    ...(revision.source && { Source: revision.source }),
     Services: model.services.length,
     ...(repeats === undefined ? {} : { Repeats: repeats }),
     ...(revision.isAmended && { IsAmended: true }),

@@ -6,10 +6,11 @@ import type { PlanResponse } from "../../../api/routes/deploy/stack-responses.ts
 import type { ApiClient } from "../../api-client.ts";
 import { buildImages } from "../../build/build-images.ts";
 import { findProject, type Project } from "../../project/load.ts";
+import { sourceOf } from "../../project/source.ts";
 import { pushImage } from "../../push/push-image.ts";
 import { confirm, requireTerminal } from "../common/confirm.ts";
 import { type ProjectFlags, projectOptionsOf } from "../project/names.ts";
-import { renderChanges, renderPlan } from "./plan-text.ts";
+import { type PlanStyle, renderChanges, renderPlan } from "./plan-text.ts";
 import { printError } from "../common/print.ts";
 import type { Progress } from "../../progress.ts";
 import { registryAuths } from "../../registry-auth.ts";
@@ -20,6 +21,7 @@ import { followDeployment, stableSecondsOf, type WaitFlags, waitSecondsOf } from
 import { reportRoutes } from "./deploy-routes.ts";
 
 export type DeployFlags = WaitFlags &
+  PlanStyle &
   ProjectFlags & {
     profile?: string[];
     yes?: boolean;
@@ -32,7 +34,12 @@ export type DeployFlags = WaitFlags &
     json?: boolean;
   };
 
-type Deployment = { api: ApiClient; name: string; request: StackRequestBody; progress: Progress };
+type Deployment = {
+  api: ApiClient;
+  name: string;
+  request: StackRequestBody;
+  progress: Progress;
+} & PlanStyle;
 
 export async function deployProject(
   { api, progress, result }: StackChange,
@@ -47,12 +54,13 @@ export async function deployProject(
     api,
     name,
     progress,
-    request: { ...project.request, ...settings, ...auth },
+    request: { ...project.request, ...settings, ...auth, Source: sourceOf(project.directory) },
+    showValues: flags.showValues,
   };
   if (flags.dryRun === true) {
     const plan = await submit(deployment, "plan");
     result["Plan"] = plan;
-    progress.log(renderDryRun(plan, project));
+    progress.log(renderDryRun(plan, project, flags));
     return;
   }
   // Both checks come before the build, which can take minutes.
@@ -141,11 +149,11 @@ const notesOf = ({ Revision, IsChange }: PlanResponse) =>
     ? ["Unlike with Compose, every restart makes a new container: files outside volumes are lost."]
     : [];
 
-function renderDryRun(plan: PlanResponse, { builds }: Project): string {
+function renderDryRun(plan: PlanResponse, { builds }: Project, style: PlanStyle): string {
   const built = builds.map(({ service }) => service).join(", ");
   return [
     ...notesOf(plan),
-    ...renderChanges(plan),
+    ...renderChanges(plan, style),
     ...(built === ""
       ? []
       : [`Not built in a dry run: ${built}. A changed image also replaces its service's tasks.`]),
@@ -155,7 +163,7 @@ function renderDryRun(plan: PlanResponse, { builds }: Project): string {
 
 async function apply(deployment: Deployment): Promise<PlanResponse> {
   const plan = await submit(deployment, "apply");
-  deployment.progress.log([...notesOf(plan), renderPlan(plan, true)].join("\n"));
+  deployment.progress.log([...notesOf(plan), renderPlan(plan, true, deployment)].join("\n"));
   return plan;
 }
 
@@ -163,7 +171,9 @@ async function confirmAndApply(deployment: Deployment): Promise<PlanResponse> {
   const { api, name, request, progress } = deployment;
   const shown = await submit(deployment, "plan");
   progress.log(
-    shown.IsChange ? [...notesOf(shown), ...renderChanges(shown)].join("\n") : renderPlan(shown),
+    shown.IsChange
+      ? [...notesOf(shown), ...renderChanges(shown, deployment)].join("\n")
+      : renderPlan(shown),
   );
   if (!shown.IsChange) return shown;
   await confirm(`Deploy revision ${shown.Revision} of ${name} to ${api.name}?`);
@@ -184,15 +194,16 @@ async function confirmAndApply(deployment: Deployment): Promise<PlanResponse> {
   }
 }
 
-async function submit(
-  { api, name, request }: Deployment,
-  step: "plan" | "apply",
-): Promise<PlanResponse> {
+async function submit(deployment: Deployment, step: "plan" | "apply"): Promise<PlanResponse> {
+  const { api, name, request } = deployment;
   try {
     return await (step === "plan"
       ? send<PlanResponse>(api, `${pathOf(name)}/plan`, "POST", request)
       : send<PlanResponse>(api, pathOf(name), "PUT", request));
   } catch (error) {
+    // An older agent records no version.
+    if (request.Source && rejectsField(error, ["Source"]))
+      return submit({ ...deployment, request: { ...request, Source: undefined } }, step);
     if (!rejectsField(error, ["OnFailure"])) throw error;
     throw new ClusterError(
       "failed-precondition",

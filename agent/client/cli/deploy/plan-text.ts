@@ -1,3 +1,4 @@
+import { maskField } from "../../../specs/mask-credentials.ts";
 import { MERGE_RECORD } from "../../../specs/images/bundle.ts";
 import type { PlanResponse } from "../../../api/routes/deploy/stack-responses.ts";
 import type { PathUse } from "../../../specs/stacks/compose/model.ts";
@@ -13,9 +14,12 @@ const VALUE_HEAD_LENGTH = 20;
 /** If a plan creates more configs and secrets for project files than this, it prints only their number. */
 const FILES_LISTED_MAX = 10;
 
+/** Plans end up in the logs of CI jobs, so values that look like credentials are masked by default. */
+export type PlanStyle = { showValues?: boolean | undefined };
+
 /** Renders the changes that a deployment would make or, if `isApplied` is true, the changes that it has made. */
-export function renderPlan(plan: PlanResponse, isApplied = false): string {
-  const lines = renderChanges(plan);
+export function renderPlan(plan: PlanResponse, isApplied = false, style: PlanStyle = {}): string {
+  const lines = renderChanges(plan, style);
   if (!plan.IsChange) lines.push(`No changes: revision ${plan.Revision} is up to date.`);
   else if (isApplied) lines.push(`Created revision ${plan.Revision}.`);
   else
@@ -26,7 +30,7 @@ export function renderPlan(plan: PlanResponse, isApplied = false): string {
 }
 
 /** Returns the lines of a plan's warnings and changes. */
-export function renderChanges(plan: PlanResponse): string[] {
+export function renderChanges(plan: PlanResponse, { showValues }: PlanStyle): string[] {
   const lines = plan.Warnings.map((text) => `warning: ${text}`);
   const paths = plan.Paths ?? [];
   lines.push(...paths.map(renderPath));
@@ -40,7 +44,11 @@ export function renderChanges(plan: PlanResponse): string[] {
     if (change.Action === "keep" || summarized.has(change)) continue;
     const effect = change.Effect === undefined ? "" : `  (${change.Effect})`;
     lines.push(`${SIGNS[change.Action]} ${change.Kind} ${change.Name}${effect}`);
-    const fields = change.Fields ?? [];
+    const fields = (change.Fields ?? []).map(({ Path, From, To }) =>
+      showValues
+        ? { Path, From, To }
+        : { Path, From: maskField(Path, From), To: maskField(Path, To) },
+    );
     for (const { Path, From, To } of fields) {
       // If a list item has changed, the plan has two entries with the same path: one removes the old item and one adds
       // the new item. Collect the values of both, so that a long value is shortened to the part where they differ.

@@ -14,8 +14,14 @@ export const WITH_REGISTRY_AUTH = [
   'Send the registry credentials from "docker login" to the nodes',
 ] as const;
 
+const SHOW_VALUES = [
+  "--show-values",
+  "Do not mask the values that look like credentials in the plan",
+] as const;
+
 export function withWait(command: Command): Command {
   return command
+    .option(...SHOW_VALUES)
     .option("-d, --detach", "Do not wait for the services to converge")
     .option("--timeout <seconds>", "Maximum time to wait for the services", "600")
     .option(
@@ -56,6 +62,7 @@ export function addStackCommands(program: Command): void {
 
   withFiles(stack.command("plan").description("Show the changes that a deployment would make"))
     .argument("[name]")
+    .option(...SHOW_VALUES)
     .option("--json", "Print JSON")
     .action((given: string | undefined, flags: FileFlags & { json?: boolean }, command: Command) =>
       runWithClient(command, "reads", async (api) => {

@@ -4,18 +4,19 @@ import { rejectsField } from "./stack-api.ts";
 import type { RollbackRequestBody } from "../../../api/routes/deploy/stack-request.ts";
 import type { PlanResponse } from "../../../api/routes/deploy/stack-responses.ts";
 import { PROGRESS_TIMEOUT_MS } from "../../../features/deploy/verdict.ts";
-import { renderPlan } from "./plan-text.ts";
+import { type PlanStyle, renderPlan } from "./plan-text.ts";
 import { printError } from "../common/print.ts";
 import type { StackChange } from "./stack-change.ts";
 import { followDeployment, stableSecondsOf, type WaitFlags, waitSecondsOf } from "./stack-wait.ts";
 
 const TIMEOUT_SECONDS_MAX = 86_400;
 
-export type SubmitFlags = WaitFlags & {
-  json?: boolean;
-  plan?: boolean;
-  rollbackOnFailure?: boolean;
-};
+export type SubmitFlags = WaitFlags &
+  PlanStyle & {
+    json?: boolean;
+    plan?: boolean;
+    rollbackOnFailure?: boolean;
+  };
 type Settings = Pick<RollbackRequestBody, "StableSeconds" | "TimeoutSeconds"> & {
   OnFailure?: "rollback";
 };
@@ -30,7 +31,7 @@ export async function submitAndFollow(
   const [timeoutSeconds, stableSeconds] = [waitSecondsOf(flags), stableSecondsOf(flags)];
   const plan = await submitCompatibly(submit, flags);
   result["Plan"] = plan;
-  progress.log(renderPlan(plan, flags.plan !== true));
+  progress.log(renderPlan(plan, flags.plan !== true, flags));
   if (flags.detach === true || flags.plan === true) return;
   const options = {
     revision: plan.Revision,

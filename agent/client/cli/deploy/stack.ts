@@ -1,4 +1,4 @@
-import type { StackModel } from "../../../../core/objects/stack.ts";
+import { type StackModel, versionText } from "../../../../core/objects/stack.ts";
 import type {
   RollbackRequestBody,
   StackRequestBody,
@@ -16,7 +16,7 @@ import type { StackChange } from "./stack-change.ts";
 import { type FileFlags, buildRequest } from "./stack-files.ts";
 import { type SubmitFlags, submitAndFollow } from "./stack-submit.ts";
 import { pathOf, get, send } from "./stack-api.ts";
-import { renderPlan } from "./plan-text.ts";
+import { type PlanStyle, renderPlan } from "./plan-text.ts";
 
 export type RollbackFlags = {
   revision?: string;
@@ -31,11 +31,11 @@ export type RollbackFlags = {
 export async function planDeployment(
   api: ApiClient,
   name: string,
-  flags: FileFlags & { json?: boolean },
+  flags: FileFlags & PlanStyle & { json?: boolean },
 ): Promise<void> {
   const plan = await send<PlanResponse>(api, `${pathOf(name)}/plan`, "POST", buildRequest(flags));
   if (flags.json === true) printJson(plan);
-  else print(renderPlan(plan));
+  else print(renderPlan(plan, false, flags));
 }
 
 export async function deployStack(
@@ -151,6 +151,8 @@ export function renderStack(stack: StackDetails, nowMs: number): string {
     String(revision.Number),
     ago(revision.At, nowMs),
     String(revision.Services),
+    versionText(revision.Source),
+    revision.Source?.User ?? "",
     [
       index === 0 ? "current" : "",
       revision.Repeats === undefined ? "" : `same as revision ${revision.Repeats}`,
@@ -172,6 +174,6 @@ export function renderStack(stack: StackDetails, nowMs: number): string {
     ...others.flatMap(([kind, names]) =>
       names.length === 0 ? [] : [`${kind}: ${names.join(", ")}`],
     ),
-    table(["REVISION", "CREATED", "SERVICES", ""], revisions),
+    table(["REVISION", "CREATED", "SERVICES", "COMMIT", "USER", ""], revisions),
   ].join("\n\n");
 }

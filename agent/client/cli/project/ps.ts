@@ -1,4 +1,5 @@
 /** `shoal ps`. */
+import { versionText } from "../../../../core/objects/stack.ts";
 import { ClusterError } from "../../../../core/errors.ts";
 import { isTaskDead } from "../../../../core/objects/task.ts";
 import type { StackSummary } from "../../../api/routes/deploy/stack-responses.ts";
@@ -73,8 +74,9 @@ export async function listTasks(
       ...(notServing !== undefined && { Problem: notServing || "it is starting" }),
     }));
   // A stack of `docker stack deploy` has no revisions.
-  const { Revision, State } = stacks.find(({ Name }) => Name === stack) ?? {};
-  if (flags.json) return printJson({ Name: stack, Revision, State, Services, Tasks, Endpoints });
+  const { Revision, State, Source } = stacks.find(({ Name }) => Name === stack) ?? {};
+  if (flags.json)
+    return printJson({ Name: stack, Revision, Source, State, Services, Tasks, Endpoints });
   const rows = Tasks.map((it) => [
     it.Name,
     it.Node,
@@ -91,7 +93,9 @@ export async function listTasks(
         : [],
   );
   const blocks = [
-    State ? `${stack}, revision ${Revision}: ${State}` : "",
+    State
+      ? `${stack}, revision ${Revision}${Source?.Commit ? `, commit ${versionText(Source)}` : ""}: ${State}`
+      : "",
     table(["TASK", "NODE", "IMAGE", "STATE", "SINCE", "ERROR"], rows),
     notes.join("\n"),
     Endpoints.map(({ Address, Service }) => `${Address} -> ${Service}`).join("\n"),

@@ -23,6 +23,8 @@ export type Revision = {
   number: number;
   atMs: number;
   author: string | undefined;
+  /** The Git commit, or "". */
+  version: string;
   repeats: number | undefined;
   rollbackOf: number | undefined;
   outcome: Outcome | undefined;

@@ -1,7 +1,7 @@
 /** Describes the differences between two specs of a service, for its history and for the rollback dialog. */
 import type { ServiceSpec } from "../../../../core/objects/service.ts";
 import { diffFields } from "../../../specs/stacks/diff.ts";
-import { maskSpec, maskValue, splitVariable } from "../../../specs/mask-credentials.ts";
+import { maskField, splitVariable } from "../../../specs/mask-credentials.ts";
 import type { SpecChange } from "../messages/services.ts";
 
 const FIELD_PREFIX = /^(?:TaskTemplate\.(?:ContainerSpec\.)?|Mode\.\w+\.)/;
@@ -53,12 +53,8 @@ function variableChanges(from: string[] = [], to: string[] = []): SpecChange[] {
 }
 
 function changeOf(field: string, from: unknown, to: unknown): SpecChange {
-  const key = /(?:^|\.)(?:Env|Labels|Options|DriverOpts)\.(.*)/s.exec(field)?.[1];
   const side = (value: unknown) => {
-    const masked =
-      key !== undefined && typeof value === "string"
-        ? maskValue(key, value)
-        : maskSpec(value, field);
+    const masked = maskField(field, value);
     return { text: textOf(value), masked: textOf(masked) };
   };
   // `diffFields` omits zeros, but a replica count is never absent.

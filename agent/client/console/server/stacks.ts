@@ -1,4 +1,5 @@
 /** The routes and actions of the stack pages. */
+import { versionText } from "../../../../core/objects/stack.ts";
 import type { Context } from "hono";
 import { z } from "zod";
 import type { PlanResponse, StackSummary } from "../../../api/routes/deploy/stack-responses.ts";
@@ -91,6 +92,7 @@ async function revisionsOf(api: ClusterApi, name: string): Promise<StackRevision
       number: revision.Number,
       atMs: Date.parse(revision.At),
       author: revision.Author,
+      version: versionText(revision.Source),
       repeats: revision.Repeats,
       rollbackOf: revision.RollbackOf,
       outcome: revision.Outcome,

@@ -301,6 +301,7 @@ function Revisions({ name, revisions }: { name: string; revisions: readonly Revi
             cell: ({ outcome }) => <Badge {...OUTCOMES[outcome ?? "unknown"]} />,
           },
           { title: "Deployed", isMinor: true, cell: ({ atMs }) => <Time atMs={atMs} /> },
+          { title: "Commit", isMinor: true, value: ({ version }) => version },
           { title: "Author", isMinor: true, value: authorOf },
           { title: "Note", type: "text", isMinor: true, cell: noteOf },
           { title: "Actions", type: "actions", cell: actions },

@@ -38,3 +38,15 @@ test("a plan truncates long values and shows short values in full", () => {
   expect(long).toBe(`    Env: + "A=${"x".repeat(77)}…`);
   expect(short).toBe('    Image: "a" → "b"');
 });
+
+test("a plan masks credentials unless it is asked not to", () => {
+  const Fields = [
+    { Path: "Env", To: "STRIPE_KEY=sk_1" },
+    { Path: "TaskTemplate.ContainerSpec.Env", From: "URL=postgres://app:sk_2@db" },
+    { Path: "Labels.api-token", From: "sk_3", To: "sk_4" },
+    { Path: "Args", To: ["--password", "sk_5"] },
+  ];
+  const count = (showValues: boolean) =>
+    renderPlan(plan(Fields), true, { showValues }).match(/sk_/g)?.length;
+  expect([count(false), count(true)]).toEqual([undefined, 5]);
+});
