@@ -109,7 +109,7 @@ export function walkDirectory(
       ? "its local files are"
       : `${example}${omitted.length > 1 ? ` and ${omitted.length - 1} more are` : " is"}`;
   project.warnings.push(
-    `${displayPath(path)}: ${subject} treated as local data and not sent, because ${filter.reason}; mount the directory with :ro to send all of it`,
+    `${displayPath(path)}: ${subject} treated as local data and not sent, because ${filter.reason}; mount the directory with :ro to send all of it. What an earlier deployment has sent is removed, unless a service has changed it`,
   );
   return found;
 }

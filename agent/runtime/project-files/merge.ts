@@ -28,6 +28,9 @@ const LEFT_MAX = 1_000;
 /** Python compiles a directory's modules into this one, and ignores them once their source is gone. */
 const CACHE_DIRECTORY = "__pycache__";
 
+/** SQLite and DuckDB keep a database's latest writes, or the way to undo them, beside its file. */
+const JOURNAL_SUFFIXES = ["-wal", "-journal", ".wal"];
+
 const recordSchema = z.object({
   /** The bundle that the directory has. Absent while a merge runs. */
   id: z.string().optional(),
@@ -203,8 +206,19 @@ async function planMerge(
   const known = Map.groupBy(versions.flat(), ({ path }) => path);
   const wanted = new Map(entries.map((entry) => [entry.path, entry]));
   const former = Map.groupBy(left, ({ path }) => path);
+  const journalsOf = async (path: string, { type }: Present) => {
+    const found: [string, Present][] = [];
+    for (const name of type === "file" ? JOURNAL_SUFFIXES.map((it) => `${path}${it}`) : []) {
+      const present = await tree.stat(name);
+      if (present?.type !== "file" || present.size === 0) continue;
+      if (!(await matching(tree, name, present, known.get(name) ?? [])))
+        found.push([name, present]);
+    }
+    return found;
+  };
   const isOriginal = async (path: string, present: Present) =>
-    (await matching(tree, path, present, known.get(path) ?? former.get(path) ?? [])) !== undefined;
+    (await matching(tree, path, present, known.get(path) ?? former.get(path) ?? [])) !==
+      undefined && (await journalsOf(path, present)).length === 0;
   const removed = new Set<string>();
   for (const path of [...known.keys()].filter((it) => !wanted.has(it)).sort()) {
     const present = await tree.stat(path);
@@ -259,7 +273,10 @@ async function planMerge(
     }
     const present = written.has(parentOf(path)) ? undefined : await tree.stat(path);
     const earlier = known.get(path) ?? [];
-    const isMountPoint = present?.type === "file" && present.size === 0;
+    const isMountPoint =
+      present?.type === "file" &&
+      present.size === 0 &&
+      (await journalsOf(path, present)).length === 0;
     if (
       present &&
       path !== "" &&
@@ -291,6 +308,8 @@ async function planMerge(
       throw invalid(
         `${path} is a directory with a service's files, but not in the project: delete it in a task, or rename it in the project`,
       );
+    // The journal would be applied to the new file, and corrupt it.
+    if (!isFree) plan.removals.push(...(await journalsOf(path, present)));
     const isChowned = hasOwnAttributes && present.type === entry.type && earlier.length > 0;
     const isOwnerKept = isChowned && !earlier.some(({ uid }) => uid === present.uid);
     plan.writes.push(isOwnerKept ? { ...entry, uid: present.uid, gid: present.gid } : entry);

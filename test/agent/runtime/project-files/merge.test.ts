@@ -267,3 +267,16 @@ test("a file that has stayed beside a service's data is still the project's", as
   await deploy({ a: "2", "old/x": "2" });
   expect(contents()).toEqual({ a: "2", "old/x": "2", "old/upload": "own" });
 });
+
+test.each(["", "schema"])("a database file %j has changed if its journal has", async (text) => {
+  const live = { app: "1", "app.db": text, "app.db-wal": "rows" };
+  await deploy({ app: "1", "app.db": text });
+  writeFiles(dir, { "app.db-wal": "rows" });
+  const changed = { app: "1", "app.db": "migrated" };
+  expect(await deploy(changed).catch(String)).toContain("have changed app.db");
+  expect(contents()).toEqual(live);
+  await deploy({ app: "1" });
+  expect(contents()).toEqual(live);
+  await deploy(changed, { onConflict: "replace" });
+  expect(contents()).toEqual(changed);
+});
