@@ -26,6 +26,7 @@ import {
 } from "../../core/placement/service-status.ts";
 import {
   findBackendProblem,
+  findPauseProblem,
   findPortProblem,
   findRouteProblem,
   isReady,
@@ -108,6 +109,7 @@ export function judgeService(view: VerdictView, service: Service): ServiceVerdic
   const tasks = view.tasksByService(service.id);
   const { isFull, ...status } = statusOfTasks(view, service);
   const route =
+    findPauseProblem(view, service) ??
     findRouteProblem(view, service) ??
     findPortProblem(view, service) ??
     findBackendProblem(view, service);

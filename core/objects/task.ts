@@ -198,6 +198,8 @@ export type TaskStatus = {
   unlistedPaths?: string[];
   /** True if a stack's task that is not stateful has such a volume. */
   hasUnlistedData?: boolean;
+  /** True while a user has paused the running container. */
+  isPaused?: true;
   /** For each port on which the task is expected to listen, whether the node has found it open so far. */
   portsSeen?: PortSeen[];
   /** For a stack's task with a health check: the last `Task.probeId` after which it has passed, at first "". */

@@ -242,3 +242,19 @@ export function findBackendProblem(view: ServicesView, service: Service): RouteP
     isUnrouted: true,
   };
 }
+
+/** A script that pauses a container for a backup may never resume it. */
+export function findPauseProblem(view: RouteView, service: Service): RouteProblem | undefined {
+  const tasks = view.tasksByService(service.id);
+  const task = tasks.find((it) => it.status.isPaused && isReady(view, it));
+  if (!task) return undefined;
+  const host = view.node(task.nodeId ?? "")?.description?.Hostname;
+  return {
+    text: "a task's container is paused",
+    remedy: `run "docker unpause ${task.status.container?.id.slice(0, 12)}" on ${host}`,
+    taskId: task.id,
+    isCertain: false,
+    isDown: tasks.every((it) => it.status.isPaused ?? !isReady(view, it)),
+    isUnrouted: true,
+  };
+}

@@ -125,6 +125,7 @@ export const taskStatus = z.object({
   wasServer: z.boolean().exactOptional(),
   unlistedPaths: z.array(z.string().max(4_096)).max(UNLISTED_PATHS_MAX).exactOptional(),
   hasUnlistedData: z.boolean().exactOptional(),
+  isPaused: z.literal(true).exactOptional(),
   checkedFor: shortText.exactOptional(),
   isInterrupted: z.boolean().exactOptional(),
   ports: z

@@ -46,6 +46,7 @@ export function sampleStack(
         running,
         desired,
         ...(route?.isCertain && { closedRoute: route }),
+        ...(route?.isUnrouted && { remedy: route.remedy }),
         ...(service && isOverridden(view, stack, service) && { isOverridden: true as const }),
       };
       if (!service || isScheduled(service.spec)) return { ...status, ...NO_TASKS };

@@ -30,6 +30,8 @@ export type ServiceSample = {
   name: string;
   state: StackState;
   reason?: string | undefined;
+  /** What to do if `reason` lasts until the timeout. */
+  remedy?: string;
   running: number;
   desired: number;
   /** True if another command has changed the service's tasks. */
@@ -232,7 +234,10 @@ function timeoutVerdict(
     timeoutMs === undefined
       ? `made no progress for ${PROGRESS_TIMEOUT_MS / 1_000} s`
       : `did not converge within ${timeoutMs / 1_000} s`;
-  return { ...failed(culprit, `${limit}: ${reason}`), isTimeout: true };
+  return {
+    ...failed(culprit, [limit, reason, culprit.remedy ?? []].flat().join(": ")),
+    isTimeout: true,
+  };
 }
 
 function failed(

@@ -298,6 +298,7 @@ export function observedContainer(details: ContainerDetails, taskId: string): Ob
       : state.Status === "created" || startedAtMs === undefined
         ? "created"
         : "exited",
+    ...(state.Paused && { isPaused: true as const }),
     pid: state.Pid,
     exitCode: state.ExitCode,
     ...(state.OOMKilled ? { oomKill: { limitBytes: details.HostConfig.Memory ?? 0 } } : {}),

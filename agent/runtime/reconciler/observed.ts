@@ -9,6 +9,7 @@ export type ObservedContainer = {
   hostname?: string;
   /** `created` means never started. `running` includes paused containers. */
   state: "created" | "running" | "exited";
+  isPaused?: true;
   pid: number;
   exitCode: number;
   /**

@@ -425,6 +425,7 @@ function stepRunning(task: Task, record: TaskRecord, situation: TaskSituation): 
   const isChanged =
     status.container?.id !== container.id ||
     status.container.pid !== container.pid ||
+    status.isPaused !== container.isPaused ||
     (facts.hostname !== undefined && status.hostname !== facts.hostname) ||
     JSON.stringify(status.ports ?? []) !== JSON.stringify(container.hostPorts) ||
     JSON.stringify(status.portsSeen) !== JSON.stringify(facts.portsSeen) ||
@@ -433,8 +434,10 @@ function stepRunning(task: Task, record: TaskRecord, situation: TaskSituation): 
   // The task is still running, but its details have changed, for example after a manual container restart or because a
   // port has opened. Report them.
   const { hasExited: _, ...running } = status;
-  const base = status.container?.pid === container.pid ? status : running;
-  return reportStep(task, { ...record, status: { ...base, ...facts } });
+  const { isPaused: _isPaused, ...base } =
+    status.container?.pid === container.pid ? status : running;
+  const pause = container.isPaused && { isPaused: container.isPaused };
+  return reportStep(task, { ...record, status: { ...base, ...facts, ...pause } });
 }
 
 /** A program that a user has stopped, or that has a route, has not finished, however briefly it has run. */

@@ -199,6 +199,17 @@ describeLab("a day's work", { hosts: 3, tools: ["ssh", "sshd", "git"] }, (made) 
     expect(Number(total) / 1e6).toBeWithin(60, 85);
   });
 
+  fullTest("ps says that a container is paused", async () => {
+    const id = await lab.host(2).engine("ps", "-q", "--filter=name=shop_db.1");
+    for (const verb of ["pause", "unpause"]) {
+      await lab.host(2).engine(verb, id);
+      await waitFor(
+        `the ${verb}`,
+        async () => (await output("shoal ps db")).includes("is paused") === (verb === "pause"),
+      );
+    }
+  });
+
   fullTest("a signal ends the command", async () => {
     using run = await begin("shoal run web sh -c 'echo up; exec sleep 1000'", "up");
     run.child.kill("SIGTERM");

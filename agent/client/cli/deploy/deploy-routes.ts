@@ -30,7 +30,10 @@ export async function reportRoutes(
     progress.end();
   }
   const { Enabled, Routes } = status;
-  // The plan has already warned if ingress is disabled.
+  if (!Enabled && Routes.length > 0)
+    progress.log(
+      'warning: nothing serves the stack\'s routes until you run "shoal ingress enable"',
+    );
   if (!Enabled) return Routes;
   const active = Routes.filter(({ IsActive }) => IsActive);
   for (const { URL, Service } of active.slice(0, URLS_MAX)) progress.log(`  ${URL} -> ${Service}`);

@@ -113,7 +113,7 @@ function checkRoute(
     severity: closedRoute.isDown ? "critical" : "warning",
     title: closedRoute.isDown
       ? `No task of ${name} serves its ${closedRoute.isUnrouted ? "ports" : "route"}`
-      : `A task of ${name} does not serve its route`,
+      : `A task of ${name} does not serve its ${closedRoute.isUnrouted ? "ports" : "route"}`,
     reason: capitalize(closedRoute.text),
     remedy: capitalize(closedRoute.remedy),
     // Tasks that keep being replaced never live long enough for their nodes to be certain.

@@ -1,4 +1,5 @@
 /** Deployments of services with HTTP routes. The tasks' ports are judged by the node's own rules. */
+import { taskStatus } from "../../../../net/rpc/schemas.ts";
 import { stackStatus } from "../../../../agent/specs/stacks/status.ts";
 import { serviceStatus } from "../../../../agent/features/monitoring/health/status.ts";
 import { whyReport } from "../../../../agent/api/routes/monitoring/why.ts";
@@ -726,4 +727,21 @@ test("a worker that has listened only for a while stays healthy after restarts",
   crash(s, "worker");
   s.run(100);
   expect(s.state()).toBe("running");
+});
+
+test("a paused container is not healthy, and a deployment says how to resume it", () => {
+  const { s } = start();
+  s.deploy([service("db", "ok:1")]);
+  s.settle();
+  const [{ id, nodeId = "", status } = expect.unreachable()] = s.view.tasks();
+  s.apply([
+    { type: "task-status", id, nodeId, status: taskStatus.parse({ ...status, isPaused: true }) },
+  ]);
+  expect(judgeService(s.view, s.live("db"))).toMatchObject({
+    isServing: false,
+    route: { isDown: true },
+  });
+  s.deploy([service("db", "ok:1"), service("web", "ok:1")], { timeoutMs: 30_000 });
+  s.settle();
+  expect(s.cause()?.message).toMatch(/is paused: run "docker unpause/);
 });
