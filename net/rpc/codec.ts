@@ -9,6 +9,7 @@ import { Packr } from "msgpackr";
 import { unreachable } from "../../core/assert.ts";
 import type { ErrorBody, ErrorCode } from "../../core/errors.ts";
 import { FIRST_LEVEL } from "../../core/store/levels.ts";
+import { isPlainPack } from "./plain-pack.ts";
 
 /**
  * The range of RPC protocol versions that this binary supports, sent in the opening `hello` message. Two peers use the
@@ -237,6 +238,7 @@ function readMessage(
 ): RpcMessage | OversizedRequest | undefined {
   const data = decodeRaftNote(payload);
   if (data) return { kind: "note", note: "raft", body: { data } };
+  if (!isPlainPack(payload)) return undefined;
   const parts: unknown = packr.unpack(payload);
   if (!Array.isArray(parts)) return undefined;
   const [kindNumber, first, second, third, fourth] = parts as unknown[];
