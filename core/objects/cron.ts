@@ -29,8 +29,11 @@ const HOUR_MINUTES = 60;
  * normally recurs after 28 years, but after 40 years around 1900 and 2100.
  */
 const AHEAD_MS_MAX = 40 * 366 * 86_400_000;
-/** The maximum number of search steps, each of which advances by at most a day. */
+/** The maximum number of search steps. */
 const STEPS_MAX = 100_000;
+const MONTH_DAYS = [31, 29, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31];
+/** A jump to this day stays within any month, even if the clocks change. */
+const SAFE_DAY = 27;
 
 const MACROS: Readonly<Record<string, string>> = {
   "@hourly": "0 * * * *",
@@ -167,12 +170,15 @@ function formatOf(timeZoneName: string): Intl.DateTimeFormat | undefined {
 
 /** Returns the first matching time after `afterMs`, or undefined if there is none (as for 30 February). */
 export function nextTime(times: CronTimes, zone: TimeZone, afterMs: UnixMs): UnixMs | undefined {
+  if (!hasPossibleDay(times)) return undefined;
   const endMs = afterMs + AHEAD_MS_MAX;
   let atMs = (Math.floor(afterMs / MINUTE_MS) + 1) * MINUTE_MS;
   for (let step = 0; step < STEPS_MAX && atMs <= endMs; step += 1) {
     const clock = zone.clockAt(atMs);
     let minutes = 1;
-    if (!matchesDay(times, clock)) {
+    if (!times.months.has(clock.month) && clock.day < SAFE_DAY) {
+      minutes = (SAFE_DAY - clock.day) * 24 * HOUR_MINUTES;
+    } else if (!matchesDay(times, clock)) {
       // This day does not match, so skip ahead. Go to 22:00 instead of midnight: a daylight-saving change can shorten
       // the day by up to two hours, so a longer jump could miss the start of the next day.
       minutes = Math.max(1, 22 - clock.hour) * HOUR_MINUTES - clock.minute;
@@ -182,6 +188,11 @@ export function nextTime(times: CronTimes, zone: TimeZone, afterMs: UnixMs): Uni
     atMs += minutes * MINUTE_MS;
   }
   return undefined;
+}
+
+function hasPossibleDay({ months, days, isEitherDay }: CronTimes): boolean {
+  const first = Math.min(...days);
+  return isEitherDay || [...months].some((month) => first <= (MONTH_DAYS[month - 1] ?? 0));
 }
 
 function matchesDay({ months, days, weekdays, isEitherDay }: CronTimes, clock: Clock): boolean {
