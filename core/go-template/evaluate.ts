@@ -28,10 +28,14 @@ export type CustomFunctions = Readonly<Record<string, (args: readonly string[]) 
  */
 const STEPS_MAX = 1_000_000;
 /** A function call costs one extra execution step per STEP_LENGTH characters of input or output. */
-const STEP_LENGTH = 64;
-/** A variable lookup costs one extra execution step per STEP_VARIABLES variables in scope. */
-const STEP_VARIABLES = 64;
+const STEP_LENGTH = 16;
+/** A lookup costs one extra execution step per STEP_NAMES names that it compares. A long name counts as several. */
+const STEP_NAMES = 64;
 const CALL_DEPTH_MAX = 100;
+/** Limits the blocks and template calls that are open at once, so that they fit on the stack. */
+const BLOCK_DEPTH_MAX = 2_000;
+/** These functions can turn a map or a struct into text. */
+const PRINTING = new Set(["print", "println", "printf", "html", "js", "urlquery"]);
 /** Limits the input of one function call, estimated as the longest argument's length times the argument count. */
 const ARGUMENTS_LENGTH_MAX = 4 * TEXT_LENGTH_MAX;
 
@@ -103,6 +107,7 @@ class Run {
   readonly #parts: string[] = [];
   #length = 0;
   #depth = 0;
+  #blockDepth = 0;
 
   constructor(template: Template, customFunctions: CustomFunctions, budget: Budget) {
     this.#template = template;
@@ -154,6 +159,10 @@ class Run {
     dot: Value,
     variables: Variables,
   ): Flow {
+    if (++this.#blockDepth > BLOCK_DEPTH_MAX) {
+      const reason = `blocks are nested more than ${BLOCK_DEPTH_MAX} deep across template calls`;
+      throw new TemplateError(reason, pipe.offset);
+    }
     const scope = variables.length;
     const value = this.#evaluate(pipe, dot, variables, type === "range");
     let flow: Flow;
@@ -162,9 +171,9 @@ class Run {
       const inner = isTruthy && type === "with" ? value : dot;
       flow = this.write(isTruthy ? body : otherwise, inner, variables);
     } else {
-      const entries = this.#entriesOf(value, pipe.offset);
-      flow = entries.length === 0 ? this.write(otherwise, dot, variables) : "on";
-      for (const [key, item] of entries) {
+      let isEmpty = true;
+      for (const [key, item] of this.#entriesOf(value, pipe.offset)) {
+        isEmpty = false;
         const names = pipe.variables;
         const values = names.length === 1 ? [item] : [key, item];
         names.forEach((name, i) => this.#setVariable(variables, name, values[i] ?? null, pipe));
@@ -172,8 +181,10 @@ class Run {
         variables.length = scope;
         if (end === "break") break;
       }
+      flow = isEmpty ? this.write(otherwise, dot, variables) : "on";
     }
     variables.length = scope;
+    this.#blockDepth--;
     return flow;
   }
 
@@ -181,15 +192,15 @@ class Run {
    * Returns the entries that `{{range}}` iterates over: a map's entries in key order, or the integers below a number.
    * Every entry counts towards the execution limit, even if the loop breaks early.
    */
-  #entriesOf(value: Value, offset: number): [Value, Value][] {
-    if (value === null) return [];
+  *#entriesOf(value: Value, offset: number): Generator<[Value, Value]> {
+    if (value === null) return;
     if (!(value instanceof Map) && typeof value !== "bigint") {
       throw new TemplateError(`{{range}} cannot iterate over ${typeName(value)}`, offset);
     }
     const length = value instanceof Map ? value.size : Math.max(0, Number(value));
     this.#chargeSteps(offset, length);
-    if (value instanceof Map) return [...value].sort(([a], [b]) => (a < b ? -1 : 1));
-    return Array.from({ length }, (_, i) => [BigInt(i), BigInt(i)]);
+    if (value instanceof Map) yield* [...value].sort(([a], [b]) => (a < b ? -1 : 1));
+    else for (let i = 0n; i < value; i++) yield [i, i];
   }
 
   #writeNamed(
@@ -203,6 +214,7 @@ class Run {
       throw new TemplateError(`template calls are nested more than ${CALL_DEPTH_MAX} deep`, offset);
     }
     this.#chargeSteps(offset);
+    this.#chargeLookup(offset, name);
     const data = pipe ? this.#evaluate(pipe, dot, variables) : null;
     this.#depth++;
     this.write(body, data, [{ name: "$", value: data }]);
@@ -232,10 +244,11 @@ class Run {
     this.#chargeSteps(at.offset, rest.length);
     if (name === "and" || name === "or") return this.#shortCircuit(name, rest, input, at);
     const args = [...rest.map((operand) => this.#valueOf(operand, at)), ...input];
-    const longest = args.reduce<number>(
-      (length, value) => Math.max(length, typeof value === "string" ? value.length : 0),
-      0,
-    );
+    const lengthOf = (value: Value) => {
+      if (typeof value === "string") return value.length;
+      return PRINTING.has(name) ? printedLength(value) : 0;
+    };
+    const longest = args.reduce<number>((length, value) => Math.max(length, lengthOf(value)), 0);
     if (longest * args.length > ARGUMENTS_LENGTH_MAX) throw limitError(at.offset);
     this.#chargeSteps(at.offset, Math.floor((longest * args.length) / STEP_LENGTH));
     const custom = Object.hasOwn(this.#customFunctions, name)
@@ -250,8 +263,7 @@ class Run {
     }
     if (typeof result !== "string") return result;
     if (result.length > TEXT_LENGTH_MAX) throw limitError(at.offset);
-    // Count the output towards the execution limit too: printing a map can produce far more text than the string
-    // arguments contained.
+    // Count the output too, because padding and escapes can make it far longer than the arguments.
     this.#chargeSteps(at.offset, Math.floor(result.length / STEP_LENGTH));
     return result;
   }
@@ -289,7 +301,10 @@ class Run {
         return this.#evaluate(operand.pipe, at.dot, at.variables);
       case "fields":
         return operand.names.reduce(
-          (value, name) => fieldOf(value, name, at.offset),
+          (value, name) => {
+            this.#chargeLookup(at.offset, name);
+            return fieldOf(value, name, at.offset);
+          },
           this.#valueOf(operand.of, at),
         );
       default:
@@ -305,7 +320,7 @@ class Run {
   }
 
   #findVariable({ variables, offset }: Pick<Scope, "variables" | "offset">, name: string) {
-    this.#chargeSteps(offset, Math.floor(variables.length / STEP_VARIABLES));
+    this.#chargeLookup(offset, name, variables.length);
     return variables.findLast((variable) => variable.name === name);
   }
 
@@ -313,6 +328,11 @@ class Run {
     this.#length += text.length;
     if (this.#length > TEXT_LENGTH_MAX) throw limitError(offset);
     this.#parts.push(text);
+  }
+
+  #chargeLookup(offset: number, name: string, nameCount = 1): void {
+    const weight = Math.ceil(name.length / STEP_NAMES);
+    this.#chargeSteps(offset, Math.floor((nameCount * weight) / STEP_NAMES));
   }
 
   #chargeSteps(offset: number, count = 1): void {
@@ -323,9 +343,16 @@ class Run {
 
 type Scope = { dot: Value; variables: Variables; offset: number };
 
+const printedLengths = new WeakMap<object, number>();
+
+function printedLength(value: Value): number {
+  if (typeof value !== "object" || value === null) return 0;
+  return printedLengths.getOrInsertComputed(value, () => formatValue(value).length);
+}
+
 function limitError(offset: number): TemplateError {
   return new TemplateError(
-    "the template exceeds the execution limit: reduce its loops or its output",
+    `the template exceeds the execution limit of ${STEPS_MAX} steps and ${TEXT_LENGTH_MAX} characters: reduce its loops or its output`,
     offset,
   );
 }

@@ -53,11 +53,12 @@ export function printf(format: string, values: readonly Value[]): string {
     const verb: Verb = { flags, letter };
     const widthValue = readNumber(width);
     const precisionValue = readNumber(precision);
-    if ((widthValue ?? 0) > WIDTH_MAX) return "%!(BADWIDTH)";
+    if (Math.abs(widthValue ?? 0) > WIDTH_MAX) return "%!(BADWIDTH)";
     if ((precisionValue ?? 0) > WIDTH_MAX) return "%!(BADPREC)";
     if (widthValue !== undefined) verb.width = Math.abs(widthValue);
     if (widthValue !== undefined && widthValue < 0) verb.flags += "-";
-    if (precisionValue !== undefined) verb.precision = precisionValue;
+    // As in Go, a negative precision counts as none.
+    if (precisionValue !== undefined && precisionValue >= 0) verb.precision = precisionValue;
     if (index !== undefined) {
       isReordered = true;
       next = Number(index) - 1;
@@ -66,7 +67,10 @@ export function printf(format: string, values: readonly Value[]): string {
     if (value === undefined) return `%!${letter}(${index === undefined ? "MISSING" : "BADINDEX"})`;
     const formatted = pad(formatWithVerb(verb, value), verb, value);
     length += formatted.length;
-    if (length > TEXT_LENGTH_MAX) throw new ArgumentError("the output of printf is too long");
+    if (length > TEXT_LENGTH_MAX)
+      throw new ArgumentError(
+        `the output of printf is too long: the limit is ${TEXT_LENGTH_MAX} characters`,
+      );
     return formatted;
   });
   const extra = isReordered ? [] : values.slice(next);
@@ -77,8 +81,13 @@ export function printf(format: string, values: readonly Value[]): string {
   return `${text}%!(EXTRA ${formatted.join(", ")})`;
 }
 
+/** Returns at most the first `count` code points, without reading the rest of a long text. */
+function charactersOf(text: string, count: number): string[] {
+  return Array.from(text.slice(0, 2 * count)).slice(0, count);
+}
+
 function pad(text: string, { flags, width = 0 }: Verb, value: Value): string {
-  const missing = width - Array.from(text).length;
+  const missing = width - charactersOf(text, width).length;
   if (missing <= 0) return text;
   if (flags.includes("-")) return text + " ".repeat(missing);
   if (!flags.includes("0")) return " ".repeat(missing) + text;
@@ -106,14 +115,12 @@ function formatWithVerb(verb: Verb, value: Value): string {
 }
 
 function formatString({ flags, precision, letter }: Verb, value: string): string | undefined {
-  const truncated =
-    precision === undefined ? value : Array.from(value).slice(0, precision).join("");
+  const truncated = precision === undefined ? value : charactersOf(value, precision).join("");
   if (letter === "s" || (letter === "v" && !flags.includes("#"))) return truncated;
   if (letter === "q" || letter === "v") return quote(truncated);
   if (letter !== "x" && letter !== "X") return undefined;
-  const bytes = new TextEncoder().encode(value).slice(0, precision);
-  const hex = Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0"));
-  const text = hex.join(flags.includes(" ") ? " " : "");
+  const hex = new TextEncoder().encode(truncated).slice(0, precision).toHex();
+  const text = flags.includes(" ") ? hex.replaceAll(/..(?!$)/g, "$& ") : hex;
   return letter === "x" ? text : text.toUpperCase();
 }
 

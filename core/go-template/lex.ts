@@ -24,7 +24,8 @@ export type Segment =
 const TOKENS_MAX = 50_000;
 
 const NAME = "[\\p{L}_][\\p{L}\\p{Nd}_]*";
-const TOKENS: readonly [RegExp, (text: string) => Token | undefined][] = [
+/** Each pattern has a function that returns the token. For an invalid one it returns undefined, or the reason. */
+const TOKENS: readonly [RegExp, (text: string) => Token | string | undefined][] = [
   [/\s+/uy, () => ({ type: "space" })],
   [new RegExp(`\\.${NAME}`, "uy"), (text) => ({ type: "field", name: text.slice(1) })],
   [new RegExp(`\\$(?:${NAME})?`, "uy"), (name) => ({ type: "variable", name })],
@@ -110,7 +111,8 @@ function readToken(text: string, position: number, offset: number, tokens: Token
     const match = pattern.exec(text)?.[0];
     if (match === undefined) continue;
     const token = make(match);
-    if (!token) throw new TemplateError("invalid constant", offset, match);
+    if (typeof token !== "object")
+      throw new TemplateError(token ?? "invalid constant", offset, match);
     tokens.push(token);
     return position + match.length;
   }
@@ -162,13 +164,14 @@ function codePointOf(text: string | undefined): bigint | undefined {
 }
 
 /** Parses a number, except complex numbers and hexadecimal floats. Source: Go text/template/parse/node.go newNumber. */
-function readNumber(text: string): Token | undefined {
+function readNumber(text: string): Token | string | undefined {
   const digits = text.replace(/^[+-]/, "").replaceAll("_", "");
   const sign = text.startsWith("-") ? -1 : 1;
-  if (/^(?:\d+\.?\d*|\.\d+)(?:[eE][+-]?\d+)?$/.test(digits) && /[.eE]/.test(digits)) {
+  if (/^(?:\d+(?:\.\d*)?|\.\d+)(?:[eE][+-]?\d+)?$/.test(digits) && /[.eE]/.test(digits)) {
     return constant(sign * Number(digits));
   }
   const octal = /^0[0-7]+$/.test(digits) ? `0o${digits}` : digits;
   if (!/^(?:0|[1-9]\d*|0[xX][\da-fA-F]+|0[oO][0-7]+|0[bB][01]+)$/.test(octal)) return undefined;
+  if (Number(octal) > 2 ** 64) return "the integer has more than 64 bits";
   return constant(BigInt(sign) * BigInt(octal));
 }

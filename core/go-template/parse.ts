@@ -42,6 +42,8 @@ export type Template = {
 
 /** The maximum nesting of blocks, such as `{{ if }}`, and parentheses. */
 const DEPTH_MAX = 100;
+/** Each `{{else if}}` is a block inside the one before it, so their number is limited too. */
+const CHAIN_MAX = 1_000;
 
 /**
  * Parses a template that may call the given functions.
@@ -64,6 +66,7 @@ class Parser {
   /** Variables in scope. */
   #variables = ["$"];
   #depth = 0;
+  #chainLength = 0;
   #rangeDepth = 0;
   /**
    * The number of enclosing `with` and `range` blocks. Inside them, `.` is not the root data. The value is Infinity
@@ -156,7 +159,11 @@ class Parser {
     const word = rest.takeKeyword();
     if (word !== undefined) {
       if (word !== type || type === "range") rest.fail(`unexpected {{else ${word}}}`);
-      return [this.#readControl(word, rest)];
+      if (++this.#chainLength > CHAIN_MAX)
+        rest.fail(`more than ${CHAIN_MAX} {{else ${word}}} in a row`);
+      const node = this.#readControl(word, rest);
+      this.#chainLength--;
+      return [node];
     }
     rest.mustEnd();
     const { nodes, end } = this.#readInner(rest);
