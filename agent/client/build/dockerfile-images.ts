@@ -33,7 +33,8 @@ const VALUE_LENGTH_MAX = 4_096;
 
 export function imagesUsedBy(text: string, options: ScanOptions): ImageUse[] {
   const stages = readStages(text, options);
-  const indexOf = (name: string) => stages.findIndex((stage) => stage.name === name.toLowerCase());
+  const indexes = new Map(stages.map(({ name }, index) => [name, index] as const).reverse());
+  const indexOf = (name: string) => indexes.get(name.toLowerCase()) ?? -1;
   const target = options.target === undefined ? stages.length - 1 : indexOf(options.target);
   const needed = new Set(
     options.skipsUnusedStages ? [target] : [...stages.keys()].slice(0, target + 1),
@@ -96,13 +97,20 @@ function readStages(text: string, { args, platform, builderPlatform }: ScanOptio
 /** Yields each instruction as one line, without the contents of its here-documents. */
 function* instructionsOf(text: string): Generator<string> {
   const escape = /^(?:#\s*\w+\s*=.*\r?\n)*#\s*escape\s*=\s*`/i.test(text) ? "`" : "\\";
-  for (let lines = text.split("\n"); ; ) {
-    const [instruction] = joinLines(lines, escape);
+  const lines = text.split("\n");
+  const lastIndexes = new Map(lines.map((line, index) => [line.trim(), index]));
+  for (let next = 0; ; ) {
+    const [instruction] = joinLines(lines, escape, next);
     if (!instruction) return;
     const { line, lastNumber } = instruction;
     yield line;
-    lines = lines.slice(lastNumber);
-    for (const end of /^(?:ONBUILD\s+)?(?:RUN|COPY|ADD)\s/i.test(line) ? hereDocumentsIn(line) : [])
-      lines = lines.slice(lines.findIndex((each) => each.trim() === end) + 1);
+    next = lastNumber;
+    for (const end of /^(?:ONBUILD\s+)?(?:RUN|COPY|ADD)\s/i.test(line)
+      ? hereDocumentsIn(line)
+      : []) {
+      if ((lastIndexes.get(end) ?? -1) < next) continue;
+      while (lines[next]?.trim() !== end) next++;
+      next++;
+    }
   }
 }

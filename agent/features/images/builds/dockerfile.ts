@@ -207,10 +207,12 @@ function readDirectives(lines: readonly string[]): string {
 export function* joinLines(
   lines: readonly string[],
   escape: string,
+  start = 0,
 ): Generator<{ line: string; number: number; lastNumber: number }> {
   let parts: string[] = [];
   let number = 0;
-  for (const [index, line] of lines.entries()) {
+  for (let index = start; index < lines.length; index++) {
+    const line = lines[index] ?? "";
     if (line.trim() === "" || line.trimStart().startsWith("#")) continue;
     if (parts.length === 0) number = index + 1;
     const isContinued = line.trimEnd().endsWith(escape);
