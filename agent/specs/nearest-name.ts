@@ -5,9 +5,12 @@
  * allowed distance is 2 or a third of the known name's length, whichever is greater.
  */
 export function nearestName(name: string, known: readonly string[]): string | undefined {
+  const typed = name.slice(0, 64).toLowerCase();
   let best: { name: string; distance: number } | undefined;
   for (const candidate of known) {
-    const distance = editDistance(name.toLowerCase().slice(0, 64), candidate.toLowerCase());
+    // The distance is at least the difference in length.
+    if (candidate.length > 2 * typed.length + 2) continue;
+    const distance = editDistance(typed, candidate.toLowerCase());
     if (!best || distance < best.distance) best = { name: candidate, distance };
   }
   return best && best.distance <= Math.max(2, best.name.length / 3) ? best.name : undefined;

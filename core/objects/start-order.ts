@@ -90,6 +90,13 @@ function parse(text: string | undefined): Dependency[] | string {
   return `the label lists ${dependencies.size} services, but the limit is ${DEPENDENCIES_MAX}`;
 }
 
+/** Checking a stack visits each service once for every service that waits for it. */
+const dependencyCache = new WeakMap<ServiceSpec, Dependency[]>();
+
+function cachedDependencies(spec: ServiceSpec): Dependency[] {
+  return dependencyCache.getOrInsertComputed(spec, () => dependenciesOf(spec.Labels));
+}
+
 /**
  * Finds a dependency cycle that includes the service `spec`. Returns the service names along the cycle, starting and
  * ending with that service, or undefined if there is no cycle.
@@ -101,7 +108,7 @@ function findCycle(
   const cameFrom = new Map<string, string>();
   const stack = [spec];
   for (let next = stack.pop(); next; next = stack.pop()) {
-    for (const { serviceName } of dependenciesOf(next.Labels)) {
+    for (const { serviceName } of cachedDependencies(next)) {
       if (serviceName === spec.Name) {
         const names = [spec.Name];
         for (let name = next.Name; name !== spec.Name; name = cameFrom.get(name) ?? spec.Name) {

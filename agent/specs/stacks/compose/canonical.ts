@@ -3,6 +3,7 @@
  * and volumes become maps. This runs before files are merged, so that either syntax can override the other. Values of
  * an unexpected type are left unchanged and reported later.
  */
+import { counted } from "./limits.ts";
 import { lookupIn } from "./model.ts";
 import {
   isNull,
@@ -156,7 +157,9 @@ function mapItems(
   if (node.kind !== "list") return node;
   const items: Node[] = [];
   for (const item of node.items) {
-    items.push(...expand(report, item));
+    const expanded = expand(report, item);
+    if (expanded.length > 1) counted(report, "ranges", listNode(item, expanded));
+    items.push(...expanded);
     if (items.length <= ITEMS_MAX) continue;
     reportInvalidValue(
       report,

@@ -12,17 +12,26 @@ import { checkStartOrder } from "./depends.ts";
 import { environmentFiles } from "./environment.ts";
 import { interpolateTree } from "./interpolate.ts";
 import { checkKeys } from "./keys.ts";
+import {
+  checkLength,
+  count,
+  counted,
+  limitReads,
+  SERVICES_MAX,
+  TOO_MANY_SERVICES,
+} from "./limits.ts";
 import { mergeFiles } from "./merge.ts";
 import { type ComposeInput, type ComposeResult, lookupIn, type NetworkModel } from "./model.ts";
 import { DEFAULT_NETWORK, readNetwork } from "./networks.ts";
 import type { Mapping, Node } from "./node.ts";
-import { checkLength, parseFile } from "./parse.ts";
+import { parseFile } from "./parse.ts";
 import { adaptProject } from "./project-adapt.ts";
 import { replaceProjectBinds } from "./project-binds.ts";
 import { withClusterDefaults } from "./project-defaults.ts";
 import { type ProjectSources, readProjectFiles } from "./project-files.ts";
 import { child, readMap, readText } from "./read.ts";
 import {
+  failAt,
   NUL,
   NUL_PROBLEM,
   newReport,
@@ -34,7 +43,6 @@ import {
 } from "./report.ts";
 import { readService } from "./service.ts";
 
-const SERVICES_MAX = 500;
 const SERVICE_KEY = /^[a-zA-Z0-9._-]+$/;
 
 /**
@@ -45,28 +53,31 @@ const SERVICE_KEY = /^[a-zA-Z0-9._-]+$/;
 export function composeToModel(
   input: ComposeInput,
   lookups = { env: lookupIn(input.env), contents: lookupIn(input.contents) },
+  report = newReport(input.files),
 ): ComposeResult {
   const { stack, files, project } = input;
-  const report = newReport(files);
   if (project) {
     checkInput(report, input);
     const texts = new Map(files.map(({ name, text }) => [name, text]));
-    return projectToModel({
+    const sources: ProjectSources = {
       ...lookups,
       stack,
       files: project.Files,
       profiles: project.Profiles,
       text: (name) => texts.get(name),
       path: (path) => lookupIn(project.Paths)(path),
-    }).result;
+    };
+    report.files = [...project.Files];
+    return projectToModel(sources, report).result;
   }
-  const file = readFiles(report, input, lookups.env);
+  const limited = limitReads(report, lookups);
+  const file = readFiles(report, input, limited.env);
   checkKeys(report, "file", file);
   const name = child(file, "name");
   if (name && readText(report, name) !== stack) {
     warn(report, name, `ignored: the stack is deployed under the name ${stack}`);
   }
-  const { model } = readModel({ ...lookups, report, stack, isProject: false }, file);
+  const { model } = readModel({ ...limited, report, stack, isProject: false }, file);
   throwProblems(report);
   return { model, warnings: [...report.warnings], builtBy: {}, paths: [] };
 }
@@ -76,12 +87,15 @@ export function composeToModel(
  * the manager will need. `merged` is the project's tree before it was adapted to a cluster.
  * @throws {ClusterError} like composeToModel().
  */
-export function projectToModel(sources: ProjectSources): {
+export function projectToModel(
+  project: ProjectSources,
+  report = newReport(project.files.map((name) => ({ name }))),
+): {
   result: ComposeResult;
   merged: Mapping;
 } {
+  const sources = { ...project, ...limitReads(report, project) };
   const { stack, env, contents } = sources;
-  const report = newReport(sources.files.map((name) => ({ name })));
   const merged = readProjectFiles(report, sources);
   checkServiceCount(report, child(merged, "services"));
   const adapted = adaptProject(report, stack, merged);
@@ -190,12 +204,21 @@ function readModel(
     declared.networks.set(DEFAULT_NETWORK, { name, isExternal: false, map: undefined });
   }
   const externals = { secrets: new Set<string>(), configs: new Set<string>() };
+  const countName = (section: string, name = "") =>
+    count(report, "specs", child(file, section) ?? file, 0, name.length);
   const context: Context = {
     ...inputs,
     referencedFiles: { bytes: 0 },
-    declared: (section, key) => declared[section].get(key),
+    // Each use copies the resource's name into a spec, and a volume's options too.
+    declared: (section, key) => {
+      const resource = declared[section].get(key);
+      if (section === "volumes" && resource?.map) counted(report, "specs", resource.map);
+      else countName(section, resource?.name);
+      return resource;
+    },
     dataName: (section, key) => {
       const resource = data[section].names.get(key);
+      countName(section, resource?.name);
       if (resource?.isExternal) externals[section].add(resource.name);
       return resource?.name;
     },
@@ -279,11 +302,7 @@ function readServices(
 
 function checkServiceCount(report: Report, services: Node | undefined): void {
   if (services?.kind !== "map" || services.entries.size <= SERVICES_MAX) return;
-  reportInvalidValue(
-    report,
-    services,
-    `more than ${SERVICES_MAX} services are defined: split the stack`,
-  );
+  failAt(report, services.at, `${services.path}: ${TOO_MANY_SERVICES}`);
 }
 
 function byName<T extends { Name: string }>(list: T[]): T[] {

@@ -7,12 +7,11 @@ import {
   dependsOnText,
   type StartCondition,
 } from "../../../../core/objects/start-order.ts";
-import { nearestName } from "../../nearest-name.ts";
 import { checkKeys } from "./keys.ts";
 import { type Naming, serviceName } from "./names.ts";
 import type { Mapping, Node } from "./node.ts";
 import { child, readBoolean, readMap, readEnum } from "./read.ts";
-import { type Report, reportInvalidValue, warn } from "./report.ts";
+import { type Report, reportInvalidValue, suggest, warn } from "./report.ts";
 
 const CONDITIONS = {
   service_started: "started",
@@ -47,11 +46,8 @@ export function dependsOnLabel(
         condition: CONDITIONS[conditionName],
       });
     } else if (readBoolean(report, child(map, "required")) ?? true) {
-      const suggestion = nearestName(key, [...services.entries.keys()]);
-      const hint =
-        suggestion === undefined
-          ? "remove the dependency, or add the service"
-          : `did you mean ${suggestion}?`;
+      const known = [...services.entries.keys()];
+      const hint = suggest(report, key, known, "remove the dependency, or add the service");
       reportInvalidValue(report, item, `service ${key} is not defined: ${hint}`);
     }
   }
@@ -68,9 +64,10 @@ export function checkStartOrder(
   services: Mapping,
   specs: readonly ServiceSpec[],
 ): void {
+  const byName = new Map(specs.map((spec) => [spec.Name, spec]));
   for (const [key, service] of services.entries) {
     const node = child(service, "depends_on");
-    const spec = specs.find(({ Name }) => Name === serviceName(naming, key));
+    const spec = byName.get(serviceName(naming, key));
     if (!node || !spec) continue;
     const others = specs.filter((other) => other !== spec);
     const problem = dependencyProblem(spec, others);

@@ -14,6 +14,15 @@ import type { Lookup } from "./model.ts";
 
 export type EnvFile = { variables: Record<string, string>; warnings: string[] };
 
+type Options = {
+  path: string;
+  env: Lookup;
+  /** The variables of the files that were read before this one. */
+  earlier?: Lookup;
+  /** Gets the length of each value that uses variables. */
+  onExpand?: (length: number) => void;
+};
+
 /** The maximum total length of a file's values, which can double with each line that refers to the previous one. */
 const LENGTH_MAX = 8 * 1024 * 1024;
 /** Whitespace other than a newline. */
@@ -24,15 +33,11 @@ const NAME = new RegExp(
 );
 
 /**
- * Parses the text of a `.env` file, which may come from `decodeLoosely`. `earlier` has the variables of the files that
- * were read before this one.
+ * Parses the text of a `.env` file, which may come from `decodeLoosely`.
  * @throws {ClusterError} with code `invalid-argument` if a line is invalid. The message gives the line number but no
  * values, because they may be passwords.
  */
-export function parseEnvFile(
-  text: string,
-  { path, env, earlier }: { path: string; env: Lookup; earlier?: Lookup },
-): EnvFile {
+export function parseEnvFile(text: string, { path, env, earlier, onExpand }: Options): EnvFile {
   const variables = new Map<string, string>();
   const warnings = new Set<string>();
   const lookup: Lookup = (name) => env(name) ?? variables.get(name) ?? earlier?.(name);
@@ -47,6 +52,7 @@ export function parseEnvFile(
     const result = interpolate(value, lookup, { lengthMax, isProject: true });
     if ("problem" in result) return fail(`${name}: ${result.problem}`);
     lengthMax -= result.text.length;
+    onExpand?.(result.text.length);
     for (const unset of result.unset) {
       warnings.add(`${path}: the variable ${unset} is not set; using an empty string`);
     }

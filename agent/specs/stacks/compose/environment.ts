@@ -6,6 +6,7 @@ import { decodeLoosely, INVALID_ENCODING } from "../../../platform/host/text-fil
 import type { Context } from "./context.ts";
 import { parseEnvFile } from "./env-file.ts";
 import { checkKeys } from "./keys.ts";
+import { count } from "./limits.ts";
 import type { Lookup } from "./model.ts";
 import { type Node, withEntries } from "./node.ts";
 import {
@@ -99,7 +100,7 @@ function readEnvFile(context: Context, item: Node, lookups: Lookups): Variables 
 function parseAsStack(context: Context, node: Node, text: string, lookups: Lookups): Variables {
   const { report } = context;
   const variables = parseLines(context, node, text);
-  const inCompose = parseAsCompose(newReport(), node, text, lookups);
+  const inCompose = parseAsCompose({ ...newReport(), totals: report.totals }, node, text, lookups);
   for (const [name, value] of variables) {
     if (value === null || (inCompose.get(name) ?? value) === value) continue;
     const difference = /^(["']).*\1$/.test(value)
@@ -113,14 +114,18 @@ function parseAsStack(context: Context, node: Node, text: string, lookups: Looku
 function parseAsCompose(report: Report, node: Node, text: string, lookups: Lookups): Variables {
   const path = readText(report, node) ?? "";
   if (text.includes(NUL)) reportInvalidValue(report, node, `the file ${NUL_PROBLEM}`);
+  let expandedLength = 0;
+  const onExpand = (length: number) => void (expandedLength += length);
   try {
-    const { variables, warnings } = parseEnvFile(text, { path, ...lookups });
+    const { variables, warnings } = parseEnvFile(text, { path, ...lookups, onExpand });
     for (const warning of warnings) report.warnings.add(warning);
     return new Map(Object.entries(variables));
   } catch (error) {
     if (!(error instanceof ClusterError)) throw error;
     reportInvalidValue(report, node, error.message.replace(`Cannot read ${path}: `, ""));
     return new Map();
+  } finally {
+    count(report, "variables", node, 0, expandedLength);
   }
 }
 

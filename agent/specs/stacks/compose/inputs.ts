@@ -21,10 +21,13 @@ import {
   type StackInputs,
 } from "./model.ts";
 import { dataDigest } from "./names.ts";
+import { newReport, type Report } from "./report.ts";
 
 /** The limits on the extra conversions that test whether a value is needed: their number, and their total size. */
 const PROBES_MAX = 64;
 const PROBED_LENGTH_MAX = 2_000_000;
+/** The total length of the searches for values in the specs. Later values count as not visible, and are tested. */
+const SEARCHED_LENGTH_MAX = 500_000_000;
 /** Sizes, durations, fractions and booleans, which a spec shows in another form. */
 const QUANTITY = /^(?:true|false|yes|no|\d{0,2}\.\d{1,3}|(?:\d{1,5}(?:[kmg]i?b?|m?s|h)){1,3})$/i;
 /** Matches a comment or an assignment of an env file. A quoted value may span lines. */
@@ -48,12 +51,14 @@ export function convertStack(input: ComposeInput): ConvertedStack {
       if (value !== undefined) reads[source][use].set(name, value);
       return value;
     };
-  const result = composeToModel(input, { env: recording("env"), contents: recording("contents") });
+  const report = newReport(input.files);
+  const recorded = { env: recording("env"), contents: recording("contents") };
+  const result = composeToModel(input, recorded, report);
   if (input.stored) {
     rejectStandIns(result);
     result.warnings.push(...unusedWarnings(input, reads));
   }
-  return { ...result, inputs: selectInputs(input, result, reads, lookups) };
+  return { ...result, inputs: selectInputs(input, result, reads, lookups, report) };
 }
 
 /** The request's values come first, then the stored values that are allowed for the use. */
@@ -109,6 +114,7 @@ function selectInputs(
   { model }: ComposeResult,
   reads: Reads,
   lookups: Lookups,
+  { totals }: Report,
 ): StackInputs {
   const isVisible = visibilityIn(model);
   const variables = new Map(
@@ -143,9 +149,12 @@ function selectInputs(
     }
   };
   // A conversion takes much longer for a byte of YAML or of a spec than for a byte of a secret or config.
-  const length =
+  const length = Math.max(
     JSON.stringify([input.files, model.services]).length +
-    [...model.secrets, ...model.configs].reduce((sum, { Data }) => sum + Data.length / 50, 0);
+      [...model.secrets, ...model.configs].reduce((sum, { Data }) => sum + Data.length / 50, 0),
+    // Expanded values cost time even if no service uses them.
+    ...Object.values(totals).map((total) => (total ? 5 * total.values + total.length / 5 : 0)),
+  );
   const withheld = unneededValues(
     [...variables.values(), ...[...envFiles.values()].flat()].filter((value) => !value.isVisible),
     hasSameModel,
@@ -219,11 +228,12 @@ function visibilityIn(model: ComposeResult["model"]): (value: string) => boolean
   const texts = visibleTexts(model);
   const whole = new Set(texts.map((text) => text.slice(text.indexOf("=") + 1)));
   const joined = texts.join("\0");
+  let searchesLeft = SEARCHED_LENGTH_MAX / joined.length;
   // A command is split into words, and a port or volume at its colons.
   return (value) =>
     whole.has(value) ||
     QUANTITY.test(value) ||
-    value.split(/[\s:]+/).every((part) => joined.includes(part));
+    value.split(/[\s:]+/).every((part) => searchesLeft-- > 0 && joined.includes(part));
 }
 
 function visibleTexts({ services, networks, secrets, configs }: ComposeResult["model"]): string[] {

@@ -5,25 +5,20 @@
  * Source: Compose specification, Interpolation.
  */
 import { REPORT_TEXTS } from "../../../../core/frozen.ts";
+import { count } from "./limits.ts";
 import type { Lookup } from "./model.ts";
 import type { Mapping, Node } from "./node.ts";
 import { type Report, reportInvalidValue } from "./report.ts";
 
 const NAME = /^[_a-zA-Z][_a-zA-Z0-9]*/;
 const DEPTH_MAX = 20;
-/** The maximum total length of a file's interpolated values. */
+/** The maximum length of an interpolated value. */
 const LENGTH_MAX = 8 * 1024 * 1024;
 
 /** The interpolated string with the names of unset variables, or an error message in `problem`. */
 export type Interpolated = { text: string; unset: string[] } | { problem: string };
 
-type Interpolation = {
-  report: Report;
-  env: Lookup;
-  isProject: boolean;
-  /** How many characters of LENGTH_MAX are still available. */
-  lengthLeft: number;
-};
+type Interpolation = { report: Report; env: Lookup; isProject: boolean };
 
 /** Interpolates all string values in the tree, except in top-level extension sections (`x-…`). */
 export function interpolateTree(
@@ -32,7 +27,7 @@ export function interpolateTree(
   top: Mapping,
   isProject = false,
 ): Mapping {
-  const state: Interpolation = { report, env, isProject, lengthLeft: LENGTH_MAX };
+  const state: Interpolation = { report, env, isProject };
   const entries = [...top.entries].map(([key, node]): [string, Node] => [
     key,
     key.startsWith("x-") ? node : interpolateNode(state, node),
@@ -55,15 +50,12 @@ function interpolateNode(state: Interpolation, node: Node): Node {
   if (state.isProject && typeof node.value === "boolean")
     return { ...node, text: String(node.value) };
   if (typeof node.value !== "string" || !node.value.includes("$")) return node;
-  const result = interpolate(node.value, state.env, {
-    lengthMax: state.lengthLeft,
-    isProject: state.isProject,
-  });
+  const result = interpolate(node.value, state.env, { isProject: state.isProject });
   if ("problem" in result) {
     reportInvalidValue(state.report, node, result.problem);
     return node;
   }
-  state.lengthLeft -= result.text.length;
+  count(state.report, "variables", node, 0, result.text.length);
   for (const name of result.unset) {
     state.report.warnings.add(`${REPORT_TEXTS.variableUnset(name)}: using an empty string`);
   }
@@ -109,6 +101,7 @@ function expand(text: string, expansion: Expansion, depth: number): string {
     throw new InterpolationError(`variables are nested more than ${DEPTH_MAX} deep`);
   let out = "";
   let rest = text;
+  let pairs: Map<number, number> | undefined;
   for (;;) {
     if (out.length > expansion.lengthMax) {
       throw new InterpolationError(`the files exceed ${LENGTH_MAX} characters after interpolation`);
@@ -123,7 +116,10 @@ function expand(text: string, expansion: Expansion, depth: number): string {
       continue;
     }
     if (rest.startsWith("{")) {
-      const end = closingBrace(rest, expansion.isProject);
+      const start = text.length - rest.length;
+      // Compose also pairs up braces that follow no `$`, so that a default value can be JSON.
+      const paired = expansion.isProject ? (pairs ??= pairBraces(text)).get(start) : undefined;
+      const end = paired === undefined ? closingBrace(rest) : paired - start;
       if (end < 0)
         throw new InterpolationError("unclosed ${: add }, or write $$ for a literal dollar sign");
       out += expandBraced(rest.slice(1, end), expansion, depth);
@@ -146,18 +142,27 @@ function expand(text: string, expansion: Expansion, depth: number): string {
   }
 }
 
-/**
- * Returns the index of the brace that closes the brace at index 0, or -1. Compose also pairs up braces that
- * follow no `$`, so that a default value can be JSON.
- */
-function closingBrace(text: string, pairsAllBraces: boolean): number {
+/** Maps the index of each opening brace to that of its closing brace. */
+function pairBraces(text: string): Map<number, number> {
+  const pairs = new Map<number, number>();
+  const open: number[] = [];
+  for (let i = 0; i < text.length; i++) {
+    if (text[i] === "{") open.push(i);
+    const start = text[i] === "}" ? open.pop() : undefined;
+    if (start !== undefined) pairs.set(start, i);
+  }
+  return pairs;
+}
+
+/** Returns the index of the brace that closes the brace at index 0, or -1. Only `${` opens another pair. */
+function closingBrace(text: string): number {
   let open = 0;
   for (let i = 0; i < text.length; i++) {
     if (text[i] === "$" && text[i + 1] === "$") i++;
-    else if (text[i] === "{" && (i === 0 || pairsAllBraces || text[i - 1] === "$")) open++;
+    else if (text[i] === "{" && (i === 0 || text[i - 1] === "$")) open++;
     else if (text[i] === "}" && --open === 0) return i;
   }
-  return pairsAllBraces ? closingBrace(text, false) : -1;
+  return -1;
 }
 
 function expandBraced(inner: string, expansion: Expansion, depth: number): string {

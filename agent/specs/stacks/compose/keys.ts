@@ -4,8 +4,7 @@
  */
 import type { KeyRules } from "./key-rules.ts";
 import type { Mapping } from "./node.ts";
-import { nearestName } from "../../nearest-name.ts";
-import { type Report, reportInvalidKey, warn } from "./report.ts";
+import { type Report, reportInvalidKey, suggest, warn } from "./report.ts";
 import { DEPLOY_SECTIONS } from "./keys-deploy.ts";
 import { BUILD_KEYS, SERVICE_KEYS } from "./keys-service.ts";
 
@@ -121,11 +120,7 @@ export function checkKeys(report: Report, section: string, map: Mapping): void {
     if (key.startsWith("x-")) continue;
     const rule = Object.hasOwn(rules, key) ? rules[key] : undefined;
     if (!rule) {
-      const suggestion = nearestName(key, Object.keys(rules));
-      const hint =
-        suggestion === undefined
-          ? "remove it, or prefix it with x-"
-          : `did you mean ${suggestion}?`;
+      const hint = suggest(report, key, Object.keys(rules), "remove it, or prefix it with x-");
       reportInvalidKey(report, node, `unknown key: ${hint}`);
     } else if ("error" in rule) reportInvalidKey(report, node, rule.error);
     else if ("warning" in rule) warn(report, node, `ignored: ${rule.warning}`);

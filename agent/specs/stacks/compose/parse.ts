@@ -4,26 +4,13 @@
  *
  * Depth and node count are limited after alias expansion, so that a small file cannot produce a huge tree.
  */
-import {
-  type Alias,
-  type Document,
-  isAlias,
-  isMap,
-  isScalar,
-  isSeq,
-  LineCounter,
-  parseDocument,
-} from "yaml";
+import { type Alias, type Document, isAlias, isMap, isScalar, isSeq, LineCounter } from "yaml";
+import { count, DEPTH_MAX } from "./limits.ts";
 import type { ComposeFile } from "./model.ts";
 import type { Mapping, Node, SourcePosition } from "./node.ts";
-import { NUL, NUL_PROBLEM, type Report, reportProblem, throwProblems } from "./report.ts";
+import { failAt, NUL, NUL_PROBLEM, type Report, reportProblem, shortened } from "./report.ts";
+import { readDocument } from "./yaml-document.ts";
 
-/** The maximum total length of a stack's Compose files. */
-const FILES_LENGTH_MAX = 1024 * 1024;
-const DEPTH_MAX = 60;
-export const NODES_MAX = 200_000;
-/** The maximum total length of a file's values. An aliased value counts once per use. */
-const TEXT_LENGTH_MAX = 8 * 1024 * 1024;
 /** Only the first few YAML errors are reported, because later errors are usually caused by the first. */
 const YAML_ERRORS_MAX = 3;
 const MERGE_KEY = "<<";
@@ -32,32 +19,21 @@ type Parsing = {
   report: Report;
   targets: ReadonlyMap<Alias, unknown>;
   positionOf(offset: number | undefined): SourcePosition;
-  nodeCount: number;
-  textLength: number;
-  /** True once a size limit has been exceeded, so that the error is reported only once and parsing stops. */
-  isTooLarge: boolean;
 };
 
-/** @throws {ClusterError} with code `invalid-argument` if Compose files of this total length are too long to parse. */
-export function checkLength(report: Report, length: number): void {
-  if (length <= FILES_LENGTH_MAX) return;
-  const message = `The Compose files have ${length} characters, more than the limit of ${FILES_LENGTH_MAX}: split the stack`;
-  reportProblem(report, undefined, message);
-  throwProblems(report);
-}
-
-/** Returns the file's top-level map. If the file is invalid, reports the problem and returns `undefined`. */
+/**
+ * Returns the file's top-level map. If the file is invalid, reports the problem and returns `undefined`.
+ * @throws {ClusterError} with code `invalid-argument` if the file exceeds a limit.
+ */
 export function parseFile(report: Report, { name: file, text }: ComposeFile): Mapping | undefined {
   const lines = new LineCounter();
-  const document = parseText(text, lines);
-  if (!document) {
-    reportProblem(report, undefined, `${file}: invalid YAML: the document is nested too deeply`);
-    return undefined;
-  }
   const placeOf = (offset = 0): SourcePosition => {
     const { line, col } = lines.linePos(offset);
     return { file, line: Math.max(line, 1), column: Math.max(col, 1) };
   };
+  const document = readDocument(text, lines, (offset, message) =>
+    failAt(report, placeOf(offset), message),
+  );
   const unusualWhitespace = findUnusualWhitespace(file, text);
   if (document.errors.length === 0) report.unusualWhitespace.push(...unusualWhitespace);
   else report.problems.push(...unusualWhitespace);
@@ -68,16 +44,8 @@ export function parseFile(report: Report, { name: file, text }: ComposeFile): Ma
     reportProblem(report, placeOf(error.pos[0]), `invalid YAML: ${error.message}`);
   }
   if (document.errors.length > 0) return undefined;
-  const parsing: Parsing = {
-    report,
-    targets: aliasTargets(document),
-    positionOf: placeOf,
-    nodeCount: 0,
-    textLength: 0,
-    isTooLarge: false,
-  };
+  const parsing = { report, targets: aliasTargets(document), positionOf: placeOf };
   const top = toNode(parsing, document.contents, "", 0);
-  if (parsing.isTooLarge) return undefined;
   if (top?.kind === "map") return top;
   reportProblem(report, placeOf(0), "the top level must be a map: start the file with `services:`");
   return undefined;
@@ -108,23 +76,6 @@ function findUnusualWhitespace(file: string, text: string): Report["unusualWhite
     if (findings.length >= UNUSUAL_WHITESPACE_MAX) break;
   }
   return findings;
-}
-
-function parseText(text: string, lineCounter: LineCounter): Document | undefined {
-  // The library's duplicate key check is quadratic, so it is disabled and toNode() checks instead.
-  const options = {
-    merge: true,
-    version: "1.2",
-    prettyErrors: false,
-    uniqueKeys: false,
-  } as const;
-  try {
-    return parseDocument(text, { ...options, lineCounter });
-  } catch (error) {
-    // The parser is recursive, so deep nesting overflows the stack.
-    if (error instanceof RangeError) return undefined;
-    throw error;
-  }
 }
 
 /**
@@ -163,13 +114,12 @@ function toNode(
   depth: number,
 ): Node | undefined {
   const position = parsing.positionOf(rangeOf(yamlNode));
-  if (depth > DEPTH_MAX || ++parsing.nodeCount > NODES_MAX) {
-    const problem =
-      depth > DEPTH_MAX
-        ? `nested more than ${DEPTH_MAX} levels deep`
-        : `more than ${NODES_MAX} values`;
-    return reportTooLarge(parsing, position, `${path}: ${problem}`);
+  const place = { at: position, path };
+  if (depth > DEPTH_MAX) {
+    const problem = `nested more than ${DEPTH_MAX} levels deep after expanding aliases`;
+    failAt(parsing.report, position, `${path}: ${problem}: simplify the file`);
   }
+  count(parsing.report, "aliases", place, 1, 0);
   if (isAlias(yamlNode)) {
     const target = parsing.targets.get(yamlNode);
     if (target) return toNode(parsing, target, path, depth + 1);
@@ -196,6 +146,8 @@ function toNode(
         );
         continue;
       }
+      count(parsing.report, "aliases", place, 0, key.length);
+      const childPath = path === "" ? shortened(key) : `${path}.${shortened(key)}`;
       if (key.includes(NUL))
         reportProblem(parsing.report, keyAt, `${path}: a key contains a NUL character: remove it`);
       if (isPlain(pair.key) && /^\s/.test(key)) {
@@ -206,7 +158,7 @@ function toNode(
       }
       const firstLine = lines.get(key);
       if (firstLine !== undefined) {
-        const problem = `${path === "" ? key : `${path}.${key}`}: duplicate key, first defined on line ${firstLine}: remove one`;
+        const problem = `${childPath}: duplicate key, first defined on line ${firstLine}: remove one`;
         reportProblem(parsing.report, keyAt, problem);
         continue;
       }
@@ -217,8 +169,7 @@ function toNode(
         }
         continue;
       }
-      const child = toNode(parsing, pair.value, path === "" ? key : `${path}.${key}`, depth + 1);
-      if (parsing.isTooLarge) return undefined;
+      const child = toNode(parsing, pair.value, childPath, depth + 1);
       if (child) entries.set(key, { ...child, keyAt });
     }
     for (const [name, node] of inherited) if (!entries.has(name)) entries.set(name, node);
@@ -228,7 +179,6 @@ function toNode(
     const items: Node[] = [];
     for (const [index, item] of yamlNode.items.entries()) {
       const child = toNode(parsing, item, `${path}[${index}]`, depth + 1);
-      if (parsing.isTooLarge) return undefined;
       if (child) items.push(child);
     }
     return { ...common, kind: "list", items };
@@ -243,24 +193,8 @@ function toNode(
   if (typeof scalar.value === "string" && scalar.value.includes(NUL)) {
     reportProblem(parsing.report, position, `${path}: ${NUL_PROBLEM}`);
   }
-  parsing.textLength += scalar.text.length;
-  if (parsing.textLength > TEXT_LENGTH_MAX) {
-    const problem = `more than ${TEXT_LENGTH_MAX} characters of values`;
-    return reportTooLarge(parsing, position, `${path}: ${problem}`);
-  }
+  count(parsing.report, "aliases", place, 0, scalar.text.length);
   return { ...common, kind: "scalar", ...scalar };
-}
-
-/** Reports only the first limit that the file exceeds. */
-function reportTooLarge(parsing: Parsing, position: SourcePosition, problem: string): undefined {
-  if (!parsing.isTooLarge) {
-    reportProblem(
-      parsing.report,
-      position,
-      `${problem} after expanding aliases: simplify the file`,
-    );
-  }
-  parsing.isTooLarge = true;
 }
 
 /** Returns the entries that a merge key (`<<`) imports from a map or a list of maps. Earlier maps take precedence. */
@@ -274,7 +208,7 @@ function mergedEntries(
   const maps = node?.kind === "list" ? node.items : node ? [node] : [];
   const entries: [string, Node][] = [];
   for (const map of maps) {
-    if (map.kind === "map") entries.push(...map.entries);
+    if (map.kind === "map") for (const entry of map.entries) entries.push(entry);
     else reportProblem(parsing.report, map.at, `${path}.${MERGE_KEY}: only maps can be merged`);
   }
   return entries;

@@ -5,6 +5,7 @@
 import { BACKUP_SECRET_LABELS } from "../../../../core/objects/backup-labels.ts";
 import { parseImageName } from "../../images/image-name.ts";
 import { checkKeys } from "./keys.ts";
+import { counted } from "./limits.ts";
 import { lookupIn } from "./model.ts";
 import { builtImageName, serviceName } from "./names.ts";
 import { DEFAULT_NETWORK } from "./networks.ts";
@@ -96,13 +97,21 @@ function applyAliases(report: Report, services: Services): void {
   for (const [key, service] of services) {
     const name = child(service, "container_name");
     if (name && readText(report, name)) aliases.getOrInsert(key, []).push(name);
-    let result = withEntries(service, { container_name: undefined, links: undefined });
-    for (const link of readList(report, child(service, "links"))?.items ?? []) {
+    const links = readList(report, child(service, "links"))?.items ?? [];
+    const dependencies = new Map(entriesOf(child(service, "depends_on")));
+    let added: Node | undefined;
+    for (const link of links) {
       const [target = "", alias] = (readText(report, link) ?? "").split(":");
       if (alias) aliases.getOrInsert(target, []).push(textNode(link, alias));
-      result = withDependency(result, target, link);
+      if (dependencies.has(target)) continue;
+      dependencies.set(target, nullNode(link));
+      added = link;
     }
-    services.set(key, result);
+    const changes = added && { depends_on: mapNode(added, dependencies) };
+    services.set(
+      key,
+      withEntries(service, { container_name: undefined, links: undefined, ...changes }),
+    );
   }
   for (const [key, service] of services) {
     const names = aliases.get(key);
@@ -113,6 +122,7 @@ function applyAliases(report: Report, services: Services): void {
       declared && !isDefault ? declared : mapNode(service, [[DEFAULT_NETWORK, nullNode(service)]]);
     const withAliases = (options: Node) => {
       const all = [...itemsOf(child(options, "aliases")), ...names];
+      counted(report, "copies", listNode(options, names));
       const unique = new Map(all.map((node) => [readText(report, node), node]));
       unique.delete(key);
       const map = readMap(report, options) ?? mapNode(options, []);
@@ -120,14 +130,6 @@ function applyAliases(report: Report, services: Services): void {
     };
     services.set(key, withEntries(service, { networks: mapChildren(networks, withAliases) }));
   }
-}
-
-function withDependency(service: Mapping, key: string, origin: Node): Mapping {
-  const before = entriesOf(child(service, "depends_on"));
-  if (before.some(([name]) => name === key)) return service;
-  return withEntries(service, {
-    depends_on: mapNode(origin, [...before, [key, nullNode(origin)]]),
-  });
 }
 
 /** Replaces `volumes_from: [service]` with that service's mounts. */
@@ -151,6 +153,7 @@ function applyVolumesFrom(report: Report, services: Services): void {
           `only the named volumes and bind mounts of ${name} are shared, not anonymous volumes or those that its image declares`,
         );
       for (const mount of itemsOf(child(other, "volumes"))) {
+        counted(report, "copies", mount);
         if (mount.kind !== "map" || textAt(mount, "source") === "") continue;
         const changes = mode === "ro" ? { read_only: textNode(item, "true") } : {};
         mounts.set(textAt(mount, "target"), withEntries(mount, changes));

@@ -30,7 +30,7 @@ import {
 import type { ProjectSources } from "./project-files.ts";
 import { joinPath } from "./project-paths.ts";
 import { child, isSet, readList, readMap } from "./read.ts";
-import { type Report, reportInvalidValue, reportProblem, throwProblems, warn } from "./report.ts";
+import { failAt, type Report, reportInvalidValue, warn } from "./report.ts";
 
 /** The maximum number of project files in one stack. Each is an object in the cluster and a mount in a container. */
 export const PROJECT_FILES_MAX = 1_000;
@@ -63,6 +63,7 @@ type Binding = {
   sources: Map<string, Source>;
   /** Returns the section and the key under which a file is declared. */
   declare(path: string, origin: Node, isMarked: boolean): { section: Section; key: string };
+  onMount: () => void;
 };
 
 /** Returns the rewritten tree, and a function that describes what each path became once the names are known. */
@@ -107,16 +108,17 @@ export function replaceProjectBinds(
     (sum, { path }) => sum + 1 + (sources.get(path)?.Files.length ?? 0),
     0,
   );
-  if (mountCount > MOUNTS_MAX) {
-    reportProblem(
-      report,
-      undefined,
-      `The services mount project files ${mountCount} times, more than the limit of ${MOUNTS_MAX}: copy the files into the images with \`build\``,
-    );
-    throwProblems(report);
-  }
+  const checkMounts = (count: number, times: string) => {
+    if (count <= MOUNTS_MAX) return;
+    const message = `The services mount project files ${times} times, more than the limit of ${MOUNTS_MAX}: copy the files into the images with \`build\``;
+    failAt(report, undefined, message);
+  };
+  checkMounts(mountCount, String(mountCount));
+  // A directory's mount repeats the mounts of all volumes below it.
+  let madeCount = 0;
+  const onMount = () => checkMounts(++madeCount, `at least ${madeCount}`);
   let result = updateAt(file, ["services", "*"], (service) =>
-    service.kind === "map" ? bindService({ report, sources, declare }, service) : service,
+    service.kind === "map" ? bindService({ report, sources, declare, onMount }, service) : service,
   );
   for (const [section, entries] of Object.entries(added)) {
     const before = entriesOf(readMap(report, child(result, section)));
@@ -186,7 +188,8 @@ function notePolicy(report: Report, sources: Map<string, Source>, service: Node)
 /** Returns the rest of `path` if it lies below `directory`. */
 function below(directory: string, path: string): string | undefined {
   if (directory === ".") return /^(?:\/|\.\.?(?:\/|$))/.test(path) ? undefined : path;
-  const rest = path.startsWith(`${directory}/`) ? path.slice(directory.length + 1) : undefined;
+  const isBelow = path[directory.length] === "/" && path.startsWith(directory);
+  const rest = isBelow ? path.slice(directory.length + 1) : undefined;
   return rest === undefined || /^\.\.(?:\/|$)/.test(rest) ? undefined : rest;
 }
 
@@ -264,7 +267,7 @@ function isWrittenElsewhere(path: string, binds: Bind[]): boolean {
   );
 }
 
-function bindService({ report, sources, declare }: Binding, service: Mapping): Mapping {
+function bindService({ report, sources, declare, onMount }: Binding, service: Mapping): Mapping {
   const list = child(service, "volumes");
   const binds = itemsOf(list).flatMap((mount) => bindOf(report, mount) ?? []);
   if (!list || binds.length === 0) return service;
@@ -286,6 +289,7 @@ function bindService({ report, sources, declare }: Binding, service: Mapping): M
     const { node, path, target } = bind;
     const source = sources.get(path);
     if (!source) return;
+    onMount();
     // A deeper mount hides the files below its target, as it would on one host.
     const deeper = inherited.filter((other) => below(target, other) !== undefined);
     const isVisible = (at: string) =>

@@ -10,6 +10,7 @@ import { canonicalFile } from "./canonical.ts";
 import { parseEnvFile } from "./env-file.ts";
 import { interpolateTree } from "./interpolate.ts";
 import { checkKeys } from "./keys.ts";
+import { checkLength, count, counted } from "./limits.ts";
 import { mergeKeepingTags, mergeProjectFiles } from "./merge.ts";
 import type { Lookup, ProjectPath } from "./model.ts";
 import {
@@ -24,7 +25,7 @@ import {
   updateAt,
   withEntries,
 } from "./node.ts";
-import { checkLength, NODES_MAX, parseFile } from "./parse.ts";
+import { parseFile } from "./parse.ts";
 import { isRemote, joinPath, resolvePaths, withRelativeSources } from "./project-paths.ts";
 import { child, readBoolean, readList, readMap, readText, readTexts } from "./read.ts";
 import { type Report, reportInvalidValue, reportProblem, throwProblems } from "./report.ts";
@@ -55,13 +56,13 @@ export type ProjectSources = {
 };
 
 /** The total size of what was read so far. A file that is included twice counts twice. */
-type Loading = { report: Report; sources: ProjectSources; length: number; nodeCount: number };
+type Loading = { report: Report; sources: ProjectSources; length: number };
 /** The main project or an included one. `extended` caches the files that its services extend. */
 type Scope = { directory: string; env: Lookup; parents: string[]; extended: Map<string, Mapping> };
 
 /** @throws {ClusterError} with code `invalid-argument` if a file is missing, too large or cannot be parsed. */
 export function readProjectFiles(report: Report, sources: ProjectSources): Mapping {
-  const loading = { report, sources, length: 0, nodeCount: 0 };
+  const loading = { report, sources, length: 0 };
   const scope = { directory: ".", env: sources.env, parents: [], extended: new Map() };
   const files = sources.files.map((name) => loadFile(loading, scope, name, undefined));
   return selectProfiles(report, mergeProjectFiles(files), sources.profiles);
@@ -166,10 +167,12 @@ function include(loading: Loading, parent: Scope, item: Node): Mapping {
     const text = decodeLoosely(Buffer.from(base64 ?? "", "base64"));
     if (text === undefined) fail(report, item, `${path}: ${INVALID_ENCODING}`);
     loading.length += text.length;
+    checkLength(report, loading.length - 1);
     const parsed = parseEnvFile(text, {
       path,
       env: parent.env,
       earlier: (name) => variables.get(name),
+      onExpand: (length) => count(report, "variables", item, 0, length),
     });
     for (const warning of parsed.warnings) report.warnings.add(warning);
     for (const [name, value] of Object.entries(parsed.variables)) variables.set(name, value);
@@ -202,7 +205,7 @@ function extend(
   const { report } = loading;
   const node = child(service, "extends");
   const own = withEntries(service, { extends: undefined });
-  if (!node || isNull(node)) return counted(loading, own);
+  if (!node || isNull(node)) return counted(report, "copies", own);
   const reference =
     node.kind === "scalar" ? textsNode(node, { service: node.text }) : readMap(report, node);
   if (reference) checkKeys(report, "service.extends", reference);
@@ -225,25 +228,10 @@ function extend(
     const text = [...chain, link].join(" extends ");
     fail(report, node, `${text}: remove the cycle, or chain at most ${DEPTH_MAX} services`);
   }
-  if (base.kind !== "map") return counted(loading, own);
+  if (base.kind !== "map") return counted(report, "copies", own);
   const extended = extend(loading, scope, from, base, [...chain, link]);
-  return { ...mergeKeepingTags(extended, counted(loading, own), "services.*"), at: service.at };
-}
-
-/** Counts a service against the limit on values, which `extends` and `include` could otherwise multiply. */
-function counted(loading: Loading, service: Mapping): Mapping {
-  const count = (node: Node): number => {
-    if (node.kind === "scalar") return 1;
-    const children = node.kind === "list" ? node.items : [...node.entries.values()];
-    return children.reduce((sum, value) => sum + count(value), 1);
-  };
-  loading.nodeCount += count(service);
-  if (loading.nodeCount <= NODES_MAX) return service;
-  return fail(
-    loading.report,
-    service,
-    `more than ${NODES_MAX} values after extends and include: split the stack`,
-  );
+  const merged = mergeKeepingTags(extended, counted(report, "copies", own), "services.*");
+  return { ...merged, at: service.at };
 }
 
 function selectProfiles(report: Report, file: Mapping, selected: readonly string[]): Mapping {

@@ -2,6 +2,7 @@
  * Typed readers for tree nodes. A value of the wrong type is reported and treated as absent. Numbers and booleans may
  * be written as strings, because interpolation always produces strings.
  */
+import { count } from "./limits.ts";
 import { isNull, type List, type Mapping, type Node, type Scalar } from "./node.ts";
 import { sortKeys } from "./order.ts";
 import { type Report, reportInvalidValue, warn } from "./report.ts";
@@ -160,6 +161,7 @@ export function readCommand(
   if (text === undefined) return undefined;
   const inCompose = splitComposeWords(text);
   const args = isProject ? inCompose?.words : splitWords(text);
+  count(report, "specs", node, args?.length ?? 0, 0);
   if (!args) {
     reportInvalidValue(report, node, "unclosed quote: close it, or write the command as a list");
   } else if (isProject && inCompose?.dropped) {

@@ -1,11 +1,16 @@
 /** Collects the errors and warnings for a set of Compose files, so that the user sees them all at once. */
 import { ClusterError } from "../../../../core/errors.ts";
+import { nearestName } from "../../nearest-name.ts";
 import type { Node, SourcePosition } from "./node.ts";
 
 /** NUL terminates C strings, so a value that contains it would be truncated or fail container creation. */
 export const NUL = "\0";
 export const NUL_PROBLEM = "contains a NUL character: remove it";
 const PROBLEMS_SHOWN_MAX = 20;
+/** The conversion stops at this many problems, because aliases can repeat one without end. */
+const PROBLEMS_MAX = 1_000;
+/** Finding a similar name is slow, so only the first problems get one. */
+const SUGGESTIONS_MAX = 2 * PROBLEMS_SHOWN_MAX;
 /** Values longer than this are truncated in messages. */
 const VALUE_LENGTH_MAX = 80;
 
@@ -20,6 +25,8 @@ export type Report = {
   unusualWhitespace: { at: SourcePosition; text: string }[];
   /** The warning messages. This is a set, so that a warning is not repeated when the same value is read twice. */
   warnings: Set<string>;
+  /** What each step of the conversion has produced so far (limits.ts). */
+  totals: Partial<Record<string, { values: number; length: number }>>;
 };
 
 export function newReport(files: readonly { name: string }[] = []): Report {
@@ -28,21 +35,35 @@ export function newReport(files: readonly { name: string }[] = []): Report {
     problems: [],
     unusualWhitespace: [],
     warnings: new Set(),
+    totals: {},
   };
 }
 
 /** Reports an invalid value. `message` explains the problem and the remedy. */
 export function reportInvalidValue(report: Report, node: Node, message: string): void {
   const valueText = node.kind === "scalar" && node.value !== null ? ` is ${quote(node.text)}` : "";
-  report.problems.push({ at: node.at, text: `${node.path}${valueText}: ${message}` });
+  reportProblem(report, node.at, `${node.path}${valueText}: ${message}`);
 }
 
 export function reportInvalidKey(report: Report, node: Node, message: string): void {
-  report.problems.push({ at: node.keyAt ?? node.at, text: `${node.path}: ${message}` });
+  reportProblem(report, node.keyAt ?? node.at, `${node.path}: ${message}`);
 }
 
 export function reportProblem(report: Report, at: SourcePosition | undefined, text: string): void {
-  report.problems.push({ at, text });
+  if (report.problems.push({ at, text }) >= PROBLEMS_MAX) throwProblems(report);
+}
+
+/** Reports a problem after which the conversion cannot continue, and throws like throwProblems(). */
+export function failAt(report: Report, at: SourcePosition | undefined, text: string): never {
+  reportProblem(report, at, text);
+  throwProblems(report);
+  throw new Error(text);
+}
+
+/** Returns the hint for an unknown name: a known name that is similar, or else `fallback`. */
+export function suggest(report: Report, name: string, known: string[], fallback: string): string {
+  const nearest = report.problems.length < SUGGESTIONS_MAX ? nearestName(name, known) : undefined;
+  return nearest === undefined ? fallback : `did you mean ${nearest}?`;
 }
 
 export function warn(report: Report, node: Node, message: string): void {
@@ -65,8 +86,9 @@ export function throwProblems({ files, problems, unusualWhitespace }: Report): v
   }
   const lines = [...texts.values()].slice(0, PROBLEMS_SHOWN_MAX);
   const more = texts.size - lines.length;
+  const count = `${problems.length < PROBLEMS_MAX ? "" : "at least "}${more + 1}`;
   if (more > 0)
-    lines[PROBLEMS_SHOWN_MAX - 1] = `… and ${more + 1} more problems: fix the problems above first`;
+    lines[PROBLEMS_SHOWN_MAX - 1] = `… and ${count} more problems: fix the problems above first`;
   throw new ClusterError("invalid-argument", lines.join("\n"));
 }
 
@@ -80,9 +102,13 @@ function comparePositions(
   return byFile || a.line - b.line || a.column - b.column;
 }
 
+/** Shortens a key or a value for a message. */
+export function shortened(text: string): string {
+  return text.length > VALUE_LENGTH_MAX ? `${text.slice(0, VALUE_LENGTH_MAX)}…` : text;
+}
+
 function quote(text: string): string {
-  const valueText = text.length > VALUE_LENGTH_MAX ? `${text.slice(0, VALUE_LENGTH_MAX)}…` : text;
-  return JSON.stringify(valueText);
+  return JSON.stringify(shortened(text));
 }
 
 function positionPrefix(at: SourcePosition | undefined): string {

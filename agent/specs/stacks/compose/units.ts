@@ -26,7 +26,7 @@ const NANO_DIGITS = 9;
 export function parseNanoCpus(text: string): number | undefined {
   const match = /^(\d*)(?:\.(\d*))?$/.exec(text);
   const [, whole = "", fraction = ""] = match ?? [];
-  const digits = fraction.replace(/0+$/, "");
+  const digits = fraction.replace(/(?<!0)0+$/, "");
   if (!match || whole + fraction === "" || digits.length > NANO_DIGITS) return undefined;
   const nano = Number(`${whole}${digits.padEnd(NANO_DIGITS, "0")}`);
   return Number.isSafeInteger(nano) ? nano : undefined;

@@ -128,7 +128,7 @@ test.each([
     "a: &a\n  b: *a",
     /nested more than 60 levels deep after expanding aliases/,
   ],
-  ["deep lists", `a: ${"[".repeat(20_000)}`, /invalid YAML/],
+  ["deep lists", `a: ${"[".repeat(20_000)}`, /^a\.yml:1:\d+: nested more than 60 levels deep/],
   ["too much text", `# ${"x".repeat(1024 * 1024)}`, /^The Compose files have 1048578 characters/],
 ])("rejects a file with %s", (_what, text, problem) => {
   expect(problemsOf(text)[0]).toMatch(problem);
