@@ -122,6 +122,7 @@ export const AREAS: Readonly<Record<string, readonly string[]>> = {
     "agent/specs/options/",
     "agent/specs/validate/",
     "core/go-template/",
+    "test/core/objects/cron-fuzz.test.ts",
     "core/orchestrator/",
     "core/placement/",
     "core/scheduler/",

@@ -94,7 +94,9 @@ describe("areas", () => {
 
   test("together they run every lab test and every other long form", () => {
     const { files } = selected(...AREA_NAMES.map((name) => `--area=${name}`));
-    const long = all.filter((file) => isLabFile(file) || /fixtures\/full\.ts";/.test(read(file)));
+    const long = all.filter(
+      (file) => isLabFile(file) || /fixtures\/(?:full|fuzz)\.ts";/.test(read(file)),
+    );
     expect(long.filter((file) => !files.includes(file))).toEqual([]);
   });
 

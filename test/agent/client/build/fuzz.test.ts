@@ -1,0 +1,68 @@
+import { expect } from "bun:test";
+import { imagesUsedBy } from "../../../../agent/client/build/dockerfile-images.ts";
+import { parseDockerignore } from "../../../../agent/client/build/dockerignore.ts";
+import {
+  declaredPlatformArgs,
+  imagesOf,
+  parseDockerfile,
+  renderDockerfile,
+} from "../../../../agent/features/images/builds/dockerfile.ts";
+import { fuzz, numbered } from "../../../fixtures/fuzz.ts";
+
+const platform = "linux/amd64";
+const options = { args: { GIVEN: "1" }, platform };
+
+fuzz("Dockerfiles", {
+  run: (input) => {
+    imagesUsedBy(input, { ...options, builderPlatform: platform, skipsUnusedStages: true });
+    const file = parseDockerfile(input, { ...options, isAdmin: false });
+    declaredPlatformArgs(file, platform);
+    const text = renderDockerfile(file, new Map(imagesOf(file).map((it) => [it, "id"])), "USER 0");
+    // The engine must see the instructions that were checked, one on each line.
+    const count = file.stages.reduce((sum, { steps }) => sum + 2 + steps.length, 0);
+    expect(text.split("\n").length).toBe(2 + file.globalArgs.length + count);
+  },
+  samples: [
+    '# syntax=docker/dockerfile:1\nARG A=alpine B="${A:-b}:3" GIVEN\nFROM --platform=$BUILDPLATFORM $B AS one\nRUN a \\\n  # b\n  && echo "<<c" $((1<<d))\nFROM one\nCOPY --from=0 --chown=a:b a b\n',
+    '# escape=`\r\nFROM scratch AS a\r\nADD ["a", "b"]\r\nENV A=b `\r\n C=d\r\nFROM a AS b\r\nCOPY --from=nginx a b\r\nCMD ["a"]\r\n',
+  ],
+  words: [
+    ...'$ ${ } ${A:- $A$A << <<- <<A (( ) [ ] ` # -- --a --from= --mount=from=a, \\" \\\n \u2028'.split(
+      " ",
+    ),
+    ...[
+      "FROM a\n",
+      "ONBUILD ",
+      "RUN <<A\n",
+      "A\n",
+      "ARG A=$A$A\n",
+      "# a=b\n",
+      " AS ",
+      " <<'",
+      ' <<"',
+    ],
+  ],
+  cases: 1_000,
+  fullExtremes: {
+    "many instructions": [() => `FROM a\n${"USER a\n".repeat(100_000)}`],
+    "many stages": [() => `FROM a AS s0\n${numbered(30_000, (i) => `FROM s${i} AS s${i + 1}\n`)}`],
+    "many here-documents": [
+      () => `FROM a\nRUN${" <<A".repeat(60_000)}${"\nA".repeat(60_000)}`,
+      /BuildKit/,
+    ],
+  },
+});
+
+fuzz(".dockerignore", {
+  run: (input) => {
+    const rules = parseDockerignore(input);
+    for (const path of ["a/b.log", `${"a".repeat(60)}/b`, `${"a/".repeat(30)}a`]) {
+      rules.ignores(path);
+      rules.mayIncludeBelow(path);
+    }
+  },
+  samples: ["# a\n**/*.log\n!a/b?.log\n/a/[^b-d]*/\n**.tmp\r\na\\*b/**\n"],
+  words: "* ** **/ *a ? [ ] [^ [b-a] ! ../ \ud800 \u{1f600}".split(" "),
+  cases: 500,
+  extremes: { "a pattern with many wildcards": [() => `${"*a".repeat(9)}b*`] },
+});
