@@ -78,6 +78,7 @@ fuzz("RPC frames", {
       () => textOf(Uint8Array.fromHex("930201d6690000000191d67000000001")),
       /malformed/,
     ],
+    "a body of 5,000 nested lists": [() => `\x93\x02\x01${"\x91".repeat(5_000)}\0`, /malformed/],
     "a body of a million empty lists": [
       () => textOf(Uint8Array.fromHex("930201dd000f4240")) + "\x90".repeat(1_000_000),
       /malformed/,
