@@ -32,7 +32,7 @@ const SEARCHED_LENGTH_MAX = 500_000_000;
 const QUANTITY = /^(?:true|false|yes|no|\d{0,2}\.\d{1,3}|(?:\d{1,5}(?:[kmg]i?b?|m?s|h)){1,3})$/i;
 /** Matches a comment or an assignment of an env file. A quoted value may span lines. */
 const ENV_ENTRY =
-  /^[ \t]*(?:#.*|(?:export[ \t]+)?([^\s=:]+)[ \t]*[=:][ \t]*("(?:\\[^]|[^"\\])*"|'[^']*'|.*).*)/gm;
+  /^[ \t]*(?:#.*|(?:export[ \t]+)?([^\s=:]+)[ \t]*[=:][ \t]*("[^"\\]*(?:\\[^][^"\\]*)*"|'[^']*'|.*).*)/gm;
 
 type Lookups = { env: Lookup; contents: Lookup };
 type Reads = Record<"env" | "contents", Record<InputUse, Map<string, string>>>;
