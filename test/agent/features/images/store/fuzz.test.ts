@@ -29,7 +29,7 @@ function entry(type: string, content: string, size = content.length): string {
 
 const pax = (record: string) => entry("x", `${record.length + 4} ${record}\n`);
 const ENTRIES = [
-  ...[..."012357"].map((type) => entry(type, "")),
+  ..."012357".split("").map((type) => entry(type, "")),
   ...["size=-512", "size=1e400", "size=0.5", "mtime=1e400", "path=../a"].map(pax),
   entry("g", "12 path=abc\n"),
   entry("L", "a".repeat(300)),
