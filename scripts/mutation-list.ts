@@ -278,8 +278,8 @@ export const MUTATIONS: readonly Mutation[] = [
     name: "a successor starts beside the task that it replaces",
     simulator: "cluster",
     file: "core/placement/slot.ts",
-    find: '      desiredState: isDelayed || isBlocked ? "ready" : runningState(job),',
-    replace: '      desiredState: isDelayed ? "ready" : runningState(job),',
+    find: '      desiredState: isDelayed || isBlocked || options.isHeld ? "ready" : runningState(job),',
+    replace: '      desiredState: isDelayed || options.isHeld ? "ready" : runningState(job),',
   },
   {
     name: "a held task does not wait for the one that stops",

@@ -6,6 +6,7 @@ import { createTask, emptySlot } from "../placement/slot.ts";
 /** A job that its client has not renewed for this long becomes overdue, and is removed after the same time again. */
 export const ONE_OFF_LEASE_MS = 30_000;
 
+/** Creates the held task, releases it once the client has named it, and ends the job when its lease does. */
 export function planOneOff(draft: PlanDraft, service: Service, oneOff: OneOff): void {
   const { id, version: ifVersion, updatedAtMs } = service;
   if (draft.nowMs >= updatedAtMs + ONE_OFF_LEASE_MS) {

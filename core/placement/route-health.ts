@@ -120,7 +120,7 @@ export function findRouteProblem(view: RouteView, service: Service): RouteProble
 
 /**
  * Returns the published ports on which the task does not listen, although earlier tasks did, or only on loopback. So
- * are all those of a task that listens nowhere and, if nothing else leads to it, those of a task that listens only on other ports.
+ * are all those of a task that listens nowhere and, if nothing else leads to it, only on other ports.
  */
 function lostPortsOf(task: Task, hasOtherClients: () => boolean): string[] {
   const { ports = [], portsSeenBefore = [], status } = task;

@@ -11,7 +11,7 @@
  * | 1 | 0.1.0 | The features of the first release, which has no feature levels |
  * | 2 | 0.2.0 | Exclusion of managers below the cluster's level; more than 4,095 nodes |
  * | 3 | 0.3.0 | Attachment updates, standbys, canaries, outages, `hasExited`; the tables after `stack` |
- * | 4 | 0.4.0 | The identity of data; checked routes; rollbacks to what ran; bundles; one-off commands; cron ranges such as `mon-sun` |
+ * | 4 | 0.4.0 | Data identity; checked routes; rollbacks to what ran; bundles; one-off commands; `mon-sun` in cron |
  *
  * RPC features depend on the level that the peer announces in its hello, not on the cluster's level.
  */

@@ -19,6 +19,7 @@ export function parseListeners(text: string): { port: number; inode: string }[] 
   });
 }
 
+/** Returns the listening TCP sockets of this process's network namespace. */
 export async function readListeners(): Promise<{ port: number; inode: string }[]> {
   const texts = await Promise.all(
     ["/proc/net/tcp", "/proc/net/tcp6"].map((path) => readFile(path, "utf8").catch(() => "")),

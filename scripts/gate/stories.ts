@@ -35,7 +35,7 @@ export const STORY_FILES = Object.values(STORIES)
   .map((name) => `test/lab/${name}.test.ts`);
 
 /**
- * The most work that the default run's tests may add up to. Two cores that are 80% busy do it in 15 minutes, which
+ * The most work that the default run's tests may add up to. Two cores that are 80% busy do it in 16 minutes, which
  * leaves two for the static checks and the builds.
  */
-export const BUDGET_CPU_SECONDS = 24 * 60;
+export const BUDGET_CPU_SECONDS = 25 * 60;

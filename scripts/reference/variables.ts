@@ -49,6 +49,12 @@ export const VARIABLES: Readonly<Record<string, Variable>> = {
     scope: "client",
     description: "With `dumb`, progress is printed line by line, as without a terminal",
   },
+  COMPOSE_PROJECT_NAME: {
+    scope: "client",
+    description: "The stack of the project's commands, unless `-p` names one",
+  },
+  USER: { scope: "client", description: "The user whom `shoal deploy` records with a revision" },
+  USERNAME: { scope: "client", description: "The same as `USER`, on Windows" },
   TMPDIR: {
     scope: "client",
     description: "The directory for the layers of an image during a push. Default: `/var/tmp`",

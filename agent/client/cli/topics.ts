@@ -1,4 +1,4 @@
-/** The manual's help topics, and the index of commands. The pages themselves are in help.ts, so that only `shoal help` loads them. */
+/** The index of commands and help topics. The pages are in help.ts, so that only `shoal help` loads them. */
 
 /** The groups and their topics, in reading order. All groups but the reference make up the guide. */
 export const TOPIC_GROUPS = {

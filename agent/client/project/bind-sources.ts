@@ -124,7 +124,7 @@ export function bindSources(project: Project): BindSources {
   };
 }
 
-/** READMEs ask for `chmod 777` or `chown` on the directory for a server's uploads. Docker creates missing ones as root. */
+/** READMEs ask for `chmod 777` or `chown` on a directory for uploads. Docker creates missing ones as root. */
 function accessOf({ mode, uid, gid }: Stats, project: Stats): { Access?: string } {
   const owner = uid === project.uid || uid === 0 ? "" : `:${uid}:${gid}`;
   const isPrepared = IS_LINUX && (owner !== "" || (mode & 0o002) !== 0);

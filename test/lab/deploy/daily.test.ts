@@ -1,4 +1,4 @@
-/** The commands of a day's work, in a project's directory. Host 1 is the manager, host 2 has the tasks, and host 3 is the client. */
+/** Daily commands in a project's directory. Host 1 is the manager, host 2 has the tasks, and host 3 is the client. */
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { mkdirSync, writeFileSync } from "node:fs";
 import { join } from "node:path";

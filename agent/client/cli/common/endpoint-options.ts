@@ -85,7 +85,7 @@ export function clientAction<Args extends unknown[]>(
 
 /** Accepts a service's name in the Compose file of the current directory. */
 export const fullNameOf = async (api: ApiClient, ref: string, mayBeVolume = false) =>
-  (await import("../project/names.ts")).qualify(api, ref, mayBeVolume);
+  (await import("../../project/names.ts")).qualify(api, ref, mayBeVolume);
 
 /** Runs the action of a command that acts only on this host, and fails if another endpoint is selected. */
 export function runLocally(

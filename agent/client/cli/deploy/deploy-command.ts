@@ -1,7 +1,7 @@
 /** Defines `shoal deploy`. */
 import type { Command } from "commander";
 import type { DeployFlags } from "./deploy.ts";
-import { collect, withProject } from "../project/project-commands.ts";
+import { collect, withProject } from "../common/project-options.ts";
 import { runStackChange } from "./stack-change.ts";
 import { WITH_REGISTRY_AUTH, withWait } from "./stack-commands.ts";
 

@@ -9,7 +9,7 @@ import { findProject, type Project } from "../../project/load.ts";
 import { sourceOf } from "../../project/source.ts";
 import { pushImage } from "../../push/push-image.ts";
 import { confirm, requireTerminal } from "../common/confirm.ts";
-import { type ProjectFlags, projectOptionsOf } from "../project/names.ts";
+import { type ProjectFlags, projectOptionsOf } from "../../project/names.ts";
 import { type PlanStyle, renderChanges, renderPlan } from "./plan-text.ts";
 import { printError } from "../common/print.ts";
 import type { Progress } from "../../progress.ts";

@@ -13,7 +13,7 @@ import { readWithRetry } from "../common/reconnect.ts";
 import { get } from "../deploy/stack-api.ts";
 import { createStackCheck } from "../deploy/stack-check.ts";
 import { type WaitFlags, waitSecondsOf } from "../deploy/stack-wait.ts";
-import { findServices } from "./names.ts";
+import { findServices } from "../../project/names.ts";
 
 const POLL_MS = 500;
 /** Unlike the stack, it is open to the operator role. */

@@ -1,7 +1,7 @@
 /** `shoal exec`. */
 import { refusal } from "../../../../core/errors.ts";
 import type { ApiClient } from "../../api-client.ts";
-import { findServices } from "./names.ts";
+import { findServices } from "../../project/names.ts";
 import {
   exitCodeOf,
   type ProcessFlags,

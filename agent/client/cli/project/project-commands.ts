@@ -1,39 +1,14 @@
 /** Defines the commands that act on the deployed project of the current directory, as those of Docker Compose do. */
 import { type Command, Option } from "commander";
-import { runWithClient, withEndpoint } from "../common/endpoint-options.ts";
+import { runWithClient } from "../common/endpoint-options.ts";
+import { collect, withProject } from "../common/project-options.ts";
 import type { ApiClient } from "../../api-client.ts";
 import { runStackChange } from "../deploy/stack-change.ts";
 import { withRollback } from "../deploy/stack-commands.ts";
 import { withLogOptions } from "../deploy/stack-logs-command.ts";
 import type { SubmitFlags } from "../deploy/stack-submit.ts";
 import type { RollbackFlags } from "../deploy/stack.ts";
-import type { ProjectFlags } from "./names.ts";
-
-export const collect = (value: string, earlier: string[] = []) => [...earlier, value];
-
-/** Adds the options that select a project. */
-export function withProject(command: Command): Command {
-  const short = command.options.some((it) => it.short === "-f") ? "" : "-f, ";
-  return withEndpoint(command)
-    .option(
-      `${short}--file <path>`,
-      "Compose file, or - for standard input; can be repeated (default: compose.yaml and its override file)",
-      collect,
-    )
-    .option(
-      "-p, --project-name <name>",
-      'Name of the stack (default: "name" in the file, else the name of the project directory)',
-    )
-    .option(
-      "--project-directory <dir>",
-      "Base directory of relative paths (default: the directory of the first Compose file)",
-    )
-    .option(
-      "--env-file <path>",
-      "File with variables for interpolation; can be repeated (default: .env in the project directory)",
-      collect,
-    );
-}
+import type { ProjectFlags } from "../../project/names.ts";
 
 /** Like `clientAction`, with the stack's name as the second argument. */
 function projectAction<Args extends unknown[]>(
@@ -42,7 +17,7 @@ function projectAction<Args extends unknown[]>(
 ): (this: Command, ...args: Args) => Promise<void> {
   return function (...args) {
     return runWithClient(this, effect, async (api) => {
-      const { stackOf } = await import("./names.ts");
+      const { stackOf } = await import("../../project/names.ts");
       await (await load())(api, stackOf(this.opts<ProjectFlags>()), ...args);
     });
   };
@@ -107,7 +82,7 @@ export function addProjectCommands(program: Command): void {
     .description("Roll back the project by redeploying an earlier revision as a new one")
     .action((flags: ProjectFlags & SubmitFlags & RollbackFlags, command: Command) =>
       runStackChange(command, { effect: flags.plan ? "reads" : "changes" }, async (change) => {
-        const name = (await import("./names.ts")).stackOf(flags);
+        const name = (await import("../../project/names.ts")).stackOf(flags);
         change.result["Name"] = name;
         await (await import("../deploy/stack.ts")).rollBackStack(change, name, flags);
       }),

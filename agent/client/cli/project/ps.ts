@@ -8,7 +8,7 @@ import type { ApiClient } from "../../api-client.ts";
 import { readIngress } from "../../ingress-api.ts";
 import { print, printJson } from "../common/print.ts";
 import { ago, table } from "../common/table.ts";
-import { findServices, inStack } from "./names.ts";
+import { findServices, inStack } from "../../project/names.ts";
 import { type ListedTask, readTasks } from "./tasks.ts";
 
 const isWanted = ({ DesiredState, Status }: ListedTask) =>

@@ -6,7 +6,7 @@ import type { OneOffResponse } from "../../../api/routes/deploy/one-off.ts";
 import { splitWords } from "../../../specs/stacks/compose/shell-words.ts";
 import type { ApiClient } from "../../api-client.ts";
 import { printError } from "../common/print.ts";
-import { findServices } from "./names.ts";
+import { findServices } from "../../project/names.ts";
 import {
   exitCodeOf,
   type ProcessFlags,

@@ -1,7 +1,7 @@
 /** Reads tasks through Docker's API, which every version and every role has. */
 import type { TaskSpec, TaskState } from "../../../../core/objects/task.ts";
 import type { ClusterApi } from "../../api-client.ts";
-import { withFilters } from "./names.ts";
+import { withFilters } from "../../project/names.ts";
 
 export type ListedTask = {
   ID: string;

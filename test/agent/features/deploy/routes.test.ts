@@ -266,7 +266,7 @@ test("no deployment converges while its route is down, and no route is down with
   });
   fc.assert(property, { numRuns: 25 });
   expect(outcomes).toEqual(new Set(["converged", "failed"]));
-}, 60_000);
+});
 
 test("a global server that has exited with 0 is not healthy", () => {
   const { s, alerts } = start();

@@ -1,12 +1,12 @@
 /** Finds the stack of the current project, and its services by their names in the Compose file. */
-import { ClusterError } from "../../../../core/errors.ts";
-import type { ServiceSpec } from "../../../../core/objects/service.ts";
-import { STACK_LABEL } from "../../../../core/objects/stack.ts";
-import { listText } from "../../../../core/text.ts";
-import { serviceName } from "../../../specs/stacks/compose/names.ts";
-import type { ClusterApi } from "../../api-client.ts";
-import { projectName } from "../../project/discover.ts";
-import { findProject } from "../../project/load.ts";
+import { ClusterError } from "../../../core/errors.ts";
+import type { ServiceSpec } from "../../../core/objects/service.ts";
+import { STACK_LABEL } from "../../../core/objects/stack.ts";
+import { listText } from "../../../core/text.ts";
+import { serviceName } from "../../specs/stacks/compose/names.ts";
+import type { ClusterApi } from "../api-client.ts";
+import { projectName } from "./discover.ts";
+import { findProject } from "./load.ts";
 
 const NAMES_MAX = 20;
 
