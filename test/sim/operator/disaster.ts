@@ -122,8 +122,8 @@ export function createDisaster(sim: Sim, parts: Parts) {
     const restore = (name: string, body: object) =>
       operator.attempt("restore-by-hand", async () => {
         const path = `/shoal/v1/backups/${name}/restore`;
-        await serve(sim, storage, path, { method: "POST", body }).catch(async (error: unknown) => {
-          if (String(error).includes("no node can take")) await join();
+        await serve(sim, storage, path, { method: "POST", body }).catch((error: unknown) => {
+          if (String(error).includes("no node can take")) join();
           throw error;
         });
       });

@@ -20,9 +20,9 @@ export async function execInTask(
   flags: ProcessFlags,
 ): Promise<void> {
   const { isTty: Tty, Env, slot } = processOf(flags);
-  const [{ ID = "" } = {}] = await findServices(api, stack, [ref]);
+  const service = (await findServices(api, stack, [ref])).map(({ ID }) => ID);
   const tasks = (
-    await readTasks(api, { service: [ID], "desired-state": ["running", "complete"] })
+    await readTasks(api, { service, "desired-state": ["running", "complete"] })
   ).filter(({ Slot }) => slot === undefined || Slot === slot);
   // A task that is not healthy yet has a running container too, and is often the one to look into.
   const { Status } =

@@ -41,6 +41,8 @@ const withProcess = (command: Command) =>
     .addOption(new Option("--no-TTY").hideHelp().implies({ tty: false }));
 
 export function addProjectCommands(program: Command): void {
+  // The options after a service's name are those of its command.
+  program.enablePositionalOptions();
   withProject(program.command("ps"))
     .description("List the project's tasks with their nodes, versions and states, and its URLs")
     .argument("[service...]")

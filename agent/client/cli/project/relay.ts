@@ -1,5 +1,6 @@
 /** Connects this process's standard streams to a command in a container. */
 import type { Socket } from "node:net";
+import { isatty } from "node:tty";
 import { ClusterError, invalid } from "../../../../core/errors.ts";
 import { waitUntil } from "../../../../net/wait.ts";
 import { createDemultiplexer, STDOUT } from "../../../platform/engine/frames.ts";
@@ -20,7 +21,7 @@ export type ProcessState = { Running: boolean; ExitCode: number | null };
 export function processOf({ env = [], tty, index }: ProcessFlags) {
   if (index !== undefined && !/^[1-9]\d{0,8}$/.test(index))
     throw invalid(`Invalid --index ${JSON.stringify(index)}: expected a replica's number, from 1`);
-  const isTty = tty && process.stdin.isTTY === true && process.stdout.isTTY === true;
+  const isTty = tty && isatty(0) && isatty(1);
   const Env = env.map((text) => {
     const value = process.env[text];
     if (/^[^=]+=/.test(text)) return text;

@@ -46,8 +46,8 @@ export async function runOneOff(
     Slot,
     WithVolumes: flags.withVolumes,
   };
-  const [{ ID: serviceId = "" } = {}] = await findServices(api, stack, [ref]);
-  const path = `/shoal/v1/services/${serviceId}/run`;
+  const [service] = await findServices(api, stack, [ref]);
+  const path = `/shoal/v1/services/${service?.ID}/run`;
   const { ID, Withheld } = (await api.json(path, { method: "POST", body })) as OneOffResponse;
   for (const { Source, Target, Service } of Withheld)
     printError(
