@@ -21,6 +21,7 @@ import { checkVersion } from "./request/version.ts";
 import type { HostUpgrade } from "../node/upgrade/host-upgrade.ts";
 import { createRouteMatcher } from "./request/declaration.ts";
 import type { ServedRoute } from "./routes/common/route.ts";
+import { stringifyExact } from "../platform/host/exact-json.ts";
 
 /** Default request body limit. It leaves headroom above the 4 MiB that a stored spec may have. */
 const BODY_BYTES_MAX = 5 * 1024 * 1024;
@@ -48,7 +49,7 @@ export function createRouter(
   app.use(async (c, next) => {
     // End JSON responses with a newline, as Go's encoder does.
     const jsonWithNewline = (value: unknown, status?: ContentfulStatusCode) =>
-      c.body(`${JSON.stringify(value)}\n`, status, { "Content-Type": "application/json" });
+      c.body(`${stringifyExact(value)}\n`, status, { "Content-Type": "application/json" });
     // The cast drops the response types that only Hono's RPC client uses.
     c.json = jsonWithNewline as unknown as typeof c.json;
     const { version, path } = splitVersion(c.req.url);

@@ -12,6 +12,7 @@ import { DEFAULT_SOCKET } from "../platform/host/default-paths.ts";
 import { IS_LINUX, SELECT_CLUSTER_HINT } from "./client-os.ts";
 import { type Target, targetName } from "./endpoint.ts";
 import { openSshSocket, type SshTarget } from "./ssh.ts";
+import { parseExact, stringifyExact } from "../platform/host/exact-json.ts";
 
 /** Timeout for the response headers. The body may stream for hours. */
 const RESPONSE_TIMEOUT_MS = 15_000;
@@ -86,7 +87,7 @@ export function createClusterApi(
           : {
               body: isBytes
                 ? (body as Uint8Array<ArrayBuffer> | ReadableStream)
-                : JSON.stringify(body),
+                : stringifyExact(body),
             }),
         ...(signal ? { signal } : {}),
       });
@@ -128,7 +129,7 @@ export function createClusterApi(
   };
   const json: ClusterApi["json"] = async (path, options) => {
     const text = await textOf(await requireOk(path, await call(path, options)));
-    return text === "" ? undefined : JSON.parse(text);
+    return text === "" ? undefined : parseExact(text);
   };
   const dial = () =>
     target.type === "unix"
@@ -193,7 +194,7 @@ function hijack(
   socket: net.Socket,
   { path, body, timeoutMs }: { path: string; body: unknown; timeoutMs: number },
 ): Promise<net.Socket> {
-  const text = body === undefined ? "" : JSON.stringify(body);
+  const text = body === undefined ? "" : stringifyExact(body);
   const lines = [`POST ${path} HTTP/1.1`, "Host: shoal", "Connection: Upgrade", "Upgrade: tcp"];
   if (text !== "") {
     lines.push("Content-Type: application/json", `Content-Length: ${Buffer.byteLength(text)}`);

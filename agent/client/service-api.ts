@@ -3,6 +3,7 @@ import { ClusterError } from "../../core/errors.ts";
 import type { ServiceSpec } from "../../core/objects/service.ts";
 import { OUT_OF_SEQUENCE } from "../specs/request/problem.ts";
 import type { ClusterApi } from "./api-client.ts";
+import { increment } from "../../core/objects/int64.ts";
 
 /**
  * Changes a service's spec. The API keeps the stored registry credentials. With `version`, the update fails if the spec
@@ -45,5 +46,5 @@ export const scaleTo =
 
 /** This also starts a run of a job. */
 export function forceUpdate({ TaskTemplate }: ServiceSpec): void {
-  TaskTemplate.ForceUpdate = (TaskTemplate.ForceUpdate ?? 0) + 1;
+  TaskTemplate.ForceUpdate = increment(TaskTemplate.ForceUpdate);
 }

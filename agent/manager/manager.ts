@@ -503,8 +503,8 @@ function setCompaction(
   if (!spec?.SnapshotInterval) return;
   consensus.notify({
     type: "set-compaction",
-    snapshotEntries: spec.SnapshotInterval,
-    tailEntries: spec.LogEntriesForSlowFollowers,
+    snapshotEntries: Number(spec.SnapshotInterval),
+    tailEntries: Number(spec.LogEntriesForSlowFollowers),
   });
 }
 

@@ -10,6 +10,7 @@ import {
 import { heartbeatPeriodOf } from "../objects/node-absence.ts";
 import type { NodeObject } from "../objects/node.ts";
 import type { ClusterView } from "../store/view.ts";
+import { msOf } from "../objects/object-meta.ts";
 
 const SCALED_NODES_MIN = 1_500;
 /** The period grows in large steps, because each change is sent to every node. */
@@ -19,9 +20,9 @@ const STEP_MS = 2_000;
 type View = Pick<ClusterView, "cluster" | "nodes">;
 
 function configuredPeriodMs(view: View): number {
-  const period = view.cluster()?.spec.Dispatcher.HeartbeatPeriod;
-  if (!period || period <= 0) return HEARTBEAT_PERIOD_MS_DEFAULT;
-  return Math.max(period / 1e6, HEARTBEAT_PERIOD_MS_MIN);
+  const periodMs = msOf(view.cluster()?.spec.Dispatcher.HeartbeatPeriod);
+  if (periodMs <= 0) return HEARTBEAT_PERIOD_MS_DEFAULT;
+  return Math.max(periodMs, HEARTBEAT_PERIOD_MS_MIN);
 }
 
 /** Reports whether the period is longer than the configured one because of the cluster's size. */

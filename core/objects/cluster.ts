@@ -6,6 +6,7 @@ import type { AcmeAccount } from "./certificate.ts";
 import type { IngressSettings } from "./ingress.ts";
 import type { Recovery } from "./recovery.ts";
 import type { RevocationList } from "./revocation.ts";
+import type { Int64 } from "./int64.ts";
 
 /**
  * An external CA that signs node certificates. Source: Docker Engine API, definition SwarmSpec, CAConfig.ExternalCAs.
@@ -22,16 +23,16 @@ export type ExternalCa = {
 export type ClusterSpec = {
   Name: string;
   Labels: Labels;
-  Orchestration: { TaskHistoryRetentionLimit: number };
+  Orchestration: { TaskHistoryRetentionLimit: Int64 };
   Raft: {
-    SnapshotInterval: number;
-    KeepOldSnapshots: number;
-    LogEntriesForSlowFollowers: number;
+    SnapshotInterval: Int64;
+    KeepOldSnapshots: Int64;
+    LogEntriesForSlowFollowers: Int64;
     ElectionTick: number;
     HeartbeatTick: number;
   };
   Dispatcher: { HeartbeatPeriod: Nanoseconds };
-  CAConfig: { NodeCertExpiry: Nanoseconds; ForceRotate?: number; ExternalCAs?: ExternalCa[] };
+  CAConfig: { NodeCertExpiry: Nanoseconds; ForceRotate?: Int64; ExternalCAs?: ExternalCa[] };
   /** Defaults for newly created tasks. */
   TaskDefaults: { LogDriver?: LogDriver };
   EncryptionConfig: { AutoLockManagers: boolean };

@@ -22,10 +22,9 @@ export function readGenericResources(list: readonly unknown[]): GenericResource[
       continue;
     }
     const discrete = objectField(item, "DiscreteResourceSpec") ?? {};
-    if (typeof discrete["Kind"] === "string" && typeof discrete["Value"] === "number") {
-      const { Kind, Value } = discrete;
-      if (Kind && Value > 0) resources.push({ DiscreteResourceSpec: { Kind, Value } });
-    }
+    // A large amount is a string (int64.ts).
+    const amount = { Kind: textOf(discrete["Kind"]), Value: Number(discrete["Value"]) };
+    if (amount.Kind && amount.Value > 0) resources.push({ DiscreteResourceSpec: amount });
   }
   return resources;
 }
@@ -53,7 +52,7 @@ export function genericReservationProblem(list: readonly unknown[]): string | un
     if (named) return `invalid argument for resource ${textOf(named["Kind"])}`;
     const { Kind, Value } = objectField(item, "DiscreteResourceSpec") ?? {};
     const isValidAmount =
-      Value === undefined || (Number.isSafeInteger(Value) && Number(Value) >= 0);
+      Value === undefined || (Number.isInteger(Number(Value)) && Number(Value) >= 0);
     if (typeof Kind !== "string" || Kind === "" || !isValidAmount) {
       return "invalid generic resource reservation: it must be a DiscreteResourceSpec with a Kind and a non-negative integer Value";
     }

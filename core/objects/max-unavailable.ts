@@ -31,7 +31,7 @@ export function maxUnavailableWarning(spec: ServiceSpec): string | undefined {
   if (limit === undefined) return undefined;
   const configs = { update: spec.UpdateConfig, rollback: spec.RollbackConfig };
   for (const [name, { Parallelism = 1, Order } = {}] of Object.entries(configs)) {
-    if (Order === "start-first" || Parallelism <= limit) continue;
+    if (Order === "start-first" || Number(Parallelism) <= limit) continue;
     return `${name} parallelism ${Parallelism} is limited to ${limit} by the label ${MAX_UNAVAILABLE_LABEL}: raise the label or lower --${name}-parallelism`;
   }
   return undefined;

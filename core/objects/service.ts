@@ -4,6 +4,7 @@ import type { TaskSpec } from "./task.ts";
 import type { BackupTimer } from "./backup.ts";
 import type { JobRun } from "./job-run.ts";
 import type { ServiceRouting } from "./ingress.ts";
+import type { Int64 } from "./int64.ts";
 
 export type PortProtocol = "tcp" | "udp" | "sctp";
 export type PublishMode = "ingress" | "host";
@@ -18,7 +19,7 @@ export type EndpointSpec = { Mode?: "vip" | "dnsrr"; Ports?: PortConfig[] };
 
 export type FailureAction = "pause" | "continue" | "rollback";
 export type UpdateConfig = {
-  Parallelism?: number;
+  Parallelism?: Int64;
   Delay?: Nanoseconds;
   FailureAction?: FailureAction;
   Monitor?: Nanoseconds;
@@ -29,7 +30,7 @@ export type UpdateConfig = {
 export type ServiceMode = {
   Replicated?: { Replicas?: number };
   Global?: Record<string, never>;
-  ReplicatedJob?: { MaxConcurrent?: number; TotalCompletions?: number };
+  ReplicatedJob?: { MaxConcurrent?: Int64; TotalCompletions?: number };
   GlobalJob?: Record<string, never>;
 };
 
@@ -176,8 +177,10 @@ export function completionsOf(
 ): { totalCount: number; concurrentMax: number } | undefined {
   const job = spec.Mode.ReplicatedJob;
   if (!job) return undefined;
-  const totalCount = job.TotalCompletions ?? job.MaxConcurrent ?? 1;
-  return { totalCount, concurrentMax: (job.MaxConcurrent ?? 1) || totalCount };
+  const totalCount = Number(job.TotalCompletions ?? job.MaxConcurrent ?? 1);
+  // The API reports this count, and rounding could push it past the range of a uint64.
+  const limit = Math.min(Number(job.MaxConcurrent ?? 1), Number.MAX_SAFE_INTEGER);
+  return { totalCount, concurrentMax: limit || totalCount };
 }
 
 /**

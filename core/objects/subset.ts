@@ -68,5 +68,5 @@ function wantedTasks(spec: Spec, nodeCount: number): number {
   if (Replicated) return Replicated.Replicas ?? 1;
   if (!ReplicatedJob) return nodeCount;
   const { MaxConcurrent = 1, TotalCompletions = MaxConcurrent } = ReplicatedJob;
-  return Math.min(MaxConcurrent, TotalCompletions);
+  return Math.min(Number(MaxConcurrent), Number(TotalCompletions));
 }

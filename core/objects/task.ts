@@ -5,6 +5,7 @@ import type { ContainerOptions } from "./container-options.ts";
 import type { GenericResource } from "./generic-resource.ts";
 import type { Labels, Nanoseconds, ObjectMeta } from "./object-meta.ts";
 import type { ExpectedVolume } from "./volume.ts";
+import type { Int64 } from "./int64.ts";
 
 /** ContainerSpec in the Docker API's shape. Source: Docker Engine API, TaskSpec.ContainerSpec. */
 export type ContainerSpec = {
@@ -29,7 +30,7 @@ export type ContainerSpec = {
     Test?: string[];
     Interval?: Nanoseconds;
     Timeout?: Nanoseconds;
-    Retries?: number;
+    Retries?: Int64;
     StartPeriod?: Nanoseconds;
     StartInterval?: Nanoseconds;
   };
@@ -41,8 +42,8 @@ export type ContainerSpec = {
   Sysctls?: Record<string, string>;
   CapabilityAdd?: string[];
   CapabilityDrop?: string[];
-  Ulimits?: { Name: string; Hard: number; Soft: number }[];
-  OomScoreAdj?: number;
+  Ulimits?: { Name: string; Hard: Int64; Soft: Int64 }[];
+  OomScoreAdj?: Int64;
   /** The registry credentials from X-Registry-Auth. The API never returns them. */
   PullOptions?: { RegistryAuth: string };
   /** A shoal extension: container options that the Docker API lacks, as the user specified them. */
@@ -58,7 +59,7 @@ export type ContainerSpec = {
 export type RestartPolicy = {
   Condition?: "none" | "on-failure" | "any";
   Delay?: Nanoseconds;
-  MaxAttempts?: number;
+  MaxAttempts?: Int64;
   Window?: Nanoseconds;
 };
 
@@ -81,10 +82,10 @@ export type TaskSpec = {
   ContainerSpec: ContainerSpec;
   PluginSpec?: PluginSpec;
   Resources?: {
-    Limits?: { NanoCPUs?: number; MemoryBytes?: number; Pids?: number };
-    Reservations?: { NanoCPUs?: number; MemoryBytes?: number; GenericResources?: unknown[] };
+    Limits?: { NanoCPUs?: Int64; MemoryBytes?: Int64; Pids?: Int64 };
+    Reservations?: { NanoCPUs?: Int64; MemoryBytes?: Int64; GenericResources?: unknown[] };
     /** The swap allowed in addition to MemoryBytes; -1 means unlimited. Source: Docker Engine API 1.52. */
-    SwapBytes?: number;
+    SwapBytes?: Int64;
     /** The container's memory swappiness, from 0 to 100, or -1 to use the host's setting. */
     MemorySwappiness?: number;
   };
@@ -92,7 +93,7 @@ export type TaskSpec = {
   Placement?: {
     Constraints?: string[];
     Preferences?: { Spread: { SpreadDescriptor: string } }[];
-    MaxReplicas?: number;
+    MaxReplicas?: Int64;
     Platforms?: { Architecture?: string; OS?: string }[];
   };
   /**
@@ -101,7 +102,7 @@ export type TaskSpec = {
    */
   Networks?: { Target: string; Aliases?: string[]; DriverOpts?: Record<string, string> }[];
   LogDriver?: LogDriver;
-  ForceUpdate?: number;
+  ForceUpdate?: Int64;
   Runtime?: string;
 };
 

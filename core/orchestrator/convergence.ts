@@ -5,7 +5,7 @@
  * orchestrator then removes `Service.lastConverged`, so a converged service stores no extra spec.
  */
 import type { TaskId, UnixMs } from "../ids.ts";
-import { NS_PER_MS } from "../objects/object-meta.ts";
+import { msOf } from "../objects/object-meta.ts";
 import { isUpdateUnfinished, type Service } from "../objects/service.ts";
 import { isTaskAlive, isTaskDead, type Task } from "../objects/task.ts";
 import { isDisconnected } from "../placement/disconnected-tasks.ts";
@@ -32,7 +32,7 @@ export function planConvergence(draft: PlanDraft, service: Service, slots: reado
   if (isUpdateUnfinished(plannedService(draft, service))) return;
   const sinceMs = runningSinceMs(draft.view, service, slots, draft.stoppedIds);
   if (sinceMs === undefined) return;
-  const monitorMs = (service.spec.UpdateConfig?.Monitor ?? 0) / NS_PER_MS;
+  const monitorMs = msOf(service.spec.UpdateConfig?.Monitor);
   const endMs = waitDeadline(draft, sinceMs, Math.max(monitorMs, STABLE_MIN_MS));
   if (draft.nowMs < endMs) wakeAt(draft, endMs);
   else updateService(draft, service, {}, ["lastConverged"]);

@@ -91,7 +91,7 @@ export function planMoves(draft: PlanDraft, service: Service, slots: readonly Sl
   for (const { slot, leaving, isRetry } of waiting) {
     // The parallelism limit applies only to starting a move. A slot that is already moving to another node may
     // continue, even if its replacement task was lost.
-    const isTurn = isRetry || moves.moving.has(slot.key) || moves.moving.size < Parallelism;
+    const isTurn = isRetry || moves.moving.has(slot.key) || moves.moving.size < Number(Parallelism);
     if (!isTurn && Parallelism !== 0) continue;
     if (!isRetry) moves.moving.add(slot.key);
     for (const task of leaving) {

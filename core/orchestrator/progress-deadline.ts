@@ -4,7 +4,7 @@
  * Go duration (`90s`, `1h30m`), or `0` or `none` to disable it.
  */
 import { parseGoDurationMs } from "../objects/go-duration.ts";
-import { NS_PER_MS } from "../objects/object-meta.ts";
+import { msOf } from "../objects/object-meta.ts";
 import type { ServiceSpec } from "../objects/service.ts";
 
 export const PROGRESS_DEADLINE_LABEL = "shoal.update.progress-deadline";
@@ -37,8 +37,6 @@ export function progressDeadlineMs(spec: ServiceSpec): number {
   const text = spec.Labels?.[PROGRESS_DEADLINE_LABEL];
   const given = text === undefined ? undefined : parseProgressDeadline(text);
   if (given !== undefined) return given;
-  const { Healthcheck, StopGracePeriod = 0 } = spec.TaskTemplate.ContainerSpec;
-  return (
-    PROGRESS_DEADLINE_DEFAULT_MS + ((Healthcheck?.StartPeriod ?? 0) + StopGracePeriod) / NS_PER_MS
-  );
+  const { Healthcheck, StopGracePeriod } = spec.TaskTemplate.ContainerSpec;
+  return PROGRESS_DEADLINE_DEFAULT_MS + msOf(Healthcheck?.StartPeriod) + msOf(StopGracePeriod);
 }

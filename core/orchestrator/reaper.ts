@@ -180,7 +180,7 @@ function reapHistory(draft: PlanDraft, tasks: Task[], orphans: Map<Task, string>
  * tasks that count towards MaxAttempts come last, because deleting one would allow an extra restart.
  */
 function inPruningOrder(service: Service | undefined, tasks: readonly Task[]): Task[] {
-  const attemptsMax = service?.spec.TaskTemplate.RestartPolicy?.MaxAttempts ?? 0;
+  const attemptsMax = Number(service?.spec.TaskTemplate.RestartPolicy?.MaxAttempts ?? 0);
   const specVersion = tasks.at(-1)?.specVersion;
   const failures = tasks.filter(
     (task) => task.specVersion === specVersion && countsAsAttempt(task),
@@ -212,11 +212,12 @@ function attemptOf(service: Service | undefined, tasks: readonly Task[]): Task |
 
 /** Returns how many tasks a slot retains, including its current ones. A negative value means all. */
 function limitOf(view: ClusterView, serviceId: string, wantedCount: number): number {
-  const limit =
-    view.cluster()?.spec.Orchestration.TaskHistoryRetentionLimit ?? HISTORY_LIMIT_DEFAULT;
+  const limit = Number(
+    view.cluster()?.spec.Orchestration.TaskHistoryRetentionLimit ?? HISTORY_LIMIT_DEFAULT,
+  );
   if (limit < 0) return limit;
   const service = view.service(serviceId);
-  const attemptsMax = service?.spec.TaskTemplate.RestartPolicy?.MaxAttempts ?? 0;
+  const attemptsMax = Number(service?.spec.TaskTemplate.RestartPolicy?.MaxAttempts ?? 0);
   const isUpdating = service !== undefined && isUpdateActive(service);
   return Math.max(
     limit,

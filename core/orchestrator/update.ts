@@ -31,7 +31,7 @@ import { STATUS_TEXTS } from "../frozen.ts";
 import type { NodeId, UnixMs } from "../ids.ts";
 import { engineOutageOf } from "../objects/engine-outage.ts";
 import type { NodeObject } from "../objects/node.ts";
-import { NS_PER_MS } from "../objects/object-meta.ts";
+import { msOf } from "../objects/object-meta.ts";
 import {
   isOfUpdate,
   isUpdateActive,
@@ -348,10 +348,10 @@ function settingsOf(service: Service): Settings {
   const config = (isRollback ? service.spec.RollbackConfig : service.spec.UpdateConfig) ?? {};
   const isHighestFirst = isStateful(service.spec);
   return {
-    parallelism: config.Parallelism ?? 1,
-    delayMs: (config.Delay ?? 0) / NS_PER_MS,
+    parallelism: Number(config.Parallelism ?? 1),
+    delayMs: msOf(config.Delay),
     // A monitor of 0 means the default. Source: SwarmKit api/defaults.
-    monitorMs: config.Monitor ? config.Monitor / NS_PER_MS : MONITOR_DEFAULT_MS,
+    monitorMs: msOf(config.Monitor) || MONITOR_DEFAULT_MS,
     failureAction: config.FailureAction ?? "pause",
     failureRatioMax: config.MaxFailureRatio ?? 0,
     // Stateful services always stop first, because two tasks of a slot would write to the same volume.

@@ -61,7 +61,7 @@ export function requirementsOf(task: Task, view: ClusterView): TaskRequirements 
     image: task.spec.ContainerSpec.Image,
     hasBundles: bundlesOf(task.spec.ContainerSpec).length > 0,
     hostPorts: hostPortsOf(task),
-    maxReplicas: placement?.MaxReplicas ?? 0,
+    maxReplicas: Number(placement?.MaxReplicas ?? 0),
     replaces: task.replaces,
     isProxy: PROXY_LABEL in task.serviceLabels,
     volumeObstacle: volumeObstacles(view, task),

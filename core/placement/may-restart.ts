@@ -1,6 +1,6 @@
 /** Evaluates restart policies. */
 import type { UnixMs } from "../ids.ts";
-import { NS_PER_MS } from "../objects/object-meta.ts";
+import { msOf } from "../objects/object-meta.ts";
 import type { RestartPolicy, Task } from "../objects/task.ts";
 
 /** Reports whether the task exited or was rejected, as opposed to being stopped by a manager or orphaned. */
@@ -50,8 +50,8 @@ export function hasAttemptLeft(
   endedAtMs: UnixMs,
   earlierMs: readonly UnixMs[],
 ): boolean {
-  const attemptsMax = policy?.MaxAttempts ?? 0;
-  const windowMs = (policy?.Window ?? 0) / NS_PER_MS;
+  const attemptsMax = Number(policy?.MaxAttempts ?? 0);
+  const windowMs = msOf(policy?.Window);
   // Use the absolute difference, because an earlier exit can have a later timestamp if the clock was set back.
   const isWithin = (ms: UnixMs) => Math.abs(endedAtMs - ms) <= windowMs;
   const counted = earlierMs.filter((ms) => windowMs === 0 || isWithin(ms));

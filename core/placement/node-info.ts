@@ -188,8 +188,8 @@ export function reservationsOf(spec: TaskSpec): Amounts {
   const reservations = spec.Resources?.Reservations;
   if (!reservations) return NO_AMOUNTS;
   const amounts = new Map<string, number>();
-  if (reservations.NanoCPUs) amounts.set("nanoCpus", reservations.NanoCPUs);
-  if (reservations.MemoryBytes) amounts.set("memoryBytes", reservations.MemoryBytes);
+  if (reservations.NanoCPUs) amounts.set("nanoCpus", Number(reservations.NanoCPUs));
+  if (reservations.MemoryBytes) amounts.set("memoryBytes", Number(reservations.MemoryBytes));
   for (const [kind, amount] of genericAmounts(reservations.GenericResources ?? [])) {
     amounts.set(kind, amount);
   }

@@ -13,7 +13,7 @@ import { clusterLevel, READINESS_LEVEL } from "../store/levels.ts";
 import { type NodeId, newId, type ServiceId, type UnixMs } from "../ids.ts";
 import { engineOutageOf } from "../objects/engine-outage.ts";
 import { replacedAfterMs, stopsAfterMs } from "../objects/when-silent.ts";
-import { NS_PER_MS } from "../objects/object-meta.ts";
+import { msOf } from "../objects/object-meta.ts";
 import type { Service } from "../objects/service.ts";
 import { isTaskDead, type RestartPolicy, type Task, taskStateAtLeast } from "../objects/task.ts";
 import { failuresUpTo } from "./node-info.ts";
@@ -31,7 +31,7 @@ const STOP_MARGIN_MS = 50_000;
 const RESTART_DELAY_DEFAULT_MS = 5_000;
 
 export function restartDelayMs(policy: RestartPolicy | undefined): number {
-  return policy?.Delay === undefined ? RESTART_DELAY_DEFAULT_MS : policy.Delay / NS_PER_MS;
+  return policy?.Delay === undefined ? RESTART_DELAY_DEFAULT_MS : msOf(policy.Delay);
 }
 
 export type Slot = {
@@ -131,7 +131,7 @@ export function waitingTasks({ view, newTasks = [] }: PlanInput, state: "new" | 
  */
 export function stopWaitMs(oldTasks: readonly Task[]): number {
   const graces = oldTasks.map(({ spec }) => spec.ContainerSpec.StopGracePeriod ?? 0);
-  return Math.max(STOP_GRACE_DEFAULT_MS, ...graces.map((ns) => ns / NS_PER_MS)) + STOP_MARGIN_MS;
+  return Math.max(STOP_GRACE_DEFAULT_MS, ...graces.map(msOf)) + STOP_MARGIN_MS;
 }
 
 /** Returns the desired state of a task that is allowed to start: `complete` for jobs, otherwise `running`. */

@@ -11,7 +11,7 @@
  * | 1 | 0.1.0 | The features of the first release, which has no feature levels |
  * | 2 | 0.2.0 | Exclusion of managers below the cluster's level; more than 4,095 nodes |
  * | 3 | 0.3.0 | Attachment updates, standbys, canaries, outages, `hasExited`; the tables after `stack` |
- * | 4 | 0.4.0 | Data identity; checked routes; rollbacks to what ran; bundles; one-off commands; `mon-sun` in cron |
+ * | 4 | 0.4.0 | Data identity; checked routes; rollbacks to what ran; bundles; one-off jobs; `mon-sun`; Int64 |
  *
  * RPC features depend on the level that the peer announces in its hello, not on the cluster's level.
  */
@@ -76,6 +76,8 @@ export const SUNDAY_RANGE_LEVEL = 4;
 export const PROJECT_FILES_LEVEL = 4;
 /** From this feature level on, the leader plans the jobs of one-off commands. */
 export const ONE_OFF_LEVEL = 4;
+/** From this feature level on, specs can hold 64-bit integers in string form (objects/int64.ts). */
+export const LONG_INTEGERS_LEVEL = 4;
 /** The feature level that is assumed for a cluster or node with no recorded level. */
 export const FIRST_LEVEL = 1;
 

@@ -28,7 +28,7 @@ export const ACCEPTED: readonly AcceptedDifference[] = [
       "Errors for malformed JSON or a wrong type name the field and the expected value instead of Go types",
     where: /^body\.message$/,
     stock:
-      /^"(got EOF while|unexpected EOF|json: cannot unmarshal|invalid character|EOF|illegal base64)/,
+      /^"(invalid JSON: )?(got EOF while|unexpected EOF|json: cannot unmarshal|invalid character|EOF|illegal base64)/,
     shoal: /^"invalid (JSON|value for|request|filter: )/,
   },
   {
@@ -258,9 +258,9 @@ export const ACCEPTED: readonly AcceptedDifference[] = [
       "Invalid mounts, ports, negative durations and unknown enum values are rejected at creation; Swarm accepts them, then ignores them or fails the tasks",
     name: /^service(\/| create)/,
     where: /^result$/,
-    stock: /^(201 \{"ID":"<id>"\}|0 <id>)$/,
+    stock: /^(201 \{"ID":"<id>"\}|0 <(id|svc)>)$/,
     shoal:
-      /(Jobs may not have a rollback config|cannot be negative|npipe mounts are for Windows|mount target must be provided|its source must be provided|it cannot have a source|invalid (port protocol|publish mode)|PublishedPort: Too big|a target port must be provided|network "\w+" is listed twice|maxfailureratio cannot be|Preferences\.0\.Spread)/,
+      /(Jobs may not have a rollback config|cannot be negative|npipe mounts are for Windows|mount target must be provided|its source must be provided|it cannot have a source|invalid (port protocol|publish mode|isolation)|PublishedPort: expected an integer|a target port must be provided|network "\w+" is listed twice|maxfailureratio cannot be)/,
   },
   {
     reason:
@@ -530,12 +530,6 @@ export const ACCEPTED: readonly AcceptedDifference[] = [
     where: /Templating$/,
     stock: /^\{\}$/,
     shoal: /^\(absent\)$/,
-  },
-  {
-    reason: "Data must be a base64 string; Swarm also accepts an array of numbers",
-    name: /create with data as list/,
-    stock: /^201 /,
-    shoal: /^400 invalid value for Data/,
   },
   {
     reason: "Configs support the names filter, like secrets",

@@ -4,6 +4,7 @@ import { PEER_ERROR_TEXTS } from "../../../core/frozen.ts";
 import { waitUntil } from "../../../net/wait.ts";
 import type { EngineResponse } from "../../features/import/request.ts";
 import { type ApiClient, messageOf, textOf } from "../api-client.ts";
+import { parseExact, stringifyExact } from "../../platform/host/exact-json.ts";
 
 const CONCURRENCY_MAX = 8;
 const POLL_MS = 200;
@@ -40,7 +41,7 @@ export function engineCaller(api: ApiClient, node: { id: string; name: string })
       Node: node.id,
       Method: method ?? "GET",
       Path: path,
-      Body: body === undefined ? undefined : JSON.stringify(body),
+      Body: body === undefined ? undefined : stringifyExact(body),
       RegistryAuth: auth,
     }).catch((error: unknown) => {
       if (!(error instanceof ClusterError)) throw error;
@@ -51,7 +52,7 @@ export function engineCaller(api: ApiClient, node: { id: string; name: string })
       const message = `cannot reach the Docker Engine of ${node.name}: ${error.message}`;
       throw new ClusterError("unavailable", message, { cause: error });
     });
-    if (Status < 300) return JSON.parse(Body || "null") as T;
+    if (Status < 300) return parseExact(Body || "null") as T;
     throw new ClusterError("docker", `${node.name}: ${messageOf(Body)}`, {
       details: { status: Status },
     });

@@ -1,6 +1,6 @@
 /** Stops a group in one cluster, and waits for it to run in the other. Both directions use these steps. */
 import { ClusterError } from "../../../core/errors.ts";
-import { NS_PER_MS } from "../../../core/objects/object-meta.ts";
+import { msOf } from "../../../core/objects/object-meta.ts";
 import { isTaskDead } from "../../../core/objects/task.ts";
 import type { Progress } from "../progress.ts";
 import { type Caller, engineCaller, filterQuery, mapLimited, remove, waitOut } from "./calls.ts";
@@ -27,7 +27,7 @@ export function stopTimeoutMs({ Services }: Group, { timeoutMs }: Options): numb
   const graceNs = Services.map(
     ({ Spec }) => Spec.TaskTemplate.ContainerSpec.StopGracePeriod ?? GRACE_NS_DEFAULT,
   );
-  return timeoutMs + Math.max(0, ...graceNs) / NS_PER_MS;
+  return timeoutMs + Math.max(0, ...graceNs.map(msOf));
 }
 
 /** Returns a task of these services that its node has not reported as stopped. */

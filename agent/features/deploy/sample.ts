@@ -3,7 +3,7 @@ import { dependenciesOf } from "../../../core/objects/start-order.ts";
 import { hasRecycled } from "../../specs/repeated-exits.ts";
 import { engineOutageOf } from "../../../core/objects/engine-outage.ts";
 import { isScheduled } from "../../../core/objects/job-schedule.ts";
-import { NS_PER_MS } from "../../../core/objects/object-meta.ts";
+import { msOf } from "../../../core/objects/object-meta.ts";
 import { isJob, type Service } from "../../../core/objects/service.ts";
 import type { Stack } from "../../../core/objects/stack.ts";
 import {
@@ -118,7 +118,7 @@ function taskFacts(
     upTasks: [...running, ...current.filter(isFinished)].map(
       ({ id, status }) => `${id}/${status.startedAgain?.count ?? 0}`,
     ),
-    monitorMs: hasNewTasks ? (spec.UpdateConfig?.Monitor ?? 0) / NS_PER_MS : 0,
+    monitorMs: hasNewTasks ? msOf(spec.UpdateConfig?.Monitor) : 0,
     exits: exits.map((task) => ({
       taskId: task.id,
       slot: slotKeyOf(task),

@@ -4,6 +4,7 @@ import { ENGINE_RESPONSE_LENGTH_MAX } from "../../../net/rpc/import-schemas.ts";
 import type { QueryParams, QueryResult } from "../../../net/rpc/node-queries.ts";
 import type { Engine } from "../../platform/engine/client.ts";
 import type { Logger } from "../../platform/host/logger.ts";
+import { parseForRelay } from "../../platform/host/exact-json.ts";
 
 type EngineCall = QueryParams<"engine-call">;
 
@@ -48,7 +49,9 @@ export async function callEngine(
     ...(body === undefined ? {} : { body }),
   });
   const omitted = response.ok ? OMITTED[path.replace(/\?.*/, "")] : undefined;
-  const text = omitted ? withoutFields(await response.json(), omitted) : await response.text();
+  const text = omitted
+    ? withoutFields(parseForRelay(await response.text()), omitted)
+    : await response.text();
   if (text.length <= ENGINE_RESPONSE_LENGTH_MAX) return { status: response.status, body: text };
   throw new ClusterError(
     "failed-precondition",

@@ -29,7 +29,6 @@ import { validateRoutesInStack } from "../../specs/validate/routes.ts";
 import { createServiceAction, sealedAuth, withAuth } from "../../specs/validate/service-change.ts";
 import { droppedFieldWarnings, specWarnings } from "../../specs/validate/spec-warnings.ts";
 import { normaliseServiceSpec, validateServiceSpec } from "../../specs/validate/validate.ts";
-import { diffFields } from "../../specs/stacks/diff.ts";
 import type { PlanTools } from "../../specs/stacks/plan-draft.ts";
 import { withResolvedNames } from "../../specs/stacks/plan-services.ts";
 import { createScratch, type Scratch } from "../../specs/stacks/scratch.ts";
@@ -144,11 +143,12 @@ function addService(draft: Draft, request: ServiceRequest): string[] {
 }
 
 /** Returns the paths of the settings that parsing has dropped, such as those of a newer Docker Engine. */
-function unknownFields(input: unknown, parsed: unknown): string[] {
-  // List items are skipped, because the comparison reports them whenever parsing fills in a default.
-  return diffFields(input, parsed)
-    .filter(({ from, to }) => from !== undefined && to === undefined && typeof from !== "object")
-    .map(({ path }) => path);
+function unknownFields(input: unknown, parsed: unknown, path: string[] = []): string[] {
+  if (typeof input !== "object" || input === null)
+    return input && parsed === undefined ? [path.join(".")] : [];
+  return Object.entries(input).flatMap(([key, field]) =>
+    unknownFields(field, (parsed as Record<string, unknown> | undefined)?.[key], [...path, key]),
+  );
 }
 
 function placeSlot(draft: Draft, service: Service, slot: number, nodeId: string): void {

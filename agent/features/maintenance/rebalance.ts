@@ -95,7 +95,7 @@ function startBatch(
     const next = hypotheticalTask(view, service, 1, nowMs);
     const requirements = requirementsOf(next, view);
     const { Parallelism = 1 } = service.spec.UpdateConfig ?? {};
-    const limit = Math.min(BATCH_MAX, started.length + (Parallelism || BATCH_MAX));
+    const limit = Math.min(BATCH_MAX, started.length + Number(Parallelism || BATCH_MAX));
     for (const { task, targetId } of moves) {
       if (started.length >= limit) break;
       const info = infos.get(targetId);

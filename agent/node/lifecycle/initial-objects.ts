@@ -19,6 +19,7 @@ import type { TlsIdentity } from "../../../net/pki/identity.ts";
 import type { NodeAddresses } from "../../platform/host/address.ts";
 import type { InitRequest } from "./node-api.ts";
 import { makeUnlockKey } from "../../platform/sealing/unlock-key.ts";
+import { msOf } from "../../../core/objects/object-meta.ts";
 
 const DATA_PATH_PORT_DEFAULT = 4789;
 const CERTIFICATE_LIFETIME_MIN_MS = 3_600_000;
@@ -94,7 +95,7 @@ export async function buildInitialCluster(input: {
     nodeId,
     role: "manager",
     clusterId,
-    lifetimeMs: spec.CAConfig.NodeCertExpiry / 1e6,
+    lifetimeMs: msOf(spec.CAConfig.NodeCertExpiry),
     nowMs,
   });
   const ingress = chooseSubnet({
@@ -217,7 +218,7 @@ function mergeSpec(request: InitRequest): ClusterSpec {
         request.AutoLockManagers === true || requested.EncryptionConfig?.AutoLockManagers === true,
     },
   };
-  if (spec.CAConfig.NodeCertExpiry / 1e6 < CERTIFICATE_LIFETIME_MIN_MS) {
+  if (msOf(spec.CAConfig.NodeCertExpiry) < CERTIFICATE_LIFETIME_MIN_MS) {
     throw new ClusterError("invalid-argument", "minimum certificate expiry time is: 1h0m0s");
   }
   return spec;

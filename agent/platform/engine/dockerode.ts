@@ -10,6 +10,7 @@ import { withTimeout } from "../../../net/wait.ts";
 import { apiPrefix } from "./api-version.ts";
 import { engineRejected, isEngineSlow } from "./errors.ts";
 import { fetchEngine } from "./transport.ts";
+import { stringifyExact } from "../host/exact-json.ts";
 
 const CALL_TIMEOUT_MS = 30_000;
 /** How long a request that changes the engine's state may continue after its caller has timed out. */
@@ -63,7 +64,7 @@ export async function fetchJson<T>(
     method,
     ...(signal ? { signal } : {}),
     ...(body
-      ? { body: JSON.stringify(body), headers: { "content-type": "application/json" } }
+      ? { body: stringifyExact(body), headers: { "content-type": "application/json" } }
       : {}),
   });
   const text = await response.text();

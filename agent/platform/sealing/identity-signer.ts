@@ -18,6 +18,7 @@ import type { TlsIdentity } from "../../../net/pki/identity.ts";
 import { openSigningCa } from "./cluster-secrets.ts";
 import type { Logger } from "../host/logger.ts";
 import type { Vault } from "./vault.ts";
+import { msOf } from "../../../core/objects/object-meta.ts";
 
 const REQUESTS_MAX = 16;
 const BACKOFF_MS_MIN = 500;
@@ -107,7 +108,7 @@ export function createCertificateSigner(deps: {
       ca,
       ...params,
       clusterId: cluster.id,
-      lifetimeMs: cluster.spec.CAConfig.NodeCertExpiry / 1e6,
+      lifetimeMs: msOf(cluster.spec.CAConfig.NodeCertExpiry),
       nowMs: nowMs(),
     });
   };

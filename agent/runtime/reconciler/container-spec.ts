@@ -54,6 +54,7 @@ import {
 import { engineNameOf } from "../../../core/objects/image.ts";
 import { ON_CONFLICT_LABEL } from "../../../core/objects/project-files.ts";
 import { hasRouteLabels } from "../../../core/ingress/labels.ts";
+import { type Int64, INT64_MAX, toBigInt, toInt64 } from "../../../core/objects/int64.ts";
 
 /** Docker's default container stop timeout. */
 export const STOP_GRACE_SECONDS_DEFAULT = 10;
@@ -102,14 +103,14 @@ export type HostConfig = {
   Sysctls?: Record<string, string>;
   CapAdd?: string[];
   CapDrop?: string[];
-  Ulimits?: { Name: string; Hard: number; Soft: number }[];
-  OomScoreAdj?: number;
+  Ulimits?: { Name: string; Hard: Int64; Soft: Int64 }[];
+  OomScoreAdj?: Int64;
   Binds?: string[];
-  Memory?: number;
-  MemorySwap?: number;
+  Memory?: Int64;
+  MemorySwap?: Int64;
   MemorySwappiness?: number;
-  NanoCpus?: number;
-  PidsLimit?: number;
+  NanoCpus?: Int64;
+  PidsLimit?: Int64;
   LogConfig?: { Type: string; Config: Record<string, string> };
 };
 
@@ -317,7 +318,7 @@ function slotHostname(task: Task): string | undefined {
 /** Returns the time between the stop signal and SIGKILL, rounded up because the engine takes whole seconds. */
 export function stopGraceSeconds(spec: Pick<ContainerSpec, "StopGracePeriod">): number {
   if (spec.StopGracePeriod === undefined) return STOP_GRACE_SECONDS_DEFAULT;
-  return Math.ceil(spec.StopGracePeriod / NANOSECONDS_PER_SECOND);
+  return Math.ceil(Number(spec.StopGracePeriod) / NANOSECONDS_PER_SECOND);
 }
 
 /** Adds `:latest` to a reference without a tag or digest. Image IDs are returned unchanged. */
@@ -544,11 +545,11 @@ function splitMounts(specMounts: Record<string, unknown>[], engineVersion: strin
 function swapLimits(resources: TaskSpec["Resources"]): Partial<HostConfig> {
   const swapBytes = resources?.SwapBytes;
   const swappiness = resources?.MemorySwappiness;
-  const memoryBytes = resources?.Limits?.MemoryBytes ?? 0;
+  const totalBytes = toBigInt(resources?.Limits?.MemoryBytes ?? 0) + toBigInt(swapBytes ?? 0);
   return {
     ...(swapBytes === undefined
       ? {}
-      : { MemorySwap: swapBytes === -1 ? -1 : memoryBytes + swapBytes }),
+      : { MemorySwap: swapBytes === -1 || totalBytes > INT64_MAX ? -1 : toInt64(totalBytes) }),
     ...(swappiness === undefined ? {} : { MemorySwappiness: swappiness }),
   };
 }

@@ -51,6 +51,7 @@ import {
   word,
 } from "./option-kinds.ts";
 import { isRouteLabel, ROUTE_LABELS } from "../../../core/ingress/labels.ts";
+import { exactIntegers } from "../../platform/host/exact-json.ts";
 
 export const OPTION_LABEL_PREFIX = "shoal.";
 
@@ -778,7 +779,7 @@ function checkConflicts(spec: ServiceSpec, options: ContainerOptions): void {
         optionName("MemorySwap"),
         "the option requires a memory limit: set --limit-memory",
       );
-    if (options.MemorySwap !== -1 && options.MemorySwap < memoryBytes) {
+    if (options.MemorySwap !== -1 && options.MemorySwap < Number(memoryBytes)) {
       rejectOption(
         optionName("MemorySwap"),
         `the value covers memory plus swap, so it must be at least the memory limit of ${memoryBytes}`,
@@ -786,7 +787,7 @@ function checkConflicts(spec: ServiceSpec, options: ContainerOptions): void {
       );
     }
   }
-  if (memoryBytes && (options.MemoryReservation ?? 0) > memoryBytes) {
+  if (memoryBytes && (options.MemoryReservation ?? 0) > Number(memoryBytes)) {
     rejectOption(
       optionName("MemoryReservation"),
       `the value must not exceed the memory limit of ${memoryBytes}`,
@@ -853,6 +854,6 @@ function checkConflicts(spec: ServiceSpec, options: ContainerOptions): void {
 }
 
 function rejectOption(subject: string, reason: string, value?: unknown): never {
-  const valueText = value === undefined ? "" : `=${JSON.stringify(value)}`;
+  const valueText = value === undefined ? "" : `=${JSON.stringify(value, exactIntegers)}`;
   throw new ClusterError("invalid-argument", `Cannot use ${subject}${valueText}: ${reason}`);
 }

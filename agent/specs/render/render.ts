@@ -4,7 +4,6 @@
  *
  * Source: Docker Engine API v1.41 definitions, and observed responses of dockerd 20.10.24.
  */
-import { isIP } from "node:net";
 import type { Cluster } from "../../../core/objects/cluster.ts";
 import { isNodeLocal, isOverlay, type Network } from "../../../core/objects/network.ts";
 import type { NodeDescription, NodeObject } from "../../../core/objects/node.ts";
@@ -20,7 +19,6 @@ import {
   type UpdateConfig,
 } from "../../../core/objects/service.ts";
 import {
-  type ContainerSpec,
   isTaskDead,
   shownSlot,
   type Task,
@@ -32,6 +30,7 @@ import type { RaftStatus } from "../../../core/threads/protocol.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { goTime, omitEmpty } from "../request/go-values.ts";
 import { isStoppedForShutdown } from "../../../core/placement/host-shutdown.ts";
+import { shownCaConfig, withDockerTypes } from "./stored-types.ts";
 
 export type Json = Record<string, unknown>;
 export type TlsInfo = NonNullable<NodeDescription["TLSInfo"]>;
@@ -54,7 +53,11 @@ const RAFT_POINTERS = ["KeepOldSnapshots", "ElectionTick", "HeartbeatTick"];
 export function renderCluster(cluster: Cluster, tlsInfo: TlsInfo): Json {
   return {
     ...renderMeta(cluster),
-    Spec: { ...cluster.spec, Raft: omitEmpty(cluster.spec.Raft, RAFT_POINTERS) },
+    Spec: {
+      ...cluster.spec,
+      Raft: omitEmpty(cluster.spec.Raft, RAFT_POINTERS),
+      CAConfig: shownCaConfig(cluster.spec),
+    },
     TLSInfo: tlsInfo,
     RootRotationInProgress: cluster.caRotation !== undefined,
     DefaultAddrPool: cluster.addressPools,
@@ -225,40 +228,21 @@ export function withEnumDefaults(spec: ServiceSpec): ServiceSpec {
   };
 }
 
-function taskSpecWithEnumDefaults(spec: TaskSpec): TaskSpec {
-  const { ContainerSpec, PluginSpec } = spec;
-  const { Privileges, DNSConfig } = ContainerSpec;
-  const container = {
-    ...ContainerSpec,
-    ...(DNSConfig ? { DNSConfig: withValidDnsServers(DNSConfig) } : {}),
-    ...(Privileges
-      ? {
-          Privileges: {
-            ...Privileges,
-            CredentialSpec: withFields(NO_CREDENTIALS, Privileges["CredentialSpec"]),
-            SELinuxContext: withFields(NO_CONTEXT, Privileges["SELinuxContext"]),
-          },
-        }
-      : {}),
-  };
-  return {
-    ...spec,
-    // Plugin tasks also need a ContainerSpec: the Docker CLI reads it without a nil check (service ps, logs).
-    ContainerSpec: PluginSpec ? { Image: PluginSpec.remote } : container,
-    ...(spec.RestartPolicy
-      ? { RestartPolicy: { Condition: "any", MaxAttempts: 0, ...spec.RestartPolicy } }
-      : {}),
-  };
-}
-
-/**
- * Drops DNS servers that are not IP addresses. Older shoal versions accepted such values, but newer Docker clients fail
- * to parse them.
- */
-function withValidDnsServers(config: NonNullable<ContainerSpec["DNSConfig"]>) {
-  const { Nameservers, ...rest } = config;
-  const validServers = Nameservers?.filter((server) => isIP(server) !== 0) ?? [];
-  return validServers.length > 0 ? { ...rest, Nameservers: validServers } : rest;
+function taskSpecWithEnumDefaults(stored: TaskSpec): TaskSpec {
+  const spec = withDockerTypes(stored);
+  const { ContainerSpec, PluginSpec, RestartPolicy } = spec;
+  const { Privileges } = ContainerSpec;
+  if (Privileges) {
+    ContainerSpec.Privileges = {
+      ...Privileges,
+      CredentialSpec: withFields(NO_CREDENTIALS, Privileges["CredentialSpec"]),
+      SELinuxContext: withFields(NO_CONTEXT, Privileges["SELinuxContext"]),
+    };
+  }
+  // Plugin tasks also need a ContainerSpec: the Docker CLI reads it without a nil check (service ps, logs).
+  if (PluginSpec) spec.ContainerSpec = { Image: PluginSpec.remote };
+  if (RestartPolicy) spec.RestartPolicy = { Condition: "any", MaxAttempts: 0, ...RestartPolicy };
+  return spec;
 }
 
 const NO_CREDENTIALS = { Config: "", File: "", Registry: "" };
@@ -296,6 +280,7 @@ function withPrefixes(
 }
 
 function redactTaskSpec(spec: TaskSpec): TaskSpec {
+  if (!spec.ContainerSpec.PullOptions && !spec.ContainerSpec.EngineOptions) return spec;
   const { PullOptions: _, EngineOptions: __, ...container } = spec.ContainerSpec;
   return { ...spec, ContainerSpec: container };
 }

@@ -5,6 +5,7 @@ import { ClusterError } from "../../../core/errors.ts";
 import { checkShape } from "../../platform/host/shape.ts";
 import { alignKeys } from "./align-keys.ts";
 import { withoutNulls } from "./go-values.ts";
+import { LONG_NUMBER, parseExact } from "../../platform/host/exact-json.ts";
 
 /**
  * Reads the request body and validates it against the schema.
@@ -36,5 +37,8 @@ export function parseBody<T extends z.ZodType>(
     throw new ClusterError("invalid-argument", `invalid JSON: ${error.message}`);
   }
   // Go's decoder treats a body of `null` as an empty object.
-  return checkShape(alignKeys(withoutNulls(parsed ?? {}, valuesMax), schema), schema);
+  let body = withoutNulls(parsed ?? {}, valuesMax);
+  // Exact parsing is several times slower, so it follows the check of the limits.
+  if (LONG_NUMBER.test(text)) body = withoutNulls(parseExact(text, BigInt), valuesMax);
+  return checkShape(alignKeys(body, schema), schema);
 }

@@ -79,6 +79,12 @@ function isGoZero(value: unknown): boolean {
   return value === false || (Array.isArray(value) && value.length === 0);
 }
 
+/** Reports whether Go decodes the text as a []byte. Buffer.from() would also skip invalid characters. */
+export function isBase64(text: string): boolean {
+  const bare = text.replace(/[\r\n]/g, "");
+  return bare.length % 4 === 0 && /^[A-Za-z0-9+/]*={0,2}$/.test(bare);
+}
+
 /** Returns true for an empty map, which Go's `omitempty` would drop. */
 export function isEmptyMap(value: unknown): boolean {
   return typeof value === "object" && value !== null && Object.keys(value).length === 0;

@@ -1,26 +1,31 @@
 /**
  * Schemas for the specs in Docker API request bodies. Parsing drops the zero values that Go omits (`omitempty`), so
  * that equivalent specs from different clients are equal and `"TTY": false` does not replace tasks. Semantic checks are
- * in ../validate/validate.ts.
+ * in ../validate/validate.ts. Every field has Go's type, and no object passes unknown fields on.
  *
- * Source: Docker Engine API v1.41; moby api/types/swarm.
+ * Source: Docker Engine API v1.56; moby api/types/swarm.
  */
 import { isIP } from "node:net";
 import { z } from "zod";
 import { WHOLE_TEXT } from "../../platform/host/shape.ts";
 import {
   anyCase,
-  count,
+  bytes,
+  duration,
   flag,
-  integer,
-  logDriverSchema,
+  int64,
+  integerIn,
+  driverSchema,
   text,
   textMap,
   texts,
+  uint32,
+  uint64,
 } from "./field-schemas.ts";
-import { isEmptyMap, omitEmpty } from "./go-values.ts";
+import { isBase64, isEmptyMap, omitEmpty } from "./go-values.ts";
+import { INT64_MAX } from "../../../core/objects/int64.ts";
 
-const record = z.looseObject({});
+const emptyObject = z.object({}).transform((): Record<string, never> => ({}));
 
 /** Returns a schema for an optional enum that also accepts "". Any other string fails with `errorMessage`. */
 function oneOf<const W extends string>(
@@ -40,21 +45,22 @@ export const PROPAGATIONS = ["rprivate", "private", "rshared", "shared", "rslave
 const PROTOCOLS = ["tcp", "udp", "sctp"] as const;
 const PUBLISH_MODES = ["ingress", "host"] as const;
 
-/**
- * Returns a schema that accepts any object. The `fields` are listed only so that alignKeys() corrects their letter
- * case.
- */
-function looseFields(...fields: string[]) {
-  const shape = Object.fromEntries(fields.map((field) => [field, z.unknown().exactOptional()]));
-  return z.looseObject(shape).exactOptional();
-}
+const ISOLATIONS = ["default", "process", "hyperv"] as const;
 
 const privilegesSchema = z
-  .looseObject({
-    CredentialSpec: looseFields("Config", "File", "Registry"),
-    SELinuxContext: looseFields("Disable", "User", "Role", "Type", "Level"),
-    Seccomp: looseFields("Mode", "Profile"),
-    AppArmor: looseFields("Mode"),
+  .object({
+    CredentialSpec: z.object({ Config: text, File: text, Registry: text }).exactOptional(),
+    SELinuxContext: z
+      .object({ Disable: flag, User: text, Role: text, Type: text, Level: text })
+      .exactOptional(),
+    // An unknown mode gets a warning.
+    Seccomp: z
+      .object({
+        Mode: text,
+        Profile: bytes.refine(isBase64, "expected the profile in base64").exactOptional(),
+      })
+      .exactOptional(),
+    AppArmor: z.object({ Mode: text }).exactOptional(),
     NoNewPrivileges: flag,
   })
   .transform((value): Record<string, unknown> => omitEmpty(value));
@@ -79,23 +85,37 @@ function struct<S extends z.ZodRawShape>(
 }
 
 const mountSchema = z
-  .looseObject({
+  .object({
     Type: anyCase(MOUNT_TYPES, z.string()),
     Source: text,
     Target: text,
     ReadOnly: flag,
     Consistency: text,
-    BindOptions: z.looseObject({ Propagation: anyCase(PROPAGATIONS, z.string()) }).exactOptional(),
-    VolumeOptions: z
-      .looseObject({
-        NoCopy: flag,
-        Labels: textMap.exactOptional(),
-        DriverConfig: z
-          .looseObject({ Name: text, Options: textMap.exactOptional() })
-          .exactOptional(),
+    BindOptions: z
+      .object({
+        Propagation: anyCase(PROPAGATIONS, z.string()),
+        NonRecursive: flag,
+        CreateMountpoint: flag,
+        ReadOnlyNonRecursive: flag,
+        ReadOnlyForceRecursive: flag,
       })
       .exactOptional(),
-    TmpfsOptions: z.looseObject({ SizeBytes: integer, Mode: integer }).exactOptional(),
+    VolumeOptions: z
+      .object({
+        NoCopy: flag,
+        Labels: textMap.exactOptional(),
+        DriverConfig: z.object({ Name: text, Options: textMap.exactOptional() }).exactOptional(),
+        Subpath: text,
+      })
+      .exactOptional(),
+    TmpfsOptions: z
+      .object({
+        SizeBytes: int64,
+        Mode: uint32,
+        Options: z.array(z.array(z.string())).exactOptional(),
+      })
+      .exactOptional(),
+    ImageOptions: z.object({ Subpath: text }).exactOptional(),
   })
   // Apply Swarm's defaults: the type is bind, and bind options without a propagation mode get rprivate.
   .transform(
@@ -108,31 +128,31 @@ const mountSchema = z
     }),
   );
 
-const fileTargetSchema = z.looseObject({
+const fileTargetSchema = z.object({
   Name: z.string().default(""),
   UID: z.string().default("0"),
   GID: z.string().default("0"),
-  Mode: z.int().default(0),
+  Mode: uint32.default(0),
 });
-const secretReferenceSchema = z.looseObject({
+const secretReferenceSchema = z.object({
   File: fileTargetSchema.exactOptional(),
   SecretID: z.string().default(""),
   SecretName: z.string().default(""),
 });
-const configReferenceSchema = z.looseObject({
+const configReferenceSchema = z.object({
   File: fileTargetSchema.exactOptional(),
-  Runtime: record.exactOptional(),
+  Runtime: emptyObject.exactOptional(),
   ConfigID: z.string().default(""),
   ConfigName: z.string().default(""),
 });
 
 const healthcheckSchema = struct({
   Test: texts,
-  Interval: integer,
-  Timeout: integer,
-  Retries: integer,
-  StartPeriod: integer,
-  StartInterval: integer,
+  Interval: duration,
+  Timeout: duration,
+  Retries: int64,
+  StartPeriod: duration,
+  StartInterval: duration,
 });
 
 /** Accepts both spellings, as Go does: the API reference has HealthCheck, and Go clients send Healthcheck. */
@@ -177,38 +197,51 @@ const containerSpecFields = struct(
     OpenStdin: flag,
     ReadOnly: flag,
     Mounts: z.array(mountSchema).exactOptional(),
-    StopGracePeriod: integer,
+    StopGracePeriod: duration,
     Healthcheck: healthcheckSchema.exactOptional(),
     Hosts: texts,
     DNSConfig: struct({ Nameservers: servers, Search: texts, Options: texts }).exactOptional(),
     Secrets: z.array(secretReferenceSchema).exactOptional(),
     Configs: z.array(configReferenceSchema).exactOptional(),
-    Isolation: z
-      .string()
+    Isolation: anyCase(
+      ISOLATIONS,
+      oneOf(
+        ISOLATIONS,
+        (value) => `invalid isolation "${value}": use default, process or hyperv`,
+      ).unwrap(),
+    )
       .default("default")
       .transform((isolation) => isolation || "default"),
     Sysctls: textMap.exactOptional(),
     CapabilityAdd: texts,
     CapabilityDrop: texts,
-    Ulimits: z.array(z.object({ Name: z.string(), Hard: z.int(), Soft: z.int() })).exactOptional(),
-    OomScoreAdj: integer,
+    Ulimits: z
+      .array(
+        z.object({ Name: z.string().default(""), Hard: int64.default(0), Soft: int64.default(0) }),
+      )
+      .exactOptional(),
+    OomScoreAdj: int64,
     // shoal's extra container options. They are validated in agent/specs/options/container-options.ts.
-    Shoal: record.exactOptional(),
+    Shoal: z.looseObject({}).exactOptional(),
   },
   // Keep an empty Image, so that validation can report it with Swarm's message.
   { keep: ["Init", "StopGracePeriod", "Image"], maps: ["Labels", "Sysctls"] },
 );
 const containerSpecSchema = z.preprocess(withHealthcheck, containerSpecFields);
 
-const limitsShape = { NanoCPUs: integer, MemoryBytes: integer };
+const genericResourceSchema = z.object({
+  NamedResourceSpec: z.object({ Kind: text, Value: text }).exactOptional(),
+  DiscreteResourceSpec: z.object({ Kind: text, Value: int64 }).exactOptional(),
+});
+const limitsShape = { NanoCPUs: int64, MemoryBytes: int64 };
 const resourcesSchema = z.object({
-  Limits: struct({ ...limitsShape, Pids: integer }).exactOptional(),
+  Limits: struct({ ...limitsShape, Pids: int64 }).exactOptional(),
   Reservations: struct({
     ...limitsShape,
-    GenericResources: z.array(record).exactOptional(),
+    GenericResources: z.array(genericResourceSchema).exactOptional(),
   }).exactOptional(),
-  SwapBytes: z.int().min(-1).exactOptional(),
-  MemorySwappiness: z.int().min(-1).max(100).exactOptional(),
+  SwapBytes: integerIn(-1n, INT64_MAX).exactOptional(),
+  MemorySwappiness: integerIn(-1n, 100n).transform(Number).exactOptional(),
 });
 
 const restartPolicySchema = struct(
@@ -217,9 +250,9 @@ const restartPolicySchema = struct(
       ["none", "on-failure", "any"],
       (value) => `invalid RestartCondition: "${value}"`,
     ),
-    Delay: integer,
-    MaxAttempts: count,
-    Window: integer,
+    Delay: duration,
+    MaxAttempts: uint64,
+    Window: duration,
   },
   { keep: ["Delay", "MaxAttempts", "Window"] },
 );
@@ -236,9 +269,12 @@ const attachmentSchema = struct(
 const placementSchema = struct({
   Constraints: texts,
   Preferences: z
-    .array(z.object({ Spread: z.object({ SpreadDescriptor: z.string() }) }))
+    .array(
+      z.object({ Spread: z.object({ SpreadDescriptor: z.string().default("") }).exactOptional() }),
+    )
+    .transform((list) => list.flatMap(({ Spread }) => (Spread ? [{ Spread }] : [])))
     .exactOptional(),
-  MaxReplicas: count,
+  MaxReplicas: uint64,
   Platforms: z.array(struct({ Architecture: text, OS: text })).exactOptional(),
 });
 
@@ -258,33 +294,33 @@ const pluginSpecSchema = struct({
 const taskSpecSchema = z.object({
   ContainerSpec: containerSpecSchema.exactOptional(),
   PluginSpec: pluginSpecSchema.exactOptional(),
-  NetworkAttachmentSpec: record.exactOptional(),
+  NetworkAttachmentSpec: z.object({ ContainerID: text }).exactOptional(),
   Resources: resourcesSchema.exactOptional(),
   RestartPolicy: restartPolicySchema.exactOptional(),
   Placement: placementSchema.exactOptional(),
   Networks: z.array(attachmentSchema).exactOptional(),
-  LogDriver: logDriverSchema.exactOptional(),
-  ForceUpdate: z.int().nonnegative().default(0),
+  LogDriver: driverSchema.exactOptional(),
+  ForceUpdate: uint64.default(0),
   Runtime: text,
 });
 
 const updateConfigSchema = struct(
   {
     // As in Go, omitted Parallelism and MaxFailureRatio are zero: update all tasks at once and tolerate no failure.
-    Parallelism: z.int().nonnegative().default(0),
-    Delay: integer,
+    Parallelism: uint64.default(0),
+    Delay: duration,
     FailureAction: oneOf(
       ["pause", "continue", "rollback"],
       (value) => `unrecognized update failure action ${value}`,
     ),
-    Monitor: integer,
+    Monitor: duration,
     MaxFailureRatio: z.number().default(0),
     Order: oneOf(["stop-first", "start-first"], (value) => `unrecognized update order ${value}`),
   },
   { keep: ["Parallelism", "MaxFailureRatio"] },
 );
 
-const portNumber = z.int().min(0).max(65_535);
+const portNumber = integerIn(0n, 65_535n).transform(Number);
 const portSchema = struct(
   {
     Name: text,
@@ -308,8 +344,9 @@ const portSchema = struct(
   { keep: ["TargetPort"] },
 );
 
-const jobSchema = z.object({ MaxConcurrent: count, TotalCompletions: count });
-const emptyObject = z.object({}).transform((): Record<string, never> => ({}));
+/** Rounding is harmless, because validation rejects any count that is not exact as a number. */
+const taskCount = uint64.unwrap().transform(Number).exactOptional();
+const jobSchema = z.object({ MaxConcurrent: uint64, TotalCompletions: taskCount });
 
 /** Body of POST /services/create and /services/{id}/update. */
 export const serviceSpecSchema = z.object({
@@ -318,7 +355,7 @@ export const serviceSpecSchema = z.object({
   TaskTemplate: taskSpecSchema.default({ ForceUpdate: 0 }),
   Mode: z
     .object({
-      Replicated: z.object({ Replicas: count }).exactOptional(),
+      Replicated: z.object({ Replicas: taskCount }).exactOptional(),
       Global: emptyObject.exactOptional(),
       ReplicatedJob: jobSchema.exactOptional(),
       GlobalJob: emptyObject.exactOptional(),
@@ -346,9 +383,9 @@ export const nodeSpecSchema = z.object({
 export const dataSpecSchema = z.object({
   Name: z.string().default(""),
   Labels: textMap.default({}),
-  Data: text,
-  Driver: z.looseObject({ Name: text }).exactOptional(),
-  Templating: z.object({ Name: z.string(), Options: textMap.exactOptional() }).exactOptional(),
+  Data: bytes.exactOptional(),
+  Driver: driverSchema.exactOptional(),
+  Templating: driverSchema.exactOptional(),
 });
 export type ParsedDataSpec = z.output<typeof dataSpecSchema>;
 

@@ -2,21 +2,21 @@
  * Schemas for the request bodies of /swarm. Every agent loads them at startup, so they are apart from the much larger
  * spec-schema.ts.
  *
- * Source: Docker Engine API v1.41; moby api/types/swarm.
+ * Source: Docker Engine API v1.56; moby api/types/swarm.
  */
 import { z } from "zod";
 import {
   anyCase,
-  count,
+  duration,
   flag,
-  integer,
-  logDriverSchema,
+  int64,
+  driverSchema,
   text,
   textMap,
   texts,
+  uint32,
+  uint64,
 } from "./field-schemas.ts";
-
-const taskDefaultsSchema = z.object({ LogDriver: logDriverSchema.exactOptional() });
 
 /** An entry of CAConfig.ExternalCAs. */
 const externalCa = z.object({
@@ -26,35 +26,32 @@ const externalCa = z.object({
   CACert: text,
 });
 
+/** Body of POST /swarm/update, and the spec in POST /swarm/init. Each route decides what an absent setting means. */
 export const clusterSpecSchema = z.object({
-  Name: z.string().default(""),
-  Labels: textMap.default({}),
-  Orchestration: z
-    .object({ TaskHistoryRetentionLimit: z.int().default(0) })
-    .default({ TaskHistoryRetentionLimit: 0 }),
+  Name: text,
+  Labels: textMap.exactOptional(),
+  Orchestration: z.object({ TaskHistoryRetentionLimit: int64 }).exactOptional(),
   Raft: z
     .object({
-      SnapshotInterval: z.int().nonnegative().default(0),
-      KeepOldSnapshots: z.int().nonnegative().default(0),
-      LogEntriesForSlowFollowers: z.int().nonnegative().default(0),
-      ElectionTick: z.int().nonnegative().default(0),
-      HeartbeatTick: z.int().nonnegative().default(0),
+      SnapshotInterval: uint64,
+      KeepOldSnapshots: uint64,
+      LogEntriesForSlowFollowers: uint64,
+      ElectionTick: uint32,
+      HeartbeatTick: uint32,
     })
     .exactOptional(),
-  Dispatcher: z.object({ HeartbeatPeriod: z.int().default(0) }).exactOptional(),
+  Dispatcher: z.object({ HeartbeatPeriod: duration }).exactOptional(),
   CAConfig: z
     .object({
-      NodeCertExpiry: z.int().default(0),
-      ForceRotate: integer,
+      NodeCertExpiry: duration,
+      ForceRotate: uint64,
       ExternalCAs: z.array(externalCa).exactOptional(),
       SigningCACert: text,
       SigningCAKey: text,
     })
     .exactOptional(),
-  TaskDefaults: taskDefaultsSchema.default({}),
-  EncryptionConfig: z
-    .object({ AutoLockManagers: z.boolean().default(false) })
-    .default({ AutoLockManagers: false }),
+  TaskDefaults: z.object({ LogDriver: driverSchema.exactOptional() }).exactOptional(),
+  EncryptionConfig: z.object({ AutoLockManagers: flag }).exactOptional(),
 });
 export type ParsedClusterSpec = z.output<typeof clusterSpecSchema>;
 
@@ -66,40 +63,18 @@ export const initSchema = z.object({
   ListenAddr: text,
   AdvertiseAddr: text,
   DataPathAddr: text,
-  DataPathPort: count,
+  DataPathPort: uint32,
   ForceNewCluster: flag,
-  Spec: z
-    .object({
-      Name: text,
-      Labels: textMap.exactOptional(),
-      Orchestration: z.object({ TaskHistoryRetentionLimit: integer }).exactOptional(),
-      Raft: z
-        .object({
-          SnapshotInterval: count,
-          KeepOldSnapshots: count,
-          LogEntriesForSlowFollowers: count,
-          ElectionTick: count,
-          HeartbeatTick: count,
-        })
-        .exactOptional(),
-      Dispatcher: z.object({ HeartbeatPeriod: count }).exactOptional(),
-      CAConfig: z
-        .object({
-          NodeCertExpiry: count,
-          ForceRotate: count,
-          ExternalCAs: z.array(externalCa).exactOptional(),
-          SigningCACert: text,
-          SigningCAKey: text,
-        })
-        .exactOptional(),
-      TaskDefaults: taskDefaultsSchema.exactOptional(),
-      EncryptionConfig: z.object({ AutoLockManagers: flag }).exactOptional(),
-    })
+  Spec: clusterSpecSchema
+    .refine(
+      ({ Dispatcher }) => Number(Dispatcher?.HeartbeatPeriod ?? 0) >= 0,
+      "the heartbeat period cannot be negative",
+    )
     .exactOptional(),
   AutoLockManagers: flag,
   Availability: availability,
   DefaultAddrPool: texts,
-  SubnetSize: integer,
+  SubnetSize: uint32,
 });
 
 /** Body of POST /swarm/unlock. */

@@ -25,6 +25,7 @@ import { addChange, type Draft, propose, type StackDeployment } from "./plan-dra
 import { planService } from "./plan-services.ts";
 import { keepsNewerFiles } from "./shared-files.ts";
 import { judgeService } from "../service-verdict.ts";
+import { increment } from "../../../core/objects/int64.ts";
 
 /** Returns the part of a deployment that restores a stored revision. */
 export function restoring({
@@ -111,7 +112,7 @@ export function planServiceWithRecovery(
 
 /** As `docker service update --force` does. */
 function forced({ TaskTemplate, ...spec }: ServiceSpec): ServiceSpec {
-  const ForceUpdate = (TaskTemplate.ForceUpdate ?? 0) + 1;
+  const ForceUpdate = increment(TaskTemplate.ForceUpdate);
   return { ...spec, TaskTemplate: { ...TaskTemplate, ForceUpdate } };
 }
 

@@ -17,10 +17,7 @@ import { isSameSpec, isTaskDirty } from "../../../core/placement/task-dirty.ts";
 import { shouldRun } from "../../../core/placement/slot.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { plural } from "../../../core/text.ts";
-import { alignKeys } from "../request/align-keys.ts";
-import { checkShape } from "../../platform/host/shape.ts";
 import { specWarnings } from "../validate/spec-warnings.ts";
-import { withoutNulls } from "../request/go-values.ts";
 import { withEnumDefaults } from "../render/render.ts";
 import {
   createServiceAction,
@@ -44,6 +41,8 @@ import { canaryTasksOf, describeCanary, planExistingCanary } from "./plan-canary
 import { postponeRemoval } from "./plan-renames.ts";
 import { portTakers, withoutMovedPorts } from "./port-moves.ts";
 import { type Draft, propose, addChange, ownershipConflict } from "./plan-draft.ts";
+import { parseBody } from "../request/body.ts";
+import { stringifyExact } from "../../platform/host/exact-json.ts";
 
 /**
  * Removes the stack's services that are no longer in the Compose files. This runs first, so that other services can
@@ -234,8 +233,7 @@ export function desiredSpec(
   image: string | undefined,
   before: Service | undefined,
 ): ServiceSpec {
-  const aligned = alignKeys(withoutNulls(structuredClone(fileSpec)), serviceSpecSchema);
-  const normalized = normaliseServiceSpec(checkShape(aligned, serviceSpecSchema));
+  const normalized = normaliseServiceSpec(parseBody(stringifyExact(fileSpec), serviceSpecSchema));
   const spec = withResolvedNames(view, normalized);
   const container = { ...spec.TaskTemplate.ContainerSpec };
   if (image !== undefined) container.Image = image;

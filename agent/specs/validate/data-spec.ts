@@ -9,6 +9,7 @@ import { controlError } from "../request/problem.ts";
 import { type Json, renderConfig, renderSecret } from "../render/render.ts";
 import type { ParsedDataSpec } from "../request/spec-schema.ts";
 import { checkPayloadTemplate } from "../../../core/objects/template.ts";
+import { isBase64 } from "../request/go-values.ts";
 
 /** The differences between secrets and configs, which otherwise share their code. */
 export type DataKind = {
@@ -77,15 +78,14 @@ export function checkDataSpec(dataKind: DataKind, spec: ParsedDataSpec): SecretS
 }
 
 /**
- * Decodes base64 strictly. Buffer.from() alone would skip invalid characters.
+ * Decodes base64 strictly.
  * @throws {ClusterError} with code `invalid-argument` if the text is not valid base64.
  */
 export function decodeBase64(text: string): Buffer {
-  const bare = text.replace(/[\r\n]/g, "");
-  if (bare.length % 4 !== 0 || !/^[A-Za-z0-9+/]*={0,2}$/.test(bare)) {
+  if (!isBase64(text)) {
     throw new ClusterError("invalid-argument", "invalid value for Data: illegal base64 data");
   }
-  return Buffer.from(bare, "base64");
+  return Buffer.from(text, "base64");
 }
 
 const SECRETS: DataKind = {

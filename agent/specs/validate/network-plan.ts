@@ -2,6 +2,7 @@
  * Validates POST /networks/create with Swarm's error messages, and allocates the network's subnet and VXLAN ID. Source:
  * SwarmKit manager/controlapi/network.go; moby daemon/network.go.
  */
+import { isIP } from "node:net";
 import {
   type ChosenSubnet6,
   chooseSubnet6,
@@ -69,6 +70,7 @@ export function checkNetworkRequest(request: NetworkCreate): void {
   }
   if (isLocalDriver(request)) {
     checkLocalNetwork(request);
+    requireAddresses(request);
     return;
   }
   if (request.ConfigFrom?.Network) {
@@ -118,6 +120,7 @@ export function planNetwork(
   const ipv6 = request.EnableIPv6
     ? (requestedSubnet6(view, request, subnet) ?? chooseSubnet6(view))
     : undefined;
+  requireAddresses(request);
   const { Options } = request;
   const spec: NetworkSpec = {
     Name: request.Name,
@@ -175,6 +178,14 @@ function chooseVni(view: ClusterView, requestedVni: string | undefined): number 
 }
 
 type SubnetRequest = { subnet: string; gateway?: string; ipRange?: string };
+
+/** Rejects what Go does not parse as an address. That includes leading zeros, which some tools read as octal. */
+function requireAddresses({ IPAM }: NetworkCreate): void {
+  for (const text of IPAM.Config.flatMap((one) => [one.Subnet, one.IPRange, one.Gateway])) {
+    if (text === undefined || isIP(text.replace(/\/\d+$/, "")) !== 0) continue;
+    refuse(`invalid address "${text}": use an IP address without leading zeros`);
+  }
+}
 
 /** Returns the requested subnet, gateway and IP range for one address family. */
 function subnetRequestOf(

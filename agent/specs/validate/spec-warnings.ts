@@ -1,7 +1,7 @@
 /** Warnings for service settings that are accepted, as in Swarm, but have no effect on the current nodes. */
 import type { ServiceSpec } from "../../../core/objects/service.ts";
 import { maxUnavailableWarning } from "../../../core/objects/max-unavailable.ts";
-import { NS_PER_MS } from "../../../core/objects/object-meta.ts";
+import { msOf } from "../../../core/objects/object-meta.ts";
 import { restartDelayMs } from "../../../core/placement/slot.ts";
 import type { ContainerSpec } from "../../../core/objects/task.ts";
 import { REPLACE_AFTER_LABEL, replaceAfterMs } from "../../../core/objects/stateful.ts";
@@ -39,9 +39,9 @@ export function specWarnings(view: ClusterView, spec: ServiceSpec): string[] {
     maxUnavailableWarning(spec),
     twoTasksWarning(spec),
     routeWarning(view, spec),
-    cpuWarning(view, Resources?.Limits?.NanoCPUs),
+    cpuWarning(view, Number(Resources?.Limits?.NanoCPUs ?? 0)),
     container.Healthcheck?.StartInterval
-      ? startIntervalWarning(view, container.Healthcheck.StartPeriod)
+      ? startIntervalWarning(view, msOf(container.Healthcheck.StartPeriod))
       : undefined,
     ...attachmentWarnings(view, spec),
     ...volumeWarnings(view, spec),
@@ -126,15 +126,15 @@ function hostsWarning(line: string): string | undefined {
  */
 function restartWarning({ TaskTemplate: { RestartPolicy: policy } }: ServiceSpec) {
   const { MaxAttempts = 0, Window = 0, Condition = "any" } = policy ?? {};
-  const windowMs = Window / NS_PER_MS;
-  const totalDelayMs = MaxAttempts * restartDelayMs(policy);
+  const windowMs = msOf(Window);
+  const totalDelayMs = Number(MaxAttempts) * restartDelayMs(policy);
   if (Condition === "none" || MaxAttempts === 0 || windowMs === 0 || totalDelayMs <= windowMs) {
     return undefined;
   }
   return `restart-max-attempts is never reached: ${MaxAttempts} attempts take at least ${showDuration(totalDelayMs)}, but restart-window is ${showDuration(windowMs)}; increase the window or reduce the delay`;
 }
 
-function cpuWarning(view: ClusterView, limitNano = 0): string | undefined {
+function cpuWarning(view: ClusterView, limitNano: number): string | undefined {
   const largestNano = Math.max(
     0,
     ...view.nodes().map((node) => node.description?.Resources.NanoCPUs ?? 0),
@@ -147,8 +147,8 @@ function cpuWarning(view: ClusterView, limitNano = 0): string | undefined {
  * Warns if a health check has a start interval but no start period, or if some nodes' engines would silently ignore the
  * start interval.
  */
-function startIntervalWarning(view: ClusterView, startPeriod = 0): string | undefined {
-  if (startPeriod === 0) {
+function startIntervalWarning(view: ClusterView, startPeriodMs: number): string | undefined {
+  if (startPeriodMs === 0) {
     return "the healthcheck's start interval has no effect without a start period: set one (--health-start-period)";
   }
   const older = view.nodes().filter(({ description }) => {

@@ -9,6 +9,7 @@ import { constants } from "node:os";
 import { posix } from "node:path";
 import type { ServiceSpec } from "../../../core/objects/service.ts";
 import type { ContainerSpec, TaskSpec } from "../../../core/objects/task.ts";
+import { type Int64, toBigInt } from "../../../core/objects/int64.ts";
 
 /**
  * The maximum size of a spec as JSON. The size is limited because every task stores a copy, and because Linux limits
@@ -63,10 +64,10 @@ export function startProblem({
 
 function limitProblem(limits: NonNullable<TaskSpec["Resources"]>["Limits"]): string | undefined {
   const { NanoCPUs: nano, MemoryBytes: bytes } = limits ?? {};
-  if (nano !== undefined && nano < CPU_LIMIT_NANO_MIN) {
-    return `invalid cpu limit ${nano / 1e9}: must be at least ${CPU_LIMIT_NANO_MIN / 1e9}`;
+  if (nano !== undefined && Number(nano) < CPU_LIMIT_NANO_MIN) {
+    return `invalid cpu limit ${Number(nano) / 1e9}: must be at least ${CPU_LIMIT_NANO_MIN / 1e9}`;
   }
-  if (bytes !== undefined && bytes < MEMORY_LIMIT_BYTES_MIN) {
+  if (bytes !== undefined && Number(bytes) < MEMORY_LIMIT_BYTES_MIN) {
     return `invalid memory limit ${bytes}: must be at least 6MiB`;
   }
   return undefined;
@@ -132,8 +133,10 @@ function sourceProblem(
     return `invalid bind source "${source}": must be an absolute path; for a named volume use type=volume`;
   }
   if (type === "tmpfs") {
-    const { SizeBytes = 0 } = (mount["TmpfsOptions"] ?? {}) as { SizeBytes?: number };
-    return SizeBytes < 0 ? `invalid tmpfs size ${SizeBytes}: must not be negative` : undefined;
+    const { SizeBytes = 0 } = (mount["TmpfsOptions"] ?? {}) as { SizeBytes?: Int64 };
+    return Number(SizeBytes) < 0
+      ? `invalid tmpfs size ${SizeBytes}: must not be negative`
+      : undefined;
   }
   const options = mount["VolumeOptions"] as { DriverConfig?: { Name?: string } } | undefined;
   const isLocal = ["", "local"].includes(options?.DriverConfig?.Name ?? "");
@@ -178,7 +181,7 @@ function processProblem(container: ContainerSpec): string | undefined {
     return `invalid healthcheck "${probe}": must start with CMD, CMD-SHELL or NONE`;
   }
   for (const { Name, Soft, Hard } of container.Ulimits ?? []) {
-    if (Hard !== -1 && (Soft > Hard || Soft === -1)) {
+    if (Hard !== -1 && (toBigInt(Soft) > toBigInt(Hard) || Soft === -1)) {
       return `invalid ulimit ${Name}: the soft limit ${Soft} exceeds the hard limit ${Hard}`;
     }
   }

@@ -59,6 +59,8 @@ import { type ParsedServiceSpec, PROPAGATIONS } from "../request/spec-schema.ts"
 import { sizeProblem, startProblem } from "./startable.ts";
 import { validateClusterImage } from "./cluster-image.ts";
 import { validateRoutes } from "./routes.ts";
+import { requireLongIntegers } from "./long-integers.ts";
+import { msOf } from "../../../core/objects/object-meta.ts";
 
 const NAME_PATTERN = /^[a-zA-Z0-9](?:[-_]*[A-Za-z0-9]+)*$/;
 const NAME_LENGTH_MAX = 63;
@@ -169,7 +171,7 @@ function storedMode(mode: ParsedServiceSpec["Mode"]): ServiceSpec["Mode"] {
   if (mode.GlobalJob) return { GlobalJob: {} };
   if (!mode.ReplicatedJob) return { Replicated: { Replicas: mode.Replicated?.Replicas ?? 1 } };
   const MaxConcurrent = mode.ReplicatedJob.MaxConcurrent ?? 1;
-  const TotalCompletions = mode.ReplicatedJob.TotalCompletions ?? MaxConcurrent;
+  const TotalCompletions = mode.ReplicatedJob.TotalCompletions ?? Number(MaxConcurrent);
   return { ReplicatedJob: { MaxConcurrent, TotalCompletions } };
 }
 
@@ -229,6 +231,7 @@ export function validateServiceSpec(view: ClusterView, spec: ServiceSpec, servic
   }
   validateExtensions(view, spec, service?.id);
   requireLabels(view, spec.Labels, service?.spec.Labels);
+  requireLongIntegers(view, spec);
   validateUpdateConfig(spec.UpdateConfig);
   validateUpdateConfig(spec.RollbackConfig);
   validateEndpoint(spec.EndpointSpec);
@@ -245,12 +248,12 @@ function validateTaskSpec(template: TaskSpec): void {
   validateContainer(template.ContainerSpec);
   for (const part of [template.Resources?.Limits, template.Resources?.Reservations]) {
     const { NanoCPUs: cpuNano, MemoryBytes: memoryBytes } = part ?? {};
-    if (cpuNano !== undefined && cpuNano < CPU_NANO_MIN) {
+    if (cpuNano !== undefined && Number(cpuNano) < CPU_NANO_MIN) {
       refuse(
-        `invalid cpu value ${goNumber(cpuNano / 1e9)}: Must be at least ${CPU_NANO_MIN / 1e9}`,
+        `invalid cpu value ${goNumber(Number(cpuNano) / 1e9)}: Must be at least ${CPU_NANO_MIN / 1e9}`,
       );
     }
-    if (memoryBytes !== undefined && memoryBytes < MEMORY_BYTES_MIN) {
+    if (memoryBytes !== undefined && Number(memoryBytes) < MEMORY_BYTES_MIN) {
       refuse(`invalid memory value ${memoryBytes}: Must be at least 4MiB`);
     }
   }
@@ -260,8 +263,8 @@ function validateTaskSpec(template: TaskSpec): void {
     refuse("memory swap provided, but no memory-limit was set");
   }
   const restart = template.RestartPolicy;
-  if ((restart?.Delay ?? 0) < 0) refuse("TaskSpec: restart-delay cannot be negative");
-  if ((restart?.Window ?? 0) < 0) refuse("TaskSpec: restart-window cannot be negative");
+  if (msOf(restart?.Delay) < 0) refuse("TaskSpec: restart-delay cannot be negative");
+  if (msOf(restart?.Window) < 0) refuse("TaskSpec: restart-window cannot be negative");
   validateConstraints(template.Placement?.Constraints ?? []);
 }
 
@@ -291,14 +294,14 @@ function validateContainer(container: ContainerSpec): void {
   const health = container.Healthcheck;
   for (const field of ["Interval", "Timeout", "StartPeriod", "StartInterval"] as const) {
     const ns = health?.[field];
-    if (ns !== undefined && ns < HEALTH_DURATION_NS_MIN) {
+    if (ns !== undefined && Number(ns) < HEALTH_DURATION_NS_MIN) {
       refuse(`ContainerSpec: ${field} in HealthConfig cannot be less than 1ms`);
     }
   }
-  if ((health?.Retries ?? 0) < 0) {
+  if (Number(health?.Retries ?? 0) < 0) {
     refuse("ContainerSpec: Retries in HealthConfig cannot be negative");
   }
-  if ((container.StopGracePeriod ?? 0) < 0) {
+  if (msOf(container.StopGracePeriod) < 0) {
     refuse("ContainerSpec: stop-grace-period cannot be negative");
   }
   validateCredentialSpec(container);
@@ -491,8 +494,8 @@ function validateCount({ Replicated, ReplicatedJob }: ServiceSpec["Mode"]): void
 
 function validateUpdateConfig(config: UpdateConfig | undefined): void {
   if (!config) return;
-  if ((config.Delay ?? 0) < 0) refuse("TaskSpec: update-delay cannot be negative");
-  if ((config.Monitor ?? 0) < 0) refuse("TaskSpec: update-monitor cannot be negative");
+  if (msOf(config.Delay) < 0) refuse("TaskSpec: update-delay cannot be negative");
+  if (msOf(config.Monitor) < 0) refuse("TaskSpec: update-monitor cannot be negative");
   const ratio = config.MaxFailureRatio ?? 0;
   if (ratio < 0 || ratio > 1) {
     refuse("TaskSpec: update-maxfailureratio cannot be less than 0 or bigger than 1");

@@ -11,6 +11,7 @@ import {
 } from "./authz-cluster.ts";
 import { makeTask } from "./fake-ports.ts";
 import { serviceSpec } from "./lab.ts";
+import { findHostPrivilege } from "../../../agent/specs/validate/host-privileges.ts";
 
 let authz: AuthzCluster;
 beforeAll(async () => {
@@ -67,10 +68,27 @@ describe("volumes", () => {
     [volume("shop_fresh"), "volume-label="],
     [volume("shop_fresh", "bank"), "not labelled as yours"],
     [volume("precious", "shop"), "starts with shop_"],
-    [{ ...volume("shop_fresh", "shop"), source: "bank_data" }, "unknown mount field source"],
-    [{ Type: "tmpfs", Target: "/t", type: "bind" }, "unknown mount field type"],
   ])("%j is rejected", async (mount, why) => {
     expect(await create(mounting(mount))).toContain(why);
+  });
+
+  test.each([
+    [volume("shop_cased", "shop"), { source: "bank_data" }],
+    [{ Type: "tmpfs", Target: "/t" }, { type: "bind" }],
+  ])("%j is stored without %j, which the engine would prefer", async (mount, override) => {
+    const Name = `shop_${mount.Type}`;
+    await authz.applying(async () => {
+      expect(await create({ Name, ...mounting({ ...mount, ...override }) })).toStartWith("201");
+    });
+    const { spec } = authz.cluster.ports.rows.serviceByName(Name) ?? expect.unreachable();
+    const { ContainerSpec } = spec.TaskTemplate;
+    expect(ContainerSpec.Mounts).toEqual([mount]);
+    // Version 0.3.0 stored such a field for an admin.
+    ContainerSpec.Mounts = [{ ...mount, ...override }];
+    expect(findHostPrivilege(authz.cluster.ports.rows, spec.TaskTemplate)).toContain(
+      `the unknown mount field ${Object.keys(override).join()}`,
+    );
+    ContainerSpec.Mounts = [mount];
   });
 
   test("a volume belongs to the service that mounts it, whatever its name", async () => {

@@ -41,6 +41,7 @@ import { createMemoryRows, type MemoryRows } from "../../../core/store/memory-ro
 import { createReceiver } from "../../../agent/features/images/store/receive.ts";
 import { createImageStore } from "../../../agent/features/images/store/store.ts";
 import { seededRandom } from "../../fixtures/random.ts";
+import { parseForRelay } from "../../../agent/platform/host/exact-json.ts";
 
 export const NODE_ID = "node1aaaaaaaaaaaaaaaaaaaa";
 export const CLUSTER_ID = "cluster1aaaaaaaaaaaaaaaaa";
@@ -504,7 +505,7 @@ export function startFakeEngine(): FakeEngine {
       }
       // Echo the request body, so that tests can check it.
       if (root === "containers" && ref === "create")
-        return answer({ Id: "new", got: await request.json() }, 201);
+        return answer({ Id: "new", got: parseForRelay(await request.text()) }, 201);
       if (root === "containers") return answer({ Name: `/${ref}` });
       if (url.pathname.endsWith("/connect")) return answer({ got: await request.json() });
       if (root !== "networks") return answer({ message: "page not found" }, 404);

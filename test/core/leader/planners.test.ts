@@ -79,7 +79,7 @@ function checkSafety(view: ClusterView, wasAway: Set<string>): void {
     if (isTaskDead(task.status.state) || task.nodeId === undefined) continue;
     const reserved = task.spec.Resources?.Reservations?.NanoCPUs ?? 0;
     if (task.status.state !== "pending" && task.status.state !== "new") {
-      capacity.set(task.nodeId, (capacity.get(task.nodeId) ?? 0) - reserved);
+      capacity.set(task.nodeId, (capacity.get(task.nodeId) ?? 0) - Number(reserved));
     }
     if (isDisconnected(view, task)) wasAway.add(task.id);
     // A task that was disconnected may run alongside its replacement until the replacement is running.

@@ -642,7 +642,7 @@ test("random histories on full nodes: capacity is never overcommitted, and no sl
             for (const { spec, status } of view.tasksByNode(id)) {
               const { state } = status;
               if (!taskStateAtLeast(state, "assigned") || isTaskDead(state)) continue;
-              reserved += (spec.Resources?.Reservations?.NanoCPUs ?? 0) / 1e9;
+              reserved += Number(spec.Resources?.Reservations?.NanoCPUs ?? 0) / 1e9;
             }
             expect(reserved).toBeLessThanOrEqual(CPUS);
           }

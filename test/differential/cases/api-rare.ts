@@ -333,6 +333,8 @@ export const API_RARE_CASES: readonly Case[] = [
       sh("docker swarm update --dispatcher-heartbeat=-1s"),
       sh("docker swarm update --max-snapshots=-1"),
       sh("docker swarm update --snapshot-interval 0"),
+      // The CLI omits the zero, so shoal has kept its interval.
+      sh("docker swarm update --snapshot-interval 10000"),
       sh("docker swarm update --autolock=maybe"),
     ],
     "node, words": [

@@ -12,15 +12,45 @@ import {
 import { specsOf } from "../support/import/stacks.ts";
 import { describeLab, waitFor } from "../support/lab.ts";
 import { newestEngine } from "../support/newest-engine.ts";
+import { decode, encode } from "../../differential/types/docker-types.ts";
+import { valueAt, withValue } from "../../differential/types/requests.ts";
 
 const engine = fullOnlyObstacle === undefined ? await newestEngine() : {};
 const SERVICES = {
   host: "--network host --env PORT=8104 --mode global",
   local: "--network local --mount type=bind,source=/var/lib/state,target=/state",
-  rich: "--network name=closed,alias=other --config page --secret token --secret greeting --init --read-only --cap-drop NET_RAW --ulimit nofile=1000 --sysctl net.ipv4.ip_default_ttl=60 --limit-pids 50 --limit-memory 64M --mount type=tmpfs,target=/tmp --host a:10.1.1.1 --log-driver local --health-cmd true --health-interval 1s --placement-pref spread=node.labels.zone --replicas-max-per-node 1",
+  rich: "--network name=closed,alias=other --config page --secret token --secret greeting --init --read-only --cap-drop NET_RAW --ulimit nofile=1000 --ulimit cpu=9223372036854775807 --restart-window 8760h --sysctl net.ipv4.ip_default_ttl=60 --limit-pids 50 --limit-memory 64M --mount type=tmpfs,target=/tmp --host a:10.1.1.1 --log-driver local --health-cmd true --health-interval 1s --placement-pref spread=node.labels.zone --replicas-max-per-node 1",
   idle: "--replicas 0 --mount source=idle,target=/data",
   job: "--mode replicated-job --mount source=results,target=/data --entrypoint true",
 };
+
+const FORCE_UPDATE = "17983746001234567";
+const LARGE_INTEGERS = [
+  "9223372036854775807",
+  "9223372036854775807",
+  "31536000000000000",
+  FORCE_UPDATE,
+];
+
+/** Restarts a service as Ansible does, which derives the counter from the time. */
+async function forceUpdate(unix: string, name: string): Promise<void> {
+  await waitFor("the update to be accepted", async () => {
+    const service = decode(await (await fetch(`http://d/services/${name}`, { unix })).text());
+    const spec = withValue(
+      valueAt(service, "Spec"),
+      "TaskTemplate.ForceUpdate",
+      BigInt(FORCE_UPDATE),
+    );
+    const url = `http://d/services/${name}/update?version=${encode(valueAt(service, "Version.Index"))}`;
+    const headers = { "content-type": "application/json" };
+    return (await fetch(url, { unix, method: "POST", headers, body: encode(spec) })).ok;
+  });
+}
+
+async function largeIntegersOf(cli: Cli): Promise<string[]> {
+  const text = await cli("service", "inspect", "-f", "{{json .Spec.TaskTemplate}}", "rich");
+  return text.match(/(?<=":)\d{17,}/g) ?? [];
+}
 
 describeLab("shoal import", { hosts: 2, agents: true, isFullOnly: true, ...engine }, (lab) => {
   test("services outside stacks keep their specs in both directions", async () => {
@@ -46,9 +76,13 @@ describeLab("shoal import", { hosts: 2, agents: true, isFullOnly: true, ...engin
       const common = "service create -d --no-resolve-image --endpoint-mode dnsrr";
       await swarm(...words(`${common} --name ${name} ${flags} localhost/lab:1`));
     }
+    await forceUpdate(host.engineSocket(), "rich");
     await formBesideSwarm(lab(), host);
     for (const name of ["local", "rich"]) await untilTasks(swarm, name, RUNNING);
     await untilTasks(swarm, "host", RUNNING, 2);
+    await waitFor("Swarm's update to complete", async () =>
+      (await swarm("service", "inspect", "rich")).includes('"State": "completed"'),
+    );
     const nodesOf = (cli: Cli) =>
       waitFor("the job to complete", async () => {
         const state = await cli(...words("service ps --format {{.CurrentState}} job"));
@@ -63,6 +97,7 @@ describeLab("shoal import", { hosts: 2, agents: true, isFullOnly: true, ...engin
     expect(await run("move --all --yes --stable 1")).toContain("service job: the job runs again");
     expect(diffFields(specs, await specsOf(shoal, names))).toEqual([]);
     expect(await nodesOf(shoal)).toEqual(nodes);
+    expect(await largeIntegersOf(shoal)).toEqual(LARGE_INTEGERS);
     expect(await shoal(...words("exec rich.1 cat /page /run/secrets/greeting"))).toBe(
       "hunter2hello rich",
     );
@@ -74,6 +109,7 @@ describeLab("shoal import", { hosts: 2, agents: true, isFullOnly: true, ...engin
     await run(`back ${names.join(" ")} unused --yes --stable 1`);
     expect(diffFields(specs, await specsOf(swarm, names))).toEqual([]);
     expect(await nodesOf(swarm)).toEqual(nodes);
+    expect(await largeIntegersOf(swarm)).toEqual(LARGE_INTEGERS);
     expect(await shoal("service", "ls", "-q")).toBe("");
   });
 });

@@ -16,6 +16,7 @@ import { currentCaller } from "../../request/caller.ts";
 import { type ApiContext, readIfManager } from "./context.ts";
 import { isVisibleContainer } from "../../authz/container-filter.ts";
 import { isVisibleNetwork, scopedView } from "../../authz/stack-scope.ts";
+import { parseForRelay } from "../../../platform/host/exact-json.ts";
 
 const HIDDEN = "<hidden>";
 const BUILD_PATH = /^\/shoal\/v1\/stacks\/[^/]+\/builds$/;
@@ -89,7 +90,7 @@ function filterJson(filter: (body: unknown, caller: Caller) => unknown): Middlew
     await next();
     const caller = currentCaller();
     if (!caller || !isLimited(caller) || c.req.method !== "GET" || c.res.status !== 200) return;
-    replaceBody(c, await filter(await c.res.json(), caller));
+    replaceBody(c, await filter(parseForRelay(await c.res.text()), caller));
   };
 }
 

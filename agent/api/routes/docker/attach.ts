@@ -23,6 +23,7 @@ import { relayResponse } from "../../request/pass-on.ts";
 import { versionPrefix } from "../../request/paths.ts";
 import { PROXY_ROUTES } from "../../request/proxy-routes.ts";
 import { route } from "../common/route.ts";
+import { exactIntegers } from "../../../platform/host/exact-json.ts";
 
 /**
  * How long to wait for the network's bridge to appear on this node after an address is allocated. This needs one
@@ -120,7 +121,11 @@ export const ATTACH_ROUTES = [
         HostConfig: hostConfig,
         NetworkingConfig: { ...body.NetworkingConfig, EndpointsConfig: config },
       };
-      return settleAttachments(context, ids, forward(context, c, JSON.stringify(next)));
+      return settleAttachments(
+        context,
+        ids,
+        forward(context, c, JSON.stringify(next, exactIntegers)),
+      );
     },
   }),
 
@@ -144,7 +149,7 @@ export const ATTACH_ROUTES = [
       return settleAttachments(
         context,
         [attachment.id],
-        forward(context, c, JSON.stringify(next), path),
+        forward(context, c, JSON.stringify(next, exactIntegers), path),
       );
     },
   }),

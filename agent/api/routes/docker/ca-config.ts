@@ -22,6 +22,8 @@ import { sealRoot, sealRotation } from "../../../platform/sealing/cluster-secret
 import { verifyRootCa } from "../../../node/identity/prove-root.ts";
 import type { Vault } from "../../../platform/sealing/vault.ts";
 import { controlError } from "../../../specs/request/problem.ts";
+import type { Int64 } from "../../../../core/objects/int64.ts";
+import { shownCaConfig } from "../../../specs/render/stored-types.ts";
 
 const EXTERNAL_CAS_MAX = 16;
 /** The maximum number of times that an unfinished root CA rotation can be replaced by a new rotation. */
@@ -29,7 +31,7 @@ const REPLACED_MAX = 2;
 
 /** The CAConfig field of a request. */
 export type CaConfigRequest = {
-  ForceRotate?: number;
+  ForceRotate?: Int64;
   ExternalCAs?: ExternalCaRequest[];
   SigningCACert?: string;
   SigningCAKey?: string;
@@ -153,7 +155,7 @@ export async function planCaChange(
       throw invalid(`: ${error.message}`);
     }
   };
-  const isForced = (requested?.ForceRotate ?? 0) !== (spec.CAConfig.ForceRotate ?? 0);
+  const isForced = (requested?.ForceRotate ?? 0) !== (shownCaConfig(spec).ForceRotate ?? 0);
   if (certificate === "" && !isForced) {
     if (!isSameList(entries, spec.CAConfig.ExternalCAs)) {
       if (rootCa.keyPem === "" && !caRotation?.isSigning) {

@@ -122,7 +122,7 @@ function raftWarnings({ spec: { Raft } }: Cluster): string[] {
     ["HeartbeatTick", "shoal's Raft timing is fixed"],
   ] as const;
   return reasons
-    .filter(([name]) => Raft[name] > 0 && Raft[name] !== defaults[name])
+    .filter(([name]) => Raft[name] !== 0 && Raft[name] !== defaults[name])
     .map(
       ([name, reason]) =>
         `WARNING: The swarm setting Raft.${name}=${Raft[name]} has no effect: ${reason}.`,

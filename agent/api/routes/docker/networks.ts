@@ -54,6 +54,7 @@ import { type Json, renderNetwork } from "../../../specs/render/render.ts";
 import { networkCreateSchema } from "../../../specs/request/spec-schema.ts";
 import { PROXY_ROUTES } from "../../request/proxy-routes.ts";
 import { route } from "../common/route.ts";
+import { parseForRelay } from "../../../platform/host/exact-json.ts";
 
 const FILTERS = ["dangling", "driver", "id", "label", "name", "scope", "type"] as const;
 /**
@@ -84,9 +85,10 @@ export const NETWORK_ROUTES = [
       // Relay the engine's error for filter values that it rejects.
       if (response.status !== 200) return relayResponse(c, response);
       // Docker Swarm's networks are left out, or `docker stack deploy` and `stack rm` would take them for the stack's.
-      const local = checkShape(await response.json(), z.array(engineNetworkSchema)).filter(
-        (network) => !isSwarmNetwork(network),
-      );
+      const local = checkShape(
+        parseForRelay(await response.text()),
+        z.array(engineNetworkSchema),
+      ).filter((network) => !isSwarmNetwork(network));
       const cluster = await readIfManager(context, (view) =>
         view
           .networks()
@@ -159,14 +161,16 @@ export const NETWORK_ROUTES = [
         if (response.status !== 200 || clusterIdOf(found.network) === undefined) {
           return relayResponse(c, response);
         }
-        return c.json(asSeenByWorker(checkShape(await response.json(), engineNetworkSchema)));
+        return c.json(
+          asSeenByWorker(checkShape(parseForRelay(await response.text()), engineNetworkSchema)),
+        );
       }
       const bridge = found.bridge;
       if (isNodeLocal(found.network)) {
         const response = bridge && (await engine.request(`/networks/${bridge.Id}`));
         const engineNetwork =
           response?.status === 200
-            ? checkShape(await response.json(), engineNetworkSchema)
+            ? checkShape(parseForRelay(await response.text()), engineNetworkSchema)
             : undefined;
         return c.json(withEnableIpv4(c, renderClusterNetwork(found.network, engineNetwork)));
       }

@@ -20,7 +20,12 @@ import { makeUnlockKey, parseUnlockKey } from "../../../platform/sealing/unlock-
 import { readBody } from "../../../specs/request/body.ts";
 import { type CaConfigRequest, externalCas, keptExternalCas, planCaChange } from "./ca-config.ts";
 import { proposeWithRetry } from "../common/context.ts";
-import { isTruthy, parseGoBool, parseVersion } from "../../../specs/request/go-values.ts";
+import {
+  isTruthy,
+  omitEmpty,
+  parseGoBool,
+  parseVersion,
+} from "../../../specs/request/go-values.ts";
 import type { ApiDeps, InitRequest, JoinRequest } from "../../../node/lifecycle/node-api.ts";
 import { controlError } from "../../../specs/request/problem.ts";
 import { type Json, renderCluster } from "../../../specs/render/render.ts";
@@ -32,6 +37,8 @@ import {
   unlockSchema,
 } from "../../../specs/request/swarm-schema.ts";
 import { route } from "../common/route.ts";
+import { requireLongIntegers } from "../../../specs/validate/long-integers.ts";
+import { msOf } from "../../../../core/objects/object-meta.ts";
 
 const CERT_EXPIRY_NS_MIN = 3_600_000_000_000;
 const ALREADY_IN_SWARM =
@@ -148,6 +155,7 @@ export const SWARM_ROUTES = [
           cluster,
         );
         const spec = checkClusterSpec(parsed, cluster.spec, entries);
+        await deps.read((view) => requireLongIntegers(view, spec));
         const ca = await planCaChange(parsed.CAConfig, entries, cluster, deps);
         const token = () => makeJoinToken(cluster.rootCa.certificatePem, deps.random);
         const joinTokens = () =>
@@ -248,8 +256,8 @@ function refuseSigningCa(requested: CaConfigRequest | undefined): void {
 }
 
 /**
- * Validates a cluster spec and returns it in stored form. As in Swarm, the new spec replaces the old one instead of
- * being merged with it.
+ * Validates a cluster spec and returns it in stored form. As in Swarm, the new spec replaces the old one. The
+ * exceptions are the Raft settings, the heartbeat period and the certificate expiry.
  */
 function checkClusterSpec(
   parsed: ParsedClusterSpec,
@@ -257,31 +265,36 @@ function checkClusterSpec(
   ExternalCAs: ExternalCa[],
 ): ClusterSpec {
   // An empty name means "default", as in Swarm.
-  if (parsed.Name !== "" && parsed.Name !== "default") {
+  if (parsed.Name && parsed.Name !== "default") {
     throw invalid('swarm spec must be named "default"');
   }
   const ca = parsed.CAConfig;
   // Zero means that the field is not set.
-  if (ca && ca.NodeCertExpiry !== 0 && ca.NodeCertExpiry < CERT_EXPIRY_NS_MIN) {
+  if (ca?.NodeCertExpiry && Number(ca.NodeCertExpiry) < CERT_EXPIRY_NS_MIN) {
     throw controlError("invalid-argument", "minimum certificate expiry time is: 1h0m0s");
   }
-  if ((parsed.Dispatcher?.HeartbeatPeriod ?? 0) < 0) {
+  const HeartbeatPeriod = parsed.Dispatcher?.HeartbeatPeriod || current.Dispatcher.HeartbeatPeriod;
+  const periodMs = msOf(HeartbeatPeriod);
+  if (periodMs < 0) {
     throw controlError("invalid-argument", "heartbeat time period cannot be a negative duration");
   }
-  const periodMs = (parsed.Dispatcher?.HeartbeatPeriod ?? 0) / 1e6;
-  const hasPeriodChanged =
-    parsed.Dispatcher?.HeartbeatPeriod !== current.Dispatcher.HeartbeatPeriod;
-  if (hasPeriodChanged && periodMs > 0 && periodMs < HEARTBEAT_PERIOD_MS_MIN) {
+  if (
+    HeartbeatPeriod !== current.Dispatcher.HeartbeatPeriod &&
+    periodMs < HEARTBEAT_PERIOD_MS_MIN
+  ) {
     throw controlError(
       "invalid-argument",
       `heartbeat time period is too short: the minimum is ${HEARTBEAT_PERIOD_MS_MIN} ms`,
     );
   }
-  const raft = parsed.Raft;
+  // Go clients send zero for ticks that they do not set.
+  const raft = {
+    ...current.Raft,
+    ...omitEmpty(parsed.Raft ?? {}, ["KeepOldSnapshots", "LogEntriesForSlowFollowers"]),
+  };
   if (
-    raft &&
-    (raft.ElectionTick !== current.Raft.ElectionTick ||
-      raft.HeartbeatTick !== current.Raft.HeartbeatTick)
+    raft.ElectionTick !== current.Raft.ElectionTick ||
+    raft.HeartbeatTick !== current.Raft.HeartbeatTick
   ) {
     throw controlError(
       "invalid-argument",
@@ -289,16 +302,17 @@ function checkClusterSpec(
     );
   }
   return {
-    ...parsed,
     Name: "default",
-    Raft: raft ?? current.Raft,
-    Dispatcher: parsed.Dispatcher?.HeartbeatPeriod
-      ? parsed.Dispatcher
-      : { HeartbeatPeriod: current.Dispatcher.HeartbeatPeriod },
+    Labels: parsed.Labels ?? {},
+    Orchestration: { TaskHistoryRetentionLimit: 0, ...parsed.Orchestration },
+    Raft: raft,
+    Dispatcher: { HeartbeatPeriod },
     CAConfig: {
       NodeCertExpiry: ca?.NodeCertExpiry || current.CAConfig.NodeCertExpiry,
       ...(ca?.ForceRotate === undefined ? {} : { ForceRotate: ca.ForceRotate }),
       ...(ExternalCAs.length > 0 ? { ExternalCAs } : {}),
     },
+    TaskDefaults: parsed.TaskDefaults ?? {},
+    EncryptionConfig: { AutoLockManagers: false, ...parsed.EncryptionConfig },
   };
 }

@@ -277,7 +277,7 @@ function oomNotes({ spec }: Service, tasks: readonly Task[]): string[] {
   const isCurrent = (task: Task) => (task.spec.Resources?.Limits?.MemoryBytes ?? 0) === limit;
   if (!tasks.some((task) => task.status.isOomKilled && isCurrent(task))) return [];
   return [
-    limit > 0
+    limit !== 0
       ? `A task ran out of memory: reduce its usage, or raise the limit (docker service update --limit-memory SIZE ${spec.Name})`
       : `A task was killed because its host ran out of memory: reserve enough memory for the service (docker service update --reserve-memory SIZE ${spec.Name})`,
   ];

@@ -20,6 +20,7 @@ import {
 import { validateServiceSpec } from "../../../specs/validate/validate.ts";
 import { proxyServiceSpec } from "./proxy-service.ts";
 import { type IngressRequest, mergeSettings } from "./settings.ts";
+import { increment } from "../../../../core/objects/int64.ts";
 
 export type EnableTools = {
   nowMs: UnixMs;
@@ -80,7 +81,8 @@ function specOf(
     request.Image === undefined
       ? proxyServiceSpec({ ...settings, image: Image ?? settings.image })
       : resolveImage(proxyServiceSpec(settings));
-  const ForceUpdate = (current?.TaskTemplate.ForceUpdate ?? 0) + (request.Restart ? 1 : 0);
+  const restarts = current?.TaskTemplate.ForceUpdate ?? 0;
+  const ForceUpdate = request.Restart ? increment(restarts) : restarts;
   // The host's network needs no mapping. The entries reserve the ports in the store and in the scheduler.
   const Ports = [settings.httpPort, settings.httpsPort].map(
     (port) =>

@@ -2,7 +2,7 @@
 import { engineOutageOf } from "../../../../core/objects/engine-outage.ts";
 import { shutdownPhaseOf } from "../../../../core/objects/host-shutdown.ts";
 import { mayServe, type NodeObject } from "../../../../core/objects/node.ts";
-import { NS_PER_MS } from "../../../../core/objects/object-meta.ts";
+import { msOf } from "../../../../core/objects/object-meta.ts";
 import {
   isJob,
   isOfUpdate,
@@ -98,8 +98,8 @@ function addReservations(node: OverviewNode | undefined, { spec }: Task): void {
   if (!node || !reservations) return;
   const { NanoCPUs = 0, MemoryBytes = 0 } = reservations;
   // Sum whole nanocpus, so that three tasks of 0.1 CPU give 0.3.
-  node.reservedCpus = (Math.round((node.reservedCpus ?? 0) * 1e9) + NanoCPUs) / 1e9;
-  node.reservedMemoryBytes = (node.reservedMemoryBytes ?? 0) + MemoryBytes;
+  node.reservedCpus = (Math.round((node.reservedCpus ?? 0) * 1e9) + Number(NanoCPUs)) / 1e9;
+  node.reservedMemoryBytes = (node.reservedMemoryBytes ?? 0) + Number(MemoryBytes);
 }
 
 function summarizeNode(node: NodeObject): OverviewNode {
@@ -214,7 +214,7 @@ function summarizeUpdate(
 function progressTimeoutMs({ spec, updateStatus }: Service): number {
   const config = updateStatus?.state === "updating" ? spec.UpdateConfig : spec.RollbackConfig;
   const deadlineMs = progressDeadlineMs(spec);
-  const pausesMs = ((config?.Delay ?? 0) + (config?.Monitor ?? 0)) / NS_PER_MS;
+  const pausesMs = msOf(config?.Delay) + msOf(config?.Monitor);
   return pausesMs + (Number.isFinite(deadlineMs) ? deadlineMs : PROGRESS_DEADLINE_DEFAULT_MS);
 }
 

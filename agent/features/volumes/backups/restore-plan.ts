@@ -718,7 +718,7 @@ function targetProblem(
   if (
     MaxReplicas &&
     kept.length === 0 &&
-    neighboursOn(view, service, node, planned) >= MaxReplicas
+    neighboursOn(view, service, node, planned) >= Number(MaxReplicas)
   ) {
     return "the node already has the service's maximum number of replicas";
   }

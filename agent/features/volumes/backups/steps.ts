@@ -25,6 +25,7 @@ import type { Vault } from "../../../platform/sealing/vault.ts";
 import { nodeName } from "../../../specs/request/lookup.ts";
 import { requireAccessOn, serviceAccess } from "./access.ts";
 import { runJobOn, type SendJob } from "./job-client.ts";
+import { msOf } from "../../../../core/objects/object-meta.ts";
 
 /** How long an operation waits for other operations that use its repository or its volumes. */
 export const LOCK_WAIT_MS = 24 * 3_600_000;
@@ -164,7 +165,7 @@ export async function waitForStop<Details extends BackupDetails>(
   writers: (view: ClusterView) => Task[],
 ): Promise<void> {
   const graceNs = run.read(writers).map(({ spec }) => spec.ContainerSpec.StopGracePeriod ?? 0);
-  const waitMs = STOP_WAIT_MS + Math.max(0, ...graceNs) / 1e6;
+  const waitMs = STOP_WAIT_MS + Math.max(0, ...graceNs.map(msOf));
   // A resumed operation continues to its job even if it was cancelled, so that the job is aborted.
   if (run.read(writers).length === 0) return;
   if (await run.until((view) => writers(view).length === 0, waitMs)) return;

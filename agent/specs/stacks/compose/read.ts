@@ -8,6 +8,7 @@ import { sortKeys } from "./order.ts";
 import { type Report, reportInvalidValue, warn } from "./report.ts";
 import { splitComposeWords, splitWords } from "./shell-words.ts";
 import { goNumber, parseDurationNs, parseNanoCpus, parseSizeBytes } from "./units.ts";
+import { type Int64, INT64_MAX, toInt64 } from "../../../../core/objects/int64.ts";
 
 export function child(node: Node | undefined, key: string): Node | undefined {
   return node?.kind === "map" ? node.entries.get(key) : undefined;
@@ -86,6 +87,13 @@ export function readInteger(
   const bounds = max === Number.MAX_SAFE_INTEGER ? `of at least ${min}` : `from ${min} to ${max}`;
   reportInvalidValue(report, scalar, `must be an integer ${bounds}`);
   return undefined;
+}
+
+/** Like readInteger(), but up to 2^63 - 1, which is a common way to write "unlimited". */
+export function readInt64(report: Report, node: Node | undefined, min: number): Int64 | undefined {
+  const digits = node?.kind === "scalar" && /^[1-9]\d{15,18}$/.test(node.text) ? node.text : "";
+  if (digits !== "" && BigInt(digits) <= INT64_MAX) return toInt64(BigInt(digits));
+  return readInteger(report, node, { min });
 }
 
 export function readRatio(report: Report, node: Node | undefined): number | undefined {

@@ -36,6 +36,7 @@ import {
   readText,
   readTextMap,
   readTexts,
+  readInt64,
   readInteger,
   readEnum,
 } from "./read.ts";
@@ -291,7 +292,7 @@ function readUlimits(
   for (const [Name, value] of readMap(report, node)?.entries ?? []) {
     const isSingleValue = value.kind === "scalar" && !isNull(value);
     const read = (key: string) =>
-      readInteger(report, isSingleValue ? value : child(value, key), { min: LIMIT_MIN });
+      readInt64(report, isSingleValue ? value : child(value, key), LIMIT_MIN);
     const [Soft, Hard] = [read("soft"), read("hard")];
     if (Soft !== undefined && Hard !== undefined) limits.push({ Name, Hard, Soft });
     else if (!isSingleValue)

@@ -8,6 +8,7 @@ import { allocatePorts, openPortTable } from "../../../../core/allocator/ports.t
 import { volumeId } from "../../../../core/objects/volume.ts";
 import { NODE_ID, START_MS } from "../../api/fake-ports.ts";
 import { type ApiLab, createLab, serviceSpec } from "../../api/lab.ts";
+import { decode, encode } from "../../../differential/types/docker-types.ts";
 
 describe("POST /shoal/v1/import/group", () => {
   let lab: ApiLab;
@@ -34,6 +35,25 @@ describe("POST /shoal/v1/import/group", () => {
     lab.ports.proposed.length = 0;
     return { ID: id, Version: version };
   }
+
+  test("a service keeps its 64-bit integers, and an unknown mount option is reported", async () => {
+    const Mounts = [{ Type: "tmpfs", Target: "/t", Teleport: true }];
+    const Ulimits = [{ Name: "memlock", Soft: 1, Hard: 2n ** 63n - 1n }];
+    const template = { ForceUpdate: 17_983_746_001_234_567n };
+    const Spec = serviceSpec({ container: { Mounts, Ulimits }, template });
+    const { body } = await post(encode({ Record: await createRecord(), Services: [{ Spec }] }));
+    expect(body).toEqual({
+      Problems: [],
+      Warnings: [
+        "service web: shoal ignores the setting TaskTemplate.ContainerSpec.Mounts.0.Teleport",
+      ],
+    });
+    expect(decode((await lab.call("GET", "/services/web")).text)).toMatchObject({
+      Spec: {
+        TaskTemplate: { ...template, ContainerSpec: { Ulimits: [{ Hard: Ulimits[0]?.Hard }] } },
+      },
+    });
+  });
 
   test("a dry run reports every rejected object and ignored setting, and stores nothing", async () => {
     const secret = { SecretName: "key", File: { Name: "key" } };

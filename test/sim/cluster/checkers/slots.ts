@@ -115,7 +115,7 @@ export function slotRules(options: {
     if (other.specVersion !== task.specVersion || other.desiredState === "remove") return;
     if (other.status.isInterrupted) return;
     if (wasLostSince(other.nodeId, previous.facts?.placedAtIndex ?? 0)) return;
-    const delayMs = (task.spec.RestartPolicy?.Delay ?? RESTART_DELAY_NS_DEFAULT) / 1e6;
+    const delayMs = Number(task.spec.RestartPolicy?.Delay ?? RESTART_DELAY_NS_DEFAULT) / 1e6;
     const toleranceMs = 100 + 2 * clockSkewMsMax + 4 * clockDrift * (delayMs + nowMs);
     if (nowMs - diedAtMs < delayMs - toleranceMs) {
       const passedMs = (nowMs - diedAtMs).toFixed(0);

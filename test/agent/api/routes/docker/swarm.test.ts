@@ -119,6 +119,27 @@ describe("POST /swarm/update", () => {
     expect(cluster().rootCa.keyPem).toBe("the CA's key");
   });
 
+  test.each([undefined, null, 0])(
+    "keeps the other Raft settings if the ticks are %p",
+    async (tick) => {
+      const Raft = { SnapshotInterval: 5_000, ElectionTick: tick, HeartbeatTick: tick };
+      expect((await lab.call("POST", updatePath(), { Raft })).status).toBe(200);
+      expect(cluster().spec.Raft).toEqual({
+        ...defaultClusterSpec().Raft,
+        SnapshotInterval: 5_000,
+      });
+    },
+  );
+
+  test("hides a negative ForceRotate of an older version, without taking that for a rotation", async () => {
+    const CAConfig = { ...cluster().spec.CAConfig, ForceRotate: -1 };
+    lab.ports.put("cluster", { ...cluster(), spec: { ...cluster().spec, CAConfig } });
+    const shown = at((await lab.call("GET", "/swarm")).body, "Spec");
+    expect(at(shown, "CAConfig")).toEqual(defaultClusterSpec().CAConfig);
+    expect((await lab.call("POST", updatePath(), shown)).status).toBe(200);
+    expect(cluster().caRotation).toBeUndefined();
+  });
+
   test("rejects a heartbeat period that is too short", async () => {
     const update = (HeartbeatPeriod: number) =>
       lab.call("POST", updatePath(), spec({ Dispatcher: { HeartbeatPeriod } }));
