@@ -21,14 +21,26 @@ export type RevocationList = {
   lastChange: { atMs: UnixMs; subject: string; text: string; by?: string };
 };
 
-export type CertificateIdentity = { user: string; serial: string; issuedAtMs: UnixMs };
+export type CertificateIdentity = {
+  user: string;
+  /** The name as 0.3.0 reads it, such as `Doe\, Jane`. Entries with this spelling match on every version. */
+  escapedUser: string;
+  serial: string;
+  issuedAtMs: UnixMs;
+};
+
+/** Returns true if a name has characters that 0.3.0 matches only in their escaped form. Source: RFC 2253 §2.4. */
+export function needsEscapes(user: string): boolean {
+  return /[,+"\\<>;\uFFFD]|^[ #]| $/.test(user.replaceAll(/\\[,+"\\<>;# ]/g, "_"));
+}
 
 /** Returns true if the entry covers the certificate. */
 export function revokes(
   { user, serial, atMs }: Revocation,
   certificate: CertificateIdentity,
 ): boolean {
-  if (user !== undefined && user !== certificate.user) return false;
+  if (user !== undefined && user !== certificate.user && user !== certificate.escapedUser)
+    return false;
   return serial === undefined ? certificate.issuedAtMs <= atMs : serial === certificate.serial;
 }
 

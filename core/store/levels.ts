@@ -78,6 +78,8 @@ export const PROJECT_FILES_LEVEL = 4;
 export const ONE_OFF_LEVEL = 4;
 /** From this feature level on, specs can hold 64-bit integers in string form (objects/int64.ts). */
 export const LONG_INTEGERS_LEVEL = 4;
+/** From this feature level on, a node compares revoked names with the unescaped common name. */
+export const PLAIN_NAMES_LEVEL = 4;
 /** The feature level that is assumed for a cluster or node with no recorded level. */
 export const FIRST_LEVEL = 1;
 

@@ -19,7 +19,7 @@ import type { UnixMs } from "../../core/ids.ts";
 import type { NodeRole } from "../../core/objects/node.ts";
 import type { Random } from "../../core/random.ts";
 import { decodeCertificates, encodePem } from "./pem.ts";
-import { isSignedBy, parseCertificate, ROLE_UNITS } from "./read.ts";
+import { describeSubject, isSignedBy, parseCertificate, ROLE_UNITS } from "./read.ts";
 import type { Issuer, KeyPurpose, PublicKeyInfo, Subject } from "./x509.ts";
 
 export const BACKDATE_MS = 3_600_000;
@@ -241,7 +241,7 @@ async function signLeaf(leaf: {
   if (!isSignedBy(parseCertificate(certificatePem), [authority])) {
     throw new ClusterError(
       "failed-precondition",
-      `Cannot issue a certificate: certificates signed by the CA "${authority.subject.replaceAll("\n", ", ")}" fail verification; replace the CA with docker swarm ca --rotate`,
+      `Cannot issue a certificate: certificates signed by the CA "${describeSubject(authority)}" fail verification; replace the CA with docker swarm ca --rotate`,
     );
   }
   return certificatePem;

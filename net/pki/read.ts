@@ -37,19 +37,25 @@ export function parseCertificate(pem: string): X509Certificate {
   }
 }
 
+/**
+ * Returns the values of each attribute of the subject. `certificate.subject` is for display: it has escapes, can have
+ * several attributes on a line, and is missing if the subject is empty.
+ */
+export function subjectOf(certificate: X509Certificate): Map<string, string[]> {
+  const attributes = Object.entries(certificate.toLegacyObject().subject);
+  return new Map(attributes.map(([key, values = []]) => [key, [values].flat()]));
+}
+
+export function describeSubject(certificate: X509Certificate): string {
+  return subjectOf(certificate).size === 0 ? "" : certificate.subject.replaceAll("\n", ", ");
+}
+
 /** Returns the node identity in a certificate, or undefined if it is not a node certificate. */
 export function identityOf(certificate: X509Certificate): CertificateIdentity | undefined {
-  const subject = new Map<string, string>();
-  // `subject` has one attribute per line. A repeated attribute is ambiguous and is rejected.
-  for (const line of certificate.subject.split("\n")) {
-    const at = line.indexOf("=");
-    const key = line.slice(0, at);
-    if (at < 1 || subject.has(key)) return undefined;
-    subject.set(key, line.slice(at + 1));
-  }
-  const nodeId = subject.get("CN");
-  const clusterId = subject.get("O");
-  const unit = subject.get("OU");
+  const subject = subjectOf(certificate);
+  // A repeated attribute is ambiguous.
+  if (subject.values().some((values) => values.length > 1)) return undefined;
+  const [nodeId, clusterId, unit] = ["CN", "O", "OU"].map((key) => subject.get(key)?.[0]);
   const role: NodeRole | undefined =
     unit === ROLE_UNITS.manager ? "manager" : unit === ROLE_UNITS.worker ? "worker" : undefined;
   if (!nodeId || !clusterId || !role) return undefined;
@@ -72,7 +78,7 @@ export function readCertificate(certificatePem: string): CertificateIdentity {
   if (identity) return identity;
   throw new ClusterError(
     "invalid-argument",
-    `The certificate "${certificate.subject.replaceAll("\n", ", ")}" is not a node certificate: expected the subject CN=<node ID>, O=<cluster ID>, OU=<swarm-manager or swarm-worker>`,
+    `The certificate "${describeSubject(certificate)}" is not a node certificate: expected the subject CN=<node ID>, O=<cluster ID>, OU=<swarm-manager or swarm-worker>`,
   );
 }
 

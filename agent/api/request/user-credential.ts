@@ -6,7 +6,7 @@
  */
 import type { X509Certificate } from "node:crypto";
 import { type CertificateIdentity, normalizeSerial } from "../../../core/objects/revocation.ts";
-import { identityOf, ROLE_UNITS } from "../../../net/pki/read.ts";
+import { identityOf, ROLE_UNITS, subjectOf } from "../../../net/pki/read.ts";
 import { ACCESSES, type Access, type Caller } from "../../specs/access.ts";
 
 /** Stack names that can be encoded in a certificate. */
@@ -21,6 +21,7 @@ const STACK_SCOPED_SUFFIX = "-of-stacks";
 const STACK_URI = "shoal:stack/";
 const ISSUED_URI = "shoal:issued/";
 export const NAME_LENGTH_MAX = 64;
+const UNNAMED = "unnamed user";
 
 /**
  * Returns the certificate fields that encode a user's role and stacks.
@@ -45,7 +46,7 @@ export function certificateFieldsFor(
 export function callerOfCertificate(certificate: X509Certificate): Caller | undefined {
   const name = userNameOf(certificate);
   const stacks = stacksOf(certificate);
-  const organizations = subjectValues(certificate, "O").filter((value) =>
+  const organizations = (subjectOf(certificate).get("O") ?? []).filter((value) =>
     value.startsWith(ORGANISATION),
   );
   const [organization, ...extra] = organizations;
@@ -70,18 +71,25 @@ export function certificateIdentity(certificate: X509Certificate): CertificateId
   const issued = certificate.subjectAltName?.split(", ").find((name) => name.startsWith(prefix));
   return {
     user: userNameOf(certificate),
+    escapedUser: escapedNameOf(certificate),
     serial: normalizeSerial(certificate.serialNumber),
     issuedAtMs: Number(issued?.slice(prefix.length)) || Date.parse(certificate.validFrom),
   };
 }
 
-function userNameOf(certificate: X509Certificate): string {
-  return (subjectValues(certificate, "CN")[0] ?? "unnamed user").slice(0, NAME_LENGTH_MAX);
+/** Returns a common name in the form that identifies the user: short, and safe to write to a log. */
+export function normalizeUserName(name: string): string {
+  return name.slice(0, NAME_LENGTH_MAX).replaceAll(/[\p{Cc}\p{Cs}]/gu, "\uFFFD");
 }
 
-function subjectValues({ subject }: X509Certificate, key: string): string[] {
-  const lines = subject.split("\n").filter((line) => line.startsWith(`${key}=`));
-  return lines.map((line) => line.slice(key.length + 1));
+function userNameOf(certificate: X509Certificate): string {
+  return normalizeUserName(subjectOf(certificate).get("CN")?.[0] || UNNAMED);
+}
+
+function escapedNameOf(certificate: X509Certificate): string {
+  const lines = subjectOf(certificate).has("CN") ? certificate.subject.split("\n") : [];
+  const name = lines.find((line) => line.startsWith("CN="))?.slice("CN=".length);
+  return normalizeUserName(name || UNNAMED);
 }
 
 /**

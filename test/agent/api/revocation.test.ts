@@ -136,6 +136,46 @@ test("a name also revokes certificates without a time of issue, as 0.1.0 and 0.2
   expect(await isServed("alice")).toBe(false);
 });
 
+/** Gives alice's key a certificate with this subject, as a user's own CA would. */
+function signAs(subject: string) {
+  const files = "-key client-alice/key.pem -CA ca.pem -CAkey ca-key.pem -out client-alice/cert.pem";
+  const flags = `req -x509 -utf8 -multivalue-rdn -addext basicConstraints=CA:FALSE ${files}`;
+  const made = Bun.spawnSync(["openssl", ...flags.split(" "), "-subj", subject], { cwd: dir });
+  expect(made.exitCode, made.stderr.toString()).toBe(0);
+}
+
+test.each([
+  ["/CN=Doe, Jane", "Doe, Jane"],
+  ["/CN=Doe, Jane", "Doe\\, Jane"],
+  ["/CN=jane\\+ci@example.com", "jane+ci@example.com"],
+  ['/CN=#"a" <b>;\\\\ ', '#"a" <b>;\\ '],
+  ["/CN=jane+UID=7+OU=x", "jane"],
+  ["/CN=two\nlines", "two\nlines"],
+  [`/CN=a${"𝒳".repeat(63)}`, `a${"𝒳".repeat(63)}`],
+  ["/", "unnamed user"],
+])("the subject %j is revoked by the name %j", async (subject, User) => {
+  signAs(subject);
+  expect(await isServed("alice")).toBe(true);
+  await revoke({ User });
+  expect([await isServed("alice"), await isServed("bob")]).toEqual([false, true]);
+  await change("DELETE", `?user=${encodeURIComponent(User)}`);
+  expect(await isServed("alice")).toBe(true);
+});
+
+test("a node of 0.3.0 does not confirm a name that it cannot match", async () => {
+  lab.ports.put("node", { ...lab.ports.rows.node(NODE_ID)!, level: 3 });
+  const unconfirmedAfter = async (User: string) => {
+    await revoke({ User });
+    const nodes = [{ nodeId: NODE_ID, ...local.report() }];
+    lab.ports.callLeader = async () => ({ nodes });
+    return ((await lab.call("GET", PATH)).body as RevocationStatus).Unconfirmed;
+  };
+  expect(await unconfirmedAfter("Doe\\, Jane")).toEqual([]);
+  expect(await unconfirmedAfter("Doe, Jane")).toMatchObject([
+    { Reason: expect.stringContaining('cannot match the name "Doe, Jane"'), IsConnected: false },
+  ]);
+});
+
 test("a serial number in any notation revokes only that certificate", async () => {
   const { serialNumber } = new X509Certificate(read("client-alice/cert.pem"));
   await reissue("alice");

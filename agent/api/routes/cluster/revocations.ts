@@ -5,18 +5,24 @@
 import { z } from "zod";
 import { ClusterError } from "../../../../core/errors.ts";
 import {
+  needsEscapes,
   normalizeSerial,
   type Revocation,
   REVOCATIONS_MAX,
 } from "../../../../core/objects/revocation.ts";
-import { requireLevel, REVOCATION_LEVEL } from "../../../../core/store/levels.ts";
+import {
+  nodeLevel,
+  PLAIN_NAMES_LEVEL,
+  requireLevel,
+  REVOCATION_LEVEL,
+} from "../../../../core/store/levels.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { describeRevocation } from "../../../platform/revocation/describe.ts";
 import { digestOf } from "../../../platform/revocation/local-list.ts";
 import { readBody } from "../../../specs/request/body.ts";
 import { nodeName } from "../../../specs/request/lookup.ts";
 import { currentCaller } from "../../request/caller.ts";
-import { NAME_LENGTH_MAX } from "../../request/user-credential.ts";
+import { NAME_LENGTH_MAX, normalizeUserName } from "../../request/user-credential.ts";
 import { type ApiContext, proposeWithRetry } from "../common/context.ts";
 import { json } from "../common/openapi.ts";
 import { route } from "../common/route.ts";
@@ -27,7 +33,14 @@ const KEPT_AFTER_EXPIRY_MS = 7 * 86_400_000;
 const SERIAL = /^[0-9a-f](?::?[0-9a-f]){0,63}$/i;
 
 const requestSchema = z.strictObject({
-  User: z.string().min(1).max(NAME_LENGTH_MAX).optional(),
+  User: z
+    .string()
+    .min(1)
+    .refine(
+      (name) => Array.from(name).length <= NAME_LENGTH_MAX,
+      `expected at most ${NAME_LENGTH_MAX} characters`,
+    )
+    .optional(),
   Serial: z.string().regex(SERIAL, "expected a hexadecimal serial number").optional(),
   ExpiresAt: z.iso.datetime().optional(),
 });
@@ -59,21 +72,31 @@ export const REVOCATION_ROUTES = [
       },
     },
     handler: async (c, { deps }) => {
-      const { entries, names } = await deps.read((view) => {
+      const { entries, names, outdated } = await deps.read((view) => {
         requireLevel(view, REVOCATION_LEVEL, "certificate revocation");
         const nodes = view.nodes().map((node) => [node.id, nodeName(node)] as const);
-        return { entries: entriesOf(view), names: new Map(nodes) };
+        const old = view.nodes().filter((node) => nodeLevel(node) < PLAIN_NAMES_LEVEL);
+        return {
+          entries: entriesOf(view),
+          names: new Map(nodes),
+          outdated: new Set(old.map(({ id }) => id)),
+        };
       });
       const { nodes } = await deps.callLeader("revocations", {});
       const reports = new Map(nodes.map((node) => [node.nodeId, node]));
       const digest = digestOf(entries);
+      const special = entries.find(({ user = "" }) => needsEscapes(user))?.user;
+      const nameProblem =
+        special &&
+        `its version of shoal cannot match the name "${special}": upgrade it, or revoke the certificate with --file`;
       const Unconfirmed = [...names].flatMap(([ID, Hostname]): UnconfirmedNode[] => {
         const report = reports.get(ID) ?? {
           problem: "the node is not connected to the leader",
           digest: "",
           saveError: undefined,
         };
-        const problem = report.problem ?? report.saveError;
+        const problem =
+          report.problem ?? report.saveError ?? (outdated.has(ID) ? nameProblem : undefined);
         if (problem === undefined && report.digest === digest) return [];
         const Reason = problem ?? "the node has not received the list yet";
         return [{ ID, Hostname, Reason, IsConnected: problem === undefined }];
@@ -134,7 +157,8 @@ export const REVOCATION_ROUTES = [
       if (!user && !given) throw new ClusterError("invalid-argument", "Specify a user or a serial");
       const serial = given ? normalizeSerial(given) : undefined;
       const matches = (entry: Revocation) =>
-        entry.serial === serial && (!user || (entry.user ?? user) === user);
+        entry.serial === serial &&
+        (!user || [undefined, normalizeUserName(user)].includes(entry.user));
       let removed: Revocation[] = [];
       await changeList(context, (entries) => {
         removed = entries.filter(matches);
@@ -171,7 +195,7 @@ function entryOf({ User, Serial, ExpiresAt }: RevocationRequest, atMs: number): 
     throw new ClusterError("invalid-argument", "Specify User or Serial; ExpiresAt requires Serial");
   }
   return {
-    ...(User === undefined ? {} : { user: User }),
+    ...(User === undefined ? {} : { user: normalizeUserName(User) }),
     ...(Serial === undefined ? {} : { serial: normalizeSerial(Serial) }),
     ...(ExpiresAt === undefined ? {} : { expiresAtMs: Date.parse(ExpiresAt) }),
     atMs,

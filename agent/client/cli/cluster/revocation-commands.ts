@@ -10,6 +10,7 @@ export function addRevocationCommands(program: Command): void {
   const withCertificate = (command: Command) =>
     withEndpoint(command)
       .argument("[user]", "User name in the certificates, as given to shoal api-certs --client")
+      .option("--name <name>", "Instead of a user: a user name that looks like a path")
       .option(
         "--file <file>",
         "Instead of a user: one certificate, or the directory with its cert.pem",

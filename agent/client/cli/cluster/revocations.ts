@@ -5,7 +5,11 @@ import { join } from "node:path";
 import { ClusterError, reasonOf } from "../../../../core/errors.ts";
 import { normalizeSerial, type Revocation, revokes } from "../../../../core/objects/revocation.ts";
 import { waitUntil } from "../../../../net/wait.ts";
-import { callerOfCertificate, certificateIdentity } from "../../../api/request/user-credential.ts";
+import {
+  callerOfCertificate,
+  certificateIdentity,
+  normalizeUserName,
+} from "../../../api/request/user-credential.ts";
 import type {
   RevocationInfo,
   RevocationRequest,
@@ -24,7 +28,7 @@ const FILE_BYTES_MAX = 1024 * 1024;
 const SERVER_AUTH = "1.3.6.1.5.5.7.3.1";
 const CLIENT_AUTH = "1.3.6.1.5.5.7.3.2";
 
-export type CertificateFlags = { file?: string; serial?: string; json?: boolean };
+export type CertificateFlags = { name?: string; file?: string; serial?: string; json?: boolean };
 
 export async function revokeCertificates(
   api: ApiClient,
@@ -99,9 +103,9 @@ function unconfirmedText(nodes: readonly UnconfirmedNode[]): string {
 
 function selectCertificates(
   user: string | undefined,
-  { file, serial }: CertificateFlags,
+  { name, file, serial }: CertificateFlags,
 ): RevocationRequest {
-  const given = [user, file, serial].filter((value) => value !== undefined);
+  const given = [user, name, file, serial].filter((value) => value !== undefined);
   if (given.length !== 1 || given[0] === "")
     throw new ClusterError(
       "invalid-argument",
@@ -112,9 +116,9 @@ function selectCertificates(
   if (user !== undefined && /\/|\.(?:pem|crt)$/.test(user))
     throw new ClusterError(
       "invalid-argument",
-      `"${user}" looks like a path, not a user name: use --file`,
+      `"${user}" looks like a path, not a user name: use --file, or --name if it is a name`,
     );
-  return serial === undefined ? { User: user } : { Serial: serial };
+  return serial === undefined ? { User: user ?? name } : { Serial: serial };
 }
 
 function readCertificate(path: string): RevocationRequest {
@@ -138,8 +142,12 @@ function readCertificate(path: string): RevocationRequest {
   const isServer = usages.includes(SERVER_AUTH) && !usages.includes(CLIENT_AUTH);
   if (certificate.ca || isServer || !callerOfCertificate(certificate))
     throw invalid("the certificate belongs to a CA, a server or a node; pass the user's cert.pem");
-  const { user, serial } = certificateIdentity(certificate);
-  return { User: user, Serial: serial, ExpiresAt: new Date(certificate.validTo).toISOString() };
+  const { escapedUser, serial } = certificateIdentity(certificate);
+  return {
+    User: escapedUser,
+    Serial: serial,
+    ExpiresAt: new Date(certificate.validTo).toISOString(),
+  };
 }
 
 /** Prevents a lockout, after which the command could neither report its result nor be undone. */
@@ -156,7 +164,7 @@ function refuseOwnCertificate(request: RevocationRequest, flags: EndpointFlags):
 
 function revocationOf({ User, Serial, RevokedAt = "" }: Partial<RevocationInfo>): Revocation {
   return {
-    ...(User === undefined ? {} : { user: User }),
+    ...(User === undefined ? {} : { user: normalizeUserName(User) }),
     ...(Serial === undefined ? {} : { serial: normalizeSerial(Serial) }),
     atMs: Date.parse(RevokedAt),
   };

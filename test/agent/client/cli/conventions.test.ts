@@ -97,7 +97,7 @@ describe("exit codes", () => {
     [1, "shoal status --socket missing.sock", /Cannot reach the cluster/],
     [1, "shoal completion bash > /dev/full", /^Cannot write to standard output: .*\n$/],
     [1, "shoal cert revoke alice --serial 01", /exactly one of/],
-    [1, "shoal cert revoke certs/client-alice", /looks like a path/],
+    [1, "shoal cert revoke certs/client-alice", /looks like a path.*--name/],
     [1, "shoal cert revoke --file shoal", /not a certificate/],
     [1, "shoal stack logs shop nope", /no service "nope". Its services are: shop_db, shop_web/],
     [3, "shoal why --exit-code shop_web", QUIET],
