@@ -27,3 +27,7 @@ export const LEAVING_SWARM_WARNING =
 export function swarmNetworkText(name: string): string {
   return `network ${name} belongs to the Docker Swarm on this host, and shoal's services cannot use it: move its stacks with "shoal import", or create the network in this cluster with "docker network create --driver overlay"`;
 }
+
+/** The engine refuses to remove a Swarm network once it has left Swarm, but drops it when it starts. */
+export const SWARM_LEFTOVER_REMEDY =
+  "restart the Docker Engine (systemctl restart docker), or else the host";

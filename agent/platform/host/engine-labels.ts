@@ -4,6 +4,16 @@
 export const TASK_ID_LABEL = "shoal.task.id";
 /** The cluster's ID. Containers of another cluster are never touched. */
 export const CLUSTER_ID_LABEL = "shoal.cluster.id";
+
+/** Returns true for the labels of a container or network that shoal created for a cluster other than `clusterId`. */
+export function isOfEarlierCluster(
+  labels: Readonly<Record<string, string>> | null | undefined,
+  clusterId: string | undefined,
+): boolean {
+  const owner = labels?.[CLUSTER_ID_LABEL];
+  return owner !== undefined && owner !== clusterId;
+}
+
 /**
  * Marks a Docker network as this node's instance of a cluster network that uses a local driver, such as macvlan. The
  * label's value names the config-only network that the instance was created from. It is empty if there is none.

@@ -42,6 +42,7 @@ export type NetworkSummary = {
   name: string;
   labels: Record<string, string>;
   subnets?: string[];
+  isOfSwarm?: boolean;
 };
 export type EngineInfo = {
   name: string;
@@ -271,6 +272,7 @@ export function createDocker(
         name: item.Name,
         labels: item.Labels ?? {},
         subnets: (item.IPAM?.Config ?? []).flatMap(({ Subnet }) => Subnet ?? []),
+        ...(item.Scope === "swarm" ? { isOfSwarm: true } : {}),
       }));
     },
     inspectNetwork: (ref) =>

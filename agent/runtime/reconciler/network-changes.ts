@@ -16,6 +16,8 @@ import type { ReconcilerOutput } from "./protocol.ts";
  */
 const RETRY_MS = 250;
 const RETRY_MS_MAX = 5_000;
+/** These attempts take about four seconds. */
+const STUCK_ATTEMPTS = 5;
 
 export type NetworkChanges = {
   /**
@@ -25,6 +27,8 @@ export type NetworkChanges = {
   begin(id: NetworkId, change: () => Promise<void>): UnixMs | undefined;
   /** Returns true if a change to this network is in progress. */
   isBusy(id: NetworkId): boolean;
+  /** Returns true if several attempts to change this network have had no effect. */
+  isStuck(id: NetworkId): boolean;
   /** Resets the retry backoff of each network that has appeared or disappeared between two engine snapshots. */
   observed(current: Observed, before: Observed): void;
   /**
@@ -78,6 +82,7 @@ export function createNetworkChanges(options: {
       return undefined;
     },
     isBusy: (id) => busy.has(id),
+    isStuck: (id) => (attempts.get(id)?.count ?? 0) >= STUCK_ATTEMPTS,
     observed: (current, before) => {
       for (const id of attempts.keys()) {
         if (current.networks.has(id) !== before.networks.has(id)) attempts.delete(id);

@@ -14,8 +14,13 @@ import {
   NETWORK_ID_LABEL,
   networkMtu,
 } from "../../../net/mesh/plan/docker-network.ts";
-import { CLUSTER_ID_LABEL, LOCAL_CONFIG_LABEL } from "../../platform/host/engine-labels.ts";
-import type { Docker, NetworkBody, NetworkDetails } from "./docker.ts";
+import { SWARM_LEFTOVER_REMEDY } from "../../platform/host/beside-swarm.ts";
+import {
+  CLUSTER_ID_LABEL,
+  isOfEarlierCluster,
+  LOCAL_CONFIG_LABEL,
+} from "../../platform/host/engine-labels.ts";
+import type { Docker, NetworkBody, NetworkDetails, NetworkSummary } from "./docker.ts";
 
 export type DockerNetworks = {
   /** Creates the network unless it exists. Concurrent calls for one network share a single creation. */
@@ -59,18 +64,8 @@ export function createDockerNetworks(
     }
     if (await isPresent(docker, network, clusterId)) return;
     const body = dockerNetworkBody(network, networkMtu(network, engineMtu() ?? underlayMtu));
-    try {
-      await docker.createNetwork({
-        ...body,
-        Labels: { ...body.Labels, [CLUSTER_ID_LABEL]: clusterId },
-      });
-    } catch (error) {
-      // Make a name or subnet conflict retryable. It usually comes from the bridge of a removed cluster network, which
-      // is deleted once its last container stops (plan.ts). If the conflict is with a user's own network, the task
-      // fails after 30 s of retries.
-      if (!(error instanceof ClusterError) || !NETWORK_CONFLICT.test(error.message)) throw error;
-      throw refusal(await resolveConflict(docker, network, clusterId, error.message));
-    }
+    const Labels = { ...body.Labels, [CLUSTER_ID_LABEL]: clusterId };
+    await createOrExplain(docker, network, { ...body, Labels });
   };
   return {
     ensure: (network, clusterId) => {
@@ -92,20 +87,38 @@ export function createDockerNetworks(
   };
 }
 
-/** Removes the unused bridge of an earlier cluster, which the API hides. Returns the error with the network's name. */
-async function resolveConflict(
-  docker: Docker,
-  network: Network,
-  clusterId: string,
-  message: string,
-): Promise<string> {
-  const other = (await docker.listNetworks()).find((it) => conflictsWithNetwork(it, network));
-  const owner = other?.labels[CLUSTER_ID_LABEL];
-  if (!other || owner === clusterId) return message;
-  if (owner === undefined)
-    return `${message}: remove this node's network ${other.name}, or give ${network.spec.Name} another name or subnet`;
-  await docker.removeNetwork(other.id).catch(() => undefined);
-  return `${message}: remove the containers on this node that use ${other.name}, a network of an earlier cluster`;
+/** Creates an engine network. After a conflict, removes the unused networks of earlier clusters and tries again. */
+async function createOrExplain(docker: Docker, network: Network, body: NetworkBody): Promise<void> {
+  const clusterId = body.Labels[CLUSTER_ID_LABEL];
+  const isEarlier = ({ labels }: NetworkSummary) =>
+    NETWORK_ID_LABEL in labels && isOfEarlierCluster(labels, clusterId);
+  const conflictOf = () =>
+    docker.createNetwork(body).then(
+      () => undefined,
+      (error: unknown) => {
+        if (error instanceof ClusterError && NETWORK_CONFLICT.test(error.message))
+          return error.message;
+        throw error;
+      },
+    );
+  let conflict = await conflictOf();
+  if (conflict === undefined) return;
+  const earlier = (await docker.listNetworks()).filter(isEarlier);
+  // The engine refuses to remove a network that a running container uses.
+  await Promise.allSettled(earlier.map(({ id }) => docker.removeNetwork(id)));
+  if (earlier.length > 0) conflict = await conflictOf();
+  if (conflict === undefined) return;
+  const present = await docker.listNetworks();
+  const other = present.find((it) => conflictsWithNetwork(it, network));
+  // A refusal is retried. A removed network of this cluster needs no advice, because its bridge is deleted once its
+  // last container stops (plan.ts).
+  if (!other || other.labels[CLUSTER_ID_LABEL] === clusterId) throw refusal(conflict);
+  const remedy = isEarlier(other)
+    ? `remove the containers on this node that use ${other.name}, a network of an earlier cluster`
+    : other.isOfSwarm
+      ? `Docker Swarm has the network ${other.name} on this node. If the host has left Swarm, ${SWARM_LEFTOVER_REMEDY}`
+      : `remove this node's network ${other.name}, or give ${network.spec.Name} another name or subnet`;
+  throw refusal(`${conflict}: ${remedy}`);
 }
 
 async function isPresent(docker: Docker, network: Network, clusterId: string): Promise<boolean> {
@@ -162,7 +175,7 @@ async function createLocal(docker: Docker, network: Network, clusterId: string):
       [LOCAL_CONFIG_LABEL]: ConfigFrom,
     },
   };
-  await docker.createNetwork(body);
+  await createOrExplain(docker, network, body);
 }
 
 /**

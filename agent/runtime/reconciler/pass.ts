@@ -132,8 +132,13 @@ export function createPass(deps: PassDeps): () => Promise<UnixMs | undefined> {
     if (detectReboot && offlineMode.lostAtMs() !== undefined) offline.publishAwaited();
     const wakesAtMs = changeNetworks({ ...input, busyTaskIds: skippedTaskIds() }, clusterId);
     networks.notifyMesh(seen);
-    const remaining = [seen.containers, seen.networks, records.all, unansweredTaskIds];
-    if (remaining.every(({ size }) => size === 0)) inputs.onWiped?.();
+    // A leaving node does not wait for a network that a standalone container keeps in use.
+    const remaining = [seen.containers, records.all, unansweredTaskIds];
+    if (
+      remaining.every(({ size }) => size === 0) &&
+      seen.networks.keys().every((id) => networks.isStuck(id))
+    )
+      inputs.onWiped?.();
     const times = [plan.wakeAtMs, offlineAtMs, ...heldUntilMs, ...wakesAtMs].filter(
       (ms) => ms !== undefined,
     );

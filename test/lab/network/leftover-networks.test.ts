@@ -9,6 +9,7 @@ describeLab("leftover networks", { hosts: 1, agents: true, isFullOnly: true }, (
     made()
       .host(1)
       .docker(...line.split(" "));
+  const doctor = async () => (await made().host(1).tryRun(["shoal", "net", "doctor"])).stdout;
   const errorOf = (name: string) =>
     waitFor(
       `an error of ${name}`,
@@ -27,7 +28,7 @@ describeLab("leftover networks", { hosts: 1, agents: true, isFullOnly: true }, (
       async () => /CRITICAL.*VXLAN/is.test(await output("shoal alerts")),
       POLL,
     );
-    expect(await output("shoal net doctor")).toContain("Docker Swarm has left behind");
+    expect(await doctor()).toContain("Docker Swarm has left behind");
     await host.run("ip link del former".split(" "));
     await waitFor("web", () => made().client.curl(`http://${host.address}:8080/`), POLL);
   });
@@ -40,7 +41,23 @@ describeLab("leftover networks", { hosts: 1, agents: true, isFullOnly: true }, (
     await docker("network create -d overlay --subnet 10.99.1.0/24 new");
     await docker("service create -d --name app --network new --no-resolve-image lab:latest");
     expect(await errorOf("app")).toContain("that use old, a network of an earlier cluster");
+    expect(await doctor()).toMatch(/networks of an earlier cluster.*: old\n/);
+    expect(await docker("network ls -f name=old --format {{.Scope}}")).toBe("local");
     await docker("rm -f user");
     await waitFor("app", async () => (await docker("service ls")).includes("1/1"), POLL);
+  });
+
+  test("the tasks and devices of a cluster whose data directory was deleted", async () => {
+    const host = made().host(1);
+    await host.killAgent();
+    await host.run("rm -r /var/lib/shoal".split(" "));
+    await host.startAgent();
+    await formSwarm(made());
+    await docker("service create -d --name web -p 8081:80 --no-resolve-image lab:latest");
+    await waitFor("web", () => made().client.curl(`http://${host.address}:8081/`), POLL);
+    const task = /tasks of an earlier cluster.*: (app\.1\.\w+)\n/.exec(await doctor())?.[1];
+    await docker(`rm -f ${task}`);
+    expect(await docker("network prune -f")).toContain("new");
+    expect(await doctor()).not.toContain("earlier cluster");
   });
 });

@@ -3,6 +3,8 @@ import { z } from "zod";
 import { NETWORK_ID_LABEL } from "../../../../net/mesh/plan/docker-network.ts";
 import { checkShape } from "../../../platform/host/shape.ts";
 import type { Engine } from "../../../platform/engine/client.ts";
+import { isOfEarlierCluster } from "../../../platform/host/engine-labels.ts";
+import type { ApiContext } from "../common/context.ts";
 import { createRecent } from "../../../platform/host/recent.ts";
 
 const NETWORK_IDS_MAX = 10_000;
@@ -24,6 +26,19 @@ const listSchema = z.array(
     Labels: z.record(z.string(), z.string()).nullish(),
   }),
 );
+
+/** Returns true for the local instance of a network of a cluster that this node has left. */
+export function isLeftover(
+  { deps }: ApiContext,
+  { Labels }: { Labels?: Record<string, string> | null | undefined },
+): boolean {
+  const { state, clusterId } = deps.localNode();
+  // A node that is starting may not know its cluster yet.
+  const isKnown = state === "inactive" || clusterId !== undefined;
+  return (
+    isKnown && Labels?.[NETWORK_ID_LABEL] !== undefined && isOfEarlierCluster(Labels, clusterId)
+  );
+}
 
 /**
  * Replaces each cluster network ID (or unique prefix) with the name of its local bridge. Other references are returned

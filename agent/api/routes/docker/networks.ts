@@ -49,6 +49,7 @@ import { relayResponse } from "../../request/pass-on.ts";
 import { splitVersion, versionPrefix } from "../../request/paths.ts";
 import { isSwarmNetwork } from "../../../platform/engine/swarm.ts";
 import { swarmNetworkText } from "../../../platform/host/beside-swarm.ts";
+import { isLeftover } from "./engine-networks.ts";
 import { pruneNetworks } from "./prune-networks.ts";
 import { type Json, renderNetwork } from "../../../specs/render/render.ts";
 import { networkCreateSchema } from "../../../specs/request/spec-schema.ts";
@@ -85,10 +86,10 @@ export const NETWORK_ROUTES = [
       // Relay the engine's error for filter values that it rejects.
       if (response.status !== 200) return relayResponse(c, response);
       // Docker Swarm's networks are left out, or `docker stack deploy` and `stack rm` would take them for the stack's.
-      const local = checkShape(
-        parseForRelay(await response.text()),
-        z.array(engineNetworkSchema),
-      ).filter((network) => !isSwarmNetwork(network));
+      // The same goes for the networks of an earlier cluster, but only in the lists by label that those commands use.
+      const local = checkShape(parseForRelay(await response.text()), z.array(engineNetworkSchema))
+        .filter((it) => !isSwarmNetwork(it) && !(filters.has("label") && isLeftover(context, it)))
+        .map((network) => withoutEarlierCluster(context, network));
       const cluster = await readIfManager(context, (view) =>
         view
           .networks()
@@ -206,6 +207,13 @@ function clusterIdOf(network: Pick<EngineNetwork, "Labels">): string | undefined
   return network.Labels?.[NETWORK_ID_LABEL];
 }
 
+/** Presents a network of an earlier cluster as a local network, which users can inspect and remove. */
+function withoutEarlierCluster(context: ApiContext, network: EngineNetwork): EngineNetwork {
+  if (!isLeftover(context, network)) return network;
+  const { [NETWORK_ID_LABEL]: _, ...Labels } = network.Labels ?? {};
+  return { ...network, Labels };
+}
+
 /** Renders a cluster network. `engineNetwork` is its counterpart in the local engine, if there is one. */
 function renderClusterNetwork(network: Network, engineNetwork: EngineNetwork | undefined): Json {
   if (!isNodeLocal(network)) return renderNetwork(network);
@@ -254,7 +262,8 @@ type Candidate = { ids: string[]; name: string; found: Found };
  *
  * The names `bridge`, `host` and `none` exist in both places. They resolve to the engine's network unless the request
  * has `scope=swarm`. A bridge left over from a removed cluster network is never returned. That bridge is removed when
- * its last container leaves. A cluster network hides a Docker Swarm network of the same name, such as `ingress`.
+ * its last container leaves. A cluster network hides a network of Docker Swarm or of an earlier cluster with the same
+ * name, such as `ingress`.
  * @throws {ClusterError} with code `not-found` if no network matches, or `invalid-argument` if several match.
  */
 async function findClusterOrLocalNetwork(
@@ -276,6 +285,8 @@ async function findClusterOrLocalNetwork(
     // With scope=swarm, the lookup works even if the engine is down.
     if (!isSwarmOnly || !(error instanceof ClusterError)) throw error;
   }
+  const leftovers = local.filter((network) => !isSwarmOnly && isLeftover(context, network));
+  local = local.filter((network) => !isLeftover(context, network));
   const isShadowed = (network: EngineNetwork) =>
     isSwarmNetwork(network) && cluster?.some(({ spec }) => spec.Name === network.Name);
   const engineOnly = local.filter(
@@ -300,6 +311,11 @@ async function findClusterOrLocalNetwork(
     }
   } else if (!candidates.some(({ ids, name }) => name === ref || ids.includes(ref))) {
     candidates.push(...(await clusterNetworksOfWorker(context, ref, local)));
+  }
+  for (const leftover of leftovers) {
+    const name = candidates.some((it) => it.name === leftover.Name) ? "" : leftover.Name;
+    const network = withoutEarlierCluster(context, leftover);
+    candidates.push({ ids: [network.Id], name, found: { type: "local", network } });
   }
   const isVisible = ({ found }: Candidate) =>
     isVisibleNetwork(found.type === "local" ? found.network.Labels : found.network.spec.Labels);

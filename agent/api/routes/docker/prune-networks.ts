@@ -1,7 +1,7 @@
 /**
  * Serves POST /networks/prune for both cluster networks and local engine networks. Networks in use are safe, because
- * both the cluster and the engine refuse to remove them. Local bridges of cluster networks are never pruned, because a
- * task may be about to use them. Neither are the networks of a Docker Swarm on this host.
+ * both the cluster and the engine refuse to remove them. Local bridges of this cluster's networks are never pruned,
+ * because a task may be about to use them. Neither are the networks of a Docker Swarm on this host.
  *
  * Source: moby daemon/prune.go (clusterNetworksPrune, localNetworksPrune).
  */
@@ -15,6 +15,7 @@ import { checkShape } from "../../../platform/host/shape.ts";
 import { type ApiContext, propose, readIfManager } from "../common/context.ts";
 import { parseTime } from "../../../specs/parse-time.ts";
 import { type Filters, matchesLabels, parseFilters } from "../../../specs/request/filters.ts";
+import { isLeftover } from "./engine-networks.ts";
 import { relayResponse } from "../../request/pass-on.ts";
 
 const FILTERS = ["label", "label!", "until"] as const;
@@ -52,6 +53,13 @@ export async function pruneNetworks(context: ApiContext, c: Context): Promise<Re
     const response = await pruneEngine(context, engineFilters);
     if (response.status !== 200) return relayResponse(c, response);
     local = checkShape(await response.json(), pruneResponseSchema).NetworksDeleted ?? [];
+    // The engine has skipped the networks of earlier clusters.
+    local.push(
+      ...(await removeUnused(
+        context,
+        (labels, atMs) => NETWORK_ID_LABEL in (labels ?? {}) && shouldPrune(labels, atMs),
+      )),
+    );
   }
   const names = [...cluster, ...local];
   return c.json({ NetworksDeleted: names.length > 0 ? names : null });
@@ -117,7 +125,8 @@ async function removeUnused(context: ApiContext, shouldPrune: PrunePredicate): P
   for (const network of networks) {
     const { Id, Name, Created, ConfigOnly, Labels } = network;
     if (isSwarmNetwork(network) || Name === SWARM_GATEWAY_NETWORK) continue;
-    if (ConfigOnly || Labels?.[NETWORK_ID_LABEL] !== undefined) continue;
+    if (ConfigOnly || (Labels?.[NETWORK_ID_LABEL] !== undefined && !isLeftover(context, network)))
+      continue;
     if (!shouldPrune(Labels ?? {}, Date.parse(Created))) continue;
     const response = await context.engine.request(`/networks/${Id}`, { method: "DELETE" });
     if (response.ok) removed.push(Name);

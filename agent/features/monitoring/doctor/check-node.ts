@@ -20,6 +20,8 @@ import { checkFirewalld } from "./firewalld.ts";
 import { checkPolicyRouting } from "./policy-routing.ts";
 import { error, listNames, ok, warning } from "./report.ts";
 import { checkSwarm } from "./swarm.ts";
+import { checkLeftovers } from "./leftovers.ts";
+import { SWARM_LEFTOVER_REMEDY } from "../../../platform/host/beside-swarm.ts";
 import { PINGS_MAX } from "./targets.ts";
 
 /** The kernel's text. `ip` has no exit code for this error. */
@@ -31,6 +33,7 @@ const CONNTRACK_ERROR = 0.95;
 export function checkNode(facts: NodeFacts): NetFinding[] {
   return [
     ...checkSwarm(facts),
+    ...checkLeftovers(facts),
     ...checkMesh(facts),
     ...checkTunnels(facts),
     ...checkEncryption(facts),
@@ -76,7 +79,7 @@ export function checkMesh({ mesh, self, devices }: NodeFacts): NetFinding[] {
         mesh.hasConflicts
           ? "correct the listed entries, or remove one of each conflicting pair; all other entries are applied"
           : mesh.lastError.includes(VNI_TAKEN)
-            ? 'another VXLAN device has this ID and port, usually one that Docker Swarm has left behind: remove the network "ingress" from the engine or restart this host, and see "ip -d link show type vxlan"'
+            ? `another VXLAN device has this ID and port, usually one that Docker Swarm has left behind: ${SWARM_LEFTOVER_REMEDY}. "ip -d link show type vxlan" lists the devices of other software`
             : "fix the cause of this error; the agent retries every 5 s",
       ),
     );

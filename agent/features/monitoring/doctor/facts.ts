@@ -175,6 +175,8 @@ export type NodeFacts = {
     ports: string[];
     sharedVolumes: { volume: string; task: string; container: string }[];
   };
+  /** The names of what earlier clusters and a former Docker Swarm have left in the engine. */
+  leftovers?: { containers: string[]; networks: string[]; swarmNetworks: string[] };
   /** Host processes that listen on a published port. */
   listeners: { port: number; service: string; process: string }[];
 };

@@ -181,23 +181,25 @@ export async function gatherFacts(options: GatherOptions): Promise<NodeFacts> {
   };
 }
 
-/** Reads the rules of the Docker Engine, firewalld and VPNs, and the state of Docker Swarm. */
+/** Reads the rules of the Docker Engine, firewalld and VPNs, the state of Docker Swarm, and leftovers. */
 async function gatherOtherSoftware(
   probes: Probes,
   table: MeshTable,
   inTime: ReturnType<typeof createDeadline>,
-): Promise<Pick<NodeFacts, "engineRules" | "firewalld" | "policyRouting" | "swarm">> {
-  const [engineRules, firewalld, policyRouting, swarm] = await Promise.all([
+): Promise<Pick<NodeFacts, "engineRules" | "firewalld" | "policyRouting" | "swarm" | "leftovers">> {
+  const [engineRules, firewalld, policyRouting, swarm, leftovers] = await Promise.all([
     inTime(confirmedEngineRules(probes)),
     inTime(probes.firewalld().then((zones) => (zones ? { firewalld: zones } : {}))),
     inTime(probes.policyRouting(table)),
     inTime(probes.swarm()),
+    table.settings && inTime(probes.leftovers(table.settings.clusterId)),
   ]);
   return {
     ...(engineRules ? { engineRules } : {}),
     ...(firewalld ?? { firewalld: "timeout" as const }),
     ...(policyRouting ? { policyRouting } : {}),
     ...(swarm ? { swarm } : {}),
+    ...(leftovers ? { leftovers } : {}),
   };
 }
 

@@ -19,6 +19,7 @@ import type { DnsOutcome, DnsTarget, NodeFacts, PingOutcome, TcpOutcome } from "
 import { parseZones } from "./firewalld.ts";
 import { readPolicyRouting } from "./policy-routing.ts";
 import { parseDnsOutcome, parseNumber, parseRules, readPing } from "./parse.ts";
+import { readLeftovers } from "./leftovers.ts";
 import { readSwarm } from "./swarm.ts";
 
 export type DnsQuestion = { type: "A" | "PTR"; name: string };
@@ -43,6 +44,7 @@ export type Probes = {
   firewalld(): Promise<NodeFacts["firewalld"]>;
   policyRouting(table: MeshTable): Promise<NodeFacts["policyRouting"]>;
   swarm(): Promise<NodeFacts["swarm"]>;
+  leftovers(clusterId: string): Promise<NodeFacts["leftovers"]>;
   /** Returns the host's listening TCP ports, each with its socket's inode. */
   listeners(): Promise<{ port: number; inode: string }[]>;
   /** Maps socket inodes to the processes that own them. */
@@ -70,6 +72,7 @@ export function hostProbes(options: { engineSocket: string; askCommand: string[]
       const options = ["-n", "-M", "do", "-c", "1", "-W", seconds, "-w", seconds, "-s", size];
       return readPing(await run(["ping", ...options, address]));
     },
+    leftovers: (clusterId) => readLeftovers(createEngine(options.engineSocket), clusterId),
     swarm: () => readSwarm(createEngine(options.engineSocket)),
     dns: askDns,
     dnsOf: async ({ gateway }, task, timeoutMs) => {

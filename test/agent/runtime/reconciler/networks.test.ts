@@ -1,7 +1,11 @@
 /** Tests local-driver networks. Overlay bridges are tested against a real engine in reconciler.test.ts. */
 import { expect, test } from "bun:test";
 import { ClusterError } from "../../../../core/errors.ts";
-import type { Docker, NetworkDetails } from "../../../../agent/runtime/reconciler/docker.ts";
+import type {
+  Docker,
+  NetworkDetails,
+  NetworkSummary,
+} from "../../../../agent/runtime/reconciler/docker.ts";
 import { createDockerNetworks } from "../../../../agent/runtime/reconciler/networks.ts";
 import { aNetwork } from "./wanted.ts";
 
@@ -102,6 +106,45 @@ test("a name or subnet conflict is retryable", async () => {
     expect(await refusal(text)).toBe("failed-precondition");
   }
   expect(await refusal("no such driver")).toBe("docker");
+});
+
+/** Creates `wanted` in an engine that reports a conflict while it has `other`. Returns the error, or "made". */
+function ensureBeside(wanted: typeof network, other: NetworkSummary, isInUse = false) {
+  let present = [other];
+  const docker = {
+    listNetworks: async (label?: string) => (label === undefined ? present : []),
+    createNetwork: async () => {
+      if (present.length > 0) throw new ClusterError("docker", "Pool overlaps");
+    },
+    removeNetwork: async () => {
+      if (isInUse) throw new ClusterError("docker", "network has active endpoints");
+      present = [];
+    },
+    // The mock has only the calls that this function uses.
+  } as unknown as Docker;
+  return createDockerNetworks(docker, 1500)
+    .ensure(wanted, "cluster1")
+    .then(() => "made", String);
+}
+
+test("only an unused network of an earlier cluster is removed for a new one", async () => {
+  const wanted = aNetwork("new", { name: "net" });
+  const labels = { "shoal.network.id": "gone", "shoal.cluster.id": "earlier" };
+  const other = { id: "o", name: "net", labels };
+  // The conflict may be with an IPv6 subnet, or with a network of a local driver.
+  expect(await ensureBeside(wanted, { ...other, name: "six" })).toBe("made");
+  expect(await ensureBeside(aNetwork("l", { name: "net", driver: "macvlan" }), other)).toBe("made");
+  expect(await ensureBeside(wanted, other, true)).toContain(
+    "use net, a network of an earlier cluster",
+  );
+  expect(await ensureBeside(wanted, { ...other, labels: {} })).toContain(
+    "remove this node's network net",
+  );
+  expect(await ensureBeside(wanted, { ...other, labels: {}, isOfSwarm: true })).toContain(
+    "restart the Docker Engine",
+  );
+  const own = { ...other, labels: { ...labels, "shoal.cluster.id": "cluster1" } };
+  expect(await ensureBeside(wanted, own)).toEndWith("Pool overlaps");
 });
 
 /** Returns a fake engine and an overlay network with the given driver options. */

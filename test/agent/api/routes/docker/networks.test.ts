@@ -491,3 +491,55 @@ describe("DELETE /networks/{id}", () => {
     expect(lab.engine.requests.filter((request) => request.startsWith("DELETE"))).toEqual([]);
   });
 });
+
+describe("a network of an earlier cluster", () => {
+  const Labels = { "shoal.network.id": "gone", "shoal.cluster.id": "earlier" };
+  const old = {
+    ...NET1_BRIDGE,
+    Name: "old",
+    Id: "d".repeat(64),
+    Created: "2020-01-01T00:00:00Z",
+    Labels,
+  };
+  const leave = () => {
+    asWorker();
+    lab.ports.local = { state: "inactive", isManager: false, managers: [] };
+  };
+  const isPresent = () => lab.engine.networks.includes(old);
+
+  test.each([
+    ["a manager", () => {}],
+    ["a worker", asWorker],
+    ["a host in no cluster", leave],
+  ])("is a local network on %s", async (_, become) => {
+    become();
+    lab.engine.networks.push(old);
+    expect((await lab.call("GET", "/networks")).body).toContainEqual(
+      expect.objectContaining({ Id: old.Id, Scope: "local" }),
+    );
+    expect((await lab.call("DELETE", "/networks/old")).status).toBe(204);
+    expect(isPresent()).toBe(false);
+    lab.engine.networks.push(old);
+    expect(at((await lab.call("POST", "/networks/prune")).body, "NetworksDeleted")).toContain(
+      "old",
+    );
+    expect(isPresent()).toBe(false);
+  });
+
+  test("is not taken for a stack's network, or for a cluster network of its name", async () => {
+    lab.engine.networks.push(old, { ...old, Name: "net1", Id: "e".repeat(64) });
+    const filters = encodeURIComponent('{"label":["shoal.cluster.id"]}');
+    expect(names((await lab.call("GET", `/networks?filters=${filters}`)).body)).not.toContain(
+      "old",
+    );
+    expect(field((await lab.call("GET", "/networks/net1")).body, "Id")).toBe(NET1_ID);
+  });
+
+  test("is not pruned while the node does not know its cluster", async () => {
+    asWorker();
+    lab.ports.local = { state: "pending", isManager: false, managers: [] };
+    lab.engine.networks.push(old);
+    await lab.call("POST", "/networks/prune");
+    expect(isPresent()).toBe(true);
+  });
+});

@@ -126,6 +126,7 @@ describe("a node", () => {
         firewalld: async () => undefined,
         policyRouting: async () => undefined,
         swarm: async () => undefined,
+        leftovers: async () => undefined,
         listeners: async () => [],
         processes: async () => new Map(),
       },

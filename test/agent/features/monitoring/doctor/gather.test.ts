@@ -34,6 +34,7 @@ function makeProbes(set: Partial<Probes> = {}): Probes {
     firewalld: async () => undefined,
     policyRouting: async () => undefined,
     swarm: async () => undefined,
+    leftovers: async () => undefined,
     listeners: async () => [
       { port: 8_080, inode: "7" },
       { port: 22, inode: "8" },
