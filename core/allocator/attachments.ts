@@ -20,7 +20,7 @@ export const ATTACHMENTS_PER_NODE_MAX = 1_000;
 
 export type AttachmentRequest = {
   nodeId: NodeId;
-  /** The network's name or ID. */
+  /** The network's name, ID or unique ID prefix. */
   network: string;
   name: string;
   aliases: string[];
@@ -44,8 +44,8 @@ export function planAttachment(
   request: AttachmentRequest,
   random: Random,
 ): { network: Network; object: Draft<"attachment">; isNew: boolean } {
-  const network = view.network(request.network) ?? view.networkByName(request.network);
-  if (!network || network.predefined) {
+  const network = findForWorker(view, request.network);
+  if (!network) {
     throw new ClusterError("not-found", `network ${request.network} not found`);
   }
   const { spec } = network;

@@ -51,6 +51,11 @@ const connectSchema = z.looseObject({
   Container: z.string().default(""),
   EndpointConfig: endpointSchema.nullish(),
 });
+const containerSchema = z.object({
+  Name: z.string(),
+  State: z.object({ Running: z.boolean() }).nullish(),
+  NetworkSettings: z.object({ Networks: endpoints.nullish() }).nullish(),
+});
 
 export const ATTACH_ROUTES = [
   route({
@@ -69,6 +74,7 @@ export const ATTACH_ROUTES = [
       if (hostConfig.Dns?.length === 1 && hostConfig.Dns[0] === Labels?.[DNS_GATEWAY_LABEL])
         hostConfig.Dns = [];
       const ids: string[] = [];
+      const attached = new Set<string>();
       let dnsAttachment: { id: string; gateway: string } | undefined;
       try {
         for (const ref of names) {
@@ -78,13 +84,20 @@ export const ATTACH_ROUTES = [
             context,
             { ref, ...network },
             container,
-            config[ref] ?? {},
+            body.NetworkingConfig?.EndpointsConfig?.[ref] ?? {},
           );
           if (!attachment) continue;
-          ids.push(attachment.id);
-          delete config[ref];
-          config[attachment.networkName] = attachment.endpoint;
           if (hostConfig.NetworkMode === ref) hostConfig.NetworkMode = attachment.networkName;
+          // NetworkMode comes last, and may spell a network of EndpointsConfig differently.
+          const isRepeated = attached.has(attachment.networkName);
+          if (ref !== attachment.networkName) delete config[ref];
+          if (isRepeated) {
+            context.deps.attached(attachment.id, false);
+            continue;
+          }
+          ids.push(attachment.id);
+          attached.add(attachment.networkName);
+          config[attachment.networkName] = attachment.endpoint;
           if (attachment.gateway !== "") dnsAttachment ??= attachment;
         }
         if (dnsAttachment) {
@@ -138,19 +151,40 @@ export const ATTACH_ROUTES = [
       const network = body && !BUILT_IN.has(ref) ? await clusterRef(context, ref) : undefined;
       if (!body || network === undefined)
         return settleAttachments(context, [], forward(context, c, text));
-      const name = await containerName(context, body.Container);
-      const attachment =
-        name === undefined
-          ? undefined
-          : await attach(context, { ref, ...network }, name, body.EndpointConfig ?? {});
+      const container = await inspectContainer(context, body.Container);
+      if (!container) return forward(context, c, text);
+      const endpoint = body.EndpointConfig ?? {};
+      // The engine ignores a request for a network that a stopped container already has. In Swarm, the request replaces
+      // the container's settings on that network.
+      const [bridge = ""] = await engineNetworkNames(context.engine, [network.network]);
+      const old = container.State?.Running
+        ? undefined
+        : container.NetworkSettings?.Networks?.[bridge];
+      const disconnect = () =>
+        forward(
+          context,
+          c,
+          JSON.stringify({ Container: body.Container }),
+          `/networks/${encodeURIComponent(bridge)}/disconnect`,
+        );
+      // Keep the old settings until the new address is certain, unless they hold that address.
+      const address = endpoint.IPAMConfig?.IPv4Address;
+      const holdsAddress = Boolean(address) && address === old?.IPAMConfig?.IPv4Address;
+      if (holdsAddress) await disconnect();
+      const attachment = await attach(
+        context,
+        { ref, ...network },
+        container.Name.replace(/^\//, ""),
+        endpoint,
+      );
       if (!attachment) return forward(context, c, text);
       const next = { ...body, EndpointConfig: attachment.endpoint };
       const path = `${versionPrefix(c.req.url)}/networks/${encodeURIComponent(attachment.networkName)}/connect`;
-      return settleAttachments(
-        context,
-        [attachment.id],
-        forward(context, c, JSON.stringify(next, exactIntegers), path),
-      );
+      const connect = async () => {
+        const response = old && !holdsAddress ? await disconnect() : undefined;
+        return response?.ok === false ? response : forward(context, c, JSON.stringify(next, exactIntegers), path);
+      };
+      return settleAttachments(context, [attachment.id], connect());
     },
   }),
 
@@ -299,11 +333,9 @@ async function waitForBridge(
   );
 }
 
-async function containerName(context: ApiContext, ref: string): Promise<string | undefined> {
+async function inspectContainer(context: ApiContext, ref: string) {
   const response = await context.engine.request(`/containers/${encodeURIComponent(ref)}/json`);
-  if (response.status !== 200) return undefined;
-  const { Name } = z.looseObject({ Name: z.string() }).parse(await response.json());
-  return Name.replace(/^\//, "");
+  return response.status === 200 ? checkShape(await response.json(), containerSchema) : undefined;
 }
 
 /**

@@ -36,7 +36,7 @@ describe("POST /containers/create", () => {
     expect((await createContainer("[]")).status).toBe(201);
   });
 
-  test.each(["net1", NET1_ID, "b1"])(
+  test.each(["net1", NET1_ID, NET1_ID.slice(0, 12), "b1"])(
     "a container on network %s gets an address from the cluster",
     async (ref) => {
       const { body, status } = await createContainer({
@@ -61,6 +61,18 @@ describe("POST /containers/create", () => {
       });
     },
   );
+
+  test.each([
+    ["net1", NET1_ID],
+    [NET1_ID, "net1"],
+  ])("a network that is spelled %s and %s is attached once", async (NetworkMode, key) => {
+    const NetworkingConfig = { EndpointsConfig: { [key]: { Aliases: ["db"] } } };
+    const { body } = await createContainer({ HostConfig: { NetworkMode }, NetworkingConfig });
+    expect(at(body, "got", "NetworkingConfig", "EndpointsConfig")).toEqual({
+      net1: expect.objectContaining({ Aliases: ["db"] }),
+    });
+    expect(lab.ports.settled.map(([, isUsed]) => isUsed)).toEqual([false, true]);
+  });
 
   test("an IPv6 network allocates both addresses and rejects --ip6", async () => {
     const network = lab.ports.rows.network(NET1_ID);
