@@ -36,8 +36,9 @@ function indexUsers(services: readonly Service[]): Map<string, User[]> {
       ({ name, subpath }) => !subpath && !name.includes("{{"),
     );
     const mounts: Mount[] = spec.TaskTemplate.ContainerSpec.Mounts ?? [];
-    for (const { Source = "", Target: target = "", VolumeOptions } of mounts)
+    for (const { Type, Source = "", Target: target = "", VolumeOptions } of mounts)
       if (
+        Type !== "tmpfs" &&
         !VolumeOptions?.NoCopy &&
         replicasOf(spec) !== 0 &&
         whole.some((it) => it.name === Source)

@@ -41,15 +41,12 @@ function textOf(value: unknown): string {
 }
 
 /**
- * Validates a service's generic resource reservations. Each must request an amount, not a named resource. Returns an
- * error message, or undefined if all are valid.
+ * Validates a service's generic resource reservations. A named resource counts as an amount of one.
+ * Returns an error message, or undefined if all are valid.
  */
 export function genericReservationProblem(list: readonly unknown[]): string | undefined {
   for (const item of list) {
-    const named = objectField(item, "NamedResourceSpec");
-    // A service may reserve only an amount of a resource, not a named resource. The error message comes from SwarmKit
-    // api/genericresource/validate.go.
-    if (named) return `invalid argument for resource ${textOf(named["Kind"])}`;
+    if (readGenericResources([item]).some((it) => "NamedResourceSpec" in it)) continue;
     const { Kind, Value } = objectField(item, "DiscreteResourceSpec") ?? {};
     const isValidAmount =
       Value === undefined || (Number.isInteger(Number(Value)) && Number(Value) >= 0);

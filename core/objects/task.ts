@@ -416,3 +416,6 @@ export function hasStarted({ status: { state, container } }: Task): boolean {
   if (state === "shutdown" || state === "orphaned") return container !== undefined;
   return taskStateAtLeast(state, "starting") && state !== "rejected";
 }
+
+/** The smallest CPU quota that the kernel supports: 1 ms per 100 ms period. */
+export const CPU_LIMIT_NANO_MIN = 10_000_000;

@@ -28,6 +28,7 @@ import { slotNameOf } from "../../../core/objects/stateful.ts";
 import type { Config, Secret } from "../../../core/objects/secret.ts";
 import {
   type ContainerSpec,
+  CPU_LIMIT_NANO_MIN,
   logDriverOf,
   type Task,
   taskName,
@@ -263,7 +264,7 @@ export function containerPlan(input: ContainerInput): ContainerPlan {
         Binds: nonEmpty([...binds, ...mounted.binds]),
         Memory: task.spec.Resources?.Limits?.MemoryBytes,
         ...swapLimits(task.spec.Resources),
-        NanoCpus: task.spec.Resources?.Limits?.NanoCPUs,
+        NanoCpus: cpuLimit(task.spec.Resources?.Limits?.NanoCPUs),
         PidsLimit: task.spec.Resources?.Limits?.Pids || undefined,
         LogConfig: logDriver
           ? { Type: logDriver.Name, Config: logDriver.Options ?? {} }
@@ -475,11 +476,17 @@ function groupBindings(pairs: [string, number][]): Record<string, { HostPort: st
   return bindings;
 }
 
+function cpuLimit(nano: Int64 | undefined): Int64 | undefined {
+  return nano && Number(nano) < CPU_LIMIT_NANO_MIN ? CPU_LIMIT_NANO_MIN : nano;
+}
+
 function expandMount(
   mount: Record<string, unknown>,
   context: TemplateContext,
 ): Record<string, unknown> {
   const result = { ...mount };
+  // The engine rejects a tmpfs mount with a source.
+  if (result["Type"] === "tmpfs") delete result["Source"];
   for (const key of ["Source", "Target"]) {
     const value = result[key];
     if (typeof value === "string") result[key] = expandTemplate(value, context);

@@ -1,4 +1,4 @@
-/** Validates a service's HTTP routes, and protects the service that runs the ingress proxy. */
+/** Validates a service's HTTP routes and ingress ports, and protects the service that runs the ingress proxy. */
 import { invalid } from "../../../core/errors.ts";
 import {
   declaredRoutes,
@@ -13,6 +13,10 @@ import type { Service, ServiceSpec } from "../../../core/objects/service.ts";
 import { INGRESS_LEVEL, requireLevel } from "../../../core/store/levels.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { controlError } from "../request/problem.ts";
+
+/** Swarm's message, followed by the remedy. */
+const NO_INGRESS =
+  "service needs ingress network, but no ingress network is present: create it with docker network create --driver overlay --ingress ingress";
 
 function refuseIf(problem: string | undefined): void {
   if (problem !== undefined) throw controlError("invalid-argument", problem);
@@ -85,12 +89,37 @@ function networkProblem(view: ClusterView, { TaskTemplate }: ServiceSpec): strin
   if (exclusive !== undefined) {
     return `${subject}: the proxy cannot reach tasks on network "${exclusive}": use an overlay network`;
   }
-  const isReachable =
-    networks.some((network) => isOverlay(network) && !network.spec.Internal) ||
-    view.networks().some(({ spec }) => spec.Ingress);
-  return isReachable
+  return isReachable(view, TaskTemplate)
     ? undefined
     : `${subject}: the cluster has no ingress network: attach the service to an overlay network that is not internal`;
+}
+
+/** Returns true if the routing mesh and the proxy have a network on which to reach the tasks. */
+function isReachable(view: ClusterView, { Networks = [] }: ServiceSpec["TaskTemplate"]): boolean {
+  const own = Networks.flatMap(({ Target }) => view.network(Target) ?? []);
+  return (
+    own.some((network) => isOverlay(network) && !network.spec.Internal) ||
+    view.networks().some(({ spec }) => spec.Ingress)
+  );
+}
+
+/** Returns the published ports that cannot work, because the cluster has no ingress network. */
+function strandedPorts(view: ClusterView, spec: ServiceSpec | undefined): string[] {
+  const ports = (spec?.EndpointSpec?.Ports ?? []).filter((port) => port.PublishMode !== "host");
+  if (!spec || ports.length === 0 || isReachable(view, spec.TaskTemplate)) return [];
+  return ports.map((it) => `${it.PublishedPort ?? 0}:${it.TargetPort}/${it.Protocol ?? "tcp"}`);
+}
+
+/** Rejects a port that could not work. One that the service already has is accepted, so that it can still be scaled. */
+export function validateIngressPorts(view: ClusterView, spec: ServiceSpec, before?: Service): void {
+  const known = strandedPorts(view, before?.spec);
+  if (strandedPorts(view, spec).some((port) => !known.includes(port)))
+    throw controlError("failed-precondition", NO_INGRESS);
+}
+
+export function ingressWarning(view: ClusterView, spec: ServiceSpec): string | undefined {
+  if (strandedPorts(view, spec).length === 0) return undefined;
+  return `the published ports have no effect: ${NO_INGRESS}, then update the service`;
 }
 
 export function routeWarning(view: ClusterView, spec: ServiceSpec): string | undefined {

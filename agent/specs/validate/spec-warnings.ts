@@ -3,7 +3,11 @@ import type { ServiceSpec } from "../../../core/objects/service.ts";
 import { maxUnavailableWarning } from "../../../core/objects/max-unavailable.ts";
 import { msOf } from "../../../core/objects/object-meta.ts";
 import { restartDelayMs } from "../../../core/placement/slot.ts";
-import type { ContainerSpec } from "../../../core/objects/task.ts";
+import {
+  type GenericResource,
+  readGenericResources,
+} from "../../../core/objects/generic-resource.ts";
+import { type ContainerSpec, CPU_LIMIT_NANO_MIN } from "../../../core/objects/task.ts";
 import { REPLACE_AFTER_LABEL, replaceAfterMs } from "../../../core/objects/stateful.ts";
 import { stopsAfterMs, WHEN_SILENT_LABEL } from "../../../core/objects/when-silent.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
@@ -11,7 +15,7 @@ import { plural, showDuration } from "../../../core/text.ts";
 import { attachmentWarnings } from "./network-warnings.ts";
 import { volumeWarnings } from "./volume-warnings.ts";
 import type { ParsedServiceSpec } from "../request/spec-schema.ts";
-import { routeWarning } from "./routes.ts";
+import { ingressWarning, routeWarning } from "./routes.ts";
 
 /** Namespaced sysctls, which a container can set. Source: runc libcontainer/configs/validate. */
 const NAMESPACED_SYSCTL =
@@ -39,6 +43,7 @@ export function specWarnings(view: ClusterView, spec: ServiceSpec): string[] {
     maxUnavailableWarning(spec),
     twoTasksWarning(spec),
     routeWarning(view, spec),
+    ingressWarning(view, spec),
     cpuWarning(view, Number(Resources?.Limits?.NanoCPUs ?? 0)),
     container.Healthcheck?.StartInterval
       ? startIntervalWarning(view, msOf(container.Healthcheck.StartPeriod))
@@ -47,6 +52,8 @@ export function specWarnings(view: ClusterView, spec: ServiceSpec): string[] {
     ...volumeWarnings(view, spec),
     ...privilegeWarnings(container.Privileges),
     ...ownerWarnings(container),
+    ...(container.Mounts ?? []).map(tmpfsWarning),
+    ...readGenericResources(Resources?.Reservations?.GenericResources ?? []).map(resourceWarning),
     ...(container.Hosts ?? []).map(hostsWarning),
   ];
   for (const name of Object.keys(container.Sysctls ?? {})) {
@@ -115,6 +122,17 @@ function ownerWarnings({ Secrets = [], Configs = [] }: ContainerSpec): string[] 
   });
 }
 
+function tmpfsWarning({ Type, Source, Target }: Record<string, unknown>): string | undefined {
+  if (Type !== "tmpfs" || !Source) return undefined;
+  return `the source of tmpfs mount ${String(Target)} has no effect, and its data is lost when the task stops: remove the source, or use type=volume`;
+}
+
+function resourceWarning(resource: GenericResource): string | undefined {
+  if (!("NamedResourceSpec" in resource)) return undefined;
+  const { Kind, Value } = resource.NamedResourceSpec;
+  return `the name "${Value}" of generic resource ${Kind} has no effect, so each task gets any one ${Kind}: reserve an amount, such as ${Kind}=1`;
+}
+
 function hostsWarning(line: string): string | undefined {
   if (/\S\s+\S/.test(line)) return undefined;
   return `Hosts entry "${line}" has no effect: write it as "<address> <name>"`;
@@ -135,6 +153,8 @@ function restartWarning({ TaskTemplate: { RestartPolicy: policy } }: ServiceSpec
 }
 
 function cpuWarning(view: ClusterView, limitNano: number): string | undefined {
+  if (limitNano > 0 && limitNano < CPU_LIMIT_NANO_MIN)
+    return `the CPU limit ${limitNano / 1e9} is below the kernel's minimum, so tasks get ${CPU_LIMIT_NANO_MIN / 1e9}`;
   const largestNano = Math.max(
     0,
     ...view.nodes().map((node) => node.description?.Resources.NanoCPUs ?? 0),

@@ -16,8 +16,6 @@ import { type Int64, toBigInt } from "../../../core/objects/int64.ts";
  * arguments plus environment to 2 MiB. Source: SwarmKit manager/state/raft, which has the same limit per transaction.
  */
 export const SPEC_BYTES_MAX = 1.5 * 1024 * 1024;
-/** The smallest CPU quota that the kernel supports: 1 ms per 100 ms period. */
-const CPU_LIMIT_NANO_MIN = 10_000_000;
 const MEMORY_LIMIT_BYTES_MIN = 6 * 1024 * 1024;
 /** The maximum hostname length. Source: Linux, __NEW_UTS_LEN. */
 const HOSTNAME_LENGTH_MAX = 64;
@@ -63,10 +61,7 @@ export function startProblem({
 }
 
 function limitProblem(limits: NonNullable<TaskSpec["Resources"]>["Limits"]): string | undefined {
-  const { NanoCPUs: nano, MemoryBytes: bytes } = limits ?? {};
-  if (nano !== undefined && Number(nano) < CPU_LIMIT_NANO_MIN) {
-    return `invalid cpu limit ${Number(nano) / 1e9}: must be at least ${CPU_LIMIT_NANO_MIN / 1e9}`;
-  }
+  const { MemoryBytes: bytes } = limits ?? {};
   if (bytes !== undefined && Number(bytes) < MEMORY_LIMIT_BYTES_MIN) {
     return `invalid memory limit ${bytes}: must be at least 6MiB`;
   }

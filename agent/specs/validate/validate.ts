@@ -58,7 +58,7 @@ import { controlError, refuse } from "../request/problem.ts";
 import { type ParsedServiceSpec, PROPAGATIONS } from "../request/spec-schema.ts";
 import { sizeProblem, startProblem } from "./startable.ts";
 import { validateClusterImage } from "./cluster-image.ts";
-import { validateRoutes } from "./routes.ts";
+import { validateIngressPorts, validateRoutes } from "./routes.ts";
 import { requireLongIntegers } from "./long-integers.ts";
 import { msOf } from "../../../core/objects/object-meta.ts";
 
@@ -239,6 +239,7 @@ export function validateServiceSpec(view: ClusterView, spec: ServiceSpec, servic
   validateReferences(view, spec.TaskTemplate.ContainerSpec);
   checkFixedAddresses(view, spec, service?.id);
   validatePortsFree(view, spec, service?.id);
+  validateIngressPorts(view, spec, service);
   validateRoutes(view, spec, service);
   refuseLocalNamesake(view, spec, service);
   refuseUnwrittenCopy(view, spec, service);
@@ -326,9 +327,6 @@ function validateMount(mount: Record<string, unknown>, target: string): void {
   }
   if (type === "bind" && !mount["Source"]) {
     refuse(`invalid bind mount ${target}: its source must be provided`);
-  }
-  if (type === "tmpfs" && mount["Source"]) {
-    refuse(`invalid tmpfs mount ${target}: it cannot have a source`);
   }
 }
 
@@ -462,6 +460,7 @@ export function validateRollback(view: ClusterView, service: Service, to: Servic
       `service ${to.Name} would see ${swapped}; if that is intended, change its mounts with docker service update`,
     );
   checkFixedAddresses(view, to, service.id);
+  validateIngressPorts(view, to, service);
   validateRoutes(view, to, service);
 }
 

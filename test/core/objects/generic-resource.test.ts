@@ -16,10 +16,17 @@ test("readGenericResources() accepts named and discrete resources and drops anyt
   ]);
 });
 
-test("genericReservationProblem() refuses named resources and invalid amounts", () => {
+test("genericReservationProblem() accepts named resources and refuses invalid amounts", () => {
   expect(genericReservationProblem([discrete("gpu", 2), discrete("ssd", 0)])).toBeUndefined();
-  expect(genericReservationProblem([named("gpu", "a")])).toBe("invalid argument for resource gpu");
-  for (const wrong of [{}, null, discrete("", 1), discrete("gpu", -1), discrete("gpu", 1.5)]) {
+  expect(genericReservationProblem([named("gpu", "a")])).toBeUndefined();
+  for (const wrong of [
+    {},
+    null,
+    named("gpu", ""),
+    discrete("", 1),
+    discrete("gpu", -1),
+    discrete("gpu", 1.5),
+  ]) {
     expect(genericReservationProblem([wrong])).toContain("DiscreteResourceSpec");
   }
 });

@@ -488,11 +488,11 @@ describe("POST /services/{id}/update", () => {
     expect((await update(first, {}, "&rollback=previous")).body).toEqual({
       message: expect.stringContaining("first waits for second waits for first"),
     });
-    const GenericResources = [{ NamedResourceSpec: { Kind: "gpu", Value: "a" } }];
+    const GenericResources = [{ DiscreteResourceSpec: { Value: 1 } }];
     const template = { Resources: { Reservations: { GenericResources } } };
     expect(await create({ template })).toMatchObject({
       status: 400,
-      body: { message: expect.stringContaining("invalid argument for resource gpu") },
+      body: { message: expect.stringContaining("invalid generic resource reservation") },
     });
   });
 });
@@ -612,7 +612,6 @@ describe("validation of settings that cannot start or have no effect", () => {
     [mounts({ Type: "bind", Source: "data", Target: "/a" }), "use type=volume"],
     [mounts(volume("/a", "/srv/data")), "use type=bind"],
     [mounts({ Type: "tmpfs", Target: "/a", TmpfsOptions: { SizeBytes: -1 } }), "tmpfs size -1"],
-    [limits({ NanoCPUs: 1_000_000 }), "invalid cpu limit 0.001: must be at least 0.01"],
     [limits({ MemoryBytes: 5_000_000 }), "invalid memory limit 5000000: "],
     [container({ Env: [`A=${"x".repeat(131_070)}`] }), "variable A: it has 131072 bytes"],
     [container({ Args: ["sh", "-c", "x".repeat(131_072)] }), "it has 131072 bytes"],
@@ -635,6 +634,22 @@ describe("validation of settings that cannot start or have no effect", () => {
     expect(field(answer.body, "message")).toContain(why);
     expect(answer.status).toBe(400);
     expect(lab.ports.rows.services()).toHaveLength(0);
+  });
+
+  const GenericResources = [{ NamedResourceSpec: { Kind: "gpu", Value: "a" } }];
+  test.each([
+    [limits({ NanoCPUs: 4_000_000 }), "CPU limit 0.004 is below the kernel's minimum"],
+    [
+      mounts({ Type: "tmpfs", Source: "x", Target: "/a" }),
+      "source of tmpfs mount /a has no effect",
+    ],
+    [
+      { template: { Resources: { Reservations: { GenericResources } } } },
+      'name "a" of generic resource gpu',
+    ],
+  ])("accepts %j with a warning", async (set, warning) => {
+    const { status, body } = await create(set);
+    expect([status, at(body, "Warnings")]).toEqual([201, [expect.stringContaining(warning)]]);
   });
 
   test("accepts settings that can start", async () => {
