@@ -139,14 +139,8 @@ export function createNode(options: NodeOptions): Node {
 async function init(life: Lifecycle, host: NodeHost, request: InitRequest): Promise<string> {
   const { state } = life.now;
   if (state.type === "out") {
-    if (!request.ForceNewCluster) {
-      const { initCluster } = await import("./lifecycle/init.ts");
-      return initCluster(life, host, request);
-    }
-    throw new ClusterError(
-      "failed-precondition",
-      "--force-new-cluster requires a manager's data, but this node is not part of a swarm",
-    );
+    const { initCluster } = await import("./lifecycle/init.ts");
+    return initCluster(life, host, request);
   }
   if (request.ForceNewCluster && state.type === "member") {
     const { forceDamaged, forceNewCluster } = await import("./lifecycle/force.ts");

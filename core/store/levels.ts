@@ -80,6 +80,10 @@ export const ONE_OFF_LEVEL = 4;
 export const LONG_INTEGERS_LEVEL = 4;
 /** From this feature level on, a node compares revoked names with the unescaped common name. */
 export const PLAIN_NAMES_LEVEL = 4;
+/** From this feature level on, every leader raises a heartbeat period that is below the minimum. */
+export const HEARTBEAT_FLOOR_LEVEL = 2;
+/** From this feature level on, managers can sign certificates with an RSA root. */
+export const RSA_ROOT_LEVEL = 4;
 /** The feature level that is assumed for a cluster or node with no recorded level. */
 export const FIRST_LEVEL = 1;
 

@@ -31,6 +31,8 @@ const ROOT_LIFETIME_MS = 20 * 365 * 86_400_000;
 const USER_ROOT_LIFETIME_MS_MIN = 365 * 86_400_000;
 /** The minimum lifetime of a node certificate. Source: SwarmKit ca/certificates.go, MinNodeCertExpiration. */
 export const CERTIFICATE_LIFETIME_MS_MIN = 3_600_000;
+/** A larger key would block the thread for too long with each signature. */
+const RSA_BITS = { min: 2_048, max: 4_096 };
 const SERIAL_BYTES = 16;
 const CSR_LENGTH_MAX = 16_384;
 const SANS_MAX = 16;
@@ -59,8 +61,8 @@ export async function createRootCa(
 }
 
 /**
- * Validates a user-supplied root CA: one self-signed P-256 certificate and its key. The key is empty if an external CA
- * holds it.
+ * Validates a user-supplied root CA: one self-signed P-256 or RSA certificate and its key. The key is empty if an
+ * external CA holds it.
  * @throws {ClusterError} with code `invalid-argument` if the root CA is invalid.
  */
 export function readRootCa(given: {
@@ -75,10 +77,12 @@ export function readRootCa(given: {
     throw refuse(`the file contains ${certificates.length} certificates, expected exactly one`);
   }
   const certificate = parseCertificate(given.certificatePem);
-  const { namedCurve } = certificate.publicKey.asymmetricKeyDetails ?? {};
-  if (namedCurve !== "prime256v1") {
+  const { asymmetricKeyType: type = "unknown", asymmetricKeyDetails } = certificate.publicKey;
+  const { namedCurve, modulusLength: bits = 0 } = asymmetricKeyDetails ?? {};
+  const isRsa = type === "rsa" && bits >= RSA_BITS.min && bits <= RSA_BITS.max;
+  if (namedCurve !== "prime256v1" && !isRsa) {
     throw refuse(
-      `the certificate's key type is ${namedCurve ?? certificate.publicKey.asymmetricKeyType ?? "unknown"}, expected ECDSA P-256`,
+      `the certificate's key type is ${namedCurve ?? type}${bits ? ` with ${bits} bits` : ""}, expected ECDSA P-256, or RSA with ${RSA_BITS.min} to ${RSA_BITS.max} bits`,
     );
   }
   if (!certificate.ca)

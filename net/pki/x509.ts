@@ -14,6 +14,8 @@ import type { UnixMs } from "../../core/ids.ts";
 
 /** Source: RFC 5758 §3.2. */
 const ECDSA_WITH_SHA256 = "1.2.840.10045.4.3.2";
+/** Source: RFC 4055 §5, which requires NULL parameters. */
+const SHA256_WITH_RSA = "1.2.840.113549.1.1.11";
 /** Source: ITU-T X.690 §8.9. */
 const SEQUENCE_TAG = 0x30;
 /** The hash of each signature algorithm that a request may use. */
@@ -138,7 +140,7 @@ function signCertificate(
   const tbsCertificate = new asn.TBSCertificate({
     version: asn.Version.v3,
     serialNumber: Uint8Array.from(fields.serialNumber).buffer,
-    signature: signatureAlgorithm(),
+    signature: signatureAlgorithm(issuer.key),
     issuer: issuer.name,
     validity: new asn.Validity({
       notBefore: new Date(fields.notBeforeMs),
@@ -151,8 +153,12 @@ function signCertificate(
   return withSignature(tbsCertificate, issuer.key);
 }
 
-function signatureAlgorithm(): asn.AlgorithmIdentifier {
-  return new asn.AlgorithmIdentifier({ algorithm: ECDSA_WITH_SHA256 });
+function signatureAlgorithm({ asymmetricKeyType }: KeyObject): asn.AlgorithmIdentifier {
+  return new asn.AlgorithmIdentifier(
+    asymmetricKeyType === "rsa"
+      ? { algorithm: SHA256_WITH_RSA, parameters: null }
+      : { algorithm: ECDSA_WITH_SHA256 },
+  );
 }
 
 /**
@@ -163,7 +169,7 @@ function withSignature(value: object, key: KeyObject): Uint8Array {
   const encode = (part: object) => new Uint8Array(AsnConvert.serialize(part));
   const signed = encode(value);
   const signature = new BitString(Uint8Array.from(sign("sha256", signed, key)).buffer);
-  const content = Buffer.concat([signed, encode(signatureAlgorithm()), encode(signature)]);
+  const content = Buffer.concat([signed, encode(signatureAlgorithm(key)), encode(signature)]);
   // An OCTET STRING differs from a SEQUENCE with the same content only in its tag.
   return encode(new OctetString(Uint8Array.from(content))).fill(SEQUENCE_TAG, 0, 1);
 }

@@ -173,21 +173,6 @@ export const ACCEPTED: readonly AcceptedDifference[] = [
     shoal: /^\d+$/,
   },
   {
-    reason:
-      "Changing the Raft ticks is rejected; Swarm stores values that its Raft cannot run with",
-    name: /^swarm\/api: update (election|heartbeat) tick$/,
-    where: /^result$/,
-    stock: /^200/,
-    shoal: /^400 .*the raft ticks cannot be changed/,
-  },
-  {
-    reason: "The Raft ticks keep their values after a rejected change",
-    name: /^swarm\/api: update (election|heartbeat) tick$/,
-    where: /Spec\.Raft\.(Election|Heartbeat)Tick$/,
-    stock: /^(5|20)$/,
-    shoal: /^(10|1)$/,
-  },
-  {
     reason: "TaskDefaults are stored and applied; Swarm's API converter drops them",
     where: /Spec\.TaskDefaults\.LogDriver$/,
     stock: /^\(absent\)$/,
@@ -260,7 +245,7 @@ export const ACCEPTED: readonly AcceptedDifference[] = [
     where: /^result$/,
     stock: /^(201 \{"ID":"<id>"\}|0 <(id|svc)>)$/,
     shoal:
-      /(Jobs may not have a rollback config|cannot be negative|npipe mounts are for Windows|mount target must be provided|its source must be provided|it cannot have a source|invalid (port protocol|publish mode|isolation)|PublishedPort: expected an integer|a target port must be provided|network "\w+" is listed twice|maxfailureratio cannot be)/,
+      /(Jobs may not have a rollback config|cannot be negative|npipe mounts are for Windows|mount target must be provided|its source must be provided|invalid (port protocol|publish mode|isolation)|PublishedPort: expected an integer|a target port must be provided|network "\w+" is listed twice|maxfailureratio cannot be)/,
   },
   {
     reason:
@@ -269,14 +254,14 @@ export const ACCEPTED: readonly AcceptedDifference[] = [
     where: /^result$/,
     stock: /^(201 \{"ID":"<id>"\}|0 <id>)$/,
     shoal:
-      /ContainerSpec: (duplicate mount point: \S+ is the same as|invalid (host entry|stop signal|environment variable|working directory|mount target|bind source|volume name|cpu limit|memory limit) )|^400 invalid DNS server /,
+      /ContainerSpec: (duplicate mount point: \S+ is the same as|invalid (host entry|stop signal|environment variable|working directory|mount target|bind source|volume name|memory limit) )|^400 invalid DNS server /,
   },
   {
     reason: "A setting without effect produces a warning; Swarm ignores it silently",
     where: /^stderr$|\.Warnings?$/,
     stock: /^(\(absent\)|""|null|)$/,
     shoal:
-      /^(\[?")?(network \S+: )?(driver-opt|driver option|aux-address|alias|Hosts entry|Networks) .*has no effect/,
+      /^(\[?")?(network \S+: )?((driver-opt|driver option|aux-address|alias|Hosts entry|Networks|the source of tmpfs|the name) .*has no effect|the CPU limit \S+ is below)/,
   },
   {
     reason:
@@ -292,12 +277,6 @@ export const ACCEPTED: readonly AcceptedDifference[] = [
     where: /(\.Spec|^stdout)\.(Update|Rollback)Config$/,
     stock: /^\{"FailureAction":"pause","MaxFailureRatio":0,"Monitor":5000000000,/,
     shoal: /^\(absent\)$/,
-  },
-  {
-    reason: "Named generic resources are only valid on nodes; a service must request a count",
-    name: /^service\/resources: generic, named$/,
-    stock: /^201 /,
-    shoal: /^400 .*resource/,
   },
   {
     reason: "An empty generic resource is rejected; it crashes Swarm's handler",

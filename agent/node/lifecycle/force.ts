@@ -6,8 +6,16 @@
  *    crash.
  * 2. The operation is rejected while the other managers have a quorum, because it would split the cluster in two.
  */
-import { ClusterError, reasonOf } from "../../../core/errors.ts";
+import { ClusterError, invalid, reasonOf } from "../../../core/errors.ts";
 import type { NodeId } from "../../../core/ids.ts";
+import type { Cluster } from "../../../core/objects/cluster.ts";
+import {
+  DEFAULT_RPC_PORT,
+  localInterfaces,
+  parseHostPort,
+  resolveHost,
+} from "../../platform/host/address.ts";
+import { DEFAULT_SUBNET_SIZE } from "./initial-objects.ts";
 import { restoreLog } from "../../manager/rebuild.ts";
 import { loadStorageKey } from "../../platform/sealing/storage-key.ts";
 import { finishForce } from "./first-steps.ts";
@@ -50,7 +58,13 @@ export async function forceNewCluster(
   }
   const { nodeId } = member.identity;
   const former = members.map((peer) => peer.nodeId).filter((id) => id !== nodeId);
-  updateIdentity(lifecycle, member, forcedIdentity(member.identity, request, former));
+  const identity = forcedIdentity(member.identity, request, former);
+  refuseFixedSettings(
+    request,
+    identity,
+    manager.readLocal((view) => view.cluster()),
+  );
+  updateIdentity(lifecycle, member, identity);
   await stopManaging(member);
   const forced = await startManaging(lifecycle, member, forcedStart(member));
   await finishForce(lifecycle, member, forced.manager);
@@ -86,6 +100,7 @@ export async function forceDamaged(
   }
   const former = others.map(({ nodeId }) => nodeId);
   const forced = forcedIdentity(before, request, former);
+  refuseFixedSettings(request, forced, undefined);
   restoreLog(host.dataDir);
   updateIdentity(lifecycle, member, forced);
   try {
@@ -133,6 +148,31 @@ async function startDamaged(
       "Recreated the Raft log from state.db, this manager's copy of the cluster state: changes that were not yet in that copy are lost",
     );
     return startManaging(lifecycle, member, {});
+  }
+}
+
+/**
+ * Rejects the options that cannot change in an existing cluster, unless they repeat its values or are the defaults
+ * that the Docker CLI always sends. `cluster` is undefined if the state is unreadable.
+ */
+export function refuseFixedSettings(
+  { ListenAddr, DataPathPort, DefaultAddrPool = [], SubnetSize }: InitRequest,
+  { listenAddr }: Pick<Identity, "listenAddr">,
+  cluster: Pick<Cluster, "dataPathPort" | "addressPools" | "subnetSize"> | undefined,
+): void {
+  const { host, port } = parseHostPort(ListenAddr || listenAddr, "ListenAddr", DEFAULT_RPC_PORT);
+  const listen = `${resolveHost(host, "ListenAddr", localInterfaces())}:${port}`;
+  const settings = [
+    ["--listen-addr", listen, listenAddr, `0.0.0.0:${DEFAULT_RPC_PORT}`],
+    ["--data-path-port", DataPathPort, cluster?.dataPathPort],
+    ["--default-addr-pool", DefaultAddrPool.join(), cluster?.addressPools.join()],
+    ["--default-addr-pool-mask-length", SubnetSize, cluster?.subnetSize, DEFAULT_SUBNET_SIZE],
+  ] as const;
+  for (const [flag, given, current, preset] of settings) {
+    if (!given || given === current || given === preset) continue;
+    throw invalid(
+      `Cannot force a new cluster with ${flag} ${given}: the cluster keeps its value${current === undefined ? "" : ` ${current}`}. Remove the option`,
+    );
   }
 }
 

@@ -21,6 +21,7 @@ import type { InitRequest } from "./node-api.ts";
 import { makeUnlockKey } from "../../platform/sealing/unlock-key.ts";
 import { msOf } from "../../../core/objects/object-meta.ts";
 
+export const DEFAULT_SUBNET_SIZE = 24;
 const DATA_PATH_PORT_DEFAULT = 4789;
 const CERTIFICATE_LIFETIME_MIN_MS = 3_600_000;
 
@@ -76,7 +77,7 @@ export async function buildInitialCluster(input: {
       `Datapath port number is not in valid range (1024-49151) : ${dataPathPort}`,
     );
   }
-  const subnetSize = request.SubnetSize || 24;
+  const subnetSize = request.SubnetSize || DEFAULT_SUBNET_SIZE;
   if (subnetSize < 1 || subnetSize > 29) {
     throw new ClusterError("invalid-argument", `subnet size is out of range: ${subnetSize}`);
   }
@@ -85,7 +86,7 @@ export async function buildInitialCluster(input: {
     : [...DEFAULT_ADDRESS_POOLS];
   validatePools(addressPools, subnetSize, DEFAULT_MESH_POOL);
 
-  const ca = await createRootCa();
+  const ca = request.rootCa ?? (await createRootCa());
   const nodeId = newId(random);
   const clusterId = newId(random);
   const { keyPem, csrPem } = await createKeyAndCsr();
@@ -195,11 +196,10 @@ export async function buildInitialCluster(input: {
 }
 
 /**
- * Merges the requested cluster spec over the defaults. Docker does this for `swarm init`, but not for `swarm update`.
+ * Merges the requested cluster spec over `base`. Docker does this for `swarm init`, but not for `swarm update`.
  * Source: moby daemon/cluster.
  */
-function mergeSpec(request: InitRequest): ClusterSpec {
-  const base = defaultClusterSpec();
+export function mergeSpec(request: InitRequest, base = defaultClusterSpec()): ClusterSpec {
   const requested = request.Spec ?? {};
   const name = requested.Name || base.Name;
   if (name !== "default")
@@ -215,7 +215,9 @@ function mergeSpec(request: InitRequest): ClusterSpec {
     TaskDefaults: { ...base.TaskDefaults, ...requested.TaskDefaults },
     EncryptionConfig: {
       AutoLockManagers:
-        request.AutoLockManagers === true || requested.EncryptionConfig?.AutoLockManagers === true,
+        base.EncryptionConfig.AutoLockManagers ||
+        request.AutoLockManagers === true ||
+        requested.EncryptionConfig?.AutoLockManagers === true,
     },
   };
   if (msOf(spec.CAConfig.NodeCertExpiry) < CERTIFICATE_LIFETIME_MIN_MS) {

@@ -2,7 +2,7 @@
 import type { Network } from "../../../core/objects/network.ts";
 import type { Socket } from "node:net";
 import type { NodeAvailability } from "../../../core/objects/node.ts";
-import type { ClusterSpec } from "../../../core/objects/cluster.ts";
+import type { Cluster, ClusterSpec } from "../../../core/objects/cluster.ts";
 import type { RaftIndex, UnixMs } from "../../../core/ids.ts";
 import type { ChangedTasks, RaftStatus } from "../../../core/threads/protocol.ts";
 import type { RecoveryRequest } from "../../../core/backups/recovery.ts";
@@ -74,6 +74,8 @@ export type InitRequest = {
   Availability?: NodeAvailability;
   DefaultAddrPool?: string[];
   SubnetSize?: number;
+  /** A root CA and its key, to use instead of a generated one. */
+  rootCa?: Cluster["rootCa"];
 };
 
 /** The request of POST /shoal/v1/restore. The addresses mean the same as in `docker swarm init`. */

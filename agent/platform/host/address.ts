@@ -127,7 +127,7 @@ export function parseHostPort(text: string, field: string, defaultPort: number):
 }
 
 /** Resolves an interface name to its address. An IPv4 address is returned unchanged. */
-function resolveHost(host: string, field: string, interfaces: Interfaces): string {
+export function resolveHost(host: string, field: string, interfaces: Interfaces): string {
   if (isIPv4(host)) return host;
   const addresses = interfaces[host];
   if (!addresses) {

@@ -287,8 +287,8 @@ export const SWARM_OUTCOMES: Record<string, Outcome> = {
     SnapshotInterval: read("agent/manager/manager.ts"),
     KeepOldSnapshots: warning(2, "Raft.KeepOldSnapshots=2"),
     LogEntriesForSlowFollowers: read("agent/manager/manager.ts"),
-    ElectionTick: error(20, "ElectionTick"),
-    HeartbeatTick: error(2, "HeartbeatTick"),
+    ElectionTick: warning(20, "Raft.ElectionTick=20"),
+    HeartbeatTick: warning(2, "Raft.HeartbeatTick=2"),
   }),
   "Dispatcher.HeartbeatPeriod": read("core/dispatcher/heartbeat-period.ts"),
   ...below("CAConfig", {

@@ -182,7 +182,9 @@ export const ATTACH_ROUTES = [
       const path = `${versionPrefix(c.req.url)}/networks/${encodeURIComponent(attachment.networkName)}/connect`;
       const connect = async () => {
         const response = old && !holdsAddress ? await disconnect() : undefined;
-        return response?.ok === false ? response : forward(context, c, JSON.stringify(next, exactIntegers), path);
+        return response?.ok === false
+          ? response
+          : forward(context, c, JSON.stringify(next, exactIntegers), path);
       };
       return settleAttachments(context, [attachment.id], connect());
     },

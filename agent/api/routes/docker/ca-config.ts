@@ -14,10 +14,12 @@ import { externalCasOf, isSamePem } from "../../../../core/ca/external-ca.ts";
 import { ClusterError, invalid } from "../../../../core/errors.ts";
 import type { CaRotation, Cluster, ExternalCa } from "../../../../core/objects/cluster.ts";
 import type { Random } from "../../../../core/random.ts";
+import { requireLevel, RSA_ROOT_LEVEL } from "../../../../core/store/levels.ts";
+import type { ClusterView } from "../../../../core/store/view.ts";
 import { readRootCa, createRootCa } from "../../../../net/pki/issue.ts";
 import { makeJoinToken } from "../../../../net/pki/join-token.ts";
 import { decodeCertificates, encodePem } from "../../../../net/pki/pem.ts";
-import { tlsInfo } from "../../../../net/pki/read.ts";
+import { parseCertificate, tlsInfo } from "../../../../net/pki/read.ts";
 import { sealRoot, sealRotation } from "../../../platform/sealing/cluster-secrets.ts";
 import { verifyRootCa } from "../../../node/identity/prove-root.ts";
 import type { Vault } from "../../../platform/sealing/vault.ts";
@@ -47,6 +49,7 @@ export type CaDeps = {
   vault: Vault;
   random: Random;
   nowMs(): number;
+  read<T>(read: (view: ClusterView) => T): Promise<T>;
   /**
    * Verifies that one of the external CAs at `urls` can sign a certificate for this manager. The certificate must chain
    * to `rootPem`.
@@ -134,12 +137,7 @@ export async function planCaChange(
   const { rootCa, caRotation, spec } = cluster;
   const certificate = requested?.SigningCACert ?? "";
   const key = requested?.SigningCAKey ?? "";
-  if (key !== "" && certificate === "") {
-    throw controlError(
-      "invalid-argument",
-      "if a signing CA key is provided, the signing CA cert must also be provided",
-    );
-  }
+  requireCertificate(certificate, key);
   const verifyExternalCa = async (rootPem: string, which: "current" | "next" | "desired") => {
     const urls = externalCasOf(entries, rootPem, rootCa.certificatePem).map(({ URL }) => URL);
     const invalid = (detail: string) =>
@@ -169,6 +167,8 @@ export async function planCaChange(
     return beginRotation(await createRootCa({ random: deps.random }), cluster, deps);
 
   const root = readRootCa({ certificatePem: certificate, keyPem: key, nowMs: deps.nowMs() });
+  if (parseCertificate(root.certificatePem).publicKey.asymmetricKeyType === "rsa")
+    await deps.read((view) => requireLevel(view, RSA_ROOT_LEVEL, "a root CA with an RSA key"));
   if (key === "") await verifyExternalCa(root.certificatePem, "desired");
   else await verifyRootCa(root);
   if (isSamePem(root.certificatePem, rootCa.certificatePem)) {
@@ -186,6 +186,34 @@ export async function planCaChange(
     throw controlError("invalid-argument", "Cannot update to a cert with an identical key");
   }
   return beginRotation(root, cluster, deps);
+}
+
+function requireCertificate(certificate: string, key: string): void {
+  if (key === "" || certificate !== "") return;
+  throw controlError(
+    "invalid-argument",
+    "if a signing CA key is provided, the signing CA cert must also be provided",
+  );
+}
+
+/**
+ * Returns the tested root CA that a `swarm init` request supplies, if any.
+ * @throws {ClusterError} with code `invalid-argument` if the CA is incomplete or unusable.
+ */
+export async function readSigningCa(
+  { SigningCACert: certificatePem = "", SigningCAKey: keyPem = "" }: CaConfigRequest,
+  nowMs: number,
+): Promise<Cluster["rootCa"] | undefined> {
+  requireCertificate(certificatePem, keyPem);
+  if (certificatePem === "") return undefined;
+  if (keyPem === "") {
+    throw invalid(
+      "the signing CA cert needs its key at init: add the key, or run init without both, then run docker swarm ca --rotate --ca-cert FILE --external-ca protocol=cfssl,url=URL",
+    );
+  }
+  const root = readRootCa({ certificatePem, keyPem, nowMs });
+  await verifyRootCa(root);
+  return root;
 }
 
 /** Starts a rotation to `root`, replacing any rotation in progress. */

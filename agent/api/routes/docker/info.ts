@@ -6,7 +6,11 @@ import {
   MASS_DISCONNECT_HOLD_MS,
 } from "../../../../core/dispatcher/absence.ts";
 import { ClusterError } from "../../../../core/errors.ts";
-import { type Cluster, defaultClusterSpec } from "../../../../core/objects/cluster.ts";
+import {
+  type Cluster,
+  defaultClusterSpec,
+  HEARTBEAT_PERIOD_MS_MIN,
+} from "../../../../core/objects/cluster.ts";
 import { clusterLevel, oldManagers, OWN_LEVEL } from "../../../../core/store/levels.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { checkShape } from "../../../platform/host/shape.ts";
@@ -108,10 +112,10 @@ function engineWarnings({ deps }: ApiContext, info: unknown): string[] {
 }
 
 /**
- * Returns warnings about Raft settings that shoal ignores. They appear in `docker info`, because the responses to swarm
- * init and swarm update have no field for warnings.
+ * Returns warnings about swarm settings that shoal ignores. They appear in `docker info`, because the responses to
+ * swarm init and swarm update have no field for warnings.
  */
-function raftWarnings({ spec: { Raft } }: Cluster): string[] {
+function settingWarnings({ spec: { Raft, Dispatcher } }: Cluster): string[] {
   const defaults = defaultClusterSpec().Raft;
   const reasons = [
     [
@@ -121,12 +125,18 @@ function raftWarnings({ spec: { Raft } }: Cluster): string[] {
     ["ElectionTick", "shoal's Raft timing is fixed"],
     ["HeartbeatTick", "shoal's Raft timing is fixed"],
   ] as const;
-  return reasons
+  const warnings = reasons
     .filter(([name]) => Raft[name] !== 0 && Raft[name] !== defaults[name])
     .map(
       ([name, reason]) =>
         `WARNING: The swarm setting Raft.${name}=${Raft[name]} has no effect: ${reason}.`,
     );
+  const periodNs = Number(Dispatcher.HeartbeatPeriod);
+  if (periodNs > 0 && periodNs / 1e6 < HEARTBEAT_PERIOD_MS_MIN)
+    warnings.push(
+      `WARNING: The swarm setting Dispatcher.HeartbeatPeriod=${periodNs} (nanoseconds) is too short: shoal uses the minimum of ${HEARTBEAT_PERIOD_MS_MIN} ms. Change it with docker swarm update --dispatcher-heartbeat.`,
+    );
+  return warnings;
 }
 
 /** Warns about an expiring API certificate, on any node including workers and nodes outside a cluster. */
@@ -167,7 +177,7 @@ async function swarmInfo(context: ApiContext): Promise<Json> {
         ...(managers === 2 ? [TWO_MANAGERS] : []),
         ...(clusterLevel(view) < OWN_LEVEL ? [levelWarning(view)] : []),
         ...massDisconnectWarnings(view),
-        ...(cluster ? raftWarnings(cluster) : []),
+        ...(cluster ? settingWarnings(cluster) : []),
       ];
       return {
         Nodes: view.nodes().length,

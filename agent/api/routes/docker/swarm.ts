@@ -1,4 +1,5 @@
 /** Routes for /swarm. Source: Docker Engine API, tag Swarm; moby daemon/cluster/swarm.go. */
+import { isDeepStrictEqual } from "node:util";
 import { ClusterError, invalid } from "../../../../core/errors.ts";
 import {
   type Cluster,
@@ -7,6 +8,8 @@ import {
   HEARTBEAT_PERIOD_MS_MIN,
 } from "../../../../core/objects/cluster.ts";
 import type { NodeAvailability } from "../../../../core/objects/node.ts";
+import { HEARTBEAT_FLOOR_LEVEL, requireLevel } from "../../../../core/store/levels.ts";
+import type { ClusterView } from "../../../../core/store/view.ts";
 import { makeJoinToken } from "../../../../net/pki/join-token.ts";
 import { tlsInfo } from "../../../../net/pki/read.ts";
 import { readEngineConfig } from "../../../platform/host/engine-config.ts";
@@ -18,8 +21,14 @@ import {
 } from "../../../platform/sealing/cluster-secrets.ts";
 import { makeUnlockKey, parseUnlockKey } from "../../../platform/sealing/unlock-key.ts";
 import { readBody } from "../../../specs/request/body.ts";
-import { type CaConfigRequest, externalCas, keptExternalCas, planCaChange } from "./ca-config.ts";
-import { proposeWithRetry } from "../common/context.ts";
+import {
+  type CaConfigRequest,
+  externalCas,
+  keptExternalCas,
+  planCaChange,
+  readSigningCa,
+} from "./ca-config.ts";
+import { type ApiContext, propose, proposeWithRetry } from "../common/context.ts";
 import {
   isTruthy,
   omitEmpty,
@@ -59,13 +68,16 @@ export const SWARM_ROUTES = [
     path: "/swarm/init",
     role: "all",
     scope: "cluster",
-    handler: async (c, { deps }) => {
+    handler: async (c, context) => {
+      const { deps } = context;
       const { Availability, ...body } = await readBody(c, initSchema);
       const request: InitRequest = { ...body, ...availabilityField(Availability) } as InitRequest;
-      if (deps.localNode().state !== "inactive" && !request.ForceNewCluster) {
+      // Outside a cluster, --force-new-cluster creates a new one, as in Swarm.
+      const isMember = deps.localNode().state !== "inactive";
+      if (isMember && !request.ForceNewCluster) {
         throw new ClusterError("unavailable", ALREADY_IN_SWARM);
       }
-      if (!request.AdvertiseAddr && !request.ForceNewCluster) {
+      if (!request.AdvertiseAddr && !isMember) {
         const { defaultAdvertiseAddr } = readEngineConfig(deps.engineSocket);
         if (defaultAdvertiseAddr !== undefined) request.AdvertiseAddr = defaultAdvertiseAddr;
       }
@@ -77,12 +89,22 @@ export const SWARM_ROUTES = [
       if (dataPathPort !== 0 && (dataPathPort < 1024 || dataPathPort > 49_151)) {
         throw invalid(`Datapath port number is not in valid range (1024-49151) : ${dataPathPort}`);
       }
-      refuseSigningCa(body.Spec?.CAConfig);
-      const ExternalCAs = externalCas(body.Spec?.CAConfig?.ExternalCAs);
-      if (spec?.CAConfig && ExternalCAs.length > 0) {
-        refuseUnknownRoot(ExternalCAs);
-        request.Spec = { ...spec, CAConfig: { ...spec.CAConfig, ExternalCAs } };
+      const { SigningCACert, SigningCAKey, ExternalCAs: given, ...ca } = body.Spec?.CAConfig ?? {};
+      const signing = { SigningCACert: SigningCACert ?? "", SigningCAKey: SigningCAKey ?? "" };
+      const ExternalCAs = externalCas(given);
+      // The spec is stored unencrypted and shown, so it must not contain the CA's key.
+      if (spec?.CAConfig) {
+        const CAConfig = {
+          NodeCertExpiry: 0,
+          ...ca,
+          ...(ExternalCAs.length > 0 ? { ExternalCAs } : {}),
+        };
+        request.Spec = { ...spec, CAConfig };
       }
+      const rootCa = await readSigningCa(signing, deps.nowMs());
+      if (isMember) return c.json(await forceWithSettings(context, request, signing));
+      if (rootCa) request.rootCa = rootCa;
+      else refuseUnknownRoot(ExternalCAs);
       return c.json(await deps.init(request));
     },
   }),
@@ -139,45 +161,17 @@ export const SWARM_ROUTES = [
     role: "all",
     scope: "cluster",
     handler: async (c, context) => {
-      const { deps } = context;
       const version = parseVersion("swarm", c.req.query("version"));
       const flag = (name: string) => parseGoBool(name, c.req.query(name));
       const rotateWorker = flag("rotateWorkerToken");
       const rotateManager = flag("rotateManagerToken");
       const rotateUnlockKey = flag("rotateManagerUnlockKey");
       const parsed = await readBody(c, clusterSpecSchema);
-      await proposeWithRetry(context, async () => {
-        const cluster = await deps.read((view) => view.cluster());
-        if (!cluster) throw new ClusterError("unavailable", NOT_IN_SWARM);
-        const entries = keptExternalCas(
-          parsed.CAConfig,
-          externalCas(parsed.CAConfig?.ExternalCAs),
-          cluster,
-        );
-        const spec = checkClusterSpec(parsed, cluster.spec, entries);
-        await deps.read((view) => requireLongIntegers(view, spec));
-        const ca = await planCaChange(parsed.CAConfig, entries, cluster, deps);
-        const token = () => makeJoinToken(cluster.rootCa.certificatePem, deps.random);
-        const joinTokens = () =>
-          sealTokens(deps.vault, {
-            worker: rotateWorker ? token() : cluster.joinTokens.worker,
-            manager: rotateManager ? token() : cluster.joinTokens.manager,
-          });
-        const isLocked = spec.EncryptionConfig.AutoLockManagers;
-        const needsUnlockKey = isLocked && (cluster.unlockKey === undefined || rotateUnlockKey);
-        return {
-          type: "update",
-          table: "cluster",
-          id: cluster.id,
-          ifVersion: deps.specVersions.checkVersion(cluster, version),
-          set: {
-            spec,
-            ...(rotateWorker || rotateManager ? { joinTokens: joinTokens() } : {}),
-            ...ca.set,
-            ...(needsUnlockKey ? newUnlockKey(deps, cluster) : {}),
-          },
-          unset: [...ca.unset, ...(isLocked ? [] : ["unlockKey"])],
-        };
+      await updateCluster(context, () => parsed, {
+        version,
+        rotateWorker,
+        rotateManager,
+        rotateUnlockKey,
       });
       return c.body(null, 200);
     },
@@ -215,6 +209,108 @@ export const SWARM_ROUTES = [
   }),
 ];
 
+type UpdateOptions = {
+  /** The version that the client has read. */
+  version?: number;
+  rotateWorker?: boolean;
+  rotateManager?: boolean;
+  rotateUnlockKey?: boolean;
+};
+
+async function updateCluster(
+  context: ApiContext,
+  specOf: (current: ClusterSpec) => ParsedClusterSpec,
+  { version, rotateWorker, rotateManager, rotateUnlockKey }: UpdateOptions = {},
+): Promise<void> {
+  const { deps } = context;
+  await proposeWithRetry(context, async () => {
+    const cluster = await deps.read((view) => view.cluster());
+    if (!cluster) throw new ClusterError("unavailable", NOT_IN_SWARM);
+    const parsed = specOf(cluster.spec);
+    const entries = keptExternalCas(
+      parsed.CAConfig,
+      externalCas(parsed.CAConfig?.ExternalCAs),
+      cluster,
+    );
+    const spec = checkClusterSpec(parsed, cluster.spec, entries);
+    await deps.read((view) => {
+      requireLongIntegers(view, spec);
+      requireHeartbeatFloor(view, spec);
+    });
+    const ca = await planCaChange(parsed.CAConfig, entries, cluster, deps);
+    const token = () => makeJoinToken(cluster.rootCa.certificatePem, deps.random);
+    const joinTokens = () =>
+      sealTokens(deps.vault, {
+        worker: rotateWorker ? token() : cluster.joinTokens.worker,
+        manager: rotateManager ? token() : cluster.joinTokens.manager,
+      });
+    const isLocked = spec.EncryptionConfig.AutoLockManagers;
+    const needsUnlockKey = isLocked && (cluster.unlockKey === undefined || rotateUnlockKey);
+    return {
+      type: "update",
+      table: "cluster",
+      id: cluster.id,
+      ifVersion: deps.specVersions.checkVersion(cluster, version ?? cluster.version),
+      set: {
+        spec,
+        ...(rotateWorker || rotateManager ? { joinTokens: joinTokens() } : {}),
+        ...ca.set,
+        ...(needsUnlockKey ? newUnlockKey(deps, cluster) : {}),
+      },
+      unset: [...ca.unset, ...(isLocked ? [] : ["unlockKey"])],
+    };
+  });
+}
+
+/**
+ * Runs `--force-new-cluster`, and then applies the settings that the request names. They are checked first, because
+ * forcing cannot be undone.
+ */
+async function forceWithSettings(
+  context: ApiContext,
+  request: InitRequest,
+  signing: Required<Pick<CaConfigRequest, "SigningCACert" | "SigningCAKey">>,
+): Promise<string> {
+  const { mergeSpec } = await import("../../../node/lifecycle/initial-objects.ts");
+  mergeSpec(request);
+  const { deps } = context;
+  const id = await deps.init(request);
+  try {
+    const { cluster, node } = await deps.read((view) => ({
+      cluster: view.cluster(),
+      node: view.node(id),
+    }));
+    const isChanged = cluster && !isDeepStrictEqual(mergeSpec(request, cluster.spec), cluster.spec);
+    if (isChanged || signing.SigningCACert !== "") {
+      await updateCluster(context, (current) => {
+        const spec = mergeSpec(request, current);
+        return { ...spec, CAConfig: { ...spec.CAConfig, ...signing } };
+      });
+    }
+    const { Availability } = request;
+    if (node && Availability) {
+      const set = { spec: { ...node.spec, Availability } };
+      await propose(context, [{ type: "update", table: "node", id, set }]);
+    }
+  } catch (cause) {
+    if (!(cause instanceof ClusterError)) throw cause;
+    const text = `This node is now the only manager, but the other options were not applied: ${cause.message}. Set them with docker swarm update or docker node update`;
+    throw new ClusterError(cause.code, text, { cause });
+  }
+  return id;
+}
+
+/** A leader of 0.1.0 would use a period below the minimum, and mark every node down. */
+function requireHeartbeatFloor(view: ClusterView, { Dispatcher }: ClusterSpec): void {
+  if (Dispatcher.HeartbeatPeriod === view.cluster()?.spec.Dispatcher.HeartbeatPeriod) return;
+  if (msOf(Dispatcher.HeartbeatPeriod) >= HEARTBEAT_PERIOD_MS_MIN) return;
+  requireLevel(
+    view,
+    HEARTBEAT_FLOOR_LEVEL,
+    `a heartbeat period below ${HEARTBEAT_PERIOD_MS_MIN} ms`,
+  );
+}
+
 function availabilityField(availability: NodeAvailability | "" | undefined): {
   Availability?: NodeAvailability;
 } {
@@ -247,14 +343,6 @@ function refuseUnknownRoot(entries: readonly ExternalCa[]): void {
   );
 }
 
-function refuseSigningCa(requested: CaConfigRequest | undefined): void {
-  if (!requested?.SigningCACert && !requested?.SigningCAKey) return;
-  throw new ClusterError(
-    "not-implemented",
-    "a custom signing CA cannot be set at init: initialize the swarm first, then switch to it with docker swarm ca --rotate",
-  );
-}
-
 /**
  * Validates a cluster spec and returns it in stored form. As in Swarm, the new spec replaces the old one. The
  * exceptions are the Raft settings, the heartbeat period and the certificate expiry.
@@ -278,29 +366,11 @@ function checkClusterSpec(
   if (periodMs < 0) {
     throw controlError("invalid-argument", "heartbeat time period cannot be a negative duration");
   }
-  if (
-    HeartbeatPeriod !== current.Dispatcher.HeartbeatPeriod &&
-    periodMs < HEARTBEAT_PERIOD_MS_MIN
-  ) {
-    throw controlError(
-      "invalid-argument",
-      `heartbeat time period is too short: the minimum is ${HEARTBEAT_PERIOD_MS_MIN} ms`,
-    );
-  }
   // Go clients send zero for ticks that they do not set.
   const raft = {
     ...current.Raft,
     ...omitEmpty(parsed.Raft ?? {}, ["KeepOldSnapshots", "LogEntriesForSlowFollowers"]),
   };
-  if (
-    raft.ElectionTick !== current.Raft.ElectionTick ||
-    raft.HeartbeatTick !== current.Raft.HeartbeatTick
-  ) {
-    throw controlError(
-      "invalid-argument",
-      "the raft ticks cannot be changed: keep the current ElectionTick and HeartbeatTick",
-    );
-  }
   return {
     Name: "default",
     Labels: parsed.Labels ?? {},

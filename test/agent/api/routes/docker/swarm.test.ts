@@ -140,13 +140,19 @@ describe("POST /swarm/update", () => {
     expect(cluster().caRotation).toBeUndefined();
   });
 
-  test("rejects a heartbeat period that is too short", async () => {
-    const update = (HeartbeatPeriod: number) =>
-      lab.call("POST", updatePath(), spec({ Dispatcher: { HeartbeatPeriod } }));
-    const refused = await update(10e6);
-    expect([refused.status, refused.text]).toEqual([400, expect.stringContaining("100 ms")]);
-    expect((await update(5e9)).status).toBe(200);
-    expect(cluster().spec.Dispatcher.HeartbeatPeriod).toBe(5e9);
+  test("accepts Raft ticks and a short heartbeat period, with warnings in docker info", async () => {
+    const Raft = { ...defaultClusterSpec().Raft, ElectionTick: 20, HeartbeatTick: 2 };
+    const wish = spec({ Raft, Dispatcher: { HeartbeatPeriod: 10 } });
+    lab.ports.put("cluster", { ...cluster(), level: 1 });
+    expect((await lab.call("POST", updatePath(), wish)).text).toContain("needs feature level 2");
+    lab.ports.put("cluster", { ...cluster(), level: 4 });
+    expect((await lab.call("POST", updatePath(), wish)).status).toBe(200);
+    expect(cluster().spec).toEqual(wish);
+    expect(at((await lab.call("GET", "/info")).body, "Warnings")).toEqual([
+      expect.stringContaining("ElectionTick=20 has no effect"),
+      expect.stringContaining("HeartbeatTick=2 has no effect"),
+      expect.stringContaining("minimum of 100 ms"),
+    ]);
   });
 
   test("starts a root CA rotation, which a later rotation replaces", async () => {
@@ -199,7 +205,6 @@ describe("POST /swarm/update", () => {
       400,
       "too many external CAs: got 17",
     ],
-    ["", { Dispatcher: { HeartbeatPeriod: 1 } }, 400, "heartbeat time period is too short"],
     ["", { CAConfig: { SigningCAKey: "x" } }, 400, "the signing CA cert must also be provided"],
     ["", { CAConfig: { SigningCACert: "x" } }, 400, "contains no certificate"],
     ["", { CAConfig: { SigningCACert: "x", SigningCAKey: "y" } }, 400, "contains no certificate"],
