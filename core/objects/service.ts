@@ -131,6 +131,8 @@ export type OneOff = {
   taskId?: string;
   /** True if the user has asked for data that a stateful task may be using. */
   sharesData?: true;
+  /** True if its service is stateful, so that a second command must not have the same data either. */
+  isStateful?: true;
   isOverdue?: true;
 };
 

@@ -13,15 +13,25 @@ function sourcesOf(view: ClusterView, task: VolumeTask & Pick<Task, "nodeId">): 
   return [...expanded.map(({ name }) => name), ...written].filter((it) => it !== "");
 }
 
-/** Returns the name of the stateful service that is using each volume or host directory, or is about to. */
-export function statefulWriters(view: ClusterView): Map<string, string> {
+/**
+ * Returns the name of the stateful service that is using each volume or host directory, or is about to. One-off commands
+ * of such services count too, but for `job` only the earlier ones.
+ */
+export function statefulWriters(view: ClusterView, job?: Service): Map<string, string> {
+  const commands = view
+    .services()
+    .filter(
+      ({ oneOff, specVersion }) =>
+        oneOff?.isStateful && specVersion < (job?.specVersion ?? Infinity),
+    )
+    .flatMap((it) => exclusiveSourcesOf(it).map((source) => [source, it.spec.Name] as const));
   const entries = view.services().flatMap(({ id, spec, slots }) =>
     (isStateful(spec) ? view.tasksByService(id) : [])
       .filter(({ status }) => !isTaskDead(status.state))
       .filter(({ slot, status }) => !(slots?.[slot]?.isStopped && status.state === "pending"))
       .flatMap((task) => sourcesOf(view, task).map((it) => [it, spec.Name] as const)),
   );
-  return new Map(entries);
+  return new Map([...commands, ...entries]);
 }
 
 /** Returns the sources of the job's data that a stateful task must not write to meanwhile. */

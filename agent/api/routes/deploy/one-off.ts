@@ -2,6 +2,8 @@
 import { z } from "zod";
 import { refusal } from "../../../../core/errors.ts";
 import { newId } from "../../../../core/ids.ts";
+import type { OneOff } from "../../../../core/objects/service.ts";
+import { isStateful } from "../../../../core/objects/stateful.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
 import { ONE_OFF_LEVEL, requireLevel } from "../../../../core/store/levels.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
@@ -39,7 +41,7 @@ function renewal(view: ClusterView, ref: string, taskId: string | undefined): St
   if (taskId !== undefined && taskId !== oneOff.taskId) {
     if (oneOff.taskId !== undefined || view.task(taskId)?.serviceId !== id)
       throw refusal(`cannot start task ${taskId}: it is not the waiting task of ${spec.Name}`);
-    const writers = statefulWriters(view);
+    const writers = statefulWriters(view, job);
     const taken = exclusiveSourcesOf(job).find((it) => writers.has(it));
     if (taken !== undefined)
       throw refusal(`${writers.get(taken)} has begun to use ${taken}: run the command again`);
@@ -75,16 +77,19 @@ export const ONE_OFF_ROUTES = [
       const { deps } = context;
       const request = await readBody(c, createSchema);
       const id = newId(deps.random);
-      const { spec, withheld } = await deps.read((view) => {
+      const { spec, withheld, oneOff } = await deps.read((view) => {
         const service = findScopedService(view, c.req.param("id"));
         requireLevel(view, ONE_OFF_LEVEL, "one-off commands");
         if (service.isHeld)
           throw refusal(
             `${service.spec.Name} is waiting for its data: run "shoal cluster recover"`,
           );
-        return oneOffSpec(view, service, id, request);
+        const oneOff: OneOff = {
+          ...(request.WithVolumes && { sharesData: true }),
+          ...(isStateful(service.spec) && { isStateful: true }),
+        };
+        return { ...oneOffSpec(view, service, id, request), oneOff };
       });
-      const oneOff = request.WithVolumes ? { sharesData: true as const } : {};
       const jobStatus = { iteration: 0, lastExecutionAtMs: deps.nowMs() };
       await propose(context, [
         { type: "create", table: "service", object: { id, spec, jobStatus, oneOff } },

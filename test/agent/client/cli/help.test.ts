@@ -98,7 +98,7 @@ describe("shoal help", () => {
   });
 
   test("leads to the pages about a word that is no topic, or that names two things", () => {
-    expect(() => helpOf("rollback")).toThrow("See the topics deploy");
+    expect(() => helpOf("deployments")).toThrow("See the topics deploy");
     expect(helpOf("restore")).toContain('For volumes, see "shoal help backups"');
   });
 });

@@ -106,3 +106,11 @@ test("a command that has the data alone never runs beside the service's task", a
     "db has begun to use db-1",
   );
 });
+
+test("of two commands, only the first gets the data of a stopped service", async () => {
+  await createDb(0);
+  await run();
+  expect((await run()).Withheld).toMatchObject([
+    { Source: "db-1", Service: expect.stringContaining("db-run-") },
+  ]);
+});
