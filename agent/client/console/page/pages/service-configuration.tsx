@@ -1,6 +1,7 @@
 /** @jsxImportSource hono/jsx/dom */
 /** A service's Configuration tab. The API omits registry credentials and the contents of secrets for every role. */
 import { type Child, useState } from "hono/jsx/dom";
+import type { Int64 } from "../../../../../core/objects/int64.ts";
 import type { ServiceSpec, UpdateConfig } from "../../../../../core/objects/service.ts";
 import type { ContainerSpec, TaskSpec } from "../../../../../core/objects/task.ts";
 import { sizeText } from "../../../../../core/text.ts";
@@ -138,7 +139,8 @@ function tags(values: readonly string[] | undefined): Child {
 }
 
 /** Formats a duration without rounding it. Zero means that the spec does not set it. */
-function nanosecondsText(ns: number | undefined): string | undefined {
+function nanosecondsText(duration: Int64 | undefined): string | undefined {
+  const ns = Number(duration);
   if (!ns) return undefined;
   return ns % 60e9 === 0 ? `${ns / 60e9} min` : `${ns / 1e9} s`;
 }
@@ -247,8 +249,8 @@ function FilesCard({
 
 function ResourcesCard({ resources }: { resources: TaskSpec["Resources"] }) {
   const { Limits, Reservations } = resources ?? {};
-  const cpus = (nano = 0) => (nano > 0 ? String(nano / 1e9) : "None");
-  const memory = (bytes = 0) => (bytes > 0 ? sizeText(bytes) : "None");
+  const cpus = (nano: Int64 = 0) => (Number(nano) > 0 ? String(Number(nano) / 1e9) : "None");
+  const memory = (bytes: Int64 = 0) => (Number(bytes) > 0 ? sizeText(Number(bytes)) : "None");
   return (
     <Card title="Resources">
       <Facts
