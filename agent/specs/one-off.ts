@@ -34,7 +34,7 @@ export function oneOffSpec(
   service: Service,
   id: string,
   request: OneOffRequest,
-): { spec: ServiceSpec; withheld: WithheldMount[] } {
+): { spec: ServiceSpec; withheld: WithheldMount[]; slot: number } {
   const { Name, Labels = {}, TaskTemplate: template } = service.spec;
   if (template.PluginSpec || service.oneOff)
     throw invalid(`Cannot run a command of ${Name}: it is a plugin or a one-off command`);
@@ -77,7 +77,8 @@ export function oneOffSpec(
     TaskTemplate,
     Mode: { ReplicatedJob: { MaxConcurrent: 1, TotalCompletions: 1 } },
   };
-  return { spec, withheld };
+  const { Global, GlobalJob } = service.spec.Mode;
+  return { spec, withheld, slot: (Global ?? GlobalJob) ? 0 : slot || 1 };
 }
 
 /** Fills in the names of the replica's volumes, which would otherwise be derived from the job's name and slot. */

@@ -129,6 +129,8 @@ export type Service = ObjectMeta & {
 export type OneOff = {
   /** The only task that may start. The client names it once it is attached to its container. */
   taskId?: string;
+  /** The replica whose volumes the command gets. */
+  replica?: { serviceName: string; slot: number };
   /** True if the user has asked for data that a stateful task may be using. */
   sharesData?: true;
   /** True if its service is stateful, so that a second command must not have the same data either. */

@@ -1,9 +1,12 @@
 /** Keeps a one-off command and a stateful task from writing to the same data, unless the user has asked for that. */
 import { writableMountsOf } from "../objects/local-data.ts";
-import type { Service } from "../objects/service.ts";
+import type { OneOff, Service } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
 import { isTaskDead, type Task } from "../objects/task.ts";
+import { VOLUME_USERS_MAX, type VolumeUser } from "../objects/volume.ts";
+import type { StoreAction } from "../store/action.ts";
 import type { ClusterView } from "../store/view.ts";
+import { editVolumes } from "./edits.ts";
 import { type VolumeTask, volumesOf } from "./task-volumes.ts";
 
 /** Returns the volumes and host directories to which the task can write, on whichever node. */
@@ -48,4 +51,25 @@ export function oneOffWriter(view: ClusterView, task: VolumeTask) {
     if (source !== undefined && view.tasksByService(job.id).some(isLive)) return { job, source };
   }
   return undefined;
+}
+
+/**
+ * Makes the replica a user of the volumes that the command is the first to write for it, as if its own task had run.
+ * This is part of the start, because a short command's job is gone before the node reports a new volume.
+ */
+export function recordReplica(view: ClusterView, { replica }: OneOff, task: Task): StoreAction[] {
+  const node = view.node(task.nodeId ?? "");
+  if (!replica || !node) return [];
+  const edits = editVolumes(view);
+  const isReplica = (it: VolumeUser) =>
+    it.serviceName === replica.serviceName && it.slot === replica.slot;
+  for (const { name } of volumesOf(task, node).filter((it) => it.isWritable)) {
+    const copy = { nodeId: node.id, name };
+    const { users = [], stale } = edits.get(copy) ?? {};
+    // A global service uses every node's copy at once.
+    const known = replica.slot === 0 ? users : edits.copies(name).flatMap((it) => it.users);
+    if (!stale && !known.some(isReplica) && users.length < VOLUME_USERS_MAX)
+      edits.set(copy, { users: [...users, replica] });
+  }
+  return edits.actions();
 }

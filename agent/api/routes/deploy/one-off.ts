@@ -7,7 +7,11 @@ import { isStateful } from "../../../../core/objects/stateful.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
 import { ONE_OFF_LEVEL, requireLevel } from "../../../../core/store/levels.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
-import { exclusiveSourcesOf, statefulWriters } from "../../../../core/volumes/one-off-writers.ts";
+import {
+  exclusiveSourcesOf,
+  recordReplica,
+  statefulWriters,
+} from "../../../../core/volumes/one-off-writers.ts";
 import { oneOffSpec, type WithheldMount } from "../../../specs/one-off.ts";
 import { readBody } from "../../../specs/request/body.ts";
 import { findScopedService } from "../../authz/stack-scope.ts";
@@ -33,21 +37,24 @@ const renewSchema = z.strictObject({ TaskID: z.string().optional() });
 
 export type OneOffResponse = { ID: string; Name: string; Withheld: WithheldMount[] };
 
-function renewal(view: ClusterView, ref: string, taskId: string | undefined): StoreAction {
+function renewal(view: ClusterView, ref: string, taskId: string | undefined): StoreAction[] {
   const job = findScopedService(view, ref);
   const { id, version: ifVersion, spec } = job;
   if (!job.oneOff) throw refusal(`service ${spec.Name} is not a one-off command`);
   const { isOverdue: _isOverdue, ...oneOff } = job.oneOff;
+  const actions: StoreAction[] = [];
   if (taskId !== undefined && taskId !== oneOff.taskId) {
-    if (oneOff.taskId !== undefined || view.task(taskId)?.serviceId !== id)
+    const task = view.task(taskId);
+    if (oneOff.taskId !== undefined || task?.serviceId !== id)
       throw refusal(`cannot start task ${taskId}: it is not the waiting task of ${spec.Name}`);
     const writers = statefulWriters(view, job);
     const taken = exclusiveSourcesOf(job).find((it) => writers.has(it));
     if (taken !== undefined)
       throw refusal(`${writers.get(taken)} has begun to use ${taken}: run the command again`);
     oneOff.taskId = taskId;
+    actions.push(...recordReplica(view, oneOff, task));
   }
-  return { type: "update", table: "service", id, ifVersion, set: { oneOff } };
+  return [...actions, { type: "update", table: "service", id, ifVersion, set: { oneOff } }];
 }
 
 export const ONE_OFF_ROUTES = [
@@ -84,11 +91,13 @@ export const ONE_OFF_ROUTES = [
           throw refusal(
             `${service.spec.Name} is waiting for its data: run "shoal cluster recover"`,
           );
+        const { slot, ...job } = oneOffSpec(view, service, id, request);
         const oneOff: OneOff = {
+          replica: { serviceName: service.spec.Name, slot },
           ...(request.WithVolumes && { sharesData: true }),
           ...(isStateful(service.spec) && { isStateful: true }),
         };
-        return { ...oneOffSpec(view, service, id, request), oneOff };
+        return { ...job, oneOff };
       });
       const jobStatus = { iteration: 0, lastExecutionAtMs: deps.nowMs() };
       await propose(context, [

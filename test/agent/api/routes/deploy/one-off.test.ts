@@ -114,3 +114,14 @@ test("of two commands, only the first gets the data of a stopped service", async
     { Source: "db-1", Service: expect.stringContaining("db-run-") },
   ]);
 });
+
+test("a volume that a command is the first to write belongs to the replica", async () => {
+  await createDb(0);
+  const { id, task } = await run();
+  const [{ id: nodeId } = expect.unreachable()] = lab.ports.rows.nodes();
+  await lab.ports.propose([{ type: "update", table: "task", id: task().id, set: { nodeId } }]);
+  await post(id, "renew", { TaskID: task().id });
+  expect(lab.ports.rows.volumesByName("db-1")).toMatchObject([
+    { nodeId, users: [{ serviceName: "db", slot: 1 }] },
+  ]);
+});
