@@ -163,9 +163,14 @@ export function lostCopies(view: ClusterView, service: Service): [Volume, Volume
     const pin = slots?.[user.slot];
     if (pin?.mayLackData && view.node(pin.nodeId ?? "")) return true;
     const former = formerNodeOf(view.cluster(), copy.nodeId);
+    // A new host that has failed during the recovery had only restored files, which the former node's copy stands for.
+    const isInterim =
+      service.isHeld && copy.createdAtMs > (view.cluster()?.recovery?.atMs ?? Infinity);
+    if (spec.Mode.Global && !former && isInterim) return true;
     // Each node has its own data of a global service.
     const isHeir = ({ nodeId }: Volume) =>
-      spec.Mode.Global ? nodeId === former?.successorId && !former.isMerged : view.node(nodeId);
+      view.node(nodeId) &&
+      (!spec.Mode.Global || (nodeId === former?.successorId && !former.isMerged));
     return view
       .volumesByName(copy.name)
       .filter((it) => isHeir(it) && !it.stale && !it.loss)
@@ -237,7 +242,7 @@ export function releaseServices(
   );
   const givenUp = Map.groupBy(
     released.flatMap((it) => lostCopies(view, it)),
-    ([copy]) => copy,
+    ([copy]) => copy.id,
   );
   return [
     { type: "update", table: "cluster", id, set: { recovery } },
@@ -246,18 +251,23 @@ export function releaseServices(
       const set = { ...unpin(view, service), ...runAgain(view, service, nowMs) };
       return { type: "update", table: "service", id, ifVersion, set, unset: ["isHeld"] };
     }),
-    ...[...givenUp].flatMap(([copy, pairs]): StoreAction | StoreAction[] => {
+    ...[...givenUp].flatMap(([id, pairs]): StoreAction | StoreAction[] => {
+      const copy = view.volume(id);
+      if (!copy) return [];
       // A new host can be a former one without its disk.
       const options = { newId: `without-${nowMs}`, isForced: false, isAllowed: () => true };
-      // A second change of a released service would conflict, and its slot finds the accepted copy without a pin.
-      const isOther = (it: StoreAction) => !("id" in it && released.some(({ id }) => id === it.id));
+      // A second change of an object would conflict. A released slot finds the accepted copy without a pin.
+      const changed = [...released.map((it) => it.id), ...givenUp.keys()].filter((it) => it !== id);
+      const isOther = (it: StoreAction) => !("id" in it && changed.includes(it.id));
       if (view.node(copy.nodeId))
         return planAcceptance(view, copy, options).actions.filter(isOther);
-      const { id, version: ifVersion, users: before } = copy;
+      const { version: ifVersion, users: before } = copy;
       // The slot would inherit the copy again from its former name.
       const isGivenUp = (it: VolumeUser) =>
         pairs.some(
-          ([, user]) => user === it || (user.slot === it.slot && !isMounting(view, it, copy)),
+          ([, user]) =>
+            user.slot === it.slot &&
+            (user.serviceName === it.serviceName || !isMounting(view, it, copy)),
         );
       const users = before.map(
         (it): VolumeUser => (isGivenUp(it) ? { ...it, hasLeft: true, isAccepted: true } : it),

@@ -13,16 +13,25 @@ import {
   BACKUP_TIMEZONE_LABEL,
   readBackupPolicy,
 } from "../objects/backup-labels.ts";
-import type { BackupPolicy, BackupTimer, VolumeBackupDetails } from "../objects/backup.ts";
+import type {
+  BackupPolicy,
+  BackupTimer,
+  SavedState,
+  VolumeBackupDetails,
+} from "../objects/backup.ts";
 import { nextTime, parseCron, timeZone } from "../objects/cron.ts";
 import { CLOCK_SKEW_MS_MAX } from "../objects/job-schedule.ts";
 import type { Service } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
+import type { VolumeUser } from "../objects/volume.ts";
 import type { Draft } from "../store/action.ts";
 import { clusterLevel, hasDataIdentity, VOLUMES_LEVEL } from "../store/levels.ts";
 import type { Plan, Planner, PlanInput } from "../store/plan.ts";
+import type { ClusterView } from "../store/view.ts";
 
 const ID_LENGTH = 25;
+/** Lets the backups of several services, or a user's "shoal cluster-backup run", come first. */
+const FOLLOW_UP_MS = 60_000;
 
 /** Returns a new operation that backs up a service's volumes. */
 export function volumeBackupOperation(
@@ -62,6 +71,8 @@ type Schedule = {
   owner: { id: string; backupTimer?: BackupTimer };
   cron: string | undefined;
   timezone: string;
+  /** Brings the next run forward, unless one has started since. */
+  neededAtMs?: UnixMs;
   operation(id: string, failures?: Retry["failures"]): Draft<"operation"> | undefined;
 };
 
@@ -78,6 +89,7 @@ export const planScheduledBackups: Planner = (input) => {
     owner: cluster,
     cron: cluster.backup?.schedule,
     timezone: cluster.backup?.timezone ?? "UTC",
+    neededAtMs: unknownBackupAtMs(view, cluster.backup?.saved),
     operation: clusterBackupOperation,
   });
   for (const service of view.services()) {
@@ -106,8 +118,18 @@ export const planScheduledBackups: Planner = (input) => {
   return plan;
 };
 
+/** Returns the time of the latest snapshot of a service that has changed since the state was saved, or 0. */
+function unknownBackupAtMs(view: ClusterView, saved: SavedState | undefined): UnixMs {
+  if (!saved || !hasDataIdentity(view)) return 0;
+  const isChanged = ({ serviceName }: VolumeUser) =>
+    (view.serviceByName(serviceName)?.specVersion ?? 0) > saved.index;
+  return view.volumes().reduce((latest, { lastBackup: { atMs = 0 } = {}, users }) => {
+    return atMs > Math.max(latest, saved.atMs) && users.some(isChanged) ? atMs : latest;
+  }, 0);
+}
+
 function planSchedule({ view, nowMs }: PlanInput, plan: Plan, schedule: Schedule): void {
-  const { table, cron, timezone } = schedule;
+  const { table, cron, timezone, neededAtMs = 0 } = schedule;
   const { id, backupTimer: timer } = schedule.owner;
   const wakeAt = (atMs: UnixMs) => {
     plan.wakeAtMs = Math.min(plan.wakeAtMs ?? atMs, atMs);
@@ -121,7 +143,8 @@ function planSchedule({ view, nowMs }: PlanInput, plan: Plan, schedule: Schedule
   // A timer that was set by a clock far in the future would suspend backups until then.
   if (timer?.schedule === text && timer.setAtMs <= nowMs + CLOCK_SKEW_MS_MAX) {
     const retry = nowMs < timer.dueAtMs ? retryOf(view, timer) : undefined;
-    const startAtMs = retry?.atMs ?? timer.dueAtMs;
+    const earlyAtMs = neededAtMs > timer.setAtMs ? neededAtMs + FOLLOW_UP_MS : Infinity;
+    const startAtMs = retry?.atMs ?? Math.min(timer.dueAtMs, earlyAtMs);
     if (nowMs < startAtMs) return wakeAt(startAtMs);
     // Both the owner and the time are in the first 12 characters, to which the CLI abbreviates IDs.
     const time = startAtMs.toString(36);

@@ -17,8 +17,8 @@ function sourcesOf(view: ClusterView, task: VolumeTask & Pick<Task, "nodeId">): 
 }
 
 /**
- * Returns the name of the stateful service that is using each volume or host directory, or is about to. One-off commands
- * of such services count too, but for `job` only the earlier ones.
+ * Returns the name of the stateful service that is using each volume or host directory, or is about to. One-off
+ * commands of such services count too, but for `job` only the earlier ones.
  */
 export function statefulWriters(view: ClusterView, job?: Service): Map<string, string> {
   const commands = view

@@ -2,6 +2,7 @@
  * Plans `shoal cluster create --restore`. restic runs in a temporary container on the first host, before shoal is
  * installed there, and the cluster's own planners run here on a copy of the saved state.
  */
+import { hostDirectoryMounts } from "../../../core/objects/local-data.ts";
 import { lineageOf } from "../../../core/objects/recovery.ts";
 import { isSaved } from "../../features/volumes/backups/image-snapshots.ts";
 import { beginRecovery, mapNodes, missingData } from "../../../core/backups/recovery.ts";
@@ -28,7 +29,11 @@ import { resticOptions } from "../../features/volumes/backups/jobs.ts";
 import { listSnapshots } from "../../features/volumes/backups/repository.ts";
 import { withRestic } from "../../features/volumes/backups/restic.ts";
 import { planRestore } from "../../features/volumes/backups/restore-plan.ts";
-import { tagValue, withoutSuperseded } from "../../features/volumes/backups/snapshot-tags.ts";
+import {
+  tagValue,
+  tagValues,
+  withoutSuperseded,
+} from "../../features/volumes/backups/snapshot-tags.ts";
 import { listLocalVolumes } from "../../features/volumes/inventory/local-volumes.ts";
 import { type Backup, decodeBackup } from "../../node/state-archive/archive.ts";
 import { createEngine } from "../../platform/engine/client.ts";
@@ -158,7 +163,25 @@ export async function planRecovery(
   }
   await leftovers;
   plan.warnings.push(...services.flatMap((it) => warningsFor(view, it, plan, source)));
+  const listed = await Promise.all([...listings.values()].map((it) => it.catch(() => [])));
+  plan.warnings.push(...unknownToState(view, plan.state.atMs, listed.flat()));
   return plan;
+}
+
+/** A deployment of these services would start them on empty volumes. */
+function unknownToState(view: ClusterView, savedAtMs: number, snapshots: Snapshot[]): string[] {
+  const formerId = lineageOf(view.cluster()).at(-2);
+  const later = snapshots
+    .filter((it) => it.atMs > savedAtMs && tagValue(it, "cluster") === formerId)
+    .flatMap((it) =>
+      tagValues(it, "volume")
+        .filter((name) => view.volumesByName(name).length === 0)
+        .map(
+          (name) =>
+            `the saved state lacks volume ${name}, which has a later snapshot: deploy its service again, and then run "shoal volume restore ${tagValue(it, "service")} --all"`,
+        ),
+    );
+  return [...new Set(later)];
 }
 
 /** A service would start on such a volume instead of its snapshot. */
@@ -252,8 +275,13 @@ function warningsFor(
       (withoutData.includes(Name)
         ? `${Name} will start without ${missing}`
         : `${Name} will stay stopped, because nothing restores ${missing}. To start it anyway, add --without-data ${Name}`),
+    ...hostDirectoryMounts(TaskTemplate).map(({ name, isWritable }) =>
+      isWritable
+        ? ""
+        : `${Name} reads ${name} on its host, which nothing restores: copy it to the new hosts first`,
+    ),
     hasNode
       ? ""
-      : `no new host meets the constraints of ${Name} (${Constraints.join(", ")}): rename a host, or change them afterwards and run "shoal cluster recover"`,
+      : `no new host meets the constraints of ${Name} (${Constraints.join(", ")}): rename a host, or change them afterwards with "docker service update --detach" and run "shoal cluster recover"`,
   ].filter((it) => it !== "");
 }

@@ -228,3 +228,31 @@ test("a volume whose name has the node's in it is restored on a host of that nam
     problems: [],
   });
 });
+
+test("two services give up a shared volume in one proposal", () => {
+  const specs = ["a", "b"].map((name) => withMount(service(name), "volume", "data"));
+  const { view, apply, running } = aRecovery(specs);
+  // SQLite decodes new objects for each read.
+  const reread = Object.assign(Object.create(view) as typeof view, {
+    volumes: () => structuredClone(view.volumes()),
+  });
+  apply(releaseServices(reread, { withoutData: ["a", "b"], failed: [] }, START_MS));
+  expect(running()).toEqual(["a", "b"]);
+});
+
+test("a global service does not miss what was restored on a new host that has failed since", () => {
+  const spec = withMount({ ...service("agent"), Mode: { Global: {} } }, "volume", "data");
+  const { view, apply } = aRecovery([spec]);
+  const users = [{ serviceName: "agent", slot: 0 }];
+  apply([putVolume(view, aNode({ id: "n1" }), "data", { users })]);
+  const [copy = expect.unreachable()] = view.volumesByNode("n1");
+  const { id = "", recovery = expect.unreachable() } = view.cluster() ?? {};
+  const set = { recovery: { ...recovery, atMs: copy.createdAtMs - 1 } };
+  apply([
+    { type: "update", table: "cluster", id, set },
+    { type: "remove", table: "node", id: "n1" },
+  ]);
+  expect(missingData(view, view.service("agent") ?? expect.unreachable())).toEqual([
+    "volume data of host-o1",
+  ]);
+});

@@ -1,3 +1,5 @@
+import { OWN_LEVEL } from "../../../core/store/levels.ts";
+import { putVolume } from "../../../core/operations/hand-over.ts";
 import { expect, test } from "bun:test";
 import { readBackupPolicy } from "../../../core/objects/backup-labels.ts";
 import type { Operation } from "../../../core/objects/operation.ts";
@@ -10,7 +12,7 @@ import {
   volumeBackupOperation,
 } from "../../../core/orchestrator/scheduled-backups.ts";
 import { aBackedUpService, policyOf } from "../../fixtures/backups.ts";
-import { aCluster, aState, set, START_MS, updateSpec } from "../../fixtures/cluster.ts";
+import { aCluster, aNode, aState, set, START_MS, updateSpec } from "../../fixtures/cluster.ts";
 
 const HOUR_MS = 3_600_000;
 /** START_MS is 22:13:20 UTC. */
@@ -94,6 +96,27 @@ test("the cluster state has its own schedule", () => {
 });
 
 const MINUTE_MS = 60_000;
+
+test.each([
+  [0, 1],
+  [1_000, 0],
+])("after a service's backup, a state of index %d is saved %d more time", (index, runs) => {
+  const backup = { ...policyOf(hourlyService()), sealedKeys: "", saved: { atMs: START_MS, index } };
+  const { cluster, runAt, finish } = scheduled({
+    cluster: aCluster({ backup, level: OWN_LEVEL }),
+    services: [aBackedUpService()],
+  });
+  const lastBackup = { atMs: START_MS + 1, snapshotId: "a" };
+  const users = [{ serviceName: "db", slot: 1 }];
+  cluster.apply(
+    [putVolume(cluster.view, aNode({ id: "n" }), "data", { users, lastBackup })],
+    START_MS,
+  );
+  expect(runAt(START_MS + MINUTE_MS)).toBe(0);
+  expect(runAt(START_MS + MINUTE_MS + 1)).toBe(runs);
+  finish();
+  expect(runAt(START_MS + 10 * MINUTE_MS)).toBe(runs);
+});
 const DAY_MS = 24 * HOUR_MS;
 
 /** The first run of the schedule has started at FIRST_MS. `end` ends whatever is running. */
