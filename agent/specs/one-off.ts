@@ -1,6 +1,6 @@
 /** Derives the job of a one-off command from a service (core/orchestrator/DESIGN.md). No I/O. */
 import { replicasWithData } from "../../core/backups/slots.ts";
-import { invalid } from "../../core/errors.ts";
+import { invalid, refusal } from "../../core/errors.ts";
 import { writableMountsOf } from "../../core/objects/local-data.ts";
 import { ON_CONFLICT_LABEL } from "../../core/objects/project-files.ts";
 import type { Service, ServiceSpec } from "../../core/objects/service.ts";
@@ -8,7 +8,7 @@ import { STACK_LABEL } from "../../core/objects/stack.ts";
 import type { ContainerSpec, TaskSpec } from "../../core/objects/task.ts";
 import { expandTemplate, taskTemplateContext } from "../../core/objects/template.ts";
 import type { ClusterView } from "../../core/store/view.ts";
-import { statefulWriters } from "../../core/volumes/one-off-writers.ts";
+import { lastingWriters, statefulWriters } from "../../core/volumes/one-off-writers.ts";
 import { nextTaskOf } from "../../core/volumes/task-volumes.ts";
 
 const NAME_LENGTH_MAX = 63;
@@ -47,7 +47,11 @@ export function oneOffSpec(
   const writers = request.WithVolumes ? undefined : statefulWriters(view);
   const withheld = writableMountsOf(whole).flatMap(({ source: Source, target: Target }) => {
     const Service = writers?.get(Source);
-    return Service === undefined ? [] : { Source, Target, Service };
+    if (Service === undefined) return [];
+    // A user who has stopped the service expects its data, and would archive or import into an empty directory.
+    if (!lastingWriters(view).has(Source))
+      throw refusal(`${Service} is still using ${Source}: run the command again once it has ended`);
+    return { Source, Target, Service };
   });
   const ContainerSpec = commandOf(without(whole.ContainerSpec, withheld), request);
   const { Constraints = [], Platforms } = template.Placement ?? {};

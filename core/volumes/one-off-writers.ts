@@ -4,6 +4,7 @@ import type { OneOff, Service } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
 import { isTaskDead, type Task } from "../objects/task.ts";
 import { VOLUME_USERS_MAX, type VolumeUser } from "../objects/volume.ts";
+import { shouldRun } from "../placement/slot.ts";
 import type { StoreAction } from "../store/action.ts";
 import type { ClusterView } from "../store/view.ts";
 import { editVolumes } from "./edits.ts";
@@ -28,13 +29,19 @@ export function statefulWriters(view: ClusterView, job?: Service): Map<string, s
         oneOff?.isStateful && specVersion < (job?.specVersion ?? Infinity),
     )
     .flatMap((it) => exclusiveSourcesOf(it).map((source) => [source, it.spec.Name] as const));
-  const entries = view.services().flatMap(({ id, spec, slots }) =>
+  return new Map([...commands, ...taskWriters(view, () => true)]);
+}
+
+/** Like `statefulWriters`, without commands and stopping tasks. */
+export const lastingWriters = (view: ClusterView) => new Map(taskWriters(view, shouldRun));
+
+function taskWriters(view: ClusterView, isCounted: (task: Task) => boolean) {
+  return view.services().flatMap(({ id, spec, slots }) =>
     (isStateful(spec) ? view.tasksByService(id) : [])
-      .filter(({ status }) => !isTaskDead(status.state))
+      .filter((task) => !isTaskDead(task.status.state) && isCounted(task))
       .filter(({ slot, status }) => !(slots?.[slot]?.isStopped && status.state === "pending"))
       .flatMap((task) => sourcesOf(view, task).map((it) => [it, spec.Name] as const)),
   );
-  return new Map([...commands, ...entries]);
 }
 
 /** Returns the sources of the job's data that a stateful task must not write to meanwhile. */

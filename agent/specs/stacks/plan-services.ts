@@ -1,10 +1,9 @@
 /** Plans the changes to a stack's services. */
 import { refuseDeletingData, refuseLeavingData } from "../../../core/orchestrator/project-data.ts";
-import { isStateful, STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
 import { ClusterError } from "../../../core/errors.ts";
 import { newId } from "../../../core/ids.ts";
 import { isScheduled, SCHEDULE_LABEL } from "../../../core/objects/job-schedule.ts";
-import { localVolumeMounts, writtenDataOf } from "../../../core/objects/local-data.ts";
+import { localVolumeMounts } from "../../../core/objects/local-data.ts";
 import type { Secret } from "../../../core/objects/secret.ts";
 import {
   isJob,
@@ -162,10 +161,6 @@ export function planService(
   if (spec.EndpointSpec?.Mode === "dnsrr" && before.endpoint?.mode === "vip")
     draft.warnings.push(
       `service ${spec.Name} loses its virtual IP, and each new task has another address: restart the programs that resolve its name only once, such as nginx, after this and every later update`,
-    );
-  if (isStateful(before.spec) && !isStateful(spec) && writtenDataOf(spec).length > 0)
-    draft.warnings.push(
-      `service ${spec.Name} is no longer stateful, so it starts without its data if its node is drained or down: to prevent that, set ${STATEFUL_LABEL}=true under deploy.labels`,
     );
   // Base the update on `current` rather than `before`. `current` no longer lists the ports that moved to other
   // services, so a rollback cannot take those ports back.

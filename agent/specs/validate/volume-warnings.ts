@@ -5,9 +5,9 @@ import { dataElsewhere } from "../../../core/placement/volume-obstacles.ts";
 import { matchesConstraints } from "../../../core/placement/constraint.ts";
 import type { UnixMs } from "../../../core/ids.ts";
 import { backupWarnings } from "../../../core/backups/mounts.ts";
-import { localVolumeMounts } from "../../../core/objects/local-data.ts";
+import { localVolumeMounts, writtenDataOf } from "../../../core/objects/local-data.ts";
 import { replicasOf, type Service, type ServiceSpec } from "../../../core/objects/service.ts";
-import { isStateful } from "../../../core/objects/stateful.ts";
+import { isStateful, STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
 import { type Volume, volumeId } from "../../../core/objects/volume.ts";
 import { holderName } from "../../../core/placement/data-notice.ts";
 import { findDataPlaces, type Place } from "../../../core/placement/data-places.ts";
@@ -39,6 +39,11 @@ export function volumeWarnings(view: ClusterView, spec: ServiceSpec): string[] {
   if (shared && isStateful(spec) && (replicas ?? 0) > 1)
     warnings.push(
       `slots on one node write to volume ${shared.name} at the same time, and others have a copy of their own: put {{.Task.Slot}} in its name`,
+    );
+  const before = view.serviceByName(spec.Name)?.spec;
+  if (before && isStateful(before) && !isStateful(spec) && writtenDataOf(spec).length > 0)
+    warnings.push(
+      `it is no longer stateful, so it starts without its data if its node is drained or down: to prevent that, set ${STATEFUL_LABEL}=true under deploy.labels`,
     );
   if (writable && spec.Mode.Global) warnings.push(...leftByGlobal(view, spec, writable.name));
   return [...warnings, ...backupWarnings(spec)];

@@ -1,6 +1,6 @@
 /** `shoal run`. The cluster runs the command as a job, whose task starts once this client is attached to it. */
 import { constants } from "node:os";
-import { invalid, refusal } from "../../../../core/errors.ts";
+import { ClusterError, invalid, refusal } from "../../../../core/errors.ts";
 import { isTaskDead } from "../../../../core/objects/task.ts";
 import type { OneOffResponse } from "../../../api/routes/deploy/one-off.ts";
 import { splitWords } from "../../../specs/stacks/compose/shell-words.ts";
@@ -23,6 +23,7 @@ const RENEW_MS = 10_000;
 const POLL_MS = { min: 20, max: 2_000 };
 const NOTICE_MS = 2_000;
 const PENDING_MS_MAX = 30_000;
+const BUSY_MS_MAX = 120_000;
 const SIGNALS = ["SIGINT", "SIGTERM", "SIGHUP"] as const;
 
 type RunFlags = ProcessFlags & { entrypoint?: string; withVolumes?: boolean };
@@ -48,7 +49,7 @@ export async function runOneOff(
   };
   const [service] = await findServices(api, stack, [ref]);
   const path = `/shoal/v1/services/${service?.ID}/run`;
-  const { ID, Withheld } = (await api.json(path, { method: "POST", body })) as OneOffResponse;
+  const { ID, Withheld } = await create(api, path, body);
   for (const { Source, Target, Service } of Withheld)
     printError(
       `note: ${Target || Source} is empty and read-only, because ${Service} is using ${Source}. To mount it too, add --with-volumes`,
@@ -63,9 +64,28 @@ export async function runOneOff(
   for (const signal of SIGNALS) process.once(signal, () => onSignal(signal));
   try {
     process.exitCode = await attachAndStart(api, await untilPrepared(api, ID), TTY, renew);
+    if (process.exitCode === 128 + constants.signals.SIGKILL)
+      printError(
+        "The command was killed, for example for lack of memory, or by a drain, restore or removal",
+      );
   } finally {
     clearInterval(timer);
     await remove();
+  }
+}
+
+/** Waits for a task that is stopping, or for another command, to let go of the data. */
+async function create(api: ApiClient, path: string, body: object): Promise<OneOffResponse> {
+  let isSaid = false;
+  for (const sinceMs = performance.now(); ; await Bun.sleep(pauseMs(sinceMs))) {
+    try {
+      return (await api.json(path, { method: "POST", body })) as OneOffResponse;
+    } catch (error) {
+      const busy = error instanceof ClusterError && /\S+ is still using [^:]+/.exec(error.message);
+      if (!busy || performance.now() - sinceMs > BUSY_MS_MAX) throw error;
+      if (!isSaid) printError(`Waiting, because ${busy[0]}`);
+      isSaid = true;
+    }
   }
 }
 

@@ -110,9 +110,16 @@ test("a command that has the data alone never runs beside the service's task", a
 test("of two commands, only the first gets the data of a stopped service", async () => {
   await createDb(0);
   await run();
-  expect((await run()).Withheld).toMatchObject([
-    { Source: "db-1", Service: expect.stringContaining("db-run-") },
-  ]);
+  expect((await post("db", "run")).text).toMatch(/db-run-\w+ is still using db-1/);
+});
+
+test("a command does not get an empty directory in place of a stopping task's data", async () => {
+  const [task = expect.unreachable()] = lab.ports.rows.tasksByService(
+    await createDb(1).then((id) => plan().then(() => id)),
+  );
+  const set = { desiredState: "shutdown" } as const;
+  await lab.ports.propose([{ type: "update", table: "task", id: task.id, set }]);
+  expect((await post("db", "run")).text).toContain("db is still using db-1");
 });
 
 test("a volume that a command is the first to write belongs to the replica", async () => {
