@@ -7,7 +7,13 @@ import type { NodeId, UnixMs } from "../ids.ts";
 import { isScheduled } from "../objects/job-schedule.ts";
 import { dataBindPaths, localVolumeMounts } from "../objects/local-data.ts";
 import type { NodeObject } from "../objects/node.ts";
-import { type FormerNode, formerNodeOf, lineageOf, type Recovery } from "../objects/recovery.ts";
+import {
+  ANCESTORS_MAX,
+  type FormerNode,
+  formerNodeOf,
+  lineageOf,
+  type Recovery,
+} from "../objects/recovery.ts";
 import { isJob, replicasOf, type Service } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import { dependenciesOf } from "../objects/start-order.ts";
@@ -42,6 +48,7 @@ export function beginRecovery(
       hostname: nameOf(node),
       role: managerIds.includes(node.id) ? "manager" : "worker",
       labels: node.spec.Labels,
+      ...earlierNodes(earlier, node.id),
     }),
   );
   const atMs = Math.max(nowMs, (earlier?.atMs ?? 0) + 1);
@@ -96,6 +103,11 @@ export function beginRecovery(
     }),
     ...former.map(({ id }): StoreAction => ({ type: "remove", table: "node", id })),
   ];
+}
+
+function earlierNodes(earlier: Recovery | undefined, nodeId: NodeId) {
+  const former = earlier?.formerNodes.find((it) => it.successorId === nodeId && !it.isMerged);
+  return former && { earlierIds: [...(former.earlierIds ?? []), former.id].slice(-ANCESTORS_MAX) };
 }
 
 /** @throws {ClusterError} if the cluster was not recovered. */

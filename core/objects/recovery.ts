@@ -11,6 +11,8 @@ export type FormerNode = {
   successorId?: NodeId;
   /** True if there are fewer hosts, and the successor stands for another node in the first place. */
   isMerged?: true;
+  /** The nodes whose place this one had taken in earlier recoveries, oldest first. */
+  earlierIds?: NodeId[];
 };
 
 export type Recovery = {
@@ -37,7 +39,7 @@ export const isRehearsal = (cluster: Recovered | undefined) =>
 export const backupIdOf = (cluster: Recovered | undefined) =>
   cluster?.recovery ? `${cluster.id}~${cluster.recovery.atMs}` : (cluster?.id ?? "");
 
-const ANCESTORS_MAX = 32;
+export const ANCESTORS_MAX = 32;
 
 /** Returns the names in the snapshots of this cluster and of those that it continues, oldest first. */
 export const lineageOf = (cluster: Recovered | undefined) => [
@@ -45,6 +47,8 @@ export const lineageOf = (cluster: Recovered | undefined) => [
   backupIdOf(cluster),
 ];
 
-/** Returns the node's entry if the latest recovery has replaced it. */
+/** Returns the node's entry if the latest recovery has replaced it, or the node that had taken its place. */
 export const formerNodeOf = (cluster: Recovered | undefined, nodeId: NodeId | undefined) =>
-  cluster?.recovery?.formerNodes.find(({ id }) => id === nodeId);
+  cluster?.recovery?.formerNodes.find(
+    ({ id, earlierIds }) => id === nodeId || earlierIds?.includes(nodeId ?? ""),
+  );

@@ -256,3 +256,29 @@ test("a global service does not miss what was restored on a new host that has fa
     "volume data of host-o1",
   ]);
 });
+
+test.each([
+  [["host-o1"], "host-o1"],
+  [["host-o1", "host-n1"], "host-n1"],
+])("a second recovery of a global service with snapshots of %j restores %s", (keys, key) => {
+  const spec = withMount({ ...service("agent", BACKUP), Mode: { Global: {} } }, "volume", "data");
+  delete spec.Labels?.["shoal.stateful"];
+  const { view, apply } = aRecovery([spec]);
+  const users = [{ serviceName: "agent", slot: 0 }];
+  apply([putVolume(view, aNode({ id: "n1" }), "data", { users })]);
+  apply(beginRecovery(view, { snapshotId: "" }, { selfId: "", managerIds: [], nowMs: START_MS }));
+  apply([{ type: "create", table: "node", object: { ...aNode({ id: "m1" }), level: OWN_LEVEL } }]);
+  apply(mapNodes(view));
+  const agent = view.service("agent") ?? expect.unreachable();
+  const snapshots = keys.map((key, at) => {
+    const content = { key, volumes: ["data"], hostname: key, operationId: "b" };
+    const owner = { serviceName: "agent", stack: undefined };
+    const { tags } = replicaSeries(owner, { ...content, kind: "files" });
+    return { id: `${at}`.repeat(64), atMs: at, tags };
+  });
+  expect(
+    planRestore(view, { service: agent, policy: policyOf(agent), snapshots, isLostOnly: true }),
+  ).toMatchObject({ slots: [{ key, nodeId: "m1" }], problems: [] });
+  apply([putVolume(view, aNode({ id: "m1" }), "data", { users })]);
+  expect(missingData(view, agent)).toEqual([]);
+});

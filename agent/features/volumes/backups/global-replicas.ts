@@ -32,6 +32,10 @@ export function absentReplicas(
   for (const [key, { name, nodeId }] of new Map(copies.map((it) => [it.hostname, it]))) {
     if (!latestOwned(snapshots, key, [name])) continue;
     const former = formerNodeOf(view.cluster(), nodeId);
+    // After several recoveries, the last host in that place that has a snapshot has the latest data.
+    const line = former ? [...(former.earlierIds ?? []), former.id] : [];
+    const later = copies.filter((it) => line.indexOf(it.nodeId) > line.indexOf(nodeId));
+    if (later.some((it) => latestOwned(snapshots, it.hostname, [name]))) continue;
     const successorId = former?.isMerged ? undefined : former?.successorId;
     const heir = view
       .nodes()
