@@ -255,6 +255,9 @@ export async function recover(
       isDone = (await child.exited) === 0;
       if (!isDone && (phases.size === before || runs === RUNS_MAX))
         throw new Error(`The recovery has failed without a fault:\n${log}`);
+      // The next run would find no manager while a killed agent restarts.
+      if (!isDone && victim !== "command" && log.includes("ready as a manager"))
+        await waitFor("the first manager", () => hosts[0]?.docker("node", "ls").catch(() => false));
     }
     const count = client.answers.length;
     await waitFor(

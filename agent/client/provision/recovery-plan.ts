@@ -276,7 +276,7 @@ function warningsFor(
         ? `${Name} will start without ${missing}`
         : `${Name} will stay stopped, because nothing restores ${missing}. To start it anyway, add --without-data ${Name}`),
     ...hostDirectoryMounts(TaskTemplate).map(({ name, isWritable }) =>
-      isWritable
+      isWritable || /^(\/var)?\/run\//.test(name)
         ? ""
         : `${Name} reads ${name} on its host, which nothing restores: copy it to the new hosts first`,
     ),
