@@ -221,7 +221,7 @@ describeLab("a day's work", { hosts: 3, tools: ["ssh", "sshd", "git"] }, (made) 
     expect(await output("shoal logs web")).toMatch(/(started v1.*){4}/s);
     writeProject("v2");
     await output("shoal deploy --yes && shoal rollback");
-    expect(await output("shoal exec --index 2 web printenv VERSION")).toBe("v1");
+    expect(await output("shoal exec --index 2 web sh -c 'echo $VERSION'")).toBe("v1");
     expect(await output("shoal stack show shop")).toMatch(
       /^3 .* ([\da-f]{7})  .*\n2 .* \1 \(modified\)/m,
     );
