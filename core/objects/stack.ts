@@ -8,7 +8,7 @@ export const STACK_LABEL = "com.docker.stack.namespace";
 export const STACK_ID_LABEL = "shoal.stack.id";
 /** The label of a volume that replaces a relative bind mount. Its value is the path in the Compose project. */
 export const PROJECT_PATH_LABEL = "shoal.project.path";
-/** The `MODE:UID:GID` that the volume of an empty directory gets. The owner is left out if it is the project's. */
+/** The `MODE:UID:GID` that the volume of an empty directory gets. The owner is left out if it is root. */
 export const PROJECT_ACCESS_LABEL = "shoal.project.access";
 export const PROJECT_ACCESS = /^([0-7]{3})(?::(\d{1,9}):(\d{1,9}))?$/;
 

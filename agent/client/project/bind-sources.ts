@@ -126,8 +126,8 @@ export function bindSources(project: Project): BindSources {
 
 /** READMEs ask for `chmod 777` or `chown` on a directory for uploads. Docker creates missing ones as root. */
 function accessOf({ mode, uid, gid }: Stats, project: Stats): { Access?: string } {
-  const owner = uid === project.uid || uid === 0 ? "" : `:${uid}:${gid}`;
-  const isPrepared = IS_LINUX && (owner !== "" || (mode & 0o002) !== 0);
+  const owner = uid === 0 ? "" : `:${uid}:${gid}`;
+  const isPrepared = IS_LINUX && ((uid !== 0 && uid !== project.uid) || (mode & 0o002) !== 0);
   return isPrepared ? { Access: `${(mode & 0o777).toString(8).padStart(3, "0")}${owner}` } : {};
 }
 

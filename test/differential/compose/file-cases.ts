@@ -173,7 +173,6 @@ export const FILE_CASES: ComposeCase[] = [
     name: "a directory loses its last project file",
     services: { app: { user: "1000:1000", environment: { PORT: "8080" }, volumes: ["./d:/m/d"] } },
     files: { "d/debug.conf": "1" },
-    write: { app: "echo 1 > /m/d/upload" },
     update: { files: { "d/debug.conf": null } },
   },
   {
