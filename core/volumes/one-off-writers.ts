@@ -2,9 +2,8 @@
 import { writableMountsOf } from "../objects/local-data.ts";
 import type { OneOff, Service } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
-import { isTaskDead, type Task } from "../objects/task.ts";
+import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
 import { VOLUME_USERS_MAX, type VolumeUser } from "../objects/volume.ts";
-import { shouldRun } from "../placement/slot.ts";
 import type { StoreAction } from "../store/action.ts";
 import type { ClusterView } from "../store/view.ts";
 import { editVolumes } from "./edits.ts";
@@ -33,7 +32,8 @@ export function statefulWriters(view: ClusterView, job?: Service): Map<string, s
 }
 
 /** Like `statefulWriters`, without commands and stopping tasks. */
-export const lastingWriters = (view: ClusterView) => new Map(taskWriters(view, shouldRun));
+export const lastingWriters = (view: ClusterView) =>
+  new Map(taskWriters(view, (it) => !taskStateAtLeast(it.desiredState, "shutdown")));
 
 function taskWriters(view: ClusterView, isCounted: (task: Task) => boolean) {
   return view.services().flatMap(({ id, spec, slots }) =>
