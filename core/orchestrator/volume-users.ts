@@ -145,9 +145,11 @@ function abandonedCopies(view: ClusterView, tasks: Task[], serving: Task, name: 
   });
 }
 
-function isReplacedCopyOf(task: Task, { stale, users }: Volume): boolean {
+/** A decision that only a marker has told of was made in favour of a copy that the slot has not found. */
+function isReplacedCopyOf(task: Task, { stale, users, isUnproven }: Volume): boolean {
+  const isOpen = ({ hasLeft, isAccepted }: VolumeUser) => !hasLeft || (isAccepted && isUnproven);
   return (
-    stale?.reason === "replaced" && users.some((it) => !it.hasLeft && userKey(it) === userKey(task))
+    stale?.reason === "replaced" && users.some((it) => isOpen(it) && userKey(it) === userKey(task))
   );
 }
 

@@ -47,6 +47,8 @@ export type VolumeObstacle = Advice & {
   isTemporary: boolean;
   /** True if the only obstacle is that the slot has left the copy. */
   isLeft?: true;
+  /** True if the fix is refused while the node is down. */
+  needsNode?: true;
 };
 
 /** Maps the ID of each fenced copy to the running operation that fences it. */
@@ -174,7 +176,7 @@ export function staleObstacle(copy: Volume, own: Volume | undefined): VolumeObst
   const base = { isTemporary: false };
   if (stale?.reason === "moved") {
     const fix = `delete that copy (${remove})`;
-    return { ...base, text: `${text} stale (moved to ${stale.movedTo})`, fix };
+    return { ...base, text: `${text} stale (moved to ${stale.movedTo})`, fix, needsNode: true };
   }
   if (stale?.reason === "replaced") {
     const current = own
@@ -191,7 +193,7 @@ export function staleObstacle(copy: Volume, own: Volume | undefined): VolumeObst
   const fix = user
     ? `${repeatAdvice(copy) ?? `repeat the restore (shoal volume restore ${user.serviceName} --slot ${user.slot || hostname})`}, or delete that copy and start without its data (${remove} --force)`
     : `repeat the restore or move that wrote it, or delete that copy (${remove})`;
-  return { ...base, text: `${text} incomplete`, fix };
+  return { ...base, text: `${text} incomplete`, fix, ...(!user && { needsNode: true }) };
 }
 
 /** Reports whether the slot is the only one of its service that mounts this name, or keeps data of its own there. */

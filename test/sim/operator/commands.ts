@@ -140,7 +140,12 @@ export function createOperator(sim: Sim, app: Application, ledger: Ledger, stora
   };
   const removeCopy = async (name: string, node: string, isForced: boolean) => {
     const { id = "" } = sim.hosts.find((it) => it.id === node || it.name === node) ?? {};
-    await startRemoval(context, { name, node, isForced });
+    await startRemoval(context, { name, node, isForced }).catch((error: unknown) => {
+      // The error lists the nodes that have this hostname.
+      const [, readyId] = /is ambiguous: .*?(\w+) \(ready\)/.exec(String(error)) ?? [];
+      if (readyId === undefined) throw error;
+      return startRemoval(context, { name, node: readyId, isForced });
+    });
     storage.forced[isForced ? "add" : "delete"](`${id}.${name}`);
     // Deleting the record of a removed node gives its data up too.
     const host = sim.hosts.find((it) => it.id === id);

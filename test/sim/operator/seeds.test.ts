@@ -66,6 +66,9 @@ test(
         600485,
         600874,
         601193,
+        601860,
+        602451,
+        602888,
       ].map((seed) => simulateOperator({ seed, losesState: true })),
       ...[...seeds(IS_FULL ? 200 : 0), ...found].map((seed) =>
         simulateOperator({ seed, losesState: true, isBasic: true }),

@@ -135,7 +135,10 @@ export function createStateLoss(sim: Sim, rows: MemoryRows, ledger: Ledger, lead
       }
       // Saving by commits instead of by time puts many states in the middle of an operation.
       if (!chance(sim, 0.03)) return;
-      saved.push({ atMs: sim.nowMs(), snapshot: encodeSnapshot(rows.index, bodiesOf(rows)) });
+      // Until the hosts have reported, a state knows no more about their disks than the one that it continues.
+      const earlier = [...unheard].filter(([{ id }]) => rows.node(id)?.unreportedSinceMs);
+      const atMs = Math.min(sim.nowMs(), ...earlier.map(([, sinceMs]) => sinceMs));
+      saved.push({ atMs, snapshot: encodeSnapshot(rows.index, bodiesOf(rows)) });
       if (saved.length > STATES_KEPT) saved.shift();
     },
   };
