@@ -181,7 +181,8 @@ export type VerifyDetails = Pick<
   kind: "verify";
   /** A shell command that has to succeed in the sandbox. */
   check?: string;
-  pending: (BackupSlot & Pick<RestoreSlot, "snapshotId" | "isDump">)[];
+  pending: (BackupSlot & Pick<RestoreSlot, "snapshotId" | "snapshotAtMs" | "isDump">)[];
+  passed?: Pick<RestoreSlot, "key" | "snapshotAtMs">[];
 };
 export type StateBackupDetails = {
   kind: "cluster-backup";

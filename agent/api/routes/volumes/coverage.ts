@@ -90,14 +90,31 @@ const hasFailedSince = (view: ClusterView, atMs: number, serviceId?: string, cop
     return isOwn && state === "failed" && !isCancelled && createdAtMs > atMs;
   });
 
-/** Only a verification that passes clears a failed one, because a new snapshot reuses the files of a damaged one. */
+/**
+ * Only a pass of that snapshot or a later one of its slot clears a failed verification. A new snapshot alone does not,
+ * because it reuses the files of a damaged one.
+ */
 function hasFailedProof(view: ClusterView, serviceId: string): boolean {
-  const latest = view
+  const proofs = view
     .operations()
-    .filter(({ details }) => details.kind === "verify" && details.serviceId === serviceId)
-    .filter(({ state, isCancelled }) => state !== "running" && !isCancelled)
-    .sort((a, b) => b.version - a.version)[0];
-  return latest?.state === "failed";
+    .flatMap(({ details, ...operation }) =>
+      details.kind === "verify" && details.serviceId === serviceId ? { ...operation, details } : [],
+    );
+  return proofs.some(
+    ({
+      state,
+      isCancelled,
+      version,
+      details: {
+        pending: [failed],
+      },
+    }) => {
+      if (state !== "failed" || isCancelled || !failed) return false;
+      return !proofs
+        .flatMap((it) => (it.version > version ? (it.details.passed ?? []) : []))
+        .some((it) => it.key === failed.key && it.snapshotAtMs >= failed.snapshotAtMs);
+    },
+  );
 }
 
 const settingsNotes = ({
@@ -205,7 +222,7 @@ function judgeCopy(view: ClusterView, service: Service, copy: Volume | undefined
       hasFailedSince(view, last.atMs, saver.id, copy) &&
         'a later backup has failed: see "shoal operation ls"',
       hasFailedProof(view, saver.id) &&
-        'the last verification has failed: see "shoal operation ls", fix the cause, and verify again',
+        'a verification has failed: see "shoal operation ls", fix the cause, and verify again',
       hasFailedCheck(view, policy.repository) && "the repository has failed its check",
       loadProblem(saver.spec),
       partlyDumped(view, saver) &&

@@ -70,7 +70,8 @@ export function verifyOperation(
         `snapshot ${shortId(snapshot.id)} lacks volume ${missing}, which ${serviceName} mounts now: take a new backup`,
       );
     const kind = isDump(snapshot) && { isDump: true as const };
-    return { slot, key, nodeId: node.id, volumes, snapshotId: snapshot.id, ...kind };
+    const { id: snapshotId, atMs: snapshotAtMs } = snapshot;
+    return { slot, key, nodeId: node.id, volumes, snapshotId, snapshotAtMs, ...kind };
   });
   const stack = Labels?.[STACK_LABEL];
   const subject = { serviceId: service.id, serviceName, policy, ...(check && { check }) };
@@ -116,6 +117,7 @@ export async function driveVerify(deps: DriverDeps, run: OperationRun<VerifyDeta
       details: {
         ...details,
         pending: details.pending.slice(1),
+        passed: [...(details.passed ?? []), { key: slot.key, snapshotAtMs: slot.snapshotAtMs }],
         results: [...details.results, result],
       },
     }));

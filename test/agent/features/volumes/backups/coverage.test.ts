@@ -126,19 +126,21 @@ test("a service whose verification has failed is covered only once it has passed
   const { covered, gaps, apply, view, db, nodeOf } = setUp();
   await covered();
   const { snapshotId } = view.volume(`${nodeOf(1)}.data`)?.lastBackup ?? expect.unreachable();
-  const verify = (id: string, state: "failed" | "done") => {
-    const slot = { slot: 1, key: "1", nodeId: "n1", volumes: ["data"], snapshotId };
+  const verify = (id: string, state: "failed" | "done", key = "1", snapshotAtMs = START_MS) => {
+    const slot = { slot: 1, key, nodeId: "n1", volumes: ["data"], snapshotId, snapshotAtMs };
     const progress =
       state === "failed"
         ? { pending: [slot], results: [] }
-        : { pending: [], results: [`db.1: the service started from snapshot ${snapshotId} on n1`] };
+        : { pending: [], passed: [slot], results: [] };
     const subject = { serviceId: "db", serviceName: "db", policy: policyOf(db()) };
     const details = { kind: "verify", ...subject, ...progress } as const;
     const object = { id, details, title: "", state, message: "", locks: [], fenced: [] };
     apply([{ type: "create", table: "operation", object }]);
   };
   verify("first", "failed");
-  expect(gaps()).toEqual([expect.stringContaining("the last verification has failed")]);
+  verify("older", "done", "1", START_MS - 1);
+  verify("other-slot", "done", "2");
+  expect(gaps()).toEqual([expect.stringContaining("a verification has failed")]);
   verify("second", "done");
   expect(gaps()).toEqual([]);
 });
