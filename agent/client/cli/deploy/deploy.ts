@@ -117,7 +117,7 @@ async function readProject(api: ApiClient, flags: DeployFlags): Promise<Project>
   const { name, load } = findProject(projectOptionsOf(flags));
   let project = load(true);
   const paths = Object.values(project.request.Project?.Paths ?? {});
-  if (paths.some((it) => it.Bundle ?? it.Files[0]) && !(await hasBundles(api, name))) {
+  if (paths.some((it) => it.Bundle ?? it.Files[0] ?? it.Access) && !(await hasBundles(api, name))) {
     printError(
       "warning: the cluster is not fully upgraded, so mounted files are sent one by one: they are read-only, and lack their owners, links and empty directories",
     );
