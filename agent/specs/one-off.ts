@@ -1,12 +1,14 @@
 /** Derives the job of a one-off command from a service (core/orchestrator/DESIGN.md). No I/O. */
 import { replicasWithData } from "../../core/backups/slots.ts";
 import { invalid, refusal } from "../../core/errors.ts";
+import type { UnixMs } from "../../core/ids.ts";
 import { writableMountsOf } from "../../core/objects/local-data.ts";
 import { ON_CONFLICT_LABEL } from "../../core/objects/project-files.ts";
 import type { Service, ServiceSpec } from "../../core/objects/service.ts";
 import { STACK_LABEL } from "../../core/objects/stack.ts";
 import type { ContainerSpec, TaskSpec } from "../../core/objects/task.ts";
 import { expandTemplate, taskTemplateContext } from "../../core/objects/template.ts";
+import { pinnedNodeOf } from "../../core/placement/stateful.ts";
 import type { ClusterView } from "../../core/store/view.ts";
 import { lastingWriters, statefulWriters } from "../../core/volumes/one-off-writers.ts";
 import { nextTaskOf } from "../../core/volumes/task-volumes.ts";
@@ -32,7 +34,7 @@ export type WithheldMount = { Source: string; Target: string; Service: string };
 export function oneOffSpec(
   view: ClusterView,
   service: Service,
-  id: string,
+  { id, nowMs }: { id: string; nowMs: UnixMs },
   request: OneOffRequest,
 ): { spec: ServiceSpec; withheld: WithheldMount[]; slot: number } {
   const { Name, Labels = {}, TaskTemplate: template } = service.spec;
@@ -40,9 +42,11 @@ export function oneOffSpec(
     throw invalid(`Cannot run a command of ${Name}: it is a plugin or a one-off command`);
   const replicas = replicasWithData(view, service);
   const replica = replicas.find(({ slot }) => slot === (request.Slot ?? slot));
-  if (!replica && request.Slot !== undefined)
-    throw invalid(`Service ${Name} has no replica ${request.Slot}: see "shoal ps"`);
-  const { slot = 1, nodeId } = replica ?? {};
+  const slot = replica?.slot ?? request.Slot ?? 1;
+  // Host directories and network volumes have no records, so only the pin leads to those of a stopped slot.
+  const nodeId = replica?.nodeId ?? pinnedNodeOf(view, service, slot, nowMs);
+  if (!replica && nodeId === undefined && slot !== 1)
+    throw invalid(`Service ${Name} has no replica ${slot}: see "shoal ps"`);
   const whole = { ...template, ContainerSpec: withOwnSources(view, service, slot, nodeId) };
   const writers = request.WithVolumes ? undefined : statefulWriters(view);
   const withheld = writableMountsOf(whole).flatMap(({ source: Source, target: Target }) => {
@@ -85,7 +89,7 @@ export function oneOffSpec(
   return { spec, withheld, slot: (Global ?? GlobalJob) ? 0 : slot || 1 };
 }
 
-/** Fills in the names of the replica's volumes, which would otherwise be derived from the job's name and slot. */
+/** Fills in the names of the replica's volumes, which the job's spec is compared by. */
 function withOwnSources(view: ClusterView, service: Service, slot: number, nodeId = "") {
   const { Hostname: hostname = "", Platform } = view.node(nodeId)?.description ?? {};
   const { Architecture: architecture = "", OS: os = "" } = Platform ?? {};

@@ -37,7 +37,14 @@ const join = ([separator = "", ...texts]: readonly string[]) => texts.join(separ
 /** The fields of a task that templates can read. */
 export type TemplateTask = Pick<
   Task,
-  "id" | "serviceId" | "serviceName" | "serviceLabels" | "slot" | "nodeId" | "jobIteration"
+  | "id"
+  | "serviceId"
+  | "serviceName"
+  | "serviceLabels"
+  | "slot"
+  | "nodeId"
+  | "jobIteration"
+  | "runsAs"
 >;
 
 /** Returns the template context of a task on this node. Source: SwarmKit template/context.go NewContext. */
@@ -45,11 +52,13 @@ export function taskTemplateContext(
   task: TemplateTask,
   node: { nodeId: string; hostname: string; architecture: string; os: string },
 ): TemplateContext {
+  const { serviceId: id, serviceName: name, serviceLabels: labels } = task.runsAs ?? task;
+  const slot = task.runsAs ? task.runsAs.slot || undefined : shownSlot(task);
   return contextOf({
-    service: { id: task.serviceId, name: task.serviceName, labels: task.serviceLabels },
+    service: { id, name, labels },
     node,
     // As in Swarm, a task of a global service uses the node ID as its slot.
-    task: { id: task.id, name: taskName(task), slot: String(shownSlot(task) ?? node.nodeId) },
+    task: { id: task.id, name: taskName(task), slot: String(slot ?? node.nodeId) },
   });
 }
 

@@ -218,6 +218,8 @@ function mountProblem(
   target: NodeObject,
 ): string | undefined {
   const { Name, TaskTemplate } = service.spec;
+  if (service.oneOff)
+    return `a one-off command is using the data: wait for it, or end it (docker service rm ${Name})`;
   if (slot === 0) {
     return `the global service ${Name} uses the data, and its task cannot leave ${nameOf(source)}. Remove the service or its mount first`;
   }

@@ -199,6 +199,7 @@ export function createTask(
     pinnedTo?: NodeId | undefined;
     keepsVolumes?: Task["keepsVolumes"];
     isHeld?: true;
+    runsAs?: Task["runsAs"];
   },
 ): void {
   const { service, slot, beside = [], startAfterMs, replaces, movedFrom, pinnedTo } = options;
@@ -232,6 +233,7 @@ export function createTask(
       ...(recentFailures.length > 0 ? { recentFailures } : {}),
       ...(portsSeenBefore.length > 0 ? { portsSeenBefore } : {}),
       ...(mustListen ? { mustListen } : {}),
+      ...(options.runsAs && { runsAs: options.runsAs }),
       ...(options.keepsVolumes && { keepsVolumes: options.keepsVolumes }),
       desiredState: isDelayed || isBlocked || options.isHeld ? "ready" : runningState(job),
       ...(orderMs > nowMs ? { orderMs } : {}),

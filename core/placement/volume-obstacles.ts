@@ -31,6 +31,7 @@ import {
   followsOthers,
   isMounting,
   nextTaskOf,
+  storagePaths,
   volumesOf,
   type VolumeTask,
   writersOf,
@@ -129,11 +130,11 @@ function storageObstacle(
 ): VolumeObstacle | undefined {
   const hasDirectories = service !== undefined && isStateful(service.spec);
   const storageOf = (it: VolumeTask) =>
-    [
+    storagePaths(it, [
       ...volumesOf(it).flatMap(({ isWritable, device }) => (isWritable && device) || []),
       ...remoteVolumeMounts(it.spec).map(({ storage }) => storage),
       ...(hasDirectories ? dataBindPaths(it.spec) : []),
-    ].map((path) => path.replaceAll(/\/(\.?\/)+/g, "/").replace(/(?<=.)\/\.?$/, ""));
+    ]);
   const own = storageOf(task);
   for (const other of own.length > 0 ? endingTasks(view) : []) {
     const isSibling = other.serviceId === task.serviceId && other.slot !== task.slot;

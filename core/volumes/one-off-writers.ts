@@ -7,13 +7,13 @@ import { VOLUME_USERS_MAX, type VolumeUser } from "../objects/volume.ts";
 import type { StoreAction } from "../store/action.ts";
 import type { ClusterView } from "../store/view.ts";
 import { editVolumes } from "./edits.ts";
-import { type VolumeTask, volumesOf } from "./task-volumes.ts";
+import { expanderOf, type VolumeTask, volumesOf } from "./task-volumes.ts";
 
 /** Returns the volumes and host directories to which the task can write, on whichever node. */
 function sourcesOf(view: ClusterView, task: VolumeTask & Pick<Task, "nodeId">): string[] {
-  const expanded = volumesOf(task, view.node(task.nodeId ?? "")).filter((it) => it.isWritable);
-  const written = writableMountsOf(task.spec).map(({ source }) => source);
-  return [...expanded.map(({ name }) => name), ...written].filter((it) => it !== "");
+  const nodeId = task.nodeId ?? view.service(task.serviceId)?.slots?.[task.slot]?.nodeId;
+  const expand = expanderOf(task, view.node(nodeId ?? ""));
+  return writableMountsOf(task.spec).flatMap(({ source }) => (source ? expand(source) : []));
 }
 
 /**
@@ -62,7 +62,7 @@ export function oneOffWriter(view: ClusterView, task: VolumeTask) {
 
 /**
  * Makes the replica a user of the volumes that the command is the first to write for it, as if its own task had run.
- * This is part of the start, because a short command's job is gone before the node reports a new volume.
+ * This precedes the start, because a short command's job is gone before the node reports a new volume.
  */
 export function recordReplica(view: ClusterView, { replica }: OneOff, task: Task): StoreAction[] {
   const node = view.node(task.nodeId ?? "");

@@ -24,6 +24,12 @@ export type VolumeTask = TemplateTask & Pick<Task, "spec">;
 export function volumesOf(task: VolumeTask, node?: NodeObject): VolumeMount[] {
   const mounts = localVolumeMounts(task.spec);
   if (!mounts.some(({ name }) => name.includes("{{"))) return mounts;
+  const expand = expanderOf(task, node);
+  return mounts.flatMap((mount) => expand(mount.name).map((name) => ({ ...mount, name })));
+}
+
+/** Returns a function that expands a template as `node` would for the task. A failed template gives no text. */
+export function expanderOf(task: VolumeTask, node?: NodeObject): (text: string) => string[] {
   const { Hostname = "", Platform } = node?.description ?? {};
   const context = taskTemplateContext(task, {
     nodeId: node?.id ?? "",
@@ -31,15 +37,23 @@ export function volumesOf(task: VolumeTask, node?: NodeObject): VolumeMount[] {
     architecture: Platform?.Architecture ?? "",
     os: Platform?.OS ?? "",
   });
-  return mounts.flatMap((mount) => {
+  return (text) => {
     try {
-      return { ...mount, name: expandTemplate(mount.name, context) };
+      return [expandTemplate(text, context)];
     } catch (error) {
       // The node rejects such a task and reports the template's error.
       if (error instanceof ClusterError) return [];
       throw error;
     }
-  });
+  };
+}
+
+/** Returns the task's templates of these paths, and what they stand for. Paths that may be the same are equal. */
+export function storagePaths(task: VolumeTask, paths: readonly string[]): string[] {
+  const expanded = paths.flatMap((it) => (it.includes("{{") ? expanderOf(task)(it) : []));
+  return [...paths, ...expanded].map((path) =>
+    path.replaceAll(/\/(\.?\/)+/g, "/").replace(/(?<=.)\/\.?$/, ""),
+  );
 }
 
 /** Returns a stand-in for the next task of a slot, for `volumesOf`. */

@@ -7,11 +7,7 @@ import { isStateful } from "../../../../core/objects/stateful.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
 import { ONE_OFF_LEVEL, requireLevel } from "../../../../core/store/levels.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
-import {
-  exclusiveSourcesOf,
-  recordReplica,
-  statefulWriters,
-} from "../../../../core/volumes/one-off-writers.ts";
+import { exclusiveSourcesOf, statefulWriters } from "../../../../core/volumes/one-off-writers.ts";
 import { oneOffSpec, type WithheldMount } from "../../../specs/one-off.ts";
 import { readBody } from "../../../specs/request/body.ts";
 import { findScopedService } from "../../authz/stack-scope.ts";
@@ -42,7 +38,6 @@ function renewal(view: ClusterView, ref: string, taskId: string | undefined): St
   const { id, version: ifVersion, spec } = job;
   if (!job.oneOff) throw refusal(`service ${spec.Name} is not a one-off command`);
   const { isOverdue: _isOverdue, ...oneOff } = job.oneOff;
-  const actions: StoreAction[] = [];
   if (taskId !== undefined && taskId !== oneOff.taskId) {
     const task = view.task(taskId);
     if (oneOff.taskId !== undefined || task?.serviceId !== id)
@@ -52,9 +47,8 @@ function renewal(view: ClusterView, ref: string, taskId: string | undefined): St
     if (taken !== undefined)
       throw refusal(`${writers.get(taken)} has begun to use ${taken}: run the command again`);
     oneOff.taskId = taskId;
-    actions.push(...recordReplica(view, oneOff, task));
   }
-  return [...actions, { type: "update", table: "service", id, ifVersion, set: { oneOff } }];
+  return [{ type: "update", table: "service", id, ifVersion, set: { oneOff } }];
 }
 
 export const ONE_OFF_ROUTES = [
@@ -91,7 +85,7 @@ export const ONE_OFF_ROUTES = [
           throw refusal(
             `${service.spec.Name} is waiting for its data: run "shoal cluster recover"`,
           );
-        const { slot, ...job } = oneOffSpec(view, service, id, request);
+        const { slot, ...job } = oneOffSpec(view, service, { id, nowMs: deps.nowMs() }, request);
         const oneOff: OneOff = {
           replica: { serviceName: service.spec.Name, slot },
           ...(request.WithVolumes && { sharesData: true }),

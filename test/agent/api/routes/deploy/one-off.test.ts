@@ -4,6 +4,7 @@ import { ONE_OFF_LEASE_MS } from "../../../../../core/orchestrator/one-off.ts";
 import { planJobs } from "../../../../../core/orchestrator/jobs.ts";
 import { planReplicated } from "../../../../../core/orchestrator/replicated.ts";
 import { volumeObstacles } from "../../../../../core/placement/volume-obstacles.ts";
+import { expanderOf } from "../../../../../core/volumes/task-volumes.ts";
 import { aNode } from "../../../../fixtures/cluster.ts";
 import { seededRandom } from "../../../../fixtures/random.ts";
 import { type ApiLab, createLab } from "../../lab.ts";
@@ -39,14 +40,18 @@ async function run(body: object = {}) {
     task: () => lab.ports.rows.tasksByService(ID)[0] ?? expect.unreachable(),
   };
 }
-const createDb = (Replicas: number) =>
+const VOLUME = { Type: "volume", Source: "{{.Service.Name}}-{{.Task.Slot}}", Target: "/data" };
+const DIRECTORY = { Type: "bind", Source: "/srv/db-{{.Task.Slot}}", Target: "/data" };
+const SHARE = {
+  ...VOLUME,
+  VolumeOptions: { DriverConfig: { Options: { type: "nfs", device: ":/{{.Task.Slot}}" } } },
+};
+const createDb = (Replicas: number, mount: Record<string, unknown> = VOLUME) =>
   lab.createService({
     Name: "db",
     Labels: { "shoal.stateful": "true" },
     Mode: { Replicated: { Replicas } },
-    container: {
-      Mounts: [{ Type: "volume", Source: "{{.Service.Name}}-{{.Task.Slot}}", Target: "/data" }],
-    },
+    container: { Mounts: [mount] },
   });
 async function scaleUp() {
   const { spec, version } = lab.ports.rows.serviceByName("db") ?? expect.unreachable();
@@ -122,13 +127,53 @@ test("a command does not get an empty directory in place of a stopping task's da
   expect((await post("db", "run")).text).toContain("db is still using db-1");
 });
 
-test("a volume that a command is the first to write belongs to the replica", async () => {
-  await createDb(0);
+/** Starts a command on the only node, and returns that node's ID. */
+async function startOnNode() {
   const { id, task } = await run();
   const [{ id: nodeId } = expect.unreachable()] = lab.ports.rows.nodes();
   await lab.ports.propose([{ type: "update", table: "task", id: task().id, set: { nodeId } }]);
   await post(id, "renew", { TaskID: task().id });
+  await plan();
+  expect(task().desiredState).toBe("ready");
+  await plan();
+  expect(task().desiredState).toBe("complete");
+  return nodeId;
+}
+
+test("a volume that a command is the first to write belongs to the replica", async () => {
+  await createDb(0);
+  const nodeId = await startOnNode();
   expect(lab.ports.rows.volumesByName("db-1")).toMatchObject([
     { nodeId, users: [{ serviceName: "db", slot: 1 }] },
   ]);
+});
+
+test("a slot follows the command that is the first to write its host directory", async () => {
+  const id = await createDb(0, DIRECTORY);
+  const nodeId = await startOnNode();
+  expect(lab.ports.rows.service(id)?.slots).toEqual({ 1: { nodeId } });
+});
+
+test.each([
+  [DIRECTORY, "/srv/db-2"],
+  [SHARE, "db-2"],
+])("a template does not hide that a task is using other storage", async (mount, Source) => {
+  await lab.createService({
+    Name: "db",
+    Labels: { "shoal.stateful": "true", "shoal.stateful.order": "parallel" },
+    Mode: { Replicated: { Replicas: 2 } },
+    container: { Mounts: [mount] },
+  });
+  await plan();
+  expect((await run({ Slot: 2 })).Withheld).toEqual([{ Source, Target: "/data", Service: "db" }]);
+});
+
+test("a command for a stopped slot runs on its node, with its templates", async () => {
+  const id = await createDb(0, SHARE);
+  const [{ id: nodeId } = expect.unreachable()] = lab.ports.rows.nodes();
+  const set = { slots: { 2: { nodeId } } };
+  await lab.ports.propose([{ type: "update", table: "service", id, set }]);
+  const { task } = await run({ Slot: 2 });
+  expect(task().spec.Placement?.Constraints).toEqual([`node.id==${nodeId}`]);
+  expect(expanderOf(task())("{{.Service.Name}}.{{.Task.Slot}}")).toEqual(["db.2"]);
 });
