@@ -617,8 +617,8 @@ export const MUTATIONS: readonly Mutation[] = [
     simulator: "cluster",
     profile: "disaster",
     file: "core/scheduler/held.ts",
-    find: "if (service?.isHeld) {",
-    replace: "if (service?.isHeld && !view.cluster()) {",
+    find: "if (service.isHeld ?? isEarly(view, service)) {",
+    replace: "if (!view.cluster()) {",
   },
   {
     name: "recovery: a service is released without its data",

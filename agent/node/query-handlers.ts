@@ -1,6 +1,7 @@
 /** This node's handlers for the queries in net/rpc/node-queries.ts. */
 import { FAILING_ROUTES_MAX } from "../../net/rpc/schemas.ts";
 import { createEngine } from "../platform/engine/client.ts";
+import { findEmptyPaths } from "../features/volumes/inventory/empty-paths.ts";
 import type { QueryHandlers } from "../manager/ask-nodes.ts";
 import type { NodeHost } from "./lifecycle/node-host.ts";
 import type { Member } from "./lifecycle/state.ts";
@@ -40,6 +41,7 @@ export function queryHandlers(host: NodeHost, member: Member): QueryHandlers {
       };
     },
     "volumes-here": async (params) => (await host.volumeQueries()).inspect(params),
+    "empty-paths-here": async ({ paths }) => ({ empty: await findEmptyPaths(paths) }),
     "volume-remove": async (params) => (await host.volumeQueries()).remove(params),
     "engine-call": async (params) =>
       (await import("../features/import/engine-calls.ts")).callEngine(engine, log, params),

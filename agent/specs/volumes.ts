@@ -123,6 +123,10 @@ export type RecoveryInfo = {
   HasClusterBackup: boolean;
   /** The problems with data of the services that are no longer held. */
   Undecided: { Service: string; IsWaiting: boolean; Text: string }[];
+  /** The nodes that are not ready. */
+  Absent: { Hostname: string; State: string }[];
+  /** Describes the volumes with snapshots that no service of the cluster mounts yet, because its state is older. */
+  Later: string[];
   /** `NeedsImages` says that a stored image is needed to restore the service's data. */
   Held: { Service: string; HasBackup: boolean; NeedsImages: boolean; Missing: string[] }[];
 };

@@ -26,10 +26,11 @@ import { shouldRun } from "../placement/slot.ts";
 import { nameOf } from "../scheduler/home.ts";
 import type { StoreAction } from "../store/action.ts";
 import type { ClusterView } from "../store/view.ts";
+import { awaitedVolumes, laterVolumes, laterVolumeText } from "../volumes/later-volumes.ts";
 import { activeVolumesOf, isMounting } from "../volumes/task-volumes.ts";
 import { replicasWithData } from "./slots.ts";
 
-export type RecoveryRequest = Pick<Recovery, "snapshotId" | "isRehearsal">;
+export type RecoveryRequest = Pick<Recovery, "snapshotId" | "savedAtMs" | "isRehearsal">;
 
 /** Removes all nodes but `selfId` from a restored state, and holds every service back. */
 export function beginRecovery(
@@ -57,6 +58,7 @@ export function beginRecovery(
     atMs,
     isRestoring: true,
     formerNodes,
+    laterVolumes: laterVolumes(view),
     ancestorIds: lineageOf(view.cluster()),
   };
   const repositoryChecks = checks.map((it) => ({ ...it, startedAtMs: nowMs }));
@@ -222,6 +224,7 @@ export function missingData(
     ...lostCopies(view, service).flatMap(([it]) =>
       isComing(it) ? [] : `volume ${it.name} of ${it.hostname}`,
     ),
+    ...awaitedVolumes(view, service).map(laterVolumeText),
     ...[partlyDumped(view, service)].flatMap((it) =>
       it ? `any files in ${it} that its dump lacks` : [],
     ),
@@ -232,17 +235,26 @@ export function missingData(
   return [...new Set(texts)];
 }
 
+type Release = {
+  withoutData: readonly string[];
+  failed: readonly string[];
+  /** The services that read host directories which the new hosts lack. */
+  lacking?: readonly string[];
+};
+
 /** Releases the held services that have their data, except `failed` ones, and those named in `withoutData`. */
 export function releaseServices(
   view: ClusterView,
-  { withoutData, failed }: { withoutData: readonly string[]; failed: readonly string[] },
+  { withoutData, failed, lacking = [] }: Release,
   nowMs: UnixMs,
 ): StoreAction[] {
   const { clusterId: id, isRestoring: _isRestoring, ...recovery } = requireRecovery(view);
+  const isComplete = (it: Service) =>
+    !lacking.includes(it.spec.Name) && missingData(view, it).length === 0;
   const waived = view
     .services()
     .filter(({ isHeld, spec }) => isHeld && !failed.includes(spec.Name))
-    .filter((it) => withoutData.includes(it.spec.Name) || missingData(view, it).length === 0);
+    .filter((it) => withoutData.includes(it.spec.Name) || isComplete(it));
   // The loss of a copy on a present node is accepted for all its users, so each of them has to do without it.
   const isWaiting = ({ serviceName, hasLeft }: VolumeUser) =>
     !hasLeft &&
@@ -256,6 +268,14 @@ export function releaseServices(
     released.flatMap((it) => lostCopies(view, it)),
     ([copy]) => copy.id,
   );
+  // A later volume is given up once all services that wait for it do without it.
+  const { content = [], others = [] } = Object.groupBy(view.services(), ({ spec: { Name } }) =>
+    withoutData.includes(Name) && !failed.includes(Name) ? "content" : "others",
+  );
+  const keysOf = (services: Service[]) =>
+    services.flatMap((it) => awaitedVolumes(view, it)).map((it) => `${it.name} ${it.slot}`);
+  const dropped = new Set(keysOf(content)).difference(new Set(keysOf(others)));
+  recovery.laterVolumes = laterVolumes(view).filter((it) => !dropped.has(`${it.name} ${it.slot}`));
   return [
     { type: "update", table: "cluster", id, set: { recovery } },
     ...released.map((service): StoreAction => {

@@ -60,8 +60,8 @@ export type RepositoryCheck = {
   failure?: { atMs: UnixMs; message: string };
 };
 
-/** A backup of the cluster state contains all changes up to this time and Raft index. */
-export type SavedState = { atMs: UnixMs; index: RaftIndex };
+/** A backup of the cluster state contains all changes up to this time and Raft index, but not `unsavedImageIds`. */
+export type SavedState = { atMs: UnixMs; index: RaftIndex; unsavedImageIds?: string[] };
 
 /**
  * The backup settings of the cluster state. The password and S3 credentials are encrypted in `sealedKeys`. They are not
@@ -187,6 +187,8 @@ export type VerifyDetails = Pick<
 export type StateBackupDetails = {
   kind: "cluster-backup";
   start?: SavedState & { repository: string };
+  /** True if the operation has failed after it saved its snapshot, and repeating it would save no more. */
+  isFinal?: true;
 };
 export type CheckDetails = { kind: "repository-check"; repository: string };
 /** `image` replaces the restic image of the cluster's backups. */

@@ -108,6 +108,12 @@ export function hostDirectoryMounts(spec: TaskSpec): VolumeMount[] {
   );
 }
 
+/** Returns the host's files and directories that the task only reads, except those that each boot creates. */
+export const readBindPaths = (spec: TaskSpec) =>
+  hostDirectoryMounts(spec).flatMap(({ name, isWritable }) =>
+    isWritable || SYSTEM_PATHS.test(name) ? [] : name,
+  );
+
 /** Returns the volumes, with their subpaths, and the host directories to which the spec's tasks write. */
 export const writtenDataOf = ({ TaskTemplate }: { TaskTemplate: TaskSpec }) => [
   ...localVolumeMounts(TaskTemplate).flatMap(({ name, isWritable, subpath }) =>

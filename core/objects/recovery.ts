@@ -15,11 +15,23 @@ export type FormerNode = {
   earlierIds?: NodeId[];
 };
 
+/** A slot's volume that has a snapshot from after the state was saved, and no record in that state. */
+export type LaterVolume = {
+  name: string;
+  serviceName: string;
+  slot: number;
+  snapshotId: string;
+  dataId?: string;
+};
+
 export type Recovery = {
   /** Rises with each recovery of a cluster. */
   atMs: UnixMs;
   /** The snapshot of the cluster state, or "" for a file. */
   snapshotId: string;
+  /** When that state was saved. */
+  savedAtMs?: UnixMs;
+  laterVolumes?: LaterVolume[];
   /** The cluster writes to no repository, runs no schedule, sends no notification and orders no certificate. */
   isRehearsal?: true;
   /** Set until the first services are released. */

@@ -12,6 +12,7 @@ export function retryOf(view: ClusterView, { run, dueAtMs }: BackupTimer): Retry
   const failed = run && view.operation(run.id);
   if (!run || failed?.state !== "failed" || failed.isCancelled) return undefined;
   const { details, updatedAtMs, version, locks } = failed;
+  if (details.kind === "cluster-backup" && details.isFinal) return undefined;
   const atMs = updatedAtMs + (RETRY_DELAYS_MS[run.retries] ?? Infinity);
   const failures = details.kind === "backup" ? details.failures : undefined;
   if (atMs >= dueAtMs || (details.kind === "backup" && !failures?.slots.length)) return undefined;

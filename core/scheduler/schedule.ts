@@ -84,7 +84,7 @@ export const planSchedule: Planner = (input) => {
       continue;
     }
     const service = input.view.service(task.serviceId);
-    const advice = recoveryWait(input.view, service) ?? silentNodeWait(input.view, task);
+    const advice = recoveryWait(input.view, service, task.slot) ?? silentNodeWait(input.view, task);
     if (advice) {
       awaitDecision(draft, task, advice);
       continue;

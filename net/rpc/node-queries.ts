@@ -37,6 +37,13 @@ export const NODE_QUERIES = {
     timeoutMs: 4_000,
     fanOut: { method: "volumes", emptyResult: { volumes: [] } },
   },
+  /** Returns those of the host's paths that are missing, or are empty directories. */
+  "empty-paths-here": {
+    params: z.object({ paths: z.array(z.string().max(4_096)).max(10_000) }),
+    result: z.object({ empty: z.array(z.string()) }),
+    timeoutMs: 4_000,
+    fanOut: { method: "empty-paths", emptyResult: { empty: [] } },
+  },
   /** Starts deleting a volume, or returns the state of the deletion that this operation has started. */
   "volume-remove": {
     /** `isSpare` is set for a moved copy that may be deleted only if it has not changed since. */

@@ -29,7 +29,7 @@ export function hostProblems(
   const { request, hosts, cluster, controlPort, role } = context;
   const { facts } = host;
   const isMember = nodeOf(host, cluster) !== undefined;
-  const problems = [twinProblem(host, hosts), membershipProblem(host, cluster)];
+  const problems = [twinProblem(host, hosts), membershipProblem(host, hosts, cluster)];
   // A member is not installed again, and the check would reject what it has accepted before, such as a Swarm.
   if (!isMember) problems.push(...facts.missing.map(missingProblem));
   if (!facts.hasSystemd && facts.node === undefined)
@@ -77,10 +77,16 @@ function twinProblem(host: Host, hosts: readonly Host[]): string | undefined {
     : `${twin.name} has the same hostname, ${hostname}. Rename one with "hostnamectl set-hostname NAME"`;
 }
 
-function membershipProblem(host: Host, cluster: ClusterState | undefined): string | undefined {
-  const { node, hasNodeState, hostname } = host.facts;
-  if (node === undefined && hasNodeState)
-    return 'This host belongs to a cluster, but its agent does not respond. Start it with "systemctl start shoal"';
+const isSilent = ({ facts }: Host) => facts.node === undefined && facts.hasNodeState;
+
+function membershipProblem(
+  host: Host,
+  hosts: readonly Host[],
+  cluster: ClusterState | undefined,
+): string | undefined {
+  const { node, hostname } = host.facts;
+  if (isSilent(host))
+    return 'This host belongs to a cluster, but its agent does not respond. Start it with "systemctl start shoal", or if it is starting, run this command again';
   if (node?.state === "locked")
     return 'This manager is locked. Unlock it with "docker swarm unlock"';
   if (node?.state === "error")
@@ -88,6 +94,10 @@ function membershipProblem(host: Host, cluster: ClusterState | undefined): strin
   if (nodeOf(host, cluster)) return undefined;
   if (node?.state === "pending")
     return 'The agent is still joining a cluster. Try again later, or see "journalctl -u shoal"';
+  // That host has a problem of its own, and may well be the manager.
+  const isDown = (it: Host) =>
+    isSilent(it) || ["locked", "error", "pending"].includes(it.facts.node?.state ?? "");
+  if (node?.clusterId !== undefined && !cluster && hosts.some(isDown)) return undefined;
   if (node?.clusterId !== undefined && !cluster)
     return `This host is a node of a cluster (${node.clusterId}), but no listed host is a reachable manager. List a manager of that cluster too, or use "shoal node add"`;
   if (node?.clusterId !== undefined) {

@@ -18,10 +18,15 @@ ip -o -4 address show scope global up | fact address
 ss -Hltnp | fact listener
 if command -v shoal >/dev/null; then
   shoal --version | fact version
-  # The init or join of an interrupted run may still be finishing.
+  # The init or join of an interrupted run may still be finishing, or systemd may be restarting the agent.
   for _ in $(seq 30); do
     state=$(timeout 40 shoal status --socket /run/shoal/docker.sock) || true
-    case $state in *'"state": "pending"'*) sleep 1 ;; *) break ;; esac
+    case $state in
+      *'"state": "pending"'*) ;;
+      *'"state"'*) break ;;
+      *) systemctl is-active shoal 2>/dev/null | grep -Eqx 'active|activating|deactivating' || break ;;
+    esac
+    sleep 1
   done
   printf '%s\n' "$state" | fact status
 fi

@@ -2,8 +2,8 @@
  * Plans `shoal cluster create --restore`. restic runs in a temporary container on the first host, before shoal is
  * installed there, and the cluster's own planners run here on a copy of the saved state.
  */
-import { hostDirectoryMounts } from "../../../core/objects/local-data.ts";
-import { lineageOf } from "../../../core/objects/recovery.ts";
+import { readBindPaths } from "../../../core/objects/local-data.ts";
+import { type LaterVolume, lineageOf } from "../../../core/objects/recovery.ts";
 import { isSaved } from "../../features/volumes/backups/image-snapshots.ts";
 import { beginRecovery, mapNodes, missingData } from "../../../core/backups/recovery.ts";
 import { ClusterError, invalid, refusal } from "../../../core/errors.ts";
@@ -21,19 +21,25 @@ import { IDENTITY_LEVEL } from "../../../core/store/levels.ts";
 import { createMemoryRows } from "../../../core/store/memory-rows.ts";
 import { decodeSnapshot } from "../../../core/store/sqlite-snapshot.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
+import {
+  awaitedVolumes,
+  laterVolumes,
+  laterVolumeText,
+} from "../../../core/volumes/later-volumes.ts";
 import { type RepositoryAccess, type Snapshot } from "../../../net/rpc/backup-schemas.ts";
 import { serviceAccess } from "../../features/volumes/backups/access.ts";
 import { fetchClusterState } from "../../features/volumes/backups/cluster-state.ts";
-import { restoreQuery, sortSnapshots } from "../../features/volumes/backups/former-names.ts";
+import {
+  isSelected,
+  restoreQuery,
+  sortSnapshots,
+} from "../../features/volumes/backups/former-names.ts";
 import { resticOptions } from "../../features/volumes/backups/jobs.ts";
+import { noteLaterVolumes } from "../../features/volumes/backups/later-volumes.ts";
 import { listSnapshots } from "../../features/volumes/backups/repository.ts";
 import { withRestic } from "../../features/volumes/backups/restic.ts";
 import { planRestore } from "../../features/volumes/backups/restore-plan.ts";
-import {
-  tagValue,
-  tagValues,
-  withoutSuperseded,
-} from "../../features/volumes/backups/snapshot-tags.ts";
+import { tagValue, withoutSuperseded } from "../../features/volumes/backups/snapshot-tags.ts";
 import { listLocalVolumes } from "../../features/volumes/inventory/local-volumes.ts";
 import { type Backup, decodeBackup } from "../../node/state-archive/archive.ts";
 import { createEngine } from "../../platform/engine/client.ts";
@@ -90,7 +96,7 @@ export async function planRecovery(
   );
   if (!fetched) return undefined;
   const backup = decodeBackup(fetched.bytes);
-  const view = recoveredView(backup, hosts);
+  const { view, run } = recoveredView(backup, hosts);
   for (const name of source.withoutData.filter((it) => !view.serviceByName(it)))
     problems.push({ message: `--without-data ${name}: the saved state has no such service` });
 
@@ -119,6 +125,7 @@ export async function planRecovery(
   const vault = {
     open: (context: string, text: string) => openByKeys(backup.dataKeys, context, text),
   };
+  const unread = new Set<Service>();
   const listings = new Map<string, Promise<Snapshot[]>>();
   const services = view.services().toSorted((a, b) => a.spec.Name.localeCompare(b.spec.Name));
   for (const service of services) {
@@ -132,11 +139,10 @@ export async function planRecovery(
       const listed = await listings
         .getOrInsertComputed(key, () => listAll(socketPath, access))
         .catch((error: unknown) => (isUnused(view, service, error) ? [] : Promise.reject(error)));
-      const { tags, alternatives = [] } = restoreQuery(view, service);
+      const query = restoreQuery(view, service);
+      run(noteLaterVolumes(view, listed));
       const matching = withoutSuperseded(listed, lineageOf(view.cluster()).slice(0, -1)).filter(
-        (it) =>
-          tagValue(it, "slot") !== "" &&
-          [tags, ...alternatives].some((set) => set.every((tag) => it.tags.includes(tag))),
+        (it) => tagValue(it, "slot") !== "" && isSelected(query, it),
       );
       const request = {
         service,
@@ -151,7 +157,14 @@ export async function planRecovery(
       plan.warnings.push(...gaps.map((it) => `${serviceName}: ${it}`));
     } catch (error) {
       if (source.withoutData.includes(serviceName) && error instanceof ClusterError) {
-        plan.warnings.push(`${serviceName}: cannot read its repository: ${error.message}`);
+        // The flag excuses a repository that is certainly empty, but not one that may only be out of reach.
+        const isEmpty = error.message.includes(PEER_ERROR_TEXTS.noRepository);
+        if (!isEmpty) unread.add(service);
+        plan.warnings.push(
+          isEmpty
+            ? `${serviceName}: cannot read its repository: ${error.message}`
+            : `${serviceName} will stay stopped, because its repository cannot be read: ${error.message}. If it is gone for good, remove the shoal.backup labels afterwards, and run "shoal cluster recover --without-data ${serviceName}"`,
+        );
         continue;
       }
       unreadable(
@@ -162,27 +175,21 @@ export async function planRecovery(
     }
   }
   await leftovers;
-  plan.warnings.push(...services.flatMap((it) => warningsFor(view, it, plan, source)));
-  const listed = await Promise.all([...listings.values()].map((it) => it.catch(() => [])));
-  plan.warnings.push(...unknownToState(view, plan.state.atMs, listed.flat()));
+  const readable = services.filter((it) => !unread.has(it));
+  plan.warnings.push(
+    ...readable.flatMap((it) => warningsFor(view, it, plan, source)),
+    ...laterVolumes(view)
+      .filter((it) => !isRestored(plan.slots, it))
+      .map(
+        (it) =>
+          `the saved state lacks ${laterVolumeText(it)}: afterwards, deploy the later version, which will wait for its data, and run "shoal cluster recover"`,
+      ),
+  );
   return plan;
 }
 
-/** A deployment of these services would start them on empty volumes. */
-function unknownToState(view: ClusterView, savedAtMs: number, snapshots: Snapshot[]): string[] {
-  const formerId = lineageOf(view.cluster()).at(-2);
-  const later = snapshots
-    .filter((it) => it.atMs > savedAtMs && tagValue(it, "cluster") === formerId)
-    .flatMap((it) =>
-      tagValues(it, "volume")
-        .filter((name) => view.volumesByName(name).length === 0)
-        .map(
-          (name) =>
-            `the saved state lacks volume ${name}, which has a later snapshot: deploy its service again, and then run "shoal volume restore ${tagValue(it, "service")} --all"`,
-        ),
-    );
-  return [...new Set(later)];
-}
+const isRestored = (slots: readonly RestoreSlot[], { name, slot }: LaterVolume) =>
+  slots.some((it) => it.slot === slot && it.volumes.includes(name));
 
 /** A service would start on such a volume instead of its snapshot. */
 async function refuseLeftovers(view: ClusterView, host: Host): Promise<void> {
@@ -196,7 +203,7 @@ async function refuseLeftovers(view: ClusterView, host: Host): Promise<void> {
 }
 
 /** Returns the state as it will be once all hosts have joined. */
-function recoveredView({ snapshot }: Backup, hosts: readonly NewNode[]): ClusterView {
+function recoveredView({ snapshot, header }: Backup, hosts: readonly NewNode[]) {
   const { index, rows: saved } = decodeSnapshot(snapshot);
   const rows = createMemoryRows();
   rows.replaceAll(saved, index);
@@ -208,7 +215,8 @@ function recoveredView({ snapshot }: Backup, hosts: readonly NewNode[]): Cluster
   const run = (actions: StoreAction[]) =>
     apply(rows, { id: `plan/${++count}`, atMs: Date.now(), mode: "each", actions }, index + count);
   const managerIds = rows.nodes().flatMap(({ id, role }) => (role === "manager" ? id : []));
-  run(beginRecovery(rows, { snapshotId: "" }, { selfId: "", managerIds, nowMs: Date.now() }));
+  const request = { snapshotId: "", savedAtMs: Date.parse(header.createdAt) };
+  run(beginRecovery(rows, request, { selfId: "", managerIds, nowMs: Date.now() }));
   for (const [at, { role, facts }] of hosts.entries()) {
     const node: NodeObject = {
       id: `new${at}`,
@@ -227,7 +235,7 @@ function recoveredView({ snapshot }: Backup, hosts: readonly NewNode[]): Cluster
     rows.put("node", node);
   }
   run(mapNodes(rows));
-  return rows;
+  return { view: rows satisfies ClusterView, run };
 }
 
 async function listAll(socketPath: string, access: RepositoryAccess): Promise<Snapshot[]> {
@@ -267,7 +275,12 @@ function warningsFor(
           : sourceId === nodeId ||
             users.some((it) => it.serviceName === serviceName && it.slot === slot),
       );
-  const missing = missingData(view, service, isComing).join(", ");
+  const coming = awaitedVolumes(view, service)
+    .filter((later) => isRestored(slots, later))
+    .map(laterVolumeText);
+  const missing = missingData(view, service, isComing)
+    .filter((it) => !coming.includes(it))
+    .join(", ");
   const { Constraints = [] } = TaskTemplate.Placement ?? {};
   const hasNode = Mode.Global ?? view.nodes().some((it) => matchesConstraints(Constraints, it));
   return [
@@ -275,10 +288,9 @@ function warningsFor(
       (withoutData.includes(Name)
         ? `${Name} will start without ${missing}`
         : `${Name} will stay stopped, because nothing restores ${missing}. To start it anyway, add --without-data ${Name}`),
-    ...hostDirectoryMounts(TaskTemplate).map(({ name, isWritable }) =>
-      isWritable || /^(\/var)?\/run\//.test(name)
-        ? ""
-        : `${Name} reads ${name} on its host, which nothing restores: copy it to the new hosts first`,
+    ...readBindPaths(TaskTemplate).map(
+      (path) =>
+        `${Name} reads ${path} on its host, which nothing restores: copy it to the new hosts first, or ${Name} will ${withoutData.includes(Name) ? "start without it" : "stay stopped"}`,
     ),
     hasNode
       ? ""

@@ -11,6 +11,7 @@ import {
 import { isJob } from "../../../core/objects/service.ts";
 import type { Task } from "../../../core/objects/task.ts";
 import { countsAsAttempt } from "../../../core/placement/may-restart.ts";
+import { awaitsData } from "../../../core/scheduler/held.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { authorizeActions } from "../../specs/policy/write-policy.ts";
@@ -112,13 +113,16 @@ export function createWatch(stack: Stack): Watch {
   };
 }
 
-/** The time that a restore takes must not fail a deployment that the saved state caught in progress. */
-function awaitsRecovery(view: ClusterView, { atMs, model }: StackRevision): boolean {
-  const recovery = view.cluster()?.recovery;
+/**
+ * A deployment is judged once its services have their data. Until then, the others may fail only for lack of them, and
+ * a rollback would undo the correction that the recovery needs.
+ */
+function awaitsRecovery(view: ClusterView, { model }: StackRevision): boolean {
   return (
-    recovery !== undefined &&
-    atMs <= recovery.atMs &&
-    model.services.some(({ Name }) => view.serviceByName(Name)?.isHeld)
+    view.cluster()?.recovery !== undefined &&
+    model.services
+      .flatMap(({ Name }) => view.serviceByName(Name) ?? [])
+      .some((it) => awaitsData(view, it))
   );
 }
 

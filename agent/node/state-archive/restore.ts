@@ -133,7 +133,11 @@ export async function restoreCluster(input: {
   const adopted = report && adoptHost(rows, { node: self, report, formerManagerIds, index, nowMs });
   if (input.recovery) {
     const place = { selfId: nodeId, managerIds: formerManagerIds, nowMs };
-    const actions = beginRecovery(rows, input.recovery, place);
+    const request = {
+      ...input.recovery,
+      savedAtMs: Date.parse(input.backup.header.createdAt) || 0,
+    };
+    const actions = beginRecovery(rows, request, place);
     apply(rows, { id: `${nodeId}/recover`, atMs: nowMs, mode: "each", actions }, index);
   }
   return {

@@ -157,12 +157,16 @@ test("a failed backup is retried three times, after growing delays", () => {
   expect(runAt(FIRST_MS + DAY_MS + MINUTE_MS)).toBe(6);
 });
 
-test("the cluster state's backup is retried too", () => {
+test.each([
+  [{}, 2],
+  [{ isFinal: true }, 1],
+] as const)("the cluster state's backup is retried, unless that would save no more (%j)", (more, count) => {
   const backup = { ...policyOf(hourlyService()), sealedKeys: "" };
   const { cluster, runAt } = scheduled({ cluster: aCluster({ backup }) });
   runAt(FIRST_MS);
-  set(cluster, "operation", cluster.view.operations()[0]?.id ?? "", { state: "failed" }, FIRST_MS);
-  expect(runAt(FIRST_MS + MINUTE_MS)).toBe(2);
+  const failed = { state: "failed", details: { kind: "cluster-backup", ...more } } as const;
+  set(cluster, "operation", cluster.view.operations()[0]?.id ?? "", failed, FIRST_MS);
+  expect(runAt(FIRST_MS + MINUTE_MS)).toBe(count);
 });
 
 test("there is no retry after a cancellation, a lasting failure or a user's backup", () => {

@@ -7,6 +7,7 @@ import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import type { ImageInfo } from "../../../agent/api/routes/images/images.ts";
 import { fetchClusterState } from "../../../agent/features/volumes/backups/cluster-state.ts";
+import type { CoverageItem } from "../../../agent/specs/coverage.ts";
 import { importResticImage, plainRestic, RESTIC_IMAGE } from "../support/backup/restic.ts";
 import { describeLab, formSwarm, type Lab, waitFor } from "../support/lab.ts";
 
@@ -129,6 +130,14 @@ describeLab("backups of stored images", LAB, (made) => {
     const output = await failure(`cluster-backup enable ${keys()} --image ${RESTIC_IMAGE}`);
     expect(output).toMatch(/Saved snapshot .*, but not these images: lost:latest \([^;]*\)\. Fix/);
     expect(await restic("dump", "latest", "/cluster.backup")).toStartWith("shoal-backup");
+    // Such backups expire each other, and the coverage report blames only the image.
+    await failure(`cluster-backup enable ${keys()} --image ${RESTIC_IMAGE} --keep last=1`);
+    expect(await restic.snapshots("kind=cluster")).toMatchObject([
+      { tags: expect.arrayContaining(["lacks=images", "hosts=h1"]) },
+    ]);
+    const coverage = await shoal("volume coverage --json");
+    const uncovered = (JSON.parse(coverage) as CoverageItem[]).filter((it) => !it.IsCovered);
+    expect(uncovered.map(({ Name }) => Name)).toEqual(["lost:latest"]);
     await waitFor("the loss", async () => (await copies())["lost:latest"]?.length === 0);
     expect(await failure("image restore")).toContain("lost:latest (not in the repository)");
     expect(await failure("image restore --image 'no image'")).toContain("is not an image");

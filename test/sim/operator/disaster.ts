@@ -52,7 +52,7 @@ type Parts = {
 };
 
 /** What was true when the state was saved. `migratedId` is the last token before the latest complete migration. */
-type SavedState = { snapshot: Uint8Array; written: Set<string>; migratedId: number };
+type SavedState = { atMs: number; snapshot: Uint8Array; written: Set<string>; migratedId: number };
 
 export function createDisaster(sim: Sim, parts: Parts) {
   const { rows, ledger, leader, operator, storage, faults } = parts;
@@ -65,6 +65,7 @@ export function createDisaster(sim: Sim, parts: Parts) {
       if (chance(sim, share)) await operator.attempt("back-up", () => operator.backUp(service));
   };
   const saveState = (): SavedState => ({
+    atMs: sim.nowMs(),
     snapshot: encodeSnapshot(rows.index, bodiesOf(rows)),
     written: ledger.written(),
     migratedId: Math.max(
@@ -99,7 +100,11 @@ export function createDisaster(sim: Sim, parts: Parts) {
     sim.propose(planFirstReport(rows, rows.node(node.id) ?? node, report, arrival).actions);
   };
   /** As in agent/node/state-archive/restore.ts. */
-  const restoreState = async ({ snapshot }: SavedState, isRehearsal: boolean, name?: string) => {
+  const restoreState = async (
+    { snapshot, atMs: savedAtMs }: SavedState,
+    isRehearsal: boolean,
+    name?: string,
+  ) => {
     const decoded = decodeSnapshot(snapshot);
     const [index, nowMs] = [rows.index + INDEX_GAP, sim.nowMs()];
     rows.replaceAll(decoded.rows, index);
@@ -112,7 +117,7 @@ export function createDisaster(sim: Sim, parts: Parts) {
     rows.put("node", node);
     sim.propose(distrustActions(rows, "the state is outdated", nowMs));
     adoptHost(rows, { node, report, formerManagerIds: managerIds, index: rows.index, nowMs });
-    const request = { snapshotId: "", ...(isRehearsal && { isRehearsal }) };
+    const request = { snapshotId: "", savedAtMs, ...(isRehearsal && { isRehearsal }) };
     sim.propose(beginRecovery(rows, request, { selfId: node.id, managerIds, nowMs }));
     await election;
   };

@@ -84,10 +84,8 @@ export async function serve(
   sim: Sim,
   storage: Storage,
   path: string,
-  { method = "GET", body }: CallOptions,
+  options: CallOptions,
 ): Promise<unknown> {
-  if (path === "/shoal/v1/picture") return buildOverview(sim.view, sim.nowMs());
-  if (path === "/shoal/v1/ingress") return { Enabled: false };
   const deps = {
     random: sim.random,
     vault: VAULT,
@@ -99,6 +97,17 @@ export async function serve(
       return { nodes: ["result" in response ? response.result : response] };
     },
   };
+  return serveWith(sim.view, deps, path, options);
+}
+
+export async function serveWith(
+  view: ClusterView,
+  deps: { nowMs(): number },
+  path: string,
+  { method = "GET", body }: CallOptions,
+): Promise<unknown> {
+  if (path === "/shoal/v1/picture") return buildOverview(view, deps.nowMs());
+  if (path === "/shoal/v1/ingress") return { Enabled: false };
   for (const route of ROUTES) {
     const match = new RegExp(`^${route.path.replace(":id", "([^/]+)")}$`).exec(path);
     if (!match || route.method !== method) continue;

@@ -16,19 +16,31 @@ import {
   parseBackupSettings,
   REPOSITORY_LABEL,
 } from "../../../../core/objects/backup-labels.ts";
-import type { ServiceSpec } from "../../../../core/objects/service.ts";
+import { readBindPaths } from "../../../../core/objects/local-data.ts";
+import { matchesConstraints } from "../../../../core/placement/constraint.ts";
+import { awaitsData } from "../../../../core/scheduler/held.ts";
+import { nameOf } from "../../../../core/scheduler/home.ts";
+import { listText } from "../../../../core/text.ts";
+import {
+  awaitedVolumes,
+  laterVolumes,
+  laterVolumeText,
+} from "../../../../core/volumes/later-volumes.ts";
+import type { NodeResult } from "../../../../net/rpc/node-queries.ts";
+import type { Service, ServiceSpec } from "../../../../core/objects/service.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { repositoryEnv, sealClusterKeys } from "../../../features/volumes/backups/access.ts";
 import { readBody } from "../../../specs/request/body.ts";
 import type { RecoveryInfo } from "../../../specs/volumes.ts";
-import { proposeWithRetry } from "../common/context.ts";
+import { type ApiContext, proposeWithRetry } from "../common/context.ts";
 import { json } from "../common/openapi.ts";
 import { route } from "../common/route.ts";
 
 const PATH = "/shoal/v1/recovery";
+const HOSTS_SHOWN_MAX = 5;
 const responses = {
-  200: "The state's SnapshotID, IsRehearsal, and the services that are Held, with the data that each lacks",
+  200: "The state's SnapshotID, IsRehearsal, the services that are Held, with the data that each lacks, the Absent nodes, and the volumes that are Later than the state",
   400: "The cluster was not recovered",
 };
 
@@ -45,23 +57,66 @@ const needsImages = (view: ClusterView, spec: ServiceSpec) =>
   (spec.Labels?.[DUMP_LABEL] !== undefined &&
     referencesOf(spec.TaskTemplate.ContainerSpec).some(isClusterReference));
 
-function describe(view: ClusterView): RecoveryInfo {
+type PathReport = { paths: string[]; nodes: NodeResult<"empty-paths-here">[] };
+
+/** Asks the nodes for the host directories that the held services read. */
+async function inspectPaths({ deps }: ApiContext): Promise<PathReport> {
+  const held = await deps.read((view) => view.services().filter(({ isHeld }) => isHeld));
+  const paths = [...new Set(held.flatMap(({ spec }) => readBindPaths(spec.TaskTemplate)))];
+  const { nodes } =
+    paths.length > 0 ? await deps.callLeader("empty-paths", { paths }) : { nodes: [] };
+  return { paths, nodes };
+}
+
+/** Describes the host directories that the service reads, and that a node on which it can run may not have. */
+function missingPaths(view: ClusterView, { spec, isHeld }: Service, report: PathReport): string[] {
+  const { Constraints = [] } = spec.TaskTemplate.Placement ?? {};
+  const nodes = view
+    .nodes()
+    .filter((it) => it.spec.Availability !== "drain" && matchesConstraints(Constraints, it));
+  return (isHeld ? readBindPaths(spec.TaskTemplate) : []).flatMap((path) => {
+    const lacking = nodes.flatMap((node) => {
+      const result = report.nodes.find(({ nodeId }) => nodeId === node.id);
+      if (!result || result.problem !== undefined || !report.paths.includes(path))
+        return `${nameOf(node)} (no response)`;
+      return result.empty.includes(path) ? nameOf(node) : [];
+    });
+    if (lacking.length === 0 && nodes.length > 0) return [];
+    const hosts = listText(lacking, HOSTS_SHOWN_MAX) || "a host that meets its constraints";
+    return `the host directory ${path}, which you have to copy to ${hosts}`;
+  });
+}
+
+function describe(view: ClusterView, report?: PathReport): RecoveryInfo {
   const { snapshotId: SnapshotID, isRehearsal = false } = requireRecovery(view);
-  const held = view.services().filter(({ isHeld }) => isHeld);
+  const held = view.services().filter((it) => awaitsData(view, it));
+  const awaited = held.flatMap((it) => awaitedVolumes(view, it)).map(laterVolumeText);
   return {
     SnapshotID,
     IsRehearsal: isRehearsal,
     HasClusterBackup: view.cluster()?.backup !== undefined,
     Undecided: findUndecided(view, view.volumes()).flatMap(
       ({ service, isWaiting: IsWaiting, text, fix }) =>
-        service.isHeld ? [] : { Service: service.spec.Name, IsWaiting, Text: `${text}: ${fix}` },
+        awaitsData(view, service)
+          ? []
+          : { Service: service.spec.Name, IsWaiting, Text: `${text}: ${fix}` },
     ),
+    Absent: view
+      .nodes()
+      .filter(({ status }) => status.state !== "ready")
+      .map((it) => ({ Hostname: nameOf(it), State: it.status.state })),
+    Later: laterVolumes(view)
+      .map(laterVolumeText)
+      .filter((it) => !awaited.includes(it)),
     Held: held
       .map((service) => ({
         Service: service.spec.Name,
         HasBackup: service.spec.Labels?.[REPOSITORY_LABEL] !== undefined,
         NeedsImages: needsImages(view, service.spec),
-        Missing: missingData(view, service),
+        Missing: [
+          ...missingData(view, service),
+          ...(report ? missingPaths(view, service, report) : []),
+        ],
       }))
       .sort((a, b) => a.Service.localeCompare(b.Service)),
   };
@@ -139,15 +194,19 @@ export const RECOVERY_ROUTES = [
     handler: async (c, context) => {
       const { deps } = context;
       const { WithoutData: withoutData, Failed: failed } = await readBody(c, startSchema);
+      const report = await inspectPaths(context);
       await proposeWithRetry(context, () =>
         deps.read((view) => {
           const unknown = withoutData.find((name) => !view.serviceByName(name));
           if (unknown !== undefined)
             throw new ClusterError("not-found", `service ${unknown} not found: give its full name`);
-          return releaseServices(view, { withoutData, failed }, deps.nowMs());
+          const lacking = view
+            .services()
+            .flatMap((it) => (missingPaths(view, it, report).length > 0 ? it.spec.Name : []));
+          return releaseServices(view, { withoutData, failed, lacking }, deps.nowMs());
         }),
       );
-      return c.json(await deps.read(describe));
+      return c.json(await deps.read((view) => describe(view, report)));
     },
   }),
 ];

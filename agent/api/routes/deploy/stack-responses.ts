@@ -4,6 +4,7 @@ import type {
   Stack,
   StackRevision,
 } from "../../../../core/objects/stack.ts";
+import { awaitsData } from "../../../../core/scheduler/held.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import type { StackPlan } from "../../../specs/stacks/plan.ts";
 import { stackStatus } from "../../../specs/stacks/status.ts";
@@ -59,6 +60,8 @@ export type StackDetails = StackSummary & {
     Reason?: string;
     /** True if clients get only errors from one of its routes. Set only on request. */
     HasFailingRoute?: true;
+    /** True if it waits for `shoal cluster recover`. */
+    IsHeld?: true;
     Running: number;
     Desired: number;
     Completed: number;
@@ -79,6 +82,10 @@ export function details(
   const newest = stack.revisions.at(-1);
   const names = (list: readonly { Name: string }[] = []) => list.map(({ Name }) => Name);
   const status = stackStatus(view, stack, nowMs, routeAlerts);
+  const isHeld = (id = "") => {
+    const service = view.service(id);
+    return service !== undefined && awaitsData(view, service);
+  };
   return {
     ...summary(stack, status),
     Services: status.services.map((service) => ({
@@ -88,6 +95,7 @@ export function details(
       State: service.state,
       ...(service.reason === undefined ? {} : { Reason: service.reason }),
       ...(routeAlerts?.has(service.id ?? "") && { HasFailingRoute: true as const }),
+      ...(isHeld(service.id) && { IsHeld: true as const }),
       Running: service.running,
       Desired: service.desired,
       Completed: service.completed,

@@ -18,13 +18,22 @@ import { volumeBackupOperation } from "../../../../core/orchestrator/scheduled-b
 import type { Draft } from "../../../../core/store/action.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { liveVolumes, replicasWithData } from "../../../../core/backups/slots.ts";
-import { type Snapshot, SNAPSHOTS_MAX } from "../../../../net/rpc/backup-schemas.ts";
+import {
+  FORMER_NAMES_MAX,
+  type Snapshot,
+  SNAPSHOTS_MAX,
+} from "../../../../net/rpc/backup-schemas.ts";
 import { serviceAccess } from "../../../features/volumes/backups/access.ts";
 import {
+  isSelected,
   restoreQuery,
   snapshotQuery,
   sortSnapshots,
 } from "../../../features/volumes/backups/former-names.ts";
+import {
+  formerClusterTags,
+  noteLaterVolumes,
+} from "../../../features/volumes/backups/later-volumes.ts";
 import {
   planRestore,
   restoreOperation,
@@ -32,7 +41,7 @@ import {
 } from "../../../features/volumes/backups/restore-plan.ts";
 import { tagValue, withoutSuperseded } from "../../../features/volumes/backups/snapshot-tags.ts";
 import { nodeProblem, requireBackupNode } from "../../../features/volumes/backups/steps.ts";
-import { isAtLeast, roleDeniedMessage, scopeDeniedMessage } from "../../../specs/access.ts";
+import { isAtLeast, isLimited, roleDeniedMessage, scopeDeniedMessage } from "../../../specs/access.ts";
 import { readBody } from "../../../specs/request/body.ts";
 import { findPresentNode } from "../../../specs/request/lookup.ts";
 import { findHostPrivilege } from "../../../specs/validate/host-privileges.ts";
@@ -41,7 +50,7 @@ import { findScopedService, scopedView } from "../../authz/stack-scope.ts";
 import { currentCaller, requireAdmin } from "../../request/caller.ts";
 import { listBackups, previewRestore } from "./backup-reports.ts";
 import { describeSnapshot, readSnapshots } from "./backup-snapshots.ts";
-import { type ApiContext, propose } from "../common/context.ts";
+import { type ApiContext, propose, proposeWithRetry } from "../common/context.ts";
 import { json } from "../common/openapi.ts";
 import { route } from "../common/route.ts";
 import type { RestoreResponse } from "../../../specs/volumes.ts";
@@ -203,8 +212,11 @@ export const BACKUP_ROUTES = [
       ) {
         throw invalid("LostOnly cannot be combined with Snapshot, Node or As");
       }
+      const caller = currentCaller();
+      // Only an administrator may change the record of the recovery.
+      const isRecovery = isLostOnly && !body.DryRun && !(caller && isLimited(caller));
       const request = {
-        ...(await readRequest(context, c.req.param("id"), body)),
+        ...(await readRequest(context, c.req.param("id"), body, isRecovery)),
         newVolume,
         isLostOnly,
         isForced: body.Force,
@@ -237,11 +249,12 @@ export async function readRequest(
   context: ApiContext,
   ref: string,
   body: z.output<typeof snapshotChoice> & { As?: string | undefined },
+  isRecovery = false,
 ): Promise<RestoreRequest> {
   await context.deps.read((view) =>
     authorizeRestore(view, findSubject(view, ref).service, body.As),
   );
-  const subject = await readSubject(context, ref, body.Node);
+  const subject = await readSubject(context, ref, body.Node, isRecovery);
   const lineage = await context.deps.read((view) => lineageOf(view.cluster()));
   // A held service takes the latest snapshot even if the new hosts' clocks are behind those of the former ones.
   const valid = (snapshots: Snapshot[]) =>
@@ -347,13 +360,15 @@ function heirOf(
   return other ? undefined : heir;
 }
 
-/** Finds the service, and lists its snapshots. */
+/** Finds the service, and lists its snapshots. For a held service, `isRecovery` also notes the later volumes. */
 async function readSubject(
-  { deps }: ApiContext,
+  context: ApiContext,
   ref: string,
   nodeRef: string | undefined,
+  isRecovery = false,
 ): Promise<Subject & { node: NodeObject | undefined; snapshots: Snapshot[]; others: Snapshot[] }> {
-  const { subject, node, nodes, access, query, ownQuery } = await deps.read((view) => {
+  const { deps } = context;
+  const { subject, node, nodes, access, query, ownQuery, formerTags } = await deps.read((view) => {
     const subject = findSubject(view, ref);
     const node = nodeRef ? requireBackupNode(view, findPresentNode(view, nodeRef).id) : undefined;
     const access = serviceAccess(view, deps.vault, subject.service, subject.policy);
@@ -368,9 +383,26 @@ async function readSubject(
       access,
       query,
       ownQuery,
+      formerTags: isRecovery && subject.service.isHeld ? formerClusterTags(view) : undefined,
     };
   });
-  const all = await readSnapshots(deps, nodes, access, query);
+  const listWithFormer = async (tags: string[]) => {
+    // One listing serves both purposes if it has room.
+    const sets = [query.tags, ...(query.alternatives ?? [])];
+    const fits = sets.length <= FORMER_NAMES_MAX;
+    const found = await readSnapshots(deps, nodes, access, {
+      tags,
+      ...(fits && { alternatives: sets }),
+    });
+    const note = (view: ClusterView) => noteLaterVolumes(view, found);
+    if ((await deps.read(note)).length > 0) await proposeWithRetry(context, () => deps.read(note));
+    return fits && found.length < SNAPSHOTS_MAX
+      ? found.filter((it) => isSelected(query, it))
+      : undefined;
+  };
+  const all =
+    (formerTags && (await listWithFormer(formerTags))) ??
+    (await readSnapshots(deps, nodes, access, query));
   // Those of other services may have displaced the service's own.
   const rest = all.length < SNAPSHOTS_MAX ? [] : await readSnapshots(deps, nodes, access, ownQuery);
   const listed = [...new Map([...rest, ...all].map((it) => [it.id, it])).values()]

@@ -44,11 +44,16 @@ export function listCoverage(view: ClusterView): CoverageItem[] {
   const state = verdict(saved?.atMs, [stateGap(view)], backup ? settingsNotes(backup) : []);
   const images = visible.images().map((image): CoverageItem => {
     const isNew = image.createdAtMs >= (saved?.atMs ?? 0);
-    const gap = stateGap(view) ?? (isNew && `stored after ${LATER}: ${RUN}`);
+    const isUnsaved = saved?.unsavedImageIds?.includes(image.id) === true;
+    const gap =
+      stateGap(view) ??
+      (isUnsaved
+        ? `${LATER} could not save it: see "shoal operation ls"`
+        : isNew && `stored after ${LATER}: ${RUN}`);
     return {
       Kind: "image",
       Name: labelOf(image),
-      ...verdict(isNew ? undefined : saved?.atMs, [gap]),
+      ...verdict(isNew || isUnsaved ? undefined : saved?.atMs, [gap]),
     };
   });
   const services = visible.services().toSorted((a, b) => compareText(a.spec.Name, b.spec.Name));

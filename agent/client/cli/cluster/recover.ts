@@ -85,7 +85,18 @@ export async function recoverCluster(
     );
   }
   const isServing = await reportServices(api, new Set(after.Held.map((it) => it.Service)));
-  problems.push(...(await read<RecoveryInfo>(api, PATH)).Undecided.map(({ Text }) => Text));
+  const { Undecided, Absent, Later } = await read<RecoveryInfo>(api, PATH);
+  problems.push(...Undecided.map(({ Text }) => Text));
+  const absent = Absent.map(
+    ({ Hostname, State }) =>
+      `the node ${Hostname} is ${State}: bring it back, or remove it with "docker node rm --force ${Hostname}", after "docker node demote" for a manager`,
+  );
+  if (problems.length > 0 || !isServing) problems.unshift(...absent);
+  else for (const text of absent) print(`Warning: ${text}`);
+  for (const text of Later)
+    print(
+      `Warning: no service mounts ${text}. Deploy the later version, which will wait for its data, and run "shoal cluster recover"`,
+    );
   // This makes the new cluster the one that a further recovery continues, even if the former hosts return.
   if (HasClusterBackup && !IsRehearsal && after.Held.length < Held.length)
     await api.call("/shoal/v1/cluster-backup/run", { method: "POST" });
@@ -192,7 +203,7 @@ async function reportServices(api: ApiClient, held: ReadonlySet<string>): Promis
   let [least, deadlineMs, wasOver] = [Infinity, 0, false];
   for (; ; await Bun.sleep(POLL_MS)) {
     const { services } = await read<Overview>(api, "/shoal/v1/picture");
-    const { Undecided } = await read<RecoveryInfo>(api, PATH);
+    const { Undecided, Absent } = await read<RecoveryInfo>(api, PATH);
     const stuck = new Set([
       ...held,
       ...Undecided.flatMap(({ Service, IsWaiting }) => (IsWaiting ? Service : [])),
@@ -208,9 +219,10 @@ async function reportServices(api: ApiClient, held: ReadonlySet<string>): Promis
       !ingress?.Enabled ||
       stuck.size > 0 ||
       ingress.Proxies.every(({ State }) => State === "serving");
+    const absent = Absent.map(({ Hostname, State }) => `; the node ${Hostname} is ${State}`);
     progress.update(
       "",
-      `Waiting for ${starting.map(({ name }) => name).join(", ") || "the routes"}`,
+      `Waiting for ${starting.map(({ name }) => name).join(", ") || "the routes"}${absent.join("")}`,
     );
     // The tasks of a service that has just been released may not exist yet.
     const isOver = starting.length === 0 && isRouted;

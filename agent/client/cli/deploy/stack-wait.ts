@@ -132,6 +132,11 @@ async function waitForOutcome(
         `Revision ${revision} of stack ${stack.Name} was replaced by revision ${stack.Revision} before this command could confirm it. Run "shoal stack show ${stack.Name}" for its state`,
       );
     }
+    const held = stack.Services.flatMap(({ Name, IsHeld }) => (IsHeld ? Name : []));
+    if (held.length > 0)
+      throw refusal(
+        `Stack ${stack.Name} has revision ${revision}, but the recovery of the cluster holds ${held.join(", ")} back. Run "shoal cluster recover", which restores the data and lets the deployment continue`,
+      );
     const isUp = isSettled(stack.State);
     if (entry.Supervision) {
       if (entry.Outcome === "canary" && stack.State === "canary") return { stack };

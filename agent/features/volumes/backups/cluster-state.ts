@@ -6,7 +6,8 @@ import type { Cluster } from "../../../../core/objects/cluster.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
 import { ClusterError, refusal } from "../../../../core/errors.ts";
 import { shortId, type BackupDetails } from "../../../../core/objects/backup.ts";
-import { sizeText } from "../../../../core/text.ts";
+import { nameOf } from "../../../../core/scheduler/home.ts";
+import { compareText, sizeText } from "../../../../core/text.ts";
 import type { RepositoryAccess } from "../../../../net/rpc/backup-schemas.ts";
 import type { OperationRun } from "../../../manager/operation-runner.ts";
 import { clusterAccess } from "./access.ts";
@@ -16,12 +17,14 @@ import { blobsIn, forgetLayers, imageTagSets, isState, LAYERS_TAGS } from "./ima
 import { resticOptions } from "./jobs.ts";
 import { forgetSnapshots, listSnapshots, saveSnapshot } from "./repository.ts";
 import { type Restic, withRestic } from "./restic.ts";
-import { CLUSTER_FILE, CLUSTER_TAGS, findSnapshot, tagValue } from "./snapshot-tags.ts";
+import { CLUSTER_FILE, CLUSTER_TAGS, findSnapshot, tagValue, tagValues } from "./snapshot-tags.ts";
 import { recordStart, recordSuccess } from "./state-record.ts";
 import { acquireLocks, repositoryLock } from "./steps.ts";
 
 const FETCH_TIMEOUT_MS = 600_000;
 const STATE_BYTES_MAX = 1024 * 1024 * 1024;
+const HOSTNAMES_MAX = 5;
+const LACKS_IMAGES_TAG = "lacks=images";
 
 export type ClusterBackupDeps = ImageBackupDeps & {
   /** Returns an unencrypted backup file. */
@@ -34,6 +37,14 @@ export const clusterTags = (cluster: Cluster) => [
   ...CLUSTER_TAGS,
   `cluster=${backupIdOf(cluster)}`,
 ];
+
+/** Lets a user tell the clusters in one repository apart. Managers come first. */
+const nodeTags = (view: ClusterView) =>
+  view
+    .nodes()
+    .toSorted((a, b) => compareText(`${a.role} ${nameOf(a)}`, `${b.role} ${nameOf(b)}`))
+    .slice(0, HOSTNAMES_MAX)
+    .map((it) => `hosts=${encodeURIComponent(nameOf(it))}`);
 
 /** Runs restic on the leader's own node, so that the state with its keys is never sent to a worker. */
 export async function driveClusterBackup(
@@ -71,7 +82,13 @@ export async function driveClusterBackup(
     await images.save();
     const series = {
       host: "cluster",
-      tags: [...tags, `operation=${run.operation.id}`, await images.saveIndex(restic)],
+      tags: [
+        ...tags,
+        `operation=${run.operation.id}`,
+        await images.saveIndex(restic),
+        ...run.read(nodeTags),
+        ...(images.unsavedIds().length > 0 ? [LACKS_IMAGES_TAG] : []),
+      ],
       afterMs: snapshots.at(-1)?.atMs ?? 0,
     };
     const saved = await saveSnapshot(
@@ -84,31 +101,40 @@ export async function driveClusterBackup(
     const text = `Saved snapshot ${shortId(saved.snapshotId ?? "")}${created} (${sizeText(bytes.length)})`;
     return { text, images };
   };
-  const message = await withDeadline(timeoutMs, [run.signal, run.cancelled], (signal) =>
-    withRestic(resticOptions({ ...deps, signal }, access), async (restic) => {
-      const { text, images } = await save(restic, signal);
-      deps.onSaved();
-      if (isNew) await run.commit((view) => ({ actions: noteSaved(view, repository) }));
-      // Retention could remove the last snapshots from which everything can be recovered.
-      const problem = images.problem();
-      if (problem !== undefined)
-        throw refusal(`${text}, but ${problem}. Until then, no old snapshots are removed`);
-      const summary = `${text}${images.summary()}`;
-      if (Object.keys(keep).length === 0) return summary;
-      try {
-        await forgetSnapshots(restic, { tags, keep });
-        if (images.hasSnapshots()) await forgetLayers(restic, tags);
-      } catch (error) {
-        if (!(error instanceof ClusterError)) throw error;
-        throw refusal(`${summary}, but old snapshots were not removed: ${error.message}`);
-      }
-      return summary;
-    }),
+  const { message, hasFailed, images } = await withDeadline(
+    timeoutMs,
+    [run.signal, run.cancelled],
+    (signal) =>
+      withRestic(resticOptions({ ...deps, signal }, access), async (restic) => {
+        const { text, images } = await save(restic, signal);
+        deps.onSaved();
+        if (isNew) await run.commit((view) => ({ actions: noteSaved(view, repository) }));
+        const problem = images.problem();
+        const message =
+          problem === undefined ? `${text}${images.summary()}` : `${text}, but ${problem}`;
+        const outcome = { message, hasFailed: problem !== undefined, images };
+        if (Object.keys(keep).length === 0) return outcome;
+        try {
+          // Snapshots that lack an image must not expire the last ones from which everything can be recovered.
+          const series = outcome.hasFailed ? [...tags, LACKS_IMAGES_TAG] : tags;
+          await forgetSnapshots(restic, { tags: series, keep });
+          if (images.hasSnapshots()) await forgetLayers(restic, tags);
+          return outcome;
+        } catch (error) {
+          if (!(error instanceof ClusterError) || run.signal.aborted || run.cancelled.aborted)
+            throw error;
+          const lead = outcome.hasFailed ? ". Also," : ", but";
+          const reason = `old snapshots were not removed: ${error.message}`;
+          return { message: `${message}${lead} ${reason}`, hasFailed: true, images };
+        }
+      }),
   );
+  const isFinal = hasFailed && !images.wasInterrupted() && run.read(hasDataIdentity);
   await run.commit((view, operation) => ({
-    state: "done",
+    state: hasFailed ? "failed" : "done",
     message,
-    actions: recordSuccess(view, operation),
+    ...(isFinal && { details: { ...operation.details, isFinal } }),
+    actions: recordSuccess(view, operation, images.unsavedIds()),
   }));
 }
 
@@ -152,9 +178,10 @@ export function fetchClusterState(
     const isPast = ([id]: [string, unknown]) =>
       id.split("~")[0] === base && Number(id.split("~")[1] ?? 0) <= Number(recoveredAtMs);
     if (snapshotRef === undefined && !latest.every(isPast)) {
-      const choices = latest.map(
-        ([id, each]) => `${shortId(each.id)} (cluster ${id}, ${new Date(each.atMs).toISOString()})`,
-      );
+      const choices = latest.map(([id, each]) => {
+        const hosts = tagValues(each, "hosts").join(", ");
+        return `${shortId(each.id)} (cluster ${id}${hosts && ` on ${hosts}`}, ${new Date(each.atMs).toISOString()})`;
+      });
       throw refusal(
         `the repository has snapshots of several clusters: choose one with --snapshot. The latest are ${choices.join(", ")}`,
       );

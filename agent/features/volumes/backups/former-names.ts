@@ -11,6 +11,9 @@ import { dataOf, isDump, serviceTags, tagValue, tagValues, volumeTags } from "./
 
 export type SnapshotQuery = { tags: string[]; alternatives?: string[][] };
 
+export const isSelected = ({ tags, alternatives = [] }: SnapshotQuery, snapshot: Snapshot) =>
+  [tags, ...alternatives].some((set) => set.every((tag) => snapshot.tags.includes(tag)));
+
 /** Returns the tags of the service's snapshots, and of those of the services that had its slots' volumes before. */
 export function snapshotQuery(view: ClusterView, { spec }: Service): SnapshotQuery {
   const names = view.volumes().flatMap((copy) => {
@@ -76,9 +79,8 @@ export function sortSnapshots(
   service: Service,
   listed: readonly Snapshot[],
 ): { snapshots: Snapshot[]; others: Snapshot[] } {
-  const { tags, alternatives = [] } = snapshotQuery(view, service);
-  const isKnown = (it: Snapshot) =>
-    [tags, ...alternatives].some((set) => set.every((tag) => it.tags.includes(tag)));
+  const query = snapshotQuery(view, service);
+  const isKnown = (it: Snapshot) => isSelected(query, it);
   const contentOf = (it: Snapshot) =>
     ["stack", "slot", "kind"].map((name) => tagValue(it, name)).join() +
     tagValues(it, "volume")

@@ -95,6 +95,10 @@ export function createImageSaver<Details extends BackupDetails>(
   let images: readonly ClusterImage[] = [];
   let addedBytes = 0;
 
+  const findUnsaved = () => {
+    const saved = locateBlobs(snapshots);
+    return images.filter((image) => !isSaved(image, saved));
+  };
   const saveBatch = async (restic: Restic, batch: ImageBlob[]) => {
     const names = batch.map(({ digest }) => `blob=${hexOf(digest)}`);
     const tags = [...layersTags, `bytes=${bytesOf(batch)}`, ...names];
@@ -177,9 +181,11 @@ export function createImageSaver<Details extends BackupDetails>(
       });
       return tag;
     },
+    unsavedIds: () => findUnsaved().map(({ id }) => id),
+    /** Reports whether the transfer has failed, which another attempt may complete. */
+    wasInterrupted: () => failure !== undefined,
     problem: () => {
-      const saved = locateBlobs(snapshots);
-      const unsaved = images.filter((image) => !isSaved(image, saved));
+      const [saved, unsaved] = [locateBlobs(snapshots), findUnsaved()];
       if (unsaved.length === 0) return undefined;
       const text = failuresText(unsaved, (it) =>
         saved.has(it) ? undefined : (reasons.get(it) ?? failure),

@@ -7,7 +7,7 @@ import { shortId, type RestoreDetails, type RestoreSlot } from "../../../../core
 import { volumeLock } from "../../../../core/objects/operation.ts";
 import { isStateful } from "../../../../core/objects/stateful.ts";
 import type { Task } from "../../../../core/objects/task.ts";
-import { type VolumeCopy, volumeId } from "../../../../core/objects/volume.ts";
+import { isScrap, type VolumeCopy, volumeId } from "../../../../core/objects/volume.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
 import { hostnameOf } from "../../../../core/scheduler/home.ts";
 import { waitsForPausedNode } from "../../../../core/scheduler/near-data.ts";
@@ -248,7 +248,14 @@ async function prepareSlot(deps: DriverDeps, run: Run, slot: RestoreSlot): Promi
       run.read((view) => view.service(details.serviceId)?.isHeld) && { isHeld: true }),
     ...(directoryIds && { intact: { directoryIds, fix } }),
   };
-  const action = newVolume === undefined ? "Saving the current content of" : "Creating";
+  const isKnown = run.read((view) =>
+    copiesOf(slot).some((copy) => {
+      const volume = view.volume(volumeId(copy));
+      return volume && !isScrap(volume);
+    }),
+  );
+  const action =
+    newVolume !== undefined ? "Creating" : isKnown ? "Saving the current content of" : "Preparing";
   const { snapshotId } = await runStep(
     deps,
     run,

@@ -25,6 +25,7 @@ import { type Volume, volumeId, type VolumeUser } from "../../../../core/objects
 import { findUndecided } from "../../../../core/inventory/undecided.ts";
 import { type SlotWithData, usersOfVolumes } from "../../../../core/operations/move-users.ts";
 import { matchesConstraints } from "../../../../core/placement/constraint.ts";
+import { awaitsData } from "../../../../core/scheduler/held.ts";
 import type { Draft } from "../../../../core/store/action.ts";
 import { keepsMarkers } from "../../../../core/store/levels.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
@@ -129,7 +130,7 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
   const seen = new Set<string>();
   const addUnsaved = (texts: string[]) => {
     plan.problems.push(...texts);
-    if (service.isHeld && texts.length > 0) (plan.unsaved ??= []).push(...texts);
+    if (texts.length > 0 && awaitsData(view, service)) (plan.unsaved ??= []).push(...texts);
   };
   for (const whole of replicas) {
     if (unknown.some((it) => it.isOnly && it.key === whole.key)) continue;
@@ -221,7 +222,7 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
     const waits = findUndecided(view, view.volumes()).filter(
       (it) => it.isWaiting && it.service.id === service.id,
     );
-    plan.problems.push(...waits.map(({ text, fix }) => `${text}: ${fix}`));
+    addUnsaved(waits.map(({ text, fix }) => `${text}: ${fix}`));
   }
   return { ...plan, slots: orderForSharing(view, plan.slots) };
 }

@@ -1,4 +1,4 @@
-/** Records which cluster state the latest successful backup is certain to contain, for the coverage report. */
+/** Records which cluster state the latest backup is certain to contain, for the coverage report. */
 import type { StateBackupDetails } from "../../../../core/objects/backup.ts";
 import type { Operation } from "../../../../core/objects/operation.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
@@ -17,14 +17,16 @@ export async function recordStart(
   }));
 }
 
-/** Returns the actions to commit together with the operation's success. */
+/** Returns the actions to commit together with the end of an operation that has saved the state. */
 export function recordSuccess(
   view: ClusterView,
   { details }: Operation<StateBackupDetails>,
+  unsavedImageIds: string[] = [],
 ): StoreAction[] {
   const { id = "", version: ifVersion = 0, backup } = view.cluster() ?? {};
   if (!details.start || backup?.repository !== details.start.repository) return [];
   const { atMs, index } = details.start;
-  const set = { backup: { ...backup, saved: { atMs, index } } };
+  const saved = { atMs, index, ...(unsavedImageIds.length > 0 && { unsavedImageIds }) };
+  const set = { backup: { ...backup, saved } };
   return [{ type: "update", table: "cluster", id, ifVersion, set }];
 }

@@ -122,6 +122,15 @@ describe("a host's problems", () => {
     expect(problems(memberFacts("x"))).toEqual([expect.stringContaining("List a manager")]);
   });
 
+  test("only the silent agent is named if it may be the workers' manager", () => {
+    const hosts = [hostOf("h1", [], { hasNodeState: true }), hostOf("h2", [], memberFacts("h2"))];
+    const context = { request: create(2), hosts, cluster: undefined, controlPort: 2377 };
+    expect(hosts.map((it) => hostProblems(it, { ...context, role: "worker" }))).toEqual([
+      [expect.stringContaining("run this command again")],
+      [],
+    ]);
+  });
+
   test("the ports of an enabled ingress must be free on new nodes only", () => {
     const ingress = { HTTPPort: 8080, HTTPSPort: 8443, Constraints: [] };
     const cluster = { ...clusterOf({ n2: "worker" }), ingress };

@@ -1,6 +1,6 @@
 import { stackStatus } from "../../../../agent/specs/stacks/status.ts";
 import { beforeEach, describe, expect, test } from "bun:test";
-import { summary } from "../../../../agent/api/routes/deploy/stack-responses.ts";
+import { details, summary } from "../../../../agent/api/routes/deploy/stack-responses.ts";
 import { updateAction } from "../../../../agent/specs/validate/service-change.ts";
 import type { ServiceSpec } from "../../../../core/objects/service.ts";
 import {
@@ -138,6 +138,23 @@ describe("the outcome", () => {
     s.apply([{ type: "update", table: "service", id, set: {}, unset: ["isHeld"] }]);
     s.settle();
     expect([s.outcomes(), imageOf("web")]).toEqual(["converged converged", "slow:10"]);
+  });
+
+  test("a deployment of a held service is not rolled back, and converges after its release", () => {
+    deploy([service("web", "ok:1")]);
+    const [{ id }, clusterId] = [s.live("web"), s.view.cluster()?.id ?? ""];
+    const recovery = { snapshotId: "a", atMs: s.nowMs() - 1, formerNodes: [], ancestorIds: [] };
+    s.apply([
+      { type: "update", table: "cluster", id: clusterId, set: { recovery } },
+      { type: "update", table: "service", id, set: { isHeld: true } },
+    ]);
+    s.deploy([service("web", "ok:2")], { ...ROLLBACK, timeoutMs: 30_000 });
+    s.run(120);
+    expect(s.outcomes()).toBe("converged deploying");
+    expect(details(s.view, s.stack(), s.nowMs()).Services).toMatchObject([{ IsHeld: true }]);
+    s.apply([{ type: "update", table: "service", id, set: {}, unset: ["isHeld"] }]);
+    s.settle();
+    expect([s.outcomes(), imageOf("web")]).toEqual(["converged converged", "ok:2"]);
   });
 
   test("a timeout names the service whose dependency can never be met, and not one that waits for it", () => {

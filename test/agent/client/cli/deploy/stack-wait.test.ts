@@ -13,7 +13,7 @@ const SUPERVISED = { Outcome: "deploying", Supervision: { OnFailure: "rollback" 
 const Failure = { Message: "service s_web failed: exit 3", Service: "s_web", TaskID: "t1" };
 
 type Step =
-  | { revisions?: Partial<RevisionSummary>[]; state?: string; tasks?: object[] }
+  | { revisions?: Partial<RevisionSummary>[]; state?: string; isHeld?: true; tasks?: object[] }
   | ClusterError;
 
 const task = (ID: string, State = "running", more: object = {}) => ({
@@ -54,7 +54,7 @@ function follow(
       UpdatedAt: CONVERGED_AT,
       State,
       Outcome: revisions.at(-1)?.Outcome,
-      Services: [{ Name: "s_web", ID: "web", State, Running: 1, Desired: 1, Completed: 0 }],
+      Services: [{ Name: "s_web", ID: "web", State, Running: 1, Desired: 1, Completed: 0, IsHeld: step.isHeld }],
       Revisions: revisions.map((revision, index) => ({ Number: index + 1, ...revision })),
     };
   };
@@ -88,6 +88,12 @@ test.concurrent("waits for the leader's outcome, through an outage", async () =>
     { revisions: [{ Outcome: "converged" as const }] },
   ];
   expect(await follow(steps)).toBe("succeeded after 4 polls");
+});
+
+test.concurrent("does not wait for a service that a recovery holds back", async () => {
+  expect(await follow([{ revisions: [SUPERVISED], state: "starting", isHeld: true }])).toMatch(
+    /^failed-precondition: .* holds s_web back. Run "shoal cluster recover"/,
+  );
 });
 
 test.concurrent("a converged revision succeeds at once only if its tasks are the same", async () => {
