@@ -117,6 +117,9 @@ export type ClusterBackupInfo = {
 /** Lets a client tell a whole dump from one whose transfer has failed. */
 export const DUMP_SIZE_HEADER = "Shoal-Dump-Size";
 
+/** The maximum number of snapshots that a request to restore can bring with it. */
+export const LISTED_MAX = 500;
+
 export type RecoveryInfo = {
   SnapshotID: string;
   IsRehearsal: boolean;

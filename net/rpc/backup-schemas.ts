@@ -133,9 +133,11 @@ export const backupJobRequest = z.object({
   job: backupJob,
   timeoutMs: z.number().positive(),
   shouldAbort: z.boolean(),
+  /** A stored image that the node starts to load meanwhile, because a task will need it after the job. */
+  preload: text.exactOptional(),
 });
 
-const snapshot = z.object({
+export const listedSnapshot = z.object({
   id: snapshotId,
   atMs: z.number(),
   tags: texts,
@@ -144,7 +146,7 @@ const snapshot = z.object({
 });
 const message = z.string().max(JOB_MESSAGE_LENGTH_MAX);
 const jobResult = z.object({
-  snapshots: z.array(snapshot).max(SNAPSHOTS_MAX).exactOptional(),
+  snapshots: z.array(listedSnapshot).max(SNAPSHOTS_MAX).exactOptional(),
   snapshotId: snapshotId.exactOptional(),
   addedBytes: z.number().exactOptional(),
   isNewRepository: z.boolean().exactOptional(),
@@ -183,4 +185,4 @@ export type JobRequest = z.output<typeof backupJobRequest>;
 export type JobResult = z.output<typeof jobResult>;
 export type JobProgress = z.output<typeof progress>;
 export type JobStatus = z.output<typeof backupJobStatus>;
-export type Snapshot = z.output<typeof snapshot>;
+export type Snapshot = z.output<typeof listedSnapshot>;

@@ -45,7 +45,7 @@ export type Plan = {
  */
 export async function makePlan(
   request: Request,
-  options: { api?: ApiClient; env: Env; hasTerminal: boolean },
+  options: { api?: ApiClient; env: Env; hasTerminal: boolean; isDryRun?: boolean },
 ): Promise<Plan> {
   const problems: Problem[] = [];
   let cluster = options.api && (await readCluster(options.api));
@@ -89,7 +89,14 @@ export async function makePlan(
   const version = cluster?.version ?? VERSION.version;
   const plan: Plan = { request, cluster, version, controlPort, nodes, problems, notes: [] };
   await planAddresses(plan);
-  await Promise.all([planBinaries(plan), planRestore(plan)]);
+  const prepareBinaries = async () => {
+    await planBinaries(plan);
+    // The client is idle while the first host reads the repositories. The installation reports a failure.
+    if (request.type !== "create" || !request.restore || options.isDryRun || problems.length > 0)
+      return;
+    for (const { binary } of nodes) binary?.pack().catch(() => {});
+  };
+  await Promise.all([prepareBinaries(), planRestore(plan)]);
   planContext(plan, options.env);
   addNotes(plan);
   return plan;

@@ -8,7 +8,7 @@ import { isSaved } from "../../features/volumes/backups/image-snapshots.ts";
 import { beginRecovery, mapNodes, missingData } from "../../../core/backups/recovery.ts";
 import { ClusterError, invalid, refusal } from "../../../core/errors.ts";
 import { PEER_ERROR_TEXTS } from "../../../core/frozen.ts";
-import { readBackupPolicy } from "../../../core/objects/backup-labels.ts";
+import { isDirectoryRepository, readBackupPolicy } from "../../../core/objects/backup-labels.ts";
 import type { RestoreSlot } from "../../../core/objects/backup.ts";
 import type { NodeObject } from "../../../core/objects/node.ts";
 import type { Service } from "../../../core/objects/service.ts";
@@ -28,7 +28,11 @@ import {
 } from "../../../core/volumes/later-volumes.ts";
 import { type RepositoryAccess, type Snapshot } from "../../../net/rpc/backup-schemas.ts";
 import { serviceAccess } from "../../features/volumes/backups/access.ts";
-import { fetchClusterState } from "../../features/volumes/backups/cluster-state.ts";
+import {
+  fetchClusterState,
+  type FetchedState,
+  withClusterState,
+} from "../../features/volumes/backups/cluster-state.ts";
 import {
   isSelected,
   restoreQuery,
@@ -37,7 +41,7 @@ import {
 import { resticOptions } from "../../features/volumes/backups/jobs.ts";
 import { noteLaterVolumes } from "../../features/volumes/backups/later-volumes.ts";
 import { listSnapshots } from "../../features/volumes/backups/repository.ts";
-import { withRestic } from "../../features/volumes/backups/restic.ts";
+import { type Reopen, type Restic, withRestic } from "../../features/volumes/backups/restic.ts";
 import { planRestore } from "../../features/volumes/backups/restore-plan.ts";
 import { tagValue, withoutSuperseded } from "../../features/volumes/backups/snapshot-tags.ts";
 import { listLocalVolumes } from "../../features/volumes/inventory/local-volumes.ts";
@@ -53,6 +57,7 @@ const ENGINE_SOCKET = "/var/run/docker.sock";
 const LIST_TIMEOUT_MS = 600_000;
 
 type NewNode = Host & { role: Role };
+type Engine = { socketPath: string; reopen: Reopen };
 
 export type RecoveryPlan = {
   state: { snapshotId: string; atMs: number; clusterId: string; bytes: Uint8Array };
@@ -60,6 +65,8 @@ export type RecoveryPlan = {
   nodes: { former: string; hostname: string; labels: Record<string, string> }[];
   slots: (RestoreSlot & { serviceName: string; hostname: string })[];
   imageCount: number;
+  /** By service, the snapshots that its restore has to consider, if every node would list the same. */
+  listings: Map<string, Snapshot[]>;
   /** What will not come back. */
   warnings: string[];
 };
@@ -82,19 +89,30 @@ export async function planRecovery(
   hosts: readonly [NewNode, ...NewNode[]],
   problems: Problem[],
 ): Promise<RecoveryPlan | undefined> {
-  const [host, socketPath] = [hosts[0].name, engineOf(hosts[0])];
-  const unreadable = (repository: string, error: unknown, hint = ""): undefined => {
-    if (!(error instanceof ClusterError)) throw error;
-    problems.push({
-      host,
-      message: `Cannot read repository ${repository}: ${error.message}${hint}`,
-    });
+  const socketPath = engineOf(hosts[0]);
+  let isFetched = false;
+  return withClusterState(socketPath, source.access, source.snapshot, (fetched, reopen) => {
+    isFetched = true;
+    return planFrom(fetched, { socketPath, reopen }, source, hosts, problems);
+  }).catch((error: unknown) => {
+    if (isFetched) throw error;
+    problems.push(unreadable(hosts[0], source.access.repository, error));
     return undefined;
-  };
-  const fetched = await fetchClusterState(socketPath, source.access, source.snapshot).catch(
-    (error: unknown) => unreadable(source.access.repository, error),
-  );
-  if (!fetched) return undefined;
+  });
+}
+
+function unreadable({ name }: Host, repository: string, error: unknown, hint = ""): Problem {
+  if (!(error instanceof ClusterError)) throw error;
+  return { host: name, message: `Cannot read repository ${repository}: ${error.message}${hint}` };
+}
+
+async function planFrom(
+  fetched: FetchedState,
+  engine: Engine,
+  source: RestoreSource,
+  hosts: readonly [NewNode, ...NewNode[]],
+  problems: Problem[],
+): Promise<RecoveryPlan> {
   const backup = decodeBackup(fetched.bytes);
   const { view, run } = recoveredView(backup, hosts);
   for (const name of source.withoutData.filter((it) => !view.serviceByName(it)))
@@ -113,6 +131,7 @@ export async function planRecovery(
       labels: it.labels,
     })),
     slots: [],
+    listings: new Map(),
     imageCount: view.images().length,
     warnings: view
       .images()
@@ -125,6 +144,7 @@ export async function planRecovery(
   const vault = {
     open: (context: string, text: string) => openByKeys(backup.dataKeys, context, text),
   };
+  const { savedAtMs = 0 } = view.cluster()?.recovery ?? {};
   const unread = new Set<Service>();
   const listings = new Map<string, Promise<Snapshot[]>>();
   const services = view.services().toSorted((a, b) => a.spec.Name.localeCompare(b.spec.Name));
@@ -137,10 +157,13 @@ export async function planRecovery(
       const access = { repository, env, image: source.access.image };
       const key = JSON.stringify(access);
       const listed = await listings
-        .getOrInsertComputed(key, () => listAll(socketPath, access))
+        .getOrInsertComputed(key, () => listAll(engine, access))
         .catch((error: unknown) => (isUnused(view, service, error) ? [] : Promise.reject(error)));
       const query = restoreQuery(view, service);
       run(noteLaterVolumes(view, listed));
+      const isRelevant = (it: Snapshot) => isSelected(query, it) || it.atMs > savedAtMs;
+      if (!isDirectoryRepository(repository))
+        plan.listings.set(serviceName, listed.filter(isRelevant));
       const matching = withoutSuperseded(listed, lineageOf(view.cluster()).slice(0, -1)).filter(
         (it) => tagValue(it, "slot") !== "" && isSelected(query, it),
       );
@@ -167,11 +190,8 @@ export async function planRecovery(
         );
         continue;
       }
-      unreadable(
-        policy.repository,
-        error,
-        `. To recover the rest, add --without-data ${serviceName}`,
-      );
+      const hint = `. To recover the rest, add --without-data ${serviceName}`;
+      problems.push(unreadable(hosts[0], policy.repository, error, hint));
     }
   }
   await leftovers;
@@ -238,14 +258,18 @@ function recoveredView({ snapshot, header }: Backup, hosts: readonly NewNode[]) 
   return { view: rows satisfies ClusterView, run };
 }
 
-async function listAll(socketPath: string, access: RepositoryAccess): Promise<Snapshot[]> {
+async function listAll(
+  { socketPath, reopen }: Engine,
+  access: RepositoryAccess,
+): Promise<Snapshot[]> {
+  const list = async (restic: Restic) => {
+    const query = { tags: ["shoal"], shouldPrepare: false, countMax: Infinity };
+    return (await listSnapshots(restic, query)).snapshots ?? [];
+  };
+  const reopened = await reopen(access);
+  if (reopened) return list(reopened);
   const node = { socketPath, nodeId: "restore", signal: AbortSignal.timeout(LIST_TIMEOUT_MS) };
-  const { snapshots = [] } = await withRestic(
-    { ...resticOptions(node, access, "restore"), canWrite: false },
-    (restic) =>
-      listSnapshots(restic, { tags: ["shoal"], shouldPrepare: false, countMax: Infinity }),
-  );
-  return snapshots;
+  return withRestic({ ...resticOptions(node, access, "list"), canWrite: false }, list);
 }
 
 /** The first backup creates a repository. */

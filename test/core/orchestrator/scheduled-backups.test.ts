@@ -160,14 +160,17 @@ test("a failed backup is retried three times, after growing delays", () => {
 test.each([
   [{}, 2],
   [{ isFinal: true }, 1],
-] as const)("the cluster state's backup is retried, unless that would save no more (%j)", (more, count) => {
-  const backup = { ...policyOf(hourlyService()), sealedKeys: "" };
-  const { cluster, runAt } = scheduled({ cluster: aCluster({ backup }) });
-  runAt(FIRST_MS);
-  const failed = { state: "failed", details: { kind: "cluster-backup", ...more } } as const;
-  set(cluster, "operation", cluster.view.operations()[0]?.id ?? "", failed, FIRST_MS);
-  expect(runAt(FIRST_MS + MINUTE_MS)).toBe(count);
-});
+] as const)(
+  "the cluster state's backup is retried, unless that would save no more (%j)",
+  (more, count) => {
+    const backup = { ...policyOf(hourlyService()), sealedKeys: "" };
+    const { cluster, runAt } = scheduled({ cluster: aCluster({ backup }) });
+    runAt(FIRST_MS);
+    const failed = { state: "failed", details: { kind: "cluster-backup", ...more } } as const;
+    set(cluster, "operation", cluster.view.operations()[0]?.id ?? "", failed, FIRST_MS);
+    expect(runAt(FIRST_MS + MINUTE_MS)).toBe(count);
+  },
+);
 
 test("there is no retry after a cancellation, a lasting failure or a user's backup", () => {
   const [cancelled, lasting, repeated] = [started(), started(), started()];

@@ -20,6 +20,7 @@ import type { ClusterView } from "../../../../core/store/view.ts";
 import { liveVolumes, replicasWithData } from "../../../../core/backups/slots.ts";
 import {
   FORMER_NAMES_MAX,
+  listedSnapshot,
   type Snapshot,
   SNAPSHOTS_MAX,
 } from "../../../../net/rpc/backup-schemas.ts";
@@ -41,7 +42,12 @@ import {
 } from "../../../features/volumes/backups/restore-plan.ts";
 import { tagValue, withoutSuperseded } from "../../../features/volumes/backups/snapshot-tags.ts";
 import { nodeProblem, requireBackupNode } from "../../../features/volumes/backups/steps.ts";
-import { isAtLeast, isLimited, roleDeniedMessage, scopeDeniedMessage } from "../../../specs/access.ts";
+import {
+  isAtLeast,
+  isLimited,
+  roleDeniedMessage,
+  scopeDeniedMessage,
+} from "../../../specs/access.ts";
 import { readBody } from "../../../specs/request/body.ts";
 import { findPresentNode } from "../../../specs/request/lookup.ts";
 import { findHostPrivilege } from "../../../specs/validate/host-privileges.ts";
@@ -53,7 +59,7 @@ import { describeSnapshot, readSnapshots } from "./backup-snapshots.ts";
 import { type ApiContext, propose, proposeWithRetry } from "../common/context.ts";
 import { json } from "../common/openapi.ts";
 import { route } from "../common/route.ts";
-import type { RestoreResponse } from "../../../specs/volumes.ts";
+import { LISTED_MAX, type RestoreResponse } from "../../../specs/volumes.ts";
 
 /** The engine's rule for volume names. */
 const VOLUME_NAME = /^[a-zA-Z0-9][\w.-]{1,254}$/;
@@ -68,10 +74,12 @@ const restoreSchema = snapshotChoice.extend({
   As: text,
   LostOnly: z.boolean().default(false),
   DryRun: z.boolean().default(false),
+  Listed: z.array(listedSnapshot).max(LISTED_MAX).optional(),
 });
 
 /** A service with backup labels. `volume` and `slotKey` are set if it was named by one of its volumes. */
 type Subject = { service: Service; policy: BackupPolicy; volume?: string; slotKey?: string };
+type RecoveryListing = { listed: Snapshot[] | undefined };
 
 export const BACKUP_ROUTES = [
   route({
@@ -180,7 +188,7 @@ export const BACKUP_ROUTES = [
       requestBody: {
         required: true,
         ...json(
-          "Snapshot: ID or prefix (default: each slot's latest). Slot: restore only this slot. Node: restore on this node. As: restore into a new volume with this name. LostOnly: restore only the slots whose data is lost. DryRun: change nothing, and return the plan. Load: the command that loads a dump (default: the label shoal.backup.load). Force: let a dump replace several intact volumes",
+          "Snapshot: ID or prefix (default: each slot's latest). Slot: restore only this slot. Node: restore on this node. As: restore into a new volume with this name. LostOnly: restore only the slots whose data is lost. DryRun: change nothing, and return the plan. Load: the command that loads a dump (default: the label shoal.backup.load). Force: let a dump replace several intact volumes. Listed: in a recovery, the snapshots that an administrator has just listed, for use instead of a new listing",
           {
             type: "object",
             properties: {
@@ -192,6 +200,7 @@ export const BACKUP_ROUTES = [
               Force: { type: "boolean", default: false },
               LostOnly: { type: "boolean", default: false },
               DryRun: { type: "boolean", default: false },
+              Listed: { type: "array" },
             },
           },
         ),
@@ -215,8 +224,13 @@ export const BACKUP_ROUTES = [
       const caller = currentCaller();
       // Only an administrator may change the record of the recovery.
       const isRecovery = isLostOnly && !body.DryRun && !(caller && isLimited(caller));
+      if (body.Listed && !isRecovery)
+        throw invalid(
+          "Listed requires LostOnly and an administrator, and cannot be combined with DryRun",
+        );
+      const recovery = isRecovery ? { listed: body.Listed } : undefined;
       const request = {
-        ...(await readRequest(context, c.req.param("id"), body, isRecovery)),
+        ...(await readRequest(context, c.req.param("id"), body, recovery)),
         newVolume,
         isLostOnly,
         isForced: body.Force,
@@ -249,12 +263,12 @@ export async function readRequest(
   context: ApiContext,
   ref: string,
   body: z.output<typeof snapshotChoice> & { As?: string | undefined },
-  isRecovery = false,
+  recovery?: RecoveryListing,
 ): Promise<RestoreRequest> {
   await context.deps.read((view) =>
     authorizeRestore(view, findSubject(view, ref).service, body.As),
   );
-  const subject = await readSubject(context, ref, body.Node, isRecovery);
+  const subject = await readSubject(context, ref, body.Node, recovery);
   const lineage = await context.deps.read((view) => lineageOf(view.cluster()));
   // A held service takes the latest snapshot even if the new hosts' clocks are behind those of the former ones.
   const valid = (snapshots: Snapshot[]) =>
@@ -360,12 +374,12 @@ function heirOf(
   return other ? undefined : heir;
 }
 
-/** Finds the service, and lists its snapshots. For a held service, `isRecovery` also notes the later volumes. */
+/** Finds the service, and lists its snapshots. For a held service, `recovery` also notes the later volumes. */
 async function readSubject(
   context: ApiContext,
   ref: string,
   nodeRef: string | undefined,
-  isRecovery = false,
+  recovery?: RecoveryListing,
 ): Promise<Subject & { node: NodeObject | undefined; snapshots: Snapshot[]; others: Snapshot[] }> {
   const { deps } = context;
   const { subject, node, nodes, access, query, ownQuery, formerTags } = await deps.read((view) => {
@@ -383,17 +397,19 @@ async function readSubject(
       access,
       query,
       ownQuery,
-      formerTags: isRecovery && subject.service.isHeld ? formerClusterTags(view) : undefined,
+      formerTags: recovery && subject.service.isHeld ? formerClusterTags(view) : undefined,
     };
   });
   const listWithFormer = async (tags: string[]) => {
     // One listing serves both purposes if it has room.
     const sets = [query.tags, ...(query.alternatives ?? [])];
-    const fits = sets.length <= FORMER_NAMES_MAX;
-    const found = await readSnapshots(deps, nodes, access, {
-      tags,
-      ...(fits && { alternatives: sets }),
-    });
+    const fits = recovery?.listed !== undefined || sets.length <= FORMER_NAMES_MAX;
+    const found =
+      recovery?.listed ??
+      (await readSnapshots(deps, nodes, access, {
+        tags,
+        ...(fits && { alternatives: sets }),
+      }));
     const note = (view: ClusterView) => noteLaterVolumes(view, found);
     if ((await deps.read(note)).length > 0) await proposeWithRetry(context, () => deps.read(note));
     return fits && found.length < SNAPSHOTS_MAX

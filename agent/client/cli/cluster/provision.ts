@@ -40,6 +40,8 @@ export type NodeAddFlags = AddFlags & OutputFlags;
 
 const REPEAT = "Fix the cause and run the same command again; it continues where it stopped.";
 const INGRESS_TIMEOUT_S = "300";
+/** After a longer installation, the repositories are listed again, because the former hosts may still be saving. */
+const LISTING_AGE_MS_MAX = 120_000;
 
 /** @throws {ClusterError} if a check or a step fails. */
 export async function createCluster(hosts: string[], flags: ClusterCreateFlags): Promise<void> {
@@ -48,6 +50,7 @@ export async function createCluster(hosts: string[], flags: ClusterCreateFlags):
   const request = parseCreate(hosts, flags, ingress !== undefined);
   const plan = await showPlan({ ...request, ...(restore && { restore }) }, flags);
   if (flags.dryRun) return;
+  const plannedAtMs = performance.now();
   const manager = await formCluster(plan);
   if (restore) {
     await resumable(async () => void (await selectContext(plan)));
@@ -56,7 +59,9 @@ export async function createCluster(hosts: string[], flags: ClusterCreateFlags):
     // Only the services need the overlay networks, so the restores begin during the check.
     const checked = resumable(() => requireHealthyNetwork(manager, { isRecovery: true }));
     checked.catch(() => {});
-    return recoverCluster(manager, { ...flags, repository, image }, checked);
+    const isFresh = performance.now() - plannedAtMs < LISTING_AGE_MS_MAX;
+    const listings = isFresh ? plan.recovery?.listings : undefined;
+    return recoverCluster(manager, { ...flags, repository, image, listings }, checked);
   }
   await resumable(async () => {
     // The context comes first, because the user needs it to investigate a failure of the later steps.
@@ -123,7 +128,12 @@ async function showPlan(request: Request, flags: OutputFlags, api?: ApiClient): 
   const count = request.hosts.length;
   if (!flags.json) print(`Checking ${plural(count, "host")}`);
   const hasTerminal = process.stdin.isTTY && process.stderr.isTTY;
-  const plan = await makePlan(request, { ...(api && { api }), env: process.env, hasTerminal });
+  const plan = await makePlan(request, {
+    ...(api && { api }),
+    env: process.env,
+    hasTerminal,
+    isDryRun: flags.dryRun === true,
+  });
   if (flags.json) {
     printJson(planJson(plan));
     if (plan.problems.length > 0) process.exitCode = EXIT_CODES.failed;

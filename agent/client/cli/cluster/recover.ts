@@ -5,9 +5,15 @@
 import { compareText } from "../../../../core/text.ts";
 import { PEER_ERROR_TEXTS } from "../../../../core/frozen.ts";
 import { ClusterError } from "../../../../core/errors.ts";
+import type { Snapshot } from "../../../../net/rpc/backup-schemas.ts";
 import { plainLine } from "../../../platform/host/plain-text.ts";
 import type { Overview, OverviewService } from "../../../specs/overview.ts";
-import type { OperationInfo, RecoveryInfo, RestoreResponse } from "../../../specs/volumes.ts";
+import {
+  LISTED_MAX,
+  type OperationInfo,
+  type RecoveryInfo,
+  type RestoreResponse,
+} from "../../../specs/volumes.ts";
 import type { ApiClient } from "../../api-client.ts";
 import { readIngress } from "../../ingress-api.ts";
 import { createProgress } from "../../progress.ts";
@@ -22,13 +28,15 @@ const PATH = "/shoal/v1/recovery";
 const ATTEMPTS_MAX = 3;
 /** Long enough for an election, and for the cluster to notice a node that has failed. */
 const RETRY_MS = 10_000;
-const POLL_MS = 250;
+const POLL_MS = 150;
 /** How long the services may take without any of them making progress. */
 const STALL_MS = 300_000;
 
 export type RecoverFlags = {
   withoutData?: string[];
   image?: string;
+  /** By service, the snapshots that the plan has just listed. */
+  listings?: ReadonlyMap<string, Snapshot[]> | undefined;
   /** Where the cluster's backups are now. */
   repository?: { Repository: string; Password: string; Credentials?: string };
 };
@@ -53,9 +61,13 @@ export async function recoverCluster(
     : [];
   const gaps = new Map<string, string[]>();
   const refused: string[] = [];
+  const listings = new Map(flags.listings);
   const restore = async (name: string) => {
     const step = async () => {
-      const left = await restoreService(api, name, withoutData.includes(name));
+      // A further attempt lists the repository again.
+      const listed = listings.get(name);
+      listings.delete(name);
+      const left = await restoreService(api, name, withoutData.includes(name), listed);
       if (left.length > 0) refused.push(name);
       return left;
     };
@@ -164,9 +176,15 @@ async function restoreImages(api: ApiClient, image?: string, begunId?: string): 
 }
 
 /** Returns what could not be restored. `isWaived` excuses only the data that no snapshot has. */
-async function restoreService(api: ApiClient, name: string, isWaived: boolean): Promise<string[]> {
+async function restoreService(
+  api: ApiClient,
+  name: string,
+  isWaived: boolean,
+  Listed?: Snapshot[],
+): Promise<string[]> {
   await awaitOperations(api, "restore");
-  const response = await requestRestore(api, name, { LostOnly: true }).catch((error: unknown) => {
+  const body = { LostOnly: true, ...(Listed?.length && Listed.length <= LISTED_MAX && { Listed }) };
+  const response = await requestRestore(api, name, body).catch((error: unknown) => {
     if (!(error instanceof ClusterError) || !isWaived) throw error;
     if (error.message.includes(PEER_ERROR_TEXTS.noRepository))
       return { Problems: [error.message], Unsaved: [error.message] };

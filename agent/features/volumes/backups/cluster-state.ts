@@ -16,7 +16,7 @@ import { createImageSaver, type ImageBackupDeps } from "./image-backup.ts";
 import { blobsIn, forgetLayers, imageTagSets, isState, LAYERS_TAGS } from "./image-snapshots.ts";
 import { resticOptions } from "./jobs.ts";
 import { forgetSnapshots, listSnapshots, saveSnapshot } from "./repository.ts";
-import { type Restic, withRestic } from "./restic.ts";
+import { type Reopen, type Restic, withRestic } from "./restic.ts";
 import { CLUSTER_FILE, CLUSTER_TAGS, findSnapshot, tagValue, tagValues } from "./snapshot-tags.ts";
 import { recordStart, recordSuccess } from "./state-record.ts";
 import { acquireLocks, repositoryLock } from "./steps.ts";
@@ -157,11 +157,19 @@ export type FetchedState = {
  * Reads the cluster state from a repository, without needing a cluster. The default is the latest snapshot.
  * @throws {ClusterError} if the repository cannot be read or has no such snapshot.
  */
-export function fetchClusterState(
+export const fetchClusterState = (
   socketPath: string,
   access: RepositoryAccess,
   snapshotRef: string | undefined,
-): Promise<FetchedState> {
+) => withClusterState(socketPath, access, snapshotRef, async (state) => state);
+
+/** Like `fetchClusterState`, but keeps the container while `use` runs, so that it can read further repositories. */
+export function withClusterState<T>(
+  socketPath: string,
+  access: RepositoryAccess,
+  snapshotRef: string | undefined,
+  use: (state: FetchedState, reopen: Reopen) => Promise<T>,
+): Promise<T> {
   const fetchState = async (restic: Restic) => {
     const { snapshots: all = [] } = await listSnapshots(restic, {
       tags: CLUSTER_TAGS,
@@ -200,6 +208,8 @@ export function fetchClusterState(
   };
   return withDeadline(FETCH_TIMEOUT_MS, [], (signal) => {
     const options = resticOptions({ socketPath, nodeId: "restore", signal }, access, "restore");
-    return withRestic({ ...options, canWrite: false }, fetchState);
+    return withRestic({ ...options, canWrite: false }, async (restic, reopen) =>
+      use(await fetchState(restic), reopen),
+    );
   });
 }

@@ -26,6 +26,8 @@ export type JobOptions = {
   /** Aborts the job. */
   cancelled?: AbortSignal;
   unreachableMsMax?: number;
+  /** Returns the image to load meanwhile, once there is one. */
+  preload?(): string | undefined;
   onProgress?(progress: JobProgress): Promise<void>;
 };
 
@@ -34,7 +36,13 @@ export async function runJobOn(
   send: SendJob,
   nodeId: NodeId,
   request: Omit<JobRequest, "shouldAbort">,
-  { signal, cancelled, unreachableMsMax = UNREACHABLE_MS_MAX, onProgress }: JobOptions = {},
+  {
+    signal,
+    cancelled,
+    unreachableMsMax = UNREACHABLE_MS_MAX,
+    onProgress,
+    preload,
+  }: JobOptions = {},
 ): Promise<JobResult> {
   let reachedAtMs = performance.now();
   // The node enforces the job's deadline. This one also ends a job that keeps being restarted.
@@ -43,7 +51,12 @@ export async function runJobOn(
     signal?.throwIfAborted();
     const shouldAbort = cancelled?.aborted === true;
     if (shouldAbort) deadlineMs = Math.min(deadlineMs, performance.now() + ABORT_WAIT_MS);
-    const response = await send(nodeId, { ...request, shouldAbort });
+    const image = preload?.();
+    const response = await send(nodeId, {
+      ...request,
+      shouldAbort,
+      ...(image && { preload: image }),
+    });
     if ("result" in response) {
       const { result, error, progress } = response.result;
       if (result) return result;

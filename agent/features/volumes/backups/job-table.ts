@@ -28,6 +28,7 @@ type Entry = {
   abort: AbortController;
   lease: NodeJS.Timeout;
   ended: Promise<void>;
+  preloading?: Promise<void>;
 };
 
 export type JobTable = (request: JobRequest) => Promise<JobStatus>;
@@ -108,6 +109,11 @@ export function createJobTable(
     if (!entry) return Bun.sleep(POLL_WAIT_MS).then(() => ({}));
     if (request.shouldAbort) entry.abort.abort(new ClusterError("docker", "the job was aborted"));
     if (entry.isRunning) entry.lease.refresh();
+    // After a failure, the task loads the image itself, and reports the reason.
+    if (entry.isRunning && loadImage && request.preload !== undefined)
+      entry.preloading ??= provideStoredImage(node.socketPath, request.preload, loadImage).catch(
+        () => {},
+      );
     await within(entry.ended, POLL_WAIT_MS);
     if (entry.isListing && !entry.isRunning) entries.delete(request.id);
     return entry.status;

@@ -46,6 +46,8 @@ const RESTORE_DIR = "/restore";
 const MEASURE = `df -Pk "$1" | awk 'END { print $4 }'; du -skc "$@" | awk 'END { print $1 }'`;
 const FIRST_ENTRY = `find "$@" -mindepth 1 -maxdepth 1 | head -n 1`;
 const EMPTY = `find "$@" -mindepth 1 -maxdepth 1 -exec rm -rf {} +`;
+/** Lets the disk write while restic downloads, instead of only afterwards. */
+const KEEP_SYNCING = `while sleep 1 && sync -f "$@"; do :; done`;
 
 const textMap = z.record(z.string(), z.string()).nullish();
 const volumeInfo = z.object({
@@ -348,6 +350,8 @@ async function restore(
       await changeMarker(DISK_MARKERS, volume, asOverwritten);
     await restic.shell(EMPTY, ...targets);
     const args = [`--target=${RESTORE_DIR}`, ...includes, snapshotId];
+    // This ends with the container, and the final sync covers its failure.
+    restic.shell(KEEP_SYNCING, ...targets).catch(() => {});
     // The preparation may have been skipped, or the space taken since.
     const result = await restoreFiles(restic, args, (progress) => {
       const { totalBytes = 0 } = progress;

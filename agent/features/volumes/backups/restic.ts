@@ -29,7 +29,7 @@ const RESTIC_ON_INPUT = `{ cat; until [ -e ${RUN_DIR}/complete ]; do sleep 0.1; 
 const RESTIC_UNTIL_READ = `sh -c '${RESTIC}' sh "$@" </dev/null || exit; read -r _; exit 0`;
 const CA_DIR = `${RUN_DIR}/certificates`;
 /** Stores the variables and the private CAs. restic's `--cacert` would replace the image's own CAs. */
-const CONFIGURE = `cat > ${RUN_DIR}/env && . ${RUN_DIR}/env && mkdir ${CA_DIR} && printf %s "$${CA_VARIABLE}" > ${CA_DIR}/ca.pem`;
+const CONFIGURE = `cat > ${RUN_DIR}/env && . ${RUN_DIR}/env && mkdir -p ${CA_DIR} && printf %s "$${CA_VARIABLE}" > ${CA_DIR}/ca.pem`;
 const INTERRUPT = `pid=$(cat ${RUN_DIR}/pid) && kill -INT "$pid" && for _ in $(seq ${INTERRUPT_SECONDS}0); do kill -0 "$pid" || break; sleep 0.1; done`;
 
 export const DISK_FULL = "the disk is full";
@@ -104,10 +104,13 @@ export type ResticOptions = {
   signal: AbortSignal;
 };
 
+/** Turns the container to another repository, unless that needs other mounts or a network that it lacks. */
+export type Reopen = (access: RepositoryAccess) => Promise<Restic | undefined>;
+
 /** Starts a container, passes it to `use`, and removes it afterwards. */
 export async function withRestic<T>(
   options: ResticOptions,
-  use: (restic: Restic) => Promise<T>,
+  use: (restic: Restic, reopen: Reopen) => Promise<T>,
 ): Promise<T> {
   const { socketPath, access, signal } = options;
   const { repository, image, registryAuth } = access;
@@ -142,10 +145,10 @@ export async function withRestic<T>(
     );
   });
   const exec: Exec = (args, execOptions) => execute(socketPath, container.id, args, execOptions);
-  try {
+  const open = async (access: RepositoryAccess) => {
     const env = {
       ...access.env,
-      RESTIC_REPOSITORY: isDirectory ? REPOSITORY_DIR : repository,
+      RESTIC_REPOSITORY: isDirectory ? REPOSITORY_DIR : access.repository,
       RESTIC_CACHE_DIR: "/tmp/restic-cache",
       RESTIC_PROGRESS_FPS: "1",
       TZ: "UTC",
@@ -154,13 +157,22 @@ export async function withRestic<T>(
     const lines = Object.entries(env).map(
       ([name, value]) => `${name}='${value.replaceAll("'", "'\\''")}'\n`,
     );
-    const restic = createRestic(exec, options);
+    const restic = createRestic(exec, { ...options, access });
     const written = await exec(["sh", "-c", CONFIGURE], {
       signal,
       feed: (command) => command.write(Buffer.from(lines.join(""))).then(command.endInput),
     });
     if (written.code !== 0) throw restic.failure(written);
-    return await use(restic);
+    return restic;
+  };
+  const reopen: Reopen = async (other) => {
+    const fits = isDirectory
+      ? other.repository === repository
+      : !isDirectoryRepository(other.repository);
+    return fits && other.image === image ? open(other) : undefined;
+  };
+  try {
+    return await use(await open(access), reopen);
   } catch (error) {
     // If the interruption fails, the next job removes the stale lock.
     const grace = AbortSignal.timeout(2 * INTERRUPT_SECONDS * 1_000);

@@ -6,7 +6,10 @@ import { join } from "node:path";
 import type { ApiClient, CallOptions } from "../../../../../agent/client/api-client.ts";
 import { recoverCluster } from "../../../../../agent/client/cli/cluster/recover.ts";
 import { driveRestore } from "../../../../../agent/features/volumes/backups/restore-driver.ts";
-import { isSelected, type SnapshotQuery } from "../../../../../agent/features/volumes/backups/former-names.ts";
+import {
+  isSelected,
+  type SnapshotQuery,
+} from "../../../../../agent/features/volumes/backups/former-names.ts";
 import { replicaSeries } from "../../../../../agent/features/volumes/backups/snapshot-tags.ts";
 import { findEmptyPaths } from "../../../../../agent/features/volumes/inventory/empty-paths.ts";
 import { beginRecovery } from "../../../../../core/backups/recovery.ts";
@@ -15,6 +18,7 @@ import type { ServiceSpec } from "../../../../../core/objects/service.ts";
 import type { StoreAction } from "../../../../../core/store/action.ts";
 import { OWN_LEVEL } from "../../../../../core/store/levels.ts";
 import type { ClusterView } from "../../../../../core/store/view.ts";
+import type { Snapshot } from "../../../../../net/rpc/backup-schemas.ts";
 import { aBackupCluster } from "../../../../fixtures/backup-cluster.ts";
 import { aNode, aServiceSpec, runningTasks } from "../../../../fixtures/cluster.ts";
 import { captureOutput, serveWith } from "../../../../sim/operator/recover.ts";
@@ -43,6 +47,7 @@ async function aRecovery(labels: Record<string, string> = {}, others: ServiceSpe
     apply([{ type: "create", table: "node", object: { ...aNode({ id }), level: OWN_LEVEL } }]);
   settle();
 
+  const listings = new Map<string, Snapshot[]>();
   const emptyPaths = new Map<string, string[]>();
   const deps = {
     random: { bytes: (count: number) => crypto.getRandomValues(new Uint8Array(count)) },
@@ -70,18 +75,33 @@ async function aRecovery(labels: Record<string, string> = {}, others: ServiceSpe
     ...cluster,
     create,
     emptyPaths,
+    listings,
     isRunning: (name: string) => runningTasks(view, name).length > 0,
     /** Adds a snapshot that the former cluster has saved `afterMs` after its state. */
     saveLater(serviceName: string, key: string, volume: string, afterMs = 1_000) {
-      const content = { key, volumes: [volume], hostname: "host-n2", operationId: "later", clusterId };
-      const { tags } = replicaSeries({ serviceName, stack: undefined }, { ...content, kind: "files" });
-      repository.push({ id: `${repository.length}`.repeat(64), atMs: savedAtMs + afterMs, tags, rows: ["later"] });
+      const content = {
+        key,
+        volumes: [volume],
+        hostname: "host-n2",
+        operationId: "later",
+        clusterId,
+      };
+      const { tags } = replicaSeries(
+        { serviceName, stack: undefined },
+        { ...content, kind: "files" },
+      );
+      repository.push({
+        id: `${repository.length}`.repeat(64),
+        atMs: savedAtMs + afterMs,
+        tags,
+        rows: ["later"],
+      });
     },
     /** Returns the output, with the error if the command fails. */
     async recover(...withoutData: string[]) {
       let output = "";
       const restore = captureOutput((text) => (output += text));
-      await recoverCluster(api, { withoutData })
+      await recoverCluster(api, { withoutData, listings })
         .catch((error: unknown) => (output += reasonOf(error)))
         .finally(restore);
       return output;
@@ -94,7 +114,9 @@ test.each([{}, { "shoal.stateful": "true" }])(
   async (labels) => {
     const { saveLater, recover, scale, rowsOf } = await aRecovery(labels);
     saveLater("db", "2", "data");
-    expect(await recover()).toMatch(/no service mounts volume data, which db\.2 has saved.*is recovered/s);
+    expect(await recover()).toMatch(
+      /no service mounts volume data, which db\.2 has saved.*is recovered/s,
+    );
     scale(2);
     expect([rowsOf(1), rowsOf(2)]).toEqual([["first"], undefined]);
     expect(await recover()).toMatch(/^(?!.*no service mounts).*is recovered/s);
@@ -120,7 +142,8 @@ test("a service that is newer than the state starts on an empty volume only on r
 test.each([[[]], [["site"]]])(
   "a service that reads a host directory waits until each host has it, or for a waiver (%j)",
   async (withoutData: string[]) => {
-    const reading = (name: string, Source: string) => mounting(name, { Type: "bind", Source, ReadOnly: true });
+    const reading = (name: string, Source: string) =>
+      mounting(name, { Type: "bind", Source, ReadOnly: true });
     const others = [reading("site", "/srv/www"), reading("tool", "/run/udev")];
     const { recover, emptyPaths, isRunning } = await aRecovery({}, others);
     emptyPaths.set("m2", ["/srv/www", "/run/udev"]);
@@ -133,6 +156,15 @@ test.each([[[]], [["site"]]])(
     expect(isRunning("site")).toBe(true);
   },
 );
+
+test("the plan's listing replaces a second one, and also shows the later volumes", async () => {
+  const { saveLater, recover, listings, repository, rowsOf } = await aRecovery();
+  saveLater("wiki", "1", "pages");
+  listings.set("db", [...repository]);
+  saveLater("db", "1", "data", 2_000);
+  expect(await recover()).toContain("no service mounts volume pages");
+  expect(rowsOf(1)).toEqual(["first"]);
+});
 
 test("a path is empty if it is missing, or a directory without entries", async () => {
   const dir = mkdtempSync(join(tmpdir(), "shoal-paths-"));
@@ -147,7 +179,8 @@ test("a path is empty if it is missing, or a directory without entries", async (
 test("a new host that has failed is named, and no step claims to save content there", async () => {
   const { recover, setState, hooks, view } = await aRecovery();
   const steps: string[] = [];
-  hooks.onJob = () => void steps.push(view.operations().find((it) => it.state === "running")?.message ?? "");
+  hooks.onJob = () =>
+    void steps.push(view.operations().find((it) => it.state === "running")?.message ?? "");
   expect(view.tasksByService("db").flatMap((it) => it.status.remedy ?? [])).toEqual([
     expect.not.stringContaining("--without-data"),
   ]);

@@ -54,7 +54,17 @@ function follow(
       UpdatedAt: CONVERGED_AT,
       State,
       Outcome: revisions.at(-1)?.Outcome,
-      Services: [{ Name: "s_web", ID: "web", State, Running: 1, Desired: 1, Completed: 0, IsHeld: step.isHeld }],
+      Services: [
+        {
+          Name: "s_web",
+          ID: "web",
+          State,
+          Running: 1,
+          Desired: 1,
+          Completed: 0,
+          IsHeld: step.isHeld,
+        },
+      ],
       Revisions: revisions.map((revision, index) => ({ Number: index + 1, ...revision })),
     };
   };

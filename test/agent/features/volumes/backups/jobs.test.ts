@@ -49,6 +49,36 @@ function aNodeWithJobs(leaseMs = 60_000) {
 }
 
 describe("jobs", () => {
+  test("an image that becomes available during a job is loaded once, and cannot fail the job", async () => {
+    const dir = mkdtempSync(join(tmpdir(), "shoal-preload-"));
+    const socketPath = join(dir, "engine.sock");
+    const engine = Bun.serve({
+      unix: socketPath,
+      fetch: ({ url }) =>
+        Response.json({ ApiVersion: "1.43" }, { status: url.includes("/images/") ? 404 : 200 }),
+    });
+    const image = `shoal.internal/amd64/web@sha256:${"a".repeat(64)}`;
+    const [job, loaded] = [Promise.withResolvers<JobResult>(), [] as string[]];
+    const loadImage = async (reference: string) => {
+      loaded.push(reference);
+      throw new Error("the image is damaged");
+    };
+    const table = createJobTable(
+      { socketPath, nodeId: "n1", sandboxStep, loadImage },
+      { run: () => job.promise },
+    );
+    let polls = 0;
+    const preload = () => {
+      if (++polls > 2 && loaded.length > 0) job.resolve({ addedBytes: 7 });
+      return polls > 1 ? image : undefined;
+    };
+    const send: SendJob = async (_nodeId, request) => ({ result: await table(request) });
+    const result = await runJobOn(send, "n1", REQUEST, { preload });
+    await engine.stop(true);
+    rmSync(dir, { recursive: true });
+    expect([result, loaded]).toEqual([{ addedBytes: 7 }, [image]]);
+  });
+
   test("a new leader finds the running job and its result, instead of running it again", async () => {
     const { runs, send } = aNodeWithJobs();
     const deposed = new AbortController();
