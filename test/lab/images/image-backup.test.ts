@@ -138,6 +138,8 @@ describeLab("backups of stored images", LAB, (made) => {
     const coverage = await shoal("volume coverage --json");
     const uncovered = (JSON.parse(coverage) as CoverageItem[]).filter((it) => !it.IsCovered);
     expect(uncovered.map(({ Name }) => Name)).toEqual(["lost:latest"]);
+    // The later tests have the default retention.
+    await failure(`cluster-backup enable ${keys()} --image ${RESTIC_IMAGE}`);
     await waitFor("the loss", async () => (await copies())["lost:latest"]?.length === 0);
     expect(await failure("image restore")).toContain("lost:latest (not in the repository)");
     expect(await failure("image restore --image 'no image'")).toContain("is not an image");
