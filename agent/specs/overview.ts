@@ -68,6 +68,8 @@ export type OverviewService = {
   job?: OverviewJob;
   /** The names of the services in the label `shoal.depends-on`. Absent if there are none. */
   dependsOn?: string[];
+  /** One of those that has been removed, unless it only had to complete. */
+  lostDependency?: string;
   /** A node that is not ready, and that a task or the next scheduled run is waiting for. */
   awaitedNodeId?: string;
   repeatedExits?: RepeatedExits;

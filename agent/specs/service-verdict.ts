@@ -26,6 +26,8 @@ import {
 } from "../../core/placement/service-status.ts";
 import {
   findBackendProblem,
+  findClientProblem,
+  findMoveProblem,
   findPauseProblem,
   findPortProblem,
   findRouteProblem,
@@ -33,6 +35,7 @@ import {
   type RouteProblem,
   type RouteView,
 } from "../../core/placement/route-health.ts";
+import { whyStillNeeded } from "../../core/placement/backends.ts";
 import { isDisconnected } from "../../core/placement/disconnected-tasks.ts";
 import { compareTasks, lastTaskIn, shouldRun, slotsOf } from "../../core/placement/slot.ts";
 import { isCanaryWaiting } from "../../core/orchestrator/canary.ts";
@@ -108,11 +111,28 @@ const RECENT_FAILURE_MS = 30_000;
 export function judgeService(view: VerdictView, service: Service): ServiceVerdict {
   const tasks = view.tasksByService(service.id);
   const { isFull, ...status } = statusOfTasks(view, service);
+  const need = status.state === "completed" ? whyStillNeeded(view, service) : undefined;
+  if (need)
+    return {
+      ...status,
+      state: "failed",
+      reason: `${need.text}: ${need.remedy}`,
+      route: {
+        ...need,
+        taskId: tasks.at(-1)?.id ?? "",
+        isCertain: true,
+        isDown: true,
+        isUnrouted: true,
+      },
+      isServing: false,
+    };
   const route =
     findPauseProblem(view, service) ??
     findRouteProblem(view, service) ??
     findPortProblem(view, service) ??
-    findBackendProblem(view, service);
+    findMoveProblem(view, service) ??
+    findBackendProblem(view, service) ??
+    findClientProblem(view, service);
   const networkProblem = findNetworkProblem(view, tasks);
   const obstacle = route?.isCertain ? route.text : (networkProblem ?? route?.text);
   const hasConflict = tasks.some((task) => shouldRun(task) && hasSwarmConflict(task.status));

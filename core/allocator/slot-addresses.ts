@@ -6,16 +6,36 @@
  * 2. A new task waits for these addresses while the previous task may still be running.
  * 3. If anything other than the previous task holds the addresses, the new task gets new ones. The slot then keeps the
  *    new addresses.
+ *
+ * A project's `dnsrr` service has no VIP for the programs that resolve its name once, so its tasks inherit addresses
+ * too, as Compose's containers usually do. That needs a predecessor that stops first, on a node that is up.
  */
+import type { Service } from "../objects/service.ts";
+import { STACK_LABEL } from "../objects/stack.ts";
 import { isStateful } from "../objects/stateful.ts";
 import { type Task, taskName } from "../objects/task.ts";
-import { mayStillRun, tasksInSlot } from "../placement/slot.ts";
+import { compareTasks, mayStillRun, shouldRun, tasksInSlot } from "../placement/slot.ts";
 import { addressesOf, pinnedNodeOf } from "../placement/stateful.ts";
 import type { PlanInput } from "../store/plan.ts";
 import { holdsAddresses } from "../store/claims.ts";
 import type { ClusterView } from "../store/view.ts";
 import { type ReservedAddresses, reserveAddress, reserveFixedAddresses } from "./fixed.ts";
 import type { AddressPool } from "./ipam.ts";
+
+const waitMessage = (predecessor: Task) =>
+  `waiting for task ${taskName(predecessor)} to stop and release the slot's addresses`;
+
+const inheritsAddresses = (view: ClusterView, { spec }: Service) =>
+  spec.EndpointSpec?.Mode === "dnsrr" &&
+  spec.Mode.Replicated !== undefined &&
+  !isStateful(spec) &&
+  view.stackByName(spec.Labels?.[STACK_LABEL] ?? "")?.revisions.at(-1)?.model.keepsReplicas ===
+    true;
+
+const lastAddressed = (view: ClusterView, { serviceId, slot }: Task) =>
+  tasksInSlot(view, serviceId, slot)
+    .toSorted(compareTasks)
+    .findLast(({ networks }) => networks !== undefined);
 
 /**
  * Reserves the static addresses of services and the saved addresses of stateful slots, so that they are not allocated
@@ -27,6 +47,10 @@ export function reserveAddresses(
 ): ReservedAddresses {
   const reserved = reserveFixedAddresses(view, pools);
   for (const service of view.services()) {
+    const waiting = inheritsAddresses(view, service) ? view.tasksByService(service.id) : [];
+    for (const task of waiting.filter((it) => it.status.state === "new" && shouldRun(it)))
+      for (const { networkId, address } of lastAddressed(view, task)?.networks ?? [])
+        if (address) reserveAddress(pools.get(networkId), address, reserved);
     for (const { addresses = {} } of Object.values(service.slots ?? {})) {
       for (const [networkId, address] of Object.entries(addresses)) {
         reserveAddress(pools.get(networkId), address, reserved);
@@ -38,7 +62,7 @@ export function reserveAddresses(
 
 /**
  * Allocates the addresses that a stateful task inherits from earlier tasks in its slot, if they are free. Returns them
- * by network ID, or returns a message if the task must wait. The map is empty for a task that is not stateful.
+ * by network ID, or returns a message if the task must wait. The map is empty for a task that inherits none.
  */
 export function takeSlotAddresses(
   { view, nowMs }: Pick<PlanInput, "view" | "nowMs">,
@@ -47,6 +71,13 @@ export function takeSlotAddresses(
 ): Map<string, string> | string {
   const taken = new Map<string, string>();
   const service = view.service(task.serviceId);
+  if (service && inheritsAddresses(view, service)) {
+    const last = lastAddressed(view, task);
+    const isStopping = last && (!shouldRun(last) || task.replaces === last.id);
+    if (isStopping && holdsAddresses(last) && mayStillRun(view, last)) return waitMessage(last);
+    for (const { networkId, address } of last?.networks ?? [])
+      if (address && reserved.delete(`${networkId}/${address}`)) taken.set(networkId, address);
+  }
   if (!service || !isStateful(service.spec)) return taken;
   const pinnedNodeId = pinnedNodeOf(view, service, task.slot, nowMs);
   const predecessor = tasksInSlot(view, service.id, task.slot).find(
@@ -56,8 +87,7 @@ export function takeSlotAddresses(
       other.networks?.some(({ address }) => address !== undefined) &&
       mayStillRun(view, other, pinnedNodeId),
   );
-  if (predecessor)
-    return `waiting for task ${taskName(predecessor)} to stop and release the slot's addresses`;
+  if (predecessor) return waitMessage(predecessor);
   for (const [networkId, address] of Object.entries(addressesOf(view, service, task.slot))) {
     // The slot's address may be known only from its earlier tasks, and not be stored in `service.slots` yet. Such an
     // address is not reserved, so reserve it now if it is still free.

@@ -1,6 +1,7 @@
 import type { UnixMs } from "../ids.ts";
 import type { Labels, ObjectMeta } from "./object-meta.ts";
 import type { ServiceSpec } from "./service.ts";
+import type { RanImage } from "./task.ts";
 
 /** The label that groups a stack's objects, as in `docker stack`. */
 export const STACK_LABEL = "com.docker.stack.namespace";
@@ -59,6 +60,8 @@ export type StackRevision = {
   model: StackModel;
   /** Each service's image, pinned to its digest at deployment, so that a rollback is unaffected by moved tags. */
   images: Record<string, string>;
+  /** By service, what an image that could not be pinned was while the revision worked. A rollback copies it. */
+  ranImages?: Record<string, RanImage>;
   /** For a rollback: the number of the revision that it restores. */
   repeats?: number;
   /** For an automatic rollback: the number of the revision that failed. */

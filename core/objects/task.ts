@@ -203,6 +203,12 @@ export type TaskStatus = {
   isPaused?: true;
   /** For each port on which the task is expected to listen, whether the node has found it open so far. */
   portsSeen?: PortSeen[];
+  /** For a stack's task: the fixed TCP ports that it has opened so far, and `UNIX_SOCKET`. */
+  listensOn?: number[];
+  /** For a stack's task whose image is not pinned: the ID of its container's image. */
+  imageId?: string;
+  /** For a stack's task that has failed as unhealthy: the end of its last check's output. */
+  checkOutput?: string;
   /** For a stack's task with a health check: the last `Task.probeId` after which it has passed, at first "". */
   checkedFor?: string;
   /**
@@ -246,6 +252,15 @@ export type PortSeen = {
 };
 /** A placeholder that matches any listening TCP port. */
 export const ANY_PORT = "any";
+/** In `TaskStatus.listensOn`, any Unix socket that has a path. */
+export const UNIX_SOCKET = 0;
+export const LISTENED_PORTS_MAX = 16;
+/** The kernel chooses ephemeral ports differently at each start. By convention, gRPC servers use a few of them too. */
+export const isFixedPort = (port: number) =>
+  port < 32_768 || port > 60_999 || (port >= 50_051 && port <= 50_059);
+
+/** The IDs that the tag `image` had on the nodes, and the time at which the last of their tasks was created. */
+export type RanImage = { image: string; ids: string[]; atMs: UnixMs };
 
 export type TaskNetwork = {
   networkId: NetworkId;
@@ -336,6 +351,10 @@ export type Task = ObjectMeta & {
    * uses them to decide how long to wait for this task to listen.
    */
   portsSeenBefore?: PortSeen[];
+  /** The `listensOn` of earlier tasks, oldest first, each with the spec version that brought it. The first has 0. */
+  listenedBefore?: { sinceVersion: RaftIndex; ports: number[] }[];
+  /** Set after a rollback. The node uses this image even if its tag has moved since. */
+  ranImage?: RanImage;
   /** The targets of the service's routes, if they have changed since `serviceLabels` was copied. */
   routeTargets?: RouteTarget[];
   /** A new value makes the node probe the routes and run the health check again. The status then repeats it. */

@@ -1,5 +1,6 @@
 /** Tells a new task on which ports its predecessors have listened (`Task.portsSeenBefore`). */
 import { clusterLevel, READINESS_LEVEL } from "../store/levels.ts";
+import { listenMsOf } from "../objects/listen.ts";
 import type { PortConfig, Service } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import { ANY_PORT, isTaskAlive, mustKeepPorts, type PortSeen, type Task } from "../objects/task.ts";
@@ -11,6 +12,7 @@ import type { ClusterView } from "../store/view.ts";
  */
 const PORTS_SEEN_MAX = 48;
 const REPLICAS_CHECKED_MAX = 3;
+const VERSIONS_MAX = 12;
 
 type Port = Pick<PortConfig, "TargetPort" | "PublishedPort"> & { Protocol?: string };
 export const targetNameOf = ({ TargetPort, Protocol = "tcp" }: Port) => `${TargetPort}/${Protocol}`;
@@ -43,6 +45,26 @@ export function portHistoryOf(
     .map(({ isRequired: _isRequired, ...seen }) =>
       required.includes(seen.port) ? { ...seen, isRequired: true } : seen,
     );
+}
+
+/** Returns a new task's `listenedBefore`. */
+export function listenedBeforeOf(
+  view: ClusterView,
+  { id, spec }: Service,
+  inSlot: Task | undefined,
+) {
+  const { Labels = {} } = spec;
+  if (!(STACK_LABEL in Labels) || listenMsOf(Labels) === 0 || clusterLevel(view) < READINESS_LEVEL)
+    return undefined;
+  const last = inSlot ?? view.tasksByService(id).find(isTaskAlive);
+  // A program that has set up a volume may not need its temporary server again.
+  if (!last || last.status.wasServer === false) return undefined;
+  const { listenedBefore = [], specVersion, status } = last;
+  const { listensOn: ports = [] } = status;
+  const known = listenedBefore.at(-1);
+  if (ports.length === 0 || known?.ports.join() === ports.join()) return last.listenedBefore;
+  const earlier = listenedBefore.filter(({ sinceVersion }) => sinceVersion !== specVersion);
+  return [...earlier, { sinceVersion: known ? specVersion : 0, ports }].slice(-VERSIONS_MAX);
 }
 
 /** Returns the targets of the published TCP ports that a start-first update must not leave without a task. */

@@ -1,5 +1,15 @@
 /** Judges whether a service's routes reach its tasks. Deployments, alerts and `shoal why` all use this verdict. */
-import { STACK_LABEL } from "../objects/stack.ts";
+import {
+  findLeftClient,
+  findWrongPorts,
+  hasHostNetwork,
+  hasSuccessor,
+  hasMovedToSocket,
+  neighborsOf,
+  openPortsText,
+  portChangeOf,
+  sharesMount,
+} from "./backends.ts";
 import { isInRange, targetNameOf } from "./port-history.ts";
 import { dependenciesOf } from "../objects/start-order.ts";
 import { ROUTE_LABELS } from "../ingress/labels.ts";
@@ -13,13 +23,14 @@ import {
 } from "../ingress/ports.ts";
 import type { Route } from "../objects/ingress.ts";
 import { LISTEN_LABEL, listenMsOf } from "../objects/listen.ts";
+import { endpointsOf } from "../objects/named-hosts.ts";
 import { mayServe } from "../objects/node.ts";
 import type { Service } from "../objects/service.ts";
-import { ANY_PORT, isTaskAlive, mustKeepPorts, type Task, type TaskSpec } from "../objects/task.ts";
+import { ANY_PORT, isTaskAlive, mustKeepPorts, type Task } from "../objects/task.ts";
 import { clusterLevel, nodeLevel, READINESS_LEVEL } from "../store/levels.ts";
 import type { ClusterView, TaskView } from "../store/view.ts";
 import { shouldRun } from "./slot.ts";
-import { isOutdated } from "./task-dirty.ts";
+import { isOutdated, isSameSpec } from "./task-dirty.ts";
 
 export type RouteView = TaskView & Pick<ClusterView, "cluster">;
 
@@ -27,7 +38,7 @@ export type RouteView = TaskView & Pick<ClusterView, "cluster">;
 export type RouteFault = {
   text: string;
   remedy: string;
-  /** True for server errors, which another service may cause. */
+  /** True for server errors, which another service may cause, and for a port that may yet open beside a new one. */
   mayRecover?: true;
 };
 
@@ -43,6 +54,10 @@ export type RouteProblem = RouteFault & {
 
 /** The proxy itself sends these if a task hangs up, accepts no connection or hangs. */
 const SILENT_STATUSES = [502, 503, 504];
+/** Projects publish these for the debuggers and reloaders of Node.js, Java, Python, Go, PHP, Ruby and front ends. */
+const DEBUGGER_PORTS = [9229, 5005, 5678, 2345, 9003, 1234, 35_729, 24_678].map(
+  (it) => `${it}/tcp`,
+);
 const MORE_TIME = `If it needs more time, set ${LISTEN_LABEL}`;
 const ROUTE_REMEDY = `check the label ${ROUTE_LABELS.port}, and that the application does not listen only on 127.0.0.1. ${MORE_TIME}`;
 
@@ -120,7 +135,7 @@ export function findRouteProblem(view: RouteView, service: Service): RouteProble
 
 /**
  * Returns the published ports on which the task does not listen, although earlier tasks did, or only on loopback. So
- * are all those of a task that listens nowhere and, if nothing else leads to it, only on other ports.
+ * are all those of a task that listens nowhere or only on other ports.
  */
 function lostPortsOf(task: Task, hasOtherClients: () => boolean): string[] {
   const { ports = [], portsSeenBefore = [], status } = task;
@@ -129,15 +144,16 @@ function lostPortsOf(task: Task, hasOtherClients: () => boolean): string[] {
   const served = [...portsSeenBefore, ...portsSeen].filter((it) => it.isOpen || it.wasOpen);
   const closed = portsSeen.filter((it) => !it.isOpen && names.includes(it.port));
   const isTcp = (port: string) => port.endsWith("/tcp");
+  const tcp = closed.map(({ port }) => port).filter(isTcp);
+  const isAll = tcp.length > 0 && tcp.length === new Set(names.filter(isTcp)).size;
   if (!portsSeen.some(({ isOpen }) => isOpen)) {
     const local = closed.flatMap((it) => (it.isLoopback ? it.port : []));
     if (local.length > 0) return local;
-    const tcp = closed.map(({ port }) => port).filter(isTcp);
-    const isAll = tcp.length > 0 && tcp.length === new Set(names.filter(isTcp)).size;
     if (isAll && served.some(({ port }) => isTcp(port))) return tcp;
     if (isAll && closed.some((it) => it.isSilent)) return tcp;
-    if (isAll && closed.some((it) => it.otherPort) && !hasOtherClients()) return tcp;
   }
+  const isSpare = () => tcp.every((it) => DEBUGGER_PORTS.includes(it)) && hasOtherClients();
+  if (isAll && closed.some((it) => it.otherPort) && !isSpare()) return tcp;
   const isNeeded = (port: string) => {
     const last = served.findLast((it) => it.port === port);
     return last !== undefined && !last.isOnDemand && (last.wasOpen ?? mustKeepPorts(task, port));
@@ -154,20 +170,12 @@ function historyText({ status: { portsSeen = [] }, portsSeenBefore = [] }: Task)
   return hasServed ? "although an earlier one served" : "or on any other";
 }
 
-type ServicesView = RouteView & Pick<ClusterView, "services">;
+type ServicesView = RouteView & Pick<ClusterView, "services" | "network">;
 
 const dependentsOf = (view: ServicesView, { spec: { Name } }: Service) =>
   view
     .services()
     .filter(({ spec }) => dependenciesOf(spec.Labels).some((it) => it.serviceName === Name));
-
-function sharesMount(a: TaskSpec, b: TaskSpec): boolean {
-  const sourcesOf = ({ ContainerSpec: { Mounts = [], EngineOptions } }: TaskSpec) => [
-    ...Mounts.map((mount) => mount["Source"]),
-    ...(EngineOptions?.Binds ?? []).map((bind) => bind.split(":")[0]),
-  ];
-  return sourcesOf(a).some((source) => source && sourcesOf(b).includes(source));
-}
 
 /** Finds a published port that should work, and on which no up-to-date task listens. */
 export function findPortProblem(view: ServicesView, service: Service): RouteProblem | undefined {
@@ -205,12 +213,54 @@ export function findPortProblem(view: ServicesView, service: Service): RouteProb
   return undefined;
 }
 
-/** A client need not declare its dependency. */
-const hasNeighbor = (view: ServicesView, { id, spec: { Labels = {} } }: Service) =>
-  STACK_LABEL in Labels &&
-  view
-    .services()
-    .some((it) => it.id !== id && it.spec.Labels?.[STACK_LABEL] === Labels[STACK_LABEL]);
+const readyTasksIn = (view: TaskView) => (service: Service) =>
+  view.tasksByService(service.id).filter((task) => isReady(view, task));
+
+/** Finds a server that has left the port at which its clients expect it. */
+export function findMoveProblem(view: ServicesView, service: Service): RouteProblem | undefined {
+  const readyOf = readyTasksIn(view);
+  const change = portChangeOf(service, readyOf);
+  if (!change) return undefined;
+  const { task, lost, open } = change;
+  const left = findLeftClient(view, service, change, readyOf);
+  // The host's network publishes every port.
+  const isSilent = lost.length > 0 && open.length === 0 && hasHostNetwork(view, task.spec);
+  if (!left && !isSilent) return undefined;
+  const port = left?.port ?? lost[0] ?? 0;
+  const client = left ? `, where ${left.client.spec.Name} appears to expect it` : "";
+  // Without another new port, it may just be slow to start.
+  const hasMoved = hasSuccessor(change, port);
+  return {
+    text: `a task listens on ${openPortsText(open)}, and no longer on ${port}${client}`,
+    remedy: `keep that port, or change its clients in the same deployment. If nothing uses it, set ${LISTEN_LABEL}=none`,
+    taskId: task.id,
+    isCertain: false,
+    isDown: !readyOf(service).some(({ status }) => status.listensOn?.includes(port)),
+    isUnrouted: true,
+    ...(hasMoved && listenMsOf(service.spec.Labels ?? {}) === undefined && { mayRecover: true }),
+  };
+}
+
+/** Finds a client whose last change has replaced the port of its server with one that is closed. */
+export function findClientProblem(view: ServicesView, service: Service): RouteProblem | undefined {
+  const { spec, previousSpec } = service;
+  if (!previousSpec || listenMsOf(spec.Labels ?? {}) === 0) return undefined;
+  if (isSameSpec(endpointsOf(previousSpec), endpointsOf(spec))) return undefined;
+  const readyOf = readyTasksIn(view);
+  const task = readyOf(service).find((it) => !isOutdated(service, it));
+  const wrong = task && findWrongPorts(view, service, readyOf).find((it) => it.hasWorked);
+  return (
+    wrong && {
+      text: `it ${wrong.text}`,
+      remedy: `name the container's port, not the published one. If that is intended, set ${LISTEN_LABEL}=none`,
+      taskId: task.id,
+      isCertain: false,
+      isDown: false,
+      isUnrouted: true,
+      mayRecover: true,
+    }
+  );
+}
 
 /** Finds a backend that no longer listens, although another service may need it or it has moved to loopback. */
 export function findBackendProblem(view: ServicesView, service: Service): RouteProblem | undefined {
@@ -231,7 +281,10 @@ export function findBackendProblem(view: ServicesView, service: Service): RouteP
   if (!task || !current.every(isSilent)) return undefined;
   const { isLoopback, wasOpen } = anyOf(task.status.portsSeen) ?? {};
   const hasClient = dependentsOf(view, service).length > 0;
-  const mayHaveClient = () => !anyOf(task.portsSeenBefore)?.hasLapsed && hasNeighbor(view, service);
+  // A client need not declare its dependency.
+  const mayHaveClient = () =>
+    !anyOf(task.portsSeenBefore)?.hasLapsed && neighborsOf(view, service).length > 0;
+  if (hasMovedToSocket(view, service, readyTasksIn(view))) return undefined;
   if (!hasClient && (wasOpen ?? !(isLoopback ?? mayHaveClient()))) return undefined;
   return {
     text: `a task listens on no port, ${historyText(task)}${hasClient ? ", and another service depends on it" : ""}`,

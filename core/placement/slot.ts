@@ -6,7 +6,8 @@
  * Invariant: a new task is held back (desired state `ready`) while an old task of its slot may still be running. Two
  * tasks of a slot therefore run at the same time only in a start-first update.
  */
-import { portHistoryOf } from "./port-history.ts";
+import { listenedBeforeOf, portHistoryOf } from "./port-history.ts";
+import { ranImageFor } from "./ran-images.ts";
 import { hasRouteLabels } from "../ingress/labels.ts";
 import { servesRoutes } from "../ingress/ports.ts";
 import { clusterLevel, READINESS_LEVEL } from "../store/levels.ts";
@@ -211,6 +212,8 @@ export function createTask(
   const orderMs = 1 + Math.max(0, ...[...slot.tasks, ...slot.removedTasks].map(orderMsOf));
   const recentFailures = failuresIn(slot, service, nowMs);
   const portsSeenBefore = portHistoryOf(view, service, slot.tasks.at(-1), beside);
+  const listenedBefore = listenedBeforeOf(view, service, slot.tasks.at(-1));
+  const ranImage = ranImageFor(view, service, slot.tasks.at(-1));
   const serving = slot.tasks.findLast(({ status }) => status.state === "running");
   const mustListen =
     serving !== undefined &&
@@ -232,6 +235,8 @@ export function createTask(
       ...job,
       ...(recentFailures.length > 0 ? { recentFailures } : {}),
       ...(portsSeenBefore.length > 0 ? { portsSeenBefore } : {}),
+      ...(listenedBefore && { listenedBefore }),
+      ...(ranImage && { ranImage }),
       ...(mustListen ? { mustListen } : {}),
       ...(options.runsAs && { runsAs: options.runsAs }),
       ...(options.keepsVolumes && { keepsVolumes: options.keepsVolumes }),

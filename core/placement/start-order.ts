@@ -4,6 +4,7 @@
  * - A service's first start waits until every dependency meets its condition and none is being updated. So does each
  *   run of a job.
  * - An update waits until all job dependencies have completed and no other dependency is being updated.
+ * - Either also waits for the backends that its deployment updates, even without the label.
  * - Restarts and rollbacks never wait. The first start after a recovery of the cluster does.
  *
  * On a first start, the tasks are created but not scheduled, so their status shows what they are waiting for. On an
@@ -18,6 +19,10 @@ import { isUpdateActive, isJob, replicasOf, type Service } from "../objects/serv
 import { type Dependency, dependenciesOf, whyUnsatisfiable } from "../objects/start-order.ts";
 import { hasFinished, isTaskDead, type Task, taskName, taskStateAtLeast } from "../objects/task.ts";
 import type { ClusterView } from "../store/view.ts";
+import { mentionsOf } from "../objects/named-hosts.ts";
+import { STACK_LABEL } from "../objects/stack.ts";
+import { isStateful } from "../objects/stateful.ts";
+import { neighborsOf } from "./backends.ts";
 import { isDisconnected } from "./disconnected-tasks.ts";
 import { nodeFit } from "./node-fit.ts";
 import { permanentlyFailedTask, hasCompleted, serviceStatus } from "./service-status.ts";
@@ -43,7 +48,7 @@ export type Wait = {
 /** Returns the reason why the service must wait for its dependencies, or undefined if it may start. */
 export function dependencyWaitOf(view: ClusterView, service: Service): Wait | undefined {
   const dependencies = dependenciesOf(service.spec.Labels);
-  if (dependencies.length === 0) return undefined;
+  if (dependencies.length === 0 && !service.spec.Labels?.[STACK_LABEL]) return undefined;
   const { atMs: recoveredAtMs = Number.NEGATIVE_INFINITY } = view.cluster()?.recovery ?? {};
   const isFormer = ({ nodeId = "", createdAtMs }: Task) =>
     !view.node(nodeId) && (createdAtMs <= recoveredAtMs || formerNodeOf(view.cluster(), nodeId));
@@ -67,7 +72,46 @@ export function dependencyWaitOf(view: ClusterView, service: Service): Wait | un
       : missingDependency(dependency, isFirst);
     if (unmet) return { isFirstStart: isFirst, needsUserAction: false, ...unmet };
   }
-  return undefined;
+  const backend = updatedBackendsOf(view, service).find(
+    (it) => isBeingUpdated(view, it) || failedUpdateOf(view, it, service),
+  );
+  if (!backend) return undefined;
+  const message = waitsForUpdate(backend.spec.Name);
+  return { isFirstStart: isFirst, needsUserAction: false, message };
+}
+
+/**
+ * Returns the services that the same deployment has changed, and that this one may use without saying so. Compose stops
+ * all old containers at once. Here, a new task would connect to the old database, and lose it a moment later.
+ *
+ * A backend names no changed service, and a stateful one waits for none, so these waits cannot form a cycle.
+ */
+function updatedBackendsOf(view: ClusterView, service: Service): Service[] {
+  const { spec, specVersion } = service;
+  const changed = changedServicesOf(view).get(specVersion) ?? [];
+  return neighborsOf({ services: () => changed }, service).filter(
+    (it) =>
+      (mentionsOf(spec, it.spec).length > 0 || (isStateful(it.spec) && !isStateful(spec))) &&
+      dependenciesOf(it.spec.Labels).length === 0 &&
+      ![service, ...changed].some(
+        (other) => other.id !== it.id && mentionsOf(it.spec, other.spec).length > 0,
+      ),
+  );
+}
+
+const changedServices = new WeakMap<
+  ClusterView,
+  { index: number; byVersion: Map<number, Service[]> }
+>();
+
+/** Groups the updated services by their spec version, once for all services of a stack. */
+function changedServicesOf(view: ClusterView): Map<number, Service[]> {
+  const known = changedServices.get(view);
+  if (known?.index === view.index) return known.byVersion;
+  const updated = view.services().filter(({ previousSpec, spec }) => previousSpec && !isJob(spec));
+  const byVersion = Map.groupBy(updated, ({ specVersion }) => specVersion);
+  changedServices.set(view, { index: view.index, byVersion });
+  return byVersion;
 }
 
 /** Decodes the awaited service's name from a task's or an update's status, which stores a `Wait` only as text. */

@@ -13,6 +13,7 @@ import {
   type PresentedCertificate,
 } from "../../core/objects/node.ts";
 import {
+  LISTENED_PORTS_MAX,
   type PortSeen,
   TASK_STATE_ORDER,
   type TaskState,
@@ -127,6 +128,9 @@ export const taskStatus = z.object({
   hasUnlistedData: z.boolean().exactOptional(),
   isPaused: z.literal(true).exactOptional(),
   checkedFor: shortText.exactOptional(),
+  listensOn: z.array(count).max(LISTENED_PORTS_MAX).exactOptional(),
+  imageId: shortText.exactOptional(),
+  checkOutput: displayText.exactOptional(),
   isInterrupted: z.boolean().exactOptional(),
   ports: z
     .array(

@@ -10,7 +10,7 @@ import {
   REQUEST_BYTES_MAX,
 } from "../../features/images/builds/protocol.ts";
 import { type TarEntry, textEntry } from "../../features/images/builds/tar.ts";
-import { permissionsOf, withSlashes } from "../client-os.ts";
+import { encodingProblem, permissionsOf, withSlashes } from "../client-os.ts";
 import type { IgnoreRules } from "./dockerignore.ts";
 
 /** A tar header and the padding of a file. */
@@ -35,6 +35,8 @@ export function listContext(root: string, rules: IgnoreRules): TarHeader[] {
         if (child.isDirectory() && rules.mayIncludeBelow(name)) visit(name);
         continue;
       }
+      const problem = encodingProblem(join(root, name));
+      if (problem) throw refuse(`contains ${name}, which ${problem}`);
       const stats = lstatSync(join(root, name));
       const common = { name, size: 0, mode: permissionsOf(stats), mtime: stats.mtime };
       if (stats.isFile()) entries.push({ ...common, type: "file", size: stats.size });

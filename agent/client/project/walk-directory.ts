@@ -10,7 +10,7 @@ import { isAbsolute, join, posix, relative, resolve } from "node:path";
 import { BUNDLE_ENTRIES_MAX, MERGE_RECORD } from "../../specs/images/bundle.ts";
 import { displayPath } from "../../specs/stacks/compose/project-binds.ts";
 import type { ProjectSources } from "../../specs/stacks/compose/project-files.ts";
-import { withSlashes } from "../client-os.ts";
+import { encodingProblem, withSlashes } from "../client-os.ts";
 import { gitFiles } from "./git-files.ts";
 
 const SKIPPED = new Set([".git", ".DS_Store", MERGE_RECORD]);
@@ -66,6 +66,8 @@ export function walkDirectory(
       omitted.push(name);
       return;
     }
+    const problem = encodingProblem(full);
+    if (problem) refuse(`${name} ${problem}`);
     if (found.length >= BUNDLE_ENTRIES_MAX)
       refuse(`it has more than ${BUNDLE_ENTRIES_MAX} entries; ${REMEDY}`);
     const link = linkAt(name);
@@ -149,7 +151,10 @@ function projectFileFilter(
     const { uid } = statSync(directory);
     // Docker creates a missing source as root, so only the entries inside it are tested.
     const keeps = (name: string) =>
-      name === "" ? isReadable(root) : lstatSync(join(root, name)).uid === uid;
+      name === ""
+        ? isReadable(root)
+        : // A name that is not UTF-8 cannot be looked up, and is refused later.
+          (lstatSync(join(root, name), { throwIfNoEntry: false })?.uid ?? uid) === uid;
     return { keeps, reason: "another user owns such files" };
   }
   const files = new Set(names.map((name) => withSlashes(relative(root, resolve(directory, name)))));

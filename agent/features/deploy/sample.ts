@@ -45,7 +45,7 @@ export function sampleStack(
         reason,
         running,
         desired,
-        ...(route?.isCertain && { closedRoute: route }),
+        ...((route?.isCertain || route?.mayRecover) && { closedRoute: route }),
         ...(route?.isUnrouted && { remedy: route.remedy }),
         ...(service && isOverridden(view, stack, service) && { isOverridden: true as const }),
       };
@@ -113,6 +113,7 @@ function taskFacts(
     ({ version, probeId, createdAtMs }) =>
       version > sinceIndex && (probeId === undefined || createdAtMs >= sinceMs),
   );
+  const { checkOutput } = failures.at(-1)?.status ?? {};
   const wait = dependencyWaitOf(view, service);
   return {
     upTasks: [...running, ...current.filter(isFinished)].map(
@@ -124,6 +125,7 @@ function taskFacts(
       slot: slotKeyOf(task),
       reason: exitText(task),
     })),
+    ...(checkOutput && { checkOutput }),
     isLaunching: launching.length > 0,
     hasSilentDependency:
       exits.length > 0 &&
@@ -134,7 +136,8 @@ function taskFacts(
         .some((it) => it.version > sinceIndex && isTaskAlive(it) && !hasListened(it.status)),
     isCanary: service.canary !== undefined,
     awaitsDependency: wait !== undefined && !wait.isUnsatisfiable,
-    suspectId: (exits.at(-1) ?? failures.at(-1) ?? launching[0])?.id,
+    suspectId: (exits.at(-1) ?? failures.at(-1) ?? launching[0] ?? current.findLast(isFinished))
+      ?.id,
     // After a leader change, a task counts as running until its node has reconnected, although it may have exited.
     unreported: running.find(({ nodeId = "" }) => {
       const node = view.node(nodeId);

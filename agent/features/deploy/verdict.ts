@@ -51,6 +51,8 @@ export type ServiceSample = {
   isCanary: boolean;
   /** True if its start or update waits for another service, which is then the better explanation of a timeout. */
   awaitsDependency?: boolean;
+  /** What the health check of the last failed task has printed. */
+  checkOutput?: string;
   /** The task whose log most likely explains a failure. */
   suspectId?: string | undefined;
 };
@@ -241,13 +243,14 @@ function timeoutVerdict(
 }
 
 function failed(
-  { name, suspectId }: ServiceSample,
+  { name, suspectId, checkOutput }: ServiceSample,
   text: string,
   taskId = suspectId,
 ): Extract<Verdict, { outcome: "failed" }> {
   // Docker's text for this case does not mention the health check.
+  const output = checkOutput ? ` with the output ${JSON.stringify(checkOutput)}` : "";
   const hint = text.includes(STATUS_TEXTS.unhealthy)
-    ? ' (its health check failed: "docker inspect" of its container shows the output; if it needs more time, set start_period, and if the check is for another program of its image, disable it)'
+    ? ` (its health check failed${output}; if it needs more time, set start_period, and if the check is for another program of its image, disable it)`
     : "";
   const message = `service ${name} ${text}${hint}`.slice(0, MESSAGE_LENGTH_MAX);
   return {

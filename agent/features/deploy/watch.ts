@@ -12,6 +12,7 @@ import { isJob } from "../../../core/objects/service.ts";
 import type { Task } from "../../../core/objects/task.ts";
 import { countsAsAttempt } from "../../../core/placement/may-restart.ts";
 import { awaitsData } from "../../../core/scheduler/held.ts";
+import { withRanImages } from "../../../core/placement/ran-images.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { authorizeActions } from "../../specs/policy/write-policy.ts";
@@ -106,7 +107,7 @@ export function createWatch(stack: Stack): Watch {
       if (verdict.outcome !== "converged") return [];
       const proof = revision.isAmended ? {} : { hasConverged: true as const };
       return [
-        record(stack, { ...ended, outcome: "converged", ...proof }),
+        record(stack, withRanImages(view, { ...ended, outcome: "converged", ...proof })),
         ...retirementActions(view, stack, supervision),
       ];
     },

@@ -37,6 +37,12 @@ export type ContainerDetails = Dockerode.ContainerInspectInfo & {
   // The Engine API has this field, but dockerode's type lacks it.
   Config: { StopTimeout?: number };
 };
+type RawImage = {
+  Id: string;
+  Created?: string;
+  Metadata?: { LastTagTime?: string };
+  Config?: { Volumes?: object | null } | null;
+};
 export type NetworkSummary = {
   id: string;
   name: string;
@@ -116,6 +122,8 @@ export type Docker = {
   /** Removes a container, by default with its anonymous volumes. Succeeds if it is already removed. */
   removeContainer(id: string, options?: { keepsVolumes: boolean }): Promise<void>;
   hasImage(reference: string): Promise<boolean>;
+  /** Returns the image's ID and the time at which it was built or last tagged, or undefined if the engine lacks it. */
+  findImage(reference: string): Promise<{ id: string; taggedAtMs: number } | undefined>;
   /** Returns the paths of the image's `VOLUME` instructions, or none if the engine lacks the image. */
   imageVolumes(reference: string): Promise<string[]>;
   /**
@@ -182,9 +190,7 @@ export function createDocker(
   const post = <T>(path: string, body?: object) => fetchJson<T>(socketPath, "POST", path, body);
   const inspectImage = (reference: string) =>
     unlessStatus([404], () =>
-      call("inspect image", () =>
-        get<{ Config?: { Volumes?: object | null } | null }>(`/images/${reference}/json`),
-      ),
+      call("inspect image", () => get<RawImage>(`/images/${reference}/json`)),
     );
   return {
     info: async () => {
@@ -235,6 +241,12 @@ export function createDocker(
       );
     },
     hasImage: async (reference) => (await inspectImage(reference)) !== undefined,
+    findImage: async (reference) => {
+      const image = await inspectImage(reference);
+      const times = [image?.Created, image?.Metadata?.LastTagTime];
+      const taggedAtMs = Math.max(...times.map((it) => Date.parse(it ?? "") || 0));
+      return image && { id: image.Id, taggedAtMs };
+    },
     imageVolumes: async (reference) =>
       Object.keys((await inspectImage(reference))?.Config?.Volumes ?? {}),
     pullImage: (reference, registryAuth, onAnswer) =>

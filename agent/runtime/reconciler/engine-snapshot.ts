@@ -54,7 +54,7 @@ export type EngineSnapshot = {
 
 export function createEngineSnapshot(options: {
   io: Pick<ExecuteDeps, "plugins"> & {
-    readOpenPorts(pid: number): string[] | undefined;
+    readOpenPorts(pid: number, isOnHost?: boolean): string[] | undefined;
     probeRoute?: ProbeRoute;
     runCheck?: RunCheck;
     nowMs(): UnixMs;

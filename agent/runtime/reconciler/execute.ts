@@ -24,7 +24,7 @@ import {
 import { isEngineUnavailable } from "../../platform/engine/errors.ts";
 import type { DesiredNodeState } from "./desired-set.ts";
 import type { Docker } from "./docker.ts";
-import type { Images, ImageSpec } from "./image.ts";
+import { findRanImage, type Images, type ImageSpec } from "./image.ts";
 import { dockerNetworkName, type DockerNetworks } from "./networks.ts";
 import type { ObservedContainer } from "./observed.ts";
 import { type Plugins, preparePlugin } from "./plugins.ts";
@@ -213,7 +213,9 @@ async function prepare(deps: ExecuteDeps, input: ExecuteInput): Promise<StepResu
   }
   // If the image is missing, the tasks that fail would soon displace the previous container, along with its volumes.
   if (!input.container) await takeOverAnonymousVolumes(docker, task, plan.body);
-  await untilAborted(images.ensure(task.spec.ContainerSpec, input.onFetch), signal);
+  const ensure = () => untilAborted(images.ensure(task.spec.ContainerSpec, input.onFetch), signal);
+  if (task.ranImage) plan.body.Image = await findRanImage(docker, task.ranImage, ensure);
+  else await ensure();
   if (signal.aborted) return {};
   let warning: string | undefined;
   let containerId = input.container?.id;

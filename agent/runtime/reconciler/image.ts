@@ -16,7 +16,7 @@
  * Source: moby daemon/cluster/executor/container/adapter.go pullImage, controller.go Prepare.
  */
 import { ClusterError, hasReason } from "../../../core/errors.ts";
-import type { ContainerSpec } from "../../../core/objects/task.ts";
+import type { ContainerSpec, RanImage } from "../../../core/objects/task.ts";
 import { within } from "../../../net/wait.ts";
 import { OPTION_LABEL_PREFIX } from "../../specs/options/container-options.ts";
 import { imageReference } from "./container-spec.ts";
@@ -182,6 +182,28 @@ export function createImages(docker: Docker, options: ImageOptions = {}): Images
       });
     },
   };
+}
+
+/**
+ * Returns a reference to the image that ran before a rollback. A node that has not run it may have its own build of
+ * it, which counts if it is as old. `ensure` provides whatever the tag names now.
+ * @throws {ClusterError} with code `docker` if the node has only a newer image.
+ */
+export async function findRanImage(
+  docker: Pick<Docker, "findImage">,
+  { image, ids, atMs }: RanImage,
+  ensure: () => Promise<unknown>,
+): Promise<string> {
+  const tag = imageReference(image);
+  if (ids.includes((await docker.findImage(tag))?.id ?? "")) return tag;
+  for (const id of ids) if (await docker.findImage(id)) return id;
+  await ensure();
+  const found = await docker.findImage(tag);
+  if (!found || ids.includes(found.id) || found.taggedAtMs <= atMs) return tag;
+  throw new ClusterError(
+    "docker",
+    `No such image: ${ids[0]} (it ran as ${tag} before the rollback, and that tag has another image now: load it on this node, or update the service with --force to use the tag)`,
+  );
 }
 
 /** Returns true for an immutable reference: a digest or an image ID. */

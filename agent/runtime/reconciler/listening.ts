@@ -19,7 +19,7 @@
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import type { UnixMs } from "../../../core/ids.ts";
 import { listenMsOf } from "../../../core/objects/listen.ts";
-import { ANY_PORT, type PortSeen, type Task } from "../../../core/objects/task.ts";
+import { ANY_PORT, isFixedPort, type PortSeen, type Task } from "../../../core/objects/task.ts";
 import type { ObservedContainer } from "./observed.ts";
 import { targetKey, targetsOf } from "../../../core/ingress/ports.ts";
 
@@ -62,6 +62,18 @@ export function awaitedPorts(task: Task, container: ObservedContainer): string[]
       .map((port) => `${port}/${protocol}`);
   const published = [...new Set([...namesOf("tcp"), ...namesOf("udp")])].slice(0, PORTS_MAX);
   return [...new Set([...published, ...routed])];
+}
+
+/** Reports whether the node tells the managers on which ports the task listens, so that they notice a change. */
+export const reportsPorts = (task: Task) =>
+  task.jobIteration === undefined && STACK_LABEL in task.serviceLabels;
+
+/** Converts open ports to the form of `TaskStatus.listensOn`. On the host's network, clients can use loopback. */
+export function fixedPortsOf(openPorts: readonly string[], isOnHost = false): number[] {
+  return openPorts
+    .filter((it) => !it.endsWith("/udp") && (isOnHost || !it.endsWith("/loopback")))
+    .map((it) => Number.parseInt(it, 10))
+    .filter(isFixedPort);
 }
 
 /** Returns the ports to which the task's HTTP routes lead. */
@@ -155,7 +167,8 @@ export function portsSeen(
     sinceStartMs(container, nowMs) >=
     (routed.includes(port) ? routeWaitMs(task, container) : CLOSED_AFTER_MS);
   const awaited = awaitedPorts(task, container);
-  const others = awaited.some((port) => isOpen(port, openPorts)) ? [] : openPorts;
+  const published = (task.ports ?? []).map((it) => `${it.TargetPort}/${it.Protocol}`);
+  const others = published.some((port) => isOpen(port, openPorts)) ? [] : openPorts;
   const [otherPort] = others
     .flatMap((it) => (it.endsWith("/tcp") ? Number.parseInt(it, 10) : []))
     .sort((a, b) => a - b);
@@ -183,7 +196,7 @@ export function portsSeen(
     const isElsewhere =
       otherPort !== undefined &&
       port.endsWith("/tcp") &&
-      !task.portsSeenBefore?.some((it) => it.isOpen);
+      !task.portsSeenBefore?.some((it) => it.isOpen && published.includes(it.port));
     // This is reported at once, because a deployment would otherwise converge before the port counts as closed.
     const isSilent =
       STACK_LABEL in task.serviceLabels &&

@@ -100,6 +100,7 @@ export function planLocalRestart(
     message: ___,
     isOomKilled: _isOomKilled,
     wasServer: _wasServer,
+    checkOutput: _checkOutput,
     isInterrupted,
     portsSeen,
     ...others

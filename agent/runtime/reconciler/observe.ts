@@ -26,6 +26,7 @@ import { isEngineUnavailable, isEngineSlow } from "../../platform/engine/errors.
 import type { ContainerDetails, ContainerExit, Docker, NetworkSummary } from "./docker.ts";
 import type { Observed, ObservedContainer, ObservedNetwork } from "./observed.ts";
 
+const CHECK_OUTPUT_LENGTH_MAX = 300;
 /** How many containers are inspected at once. */
 const INSPECT_CONCURRENCY = 8;
 /**
@@ -285,6 +286,11 @@ export function observedContainer(details: ContainerDetails, taskId: string): Ob
   const startedAtMs = timeMs(state.StartedAt);
   const finishedAtMs = timeMs(state.FinishedAt);
   const health = healthOf(details);
+  const lastCheck = health === "unhealthy" ? state.Health?.Log?.at(-1) : undefined;
+  const checkOutput = lastCheck?.Output.replace(/[\s\p{Cc}]+/gu, " ")
+    .trim()
+    .slice(-CHECK_OUTPUT_LENGTH_MAX)
+    .toWellFormed();
   const isRunning = state.Running || state.Restarting;
   const volumes = (details.Mounts ?? []).flatMap(({ Name }) => Name || []);
   const unlisted = volumes.length > 0 ? unlistedMounts(details).map((it) => it.Destination) : [];
@@ -306,6 +312,8 @@ export function observedContainer(details: ContainerDetails, taskId: string): Ob
     ...(startedAtMs === undefined ? {} : { startedAtMs }),
     ...(finishedAtMs === undefined || isRunning ? {} : { finishedAtMs }),
     ...(health ? { health } : {}),
+    ...(checkOutput && { checkOutput }),
+    ...(details.Image && { imageId: details.Image }),
     dockerNetworks: Object.keys(details.NetworkSettings.Networks ?? {}).sort(),
     ...(volumes.length > 0 ? { volumes } : {}),
     ...(unlisted.length > 0 ? { unlistedPaths: unlisted.sort().slice(0, UNLISTED_PATHS_MAX) } : {}),

@@ -24,6 +24,9 @@ export type ObservedContainer = {
   stopGraceSeconds: number;
   /** Absent if the container has no health check. */
   health?: "starting" | "healthy" | "unhealthy";
+  /** The end of the last check's output, if the container is unhealthy. */
+  checkOutput?: string;
+  imageId?: string;
   /** The names of the engine networks that the container is attached to. */
   dockerNetworks: string[];
   /** The names of the mounted volumes. Absent if there are none. */
@@ -34,6 +37,8 @@ export type ObservedContainer = {
   hostPorts: NonNullable<TaskStatus["ports"]>;
   /** The ports that the container listens on (open-ports.ts). Absent if they were not checked, or could not be read. */
   openPorts?: readonly string[];
+  /** For a stack's task, its open ports in the form of `TaskStatus.listensOn`, also on the host's network. */
+  listensOn?: number[];
   /** The awaited ports that have been closed in every poll for a while. */
   lostPorts?: string[];
   /** The `Task.probeId` for which its health check has just passed. */

@@ -6,7 +6,7 @@
  * Source: the kernel's linux/sock_diag.h, linux/inet_diag.h, linux/tcp.h.
  */
 import { ENGINE_RESOLVER } from "../../../net/dns/resolv-conf-redirect.ts";
-import { existsSync } from "node:fs";
+import { existsSync, readFileSync } from "node:fs";
 import { ClusterError } from "../../../core/errors.ts";
 import {
   ADDRESS_FAMILY,
@@ -19,11 +19,13 @@ import {
   openNetlink,
   parseAttributes,
 } from "../../../net/mesh/kernel/netlink.ts";
+import { attempt, readSocketInodes } from "./own-sockets.ts";
 
 const NETLINK_SOCK_DIAG = 4;
 const SOCK_DIAG_BY_FAMILY = 20;
 const REQUEST_BYTES = 56;
 const MESSAGE_BYTES = 72;
+const INODE_OFFSET = 68;
 const INET_DIAG_INFO = 2;
 /** Offsets in struct tcp_info. */
 const TCPI_LAST_DATA_SENT = 44;
@@ -44,25 +46,33 @@ const KINDS = [
   { name: "tcp", protocol: 6, states: 1 << 10 },
   { name: "udp", protocol: 17, states: 1 << 7 },
 ] as const;
+/** A line of /proc/net/unix with the flag `__SO_ACCEPTCON` and a path. */
+const UNIX_LISTENER = / 00010000 \w+ \w+ +\d+ \//;
 /** The maximum number of netlink datagrams read for one query. Each datagram describes a few hundred sockets. */
 const DATAGRAMS_MAX = 1_000;
 
 /**
  * Returns the sorted open ports, such as `80/tcp` and `53/udp`. A TCP socket that only the container can reach is
- * `80/loopback`. Returns `undefined` if the kernel lacks sock_diag.
+ * `80/loopback`, and `0/unix` stands for all Unix sockets with a path. On the host's network, only the ports of the
+ * container's own processes count. Returns `undefined` if the kernel lacks sock_diag.
  */
-export function readOpenPorts(pid: number): string[] | undefined {
+export function readOpenPorts(pid: number, isOnHost = false): string[] | undefined {
+  const inodes = isOnHost ? readSocketInodes(pid) : undefined;
+  if (isOnHost && !inodes) return undefined;
   const open = withSockDiag(pid, (socket) => {
     const ports = new Set<string>();
     for (const kind of KINDS) {
       const found = dumpSockets(socket, kind);
       if (!found) return undefined;
       for (const message of found) {
+        if (inodes?.has(message.readUInt32LE(INODE_OFFSET)) === false) continue;
         if (!isLoopback(message)) ports.add(`${localPort(message)}/${kind.name}`);
         else if (kind.name === "tcp" && message.subarray(8, 12).join(".") !== ENGINE_RESOLVER)
           ports.add(`${localPort(message)}/loopback`);
       }
     }
+    const unix = isOnHost ? "" : attempt(() => readFileSync(`/proc/${pid}/net/unix`, "latin1"));
+    if (UNIX_LISTENER.test(unix ?? "")) ports.add("0/unix");
     return [...ports].sort();
   });
   // A process that has exited listens nowhere. Unknown ports would count as ready until the engine reports the exit.

@@ -7,9 +7,11 @@ import type { UnixMs } from "../../../core/ids.ts";
 import { hasListened, isTaskDead, type Task } from "../../../core/objects/task.ts";
 import {
   awaitedPorts,
+  fixedPortsOf,
   isMissed,
   isOpen,
   listenWait,
+  reportsPorts,
   routedPorts,
   sinceStartMs,
 } from "./listening.ts";
@@ -35,6 +37,7 @@ const UNROUTED = { periodMsMax: 30_000, lostAfterMs: 45_000 };
  * tell the replacement task which ports to wait for.
  */
 const YOUNG_MS = 30_000;
+const EXPECTED_MS = 120_000;
 
 export type PortWatch = {
   /** Returns the containers with `openPorts` filled in where needed, and the time of the next poll. */
@@ -57,7 +60,9 @@ type PortPoll = {
   task: Task;
 };
 
-export function createPortWatch(readOpenPorts: (pid: number) => string[] | undefined): PortWatch {
+export function createPortWatch(
+  readOpenPorts: (pid: number, isOnHost: boolean) => string[] | undefined,
+): PortWatch {
   /** The latest poll of each container, by container ID. */
   let polls = new Map<string, PortPoll>();
   const pollContainer = (task: Task, container: ObservedContainer, nowMs: UnixMs): PortPoll => {
@@ -70,7 +75,7 @@ export function createPortWatch(readOpenPorts: (pid: number) => string[] | undef
     // If the clock was set back, poll now instead of waiting.
     if (!isDue && nowMs >= last.atMs) return last;
     const periodMs = Math.max(PERIOD_MS_MIN, PERIOD_SHARE * sinceStartMs(container, nowMs));
-    const openPorts = readOpenPorts(container.pid);
+    const openPorts = readOpenPorts(container.pid, isOnHost(container));
     const previous = last?.pid === container.pid ? last : undefined;
     const [routed, watched] = [routedPorts(task), awaitedPorts(task, container).filter(isTcp)];
     const missed = watched.filter((port) => openPorts && !isOpen(port, openPorts));
@@ -82,7 +87,7 @@ export function createPortWatch(readOpenPorts: (pid: number) => string[] | undef
       ? ROUTED_PERIOD_MS_MAX
       : routed.length > 0
         ? OPEN_PERIOD_MS_MAX
-        : hasServed || hasListened(task.status)
+        : hasServed || hasListened(task.status) || isOnHost(container)
           ? UNROUTED.periodMsMax
           : periodMs;
     const nextAtMs = nowMs + Math.min(periodMs, periodMsMax);
@@ -100,6 +105,18 @@ export function createPortWatch(readOpenPorts: (pid: number) => string[] | undef
         const result = pollContainer(task, container, nowMs);
         next.set(container.id, result);
         if (!result.openPorts) continue;
+        const listensOn = reportsPorts(task) && fixedPortsOf(result.openPorts, isOnHost(container));
+        // A deployment waits for the ports of the previous task.
+        const lacksPort =
+          listensOn &&
+          sinceStartMs(container, nowMs) < EXPECTED_MS &&
+          task.listenedBefore?.at(-1)?.ports.some((it) => !listensOn.includes(it));
+        if (lacksPort) wakes.push(result.nextAtMs);
+        if (isOnHost(container)) {
+          if (listensOn) seen.set(taskId, { ...container, listensOn });
+          if (sinceStartMs(container, nowMs) < YOUNG_MS) wakes.push(result.nextAtMs);
+          continue;
+        }
         const lostPorts = [...result.missedSinceMs].flatMap(([port, sinceMs]) => {
           const afterMs = routedPorts(task).includes(port) ? LOST_AFTER_MS : UNROUTED.lostAfterMs;
           return result.atMs - sinceMs >= afterMs ? port : [];
@@ -107,6 +124,7 @@ export function createPortWatch(readOpenPorts: (pid: number) => string[] | undef
         const withPorts = {
           ...container,
           openPorts: result.openPorts,
+          ...(listensOn && { listensOn }),
           ...(lostPorts.length > 0 && { lostPorts }),
         };
         seen.set(taskId, withPorts);
@@ -127,6 +145,7 @@ export function createPortWatch(readOpenPorts: (pid: number) => string[] | undef
   };
 }
 
+const isOnHost = ({ dockerNetworks }: ObservedContainer) => dockerNetworks.includes("host");
 const isTcp = (port: string) => !port.endsWith("/udp");
 
 /** Returns true if the task is running, and has a TCP port or has not yet been seen listening on an expected port. */
@@ -138,6 +157,7 @@ function needsPolling(
   if (container.state !== "running") return false;
   const { state, portsSeen = [] } = currentRecord(task, record).status;
   if (isTaskDead(state)) return false;
+  if (isOnHost(container)) return reportsPorts(task) && container.pid !== 0;
   return awaitedPorts(task, container).some(
     (port) =>
       (isTcp(port) && task.desiredState === "running") ||

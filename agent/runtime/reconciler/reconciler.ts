@@ -50,7 +50,7 @@ import { stopForShutdown } from "./host-shutdown.ts";
 
 export type ReconcilerDeps = ExecuteDeps & {
   /** Returns the listening ports in the process's network namespace, or `undefined` if they cannot be read. */
-  readOpenPorts(pid: number): string[] | undefined;
+  readOpenPorts(pid: number, isOnHost?: boolean): string[] | undefined;
   /** Without it, a route counts as working once its port is open. */
   probeRoute?: ProbeRoute;
   /** Without it, a healthy container passes every probe. */

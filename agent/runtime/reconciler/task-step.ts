@@ -27,6 +27,7 @@ import {
   ANY_PORT,
   hasListened,
   isTaskDead,
+  LISTENED_PORTS_MAX,
   memoryLimitText,
   SERVER_RUN_MS_MIN,
   type Task,
@@ -429,6 +430,7 @@ function stepRunning(task: Task, record: TaskRecord, situation: TaskSituation): 
     (facts.hostname !== undefined && status.hostname !== facts.hostname) ||
     JSON.stringify(status.ports ?? []) !== JSON.stringify(container.hostPorts) ||
     JSON.stringify(status.portsSeen) !== JSON.stringify(facts.portsSeen) ||
+    status.listensOn?.join() !== facts.listensOn?.join() ||
     (facts.checkedFor !== undefined && status.checkedFor !== facts.checkedFor);
   if (!isChanged) return {};
   // The task is still running, but its details have changed, for example after a manual container restart or because a
@@ -609,13 +611,21 @@ function reportStep(task: Task, record: TaskRecord): StepDecision {
 
 function probeFacts(
   task: Task,
-  { status }: TaskRecord,
+  { status, isUnhealthy }: TaskRecord,
   { container, nowMs }: TaskSituation,
-): Pick<TaskStatus, "portsSeen" | "checkedFor"> {
+): Pick<TaskStatus, "portsSeen" | "checkedFor" | "listensOn" | "checkOutput"> {
   const seen = container ? portsSeen(task, container, nowMs, status.portsSeen) : status.portsSeen;
   const isChecked = container?.health === "healthy" && STACK_LABEL in task.serviceLabels;
+  // Ports are only added, so that one which comes and goes causes no further reports.
+  const ports = [...new Set([...(status.listensOn ?? []), ...(container?.listensOn ?? [])])];
+  const listensOn =
+    (status.listensOn ?? container?.listensOn) &&
+    ports.slice(0, LISTENED_PORTS_MAX).sort((a, b) => a - b);
+  const checkOutput = isUnhealthy && (status.checkOutput ?? container?.checkOutput);
   return {
     ...(seen && { portsSeen: seen }),
+    ...(listensOn && { listensOn }),
+    ...(checkOutput && STACK_LABEL in task.serviceLabels && { checkOutput }),
     ...(isChecked && { checkedFor: container.checkedFor ?? status.checkedFor ?? "" }),
   };
 }
@@ -623,8 +633,12 @@ function probeFacts(
 function containerFacts(
   task: Task,
   container: ObservedContainer,
-): Pick<TaskStatus, "container" | "ports" | "hostname" | "unlistedPaths" | "hasUnlistedData"> {
-  const { hostname, unlistedPaths } = container;
+): Pick<
+  TaskStatus,
+  "container" | "ports" | "hostname" | "unlistedPaths" | "hasUnlistedData" | "imageId"
+> {
+  const { hostname, unlistedPaths, imageId } = container;
+  const mayMove = STACK_LABEL in task.serviceLabels && !task.spec.ContainerSpec.Image.includes("@");
   const isStateful = task.serviceLabels[STATEFUL_LABEL] === "true";
   return {
     ...(isStateful && unlistedPaths && { unlistedPaths }),
@@ -632,6 +646,7 @@ function containerFacts(
       unlistedPaths &&
       STACK_LABEL in task.serviceLabels && { hasUnlistedData: true }),
     ...(hostname !== undefined && reportsHostname(task, hostname) ? { hostname } : {}),
+    ...(mayMove && imageId && { imageId }),
     container: { id: container.id, pid: container.pid, exitCode: container.exitCode },
     ...(container.hostPorts.length > 0 ? { ports: container.hostPorts } : {}),
   };

@@ -25,7 +25,7 @@ import { stackStatus } from "./status.ts";
 import { isSettled } from "../service-verdict.ts";
 
 /** A task that keeps crashing also runs for a moment each time. */
-const STEADY_MS = 60_000;
+export const STEADY_MS = 60_000;
 /** The lists whose order has a meaning. The Docker CLI sorts others even if it only labels a service. */
 const ORDERED = new Set(["Command", "Args", "Test", "Preferences"]);
 

@@ -16,6 +16,8 @@ import {
 import { STACK_LABEL, type Stack, type StackRevision } from "../../../core/objects/stack.ts";
 import { dependenciesOf } from "../../../core/objects/start-order.ts";
 import { hasStarted, isTaskAlive, type Task } from "../../../core/objects/task.ts";
+import { ranImageIn } from "../../../core/placement/ran-images.ts";
+import { shouldRun } from "../../../core/placement/slot.ts";
 import { hasCompleted, lastRun } from "../../../core/placement/service-status.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
@@ -154,6 +156,15 @@ function rerunReason({ scratch, deployment }: Draft, stack: Stack | undefined, s
   const isRollback = stack !== undefined && deployment.repeats !== undefined;
   if (isRollback && keepsNewerFiles(scratch.view, stack, service, deployment.model.services))
     return "newer project files";
+  const restored = stack?.revisions.find(({ number }) => number === deployment.repeats);
+  const { ids } = ranImageIn(restored, service) ?? {};
+  const hasOtherImage = (task: Task) =>
+    shouldRun(task) &&
+    !isOutdated(service, task) &&
+    task.status.imageId !== undefined &&
+    ids?.includes(task.status.imageId) === false;
+  if (!isJob(service.spec) && scratch.view.tasksByService(service.id).some(hasOtherImage))
+    return "another image under the same tag";
   // As with `docker compose up`, because a worker that was stopped by hand exits with 0 too.
   const isProject =
     deployment.model.keepsReplicas && deployment.repeats === undefined && !deployment.base;

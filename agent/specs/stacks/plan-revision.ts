@@ -17,8 +17,9 @@ import {
   READINESS_LEVEL,
   requireLevel,
 } from "../../../core/store/levels.ts";
+import { withRanImages } from "../../../core/placement/ran-images.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
-import { recordRunning } from "./drift.ts";
+import { recordRunning, STEADY_MS } from "./drift.ts";
 import { type Draft, propose } from "./plan-draft.ts";
 import { openInputs, sealInputs } from "./stored-inputs.ts";
 
@@ -41,13 +42,21 @@ export function planRevision(draft: Draft, view: ClusterView, stack: Stack | und
     if (supervision) planRepetition(draft, stack, current, supervision);
     return current.number;
   }
-  const { source } = stack?.revisions.find(({ number }) => number === repeats) ?? draft.deployment;
+  const earlier = (stack?.revisions ?? []).map((it) =>
+    // A user may have restarted the tasks with a rebuilt image since the revision converged.
+    it === current && it.outcome === "converged"
+      ? withRanImages(view, it, draft.tools.nowMs - STEADY_MS)
+      : it,
+  );
+  const restored = earlier.find(({ number }) => number === repeats);
+  const { source } = restored ?? draft.deployment;
   const next: Omit<StackRevision, "number"> = {
     atMs: draft.tools.nowMs,
     files,
     model,
     images,
     ...(source && { source }),
+    ...(restored?.ranImages && { ranImages: restored.ranImages }),
     ...(repeats === undefined ? {} : { repeats }),
     ...(rollbackOf === undefined ? {} : { rollbackOf }),
     ...(draft.isAmended && { isAmended: true }),
@@ -57,7 +66,7 @@ export function planRevision(draft: Draft, view: ClusterView, stack: Stack | und
     ...(supervision && author !== undefined && { author }),
   };
   checkSize(draft.stack, next);
-  const revisions = withRevision(stack?.revisions ?? [], withInputs(draft, view, next));
+  const revisions = withRevision(earlier, withInputs(draft, view, next));
   if (stack) setRevisions(draft, stack, revisions);
   else {
     const object = { id: draft.stackId, spec: { Name: draft.stack }, revisions };
@@ -156,7 +165,9 @@ function planRepetition(
   current: StackRevision,
   supervision: Supervision,
 ): void {
-  const { failure, isAmended: _, ...rest } = current;
+  const { failure, isAmended: _, ranImages, ...rest } = current;
+  // Deploying the files of a rollback again asks for what their tags name now.
+  const isRedeployed = current.repeats !== undefined && draft.deployment.repeats === undefined;
   const settingsOf = ({ ran: _ran, ...settings }: Supervision) => settings;
   const hasOtherSettings =
     !draft.deployment.base &&
@@ -171,7 +182,12 @@ function planRepetition(
   }
   setRevisions(draft, stack, [
     ...stack.revisions.slice(0, -1),
-    { ...rest, outcome: "deploying", supervision },
+    {
+      ...rest,
+      ...(ranImages && !isRedeployed && { ranImages }),
+      outcome: "deploying",
+      supervision,
+    },
   ]);
 }
 

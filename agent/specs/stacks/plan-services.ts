@@ -160,7 +160,7 @@ export function planService(
   draft.warnings.push(...hiddenDataWarnings(before.spec, spec));
   if (spec.EndpointSpec?.Mode === "dnsrr" && before.endpoint?.mode === "vip")
     draft.warnings.push(
-      `service ${spec.Name} loses its virtual IP, and each new task has another address: restart the programs that resolve its name only once, such as nginx, after this and every later update`,
+      `service ${spec.Name} loses its virtual IP: restart the programs that resolve its name only once, such as nginx, after this update and whenever a task gets another address`,
     );
   // Base the update on `current` rather than `before`. `current` no longer lists the ports that moved to other
   // services, so a rollback cannot take those ports back.

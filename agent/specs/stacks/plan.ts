@@ -16,6 +16,7 @@ import { DATA_KINDS } from "../validate/data-spec.ts";
 import { nodeName } from "../request/lookup.ts";
 import { validateName } from "../validate/validate.ts";
 import type { PathUse } from "./compose/model.ts";
+import { clientWarnings, uncheckedServices } from "./client-warnings.ts";
 import { dataSwitchOf } from "./left-data.ts";
 import { withImageVolumes } from "./image-volumes.ts";
 import { checkProjectVolumes } from "./shared-files.ts";
@@ -45,6 +46,8 @@ export type StackPlan = {
   revision: number;
   token: string;
   warnings: string[];
+  /** The services with neither a health check nor a route. */
+  unchecked?: string[];
   actions: StoreAction[];
   /** What the sources of a project's relative bind mounts became. */
   paths?: PathUse[];
@@ -107,6 +110,7 @@ export function planStack(
   followRenames(draft, view);
   validateStackRoutes(draft.scratch.view, draft.stack);
   warnings.push(...splitVolumeWarnings(draft.scratch.view, draft.stack));
+  warnings.push(...clientWarnings(draft, view));
   finishCanaryPlan(draft, view);
   checkManualRollback(draft, view);
   listUnusedNetworks(draft, existingStack?.revisions.at(-1)?.model);
@@ -119,6 +123,7 @@ export function planStack(
     revision,
     token: tokenOf(draft),
     warnings: draft.warnings,
+    ...(deployment.model.keepsReplicas && { unchecked: uncheckedServices(draft) }),
     actions: draft.actions,
   };
 }

@@ -20,6 +20,9 @@ const STACKS = [
   "interrupted",
   "first",
   "leader",
+  "moved",
+  "tag",
+  "dnsrr",
 ] as const;
 type Stack = (typeof STACKS)[number];
 type Services = Record<string, Record<string, unknown>>;
@@ -141,10 +144,16 @@ describeLab("failed deployments", { hosts: IS_FULL ? 3 : 1, agents: true }, (mad
   });
 
   test.concurrent("a failing health check is named, after the service has rolled back by itself", async () => {
-    const healthcheck = { test: ["CMD", "false"], interval: "500ms", retries: 2 };
+    const healthcheck = {
+      test: ["CMD-SHELL", "echo no database; false"],
+      interval: "500ms",
+      retries: 2,
+    };
     const deploy = { update_config: { order: "start-first", failure_action: "rollback" } };
     const stderr = await deployBroken("health", { web: { healthcheck, deploy } });
-    expect(stderr).toMatch(/Cause: service health_web .*health check failed/);
+    expect(stderr).toMatch(
+      /Cause: service health_web .*health check failed with the output "no database"/,
+    );
   });
 
   test.concurrent("an OOM kill is named with its limit", async () => {
@@ -195,6 +204,70 @@ describeLab("failed deployments", { hosts: IS_FULL ? 3 : 1, agents: true }, (mad
     const expected = "converged converged failed converged";
     await waitFor("the rollback", async () => (await outcomes("interrupted")) === expected);
     expect(await served("interrupted")).toBe("two");
+  });
+
+  fullTest(
+    "a server on the host's network that leaves its client's port is rolled back",
+    async () => {
+      const run = (PORT: string) => {
+        const api = { network_mode: "host", environment: { PORT } };
+        const path = writeProject("moved", "good", { api, web: { depends_on: ["api"] } });
+        return apiHost().tryRun(["shoal", "deploy", "--yes", "-p", "moved", "-f", path], {
+          timeoutMs: 240_000,
+        });
+      };
+      expect(await run("9301")).toMatchObject({
+        code: 0,
+        stdout: expect.stringContaining("No healthcheck or route"),
+      });
+      const { stderr } = await run("9302");
+      expect(stderr).toContain("listens on port 9302, and no longer on 9301, where moved_web");
+      expect(await outcomes("moved")).toBe("converged failed converged");
+    },
+  );
+
+  fullTest("a rollback returns to the image that ran, although its tag has moved", async () => {
+    const web = {
+      image: "app:1",
+      pull_policy: "never",
+      deploy: { update_config: { order: "stop-first" } },
+    };
+    for (const host of lab.hosts) await host.engine("tag", "lab:latest", "app:1");
+    await deployWorking("tag", "good", { web });
+    for (const host of lab.hosts) {
+      const id = (await host.engine("create", "lab:latest", "false")).trim();
+      await host.engine("commit", id, "app:1");
+    }
+    const { stderr } = await deploy("tag", "bad", { web });
+    expect(stderr).toContain("Rolled back to revision 1");
+    expect(await served("tag")).toBe("good");
+  });
+
+  fullTest("a client that has resolved a dnsrr service once reaches its next version", async () => {
+    const project = { api: { deploy: { endpoint_mode: "dnsrr" } } };
+    const address = async () => {
+      const id = await apiHost().docker(
+        "service",
+        "ps",
+        "-q",
+        "-f",
+        "desired-state=running",
+        "dnsrr_api",
+      );
+      const format = "{{index (index .NetworksAttachments 0).Addresses 0}}";
+      return (await apiHost().docker("inspect", "-f", format, id.trim())).split("/")[0];
+    };
+    await deployWorking("dnsrr", "one", project);
+    const first = await address();
+    await deployWorking("dnsrr", "two", project);
+    const ids = await Promise.all(
+      lab.hosts.map((it) => it.engine("ps", "-q", "-f", "name=dnsrr_web")),
+    );
+    const at = ids.findIndex((it) => it.trim() !== "");
+    const fetch = ["timeout", "30", "wget", "-q", "-O", "-", `http://${first}/`];
+    expect(await lab.host(at + 1).engine("exec", ids[at]?.trim() ?? "", ...fetch)).toContain(
+      "task=two",
+    );
   });
 
   fullTest("a new leader rolls back, and the client reports it", async () => {

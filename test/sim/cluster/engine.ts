@@ -255,6 +255,8 @@ export function createSimEngine(options: {
         emit(id);
       }),
     hasImage: (reference) => call(process, () => images.has(reference), true),
+    findImage: (id) =>
+      call(process, () => (images.has(id) ? { id, taggedAtMs: 0 } : undefined), true),
     imageVolumes: () => Promise.resolve([]),
     pullImage: (reference) =>
       call(process, () => {

@@ -6,9 +6,10 @@ import type {
 } from "../../../../core/objects/stack.ts";
 import { awaitsData } from "../../../../core/scheduler/held.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
+import { portWarnings } from "../../../specs/stacks/client-warnings.ts";
 import type { StackPlan } from "../../../specs/stacks/plan.ts";
 import { stackStatus } from "../../../specs/stacks/status.ts";
-import { isSettled, type StackState } from "../../../specs/service-verdict.ts";
+import { isSettled, type ServiceVerdict, type StackState } from "../../../specs/service-verdict.ts";
 import { goTime } from "../../../specs/request/go-values.ts";
 
 export type StackSummary = {
@@ -62,6 +63,8 @@ export type StackDetails = StackSummary & {
     HasFailingRoute?: true;
     /** True if it waits for `shoal cluster recover`. */
     IsHeld?: true;
+    /** What is odd about the ports of a service that is up. Each continues "it". */
+    Warnings?: string[];
     Running: number;
     Desired: number;
     Completed: number;
@@ -86,6 +89,14 @@ export function details(
     const service = view.service(id);
     return service !== undefined && awaitsData(view, service);
   };
+  // Each call would otherwise read all of the cluster's services again.
+  const services = status.services.flatMap(({ id = "" }) => view.service(id) ?? []);
+  const withServices = { ...view, services: () => services };
+  const warningsOf = ({ id = "", state }: ServiceVerdict) => {
+    const service = isSettled(state) ? view.service(id) : undefined;
+    const Warnings = service ? portWarnings(withServices, service) : [];
+    return Warnings.length > 0 && { Warnings };
+  };
   return {
     ...summary(stack, status),
     Services: status.services.map((service) => ({
@@ -96,6 +107,7 @@ export function details(
       ...(service.reason === undefined ? {} : { Reason: service.reason }),
       ...(routeAlerts?.has(service.id ?? "") && { HasFailingRoute: true as const }),
       ...(isHeld(service.id) && { IsHeld: true as const }),
+      ...warningsOf(service),
       Running: service.running,
       Desired: service.desired,
       Completed: service.completed,
@@ -166,6 +178,8 @@ export type PlanResponse = {
   IsChange: boolean;
   Token: string;
   Warnings: string[];
+  /** A project's services with neither a health check nor a route. */
+  Unchecked?: string[];
   /** What the sources of a project's relative bind mounts became. */
   Paths?: StackPlan["paths"];
   Changes: {
@@ -183,6 +197,7 @@ export function renderPlan(plan: StackPlan): PlanResponse {
     IsChange: plan.isChange,
     Token: plan.token,
     Warnings: plan.warnings,
+    ...(plan.unchecked?.length ? { Unchecked: plan.unchecked } : {}),
     ...(plan.paths?.length ? { Paths: plan.paths } : {}),
     Changes: plan.changes.map(({ kind, name, action, fields, effect }) => ({
       Kind: kind,

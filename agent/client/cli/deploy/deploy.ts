@@ -104,6 +104,8 @@ export async function deployProject(
     progress,
   });
   result["Stack"] = stack;
+  for (const { Name, Warnings = [] } of stack.Services)
+    for (const text of Warnings) printError(`warning: service ${Name} ${text}`);
   progress.log(
     stack.State === "canary"
       ? `The canary of revision ${revision} is healthy. Finish with "shoal stack promote ${name}" or "shoal stack rollback ${name}".`
@@ -144,10 +146,16 @@ function canaryOf({ canary }: DeployFlags): { Canary?: number } {
   throw invalid(`Invalid --canary ${JSON.stringify(canary)}: expected a positive number of tasks`);
 }
 
-const notesOf = ({ Revision, IsChange }: PlanResponse) =>
-  Revision === 1 && IsChange
+const notesOf = ({ Revision, IsChange, Unchecked }: PlanResponse) => [
+  ...(Revision === 1 && IsChange
     ? ["Unlike with Compose, every restart makes a new container: files outside volumes are lost."]
-    : [];
+    : []),
+  ...(Unchecked && IsChange
+    ? [
+        `No healthcheck or route tests ${Unchecked.join(", ")}: shoal sees exits and closed ports, but not failing requests, or clients that call another port.`,
+      ]
+    : []),
+];
 
 function renderDryRun(plan: PlanResponse, { builds }: Project, style: PlanStyle): string {
   const built = builds.map(({ service }) => service).join(", ");

@@ -46,7 +46,7 @@ export function checkServices(context: CheckContext): Map<string, ServiceTasks> 
     sorted.set(service.id, own);
     const problem = service.mode.endsWith("job")
       ? checkJob(context, own)
-      : checkService(context, own);
+      : (checkService(context, own) ?? checkDependency(service));
     if (problem)
       addFinding(context, {
         id: serviceAlertId(service.id),
@@ -87,6 +87,21 @@ function checkService(context: CheckContext, tasks: ServiceTasks): ServiceProble
   if (!oom || (missing && (missing.causeIds || !missing.isExpected)))
     return missing ?? checkStart(tasks);
   return { ...oomFields(service, oom), severity: "warning", sinceMs: oom.atMs };
+}
+
+function checkDependency(service: OverviewService): ServiceProblem | undefined {
+  const { name, running, lostDependency: lost, stack } = service;
+  if (lost === undefined || running === 0) return undefined;
+  return {
+    kind: "service-unavailable",
+    severity: "critical",
+    title: `${name} depends on ${lost}, which does not exist`,
+    reason: `The service ${lost} has been removed`,
+    remedy: `${stack === undefined ? `Create ${lost}` : `Deploy the stack ${stack}`} again, or take it out of the dependencies of ${name}`,
+    // `docker stack rm` removes the services one by one.
+    confirmMs: PENDING_MS,
+    isUsual: true,
+  };
 }
 
 /** Tasks that keep being replaced are never overdue. */

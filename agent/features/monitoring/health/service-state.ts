@@ -7,6 +7,7 @@ import {
 } from "../../../../core/objects/job-schedule.ts";
 import { hasLeft } from "../../../../core/objects/node.ts";
 import { isJob, type Service } from "../../../../core/objects/service.ts";
+import { dependenciesOf } from "../../../../core/objects/start-order.ts";
 import { isSlotStopped } from "../../../../core/objects/stateful.ts";
 import {
   hasFinished,
@@ -30,7 +31,13 @@ import type { OverviewView } from "./cluster-cache.ts";
 export type ServiceState = {
   fields: Pick<
     OverviewService,
-    "idle" | "job" | "awaitedNodeId" | "repeatedExits" | "closedRoute" | "notServing"
+    | "idle"
+    | "job"
+    | "awaitedNodeId"
+    | "repeatedExits"
+    | "closedRoute"
+    | "notServing"
+    | "lostDependency"
   >;
   idleTasks: ReadonlySet<Task>;
   hasCurrentSpec: (task: Task) => boolean;
@@ -44,6 +51,7 @@ export function createServiceReader(
   const fencedVolumes = new Set(fences.map(({ name }) => name));
   const isFenced = (task: Task) =>
     fencedVolumes.size > 0 && volumesOf(task).some(({ name }) => fencedVolumes.has(name));
+  const names = new Set(view.services().map(({ spec }) => spec.Name));
   const findAwaitedNode = createAwaitedNodeFinder(view);
 
   return (service) => {
@@ -55,8 +63,12 @@ export function createServiceReader(
     const idle = isJob(service.spec) ? 0 : idleSlots.length;
     const { route, repeatedExits, isServing, reason, lacksNode } = judgeService(view, service);
     const awaitedNodeId = findAwaitedNode(service, tasks);
+    const lost = dependenciesOf(service.spec.Labels).find(
+      ({ serviceName, condition }) => condition !== "completed" && !names.has(serviceName),
+    );
     return {
       fields: {
+        ...(lost && { lostDependency: lost.serviceName }),
         ...(route && (route.isCertain || route.isDown) && { closedRoute: summarizeRoute(route) }),
         ...(!isServing && { notServing: reason ?? "" }),
         ...(lacksNode && hasClients(service) && { lacksNode }),

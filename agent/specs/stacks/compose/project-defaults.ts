@@ -36,7 +36,10 @@ export function withClusterDefaults(
     );
   }
   const staysWithData = data !== undefined && replicas !== undefined && replicas <= 1;
-  const Order = data === undefined && canOverlap(spec) ? "start-first" : "stop-first";
+  // Without a VIP, clients keep a task's own address, which its successor can get only after it has stopped.
+  const keepsAddress = spec.EndpointSpec?.Mode === "dnsrr" && replicas !== undefined;
+  const Order =
+    data === undefined && canOverlap(spec) && !keepsAddress ? "start-first" : "stop-first";
   const withOrder = (
     config: UpdateConfig | undefined,
     order: UpdateConfig["Order"],

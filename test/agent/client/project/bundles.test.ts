@@ -1,6 +1,13 @@
 /** What the client packs into bundles, and how the model mounts them. */
 import { expect, test } from "bun:test";
-import { chmodSync, mkdirSync, symlinkSync, truncateSync, utimesSync } from "node:fs";
+import {
+  chmodSync,
+  mkdirSync,
+  symlinkSync,
+  truncateSync,
+  utimesSync,
+  writeFileSync,
+} from "node:fs";
 import { join } from "node:path";
 import { parseIndex } from "../../../../agent/specs/images/bundle.ts";
 import { bundlesOf } from "../../../../core/objects/project-files.ts";
@@ -118,4 +125,21 @@ test("the label for conflicts reaches every service that mounts the directory", 
   ]);
   expect(() => project(service("keep"), service("replace"))).toThrow("use one value");
   expect(() => project(service("yes"), {})).toThrow("must be replace or keep");
+});
+
+test.each(["./d:/d", "./d:/d:ro"])("%s is refused if a name or a link is not UTF-8", (volume) => {
+  const [named, linked] = [
+    mounting([volume], { "d/a": "1" }),
+    mounting([volume], { "d/\uFFFD": "1" }),
+  ];
+  writeFileSync(Buffer.from(join(named, "d/caf\u00E9"), "latin1"), "1");
+  expect(() => load(named)).toThrow(/caf. has a name that is not UTF-8; rename it/);
+  expect(load(linked).project.bundles).toHaveLength(1);
+  symlinkSync(Buffer.from("caf\u00E9", "latin1"), join(linked, "d/link"));
+  expect(() => load(linked)).toThrow("link is a link to a name that is not UTF-8");
+});
+
+test("a dnsrr service stops first, so that its next task can have its address", () => {
+  const { service } = load(write(composeFile({ web: { deploy: { endpoint_mode: "dnsrr" } } })));
+  expect(service("web").UpdateConfig?.Order).toBe("stop-first");
 });

@@ -540,7 +540,7 @@ test("a first deployment whose published port is open only on loopback fails", (
 test.each([
   [{}, [], "published port 80, but on port 3000"],
   [{ "shoal.listen": "none" }, [], undefined],
-  [{}, [service("proxy", "app", { labels: { "shoal.depends-on": "web" } })], undefined],
+  [{}, [service("proxy", "app", { labels: { "shoal.depends-on": "web" } })], "but on port 3000"],
 ])("a first deployment with a wrong target port and the labels %j", (labels, others, cause) => {
   const { s } = start();
   const Ports = [

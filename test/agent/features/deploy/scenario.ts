@@ -16,7 +16,11 @@ import {
 } from "../../../../core/objects/stack.ts";
 import type { Task, TaskStatus } from "../../../../core/objects/task.ts";
 import { OWN_LEVEL } from "../../../../core/store/levels.ts";
-import { listenWait, portsSeen } from "../../../../agent/runtime/reconciler/listening.ts";
+import {
+  fixedPortsOf,
+  listenWait,
+  portsSeen,
+} from "../../../../agent/runtime/reconciler/listening.ts";
 import { aContainer } from "../../runtime/reconciler/wanted.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
 import {
@@ -43,7 +47,8 @@ const { vault } = createFakePorts("/nowhere");
  * `listens:N` and `checked:N`, which has a health check, listen on port N, and `late:N` on port 80 after N seconds.
  * On port N, `grpc:N` speaks h2c, and `errors:N` answers with 502. So does `proxy:N` while `errors:9` runs.
  * `breaks:N` answers with 500 on port 80 after N seconds. `loopback` has no port that others can reach, `silent`
- * has none at all, and `closes:N` closes port 80 after N seconds. `udp:N` listens on UDP port N.
+ * has none at all, and `closes:N` closes port 80 after N seconds. `udp:N` listens on UDP port N. `opens:A-B` listens
+ * on several ports, of which 0 is a Unix socket. `tags` gives an image the ID that its tasks report.
  */
 export function service(name: string, image: string, options: ServiceOptions = {}): ServiceSpec {
   const labels = { [STACK_LABEL]: "s", ...options.labels };
@@ -59,6 +64,7 @@ export function createScenario(cluster: Cluster = aCluster()) {
   let current: { version: number; sinceMs: number; watch: Watch } | undefined;
   /** The image of every task that has started, in order. */
   const started: string[] = [];
+  const tags = new Map<string, string>();
   const startedAtMs = new Map<string, number>();
   const passedAtMs = new Map<string, number>();
   const stack = () => view.stackByName("s") ?? expect.unreachable();
@@ -97,7 +103,8 @@ export function createScenario(cluster: Cluster = aCluster()) {
   const programOf = ({ id, spec }: Task): Program | undefined => {
     const [kind, value] = spec.ContainerSpec.Image.split(":");
     const port = Number(value);
-    if (kind === "listens" || kind === "checked" || kind === "udp") return { port };
+    if (kind === "listens" || kind === "checked" || kind === "udp" || kind === "opens")
+      return { port };
     if (kind === "grpc") return { port, protocol: "h2c" };
     const isBackendBroken = () =>
       view
@@ -137,13 +144,23 @@ export function createScenario(cluster: Cluster = aCluster()) {
       ...(isMute && { lostPorts: ["80/tcp"] }),
       ...(task.spec.ContainerSpec.Image.startsWith("checked") && { health: "healthy" }),
     });
+    const [kind, ...numbers] = task.spec.ContainerSpec.Image.split(/[:-]/);
+    if (kind === "opens")
+      container.openPorts = numbers.map((it) => `${it}/${it === "0" ? "unix" : "tcp"}`);
     if (/^(proxy|breaks)/.test(task.spec.ContainerSpec.Image) && !program?.status)
       passedAtMs.set(task.id, nowMs);
     const seen = portsSeen(task, container, nowMs, status.portsSeen);
     const isWaiting = status.state !== "running" && listenWait(task, container, nowMs);
     const state = isWaiting ? "starting" : "running";
-    if (state === status.state && Bun.deepEquals(seen, status.portsSeen)) return undefined;
+    const listensOn = fixedPortsOf([...(container.openPorts ?? [])]);
+    for (const it of status.listensOn ?? []) if (!listensOn.includes(it)) listensOn.push(it);
+    if (
+      state === status.state &&
+      Bun.deepEquals([seen, listensOn], [status.portsSeen, status.listensOn])
+    )
+      return undefined;
     const facts = {
+      listensOn,
       ...(seen && { portsSeen: seen }),
       ...(isWaiting && { isAwaitingPorts: true as const }),
     };
@@ -155,14 +172,17 @@ export function createScenario(cluster: Cluster = aCluster()) {
     if (current?.version !== stack().version)
       current = { version: stack().version, sinceMs: nowMs, watch: createWatch(stack()) };
     for (const task of view.tasks()) {
+      if (view.node(task.nodeId ?? "")?.status.state !== "ready") continue;
       const status = withPorts(task, report(task));
       if (!status) continue;
+      const imageId =
+        task.status.imageId ?? task.ranImage?.ids[0] ?? tags.get(task.spec.ContainerSpec.Image);
       apply([
         {
           type: "task-status",
           id: task.id,
           nodeId: task.nodeId ?? "",
-          status: taskStatus.parse(status),
+          status: taskStatus.parse({ ...status, ...(imageId && { imageId }) }),
         },
       ]);
       current.watch.notice(view.task(task.id));
@@ -191,6 +211,7 @@ export function createScenario(cluster: Cluster = aCluster()) {
     view,
     tools: () => ({ random, vault, nowMs }),
     started,
+    tags,
     programOf,
     /** Lets the service's tasks exit with 0, as after `docker restart`. */
     stopTasks: (name: string) => {

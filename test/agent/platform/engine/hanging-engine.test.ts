@@ -56,6 +56,7 @@ const DOCKER_CALLS: Record<keyof Docker, (docker: Docker) => Promise<unknown>> =
   // The negative grace period cancels the margin of 30 s.
   stopContainer: (docker) => docker.stopContainer("c", timeoutMs / 1_000 - 30),
   removeContainer: (docker) => docker.removeContainer("c"),
+  findImage: (docker) => docker.findImage("app"),
   hasImage: (docker) => docker.hasImage("app"),
   imageVolumes: (docker) => docker.imageVolumes("app"),
   pullImage: (docker) => docker.pullImage("app:1", undefined),

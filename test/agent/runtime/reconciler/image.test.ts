@@ -1,7 +1,7 @@
 import { describe, expect, test } from "bun:test";
 import type { Docker } from "../../../../agent/runtime/reconciler/docker.ts";
 import { decodeRegistryAuth } from "../../../../agent/runtime/reconciler/registry-auth.ts";
-import { createImages } from "../../../../agent/runtime/reconciler/image.ts";
+import { createImages, findRanImage } from "../../../../agent/runtime/reconciler/image.ts";
 import { ClusterError } from "../../../../core/errors.ts";
 
 /** A mock with only the two image calls. Any other call throws. */
@@ -190,4 +190,19 @@ test("decodeRegistryAuth() decodes X-Registry-Auth and ignores an empty value", 
   });
   expect(decodeRegistryAuth(encode({}))).toBeUndefined();
   expect(decodeRegistryAuth("%%")).toBeUndefined();
+});
+
+test.each<[string, Record<string, { id: string; taggedAtMs: number }>, string]>([
+  ["its tag", { "app:1": { id: "good", taggedAtMs: 9 } }, "app:1"],
+  [
+    "its ID",
+    { "app:1": { id: "new", taggedAtMs: 9 }, good: { id: "good", taggedAtMs: 1 } },
+    "good",
+  ],
+  ["the node's own build of that time", { "app:1": { id: "own", taggedAtMs: 1 } }, "app:1"],
+  ["an error", { "app:1": { id: "new", taggedAtMs: 9 } }, "No such image: good"],
+])("the search for the image that ran ends with %s", async (_title, images, result) => {
+  const docker = { findImage: async (reference: string) => images[reference] };
+  const found = findRanImage(docker, { image: "app:1", ids: ["good"], atMs: 5 }, async () => {});
+  expect(await found.catch((error: Error) => error.message)).toStartWith(result);
 });

@@ -1,0 +1,119 @@
+/** Says what a deployment may break, or leave broken, without its supervision noticing. */
+import { hasRouteLabels } from "../../../core/ingress/labels.ts";
+import { endpointsOf, hostNamesOf } from "../../../core/objects/named-hosts.ts";
+import {
+  isJob,
+  replicasOf,
+  type Service,
+  type ServiceSpec,
+} from "../../../core/objects/service.ts";
+import { STACK_LABEL } from "../../../core/objects/stack.ts";
+import { dependenciesOf } from "../../../core/objects/start-order.ts";
+import { isStateful } from "../../../core/objects/stateful.ts";
+import { findWrongPorts, openPortsText, portChangeOf } from "../../../core/placement/backends.ts";
+import { isInRange, targetNameOf } from "../../../core/placement/port-history.ts";
+import { isReady, type RouteView } from "../../../core/placement/route-health.ts";
+import { hasSameTasks } from "../../../core/placement/task-dirty.ts";
+import type { ClusterView } from "../../../core/store/view.ts";
+import type { Draft } from "./plan-draft.ts";
+
+/** Warns about the names and addresses that the stack's services lose. `view` is the state before the plan. */
+export function clientWarnings({ changes, scratch, deployment }: Draft, view: ClusterView) {
+  const servicesIn = (state: ClusterView) =>
+    state.services().filter(({ spec }) => spec.Labels?.[STACK_LABEL] === deployment.name);
+  const after = servicesIn(scratch.view);
+  const hasNeighbors = deployment.model.keepsReplicas && deployment.model.services.length > 1;
+  const changed = new Set(changes.flatMap((it) => (it.action === "keep" ? [] : it.name)));
+  const unbalanced = (hasNeighbors ? after : []).filter(
+    ({ spec }) => changed.has(spec.Name) && spec.EndpointSpec?.Mode === "dnsrr" && !isJob(spec),
+  );
+  return [
+    ...nameWarnings(servicesIn(view), after),
+    ...unbalanced.flatMap((it) => addressWarnings(view.service(it.id), it)),
+  ];
+}
+
+/** Returns a test of whether a name leads the client to one of the services. */
+function resolverOf(services: readonly Service[]) {
+  const named = services
+    .filter(({ spec }) => replicasOf(spec) !== 0)
+    .flatMap(({ spec }) => hostNamesOf(spec).map((host) => ({ host, spec })));
+  const byHost = Map.groupBy(named, ({ host }) => host);
+  const networksOf = (spec: ServiceSpec) =>
+    (spec.TaskTemplate.Networks ?? []).map((it) => it.Target);
+  return (client: ServiceSpec, host: string) =>
+    byHost
+      .get(host)
+      ?.some(({ spec }) => networksOf(spec).some((it) => networksOf(client).includes(it)));
+}
+
+function nameWarnings(before: readonly Service[], after: readonly Service[]): string[] {
+  const [resolved, resolves] = [resolverOf(before), resolverOf(after)];
+  const earlier = new Map(before.map(({ id, spec }) => [id, spec]));
+  return after.flatMap(({ id, spec }) => {
+    const old = earlier.get(id);
+    if (!old || replicasOf(spec) === 0) return [];
+    const hosts = [
+      ...endpointsOf(spec).map(({ host }) => host),
+      ...dependenciesOf(spec.Labels).flatMap((it) =>
+        it.condition === "completed" ? [] : it.serviceName,
+      ),
+    ];
+    const host = hosts.find((it) => resolved(old, it) && !resolves(spec, it));
+    return host
+      ? `service ${spec.Name} names the host ${host}, which it can no longer reach: no running service on its networks will have that name`
+      : [];
+  });
+}
+
+function addressWarnings(before: Service | undefined, { spec }: Service): string[] {
+  const advice = "restart the programs that resolve its name only once, such as nginx";
+  const mayChange = spec.Mode.Global || spec.UpdateConfig?.Order === "start-first";
+  if (!before)
+    return isStateful(spec)
+      ? []
+      : [
+          `service ${spec.Name} has no virtual IP, and a task gets another address when ${mayChange ? "it is replaced" : "its node fails or is drained"}: ${advice}, after that`,
+        ];
+  const isReplaced = mayChange && !isStateful(spec) && !hasSameTasks(before.spec, spec);
+  const isShrunk = (replicasOf(spec) ?? 0) < (replicasOf(before.spec) ?? 0);
+  return before.endpoint?.mode === "dnsrr" && (isReplaced || isShrunk)
+    ? [`service ${spec.Name} has no virtual IP, and gives up its tasks' addresses: ${advice}`]
+    : [];
+}
+
+/** Returns the stack's services that can fail their requests unnoticed, because nothing sends them any. */
+export function uncheckedServices({ deployment, scratch: { view } }: Draft): string[] {
+  return deployment.model.services.flatMap((spec) => {
+    const { Test = [] } = spec.TaskTemplate.ContainerSpec.Healthcheck ?? {};
+    const tasks = view.tasksByService(view.serviceByName(spec.Name)?.id ?? "");
+    const hasCheck =
+      Test.length > 0 ? Test[0] !== "NONE" : tasks.some((it) => it.status.checkedFor !== undefined);
+    return hasCheck || isJob(spec) || hasRouteLabels(spec.Labels) ? [] : spec.Name;
+  });
+}
+
+/** Describes the closed ports of a service that is up, which only its users can judge. */
+export function portWarnings(
+  view: RouteView & Pick<ClusterView, "services">,
+  service: Service,
+): string[] {
+  const readyOf = ({ id }: Service) => view.tasksByService(id).filter((it) => isReady(view, it));
+  const seen = readyOf(service).flatMap(({ status }) => status.portsSeen ?? []);
+  const names = (service.spec.EndpointSpec?.Ports ?? []).map(targetNameOf);
+  const isClosed = (name: string) =>
+    name.endsWith("/tcp") &&
+    !isInRange(names, name) &&
+    !seen.some(({ port, isOpen }) => isOpen && port === name);
+  // A node reads only the first ports of a long list.
+  const closed = seen.length > 0 && names.length <= 16 ? [...new Set(names)].filter(isClosed) : [];
+  const { lost = [], open = [], task } = portChangeOf(service, readyOf) ?? {};
+  const isNews = lost.length > 0 && task?.runningAtMs !== undefined;
+  return [
+    ...closed.map(
+      (name) => `does not listen on port ${Number.parseInt(name, 10)} so far, which is published`,
+    ),
+    ...findWrongPorts(view, service, readyOf).map(({ text }) => text),
+    ...(isNews ? [`listens on ${openPortsText(open)}, and no longer on ${lost.join(", ")}`] : []),
+  ];
+}

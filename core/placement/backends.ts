@@ -1,0 +1,188 @@
+/** Judges whether a service still offers what the other services of its stack use. */
+import { LISTEN_LABEL, listenMsOf } from "../objects/listen.ts";
+import { localVolumeMounts } from "../objects/local-data.ts";
+import { endpointsOf, isClientOf, mentionsOf, settingsTextOf } from "../objects/named-hosts.ts";
+import { isJob, replicasOf, type Service } from "../objects/service.ts";
+import { STACK_LABEL } from "../objects/stack.ts";
+import { isFixedPort, type Task, type TaskSpec, UNIX_SOCKET } from "../objects/task.ts";
+import type { ClusterView } from "../store/view.ts";
+import { isOutdated } from "./task-dirty.ts";
+
+type ServicesView = Pick<ClusterView, "services">;
+/** Returns a service's tasks that get traffic. */
+type ReadyTasks = (service: Service) => readonly Task[];
+
+/** Returns the other services of the service's stack, without one-off commands. */
+export function neighborsOf(view: ServicesView, { id, spec }: Service): Service[] {
+  const stack = spec.Labels?.[STACK_LABEL];
+  if (stack === undefined) return [];
+  return view
+    .services()
+    .filter((it) => it.id !== id && !it.oneOff && it.spec.Labels?.[STACK_LABEL] === stack);
+}
+
+/** Reports whether two tasks mount the same volume or host path. */
+export function sharesMount(a: TaskSpec, b: TaskSpec): boolean {
+  const sourcesOf = ({ ContainerSpec: { Mounts = [], EngineOptions } }: TaskSpec) => [
+    ...Mounts.map((mount) => mount["Source"]),
+    ...(EngineOptions?.Binds ?? []).map((bind) => bind.split(":")[0]),
+  ];
+  return sourcesOf(a).some((source) => source && sourcesOf(b).includes(source));
+}
+
+export const hasHostNetwork = (view: Pick<ClusterView, "network">, spec: TaskSpec) =>
+  spec.ContainerSpec.EngineOptions?.NetworkMode === "host" ||
+  spec.Networks?.some(({ Target }) => view.network(Target)?.spec.Driver === "host") === true;
+
+const hasNumber = (text: string, port: number) =>
+  new RegExp(`(?<![\\w.])${port}(?![\\w.])`).test(text);
+
+export type PortChange = {
+  task: Task;
+  /** The TCP ports on which the previous version listened, and no up-to-date task does. */
+  lost: number[];
+  open: number[];
+};
+
+/** Compares the ports of the up-to-date tasks with those of their predecessors, if any port has ever been lost. */
+export function portChangeOf(service: Service, readyOf: ReadyTasks): PortChange | undefined {
+  const current = readyOf(service).filter((it) => it.status.listensOn && !isOutdated(service, it));
+  const task = current.find(({ listenedBefore }) => listenedBefore);
+  if (!task?.listenedBefore || listenMsOf(service.spec.Labels ?? {}) === 0) return undefined;
+  // Of several replicas, only the elected one may listen.
+  const open = [...new Set(current.flatMap(({ status }) => status.listensOn ?? []))];
+  const lostOf = (ports: number[] = []) =>
+    ports.filter((it) => it !== UNIX_SOCKET && !open.includes(it));
+  if (task.listenedBefore.every(({ ports }) => lostOf(ports).length === 0)) return undefined;
+  return { task, open, lost: lostOf(task.listenedBefore.at(-1)?.ports) };
+}
+
+/** Reports whether the version that gave up the port has opened another one. */
+export function hasSuccessor({ task: { listenedBefore = [] }, open }: PortChange, port: number) {
+  const versions = [...listenedBefore.map(({ ports }) => ports), open];
+  const at = versions.findLastIndex((ports) => ports.includes(port));
+  return versions[at + 1]?.some((it) => !versions[at]?.includes(it)) === true;
+}
+
+/** Returns what the server listened on when the client last changed, or nothing if they have changed together. */
+function portsKnownTo(client: Service, { task }: PortChange, readyOf: ReadyTasks): number[] {
+  const tasks = readyOf(client).filter((it) => !isOutdated(client, it));
+  const version = Math.min(...tasks.map(({ specVersion }) => specVersion));
+  if (version >= task.specVersion) return [];
+  return task.listenedBefore?.findLast(({ sinceVersion }) => sinceVersion <= version)?.ports ?? [];
+}
+
+/** Finds a port that the service has given up, and a service that still appears to use it. */
+export function findLeftClient(
+  view: ServicesView,
+  service: Service,
+  change: PortChange,
+  readyOf: ReadyTasks,
+): { client: Service; port: number } | undefined {
+  const { spec, routing } = service;
+  const { task, open } = change;
+  const isLost = (port = UNIX_SOCKET) =>
+    port !== UNIX_SOCKET &&
+    !open.includes(port) &&
+    task.listenedBefore?.some(({ ports }) => ports.includes(port));
+  const neighbors = neighborsOf(view, service).filter((it) => replicasOf(it.spec) !== 0);
+  for (const client of neighbors) {
+    const { port } = mentionsOf(client.spec, spec).find((it) => isLost(it.port)) ?? {};
+    if (port !== undefined) return { client, port };
+  }
+  const leftOf = (client: Service) => {
+    const known = portsKnownTo(client, change, readyOf);
+    const isAllLost = known.every((it) => it === UNIX_SOCKET || isLost(it));
+    // A port that goes without a successor, such as a debugger's, has usually had no client.
+    const port = known.find((it) => isLost(it) && (isAllLost || hasSuccessor(change, it)));
+    const gained = open.filter((it) => !known.includes(it));
+    if (port === undefined || gained.length === 0) return undefined;
+    const own = readyOf(client).flatMap(({ status }) => status.listensOn ?? []);
+    const knowsPort =
+      mentionsOf(client.spec, spec).some((it) => it.port && open.includes(it.port)) ||
+      gained.some(
+        (it) =>
+          it !== UNIX_SOCKET && !own.includes(it) && hasNumber(settingsTextOf(client.spec), it),
+      );
+    return knowsPort ? undefined : { client, port };
+  };
+  const running = neighbors.filter((it) => !isJob(it.spec) && readyOf(it).length > 0);
+  const isPublic = routing !== undefined || Boolean(spec.EndpointSpec?.Ports?.length);
+  // A worker often depends on the web application only to start after its migrations.
+  const mayCall = (client: Service) =>
+    !isPublic ||
+    mentionsOf(client.spec, spec).length > 0 ||
+    readyOf(client).some(({ status }) => status.listensOn?.some((it) => it !== UNIX_SOCKET));
+  const declared = running.filter((it) => isClientOf(it.spec, spec) && mayCall(it));
+  // Proxies such as Traefik read the port from the labels.
+  const labels = Object.values({ ...spec.Labels, ...spec.TaskTemplate.ContainerSpec.Labels });
+  const isAnnounced = open.some((it) => it !== UNIX_SOCKET && labels.includes(`${it}`));
+  if (declared.length > 0 || isPublic || isAnnounced)
+    return isAnnounced ? undefined : declared.map(leftOf).find(Boolean);
+  const left = running.filter((it) => !isClientOf(spec, it.spec)).map(leftOf);
+  return left.every(Boolean) ? left[0] : undefined;
+}
+
+/** Returns the servers that the client names only with ports on which they do not listen. */
+export function findWrongPorts(view: ServicesView, client: Service, readyOf: ReadyTasks) {
+  const hasPort = endpointsOf(client.spec).some(({ port }) => port !== undefined);
+  return (hasPort ? neighborsOf(view, client) : []).flatMap((server) => {
+    const named = mentionsOf(client.spec, server.spec).filter(({ port }) => port !== undefined);
+    const current = named.length > 0 ? readyOf(server).filter((it) => !isOutdated(server, it)) : [];
+    const open = [...new Set(current.flatMap(({ status }) => status.listensOn ?? []))];
+    const isWrong = ({ port = 0 }) => isFixedPort(port) && !open.includes(port);
+    const [first] = named;
+    if (!first || !named.every(isWrong) || open.every((it) => it === UNIX_SOCKET)) return [];
+    const before = client.previousSpec ? mentionsOf(client.previousSpec, server.spec) : [];
+    return {
+      text: `names ${first.host}:${first.port}, but ${server.spec.Name} listens on TCP ${openPortsText(open)}`,
+      /** False if it may be a UDP port, or a setting that is not used. */
+      hasWorked: before.some(({ port }) => port && open.includes(port)),
+    };
+  });
+}
+
+/** Reports whether the service listens on a Unix socket, and all its clients have changed to reach it there. */
+export function hasMovedToSocket(
+  view: ServicesView,
+  service: Service,
+  readyOf: ReadyTasks,
+): boolean {
+  const change = portChangeOf(service, readyOf);
+  if (!change?.open.includes(UNIX_SOCKET)) return false;
+  const shares = ({ spec }: Service) => sharesMount(spec.TaskTemplate, service.spec.TaskTemplate);
+  const clients = neighborsOf(view, service).filter(
+    (it) => !isJob(it.spec) && (isClientOf(it.spec, service.spec) || shares(it)),
+  );
+  const hasFollowed = (client: Service) =>
+    shares(client) && portsKnownTo(client, change, readyOf).every((it) => change.open.includes(it));
+  return clients.length > 0 && clients.every(hasFollowed);
+}
+
+export function openPortsText(open: readonly number[]): string {
+  const ports = open.filter((it) => it !== UNIX_SOCKET);
+  if (ports.length > 0) return `port ${ports.join(", ")}`;
+  return open.length > 0 ? "a Unix socket" : "no port";
+}
+
+/** Explains why a service whose tasks have exited with 0 was meant to keep running, as a database that detaches was. */
+export function whyStillNeeded(view: ServicesView, service: Service) {
+  const { spec } = service;
+  if (isJob(spec) || listenMsOf(spec.Labels ?? {}) === 0) return undefined;
+  const neighbors = neighborsOf(view, service).filter((it) => replicasOf(it.spec) !== 0);
+  // A one-off service works on something that others use: their volume, or their database.
+  const keepsOwnData =
+    localVolumeMounts(spec.TaskTemplate).some(({ isWritable }) => isWritable) &&
+    !neighbors.some(
+      (it) => sharesMount(it.spec.TaskTemplate, spec.TaskTemplate) || isClientOf(spec, it.spec),
+    );
+  const client =
+    neighbors.find((it) => mentionsOf(it.spec, spec).length > 0) ??
+    neighbors.find((it) => keepsOwnData && isClientOf(it.spec, spec));
+  return (
+    client && {
+      text: `it has exited with code 0, although ${client.spec.Name} needs it`,
+      remedy: `run the server in the foreground, or set ${LISTEN_LABEL}=none if it is meant to finish`,
+    }
+  );
+}

@@ -1,0 +1,401 @@
+/** Deployments in which one service can break another without either of them exiting. */
+import { describe, expect, test } from "bun:test";
+import { details } from "../../../../agent/api/routes/deploy/stack-responses.ts";
+import type { HealthHistory } from "../../../../agent/features/monitoring/health/check.ts";
+import { assessHealth } from "../../../../agent/features/monitoring/health/model.ts";
+import { buildOverview } from "../../../../agent/features/monitoring/health/overview.ts";
+import type { ServiceSpec } from "../../../../core/objects/service.ts";
+import { isTaskAlive, type Task, type TaskStatus } from "../../../../core/objects/task.ts";
+import { aNetwork, type ServiceOptions } from "../../../fixtures/cluster.ts";
+import { createScenario, service } from "./scenario.ts";
+
+const ROLLBACK = { onFailure: "rollback" } as const;
+const NEEDS_API = { labels: { "shoal.depends-on": "api:started" } };
+const STATEFUL = { labels: { "shoal.stateful": "true" } };
+const START_FIRST = { update: { Parallelism: 1, Order: "start-first" } } as const;
+const NETWORK = aNetwork("net", { subnet: "10.0.1.0/24", gateway: "10.0.1.1" });
+const ONCE = { restart: { Condition: "on-failure" } } as const;
+
+function app(
+  name: string,
+  image: string,
+  Env: string[] = [],
+  options: ServiceOptions = {},
+  volume?: string,
+): ServiceSpec {
+  const spec = service(name, image, options);
+  const Mounts = volume === undefined ? [] : [{ Type: "volume", Source: volume, Target: "/data" }];
+  const ContainerSpec = { ...spec.TaskTemplate.ContainerSpec, Env, Mounts };
+  return { ...spec, TaskTemplate: { ...spec.TaskTemplate, ContainerSpec } };
+}
+
+const publishing = (spec: ServiceSpec, ...targets: number[]): ServiceSpec => ({
+  ...spec,
+  EndpointSpec: {
+    Ports: targets.map((it) => ({
+      Protocol: "tcp",
+      TargetPort: it,
+      PublishedPort: it,
+      PublishMode: "ingress",
+    })),
+  },
+});
+
+function start() {
+  const s = createScenario();
+  const none = { networks: [], secrets: [], configs: [] };
+  const submit = (services: ServiceSpec[], supervision: object = {}) =>
+    s.deploy(
+      services,
+      { timeoutMs: 200_000, ...supervision },
+      {
+        model: { services, ...none, externals: none, keepsReplicas: true },
+      },
+    );
+  const deploy = (services: ServiceSpec[], supervision: object = {}) => {
+    const plan = submit(services, supervision);
+    s.settle();
+    return plan;
+  };
+  let history: HealthHistory = new Map();
+  /** Returns the alerts that fire after the time has passed. */
+  const alertsAfter = (seconds: number) => {
+    const assess = () => {
+      const result = assessHealth(
+        { overview: buildOverview(s.view, s.nowMs()) },
+        s.nowMs(),
+        history,
+      );
+      history = result.history;
+      return [...result.firing.values()].map(({ alert }) => `${alert.severity}: ${alert.title}`);
+    };
+    assess();
+    s.run(seconds);
+    return assess();
+  };
+  const running = (name: string) => s.view.tasksByService(s.live(name).id).filter(isTaskAlive);
+  const report = ({ id, nodeId = "", status }: Task, change: Partial<TaskStatus>) =>
+    s.apply([
+      { type: "task-status", id, nodeId, status: { ...status, atMs: s.nowMs(), ...change } },
+    ]);
+  const warnings = () =>
+    details(s.view, s.stack(), s.nowMs()).Services.flatMap((it) => it.Warnings ?? []);
+  return { s, submit, deploy, alertsAfter, running, report, warnings };
+}
+
+describe("a backend that changes its ports", () => {
+  const web = (...Env: string[]) => app("web", "listens:80", Env);
+  const declared = app("web", "listens:80", [], NEEDS_API);
+  const db = app("db", "listens:5432");
+
+  test.each<[string, string, string, ServiceSpec[], ServiceSpec[]?]>([
+    ["an undeclared client", "3000", "3001", [web(), db]],
+    [
+      "a declared client",
+      "3000",
+      "3001",
+      [declared, db],
+      [declared, app("db", "listens:5432", ["A=1"])],
+    ],
+    ["a port that stays", "3000-9100", "3001-9100", [declared]],
+    ["a Unix socket", "3000-9100", "0-9100", [declared]],
+    [
+      "a changed client that names the old port",
+      "3000-9100",
+      "9100",
+      [web("API=http://api:3000/")],
+      [web("API=http://api:3000/", "A=1")],
+    ],
+    ["a client whose own port is the new one", "3000", "80", [web("PORT=80")]],
+  ])("fails and rolls back with %s", (_title, from, to, before, after = before) => {
+    const { s, deploy, alertsAfter } = start();
+    deploy([app("api", `opens:${from}`), ...before]);
+    deploy([app("api", `opens:${to}`), ...after], ROLLBACK);
+    expect([s.outcomes(), s.cause()?.message, alertsAfter(310)]).toEqual([
+      "converged failed converged",
+      expect.stringMatching(/no longer on 3000, where (web|db) appears to expect it/),
+      [],
+    ]);
+  });
+
+  test.each<[string, string, string, ServiceSpec[], ServiceSpec[]?]>([
+    ["its client changes too", "3000", "3001", [web(), db], [web("A=1"), db]],
+    ["its client has always named the new port", "3000", "3001", [web("API=api:3001")]],
+    ["a debugger's port goes", "3000-9229", "3000", [declared]],
+    ["a random port changes", "3000-41234", "3000-38871", [declared]],
+    ["it is alone", "3000", "3001", []],
+  ])("converges if %s", (_title, from, to, before, after = before) => {
+    const { s, deploy, alertsAfter } = start();
+    deploy([app("api", `opens:${from}`), ...before]);
+    deploy([app("api", `opens:${to}`), ...after]);
+    s.stopTasks("api");
+    expect([s.outcomes(), alertsAfter(310)]).toEqual(["converged converged", []]);
+  });
+
+  test("stays broken, with an alert, until its client follows", () => {
+    const { s, deploy, alertsAfter } = start();
+    deploy([app("api", "opens:3000"), web()]);
+    deploy([app("api", "opens:3001"), web()]);
+    deploy([app("api", "opens:3001", ["A=1"]), web()]);
+    expect(alertsAfter(310)).toEqual(["critical: No task of api serves its ports"]);
+    deploy([app("api", "opens:3001", ["A=1"]), web("A=1")]);
+    expect(s.outcomes()).toBe("converged failed failed converged");
+  });
+
+  test("may move to a Unix socket together with its client", () => {
+    const { s, deploy } = start();
+    for (const port of [9000, 0])
+      deploy([
+        app("api", `opens:${port}`, [], {}, "run"),
+        app("web", "listens:80", [`A=${port}`], NEEDS_API, "run"),
+      ]);
+    expect(s.outcomes()).toBe("converged converged");
+  });
+
+  test("is reported if only clients outside of the stack can miss the port", () => {
+    const { deploy, warnings } = start();
+    deploy([app("api", "opens:3000")]);
+    expect(deploy([app("api", "opens:3001")]).unchecked).toEqual(["api"]);
+    expect(warnings()).toEqual(["listens on port 3001, and no longer on 3000"]);
+  });
+});
+
+describe("a published port that leads nowhere", () => {
+  const client = app("web", "listens:80", [], NEEDS_API);
+
+  test.each([
+    [3001, "failed"],
+    [9229, "converged"],
+  ])("on %d, beside a client, has %s", (port, outcome) => {
+    const { s, deploy } = start();
+    deploy([publishing(app("api", "listens:3000"), port), client]);
+    expect(s.outcomes()).toBe(outcome);
+  });
+
+  test("fails the update that adds it", () => {
+    const { s, deploy } = start();
+    deploy([app("api", "listens:3000")]);
+    deploy([publishing(app("api", "listens:3000"), 3001)]);
+    expect(s.cause()?.message).toContain("published port 3001, but on port 3000");
+  });
+
+  test("is reported beside one that works", () => {
+    const { s, deploy, warnings } = start();
+    deploy([publishing(app("api", "listens:3000"), 3000, 443)]);
+    expect([s.outcomes(), warnings()]).toEqual([
+      "converged",
+      [expect.stringContaining("port 443")],
+    ]);
+  });
+});
+
+test.each<[string, string[], ServiceOptions]>([
+  ["is stateful", [], STATEFUL],
+  ["is named in a URL", ["URL=redis://app:secret@db/0"], START_FIRST],
+  ["is named as a host", ["DB_HOST=db"], START_FIRST],
+])(
+  "an application waits for the update of an undeclared database that %s",
+  (_title, Env, options) => {
+    const { s, deploy, submit, running } = start();
+    const version = (db: string, image: string) => [
+      app("app", image, Env, START_FIRST),
+      app("db", db, ["POSTGRES_USER=app"], options),
+    ];
+    deploy(version("ok:1", "ok:2"));
+    submit(version("slow:10", "ok:3"));
+    while (!s.started.includes("ok:3")) s.run(0.2);
+    expect(running("db").map((it) => it.spec.ContainerSpec.Image)).toEqual(["slow:10"]);
+    s.settle();
+    expect(s.outcomes()).toBe("converged converged");
+  },
+);
+
+test("services that name each other do not wait for each other", () => {
+  const { s, deploy } = start();
+  for (const image of ["ok:1", "ok:2"])
+    deploy([app("a", image, ["PEER=b:80"], STATEFUL), app("b", image, ["PEER=a:80"])]);
+  expect(s.outcomes()).toBe("converged converged");
+});
+
+describe("a rollback after a tag was rebuilt", () => {
+  const begin = () => {
+    const t = start();
+    t.s.tags.set("ok:1", "good");
+    t.deploy([app("web", "ok:1")]);
+    t.s.tags.set("ok:1", "broken");
+    return { ...t, ids: () => t.running("web").map((it) => it.status.imageId) };
+  };
+
+  test("returns to the image that ran, until the service is changed", () => {
+    const { s, deploy, ids } = begin();
+    deploy([app("web", "ok:1", ["A=1"]), app("new", "crash:1")], ROLLBACK);
+    s.stopTasks("web");
+    s.run(10);
+    expect([s.outcomes(), ids()]).toEqual(["converged failed converged", ["good"]]);
+    deploy([app("web", "ok:1", ["A=2"])]);
+    expect(ids()).toEqual(["broken"]);
+  });
+
+  test("replaces a task that has restarted with the other image, and no other", () => {
+    const { s, deploy, ids, running } = begin();
+    const [first] = running("web");
+    deploy([app("web", "ok:1"), app("new", "crash:1")], ROLLBACK);
+    expect(running("web")).toMatchObject([{ id: first?.id }]);
+    deploy([app("web", "ok:1"), app("new", "crash:1")]);
+    s.stopTasks("web");
+    s.run(10);
+    expect(ids()).toEqual(["broken"]);
+    s.rollBack();
+    s.settle();
+    expect(ids()).toEqual(["good"]);
+  });
+
+  test("keeps the rebuilt image if that had been running steadily", () => {
+    const { s, deploy, ids } = begin();
+    s.stopTasks("web");
+    s.run(100);
+    deploy([app("web", "crash:1")], ROLLBACK);
+    expect(ids()).toEqual(["broken"]);
+  });
+});
+
+describe("a project's dnsrr service", () => {
+  const version = (image: string, options: ServiceOptions = {}) => [
+    app("api", image, [], { mode: "dnsrr", networks: ["net"], replicas: 2, ...options }),
+    app("web", image, [], { networks: ["net"], ...START_FIRST }),
+  ];
+  const begin = (options?: ServiceOptions) => {
+    const t = start();
+    t.s.apply([
+      {
+        type: "create",
+        table: "network",
+        object: NETWORK,
+      },
+    ]);
+    return { ...t, plan: t.deploy(version("ok:1", options)) };
+  };
+
+  test("keeps its addresses through updates and restarts", () => {
+    const { s, deploy, running, plan } = begin();
+    const addresses = () =>
+      running("api")
+        .map((it) => `${it.slot} ${it.networks?.[0]?.address}`)
+        .sort();
+    const first = addresses();
+    expect([first.length, plan.warnings]).toEqual([
+      2,
+      [expect.stringContaining("fails or is drained")],
+    ]);
+    for (const image of ["ok:2", "ok:3"]) {
+      expect(deploy(version(image)).warnings).toEqual([]);
+      expect(addresses()).toEqual(first);
+    }
+    s.stopTasks("api");
+    s.run(10);
+    expect(addresses()).toEqual(first);
+  });
+
+  test("warns about each update that starts first", () => {
+    expect(begin(START_FIRST).deploy(version("ok:2", START_FIRST)).warnings).toEqual([
+      expect.stringContaining("gives up its tasks' addresses"),
+    ]);
+  });
+});
+
+test.each([
+  ["started", ["critical: web depends on api, which does not exist"]],
+  ["completed", []],
+])(
+  "the removal of a dependency with the condition %s raises the alerts %j",
+  (condition, alerts) => {
+    const { s, deploy, alertsAfter } = start();
+    const job = { ...app("api", "done:0"), Mode: { ReplicatedJob: {} } };
+    const labels = { "shoal.depends-on": `api:${condition}` };
+    deploy([
+      condition === "started" ? app("api", "ok:1") : job,
+      app("web", "ok:1", [], { labels }),
+    ]);
+    s.apply([{ type: "remove", table: "service", id: s.live("api").id }]);
+    expect([alertsAfter(5), alertsAfter(30)]).toEqual([[], alerts]);
+  },
+);
+
+test.each<[string, string, ServiceOptions]>([
+  ["is renamed", "postgres", { networks: ["net"] }],
+  ["leaves the network", "db", {}],
+  ["is scaled to 0", "db", { networks: ["net"], replicas: 0 }],
+])("the plan warns if a service whose name another still uses %s", (_title, name, options) => {
+  const { s, deploy } = start();
+  s.apply([{ type: "create", table: "network", object: NETWORK }]);
+  const web = app("web", "ok:1", ["DB_HOST=db"], { networks: ["net"] });
+  expect(deploy([web, app("db", "ok:1", [], { networks: ["net"] })]).warnings).toEqual([]);
+  expect(deploy([web, app(name, "ok:1", [], options)]).warnings).toEqual([
+    expect.stringContaining("names the host db"),
+  ]);
+});
+
+test("a client that names a closed port gets a warning, and fails if it named an open one before", () => {
+  const { s, deploy, warnings } = start();
+  const version = (port: number, open = 5432) => [
+    app("web", "ok:1", [`DB=db:${port}`]),
+    app("db", `listens:${open}`),
+  ];
+  deploy(version(5433));
+  expect(warnings()).toEqual(["names db:5433, but db listens on TCP port 5432"]);
+  deploy(version(5432));
+  deploy(version(5433), ROLLBACK);
+  deploy(version(5433, 5433));
+  expect([s.outcomes(), warnings()]).toEqual([
+    "converged converged failed converged converged",
+    ["listens on port 5433, and no longer on 5432"],
+  ]);
+});
+
+test("a port that has gone long ago is not taken for the predecessor of a new one", () => {
+  const { s, deploy } = start();
+  for (const ports of ["3000-9229", "3000", "3000-9100"])
+    deploy([app("api", `opens:${ports}`), app("web", "listens:80", [], NEEDS_API)]);
+  expect(s.outcomes()).toBe("converged converged converged");
+});
+
+test.each<[string, ServiceSpec, string]>([
+  ["names it", app("web", "ok:1", ["URL=postgres://api/shop"]), "failed"],
+  ["depends on it", app("web", "ok:1", [], NEEDS_API), "failed"],
+  ["reads its volume", app("web", "ok:1", [], NEEDS_API, "data"), "converged"],
+  ["has a database of that name", app("web", "ok:1", ["DB_NAME=api"]), "converged"],
+])("a service that exits with 0 at once, while another %s", (_title, web, outcome) => {
+  const { s, deploy, alertsAfter } = start();
+  deploy([app("api", "done:0", [], ONCE, "data"), web]);
+  expect([s.outcomes(), alertsAfter(40).length > 0]).toEqual([outcome, outcome === "failed"]);
+});
+
+test("a failure shows the output of the health check", () => {
+  const { s, submit, running, report } = start();
+  submit([app("web", "ok:1", [], { restart: { Condition: "none" } })]);
+  s.run(2);
+  for (const task of running("web"))
+    report(task, {
+      state: "failed",
+      err: "dockerexec: unhealthy container",
+      checkOutput: "curl: not found",
+    });
+  s.settle();
+  expect(s.cause()?.message).toContain('failed with the output "curl: not found"');
+});
+
+test("a replacement for a lost node that never becomes healthy has an alert, also once the node is removed", () => {
+  const { s, submit, alertsAfter } = start();
+  const labels = { ...STATEFUL.labels, "shoal.stateful.replace-after": "10s" };
+  submit([app("db", "slow:9999", [], { labels })], { timeoutMs: 1_000 });
+  s.run(2);
+  const { id, status } = s.view.node(s.view.tasks()[0]?.nodeId ?? "") ?? expect.unreachable();
+  s.apply([{ type: "update", table: "node", id, set: { status: { ...status, state: "down" } } }]);
+  s.run(30);
+  expect(s.view.tasks().filter((it) => it.nodeId !== id)).toMatchObject([
+    { status: { state: "starting" } },
+  ]);
+  expect(alertsAfter(330)).toContain("critical: db is not running");
+  s.apply([{ type: "remove", table: "node", id }]);
+  expect(alertsAfter(330)).toEqual(["critical: db is not running"]);
+});
