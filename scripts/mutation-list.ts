@@ -475,6 +475,14 @@ export const MUTATIONS: readonly Mutation[] = [
       '  if (old.stale && !current.stale) return true;\n  if (!old.stale || old.stale.reason === "replaced"',
   },
   {
+    name: "data: a restore overwrites a disk that it has not saved",
+    simulator: "cluster",
+    profile: "operator",
+    file: "agent/features/volumes/backups/restore-driver.ts",
+    find: "...(diskId !== undefined && { diskId }) };",
+    replace: "};",
+  },
+  {
     name: "data: an older disk passes",
     simulator: "cluster",
     profile: "operator",

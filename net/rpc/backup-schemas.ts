@@ -112,9 +112,11 @@ const backupJob = z.discriminatedUnion("type", [
     snapshotId,
     volumes,
     shouldStamp: z.boolean().exactOptional(),
+    /** The `diskId` of the preparation. If the volumes now have another, the job changes nothing. */
+    diskId: text.exactOptional(),
   }),
   /** Like `restore`, for a dump: empties the volumes, starts the sandbox on them, and feeds the dump to `load`. */
-  z.object({ type: z.literal("load"), snapshotId, volumes, sandbox, load: text }),
+  z.object({ type: z.literal("load"), snapshotId, volumes, sandbox, load: text, diskId: text.exactOptional() }),
   /** Restores into temporary volumes, starts the sandbox on them, and runs `check` there. */
   z.object({
     type: z.literal("verify"),
@@ -166,6 +168,10 @@ const jobResult = z.object({
   output: message.exactOptional(),
   /** The volumes that a load has left empty. */
   emptyVolumes: texts.exactOptional(),
+  /** Identifies the directories whose content a preparation has saved, or found empty. */
+  diskId: text.exactOptional(),
+  /** Set if a restore or load has found other directories than its preparation. */
+  isSwapped: z.boolean().exactOptional(),
 });
 const progress = z.object({ doneBytes: z.number(), totalBytes: z.number().exactOptional() });
 

@@ -17,6 +17,7 @@ import { volumeMarker } from "../../../net/rpc/marker-schema.ts";
 import { oneAtATimeByKey } from "../../../net/wait.ts";
 
 const FILE_NAME = "shoal-marker.json";
+const TAG_FILE_NAME = "shoal-restore";
 const stored = z.object({
   marker: volumeMarker,
   dir: z.string().optional(),
@@ -96,6 +97,30 @@ async function usedDirectoryId(volume: VolumeLocation): Promise<string | undefin
   return later === path ? id : directoryId(later);
 }
 
+/**
+ * Identifies the directory that a volume's containers see. For a block device, one of them must be running. An image
+ * of the disk has the same directory, so `tag` is first written beside it, and the last tag is part of the result.
+ */
+export async function taggedDirectoryId(volume: VolumeLocation, tag?: string): Promise<string> {
+  const parent = dirname(volume.Mountpoint);
+  if (tag !== undefined) await writeDurably(parent, TAG_FILE_NAME, tag);
+  const found = await readFile(join(parent, TAG_FILE_NAME), "utf8").catch(unlessMissing);
+  const path = (await usedPathOf(volume)) ?? volume.Mountpoint;
+  const id = (await directoryId(path)) ?? "";
+  return `${id}${await diskSuffix(id, path)}/${found ?? ""}`;
+}
+
+/** A file that was reported and then lost in a power failure would look like another disk. */
+async function writeDurably(parent: string, name: string, text: string): Promise<void> {
+  const path = join(parent, name);
+  await using file = await open(`${path}.tmp`, "w", 0o600);
+  await file.writeFile(text);
+  await file.sync();
+  await rename(`${path}.tmp`, path);
+  await using directory = await open(parent, "r");
+  await directory.sync();
+}
+
 /** The root directories of ext4 file systems that were made in the same second differ only in the file system's ID. */
 async function diskSuffix(id: string, path: string): Promise<string> {
   if (!id.startsWith(`${EXT4}/2/`)) return "";
@@ -144,16 +169,8 @@ export const DISK_MARKERS: MarkerStore = {
   },
   write: async (volume, marker) => {
     const parent = dirname(volume.Mountpoint);
-    const path = join(parent, FILE_NAME);
     const [dir, parentId] = await Promise.all([usedDirectoryId(volume), directoryId(parent)]);
-    const text = JSON.stringify({ marker, dir, parent: parentId });
-    await using file = await open(`${path}.tmp`, "w", 0o600);
-    await file.writeFile(text);
-    await file.sync();
-    await rename(`${path}.tmp`, path);
-    // A marker that was reported and then lost in a power failure would look like an older disk.
-    await using directory = await open(parent, "r");
-    await directory.sync();
+    await writeDurably(parent, FILE_NAME, JSON.stringify({ marker, dir, parent: parentId }));
   },
 };
 

@@ -43,6 +43,20 @@ export function createFaults(sim: Sim, ledger: Ledger, leader: Leader) {
         ledger.lost(host, name, disk, volumes.has(name) ? sinceMs : undefined);
     host.volumes = volumes;
   };
+  const unmount = (host: Host) => {
+    if (host.unmounted) fail("its disk is missing already");
+    reboot(host, () => {
+      host.unmounted = host.volumes;
+      replaceDisk(host, new Map());
+    });
+  };
+  const remount = (host: Host) =>
+    reboot(host, () => {
+      for (const [name, disk] of host.unmounted ?? [])
+        if (host.volumes.has(name)) disk.isRolledBack = true;
+      replaceDisk(host, host.unmounted ?? new Map());
+      host.unmounted = undefined;
+    });
   const trouble = (kind: Sim["repository"]["trouble"]) => () => {
     sim.repository.trouble = kind;
     later(30_000, () => (sim.repository.trouble = undefined));
@@ -64,26 +78,11 @@ export function createFaults(sim: Sim, ledger: Ledger, leader: Leader) {
       2,
       () => {
         const host = victim();
-        if (host.unmounted) fail("its disk is missing already");
-        reboot(host, () => {
-          host.unmounted = host.volumes;
-          replaceDisk(host, new Map());
-        });
+        unmount(host);
         if (chance(sim, 0.5)) cutOff(host);
       },
     ],
-    "disk-returns": [
-      2,
-      () => {
-        const host = any(members().filter(({ unmounted }) => unmounted));
-        reboot(host, () => {
-          for (const [name, disk] of host.unmounted ?? [])
-            if (host.volumes.has(name)) disk.isRolledBack = true;
-          replaceDisk(host, host.unmounted ?? new Map());
-          host.unmounted = undefined;
-        });
-      },
-    ],
+    "disk-returns": [2, () => remount(any(members().filter(({ unmounted }) => unmounted)))],
     "disk-image": [
       4,
       () => {
@@ -153,5 +152,20 @@ export function createFaults(sim: Sim, ledger: Ledger, leader: Leader) {
     await Bun.sleep(sim.random.next() * 2_000);
     host.isCutOff = false;
   };
-  return { faults, returnDuringCrash, end };
+  /** The alert about a missing disk offers a restore, and someone else brings the disk back meanwhile. */
+  const returnDuringRestore = async (backUp: () => unknown, restore: () => unknown) => {
+    const host = any(members().filter((it) => it.containers.values().some((c) => c.isRunning)));
+    await backUp();
+    await Bun.sleep(20_000);
+    unmount(host);
+    await Bun.sleep(40_000);
+    await restore();
+    const isPrepared = () =>
+      sim.view
+        .operations()
+        .some(({ details }) => details.kind === "restore" && details.pending[0]?.isPrepared);
+    for (let tries = 0; tries < 100 && !isPrepared(); tries += 1) await Bun.sleep(100);
+    if (sim.view.node(host.id)) remount(host);
+  };
+  return { faults, returnDuringCrash, returnDuringRestore, end };
 }

@@ -25,7 +25,7 @@ import { captureOutput } from "./recover.ts";
 import { createStateLoss } from "./state-loss.ts";
 import { createStorage } from "./storage.ts";
 import { createTraffic } from "./traffic.ts";
-import { chance, pick, type Sim, STACK } from "./types.ts";
+import { chance, fail, pick, type Sim, STACK } from "./types.ts";
 
 const TICK_MS = 500;
 const STEP_COUNT = 40;
@@ -170,7 +170,7 @@ async function run(
   const leader = createLeader(sim, storage, images, applyEach);
   const app = createApplication(sim);
   const operator = createOperator(sim, app, ledger, storage);
-  const { faults, returnDuringCrash, end } = createFaults(sim, ledger, leader);
+  const { faults, returnDuringCrash, returnDuringRestore, end } = createFaults(sim, ledger, leader);
   const stateLoss = losesState ? createStateLoss(sim, rows, ledger, leader) : undefined;
   const traffic = hasRoutes ? createTraffic(sim, app.file, operator.deploy) : undefined;
   const disaster = hasDisaster
@@ -212,6 +212,11 @@ async function run(
   // Single steps rarely form these sequences.
   if (chance(sim, 0.25)) await operator.attempt("undo", operator.undo);
   if (chance(sim, 0.25)) await operator.attempt("return-during-crash", returnDuringCrash);
+  // This choice draws no number, so that most pinned seeds keep their steps.
+  if (seed % 7 === 0 && !isBasic) {
+    const { "back-up": [, backUp] = fail("no step"), "restore-all": [, restore] = fail("no step") } = operator.commands;
+    await operator.attempt("return-during-restore", () => returnDuringRestore(backUp, restore));
+  }
   await Bun.sleep(30_000);
   end();
   if (traffic) return;

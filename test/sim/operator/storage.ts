@@ -128,6 +128,11 @@ export function createStorage(sim: Sim, ledger: Ledger) {
       throw refusal("the service has written nothing to the volume");
     return snapshot.contents;
   };
+  const diskIds = new Map<Disk, number>();
+  const diskIdOf = (host: Host, { volumes }: Pick<Replacement, "volumes">) =>
+    volumes.map(({ name }) => diskIds.getOrInsert(existing(host, name), diskIds.size)).join();
+  const isSwapped = (host: Host, job: Replacement) =>
+    job.diskId !== undefined && job.diskId !== diskIdOf(host, job);
   const replace = (host: Host, job: Replacement, isBroken: boolean) => {
     const contents = read(job.snapshotId, job.type === "load" ? job.sandbox : undefined);
     for (const { name, source } of job.volumes) {
@@ -203,7 +208,12 @@ export function createStorage(sim: Sim, ledger: Ledger) {
       for (const name of names) ensureDisk(host, name);
       const hasContent = names.map((name) => unmounted(host, name)).some((it) => it.content);
       if (hasContent && job.unsaved === "refuse") throw refusal("the volume has content");
-      return hasContent && !job.unsaved ? save(host, job.safety, names, "safety") : {};
+      const saved = hasContent && !job.unsaved && save(host, job.safety, names, "safety");
+      return { ...saved, diskId: diskIdOf(host, job) };
+    }
+    if (isSwapped(host, job)) {
+      sim.count("disk swapped");
+      return { isSwapped: true };
     }
     const isBroken = chance(sim, job.type === "load" ? 0.15 : 0.05);
     replace(host, job, isBroken);
@@ -233,11 +243,12 @@ export function createStorage(sim: Sim, ledger: Ledger) {
     )
       sim.violation("live-volume", `a verification sends ${host.name} the job ${job.type}`);
     try {
-      if (!entry.status && isNew && isGradual) replace(host, job, true);
+      if (!entry.status && isNew && isGradual && !isSwapped(host, job)) replace(host, job, true);
       if (!entry.status && sim.nowMs() >= entry.endsAtMs) {
         const result = runJob(host, job);
         entry.status = { result };
-        for (const { name } of isReplacement(job) && isStamping(job) ? job.volumes : [])
+        const isDone = isReplacement(job) && !result.isSwapped;
+        for (const { name } of isDone && isStamping(job) ? job.volumes : [])
           (result.stamps ??= []).push({ name, marker: await stamp(host, name) });
       }
     } catch (error) {

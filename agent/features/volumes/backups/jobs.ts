@@ -25,6 +25,7 @@ import {
   dataPathOf,
   DISK_MARKERS,
   stampVolume,
+  taggedDirectoryId,
 } from "../../../platform/engine/volume-markers.ts";
 import { checkShape } from "../../../platform/host/shape.ts";
 import { checkVolumeOwner } from "../../../runtime/reconciler/volume-owner.ts";
@@ -39,7 +40,7 @@ import { type Restic, type ResticOptions, withRestic } from "./restic.ts";
 import { findDump, loadDump } from "./load.ts";
 import { quoted, removeSandbox, type SandboxContext, withSandbox } from "./sandbox.ts";
 import { restoreFiles } from "./restore-files.ts";
-import { directoryTags, DUMP_SOURCE, volumePath } from "./snapshot-tags.ts";
+import { directoryTags, DUMP_SOURCE, tagValue, volumePath } from "./snapshot-tags.ts";
 
 const RESTORE_DIR = "/restore";
 /** Prints the free and the used KiB of the directories, which are assumed to share a file system. */
@@ -220,6 +221,7 @@ async function prepareRestore(
   options: ResticOptions,
   { snapshotId, volumes, mustBeNew, safety, intact, unsaved, isHeld }: Job<"prepare-restore">,
 ): Promise<JobResult> {
+  const tag = tagValue(safety, "operation");
   const missing: JobVolume[] = [];
   for (const volume of volumes) if (!(await hasVolume(socketPath, volume))) missing.push(volume);
   const existing = volumes.find((volume) => !missing.includes(volume));
@@ -239,8 +241,10 @@ async function prepareRestore(
       });
     }
     await requireApart(options, volumes);
-    if (isHeld && (await areEmpty(socketPath, volumes))) return {};
+    const unopenedId = isHeld && (await diskIdOf(socketPath, volumes, tag));
+    if (unopenedId && (await areEmpty(socketPath, volumes))) return { diskId: unopenedId };
     return await withRestic({ ...options, mounts, canWrite: !unsaved }, async (restic) => {
+      const diskId = await diskIdOf(socketPath, volumes, tag);
       const hasContent =
         unsaved !== "discard" && (await restic.shell(FIRST_ENTRY, ...paths)) !== "";
       if (hasContent && unsaved)
@@ -250,7 +254,7 @@ async function prepareRestore(
       if (hasContent && intact) await refuseIntact(socketPath, restic, volumes, intact);
       if (hasContent) await restic.run(["unlock"]);
       await requireSpace(restic, snapshotId, paths);
-      if (!hasContent) return {};
+      if (!hasContent) return { diskId };
       const saved = await saveSnapshot(restic, safety, { paths }, onProgress);
       if (saved.warning !== undefined)
         throw new ClusterError(
@@ -258,7 +262,7 @@ async function prepareRestore(
           `cannot save all of the current content: ${saved.warning}`,
         );
       await requireReadable(restic, saved.snapshotId ?? "");
-      return saved;
+      return { ...saved, diskId };
     });
   } catch (error) {
     for (const { name } of missing) {
@@ -269,6 +273,20 @@ async function prepareRestore(
     throw error;
   }
 }
+
+/** A disk can be mounted, or the host can boot with another, between the preparation and the restore. */
+async function diskIdOf(socketPath: string, volumes: readonly JobVolume[], tag?: string) {
+  const ids: string[] = [];
+  for (const { name } of volumes) {
+    const path = `/volumes/${encodeURIComponent(name)}`;
+    const info = await callEngine(socketPath, "GET", path, { allowed: [404] });
+    ids.push(info === undefined ? "" : await taggedDirectoryId(checkShape(info, volumeInfo), tag));
+  }
+  return Bun.hash(ids.join()).toString(36);
+}
+
+const isSwapped = async (socketPath: string, { volumes, diskId }: Job<"restore" | "load">) =>
+  diskId !== undefined && diskId !== (await diskIdOf(socketPath, volumes));
 
 async function areEmpty(socketPath: string, volumes: readonly JobVolume[]): Promise<boolean> {
   const local = await localVolumes(socketPath, volumes);
@@ -333,8 +351,9 @@ async function requireSpace(restic: Restic, snapshotId: string, paths: string[])
 async function restore(
   { socketPath, onProgress }: JobContext,
   options: ResticOptions,
-  { snapshotId, volumes, shouldStamp }: Job<"restore">,
+  job: Job<"restore">,
 ): Promise<JobResult> {
+  const { snapshotId, volumes, shouldStamp } = job;
   await requireVolumes(socketPath, volumes);
   await requireUnused(options, volumes);
   // A dump is a file at the snapshot's root.
@@ -345,6 +364,7 @@ async function restore(
   const full = new AbortController();
   const signal = AbortSignal.any([options.signal, full.signal]);
   return withRestic({ ...options, signal, mounts, canWrite: false }, async (restic) => {
+    if (await isSwapped(socketPath, job)) return { isSwapped: true };
     const roomBytes = await availableBytes(restic, targets);
     for (const { volume } of shouldStamp ? await localVolumes(socketPath, volumes) : [])
       await changeMarker(DISK_MARKERS, volume, asOverwritten);
@@ -368,14 +388,16 @@ async function restore(
 async function load(
   context: JobContext,
   options: ResticOptions,
-  { snapshotId, volumes, sandbox, load: command }: Job<"load">,
+  job: Job<"load">,
 ): Promise<JobResult> {
+  const { snapshotId, volumes, sandbox, load: command } = job;
   const { socketPath, onProgress } = context;
   await requireVolumes(socketPath, volumes);
   await requireUnused(options, volumes);
   const mounts = volumes.map(({ name }) => mountOf(name, volumePath(name), false));
   const paths = volumes.map(({ name }) => volumePath(name));
   return withRestic({ ...options, mounts, canWrite: false }, async (restic) => {
+    if (await isSwapped(socketPath, job)) return { isSwapped: true };
     const dump = await findDump(restic, snapshotId);
     for (const { volume } of await localVolumes(socketPath, volumes)) {
       await changeMarker(DISK_MARKERS, volume, asOverwritten);

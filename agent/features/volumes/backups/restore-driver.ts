@@ -52,6 +52,7 @@ import {
 } from "./steps.ts";
 
 const UNSTOPPED_MAX = 8;
+const SWAPS_MAX = 3;
 
 type Run = OperationRun<RestoreDetails>;
 
@@ -225,7 +226,11 @@ function jobVolumes(view: ClusterView, details: RestoreDetails, slot: RestoreSlo
   return [newJobVolume(service, newVolume, slot.content ?? DUMP_SOURCE)];
 }
 
-async function prepareSlot(deps: DriverDeps, run: Run, slot: RestoreSlot): Promise<void> {
+/** A node remembers the result of a step, so one that is repeated on another disk needs another name. */
+const stepOf = (slot: RestoreSlot) =>
+  slot.swapCount ? { ...slot, key: `${slot.key}/${slot.swapCount}` } : slot;
+
+async function prepareSlot(deps: DriverDeps, run: Run, slot: RestoreSlot): Promise<RestoreSlot> {
   const { id: operationId, stack, details } = run.operation;
   const { serviceName, newVolume } = details;
   const hostname = run.read((view) => hostnameOf(view, slot.nodeId));
@@ -242,7 +247,7 @@ async function prepareSlot(deps: DriverDeps, run: Run, slot: RestoreSlot): Promi
     mustBeNew: newVolume !== undefined,
     safety,
     ...(run.read((view) => isRehearsal(view.cluster())) && {
-      unsaved: run.read((view) => isIncomplete(view, slot)) ? "discard" : "refuse",
+      unsaved: !slot.swapCount && run.read((view) => isIncomplete(view, slot)) ? "discard" : "refuse",
     }),
     ...(!slot.isDump &&
       run.read((view) => view.service(details.serviceId)?.isHeld) && { isHeld: true }),
@@ -256,10 +261,10 @@ async function prepareSlot(deps: DriverDeps, run: Run, slot: RestoreSlot): Promi
   );
   const action =
     newVolume !== undefined ? "Creating" : isKnown ? "Saving the current content of" : "Preparing";
-  const { snapshotId } = await runStep(
+  const { snapshotId, diskId } = await runStep(
     deps,
     run,
-    slot,
+    stepOf(slot),
     job,
     `${action} ${slot.volumes.join(", ")} on ${hostname}`,
   ).catch((error: unknown) => {
@@ -279,7 +284,8 @@ async function prepareSlot(deps: DriverDeps, run: Run, slot: RestoreSlot): Promi
   const prepared: RestoreSlot = {
     ...slot,
     isPrepared: true,
-    ...(snapshotId && !isLeftover ? { safetySnapshotId: snapshotId } : {}),
+    ...(snapshotId && (slot.swapCount ?? !isLeftover) ? { safetySnapshotId: snapshotId } : {}),
+    ...(diskId !== undefined && run.read(hasDataIdentity) && { diskId }),
   };
   await run.commit((view, { details: stored }) => ({
     details: {
@@ -289,6 +295,21 @@ async function prepareSlot(deps: DriverDeps, run: Run, slot: RestoreSlot): Promi
     // No task may mistake a volume that was just created for the slot's data.
     actions: slot.nodeId === slot.sourceId ? [] : markIncomplete(view, run.operation, slot),
   }));
+  return prepared;
+}
+
+/** Saves the content of a disk that has taken the place of the prepared one, which may be the slot's newest data. */
+async function prepareAgain(deps: DriverDeps, run: Run, slot: RestoreSlot): Promise<RestoreSlot> {
+  const { isPrepared: _isPrepared, swapCount = 0, ...rest } = slot;
+  if (swapCount >= SWAPS_MAX)
+    throw refusal(
+      `the directory of ${slot.volumes.join(", ")} keeps changing: check its disk, and restore again`,
+    );
+  const next = { ...rest, swapCount: swapCount + 1 };
+  await run.commit((_view, { details }) => ({
+    details: { ...details, pending: details.pending.map((it) => (it.key === slot.key ? next : it)) },
+  }));
+  return prepareSlot(deps, run, next);
 }
 
 const isIncomplete = (view: ClusterView, slot: RestoreSlot) =>
@@ -353,26 +374,31 @@ async function restoreSlot(deps: DriverDeps, run: Run, planned: RestoreSlot): Pr
   const target = `${slot.volumes.join(", ")} on ${run.read((view) => hostnameOf(view, slot.nodeId))}`;
   const step = `snapshot ${shortId(slot.snapshotId)} into ${target}`;
   const shouldStamp = newVolume === undefined && run.read(hasDataIdentity);
-  const { snapshotId } = slot;
+  const { snapshotId, diskId } = slot;
+  const common = { snapshotId, volumes, ...(diskId !== undefined && { diskId }) };
   const job = run.read((view): BackupJob => {
-    if (!slot.isDump) return { type: "restore", snapshotId, volumes, shouldStamp };
+    if (!slot.isDump) return { type: "restore", ...common, shouldStamp };
     const service = serviceOfSlot(view, requireService(view, details.serviceId), slot);
     const sandbox = sandboxOf(view, deps.vault, service, slot);
-    return { type: "load", snapshotId, volumes, sandbox, load: details.policy.load ?? "" };
+    return { type: "load", ...common, sandbox, load: details.policy.load ?? "" };
   });
   const action = slot.isDump ? "Loading" : "Restoring";
   const {
     stamps,
     warning,
     emptyVolumes = [],
-  } = await runStep(deps, run, slot, job, `${action} ${step}`);
+    isSwapped,
+  } = await runStep(deps, run, stepOf(slot), job, `${action} ${step}`);
+  if (isSwapped) return restoreSlot(deps, run, await prepareAgain(deps, run, slot));
   const file =
     newVolume !== undefined && slot.content === DUMP_SOURCE
       ? ` as the file ${dumpFileName(serviceName)}`
       : "";
-  const kept = slot.safetySnapshotId
-    ? ` (the previous content is snapshot ${shortId(slot.safetySnapshotId)})`
+  const safetyId = slot.safetySnapshotId && shortId(slot.safetySnapshotId);
+  const swapped = slot.swapCount
+    ? `; the disk has changed during the restore, so that content may be newer: "shoal volume restore ${serviceName} --slot ${slot.key} --snapshot ${safetyId}" returns to it`
     : "";
+  const kept = safetyId ? ` (the previous content is snapshot ${safetyId}${swapped})` : "";
   const isPaused = run.read((view) => view.node(slot.nodeId)?.spec.Availability === "pause");
   const waits = isPaused && !newVolume ? ", but no task starts there while it is paused" : "";
   const sharers = newVolume ? "" : run.read((view) => sharersOf(view, details, slot));
