@@ -1,5 +1,6 @@
 /** Starts a single-manager cluster, either new or from a backup. */
 import { join } from "node:path";
+import { refusal } from "../../../core/errors.ts";
 import type { NodeId } from "../../../core/ids.ts";
 import {
   chooseAddresses,
@@ -8,9 +9,10 @@ import {
   orNothing,
   withLocalDataPath,
 } from "../../platform/host/address.ts";
-import { createEngine } from "../../platform/engine/client.ts";
+import { createEngine, type Engine } from "../../platform/engine/client.ts";
 import { checkEngineFirewall } from "../../platform/engine/firewall.ts";
 import { readSwarmSettings } from "../../platform/engine/swarm.ts";
+import { listRunningTasks } from "../../platform/engine/volume-users.ts";
 import {
   checkClusterBesideSwarm,
   checkInitBesideSwarm,
@@ -44,6 +46,7 @@ export async function initCluster(
   const { log, random } = lifecycle;
   const addresses = await withLocalDataPath(chooseAddresses(request), request);
   await checkEngineFirewall(host.options.engineSocket);
+  if (request.ForceNewCluster) await refuseFormerMember(createEngine(host.options.engineSocket));
   const hostAddresses = orNothing(localAddresses)?.addresses4 ?? [];
   const nowMs = Date.now();
   const initial = await buildInitialCluster({ request, addresses, hostAddresses, nowMs, random });
@@ -134,4 +137,13 @@ export async function restoreFromBackup(
 function applyAutolock({ lock, vault, reseal }: NodeHost, member: Member, manager: Manager): void {
   const cluster = manager.readLocal((view) => view.cluster());
   if (cluster) lock.setUnlockKey(unlockKeyOf(vault, cluster), () => reseal(member.tls));
+}
+
+/** Someone who is recovering a cluster would take an empty one for it. */
+async function refuseFormerMember(engine: Engine): Promise<void> {
+  const [tasks, { volumes }] = await Promise.all([listRunningTasks(engine), firstReport(engine)]);
+  if (tasks.length > 0 || volumes.some(({ marker }) => marker))
+    throw refusal(
+      `--force-new-cluster requires a manager's data, but this host has only tasks or volumes of a cluster: mount the agent's data directory and restart the agent, use "shoal restore", or leave out the option to create an empty cluster`,
+    );
 }

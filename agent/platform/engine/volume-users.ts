@@ -10,7 +10,11 @@ const containersSchema = z.array(
   z.object({
     Names: z.array(z.string()),
     Labels: z.record(z.string(), z.string()).nullish(),
-    Mounts: z.array(z.object({ Name: z.string().nullish(), RW: z.boolean() })).nullish(),
+    Mounts: z
+      .array(
+        z.object({ Name: z.string().nullish(), Source: z.string().nullish(), RW: z.boolean() }),
+      )
+      .nullish(),
   }),
 );
 
@@ -54,19 +58,28 @@ export async function requireUnmounted(
   if (task) throw new ClusterError("busy", `task ${task.name} still uses volume ${name}`);
 }
 
+/** Returns the running containers of tasks, with the volumes and host directories to which each can write. */
+export async function listRunningTasks(engine: Pick<Engine, "getJson">, label = CLUSTER_ID_LABEL) {
+  const filters = encodeURIComponent(JSON.stringify({ label: [label] }));
+  const list = await engine.getJson(`/containers/json?filters=${filters}`);
+  return checkShape(list, containersSchema).flatMap(({ Names, Labels, Mounts }) => {
+    const {
+      [TASK_ID_LABEL]: id,
+      [TASK_NAME_LABEL]: name,
+      [CLUSTER_ID_LABEL]: clusterId,
+    } = Labels ?? {};
+    // An image that was committed from a task's container has its labels too, and no node stops such a container.
+    if (id === undefined || name === undefined || !Names.includes(`/${name}`)) return [];
+    const written = (Mounts ?? []).filter(({ RW }) => RW).map((it) => it.Name ?? it.Source ?? "");
+    return { id, name, clusterId, written };
+  });
+}
+
 /** Returns the IDs of the cluster's tasks whose containers are running with a writable mount. */
 export async function listWritingTasks(
   engine: Pick<Engine, "getJson">,
   clusterId: string,
 ): Promise<string[]> {
-  const filters = encodeURIComponent(
-    JSON.stringify({ label: [`${CLUSTER_ID_LABEL}=${clusterId}`] }),
-  );
-  const list = await engine.getJson(`/containers/json?filters=${filters}`);
-  return checkShape(list, containersSchema).flatMap(({ Names, Labels, Mounts }) => {
-    const id = Labels?.[TASK_ID_LABEL];
-    // An image that was committed from a task's container has its labels too, and no node stops such a container.
-    const isTask = id !== undefined && Names.includes(`/${Labels?.[TASK_NAME_LABEL]}`);
-    return isTask && Mounts?.some(({ RW }) => RW) ? id : [];
-  });
+  const tasks = await listRunningTasks(engine, `${CLUSTER_ID_LABEL}=${clusterId}`);
+  return tasks.flatMap(({ id, written }) => (written.length > 0 ? id : []));
 }

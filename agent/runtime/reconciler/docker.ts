@@ -25,6 +25,7 @@ import {
   type VolumeEvent,
   type VolumeLocation,
 } from "../../platform/engine/volume-markers.ts";
+import { listRunningTasks } from "../../platform/engine/volume-users.ts";
 import { lastWrittenMarker } from "../../platform/engine/written-markers.ts";
 import { TASK_ID_LABEL } from "../../platform/host/engine-labels.ts";
 import type { ContainerBody, EndpointConfig, VolumeBody } from "./container-spec.ts";
@@ -141,6 +142,8 @@ export type Docker = {
   createVolume(body: VolumeBody): Promise<Record<string, string>>;
   /** Reads a volume's marker. Returns `undefined` if the volume does not exist. */
   findVolume(name: string): Promise<FoundVolume | undefined>;
+  /** Returns the running tasks of other clusters, with the volumes and host directories to which they can write. */
+  listEarlierTasks(clusterId: string): Promise<{ name: string; written: string[] }[]>;
   /** Returns the directory that holds a local volume's data. */
   volumePath(name: string): Promise<string>;
   listNetworks(label?: string): Promise<NetworkSummary[]>;
@@ -188,6 +191,7 @@ export function createDocker(
   const { call, change } = createCalls(timeouts);
   const get = <T>(path: string) => fetchJson<T>(socketPath, "GET", path);
   const post = <T>(path: string, body?: object) => fetchJson<T>(socketPath, "POST", path, body);
+  let soleClusterId: string | undefined;
   const inspectImage = (reference: string) =>
     unlessStatus([404], () =>
       call("inspect image", () => get<RawImage>(`/images/${reference}/json`)),
@@ -259,6 +263,14 @@ export function createDocker(
       const volume = await call("inspect volume", () => engine.getVolume(body.Name).inspect());
       checkVolumeOwner(body, volume.Labels);
       return volume.Options ?? {};
+    },
+    listEarlierTasks: async (clusterId) => {
+      // The engine restarts no task, so none can appear later.
+      if (soleClusterId === clusterId) return [];
+      const all = await call("list containers", () => listRunningTasks({ getJson: get }));
+      const earlier = all.filter((it) => it.clusterId !== clusterId);
+      if (earlier.length === 0) soleClusterId = clusterId;
+      return earlier;
     },
     findVolume: async (name) => {
       const volume = await unlessStatus([404], () =>

@@ -10,6 +10,8 @@ import { unreachable } from "../../../core/assert.ts";
 import { ClusterError, hasReason, invalid, refusal } from "../../../core/errors.ts";
 import type { Task } from "../../../core/objects/task.ts";
 import { startProblem } from "../../../core/volumes/loss.ts";
+import { storagePaths } from "../../../core/volumes/task-volumes.ts";
+import { dataBindPaths } from "../../../core/objects/local-data.ts";
 import { readEngineDns } from "../../platform/host/engine-dns.ts";
 import type { ProjectFiles } from "../project-files/provide.ts";
 import type { ApiSockets } from "./api-socket.ts";
@@ -148,8 +150,9 @@ async function runStep(deps: ExecuteDeps, input: ExecuteInput): Promise<StepResu
     case "prepare":
       return prepare(deps, input);
     case "start": {
-      const { plan, task } = planOf(deps, input);
+      const { plan, task, clusterId } = planOf(deps, input);
       await requireVolumes(deps.docker, task, input);
+      await requireNoEarlierWriter(deps.docker, task, clusterId, input.container);
       deps.files.write(step.taskId, plan.files);
       await deps.projectFiles?.apply(plan.projectMounts, step.containerId);
       await deps.docker.startContainer(step.containerId);
@@ -262,6 +265,26 @@ async function requireVolumes(
     if (problem === undefined) continue;
     onWrongVolume?.(problem);
     throw refusal(`${problem}: see "shoal volume ls ${expected.name}"`);
+  }
+}
+
+/** Tasks outlive an agent's data directory, and the next cluster on the host does not know them. */
+async function requireNoEarlierWriter(
+  docker: Docker,
+  task: Task,
+  clusterId: string,
+  container: ObservedContainer | undefined,
+): Promise<void> {
+  const paths = task.serviceLabels[STATEFUL_LABEL] === "true" ? dataBindPaths(task.spec) : [];
+  const sources = [...(container?.volumes ?? []), ...storagePaths(task, paths)];
+  for (const { name, written } of sources.length > 0
+    ? await docker.listEarlierTasks(clusterId)
+    : []) {
+    const source = written.find((it) => sources.includes(it));
+    if (source !== undefined)
+      throw refusal(
+        `a task of an earlier cluster is still writing to ${source}: stop it with "docker stop ${name}" on this node`,
+      );
   }
 }
 

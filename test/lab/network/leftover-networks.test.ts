@@ -49,10 +49,27 @@ describeLab("leftover networks", { hosts: 1, agents: true, isFullOnly: true }, (
 
   test("the tasks and devices of a cluster whose data directory was deleted", async () => {
     const host = made().host(1);
+    const createDb = () =>
+      docker(
+        "service create -d --name db --mount source=data,target=/data --no-resolve-image lab:latest",
+      );
+    const isDbRunning = async () => (await docker("service ls -f name=db")).includes("1/1");
+    await createDb();
+    await waitFor("db", isDbRunning, POLL);
     await host.killAgent();
     await host.run("rm -r /var/lib/shoal".split(" "));
     await host.startAgent();
+    expect(await docker("swarm init --force-new-cluster").catch(String)).toContain(
+      "requires a manager's data",
+    );
     await formSwarm(made());
+    await createDb();
+    const [, writer] =
+      /earlier cluster is still.*"docker stop (.*?)"/.exec(
+        (await errorOf("db")).replaceAll("\\", ""),
+      ) ?? [];
+    await docker(`stop ${writer}`);
+    await waitFor("db", isDbRunning, POLL);
     await docker("service create -d --name web -p 8081:80 --no-resolve-image lab:latest");
     await waitFor("web", () => made().client.curl(`http://${host.address}:8081/`), POLL);
     const task = /tasks of an earlier cluster.*: (app\.1\.\w+)\n/.exec(await doctor())?.[1];

@@ -267,6 +267,7 @@ export function createSimEngine(options: {
       }),
     createVolume: () => call(process, () => ({})),
     volumePath: () => Promise.reject(new Error("No simulated image declares a volume")),
+    listEarlierTasks: async () => [],
     findVolume: (name) =>
       call(process, () => {
         const volume = options.findVolume(name);

@@ -64,7 +64,7 @@ export function checkLeftovers({ leftovers }: NodeFacts): NetFinding[] {
       "containers",
       containers,
       "tasks of an earlier cluster still run, and keep their ports and volumes in use",
-      "remove them with docker rm -f on this node",
+      "remove them with docker stop and docker rm on this node",
     ),
     ...finding(
       "networks",

@@ -61,6 +61,7 @@ const DOCKER_CALLS: Record<keyof Docker, (docker: Docker) => Promise<unknown>> =
   imageVolumes: (docker) => docker.imageVolumes("app"),
   pullImage: (docker) => docker.pullImage("app:1", undefined),
   findVolume: (docker) => docker.findVolume("v"),
+  listEarlierTasks: (docker) => docker.listEarlierTasks("c"),
   volumePath: (docker) => docker.volumePath("v"),
   createVolume: (docker) => docker.createVolume({ Name: "v" }),
   listNetworks: (docker) => docker.listNetworks("a"),
