@@ -155,6 +155,8 @@ export type RestoreSlot = BackupSlot & {
   /** The IDs of the host directories that the slot has used. `--all` keeps them if the target has them too. */
   directoryIds?: string[];
   safetySnapshotId?: string;
+  /** What a copy held that an earlier restore had left incomplete. Another disk may have taken its place since. */
+  leftoverSnapshotId?: string;
   /** Identifies the directories that were prepared, and counts how often others have taken their place since. */
   diskId?: string;
   swapCount?: number;

@@ -72,7 +72,12 @@ export function verdictsOn(view: ClusterView, task: Task, nowMs: UnixMs): NodeVe
   );
   for (const { nodeId, reasons } of verdicts) {
     if (reasons.length > 0 && nodeId === pinnedNodeId)
-      reasons.unshift(pinnedNodeReason(task, view.node(nodeId)));
+      // Advice about the data comes before that to leave it behind.
+      reasons.splice(
+        reasons.findIndex(({ filter }) => filter === "volume") + 1,
+        0,
+        pinnedNodeReason(task, view.node(nodeId)),
+      );
   }
   return sortByEffort(verdicts);
 }

@@ -116,7 +116,14 @@ const backupJob = z.discriminatedUnion("type", [
     diskId: text.exactOptional(),
   }),
   /** Like `restore`, for a dump: empties the volumes, starts the sandbox on them, and feeds the dump to `load`. */
-  z.object({ type: z.literal("load"), snapshotId, volumes, sandbox, load: text, diskId: text.exactOptional() }),
+  z.object({
+    type: z.literal("load"),
+    snapshotId,
+    volumes,
+    sandbox,
+    load: text,
+    diskId: text.exactOptional(),
+  }),
   /** Restores into temporary volumes, starts the sandbox on them, and runs `check` there. */
   z.object({
     type: z.literal("verify"),

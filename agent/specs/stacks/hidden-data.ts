@@ -1,6 +1,6 @@
 /**
- * Warns if an update cuts a service off from data that it wrote to a relative bind mount or an image's `VOLUME`.
- * Those depend on the client's disk and on the image, so they can change although the Compose file has not.
+ * Warns if an update cuts a service off from its data. Relative bind mounts and an image's `VOLUME` depend on the
+ * client's disk and on the image, so they can change although the Compose file has not.
  */
 import { posix } from "node:path";
 import { IMAGE_VOLUME_LABEL } from "../../../core/objects/local-data.ts";
@@ -8,6 +8,7 @@ import type { Labels } from "../../../core/objects/object-meta.ts";
 import { bundleOf } from "../../../core/objects/project-files.ts";
 import type { ServiceSpec } from "../../../core/objects/service.ts";
 import { PROJECT_PATH_LABEL } from "../../../core/objects/stack.ts";
+import { isStateful } from "../../../core/objects/stateful.ts";
 import { listText } from "../../../core/text.ts";
 
 type Mount = {
@@ -25,7 +26,8 @@ export function hiddenDataWarnings(before: ServiceSpec, after: ServiceSpec): str
   return mountsOf(before).flatMap((mount) => {
     const { Source } = mount;
     const path = projectPathOf(mount);
-    if (path === undefined) return replacedBindWarning(mount, after) ?? [];
+    if (path === undefined)
+      return replacedBindWarning(mount, after) ?? leftVolumeWarning(mount, after) ?? [];
     const kept = mountsOf(after).find((other) => other.Source === Source);
     if (!kept) {
       return `service ${after.Name} no longer mounts volume ${Source}, which holds the data of ${path}: the volume is kept on its node`;
@@ -48,6 +50,16 @@ function replacedBindWarning(
   const volume = mountsOf(after).find((mount) => mount.Target === Target && projectPathOf(mount));
   if (Type !== "bind" || ReadOnly || !volume) return undefined;
   return `service ${after.Name}: volume ${volume.Source} replaces the node's directory ${Source}, without its data: to keep the directory, write its absolute path in the Compose file`;
+}
+
+/** Naming another volume or path is the user's decision, but so is a typing error. */
+function leftVolumeWarning({ Type, Source, Target = "", ReadOnly }: Mount, after: ServiceSpec) {
+  const isLeft = Type === "volume" && Source && !ReadOnly && isStateful(after);
+  const paths = mountsOf(after).flatMap((it) => (it.Source === Source ? (it.Target ?? "") : []));
+  if (!isLeft || paths.some((it) => posix.relative(it, Target) === "")) return undefined;
+  if (paths.length > 0)
+    return `service ${after.Name}: volume ${Source} moves from ${Target} to ${paths[0]}. A program that still uses ${Target} will not find its data, and may write to the container, which the next update deletes`;
+  return `service ${after.Name} no longer mounts volume ${Source}, and continues without its data: the volume is kept on its node`;
 }
 
 function projectPathOf({ VolumeOptions }: Mount): string | undefined {

@@ -55,7 +55,10 @@ async function deploy(backup: Record<string, string> = {}, volume = "data", file
   const other = {
     image: "lab:latest",
     volumes: [`${files}:/files`],
-    deploy: { labels: { ...labels, "shoal.backup.dump": undefined }, placement },
+    deploy: {
+      labels: { ...labels, "shoal.backup.dump": undefined, "shoal.backup.load": undefined },
+      placement,
+    },
   };
   const stack = {
     services: { [service]: db, other },
@@ -158,6 +161,31 @@ describeLab(
       await shoal("volume restore --all");
       expect(await inTask("cat /data/rows")).toBe("one");
       expect(await shoal("volume restore --all")).toContain("no volume is lost");
+    });
+
+    test("a disk that returns during a restore is saved before it is overwritten", async () => {
+      const worker = lab.host(2);
+      await deploy({
+        dump: "cat /data/rows",
+        load: "touch /data/loading; sleep 9; cat >/data/rows",
+      });
+      await shoal("volume backup app_db");
+      await inTask("echo later | tee /data/rows");
+      await worker.run(["cp", "-a", dir, join(lab.dir, "newest")]);
+      await inTask("echo other | tee /data/rows");
+      const restore = lab.host(1).tryRun(["shoal", "volume", "restore", "app_db"]);
+      const isLoading = async () =>
+        (await worker.tryRun(["test", "-e", `${dir}/_data/loading`])).code === 0;
+      await waitFor("the load", isLoading, WAIT);
+      await reboot(worker, `rm -rf ${dir}; mv ${lab.dir}/newest ${dir}`);
+      const { stdout, stderr } = await restore;
+      const [, undo = stdout + stderr] = /may be newer: "shoal (.*?)"/.exec(stdout + stderr) ?? [];
+      expect(await inTask("cat /data/rows")).toBe("one");
+      await shoal(undo);
+      expect(await inTask("cat /data/rows")).toBe("later");
+      await inTask("echo one | tee /data/rows");
+      await deploy();
+      await shoal("volume backup app_db");
     });
 
     test("a renamed service starts only after its former task has ended", async () => {

@@ -21,9 +21,9 @@ test(
       ...steps.map((it) => `${it} accepted`),
       ...operations.map((it) => `${it} done`),
     ];
-    expect([...wanted, "expired", "image repaired", "disk swapped"].filter((name) => !counted.has(name))).toEqual(
-      [],
-    );
+    expect(
+      [...wanted, "expired", "image repaired", "disk swapped"].filter((name) => !counted.has(name)),
+    ).toEqual([]);
     expect(steps.length).toBeGreaterThan(35);
   },
   TIMEOUT_MS,

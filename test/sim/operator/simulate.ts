@@ -214,7 +214,10 @@ async function run(
   if (chance(sim, 0.25)) await operator.attempt("return-during-crash", returnDuringCrash);
   // This choice draws no number, so that most pinned seeds keep their steps.
   if (seed % 7 === 0 && !isBasic) {
-    const { "back-up": [, backUp] = fail("no step"), "restore-all": [, restore] = fail("no step") } = operator.commands;
+    const {
+      "back-up": [, backUp] = fail("no step"),
+      "restore-all": [, restore] = fail("no step"),
+    } = operator.commands;
     await operator.attempt("return-during-restore", () => returnDuringRestore(backUp, restore));
   }
   await Bun.sleep(30_000);

@@ -13,7 +13,7 @@ import {
   type VolumeBackupDetails,
 } from "../../../../core/objects/backup.ts";
 import type { ServiceSpec } from "../../../../core/objects/service.ts";
-import { type Volume, volumeId } from "../../../../core/objects/volume.ts";
+import { type Volume, volumeId, type VolumeUser } from "../../../../core/objects/volume.ts";
 import { runningServiceOf } from "../../../../core/orchestrator/slot-version.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
 import { hasDataIdentity, keepsMarkers } from "../../../../core/store/levels.ts";
@@ -137,7 +137,7 @@ export function planSnapshot(
     const hint =
       sharingHint(view.volume(volumeId(isNew))) ||
       currentHint(currentCopy(view, service, slot, isNew.name)) ||
-      (later ? `${later}. Otherwise ` : "");
+      (later ? `${later}. Otherwise ` : absentHint(view, service.spec, slot, isNew.name));
     throw refusal(`${hint}${newVolumeText(service.spec, isNew.name, guest)}`);
   }
   if (guest && present.length + found.absent.length === 0)
@@ -220,6 +220,22 @@ const currentHint = (copy: Volume | undefined) =>
   copy
     ? `${copy.hostname} has a current copy, which may be later than every snapshot: use it with "${acceptCommand(copy)}". Otherwise `
     : "";
+
+/** The error outlives the outage, after which that copy can be used again. */
+function absentHint(view: ClusterView, spec: ServiceSpec, { slot }: BackupSlot, name: string) {
+  const isLeft = (it: VolumeUser) =>
+    it.serviceName === spec.Name && it.slot === slot && it.hasLeft && !it.isAccepted;
+  const copy = view
+    .volumesByName(name)
+    .filter(
+      ({ nodeId, stale, loss }) => view.node(nodeId)?.status.state === "down" && !stale && !loss,
+    )
+    .find(({ users }) => users.some(isLeft));
+  // Several replicas may take each other's copies, so no command returns one of them for good.
+  return copy && spec.Mode.Replicated?.Replicas === 1
+    ? `the copy on ${copy.hostname} may be later than every snapshot: once that node is back, use it with "${acceptCommand(copy)} --force". Otherwise `
+    : "";
+}
 
 function newVolumeText(spec: ServiceSpec, name: string, guest: Owners["guests"][number]): string {
   const { key, snapshot } = guest;

@@ -34,6 +34,19 @@ export function latestOwned(
   return owned.findLast((it) => it === own || isAlike("node", it, own));
 }
 
+/** Like `latestOwned`, but prefers snapshots of `wanted`: the service may have returned to earlier volumes. */
+export function latestWanted(
+  snapshots: readonly Snapshot[],
+  key: string,
+  volumes: readonly string[],
+  wanted = volumes,
+): Snapshot | undefined {
+  const usable = snapshots.filter((it) =>
+    tagValues(it, "volume").some((name) => wanted.includes(name)),
+  );
+  return latestOwned(usable, key, volumes) ?? latestOwned(snapshots, key, volumes);
+}
+
 /**
  * Returns the snapshot to restore instead of `latest`, if that has data which a user has given up for the slot's copy
  * since. `older` names a volume that has later data in `latest`.

@@ -247,7 +247,8 @@ async function prepareSlot(deps: DriverDeps, run: Run, slot: RestoreSlot): Promi
     mustBeNew: newVolume !== undefined,
     safety,
     ...(run.read((view) => isRehearsal(view.cluster())) && {
-      unsaved: !slot.swapCount && run.read((view) => isIncomplete(view, slot)) ? "discard" : "refuse",
+      unsaved:
+        !slot.swapCount && run.read((view) => isIncomplete(view, slot)) ? "discard" : "refuse",
     }),
     ...(!slot.isDump &&
       run.read((view) => view.service(details.serviceId)?.isHeld) && { isHeld: true }),
@@ -284,7 +285,10 @@ async function prepareSlot(deps: DriverDeps, run: Run, slot: RestoreSlot): Promi
   const prepared: RestoreSlot = {
     ...slot,
     isPrepared: true,
-    ...(snapshotId && (slot.swapCount ?? !isLeftover) ? { safetySnapshotId: snapshotId } : {}),
+    ...(snapshotId &&
+      (isLeftover && !slot.swapCount
+        ? { leftoverSnapshotId: snapshotId }
+        : { safetySnapshotId: snapshotId })),
     ...(diskId !== undefined && run.read(hasDataIdentity) && { diskId }),
   };
   await run.commit((view, { details: stored }) => ({
@@ -307,7 +311,10 @@ async function prepareAgain(deps: DriverDeps, run: Run, slot: RestoreSlot): Prom
     );
   const next = { ...rest, swapCount: swapCount + 1 };
   await run.commit((_view, { details }) => ({
-    details: { ...details, pending: details.pending.map((it) => (it.key === slot.key ? next : it)) },
+    details: {
+      ...details,
+      pending: details.pending.map((it) => (it.key === slot.key ? next : it)),
+    },
   }));
   return prepareSlot(deps, run, next);
 }
@@ -398,7 +405,10 @@ async function restoreSlot(deps: DriverDeps, run: Run, planned: RestoreSlot): Pr
   const swapped = slot.swapCount
     ? `; the disk has changed during the restore, so that content may be newer: "shoal volume restore ${serviceName} --slot ${slot.key} --snapshot ${safetyId}" returns to it`
     : "";
-  const kept = safetyId ? ` (the previous content is snapshot ${safetyId}${swapped})` : "";
+  const leftover = slot.leftoverSnapshotId
+    ? ` (what the incomplete copy held is snapshot ${shortId(slot.leftoverSnapshotId)})`
+    : "";
+  const kept = safetyId ? ` (the previous content is snapshot ${safetyId}${swapped})` : leftover;
   const isPaused = run.read((view) => view.node(slot.nodeId)?.spec.Availability === "pause");
   const waits = isPaused && !newVolume ? ", but no task starts there while it is paused" : "";
   const sharers = newVolume ? "" : run.read((view) => sharersOf(view, details, slot));

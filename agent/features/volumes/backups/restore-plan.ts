@@ -49,7 +49,7 @@ import { type GuestQuery, isGuest } from "./guests.ts";
 import {
   snapshotOfChoice,
   latestOfVolume,
-  latestOwned,
+  latestWanted,
   missingSnapshot,
   ownersOf,
 } from "./owners.ts";
@@ -139,13 +139,8 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
     if (home && volumes.length === 0) continue;
     // Replicas that share their volumes are backed up and restored once.
     const content = [replica.nodeId ?? replica.key, ...volumes].join(" ");
-    // The service may have returned to volumes that its latest snapshot lacks.
     const wanted = request.volume === undefined ? volumes : [request.volume];
-    const usable = snapshots.filter((it) =>
-      tagValues(it, "volume").some((name) => wanted.includes(name)),
-    );
-    const latest =
-      latestOwned(usable, replica.key, volumes) ?? latestOwned(snapshots, replica.key, volumes);
+    const latest = latestWanted(snapshots, replica.key, volumes, wanted);
     const place = { ...replica, nodeId: replica.nodeId ?? "", volumes: wanted };
     const choice = chosen
       ? undefined

@@ -9,7 +9,7 @@ import type { Draft } from "../../../../core/store/action.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import type { BackupJob } from "../../../../net/rpc/backup-schemas.ts";
 import type { OperationRun } from "../../../manager/operation-runner.ts";
-import { latestOwned } from "./owners.ts";
+import { latestWanted, snapshotOfChoice } from "./owners.ts";
 import { refuseOtherCluster, type RestoreRequest } from "./restore-plan.ts";
 import { requireLoadCommand, requireSandbox, sandboxOf } from "./sandbox-jobs.ts";
 import { findSnapshot, isDump, tagValue, tagValues } from "./snapshot-tags.ts";
@@ -39,7 +39,10 @@ export function chooseSnapshots(
   return keys.map((key) => {
     const replica = replicas.find((it) => it.key === key) ?? { key, slot: Number(key) || 0 };
     const volumes = backedUpVolumes(service, replica.slot, view.node(replica.nodeId ?? ""));
-    const snapshot = named ?? latestOwned(snapshots, key, volumes);
+    const latest = latestWanted(snapshots, key, volumes);
+    const place = { ...replica, nodeId: replica.nodeId ?? "", volumes };
+    const choice = latest && snapshotOfChoice(view, { latest, snapshots }, place);
+    const snapshot = named ?? choice?.snapshot ?? latest;
     if (snapshot && !named) refuseOtherCluster(view, snapshots, snapshot);
     if (snapshot) return { ...replica, snapshot };
     throw refusal(`the repository has no complete snapshot of ${service.spec.Name}.${key}`);

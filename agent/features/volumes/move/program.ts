@@ -1,5 +1,6 @@
 /** Runs the host's programs for a move. */
 import { spawn } from "node:child_process";
+import { existsSync } from "node:fs";
 import { getPriority } from "node:os";
 import type { Readable, Writable } from "node:stream";
 import { ClusterError, reasonOf } from "../../../../core/errors.ts";
@@ -58,9 +59,10 @@ export async function runProgram(
   try {
     const code = await new Promise<number | null>((resolve, reject) => {
       child.on("close", resolve);
-      child.on("error", (error) =>
-        reject(new ClusterError("internal", `cannot run ${program}: ${reasonOf(error)}`)),
-      );
+      child.on("error", (error) => {
+        const reason = dir && !existsSync(dir) ? `${dir} has been deleted` : reasonOf(error);
+        reject(new ClusterError("internal", `cannot run ${program}: ${reason}`));
+      });
     });
     signal.throwIfAborted();
     return { code: code ?? undefined, stderr };

@@ -92,6 +92,12 @@ function setAvailability(id: string, Availability: "active" | "drain"): void {
   s.apply([{ type: "update", table: "node", id, set: { spec: { ...spec, Availability } } }]);
 }
 
+test("the plan says that a stateful service leaves its volume, or its path", () => {
+  deploy({ db: db("a:/old") });
+  expect(deploy({ db: db() })).toContain("volume s_a moves from /old to /data");
+  expect(deploy({ db: db("b:/data") })).toContain("no longer mounts volume s_a");
+});
+
 test("a slot waits for an existing volume on another node, instead of creating it again", () => {
   deploy({ db: db("a:/data", on("n1")) });
   addCopy("n2", "s_b");
