@@ -36,11 +36,16 @@ export function nullNode(origin: Node, path = origin.path): Scalar {
 }
 
 export function listNode(origin: Node, items: Node[]): List {
-  return { ...metadataOf(origin), kind: "list", items };
+  return withMetadata(origin, { at: origin.at, path: origin.path, kind: "list", items });
 }
 
 export function mapNode(origin: Node, entries: Iterable<[string, Node]>): Mapping {
-  return { ...metadataOf(origin), kind: "map", entries: new Map(entries) };
+  return withMetadata(origin, {
+    at: origin.at,
+    path: origin.path,
+    kind: "map",
+    entries: new Map(entries),
+  });
 }
 
 /** Creates a map node of strings with the same source position as `origin`. Undefined fields are omitted. */
@@ -114,6 +119,8 @@ export function plain(node: Node): unknown {
   return Object.fromEntries([...node.entries].map(([key, value]) => [key, plain(value)]));
 }
 
-function metadataOf({ at, path, keyAt, tag }: Node): Common {
-  return { at, path, ...(keyAt ? { keyAt } : {}), ...(tag ? { tag } : {}) };
+function withMetadata<T extends Node>({ keyAt, tag }: Node, node: T): T {
+  if (keyAt) node.keyAt = keyAt;
+  if (tag) node.tag = tag;
+  return node;
 }

@@ -4,7 +4,16 @@
  *
  * Depth and node count are limited after alias expansion, so that a small file cannot produce a huge tree.
  */
-import { type Alias, type Document, isAlias, isMap, isScalar, isSeq, LineCounter } from "yaml";
+import {
+  type Alias,
+  type Document,
+  isAlias,
+  isMap,
+  isNode,
+  isScalar,
+  isSeq,
+  LineCounter,
+} from "yaml";
 import { count, DEPTH_MAX } from "./limits.ts";
 import type { ComposeFile } from "./model.ts";
 import type { Mapping, Node, SourcePosition } from "./node.ts";
@@ -130,7 +139,6 @@ function toNode(
     );
     return undefined;
   }
-  const common = { at: position, path, ...tagOf(yamlNode) };
   if (isMap(yamlNode)) {
     const entries = new Map<string, Node>();
     const inherited = new Map<string, Node>();
@@ -170,10 +178,12 @@ function toNode(
         continue;
       }
       const child = toNode(parsing, pair.value, childPath, depth + 1);
-      if (child) entries.set(key, { ...child, keyAt });
+      if (!child) continue;
+      child.keyAt = keyAt;
+      entries.set(key, child);
     }
     for (const [name, node] of inherited) if (!entries.has(name)) entries.set(name, node);
-    return { ...common, kind: "map", entries };
+    return tagged(yamlNode, { at: position, path, kind: "map", entries });
   }
   if (isSeq(yamlNode)) {
     const items: Node[] = [];
@@ -181,7 +191,7 @@ function toNode(
       const child = toNode(parsing, item, `${path}[${index}]`, depth + 1);
       if (child) items.push(child);
     }
-    return { ...common, kind: "list", items };
+    return tagged(yamlNode, { at: position, path, kind: "list", items });
   }
   const value = isScalar(yamlNode) ? yamlNode.value : null;
   if (typeof value === "object" && value !== null) {
@@ -194,7 +204,13 @@ function toNode(
     reportProblem(parsing.report, position, `${path}: ${NUL_PROBLEM}`);
   }
   count(parsing.report, "aliases", place, 0, scalar.text.length);
-  return { ...common, kind: "scalar", ...scalar };
+  return tagged(yamlNode, {
+    at: position,
+    path,
+    kind: "scalar",
+    value: scalar.value,
+    text: scalar.text,
+  });
 }
 
 /** Returns the entries that a merge key (`<<`) imports from a map or a list of maps. Earlier maps take precedence. */
@@ -230,6 +246,7 @@ function scalarValue(value: unknown, source: string | undefined) {
 
 /** Parses the YAML 1.1 integer forms that Docker accepts and YAML 1.2 does not. Source: go-yaml v3, resolve. */
 function yaml11Number(source: string): number | undefined {
+  if (!/^[-+\d_]/.test(source)) return undefined;
   const text = source.replaceAll("_", "");
   const octal = /^([-+]?)0o?([0-7]+)$/.exec(text);
   if (octal) return (octal[1] === "-" ? -1 : 1) * Number.parseInt(octal[2] ?? "", 8);
@@ -237,19 +254,15 @@ function yaml11Number(source: string): number | undefined {
   return text !== source && /^[-+]?[1-9]\d*$/.test(text) ? Number(text) : undefined;
 }
 
-function tagOf(yamlNode: unknown): { tag?: "override" | "reset" } {
-  const tag =
-    typeof yamlNode === "object" && yamlNode !== null && "tag" in yamlNode
-      ? yamlNode.tag
-      : undefined;
-  if (tag === "!override") return { tag: "override" };
-  return tag === "!reset" ? { tag: "reset" } : {};
+function tagged(yamlNode: unknown, node: Node): Node {
+  const tag = isNode(yamlNode) ? yamlNode.tag : undefined;
+  if (tag === "!override") node.tag = "override";
+  if (tag === "!reset") node.tag = "reset";
+  return node;
 }
 
 function rangeOf(yamlNode: unknown): number | undefined {
-  if (typeof yamlNode !== "object" || yamlNode === null || !("range" in yamlNode)) return undefined;
-  const { range } = yamlNode;
-  return Array.isArray(range) && typeof range[0] === "number" ? range[0] : undefined;
+  return isNode(yamlNode) ? yamlNode.range?.[0] : undefined;
 }
 
 /**

@@ -61,6 +61,8 @@ type Source = ProjectPath & { isVolume: boolean; onConflict?: string };
 type Binding = {
   report: Report;
   sources: Map<string, Source>;
+  /** Returns the volumes below a path, the shallowest first, each with its path relative to it. */
+  volumesBelow(path: string): { other: string; rest: string }[];
   /** Returns the section and the key under which a file is declared. */
   declare(path: string, origin: Node, isMarked: boolean): { section: Section; key: string };
   onMount: () => void;
@@ -117,8 +119,18 @@ export function replaceProjectBinds(
   // A directory's mount repeats the mounts of all volumes below it.
   let madeCount = 0;
   const onMount = () => checkMounts(++madeCount, `at least ${madeCount}`);
+  const nested = new Map<string, ReturnType<Binding["volumesBelow"]>>();
+  const volumesBelow = (path: string) =>
+    nested.getOrInsertComputed(path, () =>
+      [...sources].reverse().flatMap(([other, { isVolume }]) => {
+        const rest = isVolume ? below(path, other) : undefined;
+        return rest === undefined ? [] : { other, rest };
+      }),
+    );
   let result = updateAt(file, ["services", "*"], (service) =>
-    service.kind === "map" ? bindService({ report, sources, declare, onMount }, service) : service,
+    service.kind === "map"
+      ? bindService({ report, sources, volumesBelow, declare, onMount }, service)
+      : service,
   );
   for (const [section, entries] of Object.entries(added)) {
     const before = entriesOf(readMap(report, child(result, section)));
@@ -267,7 +279,10 @@ function isWrittenElsewhere(path: string, binds: Bind[]): boolean {
   );
 }
 
-function bindService({ report, sources, declare, onMount }: Binding, service: Mapping): Mapping {
+function bindService(
+  { report, sources, volumesBelow, declare, onMount }: Binding,
+  service: Mapping,
+): Mapping {
   const list = child(service, "volumes");
   const binds = itemsOf(list).flatMap((mount) => bindOf(report, mount) ?? []);
   if (!list || binds.length === 0) return service;
@@ -294,11 +309,11 @@ function bindService({ report, sources, declare, onMount }: Binding, service: Ma
     const deeper = inherited.filter((other) => below(target, other) !== undefined);
     const isVisible = (at: string) =>
       !deeper.some((other) => other === at || below(other, at) !== undefined);
-    for (const [other, { isVolume }] of [...sources].reverse()) {
-      const rest = isVolume ? below(path, other) : undefined;
-      if (rest === undefined || !isVisible(posix.join(target, rest))) continue;
-      mount({ ...bind, path: other, target: posix.join(target, rest) }, deeper);
-      deeper.push(posix.join(target, rest));
+    for (const { other, rest } of volumesBelow(path)) {
+      const at = posix.join(target, rest);
+      if (!isVisible(at)) continue;
+      mount({ ...bind, path: other, target: at }, deeper);
+      deeper.push(at);
     }
     const files = source.Files.filter(({ Name }) => isVisible(posix.join(target, Name)));
     for (const { Name, IsExecutable, Mode, UID, GID, IsSecret = false } of files) {

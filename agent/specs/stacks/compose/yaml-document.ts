@@ -12,11 +12,14 @@ import {
   YAMLParseError,
 } from "yaml";
 import { DEPTH_MAX, SERVICES_MAX, TOO_MANY_SERVICES, VALUES_MAX } from "./limits.ts";
+import { countValues } from "./value-count.ts";
 
 /** A file with this many errors or directives outside its document is invalid, so the rest is not read. */
 const STRAY_TOKENS_MAX = 100;
 /** The checks here can overcount by this much. The exact ones follow when the document is complete. */
 const MARGIN = 3;
+/** A file with less punctuation is parsed quickly, and parse.ts can then name the value that passes the limit. */
+const QUICK_PUNCTUATION_MAX = 25_000;
 
 type Fail = (offset: number, message: string) => never;
 
@@ -37,16 +40,12 @@ export function readDocument(text: string, lines: LineCounter, fail: Fail): Docu
   return document;
 }
 
-/** Counts the punctuation that comes with each value. The lexer alone is several times faster than the parser. */
 function checkValueCount(text: string, fail: Fail): void {
-  if ((text.match(/[-,:?]/g)?.length ?? 0) <= VALUES_MAX) return;
-  let [commaCount, entryCount] = [0, 0];
-  for (const lexeme of new Lexer().lex(text)) {
-    if (lexeme === ",") commaCount++;
-    else if (lexeme === "-" || lexeme === ":" || lexeme === "?") entryCount++;
-    if (Math.max(commaCount, entryCount) > VALUES_MAX)
-      fail(0, `the file has more than ${VALUES_MAX} values: split the stack`);
-  }
+  if (text.split(/[-,:[{]/, QUICK_PUNCTUATION_MAX + 1).length <= QUICK_PUNCTUATION_MAX) return;
+  const { count, aliased } = countValues(text, VALUES_MAX);
+  if (count <= VALUES_MAX) return;
+  const remedy = aliased > 0 ? " after expanding aliases: simplify the file" : ": split the stack";
+  fail(0, `the file has more than ${VALUES_MAX} values${remedy}`);
 }
 
 function* tokensOf(text: string, lines: LineCounter, fail: Fail): Generator<CST.Token> {

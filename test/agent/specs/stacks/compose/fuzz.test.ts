@@ -143,6 +143,18 @@ fuzz("Compose files", {
   },
   fullExtremes: {
     "500,000 values": [() => `x-a: [${"a,".repeat(500_000)}]`, VALUES],
+    "values that are too many only in sum": [
+      () => `x-a: [${"a,".repeat(199_000)}]\nx-b:\n${"- a\n".repeat(150_000)}`,
+      /the file has more than 200000 values/,
+    ],
+    "an alias of 199,000 values": [
+      () => `x-a: &a\n${"- a\n".repeat(199_000)}x-b: *a`,
+      /the file has more than 200000 values after expanding aliases/,
+    ],
+    "398,000 empty lists": [
+      () => `x-a: [${"[[]],".repeat(199_000)}]`,
+      /the file has more than 200000 values/,
+    ],
     "port ranges in every service": [() => STACK + repeated("ports: [1-1000, 1001-2000]"), VALUES],
     "a long command in every service": [() => repeated(`command: ${"a ".repeat(8_000)}`), VALUES],
     "a long value that every service extends": [

@@ -1,0 +1,112 @@
+/**
+ * Counts the values of a YAML text without parsing it, because the YAML library needs seconds to get to the limit. For
+ * a valid file, the result is never above the exact count of parse.ts.
+ */
+import { DEPTH_MAX } from "./limits.ts";
+
+/** `size` is the number of values below the anchor, and stays 0 until its end is found. */
+type Anchor = { size: number; startCount: number; depth: number; column: number; isOfKey: boolean };
+
+const BLANKS = " \t\r\n";
+const LINE_END = /\n/g;
+const PROPERTY_END = /[ \t\r\n,[\]{}]/g;
+const BLOCK_PLAIN_END = /:(?![^ \t\r\n])|[ \t]#|\n/g;
+const FLOW_PLAIN_END = /:(?![^ \t\r\n,[\]{}])|[ \t\r\n]#|[,[\]{}]/g;
+const BLANK_OR_INDENT = /\n( *)[ \t\r]*(\n)?/y;
+const DOCUMENT_MARK = /(?:---|\.\.\.)(?![^ \t\r\n])|%[^\n]*/y;
+const BEFORE_COLLECTION = /[ \t]*(?:([[{])|[#\r\n])/y;
+
+/** Stops past `max`, or at nesting that the parser refuses. `aliased` is the part of `count` that aliases add. */
+export function countValues(text: string, max: number): { count: number; aliased: number } {
+  const anchors = new Map<string, Anchor>();
+  const open: Anchor[] = [];
+  let [count, aliased, depth, entriesInLine] = [1, 0, 0, 0];
+  let at = text.startsWith("\ufeff") ? 1 : 0;
+  let lineStart = at;
+  /** The column of the block entry whose value is being read, and that of the node that may be the next key. */
+  let [parent, nodeColumn] = [-1, -1];
+  let [isOfKey, isItemDue, isAfterJson] = [false, false, false];
+
+  const match = (pattern: RegExp) => {
+    pattern.lastIndex = at;
+    return pattern.exec(text);
+  };
+  const skipTo = (pattern: RegExp) => {
+    at = match(pattern)?.index ?? text.length;
+  };
+  const closeWhile = (hasEnded: (anchor: Anchor) => boolean) => {
+    for (let last = open.at(-1); last && hasEnded(last); last = open.at(-1)) {
+      last.size = count - last.startCount;
+      open.pop();
+    }
+  };
+  /** The lines that are indented more than their entry continue a plain or block scalar. */
+  const skipScalarLines = () => {
+    for (;;) {
+      skipTo(LINE_END);
+      const [, indent, blank] = match(BLANK_OR_INDENT) ?? [];
+      if (indent === undefined || (blank === undefined && indent.length <= parent)) return;
+      at++;
+    }
+  };
+  const startEntry = (indicator: string, column: number) => {
+    // A list may be indented as little as its key.
+    closeWhile(
+      (it) => column < it.column || (column === it.column && !(indicator === "-" && it.isOfKey)),
+    );
+    if (indicator !== "?") count++;
+    entriesInLine++;
+    [parent, nodeColumn, isOfKey] = [column, -1, indicator !== "-"];
+  };
+  const readProperty = (char: string) => {
+    const start = at;
+    if (text.startsWith("!<", at - 1)) skipTo(/>/g);
+    skipTo(PROPERTY_END);
+    const name = text.slice(start, at);
+    const size = char === "*" ? (anchors.get(name)?.size ?? 0) : 0;
+    count += size;
+    aliased += size;
+    if (char !== "&") return;
+    const [next, bracket] = match(BEFORE_COLLECTION) ?? [];
+    const place = bracket ? { depth: depth + 1, column: Infinity } : { depth: 0, column: parent };
+    const anchor = { size: 0, startCount: count, isOfKey, ...place };
+    anchors.set(name, anchor);
+    if (bracket || (next !== undefined && depth === 0)) open.push(anchor);
+  };
+
+  while (at < text.length && count <= max && depth + entriesInLine <= 2 * DEPTH_MAX) {
+    const column = at - lineStart;
+    const mark = column === 0 && depth === 0 ? match(DOCUMENT_MARK)?.[0] : undefined;
+    const char = mark ?? text.charAt(at);
+    at += char.length;
+    if (char === "\n") [lineStart, nodeColumn, entriesInLine] = [at, -1, 0];
+    if (char === "#") skipTo(LINE_END);
+    if (mark || char === "#" || BLANKS.includes(char)) continue;
+
+    const isEnd = char === "]" || char === "}";
+    const isSpaced = BLANKS.includes(text.charAt(at));
+    const isKeyEnd = char === ":" && depth > 0 && isAfterJson;
+    if (isItemDue && !isEnd) count++;
+    isItemDue = char === "[" || char === "{" || (char === "," && depth > 0);
+    isAfterJson = isEnd || char === '"' || char === "'";
+    if (nodeColumn < 0) nodeColumn = column;
+
+    if (isKeyEnd || (isSpaced && "-?:".includes(char))) {
+      if (depth === 0) startEntry(char, nodeColumn);
+    } else if (isItemDue) {
+      if (char !== ",") depth++;
+    } else if (isEnd && depth > 0) {
+      depth--;
+      closeWhile((it) => it.depth > depth);
+    } else if (char === '"' || char === "'") {
+      while (at < text.length && text[at] !== char) at += char === '"' && text[at] === "\\" ? 2 : 1;
+      at++;
+    } else if ("&*!".includes(char)) readProperty(char);
+    else if (depth > 0) skipTo(FLOW_PLAIN_END);
+    else {
+      if (char !== "|" && char !== ">") skipTo(BLOCK_PLAIN_END);
+      if (text[at] !== ":") skipScalarLines();
+    }
+  }
+  return { count, aliased };
+}
