@@ -185,6 +185,7 @@ export async function startLocalComponents(options: LocalOptions): Promise<Local
   };
   reconciler.onOutput((output) => {
     logVolumeProblems(log, output);
+    logNetworkChanges(log, output);
     if (output.type === "statuses") options.onStatuses(output);
     else if (output.type === "serving") offline.serving(output);
     else if (output.type === "awaited") offline.awaited(output.serviceNames);
@@ -197,11 +198,6 @@ export async function startLocalComponents(options: LocalOptions): Promise<Local
       void containerDns?.refresh(false);
     } else if (output.type === "networks-present" || output.type === "swarm-ports") {
       mesh.notify(output);
-    } else if (output.type === "network-failed") {
-      log.warn(
-        { network: output.networkId, err: output.message },
-        "Failed to create a network in the Docker Engine",
-      );
     } else if (output.type === "engine-outage") {
       logOutage(log, output.outage);
       options.onDescriptionChanged();
@@ -507,4 +503,18 @@ function logVolumeProblems(log: Logger, output: ReconcilerOutput): void {
     { task: output.taskId, err: output.problem },
     'A stateful task waits for its volume; bring the disk back, or see "shoal why" on a manager',
   );
+}
+
+function logNetworkChanges(log: Logger, output: ReconcilerOutput): void {
+  if (output.type === "network-failed") {
+    log.warn(
+      { network: output.networkId, err: output.message },
+      "Failed to create a network in the Docker Engine",
+    );
+  } else if (output.type === "leftover-removed") {
+    log.info(
+      { network: output.name },
+      "Removed an earlier cluster's network that conflicted with a new one",
+    );
+  }
 }

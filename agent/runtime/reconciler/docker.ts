@@ -79,7 +79,7 @@ export type EngineInfo = {
   genericResources?: unknown[];
 };
 /** The body of POST /networks/create, built in networks.ts. */
-export type NetworkBody = { Name: string; Labels: Record<string, string> };
+export type NetworkBody = { Name: string; Labels: Record<string, string>; IPAM?: unknown };
 /** The fields of a config-only network that are needed to create a local-driver network from it. */
 export type NetworkDetails = {
   ConfigOnly?: boolean;
@@ -88,7 +88,12 @@ export type NetworkDetails = {
   Options?: Record<string, string> | null | undefined;
   Labels?: Record<string, string> | null | undefined;
 };
-export type ContainerSummary = { id: string; labels: Record<string, string> };
+export type ContainerSummary = {
+  id: string;
+  labels: Record<string, string>;
+  /** The names and IDs of its networks. A container that has never started has only the names. */
+  networks?: string[];
+};
 export type ContainerExit = { exitCode: number; finishedAtMs: UnixMs };
 /** An engine event. An event without `containerId` concerns a network, a plugin or the engine itself. */
 export type EngineEvent = {
@@ -110,8 +115,8 @@ export type EngineEvent = {
 
 export type Docker = {
   info(): Promise<EngineInfo>;
-  /** Lists the containers that have this label, including stopped containers. */
-  listContainers(label: string): Promise<ContainerSummary[]>;
+  /** Lists all containers, or those that have this label, including stopped containers. */
+  listContainers(label?: string): Promise<ContainerSummary[]>;
   /** Inspects a container by ID or name. Returns `undefined` if it does not exist. */
   inspectContainer(id: string): Promise<ContainerDetails | undefined>;
   /** Returns the new container's ID. */
@@ -208,9 +213,19 @@ export function createDocker(
     },
     listContainers: async (label) => {
       const list = await call("list containers", () =>
-        engine.listContainers({ all: true, filters: { label: [label] } }),
+        engine.listContainers({
+          all: true,
+          filters: label === undefined ? {} : { label: [label] },
+        }),
       );
-      return list.map((item) => ({ id: item.Id, labels: item.Labels ?? {} }));
+      return list.map((item) => ({
+        id: item.Id,
+        labels: item.Labels ?? {},
+        networks: Object.entries(item.NetworkSettings?.Networks ?? {}).flatMap(([name, it]) => [
+          name,
+          it.NetworkID,
+        ]),
+      }));
     },
     inspectContainer: (id) =>
       unlessStatus([404], () =>

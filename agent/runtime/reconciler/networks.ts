@@ -9,6 +9,7 @@
 import { ClusterError, refusal } from "../../../core/errors.ts";
 import { isNodeLocal, type Network } from "../../../core/objects/network.ts";
 import { cidrsOverlap } from "../../../core/ipv4.ts";
+import { cidrs6Overlap } from "../../../core/store/cidr6.ts";
 import {
   dockerNetworkBody,
   NETWORK_ID_LABEL,
@@ -46,17 +47,20 @@ export function dockerNetworkName(network: Network): string {
 
 /**
  * Creates the object that manages this node's engine networks. If a network has no MTU option, its MTU is derived from
- * `engineMtu()`, the engine's configured default, or else from `underlayMtu`.
+ * `engineMtu()`, the engine's configured default, or else from `underlayMtu`. `onRemoved` gets the name of each network
+ * of an earlier cluster that was removed to make room.
  */
 export function createDockerNetworks(
   docker: Docker,
   underlayMtu: number,
   engineMtu: () => number | undefined = () => undefined,
+  onRemoved: (name: string) => void = () => {},
 ): DockerNetworks {
   const creations = new Map<string, Promise<void>>();
   const create = async (network: Network, clusterId: string) => {
     if (isNodeLocal(network)) {
-      await createLocal(docker, network, clusterId);
+      if (await isPresent(docker, network, clusterId)) return;
+      await createOrExplain(docker, await localBody(docker, network, clusterId), onRemoved);
       return;
     }
     if (network.subnet === undefined || network.gateway === undefined) {
@@ -65,7 +69,7 @@ export function createDockerNetworks(
     if (await isPresent(docker, network, clusterId)) return;
     const body = dockerNetworkBody(network, networkMtu(network, engineMtu() ?? underlayMtu));
     const Labels = { ...body.Labels, [CLUSTER_ID_LABEL]: clusterId };
-    await createOrExplain(docker, network, { ...body, Labels });
+    await createOrExplain(docker, { ...body, Labels }, onRemoved);
   };
   return {
     ensure: (network, clusterId) => {
@@ -87,8 +91,12 @@ export function createDockerNetworks(
   };
 }
 
-/** Creates an engine network. After a conflict, removes the unused networks of earlier clusters and tries again. */
-async function createOrExplain(docker: Docker, network: Network, body: NetworkBody): Promise<void> {
+/** Creates an engine network. Removes the networks of earlier clusters that are in its way, if they are unused. */
+async function createOrExplain(
+  docker: Docker,
+  body: NetworkBody,
+  onRemoved: (name: string) => void,
+): Promise<void> {
   const clusterId = body.Labels[CLUSTER_ID_LABEL];
   const isEarlier = ({ labels }: NetworkSummary) =>
     NETWORK_ID_LABEL in labels && isOfEarlierCluster(labels, clusterId);
@@ -103,13 +111,20 @@ async function createOrExplain(docker: Docker, network: Network, body: NetworkBo
     );
   let conflict = await conflictOf();
   if (conflict === undefined) return;
-  const earlier = (await docker.listNetworks()).filter(isEarlier);
-  // The engine refuses to remove a network that a running container uses.
-  await Promise.allSettled(earlier.map(({ id }) => docker.removeNetwork(id)));
-  if (earlier.length > 0) conflict = await conflictOf();
+  const conflicting = async () =>
+    (await docker.listNetworks()).filter((it) => conflictsWithBody(it, body));
+  const earlier = (await conflicting()).filter(isEarlier);
+  if (earlier.length > 0) {
+    // The engine protects only the networks of running containers, but a stopped one cannot start without its own.
+    const used = new Set((await docker.listContainers()).flatMap(({ networks = [] }) => networks));
+    const unused = earlier.filter(({ id, name }) => !used.has(id) && !used.has(name));
+    await Promise.allSettled(
+      unused.map(({ id, name }) => docker.removeNetwork(id).then(() => onRemoved(name))),
+    );
+    if (unused.length > 0) conflict = await conflictOf();
+  }
   if (conflict === undefined) return;
-  const present = await docker.listNetworks();
-  const other = present.find((it) => conflictsWithNetwork(it, network));
+  const [other] = await conflicting();
   // A refusal is retried. A removed network of this cluster needs no advice, because its bridge is deleted once its
   // last container stops (plan.ts).
   if (!other || other.labels[CLUSTER_ID_LABEL] === clusterId) throw refusal(conflict);
@@ -117,8 +132,21 @@ async function createOrExplain(docker: Docker, network: Network, body: NetworkBo
     ? `remove the containers on this node that use ${other.name}, a network of an earlier cluster`
     : other.isOfSwarm
       ? `Docker Swarm has the network ${other.name} on this node. If the host has left Swarm, ${SWARM_LEFTOVER_REMEDY}`
-      : `remove this node's network ${other.name}, or give ${network.spec.Name} another name or subnet`;
+      : `remove this node's network ${other.name}, or give ${body.Name} another name or subnet`;
   throw refusal(`${conflict}: ${remedy}`);
+}
+
+function conflictsWithBody(
+  { name, subnets = [] }: NetworkSummary,
+  { Name, IPAM }: NetworkBody,
+): boolean {
+  const pools = (IPAM as { Config?: { Subnet?: string }[] | null } | undefined)?.Config ?? [];
+  return (
+    name === Name ||
+    pools.some(({ Subnet = "" }) =>
+      subnets.some((it) => cidrsOverlap(it, Subnet) || cidrs6Overlap(it, Subnet)),
+    )
+  );
 }
 
 async function isPresent(docker: Docker, network: Network, clusterId: string): Promise<boolean> {
@@ -139,11 +167,14 @@ export function conflictsWithNetwork(
 }
 
 /**
- * Creates the engine network for a swarm-scoped network with a local driver, such as macvlan.
- * @throws {ClusterError} with code `docker` if the config-only network is missing or the engine rejects the network.
+ * Returns the request that creates the engine network for a swarm-scoped network with a local driver, such as macvlan.
+ * @throws {ClusterError} with code `docker` if the config-only network is missing.
  */
-async function createLocal(docker: Docker, network: Network, clusterId: string): Promise<void> {
-  if (await isPresent(docker, network, clusterId)) return;
+async function localBody(
+  docker: Docker,
+  network: Network,
+  clusterId: string,
+): Promise<NetworkBody> {
   const { spec } = network;
   const { ConfigFrom = "" } = spec;
   const config = ConfigFrom === "" ? undefined : await docker.inspectNetwork(ConfigFrom);
@@ -175,7 +206,7 @@ async function createLocal(docker: Docker, network: Network, clusterId: string):
       [LOCAL_CONFIG_LABEL]: ConfigFrom,
     },
   };
-  await createOrExplain(docker, network, body);
+  return body;
 }
 
 /**

@@ -142,6 +142,8 @@ export type ReconcilerOutput =
   | { type: "swarm-ports"; ports: string[] }
   /** The engine failed to create or remove a network. The reconciler retries, and the main thread logs the error. */
   | { type: "network-failed"; networkId: string; message: string }
+  /** An unused network of an earlier cluster was removed, because a new network conflicted with it. */
+  | { type: "leftover-removed"; name: string }
   /**
    * The engine is about to pull this image. Sent only if other nodes on the same LAN could supply it. `auth` is an
    * X-Registry-Auth value.

@@ -80,8 +80,11 @@ export function startReconcilerWorker(): void {
             images,
             plugins: createPlugins(engineSocket),
             ...(apiSocket === undefined ? {} : { sockets: apiSocketsOf(engineSocket, apiSocket) }),
-            networks: createDockerNetworks(docker, UNDERLAY_MTU, () =>
-              mtuOption(readEngineConfig(engineSocket).overlayOptions),
+            networks: createDockerNetworks(
+              docker,
+              UNDERLAY_MTU,
+              () => mtuOption(readEngineConfig(engineSocket).overlayOptions),
+              (name) => server.notify({ type: "leftover-removed", name }),
             ),
             files: createTaskFiles(TASK_FILES_DIR),
             store: openLocalStore(input.dir, join(dirname(input.dir), "pki", "journal.key")),

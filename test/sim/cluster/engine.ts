@@ -202,7 +202,7 @@ export function createSimEngine(options: {
         process,
         () =>
           [...containers.values()]
-            .filter((container) => hasLabel(container.labels, label))
+            .filter((container) => label === undefined || hasLabel(container.labels, label))
             .map(({ id, labels }) => ({ id, labels })),
         true,
       ),

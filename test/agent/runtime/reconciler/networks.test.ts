@@ -87,6 +87,7 @@ test("a name or subnet conflict is retryable", async () => {
   const refusal = (text: string) => {
     const docker = {
       listNetworks: async () => [],
+      listContainers: async () => [],
       createNetwork: async () => {
         throw new ClusterError("docker", text);
       },
@@ -113,6 +114,7 @@ function ensureBeside(wanted: typeof network, other: NetworkSummary, isInUse = f
   let present = [other];
   const docker = {
     listNetworks: async (label?: string) => (label === undefined ? present : []),
+    listContainers: async () => [],
     createNetwork: async () => {
       if (present.length > 0) throw new ClusterError("docker", "Pool overlaps");
     },
@@ -132,7 +134,8 @@ test("only an unused network of an earlier cluster is removed for a new one", as
   const labels = { "shoal.network.id": "gone", "shoal.cluster.id": "earlier" };
   const other = { id: "o", name: "net", labels };
   // The conflict may be with an IPv6 subnet, or with a network of a local driver.
-  expect(await ensureBeside(wanted, { ...other, name: "six" })).toBe("made");
+  const six = { ...wanted, subnet6: "fd00:1::/64", gateway6: "fd00:1::1" };
+  expect(await ensureBeside(six, { ...other, name: "six", subnets: ["fd00::/16"] })).toBe("made");
   expect(await ensureBeside(aNetwork("l", { name: "net", driver: "macvlan" }), other)).toBe("made");
   expect(await ensureBeside(wanted, other, true)).toContain(
     "use net, a network of an earlier cluster",
@@ -146,6 +149,44 @@ test("only an unused network of an earlier cluster is removed for a new one", as
   const own = { ...other, labels: { ...labels, "shoal.cluster.id": "cluster1" } };
   expect(await ensureBeside(wanted, own)).toEndWith("Pool overlaps");
 });
+
+test.each([
+  ["its ID", ["b"], ["a"]],
+  ["its name, because it has never started", ["name-b"], ["a"]],
+  ["nothing", [], ["a", "b"]],
+])(
+  "a conflict spares other networks, and one that a container has by %s",
+  async (_, used, gone) => {
+    const labels = { "shoal.network.id": "gone", "shoal.cluster.id": "earlier" };
+    const subnets = { a: "10.9.0.0/25", b: "10.9.0.128/25", apart: "10.8.0.0/24" };
+    const present = new Map(
+      Object.entries(subnets).map(([id, it]) => [
+        id,
+        { id, name: `name-${id}`, labels, subnets: [it] },
+      ]),
+    );
+    const docker = {
+      listNetworks: async (label?: string) => (label === undefined ? [...present.values()] : []),
+      listContainers: async () => [{ id: "stopped", labels: {}, networks: used }],
+      createNetwork: async () => {
+        if (present.has("a") || present.has("b")) throw new ClusterError("docker", "Pool overlaps");
+      },
+      removeNetwork: async (id: string) => void present.delete(id),
+      // The mock has only the calls that this test uses.
+    } as unknown as Docker;
+    const wanted = aNetwork("l", { name: "net", driver: "bridge" });
+    wanted.spec.IPAM = { Driver: "default", Config: [{ Subnet: "10.9.0.0/24" }] };
+    const logged: string[] = [];
+    const result = await createDockerNetworks(docker, 1500, undefined, (name) => logged.push(name))
+      .ensure(wanted, "cluster1")
+      .then(() => "made", String);
+    expect(Object.keys(subnets).filter((id) => !present.has(id))).toEqual(gone);
+    expect(logged).toEqual(gone.map((id) => `name-${id}`));
+    expect(result).toContain(
+      used.length > 0 ? "use name-b, a network of an earlier cluster" : "made",
+    );
+  },
+);
 
 /** Returns a fake engine and an overlay network with the given driver options. */
 function overlayWith(options: Record<string, string>, hasIpv6 = false) {
