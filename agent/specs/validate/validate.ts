@@ -231,7 +231,7 @@ export function validateServiceSpec(view: ClusterView, spec: ServiceSpec, servic
   }
   validateExtensions(view, spec, service?.id);
   requireLabels(view, spec.Labels, service?.spec.Labels);
-  requireLongIntegers(view, spec);
+  requireLongIntegers(view, spec, service?.spec);
   validateUpdateConfig(spec.UpdateConfig);
   validateUpdateConfig(spec.RollbackConfig);
   validateEndpoint(spec.EndpointSpec);

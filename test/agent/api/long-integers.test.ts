@@ -79,16 +79,26 @@ test("a counter wraps around", () => {
   expect(increment("18446744073709551615")).toBe(0);
 });
 
-test("beside an older manager, only integers that it can return are accepted", async () => {
+test("beside an older manager, only integers that it can read are accepted", async () => {
   const cluster = lab.ports.rows.cluster() ?? expect.unreachable();
   lab.ports.put("cluster", { ...cluster, level: 3 });
   lab.ports.put("node", makeNode("node2", "beta", { role: "manager", level: 3 }));
-  const version = lab.ports.rows.cluster()?.version;
+  const version = () => lab.ports.rows.cluster()?.version;
   const update = (NodeCertExpiry: bigint) =>
-    lab.call("POST", `/swarm/update?version=${version}`, encode({ CAConfig: { NodeCertExpiry } }));
-  for (const { body } of [await create({ template: { ForceUpdate: MAX } }), await update(MAX)])
-    expect(field(body, "message")).toMatch(/integer above 2\^53 yet.* on beta/);
-  expect((await create({ template: { RestartPolicy: { Window: YEAR_NS } } })).status).toBe(201);
+    lab.call(
+      "POST",
+      `/swarm/update?version=${version()}`,
+      encode({ CAConfig: { NodeCertExpiry } }),
+    );
+  for (const value of [MAX, YEAR_NS]) {
+    const template = { RestartPolicy: { Window: value } };
+    for (const { body } of [await create({ template }), await update(value)])
+      expect(field(body, "message")).toMatch(/integer above 2\^53 yet.* on beta/);
+  }
+  expect((await create({ template: { ForceUpdate: 2n ** 53n - 1n } })).status).toBe(201);
+  // A value that is already stored does not block other changes.
+  const CAConfig = { NodeCertExpiry: Number(YEAR_NS) };
+  lab.ports.put("cluster", { ...cluster, level: 3, spec: { ...cluster.spec, CAConfig } });
   expect((await update(YEAR_NS)).status).toBe(200);
 });
 

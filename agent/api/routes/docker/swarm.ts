@@ -234,7 +234,7 @@ async function updateCluster(
     );
     const spec = checkClusterSpec(parsed, cluster.spec, entries);
     await deps.read((view) => {
-      requireLongIntegers(view, spec);
+      requireLongIntegers(view, spec, cluster.spec);
       requireHeartbeatFloor(view, spec);
     });
     const ca = await planCaChange(parsed.CAConfig, entries, cluster, deps);
