@@ -31,8 +31,19 @@ export function networkHandlers(options: {
       const { id: nodeId } = await callers.node(connection);
       const choose = () =>
         manager.read((view) => planAttachment(view, { ...params, nodeId }, random));
-      const claim = async ({ network, object, isNew }: ReturnType<typeof planAttachment>) => {
+      const claim = async ({
+        network,
+        object,
+        isNew,
+        update,
+      }: ReturnType<typeof planAttachment>) => {
         if (isNew) await manager.propose([{ type: "create", table: "attachment", object }]);
+        if (update) {
+          await manager.read((view) =>
+            requireLevel(view, ATTACHMENT_NAMES_LEVEL, "new aliases for a container"),
+          );
+          await manager.propose([update]);
+        }
         const { gateway = "", spec } = network;
         const { id, address, address6 } = object;
         const ipv6 = address6 === undefined ? {} : { address6 };

@@ -9,7 +9,7 @@ import { newId, type NodeId } from "../ids.ts";
 import { isEncrypted, isNodeLocal, type Network } from "../objects/network.ts";
 import type { Plan, PlanInput } from "../store/plan.ts";
 import type { Random } from "../random.ts";
-import type { Draft } from "../store/action.ts";
+import type { Draft, UpdateAction } from "../store/action.ts";
 import type { ClusterView } from "../store/view.ts";
 import { address6Field } from "./address6.ts";
 import { explainExhaustion, openAddressPools, takeAddress, takeRequestedAddress } from "./ipam.ts";
@@ -26,12 +26,15 @@ export type AttachmentRequest = {
   aliases: string[];
   /** A specific address requested by the user. By default, the next free address is used. */
   address?: string;
+  /** True if the container already has `address`. Its attachment, if any, is then kept. */
+  isHeld?: boolean;
 };
 
 /**
  * Plans a standalone container's attachment to a network, and returns the network and the attachment to create. If
  * concurrent requests choose the same address, the store rejects the second. On a local-scope network, all of a node's
- * containers share one attachment, so an existing attachment may be returned (`isNew` is false).
+ * containers share one attachment, so an existing attachment may be returned (`isNew` is false). So may
+ * that of a held address, in which case `update` replaces its aliases if they differ.
  * @throws {ClusterError} with one of these codes:
  * - `not-found` if the network is unknown;
  * - `forbidden` if the network is not attachable;
@@ -43,7 +46,7 @@ export function planAttachment(
   view: ClusterView,
   request: AttachmentRequest,
   random: Random,
-): { network: Network; object: Draft<"attachment">; isNew: boolean } {
+): { network: Network; object: Draft<"attachment">; isNew: boolean; update?: UpdateAction } {
   const network = findForWorker(view, request.network);
   if (!network) {
     throw new ClusterError("not-found", `network ${request.network} not found`);
@@ -64,20 +67,29 @@ export function planAttachment(
       `Could not attach to network ${spec.Name}: it is encrypted, and this node cannot encrypt (${encryptionProblem})`,
     );
   }
-  const attachmentCount = view
-    .attachments()
-    .filter(({ nodeId }) => nodeId === request.nodeId).length;
+  const { nodeId, name, aliases } = request;
+  const ofNode = view.attachments().filter((it) => it.nodeId === nodeId);
+  const held = ofNode.find(
+    (it) =>
+      request.isHeld &&
+      it.networkId === network.id &&
+      it.address === request.address &&
+      it.name === name,
+  );
+  if (held) {
+    const update = { type: "update", table: "attachment", id: held.id, set: { aliases } } as const;
+    const isSame = JSON.stringify(held.aliases) === JSON.stringify(aliases);
+    return { network, object: held, isNew: false, ...(isSame ? {} : { update }) };
+  }
+  const attachmentCount = ofNode.length;
   if (attachmentCount >= ATTACHMENTS_PER_NODE_MAX) {
     throw new ClusterError(
       "busy",
       `Cannot attach to network ${spec.Name}: this node's containers already hold ${attachmentCount} addresses, and the limit is ${ATTACHMENTS_PER_NODE_MAX}; remove unused containers`,
     );
   }
-  const { nodeId, name, aliases } = request;
   if (isNodeLocal(network)) {
-    const existing = view
-      .attachments()
-      .find((other) => other.nodeId === nodeId && other.networkId === network.id);
+    const existing = ofNode.find((other) => other.networkId === network.id);
     const created = {
       id: newId(random),
       nodeId,

@@ -252,6 +252,11 @@ const PROTOCOL_METHODS = {
       name: shortText,
       aliases: z.array(shortText).max(ALIASES_MAX),
       address: shortText.exactOptional(),
+      /**
+       * The container already has `address`, so its attachment is kept and gets the new aliases. Leaders up to version
+       * 0.3.0 ignore this, and report that the address is in use.
+       */
+      isHeld: z.boolean().exactOptional(),
     }),
     result: returns<{
       id: string;

@@ -148,6 +148,7 @@ export function createFakePorts(engineSocket: string): FakePorts {
       const planned = planAttachment(rows, { ...request, nodeId: NODE_ID }, random);
       const { network, object } = planned;
       if (planned.isNew) await ports.propose([{ type: "create", table: "attachment", object }]);
+      if (planned.update) await ports.propose([planned.update]);
       const { gateway = "", spec } = network;
       const config = spec.ConfigFrom === undefined ? {} : { configFrom: spec.ConfigFrom };
       const { id, address, address6 } = object;
@@ -446,6 +447,8 @@ export type FakeEngine = {
   apiVersion: string;
   version: string;
   networks: Record<string, unknown>[];
+  /** Answers a request instead of the engine, unless it returns undefined. */
+  intercept?: (path: string, request: Request) => Promise<Response | undefined>;
   stop(): Promise<void>;
 };
 
@@ -483,6 +486,8 @@ export function startFakeEngine(): FakeEngine {
     fetch: async (request) => {
       const url = new URL(request.url);
       engine.requests.push(`${request.method} ${url.pathname}${url.search}`);
+      const intercepted = await engine.intercept?.(url.pathname, request);
+      if (intercepted) return intercepted;
       const [, root, ref] = url.pathname.replace(/^\/v[\d.]+/, "").split("/");
       if (root === "_ping") {
         return new Response("OK", {

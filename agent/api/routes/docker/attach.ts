@@ -18,7 +18,7 @@ import { parseBody } from "../../../specs/request/body.ts";
 import { isNdotsOption } from "../../../specs/render/resolv-conf.ts";
 import { resolverFields, withResolvConf } from "./closed-resolver.ts";
 import type { ApiContext } from "../common/context.ts";
-import { engineNetworkNames, engineNetworkSchema } from "./engine-networks.ts";
+import { engineNetworkNames, engineNetworkSchema, isLeftover } from "./engine-networks.ts";
 import { relayResponse } from "../../request/pass-on.ts";
 import { versionPrefix } from "../../request/paths.ts";
 import { PROXY_ROUTES } from "../../request/proxy-routes.ts";
@@ -160,33 +160,41 @@ export const ATTACH_ROUTES = [
       const old = container.State?.Running
         ? undefined
         : container.NetworkSettings?.Networks?.[bridge];
-      const disconnect = () =>
+      const name = container.Name.replace(/^\//, "");
+      const address = endpoint.IPAMConfig?.IPv4Address;
+      const held = old && address && address === old.IPAMConfig?.IPv4Address ? old : undefined;
+      // The container keeps its old settings until the new address is certain.
+      const attachment = await attach(context, { ref, ...network }, name, endpoint, held);
+      if (!attachment) return forward(context, c, text);
+      const path = `${versionPrefix(c.req.url)}/networks/${encodeURIComponent(attachment.networkName)}`;
+      const connect = (EndpointConfig: Endpoint) =>
         forward(
           context,
           c,
-          JSON.stringify({ Container: body.Container }),
-          `/networks/${encodeURIComponent(bridge)}/disconnect`,
+          JSON.stringify({ ...body, EndpointConfig }, exactIntegers),
+          `${path}/connect`,
         );
-      // Keep the old settings until the new address is certain, unless they hold that address.
-      const address = endpoint.IPAMConfig?.IPv4Address;
-      const holdsAddress = Boolean(address) && address === old?.IPAMConfig?.IPv4Address;
-      if (holdsAddress) await disconnect();
-      const attachment = await attach(
-        context,
-        { ref, ...network },
-        container.Name.replace(/^\//, ""),
-        endpoint,
-      );
-      if (!attachment) return forward(context, c, text);
-      const next = { ...body, EndpointConfig: attachment.endpoint };
-      const path = `${versionPrefix(c.req.url)}/networks/${encodeURIComponent(attachment.networkName)}/connect`;
-      const connect = async () => {
-        const response = old && !holdsAddress ? await disconnect() : undefined;
-        return response?.ok === false
-          ? response
-          : forward(context, c, JSON.stringify(next, exactIntegers), path);
+      const replace = async (previous: Endpoint) => {
+        let isReplaced = false;
+        try {
+          const request = JSON.stringify({ Container: body.Container });
+          const left = await forward(context, c, request, `${path}/disconnect`);
+          const result = left.ok ? await connect(attachment.endpoint) : left;
+          isReplaced = result.ok;
+          return result;
+        } finally {
+          if (!isReplaced) {
+            await connect(previous);
+            await reserveAgain(context, network.network, name, previous);
+          }
+        }
       };
-      return settleAttachments(context, [attachment.id], connect());
+      const response = old ? replace(old) : connect(attachment.endpoint);
+      if (!held) return settleAttachments(context, [attachment.id], response);
+      // The container has this address even if the request fails.
+      return settleAttachments(context, [], response).finally(() =>
+        context.deps.attached(attachment.id, true),
+      );
     },
   }),
 
@@ -243,13 +251,16 @@ async function clusterRef(context: ApiContext, ref: string): Promise<ClusterRef 
   if (response.status === 404) return { network: ref, isBridge: false };
   if (response.status !== 200) return undefined;
   const { Labels, Name } = checkShape(await response.json(), engineNetworkSchema);
+  // An earlier cluster's network is a local one, unless this cluster has a network of its name.
+  if (isLeftover(context, { Labels }))
+    return Name === ref ? { network: ref, isBridge: false } : undefined;
   const id = Labels?.[NETWORK_ID_LABEL];
   return id === undefined ? undefined : { network: Name === ref ? ref : id, isBridge: true };
 }
 
 /**
  * Allocates an address on the network, and waits until the network's bridge exists on this node. Returns undefined if
- * the cluster does not know the network.
+ * the cluster does not know the network. `held` is the container's present endpoint, if that has the requested address.
  * @throws {ClusterError} with code `not-found` if the network was removed but its bridge still exists.
  */
 async function attach(
@@ -257,13 +268,21 @@ async function attach(
   { ref, network, isBridge }: ClusterRef & { ref: string },
   name: string,
   endpoint: Endpoint,
+  held?: Endpoint,
 ): Promise<{ id: string; networkName: string; gateway: string; endpoint: Endpoint } | undefined> {
   const { IPv4Address, IPv6Address } = endpoint.IPAMConfig ?? {};
   let attachment: Awaited<ReturnType<typeof context.deps.attach>>;
   try {
     const aliases = endpoint.Aliases ?? [];
     const requestedAddress = IPv4Address ? { address: IPv4Address } : {};
-    attachment = await context.deps.attach({ network, name, aliases, ...requestedAddress });
+    const holding = held ? { isHeld: true } : {};
+    attachment = await context.deps.attach({
+      network,
+      name,
+      aliases,
+      ...requestedAddress,
+      ...holding,
+    });
   } catch (error) {
     if (!(error instanceof ClusterError) || error.code !== "not-found") throw error;
     if (isBridge) throw new ClusterError("not-found", `network ${ref} not found`);
@@ -285,7 +304,8 @@ async function attach(
     await refuseMissingConfig(context, attachment.configFrom);
     await waitForBridge(context, attachment);
   } catch (error) {
-    context.deps.attached(attachment.id, false);
+    context.deps.attached(attachment.id, held !== undefined);
+    if (held) await reserveAgain(context, network, name, held);
     throw error;
   }
   // Omit NetworkID. Tools that recreate a container copy the cluster's network ID into it, and the engine does not know
@@ -298,6 +318,30 @@ async function attach(
     ...(attachment.address6 === undefined ? {} : { IPv6Address: attachment.address6 }),
   };
   return { ...attachment, endpoint: { ...settings, IPAMConfig } };
+}
+
+/** After a failed change, gives the cluster the endpoint's aliases again, and its address if that was released. */
+async function reserveAgain(
+  context: ApiContext,
+  network: string,
+  name: string,
+  { IPAMConfig, Aliases }: Endpoint,
+): Promise<void> {
+  const address = IPAMConfig?.IPv4Address;
+  if (!address) return;
+  try {
+    const { id } = await context.deps.attach({
+      network,
+      name,
+      aliases: Aliases ?? [],
+      address,
+      isHeld: true,
+    });
+    context.deps.attached(id, true);
+  } catch (error) {
+    // The client needs the error of its own request.
+    if (!(error instanceof ClusterError)) throw error;
+  }
 }
 
 async function refuseMissingConfig(context: ApiContext, name: string | undefined): Promise<void> {

@@ -1,6 +1,7 @@
 import { readFileSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { afterEach, beforeEach, describe, expect, test } from "bun:test";
+import { ClusterError } from "../../../../../core/errors.ts";
 import { makeLocalNetwork, NET1_ID } from "../../fake-ports.ts";
 import { type ApiLab, asObject, at, createLab, field } from "../../lab.ts";
 
@@ -259,6 +260,60 @@ describe("POST /networks/{id}/connect", () => {
     const answer = await lab.call("POST", "/networks/own/connect", body);
     expect(at(answer.body, "got")).toEqual(body);
     expect(attachments()).toHaveLength(0);
+  });
+});
+
+describe("connecting a stopped container to a network that it has", () => {
+  const IPAMConfig = { IPv4Address: "10.0.1.50" };
+  const old = { IPAMConfig, Aliases: ["db"] };
+  let endpoint: unknown;
+  const connect = (EndpointConfig: object, Container = "c1") =>
+    lab.call("POST", "/networks/net1/connect", { Container, EndpointConfig });
+  const held = () =>
+    attachments()
+      .filter(({ id }) => !lab.ports.settled.some(([it, isUsed]) => it === id && !isUsed))
+      .map(({ address, aliases }) => [address, ...aliases]);
+
+  beforeEach(async () => {
+    await createContainer({ NetworkingConfig: { EndpointsConfig: { net1: old } } });
+    endpoint = old;
+    lab.engine.intercept = async (path, request) => {
+      if (path.endsWith("/json")) {
+        const Name = `/${path.split("/").at(-2)}`;
+        return Response.json({ Name, NetworkSettings: { Networks: { net1: endpoint } } });
+      }
+      if (!path.endsWith("connect")) return undefined;
+      const text = await request.text();
+      if (text.includes("refused")) return Response.json({ message: "no" }, { status: 400 });
+      endpoint = at(JSON.parse(text), "EndpointConfig");
+      return Response.json({});
+    };
+  });
+
+  test("keeps its address, and replaces its aliases", async () => {
+    expect((await connect({ IPAMConfig, Aliases: ["new"] })).status).toBe(200);
+    expect(endpoint).toEqual({ IPAMConfig, Aliases: ["new"] });
+    expect(held()).toEqual([["10.0.1.50", "new"]]);
+  });
+
+  test.each([
+    ["--ip6", { IPAMConfig: { ...IPAMConfig, IPv6Address: "fd00::5" } }],
+    ["the engine's refusal", { IPAMConfig, Aliases: ["refused"] }],
+    ["the engine's refusal of a new address", { Aliases: ["refused"] }],
+  ])("changes nothing after %s", async (_, config) => {
+    expect((await connect(config)).status).toBe(400);
+    expect([endpoint, held()]).toEqual([old, [["10.0.1.50", "db"]]]);
+  });
+
+  test("changes nothing without a leader", async () => {
+    lab.ports.attach = () => Promise.reject(new ClusterError("unavailable", "no leader"));
+    expect((await connect({ IPAMConfig })).status).toBe(503);
+    expect([endpoint, held()]).toEqual([old, [["10.0.1.50", "db"]]]);
+  });
+
+  test("does not take over the address of another container", async () => {
+    expect((await connect({ IPAMConfig }, "c2")).status).toBe(400);
+    expect([endpoint, held()]).toEqual([old, [["10.0.1.50", "db"]]]);
   });
 });
 
