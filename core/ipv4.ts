@@ -72,3 +72,8 @@ export function cidrsOverlap(left: string, right: string): boolean {
 export function compareIpv4(a: string, b: string): number {
   return (parseIpv4(a) ?? 0) - (parseIpv4(b) ?? 0);
 }
+
+/** Removes the leading zeros from an address or CIDR block. The parsers here accept them, but Go's do not. */
+export function withoutLeadingZeros(text: string): string {
+  return text.replace(/\b0+(?=\d)/g, "");
+}

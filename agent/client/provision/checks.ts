@@ -1,4 +1,5 @@
 /** Decides, from the facts alone, whether the hosts can become nodes and with which roles. */
+import { withoutLeadingZeros } from "../../../core/ipv4.ts";
 import type { Cluster, ClusterNode } from "./cluster.ts";
 import type { Host } from "./facts.ts";
 import type { Problem } from "./remote.ts";
@@ -143,7 +144,11 @@ export function resumeProblems(
   for (const [flag, wanted, actual] of [
     ["--control-port", settings.controlPort, controlPort],
     ["--data-path-port", settings.dataPathPort, swarm.DataPathPort],
-    ["--default-addr-pool", settings.addressPools?.join(","), swarm.DefaultAddrPool.join(",")],
+    [
+      "--default-addr-pool",
+      settings.addressPools?.map(withoutLeadingZeros).join(),
+      withoutLeadingZeros(swarm.DefaultAddrPool.join()),
+    ],
     ["--default-addr-pool-mask-length", settings.subnetSize, swarm.SubnetSize],
   ] as const) {
     if (wanted === undefined || wanted === actual) continue;

@@ -8,6 +8,7 @@
  */
 import { ClusterError, invalid, reasonOf } from "../../../core/errors.ts";
 import type { NodeId } from "../../../core/ids.ts";
+import { withoutLeadingZeros } from "../../../core/ipv4.ts";
 import type { Cluster } from "../../../core/objects/cluster.ts";
 import {
   DEFAULT_RPC_PORT,
@@ -165,7 +166,11 @@ export function refuseFixedSettings(
   const settings = [
     ["--listen-addr", listen, listenAddr, `0.0.0.0:${DEFAULT_RPC_PORT}`],
     ["--data-path-port", DataPathPort, cluster?.dataPathPort],
-    ["--default-addr-pool", DefaultAddrPool.join(), cluster?.addressPools.join()],
+    [
+      "--default-addr-pool",
+      withoutLeadingZeros(DefaultAddrPool.join()),
+      cluster?.addressPools.map(withoutLeadingZeros).join(),
+    ],
     ["--default-addr-pool-mask-length", SubnetSize, cluster?.subnetSize, DEFAULT_SUBNET_SIZE],
   ] as const;
   for (const [flag, given, current, preset] of settings) {

@@ -28,6 +28,7 @@ import {
 import { isDisconnected } from "../../../core/placement/disconnected-tasks.ts";
 import type { RaftStatus } from "../../../core/threads/protocol.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
+import { withoutLeadingZeros } from "../../../core/ipv4.ts";
 import { goTime, omitEmpty } from "../request/go-values.ts";
 import { isStoppedForShutdown } from "../../../core/placement/host-shutdown.ts";
 import { shownCaConfig, withDockerTypes } from "./stored-types.ts";
@@ -60,7 +61,7 @@ export function renderCluster(cluster: Cluster, tlsInfo: TlsInfo): Json {
     },
     TLSInfo: tlsInfo,
     RootRotationInProgress: cluster.caRotation !== undefined,
-    DefaultAddrPool: cluster.addressPools,
+    DefaultAddrPool: cluster.addressPools.map(withoutLeadingZeros),
     SubnetSize: cluster.subnetSize,
     DataPathPort: cluster.dataPathPort,
   };

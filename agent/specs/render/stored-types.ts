@@ -53,6 +53,7 @@ const int64 = only((value) =>
     ? /^\d{16,19}$/.test(value) && BigInt(value) <= INT64_MAX
     : Number.isInteger(value) && Math.abs(Number(value)) < 2 ** 63,
 );
+const address = only((value) => isText(value) && isIP(value) !== 0);
 const File = struct({ Name: text, UID: text, GID: text, Mode: fileMode });
 
 const CONTAINER_FILTERS = Object.entries({
@@ -93,7 +94,7 @@ const CONTAINER_FILTERS = Object.entries({
   Secrets: listOf(struct({ File, SecretID: text, SecretName: text })),
   Configs: listOf(struct({ File, Runtime: struct({}), ConfigID: text, ConfigName: text })),
   DNSConfig: struct({
-    Nameservers: listOf(only((value) => isText(value) && isIP(value) !== 0)),
+    Nameservers: listOf(address),
     Search: listOf(text),
     Options: listOf(text),
   }),
@@ -104,6 +105,20 @@ const genericResources = listOf(
     DiscreteResourceSpec: struct({ Kind: text, Value: int64 }),
   }),
 );
+
+/** Reports whether Go reads the text as a netip.Prefix. */
+export function isPrefix(cidr: string): boolean {
+  const [, first = "", length] = /^([^/%]+)\/(0|[1-9]\d*)$/.exec(cidr) ?? [];
+  const family = isIP(first);
+  return family !== 0 && Number(length) <= (family === 4 ? 32 : 128);
+}
+
+const prefix = only((value) => isText(value) && isPrefix(value));
+const ipamConfigs = listOf(struct({ Subnet: prefix, IPRange: prefix, Gateway: address }));
+
+export function shownIpamConfigs(configs: readonly object[]): object[] {
+  return (ipamConfigs(configs) as object[]).filter((config) => Object.keys(config).length > 0);
+}
 
 /** Returns a copy of the spec and of its ContainerSpec, which the caller may change. */
 export function withDockerTypes(spec: TaskSpec): TaskSpec {

@@ -13,6 +13,7 @@ import { CLUSTER_ID_LABEL, LOCAL_CONFIG_LABEL } from "../../platform/host/engine
 import { NETWORK_ID_LABEL } from "../../../net/mesh/plan/docker-network.ts";
 import { controlError } from "../request/problem.ts";
 import { type Json, renderNetwork } from "../render/render.ts";
+import { shownIpamConfigs } from "../render/stored-types.ts";
 import type { NetworkCreate } from "../request/spec-schema.ts";
 
 /**
@@ -95,7 +96,11 @@ export function renderLocalNetwork(network: Network): Json {
   const { Options, IPAM } = spec;
   return {
     ...renderNetwork(network),
-    IPAM: { Driver: IPAM.Config.length > 0 ? "default" : "", Options: null, Config: IPAM.Config },
+    IPAM: {
+      Driver: IPAM.Config.length > 0 ? "default" : "",
+      Options: null,
+      Config: shownIpamConfigs(IPAM.Config),
+    },
     ConfigFrom: { Network: spec.ConfigFrom ?? "" },
     Options: Object.keys(Options).length > 0 ? Options : null,
   };

@@ -17,6 +17,7 @@ import type { ClusterView } from "../../../core/store/view.ts";
 import { checkLocalNetwork, isLocalDriver, localNetworkSpec } from "./local-network.ts";
 import { asControlError, controlError, refuse } from "../request/problem.ts";
 import { VXLAN_OPTION } from "../render/render.ts";
+import { isPrefix } from "../render/stored-types.ts";
 import type { NetworkCreate } from "../request/spec-schema.ts";
 import { validateName } from "./validate.ts";
 
@@ -180,10 +181,20 @@ function chooseVni(view: ClusterView, requestedVni: string | undefined): number 
 type SubnetRequest = { subnet: string; gateway?: string; ipRange?: string };
 
 /** Rejects what Go does not parse as an address. That includes leading zeros, which some tools read as octal. */
-function requireAddresses({ IPAM }: NetworkCreate): void {
-  for (const text of IPAM.Config.flatMap((one) => [one.Subnet, one.IPRange, one.Gateway])) {
-    if (text === undefined || isIP(text.replace(/\/\d+$/, "")) !== 0) continue;
-    refuse(`invalid address "${text}": use an IP address without leading zeros`);
+function requireAddresses(request: NetworkCreate): void {
+  for (const { Subnet, IPRange, Gateway } of request.IPAM.Config) {
+    for (const text of [Subnet, IPRange]) {
+      if (text === undefined || isPrefix(text)) continue;
+      refuse(
+        `invalid address "${text}": use a CIDR block such as 10.1.0.0/24, without leading zeros`,
+      );
+    }
+    // An overlay network's gateway may have a prefix length, because it is stored without one.
+    const gateway = isLocalDriver(request) ? Gateway : Gateway?.replace(/\/\d+$/, "");
+    if (gateway === undefined || isIP(gateway) !== 0) continue;
+    refuse(
+      `invalid address "${Gateway}": use an IP address without leading zeros or a prefix length`,
+    );
   }
 }
 

@@ -271,6 +271,11 @@ describe("POST /networks/create", () => {
   const subnet = (Subnet: string, more: Record<string, unknown> = {}) => ({
     IPAM: { Config: [{ Subnet, ...more }] },
   });
+  const badAddress = (text: string, pool: object): (typeof refusals)[number] => [
+    { Driver: "bridge", Scope: "swarm", IPAM: { Config: [pool] } },
+    400,
+    `invalid address "${text}"`,
+  ];
   const refusals: [Record<string, unknown>, number, string][] = [
     [{ Name: "" }, 400, "name must be provided"],
     [{ Name: "a b" }, 400, "name must be valid as a DNS name component"],
@@ -316,6 +321,11 @@ describe("POST /networks/create", () => {
       400,
       "would assign duplicate addresses from 10.9.0.0/24",
     ],
+    ...["10.21.0.0/99", "10.20.0.0", "10.23.0.0/024", "fd00::/129", "fe80::%a/64"].map((text) =>
+      badAddress(text, { Subnet: text }),
+    ),
+    badAddress("10.22.0.0", { Subnet: "10.22.0.0/24", IPRange: "10.22.0.0" }),
+    badAddress("10.22.0.1/24", { Subnet: "10.22.0.0/24", Gateway: "10.22.0.1/24" }),
     [{ Driver: "macvlan", Ingress: true, Scope: "swarm" }, 403, "can only be global scope"],
     [{ Labels: { "com.docker.swarm.predefined": "" } }, 403, "internally created predefined"],
   ];
@@ -492,6 +502,27 @@ describe("DELETE /networks/{id}", () => {
   });
 });
 
+test("stored addresses that a Go client cannot decode are not returned", async () => {
+  const network = makeLocalNetwork("stored", "stored");
+  const valid = { Subnet: "fd00::/64", IPRange: "fd00::/80", Gateway: "fd00::1" };
+  const Config = [
+    { Subnet: "10.020.0.0/24" },
+    { Subnet: "10.22.0.0/24", IPRange: "10.22.0.0/99", Gateway: "10.22.0.1/24" },
+    valid,
+  ];
+  lab.ports.put("network", {
+    ...network,
+    spec: { ...network.spec, IPAM: { Driver: "default", Config } },
+  });
+  const shown = at((await lab.call("GET", "/networks/stored")).body, "IPAM", "Config");
+  expect(shown).toEqual([{ Subnet: "10.22.0.0/24" }, valid]);
+
+  const cluster = lab.ports.rows.cluster() ?? expect.unreachable();
+  lab.ports.put("cluster", { ...cluster, addressPools: ["10.020.00.0/16", "100.0.0.0/08"] });
+  const pools = at((await lab.call("GET", "/swarm")).body, "DefaultAddrPool");
+  expect(pools).toEqual(["10.20.0.0/16", "100.0.0.0/8"]);
+});
+
 describe("a network of an earlier cluster", () => {
   const Labels = { "shoal.network.id": "gone", "shoal.cluster.id": "earlier" };
   const old = {
@@ -533,6 +564,14 @@ describe("a network of an earlier cluster", () => {
       "old",
     );
     expect(field((await lab.call("GET", "/networks/net1")).body, "Id")).toBe(NET1_ID);
+  });
+
+  test.each(["old", old.Id])("takes containers as %s", async (ref) => {
+    lab.engine.networks.push(old);
+    const create = { Image: "a", HostConfig: { NetworkMode: ref } };
+    expect(at((await lab.call("POST", "/containers/create", create)).body, "got")).toEqual(create);
+    const connected = await lab.call("POST", `/networks/${ref}/connect`, { Container: "c" });
+    expect(at(connected.body, "got")).toEqual({ Container: "c" });
   });
 
   test("is not pruned while the node does not know its cluster", async () => {
