@@ -48,8 +48,8 @@ export type VolumeObstacle = Advice & {
   isTemporary: boolean;
   /** True if the only obstacle is that the slot has left the copy. */
   isLeft?: true;
-  /** True if the fix is refused while the node is down. */
-  needsNode?: true;
+  /** True if the copy has no data of its own, so that the fix is to delete or overwrite it, which needs its node. */
+  isSpare?: true;
 };
 
 /** Maps the ID of each fenced copy to the running operation that fences it. */
@@ -177,7 +177,7 @@ export function staleObstacle(copy: Volume, own: Volume | undefined): VolumeObst
   const base = { isTemporary: false };
   if (stale?.reason === "moved") {
     const fix = `delete that copy (${remove})`;
-    return { ...base, text: `${text} stale (moved to ${stale.movedTo})`, fix, needsNode: true };
+    return { ...base, text: `${text} stale (moved to ${stale.movedTo})`, fix, isSpare: true };
   }
   if (stale?.reason === "replaced") {
     const current = own
@@ -187,14 +187,14 @@ export function staleObstacle(copy: Volume, own: Volume | undefined): VolumeObst
     const fix =
       own?.hostname === hostname
         ? current
-        : `${current}, return to this older one (${acceptCommand(copy)}), or delete it (${remove} --force)`;
+        : `${current}, return to this one, which may hold writes that the other lacks (${acceptCommand(copy)}), or delete it (${remove} --force)`;
     return { ...base, text: `${text} stale (replaced)`, fix };
   }
   const user = own ? undefined : copy.users.find(({ hasLeft }) => !hasLeft);
   const fix = user
     ? `${repeatAdvice(copy) ?? `repeat the restore (shoal volume restore ${user.serviceName} --slot ${user.slot || hostname})`}, or delete that copy and start without its data (${remove} --force)`
     : `repeat the restore or move that wrote it, or delete that copy (${remove})`;
-  return { ...base, text: `${text} incomplete`, fix, ...(!user && { needsNode: true }) };
+  return { ...base, text: `${text} incomplete`, fix, ...(!user && { isSpare: true }) };
 }
 
 /** Reports whether the slot is the only one of its service that mounts this name, or keeps data of its own there. */

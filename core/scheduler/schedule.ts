@@ -224,7 +224,7 @@ function placeOnPinnedNode(
   const obstacle = requirements.volumeObstacle?.(pinnedNode.node);
   const problem = failed && explainPinnedNode(task, pinnedNode.node, failed);
   if (missing && !failed) return awaitDecision(draft, task, missing);
-  const isBeyondReach = obstacle?.needsNode && pinnedNode.node.status.state === "down";
+  const isBeyondReach = obstacle?.isSpare && pinnedNode.node.status.state === "down";
   const reason = obstacle && !isBeyondReach ? `${obstacle.text}: ${obstacle.fix}` : (problem ?? "");
   markUnschedulable(draft, task, reason);
 }

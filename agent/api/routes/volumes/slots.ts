@@ -229,8 +229,9 @@ function refuseUnusableVolume(
   const task = nextTaskOf(serviceOfSlot(view, service, { slot }), slot);
   const obstacle = volumeObstacles(view, task)?.(node);
   if (!obstacle || obstacle.isTemporary || obstacle.isLeft) return;
+  const bring = obstacle.isSpare ? "Add --with-data to bring the current data, or" : "Instead,";
   throw refusal(
-    `slot ${slot} of ${service.spec.Name} cannot move to ${nodeName(node)}: ${obstacle.text}. Add --with-data to bring the current data, or ${obstacle.fix}`,
+    `slot ${slot} of ${service.spec.Name} cannot move to ${nodeName(node)}: ${obstacle.text}. ${bring} ${obstacle.fix}`,
   );
 }
 
