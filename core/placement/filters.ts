@@ -15,7 +15,13 @@ import { type VolumeObstacle, volumeObstacles } from "./volume-obstacles.ts";
 import { imageObstacle } from "./image-fit.ts";
 import { PROXY_LABEL } from "../objects/ingress.ts";
 import { bundlesOf } from "../objects/project-files.ts";
-import { INGRESS_LEVEL, nodeLevel, PROJECT_FILES_LEVEL } from "../store/levels.ts";
+import { hasSecretVariables } from "../objects/secret-variables.ts";
+import {
+  INGRESS_LEVEL,
+  nodeLevel,
+  PROJECT_FILES_LEVEL,
+  SECRET_VARIABLES_LEVEL,
+} from "../store/levels.ts";
 
 /** A task's requirements for a node. */
 export type TaskRequirements = {
@@ -27,6 +33,7 @@ export type TaskRequirements = {
   platforms: readonly Platform[];
   image: string;
   hasBundles: boolean;
+  hasSecretVariables: boolean;
   hostPorts: string[];
   /** The maximum number of replicas per node, or 0 for no limit. */
   maxReplicas: number;
@@ -60,6 +67,7 @@ export function requirementsOf(task: Task, view: ClusterView): TaskRequirements 
     platforms: placement?.Platforms ?? [],
     image: task.spec.ContainerSpec.Image,
     hasBundles: bundlesOf(task.spec.ContainerSpec).length > 0,
+    hasSecretVariables: hasSecretVariables(task.spec.ContainerSpec),
     hostPorts: hostPortsOf(task),
     maxReplicas: Number(placement?.MaxReplicas ?? 0),
     replaces: task.replaces,
@@ -130,6 +138,12 @@ export const FILTERS: readonly Filter[] = [
       imageObstacle(image, node) !== "version" &&
       (!hasBundles || nodeLevel(node) >= PROJECT_FILES_LEVEL),
     explain: (count) => `shoal is too old for cluster images on ${plural(count, "node")}`,
+  },
+  {
+    name: "secret-variables",
+    check: (requirements, { node }) =>
+      !requirements.hasSecretVariables || nodeLevel(node) >= SECRET_VARIABLES_LEVEL,
+    explain: (count) => `shoal is too old for variables from secrets on ${plural(count, "node")}`,
   },
   {
     name: "ingress",

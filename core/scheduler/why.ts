@@ -250,6 +250,14 @@ function reasonsOf(name: Filter["name"], situation: Situation): NodeReason[] {
           fix: "upgrade shoal on the node",
         },
       ];
+    case "secret-variables":
+      return [
+        {
+          filter,
+          text: "the node's shoal is too old to set a variable from a secret",
+          fix: "upgrade shoal on the node",
+        },
+      ];
     case "host-port":
       return requirements.hostPorts
         .filter((port) => info.hostPorts.has(port))

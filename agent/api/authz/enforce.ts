@@ -9,6 +9,7 @@
  * not found.
  */
 import type { RequestHead } from "../../../net/http/framing.ts";
+import { hasSecretVariables } from "../../../core/objects/secret-variables.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { createRecent } from "../../platform/host/recent.ts";
 import type { ApiDeps } from "../../node/lifecycle/node-api.ts";
@@ -98,7 +99,7 @@ export function createRoleEnforcer(
       return { status: 404, message: `No such exec instance: ${call.ref}` };
     }
     const lookup = deps?.node.logs.readLocal((view) =>
-      findAccessibleContainer(view, call.ref, caller, isReadOnly),
+      findAccessibleContainer(view, call, caller, isReadOnly),
     );
     if (!lookup) return noSuchContainer(call.ref);
     if ("status" in lookup) return lookup;
@@ -191,7 +192,7 @@ function noSuchContainer(ref: string, hint?: string): ProxyRejection {
 /** Finds the container among the tasks that the caller can see. */
 function findAccessibleContainer(
   fullView: ClusterView,
-  ref: string,
+  { ref, rest }: ContainerCall,
   caller: Caller,
   isReadOnly: boolean,
 ): { found: FoundContainer } | ProxyRejection {
@@ -200,7 +201,13 @@ function findAccessibleContainer(
   if (!lookup || "hint" in lookup) return noSuchContainer(ref, lookup?.hint);
   const task = view.task(lookup.found.taskId);
   if (!task) return noSuchContainer(ref);
-  const hostPrivilege = isReadOnly ? undefined : findHostPrivilege(fullView, task.spec);
+  // The engine shows a container's variables in `inspect`, and in `top` with the right arguments.
+  const showsSecrets =
+    !["/logs", "/stats"].includes(rest) && hasSecretVariables(task.spec.ContainerSpec);
+  if (showsSecrets && !isAtLeast(caller.access, "steer"))
+    return forbid(caller, "inspecting a container with variables from secrets", "steer");
+  const hostPrivilege =
+    isReadOnly && !showsSecrets ? undefined : findHostPrivilege(fullView, task.spec);
   if (hostPrivilege === undefined) return lookup;
   return forbid(caller, `entering a container with host access (${hostPrivilege})`, "all");
 }

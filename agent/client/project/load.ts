@@ -5,6 +5,7 @@
 import { realpathSync, statSync } from "node:fs";
 import { relative } from "node:path";
 import { invalid } from "../../../core/errors.ts";
+import { hasSecretVariables } from "../../../core/objects/secret-variables.ts";
 import type { StackRequestBody } from "../../api/routes/deploy/stack-request.ts";
 import { readBuilds } from "../../specs/stacks/compose/build.ts";
 import type { BuildSpec } from "../../specs/stacks/compose/build-spec.ts";
@@ -31,6 +32,7 @@ export type Project = {
   unselectedBuilds: BuildSpec[];
   /** The images that come from registries. */
   images: string[];
+  hasSecretVariables: boolean;
   /** Warnings about the client's files. The plan has the warnings about their contents. */
   warnings: string[];
 };
@@ -122,6 +124,9 @@ function readProject(input: {
     builds: builds.map((build) => withAbsolutePaths(directory, build)),
     unselectedBuilds,
     images: [...new Set(pulled.map((spec) => spec.TaskTemplate.ContainerSpec.Image))],
+    hasSecretVariables: result.model.services.some((it) =>
+      hasSecretVariables(it.TaskTemplate.ContainerSpec),
+    ),
     warnings: [...new Set([...warnings, ...report.warnings])],
   };
 }

@@ -24,6 +24,7 @@ import {
   isNodeLocal,
   type Network,
 } from "../../../core/objects/network.ts";
+import { callsSecret, expandWithSecrets } from "../../../core/objects/secret-variables.ts";
 import { slotNameOf } from "../../../core/objects/stateful.ts";
 import type { Config, Secret } from "../../../core/objects/secret.ts";
 import {
@@ -193,7 +194,8 @@ export function containerPlan(input: ContainerInput): ContainerPlan {
   const legs = networkLegs(input);
   const logDriver = logDriverOf(task);
   const dns = dnsSettings(input, legs);
-  const files = [...taskFiles(input, context), ...dns.files];
+  const payloads = taskPayloads(input, context);
+  const files = [...payloads.files, ...dns.files];
   const options = expandAll(spec.EngineOptions, context);
   const { isolation = {} } = input.platform;
   const project = planProjectMounts({
@@ -226,10 +228,7 @@ export function containerPlan(input: ContainerInput): ContainerPlan {
       Hostname: spec.Hostname
         ? expandTemplate(spec.Hostname, { ...context, of: "the hostname" })
         : slotHostname(task),
-      Env: nonEmpty([
-        ...(spec.Env ?? []).map((line) => expandVariable(line, context)),
-        ...resourceEnvironment(task.genericResources ?? []),
-      ]),
+      Env: nonEmpty([...payloads.env, ...resourceEnvironment(task.genericResources ?? [])]),
       WorkingDir: spec.Dir,
       User: spec.User,
       StopSignal: spec.StopSignal,
@@ -595,31 +594,44 @@ function volumeBody(mount: Record<string, unknown>): VolumeBody[] {
   ];
 }
 
-function taskFiles(
+/** Returns the task's variables, secrets and configs, whose templates can refer to each other. */
+function taskPayloads(
   input: ContainerInput,
   context: TemplateContext,
-): (TaskFile & { target: string })[] {
-  const spec = input.task.spec.ContainerSpec;
+): { env: string[]; files: (TaskFile & { target: string })[] } {
+  const { Secrets = [], Configs = [], Env = [] } = input.task.spec.ContainerSpec;
   const references = [
-    ...(spec.Secrets ?? []).map((reference) => fileReference(reference, "Secret", input.secrets)),
-    ...(spec.Configs ?? []).map((reference) => fileReference(reference, "Config", input.configs)),
+    ...Secrets.map((reference) => fileReference(reference, "Secret", input.secrets)),
+    ...Configs.map((reference) => fileReference(reference, "Config", input.configs)),
   ].filter((reference) => reference !== undefined);
-  return references.map((reference, index) => ({
-    // Number the files instead of naming them after their targets, which can contain slashes or share a base name.
-    name: `${reference.kind.toLowerCase()}-${index}`,
-    target: reference.target,
-    content: reference.isTemplate
+  const contentOf = (reference: FileReference, env: () => readonly string[]) =>
+    reference.isTemplate
       ? new TextEncoder().encode(
           expandTemplate(
             new TextDecoder().decode(reference.data),
-            payloadContext(reference, { context, references, env: spec.Env ?? [] }),
+            payloadContext(reference, { context, references, env }),
           ),
         )
-      : reference.data,
+      : reference.data;
+  // A secret that becomes a variable sees only the other variables, which rules out cycles.
+  const plainEnv = () =>
+    Env.filter((line) => !callsSecret(line)).map((line) => expandVariable(line, context));
+  const env = Env.map((line) =>
+    expandWithSecrets(line, context, (target) => {
+      const found = references.find((it) => it.kind === "Secret" && it.fileName === target);
+      return found && contentOf(found, plainEnv);
+    }),
+  );
+  const files = references.map((reference, index) => ({
+    // Number the files instead of naming them after their targets, which can contain slashes or share a base name.
+    name: `${reference.kind.toLowerCase()}-${index}`,
+    target: reference.target,
+    content: contentOf(reference, () => env),
     mode: reference.mode,
     uid: reference.uid,
     gid: reference.gid,
   }));
+  return { env, files };
 }
 
 type FileReference = NonNullable<ReturnType<typeof fileReference>>;
@@ -630,7 +642,11 @@ type FileReference = NonNullable<ReturnType<typeof fileReference>>;
  */
 function payloadContext(
   self: FileReference,
-  task: { context: TemplateContext; references: readonly FileReference[]; env: readonly string[] },
+  task: {
+    context: TemplateContext;
+    references: readonly FileReference[];
+    env(): readonly string[];
+  },
 ): TemplateContext {
   const payloadOf = `${self.kind.toLowerCase()} ${self.objectName}`;
   const other = (kind: FileReference["kind"], target: string): string => {
@@ -650,8 +666,8 @@ function payloadContext(
       secret: ([target]) => other("Secret", target ?? ""),
       config: ([target]) => other("Config", target ?? ""),
       env: ([variable]) => {
-        const line = task.env.find((candidate) => candidate.startsWith(`${variable}=`));
-        return line ? expandVariable(line, task.context).slice(`${variable}=`.length) : "";
+        const line = task.env().find((candidate) => candidate.startsWith(`${variable}=`));
+        return line?.slice(`${variable}=`.length) ?? "";
       },
     },
   };

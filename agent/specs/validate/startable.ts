@@ -7,6 +7,7 @@
 import { isIP } from "node:net";
 import { constants } from "node:os";
 import { posix } from "node:path";
+import { TEXT_BYTES_MAX } from "../../../core/objects/secret-variables.ts";
 import type { ServiceSpec } from "../../../core/objects/service.ts";
 import type { ContainerSpec, TaskSpec } from "../../../core/objects/task.ts";
 import { type Int64, toBigInt } from "../../../core/objects/int64.ts";
@@ -19,8 +20,6 @@ export const SPEC_BYTES_MAX = 1.5 * 1024 * 1024;
 const MEMORY_LIMIT_BYTES_MIN = 6 * 1024 * 1024;
 /** The maximum hostname length. Source: Linux, __NEW_UTS_LEN. */
 const HOSTNAME_LENGTH_MAX = 64;
-/** The maximum size of one argument or environment variable, including its NUL. Source: Linux, MAX_ARG_STRLEN. */
-const TEXT_BYTES_MAX = 128 * 1024;
 const VOLUME_NAME = /^[a-zA-Z0-9][a-zA-Z0-9_.-]+$/;
 const PROBES = new Set(["NONE", "CMD", "CMD-SHELL"]);
 

@@ -6,7 +6,11 @@
  * Source: SwarmKit manager/controlapi/service.go, common.go; moby daemon/cluster/services.go, convert/service.go.
  */
 import { refuseLocalNamesake, refuseUnwrittenCopy } from "./existing-volumes.ts";
-import { hasDataIdentity } from "../../../core/store/levels.ts";
+import {
+  hasDataIdentity,
+  requireLevel,
+  SECRET_VARIABLES_LEVEL,
+} from "../../../core/store/levels.ts";
 import { checkFixedAddresses } from "../../../core/allocator/fixed.ts";
 import { ClusterError, invalid, refusal } from "../../../core/errors.ts";
 import {
@@ -46,13 +50,10 @@ import { parseConstraints } from "../../../core/placement/constraint.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { whenSilentProblem } from "../../../core/objects/when-silent.ts";
 import { listenProblem } from "../../../core/objects/listen.ts";
-import {
-  expandTemplate,
-  expandVariable,
-  sampleTemplateContext,
-} from "../../../core/objects/template.ts";
+import { expandTemplate, sampleTemplateContext } from "../../../core/objects/template.ts";
 import { nounFor } from "../../../core/text.ts";
 import { findNetwork } from "../request/lookup.ts";
+import { expandWithSecrets, hasSecretVariables } from "../../../core/objects/secret-variables.ts";
 import { requireLabels } from "./new-labels.ts";
 import { controlError, refuse } from "../request/problem.ts";
 import { type ParsedServiceSpec, PROPAGATIONS } from "../request/spec-schema.ts";
@@ -236,6 +237,8 @@ export function validateServiceSpec(view: ClusterView, spec: ServiceSpec, servic
   validateUpdateConfig(spec.RollbackConfig);
   validateEndpoint(spec.EndpointSpec);
   validateTemplates(spec);
+  if (hasSecretVariables(spec.TaskTemplate.ContainerSpec))
+    requireLevel(view, SECRET_VARIABLES_LEVEL, "a variable that comes from a secret");
   validateReferences(view, spec.TaskTemplate.ContainerSpec);
   checkFixedAddresses(view, spec, service?.id);
   validatePortsFree(view, spec, service?.id);
@@ -545,6 +548,8 @@ function goNumber(value: number): string {
   return String(value).replace(/e([+-])(\d)$/, "e$10$2");
 }
 
+const SAMPLE_SECRET = Buffer.from("secret");
+
 /**
  * Expands every template for a placeholder task, so that template errors fail the API request.
  * Source: SwarmKit manager/controlapi/service.go, template/expand.go.
@@ -561,7 +566,10 @@ function validateTemplates(spec: ServiceSpec): void {
     }
   };
   const container = spec.TaskTemplate.ContainerSpec;
-  for (const variable of container.Env ?? []) check("env", variable, expandVariable);
+  const targets = new Set(container.Secrets?.map(({ File }) => (File as { Name: string }).Name));
+  const sample = (target: string) => (targets.has(target) ? SAMPLE_SECRET : undefined);
+  for (const variable of container.Env ?? [])
+    check("env", variable, (line) => expandWithSecrets(line, context, sample));
   check("hostname", container.Hostname);
   for (const mount of container.Mounts ?? []) {
     check("mount source", mount["Source"]);

@@ -121,6 +121,7 @@ describe("nodes", () => {
 describe("specs", () => {
   test.each([
     [{ container: { Env: ["A={{.Nosuch}}"] } }, "expanding env failed"],
+    [{ container: { Env: ['A={{secret "db"}}'] } }, 'no secret with the target "db"'],
     [{ container: { Hostname: "{{.Node.ID" } }, "expanding hostname failed"],
     [{ container: { Privileges: { CredentialSpec: {} } } }, "invalid CredentialSpec"],
     [{ EndpointSpec: { Mode: "x" } }, 'invalid resolution mode: "x"'],

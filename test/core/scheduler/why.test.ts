@@ -133,6 +133,14 @@ describe("verdictsOn()", () => {
     expect(reasonsFor("arm64", 3)).toContain("but the image was built for linux/arm64");
   });
 
+  test("reports a node that is too old for a variable from a secret", () => {
+    const over = { spec: { ContainerSpec: { Image: "web", Env: ['A={{secret "db"}}'] } } };
+    const reasonsFor = (level: number) =>
+      why(aService("web"), [{ ...aNode({ id: "n1" }), level }], { over }).join();
+    expect(reasonsFor(4)).toBe("host-n1: free");
+    expect(reasonsFor(3)).toContain("too old to set a variable from a secret");
+  });
+
   test("has an explanation for every scheduler filter", () => {
     expect(FILTERS.map((filter) => filter.name)).toEqual([
       "ready",
@@ -142,6 +150,7 @@ describe("verdictsOn()", () => {
       "constraint",
       "platform",
       "version",
+      "secret-variables",
       "ingress",
       "host-port",
       "max-replicas",

@@ -27,7 +27,7 @@ function writeProject(version: string) {
       ...common,
       entrypoint: ["env", "FROM_ENTRYPOINT=yes"],
       command: ["sh", "-c", "echo started $$VERSION; exec httpd -f"],
-      environment: { VERSION: version },
+      environment: { VERSION: version, KEY: '{{secret "key"}}' },
       secrets: ["key"],
       ports: ["8080:80"],
     },
@@ -153,6 +153,22 @@ describeLab("a day's work", { hosts: 3, tools: ["ssh", "sshd", "git"] }, (made) 
     const { code, stderr } = await attempt("shoal run db touch /data/new");
     expect([code, stderr]).toEqual([1, expect.stringMatching(/--with-volumes.*Read-only/s)]);
     expect(await output("shoal run --with-volumes db cat /data/index.html")).toBe("rows");
+  });
+
+  fullTest("a variable comes from a secret, which an operator cannot read", async () => {
+    for (const command of ["exec", "run"])
+      expect(await output(`shoal ${command} web sh -c 'echo $KEY'`)).toBe("hush");
+    const reads =
+      "docker service inspect shop_web; docker inspect $(docker service ps -q shop_web); shoal events --json; shoal stack show shop --json";
+    const visible = await output(reads, asOperator);
+    expect(visible).toContain("KEY={{secret");
+    expect(visible).not.toContain("hush");
+    for (const command of ["container inspect shop_web.1", "top shop_web.1 e"]) {
+      expect((await attempt(`docker ${command}`, asOperator)).stderr).toContain(
+        "variables from secrets",
+      );
+      expect(await output(`docker ${command}`)).toContain("KEY=hush");
+    }
   });
 
   fullTest("exec and run have a terminal", async () => {

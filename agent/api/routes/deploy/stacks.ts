@@ -1,7 +1,12 @@
 import { routeAlertsOf } from "../monitoring/alerts.ts";
 import { stackStatus } from "../../../specs/stacks/status.ts";
 import { hasLeft } from "../../../../core/objects/node.ts";
-import { clusterLevel, nodeLevel, PROJECT_FILES_LEVEL } from "../../../../core/store/levels.ts";
+import {
+  clusterLevel,
+  nodeLevel,
+  PROJECT_FILES_LEVEL,
+  SECRET_VARIABLES_LEVEL,
+} from "../../../../core/store/levels.ts";
 import { ClusterError, refusal } from "../../../../core/errors.ts";
 import {
   defaultRollbackTarget,
@@ -126,7 +131,7 @@ export const STACK_ROUTES = [
       operationId: "getStackFeatures",
       summary: "Report what a deployment of this stack can use",
       responses: {
-        200: "Bundles: true if every node can mount project files from the image store",
+        200: "Bundles: true if every node can mount project files from the image store. SecretVariables: true if a variable can come from a secret",
       },
     },
     handler: async (c, { deps }) =>
@@ -139,6 +144,7 @@ export const STACK_ROUTES = [
             .map(nodeLevel);
           return {
             Bundles: [clusterLevel(view), ...levels].every((it) => it >= PROJECT_FILES_LEVEL),
+            SecretVariables: clusterLevel(view) >= SECRET_VARIABLES_LEVEL,
           };
         }),
       ),

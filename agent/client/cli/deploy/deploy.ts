@@ -119,23 +119,34 @@ async function readProject(api: ApiClient, flags: DeployFlags): Promise<Project>
   const { name, load } = findProject(projectOptionsOf(flags));
   let project = load(true);
   const paths = Object.values(project.request.Project?.Paths ?? {});
-  if (paths.some((it) => it.Bundle ?? it.Files[0] ?? it.Access) && !(await hasBundles(api, name))) {
+  if (
+    paths.some((it) => it.Bundle ?? it.Files[0] ?? it.Access) &&
+    !(await featuresOf(api, name)).Bundles
+  ) {
     printError(
       "warning: the cluster is not fully upgraded, so mounted files are sent one by one: they are read-only, and lack their owners, links and empty directories",
     );
     project = load(false);
   }
+  // An older manager would pass the template itself to the application.
+  if (project.hasSecretVariables && !(await featuresOf(api, name)).SecretVariables)
+    throw new ClusterError(
+      "failed-precondition",
+      "Cannot use a variable that comes from a secret: upgrade all managers first (shoal help upgrade)",
+    );
   for (const warning of project.warnings) printError(`warning: ${warning}`);
   return project;
 }
 
-async function hasBundles(api: ApiClient, name: string): Promise<boolean> {
+type Features = { Bundles?: boolean; SecretVariables?: boolean };
+
+async function featuresOf(api: ApiClient, name: string): Promise<Features> {
   try {
-    return (await get<{ Bundles: boolean }>(api, `${pathOf(name)}/features`)).Bundles;
+    return await get<Features>(api, `${pathOf(name)}/features`);
   } catch (error) {
     // An older agent has no such route, and refuses it to a user who is limited to some stacks.
     if (error instanceof ClusterError && [403, 404].includes(Number(error.details["status"])))
-      return false;
+      return {};
     throw error;
   }
 }

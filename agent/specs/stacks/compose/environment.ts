@@ -47,7 +47,7 @@ export function readEnvironment(context: Context, service: Node): string[] {
   return [...new Map([...variables, ...explicit])]
     .map(([name, value]) => {
       if (value === null) return name;
-      if (isProject) return `${name}=${escapeTemplates(value)}`;
+      if (isProject) return `${name}=${escapeTemplates(value, service)}`;
       return `${name}=${value || fillEmpty(context, child(node, name) ?? service, name)}`;
     })
     .sort(compareText);
@@ -66,8 +66,14 @@ function fillEmpty({ report, env }: Context, node: Node, name: string): string {
   return value;
 }
 
-/** Compose has no templates, so `{{` is literal unless the value refers to the service, the node or the task. */
-function escapeTemplates(value: string): string {
+/** Also matches a name in the wrong quotes, which must be an error and not become the password. */
+const SECRET_CALL = /\{\{-?\s*secret(?:\s*["'`]|\s+[\w.-]+\s*\}\})/;
+
+/** Compose has no templates, so `{{` is literal unless the value refers to a secret, the service, node or task. */
+function escapeTemplates(value: string, service: Node): string {
+  // Vault's templates have a function of the same name, which takes a path.
+  const isForVault = !child(service, "secrets") && /\{\{-?\s*secret\s+"[\w.-]+\//.test(value);
+  if (SECRET_CALL.test(value) && !isForVault) return value;
   const isTemplate =
     /\{\{[^{}]*?(?<![\w)])\.(?:Service|Node|Task)\.(?:ID|Name|Labels|Hostname|Platform|Slot)\b/.test(
       value,
