@@ -51,6 +51,8 @@ export type ClusterApi = {
    * @throws {ClusterError} in the same cases as `json`.
    */
   hijack(path: string, body?: unknown): Promise<net.Socket>;
+  /** Turns to another manager if this one is lost. Only a caller whose last request was a read may use it. */
+  reconnect?(): Promise<void>;
 };
 
 export type ApiClient = ClusterApi & {

@@ -25,6 +25,8 @@ export type Target =
   | { type: "tcp"; host: string; port: number; tls: TlsOptions }
   | SshTarget;
 
+export type RemoteTarget = Exclude<Target, { type: "unix" }>;
+
 export type EndpointFlags = { socket?: string; host?: string; context?: string };
 
 export type Endpoint = {
@@ -34,6 +36,8 @@ export type Endpoint = {
    * with `--socket`.
    */
   selectedBy?: string;
+  /** The name of the Docker context, if that is the setting. */
+  context?: string;
 };
 
 /** The paths of shoal's socket and of the Docker Engine's sockets on this host. */
@@ -89,7 +93,12 @@ export function resolveEndpoint(flags: EndpointFlags, env: Env, local = LOCAL_SO
     // cluster API.
     if (local.engines.some(isSame)) return existsSync(local.shoal) ? localShoal : { target };
   }
-  return { target, selectedBy: selection.selectedBy };
+  const { selectedBy, context } = selection;
+  return {
+    target,
+    selectedBy,
+    ...(context !== undefined && target.type !== "unix" && { context }),
+  };
 }
 
 /**
@@ -112,6 +121,25 @@ export function targetName(target: Target): string {
   if (target.type === "ssh") return sshName(target);
   if (target.type === "unix") return `unix://${target.path}`;
   return `tcp://${target.host.includes(":") ? `[${target.host}]` : target.host}:${target.port}`;
+}
+
+/** Returns the target as the address of a context. Without the path, `docker` would connect to an SSH host's engine. */
+export const addressOf = (target: RemoteTarget) =>
+  `${targetName(target)}${target.type === "ssh" ? target.path : ""}`;
+
+/** Returns the target at another address, with the credentials of `like`. @throws {ClusterError} if that is invalid. */
+export function targetAt(address: string, like: RemoteTarget): RemoteTarget {
+  const invalid = () => cannotUse(`the address ${address}`, `expected ${like.type}://`);
+  const sameTls = () => {
+    if (like.type === "tcp") return like.tls;
+    throw invalid();
+  };
+  const target = parseTarget(
+    { address, selectedBy: "a known manager", loadTls: sameTls },
+    DEFAULT_SOCKET,
+  );
+  if (target.type === "unix" || target.type !== like.type) throw invalid();
+  return target;
 }
 
 function select({ host, context }: EndpointFlags, env: Env): Selection | undefined {

@@ -3,14 +3,13 @@
  * host. Callers use a local Unix socket that forwards to those processes. Also runs other commands on a host.
  */
 import { type ChildProcess, type ChildProcessWithoutNullStreams, spawn } from "node:child_process";
-import { mkdtempSync, rmSync } from "node:fs";
 import net from "node:net";
 import { tmpdir } from "node:os";
-import { join } from "node:path";
 import { Readable } from "node:stream";
 import { ClusterError } from "../../core/errors.ts";
 import { createResponseReader } from "../api/proxy/response-reader.ts";
 import { destroyWhenGone } from "../platform/host/socket-peer.ts";
+import { cleanUpAtExit, cleanups, newSocketPath, RATE_LIMIT_S, sharedLogin } from "./ssh-logins.ts";
 
 /**
  * An ssh:// endpoint. `path` is the path of shoal's socket on the remote host. It is needed because the default Docker
@@ -38,6 +37,7 @@ export const SSH_FAILED = 255;
 const STDOUT_LENGTH_MAX = 1_000_000;
 const KEEPALIVE_S = 15;
 const CHUNK_BYTES = 256 * 1024;
+const REFUSED = /^ssh: connect to host .*: Connection refused/m;
 
 /** Restricts the characters of an address, so that it cannot inject ssh options or shell commands. */
 const ADDRESS =
@@ -63,16 +63,19 @@ export function sshName({ host, user, port }: SshTarget): string {
   return `ssh://${user === undefined ? "" : `${user}@`}${authority}${port === undefined ? "" : `:${port}`}`;
 }
 
+function destinationOf({ host, user, port }: SshTarget): string[] {
+  return [
+    ...(user === undefined ? [] : ["-l", user]),
+    ...(port === undefined ? [] : ["-p", port]),
+    "--",
+    host,
+  ];
+}
+
 /** Builds the ssh arguments. The remote user's shell interprets `command`. */
-function argumentsOf(
-  { host, user, port }: SshTarget,
-  settings: string[],
-  command: string,
-): string[] {
+function argumentsOf(target: SshTarget, settings: string[], command: string): string[] {
   const options = [...settings, `ConnectTimeout=${CONNECT_TIMEOUT_S}`].flatMap((it) => ["-o", it]);
-  if (user !== undefined) options.push("-l", user);
-  if (port !== undefined) options.push("-p", port);
-  return ["-T", ...options, "--", host, command];
+  return ["-T", ...options, ...destinationOf(target), command];
 }
 
 /** @throws {ClusterError} with code `unavailable` if ssh is not installed. */
@@ -82,41 +85,21 @@ function findSsh(failure = "Cannot log in"): string {
   throw new ClusterError("unavailable", `${failure}: ssh is not installed on this machine`);
 }
 
-const cleanups = new Set<() => void>();
-let isWatchingExit = false;
-
-/** Runs `cleanup` when this process exits or is terminated, unless it has been deleted from `cleanups`. */
-function cleanUpAtExit(cleanup: () => void): void {
-  cleanups.add(cleanup);
-  if (isWatchingExit) return;
-  isWatchingExit = true;
-  const runAll = () => cleanups.forEach((each) => each());
-  process.once("exit", runAll);
-  // Ctrl-C also ends ssh, and with it the command. Without another turn of the event loop, Bun drops the signal.
-  process.once("beforeExit", () => void Bun.sleep(1));
-  for (const signal of ["SIGINT", "SIGTERM", "SIGHUP"] as const) {
-    process.once(signal, () => {
-      runAll();
-      process.kill(process.pid, signal);
-    });
-  }
-}
+export const loginOf = (target: SshTarget) => sharedLogin(findSsh(), destinationOf(target));
 
 /** Starts a remote command. BatchMode prevents a password prompt on every connection. */
-function spawnSsh(
-  target: SshTarget,
-  command: string,
-  settings: string[] = [],
-): ChildProcessWithoutNullStreams {
+function spawnSsh(target: SshTarget, command: string): ChildProcessWithoutNullStreams {
+  const login = loginOf(target);
   const { sudo } = target;
   // With -k, sudo always reads the password, which would otherwise become the command's input.
   const prefix = sudo?.password === undefined ? "sudo -n " : "sudo -k -S -p '' ";
   const args = argumentsOf(
     target,
-    ["BatchMode=yes", ...settings],
+    ["BatchMode=yes", `ServerAliveInterval=${KEEPALIVE_S}`, ...login.settings()],
     sudo ? prefix + command : command,
   );
   const ssh = spawn(findSsh(), args);
+  ssh.stdout.once("data", () => (login.hasWorked = true));
   // Ignore write errors: if ssh exits early, its exit code gives the reason.
   ssh.stdin.on("error", () => undefined);
   if (sudo?.password !== undefined) ssh.stdin.write(`${sudo.password}\n`);
@@ -133,9 +116,28 @@ export type SshResult = { code: number | null; stdout: string; stderr: string };
 export async function runSsh(
   target: SshTarget,
   command: string,
-  options: { input?: readonly Uint8Array[]; timeoutMs: number; onSent?(bytes: number): void },
+  options: RunOptions,
 ): Promise<SshResult> {
-  const ssh = spawnSsh(target, command, [`ServerAliveInterval=${KEEPALIVE_S}`]);
+  const result = await runOnce(target, command, options);
+  if (result.code !== SSH_FAILED || !REFUSED.test(result.stderr) || !loginOf(target).hasWorked)
+    return result;
+  // The command has not run, and a host that has just accepted a login probably limits their rate.
+  await Bun.sleep((RATE_LIMIT_S + 1) * 1_000);
+  return runOnce(target, command, options);
+}
+
+type RunOptions = {
+  input?: readonly Uint8Array[];
+  timeoutMs: number;
+  onSent?(bytes: number): void;
+};
+
+async function runOnce(
+  target: SshTarget,
+  command: string,
+  options: RunOptions,
+): Promise<SshResult> {
+  const ssh = spawnSsh(target, command);
   const stop = () => void ssh.kill();
   cleanUpAtExit(stop);
   const output = { stdout: "", stderr: "" };
@@ -199,27 +201,18 @@ const NEXT_STATE = { open: "responding", done: "idle", raw: "raw", "endless-head
 /**
  * Opens a local socket that tunnels to the target over SSH, and returns its path. The socket and its ssh processes do
  * not keep this process alive, and are removed when it exits. If a connection fails, the client gets an HTTP 503
- * response with the reason. With `isShared`, the connections use one login, except on Windows, whose ssh cannot.
+ * response with the reason.
  * @throws {ClusterError} with code `unavailable` if ssh is not installed, or the socket cannot be created.
  */
-export function openSshSocket(target: SshTarget, { isShared = false } = {}): string {
+export function openSshSocket(target: SshTarget): string {
   findSsh(`Cannot reach the cluster at ${sshName(target)}`);
   const noSocket = () =>
     new ClusterError(
       "unavailable",
       `Cannot reach the cluster at ${sshName(target)}: failed to create a Unix socket in ${tmpdir()}. Set TMPDIR (on Windows, TEMP) to a writable local directory with a short path, or use a tcp:// endpoint`,
     );
-  let dir: string;
-  try {
-    dir = mkdtempSync(join(tmpdir(), "shoal-ssh-"));
-  } catch {
-    throw noSocket();
-  }
-  const path = join(dir, "docker.sock");
-  const sharing =
-    isShared && process.platform !== "win32"
-      ? ["ControlMaster=auto", `ControlPath="${join(dir, "s")}"`, "ControlPersist=5"]
-      : [];
+  const path = newSocketPath();
+  if (path === undefined) throw noSocket();
   const connections = new Set<SshConnection>();
   const serve = (client: net.Socket) => {
     client.on("error", () => client.destroy());
@@ -237,7 +230,7 @@ export function openSshSocket(target: SshTarget, { isShared = false } = {}): str
       connections.delete(idle);
       idle.client.destroy();
     }
-    const ssh = spawnSsh(target, `docker --host unix://${target.path} system dial-stdio`, sharing);
+    const ssh = spawnSsh(target, `docker --host unix://${target.path} system dial-stdio`);
     const connection = openSshConnection(client, ssh, (reason) =>
       refuse(client, `Cannot reach the cluster at ${sshName(target)}: ${reason}`),
     );
@@ -250,7 +243,6 @@ export function openSshSocket(target: SshTarget, { isShared = false } = {}): str
   const server = net.createServer({ allowHalfOpen: true }, serve).listen(path).unref();
   cleanUpAtExit(() => {
     for (const { ssh } of connections) ssh.kill();
-    rmSync(dir, { recursive: true, force: true });
   });
   // Bun binds the socket at once, but emits a failure later.
   if (server.listening) return path;
@@ -295,6 +287,8 @@ export function sshFailure(code: number | null, stderr: string): string {
   if (/Permission denied|Host key/.test(last)) {
     return `${last} (SSH must log in without a prompt: use a key and accept the host key first)`;
   }
+  if (REFUSED.test(last))
+    return `${last} (sshd is not running, or a rule such as "ufw limit ssh" blocks logins for ${RATE_LIMIT_S} s)`;
   return code === NOT_FOUND ? `docker is not installed on that host (${last})` : last;
 }
 

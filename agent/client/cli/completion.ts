@@ -188,7 +188,8 @@ type Listed = {
 const lookUpNames: NameLookup = async (kind, endpoint, stack) => {
   const read = async () => {
     const { connect } = await import("./common/connect.ts");
-    const api = await connect(endpoint, "reads");
+    // The message about another manager would garble the command line.
+    const api = await connect(endpoint, "reads", { isAboutNode: true });
     const objects = (await api.json(kind === "node" ? "/nodes" : "/services")) as Listed[];
     return objects.flatMap(({ Spec, Description }) => {
       const ownStack = Spec?.Labels?.[STACK_LABEL];

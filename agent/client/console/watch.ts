@@ -85,7 +85,10 @@ function startPolling(api: ClusterApi, times: PollTimes, send: Subscriber): Poll
         etag = overview?.etag ?? etag;
         publish({ ...(overview && changesOf(state, overview.parts)), cluster, failure: "" });
       },
-      onFailure: (failure) => publish({ failure }),
+      onFailure: (failure) => {
+        publish({ failure });
+        void api.reconnect?.();
+      },
       periodsAfter: ([overview]) =>
         Math.max(1, (overview?.parts.tasks.length ?? 0) / TASKS_PER_PERIOD),
     },

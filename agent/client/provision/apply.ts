@@ -1,10 +1,12 @@
 /** Installs shoal and forms the cluster. Join tokens travel only in API requests, inside the SSH connections. */
 import { ClusterError } from "../../../core/errors.ts";
+import { CLEANUP_DEFAULT_LABEL } from "../../../core/objects/image-cleanup.ts";
 import type { NetReport } from "../../../net/rpc/methods.ts";
 import { excuseOutages } from "../../features/monitoring/doctor/report.ts";
 import { checkShape } from "../../platform/host/shape.ts";
 import { type ApiClient, createClusterApi } from "../api-client.ts";
 import type { Progress } from "../progress.ts";
+import { loginOf } from "../ssh.ts";
 import { installBinary } from "./binaries.ts";
 import { managerAddresses, readNodes, readSwarm } from "./cluster.ts";
 import { type Host, type NodeStatus, statusSchema } from "./facts.ts";
@@ -68,6 +70,7 @@ export async function applyPlan(plan: Plan, progress: Progress): Promise<ApiClie
       ? await enterCluster(plan, node, apiOf(node), manager)
       : (node.facts.node ?? {});
     await untilReady(manager, node, nodeId);
+    node.nodeId = nodeId;
     show(node, `ready as a ${node.role}`);
   };
   // Raft changes its membership by one node at a time.
@@ -111,6 +114,7 @@ async function enterCluster(
       DataPathPort: dataPathPort,
       DefaultAddrPool: addressPools,
       SubnetSize: subnetSize,
+      Spec: { Labels: { [CLEANUP_DEFAULT_LABEL]: "true" } },
     };
     await api.json("/swarm/init", { method: "POST", body });
   } else {
@@ -191,5 +195,7 @@ export async function checkNetwork(
 export async function grantSocketAccess({ root, target, user }: Host): Promise<boolean> {
   // Unlike usermod, gpasswd also accepts users from a directory service.
   await runScript(root, 'gpasswd -a "$1" docker', [user]);
+  // A login keeps the groups that it began with.
+  loginOf(target).renew();
   return (await createClusterApi(target).call("/shoal/v1/access")).ok;
 }

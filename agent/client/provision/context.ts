@@ -5,13 +5,10 @@ import { z } from "zod";
 import { ClusterError, isSystemError } from "../../../core/errors.ts";
 import { writeAtomically } from "../../../net/pki/atomic-file.ts";
 import { dockerConfigDir, type Env, parseDockerJson, readOptionalFile } from "../docker-config.ts";
-import { contextPaths, currentContext, dockerEndpoint } from "../endpoint.ts";
-import { sshName, type SshTarget } from "../ssh.ts";
+import { addressOf, contextPaths, currentContext, dockerEndpoint } from "../endpoint.ts";
+import type { SshTarget } from "../ssh.ts";
 
 export type ContextPlan = { name: string; address: string };
-
-/** Without the path, `docker` would connect to the host's engine. */
-export const contextAddress = (target: SshTarget) => `${sshName(target)}${target.path}`;
 
 /**
  * Returns the manager that the context will point to: the one that it already does, or else the first.
@@ -25,7 +22,7 @@ export function contextManager<Manager extends { target: SshTarget }>(
   readConfig(env);
   if (!existsSync(contextPaths(name, env).meta)) return managers[0];
   const address = dockerEndpoint(env, name)?.address;
-  const manager = managers.find(({ target }) => contextAddress(target) === address);
+  const manager = managers.find(({ target }) => addressOf(target) === address);
   if (manager) return manager;
   throw new ClusterError(
     "name-conflict",
@@ -64,6 +61,26 @@ export function useContext({ name, address }: ContextPlan, env: Env): string {
     throw new ClusterError(
       "failed-precondition",
       `Cannot save the Docker context ${name}: ${cause.message}. Fix this, or pass --skip-context`,
+      { cause },
+    );
+  }
+}
+
+/** Changes the address of an existing context, and keeps the rest. @throws {ClusterError} if that fails. */
+export function repointContext({ name, address }: ContextPlan, env: Env): void {
+  const { meta } = contextPaths(name, env);
+  const schema = z.looseObject({
+    Endpoints: z.looseObject({ docker: z.looseObject({ Host: z.string() }) }),
+  });
+  const context = parseDockerJson(meta, readOptionalFile(meta) ?? "", schema);
+  context.Endpoints.docker.Host = address;
+  try {
+    writeAtomically(meta, JSON.stringify(context), 0o644);
+  } catch (cause) {
+    if (!isSystemError(cause)) throw cause;
+    throw new ClusterError(
+      "failed-precondition",
+      `Cannot save the Docker context ${name}: ${cause.message}`,
       { cause },
     );
   }

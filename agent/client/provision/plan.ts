@@ -5,11 +5,12 @@ import { VERSION } from "../../platform/host/version.ts";
 import type { RecoveryInfo } from "../../specs/volumes.ts";
 import { type ApiClient, createClusterApi } from "../api-client.ts";
 import type { Env } from "../docker-config.ts";
+import { addressOf } from "../endpoint.ts";
 import { chooseNodeAddresses, probe, probeTargets, selectedAddress } from "./addresses.ts";
 import { type Binary, findBinary } from "./binaries.ts";
 import { assignRoles, countManagers, hostProblems, nodeOf, resumeProblems } from "./checks.ts";
 import { type Cluster, managerAddresses, readCluster } from "./cluster.ts";
-import { contextAddress, contextManager, type ContextPlan } from "./context.ts";
+import { contextManager, type ContextPlan } from "./context.ts";
 import { type Host, inspectHost } from "./facts.ts";
 import { createLogins, onEachHost, type Problem } from "./remote.ts";
 import type { RecoveryPlan } from "./recovery-plan.ts";
@@ -20,6 +21,8 @@ export type NodePlan = Host & {
   action: "init" | "join" | "promote" | "none";
   /** The binary to install. Undefined if the host keeps its own. */
   binary?: Binary;
+  /** Set once the node is ready. */
+  nodeId?: string | undefined;
   address?: string | undefined;
   dataPathAddress?: string | undefined;
 };
@@ -31,7 +34,8 @@ export type Plan = {
   version: string;
   controlPort: number;
   nodes: NodePlan[];
-  context?: ContextPlan & { host: Host };
+  /** `newMembers` are the managers on which the user must join the group docker, so that each can serve the context. */
+  context?: ContextPlan & { host: Host; newMembers: Host[] };
   /** Absent if the state has already been restored. */
   recovery?: RecoveryPlan;
   /** The plan may be applied only if there are none. */
@@ -238,7 +242,8 @@ function planContext(plan: Plan, env: Env): void {
   try {
     const host = contextManager(name, managers, env);
     if (!host) return;
-    plan.context = { name, address: contextAddress(host.target), host };
+    const newMembers = managers.filter((it) => !it.hasSocketAccess && it.facts.hasDockerGroup);
+    plan.context = { name, address: addressOf(host.target), host, newMembers };
     if (host.hasSocketAccess || host.facts.hasDockerGroup || host.facts.missing.length > 0) return;
     problems.push({
       host: host.name,
@@ -253,6 +258,11 @@ function planContext(plan: Plan, env: Env): void {
 function addNotes({ request, cluster, version, nodes, notes }: Plan): void {
   for (const node of nodes) {
     const { name: host, facts } = node;
+    if (request.type === "add" && node.role === "manager" && !node.hasSocketAccess)
+      notes.push({
+        host,
+        message: `commands can fall back to this manager once user ${node.user} is in the group docker`,
+      });
     if (isNew(node)) notes.push(...facts.notes.map((message) => ({ host, message })));
     else if (facts.installed && facts.installed.version !== version)
       notes.push({

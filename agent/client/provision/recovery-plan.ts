@@ -71,8 +71,7 @@ export type RecoveryPlan = {
   warnings: string[];
 };
 
-const engineOf = ({ root }: Host) =>
-  openSshSocket({ ...root, path: ENGINE_SOCKET }, { isShared: true });
+const engineOf = ({ root }: Host) => openSshSocket({ ...root, path: ENGINE_SOCKET });
 
 /** A repeated command gives the cluster these keys too. @throws {ClusterError} unless they open the snapshot. */
 export async function requireState(

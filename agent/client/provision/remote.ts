@@ -99,7 +99,12 @@ function loginError({ host, user, port }: SshTarget, result: SshResult): Cluster
   const keyState = hostKeyState(result);
   const denial = /^.*Permission denied.*$/m.exec(result.stderr)?.[0].trim();
   let message = `Cannot log in: ${failureOf(result)}`;
-  if (keyState === "changed") {
+  // cloud-init gives root's key a forced command, which prints this sentence.
+  const cloudUser = /Please login as the user "([\w.-]+)"/.exec(result.stdout)?.[1];
+  if (cloudUser !== undefined) {
+    const address = `${cloudUser}@${host.includes(":") ? `[${host}]` : host}${port === undefined ? "" : `:${port}`}`;
+    message = `Cannot log in: the host's cloud image allows only the user ${cloudUser}. Name the host as ${address}; shoal then uses sudo`;
+  } else if (keyState === "changed") {
     message = `The SSH host key differs from the known key. Run "ssh ${words}" for details, and remove the old key only if you know why it changed`;
   } else if (keyState === "unknown") {
     message = `The SSH host key is not known. Run "ssh ${words}" in a terminal to verify and accept it, or add it to your known_hosts file`;
@@ -120,7 +125,8 @@ function failureOf({ code, stderr }: SshResult): string {
   if (code === null) return "the host did not respond in time";
   // The first line about the connection has the cause. With a jump host, the last line only says that it closed.
   const cause = code === SSH_FAILED ? /^(?:ssh|channel \d+): .*\S/m.exec(stderr)?.[0] : undefined;
-  return cause ?? (stderr.trim().split("\n").at(-1)?.trim() || sshFailure(code, stderr));
+  if (cause !== undefined) return sshFailure(code, cause);
+  return stderr.trim().split("\n").at(-1)?.trim() || sshFailure(code, stderr);
 }
 
 /**

@@ -13,6 +13,7 @@ import { type FakeExec, startFakeExec } from "./console/fake-exec.ts";
 const MAIN = join(import.meta.dir, "../../../agent/main.ts");
 /** Like sshd, passes the command to a shell as one string. The host names cannot be resolved by a real ssh. */
 const SSH = `#!/bin/sh
+[ "$1" = -G ] && exit
 echo "$$ $*" >> "$SHOAL_TEST_CALLS"
 while [ "$1" != -- ]; do shift; done
 case $2 in

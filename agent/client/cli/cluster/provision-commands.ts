@@ -1,7 +1,8 @@
-/** Defines `shoal cluster create`, `shoal cluster recover` and `shoal node add`. */
+/** Defines `shoal cluster` and `shoal node add`. */
 import { type Command, Option } from "commander";
 import { requireDryRunForJson } from "../common/dry-run-json.ts";
 import { clientAction, runWithClient, withEndpoint } from "../common/endpoint-options.ts";
+import type { EndpointFlags } from "../../endpoint.ts";
 import { orExit } from "../common/or-exit.ts";
 import { withRepositoryKeys } from "../volumes/backup-commands.ts";
 import type { ClusterCreateFlags, NodeAddFlags } from "./provision.ts";
@@ -45,7 +46,7 @@ function withHosts(command: Command): Command {
 export function addClusterCreateCommand(program: Command): void {
   const cluster = program
     .command("cluster")
-    .description("Create a cluster over SSH, or recover one");
+    .description("Create a cluster over SSH, recover one, or repoint its Docker context");
   const create = withHosts(cluster.command("create"))
     .description(
       "Install shoal on Docker hosts over SSH, form a cluster, and select it as the Docker context",
@@ -104,6 +105,13 @@ export function addClusterCreateCommand(program: Command): void {
     .option(...WITHOUT_DATA, collect)
     .option("--image <image>", "Image with restic, if the cluster's own is stored in the backup")
     .action(clientAction("changes", async () => (await import("./recover.ts")).recoverCluster));
+  withEndpoint(cluster.command("repoint"))
+    .description("Point the Docker context to another manager if its own is lost")
+    .action((_flags: unknown, command: Command) =>
+      orExit(async () =>
+        (await import("./repoint.ts")).repoint(command.optsWithGlobals<EndpointFlags>()),
+      ),
+    );
 }
 
 export function addNodeAddCommand(node: Command): void {

@@ -28,15 +28,17 @@ export function planText({ request, nodes, context, notes, cluster, recovery }: 
   const lines = [table(["HOST", "HOSTNAME", "ADDRESS", "ARCH", "ROLE", "CHANGES"], rows), ""];
   for (const source of sources) lines.push(`Binary: ${source}`);
   if (context) {
-    const { name, address, host } = context;
+    const { name, address, newMembers } = context;
     lines.push(`Docker context: ${name} (${address})`);
-    if (!host.hasSocketAccess)
+    for (const host of newMembers)
       lines.push(
         `  The context needs user ${host.user} in the group docker on ${host.facts.hostname}, which equals root access`,
       );
   }
   if (request.type === "create" && request.enablesIngress)
     lines.push(`Ingress: ${cluster?.ingress ? "keep enabled" : "enable"}`);
+  if (!cluster && !recovery)
+    lines.push("Image cleanup: remove unused images that can be pulled or loaded again");
   for (const [message, hosts] of byMessage(notes))
     lines.push(`Note${hosts && ` (${hosts})`}: ${message}`);
   if (recovery) lines.push("", ...recoveryLines(recovery));
@@ -136,7 +138,7 @@ export function planJson({
       ? {
           Name: context.name,
           Host: context.address,
-          AddsUserToDockerGroup: !context.host.hasSocketAccess,
+          AddsUserToDockerGroup: context.newMembers.length > 0,
         }
       : null,
     EnablesIngress: request.type === "create" && request.enablesIngress,

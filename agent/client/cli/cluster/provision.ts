@@ -5,9 +5,11 @@ import { renderReport } from "../../../features/monitoring/doctor/render.ts";
 import { checkShape } from "../../../platform/host/shape.ts";
 import { ingressRequestSchema, mergeSettings } from "../../../features/ingress/routes/settings.ts";
 import type { ApiClient } from "../../api-client.ts";
+import { addressOf } from "../../endpoint.ts";
+import { readKnownClusters, saveKnownCluster, withHosts } from "../../known-managers.ts";
 import { createProgress } from "../../progress.ts";
 import { applyPlan, checkNetwork, grantSocketAccess } from "../../provision/apply.ts";
-import { readNodes } from "../../provision/cluster.ts";
+import { readNodes, readSwarm } from "../../provision/cluster.ts";
 import { useContext } from "../../provision/context.ts";
 import { makePlan, type Plan } from "../../provision/plan.ts";
 import {
@@ -153,8 +155,27 @@ async function formCluster(plan: Plan): Promise<ApiClient> {
   const progress = createProgress();
   const manager = await applyPlan(plan, progress);
   progress.end();
-  if (manager) return manager;
-  throw new ClusterError("failed-precondition", `\n${problemsText(plan)}\n${REPEAT}`);
+  if (!manager) throw new ClusterError("failed-precondition", `\n${problemsText(plan)}\n${REPEAT}`);
+  await resumable(() => rememberHosts(plan, manager));
+  return manager;
+}
+
+/** The names that the user has given may work where the nodes' own addresses do not. A worker may be promoted later. */
+async function rememberHosts({ nodes, cluster, context }: Plan, manager: ApiClient): Promise<void> {
+  const clusterId = (cluster?.swarm ?? (await readSwarm(manager))).ID;
+  const hosts = nodes.flatMap(({ nodeId, target, role }) =>
+    nodeId === undefined
+      ? []
+      : { nodeId, address: addressOf(target), isManager: role === "manager", isGiven: true },
+  );
+  const known = readKnownClusters(process.env).find((it) =>
+    it.hosts.some(
+      ({ nodeId, address }) =>
+        address.startsWith("ssh:") && cluster?.nodes.some(({ ID }) => ID === nodeId),
+    ),
+  );
+  if (known ?? context)
+    saveKnownCluster(withHosts(known ?? { clusterId, hosts: [] }, hosts), process.env);
 }
 
 async function resumable(run: () => Promise<void>): Promise<void> {
@@ -173,8 +194,8 @@ async function resumable(run: () => Promise<void>): Promise<void> {
 /** Returns true if later commands will use the cluster. */
 async function selectContext({ context }: Plan): Promise<boolean> {
   if (!context) return false;
-  const { name, host } = context;
-  if (!host.hasSocketAccess) {
+  const { name, newMembers } = context;
+  for (const host of newMembers) {
     const hasAccess = await grantSocketAccess(host);
     print(`Added user ${host.user} to the group docker on ${host.facts.hostname}.`);
     if (!hasAccess) {

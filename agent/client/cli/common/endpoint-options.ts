@@ -59,7 +59,8 @@ export function runWithClient(
 ): Promise<void> {
   return orExit(async () => {
     const { connect } = await import("./connect.ts");
-    await run(await connect(command.optsWithGlobals<EndpointFlags>(), effect));
+    const isAboutNode = command.name() === "status";
+    await run(await connect(command.optsWithGlobals<EndpointFlags>(), effect, { isAboutNode }));
   });
 }
 

@@ -18,7 +18,7 @@ export type Reconnect = {
  * @throws {ClusterError} at once for a permanent error, such as "not found", and otherwise after two minutes.
  */
 export async function readWithRetry(
-  api: Pick<ClusterApi, "call" | "json">,
+  api: Pick<ClusterApi, "call" | "json" | "reconnect">,
   path: () => string,
   reconnect: Reconnect,
 ): Promise<{ body: unknown; headers: Headers }> {
@@ -40,5 +40,6 @@ export async function readWithRetry(
       throw new ClusterError("unavailable", reconnect.failure(reason));
     if (isFirst) reconnect.onLost?.(reason);
     await Bun.sleep(RETRY_MS);
+    await api.reconnect?.();
   }
 }

@@ -67,6 +67,7 @@ export async function printStackLogs(
     if (lostAtMs === undefined)
       printError(`${error?.message ?? "The log was interrupted"}. Reconnecting`);
     lostAtMs ??= performance.now();
+    await api.reconnect?.();
     query.delete("tail");
     query.set("since", since);
   }

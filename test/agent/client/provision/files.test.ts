@@ -15,11 +15,8 @@ import { join } from "node:path";
 import { packTar } from "modern-tar";
 import { resolveEndpoint } from "../../../../agent/client/endpoint.ts";
 import { type Client, findBinary } from "../../../../agent/client/provision/binaries.ts";
-import {
-  contextAddress,
-  contextManager,
-  useContext,
-} from "../../../../agent/client/provision/context.ts";
+import { addressOf } from "../../../../agent/client/endpoint.ts";
+import { contextManager, useContext } from "../../../../agent/client/provision/context.ts";
 import { hostOf } from "./hosts.ts";
 
 let dir: string;
@@ -84,7 +81,7 @@ describe("the binary", () => {
 
 describe("the Docker context", () => {
   const [h1, h2] = [hostOf("h1"), hostOf("h2")];
-  const context = { name: "prod", address: contextAddress(h2.target) };
+  const context = { name: "prod", address: addressOf(h2.target) };
 
   test("is selected for later commands, and is reused only for the same cluster", () => {
     const env = { DOCKER_CONFIG: join(dir, "new") };

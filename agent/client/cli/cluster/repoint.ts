@@ -1,0 +1,28 @@
+/** `shoal cluster repoint`. */
+import { ClusterError } from "../../../../core/errors.ts";
+import { addressOf, type EndpointFlags, resolveEndpoint } from "../../endpoint.ts";
+import { connectToManager } from "../../failover.ts";
+import { repointContext } from "../../provision/context.ts";
+import { print, printError } from "../common/print.ts";
+
+/** @throws {ClusterError} if no manager responds, or no context selects the cluster. */
+export async function repoint(flags: EndpointFlags): Promise<void> {
+  const { env } = process;
+  const { target, context, selectedBy = "--socket" } = resolveEndpoint(flags, env);
+  if (target.type === "unix")
+    throw new ClusterError(
+      "failed-precondition",
+      "Cannot repoint a local socket: select the Docker context of a remote cluster with --context",
+    );
+  const api = await connectToManager(target, { env, onSwitch: (reason) => printError(reason) });
+  await api.json("/nodes");
+  const address = addressOf(api.target);
+  if (api.target === target) return print(`${address} is a working manager: nothing was changed.`);
+  if (context === undefined)
+    throw new ClusterError(
+      "failed-precondition",
+      `Cannot repoint ${selectedBy}, which is not a Docker context: set it to ${address}`,
+    );
+  repointContext({ name: context, address }, env);
+  print(`The Docker context ${context} now points to ${address}.`);
+}

@@ -1,0 +1,172 @@
+/** Chooses a manager that responds, among those that are known for the selected endpoint. See DESIGN.md. */
+import { z } from "zod";
+import { ClusterError } from "../../core/errors.ts";
+import { parseJson } from "../../core/parse-json.ts";
+import { type ApiClient, createClusterApi, messageOf, textOf } from "./api-client.ts";
+import type { Env } from "./docker-config.ts";
+import { addressOf, type RemoteTarget, targetAt } from "./endpoint.ts";
+import {
+  type KnownCluster,
+  readKnownClusters,
+  saveKnownCluster,
+  withHosts,
+} from "./known-managers.ts";
+
+/** A dead host drops packets, so the others are tried long before its connection times out. */
+const HEAD_START_MS = 3_000;
+
+const statusSchema = z.object({
+  node: z.object({
+    clusterId: z.string().optional(),
+    nodeId: z.string().optional(),
+    isManager: z.boolean(),
+    managers: z.array(z.object({ nodeId: z.string(), addr: z.string() })),
+    leaderLostMs: z.number().optional(),
+  }),
+});
+type NodeStatus = z.output<typeof statusSchema>["node"];
+/** `node` is undefined if the server is no shoal agent, or refuses the user. The command's own request reports that. */
+type Answer = { target: RemoteTarget; api: ApiClient; node: NodeStatus | undefined };
+
+export type FailoverClient = ApiClient & { readonly target: RemoteTarget };
+export type FailoverOptions = {
+  env: Env;
+  /** Called when the client turns to another manager. */
+  onSwitch(reason: string, name: string): void;
+  headStartMs?: number;
+};
+
+/** @throws {ClusterError} with code `unavailable` if neither the endpoint nor another known manager responds. */
+export async function connectToManager(
+  selected: RemoteTarget,
+  options: FailoverOptions,
+): Promise<FailoverClient> {
+  const { env, headStartMs = HEAD_START_MS } = options;
+  let known = readKnownClusters(env).find(({ hosts }) =>
+    hosts.some((it) => it.address === addressOf(selected)),
+  );
+  const apis = new Map<string, ApiClient>();
+
+  const ask = async (target: RemoteTarget, signal: AbortSignal): Promise<Answer> => {
+    const api = apis.getOrInsertComputed(addressOf(target), () => createClusterApi(target));
+    const response = await api.call("/shoal/v1/status", { signal });
+    const text = await textOf(response);
+    if (response.status === 503) throw new ClusterError("unavailable", messageOf(text));
+    return { target, api, node: statusSchema.safeParse(parseJson(text)).data?.node };
+  };
+
+  /** Resolves with the first other manager that proves its identity, or with undefined if none does. */
+  const askOthers = (first: RemoteTarget, needsLeader: boolean, signal: AbortSignal) => {
+    const others =
+      known?.hosts.filter((it) => it.isManager && it.address !== addressOf(first)) ?? [];
+    const answers = others.map(async ({ address, nodeId }) => {
+      const answer = await ask(targetAt(address, selected), signal);
+      const { node } = answer;
+      // A cluster that was restored from a backup, such as a rehearsal, has the same ID but other nodes.
+      const isSame = node?.nodeId === nodeId && node.clusterId === known?.clusterId;
+      if (isSame && node.isManager && !(needsLeader && node.leaderLostMs !== undefined))
+        return answer;
+      throw new ClusterError("unavailable", `${address} is not a working manager of the cluster`);
+    });
+    return Promise.any(answers).catch(() => undefined);
+  };
+
+  const choose = async (first: RemoteTarget): Promise<Answer> => {
+    const done = new AbortController();
+    const own = ask(first, done.signal).catch((error: unknown) =>
+      error instanceof ClusterError ? error : Promise.reject(error),
+    );
+    const late = Promise.withResolvers<undefined>();
+    const timer = setTimeout(late.resolve, headStartMs);
+    try {
+      const early = await Promise.race([own, late.promise]);
+      const hasAnswered = early !== undefined && !(early instanceof ClusterError);
+      if (hasAnswered && !problemOf(early, known)) return early;
+      const other = askOthers(first, hasAnswered, done.signal);
+      const working = own.then((it) =>
+        it instanceof ClusterError || problemOf(it, known) ? other : it,
+      );
+      const answer = (await Promise.race([other, working])) ?? (await own);
+      if (answer instanceof ClusterError) throw answer;
+      const reason = hasAnswered
+        ? problemOf(early, known)
+        : (early?.message ??
+          `${addressOf(first)} has not responded within ${headStartMs / 1_000} s`);
+      if (answer.target !== first) options.onSwitch(reason ?? "", answer.api.name);
+      return answer;
+    } finally {
+      clearTimeout(timer);
+      done.abort();
+    }
+  };
+
+  let current = await choose(selected);
+  const learned = learn(known, current);
+  if (learned && (known ?? learned.hosts.length > 1) && !Bun.deepEquals(learned, known))
+    saveKnownCluster(learned, env);
+  known = learned ?? known;
+
+  let reconnecting: Promise<void> | undefined;
+  const reconnect = async () => {
+    try {
+      current = await choose(current.target);
+    } catch (error) {
+      // The caller's next request fails with the same error.
+      if (!(error instanceof ClusterError)) throw error;
+    } finally {
+      reconnecting = undefined;
+    }
+  };
+  return {
+    get name() {
+      return current.api.name;
+    },
+    get target() {
+      return current.target;
+    },
+    call: (...args) => current.api.call(...args),
+    json: (...args) => current.api.json(...args),
+    request: (...args) => current.api.request(...args),
+    hijack: (...args) => current.api.hijack(...args),
+    openConnection: () => current.api.openConnection(),
+    reconnect: () => (reconnecting ??= reconnect()),
+  };
+}
+
+/** Returns why another manager would serve better. A host that is now in another cluster is still the user's choice. */
+function problemOf({ api, node }: Answer, known: KnownCluster | undefined): string | undefined {
+  if (!node || (node.clusterId ?? known?.clusterId) !== known?.clusterId) return undefined;
+  // A node that the client has never seen may belong to a restored copy of the cluster.
+  if (node.nodeId !== undefined && !known?.hosts.some((it) => it.nodeId === node.nodeId))
+    return undefined;
+  if (!node.isManager) return `${api.name} is not an active manager`;
+  return node.leaderLostMs === undefined ? undefined : `${api.name} has no leader`;
+}
+
+/** Returns what is known after a manager's answer. */
+function learn(
+  known: KnownCluster | undefined,
+  { target, node }: Answer,
+): KnownCluster | undefined {
+  const { clusterId, nodeId, managers = [] } = node ?? {};
+  if (!node?.isManager || clusterId === undefined || nodeId === undefined) return undefined;
+  const addresses = new Map(managers.map((it) => [it.nodeId, it.addr.replace(/:\d+$/, "")]));
+  const isSame =
+    known?.clusterId === clusterId &&
+    known.hosts.some((it) => it.nodeId === nodeId || addresses.has(it.nodeId));
+  // A former manager stays, because a context may still point to it.
+  let cluster: KnownCluster = { clusterId, hosts: isSame ? known.hosts : [] };
+  const set = (id: string, address: string, isGiven: boolean) => {
+    const old = cluster.hosts.find((it) => it.nodeId === id);
+    if (old?.address !== address && (isGiven || !old?.isGiven))
+      cluster = withHosts(cluster, [{ nodeId: id, address, isManager: true, isGiven }]);
+  };
+  for (const [id, host] of addresses)
+    if (id !== nodeId) set(id, addressOf({ ...target, host }), false);
+  set(nodeId, addressOf(target), true);
+  const hosts = cluster.hosts.map((it) => ({
+    ...it,
+    isManager: it.nodeId === nodeId || addresses.has(it.nodeId),
+  }));
+  return { clusterId, hosts };
+}

@@ -1,0 +1,141 @@
+/** Chooses among fake managers, which a fake ssh reaches at a socket named after the host. */
+import { afterAll, afterEach, beforeAll, describe, expect, test } from "bun:test";
+import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { dockerEndpoint } from "../../../agent/client/endpoint.ts";
+import { connectToManager } from "../../../agent/client/failover.ts";
+import { repointContext, useContext } from "../../../agent/client/provision/context.ts";
+import { createLogins } from "../../../agent/client/provision/remote.ts";
+
+const dir = mkdtempSync(join(tmpdir(), "shoal-failover-"));
+const SSH = `#!/bin/sh
+[ "$1" = -G ] && exit
+while [ "$1" != -- ]; do shift; done
+[ "$2" = cloud.invalid ] && { echo 'Please login as the user "ubuntu" rather than the user "root".'; exit 142; }
+exec docker --host "unix://${dir}/$2" system dial-stdio
+`;
+const NAMES = ["m1", "m2", "m3"];
+const managers = NAMES.map((nodeId) => ({ nodeId, addr: `${nodeId}.invalid:2377` }));
+const targetOf = (name: string) =>
+  ({ type: "ssh", host: `${name}.invalid`, path: "/shoal.sock" }) as const;
+
+describe.skipIf(Bun.which("docker") === null)("failover (needs the docker command)", () => {
+  const { PATH, TMPDIR } = process.env;
+  const env = { DOCKER_CONFIG: join(dir, "config") };
+  const servers = new Map<string, Bun.Server<undefined>>();
+  let writes: string[] = [];
+  const stop = async (name: string) => {
+    await servers.get(name)?.stop(true);
+    rmSync(join(dir, `${name}.invalid`), { force: true });
+  };
+  const serve = async (name: string, node: object | "silent" = {}) => {
+    await stop(name);
+    const fetch = async ({ method }: Request) => {
+      if (method === "POST") {
+        writes.push(name);
+        void stop(name);
+      }
+      if (node === "silent" || method === "POST") return new Promise<Response>(() => {});
+      return Response.json({
+        node: { clusterId: "c", nodeId: name, isManager: true, managers, ...node },
+      });
+    };
+    servers.set(name, Bun.serve({ unix: join(dir, `${name}.invalid`), fetch }));
+  };
+  const connect = async (headStartMs = 60_000) => {
+    const reasons: string[] = [];
+    const api = await connectToManager(targetOf("m1"), {
+      env,
+      headStartMs,
+      onSwitch: (it) => reasons.push(it),
+    });
+    return { api, reasons };
+  };
+  /** Lets the client meet the cluster, and leaves only m1 running. */
+  const meet = async () => {
+    await serve("m1");
+    await connect();
+  };
+
+  beforeAll(() => {
+    mkdirSync(join(dir, "bin"));
+    writeFileSync(join(dir, "bin/ssh"), SSH, { mode: 0o755 });
+    Object.assign(process.env, { PATH: `${dir}/bin:${PATH}`, TMPDIR: dir });
+  });
+  afterEach(async () => {
+    for (const name of NAMES) await stop(name);
+    rmSync(env.DOCKER_CONFIG, { recursive: true, force: true });
+    writes = [];
+  });
+  afterAll(() => {
+    process.env["PATH"] = PATH;
+    if (TMPDIR === undefined) delete process.env["TMPDIR"];
+    else process.env["TMPDIR"] = TMPDIR;
+    rmSync(dir, { recursive: true });
+  });
+
+  test.each<[string, object | "silent" | undefined]>([
+    ["Cannot reach", undefined],
+    ["has not responded", "silent"],
+    ["has no leader", { leaderLostMs: 5_000 }],
+    ["is not an active manager", { isManager: false }],
+    ["is not an active manager", { isManager: false, clusterId: undefined, nodeId: undefined }],
+  ])("turns to a manager that it has learned, and says why: %s", async (reason, first) => {
+    await meet();
+    await Promise.all([first ? serve("m1", first) : stop("m1"), serve("m3")]);
+    const { api, reasons } = await connect(first === "silent" ? 50 : undefined);
+    expect([api.name, reasons]).toEqual(["ssh://m3.invalid", [expect.stringContaining(reason)]]);
+  });
+
+  test.each([{ clusterId: "other" }, { nodeId: "restored" }, { isManager: false }])(
+    "does not fall back to a host with %j",
+    async (node) => {
+      await meet();
+      await Promise.all([stop("m1"), serve("m2", node)]);
+      expect(await connect().catch(String)).toContain(
+        "Cannot reach the cluster at ssh://m1.invalid",
+      );
+    },
+  );
+
+  test("keeps the selected host if no other is better, or if it is now in another cluster", async () => {
+    await meet();
+    await Promise.all(["m1", "m2"].map((name) => serve(name, { leaderLostMs: 5_000 })));
+    expect((await connect()).api.name).toBe("ssh://m1.invalid");
+    await Promise.all([serve("m1", { clusterId: "new", nodeId: "n1", managers: [] }), serve("m2")]);
+    expect((await connect()).api.name).toBe("ssh://m1.invalid");
+    await stop("m1");
+    expect(await connect().catch(String)).toContain("Cannot reach");
+  });
+
+  test("does not repeat a write, and moves on only when a watcher asks", async () => {
+    await Promise.all([meet(), serve("m2")]);
+    const { api } = await connect();
+    expect(await api.json("/services/create", { method: "POST" }).catch(String)).toContain(
+      "Cannot reach",
+    );
+    expect(api.name).toBe("ssh://m1.invalid");
+    await api.reconnect?.();
+    expect([api.name, writes]).toEqual(["ssh://m2.invalid", ["m1"]]);
+  });
+
+  test("works with a corrupt cache, and repoints a context", async () => {
+    mkdirSync(join(env.DOCKER_CONFIG, "shoal"), { recursive: true });
+    writeFileSync(join(env.DOCKER_CONFIG, "shoal/managers.json"), "[{");
+    await meet();
+    useContext({ name: "prod", address: "ssh://m1.invalid/shoal.sock" }, env);
+    repointContext({ name: "prod", address: "ssh://m2.invalid/shoal.sock" }, env);
+    expect(dockerEndpoint(env)).toEqual({
+      context: "prod",
+      address: "ssh://m2.invalid/shoal.sock",
+    });
+  });
+
+  test("provisioning names the user that a cloud image wants", async () => {
+    const host = { name: "root@cloud", target: { ...targetOf("cloud"), user: "root" } };
+    expect(await createLogins(false)(host).catch(String)).toContain(
+      "Name the host as ubuntu@cloud.invalid",
+    );
+  });
+});
