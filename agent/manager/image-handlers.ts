@@ -19,8 +19,13 @@ export function imageHandlers(options: {
       callers.requireLeader();
       await callers.node(connection);
       const { imageMatcher, neededReferences } = await import("../specs/images/needed-images.ts");
-      const isNeeded = imageMatcher(await manager.read(neededReferences));
-      return { ids: images.filter((image) => !isNeeded(image)).map(({ id }) => id) };
+      const { isLoadable } = await import("../specs/images/retention.ts");
+      return manager.read((view) => {
+        const isNeeded = imageMatcher(neededReferences(view));
+        const unneeded = images.filter((image) => !isNeeded(image));
+        const loadable = unneeded.filter(({ names }) => names.some((it) => isLoadable(view, it)));
+        return { ids: unneeded.map(({ id }) => id), loadableIds: loadable.map(({ id }) => id) };
+      });
     },
   };
 }

@@ -19,7 +19,7 @@ import {
   type PublishPolicy,
   publishPolicyOf,
 } from "../objects/balancing.ts";
-import { readImageCleanup } from "../objects/image-cleanup.ts";
+import { type ImageCleanup, readImageCleanup } from "../objects/image-cleanup.ts";
 import { mayServe, type NodeObject, SITE_LABEL } from "../objects/node.ts";
 import { activeSpecsOf, type Service } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
@@ -27,6 +27,7 @@ import { isStateful } from "../objects/stateful.ts";
 import { hostnamePatternsOf } from "../objects/task-hostnames.ts";
 import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
 import type { TableName } from "../store/action.ts";
+import { CLEANUP_SCOPE_LEVEL, nodeLevel } from "../store/levels.ts";
 import { configIdsOf, secretIdsOf } from "../store/claims.ts";
 import type { ClusterView } from "../store/view.ts";
 import {
@@ -148,6 +149,14 @@ export function managersOf(view: ClusterView): NodeSettings["managers"] {
     .flatMap(({ id, managerAddr }) => (managerAddr ? [{ nodeId: id, addr: managerAddr }] : []));
 }
 
+/** Returns the settings that the node gets, or undefined if its image cleanup is off. */
+export function imageCleanupOf(view: ClusterView, node: NodeObject): ImageCleanup | undefined {
+  const settings = readImageCleanup(node.spec.Labels, view.cluster()?.spec.Labels);
+  if (typeof settings !== "object") return undefined;
+  // An older node would ignore the scope, and remove any image.
+  return settings.isRecoverableOnly && nodeLevel(node) < CLEANUP_SCOPE_LEVEL ? undefined : settings;
+}
+
 /** Returns a node's settings item, or undefined before the cluster object exists. */
 export function settingsItem(
   view: ClusterView,
@@ -156,7 +165,7 @@ export function settingsItem(
 ): AssignmentItem | undefined {
   const cluster = view.cluster();
   if (!cluster) return undefined;
-  const imageCleanup = readImageCleanup(node.spec.Labels);
+  const imageCleanup = imageCleanupOf(view, node);
   return {
     key: `settings/${node.id}`,
     kind: "settings",
@@ -173,7 +182,7 @@ export function settingsItem(
       ...(isHeartbeatScaled(view) ? { isHeartbeatScaled: true as const } : {}),
       dataPathPort: cluster.dataPathPort,
       hostname: node.description?.Hostname ?? "",
-      ...(typeof imageCleanup === "object" ? { imageCleanup } : {}),
+      ...(imageCleanup ? { imageCleanup } : {}),
       ...(cluster.revocations ? { revocations: cluster.revocations.entries } : {}),
       ...(cluster.ingress
         ? { ingress: nodeIngressSettings(cluster.ingress, cluster.acmeAccount) }

@@ -316,9 +316,13 @@ const PROTOCOL_METHODS = {
   },
   /**
    * Returns the IDs of those of the caller's images that no service, rollback or backup needs. Managers up to version
-   * 0.2.0 do not have this method.
+   * 0.2.0 do not have this method. `loadableIds`, since 0.4.0, are those of them that the cluster stores.
    */
-  "unneeded-images": { role: "worker", params: localImages, result: returns<{ ids: string[] }>() },
+  "unneeded-images": {
+    role: "worker",
+    params: localImages,
+    result: returns<{ ids: string[]; loadableIds?: string[] }>(),
+  },
   /** Returns those of the caller's blobs of cluster images that it can delete (agent/features/images/store/DESIGN.md). */
   "unneeded-blobs": {
     role: "worker",

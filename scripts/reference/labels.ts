@@ -237,7 +237,7 @@ export const LABELS: Readonly<Record<`shoal.${string}`, Label>> = {
   },
   "shoal.image-cleanup.high": {
     scope: "node",
-    values: "A percentage from `1` to `99`",
+    values: "A percentage from `1` to `99`, or `off`",
     description: "Removes unused images once the Docker Engine's disk is this full",
     topic: "images",
   },
@@ -251,6 +251,13 @@ export const LABELS: Readonly<Record<`shoal.${string}`, Label>> = {
     scope: "node",
     values: "A duration up to `24h`. Default: `5m`",
     description: "Sets how long the cleanup must have seen an image unused before removing it",
+    topic: "images",
+  },
+  "shoal.image-cleanup.scope": {
+    scope: "node",
+    values: "`recoverable` or `all`",
+    description:
+      "Sets whether the cleanup also removes images that could not be pulled or loaded again",
     topic: "images",
   },
   "shoal.restart-hold": {
@@ -346,6 +353,11 @@ export const LABELS: Readonly<Record<`shoal.${string}`, Label>> = {
     scope: "internal",
     setOn: "Containers and volumes",
     description: "Marks those that load a dump or verify a backup",
+  },
+  "shoal.default-image-cleanup": {
+    scope: "internal",
+    setOn: "The cluster",
+    description: "Turns on the image cleanup of all nodes. `shoal cluster create` sets it",
   },
   "shoal.stack.id": {
     scope: "internal",

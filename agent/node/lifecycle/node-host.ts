@@ -288,7 +288,7 @@ function createImageCleanup(options: NodeOptions, now: LifecycleState): ImageCle
       const connection = sessionOf(now)?.connection();
       if (!connection) throw disconnected();
       const limits = { timeoutMs: REPORT_TIMEOUT_MS };
-      return (await connection.request("unneeded-images", { images }, limits)).ids;
+      return connection.request("unneeded-images", { images }, limits);
     },
     holdImages: (work) =>
       localComponentsOf(now)?.holdImages(work) ?? Promise.reject(disconnected()),

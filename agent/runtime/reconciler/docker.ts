@@ -17,6 +17,11 @@ import {
   pullError,
   withSignal,
 } from "../../platform/engine/dockerode.ts";
+import {
+  hasContainerdStore,
+  imageDirOf,
+  type StorageInfo,
+} from "../../platform/engine/image-dir.ts";
 import { unlessStatus } from "../../platform/engine/errors.ts";
 import { firewallProblem } from "../../platform/engine/firewall.ts";
 import { isInSwarm, isSwarmTask } from "../../platform/engine/swarm.ts";
@@ -60,6 +65,8 @@ export type EngineInfo = {
   memoryBytes: number;
   /** The engine's data directory, which holds images and containers. */
   dataDir?: string;
+  /** Differs from `dataDir` if the system's containerd stores the images. */
+  imageDir?: string | undefined;
   /** True if the engine uses the containerd image store instead of a classic storage driver. */
   hasContainerdStore?: boolean;
   /** True if containers keep running while the engine is down. */
@@ -399,7 +406,7 @@ async function pullImage(
 }
 
 /** The fields of GET /info that shoal uses. */
-type RawInfo = {
+type RawInfo = StorageInfo & {
   Name?: string;
   ServerVersion?: string;
   Architecture?: string;
@@ -409,7 +416,6 @@ type RawInfo = {
   DockerRootDir?: string;
   LiveRestoreEnabled?: boolean;
   SecurityOptions?: string[] | null;
-  DriverStatus?: unknown[] | null;
   Labels?: string[] | null;
   Plugins?: EngineInfo["plugins"];
   GenericResources?: unknown[] | null;
@@ -426,10 +432,7 @@ function engineInfo(info: RawInfo): EngineInfo {
     ...(info.LiveRestoreEnabled ? { hasLiveRestore: true } : {}),
     ...(isInSwarm(info) ? { isInSwarm: true } : {}),
     ...(info.DockerRootDir ? { dataDir: info.DockerRootDir } : {}),
-    // This DriverStatus entry identifies the containerd image store. Source: moby, daemon/containerd/service.go.
-    ...(JSON.stringify(info.DriverStatus ?? []).includes('"io.containerd.snapshotter.v1"')
-      ? { hasContainerdStore: true }
-      : {}),
+    ...(hasContainerdStore(info) ? { hasContainerdStore: true, imageDir: imageDirOf(info) } : {}),
     isolation: engineIsolation(info),
     labels: info.Labels ?? [],
     plugins: info.Plugins ?? {},

@@ -38,8 +38,8 @@ export type EngineLink = {
    */
   ready(): Promise<boolean>;
   platform(): ExecuteInput["platform"];
-  /** Returns the engine's data directory, or undefined until the engine has responded. */
-  dataDir(): string | undefined;
+  /** Returns the directories of the engine's data and images, or none until the engine has responded. */
+  dataDirs(): string[];
   /**
    * Returns this node's description. It uses the last known values if the engine does not respond in time.
    * @throws {ClusterError} with code `unavailable` or `docker` if the engine call fails and no values are known.
@@ -83,7 +83,7 @@ export function createEngineLink(options: {
   /** The number of consecutive failed attempts to read the engine's state. */
   let failures = 0;
   let platform: ExecuteInput["platform"] = { architecture: "", os: "" };
-  let dataDir: string | undefined;
+  let dataDirs: string[] = [];
   let lastDescriptionJson: string | undefined;
   let describedAtMs = 0;
   let isDescriptionDue = false;
@@ -117,7 +117,8 @@ export function createEngineLink(options: {
       hasContainerdStore,
       isolation: info.isolation ?? {},
     };
-    ({ dataDir, isInSwarm = false } = info);
+    ({ isInSwarm = false } = info);
+    dataDirs = [info.dataDir, info.imageDir].filter((it) => it !== undefined);
     const description = storeEngineInfo(info);
     if (recordDescription(description)) output({ type: "description-changed", description });
   };
@@ -192,7 +193,7 @@ export function createEngineLink(options: {
       return false;
     },
     platform: () => platform,
-    dataDir: () => dataDir,
+    dataDirs: () => dataDirs,
     describe: async () => {
       let description = store.engine()?.description;
       if (!description) description = storeEngineInfo(await docker.info());

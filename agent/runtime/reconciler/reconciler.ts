@@ -76,8 +76,8 @@ export type Reconciler = {
   running(): RunningContainer[];
   /** Returns the image references of the assigned tasks. */
   taskImages(): string[];
-  /** Returns the engine's data directory, or undefined until the engine has responded. */
-  engineDataDir(): string | undefined;
+  /** Returns the directories of the engine's data and images, or none until the engine has responded. */
+  engineDataDirs(): string[];
   /**
    * Returns true if the reconciler knows about this network attachment of a standalone container. It then does not
    * remove the attachment's network as unused.
@@ -207,7 +207,7 @@ export function startReconciler(deps: ReconcilerDeps): Reconciler {
     describe: engine.describe,
     running,
     taskImages: () => [...set.now().tasks.values()].map(({ spec }) => spec.ContainerSpec.Image),
-    engineDataDir: engine.dataDir,
+    engineDataDirs: engine.dataDirs,
     sandbox: (step) =>
       runSandboxStep(deps, { settings: set.now().settings, platform: engine.platform() }, step),
     keepsNetworkOf: (attachmentId) => {

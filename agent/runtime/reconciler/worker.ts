@@ -29,7 +29,7 @@ import { createSiteSeeds } from "./site-seeds.ts";
 import { createTaskFiles } from "./task-files.ts";
 import { drainConnections } from "./tcp-drain.ts";
 import { containerCounters, readHierarchies } from "../usage/cgroups.ts";
-import { hostCounters, spaceOf } from "../usage/host-counters.ts";
+import { fullest, hostCounters, spaceOf } from "../usage/host-counters.ts";
 import { type Sampler, startSampler } from "../usage/sampler.ts";
 import { projectFilesDir } from "../project-files/mounts.ts";
 import { createProjectFiles } from "../project-files/provide.ts";
@@ -174,14 +174,14 @@ export function startReconcilerWorker(): void {
 }
 
 /** Starts sampling the resource usage of the host and its tasks, from /proc and cgroups. */
-function startUsageSampler({ running, engineDataDir }: Reconciler, dir: string): Sampler {
+function startUsageSampler({ running, engineDataDirs }: Reconciler, dir: string): Sampler {
   const hierarchies = readHierarchies(readFileSync("/proc/self/mountinfo", "utf8"));
   return startSampler({
     dir,
     running,
     host: hostCounters,
     container: (container) => containerCounters(hierarchies, container),
-    space: () => spaceOf(engineDataDir()),
+    space: () => fullest(engineDataDirs().map(spaceOf)),
     nowMs: () => Date.now(),
     monotonicMs: () => performance.now(),
     sleep: (ms) => Bun.sleep(ms),

@@ -78,3 +78,9 @@ export function spaceOf(dir: string | undefined): Space | undefined {
   const { blocks, bavail, bsize } = statfsSync(dir);
   return { sizeBytes: blocks * bsize, freeBytes: bavail * bsize };
 }
+
+/** Tasks fail when either the engine's or containerd's file system is full. */
+export function fullest(spaces: readonly (Space | undefined)[]): Space | undefined {
+  const freeShare = ({ freeBytes, sizeBytes }: Space) => freeBytes / sizeBytes;
+  return spaces.filter((it) => it !== undefined).toSorted((a, b) => freeShare(a) - freeShare(b))[0];
+}

@@ -1,6 +1,7 @@
 /** Decides which images and blobs the cluster still needs, and where they should be stored. No I/O. */
 import type { NodeId, UnixMs } from "../../../core/ids.ts";
-import { blobsOf, type ClusterImage } from "../../../core/objects/image.ts";
+import { imageCleanupOf } from "../../../core/dispatcher/assignments.ts";
+import { blobsOf, type ClusterImage, isClusterReference } from "../../../core/objects/image.ts";
 import { hasLeft, type NodeObject } from "../../../core/objects/node.ts";
 import { DEPLOYMENTS_LEVEL, nodeLevel } from "../../../core/store/levels.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
@@ -18,6 +19,16 @@ export function expiredImages(view: ClusterView, nowMs: UnixMs): ClusterImage[] 
   if (candidates.length === 0) return [];
   const users = usersOf(view);
   return candidates.filter(({ id }) => !users.has(id));
+}
+
+/** A node with the scope `recoverable` drops its engine's copy only while the store has the image. */
+export const expiryDelayMs = (view: ClusterView) =>
+  view.nodes().some((node) => imageCleanupOf(view, node)?.isRecoverableOnly) ? UNUSED_KEPT_MS : 0;
+
+/** Reports whether a name in an engine is that of a cluster image which a node can load now. */
+export function isLoadable(view: ClusterView, name: string): boolean {
+  const image = isClusterReference(name) ? view.image(name.split(":")[1] ?? "") : undefined;
+  return image !== undefined && !name.includes("@") && availableCopies(view, image).length > 0;
 }
 
 /** Reports whether the node can store and serve blobs now. */

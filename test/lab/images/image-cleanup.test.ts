@@ -99,4 +99,34 @@ describeLab("image cleanup", { hosts: 2, agents: true }, (lab) => {
     await waitForImage("web", "web:2");
     await waitForImage("shop_app", "shop:1");
   });
+
+  test("the scope recoverable keeps a local build, and removes an image that can be loaded again", async () => {
+    await h1.run(label("high=off"));
+    await h1.engine("create", "--name", "base", "--network=none", IMAGE);
+    await h1.engine("commit", "--pause=false", "--change", "ENV NAME=stored", "base", "stored:1");
+    await h1.run(["shoal", "image", "push", "stored:1"]);
+    const create = [
+      "service",
+      "create",
+      "--name=stored",
+      `--constraint=${ON_H2}`,
+      "--quiet",
+      "stored:1",
+    ];
+    const loaded = async () => (await images()).some((it) => it.startsWith("shoal.internal/"));
+    await h1.docker(...create);
+    await h2.engine("commit", "--pause=false", "--change", "ENV NAME=local", "base", "local:1");
+    expect(await loaded()).toBe(true);
+    await h1.docker("service", "rm", "stored");
+    await waitFor(
+      "the container's removal",
+      async () => (await h2.engine("ps", "-aq", "--filter=name=stored")) === "",
+    );
+    await h1.run(label("high=1", "scope=recoverable"));
+    await waitFor("the cleanup to end", () =>
+      h2.agentLog().includes("or could not be pulled again"),
+    );
+    expect([await loaded(), await images()]).toEqual([false, expect.arrayContaining(["local:1"])]);
+    await h1.docker(...create);
+  });
 });

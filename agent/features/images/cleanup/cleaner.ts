@@ -1,7 +1,9 @@
 /** Removes unused images while the engine's disk is above the high watermark. See DESIGN.md. */
 import { statfs } from "node:fs/promises";
 import { z } from "zod";
+import { ClusterError } from "../../../../core/errors.ts";
 import type { ImageCleanup } from "../../../../core/objects/image-cleanup.ts";
+import { isClusterReference } from "../../../../core/objects/image.ts";
 import { sizeText } from "../../../../core/text.ts";
 import {
   IMAGE_NAME_LENGTH_MAX,
@@ -10,7 +12,9 @@ import {
   type LocalImage,
 } from "../../../../net/rpc/image-schemas.ts";
 import type { Engine } from "../../../platform/engine/client.ts";
+import { imageDirOf } from "../../../platform/engine/image-dir.ts";
 import type { Logger } from "../../../platform/host/logger.ts";
+import { createRecent } from "../../../platform/host/recent.ts";
 import { checkShape } from "../../../platform/host/shape.ts";
 import { imageMatcher } from "../../../specs/images/needed-images.ts";
 
@@ -19,6 +23,12 @@ const RESPONSE_AGE_MS_MAX = 2_000;
 /** The pause after a cleanup that missed its target. A full disk must not keep the leader busy. */
 const STUCK_PAUSE_MS = 5 * 60_000;
 const DELETE_TIMEOUT_MS = 60_000;
+/** Several passes fit into the hour for which the cluster keeps an expired image (`expiryDelayMs`). */
+const RELEASE_PERIOD_MS = 10 * 60_000;
+/** Registries limit the requests for manifests. */
+const REGISTRY_PAUSE_MS = 3_600_000;
+const REGISTRY_ANSWERS_MAX = 10_000;
+const REGISTRY_TIMEOUT_MS = 20_000;
 
 const nameList = z.array(z.string()).nullish();
 const imagesSchema = z.array(
@@ -33,14 +43,18 @@ const imagesSchema = z.array(
 );
 const inspectSchema = z.object({ Id: z.string() });
 const containersSchema = z.array(z.object({ ImageID: z.string() }));
-const infoSchema = z.object({ DockerRootDir: z.string() });
+const infoSchema = z.object({
+  DockerRootDir: z.string(),
+  DriverStatus: z.unknown().optional(),
+  Containerd: z.object({ Address: z.string().optional() }).nullish(),
+});
 
 type Candidate = LocalImage & { sizeBytes: number };
 
 export type CleanerDeps = {
   engine: Pick<Engine, "request" | "getJson">;
-  /** Returns the IDs of those images that nothing in the cluster needs. It throws if the leader cannot be asked. */
-  askUnneeded(images: LocalImage[]): Promise<string[]>;
+  /** Returns the images that nothing needs, and which of them the cluster stores. It throws without a leader. */
+  askUnneeded(images: LocalImage[]): Promise<{ ids: string[]; loadableIds?: string[] }>;
   /** Runs `work` while no task of this node can look up or pull an image. It receives the tasks' image references. */
   holdImages<T>(work: (references: string[]) => Promise<T>): Promise<T>;
   /** Returns the used share of the file system that holds `dir`. */
@@ -53,11 +67,13 @@ export function createCleaner(
   deps: CleanerDeps,
 ): (settings: ImageCleanup, signal: AbortSignal) => Promise<void> {
   const { engine, log, usedPercent = diskUsedPercent } = deps;
-  /** When each image was first seen without a container. It is tracked only during a cleanup. */
+  /** When each image was first seen without a container. It is tracked only during a cleanup or release. */
   let unusedSinceMs = new Map<string, number>();
   let state: "idle" | "cleaning" | "stuck" = "idle";
   let paused: { settings: ImageCleanup; untilMs: number } | undefined;
-  let dataDir: string | undefined;
+  let imageDir: string | undefined;
+  let releasedAtMs = -Infinity;
+  const notInRegistry = createRecent<number>(REGISTRY_ANSWERS_MAX);
 
   /** Returns the images that may be old enough to remove, oldest first, and whether others are still too young. */
   const findCandidates = async (minAgeMs: number) => {
@@ -81,31 +97,67 @@ export function createCleaner(
     return { candidates: candidates.filter(fitsRequest), hasYoung: old.length < leaves.length };
   };
 
+  /** A digest alone proves nothing: the containerd store gives one to local builds, and registries delete images. */
+  const canPull = async ({ id, names }: Candidate) => {
+    if (performance.now() < (notInRegistry.get(id) ?? 0)) return false;
+    for (const name of names.filter((it) => it.includes("@") && !isClusterReference(it)))
+      if (await registryHas(engine, name)) return true;
+    notInRegistry.set(id, performance.now() + REGISTRY_PAUSE_MS);
+    return false;
+  };
+
   /** Removes candidates in order until `isDone`, and returns their number. */
-  const removeUntil = async (candidates: Candidate[], isDone: () => Promise<boolean>) => {
+  const removeUntil = async (
+    settings: ImageCleanup,
+    candidates: Candidate[],
+    isDone: () => Promise<boolean>,
+  ) => {
     let removedCount = 0;
-    let unneeded = new Set<string>();
-    let valid = { untilMs: 0, untilIndex: 0 };
+    let last = { ids: [] as string[], loadableIds: [] as string[], untilMs: 0, untilIndex: 0 };
+    const ask = async (index: number) => {
+      if (index < last.untilIndex && performance.now() <= last.untilMs) return last;
+      const batch = candidates.slice(index, index + IMAGES_PER_REQUEST_MAX);
+      const { ids, loadableIds = [] } = await deps.askUnneeded(
+        batch.map(({ id, names }) => ({ id, names })),
+      );
+      const untilMs = performance.now() + RESPONSE_AGE_MS_MAX;
+      return (last = { ids, loadableIds, untilMs, untilIndex: index + batch.length });
+    };
     for (const [index, image] of candidates.entries()) {
-      if (index >= valid.untilIndex || performance.now() > valid.untilMs) {
-        const batch = candidates.slice(index, index + IMAGES_PER_REQUEST_MAX);
-        unneeded = new Set(await deps.askUnneeded(batch.map(({ id, names }) => ({ id, names }))));
-        const untilMs = performance.now() + RESPONSE_AGE_MS_MAX;
-        valid = { untilMs, untilIndex: index + batch.length };
-      }
-      if (!unneeded.has(image.id)) continue;
+      const { ids, loadableIds } = await ask(index);
+      if (!ids.includes(image.id)) continue;
       if (await isDone()) break;
+      if (settings.isRecoverableOnly && !loadableIds.includes(image.id)) {
+        // The leader's response may expire while the registry is asked.
+        if (!(await canPull(image)) || !(await ask(index)).ids.includes(image.id)) continue;
+      }
       if (await removeImage(deps, image)) removedCount += 1;
     }
     return removedCount;
   };
 
+  /** Removes unneeded cluster images even if there is space, because later they could not be loaded again. */
+  const release = async (settings: ImageCleanup, signal: AbortSignal) => {
+    if (performance.now() - releasedAtMs < RELEASE_PERIOD_MS) return;
+    const { candidates } = await findCandidates(Math.min(settings.minAgeMs, RELEASE_PERIOD_MS));
+    const loaded = candidates.filter(
+      ({ names }) => names.some(isClusterReference) && names.every(isClusterReference),
+    );
+    await removeUntil(settings, loaded, async () => signal.aborted);
+    releasedAtMs = performance.now();
+  };
+
   return async (settings, signal) => {
-    const { highPercent, lowPercent, minAgeMs } = settings;
-    const dir = (dataDir ??= checkShape(await engine.getJson("/info"), infoSchema).DockerRootDir);
+    const { highPercent, lowPercent, minAgeMs, isRecoverableOnly } = settings;
+    if (imageDir === undefined) {
+      const info = checkShape(await engine.getJson("/info"), infoSchema);
+      imageDir = imageDirOf(info) ?? info.DockerRootDir;
+    }
+    const dir = imageDir;
+    if (isRecoverableOnly) await release(settings, signal);
     if (state !== "cleaning" && (await usedPercent(dir)) < highPercent) {
       state = "idle";
-      unusedSinceMs.clear();
+      if (!isRecoverableOnly) unusedSinceMs.clear();
       return;
     }
     const wasStuck = state === "stuck";
@@ -115,7 +167,7 @@ export function createCleaner(
     // Removing an image can turn its parent into a candidate.
     while (!(await isDone())) {
       const { candidates, hasYoung } = await findCandidates(minAgeMs);
-      if ((await removeUntil(candidates, isDone)) > 0) continue;
+      if ((await removeUntil(settings, candidates, isDone)) > 0) continue;
       if (hasYoung && !wasStuck) return;
       state = "stuck";
       paused = { settings, untilMs: performance.now() + STUCK_PAUSE_MS };
@@ -123,12 +175,25 @@ export function createCleaner(
       if (wasStuck || used < highPercent || signal.aborted) return;
       log.warn(
         { dir, usedPercent: used, highPercent },
-        "The Docker Engine's disk is above the high watermark, but all remaining images are needed: free space in another way",
+        `The Docker Engine's disk is above the high watermark, but all remaining images are needed${isRecoverableOnly ? " or could not be pulled again" : ""}: free space in another way`,
       );
       return;
     }
     state = "idle";
   };
+}
+
+async function registryHas(engine: CleanerDeps["engine"], name: string): Promise<boolean> {
+  try {
+    const response = await engine.request(`/distribution/${name}/json`, {
+      timeoutMs: REGISTRY_TIMEOUT_MS,
+    });
+    await response.text();
+    return response.ok;
+  } catch (error) {
+    if (error instanceof ClusterError) return false;
+    throw error;
+  }
 }
 
 function fitsRequest(image: LocalImage): boolean {

@@ -12,6 +12,7 @@ import {
   availableCopies,
   COPIES,
   expiredImages,
+  expiryDelayMs,
   isAvailable,
   isRestoringImages,
   retiringNodeId,
@@ -149,8 +150,19 @@ export function createRepair(deps: RepairDeps): (signal?: AbortSignal) => Promis
     return undefined;
   };
 
+  let expiredSinceMs = new Map<string, number>();
+  const findExpired = (view: ClusterView) => {
+    const nowMs = deps.nowMs();
+    const images = expiredImages(view, nowMs);
+    expiredSinceMs = new Map(images.map(({ id }) => [id, expiredSinceMs.get(id) ?? nowMs]));
+    const delayMs = images.length > 0 ? expiryDelayMs(view) : 0;
+    return images.filter(
+      ({ id }) => delayMs === 0 || nowMs - (expiredSinceMs.get(id) ?? nowMs) >= delayMs,
+    );
+  };
+
   return async (signal) => {
-    const expired = read((view) => expiredImages(view, deps.nowMs())).slice(0, REMOVALS_PER_PASS);
+    const expired = read(findExpired).slice(0, REMOVALS_PER_PASS);
     if (expired.length > 0) {
       await deps.propose(
         expired.map(({ id, version }) => ({

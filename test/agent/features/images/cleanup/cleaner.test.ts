@@ -1,4 +1,7 @@
 import { expect, test } from "bun:test";
+import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
 import {
   type CleanerDeps,
   createCleaner,
@@ -6,8 +9,15 @@ import {
 import { imageMatcher, neededReferences } from "../../../../../agent/specs/images/needed-images.ts";
 import { createImageHold } from "../../../../../agent/runtime/reconciler/image-hold.ts";
 import { DEFAULT_RESTIC_IMAGE } from "../../../../../core/objects/backup-labels.ts";
-import { readImageCleanup } from "../../../../../core/objects/image-cleanup.ts";
-import { aService, aState } from "../../../../fixtures/cluster.ts";
+import { imageCleanupOf } from "../../../../../core/dispatcher/assignments.ts";
+import { imageDirOf } from "../../../../../agent/platform/engine/image-dir.ts";
+import { fullest } from "../../../../../agent/runtime/usage/host-counters.ts";
+import {
+  CLEANUP_DEFAULT_LABEL,
+  type ImageCleanup,
+  readImageCleanup,
+} from "../../../../../core/objects/image-cleanup.ts";
+import { aCluster, aNode, aService, aState } from "../../../../fixtures/cluster.ts";
 
 const SETTINGS = { highPercent: 80, lowPercent: 60, minAgeMs: 0 };
 const DIGEST = `sha256:${"a".repeat(64)}`;
@@ -30,18 +40,20 @@ function setUp(basePercent: number, names: string[], over: Partial<CleanerDeps> 
         }));
       },
       request: async (path, request) => {
-        const Id = path.split(/[/?]/)[2] ?? "";
+        if (path.startsWith("/distribution/"))
+          return Response.json({}, { status: path.includes("public@") ? 200 : 401 });
+        const Id = /^\/images\/(.*?)(?:\/json|\?.*)$/.exec(path)?.[1] ?? "";
         const exists = request?.method === "DELETE" ? left.delete(Id) : left.has(Id);
         return Response.json({ Id }, { status: exists ? 200 : 404 });
       },
     },
-    askUnneeded: async (images) => images.map(({ id }) => id),
+    askUnneeded: async (images) => ({ ids: images.map(({ id }) => id) }),
     holdImages: (work) => work([]),
     usedPercent: async () => basePercent + 10 * left.size,
     log: { info: () => {}, debug: () => {}, warn: note },
     ...over,
   });
-  const check = async (settings = SETTINGS) => {
+  const check = async (settings: ImageCleanup = SETTINGS) => {
     await clean(settings, new AbortController().signal);
     return [...left];
   };
@@ -55,7 +67,8 @@ test("removes nothing below the high watermark, and above it the oldest images d
 
 test("removes nothing if the leader cannot be asked", async () => {
   let hasLeader = false;
-  const askUnneeded = async () => (hasLeader ? [] : Promise.reject(new Error("no leader")));
+  const askUnneeded = async () =>
+    hasLeader ? { ids: [] } : Promise.reject(new Error("no leader"));
   const { check } = setUp(85, ["a"], { askUnneeded });
   expect(await check().catch(String)).toBe("Error: no leader");
   hasLeader = true;
@@ -132,4 +145,55 @@ test("the labels are validated", () => {
   expect(read({ ".high": "80", ".min-age": "-1s" })).toContain("not a duration");
   expect(read({ ".low": "50" })).toContain("needs a high watermark");
   expect(read({ "": "true" })).toContain("is unknown");
+});
+
+test("the scope recoverable removes only what a registry or the cluster has", async () => {
+  const [stored, deleted] = ["shoal.internal/amd64/web:1", "shoal.internal/amd64/web:2"];
+  const names = ["built:1", `private@${DIGEST}`, deleted, `public@${DIGEST}`, stored];
+  const askUnneeded = async () => ({ ids: names, loadableIds: [stored] });
+  const settings = { ...SETTINGS, isRecoverableOnly: true } as const;
+  expect(await setUp(90, names, { askUnneeded }).check(settings)).toEqual(names.slice(0, 3));
+  // With free space, only the copy of a stored image goes.
+  expect(await setUp(0, names, { askUnneeded }).check(settings)).toEqual(names.slice(0, 4));
+});
+
+test("a cluster's default applies to the nodes that know the scope, unless their labels differ", () => {
+  const { spec } = aCluster();
+  const cluster = aCluster({ spec: { ...spec, Labels: { [CLEANUP_DEFAULT_LABEL]: "true" } } });
+  const { view } = aState({ cluster });
+  const settingsOf = (level: number, labels: Record<string, string> = {}) =>
+    imageCleanupOf(view, { ...aNode({ id: "n1", labels }), level });
+  expect(settingsOf(4)).toMatchObject({ highPercent: 85, isRecoverableOnly: true });
+  expect(settingsOf(4, { "shoal.image-cleanup.high": "70" })).toMatchObject({
+    highPercent: 70,
+    isRecoverableOnly: true,
+  });
+  expect(settingsOf(4, { "shoal.image-cleanup.high": "off" })).toBeUndefined();
+  expect(settingsOf(3)).toBeUndefined();
+  expect(settingsOf(3, { "shoal.image-cleanup.scope": "all" })).toEqual({
+    highPercent: 85,
+    lowPercent: 75,
+    minAgeMs: 300_000,
+  });
+});
+
+test("images are measured in containerd's directory, and alerts use the fuller disk", () => {
+  const dir = mkdtempSync(join(tmpdir(), "shoal-containerd-"));
+  const system = { socket: dir, config: join(dir, "config.toml"), root: dir };
+  const info = {
+    DockerRootDir: "/docker",
+    DriverStatus: [["driver-type", "io.containerd.snapshotter.v1"]],
+  };
+  const at = (Address: string) => imageDirOf({ ...info, Containerd: { Address } }, system);
+  try {
+    expect(imageDirOf({ DockerRootDir: "/docker" }, system)).toBe("/docker");
+    expect([imageDirOf(info, system), at("/run/containerd/containerd.sock")]).toEqual([dir, dir]);
+    expect(at("/var/run/docker/containerd/containerd.sock")).toBe("/docker");
+    writeFileSync(system.config, `#root = "/x"\nroot = "${tmpdir()}"\n[plugins.a]\nroot = "/y"\n`);
+    expect(imageDirOf(info, system)).toBe(tmpdir());
+  } finally {
+    rmSync(dir, { recursive: true });
+  }
+  const small = { sizeBytes: 10, freeBytes: 1 };
+  expect(fullest([{ sizeBytes: 4, freeBytes: 1 }, undefined, small])).toBe(small);
 });

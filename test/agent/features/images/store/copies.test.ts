@@ -5,7 +5,8 @@ import { join } from "node:path";
 import { digestOf } from "../../../../../agent/features/images/store/manifest.ts";
 import type { PushTarget } from "../../../../../agent/features/images/store/send.ts";
 import { LEASE_MS } from "../../../../../agent/features/images/store/store.ts";
-import { UNUSED_KEPT_MS } from "../../../../../agent/specs/images/retention.ts";
+import { engineNameOf } from "../../../../../core/objects/image.ts";
+import { isLoadable, UNUSED_KEPT_MS } from "../../../../../agent/specs/images/retention.ts";
 import { ClusterError } from "../../../../../core/errors.ts";
 import { failureOf } from "../../../../net/rpc/identities.ts";
 import { NODE_ID } from "../../../api/fake-ports.ts";
@@ -211,6 +212,18 @@ test("a layer that is lost during a push is read from the archive after all", as
     return inChunks(saved(version(2)));
   };
   expect(await cluster.push(version(2), { archive })).toMatchObject({ layersSent: 2, copies: 2 });
+});
+
+test("an expired image stays for another hour while engines drop only what they can load again", async () => {
+  const node = cluster.rows.node(NODE_ID) ?? expect.unreachable();
+  const Labels = { "shoal.image-cleanup.high": "85", "shoal.image-cleanup.scope": "recoverable" };
+  cluster.rows.put("node", { ...node, level: 4, spec: { ...node.spec, Labels } });
+  const { reference } = await cluster.push(version(1), { Keep: false });
+  for (const remains of [true, false]) {
+    cluster.state.nowMs += UNUSED_KEPT_MS;
+    await cluster.repair();
+    expect(isLoadable(cluster.rows, engineNameOf(reference) ?? "")).toBe(remains);
+  }
 });
 
 test("unused images expire, except for pushed names, and their layers are collected", async () => {
