@@ -144,3 +144,26 @@ export function recordRunning(
     data,
   };
 }
+
+/** Returns, by task ID, the newest revision that gives the task's service this template. Placement may differ. */
+export function taskRevisions(
+  view: ClusterView,
+  { spec, revisions }: Stack,
+): Map<string, StackRevision> {
+  const withoutPlacement = (template: TaskSpec) => comparable({ ...template, Placement: {} });
+  const found = new Map<string, StackRevision>();
+  for (const service of view.services()) {
+    if (service.spec.Labels?.[STACK_LABEL] !== spec.Name) continue;
+    const versions = revisions.flatMap((revision) => {
+      const template = specIn(view, revision, service)?.TaskTemplate;
+      return template ? { revision, template: withoutPlacement(template) } : [];
+    });
+    // The tasks of one version share their spec.
+    for (const [own, tasks] of Map.groupBy(view.tasksByService(service.id), (task) => task.spec)) {
+      const template = withoutPlacement(own);
+      const match = versions.findLast((it) => isSameTemplate(it.template, template));
+      if (match) for (const { id } of tasks) found.set(id, match.revision);
+    }
+  }
+  return found;
+}

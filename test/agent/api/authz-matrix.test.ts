@@ -61,7 +61,7 @@ const RULES: [Access, Kind, string[]][] = [
       "GET /shoal/v1/{tasks/:id/use,why/:id,services/:id/slots,services/:id/runs,operations/:id}",
     ],
   ],
-  ["look", "claim", ["GET /shoal/v1/stacks/:id/logs"]],
+  ["look", "claim", ["GET /shoal/v1/stacks/:id/{logs,versions}"]],
   ["look", "network", ["GET /networks/:id"]],
   ["look", "container", ["GET /containers/:id/{json,logs,top,stats}"]],
   [

@@ -52,6 +52,12 @@ export function summary(
   };
 }
 
+/** By task ID. */
+export type TaskVersions = Record<
+  string,
+  { Revision: number; Source?: RevisionSource | undefined }
+>;
+
 export type StackDetails = StackSummary & {
   Services: {
     Name: string;

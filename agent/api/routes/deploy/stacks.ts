@@ -18,6 +18,7 @@ import type { Service } from "../../../../core/objects/service.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { parseBody } from "../../../specs/request/body.ts";
+import { taskRevisions } from "../../../specs/stacks/drift.ts";
 import { restoring } from "../../../specs/stacks/plan-recovery.ts";
 import { validateName } from "../../../specs/validate/validate.ts";
 import { isStackInScope } from "../../request/caller.ts";
@@ -35,7 +36,14 @@ import {
 } from "./stack-request.ts";
 import { describeInputs } from "./stack-edit.ts";
 import { makePlan, deploy, planAndPropose } from "./stack-deploy.ts";
-import { summarizeRevision, summary, details, filesOf, renderPlan } from "./stack-responses.ts";
+import {
+  summarizeRevision,
+  summary,
+  details,
+  filesOf,
+  renderPlan,
+  type TaskVersions,
+} from "./stack-responses.ts";
 
 const PLAN_RESPONSE = json("The changes that were made, or would be made", schemaRef("StackPlan"));
 
@@ -87,6 +95,30 @@ export const STACK_ROUTES = [
         await deps.read((view) => details(view, findStack(view, name), deps.nowMs(), alerts)),
       );
     },
+  }),
+
+  route({
+    method: "GET",
+    path: "/shoal/v1/stacks/:name/versions",
+    role: "look",
+    scope: "stack",
+    openapi: {
+      operationId: "getStackVersions",
+      summary: "Get the version that each task of a stack runs",
+      responses: {
+        200: "By task ID, the Revision and Source of the newest revision that matches the task. Other tasks are omitted",
+        404: "No such stack",
+      },
+    },
+    handler: async (c, { deps }) =>
+      c.json(
+        await deps.read((view): TaskVersions => {
+          const revisions = [...taskRevisions(view, findStack(view, c.req.param("name")))];
+          return Object.fromEntries(
+            revisions.map(([id, it]) => [id, { Revision: it.number, Source: it.source }]),
+          );
+        }),
+      ),
   }),
 
   route({

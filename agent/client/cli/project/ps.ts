@@ -2,7 +2,7 @@
 import { versionText } from "../../../../core/objects/stack.ts";
 import { ClusterError } from "../../../../core/errors.ts";
 import { isTaskDead } from "../../../../core/objects/task.ts";
-import type { StackSummary } from "../../../api/routes/deploy/stack-responses.ts";
+import type { StackSummary, TaskVersions } from "../../../api/routes/deploy/stack-responses.ts";
 import type { Overview } from "../../../specs/overview.ts";
 import type { ApiClient } from "../../api-client.ts";
 import { readIngress } from "../../ingress-api.ts";
@@ -17,6 +17,19 @@ const isWanted = ({ DesiredState, Status }: ListedTask) =>
 /** The digest tells the builds of a project apart, which all have the same tag. */
 const shortImage = (image: string) => image.replace(/@sha256:(\w{12})\w*$/, "@$1");
 
+async function readVersions(api: ApiClient, stack: string): Promise<TaskVersions> {
+  try {
+    return (await api.json(
+      `/shoal/v1/stacks/${encodeURIComponent(stack)}/versions`,
+    )) as TaskVersions;
+  } catch (error) {
+    // An older agent has no such route, and a stack of `docker stack deploy` has no revisions.
+    if (error instanceof ClusterError && [403, 404].includes(Number(error.details["status"])))
+      return {};
+    throw error;
+  }
+}
+
 export async function listTasks(
   api: ApiClient,
   stack: string,
@@ -28,12 +41,13 @@ export async function listTasks(
     error instanceof ClusterError && error.code === "failed-precondition"
       ? undefined
       : Promise.reject(error);
-  const [services, tasks, overview, stacks, ingress] = await Promise.all([
+  const [services, tasks, overview, stacks, ingress, versions] = await Promise.all([
     findServices(api, stack, refs),
     readTasks(api, inStack(stack)),
     api.json("/shoal/v1/picture") as Promise<Overview>,
     api.json("/shoal/v1/stacks") as Promise<StackSummary[]>,
     readIngress(api, stack).catch(ifPresent),
+    readVersions(api, stack),
   ]);
   const nodes = new Map(overview.nodes.map((it) => [it.id, it]));
   const byService = Map.groupBy(tasks, ({ ServiceID }) => ServiceID);
@@ -50,6 +64,7 @@ export async function listTasks(
           Name: `${Service}.${Slot ?? (Node || "?")}`,
           Service,
           Node,
+          ...versions[ID],
           Image: Spec.ContainerSpec.Image,
           State: isUnknown ? "unknown" : Status.State,
           Since: Status.Timestamp,
@@ -80,6 +95,7 @@ export async function listTasks(
   const rows = Tasks.map((it) => [
     it.Name,
     it.Node,
+    it.Revision === undefined ? "-" : `r${it.Revision} ${versionText(it.Source)}`.trim(),
     shortImage(it.Image),
     it.State,
     ago(it.Since, Date.now()),
@@ -96,7 +112,7 @@ export async function listTasks(
     State
       ? `${stack}, revision ${Revision}${Source?.Commit ? `, commit ${versionText(Source)}` : ""}: ${State}`
       : "",
-    table(["TASK", "NODE", "IMAGE", "STATE", "SINCE", "ERROR"], rows),
+    table(["TASK", "NODE", "VERSION", "IMAGE", "STATE", "SINCE", "ERROR"], rows),
     notes.join("\n"),
     Endpoints.map(({ Address, Service }) => `${Address} -> ${Service}`).join("\n"),
   ];

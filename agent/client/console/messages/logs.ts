@@ -10,7 +10,8 @@ export type LogLine = {
 };
 
 export type LogQuery = {
-  kind: "services" | "tasks";
+  kind: "services" | "tasks" | "stacks";
+  /** A stack's ID is its name. */
   id: string;
   /** The number of existing lines of each task. */
   tail: number;

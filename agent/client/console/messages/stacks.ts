@@ -11,6 +11,8 @@ export type Outcome = "deploying" | "canary" | "converged" | "failed" | "superse
 export type StackRow = {
   name: string;
   revision: number;
+  /** The Git commit, or "". */
+  version: string;
   updatedAtMs: number;
   outcome: Outcome | undefined;
   /** The revision whose failure caused the current one. */
@@ -23,6 +25,8 @@ export type Revision = {
   number: number;
   atMs: number;
   author: string | undefined;
+  /** The name that the client has reported for its user. */
+  user: string | undefined;
   /** The Git commit, or "". */
   version: string;
   repeats: number | undefined;

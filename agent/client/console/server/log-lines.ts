@@ -2,6 +2,7 @@
 import { createLogFrameReader, STDERR, SYSTEM_ERROR } from "../../../platform/engine/frames.ts";
 import { plainLine } from "../../../platform/host/plain-text.ts";
 import { incompleteText } from "../../../features/monitoring/logs/render.ts";
+import type { StackLogRecord } from "../../../features/monitoring/logs/stack-logs.ts";
 import type { LogLine } from "../messages/logs.ts";
 
 /** Longer lines are truncated for display. */
@@ -44,15 +45,44 @@ export async function* logLines(body: AsyncIterable<Uint8Array>): AsyncGenerator
   if (unfinished !== "") yield [parseLine(unfinished, false)];
 }
 
+/** Parses a stack's log, which has a JSON record on each line. */
+export async function* stackLogLines(body: AsyncIterable<Uint8Array>): AsyncGenerator<LogLine[]> {
+  const decoder = new TextDecoder();
+  let unfinished = "";
+  for await (const bytes of body) {
+    const texts = decoder.decode(bytes, { stream: true }).split("\n");
+    texts[0] = unfinished + texts[0];
+    unfinished = texts.pop() ?? "";
+    const lines = texts.map((text): LogLine => {
+      const it = JSON.parse(text) as StackLogRecord;
+      if ("Text" in it)
+        return {
+          at: it.Time || now(),
+          task: it.TaskID,
+          isError: it.Stream === "stderr",
+          text: shownText(it.Text),
+        };
+      return {
+        at: now(),
+        task: "",
+        isError: true,
+        text: shownText("Error" in it ? it.Error : it.Warning),
+      };
+    });
+    if (lines.length > 0) yield lines;
+  }
+}
+
+const shownText = (text: string) =>
+  plainLine(text.replaceAll(ESCAPES, "")).slice(0, LINE_LENGTH_MAX);
+const now = () => new Date().toISOString().replace("Z", "000000Z");
+
 /** Parses a line of the form `2026-12-23T12:00:00.1Z com.docker…=…,… text`. */
 function parseLine(line: string, isError: boolean): LogLine {
   const match = /^(\d{4}-\d\d-\d\dT[\d:.]+Z) (?:(com\.docker\.swarm\S*) )?/.exec(line);
   const task = match?.[2]?.split(",").find((pair) => pair.startsWith(TASK_KEY)) ?? "";
-  const text = plainLine(line.slice(match?.[0].length ?? 0).replaceAll(ESCAPES, "")).slice(
-    0,
-    LINE_LENGTH_MAX,
-  );
-  const at = match?.[1] ?? new Date().toISOString().replace("Z", "000000Z");
+  const text = shownText(line.slice(match?.[0].length ?? 0));
+  const at = match?.[1] ?? now();
   const warning = match ? text : text.replace(FINAL_ERROR, "");
   // A warning has a task's ID but the manager's time. As a line of that task, it would move the point of resumption.
   if (warning.startsWith(INCOMPLETE)) {

@@ -3,7 +3,7 @@ import { ClusterError, reasonOf } from "../../../../core/errors.ts";
 import { isTaskDead, type TaskState } from "../../../../core/objects/task.ts";
 import { type ClusterApi, messageOf, textOf } from "../../api-client.ts";
 import type { LogMessage, LogQuery } from "../messages/logs.ts";
-import { logLines } from "./log-lines.ts";
+import { logLines, stackLogLines } from "./log-lines.ts";
 
 const CLOSED: LogMessage = { type: "interrupted", reason: "The manager closed the log stream" };
 
@@ -34,7 +34,7 @@ export async function* readLog(
   signal: AbortSignal,
 ): AsyncGenerator<LogMessage> {
   const { kind, id, tail, follow, since = 0 } = query;
-  const path = `/${kind}/${encodeURIComponent(id)}`;
+  const path = `${kind === "stacks" ? "/shoal/v1" : ""}/${kind}/${encodeURIComponent(id)}`;
   const options = `stdout=1&stderr=1&timestamps=1&details=1&tail=${tail}&follow=${follow ? 1 : 0}&since=${since}`;
   try {
     const response = await api.call(`${path}/logs?${options}`, { signal });
@@ -43,7 +43,8 @@ export async function* readLog(
       return;
     }
     yield { type: "open" };
-    for await (const lines of logLines(response.body)) yield { type: "lines", lines };
+    for await (const lines of (kind === "stacks" ? stackLogLines : logLines)(response.body))
+      yield { type: "lines", lines };
     yield follow ? await explainEnd(api, kind, path, signal) : { type: "ended", reason: "" };
   } catch (error) {
     // The body of a broken response fails with a plain Error, whose message is advice about fetch().
@@ -60,7 +61,7 @@ function rejection(kind: LogQuery["kind"], status: number, message: string): Log
 }
 
 function removed(kind: LogQuery["kind"]): LogMessage {
-  return { type: "ended", reason: `The ${kind === "tasks" ? "task" : "service"} no longer exists` };
+  return { type: "ended", reason: `The ${kind.slice(0, -1)} no longer exists` };
 }
 
 /** A followed response ends in the same way whether the log is complete or the manager is stopping. */
@@ -70,6 +71,8 @@ async function explainEnd(
   path: string,
   signal: AbortSignal,
 ): Promise<LogMessage> {
+  // Not every stack has an object. The next attempt finds out whether it still has services.
+  if (kind === "stacks") return CLOSED;
   const response = await api.call(path, { signal });
   const text = await textOf(response);
   if (response.status === 404) return removed(kind);

@@ -15,7 +15,7 @@ const WAITING_BYTES_MAX = 1024 * 1024;
 const DRAIN_POLL_MS = 20;
 
 const querySchema = z.object({
-  kind: z.enum(["services", "tasks"]),
+  kind: z.enum(["services", "tasks", "stacks"]),
   id: nameField,
   tail: z.coerce.number().int().min(0).max(LOG_LINES_MAX),
   follow: z.stringbool().default(false),

@@ -77,6 +77,7 @@ async function rowsOf(api: ClusterApi): Promise<StackRow[]> {
   return ((await api.json("/shoal/v1/stacks")) as StackSummary[]).map((stack) => ({
     name: stack.Name,
     revision: stack.Revision,
+    version: versionText(stack.Source),
     updatedAtMs: Date.parse(stack.UpdatedAt),
     outcome: stack.Outcome,
     rollbackOf: stack.RollbackOf,
@@ -92,6 +93,8 @@ async function revisionsOf(api: ClusterApi, name: string): Promise<StackRevision
       number: revision.Number,
       atMs: Date.parse(revision.At),
       author: revision.Author,
+      // A rollback has the source of the revision that it restores.
+      user: revision.Repeats === undefined ? revision.Source?.User : undefined,
       version: versionText(revision.Source),
       repeats: revision.Repeats,
       rollbackOf: revision.RollbackOf,

@@ -1,8 +1,9 @@
 /** @jsxImportSource hono/jsx/dom */
-/** The page of one stack: its services and deployment, revisions, files and events. */
+/** The page of one stack: its services and deployment, logs, revisions, files and events. */
 import { useState } from "hono/jsx/dom";
 import type { Status } from "../../../../features/monitoring/health/alert.ts";
 import { isAtLeast } from "../../../../specs/access.ts";
+import type { IngressStatus } from "../../../../specs/ingress.ts";
 import type { OverviewService } from "../../../../specs/overview.ts";
 import type {
   Outcome,
@@ -41,12 +42,15 @@ import {
 } from "../ui/index.ts";
 import { FileEditor } from "../widgets/editor.tsx";
 import { EventTable, useEvents } from "../widgets/events.tsx";
+import { Log } from "../widgets/log.tsx";
 import { PromoteButton, RollbackButton, SourceChanges, stackUrl } from "../widgets/plan.tsx";
 import { ServiceTable } from "../widgets/service-table.tsx";
 import { composeTabs, isYaml, REFERENCE_KINDS } from "./stack-draft.ts";
 import { stackStatus, taskCountText } from "./stacks.tsx";
 
 const RELOAD_MS = 2_000;
+const ROUTES_RELOAD_MS = 10_000;
+const LOG_LINES = 100;
 const PENDING_SHOWN_MAX = 10;
 const STACKS = { title: "Stacks", to: "#stacks" };
 const OUTCOMES: Record<Outcome | "unknown", Status> = {
@@ -64,6 +68,10 @@ export function StackPage({ name, tab }: { name: string; tab: string }) {
   const row = rows.response?.find((stack) => stack.name === name);
   const details = useEvery<StackRevisions>(mayRead && row ? stackUrl(name) : undefined, RELOAD_MS);
   const services = [...store.services.values()].filter(({ stack }) => stack === name);
+  const ingress = useEvery<IngressStatus>("ingress", ROUTES_RELOAD_MS).response;
+  const routes = (ingress?.Enabled ? ingress.Routes : []).filter(
+    ({ IsActive, Service }) => IsActive && services.some((it) => it.name === Service),
+  );
   if (!rows.response && rows.problem === "") return <Loading />;
   if (rows.response && !row && services.length === 0)
     return <NotFound what="Stack" parent={STACKS} />;
@@ -75,10 +83,12 @@ export function StackPage({ name, tab }: { name: string; tab: string }) {
         <Facts
           facts={[
             ["Revision", row?.revision],
+            ["Commit", row?.version || undefined],
             ["Last deployment", row && <Badge {...OUTCOMES[row.outcome ?? "unknown"]} />],
             ["Deployed", current && <Time atMs={current.atMs} />],
             ["Author", current && authorOf(current)],
             ["Running tasks", taskCountText(services)],
+            ["URLs", routes.length > 0 ? routes.map(routeLink) : undefined],
           ]}
         />
       </Card>
@@ -120,6 +130,11 @@ export function StackPage({ name, tab }: { name: string; tab: string }) {
         current={tab}
         tabs={[
           { id: "overview", title: "Overview", show: overview },
+          {
+            id: "logs",
+            title: "Logs",
+            show: () => <Log kind="stacks" id={name} tail={LOG_LINES} follow={true} />,
+          },
           ...ifReadable(
             {
               id: "revisions",
@@ -169,7 +184,22 @@ function StackEvents(props: { name: string; services: readonly OverviewService[]
   );
 }
 
-function authorOf({ author, rollbackOf }: Revision): string {
+function routeLink({ URL, Host }: IngressStatus["Routes"][number]) {
+  return (
+    <div key={URL}>
+      {Host.startsWith("*") ? (
+        URL
+      ) : (
+        <a href={URL} target="_blank" rel="noreferrer">
+          {URL}
+        </a>
+      )}
+    </div>
+  );
+}
+
+function authorOf({ author, user, rollbackOf }: Revision): string {
+  if (author !== undefined && user !== undefined && user !== author) return `${author} (${user})`;
   return author ?? (rollbackOf === undefined ? "unknown" : "automatic");
 }
 

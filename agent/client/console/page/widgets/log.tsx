@@ -1,5 +1,5 @@
 /** @jsxImportSource hono/jsx/dom */
-/** Shows, follows and searches the log of a task or a service. */
+/** Shows, follows and searches the log of a task, a service or a stack. */
 import { useMemo, useState } from "hono/jsx/dom";
 import { plural } from "../../../../../core/text.ts";
 import type { Status } from "../../../../features/monitoring/health/alert.ts";
@@ -42,7 +42,7 @@ function Excerpt(query: LogProps) {
       {lines.length > 0 ? (
         <LogLines
           lines={lines}
-          labelOf={query.kind === "services" ? log.labelOf : undefined}
+          labelOf={query.kind === "tasks" ? undefined : log.labelOf}
           isWrapped
         />
       ) : status.state === "ended" ? (
@@ -62,7 +62,7 @@ function Viewer({ kind, id, tail: firstTail }: LogProps) {
   /** The lines stay as they are while the user reads further up. */
   const [paused, setPaused] = useState<readonly LogLine[] | undefined>(undefined);
   const log = useLog({ kind, id, tail, follow: true });
-  const labelOf = kind === "services" ? log.labelOf : undefined;
+  const labelOf = kind === "tasks" ? undefined : log.labelOf;
   const lines = paused ?? log.lines;
   const pattern = useMemo(() => searchPattern(search), [search]);
   const shown = useMemo(
@@ -118,7 +118,13 @@ function Viewer({ kind, id, tail: firstTail }: LogProps) {
         <Button
           label="Download"
           isDisabled={shown.length === 0}
-          onClick={() => download(store.services.get(id)?.name ?? log.labelOf(id), shown, labelOf)}
+          onClick={() =>
+            download(
+              kind === "stacks" ? id : (store.services.get(id)?.name ?? log.labelOf(id)),
+              shown,
+              labelOf,
+            )
+          }
         />
       </div>
       <Problem log={log} />

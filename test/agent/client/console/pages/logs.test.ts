@@ -56,6 +56,22 @@ describe.skipIf(browserObstacle() !== undefined)("the log viewer", () => {
       `(({ scrollHeight, scrollTop, clientHeight }) => scrollHeight - scrollTop - clientHeight)(document.querySelector(".log-lines"))`,
     );
 
+  test("a stack's page follows the logs of all its services", async () => {
+    for (const Name of ["mall_web", "mall_db"]) {
+      const id = await cluster.createService({
+        Name,
+        Labels: { "com.docker.stack.namespace": "mall" },
+      });
+      cluster.addTask(id, { id: Name.slice(5), slot: 1 });
+    }
+    log.write("db", "ready", 0);
+    await visit(page, "stack/mall/logs");
+    await endsWith("ready");
+    log.write("web", "GET /", 1);
+    await endsWith("GET /");
+    expect((await lines()).map((it) => it.split(" ")[2])).toEqual(["mall_db.1.db", "mall_web.1.web"]);
+  });
+
   test("sorts by local time, searches, filters by task and downloads", async () => {
     log.write("shop1", "FATAL: <b>no</b> (db)", 1_000);
     log.write("shop1", "done", 3_000);

@@ -266,6 +266,8 @@ describe.skipIf(obstacle !== undefined)(`resource pages (${obstacle ?? "chromium
     await row("https://shop.test/").getByText("Example CA").waitFor();
     // The fake leader does not report the proxies.
     expect(await row("https://shop.test/").innerText()).toMatch(/Unknown[^]*Valid/);
+    await visit(page, "stack/shop");
+    await page.getByRole("link", { name: "https://shop.test/" }).waitFor();
     await visit(page, "routes/certificates");
     await press("Renew", row("Example CA"));
     await confirm("Renew");
