@@ -15,6 +15,7 @@ import { measureMesh } from "./bench/mesh.ts";
 import { measureRaft } from "./bench/raft.ts";
 import { measureRecover } from "./bench/recover.ts";
 import { type BenchRow, formatRow, notes, type Report } from "./bench/rows.ts";
+import { measureRun } from "./bench/run.ts";
 import { measureScale } from "./bench/scale.ts";
 import { measureVolume } from "./bench/volume.ts";
 
@@ -30,6 +31,7 @@ const BENCHES = new Map<string, Bench>([
   ["mesh", measureMesh],
   ["raft", measureRaft],
   ["recover", measureRecover],
+  ["run", measureRun],
   ["scale", measureScale],
   ["volume", measureVolume],
 ]);

@@ -7,8 +7,11 @@
  *
  * `--disaster` instead loses all hosts of a shop with a database, and recovers it on three others. `--kill command`,
  * `leader` or `target` kills that in each phase of the recovery.
+ *
+ * `--daily` instead does a day's chores over SSH and over TLS, powers off the first host, and does them again.
  */
 import { parseArgs } from "node:util";
+import { openShop, workADay } from "./journey/daily.ts";
 import { prepareBackups, recover, runAndDestroy, VICTIMS } from "./journey/disaster.ts";
 import {
   buildArchive,
@@ -25,13 +28,21 @@ import { removeLab } from "./lab/lab.ts";
 import { createSystemdLab, type SystemdLab } from "./lab/systemd-lab.ts";
 
 const { values: flags } = parseArgs({
-  options: { binary: { type: "string" }, disaster: { type: "boolean" }, kill: { type: "string" } },
+  options: {
+    binary: { type: "string" },
+    daily: { type: "boolean" },
+    disaster: { type: "boolean" },
+    kill: { type: "string" },
+  },
 });
 const victim = VICTIMS.find((it) => it === flags.kill);
 if (flags.kill !== undefined && !(victim && flags.disaster))
   throw new Error(
     `Cannot use --kill ${flags.kill}: give --disaster and one of ${VICTIMS.join(", ")}`,
   );
+if (flags.daily && flags.disaster)
+  throw new Error("Cannot use both --daily and --disaster: choose one");
+const FIRST_ANSWER_MS_MAX = 10_000;
 const labName = `j${process.pid.toString(36)}`;
 const durations: string[] = [];
 
@@ -49,6 +60,7 @@ async function journey(lab: SystemdLab): Promise<void> {
     prepareScene(lab, archive),
   );
   if (flags.disaster) return disaster(scene);
+  if (flags.daily) return daily(scene);
   const create = createArguments(scene);
   console.log(await step(`shoal ${create.slice(0, 7).join(" ")}`, () => runShoal(scene, create)));
   console.log(await step("shoal deploy --yes", () => deploy(scene)));
@@ -66,6 +78,19 @@ async function disaster(scene: Scene): Promise<void> {
   console.log(await step(title, () => recover(scene, { hosts, saved, victim })));
   console.log(`All ${saved.length} orders from before the snapshots are back, with their files.`);
   verifyOneOrder(scene);
+}
+
+async function daily(scene: Scene): Promise<void> {
+  const users = await step("create the cluster, and deploy the shop", () => openShop(scene));
+  for (const user of users) await step(`work ${user.title}`, () => workADay(scene, user));
+  await step("power off h1", () => scene.lab.host(1).shutDown());
+  for (const user of users) {
+    const ms = await step(`work ${user.title}, without h1`, () => workADay(scene, user));
+    console.log(`The first command answered after ${(ms / 1_000).toFixed(1)} s.`);
+    if (ms > FIRST_ANSWER_MS_MAX)
+      throw new Error(`That is more than ${FIRST_ANSWER_MS_MAX / 1_000} s`);
+  }
+  console.log(await step("shoal cluster repoint", () => runShoal(scene, ["cluster", "repoint"])));
 }
 
 async function showLogs(lab: SystemdLab): Promise<void> {
@@ -98,5 +123,5 @@ try {
   await step("remove the lab", () => lab.down());
 }
 console.log(`\n${durations.join("\n")}`);
-if (!process.exitCode)
+if (!process.exitCode && !flags.daily)
   console.log("\nThe certificate is valid through all three hosts, and exactly one was ordered.");

@@ -1,6 +1,6 @@
 /** Daily commands in a project's directory. Host 1 is the manager, host 2 has the tasks, and host 3 is the client. */
 import { afterAll, beforeAll, expect, test } from "bun:test";
-import { mkdirSync, writeFileSync } from "node:fs";
+import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { tryRun } from "../../../scripts/lab/command.ts";
 import { IMAGE } from "../../../scripts/lab/image.ts";
@@ -120,6 +120,7 @@ describeLab("a day's work", { hosts: 3, tools: ["ssh", "sshd", "git"] }, (made) 
     expect(listed).toStartWith(
       `shop, revision 1, commit ${await output("git rev-parse --short=7 HEAD")}: `,
     );
+    expect(listed).toMatch(/^shop_web\.1 +h2 +r1 [\da-f]{7} /m);
     expect(listed).toContain("8080:80/tcp -> shop_web");
     expect(await output("shoal logs web")).toEndWith("| started v1");
     expect(await output("shoal why web.1; shoal slots ls db")).toContain("shop_db-1");
@@ -159,8 +160,8 @@ describeLab("a day's work", { hosts: 3, tools: ["ssh", "sshd", "git"] }, (made) 
     for (const command of ["exec", "run"])
       expect(await output(`shoal ${command} web sh -c 'echo $KEY'`)).toBe("hush");
     const reads =
-      "docker service inspect shop_web; docker inspect $(docker service ps -q shop_web); shoal events --json; shoal stack show shop --json";
-    const visible = await output(reads, asOperator);
+      "docker service inspect shop_web; docker inspect $(docker service ps -q shop_web); shoal events --json";
+    const visible = (await output(reads, asOperator)) + (await output("shoal stack show shop --json"));
     expect(visible).toContain("KEY={{secret");
     expect(visible).not.toContain("hush");
     for (const command of ["container inspect shop_web.1", "top shop_web.1 e"]) {
@@ -207,8 +208,8 @@ describeLab("a day's work", { hosts: 3, tools: ["ssh", "sshd", "git"] }, (made) 
     },
   );
 
-  fullTest("a task that prints without end leaves a log of limited size", async () => {
-    await output(`shoal exec db sh -c 'yes $(seq -s, 2000) | head -c 150000000 > /proc/1/fd/1'`);
+  fullTest("a task that prints 1 GB leaves a log of limited size", async () => {
+    await output(`shoal exec db sh -c 'yes $(seq -s, 2000) | head -c 1000000000 > /proc/1/fd/1'`);
     const id = await lab.host(2).engine("ps", "-q", "--filter=name=shop_db.1");
     const path = await lab.host(2).engine("inspect", "--format={{.LogPath}}", id);
     const total = await lab.host(2).run(["sh", "-c", `cat ${path}* | wc -c`]);
@@ -243,9 +244,50 @@ describeLab("a day's work", { hosts: 3, tools: ["ssh", "sshd", "git"] }, (made) 
     );
   });
 
+  fullTest(
+    "the manual's recipes deploy from CI, and each commit of a polled repository once",
+    async () => {
+      const manual = readFileSync(join(import.meta.dir, "../../../agent/manual/cli.md"), "utf8");
+      const section = /## Deploy from CI or Git(.*?)\n## /s.exec(manual)?.[1] ?? "";
+      const [ci = "", poll = "", crontab = ""] = [...section.matchAll(/```\w+\n(.*?)```/gs)].map(
+        ([, text = ""]) =>
+          text
+            .replace("m1:", `${lab.host(1).address}:`)
+            .replace("/srv/client-ci", "/srv/api/client-ci")
+            .replaceAll("/srv/shop", "/srv/clone")
+            .replaceAll("/srv", lab.dir),
+      );
+      const commit = async (version: string) => {
+        writeProject(version);
+        await output("git add . && git -c user.name=a -c user.email=a@example.com commit -qm next");
+        return output("git rev-parse --short=7 HEAD");
+      };
+      const first = await commit("v3");
+      const files = ["ca", "cert", "key"].map(
+        (it) =>
+          `CLUSTER_${it.toUpperCase()}=${readFileSync(join(lab.dir, `api/client-ci/${it}.pem`), "utf8")}`,
+      );
+      await output(ci, files);
+      expect(await output("shoal ps web")).toMatch(
+        new RegExp(`^shop_web\\.1 +h2 +r\\d+ ${first} .* running`, "m"),
+      );
+
+      writeFileSync(join(lab.dir, "poll.sh"), poll);
+      await output("git branch -M main && git clone -q . ../clone");
+      const second = await commit("v4");
+      const job = crontab.split(" ").slice(5).join(" ");
+      await output(job, []);
+      expect(await output("shoal ps web")).toContain(`commit ${second}: running`);
+      await output("shoal rollback --detach");
+      expect(await attempt(job, [])).toMatchObject({ code: 0, stderr: "" });
+      expect(await output("shoal ps web")).toContain(`commit ${first}: `);
+      await output("shoal deploy --yes");
+    },
+  );
+
   // The agent returns without its TLS listener.
   fullTest("logs continue through a restart of the manager's agent, without repeats", async () => {
-    using logs = await begin("shoal logs -f web", "started v1", overSsh);
+    using logs = await begin("shoal logs -f web", "started v", overSsh);
     await lab.host(1).killAgent();
     const [id = ""] = (await lab.host(2).engine("ps", "-q", "--filter=name=shop_web.1")).split(
       "\n",
