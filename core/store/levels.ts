@@ -76,12 +76,11 @@ export const SUNDAY_RANGE_LEVEL = 4;
 export const PROJECT_FILES_LEVEL = 4;
 /** From this feature level on, the leader plans the jobs of one-off commands. */
 export const ONE_OFF_LEVEL = 4;
-/** From this feature level on, specs can hold integers above 2^53, some in string form (objects/int64.ts). */
 /** From this feature level on, a variable's template can read a secret. */
 export const SECRET_VARIABLES_LEVEL = 4;
 /** From this feature level on, a node can limit its image cleanup to images that it could get again. */
 export const CLEANUP_SCOPE_LEVEL = 4;
-/** From this feature level on, specs can hold 64-bit integers in string form (objects/int64.ts). */
+/** From this feature level on, specs can hold integers above 2^53, some in string form (objects/int64.ts). */
 export const LONG_INTEGERS_LEVEL = 4;
 /** From this feature level on, a node compares revoked names with the unescaped common name. */
 export const PLAIN_NAMES_LEVEL = 4;

@@ -285,6 +285,7 @@ const hostile: (() => Call)[] = [
   () => ({ method: "POST", path: `/shoal/v1/stacks/${oddName()}/rollback` }),
   () => ({ method: "POST", path: `/shoal/v1/stacks/${oddName()}/promote` }),
   () => ({ method: "GET", path: `/shoal/v1/stacks/${pick(BAD_NAMES)}/features` }),
+  () => ({ method: "GET", path: `/shoal/v1/stacks/${pick(BAD_NAMES)}/versions` }),
   () => ({
     method: "POST",
     path: `${STACK}/rollback?revision=${encodeURIComponent(pick(BAD_NUMBERS))}`,

@@ -122,7 +122,7 @@ describeLab("image cleanup", { hosts: 2, agents: true }, (lab) => {
       "the container's removal",
       async () => (await h2.engine("ps", "-aq", "--filter=name=stored")) === "",
     );
-    await h1.run(label("high=1", "scope=recoverable"));
+    await h1.run(label("high=1", "min-age=0s", "scope=recoverable"));
     await waitFor("the cleanup to end", () =>
       h2.agentLog().includes("or could not be pulled again"),
     );

@@ -107,6 +107,7 @@ export function addClusterCreateCommand(program: Command): void {
     .action(clientAction("changes", async () => (await import("./recover.ts")).recoverCluster));
   withEndpoint(cluster.command("repoint"))
     .description("Point the Docker context to another manager if its own is lost")
+    .option("--json", "Print JSON")
     .action((_flags: unknown, command: Command) =>
       orExit(async () =>
         (await import("./repoint.ts")).repoint(command.optsWithGlobals<EndpointFlags>()),

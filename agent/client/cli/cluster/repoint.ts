@@ -3,10 +3,10 @@ import { ClusterError } from "../../../../core/errors.ts";
 import { addressOf, type EndpointFlags, resolveEndpoint } from "../../endpoint.ts";
 import { connectToManager } from "../../failover.ts";
 import { repointContext } from "../../provision/context.ts";
-import { print, printError } from "../common/print.ts";
+import { print, printError, printJson } from "../common/print.ts";
 
 /** @throws {ClusterError} if no manager responds, or no context selects the cluster. */
-export async function repoint(flags: EndpointFlags): Promise<void> {
+export async function repoint(flags: EndpointFlags & { json?: boolean }): Promise<void> {
   const { env } = process;
   const { target, context, selectedBy = "--socket" } = resolveEndpoint(flags, env);
   if (target.type === "unix")
@@ -17,12 +17,16 @@ export async function repoint(flags: EndpointFlags): Promise<void> {
   const api = await connectToManager(target, { env, onSwitch: (reason) => printError(reason) });
   await api.json("/nodes");
   const address = addressOf(api.target);
-  if (api.target === target) return print(`${address} is a working manager: nothing was changed.`);
-  if (context === undefined)
-    throw new ClusterError(
-      "failed-precondition",
-      `Cannot repoint ${selectedBy}, which is not a Docker context: set it to ${address}`,
-    );
-  repointContext({ name: context, address }, env);
-  print(`The Docker context ${context} now points to ${address}.`);
+  const isChanged = api.target !== target;
+  if (isChanged) {
+    if (context === undefined)
+      throw new ClusterError(
+        "failed-precondition",
+        `Cannot repoint ${selectedBy}, which is not a Docker context: set it to ${address}`,
+      );
+    repointContext({ name: context, address }, env);
+  }
+  if (flags.json) printJson({ Context: context ?? null, Host: address, IsChanged: isChanged });
+  else if (isChanged) print(`The Docker context ${context} now points to ${address}.`);
+  else print(`${address} is a working manager: nothing was changed.`);
 }
