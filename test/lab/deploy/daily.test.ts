@@ -161,7 +161,8 @@ describeLab("a day's work", { hosts: 3, tools: ["ssh", "sshd", "git"] }, (made) 
       expect(await output(`shoal ${command} web sh -c 'echo $KEY'`)).toBe("hush");
     const reads =
       "docker service inspect shop_web; docker inspect $(docker service ps -q shop_web); shoal events --json";
-    const visible = (await output(reads, asOperator)) + (await output("shoal stack show shop --json"));
+    const visible =
+      (await output(reads, asOperator)) + (await output("shoal stack show shop --json"));
     expect(visible).toContain("KEY={{secret");
     expect(visible).not.toContain("hush");
     for (const command of ["container inspect shop_web.1", "top shop_web.1 e"]) {

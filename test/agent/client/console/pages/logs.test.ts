@@ -69,7 +69,10 @@ describe.skipIf(browserObstacle() !== undefined)("the log viewer", () => {
     await endsWith("ready");
     log.write("web", "GET /", 1);
     await endsWith("GET /");
-    expect((await lines()).map((it) => it.split(" ")[2])).toEqual(["mall_db.1.db", "mall_web.1.web"]);
+    expect((await lines()).map((it) => it.split(" ")[2])).toEqual([
+      "mall_db.1.db",
+      "mall_web.1.web",
+    ]);
   });
 
   test("sorts by local time, searches, filters by task and downloads", async () => {
