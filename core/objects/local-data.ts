@@ -22,6 +22,8 @@ export const IMAGE_VOLUME_LABEL = "shoal.image.volume";
 const REMOTE_FILE_SYSTEMS = /^(nfs\d?|cifs|smb\d?|ceph|glusterfs|tmpfs)$/;
 /** Host paths that hold sockets, devices or kernel interfaces instead of data. */
 const SYSTEM_PATHS = /^\/(dev|proc|sys|run|var\/run)(\/|$)|\.sock$|^\/etc\/(localtime|timezone)$/;
+/** What a host or its engine records about itself, and log shippers and exporters read. */
+const HOST_RECORDS = /^\/var\/(log|lib\/(docker|containerd))(\/|$)|\/docker\/containers\/?$/;
 
 /**
  * Reports whether the task mounts a named volume of the `local` driver, or a writable directory of its host. Anonymous
@@ -108,10 +110,10 @@ export function hostDirectoryMounts(spec: TaskSpec): VolumeMount[] {
   );
 }
 
-/** Returns the host's files and directories that the task only reads, except those that each boot creates. */
+/** Returns the host's files and directories that the task only reads, except those that each host creates. */
 export const readBindPaths = (spec: TaskSpec) =>
   hostDirectoryMounts(spec).flatMap(({ name, isWritable }) =>
-    isWritable || SYSTEM_PATHS.test(name) ? [] : name,
+    isWritable || SYSTEM_PATHS.test(name) || HOST_RECORDS.test(name) ? [] : name,
   );
 
 /** Returns the volumes, with their subpaths, and the host directories to which the spec's tasks write. */

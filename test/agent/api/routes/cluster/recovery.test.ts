@@ -157,6 +157,17 @@ test.each([[[]], [["site"]]])(
   },
 );
 
+test.each(["/var/lib/docker/containers", "/var/log/journal"])(
+  "a log shipper starts although %s is empty",
+  async (Source) => {
+    const shipper = mounting("logs", { Type: "bind", Source, ReadOnly: true });
+    const { recover, emptyPaths, isRunning } = await aRecovery({}, [shipper]);
+    emptyPaths.set("m2", [Source]);
+    expect(await recover()).toContain("is recovered");
+    expect(isRunning("logs")).toBe(true);
+  },
+);
+
 test("the plan's listing replaces a second one, and also shows the later volumes", async () => {
   const { saveLater, recover, listings, repository, rowsOf } = await aRecovery();
   saveLater("wiki", "1", "pages");
