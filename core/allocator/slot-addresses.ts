@@ -9,6 +9,7 @@
  *
  * A project's `dnsrr` service has no VIP for the programs that resolve its name once, so its tasks inherit addresses
  * too, as Compose's containers usually do. That needs a predecessor that stops first, on a node that is up.
+ * A task that is prepared beside its predecessor gets other addresses (see prepared-update.ts).
  */
 import type { Service } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
@@ -25,17 +26,21 @@ import type { AddressPool } from "./ipam.ts";
 const waitMessage = (predecessor: Task) =>
   `waiting for task ${taskName(predecessor)} to stop and release the slot's addresses`;
 
-const inheritsAddresses = (view: ClusterView, { spec }: Service) =>
+export const inheritsAddresses = (view: ClusterView, { spec }: Service) =>
   spec.EndpointSpec?.Mode === "dnsrr" &&
   spec.Mode.Replicated !== undefined &&
   !isStateful(spec) &&
   view.stackByName(spec.Labels?.[STACK_LABEL] ?? "")?.revisions.at(-1)?.model.keepsReplicas ===
     true;
 
+/** Reports whether an update has prepared the task beside its predecessor, and it has not run. */
+export const isOnlyPrepared = ({ replaces, movedFrom, runningAtMs, status }: Task) =>
+  replaces !== undefined && !movedFrom && runningAtMs === undefined && status.state !== "running";
+
 const lastAddressed = (view: ClusterView, { serviceId, slot }: Task) =>
   tasksInSlot(view, serviceId, slot)
     .toSorted(compareTasks)
-    .findLast(({ networks }) => networks !== undefined);
+    .findLast((it) => it.networks !== undefined && !isOnlyPrepared(it));
 
 /**
  * Reserves the static addresses of services and the saved addresses of stateful slots, so that they are not allocated
@@ -73,7 +78,7 @@ export function takeSlotAddresses(
   const service = view.service(task.serviceId);
   if (service && inheritsAddresses(view, service)) {
     const last = lastAddressed(view, task);
-    const isStopping = last && (!shouldRun(last) || task.replaces === last.id);
+    const isStopping = last && !shouldRun(last);
     if (isStopping && holdsAddresses(last) && mayStillRun(view, last)) return waitMessage(last);
     for (const { networkId, address } of last?.networks ?? [])
       if (address && reserved.delete(`${networkId}/${address}`)) taken.set(networkId, address);

@@ -8,6 +8,8 @@ type Endpoint = { host: string; port?: number };
 /** `db:5432`, `//db` and `@db`, but not the user in `//app:secret@db`. */
 const WITH_PORT = /(?<![\w.-])([\w.-]{1,253}):(\d{1,5})(?![\w.@-])/g;
 const IN_URL = /(?:\/\/|@)([\w.-]{1,253})(?![\w.:@-])/g;
+/** These URLs name a path or a bucket. */
+const WITHOUT_HOST = /\b(?:file|sqlite3?|unix|classpath|s3a?|gs):\/\/[^\s,;"']*|\/\/\/[^\s,;"']*/gi;
 /** `DB_HOST=db`, `Server=db;` and `-h db`. A bare value may be the name of a user or a database. */
 const AS_VALUE =
   /(?:(?:host|hostname|server|addr|address)=|(?<!\S)(?:-h|--host) )([\w.-]{1,253})(?![\w.:@-])/gi;
@@ -24,7 +26,7 @@ export function settingsTextOf({ TaskTemplate }: ServiceSpec): string {
 /** Returns what looks like a host in the settings, whether or not a service has that name. */
 export function endpointsOf(spec: ServiceSpec): Endpoint[] {
   return endpoints.getOrInsertComputed(spec, () => {
-    const text = settingsTextOf(spec);
+    const text = settingsTextOf(spec).replace(WITHOUT_HOST, "");
     return [WITH_PORT, IN_URL, AS_VALUE]
       .flatMap((pattern) => [...text.matchAll(pattern)])
       .map(([, host = "", port]) => ({ host, ...(port && { port: Number(port) }) }));

@@ -89,6 +89,8 @@ export type DeploymentFailure = {
   service: string;
   /** The task whose log most likely explains the failure. */
   taskId?: string;
+  /** What the health check printed. It may hold a secret, so alerts and events, which leave the cluster, omit it. */
+  checkOutput?: string;
   /** Why the requested rollback did not happen. */
   rollbackError?: string;
 };

@@ -205,6 +205,8 @@ export type TaskStatus = {
   portsSeen?: PortSeen[];
   /** For a stack's task: the fixed TCP ports that it has opened so far, and `UNIX_SOCKET`. */
   listensOn?: number[];
+  /** For a stack's task: the fixed UDP ports that it has opened so far. */
+  udpPorts?: number[];
   /** For a stack's task whose image is not pinned: the ID of its container's image. */
   imageId?: string;
   /** For a stack's task that has failed as unhealthy: the end of its last check's output. */

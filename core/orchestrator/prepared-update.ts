@@ -10,6 +10,9 @@
  *
  * If the successor fails earlier, for example because its image cannot be pulled, the old task keeps running. Stateful
  * slots always stop first, because the successor inherits their address and volume.
+ *
+ * A container's address is fixed when it is prepared. In a service whose tasks inherit addresses, the prepared task
+ * therefore only pulls the image, and another takes its place on that node.
  */
 import { PREPARED_UPDATES_LEVEL, clusterLevel } from "../store/levels.ts";
 import { localVolumeMounts } from "../objects/local-data.ts";
@@ -19,6 +22,9 @@ import { isStateful } from "../objects/stateful.ts";
 import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
 import { type Availability, takeSlot } from "../placement/availability.ts";
 import { type PlanDraft, updateTask } from "../placement/plan-draft.ts";
+import { ranImageFor } from "../placement/ran-images.ts";
+import { createTask, type Slot } from "../placement/slot.ts";
+import { inheritsAddresses } from "../allocator/slot-addresses.ts";
 import { isBlockedByPredecessor } from "../scheduler/blocked-by-predecessor.ts";
 
 /**
@@ -42,13 +48,16 @@ export function servingUntilPrepared(
   const { Image, EngineOptions } = service.spec.TaskTemplate.ContainerSpec;
   // With this pull policy, the same tag may resolve to a new image.
   const isAlwaysPulled = EngineOptions?.PullPolicy === "always" && !Image.includes("@");
+  // A rollback's image may have been pruned.
+  const { ids } = ranImageFor(draft.view, service, undefined) ?? {};
+  const isOtherBuild = ({ imageId }: Task["status"]) => ids?.includes(imageId ?? "") === false;
   const names = localVolumeMounts(service.spec.TaskTemplate).map(({ name }) => name);
   return outdated.find(
     ({ status, nodeId = "", spec }) =>
       status.state === "running" &&
       // Another service may be waiting for a volume that this one gives up, and this one for a volume of the other.
       localVolumeMounts(spec).every(({ name }) => names.includes(name)) &&
-      (isAlwaysPulled || spec.ContainerSpec.Image !== Image) &&
+      (isAlwaysPulled || spec.ContainerSpec.Image !== Image || isOtherBuild(status)) &&
       mayServe(draft.view.node(nodeId)),
   );
 }
@@ -92,4 +101,18 @@ export function stopIfSuperseded(
   if (!takeSlot(availability, old.slot)) return false;
   updateTask(draft, old, { desiredState: "shutdown" });
   return true;
+}
+
+/** Replaces a prepared task whose predecessor has been told to stop, if it should have that one's addresses. */
+export function passAddressesOn(draft: PlanDraft, service: Service, slot: Slot, prepared: Task) {
+  const { networks, nodeId, keepsVolumes, runsAs } = prepared;
+  if (!networks?.some(({ address }) => address) || !inheritsAddresses(draft.view, service)) return;
+  updateTask(draft, prepared, { desiredState: "shutdown" });
+  // `pinnedTo` would also keep the task on that node when its engine fails.
+  createTask(draft, {
+    service,
+    slot: { ...slot, ...(nodeId && { nodeId }) },
+    keepsVolumes,
+    runsAs,
+  });
 }

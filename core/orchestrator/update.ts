@@ -73,7 +73,13 @@ import {
   activeTasksIn,
 } from "../placement/slot.ts";
 import { isBlockedByPredecessor } from "../scheduler/blocked-by-predecessor.ts";
-import { isPreparedFor, stopIfSuperseded, servingUntilPrepared } from "./prepared-update.ts";
+import { inheritsAddresses, isOnlyPrepared } from "../allocator/slot-addresses.ts";
+import {
+  isPreparedFor,
+  passAddressesOn,
+  stopIfSuperseded,
+  servingUntilPrepared,
+} from "./prepared-update.ts";
 import { editVolumes } from "../volumes/edits.ts";
 import { markUnmounted } from "../volumes/unmounted.ts";
 import { automaticRollbackObstacle } from "./rollback-obstacle.ts";
@@ -124,7 +130,13 @@ export function planUpdate(
     const item = classify(draft, slot.stable ?? service, slot, moves);
     // stopDuplicates returns true if it stopped a new task that could not be scheduled. The slot then still needs its
     // update, so classify it again.
-    const hasNoPlace = stopDuplicates(draft, item, config.order, availability);
+    const hasNoPlace = stopDuplicates(
+      draft,
+      slot.stable ?? service,
+      item,
+      config.order,
+      availability,
+    );
     if (slot.stable) return [];
     const left = hasNoPlace ? classify(draft, service, slot, moves) : item;
     left.isPart ||= isInterrupted(left);
@@ -372,10 +384,12 @@ function classify(draft: PlanDraft, service: Service, slot: Slot, moves?: Moves)
   const current = slot.tasks.filter((task) => isOfUpdate(service, task));
   // Collect the tasks with the new spec that have run or exited. Leave out tasks that a manager stopped, as long as an
   // outdated task still serves the slot.
+  const hasOnlyPulled = (task: Task) =>
+    clean.length > 0 && isOnlyPrepared(task) && inheritsAddresses(draft.view, service);
   const attempts = current.filter(
     (task) =>
       taskStateAtLeast(task.status.state, "running") &&
-      (dirty.length === 0 || shouldRun(task) || exitedOnItsOwn(task)),
+      ((dirty.length === 0 && !hasOnlyPulled(task)) || shouldRun(task) || exitedOnItsOwn(task)),
   );
   const last = lastTaskIn(draft.view, slot);
   const isRevivable =
@@ -421,6 +435,7 @@ function classify(draft: PlanDraft, service: Service, slot: Slot, moves?: Moves)
  */
 function stopDuplicates(
   draft: PlanDraft,
+  service: Service,
   item: Progress,
   order: Settings["order"],
   availability: Availability | undefined,
@@ -433,7 +448,10 @@ function stopDuplicates(
   const ended = [...rest, ...outdated];
   let hasNoPlace = false;
   if (serving && best && isPreparedFor(best, serving)) {
-    if (stopIfSuperseded(draft, best, serving, availability)) ended.push(serving);
+    if (stopIfSuperseded(draft, best, serving, availability)) {
+      ended.push(serving);
+      passAddressesOn(draft, service, item.slot, best);
+    }
   } else if (serving && best) {
     const isIdle = order === "stop-first" && serving.status.state !== "running";
     hasNoPlace =

@@ -1,12 +1,27 @@
 /** Judges whether a service still offers what the other services of its stack use. */
 import { LISTEN_LABEL, listenMsOf } from "../objects/listen.ts";
 import { localVolumeMounts } from "../objects/local-data.ts";
-import { endpointsOf, isClientOf, mentionsOf, settingsTextOf } from "../objects/named-hosts.ts";
+import { bundleOf } from "../objects/project-files.ts";
+import {
+  endpointsOf,
+  hostNamesOf,
+  isClientOf,
+  mentionsOf,
+  settingsTextOf,
+} from "../objects/named-hosts.ts";
 import { isJob, replicasOf, type Service } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
-import { isFixedPort, type Task, type TaskSpec, UNIX_SOCKET } from "../objects/task.ts";
+import {
+  isFixedPort,
+  LISTENED_PORTS_MAX,
+  type Task,
+  type TaskSpec,
+  UNIX_SOCKET,
+} from "../objects/task.ts";
 import type { ClusterView } from "../store/view.ts";
 import { isOutdated } from "./task-dirty.ts";
+
+const OWN_HOSTS = ["localhost", "0.0.0.0", "127.0.0.1"];
 
 type ServicesView = Pick<ClusterView, "services">;
 /** Returns a service's tasks that get traffic. */
@@ -34,6 +49,19 @@ export const hasHostNetwork = (view: Pick<ClusterView, "network">, spec: TaskSpe
   spec.ContainerSpec.EngineOptions?.NetworkMode === "host" ||
   spec.Networks?.some(({ Target }) => view.network(Target)?.spec.Driver === "host") === true;
 
+export const isPublic = ({ spec, routing }: Service) =>
+  routing !== undefined || Boolean(spec.EndpointSpec?.Ports?.length);
+
+/** A full list may lack some ports. */
+const hasAllPorts = ({ status: { listensOn } }: Task) =>
+  listensOn !== undefined && listensOn.length < LISTENED_PORTS_MAX;
+
+const hasUdpPort = (tasks: readonly Task[], port: number) =>
+  tasks.some(
+    ({ status: { udpPorts = [] } }) =>
+      udpPorts.includes(port) || udpPorts.length >= LISTENED_PORTS_MAX,
+  );
+
 const hasNumber = (text: string, port: number) =>
   new RegExp(`(?<![\\w.])${port}(?![\\w.])`).test(text);
 
@@ -46,7 +74,7 @@ export type PortChange = {
 
 /** Compares the ports of the up-to-date tasks with those of their predecessors, if any port has ever been lost. */
 export function portChangeOf(service: Service, readyOf: ReadyTasks): PortChange | undefined {
-  const current = readyOf(service).filter((it) => it.status.listensOn && !isOutdated(service, it));
+  const current = readyOf(service).filter((it) => hasAllPorts(it) && !isOutdated(service, it));
   const task = current.find(({ listenedBefore }) => listenedBefore);
   if (!task?.listenedBefore || listenMsOf(service.spec.Labels ?? {}) === 0) return undefined;
   // Of several replicas, only the elected one may listen.
@@ -79,11 +107,12 @@ export function findLeftClient(
   change: PortChange,
   readyOf: ReadyTasks,
 ): { client: Service; port: number } | undefined {
-  const { spec, routing } = service;
+  const { spec } = service;
   const { task, open } = change;
   const isLost = (port = UNIX_SOCKET) =>
     port !== UNIX_SOCKET &&
     !open.includes(port) &&
+    !hasUdpPort([task], port) &&
     task.listenedBefore?.some(({ ports }) => ports.includes(port));
   const neighbors = neighborsOf(view, service).filter((it) => replicasOf(it.spec) !== 0);
   for (const client of neighbors) {
@@ -93,10 +122,12 @@ export function findLeftClient(
   const leftOf = (client: Service) => {
     const known = portsKnownTo(client, change, readyOf);
     const isAllLost = known.every((it) => it === UNIX_SOCKET || isLost(it));
+    // Of several ports, the lowest is usually the main one, and the others serve metrics or administration.
+    const port = known.find((it) => it !== UNIX_SOCKET);
+    if (port === undefined || !isLost(port)) return undefined;
     // A port that goes without a successor, such as a debugger's, has usually had no client.
-    const port = known.find((it) => isLost(it) && (isAllLost || hasSuccessor(change, it)));
     const gained = open.filter((it) => !known.includes(it));
-    if (port === undefined || gained.length === 0) return undefined;
+    if (gained.length === 0 || !(isAllLost || hasSuccessor(change, port))) return undefined;
     const own = readyOf(client).flatMap(({ status }) => status.listensOn ?? []);
     const knowsPort =
       mentionsOf(client.spec, spec).some((it) => it.port && open.includes(it.port)) ||
@@ -107,17 +138,16 @@ export function findLeftClient(
     return knowsPort ? undefined : { client, port };
   };
   const running = neighbors.filter((it) => !isJob(it.spec) && readyOf(it).length > 0);
-  const isPublic = routing !== undefined || Boolean(spec.EndpointSpec?.Ports?.length);
   // A worker often depends on the web application only to start after its migrations.
   const mayCall = (client: Service) =>
-    !isPublic ||
+    !isPublic(service) ||
     mentionsOf(client.spec, spec).length > 0 ||
     readyOf(client).some(({ status }) => status.listensOn?.some((it) => it !== UNIX_SOCKET));
   const declared = running.filter((it) => isClientOf(it.spec, spec) && mayCall(it));
   // Proxies such as Traefik read the port from the labels.
   const labels = Object.values({ ...spec.Labels, ...spec.TaskTemplate.ContainerSpec.Labels });
   const isAnnounced = open.some((it) => it !== UNIX_SOCKET && labels.includes(`${it}`));
-  if (declared.length > 0 || isPublic || isAnnounced)
+  if (declared.length > 0 || isPublic(service) || isAnnounced)
     return isAnnounced ? undefined : declared.map(leftOf).find(Boolean);
   const left = running.filter((it) => !isClientOf(spec, it.spec)).map(leftOf);
   return left.every(Boolean) ? left[0] : undefined;
@@ -130,13 +160,15 @@ export function findWrongPorts(view: ServicesView, client: Service, readyOf: Rea
     const named = mentionsOf(client.spec, server.spec).filter(({ port }) => port !== undefined);
     const current = named.length > 0 ? readyOf(server).filter((it) => !isOutdated(server, it)) : [];
     const open = [...new Set(current.flatMap(({ status }) => status.listensOn ?? []))];
-    const isWrong = ({ port = 0 }) => isFixedPort(port) && !open.includes(port);
+    const isWrong = ({ port = 0 }) =>
+      isFixedPort(port) && !open.includes(port) && !hasUdpPort(current, port);
+    if (!current.every(hasAllPorts)) return [];
     const [first] = named;
     if (!first || !named.every(isWrong) || open.every((it) => it === UNIX_SOCKET)) return [];
     const before = client.previousSpec ? mentionsOf(client.previousSpec, server.spec) : [];
     return {
       text: `names ${first.host}:${first.port}, but ${server.spec.Name} listens on TCP ${openPortsText(open)}`,
-      /** False if it may be a UDP port, or a setting that is not used. */
+      /** False if it may be a setting that is not used. */
       hasWorked: before.some(({ port }) => port && open.includes(port)),
     };
   });
@@ -170,9 +202,15 @@ export function whyStillNeeded(view: ServicesView, service: Service) {
   const { spec } = service;
   if (isJob(spec) || listenMsOf(spec.Labels ?? {}) === 0) return undefined;
   const neighbors = neighborsOf(view, service).filter((it) => replicasOf(it.spec) !== 0);
-  // A one-off service works on something that others use: their volume, or their database.
+  // A one-off service works on something that others use: their volume, or a database. Its own volumes
+  // usually hold the project's scripts, or come with its image.
+  const { ContainerSpec } = spec.TaskTemplate;
+  const withFiles = (ContainerSpec.Mounts ?? []).filter(bundleOf).map((it) => it["Source"]);
   const keepsOwnData =
-    localVolumeMounts(spec.TaskTemplate).some(({ isWritable }) => isWritable) &&
+    localVolumeMounts(spec.TaskTemplate).some(
+      ({ name, isWritable, imagePath }) => isWritable && !imagePath && !withFiles.includes(name),
+    ) &&
+    endpointsOf(spec).every(({ host }) => [...OWN_HOSTS, ...hostNamesOf(spec)].includes(host)) &&
     !neighbors.some(
       (it) => sharesMount(it.spec.TaskTemplate, spec.TaskTemplate) || isClientOf(spec, it.spec),
     );

@@ -54,8 +54,9 @@ export function listenedBeforeOf(
   inSlot: Task | undefined,
 ) {
   const { Labels = {} } = spec;
-  if (!(STACK_LABEL in Labels) || listenMsOf(Labels) === 0 || clusterLevel(view) < READINESS_LEVEL)
-    return undefined;
+  // `docker stack deploy` updates services one by one, so a client that has changed with its server can seem older.
+  const stack = view.stackByName(Labels[STACK_LABEL] ?? "");
+  if (!stack || listenMsOf(Labels) === 0 || clusterLevel(view) < READINESS_LEVEL) return undefined;
   const last = inSlot ?? view.tasksByService(id).find(isTaskAlive);
   // A program that has set up a volume may not need its temporary server again.
   if (!last || last.status.wasServer === false) return undefined;

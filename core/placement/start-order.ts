@@ -17,12 +17,19 @@ import { STATUS_TEXTS } from "../frozen.ts";
 import type { NodeObject } from "../objects/node.ts";
 import { isUpdateActive, isJob, replicasOf, type Service } from "../objects/service.ts";
 import { type Dependency, dependenciesOf, whyUnsatisfiable } from "../objects/start-order.ts";
-import { hasFinished, isTaskDead, type Task, taskName, taskStateAtLeast } from "../objects/task.ts";
+import {
+  hasFinished,
+  hasListened,
+  isTaskDead,
+  type Task,
+  taskName,
+  taskStateAtLeast,
+} from "../objects/task.ts";
 import type { ClusterView } from "../store/view.ts";
-import { mentionsOf } from "../objects/named-hosts.ts";
+import { isClientOf, mentionsOf } from "../objects/named-hosts.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import { isStateful } from "../objects/stateful.ts";
-import { neighborsOf } from "./backends.ts";
+import { isPublic, neighborsOf } from "./backends.ts";
 import { isDisconnected } from "./disconnected-tasks.ts";
 import { nodeFit } from "./node-fit.ts";
 import { permanentlyFailedTask, hasCompleted, serviceStatus } from "./service-status.ts";
@@ -72,9 +79,7 @@ export function dependencyWaitOf(view: ClusterView, service: Service): Wait | un
       : missingDependency(dependency, isFirst);
     if (unmet) return { isFirstStart: isFirst, needsUserAction: false, ...unmet };
   }
-  const backend = updatedBackendsOf(view, service).find(
-    (it) => isBeingUpdated(view, it) || failedUpdateOf(view, it, service),
-  );
+  const backend = updatedBackendsOf(view, service, isFirst).find((it) => isBeingUpdated(view, it));
   if (!backend) return undefined;
   const message = waitsForUpdate(backend.spec.Name);
   return { isFirstStart: isFirst, needsUserAction: false, message };
@@ -84,18 +89,27 @@ export function dependencyWaitOf(view: ClusterView, service: Service): Wait | un
  * Returns the services that the same deployment has changed, and that this one may use without saying so. Compose stops
  * all old containers at once. Here, a new task would connect to the old database, and lose it a moment later.
  *
- * A backend names no changed service, and a stateful one waits for none, so these waits cannot form a cycle.
+ * A backend names no changed service, and a stateful one waits for none, so these waits cannot form a cycle. As they
+ * are guesses, they end when the backend's update pauses.
  */
-function updatedBackendsOf(view: ClusterView, service: Service): Service[] {
+function updatedBackendsOf(view: ClusterView, service: Service, isFirst: boolean): Service[] {
   const { spec, specVersion } = service;
   const changed = changedServicesOf(view).get(specVersion) ?? [];
+  // An application with uploads is stateful too, and must not be taken for the backend of its cache or migration.
+  const mayBeDatabase = (other: Service) =>
+    !isFirst &&
+    isStateful(other.spec) &&
+    !isStateful(spec) &&
+    !isPublic(other) &&
+    (isPublic(service) || !view.tasksByService(service.id).some((it) => hasListened(it.status))) &&
+    !neighborsOf(view, other).some((it) => isClientOf(it.spec, other.spec));
   return neighborsOf({ services: () => changed }, service).filter(
     (it) =>
-      (mentionsOf(spec, it.spec).length > 0 || (isStateful(it.spec) && !isStateful(spec))) &&
+      it.previousSpec &&
+      !isJob(it.spec) &&
       dependenciesOf(it.spec.Labels).length === 0 &&
-      ![service, ...changed].some(
-        (other) => other.id !== it.id && mentionsOf(it.spec, other.spec).length > 0,
-      ),
+      (mentionsOf(spec, it.spec).length > 0 || mayBeDatabase(it)) &&
+      !changed.some((other) => other.id !== it.id && mentionsOf(it.spec, other.spec).length > 0),
   );
 }
 
@@ -104,12 +118,11 @@ const changedServices = new WeakMap<
   { index: number; byVersion: Map<number, Service[]> }
 >();
 
-/** Groups the updated services by their spec version, once for all services of a stack. */
+/** Groups the services by their spec version, once for all services of a stack. */
 function changedServicesOf(view: ClusterView): Map<number, Service[]> {
   const known = changedServices.get(view);
   if (known?.index === view.index) return known.byVersion;
-  const updated = view.services().filter(({ previousSpec, spec }) => previousSpec && !isJob(spec));
-  const byVersion = Map.groupBy(updated, ({ specVersion }) => specVersion);
+  const byVersion = Map.groupBy(view.services(), ({ specVersion }) => specVersion);
   changedServices.set(view, { index: view.index, byVersion });
   return byVersion;
 }

@@ -129,6 +129,7 @@ export const taskStatus = z.object({
   isPaused: z.literal(true).exactOptional(),
   checkedFor: shortText.exactOptional(),
   listensOn: z.array(count).max(LISTENED_PORTS_MAX).exactOptional(),
+  udpPorts: z.array(count).max(LISTENED_PORTS_MAX).exactOptional(),
   imageId: shortText.exactOptional(),
   checkOutput: displayText.exactOptional(),
   isInterrupted: z.boolean().exactOptional(),

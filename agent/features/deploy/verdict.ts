@@ -23,6 +23,7 @@ const SETUP_MS_MAX = 120_000;
 const REPROVE_MS_MAX = 60_000;
 /** Task errors come from containers and registries, and the message is stored in Raft. */
 const MESSAGE_LENGTH_MAX = 1_000;
+const CHECK_FAILED = "its health check failed";
 
 export type TaskExit = { taskId: string; slot: string; reason: string };
 
@@ -248,13 +249,23 @@ function failed(
   taskId = suspectId,
 ): Extract<Verdict, { outcome: "failed" }> {
   // Docker's text for this case does not mention the health check.
-  const output = checkOutput ? ` with the output ${JSON.stringify(checkOutput)}` : "";
   const hint = text.includes(STATUS_TEXTS.unhealthy)
-    ? ` (its health check failed${output}; if it needs more time, set start_period, and if the check is for another program of its image, disable it)`
+    ? ` (${CHECK_FAILED}; if it needs more time, set start_period, and if the check is for another program of its image, disable it)`
     : "";
   const message = `service ${name} ${text}${hint}`.slice(0, MESSAGE_LENGTH_MAX);
   return {
     outcome: "failed",
-    failure: { message, service: name, ...(taskId === undefined ? {} : { taskId }) },
+    failure: {
+      message,
+      service: name,
+      ...(taskId === undefined ? {} : { taskId }),
+      ...(hint && checkOutput && { checkOutput }),
+    },
   };
+}
+
+/** Returns the message together with the health check's output, for users who may read the stack's logs. */
+export function failureText({ message, checkOutput }: DeploymentFailure): string {
+  const output = checkOutput ? ` with the output ${JSON.stringify(checkOutput)}` : "";
+  return message.replace(CHECK_FAILED, (text) => text + output);
 }

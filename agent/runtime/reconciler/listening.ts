@@ -76,6 +76,11 @@ export function fixedPortsOf(openPorts: readonly string[], isOnHost = false): nu
     .filter(isFixedPort);
 }
 
+export const udpPortsOf = (openPorts: readonly string[] = []) =>
+  openPorts
+    .flatMap((it) => (it.endsWith("/udp") ? Number.parseInt(it, 10) : []))
+    .filter(isFixedPort);
+
 /** Returns the ports to which the task's HTTP routes lead. */
 export function routedPorts(task: Task): string[] {
   return [...new Set(targetsOf(task).map(({ port }) => `${port}/tcp`))];

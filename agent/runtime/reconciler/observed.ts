@@ -39,6 +39,9 @@ export type ObservedContainer = {
   openPorts?: readonly string[];
   /** For a stack's task, its open ports in the form of `TaskStatus.listensOn`, also on the host's network. */
   listensOn?: number[];
+  udpPorts?: number[];
+  /** Set if the last reading on the host's network was incomplete, so that earlier ones may lack a port. */
+  hasUnknownPorts?: true;
   /** The awaited ports that have been closed in every poll for a while. */
   lostPorts?: string[];
   /** The `Task.probeId` for which its health check has just passed. */

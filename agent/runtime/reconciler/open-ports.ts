@@ -54,7 +54,7 @@ const DATAGRAMS_MAX = 1_000;
 /**
  * Returns the sorted open ports, such as `80/tcp` and `53/udp`. A TCP socket that only the container can reach is
  * `80/loopback`, and `0/unix` stands for all Unix sockets with a path. On the host's network, only the ports of the
- * container's own processes count. Returns `undefined` if the kernel lacks sock_diag.
+ * container's own processes count. Returns `undefined` if they are too many, or the kernel lacks sock_diag.
  */
 export function readOpenPorts(pid: number, isOnHost = false): string[] | undefined {
   const inodes = isOnHost ? readSocketInodes(pid) : undefined;

@@ -14,6 +14,7 @@ import {
   reportsPorts,
   routedPorts,
   sinceStartMs,
+  udpPortsOf,
 } from "./listening.ts";
 import type { TaskRecord } from "./local-store.ts";
 import type { ObservedContainer } from "./observed.ts";
@@ -104,8 +105,12 @@ export function createPortWatch(
         if (!task || !needsPolling(task, records.get(taskId), container)) continue;
         const result = pollContainer(task, container, nowMs);
         next.set(container.id, result);
-        if (!result.openPorts) continue;
+        if (!result.openPorts) {
+          if (isOnHost(container)) seen.set(taskId, { ...container, hasUnknownPorts: true });
+          continue;
+        }
         const listensOn = reportsPorts(task) && fixedPortsOf(result.openPorts, isOnHost(container));
+        const reported = listensOn && { listensOn, udpPorts: udpPortsOf(result.openPorts) };
         // A deployment waits for the ports of the previous task.
         const lacksPort =
           listensOn &&
@@ -113,7 +118,7 @@ export function createPortWatch(
           task.listenedBefore?.at(-1)?.ports.some((it) => !listensOn.includes(it));
         if (lacksPort) wakes.push(result.nextAtMs);
         if (isOnHost(container)) {
-          if (listensOn) seen.set(taskId, { ...container, listensOn });
+          if (listensOn) seen.set(taskId, { ...container, ...reported });
           if (sinceStartMs(container, nowMs) < YOUNG_MS) wakes.push(result.nextAtMs);
           continue;
         }
@@ -124,7 +129,7 @@ export function createPortWatch(
         const withPorts = {
           ...container,
           openPorts: result.openPorts,
-          ...(listensOn && { listensOn }),
+          ...reported,
           ...(lostPorts.length > 0 && { lostPorts }),
         };
         seen.set(taskId, withPorts);

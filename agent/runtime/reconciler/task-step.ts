@@ -431,13 +431,17 @@ function stepRunning(task: Task, record: TaskRecord, situation: TaskSituation): 
     JSON.stringify(status.ports ?? []) !== JSON.stringify(container.hostPorts) ||
     JSON.stringify(status.portsSeen) !== JSON.stringify(facts.portsSeen) ||
     status.listensOn?.join() !== facts.listensOn?.join() ||
+    status.udpPorts?.join() !== facts.udpPorts?.join() ||
     (facts.checkedFor !== undefined && status.checkedFor !== facts.checkedFor);
   if (!isChanged) return {};
   // The task is still running, but its details have changed, for example after a manual container restart or because a
   // port has opened. Report them.
   const { hasExited: _, ...running } = status;
-  const { isPaused: _isPaused, ...base } =
-    status.container?.pid === container.pid ? status : running;
+  const {
+    isPaused: _isPaused,
+    listensOn: _listensOn,
+    ...base
+  } = status.container?.pid === container.pid ? status : running;
   const pause = container.isPaused && { isPaused: container.isPaused };
   return reportStep(task, { ...record, status: { ...base, ...facts, ...pause } });
 }
@@ -613,18 +617,24 @@ function probeFacts(
   task: Task,
   { status, isUnhealthy }: TaskRecord,
   { container, nowMs }: TaskSituation,
-): Pick<TaskStatus, "portsSeen" | "checkedFor" | "listensOn" | "checkOutput"> {
+): Pick<TaskStatus, "portsSeen" | "checkedFor" | "listensOn" | "udpPorts" | "checkOutput"> {
   const seen = container ? portsSeen(task, container, nowMs, status.portsSeen) : status.portsSeen;
   const isChecked = container?.health === "healthy" && STACK_LABEL in task.serviceLabels;
   // Ports are only added, so that one which comes and goes causes no further reports.
-  const ports = [...new Set([...(status.listensOn ?? []), ...(container?.listensOn ?? [])])];
+  const merged = (field: "listensOn" | "udpPorts") =>
+    [...new Set([...(status[field] ?? []), ...(container?.[field] ?? [])])]
+      .slice(0, LISTENED_PORTS_MAX)
+      .sort((a, b) => a - b);
   const listensOn =
+    !container?.hasUnknownPorts &&
     (status.listensOn ?? container?.listensOn) &&
-    ports.slice(0, LISTENED_PORTS_MAX).sort((a, b) => a - b);
+    merged("listensOn");
+  const udpPorts = merged("udpPorts");
   const checkOutput = isUnhealthy && (status.checkOutput ?? container?.checkOutput);
   return {
     ...(seen && { portsSeen: seen }),
     ...(listensOn && { listensOn }),
+    ...(udpPorts.length > 0 && { udpPorts }),
     ...(checkOutput && STACK_LABEL in task.serviceLabels && { checkOutput }),
     ...(isChecked && { checkedFor: container.checkedFor ?? status.checkedFor ?? "" }),
   };

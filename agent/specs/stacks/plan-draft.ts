@@ -89,6 +89,8 @@ export type Draft = {
   retiring: string[];
   /** Set if a rollback restores templates that its revision does not have. */
   isAmended?: true;
+  /** The names of the services that a rollback does not return to the images that ran. */
+  keptImages: Set<string>;
   /**
    * The versions of the existing objects that were read while planning. They are hashed into the plan's token, so that
    * the token becomes invalid if one of them changes.

@@ -5,7 +5,8 @@ import { referencesOf } from "../../../core/objects/project-files.ts";
 import { refusal } from "../../../core/errors.ts";
 import { parseClusterReference } from "../../../core/objects/image.ts";
 import { addedDataMounts } from "../../../core/volumes/unmounted.ts";
-import { imageVolumePaths } from "../../../core/objects/local-data.ts";
+import { imageVolumePaths, writtenDataOf } from "../../../core/objects/local-data.ts";
+import { isStateful } from "../../../core/objects/stateful.ts";
 import { isScheduled } from "../../../core/objects/job-schedule.ts";
 import {
   isJob,
@@ -93,7 +94,8 @@ export function planServiceWithRecovery(
   if (!before || !after || !change) return;
   const planned = draft.actions[actionCount];
   const update = planned?.type === "update" && planned.table === "service" ? planned : undefined;
-  const rerun = rerunReason(draft, stack, after);
+  const imageChange = isRollback ? planRanImage(draft, stack, before, after) : undefined;
+  const rerun = rerunReason(draft, stack, after) ?? imageChange;
   if (update?.set.jobStatus && isRollback && mayKeepRun(view, stack, before)) {
     delete update.set.jobStatus;
     change.effect = "the job does not run again";
@@ -110,6 +112,36 @@ export function planServiceWithRecovery(
     delete update.set.updateStatus;
     update.unset = [...(update.unset ?? []), "updateStatus"];
   }
+}
+
+/**
+ * Decides whether a rollback returns to the image that ran under the service's tag. A user may have replaced that
+ * image outside of any deployment, and a database then has migrated its files. Says why tasks must be replaced.
+ */
+function planRanImage(draft: Draft, stack: Stack, before: Service, after: Service) {
+  const { repeats, rollbackOf } = draft.deployment;
+  const restored = stack.revisions.find(({ number }) => number === repeats);
+  const { ids } = ranImageIn(restored, after) ?? {};
+  if (!ids || isJob(after.spec)) return undefined;
+  const tasks = draft.scratch.view.tasksByService(after.id).filter(shouldRun);
+  const others = tasks.filter(({ status: { imageId } }) => imageId && !ids.includes(imageId));
+  if (others.length === 0 && tasks.some(isTaskAlive)) return undefined;
+  const { outcome, atMs = 0 } = stack.revisions.at(-1) ?? {};
+  const isChanged = !isSameSpec(before.spec.TaskTemplate, after.spec.TaskTemplate);
+  const isUndone =
+    isStateful(after.spec) || writtenDataOf(after.spec).length > 0
+      ? isChanged && rollbackOf !== undefined && restored === stack.revisions.at(-2)
+      : isChanged || (outcome !== "converged" && others.every((it) => it.createdAtMs >= atMs));
+  if (isUndone)
+    return others.some((it) => !isOutdated(after, it))
+      ? "another image under the same tag"
+      : undefined;
+  draft.keptImages.add(after.spec.Name);
+  if (others.length > 0)
+    draft.warnings.push(
+      `service ${after.spec.Name} keeps the image that its tag names now, although revision ${repeats} ran ${ids[0]}: to return to that, tag it again, and update the service with --force`,
+    );
+  return undefined;
 }
 
 /** As `docker service update --force` does. */
@@ -156,15 +188,6 @@ function rerunReason({ scratch, deployment }: Draft, stack: Stack | undefined, s
   const isRollback = stack !== undefined && deployment.repeats !== undefined;
   if (isRollback && keepsNewerFiles(scratch.view, stack, service, deployment.model.services))
     return "newer project files";
-  const restored = stack?.revisions.find(({ number }) => number === deployment.repeats);
-  const { ids } = ranImageIn(restored, service) ?? {};
-  const hasOtherImage = (task: Task) =>
-    shouldRun(task) &&
-    !isOutdated(service, task) &&
-    task.status.imageId !== undefined &&
-    ids?.includes(task.status.imageId) === false;
-  if (!isJob(service.spec) && scratch.view.tasksByService(service.id).some(hasOtherImage))
-    return "another image under the same tag";
   // As with `docker compose up`, because a worker that was stopped by hand exits with 0 too.
   const isProject =
     deployment.model.keepsReplicas && deployment.repeats === undefined && !deployment.base;

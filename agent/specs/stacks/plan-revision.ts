@@ -23,6 +23,9 @@ import { recordRunning, STEADY_MS } from "./drift.ts";
 import { type Draft, propose } from "./plan-draft.ts";
 import { openInputs, sealInputs } from "./stored-inputs.ts";
 
+const withoutKept = ({ keptImages }: Draft, images: NonNullable<StackRevision["ranImages"]>) =>
+  Object.fromEntries(Object.entries(images).filter(([name]) => !keptImages.has(name)));
+
 /** Returns the number of the revision that the deployment applies. Must run after the other steps of the plan. */
 export function planRevision(draft: Draft, view: ClusterView, stack: Stack | undefined): number {
   const { files, model, repeats, rollbackOf, author, imageVolumes } = draft.deployment;
@@ -56,7 +59,7 @@ export function planRevision(draft: Draft, view: ClusterView, stack: Stack | und
     model,
     images,
     ...(source && { source }),
-    ...(restored?.ranImages && { ranImages: restored.ranImages }),
+    ...(restored?.ranImages && { ranImages: withoutKept(draft, restored.ranImages) }),
     ...(repeats === undefined ? {} : { repeats }),
     ...(rollbackOf === undefined ? {} : { rollbackOf }),
     ...(draft.isAmended && { isAmended: true }),
@@ -184,7 +187,7 @@ function planRepetition(
     ...stack.revisions.slice(0, -1),
     {
       ...rest,
-      ...(ranImages && !isRedeployed && { ranImages }),
+      ...(ranImages && !isRedeployed && { ranImages: withoutKept(draft, ranImages) }),
       outcome: "deploying",
       supervision,
     },

@@ -84,6 +84,7 @@ export function planStack(
     actions: [],
     changes: [],
     portDonors: new Map(),
+    keptImages: new Set(),
     warnings,
     retiring: [],
     // Not the stack's version, which also changes when the leader records an outcome.

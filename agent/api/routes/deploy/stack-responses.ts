@@ -6,6 +6,7 @@ import type {
 } from "../../../../core/objects/stack.ts";
 import { awaitsData } from "../../../../core/scheduler/held.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
+import { failureText } from "../../../features/deploy/verdict.ts";
 import { portWarnings } from "../../../specs/stacks/client-warnings.ts";
 import type { StackPlan } from "../../../specs/stacks/plan.ts";
 import { stackStatus } from "../../../specs/stacks/status.ts";
@@ -158,7 +159,7 @@ export function summarizeRevision(revision: StackRevision): RevisionSummary {
     ...(outcome === undefined ? {} : { Outcome: outcome }),
     ...(failure && {
       Failure: {
-        Message: failure.message,
+        Message: failureText(failure),
         Service: failure.service,
         ...(failure.taskId === undefined ? {} : { TaskID: failure.taskId }),
         ...(failure.rollbackError === undefined ? {} : { RollbackError: failure.rollbackError }),

@@ -6,6 +6,7 @@ import { assessHealth } from "../../../../agent/features/monitoring/health/model
 import { buildOverview } from "../../../../agent/features/monitoring/health/overview.ts";
 import type { ServiceSpec } from "../../../../core/objects/service.ts";
 import { isTaskAlive, type Task, type TaskStatus } from "../../../../core/objects/task.ts";
+import { listenedBeforeOf } from "../../../../core/placement/port-history.ts";
 import { aNetwork, type ServiceOptions } from "../../../fixtures/cluster.ts";
 import { createScenario, service } from "./scenario.ts";
 
@@ -87,6 +88,7 @@ describe("a backend that changes its ports", () => {
   const web = (...Env: string[]) => app("web", "listens:80", Env);
   const declared = app("web", "listens:80", [], NEEDS_API);
   const db = app("db", "listens:5432");
+  const manyPorts = (first: number) => Array.from({ length: 16 }, (_, i) => first + i).join("-");
 
   test.each<[string, string, string, ServiceSpec[], ServiceSpec[]?]>([
     ["an undeclared client", "3000", "3001", [web(), db]],
@@ -123,6 +125,9 @@ describe("a backend that changes its ports", () => {
     ["its client has always named the new port", "3000", "3001", [web("API=api:3001")]],
     ["a debugger's port goes", "3000-9229", "3000", [declared]],
     ["a random port changes", "3000-41234", "3000-38871", [declared]],
+    ["its metrics move", "3000-9100", "3000-9101", [declared]],
+    ["it has more ports than a node reports", manyPorts(3000), manyPorts(3001), [declared]],
+    ["a named port becomes a UDP port", "80-8125", "80-u8125", [web("STATS=api:8125")]],
     ["it is alone", "3000", "3001", []],
   ])("converges if %s", (_title, from, to, before, after = before) => {
     const { s, deploy, alertsAfter } = start();
@@ -140,6 +145,15 @@ describe("a backend that changes its ports", () => {
     expect(alertsAfter(310)).toEqual(["critical: No task of api serves its ports"]);
     deploy([app("api", "opens:3001", ["A=1"]), web("A=1")]);
     expect(s.outcomes()).toBe("converged failed failed converged");
+  });
+
+  test("is not judged in a stack of the Docker CLI, whose services change one by one", () => {
+    const { s, deploy } = start();
+    deploy([app("api", "opens:3000")]);
+    const history = () => listenedBeforeOf(s.view, s.live("api"), undefined);
+    expect(history()).toHaveLength(1);
+    s.apply([{ type: "remove", table: "stack", id: s.stack().id }]);
+    expect(history()).toBeUndefined();
   });
 
   test("may move to a Unix socket together with its client", () => {
@@ -210,6 +224,69 @@ test.each<[string, string[], ServiceOptions]>([
   },
 );
 
+const aJob = (name: string, image: string) => ({
+  ...app(name, image),
+  Mode: { ReplicatedJob: {} },
+});
+
+test.each<[string, ServiceSpec[], ServiceSpec[], string[]?]>([
+  ["a new cache", [], [app("cache", "ok:9")]],
+  ["a changed cache", [app("cache", "listens:6379")], [app("cache", "opens:6379")]],
+  ["a migration", [aJob("migrate", "done:0")], [aJob("migrate", "done:1")]],
+  [
+    "the dependency of a new service that it names",
+    [app("cache", "ok:8")],
+    [
+      app("cache", "ok:9"),
+      app("api", "ok:10", [], { labels: { "shoal.depends-on": "cache:started" } }),
+    ],
+    ["API=http://api/"],
+  ],
+])("%s does not wait for a stateful application", (_title, before, after, Env = []) => {
+  const { s, deploy, submit } = start();
+  deploy([app("app", "ok:1", [], STATEFUL, "uploads"), ...before]);
+  submit([app("app", "slow:9999", Env, STATEFUL, "uploads"), ...after]);
+  s.run(15);
+  expect(s.started).toEqual(
+    expect.arrayContaining(after.map((it) => it.TaskTemplate.ContainerSpec.Image)),
+  );
+});
+
+test("a client may change to a UDP port", () => {
+  const { s, deploy, warnings } = start();
+  for (const port of [14_268, 6831])
+    deploy([app("web", "ok:1", [`TRACES=jaeger:${port}`]), app("jaeger", "opens:14268-u6831")]);
+  expect([s.outcomes(), warnings()]).toEqual(["converged converged", []]);
+});
+
+describe("a one-shot service has completed", () => {
+  const outcomeOf = (...services: ServiceSpec[]) => {
+    const { s, deploy } = start();
+    deploy(services);
+    return s.outcomes();
+  };
+  const dependent = app("web", "ok:1", [], NEEDS_API);
+
+  test.each(["file://api", "sqlite:///api/x", "s3://api"])("although another reads %s", (url) => {
+    const reader = app("web", "ok:1", [`SOURCE=${url}`]);
+    expect(outcomeOf(app("api", "done:0", [], ONCE), reader)).toBe("converged");
+  });
+
+  test("if it works on an external database", () => {
+    const migrate = app("api", "done:0", ["DB=postgres://db.example/shop"], ONCE, "sql");
+    expect(outcomeOf(migrate, dependent)).toBe("converged");
+  });
+
+  test("if only its image declares its volume", () => {
+    const migrate = app("api", "done:0", [], ONCE);
+    const VolumeOptions = { Labels: { "shoal.image.volume": "/sql" } };
+    migrate.TaskTemplate.ContainerSpec.Mounts = [
+      { Type: "volume", Source: "sql", Target: "/sql", VolumeOptions },
+    ];
+    expect(outcomeOf(migrate, dependent)).toBe("converged");
+  });
+});
+
 test("services that name each other do not wait for each other", () => {
   const { s, deploy } = start();
   for (const image of ["ok:1", "ok:2"])
@@ -248,6 +325,36 @@ describe("a rollback after a tag was rebuilt", () => {
     s.rollBack();
     s.settle();
     expect(ids()).toEqual(["good"]);
+  });
+
+  test.each<[string, ServiceOptions, string[]]>([
+    ["an unchanged service", {}, []],
+    ["an unchanged database", STATEFUL, []],
+    ["a changed database", STATEFUL, ["A=1"]],
+  ])("keeps the image that %s has got since the deployment", (_title, options, Env) => {
+    const { s, deploy, running } = start();
+    s.tags.set("ok:7", "old");
+    deploy([app("db", "ok:7", [], options), app("web", "ok:1")]);
+    deploy([app("db", "ok:7", Env, options), app("web", "ok:2")]);
+    s.tags.set("ok:7", "new");
+    s.stopTasks("db");
+    s.run(100);
+    const { warnings } = s.rollBack();
+    s.stopTasks("db");
+    s.settle();
+    expect([warnings, running("db").map((it) => it.status.imageId)]).toEqual([
+      [expect.stringContaining("db keeps the image")],
+      ["new"],
+    ]);
+  });
+
+  test("undoes the failed update of a stateful service", () => {
+    const { s, deploy, running } = start();
+    s.tags.set("ok:7", "old");
+    deploy([app("db", "ok:7", [], STATEFUL)]);
+    s.tags.set("ok:7", "new");
+    deploy([app("db", "ok:7", ["A=1"], STATEFUL), app("new", "crash:1")], ROLLBACK);
+    expect(running("db").map((it) => it.status.imageId)).toEqual(["old"]);
   });
 
   test("keeps the rebuilt image if that had been running steadily", () => {
@@ -294,6 +401,28 @@ describe("a project's dnsrr service", () => {
     s.stopTasks("api");
     s.run(10);
     expect(addresses()).toEqual(first);
+  });
+
+  test("keeps its tasks and addresses if the new image cannot be pulled", () => {
+    const { s, deploy, running } = begin();
+    const first = running("api");
+    const [web] = version("ok:1").slice(1);
+    deploy([...version("missing").slice(0, 1), web ?? expect.unreachable()], ROLLBACK);
+    expect(running("api").map(({ id }) => id)).toEqual(first.map(({ id }) => id));
+    s.stopTasks("api");
+    s.run(10);
+    const addresses = (tasks: Task[]) => new Set(tasks.map((it) => it.networks?.[0]?.address));
+    expect(addresses(running("api"))).toEqual(addresses(first));
+  });
+
+  test("updates one replica at a time", () => {
+    const { s, submit, running } = begin();
+    submit(version("slow:3"));
+    for (let count = 0; count < 150; count++) {
+      s.run(0.2);
+      expect(running("api")).not.toBeEmpty();
+    }
+    expect([s.outcomes(), running("api").length]).toEqual(["converged converged", 2]);
   });
 
   test("warns about each update that starts first", () => {
@@ -381,7 +510,10 @@ test("a failure shows the output of the health check", () => {
       checkOutput: "curl: not found",
     });
   s.settle();
-  expect(s.cause()?.message).toContain('failed with the output "curl: not found"');
+  expect(details(s.view, s.stack(), s.nowMs()).Revisions[0]?.Failure?.Message).toContain(
+    'failed with the output "curl: not found"',
+  );
+  expect(s.cause()?.message, "alerts and events repeat this").not.toContain("curl");
 });
 
 test("a replacement for a lost node that never becomes healthy has an alert, also once the node is removed", () => {

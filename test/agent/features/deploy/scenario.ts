@@ -48,7 +48,8 @@ const { vault } = createFakePorts("/nowhere");
  * On port N, `grpc:N` speaks h2c, and `errors:N` answers with 502. So does `proxy:N` while `errors:9` runs.
  * `breaks:N` answers with 500 on port 80 after N seconds. `loopback` has no port that others can reach, `silent`
  * has none at all, and `closes:N` closes port 80 after N seconds. `udp:N` listens on UDP port N. `opens:A-B` listens
- * on several ports, of which 0 is a Unix socket. `tags` gives an image the ID that its tasks report.
+ * on several ports, of which 0 is a Unix socket and uN a UDP port.
+ * `tags` gives an image the ID that its tasks report.
  */
 export function service(name: string, image: string, options: ServiceOptions = {}): ServiceSpec {
   const labels = { [STACK_LABEL]: "s", ...options.labels };
@@ -146,7 +147,9 @@ export function createScenario(cluster: Cluster = aCluster()) {
     });
     const [kind, ...numbers] = task.spec.ContainerSpec.Image.split(/[:-]/);
     if (kind === "opens")
-      container.openPorts = numbers.map((it) => `${it}/${it === "0" ? "unix" : "tcp"}`);
+      container.openPorts = numbers.map((it) =>
+        it.startsWith("u") ? `${it.slice(1)}/udp` : `${it}/${it === "0" ? "unix" : "tcp"}`,
+      );
     if (/^(proxy|breaks)/.test(task.spec.ContainerSpec.Image) && !program?.status)
       passedAtMs.set(task.id, nowMs);
     const seen = portsSeen(task, container, nowMs, status.portsSeen);
@@ -161,6 +164,10 @@ export function createScenario(cluster: Cluster = aCluster()) {
       return undefined;
     const facts = {
       listensOn,
+      udpPorts:
+        container.openPorts?.flatMap((it) =>
+          it.endsWith("/udp") ? Number.parseInt(it, 10) : [],
+        ) ?? [],
       ...(seen && { portsSeen: seen }),
       ...(isWaiting && { isAwaitingPorts: true as const }),
     };
