@@ -13,7 +13,7 @@ import { staleObstacle } from "../placement/volume-obstacles.ts";
 import { moveCommand } from "../scheduler/home.ts";
 import type { ClusterView } from "../store/view.ts";
 import { listText } from "../text.ts";
-import { acceptCommand, describeLoss } from "../volumes/loss.ts";
+import { acceptCommand, describeLoss, sourceOfMove } from "../volumes/loss.ts";
 import { restoreAdvice } from "../volumes/restore-advice.ts";
 import {
   assumeDevice,
@@ -74,8 +74,8 @@ export function findUndecided(
       if (!service) continue;
       if (copy.loss && !copy.stale && !user.hasLeft && node && isWanted(service, user.slot, copy)) {
         const id = `${service.id}/${copy.id}`;
-        const advice = describeLoss(copy, service.spec, nowMs);
-        const fix = `${advice.fix}${sourceOfMove(view, volumes, copy)}`;
+        const move = { source: sourceOfMove(view, volumes, copy), slot: user.slot };
+        const advice = describeLoss(copy, service.spec, nowMs, move);
         // A canary may run on another volume.
         const isElsewhere = (task: Task) =>
           shouldRun(task) &&
@@ -84,7 +84,7 @@ export function findUndecided(
           !volumesOf(task, node).some(({ name }) => name === copy.name);
         const isWaiting =
           isStateful(service.spec) && !tasksInSlot(view, service.id, user.slot).some(isElsewhere);
-        found.set(id, { id, service, isWaiting, ...advice, fix });
+        found.set(id, { id, service, isWaiting, ...advice });
       }
       const own = owned.get(`${copy.name}/${userKey(user)}`);
       if (!own || !hasLeftData(view, user, copy, own)) continue;
@@ -200,20 +200,6 @@ function olderCopy(view: UserView, volumes: readonly Volume[], own: Volume, user
     .filter(({ users }) => users.some((it) => userKey(it) === userKey(user)))
     .filter((copy) => !isUsedByOthers(copy))
     .sort((a, b) => (b.data?.epoch ?? 0) - (a.data?.epoch ?? 0))[0];
-}
-
-/** Offers the copy from which a lost one was moved, which may be newer than any snapshot. */
-function sourceOfMove(view: UserView, volumes: readonly Volume[], lost: Volume): string {
-  const newestFirst = volumes
-    .filter(({ name }) => name === lost.name)
-    .sort((a, b) => (b.data?.epoch ?? 0) - (a.data?.epoch ?? 0));
-  const source = newestFirst.find(
-    ({ stale, loss, nodeId }) =>
-      stale?.reason === "moved" && stale.movedTo === lost.hostname && !loss && view.node(nodeId),
-  );
-  return source
-    ? `. To return to the data from before its move, run "${acceptCommand(source)}"`
-    : "";
 }
 
 /** Finds the waits for a decision that the scheduler has recorded, and that no volume record shows by itself. */

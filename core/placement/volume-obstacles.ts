@@ -17,7 +17,7 @@ import { isStateful } from "../objects/stateful.ts";
 import { type Volume, type VolumeCopy, volumeId, type VolumeUser } from "../objects/volume.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
-import { acceptCommand, describeLoss } from "../volumes/loss.ts";
+import { acceptCommand, describeLoss, sourceOfMove } from "../volumes/loss.ts";
 import {
   closingCopies,
   damagedSharer,
@@ -95,7 +95,10 @@ export function volumeObstacles(
     }
     if (volume.loss && service && isStateful(service.spec))
       return {
-        ...describeLoss(volume, service.spec),
+        ...describeLoss(volume, service.spec, undefined, {
+          source: sourceOfMove(view, view.volumesByName(volume.name), volume),
+          slot: task.slot,
+        }),
         isTemporary: false,
       };
     // A migration would succeed on the empty volume, and the disk that returns would then count as outdated.

@@ -128,7 +128,22 @@ export function acceptCommand({ name, hostname }: Named): string {
   return `shoal volume accept ${name} --node ${hostname}`;
 }
 
-/** Describes a copy whose `loss` is set, and what to do. */
+/** Returns the copy from which a lost one was moved, among the copies of its name. */
+export function sourceOfMove(
+  view: Pick<ClusterView, "node">,
+  copies: readonly Volume[],
+  lost: Volume,
+): Volume | undefined {
+  const isSource = ({ name, stale, loss, nodeId }: Volume) =>
+    name === lost.name &&
+    stale?.reason === "moved" &&
+    stale.movedTo === lost.hostname &&
+    !loss &&
+    view.node(nodeId);
+  return copies.filter(isSource).sort((a, b) => (b.data?.epoch ?? 0) - (a.data?.epoch ?? 0))[0];
+}
+
+/** Describes a copy whose `loss` is set, and what to do. `move` has the copy's source, and the slot that waits. */
 export function describeLoss(
   copy: Named &
     Pick<
@@ -137,11 +152,18 @@ export function describeLoss(
     >,
   spec?: ServiceSpec,
   nowMs?: UnixMs,
+  move?: { source: Volume | undefined; slot: number },
 ) {
   const { name, hostname, loss = "missing" } = copy;
   const restart = copy.hasDevice && spec && !isStateful(spec) ? " and restart its tasks" : "";
   const disk = loss === "returned" ? "" : `bring its disk back${restart}, `;
-  const saved = restoreAdvice(copy, spec, nowMs);
+  // `--all` refuses a snapshot from before the move, whose source has later writes.
+  const { source, slot } = move ?? {};
+  const isLater = source && source.lastBackup?.snapshotId === copy.lastBackup?.snapshotId;
+  const back = source
+    ? `return to the data from before its move with "${acceptCommand(source)}", `
+    : "";
+  const saved = restoreAdvice(copy, spec, nowMs, isLater && slot ? slot : undefined);
   const text = `volume ${name} on ${hostname} ${LOSS_TEXTS[loss]}`;
   if (loss === "older" && copy.isAfterBackup)
     return {
@@ -155,7 +177,7 @@ export function describeLoss(
   const rest = loss === "missing" ? "start without the data" : "keep it as it is now";
   return {
     text,
-    fix: `${disk}${restore}${disk || restore ? "or " : ""}${rest} with "${acceptCommand(copy)}"`,
+    fix: `${disk}${back}${restore}${disk || back || restore ? "or " : ""}${rest} with "${acceptCommand(copy)}"`,
   };
 }
 

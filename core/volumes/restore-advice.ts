@@ -15,12 +15,13 @@ export function restoreAdvice(
   { lastBackup, isUnproven }: Pick<Volume, "lastBackup" | "isUnproven">,
   spec: Subject | undefined,
   nowMs?: UnixMs,
+  slot?: number,
 ): string | undefined {
   if (!lastBackup) return undefined;
   const age = nowMs === undefined ? "" : `, ${roughDuration(nowMs - lastBackup.atMs)} old`;
   // A restored state may not know the latest snapshot.
   const facts = `${lastBackup.snapshotId}${age}${isUnproven ? ", or a later one" : ""}`;
-  return `restore its latest snapshot (${facts}) with ${restoreCommand(spec)}`;
+  return `restore its latest snapshot (${facts}) with ${restoreCommand(spec, slot)}`;
 }
 
 /**

@@ -106,7 +106,7 @@ const backupJob = z.discriminatedUnion("type", [
     /** Refuses a volume that mounts one of these directories and has files. `fix` says what to do instead. */
     intact: z.object({ directoryIds: texts, fix: text }).exactOptional(),
   }),
-  /** Replaces the content of the volumes. `shouldStamp` then advances the markers of the plain local ones. */
+  /** Replaces the content of the volumes. `shouldStamp` then advances their markers. */
   z.object({
     type: z.literal("restore"),
     snapshotId,

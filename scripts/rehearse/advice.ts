@@ -23,7 +23,7 @@ const REMEDIES: Remedy[] = [
     needsDamage: true,
     // The advice for a host that is down applies only if it does not return.
     advice:
-      /(?<!for good, restore its latest snapshot \([^)]*\) with ")shoal volume restore ((?:\S+ )?--all)/,
+      /(?<!for good, restore its latest snapshot \([^)]*\) with ")shoal volume restore ((?:\S+ )?--all|\S+ --slot 1)/,
     follow: (site, [, target = ""]) => restore(site, target),
   },
   {

@@ -105,9 +105,13 @@ export async function taggedDirectoryId(volume: VolumeLocation, tag?: string): P
   const parent = dirname(volume.Mountpoint);
   if (tag !== undefined) await writeDurably(parent, TAG_FILE_NAME, tag);
   const found = await readFile(join(parent, TAG_FILE_NAME), "utf8").catch(unlessMissing);
-  const path = (await usedPathOf(volume)) ?? volume.Mountpoint;
-  const id = (await directoryId(path)) ?? "";
-  return `${id}${await diskSuffix(id, path)}/${found ?? ""}`;
+  const used = (await usedPathOf(volume)) ?? volume.Mountpoint;
+  // Running containers keep a disk that has been unmounted, but the next one gets what is at its path.
+  const ids = [used, dataPathOf(volume) ?? used].map(async (path) => {
+    const id = (await directoryId(path)) ?? "";
+    return `${id}${await diskSuffix(id, path)}`;
+  });
+  return [...(await Promise.all(ids)), found].join(" ");
 }
 
 /** A file that was reported and then lost in a power failure would look like another disk. */

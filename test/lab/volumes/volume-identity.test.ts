@@ -4,6 +4,7 @@ import { beforeAll, expect, test } from "bun:test";
 import { mkdirSync, readdirSync, renameSync, writeFileSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { reasonOf } from "../../../core/errors.ts";
+import { LONG_HANG_MS } from "../../../scripts/lab/command.ts";
 import type { Host } from "../../../scripts/lab/host.ts";
 import { importResticImage, RESTIC_IMAGE } from "../support/backup/restic.ts";
 import { describeLab, formSwarm, type Lab, waitFor } from "../support/lab.ts";
@@ -95,16 +96,21 @@ async function reboot(host: Host, script: string): Promise<void> {
   await host.startAgent();
 }
 
+async function setUp(made: Lab): Promise<void> {
+  lab = made;
+  mkdirSync(join(lab.dir, "repository"));
+  writeFileSync(join(lab.dir, "key"), "password");
+  await Promise.all([importResticImage(lab, lab.hosts), formSwarm(lab, "worker")]);
+  service = "db";
+}
+
 describeLab(
   "the identity of data",
   { hosts: 2, agents: true, isFullOnly: true, tools: ["restic"] },
   (made) => {
     let dir = "";
     beforeAll(async () => {
-      lab = made();
-      mkdirSync(join(lab.dir, "repository"));
-      writeFileSync(join(lab.dir, "key"), "password");
-      await Promise.all([importResticImage(lab, lab.hosts), formSwarm(lab, "worker")]);
+      await setUp(made());
       await deploy();
       await inTask("echo one | tee /data/rows");
       await shoal("volume backup app_db");
@@ -161,31 +167,6 @@ describeLab(
       await shoal("volume restore --all");
       expect(await inTask("cat /data/rows")).toBe("one");
       expect(await shoal("volume restore --all")).toContain("no volume is lost");
-    });
-
-    test("a disk that returns during a restore is saved before it is overwritten", async () => {
-      const worker = lab.host(2);
-      await deploy({
-        dump: "cat /data/rows",
-        load: "touch /data/loading; sleep 9; cat >/data/rows",
-      });
-      await shoal("volume backup app_db");
-      await inTask("echo later | tee /data/rows");
-      await worker.run(["cp", "-a", dir, join(lab.dir, "newest")]);
-      await inTask("echo other | tee /data/rows");
-      const restore = lab.host(1).tryRun(["shoal", "volume", "restore", "app_db"]);
-      const isLoading = async () =>
-        (await worker.tryRun(["test", "-e", `${dir}/_data/loading`])).code === 0;
-      await waitFor("the load", isLoading, WAIT);
-      await reboot(worker, `rm -rf ${dir}; mv ${lab.dir}/newest ${dir}`);
-      const { stdout, stderr } = await restore;
-      const [, undo = stdout + stderr] = /may be newer: "shoal (.*?)"/.exec(stdout + stderr) ?? [];
-      expect(await inTask("cat /data/rows")).toBe("one");
-      await shoal(undo);
-      expect(await inTask("cat /data/rows")).toBe("later");
-      await inTask("echo one | tee /data/rows");
-      await deploy();
-      await shoal("volume backup app_db");
     });
 
     test("a renamed service starts only after its former task has ended", async () => {
@@ -381,6 +362,72 @@ describeLab(
       await shoal(advice);
       const list = () => lab.host(1).docker("exec", "attached.1", "ls", "/data");
       expect(await waitFor("the task", list, WAIT)).toContain("later");
+    });
+  },
+);
+
+describeLab(
+  "disks that change during a restore",
+  { hosts: 2, agents: true, isFullOnly: true },
+  (made) => {
+    beforeAll(() => setUp(made()));
+
+    test("a disk that returns during a restore is saved before it is overwritten", async () => {
+      const worker = lab.host(2);
+      const dir = await volumeDir(worker);
+      await deploy({
+        dump: "cat /data/rows",
+        load: "touch /data/loading; sleep 9; cat >/data/rows",
+      });
+      await inTask("echo one | tee /data/rows");
+      await shoal("volume backup app_db");
+      await inTask("echo later | tee /data/rows");
+      await worker.run(["cp", "-a", dir, join(lab.dir, "newest")]);
+      await inTask("echo other | tee /data/rows");
+      const restore = lab
+        .host(1)
+        .tryRun(["shoal", "volume", "restore", "app_db"], { timeoutMs: LONG_HANG_MS });
+      const isLoading = async () =>
+        (await worker.tryRun(["test", "-e", `${dir}/_data/loading`])).code === 0;
+      await waitFor("the load", isLoading, WAIT);
+      await reboot(worker, `rm -rf ${dir}; mv ${lab.dir}/newest ${dir}`);
+      const { stdout, stderr } = await restore;
+      const [, undo = stdout + stderr] = /may be newer: "shoal (.*?)"/.exec(stdout + stderr) ?? [];
+      expect(await inTask("cat /data/rows")).toBe("one");
+      await shoal(undo);
+      expect(await inTask("cat /data/rows")).toBe("later");
+    });
+
+    test("a restore fails if its disk goes away, and no task starts on the mount point later", async () => {
+      const host = lab.host(1);
+      const [disk, device] = ["/var/lib/shoal/disk", "/var/lib/shoal/mnt"];
+      const mount = () => host.run(["mount", "--bind", disk, device]);
+      await host.run(["mkdir", disk, device]);
+      await mount();
+      await host.docker("secret", "create", "key", join(lab.dir, "key"));
+      await host.docker("node", "update", "--availability=pause", "h2");
+      await createOnDevice("bound", device);
+      const load = "load=touch /data/loading; sleep 9; cat >/data/rows; rm /data/loading";
+      const labels = ["dump=echo row", load].map((it) => `--label-add=shoal.backup.${it}`);
+      await host.docker("service", "update", ...labels, "bound");
+      await shoal("volume backup bound");
+      const restore = () =>
+        host.tryRun(["shoal", "volume", "restore", "bound"], { timeoutMs: LONG_HANG_MS });
+      const interrupted = restore();
+      const isLoading = async () =>
+        (await host.tryRun(["test", "-e", `${disk}/loading`])).code === 0;
+      await waitFor("the load", isLoading, WAIT);
+      await host.run(["umount", "-l", device]);
+      const { stdout, stderr } = await interrupted;
+      expect(stdout + stderr).toContain("was unmounted or replaced during the restore");
+
+      await mount();
+      await host.docker("service", "scale", "--detach", "bound=0");
+      expect((await restore()).code).toBe(0);
+      await host.run(["umount", device]);
+      await host.docker("service", "scale", "--detach", "bound=1");
+      await untilShown("volume ls bound", "lost (other data)");
+      expect(await host.run(["ls", device])).toBe("");
     });
   },
 );

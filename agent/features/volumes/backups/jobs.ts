@@ -381,7 +381,7 @@ async function restore(
     await restic.shell('sync -f "$@" || sync', ...targets);
     // A container that has started meanwhile has seen a part of the files, and would run beside the task.
     await requireUnused(options, volumes);
-    return shouldStamp ? { ...result, stamps: await stampVolumes(socketPath, volumes) } : result;
+    return shouldStamp ? { ...result, stamps: await stampVolumes(socketPath, job) } : result;
   });
 }
 
@@ -419,7 +419,7 @@ async function load(
       );
     await restic.shell('sync -f "$@" || sync', ...paths);
     await requireUnused(options, volumes);
-    return { stamps: await stampVolumes(socketPath, volumes), emptyVolumes };
+    return { stamps: await stampVolumes(socketPath, job), emptyVolumes };
   });
 }
 
@@ -456,22 +456,29 @@ async function verify(
   });
 }
 
-async function localVolumes(socketPath: string, volumes: readonly JobVolume[]) {
+async function locate(socketPath: string, volumes: readonly JobVolume[]) {
   const found = [];
   for (const { name } of volumes) {
     const info = await callEngine(socketPath, "GET", `/volumes/${encodeURIComponent(name)}`);
     found.push({ name, volume: checkShape(info, volumeInfo) });
   }
-  return found.filter(
-    ({ volume }) => volume.Driver === "local" && volume.Options?.["device"] === undefined,
-  );
+  return found.filter(({ volume }) => volume.Driver === "local");
 }
 
-async function stampVolumes(socketPath: string, volumes: readonly JobVolume[]) {
+const localVolumes = async (socketPath: string, volumes: readonly JobVolume[]) =>
+  (await locate(socketPath, volumes)).filter((it) => it.volume.Options?.["device"] === undefined);
+
+/** A stamp names the directory that was written, so that no task starts on another if its disk goes away later. */
+async function stampVolumes(socketPath: string, job: Job<"restore" | "load">) {
   const stamps: NonNullable<JobResult["stamps"]> = [];
-  for (const { name, volume } of await localVolumes(socketPath, volumes)) {
+  for (const { name, volume } of await locate(socketPath, job.volumes)) {
+    if (dataPathOf(volume) === undefined) continue;
     await removeSpareRecord(volume.Mountpoint);
     stamps.push({ name, marker: await stampVolume(volume) });
   }
+  if (await isSwapped(socketPath, job))
+    throw refusal(
+      `the disk of ${job.volumes.map(({ name }) => name).join(", ")} was unmounted or replaced during the restore: mount it, and restore again`,
+    );
   return stamps;
 }

@@ -98,6 +98,31 @@ test("the plan says that a stateful service leaves its volume, or its path", () 
   expect(deploy({ db: db("b:/data") })).toContain("no longer mounts volume s_a");
 });
 
+test("the advice for a lost copy offers the source of its move, and no restore that would be refused", () => {
+  deploy({ db: db("a:/data", on("n1")) });
+  addCopy("n2", "s_a");
+  const lastBackup = { atMs: 0, snapshotId: "1" };
+  const labels = { ...s.live("s_db").spec.Labels, "shoal.backup.repository": "/backups" };
+  s.apply([
+    {
+      type: "update",
+      table: "service",
+      id: s.live("s_db").id,
+      set: { spec: { ...s.live("s_db").spec, Labels: labels } },
+    },
+    { type: "update", table: "volume", id: "n1.s_a", set: { loss: "missing", lastBackup } },
+    {
+      type: "update",
+      table: "volume",
+      id: "n2.s_a",
+      set: { stale: { reason: "moved", movedTo: "host-n1" }, lastBackup },
+    },
+  ]);
+  expect(findUndecided(s.view, s.view.volumes())[0]?.fix).toMatch(
+    /before its move with "shoal volume accept s_a --node host-n2".*restore s_db --slot 1"/,
+  );
+});
+
 test("a slot waits for an existing volume on another node, instead of creating it again", () => {
   deploy({ db: db("a:/data", on("n1")) });
   addCopy("n2", "s_b");
