@@ -133,7 +133,7 @@ export type OneOff = {
   replica?: { serviceName: string; slot: number };
   /** True if the user has asked for data that a stateful task may be using. */
   sharesData?: true;
-  /** True if its service is stateful, so that a second command must not have the same data either. */
+  /** True if its service `writesAlone`, so that a second command must not have the same data either. */
   isStateful?: true;
   isOverdue?: true;
 };

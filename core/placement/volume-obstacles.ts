@@ -1,7 +1,7 @@
 /** Decides whether a task may use a node's copies of its volumes. */
 import { STACK_LABEL } from "../objects/stack.ts";
 import { hasStarted } from "../objects/task.ts";
-import { oneOffWriter } from "../volumes/one-off-writers.ts";
+import { oneOffWriter, writesAlone } from "../volumes/one-off-writers.ts";
 import { statefulUserOf } from "./heritage.ts";
 import type { NodeId } from "../ids.ts";
 import {
@@ -9,6 +9,7 @@ import {
   localVolumeMounts,
   remoteVolumeMounts,
   type VolumeMount,
+  writableMountsOf,
 } from "../objects/local-data.ts";
 import { hasLeft as hasLeftCluster, type NodeObject } from "../objects/node.ts";
 import type { Operation } from "../objects/operation.ts";
@@ -75,7 +76,8 @@ export function volumeObstacles(
         )
       : undefined;
   if (later) return () => ({ text: later.text, fix: later.fix, isTemporary: false });
-  const command = service && isStateful(service.spec) ? oneOffWriter(view, task) : undefined;
+  const isAlone = service && writesAlone(service.spec) && writableMountsOf(task.spec).length > 0;
+  const command = isAlone ? oneOffWriter(view, task) : undefined;
   if (command)
     return () => ({
       text: `${command.source} is in use by a one-off command`,

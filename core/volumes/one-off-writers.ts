@@ -1,6 +1,6 @@
-/** Keeps a one-off command and a stateful task from writing to the same data, unless the user has asked for that. */
+/** Keeps a one-off command and a task that `writesAlone` from writing to the same data, unless the user has asked for that. */
 import { writableMountsOf } from "../objects/local-data.ts";
-import type { OneOff, Service } from "../objects/service.ts";
+import type { OneOff, Service, ServiceSpec } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
 import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
 import { VOLUME_USERS_MAX, type VolumeUser } from "../objects/volume.ts";
@@ -8,6 +8,11 @@ import type { StoreAction } from "../store/action.ts";
 import type { ClusterView } from "../store/view.ts";
 import { editVolumes } from "./edits.ts";
 import { expanderOf, type VolumeTask, volumesOf } from "./task-volumes.ts";
+
+/** Reports whether no spec asks for two tasks on the same data: it is stateful, or has one task at a time. */
+export const writesAlone = (spec: ServiceSpec) =>
+  isStateful(spec) ||
+  ((spec.Mode.Replicated?.Replicas ?? Infinity) <= 1 && spec.UpdateConfig?.Order !== "start-first");
 
 /** Returns the volumes and host directories to which the task can write, on whichever node. */
 function sourcesOf(view: ClusterView, task: VolumeTask & Pick<Task, "nodeId">): string[] {
@@ -37,7 +42,7 @@ export const lastingWriters = (view: ClusterView) =>
 
 function taskWriters(view: ClusterView, isCounted: (task: Task) => boolean) {
   return view.services().flatMap(({ id, spec, slots }) =>
-    (isStateful(spec) ? view.tasksByService(id) : [])
+    (writesAlone(spec) ? view.tasksByService(id) : [])
       .filter((task) => !isTaskDead(task.status.state) && isCounted(task))
       .filter(({ slot, status }) => !(slots?.[slot]?.isStopped && status.state === "pending"))
       .flatMap((task) => sourcesOf(view, task).map((it) => [it, spec.Name] as const)),

@@ -3,11 +3,14 @@ import { z } from "zod";
 import { refusal } from "../../../../core/errors.ts";
 import { newId } from "../../../../core/ids.ts";
 import type { OneOff } from "../../../../core/objects/service.ts";
-import { isStateful } from "../../../../core/objects/stateful.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
 import { ONE_OFF_LEVEL, requireLevel } from "../../../../core/store/levels.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
-import { exclusiveSourcesOf, statefulWriters } from "../../../../core/volumes/one-off-writers.ts";
+import {
+  exclusiveSourcesOf,
+  statefulWriters,
+  writesAlone,
+} from "../../../../core/volumes/one-off-writers.ts";
 import { oneOffSpec, type WithheldMount } from "../../../specs/one-off.ts";
 import { readBody } from "../../../specs/request/body.ts";
 import { findScopedService } from "../../authz/stack-scope.ts";
@@ -89,7 +92,7 @@ export const ONE_OFF_ROUTES = [
         const oneOff: OneOff = {
           replica: { serviceName: service.spec.Name, slot },
           ...(request.WithVolumes && { sharesData: true }),
-          ...(isStateful(service.spec) && { isStateful: true }),
+          ...(writesAlone(service.spec) && { isStateful: true }),
         };
         return { ...job, oneOff };
       });

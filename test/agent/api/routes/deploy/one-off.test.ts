@@ -177,3 +177,21 @@ test("a command for a stopped slot runs on its node, with its templates", async 
   expect(task().spec.Placement?.Constraints).toEqual([`node.id==${nodeId}`]);
   expect(expanderOf(task())("{{.Service.Name}}.{{.Task.Slot}}")).toEqual(["db.2"]);
 });
+
+test.each([
+  [1, "stop-first", 1],
+  [1, "start-first", 0],
+  [2, "stop-first", 0],
+] as const)(
+  "%d replicas that are not stateful and %s withhold %d mounts",
+  async (Replicas, Order, count) => {
+    await lab.createService({
+      Name: "db",
+      Mode: { Replicated: { Replicas } },
+      UpdateConfig: { Order },
+      container: { Mounts: [VOLUME] },
+    });
+    await plan();
+    expect((await run()).Withheld).toHaveLength(count);
+  },
+);
