@@ -155,8 +155,12 @@ export function describeLoss(
   move?: { source: Volume | undefined; slot: number },
 ) {
   const { name, hostname, loss = "missing" } = copy;
-  const restart = copy.hasDevice && spec && !isStateful(spec) ? " and restart its tasks" : "";
-  const disk = loss === "returned" ? "" : `bring its disk back${restart}, `;
+  // A disk that is mounted under a running task can get that task's writes.
+  const isInUse = copy.hasDevice && spec && !isStateful(spec);
+  const bring = isInUse
+    ? "stop its tasks, bring its disk back and start them"
+    : "bring its disk back";
+  const disk = loss === "returned" ? "" : `${bring}, `;
   // `--all` refuses a snapshot from before the move, whose source has later writes.
   const { source, slot } = move ?? {};
   const isLater = source && source.lastBackup?.snapshotId === copy.lastBackup?.snapshotId;

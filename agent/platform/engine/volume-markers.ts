@@ -51,6 +51,19 @@ export function dataPathOf({ Mountpoint, Options }: VolumeLocation): string | un
   return device === undefined ? Mountpoint : isBind ? device : undefined;
 }
 
+/**
+ * Returns the options with which to create a volume that is written to. A disk that is mounted at the `device` of a
+ * shared bind appears in its running containers, which then write one database's files into another's. Source:
+ * mount_namespaces(7). With `rbind`, the user has asked for the mounts below.
+ */
+export function withPrivateBind(options: Record<string, string>): Record<string, string> {
+  const flags = options["o"]?.split(",") ?? [];
+  const isChosen = flags.some((it) => /^(r?(private|shared|slave|unbindable)|ro)$/.test(it));
+  return flags.includes("bind") && !isChosen
+    ? { ...options, o: `${options["o"]},private` }
+    : options;
+}
+
 /** The engine keeps a `device` mounted while a container uses it, even if another disk is at that path by now. */
 async function usedPathOf(volume: VolumeLocation): Promise<string | undefined> {
   const path = dataPathOf(volume);

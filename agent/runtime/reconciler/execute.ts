@@ -11,6 +11,7 @@ import { ClusterError, hasReason, invalid, refusal } from "../../../core/errors.
 import type { Task } from "../../../core/objects/task.ts";
 import { startProblem } from "../../../core/volumes/loss.ts";
 import { storagePaths } from "../../../core/volumes/task-volumes.ts";
+import { withPrivateBind } from "../../platform/engine/volume-markers.ts";
 import { dataBindPaths } from "../../../core/objects/local-data.ts";
 import { readEngineDns } from "../../platform/host/engine-dns.ts";
 import type { ProjectFiles } from "../project-files/provide.ts";
@@ -235,7 +236,7 @@ async function prepare(deps: ExecuteDeps, input: ExecuteInput): Promise<StepResu
     const fill = { docker, fillers: task.volumeFillers ?? [], ensureImage };
     for (const volume of plan.volumes)
       warning =
-        (await createUnfilled(fill, volume.Name, () => createVolume(docker, task, volume))) ??
+        (await createUnfilled(fill, volume.Name, () => createVolume(docker, task, volume, plan))) ??
         warning;
     const body = await takeOverAnonymousVolumes(docker, task, plan.body);
     if (deps.projectFiles && plan.projectMounts.length > 0) {
@@ -297,12 +298,17 @@ async function createVolume(
   docker: Docker,
   task: Task,
   volume: VolumeBody,
+  { body }: ContainerPlan,
 ): Promise<string | undefined> {
-  const { Name, DriverOpts: requested = {} } = volume;
+  const { Name, Driver = "local", DriverOpts: requested = {} } = volume;
+  const isWritten = body.HostConfig.Mounts.some((it) => it["Source"] === Name && !it["ReadOnly"]);
+  const hardened = Driver === "local" ? withPrivateBind(requested) : requested;
   const hint = `to get a new volume, use another name, or delete this one with "docker volume rm ${Name}" on this node`;
   let actual: Record<string, string>;
   try {
-    actual = await docker.createVolume(volume);
+    actual = await docker.createVolume(
+      isWritten && hardened !== requested ? { ...volume, DriverOpts: hardened } : volume,
+    );
   } catch (error) {
     // The volume exists with another driver. Unlike a container name conflict, a retry cannot resolve this.
     if (!(error instanceof ClusterError) || error.details["status"] !== 409) throw error;
@@ -319,7 +325,9 @@ async function createVolume(
     );
   if (Object.keys(requested).length === 0 && !isStillInMemory) return undefined;
   const keys = new Set([...Object.keys(requested), ...Object.keys(actual)]);
-  const differing = [...keys].filter((key) => requested[key] !== actual[key]).sort();
+  const differing = [...keys]
+    .filter((key) => ![requested[key], hardened[key]].includes(actual[key]))
+    .sort();
   if (differing.length === 0) return undefined;
   return `existing volume ${Name} is used unchanged, although its driver options (${differing.join(", ")}) differ from the service's; ${hint}`;
 }

@@ -274,6 +274,7 @@ describeLab(
       const host = lab.host(1);
       const device = "/var/lib/shoal/late";
       await host.run(["mkdir", device]);
+      await host.run(["mount", "--make-rshared", "/var/lib"]);
       const options = ["type=none", "o=bind", `device=${device}`].map((it) => `volume-opt=${it}`);
       const mount = `--mount=source=late,target=/data,${options.join()}`;
       const create = ["service", "create", "--name=late", "--no-resolve-image", mount];
@@ -286,6 +287,8 @@ describeLab(
       await waitUntil({ periodMs: 500, timeoutMs: 60_000 }, hasMarker, (it) => it === "true");
       await host.run(["mount", "-t", "tmpfs", "disk", device]);
       expect(await hasMarker()).toBe("true");
+      await host.run(["touch", `${device}/disk`]);
+      expect(await host.docker("exec", "late.1", "ls", "/data")).toBe("");
       await host.docker("service", "update", "--force", "late");
       expect(await hasMarker()).toBe("false");
       await host.docker("service", "rm", "late");

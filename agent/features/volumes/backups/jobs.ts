@@ -26,6 +26,7 @@ import {
   DISK_MARKERS,
   stampVolume,
   taggedDirectoryId,
+  withPrivateBind,
 } from "../../../platform/engine/volume-markers.ts";
 import { checkShape } from "../../../platform/host/shape.ts";
 import { checkVolumeOwner } from "../../../runtime/reconciler/volume-owner.ts";
@@ -235,9 +236,9 @@ async function prepareRestore(
   const paths = volumes.map(({ name }) => volumePath(name));
   const mounts = volumes.map(({ name }) => mountOf(name, volumePath(name), true));
   try {
-    for (const { name: Name, labels: Labels, options: DriverOpts } of missing) {
+    for (const { name: Name, labels: Labels, options: requested } of missing) {
       await callEngine(socketPath, "POST", "/volumes/create", {
-        body: { Name, Labels, DriverOpts },
+        body: { Name, Labels, DriverOpts: withPrivateBind(requested) },
       });
     }
     await requireApart(options, volumes);
