@@ -51,7 +51,7 @@ async function deploy(backup: Record<string, string> = {}, volume = "data", file
     image: "lab:latest",
     command: ["sh", "-c", script],
     volumes: [`${volume}:/data`],
-    deploy: { labels: { ...labels, "shoal.stateful": "true" }, placement },
+    deploy: { labels: { ...labels, "shoal.stateful": "true", "shoal.listen": "none" }, placement },
   };
   const other = {
     image: "lab:latest",
@@ -377,13 +377,13 @@ describeLab(
 
     test("a disk that returns during a restore is saved before it is overwritten", async () => {
       const worker = lab.host(2);
-      const dir = await volumeDir(worker);
       await deploy({
         dump: "cat /data/rows",
         load: "touch /data/loading; sleep 9; cat >/data/rows",
       });
       await inTask("echo one | tee /data/rows");
       await shoal("volume backup app_db");
+      const dir = await volumeDir(worker);
       await inTask("echo later | tee /data/rows");
       await worker.run(["cp", "-a", dir, join(lab.dir, "newest")]);
       await inTask("echo other | tee /data/rows");
@@ -412,7 +412,7 @@ describeLab(
       await createOnDevice("bound", device);
       const load = "load=touch /data/loading; sleep 9; cat >/data/rows; rm /data/loading";
       const labels = ["dump=echo row", load].map((it) => `--label-add=shoal.backup.${it}`);
-      await host.docker("service", "update", ...labels, "bound");
+      await host.docker("service", "update", ...labels, "--label-add=shoal.listen=none", "bound");
       await shoal("volume backup bound");
       const restore = () =>
         host.tryRun(["shoal", "volume", "restore", "bound"], { timeoutMs: LONG_HANG_MS });
