@@ -321,8 +321,8 @@ test("the advice for a lost copy offers the one that it was moved from", () => {
   };
   cluster.apply([{ type: "create", table: "volume", object }], START_MS);
   edit({ loss: "older" });
-  expect(findUndecided(view, view.volumes())[0]?.fix).toEndWith(
-    '"shoal volume accept data --node h2"',
+  expect(findUndecided(view, view.volumes())[0]?.fix).toContain(
+    'before its move with "shoal volume accept data --node h2"',
   );
 });
 

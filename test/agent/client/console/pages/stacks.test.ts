@@ -255,7 +255,11 @@ describe.skipIf(browserObstacle() !== undefined)("the stack pages", () => {
       await page.goto(viewer.link());
       await visit(page, "stack/docs/files");
       await page.getByRole("link", { name: "docs_web" }).waitFor();
-      expect(await page.locator(".tabs a").allTextContents()).toEqual(["Overview", "Events"]);
+      expect(await page.locator(".tabs a").allTextContents()).toEqual([
+        "Overview",
+        "Logs",
+        "Events",
+      ]);
       expect(await page.locator(".page-head .actions > *").count()).toBe(0);
       await visit(page, "deploy/docs");
       await page.getByText("You cannot deploy stacks").waitFor();
