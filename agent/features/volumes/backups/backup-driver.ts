@@ -10,7 +10,7 @@ import {
 } from "../../../../core/objects/backup.ts";
 import { volumeLock } from "../../../../core/objects/operation.ts";
 import { waitForReports } from "../../../../core/scheduler/near-data.ts";
-import { isStateful } from "../../../../core/objects/stateful.ts";
+import { isSlotStopped, isStateful } from "../../../../core/objects/stateful.ts";
 import { volumeId } from "../../../../core/objects/volume.ts";
 import { unavailabilityWait } from "../../../../core/placement/availability.ts";
 import { shouldRun } from "../../../../core/placement/slot.ts";
@@ -359,6 +359,9 @@ function refuseFailedUpdate(view: ClusterView, slot: BackupSlot): void {
 
 /** Reports whether the slot has a task that is running or waiting to run. */
 function isWanted(view: ClusterView, serviceId: string, { slot }: BackupSlot): boolean {
+  const service = view.service(serviceId);
+  // A stopped slot keeps a pending task.
+  if (service && isSlotStopped(service, slot)) return false;
   return view.tasksByService(serviceId).some((task) => task.slot === slot && shouldRun(task));
 }
 

@@ -445,6 +445,19 @@ test("a backup does not wait for a slot whose node is drained before it refuses 
   expect(cluster.timeouts).toEqual([]);
 });
 
+test("a backup does not wait for a slot that a user has stopped", async () => {
+  const cluster = aBackupCluster(
+    { labels: { "shoal.stateful": "true", "shoal.backup.stop": "true" } },
+    2,
+  );
+  cluster.write(1, "a");
+  const { id, slots } = cluster.view.serviceByName("db") ?? expect.unreachable();
+  const set = { slots: { 1: { ...slots?.[1], isStopped: true as const } } };
+  cluster.apply([{ type: "update", table: "service", id, set }]);
+  expect(await cluster.backUp()).not.toContain("has not started again");
+  expect(cluster.timeouts).toEqual([]);
+});
+
 test("a task that a backup has stopped waits for its node, which was paused meanwhile", async () => {
   const cluster = aBackupCluster({ labels: { "shoal.backup.stop": "true" } }, 2);
   const home = cluster.nodeOf(1) ?? expect.unreachable();
