@@ -115,7 +115,9 @@ export function expectationOf(copy: Volume | undefined, slot?: Slot): ExpectedVo
 /** Returns `Task.expectedVolumes` for a task on this node. Other tasks than stateful ones start on any volume. */
 export function expectedVolumesOf(view: ClusterView, task: Task, nodeId: NodeId): ExpectedVolume[] {
   const volumes = volumesOf(task, view.node(nodeId));
-  const spec = volumes.length > 0 ? view.service(task.serviceId)?.spec : undefined;
+  // A one-off command counts as a task of its replica.
+  const { serviceId } = task.runsAs ?? task;
+  const spec = volumes.length > 0 ? view.service(serviceId)?.spec : undefined;
   if (!spec || !isStateful(spec) || !hasDataIdentity(view)) return [];
   return volumes.flatMap(
     ({ name }) => expectationOf(view.volume(volumeId({ nodeId, name })), task) ?? [],

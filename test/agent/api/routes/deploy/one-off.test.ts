@@ -4,6 +4,8 @@ import { ONE_OFF_LEASE_MS } from "../../../../../core/orchestrator/one-off.ts";
 import { planJobs } from "../../../../../core/orchestrator/jobs.ts";
 import { planReplicated } from "../../../../../core/orchestrator/replicated.ts";
 import { volumeObstacles } from "../../../../../core/placement/volume-obstacles.ts";
+import { editVolumes } from "../../../../../core/volumes/edits.ts";
+import { expectedVolumesOf } from "../../../../../core/volumes/loss.ts";
 import { expanderOf } from "../../../../../core/volumes/task-volumes.ts";
 import { aNode } from "../../../../fixtures/cluster.ts";
 import { seededRandom } from "../../../../fixtures/random.ts";
@@ -146,6 +148,20 @@ test("a volume that a command is the first to write belongs to the replica", asy
   expect(lab.ports.rows.volumesByName("db-1")).toMatchObject([
     { nodeId, users: [{ serviceName: "db", slot: 1 }] },
   ]);
+});
+
+test("the node checks a stateful replica's marker before it starts a command", async () => {
+  await createDb(0);
+  const { task } = await run();
+  const [{ id: nodeId } = expect.unreachable()] = lab.ports.rows.nodes();
+  const marker = { copy: "c", generation: 3, epoch: 1 };
+  const edits = editVolumes(lab.ports.rows);
+  edits.set(
+    { nodeId, name: "db-1" },
+    { data: { id: "d", epoch: 1 }, marker, isUnlisted: undefined },
+  );
+  await lab.ports.propose(edits.actions());
+  expect(expectedVolumesOf(lab.ports.rows, task(), nodeId)).toMatchObject([{ marker }]);
 });
 
 test("a slot follows the command that is the first to write its host directory", async () => {
