@@ -1,4 +1,4 @@
-/** Keeps a one-off command and a task that `writesAlone` from writing to the same data, unless the user has asked for that. */
+/** Keeps a one-off command off the data of a task that writes alone, unless the user has asked to share it. */
 import { writableMountsOf } from "../objects/local-data.ts";
 import type { OneOff, Service, ServiceSpec } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
