@@ -55,6 +55,7 @@ export function createFaults(sim: Sim, ledger: Ledger, leader: Leader) {
       for (const [name, disk] of host.unmounted ?? [])
         if (host.volumes.has(name)) disk.isRolledBack = true;
       replaceDisk(host, host.unmounted ?? new Map());
+      for (const disk of host.volumes.values()) ledger.returned(disk);
       host.unmounted = undefined;
     });
   const trouble = (kind: Sim["repository"]["trouble"]) => () => {

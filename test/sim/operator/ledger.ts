@@ -190,6 +190,10 @@ export function createLedger(sim: Sim) {
         if (line.host === host && line.name === name) line.backToMs = sinceMs;
       if (!isRecognized) forget((line) => line.name === name && contains(disk.content, line.tip));
     },
+    /** Call when a disk that a fault has taken away is back, so that its content is no longer excused. */
+    returned({ content }: Disk): void {
+      ghosts = ghosts.filter(({ token }) => !contains(content, token));
+    },
     /** A removed service starts afresh, even if another mounts the name on another node. */
     pruned(host: Host, name: string): void {
       prunes.set(`${host.id}/${name}`, sim.nowMs());
