@@ -13,6 +13,7 @@ const SSH = `#!/bin/sh
 [ "$1" = -G ] && exit
 while [ "$1" != -- ]; do shift; done
 [ "$2" = cloud.invalid ] && { echo 'Please login as the user "ubuntu" rather than the user "root".'; exit 142; }
+[ -e "${dir}/$2.reinstalled" ] && { echo 'Host key verification failed.' >&2; exit 255; }
 exec docker --host "unix://${dir}/$2" system dial-stdio
 `;
 const NAMES = ["m1", "m2", "m3"];
@@ -98,6 +99,14 @@ describe.skipIf(Bun.which("docker") === null)("failover (needs the docker comman
       );
     },
   );
+
+  test("does not fall back if the selected host has another key", async () => {
+    await Promise.all([meet(), serve("m2")]);
+    writeFileSync(join(dir, "m1.invalid.reinstalled"), "");
+    const outcome = await connect().catch(String);
+    rmSync(join(dir, "m1.invalid.reinstalled"));
+    expect(outcome).toContain("Host key");
+  });
 
   test("keeps the selected host if no other is better, or if it is now in another cluster", async () => {
     await meet();
