@@ -357,7 +357,8 @@ export const LABELS: Readonly<Record<`shoal.${string}`, Label>> = {
   "shoal.default-image-cleanup": {
     scope: "internal",
     setOn: "The cluster",
-    description: "Turns on the image cleanup of all nodes. `shoal cluster create` sets it",
+    description:
+      "Turns on the image cleanup of all nodes. `shoal cluster create` sets it, and an update that omits it keeps it",
   },
   "shoal.stack.id": {
     scope: "internal",

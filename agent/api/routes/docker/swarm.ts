@@ -1,6 +1,7 @@
 /** Routes for /swarm. Source: Docker Engine API, tag Swarm; moby daemon/cluster/swarm.go. */
 import { isDeepStrictEqual } from "node:util";
 import { ClusterError, invalid } from "../../../../core/errors.ts";
+import { CLEANUP_DEFAULT_LABEL } from "../../../../core/objects/image-cleanup.ts";
 import {
   type Cluster,
   type ClusterSpec,
@@ -371,9 +372,14 @@ function checkClusterSpec(
     ...current.Raft,
     ...omitEmpty(parsed.Raft ?? {}, ["KeepOldSnapshots", "LogEntriesForSlowFollowers"]),
   };
+  // Clients such as docker-py omit the labels. Without this one, a node's cleanup would widen to all images.
+  const { [CLEANUP_DEFAULT_LABEL]: cleanup } = current.Labels ?? {};
   return {
     Name: "default",
-    Labels: parsed.Labels ?? {},
+    Labels: {
+      ...(cleanup !== undefined && { [CLEANUP_DEFAULT_LABEL]: cleanup }),
+      ...parsed.Labels,
+    },
     Orchestration: { TaskHistoryRetentionLimit: 0, ...parsed.Orchestration },
     Raft: raft,
     Dispatcher: { HeartbeatPeriod },

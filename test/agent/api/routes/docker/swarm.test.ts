@@ -105,6 +105,13 @@ describe("POST /swarm/join and /swarm/leave", () => {
 describe("POST /swarm/update", () => {
   const spec = (set: Record<string, unknown> = {}) => ({ ...defaultClusterSpec(), ...set });
 
+  test("keeps the default image cleanup if a client omits the labels", async () => {
+    const Labels = { "shoal.default-image-cleanup": "true" };
+    await lab.call("POST", updatePath(), spec({ Labels: { ...Labels, team: "a" } }));
+    await lab.call("POST", updatePath(), {});
+    expect(cluster().spec.Labels).toEqual(Labels);
+  });
+
   test("replaces the spec and rotates the requested tokens", async () => {
     const wish = spec({ Orchestration: { TaskHistoryRetentionLimit: 3 } });
     const answer = await lab.call("POST", updatePath("&rotateWorkerToken=true"), wish);
