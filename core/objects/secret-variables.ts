@@ -7,7 +7,7 @@ import { invalid } from "../errors.ts";
 import { FUNCTION_NAMES } from "../go-template/functions.ts";
 import { parseTemplate } from "../go-template/parse.ts";
 import { TemplateError } from "../go-template/value.ts";
-import type { ContainerSpec } from "./task.ts";
+import type { ContainerSpec, TaskSpec } from "./task.ts";
 import { expandTemplate, expandVariable, type TemplateContext } from "./template.ts";
 
 /** The maximum size of one argument or environment variable, including its NUL. Source: Linux, MAX_ARG_STRLEN. */
@@ -27,6 +27,18 @@ export function callsSecret(line: string): boolean {
 
 export const hasSecretVariables = ({ Env = [] }: Pick<ContainerSpec, "Env">) =>
   Env.some(callsSecret);
+
+/** The engine attaches the variables that these log options select to each line, which viewers can read. */
+export function refuseLoggedSecrets({ ContainerSpec: { Env = [] }, LogDriver }: TaskSpec): void {
+  const { env = "", "env-regex": pattern } = LogDriver?.Options ?? {};
+  const name = Env.filter(callsSecret)
+    .map((line) => line.split("=", 1)[0] ?? "")
+    .find((it) => pattern !== undefined || env.split(",").includes(it));
+  if (name !== undefined)
+    throw invalid(
+      `the log option ${pattern === undefined ? "env" : "env-regex"} could reveal variable ${name}, which comes from a secret: list only other variables in the option env`,
+    );
+}
 
 /**
  * Expands a `NAME=value` entry. `read` returns the data of the task's secret with the given target.

@@ -53,7 +53,11 @@ import { listenProblem } from "../../../core/objects/listen.ts";
 import { expandTemplate, sampleTemplateContext } from "../../../core/objects/template.ts";
 import { nounFor } from "../../../core/text.ts";
 import { findNetwork } from "../request/lookup.ts";
-import { expandWithSecrets, hasSecretVariables } from "../../../core/objects/secret-variables.ts";
+import {
+  expandWithSecrets,
+  hasSecretVariables,
+  refuseLoggedSecrets,
+} from "../../../core/objects/secret-variables.ts";
 import { requireLabels } from "./new-labels.ts";
 import { controlError, refuse } from "../request/problem.ts";
 import { type ParsedServiceSpec, PROPAGATIONS } from "../request/spec-schema.ts";
@@ -237,8 +241,10 @@ export function validateServiceSpec(view: ClusterView, spec: ServiceSpec, servic
   validateUpdateConfig(spec.RollbackConfig);
   validateEndpoint(spec.EndpointSpec);
   validateTemplates(spec);
-  if (hasSecretVariables(spec.TaskTemplate.ContainerSpec))
+  if (hasSecretVariables(spec.TaskTemplate.ContainerSpec)) {
     requireLevel(view, SECRET_VARIABLES_LEVEL, "a variable that comes from a secret");
+    refuseLoggedSecrets(spec.TaskTemplate);
+  }
   validateReferences(view, spec.TaskTemplate.ContainerSpec);
   checkFixedAddresses(view, spec, service?.id);
   validatePortsFree(view, spec, service?.id);

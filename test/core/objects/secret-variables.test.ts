@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { containerPlan } from "../../../agent/runtime/reconciler/container-spec.ts";
 import { projectToModel } from "../../../agent/specs/stacks/compose/compose.ts";
-import { hasSecretVariables } from "../../../core/objects/secret-variables.ts";
+import { hasSecretVariables, refuseLoggedSecrets } from "../../../core/objects/secret-variables.ts";
 import type { Secret } from "../../../core/objects/secret.ts";
 import { expandVariable, sampleTemplateContext } from "../../../core/objects/template.ts";
 import { aSecret, aSettings, aTask } from "../../agent/runtime/reconciler/wanted.ts";
@@ -76,13 +76,17 @@ test("only a call counts as a variable from a secret", () => {
 
 test.each([
   ['{{secret "db"}}', true],
+  ['{{ "mine" | secret }}', true],
+  ['{{urlquery (secret "mine")}}', true],
   ["pg://u:{{ secret 'db' }}@db", true],
   ["{{secret db}}", true],
   ["{{ secret }}", false],
   ['{{ with secret "db" }}', false],
   ['{{ secret "kv/db" }}', false],
 ])("in a project, %s is a template: %p", (value, isTemplate) => {
-  const file = JSON.stringify({ services: { web: { image: "web", environment: { A: value } } } });
+  const secrets = value.includes("mine") ? ["mine"] : undefined;
+  const web = { image: "web", environment: { A: value }, secrets };
+  const file = JSON.stringify({ services: { web }, secrets: { mine: { external: true } } });
   const { result } = projectToModel({
     files: ["compose.yaml"],
     profiles: [],
@@ -94,4 +98,13 @@ test.each([
   });
   const { Env } = result.model.services[0]?.TaskTemplate.ContainerSpec ?? {};
   expect(Env?.[0] === `A=${value}`).toBe(isTemplate);
+});
+
+test("log options may not select a variable that comes from a secret", () => {
+  const ContainerSpec = { Image: "app", Env: ['A={{secret "db"}}', "B=b"] };
+  const check = (Options: Record<string, string>) => () =>
+    refuseLoggedSecrets({ ContainerSpec, LogDriver: { Name: "json-file", Options } });
+  expect(check({ env: "B,A" })).toThrow("could reveal variable A");
+  expect(check({ "env-regex": "." })).toThrow("could reveal variable A");
+  expect(check({ env: "B" })).not.toThrow();
 });

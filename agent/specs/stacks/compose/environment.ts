@@ -1,4 +1,5 @@
 /** Reads a container's environment and labels, including `env_file` and `label_file`. */
+import { callsSecret } from "../../../../core/objects/secret-variables.ts";
 import { ClusterError } from "../../../../core/errors.ts";
 import { REPORT_TEXTS } from "../../../../core/frozen.ts";
 import { compareText } from "../../../../core/text.ts";
@@ -74,6 +75,7 @@ function escapeTemplates(value: string, service: Node): string {
   // Vault's templates have a function of the same name, which takes a path.
   const isForVault = !child(service, "secrets") && /\{\{-?\s*secret\s+"[\w.-]+\//.test(value);
   if (SECRET_CALL.test(value) && !isForVault) return value;
+  if (child(service, "secrets") && callsSecret(value)) return value;
   const isTemplate =
     /\{\{[^{}]*?(?<![\w)])\.(?:Service|Node|Task)\.(?:ID|Name|Labels|Hostname|Platform|Slot)\b/.test(
       value,
