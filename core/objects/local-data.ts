@@ -23,7 +23,8 @@ const REMOTE_FILE_SYSTEMS = /^(nfs\d?|cifs|smb\d?|ceph|glusterfs|tmpfs)$/;
 /** Host paths that hold sockets, devices or kernel interfaces instead of data. */
 const SYSTEM_PATHS = /^\/(dev|proc|sys|run|var\/run)(\/|$)|\.sock$|^\/etc\/(localtime|timezone)$/;
 /** What a host or its engine records about itself, and log shippers and exporters read. */
-const HOST_RECORDS = /^\/var\/(log|lib\/(docker|containerd))(\/|$)|\/docker\/containers\/?$/;
+const HOST_RECORDS =
+  /^\/var\/(log|lib\/(docker(?!\/volumes\/.)|containerd))(\/|$)|\/docker\/containers\/?$/;
 
 /**
  * Reports whether the task mounts a named volume of the `local` driver, or a writable directory of its host. Anonymous

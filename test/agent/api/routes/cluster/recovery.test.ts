@@ -168,6 +168,15 @@ test.each(["/var/lib/docker/containers", "/var/log/journal"])(
   },
 );
 
+test("a service is held for an empty directory of another volume", async () => {
+  const Source = "/var/lib/docker/volumes/certs/_data";
+  const reader = mounting("proxy", { Type: "bind", Source, ReadOnly: true });
+  const { recover, emptyPaths, isRunning } = await aRecovery({}, [reader]);
+  emptyPaths.set("m2", [Source]);
+  expect(await recover().catch(String)).toContain(Source);
+  expect(isRunning("proxy")).toBe(false);
+});
+
 test("the plan's listing replaces a second one, and also shows the later volumes", async () => {
   const { saveLater, recover, listings, repository, rowsOf } = await aRecovery();
   saveLater("wiki", "1", "pages");
