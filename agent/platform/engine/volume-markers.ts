@@ -52,7 +52,7 @@ export function dataPathOf({ Mountpoint, Options }: VolumeLocation): string | un
 }
 
 /**
- * Returns the options with which to create a volume that is written to. A disk that is mounted at the `device` of a
+ * Returns the options with which to create a volume. A disk that is mounted at the `device` of a
  * shared bind appears in its running containers, which then write one database's files into another's. Source:
  * mount_namespaces(7). With `rbind`, the user has asked for the mounts below.
  */

@@ -236,7 +236,7 @@ async function prepare(deps: ExecuteDeps, input: ExecuteInput): Promise<StepResu
     const fill = { docker, fillers: task.volumeFillers ?? [], ensureImage };
     for (const volume of plan.volumes)
       warning =
-        (await createUnfilled(fill, volume.Name, () => createVolume(docker, task, volume, plan))) ??
+        (await createUnfilled(fill, volume.Name, () => createVolume(docker, task, volume))) ??
         warning;
     const body = await takeOverAnonymousVolumes(docker, task, plan.body);
     if (deps.projectFiles && plan.projectMounts.length > 0) {
@@ -298,16 +298,15 @@ async function createVolume(
   docker: Docker,
   task: Task,
   volume: VolumeBody,
-  { body }: ContainerPlan,
 ): Promise<string | undefined> {
   const { Name, Driver = "local", DriverOpts: requested = {} } = volume;
-  const isWritten = body.HostConfig.Mounts.some((it) => it["Source"] === Name && !it["ReadOnly"]);
+  // A task that only reads the volume may be creating it for a writer.
   const hardened = Driver === "local" ? withPrivateBind(requested) : requested;
   const hint = `to get a new volume, use another name, or delete this one with "docker volume rm ${Name}" on this node`;
   let actual: Record<string, string>;
   try {
     actual = await docker.createVolume(
-      isWritten && hardened !== requested ? { ...volume, DriverOpts: hardened } : volume,
+      hardened !== requested ? { ...volume, DriverOpts: hardened } : volume,
     );
   } catch (error) {
     // The volume exists with another driver. Unlike a container name conflict, a retry cannot resolve this.
