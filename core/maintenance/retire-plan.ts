@@ -19,6 +19,7 @@ import { desiredSlots } from "../placement/stateful.ts";
 import { majority } from "../raft/quorum.ts";
 import { nameOf } from "../scheduler/home.ts";
 import { observeCapacity } from "../scheduler/reserved-capacity.ts";
+import { exclusiveWritersOn } from "../scheduler/silent-nodes.ts";
 import { nodeLevel, VOLUMES_LEVEL } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { plural } from "../text.ts";
@@ -87,6 +88,7 @@ export function planRetirement(view: ClusterView, node: NodeObject, nowMs: UnixM
   const anonymous = anonymousDataProblem(view.tasksByNode(node.id));
   if (anonymous !== undefined && node.status.state !== "down") plan.problems.push(anonymous);
   plan.problems.push(...neededVolumes(view, node, groups), ...lastCopies(view, node));
+  plan.problems.push(...cutOffWriters(view, node, groups));
   const moving = new Set(groups.flatMap(({ slots }) => slots.map(keyOf)));
   for (const task of view.tasksByNode(node.id)) {
     const service = view.service(task.serviceId);
@@ -213,6 +215,19 @@ function groupProblem(
   return undefined;
 }
 
+/** Describes the tasks that the node cannot be told to stop, and that would get a second writer once it has gone. */
+function cutOffWriters(view: ClusterView, node: NodeObject, groups: readonly Group[]): string[] {
+  if (node.status.state === "ready") return [];
+  // `groupProblem` refuses these.
+  const refused = new Set(groups.flatMap((it) => (it.volumes.length > 0 ? it.slots.map(keyOf) : [])));
+  return exclusiveWritersOn(view, node).flatMap(({ task: { serviceId, serviceName, slot }, paths }) => {
+    const service = view.service(serviceId);
+    const hasMoved = (service?.slots?.[slot]?.nodeId ?? node.id) !== node.id;
+    if (hasMoved || (service && refused.has(keyOf({ service, slot })))) return [];
+    return `${serviceName}.${slot} may still write to ${paths[0]} on ${nameOf(node)}, which is ${node.status.state}. Bring that node back, or power it off and remove it (docker node rm ${node.id})`;
+  });
+}
+
 function moveProblem(
   view: ClusterView,
   { volumes: names }: Group,
@@ -273,7 +288,7 @@ function lastCopies(view: ClusterView, node: NodeObject): string[] {
           currentUsers(view, it).some(({ hasLeft }) => !hasLeft),
       );
     if (!lost) return [];
-    return `volume ${copy.name} is ${lost.loss ? "lost" : "out of reach"} on ${lost.hostname}, so its older copy on ${nameOf(node)} may be the last. Bring the newer one back, use the older one with "${acceptCommand(copy)}", or delete it with "shoal volume rm ${copy.name} --node ${nameOf(node)} --force"`;
+    return `volume ${copy.name} is ${lost.loss ? "lost" : "out of reach"} on ${lost.hostname}, so its older copy on ${nameOf(node)} may be the last. Bring the newer one back, use the older one with "${acceptCommand(copy)} --force", or delete it with "shoal volume rm ${copy.name} --node ${nameOf(node)} --force"`;
   });
 }
 

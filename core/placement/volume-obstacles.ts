@@ -164,7 +164,7 @@ function storageObstacle(
   return undefined;
 }
 
-const isWithin = (inner: string, outer: string) => `${inner}/`.startsWith(`${outer}/`);
+export const isWithin = (inner: string, outer: string) => `${inner}/`.startsWith(`${outer}/`);
 
 function fenceObstacle(name: string, { id, details }: Operation): VolumeObstacle {
   return {

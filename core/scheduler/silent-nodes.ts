@@ -1,7 +1,7 @@
 /** Keeps a stateful slot off shared storage while a node that is down may still have another writer there. */
-import { mayShareData, remoteVolumeMounts } from "../objects/local-data.ts";
+import { dataBindPaths, mayShareData, remoteVolumeMounts } from "../objects/local-data.ts";
 import { hasLeft, type NodeObject } from "../objects/node.ts";
-import { replaceAfterMs, STATEFUL_LABEL } from "../objects/stateful.ts";
+import { isSlotStopped, replaceAfterMs, STATEFUL_LABEL } from "../objects/stateful.ts";
 import {
   hasStarted,
   isTaskAlive,
@@ -9,10 +9,12 @@ import {
   type Task,
   taskStateAtLeast,
 } from "../objects/task.ts";
+import { volumeId } from "../objects/volume.ts";
 import { tasksInSlot } from "../placement/slot.ts";
-import type { Advice } from "../placement/volume-obstacles.ts";
+import { desiredSlots } from "../placement/stateful.ts";
+import { type Advice, isWithin } from "../placement/volume-obstacles.ts";
 import type { ClusterView } from "../store/view.ts";
-import { endingTasks, storagePaths } from "../volumes/task-volumes.ts";
+import { nextTaskOf, storagePaths, type VolumeTask, volumesOf } from "../volumes/task-volumes.ts";
 import { nameOf } from "./home.ts";
 
 /** A task that had ended earlier, or with its host, is reported within this time after its node has reconnected. */
@@ -20,9 +22,10 @@ const FIRST_STATUS_MS = 30_000;
 
 /** Returns why the task has to wait for a user. Only a node's own report could show that its slot has moved there. */
 export function silentNodeWait(view: ClusterView, task: Task): Advice | undefined {
-  if (task.serviceLabels[STATEFUL_LABEL] !== "true" || !mayShareData(task.spec)) return undefined;
+  if (task.serviceLabels[STATEFUL_LABEL] !== "true") return undefined;
+  if (!mayShareData(task.spec)) return formerWriterWait(view, task);
   const silent = view.nodes().filter((it) => isSilent(view, it) && !hasRunSince(view, task, it));
-  if (silent.length === 0) return removedWriterWait(view, task);
+  if (silent.length === 0) return formerWriterWait(view, task);
   const names = silent.map(nameOf).join(", ");
   return {
     text: `the cluster's state may be outdated, and slot ${task.slot} may still run on ${names}, with the same storage`,
@@ -30,31 +33,78 @@ export function silentNodeWait(view: ClusterView, task: Task): Advice | undefine
   };
 }
 
-/** A node that is cut off does not learn that a stateful service or a one-off command has been removed. */
-function removedWriterWait(view: ClusterView, task: Task): Advice | undefined {
+/** A node that is cut off does not learn that a stateful task or a one-off command should stop. */
+function formerWriterWait(view: ClusterView, task: Task): Advice | undefined {
   // With `replace-after`, the user has said that a node that is down writes no more.
   if (Number.isFinite(replaceAfterMs(task.serviceLabels))) return undefined;
-  const storageOf = (it: Task) =>
-    storagePaths(
-      it,
-      remoteVolumeMounts(it.spec).map(({ storage }) => storage),
-    );
-  const own = storageOf(task);
-  for (const other of own.length > 0 ? endingTasks(view) : []) {
-    const node = view.node(other.nodeId ?? "");
-    if (node?.status.state !== "down" || hasLeft(node) || view.service(other.serviceId)) continue;
-    const { state } = other.status;
-    const mayWrite = taskStateAtLeast(state, "assigned") && !isTaskDead(state);
-    const isExclusive = other.runsAs ?? other.serviceLabels[STATEFUL_LABEL] === "true";
-    const storage = mayWrite && isExclusive && storageOf(other).find((it) => own.includes(it));
-    if (storage)
+  for (const node of view.nodes().filter(({ status }) => status.state === "down")) {
+    for (const { task: other, paths } of exclusiveWritersOn(view, node)) {
+      const isOwn = other.serviceId === task.serviceId;
+      // A slot leaves a node that is down only by a user's decision, but a retirement may have moved it just before.
+      if (isOwn && (other.slot !== task.slot || !isRetiring(view, node))) continue;
+      // Unrelated services often write to one host directory, such as that for logs, so that delays no restart.
+      const hasDirectories = isOwn || !tasksInSlot(view, task.serviceId, task.slot).some(hasStarted);
+      const own = storageOf(view, task, { hasDirectories });
+      const storage = paths.find(
+        (path) => overlaps(own, path) && (isOwn || !goesOnWriting(view, other.serviceId, path)),
+      );
+      if (storage === undefined) continue;
+      const service = `${view.service(other.serviceId) ? "" : "the removed "}service ${other.serviceName}`;
       return {
-        text: `a task of the removed service ${other.serviceName} may still write to ${storage} on ${nameOf(node)}, which is down`,
+        text: `a task of ${service} may still write to ${storage} on ${nameOf(node)}, which is down`,
         fix: `bring that node back, or power it off and remove it (docker node rm ${node.id})`,
       };
+    }
   }
   return undefined;
 }
+
+/** Returns the node's stateful tasks and one-off commands that may be writing to storage which other nodes reach. */
+export function exclusiveWritersOn(view: ClusterView, node: NodeObject) {
+  return (hasLeft(node) ? [] : view.tasksByNode(node.id)).flatMap((task) => {
+    const { state } = task.status;
+    const isExclusive = task.runsAs ?? task.serviceLabels[STATEFUL_LABEL] === "true";
+    if (!isExclusive || !taskStateAtLeast(state, "assigned") || isTaskDead(state)) return [];
+    const paths = storageOf(view, task, { node });
+    return paths.length > 0 ? { task, paths } : [];
+  });
+}
+
+/** Returns the task's writable storage that may be shared. Only a record on `node` can show that a device is not. */
+function storageOf(
+  view: ClusterView,
+  task: VolumeTask,
+  { node, hasDirectories = true }: { node?: NodeObject; hasDirectories?: boolean } = {},
+): string[] {
+  const isOnDisk = (name: string) =>
+    node && view.volume(volumeId({ nodeId: node.id, name }))?.directory?.isLocal;
+  return storagePaths(task, [
+    ...remoteVolumeMounts(task.spec).map(({ storage }) => storage),
+    ...volumesOf(task, node).flatMap(
+      ({ name, isWritable, device }) => (isWritable && !isOnDisk(name) && device) || [],
+    ),
+    ...(hasDirectories ? dataBindPaths(task.spec) : []),
+  ]);
+}
+
+const overlaps = (paths: readonly string[], path: string) =>
+  paths.some((it) => isWithin(it, path) || isWithin(path, it));
+
+/** Services that both go on share the storage on purpose. */
+function goesOnWriting(view: ClusterView, serviceId: string, path: string): boolean {
+  const service = view.service(serviceId);
+  if (!service) return false;
+  // A one-off command has no replicas, and writes for as long as its service exists.
+  if (!service.spec.Mode.Replicated) return true;
+  return [...desiredSlots(service, view.tasksByService(serviceId))].some(
+    (slot) => !isSlotStopped(service, slot) && storageOf(view, nextTaskOf(service, slot)).includes(path),
+  );
+}
+
+const isRetiring = (view: ClusterView, { id }: NodeObject) =>
+  view
+    .operations()
+    .some(({ state, details }) => state === "running" && details.kind === "retire" && details.nodeId === id);
 
 /** A host that has left or joined again has removed its containers. */
 function isSilent(view: ClusterView, node: NodeObject): boolean {

@@ -133,6 +133,25 @@ describe("a retirement plan", () => {
     expect(empty.plan().problems).toEqual([]);
   });
 
+  test.each([
+    { Type: "volume", VolumeOptions: { DriverConfig: { Options: { type: "nfs", device: ":/db" } } } },
+    { Type: "volume", VolumeOptions: { DriverConfig: { Name: "plugin" } } },
+    { Type: "bind", Source: "/mnt/nfs/db" },
+  ])("refuses a node that is down while a stateful task may write to %j", (mount) => {
+    const db = mounting("db", [], { labels: STATEFUL });
+    db.spec.TaskTemplate.ContainerSpec.Mounts = [{ Source: "data", Target: "/data", ...mount }];
+    const { cluster, plan } = running([db], []);
+    const refusal = [expect.stringMatching(/db\.1 may still write .* power it off .*node rm n1/)];
+    expect(plan().problems).toEqual([]);
+    setNodeState(cluster, "n1", "down", START_MS);
+    expect(plan().problems).toEqual(refusal);
+    const set = { slots: { 1: { nodeId: "n2" } } };
+    cluster.apply([{ type: "update", table: "service", id: db.id, set }], START_MS);
+    expect(plan().problems).toEqual([]);
+    cluster.apply([{ type: "remove", table: "service", id: db.id }], START_MS);
+    expect(plan().problems).toEqual(refusal);
+  });
+
   test("refuses to stop more replicas together than their limit allows", () => {
     const { plan } = running(
       [mounting("db", ["data"], { replicas: 2, labels: { "shoal.max-unavailable": "1" } })],
@@ -152,6 +171,7 @@ describe("a retirement plan", () => {
     expect(plan().problems).toEqual([]);
     setNodeState(cluster, "n2", "down", START_MS);
     expect(plan().problems).toEqual([expect.stringContaining("out of reach")]);
+    expect(plan().problems[0]).toContain('"shoal volume accept data --node host-n1 --force"');
     setNodeState(cluster, "n2", "ready", START_MS);
     const id = volumeId({ nodeId: "n2", name: "data" });
     cluster.apply([{ type: "update", table: "volume", id, set: { loss: "missing" } }], START_MS);

@@ -1,7 +1,11 @@
 import { expect, test } from "bun:test";
+import { findUndecided } from "../../../core/inventory/undecided.ts";
+import type { Service } from "../../../core/objects/service.ts";
+import { putVolume } from "../../../core/operations/hand-over.ts";
+import { planSchedule } from "../../../core/scheduler/schedule.ts";
 import type { Task } from "../../../core/objects/task.ts";
 import { silentNodeWait } from "../../../core/scheduler/silent-nodes.ts";
-import { aNode, aService, aState, aTask, START_MS } from "../../fixtures/cluster.ts";
+import { aNode, aService, aState, aTask, runToQuiet, START_MS } from "../../fixtures/cluster.ts";
 
 const SINCE_MS = START_MS + 3_600_000;
 const BACK_MS = SINCE_MS + 600_000;
@@ -62,4 +66,78 @@ test("a slot on shared storage waits for a removed stateful service or command o
   expect(
     waitForRemoved(stateful, "down", { "shoal.stateful.replace-after": "1m" }),
   ).toBeUndefined();
+});
+
+const STATEFUL = { "shoal.stateful": "true" };
+const volume = (Options: Record<string, string>) => ({
+  Type: "volume",
+  Source: "data",
+  VolumeOptions: { DriverConfig: { Options } },
+});
+const NFS = volume({ type: "nfs", device: ":/db" });
+const DEVICE = volume({ type: "none", o: "bind", device: "/mnt/nfs/pg" });
+const DIRECTORY = { Type: "bind", Source: "/mnt/nfs/pg" };
+
+function writer(name: string, mount: object, replicas = 1) {
+  const service = aService(name, { replicas, labels: STATEFUL });
+  service.spec.TaskTemplate.ContainerSpec.Mounts = [{ ...mount, Target: "/data" }];
+  return service;
+}
+
+/** Returns db2's wait while n2 is down with a task of db. `now` is what has become of db. */
+function succession(mount: object, now?: Service) {
+  const [db, db2] = [writer("db", mount), writer("db2", mount)];
+  const base = aTask(db, { id: "old", nodeId: "n2", serviceLabels: STATEFUL });
+  const old: Task = { ...base, desiredState: "shutdown" };
+  const next = aTask(db2, { state: "pending", serviceLabels: STATEFUL });
+  const down = aNode({ id: "n2", state: "down" });
+  const services = now ? [now, db2] : [db2];
+  const cluster = aState({ nodes: [aNode({ id: "n1" }), down], services, tasks: [old, next] });
+  return { cluster, down, old, next, wait: () => silentNodeWait(cluster.view, next)?.fix };
+}
+
+test.each<[string, Service]>([
+  ["has been scaled to 0", writer("db", NFS, 0)],
+  ["has been stopped", { ...writer("db", NFS), slots: { 1: { nodeId: "n2", isStopped: true } } }],
+  ["now names another share", writer("db", volume({ type: "nfs", device: ":/other" }))],
+])("a slot waits for the cut-off task of a service that %s", (_, now) => {
+  expect(succession(NFS, now).wait()).toContain("docker node rm n2");
+});
+
+test("services that both go on share their storage on purpose", () => {
+  expect(succession(NFS, writer("db", NFS)).wait()).toBeUndefined();
+});
+
+test("a slot waits for a cut-off task on its device, unless that is on a local disk", () => {
+  const { cluster, down, wait } = succession(DEVICE);
+  expect(wait()).toContain("docker node rm n2");
+  const directory = { path: "/mnt/nfs/pg", id: "1", parents: [], isLocal: true };
+  cluster.apply([putVolume(cluster.view, down, "data", { directory })], START_MS);
+  expect(wait()).toBeUndefined();
+});
+
+test("only a slot that has not run yet waits for a cut-off task on its host directory", () => {
+  const { cluster, next, wait } = succession(DIRECTORY);
+  expect(wait()).toContain("docker node rm n2");
+  const status = { ...next.status, ...failed(START_MS) };
+  const object = { ...next, id: "earlier", nodeId: "n1", status };
+  cluster.apply([{ type: "create", table: "task", object }], START_MS);
+  expect(wait()).toBeUndefined();
+});
+
+test("a slot waits for its own cut-off task if a retirement has moved it, but not if a user has", () => {
+  const { cluster, old } = succession(NFS, writer("db", NFS));
+  const next = { ...old, id: "next", nodeId: "n1" };
+  expect(silentNodeWait(cluster.view, next)).toBeUndefined();
+  const retirement = { state: "running", details: { kind: "retire", nodeId: "n2" } };
+  const view = Object.assign(Object.create(cluster.view), { operations: () => [retirement] });
+  expect(silentNodeWait(view, next)?.fix).toContain("docker node rm n2");
+});
+
+test("the wait is undecided in a cluster without local volumes", () => {
+  const { cluster } = succession(NFS);
+  runToQuiet(cluster, { planners: [planSchedule] });
+  expect(findUndecided(cluster.view, [])).toMatchObject([
+    { isWaiting: true, fix: expect.stringContaining("docker node rm n2") },
+  ]);
 });
