@@ -2,7 +2,7 @@
 import { referencesOf } from "../../../core/objects/project-files.ts";
 import { DEFAULT_RESTIC_IMAGE } from "../../../core/objects/backup-labels.ts";
 import { engineNameOf, parseClusterReference } from "../../../core/objects/image.ts";
-import { retainedSpecsOf, type ServiceSpec } from "../../../core/objects/service.ts";
+import { activeSpecsOf, isUpdateUnfinished, retainedSpecsOf, type ServiceSpec } from "../../../core/objects/service.ts";
 import { isTaskDead } from "../../../core/objects/task.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import type { LocalImage } from "../../../net/rpc/image-schemas.ts";
@@ -11,15 +11,17 @@ import { parseImageName } from "./image-name.ts";
 
 /**
  * Lists the image references of all services and tasks, and of every spec that a rollback can restore. Each
- * comes with a name for what needs it.
+ * comes with a name for what needs it. Without `hasRollbacks`, only the rollback of an unfinished update counts.
  */
 function* imageUses(
   view: ClusterView,
   imagesOf: (spec: ServiceSpec) => string[],
+  hasRollbacks: boolean,
 ): Generator<[reference: string, user: string]> {
   for (const service of view.services()) {
     const user = `service ${service.spec.Name}`;
-    for (const image of retainedSpecsOf(service).flatMap(imagesOf)) yield [image, user];
+    const specsOf = hasRollbacks || isUpdateUnfinished(service) ? retainedSpecsOf : activeSpecsOf;
+    for (const image of specsOf(service).flatMap(imagesOf)) yield [image, user];
     // An interrupted update can leave tasks whose spec the service no longer has.
     for (const { spec, status } of view.tasksByService(service.id)) {
       if (isTaskDead(status.state)) continue;
@@ -27,7 +29,7 @@ function* imageUses(
     }
   }
   for (const { spec, revisions } of view.stacks()) {
-    for (const { number, images, model } of revisions) {
+    for (const { number, images, model } of hasRollbacks ? revisions : revisions.slice(-1)) {
       for (const image of [...Object.values(images), ...model.services.flatMap(imagesOf)]) {
         yield [image, `revision ${number} of stack ${spec.Name}`];
       }
@@ -36,14 +38,15 @@ function* imageUses(
 }
 
 /** Like `imageUses`, with the images that run backups. */
-function* allUses(view: ClusterView): Generator<[reference: string, user: string]> {
-  yield* imageUses(view, (spec) => {
+function* allUses(view: ClusterView, hasRollbacks = true): Generator<[reference: string, user: string]> {
+  const imagesOf = (spec: ServiceSpec) => {
     const backup = backupImageOf(view, spec);
     return [
       ...referencesOf(spec.TaskTemplate.ContainerSpec),
       ...(backup ? [backup.reference] : []),
     ];
-  });
+  };
+  yield* imageUses(view, imagesOf, hasRollbacks);
   const image = view.cluster()?.backup?.image;
   if (image !== undefined) yield [image, "the backup of the cluster state"];
 }
@@ -65,9 +68,9 @@ export function backupNamesOf(view: ClusterView, id: string): string[] {
 }
 
 /** Returns what needs each of the images that the cluster stores, by image ID. */
-export function usersOf(view: ClusterView): Map<string, Set<string>> {
+export function usersOf(view: ClusterView, { hasRollbacks = true } = {}): Map<string, Set<string>> {
   const users = new Map<string, Set<string>>();
-  for (const [reference, user] of allUses(view)) {
+  for (const [reference, user] of allUses(view, hasRollbacks)) {
     const id = parseClusterReference(reference)?.id;
     if (id !== undefined) users.set(id, (users.get(id) ?? new Set<string>()).add(user));
   }

@@ -234,6 +234,32 @@ test("a rebuilt tag rolls out, an unchanged one does not, and revisions keep the
   expect(lookups()).toEqual([]);
 });
 
+test("an image that only a rollback needs can be removed once no node has a copy", async () => {
+  const deployNew = async () => {
+    const { reference } = await push(SHOP, "app", "shop");
+    await deploy(SHOP, "services: {app: {image: app}}");
+    return digestIn(reference);
+  };
+  const [old, current] = [await deployNew(), await deployNew()];
+  const remove = async (name: string) =>
+    (await call(SHOP, "DELETE", `/shoal/v1/images?name=${name}`)).text;
+  const { ports } = authz.cluster;
+  const setCopies = (copies: string[]) =>
+    ports.applyEach(
+      rows().images().map(({ id }) => ({ type: "update", table: "image", id, set: { copies } })),
+      0,
+    );
+  const node = makeNode("node7", "away");
+  const object = { ...node, status: { ...node.status, state: "down" as const } };
+  ports.applyEach([{ type: "create", table: "node", object }], 0);
+  setCopies([node.id]);
+  expect(await remove(old)).toContain("docker node rm");
+  setCopies([]);
+  expect(await remove(current)).toContain("service shop_app");
+  expect(await remove(old)).toContain('"Deleted":["sha256:');
+  expect(await remove(old)).toContain("No such image");
+});
+
 test("a built service can be planned without its image, but not deployed", async () => {
   const file = "services: {app: {build: .}}";
   const Project = {};

@@ -203,11 +203,19 @@ function planRemoval(
   // Authorize first, because the next error names the services that use a shared image.
   const caller = currentCaller();
   if (caller) authorizeActions(view, [action], caller);
-  const users = [...(usersOf(view).get(image.id) ?? [])];
+  // No rollback can load a lost image, and its record fails every backup of the cluster.
+  const holders = image.copies.flatMap((id) => view.node(id) ?? []);
+  const users = [...(usersOf(view, { hasRollbacks: holders.length > 0 }).get(image.id) ?? [])];
   if (users.length > 0) {
+    const advice =
+      holders.length === 0
+        ? ". It is lost, so deploy another image first"
+        : holders.some(isAvailable)
+          ? ""
+          : `. Its copies are on ${holders.map(nameOf).join(", ")}: if those nodes will not return, remove them first (docker node rm)`;
     throw new ClusterError(
       "in-use",
-      `Cannot remove image ${name}: it is needed to run or roll back ${listText(users, USERS_SHOWN_MAX)}`,
+      `Cannot remove image ${name}: it is needed to run or roll back ${listText(users, USERS_SHOWN_MAX)}${advice}`,
     );
   }
   return { Untagged: image.tags, Deleted: [`sha256:${image.id}`], action };
