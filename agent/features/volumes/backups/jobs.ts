@@ -6,7 +6,6 @@ import { z } from "zod";
 import { unreachable } from "../../../../core/assert.ts";
 import { ClusterError, refusal } from "../../../../core/errors.ts";
 import type { ExpectedVolume } from "../../../../core/objects/volume.ts";
-import { sizeText } from "../../../../core/text.ts";
 import { startProblem } from "../../../../core/volumes/loss.ts";
 import { isDirectoryRepository } from "../../../../core/objects/backup-labels.ts";
 import type {
@@ -36,16 +35,15 @@ import { checkRepository } from "./check-repository.ts";
 import { callEngine } from "./container.ts";
 import { type DumpContext, feedDump, identifyDirectories } from "./dump.ts";
 import { despiteDumpLocks, withDumpRestic } from "./dump-locks.ts";
-import { forgetSnapshots, listSnapshots, restoreSize, saveSnapshot } from "./repository.ts";
+import { forgetSnapshots, listSnapshots, saveSnapshot } from "./repository.ts";
 import { type Restic, type ResticOptions, withRestic } from "./restic.ts";
 import { findDump, loadDump } from "./load.ts";
 import { quoted, removeSandbox, type SandboxContext, withSandbox } from "./sandbox.ts";
 import { restoreFiles } from "./restore-files.ts";
 import { directoryTags, DUMP_SOURCE, tagValue, volumePath } from "./snapshot-tags.ts";
+import { availableBytes, requireSpace, tooLarge } from "./space.ts";
 
 const RESTORE_DIR = "/restore";
-/** Prints the free and the used KiB of the directories, which are assumed to share a file system. */
-const MEASURE = `df -Pk "$1" | awk 'END { print $4 }'; du -skc "$@" | awk 'END { print $1 }'`;
 const FIRST_ENTRY = `find "$@" -mindepth 1 -maxdepth 1 | head -n 1`;
 const EMPTY = `find "$@" -mindepth 1 -maxdepth 1 -exec rm -rf {} +`;
 /** Lets the disk write while restic downloads, instead of only afterwards. */
@@ -254,7 +252,7 @@ async function prepareRestore(
         );
       if (hasContent && intact) await refuseIntact(socketPath, restic, volumes, intact);
       if (hasContent) await restic.run(["unlock"]);
-      await requireSpace(restic, snapshotId, paths);
+      await requireSpace(restic, snapshotId, volumes);
       if (!hasContent) return { diskId };
       const saved = await saveSnapshot(restic, safety, { paths }, onProgress);
       if (saved.warning !== undefined)
@@ -329,24 +327,6 @@ export async function requireReadable(restic: Restic, snapshotId: string): Promi
   throw refusal(
     `the repository cannot give back the current content, so check it with "restic check --read-data": ${restic.failure(outcome).message}`,
   );
-}
-
-async function availableBytes(restic: Restic, paths: string[]): Promise<number> {
-  const [freeKib = 0, usedKib = 0] = (await restic.shell(MEASURE, ...paths))
-    .split("\n")
-    .map(Number);
-  return (freeKib + usedKib) * 1024;
-}
-
-const tooLarge = (neededBytes: number, roomBytes: number) =>
-  refusal(
-    `the snapshot needs ${sizeText(neededBytes)}, but the node has space for ${sizeText(roomBytes)}: free some space, or choose another node`,
-  );
-
-async function requireSpace(restic: Restic, snapshotId: string, paths: string[]): Promise<void> {
-  const neededBytes = await restoreSize(restic, snapshotId);
-  const roomBytes = await availableBytes(restic, paths);
-  if (neededBytes > roomBytes) throw tooLarge(neededBytes, roomBytes);
 }
 
 async function restore(
@@ -438,10 +418,9 @@ async function verify(
       body: { Name, Labels: labels },
     });
   const mounts = volumes.map(({ name }) => mountOf(name, volumePath(name), true));
-  const paths = volumes.map(({ name }) => volumePath(name));
   // The live service may need the same disk.
   await withRestic({ ...options, mounts, canWrite: false }, (restic) =>
-    requireSpace(restic, snapshotId, paths),
+    requireSpace(restic, snapshotId, volumes),
   );
   await (job.load === undefined
     ? restore(context, options, { type: "restore", snapshotId, volumes })

@@ -25,6 +25,8 @@ const REACHED = /an empty password is not/;
 const NO_REPOSITORY = /Is there a repository at|repository does not exist/;
 
 const CLOCK_SKEW_MS_MAX = 3_600_000;
+/** Hard links to smaller files count as copies, so that a listing need not remember every file. */
+const LINKED_BYTES_MIN = 256 * 1024;
 
 const listing = z
   .array(
@@ -37,6 +39,11 @@ const listing = z
   )
   .nullable();
 const config = z.object({ id: z.string().max(64) });
+const listedFile = z.object({
+  path: z.string(),
+  size: z.number().optional(),
+  inode: z.number().optional(),
+});
 const summary = z.object({
   message_type: z.literal("summary"),
   snapshot_id: z.string(),
@@ -214,4 +221,27 @@ export async function restoreSize(restic: Restic, snapshotId: string): Promise<n
     "not-found",
     `snapshot ${snapshotId.slice(0, 8)} is not in the repository that this node sees, or a backup has just expired it: see "shoal volume snapshots"`,
   );
+}
+
+/** Returns the size of the files in each of the directories that the snapshot has. `stats` cannot select any. */
+export async function directorySizes(
+  restic: Restic,
+  snapshotId: string,
+  directories: readonly string[],
+): Promise<Map<string, number>> {
+  const sizes = new Map<string, number>();
+  const counted = new Set<string>();
+  const consumeLine = (line: string) => {
+    const { path, size = 0, inode } = listedFile.safeParse(parseJson(line)).data ?? {};
+    const directory = directories.find((it) => `${path}/`.startsWith(`${it}/`));
+    const key = `${directory} ${inode} ${size}`;
+    if (directory === undefined || counted.has(key)) return true;
+    if (inode && size >= LINKED_BYTES_MIN) counted.add(key);
+    sizes.set(directory, (sizes.get(directory) ?? 0) + size);
+    return true;
+  };
+  await restic.run(["--no-lock", "ls", "--json", "--recursive", snapshotId, ...directories], {
+    consumeLine,
+  });
+  return sizes;
 }

@@ -33,11 +33,12 @@ const CONFIGURE = `cat > ${RUN_DIR}/env && . ${RUN_DIR}/env && mkdir -p ${CA_DIR
 const INTERRUPT = `pid=$(cat ${RUN_DIR}/pid) && kill -INT "$pid" && for _ in $(seq ${INTERRUPT_SECONDS}0); do kill -0 "$pid" || break; sleep 0.1; done`;
 
 export const DISK_FULL = "the disk is full";
+export const NO_SPACE = /no space left on device|disk quota exceeded|storage backend has reached/i;
 export const NO_BUCKET = /bucket does not exist|bucket not found|NoSuchBucket/i;
 const REJECTED = "the S3 server rejected the credentials";
 /** Errors that restic would retry for minutes although they are permanent, and how to fix them. */
 const PERMANENT_ERRORS: readonly [pattern: RegExp, hint: string][] = [
-  [/no space left on device|disk quota exceeded|storage backend has reached/i, DISK_FULL],
+  [NO_SPACE, DISK_FULL],
   [/wrong password/i, "the repository's password is wrong"],
   [
     /Proxy Authentication Required|password authentication failed/,
@@ -78,6 +79,8 @@ export type RunOptions = {
   untilRead?: Promise<void>;
   /** Receives the status lines of `--json`, which are then left out of `stdout`. */
   onProgress?(progress: JobProgress): void;
+  /** Receives each line of standard output, unless `onProgress` is set. Lines for which it returns true are dropped. */
+  consumeLine?: LineConsumer;
   /** Receives each line of standard error. Lines for which it returns true are dropped. */
   consumeErrorLine?: LineConsumer;
   /** Writes restic's input. The snapshot is saved only if the function returns. */
@@ -274,6 +277,7 @@ function createRestic(exec: Exec, { access, signal }: ResticOptions): Restic {
       isOutputDropped,
       onOutput,
       untilRead,
+      consumeLine,
       consumeErrorLine,
     } = {},
   ) => {
@@ -302,6 +306,7 @@ function createRestic(exec: Exec, { access, signal }: ResticOptions): Restic {
         ...(untilRead && { feed: (command) => untilRead.then(command.endInput) }),
         consumeErrorLine,
         ...(feed ? { feed: feedAndConfirm } : {}),
+        ...(consumeLine && { consumeLine }),
         ...(onProgress ? { consumeLine: (line) => reportProgress(line, onProgress) } : {}),
         onStderr: (stderr) => {
           lastStderr = stderr;

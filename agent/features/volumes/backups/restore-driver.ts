@@ -26,7 +26,7 @@ import { writersOf } from "../../../../core/volumes/task-volumes.ts";
 import type { BackupJob, JobVolume } from "../../../../net/rpc/backup-schemas.ts";
 import type { OperationRun } from "../../../manager/operation-runner.ts";
 import { newJobVolume, slotJobVolumes } from "./job-volumes.ts";
-import { DISK_FULL } from "./restic.ts";
+import { DISK_FULL, NO_SPACE } from "./restic.ts";
 import { couldStartElsewhere } from "./restore-plan.ts";
 import {
   copiesToFence,
@@ -269,8 +269,14 @@ async function prepareSlot(deps: DriverDeps, run: Run, slot: RestoreSlot): Promi
     job,
     `${action} ${slot.volumes.join(", ")} on ${hostname}`,
   ).catch((error: unknown) => {
-    if (!(error instanceof ClusterError) || !error.message.startsWith(DISK_FULL) || newVolume)
-      throw error;
+    if (!(error instanceof ClusterError)) throw error;
+    const isRestic = error.message.startsWith(DISK_FULL);
+    // If the agent or the engine cannot write, a new volume on that node would fail too.
+    if (!isRestic && NO_SPACE.test(error.message))
+      throw refusal(
+        `the disk of ${hostname} is full (${error.message}): free some space, or restore on another node with --node`,
+      );
+    if (!isRestic || newVolume) throw error;
     throw refusal(
       `${error.message}. The current content must be saved first: free some space, or restore into a new volume with --as, or on another node with --node`,
     );

@@ -1,6 +1,6 @@
 /** Runs the repository's commands with the host's restic. */
 import { afterAll, expect, test } from "bun:test";
-import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { requireReadable } from "../../../../../agent/features/volumes/backups/jobs.ts";
@@ -11,6 +11,10 @@ import {
 } from "../../../../../agent/features/volumes/backups/repository.ts";
 import { type Restic } from "../../../../../agent/features/volumes/backups/restic.ts";
 import { isComplete } from "../../../../../agent/features/volumes/backups/snapshot-tags.ts";
+import {
+  availableBytes,
+  requireSpace,
+} from "../../../../../agent/features/volumes/backups/space.ts";
 import { ClusterError, reasonOf } from "../../../../../core/errors.ts";
 import { waitFor } from "../../../../../scripts/lab/command.ts";
 
@@ -21,6 +25,7 @@ const env = { ...process.env, RESTIC_REPOSITORY: join(dir, "repository"), RESTIC
 const spawn = (args: string[]) =>
   Bun.spawn(["restic", "--no-cache", ...args], {
     env,
+    cwd: dir,
     stdin: "pipe",
     stdout: "pipe",
     stderr: "pipe",
@@ -29,7 +34,7 @@ const spawn = (args: string[]) =>
 const restic: Restic = {
   shell: async () => "",
   failure: ({ stderr }) => new ClusterError("docker", stderr),
-  run: async (args, { allowed = [], feed } = {}) => {
+  run: async (args, { allowed = [], feed, consumeLine } = {}) => {
     const child = spawn(args);
     await feed?.(
       async (chunk) => void (await child.stdin.write(chunk)),
@@ -43,6 +48,7 @@ const restic: Restic = {
     ]);
     if (code !== 0 && allowed !== "any" && !allowed.includes(code))
       throw restic.failure({ stderr });
+    if (consumeLine) for (const line of stdout.split("\n")) consumeLine(line);
     return { code, stdout: Buffer.from(stdout), stderr };
   },
 };
@@ -126,3 +132,45 @@ test.skipIf(!Bun.which("restic") || !Bun.which("setfattr"))(
     );
   },
 );
+
+test.skipIf(!Bun.which("restic"))(
+  "a restore needs room only for its volumes, each on its own disk",
+  async () => {
+    for (const [name, kib] of Object.entries({ config: 10, config2: 10, data: 1_000 })) {
+      mkdirSync(join(dir, "volumes", name, "sub"), { recursive: true });
+      writeFileSync(join(dir, "volumes", name, "sub", "file"), Buffer.alloc(kib * 1024));
+    }
+    const series = { host: "db.1", tags: ["space"] };
+    await listSnapshots(restic, { tags: series.tags, shouldPrepare: true });
+    const save = async (path: string) =>
+      (await saveSnapshot(restic, series, { paths: [path] }, () => {})).snapshotId ?? "";
+    const files = await save("volumes");
+    /** Each volume has a source, a disk and that disk's free KiB. */
+    const check = (snapshotId: string, ...volumes: [string, string, number][]) => {
+      const shell = async () =>
+        volumes.map(([, disk, free]) => `${disk} 9999 ${free} 0\n`).join("");
+      const named = volumes.map(([source]) => ({ name: `new-${source}`, source }));
+      return requireSpace({ ...restic, shell }, snapshotId, named).then(() => "fits", reasonOf);
+    };
+    expect(await check(files, ["config", "root", 15])).toBe("fits");
+    expect(await check(files, ["config", "root", 15], ["data", "big", 1_000])).toBe("fits");
+    expect(await check(files, ["config", "root", 5_000], ["data", "big", 999])).toStartWith(
+      "the data of new-data needs",
+    );
+    expect(await check(files, ["config", "root", 15], ["config2", "root", 15])).toStartWith(
+      "the data of new-config, new-config2 needs",
+    );
+    writeFileSync(join(dir, "db.dump"), Buffer.alloc(20 * 1024));
+    expect(await check(await save("db.dump"), ["", "root", 15])).toStartWith("the snapshot needs");
+  },
+);
+
+test("the free space of a disk counts once, however many volumes it has", async () => {
+  const bin = mkdtempSync(join(dir, "bin-"));
+  const df = "echo header; case $2 in *big) echo big 900 0 500 ;; *) echo root 90 0 50 ;; esac";
+  writeFileSync(join(bin, "df"), `#!/bin/sh\n${df}`, { mode: 0o755 });
+  writeFileSync(join(bin, "du"), '#!/bin/sh\nprintf "1\\t%s\\n" "$2"', { mode: 0o755 });
+  const shell: Restic["shell"] = (script, ...args) =>
+    Bun.$`sh -c ${script} sh ${args}`.env({ PATH: `${bin}:${process.env["PATH"]}` }).text();
+  expect(await availableBytes({ ...restic, shell }, ["/a", "/b", "/big"])).toBe(553 * 1024);
+});
