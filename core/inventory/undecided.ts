@@ -14,7 +14,7 @@ import { moveCommand } from "../scheduler/home.ts";
 import type { ClusterView } from "../store/view.ts";
 import { listText } from "../text.ts";
 import { acceptCommand, describeLoss, sourceOfMove } from "../volumes/loss.ts";
-import { restoreAdvice } from "../volumes/restore-advice.ts";
+import { snapshotAdvice } from "../volumes/restore-advice.ts";
 import {
   assumeDevice,
   closesSharers,
@@ -244,7 +244,7 @@ function ofRemovedNodes(
         view.node(copy.nodeId) && !copy.loss
           ? `use its volume on ${copy.hostname} with "${acceptCommand(copy)}", `
           : "";
-      const saved = restoreAdvice(copy, service.spec, nowMs);
+      const saved = snapshotAdvice(copy, service.spec, nowMs);
       const restore = saved ? `${saved}, ` : "";
       const text = `the node of ${serviceName}.${slot}, which had its volume ${copy.name}, has been removed`;
       const older = present ? undefined : olderCopy(view, volumes, copy, user);
@@ -304,7 +304,7 @@ function describeLeft(
   canReturn: boolean | undefined,
   nowMs: UnixMs | undefined,
 ) {
-  const saved = spec.Labels?.[REPOSITORY_LABEL] && restoreAdvice(left, spec, nowMs);
+  const saved = spec.Labels?.[REPOSITORY_LABEL] && snapshotAdvice(left, spec, nowMs);
   const restore = saved ? `${saved}, ` : "";
   const back = canReturn ? `return to it with "${acceptCommand(left)} --force", ` : "";
   return {

@@ -15,7 +15,7 @@ import {
 } from "../objects/volume.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
-import { restoreAdvice } from "./restore-advice.ts";
+import { snapshotAdvice } from "./restore-advice.ts";
 import { volumesOf } from "./task-volumes.ts";
 
 /** A volume that exists on a node. `lastWritten` is the marker that the node remembers writing to it. */
@@ -169,17 +169,14 @@ export function describeLoss(
   const back = source
     ? `return to the data from before its move with "${acceptCommand(source)}", `
     : "";
-  const saved = restoreAdvice(copy, spec, nowMs, isLater && slot ? slot : undefined);
+  const saved = snapshotAdvice(copy, spec, nowMs, isLater && slot ? slot : undefined);
   const text = `volume ${name} on ${hostname} ${LOSS_TEXTS[loss]}`;
   if (loss === "older" && copy.isAfterBackup)
     return {
       text: `${text}, which is later than its last snapshot`,
       fix: `${disk}or keep it as it is now with "${acceptCommand(copy)}". To go back to a snapshot, see "shoal volume snapshots ${spec?.Name ?? "SERVICE"}"`,
     };
-  // The snapshots from before an acceptance are of other data.
-  const earlier =
-    copy.repository && spec ? `choose a snapshot from "shoal volume snapshots ${spec.Name}", ` : "";
-  const restore = loss === "returned" ? "" : saved ? `${saved}, ` : earlier;
+  const restore = saved && loss !== "returned" ? `${saved}, ` : "";
   const rest = loss === "missing" ? "start without the data" : "keep it as it is now";
   return {
     text,

@@ -24,6 +24,17 @@ export function restoreAdvice(
   return `restore its latest snapshot (${facts}) with ${restoreCommand(spec, slot)}`;
 }
 
+/** Like `restoreAdvice`, but also for a copy that a user has accepted, whose snapshots are of other data. */
+export function snapshotAdvice(
+  copy: Pick<Volume, "lastBackup" | "isUnproven" | "repository">,
+  spec: Subject | undefined,
+  nowMs?: UnixMs,
+  slot?: number,
+): string | undefined {
+  if (copy.lastBackup || !copy.repository || !spec) return restoreAdvice(copy, spec, nowMs, slot);
+  return `choose a snapshot from "shoal volume snapshots ${spec.Name}"`;
+}
+
 /**
  * Returns the quoted command that brings back a slot's data. Without `slot`, it is the one that first checks for later
  * copies. Without backup labels, another service has saved the data.

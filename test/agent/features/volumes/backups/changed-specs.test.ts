@@ -1,8 +1,10 @@
 /** Backups and restores of a service whose spec or nodes have changed between two snapshots. */
 import { restoreQuery } from "../../../../../agent/features/volumes/backups/former-names.ts";
 import { expect, test } from "bun:test";
+import { refusal } from "../../../../../core/errors.ts";
 import type { ServiceSpec } from "../../../../../core/objects/service.ts";
 import { specChange } from "../../../../../core/orchestrator/spec-change.ts";
+import { findUndecided } from "../../../../../core/inventory/undecided.ts";
 import { describeLoss } from "../../../../../core/volumes/loss.ts";
 import { aBackupCluster, type BackupCluster } from "../../../../fixtures/backup-cluster.ts";
 import { aBackedUpService } from "../../../../fixtures/backups.ts";
@@ -124,4 +126,31 @@ test("a recovery lists the snapshots of a global service's volumes before it has
   cluster.setState("n1", "down");
   const query = restoreQuery(cluster.view, cluster.view.service("db") ?? expect.unreachable());
   expect(query.alternatives).toEqual([["shoal", "volume=data"]]);
+});
+
+test("the loss of an accepted copy points to the snapshots of the earlier data", async () => {
+  const cluster = aBackupCluster({}, 2);
+  const { view } = cluster;
+  await cluster.backUp();
+  const nodeId = cluster.nodeOf(1) ?? "";
+  cluster.setState(nodeId, "down");
+  const accepted = structuredClone(view.volumes());
+  for (const copy of accepted) delete copy.lastBackup;
+  const pointer = 'choose a snapshot from "shoal volume snapshots db"';
+  const own = accepted.find((it) => it.nodeId === nodeId) ?? expect.unreachable();
+  expect(describeLoss({ ...own, loss: "missing" }, view.service("db")?.spec).fix).toContain(
+    pointer,
+  );
+  expect(findUndecided(view, accepted)[0]?.fix).toContain(pointer);
+});
+
+test("a restore that finds the node's disk full says what to do", async () => {
+  const cluster = aBackupCluster({});
+  await cluster.backUp();
+  cluster.hooks.onJob = ({ type }) => {
+    if (type === "prepare-restore") throw refusal("ENOSPC: no space left on device, write");
+  };
+  expect((await cluster.restore()).result).toMatch(
+    /disk of host-n1 is full.*free some space.*--node/,
+  );
 });
