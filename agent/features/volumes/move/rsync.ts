@@ -113,6 +113,14 @@ function checkExit({ code, stderr }: Exit, { isFinal }: Pick<Pass, "isFinal">): 
     throw new ClusterError("unavailable", `rsync did not finish, because ${reason}`);
   }
   const lines = stderr.split("\n").filter((line) => line !== "" && !line.startsWith(DIFFERS));
-  const reason = lines.find((line) => line.startsWith("rsync")) ?? lines[0] ?? "no message";
-  throw refusal(`rsync failed with exit code ${code}: ${reason.slice(0, 300)}`);
+  const reason = lines.find((line) => line.startsWith("rsync")) ?? lines[0];
+  const exit = `rsync failed with exit code ${code}${reason ? `: ${reason.slice(0, 300)}` : ""}`;
+  if (code !== PARTIAL_CODE && code !== VANISHED_CODE) throw refusal(exit);
+  // The receiver exits with the sender's code, but does not get its message.
+  const problem = isSourceChanging
+    ? "vanished or could not be read on the source"
+    : "could not be written on the target";
+  throw refusal(
+    `some files ${problem} (${exit}): check that the volume's disk is mounted and works there, and move again`,
+  );
 }

@@ -190,3 +190,13 @@ test("a call that is aborted while its stream opens fails without an unhandled r
   expect(await leader().copy({}, signal).catch(String)).toContain("cancelled");
   await leader().copy();
 });
+
+test("a source that vanishes in the final pass says what to check", async () => {
+  await sh("echo row > source/f");
+  const release = await holdLock();
+  const copied = leader().copy().catch(String);
+  await awaitReceiver(true);
+  await sh("rm -r source");
+  await release();
+  expect(await copied).toContain("check that the volume's disk is mounted");
+});
