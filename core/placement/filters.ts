@@ -186,14 +186,16 @@ export function failedFilter(requirements: TaskRequirements, info: NodeInfo): Fi
   return FILTERS.find((filter) => !filter.check(requirements, info));
 }
 
+export const NO_SUITABLE_NODE = "no suitable node";
+
 /** Builds the "no suitable node" message from the number of nodes that failed each filter, most failures first. */
 export function explain(failures: ReadonlyMap<Filter, number>): string {
   // Break ties by filter order, so that the message does not depend on node IDs.
   const parts = [...failures].sort(
     ([filterA, a], [filterB, b]) => b - a || FILTERS.indexOf(filterA) - FILTERS.indexOf(filterB),
   );
-  if (parts.length === 0) return "no suitable node";
-  return `no suitable node (${parts.map(([filter, count]) => filter.explain(count)).join("; ")})`;
+  if (parts.length === 0) return NO_SUITABLE_NODE;
+  return `${NO_SUITABLE_NODE} (${parts.map(([filter, count]) => filter.explain(count)).join("; ")})`;
 }
 
 /** Reports whether the list is empty or includes the node's platform. An empty field matches anything. */

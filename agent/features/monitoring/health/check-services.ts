@@ -1,5 +1,6 @@
 /** Checks the services and the deployments that they belong to. */
 import { hadNoMemoryLimit } from "../../../../core/objects/task.ts";
+import { NO_SUITABLE_NODE } from "../../../../core/placement/filters.ts";
 import { awaitedServiceIn } from "../../../../core/placement/start-order.ts";
 import { capitalize, roughDuration } from "../../../../core/text.ts";
 import type { OverviewFailure, OverviewService, OverviewTask } from "../../../specs/overview.ts";
@@ -199,6 +200,7 @@ function checkUpdate(tasks: ServiceTasks, nowMs: number): ServiceProblem | undef
       title: `The ${noun} of ${name} is paused`,
       ...(last ? failureFields(last) : { reason: update.message }),
       sinceMs: service.changedAtMs ?? update.startedAtMs,
+      isFinal: true,
     };
   }
   const progressAtMs = all.reduce(
@@ -258,6 +260,7 @@ function checkReplicas(context: CheckContext, tasks: ServiceTasks): ServiceProbl
       ...base,
       ...(isRetry ? failureFields(last) : { reason: waitReason(task) }),
       sinceMs: task.sinceMs,
+      ...(task.message.startsWith(NO_SUITABLE_NODE) && { isUnplaced: true }),
     };
   }
   // A task can be in the state `running` without counting, for example while its node restarts the container.

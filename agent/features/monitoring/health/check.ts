@@ -15,6 +15,8 @@ export type Finding = Alert & {
   isUsual?: true;
   /** True if the problem cannot end by itself, so that it gets no time to recover. */
   isFinal?: true;
+  /** True if no node can take a task, so that the service is not on its way to recovery. */
+  isUnplaced?: true;
 };
 
 /** What the model remembers about one alert between evaluations. */

@@ -10,6 +10,8 @@ import {
 
 /** How long a consequence may outlast its cause, for example while a service starts again after its node is back. */
 const RECOVERY_MS = 3 * MINUTE_MS;
+/** How long a returning node may take to accept tasks. */
+const PLACEMENT_MS = 30_000;
 /** How long a problem may outlast the normal transition that explained it. */
 const TRANSITION_MS = 10_000;
 
@@ -42,7 +44,15 @@ export function settle(context: CheckContext): {
   };
 
   const settleOne = (finding: Finding, causeId: string | undefined) => {
-    const { causeIds: _, isExpected, isUsual, isFinal, confirmMs = 0, ...alert } = finding;
+    const {
+      causeIds: _,
+      isExpected,
+      isUsual,
+      isFinal,
+      isUnplaced,
+      confirmMs = 0,
+      ...alert
+    } = finding;
     const { id, kind, subject, severity } = alert;
     const old = before.get(id);
     const wasFiring = old?.severity !== undefined;
@@ -67,11 +77,14 @@ export function settle(context: CheckContext): {
     const recovery = subject.type === "node" ? {} : { quietUntilMs: nowMs + RECOVERY_MS };
     const root = !wasRoot && nowMs < quietUntilMs ? old?.root : undefined;
     const isRootGone = root?.subject.type === "node" && !context.nodes.has(root.subject.id);
+    const isOutlasting = root && wasFiring && severity === "critical";
+    const isStuck = isFinal ?? (isUnplaced && nowMs >= quietUntilMs - RECOVERY_MS + PLACEMENT_MS);
     if (causeId !== undefined) {
       const cause = rootOf(causeId);
       fire(wasRoot ? { wasRoot } : { ...recovery, ...(cause && { root: cause }) });
-    } else if (wasRoot || (isRootGone && !isExpected)) fire({ wasRoot: true });
-    else if (root && wasFiring && severity === "critical") {
+    } else if (wasRoot || (isRootGone && !isExpected) || (isOutlasting && isStuck))
+      fire({ wasRoot: true });
+    else if (isOutlasting) {
       // The root's end would announce that the outage is over.
       fire({ quietUntilMs, root }, root.id);
       outlasting.set(root.id, root);

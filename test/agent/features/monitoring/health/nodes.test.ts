@@ -209,6 +209,23 @@ describe("a dead manager host", () => {
     ]);
   });
 
+  test("is not called recovering while its service needs a user", () => {
+    const failures = [failure(0, { name: "db.1" })];
+    const message = "no suitable node (insufficient resources on 3 nodes)";
+    const unplaced = [task("db.1", "pending", { sinceMs: NOW, message })];
+    const after = (tasks: typeof unplaced, delayMs: number) => {
+      const poll = createPoller();
+      poll(outage({ state: "down" }), MINUTE);
+      const services = [service("db", { running: 0, wanted: 1, failures })];
+      return outline(poll({ ...returned, services, tasks }, MINUTE + delayMs));
+    };
+    expect(after(unplaced, 1_000)[0]).toBe("critical: Recovering: h2 is down");
+    expect([after([], 1_000), after(unplaced, 40_000)].flat()).toEqual([
+      "critical: db is not running",
+      "critical: db is not running",
+    ]);
+  });
+
   test("does not come back with a later outage of a service that has recovered", () => {
     const poll = createPoller();
     poll(outage({ state: "down" }), MINUTE);
