@@ -34,7 +34,9 @@ export type ErrorReason =
   /** An image registry has responded with status 429, and pulls from it are paused. */
   | "rate-limited"
   /** The cluster or the files have changed since the plan whose token a deployment names. */
-  | "plan-outdated";
+  | "plan-outdated"
+  /** A task that is stopping, or another command, still has the data that a one-off command needs. */
+  | "data-in-use";
 
 export const reasonDetails = (reason: ErrorReason) => ({ reason });
 

@@ -11,12 +11,14 @@ import {
   saveKnownCluster,
   withHosts,
 } from "./known-managers.ts";
+import { LOGIN_REFUSED } from "./ssh.ts";
 
 /** A dead host drops packets, so the others are tried long before its connection times out. */
 const HEAD_START_MS = 3_000;
 
 /** A host that refuses the login or has another identity is not lost, and may belong to another cluster by now. */
-const REFUSAL = /Host key|Permission denied|certificate/i;
+const isRefusal = ({ message }: ClusterError) =>
+  LOGIN_REFUSED.test(message) || /certificate/i.test(message);
 
 const statusSchema = z.object({
   node: z.object({
@@ -83,7 +85,7 @@ export async function connectToManager(
     const timer = setTimeout(late.resolve, headStartMs);
     try {
       const early = await Promise.race([own, late.promise]);
-      if (early instanceof ClusterError && REFUSAL.test(early.message)) throw early;
+      if (early instanceof ClusterError && isRefusal(early)) throw early;
       const hasAnswered = early !== undefined && !(early instanceof ClusterError);
       if (hasAnswered && !problemOf(early, known)) return early;
       const other = askOthers(first, hasAnswered, done.signal);

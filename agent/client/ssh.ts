@@ -37,6 +37,8 @@ export const SSH_FAILED = 255;
 const STDOUT_LENGTH_MAX = 1_000_000;
 const KEEPALIVE_S = 15;
 const CHUNK_BYTES = 256 * 1024;
+/** ssh exits with 255 for every failure, so only its text tells these from a host that is down. */
+export const LOGIN_REFUSED = /Permission denied|Host key/i;
 const REFUSED = /^ssh: connect to host .*: Connection refused/m;
 
 /** Restricts the characters of an address, so that it cannot inject ssh options or shell commands. */
@@ -284,7 +286,7 @@ function openSshConnection(
 /** Derives the reason for a failure from the last line of ssh's error output. */
 export function sshFailure(code: number | null, stderr: string): string {
   const last = stderr.trim().split("\n").at(-1)?.trim() || `ssh exited with code ${code}`;
-  if (/Permission denied|Host key/.test(last)) {
+  if (LOGIN_REFUSED.test(last)) {
     return `${last} (SSH must log in without a prompt: use a key and accept the host key first)`;
   }
   if (REFUSED.test(last))

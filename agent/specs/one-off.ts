@@ -1,6 +1,6 @@
 /** Derives the job of a one-off command from a service (core/orchestrator/DESIGN.md). No I/O. */
 import { replicasWithData } from "../../core/backups/slots.ts";
-import { invalid, refusal } from "../../core/errors.ts";
+import { ClusterError, invalid, reasonDetails } from "../../core/errors.ts";
 import type { UnixMs } from "../../core/ids.ts";
 import { writableMountsOf } from "../../core/objects/local-data.ts";
 import { ON_CONFLICT_LABEL } from "../../core/objects/project-files.ts";
@@ -54,7 +54,11 @@ export function oneOffSpec(
     if (Service === undefined) return [];
     // A user who has stopped the service expects its data, and would archive or import into an empty directory.
     if (!lastingWriters(view).has(Source))
-      throw refusal(`${Service} is still using ${Source}: run the command again once it has ended`);
+      throw new ClusterError(
+        "failed-precondition",
+        `${Service} is still using ${Source}: run the command again once it has ended`,
+        { details: reasonDetails("data-in-use") },
+      );
     return { Source, Target, Service };
   });
   const ContainerSpec = commandOf(without(whole.ContainerSpec, withheld), request);

@@ -73,8 +73,8 @@ export function renderProblem(error: unknown): Problem {
   if (error instanceof ClusterError) {
     const message = error.code === "version-conflict" ? OUT_OF_SEQUENCE : error.message;
     // A reason is a released name once it is sent, so the others stay internal.
-    const isPublic = hasReason(error, "plan-outdated");
-    return { status: STATUS_OF[error.code], message, ...(isPublic && { reason: "plan-outdated" }) };
+    const reason = (["plan-outdated", "data-in-use"] as const).find((it) => hasReason(error, it));
+    return { status: STATUS_OF[error.code], message, ...(reason && { reason }) };
   }
   return { status: 500, message: reasonOf(error) };
 }

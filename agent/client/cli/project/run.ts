@@ -1,6 +1,6 @@
 /** `shoal run`. The cluster runs the command as a job, whose task starts once this client is attached to it. */
 import { constants } from "node:os";
-import { ClusterError, invalid, refusal } from "../../../../core/errors.ts";
+import { ClusterError, hasReason, invalid, refusal } from "../../../../core/errors.ts";
 import { isTaskDead } from "../../../../core/objects/task.ts";
 import type { OneOffResponse } from "../../../api/routes/deploy/one-off.ts";
 import { splitWords } from "../../../specs/stacks/compose/shell-words.ts";
@@ -81,9 +81,9 @@ async function create(api: ApiClient, path: string, body: object): Promise<OneOf
     try {
       return (await api.json(path, { method: "POST", body })) as OneOffResponse;
     } catch (error) {
-      const busy = error instanceof ClusterError && /\S+ is still using [^:]+/.exec(error.message);
-      if (!busy || performance.now() - sinceMs > BUSY_MS_MAX) throw error;
-      if (!isSaid) printError(`Waiting, because ${busy[0]}`);
+      const isBusy = error instanceof ClusterError && hasReason(error, "data-in-use");
+      if (!isBusy || performance.now() - sinceMs > BUSY_MS_MAX) throw error;
+      if (!isSaid) printError(`Waiting, because ${error.message.split(":")[0]}`);
       isSaid = true;
     }
   }

@@ -126,7 +126,9 @@ test("a command does not get an empty directory in place of a stopping task's da
   );
   const set = { desiredState: "shutdown" } as const;
   await lab.ports.propose([{ type: "update", table: "task", id: task.id, set }]);
-  expect((await post("db", "run")).text).toContain("db is still using db-1");
+  const { text } = await post("db", "run");
+  expect(text).toContain("db is still using db-1");
+  expect(text).toContain('"reason":"data-in-use"');
 });
 
 /** Starts a command on the only node, and returns that node's ID. */
