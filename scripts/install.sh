@@ -272,6 +272,7 @@ check_host() {
   check_tool bridge iproute2
   check_tool sysctl procps
   check_tool modprobe kmod
+  check_tool mount mount
   if has rsync; then good rsync
   else note "rsync not found: volumes cannot move to or from this host; install package rsync"; fi
   if ! has unshare; then bad unshare "install package util-linux"; return; fi

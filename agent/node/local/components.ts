@@ -185,7 +185,7 @@ export async function startLocalComponents(options: LocalOptions): Promise<Local
   };
   reconciler.onOutput((output) => {
     logVolumeProblems(log, output);
-    logNetworkChanges(log, output);
+    logEngineChanges(log, output);
     if (output.type === "statuses") options.onStatuses(output);
     else if (output.type === "serving") offline.serving(output);
     else if (output.type === "awaited") offline.awaited(output.serviceNames);
@@ -505,11 +505,16 @@ function logVolumeProblems(log: Logger, output: ReconcilerOutput): void {
   );
 }
 
-function logNetworkChanges(log: Logger, output: ReconcilerOutput): void {
+function logEngineChanges(log: Logger, output: ReconcilerOutput): void {
   if (output.type === "network-failed") {
     log.warn(
       { network: output.networkId, err: output.message },
       "Failed to create a network in the Docker Engine",
+    );
+  } else if (output.type === "pin-failed") {
+    log.warn(
+      { container: output.containerId, err: output.message },
+      "Failed to protect a task's volumes from later mounts",
     );
   } else if (output.type === "leftover-removed") {
     log.info(

@@ -51,11 +51,11 @@ export function dataPathOf({ Mountpoint, Options }: VolumeLocation): string | un
   return device === undefined ? Mountpoint : isBind ? device : undefined;
 }
 
-/**
- * Returns the options with which to create a volume. A disk that is mounted at the `device` of a
- * shared bind appears in its running containers, which then write one database's files into another's. Source:
- * mount_namespaces(7). With `rbind`, the user has asked for the mounts below.
- */
+/** With `rbind`, the user has asked for the mounts below the `device`. */
+export const wantsLaterMounts = ({ Options }: VolumeLocation) =>
+  /(^|,)(rbind|r?shared|r?slave)(,|$)/.test(Options?.["o"] ?? "");
+
+/** Returns the options with which to create a volume. Unlike `pinVolumes`, they also work while the agent is down. */
 export function withPrivateBind(options: Record<string, string>): Record<string, string> {
   const flags = options["o"]?.split(",") ?? [];
   const isChosen = flags.some((it) => /^(r?(private|shared|slave|unbindable)|ro)$/.test(it));

@@ -142,6 +142,8 @@ export type ReconcilerOutput =
   | { type: "swarm-ports"; ports: string[] }
   /** The engine failed to create or remove a network. The reconciler retries, and the main thread logs the error. */
   | { type: "network-failed"; networkId: string; message: string }
+  /** A disk that is mounted at one of the container's volumes would appear in it. */
+  | { type: "pin-failed"; containerId: string; message: string }
   /** An unused network of an earlier cluster was removed, because a new network conflicted with it. */
   | { type: "leftover-removed"; name: string }
   /**

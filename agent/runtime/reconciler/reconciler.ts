@@ -55,6 +55,8 @@ export type ReconcilerDeps = ExecuteDeps & {
   probeRoute?: ProbeRoute;
   /** Without it, a healthy container passes every probe. */
   runCheck?: RunCheck;
+  /** Hides later mounts of the host from the volumes of a container that is running. */
+  pinVolumes?: (containerId: string) => void;
   probes: LivenessProbes;
   /** Reads the state of the engine's own Swarm mode. If absent, Swarm is ignored. */
   swarm?: SwarmReader;
@@ -139,6 +141,7 @@ export function startReconciler(deps: ReconcilerDeps): Reconciler {
     docker,
     isKnown: (taskId, containerId) => records.all.get(taskId)?.status.container?.id === containerId,
     onLateAnswer: wake,
+    onVolumesMounted: deps.pinVolumes,
   });
   const swarmWatch = createSwarmWatch({ reader: deps.swarm, nowMs, output });
   const engine = createEngineLink({

@@ -4,6 +4,8 @@ import { dirname, join } from "node:path";
 import { assert, unreachable } from "../../../core/assert.ts";
 import { serveWorker } from "../../../core/threads/worker-server.ts";
 import { mtuOption } from "../../../net/mesh/plan/docker-network.ts";
+import { reasonOf } from "../../../core/errors.ts";
+import { pinVolumes } from "../../platform/engine/pin-volumes.ts";
 import { createEngine } from "../../platform/engine/client.ts";
 import {
   listSwarmContainers,
@@ -95,6 +97,10 @@ export function startReconcilerWorker(): void {
               networks: () => listSwarmNetworks(engine),
               ingressPorts: listSwarmIngressPorts,
             },
+            pinVolumes: (containerId) =>
+              void pinVolumes(engine, containerId).catch((error: unknown) =>
+                server.notify({ type: "pin-failed", containerId, message: reasonOf(error) }),
+              ),
             readOpenPorts,
             probeRoute,
             runCheck: createCheckRunner(engine),

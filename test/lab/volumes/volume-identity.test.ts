@@ -12,6 +12,11 @@ import { describeLab, formSwarm, type Lab, waitFor } from "../support/lab.ts";
 const MARKERS_MODULE = join(import.meta.dir, "../../../agent/platform/engine/volume-markers.ts");
 
 const WAIT = { intervalMs: 300 };
+const SLOW_LOAD = [
+  "backup.dump=echo row",
+  "backup.load=touch /data/loading; sleep 9; cat >/data/rows; rm /data/loading",
+  "listen=none",
+].map((it) => `--label-add=shoal.${it}`);
 let lab: Lab;
 let service = "db";
 
@@ -401,18 +406,72 @@ describeLab(
       expect(await inTask("cat /data/rows")).toBe("later");
     });
 
+    test.each(["bind", "plain"])(
+      "a task never sees a disk that is mounted at a user's %s volume",
+      async (name) => {
+        const host = lab.host(1);
+        const path = name === "bind" ? "/var/lib/shoal/own" : "/var/lib/docker/volumes/plain/_data";
+        const options = name === "bind" ? ["-otype=none", "-oo=bind", `-odevice=${path}`] : [];
+        await host.run(["mount", "--make-rshared", "/var/lib"]);
+        await host.engine("volume", "create", ...options, name);
+        await host.run(["mkdir", "-p", path]);
+        const create = [
+          "service",
+          "create",
+          `--name=${name}`,
+          "--no-resolve-image",
+          "--stop-grace-period=1s",
+        ];
+        const settings = [`--mount=source=${name},target=/data`, "--constraint=node.hostname==h1"];
+        await host.docker(...create, ...settings, "lab:latest", "sleep", "9999");
+        await host.run(["mount", "-t", "tmpfs", "disk", path]);
+        await host.run(["touch", `${path}/disk`]);
+        const list = () => host.docker("exec", `${name}.1`, "ls", "/data");
+        expect(await list()).toBe("");
+        await host.docker("service", "update", "--force", name);
+        expect(await list()).toBe("disk");
+        await host.docker("service", "rm", name);
+      },
+    );
+
+    test("a restore leaves a disk alone that is mounted at a user's volume meanwhile", async () => {
+      const host = lab.host(1);
+      const device = "/var/lib/shoal/returning";
+      await host.run(["mkdir", device]);
+      await host.engine(
+        "volume",
+        "create",
+        "-otype=none",
+        "-oo=bind",
+        `-odevice=${device}`,
+        "returning",
+      );
+      await host.docker("secret", "create", "key", join(lab.dir, "key"));
+      await host.docker("node", "update", "--availability=pause", "h2");
+      await createOnDevice("returning", device);
+      await host.docker("service", "update", ...SLOW_LOAD, "returning");
+      await shoal("volume backup returning");
+      const restore = host.tryRun(["shoal", "volume", "restore", "returning"], {
+        timeoutMs: LONG_HANG_MS,
+      });
+      const isLoading = async () =>
+        (await host.tryRun(["test", "-e", `${device}/loading`])).code === 0;
+      await waitFor("the load", isLoading, WAIT);
+      await host.run(["sh", "-ec", `mount -t tmpfs disk ${device}; echo newest > ${device}/rows`]);
+      const { stdout, stderr } = await restore;
+      expect(stdout + stderr).toContain("was unmounted or replaced during the restore");
+      expect(await host.run(["cat", `${device}/rows`])).toBe("newest");
+      await host.docker("service", "rm", "returning");
+    });
+
     test("a restore fails if its disk goes away, and no task starts on the mount point later", async () => {
       const host = lab.host(1);
       const [disk, device] = ["/var/lib/shoal/disk", "/var/lib/shoal/mnt"];
       const mount = () => host.run(["mount", "--bind", disk, device]);
       await host.run(["mkdir", disk, device]);
       await mount();
-      await host.docker("secret", "create", "key", join(lab.dir, "key"));
-      await host.docker("node", "update", "--availability=pause", "h2");
       await createOnDevice("bound", device);
-      const load = "load=touch /data/loading; sleep 9; cat >/data/rows; rm /data/loading";
-      const labels = ["dump=echo row", load].map((it) => `--label-add=shoal.backup.${it}`);
-      await host.docker("service", "update", ...labels, "--label-add=shoal.listen=none", "bound");
+      await host.docker("service", "update", ...SLOW_LOAD, "bound");
       await shoal("volume backup bound");
       const restore = () =>
         host.tryRun(["shoal", "volume", "restore", "bound"], { timeoutMs: LONG_HANG_MS });

@@ -6,6 +6,7 @@ import { parseJson } from "../../../../core/parse-json.ts";
 import { waitUntil } from "../../../../net/wait.ts";
 import { createEngine } from "../../../platform/engine/client.ts";
 import { engineRejected } from "../../../platform/engine/errors.ts";
+import { pinVolumes } from "../../../platform/engine/pin-volumes.ts";
 import { checkShape } from "../../../platform/host/shape.ts";
 import { type Attachment, attach, type Output } from "./attach.ts";
 
@@ -130,6 +131,7 @@ export async function startJobContainer(
       ignored,
     );
     await callEngine(socketPath, "POST", `/containers/${id}/start`);
+    await pinVolumes(createEngine(socketPath), id);
   } catch (error) {
     await remove();
     throw error;

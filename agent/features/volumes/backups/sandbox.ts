@@ -4,6 +4,7 @@ import { ClusterError, refusal } from "../../../../core/errors.ts";
 import { listenMsOf } from "../../../../core/objects/listen.ts";
 import type { Sandbox } from "../../../../net/rpc/backup-schemas.ts";
 import { createEngine } from "../../../platform/engine/client.ts";
+import { pinVolumes } from "../../../platform/engine/pin-volumes.ts";
 import { SANDBOX_LABEL } from "../../../platform/host/engine-labels.ts";
 import { plainLine } from "../../../platform/host/plain-text.ts";
 import { checkShape } from "../../../platform/host/shape.ts";
@@ -156,6 +157,7 @@ export async function withSandbox<T>(
         await attach(socketPath, `${path}/attach?stream=1&stdout=1&stderr=1`, "", output),
       );
     await callEngine(socketPath, "POST", `${path}/start`);
+    await pinVolumes(createEngine(socketPath), name);
     // This fails if the service has exited already, or has no shell, which the next steps report.
     const sentinel = { ...output, args: ["sh", "-c", SENTINEL], hasInput: true };
     if (task.spec.ContainerSpec.EngineOptions?.PidMode === undefined)

@@ -1,0 +1,61 @@
+/**
+ * Repeats a marker in an extended attribute of the volume's data directory. A data disk can go back in time without the
+ * disk that holds the marker. Containers do not see attributes in the namespace `trusted`. Source: xattr(7).
+ */
+import { dlopen } from "bun:ffi";
+import { once } from "node:events";
+import { open } from "node:fs/promises";
+import { hostname } from "node:os";
+import { Worker } from "node:worker_threads";
+import type { Marker } from "../../../core/objects/volume.ts";
+import { parseJson } from "../../../core/parse-json.ts";
+import { volumeMarker } from "../../../net/rpc/marker-schema.ts";
+
+export const WITNESS_PREFIX = "trusted.shoal.";
+const VALUE_BYTES_MAX = 512;
+const WRITE_TIMEOUT_MS = 10_000;
+const witnessSchema = volumeMarker.omit({ users: true, version: true });
+
+const cString = (text: string) => Buffer.from(`${text}\0`);
+const openLibc = () =>
+  dlopen("libc.so.6", { getxattr: { args: ["ptr", "ptr", "ptr", "u64"], returns: "i32" } });
+let libc: ReturnType<typeof openLibc> | undefined;
+
+/** The call blocks while the file system is frozen for a snapshot, so it gets a thread of its own. */
+const WRITER = `
+  const { parentPort, workerData: [path, name, value] } = require("node:worker_threads");
+  const setxattr = { args: ["ptr", "ptr", "ptr", "u64", "i32"], returns: "i32" };
+  const libc = require("bun:ffi").dlopen("libc.so.6", { setxattr });
+  parentPort.postMessage(libc.symbols.setxattr(path, name, value, value.length, 0) === 0);
+  libc.close();`;
+
+/** Returns the attribute's name, or undefined if the file system has not taken it. */
+export async function writeWitness(
+  path: string,
+  mountpoint: string,
+  marker: Marker,
+): Promise<string | undefined> {
+  // Several volumes and hosts can share a directory.
+  const name = `${WITNESS_PREFIX}${Bun.hash(`${hostname()}${mountpoint}`).toString(36)}`;
+  const value = Buffer.from(JSON.stringify(witnessSchema.parse(marker)));
+  await using directory = await open(path, "r");
+  const workerData = [cString(`/proc/self/fd/${directory.fd}`), cString(name), value];
+  const worker = new Worker(WRITER, { eval: true, workerData });
+  const signal = AbortSignal.timeout(WRITE_TIMEOUT_MS);
+  const [isWritten]: unknown[] = await once(worker, "message", { signal });
+  if (isWritten !== true) return undefined;
+  await directory.sync();
+  return name;
+}
+
+/** Returns the marker as of the directory's own state, or undefined if the directory has never had that copy. */
+export function asWitnessed(path: string, name: string, marker: Marker): Marker | undefined {
+  const value = Buffer.alloc(VALUE_BYTES_MAX);
+  libc ??= openLibc();
+  const length = libc.symbols.getxattr(cString(path), cString(name), value, value.length);
+  const found = witnessSchema.safeParse(parseJson(value.toString("utf8", 0, length))).data;
+  if (found?.copy !== marker.copy) return undefined;
+  // The attribute is written first, so it is ahead after a power failure.
+  const isBehind = found.generation < marker.generation || found.data.epoch < marker.data.epoch;
+  return isBehind ? { ...found, users: marker.users, version: marker.version } : marker;
+}
