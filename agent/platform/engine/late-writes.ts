@@ -25,14 +25,16 @@ export async function hasLateWrites(dir: string, signal?: AbortSignal): Promise<
   // The directory's time is that of its marker, unless a node of 0.3.0 has sent the copy.
   if (!isSent && !(await DISK_MARKERS.read({ Mountpoint: dir }))) return false;
   const { mtimeMs: sentAtMs } = await lstat(isSent ? path : dirname(dir));
+  const hasOwnDisk = (await lstat(dir)).dev !== (await lstat(dirname(dir))).dev;
   // A program can set any modification time. After a copy of the whole disk, everything counts as changed.
-  const isLate = async (at: Buffer): Promise<boolean> => {
+  const isLate = async (at: Buffer, isWitness = false): Promise<boolean> => {
     signal?.throwIfAborted();
     const stats = await lstat(at);
-    if (stats.ctimeMs > sentAtMs) return true;
+    // The marker's witness changes the attributes of the directory itself.
+    if ((isWitness ? stats.mtimeMs : stats.ctimeMs) > sentAtMs) return true;
     for (const name of stats.isDirectory() ? await readdir(at, { encoding: "buffer" }) : [])
       if (await isLate(Buffer.concat([at, Buffer.from("/"), name]))) return true;
     return false;
   };
-  return isLate(Buffer.from(dir));
+  return isLate(Buffer.from(dir), hasOwnDisk);
 }

@@ -14,7 +14,9 @@ import {
 import { parseJson } from "../../../core/parse-json.ts";
 import { refOf } from "../../../core/volumes/loss.ts";
 import { volumeMarker } from "../../../net/rpc/marker-schema.ts";
+import { commandRunner, errorSummary } from "../../../net/mesh/backends/backend.ts";
 import { oneAtATimeByKey } from "../../../net/wait.ts";
+import { asWitnessed, writeWitness } from "./disk-witness.ts";
 
 const FILE_NAME = "shoal-marker.json";
 const TAG_FILE_NAME = "shoal-restore";
@@ -22,6 +24,7 @@ const stored = z.object({
   marker: volumeMarker,
   dir: z.string().optional(),
   parent: z.string().optional(),
+  witness: z.string().optional(),
 });
 
 /** The fields of the engine's description of a volume that locate its files. */
@@ -102,12 +105,36 @@ async function directoryId(path: string | undefined): Promise<string | undefined
   return UNSTABLE_TYPES.has(type >>> 0) ? `${type}` : `${type}/${ino}/${Math.floor(birthtimeMs)}`;
 }
 
-async function usedDirectoryId(volume: VolumeLocation): Promise<string | undefined> {
+/** Returns what `read` finds in the directory that the volume's containers see. */
+async function inUsedDirectory<T>(
+  volume: VolumeLocation,
+  read: (path: string | undefined) => Promise<T>,
+): Promise<T> {
   const path = await usedPathOf(volume);
-  const id = await directoryId(path);
+  const found = await read(path);
   // The last container may have stopped meanwhile.
   const later = await usedPathOf(volume);
-  return later === path ? id : directoryId(later);
+  return later === path ? found : read(later);
+}
+
+/** The exit code of blkid(8) for a device that is missing or has no file system. */
+const NOT_IDENTIFIED = 2;
+
+/** A block device's name can lead to another disk after a boot. */
+async function fileSystemId({ Options }: VolumeLocation): Promise<string | undefined> {
+  const device = Options?.["device"];
+  if (!device?.startsWith("/dev/")) return undefined;
+  const result = await commandRunner()(["blkid", "-p", "-s", "UUID", "-o", "value", device]);
+  if (result.code !== 0 && result.code !== NOT_IDENTIFIED)
+    throw new Error(`Cannot identify the file system on ${device}: ${errorSummary(result)}`);
+  return result.stdout.trim();
+}
+
+/** Reports whether the data is on a local file system other than the marker's. */
+async function hasOwnDisk(path: string, parent: string): Promise<boolean> {
+  const found = await Promise.all([statfs(path), stat(path), stat(parent)]).catch(unlessMissing);
+  const type = (found?.[0].type ?? 0) >>> 0;
+  return LOCAL_TYPES.has(type) && type !== TMPFS && found?.[1].dev !== found?.[2].dev;
 }
 
 /**
@@ -176,18 +203,28 @@ export const DISK_MARKERS: MarkerStore = {
   read: async (volume) => {
     const parent = dirname(volume.Mountpoint);
     const text = await readFile(join(parent, FILE_NAME), "utf8").catch(unlessMissing);
-    const { marker, dir, parent: parentId } = stored.safeParse(parseJson(text ?? "")).data ?? {};
-    const path = dataPathOf(volume);
-    if (!marker || path === undefined) return marker;
-    if (dir === (await usedDirectoryId(volume))) return marker;
-    // Unless the marker was copied along with the data, the data has a disk of its own, which is not mounted.
-    const isCopied = path === volume.Mountpoint && parentId !== (await directoryId(parent));
-    return isCopied ? marker : undefined;
+    const file = stored.safeParse(parseJson(text ?? "")).data;
+    if (!file) return undefined;
+    const { marker, dir, witness } = file;
+    return inUsedDirectory(volume, async (path) => {
+      if (path === undefined) return dir === (await fileSystemId(volume)) ? marker : undefined;
+      if (dir === (await directoryId(path)))
+        return witness === undefined ? marker : asWitnessed(path, witness, marker);
+      // Unless the marker was copied along with the data, the data has a disk of its own, which is not mounted.
+      const isPlain = dataPathOf(volume) === volume.Mountpoint;
+      return isPlain && file.parent !== (await directoryId(parent)) ? marker : undefined;
+    });
   },
   write: async (volume, marker) => {
     const parent = dirname(volume.Mountpoint);
-    const [dir, parentId] = await Promise.all([usedDirectoryId(volume), directoryId(parent)]);
-    await writeDurably(parent, FILE_NAME, JSON.stringify({ marker, dir, parent: parentId }));
+    const identity = await inUsedDirectory(volume, async (path) => {
+      if (path === undefined) return { dir: await fileSystemId(volume) };
+      const dir = await directoryId(path);
+      if (!(await hasOwnDisk(path, parent))) return { dir };
+      return { dir, witness: await writeWitness(path, volume.Mountpoint, marker) };
+    });
+    const content = { marker, ...identity, parent: await directoryId(parent) };
+    await writeDurably(parent, FILE_NAME, JSON.stringify(content));
   },
 };
 

@@ -2,7 +2,7 @@
 import { waitUntil } from "../../../net/wait.ts";
 import { beforeAll, expect, test } from "bun:test";
 import { mkdirSync, readdirSync, renameSync, writeFileSync } from "node:fs";
-import { dirname, join } from "node:path";
+import { basename, dirname, join } from "node:path";
 import { reasonOf } from "../../../core/errors.ts";
 import { LONG_HANG_MS } from "../../../scripts/lab/command.ts";
 import type { Host } from "../../../scripts/lab/host.ts";
@@ -462,6 +462,57 @@ describeLab(
       expect(stdout + stderr).toContain("was unmounted or replaced during the restore");
       expect(await host.run(["cat", `${device}/rows`])).toBe("newest");
       await host.docker("service", "rm", "returning");
+    });
+
+    test("an older image of a data disk waits for a decision, also after a move", async () => {
+      const host = lab.host(2);
+      const [image, data] = [join(lab.dir, "data.img"), "/var/lib/docker/volumes/own/_data"];
+      const sh = (script: string) => host.run(["sh", "-ec", script]);
+      const stop = () => shoal("slots stop own 1");
+      await host.engine("volume", "create", "own");
+      await sh(`truncate -s 128M ${image}; mkfs.ext4 -q ${image}; mount -o loop ${image} ${data}`);
+      await lab.host(1).docker("node", "update", "--availability=active", "h2");
+      const create = [
+        "service",
+        "create",
+        "--name=own",
+        "--no-resolve-image",
+        "--stop-grace-period=1s",
+      ];
+      const settings = ["--mount=source=own,target=/data", "--label=shoal.stateful=true"];
+      await lab.host(1).docker(...create, ...settings, "lab:latest", "sleep", "9999");
+      for (const node of ["h1", "h2"]) await shoal(`slots move own 1 --node ${node} --with-data`);
+      await stop();
+      await sh(`umount ${data}; cp ${image} ${image}.old; mount -o loop ${image} ${data}`);
+      await shoal("slots start own 1");
+      const inOwn = (script: string) =>
+        waitFor("the task", () => lab.host(1).docker("exec", "own.1", "sh", "-ec", script), WAIT);
+      await inOwn("echo newer | tee /data/rows");
+      await stop();
+      await sh(`umount ${data}; mount -o loop ${image}.old ${data}`);
+      await shoal("slots start own 1");
+      await untilShown("volume ls own", "lost (older data)");
+      expect(await host.engine("ps", "-q", "--filter", "name=own")).toBe("");
+      await sh(`umount ${data}; mount -o loop ${image} ${data}`);
+      expect(await inOwn("cat /data/rows")).toBe("newer");
+      await lab.host(1).docker("service", "rm", "own");
+      await lab.host(1).docker("node", "update", "--availability=pause", "h2");
+    });
+
+    test("another file system on a block device has no marker", async () => {
+      const image = `/dev/shm/${basename(lab.dir)}.img`;
+      const script = `import { DISK_MARKERS, stampVolume } from ${JSON.stringify(MARKERS_MODULE)};
+        const Options = { type: "ext4", device: "${image}" };
+        const volume = { Mountpoint: "${lab.dir}/_data", Options };
+        const format = () => Bun.spawnSync(["mkfs.ext4", "-qF", "${image}", "8M"]);
+        const hasMarker = async () => (await DISK_MARKERS.read(volume)) !== undefined;
+        format();
+        await stampVolume(volume);
+        const before = await hasMarker();
+        format();
+        console.log(before, await hasMarker());
+        await Bun.file("${image}").delete();`;
+      expect(await lab.host(1).run([process.execPath, "-e", script])).toBe("true false");
     });
 
     test("a restore fails if its disk goes away, and no task starts on the mount point later", async () => {

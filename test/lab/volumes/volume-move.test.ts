@@ -25,7 +25,7 @@ const FILL = String.raw`mkdir -p tree/empty; cd tree
 echo one > owned; chown 1234:5678 owned; chmod 4750 owned; chmod 1777 empty
 ln owned hard; ln -s /etc/passwd soft; mkfifo fifo; mknod null c 1 3
 echo two > "$(printf -- '--odd \377\nname')"
-setfattr -n user.colour -v blue owned; setfattr -n trusted.level -v 7 empty
+setfattr -n user.colour -v blue owned; setfattr -n trusted.level -v 7 empty; setfattr -n trusted.shoal.h2 -v 1 ..
 truncate -s 64M sparse; echo end >> sparse`;
 const DESCRIBE = String.raw`cd tree; find . -printf '%P %y %m %U:%G %n %T@ %l\n' | LC_ALL=C sort
 getfattr -d -m - owned empty; md5sum owned sparse`;
@@ -76,6 +76,7 @@ describeLab("volume moves", { agents: true, tools: ["rsync", "setfattr"] }, (mad
     expect(await sh(3, "data", "cat log")).toStartWith(await sh(2, "data", "cat log"));
     expect(before).toContain('user.colour="blue"');
     expect(await sh(3, "data", DESCRIBE)).toBe(before);
+    expect(await sh(3, "data", "getfattr -m - .")).not.toContain("trusted.shoal");
     expect(Number(await sh(3, "data", "stat -c %b tree/sparse"))).toBeLessThan(1_024);
     const labels = await lab.host(3).engine("volume", "inspect", "-f", "{{.Labels}}", "extra");
     expect(labels).toBe("map[team:a]");
@@ -98,6 +99,7 @@ describeLab("volume moves", { agents: true, tools: ["rsync", "setfattr"] }, (mad
     await shoal("volume", "move", "data", "--node", "h2");
     expect(await writersOf(2, "data")).toEqual(["h2", "h3", "h2"]);
     expect(await sh(2, "data", DESCRIBE)).toBe(before);
+    expect(await sh(2, "data", "getfattr -m - .")).toContain("trusted.shoal.h2");
   });
 
   test("a stale copy to which something has written is neither overwritten nor deleted without --force", async () => {

@@ -4,6 +4,7 @@
  */
 import { ClusterError, refusal } from "../../../../core/errors.ts";
 import type { UnixMs } from "../../../../core/ids.ts";
+import { WITNESS_PREFIX } from "../../../platform/engine/disk-witness.ts";
 import { type Exit, runProgram } from "./program.ts";
 import type { Pipes } from "./protocol.ts";
 
@@ -12,6 +13,8 @@ const VERSION_MIN = "3.2.3";
 /** The capabilities that a client would announce to its server. Without `i`, rsync holds all file names in memory. */
 const CAPABILITIES = "e.iLsfxCv";
 const COPY_OPTIONS = ["--delete", "--numeric-ids", "--modify-window=-1"];
+/** Each copy keeps its own witness. With a filter, rsync no longer skips `system.*`, which `-A` covers. */
+const ATTRIBUTE_FILTERS = [WITNESS_PREFIX, "system."].map((it) => `--filter=-x ${it}*`);
 /** With `--force`, the dry run reports a directory in the place of a file as a difference instead of failing. */
 const COMPARE_OPTIONS = ["--no-implied-dirs", "--force"];
 
@@ -58,7 +61,7 @@ export async function sendTree(end: RsyncEnd, pass: Pass): Promise<UnixMs> {
   const startedAtMs = Date.now() - TIMESTAMP_MARGIN_MS;
   // A write through a memory mapping updates the file's times only if the page was clean, so flush all pages first.
   const flush = pass.isFinal ? "" : "sync -f . && ";
-  const options = ["-aHAXS", ...COPY_OPTIONS, ...passOptions(pass)];
+  const options = ["-aHAXS", ...ATTRIBUTE_FILTERS, ...COPY_OPTIONS, ...passOptions(pass)];
   const script = `${SAVE_PIPES}; ${flush}exec "$@"`;
   const command = ["sh", "-c", script, "sh", ...CLIENT, ...options, "./", "target:."];
   checkExit(await runProgram(command, end), pass);
