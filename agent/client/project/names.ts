@@ -44,7 +44,9 @@ export async function findServices(
   stack: string,
   refs: readonly string[],
 ): Promise<ListedService[]> {
-  const all = (await api.json(withFilters("/services", inStack(stack)))) as ListedService[];
+  // With only the filter that `docker stack` uses, the list would omit one-off commands.
+  const label = [...inStack(stack).label, STACK_LABEL];
+  const all = (await api.json(withFilters("/services", { label }))) as ListedService[];
   all.sort((a, b) => a.Spec.Name.localeCompare(b.Spec.Name));
   if (all.length === 0)
     throw new ClusterError(

@@ -5,6 +5,7 @@ import type { Context } from "hono";
 import { hiddenDataWarnings } from "../../../specs/stacks/hidden-data.ts";
 import { checkFormerVolumes } from "../../../specs/stacks/plan-renames.ts";
 import { imageVolumePaths } from "../../../../core/objects/local-data.ts";
+import { STACK_LABEL } from "../../../../core/objects/stack.ts";
 import { isStateful } from "../../../../core/objects/stateful.ts";
 import { isSameTemplate } from "../../../../core/placement/task-dirty.ts";
 import {
@@ -82,9 +83,13 @@ export const SERVICE_ROUTES = [
     handler: async (c, { deps }) => {
       const filters = parseFilters(c.req.query("filters"), FILTERS);
       const withStatus = clientSupports(c, "1.41") && parseFlag("status", c.req.query("status"));
+      // `docker stack deploy --prune` removes whatever this list has and its file lacks.
+      const labels = filters.get("label") ?? [];
+      const isOfStack = labels.length === 1 && labels[0]?.startsWith(`${STACK_LABEL}=`);
       const services = await deps.read((view) =>
         view
           .services()
+          .filter(({ oneOff }) => !(oneOff && isOfStack))
           .filter((service) => isServiceInScope(service) && matches(service, filters))
           .map((service) => ({
             ...renderService(service, view, { insertDefaults: false }),
