@@ -495,7 +495,7 @@ export const MUTATIONS: readonly Mutation[] = [
     simulator: "cluster",
     profile: "operator",
     file: "core/volumes/loss.ts",
-    find: "if (!spec || !isStateful(spec) || !hasDataIdentity(view)) return [];",
+    find: "if (!spec || !hasDataIdentity(view)) return [];",
     replace: "if (spec || !spec) return [];",
   },
   {

@@ -1,6 +1,6 @@
 /** Derives the job of a one-off command from a service (core/orchestrator/DESIGN.md). No I/O. */
 import { replicasWithData } from "../../core/backups/slots.ts";
-import { ClusterError, invalid, reasonDetails } from "../../core/errors.ts";
+import { ClusterError, invalid, reasonDetails, refusal } from "../../core/errors.ts";
 import type { UnixMs } from "../../core/ids.ts";
 import { writableMountsOf } from "../../core/objects/local-data.ts";
 import { ON_CONFLICT_LABEL } from "../../core/objects/project-files.ts";
@@ -9,6 +9,7 @@ import { STACK_LABEL } from "../../core/objects/stack.ts";
 import type { ContainerSpec, TaskSpec } from "../../core/objects/task.ts";
 import { expandTemplate, taskTemplateContext } from "../../core/objects/template.ts";
 import { pinnedNodeOf } from "../../core/placement/stateful.ts";
+import { replicaWait } from "../../core/scheduler/replica-wait.ts";
 import type { ClusterView } from "../../core/store/view.ts";
 import { lastingWriters, statefulWriters } from "../../core/volumes/one-off-writers.ts";
 import { nextTaskOf } from "../../core/volumes/task-volumes.ts";
@@ -47,6 +48,9 @@ export function oneOffSpec(
   const nodeId = replica?.nodeId ?? pinnedNodeOf(view, service, slot, nowMs);
   if (!replica && nodeId === undefined && slot !== 1)
     throw invalid(`Service ${Name} has no replica ${slot}: see "shoal ps"`);
+  const { Global, GlobalJob } = service.spec.Mode;
+  const ownSlot = (Global ?? GlobalJob) ? 0 : slot || 1;
+  requireNoWait(view, service, { slot: ownSlot, nodeId }, nowMs);
   const whole = { ...template, ContainerSpec: withOwnSources(view, service, slot, nodeId) };
   const writers = request.WithVolumes ? undefined : statefulWriters(view);
   const withheld = writableMountsOf(whole).flatMap(({ source: Source, target: Target }) => {
@@ -89,8 +93,16 @@ export function oneOffSpec(
     TaskTemplate,
     Mode: { ReplicatedJob: { MaxConcurrent: 1, TotalCompletions: 1 } },
   };
-  const { Global, GlobalJob } = service.spec.Mode;
-  return { spec, withheld, slot: (Global ?? GlobalJob) ? 0 : slot || 1 };
+  return { spec, withheld, slot: ownSlot };
+}
+
+/** The command would create the missing volume, and the replica would then take that for its data. */
+export function requireNoWait(...args: Parameters<typeof replicaWait>): void {
+  const wait = replicaWait(...args);
+  if (wait)
+    throw refusal(
+      `Cannot run a command of ${args[1].spec.Name}, because ${wait.text}: ${wait.fix}`,
+    );
 }
 
 /** Fills in the names of the replica's volumes, which the job's spec is compared by. */

@@ -25,7 +25,13 @@ import {
   lossOf,
   refOf,
 } from "../volumes/loss.ts";
-import { activeVolumesOf, isMounting, willMount, writersOf } from "../volumes/task-volumes.ts";
+import {
+  statefulUserOf,
+  activeVolumesOf,
+  isMounting,
+  willMount,
+  writersOf,
+} from "../volumes/task-volumes.ts";
 import { hasLeftData } from "./usage.ts";
 
 export type MarkerInput = {
@@ -158,7 +164,10 @@ function nextLoss(view: ClusterView, copy: Volume, found: FoundVolume): Loss | u
       const mounts = service ? activeVolumesOf(service, user.slot, view.node(copy.nodeId)) : [];
       const isReader = mounts.some(({ name, isWritable }) => name === copy.name && !isWritable);
       const isWriter = mounts.some(({ name, isWritable }) => name === copy.name && isWritable);
-      return user.hasLeft ?? ((isReader && !isWriter) || (service && isStateful(service.spec)));
+      const isHeldBack =
+        service &&
+        (isStateful(service.spec) || (isJob(service.spec) && statefulUserOf(view, copy)));
+      return user.hasLeft ?? ((isReader && !isWriter) || isHeldBack);
     });
   return hasWaited && copy.loss !== "returned" ? undefined : "returned";
 }

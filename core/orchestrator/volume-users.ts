@@ -106,6 +106,10 @@ export const planVolumeUsers: Planner = ({ view, nowMs }) => {
     }
     if (isLive) taskActions.push(...refreshExpectation(view, task));
   }
+  // A standby task can be older than the marker, or the stateful user, of its volume.
+  for (const task of view.services().flatMap(({ id }) => view.standbysByService(id)))
+    if (shouldRun(task) && task.status.state !== "pending")
+      taskActions.push(...refreshExpectation(view, task));
   for (const [copy, user] of unrecordedUsers(view, nowMs))
     if (!edits.copies(copy.name).some(({ users }) => users.some((it) => it.slot === user.slot)))
       put(copy, user);

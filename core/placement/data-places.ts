@@ -10,13 +10,20 @@ import {
   isStatefulTask,
   withStatefulOwner,
 } from "./heritage.ts";
+import { matchesConstraints } from "./constraint.ts";
 import type { NodeId } from "../ids.ts";
 import { localVolumeMounts } from "../objects/local-data.ts";
 import { isStateful, STATEFUL_LABEL } from "../objects/stateful.ts";
 import { hasStarted, isTaskDead, type Task } from "../objects/task.ts";
 import { type Volume, volumeId, type VolumeUser } from "../objects/volume.ts";
 import type { ClusterView } from "../store/view.ts";
-import { endingTasks, isMounting, type VolumeTask, volumesOf } from "../volumes/task-volumes.ts";
+import {
+  statefulUserOf,
+  endingTasks,
+  isMounting,
+  type VolumeTask,
+  volumesOf,
+} from "../volumes/task-volumes.ts";
 import { isDisconnected } from "./disconnected-tasks.ts";
 import { shouldRun, tasksInSlot } from "./slot.ts";
 
@@ -293,9 +300,20 @@ export function findDataPlaces(view: ClusterView): DataPlaces {
             : foreignPlaces(name, task.serviceName)),
         ])
         .sort((a, b) => order.indexOf(a.kind) - order.indexOf(b.kind));
-      return withWrittenFirst(copiesToRejoin(view, task), ranked);
+      const places = withWrittenFirst(copiesToRejoin(view, task), ranked);
+      return task.jobIteration === undefined ? places : nearStatefulOwner(view, task, places);
     },
   };
+}
+
+/** A job must not follow a service that has failed over, if its constraints allow the node of a stateful one's data. */
+function nearStatefulOwner(view: ClusterView, { spec }: VolumeTask, places: Place[]): Place[] {
+  const owned = places.filter((place) => {
+    const [node, copy] = [view.node(place.nodeId), view.volume(volumeId(place))];
+    if (place.kind !== "shared" || !copy || !statefulUserOf(view, copy)) return false;
+    return !node || matchesConstraints(spec.Placement?.Constraints ?? [], node);
+  });
+  return owned.length > 0 ? [...owned, ...places.filter(({ kind }) => kind !== "shared")] : places;
 }
 
 function withWrittenFirst(written: readonly Volume[], ranked: Place[]): Place[] {

@@ -1,11 +1,11 @@
 /** Finds the copy that a slot continues if it has none of its own. See core/volumes/DESIGN.md. */
 import { replicasOf } from "../objects/service.ts";
-import { isStateful, STATEFUL_LABEL } from "../objects/stateful.ts";
+import { STATEFUL_LABEL } from "../objects/stateful.ts";
 import type { Task } from "../objects/task.ts";
 import { type Volume, type VolumeCopy, volumeId, type VolumeUser } from "../objects/volume.ts";
 import type { ClusterView } from "../store/view.ts";
 import { mayShareStorage } from "../volumes/shared-storage.ts";
-import { isMounting, programOf, type VolumeTask } from "../volumes/task-volumes.ts";
+import { isMounting, programOf, statefulUserOf, type VolumeTask } from "../volumes/task-volumes.ts";
 import { matchesConstraints } from "./constraint.ts";
 
 export function isFormerGlobal(view: ClusterView, { serviceName, slot }: VolumeUser): boolean {
@@ -75,15 +75,6 @@ export function chooseHeritage(view: ClusterView, task: VolumeTask, [best, ...ot
     isStatefulTask(view, task) && !view.service(task.serviceId)?.slots?.[task.slot]?.nodeId;
   const rivals = others.filter((it) => isOpen && best && !it.stale && !mayShareStorage(best, it));
   return best && rivals.length > 0 ? { contested: [best, ...rivals] } : { best };
-}
-
-/** Returns a stateful slot whose data is in the copy. */
-export function statefulUserOf(view: ClusterView, copy: Volume) {
-  return copy.users.flatMap((user) => {
-    const spec = view.serviceByName(user.serviceName)?.spec;
-    const isUser = !user.hasLeft && spec && isStateful(spec) && isMounting(view, user, copy);
-    return isUser ? { spec, slot: user.slot } : [];
-  })[0];
 }
 
 /** Reports whether the task is the only slot of a stateful service, and is about to choose its data for good. */

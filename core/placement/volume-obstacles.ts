@@ -2,7 +2,6 @@
 import { STACK_LABEL } from "../objects/stack.ts";
 import { hasStarted } from "../objects/task.ts";
 import { oneOffWriter, writesAlone } from "../volumes/one-off-writers.ts";
-import { statefulUserOf } from "./heritage.ts";
 import type { NodeId } from "../ids.ts";
 import {
   dataBindPaths,
@@ -27,6 +26,7 @@ import {
   repeatAdvice,
 } from "../volumes/shared-storage.ts";
 import {
+  statefulUserOf,
   activeVolumesOf,
   endingTasks,
   followsOthers,

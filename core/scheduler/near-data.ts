@@ -1,6 +1,6 @@
 /** Chooses a node for a task from the nodes that hold its data. See core/volumes/DESIGN.md. */
+import { statefulUserOf } from "../volumes/task-volumes.ts";
 import { formerNodeOf } from "../objects/recovery.ts";
-import { statefulUserOf } from "../placement/heritage.ts";
 import type { NodeId, UnixMs } from "../ids.ts";
 import { engineOutageOf } from "../objects/engine-outage.ts";
 import { shutdownPhaseOf } from "../objects/host-shutdown.ts";
@@ -64,7 +64,7 @@ export function chooseNearData(
         return { wait: `${prefix}: its Docker Engine is not working`, nodeId, untilMs };
     }
     const wait = task.jobIteration === undefined ? undefined : jobWait(view, task, equals);
-    if (wait) return wait;
+    if (wait) return { wait: wait.wait, nodeId: wait.nodeId };
   }
   return undefined;
 }
@@ -170,14 +170,15 @@ export function waitsForPausedNode(
 }
 
 /** A migration would succeed on an empty volume, so a job waits for the node of a stateful service's data. */
-function jobWait(view: ClusterView, task: Task, places: readonly Place[]): DataChoice | undefined {
+export function jobWait(view: ClusterView, task: Pick<Task, "spec">, places: readonly Place[]) {
   for (const place of places) {
     const [node, copy] = [view.node(place.nodeId), view.volume(volumeId(place))];
     const owner = copy && statefulUserOf(view, copy);
     const isExcluded = node && !matchesConstraints(task.spec.Placement?.Constraints ?? [], node);
     if (!copy || !owner || isExcluded) continue;
     const wait = `waiting for node ${copy.hostname}, whose volume ${place.name} has the data of ${owner.spec.Name}: make that node ready and active, with room for the job, or move the data (shoal volume move, or shoal volume restore --all)`;
-    return { wait, nodeId: place.nodeId };
+    const text = `volume ${place.name} on ${copy.hostname} has the data of ${owner.spec.Name}`;
+    return { wait, text, nodeId: place.nodeId };
   }
   return undefined;
 }

@@ -2,13 +2,7 @@
 import { dataBindPaths, mayShareData, remoteVolumeMounts } from "../objects/local-data.ts";
 import { hasLeft, type NodeObject } from "../objects/node.ts";
 import { isSlotStopped, replaceAfterMs, STATEFUL_LABEL } from "../objects/stateful.ts";
-import {
-  hasStarted,
-  isTaskAlive,
-  isTaskDead,
-  type Task,
-  taskStateAtLeast,
-} from "../objects/task.ts";
+import { hasStarted, isTaskAlive, isTaskDead, taskStateAtLeast } from "../objects/task.ts";
 import { volumeId } from "../objects/volume.ts";
 import { tasksInSlot } from "../placement/slot.ts";
 import { desiredSlots } from "../placement/stateful.ts";
@@ -21,7 +15,7 @@ import { nameOf } from "./home.ts";
 const FIRST_STATUS_MS = 30_000;
 
 /** Returns why the task has to wait for a user. Only a node's own report could show that its slot has moved there. */
-export function silentNodeWait(view: ClusterView, task: Task): Advice | undefined {
+export function silentNodeWait(view: ClusterView, task: VolumeTask): Advice | undefined {
   if (task.serviceLabels[STATEFUL_LABEL] !== "true") return undefined;
   if (!mayShareData(task.spec)) return formerWriterWait(view, task);
   const silent = view.nodes().filter((it) => isSilent(view, it) && !hasRunSince(view, task, it));
@@ -34,7 +28,7 @@ export function silentNodeWait(view: ClusterView, task: Task): Advice | undefine
 }
 
 /** A node that is cut off does not learn that a stateful task or a one-off command should stop. */
-function formerWriterWait(view: ClusterView, task: Task): Advice | undefined {
+function formerWriterWait(view: ClusterView, task: VolumeTask): Advice | undefined {
   // With `replace-after`, the user has said that a node that is down writes no more.
   if (Number.isFinite(replaceAfterMs(task.serviceLabels))) return undefined;
   for (const node of view.nodes().filter(({ status }) => status.state === "down")) {
@@ -43,7 +37,8 @@ function formerWriterWait(view: ClusterView, task: Task): Advice | undefined {
       // A slot leaves a node that is down only by a user's decision, but a retirement may have moved it just before.
       if (isOwn && (other.slot !== task.slot || !isRetiring(view, node))) continue;
       // Unrelated services often write to one host directory, such as that for logs, so that delays no restart.
-      const hasDirectories = isOwn || !tasksInSlot(view, task.serviceId, task.slot).some(hasStarted);
+      const hasDirectories =
+        isOwn || !tasksInSlot(view, task.serviceId, task.slot).some(hasStarted);
       const own = storageOf(view, task, { hasDirectories });
       const storage = paths.find(
         (path) => overlaps(own, path) && (isOwn || !goesOnWriting(view, other.serviceId, path)),
@@ -97,14 +92,18 @@ function goesOnWriting(view: ClusterView, serviceId: string, path: string): bool
   // A one-off command has no replicas, and writes for as long as its service exists.
   if (!service.spec.Mode.Replicated) return true;
   return [...desiredSlots(service, view.tasksByService(serviceId))].some(
-    (slot) => !isSlotStopped(service, slot) && storageOf(view, nextTaskOf(service, slot)).includes(path),
+    (slot) =>
+      !isSlotStopped(service, slot) && storageOf(view, nextTaskOf(service, slot)).includes(path),
   );
 }
 
 const isRetiring = (view: ClusterView, { id }: NodeObject) =>
   view
     .operations()
-    .some(({ state, details }) => state === "running" && details.kind === "retire" && details.nodeId === id);
+    .some(
+      ({ state, details }) =>
+        state === "running" && details.kind === "retire" && details.nodeId === id,
+    );
 
 /** A host that has left or joined again has removed its containers. */
 function isSilent(view: ClusterView, node: NodeObject): boolean {
@@ -119,7 +118,11 @@ function isSilent(view: ClusterView, node: NodeObject): boolean {
 }
 
 /** A slot whose task has run since the state was restored had not moved. */
-function hasRunSince(view: ClusterView, { serviceId, slot }: Task, node: NodeObject): boolean {
+function hasRunSince(
+  view: ClusterView,
+  { serviceId, slot }: VolumeTask,
+  node: NodeObject,
+): boolean {
   const { unreportedSinceMs: sinceMs = 0 } = node;
   return tasksInSlot(view, serviceId, slot).some((task) => {
     if (hasStarted(task) && task.createdAtMs >= sinceMs) return true;

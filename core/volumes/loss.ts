@@ -16,7 +16,7 @@ import {
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { snapshotAdvice } from "./restore-advice.ts";
-import { volumesOf } from "./task-volumes.ts";
+import { statefulUserOf, volumesOf } from "./task-volumes.ts";
 
 /** A volume that exists on a node. `lastWritten` is the marker that the node remembers writing to it. */
 export type FoundVolume = { marker: Marker | undefined; lastWritten?: Marker | undefined };
@@ -112,16 +112,19 @@ export function expectationOf(copy: Volume | undefined, slot?: Slot): ExpectedVo
   return { name, ...history, ...user, ...place, ...(marker && { marker }) };
 }
 
-/** Returns `Task.expectedVolumes` for a task on this node. Other tasks than stateful ones start on any volume. */
+/** Returns `Task.expectedVolumes` for a task on this node. Only stateful tasks, and jobs on their data, get any. */
 export function expectedVolumesOf(view: ClusterView, task: Task, nodeId: NodeId): ExpectedVolume[] {
   const volumes = volumesOf(task, view.node(nodeId));
   // A one-off command counts as a task of its replica.
   const { serviceId } = task.runsAs ?? task;
   const spec = volumes.length > 0 ? view.service(serviceId)?.spec : undefined;
-  if (!spec || !isStateful(spec) || !hasDataIdentity(view)) return [];
-  return volumes.flatMap(
-    ({ name }) => expectationOf(view.volume(volumeId({ nodeId, name })), task) ?? [],
-  );
+  if (!spec || !hasDataIdentity(view)) return [];
+  return volumes.flatMap(({ name }) => {
+    const copy = view.volume(volumeId({ nodeId, name }));
+    if (isStateful(spec)) return expectationOf(copy, task) ?? [];
+    const isGuest = task.jobIteration !== undefined && copy && statefulUserOf(view, copy);
+    return isGuest ? (expectationOf(copy) ?? []) : [];
+  });
 }
 
 type Named = Pick<Volume, "name" | "hostname">;

@@ -9,6 +9,7 @@ import {
 } from "../objects/local-data.ts";
 import type { NodeObject } from "../objects/node.ts";
 import { activeSpecsOf, isJob, replicasOf, type Service } from "../objects/service.ts";
+import { isStateful } from "../objects/stateful.ts";
 import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
 import { expandTemplate, type TemplateTask, taskTemplateContext } from "../objects/template.ts";
 import type { Volume, VolumeCopy, VolumeUser } from "../objects/volume.ts";
@@ -83,6 +84,15 @@ export function isMounting(
     service !== undefined &&
     activeVolumesOf(service, slot, view.node(nodeId)).some((mount) => mount.name === name)
   );
+}
+
+/** Returns a stateful slot whose data is in the copy. */
+export function statefulUserOf(view: ClusterView, copy: Volume) {
+  return copy.users.flatMap((user) => {
+    const spec = view.serviceByName(user.serviceName)?.spec;
+    const isUser = !user.hasLeft && spec && isStateful(spec) && isMounting(view, user, copy);
+    return isUser ? { spec, slot: user.slot } : [];
+  })[0];
 }
 
 /** Like `isMounting`, but during a canary only the version of the slot's newest task counts. */

@@ -15,7 +15,9 @@ import { volumeObstacles } from "../../../core/placement/volume-obstacles.ts";
 import { expectationOf, startProblem } from "../../../core/volumes/loss.ts";
 import { aBackedUpService } from "../../fixtures/backups.ts";
 import { asOverwritten } from "../../../agent/platform/engine/volume-markers.ts";
-import { aNode, aState, aTask, START_MS } from "../../fixtures/cluster.ts";
+import { planVolumeUsers } from "../../../core/orchestrator/volume-users.ts";
+import { seededRandom } from "../../fixtures/random.ts";
+import { aNode, aServiceSpec, aState, aTask, START_MS } from "../../fixtures/cluster.ts";
 
 const USER = { serviceName: "db", slot: 1 };
 const STATEFUL = { "shoal.stateful": "true" };
@@ -137,6 +139,34 @@ test("a disk that returns to a service which has run without it still needs a de
   expect(record().loss).toBe("returned");
   accept();
   expect([record().loss, record().data]).toEqual([undefined, right.data]);
+});
+
+test("a job waits for a stateful service's disk, also as a standby task, so its return needs no decision", () => {
+  const { cluster, view, disks, disk, record, edit, report } = setUp();
+  const spec = aServiceSpec("migrate", { job: { total: 1, max: 1 } });
+  spec.TaskTemplate.ContainerSpec.Mounts = [{ Type: "volume", Source: "data", Target: "/data" }];
+  cluster.apply([{ type: "create", table: "service", object: { id: "migrate", spec } }], START_MS);
+  const task = aTask(view.service("migrate") ?? expect.unreachable(), { state: "ready" });
+  const standby = { id: "standby", nodeId: "n1", jobIteration: 0, isStandby: true } as const;
+  cluster.apply([{ type: "create", table: "task", object: { ...task, ...standby } }], START_MS);
+  edit({ users: [USER, { serviceName: "migrate", slot: 1 }] });
+  report();
+  const right = disk();
+  cluster.apply(
+    planVolumeUsers({ view, nowMs: START_MS, random: seededRandom(1) }).actions,
+    START_MS,
+  );
+  const problems = view
+    .task("standby")
+    ?.expectedVolumes?.map((it) => startProblem(it, { marker: undefined }));
+  for (const marker of [null, right]) {
+    disks.set("n1", marker);
+    report();
+  }
+  expect([record().loss, problems]).toEqual([
+    undefined,
+    ["volume data is not the one that holds the data"],
+  ]);
 });
 
 test("an accepted loss starts another history, and the volume may stay missing until a task creates it", () => {

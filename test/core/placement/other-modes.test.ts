@@ -3,6 +3,7 @@ import { moveSlot } from "../../../core/objects/stateful.ts";
 import { expect, test } from "bun:test";
 import { findUndecided } from "../../../core/inventory/undecided.ts";
 import { handOver } from "../../../core/operations/hand-over.ts";
+import { replicaWait } from "../../../core/scheduler/replica-wait.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import { aBackupCluster, type BackupCluster } from "../../fixtures/backup-cluster.ts";
 import { aServiceSpec, type ServiceOptions } from "../../fixtures/cluster.ts";
@@ -32,6 +33,21 @@ test("a job waits for the node of the stateful service whose volume it shares", 
   expect(newestTask(cluster, "migrate")?.status.err).toContain("has the data of db");
   cluster.setAvailability(home, "active");
   expect(newestTask(cluster, "migrate")?.nodeId).toBe(home);
+});
+
+test("a job does not follow another service to an empty copy of a stateful service's volume", () => {
+  const cluster = aBackupCluster(STATEFUL, 2);
+  const home = cluster.nodeOf(1) ?? expect.unreachable();
+  create(cluster, "web", { replicas: 1 });
+  cluster.setAvailability(home, "drain");
+  expect(newestTask(cluster, "web")?.nodeId).toBe(home === "n1" ? "n2" : "n1");
+  create(cluster, "migrate", JOB);
+  expect(newestTask(cluster, "migrate")?.status.err).toContain("has the data of db");
+  const job = cluster.view.service("migrate") ?? expect.unreachable();
+  const command = { slot: 1, nodeId: newestTask(cluster, "web")?.nodeId };
+  expect(replicaWait(cluster.view, job, command, 0)?.text).toContain("has the data of db");
+  create(cluster, "report", { ...JOB, placement: { Constraints: [`node.id!=${home}`] } });
+  expect(newestTask(cluster, "report")?.nodeId).toBe(newestTask(cluster, "web")?.nodeId);
 });
 
 test("a job that leaves its own volume raises an alert, and does not return to it", () => {

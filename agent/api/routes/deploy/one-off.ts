@@ -1,7 +1,8 @@
 /** The routes behind `shoal run` (core/orchestrator/DESIGN.md). */
 import { z } from "zod";
 import { refusal } from "../../../../core/errors.ts";
-import { newId } from "../../../../core/ids.ts";
+import { newId, type UnixMs } from "../../../../core/ids.ts";
+import { localVolumeMounts } from "../../../../core/objects/local-data.ts";
 import type { OneOff } from "../../../../core/objects/service.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
 import { ONE_OFF_LEVEL, requireLevel } from "../../../../core/store/levels.ts";
@@ -11,7 +12,7 @@ import {
   statefulWriters,
   writesAlone,
 } from "../../../../core/volumes/one-off-writers.ts";
-import { oneOffSpec, type WithheldMount } from "../../../specs/one-off.ts";
+import { oneOffSpec, requireNoWait, type WithheldMount } from "../../../specs/one-off.ts";
 import { readBody } from "../../../specs/request/body.ts";
 import { findScopedService } from "../../authz/stack-scope.ts";
 import { propose, proposeWithRetry } from "../common/context.ts";
@@ -36,7 +37,12 @@ const renewSchema = z.strictObject({ TaskID: z.string().optional() });
 
 export type OneOffResponse = { ID: string; Name: string; Withheld: WithheldMount[] };
 
-function renewal(view: ClusterView, ref: string, taskId: string | undefined): StoreAction[] {
+function renewal(
+  view: ClusterView,
+  ref: string,
+  taskId: string | undefined,
+  nowMs: UnixMs,
+): StoreAction[] {
   const job = findScopedService(view, ref);
   const { id, version: ifVersion, spec } = job;
   if (!job.oneOff) throw refusal(`service ${spec.Name} is not a one-off command`);
@@ -49,6 +55,10 @@ function renewal(view: ClusterView, ref: string, taskId: string | undefined): St
     const taken = exclusiveSourcesOf(job).find((it) => writers.has(it));
     if (taken !== undefined)
       throw refusal(`${writers.get(taken)} has begun to use ${taken}: run the command again`);
+    const { serviceName = "", slot = 0 } = oneOff.replica ?? {};
+    const owner = view.serviceByName(serviceName);
+    const nodeId = localVolumeMounts(task.spec).length > 0 ? task.nodeId : undefined;
+    if (owner) requireNoWait(view, owner, { slot, nodeId }, nowMs);
     oneOff.taskId = taskId;
   }
   return [{ type: "update", table: "service", id, ifVersion, set: { oneOff } }];
@@ -126,7 +136,7 @@ export const ONE_OFF_ROUTES = [
     handler: async (c, context) => {
       const { TaskID } = await readBody(c, renewSchema);
       await proposeWithRetry(context, () =>
-        context.deps.read((view) => renewal(view, c.req.param("id"), TaskID)),
+        context.deps.read((view) => renewal(view, c.req.param("id"), TaskID, context.deps.nowMs())),
       );
       return c.json({});
     },

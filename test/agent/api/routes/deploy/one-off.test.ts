@@ -7,6 +7,7 @@ import { volumeObstacles } from "../../../../../core/placement/volume-obstacles.
 import { editVolumes } from "../../../../../core/volumes/edits.ts";
 import { expectedVolumesOf } from "../../../../../core/volumes/loss.ts";
 import { expanderOf } from "../../../../../core/volumes/task-volumes.ts";
+import type { Volume } from "../../../../../core/objects/volume.ts";
 import { aNode } from "../../../../fixtures/cluster.ts";
 import { seededRandom } from "../../../../fixtures/random.ts";
 import { type ApiLab, createLab } from "../../lab.ts";
@@ -213,3 +214,54 @@ test.each([
     expect((await run()).Withheld).toHaveLength(count);
   },
 );
+
+/** Pins db's slot to the only node, which reports its volumes, and returns that node's ID. */
+async function pin(id: string) {
+  const [{ id: nodeId } = expect.unreachable()] = lab.ports.rows.nodes();
+  await lab.ports.propose([
+    { type: "update", table: "service", id, set: { slots: { 1: { nodeId } } } },
+    { type: "update", table: "node", id: nodeId, set: { volumeReport: "complete" } },
+  ]);
+  return nodeId;
+}
+async function setCopy(nodeId: string, set: Partial<Volume>) {
+  const edits = editVolumes(lab.ports.rows);
+  edits.set({ nodeId, name: "db-1" }, { isUnlisted: undefined, ...set });
+  await lab.ports.propose(edits.actions());
+}
+
+test("a command does not create a volume that its replica would wait for", async () => {
+  const nodeId = await pin(await createDb(0));
+  const { id, task } = await run();
+  await lab.ports.propose([
+    { type: "update", table: "task", id: task().id, set: { nodeId } },
+    { type: "create", table: "node", object: aNode({ id: "h2" }) },
+  ]);
+  await setCopy("h2", {});
+  expect((await post(id, "renew", { TaskID: task().id })).text).toContain(
+    "volume db-1 is on host-h2",
+  );
+  await lab.call("DELETE", `/services/${id}`);
+  expect((await post("db", "run")).text).toContain("volume db-1 is on host-h2");
+});
+
+test("a command names the loss for which its replica waits", async () => {
+  const nodeId = await pin(await createDb(1));
+  await plan();
+  await setCopy(nodeId, { loss: "missing", users: [{ serviceName: "db", slot: 1 }] });
+  expect((await post("db", "run")).text).toMatch(/volume db-1 on \S+ is missing/);
+});
+
+test("the list from which Docker prunes a stack has no commands", async () => {
+  const label = "com.docker.stack.namespace";
+  await lab.createService({ Name: "db", Labels: { [label]: "shop" } });
+  await run();
+  const list = async (filters: object) =>
+    (await lab.call("GET", `/services?filters=${encodeURIComponent(JSON.stringify(filters))}`))
+      .body;
+  expect(await list({ label: { [`${label}=shop`]: true } })).toMatchObject([
+    { Spec: { Name: "db" } },
+  ]);
+  expect(await list({})).toHaveLength(2);
+  expect(await list({ label: [`${label}=shop`, label] })).toHaveLength(2);
+});
