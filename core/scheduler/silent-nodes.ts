@@ -2,7 +2,13 @@
 import { dataBindPaths, mayShareData, remoteVolumeMounts } from "../objects/local-data.ts";
 import { hasLeft, type NodeObject } from "../objects/node.ts";
 import { isSlotStopped, replaceAfterMs, STATEFUL_LABEL } from "../objects/stateful.ts";
-import { hasStarted, isTaskAlive, isTaskDead, taskStateAtLeast } from "../objects/task.ts";
+import {
+  hasStarted,
+  isTaskAlive,
+  isTaskDead,
+  type Task,
+  taskStateAtLeast,
+} from "../objects/task.ts";
 import { volumeId } from "../objects/volume.ts";
 import { tasksInSlot } from "../placement/slot.ts";
 import { desiredSlots } from "../placement/stateful.ts";
@@ -35,7 +41,7 @@ function formerWriterWait(view: ClusterView, task: VolumeTask): Advice | undefin
     for (const { task: other, paths } of exclusiveWritersOn(view, node)) {
       const isOwn = other.serviceId === task.serviceId;
       // A slot leaves a node that is down only by a user's decision, but a retirement may have moved it just before.
-      if (isOwn && (other.slot !== task.slot || !isRetiring(view, node))) continue;
+      if (isOwn && (other.slot !== task.slot || !wasMovedByRetirement(view, other))) continue;
       // Unrelated services often write to one host directory, such as that for logs, so that delays no restart.
       const hasDirectories =
         isOwn || !tasksInSlot(view, task.serviceId, task.slot).some(hasStarted);
@@ -97,13 +103,15 @@ function goesOnWriting(view: ClusterView, serviceId: string, path: string): bool
   );
 }
 
-const isRetiring = (view: ClusterView, { id }: NodeObject) =>
-  view
-    .operations()
-    .some(
-      ({ state, details }) =>
-        state === "running" && details.kind === "retire" && details.nodeId === id,
+/** A retirement that has failed or was cancelled keeps its last move. */
+const wasMovedByRetirement = (view: ClusterView, { nodeId, serviceId, slot, createdAtMs }: Task) =>
+  view.operations().some(({ state, details, updatedAtMs }) => {
+    if (details.kind !== "retire" || details.nodeId !== nodeId) return false;
+    const isMoved = details.move?.slots.some(
+      (it) => it.serviceId === serviceId && it.slot === slot,
     );
+    return state === "running" || (isMoved && updatedAtMs >= createdAtMs);
+  });
 
 /** A host that has left or joined again has removed its containers. */
 function isSilent(view: ClusterView, node: NodeObject): boolean {

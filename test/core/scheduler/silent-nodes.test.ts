@@ -112,7 +112,8 @@ test("a slot waits for a cut-off task on its device, unless that is on a local d
   const { cluster, down, wait } = succession(DEVICE);
   expect(wait()).toContain("docker node rm n2");
   const directory = { path: "/mnt/nfs/pg", id: "1", parents: [], isLocal: true };
-  cluster.apply([putVolume(cluster.view, down, "data", { directory })], START_MS);
+  const fields = { users: [], directory };
+  cluster.apply([putVolume(cluster.view, down, "data", fields)], START_MS);
   expect(wait()).toBeUndefined();
 });
 
@@ -129,7 +130,8 @@ test("a slot waits for its own cut-off task if a retirement has moved it, but no
   const { cluster, old } = succession(NFS, writer("db", NFS));
   const next = { ...old, id: "next", nodeId: "n1" };
   expect(silentNodeWait(cluster.view, next)).toBeUndefined();
-  const retirement = { state: "running", details: { kind: "retire", nodeId: "n2" } };
+  const details = { kind: "retire", nodeId: "n2", move: { slots: [old] } };
+  const retirement = { state: "failed", updatedAtMs: old.createdAtMs, details };
   const view = Object.assign(Object.create(cluster.view), { operations: () => [retirement] });
   expect(silentNodeWait(view, next)?.fix).toContain("docker node rm n2");
 });
