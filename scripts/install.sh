@@ -272,7 +272,9 @@ check_host() {
   check_tool bridge iproute2
   check_tool sysctl procps
   check_tool modprobe kmod
-  check_tool mount mount
+  if ! mount --help 2>&1 | grep -q -e --namespace; then
+    note "mount is too old to keep new disks out of running tasks; install util-linux 2.33 or later"
+  fi
   if has rsync; then good rsync
   else note "rsync not found: volumes cannot move to or from this host; install package rsync"; fi
   if ! has unshare; then bad unshare "install package util-linux"; return; fi

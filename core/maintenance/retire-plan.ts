@@ -19,7 +19,7 @@ import { desiredSlots } from "../placement/stateful.ts";
 import { majority } from "../raft/quorum.ts";
 import { nameOf } from "../scheduler/home.ts";
 import { observeCapacity } from "../scheduler/reserved-capacity.ts";
-import { exclusiveWritersOn } from "../scheduler/silent-nodes.ts";
+import { exclusiveWritersOn, wasMovedByRetirement } from "../scheduler/silent-nodes.ts";
 import { nodeLevel, VOLUMES_LEVEL } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { plural } from "../text.ts";
@@ -219,11 +219,15 @@ function groupProblem(
 function cutOffWriters(view: ClusterView, node: NodeObject, groups: readonly Group[]): string[] {
   if (node.status.state === "ready") return [];
   // `groupProblem` refuses these.
-  const refused = new Set(groups.flatMap((it) => (it.volumes.length > 0 ? it.slots.map(keyOf) : [])));
-  return exclusiveWritersOn(view, node).flatMap(({ task: { serviceId, serviceName, slot }, paths }) => {
+  const refused = new Set(
+    groups.flatMap((it) => (it.volumes.length > 0 ? it.slots.map(keyOf) : [])),
+  );
+  return exclusiveWritersOn(view, node).flatMap(({ task, paths }) => {
+    const { serviceId, serviceName, slot } = task;
     const service = view.service(serviceId);
     const hasMoved = (service?.slots?.[slot]?.nodeId ?? node.id) !== node.id;
-    if (hasMoved || (service && refused.has(keyOf({ service, slot })))) return [];
+    const isDecided = hasMoved && !wasMovedByRetirement(view, task);
+    if (isDecided || (service && refused.has(keyOf({ service, slot })))) return [];
     return `${serviceName}.${slot} may still write to ${paths[0]} on ${nameOf(node)}, which is ${node.status.state}. Bring that node back, or power it off and remove it (docker node rm ${node.id})`;
   });
 }

@@ -37,15 +37,17 @@ export function silentNodeWait(view: ClusterView, task: VolumeTask): Advice | un
 function formerWriterWait(view: ClusterView, task: VolumeTask): Advice | undefined {
   // With `replace-after`, the user has said that a node that is down writes no more.
   if (Number.isFinite(replaceAfterMs(task.serviceLabels))) return undefined;
+  const home = view.node(view.service(task.serviceId)?.slots?.[task.slot]?.nodeId ?? "");
   for (const node of view.nodes().filter(({ status }) => status.state === "down")) {
     for (const { task: other, paths } of exclusiveWritersOn(view, node)) {
       const isOwn = other.serviceId === task.serviceId;
       // A slot leaves a node that is down only by a user's decision, but a retirement may have moved it just before.
-      if (isOwn && (other.slot !== task.slot || !wasMovedByRetirement(view, other))) continue;
+      const isUndecided = () => isRetiring(view, node) || wasMovedByRetirement(view, other);
+      if (isOwn && (other.slot !== task.slot || !isUndecided())) continue;
       // Unrelated services often write to one host directory, such as that for logs, so that delays no restart.
       const hasDirectories =
         isOwn || !tasksInSlot(view, task.serviceId, task.slot).some(hasStarted);
-      const own = storageOf(view, task, { hasDirectories });
+      const own = storageOf(view, task, { node: home, hasDirectories });
       const storage = paths.find(
         (path) => overlaps(own, path) && (isOwn || !goesOnWriting(view, other.serviceId, path)),
       );
@@ -75,7 +77,7 @@ export function exclusiveWritersOn(view: ClusterView, node: NodeObject) {
 function storageOf(
   view: ClusterView,
   task: VolumeTask,
-  { node, hasDirectories = true }: { node?: NodeObject; hasDirectories?: boolean } = {},
+  { node, hasDirectories = true }: { node?: NodeObject | undefined; hasDirectories?: boolean } = {},
 ): string[] {
   const isOnDisk = (name: string) =>
     node && view.volume(volumeId({ nodeId: node.id, name }))?.directory?.isLocal;
@@ -103,15 +105,25 @@ function goesOnWriting(view: ClusterView, serviceId: string, path: string): bool
   );
 }
 
-/** A retirement that has failed or was cancelled keeps its last move. */
-const wasMovedByRetirement = (view: ClusterView, { nodeId, serviceId, slot, createdAtMs }: Task) =>
-  view.operations().some(({ state, details, updatedAtMs }) => {
-    if (details.kind !== "retire" || details.nodeId !== nodeId) return false;
-    const isMoved = details.move?.slots.some(
-      (it) => it.serviceId === serviceId && it.slot === slot,
+const isRetiring = (view: ClusterView, { id }: NodeObject) =>
+  view
+    .operations()
+    .some(
+      ({ state, details }) =>
+        state === "running" && details.kind === "retire" && details.nodeId === id,
     );
-    return state === "running" || (isMoved && updatedAtMs >= createdAtMs);
-  });
+
+/** A retirement that has failed or was cancelled keeps its last move. */
+export const wasMovedByRetirement = (view: ClusterView, task: Task) =>
+  view
+    .operations()
+    .some(
+      ({ details, updatedAtMs }) =>
+        details.kind === "retire" &&
+        details.nodeId === task.nodeId &&
+        updatedAtMs >= task.createdAtMs &&
+        details.move?.slots.some((it) => it.serviceId === task.serviceId && it.slot === task.slot),
+    );
 
 /** A host that has left or joined again has removed its containers. */
 function isSilent(view: ClusterView, node: NodeObject): boolean {

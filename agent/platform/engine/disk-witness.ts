@@ -2,10 +2,10 @@
  * Repeats a marker in an extended attribute of the volume's data directory. A data disk can go back in time without the
  * disk that holds the marker. Containers do not see attributes in the namespace `trusted`. Source: xattr(7).
  */
-import { dlopen } from "bun:ffi";
+import { dlopen, read } from "bun:ffi";
 import { once } from "node:events";
 import { open } from "node:fs/promises";
-import { hostname } from "node:os";
+import { constants, hostname } from "node:os";
 import { Worker } from "node:worker_threads";
 import type { Marker } from "../../../core/objects/volume.ts";
 import { parseJson } from "../../../core/parse-json.ts";
@@ -18,7 +18,10 @@ const witnessSchema = volumeMarker.omit({ users: true, version: true });
 
 const cString = (text: string) => Buffer.from(`${text}\0`);
 const openLibc = () =>
-  dlopen("libc.so.6", { getxattr: { args: ["ptr", "ptr", "ptr", "u64"], returns: "i32" } });
+  dlopen("libc.so.6", {
+    getxattr: { args: ["ptr", "ptr", "ptr", "u64"], returns: "i32" },
+    __errno_location: { args: [], returns: "ptr" },
+  });
 let libc: ReturnType<typeof openLibc> | undefined;
 
 /** The call blocks while the file system is frozen for a snapshot, so it gets a thread of its own. */
@@ -52,8 +55,15 @@ export async function writeWitness(
 export function asWitnessed(path: string, name: string, marker: Marker): Marker | undefined {
   const value = Buffer.alloc(VALUE_BYTES_MAX);
   libc ??= openLibc();
+  const errnoAddress = libc.symbols.__errno_location();
   const length = libc.symbols.getxattr(cString(path), cString(name), value, value.length);
-  const found = witnessSchema.safeParse(parseJson(value.toString("utf8", 0, length))).data;
+  const errno = length < 0 && errnoAddress ? read.i32(errnoAddress) : 0;
+  // An I/O error says nothing about which disk is there.
+  if (errno !== 0 && errno !== constants.errno.ENODATA)
+    throw new Error(`Cannot read the attribute ${name} of ${path}: errno ${errno}`);
+  const found = witnessSchema.safeParse(
+    parseJson(value.toString("utf8", 0, Math.max(length, 0))),
+  ).data;
   if (found?.copy !== marker.copy) return undefined;
   // The attribute is written first, so it is ahead after a power failure.
   const isBehind = found.generation < marker.generation || found.data.epoch < marker.data.epoch;

@@ -36,6 +36,9 @@ const MAKE_PRIVATE = [
   "--make-private",
 ];
 
+/** The exit code of mount(8) before util-linux 2.33, which must not keep such a host from restoring its data. */
+const UNKNOWN_OPTION = 1;
+
 /** @throws {ClusterError} if the container is still running, and can write to a disk that is mounted later. */
 export async function pinVolumes(engine: Pick<Engine, "getJson">, id: string): Promise<void> {
   const run = commandRunner();
@@ -52,10 +55,11 @@ export async function pinVolumes(engine: Pick<Engine, "getJson">, id: string): P
     if (path !== volume.Mountpoint) await run([...MAKE_PRIVATE, volume.Mountpoint]);
     if (!RW) continue;
     const result = await run([...MAKE_PRIVATE, `--namespace=${State.Pid}`, "--", Destination]);
-    if (result.code !== 0 && (await inspect()).State.Pid === State.Pid)
+    const hasFailed = result.code !== 0 && result.code !== UNKNOWN_OPTION;
+    if (hasFailed && (await inspect()).State.Pid === State.Pid)
       throw new ClusterError(
         "docker",
-        `cannot protect volume ${Name} from later mounts: ${errorSummary(result)}: install "mount" of util-linux 2.33 or later`,
+        `cannot protect volume ${Name} from later mounts: ${errorSummary(result)}: check that "mount" works on this host`,
       );
   }
 }

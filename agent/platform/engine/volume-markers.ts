@@ -117,15 +117,13 @@ async function inUsedDirectory<T>(
   return later === path ? found : read(later);
 }
 
-/** The exit code of blkid(8) for a device that is missing or has no file system. */
-const NOT_IDENTIFIED = 2;
-
 /** A block device's name can lead to another disk after a boot. */
 async function fileSystemId({ Options }: VolumeLocation): Promise<string | undefined> {
   const device = Options?.["device"];
   if (!device?.startsWith("/dev/")) return undefined;
   const result = await commandRunner()(["blkid", "-p", "-s", "UUID", "-o", "value", device]);
-  if (result.code !== 0 && result.code !== NOT_IDENTIFIED)
+  // No task can start before the device is there, so that is no loss.
+  if (result.code !== 0)
     throw new Error(`Cannot identify the file system on ${device}: ${errorSummary(result)}`);
   return result.stdout.trim();
 }

@@ -69,14 +69,13 @@ export type ObserverDeps = {
   /** Called when a slow container inspection completes after `observe` has already returned without it. */
   onLateAnswer(): void;
   /** Called once for each run of a container that has volumes, whoever has started it. */
-  onVolumesMounted?: ((containerId: string) => void) | undefined;
+  onMount?: ((containerId: string) => void) | undefined;
 };
 
 /** Maps a container's ID or name to its task ID, if known. */
 type References = Map<string, string | undefined>;
 
-export function createObserver(deps: ObserverDeps): Observer {
-  const { docker, isKnown, onLateAnswer, onVolumesMounted } = deps;
+export function createObserver({ docker, isKnown, onLateAnswer, onMount }: ObserverDeps): Observer {
   /** The last known state of each container, by container ID. */
   const cache = new Map<string, ObservedContainer>();
   const exits = new Map<string, ContainerExit>();
@@ -123,7 +122,7 @@ export function createObserver(deps: ObserverDeps): Observer {
     }
     const container = observedContainer(details, taskId);
     if (container.volumes && container.pid !== 0 && container.pid !== cache.get(id)?.pid)
-      onVolumesMounted?.(id);
+      onMount?.(id);
     cache.set(id, signals.hasEnded(container) ? { ...container, wasSignalled: true } : container);
     const end = exits.get(id);
     // Discard the exit event if the container has been started again since.

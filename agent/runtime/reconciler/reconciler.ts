@@ -141,7 +141,7 @@ export function startReconciler(deps: ReconcilerDeps): Reconciler {
     docker,
     isKnown: (taskId, containerId) => records.all.get(taskId)?.status.container?.id === containerId,
     onLateAnswer: wake,
-    onVolumesMounted: deps.pinVolumes,
+    onMount: deps.pinVolumes,
   });
   const swarmWatch = createSwarmWatch({ reader: deps.swarm, nowMs, output });
   const engine = createEngineLink({

@@ -5,6 +5,7 @@ import { assert, unreachable } from "../../../core/assert.ts";
 import { serveWorker } from "../../../core/threads/worker-server.ts";
 import { mtuOption } from "../../../net/mesh/plan/docker-network.ts";
 import { reasonOf } from "../../../core/errors.ts";
+import { oneAtATimeByKey } from "../../../net/wait.ts";
 import { pinVolumes } from "../../platform/engine/pin-volumes.ts";
 import { createEngine } from "../../platform/engine/client.ts";
 import {
@@ -76,6 +77,8 @@ export function startReconcilerWorker(): void {
           // After a failure, such as an outage of the engine, the next round tries again.
           const collect = () => void projectFiles.collect(Date.now()).catch(() => undefined);
           setInterval(collect, COLLECT_PERIOD_MS).unref();
+          // After a restart, every container is new. The first digit of their IDs makes 16 queues.
+          const pinInTurn = oneAtATimeByKey();
           reconciler = startReconciler({
             projectFiles,
             docker,
@@ -98,8 +101,9 @@ export function startReconcilerWorker(): void {
               ingressPorts: listSwarmIngressPorts,
             },
             pinVolumes: (containerId) =>
-              void pinVolumes(engine, containerId).catch((error: unknown) =>
-                server.notify({ type: "pin-failed", containerId, message: reasonOf(error) }),
+              void pinInTurn(containerId.slice(0, 1), () => pinVolumes(engine, containerId)).catch(
+                (error: unknown) =>
+                  server.notify({ type: "pin-failed", containerId, message: reasonOf(error) }),
               ),
             readOpenPorts,
             probeRoute,

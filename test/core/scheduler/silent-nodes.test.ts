@@ -117,6 +117,18 @@ test("a slot waits for a cut-off task on its device, unless that is on a local d
   expect(wait()).toBeUndefined();
 });
 
+test("a slot whose own device is on a local disk waits for no other node", () => {
+  const { cluster, next, wait } = succession(DEVICE);
+  const fields = {
+    users: [],
+    directory: { path: "/mnt/nfs/pg", id: "1", parents: [], isLocal: true },
+  };
+  const set = { slots: { 1: { nodeId: "n1" } } };
+  const record = putVolume(cluster.view, aNode({ id: "n1" }), "data", fields);
+  cluster.apply([record, { type: "update", table: "service", id: next.serviceId, set }], START_MS);
+  expect(wait()).toBeUndefined();
+});
+
 test("only a slot that has not run yet waits for a cut-off task on its host directory", () => {
   const { cluster, next, wait } = succession(DIRECTORY);
   expect(wait()).toContain("docker node rm n2");

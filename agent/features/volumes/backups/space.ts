@@ -17,7 +17,9 @@ async function measureDisks(restic: Restic, paths: string[]): Promise<Disk[]> {
   const disks = new Map<string, Disk>();
   for (const [index, path] of paths.entries()) {
     const [name, size, freeKib = 0, usedKib = 0] = lines[index]?.split(" ") ?? [];
-    const disk = disks.getOrInsert(`${name} ${size}`, {
+    // The datasets of a ZFS pool share its free space.
+    const pool = /^([^/:]+)\/[^:]*$/.exec(name ?? "")?.[1];
+    const disk = disks.getOrInsert(pool ?? `${name} ${size}`, {
       paths: [],
       roomBytes: Number(freeKib) * 1024,
     });
