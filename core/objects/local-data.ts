@@ -218,5 +218,6 @@ export function isRemoteFileSystem(type: string | undefined): boolean {
 /** Reports whether a node would give this name to the volume that an image declares for the slot. */
 export function isStandInName(name: string, serviceName: string, slot: number): boolean {
   const key = name.startsWith(`${serviceName}_`) ? name.slice(serviceName.length + 1) : "";
-  return /^[a-zA-Z\d-]+-[\da-f]{6}-(\d+)$/.exec(key)?.[1] === `${slot}`;
+  const match = /^[a-zA-Z\d-]+-[\da-f]{6}(?:-(\d+))?$/.exec(key);
+  return match !== null && (match[1] ?? "0") === `${slot}`;
 }

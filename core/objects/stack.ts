@@ -1,4 +1,4 @@
-import type { UnixMs } from "../ids.ts";
+import type { NodeId, UnixMs } from "../ids.ts";
 import type { Labels, ObjectMeta } from "./object-meta.ts";
 import type { ServiceSpec } from "./service.ts";
 import type { RanImage } from "./task.ts";
@@ -76,6 +76,8 @@ export type StackRevision = {
   hasImageVolumes?: true;
   /** The VIPs of the services that this revision has removed. Programs such as nginx resolve a name only once. */
   formerVips?: { service: string; networkId: string; address: string }[];
+  /** The nodes of the stateful services with host directories that this or an earlier revision has removed. */
+  formerPins?: { service: string; paths: string[]; slots: Record<number, { nodeId: NodeId }> }[];
   failure?: DeploymentFailure;
   /** Present while the leader has work left: watching the deployment, or rolling it back after it has failed. */
   supervision?: Supervision;

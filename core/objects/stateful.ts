@@ -52,13 +52,17 @@ export function isOrdered(labels: Labels | undefined): boolean {
   return labels?.[ORDER_LABEL] !== "parallel";
 }
 
-/** Reports whether a slot stays pinned to a node that has been removed. */
-export function waitsForRemovedNode({ Labels: labels, TaskTemplate }: ServiceSpec): boolean {
+/** Reports whether a slot stays pinned to a node that has been removed, with or without data that no spec names. */
+export function waitsForRemovedNode(
+  { Labels: labels, TaskTemplate }: ServiceSpec,
+  hasUnlistedData: boolean,
+): boolean {
   const choice = labels?.[ON_NODE_REMOVAL_LABEL];
   if (choice !== undefined) return choice === "wait";
   // With `replace-after`, the user has said that the slot may move without its node.
   const mayMove = Number.isFinite(replaceAfterMs(labels));
-  return !mayMove && localVolumeMounts(TaskTemplate).some(({ isWritable }) => isWritable);
+  if (mayMove) return false;
+  return hasUnlistedData || localVolumeMounts(TaskTemplate).some(({ isWritable }) => isWritable);
 }
 
 export function isSlotStopped({ spec, slots }: Service, slot: number): boolean {

@@ -98,8 +98,11 @@ function reapTasks(draft: PlanDraft, all: readonly Task[]): void {
     if (tasks.length > limitMin) reapHistory(draft, tasks, orphans);
   }
   for (const [task, err] of orphans) {
+    // Nothing else says that the slot has such data on that node.
+    const { container, unlistedPaths } = task.status;
+    const data = container && unlistedPaths && { container, unlistedPaths };
     updateTask(draft, task, {
-      status: { state: "orphaned", atMs: nowMs, message: "orphaned", err },
+      status: { state: "orphaned", atMs: nowMs, message: "orphaned", err, ...data },
     });
   }
 }

@@ -28,11 +28,11 @@ import {
 } from "../objects/service.ts";
 import { isStateful, replaceAfterMs, waitsForRemovedNode } from "../objects/stateful.ts";
 import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
-import type { Volume } from "../objects/volume.ts";
+import type { VolumeUser } from "../objects/volume.ts";
 import { holdsAddresses } from "../store/claims.ts";
 import type { ClusterView } from "../store/view.ts";
 import { nextTaskOf } from "../volumes/task-volumes.ts";
-import { findDataPlaces } from "./data-places.ts";
+import { findDataPlaces, unlistedPathsOf } from "./data-places.ts";
 import { type PlanDraft, plannedService, updateService, wakeAt } from "./plan-draft.ts";
 import { compareTasks, shouldRun, type Slot, tasksInSlot } from "./slot.ts";
 import { isSameSpec } from "./task-dirty.ts";
@@ -56,17 +56,16 @@ export function pinnedNodeOf(
   return nodeId;
 }
 
-/** Returns the only node that keeps the data of an image's volume for this slot, if no spec has named it. */
+/** Returns the only node that keeps the data of an image's volume for this slot, if the spec does not name it. */
 function standInNodeOf(view: ClusterView, service: Service, slot: number): NodeId | undefined {
   const { Name, TaskTemplate } = service.spec;
-  const isOwn = ({ name, users, stale, loss }: Volume) =>
-    users.length === 0 && !stale && !loss && isStandInName(name, Name, slot);
-  const [nodeId, other] = new Set(
-    view
-      .volumes()
-      .filter(isOwn)
-      .map((it) => it.nodeId),
-  );
+  const isSlot = (it: VolumeUser) => it.serviceName === Name && it.slot === slot && !it.hasLeft;
+  const copies = view
+    .volumes()
+    .filter(({ name, stale, loss }) => !stale && !loss && isStandInName(name, Name, slot));
+  const used = copies.filter(({ users }) => users.some(isSlot));
+  const own = used.length > 0 ? used : copies.filter(({ users }) => users.length === 0);
+  const [nodeId, other] = new Set(own.map((it) => it.nodeId));
   const node = other === undefined ? view.node(nodeId ?? "") : undefined;
   return node && matchesConstraints(TaskTemplate.Placement?.Constraints ?? [], node)
     ? node.id
@@ -126,8 +125,10 @@ export function isUnpinnedFrom(
   nowMs: UnixMs,
 ): boolean {
   const node = view.node(nodeId);
-  if (node === undefined) return !waitsForRemovedNode(service.spec);
-  return isOutOfService(view, service, node) && nowMs >= unpinAtMs(view, service, node);
+  if (node) return isOutOfService(view, service, node) && nowMs >= unpinAtMs(view, service, node);
+  const hasUnlistedData = ({ serviceId, slot }: Task) =>
+    serviceId === service.id && unlistedPathsOf(view, serviceId, slot).length > 0;
+  return !waitsForRemovedNode(service.spec, view.tasksByNode(nodeId).some(hasUnlistedData));
 }
 
 /** Returns true if the node is down, or if its engine is down and no container of the service can be running there. */

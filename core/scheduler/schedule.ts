@@ -24,6 +24,7 @@ import { dataNotice } from "../placement/data-notice.ts";
 import {
   type DataPlaces,
   expectedPathsOf,
+  unlistedPathsOf,
   findDataPlaces,
   type Place,
 } from "../placement/data-places.ts";
@@ -52,6 +53,7 @@ import { volumesOf } from "../volumes/task-volumes.ts";
 import {
   explainPinnedNode,
   explainRemovedNode,
+  moveCommand,
   explainReturnNode,
   explainStoppedSlot,
 } from "./home.ts";
@@ -210,8 +212,20 @@ function placeOnPinnedNode(
   task: Task,
   pinnedNode: NodeInfo | undefined,
 ): void {
-  if (!pinnedNode) return markUnschedulable(draft, task, explainRemovedNode(task));
   const { view, places, nowMs } = draft;
+  if (!pinnedNode) {
+    // Otherwise the record of a named volume raises the alert, with the advice to restore it.
+    const [path] = unlistedPathsOf(view, service.id, task.slot);
+    if (
+      path === undefined ||
+      places.own(task).some(({ name }) => view.volumesByName(name).length > 0)
+    )
+      return markUnschedulable(draft, task, explainRemovedNode(task));
+    return awaitDecision(draft, task, {
+      text: `the node of ${task.serviceName}.${task.slot}, which had its data at ${path}, was removed`,
+      fix: `run "${moveCommand(task.serviceName, task.slot)}", which starts it without that data, unless NODE is the same host and has joined again`,
+    });
+  }
   const isGivenUp = (nodeId: string) =>
     service.slots?.[task.slot]?.mayLackData ?? isUnpinnedFrom(view, service, nodeId, nowMs);
   const missing = dataElsewhere(view, places, task, pinnedNode.node, isGivenUp);

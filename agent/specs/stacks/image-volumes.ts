@@ -11,6 +11,7 @@ import {
   IMAGE_VOLUME_LABEL,
   imageVolumePaths,
   localVolumeMounts,
+  writableMountsOf,
 } from "../../../core/objects/local-data.ts";
 import { isJob, type Service, type ServiceSpec } from "../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
@@ -49,7 +50,11 @@ export function withImageVolumes(
     const before = view.serviceByName(spec.Name);
     const known = before ? imageVolumePaths(before.spec.TaskTemplate) : [];
     // An image that cannot be read must not cost the service its data.
-    const declared = mountingPaths(spec, imageVolumes.get(spec.Name) ?? known, model.services);
+    const declared = mountingPaths(
+      spec,
+      imageVolumes.get(spec.Name) ?? (before ? known : formerPaths(view, deployment.name, spec)),
+      model.services,
+    );
     const running = [...(runningVolumes?.get(spec.Name) ?? []), ...reportedPaths(view, before)];
     const anonymous = before ? freePaths(before.spec, running) : [];
     // An image that now declares the parent directory must still find the data, as PostgreSQL 18 expects to.
@@ -114,6 +119,19 @@ export function withImageVolumes(
   };
 }
 
+/** Returns the paths at which a stack's revisions gave a removed service the image volumes that still exist. */
+function formerPaths(view: ClusterView, stack: string, { Name }: ServiceSpec): string[] {
+  const exists = (path: string) =>
+    ["1", undefined].some(
+      (slot) => view.volumesByName(imageVolumeName(Name, path, slot)).length > 0,
+    );
+  const former = view
+    .stackByName(stack)
+    ?.revisions.flatMap(({ model }) => model.services)
+    .findLast((it) => it.Name === Name);
+  return former ? imageVolumePaths(former.TaskTemplate).filter(exists) : [];
+}
+
 /** A node moves an anonymous volume's data only into a volume that no other task has created or mounted first. */
 function refuseSharedTakeover(view: ClusterView, { model, runningVolumes }: StackDeployment): void {
   for (const spec of model.services) {
@@ -141,8 +159,16 @@ function keepingVolumes(view: ClusterView, deployment: StackDeployment) {
   const { model, imageVolumes } = deployment;
   const warnings: string[] = [];
   const services = model.services.map((spec) => {
-    const before = view.serviceByName(spec.Name)?.spec.TaskTemplate;
-    const kept = mountingPaths(spec, before ? imageVolumePaths(before) : [], model.services);
+    const before = view.serviceByName(spec.Name);
+    const known = before ? imageVolumePaths(before.spec.TaskTemplate) : [];
+    // A node keeps such data by itself only for a stateful task.
+    const mustName = !isStateful(spec) && before && hasDataIdentity(view);
+    const unlisted = mustName ? freePaths(spec, reportedPaths(view, before)) : [];
+    const kept = mountingPaths(spec, [...known, ...unlisted], model.services);
+    if (unlisted.length > 0)
+      warnings.push(
+        `service ${spec.Name} has data at ${listText(unlisted, PATHS_SHOWN_MAX)}, where its image declares a volume, so it gets a named one${isStateful(kept) ? " and stays stateful" : ""}: to start empty with every task, mount an anonymous volume`,
+      );
     return withStatefulVolumes(view, kept, imageVolumes?.get(spec.Name) ?? [], warnings);
   });
   return { deployment: { ...deployment, model: { ...model, services } }, warnings };
@@ -167,6 +193,26 @@ export async function statefulVolumesOf(
 export function reportedPaths(view: ClusterView, service: Service | undefined): string[] {
   const slots = Object.keys(service?.slots ?? {}).map(Number);
   return slots.flatMap((slot) => unlistedPathsOf(view, service?.id ?? "", slot));
+}
+
+/** @throws {ClusterError} if a service stops being stateful while only that lets its tasks find their data. */
+export function refuseUnguardedData(view: ClusterView, before: Service, spec: ServiceSpec): void {
+  if (!isStateful(before.spec) || isStateful(spec)) return;
+  const paths = reportedPaths(view, before);
+  // Nor would the node move the files into a volume that the user has named.
+  const named = writableMountsOf(spec.TaskTemplate)
+    .filter(({ kind }) => kind === "volume")
+    .map(({ target }) => posix.resolve("/", target));
+  const [free] = freePaths(spec, paths);
+  const path = free ?? paths.find((it) => named.includes(it));
+  if (path === undefined) return;
+  const first =
+    free !== undefined && hasDataIdentity(view)
+      ? `run "docker service update --force ${spec.Name}", which gives that volume a name`
+      : "let it run with a new named volume there, into which the files move";
+  throw refusal(
+    `service ${spec.Name} would start empty at ${path} without the label ${STATEFUL_LABEL}, because only its image declares that volume: before you remove the label, ${first}. To start empty, mount an anonymous volume there`,
+  );
 }
 
 /** Adds the volumes for the paths that a stateful service's image declares, if its nodes can move their data in. */

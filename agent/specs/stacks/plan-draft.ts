@@ -53,6 +53,8 @@ export type StackDeployment = {
   imageVolumes?: ReadonlyMap<string, readonly string[]> | undefined;
   /** The same for the running images of the services that gain such a volume. */
   runningVolumes?: ReadonlyMap<string, string[]> | undefined;
+  /** For a plan that is only shown, the services whose images are yet to be built. */
+  unbuilt?: readonly string[];
   /** The names of the services whose file asks for the order start-first. */
   startsFirst?: readonly string[];
   /** Returns the X-Registry-Auth value for the service's image, if the client sent credentials. */

@@ -1,4 +1,5 @@
 /** Decides whether a renamed service may run beside its former self: never on one volume, but until a route works. */
+import { posix } from "node:path";
 import { freePaths, reportedPaths } from "./image-volumes.ts";
 import { imageVolumeName } from "./compose/names.ts";
 import { matchesConstraints } from "../../../core/placement/constraint.ts";
@@ -9,6 +10,7 @@ import { isStateful, STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
 import {
   dataBindPaths,
   imageVolumePaths,
+  isStandInName,
   localVolumeMounts,
   remoteVolumeMounts,
 } from "../../../core/objects/local-data.ts";
@@ -17,7 +19,12 @@ import { isSameSpec } from "../../../core/placement/task-dirty.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import { clusterLevel, READINESS_LEVEL } from "../../../core/store/levels.ts";
 import { canOverlap } from "./compose/project-defaults.ts";
-import { replicasOf, type Service, type ServiceSpec } from "../../../core/objects/service.ts";
+import {
+  isJob,
+  replicasOf,
+  type Service,
+  type ServiceSpec,
+} from "../../../core/objects/service.ts";
 import { type Stack, STACK_LABEL, type Supervision } from "../../../core/objects/stack.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import {
@@ -77,8 +84,13 @@ export function followRenames({ actions, deployment, warnings }: Draft, before: 
   const added = actions.flatMap((it) =>
     it.type === "create" && it.table === "service" ? it.object : [],
   );
+  const { formerPins = [] } = before.stackByName(deployment.name)?.revisions.at(-1) ?? {};
+  const { model, imageVolumes, unbuilt = [] } = deployment;
   for (const service of added) {
     const { spec } = service;
+    const isUnread =
+      model.keepsReplicas && imageVolumes?.has(spec.Name) === false && !unbuilt.includes(spec.Name);
+    if (deployment.repeats === undefined) refuseLeftVolumes(before, spec, isUnread);
     if (isStateful(spec)) refuseOtherStack(before, spec);
     const formers = removed.filter((it) => isStateful(it.spec));
     // If the image cannot be read, only the former service knows of its volumes, and the new one is not stateful.
@@ -92,7 +104,12 @@ export function followRenames({ actions, deployment, warnings }: Draft, before: 
     }
     const [path] = dataBindPaths(spec.TaskTemplate);
     if (path === undefined || !isStateful(spec) || writtenBy(spec).length > 0) continue;
-    const { slots } = formerOf(spec, path, formers, added) ?? {};
+    const earlier = formerPins.find(
+      (it) =>
+        it.service === spec.Name &&
+        dataBindPaths(spec.TaskTemplate).some((own) => it.paths.includes(own)),
+    );
+    const slots: Service["slots"] = (formerOf(spec, path, formers, added) ?? earlier)?.slots;
     const { Constraints = [] } = spec.TaskTemplate.Placement ?? {};
     const { kept = [], dropped = [] } = Object.groupBy(
       Object.entries(slots ?? {}),
@@ -112,6 +129,43 @@ export function followRenames({ actions, deployment, warnings }: Draft, before: 
     else if (before.nodes().length > 1 && Constraints.length === 0)
       warnings.push(
         `service ${spec.Name} may start on any node: if one already has its data in ${path}, add a placement constraint`,
+      );
+  }
+}
+
+/**
+ * Checks a new service against the image volumes that a removed one of its name has left.
+ * @throws {ClusterError} if it would not find one, because it has another mode or its image could not be read.
+ */
+export function refuseLeftVolumes(view: ClusterView, spec: ServiceSpec, isUnread = false): void {
+  const { Name, Mode, TaskTemplate } = spec;
+  const paths = imageVolumePaths(TaskTemplate);
+  if (isJob(spec) || (paths.length === 0 && !isUnread)) return;
+  const userOf = ({ name, users, stale }: Volume) =>
+    users.find(
+      (it) =>
+        !stale && !it.hasLeft && it.serviceName === Name && isStandInName(name, Name, it.slot),
+    );
+  for (const copy of view.volumes()) {
+    const { slot } = userOf(copy) ?? {};
+    if (slot === undefined) continue;
+    const isAt = (path: string) =>
+      copy.name ===
+      imageVolumeName(Name, posix.resolve("/", path), slot > 0 ? `${slot}` : undefined);
+    const mounts = volumesOf(nextTaskOf({ id: "", spec }, Mode.Global ? 0 : slot || 1));
+    if (mounts.some(({ name }) => name === copy.name)) continue;
+    const fix = `mount a volume with the name ${copy.name} there, or, to start empty, delete it with "shoal volume rm ${copy.name} --node ${copy.hostname} --force"`;
+    const other = mounts.find(({ imagePath }) => imagePath && isAt(imagePath));
+    if (other && !view.volumesByName(other.name).some(userOf))
+      throw refusal(
+        `service ${Name} would start empty at ${other.imagePath}, where it had its data as a ${slot > 0 ? "replicated" : "global"} service: ${fix}`,
+      );
+    // The node of a stateful slot mounts that volume by itself.
+    const node = isStateful(spec) && slot > 0 && !copy.loss ? view.node(copy.nodeId) : undefined;
+    const isFound = node && matchesConstraints(TaskTemplate.Placement?.Constraints ?? [], node);
+    if (isUnread && !isFound && !targetsOf(spec).some(isAt))
+      throw refusal(
+        `service ${Name} would start without its data in volume ${copy.name}, because this manager cannot read at which path its image declares that: look up the image's VOLUME and ${fix}`,
       );
   }
 }

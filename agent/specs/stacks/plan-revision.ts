@@ -1,5 +1,7 @@
 /** Plans the change to the stack object: a new revision, or another deployment of the current one. */
 import { invalid } from "../../../core/errors.ts";
+import { dataBindPaths } from "../../../core/objects/local-data.ts";
+import { isStateful } from "../../../core/objects/stateful.ts";
 import { isJob } from "../../../core/objects/service.ts";
 import {
   isSameVersion,
@@ -14,6 +16,7 @@ import {
 import {
   clusterLevel,
   DEPLOYMENTS_LEVEL,
+  hasDataIdentity,
   READINESS_LEVEL,
   requireLevel,
 } from "../../../core/store/levels.ts";
@@ -22,6 +25,8 @@ import type { ClusterView } from "../../../core/store/view.ts";
 import { recordRunning, STEADY_MS } from "./drift.ts";
 import { type Draft, propose } from "./plan-draft.ts";
 import { openInputs, sealInputs } from "./stored-inputs.ts";
+
+const FORMER_PINS_MAX = 64;
 
 const withoutKept = ({ keptImages }: Draft, images: NonNullable<StackRevision["ranImages"]>) =>
   Object.fromEntries(Object.entries(images).filter(([name]) => !keptImages.has(name)));
@@ -42,7 +47,13 @@ export function planRevision(draft: Draft, view: ClusterView, stack: Stack | und
   const isSame =
     current && Bun.deepEquals(current.files, files) && isSameVersion(current, { model, images });
   if (stack && current && isSame && rollbackOf === undefined) {
-    if (supervision) planRepetition(draft, stack, current, supervision);
+    if (supervision)
+      planRepetition(
+        draft,
+        stack,
+        { ...current, ...formerPinsOf(view, draft, current) },
+        supervision,
+      );
     return current.number;
   }
   const earlier = (stack?.revisions ?? []).map((it) =>
@@ -65,6 +76,7 @@ export function planRevision(draft: Draft, view: ClusterView, stack: Stack | und
     ...(draft.isAmended && { isAmended: true }),
     ...(hasImageVolumes && { hasImageVolumes }),
     ...formerVipsOf(view, draft),
+    ...formerPinsOf(view, draft, current),
     ...(supervision && { outcome: "deploying", supervision }),
     ...(supervision && author !== undefined && { author }),
   };
@@ -128,6 +140,32 @@ function formerVipsOf(view: ClusterView, { stack, deployment }: Draft) {
       })),
     );
   return formerVips.length > 0 && { formerVips };
+}
+
+/** Each revision takes over those of the previous one, because a directory outlasts the revisions that are kept. */
+function formerPinsOf(
+  view: ClusterView,
+  { stack, deployment }: Draft,
+  current: StackRevision | undefined,
+) {
+  const kept = new Set(deployment.model.services.map(({ Name }) => Name));
+  const removed = (hasDataIdentity(view) ? view.services() : [])
+    .filter(({ spec }) => spec.Labels?.[STACK_LABEL] === stack && isStateful(spec))
+    .map(({ spec, slots = {} }) => ({
+      service: spec.Name,
+      paths: dataBindPaths(spec.TaskTemplate),
+      slots: Object.fromEntries(
+        Object.entries(slots).flatMap(([slot, { nodeId }]) =>
+          nodeId ? [[slot, { nodeId }] as const] : [],
+        ),
+      ),
+    }))
+    .filter(({ paths, slots }) => paths.length > 0 && Object.keys(slots).length > 0);
+  const earlier = (current?.formerPins ?? []).filter(({ service }) => !view.serviceByName(service));
+  const formerPins = [...earlier, ...removed]
+    .filter(({ service }) => !kept.has(service))
+    .slice(-FORMER_PINS_MAX);
+  return formerPins.length > 0 && { formerPins };
 }
 
 /** Returns undefined below the feature level from which every possible leader supervises deployments. */

@@ -36,6 +36,7 @@ import {
 import { resolveContainerOptions } from "../options/container-options.ts";
 import { diffFields } from "./diff.ts";
 import { hiddenDataWarnings } from "./hidden-data.ts";
+import { refuseUnguardedData } from "./image-volumes.ts";
 import { canaryTasksOf, describeCanary, planExistingCanary } from "./plan-canary.ts";
 import { postponeRemoval } from "./plan-renames.ts";
 import { portTakers, withoutMovedPorts } from "./port-moves.ts";
@@ -153,6 +154,7 @@ export function planService(
   }
   warn();
   if (!deployment.mayLeaveData) {
+    refuseUnguardedData(scratch.view, before, spec);
     // A project's deployment names the data of its images' volumes itself, unless no task is left to take it over.
     if (!deployment.model.keepsReplicas) refuseLeavingData(scratch.view, before, spec);
     else if (replicasOf(spec) === 0) refuseDeletingData(scratch.view, before);

@@ -64,6 +64,7 @@ export async function makePlan(
     images: resolved.images,
     imageVolumes: resolved.volumes ?? desired.imageVolumes,
     runningVolumes: resolved.runningVolumes,
+    unbuilt: resolved.unbuilt,
     authOf,
     supervision: supervisionOf(options),
   };

@@ -3,13 +3,14 @@ import { refuseLeavingData } from "../../../../core/orchestrator/project-data.ts
 import { refuseSharedFiles } from "../../../specs/stacks/shared-files.ts";
 import type { Context } from "hono";
 import { hiddenDataWarnings } from "../../../specs/stacks/hidden-data.ts";
-import { checkFormerVolumes } from "../../../specs/stacks/plan-renames.ts";
+import { checkFormerVolumes, refuseLeftVolumes } from "../../../specs/stacks/plan-renames.ts";
 import { imageVolumePaths } from "../../../../core/objects/local-data.ts";
 import { STACK_LABEL } from "../../../../core/objects/stack.ts";
 import { isStateful } from "../../../../core/objects/stateful.ts";
 import { isSameTemplate } from "../../../../core/placement/task-dirty.ts";
 import {
   mountingPaths,
+  refuseUnguardedData,
   statefulVolumesOf,
   withStatefulVolumes,
 } from "../../../specs/stacks/image-volumes.ts";
@@ -134,6 +135,7 @@ export const SERVICE_ROUTES = [
             `name conflicts with an existing object: service ${name} already exists`,
           );
         }
+        refuseLeftVolumes(view, namedSpec);
         warnings.push(...specWarnings(view, namedSpec));
         return { resolved: namedSpec, action: createServiceAction(view, id, namedSpec, nowMs) };
       });
@@ -222,6 +224,7 @@ export const SERVICE_ROUTES = [
           validateServiceSpec(view, newSpec, service);
           requireImageVolumes(service.spec, newSpec);
           refuseLeavingData(view, service, newSpec);
+          refuseUnguardedData(view, service, newSpec);
           validateRoutesInStack(view, newSpec, service);
           const action = updateAction(view, service, newSpec, { version, nowMs: deps.nowMs() });
           updateWarnings = [

@@ -17,6 +17,12 @@ import type { ServiceSpec } from "../../../../core/objects/service.ts";
 import { type Volume, volumeId } from "../../../../core/objects/volume.ts";
 import { shouldRun } from "../../../../core/placement/slot.ts";
 import { volumesOf } from "../../../../core/volumes/task-volumes.ts";
+import {
+  refuseUnguardedData,
+  withStatefulVolumes,
+} from "../../../../agent/specs/stacks/image-volumes.ts";
+import { REVISIONS_MAX } from "../../../../core/objects/stack.ts";
+import { moveSlot } from "../../../../core/objects/stateful.ts";
 import { record } from "../../../core/inventory/fixture.ts";
 import { createScenario } from "./scenario.ts";
 
@@ -1050,4 +1056,131 @@ test("the plan warns about replicas without an external volume, and about a lost
   expect(deploy(web({ replicas: 2, endpoint_mode: "dnsrr" }), { volumes })).toMatch(
     /loses its virtual IP.*without volume shared get an empty one/s,
   );
+});
+
+const STATEFUL = { image: "ok:1", deploy: { labels: { "shoal.stateful": "true" } } };
+const STAND_IN = "s_db_data-bd4741";
+const DECLARES = { imagePaths: ["/data"] };
+const placesOf = () => tasksOf().map(({ nodeId, status }) => `${status.state} ${nodeId ?? ""}`);
+const mountedByDb = () => tasksOf().flatMap((task) => volumesOf(task).map(({ name }) => name));
+
+function deployWithUnlistedData(labels: object = {}): string {
+  const service = { ...STATEFUL, deploy: { labels: { ...STATEFUL.deploy.labels, ...labels } } };
+  deploy({ db: service }, { isStackFile: true, isUnreadable: true });
+  const [{ id, nodeId = "", status } = expect.unreachable()] = tasksOf();
+  const facts = { container: { id, pid: 1, exitCode: 0 }, unlistedPaths: ["/data"] };
+  s.apply([{ type: "task-status", id, nodeId, status: { ...status, ...facts } }]);
+  return nodeId;
+}
+
+/** Leaves n1 as the node that the scheduler would choose. */
+function deployOnN2(services: object, options: Options = {}): void {
+  setAvailability("n1", "drain");
+  deploy(services, options);
+  setAvailability("n1", "active");
+}
+
+function removeDb(): void {
+  s.apply([{ type: "remove", table: "service", id: s.live("s_db").id }]);
+  run(10);
+}
+
+test("a slot whose data only its image declares waits for a decision when its node is removed", () => {
+  const id = deployWithUnlistedData();
+  s.apply([{ type: "remove", table: "node", id }]);
+  run(60);
+  expect(placesOf()).toEqual(["pending "]);
+  expect(findUndecided(s.view, s.view.volumes())[0]?.fix).toContain("shoal slots move s_db 1");
+  const other = s.view.nodes()[0]?.id;
+  const slots = moveSlot(s.live("s_db"), 1, other);
+  s.apply([{ type: "update", table: "service", id: s.live("s_db").id, set: { slots } }]);
+  run(10);
+  expect(placesOf()).toEqual([`running ${other}`]);
+});
+
+test.each([
+  { "shoal.stateful.on-node-removal": "reschedule" },
+  { "shoal.stateful.replace-after": "1h" },
+])("such a slot leaves a removed node with %o", (labels) => {
+  s.apply([{ type: "remove", table: "node", id: deployWithUnlistedData(labels) }]);
+  run(60);
+  expect(tasksOf().map(({ status }) => status.state)).toEqual(["running"]);
+});
+
+test("a stateful service that returns with an unreadable image goes to its image's volume", () => {
+  deployOnN2({ db: STATEFUL }, { ...DECLARES, isStackFile: true });
+  removeDb();
+  deploy({ db: STATEFUL }, { isUnreadable: true, isStackFile: true });
+  expect(placesOf()).toEqual(["running n2"]);
+});
+
+test("a project's service that returns with an unreadable image mounts the volume that it had", () => {
+  deployOnN2({ db: { image: "ok:1" } }, DECLARES);
+  removeDb();
+  deploy({ db: { image: "ok:1" } }, { isUnreadable: true });
+  expect([placesOf(), mountedByDb()]).toEqual([["running n2"], [`${STAND_IN}-1`]]);
+});
+
+test("if no revision has that volume's path, the deployment is refused until it mounts the volume", () => {
+  deployOnN2({ db: { image: "ok:1" } }, DECLARES);
+  removeDb();
+  s.apply([{ type: "remove", table: "stack", id: s.stack().id }]);
+  expect(() => deploy({ db: { image: "ok:1" } }, { isUnreadable: true })).toThrow(
+    `shoal volume rm ${STAND_IN}-1 --node host-n2 --force`,
+  );
+  deploy({ db: db() }, { isUnreadable: true, volumes: { a: { name: `${STAND_IN}-1` } } });
+  expect(placesOf()).toEqual(["running n2"]);
+});
+
+test.each([
+  ["global", "replicated", STAND_IN],
+  ["replicated", "global", `${STAND_IN}-1`],
+])("a %s service that returns as %s does not start beside its image's volume", (from, to, name) => {
+  const inMode = (mode: string) => ({ image: "ok:1", deploy: { mode, ...on("n2") } });
+  deploy({ db: inMode(from) }, DECLARES);
+  removeDb();
+  deploy({ db: inMode(from) }, DECLARES);
+  removeDb();
+  for (const options of [DECLARES, { isUnreadable: true as const }])
+    expect(() => deploy({ db: inMode(to) }, options)).toThrow(`with the name ${name} there`);
+  deploy(
+    { db: { ...inMode(to), volumes: ["a:/data"] } },
+    { ...DECLARES, volumes: { a: { name } } },
+  );
+  expect([placesOf(), mountedByDb()]).toEqual([["running n2"], [name]]);
+});
+
+test("a stack file that drops the stateful label keeps the data that only the image declares", () => {
+  const home = deployWithUnlistedData();
+  expect(deploy({ db: { image: "ok:2" } }, { isStackFile: true })).toContain("at /data");
+  expect([placesOf(), mountedByDb()]).toEqual([[`running ${home}`], [`${STAND_IN}-1`]]);
+});
+
+test("an update drops the stateful label only once such data has a name, or is given up", () => {
+  deployWithUnlistedData();
+  const service = s.live("s_db");
+  const dropLabel = (Mounts: Record<string, unknown>[] = []) => {
+    const TaskTemplate = { ContainerSpec: { Image: "ok:1", Mounts } };
+    refuseUnguardedData(s.view, service, { ...service.spec, Labels: {}, TaskTemplate });
+  };
+  expect(dropLabel).toThrow("docker service update --force s_db");
+  expect(() => dropLabel([{ Type: "volume", Source: "new", Target: "/data" }])).toThrow("empty");
+  dropLabel([{ Type: "volume", Target: "/data" }]);
+  dropLabel(withStatefulVolumes(s.view, service.spec, [], []).TaskTemplate.ContainerSpec.Mounts);
+});
+
+test("an automatic rollback returns a removed service to the node of its host directory", () => {
+  deployOnN2({ app: { image: "ok:2" }, db: db("/srv/pg:/data") });
+  deploy({ app: { image: "crash:1" } });
+  run(300);
+  expect([s.outcomes(), placesOf()]).toEqual(["converged failed converged", ["running n2"]]);
+});
+
+test("so does a deployment, even after the revision that removed it has expired", () => {
+  deployOnN2({ db: db("/srv/pg:/data") });
+  for (let count = 0; count <= REVISIONS_MAX; count++)
+    deploy({ app: { image: `ok:${count}`, deploy: on("n2") } });
+  deploy({ db: db("/srv/pg:/data") });
+  expect(placesOf()).toEqual(["running n2"]);
+  expect(s.stack().revisions.at(-1)?.formerPins).toBeUndefined();
 });
