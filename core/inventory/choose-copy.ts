@@ -6,7 +6,7 @@ import { currentUsers } from "./usage.ts";
 import { volumeLock } from "../objects/operation.ts";
 import { isJob } from "../objects/service.ts";
 import { isStateful, moveSlot } from "../objects/stateful.ts";
-import { hasStarted, isTaskDead, type Task } from "../objects/task.ts";
+import { isTaskDead, type Task } from "../objects/task.ts";
 import type { Volume, VolumeCopy, VolumeUser } from "../objects/volume.ts";
 import { matchesConstraints } from "../placement/constraint.ts";
 import { userKey } from "../placement/data-places.ts";
@@ -19,7 +19,7 @@ import { editVolumes, leaveCopy, type VolumeEdits } from "../volumes/edits.ts";
 import { damagedSharer, describeDamage } from "../volumes/shared-storage.ts";
 import { findUnmounted } from "../volumes/unmounted.ts";
 import { locksOf } from "./reports.ts";
-import { isMounting, writersOf } from "../volumes/task-volumes.ts";
+import { isMounting } from "../volumes/task-volumes.ts";
 
 /** Makes the copy the one of `users`, and ends the alerts about the copies that they have left. */
 export function chooseCopy(
@@ -151,9 +151,8 @@ export function planAcceptance(
     });
   }
   edits.set(copy, { loss: undefined });
-  const stopping = new Set([...tasks, ...tasksOnFormerDisk(view, users, copy)]);
   return {
-    actions: [...edits.actions(), ...[...stopping].map(suspend), ...pin(view, users, nodeId)],
+    actions: [...edits.actions(), ...tasks.map(suspend), ...pin(view, users, nodeId)],
     users,
     givenUp: [...new Set(givenUp.map((it) => it.name))],
   };
@@ -217,18 +216,6 @@ function tasksElsewhere(view: ClusterView, user: VolumeUser, copy: VolumeCopy): 
       !task.isStandby &&
       !isTaskDead(task.status.state) &&
       (task.nodeId ?? copy.nodeId) !== copy.nodeId,
-  );
-}
-
-/** A container keeps its directory when a disk comes or goes. Only for a `device` do markers and backups follow it. */
-function tasksOnFormerDisk(view: ClusterView, users: readonly VolumeUser[], copy: Volume): Task[] {
-  if (!copy.loss || copy.hasDevice) return [];
-  return writersOf(view, copy).filter(
-    (task) =>
-      shouldRun(task) &&
-      hasStarted(task) &&
-      task.jobIteration === undefined &&
-      users.some((it) => it.serviceName === task.serviceName),
   );
 }
 

@@ -13,6 +13,8 @@ export type RetireDetails = {
   staying?: string[];
   /** The current move: its operation, unless it has no volumes, and the slots that must run again before the next. */
   move?: { operationId?: string; slots: SlotRef[] };
+  /** The slots without local volumes that were pinned elsewhere. Each waits for its former task, whatever happens. */
+  repinned?: SlotRef[];
   /**
    * Set once the node is drained: its earlier settings, which a failure or a cancellation restores. `Role` becomes
    * `manager` only when the retirement itself demotes the node, so that a user's demotion is not undone.

@@ -42,8 +42,7 @@ function formerWriterWait(view: ClusterView, task: VolumeTask): Advice | undefin
     for (const { task: other, paths } of exclusiveWritersOn(view, node)) {
       const isOwn = other.serviceId === task.serviceId;
       // A slot leaves a node that is down only by a user's decision, but a retirement may have moved it just before.
-      const isUndecided = () => isRetiring(view, node) || wasMovedByRetirement(view, other);
-      if (isOwn && (other.slot !== task.slot || !isUndecided())) continue;
+      if (isOwn && (other.slot !== task.slot || !wasMovedByRetirement(view, other))) continue;
       // Unrelated services often write to one host directory, such as that for logs, so that delays no restart.
       const hasDirectories =
         isOwn || !tasksInSlot(view, task.serviceId, task.slot).some(hasStarted);
@@ -105,15 +104,7 @@ function goesOnWriting(view: ClusterView, serviceId: string, path: string): bool
   );
 }
 
-const isRetiring = (view: ClusterView, { id }: NodeObject) =>
-  view
-    .operations()
-    .some(
-      ({ state, details }) =>
-        state === "running" && details.kind === "retire" && details.nodeId === id,
-    );
-
-/** A retirement that has failed or was cancelled keeps its last move. */
+/** The retirement may have failed or been cancelled since. */
 export const wasMovedByRetirement = (view: ClusterView, task: Task) =>
   view
     .operations()
@@ -122,7 +113,7 @@ export const wasMovedByRetirement = (view: ClusterView, task: Task) =>
         details.kind === "retire" &&
         details.nodeId === task.nodeId &&
         updatedAtMs >= task.createdAtMs &&
-        details.move?.slots.some((it) => it.serviceId === task.serviceId && it.slot === task.slot),
+        details.repinned?.some((it) => it.serviceId === task.serviceId && it.slot === task.slot),
     );
 
 /** A host that has left or joined again has removed its containers. */

@@ -29,7 +29,7 @@ export const NODE_QUERIES = {
   },
   /**
    * Returns the sizes and standalone containers of the node's named volumes, or only of the volume `name`. `hasMarker`
-   * adds the marker.
+   * adds the marker and `isSwapped`.
    */
   "volumes-here": {
     params: z.object({ name: volumeName.exactOptional(), hasMarker: z.boolean().exactOptional() }),

@@ -59,6 +59,8 @@ export const volumeDetails = z.object({
         sizeBytes: count.exactOptional(),
         isMeasuring: z.literal(true).exactOptional(),
         marker: volumeMarker.exactOptional(),
+        /** A running task writes to a directory that a disk has hidden, or to a disk that was unmounted. */
+        isSwapped: z.literal(true).exactOptional(),
         containers: z.array(detail).max(CONTAINER_NAMES_MAX),
       }),
     )

@@ -248,7 +248,9 @@ function startMove(
       const set = { slots: moveSlot(service, slot, targetId) };
       return { type: "update", table: "service", id: service.id, ifVersion: service.version, set };
     });
-    return { details: { ...details, move: { slots } }, actions };
+    const moved = move.slots.map(({ service, slot }) => ({ serviceId: service.id, slot }));
+    const repinned = hasDataIdentity(view) && { repinned: [...(details.repinned ?? []), ...moved] };
+    return { details: { ...details, ...repinned, move: { slots } }, actions };
   }
   const [id, nowMs] = [newId(deps.random), deps.nowMs()];
   const object = newVolumeMove(view, { id, sourceId: details.nodeId, targetId, names, nowMs, by });

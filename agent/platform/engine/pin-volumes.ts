@@ -3,6 +3,7 @@
  * appear in volumes, so a database would write its files into those of a disk that has just returned. Source:
  * mount_namespaces(7).
  */
+import { readFile, stat } from "node:fs/promises";
 import { z } from "zod";
 import { ClusterError } from "../../../core/errors.ts";
 import { commandRunner, errorSummary } from "../../../net/mesh/backends/backend.ts";
@@ -22,6 +23,16 @@ const containerSchema = z.object({
       }),
     )
     .nullish(),
+  HostConfig: z.object({
+    Mounts: z
+      .array(
+        z.object({
+          Target: z.string(),
+          VolumeOptions: z.object({ Subpath: z.string().optional() }).nullish(),
+        }),
+      )
+      .nullish(),
+  }),
 });
 const volumeSchema = z.object({
   Mountpoint: z.string(),
@@ -62,4 +73,23 @@ export async function pinVolumes(engine: Pick<Engine, "getJson">, id: string): P
         `cannot protect volume ${Name} from later mounts: ${errorSummary(result)}: check that "mount" works on this host`,
       );
   }
+}
+
+/** Reports whether a running container has another directory than the one that is at the volume's `path` by now. */
+export async function usesOtherDirectory(
+  engine: Pick<Engine, "getJson">,
+  id: string,
+  { name, path }: { name: string; path: string },
+): Promise<boolean> {
+  const { State, Mounts, HostConfig } = checkShape(
+    await engine.getJson(`/containers/${id}/json`),
+    containerSchema,
+  );
+  const target = Mounts?.find(({ Name, RW }) => Name === name && RW)?.Destination;
+  const table = await readFile(`/proc/${State.Pid}/mountinfo`, "utf8").catch(() => "");
+  // A link on the way to the target would lead to the host's files.
+  if (!table.split("\n").some((line) => target && line.split(" ")[4] === target)) return false;
+  const [used, present] = await Promise.all([stat(`/proc/${State.Pid}/root${target}`), stat(path)]);
+  const isPart = HostConfig.Mounts?.some((it) => it.Target === target && it.VolumeOptions?.Subpath);
+  return used.dev !== present.dev || (!isPart && used.ino !== present.ino);
 }

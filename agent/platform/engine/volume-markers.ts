@@ -117,12 +117,18 @@ async function inUsedDirectory<T>(
   return later === path ? found : read(later);
 }
 
+/** The exit code of blkid(8) for a device that is missing or has no file system. */
+const NOT_IDENTIFIED = 2;
+/** No task can start meanwhile, so the volume is missing, and does not hold other data. */
+export class AbsentDevice extends Error {}
+
 /** A block device's name can lead to another disk after a boot. */
 async function fileSystemId({ Options }: VolumeLocation): Promise<string | undefined> {
   const device = Options?.["device"];
   if (!device?.startsWith("/dev/")) return undefined;
   const result = await commandRunner()(["blkid", "-p", "-s", "UUID", "-o", "value", device]);
-  // No task can start before the device is there, so that is no loss.
+  if (result.code === NOT_IDENTIFIED)
+    throw new AbsentDevice(`${device} is missing or has no file system`);
   if (result.code !== 0)
     throw new Error(`Cannot identify the file system on ${device}: ${errorSummary(result)}`);
   return result.stdout.trim();

@@ -141,24 +141,6 @@ test("a disk that returns to a service which has run without it still needs a de
   expect([record().loss, record().data]).toEqual([undefined, right.data]);
 });
 
-test.each([
-  [undefined, "shutdown"],
-  [true, "running"],
-] as const)(
-  "after accepting another disk, with hasDevice=%p, its task's desired state is %s",
-  (hasDevice, state) => {
-    const { cluster, view, disks, edit, report, accept } = setUp({});
-    const service = view.serviceByName("db") ?? expect.unreachable();
-    const object = aTask(service, { id: "running", nodeId: "n1" });
-    cluster.apply([{ type: "create", table: "task", object }], START_MS);
-    disks.set("n1", null);
-    report();
-    if (hasDevice) edit({ hasDevice });
-    accept();
-    expect(view.task("running")?.desiredState).toBe(state);
-  },
-);
-
 test("a job waits for a stateful service's disk, also as a standby task, so its return needs no decision", () => {
   const { cluster, view, disks, disk, record, edit, report } = setUp();
   const spec = aServiceSpec("migrate", { job: { total: 1, max: 1 } });

@@ -142,7 +142,7 @@ test("a slot waits for its own cut-off task if a retirement has moved it, but no
   const { cluster, old } = succession(NFS, writer("db", NFS));
   const next = { ...old, id: "next", nodeId: "n1" };
   expect(silentNodeWait(cluster.view, next)).toBeUndefined();
-  const details = { kind: "retire", nodeId: "n2", move: { slots: [old] } };
+  const details = { kind: "retire", nodeId: "n2", repinned: [old] };
   const retirement = { state: "failed", updatedAtMs: old.createdAtMs, details };
   const view = Object.assign(Object.create(cluster.view), { operations: () => [retirement] });
   expect(silentNodeWait(view, next)?.fix).toContain("docker node rm n2");

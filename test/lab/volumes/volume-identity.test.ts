@@ -424,12 +424,24 @@ describeLab(
         ];
         const settings = [`--mount=source=${name},target=/data`, "--constraint=node.hostname==h1"];
         await host.docker(...create, ...settings, "lab:latest", "sleep", "9999");
+        await waitFor(
+          "the marker",
+          () => host.run(["ls", `/var/lib/docker/volumes/${name}/shoal-marker.json`]),
+          WAIT,
+        );
         await host.run(["mount", "-t", "tmpfs", "disk", path]);
         await host.run(["touch", `${path}/disk`]);
         const list = () => host.docker("exec", `${name}.1`, "ls", "/data");
         expect(await list()).toBe("");
+        const accept = () => shoal(`volume accept ${name} --node h1`).catch(reasonOf);
+        if (name === "plain") {
+          await untilShown("volume ls plain", "lost (other data)");
+          expect(await accept()).toContain("restart it first");
+        }
         await host.docker("service", "update", "--force", name);
         expect(await list()).toBe("disk");
+        await untilShown(`volume ls ${name}`, "lost (other data)");
+        expect(await accept()).toContain(`for ${name}.1`);
         await host.docker("service", "rm", name);
       },
     );

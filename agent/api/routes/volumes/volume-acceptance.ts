@@ -2,10 +2,12 @@
 import { refusal } from "../../../../core/errors.ts";
 import { newId } from "../../../../core/ids.ts";
 import { planAcceptance } from "../../../../core/inventory/choose-copy.ts";
+import type { Volume } from "../../../../core/objects/volume.ts";
+import type { ClusterView } from "../../../../core/store/view.ts";
 import type { AcceptedVolume } from "../../../specs/volumes.ts";
 import { scopedView } from "../../authz/stack-scope.ts";
 import { type ApiContext, proposeWithRetry } from "../common/context.ts";
-import { checkVolumeName } from "./volume-list.ts";
+import { checkVolumeName, QUERY_TIMEOUT_MS } from "./volume-list.ts";
 import { type CopyRequest, findCopy } from "./volume-removal.ts";
 
 export async function acceptCopy(
@@ -16,13 +18,16 @@ export async function acceptCopy(
   checkVolumeName(request.name);
   let Slots: string[] = [];
   let Without: string[] = [];
+  // A host that has joined again has the name of its former node.
+  const copyOf = (view: ClusterView) =>
+    findCopy(view, request, ({ nodeId }) => {
+      const node = view.node(nodeId);
+      return node !== undefined && node.status.state !== "down";
+    });
+  await refuseSwapped(context, await deps.read(copyOf));
   await proposeWithRetry(context, () =>
     deps.read((view) => {
-      // A host that has joined again has the name of its former node.
-      const copy = findCopy(view, request, ({ nodeId }) => {
-        const node = view.node(nodeId);
-        return node !== undefined && node.status.state !== "down";
-      });
+      const copy = copyOf(view);
       const visible = scopedView(view);
       const isAllowed = (serviceName: string) => visible.serviceByName(serviceName) !== undefined;
       const options = { newId: newId(deps.random), isForced: request.isForced, isAllowed };
@@ -45,4 +50,15 @@ export async function acceptCopy(
     }),
   );
   return Without.length > 0 ? { Slots, Without } : { Slots };
+}
+
+/** The alert would end and backups would succeed, while a task writes to a directory that nothing else sees. */
+async function refuseSwapped({ deps }: ApiContext, { name, nodeId, hostname, loss }: Volume) {
+  if (!loss) return;
+  const params = { name, nodeId, hasMarker: true };
+  const { nodes } = await deps.callLeader("volumes", params, { timeoutMs: QUERY_TIMEOUT_MS });
+  if (nodes.some(({ volumes }) => volumes.some(({ isSwapped }) => isSwapped)))
+    throw refusal(
+      `cannot accept volume ${name} on ${hostname}: a task still writes to the directory that was there before a disk was mounted or unmounted; restart it first with "docker service update --force SERVICE"`,
+    );
 }

@@ -24,7 +24,7 @@ import { currentCaller, isStackInScope } from "../../request/caller.ts";
 import type { ApiContext } from "../common/context.ts";
 import type { VolumeInfo, VolumeList } from "../../../specs/volumes.ts";
 
-const QUERY_TIMEOUT_MS = 15_000;
+export const QUERY_TIMEOUT_MS = 15_000;
 
 type Filter = { name: string | undefined; node: string | undefined; onlyOrphans: boolean };
 type Details = NodeResult<"volumes-here">["volumes"][number];

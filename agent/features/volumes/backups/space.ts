@@ -9,7 +9,7 @@ import { volumePath } from "./snapshot-tags.ts";
 /** Prints a line for each directory: the name, the size and the free KiB of its file system, and its own KiB. */
 const MEASURE = `for dir; do echo $(df -Pk "$dir" | awk 'END { print $1, $2, $4 }') $(du -sk "$dir" | awk '{ print $1 }'); done`;
 
-type Disk = { paths: string[]; roomBytes: number };
+type Disk = { paths: string[]; roomBytes: number; freeBytes: number };
 
 /** Groups the directories by file system. Their present content counts as room, because a restore deletes it. */
 async function measureDisks(restic: Restic, paths: string[]): Promise<Disk[]> {
@@ -17,14 +17,17 @@ async function measureDisks(restic: Restic, paths: string[]): Promise<Disk[]> {
   const disks = new Map<string, Disk>();
   for (const [index, path] of paths.entries()) {
     const [name, size, freeKib = 0, usedKib = 0] = lines[index]?.split(" ") ?? [];
-    // The datasets of a ZFS pool share its free space.
+    // The datasets of a ZFS pool share its free space, of which a quota may show less.
     const pool = /^([^/:]+)\/[^:]*$/.exec(name ?? "")?.[1];
     const disk = disks.getOrInsert(pool ?? `${name} ${size}`, {
       paths: [],
-      roomBytes: Number(freeKib) * 1024,
+      roomBytes: 0,
+      freeBytes: 0,
     });
+    const freeBytes = Math.max(disk.freeBytes, Number(freeKib) * 1024);
     disk.paths.push(path);
-    disk.roomBytes += Number(usedKib) * 1024;
+    disk.roomBytes += Number(usedKib) * 1024 + freeBytes - disk.freeBytes;
+    disk.freeBytes = freeBytes;
   }
   return [...disks.values()];
 }

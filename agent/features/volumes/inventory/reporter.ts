@@ -11,6 +11,7 @@ import type {
 import { lossOf, refOf } from "../../../../core/volumes/loss.ts";
 import type { Engine } from "../../../platform/engine/client.ts";
 import {
+  AbsentDevice,
   boundDirectory,
   changeMarker,
   DISK_MARKERS,
@@ -62,7 +63,7 @@ function createMarkerAccess(markers: MarkerStore, log: Logger) {
       marker: await markers.read(location),
       directory: await boundDirectory(location),
     }));
-  const describe = async (volume: LocalVolume): Promise<ReportedVolume> => {
+  const describe = async (volume: LocalVolume): Promise<ReportedVolume | undefined> => {
     try {
       const { marker = null, directory } = volume.hasDevice
         ? await readDevice(volume)
@@ -76,6 +77,7 @@ function createMarkerAccess(markers: MarkerStore, log: Logger) {
         ...(isLost && { lostMarker: last }),
       };
     } catch (error) {
+      if (error instanceof AbsentDevice) return undefined;
       log.warn({ volume: volume.name, err: reasonOf(error) }, "Failed to read a volume's marker");
       return withoutPath(volume);
     }
@@ -124,9 +126,13 @@ export function startVolumeReporter(options: Options): VolumeReporter {
     const selected = await selectVolumes(engine, all);
     const dueCount = due.count;
     const volumes: ReportedVolume[] = [];
-    for (const volume of selected) volumes.push(await describe(volume));
+    for (const volume of selected) {
+      const described = await describe(volume);
+      if (described) volumes.push(described);
+      else names.delete(volume.name);
+    }
     const absent = (previous?.kept ?? []).filter((name) => !names.has(name));
-    const content = { volumes, ...(volumes.length < all.length ? { truncated: { absent } } : {}) };
+    const content = { volumes, ...(selected.length < all.length ? { truncated: { absent } } : {}) };
     const digest = `${prefix}${Bun.hash(JSON.stringify(content))}`;
     const isDue = dueCount > due.handled && volumes.length > 0;
     if (digest === previous?.settled && !isDue) return true;
@@ -147,8 +153,8 @@ export function startVolumeReporter(options: Options): VolumeReporter {
     if (isDue && !isStillDue && (!isUnsettled || wanted?.length)) due.handled = dueCount;
     let isSettled = !isUnsettled && kept.every((name) => names.has(name));
     for (const { name, marker } of wanted ?? []) {
-      const at = selected.findIndex((it) => it.name === name);
-      const [volume, seen] = [selected[at], volumes[at]];
+      const volume = selected.find((it) => it.name === name);
+      const seen = volumes.find((it) => it.name === name);
       if (!volume || !seen || !(await write(volume, seen, marker))) continue;
       // The leader knows a marker only once the node has reported it.
       isSettled = false;

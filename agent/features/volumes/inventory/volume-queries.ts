@@ -6,9 +6,16 @@ import type { QueryParams, QueryResult } from "../../../../net/rpc/node-queries.
 import { CONTAINER_NAMES_MAX, DETAIL_LENGTH_MAX } from "../../../../net/rpc/volume-schemas.ts";
 import { within } from "../../../../net/wait.ts";
 import type { Engine } from "../../../platform/engine/client.ts";
+import { usesOtherDirectory } from "../../../platform/engine/pin-volumes.ts";
 import { DISK_MARKERS } from "../../../platform/engine/volume-markers.ts";
 import type { Logger } from "../../../platform/host/logger.ts";
-import { listLocalVolumes, listVolumeContainers, selectVolumes } from "./local-volumes.ts";
+import {
+  listLocalVolumes,
+  listVolumeContainers,
+  type LocalVolume,
+  selectVolumes,
+  type VolumeContainer,
+} from "./local-volumes.ts";
 import { createSizes } from "./sizes.ts";
 
 /** How long a request waits for a measurement or a deletion, which then continues in the background. */
@@ -40,12 +47,15 @@ export function createVolumeQueries(engine: Engine, log: Logger): VolumeQueries 
       const paths = volumes.flatMap(({ path }) => path ?? []);
       const measured = await sizes.of(paths, WAIT_MS);
       const marker = hasMarker && volumes[0] && (await DISK_MARKERS.read(volumes[0].location));
+      const isSwapped =
+        hasMarker && volumes[0] && (await hasSwappedTask(engine, volumes[0], containers));
       const standalone = containers.filter(({ isTask }) => !isTask);
       return {
         volumes: volumes.map((volume) => ({
           name: volume.name,
           ...measured.get(volume.path ?? ""),
           ...(marker && { marker }),
+          ...(isSwapped && { isSwapped }),
           containers: standalone
             .filter((container) => container.volumes.includes(volume.name))
             .slice(0, CONTAINER_NAMES_MAX)
@@ -65,6 +75,20 @@ export function createVolumeQueries(engine: Engine, log: Logger): VolumeQueries 
       return (await within(removal, WAIT_MS)) ?? { state: "removing" };
     },
   };
+}
+
+/** Markers and backups follow the mount that containers use only for a `device`. */
+async function hasSwappedTask(
+  engine: Engine,
+  { name, path, hasDevice }: LocalVolume,
+  containers: VolumeContainer[],
+): Promise<boolean> {
+  if (hasDevice || path === undefined) return false;
+  for (const { id, isTask, state, volumes } of containers) {
+    if (!isTask || STOPPED_STATES.has(state) || !volumes.includes(name)) continue;
+    if (await usesOtherDirectory(engine, id, { name, path })) return true;
+  }
+  return false;
 }
 
 async function removeVolume(engine: Engine, name: string, isSpare: boolean): Promise<Removal> {

@@ -4,6 +4,7 @@ import {
   type SendReport,
   startVolumeReporter,
 } from "../../../../../agent/features/volumes/inventory/reporter.ts";
+import { AbsentDevice } from "../../../../../agent/platform/engine/volume-markers.ts";
 import { ClusterError } from "../../../../../core/errors.ts";
 import type { VolumeReport } from "../../../../../core/objects/volume-report.ts";
 import type { Marker } from "../../../../../core/objects/volume.ts";
@@ -16,6 +17,7 @@ function start(respond: (count: number) => Awaited<ReturnType<SendReport>>) {
   const engine = {
     names: ["data"],
     isDown: false,
+    hasDisk: true,
     listings: 0,
     marker: undefined as Marker | undefined,
   };
@@ -33,7 +35,7 @@ function start(respond: (count: number) => Awaited<ReturnType<SendReport>>) {
   const reporter = startVolumeReporter({
     engine: { getJson },
     markers: {
-      read: async () => engine.marker,
+      read: async () => (engine.hasDisk ? engine.marker : Promise.reject(new AbsentDevice())),
       write: async (_volume, marker) => void (engine.marker = marker),
     },
     session: () => ({ nodeId: "n1", send }),
@@ -122,4 +124,15 @@ test("a directory that does not respond holds up no other volume, and is read on
     { name: "nfs", hasDevice: true },
   ]);
   expect(hungCount).toBe(1);
+});
+
+test("a volume is reported as missing while its block device is", async () => {
+  const { engine, sent, reporter, untilSent } = start((index) => ({ index, kept: [] }));
+  for (const hasDisk of [false, true]) {
+    engine.hasDisk = hasDisk;
+    reporter.sessionOpened();
+    await untilSent(sent.length + 1);
+    expect(sent.at(-1)).toMatchObject({ volumes: hasDisk ? [{ name: "data" }] : [] });
+    expect(sent.at(-1)?.truncated).toBeUndefined();
+  }
 });
