@@ -14,7 +14,7 @@ import {
   localVolumeMounts,
   remoteVolumeMounts,
 } from "../../../core/objects/local-data.ts";
-import type { Volume, VolumeUser } from "../../../core/objects/volume.ts";
+import type { Volume } from "../../../core/objects/volume.ts";
 import { isSameSpec } from "../../../core/placement/task-dirty.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import { clusterLevel, READINESS_LEVEL } from "../../../core/store/levels.ts";
@@ -92,6 +92,7 @@ export function followRenames({ actions, deployment, warnings }: Draft, before: 
       model.keepsReplicas && imageVolumes?.has(spec.Name) === false && !unbuilt.includes(spec.Name);
     if (deployment.repeats === undefined) refuseLeftVolumes(before, spec, isUnread);
     if (isStateful(spec)) refuseOtherStack(before, spec);
+    warnings.push(...formerVolumeProblems(before, spec));
     const formers = removed.filter((it) => isStateful(it.spec));
     // If the image cannot be read, only the former service knows of its volumes, and the new one is not stateful.
     for (const former of deployment.repeats === undefined ? formers : []) {
@@ -191,33 +192,58 @@ function formerOf(
 type Named = Pick<ServiceSpec, "Name" | "TaskTemplate">;
 
 /**
- * Checks a service that `docker stack deploy --prune` may have renamed, just after it has removed the former one.
- * Returns a warning if only the volume is left of that.
- * @throws {ClusterError} if its tasks still show that it ran the same image.
+ * Checks a service that `docker stack deploy --prune` may have renamed, after it has removed the former one. Docker's
+ * CLI prints no warnings for the services that it creates.
+ * @throws {ClusterError} if the former service's tasks or volumes show that the new one would start empty.
  */
-export function checkFormerVolumes(view: ClusterView, spec: ServiceSpec): string[] {
+export function checkFormerVolumes(view: ClusterView, spec: ServiceSpec): void {
   const stack = spec.Labels?.[STACK_LABEL];
   if (
     stack === undefined ||
     imageVolumePaths(spec.TaskTemplate).length + ownNamesOf(spec).length === 0
   )
-    return [];
+    return;
   for (const { serviceName: Name, serviceLabels, spec: TaskTemplate } of endingTasks(view)) {
     const isFormer = Name !== spec.Name && !view.serviceByName(Name);
     if (isFormer && serviceLabels[STACK_LABEL] === stack && serviceLabels[STATEFUL_LABEL])
-      refuseEmptyTwin(spec, { Name, TaskTemplate });
+      refuseEmptyTwin(spec, { Name, TaskTemplate }, [], "or mount a new volume to start empty");
   }
-  return volumesOf(nextTaskOf({ id: "", spec }, 1)).flatMap(({ name, imagePath }) => {
-    if (imagePath === undefined || view.volumesByName(name).length > 0) return [];
-    const isFormer = (copy: Volume, { serviceName }: VolumeUser) =>
-      !view.serviceByName(serviceName) &&
-      copy.name === imageVolumeName(serviceName, imagePath, "1");
-    const former = view
-      .volumes()
-      .find((copy) => copy.stack === stack && copy.users.some((it) => isFormer(copy, it)));
-    return former
-      ? `service ${spec.Name} starts empty at ${imagePath}: if it replaces a removed service, mount that one's volume ${former.name} by name`
-      : [];
+  const [problem] = formerVolumeProblems(view, spec);
+  if (problem !== undefined) throw refusal(`${problem}. To start empty, mount a new volume there`);
+}
+
+/** Describes the volumes that a new stateful service would have under the name of one that its stack has lost. */
+function formerVolumeProblems(view: ClusterView, spec: ServiceSpec): string[] {
+  const stack = spec.Labels?.[STACK_LABEL];
+  const mounts = isStateful(spec) ? localVolumeMounts(spec.TaskTemplate) : [];
+  const firstName = (Name: string, index: number) =>
+    volumesOf(nextTaskOf({ id: "", spec: { ...spec, Name } }, 1))[index]?.name ?? "";
+  return mounts.flatMap(({ name, imagePath, isWritable }, index) => {
+    const isNamedAfterIt = imagePath !== undefined || name.search(SERVICE_NAME) >= 0;
+    if (
+      !isNamedAfterIt ||
+      !isWritable ||
+      view.volumesByName(firstName(spec.Name, index)).length > 0
+    )
+      return [];
+    const nameUnder = (former: string, slot: string) =>
+      imagePath === undefined
+        ? name.replaceAll(SERVICE_NAME, former)
+        : imageVolumeName(former, imagePath, slot);
+    const { serviceName: former } =
+      view
+        .volumes()
+        .filter((copy) => copy.stack === stack && !copy.stale)
+        .flatMap((copy) =>
+          copy.users.filter(
+            ({ serviceName: it }) =>
+              !view.serviceByName(it) &&
+              copy.name === (imagePath === undefined ? firstName(it, index) : nameUnder(it, "1")),
+          ),
+        )[0] ?? {};
+    return former === undefined
+      ? []
+      : `service ${spec.Name} would start empty at ${imagePath ?? `volume ${name}`}: if it replaces ${former}, mount a volume with the name ${nameUnder(former, replicasOf(spec) === 1 ? "1" : "{{.Task.Slot}}")} there`;
   });
 }
 
@@ -229,7 +255,12 @@ const ownNamesOf = ({ TaskTemplate }: Named) =>
     isWritable && name.search(SERVICE_NAME) >= 0 ? name : [],
   );
 
-function refuseEmptyTwin(spec: Named, former: Named, unread: readonly string[] = []): void {
+function refuseEmptyTwin(
+  spec: Named,
+  former: Named,
+  unread: readonly string[],
+  otherwise = `or remove ${former.Name} first to start empty`,
+): void {
   // The command may contain the service's name, and a built image is named after it.
   const imageOf = ({ TaskTemplate }: Named) =>
     programOf({ ContainerSpec: { Image: TaskTemplate.ContainerSpec.Image } });
@@ -239,7 +270,7 @@ function refuseEmptyTwin(spec: Named, former: Named, unread: readonly string[] =
   const template = ownNamesOf(former).find((it) => ownNamesOf(spec).includes(it));
   if (template !== undefined)
     throw refusal(
-      `service ${spec.Name} would start empty, because the name of its volume ${template} changes with its own: name the volume ${template.replaceAll(SERVICE_NAME, former.Name)}, or remove ${former.Name} first to start empty`,
+      `service ${spec.Name} would start empty, because the name of its volume ${template} changes with its own: name the volume ${template.replaceAll(SERVICE_NAME, former.Name)}, ${otherwise}`,
     );
   const taken = targetsOf(former);
   for (const path of [...imageVolumePaths(spec.TaskTemplate), ...unread]) {
@@ -255,7 +286,7 @@ function refuseEmptyTwin(spec: Named, former: Named, unread: readonly string[] =
         ? `mount a volume with the name ${imageVolumeName(former.Name, path, "{{.Task.Slot}}")} there`
         : "deploy it once under its former name, and mount the volume that it then has by name";
     throw refusal(
-      `service ${spec.Name} would start empty at ${path}, where ${former.Name} has its data: ${keep}, or remove ${former.Name} first to start empty`,
+      `service ${spec.Name} would start empty at ${path}, where ${former.Name} has its data: ${keep}, ${otherwise}`,
     );
   }
 }

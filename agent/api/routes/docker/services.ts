@@ -127,7 +127,7 @@ export const SERVICE_ROUTES = [
           warnings,
         );
         validateServiceSpec(view, namedSpec);
-        warnings.push(...checkFormerVolumes(view, namedSpec));
+        checkFormerVolumes(view, namedSpec);
         validateRoutesInStack(view, namedSpec);
         if (view.serviceByName(name)) {
           throw controlError(

@@ -9,6 +9,7 @@ import { beforeEach, expect, test } from "bun:test";
 import { volumeObstacles } from "../../../../core/placement/volume-obstacles.ts";
 import { planAcceptance } from "../../../../core/inventory/choose-copy.ts";
 import { composeToModel } from "../../../../agent/specs/stacks/compose/compose.ts";
+import { checkFormerVolumes } from "../../../../agent/specs/stacks/plan-renames.ts";
 import { planStack } from "../../../../agent/specs/stacks/plan.ts";
 import { rollbackAction, updateAction } from "../../../../agent/specs/validate/service-change.ts";
 import { findUndecided } from "../../../../core/inventory/undecided.ts";
@@ -1184,3 +1185,38 @@ test("so does a deployment, even after the revision that removed it has expired"
   expect(placesOf()).toEqual(["running n2"]);
   expect(s.stack().revisions.at(-1)?.formerPins).toBeUndefined();
 });
+
+test.each([
+  [undefined, `${STAND_IN}-1`],
+  ["{{.Service.Name}}-data", "s_db-data"],
+])(
+  "a new service with the volume %p does not start empty beside that of a removed one",
+  (name, former) => {
+    const service = name ? { ...STATEFUL, volumes: ["a:/data"] } : STATEFUL;
+    const options = { ...DECLARES, isStackFile: true as const, volumes: { a: { name } } };
+    deploy({ db: service }, options);
+    s.apply([
+      {
+        type: "update",
+        table: "volume",
+        id: s.view.volumesByName(former)[0]?.id ?? "",
+        set: { stack: "s" },
+      },
+    ]);
+    removeDb();
+    const advice = `if it replaces s_db, mount a volume with the name ${former} there`;
+    expect(deploy({ pg: service }, options)).toContain(advice);
+    const { spec } = s.live("s_pg");
+    expect(() => checkFormerVolumes(s.view, spec)).not.toThrow();
+    const another = { ...spec, Name: "s_third" };
+    const { TaskTemplate } = withStatefulVolumes(
+      s.view,
+      { ...another, TaskTemplate: { ContainerSpec: { Image: "ok:1" } } },
+      ["/data"],
+      [],
+    );
+    expect(() => checkFormerVolumes(s.view, name ? another : { ...another, TaskTemplate })).toThrow(
+      advice,
+    );
+  },
+);
