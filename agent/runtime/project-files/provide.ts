@@ -1,6 +1,11 @@
 /** Provides the project files that a task mounts. See DESIGN.md. */
 import { PROJECT_ACCESS } from "../../../core/objects/stack.ts";
-import { readSpareRecord, removeSpareRecord, saveSpareRecord } from "./spare-record.ts";
+import {
+  readSpareRecord,
+  removeSpareRecord,
+  replaceRecords,
+  saveSpareRecord,
+} from "./spare-record.ts";
 import { existsSync } from "node:fs";
 import { appendFile, link, lstat, mkdir, rename, rm, stat } from "node:fs/promises";
 import { dirname, join } from "node:path";
@@ -203,7 +208,12 @@ async function mergeVolume(
   const record = (await readRecord(tree)) ?? (await readSpareRecord(tree, path));
   const isOwner = claimant !== undefined && claimant.uid === record?.owner.uid;
   const user = isOwner ? claimant : (record?.user ?? claimant);
-  if (record?.id === id && record.user?.uid === user?.uid) return;
+  if (record?.id === id && record.user?.uid === user?.uid) {
+    // A later return to the previous bundle would still overwrite the service's files.
+    if (record.onConflict === "replace" && onConflict !== "replace")
+      await replaceRecords(tree, path, { ...record, onConflict });
+    return;
+  }
   const { owner, entries, read } = await bundleOf(deps, reference);
   const isGiven = ({ uid }: Entry) => user && uid === owner.uid && uid !== user.uid;
   const owned = entries.map((it) => onHost(isGiven(it) ? { ...it, ...user } : it, root));

@@ -7,15 +7,28 @@ import { openTree, type Tree } from "./tree.ts";
 
 export async function saveSpareRecord(tree: Tree, path: string): Promise<void> {
   const record = await readRecord(tree);
-  if (!record) return;
-  const { uid = 0, gid = 0 } = (await tree.stat("")) ?? {};
+  if (record) await writeSpare(tree, path, record);
+}
+
+/** Writes the copy first, so that the next start repeats both after an interruption. A deleted record stays deleted. */
+export async function replaceRecords(tree: Tree, path: string, record: MergeRecord): Promise<void> {
+  await writeSpare(tree, path, record);
+  if (await readRecord(tree)) await write(tree, tree, record);
+}
+
+async function writeSpare(tree: Tree, path: string, record: MergeRecord): Promise<void> {
   const parent = openTree(dirname(path));
-  const text = Buffer.from(JSON.stringify(record));
   try {
-    await parent.write(MERGE_RECORD, { uid, gid, mode: 0o600 }, [text], true);
+    await write(tree, parent, record);
   } finally {
     await parent.close();
   }
+}
+
+async function write(volume: Tree, into: Tree, record: MergeRecord): Promise<void> {
+  const { uid = 0, gid = 0 } = (await volume.stat("")) ?? {};
+  const text = Buffer.from(JSON.stringify(record));
+  await into.write(MERGE_RECORD, { uid, gid, mode: 0o600 }, [text], true);
 }
 
 /** The copy does not count if the volume has none of its files, as after a restore from before the first merge. */
