@@ -172,7 +172,8 @@ async function runStep(deps: ExecuteDeps, input: ExecuteInput): Promise<StepResu
     case "remove":
       deps.files.remove(step.taskId);
       if (step.keepsData) await removeKeepingData(deps.docker, step.containerId);
-      else await deps.docker.removeContainer(step.containerId);
+      else
+        await deps.docker.removeContainer(step.containerId, { keepsVolumes: !!step.keepsVolumes });
       return undefined;
     default:
       return unreachable(step);

@@ -53,7 +53,7 @@ export type EngineStep =
   /** Stops the container with its own signal and grace period, after draining its connections. */
   | { type: "stop"; taskId: string; containerId: string }
   /** Removes the container, the task's files, and its anonymous volumes, except for a stateful task's data. */
-  | { type: "remove"; taskId: string; containerId: string; keepsData?: true };
+  | { type: "remove"; taskId: string; containerId: string; keepsData?: true; keepsVolumes?: true };
 
 export type TaskStep =
   | EngineStep
@@ -604,8 +604,16 @@ function report(
   });
 }
 
-function remove(taskId: string, situation: TaskSituation, { id }: ObservedContainer): StepDecision {
-  const kept = situation.record?.status.unlistedPaths && { keepsData: true as const };
+function remove(
+  taskId: string,
+  situation: TaskSituation,
+  container: ObservedContainer,
+): StepDecision {
+  const { id, state, unlistedPaths } = container;
+  // Without a record, as after a leave that could not remove the container, nothing tells whether it was stateful.
+  const kept = situation.record
+    ? situation.record.status.unlistedPaths && { keepsData: true as const }
+    : unlistedPaths && state !== "created" && { keepsVolumes: true as const };
   return engineStep({ type: "remove", taskId, containerId: id, ...kept }, situation);
 }
 

@@ -33,7 +33,7 @@ function setUp(task: Task, failure?: Error) {
     connectNetwork: (network, container) => call(`connect ${container} ${network}`),
     startContainer: (id) => call(`start ${id}`),
     stopContainer: (id, graceSeconds) => call(`stop ${id} ${graceSeconds}`),
-    removeContainer: (id) => call(`remove ${id}`),
+    removeContainer: (id, options) => call(`remove ${id}${options?.keepsVolumes ? " only" : ""}`),
     createVolume: async (body) => {
       await call(`volume ${body.Name}`);
       if (body.Name === "memory") return { type: "tmpfs", device: "tmpfs" };
@@ -90,6 +90,12 @@ describe("executeStep()", () => {
       "create web.1.t1",
       "connect c1 beta",
     ]);
+  });
+
+  test("remove can keep the container's volumes", async () => {
+    const { run, calls } = setUp(aTask("t1"));
+    await run({ type: "remove", taskId: "t1", containerId: "c1", keepsVolumes: true });
+    expect(calls).toEqual(["remove files", "remove c1 only"]);
   });
 
   test("prepare resumes an interrupted attempt", async () => {

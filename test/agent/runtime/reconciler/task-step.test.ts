@@ -312,6 +312,24 @@ describe("stepTask()", () => {
   });
 });
 
+test("a container keeps its image's volumes if it has run, and no record says whether it was stateful", () => {
+  const removal = (container: Partial<ObservedContainer>, record?: TaskRecord) =>
+    stepTask("t1", {
+      container: aContainer(container),
+      record,
+      wantedDockerNetworks: [],
+      missingDockerNetworks: [],
+      nowMs: NOW_MS,
+    }).step;
+  const plain = { type: "remove", taskId: "t1", containerId: "c1" } as const;
+  const data = { unlistedPaths: ["/data"] };
+  const status = { state: "shutdown", atMs: 1, message: "" } as const;
+  expect(removal({ ...exited(0), ...data })).toEqual({ ...plain, keepsVolumes: true });
+  expect(removal({ ...exited(0), ...data }, { status })).toEqual(plain);
+  expect(removal({ ...created, ...data })).toEqual(plain);
+  expect(removal(exited(0))).toEqual(plain);
+});
+
 test("a warning is shown as the error of a live task, but not of a dead task", () => {
   const record = (state: TaskState): TaskRecord => ({
     status: { state, atMs: 1, message: state },
