@@ -85,7 +85,9 @@ export function checkBack(
           ...plan.places,
           [Name]: currentNodes(survey, service, current?.ID, copies),
         };
-      plan.problems.push(...outdatedCopies(survey, service, plan.places[Name] ?? [], copies));
+      const nodes = plan.places[Name] ?? [];
+      plan.problems.push(...outdatedCopies(survey, service, nodes, copies));
+      if (!current) plan.problems.push(...rivalCopies(survey, service, nodes, copies));
     }
     checkService(survey, service, plan);
   }
@@ -127,6 +129,30 @@ function currentNodes(
     const nodeId = current.find(({ Users }) => isOnly || Users.some(isOwn))?.Node.ID ?? last;
     return nodeId === "" ? (Nodes[index] ?? "") : swarmIdOf(survey, nodeId);
   });
+}
+
+/** Nothing shows any more which copy a removed service wrote last, unless each is where one of its slots returns. */
+function rivalCopies(
+  survey: Survey,
+  { Spec }: SavedService,
+  nodes: readonly string[],
+  copies: readonly VolumeInfo[],
+): string[] {
+  const slots = nodes.map((nodeId, index) => {
+    const mounts = volumesOf(nextTaskOf({ id: "", spec: Spec }, index + 1));
+    const names = mounts.flatMap(({ name, isWritable }) => (isWritable ? name : []));
+    return { nodeId, written: copies.filter(({ Name, Stale }) => !Stale && names.includes(Name)) };
+  });
+  const isTaken = (copy: VolumeInfo) =>
+    slots.some((it) => it.nodeId === swarmIdOf(survey, copy.Node.ID) && it.written.includes(copy));
+  const problems = slots.flatMap(({ written }) => {
+    if (new Set(written.map(({ Node }) => Node.ID)).size < 2 || written.every(isTaken)) return [];
+    const places = [...Map.groupBy(written, ({ Name }) => Name)].map(
+      ([name, list]) => `volume ${name} on ${list.map(({ Node }) => Node.Hostname).join(", ")}`,
+    );
+    return `service ${Spec.Name} was removed in shoal, and nothing shows which node has its current data (${places.join("; ")}): deploy it in shoal again, or delete the outdated copies with "shoal volume rm NAME --node NODE --force"`;
+  });
+  return [...new Set(problems)];
 }
 
 /** Swarm would start on any copy that it finds. */

@@ -130,6 +130,13 @@ function addService(draft: Draft, request: ServiceRequest): string[] {
     // The allocator keeps the dynamic ports of an outdated endpoint.
     action.object.endpoint = { specVersion: 0, mode: "vip", ports: request.Ports, virtualIps: [] };
   }
+  if (action.type === "create" && action.table === "service" && isStateful(spec)) {
+    // No volume record leads a slot to a host directory. `isNew` keeps the start order.
+    const pins = request.Nodes.slice(0, replicasOf(spec) ?? 0).flatMap((nodeId, index) =>
+      nodeId === "" ? [] : [[index + 1, { nodeId, isNew: true }] as const],
+    );
+    if (pins.length > 0) action.object.slots = Object.fromEntries(pins);
+  }
   add(draft, action);
   const service = view.service(id);
   for (const [index, nodeId] of request.Nodes.entries()) {
@@ -188,7 +195,7 @@ function placeSlot(draft: Draft, service: Service, slot: number, nodeId: string)
   list.push({ type: "create", table: "task", object });
 }
 
-/** Jobs and stateful slots have their own start order, and follow the volume records instead. */
+/** Jobs and stateful slots have their own start order, and follow the volume records or their pins instead. */
 function needsFirstTask(spec: ServiceSpec, slot: number): boolean {
   return slot <= (replicasOf(spec) ?? 0) && !isStateful(spec);
 }

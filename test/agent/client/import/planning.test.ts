@@ -266,6 +266,23 @@ describe("the way back", () => {
     expect(plan(stale).problems).toEqual(matching(/data on shoal3 is stale/));
   });
 
+  test("does not guess between the copies of a service that was removed", () => {
+    const plan = (saved: Group, ...ids: string[]) => {
+      const copies = ids.map((ID): VolumeInfo => {
+        const Node = { ID, Hostname: ID, State: "ready" } as const;
+        return { Name: "data", Node, Status: "in-use", Users: [] };
+      });
+      return checkBack(surveyOf({ secrets: [data("key")] }), recordOf(saved, "imported"), copies);
+    };
+    expect(plan(group, "shoal1", "shoal2").problems).toEqual(matching(/data.*shoal1, shoal2/));
+    expect(plan(group, "shoal2")).toMatchObject({ problems: [], places: { s_db: ["swarm2"] } });
+    const services = [service("s_db", { replicas: 2, volumes: ["data"] })];
+    const tasks = [task("s_db", 1, "swarm1"), task("s_db", 2, "swarm2")];
+    const pair = firstGroup(surveyOf({ services, tasks }));
+    expect(plan(pair, "shoal1", "shoal2").problems).toEqual([]);
+    expect(plan(pair, "shoal1", "shoal2", "shoal3").problems).toHaveLength(1);
+  });
+
   test("is refused before any downtime if Swarm could not run the group", () => {
     const survey = imported();
     survey.swarm.secrets = [];

@@ -116,6 +116,19 @@ describe("POST /shoal/v1/import/group", () => {
     expect((await post(request)).text).toContain("has changed this group");
   });
 
+  test("a stateful slot is pinned to its host directory, and keeps its turn", async () => {
+    const Spec = serviceSpec({
+      Labels: { "shoal.stateful": "true" },
+      Mode: { Replicated: { Replicas: 2 } },
+      container: { Mounts: [{ Type: "bind", Source: "/srv/pg", Target: "/data" }] },
+    });
+    const Services = [{ Spec, Nodes: ["", NODE_ID] }];
+    expect((await post({ Record: await createRecord(), Services })).status).toBe(200);
+    expect(lab.ports.rows.serviceByName("web")?.slots).toEqual({
+      2: { nodeId: NODE_ID, isNew: true },
+    });
+  });
+
   test("creates nothing if one service is rejected, or if the group is on its way back", async () => {
     const Record = await createRecord();
     const Services = [{ Spec: db }, { Spec: serviceSpec({ Name: "bad name" }) }];
