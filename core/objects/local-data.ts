@@ -221,3 +221,21 @@ export function isStandInName(name: string, serviceName: string, slot: number): 
   const match = /^[a-zA-Z\d-]+-[\da-f]{6}(?:-(\d+))?$/.exec(key);
   return match !== null && (match[1] ?? "0") === `${slot}`;
 }
+
+/** Returns the readable part of the name of a volume that stands for a path. */
+export function pathWords(path: string): string {
+  const words = path.match(/[a-zA-Z0-9]+/g) ?? ["project"];
+  return words.join("-").slice(-24).replace(/^-/, "");
+}
+
+/** Returns what the spec mounts at the path of this stand-in. The digest in its name cannot be computed here. */
+export function mountAtStandIn(
+  spec: TaskSpec,
+  name: string,
+  serviceName: string,
+): Mount | undefined {
+  const words = /^(.+)-[\da-f]{6}(?:-\d+)?$/.exec(name.slice(serviceName.length + 1))?.[1];
+  const { Tmpfs = {} } = spec.ContainerSpec.EngineOptions ?? {};
+  const inMemory = Object.keys(Tmpfs).map((Target) => ({ Type: "tmpfs", Target }));
+  return [...mountsOf(spec), ...inMemory].find(({ Target = "" }) => pathWords(Target) === words);
+}

@@ -15,7 +15,7 @@
  * the order in which slots are created, updated and removed.
  */
 import { matchesConstraints } from "./constraint.ts";
-import { hasLocalData, isStandInName } from "../objects/local-data.ts";
+import { hasLocalData, isStandInName, mountAtStandIn } from "../objects/local-data.ts";
 import type { NetworkId, NodeId, UnixMs } from "../ids.ts";
 import { engineOutageOf } from "../objects/engine-outage.ts";
 import { mayServe, type NodeObject } from "../objects/node.ts";
@@ -28,10 +28,10 @@ import {
 } from "../objects/service.ts";
 import { isStateful, replaceAfterMs, waitsForRemovedNode } from "../objects/stateful.ts";
 import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
-import type { VolumeUser } from "../objects/volume.ts";
+import type { Volume, VolumeUser } from "../objects/volume.ts";
 import { holdsAddresses } from "../store/claims.ts";
 import type { ClusterView } from "../store/view.ts";
-import { nextTaskOf } from "../volumes/task-volumes.ts";
+import { nextTaskOf, volumesOf } from "../volumes/task-volumes.ts";
 import { findDataPlaces, unlistedPathsOf } from "./data-places.ts";
 import { type PlanDraft, plannedService, updateService, wakeAt } from "./plan-draft.ts";
 import { compareTasks, shouldRun, type Slot, tasksInSlot } from "./slot.ts";
@@ -60,9 +60,16 @@ export function pinnedNodeOf(
 function standInNodeOf(view: ClusterView, service: Service, slot: number): NodeId | undefined {
   const { Name, TaskTemplate } = service.spec;
   const isSlot = (it: VolumeUser) => it.serviceName === Name && it.slot === slot && !it.hasLeft;
+  const isGivenUp = ({ name, users }: Volume) => {
+    const mount = mountAtStandIn(TaskTemplate, name, Name);
+    if (!mount || volumesOf(nextTaskOf(service, slot)).some((it) => it.name === name)) return false;
+    // A named volume takes over the files that no spec has named.
+    return users.length > 0 || mount.Type !== "volume" || !mount.Source;
+  };
   const copies = view
     .volumes()
-    .filter(({ name, stale, loss }) => !stale && !loss && isStandInName(name, Name, slot));
+    .filter(({ name, stale, loss }) => !stale && !loss && isStandInName(name, Name, slot))
+    .filter((copy) => !isGivenUp(copy));
   const used = copies.filter(({ users }) => users.some(isSlot));
   const own = used.length > 0 ? used : copies.filter(({ users }) => users.length === 0);
   const [nodeId, other] = new Set(own.map((it) => it.nodeId));

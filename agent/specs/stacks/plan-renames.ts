@@ -12,6 +12,7 @@ import {
   imageVolumePaths,
   isStandInName,
   localVolumeMounts,
+  mountAtStandIn,
   remoteVolumeMounts,
 } from "../../../core/objects/local-data.ts";
 import type { Volume } from "../../../core/objects/volume.ts";
@@ -155,7 +156,9 @@ export function refuseLeftVolumes(view: ClusterView, spec: ServiceSpec, isUnread
       imageVolumeName(Name, posix.resolve("/", path), slot > 0 ? `${slot}` : undefined);
     const mounts = volumesOf(nextTaskOf({ id: "", spec }, Mode.Global ? 0 : slot || 1));
     if (mounts.some(({ name }) => name === copy.name)) continue;
-    const fix = `mount a volume with the name ${copy.name} there, or, to start empty, delete it with "shoal volume rm ${copy.name} --node ${copy.hostname} --force"`;
+    const wanted =
+      slot > 0 && !Mode.Global ? copy.name.replace(/\d+$/, "{{.Task.Slot}}") : copy.name;
+    const fix = `mount a volume with the name ${wanted} there, or, to start empty, delete it with "shoal volume rm ${copy.name} --node ${copy.hostname} --force"`;
     const other = mounts.find(({ imagePath }) => imagePath && isAt(imagePath));
     if (other && !view.volumesByName(other.name).some(userOf))
       throw refusal(
@@ -163,7 +166,10 @@ export function refuseLeftVolumes(view: ClusterView, spec: ServiceSpec, isUnread
       );
     // The node of a stateful slot mounts that volume by itself.
     const node = isStateful(spec) && slot > 0 && !copy.loss ? view.node(copy.nodeId) : undefined;
-    const isFound = node && matchesConstraints(TaskTemplate.Placement?.Constraints ?? [], node);
+    const isFound =
+      node &&
+      matchesConstraints(TaskTemplate.Placement?.Constraints ?? [], node) &&
+      !mountAtStandIn(TaskTemplate, copy.name, Name);
     if (isUnread && !isFound && !targetsOf(spec).some(isAt))
       throw refusal(
         `service ${Name} would start without its data in volume ${copy.name}, because this manager cannot read at which path its image declares that: look up the image's VOLUME and ${fix}`,

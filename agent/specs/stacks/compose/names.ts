@@ -1,5 +1,6 @@
 /** Derives the names of cluster objects from the keys and paths in a Compose file. */
 import { createHash } from "node:crypto";
+import { pathWords } from "../../../../core/objects/local-data.ts";
 
 export type Naming = { stack: string; isProject: boolean };
 
@@ -31,8 +32,7 @@ export function builtImageName(stack: string, key: string): string {
 
 /** Returns a readable key for a path of the project. The digest keeps `a/b` and `a-b` distinct. */
 export function pathKey(path: string): string {
-  const words = path.match(/[a-zA-Z0-9]+/g) ?? ["project"];
-  return `${words.join("-").slice(-24).replace(/^-/, "")}-${digestOf(path).slice(0, 6)}`;
+  return `${pathWords(path)}-${digestOf(path).slice(0, 6)}`;
 }
 
 /** Names the volume that stands in for an image's `VOLUME`. A global service has no slot. */

@@ -1115,6 +1115,46 @@ test("a stateful service that returns with an unreadable image goes to its image
   expect(placesOf()).toEqual(["running n2"]);
 });
 
+test.each(["b:/data", "/data", "/data/", "/srv/pg:/data", { type: "tmpfs", target: "/data" }])(
+  "one that returns with the mount %j does not wait for its image's volume",
+  (volume) => {
+    deployOnN2({ db: STATEFUL }, { ...DECLARES, isStackFile: true });
+    removeDb();
+    setAvailability("n2", "drain");
+    deploy({ db: db(volume, STATEFUL.deploy) }, { ...DECLARES, isStackFile: true });
+    expect(placesOf()).toEqual(["running n1"]);
+  },
+);
+
+test("a mount at another path does not take it away from that volume", () => {
+  deployOnN2({ db: STATEFUL }, { ...DECLARES, isStackFile: true });
+  removeDb();
+  deploy({ db: db("b:/logs", STATEFUL.deploy) }, { isUnreadable: true, isStackFile: true });
+  expect(placesOf()).toEqual(["running n2"]);
+});
+
+test.each([{}, { volumes: ["b:/data"] }])(
+  "a service with %j goes to data that no spec has named, to take it over",
+  (mounts) => {
+    addCopy("n2", `${STAND_IN}-1`);
+    deploy({ db: { ...STATEFUL, ...mounts } }, { ...DECLARES, isStackFile: true });
+    expect(placesOf()).toEqual(["running n2"]);
+  },
+);
+
+test("replicas that return with an unreadable image are told the name that gives each its volume", () => {
+  const three = { image: "ok:1", deploy: { replicas: 3 } };
+  const mounted = () => tasksOf().map((it) => `${it.nodeId} ${volumesOf(it)[0]?.name}`);
+  deployOnN2({ db: three }, DECLARES);
+  const before = mounted().sort();
+  removeDb();
+  s.apply([{ type: "remove", table: "stack", id: s.stack().id }]);
+  const name = `${STAND_IN}-{{.Task.Slot}}`;
+  expect(() => deploy({ db: three }, { isUnreadable: true })).toThrow(`the name ${name} there`);
+  deploy({ db: db("a:/data", three.deploy) }, { isUnreadable: true, volumes: { a: { name } } });
+  expect([mounted().sort(), placesOf()]).toEqual([before, Array(3).fill("running n2")]);
+});
+
 test("a project's service that returns with an unreadable image mounts the volume that it had", () => {
   deployOnN2({ db: { image: "ok:1" } }, DECLARES);
   removeDb();
