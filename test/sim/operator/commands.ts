@@ -42,6 +42,8 @@ export function createOperator(sim: Sim, app: Application, ledger: Ledger, stora
     nowMs: () => sim.nowMs(),
     read: async <T>(read: (view: ClusterView) => T) => read(view),
     propose: async (actions: StoreAction[]) => sim.propose(actions),
+    // A modelled disk changes only while its host is off, so no task keeps a former one.
+    callLeader: async () => ({ nodes: [] }),
   };
   // The two routes need nothing else from an unrestricted caller's context.
   const context = { deps } as unknown as ApiContext;
