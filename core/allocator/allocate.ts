@@ -1,7 +1,7 @@
 /**
  * Assigns published ports, virtual IPs (VIPs) and HTTP routes to services, and addresses to new tasks.
  *
- * 1. A service keeps its VIPs and dynamic ports across updates.
+ * 1. A service keeps its VIPs and dynamic ports across updates. It gets a lost VIP back if that is free.
  * 2. A task leaves the state `new` only once it has all of its addresses and its service's endpoint is up to date.
  * 3. A task joins the ingress network only if its service has ingress ports or HTTP routes, and it has no other route
  *    to the outside. Any non-internal overlay network provides such a route.
@@ -11,7 +11,6 @@
  * An allocation failure is reported in the task's `status.err` and retried whenever the allocator runs.
  */
 import { parseIpv4 } from "../ipv4.ts";
-import { STACK_LABEL } from "../objects/stack.ts";
 import { isOverlay, type Network } from "../objects/network.ts";
 import { activeSpecsOf, type Service, type ServiceEndpoint } from "../objects/service.ts";
 import { slotNameOf } from "../objects/stateful.ts";
@@ -29,6 +28,7 @@ import type { Planner } from "../store/plan.ts";
 import type { ClusterView } from "../store/view.ts";
 import { address6Field } from "./address6.ts";
 import { type ReservedAddresses, takeFixedAddresses } from "./fixed.ts";
+import { formerVipOf, withFormerVips } from "./former-vips.ts";
 import {
   type AddressPool,
   explainExhaustion,
@@ -117,21 +117,12 @@ function allocateService(
       ...address6Field(network, address),
     });
   }
-  updateService(draft, service, { endpoint });
+  updateService(draft, service, { endpoint: withFormerVips(draft, service, endpoint) });
   return endpoint;
 }
 
-/** A service that a rollback brings back, or that has a removed one's name as an alias, gets that address if free. */
-function takeFormerVip(view: ClusterView, { spec }: Service, pool: AddressPool) {
-  const stack = spec.Labels?.[STACK_LABEL] ?? "";
-  const { Aliases = [] } =
-    spec.TaskTemplate.Networks?.find(({ Target }) => Target === pool.network.id) ?? {};
-  const names = [spec.Name, ...Aliases.flatMap((alias) => [alias, `${stack}_${alias}`])];
-  const { address = "" } =
-    view
-      .stackByName(stack)
-      ?.revisions.flatMap(({ formerVips = [] }) => formerVips)
-      .findLast((it) => names.includes(it.service) && it.networkId === pool.network.id) ?? {};
+function takeFormerVip(view: ClusterView, service: Service, pool: AddressPool) {
+  const { address = "" } = formerVipOf(view, service, pool.network.id) ?? {};
   const value = parseIpv4(address);
   if (value === undefined || pool.used.has(value)) return undefined;
   pool.used.add(value);

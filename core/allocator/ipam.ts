@@ -8,6 +8,7 @@
  * 2. The network, broadcast and gateway addresses are never allocated.
  * 3. Addresses are allocated round-robin, starting after the newest task's address. A released address is thus reused
  *    as late as possible, because clients and kernels may still have it cached.
+ * 4. A service's former virtual IP is allocated to others only if no other address is free.
  */
 import { assert } from "../assert.ts";
 import { invalid, refusal } from "../errors.ts";
@@ -25,6 +26,7 @@ import {
 import { compareTasks } from "../placement/slot.ts";
 import { holdsAddresses } from "../store/claims.ts";
 import type { ClusterView } from "../store/view.ts";
+import { allFormerVips } from "./former-vips.ts";
 
 /**
  * The default pools from which overlay subnets are allocated. Source: Docker Engine, default address pool of a swarm.
@@ -257,6 +259,7 @@ export type AddressPool = {
   dynamicRange: Ipv4Range;
   gateway: number | undefined;
   used: Set<number>;
+  formerVips: Set<number>;
   /** The last address allocated. The next search starts after it. */
   last: number;
 };
@@ -279,6 +282,7 @@ export function openAddressPools(view: ClusterView): Map<string, AddressPool> {
       dynamicRange,
       gateway,
       used: new Set(),
+      formerVips: new Set(),
       last: dynamicRange.first - 1,
     });
   }
@@ -312,6 +316,10 @@ export function openAddressPools(view: ClusterView): Map<string, AddressPool> {
     const value = parseIpv4(address);
     if (value !== undefined) pools.get(networkId)?.used.add(value);
   }
+  for (const { networkId, address } of allFormerVips(view)) {
+    const value = parseIpv4(address);
+    if (value !== undefined) pools.get(networkId)?.formerVips.add(value);
+  }
   return pools;
 }
 
@@ -321,14 +329,17 @@ export function takeAddress(pool: AddressPool): string | undefined {
   const size = last - first + 1;
   // Without this shortcut, every failed allocation would scan the whole subnet.
   if (pool.used.size >= poolSize(pool) && freeCount(pool) === 0) return undefined;
+  let found: number | undefined;
   for (let step = 1; step <= size; step += 1) {
     const value = first + ((pool.last - first + step + size) % size);
     if (value === pool.gateway || pool.used.has(value)) continue;
-    pool.used.add(value);
-    pool.last = value;
-    return formatIpv4(value);
+    found = value;
+    if (!pool.formerVips.has(value)) break;
   }
-  return undefined;
+  if (found === undefined) return undefined;
+  pool.used.add(found);
+  pool.last = found;
+  return formatIpv4(found);
 }
 
 /** Returns the number of addresses available for dynamic allocation, including those in use. */

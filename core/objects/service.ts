@@ -105,6 +105,8 @@ export type Service = ObjectMeta & {
   /** Set by the allocator if the service has `shoal.ingress.*` labels. */
   routing?: ServiceRouting;
   updateStatus?: UpdateStatus;
+  /** The time of the last exit during a failed deployment that has since been undone. Absent below feature level 4. */
+  excusedUntilMs?: UnixMs;
   /**
    * The last version that converged, to which a failed update rolls back. It is present only until `spec` has converged
    * (orchestrator/convergence.ts), and is "none" if no version has. Its `spec` is omitted if it equals `previousSpec`.
@@ -156,7 +158,11 @@ export type ServiceEndpoint = {
    * `address6` is set if the network has IPv6.
    */
   virtualIps: { networkId: NetworkId; address: string; address6?: string }[];
+  /** By network, the last VIP that the service has lost and not got back. Absent below feature level 4. */
+  formerVips?: FormerVip[];
 };
+
+export type FormerVip = { networkId: NetworkId; address: string; lostAtMs: UnixMs };
 
 export type ServiceModeName = "replicated" | "global" | "replicated-job" | "global-job";
 

@@ -2,6 +2,7 @@
 import { hasRouteLabels } from "../../../core/ingress/labels.ts";
 import { endpointsOf, hostNamesOf } from "../../../core/objects/named-hosts.ts";
 import {
+  type FormerVip,
   isJob,
   replicasOf,
   type Service,
@@ -10,6 +11,7 @@ import {
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import { dependenciesOf } from "../../../core/objects/start-order.ts";
 import { isStateful } from "../../../core/objects/stateful.ts";
+import { isTaskAlive } from "../../../core/objects/task.ts";
 import { findWrongPorts, openPortsText, portChangeOf } from "../../../core/placement/backends.ts";
 import { isInRange, targetNameOf } from "../../../core/placement/port-history.ts";
 import { isReady, type RouteView } from "../../../core/placement/route-health.ts";
@@ -91,6 +93,36 @@ export function uncheckedServices({ deployment, scratch: { view } }: Draft): str
       Test.length > 0 ? Test[0] !== "NONE" : tasks.some((it) => it.status.checkedFor !== undefined);
     return hasCheck || isJob(spec) || hasRouteLabels(spec.Labels) ? [] : spec.Name;
   });
+}
+
+/** Names the services whose virtual IP has changed since a task of the client started. Each continues "service NAME". */
+export function staleVipWarnings(
+  view: Pick<ClusterView, "services" | "tasksByService">,
+  client: Service,
+): string[] {
+  const mayHaveResolved = ({ networkId, lostAtMs }: FormerVip) =>
+    view
+      .tasksByService(client.id)
+      .some(
+        (task) =>
+          isTaskAlive(task) &&
+          task.createdAtMs < lostAtMs &&
+          task.networks?.some((it) => it.networkId === networkId),
+      );
+  return view
+    .services()
+    .filter(({ id, endpoint }) =>
+      endpoint?.formerVips?.some(
+        (former) =>
+          id !== client.id &&
+          endpoint.virtualIps.some((it) => it.networkId === former.networkId) &&
+          mayHaveResolved(former),
+      ),
+    )
+    .map(
+      ({ spec }) =>
+        `may still use the former virtual IP of ${spec.Name}, which was no longer free: if it resolves names only once, as nginx does, run docker service update --force ${client.spec.Name}`,
+    );
 }
 
 /** Describes the closed ports of a service that is up, which only its users can judge. */

@@ -133,11 +133,13 @@ function formerVipsOf(view: ClusterView, { stack, deployment }: Draft) {
   const formerVips = (clusterLevel(view) >= READINESS_LEVEL ? view.services() : [])
     .filter(({ spec }) => spec.Labels?.[STACK_LABEL] === stack && !kept.has(spec.Name))
     .flatMap(({ spec: { Name: service }, endpoint }) =>
-      (endpoint?.virtualIps ?? []).map(({ networkId, address }) => ({
-        service,
-        networkId,
-        address,
-      })),
+      [...(endpoint?.formerVips ?? []), ...(endpoint?.virtualIps ?? [])].map(
+        ({ networkId, address }) => ({
+          service,
+          networkId,
+          address,
+        }),
+      ),
     );
   return formerVips.length > 0 && { formerVips };
 }

@@ -7,7 +7,7 @@ import type {
 import { awaitsData } from "../../../../core/scheduler/held.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { failureText } from "../../../features/deploy/verdict.ts";
-import { portWarnings } from "../../../specs/stacks/client-warnings.ts";
+import { portWarnings, staleVipWarnings } from "../../../specs/stacks/client-warnings.ts";
 import type { StackPlan } from "../../../specs/stacks/plan.ts";
 import { stackStatus } from "../../../specs/stacks/status.ts";
 import { isSettled, type ServiceVerdict, type StackState } from "../../../specs/service-verdict.ts";
@@ -101,7 +101,9 @@ export function details(
   const withServices = { ...view, services: () => services };
   const warningsOf = ({ id = "", state }: ServiceVerdict) => {
     const service = isSettled(state) ? view.service(id) : undefined;
-    const Warnings = service ? portWarnings(withServices, service) : [];
+    const Warnings = service
+      ? [...portWarnings(withServices, service), ...staleVipWarnings(withServices, service)]
+      : [];
     return Warnings.length > 0 && { Warnings };
   };
   return {

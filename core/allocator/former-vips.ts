@@ -1,0 +1,65 @@
+/**
+ * Remembers the virtual IPs that services have lost, because programs such as nginx resolve a name only once. A service
+ * keeps its own in its endpoint, and a stack's revision those of the services that it has removed.
+ */
+import type { UnixMs } from "../ids.ts";
+import type { FormerVip, Service, ServiceEndpoint } from "../objects/service.ts";
+import { STACK_LABEL, type Stack } from "../objects/stack.ts";
+import { clusterLevel, READINESS_LEVEL } from "../store/levels.ts";
+import type { ClusterView } from "../store/view.ts";
+
+const removedVipsOf = (stack: Stack | undefined) =>
+  (stack?.revisions ?? []).flatMap(({ formerVips = [], atMs }) =>
+    formerVips.map((it) => ({ ...it, lostAtMs: atMs })),
+  );
+
+export function allFormerVips(view: ClusterView): FormerVip[] {
+  return [
+    ...view.services().flatMap(({ endpoint }) => endpoint?.formerVips ?? []),
+    ...view.stacks().flatMap(removedVipsOf),
+  ];
+}
+
+/** Returns the service's own former VIP, or else that of a removed service whose name or alias it has. */
+export function formerVipOf(
+  view: ClusterView,
+  { spec, endpoint }: Service,
+  networkId: string,
+): FormerVip | undefined {
+  const own = endpoint?.formerVips?.find((it) => it.networkId === networkId);
+  if (own) return own;
+  const stack = spec.Labels?.[STACK_LABEL] ?? "";
+  const { Aliases = [] } =
+    spec.TaskTemplate.Networks?.find(({ Target }) => Target === networkId) ?? {};
+  const names = [spec.Name, ...Aliases.flatMap((alias) => [alias, `${stack}_${alias}`])];
+  const removed = removedVipsOf(view.stackByName(stack)).findLast(
+    (it) => names.includes(it.service) && it.networkId === networkId,
+  );
+  return removed && { networkId, address: removed.address, lostAtMs: removed.lostAtMs };
+}
+
+/** Adds the VIPs that the service loses with its new endpoint, or has not got back. */
+export function withFormerVips(
+  { view, nowMs }: { view: ClusterView; nowMs: UnixMs },
+  service: Service,
+  endpoint: ServiceEndpoint,
+): ServiceEndpoint {
+  if (clusterLevel(view) < READINESS_LEVEL) return endpoint;
+  const { virtualIps: before = [], formerVips: known = [] } = service.endpoint ?? {};
+  const byNetwork = new Map(known.map((it) => [it.networkId, it]));
+  for (const { networkId, address } of before)
+    if (!endpoint.virtualIps.some((it) => it.networkId === networkId))
+      byNetwork.set(networkId, { networkId, address, lostAtMs: nowMs });
+  for (const { networkId, address } of endpoint.virtualIps) {
+    if (before.some((it) => it.networkId === networkId)) continue;
+    const former = formerVipOf(view, service, networkId);
+    if (former && former.address !== address) byNetwork.set(networkId, former);
+    else byNetwork.delete(networkId);
+  }
+  // No name resolves to an address on the ingress network.
+  const formerVips = [...byNetwork.values()].filter(({ networkId }) => {
+    const network = view.network(networkId);
+    return network && !network.spec.Ingress;
+  });
+  return formerVips.length > 0 ? { ...endpoint, formerVips } : endpoint;
+}
