@@ -5,11 +5,12 @@
  *   run of a job.
  * - An update waits until all job dependencies have completed and no other dependency is being updated.
  * - Either also waits for the backends that its deployment updates, even without the label.
- * - Restarts and rollbacks never wait. The first start after a recovery of the cluster does.
+ * - A stack's rollback is an update, but does not wait for a dependency that has failed.
+ * - Restarts and a service's own rollback never wait. The first start after a recovery of the cluster does.
  *
  * On a first start, the tasks are created but not scheduled, so their status shows what they are waiting for. On an
  * update, the old tasks keep running until the wait ends. Once any task with the current spec has been scheduled, the
- * service no longer waits.
+ * service no longer waits, unless another spec has run since.
  */
 import { formerNodeOf } from "../objects/recovery.ts";
 import { countsAsAttempt } from "./may-restart.ts";
@@ -32,7 +33,7 @@ import { isStateful } from "../objects/stateful.ts";
 import { isPublic, neighborsOf } from "./backends.ts";
 import { isDisconnected } from "./disconnected-tasks.ts";
 import { nodeFit } from "./node-fit.ts";
-import { permanentlyFailedTask, hasCompleted, serviceStatus } from "./service-status.ts";
+import { permanentlyFailedTask, hasCompleted, lastRun, serviceStatus } from "./service-status.ts";
 import { shouldRun, slotsOf } from "./slot.ts";
 import { isTaskDirty } from "./task-dirty.ts";
 
@@ -61,7 +62,8 @@ export function dependencyWaitOf(view: ClusterView, service: Service): Wait | un
     !view.node(nodeId) && (createdAtMs <= recoveredAtMs || formerNodeOf(view.cluster(), nodeId));
   const all = view.tasksByService(service.id).filter(isPlaced);
   const placed = all.filter((task) => !isFormer(task));
-  if (placed.some((task) => hasCurrentSpec(view, service, task))) return undefined;
+  const hasRun = placed.some((task) => hasCurrentSpec(view, service, task));
+  if (hasRun && !isReturning(view, service, placed)) return undefined;
   if (isJob(service.spec) && all.length > placed.length && hasCompleted(service, view))
     return undefined;
   const isFirst = isJob(service.spec) || placed.length === 0;
@@ -73,6 +75,8 @@ export function dependencyWaitOf(view: ClusterView, service: Service): Wait | un
   }
   for (const dependency of dependencies) {
     const required = view.serviceByName(dependency.serviceName);
+    // A version that has run before is better than the one that it replaces, even without its dependency.
+    if (hasRun && required && isFailing(view, required)) continue;
     const unmet = required
       ? (unmetCondition(view, dependency, required, isFirst) ??
         failedUpdateOf(view, required, service))
@@ -83,6 +87,32 @@ export function dependencyWaitOf(view: ClusterView, service: Service): Wait | un
   if (!backend) return undefined;
   const message = waitsForUpdate(backend.spec.Name);
   return { isFirstStart: isFirst, needsUserAction: false, message };
+}
+
+/** Reports whether the service is about to return to an earlier spec, whose tasks say nothing about this update. */
+function isReturning(view: ClusterView, service: Service, placed: readonly Task[]): boolean {
+  const { state = "updating" } = service.updateStatus ?? {};
+  if (isJob(service.spec) || state !== "updating") return false;
+  if (placed.some((task) => task.specVersion === service.specVersion)) return false;
+  const isDirty = (task: Task) => isTaskDirty(view, service, task);
+  const ranVersion = placed.reduce(
+    (version, task) => (isDirty(task) ? version : Math.max(version, task.specVersion)),
+    0,
+  );
+  return slotsOf(placed).some(({ tasks }) => {
+    const wanted = tasks.filter(shouldRun);
+    const lastEnded = tasks.toSorted((a, b) => a.status.atMs - b.status.atMs).slice(-1);
+    return (wanted.length > 0 ? wanted : lastEnded).some(
+      (task) => task.specVersion > ranVersion && isDirty(task),
+    );
+  });
+}
+
+function isFailing(view: ClusterView, required: Service): boolean {
+  if (!isJob(required.spec)) return required.updateStatus?.state === "paused";
+  return lastRun(required, view.tasksByService(required.id)).some(
+    (task) => countsAsAttempt(task) && !hasFinished(task),
+  );
 }
 
 /**
