@@ -8,7 +8,7 @@ import { isSameTemplate } from "../../core/placement/task-dirty.ts";
 import type { RepeatedExits } from "./overview.ts";
 
 const EXITS_MIN = 3;
-const EXITS_WITHIN_MS = 600_000;
+export const EXITS_WITHIN_MS = 600_000;
 /** A crash loop ends once no task has exited for this long, or for the length of its last three exits. */
 const STABLE_MS = 120_000;
 /** A service that exits with 0 and restarts after at least this delay is a periodic task, as is common on Swarm. */

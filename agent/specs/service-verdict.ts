@@ -203,6 +203,9 @@ function exitHistoryOf(
     ? []
     : tasks.filter((task) => hasFailed(task) && hasCurrentSpec(task));
   const last = failed.sort((a, b) => a.status.atMs - b.status.atMs).at(-1);
+  const lastAtMs = Math.max(repeatedExits?.lastAtMs ?? 0, last?.status.atMs ?? 0);
+  // One more exit shows that the deployment was not the cause, so all of them count again.
+  if (lastAtMs <= (service.excusedUntilMs ?? -1)) return {};
   return {
     ...(repeatedExits && { repeatedExits }),
     ...(last && { lastFailure: { text: exitText(last), atMs: last.status.atMs } }),

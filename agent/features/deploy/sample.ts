@@ -20,6 +20,7 @@ import { shouldRun, slotKeyOf } from "../../../core/placement/slot.ts";
 import { dependencyWaitOf } from "../../../core/placement/start-order.ts";
 import { isTaskDirty } from "../../../core/placement/task-dirty.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
+import { staleVipWarnings } from "../../specs/stacks/client-warnings.ts";
 import { hasDrifted } from "../../specs/stacks/drift.ts";
 import { stackStatus } from "../../specs/stacks/status.ts";
 import { exitText, isSettled } from "../../specs/service-verdict.ts";
@@ -46,6 +47,7 @@ export function sampleStack(
         running,
         desired,
         ...((route?.isCertain || route?.mayRecover) && { closedRoute: route }),
+        ...(service && route?.mayRecover && vipHintOf(view, service)),
         ...(route?.isUnrouted && { remedy: route.remedy }),
         ...(service && isOverridden(view, stack, service) && { isOverridden: true as const }),
       };
@@ -73,6 +75,26 @@ function isOverridden(view: ClusterView, stack: Stack, service: Service): boolea
   // A failed update has rolled back by itself.
   if (updateStatus?.state.startsWith("rollback") && !updateStatus.isManual) return false;
   return updateStatus?.isManual === true || hasDrifted(view, revision, service);
+}
+
+/** Unlike in Compose, the name of a dependency that has started leads to no task until one is ready. */
+function startHintOf(view: ClusterView, { spec }: Service) {
+  const early = dependenciesOf(spec.Labels).find(({ serviceName, condition }) => {
+    const tasks = view.tasksByService(view.serviceByName(serviceName)?.id ?? "").filter(shouldRun);
+    const isStarting = tasks.some(({ status }) => status.state === "starting");
+    return condition === "started" && isStarting && !tasks.some(isTaskAlive);
+  });
+  return (
+    early && {
+      hint: `its dependency ${early.serviceName} cannot be reached yet, because it is not healthy: to wait for that, set condition: service_healthy in depends_on`,
+    }
+  );
+}
+
+/** A proxy that has kept a backend's former address answers with errors, which no wait ends. */
+function vipHintOf(view: ClusterView, service: Service) {
+  const [text] = staleVipWarnings(view, service);
+  return text !== undefined && { hint: `it ${text}` };
 }
 
 const NO_TASKS = { upTasks: [], monitorMs: 0, exits: [], isLaunching: false, isCanary: false };
@@ -126,6 +148,7 @@ function taskFacts(
       reason: exitText(task),
     })),
     ...(checkOutput && { checkOutput }),
+    ...(failures.length > 0 && startHintOf(view, service)),
     isLaunching: launching.length > 0,
     hasSilentDependency:
       exits.length > 0 &&

@@ -33,6 +33,8 @@ export type ServiceSample = {
   reason?: string | undefined;
   /** What to do if `reason` lasts until the timeout. */
   remedy?: string;
+  /** A possible cause of a failure that lies outside the service. */
+  hint?: string;
   running: number;
   desired: number;
   /** True if another command has changed the service's tasks. */
@@ -244,7 +246,7 @@ function timeoutVerdict(
 }
 
 function failed(
-  { name, suspectId, checkOutput }: ServiceSample,
+  { name, suspectId, checkOutput, hint: cause }: ServiceSample,
   text: string,
   taskId = suspectId,
 ): Extract<Verdict, { outcome: "failed" }> {
@@ -252,7 +254,10 @@ function failed(
   const hint = text.includes(STATUS_TEXTS.unhealthy)
     ? ` (${CHECK_FAILED}; if it needs more time, set start_period, and if the check is for another program of its image, disable it)`
     : "";
-  const message = `service ${name} ${text}${hint}`.slice(0, MESSAGE_LENGTH_MAX);
+  const message = `service ${name} ${text}${hint}${cause ? `; ${cause}` : ""}`.slice(
+    0,
+    MESSAGE_LENGTH_MAX,
+  );
   return {
     outcome: "failed",
     failure: {

@@ -21,6 +21,7 @@ import { noteUnmounted, refuseOtherData, withCanaryData } from "../../specs/stac
 import { refuseLostImages, restoring } from "../../specs/stacks/plan-recovery.ts";
 import { retirementActions } from "../../specs/stacks/plan-renames.ts";
 import { planStack } from "../../specs/stacks/plan.ts";
+import { excuseExits } from "./excused-exits.ts";
 import { requestProbes } from "./probes.ts";
 import { sampleStack } from "./sample.ts";
 import { judge, NO_HISTORY, type ServiceSample, type Verdict } from "./verdict.ts";
@@ -108,6 +109,7 @@ export function createWatch(stack: Stack): Watch {
       const proof = revision.isAmended ? {} : { hasConverged: true as const };
       return [
         record(stack, withRanImages(view, { ...ended, outcome: "converged", ...proof })),
+        ...excuseExits(view, stack),
         ...retirementActions(view, stack, supervision),
       ];
     },

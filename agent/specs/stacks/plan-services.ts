@@ -12,8 +12,9 @@ import {
   type ServiceSpec,
 } from "../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
-import { isSameSpec, isTaskDirty } from "../../../core/placement/task-dirty.ts";
-import { shouldRun } from "../../../core/placement/slot.ts";
+import { isOutdated, isSameSpec, isTaskDirty } from "../../../core/placement/task-dirty.ts";
+import { exitedOnItsOwn } from "../../../core/placement/may-restart.ts";
+import { shouldRun, slotsOf } from "../../../core/placement/slot.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { plural } from "../../../core/text.ts";
 import { specWarnings } from "../validate/spec-warnings.ts";
@@ -166,14 +167,20 @@ export function planService(
     );
   // Base the update on `current` rather than `before`. `current` no longer lists the ports that moved to other
   // services, so a rollback cannot take those ports back.
-  propose(
-    draft,
-    updateAction(scratch.view, current, spec, {
-      version: current.specVersion,
-      nowMs: tools.nowMs,
-      canaryTasks: canaryTasksOf(draft, current, spec),
-    }),
-  );
+  const update = updateAction(scratch.view, current, spec, {
+    version: current.specVersion,
+    nowMs: tools.nowMs,
+    canaryTasks: canaryTasksOf(draft, current, spec),
+  });
+  // A deployment retries a paused update. If it continued that update, the earlier failures would pause it again.
+  if (update.set.updateStatus && current.updateStatus?.state.endsWith("paused")) {
+    if (update.set.canary) update.set.updateStatus.startedAtMs = tools.nowMs;
+    else {
+      delete update.set.updateStatus;
+      update.unset = [...(update.unset ?? []), "updateStatus"];
+    }
+  }
+  propose(draft, update);
   addChange(draft, {
     ...change,
     action: "update",
@@ -315,8 +322,19 @@ function describeUpdate(view: ClusterView, before: Service, spec: ServiceSpec): 
   const count = activeTasks.filter((task) => isTaskDirty(view, after, task)).length;
   const { Parallelism = 1, Order = "stop-first" } = spec.UpdateConfig ?? {};
   const pace = Parallelism === 0 ? "all at once" : `${Parallelism} at a time`;
+  const stoppedCount = slotsOf(view.tasksByService(before.id)).filter(
+    ({ number, tasks }) =>
+      number <= (replicasOf(spec) ?? 0) &&
+      !tasks.some(shouldRun) &&
+      tasks.slice(-1).some((task) => exitedOnItsOwn(task) && isOutdated(after, task)),
+  ).length;
   const replaced =
-    count === 0 ? "no task is replaced" : `replaces ${plural(count, "task")}, ${pace}, ${Order}`;
+    [
+      count > 0 && `replaces ${plural(count, "task")}, ${pace}, ${Order}`,
+      stoppedCount > 0 && `starts ${plural(stoppedCount, "stopped task")} again`,
+    ]
+      .filter(Boolean)
+      .join("; ") || "no task is replaced";
   const from = before.spec.Mode.Replicated?.Replicas ?? 1;
   const to = spec.Mode.Replicated?.Replicas ?? 1;
   if (to === from) return replaced;

@@ -7,7 +7,7 @@ import { ClusterError } from "../../../../core/errors.ts";
 import { REPORT_TEXTS } from "../../../../core/frozen.ts";
 import type { UnixMs } from "../../../../core/ids.ts";
 import { isScheduled } from "../../../../core/objects/job-schedule.ts";
-import { replicasOf, type Service } from "../../../../core/objects/service.ts";
+import { isJob, replicasOf, type Service } from "../../../../core/objects/service.ts";
 import { isOrdered, isStateful, ORDER_LABEL } from "../../../../core/objects/stateful.ts";
 import {
   isTaskDead,
@@ -18,6 +18,7 @@ import {
 import { isDisconnected } from "../../../../core/placement/disconnected-tasks.ts";
 import { serviceStatus } from "../../../../core/placement/service-status.ts";
 import { shouldRun } from "../../../../core/placement/slot.ts";
+import { staleVipWarnings } from "../../../specs/stacks/client-warnings.ts";
 import { dependencyWaitOf } from "../../../../core/placement/start-order.ts";
 import { hypotheticalTask, type NodeVerdict, verdictsOn } from "../../../../core/scheduler/why.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
@@ -94,6 +95,8 @@ export function whyReport(view: ClusterView, ref: string, nowMs: UnixMs): WhyRep
   );
   const activeTasks = alive.filter((candidate) => !isDisconnected(view, candidate));
   const verdict = service && judgeService(view, service);
+  // The exit of a one-off service pauses its update, although it has completed.
+  const isCompleted = service && !isJob(service.spec) && verdict?.state === "completed";
   const report: WhyReport = {
     kind: task ? "task" : "service",
     id: task?.id ?? service?.id ?? "",
@@ -105,7 +108,9 @@ export function whyReport(view: ClusterView, ref: string, nowMs: UnixMs): WhyRep
       (task ? isSlotHealthy(view, service, verdict, { tasks, nowMs }) : isHealthy(verdict, nowMs)),
     notes: [
       ...(service ? restoreNotes(view, service, nowMs) : []),
+      ...(isCompleted ? [] : updateNotes(service)),
       ...notesOf(view, service, activeTasks, nowMs),
+      ...(service ? staleVipWarnings(scopedView(view), service).map((text) => `It ${text}`) : []),
       ...(service ? unreachableNodeNotes(view, service, alive, nowMs) : []),
       ...engineOutageNotes(view, tasks),
       ...(service ? heldTaskNotes(view, service, tasks) : []),
@@ -138,7 +143,7 @@ export function whyReport(view: ClusterView, ref: string, nowMs: UnixMs): WhyRep
     report.notes.push(...verdictNote(verdict));
   report.summary = task
     ? taskSummary(view, task, activeTasks)
-    : serviceSummary(view, service, activeTasks, report);
+    : serviceSummary(view, service, activeTasks, report) + (isCompleted ? ", completed" : "");
   return report;
 }
 
@@ -227,6 +232,12 @@ function ineligibleNodes(
   ];
 }
 
+function updateNotes(service: Service | undefined): string[] {
+  const update = service?.updateStatus;
+  if (!update || update.state.endsWith("completed")) return [];
+  return [`${REPORT_TEXTS.updateNotePrefix}${update.state.replace("_", " ")}: ${update.message}`];
+}
+
 function notesOf(
   view: ClusterView,
   service: Service | undefined,
@@ -235,12 +246,6 @@ function notesOf(
 ): string[] {
   const notes: string[] = [];
   if (!service) return ["The service was removed; its tasks are being stopped"];
-  const update = service.updateStatus;
-  if (update && update.state !== "completed" && update.state !== "rollback_completed") {
-    notes.push(
-      `${REPORT_TEXTS.updateNotePrefix}${update.state.replace("_", " ")}: ${update.message}`,
-    );
-  }
   if (replicasOf(service.spec) === 0) {
     notes.push(
       `The service is scaled to 0 replicas. To start it, run docker service scale ${service.spec.Name}=1`,

@@ -77,7 +77,9 @@ export function serviceStatus(service: OverviewService, alert: Alert | undefined
   if (service.mode.endsWith("job")) return jobStatus(service);
   if (wanted === 0) return { level: "inactive", label: "Stopped" };
   const detail = update ? { detail: update.message } : {};
-  if (update?.state.endsWith("paused"))
+  // The exit of a one-off service pauses its update, although it has completed.
+  const isCompleted = running === 0 && idle > 0 && service.notServing === undefined;
+  if (update?.state.endsWith("paused") && !isCompleted)
     return { level: "warning", label: "Update stuck", ...detail };
   if (service.isCanary) return { level: "progress", label: "Canary", ...detail };
   if (update?.state === "updating") return { level: "progress", label: "Updating", ...detail };

@@ -1,0 +1,213 @@
+/** What a stack returns to after a failed deployment, and what each command then says about it. */
+import { beforeEach, describe, expect, test } from "bun:test";
+import { details } from "../../../../agent/api/routes/deploy/stack-responses.ts";
+import { whyReport } from "../../../../agent/api/routes/monitoring/why.ts";
+import { assessHealth } from "../../../../agent/features/monitoring/health/model.ts";
+import { buildOverview } from "../../../../agent/features/monitoring/health/overview.ts";
+import { serviceStatus } from "../../../../agent/features/monitoring/health/status.ts";
+import { rollbackAction, updateAction } from "../../../../agent/specs/validate/service-change.ts";
+import { openAddressPools, takeAddress } from "../../../../core/allocator/ipam.ts";
+import type { ServiceSpec } from "../../../../core/objects/service.ts";
+import { isTaskAlive } from "../../../../core/objects/task.ts";
+import { aNetwork, type ServiceOptions } from "../../../fixtures/cluster.ts";
+import { createScenario, service } from "./scenario.ts";
+
+const ROLLBACK = { onFailure: "rollback" } as const;
+const NEVER = { restart: { Condition: "none" } } as const;
+const needs = (dependency: string) => ({ labels: { "shoal.depends-on": dependency } });
+
+let s: ReturnType<typeof createScenario>;
+beforeEach(() => {
+  s = createScenario();
+});
+
+function deploy(services: ServiceSpec[], supervision: object = {}) {
+  const plan = s.deploy(services, supervision);
+  s.settle();
+  return plan;
+}
+const running = (name: string) => s.view.tasksByService(s.live(name).id).filter(isTaskAlive);
+const why = (name: string) => whyReport(s.view, name, s.nowMs());
+const alerts = () =>
+  [
+    ...assessHealth({ overview: buildOverview(s.view, s.nowMs()) }, s.nowMs(), new Map()).firing,
+  ].map(([, { alert }]) => alert.title);
+function crash(name: string): void {
+  for (const { id, nodeId = "" } of running(name)) {
+    const status = { state: "failed", atMs: s.nowMs(), message: "failed", err: "exit 1" } as const;
+    s.apply([{ type: "task-status", id, nodeId, status }]);
+  }
+}
+
+describe("a service that returns to a network", () => {
+  beforeEach(() => {
+    for (const [index, name] of ["front", "back"].entries()) {
+      const object = aNetwork(name, {
+        subnet: `10.9.${index}.0/28`,
+        gateway: `10.9.${index}.1`,
+        vni: 5_000 + index,
+      });
+      s.apply([{ type: "create", table: "network", object }]);
+    }
+  });
+  const on = (Target: string, name: string, image = "ok:1"): ServiceSpec => {
+    const spec = service(name, image);
+    return { ...spec, TaskTemplate: { ...spec.TaskTemplate, Networks: [{ Target }] } };
+  };
+  const [api, web] = [on("front", "api"), on("front", "web")];
+  const vips = () => s.live("api").endpoint?.virtualIps.map(({ address }) => address);
+  const warnings = () =>
+    details(s.view, s.stack(), s.nowMs()).Services.flatMap((it) => it.Warnings ?? []);
+
+  test.each<[string, ServiceSpec[][]]>([
+    ["another network", [[on("back", "api"), web]]],
+    ["dnsrr", [[{ ...api, EndpointSpec: { Mode: "dnsrr" } }, web]]],
+    ["another network and a removal", [[on("back", "api"), web], [web]]],
+    [
+      "enough updates to use every address",
+      Array.from({ length: 14 }, (_, i) => [on("back", "api"), web, on("front", "c", `ok:${i}`)]),
+    ],
+  ])("gets its virtual IP back after %s", (_title, steps) => {
+    deploy([api, web]);
+    const before = vips();
+    for (const step of [...steps, [api, web]]) deploy(step);
+    expect([vips(), warnings()]).toEqual([before, []]);
+  });
+
+  test("gets it back in a rollback of the stack or of the service", () => {
+    deploy([api, web]);
+    const before = vips();
+    deploy([on("back", "api", "crash:1"), web], ROLLBACK);
+    expect([s.outcomes(), vips()]).toEqual(["converged failed converged", before]);
+    const options = () => ({ version: s.live("api").version, nowMs: s.nowMs() });
+    const { spec } = s.live("api");
+    const TaskTemplate = { ...spec.TaskTemplate, Networks: [] };
+    s.apply([updateAction(s.view, s.live("api"), { ...spec, TaskTemplate }, options())]);
+    s.run(20);
+    s.apply([rollbackAction(s.view, s.live("api"), options())]);
+    s.run(20);
+    expect(vips()).toEqual(before);
+  });
+
+  test("gives the address up last, and then has its clients restarted", () => {
+    deploy([api, web]);
+    const [before] = vips() ?? [];
+    deploy([on("back", "api"), web]);
+    const pool = openAddressPools(s.view).get("front") ?? expect.unreachable();
+    const free = Array.from({ length: 14 }, () => takeAddress(pool)).filter(Boolean);
+    expect(free.at(-1)).toBe(before);
+    const object = { id: "a", nodeId: "n1", networkId: "front", name: "a", aliases: [] };
+    s.apply([{ type: "create", table: "attachment", object: { ...object, address: `${before}` } }]);
+    deploy([api, web]);
+    const advice = expect.stringContaining("former virtual IP of api");
+    expect([warnings(), why("web").notes]).toEqual([[advice], [advice]]);
+    deploy([api, on("front", "web", "ok:2")]);
+    expect([warnings(), why("web").notes]).toEqual([[], []]);
+  });
+});
+
+describe("the start order of a rollback", () => {
+  const smoke = service("smoke", "crash:1", { ...NEVER, ...needs("web:healthy") });
+  const web = (image: string, options: ServiceOptions = {}) =>
+    service("web", image, { ...needs("db:healthy"), ...options });
+
+  test.each<[string, string, ServiceOptions]>([
+    ["that runs", "ok:2", {}],
+    ["that is updated in part", "crash:1", { replicas: 3 }],
+    ["that has stopped for good", "crash:1", NEVER],
+  ])("restores a database before a client %s", (_title, image, options) => {
+    deploy([service("db", "slow:10"), web("ok:1", options)]);
+    s.deploy([service("db", "slow:11"), web(image, options), smoke], ROLLBACK);
+    while (s.stack().revisions.length < 3) s.run(0.2);
+    s.settle();
+    const [db] = running("db");
+    const last = Math.max(...running("web").map(({ status }) => status.atMs));
+    expect(s.outcomes()).toBe("converged failed converged");
+    expect(last).toBeGreaterThan(db?.status.atMs ?? Infinity);
+  });
+
+  test("restores a client although its database cannot be restored", () => {
+    deploy([service("db", "ok:1"), web("ok:3")]);
+    deploy([service("db", "ok:2"), web("ok:4")]);
+    s.deploy([service("db", "missing"), web("ok:3")]);
+    s.run(60);
+    expect(running("web").map(({ spec }) => spec.ContainerSpec.Image)).toEqual(["ok:3"]);
+  });
+
+  test("does not delay a later restart", () => {
+    const update = { Parallelism: 1, Order: "start-first" } as const;
+    deploy([service("db", "ok:1"), web("ok:1", { update })]);
+    deploy([service("db", "ok:1"), web("missing", { update })], ROLLBACK);
+    s.deploy([service("db", "slow:100"), web("ok:1", { update })]);
+    s.run(5);
+    crash("web");
+    s.run(15);
+    expect(running("web")).toHaveLength(1);
+  });
+});
+
+test.each<[string, ServiceOptions]>([
+  ["scales", { replicas: 3 }],
+  ["labels", { labels: { a: "b" } }],
+])("an earlier pause does not count against a deployment that %s the service", (_title, change) => {
+  deploy([service("web", "ok:1")]);
+  deploy([service("web", "needs:20")]);
+  s.run(60);
+  expect(s.live("web").updateStatus?.state).toBe("paused");
+  deploy([service("web", "needs:20", change)], ROLLBACK);
+  expect([s.outcomes(), s.state()]).toEqual(["converged failed converged", "running"]);
+});
+
+test("a changed one-off service runs again, and is completed for every command", () => {
+  deploy([service("once", "done:1", NEVER)]);
+  const { changes } = deploy([service("once", "done:2", NEVER)]);
+  const [shown = expect.unreachable()] = buildOverview(s.view, s.nowMs()).services;
+  expect([changes[0]?.effect, s.state(), serviceStatus(shown, undefined).label]).toEqual([
+    "starts 1 stopped task again",
+    "completed",
+    "Completed",
+  ]);
+  expect(why("once")).toMatchObject({
+    isHealthy: true,
+    notes: [],
+    summary: "0 of 1 tasks of once running, completed",
+  });
+});
+
+describe("the crash loop of an unchanged service", () => {
+  const stack = (image: string) => [service("db", image), service("worker", "ok:1")];
+  const failDeployment = () => {
+    s.deploy(stack("ok:2"), ROLLBACK);
+    while (s.stack().revisions.length < 3) {
+      s.run(1);
+      crash("worker");
+    }
+    s.settle();
+    expect(s.outcomes()).toBe("converged failed converged");
+  };
+
+  test("ends with the rollback of its cause, until the next exit", () => {
+    deploy(stack("ok:1"));
+    failDeployment();
+    expect([alerts(), why("worker").isHealthy]).toEqual([[], true]);
+    crash("worker");
+    s.run(1);
+    expect(alerts()).toEqual(["worker is in a crash loop"]);
+  });
+
+  test("outlasts the rollback if it began before the deployment", () => {
+    deploy(stack("ok:1"));
+    crash("worker");
+    s.run(10);
+    failDeployment();
+    expect(alerts()).toEqual(["worker is in a crash loop"]);
+  });
+});
+
+test("a failure says that a dependency had started, but could not be reached yet", () => {
+  deploy([
+    service("db", "slow:30"),
+    service("seed", "crash:3", { ...NEVER, ...needs("db:started") }),
+  ]);
+  expect(s.cause()?.message).toMatch(/db cannot be reached yet.*service_healthy/);
+});
