@@ -13,6 +13,7 @@ const removedVipsOf = (stack: Stack | undefined) =>
     formerVips.map((it) => ({ ...it, lostAtMs: atMs })),
   );
 
+/** Returns the addresses that a service may still want back. */
 export function allFormerVips(view: ClusterView): FormerVip[] {
   return [
     ...view.services().flatMap(({ endpoint }) => endpoint?.formerVips ?? []),

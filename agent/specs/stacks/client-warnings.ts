@@ -95,7 +95,7 @@ export function uncheckedServices({ deployment, scratch: { view } }: Draft): str
   });
 }
 
-/** Names the services whose virtual IP has changed since a task of the client started. Each continues "service NAME". */
+/** Names the services whose virtual IP has changed since a task of the client started. */
 export function staleVipWarnings(
   view: Pick<ClusterView, "services" | "tasksByService">,
   client: Service,
