@@ -345,7 +345,11 @@ export function exitText({ status }: Pick<Task, "status">): string {
  * a completed rollback does not include that error. Tasks of all spec versions are considered.
  */
 function withLastTaskError(message: string | undefined, tasks: readonly Task[]): string {
-  const failedTasks = tasks.filter((task) => exitedOnItsOwn(task) && task.status.err !== undefined);
+  // A task that exits with 0 has no error, and that of an earlier task is not the cause.
+  const named = tasks.filter(({ id }) => message?.includes(id));
+  const failedTasks = (named.length > 0 ? named : tasks).filter(
+    (task) => exitedOnItsOwn(task) && task.status.err !== undefined,
+  );
   const err = failedTasks.toSorted((a, b) => a.status.atMs - b.status.atMs).at(-1)?.status.err;
   return err === undefined || message?.includes(err) ? `${message}` : `${message}: ${err}`;
 }
