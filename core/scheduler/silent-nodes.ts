@@ -106,15 +106,13 @@ function goesOnWriting(view: ClusterView, serviceId: string, path: string): bool
 
 /** The retirement may have failed or been cancelled since. */
 export const wasMovedByRetirement = (view: ClusterView, task: Task) =>
-  view
-    .operations()
-    .some(
-      ({ details, updatedAtMs }) =>
-        details.kind === "retire" &&
-        details.nodeId === task.nodeId &&
-        updatedAtMs >= task.createdAtMs &&
-        details.repinned?.some((it) => it.serviceId === task.serviceId && it.slot === task.slot),
-    );
+  view.operations().some(({ state, details, updatedAtMs }) => {
+    if (details.kind !== "retire" || details.nodeId !== task.nodeId) return false;
+    // Before feature level 4, only the current move is stored, and only its available slots.
+    if (!details.repinned && details.move && state === "running") return true;
+    const slots = updatedAtMs >= task.createdAtMs ? (details.repinned ?? details.move?.slots) : [];
+    return slots?.some((it) => it.serviceId === task.serviceId && it.slot === task.slot);
+  });
 
 /** A host that has left or joined again has removed its containers. */
 function isSilent(view: ClusterView, node: NodeObject): boolean {

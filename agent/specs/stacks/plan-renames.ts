@@ -93,7 +93,7 @@ export function followRenames({ actions, deployment, warnings }: Draft, before: 
       model.keepsReplicas && imageVolumes?.has(spec.Name) === false && !unbuilt.includes(spec.Name);
     if (deployment.repeats === undefined) refuseLeftVolumes(before, spec, isUnread);
     if (isStateful(spec)) refuseOtherStack(before, spec);
-    warnings.push(...formerVolumeProblems(before, spec));
+    warnings.push(...formerVolumeProblems(before, spec, added));
     const formers = removed.filter((it) => isStateful(it.spec));
     // If the image cannot be read, only the former service knows of its volumes, and the new one is not stateful.
     for (const former of deployment.repeats === undefined ? formers : []) {
@@ -219,11 +219,20 @@ export function checkFormerVolumes(view: ClusterView, spec: ServiceSpec): void {
 }
 
 /** Describes the volumes that a new stateful service would have under the name of one that its stack has lost. */
-function formerVolumeProblems(view: ClusterView, spec: ServiceSpec): string[] {
+function formerVolumeProblems(
+  view: ClusterView,
+  spec: ServiceSpec,
+  added: Specified[] = [],
+): string[] {
   const stack = spec.Labels?.[STACK_LABEL];
   const mounts = isStateful(spec) ? localVolumeMounts(spec.TaskTemplate) : [];
   const firstName = (Name: string, index: number) =>
     volumesOf(nextTaskOf({ id: "", spec: { ...spec, Name } }, 1))[index]?.name ?? "";
+  // Another service has taken the volume over, as the advice says.
+  const isMounted = ({ name }: Volume) =>
+    [...view.services(), ...added].some((it) =>
+      volumesOf(nextTaskOf({ id: "", spec: it.spec }, 1)).some((mount) => mount.name === name),
+    );
   return mounts.flatMap(({ name, imagePath, isWritable }, index) => {
     const isNamedAfterIt = imagePath !== undefined || name.search(SERVICE_NAME) >= 0;
     if (
@@ -244,7 +253,8 @@ function formerVolumeProblems(view: ClusterView, spec: ServiceSpec): string[] {
           copy.users.filter(
             ({ serviceName: it }) =>
               !view.serviceByName(it) &&
-              copy.name === (imagePath === undefined ? firstName(it, index) : nameUnder(it, "1")),
+              copy.name === (imagePath === undefined ? firstName(it, index) : nameUnder(it, "1")) &&
+              !isMounted(copy),
           ),
         )[0] ?? {};
     return former === undefined

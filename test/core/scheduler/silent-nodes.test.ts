@@ -146,6 +146,8 @@ test("a slot waits for its own cut-off task if a retirement has moved it, but no
   const retirement = { state: "failed", updatedAtMs: old.createdAtMs, details };
   const view = Object.assign(Object.create(cluster.view), { operations: () => [retirement] });
   expect(silentNodeWait(view, next)?.fix).toContain("docker node rm n2");
+  Object.assign(details, { repinned: undefined, move: { slots: [old] } });
+  expect(silentNodeWait(view, next)?.fix).toContain("docker node rm n2");
 });
 
 test("the wait is undecided in a cluster without local volumes", () => {

@@ -2,6 +2,8 @@
 import { refusal } from "../../../../core/errors.ts";
 import { newId } from "../../../../core/ids.ts";
 import { planAcceptance } from "../../../../core/inventory/choose-copy.ts";
+import { hasStarted } from "../../../../core/objects/task.ts";
+import { writersOf } from "../../../../core/volumes/task-volumes.ts";
 import type { Volume } from "../../../../core/objects/volume.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import type { AcceptedVolume } from "../../../specs/volumes.ts";
@@ -53,12 +55,20 @@ export async function acceptCopy(
 }
 
 /** The alert would end and backups would succeed, while a task writes to a directory that nothing else sees. */
-async function refuseSwapped({ deps }: ApiContext, { name, nodeId, hostname, loss }: Volume) {
-  if (!loss) return;
+async function refuseSwapped({ deps }: ApiContext, copy: Volume): Promise<void> {
+  const { name, nodeId, hostname, loss, hasDevice } = copy;
+  const hasWriter = (view: ClusterView) =>
+    view.node(nodeId)?.status.state !== "down" && writersOf(view, copy).some(hasStarted);
+  if (!loss || hasDevice || !(await deps.read(hasWriter))) return;
   const params = { name, nodeId, hasMarker: true };
   const { nodes } = await deps.callLeader("volumes", params, { timeoutMs: QUERY_TIMEOUT_MS });
-  if (nodes.some(({ volumes }) => volumes.some(({ isSwapped }) => isSwapped)))
-    throw refusal(
-      `cannot accept volume ${name} on ${hostname}: a task still writes to the directory that was there before a disk was mounted or unmounted; restart it first with "docker service update --force SERVICE"`,
-    );
+  const refuse = (text: string) => refusal(`cannot accept volume ${name} on ${hostname}: ${text}`);
+  for (const { volumes, problem } of nodes) {
+    if (problem !== undefined)
+      throw refuse(`its node does not say which disk its tasks use (${problem}); try again`);
+    if (volumes.some(({ isSwapped }) => isSwapped))
+      throw refuse(
+        'a task still writes to the directory that was there before a disk was mounted or unmounted; restart it first with "docker service update --force SERVICE"',
+      );
+  }
 }

@@ -1258,5 +1258,7 @@ test.each([
     expect(() => checkFormerVolumes(s.view, name ? another : { ...another, TaskTemplate })).toThrow(
       advice,
     );
+    deploy({ pg: db() }, { isStackFile: true, volumes: { a: { name: former } }, ...DECLARES });
+    checkFormerVolumes(s.view, name ? another : { ...another, TaskTemplate });
   },
 );

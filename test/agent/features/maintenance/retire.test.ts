@@ -264,3 +264,15 @@ test("a retirement that 0.3.0 has begun does not leave data that a slot has left
   await update("node2", { role: "worker" });
   expect((await retirement.end()).message).toStartWith("volume later would now stay behind");
 });
+
+test("a retirement remembers a slot that it has pinned elsewhere, although that was not available", async () => {
+  const db = aService("db", { replicas: 1, labels: { "shoal.stateful": "true" } });
+  cluster.ports.put("service", { ...db, slots: { 1: { nodeId: "node2" } } });
+  const { id, end } = await retire("node2");
+  const pinOf = () => cluster.rows.service(db.id)?.slots?.[1]?.nodeId;
+  await waitUntil({ periodMs: 5, timeoutMs: 5_000 }, () => pinOf() !== "node2");
+  await end();
+  expect(cluster.rows.operation(id)?.details).toMatchObject({
+    repinned: [{ serviceId: db.id, slot: 1 }],
+  });
+});
