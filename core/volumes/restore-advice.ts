@@ -37,7 +37,7 @@ export function snapshotAdvice(
 
 /**
  * Returns the quoted command that brings back a slot's data. Without `slot`, it is the one that first checks for later
- * copies. Without backup labels, another service has saved the data.
+ * copies. Without backup labels, another service has saved the data, or the command says that they are missing.
  */
 export function restoreCommand(spec: Subject | undefined, slot?: number | string): string {
   const { Name, Labels = {} } = spec ?? {};

@@ -17,6 +17,7 @@ const SLOW_LOAD = [
   "backup.load=touch /data/loading; sleep 9; cat >/data/rows; rm /data/loading",
   "listen=none",
 ].map((it) => `--label-add=shoal.${it}`);
+const BACKUP_KEYS = ["repository", "password-secret", "image", "keep"];
 let lab: Lab;
 let service = "db";
 
@@ -38,7 +39,12 @@ const snapshotCount = async () =>
   (JSON.parse(await shoal(`volume snapshots app_${service} --json`)) as unknown[]).length;
 
 /** The task takes a second to stop, and logs its start and end in the volume. */
-async function deploy(backup: Record<string, string> = {}, volume = "data", files = "files") {
+async function deploy(
+  backup: Record<string, string> = {},
+  volume = "data",
+  files = "files",
+  flags: string[] = [],
+) {
   const settings = {
     repository: join(lab.dir, "repository"),
     "password-secret": "key",
@@ -72,7 +78,9 @@ async function deploy(backup: Record<string, string> = {}, volume = "data", file
     secrets: { key: { file: "./key" } },
   };
   writeFileSync(join(lab.dir, "app.yaml"), JSON.stringify(stack));
-  await shoal(`stack deploy --resolve-image never -c ${join(lab.dir, "app.yaml")} app`);
+  await shoal(
+    `stack deploy ${[...flags, "--resolve-image=never"].join(" ")} -c ${join(lab.dir, "app.yaml")} app`,
+  );
 }
 
 async function createOnDevice(name: string, device: string) {
@@ -169,6 +177,21 @@ describeLab(
       await shoal("slots start app_db 1");
       await untilShown("volume ls", "lost (missing)");
       await shoal("volume backup app_other");
+      await lab
+        .host(1)
+        .docker(
+          "service",
+          "update",
+          "-d",
+          ...BACKUP_KEYS.map((it) => `--label-rm=shoal.backup.${it}`),
+          "app_db",
+        );
+      const { code, stdout } = await lab.host(1).tryRun(["shoal", "volume", "restore", "--all"]);
+      expect([code, stdout]).toEqual([
+        1,
+        expect.stringContaining("app_db has no label shoal.backup.repository"),
+      ]);
+      await deploy({}, "data", "files", ["--detach"]);
       await shoal("volume restore --all");
       expect(await inTask("cat /data/rows")).toBe("one");
       expect(await shoal("volume restore --all")).toContain("no volume is lost");

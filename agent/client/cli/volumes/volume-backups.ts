@@ -1,5 +1,5 @@
 /** `shoal volume backup`, `snapshots`, `restore`, `verify` and `dump`. */
-import { DUMP_SIZE_HEADER } from "../../../specs/volumes.ts";
+import { DUMP_SIZE_HEADER, type VolumeList } from "../../../specs/volumes.ts";
 import { shortId } from "../../../../core/objects/backup.ts";
 import { ClusterError, reasonOf } from "../../../../core/errors.ts";
 import { REPOSITORY_LABEL } from "../../../../core/objects/backup-labels.ts";
@@ -102,14 +102,26 @@ export async function writeDump(api: ApiClient, ref: string, flags: VolumeRestor
     );
 }
 
-/** Restores one service after the other, and continues after a failure. */
-async function restoreLostVolumes(api: ApiClient, only?: string, Load?: string): Promise<void> {
+/** Returns the services with backups, and those that have lost a volume which none of these shares. */
+async function servicesToRestore(api: ApiClient): Promise<string[]> {
   const filters = encodeURIComponent(JSON.stringify({ label: [REPOSITORY_LABEL] }));
   const services = (await api.json(`/services?filters=${filters}`)) as { Spec: { Name: string } }[];
-  if (services.length === 0 && only === undefined)
-    return print(`No service has the label ${REPOSITORY_LABEL}`);
+  const names = services.map(({ Spec }) => Spec.Name);
+  const { Volumes } = (await api.json("/shoal/v1/volumes")) as VolumeList;
+  const others = Volumes.filter(
+    ({ Loss, Stale, Node }) => !Stale && (Loss ?? Node.State === "removed"),
+  )
+    .map(({ Users }) => Users.flatMap((it) => (it.HasLeft ? [] : it.Service)))
+    .filter((users) => !users.some((it) => names.includes(it)));
+  return [...new Set([...names, ...others.flat()])].sort();
+}
+
+/** Restores one service after the other, and continues after a failure. */
+async function restoreLostVolumes(api: ApiClient, only?: string, Load?: string): Promise<void> {
+  const names = only === undefined ? await servicesToRestore(api) : [only];
+  if (names.length === 0) return print(`No service has the label ${REPOSITORY_LABEL}`);
   const failed = new Set<string>();
-  for (const name of only === undefined ? services.map(({ Spec }) => Spec.Name).sort() : [only]) {
+  for (const name of names) {
     const report = (problem: string) => {
       failed.add(name);
       print(`${name}: not restored: ${problem}`);
