@@ -270,6 +270,17 @@ async function requireVolumes(
   }
 }
 
+/** A user or the engine can start a container without the check above, which then keeps the task from restarting. */
+export async function stopOnWrongVolume(
+  docker: Docker,
+  task: Task | undefined,
+  { id, stopGraceSeconds }: ObservedContainer,
+): Promise<void> {
+  for (const expected of task?.expectedVolumes ?? [])
+    if (startProblem(expected, await docker.findVolume(expected.name)) !== undefined)
+      return docker.stopContainer(id, stopGraceSeconds);
+}
+
 /** Tasks outlive an agent's data directory, and the next cluster on the host does not know them. */
 async function requireNoEarlierWriter(
   docker: Docker,

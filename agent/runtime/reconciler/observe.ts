@@ -69,7 +69,7 @@ export type ObserverDeps = {
   /** Called when a slow container inspection completes after `observe` has already returned without it. */
   onLateAnswer(): void;
   /** Called once for each run of a container that has volumes, whoever has started it. */
-  onMount?: ((containerId: string) => void) | undefined;
+  onMount?: (container: ObservedContainer) => void;
 };
 
 /** Maps a container's ID or name to its task ID, if known. */
@@ -122,7 +122,7 @@ export function createObserver({ docker, isKnown, onLateAnswer, onMount }: Obser
     }
     const container = observedContainer(details, taskId);
     if (container.volumes && container.pid !== 0 && container.pid !== cache.get(id)?.pid)
-      onMount?.(id);
+      onMount?.(container);
     cache.set(id, signals.hasEnded(container) ? { ...container, wasSignalled: true } : container);
     const end = exits.get(id);
     // Discard the exit event if the container has been started again since.

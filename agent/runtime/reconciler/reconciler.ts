@@ -25,7 +25,7 @@ import type { NodeDescription } from "../../../core/objects/node.ts";
 import { crash } from "../../../core/threads/crash.ts";
 import { createOfflineMode } from "./offline-mode.ts";
 import { createEngineLink } from "./engine-link.ts";
-import type { ExecuteDeps } from "./execute.ts";
+import { type ExecuteDeps, stopOnWrongVolume } from "./execute.ts";
 import type { LocalStore, TaskRecord } from "./local-store.ts";
 import type { ClockError } from "../../../net/pki/identity.ts";
 import type { RunningContainer } from "../usage/sampler.ts";
@@ -141,7 +141,11 @@ export function startReconciler(deps: ReconcilerDeps): Reconciler {
     docker,
     isKnown: (taskId, containerId) => records.all.get(taskId)?.status.container?.id === containerId,
     onLateAnswer: wake,
-    onMount: deps.pinVolumes,
+    onMount: (container) => {
+      deps.pinVolumes?.(container.id);
+      // After a failure, the managers still learn of a wrong disk from the node's report.
+      stopOnWrongVolume(docker, set.now().tasks.get(container.taskId), container).catch(() => {});
+    },
   });
   const swarmWatch = createSwarmWatch({ reader: deps.swarm, nowMs, output });
   const engine = createEngineLink({

@@ -504,6 +504,8 @@ describeLab(
       const [image, data] = [join(lab.dir, "data.img"), "/var/lib/docker/volumes/own/_data"];
       const sh = (script: string) => host.run(["sh", "-ec", script]);
       const stop = () => shoal("slots stop own 1");
+      // The agent may be writing the marker.
+      const unmount = () => waitFor("the disk", () => sh(`umount ${data}; echo free`), WAIT);
       await host.engine("volume", "create", "own");
       await sh(`truncate -s 128M ${image}; mkfs.ext4 -q ${image}; mount -o loop ${image} ${data}`);
       await lab.host(1).docker("node", "update", "--availability=active", "h2");
@@ -518,17 +520,33 @@ describeLab(
       await lab.host(1).docker(...create, ...settings, "lab:latest", "sleep", "9999");
       for (const node of ["h1", "h2"]) await shoal(`slots move own 1 --node ${node} --with-data`);
       await stop();
-      await sh(`umount ${data}; cp ${image} ${image}.old; mount -o loop ${image} ${data}`);
+      await unmount();
+      await sh(`cp ${image} ${image}.old; mount -o loop ${image} ${data}`);
       await shoal("slots start own 1");
       const inOwn = (script: string) =>
         waitFor("the task", () => lab.host(1).docker("exec", "own.1", "sh", "-ec", script), WAIT);
       await inOwn("echo newer | tee /data/rows");
       await stop();
-      await sh(`umount ${data}; mount -o loop ${image}.old ${data}`);
+      await unmount();
+      await sh(`mount -o loop ${image}.old ${data}`);
       await shoal("slots start own 1");
       await untilShown("volume ls own", "lost (older data)");
       expect(await host.engine("ps", "-q", "--filter", "name=own")).toBe("");
-      await sh(`umount ${data}; mount -o loop ${image} ${data}`);
+      await unmount();
+      await sh(`mount -o loop ${image} ${data}`);
+      expect(await inOwn("cat /data/rows")).toBe("newer");
+
+      await lab.host(1).killAgent();
+      const running = () => host.engine("ps", "-q", "--filter", "name=own");
+      await sh(`mount -o loop ${image}.old ${data}`);
+      await host.engine("restart", await running());
+      await waitFor(
+        "the node to stop the task by itself",
+        async () => (await running()) === "",
+        WAIT,
+      );
+      await unmount();
+      await lab.host(1).startAgent();
       expect(await inOwn("cat /data/rows")).toBe("newer");
       await lab.host(1).docker("service", "rm", "own");
       await lab.host(1).docker("node", "update", "--availability=pause", "h2");
