@@ -1,7 +1,7 @@
 /** Notices writes to a copy after a move has sent it away. Standalone containers ignore stale marks. */
 import { lstat, readdir, utimes, writeFile } from "node:fs/promises";
 import { dirname, join } from "node:path";
-import { DISK_MARKERS } from "./volume-markers.ts";
+import { DISK_MARKERS, hasOtherDirectory } from "./volume-markers.ts";
 
 export const LATE_WRITES_TEXT = "has been written to since its data was moved away";
 
@@ -20,6 +20,8 @@ export async function markSent(dir: string): Promise<void> {
 }
 
 export async function hasLateWrites(dir: string, signal?: AbortSignal): Promise<boolean> {
+  // Nothing of that directory was sent, and the managers learn of it only with the next report.
+  if (await hasOtherDirectory({ Mountpoint: dir })) return true;
   const path = sentPathOf(dir);
   const isSent = await Bun.file(path).exists();
   // The directory's time is that of its marker, unless a node of 0.3.0 has sent the copy.

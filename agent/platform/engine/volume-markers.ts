@@ -203,11 +203,15 @@ export async function boundDirectory(volume: VolumeLocation): Promise<BoundDirec
   return { path, id, parents, isLocal: LOCAL_TYPES.has((await statfs(real)).type >>> 0) };
 }
 
+async function readStored(parent: string) {
+  const text = await readFile(join(parent, FILE_NAME), "utf8").catch(unlessMissing);
+  return stored.safeParse(parseJson(text ?? "")).data;
+}
+
 export const DISK_MARKERS: MarkerStore = {
   read: async (volume) => {
     const parent = dirname(volume.Mountpoint);
-    const text = await readFile(join(parent, FILE_NAME), "utf8").catch(unlessMissing);
-    const file = stored.safeParse(parseJson(text ?? "")).data;
+    const file = await readStored(parent);
     if (!file) return undefined;
     const { marker, dir, witness } = file;
     return inUsedDirectory(volume, async (path) => {
@@ -228,9 +232,22 @@ export const DISK_MARKERS: MarkerStore = {
       return { dir, witness: await writeWitness(path, volume.Mountpoint, marker) };
     });
     const content = { marker, ...identity, parent: await directoryId(parent) };
+    // A marker is written just after a task has stopped, which is when users unmount its disk.
+    const last = await readStored(parent);
+    if (
+      last?.marker.copy === marker.copy &&
+      last.parent === content.parent &&
+      last.dir !== content.dir
+    )
+      throw new Error(`The disk of ${volume.Mountpoint} was mounted or unmounted meanwhile`);
     await writeDurably(parent, FILE_NAME, JSON.stringify(content));
   },
 };
+
+/** Reports whether the volume's marker is that of another directory, because a disk has come or gone. */
+export const hasOtherDirectory = async (volume: VolumeLocation) =>
+  (await readStored(dirname(volume.Mountpoint))) !== undefined &&
+  !(await DISK_MARKERS.read(volume));
 
 const inTurn = oneAtATimeByKey();
 

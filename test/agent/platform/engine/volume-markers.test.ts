@@ -22,6 +22,7 @@ import {
   lastWrittenMarker,
   rememberedMarkers,
 } from "../../../../agent/platform/engine/written-markers.ts";
+import { hasLateWrites, markSent } from "../../../../agent/platform/engine/late-writes.ts";
 import { startProblem } from "../../../../core/volumes/loss.ts";
 
 const marker = { copy: "c", generation: 3, data: { id: "d", epoch: 1 }, users: [], version: 1 };
@@ -147,4 +148,31 @@ test("a host directory keeps its ID until another takes its place, and a file ha
   } finally {
     rmSync(dir, { recursive: true });
   }
+});
+
+test("a marker does not pass to a directory that has taken the place of its own since it was read", async () => {
+  await DISK_MARKERS.write(volume, marker);
+  const change = changeMarker(DISK_MARKERS, volume, (found) => {
+    renameSync(volume.Mountpoint, join(root, "unmounted"));
+    mkdirSync(volume.Mountpoint);
+    return found;
+  });
+  expect(await change.catch(String)).toContain("unmounted meanwhile");
+  expect(await DISK_MARKERS.read(volume)).toBeUndefined();
+});
+
+test("a directory that a disk has hidden during a move does not count as sent", async () => {
+  const hidden = join(root, "hidden");
+  mkdirSync(join(hidden, "_data"), { recursive: true });
+  const point = (target: string) => {
+    rmSync(volume.Mountpoint, { recursive: true });
+    symlinkSync(target, volume.Mountpoint);
+  };
+  point(hidden);
+  await DISK_MARKERS.write(volume, marker);
+  await markSent(volume.Mountpoint);
+  expect(await hasLateWrites(volume.Mountpoint)).toBe(false);
+  point(join(hidden, "_data"));
+  await markSent(volume.Mountpoint);
+  expect(await hasLateWrites(volume.Mountpoint)).toBe(true);
 });
