@@ -110,8 +110,17 @@ function isReturning(view: ClusterView, service: Service, placed: readonly Task[
 
 function isFailing(view: ClusterView, required: Service): boolean {
   if (!isJob(required.spec)) return required.updateStatus?.state === "paused";
-  return lastRun(required, view.tasksByService(required.id)).some(
-    (task) => countsAsAttempt(task) && !hasFinished(task),
+  // No deadline ends the wait of a job whose own dependency is down.
+  const isStuck = dependenciesOf(required.spec.Labels).some((dependency) => {
+    const other = view.serviceByName(dependency.serviceName);
+    if (!other || isJob(other.spec) || isBeingUpdated(view, other)) return false;
+    return unmetCondition(view, dependency, other, true) !== undefined;
+  });
+  return (
+    isStuck ||
+    lastRun(required, view.tasksByService(required.id)).some(
+      (task) => countsAsAttempt(task) && !hasFinished(task),
+    )
   );
 }
 

@@ -134,6 +134,21 @@ describe("the start order of a rollback", () => {
     expect(running("web").map(({ spec }) => spec.ContainerSpec.Image)).toEqual(["ok:3"]);
   });
 
+  test("restores a client although its migration waits for a database that is down", () => {
+    const db = service("db", "ok:1", NEVER);
+    const migrate = service("migrate", "done:1", {
+      job: { total: 1, max: 1 },
+      ...needs("db:healthy"),
+    });
+    const client = (image: string) => service("web", image, needs("migrate:completed"));
+    deploy([db, migrate, client("ok:3")]);
+    deploy([db, service("web", "ok:4")]);
+    s.deploy([db, migrate, client("ok:3")]);
+    crash("db");
+    s.run(60);
+    expect(running("web").map(({ spec }) => spec.ContainerSpec.Image)).toEqual(["ok:3"]);
+  });
+
   test("does not delay a later restart", () => {
     const update = { Parallelism: 1, Order: "start-first" } as const;
     deploy([service("db", "ok:1"), web("ok:1", { update })]);
