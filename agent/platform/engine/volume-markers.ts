@@ -12,7 +12,7 @@ import {
   type MarkerRef,
 } from "../../../core/objects/volume.ts";
 import { parseJson } from "../../../core/parse-json.ts";
-import { refOf } from "../../../core/volumes/loss.ts";
+import { lossOf, refOf } from "../../../core/volumes/loss.ts";
 import { volumeMarker } from "../../../net/rpc/marker-schema.ts";
 import { commandRunner, errorSummary } from "../../../net/mesh/backends/backend.ts";
 import { oneAtATimeByKey } from "../../../net/wait.ts";
@@ -223,31 +223,43 @@ export const DISK_MARKERS: MarkerStore = {
       return isPlain && file.parent !== (await directoryId(parent)) ? marker : undefined;
     });
   },
-  write: async (volume, marker) => {
-    const parent = dirname(volume.Mountpoint);
-    const identity = await inUsedDirectory(volume, async (path) => {
-      if (path === undefined) return { dir: await fileSystemId(volume) };
-      const dir = await directoryId(path);
-      if (!(await hasOwnDisk(path, parent))) return { dir };
-      return { dir, witness: await writeWitness(path, volume.Mountpoint, marker) };
-    });
-    const content = { marker, ...identity, parent: await directoryId(parent) };
-    // A marker is written just after a task has stopped, which is when users unmount its disk.
-    const last = await readStored(parent);
-    if (
-      last?.marker.copy === marker.copy &&
-      last.parent === content.parent &&
-      last.dir !== content.dir
-    )
-      throw new Error(`The disk of ${volume.Mountpoint} was mounted or unmounted meanwhile`);
-    await writeDurably(parent, FILE_NAME, JSON.stringify(content));
-  },
+  write: writeMarker,
 };
 
-/** Reports whether the volume's marker is that of another directory, because a disk has come or gone. */
-export const hasOtherDirectory = async (volume: VolumeLocation) =>
-  (await readStored(dirname(volume.Mountpoint))) !== undefined &&
-  !(await DISK_MARKERS.read(volume));
+/** `isMoved` means that the caller has replaced the data directory on purpose. */
+export async function writeMarker(
+  volume: VolumeLocation,
+  marker: Marker,
+  isMoved = false,
+): Promise<void> {
+  const parent = dirname(volume.Mountpoint);
+  const identity = await inUsedDirectory(volume, async (path) => {
+    if (path === undefined) return { dir: await fileSystemId(volume) };
+    const dir = await directoryId(path);
+    if (!(await hasOwnDisk(path, parent))) return { dir };
+    return { dir, witness: await writeWitness(path, volume.Mountpoint, marker) };
+  });
+  const content = { marker, ...identity, parent: await directoryId(parent) };
+  // A marker is written just after a task has stopped, which is when users unmount its disk.
+  const last = await readStored(parent);
+  if (
+    !isMoved &&
+    last?.marker.copy === marker.copy &&
+    last.parent === content.parent &&
+    last.dir !== content.dir
+  )
+    throw new Error(`The disk of ${volume.Mountpoint} was mounted or unmounted meanwhile`);
+  await writeDurably(parent, FILE_NAME, JSON.stringify(content));
+}
+
+/** Reports whether the volume's marker is that of another directory or a later state, because its disk has changed. */
+export async function hasOtherDirectory(volume: VolumeLocation): Promise<boolean> {
+  const { marker } = (await readStored(dirname(volume.Mountpoint))) ?? {};
+  return (
+    marker !== undefined &&
+    lossOf(refOf(marker), { marker: await DISK_MARKERS.read(volume) }) !== undefined
+  );
+}
 
 const inTurn = oneAtATimeByKey();
 

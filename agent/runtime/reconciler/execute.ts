@@ -11,6 +11,7 @@ import { ClusterError, hasReason, invalid, refusal } from "../../../core/errors.
 import type { Task } from "../../../core/objects/task.ts";
 import { startProblem } from "../../../core/volumes/loss.ts";
 import { storagePaths } from "../../../core/volumes/task-volumes.ts";
+import { waitUntil } from "../../../net/wait.ts";
 import { withPrivateBind } from "../../platform/engine/volume-markers.ts";
 import { dataBindPaths } from "../../../core/objects/local-data.ts";
 import { readEngineDns } from "../../platform/host/engine-dns.ts";
@@ -273,12 +274,25 @@ async function requireVolumes(
 /** A user or the engine can start a container without the check above, which then keeps the task from restarting. */
 export async function stopOnWrongVolume(
   docker: Docker,
-  task: Task | undefined,
+  { expectedVolumes = [] }: Pick<Task, "expectedVolumes">,
   { id, stopGraceSeconds }: ObservedContainer,
+  onWrongVolume: (problem: string) => void,
 ): Promise<void> {
-  for (const expected of task?.expectedVolumes ?? [])
-    if (startProblem(expected, await docker.findVolume(expected.name)) !== undefined)
+  const check = async () => {
+    for (const expected of expectedVolumes) {
+      const problem = startProblem(expected, await docker.findVolume(expected.name));
+      if (problem === undefined) continue;
+      onWrongVolume(problem);
       return docker.stopContainer(id, stopGraceSeconds);
+    }
+  };
+  // If every attempt fails, the managers still learn of the disk from the node's report.
+  await waitUntil({ periodMs: 2_000, timeoutMs: 60_000 }, () =>
+    check().then(
+      () => true,
+      () => false,
+    ),
+  );
 }
 
 /** Tasks outlive an agent's data directory, and the next cluster on the host does not know them. */

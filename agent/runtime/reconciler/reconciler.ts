@@ -143,8 +143,10 @@ export function startReconciler(deps: ReconcilerDeps): Reconciler {
     onLateAnswer: wake,
     onMount: (container) => {
       deps.pinVolumes?.(container.id);
-      // After a failure, the managers still learn of a wrong disk from the node's report.
-      stopOnWrongVolume(docker, set.now().tasks.get(container.taskId), container).catch(() => {});
+      const { taskId } = container;
+      void stopOnWrongVolume(docker, set.now().tasks.get(taskId) ?? {}, container, (problem) =>
+        output({ type: "wrong-volume", taskId, problem }),
+      );
     },
   });
   const swarmWatch = createSwarmWatch({ reader: deps.swarm, nowMs, output });

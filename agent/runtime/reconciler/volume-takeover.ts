@@ -17,7 +17,11 @@ import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import { STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
 import { type Task, taskName } from "../../../core/objects/task.ts";
 import { hasFiles, unlistedMounts } from "../../platform/engine/anonymous-data.ts";
-import { DISK_MARKERS, isAnonymousVolume } from "../../platform/engine/volume-markers.ts";
+import {
+  DISK_MARKERS,
+  writeMarker,
+  isAnonymousVolume,
+} from "../../platform/engine/volume-markers.ts";
 import { TASK_NAME_LABEL, UNLISTED_VOLUMES_LABEL } from "../../platform/host/engine-labels.ts";
 import type { ContainerBody } from "./container-spec.ts";
 import type { ContainerDetails, Docker } from "./docker.ts";
@@ -228,7 +232,7 @@ async function moveInto(docker: Engine, from: string, mount: Mount): Promise<boo
   // A marker names its directory, and the agent may have written one already.
   const marker = await DISK_MARKERS.read({ Mountpoint: path });
   await rename(from, path);
-  if (marker) await DISK_MARKERS.write({ Mountpoint: path }, marker);
+  if (marker) await writeMarker({ Mountpoint: path }, marker, true);
   // The engine cannot remove a volume that has no directory.
   await mkdir(from);
   return true;

@@ -94,6 +94,12 @@ describeLab("anonymous volumes after an upgrade", options, (lab) => {
   });
 
   test("a service that is created again finds its data, also in a new volume", async () => {
+    // An earlier task has left the new volume empty, but with a marker.
+    await create("earlier", " --mount source=fresh,target=/pg/data");
+    const marker = "/var/lib/docker/volumes/fresh/shoal-marker.json";
+    await waitFor("the marker", () => lab().host(2).run(["ls", marker]), POLL);
+    await run("docker service rm earlier");
+    await untilGone("earlier");
     for (const flags of ["", " --mount source=fresh,target=/pg/data"]) {
       await run("docker service rm removed");
       await untilGone("removed");

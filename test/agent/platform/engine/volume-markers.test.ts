@@ -17,6 +17,7 @@ import {
   DISK_MARKERS,
   lastingDirectoryId,
   stampVolume,
+  writeMarker,
 } from "../../../../agent/platform/engine/volume-markers.ts";
 import {
   lastWrittenMarker,
@@ -159,6 +160,8 @@ test("a marker does not pass to a directory that has taken the place of its own 
   });
   expect(await change.catch(String)).toContain("unmounted meanwhile");
   expect(await DISK_MARKERS.read(volume)).toBeUndefined();
+  await writeMarker(volume, marker, true);
+  expect(await DISK_MARKERS.read(volume)).toEqual(marker);
 });
 
 test("a directory that a disk has hidden during a move does not count as sent", async () => {
