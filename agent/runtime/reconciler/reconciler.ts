@@ -33,7 +33,7 @@ import type { LivenessProbes } from "./liveness-probes.ts";
 import { createEngineSnapshot, RESYNC_PERIOD_MS } from "./engine-snapshot.ts";
 import { createNetworkChanges } from "./network-changes.ts";
 import { createObserver } from "./observe.ts";
-import type { Observed } from "./observed.ts";
+import type { Observed, ObservedContainer } from "./observed.ts";
 import { createOfflineReports } from "./offline-reports.ts";
 import { createPass, type PassInputs } from "./pass.ts";
 import type { ProbeRoute } from "./probe-route.ts";
@@ -126,6 +126,13 @@ function clockOffsetMs(error: ClockError | undefined, sinceLastRunMs: () => numb
   return error?.isGuess ? Math.min(aheadMs, sinceLastRunMs()) : aheadMs;
 }
 
+function guardVolumes(deps: ReconcilerDeps, task: Task | undefined, container: ObservedContainer) {
+  deps.pinVolumes?.(container.id);
+  void stopOnWrongVolume(deps.docker, task ?? {}, container, (problem) =>
+    deps.output({ type: "wrong-volume", taskId: container.taskId, problem }),
+  );
+}
+
 /** Starts the loop from the state in node.db, without waiting for a manager or for the engine. */
 export function startReconciler(deps: ReconcilerDeps): Reconciler {
   const { docker, probes, store, nowMs, output } = deps;
@@ -141,13 +148,7 @@ export function startReconciler(deps: ReconcilerDeps): Reconciler {
     docker,
     isKnown: (taskId, containerId) => records.all.get(taskId)?.status.container?.id === containerId,
     onLateAnswer: wake,
-    onMount: (container) => {
-      deps.pinVolumes?.(container.id);
-      const { taskId } = container;
-      void stopOnWrongVolume(docker, set.now().tasks.get(taskId) ?? {}, container, (problem) =>
-        output({ type: "wrong-volume", taskId, problem }),
-      );
-    },
+    onMount: (container) => guardVolumes(deps, set.now().tasks.get(container.taskId), container),
   });
   const swarmWatch = createSwarmWatch({ reader: deps.swarm, nowMs, output });
   const engine = createEngineLink({
