@@ -169,7 +169,10 @@ export function findUndecided(
     }
   }
   const waiting = new Set([...found.values()].flatMap((it) => (it.isWaiting ? it.service.id : [])));
-  return [...found.values(), ...ofScheduler(view).filter(({ service }) => !waiting.has(service.id))];
+  return [
+    ...found.values(),
+    ...ofScheduler(view).filter(({ service }) => !waiting.has(service.id)),
+  ];
 }
 
 /** Finds the slots of which only a marker still says that they have left data behind. */

@@ -2,7 +2,12 @@
 import { referencesOf } from "../../../core/objects/project-files.ts";
 import { DEFAULT_RESTIC_IMAGE } from "../../../core/objects/backup-labels.ts";
 import { engineNameOf, parseClusterReference } from "../../../core/objects/image.ts";
-import { activeSpecsOf, isUpdateUnfinished, retainedSpecsOf, type ServiceSpec } from "../../../core/objects/service.ts";
+import {
+  activeSpecsOf,
+  isUpdateUnfinished,
+  retainedSpecsOf,
+  type ServiceSpec,
+} from "../../../core/objects/service.ts";
 import { isTaskDead } from "../../../core/objects/task.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import type { LocalImage } from "../../../net/rpc/image-schemas.ts";
@@ -38,7 +43,10 @@ function* imageUses(
 }
 
 /** Like `imageUses`, with the images that run backups. */
-function* allUses(view: ClusterView, hasRollbacks = true): Generator<[reference: string, user: string]> {
+function* allUses(
+  view: ClusterView,
+  hasRollbacks = true,
+): Generator<[reference: string, user: string]> {
   const imagesOf = (spec: ServiceSpec) => {
     const backup = backupImageOf(view, spec);
     return [

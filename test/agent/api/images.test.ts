@@ -246,7 +246,9 @@ test("an image that only a rollback needs can be removed once no node has a copy
   const { ports } = authz.cluster;
   const setCopies = (copies: string[]) =>
     ports.applyEach(
-      rows().images().map(({ id }) => ({ type: "update", table: "image", id, set: { copies } })),
+      rows()
+        .images()
+        .map(({ id }) => ({ type: "update", table: "image", id, set: { copies } })),
       0,
     );
   const node = makeNode("node7", "away");

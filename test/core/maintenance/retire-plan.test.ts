@@ -134,7 +134,10 @@ describe("a retirement plan", () => {
   });
 
   test.each([
-    { Type: "volume", VolumeOptions: { DriverConfig: { Options: { type: "nfs", device: ":/db" } } } },
+    {
+      Type: "volume",
+      VolumeOptions: { DriverConfig: { Options: { type: "nfs", device: ":/db" } } },
+    },
     { Type: "volume", VolumeOptions: { DriverConfig: { Name: "plugin" } } },
     { Type: "bind", Source: "/mnt/nfs/db" },
   ])("refuses a node that is down while a stateful task may write to %j", (mount) => {
