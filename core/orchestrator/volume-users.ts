@@ -2,7 +2,8 @@
 import { markProjectData } from "./project-data.ts";
 import type { UnixMs } from "../ids.ts";
 import { localVolumeMounts } from "../objects/local-data.ts";
-import { activeSpecsOf } from "../objects/service.ts";
+import { activeSpecsOf, type Service } from "../objects/service.ts";
+import { isStateful } from "../objects/stateful.ts";
 import { hasStarted, type Task } from "../objects/task.ts";
 import {
   type ExpectedVolume,
@@ -33,8 +34,11 @@ const NEW_COPY_MS = 60_000;
 
 export const planVolumeUsers: Planner = ({ view, nowMs }) => {
   // In an outdated state, a task that counts as running may have ended long ago.
-  if (view.volumes().length === 0 || waitForReports(view, nowMs))
-    return { actions: markProjectData(view), reasons: [] };
+  // The record that a task expects may have been the cluster's last.
+  const isExpecting = (it: Service) =>
+    isStateful(it.spec) && view.tasksByService(it.id).some((task) => task.expectedVolumes?.length);
+  const isIdle = view.volumes().length === 0 && !view.services().some(isExpecting);
+  if (isIdle || waitForReports(view, nowMs)) return { actions: markProjectData(view), reasons: [] };
   const places = findDataPlaces(view);
   const edits = editVolumes(view);
   const put = (copy: VolumeCopy, user: VolumeUser) => {

@@ -215,6 +215,27 @@ test.each([
   expect(record("n2").users).toEqual([USER]);
 });
 
+test("a task no longer expects a volume whose record was the cluster's last", () => {
+  const { cluster, view, record } = setUp();
+  const service = view.serviceByName("db") ?? expect.unreachable();
+  const expectedVolumes = [expectationOf(record()) ?? expect.unreachable()];
+  const task = aTask(service, { id: "next", nodeId: "n1", state: "ready" });
+  cluster.apply(
+    view.tasks().map(({ id }) => ({ type: "remove", table: "task", id })),
+    START_MS,
+  );
+  cluster.apply(
+    [{ type: "create", table: "task", object: { ...task, expectedVolumes } }],
+    START_MS,
+  );
+  cluster.apply([{ type: "remove", table: "volume", id: "n1.data" }], START_MS);
+  cluster.apply(
+    planVolumeUsers({ view, nowMs: START_MS, random: seededRandom(1) }).actions,
+    START_MS,
+  );
+  expect(view.task("next")?.expectedVolumes).toEqual([]);
+});
+
 test("a cloned disk starts a history of its own", () => {
   const { disks, disk, record, report } = setUp();
   disks.set("n2", disk());
