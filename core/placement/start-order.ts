@@ -76,7 +76,7 @@ export function dependencyWaitOf(view: ClusterView, service: Service): Wait | un
   for (const dependency of dependencies) {
     const required = view.serviceByName(dependency.serviceName);
     // A version that has run before is better than the one that it replaces, even without its dependency.
-    if (hasRun && required && isFailing(view, required)) continue;
+    if (hasRun && required && mayPass(view, service, required)) continue;
     const unmet = required
       ? (unmetCondition(view, dependency, required, isFirst) ??
         failedUpdateOf(view, required, service))
@@ -108,17 +108,26 @@ function isReturning(view: ClusterView, service: Service, placed: readonly Task[
   });
 }
 
-function isFailing(view: ClusterView, required: Service): boolean {
+/** Only a rollback passes a job: any other deployment may need a migration that its version has not needed before. */
+function mayPass(view: ClusterView, { spec }: Service, required: Service): boolean {
   if (!isJob(required.spec)) return required.updateStatus?.state === "paused";
+  const { repeats } = view.stackByName(spec.Labels?.[STACK_LABEL] ?? "")?.revisions.at(-1) ?? {};
+  return repeats !== undefined && isFailing(view, required, new Set());
+}
+
+function isFailing(view: ClusterView, job: Service, seen: Set<string>): boolean {
+  if (seen.has(job.id) || hasCompleted(job, view)) return false;
+  seen.add(job.id);
   // No deadline ends the wait of a job whose own dependency is down.
-  const isStuck = dependenciesOf(required.spec.Labels).some((dependency) => {
+  const isStuck = dependenciesOf(job.spec.Labels).some((dependency) => {
     const other = view.serviceByName(dependency.serviceName);
-    if (!other || isJob(other.spec) || isBeingUpdated(view, other)) return false;
-    return unmetCondition(view, dependency, other, true) !== undefined;
+    if (!other) return true;
+    if (isJob(other.spec)) return isFailing(view, other, seen);
+    return !isBeingUpdated(view, other) && unmetCondition(view, dependency, other, true);
   });
   return (
     isStuck ||
-    lastRun(required, view.tasksByService(required.id)).some(
+    lastRun(job, view.tasksByService(job.id)).some(
       (task) => countsAsAttempt(task) && !hasFinished(task),
     )
   );

@@ -134,19 +134,26 @@ describe("the start order of a rollback", () => {
     expect(running("web").map(({ spec }) => spec.ContainerSpec.Image)).toEqual(["ok:3"]);
   });
 
-  test("restores a client although its migration waits for a database that is down", () => {
+  describe("with jobs that wait for a database that is down", () => {
     const db = service("db", "ok:1", NEVER);
-    const migrate = service("migrate", "done:1", {
-      job: { total: 1, max: 1 },
-      ...needs("db:healthy"),
+    const job = (name: string, dependency: string) =>
+      service(name, "done:1", { job: { total: 1, max: 1 }, ...needs(dependency) });
+    const jobs = [job("migrate", "db:healthy"), job("seed", "migrate:completed")];
+
+    test.each([
+      ["a rollback passes one", "migrate", true, "ok:3"],
+      ["a rollback passes a chain of them", "seed", true, "ok:3"],
+      ["a deployment of an earlier version does not", "migrate", false, "ok:4"],
+    ])("%s", (_title, awaited, isRollback, image) => {
+      const first = [db, ...jobs, service("web", "ok:3", needs(`${awaited}:completed`))];
+      deploy(first);
+      deploy([db, service("web", "ok:4")]);
+      if (isRollback) s.rollBack();
+      else s.deploy(first);
+      crash("db");
+      s.run(60);
+      expect(running("web").map(({ spec }) => spec.ContainerSpec.Image)).toEqual([image]);
     });
-    const client = (image: string) => service("web", image, needs("migrate:completed"));
-    deploy([db, migrate, client("ok:3")]);
-    deploy([db, service("web", "ok:4")]);
-    s.deploy([db, migrate, client("ok:3")]);
-    crash("db");
-    s.run(60);
-    expect(running("web").map(({ spec }) => spec.ContainerSpec.Image)).toEqual(["ok:3"]);
   });
 
   test("does not delay a later restart", () => {
