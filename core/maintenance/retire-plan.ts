@@ -316,7 +316,7 @@ function leftBehind(
       const left = former.find(({ hasLeft, isAccepted }) => hasLeft && !isAccepted);
       if (left) return `volume ${name} (writes that ${left.serviceName} has left behind)`;
       const last = former.at(-1)?.serviceName;
-      return `volume ${name} (unused${last === undefined ? "" : `, last used by ${last}`})`;
+      return `volume ${name} (used by no service${last === undefined ? "" : `, last by ${last}`})`;
     });
   const services = new Map<string, Service>();
   for (const { serviceId } of view.tasksByNode(node.id)) {

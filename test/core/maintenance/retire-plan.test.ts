@@ -85,7 +85,7 @@ describe("a retirement plan", () => {
       stranded: [],
       leftBehind: [
         "volume cache (this node's data of the global service agent)",
-        "volume old (unused)",
+        "volume old (used by no service)",
         "host directory /srv/c (written by c)",
       ],
       warnings: [],
