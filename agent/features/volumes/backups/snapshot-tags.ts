@@ -60,7 +60,14 @@ export function dumpSourceOf({ ContainerSpec }: TaskSpec, command: string): stri
     ...Env.filter((it) => /^[^=]*=\//.test(it)),
     ...[...Command, ...Args].flatMap((it) => it.match(/(?<=^|[\s="'])\/[^\s"']*/g) ?? []),
   ];
-  const parts = [command, ...[...mounts, ...(EngineOptions?.Binds ?? []), ...paths].sort()];
+  // A variable can choose the database too, but a new password leads to the same data.
+  const words = new Set([...command.split(/\W+/), "PGDATABASE", "PGHOST", "PGPORT"]);
+  const choices = Env.filter((it) => {
+    const [name = ""] = it.split("=", 1);
+    return words.has(name) && !/PASS|PWD|SECRET|TOKEN|KEY/i.test(name);
+  }).map((it) => it.replace(/:[^:@/]*@/, "@"));
+  const inputs = [...mounts, ...(EngineOptions?.Binds ?? []), ...paths, ...choices];
+  const parts = [command, ...inputs.sort()];
   return Bun.SHA256.hash(JSON.stringify(parts), "hex").slice(0, 16);
 }
 

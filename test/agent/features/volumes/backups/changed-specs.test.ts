@@ -10,7 +10,9 @@ import { aBackupCluster, type BackupCluster } from "../../../../fixtures/backup-
 import { aBackedUpService } from "../../../../fixtures/backups.ts";
 import { runningTasks } from "../../../../fixtures/cluster.ts";
 
-const DUMPS = { labels: { "shoal.backup.dump": "dump", "shoal.backup.keep": "last=1" } };
+const DUMPS = {
+  labels: { "shoal.backup.dump": 'dump -p "$DB_PASSWORD" "$DB"', "shoal.backup.keep": "last=1" },
+};
 type Container = ServiceSpec["TaskTemplate"]["ContainerSpec"];
 
 function update(cluster: BackupCluster, fields: Partial<Container>): void {
@@ -42,7 +44,9 @@ test.each<[Partial<Container>, number]>([
   [{ Mounts: [{ Type: "volume", Source: "data", Target: "/typo" }] }, 2],
   [{ Env: ["PGDATA=/elsewhere"] }, 2],
   [{ Args: ["mysqld", "--datadir=/other"] }, 2],
-  [{ Env: ["LOG_LEVEL=debug"], Image: "db:2" }, 1],
+  [{ Env: ["DB=other"] }, 2],
+  [{ Env: ["PGDATABASE=other"] }, 2],
+  [{ Env: ["LOG_LEVEL=debug", "DB_PASSWORD=new"], Image: "db:2" }, 1],
 ])("after the change %j, %d dumps are kept", async (fields, count) => {
   const cluster = aDumpCluster();
   expect(await cluster.backUp()).toStartWith("done");
