@@ -14,6 +14,7 @@ import { type DriverDeps, LOCK_WAIT_MS, lockRepository, repositoryLock, runStep 
 type Run = OperationRun<VolumeBackupDetails>;
 
 const SKIPPED = "old snapshots stay until the next backup, because another dump is still running";
+const NEEDED = "old snapshots stay until the next backup, because a restore may need one";
 
 /** Keeps a service's backups in order, because the alerts judge by the one that has ended last. */
 export const retentionLock = (serviceId: string) => `retention/${serviceId}`;
@@ -34,6 +35,19 @@ function isDumping(view: ClusterView, run: Run): boolean {
   );
 }
 
+/** Such an operation has chosen its snapshots before it got the repository's lock. */
+function isAwaitedByReader(view: ClusterView, run: Run): boolean {
+  const lock = repositoryLock(run.operation.details.policy.repository);
+  return view
+    .operations()
+    .some(
+      ({ state, details }) =>
+        state === "running" &&
+        (details.kind === "restore" || details.kind === "verify") &&
+        repositoryLock(details.policy.repository) === lock,
+    );
+}
+
 async function forget(deps: DriverDeps, run: Run, { tags, ...slot }: PostponedRetention) {
   const { policy, serviceName } = run.operation.details;
   const message = `Removing old snapshots of ${serviceName}.${slot.key}`;
@@ -52,6 +66,7 @@ export async function applyRetention(
   if (run.read((view) => hasDataIdentity(view) && !keepsMarkers(view, slot.nodeId)))
     return " (old snapshots stay, because the node cannot prove that this is the same data: upgrade it)";
   await lockRepository(run);
+  if (run.read((view) => isAwaitedByReader(view, run))) return ` (${NEEDED})`;
   const kind = policy.dump === undefined ? "files" : "dump";
   const tags = retentionTags({ serviceName, stack }, { ...slot, ...current, kind });
   if (!run.read((view) => isDumping(view, run))) {
@@ -85,6 +100,7 @@ export async function finishRetention(
   if (run.read((view) => isDumping(view, run))) return { text: SKIPPED };
   await lockRepository(run);
   if (run.read((view) => isDumping(view, run))) return { text: SKIPPED };
+  if (run.read((view) => isAwaitedByReader(view, run))) return { text: NEEDED };
   try {
     for (const slot of postponed) await forget(deps, run, slot);
     return undefined;

@@ -39,6 +39,14 @@ test("a manual backup does not wait, and says that it has kept old snapshots", a
   expect([repository.length, timeouts]).toEqual([4, []]);
 });
 
+test.each(["restore", "verify"])("a backup expires nothing while a %s waits", async (kind) => {
+  const { backUp, repository, apply, start } = await duringDump();
+  apply([END_DUMP]);
+  start("reader", "db", { kind, pending: [] });
+  expect(await backUp()).toMatch(/^done.*a restore may need one/);
+  expect(repository).toHaveLength(4);
+});
+
 test("a scheduled backup saves all slots at once, and removes old snapshots after the dump", async () => {
   const { backUp, repository, hooks, apply, view } = await duringDump();
   const seen: unknown[] = [];
