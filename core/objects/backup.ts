@@ -71,6 +71,8 @@ export type ClusterBackup = BackupSettings & {
   sealedKeys: string;
   /** Set until the first backup, which alone may create the repository. */
   isNew?: true;
+  /** restic's ID of the repository, which tells it from one that was created on its mount point. */
+  repositoryId?: string;
   /** The start of the latest backup that has succeeded. */
   saved?: SavedState;
 };
@@ -144,6 +146,8 @@ export type RestoreSlot = BackupSlot & {
   content?: string;
   /** The node that held the slot's volumes when the restore was planned, unless another slot keeps them. */
   sourceId?: NodeId;
+  /** Set if that node was down. If it returns with the volumes, they have later writes than the snapshot. */
+  wasSourceDown?: true;
   /** Set once the volumes may be overwritten. `safetySnapshotId` then has their previous content, if they had any. */
   isPrepared?: true;
   /** The data whose history the restored volumes may continue, because no later snapshot holds it. */

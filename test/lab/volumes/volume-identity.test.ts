@@ -241,15 +241,20 @@ describeLab(
     test("a vanished repository also fails the backup of the cluster state", async () => {
       const path = join(lab.dir, "state");
       mkdirSync(path);
-      await shoal(
-        `cluster-backup enable --repository ${path} --image ${RESTIC_IMAGE} --password-file ${join(lab.dir, "key")}`,
-      );
+      const enable = `cluster-backup enable --repository ${path} --image ${RESTIC_IMAGE} --password-file ${join(lab.dir, "key")}`;
+      await shoal(enable);
       renameSync(path, `${path}.away`);
       mkdirSync(path);
       expect(await shoal("cluster-backup run").catch(reasonOf)).toContain(
         "earlier backups went there",
       );
       expect(readdirSync(path)).toEqual([]);
+      await shoal(enable);
+      renameSync(path, `${path}.other`);
+      renameSync(`${path}.away`, path);
+      expect(await shoal("cluster-backup run").catch(reasonOf)).toContain(
+        "is not the one to which",
+      );
       await shoal("cluster-backup disable");
     });
 

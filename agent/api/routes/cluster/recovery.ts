@@ -162,8 +162,10 @@ export const RECOVERY_ROUTES = [
         if (typeof parsed === "string") throw invalid(parsed);
         const { repository } = parsed;
         const env = repositoryEnv(repository, Password, Credentials);
+        // The state may come from a copy of the repository.
+        const { repositoryId: _formerId, ...rest } = backup;
         const set = {
-          backup: { ...backup, repository, sealedKeys: sealClusterKeys(deps.vault, env) },
+          backup: { ...rest, repository, sealedKeys: sealClusterKeys(deps.vault, env) },
         };
         return [{ type: "update", table: "cluster", id, set }];
       };

@@ -53,7 +53,7 @@ export async function driveClusterBackup(
 ): Promise<void> {
   const cluster = run.read((view) => view.cluster());
   if (!cluster?.backup) throw refusal("backups of the cluster state have been disabled");
-  const { repository, keep, timeoutMs, isNew } = cluster.backup;
+  const { repository, keep, timeoutMs, isNew, repositoryId: knownId } = cluster.backup;
   // An older manager may have enabled the backups just now.
   const mustExist = !isNew && run.read(hasDataIdentity);
   await acquireLocks(run, () => ({
@@ -65,18 +65,26 @@ export async function driveClusterBackup(
   const access = clusterAccess(deps.vault, cluster.backup);
   const save = async (restic: Restic, signal: AbortSignal) => {
     const alternatives = imageTagSets(tags);
-    const { snapshots: all = [], isNewRepository } = await listSnapshots(
+    const {
+      snapshots: all = [],
+      isNewRepository,
+      repositoryId,
+    } = await listSnapshots(
       restic,
       { tags, alternatives, shouldPrepare: true, mustExist, countMax: Infinity },
       '"shoal cluster-backup enable"',
     );
+    if (knownId !== undefined && repositoryId !== knownId)
+      throw refusal(
+        `the repository at ${repository} is not the one to which the cluster state was last saved: mount or repair its storage, or go on with this one with "shoal cluster-backup enable"`,
+      );
     const snapshots = all.filter(isState);
     // The other half of the time is left for the state.
     const limits = { signal, timeoutMs: timeoutMs / 2 };
     const images = createImageSaver(deps, run, { access, stateTags: tags, listed: all, ...limits });
     await images.save();
     const own = snapshots.find((snapshot) => tagValue(snapshot, "operation") === run.operation.id);
-    if (own) return { text: `Saved snapshot ${shortId(own.id)}`, images };
+    if (own) return { text: `Saved snapshot ${shortId(own.id)}`, images, repositoryId };
     const bytes = await deps.encodeState();
     // Saving layers can take long, and the state may have gained an image meanwhile.
     await images.save();
@@ -99,16 +107,17 @@ export async function driveClusterBackup(
     );
     const created = isNewRepository ? ` in the new repository ${repository}` : "";
     const text = `Saved snapshot ${shortId(saved.snapshotId ?? "")}${created} (${sizeText(bytes.length)})`;
-    return { text, images };
+    return { text, images, repositoryId };
   };
   const { message, hasFailed, images } = await withDeadline(
     timeoutMs,
     [run.signal, run.cancelled],
     (signal) =>
       withRestic(resticOptions({ ...deps, signal }, access), async (restic) => {
-        const { text, images } = await save(restic, signal);
+        const { text, images, repositoryId } = await save(restic, signal);
         deps.onSaved();
-        if (isNew) await run.commit((view) => ({ actions: noteSaved(view, repository) }));
+        if (isNew ?? (knownId === undefined && mustExist))
+          await run.commit((view) => ({ actions: noteSaved(view, repository, repositoryId) }));
         const problem = images.problem();
         const message =
           problem === undefined ? `${text}${images.summary()}` : `${text}, but ${problem}`;
@@ -138,10 +147,11 @@ export async function driveClusterBackup(
   }));
 }
 
-function noteSaved(view: ClusterView, repository: string): StoreAction[] {
+function noteSaved(view: ClusterView, repository: string, repositoryId?: string): StoreAction[] {
   const { id = "", version: ifVersion = 0, backup } = view.cluster() ?? {};
   if (backup?.repository !== repository) return [];
-  const { isNew: _isNew, ...saved } = backup;
+  const { isNew: _isNew, ...rest } = backup;
+  const saved = { ...rest, ...(repositoryId && hasDataIdentity(view) && { repositoryId }) };
   return [{ type: "update", table: "cluster", id, ifVersion, set: { backup: saved } }];
 }
 

@@ -63,7 +63,9 @@ export function completeSlot(
       stack: source?.stack ?? edits.get(copy)?.stack,
     });
     if (!hasIdentity) continue;
-    edits.set(copy, { repository: details.policy.repository, repositoryId: undefined });
+    const { repository } = details.policy;
+    if (sourceId !== nodeId || edits.get(copy)?.repository !== repository)
+      edits.set(copy, { repository, repositoryId: undefined });
     const isOwner = (it: VolumeUser) => !it.hasLeft && !isGuestOf(view, it, user, slot, name);
     chooseCopy(view, edits, copy, users.filter(isOwner));
     continueData(
