@@ -27,7 +27,7 @@ import { type SlotWithData, usersOfVolumes } from "../../../../core/operations/m
 import { matchesConstraints } from "../../../../core/placement/constraint.ts";
 import { awaitsData } from "../../../../core/scheduler/held.ts";
 import type { Draft } from "../../../../core/store/action.ts";
-import { keepsMarkers } from "../../../../core/store/levels.ts";
+import { hasDataIdentity, keepsMarkers } from "../../../../core/store/levels.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { backedUpVolumes, type Replica, replicasWithData } from "../../../../core/backups/slots.ts";
 import { acceptCommand, lossText } from "../../../../core/volumes/loss.ts";
@@ -594,6 +594,7 @@ function planSlot(view: ClusterView, request: RestoreRequest, input: SlotInput):
     volumes,
     ...(isDump(snapshot) && { isDump: true }),
     ...(hasSource ? { sourceId } : {}),
+    ...(hasSource && source && !isSourceReady && hasDataIdentity(view) && { wasSourceDown: true }),
     ...(data.length > 0 ? { data } : {}),
     ...(guests.length > 0 ? { guests } : {}),
     ...(directoryIds.length > 0 ? { directoryIds } : {}),
