@@ -111,8 +111,9 @@ function isReturning(view: ClusterView, service: Service, placed: readonly Task[
 /** Only a rollback passes a job: any other deployment may need a migration that its version has not needed before. */
 function mayPass(view: ClusterView, { spec }: Service, required: Service): boolean {
   if (!isJob(required.spec)) return required.updateStatus?.state === "paused";
-  const { repeats } = view.stackByName(spec.Labels?.[STACK_LABEL] ?? "")?.revisions.at(-1) ?? {};
-  return repeats !== undefined && isFailing(view, required, new Set());
+  const revision = view.stackByName(spec.Labels?.[STACK_LABEL] ?? "")?.revisions.at(-1);
+  const isRollback = revision?.repeats !== undefined && revision.outcome !== "converged";
+  return isRollback && isFailing(view, required, new Set());
 }
 
 function isFailing(view: ClusterView, job: Service, seen: Set<string>): boolean {
