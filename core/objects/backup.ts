@@ -137,6 +137,9 @@ export type VolumeBackupDetails = {
   hasFailed?: true;
 };
 
+/** A copy that is out of reach, and the generation of its marker, which rises if a task uses it again. */
+export type AbsentCopy = { id: string; generation: number };
+
 export type RestoreSlot = BackupSlot & {
   snapshotId: string;
   snapshotAtMs: UnixMs;
@@ -146,8 +149,8 @@ export type RestoreSlot = BackupSlot & {
   content?: string;
   /** The node that held the slot's volumes when the restore was planned, unless another slot keeps them. */
   sourceId?: NodeId;
-  /** Set if that node was down. If it returns with the volumes, they have later writes than the snapshot. */
-  wasSourceDown?: true;
+  /** The copies for which the snapshot stands in. */
+  absent?: AbsentCopy[];
   /** Set once the volumes may be overwritten. `safetySnapshotId` then has their previous content, if they had any. */
   isPrepared?: true;
   /** The data whose history the restored volumes may continue, because no later snapshot holds it. */

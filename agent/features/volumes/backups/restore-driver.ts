@@ -28,6 +28,7 @@ import type { OperationRun } from "../../../manager/operation-runner.ts";
 import { newJobVolume, slotJobVolumes } from "./job-volumes.ts";
 import { DISK_FULL, NO_SPACE } from "./restic.ts";
 import { couldStartElsewhere } from "./restore-plan.ts";
+import { refuseReturnedCopies } from "./restore-premise.ts";
 import {
   copiesToFence,
   describeSharers,
@@ -92,6 +93,9 @@ export async function driveRestore(deps: DriverDeps, run: Run): Promise<void> {
     await stopAllWriters(run, step);
     // Every slot is prepared before any is overwritten, so that most failures leave the whole service as it was.
     for (const slot of pending) if (!slot.isPrepared) await prepareSlot(deps, run, slot);
+    if (pending.some((it) => !it.isPrepared))
+      for (const slot of pending)
+        run.read((view) => refuseReturnedCopies(view, run.operation.details, slot));
     for (const slot of run.operation.details.pending) await restoreSlot(deps, run, slot);
   } catch (error) {
     if (!(error instanceof ClusterError) || run.signal.aborted) throw error;
@@ -204,7 +208,7 @@ function requirePlanHolds(view: ClusterView, { operation: { details } }: Run): v
   ]);
   const problem = pausedUpdateProblem(view, stopped);
   if (problem) throw refusal(problem);
-  for (const slot of details.pending) refuseReturnedSource(view, details, slot);
+  for (const slot of details.pending) refuseReturnedCopies(view, details, slot);
   const replicas = replicasWithData(view, service);
   for (const { key, nodeId, sourceId, volumes } of details.pending) {
     requireBackupNode(view, nodeId);
@@ -218,20 +222,6 @@ function requirePlanHolds(view: ClusterView, { operation: { details } }: Run): v
     if (details.newVolume !== undefined || [sourceId, nodeId, undefined].includes(now)) continue;
     throw refusal(`slot ${key} has moved to another node: start the restore again`);
   }
-}
-
-/** The user has not chosen to give up the writes of a host that has come back. On shared storage, they may be gone. */
-function refuseReturnedSource(view: ClusterView, details: RestoreDetails, slot: RestoreSlot): void {
-  const { sourceId: nodeId = "", wasSourceDown, volumes } = slot;
-  if (!wasSourceDown || view.node(nodeId)?.status.state !== "ready") return;
-  const shared = slot.isPrepared ? copiesToFence(view, details, slot).map(volumeId) : [];
-  const intact = volumes
-    .map((name) => view.volume(volumeId({ nodeId, name })))
-    .find((it) => it && !it.stale && !it.loss && !shared.includes(it.id));
-  if (intact)
-    throw refusal(
-      `${hostnameOf(view, nodeId)} is back with volume ${intact.name}, which ${details.serviceName}.${slot.key} keeps: repeat the restore if it is still needed`,
-    );
 }
 
 function jobVolumes(view: ClusterView, details: RestoreDetails, slot: RestoreSlot): JobVolume[] {
@@ -451,7 +441,7 @@ async function restoreSlot(deps: DriverDeps, run: Run, planned: RestoreSlot): Pr
   await run.commit((view, { details: stored }) => {
     // The source's host may have joined again, and serve newer data by now.
     if (slot.nodeId !== slot.sourceId) run.cancelled.throwIfAborted();
-    refuseReturnedSource(view, stored, slot);
+    refuseReturnedCopies(view, stored, slot, run.operation.fenced.map(volumeId));
     return {
       details: {
         ...stored,

@@ -27,7 +27,7 @@ import { type SlotWithData, usersOfVolumes } from "../../../../core/operations/m
 import { matchesConstraints } from "../../../../core/placement/constraint.ts";
 import { awaitsData } from "../../../../core/scheduler/held.ts";
 import type { Draft } from "../../../../core/store/action.ts";
-import { hasDataIdentity, keepsMarkers } from "../../../../core/store/levels.ts";
+import { keepsMarkers } from "../../../../core/store/levels.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { backedUpVolumes, type Replica, replicasWithData } from "../../../../core/backups/slots.ts";
 import { acceptCommand, lossText } from "../../../../core/volumes/loss.ts";
@@ -53,6 +53,7 @@ import {
   missingSnapshot,
   ownersOf,
 } from "./owners.ts";
+import { absentCopies } from "./restore-premise.ts";
 import { orderForSharing } from "./restore-sharing.ts";
 import { requireLoadCommand, requireSandbox } from "./sandbox-jobs.ts";
 import {
@@ -589,12 +590,14 @@ function planSlot(view: ClusterView, request: RestoreRequest, input: SlotInput):
     throw refusal(
       `${nodeName(target)} runs shoal 0.3.0, which cannot tell whether it has the slot's own disk: upgrade it, or restore with "shoal volume restore ${service.spec.Name} --slot ${key}"`,
     );
+  const leftBy = request.isLostOnly ? service.spec.Name : undefined;
+  const absent = absentCopies(view, { slot, volumes, ...(hasSource && { sourceId }) }, leftBy);
   return {
     ...base,
     volumes,
     ...(isDump(snapshot) && { isDump: true }),
     ...(hasSource ? { sourceId } : {}),
-    ...(hasSource && source && !isSourceReady && hasDataIdentity(view) && { wasSourceDown: true }),
+    ...(absent.length > 0 ? { absent } : {}),
     ...(data.length > 0 ? { data } : {}),
     ...(guests.length > 0 ? { guests } : {}),
     ...(directoryIds.length > 0 ? { directoryIds } : {}),

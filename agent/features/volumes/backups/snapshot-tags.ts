@@ -61,10 +61,10 @@ export function dumpSourceOf({ ContainerSpec }: TaskSpec, command: string): stri
     ...[...Command, ...Args].flatMap((it) => it.match(/(?<=^|[\s="'])\/[^\s"']*/g) ?? []),
   ];
   // A variable can choose the database too, but a new password leads to the same data.
-  const words = new Set([...command.split(/\W+/), "PGDATABASE", "PGHOST", "PGPORT"]);
+  const words = new Set([...command.split(/\W+/), "PGDATABASE", "PGHOST", "PGPORT", "PGUSER"]);
   const choices = Env.filter((it) => {
     const [name = ""] = it.split("=", 1);
-    return words.has(name) && !/PASS|PWD|SECRET|TOKEN|KEY/i.test(name);
+    return words.has(name) && !/(PASS(WORD|WD)?|PWD|SECRET|TOKEN|KEY)$/i.test(name);
   }).map((it) => it.replace(/:[^:@/]*@/, "@"));
   const inputs = [...mounts, ...(EngineOptions?.Binds ?? []), ...paths, ...choices];
   const parts = [command, ...inputs.sort()];

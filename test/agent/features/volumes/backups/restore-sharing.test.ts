@@ -375,18 +375,3 @@ test("the warning about a volume's node allows for a device that the nodes share
     expect.stringContaining("start without that data, unless the nodes share its device"),
   ]);
 });
-
-test("a slot keeps its copy if its node comes back during the restore", async () => {
-  const cluster = aBackupCluster({ labels: { "shoal.stateful": "true" } });
-  cluster.write(1, "saved");
-  await cluster.backUp();
-  cluster.write(1, "later");
-  cluster.setState("n1", "down");
-  cluster.setAvailability("n2", "active");
-  cluster.hooks.onJob = ({ type }) => {
-    if (type === "restore") cluster.setState("n1", "ready");
-  };
-  const { result } = await cluster.restore({ isLostOnly: true });
-  expect(result).toStartWith("failed: host-n1 is back with volume data");
-  expect([cluster.nodeOf(1), cluster.rowsOf(1)]).toEqual(["n1", ["saved", "later"]]);
-});

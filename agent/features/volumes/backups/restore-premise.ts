@@ -1,0 +1,52 @@
+/** Ends a restore if a copy comes back that was out of reach when the user asked for it. No I/O. */
+import { refusal } from "../../../../core/errors.ts";
+import type { AbsentCopy, RestoreDetails, RestoreSlot } from "../../../../core/objects/backup.ts";
+import type { Volume, VolumeUser } from "../../../../core/objects/volume.ts";
+import { hasDataIdentity } from "../../../../core/store/levels.ts";
+import type { ClusterView } from "../../../../core/store/view.ts";
+import { acceptCommand } from "../../../../core/volumes/loss.ts";
+
+const isReady = (view: ClusterView, { nodeId }: Volume) =>
+  view.node(nodeId)?.status.state === "ready";
+
+/**
+ * Returns the slot's copies that are lost, or whose node is not ready. A restore of lost slots also stands in for those
+ * that the service `leftBy` has left in a failover.
+ */
+export function absentCopies(
+  view: ClusterView,
+  { slot, sourceId, volumes }: Pick<RestoreSlot, "slot" | "sourceId" | "volumes">,
+  leftBy: string | undefined,
+): AbsentCopy[] {
+  const hasLeft = (it: VolumeUser) =>
+    it.serviceName === leftBy && it.slot === slot && it.hasLeft && !it.isAccepted;
+  return (hasDataIdentity(view) ? volumes : [])
+    .flatMap((name) => view.volumesByName(name))
+    .filter((it) => it.nodeId === sourceId || it.users.some(hasLeft))
+    .filter((it) => !it.stale && view.node(it.nodeId) && (it.loss ?? !isReady(view, it)))
+    .map(({ id, marker }) => ({ id, generation: marker?.generation ?? 0 }));
+}
+
+/**
+ * `overwritten` has the IDs of the copies that the restore may have changed, so that ending it would save nothing.
+ * @throws {ClusterError} if another of the slot's absent copies has come back, even for a moment.
+ */
+export function refuseReturnedCopies(
+  view: ClusterView,
+  { serviceName }: RestoreDetails,
+  { key, sourceId, absent = [] }: RestoreSlot,
+  overwritten: readonly string[] = [],
+): void {
+  for (const { id, generation } of absent) {
+    const copy = view.volume(id);
+    if (!copy || copy.stale || copy.loss || overwritten.includes(id)) continue;
+    if (!isReady(view, copy) && (copy.marker?.generation ?? 0) === generation) continue;
+    const fix =
+      copy.nodeId === sourceId
+        ? `${serviceName}.${key} keeps it, so repeat the restore only if it is still needed`
+        : `use it with "${acceptCommand(copy)}", or go back to the snapshot with "shoal volume restore ${serviceName} --slot ${key}"`;
+    throw refusal(
+      `volume ${copy.name} on ${copy.hostname} has come back, and may have later writes than the snapshot: ${fix}`,
+    );
+  }
+}

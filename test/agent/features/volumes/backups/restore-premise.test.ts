@@ -1,0 +1,59 @@
+/** A copy comes back while a restore stands in for it. */
+import { expect, test } from "bun:test";
+import { aBackupCluster } from "../../../../fixtures/backup-cluster.ts";
+
+const ALL = { isLostOnly: true };
+const FAILURE = "failed: volume data on host-n1 has come back";
+
+async function withLaterWrite(isStateful: boolean) {
+  const cluster = aBackupCluster({ labels: { "shoal.stateful": `${isStateful}` } });
+  cluster.write(1, "saved");
+  await cluster.backUp();
+  cluster.write(1, "later");
+  const during = (step: string, accident: () => void) => {
+    cluster.hooks.onJob = ({ type }) => (type === step ? accident() : undefined);
+  };
+  const loseNode = () => {
+    cluster.setAvailability("n2", "active");
+    cluster.setState("n1", "down");
+  };
+  return { ...cluster, during, loseNode };
+}
+
+test.each(["prepare-restore", "restore"])("a slot keeps it, during %s", async (step) => {
+  const cluster = await withLaterWrite(true);
+  cluster.loseNode();
+  cluster.during(step, () => cluster.setState("n1", "ready"));
+  expect((await cluster.restore(ALL)).result).toStartWith(FAILURE);
+  expect([cluster.nodeOf(1), cluster.rowsOf(1)]).toEqual(["n1", ["saved", "later"]]);
+});
+
+test("a slot keeps it, although its node is down again by the end", async () => {
+  const cluster = await withLaterWrite(true);
+  cluster.loseNode();
+  const marker = { copy: "c", generation: 7, epoch: 1 };
+  cluster.during("restore", () =>
+    cluster.apply([{ type: "update", table: "volume", id: "n1.data", set: { marker } }]),
+  );
+  expect((await cluster.restore(ALL)).result).toStartWith(FAILURE);
+  expect(cluster.view.volume("n1.data")?.stale).toBeUndefined();
+});
+
+test("a disk that was lost is not overwritten", async () => {
+  const cluster = await withLaterWrite(true);
+  const copy = { type: "update", table: "volume", id: "n1.data" } as const;
+  cluster.apply([{ ...copy, set: { loss: "missing" } }]);
+  cluster.during("prepare-restore", () => cluster.apply([{ ...copy, set: {}, unset: ["loss"] }]));
+  expect((await cluster.restore(ALL)).result).toStartWith(FAILURE);
+  expect(cluster.rowsOf(1)).toEqual(["saved", "later"]);
+});
+
+test("a service that has failed over does not give it up", async () => {
+  const cluster = await withLaterWrite(false);
+  cluster.loseNode();
+  cluster.during("restore", () => cluster.setState("n1", "ready"));
+  const { result } = await cluster.restore(ALL);
+  expect(result).toStartWith(FAILURE);
+  expect(result).toContain("shoal volume accept data --node host-n1");
+  expect(cluster.view.volume("n1.data")?.users.map((it) => it.isAccepted)).toEqual([undefined]);
+});
