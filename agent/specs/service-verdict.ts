@@ -36,6 +36,7 @@ import {
   type RouteView,
 } from "../../core/placement/route-health.ts";
 import { whyStillNeeded } from "../../core/placement/backends.ts";
+import type { FilesView } from "../../core/placement/named-ports.ts";
 import { isDisconnected } from "../../core/placement/disconnected-tasks.ts";
 import { compareTasks, lastTaskIn, shouldRun, slotsOf } from "../../core/placement/slot.ts";
 import { isCanaryWaiting } from "../../core/orchestrator/canary.ts";
@@ -102,6 +103,7 @@ export type ServiceVerdict = {
 };
 
 export type VerdictView = RouteView &
+  FilesView &
   Pick<ClusterView, "network" | "networks" | "services" | "nodes">;
 type TaskVerdict = Omit<ServiceVerdict, "isServing"> & { isFull?: boolean };
 

@@ -16,6 +16,13 @@ const AS_VALUE =
 /** These say under which name a program itself is known. */
 const OWN_NAME = /^\w{0,64}(?:VIRTUAL_HOST|ALLOWED|TRUSTED|CORS|ORIGIN|NO_PROXY)/i;
 
+/** A comment, or the URL of metrics, which is not what the application needs. */
+const NOT_A_CALL =
+  /(?<!\S)(?:#|\/\/ ).*|^[ \t]*(?:;|\/\/).*|:\d{1,5}\/(?:\w{1,16}\/)?(?:metrics|prometheus)/gm;
+const SCRAPER_FILE = /scrape_configs|\btargets"? ?[:=]/;
+export const SETTINGS_BYTES_MAX = 65_536;
+export const NAMED_PORTS_MAX = 256;
+
 const endpoints = new WeakMap<ServiceSpec, Endpoint[]>();
 
 export function settingsTextOf({ TaskTemplate }: ServiceSpec): string {
@@ -31,6 +38,14 @@ export function endpointsOf(spec: ServiceSpec): Endpoint[] {
       .flatMap((pattern) => [...text.matchAll(pattern)])
       .map(([, host = "", port]) => ({ host, ...(port && { port: Number(port) }) }));
   });
+}
+
+/** Returns each `NAME:PORT` that a small text file tells its program to call. */
+export function namedPortsIn(file: Buffer): string[] {
+  const text = file.length > SETTINGS_BYTES_MAX || file.includes(0) ? "" : file.toString("latin1");
+  if (SCRAPER_FILE.test(text)) return [];
+  const found = [...text.replace(NOT_A_CALL, "").matchAll(WITH_PORT)];
+  return [...new Set(found.map(([it]) => it.replace(/^tasks\./, "")))].slice(0, NAMED_PORTS_MAX);
 }
 
 /** Returns the names under which the other services of its stack reach the service. */

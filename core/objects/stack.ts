@@ -34,6 +34,8 @@ export type StackModel = {
   externals: { networks: string[]; secrets: string[]; configs: string[] };
   /** True if a service without a replica count keeps its current count, instead of getting one replica. */
   keepsReplicas?: true;
+  /** By the reference of a bundle, the `NAME:PORT` of the stack's services that its files name. */
+  namedPorts?: Record<string, string[]>;
 };
 
 /** What the client says about the files that it deploys. Unlike a revision's author, the user is not authenticated. */
@@ -78,6 +80,8 @@ export type StackRevision = {
   formerVips?: { service: string; networkId: string; address: string }[];
   /** The nodes of the stateful services with host directories that this or an earlier revision has removed. */
   formerPins?: { service: string; paths: string[]; slots: Record<number, { nodeId: NodeId }> }[];
+  /** The routes that answered below status 500 before the deployment. Removed once the revision has converged. */
+  workingRoutes?: string[];
   failure?: DeploymentFailure;
   /** Present while the leader has work left: watching the deployment, or rolling it back after it has failed. */
   supervision?: Supervision;

@@ -229,6 +229,7 @@ export type TaskStatus = {
  * Whether a task was found listening on a port. `port` is a value such as `80/tcp`, or `any` for any port. A port is
  * recorded as closed only after it has stayed closed for a while. `80/http` and `80/h2c` say whether the task answers
  * on that port as its route needs. If not, `status` is its server error, and is absent if it speaks another protocol.
+ * An open one has a `status` if the task's health check excuses the error of its last probe.
  */
 export type PortSeen = {
   port: string;

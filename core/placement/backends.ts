@@ -19,6 +19,7 @@ import {
   UNIX_SOCKET,
 } from "../objects/task.ts";
 import type { ClusterView } from "../store/view.ts";
+import { type FilesView, portsInFiles } from "./named-ports.ts";
 import { isOutdated } from "./task-dirty.ts";
 
 const OWN_HOSTS = ["localhost", "0.0.0.0", "127.0.0.1"];
@@ -102,7 +103,7 @@ function portsKnownTo(client: Service, { task }: PortChange, readyOf: ReadyTasks
 
 /** Finds a port that the service has given up, and a service that still appears to use it. */
 export function findLeftClient(
-  view: ServicesView,
+  view: ServicesView & FilesView,
   service: Service,
   change: PortChange,
   readyOf: ReadyTasks,
@@ -119,25 +120,42 @@ export function findLeftClient(
     const { port } = mentionsOf(client.spec, spec).find((it) => isLost(it.port)) ?? {};
     if (port !== undefined) return { client, port };
   }
+  const running = neighbors.filter((it) => !isJob(it.spec) && readyOf(it).length > 0);
+  const inFiles = new Map(running.map((it) => [it, portsInFiles(view, it.spec, spec)]));
+  const namesAny = (client: Service, ports: number[]) => {
+    const own = readyOf(client).flatMap(({ status }) => status.listensOn ?? []);
+    return ports.some(
+      (it) =>
+        inFiles.get(client)?.includes(it) ||
+        mentionsOf(client.spec, spec).some(({ port }) => port === it) ||
+        (it !== UNIX_SOCKET && !own.includes(it) && hasNumber(settingsTextOf(client.spec), it)),
+    );
+  };
+  // A file may keep the old port as a default or a fallback, or for an optional feature that is now off.
+  const hasAlternative = (client: Service, port: number) => {
+    const beside = task.listenedBefore?.findLast(({ ports }) => ports.includes(port))?.ports ?? [];
+    const gained = open.filter((it) => !beside.includes(it));
+    return namesAny(client, gained.length > 0 ? gained : open);
+  };
+  for (const [client, ports] of inFiles) {
+    const port = ports.find((it) => isLost(it) && !hasAlternative(client, it));
+    if (port !== undefined) return { client, port };
+  }
+  const named = [...inFiles.values()].flat();
   const leftOf = (client: Service) => {
     const known = portsKnownTo(client, change, readyOf);
     const isAllLost = known.every((it) => it === UNIX_SOCKET || isLost(it));
-    // Of several ports, the lowest is usually the main one, and the others serve metrics or administration.
-    const port = known.find((it) => it !== UNIX_SOCKET);
+    // Unless a file tells, the lowest port is usually the main one, and the others serve metrics or administration.
+    const port = known.find((it) => named.includes(it)) ?? known.find((it) => it !== UNIX_SOCKET);
     if (port === undefined || !isLost(port)) return undefined;
     // A port that goes without a successor, such as a debugger's, has usually had no client.
     const gained = open.filter((it) => !known.includes(it));
     if (gained.length === 0 || !(isAllLost || hasSuccessor(change, port))) return undefined;
-    const own = readyOf(client).flatMap(({ status }) => status.listensOn ?? []);
     const knowsPort =
       mentionsOf(client.spec, spec).some((it) => it.port && open.includes(it.port)) ||
-      gained.some(
-        (it) =>
-          it !== UNIX_SOCKET && !own.includes(it) && hasNumber(settingsTextOf(client.spec), it),
-      );
+      namesAny(client, gained);
     return knowsPort ? undefined : { client, port };
   };
-  const running = neighbors.filter((it) => !isJob(it.spec) && readyOf(it).length > 0);
   // A worker often depends on the web application only to start after its migrations.
   const mayCall = (client: Service) =>
     !isPublic(service) ||

@@ -10,6 +10,7 @@ import {
   portChangeOf,
   sharesMount,
 } from "./backends.ts";
+import type { FilesView } from "./named-ports.ts";
 import { isInRange, targetNameOf } from "./port-history.ts";
 import { dependenciesOf } from "../objects/start-order.ts";
 import { ROUTE_LABELS } from "../ingress/labels.ts";
@@ -74,6 +75,11 @@ export function faultOf(task: Task, target: Route): RouteFault | undefined {
       text: `does not speak ${protocol === "h2c" ? "h2c" : "HTTP/1.1"} ${where}`,
       remedy: `check the labels ${ROUTE_LABELS.protocol} and ${ROUTE_LABELS.port}. The task must not use TLS`,
     };
+  return serverErrorOf(route, status);
+}
+
+/** Describes a route that answers only with a server error. */
+export function serverErrorOf(route: string, status: number): RouteFault {
   return {
     text: `answers GET ${route} only with status ${status}${SILENT_STATUSES.includes(status) ? ", or not at all" : ""}`,
     remedy: `see the service's log. If that is expected, set ${LISTEN_LABEL}=none. ${MORE_TIME}`,
@@ -88,6 +94,16 @@ export function isReady(view: TaskView, task: Task): boolean {
 
 export const declaredTargetsOf = ({ spec }: Service) =>
   routeTargetsOf(spec.Labels, spec.EndpointSpec?.Ports);
+
+/** Returns the service's probed routes, each with the server error of a ready task's last probe, if any. */
+export function probedRoutesOf(view: TaskView, service: Service) {
+  const ready = view.tasksByService(service.id).filter((task) => isReady(view, task));
+  return declaredTargetsOf(service).flatMap((target) => {
+    const answers = ready.flatMap((task) => answerOf(task, target) ?? []);
+    const { status } = answers.find((it) => it.status) ?? {};
+    return answers.some(({ isOpen }) => isOpen) ? { route: target.host + target.path, status } : [];
+  });
+}
 
 /** Reports whether the task's node checks the ports of routes that the service has gained since. */
 export function followsRoutes(view: RouteView, { nodeId = "" }: Task): boolean {
@@ -217,7 +233,10 @@ const readyTasksIn = (view: TaskView) => (service: Service) =>
   view.tasksByService(service.id).filter((task) => isReady(view, task));
 
 /** Finds a server that has left the port at which its clients expect it. */
-export function findMoveProblem(view: ServicesView, service: Service): RouteProblem | undefined {
+export function findMoveProblem(
+  view: ServicesView & FilesView,
+  service: Service,
+): RouteProblem | undefined {
   const readyOf = readyTasksIn(view);
   const change = portChangeOf(service, readyOf);
   if (!change) return undefined;

@@ -13,6 +13,7 @@ import {
 } from "../../specs/stacks/compose/project-binds.ts";
 import { joinPath } from "../../specs/stacks/compose/project-paths.ts";
 import { IS_LINUX, permissionsOf, withSlashes } from "../client-os.ts";
+import { readNamedPorts } from "./named-ports.ts";
 import { type Bundle, type LocalEntry, packBundle } from "./pack-bundle.ts";
 import { type Found, type Project, REMEDY, type Use, walkDirectory } from "./walk-directory.ts";
 
@@ -105,7 +106,13 @@ export function bindSources(project: Project): BindSources {
         : entries;
     const bundle = packBundle(project.stack, path, { uid, gid }, tree);
     bundles.push(bundle);
-    return { Type, Files: [...secrets].map(single), Bundle: bundle.reference };
+    const NamedPorts = readNamedPorts(tree);
+    return {
+      Type,
+      Files: [...secrets].map(single),
+      Bundle: bundle.reference,
+      ...(NamedPorts.length > 0 && { NamedPorts }),
+    };
   };
   return {
     bundles,

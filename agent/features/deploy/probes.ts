@@ -3,10 +3,12 @@
  * break an unchanged service, and a new task can break after its first answer.
  */
 import { answerOf } from "../../../core/ingress/ports.ts";
+import type { Stack } from "../../../core/objects/stack.ts";
 import type { Task } from "../../../core/objects/task.ts";
 import { declaredTargetsOf, isReady } from "../../../core/placement/route-health.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
+import { findBrokenRoute } from "./broken-routes.ts";
 import type { ServiceSample } from "./verdict.ts";
 
 /** The replicas of a service share their backends, and each request is a write. Canaries come first. */
@@ -15,12 +17,13 @@ const TASKS_MAX = 3;
 /** Returns the requests that are due, and the samples with the services that still have to answer one as starting. */
 export function requestProbes(
   view: ClusterView,
-  stackVersion: number,
+  { version, revisions }: Stack,
   samples: ServiceSample[],
 ): { actions: StoreAction[]; samples: ServiceSample[] } {
   const actions: StoreAction[] = [];
   const upTasks = samples.flatMap((sample) => sample.upTasks.toSorted());
-  const probeId = Bun.hash([stackVersion, ...upTasks].join()).toString(36);
+  const probeId = Bun.hash([version, ...upTasks].join()).toString(36);
+  const working = new Set(revisions.at(-1)?.workingRoutes);
   const judged = samples.map((sample): ServiceSample => {
     const service = view.serviceByName(sample.name);
     const targets = service && view.cluster()?.ingress ? declaredTargetsOf(service) : [];
@@ -38,8 +41,13 @@ export function requestProbes(
     const open = targets.find((it) =>
       tasks.some((task) => hasAnswers(task) && answerOf(task, it)?.probeId !== probeId),
     );
-    if (!open && !tasks.some((it) => hasCheck(it) && it.status.checkedFor !== probeId))
-      return sample;
+    if (!open && !tasks.some((it) => hasCheck(it) && it.status.checkedFor !== probeId)) {
+      const worked = targets.filter((it) => working.has(it.host + it.path));
+      return {
+        ...sample,
+        ...(service && findBrokenRoute(view, service, tasks.filter(hasAnswers), worked)),
+      };
+    }
     const reason = open
       ? `its route ${open.host}${open.path}${open.others ? ", or another one to that port," : ""} has not answered its last probe`
       : "its health check has not passed again";

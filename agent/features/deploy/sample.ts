@@ -92,7 +92,7 @@ function startHintOf(view: ClusterView, { spec }: Service) {
 }
 
 /** A proxy that has kept a backend's former address answers with errors, which no wait ends. */
-function vipHintOf(view: ClusterView, service: Service) {
+export function vipHintOf(view: ClusterView, service: Service) {
   const [text] = staleVipWarnings(view, service);
   return text !== undefined && { hint: `it ${text}` };
 }

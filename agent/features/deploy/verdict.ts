@@ -40,7 +40,13 @@ export type ServiceSample = {
   /** True if another command has changed the service's tasks. */
   isOverridden?: true;
   /** Present if a node has found that an up-to-date task does not serve a route. */
-  closedRoute?: { text: string; remedy: string; taskId: string; mayRecover?: true };
+  closedRoute?: {
+    text: string;
+    remedy: string;
+    taskId: string;
+    mayRecover?: true;
+    graceMs?: number;
+  };
   /** Identifies the up-to-date tasks that run or have finished. A restart changes it, even between two samples. */
   upTasks: string[];
   /** The service's own monitor period if this deployment has started tasks of it, otherwise 0. */
@@ -124,7 +130,9 @@ export function judge(
         `keeps exiting (${loop.count} times): ${loop.reason}`,
         loop.taskId,
       );
-    const closedMsMax = closedRoute?.mayRecover ? FAILING_ROUTE_MS : CLOSED_ROUTE_MS;
+    const closedMsMax = closedRoute?.mayRecover
+      ? FAILING_ROUTE_MS + (closedRoute.graceMs ?? 0)
+      : CLOSED_ROUTE_MS;
     if (closedRoute && elapsedMs - (history.closedSinceMs ?? 0) >= closedMsMax)
       failure ??= failed(
         sample,

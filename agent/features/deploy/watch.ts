@@ -81,7 +81,7 @@ export function createWatch(stack: Stack): Watch {
       const isStable = ["converged", "canary"].includes(result.verdict.outcome);
       stableSinceMs = isStable ? (stableSinceMs ?? elapsedMs) : undefined;
       if (stableSinceMs !== undefined && !isWaiting && !failed) {
-        const probes = requestProbes(view, stack.version, samples);
+        const probes = requestProbes(view, stack, samples);
         if (probes.actions.length > 0) return probes.actions;
         result = judge(history, probes.samples, elapsedMs, settings);
         if (result.verdict.outcome === "failed" && elapsedMs - stableSinceMs < PROBE_GRACE_MS)
@@ -107,8 +107,9 @@ export function createWatch(stack: Stack): Watch {
         ];
       if (verdict.outcome !== "converged") return [];
       const proof = revision.isAmended ? {} : { hasConverged: true as const };
+      const { workingRoutes: _, ...proved } = ended;
       return [
-        record(stack, withRanImages(view, { ...ended, outcome: "converged", ...proof })),
+        record(stack, withRanImages(view, { ...proved, outcome: "converged", ...proof })),
         ...excuseExits(view, stack),
         ...retirementActions(view, stack, supervision),
       ];

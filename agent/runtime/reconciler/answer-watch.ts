@@ -1,6 +1,7 @@
 /**
  * Probes the routes of the tasks that listen on their ports, at first and then every minute. A task with a health check
- * may answer with any status, but has to speak the route's protocol and must not hang.
+ * may answer with any status, but has to speak the route's protocol and must not hang. Its server errors are
+ * still reported, because a deployment compares them with the answers before it.
  */
 import type { UnixMs } from "../../../core/ids.ts";
 import { routeName } from "../../../core/ingress/labels.ts";
@@ -17,6 +18,8 @@ const PERIOD_MS = 60_000;
 const TIMEOUT_MS = { full: 20_000, brief: 1_500 };
 /** A fault is checked again after this share of its duration. */
 const RETRY = { share: 0.15, msMin: 200, msMax: 10_000 };
+/** Some routes always answer with an error, and each probe fills their log. */
+const EXCUSED_RETRY_MS_MIN = 5_000;
 
 type Fault = RouteFault & { route?: string };
 
@@ -26,7 +29,11 @@ type Probe = {
   /** True until a route that has replaced another on the same port has passed. */
   isNew: boolean;
   /** Absent until the first probe has ended. */
-  last?: { atMs: UnixMs; fault?: Fault & { sinceMs: UnixMs } };
+  last?: {
+    atMs: UnixMs;
+    fault?: Fault & { sinceMs: UnixMs };
+    excused?: { status: number; sinceMs: UnixMs };
+  };
   isRunning?: boolean;
   /** True once any probe of this process has ended. */
   isRepeat?: boolean;
@@ -49,9 +56,15 @@ export function createAnswerWatch({ probeRoute, nowMs, wake }: AnswerDeps) {
     }
     const atMs = nowMs();
     const { sinceMs = atMs } = probe.last?.fault ?? {};
+    const excusedSinceMs = probe.last?.excused?.sinceMs ?? atMs;
     const isExcused = hasCheck && found?.status !== undefined && (isBrief || !found.isHung);
     const isFault = found !== undefined && !isExcused;
-    probe.last = { atMs, ...(isFault && { fault: { ...found, sinceMs } }) };
+    const status = isExcused && !found?.isHung ? found?.status : undefined;
+    probe.last = {
+      atMs,
+      ...(isFault && { fault: { ...found, sinceMs } }),
+      ...(status && { excused: { status, sinceMs: excusedSinceMs } }),
+    };
     probe.isRunning = false;
     probe.isRepeat = true;
     probe.isNew &&= isFault;
@@ -95,7 +108,12 @@ export function createAnswerWatch({ probeRoute, nowMs, wake }: AnswerDeps) {
           route: last.fault.route,
           forMs: last.atMs - last.fault.sinceMs,
         };
-        answers[targetKey(target)] = { isPassed: last !== undefined && !fault, isNew, fault };
+        answers[targetKey(target)] = {
+          isPassed: last !== undefined && !fault,
+          isNew,
+          fault,
+          excusedStatus: last?.excused?.status,
+        };
       }
       containers.set(taskId, { ...container, answers });
     }
@@ -109,11 +127,16 @@ function probeFor(known: Probe | undefined, route: string, probeId: string | und
 }
 
 /** The port watch wakes the reconciler often enough. */
-function isDue({ last, isRunning }: Probe, nowMs: UnixMs): boolean {
+function isDue({ last, isRunning, probeId }: Probe, nowMs: UnixMs): boolean {
   if (isRunning || !last) return !isRunning;
-  const { atMs, fault } = last;
+  const { atMs, fault, excused } = last;
   const waitedMs = Math.abs(nowMs - atMs);
-  if (!fault) return waitedMs >= PERIOD_MS;
+  // A deployment that has asked for a probe waits for the errors to end.
+  const excusedMs =
+    excused && probeId
+      ? Math.max(EXCUSED_RETRY_MS_MIN, RETRY.share * (atMs - excused.sinceMs))
+      : PERIOD_MS;
+  if (!fault) return waitedMs >= Math.min(excusedMs, PERIOD_MS);
   const retryMs = Math.max(RETRY.msMin, RETRY.share * (atMs - fault.sinceMs));
   return waitedMs >= Math.min(retryMs, RETRY.msMax);
 }

@@ -225,8 +225,14 @@ export function portsSeen(
     const known = before?.find(
       (it) => it.port === port && !(it.isOpen && container.answers?.[port]?.isNew),
     );
+    const status = container.answers?.[port]?.excusedStatus;
     const answer = passes(container, port)
-      ? { port, isOpen: true, ...(task.probeId && { probeId: task.probeId }) }
+      ? {
+          port,
+          isOpen: true,
+          ...(status && { status }),
+          ...(task.probeId && { probeId: task.probeId }),
+        }
       : (faultSeen(task, container, port, known) ?? known);
     if (answer) seen.push(answer);
   }

@@ -56,6 +56,8 @@ export type RouteAnswer = {
   isPassed: boolean;
   /** True if the task's earlier results for this port were for another hostname or path. */
   isNew?: boolean;
+  /** The server error of the last probe, if the task's health check excuses it. */
+  excusedStatus?: number | undefined;
   /** `status` is absent if the task speaks another protocol. Each probe has had a fault for `forMs`. */
   fault?: { status: number | undefined; route?: string | undefined; forMs: number } | undefined;
 };

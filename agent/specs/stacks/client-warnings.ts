@@ -8,13 +8,13 @@ import {
   type Service,
   type ServiceSpec,
 } from "../../../core/objects/service.ts";
-import { STACK_LABEL } from "../../../core/objects/stack.ts";
+import { type Stack, STACK_LABEL } from "../../../core/objects/stack.ts";
 import { dependenciesOf } from "../../../core/objects/start-order.ts";
 import { isStateful } from "../../../core/objects/stateful.ts";
 import { isTaskAlive } from "../../../core/objects/task.ts";
 import { findWrongPorts, openPortsText, portChangeOf } from "../../../core/placement/backends.ts";
 import { isInRange, targetNameOf } from "../../../core/placement/port-history.ts";
-import { isReady, type RouteView } from "../../../core/placement/route-health.ts";
+import { isReady, probedRoutesOf, type RouteView } from "../../../core/placement/route-health.ts";
 import { hasSameTasks } from "../../../core/placement/task-dirty.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import type { Draft } from "./plan-draft.ts";
@@ -125,10 +125,11 @@ export function staleVipWarnings(
     );
 }
 
-/** Describes the closed ports of a service that is up, which only its users can judge. */
+/** Describes the closed ports and server errors of a service that is up, which only its users can judge. */
 export function portWarnings(
   view: RouteView & Pick<ClusterView, "services">,
   service: Service,
+  { revisions }: Stack,
 ): string[] {
   const readyOf = ({ id }: Service) => view.tasksByService(id).filter((it) => isReady(view, it));
   const seen = readyOf(service).flatMap(({ status }) => status.portsSeen ?? []);
@@ -140,10 +141,17 @@ export function portWarnings(
   // A node reads only the first ports of a long list.
   const closed = seen.length > 0 && names.length <= 16 ? [...new Set(names)].filter(isClosed) : [];
   const { lost = [], open = [], task } = portChangeOf(service, readyOf) ?? {};
-  const isNews = lost.length > 0 && task?.runningAtMs !== undefined;
+  const { atMs = 0, repeats } = revisions.at(-1) ?? {};
+  // No client relies on the ports of a revision that has failed and is undone.
+  const isUndone = repeats !== undefined && revisions.at(-2)?.outcome === "failed";
+  const isNews =
+    lost.length > 0 && !isUndone && task?.runningAtMs !== undefined && task.createdAtMs >= atMs;
   return [
     ...closed.map(
       (name) => `does not listen on port ${Number.parseInt(name, 10)} so far, which is published`,
+    ),
+    ...probedRoutesOf(view, service).flatMap(({ route, status }) =>
+      status ? `passes its health check, but answers GET ${route} with status ${status}` : [],
     ),
     ...findWrongPorts(view, service, readyOf).map(({ text }) => text),
     ...(isNews ? [`listens on ${openPortsText(open)}, and no longer on ${lost.join(", ")}`] : []),

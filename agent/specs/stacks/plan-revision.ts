@@ -21,12 +21,14 @@ import {
   requireLevel,
 } from "../../../core/store/levels.ts";
 import { withRanImages } from "../../../core/placement/ran-images.ts";
+import { probedRoutesOf } from "../../../core/placement/route-health.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { recordRunning, STEADY_MS } from "./drift.ts";
 import { type Draft, propose } from "./plan-draft.ts";
 import { openInputs, sealInputs } from "./stored-inputs.ts";
 
 const FORMER_PINS_MAX = 64;
+const WORKING_ROUTES_MAX = 500;
 
 const withoutKept = ({ keptImages }: Draft, images: NonNullable<StackRevision["ranImages"]>) =>
   Object.fromEntries(Object.entries(images).filter(([name]) => !keptImages.has(name)));
@@ -51,7 +53,7 @@ export function planRevision(draft: Draft, view: ClusterView, stack: Stack | und
       planRepetition(
         draft,
         stack,
-        { ...current, ...formerPinsOf(view, draft, current) },
+        { ...current, ...formerPinsOf(view, draft, current), ...workingRoutesOf(view, current) },
         supervision,
       );
     return current.number;
@@ -77,7 +79,7 @@ export function planRevision(draft: Draft, view: ClusterView, stack: Stack | und
     ...(hasImageVolumes && { hasImageVolumes }),
     ...formerVipsOf(view, draft),
     ...formerPinsOf(view, draft, current),
-    ...(supervision && { outcome: "deploying", supervision }),
+    ...(supervision && { outcome: "deploying", supervision, ...workingRoutesOf(view, current) }),
     ...(supervision && author !== undefined && { author }),
   };
   checkSize(draft.stack, next);
@@ -126,6 +128,19 @@ function withInputs<R extends Omit<StackRevision, "number">>(
     "the variables and env files are too large to store with the revision: an edit in the console will need them again",
   );
   return revision;
+}
+
+/** A route that a failed or unfinished deployment has broken still has to work after the next one. */
+function workingRoutesOf(view: ClusterView, current: StackRevision | undefined) {
+  if (!current || clusterLevel(view) < READINESS_LEVEL) return undefined;
+  const working = current.model.services
+    .flatMap(({ Name }) => view.serviceByName(Name) ?? [])
+    .flatMap((service) => probedRoutesOf(view, service))
+    .flatMap(({ route, status }) => (status === undefined ? route : []));
+  const workingRoutes = [...new Set([...(current.workingRoutes ?? []), ...working])].slice(
+    -WORKING_ROUTES_MAX,
+  );
+  return workingRoutes.length > 0 && { workingRoutes };
 }
 
 function formerVipsOf(view: ClusterView, { stack, deployment }: Draft) {

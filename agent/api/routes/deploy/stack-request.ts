@@ -1,5 +1,6 @@
 /** Reads a request to plan or deploy a stack, and converts its Compose files. */
 import { PROJECT_ACCESS } from "../../../../core/objects/stack.ts";
+import { NAMED_PORTS_MAX } from "../../../../core/objects/named-hosts.ts";
 import { isBundleReference } from "../../../../core/objects/project-files.ts";
 import { ownerSchema } from "../../../specs/images/bundle.ts";
 import type { Context } from "hono";
@@ -50,6 +51,10 @@ const projectSchema = z.strictObject({
         Bundle: z
           .string()
           .refine(isBundleReference, "must be the reference of a bundle")
+          .exactOptional(),
+        NamedPorts: z
+          .array(z.string().regex(/^[\w.-]{0,253}:\d{1,5}$/))
+          .max(NAMED_PORTS_MAX)
           .exactOptional(),
       }),
     )

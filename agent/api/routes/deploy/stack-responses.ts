@@ -102,7 +102,7 @@ export function details(
   const warningsOf = ({ id = "", state }: ServiceVerdict) => {
     const service = isSettled(state) ? view.service(id) : undefined;
     const Warnings = service
-      ? [...portWarnings(withServices, service), ...staleVipWarnings(withServices, service)]
+      ? [...portWarnings(withServices, service, stack), ...staleVipWarnings(withServices, service)]
       : [];
     return Warnings.length > 0 && { Warnings };
   };

@@ -7,13 +7,16 @@ import type { ServiceId, TaskId } from "../../../../core/ids.ts";
 import type { Certificate } from "../../../../core/objects/certificate.ts";
 import type { Cluster } from "../../../../core/objects/cluster.ts";
 import type { ClusterImage } from "../../../../core/objects/image.ts";
+import { SETTINGS_BYTES_MAX } from "../../../../core/objects/named-hosts.ts";
 import type { Network } from "../../../../core/objects/network.ts";
 import type { NodeObject } from "../../../../core/objects/node.ts";
 import type { Operation } from "../../../../core/objects/operation.ts";
+import type { Config } from "../../../../core/objects/secret.ts";
 import type { Service } from "../../../../core/objects/service.ts";
 import type { DeploymentFailure, Stack } from "../../../../core/objects/stack.ts";
 import type { Task } from "../../../../core/objects/task.ts";
 import type { Volume } from "../../../../core/objects/volume.ts";
+import type { FilesView, StackPorts } from "../../../../core/placement/named-ports.ts";
 import type { Change } from "../../../../core/store/action.ts";
 import type { ClusterView, TaskView } from "../../../../core/store/view.ts";
 import type { ChangedTasks } from "../../../../core/threads/protocol.ts";
@@ -23,6 +26,7 @@ import { closesSharers } from "../../../../core/volumes/shared-storage.ts";
 const CACHE_IDLE_MS = 90_000;
 
 export type OverviewView = TaskView &
+  FilesView &
   Pick<
     ClusterView,
     | "index"
@@ -74,6 +78,12 @@ type Cache = {
   operations: Map<string, Operation>;
   usedVolumes: Map<string, Volume>;
   failedStacks: Map<string, FailedStack>;
+  /** Only those in which the verdict looks for ports. */
+  configs: Map<string, Config>;
+  /** A change lacks the config's data, so the next read loads it. */
+  staleConfigs: Set<string>;
+  /** By name. */
+  stackPorts: Map<string, StackPorts>;
 };
 /** Tasks by ID, and the same tasks as a list sorted by ID. `sorted` is a cache that is cleared when a task changes. */
 type TaskList = { byId: Map<string, Task>; sorted: readonly Task[] | undefined };
@@ -96,7 +106,7 @@ export function createClusterCache(
   };
   return async () => {
     const current = await deps.read((view) => {
-      if (cache) return reloadStaleTasks(cache, view);
+      if (cache) return reloadStale(cache, view);
       const created = buildCache(view);
       unsubscribe = deps.onChanges((changes, tasks = []) => {
         if (changes) applyChanges(created, changes, tasks);
@@ -126,6 +136,9 @@ function buildCache(view: ClusterView): Cache {
     operations: byId(view.operations()),
     usedVolumes: byId(view.volumes().filter(isUsed)),
     failedStacks: new Map(),
+    configs: byId(view.configs().filter(isSmall)),
+    staleConfigs: new Set(),
+    stackPorts: new Map(),
   };
   for (const task of view.tasks()) putTask(cache, task, false);
   for (const stack of view.stacks()) putStack(cache, stack, false);
@@ -133,6 +146,8 @@ function buildCache(view: ClusterView): Cache {
 }
 
 const isUsed = (volume: Volume) => volume.users.length > 0 || closesSharers(volume);
+const isSmall = ({ spec }: Config) =>
+  Buffer.byteLength(spec.Data ?? "", "base64") <= SETTINGS_BYTES_MAX;
 
 function byId<T extends { id: string }>(objects: readonly T[]): Map<string, T> {
   return new Map(objects.map((object) => [object.id, object]));
@@ -157,6 +172,7 @@ function applyChanges(
     else if (table === "image") put(cache.images, object, isRemoved);
     else if (table === "operation") put(cache.operations, object, isRemoved);
     else if (table === "volume") put(cache.usedVolumes, object, isRemoved || !isUsed(object));
+    else if (table === "config") cache.staleConfigs.add(object.id);
     else if (table === "stack") putStack(cache, object, isRemoved);
   }
   // Remember the last Raft index applied. This is safe because changes arrive in order, and all changes of one Raft
@@ -168,7 +184,7 @@ function applyChanges(
   }
 }
 
-function reloadStaleTasks(cache: Cache, view: ClusterView): Cache {
+function reloadStale(cache: Cache, view: ClusterView): Cache {
   for (const [id, serviceId] of cache.staleTasks) {
     const task = view.task(id);
     const known =
@@ -177,6 +193,12 @@ function reloadStaleTasks(cache: Cache, view: ClusterView): Cache {
     if (task) putTask(cache, task, false);
   }
   cache.staleTasks.clear();
+  for (const id of cache.staleConfigs) {
+    const config = view.config(id);
+    if (config && isSmall(config)) cache.configs.set(id, config);
+    else cache.configs.delete(id);
+  }
+  cache.staleConfigs.clear();
   return cache;
 }
 
@@ -200,7 +222,10 @@ function putTask(cache: Cache, task: Task, isRemoved: boolean): void {
 
 function putStack(cache: Cache, stack: Stack, isRemoved: boolean): void {
   const { id, version, updatedAtMs, spec, revisions } = stack;
-  const { number = 0, outcome, failure, supervision } = revisions.at(-1) ?? {};
+  const { number = 0, outcome, failure, supervision, model } = revisions.at(-1) ?? {};
+  if (isRemoved || !model?.namedPorts) cache.stackPorts.delete(spec.Name);
+  else
+    cache.stackPorts.set(spec.Name, { revisions: [{ model: { namedPorts: model.namedPorts } }] });
   if (isRemoved || outcome !== "failed" || !failure || supervision) cache.failedStacks.delete(id);
   else
     cache.failedStacks.set(id, {
@@ -233,6 +258,8 @@ function viewOf(cache: Cache): CachedView {
     networks: () => [...cache.networks.values()],
     tasksByService: (id) => sortedTasks(cache.tasks.get(id)),
     standbysByService: (id) => sortedTasks(cache.standbys.get(id)),
+    config: (id) => cache.configs.get(id),
+    stackByName: (name) => cache.stackPorts.get(name),
     certificates: () => [...cache.certificates.values()],
     images: () => [...cache.images.values()],
     operations: () => [...cache.operations.values()],

@@ -3,6 +3,7 @@
  * are: parse, interpolate variables, expand short syntax, merge, and build the specs. This module does no I/O: the CLI
  * reads the files, and agent/specs/stacks/plan.ts checks the result against the cluster.
  */
+import { hostNamesOf } from "../../../../core/objects/named-hosts.ts";
 import type { ServiceSpec } from "../../../../core/objects/service.ts";
 import { compareText } from "../../../../core/text.ts";
 import { canonicalFile } from "./canonical.ts";
@@ -21,7 +22,13 @@ import {
   TOO_MANY_SERVICES,
 } from "./limits.ts";
 import { mergeFiles } from "./merge.ts";
-import { type ComposeInput, type ComposeResult, lookupIn, type NetworkModel } from "./model.ts";
+import {
+  type ComposeInput,
+  type ComposeResult,
+  lookupIn,
+  type NetworkModel,
+  type ProjectPath,
+} from "./model.ts";
 import { DEFAULT_NETWORK, readNetwork } from "./networks.ts";
 import type { Mapping, Node } from "./node.ts";
 import { parseFile } from "./parse.ts";
@@ -99,13 +106,13 @@ export function projectToModel(
   const merged = readProjectFiles(report, sources);
   checkServiceCount(report, child(merged, "services"));
   const adapted = adaptProject(report, stack, merged);
-  const { file, paths } = replaceProjectBinds(report, sources, adapted.file);
+  const { file, paths, sources: mounted } = replaceProjectBinds(report, sources, adapted.file);
   checkKeys(report, "file", file);
   const { model, dataName } = readModel({ report, stack, env, contents, isProject: true }, file);
   throwProblems(report);
   const services = model.services.map((spec) => withClusterDefaults(report, spec, model.services));
   const result: ComposeResult = {
-    model: { ...model, services, keepsReplicas: true },
+    model: { ...model, services, keepsReplicas: true, ...namedPortsOf(mounted, services) },
     warnings: [...report.warnings],
     builtBy: adapted.builtBy,
     paths: paths((section, key) => dataName(section, key) ?? key),
@@ -114,6 +121,16 @@ export function projectToModel(
       .map(({ Name }) => Name),
   };
   return { result, merged };
+}
+
+/** Keeps only the stack's own names, because every role may read a revision, and `user:1234` may be a password. */
+function namedPortsOf(mounted: readonly ProjectPath[], services: readonly ServiceSpec[]) {
+  const hosts = new Set(services.flatMap(hostNamesOf));
+  const entries = mounted.flatMap(({ Bundle, NamedPorts = [] }) => {
+    const own = NamedPorts.filter((it) => hosts.has(it.replace(/:\d+$/, "")));
+    return Bundle !== undefined && own.length > 0 ? [[Bundle, own] as const] : [];
+  });
+  return entries.length > 0 && { namedPorts: Object.fromEntries(entries) };
 }
 
 /**

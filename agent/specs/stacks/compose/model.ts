@@ -48,6 +48,8 @@ export type StackModel = {
   configs: DataModel[];
   /** True if a service without a replica count keeps its current count. */
   keepsReplicas?: true;
+  /** By the reference of a bundle, the `NAME:PORT` of the stack's services that its files name. */
+  namedPorts?: Record<string, string[]>;
 };
 
 /** What the client found at the source of a relative bind mount. */
@@ -64,6 +66,8 @@ export type ProjectPath = {
   }[];
   /** The reference of the bundle that holds everything else. */
   Bundle?: string;
+  /** Each `NAME:PORT` in the bundle's configuration files. */
+  NamedPorts?: string[];
   /** The value of PROJECT_ACCESS_LABEL, for an empty directory that was prepared for another user. */
   Access?: string;
 };

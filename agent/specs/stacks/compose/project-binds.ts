@@ -73,7 +73,11 @@ export function replaceProjectBinds(
   report: Report,
   project: ProjectSources,
   file: Mapping,
-): { file: Mapping; paths(nameOf: (section: Section, key: string) => string): PathUse[] } {
+): {
+  file: Mapping;
+  sources: ProjectPath[];
+  paths(nameOf: (section: Section, key: string) => string): PathUse[];
+} {
   const binds = entriesOf(child(file, "services")).flatMap(([key, service]) =>
     itemsOf(child(service, "volumes"))
       .flatMap((mount) => bindOf(report, mount) ?? [])
@@ -154,7 +158,7 @@ export function replaceProjectBinds(
           Secrets: names("secrets"),
         };
       });
-  return { file: result, paths };
+  return { file: result, sources: [...sources.values()], paths };
 }
 
 export function displayPath(path: string): string {

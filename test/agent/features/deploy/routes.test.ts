@@ -3,7 +3,8 @@ import { taskStatus } from "../../../../net/rpc/schemas.ts";
 import { stackStatus } from "../../../../agent/specs/stacks/status.ts";
 import { serviceStatus } from "../../../../agent/features/monitoring/health/status.ts";
 import { whyReport } from "../../../../agent/api/routes/monitoring/why.ts";
-import { expect, test } from "bun:test";
+import { details } from "../../../../agent/api/routes/deploy/stack-responses.ts";
+import { describe, expect, test } from "bun:test";
 import fc from "fast-check";
 import { isHealthy, judgeService } from "../../../../agent/specs/service-verdict.ts";
 import type { HealthHistory } from "../../../../agent/features/monitoring/health/check.ts";
@@ -290,6 +291,78 @@ test("a change of the backend alone that breaks the route is rolled back", () =>
   }
   expect([s.outcomes(), isServed()]).toEqual(["converged failed converged", true]);
   expect(s.cause()?.message).toContain("only with status 502");
+});
+
+describe("server errors behind a passing health check", () => {
+  const begin = () => {
+    const t = start();
+    const withBackend = (image: string, supervision: object = ROLLBACK, front: Version = {}) => {
+      t.s.deploy([web({ image: "front:80", ...front }), service("api", image)], supervision);
+      t.s.settle();
+    };
+    return { ...t, withBackend };
+  };
+
+  test.each<[string, Version]>([
+    ["unchanged", {}],
+    ["renamed", { name: "front" }],
+  ])("roll back the backend of a proxy that is %s", (_title, front) => {
+    const { s, withBackend, isServed } = begin();
+    withBackend("listens:9");
+    withBackend("errors:9", ROLLBACK, front);
+    expect([s.outcomes(), isServed()]).toEqual(["converged failed converged", true]);
+    expect(s.cause()?.message).toContain("answers GET shop.test/ only with status 502");
+    expect(s.stack().revisions.at(-1)?.workingRoutes).toBeUndefined();
+  });
+
+  test("fail each further attempt until the route works", () => {
+    const { s, withBackend } = begin();
+    for (const image of ["listens:9", "errors:9", "errors:9"]) withBackend(image, {});
+    withBackend("errors:9", {}, { labels: { a: "1" } });
+    withBackend("listens:9", {});
+    expect(s.outcomes()).toBe("converged failed failed converged");
+  });
+
+  test("only warn if the route has had them before", () => {
+    const { s, withBackend } = begin();
+    withBackend("errors:9");
+    withBackend("errors:9", ROLLBACK, { image: "sick:9999" });
+    const warnings = details(s.view, s.stack(), s.nowMs()).Services.flatMap(
+      (it) => it.Warnings ?? [],
+    );
+    expect([s.outcomes(), warnings]).toEqual([
+      "converged converged",
+      ["passes its health check, but answers GET shop.test/ with status 500"],
+    ]);
+  });
+
+  test.each<[string, "failed" | "converged", Version]>([
+    ["last", "failed", { image: "sick:9999" }],
+    ["end after a warm-up", "converged", { image: "sick:90" }],
+    [
+      "end within shoal.listen",
+      "converged",
+      { image: "sick:280", labels: { "shoal.listen": "5m" } },
+    ],
+    ["are accepted", "converged", { image: "sick:9999", labels: { "shoal.listen": "none" } }],
+    [
+      "are on a new path",
+      "converged",
+      { image: "sick:9999", labels: { "shoal.ingress.path": "/a" } },
+    ],
+  ])("that %s leave the deployment %s", (_title, outcome, version) => {
+    const { deploy } = start();
+    deploy();
+    expect(deploy(version).outcome).toBe(outcome);
+  });
+
+  test("fail a canary beside replicas that work", () => {
+    const { s, deploy } = start();
+    deploy();
+    s.deploy([web({ image: "sick:9999" })], ROLLBACK, { canaryTasks: 1 });
+    s.run(200);
+    expect(s.outcomes()).toBe("converged failed converged");
+  });
 });
 
 test("a version that no longer listens on its published port fails, and has an alert", () => {

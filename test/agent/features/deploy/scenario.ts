@@ -49,6 +49,7 @@ const { vault } = createFakePorts("/nowhere");
  * `breaks:N` answers with 500 on port 80 after N seconds. `loopback` has no port that others can reach, `silent`
  * has none at all, and `closes:N` closes port 80 after N seconds. `udp:N` listens on UDP port N. `opens:A-B` listens
  * on several ports, of which 0 is a Unix socket and uN a UDP port.
+ * `front:N` is `proxy:N` with a health check, and `sick:N` passes its own, but answers with 500 for N seconds.
  * `tags` gives an image the ID that its tasks report.
  */
 export function service(name: string, image: string, options: ServiceOptions = {}): ServiceSpec {
@@ -112,9 +113,12 @@ export function createScenario(cluster: Cluster = aCluster()) {
         .tasks()
         .some((it) => it.status.state === "running" && it.spec.ContainerSpec.Image === "errors:9");
     if (kind === "proxy") return isBackendBroken() ? { port, status: 502 } : { port };
+    if (kind === "front")
+      return { port, hasCheck: true, ...(isBackendBroken() && { status: 502 }) };
     if (kind === "errors") return { port, status: 502 };
     const isDue = nowMs - (startedAtMs.get(id) ?? nowMs) >= Number(value) * 1_000;
     if (kind === "breaks") return isDue ? { port: 80, status: 500 } : { port: 80 };
+    if (kind === "sick") return { port: 80, hasCheck: true, ...(!isDue && { status: 500 }) };
     if (kind === "closes") return isDue ? undefined : { port: 80 };
     return kind === "late" && isDue ? { port: 80 } : undefined;
   };
@@ -143,7 +147,7 @@ export function createScenario(cluster: Cluster = aCluster()) {
             : ["3000/loopback"]
           : [`${port}/${task.spec.ContainerSpec.Image.startsWith("udp") ? "udp" : "tcp"}`],
       ...(isMute && { lostPorts: ["80/tcp"] }),
-      ...(task.spec.ContainerSpec.Image.startsWith("checked") && { health: "healthy" }),
+      ...(task.spec.ContainerSpec.Image.match(/^(checked|front|sick)/) && { health: "healthy" }),
     });
     const [kind, ...numbers] = task.spec.ContainerSpec.Image.split(/[:-]/);
     if (kind === "opens")

@@ -154,7 +154,10 @@ test("errors on a port's second hostname count, and name it", async () => {
 
 test("a task with a health check may answer with any status, but must speak the protocol and not hang", async () => {
   const { run, state } = follow({ health: "healthy" });
-  expect([await run(600, { status: 500 }), state.probeCount]).toEqual([OPEN, 10]);
+  expect([await run(600, { status: 500 }), state.probeCount]).toEqual([
+    { ...OPEN, status: 500 },
+    10,
+  ]);
   const hang = { status: 504, isHung: true } as const;
   const hung = follow({ health: "healthy" });
   expect([await hung.run(5, hang), await hung.run(120, hang), await hung.run(15)]).toEqual([
@@ -163,6 +166,18 @@ test("a task with a health check may answer with any status, but must speak the 
     OPEN,
   ]);
   expect(await follow({ health: "healthy" }).run(30, {})).toEqual(CLOSED);
+});
+
+test("an excused error is probed again soon while a deployment waits, and later once a minute", async () => {
+  const { run, state, task } = follow({ health: "healthy" });
+  task.probeId = "a";
+  const fault = { status: 502 };
+  const open = { ...OPEN, probeId: "a" };
+  expect([await run(30, fault), await run(8)]).toEqual([{ ...open, ...fault }, open]);
+  await run(600, fault);
+  state.probeCount = 0;
+  await run(600, fault);
+  expect(state.probeCount).toBeLessThanOrEqual(10);
 });
 
 test("a pass does not count for another path", async () => {

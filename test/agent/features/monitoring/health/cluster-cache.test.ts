@@ -77,3 +77,27 @@ test("GET /shoal/v1/picture responds with 304 while nothing has changed", async 
   await lab.createService({ Name: "web" });
   expect((await ask()).body).toMatchObject({ services: [{ name: "web", wanted: 2, running: 0 }] });
 });
+
+test("the cache follows the files in which the verdict looks for ports", async () => {
+  const { ports } = lab;
+  const [early, late] = [createClusterCache(ports), createClusterCache(ports)];
+  await early();
+  const namedPorts = { bundle: ["api:3000"] };
+  const none = { networks: [], secrets: [], configs: [] };
+  const model = { services: [], ...none, externals: none, namedPorts };
+  const revisions = [{ number: 1, atMs: 0, files: [], images: {}, model }];
+  await ports.propose([
+    { type: "create", table: "config", object: { id: "c", spec: { Name: "c", Data: "YQ==" } } },
+    { type: "create", table: "stack", object: { id: "s1", spec: { Name: "s" }, revisions } },
+  ]);
+  const read = async (cache: typeof early) => {
+    const view = await cache();
+    return [view.config("c")?.spec.Data, view.stackByName("s")?.revisions.at(-1)?.model.namedPorts];
+  };
+  for (const cache of [early, late]) expect(await read(cache)).toEqual(["YQ==", namedPorts]);
+  await ports.propose([
+    { type: "remove", table: "config", id: "c" },
+    { type: "remove", table: "stack", id: "s1" },
+  ]);
+  expect(await read(early)).toEqual([undefined, undefined]);
+});

@@ -1,0 +1,32 @@
+/** Finds the ports of a server that a client names in its configs and its mounted project files. */
+import { hostNamesOf, namedPortsIn } from "../objects/named-hosts.ts";
+import { bundlesOf } from "../objects/project-files.ts";
+import type { SecretSpec } from "../objects/secret.ts";
+import type { ServiceSpec } from "../objects/service.ts";
+import { STACK_LABEL, type StackModel } from "../objects/stack.ts";
+import type { ClusterView } from "../store/view.ts";
+
+/** The health monitor caches only this much of a stack. */
+export type StackPorts = { revisions: readonly { model: Pick<StackModel, "namedPorts"> }[] };
+export type FilesView = Pick<ClusterView, "config"> & {
+  stackByName(name: string): StackPorts | undefined;
+};
+
+const parsed = new WeakMap<SecretSpec, string[]>();
+
+/** Returns the ports with which the client's files name the server, whether or not they are open. */
+export function portsInFiles(view: FilesView, client: ServiceSpec, server: ServiceSpec): number[] {
+  const { ContainerSpec } = client.TaskTemplate;
+  const inConfigs = (ContainerSpec.Configs ?? []).flatMap(({ ConfigID }) => {
+    const spec = view.config(String(ConfigID))?.spec;
+    const parse = () => namedPortsIn(Buffer.from(spec?.Data ?? "", "base64"));
+    return spec ? parsed.getOrInsertComputed(spec, parse) : [];
+  });
+  const { model } = view.stackByName(client.Labels?.[STACK_LABEL] ?? "")?.revisions.at(-1) ?? {};
+  const inBundles = bundlesOf(ContainerSpec).flatMap((it) => model?.namedPorts?.[it] ?? []);
+  const names = hostNamesOf(server);
+  return [...inConfigs, ...inBundles].flatMap((text) => {
+    const [host = "", port] = text.split(":");
+    return names.includes(host) ? Number(port) : [];
+  });
+}

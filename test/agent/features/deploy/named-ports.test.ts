@@ -1,0 +1,135 @@
+/** A backend with several ports, whose clients name one of them in mounted files. */
+import { expect, test } from "bun:test";
+import { details } from "../../../../agent/api/routes/deploy/stack-responses.ts";
+import type { DataModel } from "../../../../agent/specs/stacks/compose/model.ts";
+import { composeFile, type Files, load, useProjects } from "../../client/project/project-dir.ts";
+import { createScenario } from "./scenario.ts";
+
+const write = useProjects();
+const FAILED = "converged failed converged";
+const CONVERGED = "converged converged";
+
+type Client = { files: Files; front?: object; others?: Record<string, object> };
+
+const proxy = (port: number) => `location / { proxy_pass http://api:${port}; }\n`;
+const mounting = (source: string) => ({ volumes: [`${source}:/etc/front:ro`] });
+const inFile = (text: string): Client => ({ files: { f: text }, front: mounting("./f") });
+const inDirectory = (files: Files): Client => ({ files, front: mounting("./d") });
+
+function start() {
+  const s = createScenario();
+  const deploy = (ports: string, { files, front, others }: Client) => {
+    const services = {
+      api: { image: `opens:${ports}` },
+      front: { image: "listens:80", depends_on: ["api"], ...front },
+      ...others,
+    };
+    const top = { name: "s", ...("c" in files && { configs: { c: { file: "c" } } }) };
+    const { model } = load(write({ ...composeFile(services, top), ...files }));
+    const dataOf = (list: DataModel[]) => new Map(list.map(({ Name, Data }) => [Name, Data]));
+    s.deploy(
+      [],
+      { onFailure: "rollback" },
+      {
+        model: { ...model, configs: model.configs.map(({ Data: _data, ...rest }) => rest) },
+        data: { secrets: new Map(), configs: dataOf(model.configs) },
+      },
+    );
+    s.settle();
+    return model;
+  };
+  const warnings = () =>
+    details(s.view, s.stack(), s.nowMs()).Services.flatMap((it) => it.Warnings ?? []);
+  return { s, deploy, warnings };
+}
+
+function outcomesOf(ports: string, before: Client, after = before) {
+  const { s, deploy } = start();
+  deploy("2112-3000", before);
+  deploy(ports, after);
+  return s.outcomes();
+}
+
+test.each<[string, Client]>([
+  ["a file", inFile(proxy(3000))],
+  ["a directory", inDirectory({ "d/site.conf": proxy(3000) })],
+  ["a writable file", { files: { f: proxy(3000) }, front: { volumes: ["./f:/f:rw"] } }],
+  ["a config", { files: { c: proxy(3000) }, front: { configs: ["c"] } }],
+  ["a file with comments", inFile(`# ${proxy(2112)}${proxy(3000)} # or api:4000`)],
+  ["a file with a path for metrics", inFile(`${proxy(3000)} proxy_pass http://api:2112/metrics;`)],
+  [
+    "a file, without a dependency",
+    { files: { f: proxy(3000) }, front: { ...mounting("./f"), depends_on: [] } },
+  ],
+  [
+    "a file, beside a worker that depends on the backend",
+    { ...inFile(proxy(3000)), others: { worker: { image: "ok:1", depends_on: ["api"] } } },
+  ],
+])("the port that is named in %s must stay, and the other may move", (_title, client) => {
+  const outcomes = ["2112-4000", "2112", "3000-9464"].map((it) => outcomesOf(it, client));
+  expect(outcomes).toEqual([FAILED, FAILED, CONVERGED]);
+});
+
+test.each<[string, Client, Client?]>([
+  ["its file follows", inFile(proxy(3000)), inFile(proxy(4000))],
+  [
+    "its directory follows",
+    inDirectory({ "d/Caddyfile": "reverse_proxy api:3000" }),
+    inDirectory({ "d/Caddyfile": "reverse_proxy api:4000" }),
+  ],
+  ["its file has a fallback", inFile("server api:3000; server api:4000 backup;")],
+  [
+    "a variable overrides its file",
+    inFile("url: http://api:3000"),
+    { ...inFile("url: http://api:3000"), front: { ...mounting("./f"), environment: ["P=4000"] } },
+  ],
+  ["only a document names the port", inDirectory({ "d/notes.md": "See api:3000" })],
+  [
+    "only a source tree names the port",
+    inDirectory({ "d/k8s.yaml": "url: api:3000", "d/compose.yaml": "services: {}" }),
+  ],
+  ["its file names another host", inFile("proxy_pass http://other-api:3000;")],
+])("a backend may move away from a client if %s", (_title, ...[before, after]) => {
+  expect(outcomesOf("2112-4000", before, after)).toBe(CONVERGED);
+});
+
+test("an optional port may close if the file also names one that stays", () => {
+  expect(outcomesOf("3000", inFile(proxy(3000) + proxy(2112)))).toBe(CONVERGED);
+});
+
+test("the target of a scraper is not taken for the main port", () => {
+  const client = {
+    files: { f: "scrape_configs:\n- static_configs:\n  - targets: [api:3000]\n" },
+    others: { prometheus: { image: "listens:9090", ...mounting("./f") } },
+  };
+  expect([outcomesOf("2113-3000", client), outcomesOf("2112-3001", client)]).toEqual([
+    FAILED,
+    CONVERGED,
+  ]);
+});
+
+test("a revision stores only the names of its services", () => {
+  const model = start().deploy("3000", inDirectory({ "d/a.conf": "api:3000 admin:12345" }));
+  expect(Object.values(model.namedPorts ?? {})).toEqual([["api:3000"]]);
+});
+
+test("only the revision that gives up a port warns about it, and no rollback does", () => {
+  const { s, deploy, warnings } = start();
+  const client = inFile(proxy(3000));
+  const withWorker = { ...client, others: { worker: { image: "ok:1" } } };
+  const steps = [
+    ["2112-3000", client],
+    ["2112-4000", client],
+    ["2112-3000", client],
+    ["2112-3000", withWorker],
+    ["3000-9464", withWorker],
+  ] as const;
+  expect(steps.map(([ports, it]) => (deploy(ports, it), warnings()))).toEqual([
+    [],
+    [],
+    [],
+    [],
+    ["listens on port 3000, 9464, and no longer on 2112"],
+  ]);
+  expect(s.outcomes()).toBe(`${FAILED} ${CONVERGED}`);
+});
