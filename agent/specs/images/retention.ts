@@ -46,6 +46,12 @@ export function retiringNodeId(view: ClusterView): NodeId | undefined {
 export const isRestoringImages = (view: ClusterView) =>
   view.operations().some((it) => it.state === "running" && it.details.kind === "image-restore");
 
+/** Reports whether a node should load the image now. A copy that is on its way may spare it a second transfer. */
+export function isWorthLoading(view: ClusterView, image: ClusterImage, nodeId: NodeId): boolean {
+  const copies = availableCopies(view, image);
+  return copies.includes(nodeId) || copies.length >= (isRestoringImages(view) ? COPIES : 1);
+}
+
 export function availableCopies(view: ClusterView, { copies }: ClusterImage): NodeId[] {
   return copies.filter((id) => isAvailable(view.node(id)));
 }
@@ -84,15 +90,21 @@ export function holdersOf(
  */
 export function rankNodes(view: ClusterView, storedBytes: (nodeId: NodeId) => number): NodeId[] {
   const retiringId = retiringNodeId(view);
+  // In a recovery, the node whose volume is being restored loads an image next. A manager can use its own copy.
+  const restoringIds = (isRestoringImages(view) ? view.operations() : [])
+    .flatMap(({ state, details }) =>
+      state === "running" && details.kind === "restore" ? details.pending : [],
+    )
+    .map(({ nodeId }) => nodeId);
   return view
     .nodes()
     .filter(isAvailable)
     .map(({ id, role }) => ({
       id,
       bytes: id === retiringId ? -1 : storedBytes(id),
-      isManager: role === "manager",
+      preference: role !== "manager" ? 0 : restoringIds.includes(id) ? 2 : 1,
     }))
-    .toSorted((a, b) => b.bytes - a.bytes || Number(b.isManager) - Number(a.isManager))
+    .toSorted((a, b) => b.bytes - a.bytes || b.preference - a.preference)
     .map(({ id }) => id);
 }
 

@@ -16,7 +16,7 @@ import type { Service } from "../../../../core/objects/service.ts";
 import type { VolumeCopy } from "../../../../core/objects/volume.ts";
 import { nodeLevel, VOLUMES_LEVEL } from "../../../../core/store/levels.ts";
 import { parseClusterReference } from "../../../../core/objects/image.ts";
-import { availableCopies } from "../../../specs/images/retention.ts";
+import { isWorthLoading } from "../../../specs/images/retention.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { listText } from "../../../../core/text.ts";
 import type { Task } from "../../../../core/objects/task.ts";
@@ -207,15 +207,15 @@ export async function runStep<Details extends VolumeBackupDetails | RestoreDetai
   const { signal, cancelled } = run;
   const isForTask = job.type === "restore" && !("newVolume" in details);
   const preload = () =>
-    isForTask ? run.read((view) => storedImageOf(view, serviceId)) : undefined;
+    isForTask ? run.read((view) => storedImageOf(view, serviceId, nodeId)) : undefined;
   return runJobOn(send, nodeId, request, { signal, cancelled, onProgress, preload });
 }
 
 /** Returns the service's image if the cluster stores it and has a copy. In a recovery, it is still being restored. */
-function storedImageOf(view: ClusterView, serviceId: string): string | undefined {
+function storedImageOf(view: ClusterView, serviceId: string, nodeId: NodeId): string | undefined {
   const { Image = "" } = view.service(serviceId)?.spec.TaskTemplate.ContainerSpec ?? {};
   const image = view.image(parseClusterReference(Image)?.id ?? "");
-  return image && availableCopies(view, image).length > 0 ? Image : undefined;
+  return image && isWorthLoading(view, image, nodeId) ? Image : undefined;
 }
 
 /** The maximum number of slots that an operation's final message describes. */

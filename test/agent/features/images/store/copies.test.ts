@@ -6,8 +6,14 @@ import { digestOf } from "../../../../../agent/features/images/store/manifest.ts
 import type { PushTarget } from "../../../../../agent/features/images/store/send.ts";
 import { LEASE_MS } from "../../../../../agent/features/images/store/store.ts";
 import { engineNameOf } from "../../../../../core/objects/image.ts";
-import { isLoadable, UNUSED_KEPT_MS } from "../../../../../agent/specs/images/retention.ts";
+import {
+  isLoadable,
+  isWorthLoading,
+  UNUSED_KEPT_MS,
+} from "../../../../../agent/specs/images/retention.ts";
+import type { RestoreDetails } from "../../../../../core/objects/backup.ts";
 import { ClusterError } from "../../../../../core/errors.ts";
+import { operationOn } from "../../../../core/inventory/fixture.ts";
 import { failureOf } from "../../../../net/rpc/identities.ts";
 import { NODE_ID } from "../../../api/fake-ports.ts";
 import { inChunks, inspect, saved } from "./archives.ts";
@@ -202,6 +208,26 @@ test("a push repairs an image whose layers are all lost, as after a restore", as
   expect(cluster.copies()).toEqual([[]]);
   expect(cluster.state.warnings).toHaveLength(1);
   expect(await cluster.push(version(1))).toMatchObject({ reference, layersSent: 2, copies: 2 });
+});
+
+test("in a recovery, the manager with the volume gets the second copy, and loads the image only then", async () => {
+  for (const id of ["node2", "node3"]) cluster.setNode(id, { role: "manager" });
+  await cluster.push(version(1));
+  const image = () => cluster.rows.images()[0] ?? expect.unreachable();
+  const loading = () => NODES.filter((id) => isWorthLoading(cluster.rows, image(), id));
+  cluster.rows.put("image", { ...image(), copies: [NODE_ID] });
+  rmSync(join(cluster.dir, "node2"), { recursive: true });
+  expect(loading()).toEqual(NODES);
+
+  const details = { kind: "restore", pending: [{ nodeId: "node3" }] } as RestoreDetails;
+  await cluster.ports.propose([
+    operationOn({ nodeId: "node3", name: "data" }, { details }),
+    operationOn({ nodeId: NODE_ID, name: "images" }, { details: { kind: "image-restore" } }),
+  ]);
+  expect(loading()).toEqual([NODE_ID]);
+  await cluster.repair();
+  expect(cluster.copies()).toEqual([[NODE_ID, "node3"]]);
+  expect(loading()).toEqual(NODES);
 });
 
 test("a layer that is lost during a push is read from the archive after all", async () => {
