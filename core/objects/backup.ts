@@ -151,6 +151,8 @@ export type RestoreSlot = BackupSlot & {
   sourceId?: NodeId;
   /** The copies for which the snapshot stands in. */
   absent?: AbsentCopy[];
+  /** A later snapshot that lacks some files. */
+  partialId?: string;
   /** Set once the volumes may be overwritten. `safetySnapshotId` then has their previous content, if they had any. */
   isPrepared?: true;
   /** The data whose history the restored volumes may continue, because no later snapshot holds it. */

@@ -165,7 +165,8 @@ export function describeLoss(
   const bring = isInUse
     ? "stop its tasks, bring its disk back and start them"
     : "bring its disk back";
-  const disk = loss === "returned" ? "" : `${bring}, `;
+  const hidden = loss === "other" ? " (or unmount one that hides it)" : "";
+  const disk = loss === "returned" ? "" : `${bring}${hidden}, `;
   // `--all` refuses a snapshot from before the move, whose source has later writes.
   const { source, slot } = move ?? {};
   const isLater = source && source.lastBackup?.snapshotId === copy.lastBackup?.snapshotId;

@@ -258,7 +258,7 @@ async function prepareRestore(
       if (saved.warning !== undefined)
         throw new ClusterError(
           "docker",
-          `cannot save all of the current content: ${saved.warning}`,
+          `cannot save all of the current content: ${saved.warning}. Repair or remove those files, or restore with --as or --node`,
         );
       await requireReadable(restic, saved.snapshotId ?? "");
       return { ...saved, diskId };

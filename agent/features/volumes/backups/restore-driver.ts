@@ -437,7 +437,10 @@ async function restoreSlot(deps: DriverDeps, run: Run, planned: RestoreSlot): Pr
   ]
     .filter(Boolean)
     .join("");
-  const result = `${serviceName}.${slot.key}: restored ${step}${file}${shared}${without}${kept}${waits}${warning ? `. Warning: ${warning}` : ""}`;
+  const later = slot.partialId
+    ? `. Snapshot ${slot.partialId} is later, but lacks some files: --snapshot restores it`
+    : "";
+  const result = `${serviceName}.${slot.key}: restored ${step}${file}${shared}${without}${kept}${waits}${later}${warning ? `. Warning: ${warning}` : ""}`;
   await run.commit((view, { details: stored }) => {
     // The source's host may have joined again, and serve newer data by now.
     if (slot.nodeId !== slot.sourceId) run.cancelled.throwIfAborted();

@@ -27,7 +27,7 @@ import { type SlotWithData, usersOfVolumes } from "../../../../core/operations/m
 import { matchesConstraints } from "../../../../core/placement/constraint.ts";
 import { awaitsData } from "../../../../core/scheduler/held.ts";
 import type { Draft } from "../../../../core/store/action.ts";
-import { keepsMarkers } from "../../../../core/store/levels.ts";
+import { hasDataIdentity, keepsMarkers } from "../../../../core/store/levels.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { backedUpVolumes, type Replica, replicasWithData } from "../../../../core/backups/slots.ts";
 import { acceptCommand, lossText } from "../../../../core/volumes/loss.ts";
@@ -590,6 +590,9 @@ function planSlot(view: ClusterView, request: RestoreRequest, input: SlotInput):
     throw refusal(
       `${nodeName(target)} runs shoal 0.3.0, which cannot tell whether it has the slot's own disk: upgrade it, or restore with "shoal volume restore ${service.spec.Name} --slot ${key}"`,
     );
+  const partial = request.snapshots.findLast(
+    (it) => it.atMs > snapshotAtMs && !isComplete(it) && tagValue(it, "slot") === key,
+  );
   const leftBy = request.isLostOnly ? service.spec.Name : undefined;
   const absent = absentCopies(view, { slot, volumes, ...(hasSource && { sourceId }) }, leftBy);
   return {
@@ -598,6 +601,7 @@ function planSlot(view: ClusterView, request: RestoreRequest, input: SlotInput):
     ...(isDump(snapshot) && { isDump: true }),
     ...(hasSource ? { sourceId } : {}),
     ...(absent.length > 0 ? { absent } : {}),
+    ...(partial && hasDataIdentity(view) && { partialId: shortId(partial.id) }),
     ...(data.length > 0 ? { data } : {}),
     ...(guests.length > 0 ? { guests } : {}),
     ...(directoryIds.length > 0 ? { directoryIds } : {}),
@@ -780,7 +784,7 @@ function chooseNode(
   if (best) return best;
   const reasons = verdicts.slice(0, 3).map(({ node, problem }) => `${nodeName(node)}: ${problem}`);
   throw refusal(
-    `no node can take ${service.spec.Name}.${input.replica.key} (${reasons.join("; ") || "none is ready"})`,
+    `no node can take ${service.spec.Name}.${input.replica.key} (${reasons.join("; ") || "none is ready"}): add or label a node that can, and restore again`,
   );
 }
 

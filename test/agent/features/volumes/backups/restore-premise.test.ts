@@ -57,3 +57,11 @@ test("a service that has failed over does not give it up", async () => {
   expect(result).toContain("shoal volume accept data --node host-n1");
   expect(cluster.view.volume("n1.data")?.users.map((it) => it.isAccepted)).toEqual([undefined]);
 });
+
+test("the result names a later snapshot that was passed over as incomplete", async () => {
+  const cluster = await withLaterWrite(true);
+  const [saved = expect.unreachable()] = cluster.repository;
+  const tags = [...saved.tags, "incomplete"];
+  cluster.repository.push({ ...saved, id: "f".repeat(64), atMs: saved.atMs + 1, tags });
+  expect((await cluster.restore()).result).toMatch(/^done.*ffffffff is later, but lacks/);
+});
