@@ -71,14 +71,20 @@ export function withPrivateBind(options: Record<string, string>): Record<string,
 async function usedPathOf(volume: VolumeLocation): Promise<string | undefined> {
   const path = dataPathOf(volume);
   if (path === undefined || path === volume.Mountpoint) return path;
-  const real = (await realpath(volume.Mountpoint).catch(unlessMissing)) ?? "";
-  // Source: proc_pid_mountinfo(5).
-  const field = real.replaceAll(
-    /[ \t\n\\]/g,
-    (it) => `\\${it.charCodeAt(0).toString(8).padStart(3, "0")}`,
-  );
-  const mounts = (await readFile("/proc/self/mountinfo", "utf8")).split("\n");
-  return mounts.some((line) => line.split(" ")[4] === field) ? volume.Mountpoint : path;
+  return (await mountsIn(volume.Mountpoint)).includes("") ? volume.Mountpoint : path;
+}
+
+/** Returns the mount points at and below the directory, without its own path. Source: proc_pid_mountinfo(5). */
+export async function mountsIn(dir: string): Promise<string[]> {
+  const real = await realpath(dir).catch(unlessMissing);
+  if (real === undefined) return [];
+  return (await readFile("/proc/self/mountinfo", "utf8"))
+    .split("\n")
+    .map((line) => line.split(" ")[4] ?? "")
+    .map((it) =>
+      it.replaceAll(/\\([0-7]{3})/g, (_, code: string) => String.fromCharCode(parseInt(code, 8))),
+    )
+    .flatMap((it) => (`${it}/`.startsWith(`${real}/`) ? it.slice(real.length) : []));
 }
 
 /** The types of FUSE, CIFS, SMB2, 9p and overlayfs, whose inode numbers can change at any time. Source: statfs(2). */
@@ -159,7 +165,7 @@ export async function taggedDirectoryId(volume: VolumeLocation, tag?: string): P
 }
 
 /** A file that was reported and then lost in a power failure would look like another disk. */
-async function writeDurably(parent: string, name: string, text: string): Promise<void> {
+export async function writeDurably(parent: string, name: string, text: string): Promise<void> {
   const path = join(parent, name);
   await using file = await open(`${path}.tmp`, "w", 0o600);
   await file.writeFile(text);

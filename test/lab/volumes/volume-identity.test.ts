@@ -557,6 +557,18 @@ describeLab(
       await lab.host(1).docker("node", "update", "--availability=pause", "h2");
     });
 
+    test("deleting a volume erases no disk that is mounted in it", async () => {
+      const host = lab.host(1);
+      await host.engine("volume", "create", "holder");
+      const dir = await host.engine("volume", "inspect", "--format={{.Mountpoint}}", "holder");
+      await host.run(["sh", "-ec", `mount -t tmpfs disk ${dir}; echo row > ${dir}/rows`]);
+      await waitFor("its record", async () => (await shoal("volume ls")).includes("holder"), WAIT);
+      const remove = () => shoal("volume rm holder --node h1 --force");
+      expect(await remove().catch(reasonOf)).toContain("a disk is mounted");
+      expect(await host.run(["sh", "-ec", `cat ${dir}/rows; umount ${dir}`])).toBe("row");
+      await remove();
+    });
+
     test("another file system on a block device has no marker", async () => {
       const image = `/dev/shm/${basename(lab.dir)}.img`;
       const script = `import { DISK_MARKERS, stampVolume } from ${JSON.stringify(MARKERS_MODULE)};

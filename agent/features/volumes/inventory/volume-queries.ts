@@ -7,7 +7,7 @@ import { CONTAINER_NAMES_MAX, DETAIL_LENGTH_MAX } from "../../../../net/rpc/volu
 import { within } from "../../../../net/wait.ts";
 import type { Engine } from "../../../platform/engine/client.ts";
 import { usesOtherDirectory } from "../../../platform/engine/pin-volumes.ts";
-import { DISK_MARKERS } from "../../../platform/engine/volume-markers.ts";
+import { DISK_MARKERS, mountsIn } from "../../../platform/engine/volume-markers.ts";
 import type { Logger } from "../../../platform/host/logger.ts";
 import {
   listLocalVolumes,
@@ -96,9 +96,13 @@ async function removeVolume(engine: Engine, name: string, isSpare: boolean): Pro
   const users = containers.filter(({ volumes }) => volumes.includes(name));
   const isInUse = users.some(({ isTask, state }) => !isTask || !STOPPED_STATES.has(state));
   if (isInUse) return { state: "in-use" };
-  const { path: dir } =
-    (isSpare ? await listLocalVolumes(engine) : []).find((it) => it.name === name) ?? {};
-  if (dir !== undefined && (await hasLateWrites(dir)))
+  const { path: dir, hasDevice } =
+    (await listLocalVolumes(engine)).find((it) => it.name === name) ?? {};
+  // The engine would erase that disk, and then fail to remove its mount point.
+  const [mount] = dir === undefined || hasDevice ? [] : await mountsIn(dir);
+  if (mount !== undefined)
+    return failure(`a disk is mounted at ${dir}${mount}; unmount it, and its files stay on it`);
+  if (isSpare && dir !== undefined && (await hasLateWrites(dir)))
     return failure(`it ${LATE_WRITES_TEXT}; add --force to delete it permanently`);
   // Nothing is forced, so the engine rejects the deletion if a container has started or been created meanwhile.
   // The containers' anonymous volumes stay, because the command does not name them.

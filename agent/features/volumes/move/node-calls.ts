@@ -14,6 +14,7 @@ import { ClusterError, refusal } from "../../../../core/errors.ts";
 import { findAnonymousData } from "../../../platform/engine/anonymous-data.ts";
 import type { Engine } from "../../../platform/engine/client.ts";
 import { requireUnmounted } from "../../../platform/engine/volume-users.ts";
+import { claimDirectory } from "./claim.ts";
 import { createVolume, describeStorage, findVolume } from "./engine-volumes.ts";
 import { listTree } from "./listing.ts";
 import type { ImageSpec } from "../../../runtime/reconciler/image.ts";
@@ -106,14 +107,18 @@ async function handle(
         hasOwnData(request.target, await DISK_MARKERS.read({ Mountpoint: target.dir }))
       )
         throw refusal(`volume ${request.name} now has other data, which a move never overwrites`);
+      await claimDirectory(request.name, target.dir);
       if (request.target)
         await changeMarker(DISK_MARKERS, { Mountpoint: target.dir }, asOverwritten);
       await removeSpareRecord(target.dir);
       await receiveTree(target, request);
       return {};
     }
-    case "stamp":
-      return stampVolume({ Mountpoint: (await open(request.name)).dir });
+    case "stamp": {
+      const { dir } = await open(request.name);
+      await claimDirectory(request.name, dir);
+      return stampVolume({ Mountpoint: dir });
+    }
     case "send-checksums":
       return { differingCount: await sendChecksums(await open(request.name), request.sinceMs) };
     case "receive-checksums":

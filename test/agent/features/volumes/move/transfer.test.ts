@@ -66,6 +66,7 @@ function leader(term = 1) {
     inspect: (name = "data") => nodes.inspect({ nodeId: "source", name }, NEVER),
     copy: (pass: Partial<CopyOptions> = {}, signal = NEVER) =>
       nodes.copy(TRANSFER, { ...defaults, ...pass }, signal),
+    stamp: () => nodes.stamp({ nodeId: "target", name: "data" }, NEVER),
     verify: (sinceMs = 0) => nodes.verify(TRANSFER, sinceMs, NEVER),
   };
 }
@@ -107,6 +108,17 @@ test("a target that has come back with another disk is not overwritten", async (
   const known = { marker: { copy: "first", generation: 1, epoch: 1 } };
   expect(leader().copy({ target: known })).rejects.toThrow("now has other data");
   expect(await sh("cat target/f")).toBe("row");
+});
+
+test("a disk that takes the target's place between the passes is overwritten only if it is empty", async () => {
+  await sh("echo moved > source/f");
+  await leader().copy({ isFinal: false });
+  await sh("mv target hidden; mkdir -p target/lost+found; echo row > target/own");
+  for (const step of [leader().copy, leader().stamp])
+    expect(await step().catch(String)).toContain("a disk was mounted or unmounted");
+  expect(await sh("cat target/own; rm target/own")).toBe("row");
+  await leader().copy();
+  await sh("diff -r source target");
 });
 
 test("the final pass adds, changes and deletes files, and only sends the difference", async () => {
