@@ -1,9 +1,12 @@
 /** Says which of a service's mounts its own backups leave out, for the coverage report, plans and a backup's result. */
 import { DUMP_LABEL, LOAD_LABEL, REPOSITORY_LABEL } from "../objects/backup-labels.ts";
 import { localVolumeMounts, type MountKind, writableMountsOf } from "../objects/local-data.ts";
-import type { Service, ServiceSpec } from "../objects/service.ts";
+import type { NodeObject } from "../objects/node.ts";
+import { isJob, type Service, type ServiceSpec } from "../objects/service.ts";
 import type { ClusterView } from "../store/view.ts";
 import { listText } from "../text.ts";
+import { nextTaskOf, volumesOf } from "../volumes/task-volumes.ts";
+import { backedUpVolumes } from "./slots.ts";
 
 const MOUNTS_SHOWN_MAX = 5;
 
@@ -29,17 +32,58 @@ export function loadProblem({ Labels = {} }: ServiceSpec): string | undefined {
   return `a recovery cannot load the dump: add the label ${LOAD_LABEL} (see shoal help backups)`;
 }
 
+type Services = Pick<ClusterView, "services">;
+
+const savesFiles = ({ spec: { Labels = {} } }: Service) =>
+  REPOSITORY_LABEL in Labels && !(DUMP_LABEL in Labels);
+
+/** Returns the volumes of which the slot writes to a subpath, while another mount has data beside it. */
+export function sharedBySubpath(
+  view: Services,
+  service: Service,
+  slot: number,
+  node?: NodeObject,
+): string[] {
+  const mountsOf = (it: Service) => volumesOf(nextTaskOf(it, slot), node);
+  const parts = mountsOf(service).filter(({ subpath, isWritable }) => subpath && isWritable);
+  if (parts.length === 0) return [];
+  // The engine does not create a subpath, so a job often mounts the whole volume to do that.
+  const others = view.services().filter((it) => it.id !== service.id && !isJob(it.spec));
+  const mounts = [service, ...others].flatMap(mountsOf).filter((it) => it.subpath ?? it.isWritable);
+  return parts.flatMap(({ name, subpath }) =>
+    mounts.some((it) => it.name === name && it.subpath !== subpath) ? name : [],
+  );
+}
+
+export const sharedSubpathText = (name: string) =>
+  `the service mounts only a subpath of volume ${name}, and a load would leave the rest empty`;
+
+/**
+ * Returns the slot's volumes that a dump does not stand for, because the labels of another service save their files.
+ * A dump always stands for a slot's only volume, if it can be loaded there.
+ */
+export function leftToOthers(
+  view: Services,
+  service: Service,
+  slot: number,
+  node?: NodeObject,
+): string[] {
+  const own = backedUpVolumes(service, slot, node);
+  const names = own.length > 1 ? own : sharedBySubpath(view, service, slot, node);
+  const savers = names.length > 0 ? view.services().filter(savesFiles) : [];
+  return names.filter((name) =>
+    savers.some((it) => it.id !== service.id && backedUpVolumes(it, slot, node).includes(name)),
+  );
+}
+
 /** Names the volumes that only the service's dump stands for, if there are several. It may cover just one. */
-export function partlyDumped(
-  view: Pick<ClusterView, "services">,
-  { spec }: Service,
-): string | undefined {
+export function partlyDumped(view: Services, { spec }: Service): string | undefined {
   if (!spec.Labels?.[DUMP_LABEL]) return undefined;
   const writtenBy = ({ TaskTemplate }: ServiceSpec) =>
     localVolumeMounts(TaskTemplate).flatMap(({ name, isWritable }) => (isWritable ? name : []));
   const saved = view
     .services()
-    .filter(({ spec: { Labels = {} } }) => REPOSITORY_LABEL in Labels && !(DUMP_LABEL in Labels))
+    .filter(savesFiles)
     .flatMap((it) => writtenBy(it.spec));
   const names = [...new Set(writtenBy(spec))].filter((name) => !saved.includes(name));
   return names.length > 1 ? listText(names, MOUNTS_SHOWN_MAX) : undefined;

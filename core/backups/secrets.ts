@@ -3,6 +3,7 @@
  * cannot be used to read another stack's secret, whoever created it and whenever.
  */
 import { BACKUP_SECRET_LABELS } from "../objects/backup-labels.ts";
+import type { BackupPolicy } from "../objects/backup.ts";
 import type { Secret } from "../objects/secret.ts";
 import type { ServiceSpec } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
@@ -27,6 +28,17 @@ export function backupSecretIds(view: View, { Labels = {} }: ServiceSpec): strin
     const name = Labels[label];
     return (name && findBackupSecret(view, Labels[STACK_LABEL], name)?.id) || [];
   });
+}
+
+/** Returns the IDs of the secrets with which a backup under the policy opens its repository. */
+export function policySecretIds(
+  view: View,
+  spec: ServiceSpec | undefined,
+  { passwordSecret, credentialsSecret }: BackupPolicy,
+): string[] {
+  return [passwordSecret, credentialsSecret].flatMap(
+    (name) => (name && findBackupSecret(view, spec?.Labels?.[STACK_LABEL], name)?.id) || [],
+  );
 }
 
 /** Returns an error message if a backup label names a secret that the service cannot use. */

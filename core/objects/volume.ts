@@ -104,6 +104,7 @@ export type Volume = ObjectMeta &
       marker?: MarkerRef;
       repository?: string;
       isDump?: boolean;
+      secretIds?: string[];
     };
     /** True if the disk has gone back, but only to a time after `lastBackup`. */
     isAfterBackup?: true;

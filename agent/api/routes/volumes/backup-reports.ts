@@ -1,4 +1,5 @@
 /** Describes the services' backups, and the effects of a planned restore. No I/O. */
+import { leftToOthers } from "../../../../core/backups/mounts.ts";
 import { liveVolumes, runningTaskOf } from "../../../../core/backups/slots.ts";
 import { readBackupPolicy } from "../../../../core/objects/backup-labels.ts";
 import type { RestoreSlot } from "../../../../core/objects/backup.ts";
@@ -32,7 +33,11 @@ export function listBackups(view: ClusterView): ServiceBackupInfo[] {
     const policy = readBackupPolicy(spec.Labels);
     if (typeof policy !== "object") return [];
     const volumes = (usesByService.get(spec.Name) ?? []).flatMap(({ slot, volume }) =>
-      liveVolumes(view, service, { slot, nodeId: volume.nodeId }).includes(volume.name)
+      liveVolumes(view, service, { slot, nodeId: volume.nodeId }).includes(volume.name) &&
+      !(
+        policy.dump !== undefined &&
+        leftToOthers(view, service, slot, view.node(volume.nodeId)).includes(volume.name)
+      )
         ? volume
         : [],
     );

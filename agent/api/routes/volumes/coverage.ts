@@ -1,5 +1,12 @@
 /** Lists what a recovery from the loss of all hosts would need, and whether the backups have it. No I/O. */
-import { loadProblem, partlyDumped, UNSAVED_KINDS } from "../../../../core/backups/mounts.ts";
+import {
+  leftToOthers,
+  loadProblem,
+  partlyDumped,
+  sharedBySubpath,
+  sharedSubpathText,
+  UNSAVED_KINDS,
+} from "../../../../core/backups/mounts.ts";
 import { backupSecretIds, backupSecretProblem } from "../../../../core/backups/secrets.ts";
 import { liveVolumes, type Replica, replicasWithData } from "../../../../core/backups/slots.ts";
 import { isDirectoryRepository, readBackupPolicy } from "../../../../core/objects/backup-labels.ts";
@@ -209,10 +216,22 @@ function judgeCopy(view: ClusterView, service: Service, copy: Volume | undefined
       copy && other && liveVolumes(view, other, { slot, nodeId: copy.nodeId }).includes(copy.name);
     return isWriter && other.id !== service.id ? other : [];
   });
+  const isAmong = (find: typeof leftToOthers, saver: Service) => {
+    const { slot = 1 } = copy?.users.find((it) => it.serviceName === saver.spec.Name) ?? {};
+    return copy && find(view, saver, slot, view.node(copy.nodeId)).includes(copy.name);
+  };
+  let none = isJob(service.spec)
+    ? "a job has no backups, and no service saves this volume"
+    : "the service has no backup labels: see shoal help backups";
   const verdicts = [service, ...others].flatMap((saver) => {
     const policy = readBackupPolicy(saver.spec.Labels);
     if (typeof policy !== "object") return [];
     const isDump = policy.dump !== undefined;
+    if (isDump && isAmong(leftToOthers, saver)) {
+      none =
+        "a dump does not stand for this volume, and the service that saves its files does not use this copy: run both on one node";
+      return [];
+    }
     const { lastBackup: last, loss, stale } = copy ?? {};
     const name = isServiceInScope(saver) ? saver.spec.Name : "SERVICE";
     const run = `run "shoal volume backup ${name}"`;
@@ -220,16 +239,27 @@ function judgeCopy(view: ClusterView, service: Service, copy: Volume | undefined
     const isCurrent =
       (last.repository ?? copy?.repository ?? policy.repository) === policy.repository &&
       (last.isDump ?? isDump) === isDump;
+    // A restore records no secrets.
+    const hasNewKey = backupSecretIds(view, saver.spec).some((id) =>
+      last.secretIds
+        ? !last.secretIds.includes(id)
+        : (view.secret(id)?.createdAtMs ?? 0) > last.atMs,
+    );
     const gaps = [
       !isCurrent && `last saved with other backup settings: ${run}`,
       (loss ?? stale) && `the volume is lost, stale or incomplete: see "shoal volume ls"`,
       backupSecretProblem(view, saver.spec) && "a secret of the backup labels is missing",
+      hasNewKey && `the password or credentials have changed since the last backup: ${run}`,
       hasFailedSince(view, last.atMs, saver.id, copy) &&
         'a later backup has failed: see "shoal operation ls"',
       hasFailedProof(view, saver.id) &&
         'a verification has failed: see "shoal operation ls", fix the cause, and verify again',
       hasFailedCheck(view, policy.repository) && "the repository has failed its check",
       loadProblem(saver.spec),
+      isDump &&
+        copy &&
+        isAmong(sharedBySubpath, saver) &&
+        `${sharedSubpathText(copy.name)}: give the database a volume of its own, or let another service save the files`,
       partlyDumped(view, saver) &&
         "one dump stands for several volumes: make the others read-only, or let another service save their files",
       serviceGap(view, service) ?? serviceGap(view, saver),
@@ -241,8 +271,5 @@ function judgeCopy(view: ClusterView, service: Service, copy: Volume | undefined
       ...settingsNotes(policy),
     ]);
   });
-  const none = isJob(service.spec)
-    ? "a job has no backups, and no service saves this volume"
-    : "the service has no backup labels: see shoal help backups";
   return verdicts.find(({ IsCovered }) => IsCovered) ?? verdicts[0] ?? verdict(undefined, [none]);
 }

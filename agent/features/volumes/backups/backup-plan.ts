@@ -1,5 +1,7 @@
 /** Decides whether a slot may be backed up, and which data and owners its snapshot names. No I/O. */
 import { runningTaskOf } from "../../../../core/backups/slots.ts";
+import { leftToOthers } from "../../../../core/backups/mounts.ts";
+import { policySecretIds } from "../../../../core/backups/secrets.ts";
 import { findUnmounted } from "../../../../core/volumes/unmounted.ts";
 import { isStateful } from "../../../../core/objects/stateful.ts";
 import { backupIdOf } from "../../../../core/objects/recovery.ts";
@@ -60,6 +62,19 @@ export function requireUsable(view: ClusterView, serviceId: string, slot: Backup
     const { text, fix } = describeDamage(copy);
     throw refusal(`${text}: ${fix}`);
   }
+}
+
+/** Returns the copies whose records describe this backup. Those that a dump leaves to others describe theirs. */
+function recordedCopies(
+  view: ClusterView,
+  { serviceId, policy }: VolumeBackupDetails,
+  slot: BackupSlot,
+) {
+  const service = view.service(serviceId);
+  if (!service || policy.dump === undefined) return copiesOf(slot);
+  const running = runningServiceOf(view, service, slot);
+  const left = leftToOthers(view, running, slot.slot, view.node(slot.nodeId));
+  return copiesOf(slot).filter(({ name }) => !left.includes(name));
 }
 
 /** Reports whether any service has been saved to the policy's address, which must then have a repository. */
@@ -131,7 +146,8 @@ export function planSnapshot(
   const present = [...found.present, ...forced.map(({ key }) => key)];
   const copies = copiesOf(slot);
   const [guest] = guests;
-  const isNew = copies.find((it) => !view.volume(volumeId(it))?.lastBackup);
+  const recorded = recordedCopies(view, details, slot);
+  const isNew = recorded.find((it) => !view.volume(volumeId(it))?.lastBackup);
   if (guest?.key === slot.key && isNew) {
     const later = laterCopyText(view, service, guest.snapshot, slot);
     const hint =
@@ -167,7 +183,9 @@ export function planSnapshot(
     const isUnreported = view.node(copy.nodeId)?.unreportedSinceMs !== undefined;
     const isSuspect = !isUpToDate || isUnreported || edits.get(copy)?.isUnproven;
     const isUnproven = isUpToDate ? undefined : true;
-    const known = edits.set(copy, { repository: policy.repository, repositoryId, isUnproven }).data;
+    const isRecorded = recorded.some(({ name }) => name === copy.name);
+    const address = isRecorded && { repository: policy.repository, repositoryId };
+    const known = edits.set(copy, { ...address, isUnproven }).data;
     const isOvertaken = snapshots.some((it) => {
       const saved = dataOf(it, copy.name);
       return saved && saved.id === known?.id && saved.epoch > known.epoch;
@@ -176,7 +194,8 @@ export function planSnapshot(
     const last = snapshots.findLast((it) => dataOf(it, copy.name)?.id === known?.id);
     const isForeign = last && ![clusterId, ""].includes(tagValue(last, "cluster"));
     const isTrusted = known && !isOvertaken && !isForeign && !isTaken && !isSuspect;
-    const unknown = isTrusted ? unknownSnapshot(view, edits.get(copy), snapshots) : undefined;
+    const unknown =
+      isTrusted && isRecorded ? unknownSnapshot(view, edits.get(copy), snapshots) : undefined;
     unknownId ??= unknown && shortId(unknown.id);
     const isKept = isTrusted && !unknown;
     hasForked ||= !isKept;
@@ -245,10 +264,13 @@ function newVolumeText(spec: ServiceSpec, name: string, guest: Owners["guests"][
 /** Returns the actions that record a complete snapshot in the slot's volumes. */
 export function recordBackup(
   view: ClusterView,
-  { serviceName, current, policy }: VolumeBackupDetails,
+  details: VolumeBackupDetails,
   slot: BackupSlot,
   lastBackup: { atMs: number; snapshotId: string },
 ): StoreAction[] {
+  const { serviceId, serviceName, current, policy } = details;
+  const names = recordedCopies(view, details, slot).map(({ name }) => name);
+  const secretIds = policySecretIds(view, view.service(serviceId)?.spec, policy);
   const edits = editVolumes(view);
   for (const copy of copiesOf(slot)) {
     const record = edits.get(copy);
@@ -260,10 +282,8 @@ export function recordBackup(
     });
     const { marker } = record ?? {};
     const settings = { repository: policy.repository, isDump: policy.dump !== undefined };
-    edits.set(copy, {
-      lastBackup: { ...lastBackup, ...settings, ...(marker && { marker }) },
-      users,
-    });
+    const saved = { ...lastBackup, ...settings, secretIds, ...(marker && { marker }) };
+    edits.set(copy, { ...(names.includes(copy.name) && { lastBackup: saved }), users });
   }
   return edits.actions();
 }

@@ -31,6 +31,8 @@ import { checkShape } from "../../../platform/host/shape.ts";
 import { checkVolumeOwner } from "../../../runtime/reconciler/volume-owner.ts";
 import { SANDBOX_LABEL } from "../../../platform/host/engine-labels.ts";
 import { temporaryVolume } from "../../../runtime/reconciler/sandbox.ts";
+import { localVolumeMounts } from "../../../../core/objects/local-data.ts";
+import { SINGLE_FILE } from "../../../specs/images/bundle.ts";
 import { checkRepository } from "./check-repository.ts";
 import { callEngine } from "./container.ts";
 import { type DumpContext, feedDump, identifyDirectories } from "./dump.ts";
@@ -377,6 +379,11 @@ async function load(
   await requireUnused(options, volumes);
   const mounts = volumes.map(({ name }) => mountOf(name, volumePath(name), false));
   const paths = volumes.map(({ name }) => volumePath(name));
+  const parts = localVolumeMounts(sandbox.task.spec).filter(
+    (it) => it.isWritable && it.subpath !== SINGLE_FILE,
+  );
+  const mountedPath = ({ name, source }: { name: string; source: string }) =>
+    join(volumePath(name), join("/", parts.find((it) => it.name === source)?.subpath ?? ""));
   return withRestic({ ...options, mounts, canWrite: false }, async (restic) => {
     if (await isSwapped(socketPath, job)) return { isSwapped: true };
     const dump = await findDump(restic, snapshotId);
@@ -385,6 +392,8 @@ async function load(
       await removeSpareRecord(volume.Mountpoint);
     }
     await restic.shell(EMPTY, ...paths);
+    // The engine does not create the subpath that it mounts.
+    await restic.shell('mkdir -p "$@"', ...volumes.map(mountedPath));
     const given = Object.fromEntries(volumes.map(({ name, source }) => [source, name]));
     await withSandbox(context, { sandbox, volumes: given }, async (running) => {
       const input = { dump, command, volumes: Object.values(given) };
@@ -392,8 +401,9 @@ async function load(
       await running.stop();
     });
     const emptyVolumes: string[] = [];
-    for (const { name, source } of volumes)
-      if ((await restic.shell(FIRST_ENTRY, volumePath(name))) === "") emptyVolumes.push(source);
+    for (const volume of volumes)
+      if ((await restic.shell(FIRST_ENTRY, mountedPath(volume))) === "")
+        emptyVolumes.push(volume.source);
     if (emptyVolumes.length === volumes.length)
       throw refusal(
         `the service has written nothing to ${emptyVolumes.join(", ")}: check the load command, and the path at which the volume is mounted`,

@@ -1,5 +1,6 @@
 /** Finds data that is later than the snapshot which a restore would take by default. No I/O. */
 import { DUMP_LABEL } from "../../../../core/objects/backup-labels.ts";
+import { leftToOthers } from "../../../../core/backups/mounts.ts";
 import { isAlike } from "./owners.ts";
 import { type Volume, volumeId } from "../../../../core/objects/volume.ts";
 import { isMounting, nextTaskOf } from "../../../../core/volumes/task-volumes.ts";
@@ -75,9 +76,19 @@ export function refuseUnlistedBackup(
   view: ClusterView,
   { service, snapshots, others = [] }: Listing,
   snapshot: Snapshot,
-  { nodeId, volumes }: Pick<BackupSlot, "nodeId" | "volumes">,
+  { slot, nodeId, volumes }: Pick<BackupSlot, "slot" | "nodeId" | "volumes">,
 ): void {
+  const left = isDump(snapshot) ? leftToOthers(view, service, slot, view.node(nodeId)) : [];
   const isListed = (ref: string) => [...snapshots, ...others].some(({ id }) => id.startsWith(ref));
+  // The record may date from before this service's labels, when the dump of another one stood for the volume.
+  const isOthersDump = ({ name, nodeId, users, lastBackup }: Volume) =>
+    lastBackup?.isDump &&
+    !isDump(snapshot) &&
+    users.some(({ serviceName, slot }) => {
+      const other = view.serviceByName(serviceName);
+      if (!other?.spec.Labels?.[DUMP_LABEL]) return false;
+      return leftToOthers(view, other, slot, view.node(nodeId)).includes(name);
+    });
   for (const copy of volumes.flatMap((name) => view.volumesByName(name))) {
     const { name, hostname, data, lastBackup, repository } = copy;
     // Records of 0.3.0 do not name the repository.
@@ -88,7 +99,9 @@ export function refuseUnlistedBackup(
       !isRelated ||
       !lastBackup ||
       lastBackup.atMs <= snapshot.atMs ||
-      isListed(lastBackup.snapshotId)
+      isListed(lastBackup.snapshotId) ||
+      (left.includes(name) && !lastBackup.isDump) ||
+      isOthersDump(copy)
     )
       continue;
     throw refusal(

@@ -29,6 +29,11 @@ import { awaitsData } from "../../../../core/scheduler/held.ts";
 import type { Draft } from "../../../../core/store/action.ts";
 import { hasDataIdentity, keepsMarkers } from "../../../../core/store/levels.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
+import {
+  leftToOthers,
+  sharedBySubpath,
+  sharedSubpathText,
+} from "../../../../core/backups/mounts.ts";
 import { backedUpVolumes, type Replica, replicasWithData } from "../../../../core/backups/slots.ts";
 import { acceptCommand, lossText } from "../../../../core/volumes/loss.ts";
 import {
@@ -184,6 +189,12 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
       addUnsaved([noSnapshotText(request, replica.key, volumes)]);
       continue;
     }
+    const unloadable =
+      isLostOnly && snapshot && isDump(snapshot)
+        ? unloadableTexts(view, { ...request, service: running }, replica, saved)
+        : [];
+    addUnsaved(unloadable);
+    if (unloadable.length > 0) continue;
     try {
       if (!snapshot) throw refusal(noSnapshotText(request, replica.key, volumes));
       refuseUnknownNode(view, request, replica);
@@ -608,32 +619,61 @@ function planSlot(view: ClusterView, request: RestoreRequest, input: SlotInput):
   };
 }
 
+const hasFileSnapshot = ({ others = [] }: RestoreRequest, name: string) =>
+  others.some((it) => tagValue(it, "kind") === "files" && tagValues(it, "volume").includes(name));
+
+/** Describes the lost volumes among `saved` if a dump may be loaded into none of them. */
+function unloadableTexts(
+  view: ClusterView,
+  request: RestoreRequest,
+  replica: Replica,
+  saved: string[],
+): string[] {
+  const { service } = request;
+  const { Name } = service.spec;
+  const node = view.node(replica.nodeId ?? "");
+  const left = leftToOthers(view, service, replica.slot, node);
+  const shared = sharedBySubpath(view, service, replica.slot, node);
+  const isSavedElsewhere = (name: string) => left.includes(name) || hasFileSnapshot(request, name);
+  const hasOwn = !backedUpVolumes(service, replica.slot, node).every(isSavedElsewhere);
+  const lost = saved.filter((name) => isLost(view, request, replica, [name]));
+  if (lost.some((name) => !shared.includes(name) && !(hasOwn && isSavedElsewhere(name)))) return [];
+  return lost.map((name) =>
+    isSavedElsewhere(name)
+      ? `the dump of ${Name}.${replica.key} lacks the files of volume ${name}: restore the service that saves them`
+      : `${sharedSubpathText(name)}: once ${Name} runs without its data, write the dump out with "shoal volume dump ${Name}", and load it yourself`,
+  );
+}
+
 /** Returns the volumes that a load empties first. Nothing shows which of them the dump has the data of. */
 function volumesToLoad(
   view: ClusterView,
   request: RestoreRequest,
   { replica, snapshot, target, volumes }: SlotInput & { target: NodeObject; volumes: string[] },
 ): string[] {
-  const { service, policy, others = [], volume, isForced } = request;
+  const { service, policy, volume, isForced } = request;
   requireLoadCommand(service, policy, snapshot);
   requireSandbox(view, target.id, "loading a dump");
   const mounts = volumesOf(nextTaskOf(service, replica.slot), target);
   const subpathOf = (name: string) => mounts.find((it) => it.name === name && it.subpath)?.subpath;
   const isIntact = (name: string) => !isLost(view, request, replica, [name]);
-  const isSavedElsewhere = (name: string) =>
-    others.some((it) => tagValue(it, "kind") === "files" && tagValues(it, "volume").includes(name));
+  const left = leftToOthers(view, service, replica.slot, target);
+  const shared = sharedBySubpath(view, service, replica.slot, target);
   const isKept = (name: string) =>
     isIntact(name)
       ? (request.isLostOnly || subpathOf(name) === SINGLE_FILE) && target.id === replica.nodeId
-      : isSavedElsewhere(name);
+      : left.includes(name) || shared.includes(name) || hasFileSnapshot(request, name);
   const own = volumes.every(isKept) ? volumes : volumes.filter((name) => !isKept(name));
   const { Name } = service.spec;
-  const partial = own.find((name) => (subpathOf(name) ?? SINGLE_FILE) !== SINGLE_FILE);
+  const partial = own
+    .filter((name) => isIntact(name) || shared.includes(name))
+    .find((name) => (subpathOf(name) ?? SINGLE_FILE) !== SINGLE_FILE);
   if (partial !== undefined)
     throw refusal(
       `${Name} mounts only a subpath of volume ${partial}, all of which a load would empty: write the dump out with "shoal volume dump ${Name}", and load it yourself`,
     );
-  if (own.length > 1 && own.some(isIntact) && volume === undefined && !isForced)
+  const hasOtherData = own.some((name) => isIntact(name) || left.includes(name));
+  if (own.length > 1 && hasOtherData && volume === undefined && !isForced)
     throw refusal(
       `loading a dump would empty all of ${own.join(", ")}: restore the one that has the database with "shoal volume restore VOLUME --slot ${replica.key}", or all of them with "shoal volume restore ${Name} --slot ${replica.key} --force"`,
     );

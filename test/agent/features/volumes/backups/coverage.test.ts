@@ -3,13 +3,16 @@ import { expect, test } from "bun:test";
 import { whyReport } from "../../../../../agent/api/routes/monitoring/why.ts";
 import { listCoverage } from "../../../../../agent/api/routes/volumes/coverage.ts";
 import { driveCheck } from "../../../../../agent/features/volumes/backups/check-driver.ts";
+import { recordBackup } from "../../../../../agent/features/volumes/backups/backup-plan.ts";
+import { refuseUnlistedBackup } from "../../../../../agent/features/volumes/backups/later-backups.ts";
+import { putVolume } from "../../../../../core/operations/hand-over.ts";
 import { checkOperation } from "../../../../../core/orchestrator/repository-checks.ts";
 import { backupWarnings } from "../../../../../core/backups/mounts.ts";
 import { refusal } from "../../../../../core/errors.ts";
 import type { CheckDetails } from "../../../../../core/objects/backup.ts";
 import type { ServiceSpec } from "../../../../../core/objects/service.ts";
 import { aBackupCluster } from "../../../../fixtures/backup-cluster.ts";
-import { aBackedUpService, policyOf } from "../../../../fixtures/backups.ts";
+import { aBackedUpService, aSnapshot, policyOf } from "../../../../fixtures/backups.ts";
 import { aService, START_MS } from "../../../../fixtures/cluster.ts";
 
 const STATEFUL = { "shoal.stateful": "true" };
@@ -305,3 +308,89 @@ test("once the slot's host is down, shoal why starts with a restore that works",
   await restore({ slotKey: "1" });
   expect([rowsOf(1), notes().filter((it) => it.includes("has a backup"))]).toEqual([["saved"], []]);
 });
+
+/** Gives `db` a dump and the mounts, and adds the service `web`, which shares the last of its volumes. */
+function withNeighbour(
+  own: Record<string, unknown>[],
+  mount: ReturnType<typeof volume>,
+  labels = {},
+) {
+  const made = setUp({ ...DUMP, "shoal.backup.load": "load" });
+  const { view, apply, update, db, nodeOf, settle } = made;
+  const node = view.node(nodeOf(1) ?? "") ?? expect.unreachable();
+  update(mounting(db().spec, own));
+  settle();
+  const spec = mounting(aService("web", { replicas: 1, labels }).spec, [mount]);
+  const users = ["db", "web"].map((serviceName) => ({ serviceName, slot: 1 }));
+  apply([
+    { type: "create", table: "service", object: { id: "web", spec } },
+    putVolume(view, node, mount.Source, { users }),
+  ]);
+  const record = (name: string, volumes: string[], atMs: number) => {
+    const policy = policyOf(view.service(name) ?? expect.unreachable());
+    const details = { kind: "backup" as const, serviceId: name, serviceName: name, policy };
+    const slot = { slot: 1, key: "1", nodeId: node.id, volumes };
+    const lastBackup = { atMs: START_MS + atMs, snapshotId: name };
+    apply(recordBackup(view, { ...details, results: [] }, slot, lastBackup));
+    made.saveState();
+  };
+  return { ...made, record, nodeId: node.id };
+}
+const FILES = { "shoal.backup.repository": "/other", "shoal.backup.password-secret": "key" };
+
+test("a dump does not stand for the volume whose files another service saves", () => {
+  const own = [volume("data"), volume("uploads")];
+  const { record, gaps, view, nodeId, apply, db } = withNeighbour(own, volume("uploads"), FILES);
+  record("db", ["data", "uploads"], 1);
+  const gap = 'uploads 1: never backed up: run "shoal volume backup web"';
+  expect(gaps()).toEqual([gap, gap]);
+  record("web", ["uploads"], 2);
+  record("db", ["data", "uploads"], 3);
+  expect([gaps(), view.volume(`${nodeId}.uploads`)?.lastBackup?.snapshotId]).toEqual([[], "web"]);
+  apply([
+    { type: "update", table: "volume", id: `${nodeId}.uploads`, set: { repository: "/other" } },
+  ]);
+  const dump = aSnapshot(1, "1", "dump");
+  const place = { slot: 1, nodeId, volumes: ["uploads"] };
+  expect(() =>
+    refuseUnlistedBackup(view, { service: db(), snapshots: [dump] }, dump, place),
+  ).not.toThrow();
+});
+
+test("a dump from before the other service had backups neither covers its volume nor blocks its restore", () => {
+  const own = [volume("data"), volume("uploads")];
+  const { record, gaps, view, apply, nodeId } = withNeighbour(own, volume("uploads"), FILES);
+  const lastBackup = { atMs: START_MS, snapshotId: "db", isDump: true, repository: "/backups" };
+  const set = { lastBackup, repository: "/backups" };
+  apply([{ type: "update", table: "volume", id: `${nodeId}.uploads`, set }]);
+  record("db", ["data"], 1);
+  expect(gaps()).toEqual(Array(2).fill(expect.stringMatching(/^uploads 1: .*backup web/)));
+  const listing = { service: view.service("web") ?? expect.unreachable(), snapshots: [] };
+  const place = { slot: 1, nodeId, volumes: ["uploads"] };
+  expect(() => refuseUnlistedBackup(view, listing, aSnapshot(1), place)).not.toThrow();
+});
+
+test("a dump does not cover a volume that has other data beside its subpath", () => {
+  const part = (Subpath: string) => volume("data", { Subpath });
+  const { record, gaps } = withNeighbour([part("db")], part("web"));
+  record("db", ["data"], 1);
+  expect(gaps()).toEqual(Array(2).fill(expect.stringContaining("only a subpath of volume data")));
+});
+
+test.each(["before", "after"])(
+  "a password that was created %s the last backup covers nothing until it has been used",
+  async (when) => {
+    const { covered, gaps, apply, update, db, saveState } = setUp();
+    const object = { id: "new", spec: { Name: "new", Data: btoa("other") } };
+    if (when === "after") await covered();
+    apply([{ type: "create", table: "secret", object }]);
+    if (when === "before") await covered();
+    update({
+      ...db().spec,
+      Labels: { ...db().spec.Labels, "shoal.backup.password-secret": "new" },
+    });
+    saveState();
+    expect(gaps()).toEqual([expect.stringContaining("password or credentials")]);
+    await covered();
+  },
+);
