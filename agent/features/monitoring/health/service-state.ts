@@ -6,7 +6,7 @@ import {
   TIME_ZONE_LABEL,
 } from "../../../../core/objects/job-schedule.ts";
 import { hasLeft } from "../../../../core/objects/node.ts";
-import { isJob, type Service } from "../../../../core/objects/service.ts";
+import { completionsOf, isJob, type Service } from "../../../../core/objects/service.ts";
 import { dependenciesOf } from "../../../../core/objects/start-order.ts";
 import { isSlotStopped } from "../../../../core/objects/stateful.ts";
 import {
@@ -131,7 +131,9 @@ function summarizeRun(view: OverviewView, service: Service): OverviewJob["lastRu
     service.jobStatus ?? {};
   if (run.length === 0 && iteration === 0 && isScheduled(service.spec)) return undefined;
   const endedAtMs = run.reduce((ms, { status }) => Math.max(ms, status.atMs), startedAtMs);
-  if (hasCompleted(service, view)) return { startedAtMs, endedAtMs, result: "succeeded" };
+  const hasNoWork = run.length === 0 && completionsOf(service.spec)?.totalCount === 0;
+  if (hasNoWork || hasCompleted(service, view))
+    return { startedAtMs, endedAtMs, result: "succeeded" };
   // A task on a down node may still complete.
   const hasFailed = lastAttempts(service, view).some((task) => !isDisconnected(view, task));
   return hasFailed

@@ -193,6 +193,12 @@ describe("the task history", () => {
     ]);
   });
 
+  test("a job without replicas has nothing left to run", async () => {
+    const Mode = { ReplicatedJob: { MaxConcurrent: 0, TotalCompletions: 0 } };
+    const job = await addService({ Name: "manual", Mode });
+    expect((await overviewOf(job))?.job?.lastRun?.result).toBe("succeeded");
+  });
+
   test("describes a cron job and its last run", async () => {
     const spec = {
       Mode: { ReplicatedJob: {} },
