@@ -121,7 +121,8 @@ export function requireRecovery(view: ClusterView): Recovery & { clusterId: stri
 
 /**
  * Gives each former node that has no successor the node with its hostname, else a free one, preferably of its role,
- * else the one with the fewest predecessors. A successor gets the labels that it does not have yet.
+ * else the one with the fewest predecessors. While services are held, a merged node moves to one that has become free,
+ * because its data of a global service has no other place. A successor gets the labels that it does not have yet.
  */
 export function mapNodes(view: ClusterView): StoreAction[] {
   const { clusterId: id, ...recovery } = requireRecovery(view);
@@ -132,15 +133,26 @@ export function mapNodes(view: ClusterView): StoreAction[] {
   for (const { successorId = "" } of formerNodes)
     if (counts.has(successorId)) counts.set(successorId, (counts.get(successorId) ?? 0) + 1);
   const free = () => nodes.filter((it) => counts.get(it.id) === 0);
-  const choices: ((former: FormerNode) => NodeObject | undefined)[] = [
-    ({ hostname }) => nodes.find((it) => nameOf(it) === hostname),
-    ({ role }) => free().find((it) => it.spec.Role === role),
-    () => free()[0],
-    () => nodes.toSorted((a, b) => (counts.get(a.id) ?? 0) - (counts.get(b.id) ?? 0))[0],
+  const isHolding = view.services().some(({ isHeld }) => isHeld);
+  const isUnmapped = (it: FormerNode) => !counts.has(it.successorId ?? "");
+  const isMovable = (it: FormerNode) => isHolding && it.isMerged === true;
+  type Choice = (former: FormerNode) => NodeObject | undefined;
+  const ofRole: Choice = ({ role }) => free().find((it) => it.spec.Role === role);
+  const choices: [typeof isUnmapped, Choice][] = [
+    [isUnmapped, ({ hostname }) => nodes.find((it) => nameOf(it) === hostname)],
+    [isMovable, ({ hostname }) => free().find((it) => nameOf(it) === hostname)],
+    [isUnmapped, ofRole],
+    [isUnmapped, () => free()[0]],
+    [isMovable, ofRole],
+    [isMovable, () => free()[0]],
+    [
+      isUnmapped,
+      () => nodes.toSorted((a, b) => (counts.get(a.id) ?? 0) - (counts.get(b.id) ?? 0))[0],
+    ],
   ];
-  for (const choose of choices) {
-    for (const former of formerNodes) {
-      const node = counts.has(former.successorId ?? "") ? undefined : choose(former);
+  for (const [isOpen, choose] of choices) {
+    for (const former of formerNodes.filter(isOpen)) {
+      const node = choose(former);
       if (!node) continue;
       const count = counts.get(node.id) ?? 0;
       counts.set(node.id, count + 1);

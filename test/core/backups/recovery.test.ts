@@ -282,3 +282,105 @@ test.each([
   apply([putVolume(view, aNode({ id: "m1" }), "data", { users })]);
   expect(missingData(view, agent)).toEqual([]);
 });
+
+test("a host that joins later takes the place of a merged node, and its data of a global service", () => {
+  const spec = withMount({ ...service("agent", BACKUP), Mode: { Global: {} } }, "volume", "data");
+  delete spec.Labels?.["shoal.stateful"];
+  const old = ["o3", "o1", "o2"].map((id) => labelled(aNode({ id }), { [id]: "yes" }));
+  const { view, apply } = aRecovery([spec], { old, fresh: ["n1", "n2"] });
+  const { description = expect.unreachable() } = aNode({ id: "o3" });
+  for (const object of [aNode({ id: "n0" }), { ...aNode({ id: "n3" }), description }])
+    apply([{ type: "create", table: "node", object }]);
+  apply(mapNodes(view));
+  expect(view.node("n3")?.spec.Labels).toEqual({ o3: "yes" });
+  expect(view.cluster()?.recovery?.formerNodes.map((it) => [it.successorId, it.isMerged])).toEqual([
+    ["n1", undefined],
+    ["n2", undefined],
+    ["n3", undefined],
+  ]);
+  const users = [{ serviceName: "agent", slot: 0 }];
+  apply([putVolume(view, aNode({ id: "n3" }), "data", { users })]);
+  expect(missingData(view, view.service("agent") ?? expect.unreachable())).toEqual([]);
+});
+
+test.each([
+  [true, "n2"],
+  [false, "n1"],
+])("if a service is held (%p), a merged node gets the successor %s", (isHeld, successorId) => {
+  const old = ["o1", "o2"].map((id) => aNode({ id }));
+  const { view, apply, release } = aRecovery([service("web")], { old });
+  if (!isHeld) release();
+  apply([{ type: "create", table: "node", object: aNode({ id: "n2" }) }]);
+  apply(mapNodes(view));
+  expect(view.cluster()?.recovery?.formerNodes[1]).toMatchObject({ successorId });
+});
+
+/** Recovers the service `db`, which has a dump of the volumes that it mounts. A mount is VOLUME or VOLUME/SUBPATH. */
+function aDumpRecovery(
+  mounts: string[],
+  web?: { mounts: string[]; labels: Record<string, string> },
+) {
+  const mounting = (spec: ServiceSpec, list: string[]) => {
+    spec.TaskTemplate.ContainerSpec.Mounts = list.map((text) => {
+      const [Source, Subpath] = text.split("/");
+      return { Type: "volume", Source, Target: `/${text}`, VolumeOptions: { Subpath } };
+    });
+    return spec;
+  };
+  const dump = { ...BACKUP, "shoal.backup.dump": "dump", "shoal.backup.load": "load" };
+  const specs = [mounting(service("db", dump), mounts)];
+  if (web) specs.push(mounting(service("web", web.labels), web.mounts));
+  const { view, apply } = aRecovery(specs, { fresh: [] });
+  const node = { ...aNode({ id: "n1" }), level: OWN_LEVEL };
+  const volumes = mounts.map((it) => it.split("/")[0] ?? "");
+  const users = [{ serviceName: "db", slot: 1 }];
+  apply([
+    { type: "create", table: "node", object: node },
+    ...volumes.map((name) => putVolume(view, aNode({ id: "o1" }), name, { users })),
+  ]);
+  apply(mapNodes(view));
+  const { tags } = replicaSeries(
+    { serviceName: "db", stack: undefined },
+    { key: "1", kind: "dump", volumes, hostname: "host-o1", operationId: "b" },
+  );
+  const snapshots = [{ id: "1".repeat(64), atMs: 1, tags }];
+  const db = () => view.service("db") ?? expect.unreachable();
+  return {
+    plan: () =>
+      planRestore(view, { service: db(), policy: policyOf(db()), snapshots, isLostOnly: true }),
+    restored: (name: string) => apply([putVolume(view, node, name, { users })]),
+  };
+}
+const ELSEWHERE = { ...BACKUP, "shoal.backup.repository": "/other" };
+
+test("a load leaves a volume to the service that saves its files in another repository", () => {
+  const web = { mounts: ["uploads"], labels: ELSEWHERE };
+  const { plan, restored } = aDumpRecovery(["data", "uploads"], web);
+  expect(plan().slots).toMatchObject([{ volumes: ["data"] }]);
+  restored("data");
+  const problems = [expect.stringContaining("volume uploads")];
+  expect(plan()).toEqual({ slots: [], problems, unsaved: problems });
+  restored("uploads");
+  expect(plan()).toEqual({ slots: [], problems: [] });
+});
+
+test("a load does not take several volumes if another service saves the files of them all", () => {
+  const mounts = ["data", "uploads"];
+  expect(aDumpRecovery(mounts, { mounts, labels: ELSEWHERE }).plan()).toEqual({
+    slots: [],
+    problems: [expect.stringContaining("would empty all of data, uploads")],
+  });
+});
+
+test("a dump is loaded into the subpath of a lost volume, unless another service has data beside it", () => {
+  expect(aDumpRecovery(["data/db"]).plan()).toMatchObject({
+    slots: [{ volumes: ["data"] }],
+    problems: [],
+  });
+  const problems = [expect.stringContaining("only a subpath")];
+  expect(aDumpRecovery(["data/db"], { mounts: ["data/web"], labels: {} }).plan()).toEqual({
+    slots: [],
+    problems,
+    unsaved: problems,
+  });
+});
