@@ -1,5 +1,5 @@
-/** Notices writes to a copy after a move has sent it away. Standalone containers ignore stale marks. */
-import { lstat, readdir, utimes, writeFile } from "node:fs/promises";
+/** Notices writes to a copy after a move has sent it or a restore has saved it. Standalone containers ignore fences. */
+import { lstat, readdir, rm, utimes, writeFile } from "node:fs/promises";
 import { dirname, join } from "node:path";
 import { DISK_MARKERS, hasOtherDirectory } from "./volume-markers.ts";
 
@@ -27,13 +27,31 @@ export async function hasLateWrites(dir: string, signal?: AbortSignal): Promise<
   // The directory's time is that of its marker, unless a node of 0.3.0 has sent the copy.
   if (!isSent && !(await DISK_MARKERS.read({ Mountpoint: dir }))) return false;
   const { mtimeMs: sentAtMs } = await lstat(isSent ? path : dirname(dir));
+  return hasChanged(dir, (atMs) => atMs > sentAtMs, signal);
+}
+
+const savedPathOf = (dir: string) => join(dirname(dir), "shoal-saved");
+
+/** Call before a restore saves the volume's content. */
+export const markSaved = (dir: string) => writeFile(savedPathOf(dir), "");
+/** Call before a restore changes the files itself. */
+export const unmarkSaved = (dir: string) => rm(savedPathOf(dir), { force: true });
+
+export async function hasUnsavedWrites(dir: string, signal: AbortSignal): Promise<boolean> {
+  if (!(await Bun.file(savedPathOf(dir)).exists())) return false;
+  const { mtimeMs: savedAtMs } = await lstat(savedPathOf(dir));
+  // Saving again would not help against times from before the clock was set back.
+  return hasChanged(dir, (atMs) => atMs > savedAtMs && atMs <= Date.now() + 1, signal);
+}
+
+async function hasChanged(dir: string, isNew: (atMs: number) => boolean, signal?: AbortSignal) {
   const hasOwnDisk = (await lstat(dir)).dev !== (await lstat(dirname(dir))).dev;
   // A program can set any modification time. After a copy of the whole disk, everything counts as changed.
   const isLate = async (at: Buffer, isWitness = false): Promise<boolean> => {
     signal?.throwIfAborted();
     const stats = await lstat(at);
     // The marker's witness changes the attributes of the directory itself.
-    if ((isWitness ? stats.mtimeMs : stats.ctimeMs) > sentAtMs) return true;
+    if (isNew(isWitness ? stats.mtimeMs : stats.ctimeMs)) return true;
     for (const name of stats.isDirectory() ? await readdir(at, { encoding: "buffer" }) : [])
       if (await isLate(Buffer.concat([at, Buffer.from("/"), name]))) return true;
     return false;

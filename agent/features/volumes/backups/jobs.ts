@@ -16,6 +16,7 @@ import type {
 } from "../../../../net/rpc/backup-schemas.ts";
 import { findAnonymousData } from "../../../platform/engine/anonymous-data.ts";
 import { createEngine } from "../../../platform/engine/client.ts";
+import { hasUnsavedWrites, markSaved, unmarkSaved } from "../../../platform/engine/late-writes.ts";
 import { requireUnmounted } from "../../../platform/engine/volume-users.ts";
 import {
   asOverwritten,
@@ -23,6 +24,7 @@ import {
   changeMarker,
   dataPathOf,
   DISK_MARKERS,
+  mountsIn,
   stampVolume,
   taggedDirectoryId,
   withPrivateBind,
@@ -125,9 +127,11 @@ export async function runJob(
           serviceId,
           known,
         });
-      const saved = await withRestic({ ...options, mounts }, (restic) =>
-        saveSnapshot(restic, job.series, { paths }, onProgress),
-      );
+      const saved = await withRestic({ ...options, mounts }, async (restic) => {
+        // From here on, the container keeps the disks that it has got.
+        await requireExpected(socketPath, job.expected);
+        return saveSnapshot(restic, job.series, { paths }, onProgress);
+      });
       return anonymousPath === undefined ? saved : { ...saved, anonymousPath };
     }
     case "prepare-restore":
@@ -242,6 +246,7 @@ async function prepareRestore(
       });
     }
     await requireApart(options, volumes);
+    for (const dir of await plainDirectories(socketPath, volumes)) await markSaved(dir);
     const unopenedId = isHeld && (await diskIdOf(socketPath, volumes, tag));
     if (unopenedId && (await areEmpty(socketPath, volumes))) return { diskId: unopenedId };
     return await withRestic({ ...options, mounts, canWrite: !unsaved }, async (restic) => {
@@ -266,7 +271,12 @@ async function prepareRestore(
       return { ...saved, diskId };
     });
   } catch (error) {
-    for (const { name } of missing) {
+    for (const volume of missing) {
+      const { name, options: requested } = volume;
+      // The engine takes over a directory that was put back while it ran.
+      const isBare =
+        "device" in requested || (await areEmpty(socketPath, [volume]).catch(() => false));
+      if (!isBare) continue;
       await callEngine(socketPath, "DELETE", `/volumes/${encodeURIComponent(name)}`, {
         allowed: [404, 409],
       });
@@ -288,6 +298,27 @@ async function diskIdOf(socketPath: string, volumes: readonly JobVolume[], tag?:
 
 const isSwapped = async (socketPath: string, { volumes, diskId }: Job<"restore" | "load">) =>
   diskId !== undefined && diskId !== (await diskIdOf(socketPath, volumes));
+
+/** @throws {ClusterError} if a disk is mounted inside a volume, which could be emptied but not removed. */
+async function plainDirectories(socketPath: string, volumes: readonly JobVolume[]) {
+  const dirs = (await localVolumes(socketPath, volumes)).map(({ volume }) => volume.Mountpoint);
+  for (const dir of dirs) {
+    const inner = (await mountsIn(dir)).find(Boolean);
+    if (inner) throw refusal(`a disk is mounted at ${dir}${inner}: unmount it, and restore again`);
+  }
+  return dirs;
+}
+
+/** Reports whether the volumes still have only the content that the preparation has saved. Call it before emptying. */
+async function mayOverwrite({ socketPath, signal }: ResticOptions, job: Job<"restore" | "load">) {
+  if (await isSwapped(socketPath, job)) return false;
+  const dirs = await plainDirectories(socketPath, job.volumes);
+  // Without a `diskId`, the leader would not prepare again.
+  for (const dir of job.diskId === undefined ? [] : dirs)
+    if (await hasUnsavedWrites(dir, signal)) return false;
+  for (const dir of dirs) await unmarkSaved(dir);
+  return true;
+}
 
 async function areEmpty(socketPath: string, volumes: readonly JobVolume[]): Promise<boolean> {
   const local = await localVolumes(socketPath, volumes);
@@ -347,8 +378,8 @@ async function restore(
   const full = new AbortController();
   const signal = AbortSignal.any([options.signal, full.signal]);
   return withRestic({ ...options, signal, mounts, canWrite: false }, async (restic) => {
-    if (await isSwapped(socketPath, job)) return { isSwapped: true };
     const roomBytes = await availableBytes(restic, targets);
+    if (!(await mayOverwrite(options, job))) return { isSwapped: true };
     for (const { volume } of shouldStamp ? await localVolumes(socketPath, volumes) : [])
       await changeMarker(DISK_MARKERS, volume, asOverwritten);
     await restic.shell(EMPTY, ...targets);
@@ -385,8 +416,8 @@ async function load(
   const mountedPath = ({ name, source }: { name: string; source: string }) =>
     join(volumePath(name), join("/", parts.find((it) => it.name === source)?.subpath ?? ""));
   return withRestic({ ...options, mounts, canWrite: false }, async (restic) => {
-    if (await isSwapped(socketPath, job)) return { isSwapped: true };
     const dump = await findDump(restic, snapshotId);
+    if (!(await mayOverwrite(options, job))) return { isSwapped: true };
     for (const { volume } of await localVolumes(socketPath, volumes)) {
       await changeMarker(DISK_MARKERS, volume, asOverwritten);
       await removeSpareRecord(volume.Mountpoint);
@@ -395,11 +426,15 @@ async function load(
     // The engine does not create the subpath that it mounts.
     await restic.shell('mkdir -p "$@"', ...volumes.map(mountedPath));
     const given = Object.fromEntries(volumes.map(({ name, source }) => [source, name]));
-    await withSandbox(context, { sandbox, volumes: given }, async (running) => {
+    const isLoaded = await withSandbox(context, { sandbox, volumes: given }, async (running) => {
+      // The sandbox has mounted the volumes itself, and may have got a disk that was not saved.
+      const isSame = !(await isSwapped(socketPath, job));
       const input = { dump, command, volumes: Object.values(given) };
-      await loadDump({ restic, sandbox: running }, input, onProgress);
+      if (isSame) await loadDump({ restic, sandbox: running }, input, onProgress);
       await running.stop();
+      return isSame;
     });
+    if (!isLoaded) return { isSwapped: true };
     const emptyVolumes: string[] = [];
     for (const volume of volumes)
       if ((await restic.shell(FIRST_ENTRY, mountedPath(volume))) === "")

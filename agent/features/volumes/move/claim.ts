@@ -23,7 +23,7 @@ export async function claimDirectory(name: string, dir: string): Promise<void> {
   if (claimed === id) return;
   // A restore, or a move of version 0.3.0, leaves an incomplete copy with neither.
   const isKnown =
-    (await DISK_MARKERS.read(volume)) !== undefined ||
+    (mounts.every((it) => it === "") && (await DISK_MARKERS.read(volume)) !== undefined) ||
     (claimed === undefined && mounts.length === 0 && !(await hasOtherDirectory(volume)));
   if (!isKnown && (await hasFiles(dir)))
     throw refusal(

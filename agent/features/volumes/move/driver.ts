@@ -87,6 +87,9 @@ async function copyWhileRunning(move: Move): Promise<Cutover> {
     // Files left by an earlier pass may differ although their sizes and times match.
     let isChecksummed = onTarget.volume !== undefined;
     const message = `Copying ${name} to ${to}`;
+    // Pulls and earlier volumes can take long.
+    if (isMovedAway(move, name))
+      await runStep(run, nowMs, step(message), ({ signal }) => inspectTarget(move, name, signal));
     await run.commit((view, { details }) => ({
       message,
       details: { ...details, isPrepared: true },
@@ -141,23 +144,33 @@ function markersOf(run: MoveRun, name: string): Pick<CopyOptions, "marker" | "ta
 const otherDataError = ({ name, hostname }: Volume) =>
   refusal(`volume ${name} on ${hostname} now has other data, which a move never overwrites`);
 
-async function inspect({ run, nodes }: Move, signal: AbortSignal): Promise<InspectedVolume[]> {
+const isMovedAway = ({ run }: Move, name: string) =>
+  run.read((view) => view.volume(volumeId({ nodeId: run.operation.details.targetId, name })))?.stale
+    ?.reason === "moved";
+
+/** @throws {ClusterError} if the target's earlier copy has writes of its own. */
+async function inspectTarget(move: Move, name: string, signal: AbortSignal) {
+  const { targetId: nodeId } = move.run.operation.details;
+  const isMoved = isMovedAway(move, name);
+  const facts = await move.nodes.inspect({ nodeId, name, ...(isMoved && { isMoved }) }, signal);
+  if (!facts.volume?.hasLateWrites) return facts;
+  const host = hostOf(move.run, nodeId);
+  throw refusal(
+    `volume ${name} on ${host} ${LATE_WRITES_TEXT}: save what you need, and delete it with "shoal volume rm ${name} --node ${host} --force"`,
+  );
+}
+
+async function inspect(move: Move, signal: AbortSignal): Promise<InspectedVolume[]> {
+  const { run, nodes } = move;
   const { details } = run.operation;
   const { source, target } = run.read((view) => nodesOf(view, details));
   const volumes: InspectedVolume[] = [];
   for (const name of details.volumes) {
     const record = run.read((view) => view.volume(volumeId({ nodeId: target.id, name })));
-    const isMoved = record?.stale?.reason === "moved";
     const [onSource, onTarget] = await Promise.all([
       nodes.inspect({ nodeId: source.id, name }, signal),
-      nodes.inspect({ nodeId: target.id, name, ...(isMoved && { isMoved }) }, signal),
+      inspectTarget(move, name, signal),
     ]);
-    if (onTarget.volume?.hasLateWrites) {
-      const host = record?.hostname;
-      throw refusal(
-        `volume ${name} on ${host} ${LATE_WRITES_TEXT}: save what you need, and delete it with "shoal volume rm ${name} --node ${host} --force"`,
-      );
-    }
     volumes.push({ name, onSource, onTarget, isTargetStale: record?.stale !== undefined });
   }
   const hasWriters = run.read((view) => writersOn(view, details).length > 0);

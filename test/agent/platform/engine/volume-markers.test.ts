@@ -23,7 +23,13 @@ import {
   lastWrittenMarker,
   rememberedMarkers,
 } from "../../../../agent/platform/engine/written-markers.ts";
-import { hasLateWrites, markSent } from "../../../../agent/platform/engine/late-writes.ts";
+import {
+  hasLateWrites,
+  hasUnsavedWrites,
+  markSaved,
+  markSent,
+  unmarkSaved,
+} from "../../../../agent/platform/engine/late-writes.ts";
 import { startProblem } from "../../../../core/volumes/loss.ts";
 
 const marker = { copy: "c", generation: 3, data: { id: "d", epoch: 1 }, users: [], version: 1 };
@@ -178,4 +184,22 @@ test("a directory that a disk has hidden during a move does not count as sent", 
   point(join(hidden, "_data"));
   await markSent(volume.Mountpoint);
   expect(await hasLateWrites(volume.Mountpoint)).toBe(true);
+});
+
+test("a restore notices writes after its safety snapshot, but not its own", async () => {
+  const dir = volume.Mountpoint;
+  const isUnsaved = () => hasUnsavedWrites(dir, new AbortController().signal);
+  mkdirSync(join(dir, "sub"));
+  writeFileSync(join(dir, "sub", "rows"), "saved");
+  await markSaved(dir);
+  expect(await isUnsaved()).toBe(false);
+  // File times are coarser than the clock.
+  await Bun.sleep(20);
+  writeFileSync(join(dir, "sub", "rows"), "later");
+  expect(await isUnsaved()).toBe(true);
+  await markSaved(dir);
+  expect(await isUnsaved()).toBe(false);
+  await unmarkSaved(dir);
+  writeFileSync(join(dir, "restored"), "");
+  expect(await isUnsaved()).toBe(false);
 });

@@ -76,6 +76,7 @@ function aMove() {
     writers,
     freeBytes: 3 * GIB,
     hasTargetVolume: false,
+    isWrittenDuringPull: false,
     /** Runs in each pass, and may throw. */
     onPass: (_pass: string, _signal: AbortSignal): unknown => undefined,
     differences: [] as string[],
@@ -90,13 +91,17 @@ function aMove() {
       return operation().message;
     },
   };
+  let hasLateWrites = false;
   const nodes: MoveNodes = {
     inspect: async ({ nodeId }) => ({
       freeBytes: world.freeBytes,
       idMapping: "",
-      ...(nodeId === "n1" || world.hasTargetVolume ? { volume } : {}),
+      ...(nodeId === "n1" || world.hasTargetVolume ? { volume: { ...volume, hasLateWrites } } : {}),
     }),
-    pull: async () => expect(writers()).toEqual(["n1"]),
+    pull: async () => {
+      expect(writers()).toEqual(["n1"]);
+      hasLateWrites = world.isWrittenDuringPull;
+    },
     create: async () => expect(view.volume("n2.a")?.stale).toEqual({ reason: "incomplete" }),
     copy: async (_transfer, { isFinal, isChecksummed }, signal) => {
       expect(writers()).toEqual(isFinal ? [] : ["n1"]);
@@ -130,6 +135,15 @@ test("a volume that the target has not reported yet is not overwritten", async (
   const move = aMove();
   move.hasTargetVolume = true;
   expect(await move.drive()).toContain("never overwrites data");
+  expect(move.passes).toEqual([]);
+});
+
+test("an earlier copy is not overwritten if it gets writes while the image is pulled", async () => {
+  const move = Object.assign(aMove(), { hasTargetVolume: true, isWrittenDuringPull: true });
+  const { view, apply } = move.cluster;
+  const stale = { reason: "moved", movedTo: "host-n1" } as const;
+  apply([putVolume(view, view.node("n2") ?? expect.unreachable(), "a", { stale })], START_MS);
+  expect(await move.drive()).toContain("has been written to since");
   expect(move.passes).toEqual([]);
 });
 
