@@ -135,7 +135,7 @@ export function findLeftClient(
   const hasAlternative = (client: Service, port: number) => {
     const beside = task.listenedBefore?.findLast(({ ports }) => ports.includes(port))?.ports ?? [];
     const gained = open.filter((it) => !beside.includes(it));
-    return namesAny(client, gained.length > 0 ? gained : open);
+    return namesAny(client, gained.length > 0 && hasSuccessor(change, port) ? gained : open);
   };
   for (const [client, ports] of inFiles) {
     const port = ports.find((it) => isLost(it) && !hasAlternative(client, it));

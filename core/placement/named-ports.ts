@@ -1,5 +1,5 @@
 /** Finds the ports of a server that a client names in its configs and its mounted project files. */
-import { hostNamesOf, namedPortsIn } from "../objects/named-hosts.ts";
+import { hostNamesOf, namedPortsIn, SETTINGS_BYTES_MAX } from "../objects/named-hosts.ts";
 import { bundlesOf } from "../objects/project-files.ts";
 import type { SecretSpec } from "../objects/secret.ts";
 import type { ServiceSpec } from "../objects/service.ts";
@@ -19,11 +19,15 @@ export function portsInFiles(view: FilesView, client: ServiceSpec, server: Servi
   const { ContainerSpec } = client.TaskTemplate;
   const inConfigs = (ContainerSpec.Configs ?? []).flatMap(({ ConfigID }) => {
     const spec = view.config(String(ConfigID))?.spec;
-    const parse = () => namedPortsIn(Buffer.from(spec?.Data ?? "", "base64"));
+    const { Data = "" } = spec ?? {};
+    if (Data.length > 2 * SETTINGS_BYTES_MAX) return [];
+    const parse = () => namedPortsIn(Buffer.from(Data, "base64"));
     return spec ? parsed.getOrInsertComputed(spec, parse) : [];
   });
-  const { model } = view.stackByName(client.Labels?.[STACK_LABEL] ?? "")?.revisions.at(-1) ?? {};
-  const inBundles = bundlesOf(ContainerSpec).flatMap((it) => model?.namedPorts?.[it] ?? []);
+  const bundles = bundlesOf(ContainerSpec);
+  const stack =
+    bundles.length > 0 ? view.stackByName(client.Labels?.[STACK_LABEL] ?? "") : undefined;
+  const inBundles = bundles.flatMap((it) => stack?.revisions.at(-1)?.model.namedPorts?.[it] ?? []);
   const names = hostNamesOf(server);
   return [...inConfigs, ...inBundles].flatMap((text) => {
     const [host = "", port] = text.split(":");

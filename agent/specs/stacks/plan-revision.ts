@@ -133,7 +133,8 @@ function withInputs<R extends Omit<StackRevision, "number">>(
 /** A route that a failed or unfinished deployment has broken still has to work after the next one. */
 function workingRoutesOf(view: ClusterView, current: StackRevision | undefined) {
   if (!current || clusterLevel(view) < READINESS_LEVEL) return undefined;
-  const working = current.model.services
+  // What only such a deployment has repaired must not keep the earlier revision from returning.
+  const working = (current.outcome === "converged" ? current.model.services : [])
     .flatMap(({ Name }) => view.serviceByName(Name) ?? [])
     .flatMap((service) => probedRoutesOf(view, service))
     .flatMap(({ route, status }) => (status === undefined ? route : []));

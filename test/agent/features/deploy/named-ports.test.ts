@@ -133,3 +133,16 @@ test("only the revision that gives up a port warns about it, and no rollback doe
   ]);
   expect(s.outcomes()).toBe(`${FAILED} ${CONVERGED}`);
 });
+
+test("an optional port that has closed does not count against a later new one", () => {
+  const { s, deploy } = start();
+  for (const ports of ["3000-9090", "3000", "3000-9464"])
+    deploy(ports, inFile(proxy(3000) + proxy(9090)));
+  expect(s.outcomes()).toBe(`${CONVERGED} converged`);
+});
+
+test("the target of a monitor is not taken for the main port", () => {
+  const files = { f: "url: http://api:3000/actuator/health" };
+  const others = { monitor: { image: "listens:9090", ...mounting("./f") } };
+  expect(outcomesOf("2113-3000", { files, others })).toBe(FAILED);
+});

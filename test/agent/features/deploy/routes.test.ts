@@ -323,6 +323,15 @@ describe("server errors behind a passing health check", () => {
     expect(s.outcomes()).toBe("converged failed failed converged");
   });
 
+  test("do not fail the rollback of a deployment that had ended them", () => {
+    const { s, withBackend } = begin();
+    withBackend("errors:9");
+    const services = [web({ image: "front:80" }), service("api", "listens:9")];
+    s.deploy([...services, service("worker", "missing")], ROLLBACK);
+    s.settle();
+    expect(s.outcomes()).toBe("converged failed converged");
+  });
+
   test("only warn if the route has had them before", () => {
     const { s, withBackend } = begin();
     withBackend("errors:9");
