@@ -13,7 +13,7 @@ import {
   SNAPSHOTS_MAX,
 } from "../../../../net/rpc/backup-schemas.ts";
 import { INCOMPLETE_SNAPSHOT, NO_BUCKET, type Restic, type RunOptions } from "./restic.ts";
-import { incompleteTags, isNoteOn, NOTE_TAG, noteTags } from "./snapshot-tags.ts";
+import { incompleteTags, isComplete, isNoteOn, NOTE_TAG, noteTags } from "./snapshot-tags.ts";
 
 /** The deadline for opening the repository. */
 const PROBE_MS = 60_000;
@@ -181,6 +181,10 @@ export async function saveSnapshot(
     await restic.run(note, { feed: (write) => write(Buffer.from(warning)) });
     return { ...result, warning };
   }
+  // An attempt of this operation that ended just after saving has most likely missed the same files.
+  if (tags.includes("kind=files"))
+    for (const attempt of (await findSnapshots(restic, [tags])).filter(isComplete))
+      await markIncomplete(restic, attempt, { allowed: "any" });
   // Tagging a snapshot changes its ID.
   const { id = saved.snapshot_id } =
     (await findSnapshots(restic, [incompleteTags(tags)])).at(-1) ?? {};

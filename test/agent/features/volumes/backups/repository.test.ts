@@ -174,3 +174,21 @@ test("the free space of a disk counts once, however many volumes it has", async 
     Bun.$`sh -c ${script} sh ${args}`.env({ PATH: `${bin}:${process.env["PATH"]}` }).text();
   expect(await availableBytes({ ...restic, shell }, ["/a", "/b", "/big"])).toBe(553 * 1024);
 });
+
+test.skipIf(!Bun.which("restic"))(
+  "an interrupted attempt counts as incomplete if its repetition is",
+  async () => {
+    const save = (operation: string, path: string) => {
+      const tags = ["shoal", "kind=files", `operation=${operation}`];
+      return saveSnapshot(restic, { host: "db.1", tags }, { paths: [path] }, () => {});
+    };
+    const rows = join(dir, "rows");
+    writeFileSync(rows, "a");
+    await restic.run(["init"]);
+    await save("1", rows);
+    await save("2", rows);
+    await save("2", "/proc/self/mem");
+    const { snapshots } = await listSnapshots(restic, { tags: ["shoal"], shouldPrepare: false });
+    expect(snapshots?.map(isComplete)).toEqual([true, false, false]);
+  },
+);
