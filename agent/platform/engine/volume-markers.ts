@@ -2,7 +2,7 @@
  * Reads and writes the marker of a local volume (core/volumes/DESIGN.md). The engine keeps a volume's files in the
  * directory `_data`, and deletes its parent with it. The marker is in that parent, where no container sees it.
  */
-import { open, readFile, realpath, rename, stat, statfs } from "node:fs/promises";
+import { open, readFile, realpath, rename, rm, stat, statfs } from "node:fs/promises";
 import { dirname, join } from "node:path";
 import { z } from "zod";
 import {
@@ -17,6 +17,7 @@ import { volumeMarker } from "../../../net/rpc/marker-schema.ts";
 import { commandRunner, errorSummary } from "../../../net/mesh/backends/backend.ts";
 import { oneAtATimeByKey } from "../../../net/wait.ts";
 import { asWitnessed, writeWitness } from "./disk-witness.ts";
+import { hasMountedFiles, isMountedInContainer, mountsIn, unlessMissing } from "./mount-points.ts";
 
 const FILE_NAME = "shoal-marker.json";
 const TAG_FILE_NAME = "shoal-restore";
@@ -25,6 +26,7 @@ const stored = z.object({
   dir: z.string().optional(),
   parent: z.string().optional(),
   witness: z.string().optional(),
+  hasMountedFiles: z.boolean().optional(),
 });
 
 /** The fields of the engine's description of a volume that locate its files. */
@@ -74,19 +76,6 @@ async function usedPathOf(volume: VolumeLocation): Promise<string | undefined> {
   return (await mountsIn(volume.Mountpoint)).includes("") ? volume.Mountpoint : path;
 }
 
-/** Returns the mount points at and below the directory, without its own path. Source: proc_pid_mountinfo(5). */
-export async function mountsIn(dir: string): Promise<string[]> {
-  const real = await realpath(dir).catch(unlessMissing);
-  if (real === undefined) return [];
-  return (await readFile("/proc/self/mountinfo", "utf8"))
-    .split("\n")
-    .map((line) => line.split(" ")[4] ?? "")
-    .map((it) =>
-      it.replaceAll(/\\([0-7]{3})/g, (_, code: string) => String.fromCharCode(parseInt(code, 8))),
-    )
-    .flatMap((it) => (`${it}/`.startsWith(`${real}/`) ? it.slice(real.length) : []));
-}
-
 /** The types of FUSE, CIFS, SMB2, 9p and overlayfs, whose inode numbers can change at any time. Source: statfs(2). */
 const UNSTABLE_TYPES = new Set([0x65735546, 0xff534d42, 0xfe534d42, 0x01021997, 0x794c7630]);
 
@@ -94,13 +83,6 @@ const EXT4 = 0xef53;
 const TMPFS = 0x01021994;
 /** The types of ext2 to ext4, XFS, Btrfs, ZFS, F2FS and tmpfs. Source: statfs(2), OpenZFS. */
 const LOCAL_TYPES = new Set([EXT4, 0x58465342, 0x9123683e, 0x2fc12fc1, 0xf2f52010, TMPFS]);
-
-/** An I/O error says nothing about which disk is there. */
-function unlessMissing(error: unknown): undefined {
-  const code = error instanceof Error && "code" in error ? error.code : undefined;
-  if (code !== "ENOENT" && code !== "ENOTDIR") throw error;
-  return undefined;
-}
 
 /** Tells a directory from the mount point below it. Device numbers can change with each boot. */
 async function directoryId(path: string | undefined): Promise<string | undefined> {
@@ -214,6 +196,10 @@ async function readStored(parent: string) {
   return stored.safeParse(parseJson(text ?? "")).data;
 }
 
+/** An application may empty its own volume. */
+const isErased = async (dir: string) =>
+  (await hasMountedFiles(dir)) === false && !(await isMountedInContainer(dir));
+
 export const DISK_MARKERS: MarkerStore = {
   read: async (volume) => {
     const parent = dirname(volume.Mountpoint);
@@ -222,8 +208,13 @@ export const DISK_MARKERS: MarkerStore = {
     const { marker, dir, witness } = file;
     return inUsedDirectory(volume, async (path) => {
       if (path === undefined) return dir === (await fileSystemId(volume)) ? marker : undefined;
-      if (dir === (await directoryId(path)))
-        return witness === undefined ? marker : asWitnessed(path, witness, marker);
+      if (dir === (await directoryId(path))) {
+        const found = witness === undefined ? marker : asWitnessed(path, witness, marker);
+        if (found !== marker || !file.hasMountedFiles || !(await isErased(path))) return found;
+        // Otherwise the marker would count again once something has written to the disk.
+        await rm(join(parent, FILE_NAME), { force: true });
+        return undefined;
+      }
       // Unless the marker was copied along with the data, the data has a disk of its own, which is not mounted.
       const isPlain = dataPathOf(volume) === volume.Mountpoint;
       return isPlain && file.parent !== (await directoryId(parent)) ? marker : undefined;
@@ -245,7 +236,14 @@ export async function writeMarker(
     if (!(await hasOwnDisk(path, parent))) return { dir };
     return { dir, witness: await writeWitness(path, volume.Mountpoint, marker) };
   });
-  const content = { marker, ...identity, parent: await directoryId(parent) };
+  // The engine deletes no files of a `device`, and an operation may empty an incomplete copy.
+  const isErasable = dataPathOf(volume) === volume.Mountpoint && !marker.isIncomplete;
+  const content = {
+    marker,
+    ...identity,
+    parent: await directoryId(parent),
+    hasMountedFiles: isErasable ? await hasMountedFiles(volume.Mountpoint) : undefined,
+  };
   // A marker is written just after a task has stopped, which is when users unmount its disk.
   const last = await readStored(parent);
   if (

@@ -569,6 +569,42 @@ describeLab(
       await remove();
     });
 
+    test("a prune that can only empty a volume's disk is a loss, unlike its task's own cleanup", async () => {
+      const host = lab.host(1);
+      const sh = (script: string) => host.run(["sh", "-ec", script]);
+      await host.engine("volume", "create", "spool");
+      const dir = await host.engine("volume", "inspect", "--format={{.Mountpoint}}", "spool");
+      await sh(`mount -t tmpfs disk ${dir}; touch ${dir}/rows`);
+      const settings = ["--mount=source=spool,target=/data", "--label=shoal.stateful=true"];
+      const create = ["service", "create", "--name=spool", "--no-resolve-image", ...settings];
+      await host.docker(...create, "--constraint=node.hostname==h1", "lab:latest");
+      const recorded = (hasFiles: boolean) =>
+        waitFor(
+          "the marker",
+          () => sh(`grep 'hasMountedFiles":${hasFiles}' ${dirname(dir)}/shoal-marker.json`),
+          WAIT,
+        );
+      await recorded(true);
+      await sh(`rm ${dir}/rows`);
+      await recorded(false);
+      await sh(`touch ${dir}/rows`);
+      await recorded(true);
+      expect(await shoal("volume ls spool")).toContain("in use");
+      await host.docker("service", "scale", "spool=0");
+      const prune = async () => {
+        await host.engine("container", "prune", "--force");
+        await host.engine("volume", "rm", "spool").catch(reasonOf);
+        return (await sh(`ls ${dir}`)) === "";
+      };
+      await waitFor("the prune", prune, WAIT);
+      await host.docker("service", "scale", "--detach", "spool=1");
+      const isLost = async () => (await shoal("why spool")).includes("shoal volume accept");
+      await waitFor("the loss", isLost, WAIT);
+      expect(await host.engine("ps", "--quiet", "--filter=volume=spool")).toBe("");
+      await host.docker("service", "rm", "spool");
+      await sh(`umount ${dir}`);
+    });
+
     test("another file system on a block device has no marker", async () => {
       const image = `/dev/shm/${basename(lab.dir)}.img`;
       const script = `import { DISK_MARKERS, stampVolume } from ${JSON.stringify(MARKERS_MODULE)};

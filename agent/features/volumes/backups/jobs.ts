@@ -18,13 +18,13 @@ import { findAnonymousData } from "../../../platform/engine/anonymous-data.ts";
 import { createEngine } from "../../../platform/engine/client.ts";
 import { hasUnsavedWrites, markSaved, unmarkSaved } from "../../../platform/engine/late-writes.ts";
 import { requireUnmounted } from "../../../platform/engine/volume-users.ts";
+import { mountsIn } from "../../../platform/engine/mount-points.ts";
 import {
   asOverwritten,
   boundDirectory,
   changeMarker,
   dataPathOf,
   DISK_MARKERS,
-  mountsIn,
   stampVolume,
   taggedDirectoryId,
   withPrivateBind,

@@ -7,7 +7,8 @@ import { CONTAINER_NAMES_MAX, DETAIL_LENGTH_MAX } from "../../../../net/rpc/volu
 import { within } from "../../../../net/wait.ts";
 import type { Engine } from "../../../platform/engine/client.ts";
 import { usesOtherDirectory } from "../../../platform/engine/pin-volumes.ts";
-import { DISK_MARKERS, mountsIn } from "../../../platform/engine/volume-markers.ts";
+import { mountsIn } from "../../../platform/engine/mount-points.ts";
+import { DISK_MARKERS } from "../../../platform/engine/volume-markers.ts";
 import type { Logger } from "../../../platform/host/logger.ts";
 import {
   listLocalVolumes,

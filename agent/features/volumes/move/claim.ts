@@ -2,11 +2,11 @@
 import { readdir } from "node:fs/promises";
 import { dirname, join } from "node:path";
 import { refusal } from "../../../../core/errors.ts";
+import { mountsIn } from "../../../platform/engine/mount-points.ts";
 import {
   DISK_MARKERS,
   hasOtherDirectory,
   lastingDirectoryId,
-  mountsIn,
   writeDurably,
 } from "../../../platform/engine/volume-markers.ts";
 
