@@ -179,16 +179,16 @@ test.skipIf(!Bun.which("restic"))(
   "an interrupted attempt counts as incomplete if its repetition is",
   async () => {
     const save = (operation: string, path: string) => {
-      const tags = ["shoal", "kind=files", `operation=${operation}`];
+      const tags = ["attempts", "kind=files", `operation=${operation}`];
       return saveSnapshot(restic, { host: "db.1", tags }, { paths: [path] }, () => {});
     };
     const rows = join(dir, "rows");
     writeFileSync(rows, "a");
-    await restic.run(["init"]);
+    await restic.run(["init"], { allowed: "any" });
     await save("1", rows);
     await save("2", rows);
     await save("2", "/proc/self/mem");
-    const { snapshots } = await listSnapshots(restic, { tags: ["shoal"], shouldPrepare: false });
+    const { snapshots } = await listSnapshots(restic, { tags: ["attempts"], shouldPrepare: false });
     expect(snapshots?.map(isComplete)).toEqual([true, false, false]);
   },
 );
