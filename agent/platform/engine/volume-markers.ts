@@ -21,12 +21,13 @@ import { hasMountedFiles, isMountedInContainer, mountsIn, unlessMissing } from "
 
 const FILE_NAME = "shoal-marker.json";
 const TAG_FILE_NAME = "shoal-restore";
+const FILLED_FILE_NAME = "shoal-filled";
 const stored = z.object({
   marker: volumeMarker,
   dir: z.string().optional(),
   parent: z.string().optional(),
   witness: z.string().optional(),
-  hasMountedFiles: z.boolean().optional(),
+  isErasable: z.boolean().optional(),
 });
 
 /** The fields of the engine's description of a volume that locate its files. */
@@ -196,9 +197,17 @@ async function readStored(parent: string) {
   return stored.safeParse(parseJson(text ?? "")).data;
 }
 
-/** An application may empty its own volume. */
-const isErased = async (dir: string) =>
-  (await hasMountedFiles(dir)) === false && !(await isMountedInContainer(dir));
+/** Reports whether the files that the last read has found are gone. An application may empty its own volume. */
+async function isErased(dir: string): Promise<boolean> {
+  const sign = Bun.file(join(dirname(dir), FILLED_FILE_NAME));
+  const [hadFiles, hasFiles] = await Promise.all([sign.exists(), hasMountedFiles(dir)]);
+  if (hasFiles === undefined || hasFiles === hadFiles) return false;
+  // A full disk must not make the marker unreadable.
+  if (hasFiles) await sign.write("").catch(() => {});
+  else if (await isMountedInContainer(dir)) await sign.delete().catch(unlessMissing);
+  else return true;
+  return false;
+}
 
 export const DISK_MARKERS: MarkerStore = {
   read: async (volume) => {
@@ -210,7 +219,7 @@ export const DISK_MARKERS: MarkerStore = {
       if (path === undefined) return dir === (await fileSystemId(volume)) ? marker : undefined;
       if (dir === (await directoryId(path))) {
         const found = witness === undefined ? marker : asWitnessed(path, witness, marker);
-        if (found !== marker || !file.hasMountedFiles || !(await isErased(path))) return found;
+        if (found !== marker || !file.isErasable || !(await isErased(path))) return found;
         // Otherwise the marker would count again once something has written to the disk.
         await rm(join(parent, FILE_NAME), { force: true });
         return undefined;
@@ -237,12 +246,13 @@ export async function writeMarker(
     return { dir, witness: await writeWitness(path, volume.Mountpoint, marker) };
   });
   // The engine deletes no files of a `device`, and an operation may empty an incomplete copy.
-  const isErasable = dataPathOf(volume) === volume.Mountpoint && !marker.isIncomplete;
+  const isPlain = dataPathOf(volume) === volume.Mountpoint && !marker.isIncomplete;
+  const isErasable = isPlain && (await mountsIn(volume.Mountpoint)).length > 0;
   const content = {
     marker,
     ...identity,
     parent: await directoryId(parent),
-    hasMountedFiles: isErasable ? await hasMountedFiles(volume.Mountpoint) : undefined,
+    ...(isErasable && { isErasable }),
   };
   // A marker is written just after a task has stopped, which is when users unmount its disk.
   const last = await readStored(parent);
@@ -253,6 +263,9 @@ export async function writeMarker(
     last.dir !== content.dir
   )
     throw new Error(`The disk of ${volume.Mountpoint} was mounted or unmounted meanwhile`);
+  // The marker of other data, or of a restored copy, starts from what is there.
+  if (!last?.isErasable || last.marker.copy !== marker.copy)
+    await rm(join(parent, FILLED_FILE_NAME), { force: true });
   await writeDurably(parent, FILE_NAME, JSON.stringify(content));
 }
 

@@ -578,12 +578,9 @@ describeLab(
       const settings = ["--mount=source=spool,target=/data", "--label=shoal.stateful=true"];
       const create = ["service", "create", "--name=spool", "--no-resolve-image", ...settings];
       await host.docker(...create, "--constraint=node.hostname==h1", "lab:latest");
+      const isFilled = async () => (await sh(`ls ${dirname(dir)}`)).includes("shoal-filled");
       const recorded = (hasFiles: boolean) =>
-        waitFor(
-          "the marker",
-          () => sh(`grep 'hasMountedFiles":${hasFiles}' ${dirname(dir)}/shoal-marker.json`),
-          WAIT,
-        );
+        waitFor("a report", async () => (await isFilled()) === hasFiles, WAIT);
       await recorded(true);
       await sh(`rm ${dir}/rows`);
       await recorded(false);
