@@ -80,9 +80,12 @@ function recordedCopies(
 /** Reports whether any service has been saved to the policy's address, which must then have a repository. */
 export function hasRepository(
   view: ClusterView,
-  { serviceName, policy }: VolumeBackupDetails,
-  { slot, nodeId, volumes }: BackupSlot,
+  details: VolumeBackupDetails,
+  place: BackupSlot,
 ): boolean {
+  const [{ serviceName, policy }, { slot, nodeId, volumes }] = [details, place];
+  // Nothing would tell the first backup of such a dump from one whose repository has vanished.
+  if (volumes.length > 0 && recordedCopies(view, details, place).length === 0) return true;
   // Each node may have a directory of its own, in which its other slots have no snapshots.
   const isNear = (copy: Volume) =>
     copy.nodeId === nodeId || !isDirectoryRepository(policy.repository);
@@ -195,7 +198,9 @@ export function planSnapshot(
     const isForeign = last && ![clusterId, ""].includes(tagValue(last, "cluster"));
     const isTrusted = known && !isOvertaken && !isForeign && !isTaken && !isSuspect;
     const unknown =
-      isTrusted && isRecorded ? unknownSnapshot(view, edits.get(copy), snapshots) : undefined;
+      isTrusted && (isRecorded || recorded.length === 0)
+        ? unknownSnapshot(view, edits.get(copy), snapshots)
+        : undefined;
     unknownId ??= unknown && shortId(unknown.id);
     const isKept = isTrusted && !unknown;
     hasForked ||= !isKept;
