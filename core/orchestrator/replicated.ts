@@ -166,10 +166,11 @@ function isServing(draft: PlanDraft, slot: Slot): boolean {
 /** Sorts slots for scaling down, with the ones to keep first. Canaries are kept even if they are failing. */
 function inKeepOrder(draft: PlanDraft, service: Service, slots: readonly Slot[]): Slot[] {
   const stable = stableServiceOf(service);
-  // A single replica is slot 1 again after each return from 0, so any other slot's data would be left then.
-  const hasOwnData =
-    replicasOf(service.spec) === 1 &&
-    localVolumeMounts(service.spec.TaskTemplate).some(({ isWritable }) => isWritable);
+  // The replicas get the lowest slots after each return from 0, so any other slot's data would be left then.
+  const hasOwnData = localVolumeMounts(service.spec.TaskTemplate).some(
+    ({ name, isWritable }) =>
+      isWritable && (replicasOf(service.spec) === 1 || name.includes(".Task.Slot")),
+  );
   const inOrder = hasOwnData && !stable ? slots.toSorted((a, b) => a.number - b.number) : [];
   const lowest = inOrder[0] && bestTask(draft, inOrder[0]);
   // A replacement that is about to start has no node yet.

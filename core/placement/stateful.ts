@@ -15,7 +15,12 @@
  * the order in which slots are created, updated and removed.
  */
 import { matchesConstraints } from "./constraint.ts";
-import { hasLocalData, isStandInName, mountAtStandIn } from "../objects/local-data.ts";
+import {
+  hasLocalData,
+  isStandInName,
+  localVolumeMounts,
+  mountAtStandIn,
+} from "../objects/local-data.ts";
 import type { NetworkId, NodeId, UnixMs } from "../ids.ts";
 import { engineOutageOf } from "../objects/engine-outage.ts";
 import { mayServe, type NodeObject } from "../objects/node.ts";
@@ -28,7 +33,7 @@ import {
 } from "../objects/service.ts";
 import { isStateful, replaceAfterMs, waitsForRemovedNode } from "../objects/stateful.ts";
 import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
-import type { Volume, VolumeUser } from "../objects/volume.ts";
+import { type Volume, volumeId, type VolumeUser } from "../objects/volume.ts";
 import { holdsAddresses } from "../store/claims.ts";
 import type { ClusterView } from "../store/view.ts";
 import { nextTaskOf, volumesOf } from "../volumes/task-volumes.ts";
@@ -51,9 +56,31 @@ export function pinnedNodeOf(
     ? record.nodeId
     : (firstPinOf(view, service, tasksOf(view, service, slotNumber)) ??
       findDataPlaces(view).own(nextTaskOf(service, slotNumber))[0]?.nodeId ??
+      namingNodeOf(view, service, slotNumber) ??
       standInNodeOf(view, service, slotNumber));
   if (nodeId === undefined || isUnpinnedFrom(view, service, nodeId, nowMs)) return undefined;
   return nodeId;
+}
+
+/** Returns the node after which the slot's volume is named, also under the name of a service that has been removed. */
+function namingNodeOf(view: ClusterView, service: Service, slot: number): NodeId | undefined {
+  const { Name, TaskTemplate } = service.spec;
+  if (!localVolumeMounts(TaskTemplate).some(({ name }) => name.includes(".Node.")))
+    return undefined;
+  const users = view.nodes().flatMap((node) =>
+    (matchesConstraints(TaskTemplate.Placement?.Constraints ?? [], node)
+      ? volumesOf(nextTaskOf(service, slot), node)
+      : []
+    )
+      .flatMap(({ name }) => view.volume(volumeId({ nodeId: node.id, name })) ?? [])
+      .flatMap((copy) => (copy.stale ? [] : copy.users))
+      .filter((it) => it.slot === slot && !it.hasLeft)
+      .map(({ serviceName }) => ({ serviceName, nodeId: node.id })),
+  );
+  const user =
+    users.find((it) => it.serviceName === Name) ??
+    users.find((it) => !view.serviceByName(it.serviceName));
+  return user?.nodeId;
 }
 
 /** Returns the only node that keeps the data of an image's volume for this slot, if the spec does not name it. */

@@ -722,3 +722,41 @@ function play(cluster: TestCluster, event: SlotEvent, nowMs: number): void {
     case "wait":
   }
 }
+
+function mounting(Source: string, options: ServiceOptions) {
+  const service = aService("db", options);
+  service.spec.TaskTemplate.ContainerSpec.Mounts = [{ Type: "volume", Source, Target: "/data" }];
+  return service;
+}
+
+test.each([
+  ["data-{{.Task.Slot}}", ["1", "2"]],
+  ["data", ["1", "3"]],
+])("with the volume %s, scaling down keeps the slots %j", (name, kept) => {
+  const service = mounting(name, { replicas: 3 });
+  const tasks = ["n1", "n1", "n2"].map((nodeId, at) => aTask(service, { nodeId, slot: at + 1 }));
+  const cluster = aState({
+    nodes: [aNode({ id: "n1" }), aNode({ id: "n2" })],
+    services: [service],
+    tasks,
+  });
+  updateSpec(cluster, "db", (spec) => scaleTo(spec, 2), START_MS);
+  runToQuiet(cluster, { planners });
+  expect(Object.keys(places(cluster.view))).toEqual(kept);
+});
+
+test.each(["db", "former"])(
+  "a new slot returns to the volume that %s has named after a node",
+  (serviceName) => {
+    const service = mounting("data-{{.Node.Hostname}}", { replicas: 1, labels: LABELS });
+    const cluster = aState({
+      nodes: [aNode({ id: "n1" }), aNode({ id: "n2" })],
+      services: [service],
+    });
+    const copy = { nodeId: "n2", name: "data-host-n2", hostname: "host-n2" };
+    const object = { ...copy, id: "n2.data-host-n2", users: [{ serviceName, slot: 1 }] };
+    cluster.apply([{ type: "create", table: "volume", object }], START_MS);
+    runToQuiet(cluster, { planners, isTogether: true });
+    expect(runningTasks(cluster.view, "db").map(({ nodeId }) => nodeId)).toEqual(["n2"]);
+  },
+);
