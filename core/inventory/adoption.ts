@@ -42,6 +42,7 @@ export type Inheritance = Pick<
   | "lastBackup"
   | "repository"
   | "repositoryId"
+  | "dump"
   | "data"
   | "marker"
   | "loss"
@@ -111,7 +112,7 @@ export function planAdoption(view: ClusterView, host: NewHost): Adoption {
     // Nothing shows any more that the state of a removed node was outdated.
     const isOvertaken =
       !former && (host.markers.get(name)?.data.epoch ?? 0) > (record?.data?.epoch ?? Infinity);
-    const { stale, lastBackup, repository, repositoryId, data, marker, loss, isUnproven } =
+    const { stale, lastBackup, repository, repositoryId, dump, data, marker, loss, isUnproven } =
       (isOvertaken ? undefined : record) ?? {};
     const identity = { ...(data && { data }), ...(marker && { marker }), ...(loss && { loss }) };
     inherited.set(name, {
@@ -120,6 +121,7 @@ export function planAdoption(view: ClusterView, host: NewHost): Adoption {
       ...(lastBackup && { lastBackup }),
       ...(repository === undefined ? {} : { repository }),
       ...(repositoryId && { repositoryId }),
+      ...(dump && { dump }),
       ...identity,
       ...(isUnproven && { isUnproven }),
     });

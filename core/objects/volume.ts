@@ -114,6 +114,12 @@ export type Volume = ObjectMeta &
     repository?: string;
     /** restic's ID of the repository that was at that address. */
     repositoryId?: string;
+    /** The same for a dump that no volume records, because other services save the files of all of its own. */
+    dump?: {
+      repository: string;
+      repositoryId?: string;
+      lastBackup?: { atMs: UnixMs; snapshotId: string };
+    };
     data?: DataRef;
     /** The marker that the node reported last. While `loss` is set, the other fields describe the lost data. */
     marker?: MarkerRef;

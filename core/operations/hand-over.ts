@@ -80,6 +80,7 @@ export function handOver(
       lastBackup,
       repository,
       repositoryId,
+      dump: old.dump,
       isUnproven: old.isUnproven,
     });
     if (hasDataIdentity(view)) edits.setData(copy, (old.data ?? edits.setData(old, newId)).id);

@@ -80,12 +80,9 @@ function recordedCopies(
 /** Reports whether any service has been saved to the policy's address, which must then have a repository. */
 export function hasRepository(
   view: ClusterView,
-  details: VolumeBackupDetails,
-  place: BackupSlot,
+  { serviceName, policy }: VolumeBackupDetails,
+  { slot, nodeId, volumes }: BackupSlot,
 ): boolean {
-  const [{ serviceName, policy }, { slot, nodeId, volumes }] = [details, place];
-  // Nothing would tell the first backup of such a dump from one whose repository has vanished.
-  if (volumes.length > 0 && recordedCopies(view, details, place).length === 0) return true;
   // Each node may have a directory of its own, in which its other slots have no snapshots.
   const isNear = (copy: Volume) =>
     copy.nodeId === nodeId || !isDirectoryRepository(policy.repository);
@@ -98,7 +95,9 @@ export function hasRepository(
   // Records of 0.3.0 do not name the address.
   const addressOf = ({ repository, lastBackup }: Volume) =>
     repository ?? (lastBackup && policy.repository);
-  return view.volumes().some((copy) => isRelated(copy) && addressOf(copy) === policy.repository);
+  const hasAddress = (copy: Volume) =>
+    [addressOf(copy), copy.dump?.repository].includes(policy.repository);
+  return view.volumes().some((copy) => isRelated(copy) && hasAddress(copy));
 }
 
 /** Another slot's first backup may have created a repository on the mount point of the one that has vanished. */
@@ -109,7 +108,9 @@ function requireSameRepository(
   id: string,
 ): void {
   for (const copy of copiesOf(slot)) {
-    const { repository, repositoryId = id } = view.volume(volumeId(copy)) ?? {};
+    const record = view.volume(volumeId(copy));
+    const { repository, repositoryId = id } =
+      (record?.repository === address ? record : record?.dump) ?? {};
     if (repository === address && repositoryId !== id)
       throw refusal(
         `the repository at ${address} is not the one to which volume ${copy.name} was last saved: mount or repair its storage, or go on with this one with --force`,
@@ -187,8 +188,14 @@ export function planSnapshot(
     const isSuspect = !isUpToDate || isUnreported || edits.get(copy)?.isUnproven;
     const isUnproven = isUpToDate ? undefined : true;
     const isRecorded = recorded.some(({ name }) => name === copy.name);
-    const address = isRecorded && { repository: policy.repository, repositoryId };
-    const known = edits.set(copy, { ...address, isUnproven }).data;
+    const address = { repository: policy.repository, ...(repositoryId && { repositoryId }) };
+    const { lastBackup } = edits.get(copy)?.dump ?? {};
+    const dump = recorded.length === 0 && { ...address, ...(lastBackup && { lastBackup }) };
+    const known = edits.set(copy, {
+      ...(isRecorded && { ...address, repositoryId }),
+      ...(dump && { dump }),
+      isUnproven,
+    }).data;
     const isOvertaken = snapshots.some((it) => {
       const saved = dataOf(it, copy.name);
       return saved && saved.id === known?.id && saved.epoch > known.epoch;
@@ -197,9 +204,10 @@ export function planSnapshot(
     const last = snapshots.findLast((it) => dataOf(it, copy.name)?.id === known?.id);
     const isForeign = last && ![clusterId, ""].includes(tagValue(last, "cluster"));
     const isTrusted = known && !isOvertaken && !isForeign && !isTaken && !isSuspect;
+    const record = isRecorded ? edits.get(copy) : dump;
     const unknown =
-      isTrusted && (isRecorded || recorded.length === 0)
-        ? unknownSnapshot(view, edits.get(copy), snapshots)
+      isTrusted && record
+        ? unknownSnapshot(view, { ...record, name: copy.name, data: known }, snapshots)
         : undefined;
     unknownId ??= unknown && shortId(unknown.id);
     const isKept = isTrusted && !unknown;
@@ -288,7 +296,12 @@ export function recordBackup(
     const { marker } = record ?? {};
     const settings = { repository: policy.repository, isDump: policy.dump !== undefined };
     const saved = { ...lastBackup, ...settings, secretIds, ...(marker && { marker }) };
-    edits.set(copy, { ...(names.includes(copy.name) && { lastBackup: saved }), users });
+    const dump = names.length === 0 && record?.dump && { ...record.dump, lastBackup };
+    edits.set(copy, {
+      ...(names.includes(copy.name) && { lastBackup: saved }),
+      ...(dump && { dump }),
+      users,
+    });
   }
   return edits.actions();
 }

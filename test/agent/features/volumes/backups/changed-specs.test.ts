@@ -55,6 +55,38 @@ test.each<[Partial<Container>, number]>([
   expect(cluster.repository).toHaveLength(count);
 });
 
+test("a dump keeps its repository and history although another service saves its volume's files", async () => {
+  const cluster = aDumpCluster();
+  const { view, apply, repository, hooks, backUp } = cluster;
+  const part = (Subpath: string) => [
+    { Type: "volume", Source: "data", Target: "/data", VolumeOptions: { Subpath } },
+  ];
+  update(cluster, { Mounts: part("db") });
+  const { spec } = aBackedUpService({ replicas: 0 });
+  spec.TaskTemplate.ContainerSpec.Mounts = part("web");
+  apply([
+    { type: "create", table: "service", object: { id: "web", spec: { ...spec, Name: "web" } } },
+  ]);
+  const mustExist: unknown[] = [];
+  hooks.onJob = (job) => void (job.type === "list" && mustExist.push(job.mustExist === true));
+  const counts: number[] = [];
+  const save = async () => {
+    expect(await backUp()).toStartWith("done");
+    apply(view.operations().map(({ id }) => ({ type: "remove", table: "operation", id })));
+    counts.push(repository.length);
+    return view.volume("n1.data")?.dump ?? expect.unreachable();
+  };
+  const dump = await save();
+  await save();
+  // The cluster goes back to the first dump.
+  apply([{ type: "update", table: "volume", id: "n1.data", set: { dump } }]);
+  await save();
+  expect([mustExist, counts]).toEqual([
+    [false, true, true],
+    [1, 1, 2],
+  ]);
+});
+
 test("no dump is saved of a task that has got another volume during the backup", async () => {
   const cluster = aDumpCluster();
   await cluster.backUp();

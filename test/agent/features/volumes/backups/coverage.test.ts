@@ -3,10 +3,7 @@ import { expect, test } from "bun:test";
 import { whyReport } from "../../../../../agent/api/routes/monitoring/why.ts";
 import { listCoverage } from "../../../../../agent/api/routes/volumes/coverage.ts";
 import { driveCheck } from "../../../../../agent/features/volumes/backups/check-driver.ts";
-import {
-  hasRepository,
-  recordBackup,
-} from "../../../../../agent/features/volumes/backups/backup-plan.ts";
+import { recordBackup } from "../../../../../agent/features/volumes/backups/backup-plan.ts";
 import { refuseUnlistedBackup } from "../../../../../agent/features/volumes/backups/later-backups.ts";
 import { putVolume } from "../../../../../core/operations/hand-over.ts";
 import { checkOperation } from "../../../../../core/orchestrator/repository-checks.ts";
@@ -397,11 +394,3 @@ test.each(["before", "after"])(
     await covered();
   },
 );
-
-test("a dump that no volume records never creates a repository by itself", () => {
-  const part = (Subpath: string) => volume("data", { Subpath });
-  const { view, db, nodeId } = withNeighbour([part("db")], part("web"), FILES);
-  const subject = { serviceId: "db", serviceName: "db", policy: policyOf(db()) };
-  const slot = { slot: 1, key: "1", nodeId, volumes: ["data"] };
-  expect(hasRepository(view, { kind: "backup", ...subject, results: [] }, slot)).toBe(true);
-});
