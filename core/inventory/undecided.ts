@@ -109,6 +109,14 @@ export function findUndecided(
           ? `${advice.text}. So did ${listText(others, SLOTS_SHOWN_MAX)}`
           : advice.text;
       found.set(id, { id, service, isWaiting: false, ...advice, text });
+      // A service that mounts the volume again has no entry on the copy that was current meanwhile.
+      for (const other of currentUsers(view, own).filter((it) => hasReturned(usable, own, it))) {
+        const sharer = view.serviceByName(other.serviceName);
+        const key = `${sharer?.id}/${own.id}`;
+        if (!sharer || found.has(key)) continue;
+        const shared = `${text}. ${other.serviceName}.${other.slot} uses that copy too`;
+        found.set(key, { id: key, service: sharer, isWaiting: false, ...advice, text: shared });
+      }
     }
   }
   for (const it of ofLostState(view, usable)) found.getOrInsert(it.id, it);
@@ -174,6 +182,14 @@ export function findUndecided(
     ...ofScheduler(view).filter(({ service }) => !waiting.has(service.id)),
   ];
 }
+
+const hasReturned = (volumes: readonly Volume[], own: Volume, user: VolumeUser) =>
+  !user.hasLeft &&
+  !user.isChosen &&
+  volumes.some(
+    ({ name, users }) =>
+      name === own.name && users.some((it) => it.isAccepted && userKey(it) === userKey(user)),
+  );
 
 /** Finds the slots of which only a marker still says that they have left data behind. */
 function ofLostState(view: UserView, usable: readonly Volume[]): Undecided[] {
