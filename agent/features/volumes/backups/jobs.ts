@@ -246,6 +246,13 @@ async function prepareRestore(
       });
     }
     await requireApart(options, volumes);
+    for (const { name, volume } of await locate(socketPath, volumes)) {
+      const path = volume.Options?.["device"] && dataPathOf(volume);
+      if (path && !(await boundDirectory(volume)))
+        throw refusal(
+          `the directory ${path} of volume ${name} does not exist: mount its disk or create the directory, and restore again`,
+        );
+    }
     for (const dir of await plainDirectories(socketPath, volumes)) await markSaved(dir);
     const unopenedId = isHeld && (await diskIdOf(socketPath, volumes, tag));
     if (unopenedId && (await areEmpty(socketPath, volumes))) return { diskId: unopenedId };

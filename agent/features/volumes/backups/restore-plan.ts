@@ -203,7 +203,11 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
           `snapshot ${shortId(snapshot.id)} has the data that was last chosen for ${Name}.${replica.key}, but ${shortId(latest.id)} has later data of volume ${choice.older}: choose one with --snapshot, and then restore the other volume by name`,
         );
       if (!chosen) refuseOtherCluster(view, snapshots, snapshot);
-      if (isLostOnly) refuseIntactShare(view, request, replica, saved);
+      if (isLostOnly)
+        refuseIntact(view, request, replica, {
+          saved,
+          isOwnFiles: !isForeign && !isDump(snapshot),
+        });
       const later = isLostOnly ? laterBackup(view, request, snapshot, saved) : undefined;
       if (later && !later.substitute)
         throw refusal(
@@ -321,23 +325,30 @@ function refuseStranded(
     );
 }
 
-/** `--all` must not take back what another service has written to a volume that is intact. */
-function refuseIntactShare(
+/** `--all` must not take back the writes to a volume that is intact. A dump's load leaves such volumes alone. */
+function refuseIntact(
   view: ClusterView,
   request: RestoreRequest,
   replica: Replica,
-  saved: string[],
+  { saved, isOwnFiles }: { saved: string[]; isOwnFiles: boolean },
 ) {
   const lost = saved.filter((name) => isLost(view, request, replica, [name]));
   const intact = saved.filter((name) => !lost.includes(name));
-  const [other] = (
-    lost.length > 0 ? usersOfVolumes(view, replica.nodeId ?? "", intact) : []
-  ).filter(({ service }) => service.id !== request.service.id && !isJob(service.spec));
-  if (!other) return;
-  const commands = lost.map((name) => `"shoal volume restore ${name} --slot ${replica.key}"`);
-  throw refusal(
-    `service ${other.service.spec.Name} shares an intact volume with ${request.service.spec.Name}.${replica.key}: restore only what is lost, with ${commands.join(" and ")}`,
+  if (lost.length === 0 || intact.length === 0) return;
+  const [{ Name }, { key }] = [request.service.spec, replica];
+  const other = usersOfVolumes(view, replica.nodeId ?? "", intact).find(
+    ({ service }) => service.id !== request.service.id && !isJob(service.spec),
   );
+  const commands = lost.map((name) => `"shoal volume restore ${name} --slot ${key}"`);
+  const fix = `restore only what is lost, with ${commands.join(" and ")}`;
+  if (other)
+    throw refusal(
+      `service ${other.service.spec.Name} shares an intact volume with ${Name}.${key}: ${fix}`,
+    );
+  if (isOwnFiles)
+    throw refusal(
+      `volume ${intact.join(", ")} of ${Name}.${key} is intact, and may have later writes: ${fix}, or, if the volumes must match, take all of them back with "shoal volume restore ${Name} --slot ${key}"`,
+    );
 }
 
 export function refuseOtherCluster(

@@ -190,3 +190,23 @@ test("a restore that finds the node's disk full says what to do", async () => {
     /disk of host-n1 is full.*free some space.*--node/,
   );
 });
+
+test("--all takes back no volume that is intact, and both ways that it offers work", async () => {
+  const cluster = aBackupCluster({ labels: { "shoal.stateful": "true" } });
+  update(cluster, mounting("data", "logs"));
+  await cluster.backUp();
+  const set = { loss: "missing" as const };
+  cluster.apply([{ type: "update", table: "volume", id: "n1.logs", set }]);
+  const { problems, result } = await cluster.restore({ isLostOnly: true });
+  expect([problems, result]).toEqual([
+    [expect.stringMatching(/restore logs --slot 1.*restore db --slot 1/)],
+    undefined,
+  ]);
+  const restored: string[] = [];
+  cluster.hooks.onJob = (job) => {
+    if (job.type === "restore") restored.push(job.volumes.map(({ name }) => name).join());
+  };
+  await cluster.restore({ volume: "logs", slotKey: "1" });
+  await cluster.restore({ slotKey: "1" });
+  expect(restored).toEqual(["logs", "data,logs"]);
+});

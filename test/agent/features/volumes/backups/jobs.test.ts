@@ -172,6 +172,40 @@ describe("while a standalone container mounts the volume", () => {
   });
 });
 
+test("a restore names the directory of a `device` that is missing", async () => {
+  const dir = mkdtempSync(join(tmpdir(), "shoal-jobs-"));
+  const socketPath = join(dir, "engine.sock");
+  const volume = {
+    Driver: "local",
+    Mountpoint: dir,
+    Options: { o: "bind", device: `${dir}/gone` },
+  };
+  const engine = Bun.serve({
+    unix: socketPath,
+    fetch: ({ url }) => Response.json(url.includes("/containers/json") ? [] : volume),
+  });
+  const job: BackupJob = {
+    type: "prepare-restore",
+    snapshotId: "1",
+    volumes: [{ name: "data", labels: {}, options: {}, source: "data" }],
+    mustBeNew: false,
+    safety: { host: "db.1", tags: [] },
+  };
+  const { signal } = new AbortController();
+  const context = {
+    socketPath,
+    nodeId: "n1",
+    signal,
+    sandboxStep,
+    onProgress() {},
+    onDumpWait() {},
+  };
+  const failure = await runJob(context, { ...REQUEST, job }).catch(reasonOf);
+  await engine.stop(true);
+  rmSync(dir, { recursive: true });
+  expect(failure).toContain(`${dir}/gone of volume data does not exist`);
+});
+
 test("the engine's stream is split correctly wherever its chunks end", () => {
   const frame = (stream: number, text: string) =>
     Buffer.from([stream, 0, 0, 0, 0, 0, 0, text.length, ...Buffer.from(text)]);
