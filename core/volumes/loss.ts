@@ -173,7 +173,9 @@ export function describeLoss(
   const back = source
     ? `return to the data from before its move with "${acceptCommand(source)}", `
     : "";
-  const saved = snapshotAdvice(copy, spec, nowMs, isLater && slot ? slot : undefined);
+  // Another replica's node may be down only for a reboot.
+  const own = slot && (spec?.Mode.Replicated?.Replicas ?? 1) > 1 ? { ifLost: slot } : undefined;
+  const saved = snapshotAdvice(copy, spec, nowMs, isLater && slot ? slot : own);
   const text = `volume ${name} on ${hostname} ${LOSS_TEXTS[loss]}`;
   if (loss === "older" && copy.isAfterBackup)
     return {

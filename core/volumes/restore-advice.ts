@@ -7,6 +7,9 @@ import { roughDuration } from "../text.ts";
 
 type Subject = Pick<ServiceSpec, "Name" | "Labels">;
 
+/** `ifLost` limits the command that first checks for later copies to one slot. */
+type SlotChoice = number | string | { ifLost: number };
+
 /**
  * Names the copy's latest snapshot and the command that restores it. Returns undefined if there is no snapshot. The age
  * needs `nowMs`, which a message that is stored must leave out, or it would be written again and again.
@@ -15,7 +18,7 @@ export function restoreAdvice(
   { lastBackup, isUnproven }: Pick<Volume, "lastBackup" | "isUnproven">,
   spec: Subject | undefined,
   nowMs?: UnixMs,
-  slot?: number,
+  slot?: SlotChoice,
 ): string | undefined {
   if (!lastBackup) return undefined;
   const age = nowMs === undefined ? "" : `, ${roughDuration(nowMs - lastBackup.atMs)} old`;
@@ -29,7 +32,7 @@ export function snapshotAdvice(
   copy: Pick<Volume, "lastBackup" | "isUnproven" | "repository">,
   spec: Subject | undefined,
   nowMs?: UnixMs,
-  slot?: number,
+  slot?: SlotChoice,
 ): string | undefined {
   if (copy.lastBackup || !copy.repository || !spec) return restoreAdvice(copy, spec, nowMs, slot);
   return `choose a snapshot from "shoal volume snapshots ${spec.Name}"`;
@@ -39,9 +42,15 @@ export function snapshotAdvice(
  * Returns the quoted command that brings back a slot's data. Without `slot`, it is the one that first checks for later
  * copies. Without backup labels, another service has saved the data, or the command says that they are missing.
  */
-export function restoreCommand(spec: Subject | undefined, slot?: number | string): string {
+export function restoreCommand(spec: Subject | undefined, slot?: SlotChoice): string {
   const { Name, Labels = {} } = spec ?? {};
   if (!(REPOSITORY_LABEL in Labels)) return '"shoal volume restore --all"';
   const lacksLoad = DUMP_LABEL in Labels && !(LOAD_LABEL in Labels);
-  return `"shoal volume restore ${Name} ${slot === undefined ? "--all" : `--slot ${slot}`}${lacksLoad ? ' --load COMMAND" (see "shoal help backups")' : '"'}`;
+  const flags =
+    typeof slot === "object"
+      ? `--all --slot ${slot.ifLost}`
+      : slot === undefined
+        ? "--all"
+        : `--slot ${slot}`;
+  return `"shoal volume restore ${Name} ${flags}${lacksLoad ? ' --load COMMAND" (see "shoal help backups")' : '"'}`;
 }

@@ -66,7 +66,7 @@ export function addVolumeBackupCommands(volume: Command): void {
       new Option(
         "--all",
         "Restore every lost volume, of the service or of all: its node is down or removed, or a new volume has replaced it",
-      ).conflicts(["snapshot", "slot", "node", "as", "force", "detach"]),
+      ).conflicts(["snapshot", "node", "as", "force", "detach"]),
     )
     .option(...DETACH)
     .action(clientAction("changes", async () => (await loadVolume()).restoreVolumes));

@@ -54,11 +54,12 @@ export async function restoreVolumes(
   ref: string | undefined,
   flags: VolumeRestoreFlags,
 ): Promise<void> {
-  if (ref === undefined && (!flags.all || flags.load !== undefined)) {
-    const fix = flags.all ? "--load needs a service" : "Specify a service or volume, or --all";
+  if (ref === undefined && (!flags.all || (flags.load ?? flags.slot) !== undefined)) {
+    const flag = flags.load === undefined ? "--slot" : "--load";
+    const fix = flags.all ? `${flag} needs a service` : "Specify a service or volume, or --all";
     throw new ClusterError("invalid-argument", fix);
   }
-  if (ref === undefined || flags.all) return restoreLostVolumes(api, ref, flags.load);
+  if (ref === undefined || flags.all) return restoreLostVolumes(api, ref, flags);
   const body = { ...choiceOf(flags), As: flags.as, Force: flags.force };
   const { ID = "" } = await requestRestore(api, ref, body);
   await followOperation(api, ID, flags);
@@ -117,7 +118,11 @@ async function servicesToRestore(api: ApiClient): Promise<string[]> {
 }
 
 /** Restores one service after the other, and continues after a failure. */
-async function restoreLostVolumes(api: ApiClient, only?: string, Load?: string): Promise<void> {
+async function restoreLostVolumes(
+  api: ApiClient,
+  only: string | undefined,
+  flags: VolumeRestoreFlags,
+): Promise<void> {
   const names = only === undefined ? await servicesToRestore(api) : [only];
   if (names.length === 0) return print(`No service has the label ${REPOSITORY_LABEL}`);
   const failed = new Set<string>();
@@ -127,7 +132,10 @@ async function restoreLostVolumes(api: ApiClient, only?: string, Load?: string):
       print(`${name}: not restored: ${problem}`);
     };
     try {
-      const { ID, Problems } = await requestRestore(api, name, { LostOnly: true, Load });
+      const { ID, Problems } = await requestRestore(api, name, {
+        ...choiceOf(flags),
+        LostOnly: true,
+      });
       for (const problem of Problems) report(problem);
       if (ID !== undefined) await followOperation(api, ID);
       else if (Problems.length === 0) print(`${name}: no volume is lost`);

@@ -203,11 +203,6 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
           `snapshot ${shortId(snapshot.id)} has the data that was last chosen for ${Name}.${replica.key}, but ${shortId(latest.id)} has later data of volume ${choice.older}: choose one with --snapshot, and then restore the other volume by name`,
         );
       if (!chosen) refuseOtherCluster(view, snapshots, snapshot);
-      if (isLostOnly)
-        refuseIntact(view, request, replica, {
-          saved,
-          isOwnFiles: !isForeign && !isDump(snapshot),
-        });
       const later = isLostOnly ? laterBackup(view, request, snapshot, saved) : undefined;
       if (later && !later.substitute)
         throw refusal(
@@ -220,6 +215,8 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
         throw refusal(omittedText(view, request, replica, snapshot, omitted[0]));
       if (isLostOnly)
         refuseBetterCopy(view, service, { replica, volumes, saved }, [snapshot, best]);
+      if (isLostOnly || !(chosen ?? request.volume ?? node ?? newVolume))
+        refuseIntact(view, request, replica, { saved, snapshot: best, isForeign });
       const input = { replica, snapshot: best, planned: plan.slots, kept };
       const planned = planSlot(view, { ...request, service: running, node: home ?? node }, input);
       plan.slots.push(planned);
@@ -325,12 +322,12 @@ function refuseStranded(
     );
 }
 
-/** `--all` must not take back the writes to a volume that is intact. A dump's load leaves such volumes alone. */
+/** The restore of a lost volume must not take back the writes to one that is intact, unless a user asks for that. */
 function refuseIntact(
   view: ClusterView,
   request: RestoreRequest,
   replica: Replica,
-  { saved, isOwnFiles }: { saved: string[]; isOwnFiles: boolean },
+  { saved, snapshot, isForeign }: { saved: string[]; snapshot: Snapshot; isForeign: boolean },
 ) {
   const lost = saved.filter((name) => isLost(view, request, replica, [name]));
   const intact = saved.filter((name) => !lost.includes(name));
@@ -339,15 +336,17 @@ function refuseIntact(
   const other = usersOfVolumes(view, replica.nodeId ?? "", intact).find(
     ({ service }) => service.id !== request.service.id && !isJob(service.spec),
   );
-  const commands = lost.map((name) => `"shoal volume restore ${name} --slot ${key}"`);
-  const fix = `restore only what is lost, with ${commands.join(" and ")}`;
-  if (other)
+  const command = (subject: string) =>
+    `"shoal volume restore ${subject} --slot ${key} --snapshot ${shortId(snapshot.id)}"`;
+  const fix = `restore only what is lost, with ${lost.map(command).join(" and ")}`;
+  if (other && request.isLostOnly)
     throw refusal(
       `service ${other.service.spec.Name} shares an intact volume with ${Name}.${key}: ${fix}`,
     );
-  if (isOwnFiles)
+  // A load has its own rules, and so has a copy that holds another slot's data.
+  if (!isDump(snapshot) && !isForeign)
     throw refusal(
-      `volume ${intact.join(", ")} of ${Name}.${key} is intact, and may have later writes: ${fix}, or, if the volumes must match, take all of them back with "shoal volume restore ${Name} --slot ${key}"`,
+      `volume ${intact.join(", ")} of ${Name}.${key} is intact, and may have later writes: ${fix}, or, if the volumes must match, take all of them back with ${command(Name)}`,
     );
 }
 

@@ -191,7 +191,7 @@ test("a restore that finds the node's disk full says what to do", async () => {
   );
 });
 
-test("--all takes back no volume that is intact, and both ways that it offers work", async () => {
+test("a restore takes back no volume that is intact, and both ways that it offers work", async () => {
   const cluster = aBackupCluster({ labels: { "shoal.stateful": "true" } });
   update(cluster, mounting("data", "logs"));
   await cluster.backUp();
@@ -206,7 +206,24 @@ test("--all takes back no volume that is intact, and both ways that it offers wo
   cluster.hooks.onJob = (job) => {
     if (job.type === "restore") restored.push(job.volumes.map(({ name }) => name).join());
   };
-  await cluster.restore({ volume: "logs", slotKey: "1" });
-  await cluster.restore({ slotKey: "1" });
+  expect(await cluster.restore({ slotKey: "1" }).catch(String)).toContain("is intact");
+  const named = { slotKey: "1", snapshotRef: cluster.repository[0]?.id ?? "" };
+  await cluster.restore({ ...named, volume: "logs" });
+  cluster.apply([{ type: "update", table: "volume", id: "n1.logs", set }]);
+  await cluster.restore(named);
   expect(restored).toEqual(["logs", "data,logs"]);
+});
+
+test("the advice for one replica's lost volume restores no other replica", async () => {
+  const cluster = aBackupCluster({ replicas: 2, labels: { "shoal.stateful": "true" } });
+  await cluster.backUp();
+  const id = `${cluster.nodeOf(2)}.data`;
+  cluster.setAvailability("n3", "active");
+  cluster.setState(cluster.nodeOf(1) ?? "", "down");
+  cluster.apply([{ type: "update", table: "volume", id, set: { loss: "missing" } }]);
+  const [{ fix } = expect.unreachable()] = findUndecided(cluster.view, cluster.view.volumes());
+  expect(fix).toContain('"shoal volume restore db --all --slot 2"');
+  const { result } = await cluster.restore({ isLostOnly: true, slotKey: "2" });
+  expect(result).toMatch(/^done: db\.2: restored[^;]*$/);
+  expect(result).not.toContain("db.1");
 });
