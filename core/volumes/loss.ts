@@ -154,7 +154,8 @@ export function describeLoss(
     Pick<
       Volume,
       "loss" | "lastBackup" | "repository" | "isUnproven" | "isAfterBackup" | "hasDevice"
-    >,
+    > &
+    Partial<Pick<Volume, "users">>,
   spec?: ServiceSpec,
   nowMs?: UnixMs,
   move?: { source: Volume | undefined; slot: number },
@@ -173,8 +174,11 @@ export function describeLoss(
   const back = source
     ? `return to the data from before its move with "${acceptCommand(source)}", `
     : "";
-  // Another replica's node may be down only for a reboot.
-  const own = slot && (spec?.Mode.Replicated?.Replicas ?? 1) > 1 ? { ifLost: slot } : undefined;
+  // Another replica's node may be down only for a reboot. A shared copy is saved as its lowest slot.
+  const slots = (copy.users ?? []).filter((it) => it.serviceName === spec?.Name && !it.hasLeft);
+  const ifLost = Math.min(...slots.map((it) => it.slot));
+  const { Replicas = 1 } = spec?.Mode.Replicated ?? {};
+  const own = Replicas > 1 && ifLost <= Replicas ? { ifLost } : undefined;
   const saved = snapshotAdvice(copy, spec, nowMs, isLater && slot ? slot : own);
   const text = `volume ${name} on ${hostname} ${LOSS_TEXTS[loss]}`;
   if (loss === "older" && copy.isAfterBackup)

@@ -138,10 +138,10 @@ export function createDisaster(sim: Sim, parts: Parts) {
     // The saved state has no load command if the service was saved as files at that time.
     for (const [, name = ""] of problem.matchAll(/of (\S+) is a dump/g))
       await restore(name, { LostOnly: true, Load: "load" });
-    for (const [, name = "", Slot] of problem.matchAll(
-      /only what is lost, with "shoal volume restore (\S+) --slot (\d+)"/g,
+    for (const [, name = "", Slot, Snapshot] of problem.matchAll(
+      /only what is lost, with "shoal volume restore (\S+) --slot (\d+) --snapshot (\w+)"/g,
     ))
-      await restore(name, { Slot });
+      await restore(name, { Slot, Snapshot });
     // Only a user can decide about the later snapshot of a service that is unknown, or has been restored already.
     for (const [, other = "", Snapshot, name = "", Slot] of problem.matchAll(
       /service (\S+) has saved [^,]*, which is later than (\w+) of (\S+)\.(\d+):/g,

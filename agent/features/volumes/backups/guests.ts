@@ -33,7 +33,7 @@ export function isGuest(
   if (!copy || copy.loss) return false;
   const serviceName = service.spec.Name;
   const isInPlace = node ? node.id === nodeId : view.node(nodeId)?.status.state === "ready";
-  const isNamed = (slotKey ?? snapshotRef) !== undefined;
+  const isNamed = !isLostOnly && (slotKey ?? snapshotRef) !== undefined;
   // A copy that was never saved is no slot's backed-up data, so the user may choose a slot for it.
   if (isInPlace && isNamed && !copy.lastBackup) return false;
   const latest = latestOfVolume(snapshots, key, name);

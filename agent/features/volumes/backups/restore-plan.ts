@@ -116,7 +116,7 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
     (replica) => key === undefined || replica.key === key,
   );
   if (key !== undefined) replicas.splice(1);
-  if (replicas.length === 0 && !isLostOnly) {
+  if (replicas.length === 0 && (!isLostOnly || key !== undefined)) {
     const which = key === undefined ? "replicas" : `slot ${key}`;
     throw refusal(
       `service ${Name} has no ${which}: scale it up, or restore into a new volume with --slot and --as`,
@@ -215,7 +215,8 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
         throw refusal(omittedText(view, request, replica, snapshot, omitted[0]));
       if (isLostOnly)
         refuseBetterCopy(view, service, { replica, volumes, saved }, [snapshot, best]);
-      if (isLostOnly || !(chosen ?? request.volume ?? node ?? newVolume))
+      const isElsewhere = node && node.id !== replica.nodeId;
+      if (isLostOnly || !(chosen ?? request.volume ?? newVolume ?? isElsewhere))
         refuseIntact(view, request, replica, { saved, snapshot: best, isForeign });
       const input = { replica, snapshot: best, planned: plan.slots, kept };
       const planned = planSlot(view, { ...request, service: running, node: home ?? node }, input);

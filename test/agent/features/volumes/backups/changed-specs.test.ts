@@ -206,7 +206,8 @@ test("a restore takes back no volume that is intact, and both ways that it offer
   cluster.hooks.onJob = (job) => {
     if (job.type === "restore") restored.push(job.volumes.map(({ name }) => name).join());
   };
-  expect(await cluster.restore({ slotKey: "1" }).catch(String)).toContain("is intact");
+  for (const node of [undefined, cluster.view.node("n1")])
+    expect(await cluster.restore({ slotKey: "1", node }).catch(String)).toContain("is intact");
   const named = { slotKey: "1", snapshotRef: cluster.repository[0]?.id ?? "" };
   await cluster.restore({ ...named, volume: "logs" });
   cluster.apply([{ type: "update", table: "volume", id: "n1.logs", set }]);
@@ -226,4 +227,16 @@ test("the advice for one replica's lost volume restores no other replica", async
   const { result } = await cluster.restore({ isLostOnly: true, slotKey: "2" });
   expect(result).toMatch(/^done: db\.2: restored[^;]*$/);
   expect(result).not.toContain("db.1");
+  const unknown = cluster.restore({ isLostOnly: true, slotKey: "9" });
+  expect(await unknown.catch(String)).toContain("has no slot 9");
+});
+
+test("the advice for a copy that replicas share names the slot that has its snapshots", async () => {
+  const cluster = aBackupCluster({ labels: { "shoal.stateful": "true" } });
+  await cluster.backUp();
+  cluster.scale(2);
+  cluster.apply([{ type: "update", table: "volume", id: "n1.data", set: { loss: "missing" } }]);
+  const [{ fix } = expect.unreachable()] = findUndecided(cluster.view, cluster.view.volumes());
+  expect(fix).toContain("--all --slot 1");
+  expect((await cluster.restore({ isLostOnly: true, slotKey: "1" })).result).toStartWith("done");
 });
