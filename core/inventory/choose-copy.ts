@@ -158,6 +158,20 @@ export function planAcceptance(
   };
 }
 
+/** Returns the other volumes of the slots on the copy's node that they cannot use until those are accepted too. */
+export function unacceptedBeside(view: ClusterView, copy: Volume, users: readonly VolumeUser[]) {
+  const keys = new Set(users.map(userKey));
+  return view
+    .volumesByNode(copy.nodeId)
+    .filter(({ id, stale }) => id !== copy.id && stale?.reason !== "incomplete")
+    .filter((other) =>
+      other.users.some(
+        (it) => keys.has(userKey(it)) && (other.stale ?? it.hasLeft) && isMounting(view, it, other),
+      ),
+    )
+    .map(({ name }) => name);
+}
+
 const withoutCause = ({ unmountedBy: _unmountedBy, ...user }: VolumeUser) => user;
 
 /** Only a stateful slot waits for the copy to which it returns. */

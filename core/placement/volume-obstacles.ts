@@ -51,6 +51,8 @@ export type VolumeObstacle = Advice & {
   isLeft?: true;
   /** True if the copy has no data of its own, so that the fix is to delete or overwrite it, which needs its node. */
   isSpare?: true;
+  /** True if a user has returned the slot to this node with only some of its volumes. */
+  isSplit?: true;
 };
 
 /** Maps the ID of each fenced copy to the running operation that fences it. */
@@ -93,7 +95,12 @@ export function volumeObstacles(
   const recordObstacle = (volume: Volume, isWritable: boolean): VolumeObstacle | undefined => {
     if (volume.stale) {
       const [own] = places.recorded(task, volume.name).filter(({ stale }) => !stale);
-      return staleObstacle(volume, own);
+      const obstacle = staleObstacle(volume, own);
+      const isHere = ({ nodeId }: VolumeCopy) => nodeId === volume.nodeId;
+      if (!own || volume.stale.reason !== "moved" || !places.own(task).some(isHere))
+        return obstacle;
+      const fix = `the slot has other volumes there, so return to this copy too (${acceptCommand(volume)} --force), or accept those on ${own.hostname}`;
+      return { text: obstacle.text, fix, isTemporary: false, isSplit: true };
     }
     if (volume.loss && service && isStateful(service.spec))
       return {

@@ -238,6 +238,7 @@ function placeOnPinnedNode(
   const obstacle = requirements.volumeObstacle?.(pinnedNode.node);
   const problem = failed && explainPinnedNode(task, pinnedNode.node, failed);
   if (missing && !failed) return awaitDecision(draft, task, missing);
+  if (obstacle?.isSplit) return awaitDecision(draft, task, obstacle);
   const isBeyondReach = obstacle?.isSpare && pinnedNode.node.status.state === "down";
   const reason = obstacle && !isBeyondReach ? `${obstacle.text}: ${obstacle.fix}` : (problem ?? "");
   markUnschedulable(draft, task, reason);

@@ -1,7 +1,7 @@
 /** Handles a user's decision that a volume's slots continue on one copy. */
 import { refusal } from "../../../../core/errors.ts";
 import { newId } from "../../../../core/ids.ts";
-import { planAcceptance } from "../../../../core/inventory/choose-copy.ts";
+import { planAcceptance, unacceptedBeside } from "../../../../core/inventory/choose-copy.ts";
 import { hasStarted } from "../../../../core/objects/task.ts";
 import { writersOf } from "../../../../core/volumes/task-volumes.ts";
 import type { Volume } from "../../../../core/objects/volume.ts";
@@ -20,6 +20,7 @@ export async function acceptCopy(
   checkVolumeName(request.name);
   let Slots: string[] = [];
   let Without: string[] = [];
+  let Remaining: string[] = [];
   // A host that has joined again has the name of its former node.
   const copyOf = (view: ClusterView) =>
     findCopy(view, request, ({ nodeId }) => {
@@ -40,6 +41,7 @@ export async function acceptCopy(
         );
       Slots = users.map(({ serviceName, slot }) => (slot ? `${serviceName}.${slot}` : serviceName));
       Without = givenUp;
+      Remaining = unacceptedBeside(view, copy, users);
       // The record's version also guards a decision that changes nothing.
       const guard = {
         type: "update",
@@ -51,7 +53,11 @@ export async function acceptCopy(
       return actions.length > 0 ? actions : [guard];
     }),
   );
-  return Without.length > 0 ? { Slots, Without } : { Slots };
+  return {
+    Slots,
+    ...(Without.length > 0 && { Without }),
+    ...(Remaining.length > 0 && { Remaining }),
+  };
 }
 
 /** The alert would end and backups would succeed, while a task writes to a directory that nothing else sees. */

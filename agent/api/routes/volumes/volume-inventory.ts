@@ -44,7 +44,9 @@ export const VOLUME_INVENTORY_ROUTES = [
         force: "If true, also stop the tasks that run on another copy",
       },
       responses: {
-        200: json("Slots: the slots that continue on the copy"),
+        200: json(
+          "Slots: the slots that continue on the copy. Remaining: their other volumes there that need accepting too",
+        ),
         400: "The copy is incomplete or locked, or a task runs on another; the message suggests a fix",
         404: "No such volume on that node",
       },

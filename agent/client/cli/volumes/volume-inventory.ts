@@ -46,12 +46,16 @@ export async function listVolumes(
 }
 
 export async function acceptVolume(api: ApiClient, name: string, flags: CopyFlags): Promise<void> {
-  const { Slots, Without } = await requestAcceptance(api, name, flags);
+  const { Slots, Without, Remaining = [] } = await requestAcceptance(api, name, flags);
   const users = Slots.length > 0 ? ` for ${Slots.join(", ")}` : "";
   const without = Without ? `, without volume ${Without.join(", ")}` : "";
   print(
     `Accepted volume ${name} on ${flags.node}${users}${without}. Other copies and all snapshots were kept.`,
   );
+  for (const other of Remaining)
+    print(
+      `No task starts there until you accept volume ${other} too: shoal volume accept ${other} --node ${flags.node} --force`,
+    );
 }
 
 export async function removeVolume(api: ApiClient, name: string, flags: CopyFlags): Promise<void> {

@@ -130,7 +130,7 @@ export function laterCopyText(
       entries.find((it) => it.serviceName === spec.Name) ??
       entries.find((it) => !isMounting(view, it, copy));
     if (!entry || view.node(copy.nodeId)?.status.state !== "ready" || copy.hasDevice) return false;
-    if (copy.nodeId !== nodeId) {
+    if (copy.nodeId !== nodeId || stale?.reason === "moved") {
       const isLeft = stale ? stale.reason === "moved" : entry.hasLeft && !entry.isAccepted;
       // A move's source also outranks a snapshot from before its history began.
       const own = view.volume(volumeId({ nodeId, name }));

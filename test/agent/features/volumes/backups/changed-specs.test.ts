@@ -4,6 +4,8 @@ import { expect, test } from "bun:test";
 import { refusal } from "../../../../../core/errors.ts";
 import type { ServiceSpec } from "../../../../../core/objects/service.ts";
 import { specChange } from "../../../../../core/orchestrator/spec-change.ts";
+import { planAcceptance, unacceptedBeside } from "../../../../../core/inventory/choose-copy.ts";
+import { handOver } from "../../../../../core/operations/hand-over.ts";
 import { findUndecided } from "../../../../../core/inventory/undecided.ts";
 import { describeLoss } from "../../../../../core/volumes/loss.ts";
 import { aBackupCluster, type BackupCluster } from "../../../../fixtures/backup-cluster.ts";
@@ -239,4 +241,31 @@ test("the advice for a copy that replicas share names the slot that has its snap
   const [{ fix } = expect.unreachable()] = findUndecided(cluster.view, cluster.view.volumes());
   expect(fix).toContain("--all --slot 1");
   expect((await cluster.restore({ isLostOnly: true, slotKey: "1" })).result).toStartWith("done");
+});
+
+test("a slot that returns to one of two moved volumes is advised to return to the other", async () => {
+  const cluster = aBackupCluster({ labels: { "shoal.stateful": "true" } });
+  const { view, apply } = cluster;
+  cluster.reported.push("logs");
+  update(cluster, mounting("data", "logs"));
+  await cluster.backUp();
+  cluster.setAvailability("n2", "active");
+  const target = view.node("n2") ?? expect.unreachable();
+  const names = ["data", "logs"];
+  apply(handOver(view, { sourceId: "n1", target, names, newId: "moved", stamps: new Map() }));
+  cluster.setState("n2", "down");
+  const accept = (name: string) => {
+    const copy = view.volume(`n1.${name}`) ?? expect.unreachable();
+    const options = { newId: name, isForced: name === "data", isAllowed: () => true };
+    const { actions, users } = planAcceptance(view, copy, options);
+    const remaining = unacceptedBeside(view, copy, users);
+    apply(actions);
+    cluster.settle();
+    return remaining;
+  };
+  expect(accept("data")).toEqual(["logs"]);
+  const advice = expect.stringContaining("shoal volume accept logs --node host-n1");
+  expect(findUndecided(view, view.volumes()).map(({ fix }) => fix)).toEqual([advice]);
+  expect((await cluster.restore({ isLostOnly: true })).problems).toEqual([advice]);
+  expect([accept("logs"), cluster.nodeOf(1)]).toEqual([[], "n1"]);
 });
