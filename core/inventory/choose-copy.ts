@@ -161,12 +161,15 @@ export function planAcceptance(
 /** Returns the other volumes of the slots on the copy's node that they cannot use until those are accepted too. */
 export function unacceptedBeside(view: ClusterView, copy: Volume, users: readonly VolumeUser[]) {
   const keys = new Set(users.map(userKey));
+  // Read-only copies and shared storage hold no task back.
+  const isClosed = (other: Volume, it: VolumeUser) =>
+    other.stale ?? (it.hasLeft && !it.isReader && !other.hasDevice);
   return view
     .volumesByNode(copy.nodeId)
     .filter(({ id, stale }) => id !== copy.id && stale?.reason !== "incomplete")
     .filter((other) =>
       other.users.some(
-        (it) => keys.has(userKey(it)) && (other.stale ?? it.hasLeft) && isMounting(view, it, other),
+        (it) => keys.has(userKey(it)) && isClosed(other, it) && isMounting(view, it, other),
       ),
     )
     .map(({ name }) => name);

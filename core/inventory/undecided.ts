@@ -75,7 +75,8 @@ export function findUndecided(
       if (copy.loss && !copy.stale && !user.hasLeft && node && isWanted(service, user.slot, copy)) {
         const id = `${service.id}/${copy.id}`;
         const move = { source: sourceOfMove(view, volumes, copy), slot: user.slot };
-        const advice = describeLoss(copy, service.spec, nowMs, move);
+        const users = copy.users.filter((it) => isWanted(service, it.slot, copy));
+        const advice = describeLoss({ ...copy, users }, service.spec, nowMs, move);
         // A canary may run on another volume.
         const isElsewhere = (task: Task) =>
           shouldRun(task) &&

@@ -99,7 +99,8 @@ export function volumeObstacles(
       const isHere = ({ nodeId }: VolumeCopy) => nodeId === volume.nodeId;
       if (!own || volume.stale.reason !== "moved" || !places.own(task).some(isHere))
         return obstacle;
-      const fix = `the slot has other volumes there, so return to this copy too (${acceptCommand(volume)} --force), or accept those on ${own.hostname}`;
+      const back = view.node(own.nodeId) ? `, or accept those on ${own.hostname}` : "";
+      const fix = `the slot has other volumes there, so return to this older copy too (${acceptCommand(volume)} --force)${back}`;
       return { text: obstacle.text, fix, isTemporary: false, isSplit: true };
     }
     if (volume.loss && service && isStateful(service.spec))

@@ -176,9 +176,9 @@ export function describeLoss(
     : "";
   // Another replica's node may be down only for a reboot. A shared copy is saved as its lowest slot.
   const slots = (copy.users ?? []).filter((it) => it.serviceName === spec?.Name && !it.hasLeft);
-  const ifLost = Math.min(...slots.map((it) => it.slot));
+  const ifLost = slots.length > 0 ? Math.min(...slots.map((it) => it.slot)) : slot;
   const { Replicas = 1 } = spec?.Mode.Replicated ?? {};
-  const own = Replicas > 1 && ifLost <= Replicas ? { ifLost } : undefined;
+  const own = Replicas > 1 && ifLost ? { ifLost } : undefined;
   const saved = snapshotAdvice(copy, spec, nowMs, isLater && slot ? slot : own);
   const text = `volume ${name} on ${hostname} ${LOSS_TEXTS[loss]}`;
   if (loss === "older" && copy.isAfterBackup)
