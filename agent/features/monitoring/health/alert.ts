@@ -23,6 +23,7 @@ export const ALERT_KINDS = [
   "repository-check",
   "certificate",
   "image-lost",
+  "heartbeat-failed",
 ] as const;
 export type AlertKind = (typeof ALERT_KINDS)[number];
 

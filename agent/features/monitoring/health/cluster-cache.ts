@@ -10,6 +10,7 @@ import type { ClusterImage } from "../../../../core/objects/image.ts";
 import { SETTINGS_BYTES_MAX } from "../../../../core/objects/named-hosts.ts";
 import type { Network } from "../../../../core/objects/network.ts";
 import type { NodeObject } from "../../../../core/objects/node.ts";
+import type { Destination } from "../../../../core/objects/notification.ts";
 import type { Operation } from "../../../../core/objects/operation.ts";
 import type { Config } from "../../../../core/objects/secret.ts";
 import type { Service } from "../../../../core/objects/service.ts";
@@ -40,7 +41,7 @@ export type OverviewView = TaskView &
   >;
 
 export type CachedView = OverviewView &
-  Pick<ClusterView, "certificates" | "images" | "serviceByName"> & {
+  Pick<ClusterView, "certificates" | "destinations" | "images" | "serviceByName"> & {
     /** The same object until the cache is dropped, for use as the key of derived data. */
     identity: object;
     /** Only the volumes that a service has used, or that close shared storage. */
@@ -74,6 +75,7 @@ type Cache = {
   staleTasks: Map<TaskId, ServiceId>;
   cluster: Cluster | undefined;
   certificates: Map<string, Certificate>;
+  destinations: Map<string, Destination>;
   images: Map<string, ClusterImage>;
   operations: Map<string, Operation>;
   usedVolumes: Map<string, Volume>;
@@ -132,6 +134,7 @@ function buildCache(view: ClusterView): Cache {
     staleTasks: new Map(),
     cluster: view.cluster(),
     certificates: byId(view.certificates()),
+    destinations: byId(view.destinations()),
     images: byId(view.images()),
     operations: byId(view.operations()),
     usedVolumes: byId(view.volumes().filter(isUsed)),
@@ -169,6 +172,7 @@ function applyChanges(
     else if (table === "task") putTask(cache, object, isRemoved);
     else if (table === "cluster") cache.cluster = object;
     else if (table === "certificate") put(cache.certificates, object, isRemoved);
+    else if (table === "destination") put(cache.destinations, object, isRemoved);
     else if (table === "image") put(cache.images, object, isRemoved);
     else if (table === "operation") put(cache.operations, object, isRemoved);
     else if (table === "volume") put(cache.usedVolumes, object, isRemoved || !isUsed(object));
@@ -261,6 +265,7 @@ function viewOf(cache: Cache): CachedView {
     config: (id) => cache.configs.get(id),
     stackByName: (name) => cache.stackPorts.get(name),
     certificates: () => [...cache.certificates.values()],
+    destinations: () => [...cache.destinations.values()],
     images: () => [...cache.images.values()],
     operations: () => [...cache.operations.values()],
     usedVolumes: () => [...cache.usedVolumes.values()],

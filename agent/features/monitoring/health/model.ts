@@ -3,6 +3,7 @@ import { ALERT_KINDS, type UnknownCheck } from "./alert.ts";
 import { checkBackups } from "./check-backups.ts";
 import { checkCapacity, checkManagerDisks } from "./check-capacity.ts";
 import { checkCertificates } from "./check-certificates.ts";
+import { checkHeartbeats } from "./check-heartbeats.ts";
 import { checkImages } from "./check-images.ts";
 import { checkLostQuorum, checkManagers, checkNodes } from "./check-nodes.ts";
 import { checkDeployments, checkServices } from "./check-services.ts";
@@ -47,6 +48,7 @@ export function assessHealth(
     checkVolumes(context);
     checkDeployments(context);
     checkImages(context);
+    checkHeartbeats(context);
   } else checkManagerDisks(context);
 
   const isStale = leaderLostMs !== undefined || !overview;

@@ -6,6 +6,7 @@ import type { ManagerStatus, NodeUsage } from "../../../../net/rpc/methods.ts";
 import { within } from "../../../../net/wait.ts";
 import type { Overview } from "../../../specs/overview.ts";
 import type { Alert, HealthReport } from "./alert.ts";
+import { observeHeartbeats } from "./check-heartbeats.ts";
 import { observeLostImages } from "./check-images.ts";
 import type { AlertMemory } from "./check.ts";
 import { type CacheDeps, type CachedView, createClusterCache } from "./cluster-cache.ts";
@@ -67,7 +68,7 @@ const AGES_PERIOD_MS = 10_000;
 /** The observations that depend only on the cluster state. */
 type StateObservations = Pick<
   Observations,
-  "backups" | "deployments" | "lostImages" | "volumes" | "stranded"
+  "backups" | "deployments" | "failingHeartbeats" | "lostImages" | "volumes" | "stranded"
 > & {
   volumesAtMs: number;
   overview: Overview;
@@ -106,6 +107,7 @@ export function createHealthMonitor(
       backups: observeBackups(view),
       deployments: observeDeployments(view),
       ...volumes(),
+      failingHeartbeats: observeHeartbeats(view),
       lostImages: observeLostImages(view),
       usageHints: {
         readyCount: nodes.filter(({ status }) => status.state === "ready").length,

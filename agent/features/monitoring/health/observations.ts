@@ -20,6 +20,7 @@ export type Observations = {
   volumes?: readonly VolumeObservation[] | undefined;
   stranded?: readonly StrandedSlot[] | undefined;
   lostImages?: readonly LostImage[] | undefined;
+  failingHeartbeats?: readonly FailingHeartbeat[] | undefined;
   /** Why observations are missing. */
   problems?: Partial<Record<ObservationName, string>>;
 };
@@ -97,3 +98,6 @@ export type VolumeObservation = {
 
 /** A stored image without a copy, and the names of the services that use it. */
 export type LostImage = { image: ClusterImage; services: string[]; hasBackups: boolean };
+
+/** A heartbeat destination whose last request has failed. `sinceMs` is when the first one that it missed was due. */
+export type FailingHeartbeat = { id: string; name: string; sinceMs: number; message: string };

@@ -5,6 +5,10 @@ import { renderAlerts } from "../../../../../agent/client/cli/monitoring/alerts.
 import { createHealthReader } from "../../../../../agent/client/health-reader.ts";
 import type { HealthReport } from "../../../../../agent/features/monitoring/health/alert.ts";
 import { createHealthMonitor } from "../../../../../agent/features/monitoring/health/monitor.ts";
+import {
+  type DeliveryStatus,
+  deliveryStatus,
+} from "../../../../../agent/features/monitoring/notifications/destinations.ts";
 import { ClusterError } from "../../../../../core/errors.ts";
 import { readBackupPolicy } from "../../../../../core/objects/backup-labels.ts";
 import type { Service } from "../../../../../core/objects/service.ts";
@@ -507,4 +511,28 @@ test("with autolock, the alert for a down manager suggests unlocking it first", 
   expect(await remedies()).toEqual([expect.not.stringContaining("unlock"), unlockFirst]);
   lab.ports.local.leaderLostMs = MINUTE;
   expect(await remedies()).toEqual([unlockFirst]);
+});
+
+test("a heartbeat that keeps failing has an alert until one is delivered", async () => {
+  const monitor = newMonitor();
+  const reasons = async () =>
+    (await monitor.report()).alerts.flatMap((it) =>
+      it.kind === "heartbeat-failed" ? it.reason : [],
+    );
+  const [id, ledger] = ["watchdog", { sequence: 0, firing: [] }];
+  const object = { id, name: id, sealedEndpoint: "", settings: { intervalSeconds: 60 }, ledger };
+  const record = (set: DeliveryStatus) =>
+    lab.ports.propose([{ type: "update", table: "destination", id, set }]);
+  await lab.ports.propose([
+    { type: "create", table: "destination", object: { ...object, type: "heartbeat" } },
+  ]);
+  await record(deliveryStatus(undefined, clockMs));
+  clockMs += MINUTE;
+  await record(deliveryStatus("not found", clockMs));
+  expect(await reasons()).toEqual([]);
+  clockMs += 2 * MINUTE;
+  expect(await reasons()).toEqual(["not found"]);
+  await record(deliveryStatus(undefined, clockMs));
+  clockMs += MINUTE;
+  expect(await reasons()).toEqual([]);
 });
