@@ -61,6 +61,8 @@ export type SnapshotInfo = {
   Volumes: string[];
   /** True if the snapshot lacks files that restic could not read. */
   IsIncomplete?: true;
+  /** True for a state of a cluster from which this one was recovered. */
+  IsInherited?: true;
 };
 
 /** `ID` is absent if `LostOnly` found nothing to restore. A dry run returns `Plan` instead. */

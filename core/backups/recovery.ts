@@ -1,5 +1,6 @@
 /** The steps of a recovery on new hosts, as store actions. See DESIGN.md. */
 import { planAcceptance } from "../inventory/choose-copy.ts";
+import { findUndecided } from "../inventory/undecided.ts";
 import { partlyDumped } from "./mounts.ts";
 import { compareText } from "../text.ts";
 import { refusal } from "../errors.ts";
@@ -103,8 +104,26 @@ export function beginRecovery(
         set: { status, ...(shouldRun(task) && stop) },
       };
     }),
+    ...view.volumes().flatMap(({ id, lastBackup }): StoreAction[] => {
+      if (!lastBackup) return [];
+      const set = { lastBackup: { ...lastBackup, isInherited: true as const } };
+      return [{ type: "update", table: "volume", id, set }];
+    }),
+    ...endStateBackup(view, request),
     ...former.map(({ id }): StoreAction => ({ type: "remove", table: "node", id })),
   ];
+}
+
+/** A state from a repository shows the backup that has saved it as running. */
+function endStateBackup(view: ClusterView, { snapshotId }: RecoveryRequest): StoreAction[] {
+  const { id } =
+    view
+      .operations()
+      .find(({ state, details }) => state === "running" && details.kind === "cluster-backup") ?? {};
+  if (id === undefined || snapshotId === "") return [];
+  const message = `Saved snapshot ${snapshotId}, from which the cluster was recovered`;
+  const unset = ["isCancelled", "cancelReason", "progress"];
+  return [{ type: "update", table: "operation", id, set: { state: "done", message }, unset }];
 }
 
 function earlierNodes(earlier: Recovery | undefined, nodeId: NodeId) {
@@ -221,6 +240,17 @@ export function lostCopies(view: ClusterView, service: Service): [Volume, Volume
         .filter((it) => isOwn(it) && !it.hasLeft && isWanted(it))
         .filter((it) => isMounted(copy, it) && !isBack(copy, it))
         .map((user): [Volume, VolumeUser] => [copy, user]),
+    );
+}
+
+/** Returns the services that wait for a former node's data without being held, such as those renamed since. */
+export function findHeirs(view: ClusterView): Service[] {
+  const waiting = findUndecided(view, view.volumes()).filter(({ isWaiting }) => isWaiting);
+  return view
+    .services()
+    .filter(({ id, isHeld }) => !isHeld && waiting.some(({ service }) => service.id === id))
+    .filter((it) =>
+      lostCopies(view, it).some(([copy]) => formerNodeOf(view.cluster(), copy.nodeId)),
     );
 }
 

@@ -97,7 +97,7 @@ export type Volume = ObjectMeta &
           restore?: InterruptedRestore;
         }
       | { reason: "replaced" };
-    /** `marker` is the one that the copy had once the snapshot was saved. A restore or 0.3.0 sets no optional field. */
+    /** `marker` is the copy's once the snapshot was saved. A restore or 0.3.0 records neither it nor the settings. */
     lastBackup?: {
       atMs: UnixMs;
       snapshotId: string;
@@ -105,6 +105,8 @@ export type Volume = ObjectMeta &
       repository?: string;
       isDump?: boolean;
       secretIds?: string[];
+      /** True if it is from before a recovery. The former cluster may have saved a later one, or removed this one. */
+      isInherited?: true;
     };
     /** True if the disk has gone back, but only to a time after `lastBackup`. */
     isAfterBackup?: true;

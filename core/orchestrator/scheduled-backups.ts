@@ -32,6 +32,8 @@ import type { ClusterView } from "../store/view.ts";
 const ID_LENGTH = 25;
 /** Lets the backups of several services, or a user's "shoal cluster-backup run", come first. */
 const FOLLOW_UP_MS = 60_000;
+/** Lets a recovered database start before it is asked for a dump. */
+const AFTER_RECOVERY_MS = 300_000;
 
 /** Returns a new operation that backs up a service's volumes. */
 export function volumeBackupOperation(
@@ -73,6 +75,8 @@ type Schedule = {
   timezone: string;
   /** Brings the next run forward, unless one has started since. */
   neededAtMs?: UnixMs;
+  /** Reports whether a new timer's first run must not wait for its time. */
+  isUrgent?(): boolean;
   operation(id: string, failures?: Retry["failures"]): Draft<"operation"> | undefined;
 };
 
@@ -101,6 +105,7 @@ export const planScheduledBackups: Planner = (input) => {
       owner: service,
       cron,
       timezone: Labels?.[BACKUP_TIMEZONE_LABEL] ?? "UTC",
+      isUrgent: () => needsOwnBackup(view, service),
       operation: (id, failures) => {
         const policy = readBackupPolicy(Labels);
         if (typeof policy !== "object") return undefined;
@@ -117,6 +122,18 @@ export const planScheduledBackups: Planner = (input) => {
   }
   return plan;
 };
+
+/** Former hosts that return can expire the snapshot that was restored. Only the user may choose when tasks stop. */
+function needsOwnBackup(view: ClusterView, { spec }: Service): boolean {
+  const policy = view.cluster()?.recovery && readBackupPolicy(spec.Labels);
+  if (typeof policy !== "object" || policy.shouldStop) return false;
+  return view
+    .volumes()
+    .filter(
+      ({ lastBackup, stale, nodeId }) => lastBackup?.isInherited && !stale && view.node(nodeId),
+    )
+    .some(({ users }) => users.some((it) => it.serviceName === spec.Name && !it.hasLeft));
+}
 
 /** Returns the time of the latest snapshot of a service that has changed since the state was saved, or 0. */
 function unknownBackupAtMs(view: ClusterView, saved: SavedState | undefined): UnixMs {
@@ -175,8 +192,10 @@ function planSchedule({ view, nowMs }: PlanInput, plan: Plan, schedule: Schedule
     }
   }
   const [times, zone] = [parseCron(cron), timeZone(timezone)];
-  const dueAtMs = typeof times === "string" || !zone ? undefined : nextTime(times, zone, nowMs);
-  if (dueAtMs === undefined) return;
+  const nextMs = typeof times === "string" || !zone ? undefined : nextTime(times, zone, nowMs);
+  if (nextMs === undefined) return;
+  const isUrgent = !timer && schedule.isUrgent?.();
+  const dueAtMs = isUrgent ? Math.min(nextMs, nowMs + AFTER_RECOVERY_MS) : nextMs;
   const backupTimer = { schedule: text, setAtMs: nowMs, dueAtMs, ...started };
   plan.actions.push({ type: "update", table, id, set: { backupTimer } });
   wakeAt(dueAtMs);

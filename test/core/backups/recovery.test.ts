@@ -21,6 +21,8 @@ import { PLANNERS } from "../../../core/leader/planners.ts";
 import type { NodeObject } from "../../../core/objects/node.ts";
 import type { ServiceSpec } from "../../../core/objects/service.ts";
 import { putVolume } from "../../../core/operations/hand-over.ts";
+import { distrustActions } from "../../../core/operations/outdated-state.ts";
+import { clusterBackupOperation } from "../../../core/orchestrator/scheduled-backups.ts";
 import { nameOf } from "../../../core/scheduler/home.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import {
@@ -384,3 +386,21 @@ test("a dump is loaded into the subpath of a lost volume, unless another service
     unsaved: problems,
   });
 });
+
+test.each([
+  ["565134e5", "done", undefined],
+  ["", "running", true],
+] as const)(
+  "the backup that is running in the state of snapshot %j is then %s",
+  (snapshotId, state, isCancelled) => {
+    const cluster = aState({ nodes: [aNode({ id: "o1" })] });
+    const { view } = cluster;
+    const apply = (actions: StoreAction[]) => expect(cluster.apply(actions, START_MS)).toBe(0);
+    apply([{ type: "create", table: "operation", object: clusterBackupOperation("save") }]);
+    apply(distrustActions(view, "of a test", START_MS));
+    apply(beginRecovery(view, { snapshotId }, { selfId: "", managerIds: [], nowMs: START_MS }));
+    expect(view.operations().map((it) => [it.state, it.isCancelled])).toEqual([
+      [state, isCancelled],
+    ]);
+  },
+);

@@ -5,6 +5,7 @@ import { isClusterReference } from "../../../../core/objects/image.ts";
 import { findUndecided } from "../../../../core/inventory/undecided.ts";
 import { z } from "zod";
 import {
+  findHeirs,
   mapNodes,
   missingData,
   releaseServices,
@@ -87,9 +88,11 @@ function missingPaths(view: ClusterView, { spec, isHeld }: Service, report: Path
   });
 }
 
-function describe(view: ClusterView, report?: PathReport): RecoveryInfo {
+/** `heirs` count as held, so that the client restores them too. */
+function describe(view: ClusterView, report?: PathReport, heirs: Service[] = []): RecoveryInfo {
   const { snapshotId: SnapshotID, isRehearsal = false } = requireRecovery(view);
-  const held = view.services().filter((it) => awaitsData(view, it));
+  const isHeir = ({ id }: Service) => heirs.some((it) => it.id === id);
+  const held = view.services().filter((it) => awaitsData(view, it) || isHeir(it));
   const awaited = held.flatMap((it) => awaitedVolumes(view, it)).map(laterVolumeText);
   return {
     SnapshotID,
@@ -172,7 +175,7 @@ export const RECOVERY_ROUTES = [
       await proposeWithRetry(context, () =>
         deps.read((view) => [...mapNodes(view), ...relocate(view)]),
       );
-      return c.json(await deps.read(describe));
+      return c.json(await deps.read((view) => describe(view, undefined, findHeirs(view))));
     },
   }),
 

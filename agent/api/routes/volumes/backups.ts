@@ -41,7 +41,11 @@ import {
   type RestoreRequest,
 } from "../../../features/volumes/backups/restore-plan.ts";
 import { tagValue, withoutSuperseded } from "../../../features/volumes/backups/snapshot-tags.ts";
-import { nodeProblem, requireBackupNode } from "../../../features/volumes/backups/steps.ts";
+import {
+  nodeProblem,
+  refuseInRehearsal,
+  requireBackupNode,
+} from "../../../features/volumes/backups/steps.ts";
 import {
   isAtLeast,
   isLimited,
@@ -291,6 +295,8 @@ export async function startOperation(
   context: ApiContext,
   operation: Draft<"operation">,
 ): Promise<string> {
+  // An operation that failed for this reason would raise an alert.
+  await context.deps.read((view) => refuseInRehearsal(view, operation.details.kind));
   const running = await context.deps.read((view) =>
     view
       .operations()

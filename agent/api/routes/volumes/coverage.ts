@@ -17,6 +17,7 @@ import {
   replicasOf,
   type Service,
 } from "../../../../core/objects/service.ts";
+import { isRehearsal } from "../../../../core/objects/recovery.ts";
 import { type Volume, volumeId } from "../../../../core/objects/volume.ts";
 import { shouldRun } from "../../../../core/placement/slot.ts";
 import { hostnameOf } from "../../../../core/scheduler/home.ts";
@@ -250,6 +251,9 @@ function judgeCopy(view: ClusterView, service: Service, copy: Volume | undefined
       (loss ?? stale) && `the volume is lost, stale or incomplete: see "shoal volume ls"`,
       backupSecretProblem(view, saver.spec) && "a secret of the backup labels is missing",
       hasNewKey && `the password or credentials have changed since the last backup: ${run}`,
+      last.isInherited &&
+        !isRehearsal(view.cluster()) &&
+        `last saved before the recovery, and the former hosts may remove that snapshot if they return: ${run}`,
       hasFailedSince(view, last.atMs, saver.id, copy) &&
         'a later backup has failed: see "shoal operation ls"',
       hasFailedProof(view, saver.id) &&

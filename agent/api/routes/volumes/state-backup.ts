@@ -19,6 +19,9 @@ import {
 import { availableCopies } from "../../../specs/images/retention.ts";
 import { requireSchedule } from "../../../specs/validate/new-labels.ts";
 import { clusterTags } from "../../../features/volumes/backups/cluster-state.ts";
+import { isSelected } from "../../../features/volumes/backups/former-names.ts";
+import { CLUSTER_TAGS } from "../../../features/volumes/backups/snapshot-tags.ts";
+import { FORMER_NAMES_MAX } from "../../../../net/rpc/backup-schemas.ts";
 import { requireBackupNode } from "../../../features/volumes/backups/steps.ts";
 import { readBody } from "../../../specs/request/body.ts";
 import { describeSnapshot, readSnapshots } from "./backup-snapshots.ts";
@@ -226,22 +229,32 @@ export const CLUSTER_BACKUP_ROUTES = [
     openapi: {
       operationId: "listClusterSnapshots",
       summary: "List the snapshots of the cluster state, oldest first",
-      responses: { 200: "Each snapshot's ID and time", ...NOT_ENABLED },
+      responses: {
+        200: "Each snapshot's ID and time, and IsInherited if it is of a cluster from which this one was recovered",
+        ...NOT_ENABLED,
+      },
     },
     handler: async (c, { deps }) => {
       const cluster = await deps.read(requireEnabled);
       // The leader writes the snapshots, and the repository's password must not reach a worker.
       const { leaderId = "" } = await deps.clusterStatus();
       const leader = await deps.read((view) => requireBackupNode(view, leaderId));
+      const alternatives = (cluster.recovery?.ancestorIds ?? [])
+        .slice(-FORMER_NAMES_MAX)
+        .map((id) => [...CLUSTER_TAGS, `cluster=${id}`]);
+      const tags = clusterTags(cluster);
       const snapshots = await readSnapshots(
         deps,
         [leader],
         clusterAccess(deps.vault, cluster.backup),
-        {
-          tags: clusterTags(cluster),
-        },
+        { tags, ...(alternatives.length > 0 && { alternatives }) },
       );
-      return c.json(snapshots.map(describeSnapshot));
+      return c.json(
+        snapshots.map((it) => ({
+          ...describeSnapshot(it),
+          ...(!isSelected({ tags }, it) && { IsInherited: true }),
+        })),
+      );
     },
   }),
 ];

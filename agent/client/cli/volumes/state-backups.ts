@@ -80,7 +80,10 @@ export async function showClusterBackup(api: ApiClient, flags: { json?: boolean 
     print(
       table(
         ["ID", "TIME"],
-        Snapshots.map(({ ID, Time }) => [shortId(ID), timeText(Time)]),
+        Snapshots.map(({ ID, Time, IsInherited }) => [
+          shortId(ID),
+          `${timeText(Time)}${IsInherited ? " (former cluster)" : ""}`,
+        ]),
       ),
     );
 }

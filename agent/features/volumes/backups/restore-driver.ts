@@ -262,7 +262,7 @@ async function prepareSlot(deps: DriverDeps, run: Run, slot: RestoreSlot): Promi
   const isKnown = run.read((view) =>
     copiesOf(slot).some((copy) => {
       const volume = view.volume(volumeId(copy));
-      return volume && !isScrap(volume);
+      return volume && !isScrap(volume) && !volume.isAbsent && volume.loss !== "missing";
     }),
   );
   const action =

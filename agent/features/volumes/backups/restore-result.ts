@@ -37,7 +37,15 @@ export function completeSlot(
     return names.map((name) => putVolume(view, target, name, {}));
   const user = { serviceName: details.serviceName, slot: slot.slot };
   const hasIdentity = hasDataIdentity(view);
-  const lastBackup = { atMs: slot.snapshotAtMs, snapshotId: shortId(slot.snapshotId) };
+  // The clocks of the new hosts may be behind those of the former ones.
+  const isInherited =
+    view.service(details.serviceId)?.isHeld ??
+    slot.snapshotAtMs < (view.cluster()?.recovery?.atMs ?? 0);
+  const lastBackup = {
+    atMs: slot.snapshotAtMs,
+    snapshotId: shortId(slot.snapshotId),
+    ...(isInherited && { isInherited }),
+  };
   const usersOf = (name: string) => restoredUsers(view, user, name, slot.sourceId);
   const edits = editVolumes(view);
   const actions = leaveOtherCopies(view, edits, user, names.flatMap(usersOf), slot);

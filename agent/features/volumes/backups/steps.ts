@@ -11,7 +11,11 @@ import type {
   VolumeBackupDetails,
 } from "../../../../core/objects/backup.ts";
 import type { NodeObject } from "../../../../core/objects/node.ts";
-import { isVolumeLock, type Operation } from "../../../../core/objects/operation.ts";
+import {
+  isVolumeLock,
+  type Operation,
+  type OperationDetails,
+} from "../../../../core/objects/operation.ts";
 import type { Service } from "../../../../core/objects/service.ts";
 import type { VolumeCopy } from "../../../../core/objects/volume.ts";
 import { nodeLevel, VOLUMES_LEVEL } from "../../../../core/store/levels.ts";
@@ -37,7 +41,7 @@ const STOP_WAIT_MS = 120_000;
 const PROGRESS_MS = 5_000;
 
 /** The operations that can do without writing to their repository. */
-const READING_KINDS: readonly BackupDetails["kind"][] = ["restore", "verify", "image-restore"];
+const READING_KINDS: readonly OperationDetails["kind"][] = ["restore", "verify", "image-restore"];
 
 export type DriverDeps = { vault: Vault; send: SendJob; nowMs(): number };
 
@@ -85,6 +89,12 @@ export function requireService(view: ClusterView, serviceId: string): Service {
   return service;
 }
 
+/** @throws {ClusterError} if the cluster is a rehearsal, and such an operation would write to its repository. */
+export function refuseInRehearsal(view: ClusterView, kind: OperationDetails["kind"]): void {
+  if (!READING_KINDS.includes(kind) && isRehearsal(view.cluster()))
+    throw refusal("this cluster is a rehearsal, which writes to no repository");
+}
+
 /**
  * Waits until the locks of `plan` are free, and commits its update together with them. An operation takes all its locks
  * at once, so two operations cannot deadlock.
@@ -93,11 +103,7 @@ export async function acquireLocks<Details extends BackupDetails>(
   run: OperationRun<Details>,
   plan: (view: ClusterView) => OperationUpdate<Details> & { locks: string[] },
 ): Promise<void> {
-  if (
-    !READING_KINDS.includes(run.operation.details.kind) &&
-    run.read((it) => isRehearsal(it.cluster()))
-  )
-    throw refusal("this cluster is a rehearsal, which writes to no repository");
+  run.read((view) => refuseInRehearsal(view, run.operation.details.kind));
   const holderOf = (view: ClusterView): Operation | undefined => {
     const { locks, details = run.operation.details } = plan(view);
     const mayPass = details.kind === "backup" && details.sharesVolumes === true;

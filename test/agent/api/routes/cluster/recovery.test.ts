@@ -5,14 +5,22 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import type { ApiClient, CallOptions } from "../../../../../agent/client/api-client.ts";
 import { recoverCluster } from "../../../../../agent/client/cli/cluster/recover.ts";
+import { listCoverage } from "../../../../../agent/api/routes/volumes/coverage.ts";
+import { findUndecided } from "../../../../../core/inventory/undecided.ts";
 import { driveRestore } from "../../../../../agent/features/volumes/backups/restore-driver.ts";
 import {
   isSelected,
   type SnapshotQuery,
 } from "../../../../../agent/features/volumes/backups/former-names.ts";
-import { replicaSeries } from "../../../../../agent/features/volumes/backups/snapshot-tags.ts";
+import {
+  CLUSTER_TAGS,
+  replicaSeries,
+} from "../../../../../agent/features/volumes/backups/snapshot-tags.ts";
 import { findEmptyPaths } from "../../../../../agent/features/volumes/inventory/empty-paths.ts";
-import { beginRecovery } from "../../../../../core/backups/recovery.ts";
+import { beginRecovery, type RecoveryRequest } from "../../../../../core/backups/recovery.ts";
+import { CLUSTER_BACKUP_ROUTES } from "../../../../../agent/api/routes/volumes/state-backup.ts";
+import type { SnapshotInfo } from "../../../../../agent/specs/volumes.ts";
+import { backupIdOf } from "../../../../../core/objects/recovery.ts";
 import { reasonOf } from "../../../../../core/errors.ts";
 import type { ServiceSpec } from "../../../../../core/objects/service.ts";
 import type { StoreAction } from "../../../../../core/store/action.ts";
@@ -30,7 +38,11 @@ const mounting = (name: string, mount: object): ServiceSpec => {
 };
 
 /** Backs `db` up on n1, and begins the recovery of it and of `others` on m1 and m2. */
-async function aRecovery(labels: Record<string, string> = {}, others: ServiceSpec[] = []) {
+async function aRecovery(
+  labels: Record<string, string> = {},
+  others: ServiceSpec[] = [],
+  request: Partial<RecoveryRequest> = {},
+) {
   const cluster = aBackupCluster({ labels, replicas: 1 });
   const { view, apply, settle, repository } = cluster;
   const create = (spec: ServiceSpec) => {
@@ -42,7 +54,7 @@ async function aRecovery(labels: Record<string, string> = {}, others: ServiceSpe
   await cluster.backUp();
   const [clusterId, savedAtMs] = [view.cluster()?.id, repository[0]?.atMs ?? expect.unreachable()];
   const place = { selfId: "", managerIds: [], nowMs: savedAtMs + 10_000 };
-  apply(beginRecovery(view, { snapshotId: "", savedAtMs }, place));
+  apply(beginRecovery(view, { snapshotId: "", savedAtMs, ...request }, place));
   for (const id of ["m1", "m2"])
     apply([{ type: "create", table: "node", object: { ...aNode({ id }), level: OWN_LEVEL } }]);
   settle();
@@ -74,6 +86,7 @@ async function aRecovery(labels: Record<string, string> = {}, others: ServiceSpe
   return {
     ...cluster,
     create,
+    json,
     emptyPaths,
     listings,
     isRunning: (name: string) => runningTasks(view, name).length > 0,
@@ -207,4 +220,111 @@ test("a new host that has failed is named, and no step claims to save content th
   setState("m2", "down");
   expect(await recover()).toContain("the node host-m2 is down");
   expect(steps[0]).toBe("Preparing data on host-m1");
+});
+
+test("a service that was renamed after the state gets its later snapshot, and no advice names the older one", async () => {
+  const { view, apply, create, recover, repository, isRunning } = await aRecovery({
+    "shoal.stateful": "true",
+  });
+  const { spec } = view.service("db") ?? expect.unreachable();
+  const [first = expect.unreachable()] = repository;
+  const tags = first.tags.map((it) => (it === "service=db" ? "service=memo" : it));
+  repository.push({ id: "b".repeat(64), atMs: first.atMs + 1_000, tags, rows: ["later"] });
+  apply([{ type: "remove", table: "service", id: "db" }]);
+  await recover();
+  create({ ...spec, Name: "memo" });
+  const [{ fix } = expect.unreachable()] = findUndecided(view, view.volumes());
+  expect(fix).toContain('"shoal volume restore memo --all"');
+  expect(fix).not.toContain(first.id.slice(0, 8));
+  expect(await recover()).toContain("is recovered");
+  expect(isRunning("memo")).toBe(true);
+  expect(view.volumes().find((it) => !it.stale)?.lastBackup?.snapshotId).toBe("bbbbbbbb");
+});
+
+test("a rehearsal refuses a backup before it has an operation that could fail", async () => {
+  const { view, json, recover } = await aRecovery({}, [], { isRehearsal: true });
+  await recover();
+  const before = view.operations();
+  expect(
+    await json("/shoal/v1/backups/db", { method: "POST", body: {} }).catch(reasonOf),
+  ).toContain("is a rehearsal");
+  expect(view.operations()).toEqual(before);
+});
+
+test("a recovered volume is not covered by the former cluster's snapshot", async () => {
+  const { view, recover, backUp } = await aRecovery({ "shoal.stateful": "true" });
+  const notes = () =>
+    listCoverage(view)
+      .flatMap(({ Notes }) => Notes)
+      .join();
+  await recover();
+  expect(notes()).toContain("last saved before the recovery");
+  expect(await backUp()).toStartWith("done");
+  expect(notes()).not.toContain("before the recovery");
+});
+
+test.each([
+  ["false", true],
+  ["true", false],
+])(
+  "with shoal.backup.stop=%s, the first backup after a recovery comes early: %p",
+  async (stop, isEarly) => {
+    const { view, recover } = await aRecovery({
+      "shoal.backup.schedule": "0 0 1 6 *",
+      "shoal.backup.stop": stop,
+    });
+    await recover();
+    expect(
+      view
+        .operations()
+        .some(({ state, details }) => state === "running" && details.kind === "backup"),
+    ).toBe(isEarly);
+  },
+);
+
+test("the snapshots of the state include those from before the recovery", async () => {
+  const { view } = await aRecovery();
+  const cluster = view.cluster() ?? expect.unreachable();
+  const all = [cluster.id, "other", backupIdOf(cluster)].map((id, atMs) => ({
+    id,
+    atMs,
+    tags: [...CLUSTER_TAGS, `cluster=${id}`],
+  }));
+  const enabled = {
+    ...view,
+    cluster: () => ({
+      ...cluster,
+      backup: { repository: "/state", image: "restic", sealedKeys: "" },
+    }),
+  };
+  const deps = {
+    random: { bytes: (count: number) => new Uint8Array(count) },
+    vault: { open: () => Buffer.from("{}") },
+    read: async (read: (view: unknown) => unknown) => read(enabled),
+    clusterStatus: async () => ({ leaderId: "m1" }),
+    callLeader: async (_name: string, { job }: { job: SnapshotQuery }) => ({
+      nodes: [{ result: { snapshots: all.filter((it) => isSelected(job, it)) } }],
+    }),
+  };
+  const { handler } =
+    CLUSTER_BACKUP_ROUTES.find(({ path }) => path.endsWith("/snapshots")) ?? expect.unreachable();
+  const listed: unknown = await handler({ json: (it: unknown) => it } as never, { deps } as never);
+  expect((listed as SnapshotInfo[]).map(({ ID, IsInherited }) => [ID, IsInherited])).toEqual([
+    [cluster.id, true],
+    [backupIdOf(cluster), undefined],
+  ]);
+});
+
+test("a restore does not claim to save the content of a volume that is missing", async () => {
+  const { view, apply, hooks, backUp, restore } = aBackupCluster(
+    { labels: { "shoal.stateful": "true" } },
+    1,
+  );
+  await backUp();
+  apply([{ type: "update", table: "volume", id: "n1.data", set: { loss: "missing" } }]);
+  const steps: string[] = [];
+  hooks.onJob = () =>
+    void steps.push(view.operations().find((it) => it.state === "running")?.message ?? "");
+  await restore({ isLostOnly: true });
+  expect(steps[0]).toBe("Preparing data on host-n1");
 });
