@@ -17,7 +17,7 @@ import { isStateful } from "../objects/stateful.ts";
 import { type Volume, type VolumeCopy, volumeId, type VolumeUser } from "../objects/volume.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
-import { acceptCommand, describeLoss, sourceOfMove } from "../volumes/loss.ts";
+import { acceptCommand, continues, describeLoss, sourceOfMove } from "../volumes/loss.ts";
 import {
   closingCopies,
   damagedSharer,
@@ -193,9 +193,11 @@ export function staleObstacle(copy: Volume, own: Volume | undefined): VolumeObst
     return { ...base, text: `${text} stale (moved to ${stale.movedTo})`, fix, isSpare: true };
   }
   if (stale?.reason === "replaced") {
-    const current = own
-      ? `use the current copy (${acceptCommand(own)})`
-      : "bring back the node that has its newer data, restore a backup (shoal volume restore --all)";
+    // A restored state can take an even earlier copy for the current one, until its node reports.
+    const current =
+      own && !continues(copy.data, own.data)
+        ? `use the current copy (${acceptCommand(own)})`
+        : "bring back the node that has its newer data, restore a backup (shoal volume restore --all)";
     // The other commands would name the node that has taken over the hostname.
     const fix =
       own?.hostname === hostname
@@ -304,12 +306,30 @@ export function dataElsewhere(
     if (!copy || mayShareStorage(copy, local) || isGivenUp(copy.nodeId)) continue;
     const holder = view.node(copy.nodeId);
     const isMember = holder !== undefined && !hasLeftCluster(holder);
+    const bring = !isMember
+      ? `join ${copy.hostname} to the cluster again`
+      : holder.status.state === "down"
+        ? `bring ${copy.hostname} back, and run shoal volume move ${name} --from ${copy.hostname} --node ${host}`
+        : `shoal volume move ${name} --from ${copy.hostname} --node ${host}`;
+    const restore = (copy.lastBackup ?? copy.repository) ? ", or shoal volume restore --all" : "";
+    const others = otherUsersText(task, local);
     return {
       text: `slot ${task.slot} is pinned to node ${host}, but its volume ${name} is on ${holderName(view, copy)}`,
-      fix: `${isMember && !hasDataHere() ? `run it there (${acceptCommand(copy)}), ` : ""}bring the data (${isMember ? `shoal volume move ${name} --from ${copy.hostname} --node ${host}` : `join ${copy.hostname} to the cluster again`}, or shoal volume restore --all), or start without it (shoal slots move ${task.serviceName} ${task.slot} --node ${host})`,
+      fix: `${isMember && !hasDataHere() ? `run it there (${acceptCommand(copy)}), ` : ""}bring the data (${bring}${restore}), or start without it${others && `, on the data of ${others}`} (shoal slots move ${task.serviceName} ${task.slot} --node ${host})`,
     };
   }
   return undefined;
+}
+
+/** Names the other slots of the service whose data the copy holds, unless this slot shares it already. */
+export function otherUsersText(
+  { serviceName, slot }: Pick<VolumeTask, "serviceName" | "slot">,
+  copy: Volume | undefined,
+): string {
+  const slots = (copy?.users ?? [])
+    .filter((it) => it.serviceName === serviceName && !it.hasLeft && !copy?.hasDevice)
+    .map((it) => it.slot);
+  return slots.includes(slot) ? "" : slots.map((it) => `${serviceName}.${it}`).join(", ");
 }
 
 /** Returns the slot's copy whose name the template of volume `name` has yielded before the host was renamed. */

@@ -139,12 +139,13 @@ export function sourceOfMove(
   copies: readonly Volume[],
   lost: Volume,
 ): Volume | undefined {
-  const isSource = ({ name, stale, loss, nodeId }: Volume) =>
-    name === lost.name &&
-    stale?.reason === "moved" &&
-    stale.movedTo === lost.hostname &&
-    !loss &&
-    view.node(nodeId);
+  // A restored state knows a source only as replaced, but no restore leaves such a copy in the same history.
+  const isMoved = ({ stale, data }: Volume) =>
+    stale?.reason === "moved"
+      ? stale.movedTo === lost.hostname
+      : stale?.reason === "replaced" && continues(lost.data, data);
+  const isSource = (it: Volume) =>
+    it.name === lost.name && isMoved(it) && !it.loss && view.node(it.nodeId);
   return copies.filter(isSource).sort((a, b) => (b.data?.epoch ?? 0) - (a.data?.epoch ?? 0))[0];
 }
 
@@ -170,7 +171,9 @@ export function describeLoss(
   const disk = loss === "returned" ? "" : `${bring}${hidden}, `;
   // `--all` refuses a snapshot from before the move, whose source has later writes.
   const { source, slot } = move ?? {};
-  const isLater = source && source.lastBackup?.snapshotId === copy.lastBackup?.snapshotId;
+  // A record that has been rebuilt from a marker names no snapshot.
+  const known = source && !copy.lastBackup && !copy.repository ? source : copy;
+  const isLater = source && source.lastBackup?.snapshotId === known.lastBackup?.snapshotId;
   const back = source
     ? `return to the data from before its move with "${acceptCommand(source)}", `
     : "";
@@ -179,7 +182,7 @@ export function describeLoss(
   const ifLost = slots.length > 0 ? Math.min(...slots.map((it) => it.slot)) : slot;
   const { Replicas = 1 } = spec?.Mode.Replicated ?? {};
   const own = Replicas > 1 && ifLost ? { ifLost } : undefined;
-  const saved = snapshotAdvice(copy, spec, nowMs, isLater && slot ? slot : own);
+  const saved = snapshotAdvice(known, spec, nowMs, isLater && slot ? slot : own);
   const text = `volume ${name} on ${hostname} ${LOSS_TEXTS[loss]}`;
   if (loss === "older" && copy.isAfterBackup)
     return {

@@ -3,6 +3,7 @@ import { OWN_LEVEL } from "../../../core/store/levels.ts";
 import { policyOf } from "../../fixtures/backups.ts";
 import {
   planRestore,
+  type RestoreRequest,
   refuseOtherCluster,
 } from "../../../agent/features/volumes/backups/restore-plan.ts";
 import { expect, test } from "bun:test";
@@ -348,8 +349,15 @@ function aDumpRecovery(
   const snapshots = [{ id: "1".repeat(64), atMs: 1, tags }];
   const db = () => view.service("db") ?? expect.unreachable();
   return {
-    plan: () =>
-      planRestore(view, { service: db(), policy: policyOf(db()), snapshots, isLostOnly: true }),
+    plan: (wish: Partial<RestoreRequest> = {}) =>
+      planRestore(view, {
+        service: db(),
+        policy: policyOf(db()),
+        snapshots,
+        isLostOnly: true,
+        ...wish,
+      }),
+    release: () => apply([{ type: "update", table: "service", id: "db", set: {}, unset: ["isHeld"] }]),
     restored: (name: string) => apply([putVolume(view, node, name, { users })]),
   };
 }
@@ -372,6 +380,16 @@ test("a load does not take several volumes if another service saves the files of
     slots: [],
     problems: [expect.stringContaining("would empty all of data, uploads")],
   });
+});
+
+test("a dump stands in for several lost volumes only with --force", () => {
+  const { plan, release } = aDumpRecovery(["data", "uploads"]);
+  release();
+  const problems = [expect.stringMatching(/without the other files of data, uploads.* --force/)];
+  expect(plan()).toEqual({ slots: [], problems });
+  expect(plan({ isLostOnly: false, isForced: true }).slots).toMatchObject([
+    { volumes: ["data", "uploads"] },
+  ]);
 });
 
 test("a dump is loaded into the subpath of a lost volume, unless another service has data beside it", () => {

@@ -14,6 +14,8 @@ import {
 } from "../../../agent/features/volumes/backups/former-names.ts";
 import { verifyOperation } from "../../../agent/features/volumes/backups/verify.ts";
 import { newId } from "../../../core/ids.ts";
+import type { RestoreSlot } from "../../../core/objects/backup.ts";
+import { isStateful } from "../../../core/objects/stateful.ts";
 import { REPOSITORY_LABEL } from "../../../core/objects/backup-labels.ts";
 import { MAINTENANCE_LOCK } from "../../../core/objects/maintenance.ts";
 import type { NodeAvailability } from "../../../core/objects/node.ts";
@@ -106,6 +108,8 @@ export function createOperator(sim: Sim, app: Application, ledger: Ledger, stora
       if (!wish.node && sourceId !== nodeId && view.node(sourceId)?.status.state === "unknown")
         sim.violation("unknown-node", `a restore gives up ${sourceId}, which is only unknown`);
     }
+    if (wish.isLostOnly && isStateful(service.spec))
+      for (const slot of slots) checkNoLaterCopy(service, slot);
     if (wish.isLostOnly && slots.length + problems.length === 0) checkNothingLost(service);
     return { request, slots, problems };
   };
@@ -119,6 +123,16 @@ export function createOperator(sim: Sim, app: Application, ledger: Ledger, stora
     if (slots.length === 0) fail(problems.join("; ") || "no volume is lost");
     powerOffAbsentHosts();
     start(restoreOperation(newId(random), request, slots));
+  };
+  const checkNoLaterCopy = ({ spec }: Service, { slot, snapshotId, volumes }: RestoreSlot) => {
+    const { contents } = sim.repository.snapshots.find(({ id }) => id === snapshotId) ?? {};
+    for (const name of volumes) {
+      const key = `${spec.Labels?.[ROLE_LABEL]}.${slot}/${name}`;
+      const host = ledger.laterHost(key, contents?.get(name));
+      if (!host) continue;
+      const text = `--all takes ${snapshotId.slice(0, 8)}, although ${host.name} has more of ${name}`;
+      sim.violation("later-copy", text);
+    }
   };
   const checkNothingLost = ({ id, spec }: Service) => {
     for (const { writer, tip, saved, name } of ledger.steadyLines()) {

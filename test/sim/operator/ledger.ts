@@ -266,6 +266,17 @@ export function createLedger(sim: Sim) {
       for (const line of lines.values())
         if (line.name === name && (line.movedTo ?? line.host) === from) line.movedTo = to;
     },
+    /** Returns a host that a slot has left for good, and whose disk has more of its present data than `saved`. */
+    laterHost(key: string, saved: Token | undefined): Host | undefined {
+      const line = lines.get(key);
+      return sim.hosts.find(({ id, session, volumes }) => {
+        const { content, marker, isPartial, isRolledBack } = volumes.get(line?.name ?? "") ?? {};
+        const isUp = session.isOpen && sim.view.node(id)?.status.state === "ready";
+        if (!isUp || sim.nowMs() - session.sinceMs < REPORT_MS) return false;
+        if (!marker?.isStale || marker.isIncomplete || isPartial || isRolledBack) return false;
+        return contains(line?.tip, content) && contains(content, saved) && !contains(saved, content);
+      });
+    },
     /** The ID of the latest token. */
     lastId: () => nextId - 1,
     /** The keys of the slots and volumes that have been written. */

@@ -11,11 +11,12 @@ import {
   STATEFUL_LABEL,
 } from "../../../../core/objects/stateful.ts";
 import { taskName } from "../../../../core/objects/task.ts";
+import { volumeId } from "../../../../core/objects/volume.ts";
 import { volumeLock } from "../../../../core/objects/operation.ts";
 import { mayStillRun, shouldRun } from "../../../../core/placement/slot.ts";
 import { dependencyWaitOf } from "../../../../core/placement/start-order.ts";
 import { desiredSlots } from "../../../../core/placement/stateful.ts";
-import { volumeObstacles } from "../../../../core/placement/volume-obstacles.ts";
+import { otherUsersText, volumeObstacles } from "../../../../core/placement/volume-obstacles.ts";
 import { moveCommand } from "../../../../core/scheduler/home.ts";
 import { moveVerdicts } from "../../../../core/scheduler/why.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
@@ -100,7 +101,7 @@ export const SLOT_ROUTES = [
         ),
       },
       responses: {
-        200: "The move has started",
+        200: "The move has started. Warnings, if there is a body, names the other slots whose volumes it will share",
         400: "The service is not stateful, or the node cannot run the task; the message suggests a fix",
         404: "No such service, slot or node",
       },
@@ -108,6 +109,7 @@ export const SLOT_ROUTES = [
     handler: async (c, context) => {
       const { deps } = context;
       const { Node, Force } = await readBody(c, moveSchema);
+      let Warnings: string[] = [];
       await proposeWithRetry(context, () =>
         deps.read((view) => {
           const service = findStateful(view, c.req.param("id"));
@@ -125,10 +127,11 @@ export const SLOT_ROUTES = [
           const hasVolumes = nextVolumesOf(view, service, slot).length > 0;
           if (hasVolumes && hasDataIdentity(view))
             slots[slot] = { ...slots[slot], mayLackData: true };
+          Warnings = node ? sharingWarnings(view, service, slot, node) : [];
           return setSlots(service, slots);
         }),
       );
-      return c.body(null, 200);
+      return Warnings.length > 0 ? c.json({ Warnings }) : c.body(null, 200);
     },
   }),
 
@@ -233,6 +236,17 @@ function refuseUnusableVolume(
   throw refusal(
     `slot ${slot} of ${service.spec.Name} cannot move to ${nodeName(node)}: ${obstacle.text}. ${bring} ${obstacle.fix}`,
   );
+}
+
+function sharingWarnings(view: ClusterView, service: Service, slot: number, node: NodeObject) {
+  const { Name: serviceName } = service.spec;
+  return activeVolumesOf(service, slot, node).flatMap(({ name, isWritable }) => {
+    const copy = view.volume(volumeId({ nodeId: node.id, name }));
+    const others = isWritable && otherUsersText({ serviceName, slot }, copy);
+    return others
+      ? `volume ${name} on ${nodeName(node)} holds the data of ${others}, to which ${serviceName}.${slot} now writes too`
+      : [];
+  });
 }
 
 function setSlots({ id, version }: Service, slots: NonNullable<Service["slots"]>): StoreAction {

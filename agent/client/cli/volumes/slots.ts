@@ -3,7 +3,7 @@ import { ClusterError } from "../../../../core/errors.ts";
 import { waitUntil } from "../../../../net/wait.ts";
 import type { SlotInfo } from "../../../api/routes/volumes/slots.ts";
 import type { ApiClient } from "../../api-client.ts";
-import { print, printJson } from "../common/print.ts";
+import { print, printError, printJson } from "../common/print.ts";
 import { table } from "../common/table.ts";
 
 const STOP_WAIT = { periodMs: 250, timeoutMs: 600_000 };
@@ -70,10 +70,11 @@ export async function moveSlot(
   slot: string,
   flags: { node?: string; force?: boolean },
 ): Promise<void> {
-  await api.request(slotPath(service, slot), {
+  const response = (await api.json(slotPath(service, slot), {
     method: "POST",
     body: { Node: flags.node ?? "", Force: flags.force === true },
-  });
+  })) as { Warnings?: string[] } | undefined;
+  for (const warning of response?.Warnings ?? []) printError(`Warning: ${warning}`);
   const target = flags.node === undefined ? "the next suitable node" : flags.node;
   process.stdout.write(
     `Slot ${slot} of ${service} is now pinned to ${target}. Its volumes were not moved.\n`,

@@ -130,8 +130,9 @@ export function laterCopyText(
       entries.find((it) => it.serviceName === spec.Name) ??
       entries.find((it) => !isMounting(view, it, copy));
     if (!entry || view.node(copy.nodeId)?.status.state !== "ready" || copy.hasDevice) return false;
-    if (copy.nodeId !== nodeId || stale?.reason === "moved") {
-      const isLeft = stale ? stale.reason === "moved" : entry.hasLeft && !entry.isAccepted;
+    if (copy.nodeId !== nodeId || (stale && stale.reason !== "incomplete")) {
+      // A restored state knows the source of a move only as replaced.
+      const isLeft = stale ? stale.reason !== "incomplete" : entry.hasLeft && !entry.isAccepted;
       // A move's source also outranks a snapshot from before its history began.
       const own = view.volume(volumeId({ nodeId, name }));
       const saved = dataOf(snapshot, name);
@@ -159,7 +160,7 @@ export function laterCopyText(
     .filter(isLater);
   if (!copy) return undefined;
   const force = copy.nodeId === nodeId ? "" : " --force";
-  const verb = copy.loss === "other" ? "may have" : "has";
+  const verb = copy.loss === "other" || copy.stale?.reason === "replaced" ? "may have" : "has";
   return `volume ${copy.name} on ${copy.hostname} ${verb} later writes than snapshot ${shortId(snapshot.id)}: use it with "${acceptCommand(copy)}${force}"`;
 }
 

@@ -688,6 +688,12 @@ function volumesToLoad(
     throw refusal(
       `loading a dump would empty all of ${own.join(", ")}: restore the one that has the database with "shoal volume restore VOLUME --slot ${replica.key}", or all of them with "shoal volume restore ${Name} --slot ${replica.key} --force"`,
     );
+  // A recovery holds such a service back by itself.
+  const directories = own.filter((name) => subpathOf(name) !== SINGLE_FILE);
+  if (directories.length > 1 && volume === undefined && !isForced && !service.isHeld)
+    throw refusal(
+      `a dump brings back only the database, so ${Name}.${replica.key} would start without the other files of ${directories.join(", ")}: bring their disk back, or go ahead with "shoal volume restore ${Name} --slot ${replica.key} --force"`,
+    );
   return own;
 }
 

@@ -267,3 +267,20 @@ test("a move does not wait for a replica that is being scaled away", async () =>
   const { body } = await lab.call("POST", "/shoal/v1/volumes/files/move", { Node: "beta" });
   expect(body).toMatchObject({ Slots: [{ Slot: 1 }] });
 });
+
+test("a move names the other slot on whose copy it puts the slot", async () => {
+  await lab.createService({
+    Name: "pair",
+    Labels: { "shoal.stateful": "true" },
+    template: {
+      ContainerSpec: { Image: "app", Mounts: [{ Type: "volume", Source: "data", Target: "/data" }] },
+    },
+  });
+  const node = lab.ports.rows.node(NODE_ID) ?? expect.unreachable();
+  const users = [{ serviceName: "pair", slot: 1 }];
+  await lab.ports.propose([putVolume(lab.ports.rows, node, "data", { users })]);
+  expect((await move("pair/slots/1", { Node: NODE_ID })).text).toBe("");
+  expect((await move("pair/slots/2", { Node: NODE_ID, Force: true })).body).toEqual({
+    Warnings: [expect.stringContaining("holds the data of pair.1")],
+  });
+});

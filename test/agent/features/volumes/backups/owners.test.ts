@@ -838,6 +838,32 @@ test.each<[string, { isOld?: true; user?: string; own?: object }, string]>([
   ]);
 });
 
+test.each([
+  ["n2", "n2 --force"],
+  ["n1", 'n1"'],
+])("--all names a copy on %s that a restored state knows only as replaced", async (id, where) => {
+  const cluster = aBackupCluster({ replicas: 1, labels: { "shoal.stateful": "true" } });
+  await cluster.backUp();
+  const { data = expect.unreachable(), lastBackup = expect.unreachable() } =
+    cluster.view.volume("n1.data") ?? {};
+  cluster.addCopy("n2", []);
+  const users = [{ serviceName: "db", slot: 1 }];
+  const source = { users, stale: { reason: "replaced" }, data, lastBackup } as const;
+  const lost = { users, loss: "missing", data: { ...data, epoch: data.epoch + 1 } } as const;
+  const unset = ["lastBackup", "repository"];
+  cluster.apply([
+    { type: "update", table: "volume", id: `${id}.data`, set: source },
+    { type: "update", table: "volume", id: id === "n1" ? "n2.data" : "n1.data", set: lost, unset },
+  ]);
+  expect((await cluster.restore(ALL)).problems).toEqual([
+    expect.stringContaining(`accept data --node host-${where}`),
+  ]);
+  if (id === "n1") return;
+  const [alert] = findUndecided(cluster.view, cluster.view.volumes());
+  expect(alert?.fix).toContain("accept data --node host-n2");
+  expect(alert?.fix).toContain(lastBackup.snapshotId);
+});
+
 test("--all names the source of a move whose history began after the snapshot", async () => {
   const cluster = aBackupCluster({ replicas: 1, labels: { "shoal.stateful": "true" } });
   await cluster.backUp();
