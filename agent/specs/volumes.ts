@@ -27,7 +27,12 @@ export type VolumeInfo = {
 export type VolumeList = { Volumes: VolumeInfo[]; Warnings: string[] };
 
 /** The slots that continue on an accepted copy, as `SERVICE.SLOT`, and the volumes that they give up. */
-export type AcceptedVolume = { Slots: string[]; Without?: string[]; Remaining?: string[] };
+export type AcceptedVolume = {
+  Slots: string[];
+  Without?: string[];
+  Remaining?: string[];
+  Lost?: string[];
+};
 
 export type OperationInfo = {
   ID: string;

@@ -16,7 +16,8 @@ import type { StoreAction } from "../store/action.ts";
 import { IDENTITY_LEVEL, requireLevel } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { editVolumes, leaveCopy, type VolumeEdits } from "../volumes/edits.ts";
-import { damagedSharer, describeDamage } from "../volumes/shared-storage.ts";
+import { damagedSharer, describeDamage, mayShareStorage } from "../volumes/shared-storage.ts";
+import { continues } from "../volumes/loss.ts";
 import { findUnmounted } from "../volumes/unmounted.ts";
 import { locksOf } from "./reports.ts";
 import { isMounting } from "../volumes/task-volumes.ts";
@@ -161,9 +162,15 @@ export function planAcceptance(
 /** Returns the other volumes of the slots on the copy's node that they cannot use until those are accepted too. */
 export function unacceptedBeside(view: ClusterView, copy: Volume, users: readonly VolumeUser[]) {
   const keys = new Set(users.map(userKey));
-  // Read-only copies and shared storage hold no task back.
-  const isClosed = (other: Volume, it: VolumeUser) =>
-    other.stale ?? (it.hasLeft && !it.isReader && !other.hasDevice);
+  // Shared storage holds no task back, and a read-only copy only a stateful one.
+  const isClosed = (other: Volume, user: VolumeUser) => {
+    const spec = view.serviceByName(user.serviceName)?.spec;
+    const own = view
+      .volumesByName(other.name)
+      .find((it) => !it.stale && it.users.some((u) => !u.hasLeft && userKey(u) === userKey(user)));
+    const isNeeded = !user.isReader || (spec !== undefined && isStateful(spec));
+    return other.stale ?? (user.hasLeft && isNeeded && !mayShareStorage(other, own));
+  };
   return view
     .volumesByNode(copy.nodeId)
     .filter(({ id, stale }) => id !== copy.id && stale?.reason !== "incomplete")
@@ -171,8 +178,7 @@ export function unacceptedBeside(view: ClusterView, copy: Volume, users: readonl
       other.users.some(
         (it) => keys.has(userKey(it)) && isClosed(other, it) && isMounting(view, it, other),
       ),
-    )
-    .map(({ name }) => name);
+    );
 }
 
 const withoutCause = ({ unmountedBy: _unmountedBy, ...user }: VolumeUser) => user;
@@ -189,7 +195,8 @@ function wouldStartElsewhere(view: ClusterView, user: VolumeUser, copy: Volume):
 /** Returns the slots that use the copy. Those that have left return to it if they wait, or if there is no other. */
 function usersToAccept(view: ClusterView, copy: Volume, isForced: boolean): VolumeUser[] {
   const listed = [...currentUsers(view, copy), ...pinnedUsers(view, copy)];
-  const all = listed.length === 0 && copy.stale ? renamedUsers(view, copy) : listed;
+  const known = listed.length === 0 && copy.stale ? renamedUsers(view, copy) : listed;
+  const all = [...known, ...laterSharers(view, copy, known)];
   const hasUser = !copy.stale && all.some(({ hasLeft }) => !hasLeft);
   const waiting = all.filter((user) => {
     // The alert about a slot that has left offers --force as the way back.
@@ -201,7 +208,7 @@ function usersToAccept(view: ClusterView, copy: Volume, isForced: boolean): Volu
   // Returning a slot decides nothing for one that has failed over to its copy.
   const returning = waiting.filter((it) => it.hasLeft ?? tasksElsewhere(view, it, copy).length > 0);
   if (isForced && hasUser && !copy.loss && returning.length > 0) return returning;
-  return hasUser || (waiting.length > 0 && !isForced && !copy.stale) ? waiting : all;
+  return hasUser || (waiting.length > 0 && !copy.stale) ? waiting : all;
 }
 
 /** A stale copy keeps the names that its users had when they left it. */
@@ -212,6 +219,18 @@ function renamedUsers(view: ClusterView, copy: Volume): VolumeUser[] {
     .filter(
       ({ slot, hasLeft }) => !hasLeft && slot > 0 && copy.users.some((it) => it.slot === slot),
     );
+}
+
+/** Returns the services that have joined `users` since the move, and would otherwise stay behind on its target. */
+function laterSharers(view: ClusterView, copy: Volume, users: readonly VolumeUser[]): VolumeUser[] {
+  const keys = new Set(users.map(userKey));
+  const names = new Set(users.map(({ serviceName }) => serviceName));
+  return view
+    .volumesByName(copy.name)
+    .filter((other) => copy.stale && !other.stale && continues(other.data, copy.data))
+    .map((other) => currentUsers(view, other).filter(({ slot, hasLeft }) => slot > 0 && !hasLeft))
+    .filter((sharers) => sharers.some((it) => keys.has(userKey(it))))
+    .flatMap((sharers) => sharers.filter(({ serviceName }) => !names.has(serviceName)));
 }
 
 /** Returns the slots that wait for the copy's node, but have never run there. */

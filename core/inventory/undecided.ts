@@ -97,7 +97,7 @@ export function findUndecided(
         (hasLeftCluster(node) || (node.status.state === "down" && copy.hostname === own.hostname));
       const canReturn = node && !isReplaced && !copy.loss && copy.stale?.reason !== "incomplete";
       const advice = describeLeft(service, user, [copy, own], canReturn, nowMs);
-      const older = canReturn ? undefined : olderCopy(view, usable, own, user);
+      const older = canReturn ? undefined : olderCopy(view, volumes, own, user);
       if (older)
         advice.fix += `. To return to the older copy on ${older.hostname}, run "${acceptCommand(older)} --force"`;
       // Accepting the copy decides for all of its slots.

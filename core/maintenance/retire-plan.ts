@@ -24,7 +24,7 @@ import { nodeLevel, VOLUMES_LEVEL } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { plural } from "../text.ts";
 import type { RaftStatus } from "../threads/protocol.ts";
-import { acceptCommand } from "../volumes/loss.ts";
+import { acceptCommand, lostTargets } from "../volumes/loss.ts";
 import { isMounting, nextTaskOf, volumesOf } from "../volumes/task-volumes.ts";
 import { placeTogether, type ServiceSlot } from "./place-together.ts";
 
@@ -282,15 +282,9 @@ function lastCopies(view: ClusterView, node: NodeObject): string[] {
   if (node.status.state === "down") return [];
   return view.volumesByNode(node.id).flatMap((copy) => {
     if (copy.stale?.reason !== "moved" || copy.loss || successorOf(view, copy)) return [];
-    const lost = view
-      .volumesByName(copy.name)
-      .find(
-        (it) =>
-          (it.loss || (view.node(it.nodeId)?.status.state ?? "down") === "down") &&
-          !it.stale &&
-          it.data?.id === copy.data?.id &&
-          currentUsers(view, it).some(({ hasLeft }) => !hasLeft),
-      );
+    const lost = lostTargets(view, copy).find((it) =>
+      currentUsers(view, it).some(({ hasLeft, isAccepted }) => !hasLeft || !isAccepted),
+    );
     if (!lost) return [];
     return `volume ${copy.name} is ${lost.loss ? "lost" : "out of reach"} on ${lost.hostname}, so its older copy on ${nameOf(node)} may be the last. Bring the newer one back, use the older one with "${acceptCommand(copy)} --force", or delete it with "shoal volume rm ${copy.name} --node ${nameOf(node)} --force"`;
   });

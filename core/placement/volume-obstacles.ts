@@ -17,7 +17,13 @@ import { isStateful } from "../objects/stateful.ts";
 import { type Volume, type VolumeCopy, volumeId, type VolumeUser } from "../objects/volume.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
-import { acceptCommand, continues, describeLoss, sourceOfMove } from "../volumes/loss.ts";
+import {
+  acceptCommand,
+  continues,
+  describeLoss,
+  lostTargets,
+  sourceOfMove,
+} from "../volumes/loss.ts";
 import {
   closingCopies,
   damagedSharer,
@@ -97,8 +103,13 @@ export function volumeObstacles(
       const [own] = places.recorded(task, volume.name).filter(({ stale }) => !stale);
       const obstacle = staleObstacle(volume, own);
       const isHere = ({ nodeId }: VolumeCopy) => nodeId === volume.nodeId;
-      if (!own || volume.stale.reason !== "moved" || !places.own(task).some(isHere))
-        return obstacle;
+      if (volume.stale.reason !== "moved") return obstacle;
+      if (!own || !places.own(task).some(isHere)) {
+        const [lost] = volume.data && !volume.loss ? lostTargets(view, volume) : [];
+        if (!lost) return obstacle;
+        const fix = `bring back the newer copy on ${lost.hostname}, or return to this one (${acceptCommand(volume)} --force)`;
+        return { text: obstacle.text, fix, isTemporary: false };
+      }
       const back = view.node(own.nodeId) ? `, or accept those on ${own.hostname}` : "";
       const fix = `the slot has other volumes there, so return to this older copy too (${acceptCommand(volume)} --force)${back}`;
       return { text: obstacle.text, fix, isTemporary: false, isSplit: true };
@@ -250,7 +261,7 @@ function leftObstacle(
   if (mayShareStorage(copy, view.volume(volumeId(own)))) return undefined;
   return {
     text: `the slot has left the copy of volume ${name} on ${hostname}, and its newer data is on ${holderName(view, own)}`,
-    fix: `run it there, or return to the older data (${acceptCommand(copy)})`,
+    fix: `run it there, or ${copy.loss ? `start without it, since the older data on ${hostname} is lost` : "return to the older data"} (${acceptCommand(copy)})`,
     isTemporary: false,
     isLeft: true,
   };

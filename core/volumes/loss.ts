@@ -149,6 +149,14 @@ export function sourceOfMove(
   return copies.filter(isSource).sort((a, b) => (b.data?.epoch ?? 0) - (a.data?.epoch ?? 0))[0];
 }
 
+/** Returns the copies to which this one's data was moved, and that are lost or on a node that is gone. */
+export function lostTargets(view: ClusterView, source: Volume): Volume[] {
+  const isGone = ({ nodeId }: Volume) => (view.node(nodeId)?.status.state ?? "down") === "down";
+  return view
+    .volumesByName(source.name)
+    .filter((it) => !it.stale && (it.loss ?? isGone(it)) && it.data?.id === source.data?.id);
+}
+
 /** Describes a copy whose `loss` is set, and what to do. `move` has the copy's source, and the slot that waits. */
 export function describeLoss(
   copy: Named &

@@ -3,6 +3,7 @@ import type { UnixMs } from "../ids.ts";
 import { DUMP_LABEL, LOAD_LABEL, REPOSITORY_LABEL } from "../objects/backup-labels.ts";
 import type { ServiceSpec } from "../objects/service.ts";
 import type { Volume } from "../objects/volume.ts";
+import type { ClusterView } from "../store/view.ts";
 import { roughDuration } from "../text.ts";
 
 type Subject = Pick<ServiceSpec, "Name" | "Labels">;
@@ -56,3 +57,9 @@ export function restoreCommand(spec: Subject | undefined, slot?: SlotChoice): st
         : `--slot ${slot}`;
   return `"shoal volume restore ${Name} ${flags}${lacksLoad ? ' --load COMMAND" (see "shoal help backups")' : '"'}`;
 }
+
+/** Selects a volume in a command that would otherwise take the service of the same name. */
+export const VOLUME_PREFIX = "volume:";
+
+export const volumeRef = (view: Pick<ClusterView, "serviceByName">, name: string) =>
+  view.serviceByName(name) ? `${VOLUME_PREFIX}${name}` : name;

@@ -357,7 +357,8 @@ function aDumpRecovery(
         isLostOnly: true,
         ...wish,
       }),
-    release: () => apply([{ type: "update", table: "service", id: "db", set: {}, unset: ["isHeld"] }]),
+    release: () =>
+      apply([{ type: "update", table: "service", id: "db", set: {}, unset: ["isHeld"] }]),
     restored: (name: string) => apply([putVolume(view, node, name, { users })]),
   };
 }

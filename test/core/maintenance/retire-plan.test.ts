@@ -179,6 +179,10 @@ describe("a retirement plan", () => {
     const id = volumeId({ nodeId: "n2", name: "data" });
     cluster.apply([{ type: "update", table: "volume", id, set: { loss: "missing" } }], START_MS);
     expect(plan().problems).toEqual([expect.stringContaining("may be the last")]);
+    // A failover from that copy decides nothing.
+    const left = { serviceName: "db", slot: 1, hasLeft: true } as const;
+    cluster.apply([{ type: "update", table: "volume", id, set: { users: [left] } }], START_MS);
+    expect(plan().problems).toEqual([expect.stringContaining("may be the last")]);
   });
 
   test("warns about stateless tasks that fit nowhere else", () => {

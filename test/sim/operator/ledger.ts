@@ -274,7 +274,9 @@ export function createLedger(sim: Sim) {
         const isUp = session.isOpen && sim.view.node(id)?.status.state === "ready";
         if (!isUp || sim.nowMs() - session.sinceMs < REPORT_MS) return false;
         if (!marker?.isStale || marker.isIncomplete || isPartial || isRolledBack) return false;
-        return contains(line?.tip, content) && contains(content, saved) && !contains(saved, content);
+        return (
+          contains(line?.tip, content) && contains(content, saved) && !contains(saved, content)
+        );
       });
     },
     /** The ID of the latest token. */

@@ -52,6 +52,7 @@ import {
   roleDeniedMessage,
   scopeDeniedMessage,
 } from "../../../specs/access.ts";
+import { VOLUME_PREFIX } from "../../../../core/volumes/restore-advice.ts";
 import { readBody } from "../../../specs/request/body.ts";
 import { findPresentNode } from "../../../specs/request/lookup.ts";
 import { findHostPrivilege } from "../../../specs/validate/host-privileges.ts";
@@ -320,20 +321,26 @@ export async function startOperation(
 function findSubject(view: ClusterView, ref: string): Subject {
   const visible = scopedView(view);
   const named = visible.serviceByName(ref);
+  const volume = ref.startsWith(VOLUME_PREFIX) ? ref.slice(VOLUME_PREFIX.length) : ref;
   const candidates = named?.spec.Labels?.[REPOSITORY_LABEL] === undefined ? visible.services() : [];
   const users = candidates.flatMap((service) => {
     if (service.spec.Labels?.[REPOSITORY_LABEL] === undefined) return [];
     const keys = replicasWithData(view, service)
-      .filter((replica) => liveVolumes(view, service, replica).includes(ref))
+      .filter((replica) => liveVolumes(view, service, replica).includes(volume))
       .map(({ key }) => key);
     const [slotKey, other] = keys;
     if (slotKey === undefined) return [];
-    return [{ service, volume: ref, ...(other === undefined ? { slotKey } : {}) }];
+    return [{ service, volume, ...(other === undefined ? { slotKey } : {}) }];
   });
   if (users.length > 1) {
     const names = users.map(({ service }) => service.spec.Name).join(", ");
-    throw invalid(`several services back up volume ${ref}: name one of ${names}`);
+    throw invalid(`several services back up volume ${volume}: name one of ${names}`);
   }
+  if (users.length === 0 && volume !== ref)
+    throw new ClusterError(
+      "not-found",
+      `no service backs up a volume ${volume}: see "shoal volume ls"`,
+    );
   const found = users[0] ?? { service: findNamedService(view, ref) };
   const policy = readBackupPolicy(found.service.spec.Labels);
   if (typeof policy === "object") return { ...found, policy };

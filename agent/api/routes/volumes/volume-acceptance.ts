@@ -20,7 +20,7 @@ export async function acceptCopy(
   checkVolumeName(request.name);
   let Slots: string[] = [];
   let Without: string[] = [];
-  let Remaining: string[] = [];
+  let beside: Volume[] = [];
   // A host that has joined again has the name of its former node.
   const copyOf = (view: ClusterView) =>
     findCopy(view, request, ({ nodeId }) => {
@@ -41,7 +41,7 @@ export async function acceptCopy(
         );
       Slots = users.map(({ serviceName, slot }) => (slot ? `${serviceName}.${slot}` : serviceName));
       Without = givenUp;
-      Remaining = unacceptedBeside(view, copy, users);
+      beside = unacceptedBeside(view, copy, users);
       // The record's version also guards a decision that changes nothing.
       const guard = {
         type: "update",
@@ -53,10 +53,13 @@ export async function acceptCopy(
       return actions.length > 0 ? actions : [guard];
     }),
   );
+  const Remaining = beside.flatMap(({ name, loss }) => (loss ? [] : name));
+  const Lost = beside.flatMap(({ name, loss }) => (loss ? name : []));
   return {
     Slots,
     ...(Without.length > 0 && { Without }),
     ...(Remaining.length > 0 && { Remaining }),
+    ...(Lost.length > 0 && { Lost }),
   };
 }
 

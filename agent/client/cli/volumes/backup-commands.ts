@@ -3,7 +3,8 @@ import { type Command, Option } from "commander";
 import { DEFAULT_RESTIC_IMAGE } from "../../../../core/objects/backup-labels.ts";
 import { clientAction, withEndpoint } from "../common/endpoint-options.ts";
 
-const SUBJECT = "A service with shoal.backup labels, or one of its volumes";
+const SUBJECT =
+  "A service with shoal.backup labels, or one of its volumes (volume:NAME if a service has that name)";
 const DETACH = ["-d, --detach", "Print the operation's ID instead of waiting for it"] as const;
 const LOAD = [
   "--load <command>",

@@ -46,7 +46,7 @@ export async function listVolumes(
 }
 
 export async function acceptVolume(api: ApiClient, name: string, flags: CopyFlags): Promise<void> {
-  const { Slots, Without, Remaining = [] } = await requestAcceptance(api, name, flags);
+  const { Slots, Without, Remaining = [], Lost = [] } = await requestAcceptance(api, name, flags);
   const users = Slots.length > 0 ? ` for ${Slots.join(", ")}` : "";
   const without = Without ? `, without volume ${Without.join(", ")}` : "";
   print(
@@ -55,6 +55,10 @@ export async function acceptVolume(api: ApiClient, name: string, flags: CopyFlag
   for (const other of Remaining)
     print(
       `No task starts there until you accept volume ${other} too: shoal volume accept ${other} --node ${flags.node} --force`,
+    );
+  for (const other of Lost)
+    print(
+      `No task starts there yet, because volume ${other} is lost on ${flags.node}: restore it (see "shoal help backups"), or start without its data: shoal volume accept ${other} --node ${flags.node} --force`,
     );
 }
 

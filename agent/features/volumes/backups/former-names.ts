@@ -29,13 +29,22 @@ export function snapshotQuery(view: ClusterView, { spec }: Service): SnapshotQue
   return { tags: tagsOf(spec.Name), ...(former.length > 0 ? { alternatives } : {}) };
 }
 
-/** Gives the service those snapshots of its former names that have only a slot's volumes, and drops the others. */
-export function adoptSnapshots(service: Service, listed: readonly Snapshot[]): Snapshot[] {
+/**
+ * Gives the service those snapshots of its former names that have only a slot's volumes, and drops the others. Files
+ * that a user has named (`isNamed`) may include further volumes.
+ */
+export function adoptSnapshots(
+  service: Service,
+  listed: readonly Snapshot[],
+  isNamed = false,
+): Snapshot[] {
   const { Name } = service.spec;
   return listed.flatMap((snapshot) => {
     if (tagValue(snapshot, "service") === Name) return snapshot;
     const volumes = backedUpVolumes(service, Number(tagValue(snapshot, "slot")) || 0);
-    if (!tagValues(snapshot, "volume").every((name) => volumes.includes(name))) return [];
+    const isMounted = tagValues(snapshot, "volume").map((name) => volumes.includes(name));
+    const mayBePart = isNamed && !isDump(snapshot) && isMounted.includes(true);
+    if (isMounted.includes(false) && !mayBePart) return [];
     const tags = snapshot.tags.map((tag) => (tag.startsWith("service=") ? `service=${Name}` : tag));
     return { ...snapshot, tags };
   });

@@ -2,7 +2,7 @@
 import { DUMP_LABEL } from "../../../../core/objects/backup-labels.ts";
 import { leftToOthers } from "../../../../core/backups/mounts.ts";
 import { isAlike } from "./owners.ts";
-import { type Volume, volumeId } from "../../../../core/objects/volume.ts";
+import { type Volume, volumeId, type VolumeUser } from "../../../../core/objects/volume.ts";
 import { isMounting, nextTaskOf } from "../../../../core/volumes/task-volumes.ts";
 import { findDataPlaces } from "../../../../core/placement/data-places.ts";
 import { backedUpVolumes, type Replica } from "../../../../core/backups/slots.ts";
@@ -23,7 +23,7 @@ type Listing = {
   snapshotRef?: string | undefined;
 };
 
-/** Returns the snapshot that the user has named. It may be another service's, if it has only this one's volumes. */
+/** Returns the snapshot that the user has named. It may be another service's, if it has a volume of this one. */
 export function namedSnapshot({
   service,
   snapshots,
@@ -33,7 +33,7 @@ export function namedSnapshot({
   if (snapshotRef === undefined) return undefined;
   const isOwn = snapshots.some(({ id }) => id.startsWith(snapshotRef));
   const usable = others.filter((it) => !isDump(it) || service.spec.Labels?.[DUMP_LABEL]);
-  return findSnapshot(isOwn ? snapshots : adoptSnapshots(service, usable), snapshotRef);
+  return findSnapshot(isOwn ? snapshots : adoptSnapshots(service, usable, true), snapshotRef);
 }
 
 /**
@@ -110,6 +110,12 @@ export function refuseUnlistedBackup(
   }
 }
 
+/** Replicas that mount one name may take each other's copies, so no command returns one of them for good. */
+const isInterchangeable = (service: Service, slot: number, name: string) =>
+  !isStateful(service.spec) &&
+  (replicasOf(service.spec) ?? 1) > 1 &&
+  backedUpVolumes(service, slot + 1).includes(name);
+
 /** Describes the newest copy that the slot has used, and that is still there with all of the snapshot and more. */
 export function laterCopyText(
   view: ClusterView,
@@ -120,10 +126,7 @@ export function laterCopyText(
   const { spec } = service;
   const isLater = (copy: Volume) => {
     const { name, stale, loss, users, foundData } = copy;
-    // Replicas that mount one name may take each other's copies, so no command returns one of them for good.
-    const isCommon =
-      backedUpVolumes(service, slot + 1).includes(name) && (replicasOf(spec) ?? 1) > 1;
-    if (isCommon && !isStateful(spec)) return false;
+    if (isInterchangeable(service, slot, name)) return false;
     // A stale copy keeps the names that its users had when they left it.
     const entries = users.filter((it) => it.slot === slot);
     const entry =
@@ -162,6 +165,28 @@ export function laterCopyText(
   const force = copy.nodeId === nodeId ? "" : " --force";
   const verb = copy.loss === "other" || copy.stale?.reason === "replaced" ? "may have" : "has";
   return `volume ${copy.name} on ${copy.hostname} ${verb} later writes than snapshot ${shortId(snapshot.id)}: use it with "${acceptCommand(copy)}${force}"`;
+}
+
+/** Returns a copy that the slot has left in a failover, after a user had taken it back to an earlier snapshot. */
+export function chosenSince(
+  view: ClusterView,
+  service: Service,
+  snapshot: Snapshot,
+  { slot, nodeId, volumes }: BackupSlot,
+): (Volume & { snapshotId: string }) | undefined {
+  const { spec } = service;
+  const own = volumes.filter((name) => !isInterchangeable(service, slot, name));
+  const isLeft = (it: VolumeUser) =>
+    it.serviceName === spec.Name && it.slot === slot && it.hasLeft && !it.isAccepted;
+  for (const copy of own.flatMap((name) => view.volumesByName(name))) {
+    const { data, lastBackup, stale, users } = copy;
+    const saved = dataOf(snapshot, copy.name);
+    if (!saved || !data || !lastBackup || stale || copy.nodeId === nodeId) continue;
+    const isOther = data.id !== saved.id && lastBackup.snapshotId !== shortId(snapshot.id);
+    if (isOther && data.epoch > saved.epoch && users.some(isLeft))
+      return { ...copy, snapshotId: lastBackup.snapshotId };
+  }
+  return undefined;
 }
 
 const wasSaved = ({ lastBackup }: Volume, { id, atMs }: Snapshot) =>

@@ -12,6 +12,7 @@ import type { StoreAction } from "../../../../core/store/action.ts";
 import { hostnameOf } from "../../../../core/scheduler/home.ts";
 import { waitsForPausedNode } from "../../../../core/scheduler/near-data.ts";
 import { hasDataIdentity } from "../../../../core/store/levels.ts";
+import { volumeRef } from "../../../../core/volumes/restore-advice.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import {
   backedUpVolumes,
@@ -347,7 +348,9 @@ function markIncomplete(
   const isPart = service && backedUpVolumes(service, slot.slot, node).length > slot.volumes.length;
   const isInPlace = slot.nodeId === slot.sourceId;
   const subject =
-    isPart && isInPlace && slot.volumes.length === 1 ? slot.volumes.join() : serviceName;
+    isPart && isInPlace && slot.volumes.length === 1
+      ? volumeRef(view, slot.volumes.join())
+      : serviceName;
   const elsewhere = isInPlace ? "" : ` --node ${hostnameOf(view, slot.nodeId)}`;
   const args = `${subject} --slot ${slot.key}${elsewhere}`;
   return copiesOf(slot).map((copy) => {

@@ -1,6 +1,7 @@
 /** Decides which snapshot each slot gets, and on which node, and builds the operation that restores them. No I/O. */
 import { formerNodeOf, lineageOf } from "../../../../core/objects/recovery.ts";
 import {
+  chosenSince,
   currentCopy,
   laterBackup,
   laterCopyText,
@@ -22,6 +23,7 @@ import { isJob, replicasOf, type Service } from "../../../../core/objects/servic
 import { STACK_LABEL } from "../../../../core/objects/stack.ts";
 import { isStateful } from "../../../../core/objects/stateful.ts";
 import { type Volume, volumeId, type VolumeUser } from "../../../../core/objects/volume.ts";
+import { hasLeftData } from "../../../../core/inventory/usage.ts";
 import { findUndecided } from "../../../../core/inventory/undecided.ts";
 import { type SlotWithData, usersOfVolumes } from "../../../../core/operations/move-users.ts";
 import { matchesConstraints } from "../../../../core/placement/constraint.ts";
@@ -44,6 +46,7 @@ import {
   sharedSlotOf,
   storageSharers,
 } from "../../../../core/volumes/shared-storage.ts";
+import { VOLUME_PREFIX, volumeRef } from "../../../../core/volumes/restore-advice.ts";
 import { serviceOfSlot } from "../../../../core/orchestrator/slot-version.ts";
 import { nextTaskOf, volumesOf } from "../../../../core/volumes/task-volumes.ts";
 import type { Snapshot } from "../../../../net/rpc/backup-schemas.ts";
@@ -54,6 +57,7 @@ import { type GuestQuery, isGuest } from "./guests.ts";
 import {
   snapshotOfChoice,
   latestOfVolume,
+  latestOwned,
   latestWanted,
   missingSnapshot,
   ownersOf,
@@ -177,6 +181,9 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
         ...saved
           .filter((name) => snapshot && dataOf(snapshot, name))
           .flatMap((name) => leftBehindText(view, Name, replica, name) ?? []),
+        ...volumes
+          .filter((name) => !saved.includes(name))
+          .flatMap((name) => unsavedCopyText(view, request, replica, name) ?? []),
         ...saved.flatMap((name) => closedText(view, Name, replica, name) ?? []),
       );
       continue;
@@ -246,6 +253,9 @@ function refuseBetterCopy(
   const { Name } = service.spec;
   const place = { ...replica, nodeId: replica.nodeId ?? "" };
   const copyOf = (name: string) => view.volume(volumeId({ nodeId: place.nodeId, name }));
+  // Without the flag, the command would take the service's own snapshot.
+  const flag = best === snapshot ? "" : ` --snapshot ${shortId(best.id)}`;
+  const command = `"shoal volume restore ${Name} --slot ${replica.key}${flag}"`;
   // Such a volume has the saved data, and probably more.
   const returned = volumes.map(copyOf).find((it) => it?.loss === "returned" && !it.stale);
   if (returned && view.node(returned.nodeId)?.status.state === "ready")
@@ -253,26 +263,33 @@ function refuseBetterCopy(
   const current = volumes.map((name) => currentCopy(view, service, replica, name)).find(Boolean);
   if (current)
     throw refusal(
-      `${Name}.${replica.key} has a current copy of volume ${current.name} on ${current.hostname}: use it with "${acceptCommand(current)}", or replace it with "shoal volume restore ${Name} --slot ${replica.key}"`,
+      `${Name}.${replica.key} has a current copy of volume ${current.name} on ${current.hostname}: use it with "${acceptCommand(current)}", or replace it with ${command}`,
     );
   const laterCopy = laterCopyText(view, service, best, { ...place, volumes: saved });
-  if (laterCopy)
+  if (laterCopy) throw refusal(`${laterCopy}, or go back to the snapshot with ${command}`);
+  const chosen = chosenSince(view, service, best, { ...place, volumes: saved });
+  if (chosen) {
+    const restore = (id: string) =>
+      `"shoal volume restore ${Name} --slot ${replica.key} --snapshot ${id}"`;
+    const isUp = view.node(chosen.nodeId)?.status.state === "ready" && !chosen.loss;
+    const back = isUp ? `use it with "${acceptCommand(chosen)} --force", ` : "";
     throw refusal(
-      `${laterCopy}, or go back to the snapshot with "shoal volume restore ${Name} --slot ${replica.key}"`,
+      `volume ${chosen.name} on ${chosen.hostname} was restored from snapshot ${chosen.snapshotId} after ${shortId(best.id)} was saved: ${back}restore that again with ${restore(chosen.snapshotId)}, or take the later one with ${restore(shortId(best.id))}`,
     );
+  }
   const device = volumes.map(copyOf).find((it) => it && mayHoldSavedData(view, it, snapshot));
   const plain = volumes.map(copyOf).find((it) => it && !it.hasDevice);
   const rest = plain
-    ? ` and restore only another volume with "shoal volume restore ${plain.name} --slot ${replica.key}"`
+    ? ` and restore only another volume with "shoal volume restore ${volumeRef(view, plain.name)} --slot ${replica.key}"`
     : "";
   if (device && view.node(device.nodeId)?.status.state === "ready")
     throw refusal(
-      `volume ${device.name} on ${device.hostname} may be shared storage that still has the data of ${Name}.${replica.key}: keep it with "${acceptCommand(device)}"${rest}, or replace it with "shoal volume restore ${Name} --slot ${replica.key}"`,
+      `volume ${device.name} on ${device.hostname} may be shared storage that still has the data of ${Name}.${replica.key}: keep it with "${acceptCommand(device)}"${rest}, or replace it with ${command}`,
     );
   const outliving = volumes.map(copyOf).find((it) => it && mayOutliveNode(view, it));
   if (outliving)
     throw refusal(
-      `volume ${outliving.name} on ${outliving.hostname} may be shared storage that still has the data of ${Name}.${replica.key}: use it from another node with "shoal slots move ${Name} ${replica.key} --node NODE", or replace it with "shoal volume restore ${Name} --slot ${replica.key}"`,
+      `volume ${outliving.name} on ${outliving.hostname} may be shared storage that still has the data of ${Name}.${replica.key}: use it from another node with "shoal slots move ${Name} ${replica.key} --node NODE", or replace it with ${command}`,
     );
 }
 
@@ -339,7 +356,7 @@ function refuseIntact(
   );
   const command = (subject: string) =>
     `"shoal volume restore ${subject} --slot ${key} --snapshot ${shortId(snapshot.id)}"`;
-  const fix = `restore only what is lost, with ${lost.map(command).join(" and ")}`;
+  const fix = `restore only what is lost, with ${lost.map((name) => command(volumeRef(view, name))).join(" and ")}`;
   if (other && request.isLostOnly)
     throw refusal(
       `service ${other.service.spec.Name} shares an intact volume with ${Name}.${key}: ${fix}`,
@@ -378,6 +395,31 @@ function leftBehindText(
   // In a restored state, the slot can still be pinned to the copy that it has left.
   if (!own || !left?.lastBackup || left.id === own.id) return undefined;
   return `${serviceName}.${slot} left data behind in volume ${name} on ${left.hostname}, but its latest snapshot is of the new copy: restore an earlier one with --snapshot, or continue without it with "${acceptCommand(own)}"`;
+}
+
+/** Describes the data that a slot has left in a failover, if no snapshot that can be found has the volume. */
+function unsavedCopyText(
+  view: ClusterView,
+  request: RestoreRequest,
+  { slot, key, nodeId = "" }: Replica,
+  name: string,
+): string | undefined {
+  const { Name } = request.service.spec;
+  const own = view.volume(volumeId({ nodeId, name }));
+  const isLeft = (copy: Volume) =>
+    copy.users.some(
+      (it) =>
+        it.serviceName === Name && it.slot === slot && own && hasLeftData(view, it, copy, own),
+    );
+  const left = view.volumesByName(name).find(isLeft);
+  if (!own || !left || left.id === own.id) return undefined;
+  const fix = left.lastBackup
+    ? `make snapshot ${left.lastBackup.snapshotId} in ${left.repository ?? "its repository"} available to ${Name}`
+    : `see "shoal why ${Name}"`;
+  const reason = latestOwned(request.snapshots, key, [name])
+    ? "which no snapshot has"
+    : `and ${noSnapshotText(request, key, [name])}`;
+  return `${Name}.${key} left data behind in volume ${name} on ${left.hostname}, ${reason}; ${fix}`;
 }
 
 /** `--all` cannot repeat the failed restore that has closed the storage if its slot has been removed since. */
@@ -432,7 +474,7 @@ function omittedText(
   const earlier = shortId(latestOfVolume(snapshots, key, name)?.id ?? "");
   const problem = `the latest snapshot of ${Name}.${key}, ${shortId(latest.id)}, lacks volume ${name}`;
   if (!isDump(latest) && view.node(nodeId)?.status.state === "ready")
-    return `${problem}: restore each volume by its name, as in "shoal volume restore ${name} --slot ${key}"`;
+    return `${problem}: restore each volume by its name, as in "shoal volume restore ${volumeRef(view, name)} --slot ${key}"`;
   return `${problem}: choose one with "shoal volume restore ${Name} --slot ${key} --snapshot ${earlier}". That one has ${name}, but older data of the other volumes`;
 }
 
@@ -686,7 +728,7 @@ function volumesToLoad(
   const hasOtherData = own.some((name) => isIntact(name) || left.includes(name));
   if (own.length > 1 && hasOtherData && volume === undefined && !isForced)
     throw refusal(
-      `loading a dump would empty all of ${own.join(", ")}: restore the one that has the database with "shoal volume restore VOLUME --slot ${replica.key}", or all of them with "shoal volume restore ${Name} --slot ${replica.key} --force"`,
+      `loading a dump would empty all of ${own.join(", ")}: restore the one that has the database with "shoal volume restore ${own.some((it) => view.serviceByName(it)) ? VOLUME_PREFIX : ""}VOLUME --slot ${replica.key}", or all of them with "shoal volume restore ${Name} --slot ${replica.key} --force"`,
     );
   // A recovery holds such a service back by itself.
   const directories = own.filter((name) => subpathOf(name) !== SINGLE_FILE);

@@ -273,7 +273,10 @@ test("a move names the other slot on whose copy it puts the slot", async () => {
     Name: "pair",
     Labels: { "shoal.stateful": "true" },
     template: {
-      ContainerSpec: { Image: "app", Mounts: [{ Type: "volume", Source: "data", Target: "/data" }] },
+      ContainerSpec: {
+        Image: "app",
+        Mounts: [{ Type: "volume", Source: "data", Target: "/data" }],
+      },
     },
   });
   const node = lab.ports.rows.node(NODE_ID) ?? expect.unreachable();

@@ -7,6 +7,8 @@ import { specChange } from "../../../../../core/orchestrator/spec-change.ts";
 import { planAcceptance, unacceptedBeside } from "../../../../../core/inventory/choose-copy.ts";
 import { handOver } from "../../../../../core/operations/hand-over.ts";
 import { findUndecided } from "../../../../../core/inventory/undecided.ts";
+import { volumeObstacles } from "../../../../../core/placement/volume-obstacles.ts";
+import { nextTaskOf } from "../../../../../core/volumes/task-volumes.ts";
 import { describeLoss } from "../../../../../core/volumes/loss.ts";
 import { aBackupCluster, type BackupCluster } from "../../../../fixtures/backup-cluster.ts";
 import { aBackedUpService } from "../../../../fixtures/backups.ts";
@@ -258,7 +260,7 @@ test("a slot that returns to one of two moved volumes is advised to return to th
     const copy = view.volume(`n1.${name}`) ?? expect.unreachable();
     const options = { newId: name, isForced: name === "data", isAllowed: () => true };
     const { actions, users } = planAcceptance(view, copy, options);
-    const remaining = unacceptedBeside(view, copy, users);
+    const remaining = unacceptedBeside(view, copy, users).map((it) => it.name);
     apply(actions);
     cluster.settle();
     return remaining;
@@ -268,4 +270,105 @@ test("a slot that returns to one of two moved volumes is advised to return to th
   expect(findUndecided(view, view.volumes()).map(({ fix }) => fix)).toEqual([advice]);
   expect((await cluster.restore({ isLostOnly: true })).problems).toEqual([advice]);
   expect([accept("logs"), cluster.nodeOf(1)]).toEqual([[], "n1"]);
+});
+
+test("the advice for a lost volume that has its service's name selects the volume", async () => {
+  const cluster = aBackupCluster({ labels: { "shoal.stateful": "true" } });
+  cluster.reported.push("db");
+  update(cluster, mounting("data", "db"));
+  await cluster.backUp();
+  cluster.apply([{ type: "update", table: "volume", id: "n1.db", set: { loss: "missing" } }]);
+  expect((await cluster.restore({ isLostOnly: true })).problems).toEqual([
+    expect.stringContaining('only what is lost, with "shoal volume restore volume:db --slot 1'),
+  ]);
+});
+
+test("a named snapshot of another service may have further volumes", async () => {
+  const cluster = aBackupCluster({});
+  cluster.write(1, "a");
+  await cluster.backUp();
+  const [snapshot = expect.unreachable()] = cluster.repository;
+  snapshot.tags = snapshot.tags.flatMap((tag) =>
+    tag === "service=db" ? "service=old" : tag === "volume=data" ? [tag, "volume=cache"] : tag,
+  );
+  cluster.write(1, "b");
+  expect((await cluster.restore({ snapshotRef: snapshot.id })).result).toStartWith("done");
+  expect(cluster.rowsOf(1)).toEqual(["a"]);
+});
+
+test("after a failover, --all does not return to a snapshot that a user has undone", async () => {
+  const cluster = aBackupCluster({});
+  for (const row of ["good", "bad"]) {
+    cluster.write(1, row);
+    await cluster.backUp();
+  }
+  const [{ id } = expect.unreachable()] = cluster.repository;
+  await cluster.restore({ snapshotRef: id });
+  cluster.setAvailability("n2", "active");
+  cluster.setState("n1", "down");
+  expect(await cluster.restore({ isLostOnly: true })).toEqual({
+    problems: [
+      expect.stringContaining(
+        `again with "shoal volume restore db --slot 1 --snapshot ${id.slice(0, 8)}"`,
+      ),
+    ],
+  });
+});
+
+test("--all reports a failover from data that no snapshot has", async () => {
+  const cluster = aBackupCluster({});
+  cluster.write(1, "a");
+  cluster.setAvailability("n2", "active");
+  cluster.setState("n1", "down");
+  expect((await cluster.restore({ isLostOnly: true })).problems).toEqual([
+    expect.stringMatching(/^db.1 left data behind in volume data on host-n1, .* no snapshot/),
+  ]);
+});
+
+/** Moves the volume from n1 to n2. */
+function aMovedVolume(labels = {}) {
+  const cluster = aBackupCluster({ labels });
+  const { view, apply } = cluster;
+  cluster.setAvailability("n2", "active");
+  const target = view.node("n2") ?? expect.unreachable();
+  apply(handOver(view, { sourceId: "n1", target, names: ["data"], newId: "m", stamps: new Map() }));
+  return cluster;
+}
+
+test("no advice deletes the source of a move whose target is gone", () => {
+  const { view, setState } = aMovedVolume({ "shoal.stateful": "true" });
+  const task = nextTaskOf(view.service("db") ?? expect.unreachable(), 1);
+  const fix = () => volumeObstacles(view, task)?.(view.node("n1") ?? expect.unreachable())?.fix;
+  expect(fix()).toStartWith("delete that copy");
+  setState("n2", "down");
+  expect(fix()).toEndWith("return to this one (shoal volume accept data --node host-n1 --force)");
+});
+
+/** Adds a service `web` that mounts the volume, and lists it on a copy. Returns the slots that accepting n1 selects. */
+function acceptedWith({ view, apply }: BackupCluster, id: string, entry: object): string[] {
+  const { spec, version: _version, ...db } = view.service("db") ?? expect.unreachable();
+  const users = [...(view.volume(id)?.users ?? []), { serviceName: "web", slot: 1, ...entry }];
+  apply([
+    {
+      type: "create",
+      table: "service",
+      object: { ...db, id: "web", spec: { ...spec, Name: "web" } },
+    },
+    { type: "update", table: "volume", id, set: { users } },
+  ]);
+  const options = { newId: "new", isForced: true, isAllowed: () => true };
+  const copy = view.volume("n1.data") ?? expect.unreachable();
+  return planAcceptance(view, copy, options).users.map(({ serviceName }) => serviceName);
+}
+
+test("a service that has joined a moved volume returns with it to the source", () => {
+  expect(acceptedWith(aMovedVolume(), "n2.data", {})).toEqual(["db", "web"]);
+});
+
+test("a slot that returns to its copy leaves a service alone whose departure was accepted", () => {
+  const cluster = aBackupCluster({});
+  cluster.setAvailability("n2", "active");
+  cluster.setState("n1", "down");
+  cluster.setState("n1", "ready");
+  expect(acceptedWith(cluster, "n1.data", { hasLeft: true, isAccepted: true })).toEqual(["db"]);
 });
