@@ -577,6 +577,14 @@ export const MUTATIONS: readonly Mutation[] = [
     },
   },
   {
+    name: "data: --all overlooks the source of a move",
+    simulator: "cluster",
+    profile: "operator",
+    file: "agent/features/volumes/backups/later-backups.ts",
+    find: 'stale ? stale.reason !== "incomplete" : entry.hasLeft',
+    replace: "stale ? false : entry.hasLeft",
+  },
+  {
     name: "data: an unknown node counts as lost",
     simulator: "cluster",
     profile: "operator",

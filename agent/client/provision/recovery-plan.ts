@@ -285,7 +285,7 @@ function isUnused(view: ClusterView, { spec }: Service, error: unknown): boolean
 function warningsFor(
   view: ClusterView,
   service: Service,
-  { slots }: RecoveryPlan,
+  { slots, warnings }: RecoveryPlan,
   { withoutData }: RestoreSource,
 ): string[] {
   const { Name, TaskTemplate, Mode } = service.spec;
@@ -305,12 +305,13 @@ function warningsFor(
     .filter((it) => !coming.includes(it))
     .join(", ");
   const { Constraints = [] } = TaskTemplate.Placement ?? {};
+  const isRefused = warnings.some((it) => it.startsWith(`${Name}: `));
   const hasNode = Mode.Global ?? view.nodes().some((it) => matchesConstraints(Constraints, it));
   return [
     missing &&
       (withoutData.includes(Name)
         ? `${Name} will start without ${missing}`
-        : `${Name} will stay stopped, because nothing restores ${missing}. To start it anyway, add --without-data ${Name}`),
+        : `${Name} will stay stopped, because nothing restores ${missing}. To start it anyway, add --without-data ${Name}${isRefused ? ", which excuses only the data that no snapshot has" : ""}`),
     ...readBindPaths(TaskTemplate).map(
       (path) =>
         `${Name} reads ${path} on its host, which nothing restores: copy it to the new hosts first, or ${Name} will ${withoutData.includes(Name) ? "start without it" : "stay stopped"}`,

@@ -53,6 +53,7 @@ export function createLedger(sim: Sim) {
   /** Content that a fault has destroyed. shoal may rely on it until the host could have said so. */
   let ghosts: { token: Token; host: Host | undefined; atMs: number }[] = [];
   const prunes = new Map<string, number>();
+  const writtenOn = new WeakMap<Token, Host>();
   let nextId = 1;
   /** When the cluster last went back, and the time of the earliest state to which it did. */
   const stateLoss = { atMs: 0, sinceMs: Number.POSITIVE_INFINITY };
@@ -123,6 +124,7 @@ export function createLedger(sim: Sim) {
         const arrivedAtMs = isSameCopy ? line.arrivedAtMs : nowMs;
         const tip = { id: nextId++, parent: disk.content, depth: (disk.content?.depth ?? 0) + 1 };
         disk.content = tip;
+        writtenOn.set(tip, host);
         lines.set(
           key,
           Object.assign(line ?? { role, name, left: [] }, {
@@ -269,10 +271,13 @@ export function createLedger(sim: Sim) {
     /** Returns a host that a slot has left for good, and whose disk has more of its present data than `saved`. */
     laterHost(key: string, saved: Token | undefined): Host | undefined {
       const line = lines.get(key);
-      return sim.hosts.find(({ id, session, volumes }) => {
+      return sim.hosts.find((host) => {
+        const { id, session, volumes } = host;
         const { content, marker, isPartial, isRolledBack } = volumes.get(line?.name ?? "") ?? {};
         const isUp = session.isOpen && sim.view.node(id)?.status.state === "ready";
         if (!isUp || sim.nowMs() - session.sinceMs < REPORT_MS) return false;
+        // The target of a failed move is unusable, even if it has got everything.
+        if (!content || writtenOn.get(content) !== host) return false;
         if (!marker?.isStale || marker.isIncomplete || isPartial || isRolledBack) return false;
         return (
           contains(line?.tip, content) && contains(content, saved) && !contains(saved, content)

@@ -193,7 +193,7 @@ export const BACKUP_ROUTES = [
       requestBody: {
         required: true,
         ...json(
-          "Snapshot: ID or prefix (default: each slot's latest). Slot: restore only this slot. Node: restore on this node. As: restore into a new volume with this name. LostOnly: restore only the slots whose data is lost. DryRun: change nothing, and return the plan. Load: the command that loads a dump (default: the label shoal.backup.load). Force: let a dump replace several intact volumes. Listed: in a recovery, the snapshots that an administrator has just listed, for use instead of a new listing",
+          "Snapshot: ID or prefix (default: each slot's latest). Slot: restore only this slot. Node: restore on this node. As: restore into a new volume with this name. LostOnly: restore only the slots whose data is lost. DryRun: change nothing, and return the plan. Load: the command that loads a dump (default: the label shoal.backup.load). Force: let a dump replace several volumes. Listed: in a recovery, the snapshots that an administrator has just listed, for use instead of a new listing",
           {
             type: "object",
             properties: {

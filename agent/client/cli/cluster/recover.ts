@@ -91,7 +91,7 @@ export async function recoverCluster(
       : "";
     const anyway = withoutData.includes(name)
       ? "--without-data excuses only the data that no snapshot has"
-      : `To start it anyway, add --without-data ${name}`;
+      : `To start it anyway, add --without-data ${name}, which excuses only the data that no snapshot has`;
     problems.push(
       `${name} stays stopped, because it lacks ${Missing.join(", ")}.${other} ${anyway}`,
     );

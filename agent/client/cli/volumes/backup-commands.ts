@@ -62,7 +62,7 @@ export function addVolumeBackupCommands(volume: Command): void {
     .option("--node <node>", "Restore on this node, and move the slot there")
     .option("--as <volume>", "Restore into a new volume, and leave the service unchanged")
     .option(...LOAD)
-    .option("--force", "Let a dump replace several volumes that are intact")
+    .option("--force", "Let a dump replace several volumes")
     .addOption(
       new Option(
         "--all",

@@ -732,9 +732,16 @@ function volumesToLoad(
     );
   // A recovery holds such a service back by itself.
   const directories = own.filter((name) => subpathOf(name) !== SINGLE_FILE);
-  if (directories.length > 1 && volume === undefined && !isForced && !service.isHeld)
+  const isRepeated = own.every(
+    (name) => view.volume(volumeId({ nodeId: target.id, name }))?.stale?.reason === "incomplete",
+  );
+  const isDecided = volume !== undefined || isForced === true || isRepeated;
+  const force = request.isLostOnly
+    ? `go ahead with "shoal volume restore ${Name} --slot ${replica.key} --force"`
+    : "add --force";
+  if (directories.length > 1 && !isDecided && !service.isHeld)
     throw refusal(
-      `a dump brings back only the database, so ${Name}.${replica.key} would start without the other files of ${directories.join(", ")}: bring their disk back, or go ahead with "shoal volume restore ${Name} --slot ${replica.key} --force"`,
+      `a dump brings back only the database, so ${Name}.${replica.key} would start without the other files of ${directories.join(", ")}: bring their disk back, or ${force}`,
     );
   return own;
 }

@@ -66,6 +66,18 @@ test("a dry run changes nothing, and names every task of the user's stacks that 
   expect(authz.effects).toEqual([]);
 });
 
+test("volume:NAME selects a volume, and never a service", async () => {
+  const restore = (ref: string) =>
+    authz.call("all", "POST", `/shoal/v1/backups/${encodeURIComponent(ref)}/restore`, {
+      Slot: "1",
+      DryRun: true,
+    });
+  expect(JSON.parse((await restore("volume:shop_data")).text)).toEqual(await preview("all"));
+  expect((await restore("volume:shop_web")).text).toContain(
+    "no service backs up a volume shop_web",
+  );
+});
+
 test("the advice about an interrupted restore works after a rename, and after its host has joined again", async () => {
   const { rows } = authz.cluster.ports;
   const [volume, node] = [
