@@ -9,7 +9,7 @@ import { findScopedService } from "../../authz/stack-scope.ts";
 import type { ApiContext } from "../common/context.ts";
 import { json } from "../common/openapi.ts";
 import { route } from "../common/route.ts";
-import { startOperation } from "./backups.ts";
+import { startOperation } from "./start-operation.ts";
 import { listCoverage } from "./coverage.ts";
 
 const responses = {

@@ -9,7 +9,8 @@ import { readBody } from "../../../specs/request/body.ts";
 import { DUMP_SIZE_HEADER } from "../../../specs/volumes.ts";
 import { json } from "../common/openapi.ts";
 import { route } from "../common/route.ts";
-import { readRequest, startOperation, verifySchema } from "./backups.ts";
+import { readRequest, verifySchema } from "./backup-subject.ts";
+import { startOperation } from "./start-operation.ts";
 
 const DUMPS_MAX = 4;
 let dumpCount = 0;

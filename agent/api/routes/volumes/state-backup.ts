@@ -25,7 +25,7 @@ import { FORMER_NAMES_MAX } from "../../../../net/rpc/backup-schemas.ts";
 import { requireBackupNode } from "../../../features/volumes/backups/steps.ts";
 import { readBody } from "../../../specs/request/body.ts";
 import { describeSnapshot, readSnapshots } from "./backup-snapshots.ts";
-import { startOperation } from "./backups.ts";
+import { startOperation } from "./start-operation.ts";
 import { propose } from "../common/context.ts";
 import { json } from "../common/openapi.ts";
 import { route } from "../common/route.ts";
