@@ -2,7 +2,6 @@
 import { removeSpareRecord } from "../../../runtime/project-files/spare-record.ts";
 import { readdir, realpath } from "node:fs/promises";
 import { join } from "node:path";
-import { z } from "zod";
 import { unreachable } from "../../../../core/assert.ts";
 import { ClusterError, refusal } from "../../../../core/errors.ts";
 import type { ExpectedVolume } from "../../../../core/objects/volume.ts";
@@ -16,6 +15,7 @@ import type {
 } from "../../../../net/rpc/backup-schemas.ts";
 import { findAnonymousData } from "../../../platform/engine/anonymous-data.ts";
 import { createEngine } from "../../../platform/engine/client.ts";
+import { unlessStatus } from "../../../platform/engine/errors.ts";
 import { hasUnsavedWrites, markSaved, unmarkSaved } from "../../../platform/engine/late-writes.ts";
 import { requireUnmounted } from "../../../platform/engine/volume-users.ts";
 import { mountsIn } from "../../../platform/engine/mount-points.ts";
@@ -29,6 +29,7 @@ import {
   taggedDirectoryId,
   withPrivateBind,
 } from "../../../platform/engine/volume-markers.ts";
+import { engineVolume } from "../../../platform/engine/volume-schema.ts";
 import { checkShape } from "../../../platform/host/shape.ts";
 import { checkVolumeOwner } from "../../../runtime/reconciler/volume-owner.ts";
 import { SANDBOX_LABEL } from "../../../platform/host/engine-labels.ts";
@@ -52,14 +53,6 @@ const FIRST_ENTRY = `find "$@" -mindepth 1 -maxdepth 1 | head -n 1`;
 const EMPTY = `find "$@" -mindepth 1 -maxdepth 1 -exec rm -rf {} +`;
 /** Lets the disk write while restic downloads, instead of only afterwards. */
 const KEEP_SYNCING = `while sleep 1 && sync -f "$@"; do :; done`;
-
-const textMap = z.record(z.string(), z.string()).nullish();
-const volumeInfo = z.object({
-  Driver: z.string().optional(),
-  Labels: textMap,
-  Options: textMap,
-  Mountpoint: z.string(),
-});
 
 export type JobContext = DumpContext & SandboxContext & { nodeId: string };
 type Job<Type extends BackupJob["type"]> = Extract<BackupJob, { type: Type }>;
@@ -158,12 +151,20 @@ function mountOf(name: string, target: string, isReadOnly: boolean): object {
   return { Type: "volume", Source: name, Target: target, ReadOnly: isReadOnly, VolumeOptions };
 }
 
+/** @throws {ClusterError} with the engine's message if the volume does not exist. */
+async function inspectVolume(socketPath: string, name: string) {
+  const info = await callEngine(socketPath, "GET", `/volumes/${encodeURIComponent(name)}`);
+  return checkShape(info, engineVolume);
+}
+
+const findVolume = (socketPath: string, name: string) =>
+  unlessStatus([404], () => inspectVolume(socketPath, name));
+
 /** Reports whether the volume exists. @throws {ClusterError} if it belongs to another stack. */
 async function hasVolume(socketPath: string, { name, labels }: JobVolume): Promise<boolean> {
-  const path = `/volumes/${encodeURIComponent(name)}`;
-  const info = await callEngine(socketPath, "GET", path, { allowed: [404] });
+  const info = await findVolume(socketPath, name);
   if (info === undefined) return false;
-  checkVolumeOwner({ Name: name, Labels: labels }, checkShape(info, volumeInfo).Labels);
+  checkVolumeOwner({ Name: name, Labels: labels }, info.Labels);
   return true;
 }
 
@@ -181,8 +182,7 @@ async function requireApart({ socketPath, access }: ResticOptions, volumes: read
   const real = (path: string) => realpath(path).catch(() => path);
   const repository = await real(access.repository);
   for (const { name } of volumes) {
-    const info = await callEngine(socketPath, "GET", `/volumes/${encodeURIComponent(name)}`);
-    const path = dataPathOf(checkShape(info, volumeInfo));
+    const path = dataPathOf(await inspectVolume(socketPath, name));
     if (path === undefined || !join(repository, "/").startsWith(join(await real(path), "/")))
       continue;
     throw refusal(
@@ -213,9 +213,7 @@ async function requireNoWriter(socketPath: string, volumes: readonly JobVolume[]
 /** Checks that the volumes are those whose data the snapshot's tags will name. */
 async function requireExpected(socketPath: string, volumes: readonly ExpectedVolume[] = []) {
   for (const expected of volumes) {
-    const path = `/volumes/${encodeURIComponent(expected.name)}`;
-    const info = await callEngine(socketPath, "GET", path, { allowed: [404] });
-    const volume = info === undefined ? undefined : checkShape(info, volumeInfo);
+    const volume = await findVolume(socketPath, expected.name);
     const problem = startProblem(expected, volume && { marker: await DISK_MARKERS.read(volume) });
     if (problem !== undefined) throw refusal(`${problem}: see "shoal volume ls ${expected.name}"`);
   }
@@ -296,9 +294,8 @@ async function prepareRestore(
 async function diskIdOf(socketPath: string, volumes: readonly JobVolume[], tag?: string) {
   const ids: string[] = [];
   for (const { name } of volumes) {
-    const path = `/volumes/${encodeURIComponent(name)}`;
-    const info = await callEngine(socketPath, "GET", path, { allowed: [404] });
-    ids.push(info === undefined ? "" : await taggedDirectoryId(checkShape(info, volumeInfo), tag));
+    const info = await findVolume(socketPath, name);
+    ids.push(info === undefined ? "" : await taggedDirectoryId(info, tag));
   }
   return Bun.hash(ids.join()).toString(36);
 }
@@ -343,8 +340,7 @@ async function refuseIntact(
   { directoryIds, fix }: NonNullable<Job<"prepare-restore">["intact"]>,
 ): Promise<void> {
   for (const { name } of volumes) {
-    const info = await callEngine(socketPath, "GET", `/volumes/${encodeURIComponent(name)}`);
-    const directory = await boundDirectory(checkShape(info, volumeInfo));
+    const directory = await boundDirectory(await inspectVolume(socketPath, name));
     if (!directory || !directoryIds.includes(directory.id)) continue;
     if ((await restic.shell(FIRST_ENTRY, volumePath(name))) === "") continue;
     throw refusal(
@@ -490,10 +486,8 @@ async function verify(
 
 async function locate(socketPath: string, volumes: readonly JobVolume[]) {
   const found = [];
-  for (const { name } of volumes) {
-    const info = await callEngine(socketPath, "GET", `/volumes/${encodeURIComponent(name)}`);
-    found.push({ name, volume: checkShape(info, volumeInfo) });
-  }
+  for (const { name } of volumes)
+    found.push({ name, volume: await inspectVolume(socketPath, name) });
   return found.filter(({ volume }) => volume.Driver === "local");
 }
 

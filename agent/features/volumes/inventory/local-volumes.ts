@@ -11,31 +11,21 @@ import {
   isAnonymousVolume,
   type VolumeLocation,
 } from "../../../platform/engine/volume-markers.ts";
+import { engineVolume } from "../../../platform/engine/volume-schema.ts";
 import { TASK_ID_LABEL } from "../../../platform/host/engine-labels.ts";
 import { checkShape } from "../../../platform/host/shape.ts";
 
 const ANONYMOUS_LABEL = "com.docker.volume.anonymous";
 
-const strings = z.record(z.string(), z.string()).nullish();
 const volumesSchema = z.object({
-  Volumes: z
-    .array(
-      z.object({
-        Name: z.string(),
-        Driver: z.string(),
-        Mountpoint: z.string(),
-        Labels: strings,
-        Options: strings,
-      }),
-    )
-    .nullish(),
+  Volumes: z.array(engineVolume.extend({ Name: z.string() })).nullish(),
 });
 const containersSchema = z.array(
   z.object({
     Id: z.string(),
     Names: z.array(z.string()).nullish(),
     State: z.string(),
-    Labels: strings,
+    Labels: z.record(z.string(), z.string()).nullish(),
     Mounts: z.array(z.object({ Name: z.string().nullish() })).nullish(),
   }),
 );

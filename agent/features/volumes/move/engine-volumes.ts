@@ -5,15 +5,8 @@ import { z } from "zod";
 import { ClusterError, refusal } from "../../../../core/errors.ts";
 import type { Labels } from "../../../../core/objects/object-meta.ts";
 import type { Engine } from "../../../platform/engine/client.ts";
+import { engineVolume } from "../../../platform/engine/volume-schema.ts";
 import { checkShape } from "../../../platform/host/shape.ts";
-
-const textMap = z.record(z.string(), z.string()).nullish();
-const volumeSchema = z.object({
-  Driver: z.string(),
-  Mountpoint: z.string(),
-  Labels: textMap,
-  Options: textMap,
-});
 
 export type EngineVolume = { dir: string; labels: Labels };
 
@@ -22,7 +15,7 @@ export async function findVolume(engine: Engine, name: string): Promise<EngineVo
   const response = await engine.request(`/volumes/${name}`);
   if (response.status === 404) return undefined;
   await requireSuccess(response, `inspect volume ${name}`);
-  const { Driver, Mountpoint, Labels, Options } = checkShape(await response.json(), volumeSchema);
+  const { Driver, Mountpoint, Labels, Options } = checkShape(await response.json(), engineVolume);
   if (Driver === "local" && Object.keys(Options ?? {}).length === 0) {
     return { dir: Mountpoint, labels: Labels ?? {} };
   }

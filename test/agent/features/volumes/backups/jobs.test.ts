@@ -150,7 +150,8 @@ describe("while a standalone container mounts the volume", () => {
     const engine = Bun.serve({
       unix: socketPath,
       fetch: ({ url }) => {
-        if (url.includes("/volumes/data")) return Response.json({ Mountpoint: join(dir, "_data") });
+        if (url.includes("/volumes/data"))
+          return Response.json({ Driver: "local", Mountpoint: join(dir, "_data") });
         if (url.includes("/containers/json"))
           return Response.json([{ Names: ["/manual"], Mounts: [{ Name: "data", RW }] }]);
         return Response.json({ message: STARTED }, { status: 500 });
