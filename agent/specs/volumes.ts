@@ -14,6 +14,8 @@ export type VolumeInfo = {
   Loss?: Loss;
   /** True if deleting the copy needs no force, because another copy has all of its data. */
   IsSpare?: true;
+  /** Why deleting the copy needs force. */
+  RemovalRisk?: string;
   /** The slots of existing services that use the copy or have left it. A global service has slot 0. */
   Users: { Service: string; Slot: number; HasLeft: boolean }[];
   /** The names of some standalone containers that mount the copy. Only administrators receive them. */
@@ -87,6 +89,8 @@ export type RestorePreview = {
     NodeID: string;
     Node: string;
     From?: string;
+    /** True if the volumes would be emptied, and a dump loaded into them. */
+    IsDump?: true;
   }[];
   /** The tasks that would stop, such as `shop_db.1`. Those of other users' stacks are only counted. */
   Tasks: string[];

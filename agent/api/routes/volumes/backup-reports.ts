@@ -88,13 +88,14 @@ export function previewRestore(
   const tasks = [...new Map(stopped.map((task) => [task.id, task])).values()];
   const visible = tasks.filter((task) => isTaskInScope(task));
   return {
-    Slots: slots.map(({ key, snapshotId, volumes, nodeId, sourceId = nodeId }) => ({
+    Slots: slots.map(({ key, snapshotId, volumes, nodeId, sourceId = nodeId, isDump }) => ({
       Slot: key,
       SnapshotID: snapshotId,
       Volumes: volumes,
       NodeID: nodeId,
       Node: hostnameOf(view, nodeId),
       ...(sourceId === nodeId ? {} : { From: hostnameOf(view, sourceId) }),
+      ...(isDump && { IsDump: true as const }),
     })),
     Tasks: visible
       .map(({ serviceName, slot, nodeId }) => `${serviceName}.${slot || hostnameOf(view, nodeId)}`)

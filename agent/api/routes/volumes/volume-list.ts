@@ -136,6 +136,12 @@ function describe(
   const caller = currentCaller();
   const visible = scopedView(view);
   const isAdmin = !caller || !isLimited(caller);
+  const shown = users.filter(
+    ({ serviceName }) => !caller?.stacks || visible.serviceByName(serviceName),
+  );
+  const risk = removalRisk(view, volume);
+  // The risk of a current copy can name a service that uses it.
+  const isRiskHidden = !stale && shown.length < users.length;
   return {
     Name: name,
     Node: { ID: nodeId, Hostname: hostname, State: node?.status.state ?? "removed" },
@@ -144,10 +150,13 @@ function describe(
     ...(stale?.reason === "moved" ? { Stale: { Reason: "moved", MovedTo: stale.movedTo } } : {}),
     ...(stale && stale.reason !== "moved" ? { Stale: { Reason: stale.reason } } : {}),
     ...(loss && !stale ? { Loss: loss } : {}),
-    ...(stale && removalRisk(view, volume) === undefined ? { IsSpare: true } : {}),
-    Users: users
-      .filter(({ serviceName }) => !caller?.stacks || visible.serviceByName(serviceName))
-      .map((user) => ({ Service: user.serviceName, Slot: user.slot, HasLeft: !!user.hasLeft })),
+    ...(stale && risk === undefined ? { IsSpare: true } : {}),
+    ...(risk === undefined || isRiskHidden ? {} : { RemovalRisk: risk }),
+    Users: shown.map((user) => ({
+      Service: user.serviceName,
+      Slot: user.slot,
+      HasLeft: !!user.hasLeft,
+    })),
     ...(details && isAdmin ? { Containers: details.containers } : {}),
     ...(details?.sizeBytes === undefined ? {} : { SizeBytes: details.sizeBytes }),
     ...(details?.isMeasuring ? { IsMeasuring: true } : {}),

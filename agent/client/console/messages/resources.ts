@@ -2,11 +2,21 @@
 import type { NodeConnections } from "../../../../net/rpc/methods.ts";
 import type { ClusterBackupInfo } from "../../../specs/volumes.ts";
 
-/** `subject` is a service with backup labels, or one of its volumes. Without `snapshot`, each slot gets its latest. */
+/**
+ * `subject` is a service with backup labels, or one of its volumes, which may have the prefix `volume:`. Without
+ * `snapshot`, each slot gets its latest, provided that the plan still has the `confirmed` slots.
+ */
 export type ResourceAction =
   | { do: "back-up"; subject: string; isForced?: boolean }
   | { do: "back-up-cluster" }
-  | { do: "restore"; subject: string; snapshot?: string; node?: string; newVolume?: string }
+  | {
+      do: "restore";
+      subject: string;
+      snapshot?: string;
+      node?: string;
+      newVolume?: string;
+      confirmed?: ConfirmedSlot[];
+    }
   | { do: "cancel-operation"; id: string }
   | { do: "remove-volume"; name: string; node: string; isForced: boolean }
   | { do: "create-data"; kind: DataKind; name: string; stack?: string; base64: string }
@@ -14,6 +24,8 @@ export type ResourceAction =
   | { do: "renew-certificate"; hostname: string }
   | { do: "remove-certificate"; name: string; isForced: boolean }
   | { do: "remove-network"; id: string };
+
+export type ConfirmedSlot = { SnapshotID: string; NodeID: string };
 
 /** `settings` is absent while backups of the cluster state are disabled. */
 export type ClusterBackup = { settings?: ClusterBackupInfo };

@@ -1,8 +1,9 @@
 /** The server's part of the volume, secret, config, route and network pages. */
 import { z } from "zod";
-import { ClusterError, reasonOf } from "../../../../core/errors.ts";
+import { ClusterError, reasonOf, refusal } from "../../../../core/errors.ts";
 import { PEER_ERROR_TEXTS } from "../../../../core/frozen.ts";
 import { STACK_LABEL } from "../../../../core/objects/stack.ts";
+import { VOLUME_PREFIX } from "../../../../core/volumes/restore-advice.ts";
 import type { ClusterBackupInfo } from "../../../specs/volumes.ts";
 import type { ClusterApi } from "../../api-client.ts";
 import {
@@ -18,7 +19,7 @@ import {
   requestRestore,
   requestVolumeRemoval,
 } from "../../volume-api.ts";
-import type { ClusterBackup, ResourceAction } from "../messages/resources.ts";
+import type { ClusterBackup, ConfirmedSlot, ResourceAction } from "../messages/resources.ts";
 import { action, type Area, nameField, parseBody } from "./area.ts";
 import { describeConfig, listData, listNetworks, listPorts, readConfig } from "./resource-lists.ts";
 
@@ -26,9 +27,18 @@ const CLUSTER_BACKUP_PATH = "/shoal/v1/cluster-backup";
 
 /** A name or ID that becomes part of a path, in which ".." would select another route. */
 const refField = z.string().regex(/^\w[\w.-]{0,254}$/, "expected a name or ID");
+const subjectField = z
+  .string()
+  .refine(
+    (ref) =>
+      refField.safeParse(ref.startsWith(VOLUME_PREFIX) ? ref.slice(VOLUME_PREFIX.length) : ref)
+        .success,
+    "expected the name of a service or volume",
+  );
+const confirmedField = z.array(z.object({ SnapshotID: refField, NodeID: refField }));
 const kindField = z.enum(["secret", "config"]);
-const snapshotFields = { subject: refField, isNew: z.enum(["true", "false"]).optional() };
-const restoreFields = { subject: refField, snapshot: refField.optional() };
+const snapshotFields = { subject: subjectField, isNew: z.enum(["true", "false"]).optional() };
+const restoreFields = { subject: subjectField, snapshot: refField.optional() };
 
 export const RESOURCES: Area<ResourceAction> = {
   routes: (pages, api) => {
@@ -85,7 +95,7 @@ export const RESOURCES: Area<ResourceAction> = {
   },
   actions: {
     "back-up": action(
-      { subject: refField, isForced: z.boolean().optional() },
+      { subject: subjectField, isForced: z.boolean().optional() },
       async (api, { subject, isForced }) => ({
         id: await requestBackup(api, subject, { Slot: undefined, Force: isForced }),
       }),
@@ -95,11 +105,17 @@ export const RESOURCES: Area<ResourceAction> = {
     }),
     // The node is that of the confirmed plan, so that the restore fails instead of choosing another one.
     restore: action(
-      { ...restoreFields, node: refField.optional(), newVolume: nameField.optional() },
-      async (api, { subject, snapshot, node, newVolume }) => ({
-        id: (await requestRestore(api, subject, { Snapshot: snapshot, Node: node, As: newVolume }))
-          .ID,
-      }),
+      {
+        ...restoreFields,
+        node: refField.optional(),
+        newVolume: nameField.optional(),
+        confirmed: confirmedField.optional(),
+      },
+      async (api, { subject, snapshot, node, newVolume, confirmed }) => {
+        if (confirmed) await requireSamePlan(api, subject, confirmed);
+        const body = { Snapshot: snapshot, Node: node, As: newVolume };
+        return { id: (await requestRestore(api, subject, body)).ID };
+      },
     ),
     "cancel-operation": action({ id: refField }, (api, { id }) => requestCancel(api, id)),
     "remove-volume": action(
@@ -133,6 +149,16 @@ export const RESOURCES: Area<ResourceAction> = {
     }),
   },
 };
+
+/** Naming the confirmed snapshots instead would skip the checks that only a restore of the latest ones has. */
+async function requireSamePlan(api: ClusterApi, subject: string, confirmed: ConfirmedSlot[]) {
+  const { Plan } = await requestRestore(api, subject, { DryRun: true });
+  const key = (slots: ConfirmedSlot[]) => slots.map((it) => `${it.SnapshotID} ${it.NodeID}`).join();
+  if (key(Plan?.Slots ?? []) === key(confirmed)) return;
+  throw refusal(
+    "The snapshots or nodes of this restore have changed. Check the new plan, and confirm again",
+  );
+}
 
 const statusOf = (error: unknown) =>
   error instanceof ClusterError ? error.details?.["status"] : undefined;

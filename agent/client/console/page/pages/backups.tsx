@@ -26,6 +26,7 @@ import {
   useResponse,
   useTicks,
 } from "../ui/index.ts";
+import { AlertList, isBackupAlert } from "../widgets/alerts.tsx";
 import {
   type Operations,
   OperationsCard,
@@ -45,11 +46,20 @@ const MODES: Record<ServiceBackupInfo["Mode"], string> = {
   dump: "Output of the dump command",
 };
 
+const backupAlerts = () =>
+  (store.health?.alerts ?? [])
+    .flatMap(({ consequences, ...alert }) => [alert, ...consequences])
+    .filter(isBackupAlert);
+
+const isFailedCheck = ({ kind, id }: Alert, repository: string) =>
+  kind === "repository-check" && id.endsWith(`/${repository}`);
+
 /** Returns the IDs of the services whose backups have an alert, so that this page agrees with the alerts page. */
 function overdueIds(): Set<string> {
-  const alerts = store.health?.alerts.flatMap((alert) => [alert, ...alert.consequences]) ?? [];
   return new Set(
-    alerts.filter(({ kind }) => kind === "backup-overdue").map(({ subject }) => subject.id),
+    backupAlerts()
+      .filter(({ kind }) => kind === "backup-overdue")
+      .map(({ subject }) => subject.id),
   );
 }
 
@@ -57,9 +67,7 @@ function backupStatus(backup: ServiceBackupInfo, overdue: ReadonlySet<string>): 
   const { ServiceID, LastFailure, LastSuccess } = backup;
   if (hasFailed(backup))
     return { level: "warning", label: "Failed", detail: LastFailure?.Message ?? "" };
-  const isOfRepository = ({ kind, id }: Alert) =>
-    kind === "repository-check" && id.endsWith(`/${backup.Repository}`);
-  const check = store.health?.alerts.find(isOfRepository);
+  const check = backupAlerts().find((alert) => isFailedCheck(alert, backup.Repository));
   if (check) return { level: "warning", label: "Check failed", detail: check.reason };
   if (overdue.has(ServiceID)) return { level: "warning", label: "Overdue" };
   return LastSuccess === undefined
@@ -154,7 +162,7 @@ function BackupTable({ rows }: { rows: ServiceBackupInfo[] }) {
           title: "Actions",
           type: "actions",
           isMinor: true,
-          cell: (row) => <BackUpButton subject={row.Service} backup={row} />,
+          cell: (row) => <BackUpButton name={row.Service} subject={row.Service} backup={row} />,
         },
       ]}
     />
@@ -173,7 +181,17 @@ function failureOf(time: string | undefined, message: string | undefined): Child
 function ClusterCard({ operations }: { operations: Operations }) {
   const result = useResponse<ClusterBackup>("backups/cluster", operations.lastEnded);
   const last = (state: OperationInfo["State"]) =>
-    operations.response?.find(({ Kind, State }) => Kind === "cluster-backup" && State === state);
+    operations.response?.find(
+      ({ Kind, State, IsCancelled }) =>
+        Kind === "cluster-backup" && State === state && !(IsCancelled && State === "failed"),
+    );
+  const repository = result.response?.settings?.Repository;
+  // The alert about a repository that a service shares can have that service as its subject.
+  const alerts = backupAlerts().filter(
+    (alert) =>
+      alert.subject.type === "cluster" ||
+      (repository !== undefined && isFailedCheck(alert, repository)),
+  );
   const show = ({ settings }: ClusterBackup) =>
     settings ? (
       <Facts
@@ -208,6 +226,7 @@ function ClusterCard({ operations }: { operations: Operations }) {
   );
   return (
     <Card title="Cluster state" actions={result.response?.settings && button}>
+      <AlertList alerts={alerts} />
       <Loaded result={result} show={show} />
     </Card>
   );
@@ -235,7 +254,7 @@ export function ServiceBackupsPage({ name }: { name: string }) {
       title={name}
       parents={[PARENT]}
       status={backupStatus(backup, overdueIds())}
-      actions={<BackUpButton subject={name} backup={backup} />}
+      actions={<BackUpButton name={name} subject={name} backup={backup} />}
     >
       <RunningOperations operations={operations} />
       <RecentOutcome operations={operations} />
@@ -261,7 +280,7 @@ export function ServiceBackupsPage({ name }: { name: string }) {
           ]}
         />
       </Card>
-      <SnapshotsCard subject={name} backup={backup} state={operations.lastEnded} />
+      <SnapshotsCard name={name} subject={name} backup={backup} state={operations.lastEnded} />
       <OperationsCard operations={operations} />
     </Page>
   );

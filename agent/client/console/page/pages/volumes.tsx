@@ -1,6 +1,7 @@
 /** @jsxImportSource hono/jsx/dom */
 /** The volumes of all nodes, and the page of one volume with its copies, snapshots and operations. */
 import { sizeText } from "../../../../../core/text.ts";
+import { VOLUME_PREFIX } from "../../../../../core/volumes/restore-advice.ts";
 import type { ServiceBackupInfo, VolumeInfo, VolumeList } from "../../../../specs/volumes.ts";
 import {
   Card,
@@ -65,6 +66,9 @@ export function VolumePage({ name }: { name: string }) {
   const copies = result.response?.Volumes ?? [];
   const [status] = copies.map(volumeStatus).sort((a, b) => statusRank(a) - statusRank(b));
   const backup = backups?.length === 1 ? backups[0] : undefined;
+  // The API prefers a backed-up service of the same name. Older managers do not know the prefix.
+  const isAmbiguous = all.response?.some(({ Service }) => Service === name);
+  const subject = isAmbiguous ? `${VOLUME_PREFIX}${name}` : name;
   const empty = (
     <Empty title="No node has this volume">It was removed, or your role cannot see it.</Empty>
   );
@@ -73,7 +77,7 @@ export function VolumePage({ name }: { name: string }) {
       title={name}
       parents={[{ title: "Volumes", to: href("volumes") }]}
       {...(status && { status })}
-      actions={backup && <BackUpButton subject={name} backup={backup} />}
+      actions={backup && <BackUpButton name={name} subject={subject} backup={backup} />}
     >
       <RunningOperations operations={operations} />
       <RecentOutcome operations={operations} />
@@ -85,7 +89,7 @@ export function VolumePage({ name }: { name: string }) {
         />
       </Card>
       {backup ? (
-        <SnapshotsCard subject={name} backup={backup} state={operations.lastEnded} />
+        <SnapshotsCard name={name} subject={subject} backup={backup} state={operations.lastEnded} />
       ) : null}
       {backup || copies.length === 0 ? null : (
         <NoSnapshots result={{ ...all, ...(backups && { response: backups }) }} />

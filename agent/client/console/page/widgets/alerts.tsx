@@ -25,6 +25,17 @@ export function subjectHref({ type, id }: AlertSubject): string {
   );
 }
 
+export const isBackupAlert = ({ kind }: Pick<Alert, "kind">) =>
+  kind === "backup-overdue" || kind === "repository-check";
+
+/** Returns the page that says most about the alert. */
+function pageOf({ kind, subject }: Alert): { title: string; to: string } {
+  const { type, name } = subject;
+  if (isBackupAlert({ kind }))
+    return { title: "backups", to: type === "service" ? href("backups", name) : href("backups") };
+  return { title: type === "cluster" ? "managers" : type, to: subjectHref(subject) };
+}
+
 /** The first `expanded` alerts start with their details shown. */
 export function AlertList({
   alerts,
@@ -98,9 +109,9 @@ function Consequences({ alerts }: { alerts: readonly Alert[] }) {
     <div class="consequences">
       <small>{plural(alerts.length, "consequence")}</small>
       <ul>
-        {alerts.slice(0, limit).map(({ id, subject, title, reason }) => (
-          <li key={id}>
-            <a href={subjectHref(subject)}>{title}</a> <span class="quiet">{reason}</span>
+        {alerts.slice(0, limit).map((alert) => (
+          <li key={alert.id}>
+            <a href={pageOf(alert).to}>{alert.title}</a> <span class="quiet">{alert.reason}</span>
           </li>
         ))}
       </ul>
@@ -118,9 +129,9 @@ function Details({ alert }: { alert: Alert }) {
   const { kind, subject, reason, failedTaskId } = alert;
   const remedy = remedyOf(alert);
   const service = subject.type === "service" ? store.services.get(subject.id) : undefined;
-  const to = subjectHref(subject);
+  const { title, to } = pageOf(alert);
   // The subject's own page has the diagnosis and the actions already.
-  const isElsewhere = !location.hash.startsWith(to);
+  const isElsewhere = !location.hash.startsWith(subjectHref(subject));
   return (
     <div class="alert-details">
       {failedTaskId === undefined ? null : (
@@ -135,11 +146,8 @@ function Details({ alert }: { alert: Alert }) {
         </p>
       )}
       <div class="actions">
-        {isElsewhere && subject.type !== "image" ? (
-          <LinkButton
-            label={`Open ${subject.type === "cluster" ? "managers" : subject.type}`}
-            to={to}
-          />
+        {!location.hash.startsWith(to) && subject.type !== "image" ? (
+          <LinkButton label={`Open ${title}`} to={to} />
         ) : null}
         {failedTaskId === undefined ? null : (
           <LinkButton label="Open failed task" to={href("task", failedTaskId)} />

@@ -29,8 +29,9 @@ const MODE_EFFECTS: Record<ServiceBackupInfo["Mode"], string> = {
   dump: "The dump command runs in each task's container, and its output is saved. The tasks keep running.",
 };
 
-/** `subject` is the name of the service, or of one of its volumes. */
-type Subject = { subject: string; backup: ServiceBackupInfo };
+/** `name` is that of the service, or of one of its volumes. `subject` selects it in requests. */
+type Names = { name: string; subject: string };
+type Subject = Names & { backup: ServiceBackupInfo };
 
 export function BackUpButton(props: Subject) {
   return (
@@ -42,14 +43,14 @@ export function BackUpButton(props: Subject) {
   );
 }
 
-function BackUpDialog({ subject, backup, onClose }: Subject & { onClose: () => void }) {
+function BackUpDialog({ name, subject, backup, onClose }: Subject & { onClose: () => void }) {
   const [isForced, setForced] = useState(false);
   return (
     <ActionDialog
-      title={`Back up ${subject}?`}
+      title={`Back up ${name}?`}
       label="Back up"
       action={{ do: "back-up", subject, isForced }}
-      done={`Backing up ${subject}`}
+      done={`Backing up ${name}`}
       onClose={onClose}
     >
       <p>{`A snapshot of ${backup.Service} is saved to ${backup.Repository}. ${MODE_EFFECTS[backup.Mode]}`}</p>
@@ -59,7 +60,7 @@ function BackUpDialog({ subject, backup, onClose }: Subject & { onClose: () => v
             {backup.LastFailure?.Message}
           </Notice>
           <Checkbox
-            label="Accept a new volume's content, although its snapshots will push out those of an earlier volume (--force)"
+            label="Accept a new volume's content, although its snapshots will push out those of an earlier volume, and create the repository again if it has vanished (--force)"
             isChecked={isForced}
             onChange={setForced}
           />
@@ -74,7 +75,7 @@ export function hasFailed({ LastFailure, LastSuccess = "" }: ServiceBackupInfo):
 }
 
 /** Listing snapshots runs restic on a node, so the list is not polled. It is reloaded when `state` changes. */
-export function SnapshotsCard({ subject, backup, state }: Subject & { state: string }) {
+export function SnapshotsCard({ name, subject, backup, state }: Subject & { state: string }) {
   const isNew = String(backup.LastSuccess === undefined);
   const loaded = useResponse<SnapshotInfo[]>(
     `backups/snapshots?${new URLSearchParams({ subject, isNew }).toString()}`,
@@ -85,17 +86,19 @@ export function SnapshotsCard({ subject, backup, state }: Subject & { state: str
   last.current = loaded.response ?? last.current;
   const result = last.current ? { ...loaded, response: last.current } : loaded;
   const slots = new Set(
-    result.response?.filter(({ Kind }) => Kind === "files").map(({ Slot }) => Slot),
+    result.response
+      ?.filter(({ Kind }) => Kind === "files" || Kind === "dump")
+      .map(({ Slot }) => Slot),
   );
-  const restoreAll = (
+  const restoreLatest = (
     <DialogButton
-      label="Restore all slots"
+      label={slots.size > 1 ? "Restore all slots" : "Restore latest"}
       role="steer"
-      dialog={(close) => <RestoreAllDialog subject={subject} onClose={close} />}
+      dialog={(close) => <RestoreLatestDialog name={name} subject={subject} onClose={close} />}
     />
   );
   return (
-    <Card title="Snapshots" actions={slots.size > 1 ? restoreAll : null}>
+    <Card title="Snapshots" actions={slots.size > 0 ? restoreLatest : null}>
       <Loaded
         result={result}
         show={(rows) => (
@@ -110,7 +113,7 @@ export function SnapshotsCard({ subject, backup, state }: Subject & { state: str
             isDescending
             pageSize={10}
             empty={
-              <Empty title="No snapshots">The repository has no snapshot of {subject} yet.</Empty>
+              <Empty title="No snapshots">The repository has no snapshot of {name} yet.</Empty>
             }
             columns={[
               {
@@ -147,7 +150,12 @@ export function SnapshotsCard({ subject, backup, state }: Subject & { state: str
                     label="Restore"
                     role="steer"
                     dialog={(close) => (
-                      <RestoreDialog subject={subject} snapshot={snapshot} onClose={close} />
+                      <RestoreDialog
+                        name={name}
+                        subject={subject}
+                        snapshot={snapshot}
+                        onClose={close}
+                      />
                     )}
                   />
                 ),
@@ -160,28 +168,31 @@ export function SnapshotsCard({ subject, backup, state }: Subject & { state: str
   );
 }
 
-/** Asks the cluster what a restore in place would do. `inPlace` is the action that does it, once the plan is known. */
+/** Asks the cluster what a restore in place would do. `slots` is empty until the plan is known. */
 function useRestorePlan(request: { subject: string; snapshot?: string } | undefined) {
   const plan = useResponse<RestorePreview>(
     request && `backups/restore-plan?${new URLSearchParams(request).toString()}`,
   );
-  const [first, other] = plan.problem === "" ? (plan.response?.Slots ?? []) : [];
-  if (!request || !first) return { plan, inPlace: undefined };
-  // The API can pin the snapshot and the node only for a single slot.
-  const pinned = other ? {} : { snapshot: first.SnapshotID, node: first.NodeID };
-  return { plan, inPlace: { do: "restore", subject: request.subject, ...pinned } as const };
+  return { plan, slots: plan.problem === "" ? (plan.response?.Slots ?? []) : [] };
 }
 
-function RestoreAllDialog({ subject, onClose }: { subject: string; onClose: () => void }) {
-  const { plan, inPlace } = useRestorePlan({ subject });
+/** Names no snapshot, so that the cluster refuses if the latest one is not the right one. */
+function RestoreLatestDialog({ name, subject, onClose }: Names & { onClose: () => void }) {
+  const { plan, slots } = useRestorePlan({ subject });
+  const confirmed = slots.map(({ SnapshotID, NodeID }) => ({ SnapshotID, NodeID }));
+  const isPlanned = slots.length > 0;
   return (
     <ActionDialog
-      title={`Restore every slot of ${subject} from its latest snapshot?`}
+      title={
+        slots.length > 1
+          ? `Restore every slot of ${name} from its latest snapshot?`
+          : `Restore ${name} from its latest snapshot?`
+      }
       label="Restore"
       tone="danger"
-      {...(inPlace ? { confirmName: subject } : {})}
-      action={inPlace}
-      done={`Restoring ${subject}`}
+      {...(isPlanned ? { confirmName: name } : {})}
+      action={isPlanned ? { do: "restore", subject, confirmed } : undefined}
+      done={`Restoring ${name}`}
       onDone={() => scrollTo(0, 0)}
       onClose={onClose}
     >
@@ -190,15 +201,19 @@ function RestoreAllDialog({ subject, onClose }: { subject: string; onClose: () =
   );
 }
 
-function RestoreDialog(props: { subject: string; snapshot: SnapshotInfo; onClose: () => void }) {
-  const { subject, snapshot, onClose } = props;
+function RestoreDialog(props: Names & { snapshot: SnapshotInfo; onClose: () => void }) {
+  const { name, subject, snapshot, onClose } = props;
   const isDump = snapshot.Kind === "dump";
   const [target, setTarget] = useState<"in-place" | "new">(isDump ? "new" : "in-place");
-  const [newVolume, setNewVolume] = useState(`${subject}_${shortId(snapshot.ID)}`);
+  const [newVolume, setNewVolume] = useState(`${name}_${shortId(snapshot.ID)}`);
   const isInPlace = target === "in-place";
-  const { plan, inPlace } = useRestorePlan(
-    isInPlace ? { subject, snapshot: snapshot.ID } : undefined,
-  );
+  const {
+    plan,
+    slots: [planned],
+  } = useRestorePlan(isInPlace ? { subject, snapshot: snapshot.ID } : undefined);
+  const inPlace =
+    planned &&
+    ({ do: "restore", subject, snapshot: planned.SnapshotID, node: planned.NodeID } as const);
   const asNew =
     newVolume === ""
       ? undefined
@@ -207,31 +222,36 @@ function RestoreDialog(props: { subject: string; snapshot: SnapshotInfo; onClose
   const described = `snapshot ${shortId(snapshot.ID)} (${timeText(Date.parse(snapshot.Time))})`;
   return (
     <ActionDialog
-      title={`Restore ${subject} from ${described}?`}
+      title={`Restore ${name} from ${described}?`}
       label="Restore"
       tone={isInPlace ? "danger" : "primary"}
-      {...(inPlace ? { confirmName: subject } : {})}
+      {...(inPlace ? { confirmName: name } : {})}
       action={isInPlace ? inPlace : asNew}
       done={`Restoring ${described}`}
       onDone={() => scrollTo(0, 0)}
       onClose={onClose}
     >
-      {isDump ? (
+      {snapshot.IsIncomplete ? (
+        <Notice level="warning" title="This snapshot is incomplete">
+          It lacks files that could not be read during the backup. They will be missing after the
+          restore.
+        </Notice>
+      ) : null}
+      <SelectField
+        label="Destination"
+        value={target}
+        options={[
+          ["in-place", "Replace the current data"],
+          ["new", "A new volume"],
+        ]}
+        onChange={setTarget}
+      />
+      {isDump && !isInPlace ? (
         <p>
           This snapshot is a dump, which only the application can load. The new volume will contain
           it as a file; see <code>shoal help backups</code>.
         </p>
-      ) : (
-        <SelectField
-          label="Destination"
-          value={target}
-          options={[
-            ["in-place", "Replace the current data"],
-            ["new", "A new volume"],
-          ]}
-          onChange={setTarget}
-        />
-      )}
+      ) : null}
       {isInPlace ? (
         <Loaded result={plan} show={(preview) => <RestoreEffects preview={preview} />} />
       ) : (
@@ -267,10 +287,12 @@ function RestoreEffects({ preview: { Slots, Tasks, OtherTasks } }: { preview: Re
         The current content is saved as a snapshot of the kind before-restore. To undo the restore,
         restore that snapshot.
       </li>
-      {Slots.map(({ Slot, SnapshotID, Volumes, Node, From }) => (
+      {Slots.map(({ Slot, SnapshotID, Volumes, Node, From, IsDump }) => (
         <li key={Slot}>
           All files in <strong>{`${Volumes.join(", ")} on ${Node}`}</strong>
-          {` are replaced with those of snapshot ${shortId(SnapshotID)}.`}
+          {IsDump
+            ? ` are deleted, and the dump ${shortId(SnapshotID)} is then loaded with the service's load command.`
+            : ` are replaced with those of snapshot ${shortId(SnapshotID)}.`}
           {From === undefined
             ? ""
             : ` Slot ${Slot} moves there from ${From}, whose copy is kept and marked as stale.`}

@@ -169,7 +169,9 @@ export function VolumeTable(props: { list: VolumeList; isOneVolume?: boolean; em
 
 function RemoveButton({ volume }: { volume: VolumeInfo }) {
   // The cluster checks again that a spare copy is still spare, unless the removal is forced.
-  const { Name, Node, IsSpare: isSpare } = volume;
+  const { Name, Node, IsSpare: isSpare, RemovalRisk } = volume;
+  // The rest is advice for the command line.
+  const risk = RemovalRisk?.split("; add --force")[0];
   const {
     detail = "A service keeps its data in this copy. The removal is refused while a task, a container or a stateful slot uses it.",
   } = volumeStatus(volume);
@@ -184,6 +186,9 @@ function RemoveButton({ volume }: { volume: VolumeInfo }) {
       done={`Removing ${Name} on ${Node.Hostname}`}
     >
       <p>{detail}</p>
+      {risk === undefined ? null : (
+        <Notice level="warning" title="This removal is forced">{`${capitalize(risk)}.`}</Notice>
+      )}
       {Node.State === "removed" ? (
         <p>Only the record is deleted. It is the only trace of the data.</p>
       ) : (

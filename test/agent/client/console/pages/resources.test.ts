@@ -5,13 +5,16 @@ import { type ClusterApi, createClusterApi } from "../../../../../agent/client/a
 import { type Console, startConsole } from "../../../../../agent/client/console/serve.ts";
 import { assert } from "../../../../../core/assert.ts";
 import type { Operation } from "../../../../../core/objects/operation.ts";
+import { volumeId } from "../../../../../core/objects/volume.ts";
+import type { JobRequest } from "../../../../../net/rpc/backup-schemas.ts";
 import {
   type AuthzCluster,
+  backupLabels,
   FOREIGN,
   labelsOf,
   startAuthzCluster,
 } from "../../../api/authz-cluster.ts";
-import { NODE_ID } from "../../../api/fake-ports.ts";
+import { makeTask, NODE_ID } from "../../../api/fake-ports.ts";
 import {
   accessibilityViolations,
   browserObstacle,
@@ -148,7 +151,7 @@ describe.skipIf(obstacle !== undefined)(`resource pages (${obstacle ?? "chromium
     await service.getByText("Failed").waitFor();
     await press("Back up now", service);
     await dialog().getByText("the volume may be new and empty").waitFor();
-    await dialog().getByRole("checkbox").check();
+    await dialog().getByRole("checkbox", { name: "create the repository again" }).check();
     await confirm("Back up");
     expect(running("backup").details).toMatchObject({ serviceName: "bank_web", isForced: true });
     change("backup", { state: "done", updatedAtMs: Date.now() + 1 });
@@ -167,6 +170,9 @@ describe.skipIf(obstacle !== undefined)(`resource pages (${obstacle ?? "chromium
     await visit(page, "volume/bank_old");
     await press("Remove");
     expect(await dialog().innerText()).toContain("Only the record is deleted");
+    expect(await dialog().locator(".notice").innerText()).toMatch(
+      /Its node was removed, and this record is the only trace of the data\.$/,
+    );
     await confirm("Remove", "bank_old");
     expect(running("removal").details).toMatchObject({ name: "bank_old", nodeId: "removed" });
   });
@@ -349,6 +355,154 @@ describe.skipIf(obstacle !== undefined)(`resource pages (${obstacle ?? "chromium
     expect(texts.get("routes/certificates")).toContain("Only admins can list certificates");
     expect(viewer.problems).toEqual([]);
     await viewer.page.close();
+  });
+
+  describe("a volume with the name of another backed-up service", () => {
+    let snapshots: { id: string; atMs: number; tags: string[] }[];
+    const snapshot = (letter: string, atMs: number, ...tags: string[]) => ({
+      id: letter.repeat(64),
+      atMs,
+      tags: ["slot=1", "volume=loner_web", ...tags],
+    });
+    const open = async (button: string) => {
+      await visit(page, "volumes");
+      await visit(page, "volume/loner_web");
+      await press(button);
+    };
+
+    beforeAll(async () => {
+      const { cluster } = authz;
+      const id = await authz.applying(() =>
+        cluster.createService({
+          Name: "db",
+          Labels: {
+            ...backupLabels("loner"),
+            "shoal.backup.dump": "dump",
+            "shoal.backup.load": "load",
+          },
+          container: { Mounts: [{ Type: "volume", Source: "loner_web", Target: "/data" }] },
+        }),
+      );
+      cluster.ports.put("task", makeTask(cluster.service(id), "db_task"));
+      const copy = { nodeId: NODE_ID, name: "loner_web", hostname: "alpha" };
+      const meta = { id: volumeId(copy), version: 1, createdAtMs: 1, updatedAtMs: 1 };
+      rows().put("volume", { ...meta, ...copy, users: [{ serviceName: "db", slot: 1 }] });
+      const { callLeader } = cluster.ports;
+      cluster.ports.callLeader = async (method, params, options) => {
+        const { job } = params as Partial<JobRequest>;
+        if (job?.type !== "list" || !job.tags.includes("service=db"))
+          return callLeader(method, params, options);
+        const listed = snapshots.map((it) => ({ ...it, tags: [...job.tags, ...it.tags] }));
+        return { nodes: [{ nodeId: NODE_ID, result: { snapshots: listed } }] } as never;
+      };
+      await page.setViewportSize({ width: 1280, height: 800 });
+    });
+
+    test("is backed up with its own service", async () => {
+      snapshots = [];
+      await open("Back up now");
+      await dialog().getByRole("heading", { name: "Back up loner_web?" }).waitFor();
+      await confirm("Back up");
+      expect(running("backup").details).toMatchObject({ serviceName: "db" });
+      change("backup", { state: "done" });
+    });
+
+    test("gets its latest snapshot only if that is still the confirmed one", async () => {
+      snapshots = [snapshot("b", 1, "kind=files")];
+      await open("Restore latest");
+      await dialog().getByText("those of snapshot bbbbbbbb").waitFor();
+      snapshots.push(snapshot("c", 2, "kind=files"), snapshot("d", 3, "kind=files", "incomplete"));
+      await dialog().getByLabel("Type loner_web to confirm").fill("loner_web");
+      await press("Restore", dialog());
+      await dialog().getByText("Check the new plan").waitFor();
+      await dialog().getByText("those of snapshot cccccccc").waitFor();
+      await confirm("Restore");
+      expect(running("restore").details).toMatchObject({
+        serviceName: "db",
+        pending: [{ snapshotId: "c".repeat(64), volumes: ["loner_web"] }],
+      });
+      change("restore", { state: "done" });
+    });
+
+    test("warns of an incomplete snapshot", async () => {
+      snapshots = [snapshot("d", 3, "kind=files", "incomplete")];
+      await open("Restore");
+      expect(await dialog().innerText()).toContain("This snapshot is incomplete");
+      await press("Cancel", dialog());
+    });
+
+    test("is replaced by a dump", async () => {
+      snapshots = [snapshot("e", 4, "kind=dump")];
+      await open("Restore");
+      expect(await dialog().getByLabel("Name of the new volume").inputValue()).toBe(
+        "loner_web_eeeeeeee",
+      );
+      await dialog().getByLabel("Destination").selectOption("in-place");
+      await dialog().getByText("are deleted, and the dump eeeeeeee is then loaded").waitFor();
+      await confirm("Restore", "loner_web");
+      expect(running("restore").details).toMatchObject({ pending: [{ isDump: true }] });
+      change("restore", { state: "done" });
+    });
+  });
+
+  test("the cluster state's card shows its alerts, which link to it, and no cancelled run", async () => {
+    const Repository = "s3:https://s3.invalid/state";
+    const subject = { type: "cluster", id: "cluster", name: "cluster" };
+    const base = { severity: "warning", subject, reason: "a reason", consequences: [] };
+    const alerts = [
+      { ...base, id: "backup/cluster", kind: "backup-overdue", title: "It is overdue" },
+      {
+        ...base,
+        id: `repository//${Repository}`,
+        kind: "repository-check",
+        title: "Its check failed",
+      },
+    ];
+    const run = { version: 1, createdAtMs: 1, title: "back up", locks: [], fenced: [] };
+    const failed = { ...run, details: { kind: "cluster-backup" }, state: "failed" } as const;
+    rows().put("operation", { ...failed, id: "failed", updatedAtMs: 1, message: "no space" });
+    rows().put("operation", {
+      ...failed,
+      id: "cancelled",
+      createdAtMs: 2,
+      updatedAtMs: 2,
+      message: "stopped",
+      isCancelled: true,
+    });
+    const api = createClusterApi(authz.targetOf("all"));
+    const user = await connect({
+      ...api,
+      json: async (path, options) => {
+        if (path === "/shoal/v1/cluster-backup")
+          return { Repository, Timezone: "UTC", Keep: { last: 1 } };
+        const body = await api.json(path, options);
+        return path === "/shoal/v1/alerts" ? { ...(body as object), alerts } : body;
+      },
+    });
+    await visit(user.page, "alerts");
+    const links = user.page.getByRole("link", { name: "Open backups" });
+    await links.nth(1).waitFor();
+    await links.first().click();
+    const card = user.page.locator(".card").filter({ hasText: "Cluster state" }).first();
+    await card.getByText("no space").waitFor();
+    expect(await card.innerText()).toMatch(/It is overdue[^]*Its check failed/);
+    expect(await accessibilityViolations(user.page)).toEqual([]);
+    await user.page.close();
+  });
+
+  test("the risk of a removal names no service outside the user's stacks", async () => {
+    const copy = rows().volumesByName("shop_data")[0];
+    assert(copy !== undefined, "The volume is missing");
+    const bank = authz.cluster.service(rows().serviceByName("bank_web")?.id ?? "");
+    const { ContainerSpec } = bank.spec.TaskTemplate;
+    const Mounts = [{ Type: "volume", Source: "shop_data", Target: "/data" }];
+    const TaskTemplate = { ...bank.spec.TaskTemplate, ContainerSpec: { ...ContainerSpec, Mounts } };
+    rows().put("service", { ...bank, spec: { ...bank.spec, TaskTemplate } });
+    rows().put("volume", { ...copy, users: [{ serviceName: "bank_web", slot: 1 }] });
+    const list = async (user: string) =>
+      (await authz.call(user, "GET", "/shoal/v1/volumes?name=shop_data")).text;
+    expect(await list("all")).toContain("it holds the data of service bank_web");
+    expect(await list("look-shop")).not.toMatch(FOREIGN);
   });
 
   test("a manager of version 0.2.0 is reported as too old", async () => {
