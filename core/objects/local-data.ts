@@ -169,12 +169,15 @@ export function writableMountsOf(spec: TaskSpec): WritableMount[] {
   ];
 }
 
-/** Describes the first path at which `from` writes to local data, and `to` mounts something else. */
+/** Describes the first path at which `from` writes data, and `to` mounts something else. */
 export function findSwappedData(from: TaskSpec, to: TaskSpec): string | undefined {
   const pathOf = ({ Target = "" }: Mount) => Target.replace(/(?<=.)\/+$/, "");
   const dataOf = ({ Source = "", VolumeOptions }: Mount) =>
     VolumeOptions?.Subpath ? `${Source}/${VolumeOptions.Subpath}` : Source;
-  for (const mount of mountsOf(from).filter((it) => isLocalData(it) && !it.ReadOnly)) {
+  const isNamedVolume = ({ Type, Source, VolumeOptions }: Mount) =>
+    Type === "volume" && Source && VolumeOptions?.DriverConfig?.Options?.["type"] !== "tmpfs";
+  const isData = (it: Mount) => isLocalData(it) || isNamedVolume(it);
+  for (const mount of mountsOf(from).filter((it) => isData(it) && !it.ReadOnly)) {
     const next = mountsOf(to).find((it) => pathOf(it) === pathOf(mount));
     if (next && dataOf(next) !== dataOf(mount))
       return `other data at ${pathOf(mount)}, where it now has ${dataOf(mount)}`;

@@ -29,6 +29,7 @@ import {
   damagedSharer,
   describeDamage,
   mayShareStorage,
+  pathsOverlap,
   repeatAdvice,
 } from "../volumes/shared-storage.ts";
 import {
@@ -37,6 +38,7 @@ import {
   endingTasks,
   followsOthers,
   isMounting,
+  isNamedAfterSlot,
   nextTaskOf,
   storagePaths,
   volumesOf,
@@ -170,9 +172,7 @@ function storageObstacle(
     // Only the node could tell whether a link leads to the same directory, so a stack's former service always counts.
     const stack = task.serviceLabels[STACK_LABEL];
     const isFormer = !spec && stack !== undefined && other.serviceLabels[STACK_LABEL] === stack;
-    const storage = storageOf(other).find(
-      (a) => isFormer || own.some((b) => isWithin(a, b) || isWithin(b, a)),
-    );
+    const storage = storageOf(other).find((a) => isFormer || own.some((b) => pathsOverlap(a, b)));
     if (storage === undefined) continue;
     return {
       text: `device ${storage} is still in use by a task of service ${other.serviceName}`,
@@ -182,8 +182,6 @@ function storageObstacle(
   }
   return undefined;
 }
-
-export const isWithin = (inner: string, outer: string) => `${inner}/`.startsWith(`${outer}/`);
 
 function fenceObstacle(name: string, { id, details }: Operation): VolumeObstacle {
   return {
@@ -299,8 +297,10 @@ export function dataElsewhere(
         fix: `rename the host back, mount that volume by name, or start without it (shoal slots move ${task.serviceName} ${task.slot} --node ${host})`,
       };
     // The spec may name an existing volume, such as a restored one, which must not be created again here.
+    const isLeftBehind = local?.users[0] && local.users.every(({ hasLeft }) => hasLeft);
+    const isAlone = isSingle(view, task) || isNamedAfterSlot(task, name);
     const isNamed =
-      isWritable && own.length === 0 && !local && node.volumeReport && isSingle(view, task);
+      isWritable && own.length === 0 && (!local || isLeftBehind) && node.volumeReport && isAlone;
     const named = isNamed
       ? places.of(task).filter((it) => it.name === name && it.kind !== "left")
       : [];

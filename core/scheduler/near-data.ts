@@ -1,5 +1,5 @@
 /** Chooses a node for a task from the nodes that hold its data. See core/volumes/DESIGN.md. */
-import { statefulUserOf } from "../volumes/task-volumes.ts";
+import { isNamedAfterSlot, statefulUserOf } from "../volumes/task-volumes.ts";
 import { formerNodeOf } from "../objects/recovery.ts";
 import type { NodeId, UnixMs } from "../ids.ts";
 import { engineOutageOf } from "../objects/engine-outage.ts";
@@ -48,7 +48,9 @@ export function chooseNearData(
   for (const equals of Map.groupBy(places, ({ kind }) => kind).values()) {
     const candidates = equals.flatMap((place) => {
       const info = infos.get(place.nodeId);
-      return info && (place.kind === "own" || keepsSpread(task, info)) ? [{ place, info }] : [];
+      return info && (place.kind === "own" || keepsSpread(task, info, place))
+        ? [{ place, info }]
+        : [];
     });
     const chosen = candidates.find(({ info }) => !failedFilter(requirements, info));
     if (chosen) return { info: chosen.info };
@@ -90,10 +92,12 @@ export function waitForReports(
   return undefined;
 }
 
-/** A copy that is not the slot's own attracts at most one replica, and none that keep failing there. */
-function keepsSpread({ serviceId, specVersion }: Task, info: NodeInfo): boolean {
+/** A copy that is not the slot's own attracts at most one of the replicas that mount it, and none that keep failing. */
+function keepsSpread(task: Task, info: NodeInfo, { name }: Place): boolean {
+  const { serviceId, specVersion } = task;
   const failureCount = info.failures.get(failureKey(serviceId, specVersion)) ?? 0;
-  return !info.countByService.get(serviceId) && failureCount < FAILURES_MAX;
+  const isFree = !info.countByService.get(serviceId) || isNamedAfterSlot(task, name);
+  return isFree && failureCount < FAILURES_MAX;
 }
 
 /** Returns why the node cannot run the task now, if the task should wait for it. */
@@ -109,8 +113,8 @@ function temporaryObstacle(
   const copy = view.volume(volumeId(place));
   const isEligible = matchesConstraints(task.spec.Placement?.Constraints ?? [], node);
   // Several replicas would spread over other copies anyway.
-  const isNeeded =
-    isEligible && place.kind !== "left" && spec && isStateful(spec) && replicasOf(spec) === 1;
+  const isAlone = spec && (replicasOf(spec) === 1 || isNamedAfterSlot(task, place.name));
+  const isNeeded = isEligible && place.kind !== "left" && isAlone && isStateful(spec);
   const isOfJob =
     isEligible && task.jobIteration !== undefined && copy && statefulUserOf(view, copy);
   // An operation can end by moving the data, so the state of this node does not matter.

@@ -12,7 +12,8 @@ import {
 import { volumeId } from "../objects/volume.ts";
 import { tasksInSlot } from "../placement/slot.ts";
 import { desiredSlots } from "../placement/stateful.ts";
-import { type Advice, isWithin } from "../placement/volume-obstacles.ts";
+import type { Advice } from "../placement/volume-obstacles.ts";
+import { pathsOverlap } from "../volumes/shared-storage.ts";
 import type { ClusterView } from "../store/view.ts";
 import { nextTaskOf, storagePaths, type VolumeTask, volumesOf } from "../volumes/task-volumes.ts";
 import { nameOf } from "./home.ts";
@@ -90,7 +91,7 @@ function storageOf(
 }
 
 const overlaps = (paths: readonly string[], path: string) =>
-  paths.some((it) => isWithin(it, path) || isWithin(path, it));
+  paths.some((it) => pathsOverlap(it, path));
 
 /** Services that both go on share the storage on purpose. */
 function goesOnWriting(view: ClusterView, serviceId: string, path: string): boolean {

@@ -18,6 +18,7 @@ export function overlaps({ directory: a }: Storage, { directory: b }: Storage): 
 }
 
 const isWithin = (path: string, outer: string) => `${path}/`.startsWith(outer.replace(/\/*$/, "/"));
+export const pathsOverlap = (a: string, b: string) => isWithin(a, b) || isWithin(b, a);
 
 /** `other` is undefined for a node that has no volume of this name yet. Only two local directories surely differ. */
 export function mayShareStorage(copy: Storage, other: Storage | undefined): boolean {
@@ -59,11 +60,7 @@ export function damagedSharer(
   const isSharer = (it: Volume) => {
     if (record || it.name === copy.name) return mayShareStorage(assumeDevice(it), record);
     const { path } = it.directory ?? {};
-    return (
-      path !== undefined &&
-      device !== undefined &&
-      (isWithin(path, device) || isWithin(device, path))
-    );
+    return path !== undefined && device !== undefined && pathsOverlap(path, device);
   };
   return (closing ?? closingCopies(view)).find((it) => it.id !== record?.id && isSharer(it));
 }

@@ -73,6 +73,12 @@ export function nextTaskOf(
   };
 }
 
+/** Reports whether the volume is named after the task's slot, so that no other replica mounts it. */
+export const isNamedAfterSlot = (task: VolumeTask, name: string) =>
+  task.slot > 0 &&
+  volumesOf(task).some((it) => it.name === name) &&
+  !volumesOf({ ...task, slot: task.slot + 1 }).some((it) => it.name === name);
+
 /** Reports whether the user's service still exists, and its spec still gives the slot this volume. */
 export function isMounting(
   view: Pick<ClusterView, "node" | "serviceByName">,

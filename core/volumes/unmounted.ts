@@ -1,4 +1,4 @@
-/** Describes the volumes that slots have lost through an automatic rollback, or a restore of the cluster's state. */
+/** Describes the volumes that slots have lost through a rollback, or a restore of the cluster's state. */
 import { hasStarted, isTaskDead, type Task } from "../objects/task.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import { REPOSITORY_LABEL } from "../objects/backup-labels.ts";
@@ -38,7 +38,7 @@ export function findUnmounted(view: View, volumes: readonly Volume[]): Unmounted
           isMounting(view, user, it),
       );
       const { name, hostname } = copy;
-      const cause = unmountedBy === "restore" ? "the restored state" : "an automatic rollback";
+      const cause = unmountedBy === "restore" ? "the restored state" : "a rollback";
       const without = current
         ? acceptCommand(current)
         : `shoal volume rm ${name} --node ${hostname} --force`;
@@ -64,7 +64,7 @@ function isMountedByNode(view: View, { id, spec }: Service, slot: number, copy: 
   return isStandIn && view.tasksByService(id).some(isUsing);
 }
 
-/** Raises an alert for each volume that an automatic rollback to `spec` takes from the service. */
+/** Raises an alert for each volume that a rollback to `spec` takes from the service. */
 export function markUnmounted(
   view: ClusterView,
   edits: VolumeEdits,

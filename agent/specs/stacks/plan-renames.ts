@@ -105,7 +105,9 @@ export function followRenames({ actions, deployment, warnings }: Draft, before: 
       if (isStateful(spec) || unread.length > 0) refuseEmptyTwin(spec, former.spec, unread);
     }
     const [path] = dataBindPaths(spec.TaskTemplate);
-    if (path === undefined || !isStateful(spec) || writtenBy(spec).length > 0) continue;
+    // The record of a volume leads to its node.
+    const hasRecord = writtenBy(spec).some((name) => before.volumesByName(name).length > 0);
+    if (path === undefined || !isStateful(spec) || hasRecord) continue;
     const earlier = formerPins.find(
       (it) =>
         it.service === spec.Name &&

@@ -5,6 +5,7 @@ import { dataElsewhere } from "../../../core/placement/volume-obstacles.ts";
 import { matchesConstraints } from "../../../core/placement/constraint.ts";
 import type { UnixMs } from "../../../core/ids.ts";
 import { backupWarnings } from "../../../core/backups/mounts.ts";
+import { isNamedAfterSlot } from "../../../core/volumes/task-volumes.ts";
 import { localVolumeMounts, writtenDataOf } from "../../../core/objects/local-data.ts";
 import { replicasOf, type Service, type ServiceSpec } from "../../../core/objects/service.ts";
 import { isStateful, STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
@@ -81,7 +82,8 @@ function missedData(view: ClusterView, spec: ServiceSpec, replicas: number): str
     const places = dataPlaces.of(task);
     const [best] = places;
     // Each of several replicas has its own copy, so only that copy counts as its data.
-    if (!best || (replicas > 1 && best.kind !== "own")) return [];
+    if (!best || (replicas > 1 && best.kind !== "own" && !isNamedAfterSlot(task, best.name)))
+      return [];
     return [{ task, best, equals: places.filter(({ kind }) => kind === best.kind) }];
   });
   if (placed.length === 0) return [];

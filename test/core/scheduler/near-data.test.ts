@@ -871,3 +871,12 @@ test("replicas stay on their nodes when an image's volume gets a name", () => {
   expect(world.view.volumes()).toHaveLength(2);
   expect(world.nodesOf("cache")).toEqual(before);
 });
+
+test("replicas that take over volumes named after their slots find them, also two on one node", () => {
+  const world = aWorld();
+  const placement = { Constraints: ["node.id==n1"] };
+  world.create(withVolume("db", PER_SLOT, { replicas: 2, labels: STATEFUL, placement }));
+  world.update("db", withReplicas(0));
+  world.create(withVolume("db2", PER_SLOT, { replicas: 2, labels: STATEFUL }));
+  expect(world.nodesOf("db2")).toEqual(["n1", "n1"]);
+});

@@ -51,6 +51,7 @@ import {
   createServiceAction,
   keptAuth,
   rollbackAction,
+  swappedDataActions,
   rejectImmutableChanges,
   sameAuth,
   sealedAuth,
@@ -183,7 +184,8 @@ export const SERVICE_ROUTES = [
             const service = findScopedService(view, ref);
             refuseSharedFiles(view, service, service.previousSpec ?? service.spec);
             refuseLeavingData(view, service, service.previousSpec ?? service.spec);
-            return rollbackAction(view, service, { version, nowMs: deps.nowMs() });
+            const action = rollbackAction(view, service, { version, nowMs: deps.nowMs() });
+            return [action, ...swappedDataActions(view, service)];
           }),
         );
         return c.json({ Warnings: null });

@@ -12,6 +12,7 @@ import { replicasOf, type Service } from "../../../../core/objects/service.ts";
 import { isStateful } from "../../../../core/objects/stateful.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { acceptCommand, continues } from "../../../../core/volumes/loss.ts";
+import { mayShareStorage } from "../../../../core/volumes/shared-storage.ts";
 import type { Snapshot } from "../../../../net/rpc/backup-schemas.ts";
 import { adoptSnapshots } from "./former-names.ts";
 import { dataOf, findSnapshot, isComplete, isDump, tagValue, tagValues } from "./snapshot-tags.ts";
@@ -42,7 +43,7 @@ export function namedSnapshot({
  */
 export function laterBackup(
   view: ClusterView,
-  { service, others = [] }: Listing,
+  { service, others = [], isLostOnly }: Listing & { isLostOnly: boolean },
   snapshot: Snapshot,
   volumes: readonly string[],
 ): { text: string; substitute?: Snapshot | undefined } | undefined {
@@ -50,13 +51,15 @@ export function laterBackup(
     const { id, epoch = 0 } = dataOf(snapshot, name) ?? {};
     if (id === undefined) continue;
     const isSame = (it: Snapshot) => !isDump(it) && dataOf(it, name)?.id === id;
-    // In a state from before a rename, the slot's later name may have begun another history since.
+    // A user who names a service does not mean another one that exists.
+    const isShared = (it: Snapshot) => isLostOnly && isSame(it);
+    // In a state from before a rename, the slot's later name may have begun another history, or dumps, since.
     const isSuccessor = (it: Snapshot) =>
-      (dataOf(it, name)?.epoch ?? 0) > epoch &&
+      (dataOf(it, name)?.epoch ?? 0) >= epoch &&
       !view.serviceByName(tagValue(it, "service")) &&
       ["stack", "slot"].every((tag) => tagValue(it, tag) === tagValue(snapshot, tag));
     const later = others.findLast(
-      (it) => it.atMs > snapshot.atMs && isComplete(it) && (isSame(it) || isSuccessor(it)),
+      (it) => it.atMs > snapshot.atMs && isComplete(it) && (isShared(it) || isSuccessor(it)),
     );
     if (later) {
       const isTwin = ["stack", "slot", "volume"].every(
@@ -110,7 +113,7 @@ export function refuseUnlistedBackup(
   }
 }
 
-/** Replicas that mount one name may take each other's copies, so no command returns one of them for good. */
+/** Replicas that mount one name may take each other's copies, which then no longer have one slot's data. */
 const isInterchangeable = (service: Service, slot: number, name: string) =>
   !isStateful(service.spec) &&
   (replicasOf(service.spec) ?? 1) > 1 &&
@@ -126,18 +129,22 @@ export function laterCopyText(
   const { spec } = service;
   const isLater = (copy: Volume) => {
     const { name, stale, loss, users, foundData } = copy;
-    if (isInterchangeable(service, slot, name)) return false;
+    if (isInterchangeable(service, slot, name) && users.some((it) => it.slot !== slot))
+      return false;
     // A stale copy keeps the names that its users had when they left it.
     const entries = users.filter((it) => it.slot === slot);
     const entry =
       entries.find((it) => it.serviceName === spec.Name) ??
       entries.find((it) => !isMounting(view, it, copy));
-    if (!entry || view.node(copy.nodeId)?.status.state !== "ready" || copy.hasDevice) return false;
+    const own = view.volume(volumeId({ nodeId, name }));
+    const mayBeShared = own
+      ? mayShareStorage(copy, own)
+      : copy.hasDevice && !copy.directory?.isLocal;
+    if (!entry || view.node(copy.nodeId)?.status.state !== "ready" || mayBeShared) return false;
     if (copy.nodeId !== nodeId || (stale && stale.reason !== "incomplete")) {
       // A restored state knows the source of a move only as replaced.
       const isLeft = stale ? stale.reason !== "incomplete" : entry.hasLeft && !entry.isAccepted;
       // A move's source also outranks a snapshot from before its history began.
-      const own = view.volume(volumeId({ nodeId, name }));
       const saved = dataOf(snapshot, name);
       const isSource =
         stale &&
@@ -167,24 +174,33 @@ export function laterCopyText(
   return `volume ${copy.name} on ${copy.hostname} ${verb} later writes than snapshot ${shortId(snapshot.id)}: use it with "${acceptCommand(copy)}${force}"`;
 }
 
-/** Returns a copy that the slot has left in a failover, after a user had taken it back to an earlier snapshot. */
-export function chosenSince(
+/** Describes a copy that the slot has left in a failover, after a user had chosen other data than the snapshot's. */
+export function chosenSinceText(
   view: ClusterView,
   service: Service,
   snapshot: Snapshot,
-  { slot, nodeId, volumes }: BackupSlot,
-): (Volume & { snapshotId: string }) | undefined {
-  const { spec } = service;
+  { slot, key, nodeId, volumes }: BackupSlot,
+): string | undefined {
+  const { Name } = service.spec;
   const own = volumes.filter((name) => !isInterchangeable(service, slot, name));
   const isLeft = (it: VolumeUser) =>
-    it.serviceName === spec.Name && it.slot === slot && it.hasLeft && !it.isAccepted;
+    it.serviceName === Name && it.slot === slot && it.hasLeft && !it.isAccepted;
+  const restore = (id: string) => `"shoal volume restore ${Name} --slot ${key} --snapshot ${id}"`;
+  const latest = shortId(snapshot.id);
   for (const copy of own.flatMap((name) => view.volumesByName(name))) {
-    const { data, lastBackup, stale, users } = copy;
-    const saved = dataOf(snapshot, copy.name);
-    if (!saved || !data || !lastBackup || stale || copy.nodeId === nodeId) continue;
-    const isOther = data.id !== saved.id && lastBackup.snapshotId !== shortId(snapshot.id);
-    if (isOther && data.epoch > saved.epoch && users.some(isLeft))
-      return { ...copy, snapshotId: lastBackup.snapshotId };
+    const { name, hostname, data, lastBackup, repository, stale, loss, users } = copy;
+    const saved = dataOf(snapshot, name);
+    // The empty copy of an earlier failover has no repository.
+    if (!saved || !data || !repository || stale || copy.nodeId === nodeId) continue;
+    const isOther = data.id !== saved.id && lastBackup?.snapshotId !== latest;
+    if (!isOther || data.epoch <= saved.epoch || !users.some(isLeft)) continue;
+    const isUp = view.node(copy.nodeId)?.status.state === "ready" && !loss;
+    const ways = [
+      ...(isUp ? [`use it with "${acceptCommand(copy)} --force"`] : []),
+      ...(lastBackup ? [`restore it again with ${restore(lastBackup.snapshotId)}`] : []),
+    ];
+    if (ways.length > 0)
+      return `volume ${name} on ${hostname} was chosen after snapshot ${latest} was saved: ${ways.join(", ")}, or take that snapshot with ${restore(latest)}`;
   }
   return undefined;
 }

@@ -1,7 +1,7 @@
 /** Decides which snapshot each slot gets, and on which node, and builds the operation that restores them. No I/O. */
 import { formerNodeOf, lineageOf } from "../../../../core/objects/recovery.ts";
 import {
-  chosenSince,
+  chosenSinceText,
   currentCopy,
   laterBackup,
   laterCopyText,
@@ -210,7 +210,7 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
           `snapshot ${shortId(snapshot.id)} has the data that was last chosen for ${Name}.${replica.key}, but ${shortId(latest.id)} has later data of volume ${choice.older}: choose one with --snapshot, and then restore the other volume by name`,
         );
       if (!chosen) refuseOtherCluster(view, snapshots, snapshot);
-      const later = isLostOnly ? laterBackup(view, request, snapshot, saved) : undefined;
+      const later = chosen ? undefined : laterBackup(view, request, snapshot, saved);
       if (later && !later.substitute)
         throw refusal(
           `${later.text}, which is later than ${shortId(snapshot.id)} of ${Name}.${replica.key}: choose one with "shoal volume restore ${Name} --slot ${replica.key} --snapshot ID", or restore that service first`,
@@ -267,16 +267,8 @@ function refuseBetterCopy(
     );
   const laterCopy = laterCopyText(view, service, best, { ...place, volumes: saved });
   if (laterCopy) throw refusal(`${laterCopy}, or go back to the snapshot with ${command}`);
-  const chosen = chosenSince(view, service, best, { ...place, volumes: saved });
-  if (chosen) {
-    const restore = (id: string) =>
-      `"shoal volume restore ${Name} --slot ${replica.key} --snapshot ${id}"`;
-    const isUp = view.node(chosen.nodeId)?.status.state === "ready" && !chosen.loss;
-    const back = isUp ? `use it with "${acceptCommand(chosen)} --force", ` : "";
-    throw refusal(
-      `volume ${chosen.name} on ${chosen.hostname} was restored from snapshot ${chosen.snapshotId} after ${shortId(best.id)} was saved: ${back}restore that again with ${restore(chosen.snapshotId)}, or take the later one with ${restore(shortId(best.id))}`,
-    );
-  }
+  const chosen = chosenSinceText(view, service, best, { ...place, volumes: saved });
+  if (chosen) throw refusal(chosen);
   const device = volumes.map(copyOf).find((it) => it && mayHoldSavedData(view, it, snapshot));
   const plain = volumes.map(copyOf).find((it) => it && !it.hasDevice);
   const rest = plain

@@ -11,7 +11,11 @@ import { planAcceptance } from "../../../../core/inventory/choose-copy.ts";
 import { composeToModel } from "../../../../agent/specs/stacks/compose/compose.ts";
 import { checkFormerVolumes } from "../../../../agent/specs/stacks/plan-renames.ts";
 import { planStack } from "../../../../agent/specs/stacks/plan.ts";
-import { rollbackAction, updateAction } from "../../../../agent/specs/validate/service-change.ts";
+import {
+  rollbackAction,
+  swappedDataActions,
+  updateAction,
+} from "../../../../agent/specs/validate/service-change.ts";
 import { findUndecided } from "../../../../core/inventory/undecided.ts";
 import { whyImmovable } from "../../../../core/maintenance/rebalance-plan.ts";
 import type { ServiceSpec } from "../../../../core/objects/service.ts";
@@ -1262,3 +1266,39 @@ test.each([
     checkFormerVolumes(s.view, name ? another : { ...another, TaskTemplate });
   },
 );
+
+test("a rollback does not take a database from network storage back to its local volume", () => {
+  const volumes = { b: {}, ...NFS };
+  deploy({ db: db("b:/data") }, { volumes });
+  deploy({ db: db() }, { volumes });
+  expect(() => s.rollBack()).toThrow("would see other data at /data");
+});
+
+test("a manual rollback to another volume raises an alert for a service that is not stateful", () => {
+  deploy({ db: db() }, { isStackFile: true });
+  deploy({ db: db("b:/data") }, { isStackFile: true });
+  const service = s.live("s_db");
+  const action = rollbackAction(s.view, service, { version: service.version, nowMs: s.nowMs() });
+  s.apply([action, ...swappedDataActions(s.view, service)]);
+  run(30);
+  expect(findUndecided(s.view, s.view.volumes()).map(({ text }) => text)).toEqual([
+    expect.stringMatching(/has written to volume s_b .* a rollback has taken that mount away/),
+  ]);
+});
+
+test("a renamed service stays with its host directory if it gains a volume", () => {
+  deploy({ a: db("/srv:/data", on("n2")) });
+  deploy({ c: withVolumes("/srv:/data", "b:/dumps") });
+  expect(s.live("s_c").slots?.[1]?.nodeId).toBe("n2");
+  expect(tasksOf("s_c")[0]?.nodeId).toBe("n2");
+});
+
+test("a stateful service that gains a mount does not start on a copy that was left behind", () => {
+  deploy({ db: db("a:/data", on("n1")), web: db("b:/data", on("n2")) });
+  const users = [{ serviceName: "s_web", slot: 1, hasLeft: true, isAccepted: true }] as const;
+  s.apply([record("n1", "s_b", { hostname: "host-n1", users: [...users] })]);
+  const labels = { "shoal.stateful": "true" };
+  const both = { ...withVolumes("a:/data", "b:/more"), deploy: { labels } };
+  deploy({ db: both, web: db("b:/data", on("n2")) }, { isStackFile: true });
+  expect(tasksOf()[0]?.status.err).toContain("volume s_b is on host-n2");
+});

@@ -1,7 +1,7 @@
 /** Backups and restores of a service whose spec or nodes have changed between two snapshots. */
 import { restoreQuery } from "../../../../../agent/features/volumes/backups/former-names.ts";
 import { expect, test } from "bun:test";
-import { refusal } from "../../../../../core/errors.ts";
+import { reasonOf, refusal } from "../../../../../core/errors.ts";
 import type { ServiceSpec } from "../../../../../core/objects/service.ts";
 import { specChange } from "../../../../../core/orchestrator/spec-change.ts";
 import { planAcceptance, unacceptedBeside } from "../../../../../core/inventory/choose-copy.ts";
@@ -371,4 +371,43 @@ test("a slot that returns to its copy leaves a service alone whose departure was
   cluster.setState("n1", "down");
   cluster.setState("n1", "ready");
   expect(acceptedWith(cluster, "n1.data", { hasLeft: true, isAccepted: true })).toEqual(["db"]);
+});
+
+test.each<[string, Parameters<typeof aBackupCluster>[0]]>([
+  ["replicas that mount one name", { replicas: 2 }],
+  ["a directory on a local disk", { device: "separate" }],
+])("--all names the copy that a drain has left behind: %s", async (_title, options) => {
+  const cluster = aBackupCluster(options);
+  await cluster.backUp();
+  const home = cluster.nodeOf(1) ?? expect.unreachable();
+  cluster.setAvailability("n3", "active");
+  cluster.setAvailability(home, "drain");
+  expect((await cluster.restore({ isLostOnly: true })).problems).toEqual([
+    expect.stringContaining(`accept data --node host-${home} --force`),
+  ]);
+});
+
+test("--all names a copy that was accepted after the snapshot, and then left", async () => {
+  const cluster = aBackupCluster({});
+  await cluster.backUp();
+  const data = { id: "accepted", epoch: 9 };
+  cluster.apply([
+    { type: "update", table: "volume", id: "n1.data", set: { data }, unset: ["lastBackup"] },
+  ]);
+  cluster.setAvailability("n2", "active");
+  cluster.setAvailability("n1", "drain");
+  expect((await cluster.restore({ isLostOnly: true })).problems).toEqual([
+    expect.stringContaining("accept data --node host-n1 --force"),
+  ]);
+});
+
+test("a default restore names the later dump of a name that the state does not know", async () => {
+  const cluster = aBackupCluster({});
+  await cluster.backUp();
+  const [files = expect.unreachable()] = cluster.repository;
+  const tags = files.tags.map((it) =>
+    it.replace("service=db", "service=pg").replace("=files", "=dump"),
+  );
+  cluster.repository.push({ ...files, id: "f".repeat(64), atMs: files.atMs + 1, tags });
+  expect(await cluster.restore().catch(reasonOf)).toContain("service pg has saved volume data");
 });

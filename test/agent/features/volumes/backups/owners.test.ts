@@ -286,9 +286,11 @@ async function afterRollingDrains(labels = {}) {
   return { cluster, first };
 }
 
+const LEFT_BY_SLOT_2 = [expect.stringMatching(/accept data --node host-n1 --force.*--slot 2/)];
+
 test("a slot that has left its copy gets the snapshot that was saved there since, and the copy is kept", async () => {
   const { cluster, first } = await afterRollingDrains();
-  expect((await cluster.restore(ALL)).problems).toEqual(reportOf(2).problems);
+  expect((await cluster.restore(ALL)).problems).toEqual(LEFT_BY_SLOT_2);
   await restoreElsewhere(cluster, 2);
   expect(rowsOf(cluster)).toEqual(["a1,b1", "a2"]);
   expect(cluster.view.volume(`${first}.data`)?.stale).toBeUndefined();
@@ -298,7 +300,7 @@ test("a slot that returns to its copy still owns it after a backup in its absenc
   const { cluster } = await afterRollingDrains();
   cluster.setAvailability("n3", "drain");
   expect(rowsOf(cluster)).toEqual(["a1,b1", "a1,b1"]);
-  expect(await cluster.restore(ALL)).toEqual(reportOf(2));
+  expect(await cluster.restore(ALL)).toEqual({ problems: LEFT_BY_SLOT_2 });
 });
 
 test("retention spares a snapshot that was saved as this slot while another slot needs it", async () => {
