@@ -172,8 +172,12 @@ export function writableMountsOf(spec: TaskSpec): WritableMount[] {
 /** Describes the first path at which `from` writes data, and `to` mounts something else. */
 export function findSwappedData(from: TaskSpec, to: TaskSpec): string | undefined {
   const pathOf = ({ Target = "" }: Mount) => Target.replace(/(?<=.)\/+$/, "");
+  // A network volume needs another name to change its options, and may keep its files.
+  const storages = new Map(
+    [from, to].flatMap(remoteVolumeMounts).map(({ name, storage }) => [name, storage]),
+  );
   const dataOf = ({ Source = "", VolumeOptions }: Mount) =>
-    VolumeOptions?.Subpath ? `${Source}/${VolumeOptions.Subpath}` : Source;
+    [storages.get(Source) ?? Source, VolumeOptions?.Subpath].filter(Boolean).join("/");
   const isNamedVolume = ({ Type, Source, VolumeOptions }: Mount) =>
     Type === "volume" && Source && VolumeOptions?.DriverConfig?.Options?.["type"] !== "tmpfs";
   const isData = (it: Mount) => isLocalData(it) || isNamedVolume(it);

@@ -21,6 +21,7 @@ import {
 } from "../placement/filters.ts";
 import { FAILURES_MAX, failureKey, type NodeInfo, withoutTask } from "../placement/node-info.ts";
 import { tasksInSlot } from "../placement/slot.ts";
+import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { moveCommand, nameOf } from "./home.ts";
 
@@ -113,7 +114,8 @@ function temporaryObstacle(
   const copy = view.volume(volumeId(place));
   const isEligible = matchesConstraints(task.spec.Placement?.Constraints ?? [], node);
   // Several replicas would spread over other copies anyway.
-  const isAlone = spec && (replicasOf(spec) === 1 || isNamedAfterSlot(task, place.name));
+  const isPerSlot = hasDataIdentity(view) && isNamedAfterSlot(task, place.name);
+  const isAlone = spec && (replicasOf(spec) === 1 || isPerSlot);
   const isNeeded = isEligible && place.kind !== "left" && isAlone && isStateful(spec);
   const isOfJob =
     isEligible && task.jobIteration !== undefined && copy && statefulUserOf(view, copy);

@@ -2,7 +2,6 @@
  * Builds the store actions that create and update services, and handles their registry credentials. Used by both the
  * /services routes and stack deployments.
  */
-import { findSwappedData } from "../../../core/objects/local-data.ts";
 import { editVolumes } from "../../../core/volumes/edits.ts";
 import { markUnmounted } from "../../../core/volumes/unmounted.ts";
 import { ClusterError, invalid, refusal } from "../../../core/errors.ts";
@@ -11,11 +10,7 @@ import { isSameSchedule, isScheduled } from "../../../core/objects/job-schedule.
 import { isJob, modeOf, type Service, type ServiceSpec } from "../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import { canaryProblem } from "../../../core/orchestrator/canary.ts";
-import {
-  specInUse,
-  specChange,
-  tracksConvergence,
-} from "../../../core/orchestrator/spec-change.ts";
+import { specChange, tracksConvergence } from "../../../core/orchestrator/spec-change.ts";
 import { archiveLatestRun } from "../../../core/placement/job-runs.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
@@ -201,11 +196,10 @@ export function keptAuth(service: Service, from: string): string | undefined {
   return authOf(service.previousSpec);
 }
 
-/** Returns the actions that raise an alert if a manual rollback gives a path other data. Swarm does not refuse that. */
-export function swappedDataActions(view: ClusterView, service: Service): StoreAction[] {
+/** Returns the actions that raise an alert if a manual rollback takes a volume away. Swarm does not refuse that. */
+export function leftVolumeActions(view: ClusterView, service: Service): StoreAction[] {
   const { previousSpec: to } = service;
-  if (!to || findSwappedData(specInUse(view, service).TaskTemplate, to.TaskTemplate) === undefined)
-    return [];
+  if (!to) return [];
   const edits = editVolumes(view);
   markUnmounted(view, edits, service, to);
   return edits.actions();

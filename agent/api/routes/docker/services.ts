@@ -51,7 +51,7 @@ import {
   createServiceAction,
   keptAuth,
   rollbackAction,
-  swappedDataActions,
+  leftVolumeActions,
   rejectImmutableChanges,
   sameAuth,
   sealedAuth,
@@ -185,7 +185,7 @@ export const SERVICE_ROUTES = [
             refuseSharedFiles(view, service, service.previousSpec ?? service.spec);
             refuseLeavingData(view, service, service.previousSpec ?? service.spec);
             const action = rollbackAction(view, service, { version, nowMs: deps.nowMs() });
-            return [action, ...swappedDataActions(view, service)];
+            return [action, ...leftVolumeActions(view, service)];
           }),
         );
         return c.json({ Warnings: null });

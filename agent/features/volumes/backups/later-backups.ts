@@ -46,7 +46,7 @@ export function laterBackup(
   { service, others = [], isLostOnly }: Listing & { isLostOnly: boolean },
   snapshot: Snapshot,
   volumes: readonly string[],
-): { text: string; substitute?: Snapshot | undefined } | undefined {
+): { text: string; isRemoved: boolean; substitute?: Snapshot | undefined } | undefined {
   for (const name of volumes) {
     const { id, epoch = 0 } = dataOf(snapshot, name) ?? {};
     if (id === undefined) continue;
@@ -67,6 +67,7 @@ export function laterBackup(
       );
       return {
         text: `service ${tagValue(later, "service")} has saved volume ${name} as snapshot ${shortId(later.id)}`,
+        isRemoved: !view.serviceByName(tagValue(later, "service")),
         substitute: isTwin && isSame(later) ? adoptSnapshots(service, [later])[0] : undefined,
       };
     }

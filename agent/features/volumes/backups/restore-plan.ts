@@ -210,13 +210,13 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
           `snapshot ${shortId(snapshot.id)} has the data that was last chosen for ${Name}.${replica.key}, but ${shortId(latest.id)} has later data of volume ${choice.older}: choose one with --snapshot, and then restore the other volume by name`,
         );
       if (!chosen) refuseOtherCluster(view, snapshots, snapshot);
-      const later = chosen ? undefined : laterBackup(view, request, snapshot, saved);
+      const restored = saved.filter((name) => wanted.includes(name));
+      const later = chosen ? undefined : laterBackup(view, request, snapshot, restored);
       if (later && !later.substitute)
         throw refusal(
-          `${later.text}, which is later than ${shortId(snapshot.id)} of ${Name}.${replica.key}: choose one with "shoal volume restore ${Name} --slot ${replica.key} --snapshot ID", or restore that service first`,
+          `${later.text}, which is later than ${shortId(snapshot.id)} of ${Name}.${replica.key}: choose one with "shoal volume restore ${Name} --slot ${replica.key} --snapshot ID", or ${later.isRemoved ? "deploy that service again, and restore it" : "restore that service first"}`,
         );
       const best = later?.substitute ?? snapshot;
-      const restored = saved.filter((name) => wanted.includes(name));
       if (!chosen) refuseUnlistedBackup(view, request, best, { ...place, volumes: restored });
       if (omitted[0] !== undefined)
         throw refusal(omittedText(view, request, replica, snapshot, omitted[0]));

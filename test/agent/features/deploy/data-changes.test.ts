@@ -13,7 +13,7 @@ import { checkFormerVolumes } from "../../../../agent/specs/stacks/plan-renames.
 import { planStack } from "../../../../agent/specs/stacks/plan.ts";
 import {
   rollbackAction,
-  swappedDataActions,
+  leftVolumeActions,
   updateAction,
 } from "../../../../agent/specs/validate/service-change.ts";
 import { findUndecided } from "../../../../core/inventory/undecided.ts";
@@ -1274,12 +1274,19 @@ test("a rollback does not take a database from network storage back to its local
   expect(() => s.rollBack()).toThrow("would see other data at /data");
 });
 
+test("a rollback may return to another name of the same network storage", () => {
+  const volumes = { b: NFS.a, ...NFS };
+  deploy({ db: db("b:/data") }, { volumes });
+  deploy({ db: db() }, { volumes });
+  expect(() => s.rollBack()).not.toThrow();
+});
+
 test("a manual rollback to another volume raises an alert for a service that is not stateful", () => {
   deploy({ db: db() }, { isStackFile: true });
   deploy({ db: db("b:/data") }, { isStackFile: true });
   const service = s.live("s_db");
   const action = rollbackAction(s.view, service, { version: service.version, nowMs: s.nowMs() });
-  s.apply([action, ...swappedDataActions(s.view, service)]);
+  s.apply([action, ...leftVolumeActions(s.view, service)]);
   run(30);
   expect(findUndecided(s.view, s.view.volumes()).map(({ text }) => text)).toEqual([
     expect.stringMatching(/has written to volume s_b .* a rollback has taken that mount away/),
