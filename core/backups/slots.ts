@@ -12,7 +12,7 @@ import type { StoreAction } from "../store/action.ts";
 import type { ClusterView } from "../store/view.ts";
 import { leaveCopy, type VolumeEdits } from "../volumes/edits.ts";
 import { runningServiceOf } from "../orchestrator/slot-version.ts";
-import { nextTaskOf, volumesOf } from "../volumes/task-volumes.ts";
+import { isMounting, nextTaskOf, volumesOf } from "../volumes/task-volumes.ts";
 
 /** `nodeId` is absent if the replica has no data yet, or if its location is unknown. The node may be down or gone. */
 export type Replica = { slot: number; key: string; nodeId?: NodeId };
@@ -97,7 +97,23 @@ export function restoredUsers(view: ClusterView, user: VolumeUser, name: string,
     .map((it) =>
       beside.includes(userKey(it)) ? { serviceName: it.serviceName, slot: it.slot } : it,
     );
-  return [...others, user];
+  const idle = idleSharers(view, user, name).filter(
+    (it) => !others.some((other) => userKey(other) === userKey(it)),
+  );
+  return [...others, ...idle, user];
+}
+
+/** Returns the services without replicas that have stayed on a copy from which `user` has failed over. */
+function idleSharers(view: ClusterView, user: VolumeUser, name: string): VolumeUser[] {
+  const isOpen = (it: VolumeUser) => it.hasLeft && !it.isAccepted && userKey(it) === userKey(user);
+  const isIdle = ({ serviceName, slot, hasLeft }: VolumeUser) => {
+    const spec = view.serviceByName(serviceName)?.spec;
+    return !hasLeft && slot === 1 && spec && !isStateful(spec) && replicasOf(spec) === 0;
+  };
+  return view
+    .volumesByName(name)
+    .filter(({ stale, users }) => !stale && users.some(isOpen))
+    .flatMap((copy) => copy.users.filter((it) => isIdle(it) && isMounting(view, it, copy)));
 }
 
 /**

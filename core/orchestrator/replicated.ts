@@ -8,7 +8,6 @@
  *
  * Source: SwarmKit manager/orchestrator/replicated.
  */
-import { lastStarted } from "../placement/data-places.ts";
 import { localVolumeMounts } from "../objects/local-data.ts";
 import { maxUnavailableOf } from "../objects/max-unavailable.ts";
 import { mayServe } from "../objects/node.ts";
@@ -171,12 +170,7 @@ function inKeepOrder(draft: PlanDraft, service: Service, slots: readonly Slot[])
     ({ name, isWritable }) =>
       isWritable && (replicasOf(service.spec) === 1 || name.includes(".Task.Slot")),
   );
-  const inOrder = hasOwnData && !stable ? slots.toSorted((a, b) => a.number - b.number) : [];
-  const lowest = inOrder[0] && bestTask(draft, inOrder[0]);
-  // A replacement that is about to start has no node yet.
-  const { nodeId = "" } =
-    (lowest?.nodeId ? lowest : lastStarted(draft.view, inOrder[0]?.tasks ?? [])) ?? {};
-  if (mayServe(draft.view.node(nodeId))) return inOrder;
+  if (hasOwnData && !stable) return slots.toSorted((a, b) => a.number - b.number);
   const countByNode = new Map<string, number>();
   const rated = slots.map((slot) => {
     const task = bestTask(draft, slot);

@@ -880,3 +880,13 @@ test("replicas that take over volumes named after their slots find them, also tw
   world.create(withVolume("db2", PER_SLOT, { replicas: 2, labels: STATEFUL }));
   expect(world.nodesOf("db2")).toEqual(["n1", "n1"]);
 });
+
+test("scaling down to one replica keeps the first slot, even while its node is away", () => {
+  const world = aWorld();
+  world.create(withVolume("app", "data", { replicas: 2, labels: { "shoal.when-silent": "stay" } }));
+  const [first = ""] = world.nodesOf("app");
+  world.setState(first, "down");
+  world.update("app", withReplicas(1));
+  world.setState(first, "ready");
+  expect(world.nodesOf("app")).toEqual([first]);
+});

@@ -144,7 +144,7 @@ export function laterCopyText(
     if (!entry || view.node(copy.nodeId)?.status.state !== "ready" || mayBeShared) return false;
     if (copy.nodeId !== nodeId || (stale && stale.reason !== "incomplete")) {
       // A restored state knows the source of a move only as replaced.
-      const isLeft = stale ? stale.reason !== "incomplete" : entry.hasLeft && !entry.isAccepted;
+      const isLeft = stale ? stale.reason !== "incomplete" : entry.hasLeft;
       // A move's source also outranks a snapshot from before its history began.
       const saved = dataOf(snapshot, name);
       const isSource =
@@ -184,15 +184,18 @@ export function chosenSinceText(
 ): string | undefined {
   const { Name } = service.spec;
   const own = volumes.filter((name) => !isInterchangeable(service, slot, name));
-  const isLeft = (it: VolumeUser) =>
-    it.serviceName === Name && it.slot === slot && it.hasLeft && !it.isAccepted;
+  const isOwn = (it: VolumeUser) => it.serviceName === Name && it.slot === slot;
+  const isLeft = (it: VolumeUser) => isOwn(it) && it.hasLeft && !it.isAccepted;
   const restore = (id: string) => `"shoal volume restore ${Name} --slot ${key} --snapshot ${id}"`;
   const latest = shortId(snapshot.id);
   for (const copy of own.flatMap((name) => view.volumesByName(name))) {
     const { name, hostname, data, lastBackup, repository, stale, loss, users } = copy;
     const saved = dataOf(snapshot, name);
-    // The empty copy of an earlier failover has no repository.
-    if (!saved || !data || !repository || stale || copy.nodeId === nodeId) continue;
+    if (!saved || !data || stale || copy.nodeId === nodeId) continue;
+    // Nobody has chosen the empty copy of an earlier failover.
+    const isGivenUp = (it: Volume) =>
+      it.data?.id === saved.id && it.users.some((user) => isOwn(user) && user.isAccepted);
+    if (!repository && !view.volumesByName(name).some(isGivenUp)) continue;
     const isOther = data.id !== saved.id && lastBackup?.snapshotId !== latest;
     if (!isOther || data.epoch <= saved.epoch || !users.some(isLeft)) continue;
     const isUp = view.node(copy.nodeId)?.status.state === "ready" && !loss;

@@ -265,10 +265,10 @@ function refuseBetterCopy(
     throw refusal(
       `${Name}.${replica.key} has a current copy of volume ${current.name} on ${current.hostname}: use it with "${acceptCommand(current)}", or replace it with ${command}`,
     );
-  const laterCopy = laterCopyText(view, service, best, { ...place, volumes: saved });
-  if (laterCopy) throw refusal(`${laterCopy}, or go back to the snapshot with ${command}`);
   const chosen = chosenSinceText(view, service, best, { ...place, volumes: saved });
   if (chosen) throw refusal(chosen);
+  const laterCopy = laterCopyText(view, service, best, { ...place, volumes: saved });
+  if (laterCopy) throw refusal(`${laterCopy}, or go back to the snapshot with ${command}`);
   const device = volumes.map(copyOf).find((it) => it && mayHoldSavedData(view, it, snapshot));
   const plain = volumes.map(copyOf).find((it) => it && !it.hasDevice);
   const rest = plain

@@ -3,6 +3,7 @@ import { restoreQuery } from "../../../../../agent/features/volumes/backups/form
 import { expect, test } from "bun:test";
 import { reasonOf, refusal } from "../../../../../core/errors.ts";
 import type { ServiceSpec } from "../../../../../core/objects/service.ts";
+import type { VolumeUser } from "../../../../../core/objects/volume.ts";
 import { specChange } from "../../../../../core/orchestrator/spec-change.ts";
 import { planAcceptance, unacceptedBeside } from "../../../../../core/inventory/choose-copy.ts";
 import { handOver } from "../../../../../core/operations/hand-over.ts";
@@ -410,4 +411,51 @@ test("a default restore names the later dump of a name that the state does not k
   );
   cluster.repository.push({ ...files, id: "f".repeat(64), atMs: files.atMs + 1, tags });
   expect(await cluster.restore().catch(reasonOf)).toContain("service pg has saved volume data");
+});
+
+/** Saves the volume on n1, whose drain then leaves the slot on an empty one on n2. */
+async function aDrainedCluster(): Promise<BackupCluster> {
+  const cluster = aBackupCluster({});
+  await cluster.backUp();
+  cluster.setAvailability("n2", "active");
+  cluster.setAvailability("n1", "drain");
+  return cluster;
+}
+
+test("--all names the copy that was left before an earlier restore", async () => {
+  const cluster = await aDrainedCluster();
+  await cluster.restore();
+  cluster.apply([{ type: "update", table: "volume", id: "n2.data", set: { loss: "missing" } }]);
+  expect((await cluster.restore({ isLostOnly: true })).problems).toEqual([
+    expect.stringContaining("accept data --node host-n1 --force"),
+  ]);
+});
+
+test("--all names the copy of a failover that was accepted, and then left", async () => {
+  const cluster = await aDrainedCluster();
+  const options = { newId: "new", isForced: false, isAllowed: () => true };
+  const copy = cluster.view.volume("n2.data") ?? expect.unreachable();
+  cluster.apply(planAcceptance(cluster.view, copy, options).actions);
+  cluster.setAvailability("n3", "active");
+  cluster.setAvailability("n2", "drain");
+  expect((await cluster.restore({ isLostOnly: true })).problems).toEqual([
+    expect.stringContaining("accept data --node host-n2 --force"),
+  ]);
+});
+
+test("a restore after a failover takes along a service without replicas that shared the volume", async () => {
+  const cluster = await aDrainedCluster();
+  const { view } = cluster;
+  const { spec, version: _version, ...db } = view.service("db") ?? expect.unreachable();
+  const idle = { ...spec, Name: "web", Mode: { Replicated: { Replicas: 0 } } };
+  const users = [...(view.volume("n1.data")?.users ?? []), { serviceName: "web", slot: 1 }];
+  cluster.apply([
+    { type: "create", table: "service", object: { ...db, id: "web", spec: idle } },
+    { type: "update", table: "volume", id: "n1.data", set: { users } },
+  ]);
+  await cluster.restore();
+  const isCurrent = (it: VolumeUser) => it.serviceName === "web" && !it.hasLeft;
+  expect(view.volumes().flatMap((it) => (it.users.some(isCurrent) ? it.nodeId : []))).toEqual([
+    "n2",
+  ]);
 });

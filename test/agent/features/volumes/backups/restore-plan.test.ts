@@ -557,7 +557,7 @@ test("a copy's owner also gets the newest snapshot when two slots have joined it
   const put = (id: string, fields: Partial<Volume>) =>
     cluster.apply([putVolume(cluster.view, node(id) ?? expect.unreachable(), "data", fields)], 2);
   for (const slot of [1, 2])
-    put(`n${slot}`, { users: [{ ...userOf(slot), hasLeft: true, isAccepted: true }] });
+    put(`n${slot}`, { users: [{ ...userOf(slot), hasLeft: true }], loss: "missing" });
   put("n3", {
     data: { id: "d3", epoch: 1 },
     users: [3, 1, 2].map(userOf),
