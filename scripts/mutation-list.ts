@@ -588,7 +588,7 @@ export const MUTATIONS: readonly Mutation[] = [
     name: "data: an unknown node counts as lost",
     simulator: "cluster",
     profile: "operator",
-    file: "agent/features/volumes/backups/restore-plan.ts",
+    file: "agent/features/volumes/backups/restore-guards.ts",
     find: '["ready", "down"].includes(source.status.state)',
     replace: "true",
   },

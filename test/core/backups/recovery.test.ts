@@ -1,10 +1,10 @@
 /** A recovery on new hosts, with all planners running together as on the leader. */
 import { OWN_LEVEL } from "../../../core/store/levels.ts";
+import { refuseOtherCluster } from "../../../agent/features/volumes/backups/restore-guards.ts";
 import { policyOf } from "../../fixtures/backups.ts";
 import {
   planRestore,
   type RestoreRequest,
-  refuseOtherCluster,
 } from "../../../agent/features/volumes/backups/restore-plan.ts";
 import { expect, test } from "bun:test";
 import {

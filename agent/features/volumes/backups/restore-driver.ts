@@ -28,7 +28,7 @@ import type { BackupJob, JobVolume } from "../../../../net/rpc/backup-schemas.ts
 import type { OperationRun } from "../../../manager/operation-runner.ts";
 import { newJobVolume, slotJobVolumes } from "./job-volumes.ts";
 import { DISK_FULL, NO_SPACE } from "./restic.ts";
-import { couldStartElsewhere } from "./restore-plan.ts";
+import { couldStartElsewhere } from "./restore-target.ts";
 import { refuseReturnedCopies } from "./restore-premise.ts";
 import {
   copiesToFence,

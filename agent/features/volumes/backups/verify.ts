@@ -10,7 +10,8 @@ import type { ClusterView } from "../../../../core/store/view.ts";
 import type { BackupJob } from "../../../../net/rpc/backup-schemas.ts";
 import type { OperationRun } from "../../../manager/operation-runner.ts";
 import { latestWanted, snapshotOfChoice } from "./owners.ts";
-import { refuseOtherCluster, type RestoreRequest } from "./restore-plan.ts";
+import { refuseOtherCluster } from "./restore-guards.ts";
+import type { RestoreRequest } from "./restore-plan.ts";
 import { requireLoadCommand, requireSandbox, sandboxOf } from "./sandbox-jobs.ts";
 import { findSnapshot, isDump, tagValue, tagValues } from "./snapshot-tags.ts";
 import {

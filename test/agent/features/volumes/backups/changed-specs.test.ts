@@ -433,6 +433,8 @@ test("--all names the copy that was left before an earlier restore", async () =>
 
 test("--all names the copy of a failover that was accepted, and then left", async () => {
   const cluster = await aDrainedCluster();
+  const set = { data: { id: "failover", epoch: 2 } };
+  cluster.apply([{ type: "update", table: "volume", id: "n2.data", set }]);
   const options = { newId: "new", isForced: false, isAllowed: () => true };
   const copy = cluster.view.volume("n2.data") ?? expect.unreachable();
   cluster.apply(planAcceptance(cluster.view, copy, options).actions);

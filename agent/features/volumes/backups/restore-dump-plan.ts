@@ -1,0 +1,92 @@
+/** Decides which of a slot's volumes a dump is loaded into. No I/O. */
+import { refusal } from "../../../../core/errors.ts";
+import type { NodeObject } from "../../../../core/objects/node.ts";
+import { volumeId } from "../../../../core/objects/volume.ts";
+import type { ClusterView } from "../../../../core/store/view.ts";
+import {
+  leftToOthers,
+  sharedBySubpath,
+  sharedSubpathText,
+} from "../../../../core/backups/mounts.ts";
+import { backedUpVolumes, type Replica } from "../../../../core/backups/slots.ts";
+import { VOLUME_PREFIX } from "../../../../core/volumes/restore-advice.ts";
+import { nextTaskOf, volumesOf } from "../../../../core/volumes/task-volumes.ts";
+import { SINGLE_FILE } from "../../../specs/images/bundle.ts";
+import { requireLoadCommand, requireSandbox } from "./sandbox-jobs.ts";
+import { tagValue, tagValues } from "./snapshot-tags.ts";
+import { isLost } from "./restore-guards.ts";
+import type { RestoreRequest, SlotInput } from "./restore-plan.ts";
+
+const hasFileSnapshot = ({ others = [] }: RestoreRequest, name: string) =>
+  others.some((it) => tagValue(it, "kind") === "files" && tagValues(it, "volume").includes(name));
+
+/** Describes the lost volumes among `saved` if a dump may be loaded into none of them. */
+export function unloadableTexts(
+  view: ClusterView,
+  request: RestoreRequest,
+  replica: Replica,
+  saved: string[],
+): string[] {
+  const { service } = request;
+  const { Name } = service.spec;
+  const node = view.node(replica.nodeId ?? "");
+  const left = leftToOthers(view, service, replica.slot, node);
+  const shared = sharedBySubpath(view, service, replica.slot, node);
+  const isSavedElsewhere = (name: string) => left.includes(name) || hasFileSnapshot(request, name);
+  const hasOwn = !backedUpVolumes(service, replica.slot, node).every(isSavedElsewhere);
+  const lost = saved.filter((name) => isLost(view, request, replica, [name]));
+  if (lost.some((name) => !shared.includes(name) && !(hasOwn && isSavedElsewhere(name)))) return [];
+  return lost.map((name) =>
+    isSavedElsewhere(name)
+      ? `the dump of ${Name}.${replica.key} lacks the files of volume ${name}: restore the service that saves them`
+      : `${sharedSubpathText(name)}: once ${Name} runs without its data, write the dump out with "shoal volume dump ${Name}", and load it yourself`,
+  );
+}
+
+/** Returns the volumes that a load empties first. Nothing shows which of them the dump has the data of. */
+export function volumesToLoad(
+  view: ClusterView,
+  request: RestoreRequest,
+  { replica, snapshot, target, volumes }: SlotInput & { target: NodeObject; volumes: string[] },
+): string[] {
+  const { service, policy, volume, isForced } = request;
+  requireLoadCommand(service, policy, snapshot);
+  requireSandbox(view, target.id, "loading a dump");
+  const mounts = volumesOf(nextTaskOf(service, replica.slot), target);
+  const subpathOf = (name: string) => mounts.find((it) => it.name === name && it.subpath)?.subpath;
+  const isIntact = (name: string) => !isLost(view, request, replica, [name]);
+  const left = leftToOthers(view, service, replica.slot, target);
+  const shared = sharedBySubpath(view, service, replica.slot, target);
+  const isKept = (name: string) =>
+    isIntact(name)
+      ? (request.isLostOnly || subpathOf(name) === SINGLE_FILE) && target.id === replica.nodeId
+      : left.includes(name) || shared.includes(name) || hasFileSnapshot(request, name);
+  const own = volumes.every(isKept) ? volumes : volumes.filter((name) => !isKept(name));
+  const { Name } = service.spec;
+  const partial = own
+    .filter((name) => isIntact(name) || shared.includes(name))
+    .find((name) => (subpathOf(name) ?? SINGLE_FILE) !== SINGLE_FILE);
+  if (partial !== undefined)
+    throw refusal(
+      `${Name} mounts only a subpath of volume ${partial}, all of which a load would empty: write the dump out with "shoal volume dump ${Name}", and load it yourself`,
+    );
+  const hasOtherData = own.some((name) => isIntact(name) || left.includes(name));
+  if (own.length > 1 && hasOtherData && volume === undefined && !isForced)
+    throw refusal(
+      `loading a dump would empty all of ${own.join(", ")}: restore the one that has the database with "shoal volume restore ${own.some((it) => view.serviceByName(it)) ? VOLUME_PREFIX : ""}VOLUME --slot ${replica.key}", or all of them with "shoal volume restore ${Name} --slot ${replica.key} --force"`,
+    );
+  // A recovery holds such a service back by itself.
+  const directories = own.filter((name) => subpathOf(name) !== SINGLE_FILE);
+  const isRepeated = own.every(
+    (name) => view.volume(volumeId({ nodeId: target.id, name }))?.stale?.reason === "incomplete",
+  );
+  const isDecided = volume !== undefined || isForced === true || isRepeated;
+  const force = request.isLostOnly
+    ? `go ahead with "shoal volume restore ${Name} --slot ${replica.key} --force"`
+    : "add --force";
+  if (directories.length > 1 && !isDecided && !service.isHeld)
+    throw refusal(
+      `a dump brings back only the database, so ${Name}.${replica.key} would start without the other files of ${directories.join(", ")}: bring their disk back, or ${force}`,
+    );
+  return own;
+}

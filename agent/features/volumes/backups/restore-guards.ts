@@ -1,0 +1,268 @@
+/** Finds the reasons why a restore must not take a snapshot unasked, or cannot bring a slot's data back. No I/O. */
+import { lineageOf } from "../../../../core/objects/recovery.ts";
+import { chosenSinceText, currentCopy, laterCopyText } from "./later-backups.ts";
+import { refusal } from "../../../../core/errors.ts";
+import { shortId, type RestoreSlot } from "../../../../core/objects/backup.ts";
+import { isJob, type Service } from "../../../../core/objects/service.ts";
+import { type Volume, volumeId, type VolumeUser } from "../../../../core/objects/volume.ts";
+import { hasLeftData } from "../../../../core/inventory/usage.ts";
+import { usersOfVolumes } from "../../../../core/operations/move-users.ts";
+import type { ClusterView } from "../../../../core/store/view.ts";
+import { type Replica, replicasWithData } from "../../../../core/backups/slots.ts";
+import { acceptCommand, lossText } from "../../../../core/volumes/loss.ts";
+import {
+  damagedSharer,
+  describeDamage,
+  mayShareStorage,
+  overlaps,
+  sharedSlotOf,
+  storageSharers,
+} from "../../../../core/volumes/shared-storage.ts";
+import { volumeRef } from "../../../../core/volumes/restore-advice.ts";
+import type { Snapshot } from "../../../../net/rpc/backup-schemas.ts";
+import { nodeName } from "../../../specs/request/lookup.ts";
+import { latestOfVolume, latestOwned, missingSnapshot } from "./owners.ts";
+import { concurrentSnapshots, dataOf, isComplete, isDump, tagValue } from "./snapshot-tags.ts";
+import type { RestoreRequest } from "./restore-plan.ts";
+
+/** `--all` restores no snapshot while a copy may have more. `best` is `snapshot`, or a later one of another name. */
+export function refuseBetterCopy(
+  view: ClusterView,
+  service: Service,
+  { replica, volumes, saved }: { replica: Replica; volumes: string[]; saved: string[] },
+  [snapshot, best]: [Snapshot, Snapshot],
+): void {
+  const { Name } = service.spec;
+  const place = { ...replica, nodeId: replica.nodeId ?? "" };
+  const copyOf = (name: string) => view.volume(volumeId({ nodeId: place.nodeId, name }));
+  // Without the flag, the command would take the service's own snapshot.
+  const flag = best === snapshot ? "" : ` --snapshot ${shortId(best.id)}`;
+  const command = `"shoal volume restore ${Name} --slot ${replica.key}${flag}"`;
+  // Such a volume has the saved data, and probably more.
+  const returned = volumes.map(copyOf).find((it) => it?.loss === "returned" && !it.stale);
+  if (returned && view.node(returned.nodeId)?.status.state === "ready")
+    throw refusal(lossText(returned));
+  const current = volumes.map((name) => currentCopy(view, service, replica, name)).find(Boolean);
+  if (current)
+    throw refusal(
+      `${Name}.${replica.key} has a current copy of volume ${current.name} on ${current.hostname}: use it with "${acceptCommand(current)}", or replace it with ${command}`,
+    );
+  const chosen = chosenSinceText(view, service, best, { ...place, volumes: saved });
+  if (chosen) throw refusal(chosen);
+  const laterCopy = laterCopyText(view, service, best, { ...place, volumes: saved });
+  if (laterCopy) throw refusal(`${laterCopy}, or go back to the snapshot with ${command}`);
+  const device = volumes.map(copyOf).find((it) => it && mayHoldSavedData(view, it, snapshot));
+  const plain = volumes.map(copyOf).find((it) => it && !it.hasDevice);
+  const rest = plain
+    ? ` and restore only another volume with "shoal volume restore ${volumeRef(view, plain.name)} --slot ${replica.key}"`
+    : "";
+  if (device && view.node(device.nodeId)?.status.state === "ready")
+    throw refusal(
+      `volume ${device.name} on ${device.hostname} may be shared storage that still has the data of ${Name}.${replica.key}: keep it with "${acceptCommand(device)}"${rest}, or replace it with ${command}`,
+    );
+  const outliving = volumes.map(copyOf).find((it) => it && mayOutliveNode(view, it));
+  if (outliving)
+    throw refusal(
+      `volume ${outliving.name} on ${outliving.hostname} may be shared storage that still has the data of ${Name}.${replica.key}: use it from another node with "shoal slots move ${Name} ${replica.key} --node NODE", or replace it with ${command}`,
+    );
+}
+
+/** The restore of a lost volume must not take back the writes to one that is intact, unless a user asks for that. */
+export function refuseIntact(
+  view: ClusterView,
+  request: RestoreRequest,
+  replica: Replica,
+  { saved, snapshot, isForeign }: { saved: string[]; snapshot: Snapshot; isForeign: boolean },
+) {
+  const lost = saved.filter((name) => isLost(view, request, replica, [name]));
+  const intact = saved.filter((name) => !lost.includes(name));
+  if (lost.length === 0 || intact.length === 0) return;
+  const [{ Name }, { key }] = [request.service.spec, replica];
+  const other = usersOfVolumes(view, replica.nodeId ?? "", intact).find(
+    ({ service }) => service.id !== request.service.id && !isJob(service.spec),
+  );
+  const command = (subject: string) =>
+    `"shoal volume restore ${subject} --slot ${key} --snapshot ${shortId(snapshot.id)}"`;
+  const fix = `restore only what is lost, with ${lost.map((name) => command(volumeRef(view, name))).join(" and ")}`;
+  if (other && request.isLostOnly)
+    throw refusal(
+      `service ${other.service.spec.Name} shares an intact volume with ${Name}.${key}: ${fix}`,
+    );
+  // A load has its own rules, and so has a copy that holds another slot's data.
+  if (!isDump(snapshot) && !isForeign)
+    throw refusal(
+      `volume ${intact.join(", ")} of ${Name}.${key} is intact, and may have later writes: ${fix}, or, if the volumes must match, take all of them back with ${command(Name)}`,
+    );
+}
+
+export function refuseOtherCluster(
+  view: ClusterView,
+  snapshots: readonly Snapshot[],
+  latest: Snapshot,
+) {
+  if (!concurrentSnapshots(snapshots, ...lineageOf(view.cluster())).has(latest)) return;
+  throw refusal(
+    `the latest snapshot, ${shortId(latest.id)}, is of another cluster that uses this repository: choose one from "shoal volume snapshots" with --snapshot`,
+  );
+}
+
+/** The latest snapshot may be that of another service, which has saved the copy to which both have failed over. */
+export function leftBehindText(
+  view: ClusterView,
+  serviceName: string,
+  { slot, nodeId = "" }: Replica,
+  name: string,
+): string | undefined {
+  const own = view.volume(volumeId({ nodeId, name }));
+  const isOpen = (it: VolumeUser) =>
+    it.hasLeft && !it.isAccepted && it.serviceName === serviceName && it.slot === slot;
+  const left = view
+    .volumesByName(name)
+    .find((it) => !it.stale && it.lastBackup && it.users.some(isOpen) && !mayShareStorage(it, own));
+  // In a restored state, the slot can still be pinned to the copy that it has left.
+  if (!own || !left?.lastBackup || left.id === own.id) return undefined;
+  return `${serviceName}.${slot} left data behind in volume ${name} on ${left.hostname}, but its latest snapshot is of the new copy: restore an earlier one with --snapshot, or continue without it with "${acceptCommand(own)}"`;
+}
+
+/** Describes the data that a slot has left in a failover, if no snapshot that can be found has the volume. */
+export function unsavedCopyText(
+  view: ClusterView,
+  request: RestoreRequest,
+  { slot, key, nodeId = "" }: Replica,
+  name: string,
+): string | undefined {
+  const { Name } = request.service.spec;
+  const own = view.volume(volumeId({ nodeId, name }));
+  const isLeft = (copy: Volume) =>
+    copy.users.some(
+      (it) =>
+        it.serviceName === Name && it.slot === slot && own && hasLeftData(view, it, copy, own),
+    );
+  const left = view.volumesByName(name).find(isLeft);
+  if (!own || !left || left.id === own.id) return undefined;
+  const fix = left.lastBackup
+    ? `make snapshot ${left.lastBackup.snapshotId} in ${left.repository ?? "its repository"} available to ${Name}`
+    : `see "shoal why ${Name}"`;
+  const reason = latestOwned(request.snapshots, key, [name])
+    ? "which no snapshot has"
+    : `and ${noSnapshotText(request, key, [name])}`;
+  return `${Name}.${key} left data behind in volume ${name} on ${left.hostname}, ${reason}; ${fix}`;
+}
+
+/** `--all` cannot repeat the failed restore that has closed the storage if its slot has been removed since. */
+export function closedText(
+  view: ClusterView,
+  serviceName: string,
+  { key, nodeId = "" }: Replica,
+  name: string,
+): string | undefined {
+  const damaged = damagedSharer(view, { nodeId, name });
+  const owner = sharedSlotOf(damaged);
+  const service = view.serviceByName(owner?.serviceName ?? "");
+  const replicas = service ? replicasWithData(view, service) : [];
+  if (!damaged || replicas.some(({ slot }) => slot === owner?.slot)) return undefined;
+  return `${describeDamage(damaged).text}, but the slot that it was for no longer exists: restore ${serviceName}.${key} instead with "shoal volume restore ${serviceName} --slot ${key}"`;
+}
+
+/** Reports whether the copy may be the very files that the snapshot was taken from. */
+function mayHoldSavedData(view: ClusterView, copy: Volume, snapshot: Snapshot): boolean {
+  if (!copy.hasDevice || copy.loss || damagedSharer(view, copy)) return false;
+  if (copy.stale) {
+    const isCurrent = (it: Volume) =>
+      !it.stale && !it.loss && it.directory?.id === copy.directory?.id;
+    return (
+      copy.stale.reason === "replaced" &&
+      copy.directory !== undefined &&
+      storageSharers(view, copy, copy).some(isCurrent)
+    );
+  }
+  const dataId = dataOf(snapshot, copy.name)?.id;
+  const saved = view
+    .volumesByName(copy.name)
+    .find((it) => it.id !== copy.id && dataId && it.data?.id === dataId);
+  return mayShareStorage(copy, saved);
+}
+
+/** Reports whether other nodes can probably reach the files of a copy whose node is not ready. */
+function mayOutliveNode(view: ClusterView, copy: Volume): boolean {
+  const { hasDevice, stale, loss, directory, nodeId } = copy;
+  if (!hasDevice || stale || loss || view.node(nodeId)?.status.state === "ready") return false;
+  return !directory?.isLocal || storageSharers(view, copy, copy).some((it) => overlaps(copy, it));
+}
+
+export function omittedText(
+  view: ClusterView,
+  { service, snapshots }: RestoreRequest,
+  { key, nodeId = "" }: Replica,
+  latest: Snapshot,
+  name: string,
+): string {
+  const { Name } = service.spec;
+  const earlier = shortId(latestOfVolume(snapshots, key, name)?.id ?? "");
+  const problem = `the latest snapshot of ${Name}.${key}, ${shortId(latest.id)}, lacks volume ${name}`;
+  if (!isDump(latest) && view.node(nodeId)?.status.state === "ready")
+    return `${problem}: restore each volume by its name, as in "shoal volume restore ${volumeRef(view, name)} --slot ${key}"`;
+  return `${problem}: choose one with "shoal volume restore ${Name} --slot ${key} --snapshot ${earlier}". That one has ${name}, but older data of the other volumes`;
+}
+
+/** Describes the slot's volumes that it has got since its last backup, and that it will lack after the restore. */
+export function unsavedTexts(
+  name: string,
+  planned: RestoreSlot,
+  copies: (Volume | undefined)[],
+): string[] {
+  return copies.flatMap((copy) =>
+    copy &&
+    !copy.hasDevice &&
+    !planned.volumes.includes(copy.name) &&
+    (copy.loss ?? copy.nodeId !== planned.nodeId)
+      ? `no snapshot of ${name}.${planned.key} has volume ${copy.name} on ${copy.hostname}: once the others are restored, see "shoal why ${name}"`
+      : [],
+  );
+}
+
+export function noSnapshotText(request: RestoreRequest, key: string, volumes: string[]): string {
+  const { snapshots, others = [] } = request;
+  const serviceName = request.service.spec.Name;
+  const partial = snapshots.findLast((it) => !isComplete(it) && tagValue(it, "slot") === key);
+  const other = volumes.map((name) => latestOfVolume(others, key, name)).find(Boolean);
+  const hint = other
+    ? `, but ${tagValue(other, "service")} has saved its volume: use "shoal volume restore ${serviceName} --slot ${key} --snapshot ${shortId(other.id)}"`
+    : "";
+  if (!partial) return `the repository has no snapshot of ${serviceName}.${key}${hint}`;
+  return `the snapshots of ${serviceName}.${key} lack some files: to restore the latest anyway, add --snapshot ${shortId(partial.id)}`;
+}
+
+/** Reports whether the replica's node is not ready, or its volumes do not hold the data of its snapshots. */
+export function isLost(
+  view: ClusterView,
+  { service, snapshots }: RestoreRequest,
+  { slot, key, nodeId = "" }: Replica,
+  volumes: string[],
+): boolean {
+  if (view.node(nodeId)?.status.state !== "ready") return true;
+  const mounted = volumes.flatMap((name) => view.volume(volumeId({ nodeId, name })) ?? []);
+  // The other slots that a failed restore has stopped may have disks of their own.
+  const isDamaged = (copy: Volume) => {
+    const damaged = damagedSharer(view, copy);
+    const owner = sharedSlotOf(damaged);
+    return (
+      damaged?.name === copy.name && owner?.serviceName === service.spec.Name && owner.slot === slot
+    );
+  };
+  if (mounted.some((it) => it.stale ?? isDamaged(it))) return true;
+  return missingSnapshot(view, snapshots, { slot, key, nodeId, volumes }) !== undefined;
+}
+
+/** A node that is merely unknown is not lost, so neither a snapshot nor an older copy may replace its data. */
+export function refuseUnknownNode(
+  view: ClusterView,
+  { service, node, newVolume }: RestoreRequest,
+  { key, nodeId = "" }: Replica,
+): void {
+  const source = view.node(nodeId);
+  if (!source || ["ready", "down"].includes(source.status.state) || node || newVolume) return;
+  throw refusal(
+    `the state of ${nodeName(source)}, which holds ${service.spec.Name}.${key}, is ${source.status.state}, so its data may be intact: wait until the node is ready or down, or restore the slot elsewhere with --slot ${key} and --node`,
+  );
+}

@@ -1,0 +1,153 @@
+/** Chooses and checks the node on which a slot is restored. No I/O. */
+import { formerNodeOf } from "../../../../core/objects/recovery.ts";
+import { dataBindPaths } from "../../../../core/objects/local-data.ts";
+import { refusal } from "../../../../core/errors.ts";
+import type { RestoreSlot } from "../../../../core/objects/backup.ts";
+import type { NodeObject } from "../../../../core/objects/node.ts";
+import { replicasOf, type Service } from "../../../../core/objects/service.ts";
+import { isStateful } from "../../../../core/objects/stateful.ts";
+import { volumeId } from "../../../../core/objects/volume.ts";
+import type { SlotWithData } from "../../../../core/operations/move-users.ts";
+import { matchesConstraints } from "../../../../core/placement/constraint.ts";
+import type { ClusterView } from "../../../../core/store/view.ts";
+import { backedUpVolumes, replicasWithData } from "../../../../core/backups/slots.ts";
+import { nodeName } from "../../../specs/request/lookup.ts";
+import { tagValue } from "./snapshot-tags.ts";
+import { nodeProblem } from "./steps.ts";
+import type { RestoreRequest, SlotInput } from "./restore-plan.ts";
+
+/** Checks that a service which shares the restored volumes can follow them to the target. */
+export function refuseStranded(
+  { service, slot, volumes: own }: SlotWithData,
+  target: NodeObject,
+  volumes: string[],
+) {
+  const { Name, TaskTemplate } = service.spec;
+  const to = nodeName(target);
+  const name = own.find((it) => !volumes.includes(it));
+  if (slot > 0 && name !== undefined)
+    throw refusal(
+      `service ${Name} shares the data, and would move to ${to} without its volume ${name}: move the volumes with "shoal volume move ${volumes[0]} --node ${to}", and then restore in place`,
+    );
+  const [directory] = isStateful(service.spec) ? dataBindPaths(TaskTemplate) : [];
+  if (directory !== undefined)
+    throw refusal(
+      `service ${Name} shares the data, and would move to ${to} without its host directory ${directory}: restore in place`,
+    );
+  if (slot === 0 || !matchesConstraints(TaskTemplate.Placement?.Constraints ?? [], target))
+    throw refusal(
+      `service ${Name} shares the data, but cannot follow it to ${to}: restore in place`,
+    );
+}
+
+/** A host that has joined again at another address is not recognized, but its volume has more than the snapshot. */
+export function refuseRejoinedHost(
+  view: ClusterView,
+  { spec }: Service,
+  { replica: { key }, snapshot }: SlotInput,
+  target: NodeObject,
+  volumes: readonly string[],
+): void {
+  if (!isStateful(spec) || nodeName(target) !== tagValue(snapshot, "node")) return;
+  const used = volumes
+    .map((name) => view.volume(volumeId({ nodeId: target.id, name })))
+    .find((it) => it?.marker && !it.stale && it.users.length === 0);
+  if (!used) return;
+  throw refusal(
+    `${nodeName(target)} already has a volume ${used.name}, which may have newer data of ${spec.Name}.${key}: use it with "shoal slots move ${spec.Name} ${key} --node ${target.id}", or replace it with "shoal volume restore ${spec.Name} --slot ${key}"`,
+  );
+}
+
+const isActive = ({ spec, status }: NodeObject) =>
+  spec.Availability === "active" && status.state === "ready";
+
+/** Reports whether a task whose data is on `home` may be scheduled elsewhere, because `home` is paused or drained. */
+export function couldStartElsewhere(view: ClusterView, { spec }: Service, home: NodeObject) {
+  if (home.spec.Availability === "active" || isStateful(spec) || !replicasOf(spec)) return false;
+  const { Constraints = [] } = spec.TaskTemplate.Placement ?? {};
+  return view.nodes().some((node) => isActive(node) && matchesConstraints(Constraints, node));
+}
+
+/** Returns why the replica cannot move to the node. During a recovery, all nodes are paused. */
+export function targetProblem(
+  view: ClusterView,
+  service: Service,
+  node: NodeObject,
+  { replica, planned, kept }: SlotInput,
+): string | undefined {
+  if (replica.slot === 0) return "a task of a global service cannot move to another node";
+  if (node.spec.Availability === "drain") return "the node is drained";
+  const { Constraints = [], MaxReplicas } = service.spec.TaskTemplate.Placement ?? {};
+  const isOpen = (it: NodeObject) => isActive(it) && matchesConstraints(Constraints, it);
+  if (!isActive(node) && !isStateful(service.spec) && view.nodes().some(isOpen))
+    return "the node is paused, so the task would start on an active node without its data";
+  if (!matchesConstraints(Constraints, node))
+    return "the node does not satisfy the service's placement constraints";
+  if (
+    MaxReplicas &&
+    kept.length === 0 &&
+    neighboursOn(view, service, node, planned) >= Number(MaxReplicas)
+  ) {
+    return "the node already has the service's maximum number of replicas";
+  }
+  const taken = backedUpVolumes(service, replica.slot, node).find((name) => {
+    const copy = view.volume(volumeId({ nodeId: node.id, name }));
+    const isInUse =
+      copy && !copy.stale && !kept.includes(name) && copy.users.some(({ hasLeft }) => !hasLeft);
+    return isInUse || planned.some((it) => it.nodeId === node.id && it.volumes.includes(name));
+  });
+  return (
+    taken &&
+    `another replica or service uses volume ${taken} there, or did so last: choose another node, or delete that copy with "shoal volume rm --force"`
+  );
+}
+
+function neighboursOn(
+  view: ClusterView,
+  service: Service,
+  node: NodeObject,
+  planned: readonly RestoreSlot[],
+): number {
+  return [...replicasWithData(view, service), ...planned].filter(({ nodeId }) => nodeId === node.id)
+    .length;
+}
+
+/** Prefers the node with the hostname on which the snapshot was taken, then active nodes, and spreads the slots. */
+export function chooseNode(
+  view: ClusterView,
+  { service, newVolume }: RestoreRequest,
+  input: SlotInput,
+): NodeObject {
+  const verdicts = view
+    .nodes()
+    .filter((node) => nodeProblem(node) === undefined)
+    .map((node) => ({
+      node,
+      problem: newVolume === undefined ? targetProblem(view, service, node, input) : undefined,
+    }));
+  // A new volume can be anywhere, but the service may have to mount it.
+  const { Constraints = [] } = service.spec.TaskTemplate.Placement ?? {};
+  const isEligible = (node: NodeObject) => Number(matchesConstraints(Constraints, node));
+  const { successorId } = formerNodeOf(view.cluster(), input.replica.nodeId) ?? {};
+  const isNamesake = (node: NodeObject) =>
+    Number(
+      successorId ? node.id === successorId : nodeName(node) === tagValue(input.snapshot, "node"),
+    );
+  const neighbours = (node: NodeObject) => neighboursOn(view, service, node, input.planned);
+  const volumeCount = (node: NodeObject) => view.volumesByNode(node.id).length;
+  const [best] = verdicts
+    .flatMap(({ node, problem }) => (problem === undefined ? node : []))
+    .sort(
+      (a, b) =>
+        isEligible(b) - isEligible(a) ||
+        isNamesake(b) - isNamesake(a) ||
+        Number(b.spec.Availability === "active") - Number(a.spec.Availability === "active") ||
+        neighbours(a) - neighbours(b) ||
+        volumeCount(a) - volumeCount(b),
+    );
+  if (best) return best;
+  const reasons = verdicts.slice(0, 3).map(({ node, problem }) => `${nodeName(node)}: ${problem}`);
+  throw refusal(
+    `no node can take ${service.spec.Name}.${input.replica.key} (${reasons.join("; ") || "none is ready"}): add or label a node that can, and restore again`,
+  );
+}
