@@ -147,6 +147,10 @@ async function drive({ drivers }: RunnerDeps, run: OperationRun<OperationDetails
   }
 }
 
+/** A node's inventory can record a volume that a driver has just created there before the driver does. */
+const createsKnownVolume = (view: ClusterView, actions: readonly StoreAction[]) =>
+  actions.some((it) => it.type === "create" && it.table === "volume" && view.volume(it.object.id));
+
 function createRun(
   { manager }: RunnerDeps,
   first: Operation,
@@ -172,14 +176,20 @@ function createRun(
   const commit = async (build: Build) => {
     for (let attempt = 1; ; attempt += 1) {
       stop.signal.throwIfAborted();
+      let actions: StoreAction[] = [];
       try {
         // The local state may be stale, but the versions in the actions then cause a conflict.
-        await manager.propose(manager.readLocal((view) => actionsOf(view, build)));
+        actions = manager.readLocal((view) => actionsOf(view, build));
+        await manager.propose(actions);
         operation = manager.readLocal((view) => view.operation(id)) ?? operation;
         return;
       } catch (error) {
         if (!(error instanceof ClusterError)) throw error;
-        if (error.code === "version-conflict" && attempt < COMMIT_ATTEMPTS_MAX) continue;
+        const isOutdated =
+          error.code === "version-conflict" ||
+          (error.code === "name-conflict" &&
+            manager.readLocal((view) => createsKnownVolume(view, actions)));
+        if (isOutdated && attempt < COMMIT_ATTEMPTS_MAX) continue;
         throw INTERRUPTIONS.has(error.code) ? new Interrupted(error.message) : error;
       }
     }
