@@ -1,8 +1,10 @@
 /** Finds the shoal binary for a host, and installs it. */
 import { existsSync, readFileSync } from "node:fs";
 import { dirname, join, resolve } from "node:path";
+import { addAbortSignal } from "node:stream";
+import { buffer } from "node:stream/consumers";
 import { promisify } from "node:util";
-import { gunzip, gzip } from "node:zlib";
+import { createGzip, gunzip } from "node:zlib";
 import { unpackTar } from "modern-tar";
 import { ClusterError, reasonOf } from "../../../core/errors.ts";
 import installer from "../../../scripts/install.sh" with { type: "text" };
@@ -22,8 +24,8 @@ export type Binary = {
   version: string;
   /** The file that the binary comes from. */
   source: string;
-  /** Returns the compressed binary and the checksum of the uncompressed one. */
-  pack(): Promise<{ compressed: Uint8Array; sha256: string }>;
+  /** Returns the compressed binary and the checksum of the uncompressed one. The first call's signal can end it. */
+  pack(signal?: AbortSignal): Promise<{ compressed: Uint8Array; sha256: string }>;
 };
 
 /** The running client. `path` is undefined if it runs from source or is not a Linux binary. */
@@ -104,13 +106,15 @@ function damaged(path: string, reason: string): ClusterError {
 }
 
 function binaryOf(version: string, source: string, read: () => Uint8Array): Binary {
-  const pack = async () => {
+  const pack = async (signal?: AbortSignal) => {
     const bytes = read();
-    const compressed = await promisify(gzip)(bytes, { level: 2, chunkSize: 1024 ** 2 });
+    const gzip = createGzip({ level: 2, chunkSize: 1024 ** 2 });
+    if (signal) addAbortSignal(signal, gzip);
+    const compressed = await buffer(gzip.end(bytes));
     return { compressed, sha256: Bun.SHA256.hash(bytes, "hex") };
   };
   let packed: ReturnType<typeof pack> | undefined;
-  return { version, source, pack: () => (packed ??= pack()) };
+  return { version, source, pack: (signal) => (packed ??= pack(signal)) };
 }
 
 /**

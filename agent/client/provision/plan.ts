@@ -93,16 +93,19 @@ export async function makePlan(
   const version = cluster?.version ?? VERSION.version;
   const plan: Plan = { request, cluster, version, controlPort, nodes, problems, notes: [] };
   await planAddresses(plan);
+  const packing = new AbortController();
   const prepareBinaries = async () => {
     await planBinaries(plan);
     // The client is idle while the first host reads the repositories. The installation reports a failure.
     if (request.type !== "create" || !request.restore || options.isDryRun || problems.length > 0)
       return;
-    for (const { binary } of nodes) binary?.pack().catch(() => {});
+    for (const { binary } of nodes) binary?.pack(packing.signal).catch(() => {});
   };
   await Promise.all([prepareBinaries(), planRestore(plan)]);
   planContext(plan, options.env);
   addNotes(plan);
+  // The command could not exit before the compression has ended.
+  if (problems.length > 0) packing.abort();
   return plan;
 }
 

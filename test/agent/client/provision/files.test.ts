@@ -52,6 +52,14 @@ describe("the binary", () => {
     expect(sha256).toBe(Bun.SHA256.hash(elf(183), "hex"));
   });
 
+  test("is not compressed further once a plan has failed", async () => {
+    writeFileSync(join(dir, "client"), elf(183));
+    const packing = new AbortController();
+    const packed = (await findBinary(wanted, undefined, linux())).pack(packing.signal);
+    packing.abort();
+    expect(await packed.catch((error: Error) => error.name)).toBe("AbortError");
+  });
+
   test("is the client only if it fits and --release is not given", async () => {
     publish(await archiveOf(elf(183)));
     const source = async (client: Client, releaseDir?: string) =>
