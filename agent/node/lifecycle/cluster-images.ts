@@ -6,6 +6,7 @@ import type { NodeId } from "../../../core/ids.ts";
 import type { Random } from "../../../core/random.ts";
 import { DIGESTS_PER_REQUEST_MAX } from "../../../net/rpc/image-schemas.ts";
 import { oneAtATime } from "../../../net/wait.ts";
+import { chunkDone } from "../../features/images/store/chunks.ts";
 import { remoteHolder, serveBlobs } from "../../features/images/store/link.ts";
 import { type Connection, loadImage } from "../../features/images/store/load.ts";
 import { createReceiver } from "../../features/images/store/receive.ts";
@@ -80,7 +81,11 @@ export function createClusterImages(deps: Deps) {
     });
     return {
       "image-record": (params) => connection.request("image-record", params, REQUEST_LIMITS),
-      "image-chunk": (params) => connection.request("image-chunk", params, REQUEST_LIMITS),
+      "image-chunk": async (params) => {
+        // The store counts the chunks that a manager reads for itself.
+        chunkDone(params.length);
+        return connection.request("image-chunk", params, REQUEST_LIMITS);
+      },
       close: () => connection.close(),
     };
   };

@@ -50,7 +50,6 @@ function openFrames(socket: Socket, onFrame: (frame: Frame) => void, onLost: () 
     onFrame: (payload) => {
       const end = payload.indexOf(NEWLINE);
       const head = parseJson(new TextDecoder().decode(payload.subarray(0, Math.max(0, end))));
-      chunkDone(payload.length);
       onFrame({ head, bytes: payload.subarray(end + 1) });
     },
   });
@@ -135,6 +134,8 @@ function createLink(socket: Socket, onClosed: () => void) {
     timer = setTimeout(close, waiting.length > 0 ? RESPONSE_TIMEOUT_MS : IDLE_MS).unref();
   };
   const onFrame = (frame: Frame) => {
+    // At the node's end, the store counts the chunks.
+    chunkDone(frame.bytes.length);
     waiting.shift()?.resolve(frame);
     restartTimer();
   };

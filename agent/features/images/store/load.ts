@@ -17,7 +17,7 @@ import { CHUNK_BYTES_MAX } from "../../../platform/blobs/store.ts";
 import { nextChunkBytes } from "../../../platform/blobs/transfer.ts";
 import type { EngineImages } from "../site-cache/engine-images.ts";
 import type { LoopbackRegistry } from "../site-cache/loopback-registry.ts";
-import { chunkDone, decodeChunk } from "./chunks.ts";
+import { decodeChunk } from "./chunks.ts";
 import { MANIFEST_TYPE, manifestOf } from "./manifest.ts";
 import type { ImageSource } from "./serve.ts";
 
@@ -99,7 +99,6 @@ async function* readBlob(
     const bytes = await decodeChunk(chunk);
     at += bytes.length;
     yield bytes;
-    chunkDone(bytes.length);
   }
 }
 

@@ -6,7 +6,7 @@ import type { ClusterView } from "../../../../core/store/view.ts";
 import type { RpcMethods } from "../../../../net/rpc/methods.ts";
 import { encodeChunk } from "./chunks.ts";
 import type { CopyDeps } from "./copy.ts";
-import { availableCopies } from "../../../specs/images/retention.ts";
+import { availableCopies, isRestoringImages } from "../../../specs/images/retention.ts";
 
 /** The calls with which a node loads an image from one manager. */
 export type ImageSource = {
@@ -28,8 +28,18 @@ export function serveImages(deps: ServeDeps): ImageSource {
     if (image) return image;
     throw new ClusterError("not-found", "the cluster does not store this image; push it again");
   };
+  /** A load follows a restored copy at once. A lagging record would send that copy's node to another manager. */
+  const findLatest = async (id: string): Promise<ClusterImage | undefined> => {
+    if (!deps.readLocal(isRestoringImages)) return undefined;
+    try {
+      return await deps.read((view) => view.image(id));
+    } catch (error) {
+      if (!(error instanceof ClusterError)) throw error;
+      return undefined;
+    }
+  };
   return {
-    "image-record": async ({ id }) => ({ image: await find(id) }),
+    "image-record": async ({ id }) => ({ image: (await findLatest(id)) ?? (await find(id)) }),
     "image-chunk": async ({ id, digest, at, length, compress }) => {
       const image = await find(id);
       if (!blobsOf(image).some((blob) => blob.digest === digest)) {

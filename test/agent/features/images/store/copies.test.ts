@@ -4,6 +4,7 @@ import { readdirSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { digestOf } from "../../../../../agent/features/images/store/manifest.ts";
 import type { PushTarget } from "../../../../../agent/features/images/store/send.ts";
+import { serveImages } from "../../../../../agent/features/images/store/serve.ts";
 import { LEASE_MS } from "../../../../../agent/features/images/store/store.ts";
 import { engineNameOf } from "../../../../../core/objects/image.ts";
 import {
@@ -228,6 +229,28 @@ test("in a recovery, the manager with the volume gets the second copy, and loads
   await cluster.repair();
   expect(cluster.copies()).toEqual([[NODE_ID, "node3"]]);
   expect(loading()).toEqual(NODES);
+});
+
+test("while images are restored, a lagging manager names the latest copies, unless it has no quorum", async () => {
+  await cluster.push(version(1));
+  const image = cluster.rows.images()[0] ?? expect.unreachable();
+  const lagging = { ...cluster.rows, image: () => ({ ...image, copies: [NODE_ID] }) };
+  const copiesBy = async (read: typeof cluster.ports.read) => {
+    const source = serveImages({
+      selfId: "node2",
+      holderOf: (id) => cluster.nodeOf(id).store,
+      readLocal: (read) => read(lagging),
+      read,
+    });
+    return (await source["image-record"]({ id: image.id })).image.copies;
+  };
+  expect(await copiesBy(() => expect.unreachable("it needs no leader"))).toEqual([NODE_ID]);
+  await cluster.ports.propose([
+    operationOn({ nodeId: NODE_ID, name: "images" }, { details: { kind: "image-restore" } }),
+  ]);
+  expect(await copiesBy(cluster.ports.read)).toEqual([NODE_ID, "node2"]);
+  const noQuorum = () => Promise.reject(new ClusterError("no-quorum", "no leader"));
+  expect(await copiesBy(noQuorum)).toEqual([NODE_ID]);
 });
 
 test("a layer that is lost during a push is read from the archive after all", async () => {
