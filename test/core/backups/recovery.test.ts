@@ -2,10 +2,8 @@
 import { OWN_LEVEL } from "../../../core/store/levels.ts";
 import { refuseOtherCluster } from "../../../agent/features/volumes/backups/restore-guards.ts";
 import { policyOf } from "../../fixtures/backups.ts";
-import {
-  planRestore,
-  type RestoreRequest,
-} from "../../../agent/features/volumes/backups/restore-plan.ts";
+import { planRestore } from "../../../agent/features/volumes/backups/restore-plan.ts";
+import type { RestoreRequest } from "../../../agent/features/volumes/backups/restore-request.ts";
 import { expect, test } from "bun:test";
 import {
   replicaSeries,

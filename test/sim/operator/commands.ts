@@ -4,9 +4,9 @@ import { acceptCopy } from "../../../agent/api/routes/volumes/volume-acceptance.
 import { startRemoval } from "../../../agent/api/routes/volumes/volume-removal.ts";
 import {
   planRestore,
-  type RestoreRequest,
   restoreOperation,
 } from "../../../agent/features/volumes/backups/restore-plan.ts";
+import type { RestoreRequest } from "../../../agent/features/volumes/backups/restore-request.ts";
 import {
   restoreQuery,
   snapshotQuery,

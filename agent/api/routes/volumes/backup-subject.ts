@@ -31,7 +31,7 @@ import {
   formerClusterTags,
   noteLaterVolumes,
 } from "../../../features/volumes/backups/later-volumes.ts";
-import type { RestoreRequest } from "../../../features/volumes/backups/restore-plan.ts";
+import type { RestoreRequest } from "../../../features/volumes/backups/restore-request.ts";
 import { tagValue, withoutSuperseded } from "../../../features/volumes/backups/snapshot-tags.ts";
 import { nodeProblem, requireBackupNode } from "../../../features/volumes/backups/steps.ts";
 import { scopeDeniedMessage } from "../../../specs/access.ts";

@@ -15,7 +15,7 @@ import { SINGLE_FILE } from "../../../specs/images/bundle.ts";
 import { requireLoadCommand, requireSandbox } from "./sandbox-jobs.ts";
 import { tagValue, tagValues } from "./snapshot-tags.ts";
 import { isLost } from "./restore-guards.ts";
-import type { RestoreRequest, SlotInput } from "./restore-plan.ts";
+import type { RestoreRequest, SlotInput } from "./restore-request.ts";
 
 const hasFileSnapshot = ({ others = [] }: RestoreRequest, name: string) =>
   others.some((it) => tagValue(it, "kind") === "files" && tagValues(it, "volume").includes(name));

@@ -23,7 +23,7 @@ import type { Snapshot } from "../../../../net/rpc/backup-schemas.ts";
 import { nodeName } from "../../../specs/request/lookup.ts";
 import { latestOfVolume, latestOwned, missingSnapshot } from "./owners.ts";
 import { concurrentSnapshots, dataOf, isComplete, isDump, tagValue } from "./snapshot-tags.ts";
-import type { RestoreRequest } from "./restore-plan.ts";
+import type { RestoreRequest } from "./restore-request.ts";
 
 /** `--all` restores no snapshot while a copy may have more. `best` is `snapshot`, or a later one of another name. */
 export function refuseBetterCopy(

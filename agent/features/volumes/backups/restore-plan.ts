@@ -3,12 +3,7 @@ import { laterBackup, namedSnapshot, refuseUnlistedBackup, unknownData } from ".
 import { unlistedDataProblem } from "../../../../core/operations/move-request.ts";
 import { dataBindPaths, localVolumeMounts } from "../../../../core/objects/local-data.ts";
 import { ClusterError, refusal } from "../../../../core/errors.ts";
-import {
-  shortId,
-  type BackupPolicy,
-  type RestoreSlot,
-  type VolumeData,
-} from "../../../../core/objects/backup.ts";
+import { shortId, type RestoreSlot, type VolumeData } from "../../../../core/objects/backup.ts";
 import type { Service } from "../../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../../core/objects/stack.ts";
 import { isStateful } from "../../../../core/objects/stateful.ts";
@@ -25,9 +20,10 @@ import { nextTaskOf, volumesOf } from "../../../../core/volumes/task-volumes.ts"
 import type { Snapshot } from "../../../../net/rpc/backup-schemas.ts";
 import { nodeName } from "../../../specs/request/lookup.ts";
 import { absentReplicas } from "./global-replicas.ts";
-import { type GuestQuery, isGuest } from "./guests.ts";
+import { isGuest } from "./guests.ts";
 import { snapshotOfChoice, latestOfVolume, latestWanted, ownersOf } from "./owners.ts";
 import { absentCopies } from "./restore-premise.ts";
+import type { RestoreRequest, SlotInput } from "./restore-request.ts";
 import { orderForSharing } from "./restore-sharing.ts";
 import { dataOf, DUMP_SOURCE, isComplete, isDump, tagValue, tagValues } from "./snapshot-tags.ts";
 import { nodeProblem } from "./steps.ts";
@@ -52,16 +48,6 @@ import {
   isLost,
   refuseUnknownNode,
 } from "./restore-guards.ts";
-
-export type RestoreRequest = GuestQuery & {
-  policy: BackupPolicy;
-  /** The snapshots that other services have of the volumes. */
-  others?: readonly Snapshot[];
-  volume?: string | undefined;
-  newVolume?: string | undefined;
-  /** Lets a dump replace several volumes that are intact. */
-  isForced?: boolean;
-};
 
 export type RestorePlan = {
   slots: RestoreSlot[];
@@ -242,13 +228,6 @@ function remainderOf(view: ClusterView, service: Service, whole: Replica, isLost
     : whole;
   return { replica, volumes, kept, home };
 }
-
-export type SlotInput = {
-  replica: Replica;
-  snapshot: Snapshot;
-  planned: readonly RestoreSlot[];
-  kept: string[];
-};
 
 function planSlot(view: ClusterView, request: RestoreRequest, input: SlotInput): RestoreSlot {
   const { service, newVolume, volume } = request;

@@ -14,7 +14,7 @@ import { backedUpVolumes, replicasWithData } from "../../../../core/backups/slot
 import { nodeName } from "../../../specs/request/lookup.ts";
 import { tagValue } from "./snapshot-tags.ts";
 import { nodeProblem } from "./steps.ts";
-import type { RestoreRequest, SlotInput } from "./restore-plan.ts";
+import type { RestoreRequest, SlotInput } from "./restore-request.ts";
 
 /** Checks that a service which shares the restored volumes can follow them to the target. */
 export function refuseStranded(

@@ -11,7 +11,7 @@ import type { BackupJob } from "../../../../net/rpc/backup-schemas.ts";
 import type { OperationRun } from "../../../manager/operation-runner.ts";
 import { latestWanted, snapshotOfChoice } from "./owners.ts";
 import { refuseOtherCluster } from "./restore-guards.ts";
-import type { RestoreRequest } from "./restore-plan.ts";
+import type { RestoreRequest } from "./restore-request.ts";
 import { requireLoadCommand, requireSandbox, sandboxOf } from "./sandbox-jobs.ts";
 import { findSnapshot, isDump, tagValue, tagValues } from "./snapshot-tags.ts";
 import {

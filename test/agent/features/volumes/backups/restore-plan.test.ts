@@ -2,10 +2,8 @@ import { expect, test } from "bun:test";
 import { previewRestore } from "../../../../../agent/api/routes/volumes/backup-reports.ts";
 import { sharersOf } from "../../../../../agent/features/volumes/backups/restore-driver.ts";
 import { completeSlot } from "../../../../../agent/features/volumes/backups/restore-result.ts";
-import {
-  planRestore,
-  type RestoreRequest,
-} from "../../../../../agent/features/volumes/backups/restore-plan.ts";
+import { planRestore } from "../../../../../agent/features/volumes/backups/restore-plan.ts";
+import type { RestoreRequest } from "../../../../../agent/features/volumes/backups/restore-request.ts";
 import { tagValue } from "../../../../../agent/features/volumes/backups/snapshot-tags.ts";
 import type { Snapshot } from "../../../../../net/rpc/backup-schemas.ts";
 import type { Volume } from "../../../../../core/objects/volume.ts";
