@@ -104,6 +104,8 @@ export type Volume = ObjectMeta &
       marker?: MarkerRef;
       repository?: string;
       isDump?: boolean;
+      /** Stands for a dump's command, and for what that reads. */
+      source?: string;
       secretIds?: string[];
       /** True if it is from before a recovery. The former cluster may have saved a later one, or removed this one. */
       isInherited?: true;

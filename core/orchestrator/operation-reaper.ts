@@ -1,4 +1,5 @@
 /** Deletes the oldest finished operations. The event log keeps their outcomes for longer. */
+import type { Operation } from "../objects/operation.ts";
 import type { StoreAction } from "../store/action.ts";
 import type { Planner } from "../store/plan.ts";
 
@@ -11,12 +12,18 @@ export const planOperationReaping: Planner = ({ view }) => {
   // A schedule needs its failed run to retry it.
   const isLatestRun = (id: string) =>
     [view.cluster(), ...view.services()].some((owner) => owner?.backupTimer?.run?.id === id);
-  const actions = [...byKind.values()].flatMap((operations) =>
-    operations
-      .sort((a, b) => b.version - a.version)
+  // The coverage report needs a service's last backup and verification if they have failed.
+  const serviceOf = ({ details }: Operation) =>
+    details.kind === "backup" || details.kind === "verify" ? details.serviceId : "";
+  const actions = [...byKind.values()].flatMap((operations) => {
+    operations.sort((a, b) => b.version - a.version);
+    const byService = Map.groupBy(operations, serviceOf);
+    const isLast = (it: Operation) =>
+      byService.get(serviceOf(it))?.[0] === it && view.service(serviceOf(it));
+    return operations
       .slice(FINISHED_OPERATIONS_MAX)
-      .filter(({ id, state }) => state !== "failed" || !isLatestRun(id))
-      .map(({ id }): StoreAction => ({ type: "remove", table: "operation", id })),
-  );
+      .filter((it) => it.state !== "failed" || !(isLatestRun(it.id) || isLast(it)))
+      .map(({ id }): StoreAction => ({ type: "remove", table: "operation", id }));
+  });
   return { actions, reasons: [] };
 };

@@ -259,3 +259,26 @@ test("checks can be turned off, and need a schedule", () => {
   );
   expect(problemOf({ "shoal.backup.check-interval": "1s" })).toContain("at least 1m, or off");
 });
+
+test("a service's last backup is not reaped if it has failed", () => {
+  const service = aBackedUpService({});
+  const cluster = aState({ services: [service] });
+  const { view, random } = cluster;
+  const finish = (id: string, serviceId: string, state: Operation["state"]) => {
+    const object = {
+      ...volumeBackupOperation(id, { ...service, id: serviceId }, policyOf(service)),
+      state,
+    };
+    cluster.apply([{ type: "create", table: "operation", object }], START_MS);
+  };
+  const reaped = () =>
+    planOperationReaping({ view, random, nowMs: START_MS }).actions.map(
+      (it) => "id" in it && it.id,
+    );
+  finish("failed", service.id, "failed");
+  for (let index = 0; index < FINISHED_OPERATIONS_MAX; index++)
+    finish(`o${index}`, "other", "done");
+  expect(reaped()).toEqual([]);
+  finish("later", service.id, "done");
+  expect(reaped()).toContain("failed");
+});

@@ -25,6 +25,7 @@ import { hasDataIdentity } from "../../../../core/store/levels.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { compareText } from "../../../../core/text.ts";
 import { nextTaskOf, volumesOf } from "../../../../core/volumes/task-volumes.ts";
+import { dumpSourceOf } from "../../../features/volumes/backups/snapshot-tags.ts";
 import type { CoverageItem } from "../../../specs/coverage.ts";
 import { labelOf } from "../../../specs/images/image-name.ts";
 import { isServiceInScope, scopedView } from "../../authz/stack-scope.ts";
@@ -105,28 +106,34 @@ const hasFailedSince = (view: ClusterView, atMs: number, serviceId?: string, cop
 
 /**
  * Only a pass of that snapshot or a later one of its slot clears a failed verification. A new snapshot alone does not,
- * because it reuses the files of a damaged one.
+ * because it reuses the files of a damaged one. Nor does a pass that checks less, or loads as no recovery would.
  */
-function hasFailedProof(view: ClusterView, serviceId: string): boolean {
+function hasFailedProof(view: ClusterView, serviceId: string, load: string | undefined): boolean {
   const proofs = view
     .operations()
     .flatMap(({ details, ...operation }) =>
       details.kind === "verify" && details.serviceId === serviceId ? { ...operation, details } : [],
     );
-  return proofs.some(
-    ({
-      state,
-      isCancelled,
-      version,
-      details: {
-        pending: [failed],
-      },
-    }) => {
-      if (state !== "failed" || isCancelled || !failed) return false;
-      return !proofs
-        .flatMap((it) => (it.version > version ? (it.details.passed ?? []) : []))
-        .some((it) => it.key === failed.key && it.snapshotAtMs >= failed.snapshotAtMs);
-    },
+  return proofs.some(({ state, isCancelled, version, details: { pending, check } }) => {
+    const [failed] = pending;
+    if (state !== "failed" || isCancelled || !failed) return false;
+    return !proofs
+      .filter((it) => it.version > version && (!failed.isDump || it.details.policy.load === load))
+      .flatMap(({ details }) => (check && !details.check ? [] : (details.passed ?? [])))
+      .some((it) => it.key === failed.key && it.snapshotAtMs >= failed.snapshotAtMs);
+  });
+}
+
+/** Reports whether a backup of another volume has since found or created another repository at the same address. */
+function hasReplacedRepository(view: ClusterView, copy: Volume): boolean {
+  const { repository = "", repositoryId, nodeId, lastBackup } = copy;
+  const isPerNode = isDirectoryRepository(repository);
+  return (isPerNode ? view.volumesByNode(nodeId) : view.volumes()).some(
+    (it) =>
+      it.repository === repository &&
+      repositoryId !== undefined &&
+      (it.repositoryId ?? repositoryId) !== repositoryId &&
+      (it.lastBackup?.atMs ?? 0) > (lastBackup?.atMs ?? 0),
   );
 }
 
@@ -239,7 +246,8 @@ function judgeCopy(view: ClusterView, service: Service, copy: Volume | undefined
     if (!last) return verdict(undefined, [`never backed up: ${run}`, loadProblem(saver.spec)]);
     const isCurrent =
       (last.repository ?? copy?.repository ?? policy.repository) === policy.repository &&
-      (last.isDump ?? isDump) === isDump;
+      (last.isDump ?? isDump) === isDump &&
+      (!last.source || last.source === dumpSourceOf(saver.spec.TaskTemplate, policy.dump ?? ""));
     // A restore records no secrets.
     const hasNewKey = backupSecretIds(view, saver.spec).some((id) =>
       last.secretIds
@@ -256,8 +264,11 @@ function judgeCopy(view: ClusterView, service: Service, copy: Volume | undefined
         `last saved before the recovery, and the former hosts may remove that snapshot if they return: ${run}`,
       hasFailedSince(view, last.atMs, saver.id, copy) &&
         'a later backup has failed: see "shoal operation ls"',
-      hasFailedProof(view, saver.id) &&
-        'a verification has failed: see "shoal operation ls", fix the cause, and verify again',
+      hasFailedProof(view, saver.id, policy.load) &&
+        'a verification has failed: see "shoal operation ls", fix the cause, and verify again without --load, and with --check if that one had it',
+      copy &&
+        hasReplacedRepository(view, copy) &&
+        `the repository has been replaced since the last backup: ${run}`,
       hasFailedCheck(view, policy.repository) && "the repository has failed its check",
       loadProblem(saver.spec),
       isDump &&

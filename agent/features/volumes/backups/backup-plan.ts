@@ -295,7 +295,14 @@ export function recordBackup(
     });
     const { marker } = record ?? {};
     const settings = { repository: policy.repository, isDump: policy.dump !== undefined };
-    const saved = { ...lastBackup, ...settings, secretIds, ...(marker && { marker }) };
+    const { source } = current ?? {};
+    const saved = {
+      ...lastBackup,
+      ...settings,
+      secretIds,
+      ...(marker && { marker }),
+      ...(source && { source }),
+    };
     const dump = names.length === 0 && record?.dump && { ...record.dump, lastBackup };
     edits.set(copy, {
       ...(names.includes(copy.name) && { lastBackup: saved }),

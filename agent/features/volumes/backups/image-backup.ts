@@ -68,12 +68,16 @@ export async function withStagedRestic(
   });
 }
 
+/** A repair rewrites a snapshot without its damaged files, but keeps their tags. */
+const locateIntact = (snapshots: readonly Snapshot[]) =>
+  locateBlobs(snapshots.filter(({ isRewritten }) => !isRewritten));
+
 /**
  * Returns the blobs that the repository lacks. With them go those that alone keep a mostly unneeded snapshot, so that
  * retention can remove it. restic reads these again, but does not transfer them.
  */
 export function blobsToSave(blobs: ImageBlob[], snapshots: readonly Snapshot[]): ImageBlob[] {
-  const located = locateBlobs(snapshots.filter(({ isRewritten }) => !isRewritten));
+  const located = locateIntact(snapshots);
   const groups = Map.groupBy(blobs, ({ digest }) => located.get(digest));
   const strays = [...groups].flatMap(([snapshot, group]) =>
     snapshot && 2 * bytesOf(group) < Number(tagValue(snapshot, "bytes")) ? group : [],
@@ -96,7 +100,7 @@ export function createImageSaver<Details extends BackupDetails>(
   let addedBytes = 0;
 
   const findUnsaved = () => {
-    const saved = locateBlobs(snapshots);
+    const saved = locateIntact(snapshots);
     return images.filter((image) => !isSaved(image, saved));
   };
   const saveBatch = async (restic: Restic, batch: ImageBlob[]) => {
@@ -185,7 +189,7 @@ export function createImageSaver<Details extends BackupDetails>(
     /** Reports whether the transfer has failed, which another attempt may complete. */
     wasInterrupted: () => failure !== undefined,
     problem: () => {
-      const [saved, unsaved] = [locateBlobs(snapshots), findUnsaved()];
+      const [saved, unsaved] = [locateIntact(snapshots), findUnsaved()];
       if (unsaved.length === 0) return undefined;
       const text = failuresText(unsaved, (it) =>
         saved.has(it) ? undefined : (reasons.get(it) ?? failure),

@@ -148,6 +148,60 @@ test("a service whose verification has failed is covered only once it has passed
   expect(gaps()).toEqual([]);
 });
 
+test.each<[string, object]>([
+  ["without its check", { check: undefined }],
+  ["with another load command", { policy: { load: "other" } }],
+])("a pass %s does not clear a failed verification", async (_title, change) => {
+  const { covered, gaps, apply, db } = setUp();
+  await covered();
+  const slot = { slot: 1, key: "1", nodeId: "n1", volumes: [], snapshotId: "1", snapshotAtMs: 1 };
+  const subject = { serviceId: "db", serviceName: "db", policy: policyOf(db()), results: [] };
+  const verify = (id: string, state: "failed" | "done", fields: object) => {
+    const details = { kind: "verify" as const, ...subject, check: "test", pending: [], ...fields };
+    const object = { id, details, title: "", state, message: "", locks: [], fenced: [] };
+    apply([{ type: "create", table: "operation", object }]);
+  };
+  verify("first", "failed", { pending: [{ ...slot, isDump: true }] });
+  verify("weaker", "done", { passed: [slot], ...change });
+  expect(gaps()).toEqual([expect.stringContaining("a verification has failed")]);
+  verify("same", "done", { passed: [slot] });
+  expect(gaps()).toEqual([]);
+});
+
+test("a volume is not covered once another has been saved to a new repository at its address", async () => {
+  const { covered, gaps, apply, view, nodeOf } = setUp();
+  await covered();
+  const id = `${nodeOf(1)}.data`;
+  const {
+    lastBackup = expect.unreachable(),
+    version: _version,
+    ...own
+  } = view.volume(id) ?? expect.unreachable();
+  const other = { ...own, id: `${id}2`, name: "data2", users: [], repositoryId: "new" };
+  apply([
+    { type: "update", table: "volume", id, set: { repositoryId: "old" } },
+    {
+      type: "create",
+      table: "volume",
+      object: { ...other, lastBackup: { ...lastBackup, atMs: lastBackup.atMs + 1 } },
+    },
+  ]);
+  expect(gaps()).toEqual([expect.stringContaining("the repository has been replaced")]);
+});
+
+test("a dump of another command does not cover the volume", async () => {
+  const cluster = setUp({ ...DUMP, "shoal.backup.load": "load" });
+  const { apply, view, covered, gaps, saveState, update, db } = cluster;
+  for (const { id, nodeId = "", status } of view.tasks()) {
+    const container = { id, pid: 1, exitCode: 0 };
+    apply([{ type: "task-status", id, nodeId, status: { ...status, container } }]);
+  }
+  await covered();
+  update({ ...db().spec, Labels: { ...db().spec.Labels, "shoal.backup.dump": "dump --all" } });
+  saveState();
+  expect(gaps()).toEqual([expect.stringContaining("last saved with other backup settings")]);
+});
+
 test("a dump says that it is one, and is not covered without a load command", () => {
   const { apply, view, gaps, saveState, update, db, nodeOf } = setUp(DUMP);
   const lastBackup = { atMs: START_MS, snapshotId: "1", isDump: true };
