@@ -353,8 +353,10 @@ export function releaseServices(
 
 function unpin(view: ClusterView, service: Service): Pick<Service, "slots"> {
   let { slots } = service;
+  // Nobody has decided about the data of a slot that was scaled away, so it waits if it returns.
+  const wanted = replicasWithData(view, service).map(({ key }) => key);
   for (const [slot, { nodeId }] of Object.entries(service.slots ?? {}))
-    if (nodeId !== undefined && !view.node(nodeId))
+    if (nodeId !== undefined && !view.node(nodeId) && wanted.includes(slot))
       slots = moveSlot({ ...service, ...(slots && { slots }) }, Number(slot), undefined);
   return slots ? { slots } : {};
 }

@@ -94,6 +94,8 @@ export const planScheduledBackups: Planner = (input) => {
     cron: cluster.backup?.schedule,
     timezone: cluster.backup?.timezone ?? "UTC",
     neededAtMs: unknownBackupAtMs(view, cluster.backup?.saved),
+    // The command that would save the recovered state may have been interrupted.
+    isUrgent: () => (cluster.backup?.saved?.atMs ?? 0) < (cluster.recovery?.atMs ?? 0),
     operation: clusterBackupOperation,
   });
   for (const service of view.services()) {

@@ -22,11 +22,10 @@ export function restoreAdvice(
   slot?: SlotChoice,
 ): string | undefined {
   if (!lastBackup) return undefined;
-  if (lastBackup.isInherited)
-    return `restore its latest snapshot (see "shoal volume snapshots ${spec?.Name ?? "SERVICE"}") with ${restoreCommand(spec, slot)}`;
   const age = nowMs === undefined ? "" : `, ${roughDuration(nowMs - lastBackup.atMs)} old`;
   // A restored state may not know the latest snapshot.
-  const facts = `${lastBackup.snapshotId}${age}${isUnproven ? ", or a later one" : ""}`;
+  const mayBeLater = isUnproven ?? lastBackup.isInherited;
+  const facts = `${lastBackup.snapshotId}${age}${mayBeLater ? ", or a later one" : ""}`;
   return `restore its latest snapshot (${facts}) with ${restoreCommand(spec, slot)}`;
 }
 

@@ -110,7 +110,8 @@ export async function recoverCluster(
       `Warning: no service mounts ${text}. Deploy the later version, which will wait for its data, and run "shoal cluster recover"`,
     );
   // This makes the new cluster the one that a further recovery continues, even if the former hosts return.
-  if (HasClusterBackup && !IsRehearsal && after.Held.length < Held.length)
+  const hasStarted = after.Held.length < Held.length || Held.length === 0;
+  if (HasClusterBackup && !IsRehearsal && hasStarted)
     await api.call("/shoal/v1/cluster-backup/run", { method: "POST" });
   if (problems.length > 0 || !isServing) {
     const list = problems.map((it) => `\n- ${it}`).join("");

@@ -42,8 +42,9 @@ async function aRecovery(
   labels: Record<string, string> = {},
   others: ServiceSpec[] = [],
   request: Partial<RecoveryRequest> = {},
+  formerReplicas = 1,
 ) {
-  const cluster = aBackupCluster({ labels, replicas: 1 });
+  const cluster = aBackupCluster({ labels, replicas: formerReplicas });
   const { view, apply, settle, repository } = cluster;
   const create = (spec: ServiceSpec) => {
     apply([{ type: "create", table: "service", object: { id: spec.Name, spec } }]);
@@ -51,7 +52,9 @@ async function aRecovery(
   };
   for (const spec of others) create(spec);
   cluster.write(1, "first");
+  cluster.write(2, "second");
   await cluster.backUp();
+  if (formerReplicas > 1) cluster.scale(1);
   const [clusterId, savedAtMs] = [view.cluster()?.id, repository[0]?.atMs ?? expect.unreachable()];
   const place = { selfId: "", managerIds: [], nowMs: savedAtMs + 10_000 };
   apply(beginRecovery(view, { snapshotId: "", savedAtMs, ...request }, place));
@@ -136,6 +139,15 @@ test.each([{}, { "shoal.stateful": "true" }])(
     expect([rowsOf(1), rowsOf(2)]).toEqual([["first"], ["later"]]);
   },
 );
+
+test("a stateful slot that was scaled away waits for its snapshot when it returns", async () => {
+  const { recover, scale, rowsOf } = await aRecovery({ "shoal.stateful": "true" }, [], {}, 2);
+  expect(await recover()).toContain("is recovered");
+  scale(2);
+  expect([rowsOf(1), rowsOf(2)]).toEqual([["first"], undefined]);
+  expect(await recover()).toContain("is recovered");
+  expect([rowsOf(1), rowsOf(2)]).toEqual([["first"], ["second"]]);
+});
 
 test("a service that is newer than the state starts on an empty volume only on request", async () => {
   const { saveLater, recover, create, isRunning } = await aRecovery();
@@ -222,7 +234,7 @@ test("a new host that has failed is named, and no step claims to save content th
   expect(steps[0]).toBe("Preparing data on host-m1");
 });
 
-test("a service that was renamed after the state gets its later snapshot, and no advice names the older one", async () => {
+test("a service that was renamed after the state gets its later snapshot, for which the advice allows", async () => {
   const { view, apply, create, recover, repository, isRunning } = await aRecovery({
     "shoal.stateful": "true",
   });
@@ -235,7 +247,7 @@ test("a service that was renamed after the state gets its later snapshot, and no
   create({ ...spec, Name: "memo" });
   const [{ fix } = expect.unreachable()] = findUndecided(view, view.volumes());
   expect(fix).toContain('"shoal volume restore memo --all"');
-  expect(fix).not.toContain(first.id.slice(0, 8));
+  expect(fix).toContain(`(${first.id.slice(0, 8)}, or a later one)`);
   expect(await recover()).toContain("is recovered");
   expect(isRunning("memo")).toBe(true);
   expect(view.volumes().find((it) => !it.stale)?.lastBackup?.snapshotId).toBe("bbbbbbbb");
