@@ -95,7 +95,9 @@ export const planScheduledBackups: Planner = (input) => {
     timezone: cluster.backup?.timezone ?? "UTC",
     neededAtMs: unknownBackupAtMs(view, cluster.backup?.saved),
     // The command that would save the recovered state may have been interrupted.
-    isUrgent: () => (cluster.backup?.saved?.atMs ?? 0) < (cluster.recovery?.atMs ?? 0),
+    isUrgent: () =>
+      (cluster.backup?.saved?.atMs ?? 0) < (cluster.recovery?.atMs ?? 0) &&
+      view.services().some(({ isHeld }) => !isHeld),
     operation: clusterBackupOperation,
   });
   for (const service of view.services()) {

@@ -114,11 +114,15 @@ function hasFailedProof(view: ClusterView, serviceId: string, load: string | und
     .flatMap(({ details, ...operation }) =>
       details.kind === "verify" && details.serviceId === serviceId ? { ...operation, details } : [],
     );
-  return proofs.some(({ state, isCancelled, version, details: { pending, check } }) => {
+  return proofs.some(({ state, isCancelled, version, details: { pending, check, policy } }) => {
     const [failed] = pending;
     if (state !== "failed" || isCancelled || !failed) return false;
     return !proofs
-      .filter((it) => it.version > version && (!failed.isDump || it.details.policy.load === load))
+      .filter(
+        (it) =>
+          it.version > version &&
+          (!failed.isDump || [load, policy.load].includes(it.details.policy.load)),
+      )
       .flatMap(({ details }) => (check && !details.check ? [] : (details.passed ?? [])))
       .some((it) => it.key === failed.key && it.snapshotAtMs >= failed.snapshotAtMs);
   });
@@ -133,7 +137,8 @@ function hasReplacedRepository(view: ClusterView, copy: Volume): boolean {
       it.repository === repository &&
       repositoryId !== undefined &&
       (it.repositoryId ?? repositoryId) !== repositoryId &&
-      (it.lastBackup?.atMs ?? 0) > (lastBackup?.atMs ?? 0),
+      // A move brings the record of another node's directory along.
+      (it.lastBackup?.atMs ?? 0) > Math.max(lastBackup?.atMs ?? 0, isPerNode ? it.createdAtMs : 0),
   );
 }
 
@@ -268,7 +273,7 @@ function judgeCopy(view: ClusterView, service: Service, copy: Volume | undefined
         'a verification has failed: see "shoal operation ls", fix the cause, and verify again without --load, and with --check if that one had it',
       copy &&
         hasReplacedRepository(view, copy) &&
-        `the repository has been replaced since the last backup: ${run}`,
+        `the repository has been replaced since the last backup: bring it back, or run "shoal volume backup ${name} --force"`,
       hasFailedCheck(view, policy.repository) && "the repository has failed its check",
       loadProblem(saver.spec),
       isDump &&

@@ -183,7 +183,7 @@ test("a volume is not covered once another has been saved to a new repository at
     {
       type: "create",
       table: "volume",
-      object: { ...other, lastBackup: { ...lastBackup, atMs: lastBackup.atMs + 1 } },
+      object: { ...other, lastBackup: { ...lastBackup, atMs: lastBackup.atMs + 60_000 } },
     },
   ]);
   expect(gaps()).toEqual([expect.stringContaining("the repository has been replaced")]);
