@@ -40,6 +40,8 @@ export function planVolumeReport(
   const absent = report.truncated && new Set(report.truncated.absent);
   const remote = new Set(report.remote);
   const locks = new Set(view.operations().flatMap(locksOf));
+  const writing = view.operations().filter(({ details }) => details.kind !== "backup");
+  const writeLocks = new Set(writing.flatMap(locksOf));
   const host = node.volumeReport === undefined ? report.host : undefined;
   const hostname = node.description?.Hostname ?? report.host?.hostname ?? node.id;
   const hasIdentity = hasDataIdentity(view);
@@ -65,6 +67,9 @@ export function planVolumeReport(
     const volume = reported.get(name);
     const isLocked = locks.has(volumeLock(record));
     const isNewer = version > report.listedAfter;
+    // A backup deletes no volume, and may outlast the services that would miss this one.
+    const isLostInBackup = () =>
+      record.marker && !writeLocks.has(volumeLock(record)) && isMissed(view, record, report, nowMs);
     if (volume) {
       edits.set(record, isLocked ? storageOf(volume) : fieldsOf(volume));
       if (!hasIdentity) continue;
@@ -93,7 +98,8 @@ export function planVolumeReport(
       const isNews = node.unreportedSinceMs !== undefined || (!record.data && volume.marker);
       if (isNews && edits.get(record)?.data && !record.stale)
         edits.set(record, { isUnproven: true });
-    } else if (isLocked || isNewer || absent?.has(name) === false) plan.kept.push(name);
+    } else if (isNewer || absent?.has(name) === false || (isLocked && !isLostInBackup()))
+      plan.kept.push(name);
     else if (!hasIdentity || !isMissed(view, record, report, nowMs))
       plan.actions.push({ type: "remove", table: "volume", id, ifVersion: version });
     // A backup or restore has recorded a volume that is on a network file system, or has another driver.

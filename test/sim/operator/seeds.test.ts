@@ -38,7 +38,7 @@ test.each([
 
 test.each([
   100151, 100927, 200260, 202232, 405053, 408450, 408554, 408963, 701300, 711609, 720232, 722243,
-  1013231,
+  1013231, 1015403,
 ])("seed %d, which has found a fault, passes", (seed) => {
   expect(simulateOperator({ seed }).violations).toEqual([]);
 });

@@ -8,8 +8,17 @@ import {
   UNSAVED_KINDS,
 } from "../../../../core/backups/mounts.ts";
 import { backupSecretIds, backupSecretProblem } from "../../../../core/backups/secrets.ts";
-import { liveVolumes, type Replica, replicasWithData } from "../../../../core/backups/slots.ts";
-import { isDirectoryRepository, readBackupPolicy } from "../../../../core/objects/backup-labels.ts";
+import {
+  backedUpVolumes,
+  liveVolumes,
+  type Replica,
+  replicasWithData,
+} from "../../../../core/backups/slots.ts";
+import {
+  DUMP_LABEL,
+  isDirectoryRepository,
+  readBackupPolicy,
+} from "../../../../core/objects/backup-labels.ts";
 import { writableMountsOf } from "../../../../core/objects/local-data.ts";
 import {
   activeSpecsOf,
@@ -233,6 +242,12 @@ function judgeCopy(view: ClusterView, service: Service, copy: Volume | undefined
     const { slot = 1 } = copy?.users.find((it) => it.serviceName === saver.spec.Name) ?? {};
     return copy && find(view, saver, slot, view.node(copy.nodeId)).includes(copy.name);
   };
+  const holdsDatabase = () => {
+    const { slot = 1 } = copy?.users.find((it) => it.serviceName === service.spec.Name) ?? {};
+    const node = view.node(copy?.nodeId ?? "");
+    const left = service.spec.Labels?.[DUMP_LABEL] ? leftToOthers(view, service, slot, node) : [];
+    return left.length > 0 && backedUpVolumes(service, slot, node).every((it) => left.includes(it));
+  };
   let none = isJob(service.spec)
     ? "a job has no backups, and no service saves this volume"
     : "the service has no backup labels: see shoal help backups";
@@ -276,6 +291,10 @@ function judgeCopy(view: ClusterView, service: Service, copy: Volume | undefined
         `the repository has been replaced since the last backup: bring it back, or run "shoal volume backup ${name} --force"`,
       hasFailedCheck(view, policy.repository) && "the repository has failed its check",
       loadProblem(saver.spec),
+      !isDump &&
+        !policy.shouldStop &&
+        holdsDatabase() &&
+        `its dump cannot be loaded, and the files of a running database may be inconsistent: add the label shoal.backup.stop to ${name}`,
       isDump &&
         copy &&
         isAmong(sharedBySubpath, saver) &&

@@ -138,9 +138,10 @@ export function laterCopyText(
       entries.find((it) => it.serviceName === spec.Name) ??
       entries.find((it) => !isMounting(view, it, copy));
     const own = view.volume(volumeId({ nodeId, name }));
-    const mayBeShared = own
-      ? mayShareStorage(copy, own)
-      : copy.hasDevice && !copy.directory?.isLocal;
+    const mayBeShared =
+      own && (own.id !== copy.id || stale)
+        ? mayShareStorage(copy, own)
+        : copy.hasDevice && !copy.directory?.isLocal;
     if (!entry || view.node(copy.nodeId)?.status.state !== "ready" || mayBeShared) return false;
     if (copy.nodeId !== nodeId || (stale && stale.reason !== "incomplete")) {
       // A restored state knows the source of a move only as replaced.

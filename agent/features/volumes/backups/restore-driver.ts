@@ -442,7 +442,7 @@ async function restoreSlot(deps: DriverDeps, run: Run, planned: RestoreSlot): Pr
     .join("");
   const later = slot.partialId
     ? `. Snapshot ${slot.partialId} is later, but lacks some files: --snapshot restores it`
-    : "";
+    : run.read((view) => laterDumpText(view, slot));
   const result = `${serviceName}.${slot.key}: restored ${step}${file}${shared}${without}${kept}${waits}${later}${warning ? `. Warning: ${warning}` : ""}`;
   await run.commit((view, { details: stored }) => {
     // The source's host may have joined again, and serve newer data by now.
@@ -457,6 +457,17 @@ async function restoreSlot(deps: DriverDeps, run: Run, planned: RestoreSlot): Pr
       actions: completeSlot(view, stored, slot, newDataId(run.operation.id, slot), stamps),
     };
   });
+}
+
+/** A database can have a dump besides the files that another service saves of its volume. */
+function laterDumpText(view: ClusterView, { volumes, isDump, snapshotAtMs }: RestoreSlot): string {
+  const [dump] = (isDump ? [] : volumes)
+    .flatMap((name) => view.volumesByName(name))
+    .flatMap((it) => it.dump?.lastBackup ?? [])
+    .filter(({ atMs }) => atMs > snapshotAtMs);
+  return dump
+    ? `. The dump ${dump.snapshotId} of the database in this volume is later: "shoal volume dump" writes it out`
+    : "";
 }
 
 /** Names the services and replicas that share a volume with the pending slot, except those with a snapshot to come. */

@@ -461,3 +461,21 @@ test("a restore after a failover takes along a service without replicas that sha
     "n2",
   ]);
 });
+
+test("--all does not take a local disk back that is older, but later than its snapshot", async () => {
+  const cluster = aBackupCluster({ labels: { "shoal.stateful": "true" }, device: "separate" });
+  await cluster.backUp();
+  const set = { loss: "older", isAfterBackup: true } as const;
+  cluster.apply([{ type: "update", table: "volume", id: "n1.data", set }]);
+  expect((await cluster.restore({ isLostOnly: true })).problems).toEqual([
+    expect.stringContaining("accept data --node host-n1"),
+  ]);
+});
+
+test("a restore of files names a later dump of the database among them", async () => {
+  const cluster = aBackupCluster({});
+  await cluster.backUp();
+  const dump = { repository: "/dumps", lastBackup: { atMs: 2e12, snapshotId: "abcd1234" } };
+  cluster.apply([{ type: "update", table: "volume", id: "n1.data", set: { dump } }]);
+  expect((await cluster.restore()).result).toContain("The dump abcd1234");
+});

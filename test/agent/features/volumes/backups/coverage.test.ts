@@ -448,3 +448,16 @@ test.each(["before", "after"])(
     await covered();
   },
 );
+
+test.each([
+  [{}, [expect.stringContaining("add the label shoal.backup.stop to web")]],
+  [{ "shoal.backup.stop": "true" }, []],
+])(
+  "another service's files cover a database only if they are saved at rest (%j)",
+  (labels, expected) => {
+    const own = [volume("data", { Subpath: "db" })];
+    const { record, gaps } = withNeighbour(own, volume("data"), { ...FILES, ...labels });
+    record("web", ["data"], 1);
+    expect(gaps()).toEqual(expected);
+  },
+);
