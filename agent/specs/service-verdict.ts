@@ -128,13 +128,7 @@ export function judgeService(view: VerdictView, service: Service): ServiceVerdic
       },
       isServing: false,
     };
-  const route =
-    findPauseProblem(view, service) ??
-    findRouteProblem(view, service) ??
-    findPortProblem(view, service) ??
-    findMoveProblem(view, service) ??
-    findBackendProblem(view, service) ??
-    findClientProblem(view, service);
+  const route = findTrafficProblem(view, service);
   const networkProblem = findNetworkProblem(view, tasks);
   const obstacle = route?.isCertain ? route.text : (networkProblem ?? route?.text);
   const hasConflict = tasks.some((task) => shouldRun(task) && hasSwarmConflict(task.status));
@@ -167,6 +161,26 @@ export function isHealthy(
 
 export const isRecent = (failedAtMs: UnixMs | undefined, nowMs: UnixMs) =>
   failedAtMs !== undefined && nowMs - failedAtMs < RECENT_FAILURE_MS;
+
+const TRAFFIC_CHECKS = [
+  findPauseProblem,
+  findRouteProblem,
+  findPortProblem,
+  findMoveProblem,
+  findBackendProblem,
+  findClientProblem,
+];
+
+/** A problem that may still pass must not hide one that is certain, or an outage. */
+function findTrafficProblem(view: VerdictView, service: Service): RouteProblem | undefined {
+  let first: RouteProblem | undefined;
+  for (const find of TRAFFIC_CHECKS) {
+    const problem = find(view, service);
+    if (problem?.isCertain || problem?.isDown) return problem;
+    first ??= problem;
+  }
+  return first;
+}
 
 /** Describes why the node of a running task cannot connect it to the other nodes. */
 function findNetworkProblem(view: VerdictView, tasks: readonly Task[]): string | undefined {

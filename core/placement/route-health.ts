@@ -51,6 +51,8 @@ export type RouteProblem = RouteFault & {
   isDown: boolean;
   /** True if the problem is that of a port without a route. */
   isUnrouted?: true;
+  /** True for a paused container. It may be resumed, but not by the task. */
+  isPaused?: true;
 };
 
 /** The proxy itself sends these if a task hangs up, accepts no connection or hangs. */
@@ -328,5 +330,6 @@ export function findPauseProblem(view: RouteView, service: Service): RouteProble
     isCertain: false,
     isDown: tasks.every((it) => it.status.isPaused ?? !isReady(view, it)),
     isUnrouted: true,
+    isPaused: true,
   };
 }

@@ -71,7 +71,9 @@ function checkService(context: CheckContext, tasks: ServiceTasks): ServiceProble
       reason: capitalize(service.notServing ?? ""),
       remedy: "Activate a node, or change the constraints or the nodes' labels",
     };
-  if (service.wanted === 0) return undefined;
+  const route = checkRoute(service, wasFiring(context, serviceAlertId(service.id)));
+  // A global service wants no task on a node where one has exited with 0, even if its clients need it.
+  if (service.wanted === 0) return service.mode === "global" ? route : undefined;
   const oom = failures.find(
     (failure) => failure.isOomKilled && nowMs - failure.atMs < OOM_SHOWN_MS,
   );
@@ -81,7 +83,6 @@ function checkService(context: CheckContext, tasks: ServiceTasks): ServiceProble
   if (stuck) return { ...stuck, severity: loop?.severity ?? stuck.severity, ...worst };
   if (loop) return { ...loop, ...worst };
   const replicas = checkReplicas(context, tasks);
-  const route = checkRoute(service, wasFiring(context, serviceAlertId(service.id)));
   const isRouteFirst = !replicas || replicas.isExpected || replicas.severity === "warning";
   const missing =
     route && (route.severity === "critical" ? isRouteFirst : !replicas) ? route : replicas;

@@ -69,7 +69,7 @@ export function createServiceReader(
     return {
       fields: {
         ...(lost && { lostDependency: lost.serviceName }),
-        ...(route && (route.isCertain || route.isDown) && { closedRoute: summarizeRoute(route) }),
+        ...(route && isAlarming(route) && { closedRoute: summarizeRoute(route) }),
         ...(!isServing && { notServing: reason ?? "" }),
         ...(lacksNode && hasClients(service) && { lacksNode }),
         ...(idle === 0 ? {} : { idle }),
@@ -88,6 +88,9 @@ const hasClients = ({ spec, routing }: Service) =>
   routing !== undefined ||
   Boolean(spec.EndpointSpec?.Ports?.length) ||
   spec.Labels?.[PROXY_LABEL] !== undefined;
+
+const isAlarming = ({ isCertain, isDown, isPaused }: RouteProblem) =>
+  isCertain || isDown || isPaused;
 
 const summarizeRoute = ({ text, remedy, isDown, isCertain, isUnrouted }: RouteProblem) => ({
   ...(isUnrouted && { isUnrouted }),
