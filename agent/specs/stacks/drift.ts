@@ -18,6 +18,7 @@ import { asItRan, dataInUse } from "../../../core/orchestrator/spec-change.ts";
 import type { UnixMs } from "../../../core/ids.ts";
 import { isTaskAlive, type TaskSpec } from "../../../core/objects/task.ts";
 import { isObject } from "../../../core/parse-json.ts";
+import { probedRoutesOf } from "../../../core/placement/route-health.ts";
 import { hasSamePorts, isSameTemplate } from "../../../core/placement/task-dirty.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { desiredSpec } from "./plan-services.ts";
@@ -97,6 +98,25 @@ function changesOf(
   };
 }
 
+/** Reports whether the current revision works, although its deployment has failed. `services` lacks the jobs. */
+function hasComeUp(view: ClusterView, stack: Stack, services: Service[], nowMs: UnixMs): boolean {
+  const { model, workingRoutes = [] } = stack.revisions.at(-1) ?? {};
+  const verdict = stackStatus(view, stack);
+  // A service that a user has scaled to 0 may never have run.
+  const needsNoTask = ({ id, spec }: Service) =>
+    verdict.services.some((it) => it.id === id && it.state === "completed") ||
+    model?.services.some((it) => it.Name === spec.Name && replicasOf(it) === 0) === true;
+  const isSteady = (service: Service) => {
+    const alive = view.tasksByService(service.id).filter(isTaskAlive);
+    if (alive.length === 0) return needsNoTask(service);
+    return alive.every(({ status }) => nowMs - status.atMs >= STEADY_MS);
+  };
+  // The verdict excuses server errors behind a passing health check, because some routes always have them.
+  const hasBrokenRoute = (service: Service) =>
+    probedRoutesOf(view, service).some((it) => it.status && workingRoutes.includes(it.route));
+  return isSettled(verdict.state) && services.every((it) => isSteady(it) && !hasBrokenRoute(it));
+}
+
 /** Records what runs before a deployment. The record of an unfinished deployment still holds, except for the data. */
 export function recordRunning(
   view: ClusterView,
@@ -114,16 +134,10 @@ export function recordRunning(
       .filter(([, names]) => names.length > 0),
   );
   if (current.supervision?.ran) return { ...current.supervision.ran, data };
-  const isSteady = ({ id }: Service) =>
-    view
-      .tasksByService(id)
-      .filter(isTaskAlive)
-      .every(({ status }) => nowMs - status.atMs >= STEADY_MS);
-  // A revision may have come up after its deployment had failed.
   const isProved =
     current.outcome === "converged" ||
     current === lastGoodRevision(stack) ||
-    (!current.supervision && isSettled(stackStatus(view, stack).state) && services.every(isSteady));
+    (!current.supervision && hasComeUp(view, stack, services, nowMs));
   const entries = services.map((service) => {
     const replicas = replicasOf(service.spec);
     const changes = isProved ? changesOf(view, current, asItRan(view, service)) : undefined;

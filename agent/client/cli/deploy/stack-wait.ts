@@ -210,10 +210,15 @@ async function waitForRollback(
         rollback: `The rollback to revision ${restored} also failed: ${result.failure.Message}`,
       };
     }
+    // A rollback restores the replica counts too, even one of 0.
+    const stopped = result.stack.Services.filter(
+      (it) => it.State === "running" && it.Desired === 0,
+    );
+    const note = stopped.map(({ Name }) => ` Service ${Name} is scaled to 0, and runs no task.`);
     return {
       final: result.stack,
       restored,
-      rollback: `Rolled back to revision ${restored}, which is serving again as revision ${number}.${IsAmended ? AMENDED_NOTE : ""}`,
+      rollback: `Rolled back to revision ${restored}, which is serving again as revision ${number}.${IsAmended ? AMENDED_NOTE : ""}${note.join("")}`,
     };
   } catch (error) {
     if (!(error instanceof ClusterError)) throw error;

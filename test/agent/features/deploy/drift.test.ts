@@ -360,3 +360,24 @@ test("docker service rollback does not take a stateful service back to a volume 
     "would lose sight of its data in new",
   );
 });
+
+test("scaling a crash loop to 0 does not make its revision the target of a rollback", () => {
+  deploy([web("ok:1")]);
+  deploy([web("ok:2"), service("worker", "crash:1")]);
+  scale("worker", 0);
+  s.run(120);
+  deploy([web("missing")], ROLLBACK);
+  expect([s.stack().revisions.at(-1)?.repeats, containerOf("web").Image]).toEqual([1, "ok:1"]);
+});
+
+test("a revision that came up late needs no task of a completed service, or of one without replicas", () => {
+  const rest = [service("once", "done:1", ON_FAILURE), service("off", "ok:1", { replicas: 0 })];
+  deploy([web("ok:1"), ...rest]);
+  deploy([web("needs:100", { update: { FailureAction: "continue" } }), ...rest]);
+  s.run(300);
+  deploy([web("missing"), ...rest], ROLLBACK);
+  expect([s.outcomes(), containerOf("web").Image]).toEqual([
+    "converged failed failed converged",
+    "needs:100",
+  ]);
+});

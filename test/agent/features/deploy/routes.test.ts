@@ -827,3 +827,64 @@ test("a paused container is not healthy, and a deployment says how to resume it"
   s.settle();
   expect(s.cause()?.message).toMatch(/is paused: run "docker unpause/);
 });
+
+describe("one paused replica of two", () => {
+  function pauseOne() {
+    const t = start();
+    t.deploy();
+    const [first, other] = t.s.view.tasks();
+    if (!first || !other) return expect.unreachable();
+    const report = ({ id, nodeId = "", status }: typeof first, facts: Partial<TaskStatus>) =>
+      t.s.apply([{ type: "task-status", id, nodeId, status: { ...status, ...facts } }]);
+    report(first, { isPaused: true });
+    return { ...t, reportOther: (facts: Partial<TaskStatus>) => report(other, facts) };
+  }
+
+  test("is a warning once it has outlasted a backup", () => {
+    const { s, alerts } = pauseOne();
+    expect([alerts(), lastingAlerts(s)]).toEqual([[], ["warning: A task's container is paused"]]);
+  });
+
+  test("does not hide the fault of the other", () => {
+    const { s, reportOther } = pauseOne();
+    reportOther({ portsSeen: [{ port: "80/tcp", isOpen: false, wasOpen: true }] });
+    expect(judgeService(s.view, s.live("web")).route).toMatchObject({
+      text: expect.stringContaining("does not listen on port 80"),
+      isCertain: true,
+    });
+  });
+});
+
+/** Returns the alerts that fire if nothing changes for five minutes. */
+function lastingAlerts(s: ReturnType<typeof createScenario>): string[] {
+  const overview = buildOverview(s.view, s.nowMs());
+  const { history } = assessHealth({ overview }, s.nowMs());
+  const { firing } = assessHealth({ overview }, s.nowMs() + 300_000, history);
+  return [...firing.values()].map(({ alert }) => `${alert.severity}: ${alert.reason}`);
+}
+
+test.each([
+  ["db:5432", ["critical: It has exited with code 0, although app needs it"]],
+  ["none", []],
+])("a global service that has exited with 0 beside a client of %s has the alerts %j", (to, all) => {
+  const { s } = start();
+  const db = service("db", "done:1", { restart: { Condition: "on-failure" } });
+  const app = service("app", "ok:1");
+  app.TaskTemplate.ContainerSpec.Env = [`DB_HOST=${to}`];
+  s.deploy([{ ...db, Mode: { Global: {} } }, app]);
+  s.settle();
+  s.run(30);
+  expect(lastingAlerts(s)).toEqual(all);
+});
+
+test.each([
+  ["still has them", "sick:9999", "listens:80"],
+  ["has recovered", "sick:200", "sick:200"],
+])("a rollback after a revision that failed for server errors and %s", (_title, image, wanted) => {
+  const { s, deploy, isServed } = start();
+  deploy();
+  expect(deploy({ image }, {}).outcome).toBe("failed");
+  s.run(300);
+  deploy({ image: "missing" });
+  expect([s.live("web").spec.TaskTemplate.ContainerSpec.Image, isServed()]).toEqual([wanted, true]);
+});

@@ -13,7 +13,13 @@ const SUPERVISED = { Outcome: "deploying", Supervision: { OnFailure: "rollback" 
 const Failure = { Message: "service s_web failed: exit 3", Service: "s_web", TaskID: "t1" };
 
 type Step =
-  | { revisions?: Partial<RevisionSummary>[]; state?: string; isHeld?: true; tasks?: object[] }
+  | {
+      revisions?: Partial<RevisionSummary>[];
+      state?: string;
+      isHeld?: true;
+      replicas?: number;
+      tasks?: object[];
+    }
   | ClusterError;
 
 const task = (ID: string, State = "running", more: object = {}) => ({
@@ -59,8 +65,8 @@ function follow(
           Name: "s_web",
           ID: "web",
           State,
-          Running: 1,
-          Desired: 1,
+          Running: step.replicas ?? 1,
+          Desired: step.replicas ?? 1,
           Completed: 0,
           IsHeld: step.isHeld,
         },
@@ -156,6 +162,15 @@ test.concurrent.each([
   ]);
   expect(result).toStartWith("failed-precondition");
   expect(result).toContain(text);
+});
+
+test.concurrent.each([0, 1])("a rollback to %d replicas says if no task runs", async (replicas) => {
+  const failed = { Outcome: "failed", Failure } as const;
+  const result = await follow([
+    { revisions: [{ ...SUPERVISED, ...failed }] },
+    { revisions: [failed, { RollbackOf: 1, Repeats: 7, Outcome: "converged" }], replicas },
+  ]);
+  expect(result.includes("s_web is scaled to 0")).toBe(replicas === 0);
 });
 
 test.concurrent("another deployment, a removal or a denied request ends the wait", async () => {
