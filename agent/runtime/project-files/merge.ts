@@ -285,14 +285,11 @@ async function planMerge(
       !(await isOriginal(path, present))
     )
       adopted.add(path);
-    // Docker creates mount points and volumes as root. Any other owner or mode is the choice of a service.
-    const hasOwnAttributes =
-      present &&
-      (earlier.length > 0 ? !earlier.some((it) => hasAttributes(present, it)) : present.uid !== 0);
     const isDue = needed.has(path);
     if (!isDue || (present && (await matching(tree, path, present, [entry])))) {
-      if (present?.type === entry.type && !hasOwnAttributes && !hasAttributes(present, entry))
-        plan.attributes.push([entry, present]);
+      if (present?.type !== entry.type) continue;
+      const next = withOwnAttributes(entry, present, earlier);
+      if (!hasAttributes(present, next)) plan.attributes.push([next, present]);
       continue;
     }
     const isFree =
@@ -310,12 +307,23 @@ async function planMerge(
       );
     // The journal would be applied to the new file, and corrupt it.
     if (!isFree) plan.removals.push(...(await journalsOf(path, present)));
-    const isChowned = hasOwnAttributes && present.type === entry.type && earlier.length > 0;
-    const isOwnerKept = isChowned && !earlier.some(({ uid }) => uid === present.uid);
+    const isReplaced = present?.type === entry.type && earlier.length > 0;
+    const isOwnerKept = isReplaced && !earlier.some(({ uid }) => uid === present.uid);
     plan.writes.push(isOwnerKept ? { ...entry, uid: present.uid, gid: present.gid } : entry);
     written.add(path);
   }
   return plan;
+}
+
+/** Keeps the owner and the mode that a service has chosen, each on its own: many entrypoints run `chown -R`. */
+function withOwnAttributes(entry: Entry, { uid, gid, mode }: Present, earlier: Entry[]): Entry {
+  // Docker creates mount points and volumes as root.
+  if (earlier.length === 0) return uid === 0 ? entry : { ...entry, uid, gid, mode };
+  return {
+    ...entry,
+    ...(!earlier.some((it) => it.uid === uid && it.gid === gid) && { uid, gid }),
+    ...(!earlier.some((it) => it.mode === mode) && { mode }),
+  };
 }
 
 type Content = { type: Entry["type"]; sha256?: string; target?: string };

@@ -19,7 +19,7 @@ import type { PathUse } from "./compose/model.ts";
 import { clientWarnings, uncheckedServices } from "./client-warnings.ts";
 import { dataSwitchOf } from "./left-data.ts";
 import { withImageVolumes } from "./image-volumes.ts";
-import { checkProjectVolumes } from "./shared-files.ts";
+import { checkProjectVolumes, warnOfReturns } from "./shared-files.ts";
 import { splitVolumeWarnings } from "./split-volumes.ts";
 import { withExistingData } from "./reuse-data.ts";
 import { createScratch } from "./scratch.ts";
@@ -92,6 +92,7 @@ export function planStack(
   };
   checkExternalsExist(view, deployment.model.externals);
   checkProjectVolumes(draft);
+  warnOfReturns(draft, existingStack);
   planRemovals(draft);
   planRollbackRemovals(draft, existingStack);
   planPortReleases(draft);

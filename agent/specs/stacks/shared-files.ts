@@ -1,6 +1,6 @@
 /** Keeps the project files in a volume at the stack's revision, although each task merges those of its own spec. */
 import { refusal } from "../../../core/errors.ts";
-import { bundleOf } from "../../../core/objects/project-files.ts";
+import { bundleOf, ON_CONFLICT_LABEL } from "../../../core/objects/project-files.ts";
 import { isJob, type Service, type ServiceSpec } from "../../../core/objects/service.ts";
 import { PROJECT_PATH_LABEL, STACK_LABEL, type Stack } from "../../../core/objects/stack.ts";
 import { isTaskAlive } from "../../../core/objects/task.ts";
@@ -21,7 +21,9 @@ function projectVolumesOf({ TaskTemplate }: ServiceSpec) {
     const { Labels, Subpath } = mount.VolumeOptions ?? {};
     const path = Labels?.[PROJECT_PATH_LABEL];
     if (path === undefined) return [];
-    return [{ name: mount.Source, path, bundle: bundleOf(mount), isFile: Subpath !== undefined }];
+    const policy = Labels?.[ON_CONFLICT_LABEL];
+    const isFile = Subpath !== undefined;
+    return [{ name: mount.Source, path, bundle: bundleOf(mount), isFile, policy }];
   });
 }
 
@@ -47,6 +49,29 @@ export function checkProjectVolumes({ scratch, deployment, stack }: Draft): void
           `service ${spec.Name} would be kept with the former files of ${path}, and bring them back at its next start: deploy it too, or remove it`,
         );
     }
+  }
+}
+
+/** Warns of a deployment that a node takes for a rollback, such as that of a `git revert`: it sees only the bundles. */
+export function warnOfReturns({ deployment, warnings }: Draft, stack: Stack | undefined): void {
+  const { model, repeats } = deployment;
+  if (!stack || repeats !== undefined) return;
+  const wanted = new Map(model.services.flatMap(projectVolumesOf).map((it) => [it.name, it]));
+  const history = stack.revisions.flatMap((it) => it.model.services.flatMap(projectVolumesOf));
+  for (const { name, path, bundle, policy } of wanted.values()) {
+    if (bundle === undefined || policy !== undefined) continue;
+    const versions = history.filter((it) => it.name === name && it.bundle !== undefined);
+    // Follows `previousId` in the node's record of the merges.
+    let current: string | undefined;
+    let previous: string | undefined;
+    for (const { bundle: next } of versions)
+      if (next !== current) [previous, current] = [next === previous ? undefined : current, next];
+    if (bundle !== previous) continue;
+    const result =
+      versions.at(-1)?.policy === "replace" ? "is overwritten" : "keeps the service's version";
+    warnings.push(
+      `${path} returns to its previous files, so as in a rollback, a file that a service has also changed ${result}: to choose, set ${ON_CONFLICT_LABEL} to replace or keep under deploy.labels`,
+    );
   }
 }
 

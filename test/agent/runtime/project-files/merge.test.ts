@@ -1,6 +1,8 @@
 /** Merges of project files into a real directory. */
 import { afterEach, beforeEach, expect, test } from "bun:test";
 import {
+  chmodSync,
+  chownSync,
   existsSync,
   mkdirSync,
   mkdtempSync,
@@ -38,19 +40,20 @@ afterEach(() => rmSync(home, { recursive: true, force: true }));
 type Options = {
   onConflict?: ConflictPolicy;
   isInPlace?: boolean;
+  mode?: number;
   beforeRead?(path: string): void;
 };
 
 async function deploy(
   texts: Texts,
-  { onConflict, beforeRead, isInPlace = false }: Options = {},
+  { onConflict, beforeRead, isInPlace = false, mode = 0o644 }: Options = {},
 ): Promise<void> {
   const directories = new Set(["", ...Object.keys(texts).map(parentOf)]);
   const entries: Entry[] = [
     ...[...directories].map((path): Entry => ({ type: "directory", path, mode: 0o755, ...owner })),
     ...Object.entries(texts).map(([path, text]): Entry => {
       const sha256 = Bun.SHA256.hash(text, "hex");
-      return { type: "file", path, mode: 0o644, ...owner, size: text.length, sha256, layer: 1 };
+      return { type: "file", path, mode, ...owner, size: text.length, sha256, layer: 1 };
     }),
   ];
   async function* read({ path }: FileEntry) {
@@ -280,3 +283,17 @@ test.each(["", "schema"])("a database file %j has changed if its journal has", a
   await deploy(changed, { onConflict: "replace" });
   expect(contents()).toEqual(changed);
 });
+
+test.skipIf(owner.uid !== 0)(
+  "a new mode arrives after a service has changed the owner",
+  async () => {
+    const texts = { chowned: "1", chmodded: "1" };
+    await deploy(texts);
+    chownSync(join(dir, "chowned"), 33, 33);
+    chmodSync(join(dir, "chmodded"), 0o600);
+    await deploy(texts, { mode: 0o755 });
+    const [chowned, chmodded] = Object.keys(texts).map((name) => statSync(join(dir, name)));
+    expect(chowned).toMatchObject({ uid: 33, gid: 33, mode: 0o100755 });
+    expect(chmodded).toMatchObject({ ...owner, mode: 0o100600 });
+  },
+);

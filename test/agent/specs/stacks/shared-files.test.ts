@@ -3,16 +3,17 @@ import { expect, test } from "bun:test";
 import type { ServiceSpec } from "../../../../core/objects/service.ts";
 import { createScenario, service } from "../../features/deploy/scenario.ts";
 
+const labelsOf = (version: number) => ({
+  "shoal.project.path": "./code",
+  "shoal.project.files": `shoal.internal/any/files/code@sha256:${`${version}`.repeat(64)}`,
+});
+
 function mounting(spec: ServiceSpec, version: number, more = {}): ServiceSpec {
-  const Labels = {
-    "shoal.project.path": "./code",
-    "shoal.project.files": `shoal.internal/any/files/code@sha256:${`${version}`.repeat(64)}`,
-  };
   const mount = {
     Type: "volume",
     Source: "s_code",
     Target: "/code",
-    VolumeOptions: { Labels, ...more },
+    VolumeOptions: { Labels: labelsOf(version), ...more },
   };
   spec.TaskTemplate.ContainerSpec.Mounts = [mount];
   return spec;
@@ -54,4 +55,17 @@ test("one service is not rolled back to other files than those that another shar
   rollBack();
   s.deploy([web(2), mounting(service("worker", "ok:1"), 2)]);
   expect(rollBack).toThrow("which service worker also uses");
+});
+
+test("the plan says that a return to the previous files keeps a service's changes", () => {
+  const s = createScenario();
+  const warns = (spec: ServiceSpec) => {
+    const { warnings } = s.deploy([spec]);
+    s.settle();
+    return warnings.some((it) => it.includes("./code returns to its previous files"));
+  };
+  const warned = [1, 2, 1, 1, 2, 3].map((version) => warns(web(version)));
+  expect(warned).toEqual([false, false, true, false, false, false]);
+  const Labels = { ...labelsOf(2), "shoal.project.on-conflict": "keep" };
+  expect(warns(web(2, { Labels }))).toBe(false);
 });
