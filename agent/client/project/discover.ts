@@ -39,6 +39,10 @@ export type Discovered = {
   files: string[];
   env: Lookup;
   profiles: string[];
+  /** The shell's directory. */
+  cwd: string;
+  /** The value that `${PWD}` got in a variables file, if one uses it. */
+  expandedPwd: string | undefined;
   warnings: string[];
 };
 
@@ -52,13 +56,17 @@ export function discover(options: ProjectOptions): Discovered {
   };
   const warnings: string[] = [];
   let env = lookupIn(options.env ?? process.env);
+  let expandedPwd: string | undefined;
   const addVariables = (paths: string[]) => {
     const outer = env;
     const variables = new Map<string, string>();
     for (const path of paths) {
       const parsed = parseEnvFile(readText(path, decodeLoosely), {
         path,
-        env: outer,
+        env: (name) => {
+          if (name === "PWD") expandedPwd = outer(name);
+          return outer(name);
+        },
         earlier: (name) => variables.get(name),
       });
       warnings.push(...parsed.warnings);
@@ -86,7 +94,7 @@ export function discover(options: ProjectOptions): Discovered {
   if (directory !== start) addDefault(directory);
   const profiles =
     options.profiles.length > 0 ? options.profiles : listIn(env("COMPOSE_PROFILES"), ",");
-  return { directory, files, env, profiles, warnings };
+  return { directory, files, env, profiles, cwd, expandedPwd, warnings };
 }
 
 function listIn(text: string | undefined, separator: string): string[] {

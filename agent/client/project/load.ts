@@ -19,6 +19,7 @@ import { bindSources } from "./bind-sources.ts";
 import type { Bundle } from "./pack-bundle.ts";
 import { isInside } from "./walk-directory.ts";
 import { discover, projectName, type ProjectOptions, STANDARD_INPUT } from "./discover.ts";
+import { hostPathWarnings, pwdWarnings } from "./path-warnings.ts";
 import { isFile, localPath, readBytes, readText, STDIN_PATH } from "./read-file.ts";
 
 export type Project = {
@@ -109,6 +110,7 @@ function readProject(input: {
   const unselectedBuilds = readBuilds({ report: ignored, stack: name, env, file: whole }).filter(
     ({ service }) => !builds.some((build) => build.service === service),
   );
+  warnings.push(...pwdWarnings(found, texts), ...hostPathWarnings(found, merged));
   warnings.push(...modeWarnings(result.model, directory, contents));
   const pulled = result.model.services.filter(({ Name }) => !Object.hasOwn(result.builtBy, Name));
   return {

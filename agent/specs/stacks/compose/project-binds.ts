@@ -258,11 +258,11 @@ function describeSources(
         bind.node,
         `${displayPath(path)} does not exist, so it is mounted as a directory: if it should be a file, create it`,
       );
-    } else if (!isVolume && isWrittenElsewhere(path, binds)) {
+    } else if (!isVolume && isWrittenElsewhere(path, found, binds)) {
       warn(
         report,
         bind.node,
-        `${displayPath(path)} has only the project's files, not what another service writes there: to share that, mount ${displayPath(path)} with :rw in that service`,
+        `${displayPath(path)} has only the project's files, not what a service writes there through a parent directory: to share that, mount ${displayPath(path)} with :rw in that service`,
       );
     } else if (isEmpty && !isWritable) {
       warn(
@@ -275,12 +275,19 @@ function describeSources(
   return sources;
 }
 
-/** Reports whether a service writes to a parent of the path, and has no mount of its own for the path. */
-function isWrittenElsewhere(path: string, binds: Bind[]): boolean {
-  const readers = new Set(binds.filter((it) => it.path === path).map(({ service }) => service));
-  return binds.some(
-    (it) => !it.isReadOnly && !readers.has(it.service) && below(it.path, path) !== undefined,
-  );
+/** Reports whether a service writes to a parent of the path, and no mount of its own covers the path there. */
+function isWrittenElsewhere(path: string, { Type }: ProjectPath, binds: Bind[]): boolean {
+  const readers = binds.filter((it) => it.path === path);
+  return binds.some((writer) => {
+    const rest = writer.isReadOnly ? undefined : below(writer.path, path);
+    if (rest === undefined) return false;
+    // A single file that the writer also mounts elsewhere holds its settings, as with `.:/app` and `./php.ini`.
+    return !readers.some(
+      ({ service, target }) =>
+        service === writer.service &&
+        (Type === "file" || target === posix.join(writer.target, rest)),
+    );
+  });
 }
 
 function bindService(

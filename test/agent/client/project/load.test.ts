@@ -373,3 +373,46 @@ test.each([".env", "compose.override.yaml", "optional.env"])(
     expect(() => load(directory)).toThrow(`Cannot read ${join(directory, name)}: ELOOP`);
   },
 );
+
+describe("paths that differ from those of Compose", () => {
+  test.each([
+    [{ volumes: ["${PWD}/html:/html"] }, true],
+    [{ build: { context: "$PWD" } }, true],
+    [{ volumes: ["./html:/html", "./$PWD_NAME/a:/a"], environment: { A: "${PWD}" } }, false],
+  ])("PWD in %j is announced if the shell is elsewhere: %j", (settings, isAnnounced) => {
+    const directory = write({
+      "deploy/compose.yaml": { services: { web: { image: "lab", ...settings } } },
+    });
+    const warns = (cwd: string, file: string) =>
+      load(cwd, { files: [file] }).warnings.includes("uses PWD in a path");
+    expect(warns(directory, "deploy/compose.yaml")).toBe(isAnnounced);
+    expect(warns(join(directory, "deploy"), "compose.yaml")).toBe(false);
+  });
+
+  test.each([
+    ["${SITE:-${PWD}/html}", "compose.yaml", "./html"],
+    ["${ROOT}/html", "compose.yaml", "./html"],
+    ["${ROOT}/html", "deploy/compose.yaml", "../html"],
+    ["${PWD}/html", "compose.yaml", undefined],
+    ["/srv/html", "compose.yaml", undefined],
+  ])("the host path %s in %s gets the advice %s", (source, file, advice) => {
+    const directory = write({
+      [file]: { services: { web: { image: "lab", volumes: [`${source}:/html`] } } },
+      vars: "ROOT=${PWD}",
+    });
+    const options = { files: [file], envFiles: ["vars"], env: { PWD: directory } };
+    const { warnings } = load(directory, options);
+    expect(/is a path on the node.* mount (\S+) instead/.exec(warnings)?.[1]).toBe(advice);
+  });
+
+  test.each([
+    ["./data/public:/var/www/html:ro", true],
+    ["./data/public:/data/public:ro", false],
+    ["./data/public:/var/www/html:rw", false],
+    ["./data/app.ini:/etc/app.ini:ro", false],
+  ])("a service that writes to ./data and mounts %s misses its writes: %j", (mount, isMissed) => {
+    const files = { "data/public/index": "1", "data/app.ini": "1" };
+    const { warnings } = web({ volumes: ["./data:/data", mount] }, files);
+    expect(warnings.includes("has only the project's files")).toBe(isMissed);
+  });
+});
