@@ -276,7 +276,7 @@ test("a rollback that takes a new volume away raises an alert, until the service
   deploy([web("crash:1"), db("new")], ROLLBACK);
   expect([sourceOf("db"), alerts()]).toEqual([
     "old",
-    [expect.stringContaining("an automatic rollback")],
+    [expect.stringContaining("a rollback has taken that mount away")],
   ]);
   deploy([web("ok:1"), db("new")]);
   deploy([web("ok:1"), db("old")]);
