@@ -139,7 +139,7 @@ export function createDisaster(sim: Sim, parts: Parts) {
     for (const [, name = ""] of problem.matchAll(/of (\S+) is a dump/g))
       await restore(name, { LostOnly: true, Load: "load" });
     for (const [, name = "", Slot, Snapshot] of problem.matchAll(
-      /only what is lost, with "shoal volume restore (\S+) --slot (\d+) --snapshot (\w+)"/g,
+      /(?:only what is lost,|restore that) with "shoal volume restore (\S+) --slot (\d+) --snapshot (\w+)"/g,
     ))
       await restore(name, { Slot, Snapshot });
     // Only a user can decide about the later snapshot of a service that is unknown, or has been restored already.
@@ -148,10 +148,17 @@ export function createDisaster(sim: Sim, parts: Parts) {
     ))
       if (!rows.serviceByName(other)?.isHeld) await restore(name, { Slot, Snapshot });
     // The first choice keeps the most data, and the checker still expects that of the snapshots.
-    for (const [, name = "", command = ""] of problem.matchAll(
-      /- (\S+)\.\d+ left data behind[^"]*"([^"]*)"/g,
-    ))
-      await operator.follow(rows.serviceByName(name) ?? fail("no such service"), command);
+    for (const [, name = "", Slot, advice = ""] of problem.matchAll(
+      /- (\S+)\.(\d+) left data behind(.*?)(?= - | Fix the cause|$)/g,
+    )) {
+      const [command = ""] = /"shoal volume (?!snapshots)[^"]*"/.exec(advice) ?? [];
+      if (await operator.follow(rows.serviceByName(name) ?? fail("no such service"), command))
+        continue;
+      // A slot on another one's copy needs a node of its own.
+      const { id: Node } = rows.nodes().find(({ id }) => !rows.volumesByNode(id)[0]) ?? {};
+      if (Node === undefined) await operator.attempt("add-host", join);
+      else await restore(name, { Slot, Node });
+    }
   };
   const recover = async (checker: Checker) => {
     let isCalm = chance(sim, 0.15);

@@ -2,7 +2,7 @@
 import { lineageOf } from "../../../../core/objects/recovery.ts";
 import { chosenSinceText, currentCopy, laterCopyText } from "./later-backups.ts";
 import { refusal } from "../../../../core/errors.ts";
-import { shortId, type RestoreSlot } from "../../../../core/objects/backup.ts";
+import { type BackupSlot, shortId, type RestoreSlot } from "../../../../core/objects/backup.ts";
 import { isJob, type Service } from "../../../../core/objects/service.ts";
 import { type Volume, volumeId, type VolumeUser } from "../../../../core/objects/volume.ts";
 import { hasLeftData } from "../../../../core/inventory/usage.ts";
@@ -106,13 +106,13 @@ export function refuseOtherCluster(
   );
 }
 
-/** The latest snapshot may be that of another service, which has saved the copy to which both have failed over. */
-export function leftBehindText(
+/** Returns the slot's copy, and a saved one that it has left without a decision. */
+function failoverOf(
   view: ClusterView,
   serviceName: string,
-  { slot, nodeId = "" }: Replica,
+  { slot, nodeId }: { slot: number; nodeId: string },
   name: string,
-): string | undefined {
+) {
   const own = view.volume(volumeId({ nodeId, name }));
   const isOpen = (it: VolumeUser) =>
     it.hasLeft && !it.isAccepted && it.serviceName === serviceName && it.slot === slot;
@@ -121,6 +121,38 @@ export function leftBehindText(
     .find((it) => !it.stale && it.lastBackup && it.users.some(isOpen) && !mayShareStorage(it, own));
   // In a restored state, the slot can still be pinned to the copy that it has left.
   if (!own || !left?.lastBackup || left.id === own.id) return undefined;
+  return { own, left, snapshotId: left.lastBackup.snapshotId };
+}
+
+/** A service's first backup can be of the empty copy of a failover, although another one has saved the data. */
+export function refuseFailoverSnapshot(
+  view: ClusterView,
+  { service, snapshots }: RestoreRequest,
+  { slot, key, nodeId, volumes }: BackupSlot,
+  snapshot: Snapshot,
+): void {
+  const { Name } = service.spec;
+  const command = (id: string) => `"shoal volume restore ${Name} --slot ${key} --snapshot ${id}"`;
+  for (const name of volumes) {
+    const { own, left, snapshotId = "" } = failoverOf(view, Name, { slot, nodeId }, name) ?? {};
+    const isOfOwn = own?.data && dataOf(snapshot, name)?.id === own.data.id;
+    // With an earlier snapshot of its own, the service saves other data only after a decision.
+    if (!left || !isOfOwn || snapshots.some(({ id }) => id.startsWith(snapshotId))) continue;
+    throw refusal(
+      `snapshot ${shortId(snapshot.id)} lacks the data that ${Name}.${key} left behind in volume ${name} on ${left.hostname}: restore that with ${command(snapshotId)}, or do without it with ${command(shortId(snapshot.id))}`,
+    );
+  }
+}
+
+/** The latest snapshot may be that of another service, which has saved the copy to which both have failed over. */
+export function leftBehindText(
+  view: ClusterView,
+  serviceName: string,
+  { slot, nodeId = "" }: Replica,
+  name: string,
+): string | undefined {
+  const { own, left } = failoverOf(view, serviceName, { slot, nodeId }, name) ?? {};
+  if (!own || !left) return undefined;
   return `${serviceName}.${slot} left data behind in volume ${name} on ${left.hostname}, but its latest snapshot is of the new copy: restore an earlier one with --snapshot, or continue without it with "${acceptCommand(own)}"`;
 }
 

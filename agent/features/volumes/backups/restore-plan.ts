@@ -37,6 +37,7 @@ import {
 import { unloadableTexts, volumesToLoad } from "./restore-dump-plan.ts";
 import {
   refuseBetterCopy,
+  refuseFailoverSnapshot,
   refuseIntact,
   refuseOtherCluster,
   leftBehindText,
@@ -185,6 +186,7 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
         throw refusal(omittedText(view, request, replica, snapshot, omitted[0]));
       if (isLostOnly)
         refuseBetterCopy(view, service, { replica, volumes, saved }, [snapshot, best]);
+      if (isLostOnly) refuseFailoverSnapshot(view, request, { ...place, volumes: restored }, best);
       const isElsewhere = node && node.id !== replica.nodeId;
       if (isLostOnly || !(chosen ?? request.volume ?? newVolume ?? isElsewhere))
         refuseIntact(view, request, replica, { saved, snapshot: best, isForeign });
