@@ -37,6 +37,41 @@ type Services = Pick<ClusterView, "services">;
 const savesFiles = ({ spec: { Labels = {} } }: Service) =>
   REPOSITORY_LABEL in Labels && !(DUMP_LABEL in Labels);
 
+const writtenBy = ({ TaskTemplate }: ServiceSpec) =>
+  localVolumeMounts(TaskTemplate).flatMap(({ name, isWritable }) => (isWritable ? name : []));
+
+/** Reports whether a job writes to a directory of its own. Otherwise it is taken to work on the service's database. */
+export function hasOwnSubpath(job: Service, service: Service, name: string): boolean {
+  const subpathsOf = (it: Service) =>
+    volumesOf(nextTaskOf(it, 1)).flatMap((mount) =>
+      mount.name === name && mount.isWritable ? (mount.subpath ?? []) : [],
+    );
+  return subpathsOf(job).some((it) => !subpathsOf(service).includes(it));
+}
+
+/** Returns the other services that may keep files in one of the slot's volumes. */
+export function writersBeside(view: Services, service: Service, slot: number, name: string) {
+  return view
+    .services()
+    .filter((it) => it.id !== service.id && (!isJob(it.spec) || hasOwnSubpath(it, service, name)))
+    .filter((it) => backedUpVolumes(it, slot).includes(name));
+}
+
+/** Describes the service's own files in the volumes that a recovery fills, or has filled, from another one's dump. */
+export function filesBesideDumps(view: ClusterView, service: Service): string[] {
+  return backedUpVolumes(service, 1).flatMap((name) => {
+    const others = writersBeside(view, service, 1, name);
+    const dumper = others.find(({ spec: { Labels = {} } }) => Labels[DUMP_LABEL]);
+    if (!dumper || (isJob(service.spec) && !hasOwnSubpath(service, dumper, name))) return [];
+    const isLoaded = view
+      .volumesByName(name)
+      .some(({ nodeId, lastBackup: it }) => view.node(nodeId) && it?.isInherited && it.isDump);
+    return isLoaded || ![service, ...others].some(savesFiles)
+      ? `any files of its own in ${name}, which the dump of ${dumper.spec.Name} lacks`
+      : [];
+  });
+}
+
 /** Returns the volumes of which the slot writes to a subpath, while another mount has data beside it. */
 export function sharedBySubpath(
   view: Services,
@@ -79,8 +114,6 @@ export function leftToOthers(
 /** Names the volumes that only the service's dump stands for, if there are several. It may cover just one. */
 export function partlyDumped(view: Services, { spec }: Service): string | undefined {
   if (!spec.Labels?.[DUMP_LABEL]) return undefined;
-  const writtenBy = ({ TaskTemplate }: ServiceSpec) =>
-    localVolumeMounts(TaskTemplate).flatMap(({ name, isWritable }) => (isWritable ? name : []));
   const saved = view
     .services()
     .filter(savesFiles)

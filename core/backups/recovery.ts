@@ -1,7 +1,7 @@
 /** The steps of a recovery on new hosts, as store actions. See DESIGN.md. */
 import { planAcceptance } from "../inventory/choose-copy.ts";
 import { findUndecided } from "../inventory/undecided.ts";
-import { partlyDumped } from "./mounts.ts";
+import { filesBesideDumps, partlyDumped } from "./mounts.ts";
 import { compareText } from "../text.ts";
 import { refusal } from "../errors.ts";
 import type { NodeId, UnixMs } from "../ids.ts";
@@ -270,6 +270,7 @@ export function missingData(
     ...[partlyDumped(view, service)].flatMap((it) =>
       it ? `any files in ${it} that its dump lacks` : [],
     ),
+    ...filesBesideDumps(view, service),
     ...dataBindPaths(service.spec.TaskTemplate).map((path) => `the host directory ${path}`),
     ...paths.map((path) => `the data at ${path}`),
     ...(tasks.some(({ status }) => status.hasUnlistedData) ? ["a volume of its image"] : []),

@@ -97,7 +97,7 @@ export type Volume = ObjectMeta &
           restore?: InterruptedRestore;
         }
       | { reason: "replaced" };
-    /** `marker` is the copy's once the snapshot was saved. A restore or 0.3.0 records neither it nor the settings. */
+    /** `marker` is the copy's once the snapshot was saved. A restore or 0.3.0 records neither it nor most settings. */
     lastBackup?: {
       atMs: UnixMs;
       snapshotId: string;

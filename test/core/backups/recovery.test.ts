@@ -355,9 +355,11 @@ function aDumpRecovery(
         isLostOnly: true,
         ...wish,
       }),
+    missing: (name: string) => missingData(view, view.service(name) ?? expect.unreachable()),
     release: () =>
       apply([{ type: "update", table: "service", id: "db", set: {}, unset: ["isHeld"] }]),
-    restored: (name: string) => apply([putVolume(view, node, name, { users })]),
+    restored: (name: string, fields = {}) =>
+      apply([putVolume(view, node, name, { users, ...fields })]),
   };
 }
 const ELSEWHERE = { ...BACKUP, "shoal.backup.repository": "/other" };
@@ -379,6 +381,26 @@ test("a load does not take several volumes if another service saves the files of
     slots: [],
     problems: [expect.stringContaining("would empty all of data, uploads")],
   });
+});
+
+test.each(["data", "data/files"])(
+  "a dump does not bring back another service's files in %s",
+  (mount) => {
+    const { plan, release, missing } = aDumpRecovery(["data"], { mounts: [mount], labels: {} });
+    expect(plan().slots).toMatchObject([{ volumes: ["data"] }]);
+    expect(missing("web")).toContain("any files of its own in data, which the dump of db lacks");
+    release();
+    expect(plan().problems).toEqual([
+      expect.stringMatching(/another service has written.* --force/),
+    ]);
+  },
+);
+
+test("a service that saves files stays stopped if another one's dump has filled their volume", () => {
+  const { missing, restored } = aDumpRecovery(["data"], { mounts: ["data"], labels: ELSEWHERE });
+  expect(missing("web")).toEqual([]);
+  restored("data", { lastBackup: { atMs: 1, snapshotId: "1", isInherited: true, isDump: true } });
+  expect(missing("web")).toEqual([expect.stringContaining("which the dump of db lacks")]);
 });
 
 test("a dump stands in for several lost volumes only with --force", () => {

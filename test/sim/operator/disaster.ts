@@ -351,8 +351,10 @@ function createChecker(sim: Sim, ledger: Ledger, state: SavedState) {
           (key) => key.startsWith(role) && !saved.has(key),
         );
         const hasVolumes = (spec.TaskTemplate.ContainerSpec.Mounts ?? []).length > 0;
-        if (!isHeld || !hasVolumes || (isSaved && !isForgotten) || withoutData.has(spec.Name))
-          continue;
+        // No snapshot has both the database and the files that may lie beside it.
+        const isBeside = problem.includes(`${spec.Name} stays stopped, because it lacks any files`);
+        const isWhole = isSaved && !isForgotten && !isBeside;
+        if (!isHeld || !hasVolumes || isWhole || withoutData.has(spec.Name)) continue;
         withoutData.add(spec.Name);
         sim.count("without-data");
       }

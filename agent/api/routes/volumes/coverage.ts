@@ -1,5 +1,6 @@
 /** Lists what a recovery from the loss of all hosts would need, and whether the backups have it. No I/O. */
 import {
+  hasOwnSubpath,
   leftToOthers,
   loadProblem,
   partlyDumped,
@@ -248,6 +249,10 @@ function judgeCopy(view: ClusterView, service: Service, copy: Volume | undefined
     const left = service.spec.Labels?.[DUMP_LABEL] ? leftToOthers(view, service, slot, node) : [];
     return left.length > 0 && backedUpVolumes(service, slot, node).every((it) => left.includes(it));
   };
+  const isBesideDump = (saver: Service) =>
+    saver === service
+      ? others.some(({ spec }) => spec.Labels?.[DUMP_LABEL])
+      : !isJob(service.spec) || hasOwnSubpath(service, saver, copy?.name ?? "");
   let none = isJob(service.spec)
     ? "a job has no backups, and no service saves this volume"
     : "the service has no backup labels: see shoal help backups";
@@ -299,6 +304,9 @@ function judgeCopy(view: ClusterView, service: Service, copy: Volume | undefined
         copy &&
         isAmong(sharedBySubpath, saver) &&
         `${sharedSubpathText(copy.name)}: give the database a volume of its own, or let another service save the files`,
+      isDump &&
+        isBesideDump(saver) &&
+        `the dump of ${saver === service ? "another service" : name} lacks any files that this service writes there: give those a volume of their own, or mount this one read-only`,
       partlyDumped(view, saver) &&
         "one dump stands for several volumes: make the others read-only, or let another service save their files",
       serviceGap(view, service) ?? serviceGap(view, saver),

@@ -52,7 +52,12 @@ export function laterBackup(
     if (id === undefined) continue;
     const isSame = (it: Snapshot) => !isDump(it) && dataOf(it, name)?.id === id;
     // A user who names a service does not mean another one that exists.
-    const isShared = (it: Snapshot) => isLostOnly && isSame(it);
+    const isLoadable = (it: Snapshot) => {
+      const other = view.serviceByName(tagValue(it, "service"));
+      const left = other ? leftToOthers(view, other, Number(tagValue(it, "slot")) || 0) : [name];
+      return isDump(it) && dataOf(it, name)?.id === id && !left.includes(name);
+    };
+    const isShared = (it: Snapshot) => isLostOnly && (isSame(it) || isLoadable(it));
     // In a state from before a rename, the slot's later name may have begun another history, or dumps, since.
     const isSuccessor = (it: Snapshot) =>
       (dataOf(it, name)?.epoch ?? 0) >= epoch &&

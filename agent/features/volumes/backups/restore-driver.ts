@@ -436,6 +436,7 @@ async function restoreSlot(deps: DriverDeps, run: Run, planned: RestoreSlot): Pr
   const without = [
     directory && `, without the host directory ${directory}`,
     path && `, without the data at ${path}`,
+    slot.isDump && sharers && ", without any files but the database's",
     emptyVolumes.length > 0 && `, but the dump has nothing for ${emptyVolumes.join(", ")}`,
   ]
     .filter(Boolean)

@@ -7,6 +7,7 @@ import {
   leftToOthers,
   sharedBySubpath,
   sharedSubpathText,
+  writersBeside,
 } from "../../../../core/backups/mounts.ts";
 import { backedUpVolumes, type Replica } from "../../../../core/backups/slots.ts";
 import { VOLUME_PREFIX } from "../../../../core/volumes/restore-advice.ts";
@@ -88,5 +89,11 @@ export function volumesToLoad(
     throw refusal(
       `a dump brings back only the database, so ${Name}.${replica.key} would start without the other files of ${directories.join(", ")}: bring their disk back, or ${force}`,
     );
+  for (const name of isForced || isRepeated || service.isHeld ? [] : own) {
+    if (writersBeside(view, service, replica.slot, name).length > 0)
+      throw refusal(
+        `a load empties volume ${name}, and the dump lacks any files that another service has written there: to do without them, ${force}`,
+      );
+  }
   return own;
 }

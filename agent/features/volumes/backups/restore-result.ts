@@ -45,6 +45,7 @@ export function completeSlot(
     atMs: slot.snapshotAtMs,
     snapshotId: shortId(slot.snapshotId),
     ...(isInherited && { isInherited }),
+    ...(slot.isDump && { isDump: true }),
   };
   const usersOf = (name: string) => restoredUsers(view, user, name, slot.sourceId);
   const edits = editVolumes(view);

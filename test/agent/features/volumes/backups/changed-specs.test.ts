@@ -479,3 +479,22 @@ test("a restore of files names a later dump of the database among them", async (
   cluster.apply([{ type: "update", table: "volume", id: "n1.data", set: { dump } }]);
   expect((await cluster.restore()).result).toContain("The dump abcd1234");
 });
+
+test("--all does not take files although another service has a later dump of the volume", async () => {
+  const cluster = aBackupCluster({ labels: { "shoal.stateful": "true" } });
+  await cluster.backUp();
+  const { spec, version: _version, ...db } = cluster.view.service("db") ?? expect.unreachable();
+  const pg = { ...spec, Name: "pg", Labels: { ...spec.Labels, ...DUMPS.labels } };
+  cluster.apply([
+    { type: "create", table: "service", object: { ...db, id: "pg", spec: pg } },
+    { type: "update", table: "volume", id: "n1.data", set: { loss: "missing" } },
+  ]);
+  const [files = expect.unreachable()] = cluster.repository;
+  const tags = files.tags.map((it) =>
+    it.replace("service=db", "service=pg").replace("=files", "=dump"),
+  );
+  cluster.repository.push({ ...files, id: "f".repeat(64), atMs: files.atMs + 1, tags });
+  expect((await cluster.restore({ isLostOnly: true })).problems).toEqual([
+    expect.stringContaining("service pg has saved volume data"),
+  ]);
+});

@@ -461,3 +461,27 @@ test.each([
     expect(gaps()).toEqual(expected);
   },
 );
+
+test.each([{}, { Subpath: "files" }])(
+  "a dump does not cover another service's files (%j)",
+  (options) => {
+    const { record, gaps } = withNeighbour([volume("data")], volume("data", options));
+    record("db", ["data"], 1);
+    expect(gaps()).toEqual([expect.stringContaining("the dump of db lacks any files")]);
+  },
+);
+
+test("a dump covers a job only if that has no subpath of its own", () => {
+  const gapsOf = (options: object) => {
+    const { record, gaps, view, apply } = withNeighbour([volume("data")], volume("data", options));
+    const spec = {
+      ...(view.service("web") ?? expect.unreachable()).spec,
+      Mode: { ReplicatedJob: {} },
+    };
+    apply([{ type: "update", table: "service", id: "web", set: { spec } }]);
+    record("db", ["data"], 1);
+    return gaps();
+  };
+  expect(gapsOf({})).toEqual([]);
+  expect(gapsOf({ Subpath: "reports" })).toEqual([expect.stringContaining("lacks any files")]);
+});
