@@ -535,8 +535,8 @@ export const MUTATIONS: readonly Mutation[] = [
     simulator: "cluster",
     profile: "operator",
     file: "agent/features/volumes/backups/snapshot-tags.ts",
-    find: "ids === undefined ? []",
-    replace: "ids || !ids ? []",
+    find: "data ? [seriesTag(data, source)] : []",
+    replace: "[]",
   },
   {
     name: "data: a restore of an older snapshot continues its history",

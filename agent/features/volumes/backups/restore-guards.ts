@@ -21,8 +21,16 @@ import {
 import { volumeRef } from "../../../../core/volumes/restore-advice.ts";
 import type { Snapshot } from "../../../../net/rpc/backup-schemas.ts";
 import { nodeName } from "../../../specs/request/lookup.ts";
-import { latestOfVolume, latestOwned, missingSnapshot } from "./owners.ts";
-import { concurrentSnapshots, dataOf, isComplete, isDump, tagValue } from "./snapshot-tags.ts";
+import { isAlike, latestOfVolume, latestOwned, missingSnapshot } from "./owners.ts";
+import {
+  concurrentSnapshots,
+  dataOf,
+  dumpSourceOf,
+  isComplete,
+  isDump,
+  isDumpOf,
+  tagValue,
+} from "./snapshot-tags.ts";
 import type { RestoreRequest } from "./restore-request.ts";
 
 /** `--all` restores no snapshot while a copy may have more. `best` is `snapshot`, or a later one of another name. */
@@ -103,6 +111,25 @@ export function refuseOtherCluster(
   if (!concurrentSnapshots(snapshots, ...lineageOf(view.cluster())).has(latest)) return;
   throw refusal(
     `the latest snapshot, ${shortId(latest.id)}, is of another cluster that uses this repository: choose one from "shoal volume snapshots" with --snapshot`,
+  );
+}
+
+/** After a rollback, the latest dump can be of the database that the abandoned version has used. */
+export function refuseOtherDatabase(
+  view: ClusterView,
+  { service, policy, snapshots }: RestoreRequest,
+  latest: Snapshot,
+): void {
+  // The state of a recovery cannot have gone back on a change that came after it.
+  const knownMs = service.isHeld ? (view.cluster()?.recovery?.savedAtMs ?? 0) : Infinity;
+  if (policy.dump === undefined || !isDump(latest) || latest.atMs > knownMs) return;
+  const source = dumpSourceOf(service.spec.TaskTemplate, policy.dump);
+  const own = snapshots.findLast(
+    (it) => it.atMs <= latest.atMs && isAlike("slot", it, latest) && isDumpOf(it, source),
+  );
+  if (!own || isDumpOf(latest, source)) return;
+  throw refusal(
+    `the latest dump, ${shortId(latest.id)}, was taken with another command, path or variable than ${service.spec.Name} has now, and may be of another database: choose it, or the earlier ${shortId(own.id)}, with --snapshot`,
   );
 }
 

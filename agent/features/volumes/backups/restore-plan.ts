@@ -40,6 +40,7 @@ import {
   refuseFailoverSnapshot,
   refuseIntact,
   refuseOtherCluster,
+  refuseOtherDatabase,
   leftBehindText,
   unsavedCopyText,
   closedText,
@@ -174,6 +175,7 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
           `snapshot ${shortId(snapshot.id)} has the data that was last chosen for ${Name}.${replica.key}, but ${shortId(latest.id)} has later data of volume ${choice.older}: choose one with --snapshot, and then restore the other volume by name`,
         );
       if (!chosen) refuseOtherCluster(view, snapshots, snapshot);
+      if (!chosen && !choice) refuseOtherDatabase(view, { ...request, service: running }, snapshot);
       const restored = saved.filter((name) => wanted.includes(name));
       const later = chosen ? undefined : laterBackup(view, request, snapshot, restored);
       if (later && !later.substitute)

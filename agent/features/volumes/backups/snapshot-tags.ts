@@ -73,20 +73,33 @@ export function dumpSourceOf({ ContainerSpec }: TaskSpec, command: string): stri
 
 export const directoryTags = (id: string | undefined) => (id ? [tag("directories", id)] : []);
 
+/** restic also selects snapshots with further tags, so one tag stands for all volumes. */
+function seriesTag(data: readonly Pick<VolumeData, "name" | "id">[], source = ""): string {
+  const ids = data.map(({ name, id }) => `${name}~${id}${source}`).join();
+  return tag("series", Bun.SHA256.hash(ids, "hex").slice(0, 16));
+}
+
+/** Reports whether the snapshot is a dump of what `dumpSourceOf` has identified. */
+export function isDumpOf(snapshot: Snapshot, source: string): boolean {
+  const data = tagValues(snapshot, "data").map((text) => {
+    const [name = "", id = ""] = text.split("~");
+    return { name, id };
+  });
+  return isDump(snapshot) && snapshot.tags.includes(seriesTag(data, source));
+}
+
 /** Returns the tags that select the snapshots to which one retention policy applies. */
 export function retentionTags(
   owner: Owner,
   { key, kind, volumes, data, source, directories }: Content,
 ): string[] {
-  // restic also selects snapshots with further tags, so one tag stands for all volumes.
-  const ids = data?.map(({ name, id }) => `${name}~${id}${source ?? ""}`).join();
   return [
     ...serviceTags(owner),
     // The files of a shared copy are one series, whichever slot they were saved as.
     ...(data && kind === "files" ? [] : [tag("slot", key)]),
     tag("kind", kind),
     ...volumes.map((name) => tag("volume", name)),
-    ...(ids === undefined ? [] : [tag("series", Bun.SHA256.hash(ids, "hex").slice(0, 16))]),
+    ...(data ? [seriesTag(data, source)] : []),
     ...directoryTags(directories),
   ];
 }

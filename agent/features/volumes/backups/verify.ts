@@ -10,7 +10,7 @@ import type { ClusterView } from "../../../../core/store/view.ts";
 import type { BackupJob } from "../../../../net/rpc/backup-schemas.ts";
 import type { OperationRun } from "../../../manager/operation-runner.ts";
 import { latestWanted, snapshotOfChoice } from "./owners.ts";
-import { refuseOtherCluster } from "./restore-guards.ts";
+import { refuseOtherCluster, refuseOtherDatabase } from "./restore-guards.ts";
 import type { RestoreRequest } from "./restore-request.ts";
 import { requireLoadCommand, requireSandbox, sandboxOf } from "./sandbox-jobs.ts";
 import { findSnapshot, isDump, tagValue, tagValues } from "./snapshot-tags.ts";
@@ -25,10 +25,8 @@ import {
 } from "./steps.ts";
 
 /** Returns the snapshot that the request names, or else the latest of each slot. */
-export function chooseSnapshots(
-  view: ClusterView,
-  { service, snapshots, snapshotRef, slotKey }: RestoreRequest,
-) {
+export function chooseSnapshots(view: ClusterView, request: RestoreRequest) {
+  const { service, snapshots, snapshotRef, slotKey } = request;
   const replicas = replicasWithData(view, service);
   const named = snapshotRef === undefined ? undefined : findSnapshot(snapshots, snapshotRef);
   const only = slotKey ?? (named && tagValue(named, "slot"));
@@ -45,6 +43,7 @@ export function chooseSnapshots(
     const choice = latest && snapshotOfChoice(view, { latest, snapshots }, place);
     const snapshot = named ?? choice?.snapshot ?? latest;
     if (snapshot && !named) refuseOtherCluster(view, snapshots, snapshot);
+    if (snapshot && !named && !choice) refuseOtherDatabase(view, request, snapshot);
     if (snapshot) return { ...replica, snapshot };
     throw refusal(`the repository has no complete snapshot of ${service.spec.Name}.${key}`);
   });

@@ -498,3 +498,17 @@ test("--all does not take files although another service has a later dump of the
     expect.stringContaining("service pg has saved volume data"),
   ]);
 });
+
+test("after a rollback, a default restore does not take the dump of the abandoned database", async () => {
+  const cluster = aDumpCluster();
+  await cluster.backUp();
+  update(cluster, { Env: ["PGDATA=/elsewhere"] });
+  await cluster.backUp();
+  const outcome = () =>
+    cluster.restore({ newVolume: "copy" }).then(({ result }) => result, reasonOf);
+  update(cluster, { Env: [] });
+  const [good = ""] = cluster.repository.map(({ id }) => id.slice(0, 8));
+  expect(await outcome()).toContain(`or the earlier ${good}, with --snapshot`);
+  await cluster.backUp();
+  expect(await outcome()).toStartWith("done");
+});
