@@ -65,9 +65,13 @@ export function filesBesideDumps(view: ClusterView, service: Service): string[] 
     if (!dumper || (isJob(service.spec) && !hasOwnSubpath(service, dumper, name))) return [];
     const isLoaded = view
       .volumesByName(name)
-      .some(({ nodeId, lastBackup: it }) => view.node(nodeId) && it?.isInherited && it.isDump);
-    return isLoaded || ![service, ...others].some(savesFiles)
-      ? `any files of its own in ${name}, which the dump of ${dumper.spec.Name} lacks`
+      .some(({ nodeId, lastBackup: it }) => view.node(nodeId) && it?.isDump);
+    const saver = [service, ...others].find(savesFiles)?.spec.Name;
+    const hint = saver
+      ? ` ("shoal volume restore ${saver} --snapshot ID --as NAME" gets them)`
+      : "";
+    return isLoaded || !saver
+      ? `any files of its own in ${name}, which the dump of ${dumper.spec.Name} lacks${hint}`
       : [];
   });
 }

@@ -204,6 +204,7 @@ export function lostCopies(view: ClusterView, service: Service): [Volume, Volume
   // A slot inherits the copy of its former name.
   const isOwn = ({ serviceName, slot }: VolumeUser) =>
     serviceName === spec.Name || (slot > 0 && !isJob(spec) && !view.serviceByName(serviceName));
+  const isGlobal = spec.Mode.Global ?? spec.Mode.GlobalJob;
   const isBack = (copy: Volume, user: VolumeUser) => {
     const pin = slots?.[user.slot];
     if (pin?.mayLackData && view.node(pin.nodeId ?? "")) return true;
@@ -211,11 +212,10 @@ export function lostCopies(view: ClusterView, service: Service): [Volume, Volume
     // A new host that has failed during the recovery had only restored files, which the former node's copy stands for.
     const isInterim =
       service.isHeld && copy.createdAtMs > (view.cluster()?.recovery?.atMs ?? Infinity);
-    if (spec.Mode.Global && !former && isInterim) return true;
+    if (isGlobal && !former && isInterim) return true;
     // Each node has its own data of a global service.
     const isHeir = ({ nodeId }: Volume) =>
-      view.node(nodeId) &&
-      (!spec.Mode.Global || (nodeId === former?.successorId && !former.isMerged));
+      view.node(nodeId) && (!isGlobal || (nodeId === former?.successorId && !former.isMerged));
     return view
       .volumesByName(copy.name)
       .filter((it) => isHeir(it) && !it.stale && !it.loss)
@@ -254,6 +254,16 @@ export function findHeirs(view: ClusterView): Service[] {
     );
 }
 
+/** Returns the former nodes' volumes that were filled for a job which has yet to run, and so has no entry in them. */
+function unusedCopies(view: ClusterView, service: Service): Volume[] {
+  return (isJob(service.spec) ? activeVolumesOf(service, 1) : []).flatMap(({ name }) => {
+    const copies = view.volumesByName(name).filter(({ stale }) => !stale);
+    const isUsed = (copy: Volume) =>
+      view.node(copy.nodeId) ?? copy.users.find((it) => isMounting(view, it, copy));
+    return copies.some(isUsed) ? [] : copies;
+  });
+}
+
 /** Describes the data that the service had and would start without. `isComing` excuses a copy. */
 export function missingData(
   view: ClusterView,
@@ -263,12 +273,12 @@ export function missingData(
   const tasks = view.tasksByService(service.id);
   const paths = tasks.flatMap(({ status }) => status.unlistedPaths ?? []);
   const texts = [
-    ...lostCopies(view, service).flatMap(([it]) =>
-      isComing(it) ? [] : `volume ${it.name} of ${it.hostname}`,
+    ...[...lostCopies(view, service).map(([it]) => it), ...unusedCopies(view, service)].flatMap(
+      (it) => (isComing(it) ? [] : `volume ${it.name} of ${it.hostname}`),
     ),
     ...awaitedVolumes(view, service).map(laterVolumeText),
     ...[partlyDumped(view, service)].flatMap((it) =>
-      it ? `any files in ${it} that its dump lacks` : [],
+      it ? `any files in ${it} that are not in its dump` : [],
     ),
     ...filesBesideDumps(view, service),
     ...dataBindPaths(service.spec.TaskTemplate).map((path) => `the host directory ${path}`),

@@ -2,7 +2,7 @@
  * Plans `shoal cluster create --restore`. restic runs in a temporary container on the first host, before shoal is
  * installed there, and the cluster's own planners run here on a copy of the saved state.
  */
-import { readBindPaths } from "../../../core/objects/local-data.ts";
+import { remoteVolumeMounts, readBindPaths } from "../../../core/objects/local-data.ts";
 import { type LaterVolume, lineageOf } from "../../../core/objects/recovery.ts";
 import { isSaved } from "../../features/volumes/backups/image-snapshots.ts";
 import { beginRecovery, mapNodes, missingData } from "../../../core/backups/recovery.ts";
@@ -312,6 +312,10 @@ function warningsFor(
       (withoutData.includes(Name)
         ? `${Name} will start without ${missing}`
         : `${Name} will stay stopped, because nothing restores ${missing}. To start it anyway, add --without-data ${Name}${isRefused ? ", which excuses only the data that no snapshot has" : ""}`),
+    ...remoteVolumeMounts(TaskTemplate).map(
+      ({ name }) =>
+        `${Name} writes to the network or plugin volume ${name}, which nothing restores: it starts empty unless the new hosts reach the same storage`,
+    ),
     ...readBindPaths(TaskTemplate).map(
       (path) =>
         `${Name} reads ${path} on its host, which nothing restores: copy it to the new hosts first, or ${Name} will ${withoutData.includes(Name) ? "start without it" : "stay stopped"}`,

@@ -399,7 +399,7 @@ test.each(["data", "data/files"])(
 test("a service that saves files stays stopped if another one's dump has filled their volume", () => {
   const { missing, restored } = aDumpRecovery(["data"], { mounts: ["data"], labels: ELSEWHERE });
   expect(missing("web")).toEqual([]);
-  restored("data", { lastBackup: { atMs: 1, snapshotId: "1", isInherited: true, isDump: true } });
+  restored("data", { lastBackup: { atMs: 1, snapshotId: "1", isDump: true } });
   expect(missing("web")).toEqual([expect.stringContaining("which the dump of db lacks")]);
 });
 
@@ -443,3 +443,19 @@ test.each([
     ]);
   },
 );
+
+test("a job that has yet to run lacks the volume that was filled for it", () => {
+  const spec = { ...service("report", {}), Mode: { ReplicatedJob: {} } };
+  spec.TaskTemplate.ContainerSpec.Mounts = [
+    { Type: "volume", Source: "seed", Target: "/seed", ReadOnly: true },
+  ];
+  const { view, apply } = aRecovery([spec], { fresh: [] });
+  const id = "o1.seed";
+  apply([
+    putVolume(view, aNode({ id: "o1" }), "seed", {}),
+    { type: "update", table: "volume", id, set: { users: [] } },
+  ]);
+  expect(missingData(view, view.service("report") ?? expect.unreachable())).toEqual([
+    expect.stringContaining("volume seed of"),
+  ]);
+});

@@ -29,6 +29,8 @@ import {
 } from "../../../../core/objects/service.ts";
 import { isRehearsal } from "../../../../core/objects/recovery.ts";
 import { type Volume, volumeId } from "../../../../core/objects/volume.ts";
+import { hasStarted } from "../../../../core/objects/task.ts";
+import { unlistedPathsOf } from "../../../../core/placement/data-places.ts";
 import { shouldRun } from "../../../../core/placement/slot.ts";
 import { hostnameOf } from "../../../../core/scheduler/home.ts";
 import { hasDataIdentity } from "../../../../core/store/levels.ts";
@@ -200,10 +202,15 @@ function mountItems(view: ClusterView, service: Service): CoverageItem[] {
       }
     }
   }
-  for (const { status } of view.tasksByService(service.id).filter(shouldRun)) {
+  for (const task of view.tasksByService(service.id).filter(shouldRun)) {
+    const { status, slot } = task;
     const gap = "its image declares this volume, but the service mounts no named volume there";
     for (const Name of status.unlistedPaths ??
-      (status.hasUnlistedData ? ["(VOLUME of its image)"] : []))
+      (status.hasUnlistedData
+        ? ["(VOLUME of its image)"]
+        : hasStarted(task)
+          ? []
+          : unlistedPathsOf(view, service.id, slot)))
       add({ Kind: "anonymous", Name, Service, ...verdict(undefined, [gap]) });
   }
   return [...items.values()];
@@ -246,8 +253,9 @@ function judgeCopy(view: ClusterView, service: Service, copy: Volume | undefined
   const holdsDatabase = () => {
     const { slot = 1 } = copy?.users.find((it) => it.serviceName === service.spec.Name) ?? {};
     const node = view.node(copy?.nodeId ?? "");
-    const left = service.spec.Labels?.[DUMP_LABEL] ? leftToOthers(view, service, slot, node) : [];
-    return left.length > 0 && backedUpVolumes(service, slot, node).every((it) => left.includes(it));
+    if (!service.spec.Labels?.[DUMP_LABEL]) return false;
+    const own = backedUpVolumes(service, slot, node);
+    return own.length === 1 || own.length === leftToOthers(view, service, slot, node).length;
   };
   const isBesideDump = (saver: Service) =>
     saver === service
@@ -299,7 +307,7 @@ function judgeCopy(view: ClusterView, service: Service, copy: Volume | undefined
       !isDump &&
         !policy.shouldStop &&
         holdsDatabase() &&
-        `its dump cannot be loaded, and the files of a running database may be inconsistent: add the label shoal.backup.stop to ${name}`,
+        `a recovery would take the files of the running database, which may be inconsistent: add the label shoal.backup.stop to ${name}`,
       isDump &&
         copy &&
         isAmong(sharedBySubpath, saver) &&

@@ -92,7 +92,7 @@ export function volumesToLoad(
   for (const name of isForced || isRepeated || service.isHeld ? [] : own) {
     if (writersBeside(view, service, replica.slot, name).length > 0)
       throw refusal(
-        `a load empties volume ${name}, and the dump lacks any files that another service has written there: to do without them, ${force}`,
+        `a load empties volume ${name}, and the dump lacks any files that another service has written there${hasFileSnapshot(request, name) ? ", although that one's snapshots have them" : ""}: to do without them, ${force}`,
       );
   }
   return own;
