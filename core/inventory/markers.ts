@@ -273,8 +273,9 @@ function hasResumed({ view, edits }: MarkerInput, copy: Volume, user: VolumeUser
   return otherCopies(edits, copy).some(({ nodeId, users, loss }) => {
     const entries = users.filter((it) => !it.hasLeft && mayBeSlot(view, copy, user, it));
     // A task of the saved state may have been placed since.
-    const hasLeft = entryOf(copy, user)?.hasLeft;
-    const mayBePlaced = hasLeft && !loss && hasReported(view, { nodeId });
+    const known = entryOf(copy, user);
+    const isNew = (view.node(nodeId)?.createdAtMs ?? 0) >= sinceMs;
+    const mayBePlaced = (known ? known.hasLeft : isNew) && !loss && hasReported(view, { nodeId });
     const isResumed = (task: Task) =>
       (mayBePlaced ? task.updatedAtMs : task.createdAtMs) >= sinceMs &&
       entries.some((it) => userKey(it) === userKey(task));

@@ -128,6 +128,8 @@ export function createDisaster(sim: Sim, parts: Parts) {
       operator.attempt("restore-by-hand", async () => {
         const path = `/shoal/v1/backups/${name}/restore`;
         await serve(sim, storage, path, { method: "POST", body }).catch((error: unknown) => {
+          if (String(error).includes("add --force"))
+            return serve(sim, storage, path, { method: "POST", body: { ...body, Force: true } });
           if (String(error).includes("no node can take")) join();
           throw error;
         });

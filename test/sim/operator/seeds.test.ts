@@ -70,6 +70,7 @@ test(
         601860,
         602451,
         602888,
+        1016190,
       ].map((seed) => simulateOperator({ seed, losesState: true })),
       ...[...seeds(IS_FULL ? 200 : 0), ...found].map((seed) =>
         simulateOperator({ seed, losesState: true, isBasic: true }),

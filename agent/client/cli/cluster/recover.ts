@@ -241,7 +241,7 @@ async function reportServices(api: ApiClient, held: ReadonlySet<string>): Promis
     const absent = Absent.map(({ Hostname, State }) => `; the node ${Hostname} is ${State}`);
     progress.update(
       "",
-      `Waiting for ${starting.map(({ name }) => name).join(", ") || "the routes"}${absent.join("")}`,
+      `Waiting for ${starting.map(({ name, repeatedExits }) => (repeatedExits ? `${name} (keeps exiting: see "shoal why ${name}")` : name)).join(", ") || "the routes"}${absent.join("")}`,
     );
     // The tasks of a service that has just been released may not exist yet.
     const isOver = starting.length === 0 && isRouted;

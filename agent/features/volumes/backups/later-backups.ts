@@ -11,7 +11,7 @@ import { type BackupSlot, shortId } from "../../../../core/objects/backup.ts";
 import { replicasOf, type Service } from "../../../../core/objects/service.ts";
 import { isStateful } from "../../../../core/objects/stateful.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
-import { acceptCommand, continues } from "../../../../core/volumes/loss.ts";
+import { acceptCommand, continues, lostTargets } from "../../../../core/volumes/loss.ts";
 import { mayShareStorage } from "../../../../core/volumes/shared-storage.ts";
 import type { Snapshot } from "../../../../net/rpc/backup-schemas.ts";
 import { adoptSnapshots } from "./former-names.ts";
@@ -178,7 +178,9 @@ export function laterCopyText(
   if (!copy) return undefined;
   const force = copy.nodeId === nodeId ? "" : " --force";
   const verb = copy.loss === "other" || copy.stale?.reason === "replaced" ? "may have" : "has";
-  return `volume ${copy.name} on ${copy.hostname} ${verb} later writes than snapshot ${shortId(snapshot.id)}: use it with "${acceptCommand(copy)}${force}"`;
+  const newer = lostTargets(view, copy).find((it) => !it.loss && continues(it.data, copy.data));
+  const caveat = newer ? `, but lacks those on ${newer.hostname}, which is out of reach` : "";
+  return `volume ${copy.name} on ${copy.hostname} ${verb} later writes than snapshot ${shortId(snapshot.id)}${caveat}: use it with "${acceptCommand(copy)}${force}"`;
 }
 
 /** Describes a copy that the slot has left in a failover, after a user had chosen other data than the snapshot's. */

@@ -888,7 +888,7 @@ test("--all names the source of a move whose history began after the snapshot", 
   ]);
   cluster.setState("n1", "down");
   expect((await cluster.restore(ALL)).problems).toEqual([
-    expect.stringContaining("host-n2 --force"),
+    expect.stringMatching(/lacks those on host-n1, .*host-n2 --force/),
   ]);
 });
 
