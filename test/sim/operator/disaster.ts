@@ -1,4 +1,5 @@
 /** The loss of all hosts, the recovery on new ones, and its checkers, which read only disks and containers. */
+import { userKey } from "../../../core/placement/data-places.ts";
 import { adoptHost } from "../../../agent/node/state-archive/adopt-host.ts";
 import { beginRecovery } from "../../../core/backups/recovery.ts";
 import { planFirstReport } from "../../../core/inventory/first-report.ts";
@@ -141,9 +142,13 @@ export function createDisaster(sim: Sim, parts: Parts) {
     for (const [, name = ""] of problem.matchAll(/of (\S+) is a dump/g))
       await restore(name, { LostOnly: true, Load: "load" });
     for (const [, name = "", Slot, Snapshot] of problem.matchAll(
-      /(?:only what is lost,|restore that) with "shoal volume restore (\S+) --slot (\d+) --snapshot (\w+)"/g,
+      /(?:only what is lost,|restore that|choose one) with "shoal volume restore (\S+) --slot (\d+) --snapshot ([\da-f]+)"/g,
     ))
       await restore(name, { Slot, Snapshot });
+    for (const [, name = "", Slot] of problem.matchAll(
+      /- (\S+): slot (\d+) uses a copy [^:]*: use --slot/g,
+    ))
+      await restore(name, { Slot });
     // Only a user can decide about the later snapshot of a service that is unknown, or has been restored already.
     for (const [, other = "", Snapshot, name = "", Slot] of problem.matchAll(
       /service (\S+) has saved [^,]*, which is later than (\w+) of (\S+)\.(\d+):/g,
@@ -153,7 +158,14 @@ export function createDisaster(sim: Sim, parts: Parts) {
     for (const [, name = "", Slot, advice = ""] of problem.matchAll(
       /- (\S+)\.(\d+) left data behind(.*?)(?= - | Fix the cause|$)/g,
     )) {
-      const [command = ""] = /"shoal volume (?!snapshots)[^"]*"/.exec(advice) ?? [];
+      const commands = advice.match(/"shoal volume (?!snapshots)[^"]*"/g) ?? [];
+      // A partition can leave an empty copy behind, while the slot stays on the restored one.
+      const isRestored = rows
+        .volumes()
+        .filter(({ nodeId, lastBackup }) => rows.node(nodeId) && lastBackup?.isInherited)
+        .some(({ users }) => users.some((it) => userKey(it) === `${name}/${Slot}` && !it.hasLeft));
+      const isEmpty = isRestored && !advice.includes("snapshot");
+      const command = commands.at(isEmpty ? -1 : 0) ?? "";
       if (await operator.follow(rows.serviceByName(name) ?? fail("no such service"), command))
         continue;
       // A slot on another one's copy needs a node of its own.
