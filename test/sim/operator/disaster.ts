@@ -145,10 +145,6 @@ export function createDisaster(sim: Sim, parts: Parts) {
       /(?:only what is lost,|restore that|choose one) with "shoal volume restore (\S+) --slot (\d+) --snapshot ([\da-f]+)"/g,
     ))
       await restore(name, { Slot, Snapshot });
-    for (const [, name = "", Slot] of problem.matchAll(
-      /- (\S+): slot (\d+) uses a copy [^:]*: use --slot/g,
-    ))
-      await restore(name, { Slot });
     // Only a user can decide about the later snapshot of a service that is unknown, or has been restored already.
     for (const [, other = "", Snapshot, name = "", Slot] of problem.matchAll(
       /service (\S+) has saved [^,]*, which is later than (\w+) of (\S+)\.(\d+):/g,

@@ -96,6 +96,10 @@ export function missingSnapshot(
     const serviceName = tagValue(own, "service");
     if (copy.users.some((it) => it.isChosen && it.serviceName === serviceName && it.slot === slot))
       continue;
+    // In a recovery, another service may have restored this very snapshot before the slot first used the copy.
+    const { isInherited, snapshotId } = copy.lastBackup ?? {};
+    if (isInherited && snapshotId === shortId(own.id) && copy.users.some((it) => it.isChosen))
+      continue;
     const saved = dataOf(own, name);
     const isSame = saved
       ? saved.id === copy.data?.id && saved.epoch <= copy.data.epoch
