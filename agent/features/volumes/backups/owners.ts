@@ -1,6 +1,7 @@
 /** Compares the data in a slot's volumes with that in its snapshots, through their tags `data` and `owners`. No I/O. */
 import { liveVolumes, replicasWithData } from "../../../../core/backups/slots.ts";
 import { shortId, type BackupSlot } from "../../../../core/objects/backup.ts";
+import { formerNodeOf } from "../../../../core/objects/recovery.ts";
 import type { Service } from "../../../../core/objects/service.ts";
 import { type Volume, volumeId, type VolumeUser } from "../../../../core/objects/volume.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
@@ -63,10 +64,16 @@ export function snapshotOfChoice(
     ((loss !== undefined || isGone) && lastBackup?.snapshotId === shortId(it.id));
   const isChosen = (it: VolumeUser) =>
     it.isChosen && it.serviceName === tagValue(latest, "service") && it.slot === slot;
+  // A restored state has a choice that later backups have recorded, and perhaps under a history that it does not know.
+  const cluster = view.cluster();
+  const isSavedSince = ({ name, hostname, data }: Volume) =>
+    (tagValue(latest, "node") === hostname &&
+      (dataOf(latest, name)?.epoch ?? 0) > (data?.epoch ?? Infinity)) ||
+    (formerNodeOf(cluster, nodeId) && latest.atMs > (cluster?.recovery?.savedAtMs ?? Infinity));
   const saved = tagValues(latest, "volume").filter((name) => volumes.includes(name));
   const copies = saved
     .flatMap((name) => view.volume(volumeId({ nodeId, name })) ?? [])
-    .filter((copy) => copy.users.some(isChosen) && !isOf(latest, copy));
+    .filter((copy) => copy.users.some(isChosen) && !isOf(latest, copy) && !isSavedSince(copy));
   const isUndo = (it: Snapshot) => tagValue(it, "kind") === "before-restore";
   const fitting = snapshots.filter((it) => copies.every((copy) => isOf(it, copy)));
   const snapshot =

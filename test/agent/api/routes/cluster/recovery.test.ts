@@ -140,6 +140,24 @@ test.each([{}, { "shoal.stateful": "true" }])(
   },
 );
 
+test.each(["host-n1", "host-n2"])(
+  "a state from just after a restore gets the snapshot that %s has saved since",
+  async (hostname) => {
+    const { view, apply, repository, recover, rowsOf } = await aRecovery();
+    const [first = expect.unreachable()] = repository;
+    const users = [{ serviceName: "db", slot: 1, isChosen: true as const }];
+    const set = { users, data: { id: "restored", epoch: 2 } };
+    apply([{ type: "update", table: "volume", id: "n1.data", set }]);
+    const tags = first.tags.map((it) =>
+      it.replace(/^data=.*/, "data=data~forked~3").replace(/^node=.*/, `node=${hostname}`),
+    );
+    const atMs = (view.cluster()?.recovery?.savedAtMs ?? expect.unreachable()) + 1_000;
+    repository.push({ id: "f".repeat(64), atMs, tags, rows: ["later"] });
+    expect(await recover()).toContain("is recovered");
+    expect(rowsOf(1)).toEqual(["later"]);
+  },
+);
+
 test("a stateful slot that was scaled away waits for its snapshot when it returns", async () => {
   const { recover, scale, rowsOf } = await aRecovery({ "shoal.stateful": "true" }, [], {}, 2);
   expect(await recover()).toContain("is recovered");
