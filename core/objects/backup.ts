@@ -157,6 +157,8 @@ export type RestoreSlot = BackupSlot & {
   isPrepared?: true;
   /** The data whose history the restored volumes may continue, because no later snapshot holds it. */
   data?: VolumeData[];
+  /** The highest epoch of the volumes in any snapshot. A restored cluster state may know only lower ones. */
+  savedEpoch?: number;
   /** Set once `data` has been compared with the volumes' records. */
   isDataChecked?: true;
   /** The service's other slots on the replaced copy that have snapshots of other data. */

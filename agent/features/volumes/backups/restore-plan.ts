@@ -345,9 +345,13 @@ function planSlot(view: ClusterView, request: RestoreRequest, input: SlotInput):
   );
   const leftBy = request.isLostOnly ? service.spec.Name : undefined;
   const absent = absentCopies(view, { slot, volumes, ...(hasSource && { sourceId }) }, leftBy);
+  const savedEpoch = [...request.snapshots, ...(request.others ?? [])]
+    .flatMap((it) => volumes.map((name) => dataOf(it, name)?.epoch ?? 0))
+    .reduce((highest, epoch) => Math.max(highest, epoch), 0);
   return {
     ...base,
     volumes,
+    ...(savedEpoch > 0 && hasDataIdentity(view) && { savedEpoch }),
     ...(isDump(snapshot) && { isDump: true }),
     ...(hasSource ? { sourceId } : {}),
     ...(absent.length > 0 ? { absent } : {}),

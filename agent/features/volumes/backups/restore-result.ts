@@ -5,7 +5,7 @@ import type { NodeId } from "../../../../core/ids.ts";
 import { chooseCopy } from "../../../../core/inventory/choose-copy.ts";
 import { shortId, type RestoreDetails, type RestoreSlot } from "../../../../core/objects/backup.ts";
 import { isStateful, moveSlot } from "../../../../core/objects/stateful.ts";
-import type { DataRef, VolumeCopy, VolumeUser } from "../../../../core/objects/volume.ts";
+import type { VolumeCopy, VolumeUser } from "../../../../core/objects/volume.ts";
 import { userKey } from "../../../../core/placement/data-places.ts";
 import { nameOf } from "../../../../core/scheduler/home.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
@@ -77,12 +77,7 @@ export function completeSlot(
       edits.set(copy, { repository, repositoryId: undefined });
     const isOwner = (it: VolumeUser) => !it.hasLeft && !isGuestOf(view, it, user, slot, name);
     chooseCopy(view, edits, copy, users.filter(isOwner));
-    continueData(
-      edits,
-      copy,
-      slot.data?.find((it) => it.name === name),
-      newId,
-    );
+    continueData(edits, copy, slot, newId);
     repairSharers(view, edits, copy, details.lostSharers);
   }
   actions.push(
@@ -194,14 +189,16 @@ export function withLastSavedData(view: ClusterView, slot: RestoreSlot): Restore
 function continueData(
   edits: VolumeEdits,
   copy: VolumeCopy,
-  saved: DataRef | undefined,
+  { data: continued, savedEpoch }: RestoreSlot,
   newId: string,
 ): void {
+  const saved = continued?.find(({ name }) => name === copy.name);
+  const floor = savedEpoch ?? saved?.epoch;
   const twins = edits
     .copies(copy.name)
     .filter(({ nodeId, data }) => nodeId !== copy.nodeId && data && data.id === saved?.id);
   const isInUse = twins.some(({ stale, users }) => !stale && users.some((it) => !it.hasLeft));
-  if (!saved || isInUse) return void edits.setData(copy, newId);
-  for (const twin of twins) edits.setData(twin, newId, saved.epoch);
-  edits.setData(copy, saved.id, saved.epoch);
+  if (!saved || isInUse) return void edits.setData(copy, newId, floor);
+  for (const twin of twins) edits.setData(twin, newId, floor);
+  edits.setData(copy, saved.id, floor);
 }

@@ -158,6 +158,20 @@ test.each(["host-n1", "host-n2"])(
   },
 );
 
+test("a snapshot that a user has given up is no default, although the state lacked its history", async () => {
+  const cluster = aBackupCluster({ replicas: 1, labels: { "shoal.stateful": "true" } }, 2);
+  const { repository, restore, rowsOf } = cluster;
+  cluster.write(1, "first");
+  await cluster.backUp();
+  const [first = expect.unreachable()] = repository;
+  const tags = first.tags.map((it) => it.replace(/^data=.*/, "data=data~forked~9"));
+  repository.push({ id: "f".repeat(64), atMs: first.atMs + 1, tags, rows: ["given up"] });
+  await restore({ snapshotRef: first.id });
+  cluster.setState(cluster.nodeOf(1) ?? "", "down");
+  expect((await restore({ isLostOnly: true })).problems).toEqual([]);
+  expect(rowsOf(1)).toEqual(["first"]);
+});
+
 test("a stateful slot that was scaled away waits for its snapshot when it returns", async () => {
   const { recover, scale, rowsOf } = await aRecovery({ "shoal.stateful": "true" }, [], {}, 2);
   expect(await recover()).toContain("is recovered");
