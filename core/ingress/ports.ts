@@ -62,6 +62,16 @@ export function isListening({ status }: Task, port: number): boolean | undefined
 export const answerOf = ({ status }: Task, target: Pick<Route, "port" | "protocol">) =>
   status.portsSeen?.find(({ port }) => port === targetKey(target));
 
+/** Returns all routes that a node probes for the targets. */
+export const routesOf = (targets: readonly RouteTarget[]): Route[] =>
+  targets.flatMap((it) => [it, ...(it.others ?? [])]);
+
+/** Returns the server error of the route in the task's last probe. A closed port has it for all its routes. */
+export function errorStatusOf(task: Task, route: Route): number | undefined {
+  const { status, excused } = answerOf(task, route) ?? {};
+  return status ?? excused?.find((it) => it.route === route.host + route.path)?.status;
+}
+
 /** Returns whether requests to the target reach the task and succeed, or undefined if its node has not said so. */
 export function servesTarget(
   task: Task,

@@ -229,7 +229,6 @@ export type TaskStatus = {
  * Whether a task was found listening on a port. `port` is a value such as `80/tcp`, or `any` for any port. A port is
  * recorded as closed only after it has stayed closed for a while. `80/http` and `80/h2c` say whether the task answers
  * on that port as its route needs. If not, `status` is its server error, and is absent if it speaks another protocol.
- * An open one has a `status` if the task's health check excuses the error of its last probe.
  */
 export type PortSeen = {
   port: string;
@@ -237,6 +236,8 @@ export type PortSeen = {
   status?: number;
   /** The route that has failed, unless it is the first one of its port. */
   route?: string;
+  /** The server errors of an open port's routes, which the task's health check excuses. */
+  excused?: RouteError[];
   probeId?: string;
   /** True if the port is open, but only to the container itself. */
   isLoopback?: boolean;
@@ -253,6 +254,7 @@ export type PortSeen = {
   /** In `portsSeenBefore`: the task that is replaced serves this published port until the new one does. */
   isRequired?: true;
 };
+export type RouteError = { route: string; status: number };
 /** A placeholder that matches any listening TCP port. */
 export const ANY_PORT = "any";
 /** In `TaskStatus.listensOn`, any Unix socket that has a path. */

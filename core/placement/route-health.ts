@@ -17,8 +17,10 @@ import { ROUTE_LABELS } from "../ingress/labels.ts";
 import {
   answerOf,
   distinctTargets,
+  errorStatusOf,
   isListening,
   originalTargetsOf,
+  routesOf,
   routeTargetsOf,
   servesTarget,
 } from "../ingress/ports.ts";
@@ -100,9 +102,9 @@ export const declaredTargetsOf = ({ spec }: Service) =>
 /** Returns the service's probed routes, each with the server error of a ready task's last probe, if any. */
 export function probedRoutesOf(view: TaskView, service: Service) {
   const ready = view.tasksByService(service.id).filter((task) => isReady(view, task));
-  return declaredTargetsOf(service).flatMap((target) => {
+  return routesOf(declaredTargetsOf(service)).flatMap((target) => {
     const answers = ready.flatMap((task) => answerOf(task, target) ?? []);
-    const { status } = answers.find((it) => it.status) ?? {};
+    const status = ready.map((task) => errorStatusOf(task, target)).find(Boolean);
     return answers.some(({ isOpen }) => isOpen) ? { route: target.host + target.path, status } : [];
   });
 }

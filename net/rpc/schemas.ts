@@ -155,6 +155,10 @@ export const taskStatus = z.object({
         probeId: shortText.exactOptional(),
         isLoopback: z.boolean().exactOptional(),
         route: displayText.exactOptional(),
+        excused: z
+          .array(z.object({ route: displayText, status: count }))
+          .max(16)
+          .exactOptional(),
         otherPort: count.exactOptional(),
         isOnDemand: z.literal(true).exactOptional(),
         wasOpen: z.literal(true).exactOptional(),

@@ -2,7 +2,7 @@
  * Finds the routes that a deployment has broken behind a passing health check, such as a proxy's static one. Some
  * routes always answer with a server error, so only those count that worked before.
  */
-import { answerOf } from "../../../core/ingress/ports.ts";
+import { errorStatusOf } from "../../../core/ingress/ports.ts";
 import type { Route } from "../../../core/objects/ingress.ts";
 import { listenMsOf } from "../../../core/objects/listen.ts";
 import type { Service } from "../../../core/objects/service.ts";
@@ -26,8 +26,8 @@ export function findBrokenRoute(
   // The old replicas prove nothing for a canary.
   const current = tasks.filter((it) => !isOutdated(service, it));
   const [task] = current;
-  const target = targets.find((it) => current.every((each) => answerOf(each, it)?.status));
-  const status = task && target && answerOf(task, target)?.status;
+  const target = targets.find((it) => current.every((each) => errorStatusOf(each, it)));
+  const status = task && target && errorStatusOf(task, target);
   if (!status) return undefined;
   const fault = serverErrorOf(target.host + target.path, status);
   const text = `a task passes its health check, but ${fault.text}, unlike before the deployment`;

@@ -2,7 +2,7 @@
  * Has a stack's routes probed and its health checks run again at the end of the stability period, because a backend can
  * break an unchanged service, and a new task can break after its first answer.
  */
-import { answerOf } from "../../../core/ingress/ports.ts";
+import { answerOf, routesOf } from "../../../core/ingress/ports.ts";
 import type { Stack } from "../../../core/objects/stack.ts";
 import type { Task } from "../../../core/objects/task.ts";
 import { declaredTargetsOf, isReady } from "../../../core/placement/route-health.ts";
@@ -42,7 +42,7 @@ export function requestProbes(
       tasks.some((task) => hasAnswers(task) && answerOf(task, it)?.probeId !== probeId),
     );
     if (!open && !tasks.some((it) => hasCheck(it) && it.status.checkedFor !== probeId)) {
-      const worked = targets.filter((it) => working.has(it.host + it.path));
+      const worked = routesOf(targets).filter((it) => working.has(it.host + it.path));
       return {
         ...sample,
         ...(service && findBrokenRoute(view, service, tasks.filter(hasAnswers), worked)),

@@ -6,9 +6,9 @@
 import type { UnixMs } from "../../../core/ids.ts";
 import { routeName } from "../../../core/ingress/labels.ts";
 import { targetKey, targetsOf } from "../../../core/ingress/ports.ts";
-import type { RouteTarget } from "../../../core/objects/ingress.ts";
+import type { Route, RouteTarget } from "../../../core/objects/ingress.ts";
 import { compareDefaultRoutePriority, type Network } from "../../../core/objects/network.ts";
-import type { Task } from "../../../core/objects/task.ts";
+import type { RouteError, Task } from "../../../core/objects/task.ts";
 import { shouldRun } from "../../../core/placement/slot.ts";
 import type { ObservedContainer, RouteAnswer } from "./observed.ts";
 import type { ProbeRoute, RouteFault } from "./probe-route.ts";
@@ -32,7 +32,7 @@ type Probe = {
   last?: {
     atMs: UnixMs;
     fault?: Fault & { sinceMs: UnixMs };
-    excused?: { status: number; sinceMs: UnixMs };
+    excused?: { errors: RouteError[]; sinceMs: UnixMs };
   };
   isRunning?: boolean;
   /** True once any probe of this process has ended. */
@@ -43,27 +43,37 @@ type AnswerDeps = { probeRoute: ProbeRoute; nowMs(): UnixMs; wake(): void };
 
 export function createAnswerWatch({ probeRoute, nowMs, wake }: AnswerDeps) {
   let probes = new Map<string, Probe>();
+  const errorsOf = async (address: string, routes: Route[], timeoutMs: number) => {
+    const faults = await Promise.all(routes.map((it) => probeRoute(address, it, timeoutMs)));
+    return routes.flatMap(({ host, path }, at): RouteError[] => {
+      const { status } = faults[at] ?? {};
+      return status ? [{ route: host + path, status }] : [];
+    });
+  };
   const run = async (probe: Probe, address: string, target: RouteTarget, hasCheck: boolean) => {
     probe.isRunning = true;
     const isBrief = hasCheck && !probe.isRepeat;
     const timeoutMs = isBrief ? TIMEOUT_MS.brief : TIMEOUT_MS.full;
     let found: Fault | undefined = await probeRoute(address, target, timeoutMs);
-    // With a health check, only the protocol and a hang count, which one route shows.
     for (const other of (!hasCheck && target.others) || []) {
       if (found) break;
       const fault = await probeRoute(address, other, timeoutMs);
       found = fault && { ...fault, route: `${other.host}${other.path}` };
     }
-    const atMs = nowMs();
-    const { sinceMs = atMs } = probe.last?.fault ?? {};
-    const excusedSinceMs = probe.last?.excused?.sinceMs ?? atMs;
     const isExcused = hasCheck && found?.status !== undefined && (isBrief || !found.isHung);
     const isFault = found !== undefined && !isExcused;
     const status = isExcused && !found?.isHung ? found?.status : undefined;
+    const errors = status ? [{ route: target.host + target.path, status }] : [];
+    // With a health check, only the protocol and a hang are faults, which one route shows.
+    if (hasCheck && !isFault && target.others)
+      errors.push(...(await errorsOf(address, target.others, timeoutMs)));
+    const atMs = nowMs();
+    const { sinceMs = atMs } = probe.last?.fault ?? {};
+    const excusedSinceMs = probe.last?.excused?.sinceMs ?? atMs;
     probe.last = {
       atMs,
       ...(isFault && { fault: { ...found, sinceMs } }),
-      ...(status && { excused: { status, sinceMs: excusedSinceMs } }),
+      ...(errors.length > 0 && { excused: { errors, sinceMs: excusedSinceMs } }),
     };
     probe.isRunning = false;
     probe.isRepeat = true;
@@ -112,7 +122,7 @@ export function createAnswerWatch({ probeRoute, nowMs, wake }: AnswerDeps) {
           isPassed: last !== undefined && !fault,
           isNew,
           fault,
-          excusedStatus: last?.excused?.status,
+          excused: last?.excused?.errors,
         };
       }
       containers.set(taskId, { ...container, answers });

@@ -225,12 +225,12 @@ export function portsSeen(
     const known = before?.find(
       (it) => it.port === port && !(it.isOpen && container.answers?.[port]?.isNew),
     );
-    const status = container.answers?.[port]?.excusedStatus;
+    const { excused } = container.answers?.[port] ?? {};
     const answer = passes(container, port)
       ? {
           port,
           isOpen: true,
-          ...(status && { status }),
+          ...(excused && { excused }),
           ...(task.probeId && { probeId: task.probeId }),
         }
       : (faultSeen(task, container, port, known) ?? known);

@@ -1,6 +1,6 @@
 /** The observed state of the engine's containers and networks, in the form used by the task state machine. */
 import type { UnixMs } from "../../../core/ids.ts";
-import type { TaskStatus } from "../../../core/objects/task.ts";
+import type { RouteError, TaskStatus } from "../../../core/objects/task.ts";
 
 export type ObservedContainer = {
   id: string;
@@ -56,8 +56,8 @@ export type RouteAnswer = {
   isPassed: boolean;
   /** True if the task's earlier results for this port were for another hostname or path. */
   isNew?: boolean;
-  /** The server error of the last probe, if the task's health check excuses it. */
-  excusedStatus?: number | undefined;
+  /** The server errors of the last probe, if the task's health check excuses them. */
+  excused?: RouteError[] | undefined;
   /** `status` is absent if the task speaks another protocol. Each probe has had a fault for `forMs`. */
   fault?: { status: number | undefined; route?: string | undefined; forMs: number } | undefined;
 };

@@ -315,6 +315,14 @@ describe("server errors behind a passing health check", () => {
     expect(s.stack().revisions.at(-1)?.workingRoutes).toBeUndefined();
   });
 
+  test("count on a port's second route", () => {
+    const { s, withBackend } = begin();
+    const labels = { "shoal.ingress.host": "shop.test,www.test" };
+    for (const image of ["listens:9", "errors:9"]) withBackend(image, ROLLBACK, { labels });
+    expect(s.outcomes()).toBe("converged failed converged");
+    expect(s.cause()?.message).toContain("answers GET www.test/ only with status 502");
+  });
+
   test("fail each further attempt until the route works", () => {
     const { s, withBackend } = begin();
     for (const image of ["listens:9", "errors:9", "errors:9"]) withBackend(image, {});

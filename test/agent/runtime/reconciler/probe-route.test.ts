@@ -152,10 +152,17 @@ test("errors on a port's second hostname count, and name it", async () => {
   expect(await run(150, { status: 500 })).toEqual({ ...CLOSED, status: 500, route: "b.test/" });
 });
 
+test("behind a health check, errors on a port's second hostname are reported", async () => {
+  const { run } = follow({ health: "healthy" }, ["a.test", "b.test"]);
+  expect(await run(15)).toEqual(OPEN);
+  const excused = [{ route: "b.test/", status: 500 }];
+  expect(await run(150, { status: 500 })).toEqual({ ...OPEN, excused });
+});
+
 test("a task with a health check may answer with any status, but must speak the protocol and not hang", async () => {
   const { run, state } = follow({ health: "healthy" });
   expect([await run(600, { status: 500 }), state.probeCount]).toEqual([
-    { ...OPEN, status: 500 },
+    { ...OPEN, excused: [{ route: "a.test/", status: 500 }] },
     10,
   ]);
   const hang = { status: 504, isHung: true } as const;
@@ -173,7 +180,10 @@ test("an excused error is probed again soon while a deployment waits, and later 
   task.probeId = "a";
   const fault = { status: 502 };
   const open = { ...OPEN, probeId: "a" };
-  expect([await run(30, fault), await run(8)]).toEqual([{ ...open, ...fault }, open]);
+  expect([await run(30, fault), await run(8)]).toEqual([
+    { ...open, excused: [{ route: "a.test/", ...fault }] },
+    open,
+  ]);
   await run(600, fault);
   state.probeCount = 0;
   await run(600, fault);
