@@ -132,10 +132,7 @@ export function projectName(
 ): string {
   const explicit = given || env("COMPOSE_PROJECT_NAME") || undefined;
   const report = newReport(files);
-  const written =
-    explicit ??
-    files.map((file) => nameIn(report, file, env)).findLast(Boolean) ??
-    basename(directory);
+  const written = explicit ?? nameIn(report, files, env) ?? basename(directory);
   throwProblems(report);
   // Unlike a project name, a stack name cannot end with a separator.
   const name = (written.toLowerCase().match(/[a-z0-9]+|[_-]/g) ?? [])

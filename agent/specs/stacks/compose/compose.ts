@@ -13,14 +13,7 @@ import { checkStartOrder } from "./depends.ts";
 import { environmentFiles } from "./environment.ts";
 import { interpolateTree } from "./interpolate.ts";
 import { checkKeys } from "./keys.ts";
-import {
-  checkLength,
-  count,
-  counted,
-  limitReads,
-  SERVICES_MAX,
-  TOO_MANY_SERVICES,
-} from "./limits.ts";
+import { count, counted, limitReads, SERVICES_MAX, TOO_MANY_SERVICES } from "./limits.ts";
 import { mergeFiles } from "./merge.ts";
 import {
   type ComposeInput,
@@ -49,6 +42,7 @@ import {
   warn,
 } from "./report.ts";
 import { readService } from "./service.ts";
+import { checkCounts } from "./yaml-document.ts";
 
 const SERVICE_KEY = /^[a-zA-Z0-9._-]+$/;
 
@@ -165,12 +159,9 @@ export function neededImages(input: Omit<ComposeInput, "contents" | "stack">): s
   );
 }
 
-/** @throws {ClusterError} with code `invalid-argument` for missing or overlong files, or a bad variable. */
+/** @throws {ClusterError} with code `invalid-argument` for missing or oversized files, or a bad variable. */
 function checkInput(report: Report, { files, env }: Pick<ComposeInput, "files" | "env">): void {
-  checkLength(
-    report,
-    files.reduce((sum, { text }) => sum + text.length, 0),
-  );
+  checkCounts(report, files);
   for (const [name, value] of Object.entries(env)) {
     if (value.includes(NUL)) reportProblem(report, undefined, `Variable ${name}: ${NUL_PROBLEM}`);
   }

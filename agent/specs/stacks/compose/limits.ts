@@ -9,6 +9,7 @@ import { failAt, type Report } from "./report.ts";
 /** The maximum total length of a stack's Compose files. */
 const FILES_LENGTH_MAX = 1024 * 1024;
 export const DEPTH_MAX = 60;
+export const TOO_DEEP = `nested more than ${DEPTH_MAX} levels deep: simplify the file`;
 export const SERVICES_MAX = 500;
 export const TOO_MANY_SERVICES = `more than ${SERVICES_MAX} services are defined: split the stack`;
 export const VALUES_MAX = 200_000;

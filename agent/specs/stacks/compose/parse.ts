@@ -18,7 +18,7 @@ import { count, DEPTH_MAX } from "./limits.ts";
 import type { ComposeFile } from "./model.ts";
 import type { Mapping, Node, SourcePosition } from "./node.ts";
 import { failAt, NUL, NUL_PROBLEM, type Report, reportProblem, shortened } from "./report.ts";
-import { readDocument } from "./yaml-document.ts";
+import { checkCounts, readDocument } from "./yaml-document.ts";
 
 /** Only the first few YAML errors are reported, because later errors are usually caused by the first. */
 const YAML_ERRORS_MAX = 3;
@@ -35,6 +35,7 @@ type Parsing = {
  * @throws {ClusterError} with code `invalid-argument` if the file exceeds a limit.
  */
 export function parseFile(report: Report, { name: file, text }: ComposeFile): Mapping | undefined {
+  checkCounts(report, [{ name: file, text }]);
   const lines = new LineCounter();
   const placeOf = (offset = 0): SourcePosition => {
     const { line, col } = lines.linePos(offset);
@@ -128,7 +129,6 @@ function toNode(
     const problem = `nested more than ${DEPTH_MAX} levels deep after expanding aliases`;
     failAt(parsing.report, position, `${path}: ${problem}: simplify the file`);
   }
-  count(parsing.report, "aliases", place, 1, 0);
   if (isAlias(yamlNode)) {
     const target = parsing.targets.get(yamlNode);
     if (target) return toNode(parsing, target, path, depth + 1);
@@ -139,6 +139,7 @@ function toNode(
     );
     return undefined;
   }
+  count(parsing.report, "aliases", place, 1, 0);
   if (isMap(yamlNode)) {
     const entries = new Map<string, Node>();
     const inherited = new Map<string, Node>();

@@ -12,7 +12,7 @@ import { interpolateTree } from "./interpolate.ts";
 import { checkKeys } from "./keys.ts";
 import { checkLength, count, counted } from "./limits.ts";
 import { mergeKeepingTags, mergeProjectFiles } from "./merge.ts";
-import type { Lookup, ProjectPath } from "./model.ts";
+import type { ComposeFile, Lookup, ProjectPath } from "./model.ts";
 import {
   entriesOf,
   isNull,
@@ -29,6 +29,7 @@ import { parseFile } from "./parse.ts";
 import { isRemote, joinPath, resolvePaths, withRelativeSources } from "./project-paths.ts";
 import { child, readBoolean, readList, readMap, readText, readTexts } from "./read.ts";
 import { type Report, reportInvalidValue, reportProblem, throwProblems } from "./report.ts";
+import { checkCounts } from "./yaml-document.ts";
 
 /** The maximum depth of `include` and of `extends`. */
 const DEPTH_MAX = 30;
@@ -62,22 +63,23 @@ type Scope = { directory: string; env: Lookup; parents: string[]; extended: Map<
 
 /** @throws {ClusterError} with code `invalid-argument` if a file is missing, too large or cannot be parsed. */
 export function readProjectFiles(report: Report, sources: ProjectSources): Mapping {
+  const texts = sources.files.map((name) => ({ name, text: sources.text(name) ?? "" }));
+  if (texts.length > 1) checkCounts(report, texts);
   const loading = { report, sources, length: 0 };
   const scope = { directory: ".", env: sources.env, parents: [], extended: new Map() };
   const files = sources.files.map((name) => loadFile(loading, scope, name, undefined));
   return selectProfiles(report, mergeProjectFiles(files), sources.profiles);
 }
 
-/** Returns the top-level `name` of a Compose file, or undefined if it has none or is invalid. */
-export function nameIn(
-  report: Report,
-  file: { name: string; text: string },
-  env: Lookup,
-): string | undefined {
-  checkLength(report, file.text.length);
-  const name = child(parseFile(report, file), "name");
-  const top = name && interpolateTree(report, env, mapNode(name, [["name", name]]), true);
-  return readText(report, child(top, "name")) || undefined;
+/** Returns the last top-level `name` of the Compose files, ignoring those that are invalid. */
+export function nameIn(report: Report, files: ComposeFile[], env: Lookup): string | undefined {
+  checkCounts(report, files);
+  const names = files.map((file) => {
+    const name = child(parseFile(report, file), "name");
+    const top = name && interpolateTree(report, env, mapNode(name, [["name", name]]), true);
+    return readText(report, child(top, "name"));
+  });
+  return names.findLast(Boolean);
 }
 
 /** Reports a problem after which the project cannot be read further. */

@@ -1,8 +1,8 @@
 /**
- * Counts the values of a YAML text without parsing it, because the YAML library needs seconds to get to the limit. For
- * a valid file, the result is never above the exact count of parse.ts.
+ * Counts the values, levels and services of a YAML text without parsing it, because the YAML library needs seconds to
+ * get to a limit. For a valid file, no result is above the exact one.
  */
-import { DEPTH_MAX } from "./limits.ts";
+import { DEPTH_MAX, SERVICES_MAX, TOO_DEEP, TOO_MANY_SERVICES } from "./limits.ts";
 
 /** `size` is the number of values below the anchor, and stays 0 until its end is found. */
 type Anchor = { size: number; startCount: number; depth: number; column: number; isOfKey: boolean };
@@ -15,12 +15,21 @@ const FLOW_PLAIN_END = /:(?![^ \t\r\n,[\]{}])|[ \t\r\n]#|[,[\]{}]/g;
 const BLANK_OR_INDENT = /\n( *)[ \t\r]*(\n)?/y;
 const DOCUMENT_MARK = /(?:---|\.\.\.)(?![^ \t\r\n])|%[^\n]*/y;
 const BEFORE_COLLECTION = /[ \t]*(?:([[{])|[#\r\n])/y;
+const SERVICES_KEY = /^(["']?)services\1 ?:(?:\s|(?<=["']:))/;
 
-/** Stops past `max`, or at nesting that the parser refuses. `aliased` is the part of `count` that aliases add. */
-export function countValues(text: string, max: number): { count: number; aliased: number } {
+/** `aliased` is the part of `count` that aliases add. `excess` is the place of too many levels or services. */
+type Counts = { count: number; aliased: number; excess?: { offset: number; message: string } };
+
+/** Stops past `max`, or at an excess. */
+export function countValues(text: string, max: number): Counts {
   const anchors = new Map<string, Anchor>();
   const open: Anchor[] = [];
-  let [count, aliased, depth, entriesInLine] = [1, 0, 0, 0];
+  /** The columns of the open block collections. `depth` is the number of open flow collections. */
+  const columns: number[] = [];
+  let [count, aliased, depth] = [1, 0, 0];
+  /** The offsets of the services, while their section is being read. */
+  let services: number[] | undefined;
+  let excess: Counts["excess"];
   let at = text.startsWith("\ufeff") ? 1 : 0;
   let lineStart = at;
   /** The column of the block entry whose value is being read, and that of the node that may be the next key. */
@@ -49,13 +58,23 @@ export function countValues(text: string, max: number): { count: number; aliased
       at++;
     }
   };
+  const addValue = (offset: number) => {
+    count++;
+    const level = columns.length + depth;
+    if (level > DEPTH_MAX) excess = { offset, message: TOO_DEEP };
+    if (level === 1) services = SERVICES_KEY.test(text.slice(offset, offset + 16)) ? [] : undefined;
+    if (level !== 2 || !services || text.startsWith("<<", offset)) return;
+    if (services.push(offset) > SERVICES_MAX)
+      excess = { offset: services[0] ?? 0, message: `services: ${TOO_MANY_SERVICES}` };
+  };
   const startEntry = (indicator: string, column: number) => {
     // A list may be indented as little as its key.
     closeWhile(
       (it) => column < it.column || (column === it.column && !(indicator === "-" && it.isOfKey)),
     );
-    if (indicator !== "?") count++;
-    entriesInLine++;
+    while ((columns.at(-1) ?? -1) >= column) columns.pop();
+    columns.push(column);
+    if (indicator !== "?") addValue(lineStart + column);
     [parent, nodeColumn, isOfKey] = [column, -1, indicator !== "-"];
   };
   const readProperty = (char: string) => {
@@ -74,19 +93,19 @@ export function countValues(text: string, max: number): { count: number; aliased
     if (bracket || (next !== undefined && depth === 0)) open.push(anchor);
   };
 
-  while (at < text.length && count <= max && depth + entriesInLine <= 2 * DEPTH_MAX) {
+  while (at < text.length && count <= max && !excess) {
     const column = at - lineStart;
     const mark = column === 0 && depth === 0 ? match(DOCUMENT_MARK)?.[0] : undefined;
     const char = mark ?? text.charAt(at);
     at += char.length;
-    if (char === "\n") [lineStart, nodeColumn, entriesInLine] = [at, -1, 0];
+    if (char === "\n") [lineStart, nodeColumn] = [at, -1];
     if (char === "#") skipTo(LINE_END);
     if (mark || char === "#" || BLANKS.includes(char)) continue;
 
     const isEnd = char === "]" || char === "}";
     const isSpaced = BLANKS.includes(text.charAt(at));
     const isKeyEnd = char === ":" && depth > 0 && isAfterJson;
-    if (isItemDue && !isEnd) count++;
+    if (isItemDue && !isEnd) addValue(at - 1);
     isItemDue = char === "[" || char === "{" || (char === "," && depth > 0);
     isAfterJson = isEnd || char === '"' || char === "'";
     if (nodeColumn < 0) nodeColumn = column;
@@ -108,5 +127,5 @@ export function countValues(text: string, max: number): { count: number; aliased
       if (text[at] !== ":") skipScalarLines();
     }
   }
-  return { count, aliased };
+  return { count, aliased, ...(excess && { excess }) };
 }

@@ -4,19 +4,21 @@
  */
 import {
   Composer,
-  CST,
+  type CST,
   type Document,
   Lexer,
   type LineCounter,
   Parser,
   YAMLParseError,
 } from "yaml";
-import { DEPTH_MAX, SERVICES_MAX, TOO_MANY_SERVICES, VALUES_MAX } from "./limits.ts";
+import { checkLength, DEPTH_MAX, TOO_DEEP, VALUES_MAX } from "./limits.ts";
+import type { ComposeFile } from "./model.ts";
+import { failAt, type Report } from "./report.ts";
 import { countValues } from "./value-count.ts";
 
 /** A file with this many errors or directives outside its document is invalid, so the rest is not read. */
 const STRAY_TOKENS_MAX = 100;
-/** The checks here can overcount by this much. The exact ones follow when the document is complete. */
+/** The parser's stack can overstate the depth by this much. The exact check follows when the document is complete. */
 const MARGIN = 3;
 /** A file with less punctuation is parsed quickly, and parse.ts can then name the value that passes the limit. */
 const QUICK_PUNCTUATION_MAX = 25_000;
@@ -25,7 +27,6 @@ type Fail = (offset: number, message: string) => never;
 
 /** Returns the file's document with its errors. Calls `fail` if the file exceeds a limit. */
 export function readDocument(text: string, lines: LineCounter, fail: Fail): Document {
-  checkValueCount(text, fail);
   lines.addNewLine(0);
   // The library's duplicate key check is quadratic, so it is disabled and parse.ts checks instead.
   const composer = new Composer({ merge: true, version: "1.2", uniqueKeys: false });
@@ -40,12 +41,36 @@ export function readDocument(text: string, lines: LineCounter, fail: Fail): Docu
   return document;
 }
 
-function checkValueCount(text: string, fail: Fail): void {
-  if (text.split(/[-,:[{]/, QUICK_PUNCTUATION_MAX + 1).length <= QUICK_PUNCTUATION_MAX) return;
-  const { count, aliased } = countValues(text, VALUES_MAX);
-  if (count <= VALUES_MAX) return;
-  const remedy = aliased > 0 ? " after expanding aliases: simplify the file" : ": split the stack";
-  fail(0, `the file has more than ${VALUES_MAX} values${remedy}`);
+/**
+ * Checks files that are about to be parsed, together with those that have been.
+ * @throws {ClusterError} with code `invalid-argument` if they have too many characters, values, levels or services.
+ */
+export function checkCounts(report: Report, files: readonly ComposeFile[]): void {
+  checkLength(
+    report,
+    files.reduce((sum, { text }) => sum + text.length, 0),
+  );
+  let total = report.totals["aliases"]?.values ?? 0;
+  for (const { name: file, text } of files) {
+    const fail: Fail = (offset, message) => {
+      const lines = text.slice(0, offset).split("\n");
+      return failAt(
+        report,
+        { file, line: lines.length, column: (lines.at(-1)?.length ?? 0) + 1 },
+        message,
+      );
+    };
+    const isQuick = text.split(/[-,:[{]/, QUICK_PUNCTUATION_MAX).length < QUICK_PUNCTUATION_MAX;
+    const { count, aliased, excess } = countValues(text, VALUES_MAX);
+    if (excess) fail(excess.offset, excess.message);
+    total += count;
+    if (total <= VALUES_MAX) continue;
+    if (isQuick && count > VALUES_MAX) return;
+    const subject = count > VALUES_MAX ? "the file has" : "the files have";
+    const remedy =
+      aliased > 0 ? " after expanding aliases: simplify the file" : ": split the stack";
+    fail(0, `${subject} more than ${VALUES_MAX} values${remedy}`);
+  }
 }
 
 function* tokensOf(text: string, lines: LineCounter, fail: Fail): Generator<CST.Token> {
@@ -57,19 +82,7 @@ function* tokensOf(text: string, lines: LineCounter, fail: Fail): Generator<CST.
       const isStray = token.type === "error" || token.type === "directive";
       if (isStray && ++strayCount > STRAY_TOKENS_MAX) return yield* parser.end();
     }
-    const { stack, offset } = parser;
-    if (stack.length > DEPTH_MAX + MARGIN)
-      fail(offset, `nested more than ${DEPTH_MAX} levels deep: simplify the file`);
-    const [, top, section] = stack;
-    if (!isMap(top) || !isMap(section) || section.items.length <= SERVICES_MAX + MARGIN) continue;
-    if (CST.resolveAsScalar(top.items.at(-1)?.key, false, () => {})?.value === "services")
-      fail(section.offset, `services: ${TOO_MANY_SERVICES}`);
+    if (parser.stack.length > DEPTH_MAX + MARGIN) fail(parser.offset, TOO_DEEP);
   }
   return yield* parser.end();
-}
-
-function isMap(token: CST.Token | undefined): token is CST.BlockMap | CST.FlowCollection {
-  return (
-    token?.type === "block-map" || (token?.type === "flow-collection" && token.start.source === "{")
-  );
 }

@@ -1,9 +1,12 @@
 import { expect, test } from "bun:test";
 import fc from "fast-check";
 import { stringify } from "yaml";
+import { convertStack } from "../../../../../agent/specs/stacks/compose/inputs.ts";
 import { parseFile } from "../../../../../agent/specs/stacks/compose/parse.ts";
+import { nameIn } from "../../../../../agent/specs/stacks/compose/project-files.ts";
 import { newReport } from "../../../../../agent/specs/stacks/compose/report.ts";
 import { countValues } from "../../../../../agent/specs/stacks/compose/value-count.ts";
+import { numbered } from "../../../../fixtures/fuzz.ts";
 
 /** Returns the parser's count, or undefined if the file is invalid. */
 function exactCount(text: string): number | undefined {
@@ -34,7 +37,38 @@ test.each([
 ])("in %j, aliases add %d values", (text, aliased) => {
   const result = countValues(text, Infinity);
   expect(result.aliased).toBe(aliased);
-  expect(result.count).toBeLessThanOrEqual(exactCount(text) ?? -1);
+  expect(result.count).toBe(exactCount(text) ?? -1);
+});
+
+const entries = (count: number) => numbered(count, (i) => `  s${i}:\n    dns:\n    - a\n`);
+
+test.each<[string, number, (count: number) => string]>([
+  ["levels of brackets", 60, (n) => `a: ${"[".repeat(n)}${"]".repeat(n)}`],
+  ["levels of lists", 60, (n) => `a:\n ${"- ".repeat(n - 1)}b`],
+  ["levels of maps", 60, (n) => numbered(n, (i) => `${" ".repeat(i)}a:\n`)],
+  ["services", 500, (n) => `services:\n  <<: {}\n${entries(n)}volumes:\n${entries(600)}`],
+  [
+    "services after a nested key",
+    500,
+    (n) => `x-a:\n services:\n${entries(600)}services:\n${entries(n)}`,
+  ],
+  [
+    "services in JSON",
+    500,
+    (n) => `{"services":{${numbered(n, (i) => `"s${i}":{"a":1,"b":2},`)}}}`,
+  ],
+])("finds too many %s, past %d, without parsing", (_, limit, textOf) => {
+  expect(exactCount(textOf(limit))).toBeDefined();
+  expect(countValues(textOf(limit + 1), Infinity).excess?.message).toContain(`more than ${limit}`);
+});
+
+test("files with too many values in sum are refused before the first is parsed", () => {
+  // The parser would refuse the first file for its recursive alias.
+  const text = `x-a: &a [*a]\nx-b: [${"a,".repeat(100_000)}]`;
+  const files = ["a.yml", "b.yml"].map((name) => ({ name, text }));
+  const message = "b.yml:1:1: the files have more than 200000 values: split the stack";
+  expect(() => convertStack({ stack: "s", env: {}, contents: {}, files })).toThrow(message);
+  expect(() => nameIn(newReport(), files, () => undefined)).toThrow(message);
 });
 
 test("a valid file never has fewer values than were counted", () => {
