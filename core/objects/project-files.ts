@@ -11,6 +11,8 @@ export const BUNDLE_ARCHITECTURE = "any";
 export const BUNDLE_LABEL = "shoal.project.files";
 /** Decides about a file that both the project and a service have changed. Without it, the task fails. */
 export const ON_CONFLICT_LABEL = "shoal.project.on-conflict";
+/** Lists the content of mounted paths that a deployment may leave behind. */
+export const LEAVE_LABEL = "shoal.project.leave";
 export const CONFLICT_POLICIES = ["replace", "keep"] as const;
 export type ConflictPolicy = (typeof CONFLICT_POLICIES)[number];
 

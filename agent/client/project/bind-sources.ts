@@ -1,5 +1,6 @@
 /** Decides how the source of each relative bind mount is sent: in a bundle, or as single configs and secrets. */
 import { readFileSync, realpathSync, type Stats, statSync } from "node:fs";
+import { devNull } from "node:os";
 import { basename, join, relative, resolve } from "node:path";
 import { ClusterError, invalid } from "../../../core/errors.ts";
 import { sizeText } from "../../../core/text.ts";
@@ -15,7 +16,14 @@ import { joinPath } from "../../specs/stacks/compose/project-paths.ts";
 import { IS_LINUX, permissionsOf, withSlashes } from "../client-os.ts";
 import { readNamedPorts } from "./named-ports.ts";
 import { type Bundle, type LocalEntry, packBundle } from "./pack-bundle.ts";
-import { type Found, type Project, REMEDY, type Use, walkDirectory } from "./walk-directory.ts";
+import {
+  type Found,
+  type Project,
+  REMEDY,
+  trackedFiles,
+  type Use,
+  walkDirectory,
+} from "./walk-directory.ts";
 
 /** A deployment is one proposal of at most 4 MiB, in which configs and secrets are encoded as base64. */
 const TOTAL_BYTES_MAX = 2_500_000;
@@ -95,7 +103,12 @@ export function bindSources(project: Project): BindSources {
       bytes < DATA_KINDS.configs.dataBytesMax && totalBytes + bytes <= CONFIG_BYTES_MAX;
     if (Type === "file" && (secrets.size > 0 || (isSmall && !use.isKept)))
       return { Type, Files: files.map(single) };
-    const entries = found.filter((it) => !secrets.has(it)).map((it) => entryOf(root, it, use));
+    const entries = found.flatMap((it) => {
+      const entry = entryOf(root, it, use);
+      if (!secrets.has(it)) return entry;
+      // As a file of the bundle, the secret's mount point leaves a volume together with the secret.
+      return use.isWritable ? { ...entry, size: 0, source: devNull } : [];
+    });
     const { uid, gid } = attributesOf(statSync(project.directory), use);
     const tree: LocalEntry[] =
       Type === "file"
@@ -107,8 +120,11 @@ export function bindSources(project: Project): BindSources {
     const bundle = packBundle(project.stack, path, { uid, gid }, tree);
     bundles.push(bundle);
     const NamedPorts = readNamedPorts(tree);
+    const mayBeData = Type === "file" && use.isKept && bytes > 0;
+    const isUntracked = mayBeData && trackedFiles(project, realpathSync(root)).names?.length === 0;
     return {
       Type,
+      ...(isUntracked && { IsUntracked: true }),
       Files: [...secrets].map(single),
       Bundle: bundle.reference,
       ...(NamedPorts.length > 0 && { NamedPorts }),

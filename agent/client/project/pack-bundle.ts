@@ -13,7 +13,7 @@ import {
   type Owner,
 } from "../../specs/images/bundle.ts";
 import { displayPath } from "../../specs/stacks/compose/project-binds.ts";
-import { pathKey } from "../../specs/stacks/compose/names.ts";
+import { bundleName } from "../../specs/stacks/compose/names.ts";
 
 /** A change of one file sends one layer again, so larger bundles get more of them. */
 const LAYER_BYTES = 4 * 1024 * 1024;
@@ -70,7 +70,7 @@ export function packBundle(stack: string, path: string, owner: Owner, local: Loc
     config: { digest: digestOf(config), size: config.length },
     layers: blobs.map(([digest, { size }]) => ({ digest, size })),
   });
-  const name = `files/${pathKey(path).toLowerCase()}`;
+  const name = bundleName(path);
   const byDigest = new Map(blobs);
   return {
     path: displayPath(path),

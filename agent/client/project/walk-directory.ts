@@ -132,11 +132,8 @@ function isEmptyDirectory(path: string): boolean {
   }
 }
 
-/** Returns a test for the project's own files and the directories that hold them. Names are relative to `root`. */
-function projectFileFilter(
-  { directory, composeFile }: Project,
-  root: string,
-): { keeps(name: string): boolean; reason: string } {
+/** Lists the project's own files at or below `root`. `names` is undefined if git cannot tell. */
+export function trackedFiles({ directory, composeFile }: Project, root: string) {
   const lists = (flags: string[], path: string) =>
     (gitFiles(directory, flags, path)?.length ?? 0) > 0;
   const isCommitted = lists([], composeFile);
@@ -147,6 +144,16 @@ function projectFileFilter(
     isCommitted || lists(flags, composeFile) || lists(flags, directory)
       ? gitFiles(directory, flags, root)
       : undefined;
+  return { names, isCommitted };
+}
+
+/** Returns a test for the project's own files and the directories that hold them. Names are relative to `root`. */
+function projectFileFilter(
+  project: Project,
+  root: string,
+): { keeps(name: string): boolean; reason: string } {
+  const { directory } = project;
+  const { names, isCommitted } = trackedFiles(project, root);
   if (!names) {
     const { uid } = statSync(directory);
     // Docker creates a missing source as root, so only the entries inside it are tested.

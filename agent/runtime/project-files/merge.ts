@@ -107,7 +107,7 @@ export async function merge(tree: Tree, source: Source, input: Merge): Promise<v
       ? "undo the project's change"
       : "remove the file from the project";
     throw invalid(
-      `both the project and a service have changed ${what}. To overwrite the service's version, set ${ON_CONFLICT_LABEL}=replace under deploy.labels. To keep it, set ${ON_CONFLICT_LABEL}=keep, or ${other}`,
+      `both the project and a service have changed ${what}. To keep the service's version, set ${ON_CONFLICT_LABEL}=keep under deploy.labels, or ${other}. To overwrite it, and lose what the service has written, set ${ON_CONFLICT_LABEL}=replace`,
     );
   }
   const paths = new Set(source.entries.map(({ path }) => path));

@@ -32,7 +32,7 @@ import { STATEFUL_LABELS } from "../../../core/objects/stateful.ts";
 import { SUBSET_LABEL } from "../../../core/objects/subset.ts";
 import { MAX_UNAVAILABLE_LABEL } from "../../../core/objects/max-unavailable.ts";
 import { PROGRESS_DEADLINE_LABEL } from "../../../core/orchestrator/progress-deadline.ts";
-import { ON_CONFLICT_LABEL } from "../../../core/objects/project-files.ts";
+import { LEAVE_LABEL, ON_CONFLICT_LABEL } from "../../../core/objects/project-files.ts";
 import { WHEN_SILENT_LABEL } from "../../../core/objects/when-silent.ts";
 import { LISTEN_LABEL } from "../../../core/objects/listen.ts";
 import {
@@ -526,6 +526,7 @@ const SERVICE_LABELS: readonly string[] = [
   PUBLISH_LABEL,
   SUBSET_LABEL,
   ON_CONFLICT_LABEL,
+  LEAVE_LABEL,
   ...STATEFUL_LABELS,
   DEPENDS_ON_LABEL,
   ...SCHEDULE_LABELS,

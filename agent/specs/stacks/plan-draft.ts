@@ -12,6 +12,7 @@ import type { Random } from "../../../core/random.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import type { Vault } from "../../platform/sealing/vault.ts";
 import type { FieldChange } from "./diff.ts";
+import type { PathUse } from "./compose/model.ts";
 import type { Scratch } from "./scratch.ts";
 import type { RevisionInputs } from "./stored-inputs.ts";
 
@@ -53,6 +54,8 @@ export type StackDeployment = {
   imageVolumes?: ReadonlyMap<string, readonly string[]> | undefined;
   /** The same for the running images of the services that gain such a volume. */
   runningVolumes?: ReadonlyMap<string, string[]> | undefined;
+  /** What the sources of a project's relative bind mounts became. Absent in a rollback. */
+  paths?: PathUse[];
   /** For a plan that is only shown, the services whose images are yet to be built. */
   unbuilt?: readonly string[];
   /** The names of the services whose file asks for the order start-first. */

@@ -11,11 +11,13 @@ import type { Draft } from "./plan-draft.ts";
 type Mount = {
   Type?: string;
   Source?: string;
+  Target?: string;
+  ReadOnly?: boolean;
   VolumeOptions?: { Labels?: Record<string, string>; Subpath?: string };
 };
 
 /** Returns the service's volumes that stand for a path of the project. */
-function projectVolumesOf({ TaskTemplate }: ServiceSpec) {
+export function projectVolumesOf({ TaskTemplate }: ServiceSpec) {
   const mounts: Mount[] = TaskTemplate.ContainerSpec.Mounts ?? [];
   return mounts.flatMap((mount) => {
     const { Labels, Subpath } = mount.VolumeOptions ?? {};
@@ -23,7 +25,8 @@ function projectVolumesOf({ TaskTemplate }: ServiceSpec) {
     if (path === undefined) return [];
     const policy = Labels?.[ON_CONFLICT_LABEL];
     const isFile = Subpath !== undefined;
-    return [{ name: mount.Source, path, bundle: bundleOf(mount), isFile, policy }];
+    const { Source: name = "", Target: target = "", ReadOnly } = mount;
+    return { name, path, target, bundle: bundleOf(mount), isFile, isWritable: !ReadOnly, policy };
   });
 }
 

@@ -16,7 +16,7 @@ import { LISTEN_LABEL } from "../../../core/objects/listen.ts";
 import { MAX_UNAVAILABLE_LABEL } from "../../../core/objects/max-unavailable.ts";
 import { SITE_LABEL } from "../../../core/objects/node.ts";
 import type { Labels } from "../../../core/objects/object-meta.ts";
-import { ON_CONFLICT_LABEL } from "../../../core/objects/project-files.ts";
+import { LEAVE_LABEL, ON_CONFLICT_LABEL } from "../../../core/objects/project-files.ts";
 import { ON_NODE_REMOVAL_LABEL } from "../../../core/objects/stateful.ts";
 import { SUBSET_LABEL } from "../../../core/objects/subset.ts";
 import { WHEN_SILENT_LABEL } from "../../../core/objects/when-silent.ts";
@@ -34,6 +34,7 @@ const LEVELS: Record<string, number> = {
   [MAX_UNAVAILABLE_LABEL]: 3,
   [SUBSET_LABEL]: 3,
   [ON_CONFLICT_LABEL]: 4,
+  [LEAVE_LABEL]: 4,
   [LOAD_LABEL]: 4,
   [CHECK_INTERVAL_LABEL]: 4,
 };

@@ -7,7 +7,6 @@ import type { Context } from "hono";
 import { z } from "zod";
 import { invalid } from "../../../../core/errors.ts";
 import type { StackModel } from "../../../../core/objects/stack.ts";
-import type { PathUse } from "../../../specs/stacks/compose/model.ts";
 import type { StackDeployment } from "../../../specs/stacks/plan-draft.ts";
 import { decodeText, INVALID_ENCODING } from "../../../platform/host/text-file.ts";
 import { parseBody } from "../../../specs/request/body.ts";
@@ -37,6 +36,7 @@ const projectSchema = z.strictObject({
       z.string(),
       z.strictObject({
         Type: z.enum(["file", "directory", "missing"]),
+        IsUntracked: z.literal(true).exactOptional(),
         Access: z.string().regex(PROJECT_ACCESS).exactOptional(),
         Files: z.array(
           z.strictObject({
@@ -129,12 +129,11 @@ export type DesiredStack = Pick<
   | "base"
   | "imageVolumes"
   | "startsFirst"
+  | "paths"
 > & {
   warnings: string[];
   /** By service name, the key of the service whose `build` produces its image: its own, or one with the same `image`. */
   builtBy?: Record<string, string>;
-  /** What the sources of a project's relative bind mounts became. */
-  paths?: PathUse[];
   /**
    * For a rollback, the image of each service in the revision being restored. If absent, images are resolved through
    * their registries.

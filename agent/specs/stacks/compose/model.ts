@@ -70,6 +70,8 @@ export type ProjectPath = {
   NamedPorts?: string[];
   /** The value of PROJECT_ACCESS_LABEL, for an empty directory that was prepared for another user. */
   Access?: string;
+  /** True for a writable file with content that git does not track, and that may therefore be local data. */
+  IsUntracked?: true;
 };
 
 /** Selects the Compose specification's reading of the files. Paths are relative to the project directory. */

@@ -35,6 +35,8 @@ export function pathKey(path: string): string {
   return `${pathWords(path)}-${digestOf(path).slice(0, 6)}`;
 }
 
+export const bundleName = (path: string) => `files/${pathKey(path).toLowerCase()}`;
+
 /** Names the volume that stands in for an image's `VOLUME`. A global service has no slot. */
 export function imageVolumeName(service: string, path: string, slot: string | undefined): string {
   return `${service}_${pathKey(path)}${slot === undefined ? "" : `-${slot}`}`;

@@ -103,7 +103,14 @@ export function replaceProjectBinds(
     });
   for (const { node, path } of binds) {
     if (!sources.get(path)?.isVolume) continue;
-    const { Access } = sources.get(path) ?? {};
+    const { Access, IsUntracked, onConflict } = sources.get(path) ?? {};
+    // Leaving it out, as in a directory, would empty a file of settings.
+    if (IsUntracked && onConflict !== "keep")
+      reportInvalidValue(
+        report,
+        node,
+        `${displayPath(path)} may be local data, because git does not track it: put an empty file in its place, or, to send it as the content until a service changes it, set ${ON_CONFLICT_LABEL}=keep under deploy.labels. If no service writes to it, mount it with :ro`,
+      );
     const labels = textsNode(node, {
       [PROJECT_PATH_LABEL]: displayPath(path),
       ...(Access && { [PROJECT_ACCESS_LABEL]: Access }),
@@ -202,7 +209,7 @@ function notePolicy(report: Report, sources: Map<string, Source>, service: Node)
 }
 
 /** Returns the rest of `path` if it lies below `directory`. */
-function below(directory: string, path: string): string | undefined {
+export function below(directory: string, path: string): string | undefined {
   if (directory === ".") return /^(?:\/|\.\.?(?:\/|$))/.test(path) ? undefined : path;
   const isBelow = path[directory.length] === "/" && path.startsWith(directory);
   const rest = isBelow ? path.slice(directory.length + 1) : undefined;
@@ -268,7 +275,7 @@ function describeSources(
       warn(
         report,
         bind.node,
-        `${displayPath(path)} has no files and no service writes to it, so it stays empty`,
+        `${displayPath(path)} has no files and no service writes to it, so it is empty unless one has done so before`,
       );
     }
   }

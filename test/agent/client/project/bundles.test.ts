@@ -143,3 +143,25 @@ test("a dnsrr service stops first, so that its next task can have its address", 
   const { service } = load(write(composeFile({ web: { deploy: { endpoint_mode: "dnsrr" } } })));
   expect(service("web").UpdateConfig?.Order).toBe("stop-first");
 });
+
+test("a writable file that git ignores is sent only if it can never overwrite a service's", () => {
+  const loading = (files: Files, policy?: string) => () => {
+    const labels = policy ? { "shoal.project.on-conflict": policy } : {};
+    const web = { volumes: ["./app.db:/app.db:rw"], deploy: { labels } };
+    const cwd = write({ ...composeFile({ web }), ".gitignore": "*.db", "app.db": "x", ...files });
+    expect(Bun.spawnSync(["git", "init"], { cwd }).exitCode).toBe(0);
+    return load(cwd);
+  };
+  expect(loading({})).toThrow("./app.db may be local data");
+  expect(loading({}, "replace")).toThrow("./app.db may be local data");
+  expect(loading({}, "keep")).not.toThrow();
+  expect(loading({ "app.db": "" })).not.toThrow();
+  expect(loading({ ".gitignore": "" })).not.toThrow();
+});
+
+test("the mount point of a secret in a volume is an empty file of the bundle", async () => {
+  expect(await entriesOf(mounting(["./d:/d"], { "d/.env": "A=1" }))).toMatchObject([
+    { path: "" },
+    { path: ".env", size: 0, sha256: Bun.SHA256.hash("", "hex") },
+  ]);
+});

@@ -30,6 +30,7 @@ export function planModel(
   ports: FakePorts,
   name: string,
   model: ComposeResult["model"],
+  paths: ComposeResult["paths"] = [],
 ): StackPlan {
   const withoutData = ({ Data: _data, ...rest }: DataModel) => rest;
   const dataOf = (list: DataModel[]) => new Map(list.map(({ Name, Data }) => [Name, Data]));
@@ -42,6 +43,7 @@ export function planModel(
       configs: model.configs.map(withoutData),
     },
     data: { secrets: dataOf(model.secrets), configs: dataOf(model.configs) },
+    paths,
     prune: true,
     images: new Map(),
     authOf: () => undefined,
