@@ -363,6 +363,8 @@ export function exitText({ status }: Pick<Task, "status">): string {
 function withLastTaskError(message: string | undefined, tasks: readonly Task[]): string {
   // A task that exits with 0 has no error, and that of an earlier task is not the cause.
   const named = tasks.filter(({ id }) => message?.includes(id));
+  if (named.some(({ status }) => status.state === "complete" && status.err === undefined))
+    return `${message}: it exited with code 0: run its program in the foreground, or make it a job if it is meant to finish`;
   const failedTasks = (named.length > 0 ? named : tasks).filter(
     (task) => exitedOnItsOwn(task) && task.status.err !== undefined,
   );

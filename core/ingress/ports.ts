@@ -2,6 +2,7 @@
 import { type Route, ROUTE_PROTOCOLS, type RouteTarget } from "../objects/ingress.ts";
 import { listenMsOf } from "../objects/listen.ts";
 import type { Labels } from "../objects/object-meta.ts";
+import type { WorkingRoutes } from "../objects/stack.ts";
 import type { Task } from "../objects/task.ts";
 import { declaredRoutes, hasRouteLabels } from "./labels.ts";
 
@@ -66,7 +67,19 @@ export const answerOf = ({ status }: Task, target: Pick<Route, "port" | "protoco
 export const routesOf = (targets: readonly RouteTarget[]): Route[] =>
   targets.flatMap((it) => [it, ...(it.others ?? [])]);
 
-/** Returns the server error of the route in the task's last probe. A closed port has it for all its routes. */
+/** A server without its files answers with one of these. So do many working ones, so only a change counts. */
+export const isMissingPage = (status: number | undefined) => status === 403 || status === 404;
+
+/** Reports whether the route's error status is worse than its answer before the deployment. */
+export function isRegression(
+  before: WorkingRoutes,
+  route: string,
+  status: number | undefined,
+): boolean {
+  return isMissingPage(status) ? before[route] === "page" : status !== undefined && route in before;
+}
+
+/** Returns the error status of the route in the task's last probe. A closed port has it for all its routes. */
 export function errorStatusOf(task: Task, route: Route): number | undefined {
   const { status, excused } = answerOf(task, route) ?? {};
   return status ?? excused?.find((it) => it.route === route.host + route.path)?.status;

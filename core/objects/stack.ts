@@ -81,7 +81,7 @@ export type StackRevision = {
   /** The nodes of the stateful services with host directories that this or an earlier revision has removed. */
   formerPins?: { service: string; paths: string[]; slots: Record<number, { nodeId: NodeId }> }[];
   /** The routes that answered below status 500 before the deployment. Removed once the revision has converged. */
-  workingRoutes?: string[];
+  workingRoutes?: WorkingRoutes;
   failure?: DeploymentFailure;
   /** Present while the leader has work left: watching the deployment, or rolling it back after it has failed. */
   supervision?: Supervision;
@@ -209,3 +209,6 @@ export function defaultRollbackTarget(stack: Stack): StackRevision | undefined {
   const qualifies = good ? isGood : ({ outcome }: StackRevision) => outcome !== "failed";
   return revisions.findLast((revision) => qualifies(revision) && !isSameVersion(revision, current));
 }
+
+/** By hostname and path. `no-page` stands for status 403 or 404. */
+export type WorkingRoutes = Record<string, "page" | "no-page">;

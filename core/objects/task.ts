@@ -236,7 +236,7 @@ export type PortSeen = {
   status?: number;
   /** The route that has failed, unless it is the first one of its port. */
   route?: string;
-  /** The server errors of an open port's routes, which the task's health check excuses. */
+  /** The missing pages of an open port's routes, and the server errors that the task's health check excuses. */
   excused?: RouteError[];
   probeId?: string;
   /** True if the port is open, but only to the container itself. */

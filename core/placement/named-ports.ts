@@ -16,6 +16,13 @@ const parsed = new WeakMap<SecretSpec, string[]>();
 
 /** Returns the ports with which the client's files name the server, whether or not they are open. */
 export function portsInFiles(view: FilesView, client: ServiceSpec, server: ServiceSpec): number[] {
+  const names = hostNamesOf(server);
+  return endpointsInFiles(view, client).flatMap(({ host, port }) =>
+    names.includes(host) ? port : [],
+  );
+}
+
+export function endpointsInFiles(view: FilesView, client: ServiceSpec) {
   const { ContainerSpec } = client.TaskTemplate;
   const inConfigs = (ContainerSpec.Configs ?? []).flatMap(({ ConfigID }) => {
     const spec = view.config(String(ConfigID))?.spec;
@@ -28,9 +35,8 @@ export function portsInFiles(view: FilesView, client: ServiceSpec, server: Servi
   const stack =
     bundles.length > 0 ? view.stackByName(client.Labels?.[STACK_LABEL] ?? "") : undefined;
   const inBundles = bundles.flatMap((it) => stack?.revisions.at(-1)?.model.namedPorts?.[it] ?? []);
-  const names = hostNamesOf(server);
-  return [...inConfigs, ...inBundles].flatMap((text) => {
+  return [...inConfigs, ...inBundles].map((text) => {
     const [host = "", port] = text.split(":");
-    return names.includes(host) ? Number(port) : [];
+    return { host, port: Number(port) };
   });
 }

@@ -99,12 +99,12 @@ export function isReady(view: TaskView, task: Task): boolean {
 export const declaredTargetsOf = ({ spec }: Service) =>
   routeTargetsOf(spec.Labels, spec.EndpointSpec?.Ports);
 
-/** Returns the service's probed routes, each with the server error of a ready task's last probe, if any. */
+/** Returns the service's probed routes, each with the worst error status of a ready task's last probe, if any. */
 export function probedRoutesOf(view: TaskView, service: Service) {
   const ready = view.tasksByService(service.id).filter((task) => isReady(view, task));
   return routesOf(declaredTargetsOf(service)).flatMap((target) => {
     const answers = ready.flatMap((task) => answerOf(task, target) ?? []);
-    const status = ready.map((task) => errorStatusOf(task, target)).find(Boolean);
+    const status = Math.max(0, ...ready.map((it) => errorStatusOf(it, target) ?? 0)) || undefined;
     return answers.some(({ isOpen }) => isOpen) ? { route: target.host + target.path, status } : [];
   });
 }

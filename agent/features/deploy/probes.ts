@@ -2,7 +2,7 @@
  * Has a stack's routes probed and its health checks run again at the end of the stability period, because a backend can
  * break an unchanged service, and a new task can break after its first answer.
  */
-import { answerOf, routesOf } from "../../../core/ingress/ports.ts";
+import { answerOf } from "../../../core/ingress/ports.ts";
 import type { Stack } from "../../../core/objects/stack.ts";
 import type { Task } from "../../../core/objects/task.ts";
 import { declaredTargetsOf, isReady } from "../../../core/placement/route-health.ts";
@@ -23,7 +23,7 @@ export function requestProbes(
   const actions: StoreAction[] = [];
   const upTasks = samples.flatMap((sample) => sample.upTasks.toSorted());
   const probeId = Bun.hash([version, ...upTasks].join()).toString(36);
-  const working = new Set(revisions.at(-1)?.workingRoutes);
+  const working = revisions.at(-1)?.workingRoutes ?? {};
   const judged = samples.map((sample): ServiceSample => {
     const service = view.serviceByName(sample.name);
     const targets = service && view.cluster()?.ingress ? declaredTargetsOf(service) : [];
@@ -42,10 +42,9 @@ export function requestProbes(
       tasks.some((task) => hasAnswers(task) && answerOf(task, it)?.probeId !== probeId),
     );
     if (!open && !tasks.some((it) => hasCheck(it) && it.status.checkedFor !== probeId)) {
-      const worked = routesOf(targets).filter((it) => working.has(it.host + it.path));
       return {
         ...sample,
-        ...(service && findBrokenRoute(view, service, tasks.filter(hasAnswers), worked)),
+        ...(service && findBrokenRoute(view, service, tasks.filter(hasAnswers), working)),
       };
     }
     const reason = open

@@ -1,11 +1,11 @@
 /**
  * Probes the routes of the tasks that listen on their ports, at first and then every minute. A task with a health check
  * may answer with any status, but has to speak the route's protocol and must not hang. Its server errors are
- * still reported, because a deployment compares them with the answers before it.
+ * still reported, like any task's missing pages, because a deployment compares them with the answers before it.
  */
 import type { UnixMs } from "../../../core/ids.ts";
 import { routeName } from "../../../core/ingress/labels.ts";
-import { targetKey, targetsOf } from "../../../core/ingress/ports.ts";
+import { isMissingPage, targetKey, targetsOf } from "../../../core/ingress/ports.ts";
 import type { Route, RouteTarget } from "../../../core/objects/ingress.ts";
 import { compareDefaultRoutePriority, type Network } from "../../../core/objects/network.ts";
 import type { RouteError, Task } from "../../../core/objects/task.ts";
@@ -43,41 +43,38 @@ type AnswerDeps = { probeRoute: ProbeRoute; nowMs(): UnixMs; wake(): void };
 
 export function createAnswerWatch({ probeRoute, nowMs, wake }: AnswerDeps) {
   let probes = new Map<string, Probe>();
-  const errorsOf = async (address: string, routes: Route[], timeoutMs: number) => {
-    const faults = await Promise.all(routes.map((it) => probeRoute(address, it, timeoutMs)));
-    return routes.flatMap(({ host, path }, at): RouteError[] => {
-      const { status } = faults[at] ?? {};
-      return status ? [{ route: host + path, status }] : [];
-    });
-  };
   const run = async (probe: Probe, address: string, target: RouteTarget, hasCheck: boolean) => {
     probe.isRunning = true;
     const isBrief = hasCheck && !probe.isRepeat;
     const timeoutMs = isBrief ? TIMEOUT_MS.brief : TIMEOUT_MS.full;
-    let found: Fault | undefined = await probeRoute(address, target, timeoutMs);
-    for (const other of (!hasCheck && target.others) || []) {
-      if (found) break;
-      const fault = await probeRoute(address, other, timeoutMs);
-      found = fault && { ...fault, route: `${other.host}${other.path}` };
-    }
-    const isExcused = hasCheck && found?.status !== undefined && (isBrief || !found.isHung);
-    const isFault = found !== undefined && !isExcused;
-    const status = isExcused && !found?.isHung ? found?.status : undefined;
-    const errors = status ? [{ route: target.host + target.path, status }] : [];
-    // With a health check, only the protocol and a hang are faults, which one route shows.
-    if (hasCheck && !isFault && target.others)
-      errors.push(...(await errorsOf(address, target.others, timeoutMs)));
+    const ask = (route: Route) => probeRoute(address, route, timeoutMs);
+    const errors: RouteError[] = [];
+    let found: Fault | undefined;
+    const note = (route: Route, fault: RouteFault | undefined) => {
+      if (!fault || (isBrief && fault.isHung)) return;
+      const [name, { status, isHung }] = [route.host + route.path, fault];
+      // With a health check, only the protocol and a hang are faults, which one route shows.
+      const isFault = hasCheck ? route === target && (!status || isHung) : !isMissingPage(status);
+      if (isFault) found ??= { ...fault, ...(route !== target && { route: name }) };
+      else if (status) errors.push({ route: name, status });
+    };
+    note(target, await ask(target));
+    const { others = [] } = target;
+    // Excused hangs must not add up.
+    const started = hasCheck && !found ? others.map(ask) : [];
+    for (const [at, other] of others.entries())
+      if (!found) note(other, await (started[at] ?? ask(other)));
     const atMs = nowMs();
     const { sinceMs = atMs } = probe.last?.fault ?? {};
     const excusedSinceMs = probe.last?.excused?.sinceMs ?? atMs;
     probe.last = {
       atMs,
-      ...(isFault && { fault: { ...found, sinceMs } }),
+      ...(found && { fault: { ...found, sinceMs } }),
       ...(errors.length > 0 && { excused: { errors, sinceMs: excusedSinceMs } }),
     };
     probe.isRunning = false;
     probe.isRepeat = true;
-    probe.isNew &&= isFault;
+    probe.isNew &&= found !== undefined;
     wake();
   };
 

@@ -56,7 +56,7 @@ export type RouteAnswer = {
   isPassed: boolean;
   /** True if the task's earlier results for this port were for another hostname or path. */
   isNew?: boolean;
-  /** The server errors of the last probe, if the task's health check excuses them. */
+  /** The missing pages of the last probe, and its server errors if the task's health check excuses them. */
   excused?: RouteError[] | undefined;
   /** `status` is absent if the task speaks another protocol. Each probe has had a fault for `forMs`. */
   fault?: { status: number | undefined; route?: string | undefined; forMs: number } | undefined;

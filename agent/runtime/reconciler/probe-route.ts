@@ -1,6 +1,7 @@
 /** Asks a task what the proxy would ask it, to learn whether its route can work. */
 import { connect, isIP } from "node:net";
 import { connect as connectTls } from "node:tls";
+import { isMissingPage } from "../../../core/ingress/ports.ts";
 import type { Route } from "../../../core/objects/ingress.ts";
 
 /** The client's preface and an empty SETTINGS frame. Source: RFC 9113, section 3.4. */
@@ -48,7 +49,8 @@ export const probeRoute: ProbeRoute = async (address, route, timeoutMs) => {
     // nginx, Apache and Go answer plain HTTP on a TLS port in this way.
     if (status === BAD_REQUEST && (await speaksTls(address, port, host).catch(() => false)))
       return {};
-    return Number.isNaN(status) ? {} : SERVER_ERRORS.includes(status) ? { status } : undefined;
+    if (Number.isNaN(status)) return {};
+    return SERVER_ERRORS.includes(status) || isMissingPage(status) ? { status } : undefined;
   };
   const fault = await ask("HEAD");
   // Some servers mishandle HEAD.

@@ -1,15 +1,8 @@
 /** Says what a deployment may break, or leave broken, without its supervision noticing. */
+import { isMissingPage } from "../../../core/ingress/ports.ts";
 import { hasRouteLabels } from "../../../core/ingress/labels.ts";
-import { endpointsOf, hostNamesOf } from "../../../core/objects/named-hosts.ts";
-import {
-  type FormerVip,
-  isJob,
-  replicasOf,
-  type Service,
-  type ServiceSpec,
-} from "../../../core/objects/service.ts";
+import { type FormerVip, isJob, replicasOf, type Service } from "../../../core/objects/service.ts";
 import { type Stack, STACK_LABEL } from "../../../core/objects/stack.ts";
-import { dependenciesOf } from "../../../core/objects/start-order.ts";
 import { isStateful } from "../../../core/objects/stateful.ts";
 import { isTaskAlive } from "../../../core/objects/task.ts";
 import { findWrongPorts, openPortsText, portChangeOf } from "../../../core/placement/backends.ts";
@@ -19,53 +12,17 @@ import { hasSameTasks } from "../../../core/placement/task-dirty.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import type { Draft } from "./plan-draft.ts";
 
-/** Warns about the names and addresses that the stack's services lose. `view` is the state before the plan. */
+/** Warns about the addresses that the stack's services lose. `view` is the state before the plan. */
 export function clientWarnings({ changes, scratch, deployment }: Draft, view: ClusterView) {
-  const servicesIn = (state: ClusterView) =>
-    state.services().filter(({ spec }) => spec.Labels?.[STACK_LABEL] === deployment.name);
-  const after = servicesIn(scratch.view);
+  const after = scratch.view
+    .services()
+    .filter(({ spec }) => spec.Labels?.[STACK_LABEL] === deployment.name);
   const hasNeighbors = deployment.model.keepsReplicas && deployment.model.services.length > 1;
   const changed = new Set(changes.flatMap((it) => (it.action === "keep" ? [] : it.name)));
   const unbalanced = (hasNeighbors ? after : []).filter(
     ({ spec }) => changed.has(spec.Name) && spec.EndpointSpec?.Mode === "dnsrr" && !isJob(spec),
   );
-  return [
-    ...nameWarnings(servicesIn(view), after),
-    ...unbalanced.flatMap((it) => addressWarnings(view.service(it.id), it)),
-  ];
-}
-
-/** Returns a test of whether a name leads the client to one of the services. */
-function resolverOf(services: readonly Service[]) {
-  const named = services
-    .filter(({ spec }) => replicasOf(spec) !== 0)
-    .flatMap(({ spec }) => hostNamesOf(spec).map((host) => ({ host, spec })));
-  const byHost = Map.groupBy(named, ({ host }) => host);
-  const networksOf = (spec: ServiceSpec) =>
-    (spec.TaskTemplate.Networks ?? []).map((it) => it.Target);
-  return (client: ServiceSpec, host: string) =>
-    byHost
-      .get(host)
-      ?.some(({ spec }) => networksOf(spec).some((it) => networksOf(client).includes(it)));
-}
-
-function nameWarnings(before: readonly Service[], after: readonly Service[]): string[] {
-  const [resolved, resolves] = [resolverOf(before), resolverOf(after)];
-  const earlier = new Map(before.map(({ id, spec }) => [id, spec]));
-  return after.flatMap(({ id, spec }) => {
-    const old = earlier.get(id);
-    if (!old || replicasOf(spec) === 0) return [];
-    const hosts = [
-      ...endpointsOf(spec).map(({ host }) => host),
-      ...dependenciesOf(spec.Labels).flatMap((it) =>
-        it.condition === "completed" ? [] : it.serviceName,
-      ),
-    ];
-    const host = hosts.find((it) => resolved(old, it) && !resolves(spec, it));
-    return host
-      ? `service ${spec.Name} names the host ${host}, which it can no longer reach: no running service on its networks will have that name`
-      : [];
-  });
+  return unbalanced.flatMap((it) => addressWarnings(view.service(it.id), it));
 }
 
 function addressWarnings(before: Service | undefined, { spec }: Service): string[] {
@@ -151,7 +108,9 @@ export function portWarnings(
       (name) => `does not listen on port ${Number.parseInt(name, 10)} so far, which is published`,
     ),
     ...probedRoutesOf(view, service).flatMap(({ route, status }) =>
-      status ? `passes its health check, but answers GET ${route} with status ${status}` : [],
+      status && !isMissingPage(status)
+        ? `passes its health check, but answers GET ${route} with status ${status}`
+        : [],
     ),
     ...findWrongPorts(view, service, readyOf).map(({ text }) => text),
     ...(isNews ? [`listens on ${openPortsText(open)}, and no longer on ${lost.join(", ")}`] : []),

@@ -18,6 +18,7 @@ import { asItRan, dataInUse } from "../../../core/orchestrator/spec-change.ts";
 import type { UnixMs } from "../../../core/ids.ts";
 import { isTaskAlive, type TaskSpec } from "../../../core/objects/task.ts";
 import { isObject } from "../../../core/parse-json.ts";
+import { isRegression } from "../../../core/ingress/ports.ts";
 import { probedRoutesOf } from "../../../core/placement/route-health.ts";
 import { hasSamePorts, isSameTemplate } from "../../../core/placement/task-dirty.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
@@ -100,7 +101,7 @@ function changesOf(
 
 /** Reports whether the current revision works, although its deployment has failed. `services` lacks the jobs. */
 function hasComeUp(view: ClusterView, stack: Stack, services: Service[], nowMs: UnixMs): boolean {
-  const { model, workingRoutes = [] } = stack.revisions.at(-1) ?? {};
+  const { model, workingRoutes = {} } = stack.revisions.at(-1) ?? {};
   const verdict = stackStatus(view, stack);
   // A service that a user has scaled to 0 may never have run.
   const needsNoTask = ({ id, spec }: Service) =>
@@ -113,7 +114,7 @@ function hasComeUp(view: ClusterView, stack: Stack, services: Service[], nowMs: 
   };
   // The verdict excuses server errors behind a passing health check, because some routes always have them.
   const hasBrokenRoute = (service: Service) =>
-    probedRoutesOf(view, service).some((it) => it.status && workingRoutes.includes(it.route));
+    probedRoutesOf(view, service).some((it) => isRegression(workingRoutes, it.route, it.status));
   return isSettled(verdict.state) && services.every((it) => isSteady(it) && !hasBrokenRoute(it));
 }
 

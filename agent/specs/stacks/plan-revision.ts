@@ -22,6 +22,7 @@ import {
 } from "../../../core/store/levels.ts";
 import { withRanImages } from "../../../core/placement/ran-images.ts";
 import { probedRoutesOf } from "../../../core/placement/route-health.ts";
+import { isMissingPage } from "../../../core/ingress/ports.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { recordRunning, STEADY_MS } from "./drift.ts";
 import { type Draft, propose } from "./plan-draft.ts";
@@ -53,7 +54,11 @@ export function planRevision(draft: Draft, view: ClusterView, stack: Stack | und
       planRepetition(
         draft,
         stack,
-        { ...current, ...formerPinsOf(view, draft, current), ...workingRoutesOf(view, current) },
+        {
+          ...current,
+          ...formerPinsOf(view, draft, current),
+          ...workingRoutesOf(view, draft, current),
+        },
         supervision,
       );
     return current.number;
@@ -79,7 +84,11 @@ export function planRevision(draft: Draft, view: ClusterView, stack: Stack | und
     ...(hasImageVolumes && { hasImageVolumes }),
     ...formerVipsOf(view, draft),
     ...formerPinsOf(view, draft, current),
-    ...(supervision && { outcome: "deploying", supervision, ...workingRoutesOf(view, current) }),
+    ...(supervision && {
+      outcome: "deploying",
+      supervision,
+      ...workingRoutesOf(view, draft, current),
+    }),
     ...(supervision && author !== undefined && { author }),
   };
   checkSize(draft.stack, next);
@@ -131,17 +140,24 @@ function withInputs<R extends Omit<StackRevision, "number">>(
 }
 
 /** A route that a failed or unfinished deployment has broken still has to work after the next one. */
-function workingRoutesOf(view: ClusterView, current: StackRevision | undefined) {
+function workingRoutesOf(
+  view: ClusterView,
+  { deployment }: Draft,
+  current: StackRevision | undefined,
+) {
   if (!current || clusterLevel(view) < READINESS_LEVEL) return undefined;
   // What only such a deployment has repaired must not keep the earlier revision from returning.
   const working = (current.outcome === "converged" ? current.model.services : [])
     .flatMap(({ Name }) => view.serviceByName(Name) ?? [])
     .flatMap((service) => probedRoutesOf(view, service))
-    .flatMap(({ route, status }) => (status === undefined ? route : []));
-  const workingRoutes = [...new Set([...(current.workingRoutes ?? []), ...working])].slice(
-    -WORKING_ROUTES_MAX,
-  );
-  return workingRoutes.length > 0 && { workingRoutes };
+    .filter(({ status }) => status === undefined || isMissingPage(status))
+    .map(({ route, status }) => [route, status ? "no-page" : "page"] as const);
+  // The revision that a user returns to may never have had the page.
+  const isReturn = deployment.repeats !== undefined && deployment.rollbackOf === undefined;
+  const routes = [...Object.entries(current.workingRoutes ?? {}), ...working]
+    .map(([route, answer]) => [route, isReturn ? "no-page" : answer] as const)
+    .slice(-WORKING_ROUTES_MAX);
+  return routes.length > 0 && { workingRoutes: Object.fromEntries(routes) };
 }
 
 function formerVipsOf(view: ClusterView, { stack, deployment }: Draft) {

@@ -22,6 +22,8 @@ import { withImageVolumes } from "./image-volumes.ts";
 import { checkProjectVolumes, warnOfReturns } from "./shared-files.ts";
 import { splitVolumeWarnings } from "./split-volumes.ts";
 import { withExistingData } from "./reuse-data.ts";
+import { checkLostNames } from "./lost-names.ts";
+import { refuseMovedPaths } from "./moved-paths.ts";
 import { createScratch } from "./scratch.ts";
 import { requireCurrentRevision } from "./stored-inputs.ts";
 import {
@@ -92,6 +94,7 @@ export function planStack(
   };
   checkExternalsExist(view, deployment.model.externals);
   checkProjectVolumes(draft);
+  refuseMovedPaths(draft, existingStack);
   warnOfReturns(draft, existingStack);
   planRemovals(draft);
   planRollbackRemovals(draft, existingStack);
@@ -112,6 +115,7 @@ export function planStack(
   followRenames(draft, view);
   validateStackRoutes(draft.scratch.view, draft.stack);
   warnings.push(...splitVolumeWarnings(draft.scratch.view, draft.stack));
+  checkLostNames(draft, view);
   warnings.push(...clientWarnings(draft, view));
   finishCanaryPlan(draft, view);
   checkManualRollback(draft, view);

@@ -20,7 +20,10 @@ export type FailureDetails = {
 };
 
 export function progressLine(service: StackDetails["Services"][number]): string {
-  const done = service.Completed > 0 ? `, ${service.Completed} completed` : "";
+  // The count includes the tasks of earlier revisions.
+  const hasDone =
+    service.Completed > 0 && (service.Running < service.Desired || service.State !== "running");
+  const done = hasDone ? `, ${service.Completed} completed` : "";
   const reason = service.Reason === undefined ? "" : `: ${service.Reason}`;
   return `${service.Name}  ${service.State}  ${service.Running}/${service.Desired}${done}${reason}`;
 }

@@ -454,12 +454,16 @@ test.each<[string, string, ServiceOptions]>([
   ["is renamed", "postgres", { networks: ["net"] }],
   ["leaves the network", "db", {}],
   ["is scaled to 0", "db", { networks: ["net"], replicas: 0 }],
-])("the plan warns if a service whose name another still uses %s", (_title, name, options) => {
+])("the plan objects if a service whose name another still uses %s", (_title, name, options) => {
   const { s, deploy } = start();
   s.apply([{ type: "create", table: "network", object: NETWORK }]);
   const web = app("web", "ok:1", ["DB_HOST=db"], { networks: ["net"] });
   expect(deploy([web, app("db", "ok:1", [], { networks: ["net"] })]).warnings).toEqual([]);
-  expect(deploy([web, app(name, "ok:1", [], options)]).warnings).toEqual([
+  const change = (client: typeof web) => deploy([client, app(name, "ok:1", [], options)]);
+  const isStopped = options.replicas === 0;
+  if (!isStopped) expect(() => change(web)).toThrow("names the host db");
+  const Labels = { ...web.Labels, ...(!isStopped && { "shoal.listen": "none" }) };
+  expect(change({ ...web, Labels }).warnings).toEqual([
     expect.stringContaining("names the host db"),
   ]);
 });
@@ -530,4 +534,10 @@ test("a replacement for a lost node that never becomes healthy has an alert, als
   expect(alertsAfter(330)).toContain("critical: db is not running");
   s.apply([{ type: "remove", table: "node", id }]);
   expect(alertsAfter(330)).toEqual(["critical: db is not running"]);
+});
+
+test("the cause of a failed update says that its task exited with 0", () => {
+  const { s, deploy } = start();
+  for (const image of ["ok:1", "done:1"]) deploy([app("worker", image)]);
+  expect(s.cause()?.message).toContain("exited with code 0: run its program in the foreground");
 });

@@ -293,6 +293,31 @@ test("a change of the backend alone that breaks the route is rolled back", () =>
   expect(s.cause()?.message).toContain("only with status 502");
 });
 
+test.each([
+  ["listens:80", "answers:404", "converged failed converged"],
+  ["listens:80", "answers:403", "converged failed converged"],
+  ["answers:404", "answers:403", "converged converged"],
+  ["answers:404", "sick:9999", "converged failed converged"],
+])("a route that goes from %s to %s: %s", (before, after, outcomes) => {
+  const { s } = start();
+  for (const image of [before, after]) {
+    s.deploy([web({ image })], ROLLBACK);
+    s.settle();
+  }
+  expect(s.outcomes()).toBe(outcomes);
+});
+
+test("a user may roll back to a revision that never had the page", () => {
+  const { s } = start();
+  for (const image of ["answers:404", "listens:80"]) {
+    s.deploy([web({ image })], ROLLBACK);
+    s.settle();
+  }
+  s.rollBack();
+  s.settle();
+  expect(s.outcomes()).toBe("converged converged converged");
+});
+
 describe("server errors behind a passing health check", () => {
   const begin = () => {
     const t = start();

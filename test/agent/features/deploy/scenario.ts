@@ -50,7 +50,7 @@ const { vault } = createFakePorts("/nowhere");
  * has none at all, and `closes:N` closes port 80 after N seconds. `udp:N` listens on UDP port N. `opens:A-B` listens
  * on several ports, of which 0 is a Unix socket and uN a UDP port.
  * `front:N` is `proxy:N` with a health check, and `sick:N` passes its own, but answers with 500 for N seconds.
- * `tags` gives an image the ID that its tasks report.
+ * `answers:N` answers with status N on port 80. `tags` gives an image the ID that its tasks report.
  */
 export function service(name: string, image: string, options: ServiceOptions = {}): ServiceSpec {
   const labels = { [STACK_LABEL]: "s", ...options.labels };
@@ -115,6 +115,7 @@ export function createScenario(cluster: Cluster = aCluster()) {
     if (kind === "proxy") return isBackendBroken() ? { port, status: 502 } : { port };
     if (kind === "front")
       return { port, hasCheck: true, ...(isBackendBroken() && { status: 502 }) };
+    if (kind === "answers") return { port: 80, status: port };
     if (kind === "errors") return { port, status: 502 };
     const isDue = nowMs - (startedAtMs.get(id) ?? nowMs) >= Number(value) * 1_000;
     if (kind === "breaks") return isDue ? { port: 80, status: 500 } : { port: 80 };

@@ -22,7 +22,7 @@ const replying = (reply: (request: string) => string) =>
 const withStatus = (code: number) => () => replying(() => `HTTP/1.1 ${code} Text\r\n\r\n`);
 
 test.each<[string, "http" | "h2c", () => Server, RouteFault | undefined]>([
-  ["answers with 404", "http", withStatus(404), undefined],
+  ["answers with 404", "http", withStatus(404), { status: 404 }],
   ["answers with 400", "http", withStatus(400), undefined],
   ["does not implement the method", "http", withStatus(501), undefined],
   ["answers with 502", "http", withStatus(502), { status: 502 }],
@@ -150,6 +150,16 @@ test("errors on a port's second hostname count, and name it", async () => {
   const { run } = follow({}, ["a.test", "b.test"]);
   expect(await run(5)).toEqual(OPEN);
   expect(await run(150, { status: 500 })).toEqual({ ...CLOSED, status: 500, route: "b.test/" });
+});
+
+test("a missing page is reported, but is no fault", async () => {
+  const excused = [{ route: "a.test/", status: 404 }];
+  expect(await follow().run(400, { status: 404 })).toEqual({ ...OPEN, excused });
+});
+
+test("a slow second hostname is no error in the brief first probe", async () => {
+  const { run } = follow({ health: "healthy" }, ["a.test", "b.test"]);
+  expect(await run(15, { status: 504, isHung: true })).toEqual(OPEN);
 });
 
 test("behind a health check, errors on a port's second hostname are reported", async () => {

@@ -1,0 +1,67 @@
+/** Finds the hosts that a stack's services use, and would no longer resolve. No later check sees their failed calls. */
+import { refusal } from "../../../core/errors.ts";
+import { LISTEN_LABEL, listenMsOf } from "../../../core/objects/listen.ts";
+import { endpointsOf, hostNamesOf } from "../../../core/objects/named-hosts.ts";
+import { replicasOf, type ServiceSpec } from "../../../core/objects/service.ts";
+import { STACK_LABEL } from "../../../core/objects/stack.ts";
+import { dependenciesOf } from "../../../core/objects/start-order.ts";
+import { endpointsInFiles } from "../../../core/placement/named-ports.ts";
+import type { ClusterView } from "../../../core/store/view.ts";
+import type { Draft } from "./plan-draft.ts";
+
+const networksOf = (spec: ServiceSpec) => (spec.TaskTemplate.Networks ?? []).map((it) => it.Target);
+const isRunning = (spec: ServiceSpec) => replicasOf(spec) !== 0;
+
+/** Returns a function that finds the services to which a name leads the client. */
+function resolverOf(view: ClusterView) {
+  const named = view
+    .services()
+    .flatMap(({ spec }) => hostNamesOf(spec).map((host) => ({ host, spec })));
+  const byHost = Map.groupBy(named, ({ host }) => host);
+  return (client: ServiceSpec, host: string) =>
+    (byHost.get(host) ?? [])
+      .map(({ spec }) => spec)
+      .filter((spec) => networksOf(spec).some((it) => networksOf(client).includes(it)));
+}
+
+/** Reports whether the client does without the name, or may get it from elsewhere, such as public DNS. */
+function isOptional({ Labels = {}, TaskTemplate }: ServiceSpec, host: string): boolean {
+  const { Hosts = [], EngineOptions } = TaskTemplate.ContainerSpec;
+  return (
+    listenMsOf(Labels) === 0 ||
+    host.includes(".") ||
+    Hosts.some((it) => it.split(" ").includes(host)) ||
+    /^(?:container|service):/.test(EngineOptions?.NetworkMode ?? "")
+  );
+}
+
+/**
+ * `view` is the state before the plan. A rollback, a scale to 0 and a mere dependency get only a warning.
+ * @throws {ClusterError} if a service would lose a name that its settings or files have.
+ */
+export function checkLostNames({ scratch, deployment, warnings }: Draft, view: ClusterView): void {
+  const [before, after] = [resolverOf(view), resolverOf(scratch.view)];
+  // A model lists only its own services' names, so the previous one speaks for the bundles that have not changed.
+  const former = view.stackByName(deployment.name)?.revisions.at(-1)?.model;
+  const model = { namedPorts: { ...deployment.model.namedPorts, ...former?.namedPorts } };
+  const files = { ...scratch.view, stackByName: () => ({ revisions: [{ model }] }) };
+  for (const { id, spec } of scratch.view.services()) {
+    const old = view.service(id)?.spec;
+    if (!old || !isRunning(spec) || spec.Labels?.[STACK_LABEL] !== deployment.name) continue;
+    const isLost = (host: string) =>
+      before(old, host).some(isRunning) && !after(spec, host).some(isRunning);
+    const named = [...endpointsOf(spec), ...endpointsInFiles(files, spec)]
+      .map(({ host }) => host.replace(/^tasks\./, ""))
+      .filter(isLost);
+    const needed = named.find((it) => after(spec, it).length === 0 && !isOptional(spec, it));
+    const awaited = dependenciesOf(spec.Labels).filter((it) => it.condition !== "completed");
+    const host = needed ?? named[0] ?? awaited.map((it) => it.serviceName).find(isLost);
+    if (host === undefined) continue;
+    const text = `service ${spec.Name} names the host ${host}, which it can no longer reach: no running service on its networks will have that name`;
+    if (needed !== undefined && deployment.repeats === undefined)
+      throw refusal(
+        `${text}. Correct the name or the networks, or, if it does not need that host, set ${LISTEN_LABEL}=none under its deploy.labels for this deployment`,
+      );
+    warnings.push(text);
+  }
+}
