@@ -107,8 +107,9 @@ function unsharedAliases({ networks = [], serviceName }: Task, model: StackModel
 }
 
 /** Nodes report only local volumes, so the task's node has the last word. A failover keeps Swarm's behaviour. */
-function unknownExternals(view: ClusterView, { spec, serviceName }: Task, model: StackModel) {
-  const mounts: Mount[] = spec.ContainerSpec.Mounts ?? [];
+function unknownExternals(view: ClusterView, task: Task, model: StackModel) {
+  const { serviceName } = task.runsAs ?? task;
+  const mounts: Mount[] = task.spec.ContainerSpec.Mounts ?? [];
   // Another command may have added the mount.
   const isDeclared = (name: string) =>
     model.services

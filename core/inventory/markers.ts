@@ -55,7 +55,8 @@ export function planMarker(
     edits.set(stored, { loss: lossOf(refOf(lastWritten), { marker }), isAbsent: undefined });
     return undefined;
   }
-  const isTracked = stored.data ?? marker ?? stored.users[0] ?? writersOf(view, stored)[0];
+  const isTracked =
+    stored.data ?? marker ?? stored.users[0] ?? writersOf(view, stored).find((it) => !it.runsAs);
   if (!isTracked) return undefined;
   // An operation may create an incomplete copy again, and its content counts for nothing.
   const isIncomplete = stored.stale?.reason === "incomplete";

@@ -46,10 +46,11 @@ export function planVolumeReport(
   const hostname = node.description?.Hostname ?? report.host?.hostname ?? node.id;
   const hasIdentity = hasDataIdentity(view);
   const edits = editVolumes(view);
-  const storageOf = ({ hasDevice, directory }: ReportedVolume) =>
+  const storageOf = ({ hasDevice, isOfCommand, directory }: ReportedVolume) =>
     hasIdentity
       ? {
           hasDevice,
+          isOfCommand,
           ...((directory ?? !hasDevice) && { directory }),
           isUnlisted: undefined,
         }

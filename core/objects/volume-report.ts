@@ -9,6 +9,7 @@ export type ReportedVolume = {
   name: string;
   stack?: string;
   hasDevice?: true;
+  isOfCommand?: true;
   directory?: BoundDirectory;
   /** Null if the volume has no marker. Absent if the node cannot read it, or is too old. */
   marker?: Marker | null;

@@ -139,6 +139,8 @@ export type Volume = ObjectMeta &
     givenUp?: { marker: MarkerRef; dataId: string };
     /** True if an operation has made the record, and the node has not listed the volume since. */
     isUnlisted?: true;
+    /** True if the volume has `COMMAND_VOLUME_LABEL`. */
+    isOfCommand?: true;
     /** True if the volume mounts a device or a host directory, which other nodes may share. */
     hasDevice?: true;
     directory?: BoundDirectory;
@@ -156,6 +158,13 @@ export const MARKER_USERS_MAX = 8;
 export function isScrap({ stale, data, isUnproven }: Volume): boolean {
   return stale?.reason === "incomplete" && !data && !isUnproven;
 }
+
+/** The label of a volume that was created with the container of a one-off command. */
+export const COMMAND_VOLUME_LABEL = "shoal.one-off";
+
+/** Reports whether the copy exists only for a command that has not started, which would have recorded a user. */
+export const isBlank = ({ isOfCommand, users }: Volume) =>
+  isOfCommand === true && users.length === 0;
 
 /** Returns the ID of a copy's record. */
 export function volumeId({ nodeId, name }: VolumeCopy): string {

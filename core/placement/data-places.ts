@@ -15,7 +15,7 @@ import type { NodeId } from "../ids.ts";
 import { localVolumeMounts } from "../objects/local-data.ts";
 import { isStateful, STATEFUL_LABEL } from "../objects/stateful.ts";
 import { hasStarted, isTaskDead, type Task } from "../objects/task.ts";
-import { type Volume, volumeId, type VolumeUser } from "../objects/volume.ts";
+import { isBlank, type Volume, volumeId, type VolumeUser } from "../objects/volume.ts";
 import type { ClusterView } from "../store/view.ts";
 import {
   statefulUserOf,
@@ -112,7 +112,9 @@ function copyLookup(view: Pick<ClusterView, "volumesByName">): (name: string) =>
   return (name) =>
     cache.getOrInsertComputed(name, () => {
       const records = view.volumesByName(name);
-      const all = records.filter(({ stale }) => !stale);
+      const current = records.filter(({ stale }) => !stale);
+      // A user may have filled a blank copy by hand.
+      const all = current.every(isBlank) ? current : current.filter((it) => !isBlank(it));
       const incomplete = records.filter(({ stale }) => stale?.reason === "incomplete");
       const byUser: Copies["byUser"] = new Map();
       for (const copy of all) {

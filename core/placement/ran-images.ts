@@ -48,6 +48,15 @@ export function ranImageFor(
   service: Service,
   predecessor: Task | undefined,
 ): RanImage | undefined {
+  const owner = service.oneOff?.replica && view.serviceByName(service.oneOff.replica.serviceName);
+  if (owner) {
+    const tasks = view.tasksByService(owner.id).toSorted((a, b) => a.createdAtMs - b.createdAtMs);
+    return ranImageFor(
+      view,
+      owner,
+      tasks.findLast((it) => it.ranImage),
+    );
+  }
   const { Labels = {}, TaskTemplate } = service.spec;
   const stack = Labels[STACK_LABEL];
   if (stack === undefined || TaskTemplate.ContainerSpec.Image.includes("@")) return undefined;

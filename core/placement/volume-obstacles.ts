@@ -14,7 +14,13 @@ import { hasLeft as hasLeftCluster, type NodeObject } from "../objects/node.ts";
 import type { Operation } from "../objects/operation.ts";
 import { completionsOf, replicasOf, type Service } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
-import { type Volume, type VolumeCopy, volumeId, type VolumeUser } from "../objects/volume.ts";
+import {
+  isBlank,
+  type Volume,
+  type VolumeCopy,
+  volumeId,
+  type VolumeUser,
+} from "../objects/volume.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import {
@@ -288,7 +294,8 @@ export function dataElsewhere(
       };
     const own = places.ofSlot(task, name).filter(({ kind }) => kind === "own");
     if (own.some(({ nodeId }) => nodeId === node.id)) continue;
-    const local = view.volume(volumeId({ nodeId: node.id, name }));
+    const record = view.volume(volumeId({ nodeId: node.id, name }));
+    const local = record && isBlank(record) ? undefined : record;
     const former =
       local || isGivenUp(node.id) ? undefined : underFormerHostname(view, task, node, name);
     if (former)

@@ -349,6 +349,11 @@ export const LABELS: Readonly<Record<`shoal.${string}`, Label>> = {
     setOn: "Volumes",
     description: "The path of the image's `VOLUME` whose data the volume keeps",
   },
+  "shoal.one-off": {
+    scope: "internal",
+    setOn: "Volumes",
+    description: "Marks a volume that was created for `shoal run`",
+  },
   "shoal.sandbox": {
     scope: "internal",
     setOn: "Containers and volumes",

@@ -9,11 +9,12 @@ import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import { unreachable } from "../../../core/assert.ts";
 import { ClusterError, hasReason, invalid, refusal } from "../../../core/errors.ts";
 import type { Task } from "../../../core/objects/task.ts";
+import { COMMAND_VOLUME_LABEL } from "../../../core/objects/volume.ts";
 import { startProblem } from "../../../core/volumes/loss.ts";
 import { storagePaths } from "../../../core/volumes/task-volumes.ts";
 import { waitUntil } from "../../../net/wait.ts";
 import { withPrivateBind } from "../../platform/engine/volume-markers.ts";
-import { dataBindPaths } from "../../../core/objects/local-data.ts";
+import { dataBindPaths, localVolumeMounts } from "../../../core/objects/local-data.ts";
 import { readEngineDns } from "../../platform/host/engine-dns.ts";
 import type { ProjectFiles } from "../project-files/provide.ts";
 import type { ApiSockets } from "./api-socket.ts";
@@ -236,7 +237,7 @@ async function prepare(deps: ExecuteDeps, input: ExecuteInput): Promise<StepResu
     files.write(step.taskId, plan.files);
     const ensureImage = (image: ImageSpec) => images.ensure(image, input.onFetch);
     const fill = { docker, fillers: task.volumeFillers ?? [], ensureImage };
-    for (const volume of plan.volumes)
+    for (const volume of task.runsAs ? commandVolumes(task, plan) : plan.volumes)
       warning =
         (await createUnfilled(fill, volume.Name, () => createVolume(docker, task, volume))) ??
         warning;
@@ -255,6 +256,17 @@ async function prepare(deps: ExecuteDeps, input: ExecuteInput): Promise<StepResu
   const connected = input.container?.dockerNetworks ?? plan.legs.slice(0, 1).map(dockerNetworkOf);
   await connectNetworks(docker, plan, { containerId, connected });
   return { containerId, ...(warning === undefined ? {} : { warning }) };
+}
+
+/** The command may never start, and no replica must then take a volume that was created for it for its data. */
+function commandVolumes({ spec }: Task, { volumes }: ContainerPlan): VolumeBody[] {
+  const others = localVolumeMounts(spec)
+    .filter(({ name }) => !volumes.some(({ Name }) => Name === name))
+    .map(({ name }): VolumeBody => ({ Name: name }));
+  return [...volumes, ...others].map((it) => ({
+    ...it,
+    Labels: { ...it.Labels, [COMMAND_VOLUME_LABEL]: "true" },
+  }));
 }
 
 /** The engine would create a missing volume. The step is retried, because the disk may come back. */

@@ -2,7 +2,7 @@
 import { z } from "zod";
 import { isRemoteFileSystem } from "../../../../core/objects/local-data.ts";
 import { STACK_LABEL } from "../../../../core/objects/stack.ts";
-import { VOLUMES_PER_NODE_MAX } from "../../../../core/objects/volume.ts";
+import { COMMAND_VOLUME_LABEL, VOLUMES_PER_NODE_MAX } from "../../../../core/objects/volume.ts";
 import type { ReportedVolume } from "../../../../core/objects/volume-report.ts";
 import { reportedVolume, volumeName } from "../../../../net/rpc/volume-schemas.ts";
 import type { Engine } from "../../../platform/engine/client.ts";
@@ -76,6 +76,7 @@ export async function listNamedVolumes(
         name: Name,
         location,
         ...(stack ? { stack } : {}),
+        ...(Labels?.[COMMAND_VOLUME_LABEL] && { isOfCommand: true as const }),
         ...(path ? { path } : {}),
         ...(Options?.["device"] === undefined ? {} : { hasDevice: true as const }),
       };

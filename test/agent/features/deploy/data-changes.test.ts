@@ -816,6 +816,9 @@ test("only a project's task is told about the images of its volume, and about ex
   const { nodeId = "" } = assigned("s_app");
   s.apply([{ type: "remove", table: "volume", id: volumeId({ nodeId, name: "old" }) }]);
   expect(assigned("s_app")).toMatchObject({ externalVolumes: ["old"], ownNames: ["app"] });
+  const [runsAs = expect.unreachable()] = tasksOf("s_app");
+  const command = { ...runsAs, serviceName: "s_app-run-1", runsAs };
+  expect(withProjectFacts(s.view, command).externalVolumes).toEqual(["old"]);
   addCopy(nodeId === "n1" ? "n2" : "n1", "s_a");
   expect(assigned("s_init").volumeFillers).toBeUndefined();
   deploy(services, { name: "t", volumes, isStackFile: true });

@@ -265,3 +265,20 @@ test("the list from which Docker prunes a stack has no commands", async () => {
   expect(await list({})).toHaveLength(2);
   expect(await list({ label: [`${label}=shop`, label] })).toHaveLength(2);
 });
+
+test("the volume of a command that never started does not stand in for the replica's data", async () => {
+  const nodeId = await pin(await createDb(0));
+  await setCopy(nodeId, { isOfCommand: true });
+  await lab.ports.propose([{ type: "create", table: "node", object: aNode({ id: "h2" }) }]);
+  await setCopy("h2", {});
+  expect((await post("db", "run")).text).toContain("volume db-1 is on host-h2");
+});
+
+test("a command has the image to which its service was rolled back", async () => {
+  const id = await lab.createService({ Name: "db", Labels: { "com.docker.stack.namespace": "s" } });
+  await plan();
+  const [task = expect.unreachable()] = lab.ports.rows.tasksByService(id);
+  const ranImage = { image: task.spec.ContainerSpec.Image, ids: ["sha256:1"], atMs: nowMs };
+  await lab.ports.propose([{ type: "update", table: "task", id: task.id, set: { ranImage } }]);
+  expect((await run()).task().ranImage).toEqual(ranImage);
+});
