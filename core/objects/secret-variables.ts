@@ -4,9 +4,9 @@
  * function rejects the task instead of running it without the variable.
  */
 import { invalid } from "../errors.ts";
-import { FUNCTION_NAMES } from "../go-template/functions.ts";
+import { callFunction, FUNCTION_NAMES } from "../go-template/functions.ts";
 import { parseTemplate } from "../go-template/parse.ts";
-import { TemplateError } from "../go-template/value.ts";
+import { requireString, TemplateError } from "../go-template/value.ts";
 import type { ContainerSpec, TaskSpec } from "./task.ts";
 import { expandTemplate, expandVariable, type TemplateContext } from "./template.ts";
 
@@ -28,17 +28,24 @@ export function callsSecret(line: string): boolean {
 export const hasSecretVariables = ({ Env = [] }: Pick<ContainerSpec, "Env">) =>
   Env.some(callsSecret);
 
+export const secretVariableNames = ({ Env = [] }: Pick<ContainerSpec, "Env">) =>
+  Env.filter(callsSecret).map((line) => line.split("=", 1)[0] ?? "");
+
 /** The engine attaches the variables that these log options select to each line, which viewers can read. */
-export function refuseLoggedSecrets({ ContainerSpec: { Env = [] }, LogDriver }: TaskSpec): void {
+export function refuseLoggedSecrets({ ContainerSpec, LogDriver }: TaskSpec): void {
   const { env = "", "env-regex": pattern } = LogDriver?.Options ?? {};
-  const name = Env.filter(callsSecret)
-    .map((line) => line.split("=", 1)[0] ?? "")
-    .find((it) => pattern !== undefined || env.split(",").includes(it));
+  const name = secretVariableNames(ContainerSpec).find(
+    (it) => pattern !== undefined || env.split(",").includes(it),
+  );
   if (name !== undefined)
     throw invalid(
       `the log option ${pattern === undefined ? "env" : "env-regex"} could reveal variable ${name}, which comes from a secret: list only other variables in the option env`,
     );
 }
+
+/** Go's function writes a space as `+`, which stays a plus sign in a URL's password. */
+const urlquery = (args: readonly string[]) =>
+  requireString(callFunction("urlquery", [...args])).replaceAll("+", "%20");
 
 /**
  * Expands a `NAME=value` entry. `read` returns the data of the task's secret with the given target.
@@ -68,7 +75,11 @@ export function expandWithSecrets(
     // An editor or `echo` ends a file with a line break, which is no part of a password.
     return text.replace(/\r?\n$/, "");
   };
-  const expanded = expandTemplate(line, { ...context, payloadOf: variable, functions: { secret } });
+  const expanded = expandTemplate(line, {
+    ...context,
+    payloadOf: variable,
+    functions: { secret, urlquery },
+  });
   if (Buffer.byteLength(expanded) < TEXT_BYTES_MAX) return expanded;
   throw invalid(
     `Cannot set ${variable}: Linux requires fewer than ${TEXT_BYTES_MAX} bytes; read the secret's file instead`,

@@ -201,9 +201,8 @@ function findAccessibleContainer(
   if (!lookup || "hint" in lookup) return noSuchContainer(ref, lookup?.hint);
   const task = view.task(lookup.found.taskId);
   if (!task) return noSuchContainer(ref);
-  // The engine shows a container's variables in `inspect`, and in `top` with the right arguments.
-  const showsSecrets =
-    !["/logs", "/stats"].includes(rest) && hasSecretVariables(task.spec.ContainerSpec);
+  // The engine shows a container's variables in `inspect`, and in `top` and `logs` with the right options.
+  const showsSecrets = rest !== "/stats" && hasSecretVariables(task.spec.ContainerSpec);
   if (showsSecrets && !isAtLeast(caller.access, "steer"))
     return forbid(caller, "inspecting a container with variables from secrets", "steer");
   const hostPrivilege =

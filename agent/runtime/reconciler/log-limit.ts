@@ -1,4 +1,4 @@
-/** Limits the log of a project's task, unless the engine has a policy of its own. */
+/** Limits the log of a project's task, unless the project or the engine has a policy of its own. */
 import type { ContainerBody } from "./container-spec.ts";
 import type { Docker } from "./docker.ts";
 
@@ -8,10 +8,11 @@ const PROBE_NAME = "shoal-log-probe";
 const CACHE_MS = 600_000;
 
 type Engine = Pick<Docker, "createContainer" | "inspectContainer" | "removeContainer">;
-const answers = new WeakMap<Engine, { atMs: number; isUnlimited: Promise<boolean> }>();
+type Defaults = { isJsonFile: boolean; hasLimit: boolean };
+const answers = new WeakMap<Engine, { atMs: number; defaults: Promise<Defaults> }>();
 
 /** The engine shows its default options only in a container. This one is never started. */
-async function probe(docker: Engine, Image: string): Promise<boolean> {
+async function probe(docker: Engine, Image: string): Promise<Defaults> {
   await docker.removeContainer(PROBE_NAME);
   const HostConfig = { NetworkMode: "none", RestartPolicy: { Name: "no" as const }, Mounts: [] };
   const id = await docker.createContainer(PROBE_NAME, {
@@ -23,19 +24,24 @@ async function probe(docker: Engine, Image: string): Promise<boolean> {
   });
   const { Type, Config } = (await docker.inspectContainer(id))?.HostConfig.LogConfig ?? {};
   await docker.removeContainer(id);
-  return Type === LIMIT.Type && !Object.hasOwn(Config ?? {}, "max-size");
+  return { isJsonFile: Type === LIMIT.Type, hasLimit: Object.hasOwn(Config ?? {}, "max-size") };
 }
 
 export async function limitLog(docker: Engine, body: ContainerBody): Promise<void> {
-  if (body.HostConfig.LogConfig) return;
+  const own = body.HostConfig.LogConfig;
+  // Options such as `tag` say nothing about the size.
+  if (own && ((own.Type || LIMIT.Type) !== LIMIT.Type || "max-size" in own.Config)) return;
   const atMs = performance.now();
   if (atMs - (answers.get(docker)?.atMs ?? -Infinity) > CACHE_MS) answers.delete(docker);
-  const { isUnlimited } = answers.getOrInsertComputed(docker, () => ({
+  const { defaults } = answers.getOrInsertComputed(docker, () => ({
     atMs,
-    isUnlimited: probe(docker, body.Image),
+    defaults: probe(docker, body.Image),
   }));
   try {
-    if (await isUnlimited) body.HostConfig.LogConfig = LIMIT;
+    const { isJsonFile, hasLimit } = await defaults;
+    // The engine's options apply only to its own driver.
+    if (isJsonFile ? !hasLimit : own?.Type)
+      body.HostConfig.LogConfig = { ...LIMIT, Config: { ...LIMIT.Config, ...own?.Config } };
   } catch (error) {
     answers.delete(docker);
     throw error;

@@ -28,10 +28,10 @@ function plan(Env: string[], ...secrets: Secret[]) {
 test("a variable gets a secret's text, without the final line break and without expanding it", () => {
   const { body } = plan(
     ['A={{secret "db"}}', 'B=pg://u:{{secret "db" | urlquery}}@db', 'C={{secret "pem"}}'],
-    aSecret("s1", "db", "p@{{x}}\r\n"),
+    aSecret("s1", "db", "p @{{x}}\r\n"),
     aSecret("s2", "pem", "a\nb\n\n"),
   );
-  expect(body.Env).toEqual(["A=p@{{x}}", "B=pg://u:p%40%7B%7Bx%7D%7D@db", "C=a\nb\n"]);
+  expect(body.Env).toEqual(["A=p @{{x}}", "B=pg://u:p%20%40%7B%7Bx%7D%7D@db", "C=a\nb\n"]);
 });
 
 test("variables and templated secrets can read each other, without a cycle", () => {

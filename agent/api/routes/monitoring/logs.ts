@@ -25,6 +25,7 @@ import type { ClusterView } from "../../../../core/store/view.ts";
 import { readTime } from "./event-log.ts";
 import type { ApiContext } from "../common/context.ts";
 import { isTruthy } from "../../../specs/request/go-values.ts";
+import { serviceName } from "../../../specs/stacks/compose/names.ts";
 import { findScopedService, findScopedTask } from "../../authz/stack-scope.ts";
 import { currentCaller } from "../../request/caller.ts";
 import { splitVersion } from "../../request/paths.ts";
@@ -125,7 +126,9 @@ function selectServices(
     throw new ClusterError("not-found", `Stack "${stack}" has no services: see shoal stack ls`);
   if (!refs) return {};
   const services = [...new Set(refs)].map((ref) => {
-    const name = [`${stack}_${ref}`, ref].find((candidate) => names.has(candidate));
+    const name = [`${stack}_${ref}`, serviceName({ stack, isProject: true }, ref), ref].find(
+      (candidate) => names.has(candidate),
+    );
     if (name !== undefined) return name;
     throw new ClusterError(
       "not-found",

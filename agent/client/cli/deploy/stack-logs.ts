@@ -1,6 +1,6 @@
 /** `shoal stack logs`. The manager merges the services' logs, so the command needs only one connection. */
 import { once } from "node:events";
-import { ClusterError, reasonOf } from "../../../../core/errors.ts";
+import { ClusterError } from "../../../../core/errors.ts";
 import { plainLine } from "../../../platform/host/plain-text.ts";
 import type { StackLogLine, StackLogRecord } from "../../../features/monitoring/logs/stack-logs.ts";
 import { resolveTimeOfDay } from "../../../specs/parse-time.ts";
@@ -96,10 +96,8 @@ async function* readRecords(response: Response): AsyncGenerator<StackLogRecord[]
       yield lines.map((line) => JSON.parse(line) as StackLogRecord);
     }
   } catch (cause) {
-    throw new ClusterError(
-      "unavailable",
-      `The connection to the cluster was interrupted: ${reasonOf(cause)}`,
-      { cause },
-    );
+    throw new ClusterError("unavailable", "The connection to the cluster was interrupted", {
+      cause,
+    });
   }
 }

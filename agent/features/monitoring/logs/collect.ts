@@ -9,6 +9,7 @@
  * 2. No stream, timer or listener outlives close().
  * 3. No line is repeated: a lost stream resumes after the last line of each task.
  */
+import { secretVariableNames } from "../../../../core/objects/secret-variables.ts";
 import { ClusterError } from "../../../../core/errors.ts";
 import type { Service } from "../../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../../core/objects/stack.ts";
@@ -234,11 +235,11 @@ export function stackServices(
   view: ClusterView,
   { id, services }: Pick<LogRequest, "id" | "services">,
 ): Service[] {
-  return view
-    .services()
-    .filter(
-      ({ spec }) => spec.Labels?.[STACK_LABEL] === id && (services?.includes(spec.Name) ?? true),
-    );
+  return view.services().filter(
+    // A one-off command has no log.
+    ({ spec, oneOff }) =>
+      spec.Labels?.[STACK_LABEL] === id && (services?.includes(spec.Name) ?? !oneOff),
+  );
 }
 
 function selectTasks(view: ClusterView, request: LogRequest): readonly Task[] {
@@ -297,8 +298,14 @@ function requestedTask(
   nodeId: string,
   past: Pick<LogRequest, "tail" | "since">,
 ): RequestedTask {
+  const secretNames = secretVariableNames(task.spec.ContainerSpec);
   return {
-    ref: { taskId: task.id, serviceId: task.serviceId, nodeId },
+    ref: {
+      taskId: task.id,
+      serviceId: task.serviceId,
+      nodeId,
+      ...(secretNames.length > 0 && { secretNames }),
+    },
     wish: {
       id: task.id,
       container: taskName(task),

@@ -6,7 +6,13 @@ import { STDERR, SYSTEM_ERROR } from "../../../platform/engine/frames.ts";
 import { RECORD_HEAD_BYTES, type LogRecord, TIME_LENGTH } from "./record.ts";
 
 /** The task, service and node that a line is from. */
-export type LogTaskRef = { taskId: string; serviceId: string; nodeId: string };
+export type LogTaskRef = {
+  taskId: string;
+  serviceId: string;
+  nodeId: string;
+  /** The variables that come from secrets. The engine's or the cluster's log options can make them attributes. */
+  secretNames?: string[];
+};
 
 export type LogItem =
   | { type: "line"; record: LogRecord; ref: LogTaskRef }
@@ -48,7 +54,10 @@ export function renderDetails(driverAttributes: string, ref: LogTaskRef): string
   const keyOf = (pair: string) => unescape(pair.split("=", 1)[0] ?? "");
   const others = driverAttributes
     .split(",")
-    .filter((pair) => ![NODE_KEY, SERVICE_KEY, TASK_KEY].includes(keyOf(pair)));
+    .filter(
+      (pair) =>
+        ![NODE_KEY, SERVICE_KEY, TASK_KEY, ...(ref.secretNames ?? [])].includes(keyOf(pair)),
+    );
   return [...others, ...own].sort((one, other) => (keyOf(one) < keyOf(other) ? -1 : 1)).join(",");
 }
 

@@ -77,6 +77,10 @@ describe("renderItems()", () => {
 });
 
 describe("renderDetails()", () => {
+  test("omits the variables that come from secrets", () => {
+    expect(renderDetails("A=1,KEY=hush", { ...ref, secretNames: ["KEY"] })).toBe(`A=1,${OWN}`);
+  });
+
   test("sorts by key, and overrides forged task attributes", () => {
     expect(renderDetails("z=1,a%20b=2,com.docker.swarm.task.id=forged", ref)).toBe(
       `a%20b=2,${OWN},z=1`,
