@@ -8,6 +8,7 @@ import { ClusterError, reasonOf } from "../../core/errors.ts";
 import { PEER_ERROR_TEXTS } from "../../core/frozen.ts";
 import { parseJson } from "../../core/parse-json.ts";
 import { createHeadReader, parseResponseHead } from "../../net/http/framing.ts";
+import { END_MARK_HEADER } from "../api/proxy/end-mark.ts";
 import { DEFAULT_SOCKET } from "../platform/host/default-paths.ts";
 import { IS_LINUX, SELECT_CLUSTER_HINT } from "./client-os.ts";
 import { type Target, targetName } from "./endpoint.ts";
@@ -24,6 +25,8 @@ export type CallOptions = {
   headers?: Record<string, string>;
   signal?: AbortSignal;
 };
+
+export type RawStream = net.Socket & { hasEndMark?: boolean };
 
 export type ClusterApi = {
   /** The endpoint's address, for use in messages. */
@@ -50,7 +53,7 @@ export type ClusterApi = {
    * Sends a POST and upgrades the connection to a raw byte stream.
    * @throws {ClusterError} in the same cases as `json`.
    */
-  hijack(path: string, body?: unknown): Promise<net.Socket>;
+  hijack(path: string, body?: unknown): Promise<RawStream>;
   /** Turns to another manager if this one is lost. Only a caller whose last request was a read may use it. */
   reconnect?(): Promise<void>;
 };
@@ -80,6 +83,8 @@ export function createClusterApi(
       return await fetch(`${origin}${path}`, {
         ...transport,
         method,
+        // Bun sends these again if a reused connection closes before the response.
+        keepalive: method !== "PUT" && method !== "DELETE",
         headers: {
           "content-type": isBytes ? "application/octet-stream" : "application/json",
           ...headers,
@@ -195,7 +200,7 @@ function problemOf(text: string): { message: string; reason?: unknown } {
 function hijack(
   socket: net.Socket,
   { path, body, timeoutMs }: { path: string; body: unknown; timeoutMs: number },
-): Promise<net.Socket> {
+): Promise<RawStream> {
   const text = body === undefined ? "" : stringifyExact(body);
   const lines = [`POST ${path} HTTP/1.1`, "Host: shoal", "Connection: Upgrade", "Upgrade: tcp"];
   if (text !== "") {
@@ -209,7 +214,10 @@ function hijack(
       socket.destroy();
       reject(new ClusterError("docker", reason));
     };
-    const timer = setTimeout(() => fail(`no response within ${timeoutMs} ms`), timeoutMs);
+    const timer = setTimeout(
+      () => fail(`The container's stream did not open: no response within ${timeoutMs} ms`),
+      timeoutMs,
+    );
     const onEnd = () => fail("the connection closed before the response arrived");
     const onError = (error: Error) => fail(error.message);
     const onData = (bytes: Buffer) => {
@@ -225,7 +233,9 @@ function hijack(
       clearTimeout(timer);
       socket.pause();
       if (rest.length > 0) socket.unshift(rest);
-      resolve(socket);
+      // A host that loses power closes no connection.
+      socket.setKeepAlive(true, RESPONSE_TIMEOUT_MS);
+      resolve(Object.assign(socket, { hasEndMark: Buffer.from(head).includes(END_MARK_HEADER) }));
     };
     socket.on("data", onData).on("end", onEnd).on("error", onError);
   });

@@ -28,10 +28,13 @@ export function cleanUpAtExit(cleanup: () => void): void {
   // Ctrl-C also ends ssh, and with it the command. Without another turn of the event loop, Bun drops the signal.
   process.once("beforeExit", () => void Bun.sleep(1));
   for (const signal of ["SIGINT", "SIGTERM", "SIGHUP"] as const) {
-    process.once(signal, () => {
+    const onSignal = () => {
+      // A command with a handler of its own still needs its connections, and then exits or raises the signal again.
+      if (process.listenerCount(signal) > 1) return;
       runAll();
-      process.kill(process.pid, signal);
-    });
+      process.off(signal, onSignal).kill(process.pid, signal);
+    };
+    process.prependListener(signal, onSignal);
   }
 }
 

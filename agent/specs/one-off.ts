@@ -30,7 +30,7 @@ export type OneOffRequest = {
   /** Mounts even the data that a stateful task is using. */
   WithVolumes: boolean;
 };
-export type WithheldMount = { Source: string; Target: string; Service: string };
+export type WithheldMount = { Source: string; Target: string; Service: string; IsReadable?: true };
 
 export function oneOffSpec(
   view: ClusterView,
@@ -53,18 +53,21 @@ export function oneOffSpec(
   requireNoWait(view, service, { slot: ownSlot, nodeId }, nowMs);
   const whole = { ...template, ContainerSpec: withOwnSources(view, service, slot, nodeId) };
   const writers = request.WithVolumes ? undefined : statefulWriters(view);
-  const withheld = writableMountsOf(whole).flatMap(({ source: Source, target: Target }) => {
-    const Service = writers?.get(Source);
-    if (Service === undefined) return [];
-    // A user who has stopped the service expects its data, and would archive or import into an empty directory.
-    if (!lastingWriters(view).has(Source))
-      throw new ClusterError(
-        "failed-precondition",
-        `${Service} is still using ${Source}: run the command again once it has ended`,
-        { details: reasonDetails("data-in-use") },
-      );
-    return { Source, Target, Service };
-  });
+  const withheld = writableMountsOf(whole).flatMap(
+    ({ kind, source: Source, target: Target }): WithheldMount | [] => {
+      const Service = writers?.get(Source);
+      if (Service === undefined) return [];
+      // A user who has stopped the service expects its data, and would archive or import into an empty directory.
+      if (!lastingWriters(view).has(Source))
+        throw new ClusterError(
+          "failed-precondition",
+          `${Service} is still using ${Source}: run the command again once it has ended`,
+          { details: reasonDetails("data-in-use") },
+        );
+      // A migration tool would find nothing to do in an empty directory of the project, and succeed.
+      return { Source, Target, Service, ...(kind === "project-files" && { IsReadable: true }) };
+    },
+  );
   const ContainerSpec = commandOf(without(whole.ContainerSpec, withheld), request);
   const { Constraints = [], Platforms } = template.Placement ?? {};
   const { Mounts = [], EngineOptions: { Binds = [] } = {} } = ContainerSpec;
@@ -132,12 +135,13 @@ function withOwnSources(view: ClusterView, service: Service, slot: number, nodeI
 function without(container: ContainerSpec, withheld: WithheldMount[]): ContainerSpec {
   const isKept = (target: unknown) => !withheld.some(({ Target }) => Target === target);
   const { Mounts = [], EngineOptions: { Binds, VolumesFrom, ...options } = {} } = container;
-  const empty = withheld.flatMap(({ Target }) =>
-    Target === "" ? [] : { Type: "tmpfs", Target, ReadOnly: true },
-  );
+  const readOnly = withheld.flatMap(({ Target, IsReadable }) => {
+    const mount = IsReadable ? Mounts.find((it) => it["Target"] === Target) : { Type: "tmpfs" };
+    return Target === "" ? [] : { ...mount, Target, ReadOnly: true };
+  });
   return {
     ...container,
-    Mounts: [...Mounts.filter(({ Target }) => isKept(Target)), ...empty],
+    Mounts: [...Mounts.filter(({ Target }) => isKept(Target)), ...readOnly],
     EngineOptions: {
       ...options,
       ...(Binds && { Binds: Binds.filter((it) => isKept(it.split(":")[1])) }),

@@ -32,6 +32,7 @@ import {
   type UpstreamConnections,
 } from "./upstreams.ts";
 import { ClientInput } from "./client-input.ts";
+import { announceEndMark, END_MARK_QUERY, endMark } from "./end-mark.ts";
 
 /** How long a rejected client may keep sending before it is disconnected. */
 const REJECTED_LINGER_MS = 5_000;
@@ -48,6 +49,7 @@ type Exchange = {
   retry?: () => void;
   upstream: net.Socket;
   mayHijack: boolean;
+  marksEnd: boolean;
   response: ResponseReader;
   hasResponseBegun: boolean;
   isRequestDone: boolean;
@@ -306,6 +308,7 @@ class ClientConnection implements ServedClient {
       isEndless: this.#upstreams.isTo("streams", upstream) && isFollowing(request.target),
       upstream,
       mayHijack,
+      marksEnd: request.target.endsWith(END_MARK_QUERY) && this.#upstreams.isTo("engine", upstream),
       response: createResponseReader(request.method, mayHijack),
       hasResponseBegun: false,
       isRequestDone: false,
@@ -338,8 +341,9 @@ class ClientConnection implements ServedClient {
   #onUpstreamData(upstream: net.Socket, bytes: Uint8Array): void {
     const exchange = this.#exchange;
     if (exchange?.upstream !== upstream) return;
+    const sent = exchange.marksEnd && !exchange.hasResponseBegun ? announceEndMark(bytes) : bytes;
     exchange.hasResponseBegun = true;
-    if (!this.#client.write(bytes)) upstream.pause();
+    if (!this.#client.write(sent)) upstream.pause();
     if (this.#stage === "raw" || exchange.isResponseDone) return;
     const progress = exchange.response.read(bytes);
     if (progress === "endless-head") this.#client.destroy();
@@ -359,7 +363,12 @@ class ClientConnection implements ServedClient {
       return;
     }
     if (this.#stage === "raw") {
-      this.#client.end();
+      if (this.#isCurrent(upstream) && this.#exchange?.marksEnd) {
+        // Input that the command has not read would cause an error, which discards the output that is still buffered.
+        this.#exchange = undefined;
+        upstream.destroy();
+        this.#endClient(endMark());
+      } else this.#client.end();
       return;
     }
     upstream.end();

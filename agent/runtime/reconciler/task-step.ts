@@ -488,6 +488,8 @@ function finish(
     return report(task, record, situation, failed);
   }
   if (exitCode === 0 && !record.isUnhealthy) {
+    if (task.runsAs && container.wasSignalled)
+      return fail(task, record, situation, "its container was stopped", atMs);
     const complete = { state: "complete", message: "finished", atMs } as const;
     const isWanted = isStillWanted(task, container);
     if (!isWanted && !wasServer(task, record, container)) {

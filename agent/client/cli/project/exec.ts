@@ -9,6 +9,8 @@ import {
   type ProcessState,
   relay,
   resize,
+  streamQuery,
+  unknownResult,
 } from "./relay.ts";
 import { readTasks } from "./tasks.ts";
 
@@ -39,6 +41,7 @@ export async function execInTask(
     Cmd: words[0] === "--" ? words.slice(1) : words,
     Env,
     Tty,
+    ...(Tty && { ConsoleSize: [process.stdout.rows, process.stdout.columns] }),
     User: flags.user,
     WorkingDir: flags.workdir,
     AttachStdin: true,
@@ -47,12 +50,13 @@ export async function execInTask(
   };
   const container = `/containers/${Status.ContainerStatus.ContainerID}`;
   const { Id } = (await api.json(`${container}/exec`, { method: "POST", body })) as { Id: string };
-  const socket = await api.hijack(`/exec/${Id}/start`, { Detach: false, Tty });
+  const socket = await api
+    .hijack(`/exec/${Id}/start?${streamQuery(Tty)}`, { Detach: false, Tty })
+    .catch(unknownResult);
   const onResize = Tty ? () => resize(api, `/exec/${Id}`) : undefined;
   onResize?.();
-  const isWhole = await relay(socket, onResize);
   process.exitCode = await exitCodeOf(
-    isWhole,
+    await relay(socket, onResize),
     () => api.json(`/exec/${Id}/json`) as Promise<ProcessState>,
   );
 }

@@ -1,10 +1,10 @@
 /** Connects this process's standard streams to a command in a container. */
-import type { Socket } from "node:net";
 import { isatty } from "node:tty";
-import { ClusterError, invalid } from "../../../../core/errors.ts";
+import { ClusterError, invalid, reasonOf } from "../../../../core/errors.ts";
 import { waitUntil } from "../../../../net/wait.ts";
+import { END_MARK_QUERY, END_MARK_STREAM } from "../../../api/proxy/end-mark.ts";
 import { createDemultiplexer, STDOUT } from "../../../platform/engine/frames.ts";
-import type { ClusterApi } from "../../api-client.ts";
+import type { ClusterApi, RawStream } from "../../api-client.ts";
 
 /** The engine reports an exit shortly after it has closed the streams. */
 const EXIT_WAIT = { periodMs: 20, timeoutMs: 10_000 };
@@ -16,7 +16,12 @@ export type ProcessFlags = {
   workdir?: string;
   index?: string;
 };
-export type ProcessState = { Running: boolean; ExitCode: number | null };
+export type ProcessState = { Running: boolean; ExitCode: number | null; FinishedAt?: string };
+/** `endedAt` is the node's time at the end of the output, or "" if it has sent none. */
+type Relayed = { isWhole: boolean; endedAt: string };
+
+/** A terminal's output has no frames. */
+export const streamQuery = (isTty: boolean) => (isTty ? "" : END_MARK_QUERY);
 
 export function processOf({ env = [], tty, index }: ProcessFlags) {
   if (index !== undefined && !/^[1-9]\d{0,8}$/.test(index))
@@ -38,16 +43,24 @@ export function resize(api: ClusterApi, path: string): void {
   api.call(`${path}/resize?h=${rows}&w=${columns}`, { method: "POST" }).catch(() => {});
 }
 
-/** Relays until the socket closes. Returns false if it has broken. `onResize` is given only for a terminal. */
-export async function relay(socket: Socket, onResize: (() => void) | undefined): Promise<boolean> {
+/** Relays until the socket closes. `onResize` is given only for a terminal. */
+export async function relay(
+  socket: RawStream,
+  onResize: (() => void) | undefined,
+): Promise<Relayed> {
   const { stdin, stdout, stderr } = process;
   const { promise, resolve } = Promise.withResolvers<boolean>();
   const demultiplex = createDemultiplexer();
   let missingBytes = 0;
+  let endedAt = "";
   socket.on("data", (bytes: Buffer) => {
     const whole = { stream: STDOUT, payload: bytes, missingBytes };
     for (const part of onResize ? [whole] : demultiplex(bytes)) {
       ({ missingBytes } = part);
+      if (part.stream === END_MARK_STREAM) {
+        endedAt += part.payload.toString();
+        continue;
+      }
       const output = part.stream === STDOUT ? stdout : stderr;
       if (output.write(part.payload) || socket.isPaused()) continue;
       socket.pause();
@@ -66,26 +79,36 @@ export async function relay(socket: Socket, onResize: (() => void) | undefined):
   }
   stdin.pipe(socket);
   socket.resume();
-  const isWhole = await promise;
+  const hasEnded = await promise;
   if (onResize) {
     stdin.setRawMode(false);
     stdout.off("resize", onResize);
   }
   stdin.unpipe(socket).destroy();
   socket.destroy();
-  return isWhole;
+  return { isWhole: socket.hasEndMark ? endedAt !== "" && missingBytes === 0 : hasEnded, endedAt };
 }
 
 /** Returns the command's exit code. @throws {ClusterError} if the connection has ended before the command. */
 export async function exitCodeOf(
-  isWhole: boolean,
+  { isWhole, endedAt }: Relayed,
   read: () => Promise<ProcessState>,
 ): Promise<number> {
   const hasExited = (it: ProcessState) => !it.Running && it.ExitCode !== null;
-  const state = isWhole ? await waitUntil(EXIT_WAIT, read, hasExited) : undefined;
-  if (state && hasExited(state)) return state.ExitCode ?? 0;
+  const state = isWhole
+    ? await waitUntil(EXIT_WAIT, read, hasExited).catch(unknownResult)
+    : undefined;
+  // With live-restore, an engine that restarts ends the output, but not the container.
+  const isCut = Date.parse(state?.FinishedAt ?? "") > Date.parse(endedAt);
+  if (state && hasExited(state) && !isCut) return state.ExitCode ?? 0;
+  return unknownResult();
+}
+
+/** Once a command may have started, an error must not suggest that it can simply be repeated. */
+export function unknownResult(cause?: unknown): never {
+  const reason = cause === undefined ? "" : `. ${reasonOf(cause)}`;
   throw new ClusterError(
     "unavailable",
-    "The connection to the container was interrupted, so the command's output and result are unknown",
+    `The connection to the container was interrupted, so the command's output and result are unknown, and it may still be running${reason}`,
   );
 }

@@ -2,11 +2,13 @@
 import { constants } from "node:os";
 import { ClusterError, hasReason, invalid, refusal } from "../../../../core/errors.ts";
 import { isTaskDead } from "../../../../core/objects/task.ts";
+import { waitUntil } from "../../../../net/wait.ts";
 import type { OneOffResponse } from "../../../api/routes/deploy/one-off.ts";
 import { splitWords } from "../../../specs/stacks/compose/shell-words.ts";
 import type { ApiClient } from "../../api-client.ts";
 import { printError } from "../common/print.ts";
-import { findServices } from "../../project/names.ts";
+import { readWithRetry } from "../common/reconnect.ts";
+import { findServices, withFilters } from "../../project/names.ts";
 import {
   exitCodeOf,
   type ProcessFlags,
@@ -14,6 +16,8 @@ import {
   type ProcessState,
   relay,
   resize,
+  streamQuery,
+  unknownResult,
 } from "./relay.ts";
 import { type ListedTask, readTasks } from "./tasks.ts";
 
@@ -24,6 +28,7 @@ const POLL_MS = { min: 20, max: 2_000 };
 const NOTICE_MS = 2_000;
 const PENDING_MS_MAX = 30_000;
 const BUSY_MS_MAX = 120_000;
+const REPORT_WAIT = { periodMs: POLL_MS.min, timeoutMs: 60_000 };
 const SIGNALS = ["SIGINT", "SIGTERM", "SIGHUP"] as const;
 
 type RunFlags = ProcessFlags & { entrypoint?: string; withVolumes?: boolean };
@@ -50,17 +55,22 @@ export async function runOneOff(
   const [service] = await findServices(api, stack, [ref]);
   const path = `/shoal/v1/services/${service?.ID}/run`;
   const { ID, Withheld } = await create(api, path, body);
-  for (const { Source, Target, Service } of Withheld)
+  for (const { Source, Target, Service, IsReadable } of Withheld)
     printError(
-      `note: ${Target || Source} is empty and read-only, because ${Service} is using ${Source}. To mount it too, add --with-volumes`,
+      `note: ${Target || Source} is ${IsReadable ? "" : "empty and "}read-only, because ${Service} is using ${Source}. To ${IsReadable ? "write to it" : "mount it too"}, add --with-volumes`,
     );
   const renew = (TaskID?: string) =>
     api.json(`/shoal/v1/services/${ID}/renew`, { method: "POST", body: { TaskID } });
   // The cluster removes a job that is not renewed, so neither request has to succeed.
   const timer = setInterval(() => void renew().catch(() => {}), RENEW_MS);
-  const remove = () => api.call(`/services/${ID}`, { method: "DELETE" }).catch(() => {});
-  const onSignal = (signal: (typeof SIGNALS)[number]) =>
-    void remove().then(() => process.exit(128 + constants.signals[signal]));
+  const remove = () => api.call(`/services/${ID}`, { method: "DELETE" }).catch(() => undefined);
+  let exiting: Promise<never> | undefined;
+  const onSignal = (signal: (typeof SIGNALS)[number]) => {
+    // Ctrl-C also ends the ssh processes, so the first attempt may fail.
+    exiting = remove()
+      .then((it) => (it?.ok ? it : remove()))
+      .then(() => process.exit(128 + constants.signals[signal]));
+  };
   for (const signal of SIGNALS) process.once(signal, () => onSignal(signal));
   try {
     process.exitCode = await attachAndStart(api, await untilPrepared(api, ID), TTY, renew);
@@ -70,7 +80,7 @@ export async function runOneOff(
       );
   } finally {
     clearInterval(timer);
-    await remove();
+    await (exiting ?? remove());
   }
 }
 
@@ -127,22 +137,44 @@ async function attachAndStart(
   const container = `/containers/${task.Status.ContainerStatus?.ContainerID}`;
   const inspect = async () =>
     ((await api.json(`${container}/json`)) as { State: ProcessState & { Status: string } }).State;
-  const socket = await api.hijack(`${container}/attach?stream=1&stdin=1&stdout=1&stderr=1`);
+  const socket = await api.hijack(
+    `${container}/attach?stream=1&stdin=1&stdout=1&stderr=1&${streamQuery(isTty)}`,
+  );
   const onResize = isTty ? () => resize(api, container) : undefined;
   const relayed = relay(socket, onResize);
   try {
-    await start(task.ID);
+    await start(task.ID).catch((error: ClusterError) =>
+      Number(error.details["status"]) < 500 ? Promise.reject(error) : unknownResult(error),
+    );
+    const isWaiting = async () => (await inspect().catch(unknownResult)).Status === "created";
     // The stream does not tell whether the container has started.
-    for (const sinceMs = performance.now(); (await inspect()).Status === "created"; ) {
-      const now = (await api.json(`/tasks/${task.ID}`)) as ListedTask;
-      if (isTaskDead(now.Status.State) && (await inspect()).Status === "created")
-        throw notStarted(now);
+    for (const sinceMs = performance.now(); await isWaiting(); ) {
+      const now = (await api.json(`/tasks/${task.ID}`).catch(unknownResult)) as ListedTask;
+      if (isTaskDead(now.Status.State) && (await isWaiting())) throw notStarted(now);
       await Bun.sleep(pauseMs(sinceMs));
     }
     onResize?.();
-    return await exitCodeOf(await relayed, inspect);
+    const code = await exitCodeOf(await relayed, inspect);
+    if (code === 0) await requireCompletion(api, task.ID);
+    return code;
   } finally {
     socket.destroy();
     await relayed;
   }
+}
+
+/** Many programs exit with 0 when they are told to stop, and only the node knows whether this one was. */
+async function requireCompletion(api: ApiClient, taskId: string): Promise<void> {
+  const failure = (reason: string) =>
+    `The command exited with 0, but may not have finished: ${reason}`;
+  const path = () => withFilters("/tasks", { id: [taskId] });
+  const read = async () =>
+    ((await readWithRetry(api, path, { failure })).body as ListedTask[])[0]?.Status;
+  const status = await waitUntil(REPORT_WAIT, read, (it) => !it || isTaskDead(it.State));
+  if (status?.State === "complete") return;
+  if (status && !isTaskDead(status.State))
+    throw refusal(failure("its node has not reported its end"));
+  throw refusal(
+    failure(status?.Err ?? "it was stopped, for example by a drain, restore or removal"),
+  );
 }
