@@ -1,6 +1,6 @@
 /** Chooses a manager that responds, among those that are known for the selected endpoint. See DESIGN.md. */
 import { z } from "zod";
-import { ClusterError } from "../../core/errors.ts";
+import { ClusterError, refusal } from "../../core/errors.ts";
 import { parseJson } from "../../core/parse-json.ts";
 import { type ApiClient, createClusterApi, messageOf, textOf } from "./api-client.ts";
 import type { Env } from "./docker-config.ts";
@@ -76,11 +76,11 @@ export async function connectToManager(
     return Promise.any(answers).catch(() => undefined);
   };
 
-  const choose = async (first: RemoteTarget): Promise<Answer> => {
+  const choose = async (first: RemoteTarget, before?: NodeStatus): Promise<Answer> => {
     const done = new AbortController();
-    const own = ask(first, done.signal).catch((error: unknown) =>
-      error instanceof ClusterError ? error : Promise.reject(error),
-    );
+    const own = ask(first, done.signal)
+      .then((it) => requireSame(it, before))
+      .catch((error: unknown) => (error instanceof ClusterError ? error : Promise.reject(error)));
     const late = Promise.withResolvers<undefined>();
     const timer = setTimeout(late.resolve, headStartMs);
     try {
@@ -90,9 +90,14 @@ export async function connectToManager(
       if (hasAnswered && !problemOf(early, known)) return early;
       const other = askOthers(first, hasAnswered, done.signal);
       const working = own.then((it) =>
-        it instanceof ClusterError || problemOf(it, known) ? other : it,
+        (it instanceof ClusterError ? !isRefusal(it) : problemOf(it, known)) ? other : it,
       );
-      const answer = (await Promise.race([other, working])) ?? (await own);
+      // A host that the cluster no longer lists may be in another one, and merely slow.
+      const ownId = known?.hosts.find((it) => it.address === addressOf(first))?.nodeId;
+      const standIn = other.then((it) =>
+        it?.node?.managers.some(({ nodeId }) => nodeId === ownId) ? it : working,
+      );
+      const answer = (await Promise.race([standIn, working])) ?? (await own);
       if (answer instanceof ClusterError) throw answer;
       const reason = hasAnswered
         ? problemOf(early, known)
@@ -112,13 +117,20 @@ export async function connectToManager(
     saveKnownCluster(learned, env);
   known = learned ?? known;
 
+  let replaced: ClusterError | undefined;
+  const api = () => {
+    if (replaced) throw replaced;
+    return current.api;
+  };
   let reconnecting: Promise<void> | undefined;
   const reconnect = async () => {
     try {
-      current = await choose(current.target);
+      current = await choose(current.target, current.node);
+      replaced = undefined;
     } catch (error) {
       // The caller's next request fails with the same error.
       if (!(error instanceof ClusterError)) throw error;
+      if (error.code === "failed-precondition") replaced = error;
     } finally {
       reconnecting = undefined;
     }
@@ -130,13 +142,22 @@ export async function connectToManager(
     get target() {
       return current.target;
     },
-    call: (...args) => current.api.call(...args),
-    json: (...args) => current.api.json(...args),
-    request: (...args) => current.api.request(...args),
-    hijack: (...args) => current.api.hijack(...args),
-    openConnection: () => current.api.openConnection(),
+    call: async (...args) => api().call(...args),
+    json: async (...args) => api().json(...args),
+    request: async (...args) => api().request(...args),
+    hijack: async (...args) => api().hijack(...args),
+    openConnection: () => api().openConnection(),
     reconnect: () => (reconnecting ??= reconnect()),
   };
+}
+
+/** A command that has begun in one cluster must not take its result from another. */
+function requireSame(answer: Answer, before: NodeStatus | undefined): Answer {
+  const { nodeId } = answer.node ?? {};
+  if (nodeId === undefined || nodeId === (before?.nodeId ?? nodeId)) return answer;
+  throw refusal(
+    `${answer.api.name} has left its cluster during the command: check which cluster you have selected`,
+  );
 }
 
 /** Returns why another manager would serve better. A host that is now in another cluster is still the user's choice. */

@@ -1,8 +1,10 @@
 /** Chooses among fake managers, which a fake ssh reaches at a socket named after the host. */
 import { afterAll, afterEach, beforeAll, describe, expect, test } from "bun:test";
 import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { createClusterApi } from "../../../agent/client/api-client.ts";
 import { dockerEndpoint } from "../../../agent/client/endpoint.ts";
 import { connectToManager } from "../../../agent/client/failover.ts";
 import { repointContext, useContext } from "../../../agent/client/provision/context.ts";
@@ -30,7 +32,7 @@ describe.skipIf(Bun.which("docker") === null)("failover (needs the docker comman
     await servers.get(name)?.stop(true);
     rmSync(join(dir, `${name}.invalid`), { force: true });
   };
-  const serve = async (name: string, node: object | "silent" = {}) => {
+  const serve = async (name: string, node: object | "silent" = {}, delayMs = 0) => {
     await stop(name);
     const fetch = async ({ method }: Request) => {
       if (method === "POST") {
@@ -38,6 +40,7 @@ describe.skipIf(Bun.which("docker") === null)("failover (needs the docker comman
         void stop(name);
       }
       if (node === "silent" || method === "POST") return new Promise<Response>(() => {});
+      await Bun.sleep(delayMs);
       return Response.json({
         node: { clusterId: "c", nodeId: name, isManager: true, managers, ...node },
       });
@@ -127,6 +130,46 @@ describe.skipIf(Bun.which("docker") === null)("failover (needs the docker comman
     expect(api.name).toBe("ssh://m1.invalid");
     await api.reconnect?.();
     expect([api.name, writes]).toEqual(["ssh://m2.invalid", ["m1"]]);
+  });
+
+  test.each(["PUT", "DELETE"] as const)(
+    "sends a %s once if its connection breaks",
+    async (method) => {
+      const path = join(dir, method);
+      const server = createServer((socket) =>
+        socket.on("data", (bytes) => {
+          if (bytes.includes("GET /")) socket.write("HTTP/1.1 204 No Content\r\n\r\n");
+          else {
+            writes.push(method);
+            socket.destroy();
+          }
+        }),
+      ).listen(path);
+      const api = createClusterApi({ type: "unix", path });
+      await api.json("/");
+      await api.json("/", { method }).catch(String);
+      server.close();
+      expect(writes).toEqual([method]);
+    },
+  );
+
+  test("waits for a slow host that the cluster no longer lists", async () => {
+    await meet();
+    await serve("m1", { clusterId: "new", nodeId: "n1", managers: [] }, 2_000);
+    await serve("m2", { managers: managers.slice(1) });
+    expect((await connect(1)).api.name).toBe("ssh://m1.invalid");
+  });
+
+  test("a watcher does not follow its host into another cluster", async () => {
+    await meet();
+    const { api } = await connect();
+    await serve("m1", { clusterId: "new", nodeId: "n1", managers: [] });
+    await api.json("/").catch(String);
+    await api.reconnect?.();
+    expect(await api.json("/").catch(String)).toContain("has left its cluster");
+    await serve("m2");
+    await api.reconnect?.();
+    expect(await api.json("/")).toMatchObject({ node: { nodeId: "m2" } });
   });
 
   test("works with a corrupt cache, and repoints a context", async () => {
