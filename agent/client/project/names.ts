@@ -63,7 +63,7 @@ export async function findServices(
     );
     throw new ClusterError(
       "not-found",
-      `Stack ${stack} has no service "${ref}". Its services are: ${names}`,
+      `Stack ${stack} has no service "${ref}". Its services are: ${names}. To deploy one only for "shoal run", give it 0 replicas instead of a profile`,
     );
   };
   return refs.length === 0 ? all : refs.map(find);

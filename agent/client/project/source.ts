@@ -22,6 +22,11 @@ export function sourceOf(directory: string, env = process.env): RevisionSource {
   };
   const Commit = git("rev-parse", "--verify", "--quiet", "HEAD");
   const IsModified = Commit !== undefined && git("status", "--porcelain", "--", ".") !== "";
-  const User = (env["USER"] ?? env["USERNAME"])?.slice(0, USER_LENGTH_MAX);
+  // Cron sets only LOGNAME, and a container none of these.
+  const login = () => spawnSync("id", ["-un"], { encoding: "utf8" }).stdout?.trim();
+  const User = (env["USER"] ?? env["USERNAME"] ?? env["LOGNAME"] ?? login())?.slice(
+    0,
+    USER_LENGTH_MAX,
+  );
   return { ...(Commit && { Commit }), ...(IsModified && { IsModified }), ...(User && { User }) };
 }

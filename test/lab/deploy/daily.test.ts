@@ -31,10 +31,16 @@ function writeProject(version: string) {
       secrets: ["key"],
       ports: ["8080:80"],
     },
+    seed: { ...common, command: ["true"] },
     db: {
       ...common,
-      command: ["sh", "-c", "echo rows > /data/index.html; exec httpd -f -h /data"],
-      volumes: ["data:/data"],
+      command: [
+        "sh",
+        "-c",
+        "echo rows > /data/index.html; trap 'sleep 9; exit' TERM; httpd -f -h /data & wait",
+      ],
+      volumes: ["data:/data", "./sql:/sql"],
+      logging: { options: { tag: "db" } },
     },
   };
   const file = { services, volumes: { data: {} }, secrets: { key: { file: "./key" } } };
@@ -104,13 +110,14 @@ describeLab("a day's work", { hosts: 3, tools: ["ssh", "sshd", "git"] }, (made) 
       `DOCKER_HOST=ssh://${manager.address}`,
     ];
     dir = join(lab.dir, "shop");
-    mkdirSync(dir);
+    mkdirSync(join(dir, "sql"), { recursive: true });
+    writeFileSync(join(dir, "sql/1.sql"), "create");
     writeFileSync(join(dir, "key"), "hush");
     writeProject("v1");
     await output(
       `git init -q && git add . && git -c user.name=a -c user.email=a@example.com commit -qm first`,
     );
-    await output("shoal deploy --yes --stable 0");
+    await output("env -u USER -u LOGNAME shoal deploy --yes --stable 0");
   });
   afterAll(() => sshServer?.stop());
 
@@ -121,8 +128,11 @@ describeLab("a day's work", { hosts: 3, tools: ["ssh", "sshd", "git"] }, (made) 
       `shop, revision 1, commit ${await output("git rev-parse --short=7 HEAD")}: `,
     );
     expect(listed).toMatch(/^shop_web\.1 +h2 +r1 [\da-f]{7} /m);
+    expect(JSON.parse(await output("shoal ps --json"))).toMatchObject({ Source: { User: "root" } });
     expect(listed).toContain("8080:80/tcp -> shop_web");
-    expect(await output("shoal logs web")).toEndWith("| started v1");
+    expect(listed).toContain("shop_seed has completed");
+    expect(await output("cd /; shoal -p shop logs --no-color web")).toEndWith("| started v1");
+    expect((await attempt("shoal scale db=2")).stderr).toContain("--force");
     expect(await output("shoal why web.1; shoal slots ls db")).toContain("shop_db-1");
   });
 
@@ -153,6 +163,7 @@ describeLab("a day's work", { hosts: 3, tools: ["ssh", "sshd", "git"] }, (made) 
   test("run mounts a volume that is in use only on request", async () => {
     const { code, stderr } = await attempt("shoal run db touch /data/new");
     expect([code, stderr]).toEqual([1, expect.stringMatching(/--with-volumes.*Read-only/s)]);
+    expect(await output("shoal run db cat /sql/1.sql")).toBe("create");
     expect(await output("shoal run --with-volumes db cat /data/index.html")).toBe("rows");
   });
 
@@ -190,10 +201,8 @@ describeLab("a day's work", { hosts: 3, tools: ["ssh", "sshd", "git"] }, (made) 
     "a command survives a deployment, keeps a stateful task waiting, and ends with its client",
     async () => {
       await output("shoal scale db=0");
-      await waitFor(
-        "the task to stop",
-        async () => !(await output("shoal ps db")).includes("shop_db.1"),
-      );
+      expect(await output("shoal ps db")).not.toContain("shop_db.1");
+      expect((await attempt("shoal restart db")).stderr).toContain("no replicas to restart");
       using run = await begin("shoal run db sh -c 'cat /data/index.html; exec sleep 1000'", "rows");
       await output("shoal deploy --yes --detach");
       await waitFor("the reason", async () =>
@@ -229,13 +238,45 @@ describeLab("a day's work", { hosts: 3, tools: ["ssh", "sshd", "git"] }, (made) 
   });
 
   fullTest("a signal ends the command", async () => {
-    using run = await begin("shoal run web sh -c 'echo up; exec sleep 1000'", "up");
-    run.child.kill("SIGTERM");
-    expect([await run.child.exited, await jobs()]).toEqual([143, []]);
+    for (const env of [asDeployer, overSsh]) {
+      using run = await begin("setsid shoal run web sh -c 'echo up; exec sleep 1000'", "up", env);
+      // A terminal signals ssh too.
+      process.kill(-run.child.pid, "SIGTERM");
+      expect([await run.child.exited, await jobs()]).toEqual([143, []]);
+    }
+  });
+
+  fullTest("a command that is stopped fails, even if it then exits with 0", async () => {
+    for (const isRemoved of [true, false]) {
+      using run = await begin(
+        `shoal run web sh -c 'trap "exit 0" TERM; echo up; sleep 1000 & wait'`,
+        "up",
+      );
+      await output("shoal logs");
+      const [job = ""] = await jobs();
+      if (isRemoved) await lab.host(1).docker("service", "rm", job);
+      else
+        await lab
+          .host(2)
+          .engine("stop", await lab.host(2).engine("ps", "-q", `--filter=name=${job}`));
+      expect(await run.child.exited).toBe(1);
+    }
+  });
+
+  fullTest("a command fails if a broken connection has cut its input short", async () => {
+    for (const command of ["exec", "run"]) {
+      using run = await begin(`shoal ${command} web sh -c 'echo up; cat'`, "up");
+      run.child.kill("SIGSTOP");
+      await lab.host(2).killAgent();
+      await lab.host(2).startAgent();
+      await waitFor("the node", () => output("shoal exec web true && echo up"));
+      run.child.kill("SIGCONT");
+      expect(await run.child.exited).toBe(1);
+    }
   });
 
   fullTest("scale, restart and rollback wait until the services are healthy", async () => {
-    await output("shoal scale web=2 && shoal restart web", asOperator);
+    await output("shoal scale web=2 && shoal restart web seed", asOperator);
     expect(await output("shoal logs web")).toMatch(/(started v1.*){4}/s);
     writeProject("v2");
     await output("shoal deploy --yes && shoal rollback");

@@ -1,12 +1,35 @@
 /** The command-line options that select a Compose project. */
-import type { Command } from "commander";
+import { Command } from "commander";
 import { withEndpoint } from "./endpoint-options.ts";
 
 export const collect = (value: string, earlier: string[] = []) => [...earlier, value];
 
 export function withProject(command: Command): Command {
+  return withProjectOptions(withEndpoint(command));
+}
+
+/** Also accepts the options before the command's name, where Docker Compose has them. */
+export function acceptProjectFirst(program: Command): void {
+  const { options } = withProjectOptions(new Command());
+  for (const option of options) program.addOption(option.hideHelp());
+  program.hook("preAction", (_program, command) => {
+    const isOfProject = command.options.some(({ long }) => long === "--project-directory");
+    for (const option of options) {
+      const name = option.attributeName();
+      const value: unknown = program.getOptionValue(name);
+      if (value === undefined) continue;
+      if (!isOfProject || command.getOptionValue(name) !== undefined)
+        program.error(
+          `Cannot use ${option.long} before "${command.name()}": see its options with --help`,
+        );
+      command.setOptionValue(name, value);
+    }
+  });
+}
+
+function withProjectOptions(command: Command): Command {
   const short = command.options.some((it) => it.short === "-f") ? "" : "-f, ";
-  return withEndpoint(command)
+  return command
     .option(
       `${short}--file <path>`,
       "Compose file, or - for standard input; can be repeated (default: compose.yaml and its override file)",

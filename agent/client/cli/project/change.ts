@@ -1,7 +1,10 @@
 /** `shoal restart` and `shoal scale`. */
 import { type StackState } from "../../../specs/service-verdict.ts";
 import { invalid, refusal } from "../../../../core/errors.ts";
-import { isJob, type ServiceSpec } from "../../../../core/objects/service.ts";
+import { writableMountsOf } from "../../../../core/objects/local-data.ts";
+import { isStateful } from "../../../../core/objects/stateful.ts";
+import { isJob, replicasOf } from "../../../../core/objects/service.ts";
+import { isTaskDead } from "../../../../core/objects/task.ts";
 import type { StackDetails } from "../../../api/routes/deploy/stack-responses.ts";
 import { STABLE_DEFAULT_MS } from "../../../features/deploy/verdict.ts";
 import type { Overview, OverviewService } from "../../../specs/overview.ts";
@@ -13,13 +16,14 @@ import { readWithRetry } from "../common/reconnect.ts";
 import { get } from "../deploy/stack-api.ts";
 import { createStackCheck } from "../deploy/stack-check.ts";
 import { type WaitFlags, waitSecondsOf } from "../deploy/stack-wait.ts";
-import { findServices } from "../../project/names.ts";
+import { findServices, type ListedService } from "../../project/names.ts";
 
 const POLL_MS = 500;
 /** Unlike the stack, it is open to the operator role. */
 const OVERVIEW = "/shoal/v1/picture";
 
-type Change = { name: string; apply: (spec: ServiceSpec) => void };
+/** Without `replicas`, it is a restart. */
+type Change = { name: string; replicas?: number };
 
 export async function restartServices(
   api: ApiClient,
@@ -30,7 +34,13 @@ export async function restartServices(
   const services = await findServices(api, stack, refs);
   // A restart runs a job again.
   const chosen = services.filter(({ Spec }) => refs.length > 0 || !isJob(Spec));
-  const changes = chosen.map(({ Spec }) => ({ name: Spec.Name, apply: forceUpdate }));
+  const changes = chosen.flatMap(({ Spec }) => {
+    if (replicasOf(Spec) !== 0) return { name: Spec.Name };
+    const text = `${Spec.Name} has no replicas to restart: start it with "shoal scale ${Spec.Name}=1"`;
+    if (refs.length > 0) throw refusal(text);
+    printError(`warning: ${text}`);
+    return [];
+  });
   await change(api, stack, changes, { ...flags, done: "Restarted" });
 }
 
@@ -38,7 +48,7 @@ export async function scaleServices(
   api: ApiClient,
   stack: string,
   pairs: string[],
-  flags: WaitFlags,
+  flags: WaitFlags & { force?: boolean },
 ): Promise<void> {
   const parsed = pairs.map((pair) => {
     const [, ref, count] = /^(.+)=(\d{1,9})$/.exec(pair) ?? [];
@@ -54,7 +64,16 @@ export async function scaleServices(
   );
   const changes = services.map(({ Spec }, at) => {
     if (!Spec.Mode.Replicated) throw invalid(`Cannot scale ${Spec.Name}: it is global or a job`);
-    return { name: Spec.Name, apply: scaleTo(parsed[at]?.count ?? 0) };
+    const replicas = parsed[at]?.count ?? 0;
+    const isMultiplied = isStateful(Spec) && replicas > 1 && (replicasOf(Spec) ?? 0) <= 1;
+    const data = writableMountsOf(Spec.TaskTemplate).find(
+      ({ kind, source }) => ["volume", "bind"].includes(kind) && !source.includes("{{"),
+    );
+    if (isMultiplied && data && !flags.force)
+      throw refusal(
+        `Cannot scale ${Spec.Name} to ${replicas}: new replicas would get traffic, with an empty ${data.source} on other nodes or as a second writer on the same one. If the application supports that, add --force`,
+      );
+    return { name: Spec.Name, replicas };
   });
   await change(api, stack, changes, { ...flags, done: "Scaled" });
 }
@@ -68,15 +87,23 @@ async function change(
 ): Promise<void> {
   const names = changes.map(({ name }) => name);
   if (names.length === 0)
-    throw invalid(`Stack ${stack} has only jobs: name those that should run again`);
+    throw invalid(
+      `Stack ${stack} has only jobs and stopped services: name the jobs that should run again`,
+    );
   const twice = names.find((name, at) => names.indexOf(name) !== at);
   if (twice !== undefined) throw invalid(`Service ${twice} is named twice`);
   const settings = {
     timeoutSeconds: waitSecondsOf(flags),
     stableSeconds: STABLE_DEFAULT_MS / 1_000,
   };
-  const before = flags.detach ? [] : (await get<Overview>(api, OVERVIEW)).services;
-  for (const { name, apply } of changes) {
+  const before = await get<Overview>(api, OVERVIEW);
+  for (const { name, replicas } of changes)
+    if (replicas === undefined && serviceIn(before, name)?.isCanary)
+      throw refusal(
+        `Cannot restart ${name} during its canary: run "shoal stack promote ${stack}" or "shoal rollback" first`,
+      );
+  for (const { name, replicas } of changes) {
+    const apply = replicas === undefined ? forceUpdate : scaleTo(replicas);
     const { warnings = [] } = await updateService(api, { service: name }, apply);
     for (const warning of warnings) printError(`warning: ${warning}`);
     if (flags.detach) print(name);
@@ -88,9 +115,14 @@ async function change(
     (await readWithRetry(api, () => path, { failure })).body as T;
   const [check, progress] = [createStackCheck(read, settings), createProgress()];
   for (; ; await Bun.sleep(POLL_MS)) {
-    const { services } = await read<Overview>(OVERVIEW);
-    const Services = names.map((name) =>
-      statusOf(name, ...[services, before].map((all) => all.find((it) => it.name === name))),
+    const now = await read<Overview>(OVERVIEW);
+    const Services = changes.map((it) =>
+      statusOf(
+        it.name,
+        serviceIn(now, it.name),
+        serviceIn(before, it.name),
+        leftoverOf(it, now, before),
+      ),
     );
     for (const { Name, State, Running, Desired, Reason } of Services)
       progress.update(
@@ -100,10 +132,30 @@ async function change(
     const verdict = await check({ Name: stack, State: "updating", UpdatedAt: "", Services });
     if (verdict.outcome === "failed")
       throw refusal(`The ${verdict.failure.message}. See "shoal why ${verdict.failure.service}"`);
-    // Surplus tasks may still be running after a scale-down.
-    if (verdict.outcome !== "deploying" && Services.every((it) => it.Running <= it.Desired)) break;
+    if (verdict.outcome !== "deploying") break;
+  }
+  for (const { name, replicas } of changes.filter((it) => it.replicas !== undefined)) {
+    const actual = replicasOf((await read<ListedService>(`/services/${name}`)).Spec);
+    if (actual !== replicas)
+      throw refusal(
+        `Another command has scaled ${name} to ${actual} meanwhile: see "shoal events ${name}"`,
+      );
   }
   print(`${flags.done} ${names.join(", ")}.`);
+}
+
+const serviceIn = ({ services }: Overview, name: string) => services.find((it) => it.name === name);
+
+/** Describes a task that the change has yet to stop. A node that is down reports no end. */
+function leftoverOf({ name, replicas }: Change, now: Overview, before: Overview) {
+  const { id } = serviceIn(now, name) ?? {};
+  const old = new Set(before.tasks.filter(({ state }) => state === "running").map((it) => it.id));
+  const task = now.tasks.find((it) => {
+    if (it.serviceId !== id || isTaskDead(it.state)) return false;
+    if (!isTaskDead(it.desired)) return replicas === undefined && old.has(it.id);
+    return now.nodes.some((node) => node.id === it.nodeId && node.state !== "down");
+  });
+  return task && `task ${task.name} has not stopped yet`;
 }
 
 /** An update that had failed before the command is not its failure. */
@@ -111,6 +163,7 @@ function statusOf(
   Name: string,
   now?: OverviewService,
   before?: OverviewService,
+  leftover?: string,
 ): StackDetails["Services"][number] {
   const {
     id: ID = "",
@@ -124,18 +177,23 @@ function statusOf(
     update && update.startedAtMs !== before?.update?.startedAtMs ? update : {};
   const stateOf = (): StackState => {
     if (!now) return "missing";
+    // The previous run says nothing about this one.
+    if (job && job.lastRun?.startedAtMs === before?.job?.lastRun?.startedAtMs) return "starting";
     if (job)
       return ({ succeeded: "completed", failed: "failed", running: "starting" } as const)[
         job.lastRun?.result ?? "running"
       ];
-    if (/paused|rollback/.test(state)) return "paused";
+    // A service that runs once pauses its update by finishing, and then still counts as serving.
+    if (state === "paused" ? notServing !== undefined : state.startsWith("rollback"))
+      return "paused";
     if (state === "updating" && !update?.isAwaitingPromotion) return "updating";
+    if (leftover ?? Running > Desired) return "updating";
     return notServing === undefined ? "running" : "starting";
   };
   const State = stateOf();
   const Reason =
     State === "paused"
       ? message
-      : notServing || (State === "failed" ? now?.failures[0]?.error : undefined);
+      : notServing || (State === "failed" ? now?.failures[0]?.error : leftover);
   return { Name, ID, Image: "", State, ...(Reason && { Reason }), Running, Desired, Completed: 0 };
 }

@@ -1,7 +1,7 @@
 /** Defines the commands that act on the deployed project of the current directory, as those of Docker Compose do. */
 import { type Command, Option } from "commander";
 import { runWithClient } from "../common/endpoint-options.ts";
-import { collect, withProject } from "../common/project-options.ts";
+import { acceptProjectFirst, collect, withProject } from "../common/project-options.ts";
 import type { ApiClient } from "../../api-client.ts";
 import { runStackChange } from "../deploy/stack-change.ts";
 import { withRollback } from "../deploy/stack-commands.ts";
@@ -43,14 +43,17 @@ const withProcess = (command: Command) =>
 export function addProjectCommands(program: Command): void {
   // The options after a service's name are those of its command.
   program.enablePositionalOptions();
+  acceptProjectFirst(program);
   withProject(program.command("ps"))
     .description("List the project's tasks with their nodes, versions and states, and its URLs")
     .argument("[service...]")
     .option("-a, --all", "Also list the tasks that have ended")
+    .option("-q, --quiet", "Print only the IDs of the tasks")
     .option("--json", "Print JSON")
     .action(projectAction("reads", async () => (await import("./ps.ts")).listTasks));
   withProject(withLogOptions(program.command("logs")))
     .description("Show the logs of the project's services, merged by time")
+    .addOption(new Option("--no-color").hideHelp())
     .argument("[service...]")
     .action(
       projectAction("reads", async () => (await import("../deploy/stack-logs.ts")).printStackLogs),
@@ -79,6 +82,7 @@ export function addProjectCommands(program: Command): void {
   withWait(program.command("scale"))
     .description("Set the number of replicas of services, and wait until they are healthy")
     .argument("<service=replicas...>")
+    .option("--force", "Add replicas to a stateful service that has one volume name for all")
     .action(projectAction("changes", async () => (await import("./change.ts")).scaleServices));
   withRollback(withProject(program.command("rollback")))
     .description("Roll back the project by redeploying an earlier revision as a new one")

@@ -34,7 +34,7 @@ export async function listTasks(
   api: ApiClient,
   stack: string,
   refs: string[],
-  flags: { all?: boolean; json?: boolean },
+  flags: { all?: boolean; json?: boolean; quiet?: boolean },
 ): Promise<void> {
   // An older agent has no routes.
   const ifPresent = (error: unknown) =>
@@ -92,6 +92,7 @@ export async function listTasks(
   const { Revision, State, Source } = stacks.find(({ Name }) => Name === stack) ?? {};
   if (flags.json)
     return printJson({ Name: stack, Revision, Source, State, Services, Tasks, Endpoints });
+  if (flags.quiet) return Tasks.forEach(({ ID }) => print(ID));
   const rows = Tasks.map((it) => [
     it.Name,
     it.Node,
@@ -104,8 +105,8 @@ export async function listTasks(
   const notes = Services.flatMap(({ Name, Desired, Problem }) =>
     Problem
       ? `${Name} does not serve: ${Problem}`
-      : Desired === 0 && !Tasks.some((it) => it.Service === Name)
-        ? `${Name} has no tasks`
+      : !Tasks.some((it) => it.Service === Name)
+        ? `${Name} has ${Desired === 0 ? "no tasks" : "completed"}`
         : [],
   );
   const blocks = [
