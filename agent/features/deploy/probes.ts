@@ -9,6 +9,7 @@ import { declaredTargetsOf, isReady } from "../../../core/placement/route-health
 import type { StoreAction } from "../../../core/store/action.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { findBrokenRoute } from "./broken-routes.ts";
+import { vipHintOf } from "./sample.ts";
 import type { ServiceSample } from "./verdict.ts";
 
 /** The replicas of a service share their backends, and each request is a write. Canaries come first. */
@@ -42,10 +43,8 @@ export function requestProbes(
       tasks.some((task) => hasAnswers(task) && answerOf(task, it)?.probeId !== probeId),
     );
     if (!open && !tasks.some((it) => hasCheck(it) && it.status.checkedFor !== probeId)) {
-      return {
-        ...sample,
-        ...(service && findBrokenRoute(view, service, tasks.filter(hasAnswers), working)),
-      };
+      const broken = service && findBrokenRoute(service, tasks.filter(hasAnswers), working);
+      return broken ? { ...sample, ...broken, ...vipHintOf(view, service) } : sample;
     }
     const reason = open
       ? `its route ${open.host}${open.path}${open.others ? ", or another one to that port," : ""} has not answered its last probe`

@@ -24,6 +24,7 @@ import { staleVipWarnings } from "../../specs/stacks/client-warnings.ts";
 import { hasDrifted } from "../../specs/stacks/drift.ts";
 import { stackStatus } from "../../specs/stacks/status.ts";
 import { exitText, isSettled } from "../../specs/service-verdict.ts";
+import { findUpdateOutage } from "./broken-routes.ts";
 import type { ServiceSample } from "./verdict.ts";
 
 /**
@@ -40,14 +41,18 @@ export function sampleStack(
   return stackStatus(view, stack).services.map(
     ({ id = "", name, state, reason, running, desired, route }) => {
       const service = view.service(id);
+      const closedRoute =
+        route?.isCertain || route?.mayRecover
+          ? route
+          : service && findUpdateOutage(view, stack, service);
       const status = {
         name,
         state,
         reason,
         running,
         desired,
-        ...((route?.isCertain || route?.mayRecover) && { closedRoute: route }),
-        ...(service && route?.mayRecover && vipHintOf(view, service)),
+        ...(closedRoute && { closedRoute }),
+        ...(service && closedRoute?.mayRecover && vipHintOf(view, service)),
         ...(route?.isUnrouted && { remedy: route.remedy }),
         ...(service && isOverridden(view, stack, service) && { isOverridden: true as const }),
       };

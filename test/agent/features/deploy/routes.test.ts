@@ -307,6 +307,15 @@ test.each([
   expect(s.outcomes()).toBe(outcomes);
 });
 
+test("a new task loses its time for errors once the deployment has broken the old one too", () => {
+  const { s } = start();
+  s.deploy([web({ image: "proxy:80" }), service("api", "listens:9")], ROLLBACK);
+  s.settle();
+  s.deploy([web({ image: "errors:80" }), service("api", "errors:9")], ROLLBACK);
+  s.run(180);
+  expect(s.cause()?.message).toContain("the old one now answers GET shop.test/ only with status");
+});
+
 test("a user may roll back to a revision that never had the page", () => {
   const { s } = start();
   for (const image of ["answers:404", "listens:80"]) {
