@@ -222,6 +222,12 @@ export const LABELS: Readonly<Record<`shoal.${string}`, Label>> = {
     description: "Decides about a mounted file that both the project and a service have changed",
     topic: "compose",
   },
+  "shoal.project.leave": {
+    scope: "service",
+    values: "The list that the refused deployment prints",
+    description: "Accepts that a relative bind mount no longer has its former content",
+    topic: "compose",
+  },
   "shoal.when-silent": {
     scope: "service",
     values: "`replace` (default), `stay`, or `stop:<duration>` from `10s` to `24h`",
