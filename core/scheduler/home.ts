@@ -5,6 +5,7 @@ import { mayServe, type NodeObject } from "../objects/node.ts";
 import type { Task } from "../objects/task.ts";
 import type { Filter } from "../placement/filters.ts";
 import type { ClusterView } from "../store/view.ts";
+import { REPOSITORY_LABEL } from "../objects/backup-labels.ts";
 import { restoreCommand } from "../volumes/restore-advice.ts";
 
 /**
@@ -37,7 +38,8 @@ export function explainReturnNode(task: Task, node: NodeObject, failed: Filter):
 /** Explains why a slot waits although its node is gone (`shoal.stateful.on-node-removal`). */
 export function explainRemovedNode({ serviceName, serviceLabels, slot }: Task): string {
   const restore = restoreCommand({ Name: serviceName, Labels: serviceLabels }, slot);
-  return `the node of slot ${slot} was removed: restore its volumes on another node with ${restore}, or start the slot without its data (${moveCommand(serviceName, slot)})`;
+  const condition = REPOSITORY_LABEL in serviceLabels ? "" : "if another service has saved them, ";
+  return `the node of slot ${slot} was removed: ${condition}restore its volumes on another node with ${restore}, or start the slot without its data (${moveCommand(serviceName, slot)})`;
 }
 
 export function explainStoppedSlot({ serviceName, slot }: Task): string {

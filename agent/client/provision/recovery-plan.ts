@@ -145,6 +145,7 @@ async function planFrom(
   };
   const { savedAtMs = 0 } = view.cluster()?.recovery ?? {};
   const unread = new Set<Service>();
+  const refused = new Set<Service>();
   const listings = new Map<string, Promise<Snapshot[]>>();
   const services = view.services().toSorted((a, b) => a.spec.Name.localeCompare(b.spec.Name));
   for (const service of services) {
@@ -172,7 +173,8 @@ async function planFrom(
         isLostOnly: true,
         ...sortSnapshots(view, service, matching),
       };
-      const { slots, problems: gaps } = planRestore(view, request);
+      const { slots, problems: gaps, unsaved = [] } = planRestore(view, request);
+      if (gaps.length > unsaved.length) refused.add(service);
       plan.slots.push(
         ...slots.map((it) => ({ ...it, serviceName, hostname: hostnameOf(view, it.nodeId) })),
       );
@@ -196,7 +198,7 @@ async function planFrom(
   await leftovers;
   const readable = services.filter((it) => !unread.has(it));
   plan.warnings.push(
-    ...readable.flatMap((it) => warningsFor(view, it, plan, source)),
+    ...readable.flatMap((it) => warningsFor(view, it, plan, source, refused.has(it))),
     ...laterVolumes(view)
       .filter((it) => !isRestored(plan.slots, it))
       .map(
@@ -285,8 +287,9 @@ function isUnused(view: ClusterView, { spec }: Service, error: unknown): boolean
 function warningsFor(
   view: ClusterView,
   service: Service,
-  { slots, warnings }: RecoveryPlan,
+  { slots }: RecoveryPlan,
   { withoutData }: RestoreSource,
+  isRefused: boolean,
 ): string[] {
   const { Name, TaskTemplate, Mode } = service.spec;
   const isComing = ({ name, nodeId, hostname, users }: Volume) =>
@@ -305,13 +308,15 @@ function warningsFor(
     .filter((it) => !coming.includes(it))
     .join(", ");
   const { Constraints = [] } = TaskTemplate.Placement ?? {};
-  const isRefused = warnings.some((it) => it.startsWith(`${Name}: `));
+  const fix = isRefused
+    ? "Follow the advice above: --without-data excuses only the data that no snapshot has"
+    : `To start it anyway, add --without-data ${Name}`;
   const hasNode = Mode.Global ?? view.nodes().some((it) => matchesConstraints(Constraints, it));
   return [
     missing &&
-      (withoutData.includes(Name)
+      (withoutData.includes(Name) && !isRefused
         ? `${Name} will start without ${missing}`
-        : `${Name} will stay stopped, because nothing restores ${missing}. To start it anyway, add --without-data ${Name}${isRefused ? ", which excuses only the data that no snapshot has" : ""}`),
+        : `${Name} will stay stopped, because nothing restores ${missing}. ${fix}`),
     ...remoteVolumeMounts(TaskTemplate).map(
       ({ name }) =>
         `${Name} writes to the network or plugin volume ${name}, which nothing restores: it starts empty unless the new hosts reach the same storage`,

@@ -61,13 +61,22 @@ export async function recoverCluster(
     : [];
   const gaps = new Map<string, string[]>();
   const refused: string[] = [];
+  /** The services for which --without-data would not be enough. */
+  const blocked = new Set<string>();
   const listings = new Map(flags.listings);
   const restore = async (name: string) => {
     const step = async () => {
       // A further attempt lists the repository again.
       const listed = listings.get(name);
       listings.delete(name);
-      const left = await restoreService(api, name, withoutData.includes(name), listed);
+      const { left, isExcusable } = await restoreService(
+        api,
+        name,
+        withoutData.includes(name),
+        listed,
+      );
+      if (isExcusable) blocked.delete(name);
+      else blocked.add(name);
       if (left.length > 0) refused.push(name);
       return left;
     };
@@ -89,9 +98,10 @@ export async function recoverCluster(
     const other = failed.includes(name)
       ? ` To use another of "shoal volume snapshots ${name}", run "shoal volume restore ${name} --snapshot ID".`
       : "";
-    const anyway = withoutData.includes(name)
-      ? "--without-data excuses only the data that no snapshot has"
-      : `To start it anyway, add --without-data ${name}, which excuses only the data that no snapshot has`;
+    const anyway =
+      withoutData.includes(name) || blocked.has(name)
+        ? "--without-data excuses only the data that no snapshot has"
+        : `To start it anyway, add --without-data ${name}, which excuses only the data that no snapshot has`;
     problems.push(
       `${name} stays stopped, because it lacks ${Missing.join(", ")}.${other} ${anyway}`,
     );
@@ -182,7 +192,7 @@ async function restoreService(
   name: string,
   isWaived: boolean,
   Listed?: Snapshot[],
-): Promise<string[]> {
+): Promise<{ left: string[]; isExcusable: boolean }> {
   await awaitOperations(api, "restore");
   const body = { LostOnly: true, ...(Listed?.length && Listed.length <= LISTED_MAX && { Listed }) };
   const response = await requestRestore(api, name, body).catch((error: unknown) => {
@@ -196,7 +206,10 @@ async function restoreService(
   if (ID !== undefined) await followOperation(api, ID);
   const waived = isWaived ? Unsaved : [];
   for (const text of waived) print(`${name} starts although ${text}`);
-  return Problems.filter((it) => !waived.includes(it));
+  return {
+    left: Problems.filter((it) => !waived.includes(it)),
+    isExcusable: Problems.every((it) => Unsaved.includes(it)),
+  };
 }
 
 /** Returns why the service does not serve, or undefined if it does. */

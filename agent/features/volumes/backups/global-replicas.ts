@@ -51,7 +51,7 @@ export function absentReplicas(
     if (heir) found.replicas.push({ slot: 0, key, nodeId: heir.id });
     else
       found.problems.push(
-        `no node named ${key} is ready for ${spec.Name}.${key}: bring one back, use "shoal volume restore ${spec.Name} --slot ${key} --as VOLUME", or give it up with "shoal volume rm ${name} --node ${key} --force"`,
+        `no node named ${key} is ready for ${spec.Name}.${key}, which needs a host of its own: add one, or give that replica up with "shoal volume rm ${name} --node ${key} --force". To keep its files, first run "shoal volume restore ${spec.Name} --slot ${key} --as VOLUME"`,
       );
   }
   return found;

@@ -34,7 +34,8 @@ export function namedSnapshot({
   if (snapshotRef === undefined) return undefined;
   const isOwn = snapshots.some(({ id }) => id.startsWith(snapshotRef));
   const usable = others.filter((it) => !isDump(it) || service.spec.Labels?.[DUMP_LABEL]);
-  return findSnapshot(isOwn ? snapshots : adoptSnapshots(service, usable, true), snapshotRef);
+  const isOthers = !isOwn && usable.some(({ id }) => id.startsWith(snapshotRef));
+  return findSnapshot(isOthers ? adoptSnapshots(service, usable, true) : snapshots, snapshotRef);
 }
 
 /**

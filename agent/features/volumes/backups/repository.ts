@@ -89,7 +89,7 @@ export async function listSnapshots(
       const repair = "if earlier backups went there, mount or repair its storage";
       const fix = mustExist
         ? `${repair}; if not, or if they are lost, start a new repository with ${startAnew}`
-        : `${repair}; if not, check its address, or take the first backup`;
+        : `${repair}; if not, check its address: the first backup creates a repository`;
       throw new ClusterError("not-found", `${PEER_ERROR_TEXTS.noRepository}: ${fix} (${message})`);
     }
     await restic.run(["init"], { probeMs: PROBE_MS });

@@ -4,7 +4,7 @@
  * must stay readable.
  */
 import { ClusterError, invalid } from "../../../../core/errors.ts";
-import type { VolumeData } from "../../../../core/objects/backup.ts";
+import { shortId, type VolumeData } from "../../../../core/objects/backup.ts";
 import type { TaskSpec } from "../../../../core/objects/task.ts";
 import type { DataRef } from "../../../../core/objects/volume.ts";
 import type { Series, Snapshot } from "../../../../net/rpc/backup-schemas.ts";
@@ -184,10 +184,19 @@ export function dataOf(snapshot: Snapshot, name: string): DataRef | undefined {
   return id === undefined ? undefined : { id, epoch: Number(epoch) };
 }
 
+const SNAPSHOTS_NAMED_MAX = 10;
+
 /** Finds a snapshot by a prefix of its ID. */
 export function findSnapshot(snapshots: readonly Snapshot[], ref: string): Snapshot {
   const [match, other] = snapshots.filter(({ id }) => ref !== "" && id.startsWith(ref));
-  const hint = "choose an ID from the list of snapshots";
+  // After a disaster, there is no cluster that could list them.
+  const latest = snapshots
+    .slice(-SNAPSHOTS_NAMED_MAX)
+    .map(({ id, atMs }) => `${shortId(id)} (${new Date(atMs).toISOString()})`);
+  const hint =
+    latest.length > 0
+      ? `choose another, such as ${latest.toReversed().join(", ")}`
+      : "choose an ID from the list of snapshots";
   if (!match) throw new ClusterError("not-found", `snapshot ${ref} not found: ${hint}`);
   if (other) throw invalid(`snapshot ${ref} is ambiguous: use a longer ID`);
   return match;

@@ -172,6 +172,23 @@ test("a snapshot that a user has given up is no default, although the state lack
   expect(rowsOf(1)).toEqual(["first"]);
 });
 
+test("--without-data is advised only for a service that it would start", async () => {
+  const { view, apply, recover } = await aRecovery({}, [
+    mounting("cache", { Type: "bind", Source: "/srv" }),
+  ]);
+  const spec = structuredClone(view.service("db")?.spec) ?? expect.unreachable();
+  spec.TaskTemplate.Placement = { Constraints: ["node.hostname==host-n1"] };
+  apply([{ type: "update", table: "service", id: "db", set: { spec } }]);
+  const output = await recover();
+  expect(output).toContain("db stays stopped");
+  expect(output.match(/add --without-data \w+/g)).toEqual(["add --without-data cache"]);
+});
+
+test("an unknown snapshot's error names the latest ones", async () => {
+  const { restore } = await aRecovery();
+  expect(await restore({ snapshotRef: "dead" }).catch(reasonOf)).toMatch(/such as 0000000\d \(/);
+});
+
 test("a stateful slot that was scaled away waits for its snapshot when it returns", async () => {
   const { recover, scale, rowsOf } = await aRecovery({ "shoal.stateful": "true" }, [], {}, 2);
   expect(await recover()).toContain("is recovered");

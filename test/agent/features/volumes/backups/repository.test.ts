@@ -105,7 +105,7 @@ test.skipIf(!Bun.which("restic"))(
 
 test.each([
   [{ shouldPrepare: true, mustExist: true }, "start a new repository with --force"],
-  [{ shouldPrepare: false }, "take the first backup"],
+  [{ shouldPrepare: false }, "the first backup creates"],
 ])(
   "the advice for a missing repository holds with and without earlier backups: %j",
   async (job, fix) => {
