@@ -71,7 +71,6 @@ export function createCleaner(
   let unusedSinceMs = new Map<string, number>();
   let state: "idle" | "cleaning" | "stuck" = "idle";
   let paused: { settings: ImageCleanup; untilMs: number } | undefined;
-  let imageDir: string | undefined;
   let releasedAtMs = -Infinity;
   const notInRegistry = createRecent<number>(REGISTRY_ANSWERS_MAX);
 
@@ -149,11 +148,9 @@ export function createCleaner(
 
   return async (settings, signal) => {
     const { highPercent, lowPercent, minAgeMs, isRecoverableOnly } = settings;
-    if (imageDir === undefined) {
-      const info = checkShape(await engine.getJson("/info"), infoSchema);
-      imageDir = imageDirOf(info) ?? info.DockerRootDir;
-    }
-    const dir = imageDir;
+    // The engine may have been restarted with other storage.
+    const info = checkShape(await engine.getJson("/info"), infoSchema);
+    const dir = imageDirOf(info) ?? info.DockerRootDir;
     if (isRecoverableOnly) await release(settings, signal);
     if (state !== "cleaning" && (await usedPercent(dir)) < highPercent) {
       state = "idle";

@@ -93,7 +93,7 @@ function addDiskFinding(
     subject: nodeSubject(node),
     title: `The disk of ${node.name} is nearly full`,
     reason,
-    remedy: `On ${node.name}, run "docker system df" to see what uses the space, and "docker image prune -a" to remove unused images`,
+    remedy: `On ${node.name}, run "df" and "docker system df" to see what uses the space. To remove unused images but keep those of rollbacks, see "shoal help images"`,
   });
 }
 

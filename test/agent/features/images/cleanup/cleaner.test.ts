@@ -25,12 +25,13 @@ const DIGEST = `sha256:${"a".repeat(64)}`;
 /** Simulates a disk on which each image takes 10 %. The first image is the newest. */
 function setUp(basePercent: number, names: string[], over: Partial<CleanerDeps> = {}) {
   const left = new Set(names);
+  const info = { DockerRootDir: "/docker" };
   const messages: unknown[] = [];
   const note = (_fields: unknown, message?: unknown) => void messages.push(message);
   const clean = createCleaner({
     engine: {
       getJson: async (path) => {
-        if (path === "/info") return { DockerRootDir: "/docker" };
+        if (path === "/info") return info;
         if (path.startsWith("/containers")) return [];
         return [...left].map((Id) => ({
           Id,
@@ -57,12 +58,21 @@ function setUp(basePercent: number, names: string[], over: Partial<CleanerDeps> 
     await clean(settings, new AbortController().signal);
     return [...left];
   };
-  return { check, messages };
+  return { check, messages, info };
 }
 
 test("removes nothing below the high watermark, and above it the oldest images down to the low one", async () => {
   expect(await setUp(35, ["d", "c", "b", "a"]).check()).toEqual(["d", "c", "b", "a"]);
   expect(await setUp(45, ["d", "c", "b", "a"]).check()).toEqual(["d"]);
+});
+
+test("follows the engine to another disk", async () => {
+  const { check, info } = setUp(0, ["a"], {
+    usedPercent: async (dir) => (dir === "/new" ? 90 : 0),
+  });
+  expect(await check()).toEqual(["a"]);
+  info.DockerRootDir = "/new";
+  expect(await check()).toEqual([]);
 });
 
 test("removes nothing if the leader cannot be asked", async () => {
