@@ -5,15 +5,18 @@
 export const MASK = "••••••••";
 
 const CREDENTIAL_NAME =
-  /passw|passphrase|secret|token|credential|(?:api|access|private)[_.-]?key|(?:^|[_.-])(?:pass|pwd?|key|auth|authorization|dsn|salt)$/i;
+  /passw|passphrase|secret|token|credential|webhook|basicauth|(?:api|access|private)[_.-]?key|(?:^|[_.-])(?:pass|pwd?|key|auth|authorization|dsn|salt)$/i;
 /** A name such as `DB_PASSWORD_FILE` holds the location of a credential. */
 const LOCATION_NAME = /[_.-](?:file|path|dir)$/i;
-const CREDENTIAL_FLAG = /^--?[\w-]{0,40}(?:pass|password|secret|token|key)$/i;
+export const CREDENTIAL_FLAG = /^--?[\w-]{0,40}(?:pass|password|secret|token|key)$/i;
 /** The first group of a pattern is the text before the credential. Bounded repetitions keep the cost linear. */
 const EMBEDDED = [
   /(:\/\/[^\s/:@]{0,128}:)\S{1,256}(?=@)/g,
   /((?:pass|passwd|password|pwd|secret|token|key)["']?[=:] ?)(?:"[^"]{0,512}"|'[^']{0,512}'|[^\s&;]+)/gi,
   /((?:^|\s)--[\w-]{0,40}(?:pass|password|secret|token) +)\S+/gi,
+  /(\b(?:mysql|mariadb)[^;|&]{0,200}? -p)\S+/g,
+  /(:)[^\s:]{1,256}(?=@(?:tcp|unix)\()/g,
+  /(\b(?:[sr]k_live_|gh[pos]_|glpat-|xox[abp]-))[\w-]+/g,
   /(\bBearer +)[^\s"']+/g,
   /(-----BEGIN [A-Z ]{0,20}PRIVATE KEY-----)[^]+/g,
 ];

@@ -2,6 +2,7 @@
 
 import { isObject } from "../../../core/parse-json.ts";
 import { MAP_FIELDS } from "../../../core/placement/task-dirty.ts";
+import { CREDENTIAL_FLAG } from "../mask-credentials.ts";
 
 /** A changed field with its JSON values. `from` is absent for an added field, and `to` for a removed field. */
 export type FieldChange = { path: string; from?: unknown; to?: unknown };
@@ -59,6 +60,16 @@ function compareLists(
   const right = (to ?? []).map((item) => JSON.stringify(item));
   const removed = left.filter((item) => !right.includes(item));
   const added = right.filter((item) => !left.includes(item));
+  // Without its flag, a client could not tell that it should mask a value.
+  const hasCredential = (list: unknown[], changed: string[]) =>
+    list.some(
+      (it, at) =>
+        typeof it === "string" &&
+        CREDENTIAL_FLAG.test(it) &&
+        changed.includes(JSON.stringify(list[at + 1])),
+    );
+  if (hasCredential(from ?? [], removed) || hasCredential(to ?? [], added))
+    return void changes.push(fieldChange(path, from, to));
   for (const item of removed) changes.push({ path, from: JSON.parse(item) as unknown });
   for (const item of added) changes.push({ path, to: JSON.parse(item) as unknown });
   const isReordered = removed.length + added.length === 0 && left.join() !== right.join();

@@ -18,10 +18,16 @@ const FILES_LISTED_MAX = 10;
 export type PlanStyle = { showValues?: boolean | undefined };
 
 /** Renders the changes that a deployment would make or, if `isApplied` is true, the changes that it has made. */
-export function renderPlan(plan: PlanResponse, isApplied = false, style: PlanStyle = {}): string {
+export function renderPlan(
+  plan: PlanResponse,
+  isApplied = false,
+  style: PlanStyle & { plan?: boolean } = {},
+): string {
   const lines = renderChanges(plan, style);
   if (!plan.IsChange) lines.push(`No changes: revision ${plan.Revision} is up to date.`);
   else if (isApplied) lines.push(`Created revision ${plan.Revision}.`);
+  // Only a rollback has --plan, and it takes no token.
+  else if (style.plan) lines.push(`This would create revision ${plan.Revision}.`);
   else
     lines.push(
       `This would create revision ${plan.Revision}. To apply exactly this plan, deploy with --token ${plan.Token}`,

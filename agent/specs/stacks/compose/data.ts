@@ -11,7 +11,7 @@ import { DATA_NAME_LENGTH_MAX, digestName } from "./names.ts";
 import { isNull, type Mapping, type Node } from "./node.ts";
 import { stackLabels } from "./order.ts";
 import { child, readList, readMap, readText, readTextMap, readInteger } from "./read.ts";
-import { type Report, reportInvalidValue } from "./report.ts";
+import { type Report, reportInvalidKey, reportInvalidValue } from "./report.ts";
 
 /** A secret or config cannot be empty, so an empty file is stored as a template that expands to nothing. */
 const EMPTY_FILE = { data: Buffer.from('{{""}}'), templating: "golang" };
@@ -90,7 +90,7 @@ function readContents(
   if (source === "content" && kind === "secret") {
     // Reject inline secrets: the Compose files are stored with the stack and can be displayed, which would expose the
     // secret.
-    reportInvalidValue(
+    reportInvalidKey(
       report,
       value,
       "inline content is not allowed for secrets: use `file` or `environment`",

@@ -1,4 +1,5 @@
 import { expect, test } from "bun:test";
+import { diffFields } from "../../../../../agent/specs/stacks/diff.ts";
 import { renderPlan } from "../../../../../agent/client/cli/deploy/plan-text.ts";
 
 const plan = (Fields: { Path: string; From?: unknown; To?: unknown }[]) => ({
@@ -49,4 +50,17 @@ test("a plan masks credentials unless it is asked not to", () => {
   const count = (showValues: boolean) =>
     renderPlan(plan(Fields), true, { showValues }).match(/sk_/g)?.length;
   expect([count(false), count(true)]).toEqual([undefined, 5]);
+});
+
+test("a plan masks a changed argument after its flag, and well-known forms of credentials", () => {
+  const Env = ["A=sk_live_hush", "B=u:hush@tcp(db)/x", "SLACK_WEBHOOK_URL=https://a.test/hush"];
+  const Fields = diffFields(
+    { Args: ["--requirepass", "hush1"] },
+    { Args: ["--requirepass", "hush2"], Env, Test: ["mysqladmin ping -phush"] },
+  ).map(({ path, from, to }) => ({ Path: path, From: from, To: to }));
+  expect(renderPlan(plan(Fields))).not.toContain("hush");
+});
+
+test("a rollback's plan advises no token", () => {
+  expect(renderPlan(plan([]), false, { plan: true })).not.toContain("--token");
 });

@@ -42,7 +42,7 @@ test("the digest covers the template driver, and an explicit name is used unchan
 
 test("a secret cannot have inline content, because Compose files are stored and shown", () => {
   expect(problemsOf(fileOf("secrets: [a]", "secrets:\n  a: {content: hush}\n")).join()).toContain(
-    "inline content is not allowed for secrets",
+    "secrets.a.content: inline content is not allowed for secrets",
   );
 });
 
