@@ -30,7 +30,16 @@ export const projectOptionsOf = (flags: ProjectFlags & { profile?: string[] }) =
 export function stackOf(flags: ProjectFlags): string {
   const given = flags.projectName || process.env["COMPOSE_PROJECT_NAME"];
   if (given) return projectName(given, { directory: "", env: () => undefined }, []);
-  return findProject(projectOptionsOf(flags)).name;
+  try {
+    return findProject(projectOptionsOf(flags)).name;
+  } catch (cause) {
+    if (!(cause instanceof ClusterError)) throw cause;
+    throw new ClusterError(
+      cause.code,
+      `${cause.message}\nTo work without the files, name the stack with -p`,
+      { cause },
+    );
+  }
 }
 
 export const withFilters = (path: string, filters: Record<string, string[]>) =>

@@ -4,7 +4,7 @@ import { invalid, refusal } from "../../../../core/errors.ts";
 import { writableMountsOf } from "../../../../core/objects/local-data.ts";
 import { isStateful } from "../../../../core/objects/stateful.ts";
 import { isJob, replicasOf } from "../../../../core/objects/service.ts";
-import { isTaskDead } from "../../../../core/objects/task.ts";
+import { isTaskDead, type TaskState } from "../../../../core/objects/task.ts";
 import type { StackDetails } from "../../../api/routes/deploy/stack-responses.ts";
 import { STABLE_DEFAULT_MS } from "../../../features/deploy/verdict.ts";
 import type { Overview, OverviewService } from "../../../specs/overview.ts";
@@ -151,8 +151,8 @@ function leftoverOf({ name, replicas }: Change, now: Overview, before: Overview)
   const { id } = serviceIn(now, name) ?? {};
   const old = new Set(before.tasks.filter(({ state }) => state === "running").map((it) => it.id));
   const task = now.tasks.find((it) => {
-    if (it.serviceId !== id || isTaskDead(it.state)) return false;
-    if (!isTaskDead(it.desired)) return replicas === undefined && old.has(it.id);
+    if (it.serviceId !== id || isTaskDead(it.state as TaskState)) return false;
+    if (!isTaskDead(it.desired as TaskState)) return replicas === undefined && old.has(it.id);
     return now.nodes.some((node) => node.id === it.nodeId && node.state !== "down");
   });
   return task && `task ${task.name} has not stopped yet`;

@@ -235,11 +235,11 @@ export function stackServices(
   view: ClusterView,
   { id, services }: Pick<LogRequest, "id" | "services">,
 ): Service[] {
-  return view.services().filter(
-    // A one-off command has no log.
-    ({ spec, oneOff }) =>
-      spec.Labels?.[STACK_LABEL] === id && (services?.includes(spec.Name) ?? !oneOff),
-  );
+  return view
+    .services()
+    .filter(
+      ({ spec }) => spec.Labels?.[STACK_LABEL] === id && (services?.includes(spec.Name) ?? true),
+    );
 }
 
 function selectTasks(view: ClusterView, request: LogRequest): readonly Task[] {
@@ -250,7 +250,9 @@ function selectTasks(view: ClusterView, request: LogRequest): readonly Task[] {
   ];
   if (kind === "service") return tasksOf(id);
   if (kind === "stack")
-    return stackServices(view, request).flatMap((service) => tasksOf(service.id));
+    return stackServices(view, request)
+      .filter(({ spec }) => request.services ?? spec.TaskTemplate.LogDriver?.Name !== "none")
+      .flatMap((service) => tasksOf(service.id));
   const task = view.task(id);
   return task ? [task] : [];
 }
