@@ -27,6 +27,7 @@ import {
 import {
   findBackendProblem,
   findClientProblem,
+  findLostNetwork,
   findMoveProblem,
   findPauseProblem,
   findPortProblem,
@@ -163,6 +164,7 @@ export const isRecent = (failedAtMs: UnixMs | undefined, nowMs: UnixMs) =>
   failedAtMs !== undefined && nowMs - failedAtMs < RECENT_FAILURE_MS;
 
 const TRAFFIC_CHECKS = [
+  findLostNetwork,
   findPauseProblem,
   findRouteProblem,
   findPortProblem,

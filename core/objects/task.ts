@@ -201,6 +201,8 @@ export type TaskStatus = {
   hasUnlistedData?: boolean;
   /** True while a user has paused the running container. */
   isPaused?: true;
+  /** The name of one of its networks from which the running container has been disconnected. */
+  lostNetwork?: string;
   /** For each port on which the task is expected to listen, whether the node has found it open so far. */
   portsSeen?: PortSeen[];
   /** For a stack's task: the fixed TCP ports that it has opened so far, and `UNIX_SOCKET`. */

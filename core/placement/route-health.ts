@@ -335,3 +335,19 @@ export function findPauseProblem(view: RouteView, service: Service): RouteProble
     isPaused: true,
   };
 }
+
+/** A container without its network still listens, and passes its health check. */
+export function findLostNetwork(view: RouteView, service: Service): RouteProblem | undefined {
+  const ready = readyTasksIn(view)(service);
+  const task = ready.find(({ status }) => status.lostNetwork);
+  if (!task) return undefined;
+  return {
+    text: `a task's container has been disconnected from network ${task.status.lostNetwork}`,
+    remedy: `replace it with "docker service update --force ${service.spec.Name}"`,
+    taskId: task.id,
+    // It must not fail the deployment that replaces it.
+    isCertain: !isOutdated(service, task),
+    isDown: ready.every(({ status }) => status.lostNetwork),
+    isUnrouted: true,
+  };
+}

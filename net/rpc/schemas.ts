@@ -126,6 +126,7 @@ export const taskStatus = z.object({
   wasServer: z.boolean().exactOptional(),
   unlistedPaths: z.array(z.string().max(4_096)).max(UNLISTED_PATHS_MAX).exactOptional(),
   hasUnlistedData: z.boolean().exactOptional(),
+  lostNetwork: displayText.exactOptional(),
   isPaused: z.literal(true).exactOptional(),
   checkedFor: shortText.exactOptional(),
   listensOn: z.array(count).max(LISTENED_PORTS_MAX).exactOptional(),

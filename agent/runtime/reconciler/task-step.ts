@@ -423,7 +423,11 @@ function stepRunning(task: Task, record: TaskRecord, situation: TaskSituation): 
   if (container.health === "unhealthy") return markUnhealthy(task, record);
   const { status } = record;
   const facts = { ...containerFacts(task, container), ...probeFacts(task, record, situation) };
+  const lostNetwork = situation.wantedDockerNetworks.find(
+    (name) => !container.dockerNetworks.includes(name),
+  );
   const isChanged =
+    status.lostNetwork !== lostNetwork ||
     status.container?.id !== container.id ||
     status.container.pid !== container.pid ||
     status.isPaused !== container.isPaused ||
@@ -439,11 +443,13 @@ function stepRunning(task: Task, record: TaskRecord, situation: TaskSituation): 
   const { hasExited: _, ...running } = status;
   const {
     isPaused: _isPaused,
+    lostNetwork: _lostNetwork,
     listensOn: _listensOn,
     ...base
   } = status.container?.pid === container.pid ? status : running;
   const pause = container.isPaused && { isPaused: container.isPaused };
-  return reportStep(task, { ...record, status: { ...base, ...facts, ...pause } });
+  const loss = lostNetwork !== undefined && { lostNetwork };
+  return reportStep(task, { ...record, status: { ...base, ...facts, ...pause, ...loss } });
 }
 
 /** A program that a user has stopped, or that has a route, has not finished, however briefly it has run. */

@@ -365,3 +365,20 @@ test("an error that retries do not cure reaches the task's status", () => {
     "Pool overlaps",
   );
 });
+
+test("a running task reports that it has lost its network, and that it has it again", () => {
+  let record: TaskRecord = { status: { state: "running", atMs: 1, message: "started" } };
+  const lost = [["alpha"], [], ["alpha"]].map((dockerNetworks) => {
+    const { step } = stepTask("t1", {
+      task: aTask("t1"),
+      record,
+      container: aContainer({ dockerNetworks }),
+      wantedDockerNetworks: ["alpha"],
+      missingDockerNetworks: [],
+      nowMs: NOW_MS,
+    });
+    if (step?.type === "report") record = step.record;
+    return record.status.lostNetwork;
+  });
+  expect(lost).toEqual([undefined, "alpha", undefined]);
+});
