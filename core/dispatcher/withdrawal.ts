@@ -6,12 +6,13 @@
  * 1. A withdrawal begins when a load-balanced task is due to stop. Its endpoint becomes not ready, but its own node
  *    still sees the desired state `running` (`isHeld`).
  * 2. The drain time starts when all sessions have acknowledged, or after ACK_WAIT_MS. The withdrawal ends early if the
- *    task dies, or if the task or its service is removed.
+ *    task dies, or if the task or its service is removed, unless another service has taken over its route.
  * 3. Withdrawals exist only in the leader's memory. A new leader waits ACK_WAIT_MS for every stopping task that it
  *    finds. A node that has already been told to stop a task continues to stop it.
  * 4. Unless the service sets a drain time, the node then waits for the task's open connections (`connectionDrainMs`).
  */
 import type { ServiceId, TaskId } from "../ids.ts";
+import { declaredRoutes, hasRouteLabels, routeName } from "../ingress/labels.ts";
 import { mayServe } from "../objects/node.ts";
 import type { Labels } from "../objects/object-meta.ts";
 import { isTaskAlive, type Task } from "../objects/task.ts";
@@ -106,7 +107,7 @@ export function beginWithdrawals(
  */
 function drainTimeMs(view: ClusterView, task: Task, cache: Map<ServiceId, boolean>): number {
   const service = view.service(task.serviceId);
-  const labels = service?.spec.Labels;
+  const labels = labelsOf(view, task);
   const explicitMs = drainMsOf(labels);
   if (explicitMs !== undefined) return explicitMs;
   if (isBehindPollingProxy(labels) && canProxySwitch(view, task, cache)) return PROXY_DRAIN_MS;
@@ -133,7 +134,7 @@ function canProxySwitch(view: ClusterView, task: Task, cache: Map<ServiceId, boo
 /** Returns how long the node may wait for open connections before it stops the task, or undefined for no wait. */
 export function connectionDrainMs(view: ClusterView, task: Task): number | undefined {
   if (!isLeaving(view, task)) return undefined;
-  const isExplicit = drainMsOf(view.service(task.serviceId)?.spec.Labels) !== undefined;
+  const isExplicit = drainMsOf(labelsOf(view, task)) !== undefined;
   return isExplicit ? undefined : CONNECTION_DRAIN_MS;
 }
 
@@ -215,11 +216,26 @@ function affectedTasks({ byTask }: Withdrawals, view: ClusterView, changes: read
   return changes.flatMap((change) => endpointIdsOf(view, change)).filter((id) => byTask.has(id));
 }
 
-/** Reports whether the task is due to stop but may still get traffic. It gets none once its service is removed. */
+function labelsOf(view: ClusterView, task: Task): Labels | undefined {
+  const service = view.service(task.serviceId);
+  return service ? service.spec.Labels : task.serviceLabels;
+}
+
+/** Reports whether a route of the task's removed service lives on, as after a rename. Its clients must not notice. */
+function hasRouteHeir(view: ClusterView, task: Task): boolean {
+  const { serviceLabels: Labels, ports: Ports = [], routeTargets = [] } = task;
+  if (routeTargets.length === 0 && !hasRouteLabels(Labels)) return false;
+  const { routes } = declaredRoutes({ Labels, EndpointSpec: { Ports } });
+  const names = new Set([...routes, ...routeTargets].map(routeName));
+  return view.services().some((it) => it.routing?.routes.some((own) => names.has(routeName(own))));
+}
+
+/** Reports whether the task is due to stop but may still get traffic. */
 function isLeaving(view: ClusterView, task: Task): boolean {
   const isWanted = task.desiredState !== "shutdown" && task.desiredState !== "remove";
   if (isWanted && !isStoppedForShutdown(view, task)) return false;
-  if (task.status.state !== "running" || !view.service(task.serviceId)) return false;
+  if (task.status.state !== "running") return false;
+  if (!view.service(task.serviceId) && !hasRouteHeir(view, task)) return false;
   return task.networks?.some(({ address }) => address !== undefined) ?? false;
 }
 

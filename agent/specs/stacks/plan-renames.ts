@@ -340,10 +340,20 @@ export function postponeRemoval(draft: Draft, { id, spec, routing }: Service): b
     (spec.EndpointSpec?.Ports?.length ?? 0) + dataBindPaths(spec.TaskTemplate).length > 0;
   if (isExclusive || !canOverlap(spec)) return false;
   const held = new Set(routing.routes.map(routeName));
-  const hasHeir = deployment.model.services.some((it) =>
+  const heir = deployment.model.services.find((it) =>
     declaredRoutes(it).routes.some((route) => held.has(routeName(route))),
   );
-  if (!hasHeir) return false;
+  if (!heir) return false;
+  const [count = 0, { Replicated }] = [replicasOf(spec), heir.Mode];
+  if (
+    count > 1 &&
+    Replicated &&
+    Replicated.Replicas === undefined &&
+    !scratch.view.serviceByName(heir.Name)
+  )
+    draft.warnings.push(
+      `service ${heir.Name} takes over the route of ${spec.Name} with 1 replica instead of ${count}: set deploy.replicas`,
+    );
   scratch.apply({ type: "remove", table: "service", id });
   draft.retiring.push(id);
   return true;

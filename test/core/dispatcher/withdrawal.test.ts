@@ -183,6 +183,20 @@ describe("a serving task that is shut down", () => {
     }
   });
 
+  test.each([
+    ["a.test", true],
+    ["b.test", false],
+  ])(
+    "of a removed service with the route a.test, while another has %s, is held: %p",
+    (host, isHeld) => {
+      const { round } = serving({ "shoal.ingress.host": "a.test" });
+      const route = { host, path: "/", port: 80, protocol: "http", tls: "off" } as const;
+      const heir = serviceDraft("s2", {}, { routing: { owner: "", routes: [route] } });
+      round(0, { type: "remove", table: "service", id: "s1" }, create("service", heir));
+      expect(round(1_000, shutdown).told.join().includes("shutdown")).toBe(!isHeld);
+    },
+  );
+
   test("drains as long as its service's label says", () => {
     const { dispatch, round } = serving({ "shoal.drain": "5s" });
     round(0, shutdown);

@@ -316,6 +316,13 @@ test("a new task loses its time for errors once the deployment has broken the ol
   expect(s.cause()?.message).toContain("the old one now answers GET shop.test/ only with status");
 });
 
+test("the plan says that a renamed service loses its replica count", () => {
+  const { s, deploy } = start();
+  deploy();
+  const { warnings } = s.deploy([{ ...web({ name: "site" }), Mode: { Replicated: {} } }], ROLLBACK);
+  expect(warnings.join()).toContain("with 1 replica instead of 2");
+});
+
 test("a user may roll back to a revision that never had the page", () => {
   const { s } = start();
   for (const image of ["answers:404", "listens:80"]) {
@@ -868,6 +875,20 @@ test("a paused container is not healthy, and a deployment says how to resume it"
   s.deploy([service("db", "ok:1"), service("web", "ok:1")], { timeoutMs: 30_000 });
   s.settle();
   expect(s.cause()?.message).toMatch(/is paused: run "docker unpause/);
+});
+
+test("a container that has lost its network is an outage, which a deployment can end", () => {
+  const { s, alerts } = start();
+  s.deploy([service("db", "ok:1")]);
+  s.settle();
+  const [{ id, nodeId = "", status: before } = expect.unreachable()] = s.view.tasks();
+  const status = taskStatus.parse({ ...before, lostNetwork: "back" });
+  s.apply([{ type: "task-status", id, nodeId, status }]);
+  expect(judgeService(s.view, s.live("db")).reason).toContain("disconnected from network back");
+  expect(alerts()).toEqual(["critical: No task of db serves its ports"]);
+  s.deploy([service("db", "slow:20")]);
+  s.settle();
+  expect(s.outcomes()).toBe("converged converged");
 });
 
 describe("one paused replica of two", () => {
