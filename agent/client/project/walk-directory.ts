@@ -40,7 +40,7 @@ export function isInside(directory: string, path: string): boolean {
 export function walkDirectory(
   project: Project,
   path: string,
-  { isWritable, excluded }: Use,
+  { isWritable, excluded, isMounted }: Use,
   refuse: (reason: string) => never,
 ): Found[] {
   const base = realpathSync(project.directory);
@@ -48,15 +48,16 @@ export function walkDirectory(
   const filter = isWritable ? projectFileFilter(project, root) : undefined;
   const found: Found[] = [];
   const omitted: string[] = [];
-  /** A link to another part of the project would lead nowhere on the node, so its target is sent instead. */
+  /** A link to an unmounted part of the project would lead nowhere on the node, so its target is sent instead. */
   const linkAt = (name: string) => {
     const full = join(root, name);
     if (!project.hasBundles || name === "" || !lstatSync(full).isSymbolicLink()) return undefined;
     const link = withSlashes(readlinkSync(full));
     const staysInside = !isAbsolute(link) && isInside(root, join(full, "..", link));
     if (staysInside || !isInside(base, realPathOf(full) ?? "/")) return link;
+    if (isMounted(isAbsolute(link) ? link : posix.join(name, "..", link))) return link;
     project.warnings.push(
-      `${displayPath(posix.join(path, name))} is sent as a copy, because it is a link to another part of the project`,
+      `${displayPath(posix.join(path, name))} is sent as a copy, because it is a link to another part of the project: to keep the link, also mount its target where it leads in the container`,
     );
     return undefined;
   };

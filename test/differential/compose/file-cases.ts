@@ -94,6 +94,11 @@ export const FILE_CASES: ComposeCase[] = [
     services: app("./on:/m/on:ro", "./all:/m/all:ro"),
     files: { "all/site": "s", "on/site": { link: "../all/site" } },
     probe: "cat /m/on/site",
+  },
+  {
+    name: "a link to a directory that is not mounted",
+    services: app("./on:/m/on:ro"),
+    files: { "all/site": "s", "on/site": { link: "../all/site" } },
     differs: {
       reason:
         "A link to another part of the project may lead nowhere in the container, so its target is sent.",

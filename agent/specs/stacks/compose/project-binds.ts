@@ -55,6 +55,8 @@ type Bind = {
   isReadOnly: boolean;
   saysWritable: boolean;
   service?: string;
+  /** All mounts of the service. */
+  siblings?: Node | undefined;
 };
 /** A path that some service mounts. */
 type Source = ProjectPath & { isVolume: boolean; onConflict?: string };
@@ -81,7 +83,7 @@ export function replaceProjectBinds(
   const binds = entriesOf(child(file, "services")).flatMap(([key, service]) =>
     itemsOf(child(service, "volumes"))
       .flatMap((mount) => bindOf(report, mount) ?? [])
-      .map((bind) => ({ ...bind, service: key })),
+      .map((bind) => ({ ...bind, service: key, siblings: child(service, "volumes") })),
   );
   const sources = describeSources(report, project, binds);
   for (const [, service] of entriesOf(child(file, "services")))
@@ -246,7 +248,8 @@ function describeSources(
     const excluded = [...sources].flatMap(([other, { isVolume }]) =>
       isVolume ? (below(path, other) ?? []) : [],
     );
-    const found = project.path(path, { isWritable, isKept, excluded });
+    const isMounted = (relative: string) => binds.some((it) => leadsToMount(it, path, relative));
+    const found = project.path(path, { isWritable, isKept, excluded, isMounted });
     fileCount += found?.Files.length ?? 0;
     if (!found || fileCount > PROJECT_FILES_MAX) {
       const problem = found
@@ -280,6 +283,16 @@ function describeSources(
     }
   }
   return sources;
+}
+
+/** Reports whether the bind provides `path`, and `relative` leads from there into a mount of its service. */
+function leadsToMount(bind: Bind, path: string, relative: string): boolean {
+  const rest = bind.path === path ? "" : below(bind.path, path);
+  if (rest === undefined) return false;
+  const end = posix.resolve(bind.target, rest, relative);
+  return itemsOf(bind.siblings).some((it) =>
+    `${end}/`.startsWith(`${posix.resolve("/", textAt(it, "target"))}/`),
+  );
 }
 
 /** Reports whether a service writes to a parent of the path, and no mount of its own covers the path there. */
@@ -350,7 +363,13 @@ function bindService(
       mounts.push(directoryMount(report, bind, source, files.length + deeper.length > 0));
     if (source.Type === "file" && !source.isVolume && !bind.isReadOnly) {
       const [{ Mode } = { Mode: 0 }] = source.Files;
-      const other = bind.saysWritable || Mode === undefined ? "mount a directory" : "add :rw";
+      const isSecret = files.some(
+        (it) => declare(path, node, it.IsSecret === true).section === "secrets",
+      );
+      const plain = bind.saysWritable || Mode === undefined ? "mount a directory" : "add :rw";
+      const other = isSecret
+        ? "mount this confidential file elsewhere and let the entrypoint copy it into a volume"
+        : plain;
       warn(
         report,
         node,

@@ -48,11 +48,17 @@ export type ProjectSources = {
   contents: Lookup;
   /**
    * Describes the source of a relative bind mount. `excluded` lists the paths below it that are volumes. `isKept` means
-   * that a mount says `rw`, which gives a single file a volume too.
+   * that a mount says `rw`, which gives a single file a volume too. `isMounted` reports whether a service has a
+   * mount at a path that is relative to its mount of this one.
    */
   path(
     path: string,
-    use: { isWritable: boolean; isKept: boolean; excluded: string[] },
+    use: {
+      isWritable: boolean;
+      isKept: boolean;
+      excluded: string[];
+      isMounted(relative: string): boolean;
+    },
   ): ProjectPath | undefined;
 };
 

@@ -165,3 +165,20 @@ test("the mount point of a secret in a volume is an empty file of the bundle", a
     { path: ".env", size: 0, sha256: Bun.SHA256.hash("", "hex") },
   ]);
 });
+
+test.each([
+  ["./storage:/www/storage", "link"],
+  ["/srv:/www/storage/app", "link"],
+  ["./storage:/elsewhere", "directory"],
+])("beside %s, a link to ../storage/app arrives as a %s", async (volume, type) => {
+  const directory = mounting(["./public:/www/public:ro", volume], {
+    "public/a": "1",
+    "storage/app/b": "1",
+  });
+  symlinkSync("../storage/app", join(directory, "public/up"));
+  expect((await entriesOf(directory)).find(({ path }) => path === "up")).toMatchObject({ type });
+});
+
+test.each(["./.env:/e", "./.env:/e:rw"])("the advice for %s suits a secret", (volume) => {
+  expect(load(mounting([volume], { ".env": "A=1" })).warnings).toContain("copy it into a volume");
+});
