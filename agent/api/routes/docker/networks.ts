@@ -115,10 +115,15 @@ export const NETWORK_ROUTES = [
         requireAdmin("creating a local network");
         const taken = await readIfManager(context, (view) => view.networkByName(request.Name));
         if (taken && !taken.predefined) throw nameTaken(request.Name);
-        const response = await forward(context, c, "/networks/create", text);
+        // A configuration has no driver, but an engine outside of its own swarm refuses the name "overlay".
+        const body =
+          request.ConfigOnly && request.Driver === "overlay"
+            ? JSON.stringify({ ...JSON.parse(text), Driver: "null" })
+            : text;
+        const response = await forward(context, c, "/networks/create", body);
         const shouldRetry =
           response.status === 409 && (await removeLeftoverBridge(context, request.Name));
-        return shouldRetry ? forward(context, c, "/networks/create", text) : response;
+        return shouldRetry ? forward(context, c, "/networks/create", body) : response;
       }
       rejectPredefinedName(request.Name);
       // This read throws on a worker. As in Swarm, the "not a manager" error takes precedence over validation errors.
@@ -226,17 +231,18 @@ function renderClusterNetwork(network: Network, engineNetwork: EngineNetwork | u
 const ENABLE_IPV4_SINCE = "1.48";
 
 function withEnableIpv4(c: Context, rendered: Json): Json {
-  const { version } = splitVersion(c.req.url);
-  const expectsField = version !== undefined && !isOlder(version, ENABLE_IPV4_SINCE);
-  return expectsField ? { EnableIPv4: true, ...rendered } : rendered;
+  return usesVersion(c, ENABLE_IPV4_SINCE) ? { EnableIPv4: true, ...rendered } : rendered;
+}
+
+/** A path without an API version means the engine's newest, which the `Api-Version` response header already holds. */
+function usesVersion(c: Context, since: string): boolean {
+  const version = splitVersion(c.req.url).version ?? c.res.headers.get("Api-Version");
+  return version !== null && !isOlder(version, since);
 }
 
 /** Renders the network's address usage, which only managers know. */
 async function statusOf(context: ApiContext, c: Context, network: Network): Promise<Json> {
-  // If the path has no API version, use the engine's newest version, which the `Api-Version` response header already
-  // holds.
-  const version = splitVersion(c.req.url).version ?? c.res.headers.get("Api-Version");
-  if (version === null || isOlder(version, NETWORK_STATUS_SINCE)) return {};
+  if (!usesVersion(c, NETWORK_STATUS_SINCE)) return {};
   return (await readIfManager(context, (view) => renderNetworkStatus(view, network))) ?? {};
 }
 

@@ -60,6 +60,7 @@ describe("GET /networks", () => {
     lab.engine.apiVersion = "1.51";
     const { body } = await lab.call("GET", "/v1.51/networks/ingress");
     expect(body).toMatchObject({ EnableIPv4: true, EnableIPv6: false });
+    expect((await lab.call("GET", "/networks/ingress")).body).toEqual(body);
     expect((await lab.call("GET", "/v1.47/networks/ingress")).body).not.toHaveProperty(
       "EnableIPv4",
     );
@@ -395,6 +396,11 @@ describe("POST /networks/create", () => {
     expect(await createOwn()).toBe(409);
     lab.engine.networks.splice(-1, 1, { ...BRIDGE, Name: "gone" });
     expect(await createOwn()).toBe(409);
+  });
+
+  test("forwards a config-only network without the overlay driver", async () => {
+    const { body } = await create({ Driver: "overlay", Name: "cfg", ConfigOnly: true });
+    expect(at(body, "got")).toEqual({ Name: "cfg", Driver: "null", ConfigOnly: true });
   });
 
   test("forwards other drivers to the engine", async () => {
