@@ -28,6 +28,8 @@ export async function startSshServer(
     `AuthorizedKeysFile=${key}.pub`,
     "StrictModes=no",
     "PidFile=none",
+    // The machine's own .bashrc can take longer than a request may.
+    `SetEnv=HOME=${dir}`,
     "PasswordAuthentication=no",
   ]);
   const command = ["/usr/sbin/sshd", "-D", "-f", "/dev/null", "-h", key, ...serverOptions];
