@@ -2,9 +2,9 @@
 import { dataBindPaths } from "../objects/local-data.ts";
 import type { OneOff, Service } from "../objects/service.ts";
 import { isStateful, moveSlot } from "../objects/stateful.ts";
-import type { Task } from "../objects/task.ts";
+import { isTaskDead, type Task } from "../objects/task.ts";
 import { type PlanDraft, updateService, updateTask, wakeAt } from "../placement/plan-draft.ts";
-import { createTask, emptySlot } from "../placement/slot.ts";
+import { createTask, emptySlot, shouldRun } from "../placement/slot.ts";
 import { recordReplica } from "../volumes/one-off-writers.ts";
 
 /** A job that its client has not renewed for this long becomes overdue, and is removed after the same time again. */
@@ -32,6 +32,13 @@ export function planOneOff(draft: PlanDraft, service: Service, oneOff: OneOff): 
     const runsAs = { serviceId: owner?.id ?? id, serviceName, serviceLabels, slot };
     createTask(draft, { service, slot: emptySlot(1), isHeld: true, runsAs });
   }
+  const drained = tasks.find(
+    (it) =>
+      shouldRun(it) &&
+      !isTaskDead(it.status.state) &&
+      draft.view.node(it.nodeId ?? "")?.spec.Availability === "drain",
+  );
+  if (drained) return updateTask(draft, drained, { desiredState: "shutdown" });
   const chosen = tasks.find((task) => task.id === oneOff.taskId);
   if (chosen?.desiredState !== "ready") return;
   // The actions of a plan can fail one by one, so the command starts in a later one.

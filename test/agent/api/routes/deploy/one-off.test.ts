@@ -282,3 +282,16 @@ test("a command has the image to which its service was rolled back", async () =>
   await lab.ports.propose([{ type: "update", table: "task", id: task.id, set: { ranImage } }]);
   expect((await run()).task().ranImage).toEqual(ranImage);
 });
+
+test("a drain stops a command, which is not replaced", async () => {
+  await createDb(0);
+  const { id, spec } = lab.ports.rows.node(await startOnNode()) ?? expect.unreachable();
+  await plan();
+  const set = { spec: { ...spec, Availability: "drain" as const } };
+  await lab.ports.propose([{ type: "update", table: "node", id, set }]);
+  await plan();
+  await plan();
+  expect(lab.ports.rows.tasks().filter((it) => it.runsAs)).toMatchObject([
+    { desiredState: "shutdown" },
+  ]);
+});
