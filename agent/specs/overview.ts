@@ -80,6 +80,7 @@ export type OverviewService = {
     isDown: boolean;
     isUncertain?: true;
     isUnrouted?: true;
+    sinceMs?: number;
   };
   /** Present unless the tasks run as desired and get their traffic. It is the reason, if one is known. */
   notServing?: string;

@@ -22,6 +22,7 @@ export function portsInFiles(view: FilesView, client: ServiceSpec, server: Servi
   );
 }
 
+/** Returns each `NAME:PORT` in the client's files. */
 export function endpointsInFiles(view: FilesView, client: ServiceSpec) {
   const { ContainerSpec } = client.TaskTemplate;
   const inConfigs = (ContainerSpec.Configs ?? []).flatMap(({ ConfigID }) => {

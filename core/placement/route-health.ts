@@ -12,6 +12,7 @@ import {
 } from "./backends.ts";
 import type { FilesView } from "./named-ports.ts";
 import { isInRange, targetNameOf } from "./port-history.ts";
+import { isStateful } from "../objects/stateful.ts";
 import { dependenciesOf } from "../objects/start-order.ts";
 import { ROUTE_LABELS } from "../ingress/labels.ts";
 import {
@@ -55,6 +56,8 @@ export type RouteProblem = RouteFault & {
   isUnrouted?: true;
   /** True for a paused container. It may be resumed, but not by the task. */
   isPaused?: true;
+  /** It has lasted at least since then, which a new leader could not know otherwise. */
+  sinceMs?: number;
 };
 
 /** The proxy itself sends these if a task hangs up, accepts no connection or hangs. */
@@ -218,7 +221,15 @@ export function findPortProblem(view: ServicesView, service: Service): RouteProb
     );
     const [port] = lost;
     if (port === undefined || lost.some((it) => open.has(it))) continue;
+    const hasMoved =
+      task.portsSeenBefore?.some((it) => it.port === port && it.isOpen) &&
+      task.status.portsSeen?.some((it) => it.port === port && it.isLoopback);
+    // A database may listen only on loopback while it upgrades its files.
+    const needsTime =
+      isStateful(service.spec) || listenMsOf(service.spec.Labels ?? {}) !== undefined;
     return {
+      ...(hasMoved && !needsTime && { mayRecover: true }),
+      sinceMs: view.tasksByService(service.id).reduce((ms, it) => Math.max(ms, it.updatedAtMs), 0),
       text: `a task does not listen on its published port ${port.replace("/tcp", "")}, ${historyText(task)}`,
       remedy: `check the port's number, and that the application does not listen only on 127.0.0.1. If the port is no longer used, stop publishing it, or set ${LISTEN_LABEL}=none`,
       taskId: task.id,
@@ -333,6 +344,7 @@ export function findPauseProblem(view: RouteView, service: Service): RouteProble
     isDown: tasks.every((it) => it.status.isPaused ?? !isReady(view, it)),
     isUnrouted: true,
     isPaused: true,
+    sinceMs: task.updatedAtMs,
   };
 }
 
@@ -345,6 +357,7 @@ export function findLostNetwork(view: RouteView, service: Service): RouteProblem
     text: `a task's container has been disconnected from network ${task.status.lostNetwork}`,
     remedy: `replace it with "docker service update --force ${service.spec.Name}"`,
     taskId: task.id,
+    sinceMs: task.updatedAtMs,
     // It must not fail the deployment that replaces it.
     isCertain: !isOutdated(service, task),
     isDown: ready.every(({ status }) => status.lostNetwork),

@@ -59,7 +59,7 @@ describeLab("backends of a proxy", { hosts: 1, agents: true }, (made) => {
     expect(await get()).toContain("client=");
   });
 
-  test.concurrent("a renamed backend is rolled back, although the proxy's health check passes", async () => {
+  test.concurrent("a renamed backend is refused, and one without its files is rolled back", async () => {
     const labels = { "shoal.ingress.host": "shop.test", "shoal.ingress.tls": "off" };
     const front = { healthcheck: { test: ["CMD", "true"], interval: "2s" }, deploy: { labels } };
     const run = (name: string) => deploy("renamed", front, { [name]: backend(3000, 2112) });
@@ -67,7 +67,12 @@ describeLab("backends of a proxy", { hosts: 1, agents: true }, (made) => {
     const get = () => lab.client.run([...curl, `http://${lab.host(1).address}/`]);
     expect(await run("api")).toEqual(HEALTHY);
     expect(await get()).toContain("client=");
-    expect(await run("php")).toEqual(
+    expect(await run("php")).toEqual(resultOf(1, /names the host api/));
+    const api = {
+      ...BASE,
+      command: "sh -c 'httpd -p 2112 -h /tmp; exec httpd -f -p 3000 -h /tmp'",
+    };
+    expect(await deploy("renamed", front, { api })).toEqual(
       resultOf(
         1,
         /passes its health check, but answers GET shop.test[^]*Rolled back to revision 1/,

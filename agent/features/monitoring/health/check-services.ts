@@ -133,6 +133,7 @@ function checkRoute(
       : `A task of ${name} does not serve its ${closedRoute.isUnrouted ? "ports" : "route"}`,
     reason: capitalize(closedRoute.text),
     remedy: capitalize(closedRoute.remedy),
+    ...(closedRoute.sinceMs && { sinceMs: closedRoute.sinceMs }),
     // Tasks that keep being replaced never live long enough for their nodes to be certain.
     ...(closedRoute.isUncertain && !wasDown && { confirmMs: STARTING_MS }),
   };

@@ -92,7 +92,15 @@ const hasClients = ({ spec, routing }: Service) =>
 const isAlarming = ({ isCertain, isDown, isPaused }: RouteProblem) =>
   isCertain || isDown || isPaused;
 
-const summarizeRoute = ({ text, remedy, isDown, isCertain, isUnrouted }: RouteProblem) => ({
+const summarizeRoute = ({
+  text,
+  remedy,
+  isDown,
+  isCertain,
+  isUnrouted,
+  sinceMs,
+}: RouteProblem) => ({
+  ...(sinceMs && { sinceMs }),
   ...(isUnrouted && { isUnrouted }),
   text,
   remedy,

@@ -440,7 +440,7 @@ test("a version that no longer listens on its published port fails, and has an a
   const { history } = assessHealth({ overview }, s.nowMs());
   const { firing } = assessHealth({ overview }, s.nowMs() + 300_000, history);
   expect([alerts(), [...firing.values()][0]?.alert.title]).toEqual([
-    [],
+    ["critical: No task of web serves its ports"],
     "No task of web serves its ports",
   ]);
   for (const _replacement of [1, 2]) {
@@ -651,6 +651,20 @@ test("a service that was seen crashing has to outlast that run", () => {
     "failed",
     expect.stringContaining("keeps exiting"),
   ]);
+});
+
+test("a published port that moves to loopback fails soon, and a new leader alerts at once", () => {
+  const { s, alerts } = start();
+  const Ports = [
+    { Protocol: "tcp", TargetPort: 3000, PublishedPort: 80, PublishMode: "ingress" } as const,
+  ];
+  for (const image of ["listens:3000", "loopback"]) {
+    s.deploy([{ ...service("web", image), EndpointSpec: { Ports } }]);
+    s.run(150);
+  }
+  expect([s.outcomes(), alerts()]).toEqual(["converged failed", []]);
+  s.run(300);
+  expect(alerts()).toContain("critical: No task of web serves its ports");
 });
 
 test("a first deployment whose published port is open only on loopback fails", () => {
