@@ -38,6 +38,8 @@ export type FailoverOptions = {
   env: Env;
   /** Called when the client turns to another manager. */
   onSwitch(reason: string, name: string): void;
+  /** Called if the chosen manager has no leader. */
+  onStale?(message: string): void;
   headStartMs?: number;
 };
 
@@ -112,6 +114,7 @@ export async function connectToManager(
   };
 
   let current = await choose(selected);
+  if (current.node?.leaderLostMs !== undefined) options.onStale?.(staleText(current.api));
   const learned = learn(known, current);
   if (learned && (known ?? learned.hosts.length > 1) && !Bun.deepEquals(learned, known))
     saveKnownCluster(learned, env);
@@ -149,6 +152,17 @@ export async function connectToManager(
     openConnection: () => api().openConnection(),
     reconnect: () => (reconnecting ??= reconnect()),
   };
+}
+
+const staleText = ({ name }: ApiClient) =>
+  `${name} has no leader, so its view of the cluster may be outdated: see "shoal alerts"`;
+
+/** A manager without a leader still answers reads, from its last state. Returns the error for that case. */
+export async function staleness(api: ApiClient): Promise<ClusterError | undefined> {
+  const { node } = statusSchema.safeParse(await api.json("/shoal/v1/status")).data ?? {};
+  return node?.leaderLostMs === undefined
+    ? undefined
+    : new ClusterError("unavailable", staleText(api));
 }
 
 /** A command that has begun in one cluster must not take its result from another. */

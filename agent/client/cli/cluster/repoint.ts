@@ -1,7 +1,7 @@
 /** `shoal cluster repoint`. */
 import { ClusterError } from "../../../../core/errors.ts";
 import { addressOf, type EndpointFlags, resolveEndpoint } from "../../endpoint.ts";
-import { connectToManager } from "../../failover.ts";
+import { connectToManager, staleness } from "../../failover.ts";
 import { repointContext } from "../../provision/context.ts";
 import { print, printError, printJson } from "../common/print.ts";
 
@@ -16,6 +16,8 @@ export async function repoint(flags: EndpointFlags & { json?: boolean }): Promis
     );
   const api = await connectToManager(target, { env, onSwitch: (reason) => printError(reason) });
   await api.json("/nodes");
+  const stale = api.target === target && (await staleness(api));
+  if (stale) throw stale;
   const address = addressOf(api.target);
   const isChanged = api.target !== target;
   if (isChanged) {

@@ -27,7 +27,11 @@ export async function connect(
       context === undefined ? "" : '. To make docker use it too, run "shoal cluster repoint"';
     const onSwitch = (reason: string, name: string) =>
       note(`warning: ${reason}\nUsing the manager ${name}${hint}`);
-    return connectToManager(target, { env: process.env, onSwitch });
+    return connectToManager(target, {
+      env: process.env,
+      onSwitch,
+      onStale: (it) => note(`warning: ${it}`),
+    });
   }
   // Check the connection with a ping, which has a short timeout. The command's own requests may wait for minutes, so
   // without this check the command would hang if the host drops packets. Over SSH, they can then share its login.

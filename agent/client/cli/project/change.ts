@@ -9,6 +9,7 @@ import type { StackDetails } from "../../../api/routes/deploy/stack-responses.ts
 import { STABLE_DEFAULT_MS } from "../../../features/deploy/verdict.ts";
 import type { Overview, OverviewService } from "../../../specs/overview.ts";
 import type { ApiClient } from "../../api-client.ts";
+import { staleness } from "../../failover.ts";
 import { createProgress } from "../../progress.ts";
 import { forceUpdate, scaleTo, updateService } from "../../service-api.ts";
 import { print, printError } from "../common/print.ts";
@@ -141,6 +142,8 @@ async function change(
         `Another command has scaled ${name} to ${actual} meanwhile: see "shoal events ${name}"`,
       );
   }
+  const stale = await staleness(api);
+  if (stale) throw stale;
   print(`${flags.done} ${names.join(", ")}.`);
 }
 

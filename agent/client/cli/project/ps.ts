@@ -5,8 +5,9 @@ import { isTaskDead } from "../../../../core/objects/task.ts";
 import type { StackSummary, TaskVersions } from "../../../api/routes/deploy/stack-responses.ts";
 import type { Overview } from "../../../specs/overview.ts";
 import type { ApiClient } from "../../api-client.ts";
+import { staleness } from "../../failover.ts";
 import { readIngress } from "../../ingress-api.ts";
-import { print, printJson } from "../common/print.ts";
+import { print, printError, printJson } from "../common/print.ts";
 import { ago, table } from "../common/table.ts";
 import { findServices, inStack } from "../../project/names.ts";
 import { type ListedTask, readTasks } from "./tasks.ts";
@@ -49,6 +50,11 @@ export async function listTasks(
     readIngress(api, stack).catch(ifPresent),
     readVersions(api, stack),
   ]);
+  const stale = await staleness(api);
+  if (stale) {
+    printError(`Cannot tell which tasks are running: ${stale.message}`);
+    process.exitCode = 1;
+  }
   const nodes = new Map(overview.nodes.map((it) => [it.id, it]));
   const byService = Map.groupBy(tasks, ({ ServiceID }) => ServiceID);
   const Tasks = services.flatMap(({ ID: id, Spec: { Name: Service } }) =>
@@ -66,7 +72,7 @@ export async function listTasks(
           Node,
           ...versions[ID],
           Image: Spec.ContainerSpec.Image,
-          State: isUnknown ? "unknown" : Status.State,
+          State: isUnknown || stale ? "unknown" : Status.State,
           Since: Status.Timestamp,
           ...(error !== undefined && { Error: error }),
         };
@@ -89,7 +95,8 @@ export async function listTasks(
       ...(notServing !== undefined && { Problem: notServing || "it is starting" }),
     }));
   // A stack of `docker stack deploy` has no revisions.
-  const { Revision, State, Source } = stacks.find(({ Name }) => Name === stack) ?? {};
+  const { Revision, State: last, Source } = stacks.find(({ Name }) => Name === stack) ?? {};
+  const State = last && stale ? "unknown" : last;
   if (flags.json)
     return printJson({ Name: stack, Revision, Source, State, Services, Tasks, Endpoints });
   if (flags.quiet) return Tasks.forEach(({ ID }) => print(ID));
