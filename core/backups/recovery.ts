@@ -27,6 +27,7 @@ import { shouldRun } from "../placement/slot.ts";
 import { nameOf } from "../scheduler/home.ts";
 import type { StoreAction } from "../store/action.ts";
 import type { ClusterView } from "../store/view.ts";
+import { awaitsData } from "../scheduler/held.ts";
 import { awaitedVolumes, laterVolumes, laterVolumeText } from "../volumes/later-volumes.ts";
 import { activeVolumesOf, isMounting } from "../volumes/task-volumes.ts";
 import { replicasWithData } from "./slots.ts";
@@ -254,6 +255,16 @@ export function findHeirs(view: ClusterView): Service[] {
     );
 }
 
+/** Reports whether the service starts only after `shoal cluster recover`, or a decision about a former node's data. */
+export function awaitsRecovery(view: ClusterView, service: Service): boolean {
+  if (awaitsData(view, service)) return true;
+  // The search for heirs is costly, and a deployment asks several times a second.
+  const mayWait =
+    view.cluster()?.recovery !== undefined &&
+    view.tasksByService(service.id).some((it) => shouldRun(it) && it.status.state === "pending");
+  return mayWait && findHeirs(view).some(({ id }) => id === service.id);
+}
+
 /** Returns the former nodes' volumes that were filled for a job which has yet to run, and so has no entry in them. */
 function unusedCopies(view: ClusterView, service: Service): Volume[] {
   return (isJob(service.spec) ? activeVolumesOf(service, 1) : []).flatMap(({ name }) => {
@@ -304,9 +315,9 @@ export function releaseServices(
   const { clusterId: id, isRestoring: _isRestoring, ...recovery } = requireRecovery(view);
   const isComplete = (it: Service) =>
     !lacking.includes(it.spec.Name) && missingData(view, it).length === 0;
-  const waived = view
-    .services()
-    .filter(({ isHeld, spec }) => isHeld && !failed.includes(spec.Name))
+  const heirs = findHeirs(view).filter(({ spec }) => withoutData.includes(spec.Name));
+  const waived = [...view.services().filter(({ isHeld }) => isHeld), ...heirs]
+    .filter(({ spec }) => !failed.includes(spec.Name))
     .filter((it) => withoutData.includes(it.spec.Name) || isComplete(it));
   // The loss of a copy on a present node is accepted for all its users, so each of them has to do without it.
   const isWaiting = ({ serviceName, hasLeft }: VolumeUser) =>

@@ -3,7 +3,7 @@
  * installed there, and the cluster's own planners run here on a copy of the saved state.
  */
 import { remoteVolumeMounts, readBindPaths } from "../../../core/objects/local-data.ts";
-import { type LaterVolume, lineageOf } from "../../../core/objects/recovery.ts";
+import { type LaterVolume, formerNodeOf, lineageOf } from "../../../core/objects/recovery.ts";
 import { isSaved } from "../../features/volumes/backups/image-snapshots.ts";
 import { beginRecovery, mapNodes, missingData } from "../../../core/backups/recovery.ts";
 import { ClusterError, invalid, refusal } from "../../../core/errors.ts";
@@ -292,12 +292,16 @@ function warningsFor(
   isRefused: boolean,
 ): string[] {
   const { Name, TaskTemplate, Mode } = service.spec;
+  const isSuccessor = (id: string, formerId: string) => {
+    const { successorId, isMerged } = formerNodeOf(view.cluster(), formerId) ?? {};
+    return successorId === id && !isMerged;
+  };
   const isComing = ({ name, nodeId, hostname, users }: Volume) =>
     slots
       .filter(({ volumes }) => volumes.includes(name))
-      .some(({ sourceId, key, slot, serviceName }) =>
+      .some(({ sourceId, key, slot, serviceName, nodeId: targetId }) =>
         slot === 0
-          ? key === hostname
+          ? key === hostname || isSuccessor(targetId, nodeId)
           : sourceId === nodeId ||
             users.some((it) => it.serviceName === serviceName && it.slot === slot),
       );

@@ -1,5 +1,5 @@
 /** Follows one version of a stack object, and decides on its next change. No I/O and no clock. */
-import { ClusterError } from "../../../core/errors.ts";
+import { ClusterError, refusal } from "../../../core/errors.ts";
 import {
   type DeploymentFailure,
   isSameVersion,
@@ -8,10 +8,11 @@ import {
   type StackRevision,
   type Supervision,
 } from "../../../core/objects/stack.ts";
-import { isJob } from "../../../core/objects/service.ts";
+import { isJob, type ServiceSpec } from "../../../core/objects/service.ts";
 import type { Task } from "../../../core/objects/task.ts";
 import { countsAsAttempt } from "../../../core/placement/may-restart.ts";
-import { awaitsData } from "../../../core/scheduler/held.ts";
+import { awaitsRecovery } from "../../../core/backups/recovery.ts";
+import { matchesConstraints } from "../../../core/placement/constraint.ts";
 import { withRanImages } from "../../../core/placement/ran-images.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
@@ -57,7 +58,7 @@ export function createWatch(stack: Stack): Watch {
     step: (view, ageMs, tools) => {
       const revision = stack.revisions.at(-1);
       if (!revision?.supervision) return [];
-      if (awaitsRecovery(view, revision)) {
+      if (isHeld(view, revision)) {
         heldMs = ageMs;
         return [];
       }
@@ -121,12 +122,12 @@ export function createWatch(stack: Stack): Watch {
  * A deployment is judged once its services have their data. Until then, the others may fail only for lack of them, and
  * a rollback would undo the correction that the recovery needs.
  */
-function awaitsRecovery(view: ClusterView, { model }: StackRevision): boolean {
+function isHeld(view: ClusterView, { model }: StackRevision): boolean {
   return (
     view.cluster()?.recovery !== undefined &&
     model.services
       .flatMap(({ Name }) => view.serviceByName(Name) ?? [])
-      .some((it) => awaitsData(view, it))
+      .some((it) => awaitsRecovery(view, it))
   );
 }
 
@@ -156,6 +157,19 @@ function targetsOf(stack: Stack, { supervision: { ran } }: Failed): Target[] {
       : []),
     ...(good ? [{ revision: good, restoresChanges: false }] : []),
   ];
+}
+
+/** A deployment may have moved a service away from hosts that no longer exist, as after a recovery. */
+function refuseLostHosts(view: ClusterView, { model }: StackRevision): void {
+  const lacksHost = ({ Mode, TaskTemplate: { Placement } }: ServiceSpec) =>
+    Mode.Replicated &&
+    Mode.Replicated.Replicas !== 0 &&
+    !view.nodes().some((node) => matchesConstraints(Placement?.Constraints ?? [], node));
+  for (const { Name } of model.services.filter(lacksHost)) {
+    const current = view.serviceByName(Name);
+    if (!current || !lacksHost(current.spec))
+      throw refusal(`no node meets the constraints of service ${Name} any more`);
+  }
 }
 
 /** Returns the actions that restore what worked, or that record why this is impossible. */
@@ -198,6 +212,7 @@ function rollBack(
         tools,
       );
       refuseLostImages(view, actions);
+      refuseLostHosts(view, revision);
       refuseOtherData(view, failed, revision, actions);
       if (caller) authorizeActions(view, actions, caller);
       return [...actions, ...noteUnmounted(view, actions)];

@@ -10,6 +10,7 @@ import {
   withoutSuperseded,
 } from "../../../agent/features/volumes/backups/snapshot-tags.ts";
 import {
+  awaitsRecovery,
   beginRecovery,
   mapNodes,
   missingData,
@@ -18,6 +19,7 @@ import {
 import { findUndecided } from "../../../core/inventory/undecided.ts";
 import { PLANNERS } from "../../../core/leader/planners.ts";
 import type { NodeObject } from "../../../core/objects/node.ts";
+import { lineageOf } from "../../../core/objects/recovery.ts";
 import type { ServiceSpec } from "../../../core/objects/service.ts";
 import { putVolume } from "../../../core/operations/hand-over.ts";
 import { distrustActions } from "../../../core/operations/outdated-state.ts";
@@ -282,6 +284,66 @@ test.each([
   ).toMatchObject({ slots: [{ key, nodeId: "m1" }], problems: [] });
   apply([putVolume(view, aNode({ id: "m1" }), "data", { users })]);
   expect(missingData(view, agent)).toEqual([]);
+});
+
+test.each([
+  ["the first host's", "n1", "o1", ["o1", "n1"], "1"],
+  ["a given-up host's", "n1", "o9", ["o9", "n1"], "1"],
+  ["a given-up host's, twice,", "o9", "o9", ["o1"], "0"],
+])(
+  "with %s name, a host gets the latest global replica of its place",
+  (_title, second, third, savers, expected) => {
+    const spec = withMount({ ...service("agent", BACKUP), Mode: { Global: {} } }, "volume", "data");
+    delete spec.Labels?.["shoal.stateful"];
+    const { view, apply } = aRecovery([spec], { fresh: [second] });
+    apply([
+      putVolume(view, aNode({ id: second }), "data", {
+        users: [{ serviceName: "agent", slot: 0 }],
+      }),
+    ]);
+    apply(beginRecovery(view, { snapshotId: "" }, { selfId: "", managerIds: [], nowMs: START_MS }));
+    const { description = expect.unreachable() } = aNode({ id: third });
+    apply([
+      {
+        type: "create",
+        table: "node",
+        object: { ...aNode({ id: "m1" }), description, level: OWN_LEVEL },
+      },
+    ]);
+    apply(mapNodes(view));
+    const save = (id: string, generation: number, digit = `${generation}`) => {
+      const [key, clusterId] = [`host-${id}`, lineageOf(view.cluster())[generation]];
+      const content = { key, volumes: ["data"], hostname: key, operationId: "b", clusterId };
+      const { tags } = replicaSeries(
+        { serviceName: "agent", stack: undefined },
+        { ...content, kind: "files" },
+      );
+      return { id: digit.repeat(64), atMs: generation, tags };
+    };
+    const snapshots = [save("o9", 0, "9"), ...savers.map((id, at) => save(id, at))];
+    const agent = view.service("agent") ?? expect.unreachable();
+    expect(
+      planRestore(view, { service: agent, policy: policyOf(agent), snapshots, isLostOnly: true }),
+    ).toMatchObject({
+      slots: [{ snapshotId: expected.repeat(64), nodeId: "m1" }],
+      problems: [],
+    });
+  },
+);
+
+test("a service that is created again still awaits the recovery, and starts with --without-data", () => {
+  const spec = withMount(service("cache", { "shoal.stateful": "true" }), "volume", "data");
+  const { view, apply, release, running } = aRecovery([spec]);
+  release();
+  apply([{ type: "remove", table: "service", id: "cache" }]);
+  apply([{ type: "create", table: "service", object: { id: "again", spec } }]);
+  release();
+  expect([
+    awaitsRecovery(view, view.service("again") ?? expect.unreachable()),
+    running().length,
+  ]).toEqual([true, 0]);
+  release(["cache"]);
+  expect(running()).toHaveLength(1);
 });
 
 test("a host that joins later takes the place of a merged node, and its data of a global service", () => {

@@ -4,7 +4,7 @@ import type {
   Stack,
   StackRevision,
 } from "../../../../core/objects/stack.ts";
-import { awaitsData } from "../../../../core/scheduler/held.ts";
+import { awaitsRecovery } from "../../../../core/backups/recovery.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { failureText } from "../../../features/deploy/verdict.ts";
 import { portWarnings, staleVipWarnings } from "../../../specs/stacks/client-warnings.ts";
@@ -94,7 +94,7 @@ export function details(
   const status = stackStatus(view, stack, nowMs, routeAlerts);
   const isHeld = (id = "") => {
     const service = view.service(id);
-    return service !== undefined && awaitsData(view, service);
+    return service !== undefined && awaitsRecovery(view, service);
   };
   // Each call would otherwise read all of the cluster's services again.
   const services = status.services.flatMap(({ id = "" }) => view.service(id) ?? []);

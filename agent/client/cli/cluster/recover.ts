@@ -69,6 +69,7 @@ export async function recoverCluster(
       // A further attempt lists the repository again.
       const listed = listings.get(name);
       listings.delete(name);
+      blocked.add(name);
       const { left, isExcusable } = await restoreService(
         api,
         name,
@@ -76,7 +77,6 @@ export async function recoverCluster(
         listed,
       );
       if (isExcusable) blocked.delete(name);
-      else blocked.add(name);
       if (left.length > 0) refused.push(name);
       return left;
     };
@@ -196,9 +196,10 @@ async function restoreService(
   await awaitOperations(api, "restore");
   const body = { LostOnly: true, ...(Listed?.length && Listed.length <= LISTED_MAX && { Listed }) };
   const response = await requestRestore(api, name, body).catch((error: unknown) => {
-    if (!(error instanceof ClusterError) || !isWaived) throw error;
+    if (!(error instanceof ClusterError)) throw error;
     if (error.message.includes(PEER_ERROR_TEXTS.noRepository))
       return { Problems: [error.message], Unsaved: [error.message] };
+    if (!isWaived) throw error;
     const fix = `If its repository is gone for good, remove its shoal.backup labels with "docker service update"`;
     throw new ClusterError(error.code, `${error.message}. ${fix}`, { details: error.details });
   });

@@ -18,7 +18,8 @@ const OVERRUN_MS = 60 * MINUTE_MS;
 export function checkJob(context: CheckContext, tasks: ServiceTasks): ServiceProblem | undefined {
   const { service, lost, starting, failedNode, repeatedExits } = tasks;
   const { name, job } = service;
-  const { nowMs } = context;
+  const { nowMs, observations } = context;
+  if (observations.isRehearsal && job?.schedule !== undefined) return undefined;
   const base = { kind: "job-failed", severity: "warning", remedy: whyRemedy(service) } as const;
   const result = job ? job.lastRun?.result : legacyResult(tasks);
   // An interrupted task also fails a run that may not be retried.

@@ -1,5 +1,6 @@
 /** Gathers a manager's observations and runs the health model on them. It is idle between requests. */
 import { ClusterError } from "../../../../core/errors.ts";
+import { isRehearsal } from "../../../../core/objects/recovery.ts";
 import { heartbeatPeriodOf } from "../../../../core/objects/node-absence.ts";
 import type { RaftStatus } from "../../../../core/threads/protocol.ts";
 import type { ManagerStatus, NodeUsage } from "../../../../net/rpc/methods.ts";
@@ -68,7 +69,13 @@ const AGES_PERIOD_MS = 10_000;
 /** The observations that depend only on the cluster state. */
 type StateObservations = Pick<
   Observations,
-  "backups" | "deployments" | "failingHeartbeats" | "lostImages" | "volumes" | "stranded"
+  | "backups"
+  | "deployments"
+  | "failingHeartbeats"
+  | "isRehearsal"
+  | "lostImages"
+  | "volumes"
+  | "stranded"
 > & {
   volumesAtMs: number;
   overview: Overview;
@@ -107,6 +114,7 @@ export function createHealthMonitor(
       backups: observeBackups(view),
       deployments: observeDeployments(view),
       ...volumes(),
+      isRehearsal: isRehearsal(view.cluster()),
       failingHeartbeats: observeHeartbeats(view),
       lostImages: observeLostImages(view),
       usageHints: {

@@ -20,6 +20,7 @@ export type Observations = {
   volumes?: readonly VolumeObservation[] | undefined;
   stranded?: readonly StrandedSlot[] | undefined;
   lostImages?: readonly LostImage[] | undefined;
+  isRehearsal?: boolean | undefined;
   failingHeartbeats?: readonly FailingHeartbeat[] | undefined;
   /** Why observations are missing. */
   problems?: Partial<Record<ObservationName, string>>;

@@ -1,7 +1,9 @@
 /** Finds the replicas of a global service whose nodes are away. No I/O. */
-import { volumeId } from "../../../../core/objects/volume.ts";
-import { formerNodeOf } from "../../../../core/objects/recovery.ts";
-import type { Replica } from "../../../../core/backups/slots.ts";
+import type { NodeId } from "../../../../core/ids.ts";
+import { shortId } from "../../../../core/objects/backup.ts";
+import { type Volume, volumeId } from "../../../../core/objects/volume.ts";
+import { formerNodeOf, lineageOf } from "../../../../core/objects/recovery.ts";
+import { type Replica, replicasWithData } from "../../../../core/backups/slots.ts";
 import { hasLeft, type NodeObject } from "../../../../core/objects/node.ts";
 import type { Service } from "../../../../core/objects/service.ts";
 import { matchesConstraints } from "../../../../core/placement/constraint.ts";
@@ -9,52 +11,104 @@ import type { ClusterView } from "../../../../core/store/view.ts";
 import type { Snapshot } from "../../../../net/rpc/backup-schemas.ts";
 import { nodeName } from "../../../specs/request/lookup.ts";
 import { latestOwned } from "./owners.ts";
+import { tagValue } from "./snapshot-tags.ts";
+
+/** `snapshots` leaves out those of the other hosts that have had the replica's hostname. */
+export type RestoredReplica = Replica & { snapshots?: readonly Snapshot[] };
+
+const predecessorOf = (view: ClusterView, nodeId: NodeId | undefined) =>
+  view.cluster()?.recovery?.formerNodes.find((it) => it.successorId === nodeId && !it.isMerged);
+
+/** Returns the nodes that have had the node's place, one for each cluster up to the present one. */
+function lineOf(view: ClusterView, nodeId: NodeId): NodeId[] {
+  const former = formerNodeOf(view.cluster(), nodeId) ?? predecessorOf(view, nodeId);
+  return former ? [...(former.earlierIds ?? []), former.id, former.successorId ?? ""] : [];
+}
+
+/** Snapshots name only a hostname, which each recovery can give to another place. Their cluster tells those apart. */
+function savedBy(view: ClusterView, nodeId: NodeId): (snapshot: Snapshot) => boolean {
+  const [line, lineage] = [lineOf(view, nodeId), lineageOf(view.cluster())];
+  const at = line.indexOf(nodeId);
+  const own = lineage.length - line.length + at;
+  const restored = view.volumesByNode(nodeId).map(({ lastBackup }) => lastBackup?.snapshotId);
+  return (snapshot) => {
+    const saver = lineage.indexOf(tagValue(snapshot, "cluster"));
+    if (at < 0 || saver < 0 || restored.includes(shortId(snapshot.id))) return true;
+    return at === 0 ? saver <= own : saver === own;
+  };
+}
 
 /**
- * Returns a replica for each host that has replaced such a node and has no task yet, as during a recovery, and
- * describes the others.
+ * Returns the service's replicas. For a global service, a host that has replaced an absent node gets that node's
+ * replica, as during a recovery, and `problems` describes the absent nodes without such a host.
  */
-export function absentReplicas(
+export function replicasToRestore(
   view: ClusterView,
-  { spec }: Service,
+  service: Service,
   snapshots: readonly Snapshot[],
-  placed: readonly Replica[],
-): { replicas: Replica[]; problems: string[] } {
-  const copies = (spec.Mode.Global ? view.volumes() : []).filter(
-    ({ users, stale, nodeId, hostname }) =>
-      !stale &&
-      users.some((it) => it.serviceName === spec.Name && it.slot === 0) &&
-      (view.node(nodeId)?.status.state ?? "down") === "down" &&
-      !placed.some(({ key }) => key === hostname),
-  );
+): { replicas: RestoredReplica[]; problems: string[] } {
+  const { spec, isHeld } = service;
+  const placed = replicasWithData(view, service);
+  if (!spec.Mode.Global) return { replicas: placed, problems: [] };
+  const isNamed = (nodeId: NodeId | undefined, hostname: string) =>
+    (predecessorOf(view, nodeId)?.hostname ?? hostname) === hostname;
+  // While a recovery holds the service, its tasks have no data, and the map of the nodes decides.
+  const isPlaced = ({ nodeId, hostname }: Volume) =>
+    !(
+      isHeld &&
+      formerNodeOf(view.cluster(), nodeId)?.isMerged === undefined &&
+      lineOf(view, nodeId).length > 0
+    ) && placed.some((it) => it.key === hostname && isNamed(it.nodeId, hostname));
+  const away = view
+    .volumes()
+    .filter(
+      ({ users, stale, nodeId }) =>
+        !stale &&
+        users.some((it) => it.serviceName === spec.Name && it.slot === 0) &&
+        (view.node(nodeId)?.status.state ?? "down") === "down",
+    );
+  const snapshotsOf = ({ nodeId }: Volume) => snapshots.filter(savedBy(view, nodeId));
+  const saved = away.filter((it) => latestOwned(snapshotsOf(it), it.hostname, [it.name]));
   const { Constraints = [] } = spec.TaskTemplate.Placement ?? {};
-  const found: ReturnType<typeof absentReplicas> = { replicas: [], problems: [] };
-  for (const [key, { name, nodeId }] of new Map(copies.map((it) => [it.hostname, it]))) {
-    if (!latestOwned(snapshots, key, [name])) continue;
-    const former = formerNodeOf(view.cluster(), nodeId);
+  const ready = view
+    .nodes()
+    .filter((it) => it.status.state === "ready" && matchesConstraints(Constraints, it));
+  const heirs = new Map<NodeId | undefined, RestoredReplica>();
+  const problems = new Map<string, string>();
+  for (const copy of saved.filter((it) => !isPlaced(it))) {
+    const { name, nodeId, hostname: key } = copy;
     // After several recoveries, the last host in that place that has a snapshot has the latest data.
-    const line = former ? [...(former.earlierIds ?? []), former.id] : [];
-    const later = copies.filter((it) => line.indexOf(it.nodeId) > line.indexOf(nodeId));
-    if (later.some((it) => latestOwned(snapshots, it.hostname, [name]))) continue;
-    const successorId = former?.isMerged ? undefined : former?.successorId;
-    const heir = view
-      .nodes()
-      .find(
-        (it) =>
-          (nodeName(it) === key || it.id === successorId) &&
-          it.status.state === "ready" &&
-          matchesConstraints(Constraints, it),
-      );
-    // A successor with another hostname has its own snapshots from the first restore on.
-    const own = heir && view.volume(volumeId({ nodeId: heir.id, name }));
-    if (heir && nodeName(heir) !== key && own?.lastBackup && !own.stale) continue;
-    if (heir) found.replicas.push({ slot: 0, key, nodeId: heir.id });
-    else
-      found.problems.push(
-        `no node named ${key} is ready for ${spec.Name}.${key}, which needs a host of its own: add one, or give that replica up with "shoal volume rm ${name} --node ${key} --force". To keep its files, first run "shoal volume restore ${spec.Name} --slot ${key} --as VOLUME"`,
-      );
+    const line = lineOf(view, nodeId).slice(0, -1);
+    const isLater = (it: Volume) => line.indexOf(it.nodeId) > line.indexOf(nodeId);
+    if (line.includes(nodeId) && saved.some(isLater)) continue;
+    const former = formerNodeOf(view.cluster(), nodeId);
+    const successor = ready.find(({ id }) => id === former?.successorId && !former.isMerged);
+    const heir = successor ?? ready.find((it) => nodeName(it) === key && isNamed(it.id, key));
+    // A successor has its own snapshots from the first restore on.
+    const own = successor && view.volume(volumeId({ nodeId: successor.id, name }));
+    if (own?.lastBackup && !own.stale) continue;
+    if (heir && (successor ?? !heirs.has(heir.id)))
+      heirs.set(heir.id, { slot: 0, key, nodeId: heir.id, snapshots: snapshotsOf(copy) });
+    if (heir) continue;
+    const removals = away
+      .filter((it) => it.nodeId === nodeId || line.includes(it.nodeId))
+      .map((it) => `"shoal volume rm ${it.name} --node ${it.hostname} --force"`);
+    problems.set(
+      key,
+      `no node named ${key} is ready for ${spec.Name}.${key}, which needs a host of its own: add one, or give that replica up with ${removals.join(" and ")}. To keep its files, first run "shoal volume restore ${spec.Name} --slot ${key} --as VOLUME"`,
+    );
   }
-  return found;
+  const present = placed
+    .filter(({ nodeId }) => !(isHeld && heirs.has(nodeId)))
+    .map((replica) => {
+      const { nodeId = "", key } = replica;
+      const before = predecessorOf(view, nodeId);
+      const hosts = [nodeId, ...(before?.hostname === key ? [before.id] : [])].map((id) =>
+        savedBy(view, id),
+      );
+      return { ...replica, snapshots: snapshots.filter((it) => hosts.some((saves) => saves(it))) };
+    });
+  return { replicas: [...present, ...heirs.values()], problems: [...problems.values()] };
 }
 
 /** Returns the replicas that have data on a node which is not ready, so that a backup does not omit them silently. */

@@ -14,12 +14,12 @@ import { awaitsData } from "../../../../core/scheduler/held.ts";
 import type { Draft } from "../../../../core/store/action.ts";
 import { hasDataIdentity, keepsMarkers } from "../../../../core/store/levels.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
-import { backedUpVolumes, type Replica, replicasWithData } from "../../../../core/backups/slots.ts";
+import { backedUpVolumes, type Replica } from "../../../../core/backups/slots.ts";
 import { serviceOfSlot } from "../../../../core/orchestrator/slot-version.ts";
 import { nextTaskOf, volumesOf } from "../../../../core/volumes/task-volumes.ts";
 import type { Snapshot } from "../../../../net/rpc/backup-schemas.ts";
 import { nodeName } from "../../../specs/request/lookup.ts";
-import { absentReplicas } from "./global-replicas.ts";
+import { replicasToRestore, type RestoredReplica } from "./global-replicas.ts";
 import { isGuest } from "./guests.ts";
 import { snapshotOfChoice, latestOfVolume, latestWanted, ownersOf } from "./owners.ts";
 import { absentCopies } from "./restore-premise.ts";
@@ -64,9 +64,7 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
   const { service, snapshots, isLostOnly, node, newVolume } = request;
   const { Name } = service.spec;
   const chosen = namedSnapshot(request);
-  const placed = replicasWithData(view, service);
-  const absent = absentReplicas(view, service, snapshots, placed);
-  const all = [...placed, ...absent.replicas];
+  const { replicas: all, problems: homeless } = replicasToRestore(view, service, snapshots);
   const key = request.slotKey ?? (chosen && tagValue(chosen, "slot"));
   // A snapshot of another slot on the same copy lacks the volumes that this slot has to itself.
   const isShared = (it: Snapshot) =>
@@ -80,7 +78,8 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
     );
   }
   // A new volume can also take the snapshot of a slot that no longer exists.
-  const former: Replica[] = newVolume !== undefined && key !== undefined ? [{ slot: 0, key }] : [];
+  const former: RestoredReplica[] =
+    newVolume !== undefined && key !== undefined ? [{ slot: 0, key }] : [];
   const replicas = [...all, ...former].filter(
     (replica) => key === undefined || replica.key === key,
   );
@@ -98,7 +97,7 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
   }
   const plan: RestorePlan = {
     slots: [],
-    problems: isLostOnly && key === undefined ? absent.problems : [],
+    problems: isLostOnly && key === undefined ? homeless : [],
   };
   const unknown = isLostOnly ? unknownData(view, request, key) : [];
   plan.problems.push(...unknown.map(({ text }) => text));
@@ -115,7 +114,8 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
     // Replicas that share their volumes are backed up and restored once.
     const content = [replica.nodeId ?? replica.key, ...volumes].join(" ");
     const wanted = request.volume === undefined ? volumes : [request.volume];
-    const latest = latestWanted(snapshots, replica.key, volumes, wanted);
+    const own = whole.snapshots ?? snapshots;
+    const latest = latestWanted(own, replica.key, volumes, wanted);
     const place = { ...replica, nodeId: replica.nodeId ?? "", volumes: wanted };
     const choice = chosen
       ? undefined
@@ -133,7 +133,7 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
     const copyOf = (name: string) => view.volume(volumeId({ nodeId: replica.nodeId ?? "", name }));
     // Only an earlier snapshot has these, because the service did not mount them when the latest was taken.
     const omitted = (chosen ? [] : wanted)
-      .filter((name) => !saved.includes(name) && latestOfVolume(snapshots, replica.key, name))
+      .filter((name) => !saved.includes(name) && latestOfVolume(own, replica.key, name))
       .filter((name) => !isLostOnly || isLost(view, request, replica, [name]));
     const needsRestore =
       replica.nodeId === undefined

@@ -140,6 +140,19 @@ describe("the outcome", () => {
     expect([s.outcomes(), imageOf("web")]).toEqual(["converged converged", "slow:10"]);
   });
 
+  test("a rollback does not return a service to hosts that are gone", () => {
+    const [{ id, spec } = expect.unreachable()] = s.view.nodes();
+    s.apply([
+      { type: "update", table: "node", id, set: { spec: { ...spec, Labels: { a: "1" } } } },
+    ]);
+    const pinned = service("web", "ok:1");
+    pinned.TaskTemplate.Placement = { Constraints: ["node.labels.a==1"] };
+    deploy([pinned]);
+    s.apply([{ type: "update", table: "node", id, set: { spec } }]);
+    deploy([service("web", "ok:2"), service("worker", "missing")], ROLLBACK);
+    expect([s.outcomes(), imageOf("web")]).toEqual(["converged failed", "ok:2"]);
+  });
+
   test("a deployment of a held service is not rolled back, and converges after its release", () => {
     deploy([service("web", "ok:1")]);
     const [{ id }, clusterId] = [s.live("web"), s.view.cluster()?.id ?? ""];
