@@ -25,7 +25,8 @@ const { values: flags } = parseArgs({
 if (flags.list) {
   for (const { phase, case: one } of allCases()) console.log(`${phase} | ${one.name}`);
   console.log(`\n${allCases().length} cases; ${ACCEPTED.length} accepted differences:`);
-  for (const entry of ACCEPTED) console.log(`- ${entry.reason}`);
+  for (const { reason, engine } of ACCEPTED)
+    console.log(`- ${reason}${engine ? ` (engine: ${engine})` : ""}`);
 } else {
   const interrupt = new AbortController();
   for (const name of ["SIGINT", "SIGTERM"] as const) process.once(name, () => interrupt.abort());

@@ -1,5 +1,5 @@
 /**
- * The intended differences between Docker Swarm 20.10 (`stock`) and shoal, each with its reason. A difference is
+ * The intended differences between Docker Swarm (`stock`) and shoal, each with its reason. A difference is
  * accepted if all patterns of an entry match. Entries match the output of both sides, so neither can change unnoticed.
  * A full run reports unused entries as obsolete.
  */
@@ -7,6 +7,8 @@ import type { Difference } from "./compare.ts";
 
 export type AcceptedDifference = {
   reason: string;
+  /** The only engine on which the difference occurs. @default both */
+  engine?: "20.10" | "newest";
   /** Matches the case name. @default any */
   name?: RegExp;
   /** Matches the location of the difference (see compare.ts). @default any */
@@ -40,6 +42,7 @@ export const ACCEPTED: readonly AcceptedDifference[] = [
   },
   {
     reason: "The error for an unknown filter uses the wording of newer engines",
+    engine: "20.10",
     where: /^(stderr|body\.message)$/,
     stock: /Invalid filter '/,
     shoal: /invalid filter '/,
@@ -60,24 +63,27 @@ export const ACCEPTED: readonly AcceptedDifference[] = [
   {
     reason: "A request body with trailing data after the JSON value is rejected",
     name: /^service\/body: two values$/,
-    stock: /^"mismatched Runtime/,
+    stock: /^"(mismatched Runtime|unexpected content after JSON)/,
     shoal: /^"invalid JSON: /,
   },
   // ---- versions and paths ---------------------------------------------------------------------
   {
     reason: "The minimum API version is 1.24, as in the newest engines",
+    engine: "20.10",
     where: /MinAPIVersion$/,
     stock: /^"1\.12"$/,
     shoal: /^"1\.24"$/,
   },
   {
     reason: "docker version shows 1.24 as the minimum API version",
+    engine: "20.10",
     name: /version of the server$/,
     stock: / 1\.12$/,
     shoal: / 1\.24$/,
   },
   {
     reason: "API versions before 1.24 are rejected, as in the newest engines",
+    engine: "20.10",
     name: /^api\/version: older than ours$/,
     where: /^result$/,
     stock: /^200 /,
@@ -86,10 +92,10 @@ export const ACCEPTED: readonly AcceptedDifference[] = [
   {
     reason:
       "The error for a too old API version is JSON like all other errors, and names shoal's minimum version",
-    name: /^api\/version: (too old|no number)$/,
+    name: /^api\/version: (too old|no number|older than ours)$/,
     where: /^(body|header content-type)$/,
-    stock: /^(text\/plain; charset=utf-8|client version 1(\.11)? is too old.*)$/,
-    shoal: /^(application\/json|\{"message":"client version 1(\.11)? is too old.*)$/,
+    stock: /^(text\/plain; charset=utf-8|client version 1(\.11|\.12|\.23)? is too old.*)$/,
+    shoal: /^(application\/json|\{"message":"client version 1(\.11|\.12|\.23)? is too old.*)$/,
   },
   {
     reason: "HEAD is handled as GET without a body, as HTTP specifies",
@@ -139,9 +145,10 @@ export const ACCEPTED: readonly AcceptedDifference[] = [
     shoal: /^"This node is not part of a swarm"$/,
   },
   {
-    reason: "Creating an overlay network outside a swarm returns 503, as in newer engines",
+    reason:
+      "Creating an overlay network outside a swarm returns 503, like every other request that needs a manager",
     name: /^inactive\/api: overlay network$/,
-    stock: /^500 This node is not a swarm manager/,
+    stock: /^(500|403) This node is not a swarm manager/,
     shoal: /^503 This node is not a swarm manager/,
   },
   {
@@ -204,7 +211,7 @@ export const ACCEPTED: readonly AcceptedDifference[] = [
     reason:
       "A worker rejects creating an overlay network with the standard error for manager-only operations",
     name: /^worker\/cli: overlay network$/,
-    stock: /from a worker node/,
+    stock: /from a worker node|not a swarm manager\. Use "docker swarm init"/,
     shoal: /This node is not a swarm manager/,
   },
   {
@@ -243,7 +250,7 @@ export const ACCEPTED: readonly AcceptedDifference[] = [
       "Invalid mounts, ports, negative durations and unknown enum values are rejected at creation; Swarm accepts them, then ignores them or fails the tasks",
     name: /^service(\/| create)/,
     where: /^result$/,
-    stock: /^(201 \{"ID":"<id>"\}|0 <(id|svc)>)$/,
+    stock: /^(201 \{"ID":"<id>"(,"Warnings":null)?\}|0 <(id|svc)>)$/,
     shoal:
       /(Jobs may not have a rollback config|cannot be negative|npipe mounts are for Windows|mount target must be provided|its source must be provided|invalid (port protocol|publish mode|isolation)|PublishedPort: expected an integer|a target port must be provided|network "\w+" is listed twice|maxfailureratio cannot be)/,
   },
@@ -252,7 +259,7 @@ export const ACCEPTED: readonly AcceptedDifference[] = [
       "A spec that no engine can start is rejected at creation; Swarm accepts it and rejects its tasks forever",
     name: /^service(\/| create)/,
     where: /^result$/,
-    stock: /^(201 \{"ID":"<id>"\}|0 <id>)$/,
+    stock: /^(201 \{"ID":"<id>"(,"Warnings":null)?\}|0 <id>)$/,
     shoal:
       /ContainerSpec: (duplicate mount point: \S+ is the same as|invalid (host entry|stop signal|environment variable|working directory|mount target|bind source|volume name|memory limit) )|^400 invalid DNS server /,
   },
@@ -261,14 +268,14 @@ export const ACCEPTED: readonly AcceptedDifference[] = [
     where: /^stderr$|\.Warnings?$/,
     stock: /^(\(absent\)|""|null|)$/,
     shoal:
-      /^(\[?")?(network \S+: )?((driver-opt|driver option|aux-address|alias|Hosts entry|Networks|the source of tmpfs|the name) .*has no effect|the CPU limit \S+ is below)/,
+      /^(\[?")?(network \S+: )?((driver-opt|driver option|aux-address|alias|Hosts entry|Networks|the source of tmpfs|the name|the healthcheck's start interval) .*has no effect|the CPU limit \S+ is below)/,
   },
   {
     reason:
       "A restart attempt limit that can never be reached within the restart window produces a warning",
     name: /^service\/restart: attempts that the window never sees$/,
     where: /^body\.Warnings$/,
-    stock: /^\(absent\)$/,
+    stock: /^(\(absent\)|null)$/,
     shoal: /restart-max-attempts is never reached/,
   },
   {
@@ -358,9 +365,9 @@ export const ACCEPTED: readonly AcceptedDifference[] = [
   },
   {
     reason:
-      "Cluster volumes (CSI) are reported as unsupported; Swarm reports an invalid mount type",
+      "Cluster volumes (CSI) are reported as unsupported; Swarm 20.10 reports an invalid mount type, and newer engines support them",
     name: /--mount type=cluster$/,
-    stock: /invalid MountType: "cluster"/,
+    stock: /invalid MountType: "cluster"|^0 <id>$/,
     shoal: /cluster volumes \(CSI\) are not supported yet/,
   },
   {
@@ -380,6 +387,7 @@ export const ACCEPTED: readonly AcceptedDifference[] = [
   {
     reason:
       "A logs response has a Content-Type even when it is empty; Swarm sends the header with the first line",
+    engine: "20.10",
     name: /logs, flags$/,
     where: /^header content-type$/,
     stock: /^\(absent\)$/,
@@ -440,7 +448,7 @@ export const ACCEPTED: readonly AcceptedDifference[] = [
       "Containers on an overlay network use the node's DNS server at the network's gateway address",
     name: /^beside\/container: inspect/,
     where: /^stdout\.(Dns|NetworkMode)$/,
-    stock: /^(null|"default")$/,
+    stock: /^(null|"default"|"bridge")$/,
     shoal: /^(\["<ip>"\]|"na3")$/,
   },
   {
@@ -514,14 +522,14 @@ export const ACCEPTED: readonly AcceptedDifference[] = [
     reason: "Configs support the names filter, like secrets",
     name: /^config\/api: filters$/,
     where: /^result$/,
-    stock: /^400 Invalid filter 'names'$/,
+    stock: /^400 [Ii]nvalid filter 'names'$/,
     shoal: /^200 /,
   },
   // ---- networks -------------------------------------------------------------------------------
   {
     reason: "An invalid subnet is reported as a validation error of the control API",
     name: /create with a bad subnet/,
-    stock: /Invalid subnet nonsense : invalid CIDR/,
+    stock: /[Ii]nvalid subnet nonsense ?: invalid CIDR/,
     shoal: /invalid subnet nonsense : not an IPv4 CIDR/,
   },
   {
@@ -550,7 +558,7 @@ export const ACCEPTED: readonly AcceptedDifference[] = [
   {
     reason: "An overlay network cannot be created from a node-local configuration network",
     name: /create with config from/,
-    stock: /^201 /,
+    stock: /^201 |^404 configuration network "nosuch" does not exist$/,
     shoal: /cannot use the node-local configuration nosuch: specify its subnet/,
   },
   {
@@ -593,6 +601,7 @@ export const ACCEPTED: readonly AcceptedDifference[] = [
   },
   {
     reason: "A subnet is returned in canonical form, with the host bits cleared",
+    engine: "20.10",
     name: /host bits in the subnet/,
     stock: /10\.99\.1\.7\/24/,
     shoal: /10\.99\.1\.0\/24/,
@@ -605,9 +614,9 @@ export const ACCEPTED: readonly AcceptedDifference[] = [
     shoal: /^200 /,
   },
   {
-    reason: "An empty IPAM configuration is ignored at creation; Swarm returns 500",
+    reason: "An empty IPAM configuration is ignored at creation; Swarm rejects it",
     name: /create with an empty config/,
-    stock: /^500 Invalid subnet/,
+    stock: /^(500 Invalid|400 invalid network config:\ninvalid) subnet/,
     shoal: /^201 /,
   },
   {
@@ -633,13 +642,104 @@ export const ACCEPTED: readonly AcceptedDifference[] = [
     stock: /^<sickname>: none$/,
     shoal: /^<sickname>: task=sick$/,
   },
+  // ---- changes in Swarm since 20.10 -----------------------------------------------------------
+  {
+    reason:
+      "A request without its body is rejected; Swarm reads an empty object, with which an update erases the swarm's settings",
+    engine: "newest",
+    name: /(no|without) body$|^service\/body: none$/,
+    where: /^(result|body\.message)$/,
+    stock:
+      /^200$|not a swarm manager|is not locked|invalid (ListenAddr|Role|name)|mismatched Runtime|name must be provided|only updates to Labels/,
+    shoal: /^(400 |")invalid JSON: the request has no body"?$/,
+  },
+  {
+    reason: "A JSON body is accepted with any Content-Type, as in Swarm 20.10",
+    engine: "newest",
+    name: /^service\/body: (without|of another) content type$/,
+    stock: /^400 (malformed|unsupported) Content-Type header/,
+    shoal: /^201 \{"ID":"<id>"\}$/,
+  },
+  {
+    reason: "The error for a malformed filter says what is wrong with it",
+    engine: "newest",
+    where: /^body\.message$/,
+    stock: /^"invalid filter"$/,
+    shoal: /^"invalid filter( '\w+')?: (JSON Parse error|expected a)/,
+  },
+  {
+    reason:
+      "Warnings and NoNewPrivileges, which are optional, are omitted instead of null and false",
+    engine: "newest",
+    where: /^body\.Warnings$|\.Privileges\.NoNewPrivileges$/,
+    stock: /^(null|false)$/,
+    shoal: /^\(absent\)$/,
+  },
+  {
+    reason: "Tasks lack the undocumented list of cluster volumes (CSI), which are not supported",
+    engine: "newest",
+    where: /^(body|stdout)(\[\])?\.(Volumes|value\[\])$/,
+    stock: /^(null|\["Volumes"\])$/,
+    shoal: /^(\(absent\)|\[\])$/,
+  },
+  {
+    reason: "EnableIPv4 is omitted for API versions that do not have it",
+    engine: "newest",
+    name: /^(api\/version: 1\.\d+|networks\/rare: create, bodies)$/,
+    where: /^body(\[\])?\.EnableIPv4$/,
+    stock: /^true$/,
+    shoal: /^\(absent\)$/,
+  },
+  {
+    reason: "The error for a network without a name has the wording of Swarm 20.10",
+    engine: "newest",
+    name: /^network\/api: create with(out| an empty) name$/,
+    stock: /^"invalid name: name is empty"$/,
+    shoal: /meta: name must be provided"$/,
+  },
+  {
+    reason: "A subnet with host bits is accepted, as in Swarm 20.10",
+    engine: "newest",
+    name: /host bits in the subnet/,
+    where: /^result$/,
+    stock: /it should be 10\.99\.1\.0\/24$|^404 network n1 not found$/,
+    shoal: /^201 |^200 .*"Subnet":"10\.99\.1\.0\/24"/,
+  },
+  {
+    reason: "Only the nodes that use a network need its configuration, as in Swarm 20.10",
+    engine: "newest",
+    name: /a configuration that the manager lacks$/,
+    stock: /^1 .*configuration network "l0-cfg" does not exist$/,
+    shoal: /^0 <id>$/,
+  },
+  {
+    reason: "A container on two overlay networks has no third interface for docker_gwbridge",
+    engine: "newest",
+    name: /^beside\/network: run on two$/,
+    stock: /^3$/,
+    shoal: /^2$/,
+  },
+  {
+    reason:
+      "Disabling IPv4 is accepted, as in Swarm 20.10; the response has a warning, which the CLI does not show",
+    engine: "newest",
+    name: /^networks\/rare: create, long flags$/,
+    stock: /^1 .*IPv4 cannot be disabled in a Swarm scoped network$/,
+    shoal: /^0 <id>$/,
+  },
 ];
 
+export function acceptedOn(engineVersion: string): AcceptedDifference[] {
+  const other = engineVersion.startsWith("20.10.") ? "newest" : "20.10";
+  return ACCEPTED.filter(({ engine }) => engine !== other);
+}
+
 export function findAccepted(
+  entries: readonly AcceptedDifference[],
   caseName: string,
   difference: Difference,
 ): AcceptedDifference | undefined {
-  return ACCEPTED.find(
+  return entries.find(
     (entry) =>
       (entry.name?.test(caseName) ?? true) &&
       (entry.where?.test(difference.where) ?? true) &&

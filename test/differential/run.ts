@@ -33,6 +33,7 @@ export async function runCase(
   sides: readonly Side[],
   one: Case,
   workDir: string,
+  entries: readonly AcceptedDifference[],
 ): Promise<CaseResult> {
   const startedMs = performance.now();
   const result: CaseResult = { name: one.name, durationMs: 0, problems: [], accepted: [] };
@@ -55,7 +56,7 @@ export async function runCase(
       continue;
     }
     if (step.ignored === true) continue;
-    let verdict = judge(one, step, [stock, shoal]);
+    let verdict = judge(entries, one, step, [stock, shoal]);
     const readUntilMs = performance.now() + scaledForLoad(READ_TIMEOUT_MS);
     while (verdict.unexplained.length > 0 && performance.now() < readUntilMs) {
       if (!isReadOnly(step)) break;
@@ -63,7 +64,7 @@ export async function runCase(
       const [stockAgain, shoalAgain] = await Promise.all(
         sides.map((side) => runStep(side, step, dir)),
       );
-      if (stockAgain && shoalAgain) verdict = judge(one, step, [stockAgain, shoalAgain]);
+      if (stockAgain && shoalAgain) verdict = judge(entries, one, step, [stockAgain, shoalAgain]);
     }
     result.accepted.push(...verdict.accepted);
     for (const difference of verdict.unexplained) {
@@ -76,11 +77,16 @@ export async function runCase(
 
 type Verdict = { accepted: AcceptedDifference[]; unexplained: Difference[] };
 
-function judge(one: Case, step: Step, [stock, shoal]: [Observation, Observation]): Verdict {
+function judge(
+  entries: readonly AcceptedDifference[],
+  one: Case,
+  step: Step,
+  [stock, shoal]: [Observation, Observation],
+): Verdict {
   const verdict: Verdict = { accepted: [], unexplained: [] };
   for (const difference of compareOutcomes(stock, shoal)) {
     if (step.volatile?.test(difference.where) === true) continue;
-    const accepted = findAccepted(one.name, difference);
+    const accepted = findAccepted(entries, one.name, difference);
     if (accepted) verdict.accepted.push(accepted);
     else verdict.unexplained.push(difference);
   }

@@ -5,7 +5,7 @@
 import { mkdirSync } from "node:fs";
 import { join } from "node:path";
 import { type CommandResult, HANG_MS, tryRun } from "../../scripts/lab/command.ts";
-import { createLab, type Lab } from "../../scripts/lab/lab.ts";
+import { createLab, type Lab, type LabOptions } from "../../scripts/lab/lab.ts";
 import { allowSwarm } from "../../scripts/lab/stock-swarm.ts";
 import { mayContainShortId, idsIn, type KnownValues } from "./normalise.ts";
 
@@ -26,6 +26,7 @@ export type Side = {
     headers: Record<string, string>,
     timeoutMs: number,
   ): Promise<HttpResponse>;
+  engineVersion(): Promise<string>;
   /** Restarts the host's orchestrator: dockerd on the Swarm side, the agent on the shoal side. */
   restart(host: number): Promise<void>;
   /**
@@ -39,7 +40,7 @@ export type HttpResponse = { status: number; headers: Headers; text: string };
 const LAB_HOSTS = 2;
 
 export async function makeSides(
-  binary: string | undefined,
+  { binary, engine }: Pick<LabOptions, "binary" | "engine">,
   progress: (line: string) => void,
 ): Promise<Side[]> {
   const names: SideName[] = ["stock", "shoal"];
@@ -49,6 +50,7 @@ export async function makeSides(
         hosts: LAB_HOSTS,
         agents: name === "shoal",
         ...(binary === undefined ? {} : { binary }),
+        ...(engine === undefined ? {} : { engine }),
         onProgress: (line) => progress(`${name}: ${line}`),
       });
       if (name === "stock") await allowSwarm(lab);
@@ -100,6 +102,11 @@ function makeSide(name: SideName, lab: Lab): Side {
         signal: AbortSignal.timeout(timeoutMs),
       });
       return { status: answer.status, headers: answer.headers, text: await answer.text() };
+    },
+    engineVersion: async () => {
+      const { text } = await side.request(1, "GET", "/version", undefined, {}, HANG_MS);
+      const { Version }: { Version: string } = JSON.parse(text);
+      return Version;
     },
     restart: async (index) => {
       const host = lab.host(index);

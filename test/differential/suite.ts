@@ -1,11 +1,11 @@
 /**
  * Runs the whole differential suite: starts both clusters, runs the phases in order and summarises the result. Used by
- * scripts/differential.ts and test/lab/api/differential.test.ts.
+ * scripts/differential.ts and test/lab/support/differential.ts.
  */
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { ACCEPTED, type AcceptedDifference } from "./accepted.ts";
+import { type AcceptedDifference, acceptedOn } from "./accepted.ts";
 import type { Case } from "./case.ts";
 import { PHASES } from "./phases.ts";
 import { type CaseResult, runCase, settle, sweep } from "./run.ts";
@@ -16,6 +16,8 @@ export type SuiteOptions = {
   only?: Pick<RegExp, "test">;
   /** Path of the agent binary. @default dist/shoal */
   binary?: string;
+  /** The directory of another engine release, as for a lab. */
+  engine?: string;
   /** Stops the run after the current case. Both labs are still removed. */
   signal?: AbortSignal;
   onLine: (line: string) => void;
@@ -62,10 +64,13 @@ export async function runSuite(options: SuiteOptions): Promise<SuiteResult> {
     durationMs: 0,
   };
   const used = new Set<AcceptedDifference>();
+  let accepted: readonly AcceptedDifference[] = [];
   let sides: Side[] = [];
   try {
-    sides = await makeSides(options.binary, onLine);
-    onLine(`two clusters up after ${seconds(startedMs)}`);
+    sides = await makeSides(options, onLine);
+    const version = await sides[0]?.engineVersion();
+    accepted = acceptedOn(version ?? "");
+    onLine(`two clusters on engine ${version} up after ${seconds(startedMs)}`);
     for (const phase of PHASES) {
       if (isOver()) break;
       const wanted = phase.cases.filter(isWanted);
@@ -80,7 +85,7 @@ export async function runSuite(options: SuiteOptions): Promise<SuiteResult> {
           result.skipped.push(one.name);
           continue;
         }
-        const found = await runCase(sides, one, workDir).catch(
+        const found = await runCase(sides, one, workDir, accepted).catch(
           (error: unknown): CaseResult => ({
             name: one.name,
             durationMs: 0,
@@ -108,7 +113,7 @@ export async function runSuite(options: SuiteOptions): Promise<SuiteResult> {
   }
   result.acceptedCount = used.size;
   if (options.only === undefined && !isOver()) {
-    result.unused = ACCEPTED.filter((entry) => !used.has(entry));
+    result.unused = accepted.filter((entry) => !used.has(entry));
   }
   result.durationMs = performance.now() - startedMs;
   return result;
@@ -158,7 +163,7 @@ export function showSummary(result: SuiteResult): string[] {
     "",
     ...result.failed.map((one) => `FAILED ${one.name}`),
     ...result.unused.map((entry) => `UNUSED accepted difference: ${entry.reason}`),
-    `${ACCEPTED.length} accepted differences, ${result.acceptedCount} met; ${(result.durationMs / 1000).toFixed(0)} s`,
+    `${result.acceptedCount} accepted differences met; ${(result.durationMs / 1000).toFixed(0)} s`,
     `${result.passed} passed, ${result.failed.length + result.unused.length} failed, ${result.skipped.length} skipped`,
   ];
 }

@@ -105,8 +105,11 @@ const LOCAL_CASES: readonly Case[] = [
       }),
       get("/services/l4-web"),
     ],
+    "create from a configuration that the manager lacks": fromConfig(""),
     "a service without the configuration": [
+      setup("docker network create --config-only l5-none"),
       setup("docker network create -d macvlan --scope swarm --config-from l5-none l5"),
+      setup("docker network rm l5-none"),
       setup(create("--name l5-web --network l5 --restart-condition none"), { save: "svc" }),
       sh("docker service ps l5-web --no-trunc --format '{{.CurrentState}} {{.Error}}'", {
         until: /Rejected/,
@@ -122,7 +125,8 @@ const LOCAL_CASES: readonly Case[] = [
       ),
     ],
     "a container on one that is not attachable": [
-      setup("docker network create -d macvlan --scope swarm --config-from l7-none l7"),
+      setup("docker network create --config-only l7-cfg"),
+      setup("docker network create -d macvlan --scope swarm --config-from l7-cfg l7"),
       sh("docker run --rm --network l7 lab:latest true"),
     ],
     "a bridge for a service": [

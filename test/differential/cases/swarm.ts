@@ -133,7 +133,7 @@ export const SWARM_CASES: readonly Case[] = [
     "update without version": [post("/swarm/update", SPEC)],
     "update with a bad version": [post("/swarm/update?version=abc", SPEC)],
     "update with a version below 0": [post("/swarm/update?version=-1", SPEC)],
-    "update without body": [version, http("POST", "/swarm/update?version=$v", "")],
+    "update without body": [version, http("POST", "/swarm/update?version=$v", ""), ...reset],
     "update of the wrong type": [version, post("/swarm/update?version=$v", { Name: 5 })],
     "update with a list": [version, post("/swarm/update?version=$v", [])],
     "update with an unknown field": tell({ Nonsense: { a: 1 } }),
