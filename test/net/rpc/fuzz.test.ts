@@ -10,7 +10,7 @@ import {
   type RpcMessage,
 } from "../../../net/rpc/codec.ts";
 import { createFrameDecoder, encodeFrameHead } from "../../../net/rpc/frame.ts";
-import { bytesOf, fuzz, textOf } from "../../fixtures/fuzz.ts";
+import { bytesOf, chunkBytesOf, fuzz, textOf } from "../../fixtures/fuzz.ts";
 
 const BYTES_MAX = 4 * 1024 * 1024;
 
@@ -60,7 +60,7 @@ fuzz("RPC frames", {
   run: (input) => {
     const bytes = bytesOf(input);
     const stream = Buffer.concat([encodeFrameHead(bytes.length), bytes, bytes]);
-    expect(framesIn(stream, 7 + (bytes.length % 23))).toEqual(framesIn(stream, stream.length));
+    expect(framesIn(stream, 6 + chunkBytesOf(input))).toEqual(framesIn(stream, stream.length));
     isConnectionControl(bytes);
     nameOfNote(bytes);
     const message = decodeMessage(bytes);

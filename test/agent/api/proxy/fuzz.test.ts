@@ -8,7 +8,7 @@ import {
   createHeadReader,
   parseRequestHead,
 } from "../../../../net/http/framing.ts";
-import { bytesOf, fuzz } from "../../../fixtures/fuzz.ts";
+import { bytesOf, chunkBytesOf, fuzz } from "../../../fixtures/fuzz.ts";
 
 /** Reads a connection as the proxy does, and lists each request with the offset of its end. */
 function requestsIn(bytes: Buffer, chunkBytes: number): unknown[] {
@@ -54,7 +54,7 @@ const CHUNKED = "Transfer-Encoding: chunked\r\n\r\n5;a=b\r\nhello\r\n0\r\nA: b\r
 fuzz("HTTP", {
   run: (input) => {
     const bytes = bytesOf(input);
-    const chunkBytes = 1 + (bytes.length % 23);
+    const chunkBytes = chunkBytesOf(input);
     expect(requestsIn(bytes, chunkBytes)).toEqual(requestsIn(bytes, bytes.length));
     const state = responseState(bytes, chunkBytes);
     if (state !== "endless-head") expect(state).toBe(responseState(bytes, bytes.length));
