@@ -74,7 +74,7 @@ function readStages(text: string, { args, platform, builderPlatform }: ScanOptio
   const stages: Stage[] = [];
   for (const line of instructionsOf(text)) {
     const [, keyword = "", flags = "", rest = ""] =
-      /^(?:ONBUILD\s+)?(\w+)\s+((?:--(?:"[^"]*"|[^\s"])*\s+)*)(.*)$/is.exec(line) ?? [];
+      /^(?:ONBUILD\s+)?(\w+)\s+((?:--[^\s"]*(?:"[^"]*"[^\s"]*)*\s+)*)(.*)$/is.exec(line) ?? [];
     const values = (pattern: RegExp) =>
       [...flags.replaceAll(/["']/g, "").matchAll(pattern)].map(([value]) => expand(value));
     const stage = stages.at(-1);

@@ -42,6 +42,7 @@ fuzz("Dockerfiles", {
   ],
   cases: 1_000,
   fullExtremes: {
+    "a long flag": [() => `FROM --${"a".repeat(1_000_000)} a`, /BuildKit/],
     "many instructions": [() => `FROM a\n${"USER a\n".repeat(100_000)}`],
     "many stages": [() => `FROM a AS s0\n${numbered(30_000, (i) => `FROM s${i} AS s${i + 1}\n`)}`],
     "many here-documents": [
