@@ -8,13 +8,14 @@ const CREDENTIAL_NAME =
   /passw|passphrase|secret|token|credential|webhook|basicauth|(?:api|access|private)[_.-]?key|(?:^|[_.-])(?:pass|pwd?|key|auth|authorization|dsn|salt)$/i;
 /** A name such as `DB_PASSWORD_FILE` holds the location of a credential. */
 const LOCATION_NAME = /[_.-](?:file|path|dir)$/i;
-export const CREDENTIAL_FLAG = /^--?[\w-]{0,40}(?:pass|password|secret|token|key)$/i;
+const CREDENTIAL_FLAG = /^--?[\w-]{0,40}(?:pass|password|secret|token|key)$/i;
 /** The first group of a pattern is the text before the credential. Bounded repetitions keep the cost linear. */
 const EMBEDDED = [
   /(:\/\/[^\s/:@]{0,128}:)\S{1,256}(?=@)/g,
   /((?:pass|passwd|password|pwd|secret|token|key)["']?[=:] ?)(?:"[^"]{0,512}"|'[^']{0,512}'|[^\s&;]+)/gi,
   /((?:^|\s)--[\w-]{0,40}(?:pass|password|secret|token) +)\S+/gi,
   /(\b(?:mysql|mariadb)[^;|&]{0,200}? -p)\S+/g,
+  /(\b(?:redis|valkey)-cli[^;|&]{0,200}? -a +)\S+/g,
   /(:)[^\s:]{1,256}(?=@(?:tcp|unix)\()/g,
   /(\b(?:[sr]k_live_|gh[pos]_|glpat-|xox[abp]-))[\w-]+/g,
   /(\bBearer +)[^\s"']+/g,
@@ -25,6 +26,15 @@ const NAMED_VALUES = new Set(["Labels", "Options", "DriverOpts"]);
 
 function maskText(text: string): string {
   return EMBEDDED.reduce((masked, pattern) => masked.replace(pattern, `$1${MASK}`), text);
+}
+
+/** Reports whether the earlier words of a command line mark this one as a credential. */
+export function isCredentialAt(words: readonly unknown[], at: number): boolean {
+  const follows = (program: RegExp) =>
+    program.test(words.slice(Math.max(0, at - 20), at).join(" "));
+  if (words[at - 1] === "-a") return follows(/\b(?:redis|valkey)-cli/);
+  if (/^-p./.test(String(words[at])) && follows(/\b(?:mysql|mariadb)/)) return true;
+  return CREDENTIAL_FLAG.test(String(words[at - 1]));
 }
 
 export function maskValue(name: string, value: string): string {
@@ -62,9 +72,7 @@ function mask(value: unknown, field: string): unknown {
       : `${variable.name}=${maskValue(variable.name, variable.value)}`;
   }
   if (Array.isArray(value)) {
-    return value.map((item, index) =>
-      CREDENTIAL_FLAG.test(String(value[index - 1])) ? MASK : mask(item, field),
-    );
+    return value.map((item, index) => (isCredentialAt(value, index) ? MASK : mask(item, field)));
   }
   if (typeof value !== "object" || value === null) return value;
   return Object.fromEntries(

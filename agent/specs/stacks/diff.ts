@@ -2,7 +2,7 @@
 
 import { isObject } from "../../../core/parse-json.ts";
 import { MAP_FIELDS } from "../../../core/placement/task-dirty.ts";
-import { CREDENTIAL_FLAG } from "../mask-credentials.ts";
+import { isCredentialAt } from "../mask-credentials.ts";
 
 /** A changed field with its JSON values. `from` is absent for an added field, and `to` for a removed field. */
 export type FieldChange = { path: string; from?: unknown; to?: unknown };
@@ -64,9 +64,7 @@ function compareLists(
   const hasCredential = (list: unknown[], changed: string[]) =>
     list.some(
       (it, at) =>
-        typeof it === "string" &&
-        CREDENTIAL_FLAG.test(it) &&
-        changed.includes(JSON.stringify(list[at + 1])),
+        typeof it === "string" && isCredentialAt(list, at) && changed.includes(JSON.stringify(it)),
     );
   if (hasCredential(from ?? [], removed) || hasCredential(to ?? [], added))
     return void changes.push(fieldChange(path, from, to));

@@ -11,7 +11,7 @@ import { DATA_NAME_LENGTH_MAX, digestName } from "./names.ts";
 import { isNull, type Mapping, type Node } from "./node.ts";
 import { stackLabels } from "./order.ts";
 import { child, readList, readMap, readText, readTextMap, readInteger } from "./read.ts";
-import { type Report, reportInvalidKey, reportInvalidValue } from "./report.ts";
+import { type Report, reportInvalidValue } from "./report.ts";
 
 /** A secret or config cannot be empty, so an empty file is stored as a template that expands to nothing. */
 const EMPTY_FILE = { data: Buffer.from('{{""}}'), templating: "golang" };
@@ -77,26 +77,17 @@ function readContents(
   const [source, other] = sources;
   const value = source && child(node, source);
   if (!value || other !== undefined) {
+    const allowed = SOURCES.filter((it) => kind === "config" || it !== "content");
     const problem = other === undefined ? "has no data" : `has both ${source} and ${other}`;
     reportInvalidValue(
       report,
       node,
-      `the ${kind} ${problem}: set exactly one of ${SOURCES.join(", ")}, or set external: true`,
+      `the ${kind} ${problem}: set exactly one of ${allowed.join(", ")}, or set external: true`,
     );
     return undefined;
   }
   const text = readText(report, value);
   if (text === undefined) return undefined;
-  if (source === "content" && kind === "secret") {
-    // Reject inline secrets: the Compose files are stored with the stack and can be displayed, which would expose the
-    // secret.
-    reportInvalidKey(
-      report,
-      value,
-      "inline content is not allowed for secrets: use `file` or `environment`",
-    );
-    return undefined;
-  }
   if (source === "content") return Buffer.from(text);
   if (source === "environment") {
     const variable = env(text, kind);

@@ -39,7 +39,7 @@ const DATA_KEYS: KeyRules = {
   ...EXTERNAL,
   ...LABELS,
   file: { to: "Data: the file's contents" },
-  content: { to: "Data: the inline text (configs only)" },
+  content: { to: "Data: the inline text" },
   environment: { to: "Data: the variable's value" },
   template_driver: { to: "Templating.Name" },
 };
@@ -107,6 +107,8 @@ export const KEY_SECTIONS: Readonly<Record<string, KeyRules>> = {
   },
   secret: {
     ...DATA_KEYS,
+    // The Compose files are stored with the stack and can be displayed, which would expose the secret.
+    content: { error: "inline content is not allowed for secrets: use `file` or `environment`" },
     driver: { error: "secret drivers are not supported: use `file`" },
     driver_opts: { error: "secret drivers are not supported: use `file`" },
   },

@@ -2,6 +2,7 @@
  * Typed readers for tree nodes. A value of the wrong type is reported and treated as absent. Numbers and booleans may
  * be written as strings, because interpolation always produces strings.
  */
+import { maskValue } from "../../mask-credentials.ts";
 import { count } from "./limits.ts";
 import { isNull, type List, type Mapping, type Node, type Scalar } from "./node.ts";
 import { sortKeys } from "./order.ts";
@@ -224,11 +225,11 @@ function valueText(report: Report, scalar: Scalar): string {
     /^[-+]?[\d_]*(?:\.[\d_]*)?(?:e[-+]?\d+)?$/i.test(scalar.text) && /[.e]/i.test(scalar.text);
   const text = isExactInteger ? scalar.text : goNumber(scalar.value, isFloat);
   if (text !== scalar.text) {
-    warn(
-      report,
-      scalar,
-      `${scalar.text} is read as the number ${text}: quote the value to keep it unchanged`,
-    );
+    const isMasked = maskValue(scalar.path, text) !== text;
+    const change = isMasked
+      ? "the value is read as a number"
+      : `${scalar.text} is read as the number ${text}`;
+    warn(report, scalar, `${change}: quote the value to keep it unchanged`);
   }
   return text;
 }

@@ -64,3 +64,11 @@ test("a plan masks a changed argument after its flag, and well-known forms of cr
 test("a rollback's plan advises no token", () => {
   expect(renderPlan(plan([]), false, { plan: true })).not.toContain("--token");
 });
+
+test.each(["mysqladmin ping -p", "redis-cli -a "])("a plan masks the password after %s", (line) => {
+  const spec = (text: string) => ({ Test: ["CMD", ...text.split(" ")], Args: [text] });
+  const Fields = diffFields(spec(`${line}hush1`), spec(`${line}hush2`)).map(
+    ({ path, from, to }) => ({ Path: path, From: from, To: to }),
+  );
+  expect(renderPlan(plan(Fields))).not.toContain("hush");
+});

@@ -152,6 +152,10 @@ test.each([
   ["profiles: [a]", "services.web.profiles: ignored: all services are deployed"],
   ["ports: ['127.0.0.1:80:80']", "services.web.ports[0]: the address 127.0.0.1 is ignored"],
   [
+    "environment: {PASSWORD: 0123}",
+    "services.web.environment.PASSWORD: the value is read as a number: quote",
+  ],
+  [
     "environment: {V: 1.10}",
     "services.web.environment.V: 1.10 is read as the number 1.1: quote the value",
   ],
