@@ -27,6 +27,7 @@ import { addAlertCommands } from "./monitoring/alert-commands.ts";
 import { addCompletionCommands } from "./completion-commands.ts";
 import { requireDryRunForJson } from "./common/dry-run-json.ts";
 import { addDeployCommand } from "./deploy/deploy-command.ts";
+import { withProject } from "./common/project-options.ts";
 import { orExit } from "./common/or-exit.ts";
 import { addMaintenanceCommands } from "./maintenance/maintenance-commands.ts";
 import { addImageCommands } from "./images/image-commands.ts";
@@ -96,7 +97,7 @@ function addInspectionCommands(program: Command): void {
       clientAction("reads", async () => (await import("./monitoring/status.ts")).printStatus),
     );
 
-  withEndpoint(program.command("why"))
+  withProject(program.command("why"))
     .description("Explain why a service or task is not running, with its recent failures")
     .argument("<service or task>", "Name, ID or ID prefix")
     .option("--exit-code", "Exit with 3 if the service or task is not healthy")

@@ -80,14 +80,22 @@ export async function findServices(
 
 /**
  * Turns `web` into `shop_web`, and `web.2` into `shop_web.2`, in the directory of the project `shop`. The name of
- * another service keeps its meaning, and so does that of a volume if `mayBeVolume`.
+ * another service keeps its meaning unless `flags` name the project, and so does that of a volume if `mayBeVolume`.
  */
-export async function qualify(api: ClusterApi, ref: string, mayBeVolume = false): Promise<string> {
+export async function qualify(
+  api: ClusterApi,
+  ref: string,
+  mayBeVolume: boolean,
+  flags: ProjectFlags,
+): Promise<string> {
+  const isNamed = Boolean(
+    flags.projectName ?? flags.file ?? flags.projectDirectory ?? flags.envFile,
+  );
   let stack: string;
   try {
-    stack = stackOf({});
+    stack = stackOf(flags);
   } catch (error) {
-    if (error instanceof ClusterError) return ref;
+    if (error instanceof ClusterError && !isNamed) return ref;
     throw error;
   }
   const [key = "", ...rest] = ref.split(".");
@@ -96,7 +104,7 @@ export async function qualify(api: ClusterApi, ref: string, mayBeVolume = false)
   // The command's own request reports the error.
   const listed = response.ok ? ((await response.json()) as ListedService[]) : [];
   const names = new Set(listed.map(({ Spec }) => Spec.Name));
-  if (names.has(key) || !(names.has(whole) || names.has(ofTask))) return ref;
+  if ((names.has(key) && !isNamed) || !(names.has(whole) || names.has(ofTask))) return ref;
   if (mayBeVolume) {
     const path = `/shoal/v1/volumes?name=${encodeURIComponent(ref)}`;
     if (((await api.json(path)) as { Volumes: unknown[] }).Volumes.length > 0) return ref;

@@ -5,6 +5,7 @@
 import { type Command, Option } from "commander";
 import type { ApiClient } from "../../api-client.ts";
 import type { EndpointFlags } from "../../endpoint.ts";
+import type { ProjectFlags } from "../../project/names.ts";
 import { DEFAULT_SOCKET } from "../../../platform/host/default-paths.ts";
 import { orExit } from "./or-exit.ts";
 
@@ -77,7 +78,7 @@ export function clientAction<Args extends unknown[]>(
       for (const [at, argument] of this.registeredArguments.entries()) {
         const [name, ref] = [argument.name(), args[at]];
         if (/^(service|task)\b/.test(name) && typeof ref === "string")
-          args[at] = await fullNameOf(api, ref, name.includes("volume"));
+          args[at] = await fullNameOf(api, ref, name.includes("volume"), this.opts());
       }
       await (await load())(api, ...args);
     });
@@ -85,8 +86,12 @@ export function clientAction<Args extends unknown[]>(
 }
 
 /** Accepts a service's name in the Compose file of the current directory. */
-export const fullNameOf = async (api: ApiClient, ref: string, mayBeVolume = false) =>
-  (await import("../../project/names.ts")).qualify(api, ref, mayBeVolume);
+export const fullNameOf = async (
+  api: ApiClient,
+  ref: string,
+  mayBeVolume = false,
+  flags: ProjectFlags = {},
+) => (await import("../../project/names.ts")).qualify(api, ref, mayBeVolume, flags);
 
 /** Runs the action of a command that acts only on this host, and fails if another endpoint is selected. */
 export function runLocally(

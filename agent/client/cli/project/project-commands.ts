@@ -40,10 +40,25 @@ const withProcess = (command: Command) =>
     .addOption(new Option("-t").hideHelp())
     .addOption(new Option("--no-TTY").hideHelp().implies({ tty: false }));
 
+/** What to run instead of the commands of Docker Compose that have other names here. */
+const EQUIVALENTS = new Map([
+  ["up", "deploy"],
+  ["down", "stack rm STACK"],
+  ["stop", "scale SERVICE=0"],
+  ["start", "scale SERVICE=1"],
+]);
+
 export function addProjectCommands(program: Command): void {
   // The options after a service's name are those of its command.
   program.enablePositionalOptions();
   acceptProjectFirst(program);
+  program.configureOutput({
+    outputError(text, write) {
+      const [name = ""] = program.args;
+      const other = EQUIVALENTS.get(name);
+      write(other ? `error: unknown command '${name}': use "shoal ${other}"\n` : text);
+    },
+  });
   withProject(program.command("ps"))
     .description("List the project's tasks with their nodes, versions and states, and its URLs")
     .argument("[service...]")
@@ -78,6 +93,13 @@ export function addProjectCommands(program: Command): void {
       "Replace the tasks of services in a rolling update, and wait until they are healthy",
     )
     .argument("[service...]", "The default is all services but jobs")
+    // To ignore it could kill a database sooner than the user has allowed.
+    .addOption(new Option("-t <seconds>").hideHelp())
+    .on("option:t", () =>
+      program.error(
+        'Cannot use -t: a task gets the stop_grace_period of its service. Remove -t, or set that key and run "shoal deploy"',
+      ),
+    )
     .action(projectAction("changes", async () => (await import("./change.ts")).restartServices));
   withWait(program.command("scale"))
     .description("Set the number of replicas of services, and wait until they are healthy")
