@@ -272,3 +272,17 @@ test("HEAD is checked like GET", async () => {
     (await authz.call("look", "HEAD", `/containers/${name}/json`)).status;
   expect([await statusOf("shop_web.1"), await statusOf("bystander")]).toEqual([200, 404]);
 });
+
+test("only a deployer reads the engine's log of a container with variables from secrets", async () => {
+  const { ports } = authz.cluster;
+  const task =
+    ports.rows.tasks().find((it) => it.serviceName === "shop_web" && it.status.container) ??
+    expect.unreachable();
+  const path = `/containers/${task.status.container?.id}/logs?stdout=1&details=1`;
+  expect(await ask("look", "GET", path)).toStartWith("200");
+  const ContainerSpec = { ...task.spec.ContainerSpec, Env: ['KEY={{secret "key"}}'] };
+  ports.put("task", { ...task, spec: { ...task.spec, ContainerSpec } });
+  for (const user of ["look", "look-shop", "run"])
+    expect(await ask(user, "GET", path)).toMatch(/^403 .*variables from secrets/);
+  expect(await ask("steer-shop", "GET", path)).toStartWith("200");
+});
