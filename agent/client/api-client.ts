@@ -26,6 +26,12 @@ export type CallOptions = {
   signal?: AbortSignal;
 };
 
+/**
+ * The engine holds back the first of a terminal's detach keys, which cannot be turned off. Its default, Ctrl-P, is a
+ * shell's key for the previous line.
+ */
+export const DETACH_KEYS = "ctrl-^,ctrl-@,ctrl-_,ctrl-@";
+
 export type RawStream = net.Socket & { hasEndMark?: boolean };
 
 export type ClusterApi = {

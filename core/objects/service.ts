@@ -138,6 +138,8 @@ export type OneOff = {
   /** True if its service `writesAlone`, so that a second command must not have the same data either. */
   isStateful?: true;
   isOverdue?: true;
+  /** The rows and columns of the client's terminal. The engine can resize only a container that has started. */
+  consoleSize?: number[];
 };
 
 export type Canary = {

@@ -330,7 +330,9 @@ export type Task = ObjectMeta & {
   /** Set if the slot's tasks pass on their anonymous volumes. With `always`, it waits for a node that is down. */
   keepsVolumes?: "on-restart" | "always";
   /** The replica for which a one-off command runs. Its templates are expanded as that replica's would be. */
-  runsAs?: Pick<Task, "serviceId" | "serviceName" | "serviceLabels" | "slot">;
+  runsAs?: Pick<Task, "serviceId" | "serviceName" | "serviceLabels" | "slot"> & {
+    consoleSize?: number[];
+  };
   /** The scheduler's warning that the task starts away from its data, or next to another writer. */
   dataNotice?: string;
   /** The volumes that a stateful task's node must find before it starts the task, with or without the managers. */

@@ -29,7 +29,8 @@ export function planOneOff(draft: PlanDraft, service: Service, oneOff: OneOff): 
   const owner = draft.view.serviceByName(serviceName);
   if (tasks.length === 0 && oneOff.taskId === undefined) {
     const serviceLabels = owner?.spec.Labels ?? {};
-    const runsAs = { serviceId: owner?.id ?? id, serviceName, serviceLabels, slot };
+    const size = oneOff.consoleSize && { consoleSize: oneOff.consoleSize };
+    const runsAs = { serviceId: owner?.id ?? id, serviceName, serviceLabels, slot, ...size };
     createTask(draft, { service, slot: emptySlot(1), isHeld: true, runsAs });
   }
   const drained = tasks.find(

@@ -1,7 +1,7 @@
 /** Connects a browser terminal to an exec session in a container on any node. */
 import type { Socket } from "node:net";
 import { ClusterError } from "../../../core/errors.ts";
-import type { ClusterApi } from "../api-client.ts";
+import { type ClusterApi, DETACH_KEYS } from "../api-client.ts";
 
 /** Reading from the container pauses while this many bytes are waiting to be sent to the browser. */
 const WAITING_BYTES_MAX = 1024 * 1024;
@@ -54,6 +54,7 @@ export function openShell(api: ClusterApi, container: string, page: Page): Shell
         AttachStdout: true,
         AttachStderr: true,
         Tty: true,
+        DetachKeys: DETACH_KEYS,
         Env: ["TERM=xterm-256color"],
         Cmd: SHELL,
       },

@@ -61,6 +61,11 @@ import { type Int64, INT64_MAX, toBigInt, toInt64 } from "../../../core/objects/
 /** Docker's default container stop timeout. */
 export const STOP_GRACE_SECONDS_DEFAULT = 10;
 const NANOSECONDS_PER_SECOND = 1_000_000_000;
+/**
+ * A one-off command gets /dev/null through this link, which exists only while the agent starts it. `docker restart`
+ * then fails with this name instead of repeating the command. A missing mount would also break `docker cp`.
+ */
+export const START_PERMIT = "one-off-commands-start-only-once";
 
 /** The fields that shoal sets in the body of POST /containers/create. */
 export type ContainerBody = {
@@ -108,6 +113,8 @@ export type HostConfig = {
   Ulimits?: { Name: string; Hard: Int64; Soft: Int64 }[];
   OomScoreAdj?: Int64;
   Binds?: string[];
+  ConsoleSize?: number[];
+  Devices?: Record<string, string>[];
   Memory?: Int64;
   MemorySwap?: Int64;
   MemorySwappiness?: number;
@@ -253,6 +260,7 @@ export function containerPlan(input: ContainerInput): ContainerPlan {
         GroupAdd: nonEmpty(spec.Groups),
         SecurityOpt: nonEmpty(securityOptions(spec.Privileges)),
         Init: spec.Init,
+        ConsoleSize: task.runsAs?.consoleSize,
         ReadonlyRootfs: spec.ReadOnly,
         Isolation: spec.Isolation,
         Sysctls: spec.Sysctls,
@@ -278,6 +286,11 @@ export function containerPlan(input: ContainerInput): ContainerPlan {
     );
   }
   applyContainerOptions(body, options, input.platform.engineVersion);
+  if (task.runsAs) {
+    const PathOnHost = `${input.filesDir}/${START_PERMIT}`;
+    const permit = { PathOnHost, PathInContainer: "/dev/null", CgroupPermissions: "rwm" };
+    body.HostConfig.Devices = [...(body.HostConfig.Devices ?? []), permit];
+  }
   if (input.sockets) shareApiSocket(body.HostConfig, input.sockets);
   const first = legs[0];
   if (first) {

@@ -158,7 +158,8 @@ async function runStep(deps: ExecuteDeps, input: ExecuteInput): Promise<StepResu
       await requireNoEarlierWriter(deps.docker, task, clusterId, input.container);
       deps.files.write(step.taskId, plan.files);
       await deps.projectFiles?.apply(plan.projectMounts, step.containerId);
-      await deps.docker.startContainer(step.containerId);
+      const start = () => deps.docker.startContainer(step.containerId);
+      await (task.runsAs ? deps.files.permit(step.taskId, start) : start());
       return undefined;
     }
     case "stop": {

@@ -5,17 +5,27 @@
  * tmpfs. On removal, the files are deleted first. If the removal is interrupted, the container still exists, so the
  * reconciler retries and no files are left behind.
  */
-import { chmodSync, chownSync, mkdirSync, rmSync, statfsSync, writeFileSync } from "node:fs";
+import {
+  chmodSync,
+  chownSync,
+  mkdirSync,
+  rmSync,
+  statfsSync,
+  symlinkSync,
+  writeFileSync,
+} from "node:fs";
 import { join } from "node:path";
 import { assert } from "../../../core/assert.ts";
 import { refusal } from "../../../core/errors.ts";
-import type { TaskFile } from "./container-spec.ts";
+import { START_PERMIT, type TaskFile } from "./container-spec.ts";
 
 export type TaskFiles = {
   /** Returns the directory of a task's files. */
   dirOf(taskId: string): string;
   /** Writes the files, or throws if any write fails. */
   write(taskId: string, files: TaskFile[]): void;
+  /** Runs `start` while the task has its `START_PERMIT`. */
+  permit(taskId: string, start: () => Promise<void>): Promise<void>;
   remove(taskId: string): void;
 };
 
@@ -34,14 +44,17 @@ export function createTaskFiles(root: string): TaskFiles {
     assert(/^[A-Za-z0-9_-]+$/.test(taskId), `Task ID "${taskId}" must be a plain file name`);
     return join(root, taskId);
   };
+  const makeDir = (taskId: string) => {
+    ensureTmpfs(root);
+    // Only root needs the directory. Containers access the files through their bind mounts.
+    mkdirSync(dirOf(taskId), { recursive: true, mode: 0o700 });
+    return dirOf(taskId);
+  };
   return {
     dirOf,
     write: (taskId, files) => {
       if (files.length === 0) return;
-      ensureTmpfs(root);
-      const dir = dirOf(taskId);
-      // Only root needs the directory. Containers access the files through their bind mounts.
-      mkdirSync(dir, { recursive: true, mode: 0o700 });
+      const dir = makeDir(taskId);
       for (const file of files) {
         const path = join(dir, file.name);
         // Write in place, because a running container's bind mount refers to the inode.
@@ -49,6 +62,13 @@ export function createTaskFiles(root: string): TaskFiles {
         chownSync(path, file.uid, file.gid);
         chmodSync(path, file.mode);
       }
+    },
+    permit: (taskId, start) => {
+      const path = join(makeDir(taskId), START_PERMIT);
+      const revoke = () => rmSync(path, { force: true });
+      revoke();
+      symlinkSync("/dev/null", path);
+      return start().finally(revoke);
     },
     remove: (taskId) => rmSync(dirOf(taskId), { recursive: true, force: true }),
   };

@@ -237,6 +237,33 @@ describeLab("a day's work", { hosts: 3, tools: ["ssh", "sshd", "git"] }, (made) 
     }
   });
 
+  fullTest("a terminal passes on Ctrl-P, and starts with its size if the engine can", async () => {
+    const version = await lab.host(2).engine("version", "--format={{.Server.Version}}");
+    for (const command of ["exec", "run"]) {
+      const inner = `stty rows 31 cols 91; shoal ${command} web sh -c 'stty size; stty raw; echo up; head -c1 | od -b'`;
+      using terminal = await begin(`script -qec "${inner}" /dev/null`, "up");
+      await terminal.child.stdin.write("\u0010");
+      await terminal.until(" 020");
+      if (Number.parseInt(version, 10) >= 23) expect(terminal.printed()).toContain("31 91");
+      expect(await terminal.child.exited).toBe(0);
+    }
+  });
+
+  fullTest("docker restart does not repeat a command", async () => {
+    using run = await begin(
+      `shoal run -u 1000 web sh -c 'trap "exit 0" TERM; : > /dev/null && echo up; sleep 1000 & wait'`,
+      "up",
+    );
+    const host = lab.host(2);
+    const id = await host.engine("ps", "-q", `--filter=name=${(await jobs())[0]}`);
+    await host.engine("cp", `${id}:/etc/hostname`, "-");
+    // The client would remove the container.
+    run.child.kill("SIGSTOP");
+    expect(await host.engine("restart", id).catch(String)).toContain("start-only-once");
+    run.child.kill("SIGCONT");
+    expect(await run.child.exited).not.toBe(0);
+  });
+
   fullTest("a signal ends the command", async () => {
     for (const env of [asDeployer, overSsh]) {
       using run = await begin("setsid shoal run web sh -c 'echo up; exec sleep 1000'", "up", env);

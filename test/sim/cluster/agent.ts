@@ -395,7 +395,12 @@ function startLocal({ host, process, context, crashes }: Agent): LocalComponents
     docker,
     images: createImages(docker),
     networks: createDockerNetworks(docker, 1_500),
-    files: { dirOf: (taskId) => `/run/${taskId}`, write: () => {}, remove: () => {} },
+    files: {
+      dirOf: (taskId) => `/run/${taskId}`,
+      write: () => {},
+      permit: (_taskId, start) => start(),
+      remove: () => {},
+    },
     store: openSimJournal(host.journal, crashes.pass),
     probes: host.engine.probes,
     // Simulated containers have no processes, and so no open ports.

@@ -30,6 +30,7 @@ const createSchema = z.strictObject({
   User: z.string().optional(),
   Dir: z.string().optional(),
   TTY: z.boolean().default(false),
+  ConsoleSize: z.array(z.number().int().min(0).max(65_535)).length(2).optional(),
   Slot: z.number().int().positive().optional(),
   WithVolumes: z.boolean().default(false),
 });
@@ -77,7 +78,7 @@ export const ONE_OFF_ROUTES = [
       requestBody: {
         required: true,
         ...json(
-          "Args, Entrypoint, Env, User, Dir and TTY: as in a container. Slot: the replica whose volumes it gets. WithVolumes: mount even those that a stateful task is using",
+          "Args, Entrypoint, Env, User, Dir, TTY and ConsoleSize: as in a container. Slot: the replica whose volumes it gets. WithVolumes: mount even those that a stateful task is using",
           { type: "object" },
         ),
       },
@@ -101,6 +102,7 @@ export const ONE_OFF_ROUTES = [
         const { slot, ...job } = oneOffSpec(view, service, { id, nowMs: deps.nowMs() }, request);
         const oneOff: OneOff = {
           replica: { serviceName: service.spec.Name, slot },
+          ...(request.ConsoleSize && { consoleSize: request.ConsoleSize }),
           ...(request.WithVolumes && { sharesData: true }),
           ...(writesAlone(service.spec) && { isStateful: true }),
         };

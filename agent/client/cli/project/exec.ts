@@ -1,6 +1,6 @@
 /** `shoal exec`. */
 import { refusal } from "../../../../core/errors.ts";
-import type { ApiClient } from "../../api-client.ts";
+import { type ApiClient, DETACH_KEYS } from "../../api-client.ts";
 import { findServices } from "../../project/names.ts";
 import {
   exitCodeOf,
@@ -21,7 +21,7 @@ export async function execInTask(
   words: string[],
   flags: ProcessFlags,
 ): Promise<void> {
-  const { isTty: Tty, Env, slot } = processOf(flags);
+  const { isTty: Tty, ConsoleSize, Env, slot } = processOf(flags);
   const service = (await findServices(api, stack, [ref])).map(({ ID }) => ID);
   const tasks = (
     await readTasks(api, { service, "desired-state": ["running", "complete"] })
@@ -41,7 +41,8 @@ export async function execInTask(
     Cmd: words[0] === "--" ? words.slice(1) : words,
     Env,
     Tty,
-    ...(Tty && { ConsoleSize: [process.stdout.rows, process.stdout.columns] }),
+    ConsoleSize,
+    DetachKeys: DETACH_KEYS,
     User: flags.user,
     WorkingDir: flags.workdir,
     AttachStdin: true,

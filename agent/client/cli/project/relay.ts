@@ -33,7 +33,8 @@ export function processOf({ env = [], tty, index }: ProcessFlags) {
     if (value !== undefined) return `${text}=${value}`;
     throw invalid(`Cannot pass on the variable ${JSON.stringify(text)}: set it, or use NAME=VALUE`);
   });
-  return { isTty, Env, slot: index === undefined ? undefined : Number(index) };
+  const ConsoleSize = isTty ? [process.stdout.rows ?? 0, process.stdout.columns ?? 0] : undefined;
+  return { isTty, ConsoleSize, Env, slot: index === undefined ? undefined : Number(index) };
 }
 
 /** Tells the engine the terminal's size. `path` names a container or an exec instance. */

@@ -5,7 +5,7 @@ import { isTaskDead } from "../../../../core/objects/task.ts";
 import { waitUntil } from "../../../../net/wait.ts";
 import type { OneOffResponse } from "../../../api/routes/deploy/one-off.ts";
 import { splitWords } from "../../../specs/stacks/compose/shell-words.ts";
-import type { ApiClient } from "../../api-client.ts";
+import { type ApiClient, DETACH_KEYS } from "../../api-client.ts";
 import { printError } from "../common/print.ts";
 import { readWithRetry } from "../common/reconnect.ts";
 import { findServices, withFilters } from "../../project/names.ts";
@@ -40,7 +40,7 @@ export async function runOneOff(
   words: string[],
   flags: RunFlags,
 ): Promise<void> {
-  const { isTty: TTY, Env, slot: Slot } = processOf(flags);
+  const { isTty: TTY, ConsoleSize, Env, slot: Slot } = processOf(flags);
   const Args = words[0] === "--" ? words.slice(1) : words;
   const body = {
     ...(Args.length > 0 && { Args }),
@@ -49,6 +49,7 @@ export async function runOneOff(
     User: flags.user,
     Dir: flags.workdir,
     TTY,
+    ConsoleSize,
     Slot,
     WithVolumes: flags.withVolumes,
   };
@@ -138,7 +139,7 @@ async function attachAndStart(
   const inspect = async () =>
     ((await api.json(`${container}/json`)) as { State: ProcessState & { Status: string } }).State;
   const socket = await api.hijack(
-    `${container}/attach?stream=1&stdin=1&stdout=1&stderr=1&${streamQuery(isTty)}`,
+    `${container}/attach?stream=1&stdin=1&stdout=1&stderr=1&detachKeys=${encodeURIComponent(DETACH_KEYS)}&${streamQuery(isTty)}`,
   );
   const onResize = isTty ? () => resize(api, container) : undefined;
   const relayed = relay(socket, onResize);

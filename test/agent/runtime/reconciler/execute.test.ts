@@ -50,6 +50,7 @@ function setUp(task: Task, failure?: Error) {
       remove: async () => {},
     },
     files: {
+      permit: (_taskId, start) => start(),
       dirOf: (taskId) => `/files/${taskId}`,
       write: () => void calls.push("write files"),
       remove: () => void calls.push("remove files"),
