@@ -30,6 +30,7 @@ export const SEAL_CONTEXTS = {
   registryAuth: "registry credentials",
   backupKeys: "backup repository keys",
   acmeAccountKey: "ACME account key",
+  acmeBindingKey: "ACME external account key",
   certificateKey: (certificateId: string) => `key of certificate ${certificateId}`,
   destinationEndpoint: (destinationId: string) => `endpoint of destination ${destinationId}`,
   secret: (secretId: string) => `secret ${secretId}`,

@@ -21,7 +21,7 @@ export type IngressSettingsInfo = {
   MaxOldWorkers: number;
   AccessLog: boolean;
   Constraints: string[];
-  ACME: false | { Email: string; Directory: string; CA?: string };
+  ACME: false | { Email: string; Directory: string; CA?: string; HasEAB?: true };
 };
 
 export type ProxyInfo = {

@@ -17,10 +17,18 @@ export type IssuedCertificate = {
   storedAtMs: UnixMs;
   /** The ACME directory that issued the certificate. */
   directoryUrl?: string;
+  /** The window in which the CA suggests the renewal (RFC 9773), and the time that the leader has chosen for it. */
+  renewal?: { startMs: UnixMs; endMs: UnixMs; atMs: UnixMs };
 };
 
 /** An ACME order in progress. It is stored with its key, so that another leader can complete it. */
-export type AcmeOrder = { url: string; directoryUrl: string; sealedKey: string };
+export type AcmeOrder = {
+  url: string;
+  directoryUrl: string;
+  sealedKey: string;
+  /** The number of attempts that have ended with a transient error. */
+  missCount?: number;
+};
 
 export type AcmeFailure = {
   /** The reason, and the remedy if there is one. */

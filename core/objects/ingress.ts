@@ -43,6 +43,8 @@ export type AcmeSettings = {
   directoryUrl: string;
   /** Root certificates to trust for `directoryUrl`, in addition to the system's. */
   caPem?: string;
+  /** The external account binding. `revision` changes with its values, but not when the key is encrypted again. */
+  binding?: { keyId: string; sealedKey: string; revision: string };
 };
 
 /** The part of the settings that nodes need. */

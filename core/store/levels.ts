@@ -86,6 +86,8 @@ export const LONG_INTEGERS_LEVEL = 4;
 export const PLAIN_NAMES_LEVEL = 4;
 /** From this feature level on, every leader raises a heartbeat period that is below the minimum. */
 export const HEARTBEAT_FLOOR_LEVEL = 2;
+/** From this feature level on, the leader uses DNS zones, external account binding and renewal information. */
+export const ACME_EXTENSIONS_LEVEL = 4;
 /** From this feature level on, managers can sign certificates with an RSA root. */
 export const RSA_ROOT_LEVEL = 4;
 /** The feature level that is assumed for a cluster or node with no recorded level. */

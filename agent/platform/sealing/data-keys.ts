@@ -103,13 +103,15 @@ function* resealCandidates(
       const meshKeys = resealMeshKeys(vault, cluster.meshKeys ?? []);
       const backup = cluster.backup && resealedBackup(vault, cluster.backup);
       const acmeAccount = resealedKey(vault, SEAL_CONTEXTS.acmeAccountKey, cluster.acmeAccount);
-      if (!fields && !meshKeys && !backup && !acmeAccount) return undefined;
+      const ingress = resealedIngress(vault, cluster);
       const set = {
         ...fields,
         ...(meshKeys ? { meshKeys } : {}),
         ...(backup ? { backup } : {}),
         ...(acmeAccount ? { acmeAccount } : {}),
+        ...(ingress ? { ingress } : {}),
       };
+      if (Object.keys(set).length === 0) return undefined;
       return { type: "update", table: "cluster", id, ifVersion: version, set };
     };
   }
@@ -185,6 +187,12 @@ function resealedKey<T extends { sealedKey: string }>(
 ): T | undefined {
   if (!owner || vault.isCurrent(owner.sealedKey)) return undefined;
   return { ...owner, sealedKey: vault.seal(context, vault.open(context, owner.sealedKey)) };
+}
+
+function resealedIngress(vault: Vault, { ingress }: Cluster): Cluster["ingress"] {
+  if (!ingress?.acme) return undefined;
+  const binding = resealedKey(vault, SEAL_CONTEXTS.acmeBindingKey, ingress.acme.binding);
+  return binding && { ...ingress, acme: { ...ingress.acme, binding } };
 }
 
 function resealedBackup(vault: Vault, backup: ClusterBackup): ClusterBackup | undefined {

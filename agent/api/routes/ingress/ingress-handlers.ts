@@ -35,6 +35,8 @@ export async function enableIngress(c: Context, context: ApiContext): Promise<Re
     deps.read((view) =>
       enableActions(view, request, {
         auth,
+        vault: deps.vault,
+        random: deps.random,
         nowMs: deps.nowMs(),
         newServiceId: newId(deps.random),
         resolveImage: (spec) => resolveServiceImage(view.images(), spec).spec,

@@ -32,7 +32,7 @@ export const INGRESS_ROUTES = [
       requestBody: {
         required: true,
         ...json(
-          "Fields that are left out keep their values. ACME is false, or has Email, Directory and CA (PEM). The header X-Registry-Auth can carry credentials for the image",
+          "Fields that are left out keep their values. ACME is false, or has Email, Directory, CA (PEM), EABKeyID and EABKey. The header X-Registry-Auth can carry credentials for the image",
           {
             type: "object",
             properties: {

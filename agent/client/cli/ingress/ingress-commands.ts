@@ -15,11 +15,15 @@ export function addIngressCommands(program: Command): void {
     )
     .option("--acme-directory <url>", "Directory URL of the ACME CA (default: Let's Encrypt)")
     .option("--acme-ca <file>", "PEM file with the root certificate of a private ACME directory")
+    .option("--acme-eab-kid <id>", "Key ID, for a CA that requires external account binding")
+    .option("--acme-eab-key-file <file>", "File with the HMAC key that belongs to --acme-eab-kid")
     .addOption(
       new Option("--no-acme", "Stop obtaining and renewing certificates").conflicts([
         "acmeEmail",
         "acmeDirectory",
         "acmeCa",
+        "acmeEabKid",
+        "acmeEabKeyFile",
       ]),
     )
     .option("--image <image>", "Image with HAProxy 2.6 or later (default: the official image)")

@@ -11,6 +11,7 @@ import { registryAuths } from "../../registry-auth.ts";
 import { confirm } from "../common/confirm.ts";
 import { INGRESS_PATH, readIngress } from "../../ingress-api.ts";
 import { print, printJson } from "../common/print.ts";
+import { readCredentials } from "./credentials-file.ts";
 import { waitSecondsOf } from "../deploy/stack-wait.ts";
 import { OLD_WORKERS_MAX, RELOAD_GRACE_SECONDS_MAX } from "../../../../core/objects/ingress.ts";
 import type { IngressSettingsInfo, IngressStatus } from "../../../specs/ingress.ts";
@@ -19,6 +20,8 @@ export type EnableFlags = {
   acmeEmail?: string;
   acmeDirectory?: string;
   acmeCa?: string;
+  acmeEabKid?: string;
+  acmeEabKeyFile?: string;
   acme?: boolean;
   image?: string;
   withRegistryAuth?: boolean;
@@ -79,7 +82,11 @@ export async function enableIngress(
 export function ingressRequestOf(flags: EnableFlags): IngressRequest {
   const { acmeEmail: Email, acmeDirectory: Directory, acmeCa, constraint } = flags;
   const CA = acmeCa === undefined ? undefined : readCaFile(acmeCa);
-  const hasAcme = [Email, Directory, CA].some((value) => value !== undefined);
+  const { acmeEabKid: EABKeyID, acmeEabKeyFile: keyFile } = flags;
+  const EABKey =
+    keyFile === undefined ? undefined : readCredentials("--acme-eab-key-file", keyFile);
+  const acme = { Email, Directory, CA, EABKeyID, EABKey };
+  const hasAcme = Object.values(acme).some((value) => value !== undefined);
   return {
     Image: flags.image,
     HTTPPort: integerOf("--http-port", flags.httpPort, PORT_MAX),
@@ -88,7 +95,7 @@ export function ingressRequestOf(flags: EnableFlags): IngressRequest {
     MaxOldWorkers: integerOf("--max-old-workers", flags.maxOldWorkers, OLD_WORKERS_MAX),
     AccessLog: flags.accessLog,
     Constraints: constraint === false ? [] : constraint,
-    ACME: flags.acme === false ? false : hasAcme ? { Email, Directory, CA } : undefined,
+    ACME: flags.acme === false ? false : hasAcme ? acme : undefined,
     Restart: flags.restart,
   };
 }

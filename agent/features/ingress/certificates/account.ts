@@ -4,7 +4,8 @@ import { ClusterError } from "../../../../core/errors.ts";
 import { SEAL_CONTEXTS } from "../../../../core/frozen.ts";
 import type { AcmeAccount } from "../../../../core/objects/certificate.ts";
 import type { AcmeSettings } from "../../../../core/objects/ingress.ts";
-import { type AcmeClient, createAcmeClient } from "./acme.ts";
+import { type AcmeClient, AcmeError, createAcmeClient } from "./acme.ts";
+import type { Catalog } from "./catalog.ts";
 import { accountFailure, type Diagnosis, diagnose } from "./failure.ts";
 import type { LeaderDeps } from "./leader-deps.ts";
 import { settingsDigestOf, stillApplies } from "./plan.ts";
@@ -12,6 +13,7 @@ import { settingsDigestOf, stillApplies } from "./plan.ts";
 const UPDATE_ATTEMPTS_MAX = 5;
 
 export type AcmeContext = LeaderDeps & {
+  catalog: Catalog;
   settings: AcmeSettings;
   /** Aborts when the settings change or the leadership ends. */
   signal: AbortSignal;
@@ -38,7 +40,15 @@ export function clientOf(
     registration?.settingsDigest === settingsDigestOf(settings)
       ? { accountUrl: registration.url }
       : {};
-  return createAcmeClient({ settings, signal, requestTimeoutMs, accountKey, ...url });
+  const binding = settings.binding && {
+    externalAccountBinding: {
+      kid: settings.binding.keyId,
+      hmacKey: Buffer.from(
+        vault.open(SEAL_CONTEXTS.acmeBindingKey, settings.binding.sealedKey),
+      ).toString("base64"),
+    },
+  };
+  return createAcmeClient({ settings, signal, requestTimeoutMs, accountKey, ...url, ...binding });
 }
 
 /** Registers the key with the CA, or updates the email address if the CA knows the key. */
@@ -54,7 +64,11 @@ export async function registerAccount(context: AcmeContext, account: AcmeAccount
   } catch (error) {
     if (signal.aborted) return;
     const diagnosis = diagnose(error, "");
-    const remedy = diagnosis.kind === "rejected" ? "; check --acme-email and --acme-directory" : "";
+    const hasBinding =
+      settings.binding !== undefined ||
+      (error instanceof AcmeError && error.type === "externalAccountRequired");
+    const flags = `${hasBinding ? "--acme-eab-kid, --acme-eab-key-file, " : ""}--acme-email`;
+    const remedy = diagnosis.kind === "rejected" ? `; check ${flags} and --acme-directory` : "";
     const message = `failed to register the ACME account: ${diagnosis.message}${remedy}`;
     log.warn(
       { directory: settings.directoryUrl, err: diagnosis.message },

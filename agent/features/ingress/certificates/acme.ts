@@ -17,6 +17,7 @@ const DETAIL_LENGTH_MAX = 400;
 /** The longest period of Let's Encrypt's rate limits is a week. */
 const RETRY_AFTER_MS_MAX = 8 * 86_400_000;
 
+const directorySchema = z.object({ renewalInfo: z.string().startsWith("https://") });
 const problemSchema = z.object({ type: z.string().catch(""), detail: z.string().catch("") });
 
 /** An error response (RFC 8555, section 6.7) or a failed validation. `type` is the last part of the problem's URN. */
@@ -52,12 +53,17 @@ export type AcmeClient = {
   client: Client;
   /** Returns the `Retry-After` of the last response. */
   retryAfterMs(): number | undefined;
+  /** Returns the base URL of the CA's renewal information, if it has any. */
+  renewalInfoUrl(): Promise<string | undefined>;
+  /** Sends an unsigned request, and returns the response's body. */
+  get(url: string): Promise<unknown>;
 };
 
 export function createAcmeClient(options: {
   settings: AcmeSettings;
   accountKey: Buffer;
   accountUrl?: string;
+  externalAccountBinding?: { kid: string; hmacKey: string };
   signal: AbortSignal;
   requestTimeoutMs?: number | undefined;
 }): AcmeClient {
@@ -99,8 +105,15 @@ export function createAcmeClient(options: {
     }
     return { status, headers: Object.fromEntries(headers), data: body };
   };
-  Object.assign(Reflect.get(client, "http") as object, { request });
-  return { client, retryAfterMs: () => retryAfterMs };
+  const http = Reflect.get(client, "http") as { getDirectory(): Promise<unknown> };
+  Object.assign(http, { request });
+  return {
+    client,
+    retryAfterMs: () => retryAfterMs,
+    renewalInfoUrl: async () =>
+      directorySchema.safeParse(await http.getDirectory()).data?.renewalInfo,
+    get: async (url) => (await request(url, "GET")).data,
+  };
 }
 
 /** Returns the delay. A date is compared with the server's own clock, so that this host's clock does not matter. */

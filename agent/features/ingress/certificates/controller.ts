@@ -14,10 +14,10 @@ import {
   registerAccount,
   resumeAccount,
 } from "./account.ts";
-import type { Catalog } from "./catalog.ts";
 import { runOrder } from "./order.ts";
 import { pause } from "./pause.ts";
 import { planCertificates, settingsDigestOf } from "./plan.ts";
+import { createRenewalCheck } from "./renewal-info.ts";
 
 const CONCURRENT_ORDERS_MAX = 4;
 /** The pause between two rounds, which collects changes. */
@@ -30,16 +30,24 @@ const PROXIES_ASKED_MAX = 64;
 const STALE_FAILURE_MS = 900_000;
 const SLEEP_MS_MAX = 60_000;
 
-export type ControllerContext = AcmeContext & { catalog: Catalog };
-
-export function createAcmePass(context: ControllerContext, wake: () => void): Pass {
+export function createAcmePass(context: AcmeContext, wake: () => void): Pass {
   const { signal, nowMs } = context;
   const round = createRound(context, wake);
+  void followRenewalInfo(context);
   return async () => {
     await pause(ROUND_DELAY_MS, signal);
     if (signal.aborted) return undefined;
     return Math.min(Math.max((await round()) - nowMs(), 0), SLEEP_MS_MAX);
   };
+}
+
+/** Runs beside the rounds, so that a slow response delays no order. */
+async function followRenewalInfo(context: AcmeContext): Promise<void> {
+  const check = createRenewalCheck(context);
+  while (!context.signal.aborted) {
+    await check().catch((error: unknown) => recover(context, error));
+    await pause(SLEEP_MS_MAX, context.signal);
+  }
 }
 
 /** Delays the next attempt of an order that has thrown, without delaying the other orders. */
@@ -52,7 +60,7 @@ async function recover({ log, signal }: AcmeContext, error: unknown): Promise<vo
 }
 
 /** Returns a function that takes the next steps, and returns when it must run again. */
-function createRound(context: ControllerContext, wake: () => void): () => Promise<UnixMs> {
+function createRound(context: AcmeContext, wake: () => void): () => Promise<UnixMs> {
   const { catalog, manager, settings, signal, nowMs } = context;
   const busy = new Set<string>();
   const areProxiesReady = createProxyCheck(context);

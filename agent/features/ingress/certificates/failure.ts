@@ -34,6 +34,15 @@ export class SlowOrderError extends Error {
 export type FailureKind = "outage" | "account-lost" | "delayed" | "rejected";
 export type Diagnosis = { kind: FailureKind; message: string; retryAfterMs: number | undefined };
 
+/**
+ * Reports whether an error about an existing order may end by itself. Let's Encrypt reads from replicas, which can lack
+ * a new object or have an order's earlier status.
+ */
+export function isTransient(error: unknown): error is AcmeError {
+  if (!(error instanceof AcmeError) || error.type === "accountDoesNotExist") return false;
+  return [404, 408, 409].includes(error.status ?? 0) || error.type === "orderNotReady";
+}
+
 export function diagnose(error: unknown, host: string): Diagnosis {
   if (error instanceof SlowOrderError)
     return { kind: "delayed", message: error.message, retryAfterMs: error.retryAfterMs };

@@ -12,13 +12,18 @@ import type {
 } from "../../../../core/objects/certificate.ts";
 import { type AcmeContext, clientOf, pauseAccount, resumeAccount } from "./account.ts";
 import { type AcmeClient, AcmeError, shorten } from "./acme.ts";
-import { diagnose, hostFailure, SlowOrderError } from "./failure.ts";
+import { diagnose, hostFailure, isTransient, SlowOrderError } from "./failure.ts";
 import { readKeyPair } from "./key-pair.ts";
 import { pause } from "./pause.ts";
 import type { DueOrder } from "./plan.ts";
+import { renewalIdOf } from "./renewal-info.ts";
 
 const ORDER_TIMEOUT_MS = 180_000;
 const POLL_DELAY_MS = { first: 250, max: 5_000 };
+/** How often one attempt continues after a transient error. */
+const REPEATS_MAX = 3;
+/** An order outlasts this many such attempts, because a new one may count against the CA's limit on certificates. */
+const MISSES_MAX = 3;
 
 /**
  * Obtains the certificate, or records why that failed.
@@ -39,7 +44,7 @@ export async function runOrder(
   let order = record?.order;
   try {
     if (!order) {
-      order = await createOrder(context, acme, { id, host });
+      order = await createOrder(context, acme, { id, host }, record?.issued);
       await save({ order });
     }
     const issued = await complete(context, acme, { id, host, order });
@@ -56,6 +61,11 @@ export async function runOrder(
     if (signal.aborted) return;
     if (error instanceof ClusterError) throw error;
     const diagnosis = diagnose(error, host);
+    if (order && isTransient(error) && (order.missCount ?? 0) < MISSES_MAX) {
+      order = { ...order, missCount: (order.missCount ?? 0) + 1 };
+      diagnosis.kind = "delayed";
+      diagnosis.message = `the CA cannot continue the order yet (${error.message})`;
+    }
     const { kind, message } = diagnosis;
     const isAccountWide = kind === "outage" || kind === "account-lost";
     log.warn({ host, err: message }, "Failed to obtain a certificate");
@@ -95,14 +105,27 @@ type Subject = { id: string; host: string };
 
 async function createOrder(
   { vault, settings }: AcmeContext,
-  { client }: AcmeClient,
+  { client, renewalInfoUrl }: AcmeClient,
   { id, host }: Subject,
+  current: IssuedCertificate | undefined,
 ): Promise<AcmeOrder> {
   const sealedKey = vault.seal(
     SEAL_CONTEXTS.certificateKey(id),
     await acmeCrypto.createPrivateEcdsaKey(),
   );
-  const { url } = await client.createOrder({ identifiers: [{ type: "dns", value: host }] });
+  const request = { identifiers: [{ type: "dns", value: host }] };
+  // Let's Encrypt exempts an order that names its predecessor from the rate limits.
+  const replaces =
+    current?.directoryUrl === settings.directoryUrl && (await renewalInfoUrl())
+      ? renewalIdOf(current)
+      : undefined;
+  const { url } = await client
+    .createOrder({ ...request, ...(replaces && { replaces }) })
+    .catch((error: unknown) => {
+      // An abandoned order may have named it already, or it belongs to a lost account.
+      if (!replaces || diagnose(error, host).kind !== "rejected") throw error;
+      return client.createOrder(request);
+    });
   return { url, directoryUrl: settings.directoryUrl, sealedKey };
 }
 
@@ -115,16 +138,10 @@ async function complete(
   const key = Buffer.from(context.vault.open(SEAL_CONTEXTS.certificateKey(id), sealedKey));
   const wait = createPoller(context.signal);
   const requested = new Set<string>();
-  for (;;) {
+  /** Takes one step. Returns the chain once there is one. */
+  const advance = async () => {
     const order = await client.getOrder({ url } as Order);
-    if (order.status === "valid") {
-      const chain = await client.getCertificate(order);
-      return {
-        ...checkChain(chain, key, { host, nowMs: context.nowMs() }),
-        sealedKey,
-        directoryUrl,
-      };
-    }
+    if (order.status === "valid") return client.getCertificate(order);
     if (order.status === "ready") {
       const [, csr] = await acmeCrypto.createCsr({ altNames: [host] }, key);
       await client.finalizeOrder(order, csr);
@@ -135,10 +152,24 @@ async function complete(
       for (const challenge of authorizations.flatMap(challengeOf)) {
         // Some CAs list a challenge as pending while they validate it.
         if (challenge.status !== "pending" || requested.has(challenge.url)) continue;
-        requested.add(challenge.url);
         await client.completeChallenge(challenge);
+        requested.add(challenge.url);
       }
     }
+    return undefined;
+  };
+  let repeatCount = 0;
+  for (;;) {
+    const chain = await advance().catch((error: unknown) => {
+      repeatCount += 1;
+      if (!isTransient(error) || repeatCount > REPEATS_MAX) throw error;
+    });
+    if (chain !== undefined)
+      return {
+        ...checkChain(chain, key, { host, nowMs: context.nowMs() }),
+        sealedKey,
+        directoryUrl,
+      };
     await wait(acme.retryAfterMs());
   }
 }

@@ -39,8 +39,9 @@ export type PlanInput = {
 };
 export type CertificatePlan = { cleanup: StoreAction[]; orders: DueOrder[]; wakeAtMs: UnixMs };
 
-export function settingsDigestOf({ directoryUrl, email, caPem }: AcmeSettings): string {
-  return Bun.SHA256.hash(JSON.stringify([directoryUrl, email, caPem]), "hex").slice(0, 16);
+export function settingsDigestOf({ directoryUrl, email, caPem, binding }: AcmeSettings): string {
+  const parts = [directoryUrl, email, caPem, ...(binding ? [binding.revision] : [])];
+  return Bun.SHA256.hash(JSON.stringify(parts), "hex").slice(0, 16);
 }
 
 /** Returns false for a failure under other settings, unless this CA has asked to wait. */
@@ -51,10 +52,20 @@ export function stillApplies(failure: AcmeFailure, settings: AcmeSettings, nowMs
   );
 }
 
-/** Returns when a third of the lifetime is left. CAs backdate certificates, which must not shorten a short lifetime. */
-export function renewalTimeOf({ notBeforeMs, notAfterMs, storedAtMs }: IssuedCertificate): UnixMs {
+/**
+ * Returns the time that follows from the CA's suggestion, or else when a third of the lifetime is left. The last sixth
+ * is always left for retries.
+ */
+export function renewalTimeOf({
+  notBeforeMs,
+  notAfterMs,
+  storedAtMs,
+  renewal,
+}: IssuedCertificate): UnixMs {
+  // CAs backdate certificates, which must not shorten a short lifetime.
   const lifetimeMs = notAfterMs - Math.max(notBeforeMs, storedAtMs);
-  return Math.max(Math.round(notAfterMs - lifetimeMs / 3), storedAtMs + RENEWAL_DELAY_MS_MIN);
+  const atMs = Math.min(renewal?.atMs ?? notAfterMs - lifetimeMs / 3, notAfterMs - lifetimeMs / 6);
+  return Math.max(Math.round(atMs), storedAtMs + RENEWAL_DELAY_MS_MIN);
 }
 
 export function planCertificates(input: PlanInput): CertificatePlan {

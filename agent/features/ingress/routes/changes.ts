@@ -18,11 +18,12 @@ import {
   withAuth,
 } from "../../../specs/validate/service-change.ts";
 import { validateServiceSpec } from "../../../specs/validate/validate.ts";
+import { type SealingTools, withBinding } from "../certificates/binding.ts";
 import { proxyServiceSpec } from "./proxy-service.ts";
 import { type IngressRequest, mergeSettings } from "./settings.ts";
 import { increment } from "../../../../core/objects/int64.ts";
 
-export type EnableTools = {
+export type EnableTools = SealingTools & {
   nowMs: UnixMs;
   newServiceId: ServiceId;
   /** Encrypted registry credentials for the image. */
@@ -38,7 +39,7 @@ export function enableActions(
 ): StoreAction[] {
   requireLevel(view, INGRESS_LEVEL, "HTTP ingress");
   const { id = "", version = 0, ingress: current } = view.cluster() ?? {};
-  const ingress = mergeSettings(request, current);
+  const ingress = withBinding(view, mergeSettings(request, current), request.ACME || {}, tools);
   const service = proxyServiceOf(view);
   if (!service && view.serviceByName(PROXY_SERVICE_NAME)) {
     throw new ClusterError(

@@ -44,6 +44,8 @@ export const ingressRequestSchema = z.strictObject({
         Email: z.string().max(254).optional(),
         Directory: z.string().max(1_000).optional(),
         CA: z.string().max(CA_LENGTH_MAX).optional(),
+        EABKeyID: z.string().optional(),
+        EABKey: z.string().optional(),
       }),
     ])
     .optional(),
@@ -95,7 +97,13 @@ function mergeAcme(
   // A root that was given for one CA must not be trusted for the next.
   const kept = directoryUrl === current?.directoryUrl ? current.caPem : undefined;
   const caPem = request.CA === undefined ? kept : certificatesIn(request.CA);
-  return { email, directoryUrl, ...(caPem === undefined ? {} : { caPem }) };
+  const binding = directoryUrl === current?.directoryUrl ? current.binding : undefined;
+  return {
+    email,
+    directoryUrl,
+    ...(caPem === undefined ? {} : { caPem }),
+    ...(binding && { binding }),
+  };
 }
 
 /** Returns only the certificates, so that a private key in the same file is not stored. */
@@ -128,6 +136,7 @@ export function settingsInfo({ acme, ...settings }: IngressSettings): IngressSet
           Email: acme.email,
           Directory: acme.directoryUrl,
           ...(acme.caPem === undefined ? {} : { CA: acme.caPem }),
+          ...(acme.binding && { HasEAB: true }),
         }
       : false,
   };

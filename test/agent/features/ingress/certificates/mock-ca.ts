@@ -15,10 +15,16 @@ export type Step =
   | "authz"
   | "challenge"
   | "finalize"
-  | "certificate";
+  | "certificate"
+  | "renewal-info";
 type Override = (step: Step, host: string | undefined) => Response | Promise<Response> | undefined;
-type MockOrder = { host: string; status: string; chain?: string };
-type Payload = { contact?: string[]; identifiers?: { value: string }[]; csr?: string };
+type MockOrder = { host: string; status: string; chain?: string; replaces?: string | undefined };
+type Payload = {
+  contact?: string[];
+  identifiers?: { value: string }[];
+  csr?: string;
+  replaces?: string;
+};
 
 export function problem(
   status: number,
@@ -53,6 +59,8 @@ export async function startMockCa(nowMs: () => number = Date.now) {
     contact: [] as string[],
     /** The hostnames whose validation fails. */
     unresolvable: new Set<string>(),
+    /** The suggested renewal window of every certificate. Without one, the CA has no renewal information. */
+    window: undefined as { start: string; end: string } | undefined,
     override: undefined as Override | undefined,
   };
   const url = (path: string) => `https://127.0.0.1:${server.port}/${path}`;
@@ -110,7 +118,9 @@ export async function startMockCa(nowMs: () => number = Date.now) {
           newNonce: url("nonce"),
           newAccount: url("account"),
           newOrder: url("new-order"),
+          ...(state.window && { renewalInfo: url("renewal-info") }),
         });
+      if (step === "renewal-info") return reply({ suggestedWindow: state.window });
       if (step === "nonce") return reply({});
       if (step === "account") {
         state.contact = body.contact ?? [];
@@ -120,7 +130,10 @@ export async function startMockCa(nowMs: () => number = Date.now) {
         return order
           ? serveOrder(step, Number(id), order, body)
           : problem(404, "malformed", "no such order");
-      const created = { host: host ?? "", status: "pending" };
+      const { replaces } = body;
+      if (replaces && state.orders.some((other) => other.replaces === replaces))
+        return problem(409, "alreadyReplaced", "another order replaces this certificate");
+      const created = { host: host ?? "", status: "pending", replaces };
       const index = state.orders.push(created) - 1;
       return reply(orderBody(index, created), 201, `order/${index}`);
     },

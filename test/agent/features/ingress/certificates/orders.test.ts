@@ -1,5 +1,5 @@
 /** The leader's ACME controller and the real library, against a CA on loopback. */
-import { afterEach, beforeEach, expect, test } from "bun:test";
+import { afterEach, beforeEach, describe, expect, test } from "bun:test";
 import { createAcmeClient } from "../../../../../agent/features/ingress/certificates/acme.ts";
 import { planRenewal } from "../../../../../agent/features/ingress/certificates/admin.ts";
 import { listCertificates } from "../../../../../agent/features/ingress/certificates/list.ts";
@@ -7,6 +7,7 @@ import { certificateSamples } from "../../../../../agent/features/ingress/certif
 import { createEntryBuilder } from "../../../../../agent/features/monitoring/event-log/entries.ts";
 import { planReseal } from "../../../../../agent/platform/sealing/data-keys.ts";
 import { waitFor } from "../../../../../scripts/lab/command.ts";
+import { fullTest } from "../../../../fixtures/full.ts";
 import { problem, startMockCa, type Step } from "./mock-ca.ts";
 import { createScenario, DAY_MS, issuePair, type Scenario } from "./scenario.ts";
 
@@ -88,15 +89,90 @@ test.each<Step>(["order", "challenge", "finalize", "certificate"])(
   },
 );
 
-test("an order that the CA has forgotten is replaced", async () => {
+test("an order continues after transient errors", async () => {
+  const errors = new Map<Step, Response>([
+    ["challenge", problem(404, "malformed", "No such challenge")],
+    ["finalize", problem(403, "orderNotReady", "Order's status is pending")],
+    ["certificate", problem(404, "malformed", "Certificate not found")],
+  ]);
   ca.override = (step) =>
-    step === "order" ? problem(404, "malformed", "no such order") : undefined;
+    ca.steps.indexOf(step) === ca.steps.length - 1 ? errors.get(step) : undefined;
   start(HOST);
-  await untilState(HOST, "failed");
-  ca.override = undefined;
-  s.changeLeader(HOUR_MS);
-  await untilState(HOST, "valid");
-  expect(ca.orders).toHaveLength(2);
+  await until("the outcome", () => events().length);
+  expect(events()).toEqual([expect.stringMatching(/^issued/)]);
+  expect(ca.orders).toHaveLength(1);
+});
+
+for (const [attempts, orderCount] of [
+  [3, 1],
+  [4, 2],
+] as const) {
+  fullTest(
+    `a CA that lacks an order in ${attempts} attempts gets ${orderCount} in all`,
+    async () => {
+      ca.override = (step) =>
+        step === "order" ? problem(404, "malformed", "no such order") : undefined;
+      start(HOST);
+      for (let count = 1; count <= attempts; count += 1) {
+        await until(`failure ${count}`, () => s.record(HOST)?.failure?.count === count);
+        if (count === attempts) ca.override = undefined;
+        s.changeLeader(2 * HOUR_MS);
+      }
+      await untilState(HOST, "valid");
+      expect(ca.orders).toHaveLength(orderCount);
+    },
+  );
+}
+
+describe("renewal information", () => {
+  const suggest = (startDays: number, endDays: number) => {
+    const at = (days: number) => new Date(s.nowMs() + days * DAY_MS).toISOString();
+    ca.window = { start: at(startDays), end: at(endDays) };
+    s.changeLeader(60_000);
+  };
+  const daysLeft = () =>
+    (Date.parse(listCertificates(s.view, s.nowMs())[0]?.RenewsAt ?? "") - s.nowMs()) / DAY_MS;
+  beforeEach(async () => {
+    s.commit([{ type: "update", table: "cluster", id: "cluster", set: { level: 4 } }]);
+    start(HOST);
+    await untilState(HOST, "valid");
+  });
+
+  test("moves a renewal, but neither past the expiry nor into a loop", async () => {
+    suggest(100, 101);
+    await until("the latest time", () => Math.round(daysLeft()) === 75);
+    suggest(40, 41);
+    await until("the suggested time", () => daysLeft() > 39.9 && daysLeft() < 41);
+    suggest(-2, -1);
+    await until("the renewal", () => events().at(-1)?.startsWith("renewed"));
+    expect(events().at(-2)).toStartWith("the CA asks for an earlier renewal");
+    expect(ca.orders[1]?.replaces).toMatch(/^[\w-]+\.[\w-]+$/);
+    suggest(-2, -1);
+    await until("the next window", () => daysLeft() < 1);
+    expect(daysLeft() * 24).toBeCloseTo(3, 0);
+  });
+
+  fullTest("is ignored if it is invalid or unavailable", async () => {
+    for (const response of [undefined, problem(503, "serverInternal", "down")]) {
+      ca.steps.length = 0;
+      ca.override = (step) => (step === "renewal-info" ? response : undefined);
+      suggest(-1, -2);
+      await until("the request", () => ca.steps.includes("renewal-info"));
+      await expectNoRequest();
+      expect(daysLeft()).toBeCloseTo(60, 0);
+      expect(s.status(HOST).needsAttention).toBeUndefined();
+    }
+  });
+
+  fullTest("does not block the retry of a failed renewal", async () => {
+    ca.unresolvable.add(HOST);
+    suggest(-2, -1);
+    await until("the failure", () => s.record(HOST)?.failure);
+    ca.unresolvable.clear();
+    s.changeLeader(HOUR_MS);
+    await until("the renewal", () => events().at(-1)?.startsWith("renewed"));
+    expect(ca.orders.map(({ replaces }) => replaces !== undefined)).toEqual([false, true, false]);
+  });
 });
 
 test("a certificate is renewed when a third of its lifetime is left", async () => {
