@@ -1,4 +1,4 @@
-/** Runs commands in containers of the local Docker Engine, and creates the container in which a restic job runs. */
+/** Runs commands in containers of the local Docker Engine, and creates the container in which restic or lego runs. */
 import { z } from "zod";
 import { ClusterError, reasonOf } from "../../../../core/errors.ts";
 import { engineNameOf, isClusterReference } from "../../../../core/objects/image.ts";
@@ -15,7 +15,7 @@ const PULL_TIMEOUT_MS = 600_000;
 /** How long the engine may take to report an exit code after the command's output has ended. */
 const EXIT_WAIT_MS = 10_000;
 const EXIT_POLL_MS = 20;
-/** A tmpfs in the job's container, which keeps the repository's password off the disk. */
+/** A tmpfs in the job's container, which keeps credentials off the disk. */
 export const RUN_DIR = "/run/shoal-backup";
 
 const created = z.object({ Id: z.string() });
@@ -80,6 +80,8 @@ export async function startCommand(
 }
 
 export type JobContainerSpec = {
+  /** What the image provides, for error messages. */
+  program: string;
   name: string;
   hostname: string;
   image: string;
@@ -159,23 +161,24 @@ export async function provideStoredImage(
   socketPath: string,
   image: string,
   load: (reference: string) => Promise<void>,
+  program = "restic",
 ): Promise<void> {
   if (!isClusterReference(image) || (await hasImage(socketPath, image))) return;
   await load(image).catch((error: unknown) => {
-    throw new ClusterError("docker", `cannot load the restic image ${image}: ${reasonOf(error)}`);
+    throw new ClusterError("docker", `cannot load the ${program} image ${image}: ${reasonOf(error)}`);
   });
 }
 
 async function pullIfMissing(
   socketPath: string,
-  { image, registryAuth }: JobContainerSpec,
+  { program, image, registryAuth }: JobContainerSpec,
   signal: AbortSignal,
 ): Promise<void> {
   if (await hasImage(socketPath, image)) return;
   if (isClusterReference(image)) {
     throw new ClusterError(
       "docker",
-      `the restic image ${image} is not on this host, and only a running cluster can provide it: try again, or use another image`,
+      `the ${program} image ${image} is not on this host, and only a running cluster can provide it: try again, or use another image`,
     );
   }
   // Without a tag, the engine would pull every tag of the image.
@@ -194,6 +197,6 @@ async function pullIfMissing(
   const { message, error } = failure.safeParse(parseJson(lastLine)).data ?? {};
   throw new ClusterError(
     "docker",
-    `cannot pull the restic image ${image}: ${message ?? error ?? lastLine}. Pull it on the node, store it with "shoal image push", or configure another image`,
+    `cannot pull the ${program} image ${image}: ${message ?? error ?? lastLine}. Pull it on the node, store it with "shoal image push", or configure another image`,
   );
 }

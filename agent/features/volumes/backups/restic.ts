@@ -5,13 +5,11 @@ import { isDirectoryRepository } from "../../../../core/objects/backup-labels.ts
 import { parseJson } from "../../../../core/parse-json.ts";
 import type { JobProgress, RepositoryAccess } from "../../../../net/rpc/backup-schemas.ts";
 import { CA_VARIABLE, proxyVariable, secretsOf } from "./connection.ts";
-import { type Command, RUN_DIR, startCommand, startJobContainer } from "./container.ts";
+import { type Command, RUN_DIR, startJobContainer } from "./container.ts";
+import { type Exec, execute, type LineConsumer, type Outcome, shellQuote } from "./execute.ts";
 
 const REPOSITORY_DIR = "/repository";
-const STDERR_LENGTH_MAX = 4_000;
-const LINE_LENGTH_MAX = 1024 * 1024;
 const REASON_LENGTH_MAX = 600;
-const STDOUT_BYTES_MAX = 64 * 1024 * 1024;
 /** How long restic gets to remove its lock after SIGINT. */
 const INTERRUPT_SECONDS = 5;
 /** The exit code of `restic backup` if it has created a snapshot, but could not read some files. */
@@ -65,8 +63,6 @@ const statusLine = z.object({
   bytes_restored: z.number().optional(),
 });
 
-type LineConsumer = (line: string) => boolean;
-export type Outcome = { code: number; stdout: Buffer; stderr: string };
 export type RunOptions = {
   /** Exit codes other than 0 that are not errors. `any` accepts all. */
   allowed?: number[] | "any";
@@ -125,6 +121,7 @@ export async function withRestic<T>(
     ReadOnly: !options.canWrite,
   };
   const spec = {
+    program: "restic",
     name: options.containerName,
     hostname: options.hostname,
     image,
@@ -158,7 +155,7 @@ export async function withRestic<T>(
       ...(CA_VARIABLE in access.env && { SSL_CERT_DIR: `${CA_DIR}:/etc/ssl/certs` }),
     };
     const lines = Object.entries(env).map(
-      ([name, value]) => `${name}='${value.replaceAll("'", "'\\''")}'\n`,
+      ([name, value]) => `${name}=${shellQuote(value)}\n`,
     );
     const restic = createRestic(exec, { ...options, access });
     const written = await exec(["sh", "-c", CONFIGURE], {
@@ -183,78 +180,6 @@ export async function withRestic<T>(
     throw error;
   } finally {
     await container.remove();
-  }
-}
-
-type ExecOptions = {
-  signal: AbortSignal;
-  feed?(command: Command): Promise<void>;
-  /** Receives each line of standard output. Lines for which it returns true are dropped. */
-  consumeLine?: LineConsumer;
-  consumeErrorLine?: LineConsumer | undefined;
-  onStderr?(tail: string): void;
-  onOutput?: RunOptions["onOutput"];
-  stdoutBytesMax?: number | undefined;
-};
-type Exec = (args: string[], options: ExecOptions) => Promise<Outcome>;
-
-/** Returns a function that takes chunks of output, and returns the complete lines that `consume` leaves. */
-function lineFilter(consume: LineConsumer | undefined): (bytes: Uint8Array) => Uint8Array {
-  if (!consume) return (bytes) => bytes;
-  let partialLine = "";
-  return (bytes) => {
-    const lines = (partialLine + Buffer.from(bytes).toString()).split("\n");
-    partialLine = (lines.pop() ?? "").slice(0, LINE_LENGTH_MAX);
-    return Buffer.from(lines.map((line) => (consume(line) ? "" : `${line}\n`)).join(""));
-  };
-}
-
-async function execute(
-  socketPath: string,
-  containerId: string,
-  args: string[],
-  {
-    signal,
-    feed,
-    consumeLine,
-    consumeErrorLine,
-    onStderr,
-    onOutput,
-    stdoutBytesMax = STDOUT_BYTES_MAX,
-  }: ExecOptions,
-): Promise<Outcome> {
-  signal.throwIfAborted();
-  const failed = Promise.withResolvers<never>();
-  failed.promise.catch(() => {});
-  const chunks: Uint8Array[] = [];
-  let [sizeBytes, stderr] = [0, ""];
-  const [filterOutput, filterErrors] = [lineFilter(consumeLine), lineFilter(consumeErrorLine)];
-  const keep = (bytes: Uint8Array) => {
-    sizeBytes += bytes.length;
-    if (sizeBytes <= stdoutBytesMax) chunks.push(bytes);
-    else
-      failed.reject(new ClusterError("docker", `restic printed more than ${stdoutBytesMax} bytes`));
-  };
-  const command = await startCommand(socketPath, containerId, {
-    args,
-    hasInput: feed !== undefined,
-    onStdout: (bytes) =>
-      onOutput ? onOutput(bytes).catch(failed.reject) : keep(filterOutput(bytes)),
-    onStderr: (bytes) => {
-      stderr = (stderr + Buffer.from(filterErrors(bytes)).toString()).slice(-STDERR_LENGTH_MAX);
-      onStderr?.(stderr);
-    },
-  });
-  const abort = () => failed.reject(signal.reason);
-  signal.addEventListener("abort", abort);
-  if (signal.aborted) abort();
-  try {
-    feed?.(command).catch(failed.reject);
-    const code = await Promise.race([command.exitCode(), failed.promise]);
-    return { code, stdout: Buffer.concat(chunks), stderr };
-  } finally {
-    signal.removeEventListener("abort", abort);
-    command.close();
   }
 }
 
