@@ -31,6 +31,7 @@ export const SEAL_CONTEXTS = {
   backupKeys: "backup repository keys",
   acmeAccountKey: "ACME account key",
   acmeBindingKey: "ACME external account key",
+  dnsCredentials: (zone: string) => `DNS credentials of zone ${zone}`,
   certificateKey: (certificateId: string) => `key of certificate ${certificateId}`,
   destinationEndpoint: (destinationId: string) => `endpoint of destination ${destinationId}`,
   secret: (secretId: string) => `secret ${secretId}`,

@@ -12,7 +12,7 @@ import type { ManagerComponents, Member } from "./lifecycle/state.ts";
 /** A node has one table of jobs, whether the leader polls it locally or through a session. */
 const jobTables = new WeakMap<Member, Promise<JobTable>>();
 
-const imageLoader = (host: NodeHost) => async (reference: string) =>
+export const imageLoader = (host: NodeHost) => async (reference: string) =>
   (await host.images.get()).load(reference);
 
 export function backupJobHandler(host: NodeHost, member: Member): JobTable {

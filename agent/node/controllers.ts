@@ -9,6 +9,7 @@ import { meshKeyController } from "../manager/mesh-keys.ts";
 import { operationController } from "../manager/operation-runner.ts";
 import { roleController } from "../manager/role-manager.ts";
 import type { StateCheck } from "../manager/state-check.ts";
+import { imageLoader } from "./backup-wiring.ts";
 import type { Lifecycle } from "./lifecycle/context.ts";
 import { imageRepairController } from "./lifecycle/image-store.ts";
 import type { NodeHost } from "./lifecycle/node-host.ts";
@@ -33,6 +34,7 @@ export function listControllers(
   const { nowMs } = host.clock;
   const notifier = { nodeId, manager, vault, health, nowMs, monotonicMs: () => performance.now() };
   const askProxy = async (id: string) => (await methods.proxies({ nodeId: id })).nodes[0];
+  const engine = { socketPath: host.options.engineSocket, loadImage: imageLoader(host) };
   return [
     member.raft.controller,
     autolockController({ manager, lock, vault, exclusive, reseal: () => host.reseal(member.tls) }),
@@ -48,7 +50,7 @@ export function listControllers(
       isHeld: () => member.identity.isForcePending === true,
     }),
     deploymentController({ manager, tools: () => ({ random, vault, nowMs: nowMs() }) }),
-    certificateController({ manager, vault, askProxy, nowMs, random }),
+    certificateController({ manager, vault, askProxy, engine, nowMs, random }),
     notificationController("leader", notifier),
     notificationController("manager", notifier),
   ];

@@ -1,4 +1,8 @@
 /** Recognizes the hostnames for which an ACME order cannot succeed. */
+import type { DnsZone } from "../objects/certificate.ts";
+import { zoneOf } from "./zones.ts";
+
+export const LETS_ENCRYPT_DIRECTORY = "https://acme-v02.api.letsencrypt.org/directory";
 
 const IP_ADDRESS = /^[\d.]+$|:/;
 const LOCALHOST = /(?:^|\.)localhost$/;
@@ -8,8 +12,13 @@ const NOT_PUBLIC =
 const LETS_ENCRYPT = /^https:\/\/[^/]+\.letsencrypt\.org\//;
 
 /** Returns why the CA at `directoryUrl` cannot issue a certificate for `host`, or undefined if it may be able to. */
-export function whyNotOrderable(host: string, directoryUrl: string): string | undefined {
-  if (host.startsWith("*.")) return "the HTTP-01 challenge cannot validate a wildcard";
+export function whyNotOrderable(
+  host: string,
+  directoryUrl: string,
+  zones?: readonly DnsZone[],
+): string | undefined {
+  if (host.startsWith("*.") && !zoneOf(host, zones))
+    return 'a wildcard is ordered only in a zone from "shoal ingress zone add"';
   if (IP_ADDRESS.test(host)) return "shoal does not order certificates for IP addresses";
   if (LOCALHOST.test(host)) return "a CA cannot reach localhost";
   if (LETS_ENCRYPT.test(directoryUrl) && NOT_PUBLIC.test(host))

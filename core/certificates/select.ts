@@ -10,15 +10,17 @@ export function isIssued(certificate: Certificate): certificate is UsableCertifi
 }
 
 /**
- * Returns a lookup by hostname. It prefers, in this order: a certificate that has not expired, a user's certificate, an
- * exact name to a wildcard, and the later expiry.
+ * Returns a lookup by hostname. It prefers, in this order: a certificate that has not expired, a user's certificate,
+ * one that is being renewed, an exact name to a wildcard, and the later expiry.
  */
 export function createSelector(
   certificates: Iterable<Certificate>,
   nowMs: UnixMs,
 ): CertificateSelector {
-  const rank = ({ issued, source }: UsableCertificate) =>
-    (issued.notAfterMs > nowMs ? 2 : 0) + (source === "user" ? 1 : 0);
+  const rank = ({ issued, source, unusedSinceMs }: UsableCertificate) =>
+    (issued.notAfterMs > nowMs ? 4 : 0) +
+    (source === "user" ? 2 : 0) +
+    (unusedSinceMs === undefined ? 1 : 0);
   const byName = new Map<string, UsableCertificate>();
   for (const certificate of certificates) {
     if (!isIssued(certificate)) continue;

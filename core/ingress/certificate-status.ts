@@ -3,6 +3,7 @@ import { whyNotOrderable } from "../certificates/hostnames.ts";
 import { createOrderLimits } from "../certificates/limits.ts";
 import { isLiveProxyTask } from "../certificates/proxy-tasks.ts";
 import { createSelector } from "../certificates/select.ts";
+import { orderNameOf, zoneOf } from "../certificates/zones.ts";
 import type { UnixMs } from "../ids.ts";
 import {
   type AcmeFailure,
@@ -44,7 +45,7 @@ export function readCertificateStatuses(
   const records = certificatesByName(certificates, "acme");
   const select = createSelector(certificates, nowMs);
   const limits = createOrderLimits(certificates, nowMs);
-  const { ingress, acmeAccount } = view.cluster() ?? {};
+  const { ingress, acmeAccount, dnsZones } = view.cluster() ?? {};
   const proxyTasks = view.tasksByService(view.serviceByName(PROXY_SERVICE_NAME)?.id ?? "");
   const hasProxy = proxyTasks.some(
     (task) => isLiveProxyTask(task) && task.status.state === "running",
@@ -56,19 +57,23 @@ export function readCertificateStatuses(
       const text = `automatic certificates are off; run "shoal ingress enable --acme-email ADDRESS", or ${ADD}`;
       return { state: "none", text };
     }
-    const reason = whyNotOrderable(host, ingress.acme.directoryUrl);
+    const reason = whyNotOrderable(host, ingress.acme.directoryUrl, dnsZones);
     if (reason !== undefined) return { state: "none", text: `${reason}; ${ADD}` };
-    const record = records.get(host);
+    const record = records.get(orderNameOf(host, dnsZones));
     if (record?.failure) return { state: "failed", text: failureText(record.failure, host, nowMs) };
     if (acmeAccount?.failure)
       return { state: "failed", text: failureText(acmeAccount.failure, host, nowMs) };
     if (record?.order) return { state: "pending", text: "an order is in progress" };
-    if (!hasProxy) {
+    const zone = zoneOf(host, dnsZones);
+    if (!hasProxy && !zone) {
       const text = `the order waits for a running proxy; see "shoal why ${PROXY_SERVICE_NAME}"`;
       return { state: "pending", text };
     }
     const obstacle = limits.obstacle(record, stack ?? record?.stack ?? "");
-    return { state: "pending", text: obstacle ?? "an order is about to begin" };
+    const next = zone
+      ? "a DNS-01 order is in progress or about to begin"
+      : "an order is about to begin";
+    return { state: "pending", text: obstacle ?? next };
   };
 
   return (host, stack) => {
@@ -104,8 +109,9 @@ function failureText(
   host: string,
   nowMs: UnixMs,
 ): string {
+  const argument = host.startsWith("*") ? `'${host}'` : host;
   const next = `${message}. The next attempt is ${retryAtMs > nowMs ? `in ${roughDuration(retryAtMs - nowMs)}` : "due"}`;
   return (mustWaitUntilMs ?? 0) <= nowMs
-    ? `${next}; to retry now, run "shoal ingress cert renew ${host}"`
+    ? `${next}; to retry now, run "shoal ingress cert renew ${argument}"`
     : `${next}, because the CA has asked shoal to wait`;
 }

@@ -26,6 +26,8 @@ export type AcmeOrder = {
   url: string;
   directoryUrl: string;
   sealedKey: string;
+  /** True if `url` is that of an issued certificate, which lego failed to download. */
+  isIssued?: true;
   /** The number of attempts that have ended with a transient error. */
   missCount?: number;
 };
@@ -33,6 +35,8 @@ export type AcmeOrder = {
 export type AcmeFailure = {
   /** The reason, and the remedy if there is one. */
   message: string;
+  /** lego's own error. Only admins see it, because it can quote any response of a DNS provider. */
+  detail?: string;
   /** The number of consecutive failures. */
   count: number;
   retryAtMs: UnixMs;
@@ -72,6 +76,20 @@ export type AcmeAccount = {
   registration?: { url: string; settingsDigest: string };
   /** A failure that pauses all orders, such as an unreachable CA. */
   failure?: AcmeFailure;
+};
+
+/** A domain whose certificates are validated with DNS-01. */
+export type DnsZone = {
+  name: string;
+  /** lego's code for the DNS provider. */
+  provider: string;
+  /** lego's environment variables as JSON, encrypted with the cluster's data key. */
+  sealedKey: string;
+  /** Absent for the default image, which changes with shoal's version. */
+  image?: string;
+  resolvers: string[];
+  /** Changes with the settings, but not when they are encrypted again. */
+  revision: string;
 };
 
 /** Indexes the certificates of one source by name. A name is unique within its source. */

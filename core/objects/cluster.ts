@@ -2,7 +2,7 @@ import type { UnixMs } from "../ids.ts";
 import type { Labels, Nanoseconds, ObjectMeta } from "./object-meta.ts";
 import type { LogDriver } from "./task.ts";
 import type { BackupTimer, ClusterBackup, RepositoryCheck } from "./backup.ts";
-import type { AcmeAccount } from "./certificate.ts";
+import type { AcmeAccount, DnsZone } from "./certificate.ts";
 import type { IngressSettings } from "./ingress.ts";
 import type { Recovery } from "./recovery.ts";
 import type { RevocationList } from "./revocation.ts";
@@ -107,6 +107,7 @@ export type Cluster = ObjectMeta & {
   revocations?: RevocationList;
   ingress?: IngressSettings;
   acmeAccount?: AcmeAccount;
+  dnsZones?: DnsZone[];
 };
 
 /**

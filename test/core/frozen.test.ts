@@ -47,6 +47,7 @@ const PINNED = {
   "SEAL_CONTEXTS.backupKeys": "backup repository keys",
   "SEAL_CONTEXTS.acmeAccountKey": "ACME account key",
   "SEAL_CONTEXTS.acmeBindingKey": "ACME external account key",
+  "SEAL_CONTEXTS.dnsCredentials": "DNS credentials of zone $1",
   "SEAL_CONTEXTS.certificateKey": "key of certificate $1",
   "SEAL_CONTEXTS.destinationEndpoint": "endpoint of destination $1",
   "SEAL_CONTEXTS.proxyCertificate": "proxy certificate $1",

@@ -17,6 +17,7 @@ import { EVENT_ROUTES } from "./docker/events.ts";
 import { IMAGE_ROUTES } from "./images/images.ts";
 import { INGRESS_ROUTES } from "./ingress/ingress.ts";
 import { INGRESS_CERTIFICATE_ROUTES } from "./ingress/ingress-certificates.ts";
+import { INGRESS_ZONE_ROUTES } from "./ingress/ingress-zones.ts";
 import { IMPORT_ROUTES } from "./import/import.ts";
 import { JOB_RUNS_ROUTE } from "./monitoring/job-runs.ts";
 import { LOG_ROUTES } from "./monitoring/logs.ts";
@@ -61,6 +62,7 @@ export const ALL_ROUTES: readonly ServedRoute[] = [
   ...IMAGE_ROUTES,
   ...INGRESS_ROUTES,
   ...INGRESS_CERTIFICATE_ROUTES,
+  ...INGRESS_ZONE_ROUTES,
   ...IMPORT_ROUTES,
   JOB_RUNS_ROUTE,
   ...LOG_ROUTES,

@@ -4,6 +4,7 @@
  */
 import type { Command } from "commander";
 import { ClusterError } from "../../../core/errors.ts";
+import acme from "../../manual/acme.md" with { type: "text" };
 import alerts from "../../manual/alerts.md" with { type: "text" };
 import api from "../../manual/api.md" with { type: "text" };
 import architecture from "../../manual/architecture.md" with { type: "text" };
@@ -77,6 +78,7 @@ export const PAGES: Record<Topic, string> = {
   metrics,
   alerts,
   "ingress-proxy": ingressProxy,
+  acme,
   failures,
   "data-safety": dataSafety,
   recovery,

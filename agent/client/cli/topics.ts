@@ -20,6 +20,7 @@ export const TOPIC_GROUPS = {
     "metrics",
     "alerts",
     "ingress-proxy",
+    "acme",
     "failures",
     "data-safety",
     "limits",

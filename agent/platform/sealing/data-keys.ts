@@ -104,12 +104,14 @@ function* resealCandidates(
       const backup = cluster.backup && resealedBackup(vault, cluster.backup);
       const acmeAccount = resealedKey(vault, SEAL_CONTEXTS.acmeAccountKey, cluster.acmeAccount);
       const ingress = resealedIngress(vault, cluster);
+      const dnsZones = resealedZones(vault, cluster);
       const set = {
         ...fields,
         ...(meshKeys ? { meshKeys } : {}),
         ...(backup ? { backup } : {}),
         ...(acmeAccount ? { acmeAccount } : {}),
         ...(ingress ? { ingress } : {}),
+        ...(dnsZones ? { dnsZones } : {}),
       };
       if (Object.keys(set).length === 0) return undefined;
       return { type: "update", table: "cluster", id, ifVersion: version, set };
@@ -193,6 +195,13 @@ function resealedIngress(vault: Vault, { ingress }: Cluster): Cluster["ingress"]
   if (!ingress?.acme) return undefined;
   const binding = resealedKey(vault, SEAL_CONTEXTS.acmeBindingKey, ingress.acme.binding);
   return binding && { ...ingress, acme: { ...ingress.acme, binding } };
+}
+
+function resealedZones(vault: Vault, { dnsZones = [] }: Cluster): Cluster["dnsZones"] {
+  if (dnsZones.every(({ sealedKey }) => vault.isCurrent(sealedKey))) return undefined;
+  return dnsZones.map(
+    (zone) => resealedKey(vault, SEAL_CONTEXTS.dnsCredentials(zone.name), zone) ?? zone,
+  );
 }
 
 function resealedBackup(vault: Vault, backup: ClusterBackup): ClusterBackup | undefined {

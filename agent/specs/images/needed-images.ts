@@ -1,4 +1,5 @@
 /** Decides which images the cluster may still need. No I/O. */
+import { DEFAULT_LEGO_IMAGE } from "../../../core/certificates/zones.ts";
 import { referencesOf } from "../../../core/objects/project-files.ts";
 import { DEFAULT_RESTIC_IMAGE } from "../../../core/objects/backup-labels.ts";
 import { engineNameOf, parseClusterReference } from "../../../core/objects/image.ts";
@@ -42,7 +43,7 @@ function* imageUses(
   }
 }
 
-/** Like `imageUses`, with the images that run backups. */
+/** Like `imageUses`, with the images that run backups and DNS-01 orders. */
 function* allUses(
   view: ClusterView,
   hasRollbacks = true,
@@ -57,6 +58,8 @@ function* allUses(
   yield* imageUses(view, imagesOf, hasRollbacks);
   const image = view.cluster()?.backup?.image;
   if (image !== undefined) yield [image, "the backup of the cluster state"];
+  for (const zone of view.cluster()?.dnsZones ?? [])
+    yield [zone.image ?? DEFAULT_LEGO_IMAGE, `DNS zone ${zone.name}`];
 }
 
 /** Returns the images that an engine should keep. */

@@ -136,6 +136,7 @@ const RULES: [Access, Kind, string[]][] = [
       "GET,POST,DELETE /shoal/v1/revocations",
       "GET,POST,DELETE /shoal/v1/ingress/certificates",
       "POST /shoal/v1/ingress/certificates/renew",
+      "GET,POST,DELETE /shoal/v1/ingress/zones",
       "GET /shoal/v1/destinations",
       "PUT,DELETE /shoal/v1/destinations/:id",
       "POST /shoal/v1/destinations/:id/test",

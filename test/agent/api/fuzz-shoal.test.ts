@@ -445,6 +445,12 @@ const hostile: (() => Call)[] = [
     ]),
   }),
   () => ({ method: "DELETE", path: `/shoal/v1/ingress/certificates?name=${oddName()}` }),
+  () => ({ method: "DELETE", path: `/shoal/v1/ingress/zones?name=${oddName()}` }),
+  () => ({
+    method: "POST",
+    path: "/shoal/v1/ingress/zones",
+    body: pick([badText(), asJson({ Name: oddName(), Provider: "exec", Credentials: oddName() })]),
+  }),
   () => ({
     method: "POST",
     path: "/shoal/v1/ingress/certificates/renew",

@@ -46,6 +46,7 @@ const NOT_RUN = new Map([
   ],
   ["shoal deploy --canary 1", "needs two versions of a stack: test/lab/deploy/canary.test.ts"],
   ["shoal ingress enable", "needs an image and a CA: test/lab/ingress/ingress.test.ts"],
+  ["shoal ingress zone", "needs a DNS server: test/lab/ingress/wildcards.test.ts"],
   ["shoal ingress cert", "needs a CA: test/lab/ingress/certificates.test.ts"],
   ["shoal alerts destination add", "needs receivers: test/lab/monitoring/notifications.test.ts"],
   ["shoal import", "needs Docker Swarm: test/lab/import/import.test.ts"],

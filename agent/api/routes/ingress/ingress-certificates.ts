@@ -158,7 +158,7 @@ export const INGRESS_CERTIFICATE_ROUTES = [
   }),
 ];
 
-async function change<Result>(
+export async function change<Result>(
   context: ApiContext,
   plan: (view: ClusterView) => { actions: StoreAction[]; result: Result },
 ): Promise<Result> {

@@ -1,4 +1,4 @@
-/** Defines `shoal ingress cert`. */
+/** Defines `shoal ingress cert` and `shoal ingress zone`. */
 import type { Command } from "commander";
 import { clientAction, runWithClient, withEndpoint } from "../common/endpoint-options.ts";
 import type { CertFlags } from "./ingress-certs.ts";
@@ -37,4 +37,35 @@ export function addIngressCertCommands(ingress: Command): void {
     .option("-d, --detach", "Do not wait for the orders")
     .option("--json", "Print JSON")
     .action(clientAction("changes", async () => (await load()).renewCertificates));
+  addZoneCommands(ingress);
+}
+
+function addZoneCommands(ingress: Command): void {
+  const zone = ingress
+    .command("zone")
+    .description("Obtain wildcard certificates through a DNS provider");
+  const load = () => import("./ingress-zones.ts");
+
+  withEndpoint(zone.command("add"))
+    .description(
+      "Validate a domain and all hostnames below it with DNS-01, or replace its settings",
+    )
+    .argument("<domain>", "Domain name, such as example.com")
+    .requiredOption("--provider <code>", "lego's code for the DNS provider, such as cloudflare")
+    .requiredOption("--credentials-file <file>", "File with the provider's variables as NAME=VALUE")
+    .option("--resolver <address...>", "DNS servers for lego's lookups (default: the leader's)")
+    .option("--image <image>", "Image with lego 4 and sh (default: the official image)")
+    .option("-d, --detach", "Do not wait for the wildcard certificate")
+    .option("--json", "Print JSON")
+    .action(clientAction("changes", async () => (await load()).addZone));
+  withEndpoint(zone.command("ls"))
+    .description("List the zones")
+    .option("--json", "Print JSON")
+    .action(clientAction("reads", async () => (await load()).listZones));
+  withEndpoint(zone.command("rm"))
+    .description("Remove a zone and its credentials")
+    .argument("<domain>", "Name of the zone")
+    .option("--force", "Remove it even if it has routes")
+    .option("--json", "Print JSON")
+    .action(clientAction("changes", async () => (await load()).removeZone));
 }

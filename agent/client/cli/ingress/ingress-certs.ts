@@ -102,16 +102,27 @@ export async function removeCertificate(
 export async function renewCertificates(
   api: ApiClient,
   hostname: string | undefined,
-  { detach, json }: CertFlags,
+  flags: CertFlags,
 ): Promise<void> {
   const renewal = await requestRenewal(api, hostname);
-  const hostnames = new Set(renewal.Hostnames);
-  if (!json) {
+  if (!flags.json) {
     for (const warning of renewal.Warnings) printError(`Warning: ${warning}`);
     print(
-      hostnames.size === 0 ? "No order needs a retry" : `Ordering ${renewal.Hostnames.join(", ")}`,
+      renewal.Hostnames.length === 0
+        ? "No order needs a retry"
+        : `Ordering ${renewal.Hostnames.join(", ")}`,
     );
   }
+  await followOrders(api, new Set(renewal.Hostnames), flags, { Warnings: renewal.Warnings });
+}
+
+/** Waits for the orders and prints their outcome. `fields` are added to the JSON output. */
+export async function followOrders(
+  api: ApiClient,
+  hostnames: ReadonlySet<string>,
+  { detach, json }: CertFlags,
+  fields: object,
+): Promise<void> {
   const fetchOrdered = async () =>
     (await fetchCertificates(api)).filter(
       ({ Name, Source }) => Source !== "user" && hostnames.has(Name),
@@ -122,12 +133,12 @@ export async function renewCertificates(
     fetchOrdered,
     (all) => !all.some((it) => it.IsOrdering),
   );
-  if (json) printJson({ Certificates: certificates, Warnings: renewal.Warnings });
+  if (json) printJson({ Certificates: certificates, ...fields });
   if (detach) return;
   const problems = certificates.flatMap(({ Name, IsOrdering, Problem, ExpiresAt }) => {
+    const unfinished = `The order for ${Name} has not finished yet: follow it with "shoal ingress cert ls"`;
+    if (IsOrdering) return [Problem ?? [], unfinished].flat();
     if (Problem !== undefined) return [Problem];
-    if (IsOrdering)
-      return [`The order for ${Name} has not finished yet: follow it with "shoal ingress cert ls"`];
     if (!json) print(`Obtained a certificate for ${Name}, valid until ${timeText(ExpiresAt)}`);
     return [];
   });

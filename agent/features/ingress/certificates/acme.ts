@@ -15,7 +15,7 @@ const REQUEST_TIMEOUT_MS = 30_000;
 const RESPONSE_BYTES_MAX = 256 * 1024;
 const DETAIL_LENGTH_MAX = 400;
 /** The longest period of Let's Encrypt's rate limits is a week. */
-const RETRY_AFTER_MS_MAX = 8 * 86_400_000;
+export const RETRY_AFTER_MS_MAX = 8 * 86_400_000;
 
 const directorySchema = z.object({ renewalInfo: z.string().startsWith("https://") });
 const problemSchema = z.object({ type: z.string().catch(""), detail: z.string().catch("") });

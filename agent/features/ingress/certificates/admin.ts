@@ -3,6 +3,7 @@ import { X509Certificate } from "node:crypto";
 import { whyNotOrderable } from "../../../../core/certificates/hostnames.ts";
 import { createSelector, hasUserCertificate } from "../../../../core/certificates/select.ts";
 import { updateCertificate } from "../../../../core/certificates/update.ts";
+import { orderNameOf, wantedNames } from "../../../../core/certificates/zones.ts";
 import { ClusterError, refusal } from "../../../../core/errors.ts";
 import { SEAL_CONTEXTS } from "../../../../core/frozen.ts";
 import { newId, type UnixMs } from "../../../../core/ids.ts";
@@ -29,7 +30,7 @@ type Described = ReturnType<typeof describeCertificate>;
 export type CertificateAddition = Described & { IsReplaced: boolean; Warnings: string[] };
 export type CertificateRemoval = Described;
 export type CertificateRenewal = { Hostnames: string[]; Warnings: string[] };
-type Planned<Result> = { actions: StoreAction[]; result: Result };
+export type Planned<Result> = { actions: StoreAction[]; result: Result };
 
 /** Adds a certificate, or replaces the one with the same name in a single update. */
 export function planAddition(
@@ -164,7 +165,8 @@ export function planRenewal(
   const select = createSelector(certificates, nowMs);
   const records = certificatesByName(certificates, "acme");
   const hosts = routedHosts(view);
-  if (host !== undefined && !hosts.has(host))
+  const wanted = wantedNames(hosts, cluster.dnsZones, select, nowMs);
+  if (host !== undefined && !hosts.has(host) && !wanted.has(host))
     throw new ClusterError(
       "not-found",
       `Cannot renew ${host}: no route with TLS has this hostname; see "shoal ingress ls"`,
@@ -172,7 +174,8 @@ export function planRenewal(
   const obstacleOf = (name: string) =>
     hasUserCertificate(select, name, nowMs)
       ? `it uses the added certificate ${select(name)?.name}; replace that with "shoal ingress cert add"`
-      : (whyNotOrderable(name, settings.directoryUrl) ?? waitOf(records.get(name)?.failure));
+      : (whyNotOrderable(name, settings.directoryUrl, cluster.dnsZones) ??
+        waitOf(records.get(name)?.failure));
   const isUnfinished = (name: string) => records.get(name)?.failure !== undefined || !select(name);
 
   const planned: Planned<CertificateRenewal> = {
@@ -180,8 +183,8 @@ export function planRenewal(
     result: { Hostnames: [], Warnings: [] },
   };
   for (const name of host === undefined
-    ? hosts.keys().filter(isUnfinished).take(RETRIED_MAX)
-    : [host]) {
+    ? wanted.keys().filter(isUnfinished).take(RETRIED_MAX)
+    : [hasUserCertificate(select, host, nowMs) ? host : orderNameOf(host, cluster.dnsZones)]) {
     const [obstacle, record] = [obstacleOf(name), records.get(name)];
     if (obstacle !== undefined && host !== undefined) throw refuse(obstacle);
     if (obstacle !== undefined) planned.result.Warnings.push(`Skipped ${name}: ${obstacle}`);

@@ -64,13 +64,18 @@ function createRound(context: AcmeContext, wake: () => void): () => Promise<Unix
   const { catalog, manager, settings, signal, nowMs } = context;
   const busy = new Set<string>();
   const areProxiesReady = createProxyCheck(context);
-  const plan = () => {
+  const plan = (isDnsOnly = false) => {
     const account = catalog.cluster()?.acmeAccount;
     const pauseEndMs = account ? pauseEndOf(account, context) : 0;
     // After an outage, a single order finds out whether the CA is back.
     const concurrency = account?.failure ? 1 : CONCURRENT_ORDERS_MAX;
     const ordersMax = pauseEndMs > nowMs() ? 0 : concurrency - busy.size;
-    const state = { certificates: catalog.certificates(), hosts: catalog.hosts() };
+    const state = {
+      certificates: catalog.certificates(),
+      hosts: catalog.hosts(),
+      zones: catalog.cluster()?.dnsZones,
+      isDnsOnly,
+    };
     return {
       account,
       pauseEndMs,
@@ -91,9 +96,10 @@ function createRound(context: AcmeContext, wake: () => void): () => Promise<Unix
       if (account.failure && nowMs() - pauseEndMs > STALE_FAILURE_MS) await resumeAccount(context);
       return wakeAtMs;
     }
-    if (!(await areProxiesReady(account.thumbprint))) return nowMs() + PROXY_POLL_MS;
+    const needsProxies = orders.some(({ zone }) => !zone);
+    const isReady = needsProxies && (await areProxiesReady(account.thumbprint));
     // A running order may have met a rate limit while the proxies were queried.
-    for (const due of signal.aborted ? [] : plan().orders) {
+    for (const due of signal.aborted ? [] : plan(!isReady).orders) {
       busy.add(due.host);
       void runOrder(context, account, due)
         .catch((error: unknown) => recover(context, error))
@@ -102,7 +108,7 @@ function createRound(context: AcmeContext, wake: () => void): () => Promise<Unix
           wake();
         });
     }
-    return wakeAtMs;
+    return needsProxies && !isReady ? nowMs() + PROXY_POLL_MS : wakeAtMs;
   };
 }
 

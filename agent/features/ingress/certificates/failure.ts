@@ -14,17 +14,6 @@ const REJECTION_DELAY_MS = { first: 60_000, max: 6 * HOUR_MS };
 /** Let's Encrypt allows five failed validations per hostname and hour. The fifth is left for an admin's retry. */
 const ORDERS_PER_HOUR_MAX = 4;
 
-/** The CA has not finished an order in time. */
-export class SlowOrderError extends Error {
-  override name = "SlowOrderError";
-  readonly retryAfterMs: number | undefined;
-
-  constructor(retryAfterMs: number | undefined) {
-    super("the CA has not completed the order yet");
-    this.retryAfterMs = retryAfterMs;
-  }
-}
-
 /**
  * - `outage`: the CA is unreachable or unavailable for the whole account. The order is resumed later.
  * - `account-lost`: the CA does not know the account, which must be registered again.
@@ -32,7 +21,23 @@ export class SlowOrderError extends Error {
  * - `rejected`: the order has failed, and the next attempt needs a new one.
  */
 export type FailureKind = "outage" | "account-lost" | "delayed" | "rejected";
-export type Diagnosis = { kind: FailureKind; message: string; retryAfterMs: number | undefined };
+export type Diagnosis = {
+  kind: FailureKind;
+  message: string;
+  retryAfterMs: number | undefined;
+  detail?: string;
+};
+
+/** A failure whose meaning is already known. */
+export class DiagnosedError extends Error {
+  override name = "DiagnosedError";
+  readonly diagnosis: Diagnosis;
+
+  constructor(diagnosis: Diagnosis) {
+    super(diagnosis.message);
+    this.diagnosis = diagnosis;
+  }
+}
 
 /**
  * Reports whether an error about an existing order may end by itself. Let's Encrypt reads from replicas, which can lack
@@ -44,8 +49,7 @@ export function isTransient(error: unknown): error is AcmeError {
 }
 
 export function diagnose(error: unknown, host: string): Diagnosis {
-  if (error instanceof SlowOrderError)
-    return { kind: "delayed", message: error.message, retryAfterMs: error.retryAfterMs };
+  if (error instanceof DiagnosedError) return error.diagnosis;
   if (!(error instanceof AcmeError)) {
     const remedy =
       "check that the managers can reach --acme-directory, and for a private CA, --acme-ca";
@@ -122,12 +126,13 @@ export function hostFailure(
 }
 
 function failureOf(
-  { message, retryAfterMs }: Diagnosis,
+  { message, retryAfterMs, detail }: Diagnosis,
   { settings, nowMs, previous }: Circumstances,
   retryAtMs: UnixMs,
 ): AcmeFailure {
   return {
     message,
+    ...(detail && { detail }),
     count: (previous?.count ?? 0) + 1,
     retryAtMs: Math.ceil(Math.max(retryAtMs, nowMs + (retryAfterMs ?? 0))),
     ...(retryAfterMs === undefined ? {} : { mustWaitUntilMs: nowMs + retryAfterMs }),

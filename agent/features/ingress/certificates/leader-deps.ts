@@ -15,6 +15,8 @@ export type LeaderDeps = {
   askProxy(
     nodeId: string,
   ): Promise<{ isServing: boolean; acmeThumbprint?: string | undefined } | undefined>;
+  /** This node's Docker Engine, which runs lego. `loadImage` gives it an image that the cluster stores. */
+  engine: { socketPath: string; loadImage(reference: string): Promise<void> };
   nowMs(): UnixMs;
   random: Random;
   log: Logger;

@@ -1,5 +1,6 @@
 /** Describes the certificates for `shoal ingress cert ls`. The result contains no keys. */
 import { createSelector, hasUserCertificate } from "../../../../core/certificates/select.ts";
+import { orderNameOf, wantedNames } from "../../../../core/certificates/zones.ts";
 import type { UnixMs } from "../../../../core/ids.ts";
 import { readCertificateStatuses } from "../../../../core/ingress/certificate-status.ts";
 import { type Certificate, certificatesByName } from "../../../../core/objects/certificate.ts";
@@ -18,29 +19,35 @@ export function listCertificates(view: ClusterView, nowMs: UnixMs): CertificateI
   const records = certificatesByName(certificates, "acme");
   const statusOf = readCertificateStatuses(view, nowMs);
   const hosts = routedHosts(view);
-  const { ingress, acmeAccount } = view.cluster() ?? {};
+  const { ingress, acmeAccount, dnsZones } = view.cluster() ?? {};
   const isCaUnusable = !ingress?.acme || acmeAccount?.failure !== undefined;
-  const users = Map.groupBy(hosts.keys(), (host) => select(host) ?? records.get(host));
+  const wanted = wantedNames(hosts, dnsZones, select, nowMs);
+  const users = Map.groupBy(hosts.keys(), (host) => select(host)?.id);
+  const dependents = Map.groupBy(
+    hosts.keys().filter((host) => !hasUserCertificate(select, host, nowMs)),
+    (host) => orderNameOf(host, dnsZones),
+  );
 
-  const missing = (users.get(undefined) ?? []).map((host): CertificateInfo => {
-    const { state, message } = statusOf(host, hosts.get(host));
-    return {
-      Name: host,
-      Hostnames: [host],
-      State: state,
-      UsedBy: [host],
-      IsOrdering: state === "pending",
-      Problem: message,
-    };
-  });
+  const missing = [...wanted]
+    .filter(([name]) => !records.has(name) && !select(name))
+    .map(([name, stack]): CertificateInfo => {
+      const { state, message } = statusOf(name, stack);
+      return {
+        Name: name,
+        Hostnames: [name],
+        State: state,
+        UsedBy: dependents.get(name) ?? [],
+        IsOrdering: state === "pending",
+        Problem: message,
+      };
+    });
   const stored = certificates.map((certificate): CertificateInfo => {
-    const { name, issued, order, isRenewalRequested, source } = certificate;
-    const isRenewed =
-      source === "acme" && hosts.has(name) && !hasUserCertificate(select, name, nowMs);
-    const UsedBy = isRenewed ? [name] : (users.get(certificate) ?? []);
-    const [host] = UsedBy;
-    const status = host === undefined ? undefined : statusOf(host, hosts.get(host));
-    const isBlocked = certificate.failure !== undefined || isCaUnusable;
+    const { name, issued, order, failure, isRenewalRequested, source } = certificate;
+    const isRenewed = source === "acme" && wanted.has(name);
+    const UsedBy = (isRenewed ? dependents.get(name) : users.get(certificate.id)) ?? [];
+    const host = isRenewed ? name : UsedBy[0];
+    const status = host === undefined ? undefined : statusOf(host, wanted.get(host));
+    const isBlocked = failure !== undefined || isCaUnusable;
     const isWanted = !issued || order !== undefined || isRenewalRequested === true;
     return {
       ...describeCertificate(certificate),
@@ -49,7 +56,7 @@ export function listCertificates(view: ClusterView, nowMs: UnixMs): CertificateI
       ...(isRenewed && issued ? { RenewsAt: new Date(renewalTimeOf(issued)).toISOString() } : {}),
       IsOrdering: isRenewed && isWanted && !isBlocked,
       ...(status && (status.state !== "valid" || status.needsAttention)
-        ? { Problem: status.message }
+        ? { Problem: `${status.message}${failure?.detail ? `. lego: ${failure.detail}` : ""}` }
         : {}),
     };
   });

@@ -2,6 +2,7 @@
 import { type Authorization, crypto as acmeCrypto, type Order } from "acme-client";
 import { recentOrders } from "../../../../core/certificates/limits.ts";
 import { type CertificateChange, updateCertificate } from "../../../../core/certificates/update.ts";
+import { zoneOf } from "../../../../core/certificates/zones.ts";
 import { ClusterError, reasonOf } from "../../../../core/errors.ts";
 import { SEAL_CONTEXTS } from "../../../../core/frozen.ts";
 import { newId, type UnixMs } from "../../../../core/ids.ts";
@@ -12,8 +13,9 @@ import type {
 } from "../../../../core/objects/certificate.ts";
 import { type AcmeContext, clientOf, pauseAccount, resumeAccount } from "./account.ts";
 import { type AcmeClient, AcmeError, shorten } from "./acme.ts";
-import { diagnose, hostFailure, isTransient, SlowOrderError } from "./failure.ts";
+import { DiagnosedError, diagnose, hostFailure, isTransient } from "./failure.ts";
 import { readKeyPair } from "./key-pair.ts";
+import { runLego } from "./lego.ts";
 import { pause } from "./pause.ts";
 import type { DueOrder } from "./plan.ts";
 import { renewalIdOf } from "./renewal-info.ts";
@@ -24,6 +26,7 @@ const POLL_DELAY_MS = { first: 250, max: 5_000 };
 const REPEATS_MAX = 3;
 /** An order outlasts this many such attempts, because a new one may count against the CA's limit on certificates. */
 const MISSES_MAX = 3;
+const NAMED_ATTEMPTS_MAX = 2;
 
 /**
  * Obtains the certificate, or records why that failed.
@@ -34,20 +37,51 @@ export async function runOrder(
   account: AcmeAccount,
   due: DueOrder,
 ): Promise<void> {
+  const { catalog } = context;
+  const ended = new AbortController();
+  // The outcome of an order with a zone's former settings must not delay the next one.
+  catalog.onChange(() => {
+    if (zoneOf(due.host, catalog.cluster()?.dnsZones)?.revision !== due.zone?.revision)
+      ended.abort();
+  }, ended.signal);
+  const signal = AbortSignal.any([context.signal, ended.signal]);
+  await attempt({ ...context, signal }, account, due).finally(() => ended.abort());
+}
+
+async function attempt(context: AcmeContext, account: AcmeAccount, due: DueOrder): Promise<void> {
   const { manager, settings, signal, nowMs, log } = context;
-  const { host, record } = due;
+  const { host, record, zone } = due;
   const acme = clientOf(context, account);
   const { id, orderedAtMs } = await begin(context, due);
   const save = async (change: CertificateChange) => {
     if (!signal.aborted) await manager.propose([updateCertificate({ id }, change)]);
   };
   let order = record?.order;
+  const obtain = async (): Promise<IssuedCertificate> => {
+    if (order) return complete(context, acme, { id, host, order });
+    const { directoryUrl } = settings;
+    const key = await acmeCrypto.createPrivateEcdsaKey();
+    const own = {
+      directoryUrl,
+      sealedKey: context.vault.seal(SEAL_CONTEXTS.certificateKey(id), key),
+    };
+    // Naming the predecessor is optional, so a CA that fails on it must not block the renewal.
+    const isNamed = (record?.failure?.count ?? 0) < NAMED_ATTEMPTS_MAX;
+    const current =
+      isNamed && record?.issued?.directoryUrl === directoryUrl ? record.issued : undefined;
+    if (zone) {
+      const [, csr] = await acmeCrypto.createCsr({ altNames: [host] }, key);
+      const replacedPem = current?.chainPem;
+      const result = await runLego(context, { account, zone, host, csr, replacedPem });
+      if ("chain" in result)
+        return { ...checkChain(result.chain, key, { host, nowMs: nowMs() }), ...own };
+      order = { url: result.url, isIssued: true, ...own };
+    } else order = { url: await createOrder(acme, host, current), ...own };
+    await save({ order });
+    return complete(context, acme, { id, host, order });
+  };
   try {
-    if (!order) {
-      order = await createOrder(context, acme, { id, host }, record?.issued);
-      await save({ order });
-    }
-    const issued = await complete(context, acme, { id, host, order });
+    const issued = await obtain();
     const event = `${record?.issued ? "renewed" : "issued"} by ${issued.issuer}, valid until ${new Date(issued.notAfterMs).toISOString()}`;
     await save({
       issued,
@@ -103,22 +137,15 @@ async function begin({ manager, random, nowMs }: AcmeContext, { host, stack, rec
 
 type Subject = { id: string; host: string };
 
+/** Returns the URL of a new order. `current` is the certificate of the same CA that it replaces. */
 async function createOrder(
-  { vault, settings }: AcmeContext,
   { client, renewalInfoUrl }: AcmeClient,
-  { id, host }: Subject,
+  host: string,
   current: IssuedCertificate | undefined,
-): Promise<AcmeOrder> {
-  const sealedKey = vault.seal(
-    SEAL_CONTEXTS.certificateKey(id),
-    await acmeCrypto.createPrivateEcdsaKey(),
-  );
+): Promise<string> {
   const request = { identifiers: [{ type: "dns", value: host }] };
   // Let's Encrypt exempts an order that names its predecessor from the rate limits.
-  const replaces =
-    current?.directoryUrl === settings.directoryUrl && (await renewalInfoUrl())
-      ? renewalIdOf(current)
-      : undefined;
+  const replaces = current && (await renewalInfoUrl()) ? renewalIdOf(current) : undefined;
   const { url } = await client
     .createOrder({ ...request, ...(replaces && { replaces }) })
     .catch((error: unknown) => {
@@ -126,13 +153,13 @@ async function createOrder(
       if (!replaces || diagnose(error, host).kind !== "rejected") throw error;
       return client.createOrder(request);
     });
-  return { url, directoryUrl: settings.directoryUrl, sealedKey };
+  return url;
 }
 
 async function complete(
   context: AcmeContext,
   acme: AcmeClient,
-  { id, host, order: { url, sealedKey, directoryUrl } }: Subject & { order: AcmeOrder },
+  { id, host, order: { url, sealedKey, directoryUrl, isIssued } }: Subject & { order: AcmeOrder },
 ): Promise<IssuedCertificate> {
   const { client } = acme;
   const key = Buffer.from(context.vault.open(SEAL_CONTEXTS.certificateKey(id), sealedKey));
@@ -140,6 +167,7 @@ async function complete(
   const requested = new Set<string>();
   /** Takes one step. Returns the chain once there is one. */
   const advance = async () => {
+    if (isIssued) return client.getCertificate({ status: "valid", certificate: url } as Order);
     const order = await client.getOrder({ url } as Order);
     if (order.status === "valid") return client.getCertificate(order);
     if (order.status === "ready") {
@@ -195,7 +223,12 @@ function createPoller(signal: AbortSignal) {
   let delayMs = POLL_DELAY_MS.first;
   return async (retryAfterMs: number | undefined) => {
     const waitMs = Math.max(delayMs, retryAfterMs ?? 0);
-    if (performance.now() + waitMs > deadlineMs) throw new SlowOrderError(retryAfterMs);
+    if (performance.now() + waitMs > deadlineMs)
+      throw new DiagnosedError({
+        kind: "delayed",
+        message: "the CA has not completed the order yet",
+        retryAfterMs,
+      });
     await pause(waitMs, signal);
     delayMs = Math.min(delayMs * 1.5, POLL_DELAY_MS.max);
   };

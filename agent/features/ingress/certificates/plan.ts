@@ -5,13 +5,15 @@ import {
   orderKindOf,
   recentOrders,
 } from "../../../../core/certificates/limits.ts";
-import { createSelector, hasUserCertificate } from "../../../../core/certificates/select.ts";
+import { createSelector } from "../../../../core/certificates/select.ts";
 import { type CertificateChange, updateCertificate } from "../../../../core/certificates/update.ts";
+import { wantedNames, zoneOf } from "../../../../core/certificates/zones.ts";
 import type { UnixMs } from "../../../../core/ids.ts";
 import {
   type AcmeFailure,
   type Certificate,
   certificatesByName,
+  type DnsZone,
   type IssuedCertificate,
 } from "../../../../core/objects/certificate.ts";
 import type { AcmeSettings } from "../../../../core/objects/ingress.ts";
@@ -23,16 +25,26 @@ export const UNUSED_KEPT_MS = 30 * 86_400_000;
 const REPLAN_MS_MAX = 60_000;
 const RENEWAL_DELAY_MS_MIN = 5_000;
 const CLEANUP_ACTIONS_MAX = 100;
+/** These take minutes with some providers, and must leave room for the other orders. */
+const DNS_ORDERS_MAX = 2;
 const PRIORITY = { renewal: 0, first: 1, retry: 2 };
 
-export type DueOrder = { host: string; stack: string; record: Certificate | undefined };
+export type DueOrder = {
+  host: string;
+  stack: string;
+  record: Certificate | undefined;
+  zone?: DnsZone;
+};
 export type PlanInput = {
   settings: AcmeSettings;
   certificates: readonly Certificate[];
   /** The hostnames of the routes that use TLS, each with its stack. */
   hosts: ReadonlyMap<string, string>;
   /** The hostnames whose orders this leader is working on. */
-  busy: Pick<ReadonlySet<string>, "has">;
+  busy: ReadonlySet<string>;
+  zones?: readonly DnsZone[] | undefined;
+  /** True while the proxies cannot answer HTTP-01 challenges. */
+  isDnsOnly?: boolean;
   /** The most orders to return. */
   ordersMax: number;
   nowMs: UnixMs;
@@ -69,28 +81,33 @@ export function renewalTimeOf({
 }
 
 export function planCertificates(input: PlanInput): CertificatePlan {
-  const { settings, certificates, hosts, busy, nowMs } = input;
+  const { settings, certificates, hosts, busy, zones, nowMs } = input;
   const select = createSelector(certificates, nowMs);
   const records = certificatesByName(certificates, "acme");
+  const wanted = wantedNames(hosts, zones, select, nowMs);
+  const served = new Set<Certificate | undefined>(hosts.keys().map(select));
   const isNeeded = (host: string) =>
-    hosts.has(host) &&
-    !hasUserCertificate(select, host, nowMs) &&
-    whyNotOrderable(host, settings.directoryUrl) === undefined;
+    wanted.has(host) && whyNotOrderable(host, settings.directoryUrl, zones) === undefined;
 
   const cleanup = new Map<string, StoreAction>();
   for (const [host, record] of records) {
-    const action = busy.has(host) ? undefined : cleanupOf(record, isNeeded(host), input);
+    const use = { isNeeded: isNeeded(host), isServed: served.has(record) };
+    const action = busy.has(host) ? undefined : cleanupOf(record, use, input);
     if (action) cleanup.set(host, action);
   }
 
   let wakeAtMs = nowMs + REPLAN_MS_MAX;
+  for (const certificate of served) {
+    const expiryMs = certificate?.issued?.notAfterMs ?? 0;
+    if (expiryMs > nowMs) wakeAtMs = Math.min(wakeAtMs, expiryMs);
+  }
   const due: (DueOrder & { dueAtMs: UnixMs })[] = [];
-  for (const [host, stack] of hosts) {
-    if (busy.has(host) || cleanup.has(host)) continue;
+  for (const [host, stack] of wanted) {
+    if (busy.has(host) || cleanup.has(host) || !isNeeded(host)) continue;
     const record = records.get(host);
-    const dueAtMs = isNeeded(host) ? dueTimeOf(record, settings) : select(host)?.issued.notAfterMs;
-    if (dueAtMs !== undefined && dueAtMs > nowMs) wakeAtMs = Math.min(wakeAtMs, dueAtMs);
-    else if (dueAtMs !== undefined && isNeeded(host)) due.push({ host, stack, record, dueAtMs });
+    const dueAtMs = dueTimeOf(record, settings);
+    if (dueAtMs > nowMs) wakeAtMs = Math.min(wakeAtMs, dueAtMs);
+    else due.push({ host, stack, record, dueAtMs });
   }
   due.sort(
     (a, b) =>
@@ -99,13 +116,18 @@ export function planCertificates(input: PlanInput): CertificatePlan {
 
   const limits = createOrderLimits(certificates, nowMs);
   const orders: DueOrder[] = [];
+  // A name and its wildcard use the same TXT record, which some providers overwrite.
+  const busyZones = new Set([...busy].flatMap((host) => zoneOf(host, zones) ?? []));
   for (const { host, stack, record } of due) {
     if (orders.length >= input.ordersMax) break;
+    const zone = zoneOf(host, zones);
+    if (zone ? busyZones.has(zone) || busyZones.size >= DNS_ORDERS_MAX : input.isDnsOnly) continue;
     if (!record?.order) {
       if (limits.obstacle(record, stack) !== undefined) continue;
       limits.count(record, stack);
     }
-    orders.push({ host, stack, record });
+    if (zone) busyZones.add(zone);
+    orders.push({ host, stack, record, ...(zone && { zone }) });
   }
   return { cleanup: [...cleanup.values()].slice(0, CLEANUP_ACTIONS_MAX), orders, wakeAtMs };
 }
@@ -118,13 +140,13 @@ function dueTimeOf(record: Certificate | undefined, { directoryUrl }: AcmeSettin
 
 function cleanupOf(
   record: Certificate,
-  isNeeded: boolean,
-  { settings, nowMs }: PlanInput,
+  { isNeeded, isServed }: Record<"isNeeded" | "isServed", boolean>,
+  { settings, zones, nowMs }: PlanInput,
 ): StoreAction | undefined {
   const { id, version, issued, order, failure, unusedSinceMs } = record;
   if (!isNeeded && unusedSinceMs !== undefined) {
     const isWorthKeeping =
-      (issued?.notAfterMs ?? 0) > nowMs && nowMs - unusedSinceMs < UNUSED_KEPT_MS;
+      (issued?.notAfterMs ?? 0) > nowMs && (isServed || nowMs - unusedSinceMs < UNUSED_KEPT_MS);
     // Removing a route and adding it again must not reset a rate limit.
     const isLimited = recentOrders(record, nowMs).length > 0 || (failure?.retryAtMs ?? 0) > nowMs;
     if (!isWorthKeeping && !isLimited)
@@ -134,6 +156,8 @@ function cleanupOf(
   if (isNeeded !== (unusedSinceMs === undefined))
     change.unusedSinceMs = isNeeded ? undefined : nowMs;
   if (order && order.directoryUrl !== settings.directoryUrl) change.order = undefined;
+  // An HTTP-01 order from before the zone was added.
+  if (order && !order.isIssued && zoneOf(record.name, zones)) change.order = undefined;
   if (failure && !stillApplies(failure, settings, nowMs)) change.failure = undefined;
   return Object.keys(change).length === 0 ? undefined : updateCertificate(record, change);
 }

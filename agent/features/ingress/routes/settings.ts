@@ -1,6 +1,7 @@
 /** Validates a request to enable ingress, and merges it into the current settings. */
 import { X509Certificate } from "node:crypto";
 import { z } from "zod";
+import { LETS_ENCRYPT_DIRECTORY } from "../../../../core/certificates/hostnames.ts";
 import { ClusterError } from "../../../../core/errors.ts";
 import {
   type AcmeSettings,
@@ -11,7 +12,6 @@ import {
 import { DEFAULT_PROXY_IMAGE } from "./proxy-service.ts";
 import type { IngressSettingsInfo } from "../../../specs/ingress.ts";
 
-export const LETS_ENCRYPT_DIRECTORY = "https://acme-v02.api.letsencrypt.org/directory";
 const CA_LENGTH_MAX = 32 * 1024;
 const EMAIL = /^[\w.+%=-]{1,64}@(?:[a-z\d-]{1,63}\.){1,8}[a-z\d-]{2,63}$/i;
 const PEM_CERTIFICATE = /-----BEGIN CERTIFICATE-----[A-Za-z\d+/=\s]+-----END CERTIFICATE-----/g;

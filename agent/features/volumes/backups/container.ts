@@ -165,7 +165,10 @@ export async function provideStoredImage(
 ): Promise<void> {
   if (!isClusterReference(image) || (await hasImage(socketPath, image))) return;
   await load(image).catch((error: unknown) => {
-    throw new ClusterError("docker", `cannot load the ${program} image ${image}: ${reasonOf(error)}`);
+    throw new ClusterError(
+      "docker",
+      `cannot load the ${program} image ${image}: ${reasonOf(error)}`,
+    );
   });
 }
 

@@ -55,7 +55,9 @@ export async function execute(
     sizeBytes += bytes.length;
     if (sizeBytes <= stdoutBytesMax) chunks.push(bytes);
     else
-      failed.reject(new ClusterError("docker", `the command printed more than ${stdoutBytesMax} bytes`));
+      failed.reject(
+        new ClusterError("docker", `the command printed more than ${stdoutBytesMax} bytes`),
+      );
   };
   const command = await startCommand(socketPath, containerId, {
     args,

@@ -154,9 +154,7 @@ export async function withRestic<T>(
       TZ: "UTC",
       ...(CA_VARIABLE in access.env && { SSL_CERT_DIR: `${CA_DIR}:/etc/ssl/certs` }),
     };
-    const lines = Object.entries(env).map(
-      ([name, value]) => `${name}=${shellQuote(value)}\n`,
-    );
+    const lines = Object.entries(env).map(([name, value]) => `${name}=${shellQuote(value)}\n`);
     const restic = createRestic(exec, { ...options, access });
     const written = await exec(["sh", "-c", CONFIGURE], {
       signal,

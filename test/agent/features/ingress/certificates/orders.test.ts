@@ -36,10 +36,11 @@ function start(...hosts: string[]): void {
   s.route(...hosts);
   s.setAcme(ca.settings);
 }
-async function expectNoRequest(): Promise<void> {
+/** A new leader that has a certificate may read the directory, to look for renewal information. */
+async function expectNoRequest(allowed?: "directory"): Promise<void> {
   const before = ca.steps.length;
   await Bun.sleep(QUIET_MS);
-  expect(ca.steps.slice(before)).toEqual([]);
+  expect(ca.steps.slice(before).filter((step) => step !== allowed)).toEqual([]);
 }
 function events(): string[] {
   const build = createEntryBuilder();
@@ -56,7 +57,7 @@ test("each hostname is ordered once, with at most four orders at a time", async 
   start(...hosts, "*.wild.test", "10.0.0.1");
   for (const host of hosts) await untilState(host, "valid");
   s.changeLeader();
-  await expectNoRequest();
+  await expectNoRequest("directory");
   expect(ca.orders.map(({ host }) => host).sort()).toEqual(hosts);
   expect(openMax).toBeLessThanOrEqual(4);
   expect(s.status("*.wild.test")).toMatchObject({
@@ -133,7 +134,6 @@ describe("renewal information", () => {
   const daysLeft = () =>
     (Date.parse(listCertificates(s.view, s.nowMs())[0]?.RenewsAt ?? "") - s.nowMs()) / DAY_MS;
   beforeEach(async () => {
-    s.commit([{ type: "update", table: "cluster", id: "cluster", set: { level: 4 } }]);
     start(HOST);
     await untilState(HOST, "valid");
   });
@@ -164,6 +164,25 @@ describe("renewal information", () => {
     }
   });
 
+  fullTest("is not used while an older manager could become the leader", async () => {
+    s.commit([{ type: "update", table: "cluster", id: "cluster", set: { level: 3 } }]);
+    suggest(-2, -1);
+    await expectNoRequest();
+  });
+
+  fullTest("is left out of the third attempt, in case the CA fails on it", async () => {
+    ca.override = (step) =>
+      step === "new-order" ? problem(500, "serverInternal", "no such serial") : undefined;
+    suggest(-2, -1);
+    for (const count of [1, 2]) {
+      await until(`failure ${count}`, () => s.record(HOST)?.failure?.count === count);
+      if (count === 2) ca.override = undefined;
+      s.changeLeader(HOUR_MS);
+    }
+    await until("the renewal", () => events().at(-1)?.startsWith("renewed"));
+    expect(ca.orders[1]?.replaces).toBeUndefined();
+  });
+
   fullTest("does not block the retry of a failed renewal", async () => {
     ca.unresolvable.add(HOST);
     suggest(-2, -1);
@@ -179,7 +198,7 @@ test("a certificate is renewed when a third of its lifetime is left", async () =
   start(HOST);
   await untilState(HOST, "valid");
   s.changeLeader(59 * DAY_MS);
-  await expectNoRequest();
+  await expectNoRequest("directory");
   s.changeLeader(2 * DAY_MS);
   await until("the renewal", () => events().at(-1)?.startsWith("renewed"));
   expect(s.status(HOST).expiresAtMs).toBeGreaterThan(s.nowMs() + 89 * DAY_MS);
@@ -206,7 +225,7 @@ test("a failed validation is explained and backs off, and an admin can retry at 
   await until("the record to be unused", () => s.record(HOST)?.unusedSinceMs);
   s.route(HOST, "other.test");
   s.changeLeader();
-  await expectNoRequest();
+  await expectNoRequest("directory");
   ca.unresolvable.clear();
   renew();
   await untilState(HOST, "valid");

@@ -9,6 +9,7 @@ import {
 import { whyNotOrderable } from "../../../../../core/certificates/hostnames.ts";
 import { STACK_CERTIFICATES_MAX } from "../../../../../core/certificates/limits.ts";
 import { createSelector } from "../../../../../core/certificates/select.ts";
+import { orderNameOf } from "../../../../../core/certificates/zones.ts";
 import type { AcmeFailure, Certificate } from "../../../../../core/objects/certificate.ts";
 
 const [HOUR_MS, DAY_MS] = [3_600_000, 86_400_000];
@@ -170,4 +171,44 @@ test("private names are ordered only from a private CA", () => {
     expect(whyNotOrderable(host, settings.directoryUrl)).toBeDefined();
   for (const host of ["myexample.com", "test.de", "1.2.3.4.example.io"])
     expect(whyNotOrderable(host, letsEncrypt)).toBeUndefined();
+});
+
+const zonesOf = (...names: string[]) =>
+  names.map((name) => ({ name, provider: "p", sealedKey: "", resolvers: [], revision: name }));
+const namesOf = (...args: Parameters<typeof plan>) => plan(...args).orders.map(({ host }) => host);
+
+test.each([
+  ["a.shop.test", "*.shop.test"],
+  ["*.shop.test", "*.shop.test"],
+  ["a.b.shop.test", "*.b.shop.test"],
+  ["shop.test", "shop.test"],
+  ["eu.shop.test", "eu.shop.test"],
+  ["a.myshop.test", "a.myshop.test"],
+])("with zones, %s uses the certificate %s", (host, name) => {
+  expect(orderNameOf(host, zonesOf("shop.test", "eu.shop.test"))).toBe(name);
+});
+
+test("DNS-01 orders need no proxy, and run one per zone and two at a time", () => {
+  const [hosts, zones] = [
+    ["x.a.test", "y.a.test", "a.test", "web.test"],
+    zonesOf("a.test", "b.test", "c.test"),
+  ];
+  expect(namesOf(hosts, [], { zones })).toEqual(["*.a.test", "web.test", "*.b.test"]);
+  expect(namesOf(hosts, [], { zones, busy: new Set(["a.test"]), isDnsOnly: true })).toEqual([
+    "*.b.test",
+  ]);
+});
+
+test("a hostname keeps its own certificate until the wildcard exists", () => {
+  const zones = zonesOf("a.test");
+  const own = record("x.a.test", { issued: issued(10), unusedSinceMs: NOW_MS - UNUSED_KEPT_MS });
+  const both = [own, record("*.a.test", { issued: issued(80) })];
+  expect(plan([own.name], [own], { zones })).toMatchObject({
+    cleanup: [],
+    orders: [{ host: "*.a.test" }],
+  });
+  expect(plan([own.name], both, { zones })).toMatchObject({
+    cleanup: [{ type: "remove", id: own.id }],
+    orders: [],
+  });
 });

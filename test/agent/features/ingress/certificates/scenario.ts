@@ -87,6 +87,8 @@ export function createScenario() {
       isServing: state.isProxyServing,
       acmeThumbprint: view.cluster()?.acmeAccount?.thumbprint,
     }),
+    // Nothing listens here. lego runs in test/lab/ingress/wildcards.test.ts.
+    engine: { socketPath: join(dir, "docker.sock"), loadImage: async () => {} },
     nowMs,
     random: seededRandom(1),
     log: pino({ level: "silent" }),
