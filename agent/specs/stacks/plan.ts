@@ -16,6 +16,7 @@ import { DATA_KINDS } from "../validate/data-spec.ts";
 import { nodeName } from "../request/lookup.ts";
 import { validateName } from "../validate/validate.ts";
 import type { PathUse } from "./compose/model.ts";
+import { certificateWarnings } from "./certificate-warnings.ts";
 import { clientWarnings, uncheckedServices } from "./client-warnings.ts";
 import { dataSwitchOf } from "./left-data.ts";
 import { withImageVolumes } from "./image-volumes.ts";
@@ -117,6 +118,7 @@ export function planStack(
   warnings.push(...splitVolumeWarnings(draft.scratch.view, draft.stack));
   checkLostNames(draft, view);
   warnings.push(...clientWarnings(draft, view));
+  warnings.push(...certificateWarnings(draft, view));
   finishCanaryPlan(draft, view);
   checkManualRollback(draft, view);
   listUnusedNetworks(draft, existingStack?.revisions.at(-1)?.model);

@@ -28,6 +28,7 @@ import type {
 import { ClusterError, fromErrorBody } from "../../../core/errors.ts";
 import { newId } from "../../../core/ids.ts";
 import { type Cluster, defaultClusterSpec } from "../../../core/objects/cluster.ts";
+import type { Certificate } from "../../../core/objects/certificate.ts";
 import type { Network } from "../../../core/objects/network.ts";
 import { KNOWN_KINDS, type NodeObject } from "../../../core/objects/node.ts";
 import type { Service } from "../../../core/objects/service.ts";
@@ -93,6 +94,7 @@ export type FakePorts = ApiDeps & {
   put(table: "service", object: Service): void;
   put(table: "task", object: Task): void;
   put(table: "volume", object: Volume): void;
+  put(table: "certificate", object: Certificate): void;
   put(table: "cluster", object: Cluster): void;
 };
 
