@@ -139,7 +139,7 @@ if mount -t overlay -o "lowerdir=/etc,upperdir=$dir/etc,workdir=$dir/etc-work" s
   mkdir -p /etc/docker
   rm -f /etc/hosts /etc/resolv.conf
   printf '%s' "$3" > /etc/hosts
-  # No DNS server listens there, so lookups of external names fail at once.
+  # Unless a test starts a DNS server there, lookups of external names fail at once.
   echo "nameserver 192.168.77.254" > /etc/resolv.conf
   echo "$name" > /etc/hostname
 fi

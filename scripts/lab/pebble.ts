@@ -16,6 +16,12 @@ export type PebbleOptions = {
   defaultAddress?: string;
   /** The lifetime of issued certificates. @default 90 days */
   lifetimeSeconds?: number;
+  /** Starts another release of Pebble. */
+  command?: readonly string[];
+  /** The address and port of a DNS server to use instead of Pebble's own. */
+  dnsServer?: string;
+  /** HMAC keys by their IDs. With these, Pebble requires external account binding. */
+  bindingKeys?: Record<string, string>;
 };
 
 export type Pebble = {
@@ -29,6 +35,10 @@ export type Pebble = {
   setAddresses(host: string, addresses: readonly string[]): Promise<void>;
   /** Makes DNS queries for a hostname fail with SERVFAIL, or succeed again. */
   setDnsFailure(host: string, isFailing: boolean): Promise<void>;
+  /** Asks for the immediate renewal of a certificate. Needs Pebble 2.8. */
+  requestRenewal(certificatePem: string): Promise<void>;
+  /** The number of orders that have named a predecessor. */
+  replacementCount(): number;
   orderCount(): number;
   issuedCount(): number;
   validationCount(): number;
@@ -48,6 +58,7 @@ export async function startPebble(
   options: PebbleOptions = {},
 ): Promise<Pebble> {
   const { defaultAddress = hostAddress(1), lifetimeSeconds = 90 * 86_400 } = options;
+  const { command = ["pebble"], dnsServer = DNS, bindingKeys } = options;
   const dir = join(lab.dir, "pebble");
   mkdirSync(dir, { recursive: true });
   const place = (name: string, text: string) => {
@@ -71,6 +82,10 @@ export async function startPebble(
     httpPort: 80,
     tlsPort: 443,
     certificateValidityPeriod: lifetimeSeconds,
+    ...(bindingKeys && {
+      externalAccountBindingRequired: true,
+      externalAccountMACKeys: bindingKeys,
+    }),
   };
 
   const inRouter = ["nsenter", `--net=${namespacePath(lab.name, "rtr")}`];
@@ -114,7 +129,7 @@ export async function startPebble(
   const settings = ["PEBBLE_VA_NOSLEEP=1", "PEBBLE_AUTHZREUSE=0"];
   await start(
     "pebble",
-    ["env", ...settings, "pebble", "-config", config, "-dnsserver", DNS],
+    ["env", ...settings, ...command, "-config", config, "-dnsserver", dnsServer],
     directoryUrl,
   );
   const rootPath = join(dir, "root.pem");
@@ -150,6 +165,15 @@ export async function startPebble(
     },
     setDnsFailure: (host, isFailing) =>
       manageDns(isFailing ? "set-servfail" : "clear-servfail", { host }),
+    requestRenewal: async (Certificate) => {
+      const suggestedWindow = { start: "2020-01-01T00:00:00Z", end: "2020-01-02T00:00:00Z" };
+      const body = JSON.stringify({
+        Certificate,
+        ARIResponse: JSON.stringify({ suggestedWindow }),
+      });
+      await run([...curl, "--fail", "-d", body, `https://${MANAGEMENT}/set-renewal-info/`]);
+    },
+    replacementCount: () => countInLog("is a replacement of"),
     orderCount: () => countInLog("Added order "),
     issuedCount: () => countInLog("Issued certificate serial "),
     validationCount: () => countInLog("Pulled a task from the Tasks queue"),

@@ -6,6 +6,8 @@
 #   images.sh haproxy-sid FILE   the same from Debian sid
 #   images.sh restic FILE        root file system like that of the official restic image, with 0.18 from Debian 13
 #   images.sh restic-0.14 FILE   the same with the oldest supported version, from Debian 12
+#   images.sh lego FILE          root file system like that of the official lego image, with lego from Debian sid
+#   images.sh acme-sid DIR       an unpacked root file system with Pebble and Knot DNS from Debian sid
 #   images.sh traefik FILE       root file system with Traefik from conda-forge
 #   images.sh compose FILE       the Docker Compose binary from conda-forge
 #   images.sh rclone FILE        the rclone binary from conda-forge, which serves S3
@@ -15,7 +17,7 @@
 set -euo pipefail
 if [ $# -lt 2 ]; then
   echo "Usage: images.sh debian FILE BUN | web FILE | haproxy[-sid] FILE | traefik FILE | compose FILE" \
-    "| restic[-0.14] FILE | rclone FILE | nomad FILE | etcd-sid DIR" >&2
+    "| restic[-0.14] FILE | lego FILE | acme-sid DIR | rclone FILE | nomad FILE | etcd-sid DIR" >&2
   exit 2
 fi
 file=$(realpath -m -- "$2")
@@ -55,7 +57,7 @@ unpack() {
   packages=$(apt-get "${apt[@]}" -s install --no-install-recommends busybox libc6 "$@" |
     awk '$1 == "Inst" { print $2 }' |
     grep -E -e '^(lib|zlib|busybox|tzdata|haproxy|restic|nginx|redis|etcd|php|mariadb|mosquitto)' \
-      -e '^postgresql-(client-)?[0-9]' |
+      -e '^postgresql-(client-)?[0-9]' -e '^(lego|pebble|knot)' |
     grep -vE 'perl|llvm|libz3|libpam-|libc-')
   # shellcheck disable=SC2086 # One argument per package.
   (cd "$work/debs" && apt-get -qq "${apt[@]}" download $packages)
@@ -128,6 +130,19 @@ case $1 in
     rm -r "$root"/usr/lib/*/gconv "$root/data"
     tar -C "$root" -cf "$work/result" .
     ;;
+  lego)
+    suite=sid
+    unpack lego
+    mv "$root/usr/bin/lego" "$root/lego"
+    rm -rf "$root"/usr/lib/*/gconv
+    tar -C "$root" -cf "$work/result" .
+    ;;
+  acme-sid)
+    suite=sid
+    unpack pebble knot knot-dnsutils
+    ln -s "${loaders[0]#"$root"/}" "$root/loader"
+    mv "$root" "$work/result"
+    ;;
   traefik)
     conda traefik
     unpack
@@ -150,7 +165,7 @@ case $1 in
     ;;
   *)
     echo "Unknown artifact $1: use debian, web, haproxy[-sid], restic[-0.14], traefik, compose," \
-      "rclone, nomad or etcd-sid" >&2
+      "lego, acme-sid, rclone, nomad or etcd-sid" >&2
     exit 2
     ;;
 esac

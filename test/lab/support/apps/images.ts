@@ -22,6 +22,8 @@ export async function buildArtifact(
     | "haproxy-sid"
     | "restic"
     | "restic-0.14"
+    | "lego"
+    | "acme-sid"
     | "traefik"
     | "compose"
     | "rclone"
