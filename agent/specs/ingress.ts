@@ -19,6 +19,10 @@ export type IngressSettingsInfo = {
   HTTPSPort: number;
   ReloadGraceSeconds: number;
   MaxOldWorkers: number;
+  /** These three are absent before 0.4.0. */
+  TrustedProxies?: string[];
+  ProxyProtocol?: boolean;
+  StopNoticeSeconds?: number;
   AccessLog: boolean;
   Constraints: string[];
   ACME: false | { Email: string; Directory: string; CA?: string; HasEAB?: true };
@@ -48,6 +52,7 @@ export type RouteInfo = {
   Port: number;
   Protocol: Route["protocol"];
   TLS: Route["tls"];
+  Rules?: string[];
   /** False while another service holds the route. */
   IsActive: boolean;
   ReadyTasks: number;

@@ -2,6 +2,7 @@
 import { routeName } from "../ingress/labels.ts";
 import { grantRoutes } from "../ingress/ownership.ts";
 import {
+  asTasksSee,
   distinctTargets,
   originalTargetsOf,
   servesTarget,
@@ -73,7 +74,7 @@ function announcePorts(
   if (clusterLevel(view) < READINESS_LEVEL) return;
   const { routes = [], hasFormerPort } = routing ?? {};
   const declared = declaredTargetsOf(service);
-  const targets = hasFormerPort ? distinctTargets([...declared, ...routes]) : declared;
+  const targets = hasFormerPort ? distinctTargets([...declared, ...asTasksSee(routes)]) : declared;
   for (const task of view.tasksByService(service.id)) {
     if (task.specVersion === service.specVersion && !task.routeTargets) continue;
     if (!shouldRun(task) || isTaskDead(task.status.state) || task.status.state === "new") continue;

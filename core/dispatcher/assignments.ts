@@ -12,6 +12,7 @@ import { unreachable } from "../assert.ts";
 import { trustedRoots } from "../ca/root-rotation.ts";
 import type { NodeId, TaskId } from "../ids.ts";
 import { nodeIngressSettings } from "../ingress/node-settings.ts";
+import { sealRoute } from "../ingress/rules.ts";
 import type { Attachment } from "../objects/attachment.ts";
 import {
   type Balancing,
@@ -323,7 +324,7 @@ function serviceItem(view: ClusterView, service: Service): AssignmentItem | unde
       ...(isStateful(spec) ? { isStateful: true } : {}),
       ...(hostnames.length > 0 ? { hostnames } : {}),
       ...balancingPart(balancingOf(spec.Labels)),
-      ...(service.routing?.routes.length ? { routes: service.routing.routes } : {}),
+      ...(service.routing?.routes.length ? { routes: service.routing.routes.map(sealRoute) } : {}),
     },
   };
 }

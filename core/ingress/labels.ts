@@ -4,6 +4,8 @@
  */
 import { type Route, ROUTE_PROTOCOLS, TLS_MODES } from "../objects/ingress.ts";
 import type { Labels } from "../objects/object-meta.ts";
+import { STACK_LABEL } from "../objects/stack.ts";
+import { parseRules } from "./rules.ts";
 
 export const ROUTE_LABELS = {
   host: "shoal.ingress.host",
@@ -11,6 +13,11 @@ export const ROUTE_LABELS = {
   port: "shoal.ingress.port",
   protocol: "shoal.ingress.protocol",
   tls: "shoal.ingress.tls",
+  allow: "shoal.ingress.allow",
+  "basic-auth": "shoal.ingress.basic-auth",
+  headers: "shoal.ingress.headers",
+  "redirect-from": "shoal.ingress.redirect-from",
+  "strip-prefix": "shoal.ingress.strip-prefix",
 } as const;
 type Field = keyof typeof ROUTE_LABELS;
 
@@ -21,7 +28,10 @@ const HOST_LENGTH_MAX = 253;
 const PATH_LENGTH_MAX = 200;
 /** An error message quotes at most this much of a value. */
 const QUOTED_LENGTH_MAX = 80;
-const LABEL_SUFFIX = /^(?:([a-z0-9][a-z0-9_-]{0,62})\.)?(host|path|port|protocol|tls)$/;
+/** Each hostname's route stores its rules, and every node gets them. */
+const RULES_BYTES_MAX = 256 * 1024;
+const FIELDS = Object.keys(ROUTE_LABELS);
+const LABEL_SUFFIX = new RegExp(`^(?:([a-z0-9][a-z0-9_-]{0,62})\\.)?(${FIELDS.join("|")})$`);
 const DNS_LABEL = /^[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?$/;
 const PATH = /^(?:\/[\w~.-]+)+$/;
 const CHALLENGE_PATH = "/.well-known/acme-challenge";
@@ -50,6 +60,7 @@ export function hasRouteLabels(labels: Labels | undefined): boolean {
 export function declaredRoutes(spec: RoutedSpec): DeclaredRoutes {
   const problems: string[] = [];
   const routes = new Map<string, Route>();
+  let rulesBytes = 0;
   for (const group of groupsOf(spec.Labels ?? {}, problems)) {
     const parsed = parseGroup(group, spec);
     if (typeof parsed === "string") {
@@ -60,6 +71,11 @@ export function declaredRoutes(spec: RoutedSpec): DeclaredRoutes {
       const name = routeName(route);
       if (routes.has(name)) problems.push(`label ${group.prefix}host: ${name} is listed twice`);
       else routes.set(name, route);
+      if (route.rules) rulesBytes += JSON.stringify(route.rules).length;
+    }
+    if (rulesBytes > RULES_BYTES_MAX) {
+      const text = `label ${group.prefix}host: the rules of all hostnames of a service can take at most ${RULES_BYTES_MAX / 1024} KiB: use a wildcard hostname, or shorter rules`;
+      return { routes: [], problems: [text] };
     }
     if (routes.size > ROUTES_PER_SERVICE_MAX) {
       return { routes: [], problems: [tooMany(group)] };
@@ -79,7 +95,7 @@ function groupsOf(labels: Labels, problems: string[]): Group[] {
     const [, name, field] = LABEL_SUFFIX.exec(label.slice(PREFIX.length)) ?? [];
     if (field === undefined) {
       problems.push(
-        `label ${quote(label)} is unknown: use ${PREFIX}FIELD or ${PREFIX}NAME.FIELD, where FIELD is host, path, port, protocol or tls, and NAME is lower case`,
+        `label ${quote(label)} is unknown: use ${PREFIX}FIELD or ${PREFIX}NAME.FIELD, where FIELD is one of ${FIELDS.join(", ")}, and NAME is lower case`,
       );
       continue;
     }
@@ -98,12 +114,18 @@ function parseGroup(group: Group, spec: RoutedSpec): Route[] | string {
   if (values.host === undefined) {
     return `label ${prefix}${Object.keys(values)[0]} has no effect without ${prefix}host: add that label`;
   }
-  const names = values.host.split(",", ROUTES_PER_SERVICE_MAX + 1).map((name) => name.trim());
-  if (names.length > ROUTES_PER_SERVICE_MAX) return tooMany(group);
-  for (const name of names) {
+  const [names = [], aliases = []] = [values.host, values["redirect-from"]].map((text) =>
+    text?.split(",", ROUTES_PER_SERVICE_MAX + 1).map((name) => name.trim()),
+  );
+  if (names.length + aliases.length > ROUTES_PER_SERVICE_MAX) return tooMany(group);
+  for (const [at, name] of [...names, ...aliases].entries()) {
     const remedy = hostRemedy(name);
-    if (remedy !== undefined) return invalid("host", `a hostname: ${remedy}`, name);
+    if (remedy !== undefined)
+      return invalid(at < names.length ? "host" : "redirect-from", `a hostname: ${remedy}`, name);
   }
+  const redirectTo = normalizeHost(names[0] ?? "");
+  if (aliases.length > 0 && redirectTo.startsWith("*"))
+    return invalid("host", "a target for redirects: list a hostname without a wildcard first");
   const path = parsePath(values.path ?? "/");
   if (path === undefined) {
     return invalid(
@@ -124,7 +146,14 @@ function parseGroup(group: Group, spec: RoutedSpec): Route[] | string {
   if (!protocol) return invalid("protocol", "a protocol: use http, or h2c for gRPC");
   const tls = TLS_MODES.find((known) => known === (values.tls ?? "redirect"));
   if (!tls) return invalid("tls", `a TLS mode: use one of ${TLS_MODES.join(", ")}`);
-  return names.map((name) => ({ host: normalizeHost(name), path, port, protocol, tls }));
+  const rules = parseRules(values, { path, stack: spec.Labels?.[STACK_LABEL] ?? "" }, invalid);
+  if (typeof rules === "string") return rules;
+  const route = { path, port, protocol, tls, ...(Object.keys(rules).length > 0 && { rules }) };
+  const redirect = { ...(rules.headers && { headers: rules.headers }), redirectTo };
+  return [
+    ...names.map((name) => ({ host: normalizeHost(name), ...route })),
+    ...aliases.map((name) => ({ host: normalizeHost(name), ...route, rules: redirect })),
+  ];
 }
 
 function normalizeHost(text: string): string {

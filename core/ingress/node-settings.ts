@@ -9,5 +9,7 @@ export function nodeIngressSettings(
 ): NodeIngressSettings {
   const { httpPort, httpsPort, reloadGraceMs, oldWorkersMax, hasAccessLog } = settings;
   const acme = settings.acme && account ? { acmeThumbprint: account.thumbprint } : {};
-  return { httpPort, httpsPort, reloadGraceMs, oldWorkersMax, hasAccessLog, ...acme };
+  const { trustedProxies, hasProxyProtocol } = settings;
+  const trust = trustedProxies && { trustedProxies, ...(hasProxyProtocol && { hasProxyProtocol }) };
+  return { httpPort, httpsPort, reloadGraceMs, oldWorkersMax, hasAccessLog, ...acme, ...trust };
 }

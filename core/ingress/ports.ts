@@ -34,8 +34,15 @@ export function routeTargetsOf(Labels: Labels | undefined, Ports: Published = []
   return parsed
     .getOrInsert(Labels, new Map())
     .getOrInsertComputed(key, () =>
-      withOtherRoutes(declaredRoutes({ Labels, EndpointSpec: { Ports } }).routes),
+      withOtherRoutes(asTasksSee(declaredRoutes({ Labels, EndpointSpec: { Ports } }).routes)),
     );
+}
+
+/** Returns the routes as the requests that pass their rules reach a task. */
+export function asTasksSee(routes: readonly Route[]): Route[] {
+  return routes.flatMap(({ rules, ...route }) =>
+    rules?.redirectTo ? [] : { ...route, ...(rules?.stripsPrefix && { path: "/" }) },
+  );
 }
 
 function withOtherRoutes(routes: readonly Route[]): RouteTarget[] {

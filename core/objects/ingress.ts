@@ -10,6 +10,10 @@ export const PROXY_DIR = "/run/shoal/proxy";
 
 export const RELOAD_GRACE_SECONDS_MAX = 7 * 86_400;
 export const OLD_WORKERS_MAX = 100;
+/** A node keeps its certificates for only a minute after its proxy is due to stop. */
+export const STOP_NOTICE_SECONDS = { default: 10, max: 45 };
+/** Every proxy answers this path for any hostname, with 503 once it is about to stop. */
+export const HEALTH_PATH = "/.well-known/shoal/health";
 
 /** How a route treats plain HTTP. `off` also means that the route needs no certificate. */
 export const TLS_MODES = ["redirect", "optional", "off"] as const;
@@ -25,7 +29,43 @@ export type Route = {
   port: number;
   protocol: (typeof ROUTE_PROTOCOLS)[number];
   tls: (typeof TLS_MODES)[number];
+  /** Empty if only another path of the hostname is protected. A proxy that does not know a rule serves no such route. */
+  rules?: RouteRules;
+  /** Only on the way to the nodes: the real port of a route with rules (`sealRoute`). */
+  ruledPort?: number;
 };
+
+export const isAuthLabel = (label: string) =>
+  /^shoal\.ingress\.(?:[^.]+\.)?basic-auth$/.test(label);
+
+export type RouteRules = {
+  /** The addresses and ranges of the clients that may use the route. */
+  allow?: string[];
+  /** `STACK/NAME` of the secret with the users of basic authentication. */
+  auth?: string;
+  /** Values of RESPONSE_HEADERS. */
+  headers?: Record<string, string>;
+  /** The hostname to which all requests are redirected. */
+  redirectTo?: string;
+  stripsPrefix?: true;
+};
+
+/** HAProxy takes a header's name only from its configuration. The maps depend on the order, so add at the end. */
+export const RESPONSE_HEADERS: readonly string[] = [
+  "strict-transport-security",
+  "x-content-type-options",
+  "x-frame-options",
+  "referrer-policy",
+  "x-robots-tag",
+  "cache-control",
+  "access-control-allow-origin",
+  "cross-origin-embedder-policy",
+  "cross-origin-opener-policy",
+  "cross-origin-resource-policy",
+  "permissions-policy",
+  "content-security-policy",
+  "content-security-policy-report-only",
+];
 
 /** The allocator's decision on the routes that a service's labels declare. */
 export type ServiceRouting = {
@@ -56,11 +96,17 @@ export type ProxySettings = {
   /** The most replaced workers that may exist at a time. */
   oldWorkersMax: number;
   hasAccessLog: boolean;
+  /** The addresses and ranges that may name a request's client and scheme. */
+  trustedProxies?: string[];
+  /** True if these begin each connection with the PROXY protocol. */
+  hasProxyProtocol?: true;
 };
 
 /** Present in the cluster object while ingress is enabled. */
 export type IngressSettings = ProxySettings & {
   image: string;
+  /** How long the health URL fails before a proxy stops. */
+  stopNoticeSeconds?: number;
   /** Placement constraints of the proxy's service. */
   constraints: string[];
   /** Absent if the cluster uses only certificates that users supply. */
@@ -75,6 +121,10 @@ export type NodeIngressSettings = ProxySettings & {
 
 /** A certificate as the proxy needs it. `pem` contains the chain and the private key. */
 export type ProxyCertificate = { id: string; names: string[]; pem: string };
+/** The users of `RouteRules.auth`: the HMAC-SHA256 of each one's encoded credentials. `key` is base64. */
+export type ProxyUsers = { id: string; auth: string; key: string; digests: string[] };
+/** What only the nodes with a proxy receive. */
+export type ProxySecret = ProxyCertificate | ProxyUsers;
 
 /** Reports whether a route's hostname or a certificate's name covers `host`. */
 export function coversHost(name: string, host: string): boolean {

@@ -11,7 +11,7 @@
  * | 1 | 0.1.0 | The features of the first release, which has no feature levels |
  * | 2 | 0.2.0 | Exclusion of managers below the cluster's level; more than 4,095 nodes |
  * | 3 | 0.3.0 | Attachment updates, standbys, canaries, outages, `hasExited`; the tables after `stack` |
- * | 4 | 0.4.0 | Data identity; checked routes; rollbacks to what ran; bundles; one-off jobs; `mon-sun`; Int64 |
+ * | 4 | 0.4.0 | Data identity; route checks and rules; exact rollbacks; bundles; one-off jobs; `mon-sun`; Int64 |
  *
  * RPC features depend on the level that the peer announces in its hello, not on the cluster's level.
  */
@@ -70,6 +70,8 @@ export const SCALED_HEARTBEAT_LEVEL = 3;
 export const IDENTITY_LEVEL = 4;
 /** From this feature level on, nodes check the ports of a service's current routes, and deployments depend on them. */
 export const READINESS_LEVEL = 4;
+/** From this feature level on, the proxies enforce the rules of routes, and trust other proxies. */
+export const ROUTE_RULES_LEVEL = 4;
 /** From this feature level on, a range of weekdays in a cron expression can end with `sun` or 0. */
 export const SUNDAY_RANGE_LEVEL = 4;
 /** From this feature level on, nodes mount the files of a Compose project from the image store. */

@@ -3,7 +3,7 @@
  * kernel and feeds its DNS server.
  */
 import type { AssignmentItem } from "../../core/dispatcher/assignment.ts";
-import type { ProxyCertificate } from "../../core/objects/ingress.ts";
+import type { ProxySecret } from "../../core/objects/ingress.ts";
 import type { NodeEncryption } from "../../core/objects/node.ts";
 import type { AddressChange } from "../endpoints/moves.ts";
 import type { ReadinessReport } from "../endpoints/serving.ts";
@@ -79,7 +79,7 @@ export type MeshInput =
    */
   | { type: "connections" }
   /** Notification with all certificates that the HTTP proxy should serve. */
-  | { type: "proxy-certificates"; certificates: ProxyCertificate[] }
+  | { type: "proxy-certificates"; certificates: ProxySecret[] }
   /** Requests the state of the HTTP proxy. */
   | { type: "proxy" }
   /** Requests the HTTP proxy's counters for each route. */

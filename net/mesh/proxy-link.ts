@@ -5,7 +5,8 @@ import { readdir, rm } from "node:fs/promises";
 import { join } from "node:path";
 import type { EndpointEntry } from "../../core/dispatcher/assignment.ts";
 import { reasonOf } from "../../core/errors.ts";
-import type { ProxyCertificate } from "../../core/objects/ingress.ts";
+import { unsealRoute } from "../../core/ingress/rules.ts";
+import type { ProxySecret } from "../../core/objects/ingress.ts";
 import { rankOf, ringOf, subsetOf } from "../endpoints/subset.ts";
 import type { MeshTable } from "../endpoints/table.ts";
 import type { ProxyController } from "../proxy/controller.ts";
@@ -27,7 +28,7 @@ export type ProxyLink = {
   prepare(): () => void;
   /** Resolves once the proxy has applied all updates so far, has failed to, or has taken too long. */
   settled(): Promise<void>;
-  setCertificates(certificates: ProxyCertificate[]): void;
+  setCertificates(certificates: ProxySecret[]): void;
   status(): Promise<ProxyStatus>;
   /** Returns undefined while ingress is disabled. */
   metrics(): Promise<ProxyMetrics | undefined>;
@@ -44,7 +45,7 @@ export function createProxyLink(
   notify: (output: MeshOutput) => void,
 ): ProxyLink {
   let controller: ProxyController | undefined;
-  let certificates: ProxyCertificate[] | undefined;
+  let certificates: ProxySecret[] | undefined;
   /** Initially true, because ingress may have been disabled while the agent was down. */
   let mayHaveFiles = true;
   let tail = Promise.resolve();
@@ -127,7 +128,7 @@ export function routedServices(table: MeshTable): RoutedService[] {
     const addresses = addressesOf(local.length > 0 ? local : tasks);
     return {
       name,
-      routes,
+      routes: routes.map(unsealRoute),
       hasAffinity: balancing?.hasAffinity === true,
       addresses:
         local.length > 0 || subset === undefined

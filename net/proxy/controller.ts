@@ -9,8 +9,11 @@ import {
   type NodeIngressSettings,
   PROXY_SERVICE_NAME,
   type ProxyCertificate,
+  type ProxySecret,
+  type ProxyUsers,
 } from "../../core/objects/ingress.ts";
 import { listText } from "../../core/text.ts";
+import { waitUntil } from "../wait.ts";
 import { createCertificates } from "./certificates.ts";
 import { changesFor } from "./changes.ts";
 import { createProxyFiles } from "./files.ts";
@@ -31,6 +34,8 @@ import {
   backendsIn,
   describeStructure,
   FLAGS_MAP,
+  LEAVING_FLAG,
+  NO_BACKEND,
   parseDescription,
   type Platform,
   renderConfig,
@@ -38,6 +43,7 @@ import {
   ROUTES_MAP,
   settingsProblem,
 } from "./render.ts";
+import { createRuleKeeper, RULES_MAP } from "./rules.ts";
 import { createRuntime, type WorkerInfo, type WorkerState } from "./runtime.ts";
 import type { ProxyMetrics, ProxyStatus } from "./status.ts";
 
@@ -50,6 +56,8 @@ const RELOAD_RETRY_MS = 30_000;
 const ABANDONED_MS = 5 * 60_000;
 /** After this many starts without a worker, the certificates are suspected. Another image may reject one. */
 const FAILED_STARTS_MAX = 3;
+/** A route and its users arrive separately, but at about the same time. */
+const USERS_WAIT = { periodMs: 20, timeoutMs: 3_000 };
 const PROBLEMS_SHOWN_MAX = 5;
 /** The user `haproxy` of the official image. */
 const WORKER_ID = 99;
@@ -71,7 +79,7 @@ export type ProxyOptions = {
 
 export type ProxyController = {
   update(input: ProxyInput): void;
-  setCertificates(certificates: ProxyCertificate[]): void;
+  setCertificates(certificates: ProxySecret[]): void;
   /** Resolves once a pass has handled all updates so far. */
   settled(): Promise<void>;
   status(): Promise<ProxyStatus>;
@@ -133,6 +141,11 @@ class ProxyReconciler {
   readonly #runtime;
   readonly #certificates;
   readonly #totals = createRouteTotals();
+  readonly #keepRules = createRuleKeeper();
+  #users = new Map<string, ProxyUsers>();
+  /** The secrets that the routes of the last pass have named. */
+  #awaited = new Set<string>();
+  #isLeaving = false;
   #input: ProxyInput | undefined;
   /** The last input whose settings were valid. */
   #valid: ProxyInput | undefined;
@@ -168,8 +181,9 @@ class ProxyReconciler {
     this.#dueMs = 0;
   }
 
-  setCertificates(certificates: ProxyCertificate[]): void {
-    this.#pendingCertificates = certificates;
+  setCertificates(secrets: ProxySecret[]): void {
+    this.#pendingCertificates = secrets.filter((it) => "pem" in it);
+    this.#users = new Map(secrets.filter((it) => "digests" in it).map((it) => [it.auth, it]));
     this.#dueMs = 0;
   }
 
@@ -185,6 +199,7 @@ class ProxyReconciler {
         if (this.#pendingCertificates) this.#certificates.replace(this.#pendingCertificates);
         this.#pendingCertificates = undefined;
         const { routes, problems } = planRoutes(input.services);
+        if (worker) problems.push(...(await this.#awaitUsers(routes)));
         const desired = { settings: input.settings, routes };
         const failures = await (worker ? this.#apply(worker, desired) : this.#prepare(desired));
         this.#report([...failures, ...problems, ...this.#certificates.problems()]);
@@ -197,6 +212,19 @@ class ProxyReconciler {
     return "done";
   }
 
+  /** Gives the users of new secrets time to arrive, and names those that are missing. */
+  async #awaitUsers(routes: readonly PlannedRoute[]): Promise<string[]> {
+    const before = this.#awaited;
+    this.#awaited = new Set(routes.flatMap(({ rules }) => rules?.auth ?? []));
+    const read = () => [...this.#awaited].filter((auth) => !this.#users.has(auth));
+    const missing = await waitUntil(USERS_WAIT, read, (list) => list.every((it) => before.has(it)));
+    return missing.length > 0
+      ? [
+          "the users of a route have not arrived: check that the secret in its label basic-auth exists",
+        ]
+      : [];
+  }
+
   /** Returns the running worker, and makes a pass due if it or the container has changed. */
   async #findWorker(): Promise<WorkerInfo | undefined> {
     const mark = this.#files.startMark();
@@ -206,6 +234,9 @@ class ProxyReconciler {
     if (worker) container.failedStarts = 0;
     else if (mark !== container.mark) container.failedStarts += 1;
     container.mark = mark;
+    const isLeaving = worker !== undefined && this.#files.isLeaving();
+    if (isLeaving !== this.#isLeaving) this.#dueMs = 0;
+    this.#isLeaving = isLeaving;
     const key = `${mark} ${worker?.pid}`;
     if (key !== this.#workerKey) {
       if (this.#workerKey !== undefined) this.#totals.reset();
@@ -225,7 +256,7 @@ class ProxyReconciler {
 
   #mapsOf(routes: readonly AssignedRoute[], { acmeThumbprint }: NodeIngressSettings) {
     const names = this.#certificates.accepted().flatMap((certificate) => certificate.names);
-    return renderMaps(routes, names, acmeThumbprint);
+    return renderMaps(routes, names, acmeThumbprint, this.#users);
   }
 
   /** Writes the files from which a container starts. */
@@ -255,8 +286,7 @@ class ProxyReconciler {
     const obstacle = await this.#reloadIfNeeded(worker, settings, assignment);
     if (obstacle === "reloaded") return [];
     if (obstacle !== undefined) failures.push(obstacle.reason);
-    // The other routes wait for the reload that enlarges their pool.
-    const live = assignment.routes.filter(({ backend }) => hasBackend(use.sizes, backend));
+    const live = liveRoutes(worker, assignment.routes);
     failures.push(...(await this.#changeWorker(state, live, settings)));
     // The files come last, so that a full file system does not keep a task from being withdrawn.
     await this.#write(settings, assignment);
@@ -265,6 +295,9 @@ class ProxyReconciler {
 
   async #changeWorker(state: WorkerState, routes: AssignedRoute[], settings: NodeIngressSettings) {
     const maps = this.#mapsOf(routes, settings);
+    // The files leave these out, because they concern only this worker.
+    if (this.#isLeaving) maps[FLAGS_MAP].set(LEAVING_FLAG, "1");
+    if (this.#keepRules(state.maps[RULES_MAP], maps[RULES_MAP], routes)) this.#retryIn(RETRY_MS);
     const { commands, cleanup } = changesFor(state, routes, maps);
     const output = await this.#runtime.run([...commands, ...cleanup]);
     const after = commands.length + cleanup.length > 0 ? await this.#runtime.state() : state;
@@ -364,6 +397,17 @@ class ProxyReconciler {
     }
     return { isRunning: false, oldWorkers: 0, routes: this.#totals.read() };
   }
+}
+
+/** Leaves out the routes that wait for a reload. One with rules keeps its place, or another would get its requests. */
+function liveRoutes(worker: WorkerInfo, routes: readonly AssignedRoute[]): AssignedRoute[] {
+  const { sizes, hasRules } = parseDescription(worker.description);
+  return routes.flatMap((route) => {
+    if (hasBackend(sizes, route.backend) && (hasRules || !route.rules)) return route;
+    return route.rules
+      ? { ...route, backend: NO_BACKEND, addresses: [], rules: hasRules ? route.rules : {} }
+      : [];
+  });
 }
 
 function backendUseOf(worker: WorkerInfo, state: WorkerState): BackendUse {

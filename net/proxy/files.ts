@@ -5,7 +5,7 @@ import type { ProxyCertificate } from "../../core/objects/ingress.ts";
 import { readText, writeAtomically } from "../pki/atomic-file.ts";
 import { createRootCa } from "../pki/issue.ts";
 import { type CertificateFile, isCertificateFile, listEntry } from "./certificates.ts";
-import { CONFIG_DIR, CONFIG_FILE, RUN_DIR, STARTED_FILE } from "./layout.ts";
+import { CONFIG_DIR, CONFIG_FILE, LEAVING_FILE, RUN_DIR, STARTED_FILE } from "./layout.ts";
 import { CERTIFICATE_LIST, MAPS, type Maps } from "./render.ts";
 
 /** The IDs and names of the listed certificates, for the next agent. */
@@ -38,6 +38,8 @@ export function createProxyFiles(dir: string) {
   return {
     /** Returns a value that changes whenever a container starts or waits, or undefined if none ever did. */
     startMark: () => statSync(join(dir, RUN_DIR, STARTED_FILE), { throwIfNoEntry: false })?.mtimeMs,
+    isLeaving: () =>
+      Boolean(statSync(join(dir, RUN_DIR, LEAVING_FILE), { throwIfNoEntry: false })?.size),
     hasConfig: () => existsSync(pathOf(CONFIG_FILE)),
     savedCertificates: (): ProxyCertificate[] => {
       try {

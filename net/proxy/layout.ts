@@ -11,15 +11,30 @@ export const MASTER_SOCKET = "master.sock";
 export const WORKER_SOCKET = "worker.sock";
 /** The container touches this file when it starts, and while it waits for its first configuration. */
 export const STARTED_FILE = "started";
+/** Not empty while the container gives notice of its stop. */
+export const LEAVING_FILE = "leaving";
 
-/** Returns the shell script that waits for the configuration in `dir` and then becomes HAProxy's master process. */
-export function startScript(dir: string): string {
+/**
+ * Returns the shell script that waits for the configuration in `dir` and then runs HAProxy's master process. It delays
+ * the stop signal itself, so that a notice precedes every kind of stop.
+ */
+export function startScript(dir: string, noticeSeconds = 0): string {
   const config = `${dir}/${CONFIG_DIR}/${CONFIG_FILE}`;
   const run = `${dir}/${RUN_DIR}`;
+  const haproxy = `haproxy -W -db -S ${run}/${MASTER_SOCKET},mode,600 -f ${config}`;
+  // The agent deletes the configuration when ingress is disabled.
+  const pause = `left=${noticeSeconds}; while [ $left -gt 0 ] && [ -e ${config} ]; do sleep 1; left=$((left - 1)); done`;
+  const withNotice = [
+    `${haproxy} & pid=$!`,
+    `trap 'trap "" USR1; echo > ${run}/${LEAVING_FILE}; ${pause}; kill -USR1 $pid; wait $pid; exit $?' USR1`,
+    "trap 'kill $pid; wait $pid; exit $?' TERM",
+    "wait $pid",
+  ];
   return [
     // PID 1 ignores signals for which it has no handler.
     "trap 'exit 0' USR1 TERM",
+    `: > ${run}/${LEAVING_FILE}`,
     `until touch ${run}/${STARTED_FILE}; [ -e ${config} ]; do sleep 0.2; done`,
-    `exec haproxy -W -db -S ${run}/${MASTER_SOCKET},mode,600 -f ${config}`,
+    ...(noticeSeconds > 0 ? withNotice : [`exec ${haproxy}`]),
   ].join("; ");
 }

@@ -1,7 +1,14 @@
 /** Turns services into the proxy's routes, and assigns a backend to each route. Does no I/O. */
 import { isIPv4 } from "node:net";
 import { routeName } from "../../core/ingress/labels.ts";
-import { type Route, ROUTE_PROTOCOLS, TLS_MODES } from "../../core/objects/ingress.ts";
+import { HEADER_VALUE, HEADERS_LENGTH_MAX } from "../../core/ingress/rules.ts";
+import { parseRange } from "../../core/ingress/ranges.ts";
+import {
+  RESPONSE_HEADERS,
+  type Route,
+  ROUTE_PROTOCOLS,
+  TLS_MODES,
+} from "../../core/objects/ingress.ts";
 
 export type RoutedService = {
   name: string;
@@ -51,7 +58,13 @@ export function planRoutes(services: readonly RoutedService[]): {
       const holder = routes.get(key)?.serviceName;
       if (holder === undefined && isValid(route) && SERVICE_NAME.test(serviceName)) {
         const pool = hasAffinity ? "sticky" : "even";
-        routes.set(key, { ...route, key, serviceName, pool, addresses });
+        const planned = { ...route, key, serviceName, pool, addresses } as const;
+        const isKnown = hasKnownRules(route);
+        routes.set(key, isKnown ? planned : { ...planned, rules: { allow: [] }, addresses: [] });
+        if (!isKnown)
+          problems.push(
+            `route ${routeName(route)} refuses all clients, because this node does not know one of its rules: upgrade shoal`,
+          );
         continue;
       }
       const reason = holder === undefined ? "it is invalid" : `service ${holder} has it`;
@@ -71,6 +84,19 @@ function isValid({ host, path, port, protocol, tls }: Route): boolean {
     isPort(port) &&
     ROUTE_PROTOCOLS.includes(protocol) &&
     TLS_MODES.includes(tls)
+  );
+}
+
+function hasKnownRules({ rules = {} }: Route): boolean {
+  const { allow = [], headers = {}, redirectTo, auth: _, stripsPrefix: __, ...unknown } = rules;
+  return (
+    Object.keys(unknown).length === 0 &&
+    allow.every(parseRange) &&
+    Object.entries(headers).every(
+      ([name, value]) => RESPONSE_HEADERS.includes(name) && HEADER_VALUE.test(value),
+    ) &&
+    Object.values(headers).join("").length <= HEADERS_LENGTH_MAX &&
+    (redirectTo === undefined || isHostName(redirectTo))
   );
 }
 

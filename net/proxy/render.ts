@@ -1,25 +1,38 @@
 /** Renders HAProxy's configuration and map files. Does no I/O. The output must work on HAProxy 2.6 and later. */
-import type { NodeIngressSettings, ProxySettings } from "../../core/objects/ingress.ts";
+import { parseRange } from "../../core/ingress/ranges.ts";
+import {
+  HEALTH_PATH,
+  type NodeIngressSettings,
+  type ProxySettings,
+  type ProxyUsers,
+} from "../../core/objects/ingress.ts";
 import { RUN_DIR, WORKER_SOCKET } from "./layout.ts";
 import { type AssignedRoute, backendName, isPort, POOLS, type PoolSizes } from "./model.ts";
+import { renderRules, ruleDirectives, RULES_MAP } from "./rules.ts";
+import { connectionTrust, requestTrust } from "./trust.ts";
 
 /**
  * Maps a route's key to `BACKEND:TLS:ACME:SERVICE:PROTOCOL`. ACME is `pass` if the services answer challenges
- * themselves.
+ * themselves. The fields of its rules follow (rules.ts).
  */
 export const ROUTES_MAP = "routes.map";
 /** The names that have a certificate. */
 export const NAMES_MAP = "names.map";
-/** `thumbprint`, and RELAY_FLAG. */
+/** `thumbprint`, RELAY_FLAG and LEAVING_FLAG. */
 export const FLAGS_MAP = "flags.map";
-export const MAPS = [FLAGS_MAP, NAMES_MAP, ROUTES_MAP] as const;
+/** In the order in which they are changed: a route comes after its rules. */
+export const MAPS = [FLAGS_MAP, NAMES_MAP, RULES_MAP, ROUTES_MAP] as const;
 export type Maps = Record<(typeof MAPS)[number], Map<string, string>>;
 /** Set in a worker just before a reload. It tells the worker that it has a successor when it is stopped. */
 export const RELAY_FLAG = "relay";
+/** Makes the health URL fail. */
+export const LEAVING_FLAG = "leaving";
 export const CERTIFICATE_LIST = "certificates.list";
 
 const CHALLENGE_PREFIX = "/.well-known/acme-challenge/";
-const NO_BACKEND = "none";
+/** Raise this when a worker of the previous release would not enforce a rule. */
+const RULES_VERSION = 1;
+export const NO_BACKEND = "none";
 const RELAY_IDS: Record<string, number> = { http: 101, https: 102 };
 const IS_SAFE = "{ method GET HEAD OPTIONS }";
 
@@ -43,6 +56,7 @@ export function settingsProblem(settings: NodeIngressSettings): string | undefin
     isPort(httpsPort) &&
     httpPort !== httpsPort &&
     Number.isFinite(reloadGraceMs) &&
+    (settings.trustedProxies ?? []).every(parseRange) &&
     /^[\w-]{1,128}$/.test(acmeThumbprint);
   return isValid
     ? undefined
@@ -54,13 +68,24 @@ export function describeStructure(structure: Structure): string {
   const { settings, sizes } = structure;
   const text = [...sections(structure, ""), ...backends({ even: 1, sticky: 1 }, [])].join("\n");
   const digest = Bun.SHA256.hash(text, "hex").slice(0, 16);
-  return [digest, settings.httpPort, settings.httpsPort, sizes.even, sizes.sticky].join(" ");
+  return [
+    digest,
+    settings.httpPort,
+    settings.httpsPort,
+    sizes.even,
+    sizes.sticky,
+    RULES_VERSION,
+  ].join(" ");
 }
 
 /** Parses the result of `describeStructure`. */
-export function parseDescription(description: string): { ports: number[]; sizes: PoolSizes } {
-  const [, http = 0, https = 0, even = 0, sticky = 0] = description.split(" ").map(Number);
-  return { ports: [http, https], sizes: { even, sticky } };
+export function parseDescription(description: string): {
+  ports: number[];
+  sizes: PoolSizes;
+  hasRules: boolean;
+} {
+  const [, http = 0, https = 0, even = 0, sticky = 0, rules] = description.split(" ").map(Number);
+  return { ports: [http, https], sizes: { even, sticky }, hasRules: rules === RULES_VERSION };
 }
 
 export function renderConfig(structure: Structure, routes: readonly AssignedRoute[]): string {
@@ -98,6 +123,10 @@ function sections({ settings, platform }: Structure, description: string): strin
       "fd-hard-limit 200000",
       // Otherwise another server on the same port would silently get half of the connections.
       "noreuseport",
+      // Single sign-on cookies and preload links exceed the defaults. The reserve is for the headers of rules.
+      "tune.bufsize 32768",
+      "tune.maxrewrite 5120",
+      "tune.http.maxhdr 512",
       "ssl-default-bind-options ssl-min-ver TLSv1.2",
       "ssl-default-bind-ciphers ECDHE+AESGCM:ECDHE+CHACHA20",
     ]),
@@ -121,7 +150,9 @@ function sections({ settings, platform }: Structure, description: string): strin
     section("frontend ingress", [
       ...binds("http", settings.httpPort, ""),
       ...binds("https", settings.httpsPort, tls),
-      ...(settings.hasAccessLog ? ACCESS_LOG : []),
+      ...(settings.hasAccessLog
+        ? accessLog(settings.trustedProxies ? "%[var(txn.client)]" : "%ci")
+        : []),
       ...requestRules(settings),
     ]),
     ...["http", "https"].map((name) =>
@@ -144,10 +175,10 @@ function sections({ settings, platform }: Structure, description: string): strin
 }
 
 /** The query string is left out, because it often contains credentials. */
-const ACCESS_LOG = [
+const accessLog = (client: string) => [
   "log stdout len 4096 format raw local0",
   "option dontlognull",
-  'log-format "client=%ci host=%[var(txn.host),url_enc] method=%HM path=%{+Q,+E}HPO status=%ST bytes=%B ms=%Ta service=%[var(txn.route),field(4,:)] task=%si:%sp protocol=%HV end=%ts"',
+  `log-format "client=${client} host=%[var(txn.host),url_enc] method=%HM path=%{+Q,+E}HPO status=%ST bytes=%B ms=%Ta service=%[var(txn.route),field(4,:)] task=%si:%sp protocol=%HV end=%ts"`,
 ];
 
 /** CGI, PHP and WSGI do not distinguish `_` from `-` in a header's name. */
@@ -158,42 +189,56 @@ export const REMOVE_FORWARDING_HEADERS = [
   "x-real-ip",
 ].map((name) => `http-request del-header ${name}`);
 
-function requestRules({ httpsPort }: ProxySettings): string[] {
+function requestRules(settings: ProxySettings): string[] {
+  const { httpsPort, trustedProxies } = settings;
   const flag = (name: string) => `str(${name}),map(${FLAGS_MAP})`;
   const wildcard = `var(txn.host),regsub('"^[a-z0-9_-]+[.]"','"*."')`;
   const lookUp = `concat(,txn.path,/),map_beg(${ROUTES_MAP})`;
-  const origin = `https://%[var(txn.host)]${httpsPort === 443 ? "" : `:${httpsPort}`}`;
+  // A client that has reached port 80 of another proxy does not use the nodes' ports.
+  const port =
+    trustedProxies && settings.httpPort !== 80
+      ? `%[var(txn.port),sub(80),iif(:${httpsPort},)]`
+      : `:${httpsPort}`;
+  const httpsUrl = `https://%[var(txn.host)]${httpsPort === 443 ? "" : port}%[pathq]`;
   // If a reused connection to a task ends without a response, HAProxy tells the client to repeat the request, and no
   // setting prevents that. Seen through a new connection to the relay, it is a 502. A stopping worker has no relay.
   const needsGuard = `!${IS_SAFE} !is_relayed !{ stopping }`;
   return [
-    // The listeners are named after their scheme.
-    "acl is_plain so_name -m str http",
+    "acl is_plain var(txn.scheme) -m str http",
     `acl is_challenge path_beg ${CHALLENGE_PREFIX}`,
     `acl is_token path_reg ^${CHALLENGE_PREFIX}[A-Za-z0-9_-]{1,128}$`,
     `acl has_certificate var(txn.host),map(${NAMES_MAP}) -m found`,
     `acl has_certificate ${wildcard},map(${NAMES_MAP}) -m found`,
     `acl has_successor ${flag(RELAY_FLAG)} -m found`,
     `acl is_relayed so_id ${Object.values(RELAY_IDS).join(" ")}`,
+    // This is decided once. If the worker began to stop in between, a request would skip both its rules and the relay.
+    "acl needs_relay var(txn.relay) -m found",
+    ...connectionTrust(settings),
+    `monitor-uri ${HEALTH_PATH}`,
+    `monitor fail if { ${flag(LEAVING_FLAG)} -m found }`,
+    ...requestTrust(settings),
     // A replaced worker's routes are frozen, so it hands new requests to the current worker.
-    "http-request allow if { stopping } has_successor",
+    "http-request set-var(txn.relay) so_name if { stopping } has_successor",
+    "http-request allow if needs_relay",
     // A slash in the hostname, or a dot segment in the path, would let a request leave its route's prefix.
     "http-request set-var(txn.host) req.fhdr(host),field(1,:/),lower,rtrim(.)",
     "http-request deny deny_status 400 if { path_sub .. %2 } { path_reg -i (/|%2f)([.]|%2e){2}(/|%2f|;|$) }",
     "http-request set-var(txn.path) path",
     `http-request set-var(txn.route) var(txn.host),${lookUp}`,
     `http-request set-var(txn.route) ${wildcard},${lookUp} unless { var(txn.route) -m found }`,
-    `http-request return status 200 content-type text/plain lf-string "%[path,field(4,/)].%[${flag("thumbprint")}]" if is_challenge is_plain is_token { ${flag("thumbprint")} -m found } !{ var(txn.route),field(3,:) -m str pass }`,
-    `http-request redirect location ${origin}%[pathq] code 308 if is_plain { var(txn.route),field(2,:) -m str redirect } !is_challenge has_certificate`,
-    `http-request allow if ${needsGuard}`,
+    `http-request return status 200 content-type text/plain lf-string "%[path,field(4,/)].%[${flag("thumbprint")}]" if is_challenge is_token { ${flag("thumbprint")} -m found } !{ var(txn.route),field(3,:) -m str pass }`,
+    `http-request redirect location ${httpsUrl} code 308 if is_plain { var(txn.route),field(2,:) -m str redirect } !is_challenge has_certificate`,
+    `http-request set-var(txn.relay) so_name if ${needsGuard}`,
+    "http-request allow if needs_relay",
+    ...(trustedProxies ? ["http-request set-src var(txn.client)"] : []),
     ...REMOVE_FORWARDING_HEADERS,
     "http-request add-header x-real-ip %[src]",
     "http-request add-header x-forwarded-for %[src]",
-    "http-request add-header x-forwarded-proto %[so_name]",
+    "http-request add-header x-forwarded-proto %[var(txn.scheme)]",
     "http-request add-header x-forwarded-host %[req.fhdr(host)]",
-    "http-request add-header x-forwarded-port %[dst_port]",
-    "use_backend relay-%[so_name] if { stopping } has_successor",
-    `use_backend relay-%[so_name] if ${needsGuard}`,
+    `http-request add-header x-forwarded-port %[${trustedProxies ? "var(txn.port)" : "dst_port"}]`,
+    ...ruleDirectives(httpsUrl),
+    "use_backend relay-%[so_name] if needs_relay",
     "use_backend %[var(txn.route),field(1,:)]",
     `default_backend ${NO_BACKEND}`,
   ];
@@ -249,18 +294,25 @@ export function renderMaps(
   routes: readonly AssignedRoute[],
   names: readonly string[],
   thumbprint: string | undefined,
+  users: ReadonlyMap<string, ProxyUsers>,
 ): Maps {
+  const rules = renderRules(routes, users);
   const tlsHosts = new Set(routes.filter(({ tls }) => tls !== "off").map(({ host }) => host));
   const acmeOf = (host: string) => (tlsHosts.has(host) ? "answer" : "pass");
   // Every hostname gets an entry for `/`, so that its other paths do not fall through to a wildcard route.
   const entries = new Map(
     routes.map(({ host }) => [`${host}/`, `${NO_BACKEND}:off:${acmeOf(host)}:-`]),
   );
-  for (const { key, backend, tls, host, serviceName, protocol } of routes) {
-    entries.set(key, `${backend}:${tls}:${acmeOf(host)}:${serviceName}:${protocol}`);
+  for (const route of routes) {
+    const { key, backend, tls, host, serviceName, protocol } = route;
+    entries.set(
+      key,
+      `${backend}:${tls}:${acmeOf(host)}:${serviceName}:${protocol}${rules.fieldsOf(route)}`,
+    );
   }
   return {
     [ROUTES_MAP]: entries,
+    [RULES_MAP]: rules.entries,
     [NAMES_MAP]: new Map(names.map((name) => [name, "1"])),
     [FLAGS_MAP]: new Map(thumbprint === undefined ? [] : [["thumbprint", thumbprint]]),
   };

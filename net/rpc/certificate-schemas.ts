@@ -3,7 +3,7 @@
  * (agent/features/ingress/certificates/DESIGN.md).
  */
 import { z } from "zod";
-import type { ProxyCertificate } from "../../core/objects/ingress.ts";
+import type { ProxySecret } from "../../core/objects/ingress.ts";
 
 /** How long the leader holds a request while nothing changes. */
 export const CERTIFICATE_POLL_MS = 300_000;
@@ -17,4 +17,4 @@ export const certificateRequest = z.object({
 });
 
 /** `hasMore` means that the update is incomplete, and must not reach the proxy yet. */
-export type CertificateUpdate = { put: ProxyCertificate[]; removed: string[]; hasMore: boolean };
+export type CertificateUpdate = { put: ProxySecret[]; removed: string[]; hasMore: boolean };

@@ -12,8 +12,11 @@ export const HOST = "app.example.test";
 
 export type Proxy = { name: string; httpPort: number; httpsPort: number; pids: number[] };
 
+const RULES = `http-request deny unless { src 203.0.113.0/24 2001:db8::/32 }
+  http-after-response set-header strict-transport-security max-age=31536000 if { ssl_fc }`;
+
 /** A configuration for one hostname, with the ingress's forwarding headers and retries. */
-const haproxyConfig = (addresses: readonly string[]) => `
+const haproxyConfig = (addresses: readonly string[], hasRules: boolean) => `
 global
   fd-hard-limit 200000
 defaults
@@ -35,6 +38,7 @@ frontend web
   http-request add-header x-forwarded-proto %[ssl_fc,iif(https,http)]
   http-request add-header x-forwarded-host %[req.hdr(host)]
   http-request add-header x-forwarded-port %[dst_port]
+  ${hasRules ? RULES : ""}
   use_backend app if { req.hdr(host),field(1,:) -i ${HOST} }
 backend app
   balance roundrobin
@@ -60,7 +64,7 @@ const traefikConfig = (addresses: readonly string[]) => {
 };
 
 /** Returns shoal's proxy, followed by the peers. Traefik is left out, with a notice, if conda-forge is unavailable. */
-export async function startPeers(lab: Lab): Promise<Proxy[]> {
+export async function startPeers(lab: Lab, hasRules = false): Promise<Proxy[]> {
   const host = lab.host(1);
   const engine = (line: string) => host.engine(...line.split(" "));
   const tasks = (await engine("ps -q --filter name=^app")).split("\n");
@@ -76,12 +80,14 @@ export async function startPeers(lab: Lab): Promise<Proxy[]> {
   };
 
   const ours = await engine(`ps -q --filter name=${PROXY_SERVICE_NAME}`);
-  writeFileSync(join(lab.dir, "haproxy.cfg"), haproxyConfig(addresses));
-  const haproxy = await start(`${PROXY_IMAGE} haproxy -W -db -f /bench/haproxy.cfg`);
+  writeFileSync(join(lab.dir, "haproxy.cfg"), haproxyConfig(addresses, hasRules));
+  if (hasRules) await engine("rm -f peer");
+  const haproxy = await start(`--name peer ${PROXY_IMAGE} haproxy -W -db -f /bench/haproxy.cfg`);
   const proxies = [
     await proxyOf("shoal", ours, 80, 443),
-    await proxyOf("HAProxy", haproxy, 8_080, 8_443),
+    await proxyOf(hasRules ? "HAProxy, with rules" : "HAProxy", haproxy, 8_080, 8_443),
   ];
+  if (hasRules) return proxies;
   const { path, obstacle } = await buildArtifact("traefik");
   if (obstacle !== undefined) {
     console.error(`Traefik is not measured: ${obstacle}`);

@@ -103,6 +103,25 @@ async function runLoad(lab: Lab, proxy: Proxy, isHttp2: boolean): Promise<Sample
 
 async function measureThroughput(lab: Lab, rounds: number, report: Report): Promise<void> {
   const proxies = await startPeers(lab);
+  await compareThroughput(lab, proxies, rounds, report);
+  const others = Array.from({ length: ROUTE_COUNT - 1 }, (_, index) => `r${index}.example.test`);
+  await setServiceLabels(lab.host(1), "app", {
+    "shoal.ingress.host": [HOST, ...others].join(),
+    "shoal.ingress.allow": "203.0.113.0/24,2001:db8::/32",
+    "shoal.ingress.headers": "Strict-Transport-Security: max-age=31536000",
+  });
+  await waitFor("the routes", () =>
+    lab.client.curl(`http://${lab.host(1).address}/`, "-H", `Host: ${others.at(-1)}`),
+  );
+  await compareThroughput(lab, await startPeers(lab, true), rounds, report);
+}
+
+async function compareThroughput(
+  lab: Lab,
+  proxies: Proxy[],
+  rounds: number,
+  report: Report,
+): Promise<void> {
   for (const isHttp2 of [false, true]) {
     const sides = proxies.map((proxy) => ({ proxy, samples: [] as Sample[] }));
     for (let index = 0; index < rounds; index++) {

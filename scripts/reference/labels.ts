@@ -140,6 +140,36 @@ export const LABELS: Readonly<Record<`shoal.${string}`, Label>> = {
     description: "Selects whether the route is served over HTTPS, and whether HTTP redirects to it",
     topic: "ingress",
   },
+  "shoal.ingress.allow": {
+    scope: "service",
+    values: "Comma-separated addresses or CIDR ranges",
+    description: "Admits only these clients to the route",
+    topic: "route-rules",
+  },
+  "shoal.ingress.basic-auth": {
+    scope: "service",
+    values: "The name of a secret with `USER:PASSWORD` lines",
+    description: "Admits only these users to the route",
+    topic: "route-rules",
+  },
+  "shoal.ingress.headers": {
+    scope: "service",
+    values: "One `Name: value` on each line",
+    description: "Sets response headers, such as HSTS",
+    topic: "route-rules",
+  },
+  "shoal.ingress.redirect-from": {
+    scope: "service",
+    values: "Comma-separated hostnames",
+    description: "Redirects these hostnames to the route's first one",
+    topic: "route-rules",
+  },
+  "shoal.ingress.strip-prefix": {
+    scope: "service",
+    values: "`true`",
+    description: "Removes the route's path from requests",
+    topic: "route-rules",
+  },
   "shoal.listen": {
     scope: "service",
     values: "A duration up to `1h`, or `none`",

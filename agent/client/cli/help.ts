@@ -24,6 +24,8 @@ import files from "../../manual/files.md" with { type: "text" };
 import hosts from "../../manual/hosts.md" with { type: "text" };
 import images from "../../manual/images.md" with { type: "text" };
 import ingress from "../../manual/ingress.md" with { type: "text" };
+import loadBalancers from "../../manual/load-balancers.md" with { type: "text" };
+import routeRules from "../../manual/route-rules.md" with { type: "text" };
 import ingressProxy from "../../manual/ingress-proxy.md" with { type: "text" };
 import install from "../../manual/install.md" with { type: "text" };
 import jobs from "../../manual/jobs.md" with { type: "text" };
@@ -77,6 +79,8 @@ export const PAGES: Record<Topic, string> = {
   permissions,
   metrics,
   alerts,
+  "route-rules": routeRules,
+  "load-balancers": loadBalancers,
   "ingress-proxy": ingressProxy,
   acme,
   failures,

@@ -19,6 +19,8 @@ export const TOPIC_GROUPS = {
     "permissions",
     "metrics",
     "alerts",
+    "route-rules",
+    "load-balancers",
     "ingress-proxy",
     "acme",
     "failures",

@@ -123,7 +123,7 @@ function addService(draft: Draft, request: ServiceRequest): string[] {
     throw new ClusterError("name-conflict", "shoal has a service of this name: remove one of them");
   }
   validateServiceSpec(view, spec);
-  validateRoutesInStack(view, spec);
+  validateRoutesInStack(view, vault, spec);
   const id = newId(random);
   const action = createServiceAction(view, id, spec, nowMs);
   if (action.type === "create" && action.table === "service" && request.Ports.length > 0) {

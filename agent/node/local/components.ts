@@ -17,7 +17,7 @@ import {
   type EngineOutage,
   outageRemedy,
 } from "../../../core/objects/engine-outage.ts";
-import { PROXY_DIR, type ProxyCertificate } from "../../../core/objects/ingress.ts";
+import { PROXY_DIR, type ProxySecret } from "../../../core/objects/ingress.ts";
 import type { NodeEncryption } from "../../../core/objects/node.ts";
 import { SHARED_WITH_SWARM } from "../../../core/objects/swarm-conflict.ts";
 import type { TaskStatus } from "../../../core/objects/task.ts";
@@ -102,7 +102,7 @@ export type LocalComponents = {
   /** Tells the mesh (networking) thread that this host's address has changed. */
   moved(move: AddressChange): void;
   /** Replaces the certificates of this node's HTTP proxy. Until the first call, the proxy keeps the ones it has. */
-  setProxyCertificates(certificates: ProxyCertificate[]): void;
+  setProxyCertificates(certificates: ProxySecret[]): void;
   /**
    * Sends a query to the mesh (networking) thread.
    * @throws {ClusterError} with code `deadline` on timeout, or `unavailable` if the thread has stopped.

@@ -114,7 +114,7 @@ export function planStack(
   planJobChains(draft, view);
   refuseKeptTwins(draft, view);
   followRenames(draft, view);
-  validateStackRoutes(draft.scratch.view, draft.stack);
+  validateStackRoutes(draft.scratch.view, draft.tools.vault, draft.stack);
   warnings.push(...splitVolumeWarnings(draft.scratch.view, draft.stack));
   checkLostNames(draft, view);
   warnings.push(...clientWarnings(draft, view));

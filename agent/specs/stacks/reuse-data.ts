@@ -2,7 +2,7 @@
  * Reuses the secrets and configs that `docker stack deploy` created. Their names have no digest, so replacing them
  * with objects of the same content would restart every task that mounts them.
  */
-import { BACKUP_SECRET_LABELS } from "../../../core/objects/backup-labels.ts";
+import { isSecretLabel } from "../../../core/objects/label-secrets.ts";
 import type { ServiceSpec } from "../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
@@ -71,9 +71,7 @@ function renameReferences(spec: ServiceSpec, renames: Renames): ServiceSpec {
   const { Secrets, Configs } = ContainerSpec;
   const labels = Object.entries(spec.Labels ?? {}).map(([label, value]): [string, string] => [
     label,
-    BACKUP_SECRET_LABELS.some((name) => name === label)
-      ? (renames.secrets.get(value) ?? value)
-      : value,
+    isSecretLabel(label) ? (renames.secrets.get(value) ?? value) : value,
   ]);
   return {
     ...spec,

@@ -1,4 +1,6 @@
 /** Validates a service's HTTP routes and ingress ports, and protects the service that runs the ingress proxy. */
+import { labelSecretProblem } from "../../../core/objects/label-secrets.ts";
+import { isLiveProxyTask } from "../../../core/certificates/proxy-tasks.ts";
 import { invalid } from "../../../core/errors.ts";
 import {
   declaredRoutes,
@@ -7,12 +9,21 @@ import {
   routeName,
 } from "../../../core/ingress/labels.ts";
 import { createRouteTable, ownerOf } from "../../../core/ingress/ownership.ts";
-import { PROXY_LABEL } from "../../../core/objects/ingress.ts";
+import { isProtected } from "../../../core/ingress/rules.ts";
+import { isAuthLabel, PROXY_LABEL, type Route } from "../../../core/objects/ingress.ts";
 import { isOverlay } from "../../../core/objects/network.ts";
 import type { Service, ServiceSpec } from "../../../core/objects/service.ts";
-import { INGRESS_LEVEL, requireLevel } from "../../../core/store/levels.ts";
+import {
+  INGRESS_LEVEL,
+  nodeLevel,
+  requireLevel,
+  ROUTE_RULES_LEVEL,
+} from "../../../core/store/levels.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
+import type { Vault } from "../../platform/sealing/vault.ts";
+import { nodeName } from "../request/lookup.ts";
 import { controlError } from "../request/problem.ts";
+import { readRouteUsers } from "./route-users.ts";
 
 /** Swarm's message, followed by the remedy. */
 const NO_INGRESS =
@@ -28,29 +39,51 @@ function refuseIf(problem: string | undefined): void {
  */
 export function validateRoutes(view: ClusterView, spec: ServiceSpec, before?: Service): void {
   if (!hasRouteLabels(spec.Labels)) return;
-  refuseIf(declaredRoutes(spec).problems[0]);
+  const { routes, problems } = declaredRoutes(spec);
+  refuseIf(problems[0]);
   requireLevel(view, INGRESS_LEVEL, `label ${ROUTE_LABELS.host}`);
+  if (routes.some(({ rules }) => rules)) requireLevel(view, ROUTE_RULES_LEVEL, "rules on routes");
+  refuseIf(labelSecretProblem(view, spec, Object.keys(spec.Labels ?? {}).filter(isAuthLabel)));
+  const plain = routes.find(({ rules, tls }) => rules?.auth !== undefined && tls === "off");
+  if (plain && !view.cluster()?.ingress?.trustedProxies)
+    refuseIf(
+      `route ${routeName(plain)}: basic authentication needs HTTPS: remove tls=off, or name the proxy that ends TLS with "shoal ingress enable --trusted-proxy"`,
+    );
   refuseIf(networkProblem(view, spec));
   const others = view.services().filter((other) => ownerOf(other.spec) !== ownerOf(spec));
   refuseIf(newConflict(others, spec, before));
 }
 
-/** Checks that no other service of the same stack holds one of the routes. */
+function usersProblem(view: ClusterView, vault: Pick<Vault, "open">, spec: ServiceSpec) {
+  return readRouteUsers(view, vault, spec)
+    .map(({ users }) => users)
+    .find((it) => typeof it === "string");
+}
+
+/** Checks the routes' users, and that no other service of the same stack holds one of the routes. */
 export function validateRoutesInStack(
   view: ClusterView,
+  vault: Pick<Vault, "open">,
   spec: ServiceSpec,
   before?: Service,
 ): void {
   if (!hasRouteLabels(spec.Labels)) return;
+  refuseIf(usersProblem(view, vault, spec));
   const others = view.services().filter((other) => ownerOf(other.spec) === ownerOf(spec));
   refuseIf(newConflict(others, spec, before));
 }
 
-/** Checks that no two services of a planned stack declare the same route. */
-export function validateStackRoutes(view: ClusterView, stack: string): void {
+/** Checks the routes' users, and that no two services of a planned stack declare the same route. */
+export function validateStackRoutes(
+  view: ClusterView,
+  vault: Pick<Vault, "open">,
+  stack: string,
+): void {
   const table = createRouteTable();
   for (const { spec } of view.services()) {
     if (ownerOf(spec) !== stack) continue;
+    const problem = usersProblem(view, vault, spec);
+    if (problem) throw invalid(`service ${spec.Name}: ${problem}`);
     for (const route of declaredRoutes(spec).routes) {
       const conflict = table.conflict(spec, route);
       if (conflict) throw invalid(`service ${spec.Name}: ${conflict}`);
@@ -125,6 +158,39 @@ export function ingressWarning(view: ClusterView, spec: ServiceSpec): string | u
 export function routeWarning(view: ClusterView, spec: ServiceSpec): string | undefined {
   if (view.cluster()?.ingress || !hasRouteLabels(spec.Labels)) return undefined;
   return `label ${ROUTE_LABELS.host} has no effect until an admin runs "shoal ingress enable"`;
+}
+
+/** Names the proxies that cannot serve the service's rules, and the ways around its protected routes. */
+export function ruleWarnings(view: ClusterView, spec: ServiceSpec): string[] {
+  const { routes } = declaredRoutes(spec);
+  if (!routes.some(({ rules }) => rules)) return [];
+  const old = view
+    .nodes()
+    .filter(
+      (it) => nodeLevel(it) < ROUTE_RULES_LEVEL && view.tasksByNode(it.id).some(isLiveProxyTask),
+    )
+    .map(nodeName);
+  const names = new Set(routes.map(routeName));
+  const open = routes.filter((it) => !isProtected(it) && !it.rules?.redirectTo);
+  const bypassOf = ({ port, path: written, rules }: Route) => {
+    if (spec.EndpointSpec?.Ports?.some(({ TargetPort }) => TargetPort === port))
+      return `its published port ${port}`;
+    const path = rules?.stripsPrefix ? "/" : written;
+    for (const it of open.filter((other) => other.port === port)) {
+      const isStripped = it.rules?.stripsPrefix;
+      if (!isStripped && it.path !== "/" && !`${path}/`.startsWith(`${it.path}/`)) continue;
+      const name = routeName({ host: isStripped ? routeName(it) : it.host, path });
+      if (name === routeName(it) || !names.has(name)) return name;
+    }
+    return undefined;
+  };
+  const exposed = routes.find((it) => isProtected(it) && bypassOf(it));
+  return [
+    old.length > 0 &&
+      `the proxies on ${old.join(", ")} are too old for rules, and answer these routes with 503: upgrade shoal there`,
+    exposed &&
+      `route ${routeName(exposed)} is protected, but the same tasks are open at ${bypassOf(exposed)}: protect or remove that too`,
+  ].filter((text) => typeof text === "string");
 }
 
 /** @throws {ClusterError} if the service runs the ingress proxy, whose spec follows from the ingress settings. */

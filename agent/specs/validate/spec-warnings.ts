@@ -15,7 +15,7 @@ import { plural, showDuration } from "../../../core/text.ts";
 import { attachmentWarnings } from "./network-warnings.ts";
 import { volumeWarnings } from "./volume-warnings.ts";
 import type { ParsedServiceSpec } from "../request/spec-schema.ts";
-import { ingressWarning, routeWarning } from "./routes.ts";
+import { ingressWarning, routeWarning, ruleWarnings } from "./routes.ts";
 
 /** Namespaced sysctls, which a container can set. Source: runc libcontainer/configs/validate. */
 const NAMESPACED_SYSCTL =
@@ -43,6 +43,7 @@ export function specWarnings(view: ClusterView, spec: ServiceSpec): string[] {
     maxUnavailableWarning(spec),
     twoTasksWarning(spec),
     routeWarning(view, spec),
+    ...ruleWarnings(view, spec),
     ingressWarning(view, spec),
     cpuWarning(view, Number(Resources?.Limits?.NanoCPUs ?? 0)),
     container.Healthcheck?.StartInterval

@@ -33,7 +33,7 @@ import {
 import type { ContainerSpec, TaskSpec } from "../../../core/objects/task.ts";
 import { drainProblem } from "../../../core/dispatcher/withdrawal.ts";
 import { backupProblem } from "../../../core/objects/backup-labels.ts";
-import { backupSecretProblem } from "../../../core/backups/secrets.ts";
+import { labelSecretProblem } from "../../../core/objects/label-secrets.ts";
 import { subsetProblem } from "../../../core/objects/subset.ts";
 import { balancingProblem } from "../../../core/objects/balancing.ts";
 import { scheduleProblem } from "../../../core/objects/job-schedule.ts";
@@ -413,7 +413,7 @@ function validateExtensions(view: ClusterView, spec: ServiceSpec, ownId: string 
     subsetProblem(spec.Labels) ??
     scheduleProblem(spec) ??
     backupProblem(spec) ??
-    backupSecretProblem(view, spec) ??
+    labelSecretProblem(view, spec) ??
     statefulProblem(spec) ??
     slotNameProblem(spec, otherServiceSpecs(view, ownId));
   if (problem !== undefined) refuse(problem);

@@ -22,6 +22,7 @@ fuzz("route labels", {
   run,
   samples: [
     "host=a.example.com, *.B.example.com.\npath=/api/v1/\nport=8080\nprotocol=h2c\ntls=redirect",
+    "host=a.test\nredirect-from=b.test\npath=/a\nstrip-prefix=true\nallow=10.0.0.0/8, ::1\nbasic-auth=users\nheaders=X-Robots-Tag: none",
     "web.host=example.com\napi.host=example.com\napi.path=/a\napi.port=1",
   ],
   words:

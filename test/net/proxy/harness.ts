@@ -8,6 +8,7 @@ import { connect as connectTls } from "node:tls";
 import type {
   NodeIngressSettings,
   ProxyCertificate,
+  ProxySecret,
   Route,
 } from "../../../core/objects/ingress.ts";
 import { createRootCa, issueApiCertificate } from "../../../net/pki/issue.ts";
@@ -50,7 +51,7 @@ type Call = { method?: string; headers?: Record<string, string>; agent?: Agent; 
 export type Proxy = Awaited<ReturnType<typeof createProxy>>;
 
 /** Creates a proxy that is not running yet. Use it with `await using`. */
-export async function createProxy(haproxyRoot: string) {
+export async function createProxy(haproxyRoot: string, noticeSeconds = 0) {
   const dir = mkdtempSync(join(tmpdir(), "shoal-proxy-"));
   mkdirSync(join(dir, RUN_DIR));
   const problems: string[] = [];
@@ -110,14 +111,16 @@ export async function createProxy(haproxyRoot: string) {
       proxy.controller.update({ ...input });
       await proxy.controller.settled();
     },
-    certify: async (...certificates: ProxyCertificate[]) => {
+    certify: async (...certificates: ProxySecret[]) => {
       proxy.controller.setCertificates(certificates);
       await proxy.controller.settled();
     },
     /** Runs the container's command, and resolves when it has exited. */
     spawn: async () => {
       const env = { PATH: `${haproxyRoot}/bin:${process.env["PATH"]}` };
-      const spawned = Bun.spawn(["sh", "-c", `exec 2>&1; ${startScript(dir)}`], { env });
+      const spawned = Bun.spawn(["sh", "-c", `exec 2>&1; ${startScript(dir, noticeSeconds)}`], {
+        env,
+      });
       child = spawned;
       for await (const chunk of spawned.stdout) proxy.output += Buffer.from(chunk).toString();
       return spawned.exited;
@@ -201,6 +204,9 @@ async function startTask(task: number, port: number) {
     const echo: Echo = { task: String(task), url, headers, clientPort: socket.remotePort ?? 0 };
     const respond = () => response.end(JSON.stringify(echo));
     incoming.resume();
+    const [, count, length] = /^\/cookies\/(\d+)\/(\d+)$/.exec(url) ?? [];
+    const cookie = (_: unknown, at: number) => `c${at}=${"x".repeat(Number(length))}`;
+    if (count) response.setHeader("set-cookie", Array.from({ length: Number(count) }, cookie));
     if (url === "/hold") held.push(respond);
     else if (url === `/drop/${task}`) socket.destroy();
     else incoming.on("end", respond);

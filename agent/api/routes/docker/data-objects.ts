@@ -28,7 +28,7 @@ import { parseVersion } from "../../../specs/request/go-values.ts";
 import { controlError } from "../../../specs/request/problem.ts";
 import { dataSpecSchema } from "../../../specs/request/spec-schema.ts";
 import { route, type ServedRoute } from "../common/route.ts";
-import { backupSecretIds } from "../../../../core/backups/secrets.ts";
+import { labelSecretIds } from "../../../../core/objects/label-secrets.ts";
 
 const FILTERS = ["id", "label", "name", "names"] as const;
 
@@ -127,7 +127,7 @@ function dataRoutes(dataKind: DataKind): ServedRoute[] {
           const users = view
             .services()
             .filter((service) =>
-              [...dataKind.idsUsedBy(service), ...backupSecretIds(view, service.spec)].includes(
+              [...dataKind.idsUsedBy(service), ...labelSecretIds(view, service.spec)].includes(
                 object.id,
               ),
             );

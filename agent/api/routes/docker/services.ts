@@ -129,7 +129,7 @@ export const SERVICE_ROUTES = [
         );
         validateServiceSpec(view, namedSpec);
         checkFormerVolumes(view, namedSpec);
-        validateRoutesInStack(view, namedSpec);
+        validateRoutesInStack(view, deps.vault, namedSpec);
         if (view.serviceByName(name)) {
           throw controlError(
             "name-conflict",
@@ -227,7 +227,7 @@ export const SERVICE_ROUTES = [
           requireImageVolumes(service.spec, newSpec);
           refuseLeavingData(view, service, newSpec);
           refuseUnguardedData(view, service, newSpec);
-          validateRoutesInStack(view, newSpec, service);
+          validateRoutesInStack(view, deps.vault, newSpec, service);
           const action = updateAction(view, service, newSpec, { version, nowMs: deps.nowMs() });
           updateWarnings = [
             ...added,

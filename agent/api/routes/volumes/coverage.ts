@@ -8,7 +8,7 @@ import {
   sharedSubpathText,
   UNSAVED_KINDS,
 } from "../../../../core/backups/mounts.ts";
-import { backupSecretIds, backupSecretProblem } from "../../../../core/backups/secrets.ts";
+import { backupSecretIds, labelSecretProblem } from "../../../../core/objects/label-secrets.ts";
 import {
   backedUpVolumes,
   liveVolumes,
@@ -290,7 +290,7 @@ function judgeCopy(view: ClusterView, service: Service, copy: Volume | undefined
     const gaps = [
       !isCurrent && `last saved with other backup settings: ${run}`,
       (loss ?? stale) && `the volume is lost, stale or incomplete: see "shoal volume ls"`,
-      backupSecretProblem(view, saver.spec) && "a secret of the backup labels is missing",
+      labelSecretProblem(view, saver.spec) && "a secret of the backup labels is missing",
       hasNewKey && `the password or credentials have changed since the last backup: ${run}`,
       last.isInherited &&
         !isRehearsal(view.cluster()) &&

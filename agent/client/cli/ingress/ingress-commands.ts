@@ -43,10 +43,25 @@ export function addIngressCommands(program: Command): void {
       "--max-old-workers <number>",
       "Most proxy workers that are kept for such connections (default: 10)",
     )
+    .option(
+      "--trusted-proxy <range...>",
+      "Addresses or CIDR ranges of the load balancers that may name a client's address and scheme",
+    )
+    .option("--no-trusted-proxy", "Trust no other proxy, which is the default")
+    .option("--proxy-protocol", "Expect the PROXY protocol from the trusted proxies")
+    .option("--no-proxy-protocol", "Expect only X-Forwarded-* headers, which is the default")
+    .option(
+      "--stop-notice <duration>",
+      "How long the health URL fails before a proxy stops (default: 10s)",
+    )
     .option("--access-log", "Log every request, which is the default")
     .option("--no-access-log", "Do not log requests")
     .option("--restart", "Replace the proxies, one node at a time, even if no setting has changed")
-    .option("--timeout <seconds>", "Maximum time to wait for the proxies", "300")
+    .option(
+      "--timeout <seconds>",
+      "Maximum time to wait for the proxies, besides their stop notices",
+      "300",
+    )
     .option("--detach", "Return at once instead of waiting for the proxies")
     .option("--json", "Print JSON")
     .action(clientAction("changes", async () => (await import("./ingress.ts")).runEnable));

@@ -16,16 +16,18 @@ export async function listIngress(api: ApiClient, flags: { json?: boolean }): Pr
 export function renderIngress(status: IngressStatus): string {
   const { Enabled, Proxies, Routes } = status;
   const serving = Proxies.filter(({ State }) => State === "serving").length;
+  const hasRules = Routes.some(({ Rules }) => Rules);
   const rows = Routes.map((route) => [
     route.URL,
     `${route.Service}:${route.Port}`,
     route.IsActive ? String(route.ReadyTasks) : "waiting",
     certificateText(route),
+    ...(hasRules ? [route.Rules?.join(", ") ?? "-"] : []),
   ]);
   const problems = problemsOf(status);
   return [
     rows.length > 0
-      ? table(["ROUTE", "SERVICE", "TASKS", "CERTIFICATE"], rows)
+      ? table(["ROUTE", "SERVICE", "TASKS", "CERTIFICATE", ...(hasRules ? ["RULES"] : [])], rows)
       : "No service has a route. See shoal help ingress.",
     ...(Enabled && Proxies.length > 0 ? [`Proxies: ${serving} of ${Proxies.length} serving`] : []),
     ...(problems.length > 0 ? [problems.map(plainLine).join("\n")] : []),

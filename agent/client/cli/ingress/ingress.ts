@@ -13,7 +13,11 @@ import { INGRESS_PATH, readIngress } from "../../ingress-api.ts";
 import { print, printJson } from "../common/print.ts";
 import { readCredentials } from "./credentials-file.ts";
 import { waitSecondsOf } from "../deploy/stack-wait.ts";
-import { OLD_WORKERS_MAX, RELOAD_GRACE_SECONDS_MAX } from "../../../../core/objects/ingress.ts";
+import {
+  OLD_WORKERS_MAX,
+  RELOAD_GRACE_SECONDS_MAX,
+  STOP_NOTICE_SECONDS,
+} from "../../../../core/objects/ingress.ts";
 import type { IngressSettingsInfo, IngressStatus } from "../../../specs/ingress.ts";
 
 export type EnableFlags = {
@@ -30,6 +34,9 @@ export type EnableFlags = {
   constraint?: string[] | false;
   reloadGrace?: string;
   maxOldWorkers?: string;
+  trustedProxy?: string[] | false;
+  proxyProtocol?: boolean;
+  stopNotice?: string;
   accessLog?: boolean;
   restart?: boolean;
   timeout?: string;
@@ -91,7 +98,13 @@ export function ingressRequestOf(flags: EnableFlags): IngressRequest {
     Image: flags.image,
     HTTPPort: integerOf("--http-port", flags.httpPort, PORT_MAX),
     HTTPSPort: integerOf("--https-port", flags.httpsPort, PORT_MAX),
-    ReloadGraceSeconds: graceSecondsOf(flags.reloadGrace),
+    ReloadGraceSeconds: secondsOf("--reload-grace", flags.reloadGrace, 1, RELOAD_GRACE_SECONDS_MAX),
+    StopNoticeSeconds: secondsOf("--stop-notice", flags.stopNotice, 0, STOP_NOTICE_SECONDS.max),
+    TrustedProxies:
+      flags.trustedProxy === false
+        ? []
+        : flags.trustedProxy?.flatMap((text) => text.trim().split(/[\s,]+/)),
+    ProxyProtocol: flags.proxyProtocol,
     MaxOldWorkers: integerOf("--max-old-workers", flags.maxOldWorkers, OLD_WORKERS_MAX),
     AccessLog: flags.accessLog,
     Constraints: constraint === false ? [] : constraint,
@@ -113,16 +126,17 @@ function integerOf(flag: string, text: string | undefined, max: number): number 
   throw invalid(flag, text, `expected a whole number from 1 to ${max}`);
 }
 
-function graceSecondsOf(text: string | undefined): number | undefined {
+function secondsOf(
+  flag: string,
+  text: string | undefined,
+  min: number,
+  max: number,
+): number | undefined {
   if (text === undefined) return undefined;
-  const seconds = (parseGoDurationMs(text) ?? 0) / 1_000;
-  if (seconds >= 1 && seconds <= RELOAD_GRACE_SECONDS_MAX && Number.isInteger(seconds))
-    return seconds;
-  throw invalid(
-    "--reload-grace",
-    text,
-    `expected a duration in whole seconds from 1s to ${RELOAD_GRACE_SECONDS_MAX / 3_600}h, such as 10m`,
-  );
+  const seconds = (parseGoDurationMs(text) ?? -1) / 1_000;
+  if (seconds >= min && seconds <= max && Number.isInteger(seconds)) return seconds;
+  const end = max < 3_600 ? `${max}s` : `${max / 3_600}h, such as 10m`;
+  throw invalid(flag, text, `expected a duration in whole seconds from ${min}s to ${end}`);
 }
 
 function readCaFile(path: string): string {
@@ -173,7 +187,9 @@ async function waitForProxies(
       const lines = ["The ingress settings were saved, but a proxy is missing:", ...Problems];
       throw new ClusterError("failed-precondition", lines.join("\n  "));
     }
-    if (nowMs > deadlineMs) {
+    // Each replacement gives notice, and is followed by a pause of the same length.
+    const noticesMs = 2_000 * (status.Settings?.StopNoticeSeconds ?? 0) * count("serving");
+    if (nowMs > deadlineMs + noticesMs) {
       throw new ClusterError(
         "deadline",
         `The ingress settings were saved, but only ${count("serving")} of ${expected} proxies are serving after ${timeoutSeconds} s. They keep starting; see "shoal why shoal-ingress"`,

@@ -1,5 +1,5 @@
 /** Lists secrets, configs and networks with the services that use them. */
-import { backupSecretIds } from "../../../../core/backups/secrets.ts";
+import { labelSecretIds } from "../../../../core/objects/label-secrets.ts";
 import type { Labels } from "../../../../core/objects/object-meta.ts";
 import type { SecretSpec } from "../../../../core/objects/secret.ts";
 import type { ServiceSpec } from "../../../../core/objects/service.ts";
@@ -66,7 +66,7 @@ export async function listData(api: ClusterApi, kind: DataKind): Promise<DataObj
   const users = await readUsers(api, ({ Spec }) =>
     kind === "config"
       ? configIdsOf(Spec.TaskTemplate)
-      : [...secretIdsOf(Spec.TaskTemplate), ...backupSecretIds(view, Spec)],
+      : [...secretIdsOf(Spec.TaskTemplate), ...labelSecretIds(view, Spec)],
   );
   return objects.map(({ ID, CreatedAt, Spec }) => ({
     id: ID,

@@ -9,7 +9,8 @@ import { ClusterError, refusal } from "../../../../core/errors.ts";
 import { SEAL_CONTEXTS } from "../../../../core/frozen.ts";
 import type { UnixMs } from "../../../../core/ids.ts";
 import type { Certificate } from "../../../../core/objects/certificate.ts";
-import type { ProxyCertificate } from "../../../../core/objects/ingress.ts";
+import type { ProxyCertificate, ProxySecret } from "../../../../core/objects/ingress.ts";
+import { nodeLevel, ROUTE_RULES_LEVEL } from "../../../../core/store/levels.ts";
 import {
   CERTIFICATE_POLL_MS,
   type CertificateUpdate,
@@ -18,6 +19,7 @@ import type { RpcConnection } from "../../../../net/rpc/peer.ts";
 import type { Catalog } from "./catalog.ts";
 import type { CertificatesHandler, LeaderDeps } from "./leader-deps.ts";
 import { pause } from "./pause.ts";
+import { watchUsers } from "./served-users.ts";
 
 /** Changes are collected for this long, because each update makes the proxies reload. */
 const BATCH_MS = 200;
@@ -56,16 +58,22 @@ export function servedCertificates(
 }
 
 export function createDistributor(
-  { manager, vault, nowMs, log }: LeaderDeps,
+  deps: LeaderDeps,
   catalog: Catalog,
   signal: AbortSignal,
 ): CertificatesHandler {
+  const { manager, vault, nowMs, log } = deps;
   /** The IDs that each node has, as far as its connection has reported or delivered them. */
   const heldBy = new WeakMap<RpcConnection, Set<string>>();
   let served = new Map<string, Served>();
   let changed = new AbortController();
   let [batchTimer, expiryTimer]: (Timer | undefined)[] = [];
 
+  const wake = () => {
+    changed.abort();
+    changed = new AbortController();
+  };
+  const servedUsers = watchUsers(deps, wake);
   const refresh = () => {
     batchTimer = undefined;
     clearTimeout(expiryTimer);
@@ -77,8 +85,7 @@ export function createDistributor(
       .filter((ms) => ms > 0);
     if (!signal.aborted) expiryTimer = setTimeout(refresh, Math.min(RECHECK_MS_MAX, ...waits));
     if (served.size === before.size && served.keys().every((id) => before.has(id))) return;
-    changed.abort();
-    changed = new AbortController();
+    wake();
   };
   refresh();
   catalog.onChange(() => void (batchTimer ??= setTimeout(refresh, BATCH_MS)), signal);
@@ -108,25 +115,32 @@ export function createDistributor(
       return undefined;
     }
   };
-  const nextUpdate = (held: Set<string>): CertificateUpdate & { hasUnreadable: boolean } => {
-    const put: ProxyCertificate[] = [];
-    let hasUnreadable = false;
+  const nextUpdate = (
+    held: Set<string>,
+    connection: RpcConnection,
+  ): CertificateUpdate & { hasUnreadable: boolean } => {
+    const put: ProxySecret[] = [];
+    const users =
+      nodeLevel(connection) < ROUTE_RULES_LEVEL ? new Map<string, never>() : servedUsers();
+    let hasUnreadable = !users;
     let bytes = 0;
-    for (const [id, entry] of served) {
+    for (const [id, entry] of [...served, ...(users ?? [])]) {
       if (held.has(id)) continue;
       if (bytes > RESPONSE_BYTES_MAX)
         return { put, removed: [], hasMore: true, hasUnreadable: false };
-      const certificate = decrypt(id, entry);
+      const certificate = "digests" in entry ? entry : decrypt(id, entry);
       if (!certificate) {
         hasUnreadable = true;
         continue;
       }
       put.push(certificate);
       held.add(id);
-      bytes += certificate.pem.length;
+      bytes += ("pem" in certificate ? certificate.pem : certificate.digests.join()).length;
     }
     // The node keeps its old certificates while their replacements may be among the unreadable ones.
-    const removed = hasUnreadable ? [] : [...held].filter((id) => !served.has(id));
+    const removed = hasUnreadable
+      ? []
+      : [...held].filter((id) => !served.has(id) && !users?.has(id));
     for (const id of removed) held.delete(id);
     return { put, removed, hasMore: false, hasUnreadable };
   };
@@ -136,12 +150,12 @@ export function createDistributor(
     const held = params.held ? new Set(params.held) : heldBy.get(connection);
     if (!held) throw refusal("The first request must list the node's certificates");
     heldBy.set(connection, held);
-    const { hasUnreadable, ...update } = nextUpdate(held);
+    const { hasUnreadable, ...update } = nextUpdate(held, connection);
     if (params.held || params.isContinued || update.put.length + update.removed.length > 0)
       return update;
     await pause(hasUnreadable ? UNREADABLE_RETRY_MS : CERTIFICATE_POLL_MS, changed.signal);
     authorize(connection);
-    const { put, removed, hasMore } = nextUpdate(held);
+    const { put, removed, hasMore } = nextUpdate(held, connection);
     return { put, removed, hasMore };
   };
 }

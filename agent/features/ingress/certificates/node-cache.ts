@@ -4,16 +4,16 @@ import { mkdir, readdir, readFile, rm, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { ClusterError, isSystemError } from "../../../../core/errors.ts";
 import { SEAL_CONTEXTS } from "../../../../core/frozen.ts";
-import type { ProxyCertificate } from "../../../../core/objects/ingress.ts";
+import type { ProxySecret } from "../../../../core/objects/ingress.ts";
 import { syncDirectory } from "../../../../net/pki/atomic-file.ts";
 import { openSealed, SEAL_KEY_BYTES, sealBytes } from "../../../../net/pki/seal.ts";
 import { cacheDirOf } from "./node-deps.ts";
 
 export type NodeCache = {
   /** Returns the readable certificates, or undefined if there is no cache. */
-  load(): Promise<{ certificates: ProxyCertificate[]; isIntact: boolean } | undefined>;
+  load(): Promise<{ certificates: ProxySecret[]; isIntact: boolean } | undefined>;
   /** Writes the missing certificates, and then deletes all others. */
-  save(certificates: ReadonlyMap<string, ProxyCertificate>): Promise<void>;
+  save(certificates: ReadonlyMap<string, ProxySecret>): Promise<void>;
   remove(): Promise<void>;
 };
 
@@ -33,7 +33,7 @@ export function createNodeCache(dataDir: string): NodeCache {
       const json =
         key && Buffer.from(openSealed(key, SEAL_CONTEXTS.proxyCertificate(id), sealed)).toString();
       // The content is authenticated and was written by this module, so it needs no validation.
-      return json === undefined ? undefined : (JSON.parse(json) as ProxyCertificate);
+      return json === undefined ? undefined : (JSON.parse(json) as ProxySecret);
     } catch (error) {
       if (error instanceof ClusterError || isSystemError(error)) return undefined;
       throw error;
@@ -52,7 +52,7 @@ export function createNodeCache(dataDir: string): NodeCache {
       if (!ids) return undefined;
       const stored = await readFile(keyPath).catch(() => undefined);
       key = stored?.length === SEAL_KEY_BYTES ? stored : undefined;
-      const certificates: ProxyCertificate[] = [];
+      const certificates: ProxySecret[] = [];
       for (const id of ids) {
         const certificate = await read(id);
         files.set(id, certificate !== undefined);

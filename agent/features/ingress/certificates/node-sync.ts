@@ -1,7 +1,7 @@
 /** Keeps a node's certificates equal to the leader's, and passes them to the proxy and the disk. */
 import { backOffMs } from "../../../../core/back-off.ts";
 import { ClusterError, isSystemError } from "../../../../core/errors.ts";
-import type { ProxyCertificate } from "../../../../core/objects/ingress.ts";
+import type { ProxySecret } from "../../../../core/objects/ingress.ts";
 import { crash } from "../../../../core/threads/crash.ts";
 import {
   CERTIFICATE_POLL_MS,
@@ -23,7 +23,7 @@ const KEEP_MS = 60_000;
 
 export type Mode = "disabled" | "no-proxy" | "proxy";
 export type NodeSync = { setMode(mode: Mode): void; stop(wipe: boolean): Promise<void> };
-type Certificates = ReadonlyMap<string, ProxyCertificate>;
+type Certificates = ReadonlyMap<string, ProxySecret>;
 
 /** Publishes the copy on disk, if there is one, and then waits for `setMode`. Tests override `keepMs`. */
 export async function startNodeSync(deps: NodeDeps, keepMs = KEEP_MS): Promise<NodeSync> {

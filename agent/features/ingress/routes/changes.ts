@@ -10,7 +10,7 @@ import {
 } from "../../../../core/objects/service.ts";
 import { isSameSpec } from "../../../../core/placement/task-dirty.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
-import { INGRESS_LEVEL, requireLevel } from "../../../../core/store/levels.ts";
+import { INGRESS_LEVEL, requireLevel, ROUTE_RULES_LEVEL } from "../../../../core/store/levels.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import {
   createServiceAction,
@@ -47,6 +47,7 @@ export function enableActions(
       `Cannot enable ingress: the proxy needs the service name ${PROXY_SERVICE_NAME}, which is in use: remove that service`,
     );
   }
+  if (ingress.trustedProxies) requireLevel(view, ROUTE_RULES_LEVEL, "trusted proxies");
   requireFreePorts(view, ingress);
   const spec = specOf(ingress, request, service?.spec, tools);
   validateServiceSpec(view, spec, service);

@@ -4,6 +4,7 @@ import {
   PROXY_DIR,
   PROXY_LABEL,
   PROXY_SERVICE_NAME,
+  STOP_NOTICE_SECONDS,
 } from "../../../../core/objects/ingress.ts";
 import type { ServiceSpec } from "../../../../core/objects/service.ts";
 import { CONFIG_DIR, CONTAINER_DIR, RUN_DIR, startScript } from "../../../../net/proxy/layout.ts";
@@ -15,18 +16,18 @@ export const DEFAULT_PROXY_IMAGE = "haproxy:3.2";
 const SECOND_NS = 1_000_000_000;
 
 /**
- * Returns the proxy's service, with its container options resolved. Only the image and the constraints affect it, so a
- * change of another setting replaces no container.
+ * Returns the proxy's service, with its container options resolved. Only the image, the constraints and the stop notice
+ * affect it, so a change of another setting replaces no container.
  */
 export function proxyServiceSpec(settings: IngressSettings): ServiceSpec {
-  const { image, constraints } = settings;
+  const { image, constraints, stopNoticeSeconds: notice = STOP_NOTICE_SECONDS.default } = settings;
   const spec = resolveContainerOptions({
     Name: PROXY_SERVICE_NAME,
     Mode: { Global: {} },
     TaskTemplate: {
       ContainerSpec: {
         Image: image,
-        Command: ["sh", "-c", startScript(CONTAINER_DIR)],
+        Command: ["sh", "-c", startScript(CONTAINER_DIR, notice)],
         // The master binds the ports, reads the private keys, and starts and signals the unprivileged workers.
         User: "0:0",
         CapabilityDrop: ["ALL"],
@@ -35,7 +36,7 @@ export function proxyServiceSpec(settings: IngressSettings): ServiceSpec {
         ReadOnly: true,
         // HAProxy's soft stop: close the ports and finish the open requests.
         StopSignal: "SIGUSR1",
-        StopGracePeriod: 10 * SECOND_NS,
+        StopGracePeriod: (notice + 10) * SECOND_NS,
         Shoal: {
           NetworkMode: "host",
           // An engine with userns-remap allows the host's network only without remapping.
@@ -51,8 +52,14 @@ export function proxyServiceSpec(settings: IngressSettings): ServiceSpec {
       LogDriver: { Name: "json-file", Options: { "max-size": "10m", "max-file": "3" } },
       ...(constraints.length > 0 ? { Placement: { Constraints: constraints } } : {}),
     },
-    // Two proxies cannot share a node's ports. A bad image stops the update at the first node.
-    UpdateConfig: { Parallelism: 1, Order: "stop-first", FailureAction: "pause" },
+    // Two proxies cannot share a node's ports. A bad image stops the update at the first node. A load balancer needs
+    // as long to notice the new proxy as the stop of the old one.
+    UpdateConfig: {
+      Parallelism: 1,
+      Delay: notice * SECOND_NS,
+      Order: "stop-first",
+      FailureAction: "pause",
+    },
   });
   // The label comes last, because validation refuses it in a user's spec.
   return { ...spec, Labels: { [PROXY_LABEL]: "true" } };

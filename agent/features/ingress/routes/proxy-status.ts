@@ -7,7 +7,7 @@ import { isTaskDead, type Task } from "../../../../core/objects/task.ts";
 import { matchesConstraints } from "../../../../core/placement/constraint.ts";
 import { shouldRun } from "../../../../core/placement/slot.ts";
 import { isTaskDirty } from "../../../../core/placement/task-dirty.ts";
-import { INGRESS_LEVEL, nodeLevel } from "../../../../core/store/levels.ts";
+import { INGRESS_LEVEL, nodeLevel, ROUTE_RULES_LEVEL } from "../../../../core/store/levels.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import type { RpcMethods } from "../../../../net/rpc/methods.ts";
 import { nodeName } from "../../../specs/request/lookup.ts";
@@ -17,6 +17,9 @@ export type ProxyReport = RpcMethods["proxies"]["result"]["nodes"][number];
 
 type Verdict = Pick<ProxyInfo, "State" | "Problem">;
 
+const TOO_OLD =
+  "it trusts no other proxy and answers routes with rules with 503, because the node's shoal is too old: upgrade it";
+
 /** Lists the nodes that match the proxy's constraints. */
 export function proxyInfos(view: ClusterView, reports: readonly ProxyReport[]): ProxyInfo[] {
   const service = proxyServiceOf(view);
@@ -24,6 +27,9 @@ export function proxyInfos(view: ClusterView, reports: readonly ProxyReport[]): 
   const reportOf = new Map(reports.map((report) => [report.nodeId, report]));
   const tasksOf = Map.groupBy(view.tasksByService(service.id), ({ nodeId }) => nodeId);
   const constraints = service.spec.TaskTemplate.Placement?.Constraints ?? [];
+  const needsRules =
+    view.cluster()?.ingress?.trustedProxies !== undefined ||
+    view.services().some(({ routing }) => routing?.routes.some(({ rules }) => rules));
   return view
     .nodes()
     .filter((node) => matchesConstraints(constraints, node))
@@ -34,6 +40,7 @@ export function proxyInfos(view: ClusterView, reports: readonly ProxyReport[]): 
       return {
         NodeID: node.id,
         Hostname: nodeName(node),
+        ...(needsRules && nodeLevel(node) < ROUTE_RULES_LEVEL && { Problem: TOO_OLD }),
         ...(reason === undefined
           ? verdictOf(view, service, tasks, report)
           : ({ State: "unavailable", Problem: reason } as const)),

@@ -3,7 +3,7 @@ import { STATUS_TEXTS } from "../../../../core/frozen.ts";
 import type { UnixMs } from "../../../../core/ids.ts";
 import { readCertificateStatuses } from "../../../../core/ingress/certificate-status.ts";
 import { declaredRoutes, ROUTE_LABELS, routeName } from "../../../../core/ingress/labels.ts";
-import type { IngressSettings, Route } from "../../../../core/objects/ingress.ts";
+import type { IngressSettings, Route, RouteRules } from "../../../../core/objects/ingress.ts";
 import { isListening } from "../../../../core/ingress/ports.ts";
 import type { Service } from "../../../../core/objects/service.ts";
 import type { Task } from "../../../../core/objects/task.ts";
@@ -38,6 +38,7 @@ export function routeInfos(
           Port: route.port,
           Protocol: route.protocol,
           TLS: route.tls,
+          ...(route.rules && { Rules: ruleTexts(route.rules) }),
           IsActive,
           ReadyTasks: ready.length,
           ...(status && {
@@ -60,6 +61,16 @@ export function routeInfos(
       });
     })
     .sort((a, b) => (`${a.Host} ${a.Path}` < `${b.Host} ${b.Path}` ? -1 : 1));
+}
+
+function ruleTexts({ redirectTo, allow, auth, stripsPrefix, headers }: RouteRules): string[] {
+  return [
+    redirectTo && `redirect to ${redirectTo}`,
+    allow && "allow",
+    auth && "basic-auth",
+    stripsPrefix && "strip-prefix",
+    headers && "headers",
+  ].filter((text) => text !== undefined);
 }
 
 function isAbout(problem: string, route: Route): boolean {

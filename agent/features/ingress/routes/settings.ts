@@ -8,7 +8,9 @@ import {
   type IngressSettings,
   OLD_WORKERS_MAX,
   RELOAD_GRACE_SECONDS_MAX,
+  STOP_NOTICE_SECONDS,
 } from "../../../../core/objects/ingress.ts";
+import { parseRange, RANGE_EXAMPLES, RANGES_MAX } from "../../../../core/ingress/ranges.ts";
 import { DEFAULT_PROXY_IMAGE } from "./proxy-service.ts";
 import type { IngressSettingsInfo } from "../../../specs/ingress.ts";
 
@@ -35,6 +37,9 @@ export const ingressRequestSchema = z.strictObject({
   HTTPSPort: port.optional(),
   ReloadGraceSeconds: z.int().min(1).max(RELOAD_GRACE_SECONDS_MAX).optional(),
   MaxOldWorkers: z.int().min(1).max(OLD_WORKERS_MAX).optional(),
+  TrustedProxies: z.array(z.string().max(100)).max(RANGES_MAX).optional(),
+  ProxyProtocol: z.boolean().optional(),
+  StopNoticeSeconds: z.int().min(0).max(STOP_NOTICE_SECONDS.max).optional(),
   AccessLog: z.boolean().optional(),
   Constraints: z.array(z.string().max(1_000)).max(50).optional(),
   ACME: z
@@ -57,6 +62,20 @@ function refuse(problem: string): never {
   throw new ClusterError("invalid-argument", `Cannot enable ingress: ${problem}`);
 }
 
+function mergeTrust(request: IngressRequest, current: IngressSettings): Partial<IngressSettings> {
+  const { TrustedProxies: ranges = current.trustedProxies ?? [], ProxyProtocol } = request;
+  const wrong = ranges.find((text) => !parseRange(text));
+  if (wrong !== undefined)
+    refuse(
+      `the trusted proxy ${JSON.stringify(wrong)} is not an address or range: use values such as ${RANGE_EXAMPLES}`,
+    );
+  if (ranges.length === 0 && ProxyProtocol)
+    refuse("only trusted proxies can use the PROXY protocol: name them with --trusted-proxy");
+  if (ranges.length === 0) return {};
+  const hasProxyProtocol = ProxyProtocol ?? current.hasProxyProtocol;
+  return { trustedProxies: [...new Set(ranges)], ...(hasProxyProtocol && { hasProxyProtocol }) };
+}
+
 /** @throws {ClusterError} with code `invalid-argument` if the result is not valid. */
 export function mergeSettings(request: IngressRequest, current = DEFAULTS): IngressSettings {
   const { ReloadGraceSeconds } = request;
@@ -68,6 +87,9 @@ export function mergeSettings(request: IngressRequest, current = DEFAULTS): Ingr
     reloadGraceMs:
       ReloadGraceSeconds === undefined ? current.reloadGraceMs : ReloadGraceSeconds * 1_000,
     oldWorkersMax: request.MaxOldWorkers ?? current.oldWorkersMax,
+    ...mergeTrust(request, current),
+    stopNoticeSeconds:
+      request.StopNoticeSeconds ?? current.stopNoticeSeconds ?? STOP_NOTICE_SECONDS.default,
     hasAccessLog: request.AccessLog ?? current.hasAccessLog,
     constraints: request.Constraints ?? current.constraints,
     ...(acme && { acme }),
@@ -129,6 +151,9 @@ export function settingsInfo({ acme, ...settings }: IngressSettings): IngressSet
     HTTPSPort: settings.httpsPort,
     ReloadGraceSeconds: settings.reloadGraceMs / 1_000,
     MaxOldWorkers: settings.oldWorkersMax,
+    TrustedProxies: settings.trustedProxies ?? [],
+    ProxyProtocol: settings.hasProxyProtocol === true,
+    StopNoticeSeconds: settings.stopNoticeSeconds ?? 0,
     AccessLog: settings.hasAccessLog,
     Constraints: settings.constraints,
     ACME: acme

@@ -6,7 +6,7 @@ import type { BackupPolicy, ClusterBackup } from "../../../../core/objects/backu
 import type { Service } from "../../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../../core/objects/stack.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
-import { findBackupSecret } from "../../../../core/backups/secrets.ts";
+import { findLabelSecret } from "../../../../core/objects/label-secrets.ts";
 import type { RepositoryAccess } from "../../../../net/rpc/backup-schemas.ts";
 import { openRegistryAuth, openSecret, type Vault } from "../../../platform/sealing/vault.ts";
 import { isDirectoryRepository } from "../../../../core/objects/backup-labels.ts";
@@ -126,7 +126,7 @@ export function serviceAccess(
 ): RepositoryAccess {
   const image = requireBackupImage(view, imageName, spec.Labels?.[STACK_LABEL]);
   const read = (name: string): NamedText => {
-    const secret = findBackupSecret(view, spec.Labels?.[STACK_LABEL], name);
+    const secret = findLabelSecret(view, spec.Labels?.[STACK_LABEL], name);
     if (!secret) {
       throw refusal(`secret ${name} no longer exists: create it again`);
     }

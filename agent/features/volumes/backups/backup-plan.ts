@@ -1,7 +1,7 @@
 /** Decides whether a slot may be backed up, and which data and owners its snapshot names. No I/O. */
 import { runningTaskOf } from "../../../../core/backups/slots.ts";
 import { leftToOthers } from "../../../../core/backups/mounts.ts";
-import { policySecretIds } from "../../../../core/backups/secrets.ts";
+import { policySecretIds } from "../../../../core/objects/label-secrets.ts";
 import { findUnmounted } from "../../../../core/volumes/unmounted.ts";
 import { isStateful } from "../../../../core/objects/stateful.ts";
 import { backupIdOf } from "../../../../core/objects/recovery.ts";

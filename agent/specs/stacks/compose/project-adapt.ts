@@ -2,7 +2,7 @@
  * Rewrites the settings of a project that assume a single host into their equivalents on a cluster. The result is a
  * tree that the converter reads like any stack file.
  */
-import { BACKUP_SECRET_LABELS } from "../../../../core/objects/backup-labels.ts";
+import { isSecretLabel } from "../../../../core/objects/label-secrets.ts";
 import { parseImageName } from "../../images/image-name.ts";
 import { checkKeys } from "./keys.ts";
 import { counted } from "./limits.ts";
@@ -277,13 +277,13 @@ function checkDevice(report: Report, volume: Node): void {
 
 /** Drops the secrets and configs that no service mounts. Their files may be missing, or meant only for a build. */
 function withoutUnusedData(file: Mapping, services: Services): Mapping {
+  const secretsIn = (labels: ReturnType<typeof child>) =>
+    entriesOf(labels).flatMap(([label]) => (isSecretLabel(label) ? [textAt(labels, label)] : []));
   return ["secrets", "configs"].reduce((result, section) => {
     const used = new Set(
       [...services.values()].flatMap((service) => [
         ...itemsOf(child(service, section)).map((item) => textAt(item, "source")),
-        ...BACKUP_SECRET_LABELS.map((label) =>
-          textAt(child(child(service, "deploy"), "labels"), label),
-        ),
+        ...secretsIn(child(child(service, "deploy"), "labels")),
       ]),
     );
     return updateAt(result, [section], (map) =>

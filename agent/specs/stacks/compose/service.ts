@@ -1,5 +1,5 @@
 /** Converts a Compose service to the spec that `docker stack deploy` would send for it. */
-import { BACKUP_SECRET_LABELS } from "../../../../core/objects/backup-labels.ts";
+import { isSecretLabel } from "../../../../core/objects/label-secrets.ts";
 import type { Labels } from "../../../../core/objects/object-meta.ts";
 import { isIP } from "node:net";
 import type { ServiceSpec } from "../../../../core/objects/service.ts";
@@ -301,11 +301,13 @@ function readUlimits(
   return limits.sort((a, b) => compareText(a.Name, b.Name));
 }
 
-/** Replaces the keys of secrets in backup labels with their full names, which change with the secrets' data. */
+/** Replaces the keys of secrets in labels with their full names, which change with the secrets' data. */
 function withSecretNames(context: Context, labels: Labels = {}): Labels {
-  const names = BACKUP_SECRET_LABELS.flatMap((label) => {
-    const key = labels[label];
-    return key === undefined ? [] : [[label, context.dataName("secrets", key) ?? key] as const];
-  });
+  const names = Object.keys(labels)
+    .filter(isSecretLabel)
+    .flatMap((label) => {
+      const key = labels[label];
+      return key === undefined ? [] : [[label, context.dataName("secrets", key) ?? key] as const];
+    });
   return { ...labels, ...Object.fromEntries(names) };
 }

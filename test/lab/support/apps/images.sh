@@ -8,6 +8,7 @@
 #   images.sh restic-0.14 FILE   the same with the oldest supported version, from Debian 12
 #   images.sh lego FILE          root file system like that of the official lego image, with lego from Debian sid
 #   images.sh acme-sid DIR       an unpacked root file system with Pebble and Knot DNS from Debian sid
+#   images.sh keepalived FILE    root file system with keepalived
 #   images.sh traefik FILE       root file system with Traefik from conda-forge
 #   images.sh compose FILE       the Docker Compose binary from conda-forge
 #   images.sh rclone FILE        the rclone binary from conda-forge, which serves S3
@@ -17,7 +18,7 @@
 set -euo pipefail
 if [ $# -lt 2 ]; then
   echo "Usage: images.sh debian FILE BUN | web FILE | haproxy[-sid] FILE | traefik FILE | compose FILE" \
-    "| restic[-0.14] FILE | lego FILE | acme-sid DIR | rclone FILE | nomad FILE | etcd-sid DIR" >&2
+    "| restic[-0.14] FILE | keepalived FILE | lego FILE | acme-sid DIR | rclone FILE | nomad FILE | etcd-sid DIR" >&2
   exit 2
 fi
 file=$(realpath -m -- "$2")
@@ -57,7 +58,7 @@ unpack() {
   packages=$(apt-get "${apt[@]}" -s install --no-install-recommends busybox libc6 "$@" |
     awk '$1 == "Inst" { print $2 }' |
     grep -E -e '^(lib|zlib|busybox|tzdata|haproxy|restic|nginx|redis|etcd|php|mariadb|mosquitto)' \
-      -e '^postgresql-(client-)?[0-9]' -e '^(lego|pebble|knot)' |
+      -e '^postgresql-(client-)?[0-9]' -e '^(keepalived|lego|pebble|knot)' |
     grep -vE 'perl|llvm|libz3|libpam-|libc-')
   # shellcheck disable=SC2086 # One argument per package.
   (cd "$work/debs" && apt-get -qq "${apt[@]}" download $packages)
@@ -130,6 +131,10 @@ case $1 in
     rm -r "$root"/usr/lib/*/gconv "$root/data"
     tar -C "$root" -cf "$work/result" .
     ;;
+  keepalived)
+    unpack keepalived
+    tar -C "$root" -cf "$work/result" .
+    ;;
   lego)
     suite=sid
     unpack lego
@@ -165,7 +170,7 @@ case $1 in
     ;;
   *)
     echo "Unknown artifact $1: use debian, web, haproxy[-sid], restic[-0.14], traefik, compose," \
-      "lego, acme-sid, rclone, nomad or etcd-sid" >&2
+      "keepalived, lego, acme-sid, rclone, nomad or etcd-sid" >&2
     exit 2
     ;;
 esac

@@ -22,6 +22,7 @@ export async function buildArtifact(
     | "haproxy-sid"
     | "restic"
     | "restic-0.14"
+    | "keepalived"
     | "lego"
     | "acme-sid"
     | "traefik"

@@ -3,6 +3,7 @@ import { renderIngress } from "../../../../../agent/client/cli/ingress/ingress-l
 import type { ProxyReport } from "../../../../../agent/features/ingress/routes/proxy-status.ts";
 import { planAllocation } from "../../../../../core/allocator/allocate.ts";
 import { assert } from "../../../../../core/assert.ts";
+import { sharedItem } from "../../../../../core/dispatcher/assignments.ts";
 import { STACK_LABEL } from "../../../../../core/objects/stack.ts";
 import type { TaskStatus } from "../../../../../core/objects/task.ts";
 import { CA_PEM, makeNode, makeTask, NODE_ID } from "../../fake-ports.ts";
@@ -53,6 +54,92 @@ const host = (name: string, path = "/") => ({
 const enable = (body: object = {}) => lab.call("PUT", PATH, body);
 const status = async () => (await lab.call("GET", PATH)).body as IngressStatus;
 const proxy = () => lab.ports.rows.serviceByName("shoal-ingress");
+
+describe("rules", () => {
+  const withRule = (field: string, value: string) => ({
+    ...host("a.test"),
+    [`shoal.ingress.${field}`]: value,
+  });
+  const createSecret = (Name: string, text: string) =>
+    lab.call("POST", "/secrets/create", {
+      Name,
+      Data: btoa(text),
+      Labels: { [STACK_LABEL]: "shop" },
+    });
+
+  test("rules and trusted proxies need feature level 4", async () => {
+    expect((await create("web", withRule("allow", "::1"))).text).toContain("feature level 4");
+    expect((await enable({ TrustedProxies: ["::1"] })).text).toContain("feature level 4");
+    setLevel(4);
+    expect((await enable({ ProxyProtocol: true })).text).toContain("--trusted-proxy");
+    expect((await enable({ TrustedProxies: ["::1 }"] })).text).toContain("not an address");
+    const trust = { TrustedProxies: ["::1"], ProxyProtocol: true };
+    await enable(trust);
+    expect((await enable()).body).toMatchObject(trust);
+    expect((await enable({ TrustedProxies: [] })).body).toMatchObject({ ProxyProtocol: false });
+  });
+
+  test.each([
+    ["allow", "", "not an address"],
+    ["allow", "10.0.0.0/33", "not an address"],
+    ["allow", "010.0.0.1", "not an address"],
+    ["basic-auth", "ann:password", "not the name of a secret"],
+    ["basic-auth", "missing", "does not exist"],
+    ["headers", "X-Robots-Tag: a\rb", "on each line"],
+    ["headers", "X-Robots-Tag: none X-Frame-Options: DENY", "on each line"],
+    ["headers", "Content-Length: 1", "not supported"],
+    ["redirect-from", "a.test", "listed twice"],
+    ["redirect-from", "https://b.test", "not a hostname"],
+    ["strip-prefix", "true", "without a path"],
+  ])("%s=%j is refused", async (field, value, text) => {
+    setLevel(4);
+    expect(await create("web", withRule(field, value))).toMatchObject({
+      status: 400,
+      text: expect.stringContaining(text),
+    });
+  });
+
+  test("users come only from a valid secret of the same stack, which then cannot be removed", async () => {
+    setLevel(4);
+    await createSecret("shop_users", "ann:1\n");
+    await createSecret("shop_bad", "ann:1\nbob\n");
+    expect((await create("bank_web", withRule("basic-auth", "shop_users"))).text).toContain(
+      "has no secret",
+    );
+    expect((await create("shop_web", withRule("basic-auth", "bad"))).text).toContain(
+      "line 2 is not USER:PASSWORD",
+    );
+    const labels = withRule("basic-auth", "users");
+    expect((await create("shop_web", { ...labels, "shoal.ingress.tls": "off" })).text).toContain(
+      "needs HTTPS",
+    );
+    expect((await create("shop_web", labels)).status).toBe(201);
+    expect((await lab.call("DELETE", "/secrets/shop_users")).text).toContain("is in use");
+  });
+
+  test("a way around a protected path gets a warning, and old proxies get no route of its hostname", async () => {
+    setLevel(4);
+    await create("other", host("a.test", "/other"));
+    const admin = {
+      "shoal.ingress.x.host": "a.test",
+      "shoal.ingress.x.path": "/admin",
+      "shoal.ingress.x.allow": "::1",
+    };
+    expect((await create("web", { ...host("a.test,b.test"), ...admin })).text).toContain(
+      "open at b.test/admin",
+    );
+    const sent = lab.ports.rows.services().flatMap(({ id }) => {
+      const item = sharedItem(lab.ports.rows, `service/${id}`);
+      return item?.kind === "service" ? (item.body.routes ?? []) : [];
+    });
+    expect(sent.map((it) => `${it.host}${it.path} ${it.port}`).sort()).toEqual([
+      "a.test/ 1",
+      "a.test/admin 1",
+      "a.test/other 1",
+      "b.test/ 80",
+    ]);
+  });
+});
 
 describe("routes", () => {
   test("a route needs feature level 3, and warns while ingress is off", async () => {

@@ -47,7 +47,7 @@ function nodeDeps(nodeId: string, isOnline = true) {
   const deps: NodeDeps = {
     dataDir: s.dir,
     connection: () => (isOnline ? connection : undefined),
-    publish: (list) => published.push(list),
+    publish: (list) => published.push(list.filter((it) => "pem" in it)),
     log: s.deps.log,
   };
   return {

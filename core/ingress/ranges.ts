@@ -1,0 +1,18 @@
+/** Parses the address ranges of allow lists and trusted proxies, in both families. */
+import { parseIpv4Block } from "../ipv4.ts";
+import { parseCidr6 } from "../store/cidr6.ts";
+
+export const RANGES_MAX = 200;
+export const RANGE_EXAMPLES = "203.0.113.7, 10.0.0.0/8 or 2001:db8::/32";
+
+export type Range = { first: bigint; prefixLength: number; bits: 32 | 128 };
+
+/** Parses an address or a CIDR block. Leading zeros are refused, because some programs read them as octal. */
+export function parseRange(text: string): Range | undefined {
+  const bits = text.includes(":") ? 128 : 32;
+  if (text.length > 50 || (text.includes(".") && /(?:^|[.:])0\d/.test(text))) return undefined;
+  const block = (bits === 32 ? parseIpv4Block : parseCidr6)(
+    text.includes("/") ? text : `${text}/${bits}`,
+  );
+  return block && { first: BigInt(block.first), prefixLength: block.prefixLength, bits };
+}

@@ -1,0 +1,191 @@
+/**
+ * Enforces the routes' rules. The configuration is the same for all rules: a route's entry names entries of RULES_MAP,
+ * whose keys are `KIND:ID:REST`. An ID is a digest of the rule, so a new route entry changes all rules at once.
+ */
+import { parseRange, type Range } from "../../core/ingress/ranges.ts";
+import { isProtected } from "../../core/ingress/rules.ts";
+import { type ProxyUsers, RESPONSE_HEADERS, type Route } from "../../core/objects/ingress.ts";
+
+export const RULES_MAP = "rules.map";
+/** These follow the first five fields of a route's entry, if it has rules. */
+const FIELDS = ["paths", "allow", "auth", "headers", "redirect", "strip"] as const;
+const FIRST_FIELD = 6;
+/** A request that has read a route's former entry still needs its rules. */
+const RETIRED_MS = 5_000;
+
+const idOf = (rule: unknown) => Bun.SHA256.hash(JSON.stringify(rule), "hex").slice(0, 24);
+/** What `plainPath` makes of a route's own path. */
+const plain = (path: string) =>
+  path
+    .toLowerCase()
+    .replaceAll(/\.+(?=\/|$)/g, "")
+    .replaceAll(/\/+/g, "/")
+    .replace(/\/$/, "");
+
+/** Returns the entries of RULES_MAP, and a function that gives the end of a route's own entry. */
+export function renderRules(routes: readonly Route[], users: ReadonlyMap<string, ProxyUsers>) {
+  const entries = new Map<string, string>();
+  const ids = new Set<string>();
+  const add = <Rule>(rule: Rule | undefined, render: (rule: Rule, id: string) => string[][]) => {
+    if (rule === undefined) return "";
+    const id = idOf(rule);
+    if (!ids.has(id))
+      for (const [key = "", value = "1"] of render(rule, id)) entries.set(key, value);
+    ids.add(id);
+    return id;
+  };
+  const pathIds = new Map<string, string>();
+  for (const [host, own] of Map.groupBy(routes, (it) => it.host)) {
+    const { closed, open = [] } = Object.groupBy(
+      own.filter(({ path }) => path !== "/"),
+      (it) => (isProtected(it) ? "closed" : "open"),
+    );
+    const paths = closed && [closed, open].map((list) => list.map(({ path }) => path));
+    pathIds.set(host, add(paths, pathEntries));
+  }
+  const fieldsOf = ({ host, path, rules = {} }: Route): string => {
+    const fields = [
+      pathIds.get(host),
+      add(rules.allow, allowEntries),
+      add(rules.auth, (auth, id) => {
+        const { key, digests = [] } = users.get(auth) ?? {};
+        const known = digests.map((digest) => [`user:${id}:${digest.toUpperCase()}`]);
+        return key === undefined ? [] : [...known, [`key:${id}:`, key]];
+      }),
+      add(rules.headers, (headers, id) => [
+        [`headers:${id}:`, RESPONSE_HEADERS.map((name) => btoa(headers[name] ?? "")).join(":")],
+      ]),
+      rules.redirectTo,
+      rules.stripsPrefix && path,
+    ];
+    return fields.some(Boolean) ? `:${fields.join(":")}` : "";
+  };
+  return { entries, fieldsOf };
+}
+
+/** Maps both the plain and the written form of each protected path to the plain one. */
+function pathEntries([closed = [], open = []]: string[][], id: string): string[][] {
+  const plains = closed.map(plain).sort((a, b) => b.length - a.length);
+  const protectorOf = (path: string) =>
+    plains.find((it) => path.startsWith(it) && "/.".includes(path[it.length] ?? "/"));
+  return [
+    // Rails and Apache take /admin.json for /admin.
+    ...plains.flatMap((it) => ["/", "."].map((end) => [`plain:${id}:${it}${end}`, `${it}/`])),
+    ...[...closed, ...open].flatMap((path) => {
+      const protector = protectorOf(plain(path));
+      return protector === undefined ? [] : [[`written:${id}:${path}/`, `${protector}/`]];
+    }),
+  ];
+}
+
+/** A range is at most eight prefixes of an address in hexadecimal. The kind is the address's length. */
+function allowEntries(allow: string[], id: string): string[][] {
+  // A proxy with one socket for both families reports IPv4 clients in this form.
+  const withMapped = (it: Range): Range[] =>
+    it.bits === 128
+      ? [it]
+      : [it, { bits: 128, first: it.first | (0xffffn << 32n), prefixLength: it.prefixLength + 96 }];
+  return allow
+    .flatMap((text) => parseRange(text) ?? [])
+    .flatMap(withMapped)
+    .flatMap(({ first, prefixLength, bits }) => {
+      const digits = Math.ceil(prefixLength / 4);
+      return Array.from({ length: 2 ** (4 * digits - prefixLength) }, (_, at) => {
+        const hex = (first + (BigInt(at) << BigInt(bits - 4 * digits))).toString(16).toUpperCase();
+        return [`${bits / 4}:${id}:${hex.padStart(bits / 4, "0").slice(0, digits)}`];
+      });
+    });
+}
+
+/**
+ * Returns a function that adds to `wanted` the worker's entries that must stay for now: those of rules that were just
+ * replaced, and the users of a secret that the node does not have at present. It reports whether any will expire.
+ */
+export function createRuleKeeper() {
+  let retired = new Map<string, number>();
+  const idIn = (key: string) => key.split(":", 2)[1] ?? "";
+  return (
+    current: ReadonlyMap<string, string>,
+    wanted: Map<string, string>,
+    routes: readonly Route[],
+  ) => {
+    const [before, nowMs] = [retired, performance.now()];
+    retired = new Map();
+    const rendered = new Set(wanted.keys().map(idIn));
+    const needed = new Set(routes.flatMap(({ rules }) => (rules?.auth ? idOf(rules.auth) : [])));
+    for (const [key, value] of current) {
+      const id = idIn(key);
+      const sinceMs = needed.has(id) ? nowMs : (before.get(id) ?? nowMs);
+      if (rendered.has(id) || nowMs - sinceMs > RETIRED_MS) continue;
+      wanted.set(key, value);
+      if (!needed.has(id)) retired.set(id, sinceMs);
+    }
+    return retired.size > 0;
+  };
+}
+
+const has = (name: string) => `{ var(txn.${name}) -m found }`;
+const regsub = (pattern: string, by: string) => `regsub('"${pattern}"','"${by}"',g)`;
+const refuse = (status: number, text: string) =>
+  `http-request return status ${status} content-type text/plain string "${text}\\n"`;
+const lookUp = (kind: string, id: string, rest = "") =>
+  `${kind},concat(:,txn.${id},:),${rest && `concat(,txn.${rest}),`}map_beg(${RULES_MAP})`;
+/** Both HAProxy's arguments and the pattern need it doubled. */
+const BACKSLASH = "\\".repeat(4);
+
+/** Undoes what some server ignores: percent-encoding (twice), case, parameters, and extra slashes, dots and spaces. */
+const plainPath = [
+  "var(txn.path),concat(/)",
+  ...[1, 2].map(() => `${regsub("(%[0-9a-fA-F]?)+([^0-9a-fA-F%])", "_\\2")},url_dec`),
+  "lower",
+  regsub(BACKSLASH, "/"),
+  regsub("[;?#][^/]*|[[:cntrl:] ]+", ""),
+].join(",");
+
+/** The frontend's last rules. They need the ACLs `is_plain` and `has_certificate`. `httpsUrl` is a log format. */
+export function ruleDirectives(httpsUrl: string): string[] {
+  const misspelled = refuse(400, "This hostname has protected paths: write the path plainly.");
+  return [
+    `http-request allow unless { var(txn.route),field(${FIRST_FIELD},:) -m found }`,
+    ...FIELDS.map(
+      (name, at) =>
+        `http-request set-var(txn.${name},ifnotempty) var(txn.route),field(${FIRST_FIELD + at},:)`,
+    ),
+    `http-request set-var(txn.values) ${lookUp("str(headers)", "headers")} if ${has("headers")}`,
+    `http-request redirect location %[var(txn.scheme)]://%[var(txn.redirect)]%[req.fhdr(host),${regsub("^[^:]*|:.*[^0-9].*", "")}]%[pathq] code 308 if ${has("redirect")}`,
+    `http-request set-var(txn.address) src,hex if ${has("allow")}`,
+    `${refuse(403, "Your address is not allowed.")} if ${has("allow")} !{ ${lookUp("var(txn.address),length", "allow", "address")} -m found }`,
+    `http-request allow unless ${["auth", "strip", "paths"].map(has).join(" || ")}`,
+
+    `http-request redirect location ${httpsUrl} code 308 if ${has("auth")} is_plain has_certificate`,
+    `${refuse(403, "This page needs HTTPS.")} if ${has("auth")} is_plain`,
+    `http-request set-var(txn.key) ${lookUp("str(key)", "auth")} if ${has("auth")}`,
+    `${refuse(503, "The proxy does not have the users of this page.")} if ${has("auth")} !${has("key")}`,
+    // With a second header, the task could take the request for another user's.
+    `http-request set-var(txn.user) req.fhdr(authorization),word(2,' '),hmac(sha256,txn.key),hex if ${has("auth")} { req.fhdr(authorization) -m beg -i 'basic ' } { req.fhdr_cnt(authorization) eq 1 }`,
+    `${refuse(401, "This page needs a password.")} hdr www-authenticate 'Basic realm="Restricted", charset="UTF-8"' if ${has("auth")} !{ ${lookUp("str(user)", "auth", "user")} -m found }`,
+
+    // URL parsers take what follows two slashes for a hostname.
+    `${misspelled} if ${has("paths")} !{ url_reg -i '^(https?://[a-z0-9_.:-]+)?/([^/\\\\]|$)' }`,
+    `http-request add-header x-forwarded-prefix %[var(txn.strip)] if ${has("strip")}`,
+    `http-request set-path %[var(txn.strip),concat(:,txn.path),${regsub(`^([^:]*):\\1[/${BACKSLASH}]*`, "/")}] if ${has("strip")}`,
+    `http-request allow unless ${has("paths")}`,
+    // Some frameworks route by these instead of the path.
+    ...["x-original-url", "x-rewrite-url", "x_original_url", "x_rewrite_url"].map(
+      (name) => `http-request del-header ${name}`,
+    ),
+    `http-request set-var(txn.plain) ${plainPath} unless { var(txn.path) -m sub %00 %2500 %25%30 %250%30 }`,
+    `${misspelled} if !${has("plain")} || { var(txn.plain) -m sub /../ }`,
+    `http-request set-var(txn.plain) var(txn.plain),${regsub("[./]*/", "/")}`,
+    `http-request set-var(txn.protector) ${lookUp("str(plain)", "paths", "plain")}`,
+    `${misspelled} if ${has("protector")} !{ ${lookUp("str(written)", "paths", "path,/")},strcmp(txn.protector) eq 0 }`,
+
+    `http-after-response allow unless ${has("values")}`,
+    ...RESPONSE_HEADERS.map((name, at) => {
+      const value = `var(txn.values),field(${at + 1},:)`;
+      // Source: RFC 6797, section 7.2.
+      const overTls = name === "strict-transport-security" ? " !is_plain" : "";
+      return `http-after-response set-header ${name} %[${value},b64dec] if { ${value} -m len gt 0 }${overTls}`;
+    }),
+  ];
+}

@@ -1,0 +1,57 @@
+/** Renders the directives with which trusted proxies name a request's client and scheme. */
+import type { ProxySettings } from "../../core/objects/ingress.ts";
+
+/** The most proxies in a row whose entries in X-Forwarded-For are skipped. */
+const HOPS_MAX = 4;
+/** A line of the configuration has at most 64 words. */
+const RANGES_PER_LINE = 50;
+
+/** Defines the ACLs that `requestTrust` needs, and reads the PROXY protocol. */
+export function connectionTrust({
+  trustedProxies: ranges = [],
+  hasProxyProtocol,
+}: ProxySettings): string[] {
+  const acl = (name: string, sample: string) =>
+    Array.from({ length: Math.ceil(ranges.length / RANGES_PER_LINE) }, (_, line) => {
+      const part = ranges.slice(line * RANGES_PER_LINE, (line + 1) * RANGES_PER_LINE);
+      return `acl ${name} ${sample} -m ip ${part.join(" ")}`;
+    });
+  return [
+    ...acl("is_trusted", "src"),
+    ...acl("is_hop", "var(txn.client)"),
+    ...(hasProxyProtocol
+      ? ["tcp-request connection expect-proxy layer4 if !is_relayed is_trusted"]
+      : []),
+  ];
+}
+
+/**
+ * Sets `txn.scheme`, and behind a trusted proxy also `txn.client` and `txn.port`. The request stays as it is, because
+ * the relay may pass it through these directives again.
+ */
+export function requestTrust(settings: ProxySettings): string[] {
+  const { trustedProxies: ranges = [], hasProxyProtocol } = settings;
+  // The listeners are named after their scheme.
+  const own = "http-request set-var(txn.scheme) so_name";
+  if (ranges.length === 0) return [own];
+  const entry = (hop: number) => `req.hdr_ip(x-forwarded-for,-${hop})`;
+  const hops = Array.from({ length: HOPS_MAX }, (_, at) => at + 1);
+  const hasScheme = "is_trusted { req.hdr(x-forwarded-proto,-1) -m str -i http https }";
+  return [
+    own,
+    // A balancer that ends TLS passes on the port that the client has used.
+    ...(hasProxyProtocol && settings.httpPort !== 443
+      ? ["http-request set-var(txn.scheme) str(https) if { dst_port 443 }"]
+      : []),
+    "http-request set-var(txn.client) src",
+    // Each proxy appends its own client, so the client may have written all before the last untrusted entry.
+    ...hops.map((hop) => {
+      const read = hops.slice(0, hop - 1).map((it) => ` { ${entry(it)} -m found }`);
+      return `http-request set-var(txn.client) ${entry(hop)} if is_hop${read.join("")}`;
+    }),
+    `http-request set-var(txn.scheme) req.hdr(x-forwarded-proto,-1),lower if ${hasScheme}`,
+    "http-request set-var(txn.port) dst_port",
+    `http-request set-var(txn.port) var(txn.scheme),length,sub(4),iif(443,80) if ${hasScheme}`,
+    `http-request set-var(txn.port) req.fhdr(host),field(2,:) if ${hasScheme} { req.fhdr(host) -m reg '^[^:]+:[0-9]{1,5}$' }`,
+  ];
+}

@@ -1,0 +1,77 @@
+/** The manual's keepalived stack, with Debian's package in place of the image that it builds. */
+import { beforeAll, expect, test } from "bun:test";
+import { mkdirSync, writeFileSync } from "node:fs";
+import { join } from "node:path";
+import { HEALTH_PATH } from "../../../core/objects/ingress.ts";
+import { loadProxyImage, PROXY_IMAGE } from "../../../scripts/lab/proxy-image.ts";
+import { scaledForLoad } from "../../fixtures/pace.ts";
+import { buildArtifact, importImage } from "../support/apps/images.ts";
+import { describeLab, formSwarm, type Lab, waitFor } from "../support/lab.ts";
+import { exampleOf } from "../support/manual.ts";
+
+const ADDRESS = "192.168.77.80";
+let lab: Lab;
+
+const untilAnswer = () =>
+  waitFor(
+    "the floating address",
+    async () => {
+      const curl = ["curl", "-fs", "--connect-timeout", "0.2", `http://${ADDRESS}${HEALTH_PATH}`];
+      return (await lab.client.tryRun(curl)).code === 0;
+    },
+    { intervalMs: 20 },
+  );
+
+const findHolder = () =>
+  waitFor("exactly one holder", async () => {
+    const lists = await Promise.all(lab.hosts.map((host) => host.run(["ip", "-o", "address"])));
+    const holders = lab.hosts.filter((_, at) => lists[at]?.includes(`${ADDRESS}/`));
+    return holders.length === 1 && holders[0];
+  });
+
+describeLab("a floating address", { hosts: 3, agents: true, isFullOnly: true }, (made) => {
+  beforeAll(async () => {
+    lab = made();
+    const { path } = await buildArtifact("keepalived");
+    await Promise.all([
+      formSwarm(lab, "worker", "worker"),
+      loadProxyImage(lab.hosts),
+      ...lab.hosts.map((host) => importImage(host, path, ["keepalived"])),
+    ]);
+    const dir = join(lab.dir, "address");
+    mkdirSync(dir);
+    writeFileSync(
+      join(dir, "compose.yaml"),
+      exampleOf("load-balancers", "yaml").replace(
+        /build:.*?busybox/s,
+        "image: localhost/keepalived:1",
+      ),
+    );
+    writeFileSync(
+      join(dir, "keepalived.conf"),
+      exampleOf("load-balancers", "text").replace("192.0.2.10", ADDRESS),
+    );
+    await lab.host(1).run(["shoal", "ingress", "enable", "--image", PROXY_IMAGE]);
+    await lab.host(1).run(["shoal", "deploy", "--yes", "-f", join(dir, "compose.yaml")]);
+    await untilAnswer();
+  });
+
+  test("leaves a node that no longer has a proxy", async () => {
+    const holder = await findHolder();
+    await lab
+      .host(1)
+      .run(["shoal", "ingress", "enable", "--constraint", `node.hostname!=${holder.name}`]);
+    await waitFor("another holder", async () => (await findHolder()) !== holder);
+    await untilAnswer();
+  });
+
+  test("answers within 5 s of its holder's failure, without managers", async () => {
+    await lab.host(1).killAgent("SIGKILL");
+    await (await findHolder()).cutOff();
+    const startMs = performance.now();
+    await untilAnswer();
+    const gapMs = Math.round(performance.now() - startMs);
+    console.log(`The address answered again after ${gapMs} ms`);
+    expect(gapMs).toBeLessThan(scaledForLoad(5_000));
+  });
+});

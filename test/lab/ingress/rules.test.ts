@@ -1,0 +1,135 @@
+/** The manual's site with rules. h1 has Debian's HAProxy, h2 the newest one, and h3 runs 0.3.0. */
+import { beforeAll, expect, test } from "bun:test";
+import { mkdirSync, writeFileSync } from "node:fs";
+import { join } from "node:path";
+import { buildCommit, commitObstacle, releaseCommit } from "../../../scripts/build-commit.ts";
+import { DEFAULT_BINARY } from "../../../scripts/lab/lab.ts";
+import { type Pebble, startPebble } from "../../../scripts/lab/pebble.ts";
+import { loadProxyImage, PROXY_IMAGE } from "../../../scripts/lab/proxy-image.ts";
+import { setServiceLabels } from "../../../scripts/lab/service-labels.ts";
+import { describeLab, formSwarm, type Lab, waitFor } from "../support/lab.ts";
+import { exampleOf } from "../support/manual.ts";
+
+const SITE = "https://shop.example.com";
+const RELEASED = releaseCommit("0.3.0");
+let lab: Lab;
+let pebble: Pebble;
+
+async function deploy(users: string) {
+  const dir = join(lab.dir, "shop");
+  const server =
+    "mkdir -p /site; echo page | tee /site/admin > /site/index.html; exec httpd -f -h /site";
+  const image = `image: lab:latest\n    entrypoint: [sh, -c, "${server}"]`;
+  mkdirSync(dir, { recursive: true });
+  writeFileSync(
+    join(dir, "compose.yaml"),
+    exampleOf("route-rules", "yaml").replace("build: .", image),
+  );
+  writeFileSync(join(dir, "admins.txt"), users);
+  const { code, stdout, stderr } = await lab
+    .host(1)
+    .tryRun(`shoal deploy --yes --stable 1 -f ${dir}/compose.yaml`.split(" "));
+  return { code, text: stdout + stderr };
+}
+
+async function statusOf(host: number, url: string, ...flags: string[]) {
+  const curl = `curl -s -m 30 -o /dev/null -w %{http_code}%{redirect_url} --cacert ${pebble.rootPath} --connect-to ::${lab.host(host).address}:`;
+  return (await lab.client.tryRun([...curl.split(" "), ...flags, url])).stdout;
+}
+
+const until = (status: string, ...request: Parameters<typeof statusOf>) =>
+  waitFor(
+    `${status} for ${request.join(" ")}`,
+    async () => (await statusOf(...request)) === status,
+  );
+
+const obstacle = await commitObstacle(RELEASED);
+describeLab(
+  "route rules",
+  { hosts: 3, isFullOnly: true, ...(obstacle && { obstacle }) },
+  (made) => {
+    beforeAll(async () => {
+      lab = made();
+      await lab.host(3).install(await buildCommit(RELEASED));
+      await Promise.all(lab.hosts.map((host) => host.startAgent()));
+      await formSwarm(lab, "worker", "worker");
+      await Promise.all([
+        loadProxyImage([lab.host(1), lab.host(3)]),
+        loadProxyImage([lab.host(2)], "newest"),
+      ]);
+      pebble = await startPebble(lab);
+      const acme = `--acme-email ops@example.test --acme-directory ${pebble.directoryUrl} --acme-ca ${pebble.directoryCaPath}`;
+      await lab.host(1).run(`shoal ingress enable --image ${PROXY_IMAGE} ${acme}`.split(" "));
+    });
+
+    test("a file of htpasswd is refused without being shown", async () => {
+      const { code, text } = await deploy("ann:$apr1$hidden\n");
+      expect([code, text]).toEqual([1, expect.stringContaining("write the password itself")]);
+      expect(text).not.toContain("hidden");
+    });
+
+    test("new proxies enforce the rules, and the old one serves nothing of the hostname", async () => {
+      expect(await deploy("\ufeffann:first\r\n")).toEqual({
+        code: 0,
+        text: expect.stringContaining("on h3 are too old for rules"),
+      });
+      for (const host of [1, 2]) {
+        await until(`308${SITE}/a?b`, host, "https://www.shop.example.com/a?b");
+        await until("200", host, `${SITE}/admin`, "-uann:first");
+        expect(await statusOf(host, `${SITE}/admin`)).toBe("401");
+        expect(await statusOf(host, `${SITE}/%61dmin`)).toBe("400");
+      }
+      for (const path of ["/admin", "/%61dmin"]) await until("503", 3, SITE + path);
+      expect(await lab.host(1).run(["shoal", "ingress", "ls"])).toMatch(
+        /allow, basic-auth.*on h3: .*too old/s,
+      );
+    });
+
+    test("100 changes and a new secret lose no request, and give no unprotected response", async () => {
+      const seen = new Set<string>();
+      const done = new AbortController();
+      const clients = [1, 2, 3].map(async (host) => {
+        for (let count = 0; count < 2_000 && !done.signal.aborted; count++)
+          for (const user of ["ann:first", "ann:wrong"])
+            seen.add(`h${host} ${user} ${await statusOf(host, `${SITE}/admin`, "-u", user)}`);
+      });
+      try {
+        for (let change = 0; change < 100; change++) {
+          await setServiceLabels(lab.host(1), "shop_web", {
+            "shoal.ingress.admin.allow": `203.0.113.9,10.${change}.0.0/16`,
+          });
+          await statusOf(1, SITE);
+        }
+        expect((await deploy("ann:first\nbob:second\n")).code).toBe(0);
+        await until("200", 2, `${SITE}/admin`, "-ubob:second");
+      } finally {
+        done.abort();
+        await Promise.all(clients);
+      }
+      expect([...seen].sort()).toEqual([
+        ...["h1", "h2"].flatMap((host) => [`${host} ann:first 200`, `${host} ann:wrong 401`]),
+        "h3 ann:first 503",
+        "h3 ann:wrong 503",
+      ]);
+    });
+
+    test("the old node serves the rules once it is upgraded, and a removed user is refused", async () => {
+      await lab.host(3).killAgent();
+      await lab.host(3).install(DEFAULT_BINARY);
+      await lab.host(3).startAgent();
+      await until("200", 3, `${SITE}/admin`, "-uann:first");
+      expect((await deploy("bob:second")).code).toBe(0);
+      for (const host of [1, 2, 3]) await until("401", host, `${SITE}/admin`, "-uann:first");
+    });
+
+    test("a node that boots without managers still has the users", async () => {
+      await lab.host(1).killAgent("SIGKILL");
+      await lab.host(2).powerOff();
+      await lab.host(2).powerOn();
+      await lab.host(2).startDockerd();
+      await lab.host(2).startAgent();
+      await until("200", 2, `${SITE}/admin`, "-ubob:second");
+      expect(await statusOf(2, `${SITE}/admin`)).toBe("401");
+    });
+  },
+);

@@ -1,0 +1,290 @@
+/** Rules, trusted proxies and the health URL, on Debian's HAProxy in the oldest and newest supported release. */
+import { afterAll, beforeAll, describe, expect, test } from "bun:test";
+import { rmSync } from "node:fs";
+import { Agent } from "node:http";
+import { connect } from "node:net";
+import { digestUsers } from "../../../agent/features/ingress/certificates/served-users.ts";
+import { declaredRoutes } from "../../../core/ingress/labels.ts";
+import { HEALTH_PATH, type RouteRules } from "../../../core/objects/ingress.ts";
+import { RULES_MAP } from "../../../net/proxy/rules.ts";
+import { run, waitFor } from "../../../scripts/lab/command.ts";
+import { IS_FULL } from "../../fixtures/full.ts";
+import { certificateFor, createProxy, type Echo, type Proxy, unpackHaproxy } from "./harness.ts";
+
+const HTTPS = { "x-forwarded-proto": "https" };
+const TRUST = { trustedProxies: ["127.0.0.1", "10.9.0.0/16"] };
+const basic = (user: string) => ({
+  ...HTTPS,
+  authorization: `Basic ${Buffer.from(user).toString("base64")}`,
+});
+const usersOf = (name: string, ...users: string[]) => digestUsers(`/${name}`, `id-${name}`, users);
+const echoOf = ({ body }: { body: string }) => JSON.parse(body) as Echo;
+
+/** Routes to task 2 by labels, which are given without their prefix. */
+function label(proxy: Proxy, labels: Record<string, string>) {
+  const entries = Object.entries(labels).map(
+    ([name, text]) => [`shoal.ingress.${name}`, text] as const,
+  );
+  const EndpointSpec = { Ports: [{ TargetPort: proxy.taskPort }] };
+  const { routes, problems } = declaredRoutes({
+    Labels: Object.fromEntries(entries),
+    EndpointSpec,
+  });
+  expect(problems).toEqual([]);
+  return proxy.route(proxy.service("web", routes, [2]));
+}
+
+/** Sends the request line as it is, which HTTP clients would normalize. */
+function raw(proxy: Proxy, line: string, via = "127.0.0.1") {
+  return new Promise<{ status: number; body: string; head: string }>((resolve) => {
+    let text = "";
+    const socket = connect(proxy.input.settings.httpPort, via);
+    socket.write(`${line} HTTP/1.1\r\nHost: a.test\r\nConnection: close\r\n\r\n`);
+    socket.on("data", (chunk: Buffer) => (text += chunk.toString())).on("error", () => undefined);
+    socket.on("close", () => {
+      const [head = "", body = ""] = text.split("\r\n\r\n");
+      resolve({ status: Number(head.slice(9, 12)), head, body });
+    });
+  });
+}
+
+describe.each(["stable", "newest"] as const)("HAProxy of Debian's %s release", (release) => {
+  let root = "";
+  beforeAll(async () => {
+    root = await unpackHaproxy(release);
+  });
+  afterAll(() => rmSync(root, { recursive: true, force: true }));
+
+  async function start(labels: Record<string, string>, settings = {}, noticeSeconds = 0) {
+    const proxy = await createProxy(root, noticeSeconds);
+    await proxy.startTasks(2);
+    await proxy.certify(usersOf("users", "ann:pä ss:1", "bob:2"));
+    await proxy.configure({ ...TRUST, ...settings });
+    await proxy.start();
+    await label(proxy, { host: "a.test", ...labels });
+    return proxy;
+  }
+
+  test("takes the client and scheme only from trusted proxies, for each request", async () => {
+    await using proxy = await start({});
+    const agent = new Agent({ keepAlive: true, maxSockets: 1 });
+    for (const method of ["GET", "POST"]) {
+      const seen = async (chain: string, via = "127.0.0.1") => {
+        const headers = chain ? { ...HTTPS, "x-forwarded-for": chain } : {};
+        const echo = echoOf(await proxy.call("a.test", "/", { method, headers, agent, via }));
+        return ["for", "proto", "port"]
+          .map((name) => echo.headers[`x-forwarded-${name}`])
+          .join(" ");
+      };
+      const { httpPort } = proxy.input.settings;
+      expect(await seen("192.0.2.1, 198.51.100.7")).toBe("198.51.100.7 https 443");
+      expect(await seen("192.0.2.1, 2001:db8::7, 10.9.0.1")).toBe("2001:db8::7 https 443");
+      expect(await seen("198.51.100.8:4711")).toBe("198.51.100.8 https 443");
+      expect(await seen("192.0.2.1, unknown")).toBe("127.0.0.1 https 443");
+      expect(await seen("")).toBe(`127.0.0.1 http ${httpPort}`);
+      expect(await seen("198.51.100.7", "::1")).toBe(`::1 http ${httpPort}`);
+    }
+    agent.destroy();
+    await proxy.certify(await certificateFor("a", "a.test"));
+    expect(await proxy.taskOf("a.test", "/", { headers: HTTPS })).toBe(2);
+    const { headers } = await proxy.call("a.test", "/x", {
+      headers: { "x-forwarded-proto": "http" },
+    });
+    expect(headers.location).toBe("https://a.test/x");
+    await waitFor("the log", () => proxy.output.includes("client=2001:db8::7 "));
+    expect(proxy.output).not.toMatch(/WARNING.*(?:config|pars)/);
+  });
+
+  test("expects the PROXY protocol only from trusted proxies", async () => {
+    await using proxy = await start({}, { hasProxyProtocol: true });
+    const header = "PROXY TCP6 2001:db8::7 2001:db8::1 4711 443\r\n";
+    for (const method of ["GET", "POST"])
+      expect(echoOf(await raw(proxy, `${header}${method} /`)).headers).toMatchObject({
+        ...HTTPS,
+        "x-real-ip": "2001:db8::7",
+      });
+    expect((await raw(proxy, `${header}GET /`, "::1")).status).toBe(400);
+    expect(await proxy.taskOf("a.test", "/", { via: "::1", method: "POST" })).toBe(2);
+  });
+
+  test("fails the health URL before it stops, and serves meanwhile", async () => {
+    await using proxy = await start({}, {}, 4);
+    const health = async () => (await proxy.call("127.0.0.1", HEALTH_PATH)).status;
+    expect(await health()).toBe(200);
+    const stopped = proxy.kill("SIGUSR1");
+    await waitFor("the notice", async () => (await health()) === 503);
+    expect(await proxy.taskOf("a.test")).toBe(2);
+    await stopped;
+    await proxy.start();
+    expect(await health()).toBe(200);
+  });
+
+  test("redirects, strips a prefix, sets headers, and passes large ones", async () => {
+    const policy = `default-src 'self'; x "%[src]" \\ # $HOME ${"a".repeat(3_800)}`;
+    await using proxy = await start({
+      "redirect-from": "www.a.test",
+      headers: `Strict-Transport-Security: max-age=9\r\nContent-Security-Policy: ${policy}`,
+      "api.host": "a.test",
+      "api.path": "/api/v.1",
+      "api.strip-prefix": "true",
+    });
+    for (const method of ["GET", "POST"]) {
+      const call = (host: string, path: string) =>
+        proxy.call(host, path, { method, headers: HTTPS });
+      const headers = {
+        "strict-transport-security": "max-age=9",
+        "content-security-policy": policy,
+      };
+      expect(await call("a.test", "/")).toMatchObject({ status: 200, headers });
+      expect(await call("www.a.test:8", "/x?y")).toMatchObject({
+        status: 308,
+        headers: { ...headers, location: "https://a.test:8/x?y" },
+      });
+      expect((await call("www.a.test", "/")).headers.location).toBe("https://a.test/");
+      for (const [rest, url] of [
+        ["", "/"],
+        ["?q", "/?q"],
+        ["//api/v.1/a:a?q", "/api/v.1/a:a?q"],
+        ["/:x", "/:x"],
+      ])
+        expect(echoOf(await call("a.test", `/api/v.1${rest}`))).toMatchObject({
+          url,
+          headers: { "x-forwarded-prefix": "/api/v.1" },
+        });
+      for (const [count, length] of [
+        [400, 10],
+        [5, 4_400],
+      ] as const)
+        expect(
+          (await raw(proxy, `${method} /cookies/${count}/${length}`)).head.match(/^set-cookie/gim),
+        ).toHaveLength(count);
+    }
+    expect((await raw(proxy, "GET /")).head).not.toContain("strict-transport-security");
+  });
+
+  test("admits only the listed ranges", async () => {
+    await using proxy = await start({ allow: "198.51.100.32/27, 2001:db8:8000::/33 32.0.0.0/8" });
+    const expected = {
+      "198.51.100.31": 403,
+      "198.51.100.32": 2,
+      "198.51.100.63": 2,
+      "198.51.100.64": 403,
+      "::ffff:198.51.100.40": 2,
+      "2001:db8:ffff::1": 2,
+      "2001:db8:7fff::1": 403,
+    };
+    for (const [address, result] of Object.entries(expected))
+      for (const method of ["GET", "POST"])
+        expect(
+          await proxy.taskOf("a.test", "/", { method, headers: { "x-forwarded-for": address } }),
+          address,
+        ).toBe(result);
+  });
+
+  test("asks for a password only over HTTPS, and keeps the users without the agent", async () => {
+    await using proxy = await start({ "basic-auth": "users", tls: "optional" });
+    const as = (user: string, method = "GET") =>
+      proxy.taskOf("a.test", "/", { method, headers: basic(user) });
+    expect(
+      await Promise.all([as("ann:pä ss:1"), as("bob:2", "POST"), as("bob:1"), as("", "POST")]),
+    ).toEqual([2, 2, 401, 401]);
+    expect(
+      (await proxy.call("a.test", "/", { headers: HTTPS })).headers["www-authenticate"],
+    ).toStartWith("Basic ");
+    expect(await proxy.taskOf("a.test", "/", { headers: basic("bob:2"), via: "::1" })).toBe(403);
+    await proxy.certify(await certificateFor("a", "a.test"));
+    expect([await proxy.taskOf("a.test"), await as("bob:2")]).toEqual([308, 2]);
+    await label(proxy, { host: "a.test", "basic-auth": "missing" });
+    expect(await as("bob:2")).toBe(503);
+    expect(proxy.problems.join()).toContain("users of a route");
+  });
+
+  test("lets no other spelling reach a protected path", async () => {
+    await using proxy = await start({
+      "admin.host": "a.test",
+      "admin.path": "/admin",
+      "admin.allow": "192.0.2.1",
+      "public.host": "a.test",
+      "public.path": "/admin/public",
+      "style.host": "a.test",
+      "style.path": "/admin.css",
+    });
+    const refused = String.raw`/admin /admin/x /Admin /%61dmin /%2561dmin/%25 //admin /./admin /%2e/admin /;a/admin /admin;a /admin%2fx
+      /\admin /admin\x /admin%5Cx /x/..\admin /x/..;/admin /x/%252e%252e/admin /admin. /admin.json /admin%20 /%09admin /admin%00x /admin#x
+      /admin%3fx //x/admin admin admin/x http://a.test/admin http://a.test//admin /admin/public/..%5cx /%61dmin/PUBLIC /admin/PUBLIC /x%00/..%5cadmin`;
+    for (const path of refused.split(/\s+/))
+      for (const method of ["GET", "POST"])
+        expect((await raw(proxy, `${method} ${path}`)).status, path).toBeOneOf([400, 403]);
+    for (const path of "/ /?a=//b /administrator /x/admin /A%20b/100%25 /50%25%20off /a%2Fb//c.js /%C3%A4 /admin/public/A%20.js /admin.css".split(
+      " ",
+    ))
+      expect((await raw(proxy, `GET ${path}`)).body, path).toContain(`"url":"${path}"`);
+    expect(
+      await proxy.taskOf("a.test", "/admin/A%20b", { headers: { "x-forwarded-for": "192.0.2.1" } }),
+    ).toBe(2);
+
+    await proxy.certify(await certificateFor("a", "a.test"));
+    const curl = `curl -sk --http2 -o /dev/null -w %{http_code} --connect-to ::127.0.0.1:${proxy.input.settings.httpsPort}`;
+    for (const [path, status] of Object.entries({ "/": "200", "/admin": "403", "/ADMIN": "400" }))
+      expect(await run([...curl.split(" "), `https://a.test${path}`])).toBe(status);
+
+    const rules = { future: true } as RouteRules;
+    await proxy.route(
+      proxy.service("web", ["b.test", { host: "b.test", path: "/new", rules }], [2]),
+    );
+    expect(
+      await Promise.all(["/", "/new", "/NEW"].map((path) => proxy.taskOf("b.test", path))),
+    ).toEqual([2, 403, 400]);
+  });
+
+  test("changes of rules lose no request, give no unprotected response, and leave no entries", async () => {
+    const labelsOf = (at: number) => ({
+      host: "a.test",
+      "x.host": "a.test",
+      "x.path": "/x",
+      "x.headers": `X-Robots-Tag: ${at}`,
+      ...(at % 3 !== 1 && { "x.allow": `192.0.2.1,10.1.${at}.0/24` }),
+      ...(at % 3 !== 0 && { "x.basic-auth": `users${at}` }),
+    });
+    await using proxy = await start(labelsOf(0));
+    const pid = await proxy.workerPid();
+    const seen = new Set<string>();
+    const done = new AbortController();
+    const ask = async (who: string, path: string, headers: Record<string, string>) => {
+      for (let count = 0; count < 20_000 && !done.signal.aborted; count++) {
+        const reply = await proxy.call("a.test", path, {
+          headers,
+          method: count % 2 ? "POST" : "GET",
+        });
+        seen.add(`${who} ${reply.status} ${"x-robots-tag" in reply.headers}`);
+      }
+    };
+    const clients = [
+      ask("user", "/x", { ...basic("bob:2"), "x-forwarded-for": "192.0.2.1" }),
+      ask("other", "/x", HTTPS),
+      ask("other", "/X", HTTPS),
+    ];
+    for (let at = 1; at <= (IS_FULL ? 100 : 12); at++) {
+      // The users may arrive before or after their route.
+      const steps = [
+        () => label(proxy, labelsOf(at)),
+        () => proxy.certify(usersOf(`users${at}`, "bob:2")),
+      ];
+      await Promise.all([steps[at % 2]?.(), Bun.sleep(10).then(steps[1 - (at % 2)])]);
+    }
+    done.abort();
+    await Promise.all(clients);
+    expect([...seen].sort()).toEqual([
+      "other 400 false",
+      "other 401 true",
+      "other 403 true",
+      "user 200 true",
+    ]);
+    expect(await proxy.workerPid()).toBe(pid);
+    await label(proxy, { host: "a.test" });
+    await waitFor(
+      "the cleanup",
+      async () => (await proxy.runtime.state()).maps[RULES_MAP].size === 0,
+    );
+  });
+});
