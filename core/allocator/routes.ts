@@ -9,9 +9,10 @@ import {
   targetKey,
   targetsOf,
 } from "../ingress/ports.ts";
+import { isProtected, markRules } from "../ingress/rules.ts";
 import type { RouteTarget, ServiceRouting } from "../objects/ingress.ts";
 import type { Service } from "../objects/service.ts";
-import { isTaskDead } from "../objects/task.ts";
+import { isTaskDead, type Task } from "../objects/task.ts";
 import { isFull, type PlanDraft, updateService, updateTask } from "../placement/plan-draft.ts";
 import { declaredTargetsOf, followsRoutes, isReady } from "../placement/route-health.ts";
 import { shouldRun } from "../placement/slot.ts";
@@ -30,13 +31,36 @@ export function allocateRoutes(draft: PlanDraft): void {
   );
   const granted = isDue ? grantRoutes(services) : undefined;
   for (const service of services) {
-    const wanted = granted?.get(service.id);
+    const wanted = granted && withFormerProtection(view, service, granted);
     const routing = granted ? wanted && withWorkingPorts(view, service, wanted) : service.routing;
     if (routing ?? service.routing) announcePorts(draft, service, routing);
     if (!granted || JSON.stringify(routing) === JSON.stringify(service.routing)) continue;
     if (routing) updateService(draft, service, { routing });
     else updateService(draft, service, {}, ["routing"]);
   }
+}
+
+/** Keeps a path protected while tasks of the version that has protected it get requests, as during a rollback. */
+function withFormerProtection(
+  view: ClusterView,
+  service: Service,
+  granted: ReadonlyMap<string, ServiceRouting>,
+): ServiceRouting | undefined {
+  const wanted = granted.get(service.id);
+  const former = service.routing?.routes.filter(isProtected) ?? [];
+  const isFormer = (task: Task) => isReady(view, task) && isOutdated(service, task);
+  if (!wanted || former.length === 0 || !view.tasksByService(service.id).some(isFormer))
+    return wanted;
+  const routes = new Map(wanted.routes.map((route) => [routeName(route), route]));
+  const hosts = new Set(wanted.routes.map(({ host }) => host));
+  const taken = new Set(granted.values().flatMap((it) => it.routes.map(routeName)));
+  const kept = former.filter((route) => {
+    const next = routes.get(routeName(route));
+    return next ? !isProtected(next) : hosts.has(route.host) && !taken.has(routeName(route));
+  });
+  if (kept.length === 0) return wanted;
+  for (const route of kept) routes.set(routeName(route), route);
+  return { ...wanted, routes: [...routes.values()].map(markRules(kept)), hasFormerPort: true };
 }
 
 /** Keeps a route on its former port and protocol while more tasks serve only those than serve the new ones. */

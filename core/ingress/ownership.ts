@@ -5,7 +5,7 @@ import type { Route, ServiceRouting } from "../objects/ingress.ts";
 import type { Service, ServiceSpec } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import { declaredRoutes, hasRouteLabels, routeName } from "./labels.ts";
-import { isProtected } from "./rules.ts";
+import { markRules } from "./rules.ts";
 
 export type RouteTable = {
   add(spec: ServiceSpec, route: Route): void;
@@ -83,22 +83,12 @@ export function grantRoutes(services: readonly Service[]): Map<ServiceId, Servic
       }
     }
   }
-  // Another spelling of a protected path matches one of the hostname's other routes.
-  const protectedHosts = new Set(
-    granted.values().flatMap((routes) =>
-      routes
-        .values()
-        .filter((it) => isProtected(it) && it.path !== "/")
-        .map(({ host }) => host),
-    ),
-  );
+  const mark = markRules([...granted.values()].flatMap((routes) => [...routes]));
   return new Map(
     requests.map(({ service: { id, spec }, routes, problems }) => {
       const conflicts = new Set(routes.flatMap((route) => table.conflict(spec, route) ?? []));
       const all = [...problems, ...conflicts];
-      const kept = routes
-        .filter((route) => granted.get(id)?.has(route))
-        .map((route) => (protectedHosts.has(route.host) ? { rules: {}, ...route } : route));
+      const kept = routes.filter((route) => granted.get(id)?.has(route)).map(mark);
       const routing = { owner: ownerOf(spec), routes: kept };
       return [id, all.length === 0 ? routing : { ...routing, problems: all }];
     }),

@@ -17,6 +17,12 @@ const CLOSED_PORT = 1;
 /** Reports whether the route refuses some clients. */
 export const isProtected = ({ rules }: Route) => (rules?.allow ?? rules?.auth) !== undefined;
 
+/** Returns a function that gives empty rules to the routes which another spelling of a protected path could match. */
+export function markRules(all: readonly Route[]): (route: Route) => Route {
+  const hosts = new Set(all.filter(isProtected).map(({ host }) => host));
+  return (route) => (hosts.has(route.host) ? { rules: {}, ...route } : route);
+}
+
 /** Returns the route in the form that nodes of any version may get. */
 export const sealRoute = (route: Route): Route =>
   route.rules ? { ...route, port: CLOSED_PORT, ruledPort: route.port } : route;

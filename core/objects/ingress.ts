@@ -74,7 +74,7 @@ export type ServiceRouting = {
   routes: Route[];
   /** Why other routes were left out. */
   problems?: string[];
-  /** True while a route stays on its former port, because the tasks do not listen on the new one. */
+  /** True while a route keeps its former port or protection, because the tasks still need it. */
   hasFormerPort?: true;
 };
 

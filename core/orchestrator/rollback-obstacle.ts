@@ -2,6 +2,8 @@
  * Checks whether a rollback is still possible. A network, secret or config that the previous spec used may have been
  * removed, and another service may have taken one of its ports.
  */
+import { isAuthLabel } from "../objects/ingress.ts";
+import { labelSecretProblem } from "../objects/label-secrets.ts";
 import { hasStarted, isTaskDead } from "../objects/task.ts";
 import { imageVolumePaths, writtenDataOf } from "../objects/local-data.ts";
 import {
@@ -74,6 +76,8 @@ export function rollbackObstacle(
       kind === "network" ? view.network(id) : kind === "secret" ? view.secret(id) : view.config(id);
     if (!isThere) return `${kind} ${id}, which the previous spec uses, has been removed`;
   }
+  const users = labelSecretProblem(view, spec, Object.keys(spec.Labels ?? {}).filter(isAuthLabel));
+  if (users !== undefined) return users;
   const { exclusive, shared } = claimsOf("service", next);
   for (const other of view.services()) {
     if (other.id === service.id) continue;

@@ -7,6 +7,7 @@
  * Only objects labelled with the stack's ID are removed. Objects created by a user or by `docker stack deploy` are
  * never removed.
  */
+import { labelSecretIds } from "../objects/label-secrets.ts";
 import { rollbackSpecOf } from "../objects/service.ts";
 import { STACK_ID_LABEL, type Stack } from "../objects/stack.ts";
 import type { Planner } from "../store/plan.ts";
@@ -56,6 +57,7 @@ function usedKeys(view: ClusterView): Set<string> {
   };
   for (const service of view.services()) {
     add(referencesOf("service", service));
+    add(labelSecretIds(view, service.spec).map((id) => `secret/${id}`));
     // An unfinished update may still be rolled back by a user. Until the spec has converged, this update or the next
     // one may roll back automatically.
     const { previousSpec, updateStatus } = service;

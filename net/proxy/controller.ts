@@ -23,7 +23,6 @@ import {
   type AssignedRoute,
   assignBackends,
   type BackendUse,
-  hasBackend,
   NO_BACKEND_USE,
   type PlannedRoute,
   planRoutes,
@@ -35,7 +34,6 @@ import {
   describeStructure,
   FLAGS_MAP,
   LEAVING_FLAG,
-  NO_BACKEND,
   parseDescription,
   type Platform,
   renderConfig,
@@ -46,6 +44,8 @@ import {
 import { createRuleKeeper, RULES_MAP } from "./rules.ts";
 import { createRuntime, type WorkerInfo, type WorkerState } from "./runtime.ts";
 import type { ProxyMetrics, ProxyStatus } from "./status.ts";
+import { backendUseOf, createOrphanKeeper, liveRoutes } from "./transitions.ts";
+import { trustDigest } from "./trust.ts";
 
 /** How often the controller looks for a new container. */
 const POLL_MS = 500;
@@ -142,6 +142,7 @@ class ProxyReconciler {
   readonly #certificates;
   readonly #totals = createRouteTotals();
   readonly #keepRules = createRuleKeeper();
+  readonly #orphansOf = createOrphanKeeper();
   #users = new Map<string, ProxyUsers>();
   /** The secrets that the routes of the last pass have named. */
   #awaited = new Set<string>();
@@ -198,7 +199,9 @@ class ProxyReconciler {
         this.#dueMs = Infinity;
         if (this.#pendingCertificates) this.#certificates.replace(this.#pendingCertificates);
         this.#pendingCertificates = undefined;
-        const { routes, problems } = planRoutes(input.services);
+        const orphans = this.#orphansOf(input.services);
+        if (orphans.length > 0) this.#retryIn(RETRY_MS);
+        const { routes, problems } = planRoutes([...input.services, ...orphans]);
         if (worker) problems.push(...(await this.#awaitUsers(routes)));
         const desired = { settings: input.settings, routes };
         const failures = await (worker ? this.#apply(worker, desired) : this.#prepare(desired));
@@ -277,7 +280,7 @@ class ProxyReconciler {
   /** Updates the running worker and the files. Returns the failures. */
   async #apply(worker: WorkerInfo, { settings, routes }: Desired): Promise<string[]> {
     const state = await this.#runtime.state();
-    const use = backendUseOf(worker, state);
+    const use = backendUseOf(worker, state, routes);
     const assignment = assignBackends(routes, use);
     await this.#totals.assign(this.#runtime, assignment.routes);
     if (!(await this.#certificates.sync(this.#runtime, state.certificates))) this.#retryIn(0);
@@ -366,10 +369,13 @@ class ProxyReconciler {
       return { isServing: false, problem, certificateIds: [], oldWorkers: 0 };
     }
     problems.push(...this.#problems);
+    const running = parseDescription(worker.description);
     const processes = await this.#runtime.processes().catch(() => undefined);
     return {
       isServing:
-        diverted.length === 0 && Bun.deepEquals(parseDescription(worker.description).ports, ports),
+        diverted.length === 0 &&
+        Bun.deepEquals(running.ports, ports) &&
+        running.trust === trustDigest(this.#valid?.settings),
       ...(problems.length > 0 ? { problem: summarize(problems) } : {}),
       haproxyVersion: worker.version,
       ...this.#served,
@@ -397,25 +403,6 @@ class ProxyReconciler {
     }
     return { isRunning: false, oldWorkers: 0, routes: this.#totals.read() };
   }
-}
-
-/** Leaves out the routes that wait for a reload. One with rules keeps its place, or another would get its requests. */
-function liveRoutes(worker: WorkerInfo, routes: readonly AssignedRoute[]): AssignedRoute[] {
-  const { sizes, hasRules } = parseDescription(worker.description);
-  return routes.flatMap((route) => {
-    if (hasBackend(sizes, route.backend) && (hasRules || !route.rules)) return route;
-    return route.rules
-      ? { ...route, backend: NO_BACKEND, addresses: [], rules: hasRules ? route.rules : {} }
-      : [];
-  });
-}
-
-function backendUseOf(worker: WorkerInfo, state: WorkerState): BackendUse {
-  return {
-    sizes: parseDescription(worker.description).sizes,
-    backendOf: backendsIn(state.maps[ROUTES_MAP]),
-    occupied: new Set([...state.servers.keys()].map((id) => id.slice(0, id.indexOf("/")))),
-  };
 }
 
 /** Returns the lines of a worker's output that do not confirm a command. */

@@ -9,7 +9,7 @@ import {
 import { RUN_DIR, WORKER_SOCKET } from "./layout.ts";
 import { type AssignedRoute, backendName, isPort, POOLS, type PoolSizes } from "./model.ts";
 import { renderRules, ruleDirectives, RULES_MAP } from "./rules.ts";
-import { connectionTrust, requestTrust } from "./trust.ts";
+import { connectionTrust, requestTrust, trustDigest } from "./trust.ts";
 
 /**
  * Maps a route's key to `BACKEND:TLS:ACME:SERVICE:PROTOCOL`. ACME is `pass` if the services answer challenges
@@ -75,6 +75,7 @@ export function describeStructure(structure: Structure): string {
     sizes.even,
     sizes.sticky,
     RULES_VERSION,
+    trustDigest(settings),
   ].join(" ");
 }
 
@@ -82,10 +83,18 @@ export function describeStructure(structure: Structure): string {
 export function parseDescription(description: string): {
   ports: number[];
   sizes: PoolSizes;
+  trust: number;
   hasRules: boolean;
 } {
-  const [, http = 0, https = 0, even = 0, sticky = 0, rules] = description.split(" ").map(Number);
-  return { ports: [http, https], sizes: { even, sticky }, hasRules: rules === RULES_VERSION };
+  const [, http = 0, https = 0, even = 0, sticky = 0, rules, trust = 0] = description
+    .split(" ")
+    .map(Number);
+  return {
+    ports: [http, https],
+    sizes: { even, sticky },
+    trust,
+    hasRules: rules === RULES_VERSION,
+  };
 }
 
 export function renderConfig(structure: Structure, routes: readonly AssignedRoute[]): string {

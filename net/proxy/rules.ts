@@ -13,6 +13,8 @@ const FIRST_FIELD = 6;
 /** A request that has read a route's former entry still needs its rules. */
 const RETIRED_MS = 5_000;
 
+export const hasRuleFields = (entry = "") => entry.split(":").length >= FIRST_FIELD;
+
 const idOf = (rule: unknown) => Bun.SHA256.hash(JSON.stringify(rule), "hex").slice(0, 24);
 /** What `plainPath` makes of a route's own path. */
 const plain = (path: string) =>
@@ -36,12 +38,14 @@ export function renderRules(routes: readonly Route[], users: ReadonlyMap<string,
   };
   const pathIds = new Map<string, string>();
   for (const [host, own] of Map.groupBy(routes, (it) => it.host)) {
-    const { closed, open = [] } = Object.groupBy(
+    const { closed = [], open = [] } = Object.groupBy(
       own.filter(({ path }) => path !== "/"),
       (it) => (isProtected(it) ? "closed" : "open"),
     );
-    const paths = closed && [closed, open].map((list) => list.map(({ path }) => path));
-    pathIds.set(host, add(paths, pathEntries));
+    // An open path must not lead back into a site that is protected as a whole, either.
+    const isChecked = closed.length + open.length > 0 && own.some(isProtected);
+    const paths = [closed, open].map((list) => list.map(({ path }) => path));
+    pathIds.set(host, add(isChecked ? paths : undefined, pathEntries));
   }
   const fieldsOf = ({ host, path, rules = {} }: Route): string => {
     const fields = [
@@ -142,6 +146,13 @@ const plainPath = [
   regsub("[;?#][^/]*|[[:cntrl:] ]+", ""),
 ].join(",");
 
+const HEADER_CONDITIONS: Record<string, string> = {
+  // Source: RFC 6797, section 7.2.
+  "strict-transport-security": "!is_plain",
+  // A cache would keep a brief outage, or one client's refusal.
+  "cache-control": "{ status lt 400 }",
+};
+
 /** The frontend's last rules. They need the ACLs `is_plain` and `has_certificate`. `httpsUrl` is a log format. */
 export function ruleDirectives(httpsUrl: string): string[] {
   const misspelled = refuse(400, "This hostname has protected paths: write the path plainly.");
@@ -183,9 +194,7 @@ export function ruleDirectives(httpsUrl: string): string[] {
     `http-after-response allow unless ${has("values")}`,
     ...RESPONSE_HEADERS.map((name, at) => {
       const value = `var(txn.values),field(${at + 1},:)`;
-      // Source: RFC 6797, section 7.2.
-      const overTls = name === "strict-transport-security" ? " !is_plain" : "";
-      return `http-after-response set-header ${name} %[${value},b64dec] if { ${value} -m len gt 0 }${overTls}`;
+      return `http-after-response set-header ${name} %[${value},b64dec] if { ${value} -m len gt 0 } ${HEADER_CONDITIONS[name] ?? ""}`;
     }),
   ];
 }

@@ -1,7 +1,7 @@
 /** The state of a node's HTTP proxy, as the rest of the agent sees it. */
 
 export type ProxyStatus = {
-  /** True if HAProxy is running on the configured ports. */
+  /** True if HAProxy is running on the configured ports, and trusts the configured proxies. */
   isServing: boolean;
   /** Why the proxy is not serving, or which routes, certificates or settings it has not applied. */
   problem?: string;

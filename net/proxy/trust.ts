@@ -6,6 +6,10 @@ const HOPS_MAX = 4;
 /** A line of the configuration has at most 64 words. */
 const RANGES_PER_LINE = 50;
 
+/** Identifies the settings in a worker's description. It is 0 without trusted proxies. */
+export const trustDigest = ({ trustedProxies, hasProxyProtocol }: Partial<ProxySettings> = {}) =>
+  trustedProxies ? Bun.hash.crc32(JSON.stringify([trustedProxies, hasProxyProtocol])) : 0;
+
 /** Defines the ACLs that `requestTrust` needs, and reads the PROXY protocol. */
 export function connectionTrust({
   trustedProxies: ranges = [],

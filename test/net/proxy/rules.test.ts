@@ -6,6 +6,7 @@ import { connect } from "node:net";
 import { digestUsers } from "../../../agent/features/ingress/certificates/served-users.ts";
 import { declaredRoutes } from "../../../core/ingress/labels.ts";
 import { HEALTH_PATH, type RouteRules } from "../../../core/objects/ingress.ts";
+import { ROUTES_MAP } from "../../../net/proxy/render.ts";
 import { RULES_MAP } from "../../../net/proxy/rules.ts";
 import { run, waitFor } from "../../../scripts/lab/command.ts";
 import { IS_FULL } from "../../fixtures/full.ts";
@@ -235,6 +236,43 @@ describe.each(["stable", "newest"] as const)("HAProxy of Debian's %s release", (
     expect(
       await Promise.all(["/", "/new", "/NEW"].map((path) => proxy.taskOf("b.test", path))),
     ).toEqual([2, 403, 400]);
+  });
+
+  test("an open path does not lead into a protected site", async () => {
+    await using proxy = await start({
+      allow: "192.0.2.1",
+      headers: "Cache-Control: max-age=9",
+      "x.host": "a.test",
+      "x.path": "/x",
+    });
+    const replies = await Promise.all(
+      ["/x/a", "/x/..\\a", "/x/%252e%252e/a", "/"].map((path) => raw(proxy, `GET ${path}`)),
+    );
+    expect(replies.map(({ status }) => status)).toEqual([200, 400, 400, 403]);
+    expect(replies.at(-1)?.head).not.toContain("max-age");
+  });
+
+  test("a protected path passes to another service without being open in between", async () => {
+    await using proxy = await start({});
+    await proxy.startTasks(3, 4);
+    const web = proxy.service("web", ["a.test"], [2]);
+    const admin = (task: number) =>
+      proxy.service(
+        `admin${task}`,
+        [{ host: "a.test", path: "/x", rules: { allow: ["127.0.0.1"] } }],
+        [task],
+      );
+    const backends = new Set<string | undefined>();
+    for (const [services, result] of [
+      [[admin(3)], 3],
+      [[], 403],
+      [[admin(4)], 4],
+    ] as const) {
+      await proxy.route(web, ...services);
+      expect(await proxy.taskOf("a.test", "/x")).toBe(result);
+      backends.add((await proxy.runtime.state()).maps[ROUTES_MAP].get("a.test/x/")?.split(":")[0]);
+    }
+    expect([backends.size, proxy.problems]).toEqual([3, []]);
   });
 
   test("changes of rules lose no request, give no unprotected response, and leave no entries", async () => {

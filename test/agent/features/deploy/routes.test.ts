@@ -965,3 +965,25 @@ test.each([
   deploy({ image: "missing" });
   expect([s.live("web").spec.TaskTemplate.ContainerSpec.Image, isServed()]).toEqual([wanted, true]);
 });
+
+test("a path stays protected until the tasks of the version that has protected it are gone", () => {
+  const { s, deploy } = start();
+  deploy({
+    labels: {
+      "shoal.ingress.x.host": "shop.test",
+      "shoal.ingress.x.path": "/admin",
+      "shoal.ingress.x.allow": "::1",
+    },
+  });
+  const former = s.view.tasks().map(({ id }) => id);
+  const next = web();
+  next.TaskTemplate.ContainerSpec.Env = ["VERSION=2"];
+  s.deploy([next]);
+  const seen = new Set<string>();
+  while (s.stack().revisions.at(-1)?.supervision) {
+    s.run(0.2);
+    const hasFormer = s.view.tasks().some((it) => former.includes(it.id) && isReady(s.view, it));
+    seen.add(`${hasFormer} ${s.live("web").routing?.routes.some(({ rules }) => rules?.allow)}`);
+  }
+  expect([...seen].filter((it) => it !== "false true")).toEqual(["true true", "false false"]);
+});

@@ -217,10 +217,10 @@ function RouteTable({
             title: "Service",
             value: ({ Service }) => Service,
             isMinor: true,
-            cell: ({ Service, Port, ReadyTasks }) => (
+            cell: ({ Service, Port, ReadyTasks, Rules = [] }) => (
               <>
                 <Links links={[{ title: `${Service}:${Port}`, to: addressOf(Service) }]} />
-                <p class="quiet">{plural(ReadyTasks, "ready task")}</p>
+                <p class="quiet">{[plural(ReadyTasks, "ready task"), ...Rules].join(", ")}</p>
               </>
             ),
           },
@@ -443,6 +443,7 @@ function Proxies({ status: { Settings, Proxies: rows } }: { status: IngressStatu
           facts={[
             ["Ports", `${Settings.HTTPPort} (HTTP), ${Settings.HTTPSPort} (HTTPS)`],
             ["Nodes", Settings.Constraints.join(", ") || "All"],
+            ["Trusted proxies", Settings.TrustedProxies?.join(", ") || undefined],
             ["Image", <code>{Settings.Image}</code>],
             [
               "ACME directory",
