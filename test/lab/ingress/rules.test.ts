@@ -3,6 +3,7 @@ import { beforeAll, expect, test } from "bun:test";
 import { mkdirSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { buildCommit, commitObstacle, releaseCommit } from "../../../scripts/build-commit.ts";
+import { waitAtMost } from "../../../scripts/lab/command.ts";
 import { DEFAULT_BINARY } from "../../../scripts/lab/lab.ts";
 import { type Pebble, startPebble } from "../../../scripts/lab/pebble.ts";
 import { loadProxyImage, PROXY_IMAGE } from "../../../scripts/lab/proxy-image.ts";
@@ -32,6 +33,12 @@ async function deploy(users: string) {
   return { code, text: stdout + stderr };
 }
 
+async function upgrade(index: number): Promise<void> {
+  await lab.host(index).killAgent();
+  await lab.host(index).install(DEFAULT_BINARY);
+  await lab.host(index).startAgent();
+}
+
 async function statusOf(host: number, url: string, ...flags: string[]) {
   const curl = `curl -s -m 30 -o /dev/null -w %{http_code}%{redirect_url} --cacert ${pebble.rootPath} --connect-to ::${lab.host(host).address}:`;
   return (await lab.client.tryRun([...curl.split(" "), ...flags, url])).stdout;
@@ -50,16 +57,22 @@ describeLab(
   (made) => {
     beforeAll(async () => {
       lab = made();
-      await lab.host(3).install(await buildCommit(RELEASED));
+      const released = await buildCommit(RELEASED);
+      for (const host of lab.hosts) await host.install(released);
       await Promise.all(lab.hosts.map((host) => host.startAgent()));
       await formSwarm(lab, "worker", "worker");
+      await Promise.all([1, 2].map(upgrade));
       await Promise.all([
         loadProxyImage([lab.host(1), lab.host(3)]),
         loadProxyImage([lab.host(2)], "newest"),
       ]);
       pebble = await startPebble(lab);
       const acme = `--acme-email ops@example.test --acme-directory ${pebble.directoryUrl} --acme-ca ${pebble.directoryCaPath}`;
-      await lab.host(1).run(`shoal ingress enable --image ${PROXY_IMAGE} ${acme}`.split(" "));
+      // A trusted proxy needs feature level 4, to which the leader rises a minute after its upgrade.
+      const enable = `shoal ingress enable --image ${PROXY_IMAGE} ${acme} --trusted-proxy 192.0.2.1`;
+      await waitAtMost(300_000, "feature level 4", () =>
+        Bun.sleep(3_000).then(() => lab.host(1).run(enable.split(" "))),
+      );
     });
 
     test("a file of htpasswd is refused without being shown", async () => {
@@ -114,9 +127,7 @@ describeLab(
     });
 
     test("the old node serves the rules once it is upgraded, and a removed user is refused", async () => {
-      await lab.host(3).killAgent();
-      await lab.host(3).install(DEFAULT_BINARY);
-      await lab.host(3).startAgent();
+      await upgrade(3);
       await until("200", 3, `${SITE}/admin`, "-uann:first");
       expect((await deploy("bob:second")).code).toBe(0);
       for (const host of [1, 2, 3]) await until("401", host, `${SITE}/admin`, "-uann:first");
