@@ -312,7 +312,10 @@ export function createFakePorts(engineSocket: string): FakePorts {
     clusterEvents: createClusterEvents(() => nowMs),
     specVersions,
     nowMs: () => nowMs,
-    put: (table: "node" | "network" | "service" | "task" | "volume" | "cluster", object: Row) => {
+    put: (
+      table: "node" | "network" | "service" | "task" | "volume" | "certificate" | "cluster",
+      object: Row,
+    ) => {
       index += 1;
       rows.put(table, { ...object, version: index });
       if (table === "node") specVersions.seed(rows);
@@ -325,7 +328,7 @@ export function createFakePorts(engineSocket: string): FakePorts {
   return ports;
 }
 
-type Row = NodeObject | Network | Service | Task | Cluster | Volume;
+type Row = Certificate | NodeObject | Network | Service | Task | Cluster | Volume;
 
 const META = { version: 1, createdAtMs: START_MS, updatedAtMs: START_MS };
 
