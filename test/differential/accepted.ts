@@ -713,10 +713,11 @@ export const ACCEPTED: readonly AcceptedDifference[] = [
     shoal: /^0 <id>$/,
   },
   {
-    reason: "A container on two overlay networks has no third interface for docker_gwbridge",
+    reason:
+      "A container on two overlay networks has no third interface for docker_gwbridge; Swarm sometimes fails to start it",
     engine: "newest",
     name: /^beside\/network: run on two$/,
-    stock: /^3$/,
+    stock: /^3$|could not find a network matching network mode n[ab]19:/,
     shoal: /^2$/,
   },
   {
