@@ -230,9 +230,19 @@ function exitHistoryOf(
   };
 }
 
+/** Docker's count for a global service leaves out the nodes on which a failed task awaits its restart. */
+function countRestarting(tasks: readonly Task[]): number {
+  if (!tasks.some(({ desiredState }) => desiredState === "ready")) return 0;
+  return slotsOf(tasks).filter((slot) => {
+    const [next, last] = slot.tasks.toSorted((a, b) => b.createdAtMs - a.createdAtMs);
+    return next?.desiredState === "ready" && last !== undefined && hasFailed(last);
+  }).length;
+}
+
 function statusOfTasks(view: VerdictView, service: Service): TaskVerdict {
   const tasks = view.tasksByService(service.id);
-  const { RunningTasks, DesiredTasks, CompletedTasks } = serviceStatus(service, view);
+  const { RunningTasks, DesiredTasks: counted, CompletedTasks } = serviceStatus(service, view);
+  const DesiredTasks = counted + (service.spec.Mode.Global ? countRestarting(tasks) : 0);
   const counts = {
     name: service.spec.Name,
     id: service.id,

@@ -140,6 +140,12 @@ describe("the outcome", () => {
     expect([s.outcomes(), imageOf("web")]).toEqual(["converged converged", "slow:10"]);
   });
 
+  test("a global service whose tasks await their restart is not healthy", () => {
+    const spec = service("web", "crash:1", { restart: { Condition: "any", Delay: 60e9 } });
+    deploy([{ ...spec, Mode: { Global: {} } }]);
+    expect(s.outcomes()).toBe("failed");
+  });
+
   test("a rollback does not return a service to hosts that are gone", () => {
     const [{ id, spec } = expect.unreachable()] = s.view.nodes();
     s.apply([
