@@ -87,7 +87,8 @@ describeSystemdLab("ingress behind load balancers", { hosts: 3, isFullOnly: true
     await Promise.all(nodes.map((host) => host.install()));
     await formSystemdSwarm({ ...lab, hosts: nodes }, "worker");
     pebble = await startPebble(lab);
-    const acme = `--acme-email ops@example.test --acme-directory ${pebble.directoryUrl} --acme-ca ${pebble.directoryCaPath}`;
+    lab.host(1).writeFile("/root/ca.pem", await Bun.file(pebble.directoryCaPath).text());
+    const acme = `--acme-email ops@example.test --acme-directory ${pebble.directoryUrl} --acme-ca /root/ca.pem`;
     await shoal(
       `ingress enable --image ${PROXY_IMAGE} ${acme} --trusted-proxy ${BALANCER} fd77::3`,
     );

@@ -32,6 +32,7 @@ work=$(mktemp -d "$file.XXXXXX")
 trap 'rm -rf "$work"' EXIT
 root=$work/root
 suite=
+unneeded='perl|llvm|libz3|libpam-|libc-'
 
 # Unpacks busybox, the packages and their libraries. Private package lists leave the machine's apt state untouched.
 unpack() {
@@ -59,7 +60,7 @@ unpack() {
     awk '$1 == "Inst" { print $2 }' |
     grep -E -e '^(lib|zlib|busybox|tzdata|haproxy|restic|nginx|redis|etcd|php|mariadb|mosquitto)' \
       -e '^postgresql-(client-)?[0-9]' -e '^(keepalived|lego|pebble|knot)' |
-    grep -vE 'perl|llvm|libz3|libpam-|libc-')
+    grep -vE "$unneeded")
   # shellcheck disable=SC2086 # One argument per package.
   (cd "$work/debs" && apt-get -qq "${apt[@]}" download $packages)
   mkdir -p "$root"/{etc,data,run,var/log/nginx,var/lib/nginx,usr/local/bin}
@@ -132,6 +133,8 @@ case $1 in
     tar -C "$root" -cf "$work/result" .
     ;;
   keepalived)
+    # Its SNMP library is linked with Perl.
+    unneeded=${unneeded#perl|}
     unpack keepalived
     tar -C "$root" -cf "$work/result" .
     ;;
