@@ -176,18 +176,20 @@ describeLab("loading dumps", { hosts: 2, agents: true, tools: ["restic"] }, (mad
       labels: POSTGRES_LABELS,
       sql: "psql -h 127.0.0.1 shop -Atc",
       fill: "INSERT INTO notes SELECT generate_series(1, 50000)",
+      table: "notes",
       broken: "pg_dumpall -U postgres | sed 's/^7$$/8/'",
     },
     mariadb: {
       artifact: "web" as const,
-      service: { command: ["sh", "-ec", MARIADB], environment: { MARIADB_DATABASE: "shop" } },
+      service: { command: ["sh", "-ec", MARIADB] },
       labels: MARIADB_LABELS,
       sql: "mariadb shop -Ne",
-      fill: "INSERT INTO notes SELECT seq FROM seq_1_to_50000",
+      fill: "INSERT INTO notes SELECT seq FROM seq_1_to_50000; CREATE USER rep; GRANT SELECT ON shop.* TO rep; CREATE DATABASE other; CREATE DEFINER=rep VIEW other.notes AS SELECT * FROM shop.notes",
+      table: "other.notes",
       broken: "mariadb-dump --databases shop | sed 's/(7)/(8)/'",
     },
   };
-  for (const [name, { artifact, service, labels, sql, fill, broken }] of Object.entries(
+  for (const [name, { artifact, service, labels, sql, fill, table, broken }] of Object.entries(
     databases,
   )) {
     fullTest(
@@ -196,7 +198,7 @@ describeLab("loading dumps", { hosts: 2, agents: true, tools: ["restic"] }, (mad
         const { path } = await buildArtifact(artifact);
         for (const host of lab.hosts) await importImage(host, path, [name]);
         const [spec, db] = [{ image: `localhost/${name}:1`, ...service }, `${name}_db`];
-        const count = `${sql} "SELECT count(*) FROM notes"`;
+        const count = `${sql} "SELECT count(*) FROM ${table}"`;
         await deploy(name, spec, { ...labels });
         await inTask(db, `${sql} "${fill}"`);
         await shoal("volume", "backup", db);
