@@ -120,7 +120,8 @@ export function findUndecided(
       }
     }
   }
-  for (const it of ofLostState(view, usable)) found.getOrInsert(it.id, it);
+  for (const it of [...ofLostState(view, usable), ...ofReplacedHosts(view, usable, nowMs)])
+    found.getOrInsert(it.id, it);
   for (const [copy, advice] of closedByRestores(view, volumes)) {
     for (const user of currentUsers(view, copy)) {
       const service = view.serviceByName(user.serviceName);
@@ -205,6 +206,33 @@ function ofLostState(view: UserView, usable: readonly Volume[]): Undecided[] {
       return { id: `${service.id}/${copy.id}`, service, isWaiting: false, text, fix };
     }),
   );
+}
+
+/** Finds the global replicas that have started afresh on a host which replaces one with a backup. */
+function ofReplacedHosts(view: UserView, usable: readonly Volume[], nowMs?: UnixMs): Undecided[] {
+  const saved = usable.filter(
+    ({ lastBackup, nodeId }) =>
+      lastBackup && (view.node(nodeId)?.status.state ?? "down") === "down",
+  );
+  if (saved.length === 0) return [];
+  const formerOf = new Map(saved.map((it) => [`${it.hostname}/${it.name}`, it]));
+  return usable.flatMap((copy) => {
+    const { hostname, name, nodeId, lastBackup, loss } = copy;
+    const former = formerOf.get(`${hostname}/${name}`);
+    if (!former || lastBackup || loss || view.node(nodeId)?.status.state !== "ready") return [];
+    if (former.data?.id === copy.data?.id || mayShareStorage(former, copy)) return [];
+    return currentUsers(view, copy).flatMap(({ serviceName, slot, isChosen }) => {
+      const service = slot === 0 && !isChosen ? view.serviceByName(serviceName) : undefined;
+      if (!service?.spec.Labels?.[REPOSITORY_LABEL] || service.isHeld) return [];
+      return {
+        id: `${service.id}/${copy.id}`,
+        service,
+        isWaiting: false,
+        text: `${serviceName}.${hostname} uses a new volume ${name}, without the data of the former host of that name`,
+        fix: `${snapshotAdvice(former, service.spec, nowMs, hostname)}, or keep the present content with "shoal volume backup ${serviceName} --slot ${hostname} --force"`,
+      };
+    });
+  });
 }
 
 /** Returns the slot's newest other copy that it could return to. */

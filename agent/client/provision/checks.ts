@@ -110,7 +110,8 @@ function membershipProblem(
   }
   const namesake = cluster?.nodes.find((it) => it.Description?.Hostname === hostname);
   if (namesake === undefined) return undefined;
-  return `The cluster already has a node named ${hostname}. Rename this host, or if it replaces that node, run "docker node rm ${namesake.ID}" first`;
+  const demote = namesake.Spec.Role === "manager" ? `"docker node demote ${namesake.ID}" and ` : "";
+  return `The cluster already has a node named ${hostname}. Rename this host, or if it replaces that node, run ${demote}"docker node rm ${namesake.ID}" first`;
 }
 
 /** Returns the reasons why `shoal cluster create` cannot continue with a cluster that some hosts already belong to. */

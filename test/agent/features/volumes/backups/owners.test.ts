@@ -902,3 +902,23 @@ test("--all does not overwrite a disk that has come back with the saved data", a
     expect.stringContaining("may have later"),
   ]);
 });
+
+test.each(["restore", "backup"])(
+  "a global replica on a replaced host has an alert until a %s",
+  async (command) => {
+    const { view, apply, settle, backUp, restore, setState } = aBackupCluster(
+      { isGlobal: true },
+      2,
+    );
+    await backUp();
+    const former = view.node("n2") ?? expect.unreachable();
+    setState("n2", "down");
+    apply([{ type: "remove", table: "node", id: "n2" }]);
+    apply([{ type: "create", table: "node", object: { ...former, id: "n9" } }]);
+    settle();
+    const fixes = () => findUndecided(view, view.volumes()).map(({ fix }) => fix);
+    expect(fixes()).toEqual([expect.stringContaining('"shoal volume restore db --slot host-n2"')]);
+    await (command === "restore" ? restore({ slotKey: "host-n2" }) : backUp({ isForced: true }));
+    expect(fixes()).toEqual([]);
+  },
+);
