@@ -97,7 +97,7 @@ export function volumeObstacles(
   if (command)
     return () => ({
       text: `${command.source} is in use by a one-off command`,
-      fix: `wait for it, or end it (docker service rm ${command.job.spec.Name})`,
+      fix: `wait for it, or end it (Ctrl-C, or docker service rm ${command.job.spec.Name}); without its client, it ends in about a minute`,
       isTemporary: true,
     });
   const busy = storageObstacle(view, task, service);

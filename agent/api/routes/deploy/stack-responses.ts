@@ -186,6 +186,8 @@ export type PlanResponse = {
   Revision: number;
   IsChange: boolean;
   Token: string;
+  /** The revision to which a rollback returns. */
+  Restores?: { Number: number; Source?: RevisionSource | undefined };
   Warnings: string[];
   /** A project's services with neither a health check nor a route. */
   Unchecked?: string[];

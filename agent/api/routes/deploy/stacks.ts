@@ -268,11 +268,23 @@ export const STACK_ROUTES = [
       const name = c.req.param("name");
       const body = parseBody((await c.req.text()) || "{}", rollbackSchema);
       const isPlan = parseFlag("plan", c.req.query("plan"));
-      const desired = await deps.read((view): DesiredStack => {
+      const { desired, Restores } = await deps.read((view) => {
         const stack = findStack(view, name);
         const number = c.req.query("revision");
         const revision = number ? findRevision(stack, number) : previousOf(stack);
-        return { ...restoring(revision), mayLeaveData: body.Force || isPlan, warnings: [] };
+        const next = stack.revisions.find((it) => it.number === revision.number + 1);
+        const warnings =
+          number || next?.repeats === undefined
+            ? []
+            : [
+                `this undoes the rollback from revision ${revision.number} to ${next.repeats}: to choose another revision, use --revision`,
+              ];
+        const desired: DesiredStack = {
+          ...restoring(revision),
+          mayLeaveData: body.Force || isPlan,
+          warnings,
+        };
+        return { desired, Restores: { Number: revision.number, Source: revision.source } };
       });
       const options = {
         ...body,
@@ -281,8 +293,10 @@ export const STACK_ROUTES = [
         Token: c.req.query("token") ?? "",
         OnFailure: "keep",
       } as const;
-      if (isPlan) return c.json(renderPlan(await makePlan(context, name, desired, options)));
-      return c.json(await deploy(context, name, desired, options));
+      const plan = isPlan
+        ? renderPlan(await makePlan(context, name, desired, options))
+        : await deploy(context, name, desired, options);
+      return c.json({ ...plan, Restores } satisfies PlanResponse);
     },
   }),
 

@@ -1,3 +1,4 @@
+import { versionText } from "../../../../core/objects/stack.ts";
 import { maskField } from "../../../specs/mask-credentials.ts";
 import { MERGE_RECORD } from "../../../specs/images/bundle.ts";
 import type { PlanResponse } from "../../../api/routes/deploy/stack-responses.ts";
@@ -24,6 +25,10 @@ export function renderPlan(
   style: PlanStyle & { plan?: boolean } = {},
 ): string {
   const lines = renderChanges(plan, style);
+  if (plan.Restores) {
+    const commit = versionText(plan.Restores.Source);
+    lines.push(`Rollback to revision ${plan.Restores.Number}${commit && `, commit ${commit}`}.`);
+  }
   if (!plan.IsChange) lines.push(`No changes: revision ${plan.Revision} is up to date.`);
   else if (isApplied) lines.push(`Created revision ${plan.Revision}.`);
   // Only a rollback has --plan, and it takes no token.

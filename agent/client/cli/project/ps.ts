@@ -42,8 +42,9 @@ export async function listTasks(
     error instanceof ClusterError && error.code === "failed-precondition"
       ? undefined
       : Promise.reject(error);
-  const [services, tasks, overview, stacks, ingress, versions] = await Promise.all([
+  const [named, all, tasks, overview, stacks, ingress, versions] = await Promise.all([
     findServices(api, stack, refs),
+    refs.length > 0 ? findServices(api, stack, []) : [],
     readTasks(api, inStack(stack)),
     api.json("/shoal/v1/picture") as Promise<Overview>,
     api.json("/shoal/v1/stacks") as Promise<StackSummary[]>,
@@ -55,6 +56,13 @@ export async function listTasks(
     printError(`Cannot tell which tasks are running: ${stale.message}`);
     process.exitCode = 1;
   }
+  // The overview has every service but the one-off commands.
+  const commands = all.filter(
+    ({ ID, Spec }) =>
+      !overview.services.some(({ id }) => id === ID) &&
+      named.some((it) => Spec.Name.startsWith(`${it.Spec.Name}-run-`)),
+  );
+  const services = [...named, ...commands];
   const nodes = new Map(overview.nodes.map((it) => [it.id, it]));
   const byService = Map.groupBy(tasks, ({ ServiceID }) => ServiceID);
   const Tasks = services.flatMap(({ ID: id, Spec: { Name: Service } }) =>

@@ -11,7 +11,7 @@ import { DATA_NAME_LENGTH_MAX, digestName } from "./names.ts";
 import { isNull, type Mapping, type Node } from "./node.ts";
 import { stackLabels } from "./order.ts";
 import { child, readList, readMap, readText, readTextMap, readInteger } from "./read.ts";
-import { type Report, reportInvalidValue } from "./report.ts";
+import { type Report, reportInvalidValue, warn } from "./report.ts";
 
 /** A secret or config cannot be empty, so an empty file is stored as a template that expands to nothing. */
 const EMPTY_FILE = { data: Buffer.from('{{""}}'), templating: "golang" };
@@ -43,6 +43,9 @@ export function readData(
     if (isExternal) continue;
     const contents = readContents(inputs, kind, node);
     if (!contents) continue;
+    // CI systems pass a missing secret as an empty variable, and an empty password can turn authentication off.
+    if (kind === "secret" && /^\s*$/.test(contents.toString("latin1")))
+      warn(report, node, "the secret is empty: check its variable or file");
     const { data, templating } =
       inputs.isProject && contents.length === 0
         ? EMPTY_FILE

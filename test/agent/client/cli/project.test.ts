@@ -44,3 +44,42 @@ test("restart fails as soon as its update pauses, even if the old task still ser
   ]);
   expect(await result).toMatchObject(failure("a task failed"));
 });
+
+test("ps lists the one-off commands of a service with it", async () => {
+  const { body } = await cluster.lab.call("POST", "/shoal/v1/services/shop_db/run", {});
+  const { Name } = body as { Name: string };
+  await ports.propose([
+    {
+      type: "create",
+      table: "task",
+      object: aTask(serviceOf(Name), {
+        id: "run",
+        serviceLabels: serviceOf(Name).spec.Labels ?? {},
+      }),
+    },
+  ]);
+  expect((await cluster.run("shoal ps -p shop db")).stdout).toContain(Name);
+  expect((await cluster.run("shoal ps -p shop web")).stdout).not.toContain(Name);
+});
+
+test("rollback names its target, and warns if it undoes a rollback", async () => {
+  for (const digit of "12") {
+    const Files = [{ Name: "compose.yaml", Text: `services: {app: {image: "app:${digit}"}}` }];
+    const body = { Files, ResolveImage: "never", Source: { Commit: digit.repeat(40) } };
+    expect((await cluster.lab.call("PUT", "/shoal/v1/stacks/blog", body)).status).toBe(200);
+    await converge("blog");
+  }
+  const { stdout } = await cluster.run("shoal rollback --detach -p blog");
+  expect(stdout).toContain("Rollback to revision 1, commit 1111111.");
+  expect(stdout).not.toContain("undoes");
+  await converge("blog");
+  expect((await cluster.run("shoal rollback --plan -p blog")).stdout).toContain(
+    "undoes the rollback from revision 2 to 1",
+  );
+});
+
+function converge(name: string) {
+  const { id, revisions: all } = ports.rows.stackByName(name) ?? expect.unreachable();
+  const revisions = all.map((it) => ({ ...it, outcome: "converged" as const }));
+  return ports.propose([{ type: "update", table: "stack", id, set: { revisions } }]);
+}

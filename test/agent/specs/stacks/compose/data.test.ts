@@ -155,3 +155,9 @@ test("long names are truncated before the digest and stay unique", () => {
   for (const name of names) expect(name).toMatch(/^s_(long_)+\w*-[0-9a-f]{10}$/);
   for (const name of names) expect(name.length).toBeLessThanOrEqual(64);
 });
+
+test("an empty secret gets a warning", () => {
+  const file = fileOf("", "secrets: {a: {environment: A}, b: {file: ./b}}\n");
+  const { warnings } = compose(file, { env: { A: "" }, contents: { "./b": base64("\n") } });
+  expect(warnings.filter((it) => it.includes("the secret is empty"))).toHaveLength(2);
+});
