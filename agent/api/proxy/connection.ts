@@ -32,7 +32,8 @@ import {
   type UpstreamConnections,
 } from "./upstreams.ts";
 import { ClientInput } from "./client-input.ts";
-import { announceEndMark, END_MARK_QUERY, endMark } from "./end-mark.ts";
+import { type CommandInput, commandInput } from "./command-input.ts";
+import { announceEndMark, endMark } from "./end-mark.ts";
 
 /** How long a rejected client may keep sending before it is disconnected. */
 const REJECTED_LINGER_MS = 5_000;
@@ -49,7 +50,8 @@ type Exchange = {
   retry?: () => void;
   upstream: net.Socket;
   mayHijack: boolean;
-  marksEnd: boolean;
+  /** Set if both directions have end marks. */
+  command: CommandInput | undefined;
   response: ResponseReader;
   hasResponseBegun: boolean;
   isRequestDone: boolean;
@@ -132,9 +134,20 @@ class ClientConnection implements ServedClient {
     });
     client.on("error", () => client.destroy());
     client.on("close", () => {
+      const exchange = this.#stage === "raw" ? this.#exchange : undefined;
       this.#stage = "closing";
       this.#input.cancelPeek();
       this.#stopHeadTimer();
+      if (
+        exchange?.command &&
+        !exchange.upstream.writableFinished &&
+        !exchange.upstream.destroyed
+      ) {
+        this.#exchange = undefined;
+        exchange.upstream.once("close", () => this.#upstreams.destroy());
+        exchange.command.abandon();
+        return;
+      }
       this.#upstreams.destroy();
       this.#exchange?.upstream.destroy();
     });
@@ -166,7 +179,8 @@ class ClientConnection implements ServedClient {
         input.take();
       } else if (stage === "raw") {
         const bytes = input.take();
-        if (exchange) this.#send(exchange.upstream, bytes);
+        if (exchange && !exchange.command) this.#send(exchange.upstream, bytes);
+        else if (exchange?.command?.write(bytes) === false) input.pause();
       } else if (stage === "body" && this.#requestBody && exchange) {
         const { end, isDone, isMalformed } = this.#requestBody.scan(input.bytes, 0);
         if (isMalformed) {
@@ -219,6 +233,8 @@ class ClientConnection implements ServedClient {
       this.#exchange = undefined;
       exchange.upstream.destroy();
       this.#endClient();
+    } else if (exchange.command) {
+      if (this.#stage === "raw" && !exchange.upstream.writableEnded) this.#client.destroy();
     } else if (this.#stage === "raw" || !this.#isInner(exchange.upstream)) {
       // Forward the client's half-close only to a Docker Engine or a raw stream. Shoal's own HTTP servers would abort
       // the request if they received it.
@@ -308,7 +324,9 @@ class ClientConnection implements ServedClient {
       isEndless: this.#upstreams.isTo("streams", upstream) && isFollowing(request.target),
       upstream,
       mayHijack,
-      marksEnd: request.target.endsWith(END_MARK_QUERY) && this.#upstreams.isTo("engine", upstream),
+      command: this.#upstreams.isTo("engine", upstream)
+        ? commandInput(request.target, upstream, this.#options.engineSocket)
+        : undefined,
       response: createResponseReader(request.method, mayHijack),
       hasResponseBegun: false,
       isRequestDone: false,
@@ -341,7 +359,7 @@ class ClientConnection implements ServedClient {
   #onUpstreamData(upstream: net.Socket, bytes: Uint8Array): void {
     const exchange = this.#exchange;
     if (exchange?.upstream !== upstream) return;
-    const sent = exchange.marksEnd && !exchange.hasResponseBegun ? announceEndMark(bytes) : bytes;
+    const sent = exchange.command && !exchange.hasResponseBegun ? announceEndMark(bytes) : bytes;
     exchange.hasResponseBegun = true;
     if (!this.#client.write(sent)) upstream.pause();
     if (this.#stage === "raw" || exchange.isResponseDone) return;
@@ -363,7 +381,7 @@ class ClientConnection implements ServedClient {
       return;
     }
     if (this.#stage === "raw") {
-      if (this.#isCurrent(upstream) && this.#exchange?.marksEnd) {
+      if (this.#isCurrent(upstream) && this.#exchange?.command) {
         // Input that the command has not read would cause an error, which discards the output that is still buffered.
         this.#exchange = undefined;
         upstream.destroy();
@@ -416,7 +434,7 @@ class ClientConnection implements ServedClient {
    * Half-closes the client connection and discards any further input. A full close with unread input would send the
    * client a connection reset.
    */
-  #endClient(finalBytes?: string): void {
+  #endClient(finalBytes?: string | Uint8Array): void {
     this.#stage = "closing";
     this.#input.take();
     if (finalBytes === undefined) this.#client.end();

@@ -1,6 +1,7 @@
 /**
  * Lets a client tell the end of a command's output from a broken connection, which each proxy and ssh pass on as an
  * ordinary end. On request, the container's node adds a last frame with its time. An older node announces none.
+ * If it does announce one, the client frames its input and marks that end too (command-input.ts).
  */
 export const END_MARK_QUERY = "shoal-end-mark=1";
 export const END_MARK_HEADER = "\r\nShoal-End-Mark: 1";
@@ -14,7 +15,10 @@ export const announceEndMark = (bytes: Uint8Array) =>
     "latin1",
   );
 
-export function endMark(): string {
-  const time = new Date().toISOString();
-  return String.fromCharCode(END_MARK_STREAM, 0, 0, 0, 0, 0, 0, time.length) + time;
+export function frame(stream: number, payload: Uint8Array): Buffer {
+  const head = Buffer.from([stream, 0, 0, 0, 0, 0, 0, 0]);
+  head.writeUInt32BE(payload.length, 4);
+  return Buffer.concat([head, payload]);
 }
+
+export const endMark = () => frame(END_MARK_STREAM, Buffer.from(new Date().toISOString()));

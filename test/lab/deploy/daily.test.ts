@@ -271,6 +271,8 @@ describeLab("a day's work", { hosts: 3, tools: ["ssh", "sshd", "git"] }, (made) 
       process.kill(-run.child.pid, "SIGTERM");
       expect([await run.child.exited, await jobs()]).toEqual([143, []]);
     }
+    const { code } = await attempt("shoal run web yes < /dev/null | head -1");
+    expect([code, await jobs()]).toEqual([141, []]);
   });
 
   fullTest("a command that is stopped fails, even if it then exits with 0", async () => {
@@ -289,6 +291,32 @@ describeLab("a day's work", { hosts: 3, tools: ["ssh", "sshd", "git"] }, (made) 
       expect(await run.child.exited).toBe(1);
     }
   });
+
+  fullTest(
+    "a command whose client is interrupted or lost never sees the end of its input",
+    async () => {
+      const script = "read line; echo $line; cat; touch /data/committed";
+      for (const command of ["exec", "run --with-volumes"])
+        for (const [signal, env] of [
+          ["SIGTERM", overSsh],
+          ["SIGTERM", asDeployer],
+          ["SIGKILL", asDeployer],
+        ] as const) {
+          writeFileSync(
+            join(lab.dir, "pipe.sh"),
+            `(echo up; sleep 1000) | shoal ${command} db sh -c '${script}'`,
+          );
+          using run = await begin(`setsid sh ${lab.dir}/pipe.sh`, "up", env);
+          process.kill(-run.child.pid, signal);
+          await waitFor(
+            "the command to stop",
+            async () => !(await lab.host(2).run(["ps", "-eww", "-o", "args"])).includes(script),
+          );
+          expect(await output("shoal exec db ls /data")).not.toContain("committed");
+        }
+      for (const job of await jobs()) await lab.host(1).docker("service", "rm", job);
+    },
+  );
 
   fullTest("a command fails if a broken connection has cut its input short", async () => {
     for (const command of ["exec", "run"]) {

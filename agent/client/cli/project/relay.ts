@@ -1,13 +1,16 @@
 /** Connects this process's standard streams to a command in a container. */
+import { Transform } from "node:stream";
 import { isatty } from "node:tty";
 import { ClusterError, invalid, reasonOf } from "../../../../core/errors.ts";
 import { waitUntil } from "../../../../net/wait.ts";
-import { END_MARK_QUERY, END_MARK_STREAM } from "../../../api/proxy/end-mark.ts";
+import { END_MARK_QUERY, END_MARK_STREAM, endMark, frame } from "../../../api/proxy/end-mark.ts";
 import { createDemultiplexer, STDOUT } from "../../../platform/engine/frames.ts";
 import type { ClusterApi, RawStream } from "../../api-client.ts";
 
 /** The engine reports an exit shortly after it has closed the streams. */
 const EXIT_WAIT = { periodMs: 20, timeoutMs: 10_000 };
+/** Ctrl-C also ends the program that writes the input, and that end can arrive before the signal is handled. */
+const SIGNAL_WAIT_MS = 20;
 
 export type ProcessFlags = {
   env?: string[];
@@ -44,10 +47,22 @@ export function resize(api: ClusterApi, path: string): void {
   api.call(`${path}/resize?h=${rows}&w=${columns}`, { method: "POST" }).catch(() => {});
 }
 
+/** An interrupted client must not vouch for the end of its input. */
+const framedInput = (interrupted: AbortSignal | undefined) =>
+  new Transform({
+    transform: (bytes: Buffer, _encoding, done) => done(null, frame(0, bytes)),
+    flush: (done) =>
+      void setTimeout(
+        () => done(null, interrupted?.aborted ? undefined : endMark()),
+        SIGNAL_WAIT_MS,
+      ),
+  });
+
 /** Relays until the socket closes. `onResize` is given only for a terminal. */
 export async function relay(
   socket: RawStream,
   onResize: (() => void) | undefined,
+  interrupted?: AbortSignal,
 ): Promise<Relayed> {
   const { stdin, stdout, stderr } = process;
   const { promise, resolve } = Promise.withResolvers<boolean>();
@@ -78,14 +93,16 @@ export async function relay(
     stdin.setRawMode(true);
     stdout.on("resize", onResize);
   }
-  stdin.pipe(socket);
+  const input = socket.hasEndMark ? stdin.pipe(framedInput(interrupted)) : stdin;
+  input.pipe(socket);
   socket.resume();
   const hasEnded = await promise;
   if (onResize) {
     stdin.setRawMode(false);
     stdout.off("resize", onResize);
   }
-  stdin.unpipe(socket).destroy();
+  input.unpipe(socket);
+  stdin.destroy();
   socket.destroy();
   return { isWhole: socket.hasEndMark ? endedAt !== "" && missingBytes === 0 : hasEnded, endedAt };
 }

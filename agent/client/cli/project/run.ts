@@ -6,7 +6,7 @@ import { waitUntil } from "../../../../net/wait.ts";
 import type { OneOffResponse } from "../../../api/routes/deploy/one-off.ts";
 import { splitWords } from "../../../specs/stacks/compose/shell-words.ts";
 import { type ApiClient, DETACH_KEYS } from "../../api-client.ts";
-import { printError } from "../common/print.ts";
+import { exitOnOutputError, printError } from "../common/print.ts";
 import { readWithRetry } from "../common/reconnect.ts";
 import { findServices, withFilters } from "../../project/names.ts";
 import {
@@ -65,16 +65,27 @@ export async function runOneOff(
   // The cluster removes a job that is not renewed, so neither request has to succeed.
   const timer = setInterval(() => void renew().catch(() => {}), RENEW_MS);
   const remove = () => api.call(`/services/${ID}`, { method: "DELETE" }).catch(() => undefined);
-  let exiting: Promise<never> | undefined;
-  const onSignal = (signal: (typeof SIGNALS)[number]) => {
+  const interrupt = new AbortController();
+  let exiting: Promise<void> | undefined;
+  const abort = (exit: () => void) => {
+    interrupt.abort();
     // Ctrl-C also ends the ssh processes, so the first attempt may fail.
-    exiting = remove()
+    exiting ??= remove()
       .then((it) => (it?.ok ? it : remove()))
-      .then(() => process.exit(128 + constants.signals[signal]));
+      .then(exit);
   };
-  for (const signal of SIGNALS) process.once(signal, () => onSignal(signal));
+  for (const signal of SIGNALS)
+    process.once(signal, () => abort(() => process.exit(128 + constants.signals[signal])));
+  process.stdout
+    .off("error", exitOnOutputError)
+    .on("error", (error) => abort(() => exitOnOutputError(error)));
   try {
-    process.exitCode = await attachAndStart(api, await untilPrepared(api, ID), TTY, renew);
+    process.exitCode = await attachAndStart(
+      api,
+      await untilPrepared(api, ID),
+      { isTty: TTY, interrupted: interrupt.signal },
+      renew,
+    );
     if (process.exitCode === 128 + constants.signals.SIGKILL)
       printError(
         "The command was killed, for example for lack of memory, or by a drain, restore or removal",
@@ -132,7 +143,7 @@ async function untilPrepared(api: ApiClient, jobId: string): Promise<ListedTask>
 async function attachAndStart(
   api: ApiClient,
   task: ListedTask,
-  isTty: boolean,
+  { isTty, interrupted }: { isTty: boolean; interrupted: AbortSignal },
   start: (taskId: string) => Promise<unknown>,
 ): Promise<number> {
   const container = `/containers/${task.Status.ContainerStatus?.ContainerID}`;
@@ -142,7 +153,7 @@ async function attachAndStart(
     `${container}/attach?stream=1&stdin=1&stdout=1&stderr=1&detachKeys=${encodeURIComponent(DETACH_KEYS)}&${streamQuery(isTty)}`,
   );
   const onResize = isTty ? () => resize(api, container) : undefined;
-  const relayed = relay(socket, onResize);
+  const relayed = relay(socket, onResize, interrupted);
   try {
     await start(task.ID).catch((error: ClusterError) =>
       Number(error.details["status"]) < 500 ? Promise.reject(error) : unknownResult(error),
