@@ -229,6 +229,12 @@ function certificateDir(env: Env): string {
 function loadTls(subject: string, dir: string, { needsCa }: { needsCa: boolean }): TlsOptions {
   const read = (file: string) => {
     const text = readOptionalFile(join(dir, file));
+    // The TLS library would report this as a wrong address.
+    if (text !== undefined && !/-----BEGIN [A-Z\d ]+-----\s*\n[^]+\n-----END /.test(text))
+      throw cannotUse(
+        subject,
+        `${join(dir, file)} is ${text.trim() ? "not in PEM format" : "empty"}. Copy the content of that file from "shoal api-certs", with its line breaks`,
+      );
     if (text !== undefined) return text;
     const hint = needsCa ? "Set DOCKER_CERT_PATH" : "Add ca, cert and key to the context";
     const orLocal = IS_LINUX ? `, or pass --socket ${DEFAULT_SOCKET} for this host` : "";
@@ -237,7 +243,7 @@ function loadTls(subject: string, dir: string, { needsCa }: { needsCa: boolean }
       `a TCP endpoint requires a client certificate, and ${join(dir, file)} does not exist. ${hint} (see "shoal help security")${orLocal}`,
     );
   };
-  const ca = needsCa ? read("ca.pem") : readOptionalFile(join(dir, "ca.pem"));
+  const ca = needsCa || readOptionalFile(join(dir, "ca.pem")) ? read("ca.pem") : undefined;
   const identity = { cert: read("cert.pem"), key: read("key.pem") };
   return { ...(ca === undefined ? {} : { ca }), ...identity, rejectUnauthorized: true };
 }

@@ -1,11 +1,20 @@
 /** Names the version of a project that is being deployed. */
 import { spawnSync } from "node:child_process";
+import { existsSync } from "node:fs";
+import { dirname, join, resolve } from "node:path";
 import type { RevisionSource } from "../../../core/objects/stack.ts";
 
 const USER_LENGTH_MAX = 64;
 
+const isInRepository = (dir: string): boolean =>
+  existsSync(join(dir, ".git")) || (dir !== dirname(dir) && isInRepository(dirname(dir)));
+
 /** A project need not be in a repository, so a failure of git only leaves the commit out. */
-export function sourceOf(directory: string, env = process.env): RevisionSource {
+export function sourceOf(
+  directory: string,
+  warn: (text: string) => void,
+  env = process.env,
+): RevisionSource {
   const git = (...args: string[]) => {
     const options = {
       cwd: directory,
@@ -21,6 +30,10 @@ export function sourceOf(directory: string, env = process.env): RevisionSource {
     return status === 0 ? stdout.trim() : undefined;
   };
   const Commit = git("rev-parse", "--verify", "--quiet", "HEAD");
+  if (Commit === undefined && isInRepository(resolve(directory)))
+    warn(
+      `the revision will name no commit, because "git rev-parse HEAD" fails in ${directory}: run it to see why`,
+    );
   const IsModified = Commit !== undefined && git("status", "--porcelain", "--", ".") !== "";
   // Cron sets only LOGNAME, and a container none of these.
   const login = () => spawnSync("id", ["-un"], { encoding: "utf8" }).stdout?.trim();

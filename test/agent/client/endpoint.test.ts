@@ -28,6 +28,8 @@ afterAll(async () => {
   rmSync(dir, { recursive: true });
 });
 
+const pem = (text: string) => `-----BEGIN X-----\n${text}\n-----END X-----\n`;
+
 function write(path: string, content: unknown): void {
   mkdirSync(dirname(path), { recursive: true });
   writeFileSync(path, typeof content === "string" ? content : JSON.stringify(content));
@@ -40,7 +42,7 @@ function addContext(name: string, docker: object, tlsFiles: string[] = []): void
     Endpoints: { docker },
   });
   for (const file of tlsFiles)
-    write(join(config, "contexts/tls", id, "docker", `${file}.pem`), file);
+    write(join(config, "contexts/tls", id, "docker", `${file}.pem`), pem(file));
 }
 beforeEach(() => {
   called = [];
@@ -166,7 +168,7 @@ describe("resolveEndpoint()", () => {
   });
 
   test("reads TLS material from the context, DOCKER_CERT_PATH or the configuration directory", () => {
-    const tls = { ca: "ca", cert: "cert", key: "key", rejectUnauthorized: true };
+    const tls = { ca: pem("ca"), cert: pem("cert"), key: pem("key"), rejectUnauthorized: true };
     addContext("tls", { Host: "tcp://m1:2376" }, ["ca", "cert", "key"]);
     expect(resolve({ context: "tls" }, { DOCKER_CERT_PATH: "/none" }).target).toEqual({
       type: "tcp",
@@ -178,13 +180,18 @@ describe("resolveEndpoint()", () => {
     expect(resolve({ context: "skip" }).target).toMatchObject({
       tls: { rejectUnauthorized: false },
     });
-    for (const file of ["ca", "cert", "key"]) write(join(config, `${file}.pem`), file);
+    for (const file of ["ca", "cert", "key"]) write(join(config, `${file}.pem`), pem(file));
     expect(resolve({ host: " m1 " }).target).toEqual({ type: "tcp", host: "m1", port: 2_375, tls });
     expect(resolve({ host: "tcp://[fd00::1]:9" }).target).toMatchObject({
       host: "fd00::1",
       port: 9,
     });
     expect(() => resolve({ host: "m1" }, { DOCKER_CERT_PATH: "/none" })).toThrow("/none/ca.pem");
+    for (const text of ["\n", "/builds/key", pem("key").replaceAll("\n", " ")]) {
+      write(join(config, "key.pem"), text);
+      expect(() => resolve({ host: "m1" }, { DOCKER_CERT_PATH: config })).toThrow("key.pem is ");
+    }
+    write(join(config, "key.pem"), pem("key"));
   });
 
   test.each([

@@ -54,7 +54,12 @@ export async function deployProject(
     api,
     name,
     progress,
-    request: { ...project.request, ...settings, ...auth, Source: sourceOf(project.directory) },
+    request: {
+      ...project.request,
+      ...settings,
+      ...auth,
+      Source: sourceOf(project.directory, (text) => printError(`warning: ${text}`)),
+    },
     showValues: flags.showValues,
   };
   if (flags.dryRun === true) {

@@ -117,9 +117,9 @@ export async function listTasks(
     ago(it.Since, Date.now()),
     it.Error ?? "",
   ]);
-  const notes = Services.flatMap(({ Name, Desired, Problem }) =>
+  const notes = Services.flatMap(({ Name, Running, Desired, Problem }) =>
     Problem
-      ? `${Name} does not serve: ${Problem}`
+      ? `${Name} ${Running > 0 && Running < Desired ? `has ${Running} of ${Desired} tasks running` : "does not serve"}: ${Problem}`
       : !Tasks.some((it) => it.Service === Name)
         ? `${Name} has ${Desired === 0 ? "no tasks" : "completed"}`
         : [],

@@ -83,3 +83,16 @@ function converge(name: string) {
   const revisions = all.map((it) => ({ ...it, outcome: "converged" as const }));
   return ports.propose([{ type: "update", table: "stack", id, set: { revisions } }]);
 }
+
+test("ps does not report an outage of a service that only lacks a replica", async () => {
+  const Labels = { "com.docker.stack.namespace": "shop" };
+  await cluster.lab.createService({
+    Name: "shop_api",
+    Labels,
+    Mode: { Replicated: { Replicas: 2 } },
+  });
+  const { nodeId = "", status } = ports.rows.task("old") ?? expect.unreachable();
+  const object = aTask(serviceOf("shop_api"), { id: "api", nodeId, status });
+  await ports.propose([{ type: "create", table: "task", object }]);
+  expect((await cluster.run("shoal ps -p shop api")).stdout).toContain("has 1 of 2 tasks running");
+});
