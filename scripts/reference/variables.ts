@@ -55,6 +55,7 @@ export const VARIABLES: Readonly<Record<string, Variable>> = {
   },
   USER: { scope: "client", description: "The user whom `shoal deploy` records with a revision" },
   USERNAME: { scope: "client", description: "The same as `USER`, on Windows" },
+  LOGNAME: { scope: "client", description: "The same as `USER`, under cron" },
   TMPDIR: {
     scope: "client",
     description: "The directory for the layers of an image during a push. Default: `/var/tmp`",

@@ -41,6 +41,7 @@ import {
   summary,
   details,
   filesOf,
+  type PlanResponse,
   renderPlan,
   type TaskVersions,
 } from "./stack-responses.ts";

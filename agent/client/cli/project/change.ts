@@ -155,8 +155,8 @@ function leftoverOf({ name, replicas }: Change, now: Overview, before: Overview)
   const old = new Set(before.tasks.filter(({ state }) => state === "running").map((it) => it.id));
   const task = now.tasks.find((it) => {
     if (it.serviceId !== id || isTaskDead(it.state as TaskState)) return false;
-    if (!isTaskDead(it.desired as TaskState)) return replicas === undefined && old.has(it.id);
-    return now.nodes.some((node) => node.id === it.nodeId && node.state !== "down");
+    const isOld = isTaskDead(it.desired as TaskState) || (replicas === undefined && old.has(it.id));
+    return isOld && now.nodes.some((node) => node.id === it.nodeId && node.state !== "down");
   });
   return task && `task ${task.name} has not stopped yet`;
 }

@@ -1,5 +1,5 @@
 import { afterAll, expect, test } from "bun:test";
-import { aTask } from "../../../fixtures/cluster.ts";
+import { aNode, aTask } from "../../../fixtures/cluster.ts";
 import { serveCluster } from "./served-cluster.ts";
 
 const cluster = await serveCluster();
@@ -31,10 +31,10 @@ test("restart changes no service if one has a canary", async () => {
 });
 
 test("restart fails as soon as its update pauses, even if the old task still serves", async () => {
+  await cluster.run("shoal scale -d -p shop db=1");
   const service = serviceOf("shop_db");
   const nodeId = ports.rows.nodes()[0]?.id ?? "";
-  const status = { state: "running", message: "", atMs: ports.nowMs() } as const;
-  const object = aTask(service, { id: "old", nodeId, desiredState: "running", status });
+  const object = aTask(service, { id: "old", nodeId, state: "running" });
   await ports.propose([{ type: "create", table: "task", object }]);
   const result = cluster.run("shoal restart --timeout 5 -p shop db");
   while (serviceOf("shop_db").version === service.version) await Bun.sleep(20);
@@ -91,8 +91,34 @@ test("ps does not report an outage of a service that only lacks a replica", asyn
     Labels,
     Mode: { Replicated: { Replicas: 2 } },
   });
-  const { nodeId = "", status } = ports.rows.task("old") ?? expect.unreachable();
-  const object = aTask(serviceOf("shop_api"), { id: "api", nodeId, status });
+  const { nodeId = "" } = ports.rows.task("old") ?? expect.unreachable();
+  const object = aTask(serviceOf("shop_api"), { id: "api", nodeId, state: "running" });
   await ports.propose([{ type: "create", table: "task", object }]);
   expect((await cluster.run("shoal ps -p shop api")).stdout).toContain("has 1 of 2 tasks running");
+});
+
+test("restart does not wait for a task on a node that is down", async () => {
+  await cluster.lab.createService({
+    Name: "lost_web",
+    Mode: { Replicated: { Replicas: 1 } },
+    Labels: { "com.docker.stack.namespace": "lost" },
+  });
+  const { version } = serviceOf("lost_web");
+  const runOn = (nodeId = "") => {
+    const object = aTask(serviceOf("lost_web"), { id: `on${nodeId}`, nodeId, state: "running" });
+    return ports.propose([{ type: "create", table: "task", object }]);
+  };
+  const node = aNode({ id: "lost", index: 9 });
+  await ports.propose([
+    {
+      type: "create",
+      table: "node",
+      object: { ...node, status: { ...node.status, state: "down" } },
+    },
+  ]);
+  await runOn("lost");
+  const result = cluster.run("shoal restart --timeout 30 -p lost");
+  while (serviceOf("lost_web").version === version) await Bun.sleep(20);
+  await runOn(ports.rows.task("old")?.nodeId);
+  expect(await result).toMatchObject({ code: 0 });
 });
