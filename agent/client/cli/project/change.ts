@@ -186,9 +186,8 @@ function statusOf(
       return ({ succeeded: "completed", failed: "failed", running: "starting" } as const)[
         job.lastRun?.result ?? "running"
       ];
-    // A service that runs once pauses its update by finishing, and then still counts as serving. So does one
-    // whose new task has failed beside the old one.
-    if (state === "paused" ? (notServing ?? leftover) !== undefined : state.startsWith("rollback"))
+    // A service that runs once pauses its update by finishing, and then still counts as serving.
+    if (state === "paused" ? notServing !== undefined : state.startsWith("rollback"))
       return "paused";
     if (state === "updating" && !update?.isAwaitingPromotion) return "updating";
     if (leftover ?? Running > Desired) return "updating";
