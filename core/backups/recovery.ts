@@ -105,14 +105,28 @@ export function beginRecovery(
         set: { status, ...(shouldRun(task) && stop) },
       };
     }),
-    ...view.volumes().flatMap(({ id, lastBackup }): StoreAction[] => {
-      if (!lastBackup) return [];
-      const set = { lastBackup: { ...lastBackup, isInherited: true as const } };
-      return [{ type: "update", table: "volume", id, set }];
+    ...view.volumes().flatMap((copy): StoreAction[] => {
+      const { id, lastBackup } = copy;
+      const set = {
+        ...(lastBackup && { lastBackup: { ...lastBackup, isInherited: true as const } }),
+        ...(isOfReplacedHost(view, copy) && { stale: { reason: "replaced" as const } }),
+      };
+      return Object.keys(set).length > 0 ? [{ type: "update", table: "volume", id, set }] : [];
     }),
     ...endStateBackup(view, request),
     ...former.map(({ id }): StoreAction => ({ type: "remove", table: "node", id })),
   ];
+}
+
+/** A host that has replaced a removed one of its name has taken over its global replicas, and their snapshots. */
+function isOfReplacedHost(view: ClusterView, { nodeId, hostname, name, users, stale }: Volume) {
+  if (stale || view.node(nodeId) || formerNodeOf(view.cluster(), nodeId)) return false;
+  return (
+    users.every(({ slot }) => slot === 0) &&
+    view
+      .volumesByName(name)
+      .some((it) => it.hostname === hostname && !it.stale && view.node(it.nodeId))
+  );
 }
 
 /** A state from a repository shows the backup that has saved it as running. */

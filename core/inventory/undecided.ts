@@ -254,14 +254,16 @@ function ofScheduler(view: Pick<ClusterView, "tasksByService" | "services">): Un
   return view
     .services()
     .filter(({ spec, isHeld }) => isHeld ?? isStateful(spec))
-    .flatMap((service) =>
-      view.tasksByService(service.id).flatMap((task) => {
+    .flatMap((service) => {
+      const waits = view.tasksByService(service.id).flatMap((task) => {
         const { remedy: fix, err = "" } = task.status;
         if (fix === undefined || !shouldRun(task) || !isUnschedulable(task)) return [];
         const text = err.slice(0, -`: ${fix}`.length);
         return { id: `${service.id}/${task.slot}`, service, isWaiting: true, text, fix };
-      }),
-    );
+      });
+      // A recovery holds all replicas for the same reason.
+      return service.isHeld ? waits.slice(0, 1) : waits;
+    });
 }
 
 /** Finds the stateful slots that wait because their node has been removed. */

@@ -346,6 +346,23 @@ test("a service that is created again still awaits the recovery, and starts with
   expect(running()).toHaveLength(1);
 });
 
+test("a host that was replaced under its name needs no place of its own in a recovery", () => {
+  const spec = withMount({ ...service("agent"), Mode: { Global: {} } }, "volume", "data");
+  const { view, apply } = aRecovery([spec]);
+  const users = [{ serviceName: "agent", slot: 0 }];
+  const node = aNode({ id: "n1" });
+  apply([node, { ...node, id: "removed" }].map((it) => putVolume(view, it, "data", { users })));
+  apply(
+    beginRecovery(view, { snapshotId: "" }, { selfId: "", managerIds: [], nowMs: START_MS + 1e6 }),
+  );
+  apply([{ type: "create", table: "node", object: aNode({ id: "m1" }) }]);
+  apply(mapNodes(view));
+  const agent = view.service("agent") ?? expect.unreachable();
+  expect(missingData(view, agent)).toContain("volume data of host-n1");
+  apply([putVolume(view, aNode({ id: "m1" }), "data", { users })]);
+  expect(missingData(view, agent)).toEqual([]);
+});
+
 test("a host that joins later takes the place of a merged node, and its data of a global service", () => {
   const spec = withMount({ ...service("agent", BACKUP), Mode: { Global: {} } }, "volume", "data");
   delete spec.Labels?.["shoal.stateful"];

@@ -40,7 +40,7 @@ export function volumeNotes(
   const undecided = findUndecided(view, hasVolumes ? view.volumes() : [], nowMs)
     .filter((it) => it.service.id === service.id)
     .map(({ text, fix }) => (hasDataIdentity(view) ? `${text}: ${fix}` : text));
-  const notes = [...notices, ...undecided];
+  const notes = [...new Set([...notices, ...undecided])];
   if (notes.length <= NOTES_MAX) return notes;
   return [...notes.slice(0, NOTES_MAX), `${notes.length - NOTES_MAX} more notes about volumes`];
 }

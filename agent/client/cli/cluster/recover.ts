@@ -230,12 +230,18 @@ function lackOf({
   return running + idle < wanted ? "starting" : undefined;
 }
 
+function describeWait({ id, name, repeatedExits }: OverviewService, tasks: Overview["tasks"]) {
+  if (repeatedExits) return `${name} (keeps exiting: see "shoal why ${name}")`;
+  const { message } = tasks.find((it) => it.serviceId === id && it.state === "pending") ?? {};
+  return message ? `${name} (${plainLine(message)})` : name;
+}
+
 /** Waits for the services that can start, prints all of them, and returns true if they all serve. */
 async function reportServices(api: ApiClient, held: ReadonlySet<string>): Promise<boolean> {
   const progress = createProgress();
   let [least, deadlineMs, wasOver] = [Infinity, 0, false];
   for (; ; await Bun.sleep(POLL_MS)) {
-    const { services } = await read<Overview>(api, "/shoal/v1/picture");
+    const { services, tasks } = await read<Overview>(api, "/shoal/v1/picture");
     const { Undecided, Absent } = await read<RecoveryInfo>(api, PATH);
     const stuck = new Set([
       ...held,
@@ -255,7 +261,7 @@ async function reportServices(api: ApiClient, held: ReadonlySet<string>): Promis
     const absent = Absent.map(({ Hostname, State }) => `; the node ${Hostname} is ${State}`);
     progress.update(
       "",
-      `Waiting for ${starting.map(({ name, repeatedExits }) => (repeatedExits ? `${name} (keeps exiting: see "shoal why ${name}")` : name)).join(", ") || "the routes"}${absent.join("")}`,
+      `Waiting for ${starting.map((it) => describeWait(it, tasks)).join(", ") || "the routes"}${absent.join("")}`,
     );
     // The tasks of a service that has just been released may not exist yet.
     const isOver = starting.length === 0 && isRouted;

@@ -73,6 +73,10 @@ export function replicasToRestore(
   const ready = view
     .nodes()
     .filter((it) => it.status.state === "ready" && matchesConstraints(Constraints, it));
+  const nodeRefOf = ({ name, hostname, nodeId }: Volume) =>
+    view.volumesByName(name).filter((it) => it.hostname === hostname).length > 1
+      ? nodeId
+      : hostname;
   const heirs = new Map<NodeId | undefined, RestoredReplica>();
   const problems = new Map<string, string>();
   for (const copy of saved.filter((it) => !isPlaced(it))) {
@@ -92,7 +96,7 @@ export function replicasToRestore(
     if (heir) continue;
     const removals = away
       .filter((it) => it.nodeId === nodeId || line.includes(it.nodeId))
-      .map((it) => `"shoal volume rm ${it.name} --node ${it.hostname} --force"`);
+      .map((it) => `"shoal volume rm ${it.name} --node ${nodeRefOf(it)} --force"`);
     problems.set(
       key,
       `no node named ${key} is ready for ${spec.Name}.${key}, which needs a host of its own: add one, or give that replica up with ${removals.join(" and ")}. To keep its files, first run "shoal volume restore ${spec.Name} --slot ${key} --as VOLUME"`,

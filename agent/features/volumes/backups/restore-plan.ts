@@ -87,7 +87,7 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
   if (replicas.length === 0 && (!isLostOnly || key !== undefined)) {
     const which = key === undefined ? "replicas" : `slot ${key}`;
     throw refusal(
-      `service ${Name} has no ${which}: scale it up, or restore into a new volume with --slot and --as`,
+      `service ${Name} has no ${which}: ${service.spec.Mode.Global ? "" : "scale it up, or "}restore into a new volume with --slot and --as`,
     );
   }
   if (replicas.length > 1 && (node || newVolume !== undefined)) {
