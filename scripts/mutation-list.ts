@@ -543,9 +543,9 @@ export const MUTATIONS: readonly Mutation[] = [
     simulator: "cluster",
     profile: "operator",
     file: "agent/features/volumes/backups/restore-result.ts",
-    find: "if (!saved || isInUse) return void edits.setData(copy, newId);",
+    find: "if (!saved || isInUse) return void edits.setData(copy, newId, floor);",
     replace:
-      "if (!saved || isInUse) return void edits.setData(copy, edits.get(copy)?.data?.id ?? newId);",
+      "if (!saved || isInUse) return void edits.setData(copy, edits.get(copy)?.data?.id ?? newId, floor);",
   },
   {
     name: "data: a default restore picks an incomplete snapshot",

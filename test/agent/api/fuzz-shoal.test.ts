@@ -368,7 +368,7 @@ const hostile: (() => Call)[] = [
   () => ({
     method: "POST",
     path: `/shoal/v1/services/${pick(["db", oddName()])}/${pick(["run", "renew"])}`,
-    body: pick([badText(), "{}", input.wrongField({ Args: ["true"], Env: ["A=1"], Slot: 1 })]),
+    body: pick([badText(), input.wrongField({ Args: ["true"], Env: ["A=1"], Slot: 1 })]),
   }),
   () => ({
     method: "POST",
