@@ -11,7 +11,7 @@ import type { ClusterView } from "../../../../core/store/view.ts";
 import type { Snapshot } from "../../../../net/rpc/backup-schemas.ts";
 import { nodeName } from "../../../specs/request/lookup.ts";
 import { latestOwned } from "./owners.ts";
-import { tagValue } from "./snapshot-tags.ts";
+import { isComplete, tagValue } from "./snapshot-tags.ts";
 
 /** `snapshots` leaves out those of the other hosts that have had the replica's hostname. */
 export type RestoredReplica = Replica & { snapshots?: readonly Snapshot[] };
@@ -97,9 +97,13 @@ export function replicasToRestore(
     const removals = away
       .filter((it) => it.nodeId === nodeId || line.includes(it.nodeId))
       .map((it) => `"shoal volume rm ${it.name} --node ${nodeRefOf(it)} --force"`);
+    const { id = "" } = latestOwned(snapshotsOf(copy), key, [name]) ?? {};
+    const place = isHeld
+      ? "add one, or give that replica up"
+      : `put it in place of another host's with "shoal volume restore ${spec.Name} --snapshot ${shortId(id)} --slot HOSTNAME" if you need it, and then drop it`;
     problems.set(
       key,
-      `no node named ${key} is ready for ${spec.Name}.${key}, which needs a host of its own: add one, or give that replica up with ${removals.join(" and ")}. To keep its files, first run "shoal volume restore ${spec.Name} --slot ${key} --as VOLUME"`,
+      `no node named ${key} is ready for ${spec.Name}.${key}, which needs a host of its own: ${place} with ${removals.join(" and ")}. To keep its files, first run "shoal volume restore ${spec.Name} --slot ${key} --as VOLUME"`,
     );
   }
   const present = placed
@@ -113,6 +117,17 @@ export function replicasToRestore(
       return { ...replica, snapshots: snapshots.filter((it) => hosts.some((saves) => saves(it))) };
     });
   return { replicas: [...present, ...heirs.values()], problems: [...problems.values()] };
+}
+
+/** Returns the snapshot of another host from which the replica's volumes were restored. */
+export function inheritedSnapshot(
+  view: ClusterView,
+  snapshots: readonly Snapshot[],
+  { nodeId = "" }: Replica,
+  names: readonly string[],
+) {
+  const ids = names.map((name) => view.volume(volumeId({ nodeId, name }))?.lastBackup?.snapshotId);
+  return snapshots.findLast((it) => isComplete(it) && ids.includes(shortId(it.id)));
 }
 
 /** Returns the replicas that have data on a node which is not ready, so that a backup does not omit them silently. */

@@ -213,6 +213,8 @@ function requirePlanHolds(view: ClusterView, { operation: { details } }: Run): v
   const replicas = replicasWithData(view, service);
   for (const { key, nodeId, sourceId, volumes } of details.pending) {
     requireBackupNode(view, nodeId);
+    // A global replica never moves, and after a recovery another host may have the name in its key.
+    if (service.spec.Mode.Global) continue;
     const now = replicas.find((replica) => replica.key === key)?.nodeId;
     // A stateful slot without a source may be leaving another's copy.
     const copies = volumes.map((name) => view.volume(volumeId({ nodeId: now ?? "", name })));

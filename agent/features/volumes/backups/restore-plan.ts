@@ -19,7 +19,7 @@ import { serviceOfSlot } from "../../../../core/orchestrator/slot-version.ts";
 import { nextTaskOf, volumesOf } from "../../../../core/volumes/task-volumes.ts";
 import type { Snapshot } from "../../../../net/rpc/backup-schemas.ts";
 import { nodeName } from "../../../specs/request/lookup.ts";
-import { replicasToRestore, type RestoredReplica } from "./global-replicas.ts";
+import { inheritedSnapshot, replicasToRestore, type RestoredReplica } from "./global-replicas.ts";
 import { isGuest } from "./guests.ts";
 import { snapshotOfChoice, latestOfVolume, latestWanted, ownersOf } from "./owners.ts";
 import { absentCopies } from "./restore-premise.ts";
@@ -72,7 +72,9 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
     backedUpVolumes(serviceOfSlot(view, service, { slot: Number(key) }), Number(key)).every(
       (name) => tagValues(it, "volume").includes(name),
     );
-  if (chosen && key !== tagValue(chosen, "slot") && !isShared(chosen)) {
+  // The slots of a global service are hostnames, and a replacement may have another.
+  const isGlobal = service.spec.Mode.Global !== undefined;
+  if (chosen && key !== tagValue(chosen, "slot") && !isGlobal && !isShared(chosen)) {
     throw refusal(
       `snapshot ${shortId(chosen.id)} belongs to slot ${tagValue(chosen, "slot")}, not ${key}`,
     );
@@ -87,7 +89,7 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
   if (replicas.length === 0 && (!isLostOnly || key !== undefined)) {
     const which = key === undefined ? "replicas" : `slot ${key}`;
     throw refusal(
-      `service ${Name} has no ${which}: ${service.spec.Mode.Global ? "" : "scale it up, or "}restore into a new volume with --slot and --as`,
+      `service ${Name} has no ${which}: ${isGlobal ? "name a present host with --slot and a snapshot with --snapshot" : "scale it up"}, or restore into a new volume with --slot and --as`,
     );
   }
   if (replicas.length > 1 && (node || newVolume !== undefined)) {
@@ -115,7 +117,9 @@ export function planRestore(view: ClusterView, request: RestoreRequest): Restore
     const content = [replica.nodeId ?? replica.key, ...volumes].join(" ");
     const wanted = request.volume === undefined ? volumes : [request.volume];
     const own = whole.snapshots ?? snapshots;
-    const latest = latestWanted(own, replica.key, volumes, wanted);
+    const latest =
+      latestWanted(own, replica.key, volumes, wanted) ??
+      (isGlobal && !isLostOnly ? inheritedSnapshot(view, snapshots, replica, wanted) : undefined);
     const place = { ...replica, nodeId: replica.nodeId ?? "", volumes: wanted };
     const choice = chosen
       ? undefined

@@ -922,3 +922,22 @@ test.each(["restore", "backup"])(
     expect(fixes()).toEqual([]);
   },
 );
+
+test("a lost global replica goes to a host of another name as advised, and is its default there", async () => {
+  const { backUp, restore, repository, setState, setAvailability } = aBackupCluster(
+    { isGlobal: true },
+    2,
+  );
+  await backUp();
+  repository[1]?.rows.push("of n2");
+  setState("n2", "down");
+  setAvailability("n3", "active");
+  const [, snapshotRef] =
+    /--snapshot (\w+) --slot HOSTNAME/.exec((await restore(ALL)).problems.join()) ?? [];
+  for (const choice of [{ snapshotRef }, {}])
+    expect((await restore({ ...choice, slotKey: "host-n3" })).result).toStartWith(
+      `done: db.host-n3: restored snapshot ${snapshotRef}`,
+    );
+  await backUp();
+  expect(repository.at(-1)?.rows).toEqual(["of n2"]);
+});
