@@ -105,6 +105,15 @@ export function createClusterApi(
         ...(signal ? { signal } : {}),
       });
     } catch (cause) {
+      if (
+        endpoint.type === "ssh" &&
+        (cause as { code?: string } | undefined)?.code === "Malformed_HTTP_Response"
+      )
+        throw new ClusterError(
+          "unavailable",
+          `Cannot reach the cluster at ${name}: the login prints a message, as a cloud image does for root. Log in with ssh to read it`,
+          { cause },
+        );
       const reason =
         endpoint.type === "unix" && signal?.aborted !== true
           ? socketHint(endpoint.path)

@@ -153,6 +153,11 @@ describe.skipIf(Bun.which("docker") === null)("failover (needs the docker comman
     },
   );
 
+  test("explains a login that prints a message", async () => {
+    const api = createClusterApi({ type: "ssh", host: "cloud.invalid", path: "/run/shoal.sock" });
+    expect(await api.json("/_ping").catch(String)).toContain("the login prints a message");
+  });
+
   test("waits for a slow host that the cluster no longer lists", async () => {
     await meet();
     await serve("m1", { clusterId: "new", nodeId: "n1", managers: [] }, 2_000);

@@ -11,6 +11,7 @@ export const withLogOptions = (command: Command) =>
       "Show lines since this time: a time of day (14:00), a date, or a duration before now (90m)",
     )
     .option("-t, --timestamps", "Show the time of each line")
+    .option("--no-log-prefix", "Omit the task and node of each line")
     .option("--json", "Print one JSON object per line");
 
 export function addStackLogsCommand(stack: Command): void {

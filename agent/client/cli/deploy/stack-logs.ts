@@ -17,6 +17,7 @@ export type LogFlags = {
   tail?: string;
   since?: string;
   timestamps?: boolean;
+  logPrefix?: boolean;
   json?: boolean;
 };
 
@@ -74,14 +75,17 @@ export async function printStackLogs(
 }
 
 /** Returns a formatter that pads each prefix to the longest one so far. */
-function createLineFormat({ timestamps }: LogFlags): (line: StackLogLine) => string {
+function createLineFormat({
+  timestamps,
+  logPrefix = true,
+}: LogFlags): (line: StackLogLine) => string {
   let width = 0;
   return ({ Time, Task, Node, Text }) => {
     const prefix = plainLine(Task.endsWith(`.${Node}`) ? Task : `${Task}@${Node}`);
     width = Math.max(width, prefix.length);
     // Remove colour codes whole, and keep the tabs that indent stack traces.
     const text = Bun.stripANSI(Text).split("\t").map(plainLine).join("\t");
-    return `${prefix.padEnd(width)} | ${timestamps ? `${plainLine(Time)} ` : ""}${text}`;
+    return `${logPrefix ? `${prefix.padEnd(width)} | ` : ""}${timestamps ? `${plainLine(Time)} ` : ""}${text}`;
   };
 }
 

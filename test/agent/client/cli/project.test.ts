@@ -122,3 +122,14 @@ test("restart does not wait for a task on a node that is down", async () => {
   await runOn(ports.rows.task("old")?.nodeId);
   expect(await result).toMatchObject({ code: 0 });
 });
+
+test("logs --no-log-prefix prints only the text", async () => {
+  const line = { Time: "2026-01-01T00:00:00Z", TaskID: "t", Task: "web.1", Node: "h1", Text: "up" };
+  await using _server = Bun.serve({
+    unix: `${cluster.dir}/log.sock`,
+    fetch: () => new Response(`${JSON.stringify(line)}\n`),
+  });
+  expect((await cluster.run("shoal logs --no-log-prefix -p shop --socket log.sock")).stdout).toBe(
+    "up\n",
+  );
+});
