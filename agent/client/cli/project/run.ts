@@ -69,10 +69,17 @@ export async function runOneOff(
   let exiting: Promise<void> | undefined;
   const abort = (exit: () => void) => {
     interrupt.abort();
+    clearInterval(timer);
     // Ctrl-C also ends the ssh processes, so the first attempt may fail.
     exiting ??= remove()
       .then((it) => (it?.ok ? it : remove()))
-      .then(exit);
+      .then((it) => {
+        if (!it?.ok && it?.status !== 404)
+          printError(
+            `Cannot stop the command through ${api.name}: it may run for another minute. See "shoal ps"`,
+          );
+        return exit();
+      });
   };
   for (const signal of SIGNALS)
     process.once(signal, () => abort(() => process.exit(128 + constants.signals[signal])));

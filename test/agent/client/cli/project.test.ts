@@ -133,3 +133,20 @@ test("logs --no-log-prefix prints only the text", async () => {
     "up\n",
   );
 });
+
+test("an interrupted run says so if it cannot stop its command", async () => {
+  const waiting = Promise.withResolvers<void>();
+  await using _server = Bun.serve({
+    unix: `${cluster.dir}/run.sock`,
+    fetch(request) {
+      if (request.url.includes("/tasks")) waiting.resolve();
+      return request.method === "DELETE"
+        ? new Response("", { status: 503 })
+        : cluster.lab.app.fetch(request);
+    },
+  });
+  const child = cluster.spawn("exec shoal run -p shop --socket run.sock db");
+  await waiting.promise;
+  child.kill("SIGTERM");
+  expect(await child.stderr.text()).toContain("may run for another minute");
+});
