@@ -125,7 +125,7 @@ test("restart does not wait for a task on a node that is down", async () => {
 
 test("logs --no-log-prefix prints only the text", async () => {
   const line = { Time: "2026-01-01T00:00:00Z", TaskID: "t", Task: "web.1", Node: "h1", Text: "up" };
-  await using _server = Bun.serve({
+  using _server = Bun.serve({
     unix: `${cluster.dir}/log.sock`,
     fetch: () => new Response(`${JSON.stringify(line)}\n`),
   });
@@ -136,7 +136,7 @@ test("logs --no-log-prefix prints only the text", async () => {
 
 test("an interrupted run says so if it cannot stop its command", async () => {
   const waiting = Promise.withResolvers<void>();
-  await using _server = Bun.serve({
+  using _server = Bun.serve({
     unix: `${cluster.dir}/run.sock`,
     fetch(request) {
       if (request.url.includes("/tasks")) waiting.resolve();
