@@ -160,12 +160,16 @@ function targetsOf(stack: Stack, { supervision: { ran } }: Failed): Target[] {
 }
 
 /** A deployment may have moved a service away from hosts that no longer exist, as after a recovery. */
-function refuseLostHosts(view: ClusterView, { model }: StackRevision): void {
+function refuseLostHosts(view: ClusterView, actions: readonly StoreAction[]): void {
   const lacksHost = ({ Mode, TaskTemplate: { Placement } }: ServiceSpec) =>
     Mode.Replicated &&
     Mode.Replicated.Replicas !== 0 &&
     !view.nodes().some((node) => matchesConstraints(Placement?.Constraints ?? [], node));
-  for (const { Name } of model.services.filter(lacksHost)) {
+  const specs = actions.flatMap((action) => {
+    if (action.type === "create" && action.table === "service") return action.object.spec;
+    return (action.type === "update" && action.table === "service" && action.set.spec) || [];
+  });
+  for (const { Name } of specs.filter(lacksHost)) {
     const current = view.serviceByName(Name);
     if (!current || !lacksHost(current.spec))
       throw refusal(`no node meets the constraints of service ${Name} any more`);
@@ -212,7 +216,7 @@ function rollBack(
         tools,
       );
       refuseLostImages(view, actions);
-      refuseLostHosts(view, revision);
+      refuseLostHosts(view, actions);
       refuseOtherData(view, failed, revision, actions);
       if (caller) authorizeActions(view, actions, caller);
       return [...actions, ...noteUnmounted(view, actions)];
