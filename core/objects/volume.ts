@@ -2,6 +2,9 @@
 import type { NodeId, RaftIndex, UnixMs } from "../ids.ts";
 import type { ObjectMeta } from "./object-meta.ts";
 
+/** Assigns a standby to a copy (core/standby/DESIGN.md). A new assignment has a new `id`, and starts without data. */
+export type StandbyRef = { id: string; nodeId: NodeId };
+
 /** One named volume on one node. Volumes of the same name on different nodes are independent copies. */
 export type VolumeCopy = { nodeId: NodeId; name: string };
 
@@ -144,6 +147,10 @@ export type Volume = ObjectMeta &
     /** True if the volume mounts a device or a host directory, which other nodes may share. */
     hasDevice?: true;
     directory?: BoundDirectory;
+    /** The subvolume of the node's pool that has the data, if it is there. */
+    poolGroup?: string;
+    /** Where the copy's standby is. All volumes of a set have the same. */
+    standby?: StandbyRef;
   };
 
 /** The maximum number of named volumes that one node reports. */

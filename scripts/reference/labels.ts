@@ -208,6 +208,30 @@ export const LABELS: Readonly<Record<`shoal.${string}`, Label>> = {
     description: "Sets the time zone of the schedule",
     topic: "jobs",
   },
+  "shoal.standby.failover": {
+    scope: "service",
+    values: "`manual` (default), `auto`",
+    description: "Selects whether a standby copy is promoted without a command",
+    topic: "volumes",
+  },
+  "shoal.standby.interval": {
+    scope: "service",
+    values: "A duration from `5s` to `24h`",
+    description: "Keeps a standby copy of each replica's volumes, and updates it this often",
+    topic: "volumes",
+  },
+  "shoal.standby.lease": {
+    scope: "service",
+    values: "A duration from `10s` to `24h`, or `none`. Default: `30s`",
+    description: "Sets how long a task with a standby copy runs without contact to the cluster",
+    topic: "volumes",
+  },
+  "shoal.standby.max-age": {
+    scope: "service",
+    values: "A duration. Default: the interval, the lease and 5 minutes",
+    description: "Sets the age above which a standby copy is promoted only with `--force`",
+    topic: "volumes",
+  },
   "shoal.stateful": {
     scope: "service",
     values: "`true`",

@@ -17,10 +17,16 @@ import { MAX_UNAVAILABLE_LABEL } from "../../../core/objects/max-unavailable.ts"
 import { SITE_LABEL } from "../../../core/objects/node.ts";
 import type { Labels } from "../../../core/objects/object-meta.ts";
 import { LEAVE_LABEL, ON_CONFLICT_LABEL } from "../../../core/objects/project-files.ts";
+import { STANDBY_LABELS } from "../../../core/objects/standby-copy.ts";
 import { ON_NODE_REMOVAL_LABEL } from "../../../core/objects/stateful.ts";
 import { SUBSET_LABEL } from "../../../core/objects/subset.ts";
 import { WHEN_SILENT_LABEL } from "../../../core/objects/when-silent.ts";
-import { requireLevel, SUNDAY_RANGE_LEVEL, VOLUMES_LEVEL } from "../../../core/store/levels.ts";
+import {
+  requireLevel,
+  STANDBY_COPIES_LEVEL,
+  SUNDAY_RANGE_LEVEL,
+  VOLUMES_LEVEL,
+} from "../../../core/store/levels.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 
 const LEVELS: Record<string, number> = {
@@ -37,6 +43,7 @@ const LEVELS: Record<string, number> = {
   [LEAVE_LABEL]: 4,
   [LOAD_LABEL]: 4,
   [CHECK_INTERVAL_LABEL]: 4,
+  ...Object.fromEntries(STANDBY_LABELS.map((label) => [label, STANDBY_COPIES_LEVEL])),
 };
 
 /**

@@ -48,6 +48,7 @@ import { maxUnavailableProblem } from "../../../core/objects/max-unavailable.ts"
 import { progressDeadlineProblem } from "../../../core/orchestrator/progress-deadline.ts";
 import { parseConstraints } from "../../../core/placement/constraint.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
+import { standbyLabelsProblem } from "../../../core/objects/standby-copy.ts";
 import { whenSilentProblem } from "../../../core/objects/when-silent.ts";
 import { listenProblem } from "../../../core/objects/listen.ts";
 import { expandTemplate, sampleTemplateContext } from "../../../core/objects/template.ts";
@@ -415,6 +416,7 @@ function validateExtensions(view: ClusterView, spec: ServiceSpec, ownId: string 
     backupProblem(spec) ??
     labelSecretProblem(view, spec) ??
     statefulProblem(spec) ??
+    standbyLabelsProblem(spec) ??
     slotNameProblem(spec, otherServiceSpecs(view, ownId));
   if (problem !== undefined) refuse(problem);
   validateDependencies(view, spec, ownId);
