@@ -180,6 +180,8 @@ export type NodeObject = ObjectMeta & {
   encryption?: NodeEncryption;
   /** Whether the node's last report listed all of its volumes. Absent until its first report. */
   volumeReport?: "complete" | "truncated";
+  /** True if the node has reported a pool, in which it can keep standby copies (core/standby/DESIGN.md). */
+  hasPool?: true;
   /** Since when the records of its volumes may be older than their markers. Its next full report clears this. */
   unreportedSinceMs?: UnixMs;
   /** True while it is stopping tasks that an outdated state lacks. They may write to shared storage. */

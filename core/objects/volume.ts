@@ -149,8 +149,8 @@ export type Volume = ObjectMeta &
     directory?: BoundDirectory;
     /** The subvolume of the node's pool that has the data, if it is there. */
     poolGroup?: string;
-    /** Where the copy's standby is. All volumes of a set have the same. */
-    standby?: StandbyRef;
+    /** Where the copy's standby is. All volumes of a set have the same, and it ends when `data` changes. */
+    standby?: StandbyRef & { data: DataRef };
   };
 
 /** The maximum number of named volumes that one node reports. */

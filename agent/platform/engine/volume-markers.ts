@@ -226,7 +226,10 @@ export const DISK_MARKERS: MarkerStore = {
       }
       // Unless the marker was copied along with the data, the data has a disk of its own, which is not mounted.
       const isPlain = dataPathOf(volume) === volume.Mountpoint;
-      return isPlain && file.parent !== (await directoryId(parent)) ? marker : undefined;
+      if (isPlain && file.parent !== (await directoryId(parent))) return marker;
+      // `replaceDataDirectory` may have run since the file was read.
+      const later = await readStored(parent);
+      return later && later.dir !== dir ? DISK_MARKERS.read(volume) : undefined;
     });
   },
   write: writeMarker,
@@ -290,6 +293,21 @@ export function changeMarker<Next extends Marker | undefined>(
     const next = change(await store.read(volume));
     if (next) await store.write(volume, next);
     return next;
+  });
+}
+
+/** Keeps a plain volume's marker valid, even across a crash, while `replace` puts the same files in a new directory. */
+export function replaceDataDirectory(volume: VolumeLocation, replace: () => Promise<void>) {
+  return inTurn(volume.Mountpoint, async () => {
+    const marker = await DISK_MARKERS.read(volume);
+    if (!marker) return replace();
+    // A file that names no directory counts as copied along with the data.
+    await writeDurably(dirname(volume.Mountpoint), FILE_NAME, JSON.stringify({ marker }));
+    try {
+      await replace();
+    } finally {
+      await writeMarker(volume, marker, true);
+    }
   });
 }
 

@@ -11,12 +11,16 @@ import { checkShape } from "../../../platform/host/shape.ts";
 export type EngineVolume = { dir: string; labels: Labels };
 
 /** @throws {ClusterError} with code `failed-precondition` if the volume's data is not in its directory. */
-export async function findVolume(engine: Engine, name: string): Promise<EngineVolume | undefined> {
+export async function findVolume(
+  engine: Engine,
+  name: string,
+  { allowsOptions = false } = {},
+): Promise<EngineVolume | undefined> {
   const response = await engine.request(`/volumes/${name}`);
   if (response.status === 404) return undefined;
   await requireSuccess(response, `inspect volume ${name}`);
   const { Driver, Mountpoint, Labels, Options } = checkShape(await response.json(), engineVolume);
-  if (Driver === "local" && Object.keys(Options ?? {}).length === 0) {
+  if (allowsOptions || (Driver === "local" && Object.keys(Options ?? {}).length === 0)) {
     return { dir: Mountpoint, labels: Labels ?? {} };
   }
   const reason = Driver === "local" ? "has driver options" : `uses the driver ${Driver}`;
