@@ -278,6 +278,24 @@ export type TaskNetwork = {
   aliases: string[];
 };
 
+/** See lease.ts. */
+export type Lease = {
+  /** Tells this lease from one that the task had before a label was removed. */
+  id: RaftIndex;
+  /** Differs after every change, so that the leader's waits start again. */
+  stamp: RaftIndex;
+  /** The length of a grant. */
+  ms: number;
+  /** The former length, for as long as such a grant may still be valid. */
+  longerMs?: number;
+  /** True if the node of a standby copy may grant the lease too. */
+  hasStandby?: true;
+  /** True once the task's node has confirmed that it enforces the lease. */
+  isArmed?: true;
+  /** In either state, the leader grants nothing. */
+  state?: "revoked" | "expired";
+};
+
 export type Task = ObjectMeta & {
   serviceId: ServiceId;
   /** The service's name, copied so that the task keeps its name after the service is removed. */
@@ -325,6 +343,7 @@ export type Task = ObjectMeta & {
   isPinned?: true;
   /** True if an operation or `shoal slots stop` stopped the task. It is replaced whatever the restart policy says. */
   isSuspended?: true;
+  lease?: Lease;
   /** The node with the volume that the task only reads, if it was unavailable. The task moves once it is back. */
   returnsTo?: NodeId;
   /** Set if the slot's tasks pass on their anonymous volumes. With `always`, it waits for a node that is down. */

@@ -1,0 +1,43 @@
+/** The lease of a task that must never run twice. See core/leases/DESIGN.md. */
+import type { RaftIndex } from "../ids.ts";
+import type { ServiceSpec } from "./service.ts";
+import { standbyPolicyOf } from "./standby-copy.ts";
+import { replaceAfterMs } from "./stateful.ts";
+import { isTaskDead, type Task } from "./task.ts";
+import { stopsAfterMs } from "./when-silent.ts";
+
+const LEASE_MS_MIN = 10_000;
+export const LEASE_MS_MAX = 30 * 86_400_000;
+/** With `shoal.when-silent=stop`, the agent gets this long to notice the silence and stop the task gracefully. */
+const GRACEFUL_STOP_MS = 12_000;
+
+/** Returns the length of the leases that the service's labels ask for. */
+export function leaseMsOf({ Labels, TaskTemplate }: ServiceSpec): number | undefined {
+  if (TaskTemplate.PluginSpec) return undefined;
+  const stopMs = stopsAfterMs(Labels);
+  if (stopMs !== undefined) return stopMs + GRACEFUL_STOP_MS;
+  const afterMs = replaceAfterMs(Labels);
+  if (Number.isFinite(afterMs)) return Math.min(Math.max(afterMs, LEASE_MS_MIN), LEASE_MS_MAX);
+  return standbyPolicyOf(Labels)?.leaseMs;
+}
+
+/** Returns a lease that the task's node has yet to arm. `id` must differ from that of the task's earlier leases. */
+export function newLease(spec: ServiceSpec, id: RaftIndex): Task["lease"] {
+  const ms = leaseMsOf(spec);
+  if (ms === undefined) return undefined;
+  return { id, stamp: id, ms, ...(standbyPolicyOf(spec.Labels) && { hasStandby: true as const }) };
+}
+
+/**
+ * Returns `none` if the task is not known to be fenced, `held` if it may still hold a lease, and `expired` if the
+ * leader's lease has certainly run out. A standby's node may still be granting one.
+ */
+export function fenceOf({ lease }: Pick<Task, "lease">): "none" | "held" | "expired" {
+  if (!lease?.isArmed) return "none";
+  return lease.state === "expired" ? "expired" : "held";
+}
+
+/** Reports whether the task's successors have to wait for its lease, whatever the state of its node. */
+export function holdsLease(task: Pick<Task, "lease" | "status">): boolean {
+  return fenceOf(task) === "held" && !isTaskDead(task.status.state);
+}
