@@ -31,7 +31,7 @@ export const CERTIFICATE_LIST = "certificates.list";
 
 const CHALLENGE_PREFIX = "/.well-known/acme-challenge/";
 /** Raise this when a worker of the previous release would not enforce a rule. */
-const RULES_VERSION = 1;
+const RULES_VERSION = 2;
 export const NO_BACKEND = "none";
 const RELAY_IDS: Record<string, number> = { http: 101, https: 102 };
 const IS_SAFE = "{ method GET HEAD OPTIONS }";
@@ -212,8 +212,11 @@ function requestRules(settings: ProxySettings): string[] {
   // If a reused connection to a task ends without a response, HAProxy tells the client to repeat the request, and no
   // setting prevents that. Seen through a new connection to the relay, it is a 502. A stopping worker has no relay.
   const needsGuard = `!${IS_SAFE} !is_relayed !{ stopping }`;
+  // The listeners are named after their scheme.
+  const scheme = trustedProxies ? "var(txn.scheme)" : "so_name";
+  const client = trustedProxies ? "var(txn.client)" : "var(sess.address)";
   return [
-    "acl is_plain var(txn.scheme) -m str http",
+    `acl is_plain ${scheme} -m str http`,
     `acl is_challenge path_beg ${CHALLENGE_PREFIX}`,
     `acl is_token path_reg ^${CHALLENGE_PREFIX}[A-Za-z0-9_-]{1,128}$`,
     `acl has_certificate var(txn.host),map(${NAMES_MAP}) -m found`,
@@ -221,14 +224,15 @@ function requestRules(settings: ProxySettings): string[] {
     `acl has_successor ${flag(RELAY_FLAG)} -m found`,
     `acl is_relayed so_id ${Object.values(RELAY_IDS).join(" ")}`,
     // This is decided once. If the worker began to stop in between, a request would skip both its rules and the relay.
-    "acl needs_relay var(txn.relay) -m found",
+    "acl choose_relay so_name,set-var(txn.relay) -m found",
     ...connectionTrust(settings),
+    // Formatting an address is slow, so a connection's own is formatted once.
+    "tcp-request session set-var(sess.address) src,concat()",
     `monitor-uri ${HEALTH_PATH}`,
     `monitor fail if { ${flag(LEAVING_FLAG)} -m found }`,
     ...requestTrust(settings),
     // A replaced worker's routes are frozen, so it hands new requests to the current worker.
-    "http-request set-var(txn.relay) so_name if { stopping } has_successor",
-    "http-request allow if needs_relay",
+    "http-request allow if { stopping } has_successor choose_relay",
     // A slash in the hostname, or a dot segment in the path, would let a request leave its route's prefix.
     "http-request set-var(txn.host) req.fhdr(host),field(1,:/),lower,rtrim(.)",
     "http-request deny deny_status 400 if { path_sub .. %2 } { path_reg -i (/|%2f)([.]|%2e){2}(/|%2f|;|$) }",
@@ -237,17 +241,16 @@ function requestRules(settings: ProxySettings): string[] {
     `http-request set-var(txn.route) ${wildcard},${lookUp} unless { var(txn.route) -m found }`,
     `http-request return status 200 content-type text/plain lf-string "%[path,field(4,/)].%[${flag("thumbprint")}]" if is_challenge is_token { ${flag("thumbprint")} -m found } !{ var(txn.route),field(3,:) -m str pass }`,
     `http-request redirect location ${httpsUrl} code 308 if is_plain { var(txn.route),field(2,:) -m str redirect } !is_challenge has_certificate`,
-    `http-request set-var(txn.relay) so_name if ${needsGuard}`,
-    "http-request allow if needs_relay",
-    ...(trustedProxies ? ["http-request set-src var(txn.client)"] : []),
+    `http-request allow if ${needsGuard} choose_relay`,
+    ...(trustedProxies ? ["http-request set-src var(txn.client) if is_trusted"] : []),
     ...REMOVE_FORWARDING_HEADERS,
-    "http-request add-header x-real-ip %[src]",
-    "http-request add-header x-forwarded-for %[src]",
-    "http-request add-header x-forwarded-proto %[var(txn.scheme)]",
+    `http-request add-header x-real-ip %[${client}]`,
+    `http-request add-header x-forwarded-for %[${client}]`,
+    `http-request add-header x-forwarded-proto %[${scheme}]`,
     "http-request add-header x-forwarded-host %[req.fhdr(host)]",
     `http-request add-header x-forwarded-port %[${trustedProxies ? "var(txn.port)" : "dst_port"}]`,
-    ...ruleDirectives(httpsUrl),
-    "use_backend relay-%[so_name] if needs_relay",
+    ...ruleDirectives(httpsUrl, `%[${scheme}]`),
+    "use_backend relay-%[so_name] if { var(txn.relay) -m found }",
     "use_backend %[var(txn.route),field(1,:)]",
     `default_backend ${NO_BACKEND}`,
   ];

@@ -7,15 +7,16 @@ import { isProtected } from "../../core/ingress/rules.ts";
 import { type ProxyUsers, RESPONSE_HEADERS, type Route } from "../../core/objects/ingress.ts";
 
 export const RULES_MAP = "rules.map";
-/** These follow the first five fields of a route's entry, if it has rules. */
-const FIELDS = ["paths", "allow", "auth", "headers", "redirect", "strip"] as const;
+/** These follow the first five fields of a route's entry, up to its last rule. The cheap ones come first. */
+const FIELDS = ["headers", "allow", "redirect", "strip", "paths", "auth"] as const;
 const FIRST_FIELD = 6;
 /** A request that has read a route's former entry still needs its rules. */
 const RETIRED_MS = 5_000;
 
 export const hasRuleFields = (entry = "") => entry.split(":").length >= FIRST_FIELD;
 
-const idOf = (rule: unknown) => Bun.SHA256.hash(JSON.stringify(rule), "hex").slice(0, 24);
+/** It has 96 bits in few characters, because HAProxy scans them for each field that it reads. */
+const idOf = (rule: unknown) => Bun.SHA256.hash(JSON.stringify(rule), "base64url").slice(0, 16);
 /** What `plainPath` makes of a route's own path. */
 const plain = (path: string) =>
   path
@@ -49,22 +50,27 @@ export function renderRules(routes: readonly Route[], users: ReadonlyMap<string,
   }
   const fieldsOf = ({ host, path, rules = {} }: Route): string => {
     const fields = [
-      pathIds.get(host),
+      add(rules.headers, headerEntries),
       add(rules.allow, allowEntries),
+      rules.redirectTo,
+      rules.stripsPrefix && path,
+      pathIds.get(host),
       add(rules.auth, (auth, id) => {
         const { key, digests = [] } = users.get(auth) ?? {};
         const known = digests.map((digest) => [`user:${id}:${digest.toUpperCase()}`]);
         return key === undefined ? [] : [...known, [`key:${id}:`, key]];
       }),
-      add(rules.headers, (headers, id) => [
-        [`headers:${id}:`, RESPONSE_HEADERS.map((name) => btoa(headers[name] ?? "")).join(":")],
-      ]),
-      rules.redirectTo,
-      rules.stripsPrefix && path,
     ];
-    return fields.some(Boolean) ? `:${fields.join(":")}` : "";
+    return `:${fields.join(":")}`.replace(/:+$/, "");
   };
   return { entries, fieldsOf };
+}
+
+/** The first field has a bit for each header that is set, because testing a bit costs less than finding a field. */
+function headerEntries(headers: Record<string, string>, id: string): string[][] {
+  const values = RESPONSE_HEADERS.map((name) => btoa(headers[name] ?? ""));
+  const bits = values.reduce((sum, value, at) => sum + (value ? 2 ** at : 0), 0);
+  return [[`headers:${id}:`, [bits, ...values].join(":")]];
 }
 
 /** Maps both the plain and the written form of each protected path to the plain one. */
@@ -153,21 +159,25 @@ const HEADER_CONDITIONS: Record<string, string> = {
   "cache-control": "{ status lt 400 }",
 };
 
-/** The frontend's last rules. They need the ACLs `is_plain` and `has_certificate`. `httpsUrl` is a log format. */
-export function ruleDirectives(httpsUrl: string): string[] {
+/** A response leaves before these positions of RESPONSE_HEADERS if it gets none of the remaining headers. */
+const HEADER_EXITS = [0, 1, 4];
+
+/** The frontend's last rules. They need the ACLs `is_plain` and `has_certificate`. The arguments are log formats. */
+export function ruleDirectives(httpsUrl: string, scheme: string): string[] {
+  const field = (name: (typeof FIELDS)[number]) =>
+    `var(txn.rules),field(${FIELDS.indexOf(name) + 1},:)`;
+  const read = (name: (typeof FIELDS)[number]) =>
+    `http-request set-var(txn.${name},ifnotempty) ${field(name)}`;
   const misspelled = refuse(400, "This hostname has protected paths: write the path plainly.");
   return [
-    `http-request allow unless { var(txn.route),field(${FIRST_FIELD},:) -m found }`,
-    ...FIELDS.map(
-      (name, at) =>
-        `http-request set-var(txn.${name},ifnotempty) var(txn.route),field(${FIRST_FIELD + at},:)`,
-    ),
-    `http-request set-var(txn.values) ${lookUp("str(headers)", "headers")} if ${has("headers")}`,
-    `http-request redirect location %[var(txn.scheme)]://%[var(txn.redirect)]%[req.fhdr(host),${regsub("^[^:]*|:.*[^0-9].*", "")}]%[pathq] code 308 if ${has("redirect")}`,
-    `http-request set-var(txn.address) src,hex if ${has("allow")}`,
-    `${refuse(403, "Your address is not allowed.")} if ${has("allow")} !{ ${lookUp("var(txn.address),length", "allow", "address")} -m found }`,
-    `http-request allow unless ${["auth", "strip", "paths"].map(has).join(" || ")}`,
+    `http-request allow unless { var(txn.route),field(${FIRST_FIELD},:,0),set-var(txn.rules) -m found }`,
+    ...FIELDS.slice(0, 2).map(read),
+    `http-request set-var(txn.bits) ${lookUp("str(headers)", "headers")},set-var(txn.values),field(1,:),add(0) if ${has("headers")}`,
+    `${refuse(403, "Your address is not allowed.")} if ${has("allow")} !{ ${lookUp("src,hex,set-var(txn.address),length", "allow", "address")} -m found }`,
+    `http-request allow unless { ${field("redirect")} -m found }`,
 
+    ...FIELDS.slice(2).map(read),
+    `http-request redirect location ${scheme}://%[var(txn.redirect)]%[req.fhdr(host),${regsub("^[^:]*|:.*[^0-9].*", "")}]%[pathq] code 308 if ${has("redirect")}`,
     `http-request redirect location ${httpsUrl} code 308 if ${has("auth")} is_plain has_certificate`,
     `${refuse(403, "This page needs HTTPS.")} if ${has("auth")} is_plain`,
     `http-request set-var(txn.key) ${lookUp("str(key)", "auth")} if ${has("auth")}`,
@@ -191,10 +201,11 @@ export function ruleDirectives(httpsUrl: string): string[] {
     `http-request set-var(txn.protector) ${lookUp("str(plain)", "paths", "plain")}`,
     `${misspelled} if ${has("protector")} !{ ${lookUp("str(written)", "paths", "path,/")},strcmp(txn.protector) eq 0 }`,
 
-    `http-after-response allow unless ${has("values")}`,
-    ...RESPONSE_HEADERS.map((name, at) => {
-      const value = `var(txn.values),field(${at + 1},:)`;
-      return `http-after-response set-header ${name} %[${value},b64dec] if { ${value} -m len gt 0 } ${HEADER_CONDITIONS[name] ?? ""}`;
-    }),
+    ...RESPONSE_HEADERS.flatMap((name, at) => [
+      ...(HEADER_EXITS.includes(at)
+        ? [`http-after-response allow unless { var(txn.bits) -m int ge ${2 ** at} }`]
+        : []),
+      `http-after-response set-header ${name} %[var(txn.values),field(${at + 2},:),b64dec] if { var(txn.bits),and(${2 ** at}) gt 0 } ${HEADER_CONDITIONS[name] ?? ""}`,
+    ]),
   ];
 }

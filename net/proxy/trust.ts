@@ -30,29 +30,28 @@ export function connectionTrust({
 }
 
 /**
- * Sets `txn.scheme`, and behind a trusted proxy also `txn.client` and `txn.port`. The request stays as it is, because
+ * Sets `txn.scheme`, `txn.client` and `txn.port` if there are trusted proxies. The request stays as it is, because
  * the relay may pass it through these directives again.
  */
 export function requestTrust(settings: ProxySettings): string[] {
   const { trustedProxies: ranges = [], hasProxyProtocol } = settings;
-  // The listeners are named after their scheme.
-  const own = "http-request set-var(txn.scheme) so_name";
-  if (ranges.length === 0) return [own];
+  if (ranges.length === 0) return [];
   const entry = (hop: number) => `req.hdr_ip(x-forwarded-for,-${hop})`;
   const hops = Array.from({ length: HOPS_MAX }, (_, at) => at + 1);
   const hasScheme = "is_trusted { req.hdr(x-forwarded-proto,-1) -m str -i http https }";
   return [
-    own,
+    "http-request set-var(txn.scheme) so_name",
     // A balancer that ends TLS passes on the port that the client has used.
     ...(hasProxyProtocol && settings.httpPort !== 443
       ? ["http-request set-var(txn.scheme) str(https) if { dst_port 443 }"]
       : []),
-    "http-request set-var(txn.client) src",
+    "http-request set-var(txn.client) src if is_trusted",
     // Each proxy appends its own client, so the client may have written all before the last untrusted entry.
     ...hops.map((hop) => {
       const read = hops.slice(0, hop - 1).map((it) => ` { ${entry(it)} -m found }`);
       return `http-request set-var(txn.client) ${entry(hop)} if is_hop${read.join("")}`;
     }),
+    "http-request set-var(txn.client,ifnotset) var(sess.address)",
     `http-request set-var(txn.scheme) req.hdr(x-forwarded-proto,-1),lower if ${hasScheme}`,
     "http-request set-var(txn.port) dst_port",
     `http-request set-var(txn.port) var(txn.scheme),length,sub(4),iif(443,80) if ${hasScheme}`,

@@ -5,7 +5,7 @@ import { Agent } from "node:http";
 import { connect } from "node:net";
 import { digestUsers } from "../../../agent/features/ingress/certificates/served-users.ts";
 import { declaredRoutes } from "../../../core/ingress/labels.ts";
-import { HEALTH_PATH, type RouteRules } from "../../../core/objects/ingress.ts";
+import { HEALTH_PATH, RESPONSE_HEADERS, type RouteRules } from "../../../core/objects/ingress.ts";
 import { ROUTES_MAP } from "../../../net/proxy/render.ts";
 import { RULES_MAP } from "../../../net/proxy/rules.ts";
 import { run, waitFor } from "../../../scripts/lab/command.ts";
@@ -161,6 +161,24 @@ describe.each(["stable", "newest"] as const)("HAProxy of Debian's %s release", (
         ).toHaveLength(count);
     }
     expect((await raw(proxy, "GET /")).head).not.toContain("strict-transport-security");
+  });
+
+  test("sets each header without the others, also for a route with other rules", async () => {
+    await using proxy = await start({});
+    const rulesOf = (name: string, at: number): RouteRules => ({
+      headers: { [name]: name },
+      ...(at % 2 === 1 && { stripsPrefix: true }),
+    });
+    const routes = RESPONSE_HEADERS.map((name, at) => ({
+      host: "a.test",
+      path: `/${name}`,
+      rules: rulesOf(name, at),
+    }));
+    await proxy.route(proxy.service("web", routes, [2]));
+    for (const name of RESPONSE_HEADERS) {
+      const { headers } = await proxy.call("a.test", `/${name}`, { headers: HTTPS });
+      expect(RESPONSE_HEADERS.flatMap((it) => headers[it] ?? [])).toEqual([name]);
+    }
   });
 
   test("admits only the listed ranges", async () => {
