@@ -74,6 +74,8 @@ export type AcmeAccount = {
   sealedKey: string;
   thumbprint: string;
   registration?: { url: string; settingsDigest: string };
+  /** By directory URL, the key ID of the binding with which the CA first registered the key. It is empty for none. */
+  boundKeyIds?: Record<string, string>;
   /** A failure that pauses all orders, such as an unreachable CA. */
   failure?: AcmeFailure;
 };

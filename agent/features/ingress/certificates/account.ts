@@ -4,6 +4,7 @@ import { ClusterError } from "../../../../core/errors.ts";
 import { SEAL_CONTEXTS } from "../../../../core/frozen.ts";
 import type { AcmeAccount } from "../../../../core/objects/certificate.ts";
 import type { AcmeSettings } from "../../../../core/objects/ingress.ts";
+import { ACME_EXTENSIONS_LEVEL, clusterLevel } from "../../../../core/store/levels.ts";
 import { type AcmeClient, AcmeError, createAcmeClient } from "./acme.ts";
 import type { Catalog } from "./catalog.ts";
 import { accountFailure, type Diagnosis, diagnose } from "./failure.ts";
@@ -82,6 +83,12 @@ export async function registerAccount(context: AcmeContext, account: AcmeAccount
     sealedKey: stored.sealedKey,
     thumbprint: stored.thumbprint,
     registration,
+    ...(clusterLevel(context.catalog) >= ACME_EXTENSIONS_LEVEL && {
+      boundKeyIds: {
+        [settings.directoryUrl]: settings.binding?.keyId ?? "",
+        ...stored.boundKeyIds,
+      },
+    }),
   }));
 }
 
@@ -92,10 +99,12 @@ export function pauseAccount(context: AcmeContext, diagnosis: Diagnosis): Promis
     const nowMs = context.nowMs();
     const { failure, registration, ...key } = account;
     const previous = failure && stillApplies(failure, settings, nowMs) ? failure : undefined;
-    const isRegistered = registration && diagnosis.kind !== "account-lost";
+    const isLost = diagnosis.kind === "account-lost";
+    const { [settings.directoryUrl]: _, ...others } = key.boundKeyIds ?? {};
     return {
       ...key,
-      ...(isRegistered ? { registration } : {}),
+      ...(registration && !isLost && { registration }),
+      ...(key.boundKeyIds && isLost && { boundKeyIds: others }),
       failure: accountFailure(diagnosis, { settings, nowMs, previous }),
     };
   });

@@ -34,10 +34,15 @@ export function withBinding(
   if (acme.binding?.keyId === keyId && key.equals(vault.open(context, acme.binding.sealedKey)))
     return settings;
   const { ingress, acmeAccount } = view.cluster() ?? {};
-  if (
-    ingress?.acme?.directoryUrl === acme.directoryUrl &&
-    acmeAccount?.registration?.settingsDigest === settingsDigestOf(ingress.acme)
-  ) {
+  // The account outlives the settings. Below feature level 4, only the digest of its last registration was stored.
+  const boundId = acmeAccount?.boundKeyIds?.[acme.directoryUrl];
+  const isRegistered = [acme, ingress?.acme].some(
+    (it) =>
+      it?.directoryUrl === acme.directoryUrl &&
+      acmeAccount?.registration?.settingsDigest === settingsDigestOf(it),
+  );
+  const isRestored = boundId === keyId && !acme.binding;
+  if ((isRegistered || boundId !== undefined) && !isRestored) {
     throw refusal(
       `Cannot change the external account binding: the cluster already has an account at ${acme.directoryUrl}, and a CA binds only new accounts. Leave the binding out, or pass the --acme-directory to which it belongs`,
     );

@@ -88,6 +88,34 @@ test("a binding belongs to one directory, and cannot change once it is registere
   expect(cluster().ingress?.acme?.binding).toBeUndefined();
 });
 
+test.each([
+  ["--no-acme", () => lab.call("PUT", PATH, { ACME: false })],
+  ["disabling ingress", () => lab.call("DELETE", PATH)],
+  ["another CA", () => enable({ Directory: "https://other.test/dir" })],
+])("after %s, only the account's own binding is accepted", async (_, forget) => {
+  await enable(BOUND);
+  const boundKeyIds = { [BOUND.Directory]: BOUND.EABKeyID };
+  lab.ports.put("cluster", {
+    ...cluster(),
+    acmeAccount: { sealedKey: "", thumbprint: "", boundKeyIds },
+  });
+  await forget();
+  expect(cluster().ingress?.acme?.binding).toBeUndefined();
+  expect((await enable({ ...BOUND, EABKeyID: "other" })).text).toContain("binds only new accounts");
+  expect((await enable(BOUND)).body).toMatchObject({ ACME: { HasEAB: true } });
+});
+
+test("after --no-acme, an account of an earlier release gets no binding", async () => {
+  await enable({ Directory: BOUND.Directory });
+  const registration = { url: "", settingsDigest: settingsDigestOf(cluster().ingress!.acme!) };
+  lab.ports.put("cluster", {
+    ...cluster(),
+    acmeAccount: { sealedKey: "", thumbprint: "", registration },
+  });
+  await lab.call("PUT", PATH, { ACME: false });
+  expect((await enable(BOUND)).text).toContain("binds only new accounts");
+});
+
 test("credentials are never returned, and follow a key rotation", async () => {
   const responses = [await enable(BOUND), await addZone()];
   for (const path of [PATH, `${PATH}/zones`, `${PATH}/certificates`, "/swarm", "/secrets"])

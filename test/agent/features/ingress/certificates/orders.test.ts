@@ -361,10 +361,20 @@ test("an account that the CA has lost is registered again", async () => {
     step === "new-order" ? problem(400, "accountDoesNotExist", "unknown") : undefined;
   start(HOST);
   await until("the failure", () => s.record(HOST)?.failure);
+  expect(s.view.cluster()?.acmeAccount?.boundKeyIds).toEqual({});
   ca.override = undefined;
   s.changeLeader(HOUR_MS);
   await untilState(HOST, "valid");
   expect(ca.steps.filter((step) => step === "account")).toHaveLength(2);
+});
+
+test.each([3, 4])("at level %d, a registration is recorded only if it may be", async (level) => {
+  s.commit([{ type: "update", table: "cluster", id: "cluster", set: { level } }]);
+  start();
+  await until("the account", () => s.view.cluster()?.acmeAccount?.registration);
+  expect(s.view.cluster()?.acmeAccount?.boundKeyIds).toEqual(
+    level === 4 ? { [ca.settings.directoryUrl]: "" } : undefined,
+  );
 });
 
 test.each<[string, Step, () => Response | Promise<Response>, string]>([
