@@ -2,6 +2,7 @@
 import { deploymentController } from "../features/deploy/supervisor.ts";
 import { certificateController } from "../features/ingress/certificates/leader.ts";
 import { notificationController } from "../features/monitoring/notifications/service.ts";
+import { standbyController } from "../features/volumes/standby/controller.ts";
 import { autolockController } from "../manager/autolock.ts";
 import type { Controller } from "../manager/controller.ts";
 import { levelController } from "../manager/level-controller.ts";
@@ -48,6 +49,16 @@ export function listControllers(
       drivers: operationDrivers(life, host, member, parts),
       // `--force-new-cluster` first cancels the operations, which may have ended without this manager.
       isHeld: () => member.identity.isForcePending === true,
+    }),
+    standbyController({
+      manager,
+      random,
+      nowMs,
+      monotonicMs: () => performance.now(),
+      connect: async (term) => {
+        const { connectNodes } = await import("./volume-moves.ts");
+        return connectNodes(host, member, term, (read) => manager.readLocal(read));
+      },
     }),
     deploymentController({ manager, tools: () => ({ random, vault, nowMs: nowMs() }) }),
     certificateController({ manager, vault, askProxy, engine, nowMs, random }),

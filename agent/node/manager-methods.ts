@@ -2,6 +2,7 @@
  * The handlers for `MANAGER_METHODS` in net/rpc/methods.ts. Other managers call them by RPC, and the leader's own API
  * routes call them directly.
  */
+import { standbyStatuses } from "../features/volumes/standby/controller.ts";
 import { fanOutHandlers } from "../manager/ask-nodes.ts";
 import type { Lifecycle } from "./lifecycle/context.ts";
 import { managerStatus, statusOf } from "./lifecycle/manager-status.ts";
@@ -17,6 +18,7 @@ export function managerMethods(
 ): ManagerMethods {
   return {
     "manager-status": async () => managerStatus(host, statusOf(life, host)),
+    standbys: async () => ({ standbys: standbyStatuses(manager) }),
     ...fanOutHandlers({
       selfId: member.identity.nodeId,
       local: queryHandlers(host, member),

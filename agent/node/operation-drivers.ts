@@ -25,7 +25,8 @@ export function operationDrivers(
       },
       parts.manager,
     ),
-    move: async (run) => (await import("./volume-moves.ts")).runMove(host, member, run),
+    move: async (run) =>
+      (await import("./volume-moves.ts")).runMove(host, member, run, life.random),
     ...backupDrivers(host, member, parts),
     removal: async (run) => {
       const { driveRemoval } = await import("../features/volumes/inventory/removal-driver.ts");

@@ -9,6 +9,8 @@ import { shutdownWaitMs } from "../objects/node-absence.ts";
 import { isTaskDead, isUnschedulable, type Task } from "../objects/task.ts";
 import { movesBeforeShutdown } from "../placement/host-shutdown.ts";
 import { shouldRun, slotsOf } from "../placement/slot.ts";
+import { switchesBeforeShutdown } from "../standby/plan.ts";
+import { standbySets } from "../standby/sets.ts";
 import type { ClusterView } from "../store/view.ts";
 import { isHeld, type Withdrawals } from "./withdrawal.ts";
 
@@ -23,11 +25,17 @@ export function shutdownProgress(
   const waitMs = node ? shutdownWaitMs(node) : 0;
   if (phase === undefined) return { services: [], waitMs };
   const byService = Map.groupBy(view.tasksByNode(nodeId), (task) => task.serviceId);
+  const switching = new Set(
+    standbySets(view, nodeId)
+      .filter((set) => switchesBeforeShutdown(view, set))
+      .flatMap(({ owners }) => owners.map(({ service }) => service.id)),
+  );
   const services = [...byService].flatMap(([serviceId, tasks]) => {
     // Tasks that have moved also finish draining in the first phase, because they may need the tasks that stay.
     const isPending =
       tasks.some((task) => isHeld(withdrawals, task.id)) ||
-      (phase === "moving" && isMoving(view, view.tasksByService(serviceId), nodeId));
+      (phase === "moving" &&
+        (switching.has(serviceId) || isMoving(view, view.tasksByService(serviceId), nodeId)));
     return isPending ? (view.service(serviceId)?.spec.Name ?? []) : [];
   });
   return { phase, services: services.sort().slice(0, SHUTDOWN_SERVICES_MAX), waitMs };

@@ -12,7 +12,7 @@ import { isStateful } from "../objects/stateful.ts";
 import { isTaskDead } from "../objects/task.ts";
 import { type Volume, volumeId } from "../objects/volume.ts";
 import { describeVolumes, newVolumeMove, unlistedDataProblem } from "../operations/move-request.ts";
-import { type SlotWithData, slotsWithDataOn } from "../operations/move-users.ts";
+import { type SlotWithData, slotsWithDataOn, standbyOf } from "../operations/move-users.ts";
 import { availabilityOf } from "../placement/availability.ts";
 import { shouldRun } from "../placement/slot.ts";
 import { desiredSlots } from "../placement/stateful.ts";
@@ -74,8 +74,15 @@ export function planRetirement(view: ClusterView, node: NodeObject, nowMs: UnixM
         const copy = view.volume(volumeId({ nodeId, name }));
         return !copy || copy.stale !== undefined;
       });
+    const standbyId = standbyOf(view, node.id, group.volumes)?.nodeId;
+    const onStandby = () => {
+      const checks = { hasRoom: ({ id }: NodeObject) => id === standbyId, veto };
+      const found = standbyId && placeTogether({ view, infos, nowMs }, group.slots, checks);
+      return typeof found === "object" ? found : undefined;
+    };
     const found =
       groupProblem(view, node, group) ??
+      onStandby() ??
       placeTogether({ view, infos, nowMs }, group.slots, { hasRoom, veto });
     if (typeof found !== "string") plan.moves.push({ ...group, targetId: found.id });
     else {

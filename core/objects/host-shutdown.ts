@@ -26,6 +26,12 @@ export function shutdownPhaseOf(
   return node?.description?.shutdown;
 }
 
+/** Reports whether the node is still connected, and waits for its tasks to move before its host shuts down. */
+export const isMovingOut = (node: {
+  status: { state: string };
+  description?: { shutdown?: ShutdownPhase };
+}) => node.status.state === "unknown" && shutdownPhaseOf(node) === "moving";
+
 /** The node's status message in each phase. */
 export const SHUTDOWN_MESSAGES: Record<ShutdownPhase, string> = {
   moving: "its host is shutting down: moving its tasks to other nodes",

@@ -4,7 +4,7 @@
  */
 import { showDuration } from "../text.ts";
 import { parseGoDurationMs } from "./go-duration.ts";
-import { dataBindPaths } from "./local-data.ts";
+import { dataBindPaths, localVolumeMounts } from "./local-data.ts";
 import type { Labels } from "./object-meta.ts";
 import type { ServiceSpec } from "./service.ts";
 import { isStateful, ON_NODE_REMOVAL_LABEL, REPLACE_AFTER_LABEL } from "./stateful.ts";
@@ -89,6 +89,9 @@ export function standbyLabelsProblem(spec: ServiceSpec): string | undefined {
   const [path] = dataBindPaths(TaskTemplate);
   if (path !== undefined)
     return `${prefix}: the host directory ${path} would have no standby copy: put that data in a volume, or make the mount read-only`;
+  const bound = localVolumeMounts(TaskTemplate).find(({ device }) => device !== undefined);
+  if (bound)
+    return `${prefix}: volume ${bound.name} mounts ${bound.device}, which would have no standby copy: use a volume without driver options`;
   const conflict =
     (labels[REPLACE_AFTER_LABEL] ?? "never") !== "never"
       ? REPLACE_AFTER_LABEL

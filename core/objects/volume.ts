@@ -36,6 +36,9 @@ export type VolumeUser = {
  */
 export type DataRef = { id: string; epoch: number };
 
+export const isSameData = (a: DataRef | undefined, b: DataRef | undefined) =>
+  a !== undefined && a.id === b?.id && a.epoch === b.epoch;
+
 /** The file that a node keeps next to a volume's data. It is deleted, lost and rolled back together with the volume. */
 export type Marker = {
   /** Identifies this volume on this disk. */

@@ -40,6 +40,8 @@ type Move = {
   newId: string;
   /** The markers that the target has written since the last pass, by volume name. */
   stamps?: ReadonlyMap<string, MarkerRef>;
+  /** The subvolume of the target's pool that has the volumes. */
+  poolGroup?: string | undefined;
 };
 
 /**
@@ -50,7 +52,7 @@ type Move = {
  */
 export function handOver(
   view: ClusterView,
-  { sourceId, target, names, newId, stamps }: Move,
+  { sourceId, target, names, newId, stamps, poolGroup }: Move,
 ): StoreAction[] {
   const movedTo = target.description?.Hostname ?? target.id;
   const edits = editVolumes(view);
@@ -64,6 +66,7 @@ export function handOver(
       loss: undefined,
       isAbsent: undefined,
       isUnlisted: undefined,
+      ...(poolGroup && { poolGroup }),
     });
     if (!old) continue;
     if (old.loss) throw refusal(lossText(old));
@@ -73,7 +76,7 @@ export function handOver(
       );
     }
     const { users, stack = edits.get(copy)?.stack, lastBackup, repository, repositoryId } = old;
-    edits.set(old, { stale: { reason: "moved", movedTo } });
+    edits.set(old, { stale: { reason: "moved", movedTo }, standby: undefined });
     edits.set(copy, {
       users,
       stack,

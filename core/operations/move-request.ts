@@ -1,16 +1,17 @@
 /** Decides whether volumes can move to another node, and builds the operation that moves them. */
-import { unlistedPathsOf } from "../placement/data-places.ts";
+import { unlistedPathsOf, userKey } from "../placement/data-places.ts";
 import { ClusterError } from "../errors.ts";
 import type { NodeId, UnixMs } from "../ids.ts";
-import { isContinuedBy } from "../inventory/usage.ts";
+import { currentUsers, isContinuedBy } from "../inventory/usage.ts";
 import { dataBindPaths, imageVolumePaths } from "../objects/local-data.ts";
+import { isMovingOut } from "../objects/host-shutdown.ts";
 import type { NodeObject } from "../objects/node.ts";
 import { volumeLock } from "../objects/operation.ts";
 import { activeSpecsOf, replicasOf } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import type { Task } from "../objects/task.ts";
 import { MOVE_VOLUMES_MAX } from "../objects/volume-move.ts";
-import { isScrap, type Volume, volumeId } from "../objects/volume.ts";
+import { isScrap, type Volume, volumeId, type VolumeUser } from "../objects/volume.ts";
 import { FILTERS, requirementsOf } from "../placement/filters.ts";
 import { occupy } from "../placement/node-info.ts";
 import { nameOf } from "../scheduler/home.ts";
@@ -22,8 +23,8 @@ import type { ClusterView } from "../store/view.ts";
 import { nounFor } from "../text.ts";
 import { lossText } from "../volumes/loss.ts";
 import { nextVolumesOf, pausedUpdateProblem } from "../orchestrator/slot-version.ts";
-import { nextTaskOf, volumesOf } from "../volumes/task-volumes.ts";
-import { type SlotWithData, usersOfVolumes, volumesMovingWith } from "./move-users.ts";
+import { nextTaskOf, volumesOf, writersOf } from "../volumes/task-volumes.ts";
+import { type SlotWithData, standbyOf, usersOfVolumes, volumesMovingWith } from "./move-users.ts";
 
 export { volumesMovingWith };
 
@@ -47,44 +48,63 @@ const isAboutVolumes = (filterName: string) => filterName === "volume";
  * @throws {ClusterError} if the move is impossible or not allowed.
  */
 export function newVolumeMove(view: ClusterView, request: MoveRequest): Draft<"operation"> {
-  const { id, sourceId, targetId, nowMs, by, stacks } = request;
+  const { id, sourceId, targetId, nowMs } = request;
   requireLevel(view, VOLUMES_LEVEL, "volume moves");
   const [source, target] = [requireNode(view, sourceId), requireNode(view, targetId)];
   const volumes = volumesMovingWith(view, sourceId, request.names);
   const users = usersOfVolumes(view, sourceId, volumes);
-  const owners = [
-    ...volumes.map((name) => view.volume(volumeId({ nodeId: sourceId, name }))?.stack),
-    ...users.map(({ service }) => service.spec.Labels?.[STACK_LABEL]),
-  ];
   // This check comes first, because the other errors name volumes and services.
-  if (stacks && !owners.every((owner) => owner !== undefined && stacks.includes(owner))) {
-    throw new ClusterError(
-      "forbidden",
-      `cannot move ${describeVolumes(request.names)}: the move includes a volume or service outside your stacks. Ask an administrator to move it`,
-    );
-  }
+  const owner = ownerOf(view, request, volumes);
+  const assigned = standbyOf(view, sourceId, volumes);
+  const standby = assigned?.nodeId === targetId ? { id: assigned.id } : undefined;
   const title = `move ${describeVolumes(volumes)} from ${nameOf(source)} to ${nameOf(target)}`;
   const problem =
-    nodesProblem(source, target) ??
-    firstProblem(volumes, (name) => copyProblem(view, { source, target, name, users })) ??
+    nodesProblem(source, target, standby !== undefined) ??
+    firstProblem(
+      volumes,
+      (name) =>
+        sourceProblem(view, source, name, users) ??
+        (standby ? obstacleProblem : overwriteProblem)(view, { source, target, name }),
+    ) ??
     usersProblem(view, { source, target, volumes, nowMs });
   if (problem !== undefined) {
     throw new ClusterError("failed-precondition", `cannot ${title}: ${problem}`);
   }
-  const [stack] = owners;
-  const hasStack = stack !== undefined && (stacks || owners.every((owner) => owner === stack));
   const copiesOn = (nodeId: NodeId) => volumes.map((name) => ({ nodeId, name }));
   return {
     id,
-    details: { kind: "move", sourceId, targetId, volumes },
+    details: { kind: "move", sourceId, targetId, volumes, ...(standby && { standby }) },
     title,
     state: "running",
     message: "Checking both nodes",
-    ...(hasStack ? { stack } : {}),
-    ...(by === undefined ? {} : { by }),
+    ...owner,
     locks: [...copiesOn(sourceId), ...copiesOn(targetId)].map(volumeLock),
     fenced: copiesOn(targetId),
   };
+}
+
+/**
+ * Returns the fields that say whose operation on these volumes it is.
+ * @throws {ClusterError} if the user is restricted to other stacks.
+ */
+export function ownerOf(
+  view: ClusterView,
+  { sourceId, names, by, stacks }: Pick<MoveRequest, "sourceId" | "names" | "by" | "stacks">,
+  volumes: readonly string[],
+): { stack?: string; by?: string } {
+  const owners = [
+    ...volumes.map((name) => view.volume(volumeId({ nodeId: sourceId, name }))?.stack),
+    ...usersOfVolumes(view, sourceId, volumes).map((it) => it.service.spec.Labels?.[STACK_LABEL]),
+  ];
+  if (stacks && !owners.every((owner) => owner !== undefined && stacks.includes(owner))) {
+    throw new ClusterError(
+      "forbidden",
+      `cannot move ${describeVolumes(names)}: the move includes a volume or service outside your stacks. Ask an administrator to move it`,
+    );
+  }
+  const [stack] = owners;
+  const hasStack = stack !== undefined && (stacks || owners.every((owner) => owner === stack));
+  return { ...(hasStack ? { stack } : {}), ...(by === undefined ? {} : { by }) };
 }
 
 /** Returns "volume a" or "volumes a, b". */
@@ -110,14 +130,24 @@ export function usersProblem(
   }
   const users = usersOfVolumes(view, source.id, volumes);
   return (
-    firstProblem(users, (user) => mountProblem(user, source, target)) ??
-    firstProblem(users, (user) => unlistedDataProblem(view, user)) ??
-    firstProblem(users, (user) => updateProblem(view, user, source)) ??
+    leavingProblem(view, { users, source, target }) ??
     pausedUpdateProblem(
       view,
       volumes.map((name) => ({ nodeId: source.id, name })),
     ) ??
     placementProblem(view, { users, source, target, nowMs })
+  );
+}
+
+/** Returns why one of the slots would not find all of its data on the target. */
+export function leavingProblem(
+  view: ClusterView,
+  { users, source, target }: { users: SlotWithData[]; source: NodeObject; target: NodeObject },
+): string | undefined {
+  return (
+    firstProblem(users, (user) => mountProblem(user, source, target)) ??
+    firstProblem(users, (user) => unlistedDataProblem(view, user)) ??
+    firstProblem(users, (user) => updateProblem(view, user, source))
   );
 }
 
@@ -134,10 +164,16 @@ function requireNode(view: ClusterView, id: NodeId): NodeObject {
   throw new ClusterError("not-found", `node ${id} not found`);
 }
 
-function nodesProblem(source: NodeObject, target: NodeObject): string | undefined {
+function nodesProblem(
+  source: NodeObject,
+  target: NodeObject,
+  isSwitch: boolean,
+): string | undefined {
   if (source.id === target.id) return `the data is already on ${nameOf(target)}`;
   return firstProblem([source, target], (node) => {
-    if (node.status.state !== "ready") {
+    // A host that is shutting down waits for a switch.
+    const isLeaving = isSwitch && node === source && isMovingOut(node);
+    if (node.status.state !== "ready" && !isLeaving) {
       return `node ${nameOf(node)} is ${node.status.state}, and both nodes must be ready`;
     }
     if (nodeLevel(node) >= VOLUMES_LEVEL) return undefined;
@@ -145,11 +181,12 @@ function nodesProblem(source: NodeObject, target: NodeObject): string | undefine
   });
 }
 
-function copyProblem(
+function sourceProblem(
   view: ClusterView,
-  move: { source: NodeObject; target: NodeObject; name: string; users: SlotWithData[] },
+  source: NodeObject,
+  name: string,
+  users: SlotWithData[],
 ): string | undefined {
-  const { source, target, name, users } = move;
   const current = view.volume(volumeId({ nodeId: source.id, name }));
   // A running task's volume may not have been reported yet.
   if (!current && !users.some(({ volumes }) => volumes.includes(name))) {
@@ -160,7 +197,34 @@ function copyProblem(
     const why = stale.reason === "moved" ? `has moved to ${stale.movedTo}` : `is ${stale.reason}`;
     return `the copy of ${name} on ${nameOf(source)} is stale, because its data ${why}`;
   }
-  if (current?.loss) return lossText(current);
+  return current?.loss && lossText(current);
+}
+
+type Copying = { source: NodeObject; target: NodeObject; name: string };
+
+/**
+ * A promotion sets the target's volume of the same name aside, which must not take it away from a slot. The exception
+ * are those in `displaced`, which have come there because the source failed.
+ */
+export function obstacleProblem(
+  view: ClusterView,
+  { target, name, displaced = [] }: Copying & { displaced?: readonly VolumeUser[] },
+): string | undefined {
+  const copy = { nodeId: target.id, name };
+  const existing = view.volume(volumeId(copy));
+  const users = existing && !existing.stale ? currentUsers(view, existing) : [];
+  const user = [...users.filter(({ hasLeft }) => !hasLeft), ...writersOf(view, copy)].find(
+    (it) => !displaced.some((other) => userKey(other) === userKey(it)),
+  );
+  if (user) return `${user.serviceName} uses another volume named ${name} on ${nameOf(target)}`;
+  return existing?.hasDevice && occupiedMessage(name, target);
+}
+
+function overwriteProblem(
+  view: ClusterView,
+  { source, target, name }: Copying,
+): string | undefined {
+  const current = view.volume(volumeId({ nodeId: source.id, name }));
   const existing = view.volume(volumeId({ nodeId: target.id, name }));
   if (!existing || isScrap(existing)) return undefined;
   const isSpare = current && isContinuedBy(view, existing, current);
@@ -236,7 +300,8 @@ function mountProblem(
   return `a volume name of service ${Name} depends on the node or the task ID, so its next task would not find the data`;
 }
 
-function placementProblem(
+/** Returns why the target cannot run the slots. */
+export function placementProblem(
   view: ClusterView,
   move: { users: SlotWithData[]; source: NodeObject; target: NodeObject; nowMs: UnixMs },
 ): string | undefined {

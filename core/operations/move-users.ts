@@ -3,7 +3,7 @@ import type { NodeId } from "../ids.ts";
 import type { Service } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
 import { isTaskDead, type Task } from "../objects/task.ts";
-import { volumeId } from "../objects/volume.ts";
+import { isSameData, type StandbyRef, volumeId } from "../objects/volume.ts";
 import type { ClusterView } from "../store/view.ts";
 import { nextVolumesOf } from "../orchestrator/slot-version.ts";
 import { volumesOf } from "../volumes/task-volumes.ts";
@@ -73,4 +73,18 @@ export function volumesMovingWith(
     }
   }
   return [...moving].sort();
+}
+
+/** Returns the assignment of a standby that all of these volumes have for their current data. */
+export function standbyOf(
+  view: Pick<ClusterView, "volume">,
+  nodeId: NodeId,
+  names: readonly string[],
+): StandbyRef | undefined {
+  const [first, ...others] = names.map((name) => {
+    const { standby, data } = view.volume(volumeId({ nodeId, name })) ?? {};
+    return standby && isSameData(standby.data, data) ? standby : undefined;
+  });
+  const isShared = first && others.every((it) => it?.id === first.id);
+  return isShared ? { id: first.id, nodeId: first.nodeId } : undefined;
 }

@@ -2,6 +2,7 @@
  * Declares every RPC between nodes: its name, the role that may call it, and its schema. The TypeScript types are
  * derived from these declarations. Released versions use the names and fields, so never change them.
  */
+import type { StandbyStatus } from "../../core/standby/status.ts";
 import { z } from "zod";
 import type { EndpointEntry } from "../../core/dispatcher/assignment.ts";
 import type { NodeId, RaftIndex } from "../../core/ids.ts";
@@ -100,6 +101,8 @@ const MANAGER_METHODS = {
    * method.
    */
   "manager-status": { role: "manager", params: nothing, result: returns<ManagerStatus>() },
+  /** Returns the state of the standby copies, which only the leader knows. It needs feature level 4. */
+  standbys: { role: "manager", params: nothing, result: returns<{ standbys: StandbyStatus[] }>() },
 } satisfies Record<string, MethodDeclaration & { role: "manager" }>;
 
 /** Methods of the cluster protocol. Each handler lives with the component that owns the state. */

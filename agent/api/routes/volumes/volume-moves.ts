@@ -1,14 +1,28 @@
 /** Routes that start a move of volumes to another node. The operation routes report its progress. */
 import type { Context } from "hono";
 import { z } from "zod";
+import { assert } from "../../../../core/assert.ts";
 import { ClusterError, invalid, refusal } from "../../../../core/errors.ts";
 import { type NodeId, newId } from "../../../../core/ids.ts";
-import { isStateful, STATEFUL_LABEL } from "../../../../core/objects/stateful.ts";
-import { newVolumeMove, unlistedDataProblem } from "../../../../core/operations/move-request.ts";
-import { slotsWithDataOn, usersOfVolumes } from "../../../../core/operations/move-users.ts";
+import { replicasOf } from "../../../../core/objects/service.ts";
+import { STANDBY_INTERVAL_LABEL, standbyPolicyOf } from "../../../../core/objects/standby-copy.ts";
+import { isSlotStopped, isStateful, STATEFUL_LABEL } from "../../../../core/objects/stateful.ts";
+import {
+  type MoveRequest,
+  newVolumeMove,
+  unlistedDataProblem,
+} from "../../../../core/operations/move-request.ts";
+import {
+  type SlotWithData,
+  slotsWithDataOn,
+  usersOfVolumes,
+} from "../../../../core/operations/move-users.ts";
 import { shouldRun } from "../../../../core/placement/slot.ts";
 import { pinnedNodeOf } from "../../../../core/placement/stateful.ts";
 import { moveCommand } from "../../../../core/scheduler/home.ts";
+import { hasReturned, newFailover } from "../../../../core/standby/failover.ts";
+import { ownersText, type StandbySet, standbySets } from "../../../../core/standby/sets.ts";
+import type { Draft } from "../../../../core/store/action.ts";
 import { requireLevel, VOLUMES_LEVEL } from "../../../../core/store/levels.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { readBody } from "../../../specs/request/body.ts";
@@ -30,11 +44,16 @@ export type StartedMove = {
 
 const slotMoveSchema = z.strictObject({ Node: z.string().min(1) });
 const volumeMoveSchema = slotMoveSchema.extend({ From: z.string().min(1).optional() });
+const failoverSchema = z.strictObject({
+  Force: z.boolean().optional(),
+  NoSync: z.boolean().optional(),
+});
 const RESPONSES = {
   201: "The move has started. ID names its operation",
   400: "The move is impossible, or another operation uses one of the volumes; the message says why",
 };
 
+type SlotRef = { ref: string; slotText: string; nowMs: number };
 type Subject = { sourceId: NodeId; names: string[] };
 
 export const VOLUME_MOVE_ROUTES = [
@@ -89,30 +108,99 @@ export const VOLUME_MOVE_ROUTES = [
       );
     },
   }),
+
+  route({
+    method: "POST",
+    path: "/shoal/v1/services/:id/slots/:slot/failover",
+    role: "steer",
+    scope: "object",
+    openapi: {
+      operationId: "failOverSlot",
+      summary: "Promote the standby copy of a slot, with its latest writes if its node is ready",
+      params: { slot: { schema: { type: "integer" } } },
+      requestBody: {
+        required: true,
+        ...json(
+          "Force: also promote a copy that is too old, or whose task holds no lease. NoSync: send nothing from a node that is ready",
+          {
+            type: "object",
+            properties: { Force: { type: "boolean" }, NoSync: { type: "boolean" } },
+          },
+        ),
+      },
+      responses: { ...RESPONSES, 404: "No such service or slot" },
+    },
+    handler: async (c, context) => {
+      const { Force = false, NoSync = false } = await readBody(c, failoverSchema);
+      const { id: ref, slot: slotText } = c.req.param();
+      if (NoSync && !Force)
+        throw invalid("--no-sync gives up the writes since the last pass: add --force");
+      return startOperation(c, context, (view, request) => {
+        const set = findStandbySet(view, { ref, slotText, nowMs: request.nowMs });
+        const { sourceId, names, standby } = set;
+        if (standby && !NoSync && hasReturned(view, set))
+          return newVolumeMove(view, { ...request, sourceId, targetId: standby.nodeId, names });
+        if (standby)
+          return newFailover(view, set, { ...request, isForced: Force, skipsPass: NoSync });
+        throw refusal(`${ownersText(set)} has no standby copy; "shoal volume ls" shows why`);
+      });
+    },
+  }),
 ];
 
-async function startMove(
+function findStandbySet(view: ClusterView, subject: SlotRef): StandbySet {
+  const { spec } = findScopedService(view, subject.ref);
+  if (!standbyPolicyOf(spec.Labels))
+    throw invalid(
+      `service ${spec.Name} has no standby copies: it lacks the label ${STANDBY_INTERVAL_LABEL}`,
+    );
+  const { sourceId, names } = findSlotVolumes(view, subject);
+  const set = standbySets(view, sourceId).find((it) =>
+    names.some((name) => it.names.includes(name)),
+  );
+  if (!set) throw refusal(`slot ${subject.slotText} of ${spec.Name} has no data yet`);
+  return set;
+}
+
+function startMove(
   c: Context,
   context: ApiContext,
   targetRef: string,
   findSubject: (view: ClusterView) => Subject,
 ): Promise<Response> {
-  const { deps } = context;
-  const caller = currentCaller();
-  const { object, started } = await deps.read((view) => {
+  return startOperation(c, context, (view, request) => {
     const subject = findSubject(view);
-    const targetId = findPresentNode(view, targetRef).id;
-    const object = newVolumeMove(view, {
+    return newVolumeMove(view, {
+      ...request,
       ...subject,
-      id: newId(deps.random),
-      targetId,
-      nowMs: deps.nowMs(),
-      by: caller?.name,
-      stacks: caller?.stacks,
+      targetId: findPresentNode(view, targetRef).id,
     });
-    const Volumes = object.fenced.map(({ name }) => name);
-    const Slots = usersOfVolumes(view, subject.sourceId, Volumes)
-      .filter(({ service, slot }) => !service.jobStatus && isRunning(view, service.id, slot))
+  });
+}
+
+async function startOperation(
+  c: Context,
+  context: ApiContext,
+  build: (
+    view: ClusterView,
+    request: Pick<MoveRequest, "id" | "nowMs" | "by" | "stacks">,
+  ) => Draft<"operation">,
+): Promise<Response> {
+  const { deps } = context;
+  const { name: by, stacks } = currentCaller() ?? {};
+  const { object, started } = await deps.read((view) => {
+    const object = build(view, { id: newId(deps.random), nowMs: deps.nowMs(), by, stacks });
+    assert(object.details.kind === "move", "the operation is not a move");
+    const { sourceId, targetId, volumes: Volumes, standby } = object.details;
+    // A slot whose node is down or drained is not running, and the user still wants to know when it is.
+    const isAwaited = ({ service, slot }: SlotWithData) =>
+      isRunning(view, service.id, slot) ||
+      (standby &&
+        service.slots?.[slot] &&
+        !isSlotStopped(service, slot) &&
+        slot <= (replicasOf(service.spec) ?? 0));
+    const Slots = usersOfVolumes(view, sourceId, Volumes)
+      .filter((user) => !user.service.jobStatus && isAwaited(user))
       .map(({ service, slot }) => ({ ServiceID: service.id, Name: service.spec.Name, Slot: slot }));
     const started: StartedMove = { ID: object.id, TargetID: targetId, Volumes, Slots };
     return { object, started };
@@ -146,10 +234,7 @@ function findVolume(view: ClusterView, name: string, from: string | undefined): 
   throw new ClusterError("not-found", `volume ${name} not found${where}; see "shoal volume ls"`);
 }
 
-function findSlotVolumes(
-  view: ClusterView,
-  { ref, slotText, nowMs }: { ref: string; slotText: string; nowMs: number },
-): Subject {
+function findSlotVolumes(view: ClusterView, { ref, slotText, nowMs }: SlotRef): Subject {
   const service = findScopedService(view, ref);
   const { Name } = service.spec;
   if (!isStateful(service.spec)) {

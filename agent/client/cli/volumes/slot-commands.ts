@@ -50,6 +50,30 @@ export function addSlotCommands(program: Command): void {
           await moveSlot(api, service, slot, flags);
         }),
     );
+  withEndpoint(slots.command("failover"))
+    .description(
+      "Run a slot on its standby copy; if the slot's node is ready, its latest writes are sent first",
+    )
+    .argument("<service>")
+    .argument("<slot>", "Slot number")
+    .option(
+      "--force",
+      "Also promote a copy that is too old, or whose task holds no lease; power that task's host off first",
+    )
+    .option("--no-sync", "With --force, send nothing from the slot's node even if it is ready")
+    .option("--detach", "Print the operation's ID instead of waiting for it")
+    .action(
+      (
+        ref: string,
+        slot: string,
+        flags: { force?: boolean; sync: boolean; detach?: boolean },
+        command: Command,
+      ) =>
+        runWithClient(command, "changes", async (api) => {
+          const { failOverSlot } = await import("./volume-moves.ts");
+          await failOverSlot(api, await fullNameOf(api, ref), slot, flags);
+        }),
+    );
   withEndpoint(slots.command("stop"))
     .description(
       "Stop one slot until it is started again; it keeps its node, volumes and addresses",

@@ -1,4 +1,4 @@
-/** `shoal volume move` and `shoal slots move --with-data`. */
+/** `shoal volume move`, `shoal slots move --with-data` and `shoal slots failover`. */
 import { ClusterError } from "../../../../core/errors.ts";
 import { waitUntil } from "../../../../net/wait.ts";
 import type { StartedMove } from "../../../api/routes/volumes/volume-moves.ts";
@@ -31,6 +31,16 @@ export async function moveSlotWithData(
   if (problem !== undefined) throw new ClusterError("invalid-argument", problem);
   const path = `/shoal/v1/services/${encodeURIComponent(service)}/slots/${encodeURIComponent(slot)}/move`;
   await move(api, path, { Node: flags.node }, flags);
+}
+
+export async function failOverSlot(
+  api: ApiClient,
+  service: string,
+  slot: string,
+  flags: { force?: boolean; sync: boolean; detach?: boolean },
+): Promise<void> {
+  const path = `/shoal/v1/services/${encodeURIComponent(service)}/slots/${encodeURIComponent(slot)}/failover`;
+  await move(api, path, { Force: flags.force, NoSync: !flags.sync }, flags);
 }
 
 function flagProblem(flags: Parameters<typeof moveSlotWithData>[3]): string | undefined {

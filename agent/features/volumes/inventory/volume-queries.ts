@@ -92,7 +92,11 @@ async function hasSwappedTask(
   return false;
 }
 
-async function removeVolume(engine: Engine, name: string, isSpare: boolean): Promise<Removal> {
+export async function removeVolume(
+  engine: Engine,
+  name: string,
+  isSpare: boolean,
+): Promise<Removal> {
   const containers = await listVolumeContainers(engine);
   const users = containers.filter(({ volumes }) => volumes.includes(name));
   const isInUse = users.some(({ isTask, state }) => !isTask || !STOPPED_STATES.has(state));

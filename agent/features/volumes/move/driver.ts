@@ -6,6 +6,7 @@ import { ClusterError, refusal } from "../../../../core/errors.ts";
 import type { NodeId, UnixMs } from "../../../../core/ids.ts";
 import type { NodeObject } from "../../../../core/objects/node.ts";
 import { STACK_LABEL } from "../../../../core/objects/stack.ts";
+import { standbyPolicyOf } from "../../../../core/objects/standby-copy.ts";
 import { type Task, taskStateAtLeast } from "../../../../core/objects/task.ts";
 import type { MoveDetails } from "../../../../core/objects/volume-move.ts";
 import { type MarkerRef, type Volume, volumeId } from "../../../../core/objects/volume.ts";
@@ -24,15 +25,15 @@ import type { CopyOptions, MoveNodes } from "./nodes.ts";
 import { type InspectedVolume, preflightProblem } from "./preflight.ts";
 
 /** How long a failing step is retried while the tasks still run. It allows for the reboot of a host. */
-const RUNNING_RETRY_MS = 10 * 60_000;
+export const RUNNING_RETRY_MS = 10 * 60_000;
 /** How long a failing step is retried while the tasks are stopped. It allows for the restart of an agent. */
-const STOPPED_RETRY_MS = 60_000;
+export const STOPPED_RETRY_MS = 60_000;
 /** The time limit for the final pass, unless twice the duration of the first pass is longer. */
 const FINAL_PASS_MS = 10 * 60_000;
 
 export type MoveDeps = { nodes: MoveNodes; nowMs: () => UnixMs };
 type Move = MoveDeps & { run: MoveRun };
-type Cutover = NonNullable<MoveDetails["cutover"]>;
+export type Cutover = NonNullable<MoveDetails["cutover"]>;
 
 /** Advances a move from its stored state until it has ended. */
 export async function driveMove(run: MoveRun, deps: MoveDeps): Promise<void> {
@@ -73,13 +74,7 @@ async function copyWhileRunning(move: Move): Promise<Cutover> {
     inspect(move, signal),
   );
   const to = hostOf(run, targetId);
-  const users = run.read((view) => usersOfVolumes(view, sourceId, volumes));
-  for (const service of new Set(users.map((user) => user.service))) {
-    const image = service.spec.TaskTemplate.ContainerSpec;
-    await runStep(run, nowMs, step(`Preparing the image of ${service.spec.Name} on ${to}`), (at) =>
-      nodes.pull(targetId, image, at.signal),
-    );
-  }
+  await pullImages(move);
   const startedAtMs = nowMs();
   const copiedAtMs: UnixMs[] = [];
   for (const volume of inspected) {
@@ -97,7 +92,7 @@ async function copyWhileRunning(move: Move): Promise<Cutover> {
     }));
     const atMs = await runStep(run, nowMs, step(message), async ({ signal, progress }) => {
       run.read((view) => nodesOf(view, run.operation.details));
-      await nodes.create({ nodeId: targetId, name }, onSource.volume?.labels ?? {}, signal);
+      await nodes.create(targetCopy(run, name), onSource.volume?.labels ?? {}, signal);
       const onBytes = (count: number) => {
         progress.doneBytes += count;
       };
@@ -108,6 +103,29 @@ async function copyWhileRunning(move: Move): Promise<Cutover> {
     });
     copiedAtMs.push(atMs);
   }
+  return stopTasks(move, { startedAtMs, copiedAtMs }, (view, details) =>
+    requireUsersCanFollow(view, details, nowMs()),
+  );
+}
+
+export async function pullImages({ run, nodes, nowMs }: Move): Promise<void> {
+  const { sourceId, targetId, volumes } = run.operation.details;
+  const users = run.read((view) => usersOfVolumes(view, sourceId, volumes));
+  for (const { spec } of new Set(users.map((user) => user.service))) {
+    const message = `Preparing the image of ${spec.Name} on ${hostOf(run, targetId)}`;
+    await runStep(run, nowMs, { message, retryMs: RUNNING_RETRY_MS }, ({ signal }) =>
+      nodes.pull(targetId, spec.TaskTemplate.ContainerSpec, signal),
+    );
+  }
+}
+
+/** Fences the source after a first pass that began at `startedAtMs`, unless `check` throws. */
+export async function stopTasks(
+  { run, nowMs }: Omit<Move, "nodes">,
+  { startedAtMs, copiedAtMs }: { startedAtMs: UnixMs; copiedAtMs: UnixMs[] },
+  check: (view: ClusterView, details: MoveDetails) => void,
+): Promise<Cutover> {
+  const { sourceId, volumes } = run.operation.details;
   const finalPassMs = Math.max(FINAL_PASS_MS, 2 * (nowMs() - startedAtMs));
   await awaitJobs(
     run,
@@ -119,7 +137,7 @@ async function copyWhileRunning(move: Move): Promise<Cutover> {
   // After a restart, the target needs a moment to become ready. The source need not be: its tasks are awaited next.
   await awaitTarget(run, RUNNING_RETRY_MS);
   await run.commit((view, { details, fenced }) => {
-    requireUsersCanFollow(view, details, nowMs());
+    check(view, details);
     return {
       message: `Stopping the tasks on ${hostnameOf(view, sourceId)}`,
       details: { ...details, cutover },
@@ -141,6 +159,16 @@ function markersOf(run: MoveRun, name: string): Pick<CopyOptions, "marker" | "ta
   return { marker: source?.marker, ...(known && { target: known }) };
 }
 
+function targetCopy({ operation, read }: MoveRun, name: string) {
+  const { sourceId, targetId: nodeId, volumes } = operation.details;
+  const isForPool = read(
+    (view) =>
+      view.node(nodeId)?.hasPool &&
+      usersOfVolumes(view, sourceId, volumes).some((it) => standbyPolicyOf(it.service.spec.Labels)),
+  );
+  return { nodeId, name, ...(isForPool && { poolGroup: operation.id }) };
+}
+
 const otherDataError = ({ name, hostname }: Volume) =>
   refusal(`volume ${name} on ${hostname} now has other data, which a move never overwrites`);
 
@@ -152,7 +180,8 @@ const isMovedAway = ({ run }: Move, name: string) =>
 async function inspectTarget(move: Move, name: string, signal: AbortSignal) {
   const { targetId: nodeId } = move.run.operation.details;
   const isMoved = isMovedAway(move, name);
-  const facts = await move.nodes.inspect({ nodeId, name, ...(isMoved && { isMoved }) }, signal);
+  const copy = { ...targetCopy(move.run, name), ...(isMoved && { isMoved }) };
+  const facts = await move.nodes.inspect(copy, signal);
   if (!facts.volume?.hasLateWrites) return facts;
   const host = hostOf(move.run, nodeId);
   throw refusal(
@@ -217,18 +246,13 @@ async function finish(move: Move, cutover: Cutover, isResumed: boolean): Promise
     retryMs: STOPPED_RETRY_MS,
     deadlineMs,
   };
-  const awaitStop = async () => {
-    const isStopped = (view: ClusterView) => writersOn(view, details).length === 0;
-    if (!(await run.until(isStopped, deadlineMs - nowMs()))) throw overdueError();
-  };
   // An interrupted final pass may have left files whose times are set but whose contents never reached the disk.
   let isInterrupted = isResumed;
-  await awaitStop();
+  await awaitStop(move, cutover);
   await runStep(run, nowMs, step, async ({ signal, progress }) => {
     const wasInterrupted = isInterrupted;
     isInterrupted = true;
-    await awaitStop();
-    const stoppedIds = run.read((view) => assignedTaskIds(view, details));
+    const requireStillStopped = await awaitStop(move, cutover);
     const onBytes = (count: number) => {
       progress.doneBytes += count;
     };
@@ -248,11 +272,8 @@ async function finish(move: Move, cutover: Cutover, isResumed: boolean): Promise
       throw refusal(message);
     }
     await awaitTarget(run, STOPPED_RETRY_MS);
-    await run.commit((view, { isCancelled }) => {
-      if (isCancelled) throw refusal("cancelled by a user");
-      if (assignedTaskIds(view, details).some((id) => !stoppedIds.includes(id))) {
-        throw new ClusterError("busy", `a task was assigned to ${from} during the final pass`);
-      }
+    await run.commit((view, operation) => {
+      requireStillStopped(view, operation);
       requireUsersCanFollow(view, details, nowMs());
       return {
         state: "done",
@@ -269,6 +290,20 @@ async function finish(move: Move, cutover: Cutover, isResumed: boolean): Promise
   });
 }
 
+/** Waits for the source's tasks to stop. Returns a check for the commit that ends the move. */
+export async function awaitStop({ run, nowMs }: Omit<Move, "nodes">, { deadlineMs }: Cutover) {
+  const { details } = run.operation;
+  const isStopped = (view: ClusterView) => writersOn(view, details).length === 0;
+  if (!(await run.until(isStopped, deadlineMs - nowMs()))) throw overdueError();
+  const stoppedIds = run.read((view) => assignedTaskIds(view, details));
+  return (view: ClusterView, { isCancelled }: MoveRun["operation"]) => {
+    if (isCancelled) throw refusal("cancelled by a user");
+    if (assignedTaskIds(view, details).every((id) => stoppedIds.includes(id))) return;
+    const from = hostnameOf(view, details.sourceId);
+    throw new ClusterError("busy", `a task was assigned to ${from} during the final pass`);
+  };
+}
+
 /** Waits until `shoal.max-unavailable` allows the volumes' tasks to stop. */
 async function awaitAvailability(run: MoveRun): Promise<void> {
   const { sourceId, volumes } = run.operation.details;
@@ -283,12 +318,16 @@ async function awaitAvailability(run: MoveRun): Promise<void> {
   throw refusal(`timed out ${wait}`);
 }
 
-async function awaitTarget(run: MoveRun, timeoutMs: number): Promise<void> {
+export async function awaitTarget(run: MoveRun, timeoutMs: number): Promise<void> {
   const { details } = run.operation;
   await run.until((view) => nodesOf(view, details).target.status.state === "ready", timeoutMs);
 }
 
-function requireUsersCanFollow(view: ClusterView, details: MoveDetails, nowMs: UnixMs): void {
+export function requireUsersCanFollow(
+  view: ClusterView,
+  details: MoveDetails,
+  nowMs: UnixMs,
+): void {
   const problem = usersProblem(view, {
     ...nodesOf(view, details),
     volumes: details.volumes,
@@ -298,7 +337,7 @@ function requireUsersCanFollow(view: ClusterView, details: MoveDetails, nowMs: U
 }
 
 /** @throws {ClusterError} if one of the nodes has been removed. */
-function nodesOf(
+export function nodesOf(
   view: ClusterView,
   { sourceId, targetId }: MoveDetails,
 ): { source: NodeObject; target: NodeObject } {
@@ -308,7 +347,7 @@ function nodesOf(
   throw refusal(`the ${role} node was removed from the cluster`);
 }
 
-function writersOn(view: ClusterView, { sourceId, volumes }: MoveDetails): Task[] {
+export function writersOn(view: ClusterView, { sourceId, volumes }: MoveDetails): Task[] {
   return volumes.flatMap((name) => writersOf(view, { nodeId: sourceId, name }));
 }
 
@@ -322,10 +361,10 @@ function assignedTaskIds(view: ClusterView, { sourceId, volumes }: MoveDetails):
     .map(({ id }) => id);
 }
 
-function hostOf(run: MoveRun, nodeId: NodeId): string {
+export function hostOf(run: MoveRun, nodeId: NodeId): string {
   return run.read((view) => hostnameOf(view, nodeId));
 }
 
-function removeCommands(volumes: readonly string[], hostname: string): string {
+export function removeCommands(volumes: readonly string[], hostname: string): string {
   return volumes.map((name) => `"shoal volume rm ${name} --node ${hostname}"`).join(" and ");
 }

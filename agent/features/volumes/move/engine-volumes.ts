@@ -41,7 +41,7 @@ export async function createVolume(engine: Engine, name: string, labels: Labels)
 /** Returns the free space for a volume, and the engine's `userns-remap` range. */
 export async function describeStorage(
   engine: Engine,
-  volume: EngineVolume | undefined,
+  volume: Pick<EngineVolume, "dir"> | undefined,
 ): Promise<{ freeBytes: number; idMapping: string }> {
   const info = checkShape(await engine.getJson("/info"), z.object({ DockerRootDir: z.string() }));
   const { bavail, bsize } = await statfs(volume?.dir ?? join(info.DockerRootDir, "volumes"));

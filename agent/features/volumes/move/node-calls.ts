@@ -14,6 +14,15 @@ import { ClusterError, refusal } from "../../../../core/errors.ts";
 import { findAnonymousData } from "../../../platform/engine/anonymous-data.ts";
 import type { Engine } from "../../../platform/engine/client.ts";
 import { requireUnmounted } from "../../../platform/engine/volume-users.ts";
+import { mountsIn } from "../../../platform/engine/mount-points.ts";
+import { entriesOf } from "../../../platform/pool/btrfs.ts";
+import { isMounted, POOL_DIR } from "../../../platform/pool/pool.ts";
+import {
+  dropFormer,
+  ensurePoolDirectory,
+  linkIntoPool,
+  pooledAt,
+} from "../../../platform/pool/pooled-volumes.ts";
 import { claimDirectory } from "./claim.ts";
 import { createVolume, describeStorage, findVolume } from "./engine-volumes.ts";
 import { listTree } from "./listing.ts";
@@ -27,7 +36,15 @@ import { receiveChecksums, receiveTree, requireRsync, sendChecksums, sendTree } 
  */
 const TERM_MEMORY_MS = 5 * 60_000;
 
-export type NodeCallDeps = { engine: Engine; ensureImage(image: ImageSpec): Promise<void> };
+export type NodeCallDeps = {
+  engine: Engine;
+  ensureImage(image: ImageSpec): Promise<void>;
+  standby?(
+    request: Extract<MoveRequest, { type: "standby" }>,
+    pipes: Pipes,
+    signal: AbortSignal,
+  ): Promise<unknown>;
+};
 type Running = { term: number; writes: string | undefined; abort: AbortController };
 
 /** Returns the node's handler. It runs one receiver per volume, and only the calls of the newest leader. */
@@ -43,7 +60,8 @@ export function createNodeCalls(deps: NodeCallDeps): CallHandler {
       );
     }
     newest = { term, atMs: performance.now() };
-    const writes = request.type === "receive" ? request.name : undefined;
+    const subject = request.type === "standby" ? request.subject : undefined;
+    const writes = request.type === "receive" ? `volume/${request.name}` : subject;
     for (const other of running) {
       if (other.term < term || (writes !== undefined && other.writes === writes)) {
         other.abort.abort(new ClusterError("unavailable", "a newer transfer has taken over"));
@@ -61,7 +79,7 @@ export function createNodeCalls(deps: NodeCallDeps): CallHandler {
 }
 
 async function handle(
-  { engine, ensureImage }: NodeCallDeps,
+  { engine, ensureImage, standby }: NodeCallDeps,
   request: MoveRequest,
   pipes: Pipes,
   signal: AbortSignal,
@@ -91,7 +109,11 @@ async function handle(
     }
     case "create":
       await createVolume(engine, request.name, request.labels);
+      if (request.poolGroup !== undefined) await poolIfNew(engine, request.name, request.poolGroup);
       return {};
+    case "standby":
+      if (!standby) throw refusal("this node keeps no standby copies");
+      return standby(request, pipes, signal);
     case "send": {
       const source = await open(request.name, !request.isFinal);
       const marker = await DISK_MARKERS.read({ Mountpoint: source.dir });
@@ -135,14 +157,29 @@ async function handle(
   }
 }
 
+/** Spares a volume that needs a standby a second move, into the pool. */
+async function poolIfNew(engine: Engine, name: string, group: string): Promise<void> {
+  const { dir } = (await findVolume(engine, name)) ?? {};
+  if (dir === undefined || (await pooledAt(POOL_DIR, dir))) return;
+  const isNew = (await entriesOf(dir)).length === 0 && (await mountsIn(dir)).length === 0;
+  if (!isNew || !(await isMounted(POOL_DIR))) return;
+  await requireUnmounted(engine, name, { allowsTasks: false });
+  await linkIntoPool(POOL_DIR, dir, await ensurePoolDirectory(POOL_DIR, group, name));
+  await dropFormer(POOL_DIR, dir);
+}
+
 async function inspect(
   engine: Engine,
-  { name, isMoved }: { name: string; isMoved?: boolean | undefined },
+  { name, isMoved, poolGroup }: Extract<MoveRequest, { type: "inspect" }>,
   signal: AbortSignal,
 ): Promise<ResultOf<"inspect">> {
   await requireRsync(signal);
   const volume = await findVolume(engine, name);
-  const storage = await describeStorage(engine, volume);
+  const isForPool = poolGroup !== undefined && (await isMounted(POOL_DIR));
+  const storage = await describeStorage(
+    engine,
+    volume ?? (isForPool ? { dir: POOL_DIR } : undefined),
+  );
   if (!volume) return storage;
   await requireUnmounted(engine, name, { allowsTasks: true });
   const listing = await listTree(volume.dir, { isLive: true, signal });

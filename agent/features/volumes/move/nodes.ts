@@ -25,6 +25,9 @@ export type CopyFacts = {
   };
 };
 
+/** With `poolGroup`, a new volume belongs in that subvolume of the node's pool. */
+type TargetCopy = VolumeCopy & { poolGroup?: string };
+
 export type Transfer = { sourceId: NodeId; targetId: NodeId; name: string };
 
 export type CopyOptions = {
@@ -45,11 +48,11 @@ export type CopyOptions = {
  */
 export type MoveNodes = {
   /** Fails if the node lacks rsync, or if the volume has driver options or is mounted by a standalone container. */
-  inspect(copy: VolumeCopy & { isMoved?: boolean }, signal: AbortSignal): Promise<CopyFacts>;
+  inspect(copy: TargetCopy & { isMoved?: boolean }, signal: AbortSignal): Promise<CopyFacts>;
   /** Makes sure that the node has the image. */
   pull(nodeId: NodeId, image: ImageSpec, signal: AbortSignal): Promise<void>;
   /** Creates the volume unless it exists. */
-  create(copy: VolumeCopy, labels: Labels, signal: AbortSignal): Promise<void>;
+  create(copy: TargetCopy, labels: Labels, signal: AbortSignal): Promise<void>;
   /**
    * Makes the target's copy equal to the source's, and syncs it to disk. Ends any earlier transfer to that copy.
    * Returns the time on the source's clock at which the pass began.

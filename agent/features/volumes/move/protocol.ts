@@ -8,17 +8,21 @@ const name = z.string().regex(/^[a-zA-Z0-9][a-zA-Z0-9_.-]{0,254}$/);
 const labels = z.record(z.string(), z.string());
 const marker = markerRef.optional();
 const target = z.object({ marker, data: volumeMarker.shape.data.optional() }).optional();
+const poolGroup = z
+  .string()
+  .regex(/^\w{1,64}$/)
+  .optional();
 const pass = { name, isFinal: z.boolean(), isChecksummed: z.boolean() };
 
 export const requestSchema = z.discriminatedUnion("type", [
-  z.object({ type: z.literal("inspect"), name, isMoved: z.boolean().optional() }),
+  z.object({ type: z.literal("inspect"), name, isMoved: z.boolean().optional(), poolGroup }),
   z.object({
     type: z.literal("pull"),
     image: z.string(),
     registryAuth: z.string().optional(),
     policy: z.string().optional(),
   }),
-  z.object({ type: z.literal("create"), name, labels }),
+  z.object({ type: z.literal("create"), name, labels, poolGroup }),
   z.object({ type: z.literal("send"), ...pass, marker }),
   z.object({ type: z.literal("receive"), ...pass, target }),
   z.object({ type: z.literal("stamp"), name }),
@@ -26,6 +30,13 @@ export const requestSchema = z.discriminatedUnion("type", [
   z.object({ type: z.literal("send-checksums"), name, sinceMs: z.number().int().nonnegative() }),
   z.object({ type: z.literal("receive-checksums"), name }),
   z.object({ type: z.literal("digest"), name }),
+  /** ../standby/protocol.ts has the calls. A request ends the running ones that have its `subject`. */
+  z.object({
+    type: z.literal("standby"),
+    call: z.string(),
+    subject: z.string().optional(),
+    params: z.unknown(),
+  }),
 ]);
 export type MoveRequest = z.infer<typeof requestSchema>;
 
@@ -57,6 +68,7 @@ export const RESULT_SCHEMAS = {
   "send-checksums": z.object({ differingCount: z.number() }),
   "receive-checksums": z.object({}),
   digest: z.object({ entryCount: z.number(), digest: z.string() }),
+  standby: z.unknown(),
 } satisfies Record<MoveRequest["type"], z.ZodType>;
 export type ResultOf<Type extends MoveRequest["type"]> = z.infer<(typeof RESULT_SCHEMAS)[Type]>;
 

@@ -24,7 +24,7 @@ export type RemoteDeps = {
   openAuth(stored: string): string;
 };
 
-export function createRemoteNodes(deps: RemoteDeps): MoveNodes {
+export function createCaller(deps: RemoteDeps) {
   const call = async <Request extends MoveRequest>(
     nodeId: NodeId,
     request: Request,
@@ -37,13 +37,14 @@ export function createRemoteNodes(deps: RemoteDeps): MoveNodes {
       return checkShape(result, RESULT_SCHEMAS[request.type]) as ResultOf<Request["type"]>;
     } catch (error) {
       if (!(error instanceof ClusterError) || signal.aborted) throw error;
-      throw new ClusterError(error.code, `node ${deps.hostnameOf(nodeId)}: ${error.message}`);
+      const message = `node ${deps.hostnameOf(nodeId)}: ${error.message}`;
+      throw new ClusterError(error.code, message, { details: { nodeId } });
     }
   };
 
-  /** Runs both ends of an rsync transfer, and returns the sender's result. */
+  /** Runs both ends of a transfer, and returns the sender's result. */
   const relay = async <Send extends MoveRequest>(
-    { sourceId, targetId }: Transfer,
+    { sourceId, targetId }: Omit<Transfer, "name">,
     requests: { send: Send; receive: MoveRequest },
     signal: AbortSignal,
     onBytes?: (count: number) => void,
@@ -81,7 +82,11 @@ export function createRemoteNodes(deps: RemoteDeps): MoveNodes {
     // When one end fails for good, the other only sees an interruption.
     throw errors.find((e) => !(e instanceof ClusterError) || e.code !== "unavailable") ?? errors[0];
   };
+  return { call, relay };
+}
 
+export function createRemoteNodes(deps: RemoteDeps): MoveNodes {
+  const { call, relay } = createCaller(deps);
   return {
     inspect: ({ nodeId, ...copy }, signal) => call(nodeId, { type: "inspect", ...copy }, signal),
     pull: async (nodeId, { Image: image, PullOptions, EngineOptions }, signal) => {
@@ -89,8 +94,8 @@ export function createRemoteNodes(deps: RemoteDeps): MoveNodes {
       const policy = EngineOptions?.PullPolicy;
       await call(nodeId, { type: "pull", image, registryAuth, policy }, signal);
     },
-    create: async ({ nodeId, name }, labels, signal) => {
-      await call(nodeId, { type: "create", name, labels }, signal);
+    create: async ({ nodeId, ...copy }, labels, signal) => {
+      await call(nodeId, { type: "create", ...copy, labels }, signal);
     },
     copy: async (transfer, { onBytes, marker, target, ...options }, signal) => {
       const pass = { name: transfer.name, ...options };

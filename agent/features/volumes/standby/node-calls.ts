@@ -1,0 +1,30 @@
+/** Runs the leader's requests for standby copies on this node. */
+import { oneAtATimeByKey } from "../../../../net/wait.ts";
+import { checkShape } from "../../../platform/host/shape.ts";
+import { requirePool } from "../../../platform/pool/pool.ts";
+import { clear, commit, drop, list, open, promote, receive, refuse } from "./held-copies.ts";
+import { type AnswerOf, type ParamsOf, STANDBY_CALLS, type StandbyCall } from "./protocol.ts";
+import { type CallContext, fill, send } from "./source.ts";
+import { invalid } from "../../../../core/errors.ts";
+
+const HANDLERS: {
+  [Call in StandbyCall]: (context: CallContext, params: ParamsOf<Call>) => Promise<AnswerOf<Call>>;
+} = { fill, send, open, receive, commit, list, drop, refuse, clear, promote };
+
+const isCall = (name: string): name is StandbyCall => Object.hasOwn(HANDLERS, name);
+const inTurn = oneAtATimeByKey();
+
+/** Calls with the same `subject` run in turn. The caller aborts the earlier ones. */
+export async function runStandbyCall(
+  context: CallContext,
+  { call, subject, params }: { call: string; subject?: string | undefined; params: unknown },
+): Promise<unknown> {
+  if (!isCall(call)) throw invalid(`this node does not know the request ${call}: upgrade it`);
+  const run = async () => {
+    context.signal.throwIfAborted();
+    await requirePool(context.pool);
+    // The cast is safe because the call's name selects both the schema and the handler.
+    return HANDLERS[call](context, checkShape(params, STANDBY_CALLS[call].params) as never);
+  };
+  return subject === undefined ? run() : inTurn(subject, run);
+}

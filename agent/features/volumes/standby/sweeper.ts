@@ -1,0 +1,115 @@
+/** Removes the snapshots of assignments that have ended from the nodes' pools. */
+import { reasonOf } from "../../../../core/errors.ts";
+import type { NodeId } from "../../../../core/ids.ts";
+import type { HeldCopy } from "../../../../core/standby/failover.ts";
+import { volumesToKeep } from "../../../../core/standby/plan.ts";
+import { hostnameOf } from "../../../../core/scheduler/home.ts";
+import type { ClusterView } from "../../../../core/store/view.ts";
+import type { ControllerContext } from "../../../manager/controller.ts";
+import type { Manager } from "../../../manager/manager.ts";
+import type { StandbyNodes } from "./protocol.ts";
+
+const RETRY_MS = 15_000;
+const TIMEOUT_MS = 10 * 60_000;
+const NODES_AT_ONCE = 8;
+
+type Deps = { manager: Pick<Manager, "readLocal">; standby: StandbyNodes; monotonicMs(): number };
+type Knowledge = {
+  /** Reports whether an assignment is known to have a complete copy. */
+  isReplaced(id: string): boolean;
+  found(id: string, copy: HeldCopy | undefined): void;
+};
+
+/** Returns the IDs of the assignments of which the node is the source, and of which it is the standby. */
+function assignmentsOf(view: ClusterView, nodeId: NodeId) {
+  const idsOf = (refs: ({ id: string } | undefined)[]) =>
+    [...new Set(refs.flatMap((it) => it?.id ?? []))].sort();
+  const held = view.volumes().filter(({ standby }) => standby?.nodeId === nodeId);
+  return {
+    sentIds: idsOf(view.volumesByNode(nodeId).map(({ standby }) => standby)),
+    heldIds: idsOf(held.map(({ standby }) => standby)),
+  };
+}
+
+export function createSweeper(
+  { manager, standby, monotonicMs }: Deps,
+  context: ControllerContext,
+  { isReplaced, found }: Knowledge,
+) {
+  const { log, wake } = context;
+  /** `swept` names the assignments for which the node has nothing left over. */
+  const nodes = new Map<NodeId, { swept?: string; isRunning?: boolean; dueAtMs: number }>();
+
+  /** Returns false if a copy has to stay for now. */
+  const sweepNode = async (nodeId: NodeId, sentIds: string[]): Promise<boolean> => {
+    const signal = AbortSignal.any([context.signal, AbortSignal.timeout(TIMEOUT_MS)]);
+    const { copies } = await standby.call(nodeId, "list", { sentIds }, signal);
+    let isClean = true;
+    for (const { id, copy } of copies) {
+      const kept = manager.readLocal((view) => {
+        if (assignmentsOf(view, nodeId).heldIds.includes(id)) return "assigned";
+        // The operation's handover decides whether the copy has been promoted.
+        const isInUse = view
+          .operations()
+          .some(
+            ({ state, details }) =>
+              state === "running" && details.kind === "move" && details.standby?.id === id,
+          );
+        if (isInUse) return undefined;
+        return copy ? volumesToKeep(view, nodeId, copy, isReplaced) : [];
+      });
+      if (kept === "assigned") found(id, copy);
+      else if (kept === undefined) isClean = false;
+      else {
+        const { names } = await standby.call(
+          nodeId,
+          "drop",
+          { id, kept, snapshot: copy?.snapshot },
+          signal,
+        );
+        if (names.length === 0) continue;
+        const node = manager.readLocal((view) => hostnameOf(view, nodeId));
+        log.warn(
+          { node, volumes: names },
+          "Kept a standby copy as volumes, because its source has lost that data",
+        );
+      }
+    }
+    return isClean;
+  };
+
+  /** Starts the sweeps that are due, and returns the delay until the next one. */
+  const sweep = () =>
+    manager.readLocal((view) => {
+      let delayMs = Infinity;
+      for (const id of nodes.keys()) if (view.node(id)?.status.state !== "ready") nodes.delete(id);
+      for (const { id, hasPool, status, unreportedSinceMs } of view.nodes()) {
+        if (!hasPool || status.state !== "ready" || unreportedSinceMs !== undefined) continue;
+        const state = nodes.getOrInsert(id, { dueAtMs: 0 });
+        const assignments = assignmentsOf(view, id);
+        const signature = JSON.stringify(assignments);
+        if (state.swept === signature || state.isRunning) continue;
+        const waitMs = state.dueAtMs - monotonicMs();
+        if (waitMs > 0) delayMs = Math.min(delayMs, waitMs);
+        const isBusy = [...nodes.values()].filter((it) => it.isRunning).length >= NODES_AT_ONCE;
+        if (waitMs > 0 || isBusy) continue;
+        state.isRunning = true;
+        void sweepNode(id, assignments.sentIds)
+          .catch((error: unknown) => {
+            log.debug(
+              { nodeId: id, err: reasonOf(error) },
+              "Failed to tidy a node's standby copies",
+            );
+            return false;
+          })
+          .then((isClean) => {
+            state.isRunning = false;
+            if (isClean) state.swept = signature;
+            else state.dueAtMs = monotonicMs() + RETRY_MS;
+            return wake();
+          });
+      }
+      return delayMs;
+    });
+  return { sweep };
+}
