@@ -21,7 +21,7 @@ export type StandbyStatus = {
   ageMs?: number;
   /**
    * - `current`: a failover would lose about one interval of writes.
-   * - `preparing`: work on the first copy is under way, or a new leader has yet to ask for it.
+   * - `preparing`: work on the first copy is in progress, or a new leader has yet to ask for it.
    * - `late`: the copy is older than it should be.
    * - `missing`: there is no copy, or it could not be promoted.
    * - `needed`: the source is down or has lost its data, and the copy has not been promoted yet.
@@ -114,7 +114,7 @@ function verdictOn(
     : passProblem;
   if (!copy || copyProblem(copy, set.records, undefined) !== undefined) {
     const isFailing = cause !== undefined && knownMs > LATE_MARGIN_MS;
-    const progress = isKnown ? "the first copy is under way" : "its node has not been asked yet";
+    const progress = isKnown ? "the first copy is in progress" : "its node has not been asked yet";
     return { state: isFailing ? "missing" : "preparing", reason: cause ?? working ?? progress };
   }
   if ((ageMs ?? Infinity) <= lateAfterMs(set.policy)) return { state: "current" };

@@ -9,6 +9,7 @@ import alerts from "../../manual/alerts.md" with { type: "text" };
 import api from "../../manual/api.md" with { type: "text" };
 import architecture from "../../manual/architecture.md" with { type: "text" };
 import backups from "../../manual/backups.md" with { type: "text" };
+import standby from "../../manual/standby.md" with { type: "text" };
 import benchmarks from "../../manual/benchmarks.md" with { type: "text" };
 import builders from "../../manual/builders.md" with { type: "text" };
 import cli from "../../manual/cli.md" with { type: "text" };
@@ -64,6 +65,7 @@ export const PAGES: Record<Topic, string> = {
   network,
   volumes,
   backups,
+  standby,
   maintenance,
   upgrade,
   monitoring,

@@ -6,7 +6,7 @@ export const TOPIC_GROUPS = {
   "Set up": ["install", "migration"],
   Deploy: ["deploy", "images", "services", "jobs"],
   Traffic: ["ingress", "network"],
-  Data: ["volumes", "backups", "recovery"],
+  Data: ["volumes", "backups", "standby", "recovery"],
   Operate: ["maintenance", "upgrade", "monitoring", "security", "troubleshooting"],
   Reference: [
     "cli",

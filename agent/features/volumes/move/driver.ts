@@ -68,7 +68,7 @@ export async function driveMove(run: MoveRun, deps: MoveDeps): Promise<void> {
 /** Makes the first pass and then fences the source, which stops its tasks. */
 async function copyWhileRunning(move: Move): Promise<Cutover> {
   const { run, nodes, nowMs } = move;
-  const { sourceId, targetId, volumes } = run.operation.details;
+  const { sourceId, targetId } = run.operation.details;
   const step = (message: string) => ({ message, retryMs: RUNNING_RETRY_MS });
   const inspected = await runStep(run, nowMs, step("Checking both nodes"), ({ signal }) =>
     inspect(move, signal),
