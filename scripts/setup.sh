@@ -65,6 +65,7 @@ if [ "$scope" = tests ]; then
   need etcd-server etcd
   need etcd-client etcdctl
   need rsync rsync
+  need btrfs-progs btrfs mkfs.btrfs
   # For remote deployments and the volume benchmark, which start their own sshd in the lab.
   need openssh-server sshd
   need openssh-client ssh-keygen

@@ -105,6 +105,7 @@ export function createNode(options: NodeOptions): Node {
     revocations: host.revocations,
     start: () =>
       exclusive(async () => {
+        await host.pool.start();
         try {
           await start(life, host);
         } catch (error) {
@@ -126,6 +127,7 @@ export function createNode(options: NodeOptions): Node {
       host.attachmentNames.stop();
       host.encryption.stop();
       host.volumes.stop();
+      host.pool.stop();
       host.imageCleanup.stop();
       host.images.stop();
       host.clock.stop();

@@ -43,6 +43,9 @@ export function queryHandlers(host: NodeHost, member: Member): QueryHandlers {
     "volumes-here": async (params) => (await host.volumeQueries()).inspect(params),
     "empty-paths-here": async ({ paths }) => ({ empty: await findEmptyPaths(paths) }),
     "volume-remove": async (params) => (await host.volumeQueries()).remove(params),
+    "pool-here": async () =>
+      host.pool.exists() ? (await host.pool.get()).status() : { state: "none" },
+    "pool-change": async (params) => (await host.pool.get()).change(params),
     "engine-call": async (params) =>
       (await import("../features/import/engine-calls.ts")).callEngine(engine, log, params),
     "secret-reader": async (params) =>

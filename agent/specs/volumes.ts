@@ -28,6 +28,18 @@ export type VolumeInfo = {
 
 export type VolumeList = { Volumes: VolumeInfo[]; Warnings: string[] };
 
+export type PoolInfo = {
+  Node: { ID: string; Hostname: string };
+  State: "none" | "ready" | "full" | "unmounted" | "failed" | "unknown";
+  /** The file or device. */
+  Source?: string;
+  SizeBytes?: number;
+  FreeBytes?: number;
+  Problem?: string;
+};
+
+export type PoolChange = { IsDone: boolean; Progress?: string; LostVolumes?: number };
+
 /** The slots that continue on an accepted copy, as `SERVICE.SLOT`, and the volumes that they give up. */
 export type AcceptedVolume = {
   Slots: string[];
@@ -106,8 +118,8 @@ export type ServiceBackupInfo = {
   Schedule?: string;
   Timezone: string;
   Keep: Retention;
-  /** Whether the files are read while the task runs, or while it is stopped, or a dump is saved instead. */
-  Mode: "live" | "stop" | "dump";
+  /** Whether the files are read while the task runs, from a btrfs snapshot or after a stop, or a dump is saved. */
+  Mode: "live" | "snapshot" | "stop" | "dump";
   /** The names of the volumes that a backup contains. */
   Volumes: string[];
   NextRun?: string;

@@ -15,7 +15,13 @@ import {
 import { type Volume, VOLUME_USERS_MAX, type VolumeUser } from "../objects/volume.ts";
 import { userKey } from "../placement/data-places.ts";
 import type { StoreAction } from "../store/action.ts";
-import { hasDataIdentity, IDENTITY_LEVEL, nodeLevel } from "../store/levels.ts";
+import {
+  clusterLevel,
+  hasDataIdentity,
+  IDENTITY_LEVEL,
+  nodeLevel,
+  STANDBY_COPIES_LEVEL,
+} from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { editVolumes } from "../volumes/edits.ts";
 import { closesSharers } from "../volumes/shared-storage.ts";
@@ -45,6 +51,7 @@ export function planVolumeReport(
   const host = node.volumeReport === undefined ? report.host : undefined;
   const hostname = node.description?.Hostname ?? report.host?.hostname ?? node.id;
   const hasIdentity = hasDataIdentity(view);
+  const knowsPools = clusterLevel(view) >= STANDBY_COPIES_LEVEL;
   const edits = editVolumes(view);
   const storageOf = ({ hasDevice, isOfCommand, directory }: ReportedVolume) =>
     hasIdentity
@@ -73,6 +80,9 @@ export function planVolumeReport(
       record.marker && !writeLocks.has(volumeLock(record)) && isMissed(view, record, report, nowMs);
     if (volume) {
       edits.set(record, isLocked ? storageOf(volume) : fieldsOf(volume));
+      // An operation may have moved the volume into the pool since the listing.
+      if (knowsPools && !isNewer) edits.set(record, { poolGroup: volume.poolGroup });
+      else if (knowsPools && volume.poolGroup !== record.poolGroup) plan.isUnsettled = true;
       if (!hasIdentity) continue;
       if (volume.marker === undefined) {
         if (record.data && !record.stale && nodeLevel(node) < IDENTITY_LEVEL) {
@@ -115,7 +125,8 @@ export function planVolumeReport(
   const room = RECORDS_PER_NODE_MAX - records.size + plan.actions.length;
   const added = [...reported.values()].filter(({ name }) => !records.has(name));
   for (const volume of added.slice(0, Math.max(0, room))) {
-    edits.set({ nodeId: node.id, name: volume.name }, fieldsOf(volume));
+    const poolGroup = knowsPools ? volume.poolGroup : undefined;
+    edits.set({ nodeId: node.id, name: volume.name }, { ...fieldsOf(volume), poolGroup });
     if (!hasIdentity || volume.marker === undefined) continue;
     plan.isUnsettled = true;
     isCompared = false;
@@ -125,6 +136,12 @@ export function planVolumeReport(
   if (node.volumeReport !== volumeReport) {
     const set = { volumeReport, ...(host ? { engineId: host.engineId } : {}) } as const;
     plan.actions.push({ type: "update", table: "node", id: node.id, set });
+  }
+  if (knowsPools && report.hasPool !== node.hasPool) {
+    const change = report.hasPool
+      ? { set: { hasPool: report.hasPool } }
+      : { set: {}, unset: ["hasPool"] };
+    plan.actions.push({ type: "update", table: "node", id: node.id, ...change });
   }
   const isStopping =
     (node.unreportedSinceMs !== undefined || node.hasUnknownWriters === true) &&

@@ -11,6 +11,7 @@ export type ReportedVolume = {
   hasDevice?: true;
   isOfCommand?: true;
   directory?: BoundDirectory;
+  poolGroup?: string;
   /** Null if the volume has no marker. Absent if the node cannot read it, or is too old. */
   marker?: Marker | null;
   /** The marker that the node wrote last, if the volume has an earlier one, another one or none. */
@@ -43,6 +44,8 @@ export type VolumeReport = {
   writers?: string[];
   /** Asks the leader to advance the markers. */
   isDue?: true;
+  /** Set if the host has a pool, even one that is not mounted. */
+  hasPool?: true;
 };
 
 export type ReportResult = {

@@ -176,6 +176,10 @@ export const COMMAND_VOLUME_LABEL = "shoal.one-off";
 export const isBlank = ({ isOfCommand, users }: Volume) =>
   isOfCommand === true && users.length === 0;
 
+/** Reports whether one snapshot of their node's pool has all of these copies. */
+export const areInOneSubvolume = (copies: readonly (Volume | undefined)[]) =>
+  copies.length > 0 && copies.every((it) => it?.poolGroup && it.poolGroup === copies[0]?.poolGroup);
+
 /** Returns the ID of a copy's record. */
 export function volumeId({ nodeId, name }: VolumeCopy): string {
   return `${nodeId}.${name}`;

@@ -134,3 +134,18 @@ function isAddressIn(address: string, range: string): boolean | undefined {
   const block = parseIpv4Block(range.includes("/") ? range : `${range}/32`);
   return value === undefined || !block ? undefined : isInBlock(block, value);
 }
+
+export type Platform = { Architecture?: string; OS?: string };
+
+/** Reports whether the list is empty or includes the node's platform. An empty field matches anything. */
+export function supportsPlatform(platforms: readonly Platform[], node: NodeObject): boolean {
+  if (platforms.length === 0) return true;
+  const nodePlatform = node.description?.Platform;
+  if (!nodePlatform) return false;
+  return platforms.some(
+    ({ Architecture = "", OS = "" }) =>
+      (Architecture === "" ||
+        architectureOf(Architecture) === architectureOf(nodePlatform.Architecture)) &&
+      (OS === "" || OS.toLowerCase() === nodePlatform.OS.toLowerCase()),
+  );
+}

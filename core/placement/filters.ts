@@ -3,15 +3,22 @@
  * rejected nodes. Source: SwarmKit manager/scheduler/filter.go.
  */
 import { whyCannotEncrypt } from "../encryption/mesh-keys.ts";
-import type { ServiceId, TaskId } from "../ids.ts";
+import type { NodeId, ServiceId, TaskId } from "../ids.ts";
 import { isEncrypted } from "../objects/network.ts";
 import type { NodeObject } from "../objects/node.ts";
 import { logDriverOf, type Task } from "../objects/task.ts";
 import type { ClusterView } from "../store/view.ts";
 import { plural } from "../text.ts";
-import { architectureOf, type Constraint, readConstraints, satisfiesAll } from "./constraint.ts";
+import {
+  type Constraint,
+  type Platform,
+  readConstraints,
+  satisfiesAll,
+  supportsPlatform,
+} from "./constraint.ts";
 import { type Amounts, hostPortsOf, type NodeInfo, reservationsOf } from "./node-info.ts";
 import { type VolumeObstacle, volumeObstacles } from "./volume-obstacles.ts";
+import { poolExemptions } from "./pool.ts";
 import { imageObstacle } from "./image-fit.ts";
 import { PROXY_LABEL } from "../objects/ingress.ts";
 import { bundlesOf } from "../objects/project-files.ts";
@@ -43,11 +50,11 @@ export type TaskRequirements = {
   isEncrypted: boolean;
   /** True if the task runs the ingress proxy, which the node's agent must configure. */
   isProxy: boolean;
+  /** Set if the task needs a node with a pool, or else one of these. */
+  poolExemptions: readonly NodeId[] | undefined;
   /** Returns why the task must not use a node's copies of its volumes. Undefined if the task has no local volumes. */
   volumeObstacle: ((node: NodeObject) => VolumeObstacle | undefined) | undefined;
 };
-
-export type Platform = { Architecture?: string; OS?: string };
 
 export type Filter = {
   name: string;
@@ -72,6 +79,7 @@ export function requirementsOf(task: Task, view: ClusterView): TaskRequirements 
     maxReplicas: Number(placement?.MaxReplicas ?? 0),
     replaces: task.replaces,
     isProxy: PROXY_LABEL in task.serviceLabels,
+    poolExemptions: poolExemptions(view, task),
     volumeObstacle: volumeObstacles(view, task),
     isEncrypted: isOnEncrypted(view, task),
   };
@@ -151,6 +159,12 @@ export const FILTERS: readonly Filter[] = [
     explain: (count) => `shoal is too old for HTTP ingress on ${plural(count, "node")}`,
   },
   {
+    name: "pool",
+    check: ({ poolExemptions: exempt }, { node }) =>
+      !exempt || node.hasPool === true || exempt.includes(node.id),
+    explain: (count) => `no pool for standby copies on ${plural(count, "node")}`,
+  },
+  {
     name: "host-port",
     check: ({ hostPorts }, info) => !hostPorts.some((port) => info.hostPorts.has(port)),
     explain: (count) => `host-mode port already in use on ${plural(count, "node")}`,
@@ -196,19 +210,6 @@ export function explain(failures: ReadonlyMap<Filter, number>): string {
   );
   if (parts.length === 0) return NO_SUITABLE_NODE;
   return `${NO_SUITABLE_NODE} (${parts.map(([filter, count]) => filter.explain(count)).join("; ")})`;
-}
-
-/** Reports whether the list is empty or includes the node's platform. An empty field matches anything. */
-export function supportsPlatform(platforms: readonly Platform[], node: NodeObject): boolean {
-  if (platforms.length === 0) return true;
-  const nodePlatform = node.description?.Platform;
-  if (!nodePlatform) return false;
-  return platforms.some(
-    ({ Architecture = "", OS = "" }) =>
-      (Architecture === "" ||
-        architectureOf(Architecture) === architectureOf(nodePlatform.Architecture)) &&
-      (OS === "" || OS.toLowerCase() === nodePlatform.OS.toLowerCase()),
-  );
 }
 
 /** Returns the log, volume and network drivers that the task needs and that a node might lack. */

@@ -1,7 +1,6 @@
 import { hasLeft, type NodeObject } from "../objects/node.ts";
 import type { Service } from "../objects/service.ts";
-import { matchesConstraints } from "./constraint.ts";
-import { supportsPlatform } from "./filters.ts";
+import { matchesConstraints, supportsPlatform } from "./constraint.ts";
 import { imageObstacle } from "./image-fit.ts";
 
 /**

@@ -1,8 +1,7 @@
 import type { PortConfig, Service, ServiceSpec } from "../objects/service.ts";
 import { isTaskDead, type Task, type TaskSpec, taskStateAtLeast } from "../objects/task.ts";
 import { isObject } from "../parse-json.ts";
-import { matchesConstraints } from "./constraint.ts";
-import { supportsPlatform } from "./filters.ts";
+import { matchesConstraints, supportsPlatform } from "./constraint.ts";
 import type { ClusterView } from "../store/view.ts";
 import { hasRouteLabels } from "../ingress/labels.ts";
 import { isOverlay, type Network } from "../objects/network.ts";

@@ -258,6 +258,14 @@ function reasonsOf(name: Filter["name"], situation: Situation): NodeReason[] {
           fix: "upgrade shoal on the node",
         },
       ];
+    case "pool":
+      return [
+        {
+          filter,
+          text: "the node has no pool, which a new replica with standby copies needs",
+          fix: `run shoal pool create --node ${host} --size SIZE`,
+        },
+      ];
     case "host-port":
       return requirements.hostPorts
         .filter((port) => info.hostPorts.has(port))

@@ -32,6 +32,10 @@ export const LOSS_TEXTS: Record<Loss, string> = {
   returned: "is back, but a task has written to another volume in its absence",
 };
 
+/** What to do about a volume whose pool is not mounted. */
+export const POOL_ADVICE =
+  'bring the pool back (see "shoal pool ls"), or give it up with "shoal pool create --replace"';
+
 export const refOf = ({ copy, generation, data }: Marker): MarkerRef => ({
   copy,
   generation,
@@ -164,7 +168,7 @@ export function describeLoss(
       Volume,
       "loss" | "lastBackup" | "repository" | "isUnproven" | "isAfterBackup" | "hasDevice"
     > &
-    Partial<Pick<Volume, "users">>,
+    Partial<Pick<Volume, "users" | "poolGroup">>,
   spec?: ServiceSpec,
   nowMs?: UnixMs,
   move?: { source: Volume | undefined; slot: number },
@@ -176,7 +180,9 @@ export function describeLoss(
     ? "stop its tasks, bring its disk back and start them"
     : "bring its disk back";
   const hidden = loss === "other" ? " (or unmount one that hides it)" : "";
-  const disk = loss === "returned" ? "" : `${bring}${hidden}, `;
+  const isPooled = loss === "other" && copy.poolGroup !== undefined;
+  const disk =
+    loss === "returned" ? "" : isPooled ? `${POOL_ADVICE} and then ` : `${bring}${hidden}, `;
   // `--all` refuses a snapshot from before the move, whose source has later writes.
   const { source, slot } = move ?? {};
   // A record that has been rebuilt from a marker names no snapshot.
@@ -191,7 +197,8 @@ export function describeLoss(
   const { Replicas = 1 } = spec?.Mode.Replicated ?? {};
   const own = Replicas > 1 && ifLost ? { ifLost } : undefined;
   const saved = snapshotAdvice(known, spec, nowMs, isLater && slot ? slot : own);
-  const text = `volume ${name} on ${hostname} ${LOSS_TEXTS[loss]}`;
+  const state = isPooled ? "is not in the node's pool, or that is not mounted" : LOSS_TEXTS[loss];
+  const text = `volume ${name} on ${hostname} ${state}`;
   if (loss === "older" && copy.isAfterBackup)
     return {
       text: `${text}, which is later than its last snapshot`,
@@ -201,7 +208,7 @@ export function describeLoss(
   const rest = loss === "missing" ? "start without the data" : "keep it as it is now";
   return {
     text,
-    fix: `${disk}${back}${restore}${disk || back || restore ? "or " : ""}${rest} with "${acceptCommand(copy)}"`,
+    fix: `${disk}${back}${restore}${(disk && !isPooled) || back || restore ? "or " : ""}${rest} with "${acceptCommand(copy)}"`,
   };
 }
 

@@ -6,7 +6,14 @@ import { z } from "zod";
 import type { NodeId } from "../../core/ids.ts";
 import type { MethodDeclaration, NodeQueryDeclaration } from "./declare.ts";
 import { netNodeReport, nodeUsage, portConnections, shortText } from "./schemas.ts";
-import { volumeDetails, volumeName, volumeRemoval } from "./volume-schemas.ts";
+import {
+  poolChange,
+  poolChangeState,
+  poolStatus,
+  volumeDetails,
+  volumeName,
+  volumeRemoval,
+} from "./volume-schemas.ts";
 import { backupJobRequest, backupJobStatus } from "./backup-schemas.ts";
 import {
   engineCall,
@@ -54,6 +61,20 @@ export const NODE_QUERIES = {
     }),
     result: volumeRemoval,
     timeoutMs: 10_000,
+  },
+  /** Returns the state of the node's pool. */
+  "pool-here": {
+    params: z.object({}),
+    result: poolStatus,
+    timeoutMs: 4_000,
+    fanOut: { method: "pools", emptyResult: { state: "unknown" } },
+  },
+  /** Starts or polls the creation or enlargement of the node's pool. Callers always name one node. */
+  "pool-change": {
+    params: poolChange,
+    result: poolChangeState,
+    timeoutMs: 10_000,
+    fanOut: { method: "pool-change-on", emptyResult: { state: "failed" } },
   },
   /** Sends a request of `shoal import` to the node's Docker Engine. Callers always name one node. */
   "engine-call": {

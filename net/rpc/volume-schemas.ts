@@ -14,6 +14,10 @@ export const reportedVolume = z.object({
   name: volumeName,
   hasDevice: z.literal(true).exactOptional(),
   isOfCommand: z.literal(true).exactOptional(),
+  poolGroup: z
+    .string()
+    .regex(/^\w{1,64}$/)
+    .exactOptional(),
   directory: z
     .object({
       path: z.string().max(4_096),
@@ -37,6 +41,7 @@ export const volumeReport = z.object({
   remote: z.array(volumeName).max(VOLUMES_PER_NODE_MAX).exactOptional(),
   writers: z.array(z.string().max(255)).max(VOLUMES_PER_NODE_MAX).exactOptional(),
   isDue: z.literal(true).exactOptional(),
+  hasPool: z.literal(true).exactOptional(),
   truncated: z.object({ absent: z.array(volumeName).max(RECORDS_PER_NODE_MAX) }).exactOptional(),
   host: z
     .object({
@@ -62,6 +67,8 @@ export const volumeDetails = z.object({
         marker: volumeMarker.exactOptional(),
         /** A running task writes to a directory that a disk has hidden, or to a disk that was unmounted. */
         isSwapped: z.literal(true).exactOptional(),
+        /** Why the volume's link into the pool leads nowhere. */
+        poolProblem: z.string().max(1_024).exactOptional(),
         containers: z.array(detail).max(CONTAINER_NAMES_MAX),
       }),
     )
@@ -72,4 +79,32 @@ export const volumeRemoval = z.object({
   state: z.enum(["removing", "removed", "in-use", "failed"]),
   /** The error, if the state is `failed`. */
   detail: detail.exactOptional(),
+});
+
+const hostPath = z.string().max(1_024).startsWith("/");
+
+export const poolStatus = z.object({
+  state: z.enum(["none", "ready", "full", "unmounted", "failed", "unknown"]),
+  source: hostPath.exactOptional(),
+  sizeBytes: count.exactOptional(),
+  freeBytes: count.exactOptional(),
+  detail: detail.exactOptional(),
+});
+
+export const poolChange = z.object({
+  action: z.enum(["create", "grow"]),
+  sizeBytes: count.exactOptional(),
+  file: hostPath.exactOptional(),
+  device: hostPath.exactOptional(),
+  shouldReplace: z.boolean().exactOptional(),
+});
+
+export const poolChangeState = z.object({
+  state: z.enum(["working", "done", "failed"]),
+  /** The progress or the error. */
+  detail: detail.exactOptional(),
+  /** Set in the response to the request that has started the change. */
+  isStarted: z.literal(true).exactOptional(),
+  /** The number of volumes that were in a replaced pool. */
+  lostCount: count.exactOptional(),
 });

@@ -5,6 +5,7 @@ import type { TestResult } from "./junit.ts";
 /** Set to 1 for the long form of the tests (test/fixtures/full.ts). */
 export const FULL_VARIABLE = "SHOAL_TEST_FULL";
 export const FULL_ONLY_REASON = "runs with --full";
+export const NO_BTRFS_REASON = "needs root and a kernel with btrfs";
 
 type AllowedSkip = {
   file: RegExp;
@@ -16,6 +17,11 @@ type AllowedSkip = {
 };
 
 const ALLOWED_SKIPS: readonly AllowedSkip[] = [
+  {
+    file: /^test\/.*(?:pool|standby)/,
+    title: new RegExp(NO_BTRFS_REASON),
+    why: "some kernels have no btrfs",
+  },
   {
     file: /^test\/lab\/deploy\/apps\.test\.ts$/,
     title: /micromamba/,

@@ -84,6 +84,7 @@ Maintainer: ${MAINTAINER}
 Installed-Size: ${fields.installedSize}
 Depends: libc6 (>= 2.17), docker-ce (>= 5:20.10) | docker.io (>= 20.10) | moby-engine (>= 20.10), iptables, iproute2, kmod, procps
 Recommends: nftables, rsync
+Suggests: btrfs-progs
 Section: admin
 Priority: optional
 Description: container orchestrator with Docker Swarm's API

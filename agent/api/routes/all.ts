@@ -28,6 +28,7 @@ import { NOTIFICATION_ROUTES } from "./monitoring/notifications.ts";
 import { ONE_OFF_ROUTES } from "./deploy/one-off.ts";
 import { OPERATION_ROUTES } from "./cluster/operations.ts";
 import { OVERVIEW_ROUTES } from "./monitoring/overview.ts";
+import { POOL_ROUTES } from "./volumes/pools.ts";
 import { RESUME_NODES_ROUTE } from "./maintenance/resume-nodes.ts";
 import { REVOCATION_ROUTES } from "./cluster/revocations.ts";
 import { SERVICE_ROUTES } from "./docker/services.ts";
@@ -73,6 +74,7 @@ export const ALL_ROUTES: readonly ServedRoute[] = [
   ...ONE_OFF_ROUTES,
   ...OPERATION_ROUTES,
   ...OVERVIEW_ROUTES,
+  ...POOL_ROUTES,
   RESUME_NODES_ROUTE,
   ...REVOCATION_ROUTES,
   ...SERVICE_ROUTES,

@@ -36,6 +36,7 @@ import { addOperationCommands } from "./cluster/operation-commands.ts";
 import { addClusterCreateCommand } from "./cluster/provision-commands.ts";
 import { addRevocationCommands } from "./cluster/revocation-commands.ts";
 import { addVolumeMoveCommand } from "./volumes/volume-move-commands.ts";
+import { addPoolCommands } from "./volumes/pool-commands.ts";
 import { addSlotCommands } from "./volumes/slot-commands.ts";
 import { addVolumeInventoryCommands } from "./volumes/volume-inventory-commands.ts";
 import { addSystemdCommands } from "./cluster/systemd.ts";
@@ -78,6 +79,7 @@ export function addClientCommands(program: Command, spawn: SpawnWorker): void {
   addMaintenanceCommands(program);
   addVolumeMoveCommand(volume);
   addVolumeBackupCommands(volume);
+  addPoolCommands(program);
   addClusterBackupCommands(program);
   addImageCommands(program);
   addIngressCommands(program);

@@ -40,6 +40,7 @@ import network from "../../manual/network.md" with { type: "text" };
 import overview from "../../manual/overview.md" with { type: "text" };
 import permissions from "../../manual/permissions.md" with { type: "text" };
 import platforms from "../../manual/platforms.md" with { type: "text" };
+import pools from "../../manual/pools.md" with { type: "text" };
 import ports from "../../manual/ports.md" with { type: "text" };
 import releaseNotes from "../../manual/release-notes.md" with { type: "text" };
 import security from "../../manual/security.md" with { type: "text" };
@@ -90,6 +91,7 @@ export const PAGES: Record<Topic, string> = {
   recovery,
   limits,
   hosts,
+  pools,
   ports,
   files,
   platforms,

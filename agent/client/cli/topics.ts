@@ -25,6 +25,7 @@ export const TOPIC_GROUPS = {
     "acme",
     "failures",
     "data-safety",
+    "pools",
     "limits",
     "hosts",
     "ports",
@@ -70,7 +71,7 @@ const COMMAND_GROUPS = {
   Project: ["deploy", "ps", "logs", "exec", "run", "restart", "scale", "rollback"],
   Inspect: ["why", "alerts", "events", "top", "ui", "status", "net", "forward"],
   Deploy: ["stack", "image", "ingress", "import"],
-  Data: ["volume", "slots", "cluster-backup", "backup", "restore", "operation"],
+  Data: ["volume", "slots", "pool", "cluster-backup", "backup", "restore", "operation"],
   Cluster: ["cluster", "node", "rebalance", "upgrade", "api-certs", "cert", "vault"],
   "This host": ["agent", "host-socket", "completion", "version", "help"],
 };

@@ -57,6 +57,7 @@ import {
 import type { ApiCertificateExpiry } from "./node-api.ts";
 import { useClock } from "./member.ts";
 import { withLocalFallback } from "./own-address.ts";
+import { createLazyPool, type LazyPool } from "./pool.ts";
 import { identityOf, managerOf, otherManagers } from "./state.ts";
 import { type LazyImageStore, startImageStore } from "./image-store.ts";
 
@@ -108,6 +109,7 @@ export type NodeHost = {
   readonly resolvConfs: ResolvConfs;
   readonly encryption: EncryptionReport;
   readonly volumes: VolumeReporter;
+  readonly pool: LazyPool;
   /** Loads the code that measures and deletes volumes. */
   volumeQueries(): Promise<VolumeQueries>;
   readonly imageCleanup: ImageCleanupSchedule;
@@ -167,7 +169,9 @@ export function createNodeHost(options: NodeOptions, { now, ask }: LifecycleCore
     ask: (state) => ask("mesh-state", { encryption: state }, REPORT_TIMEOUT_MS, managers()),
     log,
   });
-  const volumes = startVolumeReporter({
+  const pool = createLazyPool(createEngine(engineSocket), () => volumes.volumesChanged(), log);
+  const volumes: VolumeReporter = startVolumeReporter({
+    pool,
     engine: createEngine(engineSocket),
     markers: rememberedMarkers(join(dataDir, "node")),
     writingTasks: () =>
@@ -223,6 +227,7 @@ export function createNodeHost(options: NodeOptions, { now, ask }: LifecycleCore
     resolvConfs,
     encryption,
     volumes,
+    pool,
     volumeQueries: () =>
       (volumeQueries ??= import("../../features/volumes/inventory/volume-queries.ts").then(
         (module) => module.createVolumeQueries(createEngine(engineSocket), log),
@@ -257,6 +262,7 @@ export function createNodeHost(options: NodeOptions, { now, ask }: LifecycleCore
           confirmedMs: clock.confirmedMs,
         },
         loadClusterImage: async (reference) => (await images.get()).load(reference),
+        poolNewVolumes: pool.poolNewVolumes,
         leaderConnection: () => sessionOf(now)?.connection(),
         onContainerGone: attachments.containerGone,
         onVolumesChanged: volumes.volumesChanged,

@@ -3,6 +3,7 @@
  * reconciler, the network mesh and DNS, each in its own thread. They start from their own data on disk, whether or not
  * a manager is reachable.
  */
+import type { FirstStart } from "../../platform/pool/first-start.ts";
 import type { SandboxStep } from "../../runtime/reconciler/sandbox.ts";
 import { watchMeshProblem } from "./mesh-problem.ts";
 import { rm } from "node:fs/promises";
@@ -130,6 +131,8 @@ type LocalOptions = OfflineOptions & {
   meshBackend: "auto" | BackendName;
   /** Loads an image that the cluster stores into the engine. */
   loadClusterImage?(reference: string): Promise<void>;
+  /** Puts a task's new volumes into the host's pool. */
+  poolNewVolumes?(task: FirstStart): Promise<void>;
   /** Returns the connection over which the certificates of the HTTP proxy and the names of tasks are fetched. */
   leaderConnection?: NodeDeps["connection"];
   /** Called when any container is removed or disconnected from a network. */
@@ -192,6 +195,8 @@ export async function startLocalComponents(options: LocalOptions): Promise<Local
     else if (output.type === "image-wanted" || output.type === "image-pulled") site?.take(output);
     else if (output.type === "cluster-image-wanted")
       void loadClusterImage(options, output.reference, reconciler.notify);
+    else if (output.type === "volumes-new")
+      void poolVolumes(options, output.request, reconciler.notify);
     else if (output.type === "volumes-changed") options.onVolumesChanged?.(output.event);
     else if (output.type === "container-gone") {
       options.onContainerGone();
@@ -453,6 +458,15 @@ async function loadClusterImage(
   } catch (error) {
     notify({ type: "cluster-image-loaded", reference, error: reasonOf(error) });
   }
+}
+
+async function poolVolumes(
+  options: LocalOptions,
+  task: FirstStart,
+  notify: (input: ReconcilerInput) => void,
+): Promise<void> {
+  const error = await options.poolNewVolumes?.(task).catch(reasonOf);
+  notify({ type: "volumes-pooled", taskId: task.taskId, ...(error && { error }) });
 }
 
 /** Returns the directory of the layers that this node stores for the cluster (agent/features/images/store). */

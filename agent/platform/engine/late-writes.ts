@@ -1,5 +1,5 @@
 /** Notices writes to a copy after a move has sent it or a restore has saved it. Standalone containers ignore fences. */
-import { lstat, readdir, rm, utimes, writeFile } from "node:fs/promises";
+import { lstat, readdir, realpath, rm, utimes, writeFile } from "node:fs/promises";
 import { dirname, join } from "node:path";
 import { DISK_MARKERS, hasOtherDirectory } from "./volume-markers.ts";
 
@@ -45,7 +45,9 @@ export async function hasUnsavedWrites(dir: string, signal: AbortSignal): Promis
 }
 
 async function hasChanged(dir: string, isNew: (atMs: number) => boolean, signal?: AbortSignal) {
-  const hasOwnDisk = (await lstat(dir)).dev !== (await lstat(dirname(dir))).dev;
+  // The directory of a pooled volume is a link.
+  const real = await realpath(dir);
+  const hasOwnDisk = (await lstat(real)).dev !== (await lstat(dirname(dir))).dev;
   // A program can set any modification time. After a copy of the whole disk, everything counts as changed.
   const isLate = async (at: Buffer, isWitness = false): Promise<boolean> => {
     signal?.throwIfAborted();
@@ -56,5 +58,5 @@ async function hasChanged(dir: string, isNew: (atMs: number) => boolean, signal?
       if (await isLate(Buffer.concat([at, Buffer.from("/"), name]))) return true;
     return false;
   };
-  return isLate(Buffer.from(dir), hasOwnDisk);
+  return isLate(Buffer.from(real), hasOwnDisk);
 }

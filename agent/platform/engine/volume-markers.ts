@@ -2,7 +2,7 @@
  * Reads and writes the marker of a local volume (core/volumes/DESIGN.md). The engine keeps a volume's files in the
  * directory `_data`, and deletes its parent with it. The marker is in that parent, where no container sees it.
  */
-import { open, readFile, realpath, rename, rm, stat, statfs } from "node:fs/promises";
+import { lstat, open, readFile, realpath, rename, rm, stat, statfs } from "node:fs/promises";
 import { dirname, join } from "node:path";
 import { z } from "zod";
 import {
@@ -93,6 +93,11 @@ async function directoryId(path: string | undefined): Promise<string | undefined
   const [{ type }, { ino, birthtimeMs }] = found;
   return UNSTABLE_TYPES.has(type >>> 0) ? `${type}` : `${type}/${ino}/${Math.floor(birthtimeMs)}`;
 }
+
+/** The link of a pooled volume dangles while its pool is not mounted. */
+const isDangling = async (path: string) =>
+  (await lstat(path).catch(unlessMissing))?.isSymbolicLink() === true &&
+  !(await stat(path).catch(unlessMissing));
 
 /** Returns what `read` finds in the directory that the volume's containers see. */
 async function inUsedDirectory<T>(
@@ -217,6 +222,7 @@ export const DISK_MARKERS: MarkerStore = {
     const { marker, dir, witness } = file;
     return inUsedDirectory(volume, async (path) => {
       if (path === undefined) return dir === (await fileSystemId(volume)) ? marker : undefined;
+      if (await isDangling(path)) return undefined;
       if (dir === (await directoryId(path))) {
         const found = witness === undefined ? marker : asWitnessed(path, witness, marker);
         if (found !== marker || !file.isErasable || !(await isErased(path))) return found;
@@ -244,6 +250,7 @@ export async function writeMarker(
   const parent = dirname(volume.Mountpoint);
   const identity = await inUsedDirectory(volume, async (path) => {
     if (path === undefined) return { dir: await fileSystemId(volume) };
+    if (await isDangling(path)) throw new Error(`The link ${path} leads nowhere`);
     const dir = await directoryId(path);
     if (!(await hasOwnDisk(path, parent))) return { dir };
     return { dir, witness: await writeWitness(path, volume.Mountpoint, marker) };
@@ -295,6 +302,10 @@ export function changeMarker<Next extends Marker | undefined>(
     return next;
   });
 }
+
+/** Call before an empty directory takes the place of one that is lost. */
+export const forgetMarker = ({ Mountpoint }: VolumeLocation) =>
+  inTurn(Mountpoint, () => writeDurably(dirname(Mountpoint), FILE_NAME, "{}"));
 
 /** Keeps a plain volume's marker valid, even across a crash, while `replace` puts the same files in a new directory. */
 export function replaceDataDirectory(volume: VolumeLocation, replace: () => Promise<void>) {

@@ -8,7 +8,8 @@ import { unlessMissing } from "../engine/mount-points.ts";
 const TIMEOUT_MS = 10 * 60_000;
 /** The inode number of every subvolume's root. */
 export const SUBVOLUME_INODE = 256;
-export const POOL_FULL_TEXT = "its pool is full: delete volumes there, or enlarge it";
+export const POOL_FULL_TEXT =
+  'its pool is full: delete volumes there, or enlarge it with "shoal pool grow"';
 
 /** Runs a program, and returns its output. */
 export async function runTool(command: readonly string[]): Promise<string> {
@@ -27,7 +28,10 @@ export async function runTool(command: readonly string[]): Promise<string> {
     child.exited,
   ]);
   if (code === 0) return output;
-  throw toolError(command.slice(0, 2).join(" "), errors || `exit code ${code}`);
+  throw toolError(
+    command.slice(0, program === "btrfs" ? 2 : 1).join(" "),
+    errors || `exit code ${code}`,
+  );
 }
 
 export function toolError(name: string, errors: string) {

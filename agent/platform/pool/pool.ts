@@ -3,10 +3,11 @@ import { stat, statfs } from "node:fs/promises";
 import { dirname, join } from "node:path";
 import { refusal } from "../../../core/errors.ts";
 import { unlessMissing } from "../engine/mount-points.ts";
+import { POOL_RECORD } from "../host/default-paths.ts";
 import { entriesOf, removeAllBut, SUBVOLUME_INODE } from "./btrfs.ts";
 
 /** The mount point. It is outside the agent's own directory, because the data outlives a membership. */
-export const POOL_DIR = "/var/lib/shoal-pool/mnt";
+export const POOL_DIR = join(dirname(POOL_RECORD), "mnt");
 
 /** Source: statfs(2). */
 const BTRFS = 0x9123683e;

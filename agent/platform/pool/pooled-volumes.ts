@@ -3,6 +3,7 @@ import { dlopen } from "bun:ffi";
 import { lstat, mkdir, open, readlink, rm, symlink } from "node:fs/promises";
 import { dirname, join } from "node:path";
 import { refusal } from "../../../core/errors.ts";
+import { fileLinkBeside } from "../engine/file-link.ts";
 import { unlessMissing } from "../engine/mount-points.ts";
 import { replaceDataDirectory } from "../engine/volume-markers.ts";
 import { ensureSubvolume, entriesOf, removeEntry } from "./btrfs.ts";
@@ -69,8 +70,11 @@ export async function dropFormer(pool: string, dir: string): Promise<void> {
   await rm(former, { recursive: true, force: true });
 }
 
+export const removeFileLink = (path: string) => rm(fileLinkBeside(path), { force: true });
+
 /** Deletes a volume's directory in the pool, and its subvolume with the last one. */
 export async function removePooled(path: string): Promise<void> {
   await rm(path, { recursive: true, force: true });
+  await removeFileLink(path);
   if ((await entriesOf(dirname(path))).length === 0) await removeEntry(dirname(path));
 }

@@ -7,13 +7,24 @@ import {
   saveSpareRecord,
 } from "./spare-record.ts";
 import { existsSync } from "node:fs";
-import { appendFile, link, lstat, mkdir, rename, rm, stat } from "node:fs/promises";
+import {
+  appendFile,
+  link,
+  lstat,
+  mkdir,
+  realpath,
+  rename,
+  rm,
+  stat,
+  symlink,
+} from "node:fs/promises";
 import { dirname, join } from "node:path";
 import { unpackTar } from "modern-tar";
 import { z } from "zod";
 import { ClusterError, invalid, reasonOf, refusal } from "../../../core/errors.ts";
 import { parseClusterReference } from "../../../core/objects/image.ts";
 import type { Engine } from "../../platform/engine/client.ts";
+import { fileLinkBeside } from "../../platform/engine/file-link.ts";
 import { checkShape } from "../../platform/host/shape.ts";
 import { type Entry, type Owner, SINGLE_FILE } from "../../specs/images/bundle.ts";
 import { blobsDir, expire, openBundle, requireSpace, touch } from "./cache.ts";
@@ -99,6 +110,8 @@ export function createProjectFiles(deps: Deps): ProjectFiles {
         const { reference, fileTarget: Target, isWritable } = mount;
         if ((await readRecord(tree))?.id !== idOf(reference)) await bundleOf(deps, reference);
         if (Target === undefined) return;
+        // The link may lead into a subvolume that the volume has left.
+        if (!existsSync(fileLinkOf(path))) await rm(fileLinkOf(path), { force: true });
         await appendFile(fileLinkOf(path), "");
         binds.push({ Type: "bind", Source: fileLinkOf(path), Target, ReadOnly: !isWritable });
       });
@@ -141,7 +154,8 @@ async function bundleOf({ dir, download }: Deps, reference: string) {
 }
 
 async function withTree(path: string, work: (tree: Tree) => Promise<void>): Promise<void> {
-  const tree = openTree(path);
+  // The directory of a pooled volume is a link, which a tree does not follow.
+  const tree = openTree(await realpath(path));
   try {
     await work(tree);
   } finally {
@@ -229,13 +243,21 @@ async function mergeVolume(
 const fileLinkOf = (volumePath: string) => join(dirname(volumePath), "shoal-file");
 
 async function linkFile(volumePath: string): Promise<void> {
-  const temporary = `${fileLinkOf(volumePath)}.tmp`;
+  const source = fileLinkOf(volumePath);
+  // A hard link cannot leave the subvolume of a pooled volume.
+  const isPooled = (await lstat(volumePath)).dev !== (await stat(volumePath)).dev;
+  const path = isPooled ? fileLinkBeside(await realpath(volumePath)) : source;
+  const temporary = `${path}.tmp`;
   await rm(temporary, { force: true });
   await link(join(volumePath, SINGLE_FILE), temporary);
   if (!(await lstat(temporary)).isFile()) throw invalid("its volume no longer has a regular file");
-  await rename(temporary, fileLinkOf(volumePath));
+  await rename(temporary, path);
   // A rename between two links to one file keeps both.
   await rm(temporary, { force: true });
+  if (!isPooled) return;
+  await rm(`${source}.tmp`, { force: true });
+  await symlink(path, `${source}.tmp`);
+  await rename(`${source}.tmp`, source);
 }
 
 async function addMountPoints(

@@ -9,6 +9,7 @@ import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import { unreachable } from "../../../core/assert.ts";
 import { ClusterError, hasReason, invalid, refusal } from "../../../core/errors.ts";
 import type { Task } from "../../../core/objects/task.ts";
+import { expandTemplate, taskTemplateContext } from "../../../core/objects/template.ts";
 import { COMMAND_VOLUME_LABEL } from "../../../core/objects/volume.ts";
 import { startProblem } from "../../../core/volumes/loss.ts";
 import { storagePaths } from "../../../core/volumes/task-volumes.ts";
@@ -35,6 +36,7 @@ import type { ObservedContainer } from "./observed.ts";
 import { type Plugins, preparePlugin } from "./plugins.ts";
 import type { EngineStep } from "./task-step.ts";
 import type { TaskFiles } from "./task-files.ts";
+import type { VolumePool } from "./volume-pool.ts";
 import { createUnfilled, fillVolumes } from "./volume-fill.ts";
 import {
   removeKeepingData,
@@ -68,6 +70,8 @@ export type ExecuteDeps = {
   networks: DockerNetworks;
   files: TaskFiles;
   projectFiles?: ProjectFiles;
+  /** Returns undefined on a host without a pool. */
+  pool?: () => Promise<VolumePool | undefined>;
   /** The sockets used to redirect bind mounts of the Docker socket (api-socket.ts). */
   sockets?: ApiSockets;
   /** The engine's plugin operations. If absent, plugin tasks are rejected. */
@@ -157,9 +161,13 @@ async function runStep(deps: ExecuteDeps, input: ExecuteInput): Promise<StepResu
       await requireVolumes(deps.docker, task, input);
       await requireNoEarlierWriter(deps.docker, task, clusterId, input.container);
       deps.files.write(step.taskId, plan.files);
-      await deps.projectFiles?.apply(plan.projectMounts, step.containerId);
-      const start = () => deps.docker.startContainer(step.containerId);
-      await (task.runsAs ? deps.files.permit(step.taskId, start) : start());
+      const run = async () => {
+        await deps.projectFiles?.apply(plan.projectMounts, step.containerId);
+        const start = () => deps.docker.startContainer(step.containerId);
+        await (task.runsAs ? deps.files.permit(step.taskId, start) : start());
+      };
+      const pool = await deps.pool?.();
+      await (pool ? pool.start(task, input.container, volumeNames(task, input), run) : run());
       return undefined;
     }
     case "stop": {
@@ -257,6 +265,14 @@ async function prepare(deps: ExecuteDeps, input: ExecuteInput): Promise<StepResu
   const connected = input.container?.dockerNetworks ?? plan.legs.slice(0, 1).map(dockerNetworkOf);
   await connectNetworks(docker, plan, { containerId, connected });
   return { containerId, ...(warning === undefined ? {} : { warning }) };
+}
+
+function volumeNames(task: Task, { desired: { settings }, platform }: ExecuteInput): string[] {
+  if (!settings) return [];
+  const context = taskTemplateContext(task, { ...settings, ...platform });
+  return [
+    ...new Set(localVolumeMounts(task.spec).map(({ name }) => expandTemplate(name, context))),
+  ];
 }
 
 /** The command may never start, and no replica must then take a volume that was created for it for its data. */

@@ -7,6 +7,7 @@ import type { NodeDescription } from "../../../core/objects/node.ts";
 import type { TaskStatus } from "../../../core/objects/task.ts";
 import type { ClockError } from "../../../net/pki/identity.ts";
 import type { LocalUsage } from "../../../net/rpc/methods.ts";
+import type { FirstStart } from "../../platform/pool/first-start.ts";
 import type { VolumeEvent } from "../../platform/engine/volume-markers.ts";
 import type { ImageSpec } from "./image.ts";
 import type { SandboxStep } from "./sandbox.ts";
@@ -79,6 +80,8 @@ export type ReconcilerInput =
   | { type: "image-seeded"; id: number; rateLimit?: string }
   /** Responds to `cluster-image-wanted`. */
   | { type: "cluster-image-loaded"; reference: string; error?: string }
+  /** Responds to `volumes-new`. */
+  | { type: "volumes-pooled"; taskId: string; error?: string }
   /** Makes starting tasks wait until `release-images` (image-hold.ts). The response is `images-held`. */
   | { type: "hold-images" }
   | { type: "release-images" }
@@ -155,6 +158,8 @@ export type ReconcilerOutput =
   | { type: "image-pulled"; id: number }
   /** The engine lacks an image that the cluster stores. */
   | { type: "cluster-image-wanted"; reference: string }
+  /** A task with standby copies is about to start for the first time, on a host with a pool. */
+  | { type: "volumes-new"; request: FirstStart }
   /** A container, which need not be a task's, was removed or disconnected from a network. */
   | { type: "container-gone" }
   /** A stateful task waits for its volume. Without the managers, only the log can say so. */

@@ -7,7 +7,7 @@
  * the volume that a manager would have added. A backed-up task mounts the same anonymous volume again.
  */
 import { existsSync } from "node:fs";
-import { mkdir, readdir, rename } from "node:fs/promises";
+import { lstat, mkdir, readdir, rename } from "node:fs/promises";
 import { posix } from "node:path";
 import { imageVolumeName } from "../../specs/stacks/compose/names.ts";
 import { invalid, refusal } from "../../../core/errors.ts";
@@ -229,6 +229,8 @@ async function moveInto(docker: Engine, from: string, mount: Mount): Promise<boo
   // Another driver keeps its volumes elsewhere.
   if (posix.join(path, "../..") !== posix.join(from, "../..") || !(await isEmpty(path)))
     return false;
+  // The directory of a pooled volume is a link.
+  for (const dir of [from, path]) if ((await lstat(dir)).isSymbolicLink()) return false;
   // A marker names its directory, and the agent may have written one already.
   const marker = await DISK_MARKERS.read({ Mountpoint: path });
   await rename(from, path);

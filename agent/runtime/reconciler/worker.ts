@@ -1,5 +1,5 @@
 /** The reconciler's worker thread: connects the reconciler to the real engine, clock and disk. */
-import { readFileSync } from "node:fs";
+import { existsSync, readFileSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { assert, unreachable } from "../../../core/assert.ts";
 import { serveWorker } from "../../../core/threads/worker-server.ts";
@@ -15,7 +15,7 @@ import {
 } from "../../platform/engine/swarm.ts";
 import { readEngineConfig } from "../../platform/host/engine-config.ts";
 import { apiSocketsOf } from "./api-socket.ts";
-import { createDocker } from "./docker.ts";
+import { type Docker, createDocker } from "./docker.ts";
 import { createPlugins } from "./engine-plugins.ts";
 import { isFirstSinceBoot } from "./reboot-detection.ts";
 import { createImages, type Images } from "./image.ts";
@@ -36,6 +36,8 @@ import { fullest, hostCounters, spaceOf } from "../usage/host-counters.ts";
 import { type Sampler, startSampler } from "../usage/sampler.ts";
 import { projectFilesDir } from "../project-files/mounts.ts";
 import { createProjectFiles } from "../project-files/provide.ts";
+import { POOL_RECORD } from "../../platform/host/default-paths.ts";
+import type { VolumePool } from "./volume-pool.ts";
 import { createClusterImageLoads } from "./cluster-image-loads.ts";
 
 /** The tmpfs directory for task files. Task IDs are unique, so several agents on one test host can share it. */
@@ -60,6 +62,7 @@ export function startReconcilerWorker(): void {
   };
   const seeds = createSiteSeeds((output) => server.notify(output));
   const loads = createClusterImageLoads((output) => server.notify(output));
+  let volumePool: Promise<VolumePool> | undefined;
   const imageHold = createImageHold();
   const server = serveWorker<ReconcilerInput, ReconcilerResponse, ReconcilerOutput>(
     async (input) => {
@@ -67,7 +70,19 @@ export function startReconcilerWorker(): void {
         case "init": {
           assert(!reconciler, "init must be sent only once");
           const { engineSocket, apiSocket } = input;
-          const docker = createDocker(engineSocket, { nodeDir: input.dir });
+          const plain = createDocker(engineSocket, { nodeDir: input.dir });
+          const pool = async () =>
+            existsSync(POOL_RECORD)
+              ? (volumePool ??= import("./volume-pool.ts").then((module) =>
+                  module.createVolumePool(plain, (request) =>
+                    server.notify({ type: "volumes-new", request }),
+                  ),
+                ))
+              : undefined;
+          const docker: Docker = {
+            ...plain,
+            createContainer: async (...args) => ((await pool()) ?? plain).createContainer(...args),
+          };
           const engine = createEngine(engineSocket);
           images = imageHold.guard(
             createImages(docker, { seed: seeds.seed, loadFromCluster: loads.load }),
@@ -81,6 +96,7 @@ export function startReconcilerWorker(): void {
           const pinInTurn = oneAtATimeByKey();
           reconciler = startReconciler({
             projectFiles,
+            pool,
             docker,
             images,
             plugins: createPlugins(engineSocket),
@@ -157,6 +173,9 @@ export function startReconcilerWorker(): void {
           return undefined;
         case "cluster-image-loaded":
           loads.take(input);
+          return undefined;
+        case "volumes-pooled":
+          (await volumePool)?.take(input);
           return undefined;
         case "hold-images":
           imageHold.hold();

@@ -49,7 +49,7 @@ const RULES: [Access, Kind, string[]][] = [
       "GET /shoal/v1/{access,alerts,status,managers,metrics,openapi.json,picture,journal,journal/at/:id}",
       "GET /shoal/v1/{backups,backup-coverage,ingress}",
       "GET /shoal/v1/silences",
-      "GET /shoal/v1/{use,nodes/:id/use,net/doctor,net/use,stacks,operations,images,volumes}",
+      "GET /shoal/v1/{use,nodes/:id/use,net/doctor,net/use,stacks,operations,images,volumes,pools}",
     ],
   ],
   [
@@ -141,6 +141,7 @@ const RULES: [Access, Kind, string[]][] = [
       "PUT,DELETE /shoal/v1/destinations/:id",
       "POST /shoal/v1/destinations/:id/test",
       "POST /shoal/v1/cluster-backup/{run,check,restore-images}",
+      "POST /shoal/v1/nodes/:id/pool{,/grow}",
       "GET /shoal/v1/recovery",
       "POST /shoal/v1/recovery/{prepare,start}",
       "POST /shoal/v1/import/{engine,secrets,group}",

@@ -326,6 +326,16 @@ const hostile: (() => Call)[] = [
     path: `/shoal/v1/services/${pick(["db", "plain", oddName()])}/slots/${pick(BAD_NUMBERS)}`,
   }),
   () => ({ method: "GET", path: `/shoal/v1/volumes?${pick(["name=-", "node=x"])}${oddName()}` }),
+  () => ({
+    method: "POST",
+    path: `/shoal/v1/nodes/alpha/pool${pick(["", "/grow"])}`,
+    body: asJson(
+      pick([
+        { Size: pick(["", "0", "-1g", "9".repeat(40), 5]) },
+        { Device: pick(["x", "/a\0", "/"]) },
+      ]),
+    ),
+  }),
   () => ({ method: "POST", path: `/shoal/v1/volumes/${oddName()}/accept?node=${oddName()}` }),
   () => ({ method: "DELETE", path: `/shoal/v1/volumes/${oddName()}?node=${oddName()}&force=1` }),
   () => ({

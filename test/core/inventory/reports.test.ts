@@ -34,6 +34,17 @@ test("a report creates and removes only its own node's records, and a repeat wri
   expect(report(["new"]).actions).toEqual([]);
 });
 
+test("a report follows the pool, but not from a listing that is older than the record", () => {
+  const { view, report } = setUp(record("n1", "data", { poolGroup: "moved" }));
+  expect(report(["data"], { listedAfter: 0, hasPool: true }).isUnsettled).toBe(true);
+  expect([view.node("n1")?.hasPool, view.volume("n1.data")?.poolGroup]).toEqual([true, "moved"]);
+  report([], { volumes: ["data", "new"].map((name) => ({ name, poolGroup: "g" })), hasPool: true });
+  expect(view.volumes().map(({ poolGroup }) => poolGroup)).toEqual(["g", "g"]);
+  report(["data"]);
+  expect(view.node("n1")).not.toHaveProperty("hasPool");
+  expect(view.volume("n1.data")).not.toHaveProperty("poolGroup");
+});
+
 test("a report follows the stack label, and keeps the users, the stale mark and the last backup", () => {
   const kept = {
     users: [{ serviceName: "db", slot: 1 }],

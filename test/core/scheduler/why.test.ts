@@ -141,6 +141,20 @@ describe("verdictsOn()", () => {
     expect(reasonsFor(3)).toContain("too old to set a variable from a secret");
   });
 
+  test("asks for a pool for a new slot with standby copies, but not for a pinned one", () => {
+    const labels = { "shoal.stateful": "true", "shoal.standby.interval": "15s" };
+    const db = aService("db", { replicas: 1, labels });
+    const Mounts = [{ Type: "volume", Source: "data", Target: "/data" }];
+    const over = { serviceLabels: labels, spec: { ContainerSpec: { Image: "db", Mounts } } };
+    const nodes = [aNode({ id: "n1" }), { ...aNode({ id: "n2" }), hasPool: true as const }];
+    expect(why(db, nodes, { over })).toEqual([
+      "host-n2: free",
+      "host-n1: pool | the node has no pool, which a new replica with standby copies needs | run shoal pool create --node host-n1 --size SIZE",
+    ]);
+    const pinned = { ...db, slots: { 1: { nodeId: "n1" } } };
+    expect(why(pinned, nodes, { over })).toEqual(["host-n1: free"]);
+  });
+
   test("has an explanation for every scheduler filter", () => {
     expect(FILTERS.map((filter) => filter.name)).toEqual([
       "ready",
@@ -152,6 +166,7 @@ describe("verdictsOn()", () => {
       "version",
       "secret-variables",
       "ingress",
+      "pool",
       "host-port",
       "max-replicas",
       "volume",

@@ -3,6 +3,7 @@ import { leftToOthers } from "../../../../core/backups/mounts.ts";
 import { liveVolumes, runningTaskOf } from "../../../../core/backups/slots.ts";
 import { readBackupPolicy } from "../../../../core/objects/backup-labels.ts";
 import type { RestoreSlot } from "../../../../core/objects/backup.ts";
+import { areInOneSubvolume } from "../../../../core/objects/volume.ts";
 import { STACK_LABEL } from "../../../../core/objects/stack.ts";
 import { hostnameOf } from "../../../../core/scheduler/home.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
@@ -32,15 +33,15 @@ export function listBackups(view: ClusterView): ServiceBackupInfo[] {
     const { id, spec, backupTimer } = service;
     const policy = readBackupPolicy(spec.Labels);
     if (typeof policy !== "object") return [];
-    const volumes = (usesByService.get(spec.Name) ?? []).flatMap(({ slot, volume }) =>
-      liveVolumes(view, service, { slot, nodeId: volume.nodeId }).includes(volume.name) &&
-      !(
-        policy.dump !== undefined &&
-        leftToOthers(view, service, slot, view.node(volume.nodeId)).includes(volume.name)
-      )
-        ? volume
-        : [],
+    const uses = (usesByService.get(spec.Name) ?? []).filter(
+      ({ slot, volume }) =>
+        liveVolumes(view, service, { slot, nodeId: volume.nodeId }).includes(volume.name) &&
+        !(
+          policy.dump !== undefined &&
+          leftToOthers(view, service, slot, view.node(volume.nodeId)).includes(volume.name)
+        ),
     );
+    const volumes = uses.map(({ volume }) => volume);
     const runs = runsByService.get(id) ?? [];
     const failure = runs.findLast(({ state, isCancelled }) => state === "failed" && !isCancelled);
     // Operations are reaped. The volumes then still have the times of their backups, of which the oldest covers all.
@@ -49,7 +50,11 @@ export function listBackups(view: ClusterView): ServiceBackupInfo[] {
       times.length === volumes.length ? times.toSorted((a, b) => a - b)[0] : undefined;
     const successMs = runs.findLast(({ state }) => state === "done")?.updatedAtMs ?? recordedMs;
     const stack = spec.Labels?.[STACK_LABEL];
-    const fileMode = policy.shouldStop ? "stop" : "live";
+    const bySlot = Map.groupBy(uses, ({ slot, volume }) => `${slot} ${volume.nodeId}`);
+    const isSnapshot =
+      uses.length > 0 &&
+      bySlot.values().every((own) => areInOneSubvolume(own.map(({ volume }) => volume)));
+    const fileMode = policy.shouldStop ? "stop" : isSnapshot ? "snapshot" : "live";
     return [
       {
         ServiceID: id,

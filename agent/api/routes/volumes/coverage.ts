@@ -28,7 +28,7 @@ import {
   type Service,
 } from "../../../../core/objects/service.ts";
 import { isRehearsal } from "../../../../core/objects/recovery.ts";
-import { type Volume, volumeId } from "../../../../core/objects/volume.ts";
+import { areInOneSubvolume, type Volume, volumeId } from "../../../../core/objects/volume.ts";
 import { hasStarted } from "../../../../core/objects/task.ts";
 import { unlistedPathsOf } from "../../../../core/placement/data-places.ts";
 import { shouldRun } from "../../../../core/placement/slot.ts";
@@ -257,6 +257,12 @@ function judgeCopy(view: ClusterView, service: Service, copy: Volume | undefined
     const own = backedUpVolumes(service, slot, node);
     return own.length === 1 || own.length === leftToOthers(view, service, slot, node).length;
   };
+  const isSnapshot = (saver: Service) => {
+    const { slot = 1 } = copy?.users.find((it) => it.serviceName === saver.spec.Name) ?? {};
+    const { nodeId = "" } = copy ?? {};
+    const names = backedUpVolumes(saver, slot, view.node(nodeId));
+    return areInOneSubvolume(names.map((name) => view.volume(volumeId({ nodeId, name }))));
+  };
   const isBesideDump = (saver: Service) =>
     saver === service
       ? others.some(({ spec }) => spec.Labels?.[DUMP_LABEL])
@@ -307,6 +313,7 @@ function judgeCopy(view: ClusterView, service: Service, copy: Volume | undefined
       !isDump &&
         !policy.shouldStop &&
         holdsDatabase() &&
+        !isSnapshot(saver) &&
         `a recovery would take the files of the running database, which may be inconsistent: add the label shoal.backup.stop to ${name}`,
       isDump &&
         copy &&

@@ -63,18 +63,24 @@ export async function acceptCopy(
   };
 }
 
-/** The alert would end and backups would succeed, while a task writes to a directory that nothing else sees. */
+/**
+ * The alert would end and backups would succeed, while a task writes to a directory that nothing else sees. A pool that
+ * is not mounted has no directory to accept.
+ */
 async function refuseSwapped({ deps }: ApiContext, copy: Volume): Promise<void> {
   const { name, nodeId, hostname, loss, hasDevice } = copy;
   const hasWriter = (view: ClusterView) =>
     view.node(nodeId)?.status.state !== "down" && writersOf(view, copy).some(hasStarted);
-  if (!loss || hasDevice || !(await deps.read(hasWriter))) return;
+  const isPooled = loss === "other" && copy.poolGroup !== undefined;
+  if (!loss || hasDevice || !(isPooled || (await deps.read(hasWriter)))) return;
   const params = { name, nodeId, hasMarker: true };
   const { nodes } = await deps.callLeader("volumes", params, { timeoutMs: QUERY_TIMEOUT_MS });
   const refuse = (text: string) => refusal(`cannot accept volume ${name} on ${hostname}: ${text}`);
   for (const { volumes, problem } of nodes) {
     if (problem !== undefined)
       throw refuse(`its node does not say which disk its tasks use (${problem}); try again`);
+    const poolProblem = volumes.find((it) => it.poolProblem)?.poolProblem;
+    if (poolProblem !== undefined) throw refuse(poolProblem);
     if (volumes.some(({ isSwapped }) => isSwapped))
       throw refuse(
         'a task still writes to the directory that was there before a disk was mounted or unmounted; restart it first with "docker service update --force SERVICE"',

@@ -31,6 +31,8 @@ import {
 } from "../../../platform/engine/volume-markers.ts";
 import { engineVolume } from "../../../platform/engine/volume-schema.ts";
 import { checkShape } from "../../../platform/host/shape.ts";
+import { POOL_DIR } from "../../../platform/pool/pool.ts";
+import { requireLinked, withSnapshots } from "../../../platform/pool/volume-files.ts";
 import { checkVolumeOwner } from "../../../runtime/reconciler/volume-owner.ts";
 import { SANDBOX_LABEL } from "../../../platform/host/engine-labels.ts";
 import { temporaryVolume } from "../../../runtime/reconciler/sandbox.ts";
@@ -111,7 +113,6 @@ export async function runJob(
       await requireApart(options, job.volumes);
       if (job.isStopped) await requireNoWriter(socketPath, job.volumes);
       const paths = job.volumes.map(({ name }) => volumePath(name));
-      const mounts = job.volumes.map(({ name }) => mountOf(name, volumePath(name), true));
       let anonymousPath: string | undefined;
       const { serviceId } = job;
       const known = job.volumes.map(({ name }) => name);
@@ -120,11 +121,13 @@ export async function runJob(
           serviceId,
           known,
         });
-      const saved = await withRestic({ ...options, mounts }, async (restic) => {
-        // From here on, the container keeps the disks that it has got.
-        await requireExpected(socketPath, job.expected);
-        return saveSnapshot(restic, job.series, { paths }, onProgress);
-      });
+      const saved = await withSourceMounts(socketPath, job, (mounts) =>
+        withRestic({ ...options, mounts }, async (restic) => {
+          // From here on, the container keeps the disks that it has got.
+          await requireExpected(socketPath, job.expected);
+          return saveSnapshot(restic, job.series, { paths }, onProgress);
+        }),
+      );
       return anonymousPath === undefined ? saved : { ...saved, anonymousPath };
     }
     case "prepare-restore":
@@ -151,6 +154,29 @@ function mountOf(name: string, target: string, isReadOnly: boolean): object {
   return { Type: "volume", Source: name, Target: target, ReadOnly: isReadOnly, VolumeOptions };
 }
 
+/** A pooled volume that may be written to is read from a snapshot of its subvolume. */
+async function withSourceMounts<T>(
+  socketPath: string,
+  { volumes, isStopped }: Job<"save-files">,
+  use: (mounts: object[]) => Promise<T>,
+): Promise<T> {
+  const local = isStopped ? [] : await localVolumes(socketPath, volumes);
+  const dirs = local.map(({ volume }) => volume.Mountpoint);
+  return withSnapshots(POOL_DIR, dirs, (paths) =>
+    use(
+      volumes.map(({ name }) => {
+        const [Source, Target] = [
+          paths[local.findIndex((it) => it.name === name)],
+          volumePath(name),
+        ];
+        return Source
+          ? { Type: "bind", Source, Target, ReadOnly: true }
+          : mountOf(name, Target, true);
+      }),
+    ),
+  );
+}
+
 /** @throws {ClusterError} with the engine's message if the volume does not exist. */
 async function inspectVolume(socketPath: string, name: string) {
   const info = await callEngine(socketPath, "GET", `/volumes/${encodeURIComponent(name)}`);
@@ -160,11 +186,12 @@ async function inspectVolume(socketPath: string, name: string) {
 const findVolume = (socketPath: string, name: string) =>
   unlessStatus([404], () => inspectVolume(socketPath, name));
 
-/** Reports whether the volume exists. @throws {ClusterError} if it belongs to another stack. */
+/** Reports whether the volume exists. @throws {ClusterError} if it belongs to another stack, or its pool is gone. */
 async function hasVolume(socketPath: string, { name, labels }: JobVolume): Promise<boolean> {
   const info = await findVolume(socketPath, name);
   if (info === undefined) return false;
   checkVolumeOwner({ Name: name, Labels: labels }, info.Labels);
+  await requireLinked(POOL_DIR, info.Mountpoint);
   return true;
 }
 

@@ -9,6 +9,7 @@ import type {
   VolumeReport,
 } from "../../../../core/objects/volume-report.ts";
 import { lossOf, refOf } from "../../../../core/volumes/loss.ts";
+import { reportedVolume } from "../../../../net/rpc/volume-schemas.ts";
 import type { Engine } from "../../../platform/engine/client.ts";
 import {
   AbsentDevice,
@@ -48,6 +49,7 @@ type Options = {
   engine: Pick<Engine, "getJson">;
   markers: MarkerStore;
   writingTasks?(): Promise<string[]>;
+  pool?: { exists(): boolean; groupOf(dir: string): Promise<string | undefined> };
   /** Returns the open session with the leader, if there is one. */
   session(): { nodeId: NodeId; send: SendReport } | undefined;
   log: Logger;
@@ -126,13 +128,21 @@ export function startVolumeReporter(options: Options): VolumeReporter {
     const selected = await selectVolumes(engine, all);
     const dueCount = due.count;
     const volumes: ReportedVolume[] = [];
+    const pool = options.pool?.exists() ? options.pool : undefined;
     for (const volume of selected) {
       const described = await describe(volume);
-      if (described) volumes.push(described);
+      const group = await pool?.groupOf(volume.location.Mountpoint);
+      // The leader would reject the whole report because of one link that a user has made.
+      const poolGroup = reportedVolume.shape.poolGroup.safeParse(group).data;
+      if (described) volumes.push({ ...described, ...(poolGroup && { poolGroup }) });
       else names.delete(volume.name);
     }
     const absent = (previous?.kept ?? []).filter((name) => !names.has(name));
-    const content = { volumes, ...(selected.length < all.length ? { truncated: { absent } } : {}) };
+    const content = {
+      volumes,
+      ...(pool && { hasPool: true as const }),
+      ...(selected.length < all.length ? { truncated: { absent } } : {}),
+    };
     const digest = `${prefix}${Bun.hash(JSON.stringify(content))}`;
     const isDue = dueCount > due.handled && volumes.length > 0;
     if (digest === previous?.settled && !isDue) return true;

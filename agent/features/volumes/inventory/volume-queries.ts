@@ -1,7 +1,7 @@
 /** This node's handlers for the leader's requests to inspect and delete volumes. */
 import { hasLateWrites, LATE_WRITES_TEXT } from "../../../platform/engine/late-writes.ts";
 import { z } from "zod";
-import { reasonOf } from "../../../../core/errors.ts";
+import { reasonOf, refusal } from "../../../../core/errors.ts";
 import type { QueryParams, QueryResult } from "../../../../net/rpc/node-queries.ts";
 import { CONTAINER_NAMES_MAX, DETAIL_LENGTH_MAX } from "../../../../net/rpc/volume-schemas.ts";
 import { within } from "../../../../net/wait.ts";
@@ -9,6 +9,8 @@ import type { Engine } from "../../../platform/engine/client.ts";
 import { usesOtherDirectory } from "../../../platform/engine/pin-volumes.ts";
 import { mountsIn } from "../../../platform/engine/mount-points.ts";
 import { DISK_MARKERS } from "../../../platform/engine/volume-markers.ts";
+import { POOL_DIR } from "../../../platform/pool/pool.ts";
+import { danglingProblem, removePooledVolume } from "../../../platform/pool/volume-files.ts";
 import type { Logger } from "../../../platform/host/logger.ts";
 import {
   listLocalVolumes,
@@ -48,8 +50,15 @@ export function createVolumeQueries(engine: Engine, log: Logger): VolumeQueries 
       const paths = volumes.flatMap(({ path }) => path ?? []);
       const measured = await sizes.of(paths, WAIT_MS);
       const marker = hasMarker && volumes[0] && (await DISK_MARKERS.read(volumes[0].location));
+      const poolProblem =
+        hasMarker &&
+        volumes[0] &&
+        (await danglingProblem(POOL_DIR, volumes[0].location.Mountpoint));
       const isSwapped =
-        hasMarker && volumes[0] && (await hasSwappedTask(engine, volumes[0], containers));
+        hasMarker &&
+        volumes[0] &&
+        !poolProblem &&
+        (await hasSwappedTask(engine, volumes[0], containers));
       const standalone = containers.filter(({ isTask }) => !isTask);
       return {
         volumes: volumes.map((volume) => ({
@@ -57,6 +66,7 @@ export function createVolumeQueries(engine: Engine, log: Logger): VolumeQueries 
           ...measured.get(volume.path ?? ""),
           ...(marker && { marker }),
           ...(isSwapped && { isSwapped }),
+          ...(poolProblem && { poolProblem }),
           containers: standalone
             .filter((container) => container.volumes.includes(volume.name))
             .slice(0, CONTAINER_NAMES_MAX)
@@ -92,6 +102,7 @@ async function hasSwappedTask(
   return false;
 }
 
+/** Deletes a volume, with its files in the pool if it has any. */
 export async function removeVolume(
   engine: Engine,
   name: string,
@@ -111,11 +122,20 @@ export async function removeVolume(
     return failure(`it ${LATE_WRITES_TEXT}; add --force to delete it permanently`);
   // Nothing is forced, so the engine rejects the deletion if a container has started or been created meanwhile.
   // The containers' anonymous volumes stay, because the command does not name them.
-  for (const path of [...users.map(({ id }) => `/containers/${id}`), `/volumes/${name}`]) {
+  const remove = async (path: string) => {
     const response = await engine.request(path, { method: "DELETE", timeoutMs: DELETE_TIMEOUT_MS });
-    if (response.ok || response.status === 404) continue;
+    if (response.ok || response.status === 404) return;
     const body = errorSchema.safeParse(await response.json().catch(() => undefined));
-    return failure(body.data?.message ?? `the Docker Engine returned status ${response.status}`);
+    throw refusal(body.data?.message ?? `the Docker Engine returned status ${response.status}`);
+  };
+  const removeItself = () => remove(`/volumes/${name}`);
+  try {
+    for (const { id } of users) await remove(`/containers/${id}`);
+    await (dir === undefined || hasDevice
+      ? removeItself()
+      : removePooledVolume(POOL_DIR, dir, removeItself));
+  } catch (error) {
+    return failure(reasonOf(error));
   }
   return { state: "removed" };
 }

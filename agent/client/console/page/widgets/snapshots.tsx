@@ -25,6 +25,7 @@ const TASKS_SHOWN_MAX = 20;
 
 const MODE_EFFECTS: Record<ServiceBackupInfo["Mode"], string> = {
   live: "The files are read while the tasks keep running.",
+  snapshot: "The files are read from a btrfs snapshot while the tasks keep running.",
   stop: "Each task stops while its files are saved, and then starts again. Other tasks that mount the same volume on that node stop too.",
   dump: "The dump command runs in each task's container, and its output is saved. The tasks keep running.",
 };
