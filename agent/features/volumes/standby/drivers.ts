@@ -175,11 +175,10 @@ async function promote(
   return { stamps: new Map(Object.entries(stamps)), ageMs };
 }
 
-function setAsideText({ operation, read }: MoveRun): string {
-  const { setAside, targetId } = operation.details;
-  const host = read((view) => view.node(targetId)?.description?.Hostname ?? targetId);
-  return setAside ? ` What ${host} had before is now in ${describeVolumes(setAside)}.` : "";
-}
+const setAsideText = ({ operation: { details } }: MoveRun, host: string) =>
+  details.setAside
+    ? ` What ${host} had before is now in ${describeVolumes(details.setAside)}.`
+    : "";
 
 /** Ends the grants of the standby's node, and returns what it knows. */
 function refuse({ run, standby }: Move, signal: AbortSignal) {
@@ -227,7 +226,7 @@ async function runSwitch(move: Move): Promise<void> {
       const moved = { sourceId, target, names: volumes, newId: id, stamps, poolGroup: id };
       return {
         state: "done",
-        message: `Switched ${describeVolumes(volumes)} to the standby copy on ${to}, with all writes.${setAsideText(run)} The old data on ${from} is kept, and no task will use it. Delete it with ${removeCommands(volumes, from)}.`,
+        message: `Switched ${describeVolumes(volumes)} to the standby copy on ${to}, with all writes.${setAsideText(run, to)} The old data on ${from} is kept, and no task will use it. Delete it with ${removeCommands(volumes, from)}.`,
         actions: handOver(view, moved),
       };
     });
@@ -283,7 +282,7 @@ async function runFailover(move: Move, { ageMsMax, skipsPass }: Failover): Promi
       const target = requireTarget(view, details);
       return {
         state: "done",
-        message: `Promoted the standby copy of ${describeVolumes(latest.names)} on ${to}, which was ${ageText(ageMs)}.${setAsideText(run)} Later writes are only in the old copy on ${from}, which is kept, and which no task will use.`,
+        message: `Promoted the standby copy of ${describeVolumes(latest.names)} on ${to}, which was ${ageText(ageMs)}.${setAsideText(run, to)} Later writes are only in the old copy on ${from}, which is kept, and which no task will use.`,
         actions: failOver(view, latest, { target, newId: id, stamps }),
       };
     });

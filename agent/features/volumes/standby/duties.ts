@@ -44,7 +44,7 @@ import type { Manager } from "../../../manager/manager.ts";
 import type { MoveNodes } from "../move/nodes.ts";
 import { runPass } from "./pass.ts";
 import type { StandbyNodes } from "./protocol.ts";
-import { createSweeper } from "./sweeper.ts";
+import { afterRead, createSweeper } from "./sweeper.ts";
 
 const PERIOD_MS = 5_000;
 /** The period while a failover may become possible, whose conditions wake nothing. */
@@ -68,11 +68,13 @@ export type DutyDeps = {
   monotonicMs(): number;
 };
 
+type Passing = { abort: AbortController; progressAtMs: number };
+
 /** What this leader knows about a set beyond the cluster's state. All times are monotonic. */
 type Memory = SetFacts & {
   /** The assignment that the other fields describe. */
   id?: string | undefined;
-  passing?: { abort: AbortController; progressAtMs: number } | undefined;
+  passing?: Passing | undefined;
   dueAtMs: number;
   failureCount: number;
   checkedAtMs: number;
@@ -215,7 +217,11 @@ function advance(
   if (next) return assign(view, set, next);
   const isReachable = view.node(set.standby?.nodeId ?? "")?.status.state === "ready";
   const isDue = !memory.passing && monotonicMs() >= memory.dueAtMs;
-  if (isDue && isReachable && !isBusy && !isTaken) void passOnce(duty, view.index);
+  if (!isDue || !isReachable || isBusy || isTaken) return [];
+  const passing = { abort: new AbortController(), progressAtMs: monotonicMs() };
+  memory.passing = passing;
+  const { index } = view;
+  afterRead(() => passOnce(duty, passing, index));
   return [];
 }
 
@@ -247,12 +253,10 @@ function nextAssignment(view: ClusterView, duty: Duty, isTaken: boolean): Standb
   return undefined;
 }
 
-async function passOnce(duty: Duty, index: number): Promise<void> {
+async function passOnce(duty: Duty, passing: Passing, index: number): Promise<void> {
   const { set, memory, standby, random, monotonicMs, log, wake } = duty;
   const startedAtMs = monotonicMs();
-  const passing = { abort: new AbortController(), progressAtMs: startedAtMs };
   const signal = AbortSignal.any([duty.signal, passing.abort.signal]);
-  memory.passing = passing;
   let sentBytes = 0;
   try {
     const copy = await runPass(standby, {
@@ -320,9 +324,12 @@ function watchLostSource(view: ClusterView, duty: Duty): StoreAction[] {
   if (memory.isAsking || monotonicMs() < (memory.askAtMs ?? 0) || isBackingOff(failures, nowMs()))
     return [];
   memory.isAsking = true;
-  void failOverOnce(duty, set.standby)
-    .catch((error: unknown) => void (memory.failoverProblem = reasonOf(error)))
-    .finally(() => Object.assign(memory, { isAsking: false, askAtMs: monotonicMs() + RETRY_MS }));
+  const { standby } = set;
+  afterRead(() =>
+    failOverOnce(duty, standby)
+      .catch((error: unknown) => void (memory.failoverProblem = reasonOf(error)))
+      .finally(() => Object.assign(memory, { isAsking: false, askAtMs: monotonicMs() + RETRY_MS })),
+  );
   return [];
 }
 

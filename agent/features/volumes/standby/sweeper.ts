@@ -20,6 +20,9 @@ type Knowledge = {
   found(id: string, copy: HeldCopy | undefined): void;
 };
 
+/** Starts work that reads the state itself, which it must not do within the caller's read. `work` never rejects. */
+export const afterRead = (work: () => Promise<unknown>) => queueMicrotask(() => void work());
+
 /** Returns the IDs of the assignments of which the node is the source, and of which it is the standby. */
 function assignmentsOf(view: ClusterView, nodeId: NodeId) {
   const idsOf = (refs: ({ id: string } | undefined)[]) =>
@@ -94,20 +97,18 @@ export function createSweeper(
         const isBusy = [...nodes.values()].filter((it) => it.isRunning).length >= NODES_AT_ONCE;
         if (waitMs > 0 || isBusy) continue;
         state.isRunning = true;
-        void sweepNode(id, assignments.sentIds)
-          .catch((error: unknown) => {
+        afterRead(async () => {
+          const isClean = await sweepNode(id, assignments.sentIds).catch((error: unknown) =>
             log.debug(
               { nodeId: id, err: reasonOf(error) },
               "Failed to tidy a node's standby copies",
-            );
-            return false;
-          })
-          .then((isClean) => {
-            state.isRunning = false;
-            if (isClean) state.swept = signature;
-            else state.dueAtMs = monotonicMs() + RETRY_MS;
-            return wake();
-          });
+            ),
+          );
+          state.isRunning = false;
+          if (isClean) state.swept = signature;
+          else state.dueAtMs = monotonicMs() + RETRY_MS;
+          wake();
+        });
       }
       return delayMs;
     });
