@@ -5,6 +5,7 @@ import { notificationController } from "../features/monitoring/notifications/ser
 import { standbyController } from "../features/volumes/standby/controller.ts";
 import { autolockController } from "../manager/autolock.ts";
 import type { Controller } from "../manager/controller.ts";
+import { leaseController } from "../manager/lease-controller.ts";
 import { levelController } from "../manager/level-controller.ts";
 import { meshKeyController } from "../manager/mesh-keys.ts";
 import { operationController } from "../manager/operation-runner.ts";
@@ -41,6 +42,7 @@ export function listControllers(
     autolockController({ manager, lock, vault, exclusive, reseal: () => host.reseal(member.tls) }),
     roleController({ manager, nodeId }),
     levelController({ manager }),
+    leaseController({ manager, monotonicMs: notifier.monotonicMs }),
     parts.stateCheck.controller,
     meshKeyController({ manager, vault, random }),
     imageRepairController(manager, host.images),

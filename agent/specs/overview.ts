@@ -24,6 +24,8 @@ export type OverviewNode = {
   isEngineDown?: true;
   /** Why the node cannot configure its overlay networks and published ports. */
   meshProblem?: string;
+  /** Why the node cannot enforce leases. Set only if it has tasks that need one. */
+  fenceProblem?: string;
   /** True from the start of a host shutdown until the host is back. Otherwise absent. */
   isShutDown?: true;
   /** When the node's state, spec or description last changed. Absent in version 0.2.0. */

@@ -406,4 +406,5 @@ const TASK_DECIDED = [
   "keepsVolumes",
   "routeTargets",
   "probeId",
+  "lease",
 ] as const satisfies readonly (keyof AssignedTask)[];

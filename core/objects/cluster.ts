@@ -70,6 +70,8 @@ export type MeshKey = {
  */
 export type Cluster = ObjectMeta & {
   spec: ClusterSpec;
+  /** Set before the first lease is armed. Only then does a new leader have to search the tasks for leases. */
+  hasLeases?: true;
   /** The cluster's root CA. If `keyPem` is empty, only an external CA can sign certificates. */
   rootCa: { certificatePem: string; keyPem: string };
   /** The state of the root CA rotation, present while a new root is replacing `rootCa`. */

@@ -1,6 +1,6 @@
 /** The lease of a task that must never run twice. See core/leases/DESIGN.md. */
 import type { RaftIndex } from "../ids.ts";
-import type { ServiceSpec } from "./service.ts";
+import { isJob, type ServiceSpec } from "./service.ts";
 import { standbyPolicyOf } from "./standby-copy.ts";
 import { replaceAfterMs } from "./stateful.ts";
 import { isTaskDead, type Task } from "./task.ts";
@@ -12,8 +12,9 @@ export const LEASE_MS_MAX = 30 * 86_400_000;
 const GRACEFUL_STOP_MS = 12_000;
 
 /** Returns the length of the leases that the service's labels ask for. */
-export function leaseMsOf({ Labels, TaskTemplate }: ServiceSpec): number | undefined {
-  if (TaskTemplate.PluginSpec) return undefined;
+export function leaseMsOf(spec: ServiceSpec): number | undefined {
+  const { Labels, TaskTemplate } = spec;
+  if (TaskTemplate.PluginSpec || isJob(spec)) return undefined;
   const stopMs = stopsAfterMs(Labels);
   if (stopMs !== undefined) return stopMs + GRACEFUL_STOP_MS;
   const afterMs = replaceAfterMs(Labels);

@@ -87,6 +87,8 @@ export type NodeDescription = {
    * such as IPv6. Not in the Docker API.
    */
   meshProblem?: { text: string; isStalled: boolean };
+  /** Why the node cannot enforce leases, with the remedy. Not in the Docker API. */
+  fenceProblem?: string;
   /**
    * Present while the node's Docker Engine is down. The other fields then hold the last known values. Not in the Docker
    * API.

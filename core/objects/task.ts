@@ -177,8 +177,8 @@ export type TaskStatus = {
    */
   wasServer?: boolean;
   /**
-   * True if the task failed because its host or Docker Engine shut down. Such a failure is not the task's fault, so it
-   * uses up no restart attempt and fails no update.
+   * True if the task failed because its host or Docker Engine shut down, or its lease expired. Such a failure is not
+   * the task's fault, so it uses up no restart attempt and fails no update.
    */
   isInterrupted?: boolean;
   /** The task's host-mode ports, with the host port numbers that the Docker Engine actually bound. */

@@ -12,12 +12,13 @@
  * - the completed tasks of a job's latest run, which show the slots that are done.
  *
  * A task becomes `orphaned` if its node was removed or has been down for ORPHAN_AFTER_MS. This releases its addresses
- * and resources. On a down node, two kinds of task are exempt:
+ * and resources, but not before its lease has expired. On a down node, two kinds of task are exempt:
  * - a task whose slot has no other serving task, because it resumes serving if the node returns;
  * - a stateful task on its pinned node, because its volume must not get a second writer.
  *
  * Source: SwarmKit manager/orchestrator/taskreaper and manager/dispatcher.
  */
+import { holdsLease } from "../objects/lease.ts";
 import { mayServe } from "../objects/node.ts";
 import { isUpdateActive, type Service } from "../objects/service.ts";
 import { dependenciesOf } from "../objects/start-order.ts";
@@ -111,7 +112,7 @@ function reapTasks(draft: PlanDraft, all: readonly Task[]): void {
 function planRemoval(draft: PlanDraft, task: Task, isServiceGone: boolean): boolean {
   const { view } = draft;
   if (task.desiredState !== "remove" && !isServiceGone) return false;
-  const isNodeGone = task.nodeId !== undefined && !view.node(task.nodeId);
+  const isNodeGone = task.nodeId !== undefined && !view.node(task.nodeId) && !holdsLease(task);
   if (isOver(task) || isNodeGone || orphanedBy(draft, task) !== undefined) {
     remove(draft, task);
     return true;
@@ -123,7 +124,7 @@ function planRemoval(draft: PlanDraft, task: Task, isServiceGone: boolean): bool
 
 /** Returns the reason why the task should be orphaned, or undefined if its node may still report on it. */
 function orphanedBy(draft: PlanDraft, task: Task): string | undefined {
-  if (task.nodeId === undefined || isOver(task)) return undefined;
+  if (task.nodeId === undefined || isOver(task) || holdsLease(task)) return undefined;
   const node = draft.view.node(task.nodeId);
   if (node === undefined) return "its node was removed";
   if (node.status.state !== "down") return undefined;

@@ -10,13 +10,14 @@ import { listenedBeforeOf, portHistoryOf } from "./port-history.ts";
 import { ranImageFor } from "./ran-images.ts";
 import { hasRouteLabels } from "../ingress/labels.ts";
 import { servesRoutes } from "../ingress/ports.ts";
-import { clusterLevel, READINESS_LEVEL } from "../store/levels.ts";
+import { clusterLevel, LEASES_LEVEL, READINESS_LEVEL } from "../store/levels.ts";
 import { type NodeId, newId, type ServiceId, type UnixMs } from "../ids.ts";
 import { engineOutageOf } from "../objects/engine-outage.ts";
 import { replacedAfterMs, stopsAfterMs } from "../objects/when-silent.ts";
 import { msOf } from "../objects/object-meta.ts";
 import type { Service } from "../objects/service.ts";
 import { isTaskDead, type RestartPolicy, type Task, taskStateAtLeast } from "../objects/task.ts";
+import { holdsLease, newLease } from "../objects/lease.ts";
 import { failuresUpTo } from "./node-info.ts";
 import type { PlanInput } from "../store/plan.ts";
 import type { ClusterView, TaskView } from "../store/view.ts";
@@ -169,13 +170,14 @@ export function lastTaskIn(view: TaskView, slot: Pick<Slot, "tasks">): Task | un
 
 /**
  * Reports whether the task's container may still be running, in which case its replacement may have to wait. A task on
- * a down node counts as stopped, so that the replacement need not wait for the whole outage. The exception is a
- * stateful task on the node to which it is pinned (`pinnedNodeId`).
+ * a down node counts as stopped, so that the replacement need not wait for the whole outage. The exceptions are
+ * a task that holds a lease, and a stateful task on the node to which it is pinned (`pinnedNodeId`).
  */
 export function mayStillRun(view: ClusterView, task: Task, pinnedNodeId?: NodeId): boolean {
   if (isTaskDead(task.status.state) || !taskStateAtLeast(task.status.state, "assigned")) {
     return false;
   }
+  if (holdsLease(task)) return true;
   const node = task.nodeId === undefined ? undefined : view.node(task.nodeId);
   return node !== undefined && (node.status.state !== "down" || node.id === pinnedNodeId);
 }
@@ -258,6 +260,7 @@ export function newTaskFields(
   const { Name, Labels, TaskTemplate } = service.spec;
   const logDriver = view.cluster()?.spec.TaskDefaults.LogDriver;
   const usesClusterLogDriver = logDriver !== undefined && !TaskTemplate.LogDriver;
+  const lease = clusterLevel(view) >= LEASES_LEVEL && newLease(service.spec, 0);
   return {
     serviceId: service.id,
     serviceName: Name,
@@ -265,6 +268,7 @@ export function newTaskFields(
     spec: TaskTemplate,
     specVersion: service.specVersion,
     ...(usesClusterLogDriver ? { logDriver } : {}),
+    ...(lease && { lease }),
     status: { state: "new", atMs: nowMs, message: "created" },
   } as const;
 }
@@ -305,6 +309,7 @@ export function releaseHeldTasks(draft: PlanDraft, slot: Slot): void {
     const isBlocked = oldTasks.length > 0;
     // A stateful slot waits without a timeout, because two tasks would write to the same volume.
     if (isBlocked && slot.stateful) continue;
+    if (oldTasks.some(holdsLease)) continue;
     // Keep waiting if the service must never run twice (`shoal.when-silent=stop:…`) and an old task cannot be stopped
     // because its Docker Engine is down.
     const isUnstoppable = ({ nodeId = "" }: Task) =>

@@ -12,7 +12,7 @@ import { nextTaskOf } from "../volumes/task-volumes.ts";
 import { awaitsData, recoveryWait } from "./held.ts";
 import { nameOf } from "./home.ts";
 import { jobWait } from "./near-data.ts";
-import { silentNodeWait } from "./silent-nodes.ts";
+import { leaseWait, silentNodeWait } from "./silent-nodes.ts";
 
 /** `nodeId` is where the command gets its volumes, if that is known. The command's own task meets temporary waits. */
 export function replicaWait(
@@ -27,6 +27,7 @@ export function replicaWait(
   const wait =
     (awaitsData(view, service) ? recoveryWait(view, service, slot) : undefined) ??
     silentNodeWait(view, task) ??
+    leaseWait(view, task) ??
     (pinnedId === undefined ? findContest(view, places, task) : undefined);
   const node = view.node(pinnedId ?? nodeId ?? "");
   if (wait ?? !node) return wait;

@@ -12,7 +12,7 @@
  */
 import { addressPlaces } from "./host-address.ts";
 import { recoveryWait } from "./held.ts";
-import { silentNodeWait } from "./silent-nodes.ts";
+import { leaseWait, silentNodeWait } from "./silent-nodes.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import { copiesToRejoin, nodeToReturnTo } from "../volumes/readers.ts";
 import { findContest } from "../placement/contest.ts";
@@ -89,6 +89,11 @@ export const planSchedule: Planner = (input) => {
     const advice = recoveryWait(input.view, service, task.slot) ?? silentNodeWait(input.view, task);
     if (advice) {
       awaitDecision(draft, task, advice);
+      continue;
+    }
+    const lease = leaseWait(input.view, task);
+    if (lease) {
+      markUnschedulable(draft, task, `${lease.text}: ${lease.fix}`);
       continue;
     }
     if (service && !waits.has(service.id)) {

@@ -1,4 +1,5 @@
 /** Keeps a stateful slot off shared storage while a node that is down may still have another writer there. */
+import { fenceOf, holdsLease, leaseMsOf } from "../objects/lease.ts";
 import { dataBindPaths, mayShareData, remoteVolumeMounts } from "../objects/local-data.ts";
 import { hasLeft, type NodeObject } from "../objects/node.ts";
 import { isSlotStopped, replaceAfterMs, STATEFUL_LABEL } from "../objects/stateful.ts";
@@ -10,6 +11,7 @@ import {
   taskStateAtLeast,
 } from "../objects/task.ts";
 import { volumeId } from "../objects/volume.ts";
+import { stopsAfterMs } from "../objects/when-silent.ts";
 import { tasksInSlot } from "../placement/slot.ts";
 import { desiredSlots } from "../placement/stateful.ts";
 import type { Advice } from "../placement/volume-obstacles.ts";
@@ -36,11 +38,13 @@ export function silentNodeWait(view: ClusterView, task: VolumeTask): Advice | un
 
 /** A node that is cut off does not learn that a stateful task or a one-off command should stop. */
 function formerWriterWait(view: ClusterView, task: VolumeTask): Advice | undefined {
-  // With `replace-after`, the user has said that a node that is down writes no more.
+  // With `replace-after`, the user has said that a node that is down writes no more. `leaseWait` applies too.
   if (Number.isFinite(replaceAfterMs(task.serviceLabels))) return undefined;
   const home = view.node(view.service(task.serviceId)?.slots?.[task.slot]?.nodeId ?? "");
   for (const node of view.nodes().filter(({ status }) => status.state === "down")) {
     for (const { task: other, paths } of exclusiveWritersOn(view, node)) {
+      // A standby's node can keep a task running after the leader's lease has expired.
+      if (fenceOf(other) !== "none" && !other.lease?.hasStandby) continue;
       const isOwn = other.serviceId === task.serviceId;
       // A slot leaves a node that is down only by a user's decision, but a retirement may have moved it just before.
       if (isOwn && (other.slot !== task.slot || !wasMovedByRetirement(view, other))) continue;
@@ -58,6 +62,35 @@ function formerWriterWait(view: ClusterView, task: VolumeTask): Advice | undefin
         fix: `bring that node back, or power it off and remove it (docker node rm ${node.id})`,
       };
     }
+  }
+  return undefined;
+}
+
+const leaseHolders = new WeakMap<readonly Task[], Task[]>();
+
+/** Returns why the task has to wait for the lease of another service's task, such as its own under a former name. */
+export function leaseWait(view: ClusterView, task: VolumeTask): Advice | undefined {
+  if (!view.cluster()?.hasLeases) return undefined;
+  const isExclusive =
+    task.serviceLabels[STATEFUL_LABEL] === "true" || stopsAfterMs(task.serviceLabels) !== undefined;
+  if (!isExclusive) return undefined;
+  const { spec, slots } = view.service(task.serviceId) ?? {};
+  const isLeasedSlot = task.slot > 0 && spec !== undefined && leaseMsOf(spec) !== undefined;
+  const home = view.node(slots?.[task.slot]?.nodeId ?? "");
+  const hasDirectories = !tasksInSlot(view, task.serviceId, task.slot).some(hasStarted);
+  const own = storageOf(view, task, { node: home, hasDirectories });
+  const holders = leaseHolders.getOrInsertComputed(view.tasks(), (all) => all.filter(holdsLease));
+  for (const other of holders.filter(({ serviceId }) => serviceId !== task.serviceId)) {
+    const isRecreated = other.serviceName === task.serviceName && other.slot === task.slot;
+    const storage = storageOf(view, other, { node: view.node(other.nodeId ?? "") }).find(
+      (path) => overlaps(own, path) && !goesOnWriting(view, other.serviceId, path),
+    );
+    if (storage === undefined && !(isRecreated && isLeasedSlot)) continue;
+    const service = `${view.service(other.serviceId) ? "" : "the removed "}service ${other.serviceName}`;
+    return {
+      text: `a task of ${service} may still ${storage === undefined ? "run" : `write to ${storage}`}`,
+      fix: "wait until it has stopped or its lease has expired",
+    };
   }
   return undefined;
 }

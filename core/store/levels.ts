@@ -70,6 +70,8 @@ export const SCALED_HEARTBEAT_LEVEL = 3;
 export const IDENTITY_LEVEL = 4;
 /** From this feature level on, the leader keeps standby copies of volumes, and nodes have pools for them. */
 export const STANDBY_COPIES_LEVEL = 4;
+/** From this feature level on, tasks that must never run twice have leases, and nodes enforce them. */
+export const LEASES_LEVEL = 4;
 /** From this feature level on, nodes check the ports of a service's current routes, and deployments depend on them. */
 export const READINESS_LEVEL = 4;
 /** From this feature level on, the proxies enforce the rules of routes, and trust other proxies. */

@@ -6,6 +6,8 @@ import type { StandbyStatus } from "../../core/standby/status.ts";
 import { z } from "zod";
 import type { EndpointEntry } from "../../core/dispatcher/assignment.ts";
 import type { NodeId, RaftIndex } from "../../core/ids.ts";
+import type { LeaseVerdict } from "../../core/leases/decide.ts";
+import { LEASE_MS_MAX } from "../../core/objects/lease.ts";
 import type { ReportResult } from "../../core/objects/volume-report.ts";
 import type { Network } from "../../core/objects/network.ts";
 import type { NodeRole } from "../../core/objects/node.ts";
@@ -310,6 +312,18 @@ const PROTOCOL_METHODS = {
   },
   /** Reports whether the caller supports encrypted networks, and which keys other nodes may use to send to it. */
   "mesh-state": { role: "worker", params: z.object({ encryption }), result: returns() },
+  /** Confirms that the caller enforces these leases, and renews them (core/leases/DESIGN.md). */
+  "renew-leases": {
+    role: "worker",
+    params: z.object({ leases: z.array(z.object({ taskId: shortText, id: count })).max(10_000) }),
+    result: returns<{ verdicts: LeaseVerdict[] }>(),
+  },
+  /** Asks the node of a standby copy for a lease, while neither reaches a leader. `id` names the copy. */
+  "standby-lease": {
+    role: "worker",
+    params: z.object({ id: shortText, leaseMs: z.number().positive().max(LEASE_MS_MAX) }),
+    result: returns<{ isGranted: boolean }>(),
+  },
   /** Reports the calling node's named volumes. Managers up to version 0.2.0 do not have this method. */
   "report-volumes": {
     role: "worker",

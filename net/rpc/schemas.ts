@@ -94,6 +94,7 @@ const description = z
     knows: z.array(shortText).max(KINDS_MAX).exactOptional(),
     firewall: text.exactOptional(),
     meshProblem: z.object({ text, isStalled: z.boolean() }).exactOptional(),
+    fenceProblem: text.exactOptional(),
     engineOutage: z.object({ reason: shortText, detail: text }).exactOptional(),
     shutdown: z.enum(SHUTDOWN_PHASES).exactOptional(),
     cut: shortText.exactOptional(),

@@ -21,6 +21,7 @@ import deploy from "../../manual/deploy.md" with { type: "text" };
 import recovery from "../../manual/recovery.md" with { type: "text" };
 import dataSafety from "../../manual/data-safety.md" with { type: "text" };
 import failures from "../../manual/failures.md" with { type: "text" };
+import leases from "../../manual/leases.md" with { type: "text" };
 import files from "../../manual/files.md" with { type: "text" };
 import hosts from "../../manual/hosts.md" with { type: "text" };
 import images from "../../manual/images.md" with { type: "text" };
@@ -87,6 +88,7 @@ export const PAGES: Record<Topic, string> = {
   "ingress-proxy": ingressProxy,
   acme,
   failures,
+  leases,
   "data-safety": dataSafety,
   recovery,
   limits,

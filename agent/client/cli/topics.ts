@@ -24,6 +24,7 @@ export const TOPIC_GROUPS = {
     "ingress-proxy",
     "acme",
     "failures",
+    "leases",
     "data-safety",
     "pools",
     "limits",

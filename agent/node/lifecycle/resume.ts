@@ -55,6 +55,7 @@ async function resumeManager(lifecycle: Lifecycle, member: Member): Promise<void
 export async function stopNode(lifecycle: Lifecycle, reason: ShutdownReason): Promise<void> {
   const { now, log } = lifecycle;
   now.isStopping = true;
+  if (now.state.type === "member") await now.state.local.renewLeases?.();
   const manager = managerOf(now.state)?.manager;
   if (manager?.status().isLeader && manager.status().members.length > 1) {
     const transfer = manager.transferLeadership().catch((error: unknown) => {

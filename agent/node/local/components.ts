@@ -35,6 +35,7 @@ import { forwardTaskLookups } from "./find-tasks.ts";
 import { filterForMesh, filterForReconciler } from "../session/assignment-filter.ts";
 import { createNatTunnelThread } from "./nat-tunnel-thread.ts";
 import { createOfflineMode, type LocalWorkers, type OfflineOptions } from "./offline-mode.ts";
+import { createLeaseClient } from "./leases.ts";
 import { createSite } from "./site.ts";
 import type { NodeDeps } from "../../features/ingress/certificates/node-deps.ts";
 import { startNodeCertificates } from "../../features/ingress/certificates/node.ts";
@@ -59,6 +60,7 @@ const ACKS_MAX = 1_000;
 const DESCRIBE_TIMEOUT_MS = 10_000;
 const PULL_TIMEOUT_MS = 60 * 60_000;
 const HOLD_IMAGES_TIMEOUT_MS = 10_000;
+const LAST_RENEWAL_TIMEOUT_MS = 2_000;
 const USAGE_TIMEOUT_MS = 5_000;
 const ATTACHMENT_QUERY_TIMEOUT_MS = 10_000;
 /**
@@ -94,6 +96,8 @@ export type LocalComponents = {
   use(past?: string): Promise<LocalUsage>;
   /** Call when a session with the leader opens. Reports all task statuses again and ends the offline mode. */
   reportAll(): void;
+  /** Renews the leases of tasks if it can, so that they last through a restart of the agent. Never rejects. */
+  renewLeases?(): Promise<unknown>;
   /** Call when no manager is reachable, to switch to offline mode. */
   managersLost(): void;
   /** Call when a manager says that this node has been removed from the cluster. */
@@ -186,7 +190,9 @@ export async function startLocalComponents(options: LocalOptions): Promise<Local
     assert(response.type === "containers-set", "unexpected response to containers");
     return response.problems;
   };
+  const leases = createLeaseClient(options, offline.identity, reconciler.notify);
   reconciler.onOutput((output) => {
+    leases.take(output);
     logVolumeProblems(log, output);
     logEngineChanges(log, output);
     if (output.type === "statuses") options.onStatuses(output);
@@ -267,7 +273,11 @@ export async function startLocalComponents(options: LocalOptions): Promise<Local
       mesh.notify({ ...change, put: filterForMesh(put), ...mark });
     },
     ...queries,
-    describe: async () => ({ ...(await queries.describe()), ...meshProblem.describe() }),
+    describe: async () => ({
+      ...(await queries.describe()),
+      ...meshProblem.describe(),
+      ...leases.describe(),
+    }),
     refreshContainerDns: async (isAttached) => containerDns?.refresh(isAttached),
     reportAll: () => {
       reconciler.notify({ type: "report-all" });
@@ -359,8 +369,13 @@ function workerQueries({
   | "askMesh"
   | "stopTasks"
   | "holdImages"
+  | "renewLeases"
 > {
   return {
+    renewLeases: () =>
+      reconciler
+        .request({ type: "renew-leases" }, { timeoutMs: LAST_RENEWAL_TIMEOUT_MS })
+        .catch(() => undefined),
     stopTasks: async () => {
       const response = await reconciler.request(
         { type: "stop-tasks" },

@@ -21,13 +21,14 @@ import { createLastContact } from "../offline/last-contact.ts";
 import { createPeerHealth, type PeerHealthDeps } from "../offline/peer-health.ts";
 import { createRemoteTasks } from "../offline/remote-tasks.ts";
 import { meshDir } from "./dns-thread.ts";
+import { standbyLeaseHandlers } from "./leases.ts";
 
 export type LocalWorkers = {
   reconciler: WorkerClient<ReconcilerInput, ReconcilerResponse, ReconcilerOutput>;
   mesh: WorkerClient<MeshInput, MeshResponse, MeshOutput>;
 };
 
-export type OfflineOptions = {
+export type OfflineOptions = Parameters<typeof standbyLeaseHandlers>[0] & {
   dataDir: string;
   log: Logger;
   /**
@@ -63,6 +64,7 @@ export function createOfflineMode(options: OfflineOptions, { reconciler, mesh }:
     createPeerHealth({
       random: options.neighbours.random,
       identity,
+      handlers: standbyLeaseHandlers(options),
       peers: async () => [...(await loadTable(meshDir(options.dataDir))).peers.values()],
       told: ({ jobs, ...report }) => {
         mesh.notify({ type: "serving", ...report });

@@ -25,7 +25,7 @@ import { NEIGHBOUR_PORT } from "../../../net/mesh/plan/names.ts";
 import { connectRpc } from "../../../net/rpc/client.ts";
 import type { RpcNotes } from "../../../net/rpc/methods.ts";
 import type { RpcConnection } from "../../../net/rpc/peer.ts";
-import { type RpcServer, startRpcServer } from "../../../net/rpc/server.ts";
+import { type RpcHandlers, type RpcServer, startRpcServer } from "../../../net/rpc/server.ts";
 import type { AddressChange } from "../../../net/endpoints/moves.ts";
 import type { ReadinessReport } from "../../../net/endpoints/serving.ts";
 import type { Logger } from "../../platform/host/logger.ts";
@@ -72,6 +72,8 @@ export type PeerHealthDeps = {
   refused?(nodeId: NodeId): void;
   /** Called with another node's verified new address. */
   found(move: AddressChange): void;
+  /** The requests that other members may send while this node listens. */
+  handlers?: RpcHandlers;
   log: Pick<Logger, "info" | "warn" | "debug">;
   random: Random;
   /** The TCP port for task health reports. @default NEIGHBOUR_PORT */
@@ -210,7 +212,7 @@ function startRound(ports: PeerHealthDeps): Round {
         host: self.meshAddress,
         port: ports.port ?? NEIGHBOUR_PORT,
         tls: own.tls,
-        handlers: {},
+        handlers: ports.handlers ?? {},
         notes: {
           serving: (word, { peer }) => {
             if (peer.nodeId !== undefined && !isOver) {

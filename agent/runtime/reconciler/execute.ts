@@ -91,6 +91,8 @@ export type ExecuteInput = {
   unlistedPaths?: string[] | undefined;
   /** Aborted when the task should stop, which ends the wait for an image pull. */
   signal: AbortSignal;
+  /** Runs `start` once the task holds its lease. */
+  permitStart?: (start: () => Promise<void>) => Promise<void>;
   /** Called when the task's image must be pulled first, which can take a long time. */
   onFetch?: () => void;
   /** Called when the task cannot start because a volume is not the expected one. */
@@ -164,7 +166,8 @@ async function runStep(deps: ExecuteDeps, input: ExecuteInput): Promise<StepResu
       const run = async () => {
         await deps.projectFiles?.apply(plan.projectMounts, step.containerId);
         const start = () => deps.docker.startContainer(step.containerId);
-        await (task.runsAs ? deps.files.permit(step.taskId, start) : start());
+        if (task.runsAs) await deps.files.permit(step.taskId, start);
+        else await (input.permitStart?.(start) ?? start());
       };
       const pool = await deps.pool?.();
       await (pool ? pool.start(task, input.container, volumeNames(task, input), run) : run());

@@ -92,6 +92,7 @@ export function planLocalRestart(
     process: _process,
     engineStoppedAtMs: _stoppedAtMs,
     isStoppedForHost: _isStopped,
+    isFenced: _isFenced,
     ...kept
   } = record;
   const { isUnhealthy: _, overAtMs: __, hasEndedWithHost = false, ...rest } = kept;

@@ -68,6 +68,8 @@ export type TaskRecord = {
    * code.
    */
   isStoppedForHost?: true;
+  /** Set if the watchdog has killed the container because its lease had run out. */
+  isFenced?: true;
   /** The container's first process, once it was seen running (process-watch.ts). */
   process?: ContainerProcess;
   /**

@@ -22,6 +22,7 @@ import { createRebootDetector } from "./reboot-detection.ts";
 import type { RemoteTask } from "./start-order.ts";
 import type { StepRunner } from "./step-runner.ts";
 import { withIngressBridgeName } from "./swarm-guard.ts";
+import type { TaskLeases } from "./task-leases.ts";
 import type { TaskRecords } from "./task-records.ts";
 import type { EngineStep, HostShutdown, TaskStep } from "./task-step.ts";
 
@@ -55,6 +56,7 @@ export type PassDeps = {
   offlineMode: OfflineMode;
   offline: OfflineReports;
   processes: ProcessWatch;
+  leases: TaskLeases;
   inputs: Readonly<PassInputs>;
   output(message: ReconcilerOutput): void;
   isStopped(): boolean;
@@ -66,7 +68,7 @@ export type PassDeps = {
  */
 export function createPass(deps: PassDeps): () => Promise<UnixMs | undefined> {
   const { io, set, records, engine, steps, networks, snapshot } = deps;
-  const { offlineMode, offline, processes, inputs, output, isStopped } = deps;
+  const { offlineMode, offline, processes, leases, inputs, output, isStopped } = deps;
   const { store, nowMs } = io;
   const detectReboot = io.isFirstSinceBoot ? createRebootDetector(records) : undefined;
   let networkLastUsedMs = new Map<string, UnixMs>();
@@ -118,7 +120,10 @@ export function createPass(deps: PassDeps): () => Promise<UnixMs | undefined> {
       lostAtMs: offlineMode.lostAtMs(),
       hostShutdown: inputs.hostShutdown,
     };
+    // The first call notes the watchdog's kills. The second gives up the leases of tasks before their end is reported.
+    leases.sync();
     const plan = reportAll(input);
+    leases.sync();
     processes.track(containers);
     records.allObserved();
     const offlineAtMs = offline.publishServing();
@@ -204,6 +209,7 @@ export function createPass(deps: PassDeps): () => Promise<UnixMs | undefined> {
         container: snapshot.seen().containers.get(step.taskId),
         unlistedPaths: records.all.get(step.taskId)?.status.unlistedPaths,
         signal,
+        permitStart: (start) => leases.permit(step.taskId, start),
         onFetch: notice.begin,
         onWrongVolume: (problem) => {
           if (!steps.attempts.get(step.taskId)?.message.startsWith(problem))

@@ -1,5 +1,6 @@
 /** The messages between the main thread and the reconciler's worker thread. */
 import type { AssignmentItem } from "../../../core/dispatcher/assignment.ts";
+import type { LeaseRequest, LeaseVerdict } from "../../../core/leases/decide.ts";
 import type { EngineOutage } from "../../../core/objects/engine-outage.ts";
 import type { NodeId } from "../../../core/ids.ts";
 import type { JobReport } from "../../../core/objects/standby.ts";
@@ -12,6 +13,11 @@ import type { VolumeEvent } from "../../platform/engine/volume-markers.ts";
 import type { ImageSpec } from "./image.ts";
 import type { SandboxStep } from "./sandbox.ts";
 import type { RemoteTask } from "./start-order.ts";
+
+/** A request for the leader, or for the node that has the standby copy of these volumes. */
+export type LeaseQuestion = { leases: LeaseRequest[] } | { volumes: string[]; leaseMs: number };
+/** Empty if nobody has answered. */
+export type LeaseAnswer = { verdicts?: LeaseVerdict[]; isGranted?: boolean };
 
 export type ReconcilerInput =
   /** The first message. The response is `ready`, even if the engine is not reachable yet. */
@@ -82,6 +88,10 @@ export type ReconcilerInput =
   | { type: "cluster-image-loaded"; reference: string; error?: string }
   /** Responds to `volumes-new`. */
   | { type: "volumes-pooled"; taskId: string; error?: string }
+  /** Responds to `lease-wanted`. */
+  | { type: "lease-answer"; id: number; answer: LeaseAnswer }
+  /** The response is `done`, whether or not the leases were granted. */
+  | { type: "renew-leases" }
   /** Makes starting tasks wait until `release-images` (image-hold.ts). The response is `images-held`. */
   | { type: "hold-images" }
   | { type: "release-images" }
@@ -160,6 +170,11 @@ export type ReconcilerOutput =
   | { type: "cluster-image-wanted"; reference: string }
   /** A task with standby copies is about to start for the first time, on a host with a pool. */
   | { type: "volumes-new"; request: FirstStart }
+  | { type: "lease-wanted"; id: number; question: LeaseQuestion }
+  /** This node cannot enforce leases, or can again. */
+  | { type: "fence-problem"; problem: string | undefined }
+  /** The kernel's rule for a leased task could not be installed. */
+  | { type: "traffic-unfenced"; message: string }
   /** A container, which need not be a task's, was removed or disconnected from a network. */
   | { type: "container-gone" }
   /** A stateful task waits for its volume. Without the managers, only the log can say so. */

@@ -44,6 +44,7 @@ import type { RemoteTask } from "./start-order.ts";
 import { createStepRunner } from "./step-runner.ts";
 import { createSwarmWatch, type SwarmReader } from "./swarm-watch.ts";
 import { createTaskRecords, type TaskRecords } from "./task-records.ts";
+import { createTaskLeases, type LeaseOptions } from "./task-leases.ts";
 import type { RunCheck } from "./check-watch.ts";
 import { createDesiredSet } from "./desired-set.ts";
 import { stopForShutdown } from "./host-shutdown.ts";
@@ -57,6 +58,8 @@ export type ReconcilerDeps = ExecuteDeps & {
   runCheck?: RunCheck;
   /** Hides later mounts of the host from the volumes of a container that is running. */
   pinVolumes?: (containerId: string) => void;
+  /** Without it, tasks run without their leases. */
+  leases?: LeaseOptions;
   probes: LivenessProbes;
   /** Reads the state of the engine's own Swarm mode. If absent, Swarm is ignored. */
   swarm?: SwarmReader;
@@ -88,6 +91,7 @@ export type Reconciler = {
   sandbox(step: SandboxStep): Promise<void>;
   /** Reports every task's status again. Called after the agent has connected to a manager. */
   reportAll(): void;
+  renewLeases(): Promise<void>;
   /** Records that no manager is reachable. */
   managersLost(): void;
   /** Restarts no more tasks, because their slots may run elsewhere, and stops those that could share their storage. */
@@ -195,7 +199,8 @@ export function startReconciler(deps: ReconcilerDeps): Reconciler {
     onChecked: () => void offline.publishServing(),
   });
   const inputs: PassInputs = { aheadMs: 0, elsewhere: undefined, onWiped: undefined };
-  const parts = { ...shared, snapshot, offlineMode, offline, processes };
+  const leases = createTaskLeases(deps.leases, { ...shared, snapshot, output, wake });
+  const parts = { ...shared, snapshot, offlineMode, offline, processes, leases };
   const pass = createPass({ io: deps, ...parts, inputs, output, isStopped: loop.isStopped });
   const managerReached = () => {
     if (offlineMode.lostAtMs() === undefined) return;
@@ -210,6 +215,7 @@ export function startReconciler(deps: ReconcilerDeps): Reconciler {
     assignments: (change) => {
       managerReached();
       if (!set.applyChange(change)) return;
+      leases.sync();
       steps.resetPrepareBackoff();
       steps.abortUnwanted(set.now());
       wake();
@@ -230,8 +236,10 @@ export function startReconciler(deps: ReconcilerDeps): Reconciler {
       managerReached();
       markRemoval(records, false);
       records.requestFullReport();
+      void leases.renewNow();
       wake();
     },
+    renewLeases: leases.renewNow,
     managersLost: () => {
       const wasConnected = offlineMode.managersLost();
       offline.storeLossTime();
@@ -263,6 +271,7 @@ export function startReconciler(deps: ReconcilerDeps): Reconciler {
       }
       set.forget();
       records.clear();
+      leases.sync();
       steps.attempts.clear();
       store.clear();
     },
@@ -285,6 +294,7 @@ export function startReconciler(deps: ReconcilerDeps): Reconciler {
     stop: async () => {
       const ended = loop.stop();
       processes.stop();
+      leases.stop();
       records.stop();
       engine.close();
       await ended;

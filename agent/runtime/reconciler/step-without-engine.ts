@@ -9,7 +9,7 @@ import type { UnixMs } from "../../../core/ids.ts";
 import { type Task, type TaskStatus, taskStateAtLeast } from "../../../core/objects/task.ts";
 import { shouldRun } from "../../../core/placement/slot.ts";
 import type { TaskRecord } from "./local-store.ts";
-import { ENDED_WITH_ENGINE, ENDED_WITH_HOST } from "./task-step.ts";
+import { ENDED_BY_FENCE, ENDED_WITH_ENGINE, ENDED_WITH_HOST } from "./task-step.ts";
 
 /**
  * The delay between a container process's exit and reporting its task with `hasExited`. That flag removes the task from
@@ -82,7 +82,8 @@ export function stepWithoutEngine(
   if (exitedForMs === undefined) return undefined;
 
   const withEngine = hasEndedWithEngine ? ENDED_WITH_ENGINE : undefined;
-  const interruption = record.isStoppedForHost ? ENDED_WITH_HOST : withEngine;
+  const withHost = record.isStoppedForHost ? ENDED_WITH_HOST : withEngine;
+  const interruption = record.isFenced ? ENDED_BY_FENCE : withHost;
   const restartsAlways = !isJob && (task.spec.RestartPolicy?.Condition ?? "any") === "any";
   const needsExitCode = !restartsAlways && interruption === undefined;
   const waitMs = isJob ? JOB_EXIT_CODE_WAIT_MS : EXIT_CODE_WAIT_MS;

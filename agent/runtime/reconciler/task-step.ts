@@ -86,6 +86,7 @@ export type Attempt = {
 };
 
 export const ENDED_WITH_ENGINE = "container stopped with the Docker Engine (live-restore is off)";
+export const ENDED_BY_FENCE = "killed because its lease expired";
 export const ENDED_WITH_HOST = "container stopped because its host shut down";
 
 /** An error that a retry has not cured within this time is shown in the task's status. */
@@ -526,12 +527,13 @@ function finish(
   });
 }
 
-/** Returns the task's error message if its container was stopped by a shutdown of the host or the engine. */
+/** Returns the task's error message if its container was stopped by the fence, or by a host or engine shutdown. */
 function interruptionOf(
   task: Task,
   record: TaskRecord,
   { startedAtMs = Infinity, exitCode, oomKill }: ObservedContainer,
 ): string | undefined {
+  if (record.isFenced) return ENDED_BY_FENCE;
   if (record.isStoppedForHost) return ENDED_WITH_HOST;
   if (startedAtMs <= (record.engineStoppedAtMs ?? -Infinity)) return ENDED_WITH_ENGINE;
   // After an unexpected reboot, a job that exited with 0 may have finished before the host went down.
@@ -551,7 +553,7 @@ function fail(
     state: isBeforeStart ? "rejected" : "failed",
     // As in Swarm, keep the message of the state in which the failure occurred.
     message: record.status.message,
-    err,
+    ...(record.isFenced ? { err: ENDED_BY_FENCE, isInterrupted: true } : { err }),
     ...(atMs === undefined ? {} : { atMs }),
   });
 }

@@ -20,6 +20,7 @@ import { createPlugins } from "./engine-plugins.ts";
 import { isFirstSinceBoot } from "./reboot-detection.ts";
 import { createImages, type Images } from "./image.ts";
 import { createImageHold } from "./image-hold.ts";
+import { createLeaseRequests } from "./lease-requests.ts";
 import { openLocalStore } from "./local-store.ts";
 import { createLivenessProbes } from "./liveness-probes.ts";
 import { createDockerNetworks } from "./networks.ts";
@@ -42,6 +43,8 @@ import { createClusterImageLoads } from "./cluster-image-loads.ts";
 
 /** The tmpfs directory for task files. Task IDs are unique, so several agents on one test host can share it. */
 const TASK_FILES_DIR = "/run/shoal/tasks";
+/** An agent adopts all leases that it finds, so those on one test host each have their own directory. */
+const leasesDir = (dir: string) => `/run/shoal/leases-${Bun.SHA256.hash(dir, "hex").slice(0, 8)}`;
 /** A marker file that exists once a reconciler has run since the last boot. */
 const BOOT_MARK = "/run/shoal/has-run";
 /**
@@ -63,6 +66,7 @@ export function startReconcilerWorker(): void {
   const seeds = createSiteSeeds((output) => server.notify(output));
   const loads = createClusterImageLoads((output) => server.notify(output));
   let volumePool: Promise<VolumePool> | undefined;
+  const leases = createLeaseRequests((output) => server.notify(output));
   const imageHold = createImageHold();
   const server = serveWorker<ReconcilerInput, ReconcilerResponse, ReconcilerOutput>(
     async (input) => {
@@ -121,6 +125,7 @@ export function startReconcilerWorker(): void {
                 (error: unknown) =>
                   server.notify({ type: "pin-failed", containerId, message: reasonOf(error) }),
               ),
+            leases: { ...leases.requests, dir: leasesDir(input.dir) },
             readOpenPorts,
             probeRoute,
             runCheck: createCheckRunner(engine),
@@ -177,6 +182,12 @@ export function startReconcilerWorker(): void {
         case "volumes-pooled":
           (await volumePool)?.take(input);
           return undefined;
+        case "lease-answer":
+          leases.take(input.id, input.answer);
+          return undefined;
+        case "renew-leases":
+          await running().renewLeases();
+          return { type: "done" };
         case "hold-images":
           imageHold.hold();
           return { type: "images-held", references: running().taskImages() };

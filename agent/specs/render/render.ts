@@ -80,6 +80,7 @@ export function renderNode(node: NodeObject, raft: RaftStatus | undefined): Json
     isMapped: _isMapped,
     firewall: _firewall,
     meshProblem: _meshProblem,
+    fenceProblem: _fenceProblem,
     engineOutage: _engineOutage,
     shutdown: _shutdown,
     cut,

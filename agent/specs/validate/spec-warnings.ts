@@ -8,8 +8,7 @@ import {
   readGenericResources,
 } from "../../../core/objects/generic-resource.ts";
 import { type ContainerSpec, CPU_LIMIT_NANO_MIN } from "../../../core/objects/task.ts";
-import { REPLACE_AFTER_LABEL, replaceAfterMs } from "../../../core/objects/stateful.ts";
-import { stopsAfterMs, WHEN_SILENT_LABEL } from "../../../core/objects/when-silent.ts";
+import { fenceWarnings } from "../../../core/leases/report.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { plural, showDuration } from "../../../core/text.ts";
 import { attachmentWarnings } from "./network-warnings.ts";
@@ -27,21 +26,13 @@ const HOST_SYSCTL = /^(?:vm|fs|kernel|dev|abi|debug)\./;
  */
 const START_INTERVAL_SINCE = 25;
 
-function twoTasksWarning({ Labels }: ServiceSpec): string | undefined {
-  const risk = "so two tasks of a replica can run at once (see shoal help data-safety)";
-  if (Number.isFinite(replaceAfterMs(Labels)))
-    return `label ${REPLACE_AFTER_LABEL} does not stop the task on a node that is only cut off, ${risk}`;
-  if (stopsAfterMs(Labels) === undefined) return undefined;
-  return `label ${WHEN_SILENT_LABEL} cannot stop a task while its agent is not running, ${risk}`;
-}
-
 /** Returns the warnings for the response to a service create or update. */
 export function specWarnings(view: ClusterView, spec: ServiceSpec): string[] {
   const { ContainerSpec: container, Resources } = spec.TaskTemplate;
   const warnings = [
     restartWarning(spec),
     maxUnavailableWarning(spec),
-    twoTasksWarning(spec),
+    ...fenceWarnings(view, spec),
     routeWarning(view, spec),
     ...ruleWarnings(view, spec),
     ingressWarning(view, spec),

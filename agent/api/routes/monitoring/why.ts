@@ -15,6 +15,7 @@ import {
   taskName,
   taskStateAtLeast,
 } from "../../../../core/objects/task.ts";
+import { leaseNotes } from "../../../../core/leases/report.ts";
 import { isDisconnected } from "../../../../core/placement/disconnected-tasks.ts";
 import { serviceStatus } from "../../../../core/placement/service-status.ts";
 import { shouldRun } from "../../../../core/placement/slot.ts";
@@ -112,6 +113,7 @@ export function whyReport(view: ClusterView, ref: string, nowMs: UnixMs): WhyRep
       ...notesOf(view, service, activeTasks, nowMs),
       ...(service ? staleVipWarnings(scopedView(view), service).map((text) => `It ${text}`) : []),
       ...(service ? unreachableNodeNotes(view, service, alive, nowMs) : []),
+      ...(service ? leaseNotes(view, service, tasks) : []),
       ...engineOutageNotes(view, tasks),
       ...(service ? heldTaskNotes(view, service, tasks) : []),
       ...(service ? oomNotes(service, tasks) : []),

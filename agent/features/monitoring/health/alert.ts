@@ -9,6 +9,7 @@ export const ALERT_KINDS = [
   "node-shut-down",
   "node-network",
   "node-clock",
+  "node-fence",
   "engine-down",
   "disk-full",
   "memory-full",

@@ -23,6 +23,8 @@ const ENGINE_DOWN_MS = 10_000;
 const MANAGER_CONFIRM_MS = 20_000;
 /** A later attempt to configure the kernel often succeeds. */
 const MESH_CONFIRM_MS = 60_000;
+/** Longer than the cluster takes to raise its feature level after an upgrade. */
+const FENCE_CONFIRM_MS = 120_000;
 const QUORUM_ID = "quorum";
 const OUTAGE_KINDS: AlertKind[] = ["node-down", "node-shut-down", "engine-down"];
 
@@ -31,6 +33,7 @@ export function checkNodes(context: CheckContext): void {
     if (hasLeft(node)) continue;
     const outage = outageOf(context, node);
     if (outage) addFinding(context, outage);
+    checkFence(context, node);
     if (node.state === "ready") {
       checkMesh(context, node);
       checkMessage(context, node);
@@ -126,6 +129,20 @@ function checkMesh(context: CheckContext, node: OverviewNode): void {
     reason: node.meshProblem,
     remedy: `Run "shoal net doctor" on ${node.name}`,
     confirmMs: MESH_CONFIRM_MS,
+  });
+}
+
+function checkFence(context: CheckContext, node: OverviewNode): void {
+  if (node.fenceProblem === undefined) return;
+  addFinding(context, {
+    id: `node-fence/${node.id}`,
+    kind: "node-fence",
+    severity: "warning",
+    subject: nodeSubject(node),
+    title: `Tasks on ${node.name} could run twice`,
+    reason: `The node cannot enforce their leases, because ${node.fenceProblem}`,
+    remedy: 'See "shoal help leases"',
+    confirmMs: FENCE_CONFIRM_MS,
   });
 }
 

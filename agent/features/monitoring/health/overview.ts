@@ -18,6 +18,8 @@ import {
   PROGRESS_DEADLINE_DEFAULT_MS,
   progressDeadlineMs,
 } from "../../../../core/orchestrator/progress-deadline.ts";
+import { fenceProblemOf } from "../../../../core/leases/report.ts";
+import { leaseMsOf } from "../../../../core/objects/lease.ts";
 import { isDisconnected } from "../../../../core/placement/disconnected-tasks.ts";
 import { exitedOnItsOwn } from "../../../../core/placement/may-restart.ts";
 import { serviceStatus } from "../../../../core/placement/service-status.ts";
@@ -72,10 +74,12 @@ export function buildOverview(view: OverviewView, nowMs: number): Overview {
       ...state.fields,
       failures,
     });
+    const needsFence = leaseMsOf(service.spec) !== undefined;
     for (const task of tasks) {
       const isDead = isTaskDead(task.status.state);
       if (shouldRun(task) || !isDead) overview.tasks.push(summarizeTask(task, nameOf(task), state));
       if (!isDead) addReservations(nodes.get(task.nodeId ?? ""), task);
+      if (!isDead && needsFence) addFenceProblem(view, nodes.get(task.nodeId ?? ""));
     }
   }
   return overview;
@@ -91,6 +95,12 @@ export function filterOverview(
   const ids = new Set(services.map(({ id }) => id));
   const tasks = overview.tasks.filter(({ serviceId }) => ids.has(serviceId));
   return { ...overview, services, tasks };
+}
+
+function addFenceProblem(view: OverviewView, summary: OverviewNode | undefined): void {
+  const node = summary && view.node(summary.id);
+  const problem = node && fenceProblemOf(view, node);
+  if (summary && problem) summary.fenceProblem = problem;
 }
 
 function addReservations(node: OverviewNode | undefined, { spec }: Task): void {

@@ -244,13 +244,12 @@ test("a slot cannot be moved onto a stale copy of its volume, even with Force", 
 test.each([
   { "shoal.stateful": "true", "shoal.stateful.replace-after": "10m" },
   { "shoal.when-silent": "stop:1m" },
-])("a timer in place of a fence gets a warning: %j", async (Labels) => {
-  const { text } = await lab.call(
-    "POST",
-    "/services/create",
-    serviceSpec({ Name: "timed", Labels }),
-  );
-  expect(text).toContain("two tasks of a replica can run at once");
+])("a node that cannot fence causes a warning: %j", async (Labels) => {
+  const create = async (Name: string) =>
+    (await lab.call("POST", "/services/create", serviceSpec({ Name, Labels }))).text;
+  expect(await create("fenced")).not.toContain("Warnings");
+  await lab.ports.propose([{ type: "update", table: "node", id: NODE_ID, set: { level: 3 } }]);
+  expect(await create("timed")).toContain("two tasks of a replica can run at once");
 });
 
 test("a move does not wait for a replica that is being scaled away", async () => {
