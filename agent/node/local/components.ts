@@ -176,12 +176,7 @@ export async function startLocalComponents(options: LocalOptions): Promise<Local
       tell: reconciler.notify,
       log,
     });
-  const natTunnel = createNatTunnelThread({
-    spawn: options.spawn,
-    tls: () => offline.identity()?.tls,
-    log,
-    fatal: options.fatal,
-  });
+  const natTunnel = createNatTunnelThread({ ...options, tls: () => offline.identity()?.tls });
   let containerDns: ContainerDns | undefined;
   const publishContainers = async (containers: StandaloneContainer[]) => {
     const { engineSocket } = options;

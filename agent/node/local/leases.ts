@@ -1,4 +1,4 @@
-/** Sends the reconciler's requests for leases to the leader or to a standby's node, and answers those of other nodes. */
+/** Sends the reconciler's requests for leases to the leader or a standby's node, and answers those of others. */
 import { ClusterError, isSystemError, reasonOf } from "../../../core/errors.ts";
 import { crash } from "../../../core/threads/crash.ts";
 import { loadTable } from "../../../net/endpoints/table.ts";

@@ -125,7 +125,7 @@ export function createLeaseKeeper(deps: KeeperDeps): LeaseKeeper {
       else if (verdict === "refused") put({ ...lease, isRefused: true });
       else put({ ...lease, untilMs: sentAtMs + verdict, isRefused: false });
     }
-    return verdicts?.includes("refused") === false;
+    return verdicts?.includes("refused") === true;
   };
 
   const renew = async () => {
@@ -138,7 +138,8 @@ export function createLeaseKeeper(deps: KeeperDeps): LeaseKeeper {
       if (!isRelied) drop(lease, host.nowMs() + WATCHDOG_RETRY_MS);
     }
     if (held.size === 0) return WATCHDOG_RETRY_MS;
-    if (!(await ask([...held.values()]))) return PERIOD_MS_MIN;
+    const isRefused = await ask([...held.values()]);
+    if (isRefused) return PERIOD_MS_MIN;
     const leftMs = Math.min(...held.values().map(({ untilMs }) => untilMs - host.nowMs()));
     return Math.min(Math.max(leftMs / RENEWALS_PER_LEASE, PERIOD_MS_MIN), PERIOD_MS_MAX);
   };

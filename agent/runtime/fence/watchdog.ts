@@ -47,7 +47,7 @@ function isRunning(dir: string): boolean {
   return isAwake && readOrEmpty(`/proc/${pid}/cmdline`).includes(dir);
 }
 
-/** In the agent's unit, the watchdog would be frozen or killed with the agent. It must also outlast a shutdown's stops. */
+/** In the agent's unit, the watchdog would be frozen or killed with it. In a shutdown it outlasts the tasks. */
 function launcher(): string[] {
   if (!existsSync("/run/systemd/system")) return ["/bin/sh", "-c", '"$@" 2> /dev/null &', "sh"];
   return [

@@ -69,6 +69,8 @@ export function planLocalRestart(
   // Never restart a task with the label `shoal.when-silent=stop`. The managers assume that a disconnected node stops
   // such a task, and start a replacement elsewhere.
   if (stopsAfterMs(task.serviceLabels) !== undefined) return undefined;
+  // Only the leader could grant the new lease.
+  if (task.lease?.isArmed && !task.lease.hasStandby) return undefined;
   // A user may have moved the slot while this host was off.
   if ((record.hasEndedWithHost ?? record.hasEndedBeforeBoot) && isOnNetworkStorage(task))
     return undefined;

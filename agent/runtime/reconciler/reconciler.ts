@@ -169,26 +169,16 @@ export function startReconciler(deps: ReconcilerDeps): Reconciler {
     onSwarmEvent: swarmWatch.markStale,
   });
   const steps = createStepRunner({ nowMs, onEnd: wake });
-  const networks = createNetworkChanges({
-    nowMs,
-    output,
-    onEnd: () => {
-      observer.markNetworksStale();
-      wake();
-    },
-  });
+  const onNetworkEnd = () => {
+    observer.markNetworksStale();
+    wake();
+  };
+  const networks = createNetworkChanges({ nowMs, output, onEnd: onNetworkEnd });
   const shared = { set, records, engine, steps, networks };
   const snapshot = createEngineSnapshot({ ...shared, io: deps, observer, swarmWatch, wake });
   const offlineMode = createOfflineMode(nowMs, () => isRemoved(records));
-  const offline = createOfflineReports({
-    set,
-    records,
-    engine,
-    offlineMode,
-    nowMs,
-    aheadMs: () => inputs.aheadMs,
-    output,
-  });
+  const aheadMs = () => inputs.aheadMs;
+  const offline = createOfflineReports({ ...shared, offlineMode, nowMs, aheadMs, output });
   const processes = startProcessWatch({
     probes,
     set,

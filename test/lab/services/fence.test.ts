@@ -17,8 +17,6 @@ const replaceAfter = (duration: string) =>
   `--label shoal.stateful=true --label shoal.stateful.replace-after=${duration}`;
 const LABELS = { slot: replaceAfter("10s"), once: "--label shoal.when-silent=stop:10s" };
 const WRITER = "trap exit TERM; while :; do echo $NODE >> /shared/$NAME; sleep 0.1; done";
-/** Longer than the longest lease in LABELS, the shutdown notice's delay, and the leader's margins. */
-const FAILOVER = { timeoutMs: 150_000 };
 
 let lab: Lab;
 const worker = () => lab.host(2);
@@ -92,7 +90,7 @@ describeLab("the fence", { hosts: 2, agents: true, isFullOnly: true, tools: ["nf
       await fail();
       try {
         const hasMoved = () => names.every((name) => writers(name).includes("h1"));
-        await waitFor("both replacements", hasMoved, FAILOVER);
+        await waitFor("both replacements", hasMoved);
         await Bun.sleep(1_000);
       } finally {
         await repair();
@@ -135,7 +133,8 @@ describeLab("the fence", { hosts: 2, agents: true, isFullOnly: true, tools: ["nf
     }
     const hasExited = async () => (await worker().engine("ps", "-q", "-f", "name=web")) === "";
     await waitFor("the kill", hasExited);
-    await worker().engine("start", container);
+    // The start fails if the watchdog is quick enough.
+    await worker().tryRun(["docker", "start", container], { engine: true });
     await waitFor("another kill", hasExited);
 
     await worker().startAgent();

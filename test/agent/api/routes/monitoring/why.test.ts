@@ -119,7 +119,7 @@ test("tasks on an unreachable node are counted as in service ls, and their resch
     `${isDown}its tasks are not rescheduled (label shoal.when-silent=stay). Start host-n2, or if it is permanently lost, run docker node rm host-n2`,
   );
   expect(of({ "shoal.when-silent": "stop:1m" })).toBe(
-    `${isDown}replacements start once the node has had time to stop its tasks (label shoal.when-silent=stop:1m)`,
+    `${isDown}replacements start once the node has had time to stop its tasks (label shoal.when-silent=stop:1m),The tasks on host-n2 cannot be fenced (its version of shoal is too old: upgrade it), so two tasks of a replica can run at once (see shoal help leases)`,
   );
   expect(of({}, {}, { Condition: "none" })).toBe(
     `${isDown}its tasks are not rescheduled (restart condition none). Start host-n2`,

@@ -40,6 +40,13 @@ describe("nodes", () => {
     expect(alerts.map(({ reason }) => reason)).toEqual([firewall, `h1: ${clock}`]);
   });
 
+  test("a node that cannot fence its tasks raises an alert once an upgrade would have ended", () => {
+    const poll = createPoller();
+    const situation = { nodes: [node("h1", { fenceProblem: "its watchdog does not start" })] };
+    expect(outline(poll(situation))).toEqual([]);
+    expect(outline(poll(situation, 2 * MINUTE))).toEqual(["warning: Tasks on h1 could run twice"]);
+  });
+
   test("a drained node, a paused node and a node that has left raise no alert", () => {
     const nodes = [
       node("h1", { availability: "drain" }),
