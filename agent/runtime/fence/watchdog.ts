@@ -51,7 +51,10 @@ function isRunning(dir: string): boolean {
 function launcher(): string[] {
   if (!existsSync("/run/systemd/system")) return ["/bin/sh", "-c", '"$@" 2> /dev/null &', "sh"];
   return [
-    ...["systemd-run", "--quiet", "--collect", `--unit=shoal-fence-${Date.now()}`],
+    "systemd-run",
+    "--quiet",
+    "--collect",
+    `--unit=shoal-fence-${Date.now()}`,
     "--description=Kills the shoal tasks whose leases have expired",
     ...["Restart=on-failure", "DefaultDependencies=no", "Nice=-10"].map((it) => `--property=${it}`),
   ];

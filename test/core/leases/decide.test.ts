@@ -82,7 +82,13 @@ function start(labels: Labels, { isArmed = true, level = 4 } = {}) {
   };
   if (isArmed) renew();
   return {
-    ...{ cluster, view, task, ask, renew, control, run },
+    cluster,
+    view,
+    task,
+    ask,
+    renew,
+    control,
+    run,
     nowMs: () => wallMs,
     elect: () => (waits = new Map()),
     node: (state: "down" | "ready") => {
