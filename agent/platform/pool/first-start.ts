@@ -21,8 +21,11 @@ const COPY_KIB_MAX = 256 * 1_024;
 const listSchema = z.array(z.object({ Id: z.string() }));
 const stateSchema = z.object({ State: z.object({ Running: z.boolean() }) });
 
-/** `expected` are those of the task's `volumes` that had data when it was assigned. */
-export type FirstStart = { taskId: string; volumes: string[]; expected: string[] };
+/**
+ * `used` are those of the task's `volumes` on which its slot has run before. A marker cannot tell, because a volume
+ * gets one, with its slot, while the task is starting.
+ */
+export type FirstStart = { taskId: string; volumes: string[]; used: string[] };
 type Reader = Pick<Engine, "getJson" | "request">;
 
 /** Unlike a listing, an inspection waits for a start that is in progress. */
@@ -37,10 +40,8 @@ async function isInUse(engine: Reader, name: string): Promise<boolean> {
   return false;
 }
 
-/** The leader gives every volume a marker within moments, but names a user in it only once a task has run. */
-async function isNew(dir: string): Promise<boolean> {
-  const marker = await DISK_MARKERS.read({ Mountpoint: dir });
-  if (marker && (marker.isStale ?? marker.users.length > 0)) return false;
+async function mayCopy(dir: string): Promise<boolean> {
+  if ((await DISK_MARKERS.read({ Mountpoint: dir }))?.isStale) return false;
   if ((await mountsIn(dir)).length > 0) return false;
   return Number.parseInt(await runTool(["du", "-skx", `${dir}/`]), 10) <= COPY_KIB_MAX;
 }
@@ -62,11 +63,11 @@ export async function poolNewVolumes(
     const pooled = await pooledAt(pool, dir);
     group ??= pooled?.group;
     if (pooled?.group === ownGroup) await dropFormer(pool, dir);
-    if (!pooled && !task.expected.includes(name)) plain.push({ name, dir });
+    if (!pooled && !task.used.includes(name)) plain.push({ name, dir });
   }
   group ??= ownGroup;
   for (const { name, dir } of plain) {
-    if ((await isInUse(engine, name)) || !(await isNew(dir))) continue;
+    if ((await isInUse(engine, name)) || !(await mayCopy(dir))) continue;
     try {
       await requirePool(pool);
       if (await isNearlyFull(pool)) throw refusal(POOL_FULL_TEXT);

@@ -27,7 +27,7 @@ export async function danglingProblem(pool: string, dir: string): Promise<string
   const isThere = await isMounted(pool);
   if (isThere && (await exists(pooled.path))) return undefined;
   const state = isThere ? "no longer has it" : "is not mounted";
-  return `volume ${pooled.name} is in the node's pool, which ${state}: ${POOL_ADVICE}`;
+  return `volume ${basename(dirname(dir))} is in the node's pool, which ${state}: ${POOL_ADVICE}`;
 }
 
 export async function requireLinked(pool: string, dir: string): Promise<void> {

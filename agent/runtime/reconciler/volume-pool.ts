@@ -96,7 +96,8 @@ export function createVolumePool(
       return inTurn(mounted, isFirst, async () => {
         await linksOf(mounted);
         const volumes = names.filter((name) => mounted.includes(name));
-        if (isFirst) await ask({ taskId, volumes, expected: expectedVolumes.map((it) => it.name) });
+        const used = expectedVolumes.flatMap(({ name, user }) => (user ? name : []));
+        if (isFirst) await ask({ taskId, volumes, used });
         await start();
       });
     },

@@ -8,6 +8,7 @@ import { DISK_MARKERS, stampVolume } from "../../../../agent/platform/engine/vol
 import { createLogger } from "../../../../agent/platform/host/logger.ts";
 import { runTool, snapshot } from "../../../../agent/platform/pool/btrfs.ts";
 import { createPool, growPool } from "../../../../agent/platform/pool/create.ts";
+import { poolNewVolumes } from "../../../../agent/platform/pool/first-start.ts";
 import { startPoolKeeper } from "../../../../agent/platform/pool/keeper.ts";
 import { loopsOf, readRecord, writeRecord } from "../../../../agent/platform/pool/mount.ts";
 import { isMounted } from "../../../../agent/platform/pool/pool.ts";
@@ -15,6 +16,7 @@ import {
   dropFormer,
   ensurePoolDirectory,
   linkIntoPool,
+  pooledAt,
 } from "../../../../agent/platform/pool/pooled-volumes.ts";
 import {
   emptyDanglingVolumes,
@@ -184,6 +186,39 @@ describeWithPools(import.meta.path, "a pool", () => {
     expect(await emptyDanglingVolumes(pool, [dir])).toBe(1);
     expect(readdirSync(dir)).toEqual([]);
     expect(await DISK_MARKERS.read({ Mountpoint: dir })).toBeUndefined();
+  });
+
+  test("gets a task's new volumes, unless a container runs on them", async () => {
+    using place = await temporaryPool();
+    const { pool } = place;
+    const dirOf = (name: string) => join(place.dir, "volumes", name, "_data");
+    const volumes = ["new", "used", "shared", "pooled"];
+    const users = [{ serviceName: "db", slot: 1 }];
+    const marker = { copy: "c", generation: 1, data: { id: "d", epoch: 1 }, users, version: 1 };
+    for (const name of volumes.slice(0, 3)) {
+      mkdirSync(dirOf(name), { recursive: true });
+      writeFileSync(join(dirOf(name), "seed"), name);
+      await DISK_MARKERS.write({ Mountpoint: dirOf(name) }, marker);
+    }
+    await pooledVolume(place, "pooled");
+    const engine = {
+      getJson: async (path: string) =>
+        path.startsWith("/volumes/")
+          ? { Driver: "local", Mountpoint: dirOf(path.slice("/volumes/".length)) }
+          : [{ Id: path.includes("shared") ? "running" : "created" }],
+      request: async (path: string) =>
+        Response.json({ State: { Running: path.includes("running") } }),
+    };
+    const start = () => poolNewVolumes(pool, engine, { taskId: "t", volumes, used: ["used"] });
+    await runTool(["umount", pool]);
+    await expect(start()).rejects.toThrow("its pool is not mounted");
+    await createPool(pool, { sizeBytes });
+    await start();
+    const places = await Promise.all(volumes.map((name) => pooledAt(pool, dirOf(name))));
+    expect(places.map((it) => it?.group)).toEqual(["g", undefined, undefined, "g"]);
+    expect(readFileSync(join(dirOf("new"), "seed"), "utf8")).toBe("new");
+    expect(await DISK_MARKERS.read({ Mountpoint: dirOf("new") })).toEqual(marker);
+    expect(existsSync(join(dirOf("new"), "../_former"))).toBe(false);
   });
 
   test("has volumes that are read at one instant, watched and deleted", async () => {
