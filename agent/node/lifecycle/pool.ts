@@ -36,6 +36,8 @@ export function createLazyPool(engine: Engine, onChange: () => void, log: Logger
     poolNewVolumes: async (task: FirstStart) => {
       const { poolNewVolumes } = await import("../../platform/pool/first-start.ts");
       await poolNewVolumes(await poolDir(), engine, task);
+      // The leader should know before the task runs, or it would move the volumes into the pool itself.
+      onChange();
     },
     stop: () => void keeper?.then((it) => it.stop()),
   };
