@@ -1,7 +1,7 @@
 /** Describes volumes and operations, for the CLI and the web console. This file also runs in the browser. */
 import type { Retention } from "../../core/objects/backup.ts";
-import { sizeText } from "../../core/text.ts";
-import type { OperationInfo, VolumeInfo } from "../specs/volumes.ts";
+import { showDuration, sizeText } from "../../core/text.ts";
+import type { OperationInfo, StandbyInfo, VolumeInfo } from "../specs/volumes.ts";
 
 const LOSS_WORDS: Record<NonNullable<VolumeInfo["Loss"]>, string> = {
   missing: "missing",
@@ -26,6 +26,14 @@ export function volumeStatusText({ Status, Stale, Loss, Node }: VolumeInfo): str
   if (Node.State === "ready" || Node.State === "unknown") return status;
   const isImplied = Status === "unknown" || (Status === "in-use" && Node.State !== "disconnected");
   return isImplied ? `node ${Node.State}` : `${status}, node ${Node.State}`;
+}
+
+/** Returns, for example, "current (h3, 12s old)". */
+export function standbyText({ State, Node, AgeSeconds }: StandbyInfo): string {
+  const age =
+    AgeSeconds === undefined ? [] : `${showDuration(Math.max(AgeSeconds, 1) * 1_000)} old`;
+  const details = [Node?.Hostname ?? [], age].flat().join(", ");
+  return details === "" ? State : `${State} (${details})`;
 }
 
 export function operationStatusText(operation: OperationInfo): string {

@@ -45,6 +45,9 @@ export function lazyHealthMonitor(
         collectManagerReports(member, manager.status().members, managerStatus(host, localNode())),
       use: async (params) =>
         (await callOnLeader({ member, manager, methods }, "use", params)).nodes,
+      standbys: async () =>
+        (await callOnLeader({ member, manager, methods }, "standbys", {}, { timeoutMs: 5_000 }))
+          .standbys,
       reportBug: (where, error) => reportBug(host, where, error),
       nowMs: host.clock.nowMs,
     });

@@ -4,6 +4,18 @@ import type { NodeState } from "../../core/objects/node.ts";
 import type { Operation } from "../../core/objects/operation.ts";
 import type { Loss, VolumeStatus } from "../../core/objects/volume.ts";
 
+/** The standby copy of a slot's volumes. The state is `unknown` if the leader has not reported it. */
+export type StandbyInfo = {
+  State: "current" | "preparing" | "late" | "missing" | "needed" | "unknown";
+  Node?: { ID: string; Hostname: string };
+  AgeSeconds?: number;
+  /** Present unless the copy is current. */
+  Reason?: string;
+  LastPass?: { DurationSeconds: number; SentBytes: number };
+};
+
+export type SlotStandby = { serviceName: string; slot: number; info: StandbyInfo };
+
 export type VolumeInfo = {
   Name: string;
   Node: { ID: string; Hostname: string; State: NodeState | "removed" };
@@ -24,6 +36,7 @@ export type VolumeInfo = {
   SizeBytes?: number;
   IsMeasuring?: true;
   LastBackup?: { Time: string; SnapshotID: string };
+  Standby?: StandbyInfo;
 };
 
 export type VolumeList = { Volumes: VolumeInfo[]; Warnings: string[] };

@@ -20,6 +20,7 @@ import { majority } from "../raft/quorum.ts";
 import { nameOf } from "../scheduler/home.ts";
 import { observeCapacity } from "../scheduler/reserved-capacity.ts";
 import { exclusiveWritersOn, wasMovedByRetirement } from "../scheduler/silent-nodes.ts";
+import { chooseTarget, ownersText, standbySets } from "../standby/sets.ts";
 import { nodeLevel, VOLUMES_LEVEL } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { plural } from "../text.ts";
@@ -62,7 +63,7 @@ export function planRetirement(view: ClusterView, node: NodeObject, nowMs: UnixM
     moves: [],
     drainedCount: 0,
     leftBehind: leftBehind(view, node, groups, users),
-    warnings: availabilityWarnings(view, groups),
+    warnings: [...availabilityWarnings(view, groups), ...standbyWarnings(view, node, nowMs)],
     problems: [],
     immovable: [],
     stranded: [],
@@ -333,6 +334,19 @@ function leftBehind(
       ),
   );
   return [...volumes, ...directories];
+}
+
+function standbyWarnings(view: ClusterView, node: NodeObject, nowMs: UnixMs): string[] {
+  return standbySets(view)
+    .filter(({ standby }) => standby?.nodeId === node.id)
+    .map((set) => {
+      const next = chooseTarget(view, set, nowMs, node.id);
+      const outlook =
+        typeof next === "string"
+          ? `and no node can take it over: ${next}`
+          : `so no failover is possible until ${nameOf(next)} has a new one`;
+      return `${nameOf(node)} holds the only standby copy of ${ownersText(set)}, ${outlook}`;
+    });
 }
 
 /** Warns about services of which a move would stop one replica while another is already unavailable. */

@@ -16,6 +16,8 @@ export type MoveDetails = {
   volumes: string[];
   /** Set if the target has the volumes' standby copy, which the move promotes (core/standby/DESIGN.md). */
   standby?: { id: string; failover?: Failover };
+  /** Set if the leader has started the move by itself. `by` is also absent for a user of the local socket. */
+  isAutomatic?: true;
   /** Set if the source is also the target: the subvolume of its pool into which the volumes move. */
   poolGroup?: string;
   /** The new names of the volumes that were in the way of a promotion. */

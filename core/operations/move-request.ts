@@ -74,7 +74,7 @@ export function newVolumeMove(view: ClusterView, request: MoveRequest): Draft<"o
   return {
     id,
     details: { kind: "move", sourceId, targetId, volumes, ...(standby && { standby }) },
-    title,
+    title: standby ? title.replace("move", "switch") : title,
     state: "running",
     message: "Checking both nodes",
     ...owner,

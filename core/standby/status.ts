@@ -29,6 +29,10 @@ export type StandbyStatus = {
   state: "current" | "preparing" | "late" | "missing" | "needed";
   /** What is wrong and what to do, or what is being waited for. It starts in lower case. */
   reason?: string;
+  /** How long this leader has known the set with its present assignment. */
+  knownMs: number;
+  /** True while a pass or an operation is running. Both fail if they stall. */
+  isWorking?: true;
   /** The last pass of this leader. */
   pass?: { durationMs: number; sentBytes: number };
 };
@@ -44,6 +48,8 @@ export type SetFacts = {
   isKnown?: boolean;
   copy?: (HeldCopy & { takenAtMs: number | undefined }) | undefined;
   pass?: StandbyStatus["pass"];
+  /** Present while a pass is running. */
+  passing?: object | undefined;
   passProblem?: string | undefined;
   /** Why the standby's node could not run the slots, or why there is no such node. */
   targetProblem?: string | undefined;
@@ -78,6 +84,8 @@ export function statusOf(
     ...(ageMs !== undefined && { ageMs }),
     state,
     ...(reason !== undefined && { reason }),
+    knownMs: Math.round(monotonicMs - facts.sinceMs),
+    ...((facts.passing ?? operationsOn(view, set)[0]) && { isWorking: true }),
     ...(facts.pass && { pass: facts.pass }),
   };
 }

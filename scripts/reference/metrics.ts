@@ -1,5 +1,8 @@
 /** Generates the table of metrics by parsing the output of the agent's own Prometheus exporter. */
-import { renderAlertMetrics } from "../../agent/features/monitoring/health/metrics.ts";
+import {
+  renderAlertMetrics,
+  renderStandbyMetrics,
+} from "../../agent/features/monitoring/health/metrics.ts";
 import { type NodeMetrics, renderMetrics } from "../../agent/node/metrics.ts";
 import { code, codeList, table } from "./markdown.ts";
 
@@ -61,7 +64,12 @@ const LEADER: Required<NodeMetrics> = {
 
 export function exportedMetrics(): Metric[] {
   const families = /^# HELP (\S+) (.*)\n# TYPE \S+ (\S+)\n(.*)$/gm;
-  const text = renderMetrics(LEADER) + renderAlertMetrics({ alerts: [], unknown: [] });
+  const LastPass = { DurationSeconds: 0, SentBytes: 0 };
+  const info = { State: "current", AgeSeconds: 0, LastPass } as const;
+  const text =
+    renderMetrics(LEADER) +
+    renderAlertMetrics({ alerts: [], unknown: [] }) +
+    renderStandbyMetrics([{ serviceName: "db", slot: 1, info }]);
   return [...text.matchAll(families)].map(([, name = "", help = "", type = "", sample = ""]) => ({
     name,
     type,

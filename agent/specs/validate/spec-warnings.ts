@@ -12,6 +12,7 @@ import { fenceWarnings } from "../../../core/leases/report.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { plural, showDuration } from "../../../core/text.ts";
 import { attachmentWarnings } from "./network-warnings.ts";
+import { standbyWarnings } from "./standby-warnings.ts";
 import { volumeWarnings } from "./volume-warnings.ts";
 import type { ParsedServiceSpec } from "../request/spec-schema.ts";
 import { ingressWarning, routeWarning, ruleWarnings } from "./routes.ts";
@@ -42,6 +43,7 @@ export function specWarnings(view: ClusterView, spec: ServiceSpec): string[] {
       : undefined,
     ...attachmentWarnings(view, spec),
     ...volumeWarnings(view, spec),
+    ...standbyWarnings(view, spec),
     ...privilegeWarnings(container.Privileges),
     ...ownerWarnings(container),
     ...(container.Mounts ?? []).map(tmpfsWarning),

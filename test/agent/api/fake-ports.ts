@@ -12,6 +12,7 @@ import { createClusterEvents } from "../../../agent/manager/cluster-events.ts";
 import { HEAD_BYTES_MAX } from "../../../net/http/framing.ts";
 import {
   createHealthMonitor,
+  type MonitorDeps,
   type HealthMonitor,
 } from "../../../agent/features/monitoring/health/monitor.ts";
 import { createSpecVersions } from "../../../agent/manager/spec-versions.ts";
@@ -197,7 +198,7 @@ export function createFakePorts(engineSocket: string): FakePorts {
     clusterStatus: async () => ports.raft,
     health: async () => {
       if (!ports.local.isManager) await ports.read((view) => view.index);
-      monitor ??= createHealthMonitor(ports);
+      monitor ??= createHealthMonitor(monitorPorts(ports));
       return monitor;
     },
     managers: async () =>
@@ -545,3 +546,9 @@ export function notManager(): ClusterError {
     "This node is not a swarm manager. Worker nodes can't be used.",
   );
 }
+
+/** Follows later changes of `ports`, which tests make to replace single functions. */
+export const monitorPorts = (ports: FakePorts): MonitorDeps =>
+  Object.assign(Object.create(ports) as FakePorts, {
+    standbys: async () => (await ports.callLeader("standbys", {})).standbys,
+  });

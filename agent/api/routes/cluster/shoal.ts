@@ -11,6 +11,7 @@ import { vaultStatus } from "../../../platform/sealing/data-keys.ts";
 import { currentCaller } from "../../request/caller.ts";
 import { alertMetrics, routeAlertsOf } from "../monitoring/alerts.ts";
 import { whyReport } from "../monitoring/why.ts";
+import { readStandbys } from "../volumes/standby-info.ts";
 import {
   foreignNames,
   filterConnections,
@@ -267,7 +268,7 @@ export const SHOAL_ROUTES = [
     },
     handler: async (c, { deps }) => {
       const ref = c.req.param("ref");
-      const { report, published, usesIngress } = await deps.read((view) => {
+      const { report, serviceId, published, usesIngress } = await deps.read((view) => {
         const explanation = whyReport(view, ref, deps.nowMs());
         // Redact the names of other stacks' objects. Scheduler messages name the tasks that occupy a node's ports and
         // resources, and those tasks may belong to any stack.
@@ -280,11 +281,15 @@ export const SHOAL_ROUTES = [
         const service = explanation.kind === "service" ? view.service(explanation.id) : undefined;
         return {
           report: explanation,
+          serviceId: view.task(explanation.id)?.serviceId ?? explanation.id,
           published: service ? meshPortsOf(service) : [],
           usesIngress:
             service?.routing !== undefined || proxyServiceOf(view)?.id === explanation.id,
         };
       });
+      // A failover loses less than the restore or the empty volume that the other notes offer.
+      const { slots } = await readStandbys(deps, serviceId);
+      report.notes.unshift(...slots.flatMap(({ note }) => note ?? []));
       if (usesIngress) {
         const { ingressNotes } = await import("../ingress/ingress-handlers.ts");
         const [notes, alerts] = await Promise.all([

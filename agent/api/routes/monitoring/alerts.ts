@@ -3,13 +3,17 @@ import { proxyServiceOf } from "../../../../core/ingress/proxy-service.ts";
 import { routeAlertId, serviceAlertId } from "../../../features/monitoring/health/check.ts";
 import { ClusterError } from "../../../../core/errors.ts";
 import type { Alert, HealthReport } from "../../../features/monitoring/health/alert.ts";
-import { renderAlertMetrics } from "../../../features/monitoring/health/metrics.ts";
+import {
+  renderAlertMetrics,
+  renderStandbyMetrics,
+} from "../../../features/monitoring/health/metrics.ts";
 import type { HealthMonitor } from "../../../features/monitoring/health/monitor.ts";
 import { currentCaller, isStackInScope } from "../../request/caller.ts";
 import type { ApiContext } from "../common/context.ts";
 import { json } from "../common/openapi.ts";
 import { redact } from "../common/response-filter.ts";
 import { route } from "../common/route.ts";
+import { readStandbys } from "../volumes/standby-info.ts";
 
 export const ALERT_ROUTES = [
   route({
@@ -26,7 +30,7 @@ export const ALERT_ROUTES = [
       },
       responses: {
         200: json(
-          "alerts, most urgent first: id, kind, severity (critical or warning), subject (type, id, name, stack), title, reason, remedy, restores (how to restore the slots whose node is down), sinceMs, failedTaskId, silencedUntilMs, and consequences (alerts). unknown: kinds, subject and reason.",
+          "alerts, most urgent first: id, kind, severity (critical or warning), subject (type, id, name, stack), title, reason, remedy, restores (how to fail over or restore the slots whose node is down), sinceMs, failedTaskId, silencedUntilMs, and consequences (alerts). unknown: kinds, subject and reason.",
         ),
         400: "wait is neither true nor false",
       },
@@ -87,7 +91,13 @@ async function redactReport(monitor: HealthMonitor, report: HealthReport): Promi
     services.flatMap(({ id, name, stack }) => (isStackInScope(stack) ? [] : [id, name])),
   );
   const hide = <T extends Alert>(alert: T): T =>
-    alert.subject.type === "node" ? alert : { ...alert, reason: redact(alert.reason, hidden) };
+    alert.subject.type === "node"
+      ? alert
+      : {
+          ...alert,
+          reason: redact(alert.reason, hidden),
+          ...(alert.restores && { restores: alert.restores.map((it) => redact(it, hidden)) }),
+        };
   const alerts = report.alerts.map((root) => ({
     ...hide(root),
     consequences: root.consequences.map(hide),
@@ -95,12 +105,16 @@ async function redactReport(monitor: HealthMonitor, report: HealthReport): Promi
   return { ...report, alerts };
 }
 
-/** Returns the metrics of the alerts that the caller may see, or nothing if this node is not a running manager. */
+/** Returns the metrics of the alerts and standby copies that the caller may see. Only a running manager has any. */
 export async function alertMetrics(deps: ApiContext["deps"]): Promise<string> {
   if (!deps.localNode().isManager) return "";
   try {
     const monitor = await deps.health();
-    return renderAlertMetrics(await monitor.report({ stacks: currentCaller()?.stacks }));
+    const [report, { slots }] = await Promise.all([
+      monitor.report({ stacks: currentCaller()?.stacks }),
+      readStandbys(deps),
+    ]);
+    return renderAlertMetrics(report) + renderStandbyMetrics(slots);
   } catch (error) {
     if (!(error instanceof ClusterError)) throw error;
     return "";

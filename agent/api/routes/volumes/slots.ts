@@ -24,12 +24,15 @@ import type { ClusterView } from "../../../../core/store/view.ts";
 import { hasDataIdentity, requireLevel, VOLUMES_LEVEL } from "../../../../core/store/levels.ts";
 import { nextVolumesOf, serviceOfSlot } from "../../../../core/orchestrator/slot-version.ts";
 import { activeVolumesOf, nextTaskOf } from "../../../../core/volumes/task-volumes.ts";
+import { failoverHint } from "../../../../core/standby/advice.ts";
+import type { StandbyInfo } from "../../../specs/volumes.ts";
 import { readBody } from "../../../specs/request/body.ts";
 import { proposeWithRetry } from "../common/context.ts";
 import { findPresentNode, nodeName } from "../../../specs/request/lookup.ts";
 import { findScopedService } from "../../authz/stack-scope.ts";
 import { json } from "../common/openapi.ts";
 import { route } from "../common/route.ts";
+import { readStandbys } from "./standby-info.ts";
 
 const moveSchema = z.strictObject({
   Node: z.string().default(""),
@@ -59,6 +62,7 @@ export type SlotInfo = {
   IsStopped?: true;
   /** True while a stopped slot's container may still be running. */
   IsStopping?: true;
+  Standby?: StandbyInfo;
 };
 
 export const SLOT_ROUTES = [
@@ -72,12 +76,21 @@ export const SLOT_ROUTES = [
       summary:
         "List the slots of a stateful service and the nodes they are pinned to (managers only)",
       responses: {
-        200: "Each slot's name, pinned node, addresses and task state",
+        200: "Each slot's name, pinned node, addresses, task state and standby copy",
         400: "The service is not stateful",
       },
     },
-    handler: async (c, { deps }) =>
-      c.json(await deps.read((view) => listSlots(view, findStateful(view, c.req.param("id"))))),
+    handler: async (c, { deps }) => {
+      const { id, slots } = await deps.read((view) => {
+        const service = findStateful(view, c.req.param("id"));
+        return { id: service.id, slots: listSlots(view, service) };
+      });
+      for (const { slot, info } of (await readStandbys(deps, id)).slots) {
+        const listed = slots.find(({ Slot }) => Slot === slot);
+        if (listed) listed.Standby = info;
+      }
+      return c.json(slots);
+    },
   }),
 
   route({
@@ -93,7 +106,7 @@ export const SLOT_ROUTES = [
       requestBody: {
         required: true,
         ...json(
-          "Node: name or ID, or empty to let the scheduler choose. Force: move even if the node cannot run the task now",
+          "Node: name or ID, or empty to let the scheduler choose. Force: move even if the node cannot run the task now, or a failover is possible",
           {
             type: "object",
             properties: { Node: { type: "string" }, Force: { type: "boolean", default: false } },
@@ -119,6 +132,7 @@ export const SLOT_ROUTES = [
           const slot = parseSlot(service, c.req.param("slot"), mayBeNew);
           if (!node) refuseUnpinning(view, service, slot);
           refuseMoveDuringOperation(view, service, slot);
+          if (!Force) refuseSkippingFailover(view, service, slot);
           if (node) refuseUnusableVolume(view, service, slot, node);
           if (!Force) refuseUnschedulableMove(view, { service, slot, node, nowMs: deps.nowMs() });
           const slots = moveSlot(service, slot, node?.id);
@@ -220,6 +234,16 @@ function refuseMoveDuringOperation(view: ClusterView, service: Service, slot: nu
   throw refusal(
     `slot ${slot} of ${service.spec.Name} cannot move during an operation on its volume: wait for it, or cancel it (shoal operation cancel ${operation.id})`,
   );
+}
+
+function refuseSkippingFailover(view: ClusterView, service: Service, slot: number): void {
+  const { Name: serviceName } = service.spec;
+  const copies = view
+    .volumesByNode(service.slots?.[slot]?.nodeId ?? "")
+    .filter(({ users }) => users.some((it) => it.serviceName === serviceName && it.slot === slot));
+  const hint = failoverHint(view, copies, { serviceName, slot });
+  if (hint !== undefined)
+    throw refusal(`${hint}, or add --force to move the slot without its data`);
 }
 
 /** Unlike a lack of capacity, a stale copy does not go away by waiting, so `Force` does not override this check. */

@@ -2,9 +2,11 @@
 import { refusal } from "../../../../core/errors.ts";
 import { newId } from "../../../../core/ids.ts";
 import { planAcceptance, unacceptedBeside } from "../../../../core/inventory/choose-copy.ts";
+import { userKey } from "../../../../core/placement/data-places.ts";
 import { hasStarted } from "../../../../core/objects/task.ts";
+import { failoverHint } from "../../../../core/standby/advice.ts";
 import { writersOf } from "../../../../core/volumes/task-volumes.ts";
-import type { Volume } from "../../../../core/objects/volume.ts";
+import type { Volume, VolumeUser } from "../../../../core/objects/volume.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import type { AcceptedVolume } from "../../../specs/volumes.ts";
 import { scopedView } from "../../authz/stack-scope.ts";
@@ -39,6 +41,7 @@ export async function acceptCopy(
         throw refusal(
           `no service uses volume ${copy.name} on ${copy.hostname}, so there is nothing to accept: see "shoal volume ls ${copy.name}"`,
         );
+      if (!request.isForced) refuseSkippingFailover(view, copy, users);
       Slots = users.map(({ serviceName, slot }) => (slot ? `${serviceName}.${slot}` : serviceName));
       Without = givenUp;
       beside = unacceptedBeside(view, copy, users);
@@ -61,6 +64,19 @@ export async function acceptCopy(
     ...(Remaining.length > 0 && { Remaining }),
     ...(Lost.length > 0 && { Lost }),
   };
+}
+
+function refuseSkippingFailover(view: ClusterView, copy: Volume, users: VolumeUser[]): void {
+  for (const user of users) {
+    const own = view
+      .volumesByName(copy.name)
+      .filter((it) => it.users.some((other) => !other.hasLeft && userKey(other) === userKey(user)));
+    const hint = failoverHint(view, own, user);
+    if (hint !== undefined)
+      throw refusal(
+        `cannot accept volume ${copy.name} on ${copy.hostname}: ${hint}, or add --force`,
+      );
+  }
 }
 
 /**

@@ -19,7 +19,7 @@ export const VOLUME_INVENTORY_ROUTES = [
       },
       responses: {
         200: json(
-          "Volumes: each copy's Name, Node, Status, Users, SizeBytes and LastBackup. Warnings: why the list may be incomplete.",
+          "Volumes: each copy's Name, Node, Status, Users, SizeBytes, LastBackup and Standby. Warnings: why the list may be incomplete.",
         ),
         404: "No such node",
       },
@@ -41,7 +41,7 @@ export const VOLUME_INVENTORY_ROUTES = [
       summary: "Let a volume's slots continue on one node's copy as it is now. No data is deleted",
       query: {
         node: "The node that holds the copy (name or ID). Required",
-        force: "If true, also stop the tasks that run on another copy",
+        force: "If true, also stop the tasks that run on another copy, or give up a standby copy",
       },
       responses: {
         200: json(

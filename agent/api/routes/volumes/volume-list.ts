@@ -23,6 +23,7 @@ import { scopedView } from "../../authz/stack-scope.ts";
 import { currentCaller, isStackInScope } from "../../request/caller.ts";
 import type { ApiContext } from "../common/context.ts";
 import type { VolumeInfo, VolumeList } from "../../../specs/volumes.ts";
+import { readStandbys } from "./standby-info.ts";
 
 export const QUERY_TIMEOUT_MS = 15_000;
 
@@ -63,11 +64,17 @@ export async function listVolumes({ deps }: ApiContext, filter: Filter): Promise
     ),
   );
 
+  const standbys = (await readStandbys(deps)).volumes;
+
   return deps.read((view) => {
     const { volumes, nodes } = select(view);
     const live = liveUsers(view, new Set(volumes.map(({ nodeId }) => nodeId)));
     const infos = volumes
-      .map((volume) => describe(view, volume, live.get(volume.id) ?? [], details.get(volume.id)))
+      .map((volume): VolumeInfo => {
+        const Standby = standbys.get(volume.id);
+        const info = describe(view, volume, live.get(volume.id) ?? [], details.get(volume.id));
+        return { ...info, ...(Standby && { Standby }) };
+      })
       .filter(({ Status }) => !filter.onlyOrphans || Status === "orphan");
     const key = ({ Name, Node }: VolumeInfo) => `${Name} ${Node.Hostname} ${Node.ID}`;
     return {

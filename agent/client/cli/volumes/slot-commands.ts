@@ -29,7 +29,7 @@ export function addSlotCommands(program: Command): void {
     .option("--node <node>", "Name or ID of the node (default: chosen by the scheduler)")
     .option(
       "--force",
-      "Move the replica even if the target node cannot run it now; its task stays pending until the node can",
+      "Move the replica even if it could fail over instead, or if the target node cannot run it now; its task then stays pending",
     )
     .option("--with-data", "Copy the slot's volumes to the node too; requires --node")
     .option("--detach", "With --with-data, print the operation's ID instead of waiting for it")

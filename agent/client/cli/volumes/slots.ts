@@ -4,7 +4,7 @@ import { waitUntil } from "../../../../net/wait.ts";
 import type { SlotInfo } from "../../../api/routes/volumes/slots.ts";
 import type { ApiClient } from "../../api-client.ts";
 import { print, printError, printJson } from "../common/print.ts";
-import { table } from "../common/table.ts";
+import { printWithStandbys } from "./standby-table.ts";
 
 const STOP_WAIT = { periodMs: 250, timeoutMs: 600_000 };
 
@@ -29,7 +29,7 @@ export async function listSlots(
       .map(([network, address]) => `${network} ${address}`)
       .join(", "),
   ]);
-  print(table(["SLOT", "NODE", "NODE-STATE", "TASK", "ADDRESSES"], rows));
+  printWithStandbys(["SLOT", "NODE", "NODE-STATE", "TASK", "ADDRESSES"], rows, slots);
 }
 
 function taskText({ IsStopped, IsStopping, TaskState, IsUsed }: SlotInfo): string {

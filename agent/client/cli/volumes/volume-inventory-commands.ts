@@ -14,7 +14,7 @@ export function addVolumeInventoryCommands(volume: Command): void {
     .description("Continue on one node's copy of a volume, although it is empty, older or another")
     .argument("<name>")
     .requiredOption("--node <node>", "Name or ID of the node that holds the copy")
-    .option("--force", "Also stop the tasks that run on another copy")
+    .option("--force", "Also stop the tasks that run on another copy, or give up a standby copy")
     .action(
       clientAction("changes", async () => (await import("./volume-inventory.ts")).acceptVolume),
     );

@@ -5,7 +5,8 @@ import { requestAcceptance, requestVolumeRemoval } from "../../volume-api.ts";
 import { volumeSizeText, volumeStatusText, volumeUserText } from "../../volume-text.ts";
 import { followOperation } from "../common/operations.ts";
 import { print, printJson } from "../common/print.ts";
-import { ago, table } from "../common/table.ts";
+import { ago } from "../common/table.ts";
+import { printWithStandbys } from "./standby-table.ts";
 import type { VolumeInfo, VolumeList } from "../../../specs/volumes.ts";
 
 export type ListFlags = { node?: string; orphans?: boolean; json?: boolean };
@@ -41,7 +42,8 @@ export async function listVolumes(
       volumeStatusText(volume),
     ];
   });
-  print(table(["VOLUME", "NODE", "SIZE", "USERS", "LAST-BACKUP", "STATUS"], rows));
+  const titles = ["VOLUME", "NODE", "SIZE", "USERS", "LAST-BACKUP", "STATUS"];
+  printWithStandbys(titles, rows, list.Volumes);
   for (const warning of list.Warnings) process.stderr.write(`Warning: ${plainLine(warning)}\n`);
 }
 

@@ -20,6 +20,8 @@ export const ALERT_KINDS = [
   "oom-kill",
   "update-stuck",
   "job-failed",
+  "failover",
+  "standby",
   "backup-overdue",
   "repository-check",
   "certificate",
@@ -46,7 +48,7 @@ export type Alert = {
   title: string;
   reason: string;
   remedy?: string;
-  /** For each slot of the service whose node is down: its latest snapshot, and how to restore it. */
+  /** For each slot of the service whose node is down: its standby copy and its latest snapshot, and how to use them. */
   restores?: string[];
   /** When the problem began, if the cluster state records it. */
   sinceMs?: number;
@@ -61,7 +63,7 @@ export type RootAlert = Alert & { consequences: Alert[] };
 
 const RESTORES_SHOWN_MAX = 2;
 
-/** Returns what to do, starting with the backups. A node's own remedy cannot name them, since every stack sees it. */
+/** Returns what to do, starting with the slots' data. A node's own remedy cannot name it, since every stack sees it. */
 export function remedyOf(alert: Alert & { consequences?: Alert[] }): string | undefined {
   const restores = [alert, ...(alert.consequences ?? [])].flatMap((it) => it.restores ?? []);
   const more = restores.splice(RESTORES_SHOWN_MAX).length;

@@ -7,6 +7,7 @@ import { checkHeartbeats } from "./check-heartbeats.ts";
 import { checkImages } from "./check-images.ts";
 import { checkLostQuorum, checkManagers, checkNodes } from "./check-nodes.ts";
 import { checkDeployments, checkServices } from "./check-services.ts";
+import { checkStandbys } from "./check-standbys.ts";
 import { checkVolumes } from "./check-volumes.ts";
 import { addMissing, type CheckContext, type HealthHistory } from "./check.ts";
 import { type FiringAlert, settle } from "./history.ts";
@@ -46,6 +47,7 @@ export function assessHealth(
     checkCertificates(context);
     checkBackups(context, checkServices(context));
     checkVolumes(context);
+    checkStandbys(context);
     checkDeployments(context);
     checkImages(context);
     checkHeartbeats(context);

@@ -2,6 +2,7 @@
 import { ClusterError } from "../../../../core/errors.ts";
 import { isRehearsal } from "../../../../core/objects/recovery.ts";
 import { heartbeatPeriodOf } from "../../../../core/objects/node-absence.ts";
+import type { StandbyStatus } from "../../../../core/standby/status.ts";
 import type { RaftStatus } from "../../../../core/threads/protocol.ts";
 import type { ManagerStatus, NodeUsage } from "../../../../net/rpc/methods.ts";
 import { within } from "../../../../net/wait.ts";
@@ -13,6 +14,7 @@ import type { AlertMemory } from "./check.ts";
 import { type CacheDeps, type CachedView, createClusterCache } from "./cluster-cache.ts";
 import { type Assessment, assessHealth } from "./model.ts";
 import type { ManagerObservation, Observations } from "./observations.ts";
+import { observeStandbys } from "./observe-standbys.ts";
 import {
   observeBackups,
   observeCertificates,
@@ -33,6 +35,9 @@ const RAFT_WAIT_MS = 250;
 const RAFT_PERIOD_MS = 1_000;
 const MANAGERS_PERIOD_MS = 15_000;
 const MANAGERS_MAX_AGE_MS = 90_000;
+const STANDBYS_PERIOD_MS = 5_000;
+/** Longer than the time between two reports of the notifier or a scraper. */
+const STANDBYS_MAX_AGE_MS = 90_000;
 /** Thresholds in time are checked this often, if nothing else changes. */
 const EVALUATION_PERIOD_MS = 1_000;
 /** After a longer pause between reports, the previous alerts say nothing about the present. */
@@ -43,6 +48,7 @@ export type MonitorDeps = CacheDeps & {
   clusterStatus(): Promise<RaftStatus>;
   managers(): Promise<{ nodeId: string; status?: ManagerStatus }[]>;
   use(request: { nodeId?: string }): Promise<NodeUsage[]>;
+  standbys(): Promise<StandbyStatus[]>;
   reportBug(where: string, error: unknown): void;
   nowMs(): number;
 };
@@ -76,6 +82,8 @@ type StateObservations = Pick<
   | "lostImages"
   | "volumes"
   | "stranded"
+  | "standbySlots"
+  | "failovers"
 > & {
   volumesAtMs: number;
   overview: Overview;
@@ -94,6 +102,7 @@ export function createHealthMonitor(
   const raft = createProbe(() => deps.clusterStatus(), probeDeps);
   const managers = createProbe(() => deps.managers(), probeDeps);
   const usage = createUsageProbe(() => deps.use({}), { ...probeDeps, nowMs: () => deps.nowMs() });
+  const standbys = createProbe(() => deps.standbys(), probeDeps);
   // The memo is weak, so that it is freed with the cache.
   const memo = new WeakMap<object, StateObservations>();
   let last:
@@ -114,6 +123,7 @@ export function createHealthMonitor(
       backups: observeBackups(view),
       deployments: observeDeployments(view),
       ...volumes(),
+      ...observeStandbys(view),
       isRehearsal: isRehearsal(view.cluster()),
       failingHeartbeats: observeHeartbeats(view),
       lostImages: observeLostImages(view),
@@ -157,7 +167,11 @@ export function createHealthMonitor(
     const { leaderLostMs } = deps.localNode();
     const atMs = monotonicMs();
     const stateKey = typeof view === "string" ? view : view.index;
-    const key = [stateKey, leaderLostMs === undefined, managers.version(), usage.version()].join();
+    const key = [
+      stateKey,
+      leaderLostMs === undefined,
+      ...[managers, usage, standbys].map((it) => it.version()),
+    ].join();
     if (last?.key === key && atMs - last.atMs < EVALUATION_PERIOD_MS && resumed.size === 0)
       return last;
     const nowMs = deps.nowMs();
@@ -165,6 +179,7 @@ export function createHealthMonitor(
       overview: typeof view === "string" ? view : undefined,
       managers: raft.problem(),
       usage: usage.problem(),
+      standbys: standbys.problem(),
     }).filter(([, problem]) => problem !== undefined);
     const observations: Observations = {
       ...(typeof view === "string"
@@ -175,6 +190,8 @@ export function createHealthMonitor(
         typeof view !== "string" && view.cluster()?.spec.EncryptionConfig.AutoLockManagers,
       managers: observeManagers(),
       usage: usage.value(),
+      // An earlier report would say that a copy is current for as long as the leader does not respond.
+      standbys: standbys.problem() === undefined ? standbys.value(STANDBYS_MAX_AGE_MS) : undefined,
       problems: Object.fromEntries(problems),
     };
     const remembered = last && atMs - last.atMs < HISTORY_MAX_AGE_MS ? last.assessment.history : [];
@@ -190,8 +207,15 @@ export function createHealthMonitor(
       const asked = [raftAsked, managers.refresh(MANAGERS_PERIOD_MS)];
       await within(raftAsked, RAFT_WAIT_MS);
       let view = await readState();
-      if (typeof view !== "string" && deps.localNode().leaderLostMs === undefined)
-        asked.push(usage.refresh(observeState(view).usageHints));
+      if (typeof view !== "string" && deps.localNode().leaderLostMs === undefined) {
+        const { usageHints, standbySlots } = observeState(view);
+        asked.push(usage.refresh(usageHints));
+        if (standbySlots?.length) {
+          const standbysAsked = standbys.refresh(STANDBYS_PERIOD_MS);
+          asked.push(standbysAsked);
+          await within(standbysAsked, RAFT_WAIT_MS);
+        }
+      }
       if (shouldWait && typeof view !== "string") {
         await within(Promise.all(asked), COMPLETE_WAIT_MS);
         view = await readState();

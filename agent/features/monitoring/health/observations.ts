@@ -1,6 +1,8 @@
 /** The inputs of the health model. */
 import type { StrandedSlot } from "../../../../core/backups/stranded.ts";
 import type { ClusterImage } from "../../../../core/objects/image.ts";
+import type { StandbyPolicy } from "../../../../core/objects/standby-copy.ts";
+import type { StandbyStatus } from "../../../../core/standby/status.ts";
 import type { NodeUsage } from "../../../../net/rpc/methods.ts";
 import type { Overview } from "../../../specs/overview.ts";
 import type { AlertSubject } from "./alert.ts";
@@ -19,11 +21,15 @@ export type Observations = {
   certificates?: CertificateObservations | undefined;
   volumes?: readonly VolumeObservation[] | undefined;
   stranded?: readonly StrandedSlot[] | undefined;
+  standbySlots?: readonly StandbySlot[] | undefined;
+  /** The leader's report, which only `standbySlots` need. */
+  standbys?: readonly StandbyStatus[] | undefined;
+  failovers?: readonly FailoverObservation[] | undefined;
   lostImages?: readonly LostImage[] | undefined;
   isRehearsal?: boolean | undefined;
   failingHeartbeats?: readonly FailingHeartbeat[] | undefined;
   /** Why observations are missing. */
-  problems?: Partial<Record<ObservationName, string>>;
+  problems?: Partial<Record<ObservationName | "standbys", string>>;
 };
 
 export type ObservationName =
@@ -95,6 +101,30 @@ export type VolumeObservation = {
   isWaiting: boolean;
   text: string;
   fix: string;
+};
+
+/** A slot that asks for a standby copy, and is neither stopped nor scaled down. */
+export type StandbySlot = {
+  subject: AlertSubject;
+  slot: number;
+  nodeId: string | undefined;
+  policy: StandbyPolicy;
+  hasVolumes: boolean;
+  /** Since when its task has been running and its service unchanged. */
+  runningSinceMs?: number | undefined;
+  /** The advice to fail over, for when the leader gives none. */
+  hint?: string | undefined;
+  /** The last move that no user started, if it has failed and none has succeeded since. */
+  failure?: { atMs: number; text: string } | undefined;
+};
+
+/** An automatic failover whose old copy has been neither deleted nor accepted. */
+export type FailoverObservation = {
+  id: string;
+  subject: AlertSubject;
+  atMs: number;
+  message: string;
+  old: { name: string; hostname: string };
 };
 
 /** A stored image without a copy, and the names of the services that use it. */

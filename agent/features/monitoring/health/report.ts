@@ -22,6 +22,8 @@ const STACK_KINDS: ReadonlySet<AlertKind> = new Set([
   "certificate",
   "image-lost",
   "volume-data",
+  "standby",
+  "failover",
 ]);
 
 /** With `stacks`, the report has only the alerts of these stacks, and the alerts of the nodes that cause them. */

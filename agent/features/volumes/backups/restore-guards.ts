@@ -9,6 +9,7 @@ import { hasLeftData } from "../../../../core/inventory/usage.ts";
 import { usersOfVolumes } from "../../../../core/operations/move-users.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { type Replica, replicasWithData } from "../../../../core/backups/slots.ts";
+import { failoverHint } from "../../../../core/standby/advice.ts";
 import { acceptCommand, lossText } from "../../../../core/volumes/loss.ts";
 import {
   damagedSharer,
@@ -50,6 +51,8 @@ export function refuseBetterCopy(
   const returned = volumes.map(copyOf).find((it) => it?.loss === "returned" && !it.stale);
   if (returned && view.node(returned.nodeId)?.status.state === "ready")
     throw refusal(lossText(returned));
+  const hint = failoverHint(view, volumes.map(copyOf), { serviceName: Name, slot: replica.slot });
+  if (hint !== undefined) throw refusal(`${hint}, or go back to the snapshot with ${command}`);
   const current = volumes.map((name) => currentCopy(view, service, replica, name)).find(Boolean);
   if (current)
     throw refusal(

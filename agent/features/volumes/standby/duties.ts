@@ -177,9 +177,10 @@ function remember(memory: Memory, copy: HeldCopy | undefined, atMs: number): voi
   };
 }
 
-const start = (object: Draft<"operation">): StoreAction[] => [
-  { type: "create", table: "operation", object },
-];
+function start({ details, ...rest }: Draft<"operation">): StoreAction[] {
+  const marked = details.kind === "move" ? { ...details, isAutomatic: true as const } : details;
+  return [{ type: "create", table: "operation", object: { ...rest, details: marked } }];
+}
 
 /** Returns the actions of the set's next step, or starts its pass. */
 function advance(

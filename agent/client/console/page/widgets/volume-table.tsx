@@ -3,8 +3,13 @@
 import type { Child } from "hono/jsx/dom";
 import { capitalize } from "../../../../../core/text.ts";
 import type { Status } from "../../../../features/monitoring/health/alert.ts";
-import type { VolumeInfo, VolumeList } from "../../../../specs/volumes.ts";
-import { volumeSizeText, volumeStatusText, volumeUserText } from "../../../volume-text.ts";
+import type { StandbyInfo, VolumeInfo, VolumeList } from "../../../../specs/volumes.ts";
+import {
+  standbyText,
+  volumeSizeText,
+  volumeStatusText,
+  volumeUserText,
+} from "../../../volume-text.ts";
 import { ActionButton, Badge, type Column, href, Notice, statusRank, Table } from "../ui/index.ts";
 import {
   ApiTime,
@@ -45,9 +50,25 @@ const STATUSES: Record<VolumeInfo["Status"], Omit<Status, "label">> = {
   },
 };
 
+const STANDBY_LEVELS: Record<StandbyInfo["State"], Status["level"]> = {
+  current: "healthy",
+  preparing: "progress",
+  late: "warning",
+  missing: "warning",
+  needed: "critical",
+  unknown: "unknown",
+};
+
+function standbyStatus(info: StandbyInfo): Status {
+  const detail = info.Reason !== undefined && { detail: capitalize(info.Reason) };
+  return { level: STANDBY_LEVELS[info.State], label: capitalize(standbyText(info)), ...detail };
+}
+
 export function volumeStatus(volume: VolumeInfo): Status {
   const label = capitalize(volumeStatusText(volume));
   const { State } = volume.Node;
+  // A failover loses less than the restore or the empty volume that the other texts offer.
+  if (volume.Standby?.State === "needed") return { ...standbyStatus(volume.Standby), label };
   if (State === "removed")
     return {
       level: "inactive",
@@ -128,6 +149,13 @@ export function VolumeTable(props: { list: VolumeList; isOneVolume?: boolean; em
       cell: ({ LastBackup }) => <ApiTime time={LastBackup?.Time} none="Never" />,
     },
   ];
+  if (Volumes.some(({ Standby }) => Standby))
+    details.push({
+      title: "Standby",
+      value: ({ Standby }) => Standby && statusRank(standbyStatus(Standby)),
+      cell: ({ Standby }) =>
+        Standby ? <Badge {...standbyStatus(Standby)} /> : <None text="None" />,
+    });
   const remove: Column<VolumeInfo> = {
     title: "Actions",
     type: "actions",
@@ -152,6 +180,13 @@ export function VolumeTable(props: { list: VolumeList; isOneVolume?: boolean; em
             <p>{`And ${Warnings.length - WARNINGS_SHOWN_MAX} more warnings`}</p>
           ) : null}
         </Notice>
+      )}
+      {(isOneVolume ? Volumes : []).map(({ Node, Standby }) =>
+        Standby?.Reason === undefined ? null : (
+          <Notice key={Node.ID} level="warning" title={`The standby copy is ${Standby.State}`}>
+            {`${capitalize(Standby.Reason)}.`}
+          </Notice>
+        ),
       )}
       <Table
         label={isOneVolume ? "copies" : "volumes"}

@@ -16,7 +16,14 @@ import { STACK_LABEL } from "../../../../../core/objects/stack.ts";
 import type { Task, TaskStatus } from "../../../../../core/objects/task.ts";
 import { FINISHED_OPERATIONS_MAX } from "../../../../../core/orchestrator/operation-reaper.ts";
 import { volumeBackupOperation } from "../../../../../core/orchestrator/scheduled-backups.ts";
-import { makeNode, makeTask, NODE_ID, notManager, START_MS } from "../../../api/fake-ports.ts";
+import {
+  makeNode,
+  makeTask,
+  monitorPorts,
+  NODE_ID,
+  notManager,
+  START_MS,
+} from "../../../api/fake-ports.ts";
 import { type ApiLab, createLab } from "../../../api/lab.ts";
 import { DAY, MINUTE, outline, usage } from "./fixtures.ts";
 
@@ -31,7 +38,7 @@ beforeEach(() => {
 });
 afterEach(() => lab.engine.stop());
 
-const newMonitor = () => createHealthMonitor(lab.ports, () => clockMs);
+const newMonitor = () => createHealthMonitor(monitorPorts(lab.ports), () => clockMs);
 const titles = async () => outline(await newMonitor().report());
 const overviewOf = async ({ id }: Service) =>
   (await newMonitor().overview()).services.find((each) => each.id === id);
