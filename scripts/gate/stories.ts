@@ -23,6 +23,7 @@ export const STORIES: Readonly<Record<string, readonly string[]>> = {
     "volumes/volume-backup",
     "volumes/volume-dump-load",
   ],
+  "A database survives its host": ["volumes/standby"],
   "Built for edge sites": ["edge/site"],
   "join from behind NAT": ["edge/site-nat"],
   "A console and alerts, built in": ["monitoring/console", "monitoring/notifications"],
