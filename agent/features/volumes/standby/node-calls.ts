@@ -26,5 +26,5 @@ export async function runStandbyCall(
     // The cast is safe because the call's name selects both the schema and the handler.
     return HANDLERS[call](context, checkShape(params, STANDBY_CALLS[call].params) as never);
   };
-  return subject === undefined ? run() : inTurn(subject, run);
+  return subject === undefined ? run() : inTurn(`${context.pool}/${subject}`, run);
 }
