@@ -33,7 +33,7 @@ import {
 } from "./upstreams.ts";
 import { ClientInput } from "./client-input.ts";
 import { type CommandInput, commandInput } from "./command-input.ts";
-import { announceEndMark, endMark } from "./end-mark.ts";
+import { announceEndMark, END_MARK_QUERY, endMark } from "./end-mark.ts";
 
 /** How long a rejected client may keep sending before it is disconnected. */
 const REJECTED_LINGER_MS = 5_000;
@@ -50,6 +50,8 @@ type Exchange = {
   retry?: () => void;
   upstream: net.Socket;
   mayHijack: boolean;
+  /** True if the client has asked whether this node has end marks. */
+  isMarked: boolean;
   /** Set if both directions have end marks. */
   command: CommandInput | undefined;
   response: ResponseReader;
@@ -134,20 +136,9 @@ class ClientConnection implements ServedClient {
     });
     client.on("error", () => client.destroy());
     client.on("close", () => {
-      const exchange = this.#stage === "raw" ? this.#exchange : undefined;
       this.#stage = "closing";
       this.#input.cancelPeek();
       this.#stopHeadTimer();
-      if (
-        exchange?.command &&
-        !exchange.upstream.writableFinished &&
-        !exchange.upstream.destroyed
-      ) {
-        this.#exchange = undefined;
-        exchange.upstream.once("close", () => this.#upstreams.destroy());
-        exchange.command.abandon();
-        return;
-      }
       this.#upstreams.destroy();
       this.#exchange?.upstream.destroy();
     });
@@ -320,11 +311,14 @@ class ClientConnection implements ServedClient {
   #forward(head: Uint8Array, request: RequestHead, upstream: net.Socket, retry?: () => void): void {
     this.#lastUpstream = upstream;
     const mayHijack = request.wantsUpgrade || canHijack(request.method, request.target);
+    const isMarked =
+      this.#upstreams.isTo("engine", upstream) && request.target.endsWith(END_MARK_QUERY);
     this.#exchange = {
       isEndless: this.#upstreams.isTo("streams", upstream) && isFollowing(request.target),
       upstream,
       mayHijack,
-      command: this.#upstreams.isTo("engine", upstream)
+      isMarked,
+      command: isMarked
         ? commandInput(request.target, upstream, this.#options.engineSocket)
         : undefined,
       response: createResponseReader(request.method, mayHijack),
@@ -359,7 +353,7 @@ class ClientConnection implements ServedClient {
   #onUpstreamData(upstream: net.Socket, bytes: Uint8Array): void {
     const exchange = this.#exchange;
     if (exchange?.upstream !== upstream) return;
-    const sent = exchange.command && !exchange.hasResponseBegun ? announceEndMark(bytes) : bytes;
+    const sent = exchange.isMarked && !exchange.hasResponseBegun ? announceEndMark(bytes) : bytes;
     exchange.hasResponseBegun = true;
     if (!this.#client.write(sent)) upstream.pause();
     if (this.#stage === "raw" || exchange.isResponseDone) return;
@@ -371,11 +365,13 @@ class ClientConnection implements ServedClient {
       this.#pump();
     } else if (progress === "done") {
       exchange.isResponseDone = true;
+      exchange.command?.finish();
       this.#finishIfDone();
     }
   }
 
   #onUpstreamEnd(upstream: net.Socket): void {
+    if (this.#isCurrent(upstream)) this.#exchange?.command?.finish();
     if (this.#isCurrent(upstream) && this.#retry()) {
       upstream.destroy();
       return;

@@ -5,7 +5,8 @@
 import type { Logger } from "../../platform/host/logger.ts";
 import { sharedSocketOf } from "../../runtime/reconciler/api-socket.ts";
 import { fileIdOf, linkReplacing } from "./file-id.ts";
-import { type Holder, startHolder } from "./holder.ts";
+import type { Holder } from "../../platform/host/socket-holder.ts";
+import { startHolder } from "./holder.ts";
 
 /**
  * The delay before restarting the shell process that holds the socket open, so that repeated failures do not cause a

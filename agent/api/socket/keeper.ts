@@ -15,7 +15,7 @@ import { standbySocketOf } from "../../platform/host/standby-socket.ts";
 import { type AgentUnitState, agentUnitState } from "./agent-unit.ts";
 import { fileIdOf, isMounted, removeName } from "./file-id.ts";
 import { type HostSocket, hostNames, keepHostSocket } from "./host-socket.ts";
-import { LISTENER_FD } from "./holder.ts";
+import { HELD_FD } from "../../platform/host/socket-holder.ts";
 import { createFallbackProxy } from "./fallback-proxy.ts";
 
 const POLL_PERIOD_MS = 5_000;
@@ -101,7 +101,7 @@ async function serve(log: Logger, options: ProxyOptions): Promise<void> {
     },
     choose: standIn.choose,
   });
-  await listenOn(front.server, { fd: LISTENER_FD });
+  await listenOn(front.server, { fd: HELD_FD });
   log.info(
     { agent },
     "Socket proxy started: shoal's Docker API socket now stays available while the agent is down",

@@ -184,6 +184,12 @@ function addSocketAndNetworkCommands(program: Command): void {
       const { keepSocket } = await import("../../api/socket/keeper.ts");
       await keepSocket(flags);
     });
+  program
+    .command("end-command <engine> <path> <state>", { hidden: true })
+    .action(async (engine: string, path: string, state: string) => {
+      const { endCommand } = await import("../../api/proxy/end-command.ts");
+      await endCommand(engine, path, state);
+    });
   addSystemdCommands(program);
 
   const net = program.command("net").description("Diagnose the cluster network");

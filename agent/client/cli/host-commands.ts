@@ -2,7 +2,15 @@
 import type { Command } from "commander";
 import { IS_LINUX } from "../client-os.ts";
 
-export const HOST_COMMANDS = ["agent", "host-socket", "keep-socket", "restore", "systemd", "wipe"];
+export const HOST_COMMANDS = [
+  "agent",
+  "end-command",
+  "host-socket",
+  "keep-socket",
+  "restore",
+  "systemd",
+  "wipe",
+];
 
 export function refuseHostCommandsOutsideLinux(program: Command): void {
   if (IS_LINUX) return;

@@ -330,6 +330,38 @@ describeLab("a day's work", { hosts: 3, tools: ["ssh", "sshd", "git"] }, (made) 
     }
   });
 
+  fullTest("a command never sees the end of its input if its node's agent exits", async () => {
+    const host = lab.host(2);
+    // The reader has a session of its own and ignores SIGTERM, like a program under su.
+    const reader = 'trap "" TERM; echo up; cat; touch /data/committed';
+    for (const command of ["exec", "run --with-volumes"]) {
+      using run = await begin(`shoal ${command} db sh -c 'setsid sh -c "$0"; :' '${reader}'`, "up");
+      await host.killAgent(command === "exec" ? "SIGKILL" : "SIGTERM");
+      expect(await run.child.exited).toBe(1);
+      await waitFor("the command and its holder to end", async () => {
+        const processes = await host.run(["ps", "-eww", "-o", "args"]);
+        return !processes.includes(reader) && !processes.includes("end-command");
+      });
+      await host.startAgent();
+      await waitFor("the node", () => output("shoal exec web true && echo up"));
+      expect(await output("shoal exec db ls /data")).not.toContain("committed");
+    }
+    for (const job of await jobs()) await lab.host(1).docker("service", "rm", job);
+  });
+
+  fullTest(
+    "a command whose input is complete reads all of it after its client is lost",
+    async () => {
+      const script = "echo up; sleep 3; seq 100000; wc -c > /data/count";
+      await output("head -c 100000 /dev/zero > in");
+      using run = await begin(`shoal exec db sh -c 'sleep 1; ${script}' < in`, "up");
+      run.child.kill("SIGKILL");
+      expect(await waitFor("the count", () => output("shoal exec db cat /data/count"))).toBe(
+        "100000",
+      );
+    },
+  );
+
   fullTest("scale, restart and rollback wait until the services are healthy", async () => {
     await output("shoal scale web=2 && shoal restart web seed", asOperator);
     expect(await output("shoal logs web")).toMatch(/(started v1.*){4}/s);

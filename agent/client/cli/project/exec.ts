@@ -1,6 +1,7 @@
 /** `shoal exec`. */
 import { refusal } from "../../../../core/errors.ts";
-import { type ApiClient, DETACH_KEYS } from "../../api-client.ts";
+import { END_MARK_NAME } from "../../../api/proxy/end-mark.ts";
+import { type ApiClient, DETACH_KEYS, textOf } from "../../api-client.ts";
 import { findServices } from "../../project/names.ts";
 import {
   exitCodeOf,
@@ -8,11 +9,14 @@ import {
   processOf,
   type ProcessState,
   relay,
+  requireEndMark,
   resize,
   streamQuery,
   unknownResult,
 } from "./relay.ts";
 import { readTasks } from "./tasks.ts";
+
+const CREATE_TIMEOUT_MS = 30_000;
 
 export async function execInTask(
   api: ApiClient,
@@ -50,7 +54,13 @@ export async function execInTask(
     AttachStderr: true,
   };
   const container = `/containers/${Status.ContainerStatus.ContainerID}`;
-  const { Id } = (await api.json(`${container}/exec`, { method: "POST", body })) as { Id: string };
+  const created = await api.request(`${container}/exec?${streamQuery(Tty)}`, {
+    method: "POST",
+    body,
+    signal: AbortSignal.timeout(CREATE_TIMEOUT_MS),
+  });
+  const { Id } = JSON.parse(await textOf(created)) as { Id: string };
+  requireEndMark(created.headers.has(END_MARK_NAME), Tty);
   const socket = await api
     .hijack(`/exec/${Id}/start?${streamQuery(Tty)}`, { Detach: false, Tty })
     .catch(unknownResult);

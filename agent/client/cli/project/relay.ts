@@ -1,7 +1,8 @@
 /** Connects this process's standard streams to a command in a container. */
+import { fstatSync } from "node:fs";
 import { Transform } from "node:stream";
 import { isatty } from "node:tty";
-import { ClusterError, invalid, reasonOf } from "../../../../core/errors.ts";
+import { ClusterError, invalid, reasonOf, refusal } from "../../../../core/errors.ts";
 import { waitUntil } from "../../../../net/wait.ts";
 import { END_MARK_QUERY, END_MARK_STREAM, endMark, frame } from "../../../api/proxy/end-mark.ts";
 import { createDemultiplexer, STDOUT } from "../../../platform/engine/frames.ts";
@@ -25,6 +26,14 @@ type Relayed = { isWhole: boolean; endedAt: string };
 
 /** A terminal's output has no frames. */
 export const streamQuery = (isTty: boolean) => (isTty ? "" : END_MARK_QUERY);
+
+/** An older node ends the input whenever a connection breaks. A terminal or the null device has none to cut short. */
+export function requireEndMark(hasEndMark: boolean | undefined, isTty: boolean): void {
+  if (hasEndMark || isTty || (fstatSync(0).isCharacterDevice() && !isatty(0))) return;
+  throw refusal(
+    'Cannot pass standard input to the command: its node is older than 0.4.0, and could give it part of the input as the whole. Upgrade the node, or add "< /dev/null" if the command needs no input',
+  );
+}
 
 export function processOf({ env = [], tty, index }: ProcessFlags) {
   if (index !== undefined && !/^[1-9]\d{0,8}$/.test(index))

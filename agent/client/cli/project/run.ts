@@ -15,6 +15,7 @@ import {
   processOf,
   type ProcessState,
   relay,
+  requireEndMark,
   resize,
   streamQuery,
   unknownResult,
@@ -162,6 +163,7 @@ async function attachAndStart(
   const onResize = isTty ? () => resize(api, container) : undefined;
   const relayed = relay(socket, onResize, interrupted);
   try {
+    requireEndMark(socket.hasEndMark, isTty);
     await start(task.ID).catch((error: ClusterError) =>
       Number(error.details["status"]) < 500 ? Promise.reject(error) : unknownResult(error),
     );
