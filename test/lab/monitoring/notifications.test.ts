@@ -85,6 +85,7 @@ describeLab("notifications", { agents: true, tools: ["prometheus-alertmanager"] 
     const script = `
       add="shoal alerts destination add"
       $add hanging --type slack ${url}/hang
+      shoal alerts silence --kind delivery-failed
       echo ${TOKEN} | $add webhook --type webhook ${url}/webhook --token-file -
       echo ${alertmanagerUrl} | $add alertmanager --type alertmanager --url-file -
       $add watchdog --type heartbeat --interval 10s ${url}/heartbeat`;

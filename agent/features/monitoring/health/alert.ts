@@ -26,7 +26,7 @@ export const ALERT_KINDS = [
   "repository-check",
   "certificate",
   "image-lost",
-  "heartbeat-failed",
+  "delivery-failed",
 ] as const;
 export type AlertKind = (typeof ALERT_KINDS)[number];
 

@@ -3,7 +3,7 @@ import { ALERT_KINDS, type UnknownCheck } from "./alert.ts";
 import { checkBackups } from "./check-backups.ts";
 import { checkCapacity, checkManagerDisks } from "./check-capacity.ts";
 import { checkCertificates } from "./check-certificates.ts";
-import { checkHeartbeats } from "./check-heartbeats.ts";
+import { checkDeliveries } from "./check-deliveries.ts";
 import { checkImages } from "./check-images.ts";
 import { checkLostQuorum, checkManagers, checkNodes } from "./check-nodes.ts";
 import { checkDeployments, checkServices } from "./check-services.ts";
@@ -50,7 +50,7 @@ export function assessHealth(
     checkStandbys(context);
     checkDeployments(context);
     checkImages(context);
-    checkHeartbeats(context);
+    checkDeliveries(context);
   } else checkManagerDisks(context);
 
   const isStale = leaderLostMs !== undefined || !overview;

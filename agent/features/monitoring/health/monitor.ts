@@ -8,7 +8,7 @@ import type { ManagerStatus, NodeUsage } from "../../../../net/rpc/methods.ts";
 import { within } from "../../../../net/wait.ts";
 import type { Overview } from "../../../specs/overview.ts";
 import type { Alert, HealthReport } from "./alert.ts";
-import { observeHeartbeats } from "./check-heartbeats.ts";
+import { observeDeliveries } from "./check-deliveries.ts";
 import { observeLostImages } from "./check-images.ts";
 import type { AlertMemory } from "./check.ts";
 import { type CacheDeps, type CachedView, createClusterCache } from "./cluster-cache.ts";
@@ -77,7 +77,7 @@ type StateObservations = Pick<
   Observations,
   | "backups"
   | "deployments"
-  | "failingHeartbeats"
+  | "failingDestinations"
   | "isRehearsal"
   | "lostImages"
   | "volumes"
@@ -125,7 +125,7 @@ export function createHealthMonitor(
       ...volumes(),
       ...observeStandbys(view),
       isRehearsal: isRehearsal(view.cluster()),
-      failingHeartbeats: observeHeartbeats(view),
+      failingDestinations: observeDeliveries(view),
       lostImages: observeLostImages(view),
       usageHints: {
         readyCount: nodes.filter(({ status }) => status.state === "ready").length,

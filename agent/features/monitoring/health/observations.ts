@@ -27,7 +27,7 @@ export type Observations = {
   failovers?: readonly FailoverObservation[] | undefined;
   lostImages?: readonly LostImage[] | undefined;
   isRehearsal?: boolean | undefined;
-  failingHeartbeats?: readonly FailingHeartbeat[] | undefined;
+  failingDestinations?: readonly FailingDestination[] | undefined;
   /** Why observations are missing. */
   problems?: Partial<Record<ObservationName | "standbys", string>>;
 };
@@ -130,5 +130,5 @@ export type FailoverObservation = {
 /** A stored image without a copy, and the names of the services that use it. */
 export type LostImage = { image: ClusterImage; services: string[]; hasBackups: boolean };
 
-/** A heartbeat destination whose last request has failed. `sinceMs` is when the first one that it missed was due. */
-export type FailingHeartbeat = { id: string; name: string; sinceMs: number; message: string };
+/** A destination whose last request has failed. It has been failing at least since `sinceMs`. */
+export type FailingDestination = { id: string; name: string; sinceMs: number; message: string };

@@ -524,7 +524,7 @@ test("a heartbeat that keeps failing has an alert until one is delivered", async
   const monitor = newMonitor();
   const reasons = async () =>
     (await monitor.report()).alerts.flatMap((it) =>
-      it.kind === "heartbeat-failed" ? it.reason : [],
+      it.kind === "delivery-failed" ? it.reason : [],
     );
   const [id, ledger] = ["watchdog", { sequence: 0, firing: [] }];
   const object = { id, name: id, sealedEndpoint: "", settings: { intervalSeconds: 60 }, ledger };
@@ -543,3 +543,29 @@ test("a heartbeat that keeps failing has an alert until one is delivered", async
   clockMs += MINUTE;
   expect(await reasons()).toEqual([]);
 });
+
+test.each(["webhook", "slack", "ntfy", "alertmanager"] as const)(
+  "a failing %s destination is never reported as healthy, and has an alert after two minutes",
+  async (type) => {
+    const monitor = newMonitor();
+    const kinds = async () => {
+      const { alerts, unknown } = await monitor.report();
+      const isOwn = (kind: string) => kind === "delivery-failed";
+      return [alerts.some((it) => isOwn(it.kind)), unknown.some((it) => it.kinds.some(isOwn))];
+    };
+    const [id, ledger] = ["pager", { sequence: 0, firing: [] }];
+    const object = { id, name: id, type, sealedEndpoint: "", settings: {}, ledger };
+    await lab.ports.propose([{ type: "create", table: "destination", object }]);
+    const after = async (minutes: number, error?: string) => {
+      clockMs += minutes * MINUTE;
+      const set = deliveryStatus(error, clockMs);
+      await lab.ports.propose([{ type: "update", table: "destination", id, set }]);
+      return kinds();
+    };
+    expect(await after(0)).toEqual([false, false]);
+    expect(await after(60, "status 500")).toEqual([false, true]);
+    expect(await after(1, "status 500")).toEqual([false, true]);
+    expect(await after(1, "status 500")).toEqual([true, false]);
+    expect(await after(1)).toEqual([false, false]);
+  },
+);
