@@ -109,7 +109,9 @@ export function beginRecovery(
       const { id, lastBackup } = copy;
       const set = {
         ...(lastBackup && { lastBackup: { ...lastBackup, isInherited: true as const } }),
-        ...(isOfReplacedHost(view, copy) && { stale: { reason: "replaced" as const } }),
+        ...(isOfReplacedHost(view, copy)
+          ? { stale: { reason: "replaced" as const } }
+          : leaveRemovedHost(view, copy)),
       };
       return Object.keys(set).length > 0 ? [{ type: "update", table: "volume", id, set }] : [];
     }),
@@ -127,6 +129,17 @@ function isOfReplacedHost(view: ClusterView, { nodeId, hostname, name, users, st
       .volumesByName(name)
       .some((it) => it.hostname === hostname && !it.stale && view.node(it.nodeId))
   );
+}
+
+/** A global service that ran without a removed host does so again. Its snapshots can still be restored. */
+function leaveRemovedHost(view: ClusterView, { nodeId, users }: Volume) {
+  const isGone = ({ serviceName, hasLeft }: VolumeUser) => {
+    const service = view.serviceByName(serviceName);
+    return !hasLeft && service?.spec.Mode.Global && !service.isHeld;
+  };
+  if (view.node(nodeId) || formerNodeOf(view.cluster(), nodeId) || !users.some(isGone)) return {};
+  const leave = (it: VolumeUser): VolumeUser => ({ ...it, hasLeft: true, isAccepted: true });
+  return { users: users.map((it) => (isGone(it) ? leave(it) : it)) };
 }
 
 /** A state from a repository shows the backup that has saved it as running. */

@@ -31,6 +31,7 @@ import { serviceAccess } from "../../features/volumes/backups/access.ts";
 import {
   fetchClusterState,
   type FetchedState,
+  readerOptions,
   withClusterState,
 } from "../../features/volumes/backups/cluster-state.ts";
 import {
@@ -38,7 +39,6 @@ import {
   restoreQuery,
   sortSnapshots,
 } from "../../features/volumes/backups/former-names.ts";
-import { resticOptions } from "../../features/volumes/backups/jobs.ts";
 import { noteLaterVolumes } from "../../features/volumes/backups/later-volumes.ts";
 import { listSnapshots } from "../../features/volumes/backups/repository.ts";
 import { type Reopen, type Restic, withRestic } from "../../features/volumes/backups/restic.ts";
@@ -269,8 +269,7 @@ async function listAll(
   };
   const reopened = await reopen(access);
   if (reopened) return list(reopened);
-  const node = { socketPath, nodeId: "restore", signal: AbortSignal.timeout(LIST_TIMEOUT_MS) };
-  return withRestic({ ...resticOptions(node, access, "list"), canWrite: false }, list);
+  return withRestic(readerOptions(socketPath, access, AbortSignal.timeout(LIST_TIMEOUT_MS)), list);
 }
 
 /** The first backup creates a repository. */

@@ -1,6 +1,7 @@
 /** A recovery on new hosts, with all planners running together as on the leader. */
 import { OWN_LEVEL } from "../../../core/store/levels.ts";
 import { refuseOtherCluster } from "../../../agent/features/volumes/backups/restore-guards.ts";
+import { replicasToRestore } from "../../../agent/features/volumes/backups/global-replicas.ts";
 import { policyOf } from "../../fixtures/backups.ts";
 import { planRestore } from "../../../agent/features/volumes/backups/restore-plan.ts";
 import type { RestoreRequest } from "../../../agent/features/volumes/backups/restore-request.ts";
@@ -362,6 +363,36 @@ test("a host that was replaced under its name needs no place of its own in a rec
   apply([putVolume(view, aNode({ id: "m1" }), "data", { users })]);
   expect(missingData(view, agent)).toEqual([]);
 });
+
+test.each([false, true])(
+  "a global service waits for a host that was removed earlier only if it was held then (%p)",
+  (wasHeld) => {
+    const spec = withMount({ ...service("agent", BACKUP), Mode: { Global: {} } }, "volume", "data");
+    const { view, apply, release } = aRecovery([spec]);
+    if (!wasHeld) release(["agent"]);
+    const users = [{ serviceName: "agent", slot: 0 }];
+    apply(["n1", "gone"].map((id) => putVolume(view, aNode({ id }), "data", { users })));
+    const options = { selfId: "", managerIds: [], nowMs: START_MS + 1e6 };
+    apply(beginRecovery(view, { snapshotId: "" }, options));
+    apply([{ type: "create", table: "node", object: aNode({ id: "m1" }) }]);
+    apply(mapNodes(view));
+    apply([putVolume(view, aNode({ id: "m1" }), "data", { users })]);
+    const agent = view.service("agent") ?? expect.unreachable();
+    expect(missingData(view, agent)).toEqual(wasHeld ? ["volume data of host-gone"] : []);
+    const { tags } = replicaSeries(
+      { serviceName: "agent", stack: undefined },
+      {
+        key: "host-gone",
+        kind: "files",
+        volumes: ["data"],
+        hostname: "host-gone",
+        operationId: "b",
+      },
+    );
+    const { problems } = replicasToRestore(view, agent, [{ id: "1".repeat(64), atMs: 1, tags }]);
+    expect(problems).toHaveLength(wasHeld ? 1 : 0);
+  },
+);
 
 test("a host that joins later takes the place of a merged node, and its data of a global service", () => {
   const spec = withMount({ ...service("agent", BACKUP), Mode: { Global: {} } }, "volume", "data");

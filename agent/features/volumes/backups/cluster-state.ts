@@ -173,6 +173,16 @@ export const fetchClusterState = (
   snapshotRef: string | undefined,
 ) => withClusterState(socketPath, access, snapshotRef, async (state) => state);
 
+/** A container replaces any other of its name, and two recoveries may read on one host at once. */
+export const readerOptions = (
+  socketPath: string,
+  access: RepositoryAccess,
+  signal: AbortSignal,
+) => ({
+  ...resticOptions({ socketPath, nodeId: "restore", signal }, access, crypto.randomUUID()),
+  canWrite: false,
+});
+
 /** Like `fetchClusterState`, but keeps the container while `use` runs, so that it can read further repositories. */
 export function withClusterState<T>(
   socketPath: string,
@@ -217,8 +227,7 @@ export function withClusterState<T>(
     return { snapshotId: shortId(snapshot.id), atMs: snapshot.atMs, bytes, blobs };
   };
   return withDeadline(FETCH_TIMEOUT_MS, [], (signal) => {
-    const options = resticOptions({ socketPath, nodeId: "restore", signal }, access, "restore");
-    return withRestic({ ...options, canWrite: false }, async (restic, reopen) =>
+    return withRestic(readerOptions(socketPath, access, signal), async (restic, reopen) =>
       use(await fetchState(restic), reopen),
     );
   });

@@ -93,7 +93,8 @@ export function replicasToRestore(
     if (own?.lastBackup && !own.stale) continue;
     if (heir && (successor ?? !heirs.has(heir.id)))
       heirs.set(heir.id, { slot: 0, key, nodeId: heir.id, snapshots: snapshotsOf(copy) });
-    if (heir) continue;
+    // The service had run without that host before the recovery.
+    if (heir ?? (isHeld && !former && copy.users.every((it) => it.hasLeft))) continue;
     const removals = away
       .filter((it) => it.nodeId === nodeId || line.includes(it.nodeId))
       .map((it) => `"shoal volume rm ${it.name} --node ${nodeRefOf(it)} --force"`);
