@@ -3,6 +3,7 @@
  * h2 are managers and h3 is a worker. The tests build on each other.
  */
 import { beforeAll, expect, test } from "bun:test";
+import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import { buildCommit, commitObstacle, releaseCommit } from "../../../scripts/build-commit.ts";
 import type { Host } from "../../../scripts/lab/host.ts";
 import { DEFAULT_BINARY } from "../../../scripts/lab/lab.ts";
@@ -111,6 +112,23 @@ describeLab(
       await restartWith(lab.host(3), released);
       for (const index of [1, 2]) await expectWholeLog(lab.host(index));
       expect(await connectionsWhileFollowing(await follower())).toBe(0);
+    });
+
+    test("shoal exec starts no command with input on a released worker", async () => {
+      await restartWith(lab.host(3), released);
+      const manager = lab.host(2);
+      const create = `service create --no-resolve-image --name s_db --label ${STACK_LABEL}=s --constraint node.hostname==h3 lab:latest sleep 3600`;
+      await manager.docker(...create.split(" "));
+      const exec = (line: string) =>
+        manager.tryRun(["sh", "-c", line.replace("EXEC", "shoal -p s exec db")]);
+      expect(await exec("echo rows | EXEC touch /started")).toMatchObject({
+        code: 1,
+        stderr: expect.stringContaining("older than 0.4.0"),
+      });
+      expect(await exec("EXEC sh -c 'ls /started || echo none' < /dev/null")).toMatchObject({
+        code: 0,
+        stdout: "none\n",
+      });
     });
   },
 );
