@@ -36,6 +36,7 @@ import {
   updateTask,
   wakeAt,
 } from "../placement/plan-draft.ts";
+import { planRefill } from "./job-output.ts";
 import { planOneOff } from "./one-off.ts";
 import { planSlotRestart } from "./restart.ts";
 import {
@@ -54,7 +55,8 @@ import {
 export const planJobs: Planner = (input) => {
   const draft = openDraft(input);
   for (const service of input.view.services()) {
-    if (isJob(service.spec)) planUnlessIdle(draft, service, planJob);
+    // A refill depends on other services' tasks, which do not end a job's idleness.
+    if (isJob(service.spec) && !planRefill(draft, service)) planUnlessIdle(draft, service, planJob);
   }
   return closeDraft(draft);
 };

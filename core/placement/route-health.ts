@@ -30,7 +30,7 @@ import { LISTEN_LABEL, listenMsOf } from "../objects/listen.ts";
 import { endpointsOf } from "../objects/named-hosts.ts";
 import { mayServe } from "../objects/node.ts";
 import type { Service } from "../objects/service.ts";
-import { ANY_PORT, isTaskAlive, mustKeepPorts, type Task } from "../objects/task.ts";
+import { ANY_PORT, isTaskAlive, mustKeepPorts, type PortSeen, type Task } from "../objects/task.ts";
 import { clusterLevel, nodeLevel, READINESS_LEVEL } from "../store/levels.ts";
 import type { ClusterView, TaskView } from "../store/view.ts";
 import { shouldRun } from "./slot.ts";
@@ -56,6 +56,8 @@ export type RouteProblem = RouteFault & {
   isUnrouted?: true;
   /** True for a paused container. It may be resumed, but not by the task. */
   isPaused?: true;
+  /** Set if a deployment waits only this long for a problem that is not certain. */
+  graceMs?: number;
   /** It has lasted at least since then, which a new leader could not know otherwise. */
   sinceMs?: number;
 };
@@ -66,6 +68,7 @@ const SILENT_STATUSES = [502, 503, 504];
 const DEBUGGER_PORTS = [9229, 5005, 5678, 2345, 9003, 1234, 35_729, 24_678].map(
   (it) => `${it}/tcp`,
 );
+const LOOPBACK_MS = 60_000;
 const MORE_TIME = `If it needs more time, set ${LISTEN_LABEL}`;
 const ROUTE_REMEDY = `check the label ${ROUTE_LABELS.port}, and that the application does not listen only on 127.0.0.1. ${MORE_TIME}`;
 
@@ -193,6 +196,13 @@ function historyText({ status: { portsSeen = [] }, portsSeenBefore = [] }: Task)
   return hasServed ? "although an earlier one served" : "or on any other";
 }
 
+/** A database may listen only on loopback while it creates or upgrades its files. */
+function loopbackGraceOf({ spec }: Service, seen: PortSeen | undefined, hasMoved = false) {
+  if (!seen?.isLoopback || seen.wasOpen) return undefined;
+  const usualMs = hasMoved && !isStateful(spec) ? LOOPBACK_MS : 2 * LOOPBACK_MS;
+  return { graceMs: Math.max(usualMs, listenMsOf(spec.Labels ?? {}) ?? 0) };
+}
+
 type ServicesView = RouteView & Pick<ClusterView, "services" | "network">;
 
 const dependentsOf = (view: ServicesView, { spec: { Name } }: Service) =>
@@ -221,17 +231,13 @@ export function findPortProblem(view: ServicesView, service: Service): RouteProb
     );
     const [port] = lost;
     if (port === undefined || lost.some((it) => open.has(it))) continue;
-    const hasMoved =
-      task.portsSeenBefore?.some((it) => it.port === port && it.isOpen) &&
-      task.status.portsSeen?.some((it) => it.port === port && it.isLoopback);
-    // A database may listen only on loopback while it upgrades its files.
-    const needsTime =
-      isStateful(service.spec) || listenMsOf(service.spec.Labels ?? {}) !== undefined;
+    const isOn = (it: PortSeen) => it.port === port;
+    const hasMoved = task.portsSeenBefore?.some((it) => isOn(it) && it.isOpen);
     return {
-      ...(hasMoved && !needsTime && { mayRecover: true }),
+      ...loopbackGraceOf(service, task.status.portsSeen?.find(isOn), hasMoved),
       sinceMs: view.tasksByService(service.id).reduce((ms, it) => Math.max(ms, it.updatedAtMs), 0),
       text: `a task does not listen on its published port ${port.replace("/tcp", "")}, ${historyText(task)}`,
-      remedy: `check the port's number, and that the application does not listen only on 127.0.0.1. If the port is no longer used, stop publishing it, or set ${LISTEN_LABEL}=none`,
+      remedy: `check the port's number, and that the application does not listen only on 127.0.0.1. If the port is no longer used, stop publishing it, or set ${LISTEN_LABEL}=none. ${MORE_TIME}`,
       taskId: task.id,
       // A task has no deadline for opening such a port.
       isCertain: task.status.portsSeen?.some((it) => it.wasOpen && it.port === port) === true,
@@ -322,7 +328,8 @@ export function findBackendProblem(view: ServicesView, service: Service): RouteP
   if (!hasClient && (wasOpen ?? !(isLoopback ?? mayHaveClient()))) return undefined;
   return {
     text: `a task listens on no port, ${historyText(task)}${hasClient ? ", and another service depends on it" : ""}`,
-    remedy: `check that the application does not listen only on 127.0.0.1. If it needs no port, set ${LISTEN_LABEL}=none`,
+    remedy: `check that the application does not listen only on 127.0.0.1. If it needs no port, set ${LISTEN_LABEL}=none. ${MORE_TIME}`,
+    ...loopbackGraceOf(service, anyOf(task.status.portsSeen), hasServed(task)),
     taskId: task.id,
     isCertain: wasOpen === true,
     isDown: ready.every(isSilent),

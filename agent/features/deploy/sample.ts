@@ -42,7 +42,7 @@ export function sampleStack(
     ({ id = "", name, state, reason, running, desired, route }) => {
       const service = view.service(id);
       const closedRoute =
-        route?.isCertain || route?.mayRecover
+        route?.isCertain || route?.mayRecover || route?.graceMs
           ? route
           : service && findUpdateOutage(view, stack, service);
       const status = {
@@ -59,7 +59,7 @@ export function sampleStack(
       if (!service || isScheduled(service.spec)) return { ...status, ...NO_TASKS };
       const all = [...(exitedOf.get(id) ?? []), ...view.tasksByService(id)];
       const tasks = [...new Map(all.map((task) => [task.id, task])).values()];
-      const { unreported, ...facts } = taskFacts(view, service, tasks, stack);
+      const { unreported, ...facts } = taskFacts(view, service, tasks, stack, route?.taskId);
       if (!unreported || !isSettled(state)) return { ...status, ...facts };
       const node = view.node(unreported.nodeId ?? "")?.description?.Hostname;
       return {
@@ -109,6 +109,7 @@ function taskFacts(
   service: Service,
   tasks: readonly Task[],
   { version: sinceIndex, updatedAtMs: sinceMs }: Stack,
+  unreachableId: string | undefined,
 ) {
   const { spec, jobStatus } = service;
   const isCurrent = (task: Task) =>
@@ -164,8 +165,14 @@ function taskFacts(
         .some((it) => it.version > sinceIndex && isTaskAlive(it) && !hasListened(it.status)),
     isCanary: service.canary !== undefined,
     awaitsDependency: wait !== undefined && !wait.isUnsatisfiable,
-    suspectId: (exits.at(-1) ?? failures.at(-1) ?? launching[0] ?? current.findLast(isFinished))
-      ?.id,
+    suspectId:
+      (exits.at(-1) ?? failures.at(-1))?.id ??
+      unreachableId ??
+      (
+        launching[0] ??
+        current.findLast(isFinished) ??
+        current.findLast((it) => it.status.container)
+      )?.id,
     // After a leader change, a task counts as running until its node has reconnected, although it may have exited.
     unreported: running.find(({ nodeId = "" }) => {
       const node = view.node(nodeId);

@@ -130,9 +130,8 @@ export function judge(
         `keeps exiting (${loop.count} times): ${loop.reason}`,
         loop.taskId,
       );
-    const closedMsMax = closedRoute?.mayRecover
-      ? FAILING_ROUTE_MS + (closedRoute.graceMs ?? 0)
-      : CLOSED_ROUTE_MS;
+    const closedMsMax =
+      (closedRoute?.mayRecover ? FAILING_ROUTE_MS : CLOSED_ROUTE_MS) + (closedRoute?.graceMs ?? 0);
     if (closedRoute && elapsedMs - (history.closedSinceMs ?? 0) >= closedMsMax)
       failure ??= failed(
         sample,

@@ -5,11 +5,7 @@ import { referencesOf } from "../../../core/objects/project-files.ts";
 import { refusal } from "../../../core/errors.ts";
 import { parseClusterReference } from "../../../core/objects/image.ts";
 import { addedDataMounts } from "../../../core/volumes/unmounted.ts";
-import {
-  imageVolumePaths,
-  localVolumeMounts,
-  writtenDataOf,
-} from "../../../core/objects/local-data.ts";
+import { imageVolumePaths, writtenDataOf } from "../../../core/objects/local-data.ts";
 import { isStateful } from "../../../core/objects/stateful.ts";
 import { isScheduled } from "../../../core/objects/job-schedule.ts";
 import {
@@ -19,7 +15,7 @@ import {
   type ServiceSpec,
 } from "../../../core/objects/service.ts";
 import { STACK_LABEL, type Stack, type StackRevision } from "../../../core/objects/stack.ts";
-import { mayServe } from "../../../core/objects/node.ts";
+import { readersWithoutOutput } from "../../../core/orchestrator/job-output.ts";
 import { dependenciesOf } from "../../../core/objects/start-order.ts";
 import { hasStarted, isTaskAlive, type Task } from "../../../core/objects/task.ts";
 import { ranImageIn } from "../../../core/placement/ran-images.ts";
@@ -202,23 +198,9 @@ function rerunReason({ scratch, deployment }: Draft, stack: Stack | undefined, s
   // A rollback restores a job's definition without running it.
   const run = lastRun(service, scratch.view.tasksByService(service.id));
   if (run.some((task) => isOutdated(service, task))) return "last run as another version";
-  return hasLostOutput(scratch.view, service, run) ? "left its files on another node" : undefined;
-}
-
-/** Reports whether a service that awaits the job has failed over to a copy of a volume that the job has not filled. */
-function hasLostOutput(view: ClusterView, { spec }: Service, run: readonly Task[]): boolean {
-  const isUsable = ({ nodeId = "" }: Task) =>
-    mayServe(view.node(nodeId)) && view.node(nodeId)?.spec.Availability !== "drain";
-  if (run.some(isUsable)) return false;
-  const written = localVolumeMounts(spec.TaskTemplate).filter((it) => it.isWritable);
-  const lacksFiles = (task: Task) =>
-    shouldRun(task) &&
-    isUsable(task) &&
-    localVolumeMounts(task.spec).some(({ name }) => written.some((it) => it.name === name));
-  return view
-    .services()
-    .filter((it) => dependenciesOf(it.spec.Labels).some((on) => on.serviceName === spec.Name))
-    .some(({ id }) => view.tasksByService(id).some(lacksFiles));
+  return readersWithoutOutput(scratch.view, service).length > 0
+    ? "left its files on another node"
+    : undefined;
 }
 
 /** Restores a service as it ran before the unfinished deployment if that is known, or else as in its revision. */

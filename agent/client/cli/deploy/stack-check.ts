@@ -112,7 +112,11 @@ function sampleOf(
     isLaunching: !isCron && newest.some((task) => LAUNCHING.has(task.Status.State)),
     isCanary: false,
     awaitsDependency: awaitedServiceIn(service.Reason) !== undefined,
-    suspectId: failures.at(-1)?.ID,
+    suspectId: (
+      failures.at(-1) ??
+      newest.findLast((it) => it.Status.State === "starting") ??
+      running.at(-1)
+    )?.ID,
   };
 }
 

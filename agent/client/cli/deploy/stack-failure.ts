@@ -10,7 +10,7 @@ const LOG_LINE_LENGTH_MAX = 500;
 const LOG_TIMEOUT_MS = 10_000;
 
 export type Failure = NonNullable<RevisionSummary["Failure"]>;
-export type TaskLog = { lines: string[]; problem?: string };
+export type TaskLog = { id?: string; lines: string[]; problem?: string };
 /** The `details` of the error for a failed deployment, in the form that `--json` prints. */
 export type FailureDetails = {
   Failure: Failure & { Log: string[] };
@@ -34,10 +34,21 @@ function unsettledLines(stack: StackDetails): string[] {
   );
 }
 
-export function timeoutError(stack: StackDetails, seconds: number): ClusterError {
+function logLines({ id, lines, problem }: TaskLog): string[] {
+  if (id === undefined) return [];
+  if (lines.length === 0 && problem === undefined) return [`The log of task ${id} is empty.`];
+  return [
+    ...(lines.length > 0 ? [`Last log lines of task ${id}:`] : []),
+    ...lines.map((line) => `  | ${line}`),
+    ...(problem === undefined ? [] : [`Cannot read the log of task ${id}: ${problem}`]),
+  ];
+}
+
+export function timeoutError(stack: StackDetails, seconds: number, log?: TaskLog): ClusterError {
   const lines = [
     `Timed out after ${seconds} s; the deployment of stack ${stack.Name} continues:`,
     ...unsettledLines(stack),
+    ...(log ? logLines(log) : []),
     'Run "shoal why <service>" for details',
   ];
   return new ClusterError("deadline", lines.join("\n"), { details: { Stack: stack } });
@@ -63,11 +74,7 @@ export function failureError(report: {
     // Once the rollback has begun, the services' states no longer describe the failure.
     ...(stack.Outcome === "failed" || rollback === undefined ? unsettledLines(stack) : []),
     `Cause: ${failure.Message}`,
-    ...(log.lines.length > 0 ? [`Last log lines of task ${failure.TaskID}:`] : []),
-    ...log.lines.map((line) => `  | ${line}`),
-    ...(log.problem === undefined
-      ? []
-      : [`Cannot read the log of task ${failure.TaskID}: ${log.problem}`]),
+    ...logLines(log),
     rollback ?? `Run "shoal why <service>" for details${hint}`,
   ];
   const details: FailureDetails = {
@@ -88,7 +95,7 @@ export async function taskLog(api: ApiClient, id: string | undefined): Promise<T
       lines.push(...message.lines.map(({ text }) => text.trimEnd().slice(0, LOG_LINE_LENGTH_MAX)));
     // A missing log must not hide the failure itself.
     else if ("reason" in message && message.reason !== "")
-      return { lines, problem: message.reason };
+      return { id, lines, problem: message.reason };
   }
-  return { lines: lines.slice(-LOG_LINES) };
+  return { id, lines: lines.slice(-LOG_LINES) };
 }

@@ -61,6 +61,7 @@ export type FollowOptions = {
   progress: Progress;
 };
 type Follower = FollowOptions & {
+  api: ApiClient;
   read<T>(path: string): Promise<T>;
   /** Reads the stack and shows its services. */
   poll(): Promise<StackDetails>;
@@ -84,7 +85,7 @@ export async function followDeployment(
     for (const service of stack.Services) progress.update(service.Name, progressLine(service));
     return stack;
   };
-  const follower = { ...options, read, poll };
+  const follower = { ...options, api, read, poll };
   try {
     const { stack, failure } = await waitForOutcome(follower);
     if (!failure) {
@@ -151,8 +152,9 @@ async function waitForOutcome(
     const verdict = await check(stack);
     if (verdict.outcome === "deploying") continue;
     if (verdict.outcome !== "failed") return { stack };
-    if (verdict.isTimeout) throw timeoutError(stack, timeoutSeconds);
     const { message, service, taskId } = verdict.failure;
+    if (verdict.isTimeout)
+      throw timeoutError(stack, timeoutSeconds, await taskLog(follower.api, taskId));
     return {
       stack,
       failure: { Message: message, Service: service, ...(taskId && { TaskID: taskId }) },

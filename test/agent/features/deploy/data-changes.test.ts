@@ -1009,10 +1009,13 @@ test("a project's service has its container's name, and its job skips the image'
   expect([checkOf("s_migrate"), checkOf("s_web")]).toEqual([{ Test: ["NONE"] }, undefined]);
 });
 
-test("a reader returns to the volume that a job has filled, once its node is back", () => {
+test.each([
+  ["returns to the volume that a job has filled, once its node is back", on("n1"), "n1"],
+  ["stays with the volume that a job has filled again", {}, "n2"],
+])("a reader %s", (_title, placement, finalId) => {
   const needs = { assets: { condition: "service_completed_successfully" } };
   deploy({
-    assets: { image: "done:0", volumes: ["a:/out"] },
+    assets: { image: "done:0", volumes: ["a:/out"], deploy: placement },
     web: { image: "ok:1", restart: "always", volumes: ["a:/w:ro"], depends_on: needs },
   });
   const { nodeId: id = "" } = tasksOf("s_web")[0] ?? {};
@@ -1036,7 +1039,10 @@ test("a reader returns to the volume that a job has filled, once its node is bac
       },
     ]);
   setState("ready");
-  expect(tasksOf("s_web").map(({ nodeId }) => nodeId)).toEqual([id]);
+  const tasks = tasksOf("s_web");
+  expect(tasks.map(({ nodeId }) => nodeId)).toEqual([finalId]);
+  run(120);
+  expect(tasksOf("s_web").map((it) => it.id)).toEqual(tasks.map((it) => it.id));
 });
 
 test.each([{ network_mode: "host" }, { ports: [{ target: 80, published: 80, mode: "host" }] }])(

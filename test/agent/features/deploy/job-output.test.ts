@@ -1,10 +1,11 @@
 import { expect, test } from "bun:test";
+import { putVolume } from "../../../../core/operations/hand-over.ts";
 import { composeFile, load, useProjects } from "../../client/project/project-dir.ts";
 import { createScenario } from "./scenario.ts";
 
 const write = useProjects();
 
-test("a deployment runs a job again where the reader of its volume has failed over", () => {
+function failOver() {
   const s = createScenario();
   const awaits = { assets: { condition: "service_completed_successfully" } };
   const services = {
@@ -19,9 +20,26 @@ test("a deployment runs a job again where the reader of its volume has failed ov
   };
   expect([deploy(), deploy()]).toEqual([true, false]);
   const nodeIds = () => s.view.tasksByService(s.live("s_assets").id).map(({ nodeId }) => nodeId);
-  const { id, status } = s.view.node(nodeIds()[0] ?? "") ?? expect.unreachable();
-  s.apply([{ type: "update", table: "node", id, set: { status: { ...status, state: "down" } } }]);
-  s.run(60);
-  expect([deploy(), deploy()]).toEqual([true, false]);
-  expect(nodeIds()).toContain(id === "n1" ? "n2" : "n1");
+  const node = s.view.node(nodeIds()[0] ?? "") ?? expect.unreachable();
+  const fail = () => {
+    const status = { ...node.status, state: "down" } as const;
+    s.apply([{ type: "update", table: "node", id: node.id, set: { status } }]);
+    s.run(60);
+  };
+  return { s, node, deploy, fail, isRefilled: () => nodeIds().some((it) => it !== node.id) };
+}
+
+test("a job runs again, once, where the reader of its volume has failed over", () => {
+  const { s, deploy, fail, isRefilled } = failOver();
+  fail();
+  expect([isRefilled(), s.live("s_assets").jobStatus?.iteration]).toEqual([true, 1]);
+  expect(deploy()).toBe(false);
+});
+
+test("only a deployment runs it again if its copy has been replaced", () => {
+  const { s, node, deploy, fail, isRefilled } = failOver();
+  s.apply([putVolume(s.view, node, "s_out", { stale: { reason: "replaced" } })]);
+  fail();
+  expect(isRefilled()).toBe(false);
+  expect([deploy(), deploy(), isRefilled()]).toEqual([true, false, true]);
 });

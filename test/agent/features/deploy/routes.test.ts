@@ -667,6 +667,49 @@ test("a published port that moves to loopback fails soon, and a new leader alert
   expect(alerts()).toContain("critical: No task of web serves its ports");
 });
 
+test.each([
+  ["published", {}, 150],
+  ["unpublished", {}, 150],
+  ["published", { "shoal.listen": "4m" }, 510],
+])(
+  "a stateful service with a %s port on loopback and the labels %j fails in %d s",
+  (kind, more, seconds) => {
+    const { s } = start();
+    const port = {
+      Protocol: "tcp",
+      TargetPort: 3000,
+      PublishedPort: 80,
+      PublishMode: "ingress",
+    } as const;
+    const labels = { "shoal.stateful": "true", ...more };
+    const EndpointSpec = { Ports: kind === "published" ? [port] : [] };
+    const client = service("app", "ok", { labels: { "shoal.depends-on": "db" } });
+    s.deploy([{ ...service("db", "loopback", { labels }), EndpointSpec }, client]);
+    s.run(seconds - 40);
+    expect(s.outcomes()).toBe("deploying");
+    s.run(40);
+    expect(s.cause()?.message).toMatch(/^service db is unreachable: .*except on 127\.0\.0\.1/);
+  },
+);
+
+test("a timeout names the running task whose log explains it", () => {
+  const { s } = start();
+  const port = {
+    Protocol: "tcp",
+    TargetPort: 80,
+    PublishedPort: 80,
+    PublishMode: "ingress",
+  } as const;
+  s.deploy([{ ...service("web", "silent"), EndpointSpec: { Ports: [port] } }], {
+    timeoutMs: 60_000,
+  });
+  s.settle();
+  expect(s.cause()).toMatchObject({
+    message: expect.stringContaining("did not converge"),
+    taskId: s.view.tasksByService(s.live("web").id)[0]?.id ?? "",
+  });
+});
+
 test("a first deployment whose published port is open only on loopback fails", () => {
   const { s } = start();
   const port = {
