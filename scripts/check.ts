@@ -1,6 +1,6 @@
 /**
- * The gate: static checks, builds, then the selected tests from one queue. It stops before the tests if a static check
- * or a build fails. The last line of its output is `N passed, N failed, N skipped`. See gate/DESIGN.md;
+ * The gate: static checks and builds, then the selected tests from one queue. It stops before the tests if a static
+ * check or a build fails. The last line of its output is `N passed, N failed, N skipped`. See gate/DESIGN.md;
  * scripts/test.sh installs the dependencies and then runs this file.
  */
 import { Glob } from "bun";
@@ -18,7 +18,7 @@ import { startReport } from "./gate/report.ts";
 import { runJob } from "./gate/run-job.ts";
 import { ROOT, startRunner } from "./gate/runner.ts";
 import { describeFiles, isLabFile, select } from "./gate/selection.ts";
-import { buildBinaries, runStaticChecks } from "./gate/static-checks.ts";
+import { buildBinaries, fillCaches, runStaticChecks } from "./gate/static-checks.ts";
 
 /** CI kills a run after 90 minutes without reporting which test hung. Long forms do not run there. */
 const SHORT_RUN_TIMEOUT_MS = 80 * 60_000;
@@ -77,9 +77,14 @@ if (selection.isResumable && progress === undefined)
 const pending = jobs.filter((job) => !report.resume(job.name, progress?.outcomesOf(job) ?? []));
 
 const runner = await startRunner(selection.isLongForm ? Infinity : SHORT_RUN_TIMEOUT_MS);
-if (hasStaticChecks) await runStaticChecks(runner, report, options.isQuick);
 const needsBinaries = pending.some((job) => job.files.some(isLabFile));
-if (!report.hasFailed() && needsBinaries) await buildBinaries(runner, report);
+// Downloads and the builds' serial parts would each leave a core idle.
+await Promise.all([
+  hasStaticChecks && runStaticChecks(runner, report, options.isQuick),
+  needsBinaries &&
+    buildBinaries(runner, report, selection.hasStaticChecks && !selection.isLongForm),
+  needsBinaries && hasStaticChecks && fillCaches(report),
+]);
 
 async function run(job: Job): Promise<void> {
   const mode = { isFull: selection.isLongForm, isQuick: options.isQuick };

@@ -2,7 +2,7 @@
 import type { Job } from "./jobs.ts";
 
 /** The share of the cores that recorded loads may add up to. The rest absorbs bursts and the kernel's own work. */
-const CPU_SHARE = 0.8;
+const CPU_SHARE = 0.95;
 /** Even a job that mostly waits has bursts, such as the start of its lab. */
 const JOBS_PER_CORE_MAX = 2;
 /** Two jobs share the machine whatever their loads: no job keeps two cores busy for long. */

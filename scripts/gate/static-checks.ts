@@ -1,8 +1,10 @@
-/** The stages that precede the tests: the static checks, and the binaries that lab tests need. */
+/** The stages that precede the tests: the static checks, and the binaries and downloads that lab tests need. */
 import { Glob } from "bun";
 import { readFileSync, statSync } from "node:fs";
 import { join } from "node:path";
-import { buildCommit, commitObstacle, RELEASES } from "../build-commit.ts";
+import { buildArtifact } from "../../test/lab/support/apps/images.ts";
+import { buildCommit, commitObstacle, LATEST_RELEASE, RELEASES } from "../build-commit.ts";
+import { makeSystemdRoot } from "../lab/systemd-lab.ts";
 import type { Report } from "./report.ts";
 import { BIN, BUN, ROOT, type Runner } from "./runner.ts";
 
@@ -50,9 +52,13 @@ export async function runStaticChecks(
 
 /**
  * Builds the current binary and the released ones, which are cached under .tools. Building them here keeps two tests
- * from building the same release at once.
+ * from building the same release at once. The stories need only the latest.
  */
-export async function buildBinaries(runner: Runner, report: Report): Promise<void> {
+export async function buildBinaries(
+  runner: Runner,
+  report: Report,
+  isStoriesOnly: boolean,
+): Promise<void> {
   const buildRelease = async (commit: string) => {
     // Without the commit, the tests that need it report the reason as their skip.
     if ((await commitObstacle(commit)) !== undefined) return;
@@ -62,10 +68,25 @@ export async function buildBinaries(runner: Runner, report: Report): Promise<voi
     });
   };
   const buildReleases = async () => {
-    for (const { commit } of RELEASES) await buildRelease(commit);
+    for (const { commit } of isStoriesOnly ? [LATEST_RELEASE] : RELEASES)
+      await buildRelease(commit);
   };
   await Promise.all([
     runCommand(runner, report, "build dist/shoal", [BUN, "scripts/build.ts"]),
     buildReleases(),
   ]);
+}
+
+/**
+ * Fills the caches that the stories would otherwise wait for while they occupy a place in the queue. A test that needs
+ * one that has failed tries again, and reports the reason.
+ */
+export async function fillCaches(report: Report): Promise<void> {
+  await report.stage("fill the caches", async () => {
+    const artifacts = (["haproxy", "haproxy-sid", "restic", "compose"] as const).map((it) =>
+      buildArtifact(it),
+    );
+    await Promise.allSettled([makeSystemdRoot(), ...artifacts]);
+    return { failures: [] };
+  });
 }

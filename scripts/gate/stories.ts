@@ -13,21 +13,13 @@ export const STORIES: Readonly<Record<string, readonly string[]>> = {
   "Real client addresses": ["network/mesh"],
   "Zero-downtime updates": ["network/lossless"],
   "Routine reboots": ["maintenance/systemd-shutdown"],
-  "upgrade Docker or shoal": [
-    "services/engine-outage",
-    "upgrade/site-upgrade",
-    "upgrade/released-data",
-  ],
-  "Data stays with its service": [
-    "volumes/volume-move",
-    "volumes/volume-backup",
-    "volumes/volume-dump-load",
-  ],
+  "upgrade Docker or shoal": ["upgrade/released-data"],
+  "Data stays with its service": ["volumes/volume-move", "volumes/volume-backup"],
   "A database survives its host": ["volumes/standby"],
   "Built for edge sites": ["edge/site"],
   "join from behind NAT": ["edge/site-nat"],
-  "A console and alerts, built in": ["monitoring/console", "monitoring/notifications"],
-  "Features that Swarm lacks": ["services/stateful", "services/options", "security/authz"],
+  "A console and alerts, built in": ["monitoring/notifications"],
+  "Features that Swarm lacks": ["services/stateful", "security/authz"],
   "Importing a swarm": ["import/import"],
 };
 
@@ -37,6 +29,6 @@ export const STORY_FILES = Object.values(STORIES)
 
 /**
  * The most work that the default run's tests may add up to. Two cores that are 80% busy do it in 16 minutes, which
- * leaves two for the static checks and the builds.
+ * leaves four for the static checks, the builds and a fresh clone's downloads.
  */
 export const BUDGET_CPU_SECONDS = 25 * 60;

@@ -26,13 +26,15 @@ const ROOT_SCRIPT = join(CHECKOUT, "scripts/systemd-root.sh");
 const ROOT_VERSION = Bun.SHA256.hash(readFileSync(ROOT_SCRIPT), "hex").slice(0, 12);
 const ROOT_DIR = join(CHECKOUT, `.tools/systemd-root-${ROOT_VERSION}`);
 
+export const makeSystemdRoot = () => run([ROOT_SCRIPT, ROOT_DIR], { timeoutMs: LONG_HANG_MS });
+
 /**
  * Boots the hosts and loads the lab's images. The first call in a checkout also builds the hosts' root file system,
  * which takes about two minutes.
  * @throws {Error} when a step fails. A partly created lab is removed.
  */
 export async function createSystemdLab(options: SystemdLabOptions = {}): Promise<SystemdLab> {
-  await run([ROOT_SCRIPT, ROOT_DIR], { timeoutMs: LONG_HANG_MS });
+  await makeSystemdRoot();
   return createLabNetwork(options, async (lab) => {
     const place = { name: lab.name, dir: lab.dir, hostCount: lab.hosts.length };
     const hosts = lab.hosts.map(({ index }) =>

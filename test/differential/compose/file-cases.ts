@@ -49,7 +49,6 @@ export const FILE_CASES: ComposeCase[] = [
   },
   {
     name: "a read-only directory with modes, owners, links and empty directories",
-    isShort: true,
     services: app("./d:/m/d:ro"),
     files: {
       "d/a": "1",
@@ -147,7 +146,6 @@ export const FILE_CASES: ComposeCase[] = [
   },
   {
     name: "a writable directory of a user other than root",
-    isShort: true,
     services: { app: { user: "1000:1000", environment: { PORT: "8080" }, volumes: ["./d:/m/d"] } },
     files: { "d/README": "1", "d/old": "1" },
     write: { app: "echo 1 > /m/d/upload; mkdir /m/d/sub" },

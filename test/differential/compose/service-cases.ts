@@ -120,7 +120,6 @@ const VALUES: ComposeCase[] = [
   },
   {
     name: "interpolation",
-    isShort: true,
     services: app({
       environment: {
         A: "${X}",
@@ -214,7 +213,6 @@ const VALUES: ComposeCase[] = [
 const NAMES: ComposeCase[] = [
   {
     name: "service names",
-    isShort: true,
     services: { app: {}, "db.main": {}, my_cache: {} },
     probe: reaches("app", "db.main", "my_cache"),
   },
@@ -255,7 +253,6 @@ const NAMES: ComposeCase[] = [
 const LIFECYCLE: ComposeCase[] = [
   {
     name: "a service waits for a healthy one",
-    isShort: true,
     services: {
       db: {
         command: thenServe("sleep 2; [ -s /m/v/log ] || echo db >> /m/v/log"),
@@ -309,7 +306,6 @@ const LIFECYCLE: ComposeCase[] = [
   ),
   {
     name: "a health check that uses the service's own name",
-    isShort: true,
     services: app({ healthcheck: { test: "timeout 2 wget -qO /dev/null app", interval: "1s" } }),
     probe: reaches("app"),
   },

@@ -8,8 +8,8 @@ import { labSkipReason } from "../support/lab.ts";
 import { newestEngine } from "../support/newest-engine.ts";
 
 const SCRIPT = join(import.meta.dir, "../../../scripts/quickstart.sh");
-const newest = await newestEngine();
-const newestObstacle = fullOnlyObstacle ?? newest.obstacle;
+const newest = await newestEngine(fullOnlyObstacle);
+const newestObstacle = newest.obstacle;
 const obstacle = labSkipReason({ agents: true });
 
 describe.skipIf(obstacle !== undefined)(

@@ -367,4 +367,4 @@ function describeMesh(title: string, options: LabTestOptions): void {
 }
 
 describeMesh("mesh", {});
-describeMesh("mesh on the newest engine", { ...(await newestEngine()), isFullOnly: true });
+describeMesh("mesh on the newest engine", await newestEngine(fullOnlyObstacle));

@@ -12,10 +12,10 @@ export type NewestEngine = { engine: string; obstacle?: string };
 
 /**
  * Returns the engine's directory, and the reason if it is unavailable. Call it before declaring tests, for their skip
- * reason.
+ * reason. With an `obstacle`, nothing is downloaded.
  */
-export async function newestEngine(): Promise<NewestEngine> {
-  const needed = labSkipReason({ agents: true });
+export async function newestEngine(obstacle?: string): Promise<NewestEngine> {
+  const needed = obstacle ?? labSkipReason({ agents: true });
   if (needed !== undefined) return { engine: DIR, obstacle: needed };
   const made = await tryRun([join(ROOT, "scripts/engine.sh"), DIR], { timeoutMs: LONG_HANG_MS });
   if (made.code === 0) return { engine: DIR };

@@ -40,10 +40,12 @@ async function expectAll(cases: [string, Promise<string>, string | RegExp][]): P
 }
 
 /** Defines the tests for one backend, with its own lab. */
-export function describeIpv6Matrix(options: LabUpOptions): void {
+export function describeIpv6Matrix(
+  options: LabUpOptions & { obstacle?: string | undefined },
+): void {
   const { backend, variant } = options;
   const title = `mesh in IPv6 by ${backend}${variant ? ` (${variant})` : ""}`;
-  const obstacle = labObstacle(options);
+  const obstacle = options.obstacle ?? labObstacle(options);
   if (obstacle !== undefined) {
     describe.skip(`${title} (skipped: ${obstacle})`, () => {
       test("the matrix", () => undefined);

@@ -13,6 +13,7 @@ import { join } from "node:path";
 import type { ProxyCertificate } from "../../../core/objects/ingress.ts";
 import { run, waitFor } from "../../../scripts/lab/command.ts";
 import { freePort } from "../../../scripts/lab/ports.ts";
+import { IS_FULL } from "../../fixtures/full.ts";
 import {
   CA,
   certificateFor,
@@ -57,7 +58,9 @@ function http2Session(proxy: Proxy, servername: string) {
   return connectHttp2(origin, { servername, ca: CA.certificatePem });
 }
 
-describe.each(["stable", "newest"] as const)("HAProxy of Debian's %s release", (release) => {
+const RELEASES = IS_FULL ? (["stable", "newest"] as const) : (["stable"] as const);
+
+describe.each([...RELEASES])("HAProxy of Debian's %s release", (release) => {
   let root = "";
   beforeAll(async () => {
     root = await unpackHaproxy(release);

@@ -1,11 +1,11 @@
 /** Fixed seeds of the control-plane simulator; `bun scripts/sim-cluster.ts` runs many more. */
 import { describe, expect, test } from "bun:test";
-import { IS_FULL } from "../../fixtures/full.ts";
+import { fullTest, IS_FULL, someSeeds } from "../../fixtures/full.ts";
 import { simulateCluster } from "./simulate.ts";
 
-const SEED_COUNT = IS_FULL ? 40 : 8;
-/** The short form runs two seeds of each profile. */
-const some = (...seeds: number[]) => (IS_FULL ? seeds : seeds.slice(0, 2));
+const SEED_COUNT = IS_FULL ? 40 : 3;
+/** The short form runs one seed of each profile. */
+const some = (...seeds: number[]) => someSeeds(1, seeds);
 
 describe("Cluster: fixed seeds", () => {
   for (let seed = 1; seed <= SEED_COUNT; seed++) {
@@ -25,7 +25,7 @@ describe("Cluster: fixed seeds", () => {
     expect(stats.moves).toBeGreaterThan(0);
   });
 
-  test("a plain service's volume has one writer after a dead node has returned", () => {
+  fullTest("a plain service's volume has one writer after a dead node has returned", () => {
     expect(simulateCluster({ seed: 1, profile: "volumes" }).violations).toEqual([]);
   });
 

@@ -1,16 +1,20 @@
 /** Fixed seeds of the operator simulator; `bun scripts/sim-cluster.ts --profile operator` runs many more. */
 import { expect, test } from "bun:test";
 import { VOLUMES_LEVEL } from "../../../core/store/levels.ts";
-import { IS_FULL } from "../../fixtures/full.ts";
+import { fullTest, IS_FULL, someSeeds } from "../../fixtures/full.ts";
 import { simulateOperator } from "./simulate.ts";
 
 const seeds = (count: number) => Array.from({ length: count }, (_, index) => index + 1);
 const TIMEOUT_MS = 600_000;
 
-test(
+test.each(seeds(10))("seed %d loses no data silently", (seed) => {
+  expect(simulateOperator({ seed }).violations).toEqual([]);
+});
+
+fullTest(
   "no seed loses data silently, and every kind of step succeeds in some",
   () => {
-    const results = seeds(IS_FULL ? 400 : 60).map((seed) => simulateOperator({ seed }));
+    const results = seeds(400).map((seed) => simulateOperator({ seed }));
     expect(
       results.flatMap(({ seed, violations }) => violations.map((it) => `${seed}: ${it}`)),
     ).toEqual([]);
@@ -29,17 +33,27 @@ test(
   TIMEOUT_MS,
 );
 
-test.each([
-  554, 877, 1551, 2737, 3014, 4881, 4886, 6168, 6981, 7760, 9554, 13133, 13889, 14450, 14812, 15869,
-  16937, 18515, 18904, 20643, 24109, 50256, 53229,
-])("seed %d, which has found a fault, passes", (seed) => {
+test.each(
+  someSeeds(
+    2,
+    [
+      554, 877, 1551, 2737, 3014, 4881, 4886, 6168, 6981, 7760, 9554, 13133, 13889, 14450, 14812,
+      15869, 16937, 18515, 18904, 20643, 24109, 50256, 53229,
+    ],
+  ),
+)("seed %d, which has found a fault, passes", (seed) => {
   expect(simulateOperator({ seed, isBasic: true }).violations).toEqual([]);
 });
 
-test.each([
-  100151, 100927, 200260, 202232, 405053, 408450, 408554, 408963, 701300, 711609, 720232, 722243,
-  1013231, 1015403,
-])("seed %d, which has found a fault, passes", (seed) => {
+test.each(
+  someSeeds(
+    2,
+    [
+      100151, 100927, 200260, 202232, 405053, 408450, 408554, 408963, 701300, 711609, 720232,
+      722243, 1013231, 1015403,
+    ],
+  ),
+)("seed %d, which has found a fault, passes", (seed) => {
   expect(simulateOperator({ seed }).violations).toEqual([]);
 });
 
@@ -50,29 +64,15 @@ test(
       27, 37, 41, 108, 141, 185, 190, 257, 376, 893, 2460, 2474, 2523, 3120, 3128, 3256, 3880, 3903,
       4499, 5047, 5278, 5415, 5454, 5530, 5596, 5635, 5670, 5713, 6145,
     ];
+    const foundWithAllSteps = [
+      59, 160, 185, 294, 296, 501, 716, 847, 966, 600259, 600306, 600485, 600874, 601193, 601860,
+      602451, 602888, 1016190,
+    ];
     const results = [
-      ...[
-        ...seeds(IS_FULL ? 100 : 20),
-        59,
-        160,
-        185,
-        294,
-        296,
-        501,
-        716,
-        847,
-        966,
-        600259,
-        600306,
-        600485,
-        600874,
-        601193,
-        601860,
-        602451,
-        602888,
-        1016190,
-      ].map((seed) => simulateOperator({ seed, losesState: true })),
-      ...[...seeds(IS_FULL ? 200 : 0), ...found].map((seed) =>
+      ...someSeeds(6, [...seeds(100), ...foundWithAllSteps]).map((seed) =>
+        simulateOperator({ seed, losesState: true }),
+      ),
+      ...someSeeds(2, [...found, ...seeds(200)]).map((seed) =>
         simulateOperator({ seed, losesState: true, isBasic: true }),
       ),
     ];
