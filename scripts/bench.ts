@@ -17,6 +17,7 @@ import { measureRecover } from "./bench/recover.ts";
 import { type BenchRow, formatRow, notes, type Report } from "./bench/rows.ts";
 import { measureRun } from "./bench/run.ts";
 import { measureScale } from "./bench/scale.ts";
+import { measureStandby } from "./bench/standby.ts";
 import { measureVolume } from "./bench/volume.ts";
 
 type Bench = (flags: readonly string[], report: Report) => Promise<void>;
@@ -33,6 +34,7 @@ const BENCHES = new Map<string, Bench>([
   ["recover", measureRecover],
   ["run", measureRun],
   ["scale", measureScale],
+  ["standby", measureStandby],
   ["volume", measureVolume],
 ]);
 

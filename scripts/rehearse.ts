@@ -4,14 +4,19 @@
  *
  * Usage: bun scripts/rehearse.ts [--seed N] [--minutes 15] [--steps backup,rename,…] [--binary dist/shoal] [--keep]
  *
+ * With --standby, the database has a standby copy and automatic failover, and the steps are those of
+ * scripts/rehearse/failovers.ts. --outage SECONDS is how long the managers are stopped in one of them.
+ *
  * A seed reproduces the steps, though not their timing. --steps runs the given ones instead. Exits with 1 on a
  * violation. The lab is removed unless --keep is given.
  */
 import { parseArgs } from "node:util";
 import { createLab, DEFAULT_BINARY } from "./lab/lab.ts";
+import { FAILOVER_STEPS, rehearseFailovers } from "./rehearse/failovers.ts";
 import { Violation } from "./rehearse/ledger.ts";
-import { randomSteps, rehearse, STEP_NAMES, type StepName } from "./rehearse/run.ts";
+import { deal, randomSteps, rehearse, STEP_NAMES } from "./rehearse/run.ts";
 import { Site } from "./rehearse/site.ts";
+import { StandbySite } from "./rehearse/standby-site.ts";
 
 const { values: flags } = parseArgs({
   options: {
@@ -19,6 +24,8 @@ const { values: flags } = parseArgs({
     minutes: { type: "string", default: "15" },
     steps: { type: "string" },
     binary: { type: "string", default: DEFAULT_BINARY },
+    standby: { type: "boolean", default: false },
+    outage: { type: "string", default: "45" },
     keep: { type: "boolean", default: false },
   },
 });
@@ -31,13 +38,18 @@ function refuse(message: string): never {
 const [seed, minutes] = [Number(flags.seed), Number(flags.minutes)];
 if (!Number.isInteger(seed)) refuse(`Invalid seed "${flags.seed}": use an integer`);
 if (!(minutes > 0)) refuse(`Invalid minutes "${flags.minutes}": use a positive number`);
-const steps = flags.steps
-  ?.split(",")
-  .map(
-    (name) =>
-      STEP_NAMES.find((it) => it === name) ??
-      refuse(`Unknown step "${name}": choose from ${STEP_NAMES.join(", ")}`),
-  );
+const outageMs = Number(flags.outage) * 1_000;
+if (!(outageMs >= 0)) refuse(`Invalid outage "${flags.outage}": use a number of seconds`);
+const stepsAmong = <Name extends string>(names: readonly Name[]) =>
+  flags.steps
+    ?.split(",")
+    .map(
+      (name) =>
+        names.find((it) => it === name) ??
+        refuse(`Unknown step "${name}": choose from ${names.join(", ")}`),
+    );
+const names: readonly string[] = flags.standby ? FAILOVER_STEPS : STEP_NAMES;
+stepsAmong(names);
 
 if (!Bun.which("restic")) refuse("Cannot find restic: run scripts/setup.sh");
 
@@ -49,19 +61,37 @@ const lab = await createLab({
   ...(flags.keep ? { name: "rehearse" } : {}),
 });
 const site = new Site(lab, note);
-const taken: StepName[] = [];
+const taken: string[] = [];
 const interrupted = new Promise<string>((resolve) => {
   for (const signal of ["SIGINT", "SIGTERM"]) process.once(signal, () => resolve("Interrupted"));
 });
-const rehearsal = rehearse(site, { seed, minutes, steps: steps ?? randomSteps(seed) }, taken).catch(
-  (error: unknown) =>
-    error instanceof Violation ? `Violation: ${error.message}` : `Failed: ${Bun.inspect(error)}`,
+const standbySite = new StandbySite(lab);
+const onFailoverStep = (name: string, outcome?: string) => {
+  note(outcome === undefined ? `step ${taken.push(name)}: ${name}` : `  ${outcome}`);
+  if (outcome !== undefined) site.count(name, true);
+};
+const run = () => {
+  if (!flags.standby)
+    return rehearse(
+      site,
+      { seed, minutes, steps: stepsAmong(STEP_NAMES) ?? randomSteps(seed) },
+      taken,
+    );
+  const steps = stepsAmong(FAILOVER_STEPS) ?? deal(seed, FAILOVER_STEPS);
+  return rehearseFailovers(standbySite, { seed, minutes, steps, outageMs }, onFailoverStep);
+};
+const rehearsal = run().catch((error: unknown) =>
+  error instanceof Violation ? `Violation: ${error.message}` : `Failed: ${Bun.inspect(error)}`,
 );
 const failure = await Promise.race([rehearsal, interrupted]);
 
-const none = STEP_NAMES.map((name) => [name, { occurred: 0, succeeded: 0 }] as const);
+const none = names.map((name) => [name, { occurred: 0, succeeded: 0 }] as const);
 console.table(Object.fromEntries([...none, ...site.counts]));
-console.log(failure ?? `Passed: ${taken.length} steps, ${site.ledger.acks.length} rows`);
-if (failure !== undefined) console.log(`To repeat: --seed ${seed} --steps ${taken.join(",")}`);
+const { acks } = flags.standby ? standbySite : site.ledger;
+console.log(failure ?? `Passed: ${taken.length} steps, ${acks.length} rows`);
+if (failure !== undefined)
+  console.log(
+    `To repeat: ${flags.standby ? "--standby " : ""}--seed ${seed} --steps ${taken.join(",")}`,
+  );
 if (!flags.keep) await lab.down();
 process.exit(failure === undefined ? 0 : 1);

@@ -194,7 +194,7 @@ function dirOf(host: Host, name: string): Promise<string> {
   return host.engine("volume", "inspect", "--format", "{{.Mountpoint}}", name);
 }
 
-function residentMiB(host: Host): number {
+export function residentMiB(host: Host): number {
   const status = readFileSync(`/proc/${host.pid("agent")}/status`, "utf8");
   return Math.round(Number(/VmRSS:\s+(\d+)/.exec(status)?.[1]) / 1_024);
 }

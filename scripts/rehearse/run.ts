@@ -15,14 +15,18 @@ export const STEP_NAMES = Object.keys(STEPS) as StepName[];
 
 const DAMAGING = new Set<StepName>(["empty-disk", "older-disk", "prune", "cancel"]);
 
-/** Deals shuffled decks, so that a long run has every step. The extra cards create snapshots and clear copies. */
-export function* randomSteps(seed: number): Generator<StepName> {
+/** Deals shuffled decks, so that a long run has every step. */
+export function* deal<Card>(seed: number, cards: readonly Card[]): Generator<Card> {
   const random = seededRandom(seed);
   for (;;) {
-    const deck: StepName[] = [...STEP_NAMES, "backup", "backup", "backup", "move", "delete-copy"];
+    const deck = [...cards];
     while (deck.length > 0) yield* deck.splice(Math.floor(random() * deck.length), 1);
   }
 }
+
+/** The extra cards create snapshots and clear copies. */
+export const randomSteps = (seed: number) =>
+  deal<StepName>(seed, [...STEP_NAMES, "backup", "backup", "backup", "move", "delete-copy"]);
 
 async function check(site: Site): Promise<void> {
   const { lab, ledger, project } = site;
@@ -50,7 +54,7 @@ async function check(site: Site): Promise<void> {
 export type Plan = { seed: number; steps: Iterable<StepName>; minutes: number };
 
 /** Appends each step that it starts to `taken`. @throws {Violation} */
-export async function rehearse(site: Site, plan: Plan, taken: StepName[]): Promise<void> {
+export async function rehearse(site: Site, plan: Plan, taken: string[]): Promise<void> {
   await site.prepare();
   let overlap: string | undefined;
   const stopWatching = watchOverlaps(site.lab.hosts, (text) => (overlap ??= text));
