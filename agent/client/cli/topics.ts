@@ -6,7 +6,7 @@ export const TOPIC_GROUPS = {
   "Set up": ["install", "migration"],
   Deploy: ["deploy", "images", "services", "jobs"],
   Traffic: ["ingress", "network"],
-  Data: ["volumes", "backups", "standby", "recovery"],
+  Data: ["volumes", "backups", "recovery"],
   Operate: ["maintenance", "upgrade", "monitoring", "security", "troubleshooting"],
   Reference: [
     "cli",
@@ -26,6 +26,7 @@ export const TOPIC_GROUPS = {
     "failures",
     "leases",
     "data-safety",
+    "standby",
     "pools",
     "limits",
     "hosts",
