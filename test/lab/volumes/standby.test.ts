@@ -74,7 +74,7 @@ async function boot(host: number): Promise<void> {
 const volumeLine = (name: string, host: number, pattern: RegExp) =>
   waitFor(
     `${name} on h${host} to match ${pattern}`,
-    async () => pattern.test(await shoal("volume", "ls", name, "--node", `h${host}`)),
+    async () => pattern.test(await sh(1, `shoal volume ls ${name} --node h${host} 2>&1`)),
     POLL,
   );
 
