@@ -5,6 +5,7 @@ export const STORIES: Readonly<Record<string, readonly string[]>> = {
   "start a three-node cluster on this machine": ["install/quickstart"],
   "the stack files that you already have": ["deploy/stack"],
   "From three servers to HTTPS in two commands": ["cluster/journey"],
+  "requests by hostname": ["ingress/site"],
   "One command from source to production": [
     "deploy/deploy",
     "deploy/daily",
