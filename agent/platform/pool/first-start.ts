@@ -1,4 +1,5 @@
 /** Puts a task's new volumes into the pool. This runs in the main thread, which changes markers in turn. */
+import { rm } from "node:fs/promises";
 import { z } from "zod";
 import { reasonOf, refusal } from "../../../core/errors.ts";
 import type { Engine } from "../engine/client.ts";
@@ -6,12 +7,13 @@ import { mountsIn } from "../engine/mount-points.ts";
 import { DISK_MARKERS } from "../engine/volume-markers.ts";
 import { engineVolume } from "../engine/volume-schema.ts";
 import { checkShape } from "../host/shape.ts";
-import { entriesOf, POOL_FULL_TEXT, runTool } from "./btrfs.ts";
+import { entriesOf, exists, POOL_FULL_TEXT, runTool } from "./btrfs.ts";
 import { isNearlyFull, requirePool } from "./pool.ts";
 import {
   dropFormer,
   ensurePoolDirectory,
   linkIntoPool,
+  newSignOf,
   pooledAt,
   removePooled,
 } from "./pooled-volumes.ts";
@@ -21,11 +23,7 @@ const COPY_KIB_MAX = 256 * 1_024;
 const listSchema = z.array(z.object({ Id: z.string() }));
 const stateSchema = z.object({ State: z.object({ Running: z.boolean() }) });
 
-/**
- * `used` are those of the task's `volumes` on which its slot has run before. A marker cannot tell, because a volume
- * gets one, with its slot, while the task is starting.
- */
-export type FirstStart = { taskId: string; volumes: string[]; used: string[] };
+export type FirstStart = { taskId: string; volumes: string[] };
 type Reader = Pick<Engine, "getJson" | "request">;
 
 /** Unlike a listing, an inspection waits for a start that is in progress. */
@@ -63,7 +61,7 @@ export async function poolNewVolumes(
     const pooled = await pooledAt(pool, dir);
     group ??= pooled?.group;
     if (pooled?.group === ownGroup) await dropFormer(pool, dir);
-    if (!pooled && !task.used.includes(name)) plain.push({ name, dir });
+    if (!pooled && (await exists(newSignOf(dir)))) plain.push({ name, dir });
   }
   group ??= ownGroup;
   for (const { name, dir } of plain) {
@@ -78,6 +76,7 @@ export async function poolNewVolumes(
       throw refusal(`cannot create volume ${name} on this node: ${reasonOf(error)}`);
     }
   }
+  for (const { dir } of plain) await rm(newSignOf(dir), { force: true });
 }
 
 async function copyIntoPool(

@@ -15,6 +15,9 @@ export const groupDir = (pool: string, group: string) => join(pool, "live", grou
 /** What was at `_data` before the link: a directory, or a link into another subvolume. */
 const formerOf = (dir: string) => join(dirname(dir), "_former");
 
+/** Exists from the creation of a volume's first container until its start, if the volume belongs in the pool. */
+export const newSignOf = (dir: string) => join(dirname(dir), "shoal-new");
+
 /** Returns where in the pool the data directory `dir` leads, even if the pool is not mounted. */
 export async function pooledAt(pool: string, dir: string) {
   if (!(await lstat(dir).catch(unlessMissing))?.isSymbolicLink()) return undefined;

@@ -264,6 +264,7 @@ async function prepare(deps: ExecuteDeps, input: ExecuteInput): Promise<StepResu
     await untilAborted(fillVolumes(fill, body), signal);
     if (signal.aborted) return {};
     containerId = await docker.createContainer(plan.name, body);
+    await (await deps.pool?.())?.noteNew(task, volumeNames(task, input));
   }
   const connected = input.container?.dockerNetworks ?? plan.legs.slice(0, 1).map(dockerNetworkOf);
   await connectNetworks(docker, plan, { containerId, connected });

@@ -1,12 +1,13 @@
 /** The reconciler's part in pooled volumes (agent/platform/pool/DESIGN.md). It is loaded only on a host with a pool. */
-import { lchown, chown, lstat, readdir, stat } from "node:fs/promises";
+import { lchown, chown, lstat, readdir, stat, writeFile } from "node:fs/promises";
 import { refusal } from "../../../core/errors.ts";
 import { standbyPolicyOf } from "../../../core/objects/standby-copy.ts";
 import type { Task } from "../../../core/objects/task.ts";
 import { unlessStatus } from "../../platform/engine/errors.ts";
+import { unlessMissing } from "../../platform/engine/mount-points.ts";
 import type { FirstStart } from "../../platform/pool/first-start.ts";
 import { POOL_DIR } from "../../platform/pool/pool.ts";
-import { pooledAt } from "../../platform/pool/pooled-volumes.ts";
+import { newSignOf, pooledAt } from "../../platform/pool/pooled-volumes.ts";
 import { requireLinked } from "../../platform/pool/volume-files.ts";
 import type { ContainerBody } from "./container-spec.ts";
 import type { Docker } from "./docker.ts";
@@ -14,6 +15,8 @@ import type { ObservedContainer } from "./observed.ts";
 
 export type VolumePool = {
   createContainer: Docker["createContainer"];
+  /** Call once the task's container exists. From its start on, the markers name its slot even if it has not run. */
+  noteNew(task: Task, names: string[]): Promise<void>;
   /** Calls `start` once the task's new volumes are in the pool. `names` are the local volumes of its spec. */
   start(
     task: Task,
@@ -46,7 +49,7 @@ function volumeNamesOf({ HostConfig: { Mounts, Binds = [] } }: ContainerBody): s
 }
 
 export function createVolumePool(
-  docker: Pick<Docker, "createContainer" | "volumePath">,
+  docker: Pick<Docker, "createContainer" | "volumePath" | "findVolume">,
   send: (request: FirstStart) => void,
   pool = POOL_DIR,
 ): VolumePool {
@@ -89,15 +92,25 @@ export function createVolumePool(
         return id;
       });
     },
-    start: ({ id: taskId, serviceLabels, expectedVolumes = [] }, container, names, start) => {
+    noteNew: async ({ serviceLabels, expectedVolumes = [] }, names) => {
+      for (const name of standbyPolicyOf(serviceLabels) ? names : []) {
+        const found = await docker.findVolume(name);
+        const isUsed = expectedVolumes.some((it) => it.name === name && it.user);
+        if (!found || isUsed || found.marker?.users.length) continue;
+        const dir = await docker.volumePath(name);
+        // Another driver may have no directory.
+        if (dir && !(await pooledAt(pool, dir)))
+          await writeFile(newSignOf(dir), "").catch(unlessMissing);
+      }
+    },
+    start: ({ id: taskId, serviceLabels }, container, names, start) => {
       const mounted = container?.volumes ?? [];
       const isFirst =
         container?.state === "created" && standbyPolicyOf(serviceLabels) !== undefined;
       return inTurn(mounted, isFirst, async () => {
         await linksOf(mounted);
         const volumes = names.filter((name) => mounted.includes(name));
-        const used = expectedVolumes.flatMap(({ name, user }) => (user ? name : []));
-        if (isFirst) await ask({ taskId, volumes, used });
+        if (isFirst) await ask({ taskId, volumes });
         await start();
       });
     },

@@ -16,6 +16,7 @@ import {
   dropFormer,
   ensurePoolDirectory,
   linkIntoPool,
+  newSignOf,
   pooledAt,
 } from "../../../../agent/platform/pool/pooled-volumes.ts";
 import {
@@ -198,6 +199,7 @@ describeWithPools(import.meta.path, "a pool", () => {
     for (const name of volumes.slice(0, 3)) {
       mkdirSync(dirOf(name), { recursive: true });
       writeFileSync(join(dirOf(name), "seed"), name);
+      if (name !== "used") writeFileSync(newSignOf(dirOf(name)), "");
       await DISK_MARKERS.write({ Mountpoint: dirOf(name) }, marker);
     }
     await pooledVolume(place, "pooled");
@@ -209,7 +211,7 @@ describeWithPools(import.meta.path, "a pool", () => {
       request: async (path: string) =>
         Response.json({ State: { Running: path.includes("running") } }),
     };
-    const start = () => poolNewVolumes(pool, engine, { taskId: "t", volumes, used: ["used"] });
+    const start = () => poolNewVolumes(pool, engine, { taskId: "t", volumes });
     await runTool(["umount", pool]);
     await expect(start()).rejects.toThrow("its pool is not mounted");
     await createPool(pool, { sizeBytes });
