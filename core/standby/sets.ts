@@ -34,10 +34,13 @@ export const policyOfUser = ({ service }: SlotWithData) => standbyPolicyOf(servi
 
 /** Returns the sets of all slots that ask for a standby, or only of those on one node. */
 export function standbySets(view: ClusterView, onlyOn?: NodeId): StandbySet[] {
-  const nodeIds = view
-    .services()
-    .filter(({ spec }) => standbyPolicyOf(spec.Labels))
-    .flatMap(({ slots = {} }) => Object.values(slots).flatMap(({ nodeId }) => nodeId ?? []));
+  const services = view.services().filter(({ spec }) => standbyPolicyOf(spec.Labels));
+  if (services.length === 0) return [];
+  const nodeIds = [
+    ...services.flatMap(({ slots = {} }) => Object.values(slots).flatMap((it) => it.nodeId ?? [])),
+    // A service that is created again while its node is down stores no pin.
+    ...view.volumes().flatMap(({ standby, nodeId }) => (standby ? nodeId : [])),
+  ];
   return [...new Set(nodeIds)]
     .filter((nodeId) => (onlyOn ?? nodeId) === nodeId)
     .sort()
@@ -47,7 +50,8 @@ export function standbySets(view: ClusterView, onlyOn?: NodeId): StandbySet[] {
 function setsOn(view: ClusterView, sourceId: NodeId): StandbySet[] {
   const slots = slotsWithDataOn(view, sourceId);
   const isOwner = (it: SlotWithData) =>
-    policyOfUser(it) !== undefined && it.service.slots?.[it.slot]?.nodeId === sourceId;
+    policyOfUser(it) !== undefined &&
+    (it.service.slots?.[it.slot]?.nodeId ?? sourceId) === sourceId;
   const sets: StandbySet[] = [];
   for (const first of slots.filter(isOwner)) {
     if (sets.some(({ owners }) => owners.includes(first))) continue;

@@ -192,16 +192,16 @@ async function runSwitch(move: Move): Promise<void> {
   const { id, details } = run.operation;
   const { sourceId, targetId, volumes } = details;
   const [from, to] = [hostOf(run, sourceId), hostOf(run, targetId)];
-  const pass = (isFinal: boolean, { signal, progress }: Attempt) => {
+  const pass = (stage: "first" | "final", { signal, progress }: Attempt) => {
     const state = run.read((view) => ({ set: setOf(view, details), index: view.index }));
     const onBytes = (count: number) => void (progress.doneBytes += count);
-    return runPass(standby, { ...state, newId: newId(random), isFinal, signal, onBytes });
+    return runPass(standby, { ...state, newId: newId(random), stage, signal, onBytes });
   };
   const copyWhileRunning = async () => {
     await pullImages(move);
     const startedAtMs = nowMs();
     const step = { message: `Updating the standby copy on ${to}`, retryMs: STOPPED_RETRY_MS };
-    await runStep(run, nowMs, step, (attempt) => pass(false, attempt));
+    await runStep(run, nowMs, step, (attempt) => pass("first", attempt));
     await claimTarget(move);
     return stopTasks(move, { startedAtMs, copiedAtMs: [] }, (view) =>
       requireUsersCanFollow(view, details, nowMs()),
@@ -213,7 +213,7 @@ async function runSwitch(move: Move): Promise<void> {
   await awaitStop(move, cutover);
   await runStep(run, nowMs, step, async (attempt) => {
     const requireStillStopped = await awaitStop(move, cutover);
-    const { snapshot } = await pass(true, attempt);
+    const { snapshot } = await pass("final", attempt);
     await refuse(move, attempt.signal);
     const { stamps } = await promote(move, { snapshot }, attempt.signal);
     await awaitTarget(run, STOPPED_RETRY_MS);

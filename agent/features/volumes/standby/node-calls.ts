@@ -1,11 +1,12 @@
 /** Runs the leader's requests for standby copies on this node. */
+import { invalid, isSystemError, refusal } from "../../../../core/errors.ts";
 import { oneAtATimeByKey } from "../../../../net/wait.ts";
 import { checkShape } from "../../../platform/host/shape.ts";
-import { requirePool } from "../../../platform/pool/pool.ts";
+import { POOL_FULL_TEXT } from "../../../platform/pool/btrfs.ts";
+import { isNearlyFull, requirePool } from "../../../platform/pool/pool.ts";
 import { clear, commit, drop, list, open, promote, receive, refuse } from "./held-copies.ts";
 import { type AnswerOf, type ParamsOf, STANDBY_CALLS, type StandbyCall } from "./protocol.ts";
 import { type CallContext, fill, send } from "./source.ts";
-import { invalid } from "../../../../core/errors.ts";
 
 const HANDLERS: {
   [Call in StandbyCall]: (context: CallContext, params: ParamsOf<Call>) => Promise<AnswerOf<Call>>;
@@ -26,5 +27,12 @@ export async function runStandbyCall(
     // The cast is safe because the call's name selects both the schema and the handler.
     return HANDLERS[call](context, checkShape(params, STANDBY_CALLS[call].params) as never);
   };
-  return subject === undefined ? run() : inTurn(`${context.pool}/${subject}`, run);
+  try {
+    return await (subject === undefined ? run() : inTurn(`${context.pool}/${subject}`, run));
+  } catch (error) {
+    if (!isSystemError(error)) throw error;
+    const isPoolFull =
+      "code" in error && error.code === "ENOSPC" && (await isNearlyFull(context.pool));
+    throw refusal(isPoolFull ? POOL_FULL_TEXT : error.message);
+  }
 }

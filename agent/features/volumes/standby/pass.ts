@@ -3,15 +3,14 @@ import { ClusterError } from "../../../../core/errors.ts";
 import type { RaftIndex } from "../../../../core/ids.ts";
 import type { HeldCopy } from "../../../../core/standby/failover.ts";
 import { groupOf, type StandbySet } from "../../../../core/standby/sets.ts";
-import type { StandbyNodes } from "./protocol.ts";
+import type { ParamsOf, StandbyNodes } from "./protocol.ts";
 
 type Pass = {
   /** The set, as of `index`. */
   set: StandbySet;
   index: RaftIndex;
   newId: string;
-  /** True if the set's tasks have stopped. */
-  isFinal?: boolean;
+  stage?: ParamsOf<"send">["stage"];
   signal: AbortSignal;
   onBytes(count: number): void;
   /** Called with the copy from before the pass. */
@@ -20,7 +19,7 @@ type Pass = {
 
 /** Returns the new copy, without its age. */
 export async function runPass(nodes: StandbyNodes, pass: Pass): Promise<HeldCopy> {
-  const { set, index, newId, isFinal = false, signal, onBytes } = pass;
+  const { set, index, newId, stage, signal, onBytes } = pass;
   const { standby, sourceId, records } = set;
   const group = groupOf(set);
   if (!standby || group === undefined)
@@ -31,7 +30,7 @@ export async function runPass(nodes: StandbyNodes, pass: Pass): Promise<HeldCopy
   const snapshot = `${group}-${newId}`;
   const volumes = records.flatMap(({ name, data, marker }) => (data ? { name, data, marker } : []));
   const parent = copy?.snapshot.startsWith(`${group}-`) ? copy.snapshot : undefined;
-  const request = { standby, volumes, snapshot, parent, isFinal };
+  const request = { standby, volumes, snapshot, parent, stage };
   const { labels, idMapping } = await nodes.transfer(sourceId, request, signal, onBytes);
   const listed = volumes.map(({ name, data }) => ({ name, data, labels: labels[name] ?? {} }));
   const manifest = { snapshot, takenAt: now, volumes: listed };

@@ -51,7 +51,8 @@ export const STANDBY_CALLS = {
       volumes: list(z.object({ name, data, marker: markerRef.optional() })),
       snapshot,
       parent: snapshot.optional(),
-      isFinal: z.boolean(),
+      /** The pass of a switch before or after its tasks have stopped. */
+      stage: z.enum(["first", "final"]).optional(),
     },
     { labels: z.record(name, labels), idMapping: z.string() },
   ),

@@ -176,10 +176,13 @@ async function requireSpace(
 
 export async function send(
   context: CallContext,
-  { standby, volumes, snapshot, parent, isFinal }: ParamsOf<"send">,
+  { standby, volumes, snapshot, parent, stage }: ParamsOf<"send">,
 ): Promise<AnswerOf<"send">> {
   const { engine, pool, pipes, signal } = context;
   const [group = ""] = snapshot.split("-");
+  const isFinal = stage === "final";
+  // A snapshot holds the blocks that the tasks overwrite. A switch is the way out of a full pool, however.
+  if (stage === undefined && (await isNearlyFull(pool))) throw refusal(POOL_FULL_TEXT);
   const check = async ({ name, data, marker: expected }: (typeof volumes)[number]) => {
     const { dir, labels, marker } = await requireRecorded(engine, { name, marker: expected });
     // The marker follows its record within a second.
@@ -209,8 +212,6 @@ export async function send(
   const { code, stderr } = await runProgram(command, { dir: sent, signal, pipes });
   if (code === undefined) throw new ClusterError("unavailable", "btrfs send was interrupted");
   if (code !== 0) throw toolError("btrfs send", stderr);
-  // Otherwise it would hold the blocks that the tasks overwrite for a whole further interval.
-  if (await isNearlyFull(pool)) await removeAllBut(sent, [snapshot]);
   const { idMapping } = await describeStorage(engine, undefined);
   return { labels: Object.fromEntries(found.map(({ name, labels }) => [name, labels])), idMapping };
 }

@@ -89,7 +89,7 @@ const sh = (node: Node, name: string, script: string) =>
 const read = (node: Node, name: string) => readFileSync(join(dirOf(node, name), "file"), "utf8");
 
 let passCount = 0;
-async function pass(data = DATA): Promise<number> {
+async function pass(data = DATA, stage?: "final"): Promise<number> {
   const record = (name: string) =>
     ({ name, data, marker: refOf(MARKER), poolGroup: "group" }) as Volume;
   const set = {
@@ -99,7 +99,14 @@ async function pass(data = DATA): Promise<number> {
   } as StandbySet;
   let bytes = 0;
   const onBytes = (count: number) => void (bytes += count);
-  await runPass(nodes, { set, index: 1, newId: `pass${passCount++}`, signal: NEVER, onBytes });
+  await runPass(nodes, {
+    set,
+    index: 1,
+    newId: `pass${passCount++}`,
+    stage,
+    signal: NEVER,
+    onBytes,
+  });
   return bytes;
 }
 
@@ -161,6 +168,24 @@ describeWithPools(import.meta.path, "standby copies between pools", () => {
     await expect(promote({}, other)).rejects.toThrow("lacks the data");
     await expect(promote({ ageMsMax: 1 })).rejects.toThrow("the limit is");
     await expect(promote({ snapshot: "group-later" })).rejects.toThrow("not that of the last pass");
+    await promote();
+    expect(read(target, "a")).toBe("one");
+  });
+
+  test("a pool that is nearly full takes part only in a switch away from it", async () => {
+    const fill = ({ pool }: Node) =>
+      run([
+        "sh",
+        "-ec",
+        `fallocate -l $(($(stat -f -c '%a * %S' "$0") - 50000000)) "$0/filler"`,
+        pool,
+      ]);
+    await pass();
+    await fill(source);
+    await expect(pass()).rejects.toThrow("node source: its pool is full");
+    await pass(DATA, "final");
+    await fill(target);
+    await expect(pass(DATA, "final")).rejects.toThrow("node target: its pool is full");
     await promote();
     expect(read(target, "a")).toBe("one");
   });
