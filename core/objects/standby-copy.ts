@@ -24,7 +24,8 @@ const DAY_MS = 86_400_000;
 /** The shortest and the longest value of each label that is a duration. */
 const RANGES_MS: Readonly<Record<string, [number, number]>> = {
   [STANDBY_INTERVAL_LABEL]: [5_000, DAY_MS],
-  [STANDBY_LEASE_LABEL]: [10_000, DAY_MS],
+  // The standby's node begins to grant leases up to 10 s after it has lost the leader.
+  [STANDBY_LEASE_LABEL]: [20_000, DAY_MS],
   [STANDBY_MAX_AGE_LABEL]: [30_000, 30 * DAY_MS],
 };
 const LEASE_DEFAULT_MS = 30_000;

@@ -222,7 +222,7 @@ export const LABELS: Readonly<Record<`shoal.${string}`, Label>> = {
   },
   "shoal.standby.lease": {
     scope: "service",
-    values: "A duration from `10s` to `24h`, or `none`. Default: `30s`",
+    values: "A duration from `20s` to `24h`, or `none`. Default: `30s`",
     description: "Sets how long a task with a standby copy runs without contact to the cluster",
     topic: "standby",
   },

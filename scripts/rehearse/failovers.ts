@@ -6,7 +6,7 @@ import { type Ack, Violation } from "./ledger.ts";
 import { POOL, type StandbySite } from "./standby-site.ts";
 
 const [NAME, PORT] = ["db", 5432];
-const LEASE_SECONDS = 15;
+const LEASE_SECONDS = 20;
 const TRANSACTIONS_PER_SECOND = 20;
 
 type Context = { site: StandbySite; random(): number; outageMs: number };

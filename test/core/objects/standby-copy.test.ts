@@ -27,7 +27,7 @@ test.each<[Labels, string]>([
   [{ ...ON, "shoal.standby.interval": "1s" }, "from 5s to 24h"],
   [{ ...ON, "shoal.standby.interval": "" }, "from 5s to 24h"],
   [{ ...ON, "shoal.standby.failover": "yes" }, "manual or auto"],
-  [{ ...ON, "shoal.standby.lease": "5s" }, "from 10s to 24h, or none"],
+  [{ ...ON, "shoal.standby.lease": "5s" }, "from 20s to 24h, or none"],
   [{ ...ON, "shoal.standby.max-age": "40s" }, "use at least 1m"],
   [{ ...ON, "shoal.standby.failover": "auto", "shoal.standby.lease": "none" }, "needs a lease"],
   [{ ...ON, "shoal.stateful.replace-after": "1m" }, "on empty volumes"],

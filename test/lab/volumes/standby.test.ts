@@ -5,7 +5,7 @@ import { poolObstacle } from "../../fixtures/pool.ts";
 import { describeLab, formSwarm, type Lab, waitFor } from "../support/lab.ts";
 
 const POOL = "/var/lib/shoal-pool/mnt";
-const LEASE_SECONDS = 15;
+const LEASE_SECONDS = 20;
 const POLL = { intervalMs: 500 };
 
 let lab: Lab;
