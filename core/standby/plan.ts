@@ -149,10 +149,11 @@ export function endAssignments(view: ClusterView, sets: readonly StandbySet[]): 
   const needed = new Set(sets.flatMap(({ records }) => records.map(({ id }) => id)));
   const edits = editVolumes(view);
   for (const copy of view.volumes()) {
-    const { id, nodeId, standby, data, loss } = copy;
+    const { id, nodeId, standby, data, loss, stale, users } = copy;
     if (!standby) continue;
-    // The service may be deployed again, and then need the copy.
-    const isInDoubt = view.node(nodeId) && (loss ?? view.node(nodeId)?.status.state !== "ready");
+    // A removed service may be deployed again, and then need the copy. A slot that has gone on elsewhere does not.
+    const [node, isCurrent] = [view.node(nodeId), !stale && users.some((it) => !it.hasLeft)];
+    const isInDoubt = node && isCurrent && (loss ?? node.status.state !== "ready");
     const isKept = isSameData(standby.data, data) && (needed.has(id) || isInDoubt);
     if (!isKept || !view.node(standby.nodeId)) edits.set(copy, { standby: undefined });
   }

@@ -132,7 +132,9 @@ async function claimTarget({ run, standby, nowMs }: Move): Promise<void> {
       const [old, current] = [targetId, sourceId].map((nodeId) =>
         view.volume(volumeId({ nodeId, name })),
       );
-      return !details.standby?.failover && !!old && !!current && isContinuedBy(view, old, current);
+      // What an interrupted move has left may be newer than the standby copy.
+      const isOlder = !details.standby?.failover || old?.stale?.reason === "moved";
+      return isOlder && !!old && !!current && isContinuedBy(view, old, current);
     });
     const params = { name, asideName: asideName(name, "old", id), isSpare };
     const step = { message: `Preparing ${hostOf(run, targetId)}`, retryMs: STOPPED_RETRY_MS };

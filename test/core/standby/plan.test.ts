@@ -1,0 +1,123 @@
+/** The decisions about a set whose source is n1 and whose standby is on n2. */
+import { beforeEach, expect, test } from "bun:test";
+import type { NodeState } from "../../../core/objects/node.ts";
+import type { Volume } from "../../../core/objects/volume.ts";
+import { failOver, newFailover } from "../../../core/standby/failover.ts";
+import { endAssignments, volumesToKeep } from "../../../core/standby/plan.ts";
+import { chooseTarget, standbySets } from "../../../core/standby/sets.ts";
+import type { StoreAction } from "../../../core/store/action.ts";
+import { OWN_LEVEL } from "../../../core/store/levels.ts";
+import {
+  aCluster,
+  aNode,
+  aService,
+  aState,
+  setNodeState,
+  START_MS,
+  type TestCluster,
+} from "../../fixtures/cluster.ts";
+
+const data = { id: "history", epoch: 1 };
+const USER = { serviceName: "db", slot: 1 };
+const COPY = { snapshot: "group-1", volumes: [{ name: "data", data }] };
+
+let cluster: TestCluster;
+const apply = (...actions: StoreAction[]) => expect(cluster.apply(actions, START_MS)).toBe(0);
+const nodeIs = (id: string, state: NodeState) => setNodeState(cluster, id, state, START_MS);
+const theSet = () => standbySets(cluster.view)[0] ?? expect.unreachable();
+const change = (set: Partial<Volume>, unset: string[] = []) =>
+  apply({ type: "update", table: "volume", id: "n1.data", set, unset });
+const addCopy = (nodeId: string, fields: Partial<Volume>) => {
+  const object = { id: `${nodeId}.data`, nodeId, name: "data", hostname: nodeId, users: [] };
+  apply({ type: "create", table: "volume", object: { ...object, ...fields } });
+};
+const isEnded = () => endAssignments(cluster.view, standbySets(cluster.view)).length > 0;
+const failover = (flags = {}) =>
+  newFailover(cluster.view, theSet(), { id: "op", nowMs: START_MS, ...flags });
+
+function start(labels: Record<string, string> = {}) {
+  const standby = { "shoal.stateful": "true", "shoal.standby.interval": "15s", ...labels };
+  const service = aService("db", { replicas: 1, labels: standby });
+  service.spec.TaskTemplate.ContainerSpec.Mounts = [
+    { Type: "volume", Source: "data", Target: "/d" },
+  ];
+  cluster = aState({
+    cluster: aCluster({ level: OWN_LEVEL }),
+    nodes: ["n1", "n2", "n3"].map((id) => ({ ...aNode({ id }), level: OWN_LEVEL, hasPool: true })),
+    services: [{ ...service, slots: { 1: { nodeId: "n1" } } }],
+  });
+  addCopy("n1", {
+    users: [USER],
+    data,
+    poolGroup: "group",
+    standby: { id: "s", nodeId: "n2", data },
+  });
+}
+
+beforeEach(() => start());
+
+test("a standby avoids the only manager, and a node where a slot uses the same name", () => {
+  apply({ type: "update", table: "node", id: "n2", set: { role: "manager" } });
+  expect(chooseTarget(cluster.view, theSet(), START_MS)).toMatchObject({ id: "n3" });
+  addCopy("n3", { users: [{ ...USER, slot: 2 }] });
+  expect(chooseTarget(cluster.view, theSet(), START_MS)).toMatchObject({ id: "n2" });
+  expect(chooseTarget(cluster.view, theSet(), START_MS, "n2")).toContain("uses another volume");
+});
+
+test("a service that is created again while its node is down keeps its standby", () => {
+  const service = cluster.view.service("db") ?? expect.unreachable();
+  nodeIs("n1", "down");
+  apply({ type: "remove", table: "service", id: "db" });
+  expect(isEnded()).toBe(false);
+  const { slots: _slots, ...again } = service;
+  apply({ type: "create", table: "service", object: again });
+  expect(failover().details).toMatchObject({ targetId: "n2", standby: { id: "s" } });
+});
+
+test.each<[string, Partial<Volume>]>([
+  ["its slot has left it", { users: [{ ...USER, hasLeft: true, isAccepted: true }] }],
+  ["a restore has replaced it", { stale: { reason: "replaced" } }],
+  ["a restore has given it another epoch", { data: { ...data, epoch: 2 } }],
+])("the standby of a copy on a node that is down is set aside once %s", (_title, set) => {
+  nodeIs("n1", "down");
+  apply({ type: "update", table: "service", id: "db", set: { slots: { 1: { nodeId: "n3" } } } });
+  change(set);
+  expect(isEnded()).toBe(true);
+  expect(volumesToKeep(cluster.view, "n2", COPY, () => true)).toEqual(["data"]);
+});
+
+test("a former standby copy goes only once the source and the next standby have its data", () => {
+  const kept = (isReplaced: boolean) => volumesToKeep(cluster.view, "n3", COPY, () => isReplaced);
+  expect([kept(false), kept(true)]).toEqual([undefined, []]);
+  nodeIs("n1", "unknown");
+  expect(kept(true)).toBeUndefined();
+  nodeIs("n1", "ready");
+  change({ loss: "missing" });
+  expect(kept(true)).toEqual(["data"]);
+});
+
+test("a failover needs a source that is lost, and a lease or force", () => {
+  expect(failover).toThrow("wait until it is ready or down");
+  start({ "shoal.standby.lease": "none" });
+  nodeIs("n1", "down");
+  expect(failover).toThrow("holds no lease");
+  expect(failover({ isForced: true }).fenced).toHaveLength(2);
+  nodeIs("n2", "down");
+  expect(() => failover({ isForced: true })).toThrow("is down");
+});
+
+test("a failover keeps the old copy, and starts a history without its backups", () => {
+  const { view } = cluster;
+  change({ lastBackup: { atMs: 1, snapshotId: "later" }, repository: "/backups" });
+  nodeIs("n1", "down");
+  const target = view.node("n2") ?? expect.unreachable();
+  apply(...failOver(view, theSet(), { target, newId: "op", stamps: new Map() }));
+  expect(view.volume("n1.data")).toMatchObject({ stale: { reason: "replaced" }, data });
+  expect(view.volume("n2.data")).toMatchObject({
+    data: { id: "op", epoch: 2 },
+    repository: "/backups",
+  });
+  expect(view.volume("n2.data")).not.toHaveProperty("lastBackup");
+  expect(view.service("db")?.slots?.[1]?.nodeId).toBe("n2");
+  expect(volumesToKeep(view, "n2", { ...COPY, group: "op" }, () => false)).toEqual([]);
+});
