@@ -26,7 +26,7 @@ if [ -z "$mirror" ]; then
   exit 1
 fi
 packages=systemd,systemd-sysv,dbus,docker.io,docker-cli,iproute2,iputils-ping,procps,kmod,nftables,curl
-packages=$packages,openssh-server,sudo
+packages=$packages,openssh-server,sudo,btrfs-progs
 # dpkg syncs every file, so a tmpfs is several times faster. The mount namespace also drops debootstrap's own mounts.
 # shellcheck disable=SC2016 # The inner shell expands these.
 unshare --mount sh -ec '

@@ -141,7 +141,11 @@ export async function createPool(
     const uuid = await (device === undefined
       ? prepareFile(pool, path, wholeSize(sizeBytes), undo)
       : prepareDevice(path, undo, onProgress));
-    if (!(await exists(pool))) undo.push(() => rm(join(pool, "live")).finally(() => rmdir(pool)));
+    if (!(await exists(pool)))
+      undo.push(
+        () => rmdir(pool),
+        () => rm(join(pool, "live")),
+      );
     const record = { uuid, path, isFile: device === undefined };
     await mountPool(pool, record);
     undo.push(() => runTool(["umount", pool]));

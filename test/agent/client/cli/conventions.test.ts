@@ -18,6 +18,8 @@ const WITHOUT_JSON = {
     "cluster-backup enable",
     "host-socket",
     "node resume",
+    "pool create",
+    "pool grow",
     "restore",
     "slots forget",
     "slots start",

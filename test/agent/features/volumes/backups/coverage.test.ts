@@ -462,6 +462,15 @@ test.each([
   },
 );
 
+test("another service's files cover a running database if they are read from a snapshot", () => {
+  const own = [volume("data", { Subpath: "db" })];
+  const { record, gaps, view, apply } = withNeighbour(own, volume("data"), FILES);
+  record("web", ["data"], 1);
+  const set = { poolGroup: "g" };
+  apply(view.volumes().map(({ id }) => ({ type: "update", table: "volume", id, set })));
+  expect(gaps()).toEqual([]);
+});
+
 test.each([{}, { Subpath: "files" }])(
   "a dump does not cover another service's files (%j)",
   (options) => {
