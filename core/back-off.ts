@@ -11,3 +11,6 @@ export function backOffMs(failures: number, minMs: number, maxMs: number): numbe
 export function withJitterMs(fullMs: number, randomFraction: number): number {
   return fullMs * (0.5 + randomFraction / 2);
 }
+
+/** The longest delay that setTimeout supports; with a longer one it fires immediately. */
+export const TIMER_MS_MAX = 2 ** 31 - 1;

@@ -12,6 +12,7 @@ import { performance } from "node:perf_hooks";
 import { clearTimeout, setTimeout } from "node:timers";
 import type { MessagePort } from "node:worker_threads";
 import { assert } from "../assert.ts";
+import { TIMER_MS_MAX } from "../back-off.ts";
 import type { Random } from "../random.ts";
 import type { DiskFullOptions } from "../sqlite-disk-full.ts";
 import { createRowSealer } from "../sqlite-seal.ts";
@@ -98,7 +99,7 @@ const SYSTEM_TIME: LeaderTime = {
   wallMs: () => Date.now(),
   monotonicMs: () => performance.now(),
   after: (delayMs, run) => {
-    const timer = setTimeout(run, delayMs);
+    const timer = setTimeout(run, Math.min(delayMs, TIMER_MS_MAX));
     return () => clearTimeout(timer);
   },
 };

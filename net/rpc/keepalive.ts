@@ -3,6 +3,8 @@
  * nothing for MISSED_TICKS_MAX ticks is considered gone. The timeout counts ticks instead of elapsed time, so that a
  * pause of this process is not blamed on the peer.
  */
+import { HEARTBEAT_PERIOD_MS_MAX } from "../../core/objects/cluster.ts";
+
 const TICK_MS = 1_000;
 /**
  * The number of keepalive intervals without data after which a connection is closed. With the default interval, that
@@ -18,7 +20,9 @@ const QUIET_PERIOD_MS = 10_000;
  * carries only heartbeats and no keepalives.
  */
 export function sessionKeepaliveMs(heartbeatPeriodMs: number, isScaled = false): number {
-  return heartbeatPeriodMs < QUIET_PERIOD_MS && !isScaled ? TICK_MS : 2 * heartbeatPeriodMs;
+  // Nodes never wait longer between heartbeats, and a timer of more than 24 days would fire at once.
+  const periodMs = Math.min(heartbeatPeriodMs, HEARTBEAT_PERIOD_MS_MAX);
+  return periodMs < QUIET_PERIOD_MS && !isScaled ? TICK_MS : 2 * periodMs;
 }
 
 export type Keepalive = {

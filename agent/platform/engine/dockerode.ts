@@ -5,6 +5,7 @@
  */
 import { AsyncLocalStorage } from "node:async_hooks";
 import Dockerode from "dockerode";
+import { TIMER_MS_MAX } from "../../../core/back-off.ts";
 import { ClusterError } from "../../../core/errors.ts";
 import { withTimeout } from "../../../net/wait.ts";
 import { apiPrefix } from "./api-version.ts";
@@ -15,11 +16,6 @@ import { stringifyExact } from "../host/exact-json.ts";
 const CALL_TIMEOUT_MS = 30_000;
 /** How long a request that changes the engine's state may continue after its caller has timed out. */
 const CHANGE_TIMEOUT_MS = 600_000;
-/**
- * The longest delay that setTimeout supports; with a longer one it fires immediately. Timeouts are capped at this
- * value, because a stop grace period can be arbitrarily long.
- */
-const TIMER_MS_MAX = 2 ** 31 - 1;
 /** Errors that an engine returns while it shuts down. They do not mean that the container failed. */
 const SHUTTING_DOWN =
   /context canceled|connection is closing|transport is closing|ttrpc: closed|shutting down|containerd.*(?:connection refused|no such file)/i;

@@ -343,6 +343,10 @@ test("with a long keepalive interval, nothing is sent between heartbeats", async
   expect(sessionKeepaliveMs(1_000)).toBe(1_000);
 });
 
+test("a heartbeat period of a year does not overflow the keepalive timer", () => {
+  expect(sessionKeepaliveMs(365 * 86_400_000)).toBe(120_000);
+});
+
 test("heartbeats overtake log notes, which keep their order", async () => {
   const order: string[] = [];
   const ended = Promise.withResolvers<void>();
