@@ -26,8 +26,14 @@ export function serveApp(app: App, innerSocketPath: string): Bun.Server<undefine
     // with `server.timeout` has no effect on requests without a body. The cast is needed because Bun's types allow this
     // option only for TCP.
     ...({ idleTimeout: 0 } as object),
-    fetch: (request) => app.fetch(request),
+    fetch: (request) => app.fetch(withValidUrl(request)),
   });
   chmodSync(innerSocketPath, 0o600);
   return server;
+}
+
+/** Bun builds the URL from the Host header, which clients of a Unix socket may omit, or fill with the socket's path. */
+function withValidUrl(request: Request): Request {
+  if (URL.canParse(request.url)) return request;
+  return new Request(`http://shoal${request.url.replace(/^https?:\/\/[^/?]*/, "")}`, request);
 }

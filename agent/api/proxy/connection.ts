@@ -191,13 +191,17 @@ class ClientConnection implements ServedClient {
   }
 
   #readHead(): void {
-    const { head, end } = this.#heads.push(this.#input.bytes, 0);
+    const { bytes } = this.#input;
+    const { head, end } = this.#heads.push(bytes, 0);
     this.#input.take(end);
     if (head) {
       this.#stopHeadTimer();
       this.#beginExchange(head);
     } else if (this.#heads.bufferedBytes() > HEAD_BYTES_MAX) {
       this.#reject(431, `Cannot read the request: its headers exceed ${HEAD_BYTES_MAX} bytes`);
+    } else if (/[^\r]\n/.test(Buffer.from(bytes).toString("latin1"))) {
+      // The client may consider its request complete, and would wait for the timeout.
+      this.#reject(400, "Cannot read the request: a line ends with LF alone; use CR LF");
     } else {
       const { headTimeoutMs } = this.#limiter;
       this.#headTimer ??= setTimeout(() => {

@@ -223,3 +223,20 @@ test("a list can be filtered by thousands of IDs, as in docker service ps $(dock
   const answer = await fetch(`http://docker${path}`, { unix: socketPath });
   expect([answer.status, await answer.text()]).toEqual([200, "[]\n"]);
 });
+
+test.each(["", "Host:\r\n", "Host: %2Frun%2Fdocker.sock\r\n", "Host: a:b\r\n"])(
+  "the host does not affect the response: %j",
+  async (host) => {
+    const send = async (line: string, header: string, body = "") => {
+      const socket = net.connect(socketPath);
+      socket.write(`${line} HTTP/1.0\r\n${header}Content-Length: ${body.length}\r\n\r\n${body}`);
+      const text = Buffer.concat(await socket.toArray()).toString();
+      return text.replace(/\r\n.*\r\n\r\n/s, " ");
+    };
+    for (const [line, body] of [
+      ["GET /containers/json?all=1", ""],
+      ["POST /services/create", '{"Name":5}'],
+    ] as const)
+      expect(await send(line, host, body)).toBe(await send(line, "Host: d\r\n", body));
+  },
+);

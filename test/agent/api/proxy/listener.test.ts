@@ -479,6 +479,7 @@ describe("startApiProxy()", () => {
   const malformed: [string, string, number][] = [
     ["no HTTP", "hello\r\n\r\n", 400],
     ["a bare line feed", "GET /info HTTP/1.1\nHost: d\r\n\r\n", 400],
+    ["headers that end with bare line feeds", "GET /info HTTP/1.0\r\n\n", 400],
     ["two lengths", "POST /x HTTP/1.1\r\nContent-Length: 1\r\nContent-Length: 2\r\n\r\n", 400],
     ["a bad chunk size", "POST /x HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\nzz\r\n", 400],
     ["a too long head", `GET /info HTTP/1.1\r\nX: ${"y".repeat(1_100_000)}`, 431],
