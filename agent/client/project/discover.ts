@@ -129,9 +129,9 @@ export function projectName(
   given: string | undefined,
   { directory, env }: Pick<Discovered, "directory" | "env">,
   files: ComposeFile[],
+  report = newReport(files),
 ): string {
   const explicit = given || env("COMPOSE_PROJECT_NAME") || undefined;
-  const report = newReport(files);
   const written = explicit ?? nameIn(report, files, env) ?? basename(directory);
   throwProblems(report);
   // Unlike a project name, a stack name cannot end with a separator.

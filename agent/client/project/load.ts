@@ -13,7 +13,7 @@ import { projectToModel } from "../../specs/stacks/compose/compose.ts";
 import type { Lookup, ProjectPath, StackModel } from "../../specs/stacks/compose/model.ts";
 import { type ProjectSources, readProjectFiles } from "../../specs/stacks/compose/project-files.ts";
 import { isRemote } from "../../specs/stacks/compose/project-paths.ts";
-import { newReport, throwProblems } from "../../specs/stacks/compose/report.ts";
+import { newReport, type Report, throwProblems } from "../../specs/stacks/compose/report.ts";
 import { IS_WINDOWS, withSlashes } from "../client-os.ts";
 import { bindSources } from "./bind-sources.ts";
 import type { Bundle } from "./pack-bundle.ts";
@@ -53,8 +53,13 @@ export function findProject(options: ProjectOptions) {
       ? { name: "standard input", text: readText(STDIN_PATH) }
       : { name: withSlashes(relative(directory, path)), text: readText(path) },
   );
-  const name = projectName(options.name, found, files);
-  return { name, load: (hasBundles: boolean) => readProject({ found, files, name, hasBundles }) };
+  const report = newReport(files);
+  const name = projectName(options.name, found, files, report);
+  const { documents } = report;
+  return {
+    name,
+    load: (hasBundles: boolean) => readProject({ found, files, name, hasBundles, documents }),
+  };
 }
 
 function readProject(input: {
@@ -62,8 +67,9 @@ function readProject(input: {
   files: { name: string; text: string }[];
   name: string;
   hasBundles: boolean;
+  documents: Report["documents"];
 }): Project {
-  const { found, files, name, hasBundles } = input;
+  const { found, files, name, hasBundles, documents } = input;
   const { directory } = found;
   const warnings = [...found.warnings];
   const builtIn = new Map([
@@ -100,12 +106,12 @@ function readProject(input: {
     ),
     path: (path, use) => paths.getOrInsertComputed(path, () => binds.describe(path, use)),
   };
-  const { result, merged } = projectToModel(sources);
+  const { result, merged } = projectToModel(sources, newReport(files, documents));
   const report = newReport(files);
   const builds = readBuilds({ report, stack: name, env, file: merged });
   throwProblems(report);
   // The problems of services that are not deployed do not matter.
-  const ignored = newReport(files);
+  const ignored = newReport(files, documents);
   const whole = readProjectFiles(ignored, { ...sources, profiles: ["*"] });
   const unselectedBuilds = readBuilds({ report: ignored, stack: name, env, file: whole }).filter(
     ({ service }) => !builds.some((build) => build.service === service),

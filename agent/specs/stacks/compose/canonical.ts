@@ -3,7 +3,7 @@
  * and volumes become maps. This runs before files are merged, so that either syntax can override the other. Values of
  * an unexpected type are left unchanged and reported later.
  */
-import { counted } from "./limits.ts";
+import { counted, ITEMS_MAX, TOO_MANY_ITEMS } from "./limits.ts";
 import { lookupIn } from "./model.ts";
 import {
   isNull,
@@ -19,9 +19,6 @@ import {
 import { expandPort } from "./ports.ts";
 import { type Report, reportInvalidValue } from "./report.ts";
 import { expandVolume } from "./volumes.ts";
-
-/** The maximum length of a list after port ranges are expanded. */
-const ITEMS_MAX = 2_000;
 
 type Expand = (report: Report, node: Node) => Node;
 type Fields = Readonly<Record<string, Expand>>;
@@ -161,11 +158,7 @@ function mapItems(
     if (expanded.length > 1) counted(report, "ranges", listNode(item, expanded));
     items.push(...expanded);
     if (items.length <= ITEMS_MAX) continue;
-    reportInvalidValue(
-      report,
-      item,
-      `the list has more than ${ITEMS_MAX} entries: use fewer entries or smaller ranges`,
-    );
+    reportInvalidValue(report, item, TOO_MANY_ITEMS);
     break;
   }
   return listNode(node, items);

@@ -10,6 +10,7 @@
 import { ClusterError } from "../../../../core/errors.ts";
 import { INVALID_ENCODING } from "../../../platform/host/text-file.ts";
 import { interpolate } from "./interpolate.ts";
+import { VALUES_MAX } from "./limits.ts";
 import type { Lookup } from "./model.ts";
 
 export type EnvFile = { variables: Record<string, string>; warnings: string[] };
@@ -59,9 +60,10 @@ export function parseEnvFile(text: string, { path, env, earlier, onExpand }: Opt
     return result.text;
   };
 
-  for (;;) {
+  for (let count = 1; ; count++) {
     rest = rest.replace(/^(?:\s|#.*)+/, "");
     if (rest === "") break;
+    if (count > VALUES_MAX) fail(`more than ${VALUES_MAX} variables are set: shorten the file`);
     const match = NAME.exec(rest);
     const [, name = "", separator] = match ?? [];
     if (!match || name === "") {

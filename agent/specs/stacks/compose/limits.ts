@@ -12,6 +12,9 @@ export const DEPTH_MAX = 60;
 export const TOO_DEEP = `nested more than ${DEPTH_MAX} levels deep: simplify the file`;
 export const SERVICES_MAX = 500;
 export const TOO_MANY_SERVICES = `more than ${SERVICES_MAX} services are defined: split the stack`;
+/** The maximum length of a list after port ranges are expanded. */
+export const ITEMS_MAX = 2_000;
+export const TOO_MANY_ITEMS = `the list has more than ${ITEMS_MAX} entries: use fewer entries or smaller ranges`;
 export const VALUES_MAX = 200_000;
 const LENGTH_MAX = 8 * 1024 * 1024;
 /** Higher than LENGTH_MAX, because a conversion reads some variables and files several times. */

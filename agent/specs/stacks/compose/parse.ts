@@ -36,14 +36,16 @@ type Parsing = {
  */
 export function parseFile(report: Report, { name: file, text }: ComposeFile): Mapping | undefined {
   checkCounts(report, [{ name: file, text }]);
-  const lines = new LineCounter();
+  const known = report.documents.get(text);
+  const lines = known?.lines ?? new LineCounter();
   const placeOf = (offset = 0): SourcePosition => {
     const { line, col } = lines.linePos(offset);
     return { file, line: Math.max(line, 1), column: Math.max(col, 1) };
   };
-  const document = readDocument(text, lines, (offset, message) =>
-    failAt(report, placeOf(offset), message),
-  );
+  const document =
+    known?.document ??
+    readDocument(text, lines, (offset, message) => failAt(report, placeOf(offset), message));
+  report.documents.set(text, { document, lines });
   const unusualWhitespace = findUnusualWhitespace(file, text);
   if (document.errors.length === 0) report.unusualWhitespace.push(...unusualWhitespace);
   else report.problems.push(...unusualWhitespace);

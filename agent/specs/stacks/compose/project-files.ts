@@ -10,7 +10,7 @@ import { canonicalFile } from "./canonical.ts";
 import { parseEnvFile } from "./env-file.ts";
 import { interpolateTree } from "./interpolate.ts";
 import { checkKeys } from "./keys.ts";
-import { checkLength, count, counted } from "./limits.ts";
+import { checkLength, count, counted, SERVICES_MAX, TOO_MANY_SERVICES } from "./limits.ts";
 import { mergeKeepingTags, mergeProjectFiles } from "./merge.ts";
 import type { ComposeFile, Lookup, ProjectPath } from "./model.ts";
 import {
@@ -137,9 +137,16 @@ function loadFile(loading: Loading, scope: Scope, name: string, origin: Node | u
     ),
   );
   const inner = { ...scope, parents: [...scope.parents, name] };
-  const included = (readList(report, child(file, "include"))?.items ?? []).map((item) =>
-    include(loading, inner, item),
-  );
+  const names = new Set<string>();
+  const included = (readList(report, child(file, "include"))?.items ?? []).map((item) => {
+    const project = include(loading, inner, item);
+    // Counting now saves reading the other files.
+    const services = child(project, "services");
+    for (const [key, service] of services?.kind === "map" ? services.entries : [])
+      if (service.kind === "map" && !child(service, "profiles")) names.add(key);
+    if (names.size > SERVICES_MAX) fail(report, item, TOO_MANY_SERVICES);
+    return project;
+  });
   const own = withEntries(file, { include: undefined });
   return included.length === 0 ? own : mergeKeepingTags(mergeProjectFiles(included), own, "");
 }

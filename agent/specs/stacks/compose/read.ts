@@ -85,7 +85,8 @@ export function readInteger(
   if (value !== undefined && Number.isSafeInteger(value) && value >= min && value <= max) {
     return value;
   }
-  const bounds = max === Number.MAX_SAFE_INTEGER ? `of at least ${min}` : `from ${min} to ${max}`;
+  const isOpen = max === Number.MAX_SAFE_INTEGER && (value ?? 0) <= max;
+  const bounds = isOpen ? `of at least ${min}` : `from ${min} to ${max}`;
   reportInvalidValue(report, scalar, `must be an integer ${bounds}`);
   return undefined;
 }

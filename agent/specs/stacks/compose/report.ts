@@ -1,4 +1,5 @@
 /** Collects the errors and warnings for a set of Compose files, so that the user sees them all at once. */
+import type { Document, LineCounter } from "yaml";
 import { ClusterError } from "../../../../core/errors.ts";
 import { nearestName } from "../../nearest-name.ts";
 import type { Node, SourcePosition } from "./node.ts";
@@ -27,15 +28,21 @@ export type Report = {
   warnings: Set<string>;
   /** What each step of the conversion has produced so far (limits.ts). */
   totals: Partial<Record<string, { values: number; length: number }>>;
+  /** The YAML documents by their text. Reports on the same files share them, because parsing is the slowest step. */
+  documents: Map<string, { document: Document; lines: LineCounter }>;
 };
 
-export function newReport(files: readonly { name: string }[] = []): Report {
+export function newReport(
+  files: readonly { name: string }[] = [],
+  documents: Report["documents"] = new Map(),
+): Report {
   return {
     files: files.map(({ name }) => name),
     problems: [],
     unusualWhitespace: [],
     warnings: new Set(),
     totals: {},
+    documents,
   };
 }
 

@@ -1,8 +1,15 @@
 /**
- * Counts the values, levels and services of a YAML text without parsing it, because the YAML library needs seconds to
- * get to a limit. For a valid file, no result is above the exact one.
+ * Counts the values, levels, services and list entries of a YAML text without parsing it, because the YAML library
+ * needs seconds to get to a limit. For a valid file, no result is above the exact one.
  */
-import { DEPTH_MAX, SERVICES_MAX, TOO_DEEP, TOO_MANY_SERVICES } from "./limits.ts";
+import {
+  DEPTH_MAX,
+  ITEMS_MAX,
+  SERVICES_MAX,
+  TOO_DEEP,
+  TOO_MANY_ITEMS,
+  TOO_MANY_SERVICES,
+} from "./limits.ts";
 
 /** `size` is the number of values below the anchor, and stays 0 until its end is found. */
 type Anchor = { size: number; startCount: number; depth: number; column: number; isOfKey: boolean };
@@ -16,8 +23,9 @@ const BLANK_OR_INDENT = /\n( *)[ \t\r]*(\n)?/y;
 const DOCUMENT_MARK = /(?:---|\.\.\.)(?![^ \t\r\n])|%[^\n]*/y;
 const BEFORE_COLLECTION = /[ \t]*(?:([[{])|[#\r\n])/y;
 const SERVICES_KEY = /^(["']?)services\1 ?:(?:\s|(?<=["']:))/;
+const LIST_KEY = /^"?(ports|volumes|secrets|configs|env_file)"?:\s/;
 
-/** `aliased` is the part of `count` that aliases add. `excess` is the place of too many levels or services. */
+/** `aliased` is the part of `count` that aliases add. `excess` is the place of too many of the others. */
 type Counts = { count: number; aliased: number; excess?: { offset: number; message: string } };
 
 /** Stops past `max`, or at an excess. */
@@ -29,6 +37,8 @@ export function countValues(text: string, max: number): Counts {
   let [count, aliased, depth] = [1, 0, 0];
   /** The offsets of the services, while their section is being read. */
   let services: number[] | undefined;
+  /** The service's limited list that is being read. */
+  let list: { key: string; size: number; level?: number } | undefined;
   let excess: Counts["excess"];
   let at = text.startsWith("\ufeff") ? 1 : 0;
   let lineStart = at;
@@ -63,6 +73,12 @@ export function countValues(text: string, max: number): Counts {
     const level = columns.length + depth;
     if (level > DEPTH_MAX) excess = { offset, message: TOO_DEEP };
     if (level === 1) services = SERVICES_KEY.test(text.slice(offset, offset + 16)) ? [] : undefined;
+    // A list may be indented as little as its key, so its first entry tells the level of the others.
+    if (level < 3 || (level === 3 && text[offset] !== "-")) {
+      const key = services && level === 3 && LIST_KEY.exec(text.slice(offset, offset + 16))?.[1];
+      list = key ? { key, size: 0 } : undefined;
+    } else if (list && level === (list.level ??= level) && ++list.size > ITEMS_MAX)
+      excess = { offset, message: `${list.key}: ${TOO_MANY_ITEMS}` };
     if (level !== 2 || !services || text.startsWith("<<", offset)) return;
     if (services.push(offset) > SERVICES_MAX)
       excess = { offset: services[0] ?? 0, message: `services: ${TOO_MANY_SERVICES}` };

@@ -87,6 +87,7 @@ test.each([
     "deploy: {mode: global, replicas: 2}",
     'services.web.deploy.replicas is "2": a global service runs one task per node and cannot set a replica count',
   ],
+  ["deploy: {update_config: {parallelism: 9007199254740993}}", "from 0 to 9007199254740991"],
   ["deploy: {replicas: two}", "must be an integer of at least 0"],
   [
     "deploy: {resources: {limits: {cpu: 1}}}",

@@ -60,3 +60,7 @@ describe("parseEnvFile()", () => {
     expect(message).not.toContain("hunter2");
   });
 });
+
+test("refuses a file of too many variables without reading the rest", () => {
+  expect(() => parse(`${"A=\n".repeat(200_001)}"`)).toThrow("more than 200000 variables");
+});

@@ -1,6 +1,7 @@
 import { expect, test } from "bun:test";
 import fc from "fast-check";
 import { stringify } from "yaml";
+import { projectToModel } from "../../../../../agent/specs/stacks/compose/compose.ts";
 import { convertStack } from "../../../../../agent/specs/stacks/compose/inputs.ts";
 import { parseFile } from "../../../../../agent/specs/stacks/compose/parse.ts";
 import { nameIn } from "../../../../../agent/specs/stacks/compose/project-files.ts";
@@ -57,6 +58,17 @@ test.each<[string, number, (count: number) => string]>([
     500,
     (n) => `{"services":{${numbered(n, (i) => `"s${i}":{"a":1,"b":2},`)}}}`,
   ],
+  ["ports", 2_000, (n) => `services:\n a:\n  ports:\n${"   - 80\n".repeat(n)}  dns: [a]`],
+  [
+    "mounts",
+    2_000,
+    (n) => `services:\n a:\n  volumes:\n${"  - type: a\n    target: b\n".repeat(n)}`,
+  ],
+  [
+    "secrets",
+    2_000,
+    (n) => `services:\n a:\n  secrets: [${"{a: b},".repeat(n)}]\n  dns: [${"a,".repeat(3_000)}]`,
+  ],
 ])("finds too many %s, past %d, without parsing", (_, limit, textOf) => {
   expect(exactCount(textOf(limit))).toBeDefined();
   expect(countValues(textOf(limit + 1), Infinity).excess?.message).toContain(`more than ${limit}`);
@@ -69,6 +81,35 @@ test("files with too many values in sum are refused before the first is parsed",
   const message = "b.yml:1:1: the files have more than 200000 values: split the stack";
   expect(() => convertStack({ stack: "s", env: {}, contents: {}, files })).toThrow(message);
   expect(() => nameIn(newReport(), files, () => undefined)).toThrow(message);
+});
+
+test("too many included services are refused before the other files are read", () => {
+  const text = (name: string) =>
+    name === "a.yml"
+      ? "include: [b, c, d]"
+      : name === "d"
+        ? undefined
+        : `services:\n${numbered(251, (i) => `  ${name}${i}: {image: a}\n`)}`;
+  const none = () => undefined;
+  const sources = {
+    stack: "s",
+    files: ["a.yml"],
+    profiles: [],
+    env: none,
+    contents: none,
+    path: none,
+  };
+  expect(() => projectToModel({ ...sources, text })).toThrow("more than 500 services");
+});
+
+test("reports that share their documents parse a file once", () => {
+  const file = { name: "a.yml", text: "a: b" };
+  const report = newReport();
+  parseFile(report, file);
+  const first = report.documents.get(file.text)?.document;
+  parseFile(newReport([], report.documents), file);
+  expect(first).toBeDefined();
+  expect(report.documents.get(file.text)?.document).toBe(first);
 });
 
 test("a valid file never has fewer values than were counted", () => {
