@@ -62,7 +62,9 @@ export function sortTasks(
     service.changedAtMs === undefined
       ? findRepeatedExits(byReplica.map((list) => list.map(({ atMs }) => atMs)))
       : service.repeatedExits;
-  const failedNode = failedNodeOf((lost[0] ?? predecessor)?.nodeId ?? service.awaitedNodeId);
+  const { awaitedNodeId } = service;
+  const awaited = awaitedNodeId && hasRejoined(awaitedNodeId) ? undefined : awaitedNodeId;
+  const failedNode = failedNodeOf((lost[0] ?? predecessor)?.nodeId ?? awaited);
   return { service, all, lost, starting, failedNode, failures, repeatedExits };
 }
 

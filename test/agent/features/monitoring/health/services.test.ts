@@ -312,20 +312,21 @@ test("badges name the state", () => {
 });
 
 test("a service does not wait for the former entry of a host that has joined again", () => {
-  const situation = (name: string) => ({
+  const situation = (name: string, fields: { awaitedNodeId?: string }) => ({
     nodes: [node("h3", { state: "down" }), node(name, { id: "new" })],
-    services: [service("db", { running: 0, wanted: 1 })],
+    services: [service("db", { running: 0, wanted: 1, ...fields })],
     tasks: [
       task("db.1", "running", { nodeId: "h3", desired: "shutdown" }),
       task("db.1", "pending", { message: "no suitable node" }),
     ],
   });
-  const reasonWith = (name: string) =>
-    evaluate(situation(name))
+  const reasonWith = (name: string, fields = {}) =>
+    evaluate(situation(name, fields))
       .alerts.flatMap((it) => [it, ...it.consequences])
       .find(({ kind }) => kind === "service-unavailable")?.reason;
   expect(reasonWith("h4")).toBe("It is waiting for h3, which is down");
   expect(reasonWith("h3")).toBe("db.1: no suitable node");
+  expect(reasonWith("h3", { awaitedNodeId: "h3" })).toBe("db.1: no suitable node");
 });
 
 test("a crash loop of one replica is critical if no other runs", () => {
