@@ -32,7 +32,7 @@ export function withClusterDefaults(
     !spec.Labels?.[STATEFUL_LABEL]
   ) {
     report.warnings.add(
-      `service ${spec.Name}: replicas on different nodes do not share ${data}, because each node has its own copy (see shoal help volumes)`,
+      `service ${spec.Name}: replicas on different nodes do not share ${data}, because each node has its own copy, and those on one node write to it at once (see shoal help volumes)`,
     );
   }
   const staysWithData = data !== undefined && replicas !== undefined && replicas <= 1;
