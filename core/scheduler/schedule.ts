@@ -13,6 +13,7 @@
 import { addressPlaces } from "./host-address.ts";
 import { recoveryWait } from "./held.ts";
 import { leaseWait, silentNodeWait } from "./silent-nodes.ts";
+import { takeoverWait } from "./takeover.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import { copiesToRejoin, nodeToReturnTo } from "../volumes/readers.ts";
 import { findContest } from "../placement/contest.ts";
@@ -86,7 +87,15 @@ export const planSchedule: Planner = (input) => {
       continue;
     }
     const service = input.view.service(task.serviceId);
-    const advice = recoveryWait(input.view, service, task.slot) ?? silentNodeWait(input.view, task);
+    const advice =
+      recoveryWait(input.view, service, task.slot) ??
+      silentNodeWait(input.view, task) ??
+      takeoverWait(input.view, task, input.nowMs);
+    if (advice && "wait" in advice) {
+      if (advice.untilMs !== undefined) wakeAt(draft, advice.untilMs);
+      markUnschedulable(draft, task, advice.wait);
+      continue;
+    }
     if (advice) {
       awaitDecision(draft, task, advice);
       continue;

@@ -13,10 +13,10 @@ import {
   isStandInName,
   localVolumeMounts,
   mountAtStandIn,
-  remoteVolumeMounts,
 } from "../../../core/objects/local-data.ts";
 import type { Volume } from "../../../core/objects/volume.ts";
 import { isSameSpec } from "../../../core/placement/task-dirty.ts";
+import { writtenBy } from "../../../core/scheduler/takeover.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import { clusterLevel, READINESS_LEVEL } from "../../../core/store/levels.ts";
 import { canOverlap } from "./compose/project-defaults.ts";
@@ -36,14 +36,6 @@ import {
 } from "../../../core/volumes/task-volumes.ts";
 import { targetsOf } from "./hidden-data.ts";
 import type { Draft } from "./plan-draft.ts";
-
-/** Names with templates are compared as those of the first slot. */
-const writtenBy = (spec: ServiceSpec) => [
-  ...volumesOf(nextTaskOf({ id: spec.Name, spec }, 1)).flatMap(({ name, isWritable }) =>
-    isWritable ? name : [],
-  ),
-  ...remoteVolumeMounts(spec.TaskTemplate).flatMap(({ name, storage }) => [name, storage]),
-];
 
 /**
  * Checks the services that the deployment creates against those that it keeps although its files do not have them.

@@ -468,6 +468,65 @@ describe("services", () => {
   });
 });
 
+describe("a service that docker stack deploy adds before it updates the others", () => {
+  const NFS = { DriverConfig: { Options: { type: "nfs", o: "addr=nas", device: ":/db" } } };
+
+  /** Starts `db` on a volume, and returns the creation of `pg` on the same one. */
+  function aStack(labels: Record<string, string>, VolumeOptions = {}) {
+    const world = aWorld();
+    const specOf = (name: string) => {
+      const spec = withVolume(name, "data", { labels: { ...labels, [STACK_LABEL]: "shop" } });
+      spec.TaskTemplate.ContainerSpec.Image = "postgres:17";
+      spec.TaskTemplate.ContainerSpec.Mounts = [
+        { Type: "volume", Source: "data", Target: "/data", VolumeOptions },
+      ];
+      return spec;
+    };
+    world.create(specOf("db"));
+    const object = { id: "pg", spec: specOf("pg"), lastConverged: "none" as const };
+    const creation: StoreAction = { type: "create", table: "service", object };
+    return { world, creation };
+  }
+  const unmount = (spec: ServiceSpec) => {
+    const ContainerSpec = { ...spec.TaskTemplate.ContainerSpec, Mounts: [] };
+    return { ...spec, TaskTemplate: { ...spec.TaskTemplate, ContainerSpec } };
+  };
+  const startOf = (world: ReturnType<typeof aWorld>) => {
+    expect(world.nodesOf("pg")).toHaveLength(1);
+    return world.newest("pg").status.atMs;
+  };
+
+  test.each([
+    ["local", {}],
+    ["network", NFS],
+  ])("takes over a %s volume only after its stateful twin has stopped", (_, options) => {
+    const { world, creation } = aStack(STATEFUL, options);
+    const former = world.newest("db").id;
+    world.apply(creation);
+    expect(world.nodesOf("pg")).toEqual([]);
+    expect(findUndecided(world.view, world.view.volumes())).toMatchObject([
+      { isWaiting: true, fix: expect.stringContaining("docker service rm db") },
+    ]);
+    world.update("db", unmount);
+    const { status } = world.view.task(former) ?? expect.unreachable();
+    expect(status.state).toBe("shutdown");
+    expect(startOf(world)).toBeGreaterThanOrEqual(status.atMs);
+  });
+
+  test("runs beside its stateful twin once that has been updated with the volume", () => {
+    const { world, creation } = aStack(STATEFUL);
+    world.apply(creation);
+    world.update("db", (spec) => spec);
+    expect(world.nodesOf("pg")).toEqual(world.nodesOf("db"));
+  });
+
+  test("waits 30 s for the update of any other writer", () => {
+    const { world, creation } = aStack({});
+    world.apply(creation);
+    expect(startOf(world) - world.service("pg").createdAtMs).toBeWithin(30_000, 35_000);
+  });
+});
+
 describe("a stateful service", () => {
   const db = (volume: string, labels = {}) =>
     withVolume("db", volume, { replicas: 3, labels: { ...STATEFUL, ...labels } });
