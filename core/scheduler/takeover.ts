@@ -41,7 +41,7 @@ export function takeoverWait(
   const untilMs = service.createdAtMs + REQUEST_WAIT_MS;
   for (const other of own.length > 0 ? view.services() : []) {
     const { spec } = other;
-    if (spec.Labels?.[STACK_LABEL] !== stack || other === service || isJob(spec)) continue;
+    if (spec.Labels?.[STACK_LABEL] !== stack || other.id === service.id || isJob(spec)) continue;
     const name = activeSpecsOf(other)
       .flatMap(writtenBy)
       .find((it) => own.includes(it));

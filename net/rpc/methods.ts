@@ -2,7 +2,7 @@
  * Declares every RPC between nodes: its name, the role that may call it, and its schema. The TypeScript types are
  * derived from these declarations. Released versions use the names and fields, so never change them.
  */
-import type { StandbyStatus } from "../../core/standby/status.ts";
+import type { StandbyStatus } from "../../core/objects/standby-status.ts";
 import { z } from "zod";
 import type { EndpointEntry } from "../../core/dispatcher/assignment.ts";
 import type { NodeId, RaftIndex } from "../../core/ids.ts";

@@ -90,6 +90,7 @@ const RULES: [Access, Kind, string[]][] = [
       "DELETE /shoal/v1/{volumes/:id,images}",
       "POST /shoal/v1/volumes/:id/accept",
       "POST /shoal/v1/{volumes/:id,services/:id/slots/:id}/move",
+      "POST /shoal/v1/services/:id/slots/:id/failover",
     ],
   ],
   ["steer", "network", ["DELETE /networks/:id"]],

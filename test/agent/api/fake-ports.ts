@@ -17,6 +17,7 @@ import {
 } from "../../../agent/features/monitoring/health/monitor.ts";
 import { createSpecVersions } from "../../../agent/manager/spec-versions.ts";
 import type { Volume } from "../../../core/objects/volume.ts";
+import type { Operation } from "../../../core/objects/operation.ts";
 import { convertStack } from "../../../agent/specs/stacks/compose/inputs.ts";
 import type { EventLogEntry } from "../../../agent/features/monitoring/event-log/entry.ts";
 import { createResolvConfs } from "../../../agent/node/local/resolv-confs.ts";
@@ -95,6 +96,7 @@ export type FakePorts = ApiDeps & {
   put(table: "service", object: Service): void;
   put(table: "task", object: Task): void;
   put(table: "volume", object: Volume): void;
+  put(table: "operation", object: Operation): void;
   put(table: "certificate", object: Certificate): void;
   put(table: "cluster", object: Cluster): void;
 };
@@ -314,7 +316,15 @@ export function createFakePorts(engineSocket: string): FakePorts {
     specVersions,
     nowMs: () => nowMs,
     put: (
-      table: "node" | "network" | "service" | "task" | "volume" | "certificate" | "cluster",
+      table:
+        | "node"
+        | "network"
+        | "service"
+        | "task"
+        | "volume"
+        | "operation"
+        | "certificate"
+        | "cluster",
       object: Row,
     ) => {
       index += 1;
@@ -329,7 +339,7 @@ export function createFakePorts(engineSocket: string): FakePorts {
   return ports;
 }
 
-type Row = Certificate | NodeObject | Network | Service | Task | Cluster | Volume;
+type Row = Certificate | NodeObject | Network | Service | Task | Cluster | Volume | Operation;
 
 const META = { version: 1, createdAtMs: START_MS, updatedAtMs: START_MS };
 

@@ -345,6 +345,11 @@ const hostile: (() => Call)[] = [
   }),
   () => ({
     method: "POST",
+    path: `/shoal/v1/services/db/slots/${encodeURIComponent(pick(BAD_NUMBERS))}/failover`,
+    body: asJson(pick([{}, { Force: "yes" }, { NoSync: true }, { Node: "alpha" }])),
+  }),
+  () => ({
+    method: "POST",
     path: "/shoal/v1/images",
     body: pick([
       badText(),

@@ -3,7 +3,7 @@ import { ClusterError } from "../../../../core/errors.ts";
 import type { NodeId } from "../../../../core/ids.ts";
 import { hostnameOf } from "../../../../core/scheduler/home.ts";
 import { type StandbySet, standbySets } from "../../../../core/standby/sets.ts";
-import type { StandbyStatus } from "../../../../core/standby/status.ts";
+import type { StandbyStatus } from "../../../../core/objects/standby-status.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { failoverHint } from "../../../../core/standby/advice.ts";
 import type { SlotStandby, StandbyInfo } from "../../../specs/volumes.ts";

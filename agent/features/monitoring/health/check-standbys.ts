@@ -1,5 +1,5 @@
 /** Checks that replicas could fail over, and tells users when one has. It extends the alerts of earlier checks. */
-import type { StandbyStatus } from "../../../../core/standby/status.ts";
+import type { StandbyStatus } from "../../../../core/objects/standby-status.ts";
 import { capitalize, showDuration } from "../../../../core/text.ts";
 import {
   addFinding,

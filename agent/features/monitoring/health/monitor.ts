@@ -2,7 +2,7 @@
 import { ClusterError } from "../../../../core/errors.ts";
 import { isRehearsal } from "../../../../core/objects/recovery.ts";
 import { heartbeatPeriodOf } from "../../../../core/objects/node-absence.ts";
-import type { StandbyStatus } from "../../../../core/standby/status.ts";
+import type { StandbyStatus } from "../../../../core/objects/standby-status.ts";
 import type { RaftStatus } from "../../../../core/threads/protocol.ts";
 import type { ManagerStatus, NodeUsage } from "../../../../net/rpc/methods.ts";
 import { within } from "../../../../net/wait.ts";

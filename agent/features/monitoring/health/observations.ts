@@ -2,7 +2,7 @@
 import type { StrandedSlot } from "../../../../core/backups/stranded.ts";
 import type { ClusterImage } from "../../../../core/objects/image.ts";
 import type { StandbyPolicy } from "../../../../core/objects/standby-copy.ts";
-import type { StandbyStatus } from "../../../../core/standby/status.ts";
+import type { StandbyStatus } from "../../../../core/objects/standby-status.ts";
 import type { NodeUsage } from "../../../../net/rpc/methods.ts";
 import type { Overview } from "../../../specs/overview.ts";
 import type { AlertSubject } from "./alert.ts";

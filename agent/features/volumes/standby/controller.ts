@@ -2,7 +2,7 @@
 import { ClusterError } from "../../../../core/errors.ts";
 import type { Service } from "../../../../core/objects/service.ts";
 import { STANDBY_INTERVAL_LABEL } from "../../../../core/objects/standby-copy.ts";
-import type { StandbyStatus } from "../../../../core/standby/status.ts";
+import type { StandbyStatus } from "../../../../core/objects/standby-status.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import type { Controller } from "../../../manager/controller.ts";
 import type { DutyDeps } from "./duties.ts";

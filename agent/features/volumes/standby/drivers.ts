@@ -61,6 +61,11 @@ export function driveAnyMove(run: MoveRun, deps: StandbyMoveDeps): Promise<void>
 const copiesOn = (nodeId: string, { volumes }: MoveDetails) =>
   volumes.map((name) => ({ nodeId, name }));
 
+function isPooled(view: ClusterView, details: MoveDetails): boolean {
+  const copies = copiesOn(details.sourceId, details).map((it) => view.volume(volumeId(it)));
+  return copies.every((it) => it?.poolGroup !== undefined && it.poolGroup === copies[0]?.poolGroup);
+}
+
 async function moveInPlace(move: Move, group: string): Promise<void> {
   const { run, standby, nowMs } = move;
   const { details } = run.operation;
@@ -77,12 +82,16 @@ async function moveInPlace(move: Move, group: string): Promise<void> {
       const step = { message: `Copying ${name} into the pool`, retryMs: RUNNING_RETRY_MS };
       first.copiedAtMs.push(await runStep(run, nowMs, step, ({ signal }) => fill(name, signal)));
     }
+    // The node may have pooled a new volume itself, and reported that only now. Its task must not be interrupted.
+    if (run.read((view) => isPooled(view, details))) return undefined;
     return stopTasks(move, first, (view) => {
       const problem = pausedUpdateProblem(view, copiesOn(sourceId, details));
       if (problem !== undefined) throw refusal(problem);
     });
   };
   const cutover = details.cutover ?? (await copyWhileRunning());
+  if (!cutover)
+    return run.commit({ state: "done", message: "The volumes are in the pool already." });
   const { copiedAtMs, deadlineMs } = cutover;
   // After an interruption, every file is compared: its times may have reached the disk without its contents.
   let isInterrupted = details.cutover !== undefined;

@@ -33,6 +33,7 @@ const WITHOUT_JSON = {
   "starts an operation, whose result operation wait --json prints": [
     "cluster-backup check",
     "cluster-backup run",
+    "slots failover",
     "slots move",
     "volume backup",
     "volume check",

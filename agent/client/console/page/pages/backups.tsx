@@ -42,6 +42,7 @@ const PARENT = { title: "Backups", to: href("backups") };
 
 const MODES: Record<ServiceBackupInfo["Mode"], string> = {
   live: "Files, while the task runs",
+  snapshot: "Files, from a snapshot of the pool",
   stop: "Files, while the task is stopped",
   dump: "Output of the dump command",
 };

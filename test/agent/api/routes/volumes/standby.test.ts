@@ -16,7 +16,7 @@ import { STACK_LABEL } from "../../../../../core/objects/stack.ts";
 import { standbyLabelsProblem } from "../../../../../core/objects/standby-copy.ts";
 import type { MoveDetails } from "../../../../../core/objects/volume-move.ts";
 import { type Volume, volumeId } from "../../../../../core/objects/volume.ts";
-import type { StandbyStatus } from "../../../../../core/standby/status.ts";
+import type { StandbyStatus } from "../../../../../core/objects/standby-status.ts";
 import type { Snapshot } from "../../../../../net/rpc/backup-schemas.ts";
 import { makeNode, makeTask, monitorPorts, NODE_ID, START_MS } from "../../fake-ports.ts";
 import { type ApiLab, createLab, serviceSpec } from "../../lab.ts";
