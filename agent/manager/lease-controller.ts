@@ -70,7 +70,7 @@ export function leaseController(options: {
       }),
     },
     start: async ({ onChanges }) => {
-      const { planLeases } = await load();
+      const { planLeases, sharingServiceIds } = await load();
       let waits: LeaseWaits = new Map();
       const ids = manager.readLocal(
         (view) =>
@@ -87,6 +87,7 @@ export function leaseController(options: {
       return async () => {
         const plan = manager.readLocal((view) => {
           for (const id of ids) if (!isLeft(view, id)) ids.delete(id);
+          for (const id of sharingServiceIds(view)) ids.add(id);
           return planLeases(view, ids, waits, monotonicMs());
         });
         ({ waits } = plan);

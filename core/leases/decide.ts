@@ -3,6 +3,7 @@ import type { NodeId, RaftIndex, ServiceId, TaskId } from "../ids.ts";
 import { newLease } from "../objects/lease.ts";
 import { isTaskDead, type Lease, type Task } from "../objects/task.ts";
 import { shouldRun } from "../placement/slot.ts";
+import { sharedLeaseMs, standbySets, statefulUsersOf } from "../standby/sets.ts";
 import type { StoreAction } from "../store/action.ts";
 import { clusterLevel, LEASES_LEVEL } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
@@ -28,11 +29,24 @@ function isAway(view: ClusterView, { nodeId = "" }: Task): boolean {
   return (view.node(nodeId)?.status.state ?? "down") === "down";
 }
 
+function sharedLease(view: ClusterView, task: Task): Lease | undefined {
+  const ms = sharedLeaseMs(view, task);
+  return ms === undefined
+    ? undefined
+    : { id: task.version, stamp: task.version, ms, hasStandby: true };
+}
+
+/** Returns the services whose tasks may need the lease of another service's standby. */
+export const sharingServiceIds = (view: ClusterView) =>
+  standbySets(view).flatMap((set) => statefulUsersOf(set).map(({ service }) => service.id));
+
 /** Returns the change that the task's lease needs now, apart from those that follow a wait. */
 function stepLease(view: ClusterView, task: Task): StoreAction | undefined {
   if (isTaskDead(task.status.state) || clusterLevel(view) < LEASES_LEVEL) return undefined;
   const service = view.service(task.serviceId);
-  const wanted = service ? newLease(service.spec, task.version) : task.lease;
+  const wanted = service
+    ? (newLease(service.spec, task.version) ?? sharedLease(view, task))
+    : task.lease;
   if (!task.lease) return wanted && shouldRun(task) ? withLease(task, wanted) : undefined;
   if (!wanted) return { ...update(task), set: {}, unset: ["lease"] };
   const { state, longerMs = 0, ...lease } = task.lease;

@@ -7,7 +7,7 @@ import { isUpdateUnfinished } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import { isSlotStopped } from "../objects/stateful.ts";
 import type { MoveDetails } from "../objects/volume-move.ts";
-import { isSameData, type StandbyRef } from "../objects/volume.ts";
+import { type DataRef, isSameData, type StandbyRef, type VolumeCopy } from "../objects/volume.ts";
 import { describeVolumes, ownerOf } from "../operations/move-request.ts";
 import { shouldRun } from "../placement/slot.ts";
 import { desiredSlots } from "../placement/stateful.ts";
@@ -160,17 +160,20 @@ export function endAssignments(view: ClusterView, sets: readonly StandbySet[]): 
   return edits.actions();
 }
 
+/** The volumes of a copy to set aside, and those that another node has. That node may have died a moment ago. */
+export type Disposal = { kept: string[]; spare: (VolumeCopy & { data: DataRef })[] };
+
 /**
- * Decides about a copy on `nodeId` whose assignment has ended. Returns the volumes to set aside before it is deleted,
- * or undefined if it is too early to tell. `isReplaced` says whether a later assignment has a complete copy.
+ * Decides about a copy on `nodeId` whose assignment has ended. Returns undefined if it is too early to tell.
+ * `isReplaced` says whether a later assignment has a complete copy.
  */
-export function volumesToKeep(
+export function planDisposal(
   view: ClusterView,
   nodeId: NodeId,
   { volumes, group }: HeldCopy,
   isReplaced: (standbyId: string) => boolean,
-): string[] | undefined {
-  const kept: string[] = [];
+): Disposal | undefined {
+  const disposal: Disposal = { kept: [], spare: [] };
   for (const { name, data } of volumes) {
     const copies = view
       .volumesByName(name)
@@ -181,16 +184,15 @@ export function volumesToKeep(
       const isUp = node && node.status.state !== "down";
       return isUp && isSameData(copy.data, data) ? { copy, node } : [];
     });
-    if (sources.length === 0) kept.push(name);
-    else if (
-      !sources.some(
-        ({ node, copy: { standby } }) =>
-          node.status.state === "ready" &&
-          node.unreportedSinceMs === undefined &&
-          (!standby || isReplaced(standby.id)),
-      )
-    )
-      return undefined;
+    const source = sources.find(
+      ({ node, copy: { standby } }) =>
+        node.status.state === "ready" &&
+        node.unreportedSinceMs === undefined &&
+        (!standby || isReplaced(standby.id)),
+    );
+    if (source) disposal.spare.push({ nodeId: source.node.id, name, data });
+    else if (sources.length > 0) return undefined;
+    else disposal.kept.push(name);
   }
-  return kept;
+  return disposal;
 }

@@ -4,6 +4,8 @@ import { locksOf } from "../inventory/reports.ts";
 import type { NodeObject } from "../objects/node.ts";
 import { type Operation, volumeLock } from "../objects/operation.ts";
 import { type StandbyPolicy, standbyPolicyOf } from "../objects/standby-copy.ts";
+import { isStateful, STATEFUL_LABEL } from "../objects/stateful.ts";
+import type { Task } from "../objects/task.ts";
 import { MOVE_VOLUMES_MAX } from "../objects/volume-move.ts";
 import { type StandbyRef, type Volume, volumeId } from "../objects/volume.ts";
 import { leavingProblem, obstacleProblem, placementProblem } from "../operations/move-request.ts";
@@ -86,6 +88,18 @@ function strictest(a: StandbyPolicy, b: StandbyPolicy): StandbyPolicy {
     leaseMs: a.leaseMs && b.leaseMs && Math.max(a.leaseMs, b.leaseMs),
     ageMsMax: Math.min(a.ageMsMax, b.ageMsMax),
   };
+}
+
+/** Returns the stateful slots that use the set. None of them may run twice, so all hold its lease. */
+export const statefulUsersOf = ({ users }: StandbySet) =>
+  users.filter(({ service }) => isStateful(service.spec));
+
+/** Returns the lease that a task holds only because it shares a volume with a slot that has a standby. */
+export function sharedLeaseMs(view: ClusterView, task: Task): number | undefined {
+  const { nodeId, serviceId, slot, runsAs, serviceLabels } = task;
+  if (nodeId === undefined || runsAs || serviceLabels[STATEFUL_LABEL] !== "true") return undefined;
+  const isOwn = (it: SlotWithData) => it.service.id === serviceId && it.slot === slot;
+  return standbySets(view, nodeId).find((set) => statefulUsersOf(set).some(isOwn))?.policy.leaseMs;
 }
 
 /** Returns the set's slots as "db.1, db.2". */

@@ -48,8 +48,8 @@ function termsOf({ intervalMs, isAutomatic, leaseMs }: StandbyPolicy): string {
   const lease =
     leaseMs === undefined
       ? "Its tasks hold no lease, so you must power the host off first, and add --force"
-      : `A task is killed after ${showDuration(leaseMs)} without its agent, or without contact to both the leader and the standby's node`;
-  return `its standby copy is asynchronous: a failover loses up to ${showDuration(intervalMs)} of writes, plus the time of a transfer. Failover is ${failover}. ${lease}`;
+      : `A task, and any stateful one that shares its volumes, is killed after ${showDuration(leaseMs)} without its agent, or without contact to both the leader and the standby's node`;
+  return `its standby copy is asynchronous: a failover loses up to ${showDuration(intervalMs)} of writes, plus the time of a transfer${leaseMs === undefined ? "" : ", and the lease if the host is only cut off"}. Failover is ${failover}. ${lease}`;
 }
 
 function leaderWarnings(view: ClusterView, pinned: NodeObject[], suitable: NodeObject[]): string[] {

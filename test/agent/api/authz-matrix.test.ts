@@ -312,6 +312,8 @@ function allowedProblems(user: User, { role }: Rule, { status, text }: Reply): s
   if (text.includes("has files, not a dump")) return [];
   // The matrix has no one-off command. test/agent/api/routes/deploy/one-off.test.ts renews one.
   if (text.includes("is not a one-off command")) return [];
+  // The matrix has no pools. The label is checked after the user.
+  if (text.includes("has no standby copies")) return [];
   // Admin-only requests are sent without a valid body, so they may fail for other reasons.
   const isAllowed = role === "all" && user.role === "all" ? status !== 403 : status < 400;
   return isAllowed ? [] : ["should be allowed"];

@@ -1,9 +1,10 @@
 /** The decisions about a set whose source is n1 and whose standby is on n2. */
 import { beforeEach, expect, test } from "bun:test";
+import { planLeases, sharingServiceIds } from "../../../core/leases/decide.ts";
 import type { NodeState } from "../../../core/objects/node.ts";
 import type { Volume } from "../../../core/objects/volume.ts";
 import { failOver, newFailover } from "../../../core/standby/failover.ts";
-import { endAssignments, volumesToKeep } from "../../../core/standby/plan.ts";
+import { endAssignments, planDisposal } from "../../../core/standby/plan.ts";
 import { chooseTarget, standbySets } from "../../../core/standby/sets.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import { OWN_LEVEL } from "../../../core/store/levels.ts";
@@ -12,6 +13,7 @@ import {
   aNode,
   aService,
   aState,
+  aTask,
   setNodeState,
   START_MS,
   type TestCluster,
@@ -31,6 +33,7 @@ const addCopy = (nodeId: string, fields: Partial<Volume>) => {
   const object = { id: `${nodeId}.data`, nodeId, name: "data", hostname: nodeId, users: [] };
   apply({ type: "create", table: "volume", object: { ...object, ...fields } });
 };
+const volumesToKeep = (...args: Parameters<typeof planDisposal>) => planDisposal(...args)?.kept;
 const isEnded = () => endAssignments(cluster.view, standbySets(cluster.view)).length > 0;
 const failover = (flags = {}) =>
   newFailover(cluster.view, theSet(), { id: "op", nowMs: START_MS, ...flags });
@@ -89,6 +92,8 @@ test.each<[string, Partial<Volume>]>([
 test("a former standby copy goes only once the source and the next standby have its data", () => {
   const kept = (isReplaced: boolean) => volumesToKeep(cluster.view, "n3", COPY, () => isReplaced);
   expect([kept(false), kept(true)]).toEqual([undefined, []]);
+  const spare = [{ nodeId: "n1", name: "data", data }];
+  expect(planDisposal(cluster.view, "n3", COPY, () => true)).toEqual({ kept: [], spare });
   nodeIs("n1", "unknown");
   expect(kept(true)).toBeUndefined();
   nodeIs("n1", "ready");
@@ -120,4 +125,27 @@ test("a failover keeps the old copy, and starts a history without its backups", 
   expect(view.volume("n2.data")).not.toHaveProperty("lastBackup");
   expect(view.service("db")?.slots?.[1]?.nodeId).toBe("n2");
   expect(volumesToKeep(view, "n2", { ...COPY, group: "op" }, () => false)).toEqual([]);
+});
+
+test("a stateful slot that shares a volume gets the same lease", () => {
+  const { spec } = cluster.view.service("db") ?? expect.unreachable();
+  const Labels = { "shoal.stateful": "true" };
+  const app = {
+    ...aService("app"),
+    spec: { ...spec, Name: "app", Labels },
+    slots: { 1: { nodeId: "n1" } },
+  };
+  const task = aTask(app, { nodeId: "n1", serviceLabels: Labels });
+  apply(
+    { type: "create", table: "service", object: app },
+    { type: "create", table: "task", object: task },
+  );
+  const leaseAfterPlan = () => {
+    apply(...planLeases(cluster.view, ["app"], new Map(), 0).actions);
+    return cluster.view.task(task.id)?.lease;
+  };
+  expect(sharingServiceIds(cluster.view)).toContain("app");
+  expect(leaseAfterPlan()).toMatchObject({ ms: 30_000, hasStandby: true });
+  apply({ type: "remove", table: "service", id: "db" });
+  expect(leaseAfterPlan()).toBeUndefined();
 });

@@ -2,7 +2,7 @@
 import { ClusterError } from "../../../../core/errors.ts";
 import type { NodeId } from "../../../../core/ids.ts";
 import { hostnameOf } from "../../../../core/scheduler/home.ts";
-import { type StandbySet, standbySets } from "../../../../core/standby/sets.ts";
+import { type StandbySet, standbySets, statefulUsersOf } from "../../../../core/standby/sets.ts";
 import type { StandbyStatus } from "../../../../core/objects/standby-status.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { failoverHint } from "../../../../core/standby/advice.ts";
@@ -29,7 +29,7 @@ export async function readStandbys(
   const isWanted = (id: string) => (serviceId ?? id) === id;
   const sets = deps.logs
     .readLocal((view) => standbySets(view))
-    .filter(({ owners }) => owners.some(({ service }) => isWanted(service.id)));
+    .filter((set) => statefulUsersOf(set).some(({ service }) => isWanted(service.id)));
   const result: Standbys = { volumes: new Map(), slots: [] };
   if (sets.length === 0) return result;
   let statuses: StandbyStatus[] = [];
@@ -50,7 +50,7 @@ export async function readStandbys(
       const info = describe(view, set, status, problem);
       if (info.Reason !== undefined) info.Reason = redact(info.Reason, hidden);
       for (const { id } of set.records) result.volumes.set(id, info);
-      for (const { service, slot } of set.owners) {
+      for (const { service, slot } of statefulUsersOf(set)) {
         if (!isWanted(service.id) || !visible.service(service.id)) continue;
         const user = { serviceName: service.spec.Name, slot };
         const hint = status ? undefined : failoverHint(view, set.records, user);

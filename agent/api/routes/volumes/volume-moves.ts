@@ -150,16 +150,16 @@ export const VOLUME_MOVE_ROUTES = [
 
 function findStandbySet(view: ClusterView, subject: SlotRef): StandbySet {
   const { spec } = findScopedService(view, subject.ref);
-  if (!standbyPolicyOf(spec.Labels))
-    throw invalid(
-      `service ${spec.Name} has no standby copies: it lacks the label ${STANDBY_INTERVAL_LABEL}`,
-    );
   const { sourceId, names } = findSlotVolumes(view, subject);
   const set = standbySets(view, sourceId).find((it) =>
     names.some((name) => it.names.includes(name)),
   );
-  if (!set) throw refusal(`slot ${subject.slotText} of ${spec.Name} has no data yet`);
-  return set;
+  if (set) return set;
+  if (standbyPolicyOf(spec.Labels))
+    throw refusal(`slot ${subject.slotText} of ${spec.Name} has no data yet`);
+  throw invalid(
+    `service ${spec.Name} has no standby copies: it lacks the label ${STANDBY_INTERVAL_LABEL}`,
+  );
 }
 
 function startMove(

@@ -6,11 +6,11 @@ import { POOL_FULL_TEXT } from "../../../platform/pool/btrfs.ts";
 import { isNearlyFull, requirePool } from "../../../platform/pool/pool.ts";
 import { clear, commit, drop, list, open, promote, receive, refuse } from "./held-copies.ts";
 import { type AnswerOf, type ParamsOf, STANDBY_CALLS, type StandbyCall } from "./protocol.ts";
-import { type CallContext, fill, send } from "./source.ts";
+import { type CallContext, confirm, fill, send } from "./source.ts";
 
 const HANDLERS: {
   [Call in StandbyCall]: (context: CallContext, params: ParamsOf<Call>) => Promise<AnswerOf<Call>>;
-} = { fill, send, open, receive, commit, list, drop, refuse, clear, promote };
+} = { fill, send, confirm, open, receive, commit, list, drop, refuse, clear, promote };
 
 const isCall = (name: string): name is StandbyCall => Object.hasOwn(HANDLERS, name);
 const inTurn = oneAtATimeByKey();

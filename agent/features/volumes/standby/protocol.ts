@@ -56,6 +56,8 @@ export const STANDBY_CALLS = {
     },
     { labels: z.record(name, labels), idMapping: z.string() },
   ),
+  /** On the source: fails unless the volume has this data. */
+  confirm: call({ name, data }, {}),
   /** Begins a pass. `index` is that of the state from which it was planned. */
   open: call(
     { id, sourceId: z.string(), index: z.number() },

@@ -5,7 +5,8 @@ import { type AnswerOf, STANDBY_CALLS, type StandbyCall, type StandbyNodes } fro
 
 /** A request ends the earlier ones about the same copy or volume, such as a transfer whose source has died. */
 function requestOf(call: StandbyCall, params: { id?: string; name?: string; sentIds?: unknown }) {
-  const subject = params.id ?? (params.name && `volume/${params.name}`);
+  const subject =
+    call === "confirm" ? undefined : (params.id ?? (params.name && `volume/${params.name}`));
   return { type: "standby", call, subject, params } as const;
 }
 

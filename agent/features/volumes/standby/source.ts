@@ -174,6 +174,13 @@ async function requireSpace(
     );
 }
 
+export async function confirm({ engine }: CallContext, { name, data }: ParamsOf<"confirm">) {
+  const { marker } = await requireRecorded(engine, { name });
+  if (!isSameData(marker?.data, data) || marker?.isIncomplete)
+    throw refusal(`volume ${name} ${LOSS_TEXTS.other}`);
+  return {};
+}
+
 export async function send(
   context: CallContext,
   { standby, volumes, snapshot, parent, stage }: ParamsOf<"send">,

@@ -2,7 +2,7 @@
 import { reasonOf } from "../../../../core/errors.ts";
 import type { NodeId } from "../../../../core/ids.ts";
 import type { HeldCopy } from "../../../../core/standby/failover.ts";
-import { volumesToKeep } from "../../../../core/standby/plan.ts";
+import { planDisposal } from "../../../../core/standby/plan.ts";
 import { hostnameOf } from "../../../../core/scheduler/home.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import type { ControllerContext } from "../../../manager/controller.ts";
@@ -49,7 +49,7 @@ export function createSweeper(
     const { copies } = await standby.call(nodeId, "list", { sentIds }, signal);
     let isClean = true;
     for (const { id, copy } of copies) {
-      const kept = manager.readLocal((view) => {
+      const disposal = manager.readLocal((view) => {
         if (assignmentsOf(view, nodeId).heldIds.includes(id)) return "assigned";
         // The operation's handover decides whether the copy has been promoted.
         const isInUse = view
@@ -59,11 +59,14 @@ export function createSweeper(
               state === "running" && details.kind === "move" && details.standby?.id === id,
           );
         if (isInUse) return undefined;
-        return copy ? volumesToKeep(view, nodeId, copy, isReplaced) : [];
+        return copy ? planDisposal(view, nodeId, copy, isReplaced) : { kept: [], spare: [] };
       });
-      if (kept === "assigned") found(id, copy);
-      else if (kept === undefined) isClean = false;
+      if (disposal === "assigned") found(id, copy);
+      else if (disposal === undefined) isClean = false;
       else {
+        const { kept, spare } = disposal;
+        for (const { nodeId: sourceId, ...volume } of spare)
+          await standby.call(sourceId, "confirm", volume, signal);
         const { names } = await standby.call(
           nodeId,
           "drop",
