@@ -7,7 +7,13 @@ import { isUpdateUnfinished } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import { isSlotStopped } from "../objects/stateful.ts";
 import type { MoveDetails } from "../objects/volume-move.ts";
-import { type DataRef, isSameData, type StandbyRef, type VolumeCopy } from "../objects/volume.ts";
+import {
+  type DataRef,
+  isSameData,
+  type StandbyRef,
+  type Volume,
+  type VolumeCopy,
+} from "../objects/volume.ts";
 import { describeVolumes, ownerOf } from "../operations/move-request.ts";
 import { shouldRun } from "../placement/slot.ts";
 import { desiredSlots } from "../placement/stateful.ts";
@@ -144,20 +150,24 @@ export function formerAssignment({ records }: StandbySet): StandbyRef | undefine
   return id !== undefined && nodeId !== undefined && isIntact ? { id, nodeId } : undefined;
 }
 
-/** Returns the actions that end the assignments of data that has changed, or that no slot needs a standby for. */
-export function endAssignments(view: ClusterView, sets: readonly StandbySet[]): StoreAction[] {
+/**
+ * Returns the actions that end the assignments of data that has changed, or that its slots have left. `unneeded` are
+ * the copies for which no slot asks for a standby any more. Their assignments end only once their nodes have confirmed
+ * the data, because a node that has just died still counts as ready, and the service may be deployed again.
+ */
+export function endAssignments(view: ClusterView, sets: readonly StandbySet[]) {
   const needed = new Set(sets.flatMap(({ records }) => records.map(({ id }) => id)));
   const edits = editVolumes(view);
+  const unneeded: Volume[] = [];
   for (const copy of view.volumes()) {
-    const { id, nodeId, standby, data, loss, stale, users } = copy;
+    const { id, nodeId, standby, data, stale, users } = copy;
     if (!standby) continue;
-    // A removed service may be deployed again, and then need the copy. A slot that has gone on elsewhere does not.
-    const [node, isCurrent] = [view.node(nodeId), !stale && users.some((it) => !it.hasLeft)];
-    const isInDoubt = node && isCurrent && (loss ?? node.status.state !== "ready");
-    const isKept = isSameData(standby.data, data) && (needed.has(id) || isInDoubt);
+    const isCurrent = view.node(nodeId) && !stale && users.some((it) => !it.hasLeft);
+    const isKept = isSameData(standby.data, data) && (needed.has(id) || isCurrent);
     if (!isKept || !view.node(standby.nodeId)) edits.set(copy, { standby: undefined });
+    else if (!needed.has(id)) unneeded.push(copy);
   }
-  return edits.actions();
+  return { actions: edits.actions(), unneeded };
 }
 
 /** The volumes of a copy to set aside, and those that another node has. That node may have died a moment ago. */

@@ -114,9 +114,11 @@ const STEPS = {
     }
   }),
   "full-pool": harmless(async ({ site }) => {
-    await site.standby.run(["sh", "-c", `cat /dev/zero > ${POOL}/filler; sync -f ${POOL}`]);
-    const isReported = async () =>
-      (await site.shoal("volume", "ls", "--json")).includes("pool is full");
+    // btrfs frees the space of deleted snapshots only later.
+    const isReported = async () => {
+      await site.standby.run(["sh", "-c", `cat /dev/zero >> ${POOL}/filler; sync -f ${POOL}`]);
+      return (await site.shoal("volume", "ls", "--json")).includes("pool is full");
+    };
     await waitFor("the full pool to be reported", isReported, { intervalMs: 2_000 });
     await site.standby.run(["sh", "-c", `rm ${POOL}/filler; sync -f ${POOL}`]);
   }),

@@ -34,7 +34,7 @@ const addCopy = (nodeId: string, fields: Partial<Volume>) => {
   apply({ type: "create", table: "volume", object: { ...object, ...fields } });
 };
 const volumesToKeep = (...args: Parameters<typeof planDisposal>) => planDisposal(...args)?.kept;
-const isEnded = () => endAssignments(cluster.view, standbySets(cluster.view)).length > 0;
+const isEnded = () => endAssignments(cluster.view, standbySets(cluster.view)).actions.length > 0;
 const failover = (flags = {}) =>
   newFailover(cluster.view, theSet(), { id: "op", nowMs: START_MS, ...flags });
 
@@ -69,8 +69,12 @@ test("a standby avoids the only manager, and a node where a slot uses the same n
 
 test("a service that is created again while its node is down keeps its standby", () => {
   const service = cluster.view.service("db") ?? expect.unreachable();
-  nodeIs("n1", "down");
   apply({ type: "remove", table: "service", id: "db" });
+  expect(endAssignments(cluster.view, [])).toMatchObject({
+    actions: [],
+    unneeded: [{ id: "n1.data" }],
+  });
+  nodeIs("n1", "down");
   expect(isEnded()).toBe(false);
   const { slots: _slots, ...again } = service;
   apply({ type: "create", table: "service", object: again });

@@ -7,6 +7,9 @@ import { describeLab, formSwarm, type Lab, waitFor } from "../support/lab.ts";
 const POOL = "/var/lib/shoal-pool/mnt";
 const LEASE_SECONDS = 20;
 const POLL = { intervalMs: 500 };
+const LABEL_REMOVALS = ["interval", "lease", "failover"].map(
+  (it) => `--label-rm=shoal.standby.${it}`,
+);
 
 let lab: Lab;
 const docker = (...args: string[]) => lab.host(1).docker(...args);
@@ -70,6 +73,13 @@ async function boot(host: number): Promise<void> {
   await lab.host(host).startDockerd();
   await lab.host(host).startAgent();
 }
+
+const untilDown = (host: number) =>
+  waitFor(
+    `h${host} to be down`,
+    async () => new RegExp(`h${host}\\s+Down`).test(await docker("node", "ls")),
+    POLL,
+  );
 
 const volumeLine = (name: string, host: number, pattern: RegExp) =>
   waitFor(
@@ -219,7 +229,7 @@ describeLab("standby copies", options, (made) => {
     const saved = (await servingRows(2)).at(-1);
     await copied(3, saved);
     await lab.host(2).killAgent("SIGKILL");
-    await waitFor("h2 to be down", async () => /h2\s+Down/.test(await docker("node", "ls")), POLL);
+    await untilDown(2);
     expect(await shoal("slots", "failover", "db", "1")).toMatch(/which was \w+ old/);
     expectTakeover(await rowsOf(2), await servingRows(3), saved);
     await lab.host(2).startAgent();
@@ -230,7 +240,7 @@ describeLab("standby copies", options, (made) => {
     const saved = (await servingRows(3)).at(-1);
     await copied(2, saved);
     await lab.host(3).powerOff();
-    await waitFor("h3 to be down", async () => /h3\s+Down/.test(await docker("node", "ls")), POLL);
+    await untilDown(3);
     const { code, stderr } = await lab.host(1).tryRun(["shoal", "slots", "failover", "db", "1"]);
     expect({ code, stderr }).toEqual({
       code: 1,
@@ -245,7 +255,7 @@ describeLab("standby copies", options, (made) => {
     const saved = (await servingRows(2)).at(-1);
     await copied(3, saved);
     await lab.host(2).powerOff();
-    await waitFor("h2 to be down", async () => /h2\s+Down/.test(await docker("node", "ls")), POLL);
+    await untilDown(2);
     for (const name of ["data", "extra"])
       await shoal("volume", "accept", name, "--node=h3", "--force");
     await servingRows(3);
@@ -259,11 +269,22 @@ describeLab("standby copies", options, (made) => {
     await boot(2);
   });
 
+  fullTest("a standby copy outlasts its labels if its source has just died", async () => {
+    const saved = (await servingRows(3)).at(-1);
+    await copied(2, saved);
+    await lab.host(3).powerOff();
+    await docker("service", "update", "-d", ...LABEL_REMOVALS, "db");
+    await untilDown(3);
+    await label("interval=5s", "lease=none", "failover=manual");
+    await copied(2, saved);
+    await volumeLine("data", 3, /shoal slots failover db 1 --force/);
+    await boot(3);
+  });
+
   fullTest("removing the labels deletes the snapshots, and nothing else", async () => {
     await copied(2, (await servingRows(3)).at(-1));
     const volumes = await lab.host(2).engine("volume", "ls", "-q");
-    const flags = ["interval", "lease", "failover"].map((it) => `--label-rm=shoal.standby.${it}`);
-    await docker("service", "update", "-d", ...flags, "db");
+    await docker("service", "update", "-d", ...LABEL_REMOVALS, "db");
     await waitFor(
       "the snapshots to be deleted",
       async () =>

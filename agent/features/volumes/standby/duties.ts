@@ -132,9 +132,10 @@ export function startDuties(deps: DutyDeps, context: ControllerContext) {
       memories.delete(key);
     }
     const ended = manager.readLocal((view) => endAssignments(view, sets));
-    if (ended.length > 0) return manager.propose(ended).then(() => 0);
+    if (ended.actions.length > 0) return manager.propose(ended.actions).then(() => 0);
+    sweeper.release(ended.unneeded);
     const proposals: { memory: Memory; actions: StoreAction[] }[] = [];
-    let delayMs = sets.length > 0 ? PERIOD_MS : Infinity;
+    let delayMs = sets.length + ended.unneeded.length > 0 ? PERIOD_MS : Infinity;
     manager.readLocal((view) => {
       for (const set of sets) {
         const memory = memoryOf(set);

@@ -1,8 +1,11 @@
-/** Removes the snapshots of assignments that have ended from the nodes' pools. */
+/** Ends the assignments that no slot needs, and removes the snapshots of ended ones from the nodes' pools. */
 import { reasonOf } from "../../../../core/errors.ts";
 import type { NodeId } from "../../../../core/ids.ts";
+import type { Volume } from "../../../../core/objects/volume.ts";
 import type { HeldCopy } from "../../../../core/standby/failover.ts";
-import { planDisposal } from "../../../../core/standby/plan.ts";
+import { endAssignments, planDisposal } from "../../../../core/standby/plan.ts";
+import { standbySets } from "../../../../core/standby/sets.ts";
+import { editVolumes } from "../../../../core/volumes/edits.ts";
 import { hostnameOf } from "../../../../core/scheduler/home.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import type { ControllerContext } from "../../../manager/controller.ts";
@@ -13,7 +16,11 @@ const RETRY_MS = 15_000;
 const TIMEOUT_MS = 10 * 60_000;
 const NODES_AT_ONCE = 8;
 
-type Deps = { manager: Pick<Manager, "readLocal">; standby: StandbyNodes; monotonicMs(): number };
+type Deps = {
+  manager: Pick<Manager, "readLocal" | "propose">;
+  standby: StandbyNodes;
+  monotonicMs(): number;
+};
 type Knowledge = {
   /** Reports whether an assignment is known to have a complete copy. */
   isReplaced(id: string): boolean;
@@ -115,5 +122,31 @@ export function createSweeper(
       }
       return delayMs;
     });
-  return { sweep };
+
+  const releasing = new Set<string>();
+  /** Ends the assignments of these copies if their nodes still have the data. A failure is left to the next call. */
+  const release = (unneeded: readonly Volume[]) => {
+    for (const [id, copies] of Map.groupBy(unneeded, (it) => it.standby?.id ?? "")) {
+      const isReady = ({ nodeId, loss }: Volume) =>
+        !loss && manager.readLocal((view) => view.node(nodeId)?.status.state === "ready");
+      if (releasing.has(id) || !copies.every(isReady)) continue;
+      releasing.add(id);
+      void releaseOne(copies)
+        .catch((error: unknown) => log.debug({ err: reasonOf(error) }, "Failed to end a standby"))
+        .finally(() => releasing.delete(id));
+    }
+  };
+  const releaseOne = async (copies: Volume[]) => {
+    const signal = AbortSignal.any([context.signal, AbortSignal.timeout(TIMEOUT_MS)]);
+    for (const { nodeId, name, data } of copies)
+      if (data) await standby.call(nodeId, "confirm", { name, data }, signal);
+    const actions = manager.readLocal((view) => {
+      const edits = editVolumes(view);
+      for (const copy of endAssignments(view, standbySets(view)).unneeded)
+        if (copies.some(({ id }) => id === copy.id)) edits.set(copy, { standby: undefined });
+      return edits.actions();
+    });
+    if (actions.length > 0) await manager.propose(actions);
+  };
+  return { sweep, release };
 }

@@ -31,7 +31,7 @@ test.each([
   };
   const { sweep } = createSweeper(
     {
-      manager: { readLocal: (read) => read(cluster.view) },
+      manager: { readLocal: (read) => read(cluster.view), propose: () => expect.unreachable() },
       standby: { call } as unknown as StandbyNodes,
       monotonicMs: () => nowMs,
     },
