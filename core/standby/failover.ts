@@ -60,9 +60,13 @@ export function exclusiveWriters(view: ClusterView, nodeId: NodeId, names: reado
   return [...writers].filter((it) => it.serviceLabels[STATEFUL_LABEL] === "true" && !it.runsAs);
 }
 
-/** Reports whether nothing stops the task while its node is cut off. One that has a lease arms it before it starts. */
-export const isUnfenced = (task: Task) =>
-  fenceOf(task) === "none" && (!task.lease || taskStateAtLeast(task.status.state, "running"));
+/**
+ * Reports whether nothing stops the task while its node is cut off. A task that was created with its lease, whose ID is
+ * then 0, arms it before it starts. The node may not have heard of a later one.
+ */
+export const isUnfenced = (task: Pick<Task, "lease" | "status">) =>
+  fenceOf(task) === "none" &&
+  (task.lease?.id !== 0 || taskStateAtLeast(task.status.state, "running"));
 
 /** Returns why the set's tasks could go on running on a source that does not answer. */
 export function fenceProblem(view: ClusterView, set: StandbySet): string | undefined {

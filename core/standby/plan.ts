@@ -57,6 +57,13 @@ export function isBackingOff([last, ...earlier]: readonly Move[], nowMs: UnixMs)
 export const isSwitch = ({ standby }: MoveDetails) => standby !== undefined && !standby.failover;
 export const isInPlace = ({ poolGroup }: MoveDetails) => poolGroup !== undefined;
 
+/** Returns the failed failovers of the source's present outage. Those that its return has ended delay no later one. */
+export function failedFailovers(view: ClusterView, set: StandbySet): Move[] {
+  const { version = 0 } = view.node(set.sourceId) ?? {};
+  const failures = failuresOf(view, set, ({ standby }) => standby?.failover !== undefined);
+  return failures.filter((it) => it.version > version);
+}
+
 /** Reports whether one of the slots that ask for the standby should be running. */
 export function isWanted(view: ClusterView, { owners }: StandbySet): boolean {
   return owners.some(
@@ -157,13 +164,21 @@ export function formerAssignment({ records }: StandbySet): StandbyRef | undefine
  */
 export function endAssignments(view: ClusterView, sets: readonly StandbySet[]) {
   const needed = new Set(sets.flatMap(({ records }) => records.map(({ id }) => id)));
+  // A copy that has other data of one volume can be neither promoted nor updated.
+  const outdated = new Set(
+    view
+      .volumes()
+      .flatMap(({ standby, data }) =>
+        standby && !isSameData(standby.data, data) ? standby.id : [],
+      ),
+  );
   const edits = editVolumes(view);
   const unneeded: Volume[] = [];
   for (const copy of view.volumes()) {
-    const { id, nodeId, standby, data, stale, users } = copy;
+    const { id, nodeId, standby, stale, users } = copy;
     if (!standby) continue;
     const isCurrent = view.node(nodeId) && !stale && users.some((it) => !it.hasLeft);
-    const isKept = isSameData(standby.data, data) && (needed.has(id) || isCurrent);
+    const isKept = !outdated.has(standby.id) && (needed.has(id) || isCurrent);
     if (!isKept || !view.node(standby.nodeId)) edits.set(copy, { standby: undefined });
     else if (!needed.has(id)) unneeded.push(copy);
   }

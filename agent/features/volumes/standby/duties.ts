@@ -16,6 +16,7 @@ import {
 import {
   assign,
   endAssignments,
+  failedFailovers,
   failuresOf,
   formerAssignment,
   inPlaceWait,
@@ -322,7 +323,7 @@ function watchLostSource(view: ClusterView, duty: Duty): StoreAction[] {
       const set = { isCancelled: true, cancelReason: "its source has failed" } as const;
       return [{ type: "update", table: "operation", id, set }];
     });
-  const failures = failuresOf(view, set, (it) => it.standby?.failover !== undefined);
+  const failures = failedFailovers(view, set);
   if (memory.isAsking || monotonicMs() < (memory.askAtMs ?? 0) || isBackingOff(failures, nowMs()))
     return [];
   memory.isAsking = true;
