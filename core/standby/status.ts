@@ -1,8 +1,9 @@
 /** Judges the standby copy of a set, and says what to do about it. */
 import type { StandbyPolicy } from "../objects/standby-copy.ts";
 import type { StandbyStatus } from "../objects/standby-status.ts";
-import { hostnameOf } from "../scheduler/home.ts";
+import { hostnameOf, moveCommand } from "../scheduler/home.ts";
 import type { ClusterView } from "../store/view.ts";
+import { acceptCommand } from "../volumes/loss.ts";
 import { ageText, copyProblem, fenceProblem, type HeldCopy } from "./failover.ts";
 import { failuresOf, inPlaceWait, isInPlace } from "./plan.ts";
 import { groupOf, isSourceLost, operationsOn, sourceName, type StandbySet } from "./sets.ts";
@@ -119,7 +120,13 @@ function failoverAdvice(
   if (!set.standby) return "it has no standby copy";
   const { records, policy, owners } = set;
   const unusable = isKnown ? copyProblem(copy, records, undefined) : undefined;
-  if (unusable !== undefined) return unusable;
+  if (unusable !== undefined) {
+    const lost = records.find(({ loss }) => loss);
+    const last = lost
+      ? `go on without its data with "${acceptCommand(lost)} --force"`
+      : `move the slot without its data with "${moveCommand(owners[0]?.service.spec.Name ?? "", owners[0]?.slot ?? 1)} --force"`;
+    return `${unusable}: bring the data on ${sourceName(set)} back, restore a backup (see "shoal volume snapshots"), or ${last}`;
+  }
   const age = copy ? `is ${ageText(ageMs)}` : "has not been reached";
   const found = `its standby copy on ${hostnameOf(view, set.standby.nodeId)} ${age}`;
   const command = `shoal slots failover ${owners[0]?.service.spec.Name} ${owners[0]?.slot}`;
