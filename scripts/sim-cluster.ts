@@ -9,6 +9,7 @@
  *   or, with `verdicts`, the same with routes, to check deployments and alerts
  *   or, with `dumps`, the same with dumps and verifications
  *   or, with `disaster`, the loss of all hosts and the recovery on new ones
+ *   or, with `standby`, leases, standby copies and failovers (test/sim/operator/standby)
  * --first: stop at the first violation
  * --processes: the number of processes that share the seeds (default 2)
  *
@@ -18,6 +19,7 @@ import { parseArgs } from "node:util";
 import { PROFILE_NAMES } from "../test/sim/cluster/faults.ts";
 import { simulateCluster } from "../test/sim/cluster/simulate.ts";
 import { simulateOperator } from "../test/sim/operator/simulate.ts";
+import { simulateStandby } from "../test/sim/operator/standby/simulate.ts";
 
 /** The maximum number of failing seeds that each process reports. */
 const SHOWN_MAX = 20;
@@ -45,6 +47,7 @@ const PROFILES = [
   "verdicts",
   "dumps",
   "disaster",
+  "standby",
 ] as const;
 const profile = PROFILES.find((name) => name === values.profile);
 if (values.profile !== undefined && !profile) {
@@ -58,6 +61,7 @@ function simulate(options: { seed: number; trace?: (line: string) => void }): Re
   if (profile === "verdicts") return simulateOperator({ ...options, hasRoutes: true });
   if (profile === "dumps") return simulateOperator({ ...options, hasDumps: true });
   if (profile === "disaster") return simulateOperator({ ...options, hasDisaster: true });
+  if (profile === "standby") return simulateStandby(options);
   return simulateCluster({ ...options, ...(profile ? { profile } : {}) });
 }
 

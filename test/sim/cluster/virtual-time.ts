@@ -53,9 +53,11 @@ class VirtualTimer {
 export function installVirtualTime(
   world: World,
   onThrow: (process: Process, error: unknown) => void,
+  /** Without it, `realWork` is meaningless, which saves a garbage collection. */
+  countsRealWork = true,
 ): VirtualTime {
   let current: Process | undefined;
-  const protectedBefore = heapStats().protectedObjectTypeCounts;
+  const protectedBefore = countsRealWork ? heapStats().protectedObjectTypeCounts : {};
 
   const enter = (process: Process, run: () => void) => {
     assert(!current, "Another process is already running");

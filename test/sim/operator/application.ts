@@ -16,7 +16,8 @@ export const REPOSITORY = "s3:https://s3.test/backups";
 
 export type Application = ReturnType<typeof createApplication>;
 
-export function createApplication(sim: Sim) {
+/** `adapt` changes each service of a deployment. */
+export function createApplication(sim: Sim, adapt = (spec: ServiceSpec) => spec) {
   const { view, random } = sim;
   /** `shoal deploy` makes services with volumes stateful, and the other two commands do not. */
   const isStateful = chance(sim, 0.5);
@@ -109,7 +110,7 @@ export function createApplication(sim: Sim) {
   const services = () => {
     const volume = layout === "per-slot" ? `${file.volume}-{{.Task.Slot}}` : file.volume;
     const worker = file.worker.length > 0 ? [service("worker", "worker", file.worker, 1)] : [];
-    return [service("db", file.name, [volume], file.replicas), ...worker, ...clients()];
+    return [service("db", file.name, [volume], file.replicas), ...worker, ...clients()].map(adapt);
   };
   const submit = (
     deployment: Pick<StackDeployment, "files" | "model" | "data" | "images" | "mayLeaveData">,

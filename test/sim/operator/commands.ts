@@ -29,13 +29,13 @@ import { policyOf } from "../../fixtures/backups.ts";
 import type { Application } from "./application.ts";
 import { powerOff } from "./faults.ts";
 import { CRASHING_IMAGE } from "./hosts.ts";
-import { contains, type Ledger } from "./ledger.ts";
+import { contains, type DataLedger } from "./ledger.ts";
 import type { Storage } from "./storage.ts";
 import { chance, fail, pick, ROLE_LABEL, type Sim, type Steps } from "./types.ts";
 
 export type Operator = ReturnType<typeof createOperator>;
 
-export function createOperator(sim: Sim, app: Application, ledger: Ledger, storage: Storage) {
+export function createOperator(sim: Sim, app: Application, ledger: DataLedger, storage: Storage) {
   const { view, random } = sim;
   const { file } = app;
   const any = <T>(items: readonly T[]) => pick(sim, items) ?? fail("nothing to choose");
@@ -151,7 +151,10 @@ export function createOperator(sim: Sim, app: Application, ledger: Ledger, stora
     const set = { slots: { ...slots, [slot]: { ...slots[slot], mayLackData: true as const } } };
     sim.propose([{ type: "update", table: "service", id: service.id, set }]);
     // The decision is about the slot, whichever volumes its spec names when it starts.
-    for (const name of ["queue", "cache", "data", "pgdata"].flatMap((it) => [it, `${it}-${slot}`]))
+    for (const name of ["queue", "cache", "data", "pgdata", "log-data"].flatMap((it) => [
+      it,
+      `${it}-${slot}`,
+    ]))
       ledger.decided({ id: nodeId }, name);
   };
   const removeCopy = async (name: string, node: string, isForced: boolean) => {

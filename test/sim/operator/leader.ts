@@ -23,19 +23,12 @@ import { type Sim, STACK } from "./types.ts";
 export const VAULT = {} as Vault;
 const ROUNDS_MAX = 50;
 
-export type Leader = ReturnType<typeof createLeader>;
-
-export function createLeader(
-  sim: Sim,
-  storage: Storage,
-  images: Images,
-  applyEach: (actions: StoreAction[]) => void,
-) {
-  const { view, random } = sim;
+export function createDrivers(sim: Sim, storage: Storage, images: Images): Drivers {
+  const { random } = sim;
   const nowMs = () => sim.nowMs();
   const backupDeps = { vault: VAULT, send: storage.send, nowMs };
   const raft = { term: 1, isLeader: true, commitIndex: 0, appliedIndex: 0, members: [] };
-  const drivers: Drivers = {
+  return {
     move: (run) => driveMove(run, { nodes: storage.nodes, nowMs }),
     backup: (run) => driveBackup(backupDeps, run),
     restore: (run) => driveRestore(backupDeps, run),
@@ -52,23 +45,12 @@ export function createLeader(
       }),
     rebalance: (run) => rebalance(run, { random, nowMs }),
   };
-  const operations = operationController({
-    drivers,
-    manager: {
-      readLocal: (read) => read(view),
-      propose: async (actions) => {
-        sim.propose(actions);
-        await Bun.sleep(5);
-        return { index: view.index };
-      },
-    },
-  });
-  const log = Object.assign(pino({ level: "silent" }), {
-    error: (fields: object) => sim.violation("bug", JSON.stringify(fields)),
-  });
-  let term = { number: 0, abort: new AbortController() };
-  let handlers: Parameters<ControllerContext["onChanges"]>[0][] = [];
-  let pass: Pass | undefined;
+}
+
+/** Runs the planners and the deployment watch. */
+export function createPlanning(sim: Sim, applyEach: (actions: StoreAction[]) => void) {
+  const { view, random } = sim;
+  const nowMs = () => sim.nowMs();
   let watched: { version: number; sinceMs: number; watch: Watch } | undefined;
   let [plannedIndex, wakeAtMs] = [0, 0];
 
@@ -87,11 +69,60 @@ export function createLeader(
   };
 
   return {
+    forget(): void {
+      watched = undefined;
+    },
+    applied(changes: readonly Change[]): void {
+      for (const { table, object } of changes)
+        watched?.watch.notice(table === "task" ? object : undefined);
+    },
+    run(): void {
+      for (let round = 0; plannedIndex !== view.index || nowMs() >= wakeAtMs; round += 1) {
+        if (round === ROUNDS_MAX) return sim.violation("planners", "they do not come to rest");
+        const plan = planAll(PLANNERS, { view, nowMs: nowMs(), random });
+        [plannedIndex, wakeAtMs] = [view.index, plan.wakeAtMs ?? Number.POSITIVE_INFINITY];
+        if (plan.actions.length > 0) applyEach(plan.actions);
+      }
+      supervise();
+    },
+  };
+}
+
+export type Leader = ReturnType<typeof createLeader>;
+
+export function createLeader(
+  sim: Sim,
+  storage: Storage,
+  images: Images,
+  applyEach: (actions: StoreAction[]) => void,
+) {
+  const { view } = sim;
+  const planning = createPlanning(sim, applyEach);
+  const operations = operationController({
+    drivers: createDrivers(sim, storage, images),
+    manager: {
+      readLocal: (read) => read(view),
+      propose: async (actions) => {
+        sim.propose(actions);
+        await Bun.sleep(5);
+        return { index: view.index };
+      },
+    },
+  });
+  const log = Object.assign(pino({ level: "silent" }), {
+    error: (fields: object) => sim.violation("bug", JSON.stringify(fields)),
+  });
+  let term = { number: 0, abort: new AbortController() };
+  let handlers: Parameters<ControllerContext["onChanges"]>[0][] = [];
+  let pass: Pass | undefined;
+
+  return {
     /** Starts a term, which forgets everything that the previous leader held in memory. */
     async elect(): Promise<void> {
       term.abort.abort();
       term = { number: term.number + 1, abort: new AbortController() };
-      [handlers, watched] = [[], undefined];
+      handlers = [];
+      planning.forget();
       const onChanges: ControllerContext["onChanges"] = (handler) => void handlers.push(handler);
       const context = {
         signal: term.abort.signal,
@@ -104,17 +135,10 @@ export function createLeader(
     },
     applied(changes: readonly Change[]): void {
       for (const handler of handlers) handler(changes, []);
-      for (const { table, object } of changes)
-        watched?.watch.notice(table === "task" ? object : undefined);
+      planning.applied(changes);
     },
     run(): void {
-      for (let round = 0; plannedIndex !== view.index || nowMs() >= wakeAtMs; round += 1) {
-        if (round === ROUNDS_MAX) return sim.violation("planners", "they do not come to rest");
-        const plan = planAll(PLANNERS, { view, nowMs: nowMs(), random });
-        [plannedIndex, wakeAtMs] = [view.index, plan.wakeAtMs ?? Number.POSITIVE_INFINITY];
-        if (plan.actions.length > 0) applyEach(plan.actions);
-      }
-      supervise();
+      planning.run();
       void pass?.();
     },
   };

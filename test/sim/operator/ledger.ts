@@ -46,6 +46,21 @@ export const lineKey = ({ serviceLabels, slot }: Task, name: string) =>
 
 export type Ledger = ReturnType<typeof createLedger>;
 
+/** What the commands and the hosts' storage tell a ledger. */
+export type DataLedger = Pick<
+  Ledger,
+  | "decided"
+  | "destroyed"
+  | "expired"
+  | "givenUp"
+  | "isForgotten"
+  | "laterHost"
+  | "moved"
+  | "saved"
+  | "stackRemoved"
+  | "steadyLines"
+>;
+
 export function createLedger(sim: Sim) {
   const lines = new Map<string, Line>();
   /** The copies that a user has chosen, and the slots that have used that decision up. */

@@ -25,7 +25,7 @@ import { captureOutput } from "./recover.ts";
 import { createStateLoss } from "./state-loss.ts";
 import { createStorage } from "./storage.ts";
 import { createTraffic } from "./traffic.ts";
-import { chance, fail, pick, type Sim, STACK } from "./types.ts";
+import { chance, fail, type Host, pick, type Sim, STACK } from "./types.ts";
 
 const TICK_MS = 500;
 const STEP_COUNT = 40;
@@ -96,21 +96,7 @@ export function simulateOperator({
   return result;
 }
 
-async function run(
-  {
-    seed,
-    level,
-    losesState,
-    isBasic,
-    hasRoutes,
-    hasDumps,
-    hasDisaster,
-  }: Required<Omit<OperatorOptions, "trace">>,
-  report: Pick<Sim, "violation" | "trace" | "count">,
-  isTraced: boolean,
-) {
-  const random = seededRandom(seed);
-  const hosts = [1, 2, 3, 4].slice(0, random.next() < 0.3 ? 3 : 4).map(createHost);
+export function firstRows(hosts: readonly Host[], level: number, hasRoutes: boolean) {
   const rows = createMemoryRows();
   const secret = (id: string, text: string): Row => {
     const spec = { Name: id, Labels: { [STACK_LABEL]: STACK }, Data: btoa(text) };
@@ -137,6 +123,25 @@ async function run(
     ],
     1,
   );
+  return rows;
+}
+
+async function run(
+  {
+    seed,
+    level,
+    losesState,
+    isBasic,
+    hasRoutes,
+    hasDumps,
+    hasDisaster,
+  }: Required<Omit<OperatorOptions, "trace">>,
+  report: Pick<Sim, "violation" | "trace" | "count">,
+  isTraced: boolean,
+) {
+  const random = seededRandom(seed);
+  const hosts = [1, 2, 3, 4].slice(0, random.next() < 0.3 ? 3 : 4).map(createHost);
+  const rows = firstRows(hosts, level, hasRoutes);
   const commit = (actions: StoreAction[], mode: "all" | "each") => {
     const index = rows.index + 1;
     rows.setIndex(index);
@@ -231,9 +236,10 @@ function observe(
   sim: Sim,
   ledger: Ledger,
   images: Images,
-  { table, kind, object }: Change,
+  change: Change,
   isTraced: boolean,
 ): void {
+  const { table, kind, object } = change;
   if (table === "operation" && kind === "update") {
     const { state, details, title, message } = object;
     const [slot] = details.kind === "backup" && details.isForced ? (details.pending ?? []) : [];
@@ -245,16 +251,19 @@ function observe(
     sim.count(`${details.kind} ${state}`);
     sim.trace(`${title}: ${state}: ${message}`);
   }
-  if (!isTraced) return;
+  if (isTraced) traceChange(sim, change);
+}
+
+export function traceChange(sim: Sim, { table, kind, object }: Change): void {
   if (table === "volume") {
-    const { id, users, stale, loss, data, marker, lastBackup } = object;
+    const { id, users, stale, loss, data, marker, lastBackup, standby, poolGroup } = object;
     sim.trace(
-      `    ${kind} ${id} ${JSON.stringify({ users, stale, loss, data, marker, saved: lastBackup?.snapshotId })}`,
+      `    ${kind} ${id} ${JSON.stringify({ users, stale, loss, data, marker, saved: lastBackup?.snapshotId, standby, poolGroup })}`,
     );
   } else if (table === "task") {
-    const { serviceName, slot, id, nodeId, desiredState, status } = object;
+    const { serviceName, slot, id, nodeId, desiredState, status, lease } = object;
     sim.trace(
-      `    ${kind} ${serviceName}.${slot}.${id.slice(0, 4)} ${nodeId} ${desiredState}/${status.state} ${status.err ?? ""}`,
+      `    ${kind} ${serviceName}.${slot}.${id.slice(0, 4)} ${nodeId} ${desiredState}/${status.state} ${status.err ?? ""} ${JSON.stringify(lease) ?? ""}`,
     );
   } else if (table === "node")
     sim.trace(`    ${kind} ${object.id} ${object.status.state} ${object.spec.Availability}`);

@@ -26,7 +26,7 @@ import type {
 } from "../../../net/rpc/backup-schemas.ts";
 import { simStamp } from "../cluster/volumes.ts";
 import { deleteDisk, ensureDisk, isMounted } from "./hosts.ts";
-import { contains, type Ledger } from "./ledger.ts";
+import { contains, type DataLedger } from "./ledger.ts";
 import {
   chance,
   fail,
@@ -46,7 +46,7 @@ const isStamping = (job: Replacement) => job.type === "load" || job.shouldStamp 
 
 export type Storage = ReturnType<typeof createStorage>;
 
-export function createStorage(sim: Sim, ledger: Ledger) {
+export function createStorage(sim: Sim, ledger: DataLedger) {
   const { repository } = sim;
   const jobs = new Map<
     string,

@@ -22,6 +22,12 @@ export type Disk = {
   streak?: { sinceMs: number; lastMs: number };
   /** The manual promises to recognize a disk from before this time as older. */
   provenMs?: number;
+  /** The subvolume of the host's pool that has the files. */
+  group?: string | undefined;
+  /** True if the volume leads into a pool that is not mounted. */
+  isDangling?: boolean;
+  /** What a move or a switch has last read. */
+  sent?: { content: Token | undefined };
 };
 
 export type Container = {
