@@ -1,7 +1,8 @@
 /** Grants, revokes and expires the leases of tasks. See core/leases/DESIGN.md. */
 import { ClusterError } from "../../core/errors.ts";
 import type { NodeId, ServiceId } from "../../core/ids.ts";
-import type { LeaseRequest, LeaseVerdict, LeaseWaits } from "../../core/leases/decide.ts";
+import type { LeaseWaits } from "../../core/leases/decide.ts";
+import type { LeaseRequest, LeaseVerdict } from "../../core/leases/request.ts";
 import { leaseMsOf } from "../../core/objects/lease.ts";
 import type { Service } from "../../core/objects/service.ts";
 import { isTaskDead, type Task } from "../../core/objects/task.ts";

@@ -7,15 +7,12 @@ import { sharedLeaseMs, standbySets, statefulUsersOf } from "../standby/sets.ts"
 import type { StoreAction } from "../store/action.ts";
 import { clusterLevel, LEASES_LEVEL } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
+import type { LeaseRequest, LeaseVerdict } from "./request.ts";
 
 /** How much slower a node's clock may run than the leader's. */
 export const DRIFT_MAX = 0.01;
 /** The time that the watchdog has to notice an expiry and to kill the container. */
 export const KILL_MARGIN_MS = 3_000;
-
-export type LeaseRequest = { taskId: TaskId; id: RaftIndex };
-/** The length of the grant. After `released`, the task needs no lease any more. */
-export type LeaseVerdict = number | "refused" | "released";
 
 const update = ({ id, version }: Task) =>
   ({ type: "update", table: "task", id, ifVersion: version }) as const;

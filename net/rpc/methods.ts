@@ -6,7 +6,7 @@ import type { StandbyStatus } from "../../core/objects/standby-status.ts";
 import { z } from "zod";
 import type { EndpointEntry } from "../../core/dispatcher/assignment.ts";
 import type { NodeId, RaftIndex } from "../../core/ids.ts";
-import type { LeaseVerdict } from "../../core/leases/decide.ts";
+import type { LeaseVerdict } from "../../core/leases/request.ts";
 import { LEASE_MS_MAX } from "../../core/objects/lease.ts";
 import type { ReportResult } from "../../core/objects/volume-report.ts";
 import type { Network } from "../../core/objects/network.ts";

@@ -1,6 +1,6 @@
 /** Keeps a node's leases: arms them, renews them and gives them up. It has no timers. See core/leases/DESIGN.md. */
 import type { RaftIndex, TaskId } from "../../../core/ids.ts";
-import type { LeaseRequest, LeaseVerdict } from "../../../core/leases/decide.ts";
+import type { LeaseRequest, LeaseVerdict } from "../../../core/leases/request.ts";
 import type { Lease } from "../../../core/objects/task.ts";
 
 const RENEWALS_PER_LEASE = 15;

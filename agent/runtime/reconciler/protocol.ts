@@ -1,6 +1,6 @@
 /** The messages between the main thread and the reconciler's worker thread. */
 import type { AssignmentItem } from "../../../core/dispatcher/assignment.ts";
-import type { LeaseRequest, LeaseVerdict } from "../../../core/leases/decide.ts";
+import type { LeaseRequest, LeaseVerdict } from "../../../core/leases/request.ts";
 import type { EngineOutage } from "../../../core/objects/engine-outage.ts";
 import type { NodeId } from "../../../core/ids.ts";
 import type { JobReport } from "../../../core/objects/standby.ts";

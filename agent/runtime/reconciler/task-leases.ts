@@ -1,7 +1,7 @@
 /** Connects the reconciler to the fence (../fence), whose code is loaded with the first lease. */
 import { existsSync } from "node:fs";
 import { refusal } from "../../../core/errors.ts";
-import type { LeaseRequest, LeaseVerdict } from "../../../core/leases/decide.ts";
+import type { LeaseRequest, LeaseVerdict } from "../../../core/leases/request.ts";
 import { crash } from "../../../core/threads/crash.ts";
 import type { RunningFence, FenceTasks } from "../fence/run.ts";
 import type { DesiredSet } from "./desired-set.ts";

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { createLeaseKeeper, type HeldLease } from "../../../../agent/runtime/fence/keeper.ts";
-import type { LeaseVerdict } from "../../../../core/leases/decide.ts";
+import type { LeaseVerdict } from "../../../../core/leases/request.ts";
 import type { Lease } from "../../../../core/objects/task.ts";
 
 const LEASE: Lease = { id: 1, stamp: 1, ms: 30_000 };

@@ -6,7 +6,7 @@ import { createLeaseKeeper } from "../../../../agent/runtime/fence/keeper.ts";
 import { ClusterError } from "../../../../core/errors.ts";
 import { newId } from "../../../../core/ids.ts";
 import { planVolumeReport } from "../../../../core/inventory/reports.ts";
-import type { LeaseRequest } from "../../../../core/leases/decide.ts";
+import type { LeaseRequest } from "../../../../core/leases/request.ts";
 import { remoteVolumeMounts } from "../../../../core/objects/local-data.ts";
 import { standbyPolicyOf } from "../../../../core/objects/standby-copy.ts";
 import { isTaskDead, type Task, taskStateAtLeast } from "../../../../core/objects/task.ts";
