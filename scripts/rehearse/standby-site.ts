@@ -59,27 +59,20 @@ export class StandbySite {
     labels: readonly string[],
   ): Promise<void> {
     const manager = this.lab.host(1);
-    await manager.docker(
-      ...[
-        "service",
-        "create",
-        "-d",
-        `--name=${name}`,
-        "--replicas=0",
-        "--no-resolve-image",
-        "--user=postgres",
-      ],
+    const flags = [
+      `--name=${name}`,
+      "--replicas=0",
+      "--no-resolve-image",
+      "--user=postgres",
       ...["shoal.pull=never", "shoal.stateful=true", ...labels].map((it) => `--label=${it}`),
-      ...[
-        "--env=PGDATA=/data/pg",
-        "--env=PGHOST=/tmp",
-        "--stop-signal=SIGINT",
-        "--restart-delay=1s",
-      ],
+      "--env=PGDATA=/data/pg",
+      "--env=PGHOST=/tmp",
+      "--stop-signal=SIGINT",
+      "--restart-delay=1s",
       `--publish=published=${port},target=5432,mode=host`,
       `--mount=type=volume,source=${name},target=/data`,
-      ...[IMAGE, "sh", "-ec", POSTGRES],
-    );
+    ];
+    await manager.docker("service", "create", "-d", ...flags, IMAGE, "sh", "-ec", POSTGRES);
     await this.shoal("slots", "move", name, "1", "--node", this.home.name);
     await manager.docker("service", "scale", "-d", `${name}=1`);
     await waitFor(`${name} to accept connections`, () => this.sql(name, "select 1"));
