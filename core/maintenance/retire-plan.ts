@@ -96,7 +96,7 @@ export function planRetirement(view: ClusterView, node: NodeObject, nowMs: UnixM
   const anonymous = anonymousDataProblem(view.tasksByNode(node.id));
   if (anonymous !== undefined && node.status.state !== "down") plan.problems.push(anonymous);
   plan.problems.push(...neededVolumes(view, node, groups), ...lastCopies(view, node));
-  plan.problems.push(...cutOffWriters(view, node, groups));
+  plan.problems.push(...cutOffWriters(view, node, groups), ...neededStandbys(view, node));
   const moving = new Set(groups.flatMap(({ slots }) => slots.map(keyOf)));
   for (const task of view.tasksByNode(node.id)) {
     const service = view.service(task.serviceId);
@@ -334,6 +334,17 @@ function leftBehind(
       ),
   );
   return [...volumes, ...directories];
+}
+
+function neededStandbys(view: ClusterView, node: NodeObject): string[] {
+  const needed = view.volumes().filter(({ standby, nodeId, loss }) => {
+    const isReady = view.node(nodeId)?.status.state === "ready";
+    return standby?.nodeId === node.id && (loss ?? !isReady);
+  });
+  return needed.map(
+    ({ name, hostname }) =>
+      `${nameOf(node)} may have the last copy of volume ${name}, as the standby for ${hostname}. Bring that data back, or promote the copy with shoal slots failover`,
+  );
 }
 
 function standbyWarnings(view: ClusterView, node: NodeObject, nowMs: UnixMs): string[] {

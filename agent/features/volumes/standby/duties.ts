@@ -101,7 +101,8 @@ export function startDuties(deps: DutyDeps, context: ControllerContext) {
     const known = memories.get(key);
     if (known && known.id === standby?.id) return known;
     known?.passing?.abort.abort(refusal("the assignment has ended"));
-    const sinceMs = monotonicMs();
+    // Trying one broken node after another must not postpone the alert.
+    const sinceMs = known?.isTargetFailing && !known.copy ? known.sinceMs : monotonicMs();
     const memory: Memory = {
       id: standby?.id,
       sinceMs,
@@ -246,7 +247,8 @@ function nextAssignment(view: ClusterView, duty: Duty, isTaken: boolean): Standb
     const isUsable = memory.targetProblem === undefined && !memory.isTargetFailing;
     memory.unusableSinceMs = isUsable ? undefined : (memory.unusableSinceMs ?? monotonicMs());
     // Only a complete copy is worth waiting for.
-    const graceMs = memory.isKnown && !memory.copy ? 2 * RECHECK_MS : REASSIGN_AFTER_MS;
+    const isEmpty = !memory.copy && (memory.isKnown ?? memory.isTargetFailing);
+    const graceMs = isEmpty ? RECHECK_MS : REASSIGN_AFTER_MS;
     const isOver = monotonicMs() - (memory.unusableSinceMs ?? Infinity) >= graceMs;
     if (!isOver && target.spec.Availability !== "drain") return undefined;
   }

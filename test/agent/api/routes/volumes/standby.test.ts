@@ -171,6 +171,11 @@ describe("plans", () => {
     expect(planRetirement(lab.ports.rows, node, clockMs).warnings).toEqual([
       expect.stringContaining("h3 holds the only standby copy of db.1, and no node can take it"),
     ]);
+    expect(planRetirement(lab.ports.rows, node, clockMs).problems).toEqual([]);
+    putNode(H2, DOWN);
+    expect(planRetirement(lab.ports.rows, node, clockMs).problems).toEqual([
+      expect.stringContaining("h3 may have the last copy of volume data"),
+    ]);
   });
 });
 
