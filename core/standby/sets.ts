@@ -3,6 +3,7 @@ import type { NodeId, UnixMs } from "../ids.ts";
 import { locksOf } from "../inventory/reports.ts";
 import type { NodeObject } from "../objects/node.ts";
 import { type Operation, volumeLock } from "../objects/operation.ts";
+import { replicasOf } from "../objects/service.ts";
 import { type StandbyPolicy, standbyPolicyOf } from "../objects/standby-copy.ts";
 import { isStateful, STATEFUL_LABEL } from "../objects/stateful.ts";
 import type { Task } from "../objects/task.ts";
@@ -128,6 +129,25 @@ export function operationsOn(view: ClusterView, { records }: StandbySet): Operat
     .filter((it) => it.details.kind !== "backup" && locksOf(it).some((l) => locks.includes(l)));
 }
 
+/**
+ * Returns why a promotion must not set the target's volume aside: it has the data of another replica, under the name
+ * that the service had before. That replica claims it only once it has a task.
+ */
+export function siblingProblem(view: ClusterView, set: StandbySet, target: NodeObject) {
+  const replicas = Math.max(...set.users.map(({ service }) => replicasOf(service.spec) ?? 0));
+  for (const { name, users: own } of set.records) {
+    const { stale, users = [] } = view.volume(volumeId({ nodeId: target.id, name })) ?? {};
+    const sibling = (stale ? [] : users).find(({ serviceName, slot, hasLeft }) => {
+      const former = own.filter((it) => it.serviceName === serviceName);
+      const isOther = former.length > 0 && former.every((it) => it.slot !== slot);
+      return !hasLeft && isOther && slot <= replicas && !view.serviceByName(serviceName);
+    });
+    if (sibling)
+      return `slot ${sibling.slot} uses another volume named ${name} on ${nameOf(target)}`;
+  }
+  return undefined;
+}
+
 /** Returns why the set's slots could not go on with a copy on `target`. */
 export function targetProblem(
   view: ClusterView,
@@ -149,6 +169,7 @@ export function targetProblem(
   };
   return (
     set.records.map(obstacleOf).find(Boolean) ??
+    siblingProblem(view, set, target) ??
     leavingProblem(view, { users, source, target }) ??
     (isForced ? undefined : placementProblem(view, { users, source, target, nowMs }))
   );

@@ -72,6 +72,12 @@ function verdictOn(
 ): Verdict {
   const [operation] = operationsOn(view, set);
   const working = operation && `an operation to ${operation.title} is running`;
+  const stale = operation ? undefined : set.records.find((it) => it.stale);
+  if (stale)
+    return {
+      state: "missing",
+      reason: `volume ${stale.name} on ${stale.hostname} is stale: move the slot to its current data (see "shoal volume ls"), or keep this copy with "${acceptCommand(stale)} --force"`,
+    };
   if (groupOf(set) === undefined) {
     const host = sourceName(set);
     if (!view.node(set.sourceId)?.hasPool)

@@ -153,3 +153,19 @@ test("a stateful slot that shares a volume gets the same lease", () => {
   apply({ type: "remove", table: "service", id: "db" });
   expect(leaseAfterPlan()).toBeUndefined();
 });
+
+test("a failover spares the volume that another replica had before a rename", () => {
+  const service = cluster.view.service("db") ?? expect.unreachable();
+  const spec = { ...service.spec, Mode: { Replicated: { Replicas: 2 } } };
+  apply({ type: "update", table: "service", id: "db", set: { spec } });
+  change({ users: [USER, { serviceName: "former", slot: 1 }] });
+  addCopy("n2", { users: [{ serviceName: "former", slot: 2 }] });
+  nodeIs("n1", "down");
+  expect(() => failover({ isForced: true })).toThrow("slot 2 uses another volume named data");
+});
+
+test("other data in one volume ends the assignment of the whole set", () => {
+  const standby = { id: "s", nodeId: "n2", data };
+  addCopy("n1", { id: "n1.log", name: "log", users: [USER], data: { ...data, epoch: 2 }, standby });
+  expect(endAssignments(cluster.view, standbySets(cluster.view)).actions).toHaveLength(2);
+});

@@ -20,7 +20,12 @@ import {
   hasReturned,
 } from "../../../../core/standby/failover.ts";
 import { stoppedAfterMs } from "../../../../core/standby/grant-book.ts";
-import { ownersText, type StandbySet, standbySets } from "../../../../core/standby/sets.ts";
+import {
+  ownersText,
+  siblingProblem,
+  type StandbySet,
+  standbySets,
+} from "../../../../core/standby/sets.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { editVolumes } from "../../../../core/volumes/edits.ts";
 import { lossText } from "../../../../core/volumes/loss.ts";
@@ -135,7 +140,12 @@ async function claimTarget({ run, standby, nowMs }: Move): Promise<void> {
     copiesOn(targetId, details).flatMap((copy) => writersOf(view, copy));
   await run.until((view) => writers(view).length === 0, stopWaitMs(run.read(writers)));
   const setAside: string[] = [];
-  const { names } = run.read((view) => setOf(view, details));
+  const { names } = run.read((view) => {
+    const set = setOf(view, details);
+    const problem = siblingProblem(view, set, requireTarget(view, details));
+    if (problem !== undefined) throw refusal(problem);
+    return set;
+  });
   for (const name of names) {
     const isSpare = run.read((view) => {
       const [old, current] = [targetId, sourceId].map((nodeId) =>

@@ -88,6 +88,7 @@ type Memory = SetFacts & {
   nodes?: string;
   isAsking?: boolean;
   askAtMs?: number;
+  listedAtMs?: number;
 };
 
 type Duty = DutyDeps &
@@ -312,6 +313,12 @@ function watchLostSource(view: ClusterView, duty: Duty): StoreAction[] {
   const { set, memory, nowMs, monotonicMs } = duty;
   const { policy, sourceId, names } = set;
   memory.lostSinceMs ??= monotonicMs();
+  // Without passes, nothing else would show that the standby's node has lost its copy.
+  if (monotonicMs() - Math.max(memory.lostSinceMs, memory.listedAtMs ?? 0) >= RECHECK_MS) {
+    memory.listedAtMs = monotonicMs();
+    const { standby } = set;
+    if (standby) afterRead(() => askForCopy(duty, standby).catch(() => {}));
+  }
   if (!policy.isAutomatic || !isWanted(view, set) || !set.standby) return [];
   const writers = exclusiveWriters(view, sourceId, names);
   const isLongLost = monotonicMs() - memory.lostSinceMs >= (policy.leaseMs ?? 0);
@@ -338,9 +345,19 @@ function watchLostSource(view: ClusterView, duty: Duty): StoreAction[] {
   return [];
 }
 
+async function askForCopy(duty: Duty, { id, nodeId }: StandbyRef) {
+  const { standby, memory, monotonicMs } = duty;
+  const signal = AbortSignal.any([duty.signal, AbortSignal.timeout(QUERY_TIMEOUT_MS)]);
+  const { copies } = await standby.call(nodeId, "list", {}, signal);
+  const { copy } = copies.find((it) => it.id === id) ?? {};
+  remember(memory, copy, monotonicMs());
+  return copy;
+}
+
 /** Asks for the copy first, so that one that cannot be promoted causes no operation. */
-async function failOverOnce(duty: Duty, { id, nodeId }: StandbyRef): Promise<void> {
-  const { manager, standby, memory, random, nowMs, monotonicMs, log } = duty;
+async function failOverOnce(duty: Duty, assignment: StandbyRef): Promise<void> {
+  const { manager, memory, random, nowMs, log } = duty;
+  const { id } = assignment;
   const current = (view: ClusterView) => {
     const set = standbySets(view, duty.set.sourceId).find((it) => it.standby?.id === id);
     if (!set || !isSourceLost(view, set)) throw refusal("its source is back");
@@ -352,10 +369,7 @@ async function failOverOnce(duty: Duty, { id, nodeId }: StandbyRef): Promise<voi
     return set;
   };
   manager.readLocal(current);
-  const signal = AbortSignal.any([duty.signal, AbortSignal.timeout(QUERY_TIMEOUT_MS)]);
-  const { copies } = await standby.call(nodeId, "list", {}, signal);
-  const { copy } = copies.find((it) => it.id === id) ?? {};
-  remember(memory, copy, monotonicMs());
+  const copy = await askForCopy(duty, assignment);
   const object = manager.readLocal((view) => {
     const set = current(view);
     const problem = copyProblem(copy, set.records, set.policy.ageMsMax);

@@ -47,8 +47,9 @@ export function createSweeper(
   { isReplaced, found }: Knowledge,
 ) {
   const { log, wake } = context;
-  /** `swept` names the assignments for which the node has nothing left over. */
-  const nodes = new Map<NodeId, { swept?: string; isRunning?: boolean; dueAtMs: number }>();
+  /** Each change of a node's assignments needs two sweeps, because a pass may still be ending during the first. */
+  type State = { signature?: string; dueCount: number; isRunning?: boolean; dueAtMs: number };
+  const nodes = new Map<NodeId, State>();
 
   /** Returns false if a copy has to stay for now. */
   const sweepNode = async (nodeId: NodeId, sentIds: string[]): Promise<boolean> => {
@@ -98,15 +99,18 @@ export function createSweeper(
       for (const id of nodes.keys()) if (view.node(id)?.status.state !== "ready") nodes.delete(id);
       for (const { id, hasPool, status, unreportedSinceMs } of view.nodes()) {
         if (!hasPool || status.state !== "ready" || unreportedSinceMs !== undefined) continue;
-        const state = nodes.getOrInsert(id, { dueAtMs: 0 });
+        const state = nodes.getOrInsert(id, { dueCount: 0, dueAtMs: 0 });
         const assignments = assignmentsOf(view, id);
         const signature = JSON.stringify(assignments);
-        if (state.swept === signature || state.isRunning) continue;
+        if (state.signature !== signature)
+          Object.assign(state, { signature, dueCount: 2, dueAtMs: 0 });
+        if (state.dueCount === 0 || state.isRunning) continue;
         const waitMs = state.dueAtMs - monotonicMs();
         if (waitMs > 0) delayMs = Math.min(delayMs, waitMs);
         const isBusy = [...nodes.values()].filter((it) => it.isRunning).length >= NODES_AT_ONCE;
         if (waitMs > 0 || isBusy) continue;
         state.isRunning = true;
+        state.dueCount -= 1;
         afterRead(async () => {
           const isClean = await sweepNode(id, assignments.sentIds).catch((error: unknown) =>
             log.debug(
@@ -115,8 +119,8 @@ export function createSweeper(
             ),
           );
           state.isRunning = false;
-          if (isClean) state.swept = signature;
-          else state.dueAtMs = monotonicMs() + RETRY_MS;
+          if (!isClean) state.dueCount ||= 1;
+          if (state.dueCount < 2) state.dueAtMs = monotonicMs() + RETRY_MS;
           wake();
         });
       }
