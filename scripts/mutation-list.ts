@@ -676,6 +676,7 @@ export const MUTATIONS: readonly Mutation[] = [
     find: '...(slot.isDump && { load: policy.load ?? "" }),',
     replace: "",
   },
+  // ---- agent/manual/leases.md and standby.md: test/sim/operator/standby --------------------------
   {
     name: "fence: no margin for the kill",
     simulator: "cluster",
@@ -773,14 +774,6 @@ export const MUTATIONS: readonly Mutation[] = [
     replace: "true",
   },
   {
-    name: "standby: a copy that lacks a volume is promoted",
-    simulator: "cluster",
-    profile: "standby",
-    file: "core/standby/failover.ts",
-    find: "copy.volumes.every((it) => it.name !== name || !isSameData(it.data, data))",
-    replace: "false",
-  },
-  {
     name: "standby: a switch has no last pass",
     simulator: "cluster",
     profile: "standby",
@@ -819,5 +812,21 @@ export const MUTATIONS: readonly Mutation[] = [
     file: "agent/features/volumes/standby/sweeper.ts",
     find: 'standby.call(nodeId, "list", { sentIds }, signal)',
     replace: 'standby.call(nodeId, "list", {}, signal)',
+  },
+  {
+    name: "fence: a lease that the node may not know counts",
+    simulator: "cluster",
+    profile: "standby",
+    file: "core/standby/failover.ts",
+    find: "task.lease?.id !== 0",
+    replace: "!task.lease",
+  },
+  {
+    name: "standby: an assignment outlasts a restore",
+    simulator: "cluster",
+    profile: "standby",
+    file: "core/standby/plan.ts",
+    find: "!outdated.has(standby.id)",
+    replace: "isSameData(standby.data, copy.data)",
   },
 ];

@@ -5,7 +5,7 @@ import { VOLUME_MOVE_ROUTES } from "../../../../agent/api/routes/volumes/volume-
 import { standbyStatuses } from "../../../../agent/features/volumes/standby/controller.ts";
 import { ClusterError } from "../../../../core/errors.ts";
 import { leaseMsOf } from "../../../../core/objects/lease.ts";
-import type { ServiceSpec } from "../../../../core/objects/service.ts";
+import type { Service, ServiceSpec } from "../../../../core/objects/service.ts";
 import { standbyPolicyOf } from "../../../../core/objects/standby-copy.ts";
 import { switchesBeforeShutdown } from "../../../../core/standby/plan.ts";
 import { standbySets } from "../../../../core/standby/sets.ts";
@@ -15,7 +15,7 @@ import { createApplication } from "../application.ts";
 import { createOperator } from "../commands.ts";
 import { stopAgent } from "../hosts.ts";
 import type { Storage } from "../storage.ts";
-import { chance, fail, pick, ROLE_LABEL, type Sim, type Steps } from "../types.ts";
+import { chance, fail, pick, ROLE_LABEL, type Sim, STACK, type Steps } from "../types.ts";
 import type { Faults } from "./faults.ts";
 import { EXCLUSIVE_LABEL, type Ledger, slotKey } from "./ledger.ts";
 import type { Managers } from "./managers.ts";
@@ -39,9 +39,14 @@ export function createCommands(cluster: Cluster, { ledger, storage, faults, mana
     const { term } = cluster;
     return term && isAwake(cluster, term.process) ? term : fail("there is no leader");
   };
+  let refusals: string[] = [];
   const sim: Sim = {
     ...cluster,
     nowMs: () => time.wallMs(leader().process),
+    trace: (text) => {
+      if (text.startsWith("  refused: ")) refusals.push(text);
+      cluster.trace(text);
+    },
     propose: (actions) => (leader(), cluster.commit(actions, "all")),
   };
   /** Either the database has standby copies, or one of these labels guards its data on shared storage. */
@@ -188,6 +193,64 @@ export function createCommands(cluster: Cluster, { ledger, storage, faults, mana
     "create-pool": [1, () => createPool(any(connected().filter(({ pool }) => !pool)))],
   };
 
+  const addLog = () => ((file.hasLog = true), deploy());
+  const byHand = async (lease: string) => {
+    relabel({ ...newLabels(), "shoal.standby.failover": "manual", "shoal.standby.lease": lease });
+    await Bun.sleep(15_000);
+    return primary();
+  };
+  const failOverFirst = () => failOver(`${STACK}_${app.file.name}`, "1", {});
+  /** Single steps rarely form these. */
+  const sequences: Steps = {
+    "shortened-lease": [
+      guard === "shoal.stateful.replace-after" ? 2 : 0,
+      async () => {
+        relabel({ "shoal.stateful.replace-after": "45s" });
+        await Bun.sleep(10_000);
+        faults.isolate();
+        relabel({ "shoal.stateful.replace-after": "10s" });
+        await Bun.sleep(50_000);
+      },
+    ],
+    "late-lease": [
+      guard ? 0 : 2,
+      async () => {
+        const host = await byHand("none");
+        const isStarting = () =>
+          host.tasks
+            .values()
+            .some((it) => it.desiredState === "running" && !host.containers.has(it.id));
+        for (const container of host.containers.values()) container.endsAtMs = cluster.nowMs();
+        for (let tries = 0; tries < 40 && !isStarting(); tries += 1) await Bun.sleep(250);
+        faults.isolate(host);
+        if (chance(cluster, 0.6)) relabel(newLabels());
+        await Bun.sleep(10_000);
+        await operator.attempt("failover", failOverFirst);
+        await Bun.sleep(10_000);
+      },
+    ],
+    "late-failover": [
+      guard ? 0 : 1,
+      async () => {
+        faults.turnOff(await byHand("30s"));
+        await Bun.sleep(between(cluster, 60_000, 120_000));
+        await failOverFirst();
+      },
+    ],
+    "restore-of-one-volume": [
+      guard ? 0 : 1,
+      async () => {
+        const service = () => view.serviceByName(`${STACK}_${app.file.name}`) ?? fail("no service");
+        file.hasLog = false;
+        for (const step of [deploy, () => operator.backUp(service()), addLog]) {
+          step();
+          await Bun.sleep(20_000);
+        }
+        await operator.commands["restore"]?.[1]();
+      },
+    ],
+  };
+
   const statuses = () => {
     try {
       return standbyStatuses(leader().manager);
@@ -262,6 +325,13 @@ export function createCommands(cluster: Cluster, { ledger, storage, faults, mana
     ],
   };
 
+  const followFailover = async (advice: string) => {
+    const [, name, slot = "", flag] =
+      /shoal slots failover (\S+) (\d+)( --force)?/.exec(advice) ?? [];
+    if (name === undefined) return false;
+    return operator.attempt("advice", () => failOver(name, slot, flag ? { Force: true } : {}));
+  };
+
   const names = guard ? COMMON : [...COMMON, ...WITH_VOLUMES];
   const borrowed = Object.entries(operator.commands).flatMap(([name, [weight, action]]) =>
     names.includes(name) ? [[name, [Math.ceil(weight / 2), action]] as const] : [],
@@ -274,6 +344,7 @@ export function createCommands(cluster: Cluster, { ledger, storage, faults, mana
       ...Object.fromEntries(borrowed),
       ...own,
       ...(!guard && withVolumes),
+      ...sequences,
       ...drills,
     } as Steps,
     /** Returns the age limit that applies to a failover. */
@@ -281,12 +352,14 @@ export function createCommands(cluster: Cluster, { ledger, storage, faults, mana
     labelled({ Labels }: ServiceSpec): void {
       limit.ageMsMax = Math.max(limit.ageMsMax, standbyPolicyOf(Labels)?.ageMsMax ?? 0);
     },
-    /** Runs the failover that the advice offers. Returns false if there is none, or shoal refuses it. */
-    async followFailover(advice: string): Promise<boolean> {
-      const [, name, slot = "", flag] =
-        /shoal slots failover (\S+) (\d+)( --force)?/.exec(advice) ?? [];
-      if (name === undefined) return false;
-      return operator.attempt("advice", () => failOver(name, slot, flag ? { Force: true } : {}));
+    /** Runs a command of the advice, or else one that a refusal offers. Returns false if shoal accepts none. */
+    async follow(service: Service, advice: string): Promise<boolean> {
+      refusals = [];
+      if ((await followFailover(advice)) || (await operator.follow(service, advice))) return true;
+      const refusal = refusals.find((it) => it.includes("or add --force"));
+      if (refusal === undefined) return false;
+      const withForce = advice.replaceAll(/(accept \S+ --node [\w-]+)"/g, '$1 --force"');
+      return (await followFailover(refusal)) || operator.follow(service, withForce);
     },
   };
 }

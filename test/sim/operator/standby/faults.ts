@@ -187,8 +187,8 @@ export function createFaults(cluster: Cluster, ledger: Ledger, managers: Manager
     faults,
     replacePool,
     /** Takes the host of a running task away for longer than any lease. */
-    isolate(): void {
-      const [host, forMs] = [any(members().filter(isPrimary)), between(cluster, 70_000, 130_000)];
+    isolate(host = any(members().filter(isPrimary))): void {
+      const forMs = between(cluster, 70_000, 130_000);
       any([
         () => cut(host, any(CUTS), forMs),
         () => cut(host, any(CUTS), forMs),

@@ -210,9 +210,7 @@ async function followAdvice(cluster: Cluster, commands: Commands): Promise<strin
   const [, name] = /shoal pool create --node (\S+) --size/.exec(fix) ?? [];
   for (const host of cluster.hosts)
     if ((name === "NODE" || name === host.name) && host.session.isOpen) commands.createPool(host);
-  const isFollowed =
-    (await commands.followFailover(fix)) || (await commands.operator.follow(service, fix));
-  return isFollowed ? undefined : fix;
+  return (await commands.follow(service, fix)) ? undefined : fix;
 }
 
 /** After the faults, following the advice must bring back every replica and its standby, and leave no snapshots. */
