@@ -145,8 +145,10 @@ export function createLedger(cluster: Cluster) {
       );
     },
     fenced(container: Container | undefined): void {
-      const { id = "" } = container?.task ?? {};
-      if (excused.get(id) === "unfenced") excused.delete(id);
+      const { task } = container ?? {};
+      // A lease that arrives after the successor has started protects nothing.
+      if (!task || primaries.get(slotKey(task))?.task.id !== task.id) return;
+      if (excused.get(task.id) === "unfenced") excused.delete(task.id);
     },
     started(host: Machine, { task }: Container): void {
       cluster.trace(`${host.name} starts ${slotKey(task)} as ${task.id.slice(0, 4)}`);
