@@ -142,7 +142,7 @@ class ProxyReconciler {
   readonly #certificates;
   readonly #totals = createRouteTotals();
   readonly #keepRules = createRuleKeeper();
-  readonly #orphansOf = createOrphanKeeper();
+  #orphansOf: ReturnType<typeof createOrphanKeeper> | undefined;
   #users = new Map<string, ProxyUsers>();
   /** The secrets that the routes of the last pass have named. */
   #awaited = new Set<string>();
@@ -199,6 +199,9 @@ class ProxyReconciler {
         this.#dueMs = Infinity;
         if (this.#pendingCertificates) this.#certificates.replace(this.#pendingCertificates);
         this.#pendingCertificates = undefined;
+        this.#orphansOf ??= createOrphanKeeper(
+          worker && (await this.#runtime.state()).maps[ROUTES_MAP],
+        );
         const orphans = this.#orphansOf(input.services);
         if (orphans.length > 0) this.#retryIn(RETRY_MS);
         const { routes, problems } = planRoutes([...input.services, ...orphans]);

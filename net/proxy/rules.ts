@@ -14,6 +14,8 @@ const FIRST_FIELD = 6;
 const RETIRED_MS = 5_000;
 
 export const hasRuleFields = (entry = "") => entry.split(":").length >= FIRST_FIELD;
+export const isProtectedEntry = (entry: string) =>
+  (["allow", "auth"] as const).some((it) => entry.split(":")[FIRST_FIELD - 1 + FIELDS.indexOf(it)]);
 
 /** It has 96 bits in few characters, because HAProxy scans them for each field that it reads. */
 const idOf = (rule: unknown) => Bun.SHA256.hash(JSON.stringify(rule), "base64url").slice(0, 16);
@@ -173,7 +175,7 @@ export function ruleDirectives(httpsUrl: string, scheme: string): string[] {
     `http-request allow unless { var(txn.route),field(${FIRST_FIELD},:,0),set-var(txn.rules) -m found }`,
     ...FIELDS.slice(0, 2).map(read),
     `http-request set-var(txn.bits) ${lookUp("str(headers)", "headers")},set-var(txn.values),field(1,:),add(0) if ${has("headers")}`,
-    `${refuse(403, "Your address is not allowed.")} if ${has("allow")} !{ ${lookUp("src,hex,set-var(txn.address),length", "allow", "address")} -m found }`,
+    `${refuse(403, "Your address is not allowed.")} if ${has("allow")} !{ ${lookUp("src,hex,set-var(txn.address),length", "allow", "address")} -m found } || ${has("allow")} ${has("unknown")}`,
     `http-request allow unless { ${field("redirect")} -m found }`,
 
     ...FIELDS.slice(2).map(read),
@@ -188,6 +190,8 @@ export function ruleDirectives(httpsUrl: string, scheme: string): string[] {
 
     // URL parsers take what follows two slashes for a hostname.
     `${misspelled} if ${has("paths")} !{ url_reg -i '^(https?://[a-z0-9_.:-]+)?/([^/\\\\]|$)' }`,
+    // Applications join Host and the path to a URL, and HAProxy 2.6 accepts a path in Host.
+    `${misspelled} if ${has("paths")} { req.fhdr(host) -m reg '[^a-zA-Z0-9_.:-]' }`,
     `http-request add-header x-forwarded-prefix %[var(txn.strip)] if ${has("strip")}`,
     `http-request set-path %[var(txn.strip),concat(:,txn.path),${regsub(`^([^:]*):\\1[/${BACKSLASH}]*`, "/")}] if ${has("strip")}`,
     `http-request allow unless ${has("paths")}`,

@@ -9,7 +9,7 @@ import {
   type RoutedService,
 } from "./model.ts";
 import { backendsIn, NO_BACKEND, parseDescription, ROUTES_MAP, serversOf } from "./render.ts";
-import { hasRuleFields } from "./rules.ts";
+import { hasRuleFields, isProtectedEntry } from "./rules.ts";
 import type { WorkerInfo, WorkerState } from "./runtime.ts";
 
 /** Long enough for the next leader to grant a renamed service's routes. */
@@ -52,9 +52,17 @@ const hasServers = ({ servers }: WorkerState, backend: string) =>
 /**
  * Returns a function that gives the protected routes of the services that were just removed, without tasks. A renamed
  * service gets them in a later update, and until then a shorter path of the same application would get their requests.
+ * `entries` are those of ROUTES_MAP that a previous agent has left.
  */
-export function createOrphanKeeper() {
+export function createOrphanKeeper(entries: Iterable<[string, string]> = []) {
   let known = new Map<string, RoutedService & { untilMs?: number }>();
+  for (const [key, entry] of [...entries].filter(([, it]) => isProtectedEntry(it))) {
+    const [, host = "", path = ""] = /^([^/]+)(.*)\/$/.exec(key) ?? [];
+    const name = entry.split(":")[3] ?? "";
+    const route = { host, path: path || "/", port: 1, protocol: "http", tls: "redirect" } as const;
+    const routes = [...(known.get(name)?.routes ?? []), { ...route, rules: { allow: [] } }];
+    known.set(name, { name, routes, hasAffinity: false, addresses: [] });
+  }
   return (services: readonly RoutedService[]): RoutedService[] => {
     const [before, nowMs] = [known, performance.now()];
     known = new Map(services.map((it) => [it.name, it]));

@@ -30,8 +30,8 @@ export function connectionTrust({
 }
 
 /**
- * Sets `txn.scheme`, `txn.client` and `txn.port` if there are trusted proxies. The request stays as it is, because
- * the relay may pass it through these directives again.
+ * Sets `txn.scheme`, `txn.client` and `txn.port` if there are trusted proxies, and `txn.unknown` if `txn.client` is
+ * only the last proxy that could be read. The relay may pass the request through these directives again.
  */
 export function requestTrust(settings: ProxySettings): string[] {
   const { trustedProxies: ranges = [], hasProxyProtocol } = settings;
@@ -40,21 +40,25 @@ export function requestTrust(settings: ProxySettings): string[] {
   const hops = Array.from({ length: HOPS_MAX }, (_, at) => at + 1);
   const hasScheme = "is_trusted { req.hdr(x-forwarded-proto,-1) -m str -i http https }";
   return [
+    "acl is_unread req.hdr(x-forwarded-for) -m reg '^$|[^0-9a-fA-F.:]'",
+    `acl is_unread req.hdr(x-forwarded-for,-${HOPS_MAX + 1}) -m found`,
     "http-request set-var(txn.scheme) so_name",
     // A balancer that ends TLS passes on the port that the client has used.
     ...(hasProxyProtocol && settings.httpPort !== 443
       ? ["http-request set-var(txn.scheme) str(https) if { dst_port 443 }"]
       : []),
     "http-request set-var(txn.client) src if is_trusted",
+    // Only a client writes a quote, with which HAProxy would take the proxies' entries for a part of the client's.
+    `http-request replace-header x-forwarded-for '^.*"(.*)' '\\1' if is_hop { req.fhdr(x-forwarded-for) -m sub '"' }`,
     // Each proxy appends its own client, so the client may have written all before the last untrusted entry.
     ...hops.map((hop) => {
       const read = hops.slice(0, hop - 1).map((it) => ` { ${entry(it)} -m found }`);
       return `http-request set-var(txn.client) ${entry(hop)} if is_hop${read.join("")}`;
     }),
+    "http-request set-var(txn.unknown) bool(1) if is_hop is_unread",
     "http-request set-var(txn.client,ifnotset) var(sess.address)",
-    `http-request set-var(txn.scheme) req.hdr(x-forwarded-proto,-1),lower if ${hasScheme}`,
     "http-request set-var(txn.port) dst_port",
-    `http-request set-var(txn.port) var(txn.scheme),length,sub(4),iif(443,80) if ${hasScheme}`,
-    `http-request set-var(txn.port) req.fhdr(host),field(2,:) if ${hasScheme} { req.fhdr(host) -m reg '^[^:]+:[0-9]{1,5}$' }`,
+    `http-request set-var(txn.port) req.hdr(x-forwarded-proto,-1),lower,set-var(txn.scheme),length,sub(4),iif(443,80) if ${hasScheme}`,
+    `http-request set-var(txn.port) req.fhdr(host),field(2,:) if is_trusted { req.fhdr(host) -m sub : } ${hasScheme} { req.fhdr(host) -m reg '^[^:]+:[0-9]{1,5}$' }`,
   ];
 }

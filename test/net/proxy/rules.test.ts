@@ -82,6 +82,7 @@ describe.each(["stable", "newest"] as const)("HAProxy of Debian's %s release", (
       expect(await seen("192.0.2.1, 2001:db8::7, 10.9.0.1")).toBe("2001:db8::7 https 443");
       expect(await seen("198.51.100.8:4711")).toBe("198.51.100.8 https 443");
       expect(await seen("192.0.2.1, unknown")).toBe("127.0.0.1 https 443");
+      expect(await seen('192.0.2.1, "a, 198.51.100.7, 10.9.0.1')).toBe("198.51.100.7 https 443");
       expect(await seen("")).toBe(`127.0.0.1 http ${httpPort}`);
       expect(await seen("198.51.100.7", "::1")).toBe(`::1 http ${httpPort}`);
     }
@@ -200,6 +201,24 @@ describe.each(["stable", "newest"] as const)("HAProxy of Debian's %s release", (
         ).toBe(result);
   });
 
+  test("does not take a client that it cannot read for a listed proxy", async () => {
+    await using proxy = await start({ allow: "127.0.0.1, 10.9.0.1" });
+    const expected = {
+      '", 198.51.100.7': 403,
+      unknown: 403,
+      "[2001:db8::7]:4711, 10.9.0.1": 403,
+      [`198.51.100.7${", 10.9.0.1".repeat(4)}`]: 403,
+      "10.9.0.1": 2,
+    };
+    for (const [chain, result] of Object.entries(expected))
+      for (const method of ["GET", "POST"])
+        expect(
+          await proxy.taskOf("a.test", "/", { method, headers: { "x-forwarded-for": chain } }),
+          chain,
+        ).toBe(result);
+    expect(await proxy.taskOf("a.test")).toBe(2);
+  });
+
   test("asks for a password only over HTTPS, and keeps the users without the agent", async () => {
     await using proxy = await start({ "basic-auth": "users", tls: "optional" });
     const as = (user: string, method = "GET") =>
@@ -241,6 +260,8 @@ describe.each(["stable", "newest"] as const)("HAProxy of Debian's %s release", (
     expect(
       await proxy.taskOf("a.test", "/admin/A%20b", { headers: { "x-forwarded-for": "192.0.2.1" } }),
     ).toBe(2);
+    for (const host of ["a.test/admin?", "a.test:80/admin#"])
+      expect(await proxy.taskOf(host), host).toBe(400);
 
     await proxy.certify(await certificateFor("a", "a.test"));
     const curl = `curl -sk --http2 -o /dev/null -w %{http_code} --connect-to ::127.0.0.1:${proxy.input.settings.httpsPort}`;
@@ -291,6 +312,18 @@ describe.each(["stable", "newest"] as const)("HAProxy of Debian's %s release", (
       backends.add((await proxy.runtime.state()).maps[ROUTES_MAP].get("a.test/x/")?.split(":")[0]);
     }
     expect([backends.size, proxy.problems]).toEqual([3, []]);
+  });
+
+  test("a new agent keeps the protected path of a removed service closed", async () => {
+    await using proxy = await start({});
+    const web = proxy.service("web", ["a.test"], [2]);
+    const routes = [{ host: "a.test", path: "/x", rules: { auth: "/users" } }, "b.test"];
+    await proxy.route(web, proxy.service("admin", routes, [2]));
+    await proxy.route(web);
+    await proxy.restartAgent();
+    expect(await Promise.all([proxy.taskOf("a.test", "/x"), proxy.taskOf("b.test")])).toEqual([
+      403, 404,
+    ]);
   });
 
   test("changes of rules lose no request, give no unprotected response, and leave no entries", async () => {
