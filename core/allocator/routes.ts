@@ -58,6 +58,21 @@ function withFormerProtection(
     const next = routes.get(routeName(route));
     return next ? !isProtected(next) : hosts.has(route.host) && !taken.has(routeName(route));
   });
+  // A new route for a longer path would open a part of a protected one.
+  const held = service.routing?.routes.toSorted((a, b) => b.path.length - a.path.length) ?? [];
+  for (const route of wanted.routes.filter((it) => !isProtected(it))) {
+    const above = held.find(
+      ({ host, path }) =>
+        host === route.host && (path === "/" || `${route.path}/`.startsWith(`${path}/`)),
+    );
+    if (above && above.path !== route.path && isProtected(above)) {
+      const { allow, auth } = above.rules ?? {};
+      kept.push({
+        ...route,
+        rules: { ...route.rules, ...(allow && { allow }), ...(auth && { auth }) },
+      });
+    }
+  }
   if (kept.length === 0) return wanted;
   for (const route of kept) routes.set(routeName(route), route);
   return { ...wanted, routes: [...routes.values()].map(markRules(kept)), hasFormerPort: true };

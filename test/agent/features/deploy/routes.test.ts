@@ -1030,3 +1030,22 @@ test("a path stays protected until the tasks of the version that has protected i
   }
   expect([...seen].filter((it) => it !== "false true")).toEqual(["true true", "false false"]);
 });
+
+test("a new route opens a part of a protected path only once the former tasks are gone", () => {
+  const { s, deploy } = start();
+  const labels = { "shoal.ingress.allow": "::1" };
+  deploy({ labels });
+  const former = s.view.tasks().map(({ id }) => id);
+  const next = web({
+    labels: { ...labels, "shoal.ingress.x.host": "shop.test", "shoal.ingress.x.path": "/public" },
+  });
+  next.TaskTemplate.ContainerSpec.Env = ["VERSION=2"];
+  s.deploy([next]);
+  const seen = new Set<string>();
+  while (s.stack().revisions.at(-1)?.supervision) {
+    s.run(0.2);
+    const hasFormer = s.view.tasks().some((it) => former.includes(it.id) && isReady(s.view, it));
+    seen.add(`${hasFormer} ${s.live("web").routing?.routes.every(({ rules }) => rules?.allow)}`);
+  }
+  expect([...seen].filter((it) => it !== "false true")).toEqual(["true true", "false false"]);
+});
