@@ -14,7 +14,21 @@ export function digestUsers(auth: string, secretId: string, users: string[]): Pr
   return { id, auth, key: btoa(secretId), digests: users.map(digestOf) };
 }
 
-const hasAuth = ({ spec }: Service) => Object.keys(spec.Labels ?? {}).some(isAuthLabel);
+/** Adds labels for the secrets of the routes, which keep a former version's protection during an update. */
+function authSpecOf({ spec, routing }: Service) {
+  const held = new Set(routing?.routes.flatMap(({ rules }) => rules?.auth ?? []));
+  const labels = [...held].map(
+    (auth, at) => [`shoal.ingress.@${at}.basic-auth`, auth.replace(/^.*\//, "")] as const,
+  );
+  return { ...spec, Labels: { ...spec.Labels, ...Object.fromEntries(labels) } };
+}
+
+/** Changes when the service needs other users, and is empty if it needs none. */
+const versionOf = (service: Service) =>
+  Object.entries(authSpecOf(service).Labels)
+    .filter(([label]) => isAuthLabel(label))
+    .map(([, name]) => `${service.specVersion} ${name}`)
+    .join();
 
 /** Returns a function that gives the entries by ID, or undefined while a secret cannot be decrypted. */
 export function watchUsers(
@@ -22,12 +36,11 @@ export function watchUsers(
   onChange: () => void,
 ): () => Map<string, ProxyUsers> | undefined {
   let served: Map<string, ProxyUsers> | undefined;
-  let versions = new Map<string, number>();
+  let versions = new Map<string, string>();
   onChanges((changes) => {
     const isChanged = changes.some(({ table, kind, id, object }) =>
       table === "service"
-        ? versions.get(id) !==
-          (kind !== "remove" && hasAuth(object) ? object.specVersion : undefined)
+        ? (versions.get(id) ?? "") !== (kind === "remove" ? "" : versionOf(object))
         : table === "secret" && versions.size > 0,
     );
     if (!isChanged) return;
@@ -36,10 +49,10 @@ export function watchUsers(
   });
   const read = () =>
     manager.readLocal((view) => {
-      const services = view.services().filter(hasAuth);
-      versions = new Map(services.map(({ id, specVersion }) => [id, specVersion]));
+      const services = view.services().filter(versionOf);
+      versions = new Map(services.map((it) => [it.id, versionOf(it)]));
       return services
-        .flatMap(({ spec }) => readRouteUsers(view, vault, spec))
+        .flatMap((it) => readRouteUsers(view, vault, authSpecOf(it)))
         .flatMap(({ auth, secretId, users }) =>
           typeof users === "string" ? [] : digestUsers(auth, secretId, users),
         );

@@ -55,7 +55,8 @@ export function proxyInfos(view: ClusterView, reports: readonly ProxyReport[]): 
 
 function whyUnavailable(node: NodeObject, tasks: readonly Task[]): string | undefined {
   const { Availability } = node.spec;
-  if (node.status.state !== "ready") return `the node's state is ${node.status.state}`;
+  if (node.status.state !== "ready")
+    return `the node's state is ${node.status.state}. If its proxy still runs, it serves without later routes and rules: start its agent, or take it out of DNS and the load balancer`;
   const { meshProblem } = node.description ?? {};
   if (meshProblem?.isStalled)
     return `the node cannot configure its overlay networks: ${meshProblem.text}`;
@@ -104,7 +105,8 @@ export function proxyProblems(proxies: readonly ProxyInfo[]): string[] {
   return [...Map.groupBy(affected, ({ State, Problem }) => `${State} ${Problem}`).values()].map(
     (group) => {
       const nodes = group.map(({ Hostname }) => Hostname).join(", ");
-      const subject = group[0]?.State === "serving" ? "The proxy" : "No proxy is serving";
+      const lack = group[0]?.State === "unavailable" ? "up to date" : "serving";
+      const subject = group[0]?.State === "serving" ? "The proxy" : `No proxy is ${lack}`;
       return `${subject} on ${nodes}: ${group[0]?.Problem}`;
     },
   );

@@ -1,6 +1,12 @@
 import { afterEach, beforeEach, describe, expect, test } from "bun:test";
 import { renderIngress } from "../../../../../agent/client/cli/ingress/ingress-list.ts";
-import type { ProxyReport } from "../../../../../agent/features/ingress/routes/proxy-status.ts";
+import type { LeaderDeps } from "../../../../../agent/features/ingress/certificates/leader-deps.ts";
+import { watchUsers } from "../../../../../agent/features/ingress/certificates/served-users.ts";
+import {
+  proxyInfos,
+  proxyProblems,
+  type ProxyReport,
+} from "../../../../../agent/features/ingress/routes/proxy-status.ts";
 import { planAllocation } from "../../../../../core/allocator/allocate.ts";
 import { assert } from "../../../../../core/assert.ts";
 import { sharedItem } from "../../../../../core/dispatcher/assignments.ts";
@@ -115,6 +121,29 @@ describe("rules", () => {
     );
     expect((await create("shop_web", labels)).status).toBe(201);
     expect((await lab.call("DELETE", "/secrets/shop_users")).text).toContain("is in use");
+  });
+
+  test("the proxies get the users of a route that outlasts its label", async () => {
+    setLevel(4);
+    await createSecret("shop_users", "ann:1\n");
+    await create("shop_web", withRule("basic-auth", "users"));
+    const { rows, vault } = lab.ports;
+    const service = rows.serviceByName("shop_web")!;
+    const Labels = { ...host("a.test"), [STACK_LABEL]: "shop" };
+    lab.ports.put("service", { ...service, spec: { ...service.spec, Labels } });
+    const manager = { readLocal: (read: (view: unknown) => unknown) => read(rows) };
+    const deps = { manager, vault, onChanges: () => undefined } as unknown as LeaderDeps;
+    const served = watchUsers(deps, () => undefined)();
+    expect([...(served?.values() ?? [])].map(({ auth }) => auth)).toEqual(["shop/users"]);
+  });
+
+  test("a node that is down is not said to have stopped serving", async () => {
+    await enable();
+    const node = lab.ports.rows.node(NODE_ID)!;
+    lab.ports.put("node", { ...node, status: { ...node.status, state: "down" } });
+    expect(proxyProblems(proxyInfos(lab.ports.rows, [])).join()).toMatch(
+      /No proxy is up to date on alpha: .*serves without later routes and rules/,
+    );
   });
 
   test("a way around a protected path gets a warning, and old proxies get no route of its hostname", async () => {
