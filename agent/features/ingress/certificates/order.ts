@@ -66,7 +66,9 @@ async function attempt(context: AcmeContext, account: AcmeAccount, due: DueOrder
       sealedKey: context.vault.seal(SEAL_CONTEXTS.certificateKey(id), key),
     };
     // Naming the predecessor is optional, so a CA that fails on it must not block the renewal.
-    const isNamed = (record?.failure?.count ?? 0) < NAMED_ATTEMPTS_MAX;
+    // An admin's retry clears the failure, but not the times of the orders.
+    const failed = record?.orderedAtMs?.filter((atMs) => atMs > (record.issued?.storedAtMs ?? 0));
+    const isNamed = Math.max(record?.failure?.count ?? 0, failed?.length ?? 0) < NAMED_ATTEMPTS_MAX;
     const current =
       isNamed && record?.issued?.directoryUrl === directoryUrl ? record.issued : undefined;
     if (zone) {

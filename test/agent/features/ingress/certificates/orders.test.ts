@@ -183,6 +183,20 @@ describe("renewal information", () => {
     expect(ca.orders[1]?.replaces).toBeUndefined();
   });
 
+  fullTest("is left out of an admin's third attempt too", async () => {
+    ca.override = (step) =>
+      step === "finalize" ? problem(400, "malformed", "no such serial") : undefined;
+    suggest(40, 41);
+    await until("the suggested time", () => daysLeft() < 41);
+    for (const count of [1, 2, 3]) {
+      // Otherwise the CA would refuse to replace the certificate twice.
+      for (const order of ca.orders) delete order.replaces;
+      renew(HOST);
+      await until(`failure ${count}`, () => s.record(HOST)?.failure);
+      expect(ca.orders[count]?.replaces !== undefined).toBe(count < 3);
+    }
+  });
+
   fullTest("does not block the retry of a failed renewal", async () => {
     ca.unresolvable.add(HOST);
     suggest(-2, -1);
