@@ -23,6 +23,7 @@
  *
  * Source: SwarmKit manager/orchestrator/update/updater.go (states, messages, defaults).
  */
+import { holdsLease } from "../objects/lease.ts";
 import { anonymousHome } from "./project-data.ts";
 import { declaredTargetsOf, faultOf } from "../placement/route-health.ts";
 import { localVolumeMounts } from "../objects/local-data.ts";
@@ -456,8 +457,11 @@ function stopDuplicates(
     const isIdle = order === "stop-first" && serving.status.state !== "running";
     hasNoPlace =
       order === "stop-first" && !isIdle && !taskStateAtLeast(best.status.state, "assigned");
+    // The new task was waiting for the lease of one whose node has now returned, and would start beside it.
+    const isAwaited =
+      order === "stop-first" && best.desiredState === "ready" && holdsLease(serving);
     if (hasNoPlace) ended.push(best);
-    else if (isIdle || isTaskAlive(best)) ended.push(serving);
+    else if (isIdle || isAwaited || isTaskAlive(best)) ended.push(serving);
   }
   for (const task of ended) {
     if (!draft.stoppedIds.has(task.id)) updateTask(draft, task, { desiredState: "shutdown" });

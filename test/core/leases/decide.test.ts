@@ -17,6 +17,8 @@ import {
   set,
   setAvailability,
   setNodeState,
+  setImage,
+  stoppingIn,
   updateSpec,
 } from "../../fixtures/cluster.ts";
 
@@ -241,6 +243,49 @@ describe("a successor waits for the lease, whatever the wall clock says", () => 
       expect(s.runsOnN2()).toBe(true);
     });
   }
+
+  const update = (s: Scene) =>
+    updateSpec(s.cluster, "db", (spec) => setImage(spec, `db:${s.view.index}`), s.nowMs());
+  const drain = (s: Scene) => {
+    s.cluster.apply([{ type: "create", table: "node", object: aNode({ id: "n3" }) }], s.nowMs());
+    setAvailability(s.cluster, "n2", "drain", s.nowMs());
+  };
+  test.each([
+    ["an update", [update], true],
+    ["two updates", [update, update], true],
+    ["a drain", [drain], true],
+    ["an update and a drain", [update, drain], true],
+    ["an update at the last moment", [update], false],
+    ["a drain at the last moment", [drain], false],
+  ])(
+    "after %s in the outage, nothing starts beside a task that returns",
+    (_title, steps, isSettled) => {
+      const s = start({ "shoal.when-silent": "stop:1h" });
+      s.node("down");
+      s.run(TWO_DAYS_MS);
+      for (const step of steps) {
+        step(s);
+        if (isSettled) s.run(60_000);
+        else s.run(0);
+      }
+      s.node("ready");
+      const states: string[][] = [];
+      const reports = stoppingIn(5_000);
+      runToQuiet(s.cluster, {
+        planners: PLANNERS,
+        nowMs: s.nowMs(),
+        untilMs: s.nowMs() + TWO_DAYS_MS,
+        roundMs: 500,
+        agent: (task, nowMs) => {
+          states.push(s.view.tasks().flatMap((it) => (it.status.state === "running" ? it.id : [])));
+          return reports(task, nowMs);
+        },
+      });
+      expect(states.filter((it) => it.length > 1)).toEqual([]);
+      const images = runningTasks(s.view, "db").map(({ spec }) => spec.ContainerSpec.Image);
+      expect(images).toEqual([s.view.service("db")?.spec.TaskTemplate.ContainerSpec.Image ?? ""]);
+    },
+  );
 
   test("shoal why explains the wait, and removing the label ends it", () => {
     const s = start({ "shoal.when-silent": "stop:1h" });
