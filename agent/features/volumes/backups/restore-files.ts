@@ -1,10 +1,13 @@
 /** Writes a snapshot's files, also if the node refuses some of their extended attributes. */
 import { listText } from "../../../../core/text.ts";
 import type { JobProgress, JobResult } from "../../../../net/rpc/backup-schemas.ts";
+import { WITNESS_PREFIX } from "../../../platform/engine/disk-witness.ts";
 import type { Restic } from "./restic.ts";
 
 const PASSES_MAX = 4;
 const NAMES_MAX = 16;
+/** btrfs lists these to restic, which may not remove them. A directory has one for each host that it has been on. */
+const WITNESSES = `${WITNESS_PREFIX}*`;
 const ATTRIBUTE_ERROR =
   /^(?:\{"message_type":"error","error":\{"message":"|ignoring error for .*?: )xattr\./;
 const ATTRIBUTE_NAME = / ((?:security|system|trusted|user)\.[\w.-]{1,80}): [a-z ]+(?:"|$)/;
@@ -26,7 +29,8 @@ export async function restoreFiles(
     const consumeErrorLine = (line: string) => {
       if (!ATTRIBUTE_ERROR.test(line)) return false;
       const name = ATTRIBUTE_NAME.exec(line)?.[1];
-      if (name !== undefined && refused.size < NAMES_MAX) refused.add(name);
+      if (name !== undefined && refused.size < NAMES_MAX)
+        refused.add(name.startsWith(WITNESS_PREFIX) ? WITNESSES : name);
       errorCount++;
       return true;
     };
@@ -36,7 +40,8 @@ export async function restoreFiles(
       consumeErrorLine,
     });
     if (outcome.code === 0) {
-      if (pass === 1) return {};
+      refused.delete(WITNESSES);
+      if (refused.size === 0) return {};
       const names = listText([...refused], NAMES_MAX);
       return { warning: `the node refused to set or remove the extended attributes ${names}` };
     }

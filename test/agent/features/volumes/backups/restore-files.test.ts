@@ -42,6 +42,14 @@ test("attributes that cannot be set or removed are left out of the next pass", a
   });
 });
 
+test("shoal's own attributes are all left out at once, without a warning", async () => {
+  const removal = error("xattr.LRemove /restore/a trusted.shoal.1x7fg: operation not permitted");
+  expect(await restore((pass) => (pass === 0 ? [removal, total(1)] : []))).toEqual({
+    result: {},
+    excluded: [[], ["trusted.shoal.*"]],
+  });
+});
+
 test.each([
   ["beside an attribute's", [[refused("security.a"), error("ciphertext is damaged"), total(2)]]],
   [
