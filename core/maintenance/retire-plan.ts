@@ -20,6 +20,7 @@ import { majority } from "../raft/quorum.ts";
 import { nameOf } from "../scheduler/home.ts";
 import { observeCapacity } from "../scheduler/reserved-capacity.ts";
 import { exclusiveWritersOn, wasMovedByRetirement } from "../scheduler/silent-nodes.ts";
+import { failoverHint } from "../standby/advice.ts";
 import { chooseTarget, ownersText, standbySets } from "../standby/sets.ts";
 import { nodeLevel, VOLUMES_LEVEL } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
@@ -203,7 +204,12 @@ function groupProblem(
   { volumes, slots }: Group,
 ): string | undefined {
   if (volumes.length > 0 && node.status.state !== "ready") {
-    return `${nameOf(node)} is ${node.status.state}. Bring it back, or give up its data with docker node rm`;
+    const copies = volumes.map((name) => view.volume(volumeId({ nodeId: node.id, name })));
+    const [hint = "Bring it back, or give up its data with docker node rm"] = slots.flatMap(
+      ({ service, slot }) =>
+        failoverHint(view, copies, { serviceName: service.spec.Name, slot }) ?? [],
+    );
+    return `${nameOf(node)} is ${node.status.state}. ${hint}`;
   }
   const device = volumes.find(
     (name) => view.volume(volumeId({ nodeId: node.id, name }))?.hasDevice,

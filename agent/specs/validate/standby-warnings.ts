@@ -27,8 +27,17 @@ export function standbyWarnings(view: ClusterView, spec: ServiceSpec): string[] 
     ({ nodeId = "" }) => view.node(nodeId) ?? [],
   );
   const warnings = [termsOf(policy)];
-  if (before && pinned.length > 0 && !standbyPolicyOf(before.spec.Labels))
-    warnings.push("each running task restarts once, while its volumes move into its node's pool");
+  const isOutsidePool = ({ id }: NodeObject) => {
+    const own = view
+      .volumesByNode(id)
+      .filter(({ users }) => users.some((it) => it.serviceName === spec.Name && !it.hasLeft));
+    const [group, ...others] = new Set(own.map(({ poolGroup }) => poolGroup));
+    return group === undefined || others.length > 0;
+  };
+  if (before && !standbyPolicyOf(before.spec.Labels) && pinned.some(isOutsidePool))
+    warnings.push(
+      "after the update, each running task restarts once, with those that share its volumes, while these move into its node's pool",
+    );
   const create = (node: string) => `"shoal pool create --node ${node} --size SIZE"`;
   const poolCount = suitable.filter(({ hasPool }) => hasPool).length;
   const bare = pinned.find(({ hasPool }) => !hasPool);

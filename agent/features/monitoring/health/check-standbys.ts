@@ -65,6 +65,7 @@ export function checkStandbys(context: CheckContext): void {
   }
   for (const { id, subject, atMs, message, old } of failovers) {
     if (nowMs - atMs >= DAY_MS) continue;
+    const commands = old.map((it) => `"shoal volume rm ${it.name} --node ${it.hostname} --force"`);
     addFinding(context, {
       id: `failover/${id}`,
       kind: "failover",
@@ -72,7 +73,7 @@ export function checkStandbys(context: CheckContext): void {
       subject,
       title: `${subject.name} has failed over, and may have lost its latest writes`,
       reason: message.replace(/\.$/, ""),
-      remedy: `Take what you need from the old copy ("shoal help standby"), and then delete it with "shoal volume rm ${old.name} --node ${old.hostname} --force"`,
+      remedy: `Take what you need from the old copy ("shoal help standby"), and then delete it with ${commands.join(" and ")}`,
       sinceMs: atMs,
     });
   }

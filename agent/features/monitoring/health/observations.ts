@@ -124,7 +124,7 @@ export type FailoverObservation = {
   subject: AlertSubject;
   atMs: number;
   message: string;
-  old: { name: string; hostname: string };
+  old: { name: string; hostname: string }[];
 };
 
 /** A stored image without a copy, and the names of the services that use it. */

@@ -58,12 +58,18 @@ export function observeStandbys(
       ];
     });
   });
-  const failovers = moves.flatMap(({ id, state, details, message, updatedAtMs: atMs }) => {
+  const failovers = moves.flatMap(({ id, state, details, message, updatedAtMs: atMs }, index) => {
     if (state !== "done" || !details.isAutomatic || !details.standby?.failover) return [];
+    // After a later move from that node, its copy is no longer the one that this failover has left.
+    const movedAgain = moves
+      .slice(0, index)
+      .filter((it) => it.state === "done" && it.details.sourceId === details.sourceId)
+      .flatMap((it) => it.details.volumes);
     const old = volumes.filter(
       ({ nodeId, name, stale }) =>
         nodeId === details.sourceId &&
         details.volumes.includes(name) &&
+        !movedAgain.includes(name) &&
         stale?.reason === "replaced",
     );
     const byService = new Map<string, FailoverObservation>();
@@ -72,7 +78,7 @@ export function observeStandbys(
         const service = view.serviceByName(serviceName);
         if (!service) continue;
         const subject = subjectOf(service);
-        byService.set(service.id, { id: `${service.id}/${id}`, subject, atMs, message, old: copy });
+        byService.set(service.id, { id: `${service.id}/${id}`, subject, atMs, message, old });
       }
     }
     return [...byService.values()];

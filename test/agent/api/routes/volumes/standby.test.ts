@@ -131,8 +131,12 @@ describe("plans", () => {
     expect(warningsOf({ "shoal.standby.lease": "none" })[0]).toContain("hold no lease");
   });
 
-  test("announce the restart only when the label is added", () => {
+  test("announce the restart only when the label is added to volumes outside the pool", () => {
     lab.ports.put("service", { ...db, spec: { ...db.spec, Labels: { "shoal.stateful": "true" } } });
+    expect(warningsOf()).toHaveLength(1);
+    const { poolGroup: _, ...unpooled } =
+      lab.ports.rows.volume(volumeId({ nodeId: H2, name: "data" })) ?? expect.unreachable();
+    lab.ports.put("volume", unpooled);
     expect(warningsOf()[1]).toContain("restarts once");
   });
 
@@ -176,6 +180,12 @@ describe("plans", () => {
     expect(planRetirement(lab.ports.rows, node, clockMs).problems).toEqual([
       expect.stringContaining("h3 may have the last copy of volume data"),
     ]);
+  });
+
+  test("the retirement of a node that is down points to the failover", () => {
+    putNode(H2, DOWN);
+    const node = lab.ports.rows.node(H2) ?? expect.unreachable();
+    expect(planRetirement(lab.ports.rows, node, clockMs).problems.join()).toMatch(HINT);
   });
 });
 
@@ -289,6 +299,17 @@ describe("alerts", () => {
     putMove(1, { standby, isAutomatic: true }, done);
     putVolume(H2);
     expect(await texts()).toEqual([]);
+  });
+
+  test("only the last failover from a node is reported, with each of its old volumes", async () => {
+    const details = { standby: { id: "s", failover: {} }, volumes: ["data", "files"] };
+    for (const name of details.volumes)
+      putVolume(H2, { name, id: volumeId({ nodeId: H2, name }), stale: { reason: "replaced" } });
+    for (const id of [1, 2]) putMove(id, { ...details, isAutomatic: true }, { state: "done" });
+    const { alerts } = await newPoller()();
+    expect(alerts.filter(({ kind }) => kind === "failover").map(remedyOf)).toEqual([
+      expect.stringMatching(/rm data --node h2.*rm files --node h2/),
+    ]);
   });
 });
 
