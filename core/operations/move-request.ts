@@ -208,7 +208,7 @@ type Copying = { source: NodeObject; target: NodeObject; name: string };
  */
 export function obstacleProblem(
   view: ClusterView,
-  { target, name, displaced = [] }: Copying & { displaced?: readonly VolumeUser[] },
+  { target, name, displaced = [] }: Omit<Copying, "source"> & { displaced?: readonly VolumeUser[] },
 ): string | undefined {
   const copy = { nodeId: target.id, name };
   const existing = view.volume(volumeId(copy));

@@ -163,16 +163,20 @@ export function targetProblem(
   // The node may have been removed. A one-off command ends with its node.
   const source = view.node(sourceId) ?? { ...target, id: sourceId };
   const users = set.users.filter(({ service }) => !service.oneOff);
-  const obstacleOf = ({ name, users: former }: Volume) => {
-    const displaced = isSourceLost(view, set) ? former.filter((it) => !it.isAccepted) : [];
-    return obstacleProblem(view, { source, target, name, displaced });
-  };
   return (
-    set.records.map(obstacleOf).find(Boolean) ??
-    siblingProblem(view, set, target) ??
+    nameProblem(view, set, target) ??
     leavingProblem(view, { users, source, target }) ??
     (isForced ? undefined : placementProblem(view, { users, source, target, nowMs }))
   );
+}
+
+/** Returns why one of the set's volumes cannot have its name on `target`. Waiting does not change that. */
+export function nameProblem(view: ClusterView, set: StandbySet, target: NodeObject) {
+  const obstacleOf = ({ name, users: former }: Volume) => {
+    const displaced = isSourceLost(view, set) ? former.filter((it) => !it.isAccepted) : [];
+    return obstacleProblem(view, { target, name, displaced });
+  };
+  return set.records.map(obstacleOf).find(Boolean) ?? siblingProblem(view, set, target);
 }
 
 /** The number of nodes that are examined for one assignment, because each check reads all tasks. */

@@ -1,5 +1,7 @@
 /** The decisions about a set whose source is n1 and whose standby is on n2. */
 import { beforeEach, expect, test } from "bun:test";
+import { type DutyDeps, startDuties } from "../../../agent/features/volumes/standby/duties.ts";
+import type { ControllerContext } from "../../../agent/manager/controller.ts";
 import { planLeases, sharingServiceIds } from "../../../core/leases/decide.ts";
 import type { NodeState } from "../../../core/objects/node.ts";
 import type { Volume } from "../../../core/objects/volume.ts";
@@ -18,6 +20,7 @@ import {
   START_MS,
   type TestCluster,
 } from "../../fixtures/cluster.ts";
+import { seededRandom } from "../../fixtures/random.ts";
 
 const data = { id: "history", epoch: 1 };
 const USER = { serviceName: "db", slot: 1 };
@@ -168,4 +171,27 @@ test("other data in one volume ends the assignment of the whole set", () => {
   const standby = { id: "s", nodeId: "n2", data };
   addCopy("n1", { id: "n1.log", name: "log", users: [USER], data: { ...data, epoch: 2 }, standby });
   expect(endAssignments(cluster.view, standbySets(cluster.view)).actions).toHaveLength(2);
+});
+
+test("a standby leaves at once the node to which another replica has moved", async () => {
+  const service = cluster.view.service("db") ?? expect.unreachable();
+  const spec = { ...service.spec, Mode: { Replicated: { Replicas: 2 } } };
+  apply({ type: "update", table: "service", id: "db", set: { spec } });
+  change({ marker: { copy: "copy", generation: 1, epoch: 1 } });
+  addCopy("n2", { users: [{ ...USER, slot: 2 }] });
+  const pending = () => new Promise<never>(() => {});
+  const deps: DutyDeps = {
+    manager: {
+      readLocal: (read) => read(cluster.view),
+      propose: async (actions) => apply(...actions) as never,
+    },
+    nodes: { pull: pending },
+    standby: { call: pending, transfer: pending },
+    random: seededRandom(1),
+    nowMs: () => START_MS,
+    monotonicMs: () => 0,
+  };
+  const context = { signal: new AbortController().signal, wake() {}, onChanges() {} };
+  await startDuties(deps, context as unknown as ControllerContext).pass();
+  expect(theSet().standby?.nodeId).toBe("n3");
 });

@@ -30,6 +30,7 @@ import {
   chooseTarget,
   groupOf,
   isSourceLost,
+  nameProblem,
   operationsOn,
   ownersText,
   sourceName,
@@ -251,7 +252,8 @@ function nextAssignment(view: ClusterView, duty: Duty, isTaken: boolean): Standb
     const isEmpty = !memory.copy && (memory.isKnown ?? memory.isTargetFailing);
     const graceMs = isEmpty ? RECHECK_MS : REASSIGN_AFTER_MS;
     const isOver = monotonicMs() - (memory.unusableSinceMs ?? Infinity) >= graceMs;
-    if (!isOver && target.spec.Availability !== "drain") return undefined;
+    const isLasting = target.spec.Availability === "drain" || nameProblem(view, set, target);
+    if (!isOver && !isLasting) return undefined;
   }
   const chosen = chooseTarget(view, set, nowMs(), target?.id);
   if (typeof chosen !== "string") return { id: newId(random), nodeId: chosen.id };
