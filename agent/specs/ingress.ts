@@ -39,6 +39,8 @@ export type ProxyInfo = {
    */
   State: "serving" | "starting" | "failed" | "unavailable";
   Problem?: string;
+  /** True if the node is out of reach, so that its proxy may be serving with former rules. */
+  MayBeStale?: true;
   HAProxyVersion?: string;
   OldWorkers?: number;
 };

@@ -1,6 +1,8 @@
 /** Prints the URLs of a stack after `shoal deploy`, once their certificates have been issued. */
 import { ClusterError } from "../../../../core/errors.ts";
+import { listText } from "../../../../core/text.ts";
 import { waitUntil } from "../../../../net/wait.ts";
+import type { PlanResponse } from "../../../api/routes/deploy/stack-responses.ts";
 import type { ApiClient } from "../../api-client.ts";
 import type { Progress } from "../../progress.ts";
 import { readIngress } from "../../ingress-api.ts";
@@ -11,11 +13,15 @@ import type { IngressStatus, RouteInfo } from "../../../specs/ingress.ts";
 const CERTIFICATE_WAIT = { periodMs: 500, timeoutMs: 60_000 };
 const URLS_MAX = 20;
 
-/** Never throws for a problem of the cluster, because the deployment has already succeeded. */
+/**
+ * The deployment has already succeeded, so other problems of the cluster are only warnings.
+ * @throws {ClusterError} if `changes` protect a route that a proxy may still be serving without that protection.
+ */
 export async function reportRoutes(
   api: ApiClient,
   stack: string,
   progress: Progress,
+  changes: PlanResponse["Changes"] = [],
 ): Promise<RouteInfo[]> {
   let status: IngressStatus;
   try {
@@ -39,7 +45,29 @@ export async function reportRoutes(
   for (const { URL, Service } of active.slice(0, URLS_MAX)) progress.log(`  ${URL} -> ${Service}`);
   if (active.length > URLS_MAX) progress.log(`  and ${active.length - URLS_MAX} more routes`);
   for (const problem of problemsOf(status).slice(0, URLS_MAX)) progress.log(`warning: ${problem}`);
+  const unenforced = unenforcedProblem(status, changes);
+  if (unenforced !== undefined) throw new ClusterError("failed-precondition", unenforced);
   return Routes;
+}
+
+export function unenforcedProblem(
+  { Routes, Proxies }: Pick<IngressStatus, "Routes" | "Proxies">,
+  changes: PlanResponse["Changes"],
+): string | undefined {
+  const nodes = Proxies.flatMap(({ MayBeStale, Hostname }) => (MayBeStale ? Hostname : []));
+  const isChanged = (service: string) =>
+    changes.some(
+      ({ Kind, Name, Action, Fields = [] }) =>
+        Kind === "service" &&
+        Name === service &&
+        (Action === "create" || Fields.some(({ Path }) => Path.includes("shoal.ingress."))),
+    );
+  const route = Routes.find(
+    ({ Rules = [], Service }) =>
+      Rules.some((it) => it === "allow" || it === "basic-auth") && isChanged(Service),
+  );
+  if (!route || nodes.length === 0) return undefined;
+  return `The stack is deployed, but ${listText(nodes, 5)} may still serve ${route.URL} without its new protection: start the agent there, or take that host out of DNS and the load balancer`;
 }
 
 function waitForCertificates(

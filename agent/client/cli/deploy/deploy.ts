@@ -116,7 +116,7 @@ export async function deployProject(
       ? `The canary of revision ${revision} is healthy. Finish with "shoal stack promote ${name}" or "shoal stack rollback ${name}".`
       : `Deployed ${name}: revision ${revision} is healthy.`,
   );
-  const routes = await reportRoutes(api, name, progress);
+  const routes = await reportRoutes(api, name, progress, plan.Changes);
   if (routes.length > 0) result["Routes"] = routes;
 }
 

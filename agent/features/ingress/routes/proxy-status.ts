@@ -1,7 +1,7 @@
 /** Describes each node's proxy, from its task and from the node's own report. No I/O. */
 import { proxyServiceOf } from "../../../../core/ingress/proxy-service.ts";
 import { PROXY_SERVICE_NAME } from "../../../../core/objects/ingress.ts";
-import type { NodeObject } from "../../../../core/objects/node.ts";
+import { hasLeft, type NodeObject } from "../../../../core/objects/node.ts";
 import type { Service } from "../../../../core/objects/service.ts";
 import { isTaskDead, type Task } from "../../../../core/objects/task.ts";
 import { matchesConstraints } from "../../../../core/placement/constraint.ts";
@@ -44,6 +44,7 @@ export function proxyInfos(view: ClusterView, reports: readonly ProxyReport[]): 
         ...(reason === undefined
           ? verdictOf(view, service, tasks, report)
           : ({ State: "unavailable", Problem: reason } as const)),
+        ...(node.status.state !== "ready" && !hasLeft(node) && { MayBeStale: true as const }),
         ...(report?.haproxyVersion && {
           HAProxyVersion: report.haproxyVersion,
           OldWorkers: report.oldWorkers,

@@ -1,0 +1,28 @@
+import { expect, test } from "bun:test";
+import type { PlanResponse } from "../../../../agent/api/routes/deploy/stack-responses.ts";
+import { unenforcedProblem } from "../../../../agent/client/cli/deploy/deploy-routes.ts";
+import type { ProxyInfo, RouteInfo } from "../../../../agent/specs/ingress.ts";
+
+const ROUTE = {
+  URL: "https://shop.test/admin",
+  Service: "shop_web",
+  Rules: ["basic-auth"],
+} as RouteInfo;
+const DRAINED: ProxyInfo = { NodeID: "n3", Hostname: "h3", State: "unavailable" };
+const AWAY: ProxyInfo = { ...DRAINED, MayBeStale: true };
+const changeOf = (Path: string): PlanResponse["Changes"] => [
+  { Kind: "service", Name: "shop_web", Action: "update", Fields: [{ Path }] },
+];
+const PROTECTS = changeOf("Labels.shoal.ingress.admin.basic-auth");
+
+test("a deployment fails if a node that is out of reach may lack its new protection", () => {
+  const problem = (route: RouteInfo, proxy: ProxyInfo, changes: PlanResponse["Changes"]) =>
+    unenforcedProblem({ Routes: [route], Proxies: [proxy] }, changes);
+  expect(problem(ROUTE, AWAY, PROTECTS)).toContain("h3 may still serve https://shop.test/admin");
+  expect(
+    problem(ROUTE, AWAY, [{ Kind: "service", Name: "shop_web", Action: "create" }]),
+  ).toBeString();
+  expect(problem(ROUTE, DRAINED, PROTECTS)).toBeUndefined();
+  expect(problem({ ...ROUTE, Rules: ["headers"] }, AWAY, PROTECTS)).toBeUndefined();
+  expect(problem(ROUTE, AWAY, changeOf("TaskTemplate.ContainerSpec.Image"))).toBeUndefined();
+});
