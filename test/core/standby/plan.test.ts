@@ -173,12 +173,7 @@ test("other data in one volume ends the assignment of the whole set", () => {
   expect(endAssignments(cluster.view, standbySets(cluster.view)).actions).toHaveLength(2);
 });
 
-test("a standby leaves at once the node to which another replica has moved", async () => {
-  const service = cluster.view.service("db") ?? expect.unreachable();
-  const spec = { ...service.spec, Mode: { Replicated: { Replicas: 2 } } };
-  apply({ type: "update", table: "service", id: "db", set: { spec } });
-  change({ marker: { copy: "copy", generation: 1, epoch: 1 } });
-  addCopy("n2", { users: [{ ...USER, slot: 2 }] });
+function dutiesWith(overrides: Partial<DutyDeps>) {
   const pending = () => new Promise<never>(() => {});
   const deps: DutyDeps = {
     manager: {
@@ -190,8 +185,41 @@ test("a standby leaves at once the node to which another replica has moved", asy
     random: seededRandom(1),
     nowMs: () => START_MS,
     monotonicMs: () => 0,
+    ...overrides,
   };
   const context = { signal: new AbortController().signal, wake() {}, onChanges() {} };
-  await startDuties(deps, context as unknown as ControllerContext).pass();
+  return startDuties(deps, context as unknown as ControllerContext);
+}
+
+test("a standby leaves at once the node to which another replica has moved", async () => {
+  const service = cluster.view.service("db") ?? expect.unreachable();
+  const spec = { ...service.spec, Mode: { Replicated: { Replicas: 2 } } };
+  apply({ type: "update", table: "service", id: "db", set: { spec } });
+  change({ marker: { copy: "copy", generation: 1, epoch: 1 } });
+  addCopy("n2", { users: [{ ...USER, slot: 2 }] });
+  await dutiesWith({}).pass();
   expect(theSet().standby?.nodeId).toBe("n3");
+});
+
+test("an image that vanishes from the standby's node is noticed, without the registry", async () => {
+  change({ marker: { copy: "copy", generation: 1, epoch: 1 } });
+  const policies: unknown[] = [];
+  let clockMs = 0;
+  const answer = async () => ({ copies: [], labels: {} }) as never;
+  const duties = dutiesWith({
+    monotonicMs: () => clockMs,
+    standby: { call: answer, transfer: answer },
+    nodes: {
+      pull: async (_nodeId, { EngineOptions }) => {
+        if (policies.push(EngineOptions?.PullPolicy) > 1) throw new Error("No such image");
+      },
+    },
+  });
+  for (const state of ["current", "missing"]) {
+    await duties.pass();
+    await Bun.sleep(20);
+    expect(duties.statuses()).toMatchObject([{ state }]);
+    clockMs += 60_000;
+  }
+  expect(policies).toEqual([undefined, "missing"]);
 });

@@ -85,6 +85,7 @@ type Memory = SetFacts & {
   isTargetFailing?: boolean;
   lostSinceMs?: number | undefined;
   pulledImages?: string;
+  pulledAtMs?: number;
   /** The state of the nodes with pools at the last check. */
   nodes?: string;
   isAsking?: boolean;
@@ -299,12 +300,18 @@ async function passOnce(duty: Duty, passing: Passing, index: number): Promise<vo
 }
 
 /** Spares a failover the wait for its images. A failure is repeated after the next pass. */
-function pullImages({ set, memory, nodes, signal }: Duty, nodeId: NodeId): void {
+function pullImages({ set, memory, nodes, signal, monotonicMs }: Duty, nodeId: NodeId): void {
   const specs = set.users.map(({ service }) => service.spec.TaskTemplate.ContainerSpec);
   const images = specs.map(({ Image }) => Image).join();
-  if (memory.pulledImages === images) return;
-  memory.pulledImages = images;
-  Promise.all(specs.map((spec) => nodes.pull(nodeId, spec, signal))).then(
+  const isPulled = memory.pulledImages === images;
+  if (isPulled && monotonicMs() - (memory.pulledAtMs ?? 0) < RECHECK_MS) return;
+  Object.assign(memory, { pulledImages: images, pulledAtMs: monotonicMs() });
+  // No container uses the images there, so a prune removes them. Only then is the registry asked again.
+  const pull = (spec: (typeof specs)[number]) =>
+    isPulled && spec.EngineOptions?.PullPolicy !== "never"
+      ? nodes.pull(nodeId, { ...spec, EngineOptions: { PullPolicy: "missing" } }, signal)
+      : nodes.pull(nodeId, spec, signal);
+  Promise.all(specs.map(pull)).then(
     () => (memory.imageProblem = undefined),
     (error: unknown) => Object.assign(memory, { pulledImages: "", imageProblem: reasonOf(error) }),
   );
