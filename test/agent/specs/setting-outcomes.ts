@@ -207,8 +207,8 @@ export const SERVICE_OUTCOMES: Record<string, Outcome> = {
       Constraints: read("core/placement/filters.ts"),
       "Preferences.Spread.SpreadDescriptor": read("core/scheduler/schedule.ts"),
       MaxReplicas: read("core/placement/filters.ts"),
-      "Platforms.Architecture": read("core/placement/filters.ts"),
-      "Platforms.OS": read("core/placement/filters.ts"),
+      "Platforms.Architecture": read("core/placement/constraint.ts"),
+      "Platforms.OS": read("core/placement/constraint.ts"),
     }),
     // Any difference in the task spec replaces the tasks, so no code has to name this field.
     ForceUpdate: read("core/objects/task.ts"),
