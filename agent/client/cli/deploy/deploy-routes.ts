@@ -1,5 +1,6 @@
 /** Prints the URLs of a stack after `shoal deploy`, once their certificates have been issued. */
 import { ClusterError } from "../../../../core/errors.ts";
+import { isRouteLabel } from "../../../../core/ingress/labels.ts";
 import { listText } from "../../../../core/text.ts";
 import { waitUntil } from "../../../../net/wait.ts";
 import type { PlanResponse } from "../../../api/routes/deploy/stack-responses.ts";
@@ -60,7 +61,8 @@ export function unenforcedProblem(
       ({ Kind, Name, Action, Fields = [] }) =>
         Kind === "service" &&
         Name === service &&
-        (Action === "create" || Fields.some(({ Path }) => Path.includes("shoal.ingress."))),
+        (Action === "create" ||
+          Fields.some(({ Path }) => isRouteLabel(Path.replace(/^Labels\./, "")))),
     );
   const route = Routes.find(
     ({ Rules = [], Service }) =>
