@@ -207,8 +207,15 @@ describeLab("standby copies", options, (made) => {
       const saved = (await servingRows(3)).at(-1);
       await copied(2, saved);
       const container = await lab.host(3).engine("ps", "-q");
-      await sh(2, `cat /dev/zero > ${POOL}/filler || true; sync -f ${POOL}`);
-      await volumeLine("data", 3, /pool is full/);
+      await waitFor(
+        "the full pool to be reported",
+        async () => {
+          // btrfs frees empty metadata chunks later, which makes room for a pass again.
+          await sh(2, `cat /dev/zero >> ${POOL}/filler || true; sync -f ${POOL}`);
+          return /pool is full/.test(await sh(1, "shoal volume ls data --node h3 2>&1"));
+        },
+        POLL,
+      );
       await copied(2, saved);
       await sh(2, `rm ${POOL}/filler; sync -f ${POOL}`);
       await copied(2, (await servingRows(3)).at(-1));
