@@ -93,8 +93,10 @@ export function createLeaseKeeper(deps: KeeperDeps): LeaseKeeper {
       const id = lease?.id ?? known?.id;
       if (id === undefined || waived.has(taskId)) continue;
       if (known) {
-        if (known.id !== id || known.containerId !== containerId)
-          put({ ...known, id, containerId });
+        if (known.id === id && known.containerId === containerId) continue;
+        // The leader waits only for the new lease's length, and its first answer may be lost.
+        const limitMs = lease && known.id !== id ? host.nowMs() + lease.ms : Infinity;
+        put({ ...known, id, containerId, untilMs: Math.min(known.untilMs, limitMs) });
         continue;
       }
       // A container that ran before it had a lease gets one length in which to obtain it.

@@ -61,6 +61,16 @@ test("without an answer the lease runs out, and a new agent does not prolong it"
   expect(world.asked).not.toContain("standby");
 });
 
+test("a new lease does not inherit a longer deadline, even if its first answer is lost", async () => {
+  const { world, startAgent, untilMs } = aNode();
+  const keeper = startAgent();
+  await keeper.renew();
+  Object.assign(world, { verdict: undefined, isRunning: true, nowMs: START_MS + 1_000 });
+  keeper.sync(new Map([["t", { containerId: "c", lease: { id: 2, stamp: 2, ms: 20_000 } }]]));
+  await keeper.renew();
+  expect(untilMs()).toBe(START_MS + 21_000);
+});
+
 test("a standby is asked in the leader's absence, but not after its refusal, even by a new agent", async () => {
   const { world, startAgent, untilMs } = aNode({ ...LEASE, hasStandby: true });
   world.verdict = undefined;

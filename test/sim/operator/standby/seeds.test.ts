@@ -6,7 +6,7 @@ import { simulateStandby } from "./simulate.ts";
 const seeds = (count: number) => Array.from({ length: count }, (_, index) => index + 1);
 const TIMEOUT_MS = 600_000;
 /** Each of these has found a fault. */
-const FOUND = [48, 1043, 1088, 1148, 1196, 3238, 7084];
+const FOUND = [48, 1043, 1088, 1148, 1196, 3238, 7084, 23443];
 
 test.each(seeds(10))(
   "seed %d runs no task twice, and loses only what it may",
