@@ -450,6 +450,14 @@ export const MUTATIONS: readonly Mutation[] = [
     replace: "false",
   },
   {
+    name: "data: a service takes a volume before the deployment has updated its writer",
+    simulator: "cluster",
+    profile: "operator",
+    file: "core/scheduler/takeover.ts",
+    find: "if (!other || volume === undefined) continue;",
+    replace: "if (other || !other) continue;",
+  },
+  {
     name: "data: a rollback starts a service beside its new name",
     simulator: "cluster",
     profile: "operator",

@@ -253,7 +253,7 @@ function olderCopy(view: UserView, volumes: readonly Volume[], own: Volume, user
 function ofScheduler(view: Pick<ClusterView, "tasksByService" | "services">): Undecided[] {
   return view
     .services()
-    .filter(({ spec, isHeld }) => isHeld ?? isStateful(spec))
+    .filter(({ spec, isHeld, takeovers }) => isHeld ?? takeovers ?? isStateful(spec))
     .flatMap((service) => {
       const waits = view.tasksByService(service.id).flatMap((task) => {
         const { remedy: fix, err = "" } = task.status;

@@ -1,4 +1,4 @@
-import type { NetworkId, NodeId, RaftIndex, UnixMs } from "../ids.ts";
+import type { NetworkId, NodeId, RaftIndex, ServiceId, UnixMs } from "../ids.ts";
 import type { Labels, Nanoseconds, ObjectMeta } from "./object-meta.ts";
 import type { TaskSpec } from "./task.ts";
 import type { BackupTimer } from "./backup.ts";
@@ -126,6 +126,16 @@ export type Service = ObjectMeta & {
   isHeld?: true;
   /** Set for the job of a one-off command, which lasts only while its client renews it. */
   oneOff?: OneOff;
+  /** The services that wrote to a volume when `docker stack deploy` gave it to this one (scheduler/takeover.ts). */
+  takeovers?: Takeover[];
+};
+
+export type Takeover = {
+  serviceId: ServiceId;
+  /** The wait ends once that service has another. */
+  specVersion: RaftIndex;
+  volumes: string[];
+  atMs: UnixMs;
 };
 
 export type OneOff = {

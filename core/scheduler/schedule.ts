@@ -90,9 +90,8 @@ export const planSchedule: Planner = (input) => {
     const advice =
       recoveryWait(input.view, service, task.slot) ??
       silentNodeWait(input.view, task) ??
-      takeoverWait(input.view, task, input.nowMs);
+      takeoverWait(input.view, task);
     if (advice && "wait" in advice) {
-      if (advice.untilMs !== undefined) wakeAt(draft, advice.untilMs);
       markUnschedulable(draft, task, advice.wait);
       continue;
     }

@@ -1,21 +1,24 @@
 /**
- * Holds back a stack's new service that may be taking over another's volume. `docker stack deploy` sends one request
- * for each service, in random order, so the service that gives the volume up may not have been updated yet.
+ * Holds back a service that may be taking over the volume of another in its stack. `docker stack deploy` sends one
+ * request for each service, in random order, so the service that gives the volume up may not have been updated yet.
  */
-import type { UnixMs } from "../ids.ts";
+import type { RaftIndex, UnixMs } from "../ids.ts";
 import { remoteVolumeMounts } from "../objects/local-data.ts";
-import { activeSpecsOf, isJob, replicasOf, type ServiceSpec } from "../objects/service.ts";
+import {
+  activeSpecsOf,
+  isJob,
+  replicasOf,
+  type Service,
+  type ServiceSpec,
+  type Takeover,
+} from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
-import { isStateful } from "../objects/stateful.ts";
 import { hasStarted, type Task } from "../objects/task.ts";
 import { isLiveAndReachable } from "../placement/data-places.ts";
 import type { Advice } from "../placement/volume-obstacles.ts";
 import { hasDataIdentity } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
-import { nextTaskOf, programOf, volumesOf } from "../volumes/task-volumes.ts";
-
-/** Most services share a volume on purpose, and the request for the other one may have come first. */
-const REQUEST_WAIT_MS = 30_000;
+import { nextTaskOf, volumesOf } from "../volumes/task-volumes.ts";
 
 /** Names with templates are compared as those of the first slot. */
 export const writtenBy = (spec: ServiceSpec) => [
@@ -25,47 +28,84 @@ export const writtenBy = (spec: ServiceSpec) => [
   ...remoteVolumeMounts(spec.TaskTemplate).flatMap(({ name, storage }) => [name, storage]),
 ];
 
-/** Returns a decision that the task waits for, or a wait that ends by itself. */
-export function takeoverWait(
+function othersInStack(view: ClusterView, { Name, Labels }: ServiceSpec): Service[] {
+  const stack = Labels?.[STACK_LABEL];
+  if (stack === undefined) return [];
+  return view
+    .services()
+    .filter(({ spec }) => spec.Labels?.[STACK_LABEL] === stack && spec.Name !== Name);
+}
+
+/**
+ * Returns the field with which a service waits for the writers of the volumes that `spec` adds, unless their specs are
+ * newer than `listedVersion`: the deployment began at that version, so it has already sent those.
+ */
+export function withTakeovers(
   view: ClusterView,
-  task: Task,
-  nowMs: UnixMs,
-): Advice | { wait: string; untilMs?: UnixMs } | undefined {
+  spec: ServiceSpec,
+  { listedVersion, nowMs }: { listedVersion: RaftIndex; nowMs: UnixMs },
+): Pick<Service, "takeovers"> {
+  if (isJob(spec) || !hasDataIdentity(view)) return {};
+  const before = view.serviceByName(spec.Name);
+  const known = before ? writtenBy(before.spec) : [];
+  const added = writtenBy(spec).filter((it) => !known.includes(it));
+  const found = (added.length > 0 ? othersInStack(view, spec) : []).flatMap((other): Takeover[] => {
+    const { id: serviceId, specVersion } = other;
+    if (specVersion > listedVersion || isJob(other.spec) || replicasOf(other.spec) === 0) return [];
+    const written = activeSpecsOf(other).flatMap(writtenBy);
+    const volumes = added.filter((it) => written.includes(it));
+    return volumes.length > 0 ? [{ serviceId, specVersion, volumes, atMs: nowMs }] : [];
+  });
+  if (found.length === 0) return {};
+  const open = (before?.takeovers ?? []).filter(
+    (it) =>
+      view.service(it.serviceId)?.specVersion === it.specVersion &&
+      it.volumes.some((volume) => known.includes(volume)),
+  );
+  return { takeovers: [...open, ...found] };
+}
+
+/** Returns a decision that the task waits for, or a wait that ends by itself. */
+export function takeoverWait(view: ClusterView, task: Task): Advice | { wait: string } | undefined {
   const service = view.service(task.serviceId);
-  const stack = service?.spec.Labels?.[STACK_LABEL];
-  if (service?.lastConverged !== "none" || stack === undefined || isJob(service.spec))
-    return undefined;
-  const own = hasDataIdentity(view) ? writtenBy(service.spec) : [];
-  const { model } = view.stackByName(stack)?.revisions.at(-1) ?? {};
-  const isAtomic = model?.services.some(({ Name }) => Name === service.spec.Name);
-  const untilMs = service.createdAtMs + REQUEST_WAIT_MS;
-  for (const other of own.length > 0 ? view.services() : []) {
-    const { spec } = other;
-    if (spec.Labels?.[STACK_LABEL] !== stack || other.id === service.id || isJob(spec)) continue;
-    const name = activeSpecsOf(other)
-      .flatMap(writtenBy)
-      .find((it) => own.includes(it));
-    // The former writers of a local volume are awaited on its node.
-    const isLeaving = (it: Task) =>
-      remoteVolumeMounts(it.spec).some(({ storage }) => own.includes(storage)) &&
-      hasStarted(it) &&
-      isLiveAndReachable(view, it);
-    if (name === undefined && view.tasksByService(other.id).some(isLeaving))
-      return { wait: `its network volume is still in use by a task of service ${spec.Name}` };
-    const isConfirmed =
-      isAtomic || other.lastConverged === "none" || other.specVersion > service.specVersion;
-    if (name === undefined || isConfirmed || replicasOf(spec) === 0) continue;
-    const isTwin = programOf(spec.TaskTemplate) === programOf(task.spec);
-    if (isTwin && (isStateful(spec) || isStateful(service.spec)))
-      return {
-        text: `service ${spec.Name} runs the same image and command on volume ${name}`,
-        fix: `if it has been renamed, remove it (docker service rm ${spec.Name}), or let both write there (docker service update ${spec.Name})`,
-      };
-    if (nowMs < untilMs)
-      return {
-        wait: `waiting up to ${REQUEST_WAIT_MS / 1000} s for the deployment to update ${spec.Name}, which writes to volume ${name}`,
-        untilMs,
-      };
+  if (!service || (service.lastConverged === undefined && !service.takeovers)) return undefined;
+  if (isJob(service.spec) || !hasDataIdentity(view)) return undefined;
+  const own = writtenBy({ ...service.spec, TaskTemplate: task.spec });
+  const others = own.length > 0 ? othersInStack(view, service.spec) : [];
+  const revision = view.stackByName(service.spec.Labels?.[STACK_LABEL] ?? "")?.revisions.at(-1);
+  const isDeployed = ({ spec }: Service) =>
+    revision?.model.services.some(({ Name }) => Name === spec.Name);
+  for (const { serviceId, specVersion, volumes, atMs } of service.takeovers ?? []) {
+    const other = others.find((it) => it.id === serviceId && it.specVersion === specVersion);
+    const volume = volumes.find((it) => own.includes(it));
+    if (!other || volume === undefined) continue;
+    // shoal's own deployments leave an unchanged service alone.
+    if (revision && revision.atMs > atMs && isDeployed(service) && isDeployed(other)) continue;
+    const { Name } = other.spec;
+    return {
+      text: `service ${Name} also writes to volume ${volume}, and the deployment has not updated it`,
+      fix: `complete the deployment, remove that service if it has been renamed (docker service rm ${Name}), or let both write there (docker service update ${Name})`,
+    };
   }
-  return undefined;
+  // The former writers of a local volume are awaited on its node.
+  const leaving = others.find(
+    (other) =>
+      !isJob(other.spec) &&
+      view
+        .tasksByService(other.id)
+        .some(
+          (it) =>
+            hasStarted(it) &&
+            isLiveAndReachable(view, it) &&
+            remoteVolumeMounts(it.spec).some(
+              ({ storage }) =>
+                own.includes(storage) && !activeSpecsOf(other).flatMap(writtenBy).includes(storage),
+            ),
+        ),
+  );
+  return (
+    leaving && {
+      wait: `its network volume is still in use by a task of service ${leaving.spec.Name}`,
+    }
+  );
 }

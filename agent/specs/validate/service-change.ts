@@ -26,10 +26,11 @@ export function createServiceAction(
   id: ServiceId,
   spec: ServiceSpec,
   nowMs: UnixMs,
+  waits: Pick<Service, "takeovers"> = {},
 ): StoreAction {
   const job = isJob(spec) ? { jobStatus: { iteration: 0, lastExecutionAtMs: nowMs } } : {};
   const first = tracksConvergence(view, spec) ? { lastConverged: "none" as const } : {};
-  return { type: "create", table: "service", object: { id, spec, ...job, ...first } };
+  return { type: "create", table: "service", object: { id, spec, ...job, ...first, ...waits } };
 }
 
 export function rejectImmutableChanges(current: ServiceSpec, next: ServiceSpec): void {

@@ -7,6 +7,8 @@ import { createEntryBuilder } from "../../../agent/features/monitoring/event-log
 import { completeSlot } from "../../../agent/features/volumes/backups/restore-result.ts";
 import { mountingPaths } from "../../../agent/specs/stacks/image-volumes.ts";
 import { splitVolumeWarnings } from "../../../agent/specs/stacks/split-volumes.ts";
+import { createServiceAction, updateAction } from "../../../agent/specs/validate/service-change.ts";
+import { withTakeovers } from "../../../core/scheduler/takeover.ts";
 import { volumeWarnings } from "../../../agent/specs/validate/volume-warnings.ts";
 import { planAcceptance } from "../../../core/inventory/choose-copy.ts";
 import { IDENTITY_LEVEL, VOLUMES_LEVEL } from "../../../core/store/levels.ts";
@@ -113,6 +115,11 @@ function aWorld({ isReporting = true } = {}) {
     service,
     newest,
     creation,
+    nowMs: () => nowMs,
+    wait: () => {
+      nowMs += 60_000;
+      settle();
+    },
     writersMax: () => writersMax,
     copyWritersMax: () => copyWritersMax,
     apply: after(apply),
@@ -468,62 +475,90 @@ describe("services", () => {
   });
 });
 
-describe("a service that docker stack deploy adds before it updates the others", () => {
-  const NFS = { DriverConfig: { Options: { type: "nfs", o: "addr=nas", device: ":/db" } } };
+describe("a service to which docker stack deploy gives another's volume", () => {
+  const NFS = (Source: string) => ({
+    DriverConfig: { Options: { type: "nfs", o: "addr=nas", device: `:/${Source}` } },
+  });
+  const STORAGE = [
+    ["local", () => ({})],
+    ["network", NFS],
+  ] as const;
 
-  /** Starts `db` on a volume, and returns the creation of `pg` on the same one. */
-  function aStack(labels: Record<string, string>, VolumeOptions = {}) {
+  /** Starts `db` on the volume `data`. `send` is a request of a deployment that began after that. */
+  function aStack(labels: Record<string, string>, options: (name: string) => object = () => ({})) {
     const world = aWorld();
-    const specOf = (name: string) => {
-      const spec = withVolume(name, "data", { labels: { ...labels, [STACK_LABEL]: "shop" } });
-      spec.TaskTemplate.ContainerSpec.Image = "postgres:17";
-      spec.TaskTemplate.ContainerSpec.Mounts = [
-        { Type: "volume", Source: "data", Target: "/data", VolumeOptions },
-      ];
+    const specOf = (name: string, volumes: string[], Image = "postgres:17") => {
+      const spec = withVolume(name, "", { labels: { ...labels, [STACK_LABEL]: "shop" } });
+      const Mounts = volumes.map((Source) => ({
+        Type: "volume" as const,
+        Source,
+        Target: "/data",
+        VolumeOptions: options(Source),
+      }));
+      Object.assign(spec.TaskTemplate.ContainerSpec, { Image, Mounts });
       return spec;
     };
-    world.create(specOf("db"));
-    const object = { id: "pg", spec: specOf("pg"), lastConverged: "none" as const };
-    const creation: StoreAction = { type: "create", table: "service", object };
-    return { world, creation };
+    world.create(specOf("db", ["data"]));
+    const deployment = () => {
+      const listedVersion = Math.max(...world.view.services().map((it) => it.specVersion));
+      return (...args: Parameters<typeof specOf>) => {
+        const spec = specOf(...args);
+        const nowMs = world.nowMs();
+        const waits = withTakeovers(world.view, spec, { listedVersion, nowMs });
+        const old = world.view.serviceByName(spec.Name);
+        if (!old)
+          return world.apply(createServiceAction(world.view, spec.Name, spec, nowMs, waits));
+        const action = updateAction(world.view, old, spec, { version: old.version, nowMs });
+        return world.apply({ ...action, set: { ...action.set, ...waits } });
+      };
+    };
+    const running = (name: string) =>
+      runningTasks(world.view, world.service(name).id).flatMap(({ spec }) =>
+        (spec.ContainerSpec.Mounts ?? []).map(({ Source }) => Source),
+      );
+    return { world, deployment, running };
   }
-  const unmount = (spec: ServiceSpec) => {
-    const ContainerSpec = { ...spec.TaskTemplate.ContainerSpec, Mounts: [] };
-    return { ...spec, TaskTemplate: { ...spec.TaskTemplate, ContainerSpec } };
-  };
-  const startOf = (world: ReturnType<typeof aWorld>) => {
-    expect(world.nodesOf("pg")).toHaveLength(1);
-    return world.newest("pg").status.atMs;
-  };
 
-  test.each([
-    ["local", {}],
-    ["network", NFS],
-  ])("takes over a %s volume only after its stateful twin has stopped", (_, options) => {
-    const { world, creation } = aStack(STATEFUL, options);
-    const former = world.newest("db").id;
-    world.apply(creation);
-    expect(world.nodesOf("pg")).toEqual([]);
-    expect(findUndecided(world.view, world.view.volumes())).toMatchObject([
-      { isWaiting: true, fix: expect.stringContaining("docker service rm db") },
-    ]);
-    world.update("db", unmount);
-    const { status } = world.view.task(former) ?? expect.unreachable();
-    expect(status.state).toBe("shutdown");
-    expect(startOf(world)).toBeGreaterThanOrEqual(status.atMs);
+  describe.each(STORAGE)("on %s storage", (_, options) => {
+    test.each([
+      ["another program", {}, "timescale:2"],
+      ["a stateful service", STATEFUL, "postgres:17"],
+    ])("%s waits however late the other request is", (_name, labels, image) => {
+      const { world, deployment, running } = aStack(labels, options);
+      const former = world.newest("db").id;
+      deployment()("pg", ["data"], image);
+      for (let minutes = 0; minutes < 20; minutes += 1) world.wait();
+      const send = deployment();
+      send("pg", ["data"], image);
+      expect(running("pg")).toEqual([]);
+      expect(findUndecided(world.view, world.view.volumes())).toMatchObject([
+        { isWaiting: true, fix: expect.stringContaining("docker service rm db") },
+      ]);
+      send("db", []);
+      const { status } = world.view.task(former) ?? expect.unreachable();
+      expect(status.state).toBe("shutdown");
+      expect(running("pg")).toEqual(["data"]);
+      expect(world.newest("pg").status.atMs).toBeGreaterThanOrEqual(status.atMs);
+    });
+
+    test("two services can swap their volumes", () => {
+      const { world, deployment, running } = aStack({}, options);
+      deployment()("pg", ["spare"]);
+      const send = deployment();
+      send("pg", ["data"]);
+      expect(running("pg")).not.toContain("data");
+      send("db", ["spare"]);
+      world.wait();
+      expect([running("pg"), running("db")]).toEqual([["data"], ["spare"]]);
+      expect(world.copyWritersMax()).toBeLessThanOrEqual(1);
+    });
   });
 
-  test("runs beside its stateful twin once that has been updated with the volume", () => {
-    const { world, creation } = aStack(STATEFUL);
-    world.apply(creation);
-    world.update("db", (spec) => spec);
+  test.each([["db pg"], ["pg db"]])("both run if both are sent with it, as %s", (order) => {
+    const { world, deployment } = aStack(STATEFUL);
+    const send = deployment();
+    for (const name of order.split(" ")) send(name, ["data"]);
     expect(world.nodesOf("pg")).toEqual(world.nodesOf("db"));
-  });
-
-  test("waits 30 s for the update of any other writer", () => {
-    const { world, creation } = aStack({});
-    world.apply(creation);
-    expect(startOf(world) - world.service("pg").createdAtMs).toBeWithin(30_000, 35_000);
   });
 });
 

@@ -8,6 +8,7 @@ import type { ServiceSpec } from "../../../core/objects/service.ts";
 import { defaultRollbackTarget, STACK_LABEL } from "../../../core/objects/stack.ts";
 import { DEPENDS_ON_LABEL } from "../../../core/objects/start-order.ts";
 import { updateAction } from "../../../agent/specs/validate/service-change.ts";
+import { withTakeovers } from "../../../core/scheduler/takeover.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import { VAULT } from "./leader.ts";
 import { chance, fail, pick, ROLE_LABEL, type Sim, STACK } from "./types.ts";
@@ -123,6 +124,22 @@ export function createApplication(sim: Sim, adapt = (spec: ServiceSpec) => spec)
       .services()
       .filter(({ spec }) => !keep.some(({ Name }) => Name === spec.Name))
       .map(({ id }): StoreAction => ({ type: "remove", table: "service", id }));
+  /** Like `docker stack deploy --prune`. Returns the function that sends the request for one service. */
+  const beginWithDocker = (kept: readonly ServiceSpec[]) => {
+    for (const action of removals(kept)) sim.propose([action]);
+    const listedVersion = Math.max(0, ...view.services().map((it) => it.specVersion));
+    return (spec: ServiceSpec) => {
+      const old = view.serviceByName(spec.Name);
+      const nowMs = sim.nowMs();
+      const waits = withTakeovers(view, spec, { listedVersion, nowMs });
+      if (!old) {
+        const object = { id: newId(random), spec, ...waits };
+        return sim.propose([{ type: "create", table: "service", object }]);
+      }
+      const action = updateAction(view, old, spec, { version: old.version, nowMs });
+      return sim.propose([{ ...action, set: { ...action.set, ...waits } }]);
+    };
+  };
   const stack = () => view.stackByName(STACK) ?? fail("the stack has no revisions");
 
   return {
@@ -137,17 +154,21 @@ export function createApplication(sim: Sim, adapt = (spec: ServiceSpec) => spec)
       const deployment = { files: [], model, data, images: new Map(), supervision, ...options };
       submit(deployment);
     },
-    /** Like `docker stack deploy --prune`, which sends one request for each service. */
     deployWithDocker(): void {
       const specs = services();
-      for (const action of removals(specs)) sim.propose([action]);
-      for (const spec of specs) {
-        const old = view.serviceByName(spec.Name);
-        const nowMs = sim.nowMs();
-        if (old) sim.propose([updateAction(view, old, spec, { version: old.version, nowMs })]);
-        else
-          sim.propose([{ type: "create", table: "service", object: { id: newId(random), spec } }]);
-      }
+      specs.forEach(beginWithDocker(specs));
+    },
+    /** Gives the database another name, and the former name to a service without volumes, whose request comes late. */
+    async handOver(gapMs: number): Promise<void> {
+      const former = service("former", file.name, [], 1);
+      file.name = file.name === "db" ? "postgres" : "db";
+      const specs = services();
+      const send = beginWithDocker([...specs, former]);
+      specs.forEach(send);
+      await Bun.sleep(gapMs);
+      const labels = Object.entries(former.Labels ?? {});
+      const Labels = Object.fromEntries(labels.filter(([it]) => !it.startsWith("shoal.")));
+      send({ ...former, Labels });
     },
     promote: () => sim.propose(planPromotion(view, stack(), sim.nowMs()).actions),
     rollBack: () =>

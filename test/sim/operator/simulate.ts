@@ -225,6 +225,8 @@ async function run(
     } = operator.commands;
     await operator.attempt("return-during-restore", () => returnDuringRestore(backUp, restore));
   }
+  if (seed % 5 === 3 && !isBasic && !traffic)
+    await operator.attempt("hand-over", () => app.handOver(random.next() * 120_000));
   await Bun.sleep(30_000);
   end();
   if (traffic) return;

@@ -69,6 +69,7 @@ import {
 import { droppedFieldWarnings, specWarnings } from "../../../specs/validate/spec-warnings.ts";
 import { isOlder } from "../../../platform/engine/api-version.ts";
 import { randomName } from "./name-generator.ts";
+import { stackListings, takeoverWarnings } from "./stack-listings.ts";
 import { route } from "../common/route.ts";
 import { resolveServiceImage } from "../common/image-names.ts";
 import { rejectProxyChange, validateRoutesInStack } from "../../../specs/validate/routes.ts";
@@ -82,22 +83,25 @@ export const SERVICE_ROUTES = [
     path: "/services",
     role: "look",
     scope: "filtered",
-    handler: async (c, { deps }) => {
+    handler: async (c, context) => {
       const filters = parseFilters(c.req.query("filters"), FILTERS);
       const withStatus = clientSupports(c, "1.41") && parseFlag("status", c.req.query("status"));
       // `docker stack deploy --prune` removes whatever this list has and its file lacks.
-      const labels = filters.get("label") ?? [];
-      const isOfStack = labels.length === 1 && labels[0]?.startsWith(`${STACK_LABEL}=`);
-      const services = await deps.read((view) =>
-        view
+      const [label, ...otherLabels] = filters.get("label") ?? [];
+      const isOfStack = otherLabels.length === 0 && label?.startsWith(`${STACK_LABEL}=`);
+      const services = await context.deps.read((view) => {
+        const listed = view
           .services()
           .filter(({ oneOff }) => !(oneOff && isOfStack))
-          .filter((service) => isServiceInScope(service) && matches(service, filters))
-          .map((service) => ({
-            ...renderService(service, view, { insertDefaults: false }),
-            ...(withStatus ? { ServiceStatus: serviceStatus(service, view) } : {}),
-          })),
-      );
+          .filter((service) => isServiceInScope(service) && matches(service, filters));
+        // `docker stack services` asks for the status, and may well run during a deployment.
+        if (label && isOfStack && !withStatus)
+          stackListings(context).note(label.slice(STACK_LABEL.length + 1), view.services());
+        return listed.map((service) => ({
+          ...renderService(service, view, { insertDefaults: false }),
+          ...(withStatus ? { ServiceStatus: serviceStatus(service, view) } : {}),
+        }));
+      });
       return c.json(services);
     },
   }),
@@ -138,7 +142,10 @@ export const SERVICE_ROUTES = [
         }
         refuseLeftVolumes(view, namedSpec);
         warnings.push(...specWarnings(view, namedSpec));
-        return { resolved: namedSpec, action: createServiceAction(view, id, namedSpec, nowMs) };
+        const waits = stackListings(context).takeoversOf(view, namedSpec);
+        warnings.push(...takeoverWarnings(view, namedSpec, waits));
+        const action = createServiceAction(view, id, namedSpec, nowMs, waits);
+        return { resolved: namedSpec, action };
       });
       await propose(context, [action]);
       const firstMs = nextRunAfter(resolved, nowMs);
@@ -229,13 +236,15 @@ export const SERVICE_ROUTES = [
           refuseUnguardedData(view, service, newSpec);
           validateRoutesInStack(view, deps.vault, newSpec, service);
           const action = updateAction(view, service, newSpec, { version, nowMs: deps.nowMs() });
+          const waits = stackListings(context).takeoversOf(view, newSpec);
           updateWarnings = [
+            ...takeoverWarnings(view, newSpec, waits),
             ...added,
             ...hiddenDataWarnings(service.spec, newSpec),
             ...specWarnings(view, newSpec),
             ...canaryWarnings(service, action),
           ];
-          return action;
+          return { ...action, set: { ...action.set, ...waits } };
         }),
       );
       const all = [...warnings, ...updateWarnings];

@@ -844,3 +844,33 @@ describe("DELETE /services/{id}", () => {
     expect((await lab.call("DELETE", "/services/web")).status).toBe(404);
   });
 });
+
+describe("the requests of docker stack deploy", () => {
+  const filters = encodeURIComponent('{"label":{"com.docker.stack.namespace=shop":true}}');
+  const list = (query = "") => lab.call("GET", `/services?filters=${filters}${query}`);
+  const specOf = (Name: string, Source = "data") => ({
+    Name,
+    Labels: { "com.docker.stack.namespace": "shop" },
+    container: { Mounts: [{ Type: "volume", Source, Target: "/data" }] },
+  });
+  const add = async (name: string, volume?: string) =>
+    field((await create(specOf(name, volume))).body, "ID");
+
+  test("record the writers of an added volume that are still to be sent", async () => {
+    const [db, pg] = [await add("db"), await add("pg", "spare")];
+    await list();
+    const { body } = await update(pg, specOf("pg"));
+    expect(at(body, "Warnings")).toContainEqual(expect.stringContaining("pg starts once db has"));
+    const waits = [{ serviceId: db, volumes: ["data"] }];
+    expect(stored(pg).takeovers).toMatchObject(waits);
+    expect(stored(await add("third")).takeovers).toMatchObject(waits);
+  });
+
+  test("record none that has been sent, even while someone watches the stack", async () => {
+    const db = await add("db");
+    await list();
+    await update(db, specOf("db"));
+    await list("&status=true");
+    expect(stored(await add("pg")).takeovers).toBeUndefined();
+  });
+});
