@@ -3,7 +3,7 @@ import type { RaftIndex } from "../ids.ts";
 import { isJob, type ServiceSpec } from "./service.ts";
 import { standbyPolicyOf } from "./standby-copy.ts";
 import { replaceAfterMs } from "./stateful.ts";
-import { isTaskDead, type Task } from "./task.ts";
+import { isTaskDead, type Task, taskStateAtLeast } from "./task.ts";
 import { stopsAfterMs } from "./when-silent.ts";
 
 const LEASE_MS_MIN = 10_000;
@@ -37,6 +37,14 @@ export function fenceOf({ lease }: Pick<Task, "lease">): "none" | "held" | "expi
   if (!lease?.isArmed) return "none";
   return lease.state === "expired" ? "expired" : "held";
 }
+
+/**
+ * Reports whether nothing stops the task while its node is cut off. A task that was created with its lease, whose ID is
+ * then 0, arms it before it starts. The node may not have heard of a later one.
+ */
+export const isUnfenced = (task: Pick<Task, "lease" | "status">) =>
+  fenceOf(task) === "none" &&
+  (task.lease?.id !== 0 || taskStateAtLeast(task.status.state, "running"));
 
 /** Reports whether the task's successors have to wait for its lease, whatever the state of its node. */
 export function holdsLease(task: Pick<Task, "lease" | "status">): boolean {

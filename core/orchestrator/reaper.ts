@@ -9,7 +9,8 @@
  * - three tasks per slot during an update;
  * - the newest task of each slot, so that a slot stopped by its restart policy is not refilled;
  * - one scheduled task of a service with dependencies, so that the service does not wait for them again;
- * - the completed tasks of a job's latest run, which show the slots that are done.
+ * - the completed tasks of a job's latest run, which show the slots that are done;
+ * - a task without a lease on a removed node, for as long as it has to prevent a failover.
  *
  * A task becomes `orphaned` if its node was removed or has been down for ORPHAN_AFTER_MS. This releases its addresses
  * and resources, but not before its lease has expired. On a down node, two kinds of task are exempt:
@@ -23,6 +24,7 @@ import { mayServe } from "../objects/node.ts";
 import { isUpdateActive, type Service } from "../objects/service.ts";
 import { dependenciesOf } from "../objects/start-order.ts";
 import { hasStarted, isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
+import { blockedFailovers } from "../standby/former-tasks.ts";
 import type { Planner } from "../store/plan.ts";
 import { staysOnDisconnect } from "../objects/when-silent.ts";
 import type { ClusterView } from "../store/view.ts";
@@ -77,7 +79,7 @@ function reapService(draft: PlanDraft, { id }: Service): void {
 
 /** Reaps tasks that belong to one service. */
 function reapTasks(draft: PlanDraft, all: readonly Task[]): void {
-  const { view, nowMs } = draft;
+  const { view } = draft;
   const serviceId = all[0]?.serviceId ?? "";
   const isServiceGone = serviceId !== "" && !view.service(serviceId);
   const kept = all.filter(
@@ -98,14 +100,21 @@ function reapTasks(draft: PlanDraft, all: readonly Task[]): void {
     }
     if (tasks.length > limitMin) reapHistory(draft, tasks, orphans);
   }
-  for (const [task, err] of orphans) {
-    // Nothing else says that the slot has such data on that node.
-    const { container, unlistedPaths } = task.status;
-    const data = container && unlistedPaths && { container, unlistedPaths };
-    updateTask(draft, task, {
-      status: { state: "orphaned", atMs: nowMs, message: "orphaned", err, ...data },
-    });
-  }
+  for (const [task, err] of orphans) orphan(draft, task, err);
+}
+
+const blocksFailover = ({ view }: PlanDraft, task: Task) => blockedFailovers(view, task).length > 0;
+
+function orphan(draft: PlanDraft, task: Task, err: string): void {
+  // Nothing else says that the slot has such data on that node.
+  const { container, unlistedPaths } = task.status;
+  const data = container && unlistedPaths && { container, unlistedPaths };
+  updateTask(
+    draft,
+    task,
+    { status: { state: "orphaned", atMs: draft.nowMs, message: "orphaned", err, ...data } },
+    task.lease && blocksFailover(draft, task) ? ["lease"] : [],
+  );
 }
 
 /** Handles a task that is to be removed or whose service is gone. Returns true if it planned an action for the task. */
@@ -113,8 +122,10 @@ function planRemoval(draft: PlanDraft, task: Task, isServiceGone: boolean): bool
   const { view } = draft;
   if (task.desiredState !== "remove" && !isServiceGone) return false;
   const isNodeGone = task.nodeId !== undefined && !view.node(task.nodeId) && !holdsLease(task);
-  if (isOver(task) || isNodeGone || orphanedBy(draft, task) !== undefined) {
-    remove(draft, task);
+  const why = orphanedBy(draft, task);
+  if (isOver(task) || isNodeGone || why !== undefined) {
+    if (!blocksFailover(draft, task)) remove(draft, task);
+    else if (why !== undefined) orphan(draft, task, why);
     return true;
   }
   if (task.desiredState === "remove") return false;
@@ -167,7 +178,7 @@ function reapHistory(draft: PlanDraft, tasks: Task[], orphans: Map<Task, string>
   const holderToKeep = (last?.status.unlistedPaths ?? last?.keepsVolumes) && last;
   for (const task of inPruningOrder(service, tasks)) {
     if (excess === 0) return;
-    const isReapable = isOver(task) || orphans.has(task);
+    const isReapable = (isOver(task) || orphans.has(task)) && !blocksFailover(draft, task);
     const isCompletion = task.jobIteration !== undefined && task.status.state === "complete";
     const isMemory = [newestToKeep, startToKeep, attemptToKeep, holderToKeep].includes(task);
     if (shouldRun(task) || isCompletion || !isReapable || isMemory) continue;

@@ -2,11 +2,10 @@
 import { refusal } from "../errors.ts";
 import type { NodeId, UnixMs } from "../ids.ts";
 import { chooseCopy } from "../inventory/choose-copy.ts";
-import { fenceOf } from "../objects/lease.ts";
+import { isUnfenced } from "../objects/lease.ts";
 import type { NodeObject } from "../objects/node.ts";
 import { volumeLock } from "../objects/operation.ts";
 import { STATEFUL_LABEL } from "../objects/stateful.ts";
-import { type Task, taskStateAtLeast } from "../objects/task.ts";
 import type { Failover } from "../objects/volume-move.ts";
 import { type DataRef, isSameData, type MarkerRef, type VolumeUser } from "../objects/volume.ts";
 import { repinSlots } from "../operations/hand-over.ts";
@@ -18,6 +17,7 @@ import type { ClusterView } from "../store/view.ts";
 import { showDuration } from "../text.ts";
 import { editVolumes } from "../volumes/edits.ts";
 import { writersOf } from "../volumes/task-volumes.ts";
+import { blockedFailovers } from "./former-tasks.ts";
 import {
   isSourceLost,
   operationsOn,
@@ -60,18 +60,14 @@ export function exclusiveWriters(view: ClusterView, nodeId: NodeId, names: reado
   return [...writers].filter((it) => it.serviceLabels[STATEFUL_LABEL] === "true" && !it.runsAs);
 }
 
-/**
- * Reports whether nothing stops the task while its node is cut off. A task that was created with its lease, whose ID is
- * then 0, arms it before it starts. The node may not have heard of a later one.
- */
-export const isUnfenced = (task: Pick<Task, "lease" | "status">) =>
-  fenceOf(task) === "none" &&
-  (task.lease?.id !== 0 || taskStateAtLeast(task.status.state, "running"));
-
 /** Returns why the set's tasks could go on running on a source that does not answer. */
 export function fenceProblem(view: ClusterView, set: StandbySet): string | undefined {
   if (view.node(set.sourceId)?.status.state === "ready") return undefined;
-  const task = exclusiveWriters(view, set.sourceId, set.names).find(isUnfenced);
+  const task =
+    exclusiveWriters(view, set.sourceId, set.names).find(isUnfenced) ??
+    view
+      .tasksByNode(set.sourceId)
+      .find((it) => blockedFailovers(view, it).some(({ name }) => set.names.includes(name)));
   if (!task && set.policy.leaseMs !== undefined) return undefined;
   const slots = task ? `${task.serviceName}.${task.slot}` : ownersText(set);
   return `${slots} holds no lease, and may still be running on ${sourceName(set)}; power that host off, and add --force`;

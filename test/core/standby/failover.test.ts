@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
+import { isUnfenced } from "../../../core/objects/lease.ts";
 import type { Lease, TaskState } from "../../../core/objects/task.ts";
-import { isUnfenced } from "../../../core/standby/failover.ts";
 import { failedFailovers } from "../../../core/standby/plan.ts";
 import type { StandbySet } from "../../../core/standby/sets.ts";
 import type { ClusterView } from "../../../core/store/view.ts";

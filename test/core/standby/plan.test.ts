@@ -3,6 +3,8 @@ import { beforeEach, expect, test } from "bun:test";
 import { type DutyDeps, startDuties } from "../../../agent/features/volumes/standby/duties.ts";
 import type { ControllerContext } from "../../../agent/manager/controller.ts";
 import { planLeases, sharingServiceIds } from "../../../core/leases/decide.ts";
+import { planReaping } from "../../../core/orchestrator/reaper.ts";
+import type { Task } from "../../../core/objects/task.ts";
 import type { NodeState } from "../../../core/objects/node.ts";
 import type { Volume } from "../../../core/objects/volume.ts";
 import { failOver, newFailover } from "../../../core/standby/failover.ts";
@@ -16,6 +18,7 @@ import {
   aService,
   aState,
   aTask,
+  runToQuiet,
   setNodeState,
   START_MS,
   type TestCluster,
@@ -116,6 +119,39 @@ test("a failover needs a source that is lost, and a lease or force", () => {
   expect(failover({ isForced: true }).fenced).toHaveLength(2);
   nodeIs("n2", "down");
   expect(() => failover({ isForced: true })).toThrow("is down");
+});
+
+function addTask(fields: Partial<Task>) {
+  const service = cluster.view.service("db") ?? expect.unreachable();
+  const status = { state: "running", atMs: START_MS, message: "" } as const;
+  const serviceLabels = service.spec.Labels ?? {};
+  const object = { ...aTask(service, { nodeId: "n1" }), slot: 1, serviceLabels, status, ...fields };
+  apply({ type: "create", table: "task", object });
+  return () => cluster.view.task(object.id);
+}
+const LEASE = { id: 0, stamp: 0, ms: 30_000, hasStandby: true } as const;
+const reap = () => runToQuiet(cluster, { planners: [planReaping], nowMs: START_MS });
+
+test.each(["shutdown", "remove"] as const)(
+  "the removal of its node does not let a task without a lease fail over (%s)",
+  (desiredState) => {
+    const task = addTask({ desiredState, lease: { ...LEASE, id: 7 } });
+    apply({ type: "remove", table: "node", id: "n1" });
+    reap();
+    expect(task()?.status.state).toBe("orphaned");
+    expect(failover).toThrow("holds no lease");
+    expect(failover({ isForced: true }).details).toMatchObject({ targetId: "n2" });
+    change({}, ["standby"]);
+    reap();
+    expect(task() === undefined).toBe(desiredState === "remove");
+  },
+);
+
+test("a task that could not start without its lease needs no force after its node's removal", () => {
+  addTask({ lease: LEASE, status: { state: "starting", atMs: START_MS, message: "" } });
+  apply({ type: "remove", table: "node", id: "n1" });
+  reap();
+  expect(failover).not.toThrow();
 });
 
 test("a failover keeps the old copy, and starts a history without its backups", () => {

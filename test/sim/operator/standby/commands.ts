@@ -163,8 +163,11 @@ export function createCommands(cluster: Cluster, { ledger, storage, faults, mana
     "remove-running-node": [
       1,
       () => {
+        // A user who has removed the label has ended the wait for a lease, whether or not the host knows that.
+        const isLeased = (host: Machine, id: string) =>
+          leasesOf(host).has(id) && (!guard || view.task(id)?.lease !== undefined);
         const isFenced = (host: Machine) =>
-          [...host.containers].every(([id, it]) => !it.isRunning || leasesOf(host).has(id));
+          [...host.containers].every(([id, it]) => !it.isRunning || isLeased(host, id));
         const isDown = ({ id }: Machine) => view.node(id)?.status.state === "down";
         const { id } = any(cluster.hosts.filter(isDown).filter(isFenced));
         if (view.nodes().length <= 2) fail("too few nodes would be left");
