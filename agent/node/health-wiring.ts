@@ -48,6 +48,7 @@ export function lazyHealthMonitor(
       standbys: async () =>
         (await callOnLeader({ member, manager, methods }, "standbys", {}, { timeoutMs: 5_000 }))
           .standbys,
+      pools: async () => (await callOnLeader({ member, manager, methods }, "pools", {})).nodes,
       reportBug: (where, error) => reportBug(host, where, error),
       nowMs: host.clock.nowMs,
     });

@@ -561,4 +561,5 @@ export function notManager(): ClusterError {
 export const monitorPorts = (ports: FakePorts): MonitorDeps =>
   Object.assign(Object.create(ports) as FakePorts, {
     standbys: async () => (await ports.callLeader("standbys", {})).standbys,
+    pools: async () => (await ports.callLeader("pools", {})).nodes,
   });

@@ -13,6 +13,7 @@ export const ALERT_KINDS = [
   "engine-down",
   "disk-full",
   "memory-full",
+  "pool",
   "volume-data",
   "deployment-failed",
   "service-unavailable",

@@ -8,10 +8,13 @@ import {
   type Finding,
   MINUTE_MS,
   nodeAlertId,
+  nodeSubject,
   serviceAlertId,
   wasFiring,
 } from "./check.ts";
+import { notReported } from "./check-capacity.ts";
 import type { StandbySlot } from "./observations.ts";
+import { hasLeft } from "./status.ts";
 
 /** Covers a reboot of either node, and the first pass after it. */
 const GRACE_MS = 3 * MINUTE_MS;
@@ -20,12 +23,16 @@ const PREPARING_MS = 15 * MINUTE_MS;
 /** Longer than the leader waits between two attempts. */
 const FAILURE_SHOWN_MS = 120 * MINUTE_MS;
 
+/** The agent mounts a missing pool within 30 s. */
+const MOUNT_MS = MINUTE_MS;
+
 /** `isDue` is false while a normal transition may explain the problem. */
 type Problem = Pick<Finding, "title" | "reason" | "confirmMs"> & { isDue: boolean };
 
 export function checkStandbys(context: CheckContext): void {
   const { nowMs, observations } = context;
   const { standbySlots = [], standbys, failovers = [], problems } = observations;
+  checkPools(context);
   for (const slot of standbySlots) {
     const { subject, nodeId, failure } = slot;
     const name = `${subject.name}.${slot.slot}`;
@@ -75,6 +82,33 @@ export function checkStandbys(context: CheckContext): void {
       reason: message.replace(/\.$/, ""),
       remedy: `Take what you need from the old copy ("shoal help standby"), and then delete it with ${commands.join(" and ")}`,
       sinceMs: atMs,
+    });
+  }
+}
+
+function checkPools(context: CheckContext): void {
+  for (const { nodeId, state, detail } of context.observations.pools ?? []) {
+    const node = context.nodes.get(nodeId);
+    if (!node || hasLeft(node) || state === "ready" || state === "none") continue;
+    const subject = nodeSubject(node);
+    if (state === "unknown") {
+      context.unknown.push({ kinds: ["pool"], subject, reason: notReported(node, undefined) });
+      continue;
+    }
+    const isFull = state === "full";
+    addFinding(context, {
+      id: `pool/${nodeId}`,
+      kind: "pool",
+      severity: "warning",
+      subject,
+      title: `The pool of ${node.name} ${state === "failed" ? "has failed" : `is ${state}`}`,
+      reason: isFull
+        ? "Only its reserve is free, so it takes no snapshots and no new volumes. When that is used up, writes fail"
+        : capitalize(detail ?? "its volumes and standby copies cannot be used"),
+      remedy: isFull
+        ? `Delete volumes, or run "shoal pool grow --node ${node.name} --size SIZE"`
+        : 'See "shoal pool ls" and "shoal help pools"',
+      ...(!isFull && { confirmMs: MOUNT_MS }),
     });
   }
 }

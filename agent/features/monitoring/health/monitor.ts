@@ -13,7 +13,7 @@ import { observeLostImages } from "./check-images.ts";
 import type { AlertMemory } from "./check.ts";
 import { type CacheDeps, type CachedView, createClusterCache } from "./cluster-cache.ts";
 import { type Assessment, assessHealth } from "./model.ts";
-import type { ManagerObservation, Observations } from "./observations.ts";
+import type { ManagerObservation, Observations, PoolObservation } from "./observations.ts";
 import { observeStandbys } from "./observe-standbys.ts";
 import {
   observeBackups,
@@ -22,7 +22,7 @@ import {
   observeVolumes,
 } from "./observe-state.ts";
 import { buildOverview, filterOverview } from "./overview.ts";
-import { createProbe } from "./probe.ts";
+import { createProbe, type Probe } from "./probe.ts";
 import { groupAlerts } from "./report.ts";
 import { createUsageProbe } from "./usage-probe.ts";
 
@@ -38,6 +38,8 @@ const MANAGERS_MAX_AGE_MS = 90_000;
 const STANDBYS_PERIOD_MS = 5_000;
 /** Longer than the time between two reports of the notifier or a scraper. */
 const STANDBYS_MAX_AGE_MS = 90_000;
+const POOLS_PERIOD_MS = 30_000;
+const METERED_POOLS_PERIOD_MS = 15 * 60_000;
 /** Thresholds in time are checked this often, if nothing else changes. */
 const EVALUATION_PERIOD_MS = 1_000;
 /** After a longer pause between reports, the previous alerts say nothing about the present. */
@@ -49,6 +51,7 @@ export type MonitorDeps = CacheDeps & {
   managers(): Promise<{ nodeId: string; status?: ManagerStatus }[]>;
   use(request: { nodeId?: string }): Promise<NodeUsage[]>;
   standbys(): Promise<StandbyStatus[]>;
+  pools(): Promise<PoolObservation[]>;
   reportBug(where: string, error: unknown): void;
   nowMs(): number;
 };
@@ -86,6 +89,7 @@ type StateObservations = Pick<
   | "failovers"
 > & {
   volumesAtMs: number;
+  poolNodeIds: string[];
   overview: Overview;
   usageHints: { readyCount: number; isMetered: boolean };
 };
@@ -103,6 +107,7 @@ export function createHealthMonitor(
   const managers = createProbe(() => deps.managers(), probeDeps);
   const usage = createUsageProbe(() => deps.use({}), { ...probeDeps, nowMs: () => deps.nowMs() });
   const standbys = createProbe(() => deps.standbys(), probeDeps);
+  const pools = createProbe(() => deps.pools(), probeDeps);
   // The memo is weak, so that it is freed with the cache.
   const memo = new WeakMap<object, StateObservations>();
   let last:
@@ -124,6 +129,7 @@ export function createHealthMonitor(
       deployments: observeDeployments(view),
       ...volumes(),
       ...observeStandbys(view),
+      poolNodeIds: nodes.flatMap(({ id, hasPool }) => (hasPool ? id : [])),
       isRehearsal: isRehearsal(view.cluster()),
       failingDestinations: observeDeliveries(view),
       lostImages: observeLostImages(view),
@@ -170,7 +176,7 @@ export function createHealthMonitor(
     const key = [
       stateKey,
       leaderLostMs === undefined,
-      ...[managers, usage, standbys].map((it) => it.version()),
+      ...[managers, usage, standbys, pools].map((it) => it.version()),
     ].join();
     if (last?.key === key && atMs - last.atMs < EVALUATION_PERIOD_MS && resumed.size === 0)
       return last;
@@ -192,6 +198,7 @@ export function createHealthMonitor(
       usage: usage.value(),
       // An earlier report would say that a copy is current for as long as the leader does not respond.
       standbys: standbys.problem() === undefined ? standbys.value(STANDBYS_MAX_AGE_MS) : undefined,
+      pools: typeof view === "string" ? undefined : observePools(pools, observeState(view)),
       problems: Object.fromEntries(problems),
     };
     const remembered = last && atMs - last.atMs < HISTORY_MAX_AGE_MS ? last.assessment.history : [];
@@ -208,8 +215,9 @@ export function createHealthMonitor(
       await within(raftAsked, RAFT_WAIT_MS);
       let view = await readState();
       if (typeof view !== "string" && deps.localNode().leaderLostMs === undefined) {
-        const { usageHints, standbySlots } = observeState(view);
+        const { usageHints, standbySlots, poolNodeIds } = observeState(view);
         asked.push(usage.refresh(usageHints));
+        if (poolNodeIds.length > 0) asked.push(pools.refresh(poolsPeriodMs(usageHints)));
         if (standbySlots?.length) {
           const standbysAsked = standbys.refresh(STANDBYS_PERIOD_MS);
           asked.push(standbysAsked);
@@ -240,4 +248,16 @@ export function createHealthMonitor(
         });
     },
   };
+}
+
+const poolsPeriodMs = ({ isMetered }: StateObservations["usageHints"]) =>
+  isMetered ? METERED_POOLS_PERIOD_MS : POOLS_PERIOD_MS;
+
+function observePools(
+  probe: Probe<PoolObservation[]>,
+  { poolNodeIds, usageHints }: StateObservations,
+): PoolObservation[] {
+  const answers = probe.value(3 * poolsPeriodMs(usageHints)) ?? [];
+  const byNode = new Map(answers.map((it) => [it.nodeId, it]));
+  return poolNodeIds.map((nodeId) => byNode.get(nodeId) ?? { nodeId, state: "unknown" });
 }

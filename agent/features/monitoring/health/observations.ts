@@ -5,6 +5,7 @@ import type { StandbyPolicy } from "../../../../core/objects/standby-copy.ts";
 import type { StandbyStatus } from "../../../../core/objects/standby-status.ts";
 import type { NodeUsage } from "../../../../net/rpc/methods.ts";
 import type { Overview } from "../../../specs/overview.ts";
+import type { PoolInfo } from "../../../specs/volumes.ts";
 import type { AlertSubject } from "./alert.ts";
 
 /** The checks that need a missing observation are reported as unknown. */
@@ -24,6 +25,8 @@ export type Observations = {
   standbySlots?: readonly StandbySlot[] | undefined;
   /** The leader's report, which only `standbySlots` need. */
   standbys?: readonly StandbyStatus[] | undefined;
+  /** The pools of the nodes that have one. A node that has not answered is `unknown`. */
+  pools?: readonly PoolObservation[] | undefined;
   failovers?: readonly FailoverObservation[] | undefined;
   lostImages?: readonly LostImage[] | undefined;
   isRehearsal?: boolean | undefined;
@@ -31,6 +34,8 @@ export type Observations = {
   /** Why observations are missing. */
   problems?: Partial<Record<ObservationName | "standbys", string>>;
 };
+
+export type PoolObservation = { nodeId: string; state: PoolInfo["State"]; detail?: string };
 
 export type ObservationName =
   | "overview"

@@ -47,6 +47,20 @@ describe("nodes", () => {
     expect(outline(poll(situation, 2 * MINUTE))).toEqual(["warning: Tasks on h1 could run twice"]);
   });
 
+  test("a full pool raises an alert, and a missing one once its agent would have mounted it", () => {
+    const poll = createPoller();
+    const situation: Situation = {
+      nodes: [node("h1"), node("h2"), node("h3")],
+      pools: [
+        { nodeId: "h1", state: "full" },
+        { nodeId: "h2", state: "unmounted" },
+        { nodeId: "h3", state: "ready" },
+      ],
+    };
+    expect(outline(poll(situation))).toEqual(["warning: The pool of h1 is full"]);
+    expect(outline(poll(situation, MINUTE))).toContain("warning: The pool of h2 is unmounted");
+  });
+
   test("a drained node, a paused node and a node that has left raise no alert", () => {
     const nodes = [
       node("h1", { availability: "drain" }),
