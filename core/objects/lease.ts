@@ -46,6 +46,13 @@ export const isUnfenced = (task: Pick<Task, "lease" | "status">) =>
   fenceOf(task) === "none" &&
   (task.lease?.id !== 0 || taskStateAtLeast(task.status.state, "running"));
 
+/**
+ * Reports whether a node has to ask before it starts the task from its stored assignment. A user may have forced a
+ * failover while the host was off, and no lease would stop the task.
+ */
+export const asksBeforeStart = ({ lease, serviceLabels }: Pick<Task, "lease" | "serviceLabels">) =>
+  !lease && standbyPolicyOf(serviceLabels) !== undefined;
+
 /** Reports whether the task's successors have to wait for its lease, whatever the state of its node. */
 export function holdsLease(task: Pick<Task, "lease" | "status">): boolean {
   return fenceOf(task) === "held" && !isTaskDead(task.status.state);

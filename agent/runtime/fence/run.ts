@@ -1,8 +1,6 @@
 /** Runs the keeper of a node's leases on its own timer, because the reconciler's loop may be blocked in the engine. */
 import { isSystemError, reasonOf } from "../../../core/errors.ts";
-import { localVolumeMounts } from "../../../core/objects/local-data.ts";
 import type { Task } from "../../../core/objects/task.ts";
-import { expandTemplate, taskTemplateContext } from "../../../core/objects/template.ts";
 import { crash } from "../../../core/threads/crash.ts";
 import { waitUntil } from "../../../net/wait.ts";
 import { createFenceHost } from "./host.ts";
@@ -22,8 +20,7 @@ type RunDeps = Pick<KeeperDeps, "askLeader" | "onProblem"> & {
   dir: string;
   /** Returns the tasks that are starting or running, and have or had a lease. */
   tasks(): FenceTasks;
-  node(): Parameters<typeof taskTemplateContext>[1];
-  askStandby(volumes: string[], leaseMs: number): Promise<boolean>;
+  askStandby(task: Task, leaseMs: number): Promise<boolean>;
   onKilled(taskId: string): void;
   onStartable(taskId: string): void;
   warn(message: string): void;
@@ -42,13 +39,7 @@ export function runFence(deps: RunDeps) {
     host,
     askStandby: async (taskId, leaseMs) => {
       const { task, isNodeRemoved } = tasks.get(taskId) ?? {};
-      if (!task || isNodeRemoved) return false;
-      const context = taskTemplateContext(task, deps.node());
-      const volumes = localVolumeMounts(task.spec).filter(({ isWritable }) => isWritable);
-      return deps.askStandby(
-        volumes.map(({ name }) => expandTemplate(name, context)),
-        leaseMs,
-      );
+      return task !== undefined && !isNodeRemoved && deps.askStandby(task, leaseMs);
     },
   });
   /** With a full /run, leases run out and no leased task starts, but the agent's other work continues. */

@@ -204,7 +204,9 @@ export function startReconciler(deps: ReconcilerDeps): Reconciler {
   return {
     assignments: (change) => {
       managerReached();
-      if (!set.applyChange(change)) return;
+      const hasChanged = set.applyChange(change);
+      leases.assigned();
+      if (!hasChanged) return;
       leases.sync();
       steps.resetPrepareBackoff();
       steps.abortUnwanted(set.now());

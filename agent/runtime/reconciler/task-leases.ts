@@ -2,6 +2,10 @@
 import { existsSync } from "node:fs";
 import { refusal } from "../../../core/errors.ts";
 import type { LeaseRequest, LeaseVerdict } from "../../../core/leases/request.ts";
+import { asksBeforeStart } from "../../../core/objects/lease.ts";
+import { localVolumeMounts } from "../../../core/objects/local-data.ts";
+import type { Task } from "../../../core/objects/task.ts";
+import { expandTemplate, taskTemplateContext } from "../../../core/objects/template.ts";
 import { crash } from "../../../core/threads/crash.ts";
 import type { RunningFence, FenceTasks } from "../fence/run.ts";
 import type { DesiredSet } from "./desired-set.ts";
@@ -13,6 +17,8 @@ import type { TaskRecords } from "./task-records.ts";
 import { currentRecord } from "./task-step.ts";
 
 const NO_LEASE = 'waiting for a lease: see "shoal help leases"';
+const MAY_BE_REPLACED =
+  'waiting for a manager or the node of its standby copy, which may have been promoted: see "shoal help standby"';
 
 export type LeaseOptions = {
   /** The tmpfs directory of the lease files. It exists only while there are any. */
@@ -24,6 +30,8 @@ export type LeaseOptions = {
 export type TaskLeases = {
   /** Call when tasks or their records may have changed. */
   sync(): void;
+  /** Call when a manager has sent assignments, which replace the stored ones. */
+  assigned(): void;
   renewNow(): Promise<void>;
   /**
    * Runs `start` once the task has a valid lease, if it needs one.
@@ -48,7 +56,15 @@ export function createTaskLeases(options: LeaseOptions | undefined, parts: Parts
   let loading: Promise<void> | undefined;
   let fence: RunningFence | undefined;
   let isStopped = false;
+  let isAssigned = false;
 
+  const askStandby = async (task: Task, leaseMs: number) => {
+    const node = { nodeId: "", hostname: "", ...set.now().settings, ...parts.engine.platform() };
+    const context = taskTemplateContext(task, node);
+    const volumes = localVolumeMounts(task.spec).filter(({ isWritable }) => isWritable);
+    const names = volumes.map(({ name }) => expandTemplate(name, context));
+    return options?.askStandby(names, leaseMs) ?? true;
+  };
   const tasks = (): FenceTasks => {
     const active: FenceTasks = new Map();
     for (const task of set.now().tasks.values()) {
@@ -66,7 +82,7 @@ export function createTaskLeases(options: LeaseOptions | undefined, parts: Parts
     fence = runFence({
       ...options,
       tasks,
-      node: () => ({ nodeId: "", hostname: "", ...set.now().settings, ...parts.engine.platform() }),
+      askStandby,
       onKilled: (taskId) => {
         const record = records.all.get(taskId);
         if (record) records.put(taskId, { ...record, isFenced: true });
@@ -89,9 +105,20 @@ export function createTaskLeases(options: LeaseOptions | undefined, parts: Parts
 
   return {
     sync,
+    assigned: () => {
+      if (isAssigned) return;
+      isAssigned = true;
+      for (const [taskId, { message }] of steps.attempts)
+        if (message === MAY_BE_REPLACED) steps.attempts.delete(taskId);
+      parts.wake();
+    },
     renewNow: async () => fence?.renewNow(),
     permit: async (taskId, start) => {
       await loading;
+      const task = set.now().tasks.get(taskId);
+      // The shortest grant shows that no promotion has begun.
+      if (task && !isAssigned && asksBeforeStart(task) && !(await askStandby(task, 1)))
+        throw refusal(MAY_BE_REPLACED);
       if (!options || !(set.now().tasks.get(taskId)?.lease ?? fence?.holds(taskId))) return start();
       sync();
       await loading;

@@ -7,6 +7,7 @@ import { ClusterError } from "../../../../core/errors.ts";
 import { newId } from "../../../../core/ids.ts";
 import { planVolumeReport } from "../../../../core/inventory/reports.ts";
 import type { LeaseRequest } from "../../../../core/leases/request.ts";
+import { asksBeforeStart } from "../../../../core/objects/lease.ts";
 import { remoteVolumeMounts } from "../../../../core/objects/local-data.ts";
 import { standbyPolicyOf } from "../../../../core/objects/standby-copy.ts";
 import { isTaskDead, type Task, taskStateAtLeast } from "../../../../core/objects/task.ts";
@@ -153,6 +154,7 @@ function keepSession(cluster: Cluster, host: Machine, agent: Agent): void {
   else if (!fromLeader && isAwake(cluster, term.process)) {
     const tasks = (term.lastView ?? view).tasksByNode(host.id);
     host.tasks.clear();
+    agent.isAssigned = true;
     for (const task of tasks)
       if (taskStateAtLeast(task.status.state, "assigned")) host.tasks.set(task.id, task);
   }
@@ -327,13 +329,27 @@ function startFence(cluster: Cluster, ledger: Ledger, host: Machine, agent: Agen
       .finally(() => (current = undefined));
     return current;
   };
+  const permits = new Map<string, boolean>();
+  /** Follows `permit` in agent/runtime/reconciler/task-leases.ts. */
+  const isPermitted = (task: Task) => {
+    const { id } = task;
+    if (agent.isAssigned || !asksBeforeStart(task)) return true;
+    if (permits.get(id)) return permits.delete(id);
+    if (permits.has(id)) return false;
+    permits.set(id, false);
+    void askStandby(id, 1).then((isGranted) =>
+      isGranted ? permits.set(id, true) : permits.delete(id),
+    );
+    return false;
+  };
   return {
     renewNow,
     sync(): void {
       if (host.tasks.size + keeper.held.size === 0) return;
       if (follow() || (keeper.held.size > 0 && !timer && !current)) void renewNow();
     },
-    mayStart: ({ id, lease }: Task) => !(lease ?? keeper.held.has(id)) || keeper.mayStart(id),
+    mayStart: (task: Task) =>
+      isPermitted(task) && (!(task.lease ?? keeper.held.has(task.id)) || keeper.mayStart(task.id)),
   };
 }
 

@@ -46,6 +46,8 @@ export type Agent = {
   session?: Session | undefined;
   /** When it lost its last session, on its monotonic clock. */
   aloneSinceMs: number;
+  /** True once a leader has sent it assignments. */
+  isAssigned?: boolean;
   /** The latest term from which it has had a request. */
   term: number;
   grants: GrantBook;
