@@ -1,15 +1,17 @@
 /**
  * Applies `shoal.max-unavailable` to running tasks that must leave their node: the node is drained, it no longer meets
  * the task's constraints, or the slot was pinned to another node. Such a task is *held*, and keeps running, until its
- * slot may become unavailable.
+ * slot may become unavailable. A drain also holds a task that has a standby copy, until its switch stops it.
  */
 import type { TaskId } from "../ids.ts";
 import { maxUnavailableOf } from "../objects/max-unavailable.ts";
 import type { Service } from "../objects/service.ts";
+import { standbyPolicyOf } from "../objects/standby-copy.ts";
 import type { Task } from "../objects/task.ts";
 import { availabilityOf, describeWait, isServing, takeSlot } from "../placement/availability.ts";
 import type { PlanDraft } from "../placement/plan-draft.ts";
 import { activeTasksIn, type Slot } from "../placement/slot.ts";
+import { awaitsSwitch } from "../placement/source-tasks.ts";
 import type { ClusterView } from "../store/view.ts";
 import { evictForConstraints, violatesConstraints } from "./constraint-enforcer.ts";
 import { lossOf, type Moves } from "./restart.ts";
@@ -22,6 +24,8 @@ const DEPARTURE_TEXTS: Record<Departure, string> = {
   constraints: "its node no longer meets its constraints",
 };
 
+const SWITCH_TEXT = `keeps running although ${DEPARTURE_TEXTS["node-drained"]}, until it has switched to its standby copy: see "shoal volume ls"`;
+
 /**
  * Adds the tasks that may not stop yet to `moves.staying`, and evicts the tasks that violate their constraints and may
  * stop. `slots` are the service's slots that have tasks and are not being scaled away.
@@ -32,9 +36,12 @@ export function holdTasks(
   slots: readonly Slot[],
   moves: Moves,
 ): void {
+  const { view } = draft;
+  if (standbyPolicyOf(service.spec.Labels))
+    for (const task of slots.flatMap((slot) => activeTasksIn(draft, slot)))
+      if (awaitsSwitch(view, task)) moves.staying.add(task.id);
   const limit = maxUnavailableOf(service.spec.Labels);
   if (limit === undefined) return;
-  const { view } = draft;
   const tasks = slots.flatMap((slot) => slot.tasks);
   const availability = availabilityOf(view, service, limit, tasks, draft.stoppedIds);
   for (const slot of slots) {
@@ -57,9 +64,10 @@ export function holdTasks(
 /** Returns the service's held tasks, each with an explanation for users. */
 export function heldTasksOf(view: ClusterView, service: Service): Map<TaskId, string> {
   const held = new Map<TaskId, string>();
+  const tasks = view.tasksByService(service.id);
+  for (const task of tasks) if (awaitsSwitch(view, task)) held.set(task.id, SWITCH_TEXT);
   const limit = maxUnavailableOf(service.spec.Labels);
   if (limit === undefined) return held;
-  const tasks = view.tasksByService(service.id);
   const { unavailable } = availabilityOf(view, service, limit, tasks);
   if (unavailable.size < limit) return held;
   const wait = describeWait(view, service, limit, [...unavailable]);

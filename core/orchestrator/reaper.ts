@@ -24,7 +24,7 @@ import { mayServe } from "../objects/node.ts";
 import { isUpdateActive, type Service } from "../objects/service.ts";
 import { dependenciesOf } from "../objects/start-order.ts";
 import { hasStarted, isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
-import { blockedFailovers } from "../standby/former-tasks.ts";
+import { blockedFailovers } from "../placement/source-tasks.ts";
 import type { Planner } from "../store/plan.ts";
 import { staysOnDisconnect } from "../objects/when-silent.ts";
 import type { ClusterView } from "../store/view.ts";

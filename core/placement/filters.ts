@@ -162,7 +162,8 @@ export const FILTERS: readonly Filter[] = [
     name: "pool",
     check: ({ poolExemptions: exempt }, { node }) =>
       !exempt || node.hasPool === true || exempt.includes(node.id),
-    explain: (count) => `no pool for standby copies on ${plural(count, "node")}`,
+    explain: (count) =>
+      `no pool for standby copies on ${plural(count, "node")}: run "shoal pool create --node NODE --size SIZE"`,
   },
   {
     name: "host-port",

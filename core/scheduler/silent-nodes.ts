@@ -15,10 +15,11 @@ import { stopsAfterMs } from "../objects/when-silent.ts";
 import { tasksInSlot } from "../placement/slot.ts";
 import { desiredSlots } from "../placement/stateful.ts";
 import type { Advice } from "../placement/volume-obstacles.ts";
+import { hasSucceeded, mayLiveOnGrants } from "../placement/source-tasks.ts";
 import { pathsOverlap } from "../volumes/shared-storage.ts";
 import type { ClusterView } from "../store/view.ts";
 import { nextTaskOf, storagePaths, type VolumeTask, volumesOf } from "../volumes/task-volumes.ts";
-import { nameOf } from "./home.ts";
+import { hostnameOf, nameOf } from "./home.ts";
 
 /** A task that had ended earlier, or with its host, is reported within this time after its node has reconnected. */
 const FIRST_STATUS_MS = 30_000;
@@ -92,7 +93,30 @@ export function leaseWait(view: ClusterView, task: VolumeTask): Advice | undefin
       fix: "wait until it has stopped or its lease has expired",
     };
   }
-  return undefined;
+  return grantWait(view, task);
+}
+
+const standbyHolders = new WeakMap<readonly Task[], Task[]>();
+
+/** The expiry of the leader's lease does not stop a task with a standby. See "Grants" in core/standby/DESIGN.md. */
+function grantWait(view: ClusterView, { serviceId, slot }: VolumeTask): Advice | undefined {
+  const service = view.service(serviceId);
+  const { nodeId } =
+    standbyHolders
+      .getOrInsertComputed(view.tasks(), (all) => all.filter(({ lease }) => lease?.hasStandby))
+      .find(
+        (it) =>
+          service &&
+          it.slot === slot &&
+          mayLiveOnGrants(view, it) &&
+          hasSucceeded(view, service, it),
+      ) ?? {};
+  if (nodeId === undefined) return undefined;
+  const host = hostnameOf(view, nodeId);
+  return {
+    text: `slot ${slot} may still run on ${host}, which is down`,
+    fix: `wait for its lease to expire. If it has no standby copy on a ready node, it may not: then bring ${host} back, or power it off and remove it (docker node rm ${nodeId})`,
+  };
 }
 
 /** Returns the node's stateful tasks and one-off commands that may be writing to storage which other nodes reach. */

@@ -1,4 +1,5 @@
 /** Points users to standby copies before they give one up. It needs only the cluster's state, not the leader. */
+import type { NodeId } from "../ids.ts";
 import { isSameData, type Volume } from "../objects/volume.ts";
 import { nameOf } from "../scheduler/home.ts";
 import type { ClusterView } from "../store/view.ts";
@@ -26,4 +27,24 @@ export function failoverHint(
       return `${serviceName}.${slot} has a standby copy on ${nameOf(node)}, which probably has its latest data: promote it with "shoal slots failover ${serviceName} ${slot}"`;
   }
   return undefined;
+}
+
+/** Returns the name of a volume that keeps a former volume, or a standby copy, of the name `original`. */
+export const asideName = (original: string, kind: "old" | "standby", suffix: string) =>
+  `${original.slice(0, 230)}-${kind}-${suffix.slice(0, 8)}`;
+
+/** Returns a sentence, with its leading period, about the standby copy that a restore of these volumes leaves. */
+export function keptStandbyText(
+  view: ClusterView,
+  nodeId: NodeId,
+  names: readonly string[],
+): string {
+  const copies = view.volumesByNode(nodeId);
+  const standby = copies.find((it) => it.standby && names.includes(it.name))?.standby;
+  const node = view.node(standby?.nodeId ?? "");
+  if (!standby || !node) return "";
+  const kept = copies
+    .filter((it) => it.standby?.id === standby.id)
+    .map(({ name }) => asideName(name, "standby", standby.id));
+  return `. Its standby copy may have later writes: unless another volume has them, ${nameOf(node)} keeps it as ${kept.join(", ")}`;
 }

@@ -17,9 +17,10 @@ import type { ClusterView } from "../store/view.ts";
 import { showDuration } from "../text.ts";
 import { editVolumes } from "../volumes/edits.ts";
 import { writersOf } from "../volumes/task-volumes.ts";
-import { blockedFailovers } from "./former-tasks.ts";
+import { blockedFailovers, endGrants } from "../placement/source-tasks.ts";
 import {
   isSourceLost,
+  nameProblem,
   operationsOn,
   ownersText,
   sourceName,
@@ -100,6 +101,10 @@ export function failoverProblem(
     .nodes()
     .find((it) => it.unreportedSinceMs !== undefined && it.status.state !== "down");
   if (unreported) return `node ${nameOf(unreported)} has not reported its volumes yet`;
+  const obstacle = target.status.state === "ready" ? nameProblem(view, set, target) : undefined;
+  const taken = set.names.find((name) => obstacle?.includes(`uses another volume named ${name} `));
+  if (taken !== undefined)
+    return `${obstacle}: move that one away first, with "shoal volume move ${taken} --from ${nameOf(target)} --node NODE"`;
   return (
     targetProblem(view, set, target, { nowMs, isForced }) ??
     (isForced ? undefined : fenceProblem(view, set))
@@ -194,5 +199,9 @@ export function failOver(
     chooseCopy(view, edits, copy, old.users.filter(isFollowing));
     edits.setData(copy, newId);
   }
-  return [...edits.actions(), ...repinSlots(view, { sourceId, targetId: target.id, names })];
+  return [
+    ...edits.actions(),
+    ...repinSlots(view, { sourceId, targetId: target.id, names }),
+    ...endGrants(exclusiveWriters(view, sourceId, names)),
+  ];
 }

@@ -22,7 +22,8 @@ import type { ClusterView } from "../store/view.ts";
 import { editVolumes } from "../volumes/edits.ts";
 import { writersOf } from "../volumes/task-volumes.ts";
 import type { HeldCopy } from "./failover.ts";
-import { sourceName, type StandbySet } from "./sets.ts";
+import { assignedVolumesOf, displacedTasks } from "../placement/source-tasks.ts";
+import { groupOf, isSourceLost, sourceName, type StandbySet } from "./sets.ts";
 
 const RETRY_MS_MIN = 15_000;
 const RETRY_MS_MAX = 3_600_000;
@@ -117,6 +118,15 @@ export function inPlaceWait(view: ClusterView, set: StandbySet): string | undefi
   return starting && `the start of ${starting.serviceName}.${starting.slot}`;
 }
 
+/** Returns the move into the pool that is about to restart the set's tasks, or the reason why it has failed. */
+export function moveIntoPool(view: ClusterView, set: StandbySet): { error?: string } | undefined {
+  const isStale = set.records.some(({ stale }) => stale);
+  if (groupOf(set) !== undefined || isStale || isSourceLost(view, set)) return undefined;
+  if (!view.node(set.sourceId)?.hasPool || inPlaceWait(view, set) !== undefined) return undefined;
+  const [failed] = failuresOf(view, set, isInPlace);
+  return failed ? { error: `cannot ${failed.title}: ${failed.message}` } : {};
+}
+
 /** Returns a new operation that moves the set into one subvolume of its node's pool. */
 export function newMoveInPlace(view: ClusterView, set: StandbySet, id: string): Draft<"operation"> {
   const { sourceId, names, records } = set;
@@ -172,13 +182,20 @@ export function endAssignments(view: ClusterView, sets: readonly StandbySet[]) {
         standby && !isSameData(standby.data, data) ? standby.id : [],
       ),
   );
+  // Only the assignment names the node that can end the grants.
+  const granting = new Set(
+    displacedTasks(view)
+      .flatMap((it) => assignedVolumesOf(view, it))
+      .map(({ standby }) => standby?.id),
+  );
   const edits = editVolumes(view);
   const unneeded: Volume[] = [];
   for (const copy of view.volumes()) {
     const { id, nodeId, standby, stale, users } = copy;
     if (!standby) continue;
     const isCurrent = view.node(nodeId) && !stale && users.some((it) => !it.hasLeft);
-    const isKept = !outdated.has(standby.id) && (needed.has(id) || isCurrent);
+    const isKept =
+      granting.has(standby.id) || (!outdated.has(standby.id) && (needed.has(id) || isCurrent));
     if (!isKept || !view.node(standby.nodeId)) edits.set(copy, { standby: undefined });
     else if (!needed.has(id)) unneeded.push(copy);
   }

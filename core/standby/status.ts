@@ -73,6 +73,11 @@ function verdictOn(
   const [operation] = operationsOn(view, set);
   const working = operation && `an operation to ${operation.title} is running`;
   const stale = operation ? undefined : set.records.find((it) => it.stale);
+  if (stale?.stale?.reason === "incomplete")
+    return {
+      state: "missing",
+      reason: `volume ${stale.name} on ${stale.hostname} is incomplete: repeat the restore or move that wrote it, or delete it with "shoal volume rm ${stale.name} --node ${stale.hostname} --force" (see "shoal volume ls" for other copies)`,
+    };
   if (stale)
     return {
       state: "missing",
@@ -115,6 +120,17 @@ function verdictOn(
   };
 }
 
+function adviceWithoutCopy(view: ClusterView, set: StandbySet): string {
+  const { records, owners, sourceId } = set;
+  const node = view.node(sourceId);
+  const lost = node && node.status.state !== "down" && records.find(({ loss }) => loss);
+  const last = lost
+    ? `go on without its data with "${acceptCommand(lost)} --force"`
+    : `move the slot without its data with "${moveCommand(owners[0]?.service.spec.Name ?? "", owners[0]?.slot ?? 1)} --force"`;
+  const first = node ? `bring the data on ${sourceName(set)} back, ` : "";
+  return `${first}restore a backup (see "shoal volume snapshots"), or ${last}`;
+}
+
 function failoverAdvice(
   view: ClusterView,
   set: StandbySet,
@@ -123,16 +139,10 @@ function failoverAdvice(
 ): string {
   const [operation] = operationsOn(view, set);
   if (operation) return `an operation to ${operation.title} is running: ${operation.message}`;
-  if (!set.standby) return "it has no standby copy";
+  if (!set.standby) return `it has no standby copy: ${adviceWithoutCopy(view, set)}`;
   const { records, policy, owners } = set;
   const unusable = isKnown ? copyProblem(copy, records, undefined) : undefined;
-  if (unusable !== undefined) {
-    const lost = records.find(({ loss }) => loss);
-    const last = lost
-      ? `go on without its data with "${acceptCommand(lost)} --force"`
-      : `move the slot without its data with "${moveCommand(owners[0]?.service.spec.Name ?? "", owners[0]?.slot ?? 1)} --force"`;
-    return `${unusable}: bring the data on ${sourceName(set)} back, restore a backup (see "shoal volume snapshots"), or ${last}`;
-  }
+  if (unusable !== undefined) return `${unusable}: ${adviceWithoutCopy(view, set)}`;
   const age = copy ? `is ${ageText(ageMs)}` : "has not been reached";
   const found = `its standby copy on ${hostnameOf(view, set.standby.nodeId)} ${age}`;
   const command = `shoal slots failover ${owners[0]?.service.spec.Name} ${owners[0]?.slot}`;

@@ -1,24 +1,39 @@
 /** The decisions about a set whose source is n1 and whose standby is on n2. */
 import { beforeEach, expect, test } from "bun:test";
+import type { MoveRun } from "../../../agent/features/volumes/move/attempts.ts";
+import {
+  driveAnyMove,
+  type StandbyMoveDeps,
+} from "../../../agent/features/volumes/standby/drivers.ts";
 import { type DutyDeps, startDuties } from "../../../agent/features/volumes/standby/duties.ts";
 import type { ControllerContext } from "../../../agent/manager/controller.ts";
+import { ClusterError } from "../../../core/errors.ts";
+import { PLANNERS } from "../../../core/leader/planners.ts";
 import { planLeases, sharingServiceIds } from "../../../core/leases/decide.ts";
+import { heldTasksOf } from "../../../core/orchestrator/held-tasks.ts";
 import { planReaping } from "../../../core/orchestrator/reaper.ts";
 import type { Task } from "../../../core/objects/task.ts";
 import type { NodeState } from "../../../core/objects/node.ts";
 import type { Volume } from "../../../core/objects/volume.ts";
+import { leaseWait } from "../../../core/scheduler/silent-nodes.ts";
+import { keptStandbyText } from "../../../core/standby/advice.ts";
 import { failOver, newFailover } from "../../../core/standby/failover.ts";
-import { endAssignments, planDisposal } from "../../../core/standby/plan.ts";
+import { endAssignments, moveIntoPool, planDisposal } from "../../../core/standby/plan.ts";
 import { chooseTarget, standbySets } from "../../../core/standby/sets.ts";
+import { statusOf } from "../../../core/standby/status.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import { OWN_LEVEL } from "../../../core/store/levels.ts";
+import type { ClusterView } from "../../../core/store/view.ts";
+import { nextTaskOf } from "../../../core/volumes/task-volumes.ts";
 import {
   aCluster,
   aNode,
   aService,
   aState,
   aTask,
+  runningTasks,
   runToQuiet,
+  setAvailability,
   setNodeState,
   START_MS,
   type TestCluster,
@@ -51,7 +66,7 @@ function start(labels: Record<string, string> = {}) {
     { Type: "volume", Source: "data", Target: "/d" },
   ];
   cluster = aState({
-    cluster: aCluster({ level: OWN_LEVEL }),
+    cluster: { ...aCluster({ level: OWN_LEVEL }), hasLeases: true },
     nodes: ["n1", "n2", "n3"].map((id) => ({ ...aNode({ id }), level: OWN_LEVEL, hasPool: true })),
     services: [{ ...service, slots: { 1: { nodeId: "n1" } } }],
   });
@@ -223,18 +238,141 @@ function dutiesWith(overrides: Partial<DutyDeps>) {
     monotonicMs: () => 0,
     ...overrides,
   };
-  const context = { signal: new AbortController().signal, wake() {}, onChanges() {} };
+  const context = {
+    signal: new AbortController().signal,
+    wake() {},
+    onChanges() {},
+    log: { debug() {}, warn() {} },
+  };
   return startDuties(deps, context as unknown as ControllerContext);
 }
 
-test("a standby leaves at once the node to which another replica has moved", async () => {
+test.each([
+  ["leaves", true, "n3"],
+  ["stays, if its source has lost the data, on", false, "n2"],
+])("a standby %s the node to which another replica has moved", async (_title, hasData, nodeId) => {
   const service = cluster.view.service("db") ?? expect.unreachable();
   const spec = { ...service.spec, Mode: { Replicated: { Replicas: 2 } } };
   apply({ type: "update", table: "service", id: "db", set: { spec } });
   change({ marker: { copy: "copy", generation: 1, epoch: 1 } });
   addCopy("n2", { users: [{ ...USER, slot: 2 }] });
-  await dutiesWith({}).pass();
-  expect(theSet().standby?.nodeId).toBe("n3");
+  const call = async (_nodeId: string, name: string) => {
+    if (name === "confirm" && hasData) return {} as never;
+    throw new Error("no such volume");
+  };
+  const duties = dutiesWith({ standby: { call, transfer: () => expect.unreachable() } });
+  await duties.pass();
+  await Bun.sleep(0);
+  await duties.pass();
+  expect(theSet().standby?.nodeId).toBe(nodeId);
+});
+
+test("the leader keeps looking for the first volume of a service that asks for a standby", async () => {
+  apply({ type: "remove", table: "volume", id: "n1.data" });
+  for (const { id } of cluster.view.nodes()) nodeIs(id, "unknown");
+  expect(await dutiesWith({}).pass()).toBeNumber();
+});
+
+/** The lease of the task on n1 has expired, which leaves the grants of n2. */
+function cutOff() {
+  nodeIs("n1", "down");
+  addTask({ desiredState: "shutdown", lease: { ...LEASE, isArmed: true, state: "expired" } });
+  return () =>
+    leaseWait(cluster.view, nextTaskOf(cluster.view.service("db") ?? expect.unreachable(), 1))?.fix;
+}
+
+test("a slot that is moved away from a cut-off task waits until the grants have ended", async () => {
+  const wait = cutOff();
+  expect(wait()).toBeUndefined();
+  apply({ type: "update", table: "service", id: "db", set: { slots: { 1: { nodeId: "n3" } } } });
+  change({ stale: { reason: "replaced" } });
+  let refusal = {};
+  const call = async (_nodeId: string, name: string) =>
+    (name === "refuse" ? refusal : { copies: [] }) as never;
+  const duties = dutiesWith({ standby: { call, transfer: () => expect.unreachable() } });
+  for (refusal of [{ waitMs: 0 }, { waitMs: 1, copy: COPY }, { waitMs: 0, copy: COPY }]) {
+    expect(wait()).toContain("docker node rm n1");
+    expect(isEnded()).toBe(false);
+    await duties.pass();
+    await Bun.sleep(0);
+  }
+  expect(wait()).toBeUndefined();
+  expect(isEnded()).toBe(true);
+});
+
+test("after a failover, which has waited for the grants, the slot does not wait again", () => {
+  const wait = cutOff();
+  const target = cluster.view.node("n2") ?? expect.unreachable();
+  apply(...failOver(cluster.view, theSet(), { target, newId: "op", stamps: new Map() }));
+  expect(wait()).toBeUndefined();
+});
+
+test("a drain leaves a task running until its switch, unless it has no standby", () => {
+  const { view } = cluster;
+  const settle = () => runToQuiet(cluster, { planners: PLANNERS, nowMs: START_MS });
+  settle();
+  const [{ id } = expect.unreachable()] = runningTasks(view, "db");
+  setAvailability(cluster, "n1", "drain", START_MS);
+  settle();
+  expect(view.tasksByService("db")).toMatchObject([{ id, desiredState: "running" }]);
+  const service = view.service("db") ?? expect.unreachable();
+  expect(heldTasksOf(view, service).get(id)).toContain("until it has switched");
+  change({}, ["standby"]);
+  settle();
+  expect(view.task(id)?.desiredState).toBe("shutdown");
+});
+
+test("the advice for a set that cannot fail over names a command that works", () => {
+  const advice = () => statusOf(cluster.view, theSet(), { sinceMs: 0 }, 0).reason;
+  change({ stale: { reason: "incomplete" } }, ["standby"]);
+  expect(advice()).toContain("shoal volume rm data --node n1 --force");
+  nodeIs("n1", "down");
+  expect(advice()).toContain("shoal slots move db 1 --node NODE --force");
+});
+
+test("a failover says how to get another replica's volume out of its way", () => {
+  const service = cluster.view.service("db") ?? expect.unreachable();
+  const spec = { ...service.spec, Mode: { Replicated: { Replicas: 2 } } };
+  apply({ type: "update", table: "service", id: "db", set: { spec } });
+  addCopy("n2", { users: [{ ...USER, slot: 2 }] });
+  nodeIs("n1", "down");
+  expect(failover).toThrow("shoal volume move data --from host-n2 --node NODE");
+});
+
+test("a restore names the volumes that the standby copy becomes", () => {
+  expect(keptStandbyText(cluster.view, "n1", ["data"])).toEndWith("keeps it as data-standby-s");
+  expect(keptStandbyText(cluster.view, "n1", ["other"])).toBe("");
+});
+
+test("a move into the pool is announced only if the node has one", () => {
+  expect(moveIntoPool(cluster.view, theSet())).toBeUndefined();
+  change({}, ["poolGroup", "standby"]);
+  expect(moveIntoPool(cluster.view, theSet())).toEqual({});
+  apply({ type: "update", table: "node", id: "n1", set: {}, unset: ["hasPool"] });
+  expect(moveIntoPool(cluster.view, theSet())).toBeUndefined();
+});
+
+test("a switch whose target goes down gives the task back to the source without a wait", () => {
+  const standby = { id: "s" };
+  const cutover = { copiedAtMs: [], deadlineMs: Infinity };
+  const details = { sourceId: "n1", targetId: "n2", volumes: ["data"], standby, cutover };
+  let nowMs = START_MS;
+  const run = {
+    operation: { id: "op", details },
+    read: (read: (view: ClusterView) => unknown) => read(cluster.view),
+    commit: async () => {},
+    until: async (check: (view: ClusterView) => unknown, timeoutMs: number) => {
+      await Bun.sleep(0);
+      return check(cluster.view) || void (nowMs += timeoutMs);
+    },
+  } as unknown as MoveRun;
+  const call = async () => {
+    nodeIs("n2", "down");
+    throw new ClusterError("unavailable", "the stream was closed");
+  };
+  const deps = { standby: { call }, random: seededRandom(1), nowMs: () => nowMs };
+  expect(driveAnyMove(run, deps as unknown as StandbyMoveDeps)).rejects.toThrow("host-n2 is down");
+  expect(nowMs - START_MS).toBeLessThan(10_000);
 });
 
 test("an image that vanishes from the standby's node is noticed, without the registry", async () => {

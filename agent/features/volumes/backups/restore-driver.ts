@@ -8,6 +8,8 @@ import { volumeLock } from "../../../../core/objects/operation.ts";
 import { isStateful } from "../../../../core/objects/stateful.ts";
 import type { Task } from "../../../../core/objects/task.ts";
 import { isScrap, type VolumeCopy, volumeId } from "../../../../core/objects/volume.ts";
+import { keptStandbyText } from "../../../../core/standby/advice.ts";
+import { mayLiveOnGrants } from "../../../../core/placement/source-tasks.ts";
 import type { StoreAction } from "../../../../core/store/action.ts";
 import { hostnameOf } from "../../../../core/scheduler/home.ts";
 import { waitsForPausedNode } from "../../../../core/scheduler/near-data.ts";
@@ -113,10 +115,12 @@ export async function driveRestore(deps: DriverDeps, run: Run): Promise<void> {
   if (run.read(writers).length > 0) await run.commit({ message: "Stopping the previous task" });
   await waitForStop(run, writers).catch(() => run.signal.throwIfAborted());
   const notes = run.read((view) =>
-    formerWriters(view, run).map(
-      ({ nodeId = "" }) =>
-        `The previous task on ${hostnameOf(view, nodeId)} has not stopped yet, and may still serve the old data: check that node`,
-    ),
+    formerWriters(view, run).map((task) => {
+      const previous = `The previous task on ${hostnameOf(view, task.nodeId ?? "")}`;
+      return mayLiveOnGrants(view, task)
+        ? `${previous} may still run, so the next one waits: see "shoal why ${run.operation.details.serviceName}"`
+        : `${previous} has not stopped yet, and may still serve the old data: check that node`;
+    }),
   );
   const failures = run.read((view) => unusableNodes(view, run));
   const problems = new Set([...failures, ...notes, ...(run.operation.details.unstopped ?? [])]);
@@ -446,7 +450,10 @@ async function restoreSlot(deps: DriverDeps, run: Run, planned: RestoreSlot): Pr
   const later = slot.partialId
     ? `. Snapshot ${slot.partialId} is later, but lacks some files: --snapshot restores it`
     : run.read((view) => laterDumpText(view, slot));
-  const result = `${serviceName}.${slot.key}: restored ${step}${file}${shared}${without}${kept}${waits}${later}${warning ? `. Warning: ${warning}` : ""}`;
+  const standby = newVolume
+    ? ""
+    : run.read((view) => keptStandbyText(view, slot.sourceId ?? slot.nodeId, slot.volumes));
+  const result = `${serviceName}.${slot.key}: restored ${step}${file}${shared}${without}${kept}${waits}${later}${standby}${warning ? `. Warning: ${warning}` : ""}`;
   await run.commit((view, { details: stored }) => {
     // The source's host may have joined again, and serve newer data by now.
     if (slot.nodeId !== slot.sourceId) run.cancelled.throwIfAborted();

@@ -11,6 +11,7 @@ import { describeVolumes } from "../../../../core/operations/move-request.ts";
 import { pausedUpdateProblem } from "../../../../core/orchestrator/slot-version.ts";
 import { shouldRun, stopWaitMs } from "../../../../core/placement/slot.ts";
 import type { Random } from "../../../../core/random.ts";
+import { asideName } from "../../../../core/standby/advice.ts";
 import {
   ageText,
   copyProblem,
@@ -33,7 +34,6 @@ import { writersOf } from "../../../../core/volumes/task-volumes.ts";
 import { type Attempt, type MoveRun, runStep } from "../move/attempts.ts";
 import {
   awaitStop,
-  awaitTarget,
   driveMove,
   hostOf,
   type MoveDeps,
@@ -46,7 +46,7 @@ import {
   stopTasks,
 } from "../move/driver.ts";
 import { runPass } from "./pass.ts";
-import { asideName, type StandbyNodes } from "./protocol.ts";
+import type { StandbyNodes } from "./protocol.ts";
 
 /** How long a failover waits for a lease beyond its length, which allows for leader changes. */
 const EXPIRY_WAIT_MS = 5 * 60_000;
@@ -213,7 +213,13 @@ async function runSwitch(move: Move): Promise<void> {
   const { id, details } = run.operation;
   const { sourceId, targetId, volumes } = details;
   const [from, to] = [hostOf(run, sourceId), hostOf(run, targetId)];
+  // The tasks can go on at the source, so they do not wait for the target to return.
+  const isDown = (view: ClusterView) => requireTarget(view, details).status.state === "down";
+  const requireUp = () => {
+    if (run.read(isDown)) throw refusal(`node ${to} is down, so the data stays on ${from}`);
+  };
   const pass = (stage: "first" | "final", { signal, progress }: Attempt) => {
+    requireUp();
     const state = run.read((view) => ({ set: setOf(view, details), index: view.index }));
     const onBytes = (count: number) => void (progress.doneBytes += count);
     return runPass(standby, { ...state, newId: newId(random), stage, signal, onBytes });
@@ -237,7 +243,9 @@ async function runSwitch(move: Move): Promise<void> {
     const { snapshot } = await pass("final", attempt);
     await refuse(move, attempt.signal);
     const { stamps } = await promote(move, { snapshot }, attempt.signal);
-    await awaitTarget(run, STOPPED_RETRY_MS);
+    const isReady = (view: ClusterView) => requireTarget(view, details).status.state === "ready";
+    await run.until((view) => isReady(view) || isDown(view), STOPPED_RETRY_MS);
+    requireUp();
     await run.commit((view, operation) => {
       requireStillStopped(view, operation);
       requireUsersCanFollow(view, details, nowMs());

@@ -3,6 +3,7 @@ import { backOffMs } from "../../../../core/back-off.ts";
 import { ClusterError, reasonOf, refusal } from "../../../../core/errors.ts";
 import { type NodeId, newId, type UnixMs } from "../../../../core/ids.ts";
 import { fenceOf } from "../../../../core/objects/lease.ts";
+import { standbyPolicyOf } from "../../../../core/objects/standby-copy.ts";
 import type { StandbyRef } from "../../../../core/objects/volume.ts";
 import { newVolumeMove } from "../../../../core/operations/move-request.ts";
 import type { Random } from "../../../../core/random.ts";
@@ -91,6 +92,9 @@ type Memory = SetFacts & {
   isAsking?: boolean;
   askAtMs?: number;
   listedAtMs?: number;
+  isConfirming?: boolean;
+  /** When the source last confirmed its data, as of the request. */
+  confirmedAtMs?: number;
 };
 
 type Duty = DutyDeps &
@@ -139,8 +143,13 @@ export function startDuties(deps: DutyDeps, context: ControllerContext) {
     const ended = manager.readLocal((view) => endAssignments(view, sets));
     if (ended.actions.length > 0) return manager.propose(ended.actions).then(() => 0);
     sweeper.release(ended.unneeded);
+    sweeper.revoke();
     const proposals: { memory: Memory; actions: StoreAction[] }[] = [];
-    let delayMs = sets.length + ended.unneeded.length > 0 ? PERIOD_MS : Infinity;
+    // A set appears with its first volume record, which wakes nothing.
+    const isAsked = manager.readLocal((view) =>
+      view.services().some(({ spec }) => standbyPolicyOf(spec.Labels)),
+    );
+    let delayMs = isAsked || ended.unneeded.length > 0 ? PERIOD_MS : Infinity;
     manager.readLocal((view) => {
       for (const set of sets) {
         const memory = memoryOf(set);
@@ -257,9 +266,31 @@ function nextAssignment(view: ClusterView, duty: Duty, isTaken: boolean): Standb
     if (!isOver && !isLasting) return undefined;
   }
   const chosen = chooseTarget(view, set, nowMs(), target?.id);
-  if (typeof chosen !== "string") return { id: newId(random), nodeId: chosen.id };
-  if (!target) memory.targetProblem = chosen;
+  if (typeof chosen === "string") {
+    if (!target) memory.targetProblem = chosen;
+    return undefined;
+  }
+  const isConfirmed = monotonicMs() - (memory.confirmedAtMs ?? -Infinity) < PERIOD_MS;
+  if (!target || isConfirmed) return { id: newId(random), nodeId: chosen.id };
+  if (!memory.isConfirming) afterRead(() => confirmSource(duty));
+  memory.isConfirming = true;
   return undefined;
+}
+
+/** A source that has just died, or has returned without its data, still counts as ready, and needs its present copy. */
+async function confirmSource({ set, memory, standby, monotonicMs, ...duty }: Duty): Promise<void> {
+  const signal = AbortSignal.any([duty.signal, AbortSignal.timeout(QUERY_TIMEOUT_MS)]);
+  const confirmedAtMs = monotonicMs();
+  try {
+    for (const { name, data } of set.records)
+      if (data) await standby.call(set.sourceId, "confirm", { name, data }, signal);
+    Object.assign(memory, { confirmedAtMs, checkedAtMs: -Infinity });
+    duty.wake();
+  } catch (error) {
+    duty.log.debug({ err: reasonOf(error) }, "Failed to confirm the source of a standby copy");
+  } finally {
+    memory.isConfirming = false;
+  }
 }
 
 async function passOnce(duty: Duty, passing: Passing, index: number): Promise<void> {

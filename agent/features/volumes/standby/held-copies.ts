@@ -3,6 +3,7 @@ import { mkdir, readFile } from "node:fs/promises";
 import { join } from "node:path";
 import { ClusterError, refusal } from "../../../../core/errors.ts";
 import type { Labels } from "../../../../core/objects/object-meta.ts";
+import { asideName } from "../../../../core/standby/advice.ts";
 import { STACK_LABEL } from "../../../../core/objects/stack.ts";
 import { isSameData } from "../../../../core/objects/volume.ts";
 import { parseJson } from "../../../../core/parse-json.ts";
@@ -35,13 +36,7 @@ import { removeVolume } from "../inventory/volume-queries.ts";
 import { createVolume, describeStorage, findVolume } from "../move/engine-volumes.ts";
 import { runProgram } from "../move/program.ts";
 import { grantBookOf, grantsDir, standbyId } from "./grants.ts";
-import {
-  type AnswerOf,
-  asideName,
-  type Manifest,
-  manifestSchema,
-  type ParamsOf,
-} from "./protocol.ts";
+import { type AnswerOf, type Manifest, manifestSchema, type ParamsOf } from "./protocol.ts";
 import { type CallContext, whileRoom } from "./source.ts";
 
 const MANIFEST = "manifest.json";

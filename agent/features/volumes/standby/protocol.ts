@@ -29,10 +29,6 @@ const heldCopy = z.object({
   group: id.optional(),
 });
 
-/** Returns the name of a volume that keeps a former volume, or a standby copy, of the name `original`. */
-export const asideName = (original: string, kind: "old" | "standby", suffix: string) =>
-  `${original.slice(0, 230)}-${kind}-${suffix.slice(0, 8)}`;
-
 const call = <Params extends z.ZodRawShape, Result extends z.ZodRawShape>(
   params: Params,
   result: Result,

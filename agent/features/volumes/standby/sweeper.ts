@@ -1,8 +1,15 @@
 /** Ends the assignments that no slot needs, and removes the snapshots of ended ones from the nodes' pools. */
 import { reasonOf } from "../../../../core/errors.ts";
 import type { NodeId } from "../../../../core/ids.ts";
-import type { Volume } from "../../../../core/objects/volume.ts";
+import type { Task } from "../../../../core/objects/task.ts";
+import type { StandbyRef, Volume } from "../../../../core/objects/volume.ts";
+import { shouldRun } from "../../../../core/placement/slot.ts";
 import type { HeldCopy } from "../../../../core/standby/failover.ts";
+import {
+  assignedVolumesOf,
+  displacedTasks,
+  endGrants,
+} from "../../../../core/placement/source-tasks.ts";
 import { endAssignments, planDisposal } from "../../../../core/standby/plan.ts";
 import { standbySets } from "../../../../core/standby/sets.ts";
 import { editVolumes } from "../../../../core/volumes/edits.ts";
@@ -152,5 +159,29 @@ export function createSweeper(
     });
     if (actions.length > 0) await manager.propose(actions);
   };
-  return { sweep, release };
+
+  /** Lets the successors of displaced tasks start. A failure or a valid grant is left to the next call. */
+  const revoke = () =>
+    manager.readLocal((view) => {
+      for (const task of displacedTasks(view)) {
+        const assigned = assignedVolumesOf(view, task)[0]?.standby;
+        if (!assigned || task.lease?.state !== "expired" || shouldRun(task)) continue;
+        if (releasing.has(task.id) || view.node(assigned.nodeId)?.status.state !== "ready")
+          continue;
+        releasing.add(task.id);
+        const { index } = view;
+        afterRead(() =>
+          revokeOne(task, assigned, index)
+            .catch((error: unknown) => log.debug({ err: reasonOf(error) }, "Failed to end a lease"))
+            .finally(() => releasing.delete(task.id)),
+        );
+      }
+    });
+  const revokeOne = async (task: Task, { id, nodeId }: StandbyRef, index: number) => {
+    const signal = AbortSignal.any([context.signal, AbortSignal.timeout(RETRY_MS)]);
+    const { waitMs, copy } = await standby.call(nodeId, "refuse", { id, index }, signal);
+    // Only a copy shows that the source knows the assignment, and so asks that node.
+    if (copy && waitMs === 0) await manager.propose(endGrants([task]));
+  };
+  return { sweep, release, revoke };
 }

@@ -1,4 +1,4 @@
-/** The checkers of the profile `standby`. They follow containers and tokens, and read no lease or volume record. */
+/** The checkers of the profile `standby`. They follow containers and tokens, and read a lease only to excuse less. */
 import type { Task } from "../../../../core/objects/task.ts";
 import { volumesOf } from "../../../../core/volumes/task-volumes.ts";
 import { contains, type DataLedger, lineKey, REPORT_MS } from "../ledger.ts";
@@ -153,6 +153,11 @@ export function createLedger(cluster: Cluster) {
     started(host: Machine, { task }: Container): void {
       cluster.trace(`${host.name} starts ${slotKey(task)} as ${task.id.slice(0, 4)}`);
       const { id = task.id } = primaries.get(slotKey(task))?.task ?? {};
+      // A move or a restore waits for a standby's lease, unless a user has ended that or removed the node.
+      const former = cluster.view.task(id);
+      const isAwaited = former?.serviceId === task.serviceId && former.lease?.isArmed;
+      const isDown = cluster.view.node(former?.nodeId ?? "")?.status.state === "down";
+      if (isAwaited && isDown && volumesOf(former).length > 0 && id !== task.id) excused.delete(id);
       // A host that was away starts a task that it does not know to be replaced.
       const isLate = excused.get(task.id) === "moved" && !excused.has(id);
       if (!started.has(task.id) && !isLate) primaries.set(slotKey(task), { host, task });

@@ -2,7 +2,6 @@
 import { ageBetween } from "../../../../agent/features/volumes/standby/held-copies.ts";
 import {
   type AnswerOf,
-  asideName,
   type Manifest,
   type ParamsOf,
   type StandbyCall,
@@ -11,6 +10,7 @@ import {
 import { ClusterError, refusal } from "../../../../core/errors.ts";
 import { newId } from "../../../../core/ids.ts";
 import { isSameData } from "../../../../core/objects/volume.ts";
+import { asideName } from "../../../../core/standby/advice.ts";
 import { copyProblem } from "../../../../core/standby/failover.ts";
 import { LOSS_TEXTS, lossOf } from "../../../../core/volumes/loss.ts";
 import { within } from "../../../../net/wait.ts";
