@@ -5,6 +5,9 @@ import type {
   StackRevision,
 } from "../../../../core/objects/stack.ts";
 import { awaitsRecovery } from "../../../../core/backups/recovery.ts";
+import { standbyPolicyOf } from "../../../../core/objects/standby-copy.ts";
+import { moveIntoPool } from "../../../../core/standby/plan.ts";
+import { standbySets } from "../../../../core/standby/sets.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import { failureText } from "../../../features/deploy/verdict.ts";
 import { portWarnings, staleVipWarnings } from "../../../specs/stacks/client-warnings.ts";
@@ -70,6 +73,8 @@ export type StackDetails = StackSummary & {
     HasFailingRoute?: true;
     /** True if it waits for `shoal cluster recover`. */
     IsHeld?: true;
+    /** Present while its volumes are due to move into a pool, which restarts its tasks. */
+    PoolMove?: { Error?: string };
     /** What is odd about the ports of a service that is up. Each continues "it". */
     Warnings?: string[];
     Running: number;
@@ -106,6 +111,14 @@ export function details(
       : [];
     return Warnings.length > 0 && { Warnings };
   };
+  const sets = services.some(({ spec }) => standbyPolicyOf(spec.Labels)) ? standbySets(view) : [];
+  const poolMoveOf = (id = "") => {
+    const moves = sets
+      .filter(({ owners }) => owners.some(({ service }) => service.id === id))
+      .flatMap((set) => moveIntoPool(view, set) ?? []);
+    const move = moves.find(({ error }) => error === undefined) ?? moves[0];
+    return move && { PoolMove: move.error === undefined ? {} : { Error: move.error } };
+  };
   return {
     ...summary(stack, status),
     Services: status.services.map((service) => ({
@@ -116,6 +129,7 @@ export function details(
       ...(service.reason === undefined ? {} : { Reason: service.reason }),
       ...(routeAlerts?.has(service.id ?? "") && { HasFailingRoute: true as const }),
       ...(isHeld(service.id) && { IsHeld: true as const }),
+      ...poolMoveOf(service.id),
       ...warningsOf(service),
       Running: service.running,
       Desired: service.desired,

@@ -89,8 +89,9 @@ export async function followDeployment(
   try {
     const { stack, failure } = await waitForOutcome(follower);
     if (!failure) {
+      const final = await waitForPoolMoves(follower, stack);
       await checkRoutes(follower, name);
-      return stack;
+      return final;
     }
     // Read the log first, because the rollback may delete the task.
     const log = await taskLog(api, failure.TaskID);
@@ -103,6 +104,33 @@ export async function followDeployment(
   } finally {
     progress.end();
   }
+}
+
+/** The volumes of a service with standby copies move only after the deployment, which restarts its tasks once more. */
+async function waitForPoolMoves(follower: Follower, first: StackDetails): Promise<StackDetails> {
+  const { progress, timeoutSeconds } = follower;
+  const movingIn = ({ Services }: StackDetails) =>
+    Services.flatMap(({ Name, PoolMove }) => (PoolMove && !PoolMove.Error ? Name : [])).join(", ");
+  let stack = first;
+  if (movingIn(stack)) {
+    progress.log(
+      `Moving the volumes of ${movingIn(stack)} into the pool, which restarts its tasks.`,
+    );
+    const endMs = performance.now() + timeoutSeconds * 1_000;
+    while ((movingIn(stack) || !isSettled(stack.State)) && performance.now() < endMs) {
+      await Bun.sleep(POLL_MS);
+      stack = await follower.poll();
+    }
+    if (!isSettled(stack.State)) throw timeoutError(stack, timeoutSeconds);
+  }
+  for (const { Name, PoolMove } of stack.Services) {
+    if (!PoolMove) continue;
+    const why = PoolMove.Error ?? "its volumes are still moving into the pool";
+    progress.log(
+      `warning: ${Name} has no standby copy yet, and will restart once: ${why}. See "shoal volume ls"`,
+    );
+  }
+  return stack;
 }
 
 /** Health checks can pass while clients get only errors. Whether a change has ended that shows only later. */

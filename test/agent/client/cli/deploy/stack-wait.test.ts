@@ -17,6 +17,7 @@ type Step =
       revisions?: Partial<RevisionSummary>[];
       state?: string;
       isHeld?: true;
+      poolMove?: { Error?: string };
       replicas?: number;
       tasks?: object[];
     }
@@ -69,6 +70,7 @@ function follow(
           Desired: step.replicas ?? 1,
           Completed: 0,
           IsHeld: step.isHeld,
+          PoolMove: step.poolMove,
         },
       ],
       Revisions: revisions.map((revision, index) => ({ Number: index + 1, ...revision })),
@@ -104,6 +106,17 @@ test.concurrent("waits for the leader's outcome, through an outage", async () =>
     { revisions: [{ Outcome: "converged" as const }] },
   ];
   expect(await follow(steps)).toBe("succeeded after 4 polls");
+});
+
+test.concurrent("waits for a move into the pool, and for the restart that it causes", async () => {
+  const revisions = [{ Outcome: "converged" as const }];
+  const moving = [{ revisions: [SUPERVISED] }, { revisions, poolMove: {} }];
+  const stopped = { revisions, state: "starting" };
+  expect(await follow([...moving, stopped, { revisions }])).toBe("succeeded after 4 polls");
+  expect(await follow([...moving, { revisions, poolMove: { Error: "full" } }])).toBe(
+    "succeeded after 3 polls",
+  );
+  expect(await follow([...moving, stopped], { timeoutSeconds: 1 })).toStartWith("deadline");
 });
 
 test.concurrent("does not wait for a service that a recovery holds back", async () => {
