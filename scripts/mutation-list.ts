@@ -825,7 +825,7 @@ export const MUTATIONS: readonly Mutation[] = [
     name: "fence: a lease that the node may not know counts",
     simulator: "cluster",
     profile: "standby",
-    file: "core/standby/failover.ts",
+    file: "core/objects/lease.ts",
     find: "task.lease?.id !== 0",
     replace: "!task.lease",
   },
