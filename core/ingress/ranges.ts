@@ -5,6 +5,9 @@ import { parseCidr6 } from "../store/cidr6.ts";
 export const RANGES_MAX = 200;
 export const RANGE_EXAMPLES = "203.0.113.7, 10.0.0.0/8 or 2001:db8::/32";
 
+/** The IPv6 form of 0.0.0.0/0, in which a proxy with one socket for both families reports IPv4 clients. */
+export const MAPPED_IPV4 = { first: 0xffffn << 32n, prefixLength: 96, bits: 128 } as const;
+
 export type Range = { first: bigint; prefixLength: number; bits: 32 | 128 };
 
 /** Parses an address or a CIDR block. Leading zeros are refused, because some programs read them as octal. */
@@ -14,5 +17,9 @@ export function parseRange(text: string): Range | undefined {
   const block = (bits === 32 ? parseIpv4Block : parseCidr6)(
     text.includes("/") ? text : `${text}/${bits}`,
   );
-  return block && { first: BigInt(block.first), prefixLength: block.prefixLength, bits };
+  if (!block) return undefined;
+  const [first, { prefixLength }] = [BigInt(block.first), block];
+  return first >> 32n === MAPPED_IPV4.first >> 32n
+    ? { first: first - MAPPED_IPV4.first, prefixLength: prefixLength - 96, bits: 32 }
+    : { first, prefixLength, bits };
 }

@@ -2,7 +2,7 @@
  * Enforces the routes' rules. The configuration is the same for all rules: a route's entry names entries of RULES_MAP,
  * whose keys are `KIND:ID:REST`. An ID is a digest of the rule, so a new route entry changes all rules at once.
  */
-import { parseRange, type Range } from "../../core/ingress/ranges.ts";
+import { MAPPED_IPV4, parseRange, type Range } from "../../core/ingress/ranges.ts";
 import { isProtected } from "../../core/ingress/rules.ts";
 import { type ProxyUsers, RESPONSE_HEADERS, type Route } from "../../core/objects/ingress.ts";
 
@@ -92,21 +92,32 @@ function pathEntries([closed = [], open = []]: string[][], id: string): string[]
 
 /** A range is at most eight prefixes of an address in hexadecimal. The kind is the address's length. */
 function allowEntries(allow: string[], id: string): string[][] {
-  // A proxy with one socket for both families reports IPv4 clients in this form.
   const withMapped = (it: Range): Range[] =>
     it.bits === 128
       ? [it]
-      : [it, { bits: 128, first: it.first | (0xffffn << 32n), prefixLength: it.prefixLength + 96 }];
-  return allow
-    .flatMap((text) => parseRange(text) ?? [])
-    .flatMap(withMapped)
-    .flatMap(({ first, prefixLength, bits }) => {
-      const digits = Math.ceil(prefixLength / 4);
-      return Array.from({ length: 2 ** (4 * digits - prefixLength) }, (_, at) => {
-        const hex = (first + (BigInt(at) << BigInt(bits - 4 * digits))).toString(16).toUpperCase();
-        return [`${bits / 4}:${id}:${hex.padStart(bits / 4, "0").slice(0, digits)}`];
-      });
+      : [
+          it,
+          { bits: 128, first: it.first | MAPPED_IPV4.first, prefixLength: it.prefixLength + 96 },
+        ];
+  const keysOf = ({ first, prefixLength, bits }: Range) => {
+    const digits = Math.ceil(prefixLength / 4);
+    return Array.from({ length: 2 ** (4 * digits - prefixLength) }, (_, at) => {
+      const hex = (first + (BigInt(at) << BigInt(bits - 4 * digits))).toString(16).toUpperCase();
+      return `${bits / 4}:${id}:${hex.padStart(bits / 4, "0").slice(0, digits)}`;
     });
+  };
+  const ranges = allow.flatMap((text) => parseRange(text) ?? []);
+  // The longest prefix wins, so that a range such as ::/0 admits no IPv4 client.
+  const excluded = ranges.some(({ bits, first }) => bits === 128 && first === 0n)
+    ? keysOf(MAPPED_IPV4).map((key) => [key, "0"])
+    : [];
+  return [
+    ...excluded,
+    ...ranges
+      .flatMap(withMapped)
+      .flatMap(keysOf)
+      .map((key) => [key]),
+  ];
 }
 
 /**
@@ -154,6 +165,27 @@ const plainPath = [
   regsub("[;?#][^/]*|[[:cntrl:] ]+", ""),
 ].join(",");
 
+/**
+ * The other letters that a change of case turns into ASCII, and the dot that lowering a dotted I leaves.
+ * Source: Unicode, CaseFolding.txt and SpecialCasing.txt.
+ */
+const ASCII_TWINS = {
+  "": "\u0307",
+  i: "\u0130|\u0131",
+  k: "\u212a",
+  s: "\u017f",
+  ss: "\u00df|\u1e9e",
+  ff: "\ufb00",
+  fi: "\ufb01",
+  fl: "\ufb02",
+  ffi: "\ufb03",
+  ffl: "\ufb04",
+  st: "\ufb05|\ufb06",
+};
+const foldCase = Object.entries(ASCII_TWINS)
+  .map(([ascii, twins]) => regsub(twins, ascii))
+  .join(",");
+
 const HEADER_CONDITIONS: Record<string, string> = {
   // Source: RFC 6797, section 7.2.
   "strict-transport-security": "!is_plain",
@@ -175,7 +207,7 @@ export function ruleDirectives(httpsUrl: string, scheme: string): string[] {
     `http-request allow unless { var(txn.route),field(${FIRST_FIELD},:,0),set-var(txn.rules) -m found }`,
     ...FIELDS.slice(0, 2).map(read),
     `http-request set-var(txn.bits) ${lookUp("str(headers)", "headers")},set-var(txn.values),field(1,:),add(0) if ${has("headers")}`,
-    `${refuse(403, "Your address is not allowed.")} if ${has("allow")} !{ ${lookUp("src,hex,set-var(txn.address),length", "allow", "address")} -m found } || ${has("allow")} ${has("unknown")}`,
+    `${refuse(403, "Your address is not allowed.")} if ${has("allow")} !{ ${lookUp("src,hex,set-var(txn.address),length", "allow", "address")} -m str 1 } || ${has("allow")} ${has("unknown")}`,
     `http-request allow unless { ${field("redirect")} -m found }`,
 
     ...FIELDS.slice(2).map(read),
@@ -196,10 +228,9 @@ export function ruleDirectives(httpsUrl: string, scheme: string): string[] {
     `http-request set-path %[var(txn.strip),concat(:,txn.path),${regsub(`^([^:]*):\\1[/${BACKSLASH}]*`, "/")}] if ${has("strip")}`,
     `http-request allow unless ${has("paths")}`,
     // Some frameworks route by these instead of the path.
-    ...["x-original-url", "x-rewrite-url", "x_original_url", "x_rewrite_url"].map(
-      (name) => `http-request del-header ${name}`,
-    ),
+    "http-request del-header '^x[-_](original|rewrite)[-_]url$' -m reg",
     `http-request set-var(txn.plain) ${plainPath} unless { var(txn.path) -m sub %00 %2500 %25%30 %250%30 }`,
+    `http-request set-var(txn.plain) var(txn.plain),${foldCase} if { var(txn.plain) -m reg '[^ -~]' }`,
     `${misspelled} if !${has("plain")} || { var(txn.plain) -m sub /../ }`,
     `http-request set-var(txn.plain) var(txn.plain),${regsub("[./]*/", "/")}`,
     `http-request set-var(txn.protector) ${lookUp("str(plain)", "paths", "plain")}`,

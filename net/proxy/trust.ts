@@ -38,7 +38,12 @@ export function requestTrust(settings: ProxySettings): string[] {
   if (ranges.length === 0) return [];
   const entry = (hop: number) => `req.hdr_ip(x-forwarded-for,-${hop})`;
   const hops = Array.from({ length: HOPS_MAX }, (_, at) => at + 1);
-  const hasScheme = "is_trusted { req.hdr(x-forwarded-proto,-1) -m str -i http https }";
+  const hasScheme = "is_trusted { req.hdr(x-forwarded-proto,-1) -m str -i http https ws wss }";
+  // Traefik names a WebSocket's own scheme. The names with TLS have an odd length, which saves a pattern.
+  const scheme = "req.hdr(x-forwarded-proto,-1),length,and(1),iif(https,http)";
+  const notAddresses = hops.map(
+    (hop) => ` || is_hop { req.hdr(x-forwarded-for,-${hop}) -m found } !{ ${entry(hop)} -m found }`,
+  );
   return [
     "acl is_unread req.hdr(x-forwarded-for) -m reg '^$|[^0-9a-fA-F.:]'",
     `acl is_unread req.hdr(x-forwarded-for,-${HOPS_MAX + 1}) -m found`,
@@ -55,10 +60,10 @@ export function requestTrust(settings: ProxySettings): string[] {
       const read = hops.slice(0, hop - 1).map((it) => ` { ${entry(it)} -m found }`);
       return `http-request set-var(txn.client) ${entry(hop)} if is_hop${read.join("")}`;
     }),
-    "http-request set-var(txn.unknown) bool(1) if is_hop is_unread",
+    `http-request set-var(txn.unknown) bool(1) if is_hop is_unread${notAddresses.join("")}`,
     "http-request set-var(txn.client,ifnotset) var(sess.address)",
     "http-request set-var(txn.port) dst_port",
-    `http-request set-var(txn.port) req.hdr(x-forwarded-proto,-1),lower,set-var(txn.scheme),length,sub(4),iif(443,80) if ${hasScheme}`,
+    `http-request set-var(txn.port) ${scheme},set-var(txn.scheme),length,sub(4),iif(443,80) if ${hasScheme}`,
     `http-request set-var(txn.port) req.fhdr(host),field(2,:) if is_trusted { req.fhdr(host) -m sub : } ${hasScheme} { req.fhdr(host) -m reg '^[^:]+:[0-9]{1,5}$' }`,
   ];
 }

@@ -97,6 +97,41 @@ describe.each(["stable", "newest"] as const)("HAProxy of Debian's %s release", (
     expect(proxy.output).not.toMatch(/WARNING.*(?:config|pars)/);
   });
 
+  test("takes a WebSocket's scheme for that of its handshake", async () => {
+    await using proxy = await start({});
+    const call = (scheme: string) =>
+      proxy.call("a.test", "/", { headers: { "x-forwarded-proto": scheme } });
+    for (const [scheme, seen] of Object.entries({ ws: "http 80", WSS: "https 443" })) {
+      const { headers } = echoOf(await call(scheme));
+      expect(["proto", "port"].map((it) => headers[`x-forwarded-${it}`]).join(" ")).toBe(seen);
+    }
+    await proxy.certify(await certificateFor("a", "a.test"));
+    expect([(await call("ws")).status, (await call("wss")).status]).toEqual([308, 200]);
+  });
+
+  test("takes both forms of an IPv4 address for the same client or proxy", async () => {
+    await using proxy = await start(
+      { allow: "192.0.2.1, ::ffff:198.51.100.0/120, ::/1" },
+      { trustedProxies: [...TRUST.trustedProxies, "::ffff:10.8.0.1"] },
+    );
+    const expected = {
+      "192.0.2.1, ::ffff:10.9.0.1": 2,
+      "192.0.2.1, 10.8.0.1": 2,
+      "192.0.2.1, ::ffff:10.7.0.1": 403,
+      "::ffff:192.0.2.1": 2,
+      "198.51.100.7": 2,
+      "::ffff:198.51.100.7": 2,
+      "203.0.113.7": 403,
+      "::ffff:203.0.113.7": 403,
+      "2001:db8::7": 2,
+    };
+    const results = Object.keys(expected).map(async (chain) => [
+      chain,
+      await proxy.taskOf("a.test", "/", { headers: { "x-forwarded-for": chain } }),
+    ]);
+    expect(Object.fromEntries(await Promise.all(results))).toEqual(expected);
+  });
+
   test("expects the PROXY protocol only from trusted proxies", async () => {
     await using proxy = await start({}, { hasProxyProtocol: true });
     const header = "PROXY TCP6 2001:db8::7 2001:db8::1 4711 443\r\n";
@@ -207,6 +242,8 @@ describe.each(["stable", "newest"] as const)("HAProxy of Debian's %s release", (
       '", 198.51.100.7': 403,
       unknown: 403,
       "[2001:db8::7]:4711, 10.9.0.1": 403,
+      "2001:db8:1:2:3:4:5:6:4711": 403,
+      "::ffff:198.51.100.7:4711, 10.9.0.1": 403,
       [`198.51.100.7${", 10.9.0.1".repeat(4)}`]: 403,
       "10.9.0.1": 2,
     };
@@ -275,6 +312,32 @@ describe.each(["stable", "newest"] as const)("HAProxy of Debian's %s release", (
     expect(
       await Promise.all(["/", "/new", "/NEW"].map((path) => proxy.taskOf("b.test", path))),
     ).toEqual([2, 403, 400]);
+  });
+
+  test("lets no letter whose other case is ASCII reach a protected path", async () => {
+    await using proxy = await start({});
+    const twins = Array.from({ length: 0x1_0000 - 0x80 }, (_, at) => String.fromCharCode(at + 0x80))
+      .map(
+        (it) => [it, it.toLowerCase().toUpperCase().toLowerCase().replace("\u0307", "")] as const,
+      )
+      .filter(([, ascii]) => /^[a-z]+$/.test(ascii));
+    const paths = [...new Set(twins.map(([, ascii]) => `/x${ascii}`))];
+    const routes = paths.map((path) => ({ host: "a.test", path, rules: { allow: ["192.0.2.1"] } }));
+    await proxy.route(proxy.service("web", ["a.test", ...routes], [2]));
+    for (const letter of [...twins.map(([it]) => it), "I\u0307"]) {
+      const encoded = encodeURIComponent(letter);
+      for (const text of [letter, encoded, encodeURIComponent(encoded)])
+        expect((await raw(proxy, `GET /x${text}/a`)).status, text).toBe(400);
+      expect((await raw(proxy, `GET /y${encoded}`)).status, letter).toBe(200);
+    }
+  });
+
+  test("removes the headers that replace a path, in each spelling that CGI accepts", async () => {
+    await using proxy = await start({ "x.host": "a.test", "x.path": "/x", "x.allow": "192.0.2.1" });
+    const names = ["X-Original-URL", "x_original_url", "x-original_url", "X_Rewrite-URL"];
+    const headers = Object.fromEntries(names.map((it) => [it, "/x"]));
+    const seen = echoOf(await proxy.call("a.test", "/", { headers })).headers;
+    expect(Object.keys(seen).filter((it) => it.endsWith("url"))).toEqual([]);
   });
 
   test("an open path does not lead into a protected site", async () => {
