@@ -128,7 +128,7 @@ function announcePorts(
 
 const isSameList = (a: readonly RouteTarget[], b: readonly RouteTarget[]): boolean =>
   a.length === b.length &&
-  a.every(({ host, path, port, protocol, tls, others = [] }, at) => {
+  a.every(({ host, path, port, protocol, tls, rules, others = [] }, at) => {
     const other = b[at];
     return (
       port === other?.port &&
@@ -136,6 +136,7 @@ const isSameList = (a: readonly RouteTarget[], b: readonly RouteTarget[]): boole
       host === other.host &&
       path === other.path &&
       tls === other.tls &&
+      rules?.stripsPrefix === other.rules?.stripsPrefix &&
       isSameList(others, other.others ?? [])
     );
   });

@@ -38,12 +38,17 @@ export function routeTargetsOf(Labels: Labels | undefined, Ports: Published = []
     );
 }
 
-/** Returns the routes as the requests that pass their rules reach a task. */
+/** Returns the routes that reach a task, with the only rule that a probe needs. Each keeps its path, which names it. */
 export function asTasksSee(routes: readonly Route[]): Route[] {
   return routes.flatMap(({ rules, ...route }) =>
-    rules?.redirectTo ? [] : { ...route, ...(rules?.stripsPrefix && { path: "/" }) },
+    rules?.redirectTo
+      ? []
+      : { ...route, ...(rules?.stripsPrefix && { rules: { stripsPrefix: true as const } }) },
   );
 }
+
+/** Returns the path for which the route's task is asked. */
+export const probedPathOf = ({ path, rules }: Route) => (rules?.stripsPrefix ? "/" : path);
 
 function withOtherRoutes(routes: readonly Route[]): RouteTarget[] {
   return distinctTargets(routes).map((first) => {

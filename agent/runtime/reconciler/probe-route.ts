@@ -1,7 +1,7 @@
 /** Asks a task what the proxy would ask it, to learn whether its route can work. */
 import { connect, isIP } from "node:net";
 import { connect as connectTls } from "node:tls";
-import { isMissingPage } from "../../../core/ingress/ports.ts";
+import { isMissingPage, probedPathOf } from "../../../core/ingress/ports.ts";
 import type { Route } from "../../../core/objects/ingress.ts";
 
 /** The client's preface and an empty SETTINGS frame. Source: RFC 9113, section 3.4. */
@@ -26,7 +26,7 @@ const silence = (status: number): RouteFault =>
   status === GATEWAY_TIMEOUT ? { status, isHung: true } : { status };
 
 export const probeRoute: ProbeRoute = async (address, route, timeoutMs) => {
-  const { path, port, protocol, tls } = route;
+  const { port, protocol, tls } = route;
   if (protocol === "h2c") {
     const head = await exchange({ host: address, port }, H2_PREFACE, timeoutMs);
     if (typeof head === "number") return silence(head);
@@ -42,7 +42,7 @@ export const probeRoute: ProbeRoute = async (address, route, timeoutMs) => {
     "Connection: close",
   ].join("\r\n");
   const ask = async (method: string): Promise<RouteFault | undefined> => {
-    const request = `${method} ${path} HTTP/1.1\r\n${fields}\r\n\r\n`;
+    const request = `${method} ${probedPathOf(route)} HTTP/1.1\r\n${fields}\r\n\r\n`;
     const head = await exchange({ host: address, port }, request, timeoutMs);
     if (typeof head === "number" || head === "") return silence(head || BAD_GATEWAY);
     const status = Number(/^HTTP\/\d\.\d (\d{3})/.exec(head)?.[1]);

@@ -307,6 +307,23 @@ test.each([
   expect(s.outcomes()).toBe(outcomes);
 });
 
+test.each([
+  ["api", "listens:80", "converged converged"],
+  ["www", "answers:404", "converged failed converged"],
+])(
+  "%s has no page below a stripped prefix, and the site goes to %s: %s",
+  (name, after, outcomes) => {
+    const { s } = start();
+    const path = { "shoal.ingress.path": "/api", "shoal.ingress.strip-prefix": "true" };
+    for (const [version, image] of ["listens:80", after].entries()) {
+      const other = web({ name, image: "answers:404", labels: { ...path, version: `${version}` } });
+      s.deploy(name === "api" ? [other, web({ image })] : [web({ image }), other], ROLLBACK);
+      s.settle();
+    }
+    expect(s.outcomes()).toBe(outcomes);
+  },
+);
+
 test("a new task loses its time for errors once the deployment has broken the old one too", () => {
   const { s } = start();
   s.deploy([web({ image: "proxy:80" }), service("api", "listens:9")], ROLLBACK);

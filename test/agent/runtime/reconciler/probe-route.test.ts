@@ -59,6 +59,15 @@ test.each<[string, "http" | "h2c", () => Server, RouteFault | undefined]>([
   expect(await probeRoute("127.0.0.1", route, 60_000)).toEqual(fault);
 });
 
+test("asks for / below a stripped prefix", async () => {
+  const made = (server = replying((it) => `HTTP/1.1 ${it.includes(" / ") ? 200 : 404} X`));
+  await new Promise<void>((resolve) => void made.listen(0, "127.0.0.1", resolve));
+  const { port } = made.address() as AddressInfo;
+  const route = { host: "a.test", path: "/api", port, protocol: "http", tls: "off" } as const;
+  const rules = { stripsPrefix: true } as const;
+  expect(await probeRoute("127.0.0.1", { ...route, rules }, 60_000)).toBeUndefined();
+});
+
 test.each(["a.test", "192.0.2.1"])(
   "a TLS server that answers plain HTTP for %s with 400 speaks another protocol",
   async (host) => {
