@@ -13,6 +13,7 @@ import { isProtected, markRules } from "../ingress/rules.ts";
 import type { RouteTarget, ServiceRouting } from "../objects/ingress.ts";
 import type { Service } from "../objects/service.ts";
 import { isTaskDead, type Task } from "../objects/task.ts";
+import { isDisconnected } from "../placement/disconnected-tasks.ts";
 import { isFull, type PlanDraft, updateService, updateTask } from "../placement/plan-draft.ts";
 import { declaredTargetsOf, followsRoutes, isReady } from "../placement/route-health.ts";
 import { shouldRun } from "../placement/slot.ts";
@@ -48,7 +49,9 @@ function withFormerProtection(
 ): ServiceRouting | undefined {
   const wanted = granted.get(service.id);
   const former = service.routing?.routes.filter(isProtected) ?? [];
-  const isFormer = (task: Task) => isReady(view, task) && isOutdated(service, task);
+  // Beside a canary or a paused update, a task that is not ready comes back as the former version.
+  const mayReturn = (task: Task) => service.canary !== undefined || !isDisconnected(view, task);
+  const isFormer = (task: Task) => shouldRun(task) && mayReturn(task) && isOutdated(service, task);
   if (!wanted || former.length === 0 || !view.tasksByService(service.id).some(isFormer))
     return wanted;
   const routes = new Map(wanted.routes.map((route) => [routeName(route), route]));

@@ -1066,3 +1066,32 @@ test("a new route opens a part of a protected path only once the former tasks ar
   }
   expect([...seen].filter((it) => it !== "false true")).toEqual(["true true", "false false"]);
 });
+
+test("a canary keeps a path protected across a restart of the former tasks", () => {
+  const { s, deploy } = start();
+  deploy({ labels: { "shoal.ingress.allow": "::1" } });
+  const next = web();
+  next.TaskTemplate.ContainerSpec.Env = ["VERSION=2"];
+  s.deploy([next], {}, { canaryTasks: 1 });
+  s.run(30);
+  const state = () => [
+    s.view.tasks().some((it) => isReady(s.view, it) && !it.spec.ContainerSpec.Env?.length),
+    s.live("web").routing?.routes[0]?.rules?.allow,
+  ];
+  expect(state()).toEqual([true, ["::1"]]);
+  s.stopTasks("web");
+  s.run(30);
+  expect(state()).toEqual([true, ["::1"]]);
+});
+
+test("a former task on a node that is down does not keep a path protected", () => {
+  const { s, deploy } = start();
+  deploy({ labels: { "shoal.ingress.allow": "::1" } });
+  const { id, status } = s.view.node(s.view.tasks()[0]?.nodeId ?? "") ?? expect.unreachable();
+  s.apply([{ type: "update", table: "node", id, set: { status: { ...status, state: "down" } } }]);
+  const next = web();
+  next.TaskTemplate.ContainerSpec.Env = ["VERSION=2"];
+  s.deploy([next]);
+  s.settle();
+  expect(s.live("web").routing?.routes.map(({ rules }) => rules)).toEqual([undefined]);
+});
