@@ -12,6 +12,7 @@ import { nodeFit } from "../placement/node-fit.ts";
 import { type PlanDraft, updateService } from "../placement/plan-draft.ts";
 import { hasCompleted, lastRun } from "../placement/service-status.ts";
 import { shouldRun } from "../placement/slot.ts";
+import { isOutdated } from "../placement/task-dirty.ts";
 import type { ClusterView } from "../store/view.ts";
 
 const outputOf = ({ spec }: Service) =>
@@ -46,7 +47,9 @@ export function planRefill(draft: PlanDraft, job: Service): boolean {
   const copies = outputOf(job).flatMap((name) => view.volumesByName(name));
   const hasBeenHandedOver = ({ nodeId }: Task) =>
     formerNodeOf(view.cluster(), nodeId) ?? copies.some((it) => it.nodeId === nodeId && it.stale);
-  if (lastRun(job, view.tasksByService(job.id)).some(hasBeenHandedOver)) return false;
+  // A rollback restores a job's definition, but an old migration may not understand the new schema.
+  const run = lastRun(job, view.tasksByService(job.id));
+  if (run.some((task) => hasBeenHandedOver(task) || isOutdated(job, task))) return false;
   const jobStatus = { iteration: job.jobStatus.iteration + 1, lastExecutionAtMs: nowMs };
   updateService(draft, job, { jobStatus, ...archiveLatestRun(view, job, nowMs) });
   return true;

@@ -8,12 +8,12 @@ const write = useProjects();
 function failOver() {
   const s = createScenario();
   const awaits = { assets: { condition: "service_completed_successfully" } };
-  const services = {
-    assets: { image: "done:1", volumes: ["out:/out"] },
-    front: { image: "ok:1", volumes: ["out:/out:ro"], depends_on: awaits },
-  };
-  const { model } = load(write(composeFile(services, { name: "s", volumes: { out: {} } })));
-  const deploy = () => {
+  const deploy = (image = "done:1") => {
+    const services = {
+      assets: { image, volumes: ["out:/out"] },
+      front: { image: "ok:1", volumes: ["out:/out:ro"], depends_on: awaits },
+    };
+    const { model } = load(write(composeFile(services, { name: "s", volumes: { out: {} } })));
     const { isChange } = s.deploy([], {}, { model });
     s.settle();
     return isChange;
@@ -42,4 +42,15 @@ test("only a deployment runs it again if its copy has been replaced", () => {
   fail();
   expect(isRefilled()).toBe(false);
   expect([deploy(), deploy(), isRefilled()]).toEqual([true, false, true]);
+});
+
+test("a failover does not run the old migration that a rollback has restored", () => {
+  const { s, deploy, fail, isRefilled } = failOver();
+  deploy("done:2");
+  s.rollBack();
+  s.settle();
+  expect(isRefilled()).toBe(false);
+  fail();
+  expect(isRefilled()).toBe(false);
+  expect([deploy(), isRefilled()]).toEqual([true, true]);
 });
