@@ -44,7 +44,7 @@ export function proxyInfos(view: ClusterView, reports: readonly ProxyReport[]): 
         ...(reason === undefined
           ? verdictOf(view, service, tasks, report)
           : ({ State: "unavailable", Problem: reason } as const)),
-        ...(node.status.state !== "ready" && !hasLeft(node) && { MayBeStale: true as const }),
+        ...(mayBeStale(node, tasks) && { MayBeStale: true as const }),
         ...(report?.haproxyVersion && {
           HAProxyVersion: report.haproxyVersion,
           OldWorkers: report.oldWorkers,
@@ -52,6 +52,14 @@ export function proxyInfos(view: ClusterView, reports: readonly ProxyReport[]): 
       };
     })
     .sort((a, b) => (a.Hostname < b.Hostname ? -1 : 1));
+}
+
+/** The proxy of a node that is out of reach keeps running, unless a drain is known to have stopped it. */
+function mayBeStale(node: NodeObject, tasks: readonly Task[]): boolean {
+  const hasStopped = ({ status: { state } }: Task) => isTaskDead(state) && state !== "orphaned";
+  const isDrained =
+    node.spec.Availability === "drain" && tasks.length > 0 && tasks.every(hasStopped);
+  return node.status.state !== "ready" && !hasLeft(node) && !isDrained;
 }
 
 function whyUnavailable(node: NodeObject, tasks: readonly Task[]): string | undefined {

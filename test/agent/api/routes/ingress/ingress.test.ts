@@ -146,6 +146,28 @@ describe("rules", () => {
     );
   });
 
+  test.each([
+    ["running", true],
+    ["orphaned", true],
+    ["shutdown", undefined],
+  ] as const)(
+    "the proxy of a drained node that is down may be stale unless it was shut down: %s",
+    async (state, is) => {
+      await enable();
+      const { rows } = lab.ports;
+      const node = rows.node(NODE_ID)!;
+      const spec = { ...node.spec, Availability: "drain" } as const;
+      lab.ports.put("node", { ...node, spec, status: { ...node.status, state: "down" } });
+      const task = makeTask(rows.serviceByName("shoal-ingress")!, "proxy1", { nodeId: NODE_ID });
+      lab.ports.put("task", {
+        ...task,
+        desiredState: "shutdown",
+        status: { ...task.status, state },
+      });
+      expect(proxyInfos(rows, [])[0]?.MayBeStale).toBe(is);
+    },
+  );
+
   test("a way around a protected path gets a warning, and old proxies get no route of its hostname", async () => {
     setLevel(4);
     await create("other", host("a.test", "/other"));
