@@ -84,6 +84,8 @@ export const PROJECT_FILES_LEVEL = 4;
 export const ONE_OFF_LEVEL = 4;
 /** From this feature level on, a variable's template can read a secret. */
 export const SECRET_VARIABLES_LEVEL = 4;
+/** From this feature level on, a stack's new secret gets a name against which no one can test guesses. */
+export const KEYED_NAMES_LEVEL = 4;
 /** From this feature level on, a node can limit its image cleanup to images that it could get again. */
 export const CLEANUP_SCOPE_LEVEL = 4;
 /** From this feature level on, specs can hold integers above 2^53, some in string form (objects/int64.ts). */

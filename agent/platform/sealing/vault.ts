@@ -193,7 +193,7 @@ export function openByKeys(keys: readonly DataKey[], context: string, sealed: st
   return openSealed(Buffer.from(dataKey.key, "base64"), context, text);
 }
 
-function byAge(a: DataKey, b: DataKey): number {
+export function byAge(a: DataKey, b: DataKey): number {
   return a.createdAtMs - b.createdAtMs || (a.id < b.id ? -1 : 1);
 }
 

@@ -133,6 +133,7 @@ export function planStack(
     warnings: draft.warnings,
     ...(deployment.model.keepsReplicas && { unchecked: uncheckedServices(draft) }),
     actions: draft.actions,
+    ...(deployment.paths && { paths: deployment.paths }),
   };
 }
 

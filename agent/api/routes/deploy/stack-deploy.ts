@@ -76,7 +76,6 @@ export async function makePlan(
     ...plan,
     changes: withImageNotes(plan.changes, resolved),
     warnings: [...desired.warnings, ...resolved.warnings, ...plan.warnings, ...taken],
-    paths: desired.paths ?? [],
   };
 }
 

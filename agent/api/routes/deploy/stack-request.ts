@@ -129,6 +129,7 @@ export type DesiredStack = Pick<
   | "base"
   | "imageVolumes"
   | "startsFirst"
+  | "generatedSecrets"
   | "paths"
 > & {
   warnings: string[];
@@ -209,6 +210,7 @@ export async function fromFiles(
     paths,
     inputs,
     startsFirst = [],
+    generatedSecrets = [],
   } = await deps.readCompose({
     stack,
     files,
@@ -234,6 +236,7 @@ export async function fromFiles(
     builtBy,
     paths,
     startsFirst,
+    generatedSecrets,
     inputs: { ...inputs, ...(project && { project }), built: Object.keys(builtBy) },
     ...(base && { base: base.revision, keptImages: keptImages(base, stored, builtBy) }),
   };

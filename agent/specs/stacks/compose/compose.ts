@@ -78,9 +78,12 @@ export function composeToModel(
   if (name && readText(report, name) !== stack) {
     warn(report, name, `ignored: the stack is deployed under the name ${stack}`);
   }
-  const { model } = readModel({ ...limited, report, stack, isProject: false }, file);
+  const { model, generatedSecrets } = readModel(
+    { ...limited, report, stack, isProject: false },
+    file,
+  );
   throwProblems(report);
-  return { model, warnings: [...report.warnings], builtBy: {}, paths: [] };
+  return { model, warnings: [...report.warnings], builtBy: {}, paths: [], generatedSecrets };
 }
 
 /**
@@ -102,13 +105,17 @@ export function projectToModel(
   const adapted = adaptProject(report, stack, merged);
   const { file, paths, sources: mounted } = replaceProjectBinds(report, sources, adapted.file);
   checkKeys(report, "file", file);
-  const { model, dataName } = readModel({ report, stack, env, contents, isProject: true }, file);
+  const { model, dataName, generatedSecrets } = readModel(
+    { report, stack, env, contents, isProject: true },
+    file,
+  );
   throwProblems(report);
   const services = model.services.map((spec) => withClusterDefaults(report, spec, model.services));
   const result: ComposeResult = {
     model: { ...model, services, keepsReplicas: true, ...namedPortsOf(mounted, services) },
     warnings: [...report.warnings],
     builtBy: adapted.builtBy,
+    generatedSecrets,
     paths: paths((section, key) => dataName(section, key) ?? key),
     startsFirst: model.services
       .filter((it) => [it.UpdateConfig, it.RollbackConfig].some((c) => c?.Order === "start-first"))
@@ -197,7 +204,7 @@ function sectionOf(report: Report, file: Mapping | undefined, name: string): Map
 function readModel(
   inputs: DataInputs,
   file: Mapping,
-): Pick<ComposeResult, "model"> & Pick<Context, "dataName"> {
+): Required<Pick<ComposeResult, "model" | "generatedSecrets">> & Pick<Context, "dataName"> {
   const { report, stack } = inputs;
   const data = {
     secrets: readData(inputs, "secret", sectionOf(report, file, "secrets")),
@@ -250,7 +257,7 @@ function readModel(
     secrets: byName(data.secrets.models),
     configs: byName(data.configs.models),
   };
-  return { model, dataName: context.dataName };
+  return { model, dataName: context.dataName, generatedSecrets: data.secrets.generated };
 }
 
 function readSection(

@@ -23,6 +23,8 @@ export type DataSection = {
   /** The full name of each secret or config, by its key in the file. */
   names: Map<string, { name: string; isExternal: boolean }>;
   models: DataModel[];
+  /** The names that end in a digest. */
+  generated: string[];
 };
 
 export type DataInputs = Pick<Context, "report" | "stack" | "env" | "contents" | "isProject">;
@@ -36,6 +38,7 @@ export function readData(
   const { report, stack } = inputs;
   const names: DataSection["names"] = new Map();
   const models: DataModel[] = [];
+  const generated: string[] = [];
   for (const [key, node] of section?.entries ?? []) {
     const { name, isExternal, map } = readDeclared(report, { stack, key }, node);
     if (map) checkKeys(report, kind, map);
@@ -61,6 +64,7 @@ export function readData(
       );
     }
     names.set(key, { name: fullName, isExternal });
+    if (!hasName) generated.push(fullName);
     models.push({
       Name: fullName,
       Labels: stackLabels(stack, readTextMap(report, child(map, "labels"))),
@@ -68,7 +72,7 @@ export function readData(
       Data: data.toString("base64"),
     });
   }
-  return { names, models };
+  return { names, models, generated };
 }
 
 function readContents(

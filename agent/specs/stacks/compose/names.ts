@@ -1,5 +1,5 @@
 /** Derives the names of cluster objects from the keys and paths in a Compose file. */
-import { createHash } from "node:crypto";
+import { createHash, createHmac } from "node:crypto";
 import { pathWords } from "../../../../core/objects/local-data.ts";
 
 export type Naming = { stack: string; isProject: boolean };
@@ -51,6 +51,12 @@ export function digestName(name: string, data: Buffer, templating: string | unde
   if (name.length <= prefixLengthMax) return `${name}-${digestOf(data, templating)}`;
   const dataWithName = Buffer.concat([data, Buffer.from(`\0${name}`)]);
   return `${name.slice(0, prefixLengthMax)}-${digestOf(dataWithName, templating)}`;
+}
+
+/** Replaces the digest in a result of `digestName` with one that cannot be computed without `key`. */
+export function keyedName(name: string, key: string, input: readonly string[]): string {
+  const hmac = createHmac("sha256", key).update(JSON.stringify(["secret name", name, ...input]));
+  return name.slice(0, -DIGEST_LENGTH) + hmac.digest("hex").slice(0, DIGEST_LENGTH);
 }
 
 /** Returns the digest by which a revision's inputs refer to the data of a secret or config. */

@@ -2,6 +2,9 @@ import { afterEach, beforeEach, describe, expect, test } from "bun:test";
 import { join } from "node:path";
 import { createClusterApi } from "../../../../../agent/client/api-client.ts";
 import { openRegistryAuth } from "../../../../../agent/platform/sealing/vault.ts";
+import { composeToModel } from "../../../../../agent/specs/stacks/compose/compose.ts";
+import type { ProjectInput } from "../../../../../agent/specs/stacks/compose/model.ts";
+import { digestName } from "../../../../../agent/specs/stacks/compose/names.ts";
 import { ClusterError } from "../../../../../core/errors.ts";
 import { seededRandom } from "../../../../fixtures/random.ts";
 import { serveCluster } from "../../../client/cli/served-cluster.ts";
@@ -67,6 +70,61 @@ describe("stacks", () => {
     expect((await lab.call("GET", "/shoal/v1/stacks")).body).toMatchObject([{ Name: "shop" }]);
     expect((await stack("DELETE")).status).toBe(204);
     expect([services(), lab.ports.rows.stacks()]).toEqual([[], []]);
+  });
+
+  test("a secret's name does not follow from its data, and a released name is kept", async () => {
+    const { rows, vault } = lab.ports;
+    const setLevel = (level: number) => lab.ports.put("cluster", { ...rows.cluster()!, level });
+    const plain = (text: string) => digestName("shop_key", Buffer.from(text), undefined);
+    const deploy = async (text: string) => {
+      const reply = await stack("PUT", "", request({ Contents: { "./key": btoa(text) } }));
+      const [{ SecretName } = {}] = services()[0]?.TaskTemplate.ContainerSpec.Secrets ?? [];
+      return [at(reply.body, "IsChange"), SecretName];
+    };
+    setLevel(3);
+    expect(await deploy("old")).toEqual([true, plain("old")]);
+    setLevel(4);
+    expect(await deploy("old")).toEqual([false, plain("old")]);
+    const [, name] = await deploy("new");
+    expect(name).toMatch(/^shop_key-[0-9a-f]{10}$/);
+    expect(JSON.stringify([rows.stacks(), rows.secrets(), services()])).not.toContain(plain("new"));
+    vault.createKey(0);
+    vault.createKey(Date.now());
+    expect(await deploy("new")).toEqual([false, name]);
+    await deploy("newer");
+    await stack("POST", "/rollback");
+    expect(services()[0]?.TaskTemplate.ContainerSpec.Secrets?.[0]?.["SecretName"]).toBe(name);
+  });
+
+  test("only generated names of secrets are keyed, also in labels and a project's paths", async () => {
+    const long = "k".repeat(70);
+    const Text = `
+services:
+  web:
+    image: busybox:1
+    volumes: ["./a.key:/a.key:ro"]
+    secrets: [named, ${long}1, ${long}2]
+    deploy:
+      labels: { shoal.ingress.host: a.test, shoal.ingress.port: 80, shoal.ingress.basic-auth: users }
+secrets:
+  named: { file: key, name: named-0123456789 }
+  users: { file: key }
+  ${long}1: { file: key }
+  ${long}2: { file: key }
+`;
+    const Paths = { "a.key": { Type: "file", Files: [{ Name: "", IsExecutable: false }] } };
+    const Contents = { key: btoa("ann:1"), "a.key": btoa("x") };
+    const body = { Files: [{ Name: "compose.yaml", Text }], Contents, Project: { Paths } };
+    const input = { stack: "shop", files: [{ name: "compose.yaml", text: Text }], env: {} };
+    const project = { Files: ["compose.yaml"], Profiles: [], Paths } as ProjectInput;
+    const plain = composeToModel({ ...input, contents: Contents, project }).model.secrets;
+    const reply = await stack("PUT", "", body);
+    expect(reply).toMatchObject({ status: 200 });
+    expect(lab.ports.rows.secrets()).toHaveLength(5);
+    const shown = JSON.stringify([reply.body, lab.ports.rows.stacks(), services()]);
+    expect(plain.map(({ Name }) => Name).filter((it) => shown.includes(it))).toEqual([
+      "named-0123456789",
+    ]);
   });
 
   test("accept a raw Compose file as the request body", async () => {
