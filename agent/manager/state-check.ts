@@ -25,9 +25,9 @@ const PERIOD_MS = 10 * 60_000;
 const FIRST_AFTER_MS = 60_000;
 /**
  * When the leader asks for this manager's state hash at a Raft index, the manager waits up to this long to reach that
- * index.
+ * index and hash its state.
  */
-const DIGEST_WAIT_MS = 10_000;
+const DIGEST_WAIT_MS = 30_000;
 /** Number of recent state hashes that are kept, in case the leader asks for one late. */
 const DIGESTS_MAX = 4;
 

@@ -12,7 +12,8 @@ import type { Random } from "../random.ts";
 import { clusterLevel } from "../store/levels.ts";
 import type { Planner } from "../store/plan.ts";
 import type { Entry } from "../store/action.ts";
-import type { StateStore } from "../store/sqlite-store.ts";
+import type { Snapshot, StateDigest, StateStore } from "../store/sqlite-store.ts";
+import type { Steps } from "../store/steps.ts";
 import type {
   ConsensusToState,
   StateResponse,
@@ -29,7 +30,7 @@ import { type Leader, type LeaderTime, startLeader } from "./worker-leader.ts";
  */
 const ENTRIES_PER_TRANSACTION_MAX = 1_000;
 
-export type LoopStore = Omit<StateStore, "applyEntries">;
+export type LoopStore = Omit<StateStore, "applyEntries" | "snapshot">;
 
 export type StateLoopDeps = {
   store: LoopStore;
@@ -79,6 +80,8 @@ type Loop = StateLoopDeps & {
    * then ignored.
    */
   isOutdated: boolean;
+  /** Cancels each snapshot and hash that is between two steps. */
+  cancels: Set<() => void>;
 };
 
 /** Starts the loop over an open store, and sends the store's applied index to the consensus thread. */
@@ -93,6 +96,7 @@ export function startStateLoop(deps: StateLoopDeps): StateLoop {
     aheadMs: 0,
     isHeld: false,
     isOutdated: false,
+    cancels: new Set(),
   };
   deps.toConsensus({ type: "opened", appliedIndex: deps.store.appliedIndex });
   const level = clusterLevel(deps.store.rows);
@@ -155,8 +159,12 @@ function handleMain(loop: Loop, input: LoopInput): ReturnType<StateLoop["fromMai
       loop.isHeld = input.isHeld;
       return undefined;
     case "snapshot":
-      return { type: "snapshot", ...store.snapshot() };
+      return new Promise((resolve, reject) => {
+        const done = (snapshot: Snapshot) => resolve({ type: "snapshot", ...snapshot });
+        runSteps(loop, store.snapshotInSteps(), done, reject);
+      });
     case "stop":
+      for (const cancel of loop.cancels) cancel();
       loop.publisher.stop();
       stopLeading(loop);
       store.close();
@@ -184,14 +192,42 @@ function handleConsensus(loop: Loop, message: ConsensusToState): void {
     case "proposal-refused":
       loop.leader?.refused(message.id, message.error);
       break;
-    case "take-snapshot": {
-      const { index, data } = loop.store.snapshot();
-      loop.toConsensus({ type: "snapshot", index, data }, [data.buffer]);
+    case "take-snapshot":
+      runSteps(loop, loop.store.snapshotInSteps(), ({ index, data }) =>
+        loop.toConsensus({ type: "snapshot", index, data }, [data.buffer]),
+      );
       break;
-    }
     default:
       unreachable(message);
   }
+}
+
+/** Runs one step now, and each further one after the waiting messages. Without `fail`, an error ends the thread. */
+function runSteps<T>(
+  loop: Loop,
+  steps: Steps<T>,
+  done: (result: T) => void,
+  fail?: (error: unknown) => void,
+): void {
+  let result: IteratorResult<undefined, T>;
+  try {
+    result = steps.next();
+  } catch (error) {
+    if (!fail) throw error;
+    return fail(error);
+  }
+  if (result.done) return done(result.value);
+  const cancelTimer = loop.time.after(0, () => {
+    loop.cancels.delete(cancel);
+    runSteps(loop, steps, done, fail);
+  });
+  const cancel = () => {
+    cancelTimer();
+    const stoppable: Generator<undefined, unknown> = steps;
+    stoppable.return(undefined);
+    fail?.(new ClusterError("unavailable", "Cannot save the state: this manager is stopping"));
+  };
+  loop.cancels.add(cancel);
 }
 
 function applyCommitted(loop: Loop, entries: readonly Entry[]): void {
@@ -200,7 +236,9 @@ function applyCommitted(loop: Loop, entries: readonly Entry[]): void {
     loop.recent.take(batch);
     loop.publisher.add(batch, loop.isAwaited);
     loop.leader?.applied(batch);
-    for (const digest of batch.digests ?? []) loop.toMain({ type: "digest", ...digest });
+    const report = (digest: StateDigest) => loop.toMain({ type: "digest", ...digest });
+    batch.digests?.forEach(report);
+    if (batch.pendingDigest) runSteps(loop, batch.pendingDigest, report);
     if (batch.neededLevel !== undefined) {
       halt(loop, batch.neededLevel);
       return;

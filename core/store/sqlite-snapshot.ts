@@ -1,12 +1,13 @@
 /**
- * The snapshot format: `shoal-s1`, the SHA-256 of the text, then the zstd-compressed text. The text has a header line
- * `{"index":…}` and one line `<table>\t<body>` per object. Lines are sorted by table (TABLE_NAMES) and ID, so equal
- * states produce identical bytes on every replica.
+ * The snapshot format: `shoal-s1`, the SHA-256 of the text, then the text in one or more zstd frames. The text has a
+ * header line `{"index":…}` and one line `<table>\t<body>` per object. Lines are sorted by table (TABLE_NAMES) and ID, so
+ * equal states produce identical bytes on every replica.
  */
 import { ClusterError } from "../errors.ts";
 import type { RaftIndex } from "../ids.ts";
 import type { TableName } from "./action.ts";
 import { type Row, TABLE_NAMES } from "./memory-rows.ts";
+import { finish, type Steps } from "./steps.ts";
 import type { ClusterView } from "./view.ts";
 
 const MAGIC = new TextEncoder().encode("shoal-s1");
@@ -15,24 +16,38 @@ const HEADER_BYTES = MAGIC.length + DIGEST_BYTES;
 /** zstd's default level. It is about as fast as gzip's fastest level and compresses much better. */
 const ZSTD_LEVEL = 3;
 
+/** A frame ends with the line that reaches this length. Every release reads several frames as one text. */
+const FRAME_LENGTH = 2 * 1024 * 1024;
+
+type Body = { table: TableName; body: string };
+
 /** Encodes a snapshot. `bodies` must be sorted by table and ID, and must not contain line breaks. */
-export function encodeSnapshot(
+export const encodeSnapshot = (index: RaftIndex, bodies: Iterable<Body>) =>
+  finish(encodeSnapshotInSteps(index, bodies));
+
+/** Like `encodeSnapshot`, with one frame per step. */
+export function* encodeSnapshotInSteps(
   index: RaftIndex,
-  bodies: Iterable<{ table: TableName; body: string }>,
-): Uint8Array<ArrayBuffer> {
-  // The lines are encoded one at a time, because a list of them and their joined text would triple the memory needed.
-  const sink = new Bun.ArrayBufferSink();
-  sink.start({ asUint8Array: true });
-  sink.write(JSON.stringify({ index }));
-  for (const { table, body } of bodies) sink.write(`\n${table}\t${body}`);
-  // The cast is safe: the sink was started with `asUint8Array`.
-  const text = sink.end() as Uint8Array;
-  const compressed = Bun.zstdCompressSync(text, { level: ZSTD_LEVEL });
-  const data = new Uint8Array(HEADER_BYTES + compressed.length);
-  data.set(MAGIC, 0);
-  data.set(sha256(text), MAGIC.length);
-  data.set(compressed, HEADER_BYTES);
-  return data;
+  bodies: Iterable<Body>,
+): Steps<Uint8Array<ArrayBuffer>> {
+  const hasher = new Bun.CryptoHasher("sha256");
+  const frames: Uint8Array[] = [];
+  let text = JSON.stringify({ index });
+  const endFrame = () => {
+    const bytes = Buffer.from(text);
+    hasher.update(bytes);
+    frames.push(Bun.zstdCompressSync(bytes, { level: ZSTD_LEVEL }));
+    text = "";
+  };
+  for (const { table, body } of bodies) {
+    if (text.length >= FRAME_LENGTH) {
+      endFrame();
+      yield;
+    }
+    text += `\n${table}\t${body}`;
+  }
+  endFrame();
+  return Bun.concatArrayBuffers([MAGIC, hasher.digest(), ...frames], Infinity, true);
 }
 
 /** Checks a snapshot's integrity before it is installed. Returns the problem, or undefined if it is intact. */
@@ -80,8 +95,11 @@ export function decodeSnapshot(data: Uint8Array): { index: RaftIndex; rows: Row[
   return { index, rows };
 }
 
-/** Yields a view's objects in snapshot order. They equal the bodies in state.db. */
-export function* bodiesOf(view: ClusterView): Generator<{ table: TableName; body: string }> {
+/**
+ * Returns the objects that the view has now, in snapshot order. They equal the bodies in state.db. Lists and objects
+ * never change, so later entries do not affect the result.
+ */
+export function bodiesOf(view: ClusterView): Generator<Body> {
   const lists: { [T in TableName]: readonly object[] } = {
     cluster: [view.cluster()].filter((cluster) => cluster !== undefined),
     node: view.nodes(),
@@ -99,9 +117,11 @@ export function* bodiesOf(view: ClusterView): Generator<{ table: TableName; body
     destination: view.destinations(),
     silence: view.silences(),
   };
-  for (const table of TABLE_NAMES) {
-    for (const object of lists[table]) yield { table, body: JSON.stringify(object) };
-  }
+  return (function* () {
+    for (const table of TABLE_NAMES) {
+      for (const object of lists[table]) yield { table, body: JSON.stringify(object) };
+    }
+  })();
 }
 
 function sha256(data: Uint8Array): Uint8Array {

@@ -25,9 +25,10 @@ import type { Change, Entry, Outcome, TableName } from "./action.ts";
 import { OWN_LEVEL } from "./levels.ts";
 import { applyEntry } from "./apply.ts";
 import { createMemoryRows, type MemoryRows, type Row, TABLE_NAMES } from "./memory-rows.ts";
-import { bodiesOf, decodeSnapshot, encodeSnapshot } from "./sqlite-snapshot.ts";
+import { bodiesOf, decodeSnapshot, encodeSnapshotInSteps } from "./sqlite-snapshot.ts";
 import { PLAINTEXT_ROWS, type RowEncoding } from "./sqlite-row-form.ts";
 import { createSqliteView } from "./sqlite-view.ts";
+import { finish, type Steps } from "./steps.ts";
 import type { ClusterView } from "./view.ts";
 
 /**
@@ -44,6 +45,10 @@ const BUSY_TIMEOUT_MS = 5_000;
 const WAL_BYTES_MAX = 64 * 1024 * 1024;
 /** The WAL is checkpointed after this many 4 KiB pages. A checkpoint blocks on the disk, so it is done rarely. */
 const WAL_CHECKPOINT_PAGES = 16_000;
+
+/** A step of hashing or verifying reads this much of the bodies. */
+const STEP_LENGTH = 2 * 1024 * 1024;
+const PAGE_ROWS = 500;
 
 const SCHEMA = `
   CREATE TABLE IF NOT EXISTS meta (
@@ -92,7 +97,10 @@ export type AppliedBatch = {
    * check (`Proposal.isCheck`).
    */
   digests?: StateDigest[];
+  /** The last such hash, if it takes more than one step. Later entries do not change it. */
+  pendingDigest?: Steps<StateDigest>;
 };
+export type Snapshot = { index: RaftIndex; data: Uint8Array<ArrayBuffer> };
 /** A hash of the state at `index`, for comparing the managers' states. */
 export type StateDigest = { index: RaftIndex; digest: string };
 
@@ -114,7 +122,9 @@ export type StateStore = {
   /** Applies committed entries in memory and writes the changes to disk. */
   applyEntries(entries: readonly Entry[]): AppliedBatch;
   /** Encodes the state at the applied index. Equal states produce identical bytes. */
-  snapshot(): { index: RaftIndex; data: Uint8Array<ArrayBuffer> };
+  snapshot(): Snapshot;
+  /** Like `snapshot`, for the state at the first step. Entries may be applied between the steps. */
+  snapshotInSteps(): Steps<Snapshot>;
   /**
    * Replaces the whole state with a snapshot, in one transaction. If this binary does not support the snapshot's
    * feature level, changes nothing and returns that level as `neededLevel`.
@@ -262,13 +272,46 @@ function stateStore(
     lastUnwritten = undefined;
   };
   /** Hashes the rows in the file, not those in memory, so that corruption on disk is detected too. */
-  const digest = (): StateDigest => {
+  function* digestInSteps(): Steps<StateDigest> {
     persist();
+    const { index } = rows;
     const hasher = new Bun.CryptoHasher("sha256");
-    for (const { table, body } of storedBodies(database, encoding))
-      hasher.update(`${table}\t${body}\n`);
-    return { index: rows.index, digest: hasher.digest("hex") };
+    // The transaction of a second connection keeps seeing this state while the first one writes.
+    const reader = new Database(path, { readonly: true, strict: true });
+    try {
+      reader.run(`PRAGMA busy_timeout = ${BUSY_TIMEOUT_MS}; BEGIN`);
+      let length = 0;
+      for (const { table, body } of storedBodies(reader, encoding)) {
+        hasher.update(`${table}\t${body}\n`);
+        length += body.length;
+        if (length < STEP_LENGTH) continue;
+        length = 0;
+        yield;
+      }
+    } finally {
+      if (reader.inTransaction) reader.run("ROLLBACK");
+      reader.close();
+    }
+    return { index, digest: hasher.digest("hex") };
+  }
+  const startDigest = (batch: AppliedBatch) => {
+    const digests = (batch.digests ??= []);
+    // A replayed log can have many checks, and each that is pending holds a connection.
+    if (batch.pendingDigest) digests.push(finish(batch.pendingDigest));
+    delete batch.pendingDigest;
+    const steps = digestInSteps();
+    const first = steps.next();
+    if (first.done) digests.push(first.value);
+    else batch.pendingDigest = steps;
   };
+  function* snapshotInSteps(): Steps<Snapshot> {
+    persist();
+    const { index } = rows;
+    // Encoding the rows in memory is faster than decrypting those in the file, which are only checked for corruption.
+    const encoded = encodeSnapshotInSteps(index, bodiesOf(rows));
+    yield* verifyRows(database);
+    return { index, data: yield* encoded };
+  }
   const takeEntries = (entries: readonly Entry[]) => {
     const batch: AppliedBatch = { outcomes: [], changes: [] };
     for (const entry of entries) {
@@ -287,7 +330,7 @@ function stateStore(
         unwritten.set(`${change.table}/${change.id}`, change);
       }
       lastUnwritten = entry;
-      if (result.isCheck) (batch.digests ??= []).push(digest());
+      if (result.isCheck) startDigest(batch);
     }
     return batch;
   };
@@ -312,12 +355,8 @@ function stateStore(
       persist();
       return batch;
     },
-    snapshot: () => {
-      persist();
-      // Encoding the rows in memory is faster than decrypting those in the file, which are only checked for corruption.
-      verifyRows(database);
-      return { index: rows.index, data: encodeSnapshot(rows.index, bodiesOf(rows)) };
-    },
+    snapshot: () => finish(snapshotInSteps()),
+    snapshotInSteps,
     restore: (data, position) => {
       const contents = decodeSnapshot(data);
       const cluster = contents.rows.find((row) => row.table === "cluster");
@@ -465,8 +504,7 @@ function* storedBodies(
   encoding: RowEncoding,
 ): Generator<{ table: TableName; body: string }> {
   for (const table of TABLE_NAMES) {
-    const query = database.query<StoredColumns, []>(`${selectAll(table)} ORDER BY id`);
-    for (const row of query.all()) {
+    for (const row of pagedRows(database, table)) {
       const stored = checkedRow(table, row);
       if (!encoding.matches(stored.body)) throw encodingMismatchError(isSealedText(stored.body));
       yield { table, body: encoding.open(table, stored) };
@@ -478,10 +516,29 @@ function* storedBodies(
  * Verifies the checksum of every stored row, without decrypting it.
  * @throws {UnusableStateError} if a row does not match its checksum.
  */
-function verifyRows(database: Database): void {
+function* verifyRows(database: Database): Steps<void> {
+  let length = 0;
   for (const table of TABLE_NAMES) {
-    const query = database.query<StoredColumns, []>(selectAll(table));
-    for (const row of query.iterate()) checkedRow(table, row);
+    for (const row of pagedRows(database, table)) {
+      length += checkedRow(table, row).body.length;
+      if (length < STEP_LENGTH) continue;
+      length = 0;
+      yield;
+    }
+  }
+}
+
+/** Yields a table's rows by ID. No statement stays open between them, so the connection can write meanwhile. */
+function* pagedRows(database: Database, table: TableName): Generator<StoredColumns> {
+  const sql = `${selectAll(table)} WHERE id >= ? ORDER BY id LIMIT ${PAGE_ROWS + 1}`;
+  const query = database.query<StoredColumns, [string]>(sql);
+  for (let from = ""; ; ) {
+    const page = query.all(from);
+    yield* page.slice(0, PAGE_ROWS);
+    const next = page[PAGE_ROWS];
+    if (!next) return;
+    // A corrupt ID could lead back to an earlier page.
+    from = checkedRow(table, next).id;
   }
 }
 

@@ -11,7 +11,11 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { applyEntry } from "../../../core/store/apply.ts";
 import { createMemoryRows } from "../../../core/store/memory-rows.ts";
-import { bodiesOf, encodeSnapshot } from "../../../core/store/sqlite-snapshot.ts";
+import {
+  bodiesOf,
+  type decodeSnapshot,
+  encodeSnapshot,
+} from "../../../core/store/sqlite-snapshot.ts";
 import { encodeProposal } from "../../../core/store/proposal.ts";
 import { checkOut, commitObstacle, RELEASES } from "../../../scripts/build-commit.ts";
 import { IS_FULL } from "../../fixtures/full.ts";
@@ -80,7 +84,7 @@ for (const { version, commit, level } of RELEASES) {
     obstacle ? `${title} (skipped: ${obstacle})` : title,
     () => {
       let dir = "";
-      let released: Program;
+      let released: Program & { decodeSnapshot: typeof decodeSnapshot };
       beforeAll(async () => {
         dir = mkdtempSync(join(tmpdir(), "shoal-released-"));
         const source = join(dir, "source");
@@ -90,7 +94,10 @@ for (const { version, commit, level } of RELEASES) {
         released = {
           ...((await load("apply.ts")) as Pick<Program, "applyEntry">),
           ...((await load("memory-rows.ts")) as Pick<Program, "createMemoryRows">),
-          ...((await load("sqlite-snapshot.ts")) as Pick<Program, "bodiesOf" | "encodeSnapshot">),
+          ...((await load("sqlite-snapshot.ts")) as Pick<
+            typeof released,
+            "bodiesOf" | "encodeSnapshot" | "decodeSnapshot"
+          >),
         };
       });
       afterAll(() => {
@@ -106,6 +113,15 @@ for (const { version, commit, level } of RELEASES) {
           expect(theirs.next().value).toBe(ours);
         }
       };
+
+      test("reads a snapshot of several frames", () => {
+        const body = JSON.stringify({ id: "c", text: "é".repeat(1_000_000) });
+        const bodies = Array.from({ length: 7 }, () => ({ table: "config" as const, body }));
+        const { rows } = released.decodeSnapshot(encodeSnapshot(9, bodies));
+        expect(rows.map(({ object }) => JSON.stringify(object) === body)).toEqual(
+          bodies.map(() => true),
+        );
+      });
 
       for (let seed = 1; seed <= SEED_COUNT; seed++) {
         test(`produces the same results for the log of seed ${seed}`, () => {

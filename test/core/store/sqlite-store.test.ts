@@ -17,6 +17,7 @@ import {
   openStateStore,
   type StateStore,
 } from "../../../core/store/sqlite-store.ts";
+import type { Steps } from "../../../core/store/steps.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { clusterDraft, create, nodeDraft, proposal, serviceDraft, taskDraft } from "./objects.ts";
 import { proposals } from "./random-actions.ts";
@@ -259,21 +260,63 @@ describe("StateStore", () => {
     expect(() => openStateReader(path)).toThrow("its format is 99");
   });
 
-  test("snapshots and restores ten thousand tasks", () => {
+  const idOf = (i: number) => `t${String(i).padStart(5, "0")}`;
+  function aLargeStore() {
     const store = openStateStore(newPath());
-    const tasks = Array.from({ length: 10_000 }, (_, i) =>
-      create("task", taskDraft(`t${String(i).padStart(5, "0")}`, "s1")),
+    const tasks = Array.from({ length: 15_000 }, (_, i) =>
+      create("task", taskDraft(idOf(i), "s1")),
     );
     const service = create("service", serviceDraft("s1"));
     store.applyEntries([
       entry(1, proposal([create("cluster", clusterDraft()), service, ...tasks])),
     ]);
-    const other = openStateStore(newPath());
-    other.restore(store.snapshot().data, { index: 1, term: 1 });
-    expect(other.rows.tasks()).toHaveLength(10_000);
-    expect(other.snapshot().data).toEqual(store.snapshot().data);
-    store.close();
+    return store;
+  }
+
+  /** Changes and removes one of the last tasks after each step. */
+  function finishUnderWrites<T>(store: StateStore, steps: Steps<T>): T {
+    for (let count = 0; ; count += 1) {
+      const result = steps.next();
+      if (result.done) {
+        expect(count).toBeGreaterThan(0);
+        return result.value;
+      }
+      const [changed, removed] = [idOf(14_000 + count), idOf(14_500 + count)];
+      const actions = proposal([
+        { type: "update", table: "task", id: changed, set: { desiredState: "shutdown" } },
+        { type: "remove", table: "task", id: removed },
+      ]);
+      const { changes } = store.applyEntries([entry(store.appliedIndex + 1, actions)]);
+      expect(changes).toHaveLength(2);
+    }
+  }
+
+  test("a large snapshot has the state of its first step, and restores whole", () => {
+    const store = aLargeStore();
+    const expected = store.snapshot();
+    const snapshot = finishUnderWrites(store, store.snapshotInSteps());
+    expect(snapshot).toEqual(expected);
+    const path = newPath();
+    const other = openStateStore(path);
+    other.restore(snapshot.data, { index: 1, term: 1 });
     other.close();
+    const reopened = openStateStore(path);
+    expect(reopened.rows.tasks()).toHaveLength(15_000);
+    expect(reopened.snapshot()).toEqual(expected);
+    store.close();
+    reopened.close();
+  });
+
+  test("the hash of a large state is that at its check", () => {
+    const store = aLargeStore();
+    const text = [...bodiesOf(store.rows)].map(({ table, body }) => `${table}\t${body}\n`).join("");
+    const digest = Bun.SHA256.hash(text, "hex");
+    const check = { ...proposal([]), isCheck: true } as const;
+    const batch = store.applyEntries([entry(2, check), entry(3, check)]);
+    expect(batch.digests).toEqual([{ index: 2, digest }]);
+    const pending = batch.pendingDigest ?? expect.unreachable();
+    expect(finishUnderWrites(store, pending)).toEqual({ index: 3, digest });
+    store.close();
   });
 });
 

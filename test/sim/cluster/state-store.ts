@@ -100,9 +100,13 @@ export function openSimStateStore(options: {
       return batch;
     },
     persist,
-    snapshot: () => {
+    *snapshotInSteps() {
       persist();
-      return { index: rows.index, data: encodeSnapshot(rows.index, bodiesOf(rows)) };
+      const { index } = rows;
+      const bodies = bodiesOf(rows);
+      // A real snapshot of a large state ends after later entries, or after a restore.
+      if (index % 4 === 0) yield;
+      return { index, data: encodeSnapshot(index, bodies) };
     },
     restore: (data, { index }) => {
       const contents = decodeSnapshot(data).rows;
