@@ -1,7 +1,7 @@
 /** The API server behind the proxy. Streaming responses use stream-server.ts instead. */
 import { chmodSync, rmSync } from "node:fs";
 import http from "node:http";
-import { HEAD_BYTES_MAX } from "../../net/http/framing.ts";
+import { FORWARDED_HEAD_BYTES_MAX } from "../../net/http/framing.ts";
 import type { App } from "./first-app.ts";
 
 /**
@@ -15,8 +15,8 @@ const BACKUP_BYTES_MAX = 1024 * 1024 * 1024;
  */
 export function serveApp(app: App, innerSocketPath: string): Bun.Server<undefined> {
   rmSync(innerSocketPath, { force: true });
-  // Match the proxy's header size limit. This setting applies to every server in the process, including Bun.serve.
-  Object.assign(http, { maxHeaderSize: HEAD_BYTES_MAX });
+  // This setting applies to every server in the process, including Bun.serve.
+  Object.assign(http, { maxHeaderSize: FORWARDED_HEAD_BYTES_MAX });
   const server = Bun.serve({
     unix: innerSocketPath,
     // By default Bun responds to an uncaught error with a page that shows source code.

@@ -5,7 +5,7 @@
  */
 import { chmodSync, rmSync } from "node:fs";
 import { createServer, type IncomingMessage, type ServerResponse } from "node:http";
-import { HEAD_BYTES_MAX } from "../../net/http/framing.ts";
+import { FORWARDED_HEAD_BYTES_MAX } from "../../net/http/framing.ts";
 import { listenOn } from "../../net/sockets/listen.ts";
 import type { App } from "./first-app.ts";
 
@@ -15,7 +15,7 @@ export async function serveStreams(
   socketPath: string,
 ): Promise<{ stop(): Promise<void> }> {
   rmSync(socketPath, { force: true });
-  const server = createServer({ maxHeaderSize: HEAD_BYTES_MAX }, (request, response) => {
+  const server = createServer({ maxHeaderSize: FORWARDED_HEAD_BYTES_MAX }, (request, response) => {
     respond(app, request, response).catch(() => response.destroy());
   });
   // Never time out a quiet client or a quiet stream.

@@ -16,6 +16,8 @@ import { unreachable } from "../../core/assert.ts";
  * line.
  */
 export const HEAD_BYTES_MAX = 1024 * 1024 + 4_096;
+/** The limit of the servers behind the proxy, which leaves room for the header that names the caller. */
+export const FORWARDED_HEAD_BYTES_MAX = HEAD_BYTES_MAX + 256 * 1024;
 
 export type BodyKind =
   | { type: "none" }
@@ -101,8 +103,14 @@ export type BodyScanner = {
   scan(bytes: Uint8Array, offset: number): { end: number; isDone: boolean; isMalformed?: boolean };
 };
 
-/** Creates a scanner for a body with the given framing. */
-export function createBodyScanner(kind: BodyKind): BodyScanner {
+/**
+ * Creates a scanner for a body with the given framing. If the body is chunked, `onPlain` gets its pieces without chunk
+ * extensions and trailers.
+ */
+export function createBodyScanner(
+  kind: BodyKind,
+  onPlain?: (bytes: Uint8Array) => void,
+): BodyScanner {
   switch (kind.type) {
     case "none":
       return { scan: (_bytes, offset) => ({ end: offset, isDone: true }) };
@@ -111,7 +119,7 @@ export function createBodyScanner(kind: BodyKind): BodyScanner {
     case "length":
       return lengthScanner(kind.bytes);
     case "chunked":
-      return chunkedScanner();
+      return chunkedScanner(onPlain);
     default:
       return unreachable(kind);
   }
@@ -131,7 +139,7 @@ function lengthScanner(totalBytes: number): BodyScanner {
 const LF = 0x0a;
 const CR = 0x0d;
 
-function chunkedScanner(): BodyScanner {
+function chunkedScanner(onPlain?: (bytes: Uint8Array) => void): BodyScanner {
   // The scanner's current state. `size`: inside a chunk size line. `data`: inside chunk data or the CRLF after it.
   // `trailer`: after the last chunk, up to an empty line.
   let state: "size" | "data" | "trailer" = "size";
@@ -144,6 +152,7 @@ function chunkedScanner(): BodyScanner {
       while (position < bytes.length) {
         if (state === "data") {
           const taken = Math.min(remainingBytes, bytes.length - position);
+          onPlain?.(bytes.subarray(position, position + taken));
           remainingBytes -= taken;
           position += taken;
           if (remainingBytes === 0) state = "size";
@@ -166,11 +175,15 @@ function chunkedScanner(): BodyScanner {
           } else {
             state = "data";
             remainingBytes = sizeBytes + 2;
+            onPlain?.(Buffer.from(`${sizeBytes.toString(16)}\r\n`));
           }
           continue;
         }
         if (byte === LF) {
-          if (trailerLineBytes === 0) return { end: position, isDone: true };
+          if (trailerLineBytes === 0) {
+            onPlain?.(Buffer.from("0\r\n\r\n"));
+            return { end: position, isDone: true };
+          }
           trailerLineBytes = 0;
         } else if (byte !== CR) trailerLineBytes += 1;
       }
@@ -217,6 +230,13 @@ export function parseResponseHead(head: Uint8Array, method: string): ResponseHea
   if (fields.isChunked) return { status, body: { type: "chunked" } };
   if (fields.contentLength === undefined) return { status, body: { type: "until-close" } };
   return { status, body: { type: "length", bytes: fields.contentLength } };
+}
+
+/** Counts the header lines of a valid head. */
+export function countHeaders(head: Uint8Array): number {
+  let lineCount = 0;
+  for (let at = head.indexOf(LF); at !== -1; at = head.indexOf(LF, at + 1)) lineCount++;
+  return lineCount - 2;
 }
 
 /** Control characters that are forbidden in header fields. Tabs are allowed. Source: RFC 9110 §5.5. */

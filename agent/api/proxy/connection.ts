@@ -6,7 +6,8 @@
  *
  * Invariants:
  * 1. A connection has one request in flight, so responses from different upstreams stay in request order.
- * 2. Bodies are never changed, nor buffered beyond the sockets' high-water marks: a slow reader pauses the writer.
+ * 2. A body's data is never changed, nor buffered beyond the sockets' high-water marks: a slow reader pauses the
+ *    writer. shoal's own servers get no chunk extensions or trailers, which they do not use and Bun would refuse.
  * 3. A client that closes mid-request gets only the response that has already begun, or an error.
  * 4. A connection becomes a raw stream only if the upstream responds with 101, or responds to a request such as attach
  *    without a body length. If the upstream rejects an Upgrade request, the connection remains usable for HTTP.
@@ -15,6 +16,7 @@ import type net from "node:net";
 import { ClusterError, reasonOf } from "../../../core/errors.ts";
 import {
   type BodyScanner,
+  countHeaders,
   createBodyScanner,
   createHeadReader,
   HEAD_BYTES_MAX,
@@ -39,6 +41,8 @@ import { announceEndMark, END_MARK_QUERY, endMark } from "./end-mark.ts";
 const REJECTED_LINGER_MS = 5_000;
 /** Largest request body that the proxy buffers to decide how to handle the request. */
 const READ_BODY_BYTES_MAX = 64 * 1024;
+/** Bun's HTTP servers close the connection, without a reason, past 198 headers. The proxy may add one. */
+const INNER_HEADERS_MAX = 197;
 /** Maximum retries of a request whose upstream closed without responding. */
 const RETRIES_MAX = 5;
 
@@ -54,6 +58,8 @@ type Exchange = {
   isMarked: boolean;
   /** Set if both directions have end marks. */
   command: CommandInput | undefined;
+  /** If set, the pieces of the request's body to send in place of the bytes that were scanned. */
+  plainBody: Uint8Array[] | undefined;
   response: ResponseReader;
   hasResponseBegun: boolean;
   isRequestDone: boolean;
@@ -178,7 +184,9 @@ class ClientConnection implements ServedClient {
           this.#reject(400, "Cannot read the request: its chunked body is malformed");
           return;
         }
-        this.#send(exchange.upstream, input.take(end));
+        const bytes = input.take(end);
+        const { upstream, plainBody } = exchange;
+        this.#send(upstream, plainBody ? Buffer.concat(plainBody.splice(0)) : bytes);
         if (isDone) this.#endRequest();
       } else if (stage === "choosing" && input.isPeeking) {
         if (!input.completePeek()) break;
@@ -194,11 +202,11 @@ class ClientConnection implements ServedClient {
     const { bytes } = this.#input;
     const { head, end } = this.#heads.push(bytes, 0);
     this.#input.take(end);
-    if (head) {
+    if ((head?.length ?? this.#heads.bufferedBytes()) > HEAD_BYTES_MAX) {
+      this.#reject(431, `Cannot read the request: its headers exceed ${HEAD_BYTES_MAX} bytes`);
+    } else if (head) {
       this.#stopHeadTimer();
       this.#beginExchange(head);
-    } else if (this.#heads.bufferedBytes() > HEAD_BYTES_MAX) {
-      this.#reject(431, `Cannot read the request: its headers exceed ${HEAD_BYTES_MAX} bytes`);
     } else if (/[^\r]\n/.test(Buffer.from(bytes).toString("latin1"))) {
       // The client may consider its request complete, and would wait for the timeout.
       this.#reject(400, "Cannot read the request: a line ends with LF alone; use CR LF");
@@ -313,6 +321,15 @@ class ClientConnection implements ServedClient {
   }
 
   #forward(head: Uint8Array, request: RequestHead, upstream: net.Socket, retry?: () => void): void {
+    const isInner = this.#isInner(upstream);
+    const headerCount = isInner ? countHeaders(head) : 0;
+    if (headerCount > INNER_HEADERS_MAX) {
+      const excess = `${headerCount} headers, more than the limit of ${INNER_HEADERS_MAX}`;
+      this.#reject(431, `Cannot read the request: it has ${excess}; send fewer`);
+      return;
+    }
+    const plainBody: Exchange["plainBody"] =
+      isInner && request.body.type === "chunked" ? [] : undefined;
     this.#lastUpstream = upstream;
     const mayHijack = request.wantsUpgrade || canHijack(request.method, request.target);
     const isMarked =
@@ -325,17 +342,18 @@ class ClientConnection implements ServedClient {
       command: isMarked
         ? commandInput(request.target, upstream, this.#options.engineSocket)
         : undefined,
+      plainBody,
       response: createResponseReader(request.method, mayHijack),
       hasResponseBegun: false,
       isRequestDone: false,
       isResponseDone: false,
       ...(retry ? { retry } : {}),
     };
-    this.#requestBody = createBodyScanner(request.body);
+    this.#requestBody = createBodyScanner(request.body, plainBody && ((it) => plainBody.push(it)));
     this.#stage = "body";
     this.#input.resume();
     const options = this.#options;
-    const hasCaller = options.callerOf !== undefined && this.#isInner(upstream);
+    const hasCaller = options.callerOf !== undefined && isInner;
     this.#send(upstream, hasCaller ? withCaller(head, options.callerOf?.(this.#client)) : head);
     if (request.body.type === "none") this.#endRequest();
   }

@@ -10,6 +10,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { serveApp } from "../../../agent/api/inner-server.ts";
 import { startApiProxy } from "../../../agent/api/proxy/listener.ts";
+import { HEAD_BYTES_MAX } from "../../../net/http/framing.ts";
 import { HANG_MS } from "../../../scripts/lab/command.ts";
 import { seededRandom } from "../../fixtures/random.ts";
 import { type ApiLab, createLab } from "./lab.ts";
@@ -33,7 +34,12 @@ beforeAll(async () => {
   const innerSocketPath = join(dir, "inner.sock");
   const inner = serveApp(lab.app, innerSocketPath);
   const engineSocket = lab.engine.socketPath;
-  const front = await startApiProxy({ socketPath, innerSocketPath, engineSocket });
+  const front = await startApiProxy({
+    socketPath,
+    innerSocketPath,
+    engineSocket,
+    callerOf: () => ({ name: "root", access: "all" }),
+  });
   stop = async () => {
     await front.close();
     await inner.stop(true);
@@ -214,6 +220,38 @@ test.each([
     expect(lab.engine.requests.slice(asked).join()).not.toContain("smuggled");
   },
 );
+
+test.each([
+  [197, /^HTTP\/1\.1 200 /],
+  [198, /^HTTP\/1\.1 431 .*198 headers, more than the limit of 197/s],
+  [70_000, /^HTTP\/1\.1 431 .*70000 headers, more than the limit of 197/s],
+])("a request with %d headers is served, or refused with the limit", async (count, expected) => {
+  const headers = Array.from({ length: count - 1 }, (_, index) => `X-${index}: a\r\n`).join("");
+  const { text } = await exchange(`GET /services HTTP/1.1\r\nHost: d\r\n${headers}\r\n`);
+  expect(text).toMatch(expected);
+});
+
+test("headers are served up to the limit on their size, and then refused with it", async () => {
+  const send = (size: number) =>
+    exchange(`${"GET /services HTTP/1.1\r\nHost: d\r\nX: ".padEnd(size - 4, "a")}\r\n\r\n`);
+  expect((await send(HEAD_BYTES_MAX)).text).toStartWith("HTTP/1.1 200 ");
+  expect((await send(HEAD_BYTES_MAX + 1)).text).toMatch(
+    new RegExp(`^HTTP/1.1 431 .*exceed ${HEAD_BYTES_MAX} bytes`, "s"),
+  );
+});
+
+test.each([
+  ["trailers", "", "0\r\nA: b\r\nC: d\r\n\r\n"],
+  ["a trailer that claims another length", "", "0\r\nContent-Length: 5\r\n\r\n"],
+  ["extensions", ';a="b c"', "000;d\r\n\r\n"],
+  ["a space after the size", " ", "0\r\n\r\n"],
+])("a chunked body with %s is read, and so is the next request", async (_what, extension, end) => {
+  const head = "POST /services/create HTTP/1.1\r\nHost: d\r\nTransfer-Encoding: chunked\r\n";
+  const body = `8${extension}\r\n{"Name":\r\n2\r\n5}\r\n${end}`;
+  const next = "GET /services HTTP/1.1\r\nHost: d\r\n\r\n";
+  const { text } = await exchange(`${head}Trailer: A\r\n\r\n${body}${next}`);
+  expect(text).toMatch(/^HTTP\/1\.1 400 .*invalid value for Name.*HTTP\/1\.1 200 /s);
+});
 
 test("a list can be filtered by thousands of IDs, as in docker service ps $(docker service ls -q)", async () => {
   const ids = Array.from({ length: 30_000 }, (_, i) => `service${String(i).padStart(18, "0")}`);

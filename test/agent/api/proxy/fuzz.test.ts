@@ -15,6 +15,7 @@ function requestsIn(bytes: Buffer, chunkBytes: number): unknown[] {
   const found: unknown[] = [];
   const heads = createHeadReader();
   let body: BodyScanner | undefined;
+  const plain: Uint8Array[] = [];
   for (let at = 0; at < bytes.length; ) {
     const chunk = bytes.subarray(at, at + chunkBytes);
     if (body) {
@@ -22,7 +23,7 @@ function requestsIn(bytes: Buffer, chunkBytes: number): unknown[] {
       at += end;
       if (isMalformed) return [...found, "malformed body"];
       if (!isDone) continue;
-      found.push(at);
+      found.push(at, Buffer.concat(plain.splice(0)));
       body = undefined;
       continue;
     }
@@ -35,7 +36,7 @@ function requestsIn(bytes: Buffer, chunkBytes: number): unknown[] {
     const { method, target } = request;
     const upstream = upstreamOf(method, target, true);
     found.push([request, upstream, canHijack(method, target), isFollowing(target)]);
-    body = createBodyScanner(request.body);
+    body = createBodyScanner(request.body, (piece) => plain.push(piece));
   }
   return found;
 }
