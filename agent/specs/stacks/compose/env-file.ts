@@ -29,9 +29,11 @@ const LENGTH_MAX = 8 * 1024 * 1024;
 /** Whitespace other than a newline. */
 const BLANK = "[\\t\\v\\f\\r \\u0085\\u00a0]";
 const NAME = new RegExp(
-  `^(?:export${BLANK}+)?([\\p{L}\\p{N}_.\\-[\\]]*)${BLANK}*(?:([=:])${BLANK}*|\\n|$)`,
-  "u",
+  `(?:export${BLANK}+)?([\\p{L}\\p{N}_.\\-[\\]]*)${BLANK}*(?:([=:])${BLANK}*|\\n|$)`,
+  "uy",
 );
+const GAP = /\s+|#.*/y;
+const LINE = /[^\n]*/y;
 
 /**
  * Parses the text of a `.env` file, which may come from `decodeLoosely`.
@@ -43,15 +45,18 @@ export function parseEnvFile(text: string, { path, env, earlier, onExpand }: Opt
   const warnings = new Set<string>();
   const lookup: Lookup = (name) => env(name) ?? variables.get(name) ?? earlier?.(name);
   let lengthMax = LENGTH_MAX;
-  let rest = text.replaceAll("\r\n", "\n");
-  const fail = (reason: string): never => {
-    const line = text.replaceAll("\r\n", "\n").slice(0, -rest.length).split("\n").length;
+  const source = text.replaceAll("\r\n", "\n");
+  const fail: Fail = (offset, reason) => {
+    const line = source.slice(0, offset).split("\n").length;
     throw new ClusterError("invalid-argument", `Cannot read ${path}: line ${line}: ${reason}`);
   };
-  const expand = (name: string, value: string): string => {
-    if (!value.includes("$")) return value;
+  const valueOf = ({ offset, name, written, quote }: Entry): string | undefined => {
+    if (written === undefined) return env(name);
+    const unquoted = quote ? written.replace(/\\([^])/g, (all, it) => (it === quote ? it : all)) : written;
+    const value = quote === '"' ? expandEscapes(unquoted) : unquoted;
+    if (quote === "'" || !value.includes("$")) return value;
     const result = interpolate(value, lookup, { lengthMax, isProject: true });
-    if ("problem" in result) return fail(`${name}: ${result.problem}`);
+    if ("problem" in result) return fail(offset, `${name}: ${result.problem}`);
     lengthMax -= result.text.length;
     onExpand?.(result.text.length);
     for (const unset of result.unset) {
@@ -60,56 +65,53 @@ export function parseEnvFile(text: string, { path, env, earlier, onExpand }: Opt
     return result.text;
   };
 
-  for (let count = 1; ; count++) {
-    rest = rest.replace(/^(?:\s|#.*)+/, "");
-    if (rest === "") break;
-    if (count > VALUES_MAX) fail(`more than ${VALUES_MAX} variables are set: shorten the file`);
-    const match = NAME.exec(rest);
-    const [, name = "", separator] = match ?? [];
-    if (!match || name === "") {
-      if (/^[^\n=:]*/.exec(rest)?.[0].isWellFormed() === false) return fail(INVALID_ENCODING);
-      return fail(
-        "expected NAME=value; a name may contain letters, digits, _ . and -, but no spaces",
-      );
-    }
-    const after = rest.slice(match[0].length);
-    let value = separator === undefined ? env(name) : undefined;
-    let next = after;
-    if (separator !== undefined) {
-      const quote = after[0];
-      if (quote === '"' || quote === "'") {
-        const quoted = readQuoted(after, quote);
-        if (!quoted) return fail(`the value of ${name} has no closing ${quote}`);
-        value = quote === "'" ? quoted.text : expand(name, expandEscapes(quoted.text));
-        next = after.slice(quoted.length);
-      } else {
-        const [line = ""] = after.split("\n", 1);
-        value = expand(name, (line.split(" #", 1)[0] ?? "").trimEnd());
-        next = after.slice(line.length);
-      }
-    }
-    if (value?.isWellFormed() === false) return fail(INVALID_ENCODING);
-    rest = next;
-    if (value !== undefined) variables.set(name, value);
+  for (const entry of splitEntries(source, fail)) {
+    const value = valueOf(entry);
+    if (value?.isWellFormed() === false) fail(entry.offset, INVALID_ENCODING);
+    if (value !== undefined) variables.set(entry.name, value);
   }
   return { variables: Object.fromEntries(variables), warnings: [...warnings] };
 }
 
-/** Reads a quoted value and unescapes the quote character. Returns undefined if the closing quote is missing. */
-function readQuoted(text: string, quote: string): { text: string; length: number } | undefined {
-  let inner = "";
-  for (let at = 1; at < text.length; at += 1) {
-    const char = text[at] ?? "";
-    if (char === quote) return { text: inner, length: at + 1 };
-    if (char !== "\\") {
-      inner += char;
-      continue;
+type Fail = (offset: number, reason: string) => never;
+/** `written` is the value without its quotes, and is absent for a bare name. */
+type Entry = { offset: number; name: string; written?: string; quote?: string };
+
+/** Finds all entries before any is expanded, so that a file with too many is refused quickly. */
+function splitEntries(text: string, fail: Fail): Entry[] {
+  const entries: Entry[] = [];
+  let at = 0;
+  const read = (pattern: RegExp) => {
+    pattern.lastIndex = at;
+    const match = pattern.exec(text);
+    at += match?.[0].length ?? 0;
+    return match ?? [];
+  };
+  for (;;) {
+    while (read(GAP).length > 0);
+    if (at === text.length) return entries;
+    const offset = at;
+    if (entries.length === VALUES_MAX)
+      fail(offset, `more than ${VALUES_MAX} variables are set: shorten the file`);
+    const [, name = "", separator] = read(NAME);
+    if (name === "") {
+      const isText = /^[^\n=:]*/.exec(text.slice(offset))?.[0].isWellFormed();
+      const syntax = "expected NAME=value; a name may contain letters, digits, _ . and -, but no spaces";
+      fail(offset, isText ? syntax : INVALID_ENCODING);
     }
-    at += 1;
-    const escaped = text[at] ?? "";
-    inner += escaped === quote ? quote : char + escaped;
+    const quote = text[at];
+    if (separator === undefined) entries.push({ offset, name });
+    else if (quote === '"' || quote === "'") {
+      const start = ++at;
+      while (at < text.length && text[at] !== quote) at += text[at] === "\\" ? 2 : 1;
+      if (at >= text.length) fail(offset, `the value of ${name} has no closing ${quote}`);
+      entries.push({ offset, name, written: text.slice(start, at++), quote });
+    } else {
+      const [line = ""] = read(LINE);
+      const comment = line.indexOf(" #");
+      entries.push({ offset, name, written: (comment < 0 ? line : line.slice(0, comment)).trimEnd() });
+    }
   }
-  return undefined;
 }
 
 const ESCAPES: Record<string, string> = {

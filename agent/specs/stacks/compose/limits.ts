@@ -8,6 +8,8 @@ import { failAt, type Report } from "./report.ts";
 
 /** The maximum total length of a stack's Compose files. */
 const FILES_LENGTH_MAX = 1024 * 1024;
+/** The maximum number of Compose files, including those that are included or extended. */
+export const FILES_MAX = 200;
 export const DEPTH_MAX = 60;
 export const TOO_DEEP = `nested more than ${DEPTH_MAX} levels deep: simplify the file`;
 export const SERVICES_MAX = 500;
@@ -58,13 +60,20 @@ export function count(
 
 /** Counts a node with everything below it, and returns it. */
 export function counted<T extends Node>(report: Report, step: keyof typeof STEPS, top: T): T {
+  count(report, step, top, ...sizeOf(top));
+  return top;
+}
+
+export function sizeOf(top: Node): [values: number, length: number] {
+  let [values, length] = [0, 0];
   const visit = (node: Node, key = "") => {
-    count(report, step, top, 1, key.length + (node.kind === "scalar" ? node.text.length : 0));
+    values++;
+    length += key.length + (node.kind === "scalar" ? node.text.length : 0);
     if (node.kind === "list") for (const item of node.items) visit(item);
     if (node.kind === "map") for (const [name, value] of node.entries) visit(value, name);
   };
   visit(top);
-  return top;
+  return [values, length];
 }
 
 /** Returns lookups that stop the conversion if it uses large variables or files too often. */

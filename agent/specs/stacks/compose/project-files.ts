@@ -10,16 +10,18 @@ import { canonicalFile } from "./canonical.ts";
 import { parseEnvFile } from "./env-file.ts";
 import { interpolateTree } from "./interpolate.ts";
 import { checkKeys } from "./keys.ts";
-import { checkLength, count, counted, SERVICES_MAX, TOO_MANY_SERVICES } from "./limits.ts";
+import { checkLength, count, FILES_MAX, SERVICES_MAX, sizeOf, TOO_MANY_SERVICES } from "./limits.ts";
 import { mergeKeepingTags, mergeProjectFiles } from "./merge.ts";
 import type { ComposeFile, Lookup, ProjectPath } from "./model.ts";
 import {
   entriesOf,
   isNull,
+  itemsOf,
   mapChildren,
   mapNode,
   type Mapping,
   type Node,
+  textAt,
   textNode,
   textsNode,
   updateAt,
@@ -33,6 +35,8 @@ import { checkCounts } from "./yaml-document.ts";
 
 /** The maximum depth of `include` and of `extends`. */
 const DEPTH_MAX = 30;
+/** Even an empty file takes time to read, so the limit on their length is not enough. */
+const READS_MAX = 2_000;
 const SECTIONS = ["services", "networks", "volumes", "secrets", "configs", "models"];
 
 /** A project and the means to read it. Paths are relative to the project directory, unless they are absolute. */
@@ -62,8 +66,8 @@ export type ProjectSources = {
   ): ProjectPath | undefined;
 };
 
-/** The total size of what was read so far. A file that is included twice counts twice. */
-type Loading = { report: Report; sources: ProjectSources; length: number };
+/** The totals of what was read so far. A file that is included twice counts twice. */
+type Loading = { report: Report; sources: ProjectSources; length: number; readCount: number };
 /** The main project or an included one. `extended` caches the files that its services extend. */
 type Scope = { directory: string; env: Lookup; parents: string[]; extended: Map<string, Mapping> };
 
@@ -71,7 +75,7 @@ type Scope = { directory: string; env: Lookup; parents: string[]; extended: Map<
 export function readProjectFiles(report: Report, sources: ProjectSources): Mapping {
   const texts = sources.files.map((name) => ({ name, text: sources.text(name) ?? "" }));
   if (texts.length > 1) checkCounts(report, texts);
-  const loading = { report, sources, length: 0 };
+  const loading = { report, sources, length: 0, readCount: 0 };
   const scope = { directory: ".", env: sources.env, parents: [], extended: new Map() };
   const files = sources.files.map((name) => loadFile(loading, scope, name, undefined));
   return selectProfiles(report, mergeProjectFiles(files), sources.profiles);
@@ -106,8 +110,9 @@ function readFile(
   const { report, sources } = loading;
   const text = sources.text(name);
   if (text === undefined) fail(report, origin, `the Compose file ${name} does not exist`);
+  checkTotals(loading, [name], origin);
   loading.length += text.length + 1;
-  checkLength(report, loading.length - 1);
+  loading.readCount++;
   if (!report.files.includes(name)) report.files.push(name);
   const parsed = parseFile(report, { name, text });
   if (!parsed) fail(report, undefined, `Cannot read ${name}`);
@@ -125,17 +130,44 @@ function readFile(
   return resolvePaths(file, directory);
 }
 
+/** Checks that the project stays within its limits if these files are read too, and returns those that exist. */
+function checkTotals(
+  { report, sources, length, readCount }: Loading,
+  names: string[],
+  origin: Node | undefined,
+): ComposeFile[] {
+  if (new Set([...report.files, ...names]).size > FILES_MAX)
+    fail(report, origin, `the project has more than ${FILES_MAX} Compose files: combine some`);
+  if (readCount + names.length > READS_MAX)
+    fail(report, origin, `files are included more than ${READS_MAX} times: remove the repetitions, or split the stack`);
+  return names.flatMap((name) => {
+    const text = sources.text(name);
+    if (text === undefined) return [];
+    length += text.length + 1;
+    checkLength(report, length - 1);
+    return { name, text };
+  });
+}
+
+/** Checks all files that a file names before any is parsed, which could take seconds. */
+function checkNamedFiles(loading: Loading, scope: Scope, file: Mapping): void {
+  const resolve = (paths: string[]) =>
+    paths.flatMap((path) => (path === "" || isRemote(path) ? [] : joinPath(scope.directory, path)));
+  const services = child(file, "services");
+  const extended = resolve(entriesOf(services).map(([, it]) => textAt(child(it, "extends"), "file")));
+  const included = itemsOf(child(file, "include"))
+    .map((item) => child(item, "path") ?? item)
+    .flatMap((path) => (path.kind === "list" ? path.items : path))
+    .flatMap((path) => (path.kind === "scalar" ? path.text : []));
+  const names = [...new Set(extended).difference(scope.extended), ...resolve(included)];
+  checkCounts(loading.report, checkTotals(loading, names, child(file, "include") ?? services));
+}
+
 function loadFile(loading: Loading, scope: Scope, name: string, origin: Node | undefined): Mapping {
   const { report } = loading;
   const read = readFile(loading, scope, name, origin);
-  const source = { name, directory: scope.directory, file: read };
-  const file = updateAt(read, ["services"], (services) =>
-    mapChildren(services, (service, key) =>
-      service.kind === "map"
-        ? extend(loading, scope, source, service, [`${name}: ${key}`])
-        : service,
-    ),
-  );
+  checkNamedFiles(loading, scope, read);
+  const file = extendServices(loading, scope, { name, directory: scope.directory, file: read });
   const inner = { ...scope, parents: [...scope.parents, name] };
   const names = new Set<string>();
   const included = (readList(report, child(file, "include"))?.items ?? []).map((item) => {
@@ -209,18 +241,42 @@ function include(loading: Loading, parent: Scope, item: Node): Mapping {
 
 type Source = { name: string; directory: string; file: Mapping };
 
-/** Merges a service into the service that it extends. `chain` lists the services that led to it. */
-function extend(
+/** Merges each service into the one that it extends. Merging is slow, so all limits are checked first. */
+function extendServices(loading: Loading, scope: Scope, source: Source): Mapping {
+  const bases = new Map<Mapping, Mapping>();
+  const sizes = new Map<Mapping, ReturnType<typeof sizeOf>>();
+  const ownOf = (service: Mapping) => withEntries(service, { extends: undefined });
+  for (const [key, service] of entriesOf(child(source.file, "services"))) {
+    if (service.kind !== "map") continue;
+    let derived: Mapping | undefined;
+    for (const link of lineageOf(loading, scope, source, service, [`${source.name}: ${key}`])) {
+      const size = sizes.getOrInsertComputed(link, () => sizeOf(ownOf(link)));
+      count(loading.report, "copies", link, ...size);
+      if (derived) bases.set(derived, link);
+      derived = link;
+    }
+  }
+  const results = new Map<Mapping, Mapping>();
+  const extend = (service: Mapping): Mapping =>
+    results.getOrInsertComputed(service, () => {
+      const base = bases.get(service);
+      if (!base) return ownOf(service);
+      return { ...mergeKeepingTags(extend(base), ownOf(service), "services.*"), at: service.at };
+    });
+  return updateAt(source.file, ["services", "*"], (it) => (it.kind === "map" ? extend(it) : it));
+}
+
+/** Returns a service, the one that it extends, and so on. `chain` lists the services that led to it. */
+function lineageOf(
   loading: Loading,
   scope: Scope,
   source: Source,
   service: Mapping,
   chain: string[],
-): Mapping {
+): Mapping[] {
   const { report } = loading;
   const node = child(service, "extends");
-  const own = withEntries(service, { extends: undefined });
-  if (!node || isNull(node)) return counted(report, "copies", own);
+  if (!node || isNull(node)) return [service];
   const reference =
     node.kind === "scalar" ? textsNode(node, { service: node.text }) : readMap(report, node);
   if (reference) checkKeys(report, "service.extends", reference);
@@ -243,10 +299,8 @@ function extend(
     const text = [...chain, link].join(" extends ");
     fail(report, node, `${text}: remove the cycle, or chain at most ${DEPTH_MAX} services`);
   }
-  if (base.kind !== "map") return counted(report, "copies", own);
-  const extended = extend(loading, scope, from, base, [...chain, link]);
-  const merged = mergeKeepingTags(extended, counted(report, "copies", own), "services.*");
-  return { ...merged, at: service.at };
+  if (base.kind !== "map") return [service];
+  return [service, ...lineageOf(loading, scope, from, base, [...chain, link])];
 }
 
 function selectProfiles(report: Report, file: Mapping, selected: readonly string[]): Mapping {

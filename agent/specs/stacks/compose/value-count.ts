@@ -24,6 +24,7 @@ const DOCUMENT_MARK = /(?:---|\.\.\.)(?![^ \t\r\n])|%[^\n]*/y;
 const BEFORE_COLLECTION = /[ \t]*(?:([[{])|[#\r\n])/y;
 const SERVICES_KEY = /^(["']?)services\1 ?:(?:\s|(?<=["']:))/;
 const LIST_KEY = /^"?(ports|volumes|secrets|configs|env_file)"?:\s/;
+const INCLUDE_KEY = /^"?(include)"?:\s/;
 
 /** `aliased` is the part of `count` that aliases add. `excess` is the place of too many of the others. */
 type Counts = { count: number; aliased: number; excess?: { offset: number; message: string } };
@@ -37,8 +38,8 @@ export function countValues(text: string, max: number): Counts {
   let [count, aliased, depth] = [1, 0, 0];
   /** The offsets of the services, while their section is being read. */
   let services: number[] | undefined;
-  /** The service's limited list that is being read. */
-  let list: { key: string; size: number; level?: number } | undefined;
+  /** The limited list that is being read. */
+  let list: { key: string; keyLevel: number; size: number; level?: number } | undefined;
   let excess: Counts["excess"];
   let at = text.startsWith("\ufeff") ? 1 : 0;
   let lineStart = at;
@@ -74,10 +75,11 @@ export function countValues(text: string, max: number): Counts {
     if (level > DEPTH_MAX) excess = { offset, message: TOO_DEEP };
     if (level === 1) services = SERVICES_KEY.test(text.slice(offset, offset + 16)) ? [] : undefined;
     // A list may be indented as little as its key, so its first entry tells the level of the others.
-    if (level < 3 || (level === 3 && text[offset] !== "-")) {
-      const key = services && level === 3 && LIST_KEY.exec(text.slice(offset, offset + 16))?.[1];
-      list = key ? { key, size: 0 } : undefined;
-    } else if (list && level === (list.level ??= level) && ++list.size > ITEMS_MAX)
+    if (!list || level < list.keyLevel || (level === list.keyLevel && text[offset] !== "-")) {
+      const pattern = level === 1 ? INCLUDE_KEY : services && level === 3 && LIST_KEY;
+      const key = pattern && pattern.exec(text.slice(offset, offset + 16))?.[1];
+      list = key ? { key, keyLevel: level, size: 0 } : undefined;
+    } else if (level === (list.level ??= level) && ++list.size > ITEMS_MAX)
       excess = { offset, message: `${list.key}: ${TOO_MANY_ITEMS}` };
     if (level !== 2 || !services || text.startsWith("<<", offset)) return;
     if (services.push(offset) > SERVICES_MAX)

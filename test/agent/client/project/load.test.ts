@@ -127,6 +127,20 @@ describe("include and extends", () => {
     });
     expect(() => load(directory, { files: ["0.yml"] })).toThrow("split the stack");
   });
+
+  test.each([
+    [201, "", "more than 200 Compose files"],
+    [3, "#".repeat(400_000), "more than the limit of 1048576"],
+  ])("%d files past a limit are refused before any is parsed", (length, padding, refusal) => {
+    const names = Array.from({ length }, (_, i) => `${i}.yml`);
+    const invalid = Object.fromEntries(names.map((name) => [name, `a: [ ${padding}`]));
+    const extending = names.map((file) => [file, { extends: { file, service: "a" } }] as const);
+    for (const main of [
+      composeFile({}, { include: names }),
+      composeFile(Object.fromEntries(extending)),
+    ])
+      expect(() => load(write({ ...main, ...invalid }))).toThrow(refusal);
+  });
 });
 
 test.each([

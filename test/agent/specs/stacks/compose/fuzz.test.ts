@@ -136,6 +136,10 @@ fuzz("Compose files", {
       () => `${repeated("networks: [n]")}networks: {n: {name: ${"a".repeat(500_000)}}}`,
       CHARACTERS,
     ],
+    "190,000 includes": [
+      () => `include: [${"b,".repeat(190_000)}]`,
+      /include: the list has more than 2000 entries/,
+    ],
     "an error that aliases repeat": [
       () => `x-a: &a {${"a: 1, ".repeat(2_000)}}\nx-b: [${"*a, ".repeat(20_000)}]`,
       /duplicate key/,
@@ -160,6 +164,11 @@ fuzz("Compose files", {
     "a long value that every service extends": [
       () => `${services(499, () => "extends: a")}  a: {image: a, user: ${"a".repeat(500_000)}}`,
       CHARACTERS,
+    ],
+    "many mounts that every service extends through a long chain": [
+      () =>
+        `${services(499, (i) => `volumes: [/b:/b], extends: ${i ? `s${Math.min(i - 1, 27)}` : "a"}`)}  a: {volumes: [${list(1_900, (i) => `/a:/${i}`)}]}`,
+      VALUES,
     ],
     "many mounts that every service copies": [
       () =>

@@ -58,6 +58,7 @@ test.each<[string, number, (count: number) => string]>([
     500,
     (n) => `{"services":{${numbered(n, (i) => `"s${i}":{"a":1,"b":2},`)}}}`,
   ],
+  ["includes", 2_000, (n) => `include:\n${"- path: [a, b]\n".repeat(n)}services: {}`],
   ["ports", 2_000, (n) => `services:\n a:\n  ports:\n${"   - 80\n".repeat(n)}  dns: [a]`],
   [
     "mounts",
