@@ -14,7 +14,7 @@ import type { StoreAction } from "../../../core/store/action.ts";
 import { PROPOSAL_BYTES_MAX } from "../../../core/store/proposal.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { nextTaskOf, volumesOf } from "../../../core/volumes/task-volumes.ts";
-import { checkShape } from "../../platform/host/shape.ts";
+import { checkRequest } from "../../specs/request/body.ts";
 import { resolveContainerOptions } from "../../specs/options/container-options.ts";
 import { withoutNulls } from "../../specs/request/go-values.ts";
 import {
@@ -99,14 +99,14 @@ function add(draft: Draft, action: StoreAction): void {
 /** Validates a secret or config that has not been copied yet, and lets the services of a dry run refer to it. */
 function assumeData({ scratch, tools }: Draft, kind: DataKind, input: { Name: string }): string[] {
   if (kind.byName(scratch.view, input.Name)) return [];
-  const parsed = checkShape(withoutNulls({ Data: "AA==", ...input }), dataSpecSchema);
+  const parsed = checkRequest(withoutNulls({ Data: "AA==", ...input }), dataSpecSchema);
   const object = { id: newId(tools.random), spec: checkDataSpec(kind, parsed) };
   scratch.apply({ type: "create", table: kind.kind, object });
   return [];
 }
 
 function addNetwork(draft: Draft, input: unknown): string[] {
-  const request = checkShape(withoutNulls(input), networkCreateSchema);
+  const request = checkRequest(withoutNulls(input), networkCreateSchema);
   checkNetworkRequest(request);
   const object = planNetwork(draft.scratch.view, request, newId(draft.tools.random));
   add(draft, { type: "create", table: "network", object });
@@ -116,7 +116,7 @@ function addNetwork(draft: Draft, input: unknown): string[] {
 function addService(draft: Draft, request: ServiceRequest): string[] {
   const { view } = draft.scratch;
   const { random, nowMs, vault } = draft.tools;
-  const parsed = checkShape(withoutNulls(request.Spec), serviceSpecSchema);
+  const parsed = checkRequest(withoutNulls(request.Spec), serviceSpecSchema);
   const resolved = withResolvedNames(view, normaliseServiceSpec(parsed));
   const spec = resolveContainerOptions(withAuth(resolved, sealedAuth(vault, request.RegistryAuth)));
   if (view.serviceByName(spec.Name)) {

@@ -25,6 +25,41 @@ export function parseBody<T extends z.ZodType>(
   schema: T,
   valuesMax?: number,
 ): z.output<T> {
+  return checkRequest(alignKeys(decodeBody(text, valuesMax), schema), schema);
+}
+
+/**
+ * Like parseBody(), for a body that is passed on, and whose maps may therefore have any key. The schema must leave
+ * them unparsed, or use `relayedTextMap`.
+ */
+export function parseRelayedBody<T extends z.ZodType>(text: string, schema: T): z.output<T> {
+  return checkShape(alignKeys(decodeBody(text), schema), schema);
+}
+
+/**
+ * Like checkShape(), but refuses the key `__proto__`, which zod drops from maps and MessagePack renames.
+ * @throws {ClusterError} with code `invalid-argument` if the value is invalid.
+ */
+export function checkRequest<T extends z.ZodType>(value: unknown, schema: T): z.output<T> {
+  const path = pathToProtoKey(value);
+  if (!path) return checkShape(value, schema);
+  throw new ClusterError(
+    "invalid-argument",
+    `invalid value for ${path.join(".") || "the body"}: the key "__proto__" is not supported: rename it`,
+  );
+}
+
+function pathToProtoKey(value: unknown): string[] | undefined {
+  if (typeof value !== "object" || value === null) return undefined;
+  if (Object.hasOwn(value, "__proto__")) return [];
+  for (const [key, item] of Object.entries(value)) {
+    const path = pathToProtoKey(item);
+    if (path) return [key, ...path];
+  }
+  return undefined;
+}
+
+function decodeBody(text: string, valuesMax?: number): unknown {
   if (text.trim() === "") {
     throw new ClusterError("invalid-argument", "invalid JSON: the request has no body");
   }
@@ -37,8 +72,7 @@ export function parseBody<T extends z.ZodType>(
     throw new ClusterError("invalid-argument", `invalid JSON: ${error.message}`);
   }
   // Go's decoder treats a body of `null` as an empty object.
-  let body = withoutNulls(parsed ?? {}, valuesMax);
+  const body = withoutNulls(parsed ?? {}, valuesMax);
   // Exact parsing is several times slower, so it follows the check of the limits.
-  if (LONG_NUMBER.test(text)) body = withoutNulls(parseExact(text, BigInt), valuesMax);
-  return checkShape(alignKeys(body, schema), schema);
+  return LONG_NUMBER.test(text) ? withoutNulls(parseExact(text, BigInt), valuesMax) : body;
 }

@@ -14,7 +14,7 @@ import {
 import type { StoreAction } from "../../../core/store/action.ts";
 import { parseIpv4Block } from "../../../core/ipv4.ts";
 import { parseCidr6 } from "../../../core/store/cidr6.ts";
-import { checkShape } from "../../platform/host/shape.ts";
+import { checkRequest } from "../request/body.ts";
 import { networkRequestWarnings } from "../validate/network-warnings.ts";
 import { checkDataSpec, type DataKind } from "../validate/data-spec.ts";
 import { checkNetworkRequest, isClusterNetwork, planNetwork } from "../validate/network-plan.ts";
@@ -57,7 +57,7 @@ function adoptOrRelabel(
 
 export function planStackNetwork(draft: Draft, model: StackNetwork): void {
   const { view } = draft.scratch;
-  const request = checkShape(
+  const request = checkRequest(
     { ...model, Labels: { ...model.Labels, [STACK_ID_LABEL]: draft.stackId } },
     networkCreateSchema,
   );
@@ -196,7 +196,7 @@ export function planData(draft: Draft, dataKind: DataKind, model: StackData): vo
     );
   }
   const input = { ...model, Labels: labels, Data: data };
-  const spec = checkDataSpec(dataKind, checkShape(input, dataSpecSchema));
+  const spec = checkDataSpec(dataKind, checkRequest(input, dataSpecSchema));
   const id = newId(tools.random);
   const stored: SecretSpec = dataKind.isSealed ? sealSecret(tools.vault, id, spec) : spec;
   propose(draft, { type: "create", table: dataKind.kind, object: { id, spec: stored } });

@@ -9,7 +9,7 @@ import { taskName } from "../../../../core/objects/task.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import type { NetFinding, NetReport, NodeConnections } from "../../../../net/rpc/methods.ts";
 import { makeReport } from "../../../features/monitoring/doctor/report.ts";
-import { checkShape } from "../../../platform/host/shape.ts";
+import { checkShape, relayedTextMap } from "../../../platform/host/shape.ts";
 import { type Caller, isLimited } from "../../../specs/access.ts";
 import { renderProblem } from "../../../specs/request/problem.ts";
 import { currentCaller } from "../../request/caller.ts";
@@ -23,7 +23,7 @@ const BUILD_PATH = /^\/shoal\/v1\/stacks\/[^/]+\/builds$/;
 /** Matches a name or ID in free text. A trailing dot is treated as punctuation. */
 const WORD = /[\w-]+(?:\.+[\w-]+)*/g;
 
-const labelsSchema = z.record(z.string(), z.string()).nullish();
+const labelsSchema = relayedTextMap.nullish();
 const containersSchema = z.array(
   z.looseObject({ Names: z.array(z.string()).nullish(), Labels: labelsSchema }),
 );

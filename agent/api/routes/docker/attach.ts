@@ -13,8 +13,8 @@ import { NETWORK_ID_LABEL } from "../../../../net/mesh/plan/docker-network.ts";
 import { waitUntil } from "../../../../net/wait.ts";
 import { readEngineDns } from "../../../platform/host/engine-dns.ts";
 import { DNS_GATEWAY_LABEL } from "../../../platform/host/engine-labels.ts";
-import { checkShape } from "../../../platform/host/shape.ts";
-import { parseBody } from "../../../specs/request/body.ts";
+import { checkShape, relayedTextMap } from "../../../platform/host/shape.ts";
+import { parseRelayedBody } from "../../../specs/request/body.ts";
 import { isNdotsOption } from "../../../specs/render/resolv-conf.ts";
 import { resolverFields, withResolvConf } from "./closed-resolver.ts";
 import type { ApiContext } from "../common/context.ts";
@@ -43,7 +43,7 @@ const endpointSchema = z.looseObject({
 type Endpoint = z.infer<typeof endpointSchema>;
 const endpoints = z.record(z.string(), endpointSchema.nullable());
 const createSchema = z.looseObject({
-  Labels: z.record(z.string(), z.string()).nullish(),
+  Labels: relayedTextMap.nullish(),
   HostConfig: z.looseObject({ NetworkMode: z.string().nullish(), ...resolverFields }).nullish(),
   NetworkingConfig: z.looseObject({ EndpointsConfig: endpoints.nullish() }).nullish(),
 });
@@ -219,7 +219,7 @@ export const ATTACH_ROUTES = [
  */
 function readOrUndefined<T>(text: string, schema: z.ZodType<T>): T | undefined {
   try {
-    return parseBody(text, schema);
+    return parseRelayedBody(text, schema);
   } catch (error) {
     if (error instanceof ClusterError) return undefined;
     throw error;

@@ -9,7 +9,7 @@
 import type { Context } from "hono";
 import { z } from "zod";
 import { TASK_ID_LABEL } from "../../../platform/host/engine-labels.ts";
-import { checkShape } from "../../../platform/host/shape.ts";
+import { checkShape, relayedTextMap } from "../../../platform/host/shape.ts";
 import type { ApiContext } from "../common/context.ts";
 import { createNetworkIdTranslator, engineNetworkNames } from "./engine-networks.ts";
 import { type Filters, parseAnyFilters } from "../../../specs/request/filters.ts";
@@ -21,7 +21,7 @@ import { perApp, route } from "../common/route.ts";
 /** The timeout is long because `size=1` makes the engine measure each container's files. */
 const READ_TIMEOUT_MS = 600_000;
 
-const listSchema = z.array(z.looseObject({ Labels: z.record(z.string(), z.string()).nullish() }));
+const listSchema = z.array(z.looseObject({ Labels: relayedTextMap.nullish() }));
 
 const translatorOf = perApp(({ engine }) => createNetworkIdTranslator(engine));
 

@@ -16,7 +16,7 @@ import type { ClusterView } from "../../../../core/store/view.ts";
 import { NETWORK_ID_LABEL } from "../../../../net/mesh/plan/docker-network.ts";
 import { LOCAL_CONFIG_LABEL } from "../../../platform/host/engine-labels.ts";
 import { parseBody } from "../../../specs/request/body.ts";
-import { checkShape } from "../../../platform/host/shape.ts";
+import { checkShape, relayedTextMap } from "../../../platform/host/shape.ts";
 import { requireAdmin } from "../../request/caller.ts";
 import { type ApiContext, propose, readIfManager } from "../common/context.ts";
 import type { EngineRequest } from "../../../platform/engine/client.ts";
@@ -67,7 +67,7 @@ const CREATE_ATTEMPTS_MAX = 20;
 const engineNetworkSchema = z.looseObject({
   Name: z.string(),
   Id: z.string(),
-  Labels: z.record(z.string(), z.string()).nullish(),
+  Labels: relayedTextMap.nullish(),
 });
 const engineInfoSchema = z.looseObject({
   Plugins: z.looseObject({ Network: z.array(z.string()).nullish() }).nullish(),

@@ -4,7 +4,7 @@
  */
 import { z } from "zod";
 import { ClusterError } from "../../../../core/errors.ts";
-import { parseBody } from "../../../specs/request/body.ts";
+import { parseRelayedBody } from "../../../specs/request/body.ts";
 import { relayResponse } from "../../request/pass-on.ts";
 import { versionPrefix } from "../../request/paths.ts";
 import { PROXY_ROUTES } from "../../request/proxy-routes.ts";
@@ -43,7 +43,7 @@ export const VOLUME_ROUTES = [
  */
 function isClusterVolume(body: string): boolean {
   try {
-    return parseBody(body, createSchema).ClusterVolumeSpec !== undefined;
+    return parseRelayedBody(body, createSchema).ClusterVolumeSpec !== undefined;
   } catch (error) {
     if (error instanceof ClusterError) return false;
     throw error;

@@ -5,7 +5,7 @@ import type { StoreAction } from "../../../../core/store/action.ts";
 import { requireLevel, VOLUMES_LEVEL } from "../../../../core/store/levels.ts";
 import type { ClusterView } from "../../../../core/store/view.ts";
 import type { QueryParams } from "../../../../net/rpc/node-queries.ts";
-import { readBody } from "../../../specs/request/body.ts";
+import { parseRelayedBody, readBody } from "../../../specs/request/body.ts";
 import { findNode } from "../../../specs/request/lookup.ts";
 import { requireAllowedCall } from "../../../features/import/engine-calls.ts";
 import { PHASE_LABEL } from "../../../specs/policy/import-labels.ts";
@@ -61,7 +61,7 @@ export function resultOf<T extends { problem?: string }>([result]: readonly T[])
 
 export async function importGroup(c: Context, context: ApiContext): Promise<Response> {
   const { deps } = context;
-  const request = await readBody(c, groupRequestSchema);
+  const request = parseRelayedBody(await c.req.text(), groupRequestSchema);
   const plan = (view: ClusterView) => {
     requireLevel(view, VOLUMES_LEVEL, FEATURE);
     const tools = { random: deps.random, nowMs: deps.nowMs(), vault: deps.vault };

@@ -39,11 +39,14 @@ export function buildRequest(flags: FileFlags): StackRequestBody {
     ? parseEnvFile(readText(envFile, decodeLoosely), { path: envFile, env: lookupIn(process.env) })
     : { variables: {}, warnings: [] };
   for (const warning of parsedEnv.warnings) process.stderr.write(`${plainText(warning)}\n`);
-  const env: Record<string, string> = {};
   // Override PWD, so that relative bind mount sources are resolved against the first Compose file's directory.
-  for (const [key, value] of Object.entries({ ...parsedEnv.variables, ...process.env, PWD: dir })) {
-    if (value !== undefined) env[key] = value;
-  }
+  const env = Object.fromEntries(
+    Object.entries<string | undefined>({
+      ...parsedEnv.variables,
+      ...process.env,
+      PWD: dir,
+    }).flatMap(([key, value]) => (value === undefined ? [] : [[key, value] as const])),
+  );
   const Contents: Record<string, string> = {};
   for (const path of neededContents({ files, env })) {
     const found = localPath(dir, path);

@@ -6,6 +6,7 @@ import { MAX_UNAVAILABLE_LABEL } from "../../../../core/objects/max-unavailable.
 import { describeVolumes } from "../../../../core/operations/move-request.ts";
 import type { RetireResponse } from "../../../api/routes/maintenance/maintenance.ts";
 import type { NodeUsage } from "../../../../net/rpc/methods.ts";
+import { relayedTextMap } from "../../../platform/host/shape.ts";
 import type { ClusterApi } from "../../api-client.ts";
 import type { ClusterUsage, NodeAction, NodeDetails, NodeImpact } from "../messages/nodes.ts";
 import { action, type Area, nameField } from "./area.ts";
@@ -18,7 +19,10 @@ type DockerNode = {
   Description?: { Platform?: { OS?: string; Architecture?: string }; Engine?: { Labels?: Labels } };
 };
 
-const labelsField = z.record(z.string().min(1), z.string());
+const labelsField = relayedTextMap.refine(
+  (labels) => !Object.hasOwn(labels, ""),
+  "a label has no name",
+);
 
 function nodePath(id: string): string {
   return `/nodes/${encodeURIComponent(id)}`;

@@ -52,7 +52,9 @@ export function parseEnvFile(text: string, { path, env, earlier, onExpand }: Opt
   };
   const valueOf = ({ offset, name, written, quote }: Entry): string | undefined => {
     if (written === undefined) return env(name);
-    const unquoted = quote ? written.replace(/\\([^])/g, (all, it) => (it === quote ? it : all)) : written;
+    const unquoted = quote
+      ? written.replace(/\\([^])/g, (all, it) => (it === quote ? it : all))
+      : written;
     const value = quote === '"' ? expandEscapes(unquoted) : unquoted;
     if (quote === "'" || !value.includes("$")) return value;
     const result = interpolate(value, lookup, { lengthMax, isProject: true });
@@ -96,7 +98,8 @@ function splitEntries(text: string, fail: Fail): Entry[] {
     const [, name = "", separator] = read(NAME);
     if (name === "") {
       const isText = /^[^\n=:]*/.exec(text.slice(offset))?.[0].isWellFormed();
-      const syntax = "expected NAME=value; a name may contain letters, digits, _ . and -, but no spaces";
+      const syntax =
+        "expected NAME=value; a name may contain letters, digits, _ . and -, but no spaces";
       fail(offset, isText ? syntax : INVALID_ENCODING);
     }
     const quote = text[at];
@@ -109,7 +112,11 @@ function splitEntries(text: string, fail: Fail): Entry[] {
     } else {
       const [line = ""] = read(LINE);
       const comment = line.indexOf(" #");
-      entries.push({ offset, name, written: (comment < 0 ? line : line.slice(0, comment)).trimEnd() });
+      entries.push({
+        offset,
+        name,
+        written: (comment < 0 ? line : line.slice(0, comment)).trimEnd(),
+      });
     }
   }
 }

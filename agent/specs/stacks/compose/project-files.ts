@@ -10,7 +10,14 @@ import { canonicalFile } from "./canonical.ts";
 import { parseEnvFile } from "./env-file.ts";
 import { interpolateTree } from "./interpolate.ts";
 import { checkKeys } from "./keys.ts";
-import { checkLength, count, FILES_MAX, SERVICES_MAX, sizeOf, TOO_MANY_SERVICES } from "./limits.ts";
+import {
+  checkLength,
+  count,
+  FILES_MAX,
+  SERVICES_MAX,
+  sizeOf,
+  TOO_MANY_SERVICES,
+} from "./limits.ts";
 import { mergeKeepingTags, mergeProjectFiles } from "./merge.ts";
 import type { ComposeFile, Lookup, ProjectPath } from "./model.ts";
 import {
@@ -139,7 +146,11 @@ function checkTotals(
   if (new Set([...report.files, ...names]).size > FILES_MAX)
     fail(report, origin, `the project has more than ${FILES_MAX} Compose files: combine some`);
   if (readCount + names.length > READS_MAX)
-    fail(report, origin, `files are included more than ${READS_MAX} times: remove the repetitions, or split the stack`);
+    fail(
+      report,
+      origin,
+      `files are included more than ${READS_MAX} times: remove the repetitions, or split the stack`,
+    );
   return names.flatMap((name) => {
     const text = sources.text(name);
     if (text === undefined) return [];
@@ -154,7 +165,9 @@ function checkNamedFiles(loading: Loading, scope: Scope, file: Mapping): void {
   const resolve = (paths: string[]) =>
     paths.flatMap((path) => (path === "" || isRemote(path) ? [] : joinPath(scope.directory, path)));
   const services = child(file, "services");
-  const extended = resolve(entriesOf(services).map(([, it]) => textAt(child(it, "extends"), "file")));
+  const extended = resolve(
+    entriesOf(services).map(([, it]) => textAt(child(it, "extends"), "file")),
+  );
   const included = itemsOf(child(file, "include"))
     .map((item) => child(item, "path") ?? item)
     .flatMap((path) => (path.kind === "list" ? path.items : path))

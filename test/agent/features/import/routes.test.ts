@@ -55,6 +55,19 @@ describe("POST /shoal/v1/import/group", () => {
     });
   });
 
+  test("a dry run names each object that has the label __proto__", async () => {
+    const object = { Name: "odd", Labels: { ["__proto__"]: "a" } };
+    const Networks = [{ ...object, Driver: "overlay" }];
+    const Services = [{ Spec: serviceSpec(object) }];
+    const { body } = await post(encode({ Secrets: [object], Networks, Services }));
+    expect(body).toMatchObject({
+      Problems: ["secret", "network", "service"].map(
+        (kind) =>
+          `${kind} odd: invalid value for Labels: the key "__proto__" is not supported: rename it`,
+      ),
+    });
+  });
+
   test("a dry run reports every rejected object and ignored setting, and stores nothing", async () => {
     const secret = { SecretName: "key", File: { Name: "key" } };
     const specs = [
