@@ -129,37 +129,29 @@ export function renderService(
   view: ClusterView,
   options: { insertDefaults: boolean },
 ): Json {
-  const renderSpec = (spec: ServiceSpec) =>
-    withEnumDefaults(redactServiceSpec(options.insertDefaults ? withDefaults(spec) : spec));
-  const status = service.updateStatus;
-  return {
-    ...renderMeta(service),
-    Spec: renderSpec(service.spec),
-    ...(service.previousSpec
-      ? { PreviousSpec: withEnumDefaults(redactServiceSpec(service.previousSpec)) }
-      : {}),
-    Endpoint: renderEndpoint(service, view),
-    ...(status
-      ? {
-          UpdateStatus: {
-            State: status.state,
-            StartedAt: goTime(status.startedAtMs),
-            ...(status.completedAtMs === undefined
-              ? {}
-              : { CompletedAt: goTime(status.completedAtMs) }),
-            Message: status.message,
-          },
-        }
-      : {}),
-    ...(service.jobStatus
-      ? {
-          JobStatus: {
-            JobIteration: omitEmpty({ Index: service.jobStatus.iteration }),
-            LastExecution: goTime(service.jobStatus.lastExecutionAtMs),
-          },
-        }
-      : {}),
-  };
+  const { spec, previousSpec, updateStatus: status, jobStatus } = service;
+  // Assigning the fields is faster than spreading them, which matters in a list of thousands.
+  const json = renderMeta(service);
+  json["Spec"] = withEnumDefaults(
+    redactServiceSpec(options.insertDefaults ? withDefaults(spec) : spec),
+  );
+  if (previousSpec) json["PreviousSpec"] = withEnumDefaults(redactServiceSpec(previousSpec));
+  json["Endpoint"] = renderEndpoint(service, view);
+  if (status) {
+    json["UpdateStatus"] = {
+      State: status.state,
+      StartedAt: goTime(status.startedAtMs),
+      ...(status.completedAtMs === undefined ? {} : { CompletedAt: goTime(status.completedAtMs) }),
+      Message: status.message,
+    };
+  }
+  if (jobStatus) {
+    json["JobStatus"] = {
+      JobIteration: omitEmpty({ Index: jobStatus.iteration }),
+      LastExecution: goTime(jobStatus.lastExecutionAtMs),
+    };
+  }
+  return json;
 }
 
 function renderEndpoint(service: Service, view: ClusterView): Json {
@@ -221,13 +213,12 @@ function nameOfPort(
  */
 export function withEnumDefaults(spec: ServiceSpec): ServiceSpec {
   const defaults = { FailureAction: "pause", Order: "stop-first" } as const;
-  return {
-    ...spec,
-    TaskTemplate: taskSpecWithEnumDefaults(spec.TaskTemplate),
-    ...(spec.UpdateConfig ? { UpdateConfig: { ...defaults, ...spec.UpdateConfig } } : {}),
-    ...(spec.RollbackConfig ? { RollbackConfig: { ...defaults, ...spec.RollbackConfig } } : {}),
-    ...(spec.EndpointSpec ? { EndpointSpec: endpointWithEnumDefaults(spec.EndpointSpec) } : {}),
-  };
+  const shown = { ...spec };
+  shown.TaskTemplate = taskSpecWithEnumDefaults(spec.TaskTemplate);
+  if (spec.UpdateConfig) shown.UpdateConfig = { ...defaults, ...spec.UpdateConfig };
+  if (spec.RollbackConfig) shown.RollbackConfig = { ...defaults, ...spec.RollbackConfig };
+  if (spec.EndpointSpec) shown.EndpointSpec = endpointWithEnumDefaults(spec.EndpointSpec);
+  return shown;
 }
 
 function taskSpecWithEnumDefaults(stored: TaskSpec): TaskSpec {
@@ -289,7 +280,8 @@ function redactTaskSpec(spec: TaskSpec): TaskSpec {
 
 /** Removes the fields that only nodes may see: registry credentials and resolved engine options. */
 export function redactServiceSpec(spec: ServiceSpec): ServiceSpec {
-  return { ...spec, TaskTemplate: redactTaskSpec(spec.TaskTemplate) };
+  const TaskTemplate = redactTaskSpec(spec.TaskTemplate);
+  return TaskTemplate === spec.TaskTemplate ? spec : { ...spec, TaskTemplate };
 }
 
 const SECOND_NS = 1_000_000_000;

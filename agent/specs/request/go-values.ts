@@ -12,7 +12,10 @@ const TIME_MS_MAX = Date.UTC(9999, 11, 31, 23, 59, 59, 999);
  */
 export function goTime(atMs: UnixMs): string {
   if (!(atMs >= YEAR_1_MS && atMs <= TIME_MS_MAX)) return "0001-01-01T00:00:00Z";
-  return new Date(atMs).toISOString().replace(/\.?0*Z$/, "Z");
+  const text = new Date(atMs).toISOString();
+  // This runs twice for each object of a list, and a regular expression is much slower.
+  if (!text.endsWith("0Z")) return text;
+  return `${text.slice(0, text.endsWith("000Z") ? -5 : text.endsWith("00Z") ? -3 : -2)}Z`;
 }
 
 /** The nesting limit for a request body, far above the depth of any valid spec. */
