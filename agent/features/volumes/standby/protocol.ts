@@ -4,10 +4,11 @@ import { MOVE_VOLUMES_MAX } from "../../../../core/objects/volume-move.ts";
 import { markerRef, volumeMarker } from "../../../../net/rpc/marker-schema.ts";
 import { volumeName as name } from "../../../../net/rpc/volume-schemas.ts";
 import { standbyId as id, standbyRef } from "./grants.ts";
+import { relayedTextMap } from "../../../platform/host/shape.ts";
 
 const { data } = volumeMarker.shape;
 const list = <Item extends z.ZodType>(item: Item) => z.array(item).max(MOVE_VOLUMES_MAX);
-const labels = z.record(z.string(), z.string());
+const labels = relayedTextMap;
 /** The source's subvolume, a hyphen and an ID. */
 const snapshot = z.string().regex(/^\w{1,64}-\w{1,64}$/);
 /** A time on the standby's node. */
