@@ -9,6 +9,7 @@ import { invalid } from "../../../../core/errors.ts";
 import type { StackModel } from "../../../../core/objects/stack.ts";
 import type { StackDeployment } from "../../../specs/stacks/plan-draft.ts";
 import { decodeText, INVALID_ENCODING } from "../../../platform/host/text-file.ts";
+import { FILES_MAX } from "../../../specs/stacks/compose/limits.ts";
 import { parseBody } from "../../../specs/request/body.ts";
 import type { ApiContext } from "../common/context.ts";
 import { editedProject, keptImages, readBase } from "./stack-edit.ts";
@@ -19,8 +20,6 @@ import { parseFlag } from "../../../specs/request/go-values.ts";
  * file counts as one value, because it is sent as a string.
  */
 const REQUEST_VALUES_MAX = 50_000;
-/** The maximum number of Compose files, including those that are included or extended. */
-const FILES_MAX = 200;
 /** The maximum number of files that the user names, which override each other. */
 const MERGED_FILES_MAX = 50;
 const RESOLVE_MODES = ["always", "changed", "never"] as const;

@@ -10,7 +10,7 @@ import { canonicalFile } from "./canonical.ts";
 import { type Context, type Declared, readDeclared } from "./context.ts";
 import { type DataInputs, dataFiles, readData } from "./data.ts";
 import { checkStartOrder } from "./depends.ts";
-import { environmentFiles } from "./environment.ts";
+import { checkEnvironmentFiles, environmentFiles } from "./environment.ts";
 import { interpolateTree } from "./interpolate.ts";
 import { checkKeys } from "./keys.ts";
 import { count, counted, limitReads, SERVICES_MAX, TOO_MANY_SERVICES } from "./limits.ts";
@@ -146,7 +146,7 @@ export function neededContents(input: Omit<ComposeInput, "contents" | "stack">):
   const file = readFiles(ignored, input);
   const services = sectionOf(ignored, file, "services");
   const paths = [...(services?.entries.values() ?? [])].flatMap((service) =>
-    environmentFiles(ignored, service),
+    environmentFiles(service).map(({ text }) => text),
   );
   for (const section of ["secrets", "configs"]) {
     paths.push(...dataFiles(ignored, sectionOf(ignored, file, section)));
@@ -223,7 +223,6 @@ function readModel(
     count(report, "specs", child(file, section) ?? file, 0, name.length);
   const context: Context = {
     ...inputs,
-    referencedFiles: { bytes: 0 },
     // Each use copies the resource's name into a spec, and a volume's options too.
     declared: (section, key) => {
       const resource = declared[section].get(key);
@@ -296,6 +295,7 @@ function readServices(
     return { services, networkKeys };
   }
   checkServiceCount(report, section);
+  checkEnvironmentFiles(context, section);
   for (const [key, node] of section.entries) {
     if (node.kind !== "map") {
       reportInvalidValue(report, node, "must be a map that includes `image`");

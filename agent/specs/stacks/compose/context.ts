@@ -20,8 +20,6 @@ export type Context = {
   /** True for the Compose specification's reading, false for that of `docker stack deploy`. */
   isProject: boolean;
   report: Report;
-  /** The total size of the env_file and label_file contents read so far. */
-  referencedFiles: { bytes: number };
   declared(section: "networks" | "volumes", key: string): Declared | undefined;
   /**
    * Returns the cluster-wide name of the secret or config with this key. If it is external, also records that it must

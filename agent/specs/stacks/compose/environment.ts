@@ -9,7 +9,7 @@ import { parseEnvFile } from "./env-file.ts";
 import { checkKeys } from "./keys.ts";
 import { count } from "./limits.ts";
 import type { Lookup } from "./model.ts";
-import { type Node, withEntries } from "./node.ts";
+import { isNull, itemsOf, type Mapping, type Node, type Scalar, withEntries } from "./node.ts";
 import {
   child,
   readBoolean,
@@ -19,7 +19,15 @@ import {
   readNullableMap,
   readText,
 } from "./read.ts";
-import { NUL, NUL_PROBLEM, newReport, reportInvalidValue, type Report, warn } from "./report.ts";
+import {
+  NUL,
+  NUL_PROBLEM,
+  newReport,
+  reportInvalidValue,
+  type Report,
+  throwProblems,
+  warn,
+} from "./report.ts";
 
 type Variables = Map<string, string | null>;
 
@@ -152,7 +160,7 @@ export function readLabelFiles(context: Context, node: Node | undefined): Record
 }
 
 function contentsOf(context: Context, node: Node, isRequired: boolean): string | undefined {
-  const { report, contents, referencedFiles: namedFiles } = context;
+  const { report, contents } = context;
   const path = readText(report, node);
   const base64 = path === undefined ? undefined : contents(path);
   if (base64 === undefined) {
@@ -162,12 +170,6 @@ function contentsOf(context: Context, node: Node, isRequired: boolean): string |
         node,
         `${REPORT_TEXTS.fileMissing}, or the client did not send it`,
       );
-    return undefined;
-  }
-  namedFiles.bytes += Buffer.byteLength(base64, "base64");
-  if (namedFiles.bytes > REFERENCED_FILES_BYTES_MAX) {
-    const problem = `env_file and label_file contents exceed ${REFERENCED_FILES_BYTES_MAX} bytes across all services`;
-    reportInvalidValue(report, node, `${problem}: shrink the files or split the stack`);
     return undefined;
   }
   const text = decodeLoosely(Buffer.from(base64, "base64"));
@@ -201,11 +203,21 @@ function parseLines({ report, env }: Context, node: Node, text: string): Variabl
 }
 
 /** Returns the `env_file` and `label_file` paths of a service. */
-export function environmentFiles(report: Report, service: Node): string[] {
-  const files = readList(report, child(service, "env_file"))?.items ?? [];
-  const labels = readList(report, child(service, "label_file"))?.items ?? [];
-  return [...files.map((file) => child(file, "path")), ...labels].flatMap((node) => {
-    const path = readText(report, node);
-    return path === undefined ? [] : [path];
-  });
+export function environmentFiles(service: Node): Scalar[] {
+  const files = itemsOf(child(service, "env_file")).map((file) => child(file, "path"));
+  return [...files, ...itemsOf(child(service, "label_file"))].flatMap((node) =>
+    node?.kind === "scalar" && !isNull(node) ? node : [],
+  );
+}
+
+/** @throws {ClusterError} with code `invalid-argument` if the services' env and label files are too large to parse. */
+export function checkEnvironmentFiles({ report, contents }: Context, services: Mapping): void {
+  let bytes = 0;
+  for (const path of [...services.entries.values()].flatMap(environmentFiles)) {
+    bytes += Buffer.byteLength(contents(path.text) ?? "", "base64");
+    if (bytes <= REFERENCED_FILES_BYTES_MAX) continue;
+    const problem = `env_file and label_file contents exceed ${REFERENCED_FILES_BYTES_MAX} bytes across all services`;
+    reportInvalidValue(report, path, `${problem}: shrink the files or split the stack`);
+    throwProblems(report);
+  }
 }
