@@ -32,6 +32,9 @@ import { awaitedVolumes, laterVolumes, laterVolumeText } from "../volumes/later-
 import { activeVolumesOf, isMounting } from "../volumes/task-volumes.ts";
 import { replicasWithData } from "./slots.ts";
 
+const AUTOLOCK_TEXT =
+  'autolock is on, so a manager that restarts needs the unlock key of the saved state. Print it with "docker swarm unlock-key" as soon as the cluster exists';
+
 export type RecoveryRequest = Pick<Recovery, "snapshotId" | "savedAtMs" | "isRehearsal">;
 
 /** Removes all nodes but `selfId` from a restored state, and holds every service back. */
@@ -324,6 +327,25 @@ export function missingData(
     ...(tasks.some(({ status }) => status.hasUnlistedData) ? ["a volume of its image"] : []),
   ];
   return [...new Set(texts)];
+}
+
+/** Describes what a recovery leaves to the user, although it holds no service back. */
+export function recoveryCaveats(view: ClusterView): string[] {
+  const wanted = new Set(
+    view.services().flatMap((it) => lostCopies(view, it).map(([{ id }]) => id)),
+  );
+  const unwanted = view
+    .volumes()
+    .filter(({ id, nodeId }) => formerNodeOf(view.cluster(), nodeId) && !wanted.has(id))
+    .filter(({ stale, users }) => !stale && users.some(({ hasLeft }) => !hasLeft))
+    .map(({ name, hostname, lastBackup }) => {
+      const fix = lastBackup
+        ? 'To get it back, scale up or deploy its service, and run "shoal volume restore SERVICE --all"'
+        : "It has no backup";
+      return `volume ${name} of ${hostname} is not restored, because no replica mounts it. ${fix}`;
+    });
+  const autolock = view.cluster()?.spec.EncryptionConfig.AutoLockManagers ? [AUTOLOCK_TEXT] : [];
+  return [...unwanted, ...autolock];
 }
 
 type Release = {

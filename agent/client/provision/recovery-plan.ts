@@ -5,7 +5,12 @@
 import { remoteVolumeMounts, readBindPaths } from "../../../core/objects/local-data.ts";
 import { type LaterVolume, formerNodeOf, lineageOf } from "../../../core/objects/recovery.ts";
 import { isSaved } from "../../features/volumes/backups/image-snapshots.ts";
-import { beginRecovery, mapNodes, missingData } from "../../../core/backups/recovery.ts";
+import {
+  beginRecovery,
+  mapNodes,
+  missingData,
+  recoveryCaveats,
+} from "../../../core/backups/recovery.ts";
 import { ClusterError, invalid, refusal } from "../../../core/errors.ts";
 import { PEER_ERROR_TEXTS } from "../../../core/frozen.ts";
 import { isDirectoryRepository, readBackupPolicy } from "../../../core/objects/backup-labels.ts";
@@ -122,7 +127,12 @@ async function planFrom(
   leftovers.catch(() => {});
 
   const plan: RecoveryPlan = {
-    state: { ...fetched, clusterId: backup.header.clusterId },
+    // The snapshot is dated after the transfer of the images, which can take hours.
+    state: {
+      ...fetched,
+      atMs: Date.parse(backup.header.createdAt),
+      clusterId: backup.header.clusterId,
+    },
     serviceCount: view.services().length,
     nodes: (view.cluster()?.recovery?.formerNodes ?? []).map((it) => ({
       former: it.hostname,
@@ -205,6 +215,7 @@ async function planFrom(
         (it) =>
           `the saved state lacks ${laterVolumeText(it)}: afterwards, deploy the later version, which will wait for its data, and run "shoal cluster recover"`,
       ),
+    ...recoveryCaveats(view),
   );
   return plan;
 }

@@ -15,6 +15,7 @@ import {
   beginRecovery,
   mapNodes,
   missingData,
+  recoveryCaveats,
   releaseServices,
 } from "../../../core/backups/recovery.ts";
 import { findUndecided } from "../../../core/inventory/undecided.ts";
@@ -103,6 +104,27 @@ test.each([{}, { "shoal.stateful": "true" }])(
     expect([running(), findUndecided(view, view.volumes())]).toEqual([["db", "other", "web"], []]);
   },
 );
+
+test("the volume of a slot that was scaled away is named, and so is autolock", () => {
+  const spec = withMount(
+    service("db", { "shoal.stateful": "true" }),
+    "volume",
+    "data{{.Task.Slot}}",
+  );
+  const withReplicas = (Replicas: number) => ({ ...spec, Mode: { Replicated: { Replicas } } });
+  const { view, apply } = aRecovery([withReplicas(2)], { volume: "data2" });
+  expect(recoveryCaveats(view)).toEqual([]);
+  apply([{ type: "update", table: "service", id: "db", set: { spec: withReplicas(1) } }]);
+  const unwanted = expect.stringMatching(/^volume data2 of host-o1 is not restored.* no backup$/);
+  expect(recoveryCaveats(view)).toEqual([unwanted]);
+  const cluster = view.cluster() ?? expect.unreachable();
+  const set = { spec: { ...cluster.spec, EncryptionConfig: { AutoLockManagers: true } } };
+  apply([{ type: "update", table: "cluster", id: cluster.id, set }]);
+  expect(recoveryCaveats(view)).toEqual([
+    unwanted,
+    expect.stringContaining("docker swarm unlock-key"),
+  ]);
+});
 
 test("a host directory counts as data, and a task that is never restarted still comes back", () => {
   const once = service("once");
