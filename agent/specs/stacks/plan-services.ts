@@ -131,7 +131,7 @@ export function planService(
       keptAuth(before, "spec"))
     : sealedAuth(tools.vault, auth);
   const spec = resolveContainerOptions(withAuth(desired, sealed));
-  validateServiceSpec(scratch.view, spec, before);
+  validateServiceSpec(scratch.view, spec, before, deployment.model.services);
   const change = { kind: "service", name: spec.Name } as const;
   const warn = () => {
     for (const text of specWarnings(scratch.view, spec)) {

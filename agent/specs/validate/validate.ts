@@ -220,11 +220,16 @@ export function resolveNetworks(
 
 /**
  * Validates a service spec. Its network references must already be resolved. `service` is the service being updated, if
- * any.
+ * any. `planned` has the specs that other services get in the same change.
  * @throws {ClusterError} with code `invalid-argument` or `not-implemented` if the spec is invalid or unsupported.
  * @throws {ClusterError} with code `failed-precondition` if the spec has a label that some managers do not support yet.
  */
-export function validateServiceSpec(view: ClusterView, spec: ServiceSpec, service?: Service): void {
+export function validateServiceSpec(
+  view: ClusterView,
+  spec: ServiceSpec,
+  service?: Service,
+  planned: readonly ServiceSpec[] = [],
+): void {
   validateName(spec.Name);
   const tooLarge = sizeProblem(spec);
   if (tooLarge !== undefined) refuse(tooLarge);
@@ -236,6 +241,7 @@ export function validateServiceSpec(view: ClusterView, spec: ServiceSpec, servic
     if (spec.RollbackConfig) refuse("Jobs may not have a rollback config");
   }
   validateExtensions(view, spec, service?.id);
+  validateDependencies(view, spec, service?.id, planned);
   requireLabels(view, spec.Labels, service?.spec.Labels);
   requireLongIntegers(view, spec, service?.spec);
   validateUpdateConfig(spec.UpdateConfig);
@@ -419,15 +425,18 @@ function validateExtensions(view: ClusterView, spec: ServiceSpec, ownId: string 
     standbyLabelsProblem(spec) ??
     slotNameProblem(spec, otherServiceSpecs(view, ownId));
   if (problem !== undefined) refuse(problem);
-  validateDependencies(view, spec, ownId);
 }
 
 function validateDependencies(
   view: ClusterView,
   spec: ServiceSpec,
   ownId: string | undefined,
+  planned: readonly ServiceSpec[],
 ): void {
-  const others = view.services().flatMap((other) => (other.id === ownId ? [] : [other.spec]));
+  const next = new Map(planned.map((it) => [it.Name, it]));
+  const others = view
+    .services()
+    .flatMap((other) => (other.id === ownId ? [] : [next.get(other.spec.Name) ?? other.spec]));
   const problem = dependencyProblem(spec, others);
   if (problem !== undefined) refuse(`label ${DEPENDS_ON_LABEL}: ${problem}`);
 }

@@ -27,6 +27,26 @@ test("an omitted replica count is kept in a project, and reset with a warning in
   });
 });
 
+test("one deployment can reverse a dependency, but not close a cycle through another stack", async () => {
+  const modelOf = (needs: Record<string, string[]>) => {
+    const entries = Object.entries(needs).map(([name, depends_on]) => [
+      name,
+      { image: "nginx", depends_on },
+    ]);
+    return compose(JSON.stringify({ services: Object.fromEntries(entries) })).model;
+  };
+  const ports = await deployed(modelOf({ api: [], web: ["api"] }));
+  const { changes } = planModel(ports, "s", modelOf({ api: ["web"], web: [] }));
+  expect(changes.filter(({ action }) => action === "update")).toHaveLength(2);
+  const waitingFor = (name: string) => fileOf(`deploy: {labels: {shoal.depends-on: ${name}}}`);
+  const files = [{ name: "a", text: waitingFor("s_web") }];
+  const other = composeToModel({ stack: "t", files, env: {}, contents: {} });
+  await ports.propose(planModel(ports, "t", other.model).actions);
+  expect(() => planModel(ports, "s", compose(waitingFor("t_web")).model)).toThrow(
+    "s_web waits for t_web waits for s_web",
+  );
+});
+
 test("secrets and configs with the names that docker stack deploy gives are reused until their data changes", async () => {
   // With digests, a-0 sorts before a.
   const modelOf = (name: (key: string) => string, PASSWORD: string) =>
