@@ -10,6 +10,7 @@ import type { ControllerContext } from "../../../agent/manager/controller.ts";
 import { ClusterError } from "../../../core/errors.ts";
 import { PLANNERS } from "../../../core/leader/planners.ts";
 import { planLeases, sharingServiceIds } from "../../../core/leases/decide.ts";
+import { newVolumeMove } from "../../../core/operations/move-request.ts";
 import { heldTasksOf } from "../../../core/orchestrator/held-tasks.ts";
 import { planReaping } from "../../../core/orchestrator/reaper.ts";
 import type { Task } from "../../../core/objects/task.ts";
@@ -307,7 +308,17 @@ test("after a failover, which has waited for the grants, the slot does not wait 
   expect(wait()).toBeUndefined();
 });
 
-test("a drain leaves a task running until its switch, unless it has no standby", () => {
+function startCutover() {
+  const request = { id: "op", sourceId: "n1", targetId: "n2", names: ["data"], nowMs: START_MS };
+  const move = newVolumeMove(cluster.view, request);
+  const fenced = [...move.fenced, { nodeId: "n1", name: "data" }];
+  apply({ type: "create", table: "operation", object: { ...move, fenced } });
+}
+
+test.each([
+  ["its switch stops it", startCutover],
+  ["it has no standby", () => change({}, ["standby"])],
+])("a drain leaves a task running until %s", (_title, release) => {
   const { view } = cluster;
   const settle = () => runToQuiet(cluster, { planners: PLANNERS, nowMs: START_MS });
   settle();
@@ -317,7 +328,7 @@ test("a drain leaves a task running until its switch, unless it has no standby",
   expect(view.tasksByService("db")).toMatchObject([{ id, desiredState: "running" }]);
   const service = view.service("db") ?? expect.unreachable();
   expect(heldTasksOf(view, service).get(id)).toContain("until it has switched");
-  change({}, ["standby"]);
+  release();
   settle();
   expect(view.task(id)?.desiredState).toBe("shutdown");
 });
