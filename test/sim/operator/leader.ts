@@ -20,7 +20,7 @@ import type { Storage } from "./storage.ts";
 import { type Sim, STACK } from "./types.ts";
 
 /** The simulated stack has no secrets of its own, and the repository's keys are stored unsealed. */
-export const VAULT = {} as Vault;
+export const VAULT = { keys: () => [] } as unknown as Vault;
 const ROUNDS_MAX = 50;
 
 export function createDrivers(sim: Sim, storage: Storage, images: Images): Drivers {
