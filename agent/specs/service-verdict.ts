@@ -110,6 +110,8 @@ type TaskVerdict = Omit<ServiceVerdict, "isServing"> & { isFull?: boolean };
 
 /** A failure counts for this long, because a task that keeps crashing also runs for a moment each time. */
 const RECENT_FAILURE_MS = 30_000;
+/** Only its age tells a worker without ports from a one-off service that has hung. */
+const WORKER_RUN_MS_MIN = 10 * 60_000;
 
 export function judgeService(view: VerdictView, service: Service): ServiceVerdict {
   const tasks = view.tasksByService(service.id);
@@ -271,8 +273,13 @@ function statusOfTasks(view: VerdictView, service: Service): TaskVerdict {
   const isFinished = finished.length > 0 && !failed && isFull && RunningTasks === 0;
   const updateState = updateStatus?.state;
   // As in Swarm, a new task that exits at once pauses the update, even if its exit code is 0.
-  // That is no failure, unless it has replaced a server.
-  if (updateState === "paused" && isFinished && !tasks.some((it) => wasServer(service, it)))
+  // That is no failure, unless it has replaced a server or has kept a node from running the new version.
+  if (
+    updateState === "paused" &&
+    isFinished &&
+    !tasks.some((it) => wasServer(service, it)) &&
+    !hasSkippedNode(view, service, tasks)
+  )
     return { ...summary, state: "completed" };
   switch (updateState) {
     case "paused":
@@ -329,16 +336,26 @@ function statusOfTasks(view: VerdictView, service: Service): TaskVerdict {
   return { ...summary, state: "running" };
 }
 
+/** A global service's counts leave out the nodes on which an earlier version has finished. */
+function hasSkippedNode(view: VerdictView, service: Service, tasks: readonly Task[]): boolean {
+  return slotsOf(tasks).some((slot) => {
+    const [node, last] = [view.node(slot.nodeId ?? ""), lastTaskIn(view, slot)];
+    return node && last && nodeFit(service, node) === "open" && isTaskDirty(view, service, last);
+  });
+}
+
 /** A database may have no port that its node can see, such as one with host networking or only a Unix socket. */
 function wasServer({ spec }: Service, task: Task): boolean {
   const { status, createdAtMs } = task;
   const hasLasted =
     status.container !== undefined && status.atMs - createdAtMs >= SERVER_RUN_MS_MIN;
-  // That is a one-off service which has hung.
-  const wasSilent = status.portsSeen !== undefined && !task.spec.ContainerSpec.Healthcheck;
+  const hasHung =
+    status.portsSeen !== undefined &&
+    !task.spec.ContainerSpec.Healthcheck &&
+    status.atMs - createdAtMs < WORKER_RUN_MS_MIN;
   return (
     status.state === "shutdown" &&
-    (hasListened(status) || (hasLasted && isStateful(spec) && !wasSilent))
+    (hasListened(status) || (hasLasted && isStateful(spec) && !hasHung))
   );
 }
 

@@ -42,7 +42,15 @@ import {
   type UpdateState,
 } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
-import { isTaskAlive, isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
+import { STACK_LABEL } from "../objects/stack.ts";
+import {
+  hasFinished,
+  hasStarted,
+  isTaskAlive,
+  isTaskDead,
+  type Task,
+  taskStateAtLeast,
+} from "../objects/task.ts";
 import {
   type Availability,
   describeWait,
@@ -567,6 +575,21 @@ function failureOf(item: Progress, startedAtMs: UnixMs, monitorMs: number): Task
   );
 }
 
+/**
+ * Reports whether a deployment has run a one-off service again, and the slot has finished. Swarm counts that exit as a
+ * failure, which would leave the other slots on the old version. That rule stays for other updates, because the Docker
+ * CLI would otherwise wait forever for a running task.
+ */
+function hasRunAgain(draft: PlanDraft, service: Service, { slot, attempts }: Progress): boolean {
+  const stack = draft.view.stackByName(service.spec.Labels?.[STACK_LABEL] ?? "");
+  return (
+    stack?.revisions.at(-1)?.supervision !== undefined &&
+    attempts.every(hasFinished) &&
+    isStopped(draft, service, slot) &&
+    slot.tasks.every((task) => exitedOnItsOwn(task) || !hasStarted(task))
+  );
+}
+
 /** Pauses or rolls back the update if too many slots have failed. Returns true if it did. */
 function planFailure(
   draft: PlanDraft,
@@ -578,6 +601,7 @@ function planFailure(
   const startedAtMs = service.updateStatus?.startedAtMs ?? draft.nowMs;
   const parts = progress.filter((item) => item.isPart);
   const failures = parts
+    .filter((item) => !hasRunAgain(draft, service, item))
     .map((item) => failureOf(item, startedAtMs, config.monitorMs))
     .filter((task) => task !== undefined)
     .sort((a, b) => a.status.atMs - b.status.atMs || compareTasks(a, b));

@@ -24,7 +24,7 @@ import { hasSamePorts, isSameTemplate } from "../../../core/placement/task-dirty
 import type { ClusterView } from "../../../core/store/view.ts";
 import { desiredSpec } from "./plan-services.ts";
 import { stackStatus } from "./status.ts";
-import { isSettled } from "../service-verdict.ts";
+import { isSettled, judgeService } from "../service-verdict.ts";
 
 /** A task that keeps crashing also runs for a moment each time. */
 export const STEADY_MS = 60_000;
@@ -141,7 +141,10 @@ export function recordRunning(
     (!current.supervision && hasComeUp(view, stack, services, nowMs));
   const entries = services.map((service) => {
     const replicas = replicasOf(service.spec);
-    const changes = isProved ? changesOf(view, current, asItRan(view, service)) : undefined;
+    // The exit of a one-off service can pause its update, so that it has completed without having converged.
+    const isCompleted = judgeService(view, service).state === "completed";
+    const ran = isCompleted ? service : asItRan(view, service);
+    const changes = isProved ? changesOf(view, current, ran) : undefined;
     const facts: RanService = {
       ...(replicas !== undefined && { replicas }),
       ...(changes && { changes }),

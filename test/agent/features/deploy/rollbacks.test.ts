@@ -196,6 +196,64 @@ test("a changed one-off service runs again, and is completed for every command",
   });
 });
 
+describe("the update of a one-off service", () => {
+  const once = (image: string, options: ServiceOptions = {}) =>
+    service("once", image, { ...NEVER, ...options });
+  const everywhere = (image: string) => ({ ...once(image), Mode: { Global: {} } });
+  const runsOf = (image: string) => s.started.filter((it) => it === image).length;
+
+  test.each([
+    ["has finished", "done:0"],
+    ["was still running", "done:60"],
+  ])("is what a rollback returns to, if the version before it %s", (_, first) => {
+    const options = { update: { Order: "stop-first" } } as const;
+    for (const image of [first, "done:1"]) {
+      deploy([once(image, options), service("web", "ok:1")]);
+      s.run(15);
+    }
+    deploy([once("done:2", options), service("web", "crash:1")], ROLLBACK);
+    expect(s.outcomes()).toBe("converged converged failed converged");
+    expect(s.live("once").spec.TaskTemplate.ContainerSpec.Image).toBe("done:1");
+    expect(s.stack().revisions.at(-1)?.isAmended).toBeUndefined();
+  });
+
+  test.each<[string, (image: string) => ServiceSpec, number]>([
+    ["on every node", everywhere, 2],
+    ["in every replica", (image) => once(image, { replicas: 3 }), 3],
+    [
+      "despite the failure action rollback",
+      (image) => once(image, { update: { FailureAction: "rollback" } }),
+      1,
+    ],
+  ])("runs the new version %s", (_, specOf, count) => {
+    for (const image of ["done:1", "done:0"]) {
+      deploy([specOf(image)], ROLLBACK);
+      s.run(15);
+    }
+    expect([s.outcomes(), s.state(), alerts()]).toEqual(["converged converged", "completed", []]);
+    expect([runsOf("done:0"), runsOf("done:1")]).toEqual([count, count]);
+  });
+
+  test("is not completed if it has paused before a node ran the new version", () => {
+    deploy([everywhere("done:1")]);
+    const init = s.live("once");
+    const options = { version: init.specVersion, nowMs: s.nowMs() };
+    const spec = { ...everywhere("done:0"), UpdateConfig: { Delay: 3e9 } };
+    s.apply([updateAction(s.view, init, spec, options)]);
+    s.run(30);
+    expect([runsOf("done:0"), s.state()]).toEqual([1, "paused"]);
+  });
+
+  test("fails if it replaces a worker with data and without ports", () => {
+    const stateful = { labels: { "shoal.stateful": "true" } };
+    deploy([once("silent", stateful)]);
+    s.run(600);
+    deploy([once("done:0", stateful)], ROLLBACK);
+    expect([s.outcomes(), s.state()]).toEqual(["converged failed converged", "running"]);
+    expect(s.cause()?.message).toContain("exited with code 0");
+  });
+});
+
 describe("the crash loop of an unchanged service", () => {
   const stack = (image: string) => [service("db", image), service("worker", "ok:1")];
   const failDeployment = () => {

@@ -560,7 +560,7 @@ test("the update of a one-off service raises no alert", () => {
     s.settle();
     s.run(60);
   }
-  expect([s.live("init").updateStatus?.state, alerts()]).toEqual(["paused", []]);
+  expect([s.live("init").updateStatus?.state, alerts()]).toEqual(["completed", []]);
 });
 
 test("a service is not updated after the update of its dependency has failed", () => {
